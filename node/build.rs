@@ -1,6 +1,9 @@
 //! Gives the linker two options that make the binary of `cargo install` 3.6 MB smaller on Linux, each only if an empty program can be linked with it.
 
-#![expect(clippy::disallowed_methods, reason = "Cargo talks to a build script by variables and files")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "Cargo talks to a build script by variables and files"
+)]
 
 use std::{
     env, fs, io,
@@ -33,8 +36,17 @@ fn main() -> io::Result<()> {
 /// Whether the empty program in `folder` can be linked with this argument.
 fn links_with(argument: &str, folder: &Path) -> bool {
     let mut trial = Command::new(variable("RUSTC"));
-    trial.current_dir(folder).args(["empty.rs", "--target", &variable("TARGET"), &format!("-Clink-arg={argument}")]);
-    trial.args(variable("CARGO_ENCODED_RUSTFLAGS").split('\x1f').filter(|flag| !flag.is_empty()));
+    trial.current_dir(folder).args([
+        "empty.rs",
+        "--target",
+        &variable("TARGET"),
+        &format!("-Clink-arg={argument}"),
+    ]);
+    trial.args(
+        variable("CARGO_ENCODED_RUSTFLAGS")
+            .split('\x1f')
+            .filter(|flag| !flag.is_empty()),
+    );
     if let Ok(linker) = env::var("RUSTC_LINKER") {
         trial.arg(format!("-Clinker={linker}"));
     }

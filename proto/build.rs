@@ -3,8 +3,14 @@
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     peers()?;
     envoy_messages("proto/envoy/service/auth/v3/external_auth.proto", &["."])?;
-    envoy_messages("proto/envoy/service/ext_proc/v3/external_processor.proto", &["."])?;
-    envoy_messages("proto/envoy/service/ratelimit/v3/rls.proto", &["RateLimitRequest", "Descriptor", "Entry"])
+    envoy_messages(
+        "proto/envoy/service/ext_proc/v3/external_processor.proto",
+        &["."],
+    )?;
+    envoy_messages(
+        "proto/envoy/service/ratelimit/v3/rls.proto",
+        &["RateLimitRequest", "Descriptor", "Entry"],
+    )
 }
 
 fn peers() -> Result<(), Box<dyn std::error::Error>> {
@@ -19,7 +25,10 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
         .bytes(".")
         // These messages carry a token, the cluster's secrets or a key, which must not be printable.
         .skip_debug(["EnrolRequest", "EnrolReply", "Signer"])
-        .enum_attribute("Refusal.Reason", "#[derive(strum::EnumCount, strum::VariantArray)]")
+        .enum_attribute(
+            "Refusal.Reason",
+            "#[derive(strum::EnumCount, strum::VariantArray)]",
+        )
         .compile_fds(descriptors)?;
     Ok(())
 }
@@ -29,6 +38,11 @@ fn peers() -> Result<(), Box<dyn std::error::Error>> {
 fn envoy_messages(file: &str, secret: &[&str]) -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed={file}");
     let descriptors = protox::compile([file], ["proto"])?;
-    tonic_prost_build::configure().build_client(false).build_server(false).bytes(".").skip_debug(secret).compile_fds(descriptors)?;
+    tonic_prost_build::configure()
+        .build_client(false)
+        .build_server(false)
+        .bytes(".")
+        .skip_debug(secret)
+        .compile_fds(descriptors)?;
     Ok(())
 }

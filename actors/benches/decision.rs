@@ -12,11 +12,17 @@
 //! Pin the process to a core: `taskset -c 1 cargo bench -p shoal-actors`. Add ` -- together` for a limit that two nodes count together, or
 //! ` -- invented` to see the effect of a flood of ten million new keys.
 
-#![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a measuring program reads the clock and prints what it found")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    reason = "a measuring program reads the clock and prints what it found"
+)]
 
 use cluster::{limits::KeyOwners, member::ClusterView};
 use config::{Limit, LimitScope, Rate};
-use shoal_actors::limiter::{KeyHash, LimitCheck, LimitPolicy, Limiter, LimiterOptions, SHARDS, ShardSync};
+use shoal_actors::limiter::{
+    KeyHash, LimitCheck, LimitPolicy, Limiter, LimiterOptions, SHARDS, ShardSync,
+};
 use std::{
     cell::Cell,
     hint::black_box,
@@ -36,25 +42,53 @@ const ROUNDS: usize = 41;
 fn main() {
     let has_argument = |word: &str| std::env::args().any(|argument| argument == word);
     // `cargo test --benches` only checks that the program runs.
-    let batches = if has_argument("--bench") { BATCHES } else { 100 };
-    let scope = if has_argument("together") { LimitScope::Cluster } else { LimitScope::Node };
+    let batches = if has_argument("--bench") {
+        BATCHES
+    } else {
+        100
+    };
+    let scope = if has_argument("together") {
+        LimitScope::Cluster
+    } else {
+        LimitScope::Node
+    };
     let epoch = Instant::now();
     if has_argument("invented") {
-        return invented(epoch, if has_argument("--bench") { 10_000_000 } else { 10_000 });
+        return invented(
+            epoch,
+            if has_argument("--bench") {
+                10_000_000
+            } else {
+                10_000
+            },
+        );
     }
-    let limiter = Limiter::new(LimiterOptions { capacity: KEYS as usize, seed: *b"0123456789abcdef", epoch });
+    let limiter = Limiter::new(LimiterOptions {
+        capacity: KEYS as usize,
+        seed: *b"0123456789abcdef",
+        epoch,
+    });
     let policy = limiter.policy(&limit(scope));
     let mut shards: Vec<ShardSync> = if scope == LimitScope::Cluster {
-        (0..SHARDS).map(|shard| shard_of_two_nodes(&limiter, shard, epoch)).collect()
+        (0..SHARDS)
+            .map(|shard| shard_of_two_nodes(&limiter, shard, epoch))
+            .collect()
     } else {
         Vec::new()
     };
 
     for keys in [10_000, 100_000, KEYS] {
         let resident = resident_bytes();
-        let limiter = Limiter::new(LimiterOptions { capacity: KEYS as usize, seed: *b"0123456789abcdef", epoch });
+        let limiter = Limiter::new(LimiterOptions {
+            capacity: KEYS as usize,
+            seed: *b"0123456789abcdef",
+            epoch,
+        });
         let policy = limiter.policy(&limit(scope));
-        assert!((0..keys).all(|key| decide(&limiter, &policy, key, epoch)), "a new key has a full bucket");
+        assert!(
+            (0..keys).all(|key| decide(&limiter, &policy, key, epoch)),
+            "a new key has a full bucket"
+        );
         let grown = resident_bytes().saturating_sub(resident) as f64 / f64::from(keys);
         let counted = limiter.memory().bytes as f64 / f64::from(keys);
         println!("{keys:>9} keys: {counted:5.1} bytes a key counted, {grown:5.1} by the kernel");
@@ -62,8 +96,12 @@ fn main() {
 
     let mut chance = Chance(1);
     let zipf = Zipf::new(KEYS);
-    let by_zipf: Vec<u32> = (0..2 * batches * BATCH).map(|_| zipf.draw(&mut chance)).collect();
-    let evenly: Vec<u32> = (0..2 * batches * BATCH).map(|_| (chance.unit() * f64::from(KEYS)) as u32).collect();
+    let by_zipf: Vec<u32> = (0..2 * batches * BATCH)
+        .map(|_| zipf.draw(&mut chance))
+        .collect();
+    let evenly: Vec<u32> = (0..2 * batches * BATCH)
+        .map(|_| (chance.unit() * f64::from(KEYS)) as u32)
+        .collect();
     // Keys get their cells in the order in which they are first requested; the others follow.
     let now = Instant::now();
     for key in by_zipf.iter().copied().chain(0..KEYS) {
@@ -80,7 +118,11 @@ fn main() {
         }
     }
 
-    let in_hand = |keys: &[u32]| keys.iter().map(|key| hash(&policy, *key)).collect::<Vec<_>>();
+    let in_hand = |keys: &[u32]| {
+        keys.iter()
+            .map(|key| hash(&policy, *key))
+            .collect::<Vec<_>>()
+    };
     let zipf_in_hand = in_hand(&by_zipf);
     let evenly_in_hand = in_hand(&evenly);
     let with_hash = |key: &u32, now| decide(&limiter, &policy, *key, now);
@@ -107,7 +149,10 @@ fn main() {
         cases[5].measure(&[zipf_in_hand[0]; 2 * 64 * 1_000], without);
         cases[6].measure(&evenly, read);
     }
-    println!("{:<30}  median round: mean   p50   p90   p99 | by batch: mean   p50   p90   p99   ns", "");
+    println!(
+        "{:<30}  median round: mean   p50   p90   p99 | by batch: mean   p50   p90   p99   ns",
+        ""
+    );
     cases.iter_mut().for_each(Case::print);
 }
 
@@ -117,20 +162,38 @@ fn invented(epoch: Instant, keys: u32) {
     const STEP: Duration = Duration::from_millis(50);
     const CALLERS: u32 = 1_000;
     let before = resident_bytes();
-    let limiter = Limiter::new(LimiterOptions { capacity: KEYS as usize, seed: *b"0123456789abcdef", epoch });
+    let limiter = Limiter::new(LimiterOptions {
+        capacity: KEYS as usize,
+        seed: *b"0123456789abcdef",
+        epoch,
+    });
     let policy = limiter.policy(&limit(LimitScope::Cluster));
-    let mut shards: Vec<ShardSync> = (0..SHARDS).map(|shard| shard_of_two_nodes(&limiter, shard, epoch)).collect();
-    let logins = Rate { count: 5, per: Duration::from_secs(60) };
-    let logins = limiter.policy(&Limit { scope: LimitScope::Cluster, ..Limit::new("logins".into(), logins, 5) });
+    let mut shards: Vec<ShardSync> = (0..SHARDS)
+        .map(|shard| shard_of_two_nodes(&limiter, shard, epoch))
+        .collect();
+    let logins = Rate {
+        count: 5,
+        per: Duration::from_secs(60),
+    };
+    let logins = limiter.policy(&Limit {
+        scope: LimitScope::Cluster,
+        ..Limit::new("logins".into(), logins, 5)
+    });
     let mut now = epoch;
     let mut refused = 0;
     let mut newcomers = 0;
     let mut granted = 0;
     for first in (0..keys).step_by(25_000) {
         now += STEP;
-        refused += (0..CALLERS).filter(|caller| !decide(&limiter, &policy, *caller, now)).count();
-        newcomers += (0..10).filter(|caller| !decide(&limiter, &policy, CALLERS + first + caller, now)).count();
-        granted += (first..keys.min(first + 25_000)).filter(|key| decide(&limiter, &logins, *key, now)).count();
+        refused += (0..CALLERS)
+            .filter(|caller| !decide(&limiter, &policy, *caller, now))
+            .count();
+        newcomers += (0..10)
+            .filter(|caller| !decide(&limiter, &policy, CALLERS + first + caller, now))
+            .count();
+        granted += (first..keys.min(first + 25_000))
+            .filter(|key| decide(&limiter, &logins, *key, now))
+            .count();
         for shard_sync in shards.iter_mut() {
             shard_sync.collect_messages(&limiter, || 0.5, |_| true, now);
         }
@@ -138,8 +201,14 @@ fn invented(epoch: Instant, keys: u32) {
     let grown = (resident_bytes() - before) >> 20;
     let counted = limiter.memory().bytes >> 20;
     let seconds = (now - epoch).as_secs();
-    println!("{keys} invented keys in {seconds} s: {grown} MiB more by the kernel, {counted} MiB counted; {granted} of them were granted");
-    println!("{CALLERS} others, with 20/s of 100/s each: {refused} refused; 200 new ones a second: {newcomers} refused");
+    println!(
+        "{keys} invented keys in {seconds} s: {grown} MiB more by the kernel, {counted} MiB \
+         counted; {granted} of them were granted"
+    );
+    println!(
+        "{CALLERS} others, with 20/s of 100/s each: {refused} refused; 200 new ones a second: \
+         {newcomers} refused"
+    );
 }
 
 /// One cache line, the size of the limiter's state for one key.
@@ -169,7 +238,10 @@ fn median(mut all: Vec<f64>) -> f64 {
 
 impl Case {
     fn new(name: &'static str) -> Self {
-        Self { name, rounds: Vec::new() }
+        Self {
+            name,
+            rounds: Vec::new(),
+        }
     }
 
     /// Runs the first half of `keys` without measuring, because the previous case has displaced this one's keys from
@@ -196,12 +268,17 @@ impl Case {
     }
 
     fn print(&mut self) {
-        let of_batch = |batch: usize| median(self.rounds.iter().map(|round| round[batch]).collect());
+        let of_batch =
+            |batch: usize| median(self.rounds.iter().map(|round| round[batch]).collect());
         let [qm, q50, q90, q99] = summary((0..self.rounds[0].len()).map(of_batch).collect());
         let mut rounds: Vec<[f64; 4]> = self.rounds.drain(..).map(summary).collect();
         rounds.sort_by(|a, b| a[3].total_cmp(&b[3]));
         let [m, p50, p90, p99] = rounds[rounds.len() / 2];
-        println!("{:<30} {m:18.1} {p50:5.1} {p90:5.1} {p99:5.1} | {qm:14.1} {q50:5.1} {q90:5.1} {q99:5.1}", self.name);
+        println!(
+            "{:<30} {m:18.1} {p50:5.1} {p90:5.1} {p99:5.1} | {qm:14.1} {q50:5.1} {q90:5.1} \
+             {q99:5.1}",
+            self.name
+        );
     }
 }
 
@@ -211,7 +288,15 @@ fn decide(limiter: &Limiter, policy: &LimitPolicy, key: u32, now: Instant) -> bo
 }
 
 fn admit(limiter: &Limiter, policy: &LimitPolicy, key: KeyHash, now: Instant) -> bool {
-    black_box(limiter.admit(&[LimitCheck { policy, key, cost: 1 }], now)).is_granted()
+    black_box(limiter.admit(
+        &[LimitCheck {
+            policy,
+            key,
+            cost: 1,
+        }],
+        now,
+    ))
+    .is_granted()
 }
 
 fn hash(policy: &LimitPolicy, key: u32) -> KeyHash {
@@ -225,19 +310,43 @@ fn hash(policy: &LimitPolicy, key: u32) -> KeyHash {
 
 /// One shard of a node in a cluster of two.
 fn shard_of_two_nodes(limiter: &Limiter, shard: usize, now: Instant) -> ShardSync {
-    let mut shard_sync = ShardSync::new(limiter, shard, KeyOwners::new("a".into(), "eu".into()), 1, now);
-    shard_sync.update_view(limiter, &ClusterView::of("a", &[("eu", "a"), ("eu", "b")]), now);
+    let mut shard_sync = ShardSync::new(
+        limiter,
+        shard,
+        KeyOwners::new("a".into(), "eu".into()),
+        1,
+        now,
+    );
+    shard_sync.update_view(
+        limiter,
+        &ClusterView::of("a", &[("eu", "a"), ("eu", "b")]),
+        now,
+    );
     shard_sync
 }
 
 fn limit(scope: LimitScope) -> Limit {
-    Limit { scope, ..Limit::new("per-client".into(), Rate { count: 100, per: Duration::from_secs(1) }, 100) }
+    Limit {
+        scope,
+        ..Limit::new(
+            "per-client".into(),
+            Rate {
+                count: 100,
+                per: Duration::from_secs(1),
+            },
+            100,
+        )
+    }
 }
 
 /// Physical memory of this process from the second field of `/proc/self/statm`; 0 if there is none.
 fn resident_bytes() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    statm.split(' ').nth(1).and_then(|pages| pages.parse().ok()).map_or(0, |pages: usize| pages * 4_096)
+    statm
+        .split(' ')
+        .nth(1)
+        .and_then(|pages| pages.parse().ok())
+        .map_or(0, |pages: usize| pages * 4_096)
 }
 
 /// Random numbers (splitmix64).
@@ -266,7 +375,9 @@ impl Zipf {
             sum += 1.0 / f64::from(rank);
             sum
         });
-        Self { cumulative: cumulative.collect() }
+        Self {
+            cumulative: cumulative.collect(),
+        }
     }
 
     fn draw(&self, chance: &mut Chance) -> u32 {

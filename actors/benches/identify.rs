@@ -8,7 +8,11 @@
 //!
 //! Pin the process to a core: `taskset -c 1 cargo bench -p shoal-actors --bench identify`.
 
-#![expect(clippy::disallowed_methods, clippy::print_stdout, reason = "a measuring program reads the clock and prints what it found")]
+#![expect(
+    clippy::disallowed_methods,
+    clippy::print_stdout,
+    reason = "a measuring program reads the clock and prints what it found"
+)]
 
 use cluster::{
     keyring::{Keyring, SecretKey},
@@ -17,7 +21,10 @@ use cluster::{
 use config::Secret;
 use shoal_actors::credentials::{
     api_keys::{ApiKeyId, ApiKeyRegistry, client_record_id},
-    record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, to_json},
+    record_content::{
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile,
+        to_json,
+    },
 };
 use std::{
     hint::black_box,
@@ -40,24 +47,60 @@ fn client(number: u64) -> String {
 fn main() {
     let wall = SystemTime::now();
     let (keys, mut replica) = (ApiKeyRegistry::default(), Replica::default());
-    keys.set_peppers(&Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32]))));
+    keys.set_peppers(&Keyring::new(
+        [1, 2, 3].map(|bits| SecretKey::new([bits; 32])),
+    ));
     let mut secrets: Vec<Secret> = Vec::new();
     let mut records = Vec::new();
     for number in 0..CLIENTS {
-        let profile = ClientProfile { name: client(number).into(), ..ClientProfile::default() };
-        let (id, groups) = (client_record_id(&profile.name, 0), vec![(CLIENT_PROFILE_GROUP, to_json(&profile))]);
-        let edit = RecordEdit { id, kind: RecordKind::CLIENT, author: "bench".into(), groups, end: false };
-        records.push(replica.prepare_edit(edit, &"a".into(), wall).expect("it may be written"));
+        let profile = ClientProfile {
+            name: client(number).into(),
+            ..ClientProfile::default()
+        };
+        let (id, groups) = (
+            client_record_id(&profile.name, 0),
+            vec![(CLIENT_PROFILE_GROUP, to_json(&profile))],
+        );
+        let edit = RecordEdit {
+            id,
+            kind: RecordKind::CLIENT,
+            author: "bench".into(),
+            groups,
+            end: false,
+        };
+        records.push(
+            replica
+                .prepare_edit(edit, &"a".into(), wall)
+                .expect("it may be written"),
+        );
     }
     for number in 0..KEYS {
         let mut chance = [0; 32];
         chance[..8].copy_from_slice(&number.to_le_bytes());
-        let made = keys.generate("live", id_of(number), &chance).expect("there is a pepper");
+        let made = keys
+            .generate("live", id_of(number), &chance)
+            .expect("there is a pepper");
         let client = client(number % CLIENTS);
-        let proof = made.to_proof(client.as_str().into(), client_record_id(&client, 0), "live".into(), wall);
-        let groups = vec![(API_KEY_PROOF_GROUP, to_json(&proof)), (API_KEY_TERMS_GROUP, to_json(&ApiKeyTerms::default()))];
-        let edit = RecordEdit { id: made.id.record_id(), kind: RecordKind::API_KEY, author: "bench".into(), groups, end: false };
-        let record = replica.prepare_edit(edit, &"a".into(), wall).expect("it may be written");
+        let proof = made.to_proof(
+            client.as_str().into(),
+            client_record_id(&client, 0),
+            "live".into(),
+            wall,
+        );
+        let groups = vec![
+            (API_KEY_PROOF_GROUP, to_json(&proof)),
+            (API_KEY_TERMS_GROUP, to_json(&ApiKeyTerms::default())),
+        ];
+        let edit = RecordEdit {
+            id: made.id.record_id(),
+            kind: RecordKind::API_KEY,
+            author: "bench".into(),
+            groups,
+            end: false,
+        };
+        let record = replica
+            .prepare_edit(edit, &"a".into(), wall)
+            .expect("it may be written");
         records.push(replica.merge(record, wall).expect("its own record").record);
         secrets.push(made.secret);
     }
@@ -69,7 +112,13 @@ fn main() {
     let alone = |name: &str, ask: &dyn Fn(usize)| {
         let times = (0..BATCHES).map(|turn| {
             let number = turn * 7_919 % ids.len();
-            black_box(others.iter().step_by(64).map(|byte| u64::from(*byte)).sum::<u64>());
+            black_box(
+                others
+                    .iter()
+                    .step_by(64)
+                    .map(|byte| u64::from(*byte))
+                    .sum::<u64>(),
+            );
             let begun = Instant::now();
             ask(number);
             begun.elapsed().as_nanos() as f64
@@ -77,8 +126,16 @@ fn main() {
         print(name, times.collect());
     };
     alone("reading the clock", &|_| ());
-    alone("found by its id, alone", &|number| drop(black_box(keys.get(ids[number]))));
-    measure("found by its id", BATCHES, &ids, |id| *id, |id| drop(black_box(keys.get(*id))));
+    alone("found by its id, alone", &|number| {
+        drop(black_box(keys.get(ids[number])))
+    });
+    measure(
+        "found by its id",
+        BATCHES,
+        &ids,
+        |id| *id,
+        |id| drop(black_box(keys.get(*id))),
+    );
 
     let text = |number: usize| secrets[number].reveal().to_string();
     let other = |number: usize| {
@@ -96,8 +153,14 @@ fn main() {
     ];
     for (name, make) in cases {
         let shown: Vec<String> = (0..secrets.len()).step_by(7).map(make).collect();
-        let count = if name.ends_with("at first") { shown.len() / BATCH } else { BATCHES };
-        measure(name, count, &shown, String::clone, |shown| _ = black_box(keys.authenticate(shown.as_bytes(), wall)));
+        let count = if name.ends_with("at first") {
+            shown.len() / BATCH
+        } else {
+            BATCHES
+        };
+        measure(name, count, &shown, String::clone, |shown| {
+            _ = black_box(keys.authenticate(shown.as_bytes(), wall))
+        });
     }
 }
 
@@ -123,5 +186,9 @@ fn measure<T, U>(name: &str, count: usize, all: &[T], take: impl Fn(&T) -> U, as
 
 fn print(name: &str, mut nanos: Vec<f64>) {
     nanos.sort_by(f64::total_cmp);
-    println!("{name:<22} median {:6.0} ns   p99 {:6.0} ns", nanos[nanos.len() / 2], nanos[nanos.len() * 99 / 100]);
+    println!(
+        "{name:<22} median {:6.0} ns   p99 {:6.0} ns",
+        nanos[nanos.len() / 2],
+        nanos[nanos.len() * 99 / 100]
+    );
 }

@@ -151,7 +151,10 @@ impl Limiter {
 
     /// How long `key`'s bucket takes to be full, as far as this node knows.
     pub fn time_to_full(&self, key: KeyHash, now: Instant) -> Duration {
-        let debt = self.table.find(key).and_then(|cell| cell.debt(key, self.clock.ticks(now)));
+        let debt = self
+            .table
+            .find(key)
+            .and_then(|cell| cell.debt(key, self.clock.ticks(now)));
         bucket::duration(debt.unwrap_or_default())
     }
 
@@ -162,7 +165,10 @@ impl Limiter {
             return self.quota_usage(policy, key);
         }
         let cell = self.table.find(key)?;
-        Some(KeyUsage { admitted: cell.admitted(), offered: cell.offered() })
+        Some(KeyUsage {
+            admitted: cell.admitted(),
+            offered: cell.offered(),
+        })
     }
 
     /// Frees the token buckets (cells) of keys that have been idle for a second, in one of the [`SHARDS`]. Each call visits a bounded
@@ -180,12 +186,21 @@ impl Limiter {
     pub fn memory(&self) -> LimiterMemory {
         let mut memory = self.table.memory();
         let registry = self.registry();
-        memory.bytes += registry.states.values().filter_map(Weak::upgrade).map(|state| state.bytes()).sum::<usize>();
+        memory.bytes += registry
+            .states
+            .values()
+            .filter_map(Weak::upgrade)
+            .map(|state| state.bytes())
+            .sum::<usize>();
         memory
     }
 
     fn table_of(&self, policy: &LimitPolicy) -> &CellTable {
-        if policy.is_quota() { &self.quotas.table } else { &self.table }
+        if policy.is_quota() {
+            &self.quotas.table
+        } else {
+            &self.table
+        }
     }
 
     fn registry(&self) -> MutexGuard<'_, LimitRegistry> {
@@ -195,7 +210,11 @@ impl Limiter {
 
 impl LimitCheck<'_> {
     fn report_request(&self) -> ReportRequest {
-        ReportRequest { key: self.key, limit: self.policy.state().number(), quota: self.policy.is_quota() }
+        ReportRequest {
+            key: self.key,
+            limit: self.policy.state().number(),
+            quota: self.policy.is_quota(),
+        }
     }
 }
 

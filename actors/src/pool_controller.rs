@@ -83,11 +83,19 @@ pub struct ReapCriteria {
 
 impl ReapCriteria {
     /// Matches all idle connections.
-    pub const ALL: Self = Self { idle_max: Duration::ZERO, age_max: Duration::ZERO, old_max: usize::MAX };
+    pub const ALL: Self = Self {
+        idle_max: Duration::ZERO,
+        age_max: Duration::ZERO,
+        old_max: usize::MAX,
+    };
 
     /// Returns the criteria that select the idle connections which exceed the policy's idle time or maximum age.
     pub fn of(policy: &PoolPolicy) -> Self {
-        Self { idle_max: policy.idle, age_max: policy.age_max, old_max: usize::MAX }
+        Self {
+            idle_max: policy.idle,
+            age_max: policy.age_max,
+            old_max: usize::MAX,
+        }
     }
 
     /// Whether to close an idle connection. Call it first for those that have been idle longest.
@@ -168,7 +176,8 @@ impl PoolController {
         if now.saturating_duration_since(self.requested_at) >= OPENING_MAX {
             self.opening = 0;
         }
-        let is_unused = has_no_requests && observation.open + observation.waiting + self.opening + self.target() == 0;
+        let is_unused = has_no_requests
+            && observation.open + observation.waiting + self.opening + self.target() == 0;
         self.unused_since = is_unused.then(|| self.unused_since.unwrap_or(now));
         match self.phase {
             PoolPhase::Serving => {
@@ -176,7 +185,9 @@ impl PoolController {
                 self.open(now);
             }
             PoolPhase::Draining { .. } if observation.open == 0 => self.phase = PoolPhase::Gone,
-            PoolPhase::Draining { until } if until <= now => self.effects.push(PoolEffect::CloseAll),
+            PoolPhase::Draining { until } if until <= now => {
+                self.effects.push(PoolEffect::CloseAll)
+            }
             PoolPhase::Draining { .. } => self.effects.push(PoolEffect::Reap(ReapCriteria::ALL)),
             // A request opened a connection before it learned that the endpoint was removed.
             PoolPhase::Gone if observation.open > 0 => self.effects.push(PoolEffect::CloseAll),
@@ -188,7 +199,10 @@ impl PoolController {
     /// replaced at once.
     pub fn reaped(&mut self, observation: PoolObservation, now: Instant) {
         if self.phase == PoolPhase::Serving {
-            self.observation = PoolObservation { lost: self.observation.lost, ..observation };
+            self.observation = PoolObservation {
+                lost: self.observation.lost,
+                ..observation
+            };
             self.open(now);
         }
     }
@@ -214,12 +228,18 @@ impl PoolController {
     pub fn deadline(&self) -> Option<Instant> {
         let next_observation = self.observed_at + OBSERVE_INTERVAL;
         match self.phase {
-            PoolPhase::Serving if self.unused_since.is_some_and(|since| since + REST_AFTER <= self.observed_at) => {
+            PoolPhase::Serving
+                if self
+                    .unused_since
+                    .is_some_and(|since| since + REST_AFTER <= self.observed_at) =>
+            {
                 Some(self.observed_at + RESTING_INTERVAL)
             }
             PoolPhase::Serving => Some(next_observation),
             // There is an observation exactly at the end of the drain time, and then at the usual interval.
-            PoolPhase::Draining { until } if self.observed_at < until => Some(next_observation.min(until)),
+            PoolPhase::Draining { until } if self.observed_at < until => {
+                Some(next_observation.min(until))
+            }
             PoolPhase::Draining { .. } => Some(next_observation),
             PoolPhase::Gone => None,
         }
@@ -229,12 +249,15 @@ impl PoolController {
     pub fn retire(&mut self, now: Instant) {
         let until = now + self.policy.drain;
         if let PoolPhase::Draining { until: before } = self.phase {
-            self.phase = PoolPhase::Draining { until: before.min(until) };
+            self.phase = PoolPhase::Draining {
+                until: before.min(until),
+            };
         }
         if self.phase == PoolPhase::Serving {
             self.phase = PoolPhase::Draining { until };
             self.opening = 0;
-            self.effects.retain(|effect| !matches!(effect, PoolEffect::Open(_)));
+            self.effects
+                .retain(|effect| !matches!(effect, PoolEffect::Open(_)));
             self.effects.push(PoolEffect::Reap(ReapCriteria::ALL));
         }
     }
@@ -264,13 +287,22 @@ impl PoolController {
     }
 
     pub fn sizes(&self) -> PoolSizes {
-        PoolSizes { observation: self.observation, target: self.target(), opening: self.opening, failures: self.failures }
+        PoolSizes {
+            observation: self.observation,
+            target: self.target(),
+            opening: self.opening,
+            failures: self.failures,
+        }
     }
 
     /// Returns how many connections to keep open. It is no more than the `warm` setting, because some servers tie up a thread for each
     /// connection until its first request comes.
     fn target(&self) -> usize {
-        if self.phase == PoolPhase::Serving { self.policy.warm.min(self.policy.max_connections) } else { 0 }
+        if self.phase == PoolPhase::Serving {
+            self.policy.warm.min(self.policy.max_connections)
+        } else {
+            0
+        }
     }
 
     fn reap(&mut self, lost: u64) {
@@ -280,14 +312,27 @@ impl PoolController {
         // The endpoint was restarted, or a device in between has dropped the connections silently. Those that were not
         // used since the last observation may be dead as well, and each would cost a request an attempt.
         let is_suspect = lost >= LOST_MIN && 4 * lost >= self.observation.idle as u64;
-        let idle_max = if is_suspect { self.policy.idle.min(OBSERVE_INTERVAL) } else { self.policy.idle };
+        let idle_max = if is_suspect {
+            self.policy.idle.min(OBSERVE_INTERVAL)
+        } else {
+            self.policy.idle
+        };
         let old_max = (self.observation.open / OLD_DIVISOR).max(1);
-        self.effects.push(PoolEffect::Reap(ReapCriteria { idle_max, age_max: self.policy.age_max, old_max }));
+        self.effects.push(PoolEffect::Reap(ReapCriteria {
+            idle_max,
+            age_max: self.policy.age_max,
+            old_max,
+        }));
     }
 
     fn open(&mut self, now: Instant) {
-        let missing = self.target().saturating_sub(self.observation.open + self.opening);
-        let room = self.policy.max_idle.saturating_sub(self.observation.idle + self.opening);
+        let missing = self
+            .target()
+            .saturating_sub(self.observation.open + self.opening);
+        let room = self
+            .policy
+            .max_idle
+            .saturating_sub(self.observation.idle + self.opening);
         // After failures one attempt is enough to find out whether the endpoint accepts connections again.
         let max = if self.failures == 0 { OPEN_MAX } else { 1 };
         let opens = missing.min(room).min(max);

@@ -22,15 +22,23 @@ mod verdict;
 
 pub use self::{
     actor::{REST_AFTER, ServiceCommand, ServiceEnvironment, child},
-    balancer::{Balancer, BalancerTarget, EndpointRank, LEVELS_MAX, LevelAllocator, LevelCapacity, LevelShares, TriedEndpoints},
+    balancer::{
+        Balancer, BalancerTarget, EndpointRank, LEVELS_MAX, LevelAllocator, LevelCapacity,
+        LevelShares, TriedEndpoints,
+    },
     breaker::{Breaker, BreakerRefusal, Permit, pick_and_admit},
     endpoint_drain::{DrainCommand, DrainError, DrainResult},
     endpoint_state::{EndpointState, InFlightRequest, RequestCounts},
     health_probes::{DueProbe, EndpointHealth, HealthChange, ProbeError, ProbeReply},
     outlier::OutlierDetector,
     retry_budget::RetryBudget,
-    service_state::{EndpointSet, NameResolution, Prober, ServiceCounters, ServiceEndpoint, ServiceState},
-    verdict::{EndpointFailure, EndpointReport, EndpointVerdict, GrpcFailure, LastError, ServiceReport, VerdictReason},
+    service_state::{
+        EndpointSet, NameResolution, Prober, ServiceCounters, ServiceEndpoint, ServiceState,
+    },
+    verdict::{
+        EndpointFailure, EndpointReport, EndpointVerdict, GrpcFailure, LastError, ServiceReport,
+        VerdictReason,
+    },
 };
 
 #[cfg(test)]

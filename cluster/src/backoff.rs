@@ -15,7 +15,9 @@ pub fn backoff(attempt: u32, chance: u64, min: Duration, max: Duration) -> Durat
 
 /// `first × 2^times`, at most `max`.
 pub fn doubled(first: Duration, times: u32, max: Duration) -> Duration {
-    first.saturating_mul(1u32.checked_shl(times).unwrap_or(u32::MAX)).min(max)
+    first
+        .saturating_mul(1u32.checked_shl(times).unwrap_or(u32::MAX))
+        .min(max)
 }
 
 /// A delay that doubles each time it is used, from `first` up to `max`.
@@ -28,7 +30,11 @@ pub struct Backoff {
 
 impl Backoff {
     pub const fn new(first: Duration, max: Duration) -> Self {
-        Self { first, max, doublings: 0 }
+        Self {
+            first,
+            max,
+            doublings: 0,
+        }
     }
 
     pub fn next_delay(&mut self) -> Duration {
@@ -61,7 +67,11 @@ mod tests {
 
     fn check(attempt: u32, chance: u64, expected: u64) {
         let (min, max) = (Duration::from_millis(25), Duration::from_millis(250));
-        assert_eq!(backoff(attempt, chance, min, max).as_millis() as u64, expected, "attempt {attempt}, chance {chance:x}");
+        assert_eq!(
+            backoff(attempt, chance, min, max).as_millis() as u64,
+            expected,
+            "attempt {attempt}, chance {chance:x}"
+        );
     }
 
     #[test]
@@ -84,25 +94,44 @@ mod tests {
     fn a_delay_doubles_up_to_its_maximum_until_it_is_reset() {
         let mut delays = DELAYS;
         let millis: Vec<u128> = (0..9).map(|_| delays.next_delay().as_millis()).collect();
-        assert_eq!(millis, [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
+        assert_eq!(
+            millis,
+            [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]
+        );
         delays.reset();
         assert_eq!(delays.next_delay().as_millis(), 100);
         delays.skip_to_max();
-        assert_eq!([delays.next_delay().as_millis(), delays.next_delay().as_millis()], [10_000; 2]);
+        assert_eq!(
+            [
+                delays.next_delay().as_millis(),
+                delays.next_delay().as_millis()
+            ],
+            [10_000; 2]
+        );
     }
 
     proptest! {
         #[test]
-        fn jitter_leaves_between_half_of_the_delay_and_all_of_it(chances in prop::collection::vec(any::<u64>(), 1..20)) {
+        fn jitter_leaves_between_half_of_the_delay_and_all_of_it(
+            chances in prop::collection::vec(any::<u64>(), 1..20),
+        ) {
             let (mut plain, mut random) = (DELAYS, DELAYS);
             for chance in chances {
                 let (due, wait) = (plain.next_delay(), random.next_delay_with_jitter(chance));
-                prop_assert!(due / 2 <= wait && wait <= due, "{wait:?} where {due:?} is due");
+                prop_assert!(
+                    due / 2 <= wait && wait <= due,
+                    "{wait:?} where {due:?} is due"
+                );
             }
         }
 
         #[test]
-        fn the_wait_stays_between_its_bounds(attempt: u32, chance: u64, min in 0..10_000u64, max in 0..10_000u64) {
+        fn the_wait_stays_between_its_bounds(
+            attempt: u32,
+            chance: u64,
+            min in 0..10_000u64,
+            max in 0..10_000u64,
+        ) {
             let (min, max) = (Duration::from_millis(min), Duration::from_millis(max));
             let wait = backoff(attempt, chance, min, max);
             prop_assert!(wait >= min && wait <= max.max(min));

@@ -52,7 +52,11 @@ pub struct BanTime {
 impl BanKeeper {
     /// Creates a node's ban state. `id` is a random number that identifies it to peers.
     pub fn new(id: u64, now: Instant) -> Self {
-        Self { counts: StrikeCounts::new(now), strikes: StrikeExchange::new(id, now), tables: TableExchange::new(id) }
+        Self {
+            counts: StrikeCounts::new(now),
+            strikes: StrikeExchange::new(id, now),
+            tables: TableExchange::new(id),
+        }
     }
 
     /// Counts a strike: a response of this node that matches a ban rule. Returns whether the caller has to be banned now.
@@ -63,7 +67,13 @@ impl BanKeeper {
 
     /// Lifts the bans of a network or client, and forgets its strikes (responses that match a ban rule). Returns how many bans were in
     /// effect, or `None` if the table is too full to record that they were lifted.
-    pub fn lift(&mut self, table: &mut BanTable, subject: &BanSubject, rules: &[Arc<BanRule>], now: Instant) -> Option<usize> {
+    pub fn lift(
+        &mut self,
+        table: &mut BanTable,
+        subject: &BanSubject,
+        rules: &[Arc<BanRule>],
+        now: Instant,
+    ) -> Option<usize> {
         let keys = table.keys_of(subject, rules);
         for key in &keys {
             self.counts.forget(key);
@@ -78,7 +88,12 @@ impl BanKeeper {
     }
 
     /// Returns the next messages with changes of the ban table for `peers`, which are all peers that the node has a link to.
-    pub fn take_changes(&mut self, table: &BanTable, peers: &[Arc<str>], now: Instant) -> Vec<(Arc<str>, BanMessage)> {
+    pub fn take_changes(
+        &mut self,
+        table: &BanTable,
+        peers: &[Arc<str>],
+        now: Instant,
+    ) -> Vec<(Arc<str>, BanMessage)> {
         self.tables.take(table, peers, now)
     }
 
@@ -97,24 +112,52 @@ impl BanKeeper {
         let now = time.now;
         match message {
             BanMessage::Strikes(batch) => {
-                let Some(age) = self.strikes.hear(&batch, now) else { return Received::default() };
+                let Some(age) = self.strikes.hear(&batch, now) else {
+                    return Received::default();
+                };
                 for (key, count) in &batch.strikes {
-                    let Some(rule) = rules.iter().find(|rule| key.rule.as_ref() == Some(&rule.name)) else { continue };
-                    if table.counts_strikes(key, age, now) && self.counts.add(rule, key, *count, age, now) {
+                    let Some(rule) = rules
+                        .iter()
+                        .find(|rule| key.rule.as_ref() == Some(&rule.name))
+                    else {
+                        continue;
+                    };
+                    if table.counts_strikes(key, age, now)
+                        && self.counts.add(rule, key, *count, age, now)
+                    {
                         table.ban_by_rule(key.clone(), rule.duration, time);
                     }
                 }
                 let relay = Relay::of(&batch, is_of_other_region);
-                Received { reply: None, relay: relay.map(|to| (to, BanMessage::Strikes(StrikeBatch { has_crossed: true, ..batch }))) }
+                Received {
+                    reply: None,
+                    relay: relay.map(|to| {
+                        (
+                            to,
+                            BanMessage::Strikes(StrikeBatch {
+                                has_crossed: true,
+                                ..batch
+                            }),
+                        )
+                    }),
+                }
             }
-            BanMessage::Changes { table: id, after, upto, bans } => {
+            BanMessage::Changes {
+                table: id,
+                after,
+                upto,
+                bans,
+            } => {
                 for ban in bans {
                     let key = ban.key.clone();
                     if table.merge(ban, now) {
                         self.counts.forget(&key);
                     }
                 }
-                Received { reply: self.tables.hear(peer, id, after, upto), relay: None }
+                Received {
+                    reply: self.tables.hear(peer, id, after, upto),
+                    relay: None,
+                }
             }
             BanMessage::Resend { table: id, after } => {
                 self.tables.go_back(peer, id, after);

@@ -20,7 +20,10 @@ pub enum DnsRecordType {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DnsResponse {
     /// The DNS records that were found. `ttl` is the smallest time to live of all records, including aliases.
-    Records { records: Vec<DnsRecord>, ttl: Duration },
+    Records {
+        records: Vec<DnsRecord>,
+        ttl: Duration,
+    },
     /// The resolver knows that there is no such record: NXDOMAIN, or no record of this type.
     NotFound(DnsNotFound),
     /// SERVFAIL, REFUSED, a timeout or a malformed response: nothing is known about the name.

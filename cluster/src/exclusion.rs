@@ -57,14 +57,26 @@ impl Exclusions {
         self.expire(now);
         // Without a name, the peer has not shown a certificate of this cluster.
         let Some(name) = &refusal.node else { return };
-        if !(matches!(refusal.reason, Reason::Secrets | Reason::Generation | Reason::Outdated)
-            || refusal.reason == Reason::Name && **name == *me)
+        if !(matches!(
+            refusal.reason,
+            Reason::Secrets | Reason::Generation | Reason::Outdated
+        ) || refusal.reason == Reason::Name && **name == *me)
         {
             return;
         }
-        let first_at = self.refusals.remove(name).map_or(now, |known| known.first_at);
+        let first_at = self
+            .refusals
+            .remove(name)
+            .map_or(now, |known| known.first_at);
         if self.refusals.len() < PEERS_MAX {
-            self.refusals.insert(Arc::clone(name), RepeatedRefusal { latest: refusal.clone(), first_at, latest_at: now });
+            self.refusals.insert(
+                Arc::clone(name),
+                RepeatedRefusal {
+                    latest: refusal.clone(),
+                    first_at,
+                    latest_at: now,
+                },
+            );
         }
     }
 
@@ -76,11 +88,19 @@ impl Exclusions {
 
     /// Describes the side of this node while it is ready.
     pub fn side(&self, view: &ClusterView, has_links: bool) -> Side {
-        if self.has_given_way { Side { members: 1, oldest: u64::MAX } } else { side_of(view, has_links) }
+        if self.has_given_way {
+            Side {
+                members: 1,
+                oldest: u64::MAX,
+            }
+        } else {
+            side_of(view, has_links)
+        }
     }
 
     pub fn expire(&mut self, now: Instant) {
-        self.refusals.retain(|_, refusal| now < refusal.latest_at + REMEMBERED_FOR);
+        self.refusals
+            .retain(|_, refusal| now < refusal.latest_at + REMEMBERED_FOR);
     }
 
     pub fn is_empty(&self) -> bool {
@@ -91,21 +111,37 @@ impl Exclusions {
     pub fn of_this_node(&mut self, view: &ClusterView, has_links: bool) -> Option<&LinkRefusal> {
         let own = self.side(view, has_links);
         // A peer cannot claim more members than this node has heard of.
-        let known = view.members.values().filter_map(Member::gone_since).count().max(self.refusals.len());
+        let known = view
+            .members
+            .values()
+            .filter_map(Member::gone_since)
+            .count()
+            .max(self.refusals.len());
         let gives_way = |name: &Arc<str>, refusal: &LinkRefusal| {
             let is_apart = !has_links || !view.members.get(name).is_some_and(Member::is_alive);
             let is_outranked = |side: Side| {
-                known >= own.members as usize && (side.members, Reverse(side.oldest), name) > (own.members, Reverse(own.oldest), &view.me)
+                known >= own.members as usize
+                    && (side.members, Reverse(side.oldest), name)
+                        > (own.members, Reverse(own.oldest), &view.me)
             };
             match refusal.reason {
-                Reason::Outdated => refusal.by_us && refusal.side.is_some_and(|side| side.members >= own.members),
+                Reason::Outdated => {
+                    refusal.by_us && refusal.side.is_some_and(|side| side.members >= own.members)
+                }
                 Reason::Generation if refusal.by_us => false,
-                Reason::Generation if !has_links => refusal.side.is_none_or(|side| side.members > 0),
-                Reason::Generation | Reason::Secrets => is_apart && refusal.side.is_some_and(is_outranked),
+                Reason::Generation if !has_links => {
+                    refusal.side.is_none_or(|side| side.members > 0)
+                }
+                Reason::Generation | Reason::Secrets => {
+                    is_apart && refusal.side.is_some_and(is_outranked)
+                }
                 _ => false,
             }
         };
-        let mut counted = self.refusals.iter().filter(|(_, refusal)| refusal.is_lasting() || !self.was_linked);
+        let mut counted = self
+            .refusals
+            .iter()
+            .filter(|(_, refusal)| refusal.is_lasting() || !self.was_linked);
         let found = counted.find(|(name, refusal)| gives_way(name, &refusal.latest));
         self.has_given_way |= found.is_some();
         found.map(|(_, refusal)| &refusal.latest)
@@ -115,8 +151,17 @@ impl Exclusions {
     pub fn of_others(&self, view: &ClusterView) -> Vec<RefusedNode> {
         let refused = |(name, RepeatedRefusal { latest, .. }): (&Arc<str>, &RepeatedRefusal)| {
             let is_twin = !matches!(latest.reason, Reason::Secrets | Reason::Outdated);
-            let is_outside = if is_twin { latest.by_us || *name == view.me } else { !view.members.get(name).is_some_and(Member::is_alive) };
-            is_outside.then(|| RefusedNode { name: Arc::clone(name), address: latest.address.ip(), is_twin, why: latest.message.clone() })
+            let is_outside = if is_twin {
+                latest.by_us || *name == view.me
+            } else {
+                !view.members.get(name).is_some_and(Member::is_alive)
+            };
+            is_outside.then(|| RefusedNode {
+                name: Arc::clone(name),
+                address: latest.address.ip(),
+                is_twin,
+                why: latest.message.clone(),
+            })
         };
         self.refusals.iter().filter_map(refused).collect()
     }
@@ -130,9 +175,18 @@ impl RepeatedRefusal {
 
 /// Without links a node is alone, whatever its view still says.
 fn side_of(view: &ClusterView, has_links: bool) -> Side {
-    let members = || view.alive().filter(|member| has_links || member.name == view.me);
-    let oldest = members().map(|member| member.generation).min().unwrap_or(u64::MAX);
-    Side { members: u32::try_from(members().count().max(1)).unwrap_or(u32::MAX), oldest }
+    let members = || {
+        view.alive()
+            .filter(|member| has_links || member.name == view.me)
+    };
+    let oldest = members()
+        .map(|member| member.generation)
+        .min()
+        .unwrap_or(u64::MAX);
+    Side {
+        members: u32::try_from(members().count().max(1)).unwrap_or(u32::MAX),
+        oldest,
+    }
 }
 
 #[cfg(test)]

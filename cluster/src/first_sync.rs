@@ -36,7 +36,12 @@ pub enum FirstSyncStep {
 
 /// Decides from the states of this node and of those that have answered it.
 pub fn next_step(states: &BTreeMap<Arc<str>, RecordState>) -> FirstSyncStep {
-    let in_state = |wanted: RecordState| states.iter().filter(move |(_, state)| **state == wanted).map(|(name, _)| Arc::clone(name));
+    let in_state = |wanted: RecordState| {
+        states
+            .iter()
+            .filter(move |(_, state)| **state == wanted)
+            .map(|(name, _)| Arc::clone(name))
+    };
     let holders: Vec<_> = in_state(RecordState::Complete).collect();
     if !holders.is_empty() {
         return FirstSyncStep::Fetch(holders);
@@ -47,10 +52,19 @@ pub fn next_step(states: &BTreeMap<Arc<str>, RecordState>) -> FirstSyncStep {
     let mut unanswered = BTreeSet::new();
     for state in states.values() {
         if let RecordState::New(named) = state {
-            unanswered.extend(named.iter().filter(|name| !states.contains_key(*name)).cloned());
+            unanswered.extend(
+                named
+                    .iter()
+                    .filter(|name| !states.contains_key(*name))
+                    .cloned(),
+            );
         }
     }
-    if unanswered.is_empty() { FirstSyncStep::StartEmpty } else { FirstSyncStep::Ask(unanswered.into_iter().collect()) }
+    if unanswered.is_empty() {
+        FirstSyncStep::StartEmpty
+    } else {
+        FirstSyncStep::Ask(unanswered.into_iter().collect())
+    }
 }
 
 #[cfg(test)]
@@ -63,7 +77,13 @@ mod tests {
 
     /// The nodes are called `a`, `b` and `c`.
     fn step(states: &[RecordState]) -> FirstSyncStep {
-        next_step(&["a", "b", "c"].map(Arc::from).into_iter().zip(states.iter().cloned()).collect())
+        next_step(
+            &["a", "b", "c"]
+                .map(Arc::from)
+                .into_iter()
+                .zip(states.iter().cloned())
+                .collect(),
+        )
     }
 
     #[test]
@@ -81,6 +101,9 @@ mod tests {
 
     #[test]
     fn one_node_with_the_records_is_enough() {
-        assert_eq!(step(&[Seeking, new("d"), Complete]), Fetch(vec!["c".into()]));
+        assert_eq!(
+            step(&[Seeking, new("d"), Complete]),
+            Fetch(vec!["c".into()])
+        );
     }
 }

@@ -170,7 +170,12 @@ pub struct Gossip {
 }
 
 impl Gossip {
-    pub fn new(world: Arc<dyn World>, transport: Arc<dyn GossipTransport>, me: GossipIdentity, info: MemberInfo) -> Self {
+    pub fn new(
+        world: Arc<dyn World>,
+        transport: Arc<dyn GossipTransport>,
+        me: GossipIdentity,
+        info: MemberInfo,
+    ) -> Self {
         let address = info.address;
         let region = Arc::clone(&info.region);
         let view_builder = ViewBuilder::new(Arc::clone(&me.node), me.generation, info);
@@ -208,8 +213,12 @@ impl Gossip {
             };
             if let Some(conflict) = step.conflict {
                 return match conflict {
-                    IdentityConflict::Superseded { generation, alive } => GossipEndReason::Superseded { generation, alive },
-                    IdentityConflict::Forgotten { generation } => GossipEndReason::Forgotten { generation },
+                    IdentityConflict::Superseded { generation, alive } => {
+                        GossipEndReason::Superseded { generation, alive }
+                    }
+                    IdentityConflict::Forgotten { generation } => {
+                        GossipEndReason::Forgotten { generation }
+                    }
                 };
             }
             if step.changed {
@@ -246,7 +255,10 @@ impl Gossip {
             return;
         }
         self.traffic.idle();
-        if ring == RingScope::World && from.region != self.region && lock(&self.view_builder).record_contact(&from.region) {
+        if ring == RingScope::World
+            && from.region != self.region
+            && lock(&self.view_builder).record_contact(&from.region)
+        {
             self.wake.notify_one();
         }
     }
@@ -302,7 +314,11 @@ impl Gossip {
     fn id(&self) -> IncarnationId {
         let turn = self.turn.fetch_add(1, Relaxed) & ((1 << ENTRY_COUNT_BITS) - 1);
         let incarnation = self.generation.load(Relaxed) << ENTRY_COUNT_BITS | turn;
-        IncarnationId { name: Arc::clone(&self.me.node), incarnation, address: self.address }
+        IncarnationId {
+            name: Arc::clone(&self.me.node),
+            incarnation,
+            address: self.address,
+        }
     }
 
     async fn open(&self, ring: RingScope, id: &IncarnationId) -> Result<OpenRing, String> {
@@ -371,19 +387,40 @@ impl<'a> OpenRings<'a> {
         let mut view_builder = lock(&gossip.view_builder);
         view_builder.leaves_world();
         view_builder.enters_region(id, gossip.world.now());
-        Ok(Self { gossip, region, world: None, left: false })
+        Ok(Self {
+            gossip,
+            region,
+            world: None,
+            left: false,
+        })
     }
 
     /// Updates the member table of each gossip group from the state of chitchat, the gossip library.
     async fn look(&self, gossip: &Gossip) {
         let now = gossip.world.now();
-        self.region.look(&gossip.view_builder, |view_builder| &mut view_builder.region, now).await;
+        self.region
+            .look(
+                &gossip.view_builder,
+                |view_builder| &mut view_builder.region,
+                now,
+            )
+            .await;
         if let Some(world) = &self.world {
-            world.look(&gossip.view_builder, |view_builder| &mut view_builder.world, now).await;
+            world
+                .look(
+                    &gossip.view_builder,
+                    |view_builder| &mut view_builder.world,
+                    now,
+                )
+                .await;
         }
     }
 
-    async fn follow(&mut self, gossip: &Gossip, step: view_builder::GossipActions) -> Result<(), String> {
+    async fn follow(
+        &mut self,
+        gossip: &Gossip,
+        step: view_builder::GossipActions,
+    ) -> Result<(), String> {
         let leaves = lock(&gossip.view_builder).info().state == MemberState::Left;
         // The announcement that this node leaves does not wait for the next interval.
         let hurry = leaves && !std::mem::replace(&mut self.left, leaves);
@@ -416,7 +453,11 @@ impl<'a> OpenRings<'a> {
     }
 
     fn are_forged(&self) -> bool {
-        self.region.channel().is_forged() || self.world.as_ref().is_some_and(|world| world.channel().is_forged())
+        self.region.channel().is_forged()
+            || self
+                .world
+                .as_ref()
+                .is_some_and(|world| world.channel().is_forged())
     }
 
     /// Waits until the task of one of the joined gossip groups ends, and returns the reason.

@@ -27,7 +27,9 @@ impl ServiceHealth {
 
 /// Computes what a region reports from the reports of its members: for each service the lower median by usable share.
 /// Members that do not know the service are left out.
-pub fn region_health<'a>(members: impl Iterator<Item = &'a BTreeMap<Arc<str>, ServiceHealth>>) -> BTreeMap<Arc<str>, ServiceHealth> {
+pub fn region_health<'a>(
+    members: impl Iterator<Item = &'a BTreeMap<Arc<str>, ServiceHealth>>,
+) -> BTreeMap<Arc<str>, ServiceHealth> {
     let mut reports: BTreeMap<&Arc<str>, Vec<ServiceHealth>> = BTreeMap::new();
     for (service, summary) in members.flatten() {
         reports.entry(service).or_default().push(*summary);
@@ -41,8 +43,14 @@ pub fn region_health<'a>(members: impl Iterator<Item = &'a BTreeMap<Arc<str>, Se
 
 /// Returns the regions to which requests for a service may go when this node finds all local endpoints unusable: those
 /// that are reachable and have usable endpoints, the largest usable share first.
-pub fn failover_regions<'a>(view: &'a ClusterView, service: &str) -> Vec<(&'a Arc<str>, ServiceHealth)> {
-    let others = view.regions.iter().filter(|(name, region)| **name != view.region && region.reachable);
+pub fn failover_regions<'a>(
+    view: &'a ClusterView,
+    service: &str,
+) -> Vec<(&'a Arc<str>, ServiceHealth)> {
+    let others = view
+        .regions
+        .iter()
+        .filter(|(name, region)| **name != view.region && region.reachable);
     let mut usable: Vec<_> = others
         .filter_map(|(name, region)| Some((name, *region.health.get(service)?)))
         .filter(|(_, summary)| summary.permille() > 0 || summary.usable > 0)
@@ -53,11 +61,22 @@ pub fn failover_regions<'a>(view: &'a ClusterView, service: &str) -> Vec<(&'a Ar
 
 /// Returns the other regions that report less than half of a service's endpoints there as usable. A region in `before`
 /// stays in the result until it reports three quarters. Regions that report nothing about the service are not in it.
-pub fn unhealthy_regions(view: &ClusterView, service: &str, before: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
-    let others = view.regions.iter().filter(|(name, region)| **name != view.region && region.reachable);
-    let reports = others.filter_map(|(name, region)| Some((name, *region.health.get(service)?))).filter(|(_, summary)| summary.total > 0);
+pub fn unhealthy_regions(
+    view: &ClusterView,
+    service: &str,
+    before: &BTreeSet<Arc<str>>,
+) -> BTreeSet<Arc<str>> {
+    let others = view
+        .regions
+        .iter()
+        .filter(|(name, region)| **name != view.region && region.reachable);
+    let reports = others
+        .filter_map(|(name, region)| Some((name, *region.health.get(service)?)))
+        .filter(|(_, summary)| summary.total > 0);
     reports
-        .filter(|(name, summary)| summary.permille() < if before.contains(*name) { 750 } else { 500 })
+        .filter(|(name, summary)| {
+            summary.permille() < if before.contains(*name) { 750 } else { 500 }
+        })
         .map(|(name, _)| Arc::clone(name))
         .collect()
 }
@@ -69,15 +88,28 @@ mod tests {
 
     /// Each word of `reports` is the report of one member: usable/total, or `-` if the member does not know the service.
     fn check(reports: &str, expected: Option<(u32, u32)>) {
-        let members: Vec<BTreeMap<Arc<str>, ServiceHealth>> = reports.split_whitespace().map(one).collect();
+        let members: Vec<BTreeMap<Arc<str>, ServiceHealth>> =
+            reports.split_whitespace().map(one).collect();
         let region = region_health(members.iter());
-        assert_eq!(region.get("shop").copied(), expected.map(|(usable, total)| ServiceHealth { usable, total }), "{reports}");
+        assert_eq!(
+            region.get("shop").copied(),
+            expected.map(|(usable, total)| ServiceHealth { usable, total }),
+            "{reports}"
+        );
     }
 
     fn one(word: &str) -> BTreeMap<Arc<str>, ServiceHealth> {
-        let Some((usable, total)) = word.split_once('/') else { return BTreeMap::new() };
+        let Some((usable, total)) = word.split_once('/') else {
+            return BTreeMap::new();
+        };
         let number = |text: &str| text.parse().expect("the case is written in numbers");
-        BTreeMap::from([("shop".into(), ServiceHealth { usable: number(usable), total: number(total) })])
+        BTreeMap::from([(
+            "shop".into(),
+            ServiceHealth {
+                usable: number(usable),
+                total: number(total),
+            },
+        )])
     }
 
     #[test]
@@ -96,8 +128,22 @@ mod tests {
     #[test]
     fn an_unhealthy_region_stays_so_until_it_reports_three_quarters() {
         let doubts = |reports: &str, reachable: bool, before: &[&str]| {
-            let region = RegionView { reachable, health: one(reports), ..RegionView::default() };
-            let regions = [("here".into(), RegionView { health: one("0/4"), ..region.clone() }), ("there".into(), region)].into();
+            let region = RegionView {
+                reachable,
+                health: one(reports),
+                ..RegionView::default()
+            };
+            let regions = [
+                (
+                    "here".into(),
+                    RegionView {
+                        health: one("0/4"),
+                        ..region.clone()
+                    },
+                ),
+                ("there".into(), region),
+            ]
+            .into();
             let view = ClusterView {
                 version: 1,
                 me: "n".into(),
@@ -108,13 +154,20 @@ mod tests {
                 losses: Default::default(),
             };
             let before = before.iter().map(|name| Arc::from(*name)).collect();
-            unhealthy_regions(&view, "shop", &before).iter().map(ToString::to_string).collect::<Vec<_>>()
+            unhealthy_regions(&view, "shop", &before)
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
         };
         assert_eq!(doubts("1/4", true, &[]), ["there"]);
         assert!(doubts("2/4", true, &[]).is_empty());
         assert_eq!(doubts("2/4", true, &["there"]), ["there"]);
         assert!(doubts("3/4", true, &["there"]).is_empty());
-        for nothing_known in [doubts("0/4", false, &["there"]), doubts("0/0", true, &["there"]), doubts("-", true, &["there"])] {
+        for nothing_known in [
+            doubts("0/4", false, &["there"]),
+            doubts("0/0", true, &["there"]),
+            doubts("-", true, &["there"]),
+        ] {
             assert!(nothing_known.is_empty());
         }
     }
@@ -132,7 +185,16 @@ mod tests {
         ];
         let regions = regions
             .into_iter()
-            .map(|(name, (reachable, health))| (Arc::from(name), RegionView { reachable, health, ..RegionView::default() }))
+            .map(|(name, (reachable, health))| {
+                (
+                    Arc::from(name),
+                    RegionView {
+                        reachable,
+                        health,
+                        ..RegionView::default()
+                    },
+                )
+            })
             .collect();
         let view = ClusterView {
             version: 1,
@@ -143,7 +205,10 @@ mod tests {
             rows: BTreeMap::new(),
             losses: Default::default(),
         };
-        let names: Vec<&str> = failover_regions(&view, "shop").into_iter().map(|(name, _)| &**name).collect();
+        let names: Vec<&str> = failover_regions(&view, "shop")
+            .into_iter()
+            .map(|(name, _)| &**name)
+            .collect();
         assert_eq!(names, ["well", "half"]);
         assert!(failover_regions(&view, "unheard").is_empty());
     }

@@ -31,7 +31,12 @@ impl Hlc {
 
     pub fn at(wall: SystemTime) -> Self {
         let millis = unix_time(wall).as_millis();
-        Self(u64::try_from(millis).unwrap_or(u64::MAX).min(u64::MAX >> COUNTER) << COUNTER)
+        Self(
+            u64::try_from(millis)
+                .unwrap_or(u64::MAX)
+                .min(u64::MAX >> COUNTER)
+                << COUNTER,
+        )
     }
 
     pub fn wall_time(self) -> SystemTime {
@@ -80,7 +85,12 @@ mod tests {
     #[test]
     fn only_stamps_more_than_a_day_in_the_future_are_ahead() {
         let day = 24 * 60 * 60 * 1_000;
-        for (stamp, ahead) in [(0, false), (day, false), (day + 1, true), (u64::MAX >> COUNTER, true)] {
+        for (stamp, ahead) in [
+            (0, false),
+            (day, false),
+            (day + 1, true),
+            (u64::MAX >> COUNTER, true),
+        ] {
             assert_eq!(Hlc::at(wall(stamp)).is_ahead(wall(0)), ahead, "{stamp}");
         }
     }

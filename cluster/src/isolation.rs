@@ -49,13 +49,26 @@ pub enum Unreached {
 }
 
 impl IsolationState {
-    pub fn update(&mut self, view: &ClusterView, missed: MissedNodes, is_in_sync: bool, now: Instant) {
+    pub fn update(
+        &mut self,
+        view: &ClusterView,
+        missed: MissedNodes,
+        is_in_sync: bool,
+        now: Instant,
+    ) {
         if let Some(mut isolation) = Isolation::of(view, missed, self.isolation.as_ref(), now) {
             // A node that is cut off again before it has caught up is as far behind as before.
-            if let Some(before) = self.isolation.as_ref().filter(|before| before.from == isolation.from) {
+            if let Some(before) = self
+                .isolation
+                .as_ref()
+                .filter(|before| before.from == isolation.from)
+            {
                 isolation.since = isolation.since.min(before.since);
             }
-            *self = Self { isolation: Some(isolation), recovery: None };
+            *self = Self {
+                isolation: Some(isolation),
+                recovery: None,
+            };
         } else if self.isolation.is_some() {
             let (ended, in_sync_since) = self.recovery.get_or_insert((now, now));
             if !is_in_sync {
@@ -70,37 +83,72 @@ impl IsolationState {
     /// Returns from which members this node may lack changes, and those of how long a time.
     pub fn current(&self, now: Instant) -> Option<(&Unreached, Duration)> {
         let until = self.recovery.map_or(now, |(ended, _)| ended);
-        self.isolation.as_ref().map(|isolation| (&isolation.from, until.saturating_duration_since(isolation.since)))
+        self.isolation.as_ref().map(|isolation| {
+            (
+                &isolation.from,
+                until.saturating_duration_since(isolation.since),
+            )
+        })
     }
 }
 
 impl Isolation {
     /// Judges a view. `missed` counts the members of the node's previous run that it has not found, and `before` is the last result.
-    fn of(view: &ClusterView, missed: MissedNodes, before: Option<&Self>, now: Instant) -> Option<Self> {
+    fn of(
+        view: &ClusterView,
+        missed: MissedNodes,
+        before: Option<&Self>,
+        now: Instant,
+    ) -> Option<Self> {
         let lost_region = |region: &Arc<str>| {
-            let since = view.of_region(region).filter_map(Member::gone_since).max()?;
-            (!view.of_region(region).any(Member::is_alive)).then(|| Self { since, from: Unreached::Region(Arc::clone(region)) })
+            let since = view
+                .of_region(region)
+                .filter_map(Member::gone_since)
+                .max()?;
+            (!view.of_region(region).any(Member::is_alive)).then(|| Self {
+                since,
+                from: Unreached::Region(Arc::clone(region)),
+            })
         };
         let other_regions = view.regions.keys().filter(|region| **region != view.region);
-        if let Some(longest) = other_regions.filter_map(lost_region).min_by_key(|isolation| isolation.since) {
+        if let Some(longest) = other_regions
+            .filter_map(lost_region)
+            .min_by_key(|isolation| isolation.since)
+        {
             return Some(longest);
         }
         let since = before.map_or(now, |before| before.since);
         if missed.regions > 0 {
-            return Some(Self { since, from: Unreached::RememberedRegion });
+            return Some(Self {
+                since,
+                from: Unreached::RememberedRegion,
+            });
         }
         // Lost neighbours that still run reach no other region either, and so know that they are the side that is cut off.
         if view.alive().any(|member| member.info.region != view.region) {
             return None;
         }
         let live = view.live_in_region();
-        let lost = view.losses.reported.max(view.lost_neighbours().count() + missed.in_region);
+        let lost = view
+            .losses
+            .reported
+            .max(view.lost_neighbours().count() + missed.in_region);
         // After a day, a node that is alone remembers only one of its neighbours. Before that, an operator has removed the others.
         if (live, lost) == (1, 1) {
             let has_forgotten = now + FORGOTTEN_EARLIER_MAX >= since + REMEMBERED_FOR;
-            return before.filter(|before| has_forgotten && matches!(before.from, Unreached::Neighbours { .. })).cloned();
+            return before
+                .filter(|before| {
+                    has_forgotten && matches!(before.from, Unreached::Neighbours { .. })
+                })
+                .cloned();
         }
-        (lost >= live).then_some(Self { since, from: Unreached::Neighbours { lost, of: lost + live } })
+        (lost >= live).then_some(Self {
+            since,
+            from: Unreached::Neighbours {
+                lost,
+                of: lost + live,
+            },
+        })
     }
 }
 
@@ -122,9 +170,25 @@ mod tests {
 
     /// The view of `a`. Members from `x` on are in another region, capitals are gone, and `D` is presumed dead.
     fn view(members: &str, now: Instant) -> ClusterView {
-        let named: Vec<_> = members.split(' ').map(|name| (if *name.to_lowercase() < *"x" { "eu" } else { "us" }, name)).collect();
+        let named: Vec<_> = members
+            .split(' ')
+            .map(|name| {
+                (
+                    if *name.to_lowercase() < *"x" {
+                        "eu"
+                    } else {
+                        "us"
+                    },
+                    name,
+                )
+            })
+            .collect();
         let mut view = ClusterView::of("a", &named);
-        for member in view.members.values_mut().filter(|member| member.name.starts_with(char::is_uppercase)) {
+        for member in view
+            .members
+            .values_mut()
+            .filter(|member| member.name.starts_with(char::is_uppercase))
+        {
             member.liveness = MemberLiveness::Gone { since: now };
         }
         view.losses.presumed_dead.insert("D".into());
@@ -147,8 +211,17 @@ mod tests {
             ("a b c X", (0, 0), "region us"),
             ("a b x", (0, 1), "a region that it knew before its start"),
         ] {
-            let isolation = Isolation::of(&view(members, now), MissedNodes { in_region, regions }, None, now);
-            assert_eq!(isolation.map(|it| it.from.to_string()).unwrap_or_default(), expected, "{members}");
+            let isolation = Isolation::of(
+                &view(members, now),
+                MissedNodes { in_region, regions },
+                None,
+                now,
+            );
+            assert_eq!(
+                isolation.map(|it| it.from.to_string()).unwrap_or_default(),
+                expected,
+                "{members}"
+            );
         }
     }
 
@@ -164,8 +237,17 @@ mod tests {
             (73, "a x", true, None),
         ] {
             let now = start + Duration::from_secs(second);
-            state.update(&view(members, start), MissedNodes::default(), is_in_sync, now);
-            assert_eq!(state.current(now).map(|(_, lasts)| lasts.as_secs()), expected, "{second}");
+            state.update(
+                &view(members, start),
+                MissedNodes::default(),
+                is_in_sync,
+                now,
+            );
+            assert_eq!(
+                state.current(now).map(|(_, lasts)| lasts.as_secs()),
+                expected,
+                "{second}"
+            );
         }
     }
 
@@ -174,14 +256,30 @@ mod tests {
         let now = Instant::now();
         let first = Isolation::of(&view("a B C", now), MissedNodes::default(), None, now);
         assert!(first.is_some());
-        assert_eq!(Isolation::of(&view("a B", now), MissedNodes::default(), first.as_ref(), now + REMEMBERED_FOR), first);
+        assert_eq!(
+            Isolation::of(
+                &view("a B", now),
+                MissedNodes::default(),
+                first.as_ref(),
+                now + REMEMBERED_FOR
+            ),
+            first
+        );
     }
 
     #[test]
     fn a_node_is_not_cut_off_once_an_operator_has_removed_all_lost_neighbours_but_one() {
         let now = Instant::now();
         let first = Isolation::of(&view("a B C", now), MissedNodes::default(), None, now);
-        assert_eq!(Isolation::of(&view("a B", now), MissedNodes::default(), first.as_ref(), now + Duration::from_secs(60)), None);
+        assert_eq!(
+            Isolation::of(
+                &view("a B", now),
+                MissedNodes::default(),
+                first.as_ref(),
+                now + Duration::from_secs(60)
+            ),
+            None
+        );
     }
 
     #[test]
@@ -189,7 +287,12 @@ mod tests {
         let start = Instant::now();
         let later = start + Duration::from_secs(60);
         let first = Isolation::of(&view("a b E F", start), MissedNodes::default(), None, start);
-        let second = Isolation::of(&view("a B E F", later), MissedNodes::default(), first.as_ref(), later);
+        let second = Isolation::of(
+            &view("a B E F", later),
+            MissedNodes::default(),
+            first.as_ref(),
+            later,
+        );
         assert_eq!(second.map(|it| it.since), Some(start));
     }
 }

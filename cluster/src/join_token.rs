@@ -94,10 +94,20 @@ impl JoinToken {
         debug_assert!(is_dns_label(&grant.region), "a region is a label");
         signed.push(grant.region.len() as u8);
         signed.extend(grant.region.as_bytes());
-        let signature = hmac::sign(&signing(keyring, key).expect("the key in use is held"), &signed);
+        let signature = hmac::sign(
+            &signing(keyring, key).expect("the key in use is held"),
+            &signed,
+        );
         signed.extend(signature.as_ref());
-        let grant = JoinGrant { expires: UNIX_EPOCH + Duration::from_secs(unix_seconds(grant.expires)), ..grant };
-        Self { grant, key, signed: signed.into() }
+        let grant = JoinGrant {
+            expires: UNIX_EPOCH + Duration::from_secs(unix_seconds(grant.expires)),
+            ..grant
+        };
+        Self {
+            grant,
+            key,
+            signed: signed.into(),
+        }
     }
 
     /// Returns the content of the token without verifying it. A joining node needs the CA's hash from it.
@@ -106,7 +116,12 @@ impl JoinToken {
     }
 
     /// Checks the token's signature, CA and expiry, and returns what it permits.
-    pub fn verify(&self, keyring: &Keyring, authority: AuthorityHash, now: SystemTime) -> Result<&JoinGrant, JoinTokenRefusal> {
+    pub fn verify(
+        &self,
+        keyring: &Keyring,
+        authority: AuthorityHash,
+        now: SystemTime,
+    ) -> Result<&JoinGrant, JoinTokenRefusal> {
         let key = signing(keyring, self.key).ok_or(JoinTokenRefusal::UnknownKey(self.key))?;
         let (content, signature) = self.signed.split_at(self.signed.len() - SIGNATURE);
         hmac::verify(&key, content, signature).map_err(|_| JoinTokenRefusal::Forged)?;
@@ -126,18 +141,25 @@ impl JoinToken {
 }
 
 fn signing(keyring: &Keyring, id: KeyId) -> Option<hmac::Key> {
-    keyring.get(KeyPurpose::Token, id).map(|key| hmac::Key::new(hmac::HMAC_SHA256, key.bits()))
+    keyring
+        .get(KeyPurpose::Token, id)
+        .map(|key| hmac::Key::new(hmac::HMAC_SHA256, key.bits()))
 }
 
 impl FromStr for JoinToken {
     type Err = JoinTokenError;
 
     fn from_str(text: &str) -> Result<Self, JoinTokenError> {
-        let encoded = text.trim().strip_prefix(PREFIX).ok_or(JoinTokenError::NotAToken)?;
+        let encoded = text
+            .trim()
+            .strip_prefix(PREFIX)
+            .ok_or(JoinTokenError::NotAToken)?;
         if encoded.len() > LENGTH_MAX {
             return Err(JoinTokenError::NotAToken);
         }
-        let signed = BASE64.decode(encoded).map_err(|_| JoinTokenError::Incomplete)?;
+        let signed = BASE64
+            .decode(encoded)
+            .map_err(|_| JoinTokenError::Incomplete)?;
         match signed.first() {
             Some(&VERSION) => read(&signed).ok_or(JoinTokenError::Incomplete),
             Some(&other) => Err(JoinTokenError::OtherVersion(other)),
@@ -159,7 +181,9 @@ fn read(signed: &[u8]) -> Option<JoinToken> {
         _ => return None,
     };
     let (region, signature) = rest.split_at_checked(length.into())?;
-    let region = std::str::from_utf8(region).ok().filter(|region| is_dns_label(region))?;
+    let region = std::str::from_utf8(region)
+        .ok()
+        .filter(|region| is_dns_label(region))?;
     if signature.len() != SIGNATURE {
         return None;
     }
@@ -170,13 +194,22 @@ fn read(signed: &[u8]) -> Option<JoinToken> {
         role,
         expires: UNIX_EPOCH.checked_add(Duration::from_secs(u64::from_be_bytes(*expires)))?,
     };
-    Some(JoinToken { grant, key: KeyId::from_bytes(*key), signed: signed.into() })
+    Some(JoinToken {
+        grant,
+        key: KeyId::from_bytes(*key),
+        signed: signed.into(),
+    })
 }
 
 impl AuthorityHash {
     /// Computes the hash of a CA certificate in DER.
     pub fn of(certificate: &[u8]) -> Self {
-        Self(digest::digest(&digest::SHA256, certificate).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+        Self(
+            digest::digest(&digest::SHA256, certificate)
+                .as_ref()
+                .try_into()
+                .expect("SHA-256 has 32 bytes"),
+        )
     }
 }
 
@@ -202,9 +235,18 @@ impl fmt::Debug for JoinToken {
 impl fmt::Display for JoinTokenError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotAToken => write!(f, "this is not a join token: it has to begin with `{PREFIX}`; `shoal cluster token` prints one"),
-            Self::Incomplete => f.write_str("the join token is incomplete or damaged; copy all of it again"),
-            Self::OtherVersion(version) => write!(f, "the join token has version {version}, and this build supports version {VERSION}"),
+            Self::NotAToken => write!(
+                f,
+                "this is not a join token: it has to begin with `{PREFIX}`; `shoal cluster token` \
+                 prints one"
+            ),
+            Self::Incomplete => {
+                f.write_str("the join token is incomplete or damaged; copy all of it again")
+            }
+            Self::OtherVersion(version) => write!(
+                f,
+                "the join token has version {version}, and this build supports version {VERSION}"
+            ),
         }
     }
 }
@@ -212,8 +254,15 @@ impl fmt::Display for JoinTokenError {
 impl fmt::Display for JoinTokenRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Expired { ago } => write!(f, "the join token expired {} s ago; `shoal cluster token` makes another", ago.as_secs()),
-            Self::UnknownKey(id) => write!(f, "the join token was signed with key {id}, which this cluster does not hold"),
+            Self::Expired { ago } => write!(
+                f,
+                "the join token expired {} s ago; `shoal cluster token` makes another",
+                ago.as_secs()
+            ),
+            Self::UnknownKey(id) => write!(
+                f,
+                "the join token was signed with key {id}, which this cluster does not hold"
+            ),
             Self::Forged => f.write_str("the join token was not signed by this cluster"),
             Self::OtherAuthority => f.write_str("the join token is for a cluster with another CA"),
         }

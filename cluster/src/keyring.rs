@@ -39,7 +39,9 @@ pub struct Keyring {
 }
 
 /// What a secret key in the cluster's keyring is used for.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, EnumString, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, EnumString, IntoStaticStr, VariantArray,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum KeyPurpose {
     /// The secret key for hashing limit keys, so that all nodes agree on a key's bucket and callers cannot choose one.
@@ -108,7 +110,12 @@ impl fmt::Debug for KeyringFingerprint {
 impl Keyring {
     /// Creates the first keyring of a cluster. The keys must come from a cryptographic random source.
     pub fn new([hash, pepper, token]: [SecretKey; 3]) -> Self {
-        Self { hash: KeySet::of(hash), pepper: KeySet::of(pepper), token: KeySet::of(token), history: KeyringHistory::default() }
+        Self {
+            hash: KeySet::of(hash),
+            pepper: KeySet::of(pepper),
+            token: KeySet::of(token),
+            history: KeyringHistory::default(),
+        }
     }
 
     pub fn active_key(&self, purpose: KeyPurpose) -> &SecretKey {
@@ -138,7 +145,8 @@ impl Keyring {
 
     /// Returns the ids of the keys that are older than the active one.
     pub fn old_ids(&self, purpose: KeyPurpose) -> impl Iterator<Item = KeyId> {
-        self.ids(purpose).take_while(move |id| *id != self.active_key_id(purpose))
+        self.ids(purpose)
+            .take_while(move |id| *id != self.active_key_id(purpose))
     }
 
     /// Adds a key without activating it: the first step of a rotation.
@@ -184,14 +192,21 @@ impl Keyring {
 
     /// Returns a hash of the three cluster secrets that this keyring currently uses, one for each purpose.
     pub fn fingerprint(&self) -> KeyringFingerprint {
-        fingerprint([KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token].map(|purpose| self.active_key(purpose)))
+        fingerprint(
+            [KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token]
+                .map(|purpose| self.active_key(purpose)),
+        )
     }
 
     /// Returns the fingerprint of each combination of this keyring's secrets, one for each purpose, whether active or not. A node with one
     /// of these fingerprints is at most one step of a key rotation away. There are at most 27.
     pub fn fingerprints(&self) -> impl Iterator<Item = KeyringFingerprint> {
         let all = self.hash.keys.iter().flat_map(|hash| {
-            let rest = self.pepper.keys.iter().flat_map(|pepper| self.token.keys.iter().map(move |token| (pepper, token)));
+            let rest = self
+                .pepper
+                .keys
+                .iter()
+                .flat_map(|pepper| self.token.keys.iter().map(move |token| (pepper, token)));
             rest.map(move |(pepper, token)| [hash, pepper, token])
         });
         all.map(fingerprint)
@@ -216,7 +231,12 @@ impl Keyring {
             let shared = |key: &SecretKey| other.get(purpose, key.id()).is_some();
             // Keys are ordered from the oldest to the newest.
             let newest = key_set.keys.iter().rposition(shared);
-            key_set.keys.iter().enumerate().filter(|(_, key)| !shared(key)).all(|(at, _)| Some(at) > newest)
+            key_set
+                .keys
+                .iter()
+                .enumerate()
+                .filter(|(_, key)| !shared(key))
+                .all(|(at, _)| Some(at) > newest)
         };
         KeyPurpose::VARIANTS.iter().copied().all(newer)
     }
@@ -258,7 +278,8 @@ impl FromStr for Keyring {
             return Err(KeyringError::Malformed("it is too long"));
         }
         // The error of serde is not passed on, because it may quote the text.
-        let written: KeyringJson = serde_json::from_str(text).map_err(|_| KeyringError::Malformed("it is not the JSON of a keyring"))?;
+        let written: KeyringJson = serde_json::from_str(text)
+            .map_err(|_| KeyringError::Malformed("it is not the JSON of a keyring"))?;
         if written.version != 1 {
             return Err(KeyringError::Malformed("it has an unsupported version"));
         }
@@ -281,7 +302,9 @@ fn fingerprint(keys: [&SecretKey; 3]) -> KeyringFingerprint {
 
 /// Returns the first `N` bytes of a longer hash.
 fn first<const N: usize>(hash: &[u8]) -> [u8; N] {
-    *hash.first_chunk().expect("a hash is longer than what is taken of it")
+    *hash
+        .first_chunk()
+        .expect("a hash is longer than what is taken of it")
 }
 
 #[derive(Serialize, Deserialize)]
@@ -305,7 +328,10 @@ struct KeySetJson {
 
 impl KeySet {
     fn of(key: SecretKey) -> Self {
-        Self { used: key.id(), keys: vec![key] }
+        Self {
+            used: key.id(),
+            keys: vec![key],
+        }
     }
 
     fn get(&self, id: KeyId) -> Option<&SecretKey> {
@@ -313,17 +339,34 @@ impl KeySet {
     }
 
     fn written(&self) -> KeySetJson {
-        KeySetJson { used: self.used.to_string(), keys: self.keys.iter().map(|key| key.reveal().reveal().to_string()).collect() }
+        KeySetJson {
+            used: self.used.to_string(),
+            keys: self
+                .keys
+                .iter()
+                .map(|key| key.reveal().reveal().to_string())
+                .collect(),
+        }
     }
 
     fn read(written: KeySetJson) -> Result<Self, KeyringError> {
         if !(1..=KEYS_MAX).contains(&written.keys.len()) {
-            return Err(KeyringError::Malformed("there are one to three keys for each purpose"));
+            return Err(KeyringError::Malformed(
+                "there are one to three keys for each purpose",
+            ));
         }
-        let keys = written.keys.iter().map(|key| key.parse()).collect::<Result<Vec<SecretKey>, _>>()?;
+        let keys = written
+            .keys
+            .iter()
+            .map(|key| key.parse())
+            .collect::<Result<Vec<SecretKey>, _>>()?;
         let used = written.used.parse()?;
         let key_set = Self { keys, used };
-        let twice = key_set.keys.iter().enumerate().any(|(index, key)| key_set.keys[..index].contains(key));
+        let twice = key_set
+            .keys
+            .iter()
+            .enumerate()
+            .any(|(index, key)| key_set.keys[..index].contains(key));
         match key_set.get(used) {
             Some(_) if !twice => Ok(key_set),
             Some(_) => Err(KeyringError::Malformed("a key occurs twice")),
@@ -358,8 +401,12 @@ impl FromStr for SecretKey {
     type Err = KeyringError;
 
     fn from_str(text: &str) -> Result<Self, KeyringError> {
-        let bits = BASE64.decode(text.trim()).ok().and_then(|bits| bits.try_into().ok());
-        bits.map(Self).ok_or(KeyringError::Malformed("a key is 32 bytes in base64"))
+        let bits = BASE64
+            .decode(text.trim())
+            .ok()
+            .and_then(|bits| bits.try_into().ok());
+        bits.map(Self)
+            .ok_or(KeyringError::Malformed("a key is 32 bytes in base64"))
     }
 }
 
@@ -369,7 +416,9 @@ impl FromStr for KeyId {
     fn from_str(text: &str) -> Result<Self, KeyringError> {
         let plain = text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
         let id = plain.then(|| u32::from_str_radix(text, 16).ok()).flatten();
-        id.map(Self).ok_or(KeyringError::Malformed("the id of a key is eight hexadecimal digits"))
+        id.map(Self).ok_or(KeyringError::Malformed(
+            "the id of a key is eight hexadecimal digits",
+        ))
     }
 }
 
@@ -429,8 +478,14 @@ impl fmt::Display for KeyringError {
             Self::Malformed(why) => write!(f, "this is not a keyring: {why}"),
             Self::Held(id) => write!(f, "key {id} is in the keyring already"),
             Self::Unknown(id) => write!(f, "there is no key {id}; it has to be added first"),
-            Self::InUse(id) => write!(f, "key {id} is in use; another one has to be used before it can be removed"),
-            Self::Full(purpose) => write!(f, "there are {KEYS_MAX} {purpose} keys already; remove an old one first"),
+            Self::InUse(id) => write!(
+                f,
+                "key {id} is in use; another one has to be used before it can be removed"
+            ),
+            Self::Full(purpose) => write!(
+                f,
+                "there are {KEYS_MAX} {purpose} keys already; remove an old one first"
+            ),
         }
     }
 }

@@ -35,8 +35,8 @@ pub use account::{Account, AccountContext, AccountOutput, AccountStatus, LEASE_D
 pub use account_ledger::AccountLedger;
 pub use key_owners::{KeyOwners, MissedNodes};
 pub use proto::limits::{
-    DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyReset, Lease, LeaseGrant, LimitItem, LimitMessage, QUOTA_USED_MAX, QuotaRow,
-    QuotaTotal, QuotaUsed, RegionReport, UsageReport,
+    DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyReset, Lease, LeaseGrant, LimitItem,
+    LimitMessage, QUOTA_USED_MAX, QuotaRow, QuotaTotal, QuotaUsed, RegionReport, UsageReport,
 };
 pub use quota_ledger::{QuotaAccount, QuotaLedger, WindowStart};
 
@@ -66,7 +66,12 @@ pub struct RateTerms {
 
 impl RateTerms {
     pub const fn new(rate: f64, burst: f64) -> Self {
-        Self { rate, burst, partitioned: PartitionPolicy::Share, carries_debt: false }
+        Self {
+            rate,
+            burst,
+            partitioned: PartitionPolicy::Share,
+            carries_debt: false,
+        }
     }
 
     pub fn from_message(written: limits::LimitTerms) -> Self {
@@ -74,7 +79,10 @@ impl RateTerms {
     }
 
     pub fn to_message(self) -> limits::LimitTerms {
-        limits::LimitTerms { rate: self.rate as f32, burst: self.burst as f32 }
+        limits::LimitTerms {
+            rate: self.rate as f32,
+            burst: self.burst as f32,
+        }
     }
 }
 
@@ -101,7 +109,8 @@ pub struct ItemStamp {
 impl ItemStamp {
     /// Whether a rate limit message item with this stamp is late or repeated: it is from the same sender as `known`, and no newer.
     pub fn is_stale(self, known: Self) -> bool {
-        self.sender == known.sender && (self.incarnation, self.number) <= (known.incarnation, known.number)
+        self.sender == known.sender
+            && (self.incarnation, self.number) <= (known.incarnation, known.number)
     }
 }
 
@@ -120,7 +129,11 @@ pub fn reachable_share(seen: usize, known: usize, lost: Duration) -> f64 {
         Ordering::Less => seen as f64 / known as f64,
     };
     let reserved = (1.0 - part) * account::share_left_after(lost);
-    if reserved < RESERVED_MIN { 1.0 } else { 1.0 - reserved }
+    if reserved < RESERVED_MIN {
+        1.0
+    } else {
+        1.0 - reserved
+    }
 }
 
 /// A smaller part of a limit is no longer reserved for lost members, so that the others stop counting as partitioned.
@@ -135,10 +148,20 @@ const CALM_ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// Returns when non-urgent work on limits that is due `at` runs: at the next multiple of a fixed interval, counted from `epoch`, so that
 /// such work is batched. `calm` selects the longer interval for keys that are far below their limits.
 pub fn next_round(at: Instant, epoch: Instant, calm: bool) -> Instant {
-    let round = if calm { CALM_ROUND_INTERVAL } else { ROUND_INTERVAL };
-    let rounds = at.saturating_duration_since(epoch).as_nanos().div_ceil(round.as_nanos());
+    let round = if calm {
+        CALM_ROUND_INTERVAL
+    } else {
+        ROUND_INTERVAL
+    };
+    let rounds = at
+        .saturating_duration_since(epoch)
+        .as_nanos()
+        .div_ceil(round.as_nanos());
     // The number of intervals overflows only after years.
-    u32::try_from(rounds).ok().and_then(|rounds| epoch.checked_add(round.checked_mul(rounds)?)).unwrap_or(at)
+    u32::try_from(rounds)
+        .ok()
+        .and_then(|rounds| epoch.checked_add(round.checked_mul(rounds)?))
+        .unwrap_or(at)
 }
 
 /// After this time without a message about a rate limit key, a node ignores the bucket level that the key's owner node last sent, and the

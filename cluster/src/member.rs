@@ -165,10 +165,26 @@ impl ClusterView {
                 source: MemberSource::Direct,
             };
             known.insert(member.name.clone(), member);
-            regions.insert((*region).into(), RegionView { reachable: true, ..RegionView::default() });
+            regions.insert(
+                (*region).into(),
+                RegionView {
+                    reachable: true,
+                    ..RegionView::default()
+                },
+            );
         }
-        let region = known.get(me).map_or_else(|| "".into(), |member: &Member| member.info.region.clone());
-        Self { version: 1, me: me.into(), region, members: known, regions, rows: BTreeMap::new(), losses: RegionLosses::default() }
+        let region = known
+            .get(me)
+            .map_or_else(|| "".into(), |member: &Member| member.info.region.clone());
+        Self {
+            version: 1,
+            me: me.into(),
+            region,
+            members: known,
+            regions,
+            rows: BTreeMap::new(),
+            losses: RegionLosses::default(),
+        }
     }
 
     /// Returns the live members of all regions, including this node.
@@ -177,24 +193,33 @@ impl ClusterView {
     }
 
     pub fn of_region<'a>(&'a self, region: &'a str) -> impl Iterator<Item = &'a Member> {
-        self.members.values().filter(move |member| &*member.info.region == region)
+        self.members
+            .values()
+            .filter(move |member| &*member.info.region == region)
     }
 
     /// The number of live members of this node's region, including this node.
     pub fn live_in_region(&self) -> usize {
-        self.of_region(&self.region).filter(|member| member.is_alive()).count().max(1)
+        self.of_region(&self.region)
+            .filter(|member| member.is_alive())
+            .count()
+            .max(1)
     }
 
     /// Returns when each member of this region was lost that may be serving on the other side of a partition.
     pub fn lost_neighbours(&self) -> impl Iterator<Item = Instant> {
-        self.of_region(&self.region).filter(|member| !self.losses.presumed_dead.contains(&member.name)).filter_map(Member::gone_since)
+        self.of_region(&self.region)
+            .filter(|member| !self.losses.presumed_dead.contains(&member.name))
+            .filter_map(Member::gone_since)
     }
 
     /// The members by the configuration that they serve. More than one configuration is worth a warning if it lasts.
     pub fn configurations(&self) -> BTreeMap<&str, Vec<&Arc<str>>> {
         let mut held: BTreeMap<&str, Vec<&Arc<str>>> = BTreeMap::new();
         for member in self.alive() {
-            held.entry(&member.info.configuration).or_default().push(&member.name);
+            held.entry(&member.info.configuration)
+                .or_default()
+                .push(&member.name);
         }
         held
     }
@@ -211,7 +236,10 @@ pub enum ForgetScope {
 pub fn is_name(text: &str) -> bool {
     let label = |label: &str| {
         let inside = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
-        !label.is_empty() && label.bytes().all(inside) && !label.starts_with('-') && !label.ends_with('-')
+        !label.is_empty()
+            && label.bytes().all(inside)
+            && !label.starts_with('-')
+            && !label.ends_with('-')
     };
     text.len() <= NAME_MAX && text.split('.').all(label)
 }

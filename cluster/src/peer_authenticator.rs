@@ -22,7 +22,10 @@ pub struct PeerIdentity {
 pub trait PeerAuthenticator: Send + Sync + 'static {
     /// Secures an incoming connection. The identity is `None` if the peer showed no certificate: it may then only
     /// enrol.
-    fn accept(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>>;
+    fn accept(
+        &self,
+        stream: BoxStream,
+    ) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>>;
 
     /// Secures an outgoing connection.
     fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>>;
@@ -47,7 +50,10 @@ const LINE_MAX: usize = 192;
 
 impl InsecureAuthenticator {
     pub fn new(node: impl Into<Arc<str>>, region: Option<Arc<str>>) -> Self {
-        Self(Some(PeerIdentity { node: node.into(), region }))
+        Self(Some(PeerIdentity {
+            node: node.into(),
+            region,
+        }))
     }
 
     /// Creates an authenticator that connects like a node without a certificate. Such a node may only request one (enrol).
@@ -57,21 +63,34 @@ impl InsecureAuthenticator {
 }
 
 impl PeerAuthenticator for InsecureAuthenticator {
-    fn accept(&self, mut stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
+    fn accept(
+        &self,
+        mut stream: BoxStream,
+    ) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
         Box::pin(async move {
             let theirs = read_identity(&mut stream).await?;
-            stream.write_all(identity_line(self.0.as_ref()).as_bytes()).await?;
+            stream
+                .write_all(identity_line(self.0.as_ref()).as_bytes())
+                .await?;
             stream.flush().await?;
             Ok((stream, theirs))
         })
     }
 
-    fn connect(&self, mut stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
+    fn connect(
+        &self,
+        mut stream: BoxStream,
+    ) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
         Box::pin(async move {
-            stream.write_all(identity_line(self.0.as_ref()).as_bytes()).await?;
+            stream
+                .write_all(identity_line(self.0.as_ref()).as_bytes())
+                .await?;
             stream.flush().await?;
             let theirs = read_identity(&mut stream).await?;
-            Ok((stream, theirs.ok_or_else(|| invalid("the peer does not announce its name"))?))
+            Ok((
+                stream,
+                theirs.ok_or_else(|| invalid("the peer does not announce its name"))?,
+            ))
         })
     }
 }
@@ -81,7 +100,10 @@ async fn read_identity(stream: &mut BoxStream) -> io::Result<Option<PeerIdentity
     let mut line = Vec::new();
     loop {
         match stream.read_u8().await? {
-            b'\n' => return parse_line(&line).ok_or_else(|| invalid("the first line is not `shoal NODE [REGION]`")),
+            b'\n' => {
+                return parse_line(&line)
+                    .ok_or_else(|| invalid("the first line is not `shoal NODE [REGION]`"));
+            }
             _ if line.len() == LINE_MAX => return Err(invalid("the first line does not end")),
             byte => line.push(byte),
         }
@@ -90,7 +112,10 @@ async fn read_identity(stream: &mut BoxStream) -> io::Result<Option<PeerIdentity
 
 fn identity_line(identity: Option<&PeerIdentity>) -> String {
     match identity {
-        Some(PeerIdentity { node, region: Some(region) }) => format!("shoal {node} {region}\n"),
+        Some(PeerIdentity {
+            node,
+            region: Some(region),
+        }) => format!("shoal {node} {region}\n"),
         Some(PeerIdentity { node, region: None }) => format!("shoal {node}\n"),
         None => "shoal\n".to_owned(),
     }
@@ -106,7 +131,10 @@ fn parse_line(line: &[u8]) -> Option<Option<PeerIdentity>> {
     if more.is_some() || node == Some("") || region == Some("") {
         return None;
     }
-    Some(node.map(|node| PeerIdentity { node: node.into(), region: region.map(Arc::from) }))
+    Some(node.map(|node| PeerIdentity {
+        node: node.into(),
+        region: region.map(Arc::from),
+    }))
 }
 
 fn invalid(why: &'static str) -> io::Error {
@@ -119,12 +147,29 @@ mod tests {
 
     #[test]
     fn an_identity_line_is_parsed_to_the_same_identity() {
-        let named = |region: Option<&str>| Some(PeerIdentity { node: "a".into(), region: region.map(Arc::from) });
+        let named = |region: Option<&str>| {
+            Some(PeerIdentity {
+                node: "a".into(),
+                region: region.map(Arc::from),
+            })
+        };
         for identity in [None, named(None), named(Some("eu"))] {
             let line = identity_line(identity.as_ref());
-            assert_eq!(parse_line(line.trim_end().as_bytes()), Some(identity), "{line}");
+            assert_eq!(
+                parse_line(line.trim_end().as_bytes()),
+                Some(identity),
+                "{line}"
+            );
         }
-        for line in ["", "shoal ", "shoal a ", "shoal a b c", "other a", "shoal  a", "GET / HTTP/1.1"] {
+        for line in [
+            "",
+            "shoal ",
+            "shoal a ",
+            "shoal a b c",
+            "other a",
+            "shoal  a",
+            "GET / HTTP/1.1",
+        ] {
             assert_eq!(parse_line(line.as_bytes()), None, "{line:?}");
         }
         assert_eq!(parse_line(b"shoal \xff"), None);
@@ -133,11 +178,30 @@ mod tests {
     #[tokio::test]
     async fn both_sides_learn_the_identity_and_no_later_byte_is_lost() {
         let (near, far) = tokio::io::duplex(64);
-        let (caller, called) = (InsecureAuthenticator::new("a", Some("eu".into())), InsecureAuthenticator::new("b", None));
-        let (connected, accepted) = tokio::join!(caller.connect(Box::new(near)), called.accept(Box::new(far)));
-        let ((mut near, theirs), (mut far, ours)) = (connected.expect("a line came"), accepted.expect("a line came"));
-        assert_eq!(theirs, PeerIdentity { node: "b".into(), region: None });
-        assert_eq!(ours, Some(PeerIdentity { node: "a".into(), region: Some("eu".into()) }));
+        let (caller, called) = (
+            InsecureAuthenticator::new("a", Some("eu".into())),
+            InsecureAuthenticator::new("b", None),
+        );
+        let (connected, accepted) =
+            tokio::join!(caller.connect(Box::new(near)), called.accept(Box::new(far)));
+        let ((mut near, theirs), (mut far, ours)) = (
+            connected.expect("a line came"),
+            accepted.expect("a line came"),
+        );
+        assert_eq!(
+            theirs,
+            PeerIdentity {
+                node: "b".into(),
+                region: None
+            }
+        );
+        assert_eq!(
+            ours,
+            Some(PeerIdentity {
+                node: "a".into(),
+                region: Some("eu".into())
+            })
+        );
         near.write_all(b"then").await.expect("the pipe is open");
         let mut then = [0; 4];
         far.read_exact(&mut then).await.expect("the pipe is open");
@@ -147,8 +211,14 @@ mod tests {
     #[tokio::test]
     async fn a_line_without_an_end_is_not_read_for_ever() {
         let (mut near, far) = tokio::io::duplex(4096);
-        near.write_all(&[b'x'; 1024]).await.expect("the pipe is open");
-        let refused = InsecureAuthenticator::anonymous().accept(Box::new(far)).await.map(|_| ()).expect_err("it is too long");
+        near.write_all(&[b'x'; 1024])
+            .await
+            .expect("the pipe is open");
+        let refused = InsecureAuthenticator::anonymous()
+            .accept(Box::new(far))
+            .await
+            .map(|_| ())
+            .expect_err("it is too long");
         assert_eq!(refused.kind(), io::ErrorKind::InvalidData);
     }
 }

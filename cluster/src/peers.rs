@@ -43,7 +43,8 @@ pub use hello::{LinkRefusal, NAME_MAX, PeerInfo, is_name, refusal};
 pub use link_clock::{LinkLiveness, SilenceTimeouts};
 pub use link_end::LinkEndReason;
 pub use proto::{
-    AskReply, AskRequest, EnrolReply, EnrolRequest, PROTOCOL_TWO_WAY, Reason, Refusal, Side, Signer,
+    AskReply, AskRequest, EnrolReply, EnrolRequest, PROTOCOL_TWO_WAY, Reason, Refusal, Side,
+    Signer,
     frame::{BATCH_MAX, Frame, FrameKind, Ring},
 };
 pub use receive_limiter::ReceiveRates;
@@ -151,7 +152,11 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Answers a request for a node certificate. `from` is the member that forwards the request or renews its own certificate; `None` if
     /// the node has no certificate yet.
-    fn enrol(&self, from: Option<&PeerIdentity>, request: EnrolRequest) -> BoxFuture<'_, Result<EnrolReply, Refusal>>;
+    fn enrol(
+        &self,
+        from: Option<&PeerIdentity>,
+        request: EnrolRequest,
+    ) -> BoxFuture<'_, Result<EnrolReply, Refusal>>;
 }
 
 /// The timeouts and limits of links and connections to peers.
@@ -180,12 +185,18 @@ impl Default for PeerOptions {
         Self {
             handshake: Duration::from_secs(5),
             beat: Duration::from_millis(250),
-            silence_timeouts: SilenceTimeouts { silent: Duration::from_secs(1), dead: Duration::from_secs(5) },
+            silence_timeouts: SilenceTimeouts {
+                silent: Duration::from_secs(1),
+                dead: Duration::from_secs(5),
+            },
             linger: Duration::from_secs(1),
             unwanted_link_timeout: Duration::from_secs(30),
             unlinked_connection_timeout: Duration::from_secs(20),
             ask: Duration::from_secs(5),
-            rates: ReceiveRates { frames: 2_000, bytes: 8 << 20 },
+            rates: ReceiveRates {
+                frames: 2_000,
+                bytes: 8 << 20,
+            },
             connection_limits: ConnectionLimits {
                 handshaking: 256,
                 handshaking_per_address: 64,
@@ -335,7 +346,11 @@ impl Peers {
     /// dialed by peers are not affected.
     pub fn set_targets(&self, targets: Vec<DialTarget>) {
         let us = &self.me().node;
-        let targets = targets.into_iter().filter(|target| target.name != *us).map(|target| (target.name, target.address)).collect();
+        let targets = targets
+            .into_iter()
+            .filter(|target| target.name != *us)
+            .map(|target| (target.name, target.address))
+            .collect();
         self.0.wanted.send_if_modified(|wanted| {
             let changed = wanted.targets != targets;
             wanted.targets = targets;
@@ -348,7 +363,10 @@ impl Peers {
     /// cluster that have forgotten each other.
     pub fn dial_seeds(&self, seeds: Vec<SocketAddr>) {
         self.0.wanted.send_modify(|wanted| {
-            wanted.seeds = seeds.into_iter().chain(std::mem::take(&mut wanted.introduced)).collect();
+            wanted.seeds = seeds
+                .into_iter()
+                .chain(std::mem::take(&mut wanted.introduced))
+                .collect();
             wanted.round += 1;
         });
     }
@@ -404,25 +422,40 @@ impl Peers {
     }
 
     /// Sends a request to the node at an address, on a new connection. Returns its name with the reply.
-    pub async fn ask_at(&self, address: SocketAddr, ask: AskRequest) -> Result<(Arc<str>, AskReply), PeerCallError> {
+    pub async fn ask_at(
+        &self,
+        address: SocketAddr,
+        ask: AskRequest,
+    ) -> Result<(Arc<str>, AskReply), PeerCallError> {
         dial::ask_at(&self.0, address, ask).await
     }
 
     /// Opens a separate connection to a linked peer for exchanges (bidirectional streams for large messages). The peer closes it after
     /// `unlinked_connection_timeout` without a new exchange.
-    pub async fn connect_for_exchanges(&self, to: &str) -> Result<ExchangeConnection, PeerCallError> {
+    pub async fn connect_for_exchanges(
+        &self,
+        to: &str,
+    ) -> Result<ExchangeConnection, PeerCallError> {
         dial::connect_for_exchanges(&self.0, to).await
     }
 
     /// Forwards a request for a certificate to a peer, or asks the peer to renew this node's own.
-    pub async fn enrol(&self, to: &str, request: EnrolRequest) -> Result<EnrolReply, PeerCallError> {
+    pub async fn enrol(
+        &self,
+        to: &str,
+        request: EnrolRequest,
+    ) -> Result<EnrolReply, PeerCallError> {
         dial::pass_on(&self.0, to, request).await
     }
 
     /// Returns the status of every link, sorted by the peer's name.
     pub fn links(&self) -> Vec<LinkStatus> {
         let now = self.0.world.now();
-        self.0.table().iter().map(|link| link.status(now, &self.0.options.silence_timeouts)).collect()
+        self.0
+            .table()
+            .iter()
+            .map(|link| link.status(now, &self.0.options.silence_timeouts))
+            .collect()
     }
 
     /// Returns what a linked peer has said about itself.
@@ -432,7 +465,11 @@ impl Peers {
 
     /// Returns the node that has been reached at a seed address, which may be this one.
     pub fn node_at(&self, seed: SocketAddr) -> Option<Arc<str>> {
-        let linked = self.0.table().at(seed, |link| self.0.silent(link)).map(|link| Arc::clone(&link.peer.node));
+        let linked = self
+            .0
+            .table()
+            .at(seed, |link| self.0.silent(link))
+            .map(|link| Arc::clone(&link.peer.node));
         linked.or_else(|| lock(&self.0.seed_nodes).get(&seed).cloned())
     }
 
@@ -443,7 +480,10 @@ impl Peers {
 
     /// Whether there is a link to the peer on which a frame was received recently.
     pub fn is_peer_alive(&self, node: &str) -> bool {
-        self.0.table().get(node).is_some_and(|link| !self.0.silent(link))
+        self.0
+            .table()
+            .get(node)
+            .is_some_and(|link| !self.0.silent(link))
     }
 
     /// Returns a receiver that is notified whenever a link is set up or ends.
@@ -485,13 +525,24 @@ impl PeersInner {
     }
 
     fn greeting(&self, them: &str, dial: u64) -> proto::Hello {
-        let old_revocation = self.handler.old_revocation().map(OldRevocation::to_bytes).unwrap_or_default();
-        proto::Hello { side: self.handler.side(), old_revocation, ..hello::greeting(&self.me(), them, dial) }
+        let old_revocation = self
+            .handler
+            .old_revocation()
+            .map(OldRevocation::to_bytes)
+            .unwrap_or_default();
+        proto::Hello {
+            side: self.handler.side(),
+            old_revocation,
+            ..hello::greeting(&self.me(), them, dial)
+        }
     }
 
     /// Has the handler answer a peer's request, within the limits on their number and time.
     async fn answer(&self, from: &PeerIdentity, request: AskRequest) -> Result<AskReply, Status> {
-        let _permit = self.asks.try_acquire().map_err(|_| Status::unavailable("too many requests at once"))?;
+        let _permit = self
+            .asks
+            .try_acquire()
+            .map_err(|_| Status::unavailable("too many requests at once"))?;
         let reply = tokio::time::timeout(self.options.ask, self.handler.ask(from, request)).await;
         reply.map_err(|_| Status::deadline_exceeded("there was no response in time"))
     }
@@ -506,22 +557,38 @@ impl PeersInner {
         if to.region == self.me().region {
             return Vec::new();
         }
-        let mut known: BTreeSet<SocketAddr> = self.handler.region_addresses(&to.region).into_iter().collect();
+        let mut known: BTreeSet<SocketAddr> = self
+            .handler
+            .region_addresses(&to.region)
+            .into_iter()
+            .collect();
         let table = self.table();
-        let links = table.iter().filter(|link| link.peer.region == to.region && link.peer.node != to.node && !self.silent(link));
+        let links = table.iter().filter(|link| {
+            link.peer.region == to.region && link.peer.node != to.node && !self.silent(link)
+        });
         known.extend(links.map(|link| link.peer.address));
         drop(table);
         known.remove(&to.address);
         // Starts at a random member, so that the first ones of a region do not get all connections.
-        let first = usize::try_from(self.world.random_u64() % known.len().max(1) as u64).unwrap_or_default();
-        known.iter().cycle().skip(first).take(INTRODUCED_MAX.min(known.len())).copied().collect()
+        let first = usize::try_from(self.world.random_u64() % known.len().max(1) as u64)
+            .unwrap_or_default();
+        known
+            .iter()
+            .cycle()
+            .skip(first)
+            .take(INTRODUCED_MAX.min(known.len()))
+            .copied()
+            .collect()
     }
 
     fn introduced(&self, members: Vec<SocketAddr>) {
         self.wanted.send_if_modified(|wanted| {
             let before = wanted.introduced.len();
             let room = INTRODUCED_HELD_MAX.saturating_sub(before);
-            let new = members.into_iter().filter(|address| !wanted.seeds.contains(address)).take(room);
+            let new = members
+                .into_iter()
+                .filter(|address| !wanted.seeds.contains(address))
+                .take(room);
             wanted.introduced.extend(new.collect::<Vec<_>>());
             wanted.introduced.len() != before
         });
@@ -533,7 +600,11 @@ impl PeersInner {
 
     /// Counts a refused link and reports it to the handler, whichever side refused.
     fn refused(&self, refused: &LinkRefusal) {
-        let counts = if refused.by_us { &self.counts.refused } else { &self.counts.refused_to_us };
+        let counts = if refused.by_us {
+            &self.counts.refused
+        } else {
+            &self.counts.refused_to_us
+        };
         counts.add(refused.reason);
         // Two links were dialed at the same time, or a node is among its own seeds. Nothing has to be changed.
         if !matches!(refused.reason, Reason::Duplicate | Reason::Itself) {

@@ -36,7 +36,9 @@ const GROUP_SLOTS: usize = 4;
 /// Per-worker values for objects of which there may be thousands. Slots are allocated in groups at their first write, so an object without
 /// requests has none, and a node with few threads does not pay for all slots.
 #[derive(Debug, Default)]
-pub struct LazyPerWorker<T>([OnceLock<Box<[OwnCacheLine<T>; GROUP_SLOTS]>>; WORKER_SLOTS / GROUP_SLOTS]);
+pub struct LazyPerWorker<T>(
+    [OnceLock<Box<[OwnCacheLine<T>; GROUP_SLOTS]>>; WORKER_SLOTS / GROUP_SLOTS],
+);
 
 impl<T: Default> LazyPerWorker<T> {
     #[inline]
@@ -52,7 +54,11 @@ impl<T: Default> LazyPerWorker<T> {
     }
 
     pub fn all(&self) -> impl Iterator<Item = &T> {
-        self.0.iter().filter_map(OnceLock::get).flat_map(|group| group.iter()).map(|line| &line.0)
+        self.0
+            .iter()
+            .filter_map(OnceLock::get)
+            .flat_map(|group| group.iter())
+            .map(|line| &line.0)
     }
 
     #[inline]
@@ -97,7 +103,10 @@ mod tests {
             let values = LazyPerWorker::<Cell<usize>>::default();
             values.allocated(slot).set(1);
             assert_eq!(values.all().map(Cell::get).sum::<usize>(), 1);
-            assert_eq!(values.others().map(Cell::get).sum::<usize>(), usize::from(slot != own_slot()));
+            assert_eq!(
+                values.others().map(Cell::get).sum::<usize>(),
+                usize::from(slot != own_slot())
+            );
         }
     }
 }

@@ -69,18 +69,29 @@ impl PurgeLogs {
     /// Adds purges that this node has made. `random` is the id of its log, should it need a new one.
     pub fn add(&mut self, purges: &[Purge], random: u64, now: Instant) -> PurgePosition {
         // A log that peers may be about to forget is not continued.
-        let is_current = |id: &u64| self.logs.get(id).is_some_and(|log| log.idle(now) < REMEMBERED_FOR / 2);
-        let id = *self.own.insert(self.own.filter(is_current).unwrap_or(random));
+        let is_current = |id: &u64| {
+            self.logs
+                .get(id)
+                .is_some_and(|log| log.idle(now) < REMEMBERED_FOR / 2)
+        };
+        let id = *self
+            .own
+            .insert(self.own.filter(is_current).unwrap_or(random));
         let log = self.logs.entry(id).or_insert_with(|| PurgeLog::new(now));
         log.append(purges, now + REMEMBERED_FOR);
-        let position = PurgePosition { log: id, next: log.next };
+        let position = PurgePosition {
+            log: id,
+            next: log.next,
+        };
         self.kept += purges.len();
         self.trim();
         position
     }
 
     pub fn has_reached(&self, position: PurgePosition) -> bool {
-        self.logs.get(&position.log).is_some_and(|log| log.next >= position.next)
+        self.logs
+            .get(&position.log)
+            .is_some_and(|log| log.next >= position.next)
     }
 
     /// Returns a message that says how far this node has got in each node's log of cache purges, so that a peer can tell which purges it
@@ -90,12 +101,20 @@ impl PurgeLogs {
         PurgeMessage::Positions(self.logs.iter().map(|(id, log)| (*id, log.next)).collect())
     }
 
-    pub fn receive(&mut self, message: PurgeMessage, is_from_other_region: bool, now: Instant) -> ReceivedPurges {
+    pub fn receive(
+        &mut self,
+        message: PurgeMessage,
+        is_from_other_region: bool,
+        now: Instant,
+    ) -> ReceivedPurges {
         let mut received = ReceivedPurges::default();
         match message {
             PurgeMessage::Positions(positions) => {
                 let positions: BTreeMap<u64, u64> = positions.into_iter().collect();
-                received.replies = self.batches(|id, _| Some(positions.get(&id).copied().unwrap_or_default()), now);
+                received.replies = self.batches(
+                    |id, _| Some(positions.get(&id).copied().unwrap_or_default()),
+                    now,
+                );
             }
             PurgeMessage::Batches(batches) => {
                 for batch in batches {
@@ -112,8 +131,14 @@ impl PurgeLogs {
     pub fn take_pushed(&mut self, now: Instant) -> PushedPurges {
         let own = self.own;
         let pushed = PushedPurges {
-            to_region: self.batches(|id, log| (own == Some(id) || log.is_from_other_region).then_some(log.pushed), now),
-            to_other_regions: self.batches(|_, log| (!log.is_from_other_region).then_some(log.pushed), now),
+            to_region: self.batches(
+                |id, log| (own == Some(id) || log.is_from_other_region).then_some(log.pushed),
+                now,
+            ),
+            to_other_regions: self.batches(
+                |_, log| (!log.is_from_other_region).then_some(log.pushed),
+                now,
+            ),
         };
         for log in self.logs.values_mut() {
             log.pushed = log.next;
@@ -121,7 +146,13 @@ impl PurgeLogs {
         pushed
     }
 
-    fn merge(&mut self, batch: PurgeBatch, is_from_other_region: bool, now: Instant, received: &mut ReceivedPurges) {
+    fn merge(
+        &mut self,
+        batch: PurgeBatch,
+        is_from_other_region: bool,
+        now: Instant,
+        received: &mut ReceivedPurges,
+    ) {
         let next = self.logs.get(&batch.log).map_or(0, |log| log.next);
         let end = batch.first.saturating_add(batch.purges.len() as u64);
         if end <= next {
@@ -133,24 +164,40 @@ impl PurgeLogs {
         if batch.first > next && !batch.is_oldest {
             return;
         }
-        let log = self.logs.entry(batch.log).or_insert_with(|| PurgeLog::new(now));
+        let log = self
+            .logs
+            .entry(batch.log)
+            .or_insert_with(|| PurgeLog::new(now));
         if batch.first > next {
             received.has_gap = true;
             self.kept -= std::mem::take(&mut log.recent).len();
             log.next = batch.first;
         }
-        log.append(new, now + REMEMBERED_FOR.saturating_sub(Duration::from_secs(batch.idle.into())));
+        log.append(
+            new,
+            now + REMEMBERED_FOR.saturating_sub(Duration::from_secs(batch.idle.into())),
+        );
         log.is_from_other_region = is_from_other_region;
         self.kept += new.len();
     }
 
     /// Builds the messages with the cache purges in each node's log, starting at the sequence number that `from` returns for that log.
-    fn batches(&self, from: impl Fn(u64, &PurgeLog) -> Option<u64>, now: Instant) -> Vec<PurgeMessage> {
+    fn batches(
+        &self,
+        from: impl Fn(u64, &PurgeLog) -> Option<u64>,
+        now: Instant,
+    ) -> Vec<PurgeMessage> {
         let mut messages = Vec::<Vec<PurgeBatch>>::new();
         let mut room = 0;
         // A log that is about to be forgotten is not passed on, or two peers would remind each other of it for ever.
-        'logs: for (id, log) in self.logs.iter().filter(|(_, log)| log.forgotten_at > now + Duration::from_secs(60)) {
-            let Some(wanted) = from(*id, log).filter(|wanted| *wanted < log.next) else { continue };
+        'logs: for (id, log) in self
+            .logs
+            .iter()
+            .filter(|(_, log)| log.forgotten_at > now + Duration::from_secs(60))
+        {
+            let Some(wanted) = from(*id, log).filter(|wanted| *wanted < log.next) else {
+                continue;
+            };
             let oldest = log.next - log.recent.len() as u64;
             let mut first = wanted.max(oldest);
             while first < log.next {
@@ -161,9 +208,20 @@ impl PurgeLogs {
                     messages.push(Vec::new());
                     room = PURGES_MAX;
                 }
-                let purges: Vec<_> = log.recent.range((first - oldest) as usize..).take(room - BATCH_COST).copied().collect();
+                let purges: Vec<_> = log
+                    .recent
+                    .range((first - oldest) as usize..)
+                    .take(room - BATCH_COST)
+                    .copied()
+                    .collect();
                 let count = purges.len();
-                let batch = PurgeBatch { log: *id, first, is_oldest: first == oldest, idle: log.idle(now).as_secs() as u32, purges };
+                let batch = PurgeBatch {
+                    log: *id,
+                    first,
+                    is_oldest: first == oldest,
+                    idle: log.idle(now).as_secs() as u32,
+                    purges,
+                };
                 messages.last_mut().expect("one was added").push(batch);
                 (first, room) = (first + count as u64, room - BATCH_COST - count);
             }
@@ -177,7 +235,9 @@ impl PurgeLogs {
             self.forget(|log| Some(log.forgotten_at) == oldest);
         }
         while self.kept > KEPT_MAX {
-            let Some(longest) = self.logs.values_mut().max_by_key(|log| log.recent.len()) else { return };
+            let Some(longest) = self.logs.values_mut().max_by_key(|log| log.recent.len()) else {
+                return;
+            };
             let count = longest.recent.len().div_ceil(8);
             longest.recent.drain(..count);
             longest.recent.shrink_to(2 * longest.recent.len());
@@ -193,7 +253,13 @@ impl PurgeLogs {
 
 impl PurgeLog {
     fn new(now: Instant) -> Self {
-        Self { next: 0, recent: VecDeque::new(), pushed: 0, is_from_other_region: false, forgotten_at: now }
+        Self {
+            next: 0,
+            recent: VecDeque::new(),
+            pushed: 0,
+            is_from_other_region: false,
+            forgotten_at: now,
+        }
     }
 
     fn append(&mut self, purges: &[Purge], forgotten_at: Instant) {
@@ -215,7 +281,9 @@ mod tests {
     use std::collections::BTreeSet;
 
     fn purges(numbers: std::ops::Range<u64>) -> Vec<Purge> {
-        numbers.map(|number| Purge::new(number << 1, false)).collect()
+        numbers
+            .map(|number| Purge::new(number << 1, false))
+            .collect()
     }
 
     /// Has `behind` send its log positions to `ahead` and apply the replies, until there are none. Returns the cache purges that were new
@@ -244,7 +312,10 @@ mod tests {
         let position = origin.add(&purges(0..50_000), 1, now);
         repair(&mut between, &mut origin, now);
         assert!(!cut_off.has_reached(position));
-        assert_eq!(repair(&mut cut_off, &mut between, now), (purges(0..50_000), false));
+        assert_eq!(
+            repair(&mut cut_off, &mut between, now),
+            (purges(0..50_000), false)
+        );
         assert!(cut_off.has_reached(position));
         assert_eq!(repair(&mut cut_off, &mut origin, now), (Vec::new(), false));
     }
@@ -267,7 +338,14 @@ mod tests {
         origin.take_pushed(now);
         let position = origin.add(&purges(1..2), 2, now);
         let received = peer.receive(origin.take_pushed(now).to_region.remove(0), false, now);
-        assert_eq!((received.purges, received.has_gap, peer.has_reached(position)), (purges(1..2), false, false));
+        assert_eq!(
+            (
+                received.purges,
+                received.has_gap,
+                peer.has_reached(position)
+            ),
+            (purges(1..2), false, false)
+        );
     }
 
     #[test]
@@ -276,9 +354,19 @@ mod tests {
         for is_from_other_region in [false, true] {
             let [mut origin, mut peer] = <[PurgeLogs; 2]>::default();
             origin.add(&purges(0..1), 1, now);
-            peer.receive(origin.take_pushed(now).to_other_regions.remove(0), is_from_other_region, now);
+            peer.receive(
+                origin.take_pushed(now).to_other_regions.remove(0),
+                is_from_other_region,
+                now,
+            );
             let pushed = peer.take_pushed(now);
-            assert_eq!((!pushed.to_region.is_empty(), pushed.to_other_regions.is_empty()), (is_from_other_region, is_from_other_region));
+            assert_eq!(
+                (
+                    !pushed.to_region.is_empty(),
+                    pushed.to_other_regions.is_empty()
+                ),
+                (is_from_other_region, is_from_other_region)
+            );
         }
     }
 
@@ -288,13 +376,21 @@ mod tests {
         let [mut origin, mut late] = <[PurgeLogs; 2]>::default();
         let first = origin.add(&purges(0..1), 1, start);
         repair(&mut late, &mut origin, start + REMEMBERED_FOR / 2);
-        assert_eq!(late.positions(start + REMEMBERED_FOR), PurgeMessage::Positions(Vec::new()));
-        assert_ne!(origin.add(&purges(1..2), 2, start + REMEMBERED_FOR / 2).log, first.log);
+        assert_eq!(
+            late.positions(start + REMEMBERED_FOR),
+            PurgeMessage::Positions(Vec::new())
+        );
+        assert_ne!(
+            origin.add(&purges(1..2), 2, start + REMEMBERED_FOR / 2).log,
+            first.log
+        );
     }
 
     proptest! {
         #[test]
-        fn a_node_that_has_reached_a_position_has_made_all_purges_before_it(steps in vec((0..3_usize, 0..3_usize, 0..3_u8), 1..60)) {
+        fn a_node_that_has_reached_a_position_has_made_all_purges_before_it(
+            steps in vec((0..3_usize, 0..3_usize, 0..3_u8), 1..60),
+        ) {
             let now = Instant::now();
             let mut nodes = <[PurgeLogs; 3]>::default();
             let mut made = <[BTreeSet<Purge>; 3]>::default();

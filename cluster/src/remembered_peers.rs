@@ -4,7 +4,9 @@
 //! missing. Operators see these peers as gone. Links, gossip and limits ignore them, except for limits with `partitioned = "keep"`.
 
 use crate::{
-    member::{ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, REMEMBERED_FOR},
+    member::{
+        ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, REMEMBERED_FOR,
+    },
     store::KnownPeer,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
@@ -20,9 +22,22 @@ pub struct RememberedPeers {
 impl RememberedPeers {
     pub fn new(mut stored: Vec<KnownPeer>, started: Instant) -> Self {
         // Earlier releases do not mark former members.
-        let latest = stored.iter().map(|peer| peer.seen).max().unwrap_or_default();
-        stored.retain(|peer| !peer.is_former && u128::from(latest - peer.seen) < REMEMBERED_FOR.as_millis());
-        Self { started, missing: stored.iter().map(|peer| (Arc::clone(&peer.name), peer.clone())).collect(), previous: stored }
+        let latest = stored
+            .iter()
+            .map(|peer| peer.seen)
+            .max()
+            .unwrap_or_default();
+        stored.retain(|peer| {
+            !peer.is_former && u128::from(latest - peer.seen) < REMEMBERED_FOR.as_millis()
+        });
+        Self {
+            started,
+            missing: stored
+                .iter()
+                .map(|peer| (Arc::clone(&peer.name), peer.clone()))
+                .collect(),
+            previous: stored,
+        }
     }
 
     /// Removes the peers that gossip lists again from the missing peers of the previous run. Removes all others once `REMEMBERED_FOR` has
@@ -43,12 +58,22 @@ impl RememberedPeers {
 
     /// Returns a live member that has been running since before this node last stopped, and so knows which members have left meanwhile.
     pub fn survivor<'a>(&self, view: &'a ClusterView) -> Option<&'a Member> {
-        self.previous.iter().filter(|peer| peer.name != view.me).find_map(|peer| {
-            let member = view.members.get(&peer.name).filter(|member| member.is_alive())?;
-            // A generation is about the time of its start, in the unit of `seen`.
-            let is_same_run = if peer.generation == 0 { member.generation <= peer.seen } else { member.generation == peer.generation };
-            is_same_run.then_some(member)
-        })
+        self.previous
+            .iter()
+            .filter(|peer| peer.name != view.me)
+            .find_map(|peer| {
+                let member = view
+                    .members
+                    .get(&peer.name)
+                    .filter(|member| member.is_alive())?;
+                // A generation is about the time of its start, in the unit of `seen`.
+                let is_same_run = if peer.generation == 0 {
+                    member.generation <= peer.seen
+                } else {
+                    member.generation == peer.generation
+                };
+                is_same_run.then_some(member)
+            })
     }
 
     /// Returns the view of the cluster with the peers added that this node knew before its restart and has not heard of since. They count
@@ -68,8 +93,16 @@ impl RememberedPeers {
                 health: BTreeMap::new(),
             };
             let name = Arc::clone(&peer.name);
-            let liveness = MemberLiveness::Gone { since: self.started };
-            let member = Member { name, generation: 0, info: Arc::new(info), liveness, source: MemberSource::Direct };
+            let liveness = MemberLiveness::Gone {
+                since: self.started,
+            };
+            let member = Member {
+                name,
+                generation: 0,
+                info: Arc::new(info),
+                liveness,
+                source: MemberSource::Direct,
+            };
             let view = Arc::make_mut(&mut view);
             view.members.entry(Arc::clone(&peer.name)).or_insert(member);
             view.regions.entry(Arc::clone(&peer.region)).or_default();
@@ -109,8 +142,15 @@ mod tests {
         let mut remembered = RememberedPeers::new(vec![peer("eu", "b"), peer("us", "c")], start);
         let alone = ClusterView::of("a", &[("eu", "a")]);
         let shown = remembered.add_to(Arc::new(alone.clone()));
-        assert!(["b", "c"].iter().all(|name| shown.members[*name].liveness == MemberLiveness::Gone { since: start }));
-        assert_eq!((shown.regions["eu"].reachable, shown.regions["us"].reachable), (true, false));
+        assert!(
+            ["b", "c"]
+                .iter()
+                .all(|name| shown.members[*name].liveness == MemberLiveness::Gone { since: start })
+        );
+        assert_eq!(
+            (shown.regions["eu"].reachable, shown.regions["us"].reachable),
+            (true, false)
+        );
         remembered.update(&ClusterView::of("a", &[("eu", "a"), ("eu", "b")]), start);
         remembered.update(&alone, start);
         assert_eq!(missing(&remembered), ["c"], "b has come back and left");
@@ -120,23 +160,59 @@ mod tests {
 
     #[test]
     fn former_members_are_not_missed() {
-        let stored = vec![peer("eu", "b"), KnownPeer { is_former: true, ..peer("eu", "c") }, KnownPeer { seen: DAY, ..peer("eu", "d") }];
-        assert_eq!(missing(&RememberedPeers::new(stored, Instant::now())), ["b"]);
+        let stored = vec![
+            peer("eu", "b"),
+            KnownPeer {
+                is_former: true,
+                ..peer("eu", "c")
+            },
+            KnownPeer {
+                seen: DAY,
+                ..peer("eu", "d")
+            },
+        ];
+        assert_eq!(
+            missing(&RememberedPeers::new(stored, Instant::now())),
+            ["b"]
+        );
     }
 
     #[test]
     fn only_a_member_that_was_not_restarted_knows_which_members_have_left() {
-        for (stored, running, expected) in [(7, 7, true), (7, 8, false), (0, DAY, true), (0, 3 * DAY, false)] {
+        for (stored, running, expected) in [
+            (7, 7, true),
+            (7, 8, false),
+            (0, DAY, true),
+            (0, 3 * DAY, false),
+        ] {
             let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
             view.members.get_mut("b").expect("a member").generation = running;
-            let remembered = RememberedPeers::new(vec![KnownPeer { generation: stored, ..peer("eu", "b") }], Instant::now());
-            assert_eq!(remembered.survivor(&view).is_some(), expected, "{stored} {running}");
+            let remembered = RememberedPeers::new(
+                vec![KnownPeer {
+                    generation: stored,
+                    ..peer("eu", "b")
+                }],
+                Instant::now(),
+            );
+            assert_eq!(
+                remembered.survivor(&view).is_some(),
+                expected,
+                "{stored} {running}"
+            );
         }
     }
 
     #[test]
     fn a_peer_that_an_earlier_release_has_stored_is_remembered() {
-        let stored = serde_json::from_str(r#"[{"name":"b","address":"10.0.0.1:7900","region":"eu","zone":"z","seen":5}]"#);
-        assert_eq!(missing(&RememberedPeers::new(stored.expect("it can be read"), Instant::now())), ["b"]);
+        let stored = serde_json::from_str(
+            r#"[{"name":"b","address":"10.0.0.1:7900","region":"eu","zone":"z","seen":5}]"#,
+        );
+        assert_eq!(
+            missing(&RememberedPeers::new(
+                stored.expect("it can be read"),
+                Instant::now()
+            )),
+            ["b"]
+        );
     }
 }

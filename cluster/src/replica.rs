@@ -15,8 +15,13 @@ mod retention;
 mod tests;
 
 pub use digest::BRANCHES;
-pub use record::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, LostEdit, OPERATOR_ENV, Record, RecordEnd, RecordGroup, RecordId, RecordKind};
-pub use retention::{CLOCK_TRUSTED_AFTER, ENDED_KEPT_FOR, ENDED_SHOWN_FOR, OldRevocation, SteadyClock, hour_of};
+pub use record::{
+    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, LostEdit, OPERATOR_ENV, Record, RecordEnd,
+    RecordGroup, RecordId, RecordKind,
+};
+pub use retention::{
+    CLOCK_TRUSTED_AFTER, ENDED_KEPT_FOR, ENDED_SHOWN_FOR, OldRevocation, SteadyClock, hour_of,
+};
 
 use crate::hybrid_clock::Hlc;
 use bytes::Bytes;
@@ -140,20 +145,39 @@ impl Replica {
     /// Iterates in order over the replicated records whose ids are higher than `id`.
     pub fn iter_after(&self, id: Option<RecordId>) -> impl Iterator<Item = Record> {
         let leaves = id.map_or(0, leaf_of)..LEAVES as u16;
-        let behind = self.held.leaves(leaves).filter(move |(held, _)| id.is_none_or(|id| *held > id));
+        let behind = self
+            .held
+            .leaves(leaves)
+            .filter(move |(held, _)| id.is_none_or(|id| *held > id));
         behind.filter_map(|(_, written)| Record::decode(&written))
     }
 
     /// Returns the edited record, without storing it: that is done by [`Replica::merge`].
-    pub fn prepare_edit(&self, edit: RecordEdit, origin: &Arc<str>, wall: SystemTime) -> Result<Record, RecordRefusal> {
+    pub fn prepare_edit(
+        &self,
+        edit: RecordEdit,
+        origin: &Arc<str>,
+        wall: SystemTime,
+    ) -> Result<Record, RecordRefusal> {
         let before = self.get(edit.id);
-        let mut record = before.unwrap_or_else(|| Record { id: edit.id, kind: edit.kind, groups: BTreeMap::new(), end: None });
+        let mut record = before.unwrap_or_else(|| Record {
+            id: edit.id,
+            kind: edit.kind,
+            groups: BTreeMap::new(),
+            end: None,
+        });
         for (number, content) in edit.groups {
             let (origin, author) = (origin.clone(), edit.author.clone());
             let next = match record.groups.get(&number) {
                 Some(before) if before.content == content => continue,
                 Some(before) => before.followed_by(content, origin, author, wall),
-                None => RecordGroup { stamp: Hlc::at(wall), origin, author, before: Vec::new(), content },
+                None => RecordGroup {
+                    stamp: Hlc::at(wall),
+                    origin,
+                    author,
+                    before: Vec::new(),
+                    content,
+                },
             };
             record.groups.insert(number, next);
         }
@@ -168,8 +192,16 @@ impl Replica {
         }
         self.check(&record, self.fill_allowed(&record, wall), wall)?;
         // Ending a record is possible without room. Records that other nodes have changed are accepted, too.
-        let grows = record.end.is_none() && self.held.get(edit.id).is_some_and(|before| record.encode().len() > before.len());
-        if grows && self.bytes >= GROWN_MAX { Err(RecordRefusal::Full) } else { Ok(record) }
+        let grows = record.end.is_none()
+            && self
+                .held
+                .get(edit.id)
+                .is_some_and(|before| record.encode().len() > before.len());
+        if grows && self.bytes >= GROWN_MAX {
+            Err(RecordRefusal::Full)
+        } else {
+            Ok(record)
+        }
     }
 
     /// Returns how full the replica may be when this node creates the record.
@@ -185,7 +217,12 @@ impl Replica {
         }
     }
 
-    fn check(&self, record: &Record, fill_allowed: f64, wall: SystemTime) -> Result<(), RecordRefusal> {
+    fn check(
+        &self,
+        record: &Record,
+        fill_allowed: f64,
+        wall: SystemTime,
+    ) -> Result<(), RecordRefusal> {
         if record.end.is_none() && record.stamp().is_ahead(wall) {
             return Err(RecordRefusal::Ahead);
         }
@@ -198,14 +235,27 @@ impl Replica {
         }
         let audit_is_full = record.kind == RecordKind::AUDIT && self.audit_bytes >= BYTES_MAX / 2;
         let leaf = self.held.length(leaf_of(record.id)) >= LEAF_MAX;
-        if self.fill() >= fill_allowed || audit_is_full || leaf { Err(RecordRefusal::Full) } else { Ok(()) }
+        if self.fill() >= fill_allowed || audit_is_full || leaf {
+            Err(RecordRefusal::Full)
+        } else {
+            Ok(())
+        }
     }
 
     /// Merges a record from this node or another one.
-    pub fn merge(&mut self, mut theirs: Record, wall: SystemTime) -> Result<MergeResult, RecordRefusal> {
+    pub fn merge(
+        &mut self,
+        mut theirs: Record,
+        wall: SystemTime,
+    ) -> Result<MergeResult, RecordRefusal> {
         // A revocation counts whatever the clock of its node said. The earlier stamp then replaces the wrong one everywhere.
         let now = self.retention.time_of_end(wall);
-        let is_restamped = theirs.end.as_mut().filter(|end| end.stamp.is_ahead(now)).map(|end| end.stamp = Hlc::at(now)).is_some();
+        let is_restamped = theirs
+            .end
+            .as_mut()
+            .filter(|end| end.stamp.is_ahead(now))
+            .map(|end| end.stamp = Hlc::at(now))
+            .is_some();
         self.held.open(leaf_of(theirs.id));
         self.check(&theirs, FILL_MAX, wall)?;
         let ours = self.get(theirs.id);
@@ -225,21 +275,42 @@ impl Replica {
         };
         let over = record.end.is_some();
         // Both records were within the limits, but the merged one may exceed them.
-        if ours.is_some() && (record.groups.len() > records::GROUPS_MAX || record.encode().len() > records::BYTES_MAX) {
+        if ours.is_some()
+            && (record.groups.len() > records::GROUPS_MAX
+                || record.encode().len() > records::BYTES_MAX)
+        {
             if !over {
                 return Err(RecordRefusal::TooLong);
             }
             record.groups.clear();
         }
         // Nothing but the end matters of an ended record.
-        let same = |other: &Record| if over { other.end == record.end } else { *other == record };
-        let (changed, is_sender_behind) = (!ours.as_ref().is_some_and(same), is_restamped || !same(&theirs));
+        let same = |other: &Record| {
+            if over {
+                other.end == record.end
+            } else {
+                *other == record
+            }
+        };
+        let (changed, is_sender_behind) = (
+            !ours.as_ref().is_some_and(same),
+            is_restamped || !same(&theirs),
+        );
         let lost = if over { Vec::new() } else { lost };
         if changed {
             self.put(&record);
         }
-        let forgotten = lost.iter().filter_map(|lost| self.keep_lost(lost.clone(), wall)).collect();
-        Ok(MergeResult { record, changed, is_sender_behind, lost, forgotten })
+        let forgotten = lost
+            .iter()
+            .filter_map(|lost| self.keep_lost(lost.clone(), wall))
+            .collect();
+        Ok(MergeResult {
+            record,
+            changed,
+            is_sender_behind,
+            lost,
+            forgotten,
+        })
     }
 
     /// Adds a replicated record that was read from this node's own disk, without checking whether its timestamp is in the future.
@@ -286,13 +357,19 @@ impl Replica {
         if lost.group.stamp.wall_time() + LOST_KEPT <= wall {
             return Some(lost);
         }
-        self.lost.insert((lost.group.stamp, lost.id, lost.number), lost);
-        if self.lost.len() > LOST_MAX { self.lost.pop_first().map(|(_, lost)| lost) } else { None }
+        self.lost
+            .insert((lost.group.stamp, lost.id, lost.number), lost);
+        if self.lost.len() > LOST_MAX {
+            self.lost.pop_first().map(|(_, lost)| lost)
+        } else {
+            None
+        }
     }
 
     /// Whether this node has the record `id` in its version at `stamp` or a later one, or has it as ended (deleted).
     pub fn knows(&self, id: RecordId, stamp: Hlc) -> bool {
-        self.get(id).is_some_and(|record| record.end.is_some() || record.stamp() >= stamp)
+        self.get(id)
+            .is_some_and(|record| record.end.is_some() || record.stamp() >= stamp)
     }
 
     /// Returns the root hash sum of all records. It is equal on two nodes with the same records.
@@ -310,21 +387,36 @@ impl Replica {
 
     /// Returns the id and the version hash of each record in one leaf of the hash tree.
     pub fn versions(&self, leaf: u16) -> Vec<(RecordId, u64)> {
-        self.held.leaf(leaf).into_iter().map(|(id, written)| (id, version(&written) as u64)).collect()
+        self.held
+            .leaf(leaf)
+            .into_iter()
+            .map(|(id, written)| (id, version(&written) as u64))
+            .collect()
     }
 
     /// Given the ids and version hashes of another node's replicated records, returns the ids of those that this node lacks or has in a
     /// different version.
     pub fn missing(&self, theirs: &[(RecordId, u64)]) -> Vec<RecordId> {
         let mut ours = self.held.reader();
-        let mut known = |id: RecordId, version: u64| ours.get(id).is_some_and(|written| self::version(written) as u64 == version);
-        theirs.iter().filter(|(id, version)| !known(*id, *version)).map(|(id, _)| *id).collect()
+        let mut known = |id: RecordId, version: u64| {
+            ours.get(id)
+                .is_some_and(|written| self::version(written) as u64 == version)
+        };
+        theirs
+            .iter()
+            .filter(|(id, version)| !known(*id, *version))
+            .map(|(id, _)| *id)
+            .collect()
     }
 
     /// Returns the records with these ids in encoded form. Unknown ids are skipped.
-    pub fn encoded(&self, ids: impl IntoIterator<Item = RecordId>) -> impl Iterator<Item = (RecordId, Bytes)> {
+    pub fn encoded(
+        &self,
+        ids: impl IntoIterator<Item = RecordId>,
+    ) -> impl Iterator<Item = (RecordId, Bytes)> {
         let mut held = self.held.reader();
-        ids.into_iter().filter_map(move |id| Some((id, held.get(id)?.clone())))
+        ids.into_iter()
+            .filter_map(move |id| Some((id, held.get(id)?.clone())))
     }
 
     /// Encodes the records with these ids into one batch for a peer, as many as fit into `bytes_max`.
@@ -334,7 +426,13 @@ impl Replica {
 
     /// Encodes the records in these leaves of the hash tree into one batch for a peer, as many as fit into `bytes_max`.
     pub fn encode_leaves(&self, leaves: &BTreeSet<u16>, bytes_max: usize) -> Bytes {
-        as_many_as_fit(leaves.iter().flat_map(|leaf| self.held.leaf(*leaf)).map(|(_, written)| written), bytes_max)
+        as_many_as_fit(
+            leaves
+                .iter()
+                .flat_map(|leaf| self.held.leaf(*leaf))
+                .map(|(_, written)| written),
+            bytes_max,
+        )
     }
 }
 
@@ -357,7 +455,10 @@ fn as_many_as_fit(records: impl Iterator<Item = Bytes>, bytes_max: usize) -> Byt
 /// Returns the leaves of a branch of the hash tree whose sums differ between two replicas.
 pub fn differing_leaves(branch: u8, ours: &[u128], theirs: &[u128]) -> Vec<u16> {
     let pairs = ours.iter().zip(theirs).enumerate();
-    pairs.filter(|(_, (ours, theirs))| ours != theirs).map(|(at, _)| u16::from(branch) * BRANCHES as u16 + at as u16).collect()
+    pairs
+        .filter(|(_, (ours, theirs))| ours != theirs)
+        .map(|(at, _)| u16::from(branch) * BRANCHES as u16 + at as u16)
+        .collect()
 }
 
 /// Encodes records into as many batches as necessary.

@@ -140,16 +140,30 @@ const RUN: &str = "run";
 impl NodeStore {
     /// Opens the store of a node that is about to run. Fails only if another node uses the same directory.
     pub fn open(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Result<Self, StoreError> {
-        let Some(directory) = directory else { return Ok(Self::without(None, StoreError::NoStateDir)) };
+        let Some(directory) = directory else {
+            return Ok(Self::without(None, StoreError::NoStateDir));
+        };
         let lock = match disk.open(&directory.join(LOCK)) {
             Ok(lock) => Some(lock),
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(StoreError::InUse { file: directory.join(LOCK) }),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                return Err(StoreError::InUse {
+                    file: directory.join(LOCK),
+                });
+            }
             // If the lock file cannot be created, the store cannot be written either, and `trouble` reports that.
             Err(_) => None,
         };
-        let read = || Self::from_store(Box::new(redb::RedbFile::new(disk.clone(), directory.join(NODE_FILE))));
+        let read = || {
+            Self::from_store(Box::new(redb::RedbFile::new(
+                disk.clone(),
+                directory.join(NODE_FILE),
+            )))
+        };
         let is_free = |store: &Self| !matches!(store.trouble(), Some(StoreError::InUse { .. }));
-        let mut node_store = (0..TRIES).map(|_| read()).find(is_free).unwrap_or_else(read);
+        let mut node_store = (0..TRIES)
+            .map(|_| read())
+            .find(is_free)
+            .unwrap_or_else(read);
         node_store._lock = lock;
         Ok(node_store)
     }
@@ -157,7 +171,10 @@ impl NodeStore {
     /// Opens the store of a node that may be running, to read or change it. Any problem is an error here.
     pub fn open_shared(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Result<Self, StoreError> {
         let directory = directory.ok_or(StoreError::NoStateDir)?;
-        let node_store = Self::from_store(Box::new(redb::RedbFile::new(disk, directory.join(NODE_FILE))));
+        let node_store = Self::from_store(Box::new(redb::RedbFile::new(
+            disk,
+            directory.join(NODE_FILE),
+        )));
         match node_store.trouble() {
             Some(trouble) => Err(trouble),
             None => Ok(node_store),
@@ -175,17 +192,33 @@ impl NodeStore {
                         None => inner.damaged.push(name),
                     }
                 }
-                Self { store: Some(store), disk_access: Mutex::default(), inner: Mutex::new(inner), _lock: None }
+                Self {
+                    store: Some(store),
+                    disk_access: Mutex::default(),
+                    inner: Mutex::new(inner),
+                    _lock: None,
+                }
             }
             // Writing to a file that cannot be read would destroy what may still be recovered.
-            Err(trouble @ (StoreError::Damaged { .. } | StoreError::OtherVersion { .. })) => Self::without(None, trouble),
+            Err(trouble @ (StoreError::Damaged { .. } | StoreError::OtherVersion { .. })) => {
+                Self::without(None, trouble)
+            }
             Err(trouble) => Self::without(Some(store), trouble),
         }
     }
 
     fn without(store: Option<Box<dyn KeyValueStore>>, trouble: StoreError) -> Self {
-        let inner = Mutex::new(NodeStoreInner { unread: Some(trouble.clone()), trouble: Some(trouble), ..NodeStoreInner::default() });
-        Self { store, disk_access: Mutex::default(), inner, _lock: None }
+        let inner = Mutex::new(NodeStoreInner {
+            unread: Some(trouble.clone()),
+            trouble: Some(trouble),
+            ..NodeStoreInner::default()
+        });
+        Self {
+            store,
+            disk_access: Mutex::default(),
+            inner,
+            _lock: None,
+        }
     }
 
     /// Returns the storage error, if any, because of which current data would be lost if the node stopped now.
@@ -201,7 +234,9 @@ impl NodeStore {
     /// Stores and returns a new generation, the number that identifies this run of the node. It is higher than every previous one that is
     /// known, and almost certainly than those that were lost with a disk.
     pub fn begin_generation(&self, wall: SystemTime) -> u64 {
-        let stored = self.read(GENERATION, |bytes| bytes.try_into().ok().map(u64::from_le_bytes));
+        let stored = self.read(GENERATION, |bytes| {
+            bytes.try_into().ok().map(u64::from_le_bytes)
+        });
         let generation = next_generation(stored, wall);
         let _ = self.write(GENERATION, generation.to_le_bytes().to_vec());
         generation
@@ -215,7 +250,9 @@ impl NodeStore {
 
     /// Records that the node has started. If its previous run did not end cleanly with [`Self::end_run`], returns when that run began.
     pub fn begin_run(&self, wall: SystemTime) -> Option<SystemTime> {
-        let unended = self.read(RUN, |bytes| bytes.try_into().ok().map(u64::from_le_bytes)).filter(|seconds| *seconds > 0);
+        let unended = self
+            .read(RUN, |bytes| bytes.try_into().ok().map(u64::from_le_bytes))
+            .filter(|seconds| *seconds > 0);
         let seconds = unix_seconds(wall).max(1);
         // A failed write is repeated with the next one.
         let _ = self.write(RUN, seconds.to_le_bytes().to_vec());
@@ -228,29 +265,40 @@ impl NodeStore {
 
     /// Returns the stored peers, which the node can dial if it discovers no others.
     pub fn peers(&self) -> Vec<KnownPeer> {
-        self.read(PEERS, |bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default()
+        self.read(PEERS, |bytes| serde_json::from_slice(bytes).ok())
+            .unwrap_or_default()
     }
 
     /// Returns the peers as they were stored at the first call, which is when a release that checks the age of its state first starts.
     pub fn peers_at_upgrade(&self) -> Vec<KnownPeer> {
-        self.read(PEERS_AT_UPGRADE, |bytes| serde_json::from_slice(bytes).ok()).unwrap_or_else(|| {
-            let peers = self.peers();
-            self.hold([(PEERS_AT_UPGRADE.into(), serde_json::to_vec(&peers).expect("names and addresses are JSON"))]);
-            peers
-        })
+        self.read(PEERS_AT_UPGRADE, |bytes| serde_json::from_slice(bytes).ok())
+            .unwrap_or_else(|| {
+                let peers = self.peers();
+                self.hold([(
+                    PEERS_AT_UPGRADE.into(),
+                    serde_json::to_vec(&peers).expect("names and addresses are JSON"),
+                )]);
+                peers
+            })
     }
 
     /// Stores these peers, and as many of the previous ones as there is room for.
     pub fn save_peers(&self, peers: Vec<KnownPeer>) -> Result<(), StoreError> {
         let kept = select_peers(self.peers(), peers);
-        self.write(PEERS, serde_json::to_vec(&kept).expect("names and addresses are JSON"))
+        self.write(
+            PEERS,
+            serde_json::to_vec(&kept).expect("names and addresses are JSON"),
+        )
     }
 
     /// Removes the peers for which `gone` holds from the stored list of known peers, because they will not come back.
     pub fn forget(&self, gone: impl Fn(&KnownPeer) -> bool) -> Result<(), StoreError> {
         let mut peers = self.peers();
         peers.retain(|peer| !gone(peer));
-        self.write(PEERS, serde_json::to_vec(&peers).expect("names and addresses are JSON"))
+        self.write(
+            PEERS,
+            serde_json::to_vec(&peers).expect("names and addresses are JSON"),
+        )
     }
 
     /// Marks the stored peers for which `is_former` holds as no longer listed by the cluster, and writes the list to disk.
@@ -259,7 +307,10 @@ impl NodeStore {
         for peer in &mut peers {
             peer.is_former |= is_former(peer);
         }
-        self.write(PEERS, serde_json::to_vec(&peers).expect("names and addresses are JSON"))
+        self.write(
+            PEERS,
+            serde_json::to_vec(&peers).expect("names and addresses are JSON"),
+        )
     }
 
     /// Marks these stored peers as presumed dead, and writes the list to disk.
@@ -268,7 +319,10 @@ impl NodeStore {
         for peer in &mut peers {
             peer.is_presumed_dead |= names.contains(&peer.name);
         }
-        self.write(PEERS, serde_json::to_vec(&peers).expect("names and addresses are JSON"))
+        self.write(
+            PEERS,
+            serde_json::to_vec(&peers).expect("names and addresses are JSON"),
+        )
     }
 
     /// The node's certificate and key.
@@ -290,7 +344,9 @@ impl NodeStore {
     }
 
     pub fn region_authority(&self, region: &str) -> Option<RegionAuthority> {
-        self.read(&format!("{SIGNER}{region}"), |bytes| RegionAuthority::read(region, bytes))
+        self.read(&format!("{SIGNER}{region}"), |bytes| {
+            RegionAuthority::read(region, bytes)
+        })
     }
 
     pub fn save_region_authority(&self, signer: &RegionAuthority) -> Result<(), StoreError> {
@@ -299,7 +355,9 @@ impl NodeStore {
 
     /// The number of the join token with which this node last enrolled.
     pub fn join_token_number(&self) -> Option<u64> {
-        self.read(JOINED, |bytes| bytes.try_into().ok().map(u64::from_be_bytes))
+        self.read(JOINED, |bytes| {
+            bytes.try_into().ok().map(u64::from_be_bytes)
+        })
     }
 
     pub fn save_join_token_number(&self, token: u64) -> Result<(), StoreError> {
@@ -308,7 +366,8 @@ impl NodeStore {
 
     /// Whether the node has begun to fetch the cluster's records for the first time, and may have stored only a part of them.
     pub fn awaits_records(&self) -> bool {
-        self.read(AWAITS_RECORDS, |bytes| Some(bytes == [1])).unwrap_or_default()
+        self.read(AWAITS_RECORDS, |bytes| Some(bytes == [1]))
+            .unwrap_or_default()
     }
 
     pub fn set_awaits_records(&self, awaits: bool) -> Result<(), StoreError> {
@@ -336,12 +395,13 @@ impl NodeStore {
     /// The key for hashes of quota keys on a node outside a cluster. It is stored so that the node finds its quotas
     /// again.
     pub fn quota_hash_seed(&self, fresh: impl FnOnce() -> [u8; 16]) -> [u8; 16] {
-        self.read(SEED, |bytes| bytes.try_into().ok()).unwrap_or_else(|| {
-            let seed = fresh();
-            // A failed write is repeated with the next one.
-            let _ = self.write(SEED, seed.to_vec());
-            seed
-        })
+        self.read(SEED, |bytes| bytes.try_into().ok())
+            .unwrap_or_else(|| {
+                let seed = fresh();
+                // A failed write is repeated with the next one.
+                let _ = self.write(SEED, seed.to_vec());
+                seed
+            })
     }
 
     /// The pepper for API keys on a node outside a cluster. A cluster created on this node continues to use it.
@@ -356,12 +416,19 @@ impl NodeStore {
     /// Returns the stored quota usage in encoded form, with one entry for each part of the key space.
     pub fn quotas(&self) -> Vec<Vec<u8>> {
         let inner = self.inner();
-        let parts = inner.records.range(QUOTAS.to_string()..).take_while(|(name, _)| name.starts_with(QUOTAS));
+        let parts = inner
+            .records
+            .range(QUOTAS.to_string()..)
+            .take_while(|(name, _)| name.starts_with(QUOTAS));
         parts.map(|(_, bytes)| bytes.clone()).collect()
     }
 
     pub fn keep_quotas(&self, parts: Vec<(usize, Vec<u8>)>) -> Result<(), StoreError> {
-        self.write_all(parts.into_iter().map(|(part, rows)| (format!("{QUOTAS}{part:02}"), rows)))
+        self.write_all(
+            parts
+                .into_iter()
+                .map(|(part, rows)| (format!("{QUOTAS}{part:02}"), rows)),
+        )
     }
 
     /// Whether the node's state is backed by a file, and so survives a restart.
@@ -371,7 +438,9 @@ impl NodeStore {
 
     /// Reads the file again, to take over changes by other processes, such as a key that an operator has added.
     pub fn reload(&self) -> Result<(), StoreError> {
-        let Some(store) = &self.store else { return Err(self.trouble().unwrap_or(StoreError::NoStateDir)) };
+        let Some(store) = &self.store else {
+            return Err(self.trouble().unwrap_or(StoreError::NoStateDir));
+        };
         let _disk_access = self.disk_access();
         let stored = store.read()?;
         let mut inner = self.inner();
@@ -404,7 +473,10 @@ impl NodeStore {
         self.write_all([(name.to_string(), content)])
     }
 
-    fn write_all(&self, records: impl IntoIterator<Item = (String, Vec<u8>)>) -> Result<(), StoreError> {
+    fn write_all(
+        &self,
+        records: impl IntoIterator<Item = (String, Vec<u8>)>,
+    ) -> Result<(), StoreError> {
         self.hold(records);
         self.store_unwritten()
     }
@@ -421,11 +493,17 @@ impl NodeStore {
     }
 
     fn store_unwritten(&self) -> Result<(), StoreError> {
-        let Some(store) = &self.store else { return Err(self.trouble().unwrap_or(StoreError::NoStateDir)) };
+        let Some(store) = &self.store else {
+            return Err(self.trouble().unwrap_or(StoreError::NoStateDir));
+        };
         let _disk_access = self.disk_access();
         let encoded: Vec<(String, Vec<u8>)> = {
             let inner = self.inner();
-            inner.unwritten.iter().map(|name| (name.clone(), add_checksum(name, &inner.records[name]))).collect()
+            inner
+                .unwritten
+                .iter()
+                .map(|name| (name.clone(), add_checksum(name, &inner.records[name])))
+                .collect()
         };
         if encoded.is_empty() {
             return Ok(());
@@ -437,15 +515,23 @@ impl NodeStore {
             return Err(why);
         }
         self.inner().unread = None;
-        let changes: Vec<(&str, Option<&[u8]>)> = encoded.iter().map(|(name, bytes)| (name.as_str(), Some(bytes.as_slice()))).collect();
+        let changes: Vec<(&str, Option<&[u8]>)> = encoded
+            .iter()
+            .map(|(name, bytes)| (name.as_str(), Some(bytes.as_slice())))
+            .collect();
         let written = store.write(&changes);
         let mut inner = self.inner();
         inner.trouble = written.clone().err();
         if written.is_ok() {
             // Records that have changed meanwhile still have to be written.
-            let NodeStoreInner { records, unwritten, .. } = &mut *inner;
+            let NodeStoreInner {
+                records, unwritten, ..
+            } = &mut *inner;
             unwritten.retain(|name| {
-                let as_written = encoded.iter().find(|(written, _)| written == name).map(|(_, encoded)| &encoded[CHECKSUM..]);
+                let as_written = encoded
+                    .iter()
+                    .find(|(written, _)| written == name)
+                    .map(|(_, encoded)| &encoded[CHECKSUM..]);
                 records.get(name).map(Vec::as_slice) != as_written
             });
         }
@@ -486,7 +572,11 @@ fn hash(name: &str, content: &[u8]) -> [u8; CHECKSUM] {
     context.update(name.as_bytes());
     context.update(&[0]);
     context.update(content);
-    *context.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+    *context
+        .finish()
+        .as_ref()
+        .first_chunk()
+        .expect("SHA-256 has 32 bytes")
 }
 
 impl StoreError {
@@ -497,9 +587,14 @@ impl StoreError {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full { file },
             // The error of a write to a file that could only be opened for reading.
             _ if error.raw_os_error() == Some(EBADF) => Self::NotWritable { file },
-            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => Self::NotWritable { file },
+            io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied => {
+                Self::NotWritable { file }
+            }
             io::ErrorKind::UnexpectedEof => Self::Damaged { file },
-            _ => Self::Disk { file, error: error.to_string().into() },
+            _ => Self::Disk {
+                file,
+                error: error.to_string().into(),
+            },
         }
     }
 }
@@ -510,18 +605,36 @@ impl fmt::Display for StoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoStateDir => f.write_str("nothing is stored: there is no `state_dir` in [node]"),
-            Self::InUse { file } => write!(f, "{} is in use by another process; every node needs a directory of its own", file.display()),
-            Self::Full { file } => write!(f, "{} cannot be written: the disk is full", file.display()),
-            Self::NotWritable { file } => write!(f, "{} cannot be written: not permitted", file.display()),
+            Self::InUse { file } => write!(
+                f,
+                "{} is in use by another process; every node needs a directory of its own",
+                file.display()
+            ),
+            Self::Full { file } => {
+                write!(f, "{} cannot be written: the disk is full", file.display())
+            }
+            Self::NotWritable { file } => {
+                write!(f, "{} cannot be written: not permitted", file.display())
+            }
             Self::NotReadable { file } => write!(
                 f,
-                "{} cannot be read: not permitted; the directory and its files have to belong to the node's user, and commands need that user or root",
+                "{} cannot be read: not permitted; the directory and its files have to belong to \
+                 the node's user, and commands need that user or root",
                 file.display()
             ),
             Self::Damaged { file } => {
-                write!(f, "{} is damaged and was not changed; if it is moved away, the node can join again with a token", file.display())
+                write!(
+                    f,
+                    "{} is damaged and was not changed; if it is moved away, the node can join \
+                     again with a token",
+                    file.display()
+                )
             }
-            Self::OtherVersion { file } => write!(f, "{} was written by another version of shoal", file.display()),
+            Self::OtherVersion { file } => write!(
+                f,
+                "{} was written by another version of shoal",
+                file.display()
+            ),
             Self::Disk { file, error } => write!(f, "{}: {error}", file.display()),
         }
     }

@@ -34,15 +34,28 @@ pub struct LinkTarget {
 /// else would end a partition.
 pub fn link_targets(view: &ClusterView) -> Vec<LinkTarget> {
     let mut targets = BTreeSet::new();
-    let target = |member: &Member| LinkTarget { name: Arc::clone(&member.name), address: member.info.address };
-    let wanted = |member: &&Member| member.name != view.me && member.liveness != MemberLiveness::Left;
-    let (alive, gone): (Vec<&Member>, Vec<&Member>) = view.of_region(&view.region).filter(wanted).partition(|member| member.is_alive());
+    let target = |member: &Member| LinkTarget {
+        name: Arc::clone(&member.name),
+        address: member.info.address,
+    };
+    let wanted =
+        |member: &&Member| member.name != view.me && member.liveness != MemberLiveness::Left;
+    let (alive, gone): (Vec<&Member>, Vec<&Member>) = view
+        .of_region(&view.region)
+        .filter(wanted)
+        .partition(|member| member.is_alive());
     targets.extend(alive.into_iter().map(target));
     targets.extend(recently_lost(&view.me, gone).map(target));
     if representatives(view, &view.region).contains(&view.me) {
         for region in view.regions.keys().filter(|region| **region != view.region) {
             let speakers = representatives(view, region);
-            targets.extend(speakers.iter().filter_map(|name| view.members.get(name)).filter(wanted).map(target));
+            targets.extend(
+                speakers
+                    .iter()
+                    .filter_map(|name| view.members.get(name))
+                    .filter(wanted)
+                    .map(target),
+            );
         }
     }
     targets.into_iter().collect()
@@ -62,17 +75,27 @@ pub fn representatives(view: &ClusterView, region: &str) -> Vec<Arc<str>> {
     // In this node's own region only directly visible members count: the part behind a partition chooses its own
     // representatives.
     let here = |member: &&Member| *region != *view.region || member.source == MemberSource::Direct;
-    let alive = view.of_region(region).filter(|member| member.is_alive()).filter(here);
+    let alive = view
+        .of_region(region)
+        .filter(|member| member.is_alive())
+        .filter(here);
     let chosen = choose_representatives(region, alive);
     if !chosen.is_empty() {
         return chosen;
     }
-    choose_representatives(region, view.of_region(region).filter(|member| matches!(member.liveness, MemberLiveness::Gone { .. })))
+    choose_representatives(
+        region,
+        view.of_region(region)
+            .filter(|member| matches!(member.liveness, MemberLiveness::Gone { .. })),
+    )
 }
 
 /// Chooses the members with the highest scores, from different zones if possible. Serving members come before joining
 /// ones, and draining members last, so that a node in a rolling restart has handed over before it stops.
-pub fn choose_representatives<'a>(region: &str, members: impl Iterator<Item = &'a Member>) -> Vec<Arc<str>> {
+pub fn choose_representatives<'a>(
+    region: &str,
+    members: impl Iterator<Item = &'a Member>,
+) -> Vec<Arc<str>> {
     let readiness = |member: &Member| match member.info.state {
         MemberState::Serving => 0,
         MemberState::Joining => 1,
@@ -80,7 +103,13 @@ pub fn choose_representatives<'a>(region: &str, members: impl Iterator<Item = &'
         MemberState::Left => 3,
     };
     let mut ranked: Vec<(u8, u64, &Member)> = members
-        .map(|member| (readiness(member), u64::MAX - score(region, &member.name), member))
+        .map(|member| {
+            (
+                readiness(member),
+                u64::MAX - score(region, &member.name),
+                member,
+            )
+        })
         .filter(|(readiness, ..)| *readiness < 3)
         .collect();
     ranked.sort_by_key(|(readiness, score, member)| (*readiness, *score, &member.name));
@@ -92,12 +121,18 @@ pub fn choose_representatives<'a>(region: &str, members: impl Iterator<Item = &'
     while chosen.len() < REPRESENTATIVES && !rest.is_empty() {
         let ready = rest[0].0;
         let elsewhere = |(readiness, _, member): &(u8, u64, &Member)| {
-            *readiness == ready && !chosen.iter().any(|chosen| chosen.info.zone == member.info.zone)
+            *readiness == ready
+                && !chosen
+                    .iter()
+                    .any(|chosen| chosen.info.zone == member.info.zone)
         };
         let next = rest.iter().position(elsewhere).unwrap_or(0);
         chosen.push(rest.remove(next).2);
     }
-    chosen.into_iter().map(|member| Arc::clone(&member.name)).collect()
+    chosen
+        .into_iter()
+        .map(|member| Arc::clone(&member.name))
+        .collect()
 }
 
 /// Returns a member's score for rendezvous hashing. Each name has its own score in each region, so that one member more or less changes at

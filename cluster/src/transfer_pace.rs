@@ -33,8 +33,14 @@ impl TransferPace {
     }
 
     pub fn received(&mut self, length: usize, took: Duration) {
-        let in_time = (length as f64 * REPLY_TIME.div_duration_f64(took.max(Duration::from_millis(1)))) as usize;
-        let next = if took > REPLY_TIME { in_time } else { in_time.min(GROWTH_MAX * length).max(self.bytes) };
+        let in_time = (length as f64
+            * REPLY_TIME.div_duration_f64(took.max(Duration::from_millis(1))))
+            as usize;
+        let next = if took > REPLY_TIME {
+            in_time
+        } else {
+            in_time.min(GROWTH_MAX * length).max(self.bytes)
+        };
         self.bytes = next.clamp(REPLY_MIN, REPLY_MAX);
     }
 
@@ -44,13 +50,22 @@ impl TransferPace {
 
     /// Returns the path by which a peer with this protocol is asked for `page` in the current size.
     pub fn path(self, page: &str, protocol: u32) -> String {
-        if protocol >= proto::PROTOCOL_TWO_WAY { format!("{page}/{}", self.bytes) } else { page.into() }
+        if protocol >= proto::PROTOCOL_TWO_WAY {
+            format!("{page}/{}", self.bytes)
+        } else {
+            page.into()
+        }
     }
 
     /// Splits such a path into the page and the size of the reply.
     pub fn read_path(path: &str) -> Option<(&str, usize)> {
-        let Some((page, bytes)) = path.split_once('/') else { return Some((path, REPLY_MAX)) };
-        Some((page, bytes.parse::<usize>().ok()?.clamp(REPLY_MIN, REPLY_MAX)))
+        let Some((page, bytes)) = path.split_once('/') else {
+            return Some((path, REPLY_MAX));
+        };
+        Some((
+            page,
+            bytes.parse::<usize>().ok()?.clamp(REPLY_MIN, REPLY_MAX),
+        ))
     }
 }
 
@@ -60,16 +75,26 @@ mod tests {
 
     #[test]
     fn no_reply_comes_near_the_timeout_and_a_fast_line_gets_the_largest() {
-        for (bytes_per_second, expected) in
-            [(10_000, REPLY_MIN..=REPLY_MIN), (125_000, 100_000..=125_000), (1 << 30, REPLY_MAX..=REPLY_MAX)]
-        {
+        for (bytes_per_second, expected) in [
+            (10_000, REPLY_MIN..=REPLY_MIN),
+            (125_000, 100_000..=125_000),
+            (1 << 30, REPLY_MAX..=REPLY_MAX),
+        ] {
             let mut pace = TransferPace::default();
             for _ in 0..6 {
-                let took = Duration::from_secs_f64(0.15 + pace.bytes() as f64 / f64::from(bytes_per_second));
-                assert!(took < Duration::from_secs(4), "{bytes_per_second}: {took:?}");
+                let took = Duration::from_secs_f64(
+                    0.15 + pace.bytes() as f64 / f64::from(bytes_per_second),
+                );
+                assert!(
+                    took < Duration::from_secs(4),
+                    "{bytes_per_second}: {took:?}"
+                );
                 pace.received(pace.bytes(), took);
             }
-            assert!(expected.contains(&pace.bytes()), "{bytes_per_second}: {pace:?}");
+            assert!(
+                expected.contains(&pace.bytes()),
+                "{bytes_per_second}: {pace:?}"
+            );
         }
     }
 
@@ -82,8 +107,21 @@ mod tests {
 
     #[test]
     fn only_a_peer_that_knows_sizes_is_told_one_and_it_keeps_its_own_limits() {
-        assert_eq!([1, 2].map(|protocol| TransferPace::default().path("page", protocol)), ["page", "page/32768"]);
-        let sizes = ["page", "page/32768", "page/0", "page/99999999", "page/x"].map(|path| Some(TransferPace::read_path(path)?.1));
-        assert_eq!(sizes, [Some(REPLY_MAX), Some(32_768), Some(REPLY_MIN), Some(REPLY_MAX), None]);
+        assert_eq!(
+            [1, 2].map(|protocol| TransferPace::default().path("page", protocol)),
+            ["page", "page/32768"]
+        );
+        let sizes = ["page", "page/32768", "page/0", "page/99999999", "page/x"]
+            .map(|path| Some(TransferPace::read_path(path)?.1));
+        assert_eq!(
+            sizes,
+            [
+                Some(REPLY_MAX),
+                Some(32_768),
+                Some(REPLY_MIN),
+                Some(REPLY_MAX),
+                None
+            ]
+        );
     }
 }

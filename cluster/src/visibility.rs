@@ -71,18 +71,30 @@ pub struct VisibilityMatrix {
 impl VisibilityMatrix {
     /// Builds the matrix of which member sees which in this node's own region, without members that have left.
     pub fn of(view: &ClusterView) -> Self {
-        let members = || view.of_region(&view.region).filter(|member| member.liveness != MemberLiveness::Left);
+        let members = || {
+            view.of_region(&view.region)
+                .filter(|member| member.liveness != MemberLiveness::Left)
+        };
         let names: Vec<Arc<str>> = members().map(|member| Arc::clone(&member.name)).collect();
         let published = |name: &Arc<str>| view.rows.get(name).map(|row| row.cells(name, &names));
-        let rows = members().map(|member| (Arc::clone(&member.name), published(&member.name))).collect();
+        let rows = members()
+            .map(|member| (Arc::clone(&member.name), published(&member.name)))
+            .collect();
         Self { names, rows }
     }
 
     /// Whether all cluster members that have published which members they see agree on which are alive.
     pub fn agrees(&self) -> bool {
-        let seen = |cell: &Visibility| matches!(cell, Visibility::Linked | Visibility::AliveWithoutLink);
-        let mut rows = self.rows.values().flatten().map(|cells| cells.iter().map(seen).collect::<Vec<bool>>());
-        let Some(first) = rows.next() else { return true };
+        let seen =
+            |cell: &Visibility| matches!(cell, Visibility::Linked | Visibility::AliveWithoutLink);
+        let mut rows = self
+            .rows
+            .values()
+            .flatten()
+            .map(|cells| cells.iter().map(seen).collect::<Vec<bool>>());
+        let Some(first) = rows.next() else {
+            return true;
+        };
         rows.all(|row| row == first)
     }
 }
@@ -99,7 +111,9 @@ impl VisibilityRow {
                 MemberLiveness::Alive => {
                     digest ^= hash;
                     alive.push(short(hash));
-                    if member.name != view.me && linked.is_some_and(|linked| !linked.contains(&member.name)) {
+                    if member.name != view.me
+                        && linked.is_some_and(|linked| !linked.contains(&member.name))
+                    {
                         unlinked.push(short(hash));
                     }
                 }
@@ -116,25 +130,43 @@ impl VisibilityRow {
             cut |= truncate(&mut alive);
             ListedHashes::Alive(alive)
         };
-        Self { alive: count, digest, listed, unlinked, cut }
+        Self {
+            alive: count,
+            digest,
+            listed,
+            unlinked,
+            cut,
+        }
     }
 
     /// Decodes how the member `whose`, which published this visibility report, sees each of `names`, the members that this node knows.
     pub fn cells(&self, whose: &str, names: &[Arc<str>]) -> Vec<Visibility> {
         let hashes: Vec<u64> = names.iter().map(|name| hash(name)).collect();
-        let mut cells: Vec<Visibility> = hashes.iter().zip(names).map(|(hash, name)| self.cell(short(*hash), &**name == whose)).collect();
-        let presumed = |cell: &Visibility| matches!(cell, Visibility::Linked | Visibility::AliveWithoutLink);
+        let mut cells: Vec<Visibility> = hashes
+            .iter()
+            .zip(names)
+            .map(|(hash, name)| self.cell(short(*hash), &**name == whose))
+            .collect();
+        let presumed =
+            |cell: &Visibility| matches!(cell, Visibility::Linked | Visibility::AliveWithoutLink);
         let published = || (0..names.len()).filter(|at| presumed(&cells[*at]));
         let difference = published().fold(self.digest, |digest, at| digest ^ hashes[at]);
-        let too_many = i64::try_from(published().count()).unwrap_or(i64::MAX) - i64::from(self.alive);
+        let too_many =
+            i64::try_from(published().count()).unwrap_or(i64::MAX) - i64::from(self.alive);
         // The names that the reader knows but the row does not count, if they are one or two.
         let unknown: Option<Vec<usize>> = match (too_many, difference) {
             (0, 0) => Some(Vec::new()),
-            (1, _) => published().find(|at| hashes[*at] == difference).map(|at| vec![at]),
+            (1, _) => published()
+                .find(|at| hashes[*at] == difference)
+                .map(|at| vec![at]),
             (2, _) => {
                 let places: BTreeMap<u64, usize> = published().map(|at| (hashes[at], at)).collect();
-                published()
-                    .find_map(|at| places.get(&(difference ^ hashes[at])).filter(|other| **other != at).map(|other| vec![at, *other]))
+                published().find_map(|at| {
+                    places
+                        .get(&(difference ^ hashes[at]))
+                        .filter(|other| **other != at)
+                        .map(|other| vec![at, *other])
+                })
             }
             _ => None,
         };
@@ -177,7 +209,13 @@ impl VisibilityRow {
             ListedHashes::Alive(alive) => ('a', alive),
         };
         let cut = if self.cut { "+" } else { "" };
-        format!("{} {:x} {kind}{cut} {} {}", self.alive, self.digest, list(listed), list(&self.unlinked))
+        format!(
+            "{} {:x} {kind}{cut} {} {}",
+            self.alive,
+            self.digest,
+            list(listed),
+            list(&self.unlinked)
+        )
     }
 
     /// Parses a member's gossiped report of which members it sees. Returns `None` if the string is not valid.
@@ -186,7 +224,10 @@ impl VisibilityRow {
             return None;
         }
         let mut words = text.split(' ');
-        let (alive, digest) = (words.next()?.parse().ok()?, u64::from_str_radix(words.next()?, 16).ok()?);
+        let (alive, digest) = (
+            words.next()?.parse().ok()?,
+            u64::from_str_radix(words.next()?, 16).ok()?,
+        );
         let kind = words.next()?;
         let (listed, unlinked) = (parse_list(words.next()?)?, parse_list(words.next()?)?);
         let listed = match kind.trim_end_matches('+') {
@@ -194,7 +235,13 @@ impl VisibilityRow {
             "a" => ListedHashes::Alive(listed),
             _ => return None,
         };
-        words.next().is_none().then_some(Self { alive, digest, listed, unlinked, cut: kind.ends_with('+') })
+        words.next().is_none().then_some(Self {
+            alive,
+            digest,
+            listed,
+            unlinked,
+            cut: kind.ends_with('+'),
+        })
     }
 }
 
@@ -214,7 +261,12 @@ fn list(hashes: &[u32]) -> String {
 fn parse_list(word: &str) -> Option<Vec<u32>> {
     let bytes = URL_SAFE_NO_PAD.decode(word.strip_prefix(':')?).ok()?;
     let (hashes, rest) = bytes.as_chunks::<4>();
-    (rest.is_empty() && hashes.len() <= LISTED_MAX).then(|| hashes.iter().map(|hash| u32::from_le_bytes(*hash)).collect())
+    (rest.is_empty() && hashes.len() <= LISTED_MAX).then(|| {
+        hashes
+            .iter()
+            .map(|hash| u32::from_le_bytes(*hash))
+            .collect()
+    })
 }
 
 fn hash(name: &str) -> u64 {

@@ -86,14 +86,22 @@ pub trait World: Send + Sync + 'static {
 
     /// Queries these DNS servers in order, or the system's if the list is empty. Names that the machine knows itself,
     /// such as `localhost` and those in its hosts file, are not sent to a server. Returns within [`LOOKUP_TIMEOUT`].
-    fn lookup<'a>(&'a self, servers: &'a [SocketAddr], query: &'a DnsQuery) -> BoxFuture<'a, DnsResponse>;
+    fn lookup<'a>(
+        &'a self,
+        servers: &'a [SocketAddr],
+        query: &'a DnsQuery,
+    ) -> BoxFuture<'a, DnsResponse>;
 
     /// Runs blocking work outside the request threads: on a thread in production, inline in a simulation.
     fn offload(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()>;
 
     /// Runs blocking work in order, always on the same thread for each queue. A single thread reuses the memory that it has freed, whereas
     /// several threads would each retain their own.
-    fn offload_in_order(&self, _kind: WorkQueue, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+    fn offload_in_order(
+        &self,
+        _kind: WorkQueue,
+        work: Box<dyn FnOnce() + Send>,
+    ) -> BoxFuture<'_, ()> {
         self.offload(work)
     }
 
@@ -163,7 +171,12 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Whether it is certain that there is no such file. One in a directory that may not be read is not absent.
     fn is_absent(&self, path: &Path) -> bool {
-        self.stamp(path).is_err_and(|error| matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory))
+        self.stamp(path).is_err_and(|error| {
+            matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+            )
+        })
     }
 
     /// From now on, what root creates below this directory belongs to the directory's owner, so that a node can read what was written
@@ -213,25 +226,37 @@ pub struct FileStamp {
 pub fn replace_in_directory(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     match disk.replace_secret(path, content) {
         // Opening a file creates its folder.
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            disk.open(path).map(drop).and_then(|()| disk.replace_secret(path, content))
-        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => disk
+            .open(path)
+            .map(drop)
+            .and_then(|()| disk.replace_secret(path, content)),
         written => written,
     }
 }
 
 /// Turns a "not found" error into an empty value, and returns any other error unchanged. For use with `or_else`.
 pub fn unless_missing<T: Default>(error: io::Error) -> io::Result<T> {
-    if error.kind() == io::ErrorKind::NotFound { Ok(T::default()) } else { Err(error) }
+    if error.kind() == io::ErrorKind::NotFound {
+        Ok(T::default())
+    } else {
+        Err(error)
+    }
 }
 
 /// Runs `work` through [`World::offload`] and returns its result.
-pub async fn offload<T: Send + 'static>(world: &dyn World, work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn offload<T: Send + 'static>(
+    world: &dyn World,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     run_and_return(work, |work| world.offload(work)).await
 }
 
 /// Runs `work` through [`World::offload_in_order`] and returns its result.
-pub async fn offload_in_order<T: Send + 'static>(world: &dyn World, kind: WorkQueue, work: impl FnOnce() -> T + Send + 'static) -> T {
+pub async fn offload_in_order<T: Send + 'static>(
+    world: &dyn World,
+    kind: WorkQueue,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     run_and_return(work, |work| world.offload_in_order(kind, work)).await
 }
 
@@ -245,15 +270,25 @@ async fn run_and_return<'a, T: Send + 'static>(
         let _ = sender.send(work());
     }))
     .await;
-    result.await.expect("offload runs its work before it returns")
+    result
+        .await
+        .expect("offload runs its work before it returns")
 }
 
 /// Resolves a host to the addresses to try, IPv4 first. A host that is an IP address is returned as it is.
-pub async fn resolve(world: &dyn World, servers: &[SocketAddr], host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub async fn resolve(
+    world: &dyn World,
+    servers: &[SocketAddr],
+    host: &str,
+    port: u16,
+) -> io::Result<Vec<SocketAddr>> {
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let query = |kind| DnsQuery { name: host.into(), kind };
+    let query = |kind| DnsQuery {
+        name: host.into(),
+        kind,
+    };
     let v4 = query(DnsRecordType::A);
     let v6 = query(DnsRecordType::Aaaa);
     let mut v4 = pin!(world.lookup(servers, &v4));
@@ -264,7 +299,11 @@ pub async fn resolve(world: &dyn World, servers: &[SocketAddr], host: &str, port
         first = &mut v4 => with_other_family(first, v6).await,
         first = &mut v6 => with_other_family(first, v4).await,
     };
-    let mut addresses: Vec<SocketAddr> = answers.iter().flat_map(DnsResponse::addresses).map(|ip| SocketAddr::new(ip, port)).collect();
+    let mut addresses: Vec<SocketAddr> = answers
+        .iter()
+        .flat_map(DnsResponse::addresses)
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect();
     addresses.sort_by_key(SocketAddr::is_ipv6);
     if !addresses.is_empty() {
         return Ok(addresses);
@@ -274,22 +313,54 @@ pub async fn resolve(world: &dyn World, servers: &[SocketAddr], host: &str, port
         DnsResponse::Records { .. } | DnsResponse::NotFound(_) => None,
     });
     let unknown = answers.contains(&DnsResponse::NotFound(DnsNotFound::NoName));
-    let absent = if unknown { "the name does not exist" } else { "the name has no addresses" };
+    let absent = if unknown {
+        "the name does not exist"
+    } else {
+        "the name has no addresses"
+    };
     Err(failed.unwrap_or_else(|| io::Error::new(io::ErrorKind::NotFound, absent)))
 }
 
 /// Resolves an SRV name (RFC 2782) to addresses, by priority.
-pub async fn resolve_srv(world: &dyn World, servers: &[SocketAddr], name: &str) -> io::Result<Vec<SocketAddr>> {
-    let records = match world.lookup(servers, &DnsQuery { name: name.into(), kind: DnsRecordType::Srv }).await {
+pub async fn resolve_srv(
+    world: &dyn World,
+    servers: &[SocketAddr],
+    name: &str,
+) -> io::Result<Vec<SocketAddr>> {
+    let records = match world
+        .lookup(
+            servers,
+            &DnsQuery {
+                name: name.into(),
+                kind: DnsRecordType::Srv,
+            },
+        )
+        .await
+    {
         DnsResponse::Records { records, .. } => records,
-        DnsResponse::NotFound(DnsNotFound::NoName) => return Err(io::Error::new(io::ErrorKind::NotFound, "the name does not exist")),
-        DnsResponse::NotFound(DnsNotFound::NoRecord) => return Err(io::Error::new(io::ErrorKind::NotFound, "the name has no SRV records")),
+        DnsResponse::NotFound(DnsNotFound::NoName) => {
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the name does not exist",
+            ));
+        }
+        DnsResponse::NotFound(DnsNotFound::NoRecord) => {
+            return Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the name has no SRV records",
+            ));
+        }
         DnsResponse::Failed(why) => return Err(io::Error::other(&*why)),
     };
     let mut targets: Vec<(u16, Arc<str>, u16)> = records
         .into_iter()
         .filter_map(|record| match record {
-            DnsRecord::Srv { priority, port, target, .. } if &*target != "." => Some((priority, target, port)),
+            DnsRecord::Srv {
+                priority,
+                port,
+                target,
+                ..
+            } if &*target != "." => Some((priority, target, port)),
             DnsRecord::Srv { .. } | DnsRecord::Address(_) => None,
         })
         .collect();
@@ -313,7 +384,10 @@ pub async fn resolve_srv(world: &dyn World, servers: &[SocketAddr], name: &str) 
 const SRV_MAX: usize = 64;
 
 /// Waits for the DNS response for the other address family: without limit if the first has no addresses, else for [`FAMILY_DELAY`].
-async fn with_other_family(first: DnsResponse, other: impl Future<Output = DnsResponse>) -> Vec<DnsResponse> {
+async fn with_other_family(
+    first: DnsResponse,
+    other: impl Future<Output = DnsResponse>,
+) -> Vec<DnsResponse> {
     if first.addresses().next().is_none() {
         return vec![first, other.await];
     }

@@ -22,7 +22,11 @@ use std::{
 };
 
 /// Where a node keeps the admin token that it has generated: an environment variable that names a directory, and the path below that.
-pub const TOKEN_DIRECTORIES: [(&str, &str); 3] = [("XDG_RUNTIME_DIR", "shoal"), ("HOME", ".local/state/shoal"), (STATE_DIR_VARIABLE, "")];
+pub const TOKEN_DIRECTORIES: [(&str, &str); 3] = [
+    ("XDG_RUNTIME_DIR", "shoal"),
+    ("HOME", ".local/state/shoal"),
+    (STATE_DIR_VARIABLE, ""),
+];
 
 /// The environment variable that has the default of `[node] state_dir`.
 pub const STATE_DIR_VARIABLE: &str = "SHOAL_STATE_DIR";
@@ -116,10 +120,18 @@ impl fmt::Display for NotAllowed {
 impl Allowances {
     /// Returns the files and directories with the node's own state, configuration and secrets.
     pub fn private_paths(&self) -> impl Iterator<Item = &Path> {
-        self.private_paths.iter().map(PathBuf::as_path).chain([Path::new(PROCESS_DIRECTORY)])
+        self.private_paths
+            .iter()
+            .map(PathBuf::as_path)
+            .chain([Path::new(PROCESS_DIRECTORY)])
     }
 
-    pub(crate) fn check(&self, document: &str, resource: &NodeResource, real_path: RealPath<'_>) -> Result<(), NotAllowed> {
+    pub(crate) fn check(
+        &self,
+        document: &str,
+        resource: &NodeResource,
+        real_path: RealPath<'_>,
+    ) -> Result<(), NotAllowed> {
         match resource {
             NodeResource::Path(path) => self.check_path(document, path, real_path),
             NodeResource::Variable(name) => self.check_variable(document, name),
@@ -131,21 +143,47 @@ impl Allowances {
 
     /// Checks that a document may name a file or a directory, by its real path. Symbolic links are resolved again each time, because
     /// Kubernetes replaces those of a secret.
-    pub fn check_path(&self, document: &str, path: &Path, real_path: RealPath<'_>) -> Result<(), NotAllowed> {
+    pub fn check_path(
+        &self,
+        document: &str,
+        path: &Path,
+        real_path: RealPath<'_>,
+    ) -> Result<(), NotAllowed> {
         let shown = path.display().to_string();
-        let missing = || self.missing(document, format!("name the node's `{shown}`"), "files", &shown);
+        let missing = || {
+            self.missing(
+                document,
+                format!("name the node's `{shown}`"),
+                "files",
+                &shown,
+            )
+        };
         let private = || self.private_paths();
         // Advice to allow a private path would lead only to the next refusal. The document's path counts as written, not by its links.
         let is_named_private = || {
-            let Ok(here) = real_path(Path::new(".")) else { return false };
+            let Ok(here) = real_path(Path::new(".")) else {
+                return false;
+            };
             let written = |path: &Path| without_dots(&here.join(path));
-            private().flat_map(|it| real_path(it).into_iter().chain([written(it)])).any(|it| written(path).starts_with(it))
+            private()
+                .flat_map(|it| real_path(it).into_iter().chain([written(it)]))
+                .any(|it| written(path).starts_with(it))
         };
-        let missing = || if is_named_private() { never(&shown, "file") } else { missing() };
+        let missing = || {
+            if is_named_private() {
+                never(&shown, "file")
+            } else {
+                missing()
+            }
+        };
         let real = real_path(path).map_err(|_| missing())?;
         let is_within = |outer: &Path| real_path(outer).map(|outer| real.starts_with(outer));
         // Outside the allowed folders all refusals are alike, so that they do not show where links lead.
-        if !self.of(document).flat_map(|allowance| &allowance.files).any(|allowed| is_within(allowed).unwrap_or(false)) {
+        if !self
+            .of(document)
+            .flat_map(|allowance| &allowance.files)
+            .any(|allowed| is_within(allowed).unwrap_or(false))
+        {
             return Err(missing());
         }
         if private().any(|private| is_within(private).unwrap_or(true)) {
@@ -155,28 +193,58 @@ impl Allowances {
     }
 
     fn check_variable(&self, document: &str, name: &str) -> Result<(), NotAllowed> {
-        if SECRET_VARIABLES.contains(&name) || self.private_variables.iter().any(|private| **private == *name) {
+        if SECRET_VARIABLES.contains(&name)
+            || self
+                .private_variables
+                .iter()
+                .any(|private| **private == *name)
+        {
             return Err(never(name, "variable"));
         }
-        if !self.of(document).flat_map(|allowance| &allowance.env).any(|pattern| matches_document(pattern, name)) {
-            return Err(self.missing(document, format!("name the node's variable `{name}`"), "env", name));
+        if !self
+            .of(document)
+            .flat_map(|allowance| &allowance.env)
+            .any(|pattern| matches_document(pattern, name))
+        {
+            return Err(self.missing(
+                document,
+                format!("name the node's variable `{name}`"),
+                "env",
+                name,
+            ));
         }
         Ok(())
     }
 
     /// Checks that a document may name a Key Vault secret. All versions of a secret count alike.
     fn check_secret(&self, document: &str, secret: &str) -> Result<(), NotAllowed> {
-        if self.private_secrets.iter().any(|private| private.without_version() == secret) {
+        if self
+            .private_secrets
+            .iter()
+            .any(|private| private.without_version() == secret)
+        {
             return Err(never(secret, "secret"));
         }
-        if !self.of(document).flat_map(|allowance| &allowance.key_vault).any(|pattern| matches_document(pattern, secret)) {
-            return Err(self.missing(document, format!("have the node ask for `{secret}`"), "key_vault", secret));
+        if !self
+            .of(document)
+            .flat_map(|allowance| &allowance.key_vault)
+            .any(|pattern| matches_document(pattern, secret))
+        {
+            return Err(self.missing(
+                document,
+                format!("have the node ask for `{secret}`"),
+                "key_vault",
+                secret,
+            ));
         }
         Ok(())
     }
 
     fn check_identity(&self, document: &str, identity: NodeIdentity) -> Result<(), NotAllowed> {
-        if self.of(document).any(|allowance| allowance.identities.contains(&identity)) {
+        if self
+            .of(document)
+            .any(|allowance| allowance.identities.contains(&identity))
+        {
             return Ok(());
         }
         let (what, word) = match identity {
@@ -184,12 +252,19 @@ impl Allowances {
             NodeIdentity::Kubernetes => ("account in Kubernetes", "kubernetes"),
             NodeIdentity::Clients => ("authority over clients", "clients"),
         };
-        Err(self.missing(document, format!("use the node's {what}"), "identities", word))
+        Err(self.missing(
+            document,
+            format!("use the node's {what}"),
+            "identities",
+            word,
+        ))
     }
 
     /// Checks that a document may reach a host, as far as that is possible without a DNS lookup.
     pub fn check_host(&self, document: &str, host: &str, port: u16) -> Result<(), NotAllowed> {
-        addresses::known_address(host).map_or(Ok(()), |ip| self.check_address(document, SocketAddr::new(ip, port)))
+        addresses::known_address(host).map_or(Ok(()), |ip| {
+            self.check_address(document, SocketAddr::new(ip, port))
+        })
     }
 
     /// Checks that a document may reach an address that the node is about to connect to.
@@ -197,37 +272,65 @@ impl Allowances {
         let address = addresses::canonical(address);
         let what = if addresses::is_metadata(address.ip()) {
             "a link-local address or a cloud's metadata service"
-        } else if self.admin.is_some_and(|bound| addresses::may_reach(address, bound)) {
+        } else if self
+            .admin
+            .is_some_and(|bound| addresses::may_reach(address, bound))
+        {
             "the port of the node's admin API"
-        } else if self.cluster.iter().any(|bound| addresses::may_reach(address, *bound)) {
+        } else if self
+            .cluster
+            .iter()
+            .any(|bound| addresses::may_reach(address, *bound))
+        {
             "the node's cluster port"
         } else {
             return Ok(());
         };
-        if self.of(document).flat_map(|allowance| &allowance.addresses).any(|allowed| allowed.contains(address)) {
+        if self
+            .of(document)
+            .flat_map(|allowance| &allowance.addresses)
+            .any(|allowed| allowed.contains(address))
+        {
             return Ok(());
         }
-        Err(self.missing(document, format!("reach {address}, which is {what}"), "addresses", &address.to_string()))
+        Err(self.missing(
+            document,
+            format!("reach {address}, which is {what}"),
+            "addresses",
+            &address.to_string(),
+        ))
     }
 
     /// Restricts the entries of `[config] allow` to their document patterns that begin with `k8s/`, for checking Kubernetes objects. An
     /// entry for all documents was not written with tenants in mind.
     pub(crate) fn for_objects(mut self) -> Self {
         for allowance in &mut self.granted {
-            allowance.documents.get_or_insert_default().retain(|pattern| pattern.starts_with("k8s/"));
+            allowance
+                .documents
+                .get_or_insert_default()
+                .retain(|pattern| pattern.starts_with("k8s/"));
         }
         self
     }
 
     /// Checks that a Kubernetes object may name a provider, a limit or a host that is not of its namespace.
-    pub fn check_shared(&self, document: &str, kind: SharedKind, name: &str) -> Result<(), NotAllowed> {
+    pub fn check_shared(
+        &self,
+        document: &str,
+        kind: SharedKind,
+        name: &str,
+    ) -> Result<(), NotAllowed> {
         type Patterns = fn(&Allowance) -> &Vec<Arc<str>>;
         let (key, action, patterns): (_, _, Patterns) = match kind {
             SharedKind::Provider => ("providers", "use the provider", |it| &it.providers),
             SharedKind::Limit => ("limits", "use the limit", |it| &it.limits),
             SharedKind::Host => ("hosts", "reach", |it| &it.hosts),
         };
-        if self.of(document).flat_map(patterns).any(|pattern| matches_document(pattern, name)) {
+        if self
+            .of(document)
+            .flat_map(patterns)
+            .any(|pattern| matches_document(pattern, name))
+        {
             return Ok(());
         }
         Err(self.missing(document, format!("{action} `{name}`"), key, name))
@@ -235,8 +338,14 @@ impl Allowances {
 
     /// Returns the entries of `[config] allow` that apply to a configuration document.
     fn of(&self, document: &str) -> impl Iterator<Item = &Allowance> {
-        let applies = move |patterns: &Vec<Arc<str>>| patterns.iter().any(|pattern| matches_document(pattern, document));
-        self.granted.iter().filter(move |allowance| allowance.documents.as_ref().is_none_or(applies))
+        let applies = move |patterns: &Vec<Arc<str>>| {
+            patterns
+                .iter()
+                .any(|pattern| matches_document(pattern, document))
+        };
+        self.granted
+            .iter()
+            .filter(move |allowance| allowance.documents.as_ref().is_none_or(applies))
     }
 
     fn missing(&self, document: &str, action: String, key: &str, value: &str) -> NotAllowed {
@@ -245,7 +354,8 @@ impl Allowances {
             is_final: false,
             message: format!("document `{document}` may not {action}"),
             help: format!(
-                "to allow it, add [[config.allow]] with documents = [{document:?}] and {key} = [{value:?}] to {file} of each node"
+                "to allow it, add [[config.allow]] with documents = [{document:?}] and {key} = \
+                 [{value:?}] to {file} of each node"
             ),
         }
     }
@@ -254,7 +364,9 @@ impl Allowances {
 fn never(name: &str, kind: &str) -> NotAllowed {
     NotAllowed {
         is_final: true,
-        message: format!("no document may name `{name}`: it has the node's own state, configuration or secrets"),
+        message: format!(
+            "no document may name `{name}`: it has the node's own state, configuration or secrets"
+        ),
         help: format!("put what the document needs into a {kind} of its own"),
     }
 }
@@ -268,7 +380,10 @@ impl Allowance {
             NodeResource::Secret(secret) => self.key_vault.push(secret.without_version().into()),
             NodeResource::Identity(identity) => self.identities.push(identity),
             NodeResource::Address(host, port) => {
-                self.addresses.extend(addresses::known_address(&host).map(|ip| AllowedAddress::from(SocketAddr::new(ip, port))));
+                self.addresses.extend(
+                    addresses::known_address(&host)
+                        .map(|ip| AllowedAddress::from(SocketAddr::new(ip, port))),
+                );
             }
         }
     }

@@ -37,8 +37,18 @@ pub(crate) struct CompiledFiles {
 }
 
 /// Combines the hash of schema or OpenAPI files with the settings by which they are compiled. Default settings leave the hash unchanged.
-pub(crate) fn hash_with<T: Default + PartialEq + serde::Serialize>(files: u64, settings: &T) -> u64 {
-    if *settings == T::default() { files } else { hash([&files.to_le_bytes()[..], serde_json::json!(settings).to_string().as_bytes()]) }
+pub(crate) fn hash_with<T: Default + PartialEq + serde::Serialize>(
+    files: u64,
+    settings: &T,
+) -> u64 {
+    if *settings == T::default() {
+        files
+    } else {
+        hash([
+            &files.to_le_bytes()[..],
+            serde_json::json!(settings).to_string().as_bytes(),
+        ])
+    }
 }
 
 /// Hashes a sequence of byte strings, with the same result on every node.

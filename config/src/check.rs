@@ -63,7 +63,9 @@ pub use key_vault::key_vault_access;
 pub(crate) use links::Link;
 pub use node_identity::{NodeIdentity, OwnCluster, node_identity};
 pub(crate) use node_sections::NodeSections;
-pub use object_part::{CheckedPart, ErrorServiceDraft, PartValues, RouteExtras, ShareDraft, check_object_part};
+pub use object_part::{
+    CheckedPart, ErrorServiceDraft, PartValues, RouteExtras, ShareDraft, check_object_part,
+};
 pub(crate) use part::{Part, SharedTables};
 
 use crate::{
@@ -80,7 +82,11 @@ use std::{collections::HashMap, sync::Arc};
 /// may be used only if no error was reported.
 ///
 /// A new check that spans several parts needs its dependency in [`Link`], or incremental updates will skip it.
-pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut ConfigReader<'_>) -> Option<GatewayConfig> {
+pub(crate) fn build_gateway(
+    own: NodeSections,
+    parts: &mut [&mut Part],
+    r: &mut ConfigReader<'_>,
+) -> Option<GatewayConfig> {
     let NodeSections {
         at: main,
         node,
@@ -99,28 +105,78 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         allowed: _,
     } = own;
     let has_documents = matches!(operators, Operators::Own(_));
-    let defaults = first(parts.iter().flat_map(|part| part.defaults.clone()).collect(), "[defaults]", r);
-    let tokens = tokens::tokens(first(parts.iter().flat_map(|part| part.tokens.clone()).collect(), "[tokens]", r), r);
-    let redis = first(parts.iter().flat_map(|part| part.redis.clone()).collect(), "[redis]", r);
+    let defaults = first(
+        parts
+            .iter()
+            .flat_map(|part| part.defaults.clone())
+            .collect(),
+        "[defaults]",
+        r,
+    );
+    let tokens = tokens::tokens(
+        first(
+            parts.iter().flat_map(|part| part.tokens.clone()).collect(),
+            "[tokens]",
+            r,
+        ),
+        r,
+    );
+    let redis = first(
+        parts.iter().flat_map(|part| part.redis.clone()).collect(),
+        "[redis]",
+        r,
+    );
     let redis = redis.map(|redis| (redis.at, redis.meta.is_valid(), redis::redis(redis, r)));
-    r.closing.lacks_redis =
-        redis.as_ref().is_some_and(|(at, is_valid, redis)| r.closed_at(*at).is_some() && !(*is_valid && redis.is_some()));
+    r.closing.lacks_redis = redis.as_ref().is_some_and(|(at, is_valid, redis)| {
+        r.closed_at(*at).is_some() && !(*is_valid && redis.is_some())
+    });
     let cache = cache::node_cache(&cache, redis.is_some(), r);
     let mut known = ConfigDefinitions {
         listeners,
-        services: Definitions::joined("service", "[service.NAME]", parts.iter().flat_map(|part| &part.services), r),
-        limits: Definitions::joined("limit", "[limit.NAME]", parts.iter().flat_map(|part| &part.limits), r),
-        providers: Definitions::joined("provider", "[auth.NAME]", parts.iter().flat_map(|part| &part.providers), r),
-        apis: Definitions::joined("api", "[api.NAME]", parts.iter().flat_map(|part| &part.apis), r),
-        queues: Definitions::joined("queue", "[queue.NAME]", parts.iter().flat_map(|part| &part.queues), r),
-        processors: Definitions::joined("processor", "[processor.NAME]", parts.iter().flat_map(|part| &part.processors), r),
+        services: Definitions::joined(
+            "service",
+            "[service.NAME]",
+            parts.iter().flat_map(|part| &part.services),
+            r,
+        ),
+        limits: Definitions::joined(
+            "limit",
+            "[limit.NAME]",
+            parts.iter().flat_map(|part| &part.limits),
+            r,
+        ),
+        providers: Definitions::joined(
+            "provider",
+            "[auth.NAME]",
+            parts.iter().flat_map(|part| &part.providers),
+            r,
+        ),
+        apis: Definitions::joined(
+            "api",
+            "[api.NAME]",
+            parts.iter().flat_map(|part| &part.apis),
+            r,
+        ),
+        queues: Definitions::joined(
+            "queue",
+            "[queue.NAME]",
+            parts.iter().flat_map(|part| &part.queues),
+            r,
+        ),
+        processors: Definitions::joined(
+            "processor",
+            "[processor.NAME]",
+            parts.iter().flat_map(|part| &part.processors),
+            r,
+        ),
     };
     let kubernetes = kubernetes::kubernetes(kubernetes, &known.services, has_documents, r);
     let operator_providers = match operators {
         Operators::Own(providers) => providers,
         Operators::Shared(written) => {
             if let Some(admin) = &mut admin {
-                admin.operators = operators::rules(&written, admin.bind.is_some(), &mut known.providers, r);
+                admin.operators =
+                    operators::rules(&written, admin.bind.is_some(), &mut known.providers, r);
             }
             Vec::new()
         }
@@ -130,13 +186,29 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         locks::check_queues(&known, defaults, r);
     }
     queue::add_status_routes(&mut routes);
-    let holds_queues = queue::use_redis(&known, redis.is_some(), cache.region == RegionTier::Redis, r);
+    let holds_queues = queue::use_redis(
+        &known,
+        redis.is_some(),
+        cache.region == RegionTier::Redis,
+        r,
+    );
     let queues = queue::with_routes(&mut known, r);
     let processors = processor::with_routes(&mut known, r);
     let all_routes = (objects.is_none() && r.problems.errors() == 0).then_some(&routes[..]);
-    let bans = ban::rules(Definitions::joined("ban", "[ban.NAME]", parts.iter().flat_map(|part| &part.bans), r), all_routes, r);
+    let bans = ban::rules(
+        Definitions::joined(
+            "ban",
+            "[ban.NAME]",
+            parts.iter().flat_map(|part| &part.bans),
+            r,
+        ),
+        all_routes,
+        r,
+    );
     envoy::check_limits(&mut known, r);
-    let objects = objects.map(|settings| object_settings::objects(settings, defaults.as_ref(), &routes, &mut known, r));
+    let objects = objects.map(|settings| {
+        object_settings::objects(settings, defaults.as_ref(), &routes, &mut known, r)
+    });
 
     // After an error, a part may only seem to be unused.
     if r.problems.errors() == 0 {
@@ -151,9 +223,14 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         oauth::warn_of_unknown_sources(&known, r);
         oauth::warn_of_shared_names(&routes, &known, r);
         auth::check_certificate_listeners(&routes, &known, r);
-        let mut limits = known.limits.all.iter().filter_map(|limit| limit.value.as_ref());
+        let mut limits = known
+            .limits
+            .all
+            .iter()
+            .filter_map(|limit| limit.value.as_ref());
         // A document that is checked alone does not know the `[cache]` of the nodes.
-        let may_hold_responses = cache.region == RegionTier::Redis || r.is_for_any_node && routes.iter().any(|it| it.has_cache());
+        let may_hold_responses = cache.region == RegionTier::Redis
+            || r.is_for_any_node && routes.iter().any(|it| it.has_cache());
         if let Some((at, ..)) = &redis
             && !may_hold_responses
             && !holds_queues
@@ -164,14 +241,27 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
                 .help("write `backend = \"redis\"` into a [limit.NAME]");
         }
         if known.listeners.all.is_empty() && !r.is_for_any_node && objects.is_none() {
-            let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no listener, so nothing is served");
+            let problem = r.problems.warning(
+                codes::NOTHING_SERVED,
+                main,
+                "there is no listener, so nothing is served",
+            );
             problem.help("add [listen.main] with bind = \"127.0.0.1:8080\"");
         } else if routes.is_empty()
             && !has_documents
             && objects.is_none()
-            && known.limits.all.iter().flat_map(|it| &it.value).all(|it| it.envoy.is_none())
+            && known
+                .limits
+                .all
+                .iter()
+                .flat_map(|it| &it.value)
+                .all(|it| it.envoy.is_none())
         {
-            let problem = r.problems.warning(codes::NOTHING_SERVED, main, "there is no route, so every request is answered 404");
+            let problem = r.problems.warning(
+                codes::NOTHING_SERVED,
+                main,
+                "there is no route, so every request is answered 404",
+            );
             problem.help("add [[route]] with match = \"/**\" and a service");
         }
     }
@@ -186,7 +276,10 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
     let providers = [known.providers.into_values(), operator_providers].concat();
     let mut telemetry = telemetry?;
     if telemetry.access_log.format.is_some() {
-        telemetry.access_log.credential_parameters = providers.iter().filter_map(|provider| provider.query.clone()).collect();
+        telemetry.access_log.credential_parameters = providers
+            .iter()
+            .filter_map(|provider| provider.query.clone())
+            .collect();
     }
     for name in providers.iter().flat_map(|provider| provider.headers()) {
         let redact = &mut telemetry.access_log.redact;
@@ -203,9 +296,19 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
         acme: acme.map(Arc::new),
         services: known.services.into_values(),
         limits: known.limits.into_values(),
-        default_limits: defaults.iter().flat_map(|table| &table.limit).flat_map(|names| &names.0).map(|name| Arc::clone(name)).collect(),
+        default_limits: defaults
+            .iter()
+            .flat_map(|table| &table.limit)
+            .flat_map(|names| &names.0)
+            .map(|name| Arc::clone(name))
+            .collect(),
         providers,
-        apis: known.apis.into_values().iter().map(|api| api.config.clone()).collect(),
+        apis: known
+            .apis
+            .into_values()
+            .iter()
+            .map(|api| api.config.clone())
+            .collect(),
         queues,
         processors,
         bans,
@@ -232,14 +335,30 @@ pub(crate) fn build_gateway(own: NodeSections, parts: &mut [&mut Part], r: &mut 
 }
 
 /// Returns a configuration section that only one file may have, or an empty one with all defaults if no file has it. Reports duplicates.
-fn single<T: ConfigValue>(tables: Vec<Spanned<T>>, name: &str, main: Span, r: &mut ConfigReader<'_>) -> Spanned<T> {
-    first(tables, name, r).unwrap_or_else(|| Spanned { value: r.read_empty_table(main), at: main })
+fn single<T: ConfigValue>(
+    tables: Vec<Spanned<T>>,
+    name: &str,
+    main: Span,
+    r: &mut ConfigReader<'_>,
+) -> Spanned<T> {
+    first(tables, name, r).unwrap_or_else(|| Spanned {
+        value: r.read_empty_table(main),
+        at: main,
+    })
 }
 
 /// Returns the first occurrence of a configuration section that only one file may have, such as `[defaults]`. Reports the others as errors.
-fn first<T>(mut tables: Vec<Spanned<T>>, name: &str, r: &mut ConfigReader<'_>) -> Option<Spanned<T>> {
+fn first<T>(
+    mut tables: Vec<Spanned<T>>,
+    name: &str,
+    r: &mut ConfigReader<'_>,
+) -> Option<Spanned<T>> {
     for again in tables.iter().skip(1) {
-        let problem = r.problems.error(codes::DUPLICATE_NAME, again.at, format!("{name} is written in two files"));
+        let problem = r.problems.error(
+            codes::DUPLICATE_NAME,
+            again.at,
+            format!("{name} is written in two files"),
+        );
         problem.help("keep one of them").also(tables[0].at);
     }
     (!tables.is_empty()).then(|| tables.swap_remove(0))
@@ -252,8 +371,13 @@ fn report_case_duplicates<T>(named: &SpannedMap<T>, r: &mut ConfigReader<'_>) {
     let mut seen: HashMap<String, Span> = HashMap::new();
     for (name, _) in &named.0 {
         if let Some(earlier) = seen.insert(name.to_ascii_lowercase(), name.at) {
-            let message = format!("`{}` is written twice; header names are case-insensitive", name.value);
-            r.problems.error(codes::DUPLICATE_KEY, name.at, message).also(earlier);
+            let message = format!(
+                "`{}` is written twice; header names are case-insensitive",
+                name.value
+            );
+            r.problems
+                .error(codes::DUPLICATE_KEY, name.at, message)
+                .also(earlier);
         }
     }
 }

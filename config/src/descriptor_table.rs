@@ -46,8 +46,16 @@ impl DescriptorTable {
     /// Adds a limit under its descriptor. Returns the index of the limit that had the same descriptor before.
     pub(crate) fn insert(&mut self, position: usize, limit: &Limit) -> Option<usize> {
         let envoy = limit.envoy.as_ref()?;
-        let domain = self.domains.entry(envoy.domain.as_bytes().into()).or_default();
-        envoy.descriptor.iter().fold(domain, Level::open).limits.insert(envoy.by_override.then(|| EnvoyRate::of(limit)), position)
+        let domain = self
+            .domains
+            .entry(envoy.domain.as_bytes().into())
+            .or_default();
+        envoy
+            .descriptor
+            .iter()
+            .fold(domain, Level::open)
+            .limits
+            .insert(envoy.by_override.then(|| EnvoyRate::of(limit)), position)
     }
 
     /// Returns the index of the limit for an Envoy rate limit descriptor, whose `entries` are keys and values. `wanted` is the descriptor's
@@ -58,8 +66,16 @@ impl DescriptorTable {
         entries: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
         wanted: Option<EnvoyRate>,
     ) -> Option<usize> {
-        let level = entries.into_iter().try_fold(self.domains.get(domain)?, |level, (key, value)| level.keys.get(key)?.find(value))?;
-        level.limits.get(&wanted).or_else(|| level.limits.get(&None)).copied()
+        let level = entries
+            .into_iter()
+            .try_fold(self.domains.get(domain)?, |level, (key, value)| {
+                level.keys.get(key)?.find(value)
+            })?;
+        level
+            .limits
+            .get(&wanted)
+            .or_else(|| level.limits.get(&None))
+            .copied()
     }
 }
 
@@ -69,8 +85,16 @@ impl Level {
         match &entry.value {
             None => values.any.get_or_insert_default(),
             Some(pattern) if pattern.contains('*') => {
-                let found = values.patterns.binary_search_by_key(&pattern_rank(pattern), |(known, _)| pattern_rank(known));
-                let at = found.inspect_err(|at| values.patterns.insert(*at, (pattern.clone(), Self::default()))).unwrap_or_else(|at| at);
+                let found = values
+                    .patterns
+                    .binary_search_by_key(&pattern_rank(pattern), |(known, _)| pattern_rank(known));
+                let at = found
+                    .inspect_err(|at| {
+                        values
+                            .patterns
+                            .insert(*at, (pattern.clone(), Self::default()))
+                    })
+                    .unwrap_or_else(|at| at);
                 &mut values.patterns[at].1
             }
             Some(value) => values.exact.entry(value.as_bytes().into()).or_default(),
@@ -80,15 +104,26 @@ impl Level {
 
 impl Values {
     fn find(&self, value: &[u8]) -> Option<&Level> {
-        let by_pattern = || self.patterns.iter().find(|(pattern, _)| fits(pattern, value)).map(|(_, level)| level);
-        self.exact.get(value).or_else(by_pattern).or(self.any.as_ref())
+        let by_pattern = || {
+            self.patterns
+                .iter()
+                .find(|(pattern, _)| fits(pattern, value))
+                .map(|(_, level)| level)
+        };
+        self.exact
+            .get(value)
+            .or_else(by_pattern)
+            .or(self.any.as_ref())
     }
 }
 
 /// Returns the sort key of a wildcard pattern. The one with most fixed characters comes first, so the order of files and documents does not
 /// matter.
 pub fn pattern_rank(pattern: &str) -> (Reverse<usize>, &str) {
-    (Reverse(pattern.bytes().filter(|byte| *byte != b'*').count()), pattern)
+    (
+        Reverse(pattern.bytes().filter(|byte| *byte != b'*').count()),
+        pattern,
+    )
 }
 
 /// Whether `value` matches `pattern`, which has at least one `*`.
@@ -96,6 +131,15 @@ fn fits(pattern: &str, value: &[u8]) -> bool {
     let mut pieces = pattern.split('*').map(str::as_bytes);
     let first = pieces.next().unwrap_or_default();
     let last = pieces.next_back().unwrap_or_default();
-    let Some(between) = value.strip_prefix(first).and_then(|rest| rest.strip_suffix(last)) else { return false };
-    pieces.try_fold(between, |rest, piece| Some(&rest[memchr::memmem::find(rest, piece)? + piece.len()..])).is_some()
+    let Some(between) = value
+        .strip_prefix(first)
+        .and_then(|rest| rest.strip_suffix(last))
+    else {
+        return false;
+    };
+    pieces
+        .try_fold(between, |rest, piece| {
+            Some(&rest[memchr::memmem::find(rest, piece)? + piece.len()..])
+        })
+        .is_some()
 }

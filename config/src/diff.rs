@@ -13,8 +13,9 @@ pub use sampled_values::asks_about_values;
 pub use taken_ids::taken_ids;
 
 use crate::{
-    AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig, ObjectSettings, ProcessorConfig,
-    QueueConfig, Route, ServiceConfig, ValueMatch, gateway::UndescribedKeys, object_key::WatchedObjects,
+    AdminConfig, AuthProvider, ClusterConfig, GatewayConfig, Limit, ListenerConfig, NodeConfig,
+    ObjectSettings, ProcessorConfig, QueueConfig, Route, ServiceConfig, ValueMatch,
+    gateway::UndescribedKeys, object_key::WatchedObjects,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -82,26 +83,82 @@ pub struct ResourceChanges {
 
 /// Compares two configurations like [`diff`], and also reports requests that move from one route to a less protected one.
 pub fn diff_of_change(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
-    ConfigDiff { opened: opened_by_change(old, new), weakened: opened_routes::weakened_by_change(old, new), ..diff(old, new) }
+    ConfigDiff {
+        opened: opened_by_change(old, new),
+        weakened: opened_routes::weakened_by_change(old, new),
+        ..diff(old, new)
+    }
 }
 
 /// Compares the current configuration with the new one.
 pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
-    let [old_queues, new_queues] = [old, new].map(|it| it.queues.iter().map(|queue| Arc::clone(&queue.config)).collect::<Vec<_>>());
-    let [old_processors, new_processors] = [old, new].map(|it| it.processors.iter().map(|it| Arc::clone(&it.config)).collect::<Vec<_>>());
-    let stays =
-        |old: &QueueConfig| new_queues.iter().any(|new| new.name == old.name && discriminant(&new.store) == discriminant(&old.store));
+    let [old_queues, new_queues] = [old, new].map(|it| {
+        it.queues
+            .iter()
+            .map(|queue| Arc::clone(&queue.config))
+            .collect::<Vec<_>>()
+    });
+    let [old_processors, new_processors] = [old, new].map(|it| {
+        it.processors
+            .iter()
+            .map(|it| Arc::clone(&it.config))
+            .collect::<Vec<_>>()
+    });
+    let stays = |old: &QueueConfig| {
+        new_queues
+            .iter()
+            .any(|new| new.name == old.name && discriminant(&new.store) == discriminant(&old.store))
+    };
     ConfigDiff {
-        abandoned_queues: old_queues.iter().filter(|old| !stays(old)).cloned().collect(),
+        abandoned_queues: old_queues
+            .iter()
+            .filter(|old| !stays(old))
+            .cloned()
+            .collect(),
         left_behind: Vec::new(),
-        queues: changes(&old_queues, &new_queues, |it| &it.name, QueueConfig::eq_ignoring_place),
-        processors: changes(&old_processors, &new_processors, |it| &it.name, ProcessorConfig::eq_ignoring_place),
-        bans: changes(&old.bans, &new.bans, |it| &it.name, crate::BanRule::eq_ignoring_place),
-        listeners: changes(&old.listeners, &new.listeners, |it| it.name.as_str(), ListenerConfig::eq_ignoring_place),
-        services: changes(&old.services, &new.services, |it| it.name.as_str(), ServiceConfig::eq_ignoring_place),
+        queues: changes(
+            &old_queues,
+            &new_queues,
+            |it| &it.name,
+            QueueConfig::eq_ignoring_place,
+        ),
+        processors: changes(
+            &old_processors,
+            &new_processors,
+            |it| &it.name,
+            ProcessorConfig::eq_ignoring_place,
+        ),
+        bans: changes(
+            &old.bans,
+            &new.bans,
+            |it| &it.name,
+            crate::BanRule::eq_ignoring_place,
+        ),
+        listeners: changes(
+            &old.listeners,
+            &new.listeners,
+            |it| it.name.as_str(),
+            ListenerConfig::eq_ignoring_place,
+        ),
+        services: changes(
+            &old.services,
+            &new.services,
+            |it| it.name.as_str(),
+            ServiceConfig::eq_ignoring_place,
+        ),
         routes: routes::route_changes(old, new),
-        limits: changes(&old.limits, &new.limits, |it| it.name.as_str(), Limit::eq_ignoring_place),
-        auth: changes(&old.providers, &new.providers, |it| it.name.as_str(), AuthProvider::eq_ignoring_place),
+        limits: changes(
+            &old.limits,
+            &new.limits,
+            |it| it.name.as_str(),
+            Limit::eq_ignoring_place,
+        ),
+        auth: changes(
+            &old.providers,
+            &new.providers,
+            |it| it.name.as_str(),
+            AuthProvider::eq_ignoring_place,
+        ),
         node: old.node != new.node,
         cluster: old.cluster != new.cluster,
         config: old.config.differs_in_effect(&new.config),
@@ -111,7 +168,8 @@ pub fn diff(old: &GatewayConfig, new: &GatewayConfig) -> ConfigDiff {
         telemetry: old.telemetry != new.telemetry,
         drills: old.drills != new.drills,
         redis: old.redis != new.redis,
-        kubernetes: old.kubernetes != new.kubernetes || object_settings(old) != object_settings(new),
+        kubernetes: old.kubernetes != new.kubernetes
+            || object_settings(old) != object_settings(new),
         tokens: old.tokens != new.tokens,
         opened: opened_routes(old, new),
         weakened: Vec::new(),
@@ -155,9 +213,16 @@ impl StartupSettings {
             ("[node] workers", was.workers != is.workers),
             ("[cluster]", self.cluster != new.cluster),
             ("[admin]", self.admin != new.admin),
-            ("[kubernetes] objects that are watched", WatchedObjects::of(new).is_some_and(|new| Some(&new) != self.watched.as_ref())),
+            (
+                "[kubernetes] objects that are watched",
+                WatchedObjects::of(new).is_some_and(|new| Some(&new) != self.watched.as_ref()),
+            ),
         ];
-        parts.into_iter().filter(|(_, changed)| *changed).map(|(part, _)| part).collect()
+        parts
+            .into_iter()
+            .filter(|(_, changed)| *changed)
+            .map(|(part, _)| part)
+            .collect()
     }
 
     /// Replaces the settings that need a restart in `described`, the JSON of a newer configuration, with those that are in effect.
@@ -168,9 +233,11 @@ impl StartupSettings {
         }
         described["cluster"] = json!(self.cluster);
         described["admin"] = json!(self.admin);
-        for (name, value) in
-            [("name", json!(self.node.name)), ("state_dir", json!(self.node.state_dir)), ("workers", json!(self.node.workers))]
-        {
+        for (name, value) in [
+            ("name", json!(self.node.name)),
+            ("state_dir", json!(self.node.state_dir)),
+            ("workers", json!(self.node.workers)),
+        ] {
             described["node"][name] = value;
         }
         described["at_next_start"] = json!(later);
@@ -180,19 +247,38 @@ impl StartupSettings {
 type Pair<'a, T> = (&'a [Arc<T>], &'a [Arc<T>]);
 
 fn routes_that_may_differ<'g>(old: &'g GatewayConfig, new: &'g GatewayConfig) -> Pair<'g, Route> {
-    without_common_ends((old.routes.as_slice(), new.routes.as_slice()), |a, b| Arc::ptr_eq(a, b) || a.is_copy_of(b))
+    without_common_ends((old.routes.as_slice(), new.routes.as_slice()), |a, b| {
+        Arc::ptr_eq(a, b) || a.is_copy_of(b)
+    })
 }
 
 /// Strips the common prefix and suffix of two lists. After a change of one document, only that document's parts remain.
-pub fn without_common_ends<T>((old, new): Pair<'_, T>, is_common: fn(&Arc<T>, &Arc<T>) -> bool) -> Pair<'_, T> {
-    let start = old.iter().zip(new).take_while(|(a, b)| is_common(a, b)).count();
+pub fn without_common_ends<T>(
+    (old, new): Pair<'_, T>,
+    is_common: fn(&Arc<T>, &Arc<T>) -> bool,
+) -> Pair<'_, T> {
+    let start = old
+        .iter()
+        .zip(new)
+        .take_while(|(a, b)| is_common(a, b))
+        .count();
     let old = &old[start..];
     let new = &new[start..];
-    let end = old.iter().rev().zip(new.iter().rev()).take_while(|(a, b)| is_common(a, b)).count();
+    let end = old
+        .iter()
+        .rev()
+        .zip(new.iter().rev())
+        .take_while(|(a, b)| is_common(a, b))
+        .count();
     (&old[..old.len() - end], &new[..new.len() - end])
 }
 
-fn changes<T>(old: &[Arc<T>], new: &[Arc<T>], name: fn(&T) -> &str, same: fn(&T, &T) -> bool) -> ResourceChanges {
+fn changes<T>(
+    old: &[Arc<T>],
+    new: &[Arc<T>],
+    name: fn(&T) -> &str,
+    same: fn(&T, &T) -> bool,
+) -> ResourceChanges {
     let (old, new) = without_common_ends((old, new), Arc::ptr_eq);
     let old: Vec<&T> = old.iter().map(|part| &**part).collect();
     let by_name: HashMap<&str, &T> = old.iter().map(|part| (name(part), *part)).collect();
@@ -209,29 +295,53 @@ fn changes<T>(old: &[Arc<T>], new: &[Arc<T>], name: fn(&T) -> &str, same: fn(&T,
             }
         }
     }
-    changes.removed = old.iter().map(|part| name(part)).filter(|name| !kept.contains_key(name)).map(Arc::from).collect();
+    changes.removed = old
+        .iter()
+        .map(|part| name(part))
+        .filter(|name| !kept.contains_key(name))
+        .map(Arc::from)
+        .collect();
     changes
 }
 
 impl ConfigDiff {
     /// Returns whether the two compared configurations are equal. `kept`, which reports settings that could not be applied, is ignored.
     pub fn is_empty(&self) -> bool {
-        *self == Self { kept: self.kept.clone(), ..Self::default() }
+        *self
+            == Self {
+                kept: self.kept.clone(),
+                ..Self::default()
+            }
     }
 
     /// Returns a warning about routes that the change opens to every caller, and about messages left in queues that it removes or gives
     /// another type. `None` if there are neither.
     pub fn warning(&self) -> Option<String> {
-        self.opened_text().into_iter().chain(self.left_behind.iter().cloned()).reduce(|all, next| format!("{all}; {next}"))
+        self.opened_text()
+            .into_iter()
+            .chain(self.left_behind.iter().cloned())
+            .reduce(|all, next| format!("{all}; {next}"))
     }
 
     /// Returns a sentence that names the routes that were protected before the change and now admit every caller, or `None` if there are
     /// none.
     pub fn opened_text(&self) -> Option<String> {
         const NAMED: usize = 5;
-        let named = self.opened.iter().take(NAMED).map(|id| &**id).collect::<Vec<_>>().join(", ");
-        let more = if self.opened.len() > NAMED { format!(" and {} more", self.opened.len() - NAMED) } else { String::new() };
-        (!named.is_empty()).then(|| format!("routes that were protected are open to every caller now: {named}{more}"))
+        let named = self
+            .opened
+            .iter()
+            .take(NAMED)
+            .map(|id| &**id)
+            .collect::<Vec<_>>()
+            .join(", ");
+        let more = if self.opened.len() > NAMED {
+            format!(" and {} more", self.opened.len() - NAMED)
+        } else {
+            String::new()
+        };
+        (!named.is_empty()).then(|| {
+            format!("routes that were protected are open to every caller now: {named}{more}")
+        })
     }
 }
 
@@ -255,8 +365,11 @@ impl fmt::Display for ConfigDiff {
             ("processors", &self.processors),
             ("bans", &self.bans),
         ];
-        let mut parts: Vec<String> =
-            kinds.iter().filter(|(_, changes)| !changes.is_empty()).map(|(kind, changes)| format!("{kind}{changes}")).collect();
+        let mut parts: Vec<String> = kinds
+            .iter()
+            .filter(|(_, changes)| !changes.is_empty())
+            .map(|(kind, changes)| format!("{kind}{changes}"))
+            .collect();
         let single = [
             ("node", self.node),
             ("cluster", self.cluster),
@@ -270,7 +383,12 @@ impl fmt::Display for ConfigDiff {
             ("kubernetes", self.kubernetes),
             ("tokens", self.tokens),
         ];
-        parts.extend(single.iter().filter(|(_, changed)| *changed).map(|(name, _)| name.to_string()));
+        parts.extend(
+            single
+                .iter()
+                .filter(|(_, changed)| *changed)
+                .map(|(name, _)| name.to_string()),
+        );
         f.write_str(if parts.is_empty() { "nothing" } else { "" })?;
         f.write_str(&parts.join(", "))
     }
@@ -278,36 +396,59 @@ impl fmt::Display for ConfigDiff {
 
 impl fmt::Display for ResourceChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts = [('+', self.added.len()), ('-', self.removed.len()), ('~', self.changed.len())];
-        counts.iter().filter(|(_, count)| *count > 0).try_for_each(|(sign, count)| write!(f, " {sign}{count}"))
+        let counts = [
+            ('+', self.added.len()),
+            ('-', self.removed.len()),
+            ('~', self.changed.len()),
+        ];
+        counts
+            .iter()
+            .filter(|(_, count)| *count > 0)
+            .try_for_each(|(sign, count)| write!(f, " {sign}{count}"))
     }
 }
 
 impl ListenerConfig {
     /// Compares everything except the source location.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        *self == Self { place: self.place.clone(), ..other.clone() }
+        *self
+            == Self {
+                place: self.place.clone(),
+                ..other.clone()
+            }
     }
 }
 
 impl ServiceConfig {
     /// Compares everything except the source location.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        *self == Self { place: self.place.clone(), ..other.clone() }
+        *self
+            == Self {
+                place: self.place.clone(),
+                ..other.clone()
+            }
     }
 }
 
 impl Limit {
     /// Compares everything except the source location.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        *self == Self { place: self.place.clone(), ..other.clone() }
+        *self
+            == Self {
+                place: self.place.clone(),
+                ..other.clone()
+            }
     }
 }
 
 impl AuthProvider {
     /// Compares everything except the source location.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        *self == Self { place: self.place.clone(), ..other.clone() }
+        *self
+            == Self {
+                place: self.place.clone(),
+                ..other.clone()
+            }
     }
 }
 
@@ -315,18 +456,38 @@ impl Route {
     /// Compares two routes except for their source location. Services are compared by name: a change in a service does not change the
     /// route. The comparison uses the description that the revision hashes, plus what that masks or omits.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        let operations = self.operations.iter().zip(&other.operations).flat_map(|(own, other)| own.routes.iter().zip(&other.routes));
-        let mut with_policies = operations.filter(|(own, _)| own.operation.as_ref().is_some_and(|it| it.has_policies));
+        let operations = self
+            .operations
+            .iter()
+            .zip(&other.operations)
+            .flat_map(|(own, other)| own.routes.iter().zip(&other.routes));
+        let mut with_policies =
+            operations.filter(|(own, _)| own.operation.as_ref().is_some_and(|it| it.has_policies));
         if !with_policies.all(|(own, other)| own.eq_ignoring_place(other)) {
             return false;
         }
         let (described, rest) = self.content();
         let (other_described, other) = other.content();
-        let UndescribedKeys { providers, version_routes, request, response, rules, deadlines, is_max_body_written } = rest;
+        let UndescribedKeys {
+            providers,
+            version_routes,
+            request,
+            response,
+            rules,
+            deadlines,
+            is_max_body_written,
+        } = rest;
         described == other_described
-            && providers.iter().zip(other.providers).all(|(a, b)| a.eq_ignoring_place(b))
-            && version_routes.iter().zip(other.version_routes).all(|(a, b)| a.eq_ignoring_place(b))
-            && (request, response, rules, deadlines) == (other.request, other.response, other.rules, other.deadlines)
+            && providers
+                .iter()
+                .zip(other.providers)
+                .all(|(a, b)| a.eq_ignoring_place(b))
+            && version_routes
+                .iter()
+                .zip(other.version_routes)
+                .all(|(a, b)| a.eq_ignoring_place(b))
+            && (request, response, rules, deadlines)
+                == (other.request, other.response, other.rules, other.deadlines)
             && (is_max_body_written == other.is_max_body_written || !self.leads_to_grpc())
     }
 

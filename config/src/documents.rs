@@ -38,7 +38,14 @@ pub struct Document {
 /// Returns `text` with each CRLF replaced by LF.
 pub fn with_plain_line_ends(text: &[u8]) -> Vec<u8> {
     let lines = text.split_inclusive(|byte| *byte == b'\n');
-    lines.flat_map(|line| line.strip_suffix(b"\r\n").map_or([line, b""], |line| [line, b"\n"])).flatten().copied().collect()
+    lines
+        .flat_map(|line| {
+            line.strip_suffix(b"\r\n")
+                .map_or([line, b""], |line| [line, b"\n"])
+        })
+        .flatten()
+        .copied()
+        .collect()
 }
 
 /// A TOML file with its includes and the public files that it names, by relative path with `/`.
@@ -53,30 +60,45 @@ impl DocumentContent {
     pub fn differs_only_in_line_ends(&self, other: &Self) -> bool {
         const TEXTS: [&str; 8] = ["toml", "json", "yaml", "yml", "proto", "pem", "crt", "jwks"];
         let is_same = |path: &str, own: &[u8], other: &[u8]| {
-            let is_text = path.rsplit_once('.').is_some_and(|(_, ending)| TEXTS.iter().any(|it| it.eq_ignore_ascii_case(ending)));
+            let is_text = path
+                .rsplit_once('.')
+                .is_some_and(|(_, ending)| TEXTS.iter().any(|it| it.eq_ignore_ascii_case(ending)));
             own == other || is_text && with_plain_line_ends(own) == with_plain_line_ends(other)
         };
         self.main == other.main
             && self.files.keys().eq(other.files.keys())
-            && self.files.iter().all(|(path, own)| is_same(path, own, &other.files[path]))
+            && self
+                .files
+                .iter()
+                .all(|(path, own)| is_same(path, own, &other.files[path]))
     }
 
     /// Checks that `main` is among the files, that paths are plain and relative, and that the document is within the size limits.
     pub fn validate(&self) -> Result<(), String> {
         if self.files.len() > FILES_MAX {
-            return Err(format!("a document has at most {FILES_MAX} files, and this one has {}; divide it", self.files.len()));
+            return Err(format!(
+                "a document has at most {FILES_MAX} files, and this one has {}; divide it",
+                self.files.len()
+            ));
         }
         let size: usize = self.files.values().map(|content| content.len()).sum();
         if size > DOCUMENT_MAX {
-            return Err(format!("a document has at most {} MiB, and this one has {size} bytes; divide it", DOCUMENT_MAX >> 20));
+            return Err(format!(
+                "a document has at most {} MiB, and this one has {size} bytes; divide it",
+                DOCUMENT_MAX >> 20
+            ));
         }
         if let Some(path) = self.files.keys().find(|path| !is_plain_path(path)) {
             return Err(format!(
-                "{path:?} cannot be a file of a document: write a relative path of up to {PATH_MAX} bytes with `/`, and without `.` and `..`"
+                "{path:?} cannot be a file of a document: write a relative path of up to \
+                 {PATH_MAX} bytes with `/`, and without `.` and `..`"
             ));
         }
         if !self.files.contains_key(&self.main) {
-            return Err(format!("the main file {:?} is not among the files of the document", self.main));
+            return Err(format!(
+                "the main file {:?} is not among the files of the document",
+                self.main
+            ));
         }
         Ok(())
     }
@@ -97,8 +119,8 @@ pub fn check_document_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
     Err(format!(
-        "{name:?} cannot be the name of a document: write up to 128 letters, digits and `-`, `_`, `.`, `~`, as in `orders`; `/` may join \
-         such parts to at most {NAME_MAX} characters"
+        "{name:?} cannot be the name of a document: write up to 128 letters, digits and `-`, `_`, \
+         `.`, `~`, as in `orders`; `/` may join such parts to at most {NAME_MAX} characters"
     ))
 }
 
@@ -110,21 +132,37 @@ pub fn matches_document(pattern: &str, name: &str) -> bool {
 /// Whether an operator who is confined to `patterns` may change a document. A single-part document such as `route/orders` also matches by
 /// the part's name.
 pub fn is_within_confinement(patterns: &[Arc<str>], document: &str) -> bool {
-    let part = ["route/", "service/", "limit/"].into_iter().find_map(|kind| document.strip_prefix(kind));
-    patterns.iter().any(|pattern| [document].into_iter().chain(part).any(|name| glob(pattern, name)))
+    let part = ["route/", "service/", "limit/"]
+        .into_iter()
+        .find_map(|kind| document.strip_prefix(kind));
+    patterns.iter().any(|pattern| {
+        [document]
+            .into_iter()
+            .chain(part)
+            .any(|name| glob(pattern, name))
+    })
 }
 
 /// Whether `document` is in `names`, which must be sorted.
 pub fn is_among(names: &[Arc<str>], document: &str) -> bool {
-    names.binary_search_by(|name| (**name).cmp(document)).is_ok()
+    names
+        .binary_search_by(|name| (**name).cmp(document))
+        .is_ok()
 }
 
 impl Document {
     /// Returns a hash of the configuration document's name and of all its files.
     pub(crate) fn hash(&self) -> u64 {
         let mut hash = FnvHasher::default();
-        let files = self.content.files.iter().flat_map(|(path, content)| [path.as_bytes(), content]);
-        for bytes in [self.name.as_bytes(), self.content.main.as_bytes()].into_iter().chain(files) {
+        let files = self
+            .content
+            .files
+            .iter()
+            .flat_map(|(path, content)| [path.as_bytes(), content]);
+        for bytes in [self.name.as_bytes(), self.content.main.as_bytes()]
+            .into_iter()
+            .chain(files)
+        {
             hash.write(&(bytes.len() as u64).to_be_bytes());
             hash.write(bytes);
         }
@@ -140,8 +178,18 @@ pub(crate) fn document_path(document: &str, file: &str) -> PathBuf {
 
 /// Splits a virtual path into the name of a configuration document and the file within it. Returns `None` for a path on a disk.
 pub(crate) fn split_document_path(path: &Path) -> Option<(&str, &str)> {
-    let (document, rest) = path.to_str()?.strip_prefix(PATH_START)?.split_once(NAME_END)?;
-    Some((document, if rest.is_empty() { rest } else { rest.strip_prefix('/')? }))
+    let (document, rest) = path
+        .to_str()?
+        .strip_prefix(PATH_START)?
+        .split_once(NAME_END)?;
+    Some((
+        document,
+        if rest.is_empty() {
+            rest
+        } else {
+            rest.strip_prefix('/')?
+        },
+    ))
 }
 
 /// Removes `.` and `..` from a relative path. Returns `None` if it leaves the folder at which it starts.
@@ -171,22 +219,32 @@ pub struct CarriedFiles {
 
 impl CarriedFiles {
     pub(crate) fn new(documents: &[Document]) -> Self {
-        Self { documents: documents.into(), ..Self::default() }
+        Self {
+            documents: documents.into(),
+            ..Self::default()
+        }
     }
 
     /// Returns the content of a file of a document, or `None` if the path is not in a document and has to be read from the disk.
     pub fn read(&self, path: &Path) -> Option<io::Result<Vec<u8>>> {
-        self.covers(path).then(|| self.get(path).map(<[u8]>::to_vec).ok_or_else(|| io::ErrorKind::NotFound.into()))
+        self.covers(path).then(|| {
+            self.get(path)
+                .map(<[u8]>::to_vec)
+                .ok_or_else(|| io::ErrorKind::NotFound.into())
+        })
     }
 
     /// Returns the content of the document with this name, as the configuration has it.
     pub fn content(&self, document: &str) -> Option<&Arc<DocumentContent>> {
-        self.position(document).ok().map(|at| &self.documents[at].content)
+        self.position(document)
+            .ok()
+            .map(|at| &self.documents[at].content)
     }
 
     /// Returns the index of a document in the sorted list, or as the error the index at which it would be inserted.
     pub(crate) fn position(&self, document: &str) -> Result<usize, usize> {
-        self.documents.binary_search_by(|other| (*other.name).cmp(document))
+        self.documents
+            .binary_search_by(|other| (*other.name).cmp(document))
     }
 
     /// Returns all documents, sorted by name.
@@ -196,19 +254,26 @@ impl CarriedFiles {
 
     /// Whether `path` points into one of the configuration documents. The document need not have such a file.
     pub fn covers(&self, path: &Path) -> bool {
-        split_document_path(path).is_some_and(|(document, _)| self.content(document).is_some()) || self.of_objects.contains_key(path)
+        split_document_path(path).is_some_and(|(document, _)| self.content(document).is_some())
+            || self.of_objects.contains_key(path)
     }
 
     pub(crate) fn get(&self, path: &Path) -> Option<&[u8]> {
-        let Some((document, file)) = split_document_path(path) else { return self.of_objects.get(path).map(|content| &**content) };
-        self.content(document)?.files.get(file).map(|content| &**content)
+        let Some((document, file)) = split_document_path(path) else {
+            return self.of_objects.get(path).map(|content| &**content);
+        };
+        self.content(document)?
+            .files
+            .get(file)
+            .map(|content| &**content)
     }
 
     /// Lists the files in a folder of a document.
     pub(crate) fn list(&self, directory: &Path) -> Option<Vec<PathBuf>> {
         let (document, directory) = split_document_path(directory)?;
-        let files =
-            self.content(document)?.files.keys().filter(|file| file.rsplit_once('/').map_or("", |(directory, _)| directory) == directory);
+        let files = self.content(document)?.files.keys().filter(|file| {
+            file.rsplit_once('/').map_or("", |(directory, _)| directory) == directory
+        });
         Some(files.map(|file| document_path(document, file)).collect())
     }
 
@@ -217,13 +282,29 @@ impl CarriedFiles {
     pub(crate) fn only<'p>(&self, paths: impl Iterator<Item = &'p PathBuf>) -> Self {
         let mut documents = BTreeMap::<Arc<str>, DocumentContent>::new();
         for (document, file) in paths.filter_map(|path| split_document_path(path)) {
-            if let Some((file, content)) = self.content(document).and_then(|content| content.files.get_key_value(file)) {
-                let empty = || DocumentContent { main: "".into(), files: BTreeMap::new() };
-                documents.entry(document.into()).or_insert_with(empty).files.insert(Arc::clone(file), Arc::clone(content));
+            if let Some((file, content)) = self
+                .content(document)
+                .and_then(|content| content.files.get_key_value(file))
+            {
+                let empty = || DocumentContent {
+                    main: "".into(),
+                    files: BTreeMap::new(),
+                };
+                documents
+                    .entry(document.into())
+                    .or_insert_with(empty)
+                    .files
+                    .insert(Arc::clone(file), Arc::clone(content));
             }
         }
         Self {
-            documents: documents.into_iter().map(|(name, content)| Document { name, content: Arc::new(content) }).collect(),
+            documents: documents
+                .into_iter()
+                .map(|(name, content)| Document {
+                    name,
+                    content: Arc::new(content),
+                })
+                .collect(),
             ..Self::default()
         }
     }
@@ -231,6 +312,8 @@ impl CarriedFiles {
 
 impl std::fmt::Debug for CarriedFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.documents.iter().map(|document| &document.name)).finish()
+        f.debug_list()
+            .entries(self.documents.iter().map(|document| &document.name))
+            .finish()
     }
 }

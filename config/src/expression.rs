@@ -57,12 +57,19 @@ impl Expression {
     /// Whether the CEL expression reads request values that are hidden from operators: token claims, client certificate fields, headers,
     /// cookies or query parameters.
     pub(crate) fn reads_hidden_values(&self) -> bool {
-        self.reads.iter().any(|read| matches!(read.input, Input::Claim(_) | Input::Certificate(_) | Input::Sent(_)))
+        self.reads.iter().any(|read| {
+            matches!(
+                read.input,
+                Input::Claim(_) | Input::Certificate(_) | Input::Sent(_)
+            )
+        })
     }
 
     /// Whether a regular expression in this CEL expression contains a backspace character, which is what CEL and TOML strings make of `\b`.
     pub(crate) fn has_backspace_in_pattern(&self) -> bool {
-        self.patterns.iter().any(|pattern| pattern.0.as_str().contains('\u{8}'))
+        self.patterns
+            .iter()
+            .any(|pattern| pattern.0.as_str().contains('\u{8}'))
     }
 
     /// Returns the source text of the CEL expression, even if `Display` hides it because it may contain a secret.
@@ -77,7 +84,11 @@ impl Expression {
 
     /// Whether a path literal in the expression has a raw space or non-ASCII character, which a request path has percent-encoded.
     pub fn has_unescaped_text(&self) -> bool {
-        self.literals().any(|text| text.contains('/') && !text.contains('%') && !text.bytes().all(|byte| byte.is_ascii_graphic()))
+        self.literals().any(|text| {
+            text.contains('/')
+                && !text.contains('%')
+                && !text.bytes().all(|byte| byte.is_ascii_graphic())
+        })
     }
 
     /// Returns `path` with each word that also occurs in the expression's string literals changed to the letter case used there. The rest
@@ -85,7 +96,11 @@ impl Expression {
     pub fn with_own_words(&self, path: &str) -> String {
         let lower = path.to_ascii_lowercase();
         let mut spelled = path.to_string();
-        for word in self.literals().flat_map(|text| text.split(|sign: char| !sign.is_ascii_alphabetic())).filter(|word| word.len() > 1) {
+        for word in self
+            .literals()
+            .flat_map(|text| text.split(|sign: char| !sign.is_ascii_alphabetic()))
+            .filter(|word| word.len() > 1)
+        {
             for (at, _) in lower.match_indices(&word.to_ascii_lowercase()) {
                 spelled.replace_range(at..at + word.len(), word);
             }
@@ -98,7 +113,10 @@ impl Expression {
     pub fn in_own_case(&self, path: &str) -> String {
         let lower = path.to_ascii_lowercase();
         let mut spelled = lower.clone();
-        let words = self.text.split(|sign: char| !sign.is_ascii_alphabetic()).filter(|word| word.len() > 1);
+        let words = self
+            .text
+            .split(|sign: char| !sign.is_ascii_alphabetic())
+            .filter(|word| word.len() > 1);
         let mut words: Vec<&str> = words.collect();
         // Later ones win: the longer, and those that begin a segment.
         words.sort_by_key(|word| (word.len(), self.text.contains(&format!("/{word}"))));
@@ -118,8 +136,14 @@ impl Expression {
     /// Returns the places where the CEL expression reads a request value without ever testing for its presence. These reads fail if a
     /// request lacks the value.
     pub(crate) fn unguarded_reads(&self) -> impl Iterator<Item = &InputRead> {
-        let is_guarded = |input: &Input| self.reads.iter().any(|other| other.input == *input && other.form != InputForm::Value);
-        self.reads.iter().filter(move |read| !is_guarded(&read.input))
+        let is_guarded = |input: &Input| {
+            self.reads
+                .iter()
+                .any(|other| other.input == *input && other.form != InputForm::Value)
+        };
+        self.reads
+            .iter()
+            .filter(move |read| !is_guarded(&read.input))
     }
 }
 
@@ -134,7 +158,11 @@ impl Eq for Expression {}
 
 impl fmt::Display for Expression {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_masked { "••••" } else { &self.text })
+        f.write_str(if self.is_masked {
+            "••••"
+        } else {
+            &self.text
+        })
     }
 }
 

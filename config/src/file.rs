@@ -49,12 +49,19 @@ pub(crate) mod value_schema;
 mod variables;
 
 pub(crate) use cluster::{ClusterTable, ClusterTlsTable};
-pub(crate) use node::{AccessLogTable, AdminTable, LogFieldsChoice, NodeTable, OperatorTable, OutputTable, TelemetryTable};
+pub(crate) use node::{
+    AccessLogTable, AdminTable, LogFieldsChoice, NodeTable, OperatorTable, OutputTable,
+    TelemetryTable,
+};
 pub use reader::{ConfigReader, ConfigValue};
 pub(crate) use route::{
-    DeadlinesOverride, RedirectTable, RequestTable, RespondTable, ResponseTable, RetryOverride, RouteTable, SplitTable,
+    DeadlinesOverride, RedirectTable, RequestTable, RespondTable, ResponseTable, RetryOverride,
+    RouteTable, SplitTable,
 };
-pub(crate) use service::{BalanceTable, DiscoveryTable, EndpointTable, PoolTable, RetryTable, ServiceTable, ServiceTlsTable};
+pub(crate) use service::{
+    BalanceTable, DiscoveryTable, EndpointTable, PoolTable, RetryTable, ServiceTable,
+    ServiceTlsTable,
+};
 
 use acme::AcmeTable;
 use api::ApiTable;
@@ -148,13 +155,29 @@ fn tables_with(key: &str) -> Vec<String> {
             found.push(name.to_string());
         }
         for inner in keys {
-            search(&inner.schema, &format!("`{}` of {}", inner.name, name.rsplit(" of ").next().unwrap_or(name)), key, found);
+            search(
+                &inner.schema,
+                &format!(
+                    "`{}` of {}",
+                    inner.name,
+                    name.rsplit(" of ").next().unwrap_or(name)
+                ),
+                key,
+                found,
+            );
         }
     }
     let mut found = Vec::new();
-    let value_schema::ValueSchema::Table(root) = Root::schema() else { return found };
+    let value_schema::ValueSchema::Table(root) = Root::schema() else {
+        return found;
+    };
     for section in (root.keys)() {
-        search(&section.schema, &manual::table_header(section.name, &section.schema), key, &mut found);
+        search(
+            &section.schema,
+            &manual::table_header(section.name, &section.schema),
+            key,
+            &mut found,
+        );
     }
     found.truncate(3);
     found

@@ -70,4 +70,7 @@ pub use telemetry::*;
 pub use tokens::*;
 pub use webhook::*;
 
-use serialize::{header_name, header_names, header_value, serialize_duration, serialize_duration_or_forever, serialize_duration_or_none};
+use serialize::{
+    header_name, header_names, header_value, serialize_duration, serialize_duration_or_forever,
+    serialize_duration_or_none,
+};

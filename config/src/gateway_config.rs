@@ -8,10 +8,11 @@ mod held;
 pub use held::{DocumentInputs, HeldDocument, HeldDocuments, HeldState};
 
 use crate::{
-    AcmeConfig, AdminConfig, ApiConfig, AuthProvider, BanRule, CacheConfig, CarriedFiles, ClusterConfig, ConfigSettings, DrillsConfig,
-    KeyVaultConfig, KubernetesConfig, Limit, ListenerConfig, NodeConfig, OBJECT_PREFIX, ObjectSettings, ProcessorConfig,
-    ProcessorWithRoute, QueueWithRoute, RedisConfig, Revision, Route, RoutingTable, ServiceConfig, TelemetryConfig, TokensConfig,
-    UpstreamCredentials, VaultIdentity, shared_definitions::SharedDefinitions,
+    AcmeConfig, AdminConfig, ApiConfig, AuthProvider, BanRule, CacheConfig, CarriedFiles,
+    ClusterConfig, ConfigSettings, DrillsConfig, KeyVaultConfig, KubernetesConfig, Limit,
+    ListenerConfig, NodeConfig, OBJECT_PREFIX, ObjectSettings, ProcessorConfig, ProcessorWithRoute,
+    QueueWithRoute, RedisConfig, Revision, Route, RoutingTable, ServiceConfig, TelemetryConfig,
+    TokensConfig, UpstreamCredentials, VaultIdentity, shared_definitions::SharedDefinitions,
 };
 use std::{
     path::{Path, PathBuf},
@@ -82,7 +83,10 @@ pub struct ObjectsConfig {
 
 impl GatewayConfig {
     pub fn processor(&self, name: &str) -> Option<&Arc<ProcessorConfig>> {
-        self.processors.iter().map(|processor| &processor.config).find(|config| *config.name == *name)
+        self.processors
+            .iter()
+            .map(|processor| &processor.config)
+            .find(|config| *config.name == *name)
     }
 
     /// Returns the secret files that are not among [`files`](Self::files), because the node reads them again whenever it needs them.
@@ -90,28 +94,54 @@ impl GatewayConfig {
         let of_vault = self.key_vault.iter().map(|vault| match &vault.identity {
             VaultIdentity::Written(credentials) | VaultIdentity::Found(credentials) => credentials,
         });
-        let of_parts =
-            self.services.iter().flat_map(|it| it.credentials.as_deref()).chain(self.redis.iter().flat_map(|it| &it.credentials));
-        let tokens = of_parts.chain(of_vault).filter_map(|credentials| match credentials {
-            UpstreamCredentials::AzureWorkloadIdentity(identity) => {
-                Some([&identity.token_file].into_iter().chain(&identity.from_environment.token_file))
-            }
-            _ => None,
-        });
-        let collectors = self.telemetry.otlp.iter().flat_map(|otlp| otlp.traces.iter().chain(&otlp.logs));
-        let keys = collectors.flat_map(|collector| &collector.tls.identity).map(|identity| &identity.key);
-        tokens.flatten().chain(keys).chain(self.kubernetes.iter().map(|it| &it.token)).map(PathBuf::as_path)
+        let of_parts = self
+            .services
+            .iter()
+            .flat_map(|it| it.credentials.as_deref())
+            .chain(self.redis.iter().flat_map(|it| &it.credentials));
+        let tokens = of_parts
+            .chain(of_vault)
+            .filter_map(|credentials| match credentials {
+                UpstreamCredentials::AzureWorkloadIdentity(identity) => Some(
+                    [&identity.token_file]
+                        .into_iter()
+                        .chain(&identity.from_environment.token_file),
+                ),
+                _ => None,
+            });
+        let collectors = self
+            .telemetry
+            .otlp
+            .iter()
+            .flat_map(|otlp| otlp.traces.iter().chain(&otlp.logs));
+        let keys = collectors
+            .flat_map(|collector| &collector.tls.identity)
+            .map(|identity| &identity.key);
+        tokens
+            .flatten()
+            .chain(keys)
+            .chain(self.kubernetes.iter().map(|it| &it.token))
+            .map(PathBuf::as_path)
     }
 
     /// Returns the routes that use this authentication provider, including the routes for API versions and operations.
-    pub fn routes_of_provider<'a>(&'a self, provider: &'a AuthProvider) -> impl Iterator<Item = &'a Arc<Route>> {
-        let all = self.routes.iter().flat_map(|route| std::iter::once(route).chain(route.inner_routes()));
+    pub fn routes_of_provider<'a>(
+        &'a self,
+        provider: &'a AuthProvider,
+    ) -> impl Iterator<Item = &'a Arc<Route>> {
+        let all = self
+            .routes
+            .iter()
+            .flat_map(|route| std::iter::once(route).chain(route.inner_routes()));
         all.filter(|route| route.has_provider(&provider.name))
     }
 
     /// Returns the configuration from the file or the documents alone, without the parts from Kubernetes objects.
     pub fn without_objects(self: &Arc<Self>) -> &Arc<Self> {
-        self.objects.as_ref().and_then(|objects| objects.base.as_ref()).unwrap_or(self)
+        self.objects
+            .as_ref()
+            .and_then(|objects| objects.base.as_ref())
+            .unwrap_or(self)
     }
 
     /// Whether a route, service, limit or provider of this name comes from a Kubernetes object.
@@ -129,9 +159,13 @@ impl GatewayConfig {
         let all = self.routes.as_slice();
         // Routes follow each other by the names of their documents, except for those that tell the status of messages, which come last.
         let is_made = |route: &&Arc<Route>| route.is_status_route();
-        let (written, made) = all.split_at(all.len() - all.iter().rev().take_while(is_made).count());
+        let (written, made) =
+            all.split_at(all.len() - all.iter().rev().take_while(is_made).count());
         let is_own = move |route: &&Arc<Route>| route.place.document() == Some(document);
         let from = written.partition_point(|route| route.place.document() < Some(document));
-        written[from..].iter().take_while(is_own).chain(made.iter().filter(is_own))
+        written[from..]
+            .iter()
+            .take_while(is_own)
+            .chain(made.iter().filter(is_own))
     }
 }

@@ -39,7 +39,9 @@ enum Named {
 
 impl NamedHeaders {
     pub fn contains(&self, name: &HeaderName) -> bool {
-        self.0.as_ref().is_some_and(|lists| lists.headers.contains(name))
+        self.0
+            .as_ref()
+            .is_some_and(|lists| lists.headers.contains(name))
     }
 
     pub(crate) fn claims(&self) -> &[ClaimRead] {
@@ -69,12 +71,25 @@ impl HeaderNameLog {
     pub(crate) fn parse(&mut self, text: &str) -> Result<HeaderName, PatternError> {
         let all = 0..text.len();
         if text.contains('_') && !self.allows_underscores {
-            let help = format!("write `{}`: many servers cannot tell the two apart", text.replace('_', "-"));
-            return Err(PatternError::new(codes::BAD_HEADER, all, format!("the header's name `{text}` has an underscore"), help));
+            let help = format!(
+                "write `{}`: many servers cannot tell the two apart",
+                text.replace('_', "-")
+            );
+            return Err(PatternError::new(
+                codes::BAD_HEADER,
+                all,
+                format!("the header's name `{text}` has an underscore"),
+                help,
+            ));
         }
         let name = HeaderName::from_bytes(text.as_bytes()).map_err(|_| {
             let help = "the name of a header consists of letters, digits and `-`";
-            PatternError::new(codes::BAD_HEADER, all, format!("`{text}` is not the name of a header"), help)
+            PatternError::new(
+                codes::BAD_HEADER,
+                all,
+                format!("`{text}` is not the name of a header"),
+                help,
+            )
         })?;
         Ok(self.implied(name))
     }
@@ -110,9 +125,18 @@ impl HeaderNameLog {
     /// Records the header names that another definition uses, such as a service, as also used by the definition being read.
     pub(crate) fn include(&mut self, names: &NamedHeaders) {
         let Some(lists) = &names.0 else { return };
-        self.named.extend(lists.headers.iter().cloned().map(Named::Header));
-        self.named.extend(lists.sent.iter().flat_map(|sent| sent.iter()).cloned().map(Named::Sent));
-        self.named.extend(lists.claims.iter().cloned().map(Named::Claim));
+        self.named
+            .extend(lists.headers.iter().cloned().map(Named::Header));
+        self.named.extend(
+            lists
+                .sent
+                .iter()
+                .flat_map(|sent| sent.iter())
+                .cloned()
+                .map(Named::Sent),
+        );
+        self.named
+            .extend(lists.claims.iter().cloned().map(Named::Claim));
     }
 
     pub(crate) fn mark(&self) -> HeaderNameMark {
@@ -137,6 +161,12 @@ impl HeaderNameLog {
         let sent = (!sent.is_empty()).then(|| sent.into());
         // Most tables name none.
         let has_any = !names.is_empty() || sent.is_some() || !claims.is_empty();
-        NamedHeaders(has_any.then(|| Arc::new(NameLists { headers: names, sent, claims: claims.into_iter().collect() })))
+        NamedHeaders(has_any.then(|| {
+            Arc::new(NameLists {
+                headers: names,
+                sent,
+                claims: claims.into_iter().collect(),
+            })
+        }))
     }
 }

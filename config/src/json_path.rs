@@ -4,7 +4,8 @@ use crate::problem::{PatternError, codes};
 use serde::{Serialize, Serializer};
 use std::{fmt, sync::Arc};
 
-const FORM: &str = "write names with dots between them, and [] for each entry of a list, as in items[].name";
+const FORM: &str =
+    "write names with dots between them, and [] for each entry of a list, as in items[].name";
 
 /// Returns the field name at the start of a JSON path, and its length as written.
 fn name_at(text: &str) -> (String, usize) {
@@ -37,17 +38,28 @@ pub enum JsonStep {
 impl JsonPath {
     /// Splits the JSON path after its last list or wildcard step.
     pub fn split_at_names(&self) -> (&[JsonStep], &[JsonStep]) {
-        self.0.split_at(self.0.iter().rposition(|step| !matches!(step, JsonStep::Name(_))).map_or(0, |last| last + 1))
+        self.0.split_at(
+            self.0
+                .iter()
+                .rposition(|step| !matches!(step, JsonStep::Name(_)))
+                .map_or(0, |last| last + 1),
+        )
     }
 }
 
 impl fmt::Display for JsonPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, step) in self.0.iter().enumerate() {
-            f.write_str(if index == 0 || *step == JsonStep::Each { "" } else { "." })?;
+            f.write_str(if index == 0 || *step == JsonStep::Each {
+                ""
+            } else {
+                "."
+            })?;
             match step {
                 JsonStep::Name(name) => {
-                    name.chars().try_for_each(|c| write!(f, "{}{c}", if ".[]*\\".contains(c) { "\\" } else { "" }))?;
+                    name.chars().try_for_each(|c| {
+                        write!(f, "{}{c}", if ".[]*\\".contains(c) { "\\" } else { "" })
+                    })?;
                 }
                 JsonStep::Each => f.write_str("[]")?,
                 JsonStep::AnyName => f.write_str("*")?,
@@ -67,7 +79,12 @@ impl Serialize for JsonPath {
 pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
     let wrong = |at: usize, message: &str, help: &str| {
         let length = text[at..].chars().next().map_or(0, char::len_utf8);
-        Err(PatternError::new(codes::BAD_JSON_PATH, at..at + length, message, help))
+        Err(PatternError::new(
+            codes::BAD_JSON_PATH,
+            at..at + length,
+            message,
+            help,
+        ))
     };
     if text.starts_with("$.") || text.starts_with("$[") {
         return wrong(0, "a path does not begin with `$`", FORM);
@@ -88,7 +105,11 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
             "*" => steps.push(JsonStep::AnyName),
             "**" => steps.push(JsonStep::AnyDepth),
             written if written.replace("\\*", "").contains('*') => {
-                return wrong(at, "`*` stands for a whole name", "list the names; write \\* for a name that has a star");
+                return wrong(
+                    at,
+                    "`*` stands for a whole name",
+                    "list the names; write \\* for a name that has a star",
+                );
             }
             _ => steps.push(JsonStep::Name(name.into())),
         }
@@ -100,11 +121,21 @@ pub(crate) fn parse_json_path(text: &str) -> Result<JsonPath, PatternError> {
         match text.as_bytes().get(at) {
             None => break,
             Some(b'.') => at += 1,
-            Some(_) => return wrong(at, "a path cannot choose among the entries of a list", "write [] for all of them, or use a template"),
+            Some(_) => {
+                return wrong(
+                    at,
+                    "a path cannot choose among the entries of a list",
+                    "write [] for all of them, or use a template",
+                );
+            }
         }
     }
     if matches!(steps.last(), Some(JsonStep::Each | JsonStep::AnyDepth)) {
-        return wrong(text.len() - 2, "a path ends with a name", "write `items` for the whole list, or `items[].name` for a field in it");
+        return wrong(
+            text.len() - 2,
+            "a path ends with a name",
+            "write `items` for the whole list, or `items[].name` for a field in it",
+        );
     }
     Ok(JsonPath(steps))
 }
@@ -115,8 +146,23 @@ mod tests {
 
     #[test]
     fn a_path_is_printed_as_it_was_written() {
-        for text in ["id", "items[].name", "[].a[][].b", "prices.*.net", "**.password", "labels.app\\.kind", "größe", "a\\*", "$ref"] {
-            assert_eq!(parse_json_path(text).map(|path| path.to_string()).as_deref(), Ok(text));
+        for text in [
+            "id",
+            "items[].name",
+            "[].a[][].b",
+            "prices.*.net",
+            "**.password",
+            "labels.app\\.kind",
+            "größe",
+            "a\\*",
+            "$ref",
+        ] {
+            assert_eq!(
+                parse_json_path(text)
+                    .map(|path| path.to_string())
+                    .as_deref(),
+                Ok(text)
+            );
         }
     }
 
@@ -134,7 +180,11 @@ mod tests {
             ("ä*", "ä"),
             ("a[]ü", "ü"),
         ] {
-            assert_eq!(parse_json_path(text).map_err(|error| &text[error.range]), Err(expected), "{text}");
+            assert_eq!(
+                parse_json_path(text).map_err(|error| &text[error.range]),
+                Err(expected),
+                "{text}"
+            );
         }
     }
 }

@@ -51,40 +51,53 @@ mod unix_time;
 mod value_template;
 mod vault_secret;
 
-pub use allowances::{Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_DIRECTORIES, without_dots};
+pub use allowances::{
+    Allowances, NotAllowed, RealPath, STATE_DIR_VARIABLE, TOKEN_DIRECTORIES, without_dots,
+};
 pub use assembly::{Assembler, Fallbacks, LoadResult, NewerProtection, load, load_text};
 pub use bodies::{
-    ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat, BodySchema, BodyTemplate, DocumentRules,
-    FormatRules, JsonNumberText, MULTIPART_FORM, ParameterPlace, ParameterStyle, SchemaViolation, Strictness, TemplateFailure,
-    TemplateRole, ValueShape, yaml_options,
+    ApiBody, ApiDocument, ApiForm, ApiOperation, ApiParameter, ApiPath, ApiSegment, BodyFormat,
+    BodySchema, BodyTemplate, DocumentRules, FormatRules, JsonNumberText, MULTIPART_FORM,
+    ParameterPlace, ParameterStyle, SchemaViolation, Strictness, TemplateFailure, TemplateRole,
+    ValueShape, yaml_options,
 };
 pub use check::{NodeIdentity, OwnCluster, key_vault_access, node_identity};
 pub use descriptor_table::DescriptorTable;
 pub use diff::{
-    ConfigDiff, ResourceChanges, StartupSettings, asks_about_values, diff, diff_of_change, opened_by_change, opened_routes, taken_ids,
-    without_common_ends,
+    ConfigDiff, ResourceChanges, StartupSettings, asks_about_values, diff, diff_of_change,
+    opened_by_change, opened_routes, taken_ids, without_common_ends,
 };
 pub use documents::{
-    CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, check_document_name, is_among, is_within_confinement,
-    matches_document, with_plain_line_ends,
+    CarriedFiles, DOCUMENT_MAX, Document, DocumentContent, MAIN_DOCUMENT, check_document_name,
+    is_among, is_within_confinement, matches_document, with_plain_line_ends,
 };
 pub use error_code::{ErrorClass, ErrorCode};
 pub use expression::{Expression, Input, InputForm, InputRead, InputValue, RequestInputs};
 pub use file::{json_schema::json_schema, manual::manual};
 pub use gateway::*;
-pub use gateway_config::{DocumentInputs, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig};
+pub use gateway_config::{
+    DocumentInputs, GatewayConfig, HeldDocument, HeldDocuments, HeldState, ObjectsConfig,
+};
 pub use header_names::NamedHeaders;
 pub use json_path::{JsonPath, JsonStep};
-pub use names::{LimitName, ListenerName, ProviderName, RouteId, ServiceName, is_dns_label, is_dns_name, is_identity_header};
+pub use names::{
+    LimitName, ListenerName, ProviderName, RouteId, ServiceName, is_dns_label, is_dns_name,
+    is_identity_header,
+};
 pub use pack::{PackedDocument, pack_document};
 pub use panics::{catch_panic, panic_text};
 pub use path_pattern::{CatchAll, PathGroups, PathPattern, PathSegment};
 pub use problem::{ConfigProblem, Severity, explain_code};
 pub use protection::{Guard, Protection};
 pub use quota::{Quota, QuotaWindow, TimeZone};
-pub use request_values::{ANY_CASE, CertificateField, RequestVariable, SentValue, is_attribute_name, is_named};
+pub use request_values::{
+    ANY_CASE, CertificateField, RequestVariable, SentValue, is_attribute_name, is_named,
+};
 pub use revision::Revision;
-pub use routing_table::{MismatchObserver, PrecedenceReason, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, lower_case};
+pub use routing_table::{
+    MismatchObserver, PrecedenceReason, RouteAlternative, RouteMismatch, RoutingRequest,
+    RoutingTable, lower_case,
+};
 pub use secret::Secret;
 pub use source::{ConfigSource, OsSource};
 pub use source_text::{SourceLocation, strip_bom};

@@ -39,7 +39,11 @@ pub(crate) struct FileLoader<'r, 's> {
 
 impl<'r, 's> FileLoader<'r, 's> {
     pub(crate) fn new(reader: &'r mut ConfigReader<'s>, role: FileRole<'r>) -> Self {
-        Self { reader, role, loaded: LoadedFiles::default() }
+        Self {
+            reader,
+            role,
+            loaded: LoadedFiles::default(),
+        }
     }
 
     pub(crate) fn load(mut self, path: &Path, content: io::Result<Vec<u8>>) -> LoadedFiles {
@@ -48,8 +52,14 @@ impl<'r, 's> FileLoader<'r, 's> {
             Ok(content) => self.load_main(path, content),
             Err(error) => {
                 let file = self.reader.texts.add(path, "".into());
-                let message = format!("`{}` cannot be read: {}", path.display(), io_error_text(&error));
-                self.reader.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), message);
+                let message = format!(
+                    "`{}` cannot be read: {}",
+                    path.display(),
+                    io_error_text(&error)
+                );
+                self.reader
+                    .problems
+                    .error(codes::UNREADABLE_FILE, Span::new(file, 0..0), message);
             }
         }
         self.loaded
@@ -58,13 +68,25 @@ impl<'r, 's> FileLoader<'r, 's> {
     fn load_main(&mut self, path: &Path, content: Vec<u8>) {
         let file = self.load_file(path, content);
         if self.reader.texts.is_blank(file) {
-            let problem = self.reader.problems.error(codes::EMPTY_FILE, Span::new(file, 0..0), "there is nothing in this file");
+            let problem = self.reader.problems.error(
+                codes::EMPTY_FILE,
+                Span::new(file, 0..0),
+                "there is nothing in this file",
+            );
             problem.help(match self.role {
-                FileRole::Document(_) => "write a [service.NAME] or a [[route]]; `shoal config remove NAME` removes a document",
+                FileRole::Document(_) => {
+                    "write a [service.NAME] or a [[route]]; `shoal config remove NAME` removes a \
+                     document"
+                }
                 _ => "write at least [listen.main] with bind = \"127.0.0.1:8080\", and a [[route]]",
             });
         }
-        let includes = self.loaded.roots.first().map(|root| root.include.value.clone()).unwrap_or_default();
+        let includes = self
+            .loaded
+            .roots
+            .first()
+            .map(|root| root.include.value.clone())
+            .unwrap_or_default();
         let mut included = BTreeSet::from([path.to_path_buf()]);
         for pattern in includes {
             for path in self.included_files(&pattern) {
@@ -78,7 +100,11 @@ impl<'r, 's> FileLoader<'r, 's> {
         }
         for root in self.loaded.roots.iter().skip(1) {
             if let Some(at) = root.include.first().map(|_| root.include.at) {
-                let problem = self.reader.problems.error(codes::NESTED_INCLUDE, at, "an included file cannot include others");
+                let problem = self.reader.problems.error(
+                    codes::NESTED_INCLUDE,
+                    at,
+                    "an included file cannot include others",
+                );
                 problem.help("move it to the `include` of the main file");
             }
         }
@@ -88,7 +114,11 @@ impl<'r, 's> FileLoader<'r, 's> {
     fn included_files(&mut self, pattern: &Spanned<Arc<str>>) -> Vec<PathBuf> {
         let (directory, name) = pattern.rsplit_once('/').unwrap_or(("", pattern));
         if directory.contains('*') || name.is_empty() || pattern.contains("**") {
-            let problem = self.reader.problems.error(codes::BAD_INCLUDE, pattern.at, format!("`{}` names no files", pattern.value));
+            let problem = self.reader.problems.error(
+                codes::BAD_INCLUDE,
+                pattern.at,
+                format!("`{}` names no files", pattern.value),
+            );
             problem.help("`*` is allowed only in the file name, as in \"routes.d/*.toml\"");
             return Vec::new();
         }
@@ -105,15 +135,29 @@ impl<'r, 's> FileLoader<'r, 's> {
             Ok(listed) => listed,
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             Err(error) => {
-                let message = format!("`{}` cannot be read: {}", directory.display(), io_error_text(&error));
-                self.reader.problems.error(codes::UNREADABLE_FILE, pattern.at, message);
+                let message = format!(
+                    "`{}` cannot be read: {}",
+                    directory.display(),
+                    io_error_text(&error)
+                );
+                self.reader
+                    .problems
+                    .error(codes::UNREADABLE_FILE, pattern.at, message);
                 return Vec::new();
             }
         };
-        found.retain(|path| path.file_name().and_then(|file| file.to_str()).is_some_and(|file| !file.starts_with('.') && glob(name, file)));
+        found.retain(|path| {
+            path.file_name()
+                .and_then(|file| file.to_str())
+                .is_some_and(|file| !file.starts_with('.') && glob(name, file))
+        });
         found.sort();
         if found.is_empty() {
-            self.reader.problems.warning(codes::EMPTY_INCLUDE, pattern.at, format!("`{}` matches no file", pattern.value));
+            self.reader.problems.warning(
+                codes::EMPTY_INCLUDE,
+                pattern.at,
+                format!("`{}` matches no file", pattern.value),
+            );
         }
         found
     }
@@ -122,11 +166,17 @@ impl<'r, 's> FileLoader<'r, 's> {
     fn load_file(&mut self, path: &Path, content: Vec<u8>) -> u32 {
         let r = &mut *self.reader;
         let text: Arc<str> = match String::from_utf8(content) {
-            Ok(text) if text.len() < u32::MAX as usize && !text.contains('\n') => strip_bom(&text).replace('\r', "\n").into(),
+            Ok(text) if text.len() < u32::MAX as usize && !text.contains('\n') => {
+                strip_bom(&text).replace('\r', "\n").into()
+            }
             Ok(text) if text.len() < u32::MAX as usize => strip_bom(&text).into(),
             Ok(_) => {
                 let file = r.texts.add(path, "".into());
-                r.problems.error(codes::UNREADABLE_FILE, Span::new(file, 0..0), "a configuration file of 4 GiB cannot be read");
+                r.problems.error(
+                    codes::UNREADABLE_FILE,
+                    Span::new(file, 0..0),
+                    "a configuration file of 4 GiB cannot be read",
+                );
                 return file;
             }
             Err(error) => {
@@ -134,7 +184,13 @@ impl<'r, 's> FileLoader<'r, 's> {
                 let text = String::from_utf8_lossy(error.as_bytes()).into_owned();
                 let file = r.texts.add(path, text.into());
                 r.lost_header = true;
-                r.problems.error(codes::NOT_UTF8, Span::new(file, at..at + 1), "this is not UTF-8 text").help("save the file as UTF-8");
+                r.problems
+                    .error(
+                        codes::NOT_UTF8,
+                        Span::new(file, at..at + 1),
+                        "this is not UTF-8 text",
+                    )
+                    .help("save the file as UTF-8");
                 return file;
             }
         };
@@ -148,11 +204,22 @@ impl<'r, 's> FileLoader<'r, 's> {
             if let Some(secret) = possible_secret(&text, fault.at.start) {
                 r.texts.mark_secret(Span::new(file, secret));
             }
-            let code = if fault.duplicate { codes::DUPLICATE_KEY } else { codes::SYNTAX };
+            let code = if fault.duplicate {
+                codes::DUPLICATE_KEY
+            } else {
+                codes::SYNTAX
+            };
             let at = Span::new(file, fault.at.clone());
-            let problem = match possible_secret(&text, fault.at.start).filter(|secret| secret.start < fault.at.end) {
-                Some(_) => r.problems.error(code, at, "this secret is not written as a value"),
-                None => r.problems.error(code, at, fault.message).help_if(fault.help),
+            let problem = match possible_secret(&text, fault.at.start)
+                .filter(|secret| secret.start < fault.at.end)
+            {
+                Some(_) => r
+                    .problems
+                    .error(code, at, "this secret is not written as a value"),
+                None => r
+                    .problems
+                    .error(code, at, fault.message)
+                    .help_if(fault.help),
             };
             if let Some(first) = fault.first_occurrence {
                 problem.also(Span::new(file, first));
@@ -166,12 +233,18 @@ impl<'r, 's> FileLoader<'r, 's> {
     }
 
     fn read_tables(&mut self, file: u32, mut table: DeTable<'_>) {
-        self.loaded.has_cluster_tls |= table.get("cluster").is_some_and(|cluster| cluster.get_ref().get("tls").is_some());
-        self.loaded.shared_sections.extend(self.role.select_sections(file, &mut table, self.reader));
+        self.loaded.has_cluster_tls |= table
+            .get("cluster")
+            .is_some_and(|cluster| cluster.get_ref().get("tls").is_some());
+        self.loaded
+            .shared_sections
+            .extend(self.role.select_sections(file, &mut table, self.reader));
         if let Some(defaults) = table.get("defaults") {
             self.loaded.up_to_defaults = Some(Span::new(file, 0..end_of(defaults)));
         }
-        self.loaded.roots.extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
+        self.loaded
+            .roots
+            .extend(self.reader.file::<Root>(file, &DeValue::Table(table)));
     }
 }
 
@@ -187,7 +260,15 @@ fn end_of(value: &toml::Spanned<DeValue<'_>>) -> usize {
 
 /// Returns the range of a possible secret on a line that cannot be parsed: everything after a key that usually has a secret value.
 fn possible_secret(text: &str, at: usize) -> Option<Range<usize>> {
-    const KEYS: [&str; 7] = ["token", "authorization", "cookie", "api-key", "password", "secret", "default"];
+    const KEYS: [&str; 7] = [
+        "token",
+        "authorization",
+        "cookie",
+        "api-key",
+        "password",
+        "secret",
+        "default",
+    ];
     let begin = text[..at].rfind('\n').map_or(0, |at| at + 1);
     let end = text[at..].find('\n').map_or(text.len(), |end| at + end);
     let line = text[begin..end].to_ascii_lowercase();

@@ -77,7 +77,10 @@ name!(
 /// Returns whether a text is a DNS label in lower case. Names of clusters and regions must be, because they appear in certificates.
 pub fn is_dns_label(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    (1..=LABEL_MAX).contains(&text.len()) && text.bytes().all(plain) && !text.starts_with('-') && !text.ends_with('-')
+    (1..=LABEL_MAX).contains(&text.len())
+        && text.bytes().all(plain)
+        && !text.starts_with('-')
+        && !text.ends_with('-')
 }
 
 /// Returns whether a text is a node name: DNS labels with dots between them, 63 characters at most.
@@ -90,7 +93,10 @@ pub fn is_dns_name(text: &str) -> bool {
 pub(crate) fn is_label_value(text: &str) -> bool {
     const MARKS: [char; 3] = ['-', '_', '.'];
     let plain = |character: char| character.is_ascii_alphanumeric() || MARKS.contains(&character);
-    text.len() <= LABEL_MAX && text.chars().all(plain) && !text.starts_with(MARKS) && !text.ends_with(MARKS)
+    text.len() <= LABEL_MAX
+        && text.chars().all(plain)
+        && !text.starts_with(MARKS)
+        && !text.ends_with(MARKS)
 }
 
 const LABEL_MAX: usize = 63;
@@ -105,9 +111,13 @@ pub fn is_identity_header(name: &str) -> bool {
 pub(crate) fn glob(pattern: &str, name: &str) -> bool {
     let mut pieces = pattern.split('*');
     let first = pieces.next().unwrap_or_default();
-    let Some(mut left) = name.strip_prefix(first) else { return false };
+    let Some(mut left) = name.strip_prefix(first) else {
+        return false;
+    };
     let mut pieces: Vec<&str> = pieces.collect();
-    let Some(last) = pieces.pop() else { return left.is_empty() };
+    let Some(last) = pieces.pop() else {
+        return left.is_empty();
+    };
     for piece in pieces {
         match left.find(piece) {
             Some(at) => left = &left[at + piece.len()..],
@@ -119,7 +129,10 @@ pub(crate) fn glob(pattern: &str, name: &str) -> bool {
 
 /// Returns whether a text is a valid name for a service, limit or other named definition: 1 to 128 letters, digits and `-`, `_`, `.`, `~`.
 pub fn is_valid_name(text: &str) -> bool {
-    (1..=128).contains(&text.len()) && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~'))
+    (1..=128).contains(&text.len())
+        && text
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.' | b'~'))
 }
 
 /// Derives the id of a route from its match: `GET shop.example.com/v1/{sku}` becomes `get-shop.example.com-v1-sku`.
@@ -139,7 +152,11 @@ pub fn route_id_from_match(text: &str) -> String {
         }
     }
     let id = id.trim_end_matches('-');
-    if id.is_empty() { "root".to_string() } else { id.to_string() }
+    if id.is_empty() {
+        "root".to_string()
+    } else {
+        id.to_string()
+    }
 }
 
 #[cfg(test)]

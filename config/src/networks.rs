@@ -12,14 +12,30 @@ const PIECES_MAX: usize = 1_024;
 
 /// Parses networks and single IP addresses, and merges adjacent or overlapping ones. Returns `None` if any string cannot be parsed.
 pub fn parse<'a>(texts: impl IntoIterator<Item = &'a str>) -> Option<Vec<IpNet>> {
-    let network = |text: &str| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from));
-    Some(IpNet::aggregate(&texts.into_iter().map(|text| network(text.trim())).collect::<Option<_>>()?))
+    let network = |text: &str| {
+        text.parse()
+            .ok()
+            .or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from))
+    };
+    Some(IpNet::aggregate(
+        &texts
+            .into_iter()
+            .map(|text| network(text.trim()))
+            .collect::<Option<_>>()?,
+    ))
 }
 
 /// Returns the networks of `allow`, or all addresses if it is empty, minus those of `deny`. `None` if the result has more networks than the
 /// allow list of an API key can hold.
 pub fn allowed(allow: Vec<IpNet>, deny: &[IpNet]) -> Option<Vec<IpNet>> {
-    let mut pieces = without_all(if allow.is_empty() { parse(["0.0.0.0/0", "::/0"])? } else { allow }, deny)?;
+    let mut pieces = without_all(
+        if allow.is_empty() {
+            parse(["0.0.0.0/0", "::/0"])?
+        } else {
+            allow
+        },
+        deny,
+    )?;
     pieces.sort_unstable();
     (pieces.len() <= NETWORKS_MAX).then_some(pieces)
 }
@@ -30,15 +46,22 @@ pub fn without_all(mut pieces: Vec<IpNet>, others: &[IpNet]) -> Option<Vec<IpNet
         if pieces.len() > PIECES_MAX {
             return None;
         }
-        pieces = pieces.into_iter().flat_map(|piece| without(piece, *other)).collect();
+        pieces = pieces
+            .into_iter()
+            .flat_map(|piece| without(piece, *other))
+            .collect();
     }
     Some(pieces)
 }
 
 /// The addresses that both lists have. Two networks either do not overlap, or one contains the other.
 pub fn intersection(one: &[IpNet], other: &[IpNet]) -> Vec<IpNet> {
-    let within = |network: &&IpNet, list: &[IpNet]| list.iter().any(|wider| wider.contains(*network));
-    let both = one.iter().filter(|network| within(network, other)).chain(other.iter().filter(|network| within(network, one)));
+    let within =
+        |network: &&IpNet, list: &[IpNet]| list.iter().any(|wider| wider.contains(*network));
+    let both = one
+        .iter()
+        .filter(|network| within(network, other))
+        .chain(other.iter().filter(|network| within(network, one)));
     IpNet::aggregate(&both.copied().collect())
 }
 
@@ -49,5 +72,10 @@ fn without(network: IpNet, denied: IpNet) -> Vec<IpNet> {
     if !network.contains(&denied) {
         return vec![network];
     }
-    network.subnets(network.prefix_len() + 1).into_iter().flatten().flat_map(|half| without(half, denied)).collect()
+    network
+        .subnets(network.prefix_len() + 1)
+        .into_iter()
+        .flatten()
+        .flat_map(|half| without(half, denied))
+        .collect()
 }

@@ -16,7 +16,21 @@ pub const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 /// The placeholder file name in source locations of configuration that is translated from a Kubernetes object.
 pub const PART_FILE: &str = ":object";
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize, EnumString, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    Serialize,
+    Deserialize,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
+)]
 #[strum(ascii_case_insensitive)]
 pub enum ObjectKind {
     Namespace,
@@ -53,9 +67,12 @@ impl ObjectKind {
             Self::Namespace | Self::Service | Self::Secret | Self::ConfigMap | Self::Event => "v1",
             Self::EndpointSlice => "discovery.k8s.io/v1",
             Self::Ingress => "networking.k8s.io/v1",
-            Self::GatewayClass | Self::Gateway | Self::ListenerSet | Self::HttpRoute | Self::GrpcRoute | Self::BackendTlsPolicy => {
-                "gateway.networking.k8s.io/v1"
-            }
+            Self::GatewayClass
+            | Self::Gateway
+            | Self::ListenerSet
+            | Self::HttpRoute
+            | Self::GrpcRoute
+            | Self::BackendTlsPolicy => "gateway.networking.k8s.io/v1",
             // Definitions from before v1.5 have no later version of it.
             Self::ReferenceGrant => "gateway.networking.k8s.io/v1beta1",
         }
@@ -123,13 +140,27 @@ pub struct ObjectKey {
 
 impl ObjectKey {
     pub fn new(kind: ObjectKind, namespace: &str, name: &str) -> Self {
-        Self { kind, namespace: namespace.into(), name: name.into() }
+        Self {
+            kind,
+            namespace: namespace.into(),
+            name: name.into(),
+        }
     }
 
     /// Builds the key of a Kubernetes object from the namespace and name in its JSON `metadata`.
     pub fn of(kind: ObjectKind, object: &Value) -> Self {
-        let namespace = if kind.has_namespace() { object["metadata"]["namespace"].as_str().unwrap_or("default") } else { "" };
-        Self::new(kind, namespace, object["metadata"]["name"].as_str().unwrap_or_default())
+        let namespace = if kind.has_namespace() {
+            object["metadata"]["namespace"]
+                .as_str()
+                .unwrap_or("default")
+        } else {
+            ""
+        };
+        Self::new(
+            kind,
+            namespace,
+            object["metadata"]["name"].as_str().unwrap_or_default(),
+        )
     }
 
     pub fn path(&self) -> String {
@@ -138,25 +169,49 @@ impl ObjectKey {
 
     /// Returns the document name by which `[[config.allow]]` refers to this Kubernetes object, such as `k8s/shop/httproute/orders`.
     pub fn document(&self) -> String {
-        format!("k8s/{}/{}/{}", self.namespace, self.kind.name().to_ascii_lowercase(), self.name)
+        format!(
+            "k8s/{}/{}/{}",
+            self.namespace,
+            self.kind.name().to_ascii_lowercase(),
+            self.name
+        )
     }
 
     pub fn place(&self) -> SourceLocation {
-        SourceLocation { file: Arc::new(document_path(&self.document(), PART_FILE)), line: 1, column: 1 }
+        SourceLocation {
+            file: Arc::new(document_path(&self.document(), PART_FILE)),
+            line: 1,
+            column: 1,
+        }
     }
 
     /// Returns the name of a route, service or the like that is made from this Kubernetes object, such as `k8s.shop.httproute.orders_0`. No
     /// two objects have the same, because the names of objects have no `_`, and those of namespaces no dot.
     pub fn part_name(&self, suffix: &str) -> String {
-        let name = format!("{OBJECT_PREFIX}{}.{}.{}_{suffix}", self.namespace, self.kind.name().to_ascii_lowercase(), self.name);
-        if name.len() <= 128 { name } else { format!("{}~{:016x}", shortened(&name, 111), stable_hash(&name)) }
+        let name = format!(
+            "{OBJECT_PREFIX}{}.{}.{}_{suffix}",
+            self.namespace,
+            self.kind.name().to_ascii_lowercase(),
+            self.name
+        );
+        if name.len() <= 128 {
+            name
+        } else {
+            format!("{}~{:016x}", shortened(&name, 111), stable_hash(&name))
+        }
     }
 }
 
 impl fmt::Display for ObjectKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slash = if self.namespace.is_empty() { "" } else { "/" };
-        write!(f, "{} {}{slash}{}", self.kind.name(), self.namespace, self.name)
+        write!(
+            f,
+            "{} {}{slash}{}",
+            self.kind.name(),
+            self.namespace,
+            self.name
+        )
     }
 }
 
@@ -167,7 +222,8 @@ impl SourceLocation {
     }
 
     pub fn object_key(&self) -> Option<ObjectKey> {
-        let (document, _) = split_document_path(&self.file).filter(|(_, file)| *file == PART_FILE)?;
+        let (document, _) =
+            split_document_path(&self.file).filter(|(_, file)| *file == PART_FILE)?;
         let (namespace, rest) = document.strip_prefix("k8s/")?.split_once('/')?;
         let (kind, name) = rest.split_once('/')?;
         Some(ObjectKey::new(ObjectKind::named(kind)?, namespace, name))
@@ -194,21 +250,40 @@ impl WatchedObjects {
         let mut collections = Vec::new();
         for kind in ObjectKind::VARIANTS.iter().copied().filter(is_watched) {
             match &settings.secret_namespaces[..] {
-                namespaces @ [_, ..] if kind.has_data() => collections.extend(namespaces.iter().map(|it| (kind, Arc::clone(it)))),
+                namespaces @ [_, ..] if kind.has_data() => {
+                    collections.extend(namespaces.iter().map(|it| (kind, Arc::clone(it))))
+                }
                 _ => collections.push((kind, Arc::default())),
             }
         }
-        let is_watched = |key: &ObjectKey| settings.secret_namespaces.is_empty() || settings.secret_namespaces.contains(&key.namespace);
-        collections.extend(host_owners_key(settings).filter(|key| !is_watched(key)).map(|key| (key.kind, key.namespace)));
+        let is_watched = |key: &ObjectKey| {
+            settings.secret_namespaces.is_empty()
+                || settings.secret_namespaces.contains(&key.namespace)
+        };
+        collections.extend(
+            host_owners_key(settings)
+                .filter(|key| !is_watched(key))
+                .map(|key| (key.kind, key.namespace)),
+        );
         Some(Self { api, collections })
     }
 }
 
 /// Returns the key of the ConfigMap that records host owners. `None` if hosts are shared, or the node does not know its namespace.
 pub fn host_owners_key(settings: &ObjectSettings) -> Option<ObjectKey> {
-    let class = settings.gateway.as_ref().map(|it| &it.class).or(settings.ingress.as_ref().map(|it| &it.class))?;
+    let class = settings
+        .gateway
+        .as_ref()
+        .map(|it| &it.class)
+        .or(settings.ingress.as_ref().map(|it| &it.class))?;
     let namespace = settings.own_namespace()?;
-    (!settings.shared_hosts).then(|| ObjectKey::new(ObjectKind::ConfigMap, namespace, &format!("shoal-hosts-{class}")))
+    (!settings.shared_hosts).then(|| {
+        ObjectKey::new(
+            ObjectKind::ConfigMap,
+            namespace,
+            &format!("shoal-hosts-{class}"),
+        )
+    })
 }
 
 /// Returns a hash of `text` that is the same on every node and in every release, for use in names.
@@ -220,5 +295,7 @@ pub fn stable_hash(text: &str) -> u64 {
 
 /// Truncates `text` to at most `max` bytes, at a character boundary.
 pub fn shortened(text: &str, max: usize) -> &str {
-    &text[..(0..=max.min(text.len())).rfind(|at| text.is_char_boundary(*at)).unwrap_or(0)]
+    &text[..(0..=max.min(text.len()))
+        .rfind(|at| text.is_char_boundary(*at))
+        .unwrap_or(0)]
 }

@@ -40,7 +40,11 @@ impl PathPattern {
             }
             left = tail;
         }
-        if self.catch_all.as_ref().is_none_or(|rest| &*rest.0 != name || name.is_empty()) {
+        if self
+            .catch_all
+            .as_ref()
+            .is_none_or(|rest| &*rest.0 != name || name.is_empty())
+        {
             return self.groups.as_ref()?.capture(path, name);
         }
         match &self.rest_begins {
@@ -55,22 +59,41 @@ impl PathPattern {
             PathSegment::Literal(literal) => format!("/{literal}"),
             PathSegment::Capture(_) => format!("/{text}"),
         });
-        segments.chain(self.catch_all.as_ref().map(|_| format!("/{}{text}", self.rest_begins.as_deref().unwrap_or_default()))).collect()
+        segments
+            .chain(
+                self.catch_all
+                    .as_ref()
+                    .map(|_| format!("/{}{text}", self.rest_begins.as_deref().unwrap_or_default())),
+            )
+            .collect()
     }
 
     /// Returns each capture with its value in a path that the pattern matches.
     pub fn captures<'a>(&'a self, path: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.capture_names().filter_map(move |name| Some((name, self.capture(path, name)?)))
+        self.capture_names()
+            .filter_map(move |name| Some((name, self.capture(path, name)?)))
     }
 
     pub fn capture_names(&self) -> impl Iterator<Item = &str> {
-        self.segment_capture_names().chain(self.groups.iter().flat_map(|groups| &groups.names).map(|name| &**name))
+        self.segment_capture_names().chain(
+            self.groups
+                .iter()
+                .flat_map(|groups| &groups.names)
+                .map(|name| &**name),
+        )
     }
 
     /// Returns the names of the pattern's captures, without the groups of `path_regex`.
     pub(crate) fn segment_capture_names(&self) -> impl Iterator<Item = &str> {
-        let rest = self.catch_all.iter().map(|rest| &*rest.0).filter(|name| !name.is_empty());
-        self.segments.iter().filter_map(PathSegment::capture).chain(rest)
+        let rest = self
+            .catch_all
+            .iter()
+            .map(|rest| &*rest.0)
+            .filter(|name| !name.is_empty());
+        self.segments
+            .iter()
+            .filter_map(PathSegment::capture)
+            .chain(rest)
     }
 }
 
@@ -109,7 +132,11 @@ impl fmt::Display for PathPattern {
             }
         }
         if let Some((begins, rest)) = self.rest_begins.as_ref().zip(self.catch_all.as_ref()) {
-            return if rest.0.is_empty() { write!(f, "/{begins}*") } else { write!(f, "/{begins}{{{}=*}}", rest.0) };
+            return if rest.0.is_empty() {
+                write!(f, "/{begins}*")
+            } else {
+                write!(f, "/{begins}{{{}=*}}", rest.0)
+            };
         }
         match &self.catch_all {
             Some(rest) if rest.0.is_empty() => f.write_str("/**"),

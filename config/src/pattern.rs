@@ -29,7 +29,8 @@ pub struct ParsedMatch {
 }
 
 pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
-    const FORM: &str = "a match is written [METHOD[,METHOD] ][HOST]/PATH, as in `GET shop.example.com/v1/orders/{id}`";
+    const FORM: &str = "a match is written [METHOD[,METHOD] ][HOST]/PATH, as in \
+                        `GET shop.example.com/v1/orders/{id}`";
     let (before, target) = match text.split_once(' ') {
         Some((methods, target)) => (Some(methods), target),
         None => (None, text),
@@ -37,15 +38,29 @@ pub fn parse_match(text: &str) -> Result<ParsedMatch, PatternError> {
     let offset = text.len() - target.len();
     if let Some(space) = target.find(char::is_whitespace) {
         let at = offset + space;
-        return Err(PatternError::new(codes::BAD_MATCH, at..at + 1, "a match has one space, between the methods and the rest", FORM));
+        return Err(PatternError::new(
+            codes::BAD_MATCH,
+            at..at + 1,
+            "a match has one space, between the methods and the rest",
+            FORM,
+        ));
     }
     let Some(slash) = target.find('/') else {
-        let message = if target.is_empty() { "a match needs a path" } else { "there is no path in this match" };
+        let message = if target.is_empty() {
+            "a match needs a path"
+        } else {
+            "there is no path in this match"
+        };
         let help = match before {
             None if is_method(text) => format!("write `{text} /**` for every path"),
             _ => format!("{FORM}; `{target}/**` is every path"),
         };
-        return Err(PatternError::new(codes::BAD_MATCH, offset..text.len(), message, help));
+        return Err(PatternError::new(
+            codes::BAD_MATCH,
+            offset..text.len(),
+            message,
+            help,
+        ));
     };
     Ok(ParsedMatch {
         methods: before.map(parse_methods).transpose()?.unwrap_or_default(),
@@ -64,15 +79,31 @@ fn parse_methods(text: &str) -> Result<Vec<Method>, PatternError> {
     for word in text.split(',') {
         let range = at..at + word.len();
         at = range.end + 1;
-        let wrong = |message: String, help: &str| Err(PatternError::new(codes::BAD_METHOD, range.clone(), message, help));
+        let wrong = |message: String, help: &str| {
+            Err(PatternError::new(
+                codes::BAD_METHOD,
+                range.clone(),
+                message,
+                help,
+            ))
+        };
         if word == "*" || word.eq_ignore_ascii_case("any") {
-            return wrong(format!("`{word}` is not a method"), "leave it out: a match without methods takes any");
+            return wrong(
+                format!("`{word}` is not a method"),
+                "leave it out: a match without methods takes any",
+            );
         }
         if word.is_empty() {
-            return wrong("a method is missing".to_string(), "separate methods by a single comma, as in `GET,HEAD /`");
+            return wrong(
+                "a method is missing".to_string(),
+                "separate methods by a single comma, as in `GET,HEAD /`",
+            );
         }
         if !is_method(word) {
-            return wrong(format!("`{word}` is not a method"), "methods are written in capitals, as in `GET,HEAD /`");
+            return wrong(
+                format!("`{word}` is not a method"),
+                "methods are written in capitals, as in `GET,HEAD /`",
+            );
         }
         if matches!(word, "CONNECT" | "TRACE") {
             return wrong(format!("{word} is never forwarded"), "leave it out");
@@ -87,21 +118,41 @@ fn parse_methods(text: &str) -> Result<Vec<Method>, PatternError> {
 }
 
 fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
-    let wrong = |range: Range<usize>, message: String, help: &str| Err(PatternError::new(codes::BAD_HOST, range, message, help));
+    let wrong = |range: Range<usize>, message: String, help: &str| {
+        Err(PatternError::new(codes::BAD_HOST, range, message, help))
+    };
     let all = 0..text.len();
     if text.is_empty() {
         return Ok(HostPattern::Any);
     }
     if text == "*" {
-        return wrong(all, "`*` is not a host".to_string(), "leave it out: a match without a host takes any");
+        return wrong(
+            all,
+            "`*` is not a host".to_string(),
+            "leave it out: a match without a host takes any",
+        );
     }
-    if let Some(scheme) = text.strip_suffix(':').filter(|scheme| matches!(*scheme, "http" | "https" | "h2c")) {
-        return wrong(all, format!("`{scheme}://` does not belong in a match"), "a match begins with the host, as in `shop.example.com/`");
+    if let Some(scheme) = text
+        .strip_suffix(':')
+        .filter(|scheme| matches!(*scheme, "http" | "https" | "h2c"))
+    {
+        return wrong(
+            all,
+            format!("`{scheme}://` does not belong in a match"),
+            "a match begins with the host, as in `shop.example.com/`",
+        );
     }
     if let Some(inner) = text.strip_prefix('[') {
-        return match inner.strip_suffix(']').map(str::parse::<std::net::Ipv6Addr>) {
+        return match inner
+            .strip_suffix(']')
+            .map(str::parse::<std::net::Ipv6Addr>)
+        {
             Some(Ok(address)) => Ok(HostPattern::Exact(format!("[{address}]").into())),
-            _ => wrong(all, format!("`{text}` is not an IPv6 address"), "write it in brackets and without a port, as in `[2001:db8::1]/`"),
+            _ => wrong(
+                all,
+                format!("`{text}` is not an IPv6 address"),
+                "write it in brackets and without a port, as in `[2001:db8::1]/`",
+            ),
         };
     }
     if let Some(colon) = text.find(':') {
@@ -113,17 +164,24 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
     }
     let lower = text.to_ascii_lowercase();
     let lower = lower.strip_suffix('.').unwrap_or(&lower);
-    let (name, pattern): (_, fn(Arc<str>) -> HostPattern) = match (lower.strip_prefix("*."), lower.strip_suffix(".*")) {
-        (Some(suffix), _) => (suffix, HostPattern::Wildcard),
-        (None, Some(start)) => (start, HostPattern::Leading),
-        (None, None) => (lower, HostPattern::Exact),
-    };
+    let (name, pattern): (_, fn(Arc<str>) -> HostPattern) =
+        match (lower.strip_prefix("*."), lower.strip_suffix(".*")) {
+            (Some(suffix), _) => (suffix, HostPattern::Wildcard),
+            (None, Some(start)) => (start, HostPattern::Leading),
+            (None, None) => (lower, HostPattern::Exact),
+        };
     if name.contains('*') {
-        let help = "a wildcard stands for one or more labels at one end of a name, as in `*.example.com/` or `auth.*/`";
-        return wrong(all, format!("`{text}` has a `*` where it is not allowed"), help);
+        let help = "a wildcard stands for one or more labels at one end of a name, \
+                    as in `*.example.com/` or `auth.*/`";
+        return wrong(
+            all,
+            format!("`{text}` has a `*` where it is not allowed"),
+            help,
+        );
     }
     if !is_host(name) {
-        let help = "a host consists of letters, digits, `-` and dots; other scripts are written in their xn-- form";
+        let help = "a host consists of letters, digits, `-` and dots; other scripts are written in \
+                    their xn-- form";
         return wrong(all, format!("`{text}` is not a host"), help);
     }
     Ok(pattern(name.into()))
@@ -133,7 +191,9 @@ fn parse_host(text: &str) -> Result<HostPattern, PatternError> {
 pub fn is_host(name: &str) -> bool {
     let label = |label: &str| {
         (1..=63).contains(&label.len())
-            && label.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_')
+            && label
+                .bytes()
+                .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-' || b == b'_')
             && !label.starts_with('-')
             && !label.ends_with('-')
     };
@@ -164,8 +224,14 @@ mod tests {
         check("/", "[] Any /");
         check("/**", "[] Any /**");
         check("GET /hello/{name}", "[\"GET\"] Any /hello/{name}");
-        check("GET,POST Shop.Example.com./v1/**", "[\"GET\", \"POST\"] Exact(\"shop.example.com\") /v1/**");
-        check("*.example.com/{rest=**}", "[] Wildcard(\"example.com\") /{rest=**}");
+        check(
+            "GET,POST Shop.Example.com./v1/**",
+            "[\"GET\", \"POST\"] Exact(\"shop.example.com\") /v1/**",
+        );
+        check(
+            "*.example.com/{rest=**}",
+            "[] Wildcard(\"example.com\") /{rest=**}",
+        );
         check("PROPFIND 10.0.0.1/", "[\"PROPFIND\"] Exact(\"10.0.0.1\") /");
         check("[2001:DB8:0::1]/", "[] Exact(\"[2001:db8::1]\") /");
     }
@@ -200,7 +266,10 @@ mod tests {
     fn a_route_without_an_id_is_named_after_its_match() {
         for (text, expected) in [
             ("GET /hello/{name}", "get-hello-name"),
-            ("GET,POST shop.example.com/v1/**", "get-post-shop.example.com-v1-all"),
+            (
+                "GET,POST shop.example.com/v1/**",
+                "get-post-shop.example.com-v1-all",
+            ),
             ("/", "root"),
             ("/**", "all"),
             ("*.example.com/", "all.example.com"),

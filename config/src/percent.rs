@@ -12,7 +12,10 @@ pub fn decode(text: &[u8]) -> Cow<'_, [u8]> {
 
 /// Decodes every escape once. `None` if one is incomplete, or if the result is not UTF-8.
 pub fn decode_strictly(text: &str) -> Option<String> {
-    let is_complete = text.split('%').skip(1).all(|after| escaped_byte(after.as_bytes()).is_some());
+    let is_complete = text
+        .split('%')
+        .skip(1)
+        .all(|after| escaped_byte(after.as_bytes()).is_some());
     is_complete.then(|| String::from_utf8(decode(text.as_bytes()).into_owned()).ok())?
 }
 
@@ -22,7 +25,9 @@ pub fn decode_form(text: &str) -> impl Iterator<Item = u8> {
     std::iter::from_fn(move || {
         Some(match *rest.split_off_first()? {
             b'+' => b' ',
-            b'%' => escaped_byte(rest).inspect(|_| rest = &rest[2..]).unwrap_or(b'%'),
+            b'%' => escaped_byte(rest)
+                .inspect(|_| rest = &rest[2..])
+                .unwrap_or(b'%'),
             byte => byte,
         })
     })
@@ -30,7 +35,11 @@ pub fn decode_form(text: &str) -> impl Iterator<Item = u8> {
 
 /// Escapes all but letters, digits and `-._~`.
 pub fn encode(text: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 

@@ -52,7 +52,12 @@ pub enum Severity {
 impl ConfigProblem {
     /// Creates the warning that a certificate configured at `place` expires soon.
     pub fn expiring_certificate(place: SourceLocation, message: String) -> Self {
-        Self::warning(codes::CERTIFICATE_EXPIRES, place, message, "put a new one in its place; no restart is needed")
+        Self::warning(
+            codes::CERTIFICATE_EXPIRES,
+            place,
+            message,
+            "put a new one in its place; no restart is needed",
+        )
     }
 
     /// Creates a warning about a line of a file in the format of `htpasswd`.
@@ -62,7 +67,12 @@ impl ConfigProblem {
 
     /// Creates the warning that a key of the provider at `place` is too small or too large.
     pub fn key_size(place: SourceLocation, message: String) -> Self {
-        Self::warning(codes::KEY_SIZE, place, message, "have the issuer sign with another key")
+        Self::warning(
+            codes::KEY_SIZE,
+            place,
+            message,
+            "have the issuer sign with another key",
+        )
     }
 
     /// Creates the warning that a path in the definitions of a gRPC service is not served.
@@ -72,27 +82,55 @@ impl ConfigProblem {
 
     /// Creates the warning that this system does not tell a node how much memory it uses.
     pub fn memory_not_measured(place: SourceLocation) -> Self {
-        let message = "`memory` of [node] has no effect here, because this system has no /proc/self/status".to_string();
-        Self::warning(codes::MEMORY_NOT_MEASURED, place, message, "run the node on Linux, or remove the key")
+        let message =
+            "`memory` of [node] has no effect here, because this system has no /proc/self/status"
+                .to_string();
+        Self::warning(
+            codes::MEMORY_NOT_MEASURED,
+            place,
+            message,
+            "run the node on Linux, or remove the key",
+        )
     }
 
     /// Returns this warning as an error if a proposed configuration must not introduce it, although a running one may have it. That applies
     /// to a route that evades access rules which `[defaults]` has locked.
     pub fn as_error_of_draft(&self) -> Option<Self> {
-        (self.code == codes::EVADED_LOCK).then(|| Self { severity: Severity::Error, code: codes::LOCKED, ..self.clone() })
+        (self.code == codes::EVADED_LOCK).then(|| Self {
+            severity: Severity::Error,
+            code: codes::LOCKED,
+            ..self.clone()
+        })
     }
 
     /// Creates the error for a panic while the configuration with the main file `path` was read.
     pub(crate) fn reading_failed(path: &Path, why: &str) -> Self {
-        let place = SourceLocation { file: Arc::new(path.to_path_buf()), line: 1, column: 1 };
+        let place = SourceLocation {
+            file: Arc::new(path.to_path_buf()),
+            line: 1,
+            column: 1,
+        };
         let message = format!("shoal has failed while reading this configuration: {why}");
         let help = "undo the last change, and report this as a bug";
-        Self { severity: Severity::Error, ..Self::warning(codes::READING_FAILED, place, message, help) }
+        Self {
+            severity: Severity::Error,
+            ..Self::warning(codes::READING_FAILED, place, message, help)
+        }
     }
 
     /// Creates an error that a comparison of two configurations has found. It is reported at `place`, with `other` as a related location.
-    pub(crate) fn error_beside(code: &'static str, place: SourceLocation, other: SourceLocation, message: String, help: &str) -> Self {
-        Self { severity: Severity::Error, also: vec![other], ..Self::warning(code, place, message, help) }
+    pub(crate) fn error_beside(
+        code: &'static str,
+        place: SourceLocation,
+        other: SourceLocation,
+        message: String,
+        help: &str,
+    ) -> Self {
+        Self {
+            severity: Severity::Error,
+            also: vec![other],
+            ..Self::warning(code, place, message, help)
+        }
     }
 
     fn warning(code: &'static str, place: SourceLocation, message: String, help: &str) -> Self {
@@ -115,15 +153,23 @@ impl ConfigProblem {
     /// Summarizes errors in one line: the first error, and the number of the others.
     pub fn summary<'p>(errors: impl IntoIterator<Item = &'p Self>) -> String {
         let mut errors = errors.into_iter();
-        let first = errors.next().map(|problem| format!("{} {} {}", problem.place, problem.code, problem.message));
-        let more = Some(errors.count()).filter(|more| *more > 0).map(|more| format!(" (and {more} more)"));
+        let first = errors
+            .next()
+            .map(|problem| format!("{} {} {}", problem.place, problem.code, problem.message));
+        let more = Some(errors.count())
+            .filter(|more| *more > 0)
+            .map(|more| format!(" (and {more} more)"));
         first.unwrap_or_default() + &more.unwrap_or_default()
     }
 
     /// Formats the problem for a terminal: place and message, the line with the part underlined, and the correction.
     pub fn render(&self) -> String {
         let mut text = format!("{}  {} {}\n", self.place, self.code, self.message);
-        let also: Vec<String> = self.also.iter().map(|place| format!("also {place}")).collect();
+        let also: Vec<String> = self
+            .also
+            .iter()
+            .map(|place| format!("also {place}"))
+            .collect();
         let also = also.join(", ");
         if self.line.is_empty() {
             if !also.is_empty() {
@@ -133,15 +179,26 @@ impl ConfigProblem {
             let number = self.place.line.to_string();
             let margin = " ".repeat(number.len());
             // Tabs are kept, so that the carets are aligned whatever the width of a tab.
-            let indent: String =
-                self.line.chars().take(self.place.column as usize - 1).map(|c| if c == '\t' { '\t' } else { ' ' }).collect();
+            let indent: String = self
+                .line
+                .chars()
+                .take(self.place.column as usize - 1)
+                .map(|c| if c == '\t' { '\t' } else { ' ' })
+                .collect();
             let carets = "^".repeat(self.length as usize);
-            text += &format!("   {number} | {}\n   {margin} | {indent}{carets}", self.line);
+            text += &format!(
+                "   {number} | {}\n   {margin} | {indent}{carets}",
+                self.line
+            );
             text += if also.is_empty() { "" } else { " " };
             text += &also;
             text.push('\n');
         }
-        let help = self.help.as_deref().map(|help| format!("{help}.  ")).unwrap_or_default();
+        let help = self
+            .help
+            .as_deref()
+            .map(|help| format!("{help}.  "))
+            .unwrap_or_default();
         // Writing to a string cannot fail.
         let _ = writeln!(text, "   help: {help}shoal error {}", self.code);
         text
@@ -150,10 +207,18 @@ impl ConfigProblem {
     /// Returns a diagnostic of the Language Server Protocol 3.17, with the path of the file as `uri`.
     pub fn to_json(&self) -> Value {
         let start = self.place.column as usize - 1;
-        let wide = |characters: usize| self.line.chars().take(characters).map(char::len_utf16).sum::<usize>();
+        let wide = |characters: usize| {
+            self.line
+                .chars()
+                .take(characters)
+                .map(char::len_utf16)
+                .sum::<usize>()
+        };
         // A problem can lie after the end of the line, such as a missing bracket. There are no characters to measure there.
-        let beyond = (start + self.length as usize).saturating_sub(self.line.chars().count().max(start));
-        let end = wide(start + self.length as usize).max(wide(start)) + if self.line.is_empty() { 0 } else { beyond };
+        let beyond =
+            (start + self.length as usize).saturating_sub(self.line.chars().count().max(start));
+        let end = wide(start + self.length as usize).max(wide(start))
+            + if self.line.is_empty() { 0 } else { beyond };
         let line = self.place.line - 1;
         let related: Vec<Value> = self
             .also
@@ -161,14 +226,20 @@ impl ConfigProblem {
             .map(|place| {
                 let at = json!({ "line": place.line - 1, "character": place.column - 1 });
                 json!({
-                    "location": { "uri": place.file.display().to_string(), "range": { "start": at, "end": at } },
+                    "location": {
+                        "uri": place.file.display().to_string(),
+                        "range": { "start": at, "end": at },
+                    },
                     "message": "also here",
                 })
             })
             .collect();
         json!({
             "uri": self.place.file.display().to_string(),
-            "range": { "start": { "line": line, "character": wide(start) }, "end": { "line": line, "character": end } },
+            "range": {
+                "start": { "line": line, "character": wide(start) },
+                "end": { "line": line, "character": end },
+            },
             "severity": match self.severity { Severity::Error => 1, Severity::Warning => 2 },
             "code": self.code,
             "source": "shoal",
@@ -233,9 +304,17 @@ impl SpannedProblem {
         if !places.any(|at| texts.document_of(at.file).is_some() && texts.is_external(*at)) {
             return;
         }
-        let verdict = if self.severity == Severity::Error { "is not accepted" } else { "may not do what is meant" };
+        let verdict = if self.severity == Severity::Error {
+            "is not accepted"
+        } else {
+            "may not do what is meant"
+        };
         self.message = format!("a value from a variable or a file of the node {verdict}");
-        self.help = Some("it may be a secret and is not shown; `shoal check FILE` says more where the value is available".into());
+        self.help = Some(
+            "it may be a secret and is not shown; `shoal check FILE` says more where the value is \
+             available"
+                .into(),
+        );
         if let Some(found) = &mut self.in_file {
             found.1.clear();
         }
@@ -251,28 +330,70 @@ pub struct ProblemList {
 
 impl ProblemList {
     #[cold]
-    pub(crate) fn error(&mut self, code: &'static str, at: Span, message: impl Into<String>) -> &mut SpannedProblem {
+    pub(crate) fn error(
+        &mut self,
+        code: &'static str,
+        at: Span,
+        message: impl Into<String>,
+    ) -> &mut SpannedProblem {
         self.errors += 1;
         self.push(Severity::Error, code, at, message.into())
     }
 
     #[cold]
-    pub(crate) fn warning(&mut self, code: &'static str, at: Span, message: impl Into<String>) -> &mut SpannedProblem {
+    pub(crate) fn warning(
+        &mut self,
+        code: &'static str,
+        at: Span,
+        message: impl Into<String>,
+    ) -> &mut SpannedProblem {
         self.push(Severity::Warning, code, at, message.into())
     }
 
     /// Reports a mistake in `text`, the content of a file that the configuration refers to at the span `at`.
-    pub(crate) fn error_in_file(&mut self, code: &'static str, at: Span, path: &Path, text: &str, mistake: FileMistake) {
+    pub(crate) fn error_in_file(
+        &mut self,
+        code: &'static str,
+        at: Span,
+        path: &Path,
+        text: &str,
+        mistake: FileMistake,
+    ) {
         // A line of JSON may be the whole file.
         const LINE_MAX: usize = 400;
-        let line = crate::strip_bom(text).lines().nth(mistake.line - 1).filter(|line| line.len() <= LINE_MAX).unwrap_or_default();
-        let place = SourceLocation { file: Arc::new(path.to_path_buf()), line: mistake.line as u32, column: mistake.column as u32 };
+        let line = crate::strip_bom(text)
+            .lines()
+            .nth(mistake.line - 1)
+            .filter(|line| line.len() <= LINE_MAX)
+            .unwrap_or_default();
+        let place = SourceLocation {
+            file: Arc::new(path.to_path_buf()),
+            line: mistake.line as u32,
+            column: mistake.column as u32,
+        };
         let line = line.replace(|c: char| c.is_control() && c != '\t', " ");
-        self.error(code, at, mistake.message).help(mistake.help).also(at).in_file = Some(Box::new((place, line)));
+        self.error(code, at, mistake.message)
+            .help(mistake.help)
+            .also(at)
+            .in_file = Some(Box::new((place, line)));
     }
 
-    fn push(&mut self, severity: Severity, code: &'static str, at: Span, message: String) -> &mut SpannedProblem {
-        self.all.push(SpannedProblem { severity, code, at, message, help: None, also: Vec::new(), in_file: None });
+    fn push(
+        &mut self,
+        severity: Severity,
+        code: &'static str,
+        at: Span,
+        message: String,
+    ) -> &mut SpannedProblem {
+        self.all.push(SpannedProblem {
+            severity,
+            code,
+            at,
+            message,
+            help: None,
+            also: Vec::new(),
+            in_file: None,
+        });
         self.all.last_mut().expect("a problem was just pushed")
     }
 
@@ -292,20 +413,32 @@ impl ProblemList {
 
     /// Removes the configuration problems from index `from` on.
     pub(crate) fn truncate(&mut self, from: usize) {
-        self.errors -= self.all.drain(from..).filter(|problem| problem.severity == Severity::Error).count();
+        self.errors -= self
+            .all
+            .drain(from..)
+            .filter(|problem| problem.severity == Severity::Error)
+            .count();
     }
 
     /// Removes the configuration problems whose source span meets `is_dropped`.
     pub(crate) fn drop_at(&mut self, is_dropped: impl Fn(Span) -> bool) {
         self.all.retain(|problem| !is_dropped(problem.at));
-        self.errors = self.all.iter().filter(|problem| problem.severity == Severity::Error).count();
+        self.errors = self
+            .all
+            .iter()
+            .filter(|problem| problem.severity == Severity::Error)
+            .count();
     }
 
     /// Swaps each configuration problem's main source location with a related one, if only the related one meets `is_preferred`. Returns
     /// whether any was swapped.
     pub(crate) fn prefer_places(&mut self, is_preferred: impl Fn(Span) -> bool) -> bool {
         let mut has_moved = false;
-        for problem in self.all.iter_mut().filter(|problem| !is_preferred(problem.at) && problem.in_file.is_none()) {
+        for problem in self
+            .all
+            .iter_mut()
+            .filter(|problem| !is_preferred(problem.at) && problem.in_file.is_none())
+        {
             if let Some(other) = problem.also.iter_mut().find(|at| is_preferred(**at)) {
                 std::mem::swap(other, &mut problem.at);
                 has_moved = true;
@@ -322,37 +455,59 @@ impl ProblemList {
     }
 
     pub(crate) fn extend(&mut self, problems: &[SpannedProblem]) {
-        self.errors += problems.iter().filter(|problem| problem.severity == Severity::Error).count();
+        self.errors += problems
+            .iter()
+            .filter(|problem| problem.severity == Severity::Error)
+            .count();
         self.all.extend_from_slice(problems);
     }
 
     /// Among the configuration problems from index `from` on, removes the warnings whose location and code are in `earlier`, whatever their
     /// message. Adds the locations and codes of the remaining ones to `earlier`.
-    pub(crate) fn drop_repeated_warnings(&mut self, from: usize, earlier: &mut BTreeSet<(Span, &'static str)>) {
+    pub(crate) fn drop_repeated_warnings(
+        &mut self,
+        from: usize,
+        earlier: &mut BTreeSet<(Span, &'static str)>,
+    ) {
         let mut new = self.all.split_off(from);
-        new.retain(|problem| problem.severity == Severity::Error || !earlier.contains(&(problem.at, problem.code)));
+        new.retain(|problem| {
+            problem.severity == Severity::Error || !earlier.contains(&(problem.at, problem.code))
+        });
         earlier.extend(new.iter().map(|problem| (problem.at, problem.code)));
         self.all.append(&mut new);
     }
 
     /// Returns the problems in the order of files and places. Each is there once, although a mistake in `[defaults]` is found at each route.
     pub fn into_problems(mut self, texts: &SourceTexts) -> Vec<ConfigProblem> {
-        self.all.sort_by_cached_key(|problem| (texts.order(problem.at.file), problem.at, problem.severity));
+        self.all.sort_by_cached_key(|problem| {
+            (texts.order(problem.at.file), problem.at, problem.severity)
+        });
         for problem in &mut self.all {
             problem.withhold_external_value(texts);
         }
         let mut seen = BTreeSet::new();
-        self.all.retain(|problem| seen.insert((problem.at, problem.code, problem.message.clone())));
+        self.all
+            .retain(|problem| seen.insert((problem.at, problem.code, problem.message.clone())));
         let convert = |problem: SpannedProblem| {
-            let length = if problem.in_file.is_some() { 1 } else { texts.length(problem.at) };
-            let (place, line) = problem.in_file.map_or_else(|| (texts.place(problem.at), texts.masked_line(problem.at)), |found| *found);
+            let length = if problem.in_file.is_some() {
+                1
+            } else {
+                texts.length(problem.at)
+            };
+            let (place, line) = problem.in_file.map_or_else(
+                || (texts.place(problem.at), texts.masked_line(problem.at)),
+                |found| *found,
+            );
             let invisible = invisible_characters::describe(&line, place.column);
             ConfigProblem {
                 severity: problem.severity,
                 code: problem.code,
                 place,
                 length,
-                message: invisible.map_or_else(|| problem.message.clone(), |found| format!("{} ({found})", problem.message)),
+                message: invisible.map_or_else(
+                    || problem.message.clone(),
+                    |found| format!("{} ({found})", problem.message),
+                ),
                 help: problem.help,
                 also: problem.also.into_iter().map(|at| texts.place(at)).collect(),
                 line,
@@ -372,16 +527,40 @@ pub(crate) struct FileMistake {
 }
 
 impl FileMistake {
-    pub(crate) fn at_offset(text: &str, offset: usize, message: String, help: impl Into<String>) -> Self {
+    pub(crate) fn at_offset(
+        text: &str,
+        offset: usize,
+        message: String,
+        help: impl Into<String>,
+    ) -> Self {
         let before = text.get(..offset).unwrap_or(text);
-        let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
-        Self { line: before.matches('\n').count() + 1, column, message, help: help.into() }
+        let column = before
+            .rsplit('\n')
+            .next()
+            .unwrap_or_default()
+            .chars()
+            .count()
+            + 1;
+        Self {
+            line: before.matches('\n').count() + 1,
+            column,
+            message,
+            help: help.into(),
+        }
     }
 
     pub(crate) fn of_json(error: &serde_json::Error, what: &str, help: &str) -> Self {
         let text = error.to_string();
-        let message = format!("{what}: {}", text.split(" at line ").next().unwrap_or(&text));
-        Self { line: error.line().max(1), column: error.column().max(1), message, help: help.into() }
+        let message = format!(
+            "{what}: {}",
+            text.split(" at line ").next().unwrap_or(&text)
+        );
+        Self {
+            line: error.line().max(1),
+            column: error.column().max(1),
+            message,
+            help: help.into(),
+        }
     }
 }
 
@@ -395,8 +574,18 @@ pub struct PatternError {
 }
 
 impl PatternError {
-    pub(crate) fn new(code: &'static str, range: Range<usize>, message: impl Into<String>, help: impl Into<String>) -> Self {
-        Self { code, range, message: message.into(), help: help.into() }
+    pub(crate) fn new(
+        code: &'static str,
+        range: Range<usize>,
+        message: impl Into<String>,
+        help: impl Into<String>,
+    ) -> Self {
+        Self {
+            code,
+            range,
+            message: message.into(),
+            help: help.into(),
+        }
     }
 
     /// Shifts the error's range, for a string that is part of a longer one.
@@ -416,11 +605,19 @@ mod tests {
         ConfigProblem {
             severity: Severity::Error,
             code: "E2041",
-            place: SourceLocation { file: Arc::clone(&file), line: 41, column: 9 },
+            place: SourceLocation {
+                file: Arc::clone(&file),
+                line: 41,
+                column: 9,
+            },
             length: 6,
             message: "two routes match the same requests".to_string(),
             help: Some("give one a method".to_string()),
-            also: vec![SourceLocation { file, line: 87, column: 9 }],
+            also: vec![SourceLocation {
+                file,
+                line: 87,
+                column: 9,
+            }],
             line: "\t𝛑 tch = \"/v1\"".to_string(),
         }
     }
@@ -429,18 +626,29 @@ mod tests {
     fn the_carets_are_below_the_part_that_is_wrong() {
         assert_eq!(
             ambiguous_routes().render(),
-            "shop.toml:41:9  E2041 two routes match the same requests\n   \
-             41 | \t𝛑 tch = \"/v1\"\n      \
-             | \t       ^^^^^^ also shop.toml:87:9\n   \
-             help: give one a method.  shoal error E2041\n"
+            "shop.toml:41:9  E2041 two routes match the same requests\n   41 | \t𝛑 tch = \
+             \"/v1\"\n      | \t       ^^^^^^ also shop.toml:87:9\n   help: give one a method.  \
+             shoal error E2041\n"
         );
     }
 
     #[test]
     fn editors_get_ranges_in_utf16_units_from_zero() {
         let diagnostic = ambiguous_routes().to_json();
-        assert_eq!(diagnostic["range"], json!({ "start": { "line": 40, "character": 9 }, "end": { "line": 40, "character": 15 } }));
-        assert_eq!(diagnostic["relatedInformation"][0]["location"]["range"]["start"], json!({ "line": 86, "character": 8 }));
-        assert_eq!((&diagnostic["severity"], &diagnostic["code"]), (&json!(1), &json!("E2041")));
+        assert_eq!(
+            diagnostic["range"],
+            json!({
+                "start": { "line": 40, "character": 9 },
+                "end": { "line": 40, "character": 15 },
+            })
+        );
+        assert_eq!(
+            diagnostic["relatedInformation"][0]["location"]["range"]["start"],
+            json!({ "line": 86, "character": 8 })
+        );
+        assert_eq!(
+            (&diagnostic["severity"], &diagnostic["code"]),
+            (&json!(1), &json!("E2041"))
+        );
     }
 }

@@ -4,8 +4,9 @@
 //! a node cannot serve.
 
 use crate::{
-    AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth, Expression, LimitMode, ListenerConfig,
-    ListenerName, NetworkRules, ProcessorConfig, ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues, Route, RouteAction,
+    AccessRules, AccountPolicy, AuthProvider, AuthRule, BodyOperation, BodyOperations, ClientAuth,
+    Expression, LimitMode, ListenerConfig, ListenerName, NetworkRules, ProcessorConfig,
+    ProcessorFailure, ProcessorWithRoute, RequestRewrite, RequiredValues, Route, RouteAction,
     RouteOperations, RouteRules,
 };
 use std::{collections::HashSet, sync::Arc};
@@ -142,15 +143,28 @@ impl Route {
                 // These refuse no caller.
                 is_unlogged: _,
                 is_mcp: _,
-            }) => (&require[..], *of_defaults, &processors[..], object.as_ref().is_some_and(|object| object.refusal.is_some())),
+            }) => (
+                &require[..],
+                *of_defaults,
+                &processors[..],
+                object
+                    .as_ref()
+                    .is_some_and(|object| object.refusal.is_some()),
+            ),
             None => (&[][..], 0, &[][..], false),
         };
-        let refuses_all =
-            is_refused || self.enqueue.is_none() && matches!(action, RouteAction::Respond(response) if response.status >= 400);
-        let asks_credentials = *auth_rule != AuthRule::Optional && providers.iter().any(|provider| provider.mode == LimitMode::Enforce);
+        let refuses_all = is_refused
+            || self.enqueue.is_none()
+                && matches!(action, RouteAction::Respond(response) if response.status >= 400);
+        let asks_credentials = *auth_rule != AuthRule::Optional
+            && providers
+                .iter()
+                .any(|provider| provider.mode == LimitMode::Enforce);
         let operations = match (operations.as_deref(), self.body_operations()) {
             _ if operation.is_some() || self.body_operation().is_some() => OperationList::Chosen,
-            (Some(listed), _) if listed.document.used.mode == LimitMode::Enforce => OperationList::ByPath(listed),
+            (Some(listed), _) if listed.document.used.mode == LimitMode::Enforce => {
+                OperationList::ByPath(listed)
+            }
             (_, Some(listed)) if !listed.routes.is_empty() => OperationList::ByValue(listed),
             _ => OperationList::Any,
         };
@@ -169,7 +183,8 @@ impl Route {
             listeners: &[],
             listens_on: &matcher.listeners,
             refuses_all,
-            request: matches!(action, RouteAction::Forward(_) | RouteAction::Files).then_some(&**request),
+            request: matches!(action, RouteAction::Forward(_) | RouteAction::Files)
+                .then_some(&**request),
             account: self.account().map(|account| &**account),
         }
     }
@@ -179,7 +194,10 @@ impl<'r> Protection<'r> {
     /// Adds the definitions of external processors, so that comparing the access restrictions of two routes also compares processor
     /// settings, such as `mode`.
     pub fn with_processors(self, definitions: &'r [ProcessorWithRoute]) -> Self {
-        Self { definitions, ..self }
+        Self {
+            definitions,
+            ..self
+        }
     }
 
     /// Adds the node's listeners, so that comparisons include their revocation lists.
@@ -189,10 +207,13 @@ impl<'r> Protection<'r> {
 
     /// Returns the route's listeners that take client certificates, each with whether it has a revocation list.
     fn revocation_checks(self) -> impl Iterator<Item = (&'r ListenerName, bool)> {
-        let own = self.listeners.iter().filter(move |listener| self.listens_on.is_empty() || self.listens_on.contains(&listener.name));
+        let own = self.listeners.iter().filter(move |listener| {
+            self.listens_on.is_empty() || self.listens_on.contains(&listener.name)
+        });
         own.filter_map(|listener| {
             let tls = listener.tls.as_ref()?;
-            (tls.client_auth != ClientAuth::None).then_some((&listener.name, tls.client_crl.is_some()))
+            (tls.client_auth != ClientAuth::None)
+                .then_some((&listener.name, tls.client_crl.is_some()))
         })
     }
 
@@ -224,7 +245,8 @@ impl<'r> Protection<'r> {
 
     /// Whether these access restrictions are stricter than those of a route that sets none.
     pub fn has_guards(self) -> bool {
-        !Protection::of_defaults(&AccessRules::default(), &NetworkRules::default()).is_at_least_as_strict_as(self)
+        !Protection::of_defaults(&AccessRules::default(), &NetworkRules::default())
+            .is_at_least_as_strict_as(self)
     }
 
     pub fn is_at_least_as_strict_as(self, other: Protection<'r>) -> bool {
@@ -235,8 +257,8 @@ impl<'r> Protection<'r> {
     /// compared is included.
     pub fn lacks_of(self, other: Self) -> impl Iterator<Item = Guard> {
         use Guard::{
-            Account, Allow, Claims, Conditions, Credentials, Deny, Operations, OwnPath, Processors, Providers, Refusal, Revocations, Roles,
-            Scopes,
+            Account, Allow, Claims, Conditions, Credentials, Deny, Operations, OwnPath, Processors,
+            Providers, Refusal, Revocations, Roles, Scopes,
         };
         let all = [
             Refusal,
@@ -254,71 +276,136 @@ impl<'r> Protection<'r> {
             Revocations,
             OwnPath,
         ];
-        let is_kept = move |guard| other.stages().all(|wanted| self.stages().any(|own| own.keeps(guard, wanted)));
-        all.into_iter().filter(move |guard| !self.refuses_all && !is_kept(*guard))
+        let is_kept = move |guard| {
+            other
+                .stages()
+                .all(|wanted| self.stages().any(|own| own.keeps(guard, wanted)))
+        };
+        all.into_iter()
+            .filter(move |guard| !self.refuses_all && !is_kept(*guard))
     }
 
     /// Returns the checks that a caller passes one after the other: those of the route, then those of its operation.
     fn stages(self) -> impl Iterator<Item = Self> {
-        self.of_route.map(|route| Self { access: &route.access, networks: &route.networks, ..self }).into_iter().chain([self])
+        self.of_route
+            .map(|route| Self {
+                access: &route.access,
+                networks: &route.networks,
+                ..self
+            })
+            .into_iter()
+            .chain([self])
     }
 
     fn keeps(self, guard: Guard, other: Self) -> bool {
-        let AccessRules { scopes, roles, claims, exempt } = other.access;
+        let AccessRules {
+            scopes,
+            roles,
+            claims,
+            exempt,
+        } = other.access;
         let NetworkRules { allow, deny } = other.networks;
         // Nothing is asked of a caller that needs no credential.
         let asks = |own: Option<&RequiredValues>, wanted: &RequiredValues| {
-            wanted.values.is_empty() || !other.asks_credentials || self.asks_credentials && own.is_some_and(|own| implies(own, wanted))
+            wanted.values.is_empty()
+                || !other.asks_credentials
+                || self.asks_credentials && own.is_some_and(|own| implies(own, wanted))
         };
-        let is_within = |own: &[ipnet::IpNet], all: &[ipnet::IpNet]| own.iter().all(|own| all.iter().any(|network| network.contains(own)));
+        let is_within = |own: &[ipnet::IpNet], all: &[ipnet::IpNet]| {
+            own.iter()
+                .all(|own| all.iter().any(|network| network.contains(own)))
+        };
         match guard {
             Guard::Operations => self.operations.is_within(other.operations),
-            Guard::Account => self.account.zip(other.account).is_none_or(|(own, other)| own.is_within(other)),
+            Guard::Account => self
+                .account
+                .zip(other.account)
+                .is_none_or(|(own, other)| own.is_within(other)),
             Guard::Revocations => {
-                let was_unchecked = |name: &ListenerName| other.revocation_checks().any(|(own, has_list)| own == name && !has_list);
-                !other.checks_revocations() || self.revocation_checks().all(|(name, has_list)| has_list || was_unchecked(name))
+                let was_unchecked = |name: &ListenerName| {
+                    other
+                        .revocation_checks()
+                        .any(|(own, has_list)| own == name && !has_list)
+                };
+                !other.checks_revocations()
+                    || self
+                        .revocation_checks()
+                        .all(|(name, has_list)| has_list || was_unchecked(name))
             }
-            Guard::OwnPath => self
-                .request
-                .zip(other.request)
-                .is_none_or(|(own, other)| other.identity_in_path().all(|wanted| own.identity_in_path().any(|value| value == wanted))),
+            Guard::OwnPath => self.request.zip(other.request).is_none_or(|(own, other)| {
+                other
+                    .identity_in_path()
+                    .all(|wanted| own.identity_in_path().any(|value| value == wanted))
+            }),
             Guard::Refusal => !other.refuses_all,
             Guard::Credentials => {
-                let is_for_exempt = !self.networks.allow.is_empty() && is_within(&self.networks.allow, exempt);
-                !other.asks_credentials || self.asks_credentials && is_within(&self.access.exempt, exempt) || is_for_exempt
+                let is_for_exempt =
+                    !self.networks.allow.is_empty() && is_within(&self.networks.allow, exempt);
+                !other.asks_credentials
+                    || self.asks_credentials && is_within(&self.access.exempt, exempt)
+                    || is_for_exempt
             }
-            Guard::Providers => !other.asks_credentials || !self.asks_credentials || self.accepts_only_callers_of(other),
+            Guard::Providers => {
+                !other.asks_credentials
+                    || !self.asks_credentials
+                    || self.accepts_only_callers_of(other)
+            }
             Guard::Scopes => asks(Some(&self.access.scopes), scopes),
             Guard::Roles => asks(Some(&self.access.roles), roles),
-            Guard::Claims => {
-                claims.iter().all(|(name, wanted)| asks(self.access.claims.iter().find(|(own, _)| own == name).map(|(_, own)| own), wanted))
+            Guard::Claims => claims.iter().all(|(name, wanted)| {
+                asks(
+                    self.access
+                        .claims
+                        .iter()
+                        .find(|(own, _)| own == name)
+                        .map(|(_, own)| own),
+                    wanted,
+                )
+            }),
+            Guard::Allow => {
+                allow.is_empty()
+                    || !self.networks.allow.is_empty() && is_within(&self.networks.allow, allow)
             }
-            Guard::Allow => allow.is_empty() || !self.networks.allow.is_empty() && is_within(&self.networks.allow, allow),
             Guard::Deny => is_within(deny, &self.networks.deny),
-            Guard::Conditions => other.conditions.iter().all(|condition| self.conditions.contains(condition)),
-            Guard::Processors => other.processors.iter().all(|name| match (self.processor(name), other.processor(name)) {
-                (_, Some(wanted)) if wanted.is_shadow() => true,
-                (Some(own), Some(wanted)) if !is_as_strict(own, wanted) => false,
-                _ => self.processors.contains(name),
+            Guard::Conditions => other
+                .conditions
+                .iter()
+                .all(|condition| self.conditions.contains(condition)),
+            Guard::Processors => other.processors.iter().all(|name| {
+                match (self.processor(name), other.processor(name)) {
+                    (_, Some(wanted)) if wanted.is_shadow() => true,
+                    (Some(own), Some(wanted)) if !is_as_strict(own, wanted) => false,
+                    _ => self.processors.contains(name),
+                }
             }),
         }
     }
 
     fn accepts_only_callers_of(self, other: Self) -> bool {
         let has = |all: &[Arc<AuthProvider>], wanted: &Arc<AuthProvider>| {
-            all.iter().any(|own| Arc::ptr_eq(own, wanted) || own.eq_ignoring_place(wanted))
+            all.iter()
+                .any(|own| Arc::ptr_eq(own, wanted) || own.eq_ignoring_place(wanted))
         };
-        let mut needed = other.providers.iter().filter(|provider| provider.mode == LimitMode::Enforce);
+        let mut needed = other
+            .providers
+            .iter()
+            .filter(|provider| provider.mode == LimitMode::Enforce);
         let needs_each = self.rule == AuthRule::All || self.providers.len() == 1;
         match other.rule {
             AuthRule::All => needs_each && needed.all(|provider| has(self.providers, provider)),
             _ if needs_each => needed.any(|provider| has(self.providers, provider)),
-            _ => self.providers.iter().all(|provider| has(other.providers, provider)),
+            _ => self
+                .providers
+                .iter()
+                .all(|provider| has(other.providers, provider)),
         }
     }
 
     fn processor(self, name: &str) -> Option<&'r ProcessorConfig> {
-        self.definitions.iter().map(|definition| &*definition.config).find(|config| *config.name == *name)
+        self.definitions
+            .iter()
+            .map(|definition| &*definition.config)
+            .find(|config| *config.name == *name)
     }
 
     /// Whether every caller needs a credential.
@@ -358,11 +445,18 @@ impl<'r> Protection<'r> {
     pub(crate) fn opens(self, was: Self, is_same_route: bool) -> bool {
         let reads = |condition: &Arc<Expression>| {
             let own = || self.own_conditions().iter().flat_map(|own| own.reads());
-            !condition.reads().is_empty() && condition.reads().iter().all(|read| own().any(|own| own.input == read.input))
+            !condition.reads().is_empty()
+                && condition
+                    .reads()
+                    .iter()
+                    .all(|read| own().any(|own| own.input == read.input))
         };
-        let is_kept = |condition| self.conditions.contains(condition) || is_same_route && reads(condition);
+        let is_kept =
+            |condition| self.conditions.contains(condition) || is_same_route && reads(condition);
         !self.needs_credentials()
-            && (was.needs_credentials() || !self.is_restricted() && (was.is_restricted() || !was.own_conditions().iter().all(is_kept)))
+            && (was.needs_credentials()
+                || !self.is_restricted()
+                    && (was.is_restricted() || !was.own_conditions().iter().all(is_kept)))
     }
 }
 
@@ -371,7 +465,10 @@ impl OperationList<'_> {
     /// compared on their own.
     fn is_within(self, other: Self) -> bool {
         fn listed(list: &RouteOperations) -> impl Iterator<Item = (&http::Method, &str)> {
-            list.routes.iter().filter_map(|route| Some(route.operation.as_ref()?.described())).map(|it| (&it.method, &*it.path.text))
+            list.routes
+                .iter()
+                .filter_map(|route| Some(route.operation.as_ref()?.described()))
+                .map(|it| (&it.method, &*it.path.text))
         }
         match (self, other) {
             (Self::Chosen, _) | (_, Self::Any | Self::Chosen) => true,
@@ -389,7 +486,18 @@ impl OperationList<'_> {
 }
 
 fn is_as_strict(own: &ProcessorConfig, wanted: &ProcessorConfig) -> bool {
-    let ProcessorConfig { service, protocol, request, response, failure, mode, name: _, timeout: _, timeout_max: _, place: _ } = own;
+    let ProcessorConfig {
+        service,
+        protocol,
+        request,
+        response,
+        failure,
+        mode,
+        name: _,
+        timeout: _,
+        timeout_max: _,
+        place: _,
+    } = own;
     (service, protocol, mode) == (&wanted.service, &wanted.protocol, &wanted.mode)
         && *request >= wanted.request
         && *response >= wanted.response
@@ -400,7 +508,11 @@ fn is_as_strict(own: &ProcessorConfig, wanted: &ProcessorConfig) -> bool {
 fn implies(own: &RequiredValues, wanted: &RequiredValues) -> bool {
     let is_met = |has: &[Arc<str>]| wanted.is_met(|value| has.iter().any(|own| **own == *value));
     (own.is_whole || !wanted.is_whole)
-        && if own.any && !own.values.is_empty() { own.values.chunks(1).all(is_met) } else { is_met(&own.values) }
+        && if own.any && !own.values.is_empty() {
+            own.values.chunks(1).all(is_met)
+        } else {
+            is_met(&own.values)
+        }
 }
 
 impl Guard {

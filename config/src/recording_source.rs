@@ -55,13 +55,20 @@ pub(crate) struct RecordingSource<'s> {
 
 impl<'s> RecordingSource<'s> {
     pub(crate) fn new(source: &'s dyn ConfigSource) -> Self {
-        Self { source, answers: RefCell::default(), asked: RefCell::default() }
+        Self {
+            source,
+            answers: RefCell::default(),
+            asked: RefCell::default(),
+        }
     }
 
     /// Creates a configuration source that returns the file contents and environment variables recorded in `earlier`, even if they have
     /// changed since. Everything else is read from `source`.
     pub(crate) fn repeating(earlier: ExternalInputs, source: &'s dyn ConfigSource) -> Self {
-        Self { answers: RefCell::new(earlier), ..Self::new(source) }
+        Self {
+            answers: RefCell::new(earlier),
+            ..Self::new(source)
+        }
     }
 
     /// Returns the files and environment variables that were read since the last call.
@@ -71,7 +78,10 @@ impl<'s> RecordingSource<'s> {
 
     /// Whether these recorded files and environment variables still have the same values.
     pub(crate) fn confirms(&self, inputs: &ExternalInputs) -> bool {
-        inputs.0.iter().all(|(question, answer)| self.answer(question) == *answer)
+        inputs
+            .0
+            .iter()
+            .all(|(question, answer)| self.answer(question) == *answer)
     }
 
     fn ask(&self, question: Question) -> Answer {
@@ -83,15 +93,30 @@ impl<'s> RecordingSource<'s> {
     fn answer(&self, question: &Question) -> Answer {
         let failed = |error: io::Error| Answer::Error(error.kind(), error.to_string());
         let ask = || match question {
-            Question::Read(path) => self.source.read(path).map_or_else(failed, |content| Answer::Content(content.into())),
-            Question::List(directory) => self.source.list(directory).map_or_else(failed, |mut paths| {
-                paths.sort();
-                Answer::Paths(paths)
-            }),
-            Question::RealPath(path) => self.source.real_path(path).map_or_else(failed, Answer::Path),
+            Question::Read(path) => self
+                .source
+                .read(path)
+                .map_or_else(failed, |content| Answer::Content(content.into())),
+            Question::List(directory) => {
+                self.source
+                    .list(directory)
+                    .map_or_else(failed, |mut paths| {
+                        paths.sort();
+                        Answer::Paths(paths)
+                    })
+            }
+            Question::RealPath(path) => self
+                .source
+                .real_path(path)
+                .map_or_else(failed, Answer::Path),
             Question::Env(name) => Answer::Value(self.source.env(name)),
         };
-        self.answers.borrow_mut().0.entry(question.clone()).or_insert_with(ask).clone()
+        self.answers
+            .borrow_mut()
+            .0
+            .entry(question.clone())
+            .or_insert_with(ask)
+            .clone()
     }
 }
 

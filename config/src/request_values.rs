@@ -10,7 +10,10 @@ pub const ANY_CASE: &str = "(?i)";
 #[inline]
 pub fn is_named<I: Iterator<Item = u8>>(sent: impl Fn() -> I, name: &str) -> bool {
     let lower = |byte: u8| byte.to_ascii_lowercase();
-    sent().eq(name.bytes()) || name.strip_prefix(ANY_CASE).is_some_and(|name| sent().map(lower).eq(name.bytes().map(lower)))
+    sent().eq(name.bytes())
+        || name
+            .strip_prefix(ANY_CASE)
+            .is_some_and(|name| sent().map(lower).eq(name.bytes().map(lower)))
 }
 
 /// The name of a header, cookie or query parameter whose value is read as the caller has sent it.
@@ -23,7 +26,18 @@ pub enum SentValue {
 }
 
 /// A field of a client certificate that a placeholder, such as `{cert.subject}`, can refer to.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumCount, EnumString, IntoStaticStr, VariantArray, VariantNames)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    Debug,
+    EnumCount,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
+    VariantNames,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum CertificateField {
     Subject,
@@ -47,11 +61,16 @@ impl CertificateField {
 
 /// Whether a client can have an attribute of this name.
 pub fn is_attribute_name(name: &str) -> bool {
-    (1..=64).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'))
+    (1..=64).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-'))
 }
 
 /// A property of a request that a placeholder can name. Some requests have no value for it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, VariantNames)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, VariantNames,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum RequestVariable {
     /// The client that the request's credential belongs to.
@@ -79,7 +98,16 @@ pub enum RequestVariable {
 impl RequestVariable {
     /// Whether a named group of `path_regex` may have this variable's name, and then overrides the variable.
     pub(crate) fn yields_to_groups(self) -> bool {
-        matches!(self, Self::Plan | Self::Key | Self::Scheme | Self::Port | Self::Path | Self::RequestUri | Self::Cache)
+        matches!(
+            self,
+            Self::Plan
+                | Self::Key
+                | Self::Scheme
+                | Self::Port
+                | Self::Path
+                | Self::RequestUri
+                | Self::Cache
+        )
     }
 
     /// Returns the request variable's name in a placeholder, such as `host` in `{host}`.

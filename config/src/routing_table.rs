@@ -19,7 +19,10 @@ pub(crate) use precedence::{precedence_order, predicate_precedence, specificity}
 pub use slots::{NO_SLOT, assign_slots};
 pub(crate) use trie::SegmentHashBuilder;
 
-use crate::{ErrorPages, HostPattern, ListenerName, Route, RouteId, RouteMatcher, gateway::common_requests::is_same};
+use crate::{
+    ErrorPages, HostPattern, ListenerName, Route, RouteId, RouteMatcher,
+    gateway::common_requests::is_same,
+};
 use http::{HeaderMap, Method};
 use letter_case::{CaseSearch, MixedCase};
 use std::{
@@ -111,21 +114,36 @@ pub(crate) struct UnroutedAnswers {
 
 impl TableIndex {
     fn new(routes: &[Arc<Route>]) -> Self {
-        let mut index = Self { mixed_case: MixedCase::of(routes), positions: vec![0; routes.len()], ..Self::default() };
+        let mut index = Self {
+            mixed_case: MixedCase::of(routes),
+            positions: vec![0; routes.len()],
+            ..Self::default()
+        };
         index.ids.reserve(routes.len());
         for (position, route) in (0..).zip(routes) {
             let trie = match &route.matcher.host {
                 HostPattern::Exact(host) => index.exact.entry(Arc::clone(host)).or_default(),
-                HostPattern::Wildcard(suffix) => index.wildcards.entry(Arc::clone(suffix)).or_default(),
+                HostPattern::Wildcard(suffix) => {
+                    index.wildcards.entry(Arc::clone(suffix)).or_default()
+                }
                 HostPattern::Leading(start) => index.leading.entry(Arc::clone(start)).or_default(),
                 HostPattern::Any => &mut index.any,
             };
             trie.insert(&route.matcher.path, position, index.mixed_case.is_some());
-            index.ids.entry(route.id.clone()).or_insert(position as usize);
-            index.positions.resize(index.positions.len().max(route.index + 1), 0);
+            index
+                .ids
+                .entry(route.id.clone())
+                .or_insert(position as usize);
+            index
+                .positions
+                .resize(index.positions.len().max(route.index + 1), 0);
             index.positions[route.index] = position;
         }
-        let tries = index.exact.values_mut().chain(index.wildcards.values_mut()).chain(index.leading.values_mut());
+        let tries = index
+            .exact
+            .values_mut()
+            .chain(index.wildcards.values_mut())
+            .chain(index.leading.values_mut());
         for trie in tries.chain([&mut index.any]) {
             trie.sort_routes(routes);
         }
@@ -134,25 +152,39 @@ impl TableIndex {
 
     /// Returns the path trees of the host patterns `NAME.*` that match `host`, the longest pattern first.
     fn leading_of<'i>(&'i self, host: &str) -> impl Iterator<Item = &'i Trie> {
-        host.rmatch_indices('.').filter_map(move |(at, _)| self.leading.get(&host[..at]))
+        host.rmatch_indices('.')
+            .filter_map(move |(at, _)| self.leading.get(&host[..at]))
     }
 }
 
 impl RoutingTable {
     /// Builds a routing table. The routes must have got their `index` from [`assign_slots`].
     pub(crate) fn new(routes: Vec<Arc<Route>>, unrouted: UnroutedAnswers) -> Self {
-        Self { index: Arc::new(TableIndex::new(&routes)), routes, unrouted }
+        Self {
+            index: Arc::new(TableIndex::new(&routes)),
+            routes,
+            unrouted,
+        }
     }
 
     /// Returns a routing table with `routes` and this table's responses to unrouted requests. Reuses the lookup index of `similar` if the
     /// ids and matches are the same.
     pub fn with_routes(&self, routes: Vec<Arc<Route>>, similar: &Self) -> Self {
         let is_found_alike = |(a, b): (&Arc<Route>, &Arc<Route>)| {
-            let are_alike = |a: &RouteMatcher, b: &RouteMatcher| is_same(a, b) && a.is_of_ingress == b.is_of_ingress;
-            Arc::ptr_eq(a, b) || (&a.id, a.index) == (&b.id, b.index) && are_alike(&a.matcher, &b.matcher)
+            let are_alike = |a: &RouteMatcher, b: &RouteMatcher| {
+                is_same(a, b) && a.is_of_ingress == b.is_of_ingress
+            };
+            Arc::ptr_eq(a, b)
+                || (&a.id, a.index) == (&b.id, b.index) && are_alike(&a.matcher, &b.matcher)
         };
-        if routes.len() == similar.routes.len() && routes.iter().zip(&similar.routes).all(is_found_alike) {
-            return Self { routes, index: Arc::clone(&similar.index), unrouted: self.unrouted.clone() };
+        if routes.len() == similar.routes.len()
+            && routes.iter().zip(&similar.routes).all(is_found_alike)
+        {
+            return Self {
+                routes,
+                index: Arc::clone(&similar.index),
+                unrouted: self.unrouted.clone(),
+            };
         }
         Self::new(routes, self.unrouted.clone())
     }
@@ -171,17 +203,25 @@ impl RoutingTable {
     /// Returns the position in this routing table of the route with the same `Route::index` as `route`, which is from another table. Routes
     /// keep their index across configuration changes, so that is often the same route.
     pub fn position_of_slot(&self, route: &Route) -> Option<usize> {
-        self.index.positions.get(route.index).map(|position| *position as usize)
+        self.index
+            .positions
+            .get(route.index)
+            .map(|position| *position as usize)
     }
 
     /// Whether route `a` takes precedence over route `b` for a request that both match. Both must be in this table.
     pub(crate) fn precedes(&self, a: &Route, b: &Route) -> bool {
-        precedence_order(&a.matcher, &b.matcher).then_with(|| self.position_of_slot(a).cmp(&self.position_of_slot(b))).is_lt()
+        precedence_order(&a.matcher, &b.matcher)
+            .then_with(|| self.position_of_slot(a).cmp(&self.position_of_slot(b)))
+            .is_lt()
     }
 
     /// Returns the routes with the same host and path pattern as `matcher`, ignoring capture names. Only these can be ambiguous with it.
     /// `None` if the table cannot tell.
-    pub(crate) fn with_shape_of(&self, matcher: &RouteMatcher) -> Option<impl Iterator<Item = &Arc<Route>>> {
+    pub(crate) fn with_shape_of(
+        &self,
+        matcher: &RouteMatcher,
+    ) -> Option<impl Iterator<Item = &Arc<Route>>> {
         let in_lower_case = self.index.mixed_case.is_some();
         let trie = match &matcher.host {
             HostPattern::Exact(host) => self.index.exact.get(host),
@@ -189,9 +229,16 @@ impl RoutingTable {
             HostPattern::Leading(start) => self.index.leading.get(start),
             HostPattern::Any => Some(&self.index.any),
         };
-        let positions = trie.and_then(|trie| trie.with_shape_of(&matcher.path, in_lower_case)).unwrap_or_default();
-        ((in_lower_case || !matcher.ignores_case) && matcher.path.rest_begins.is_none())
-            .then(|| positions.iter().map(|position| &self.routes[*position as usize]))
+        let positions = trie
+            .and_then(|trie| trie.with_shape_of(&matcher.path, in_lower_case))
+            .unwrap_or_default();
+        ((in_lower_case || !matcher.ignores_case) && matcher.path.rest_begins.is_none()).then(
+            || {
+                positions
+                    .iter()
+                    .map(|position| &self.routes[*position as usize])
+            },
+        )
     }
 
     /// Returns all routes in the order of the file, once for each of their matches.
@@ -201,13 +248,22 @@ impl RoutingTable {
 
     /// Returns each route once: for a route with several matches, only the entry of the first.
     pub fn each_once(&self) -> impl Iterator<Item = &Arc<Route>> {
-        self.routes.iter().filter(|route| self.index.ids.get(route.id.as_str()) == Some(&self.position(route)))
+        self.routes
+            .iter()
+            .filter(|route| self.index.ids.get(route.id.as_str()) == Some(&self.position(route)))
     }
 
     /// Returns the table's entries for the route with this id, one for each of its matches.
     pub fn with_id(&self, id: &str) -> &[Arc<Route>] {
-        let rest = self.index.ids.get(id).map_or(&[][..], |first| &self.routes[*first..]);
-        &rest[..rest.iter().take_while(|route| route.id.as_str() == id).count()]
+        let rest = self
+            .index
+            .ids
+            .get(id)
+            .map_or(&[][..], |first| &self.routes[*first..]);
+        &rest[..rest
+            .iter()
+            .take_while(|route| route.id.as_str() == id)
+            .count()]
     }
 
     /// Returns the custom error pages for requests that match no route.
@@ -236,7 +292,9 @@ impl RoutingTable {
 
     /// Whether any route is only for some hosts.
     pub fn names_hosts(&self) -> bool {
-        !self.index.exact.is_empty() || !self.index.wildcards.is_empty() || !self.index.leading.is_empty()
+        !self.index.exact.is_empty()
+            || !self.index.wildcards.is_empty()
+            || !self.index.leading.is_empty()
     }
 
     /// Returns the route with this id, with its first match.
@@ -246,9 +304,15 @@ impl RoutingTable {
 
     /// Returns the route for a request. Does not allocate, except to decode a query for a regular expression, and for a path with
     /// capitals if a route ignores case.
-    pub fn find<'a>(&'a self, request: &RoutingRequest<'_>, observer: &mut impl MismatchObserver) -> Option<&'a Arc<Route>> {
+    pub fn find<'a>(
+        &'a self,
+        request: &RoutingRequest<'_>,
+        observer: &mut impl MismatchObserver,
+    ) -> Option<&'a Arc<Route>> {
         match &self.index.mixed_case {
-            None => self.find_by(request.host, request.path, observer, |route| condition::first_mismatch(&route.matcher, request)),
+            None => self.find_by(request.host, request.path, observer, |route| {
+                condition::first_mismatch(&route.matcher, request)
+            }),
             Some(mixed) => self.find_in_any_case(mixed, request, observer),
         }
     }
@@ -261,7 +325,9 @@ impl RoutingTable {
         observer: &mut impl MismatchObserver,
     ) -> Option<&Arc<Route>> {
         let mut search = CaseSearch::default();
-        self.find_by(request.host, &lower_case(request.path), observer, |route| mixed.mismatch(route, request, &mut search))
+        self.find_by(request.host, &lower_case(request.path), observer, |route| {
+            mixed.mismatch(route, request, &mut search)
+        })
     }
 
     #[inline(always)]
@@ -288,7 +354,14 @@ impl RoutingTable {
 
     /// Whether `is_wanted` holds for any route that matches this host and path, whatever its other conditions are.
     pub fn any_for_path(&self, host: &str, path: &str, is_wanted: impl Fn(&Route) -> bool) -> bool {
-        self.walk_trees(host, &self.searched(path), &mut |route| if is_wanted(route) { Break(()) } else { Continue(()) }).is_break()
+        self.walk_trees(host, &self.searched(path), &mut |route| {
+            if is_wanted(route) {
+                Break(())
+            } else {
+                Continue(())
+            }
+        })
+        .is_break()
     }
 
     /// Whether the choice of route for this host can depend on what follows `prefix` in the path. `prefix` is whole segments without a
@@ -296,8 +369,9 @@ impl RoutingTable {
     pub fn depends_on_rest(&self, mut host: &str, prefix: &str) -> bool {
         let prefix = self.searched(prefix);
         let depends = |trie: &Trie| trie.depends_on_rest(&self.routes, 0, prefix.strip_prefix('/'));
-        let mut found =
-            depends(&self.index.any) || self.index.exact.get(host).is_some_and(depends) || self.index.leading_of(host).any(depends);
+        let mut found = depends(&self.index.any)
+            || self.index.exact.get(host).is_some_and(depends)
+            || self.index.leading_of(host).any(depends);
         while let Some((_, suffix)) = host.split_once('.') {
             found |= self.index.wildcards.get(suffix).is_some_and(depends);
             host = suffix;
@@ -337,7 +411,11 @@ impl RoutingTable {
 
     /// Reports to `observer` the routes whose host and path would match if the request had another host, or if a trailing slash were added
     /// or removed.
-    pub fn report_near_misses(&self, request: &RoutingRequest<'_>, observer: &mut impl MismatchObserver) {
+    pub fn report_near_misses(
+        &self,
+        request: &RoutingRequest<'_>,
+        observer: &mut impl MismatchObserver,
+    ) {
         let visited = |request: &RoutingRequest<'_>| {
             let mut visited = Vec::new();
             let _ = self.walk(request, &mut |route| {
@@ -347,14 +425,30 @@ impl RoutingTable {
             visited
         };
         let seen = visited(request);
-        let other_path =
-            if request.path.ends_with('/') { request.path.trim_end_matches('/').to_string() } else { format!("{}/", request.path) };
-        let slash = if other_path.is_empty() { Vec::new() } else { visited(&RoutingRequest { path: &other_path, ..*request }) };
+        let other_path = if request.path.ends_with('/') {
+            request.path.trim_end_matches('/').to_string()
+        } else {
+            format!("{}/", request.path)
+        };
+        let slash = if other_path.is_empty() {
+            Vec::new()
+        } else {
+            visited(&RoutingRequest {
+                path: &other_path,
+                ..*request
+            })
+        };
         for index in slash.into_iter().filter(|index| !seen.contains(index)) {
             observer.on_mismatch(&self.routes[index], RouteMismatch::TrailingSlash);
         }
         let mut elsewhere = Vec::new();
-        for trie in self.index.exact.values().chain(self.index.wildcards.values()).chain(self.index.leading.values()) {
+        for trie in self
+            .index
+            .exact
+            .values()
+            .chain(self.index.wildcards.values())
+            .chain(self.index.leading.values())
+        {
             let _ = trie.walk(&self.routes, &self.searched(request.path), &mut |route| {
                 elsewhere.push(self.position(route));
                 Continue(())
@@ -372,16 +466,29 @@ impl RoutingTable {
     }
 
     /// Visits the routes whose host and path match the request, in order of precedence.
-    fn walk<'a>(&'a self, request: &RoutingRequest<'_>, visit: &mut impl FnMut(&'a Arc<Route>) -> ControlFlow<()>) -> ControlFlow<()> {
+    fn walk<'a>(
+        &'a self,
+        request: &RoutingRequest<'_>,
+        visit: &mut impl FnMut(&'a Arc<Route>) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
         self.walk_trees(request.host, &self.searched(request.path), visit)
     }
 
     /// Returns a path in the form in which it is looked up: in lower case if any route ignores case.
     fn searched<'p>(&self, path: &'p str) -> Cow<'p, str> {
-        if self.index.mixed_case.is_some() { lower_case(path) } else { path.into() }
+        if self.index.mixed_case.is_some() {
+            lower_case(path)
+        } else {
+            path.into()
+        }
     }
 
-    fn walk_trees<'a>(&'a self, host: &str, path: &str, visit: &mut impl FnMut(&'a Arc<Route>) -> ControlFlow<()>) -> ControlFlow<()> {
+    fn walk_trees<'a>(
+        &'a self,
+        host: &str,
+        path: &str,
+        visit: &mut impl FnMut(&'a Arc<Route>) -> ControlFlow<()>,
+    ) -> ControlFlow<()> {
         if let Some(trie) = self.index.exact.get(host) {
             trie.walk(&self.routes, path, visit)?;
         }
@@ -395,7 +502,9 @@ impl RoutingTable {
             }
         }
         if !self.index.leading.is_empty() {
-            self.index.leading_of(host).try_for_each(|trie| trie.walk(&self.routes, path, visit))?;
+            self.index
+                .leading_of(host)
+                .try_for_each(|trie| trie.walk(&self.routes, path, visit))?;
         }
         self.index.any.walk(&self.routes, path, visit)
     }

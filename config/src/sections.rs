@@ -10,8 +10,19 @@ use crate::{
 use toml::de::{DeTable, DeValue};
 
 /// The top-level configuration sections that differ between nodes.
-pub(crate) const NODE_SECTIONS: [&str; 11] =
-    ["node", "cluster", "config", "listen", "acme", "cache", "kubernetes", "key_vault", "admin", "telemetry", "drills"];
+pub(crate) const NODE_SECTIONS: [&str; 11] = [
+    "node",
+    "cluster",
+    "config",
+    "listen",
+    "acme",
+    "cache",
+    "kubernetes",
+    "key_vault",
+    "admin",
+    "telemetry",
+    "drills",
+];
 /// The configuration sections that apply to the routes of all documents (the configuration files stored in the cluster).
 const MAIN_SECTIONS: [&str; 5] = ["defaults", "auth", "ban", "tokens", "redis"];
 /// The cluster-wide sections that any configuration document may have, and not only the one named `main`.
@@ -44,7 +55,12 @@ pub(crate) struct SharedSection {
 impl FileRole<'_> {
     /// Removes the sections that a configuration file in this role does not use, so that their files and variables are never read. Returns
     /// the cluster-wide sections of the node's own file except `[auth]`, which may be there to authenticate operators.
-    pub(crate) fn select_sections(self, file: u32, table: &mut DeTable<'_>, r: &mut ConfigReader<'_>) -> Vec<SharedSection> {
+    pub(crate) fn select_sections(
+        self,
+        file: u32,
+        table: &mut DeTable<'_>,
+        r: &mut ConfigReader<'_>,
+    ) -> Vec<SharedSection> {
         if self == Self::KeyVaultAccess {
             keep_only::<Root>(table, &["version", "include", "key_vault", "node"]);
             return Vec::new();
@@ -54,8 +70,17 @@ impl FileRole<'_> {
             if let Some(DeValue::Table(node)) = table.get_mut("node").map(toml::Spanned::get_mut) {
                 keep_only::<NodeTable>(node, &["name", "region", "state_dir"]);
             }
-            if let Some(DeValue::Table(cluster)) = table.get_mut("cluster").map(toml::Spanned::get_mut) {
-                keep_only::<ClusterTable>(cluster, if with_authority { &["name", "bind", "authority"] } else { &["name", "bind"] });
+            if let Some(DeValue::Table(cluster)) =
+                table.get_mut("cluster").map(toml::Spanned::get_mut)
+            {
+                keep_only::<ClusterTable>(
+                    cluster,
+                    if with_authority {
+                        &["name", "bind", "authority"]
+                    } else {
+                        &["name", "bind"]
+                    },
+                );
             }
             return Vec::new();
         }
@@ -67,19 +92,39 @@ impl FileRole<'_> {
             Some(at)
         };
         if matches!(self, Self::Own | Self::OwnBesideDocuments) {
-            let names = DOCUMENT_SECTIONS.into_iter().chain(MAIN_SECTIONS).filter(|name| *name != "auth");
-            return names.filter_map(|name| Some(SharedSection { name, at: find(name, self != Self::Own)? })).collect();
+            let names = DOCUMENT_SECTIONS
+                .into_iter()
+                .chain(MAIN_SECTIONS)
+                .filter(|name| *name != "auth");
+            return names
+                .filter_map(|name| {
+                    Some(SharedSection {
+                        name,
+                        at: find(name, self != Self::Own)?,
+                    })
+                })
+                .collect();
         }
         for name in NODE_SECTIONS {
             let Some(at) = find(name, true) else { continue };
-            let problem = r.problems.warning(codes::NODE_SECTION, at, format!("[{name}] has no effect in a document"));
+            let problem = r.problems.warning(
+                codes::NODE_SECTION,
+                at,
+                format!("[{name}] has no effect in a document"),
+            );
             problem.help("write it into the file of each node, and remove it here");
         }
         if matches!(self, Self::Document(name) if name != MAIN_DOCUMENT) {
             for name in MAIN_SECTIONS {
                 let Some(at) = find(name, true) else { continue };
-                let problem = r.problems.error(codes::MAIN_SECTION, at, format!("only the document `{MAIN_DOCUMENT}` may have [{name}]"));
-                problem.help(format!("move it there, or apply this file with `--name {MAIN_DOCUMENT}`"));
+                let problem = r.problems.error(
+                    codes::MAIN_SECTION,
+                    at,
+                    format!("only the document `{MAIN_DOCUMENT}` may have [{name}]"),
+                );
+                problem.help(format!(
+                    "move it there, or apply this file with `--name {MAIN_DOCUMENT}`"
+                ));
             }
         }
         Vec::new()
@@ -98,13 +143,22 @@ fn keep_only<T: ConfigValue>(table: &mut DeTable<'_>, wanted: &[&str]) {
 impl SharedSection {
     /// Reports that this section may not be in the local configuration file, because the node gets it from the cluster.
     pub(crate) fn report(&self, r: &mut ConfigReader<'_>) {
-        let header = if self.name == "route" { "[[route]]".to_string() } else { format!("[{}]", self.name) };
+        let header = if self.name == "route" {
+            "[[route]]".to_string()
+        } else {
+            format!("[{}]", self.name)
+        };
         let message = format!("{header} cannot be in the file of a node with source = \"cluster\"");
         let help = match self.name {
-            "auth" => "move the provider to the document `main`; only those that [[admin.operators]] name stay here",
+            "auth" => {
+                "move the provider to the document `main`; only those that [[admin.operators]] \
+                 name stay here"
+            }
             _ => "move it to a document, with `shoal apply FILE`, and remove it here",
         };
-        r.problems.error(codes::SHARED_SECTION, self.at, message).help(help);
+        r.problems
+            .error(codes::SHARED_SECTION, self.at, message)
+            .help(help);
     }
 }
 
@@ -115,8 +169,17 @@ mod tests {
     #[test]
     fn every_section_is_either_of_a_node_or_shared() {
         let schema = Root::schema();
-        let mut keys: Vec<&str> = (schema.table().expect("a table").keys)().iter().map(|key| key.name).collect();
-        let mut known = [&NODE_SECTIONS[..], &MAIN_SECTIONS, &DOCUMENT_SECTIONS, &["version", "include"]].concat();
+        let mut keys: Vec<&str> = (schema.table().expect("a table").keys)()
+            .iter()
+            .map(|key| key.name)
+            .collect();
+        let mut known = [
+            &NODE_SECTIONS[..],
+            &MAIN_SECTIONS,
+            &DOCUMENT_SECTIONS,
+            &["version", "include"],
+        ]
+        .concat();
         keys.sort_unstable();
         known.sort_unstable();
         assert_eq!(keys, known);

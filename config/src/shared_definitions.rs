@@ -19,7 +19,12 @@ pub(crate) struct Definition<T> {
 
 impl<T> Clone for Definition<T> {
     fn clone(&self) -> Self {
-        Self { name: Arc::clone(&self.name), value: self.value.clone(), header_names: self.header_names.clone(), ..*self }
+        Self {
+            name: Arc::clone(&self.name),
+            value: self.value.clone(),
+            header_names: self.header_names.clone(),
+            ..*self
+        }
     }
 }
 

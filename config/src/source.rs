@@ -34,18 +34,25 @@ pub struct OsSource {
 
 impl OsSource {
     pub fn new(env: impl IntoIterator<Item = (String, String)>) -> Self {
-        Self { env: env.into_iter().collect() }
+        Self {
+            env: env.into_iter().collect(),
+        }
     }
 }
 
 impl ConfigSource for OsSource {
-    #[expect(clippy::disallowed_methods, reason = "commands without a `World` read files directly")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "commands without a `World` read files directly"
+    )]
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         std::fs::read(path)
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        std::fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect()
+        std::fs::read_dir(directory)?
+            .map(|entry| entry.map(|entry| entry.path()))
+            .collect()
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -53,7 +60,9 @@ impl ConfigSource for OsSource {
     }
 
     fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
-        follow_links(&std::path::absolute(Path::new(".").join(path))?, |path| std::fs::read_link(path).ok())
+        follow_links(&std::path::absolute(Path::new(".").join(path))?, |path| {
+            std::fs::read_link(path).ok()
+        })
     }
 }
 

@@ -28,7 +28,11 @@ pub struct Span {
 impl Span {
     pub fn new(file: u32, range: Range<usize>) -> Self {
         // The loader refuses files of 4 GiB and more, so offsets fit.
-        Self { file, start: range.start as u32, end: range.end as u32 }
+        Self {
+            file,
+            start: range.start as u32,
+            end: range.end as u32,
+        }
     }
 }
 
@@ -120,15 +124,34 @@ pub(crate) struct TextsMark {
 impl SourceTexts {
     /// Adds a source file and returns its number.
     pub fn add(&mut self, path: &Path, text: Arc<str>) -> u32 {
-        let lines = std::iter::once(0).chain(text.bytes().enumerate().filter(|(_, b)| *b == b'\n').map(|(at, _)| at as u32 + 1)).collect();
-        let file = self.numbers.as_mut().map_or(self.all.len() as u32, |numbers| numbers.of(path));
-        self.insert(file, Arc::new(SourceText { path: Arc::new(path.to_path_buf()), text, lines }));
+        let lines = std::iter::once(0)
+            .chain(
+                text.bytes()
+                    .enumerate()
+                    .filter(|(_, b)| *b == b'\n')
+                    .map(|(at, _)| at as u32 + 1),
+            )
+            .collect();
+        let file = self
+            .numbers
+            .as_mut()
+            .map_or(self.all.len() as u32, |numbers| numbers.of(path));
+        self.insert(
+            file,
+            Arc::new(SourceText {
+                path: Arc::new(path.to_path_buf()),
+                text,
+                lines,
+            }),
+        );
         file
     }
 
     /// Adds a source file unless it was already added: a configuration document may be read a second time for its routes.
     pub(crate) fn insert(&mut self, file: u32, text: Arc<SourceText>) {
-        if file < FIRST_IN_DOCUMENTS || *self.positions.entry(file).or_insert(self.all.len()) == self.all.len() {
+        if file < FIRST_IN_DOCUMENTS
+            || *self.positions.entry(file).or_insert(self.all.len()) == self.all.len()
+        {
             self.all.push((file, text));
         }
     }
@@ -137,8 +160,13 @@ impl SourceTexts {
     /// That document's files get numbers that no other has.
     pub(crate) fn only(&self, is_wanted: impl Fn(u32) -> bool) -> Self {
         let is_kept = |file: u32| file < FIRST_IN_DOCUMENTS || is_wanted(file);
-        let mut kept =
-            Self { numbers: Some(FileNumbers { given: FIRST_IN_DOCUMENTS / 4 * 3, ..FileNumbers::default() }), ..Self::default() };
+        let mut kept = Self {
+            numbers: Some(FileNumbers {
+                given: FIRST_IN_DOCUMENTS / 4 * 3,
+                ..FileNumbers::default()
+            }),
+            ..Self::default()
+        };
         for (file, text) in self.all.iter().filter(|(file, _)| is_kept(*file)) {
             kept.insert(*file, Arc::clone(text));
         }
@@ -160,16 +188,26 @@ impl SourceTexts {
     }
 
     pub(crate) fn mark(&self) -> TextsMark {
-        TextsMark { files: self.all.len(), secrets: self.secrets.len() }
+        TextsMark {
+            files: self.all.len(),
+            secrets: self.secrets.len(),
+        }
     }
 
     /// Returns the configuration source files and the spans of secrets that were recorded since the checkpoint `mark`.
     pub(crate) fn since(&self, mark: TextsMark) -> (Vec<(u32, Arc<SourceText>)>, Vec<SecretPlace>) {
-        (self.all[mark.files..].to_vec(), self.secrets[mark.secrets..].to_vec())
+        (
+            self.all[mark.files..].to_vec(),
+            self.secrets[mark.secrets..].to_vec(),
+        )
     }
 
     fn position(&self, file: u32) -> usize {
-        if file < FIRST_IN_DOCUMENTS { file as usize } else { self.positions[&file] }
+        if file < FIRST_IN_DOCUMENTS {
+            file as usize
+        } else {
+            self.positions[&file]
+        }
     }
 
     fn get(&self, file: u32) -> &SourceText {
@@ -188,12 +226,18 @@ impl SourceTexts {
 
     /// Returns path and text of the main file and of its includes.
     pub(crate) fn sources(&self) -> Vec<(PathBuf, Arc<str>)> {
-        self.all.iter().map(|(_, source)| ((*source.path).clone(), Arc::clone(&source.text))).collect()
+        self.all
+            .iter()
+            .map(|(_, source)| ((*source.path).clone(), Arc::clone(&source.text)))
+            .collect()
     }
 
     /// Returns whether a file contains only whitespace and comments.
     pub(crate) fn is_blank(&self, file: u32) -> bool {
-        self.get(file).text.lines().all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
+        self.get(file)
+            .text
+            .lines()
+            .all(|line| line.trim_start().is_empty() || line.trim_start().starts_with('#'))
     }
 
     /// Returns the name of the cluster-stored configuration document that a file belongs to, or `None` for the node's own files.
@@ -205,7 +249,10 @@ impl SourceTexts {
     }
 
     pub(crate) fn text(&self, at: Span) -> &str {
-        self.get(at.file).text.get(at.start as usize..at.end as usize).unwrap_or_default()
+        self.get(at.file)
+            .text
+            .get(at.start as usize..at.end as usize)
+            .unwrap_or_default()
     }
 
     /// Marks a span of a configuration file as secret, so that it is masked wherever its line is shown.
@@ -228,33 +275,56 @@ impl SourceTexts {
 
     /// Whether a span is, or lies within, a configuration value that comes from an environment variable or a local file.
     pub(crate) fn is_external(&self, at: Span) -> bool {
-        let nearest = self.external.range(..=Span { end: u32::MAX, ..at }).next_back();
+        let nearest = self
+            .external
+            .range(
+                ..=Span {
+                    end: u32::MAX,
+                    ..at
+                },
+            )
+            .next_back();
         nearest.is_some_and(|value| value.file == at.file && value.end >= at.end)
     }
 
     pub(crate) fn mark_damaged(&mut self, file: u32, sections: Vec<Range<usize>>) {
-        self.damaged.extend(sections.into_iter().map(|section| Span::new(file, section)));
+        self.damaged
+            .extend(sections.into_iter().map(|section| Span::new(file, section)));
     }
 
     pub(crate) fn is_damaged(&self, at: Span) -> bool {
-        self.damaged.iter().any(|section| section.file == at.file && (section.start..section.end).contains(&at.start))
+        self.damaged.iter().any(|section| {
+            section.file == at.file && (section.start..section.end).contains(&at.start)
+        })
     }
 
     /// Returns the span of `range` within a string value, or that of the whole string if it contains escapes.
     pub(crate) fn subspan(&self, at: Span, value: &str, range: Range<usize>) -> Span {
         let written = self.text(at);
-        let quoted = written.len() == value.len() + 2 && written.get(1..written.len() - 1) == Some(value);
+        let quoted =
+            written.len() == value.len() + 2 && written.get(1..written.len() - 1) == Some(value);
         if !quoted || range.end > value.len() {
             return at;
         }
-        Span { file: at.file, start: at.start + 1 + range.start as u32, end: at.start + 1 + range.end as u32 }
+        Span {
+            file: at.file,
+            start: at.start + 1 + range.start as u32,
+            end: at.start + 1 + range.end as u32,
+        }
     }
 
     pub(crate) fn place(&self, at: Span) -> SourceLocation {
         let source = self.get(at.file);
         let (line, begin) = source.line_of(at.start as usize);
-        let column = source.text[begin..].char_indices().take_while(|(offset, _)| begin + offset < at.start as usize).count();
-        SourceLocation { file: Arc::clone(&source.path), line: line as u32 + 1, column: column as u32 + 1 }
+        let column = source.text[begin..]
+            .char_indices()
+            .take_while(|(offset, _)| begin + offset < at.start as usize)
+            .count();
+        SourceLocation {
+            file: Arc::clone(&source.path),
+            line: line as u32 + 1,
+            column: column as u32 + 1,
+        }
     }
 
     /// Returns the number of characters that a span covers on its first line; at least 1.
@@ -262,7 +332,10 @@ impl SourceTexts {
         let source = self.get(at.file);
         let (line, _) = source.line_of(at.start as usize);
         let end = source.line_end(line).min(at.end as usize);
-        source.text.get(at.start as usize..end).map_or(1, |text| text.chars().count().max(1) as u32)
+        source
+            .text
+            .get(at.start as usize..end)
+            .map_or(1, |text| text.chars().count().max(1) as u32)
     }
 
     /// Returns the line on which a span begins. Each character of a secret is masked.
@@ -270,12 +343,27 @@ impl SourceTexts {
         let source = self.get(at.file);
         let (line, begin) = source.line_of(at.start as usize);
         let text = &source.text[begin..source.line_end(line)];
-        let written = self.secrets.iter().filter_map(|secret| if let SecretPlace::Written(at) = secret { Some(at) } else { None });
-        let is_on_line =
-            |secret: &&Span| secret.file == at.file && secret.end as usize > begin && (secret.start as usize) < begin + text.len();
+        let written = self.secrets.iter().filter_map(|secret| {
+            if let SecretPlace::Written(at) = secret {
+                Some(at)
+            } else {
+                None
+            }
+        });
+        let is_on_line = |secret: &&Span| {
+            secret.file == at.file
+                && secret.end as usize > begin
+                && (secret.start as usize) < begin + text.len()
+        };
         let secrets: Vec<&Span> = written.filter(is_on_line).collect();
-        let hidden = |at: usize| secrets.iter().any(|secret| (secret.start..secret.end).contains(&(at as u32)));
-        text.char_indices().map(|(offset, c)| if hidden(begin + offset) { '•' } else { c }).collect()
+        let hidden = |at: usize| {
+            secrets
+                .iter()
+                .any(|secret| (secret.start..secret.end).contains(&(at as u32)))
+        };
+        text.char_indices()
+            .map(|(offset, c)| if hidden(begin + offset) { '•' } else { c })
+            .collect()
     }
 }
 
@@ -289,7 +377,10 @@ impl SourceText {
     /// Returns the offset of the end of a line, without its line break.
     fn line_end(&self, line: usize) -> usize {
         let begin = self.lines[line] as usize;
-        let next = self.lines.get(line + 1).map_or(self.text.len(), |next| *next as usize);
+        let next = self
+            .lines
+            .get(line + 1)
+            .map_or(self.text.len(), |next| *next as usize);
         begin + self.text[begin..next].trim_end_matches(['\n', '\r']).len()
     }
 }

@@ -25,7 +25,11 @@ pub(crate) const COMPARISONS_MAX: usize = 20_000_000;
 
 /// Describes how a configuration change intrudes on the documents of others, such as by taking their requests, a sentence each. Its author
 /// may change only the documents for which `is_own` holds; `old` and `new` differ only in those.
-pub fn trespasses(old: &GatewayConfig, new: &GatewayConfig, is_own: &dyn Fn(&str) -> bool) -> Vec<String> {
+pub fn trespasses(
+    old: &GatewayConfig,
+    new: &GatewayConfig,
+    is_own: &dyn Fn(&str) -> bool,
+) -> Vec<String> {
     trespasses_of_undo(old, new, None, is_own)
 }
 
@@ -41,9 +45,17 @@ pub fn trespasses_of_undo(
     let is_own = |place: &SourceLocation| place.document().is_some_and(is_own);
     let mut found = taken_requests(old, new, earlier, &is_own);
     let mut before = foreign_parts(old, &is_own);
-    before.extend(earlier.into_iter().flat_map(|earlier| foreign_parts(earlier, &is_own)));
-    let named = foreign_parts(new, &is_own).into_iter().filter(|(part, _)| !before.contains_key(part));
-    found.extend(named.map(|((kind, name), (user, place))| format!("{user} names the {kind} `{name}` of {}", owner(place))));
+    before.extend(
+        earlier
+            .into_iter()
+            .flat_map(|earlier| foreign_parts(earlier, &is_own)),
+    );
+    let named = foreign_parts(new, &is_own)
+        .into_iter()
+        .filter(|(part, _)| !before.contains_key(part));
+    found.extend(named.map(|((kind, name), (user, place))| {
+        format!("{user} names the {kind} `{name}` of {}", owner(place))
+    }));
     found.extend(taken_domains(old, new, &is_own));
     found
 }
@@ -51,41 +63,99 @@ pub fn trespasses_of_undo(
 /// Describes the Envoy rate limit descriptors that a change adds or alters in a domain where others have limits. That is not allowed,
 /// because a descriptor can take calls from any other of its domain, or replace its limit.
 fn taken_domains(old: &GatewayConfig, new: &GatewayConfig, is_own: IsOwn<'_>) -> Vec<String> {
-    let with_envoy = || new.limits.iter().filter_map(|limit| Some((limit, limit.envoy.as_ref()?)));
-    let foreign: HashMap<_, _> = with_envoy().filter(|(it, _)| !is_own(&it.place)).map(|(it, envoy)| (&envoy.domain, &it.place)).collect();
-    let before: HashMap<_, _> = old.limits.iter().map(|limit| (&limit.name, limit)).collect();
+    let with_envoy = || {
+        new.limits
+            .iter()
+            .filter_map(|limit| Some((limit, limit.envoy.as_ref()?)))
+    };
+    let foreign: HashMap<_, _> = with_envoy()
+        .filter(|(it, _)| !is_own(&it.place))
+        .map(|(it, envoy)| (&envoy.domain, &it.place))
+        .collect();
+    let before: HashMap<_, _> = old
+        .limits
+        .iter()
+        .map(|limit| (&limit.name, limit))
+        .collect();
     let changed = with_envoy().filter(|(limit, envoy)| {
         // An override is matched by the rate.
-        let is_same = |old: &&Arc<Limit>| old.envoy == limit.envoy && (!envoy.by_override || EnvoyRate::of(old) == EnvoyRate::of(limit));
+        let is_same = |old: &&Arc<Limit>| {
+            old.envoy == limit.envoy
+                && (!envoy.by_override || EnvoyRate::of(old) == EnvoyRate::of(limit))
+        };
         is_own(&limit.place) && !before.get(&limit.name).is_some_and(is_same)
     });
-    let taken = changed.filter_map(|(limit, envoy)| Some((&limit.name, &envoy.domain, owner(foreign.get(&envoy.domain)?))));
-    taken.map(|(name, domain, owner)| format!("limit `{name}` takes descriptors in the domain `{domain}` of {owner}")).collect()
+    let taken = changed.filter_map(|(limit, envoy)| {
+        Some((
+            &limit.name,
+            &envoy.domain,
+            owner(foreign.get(&envoy.domain)?),
+        ))
+    });
+    taken
+        .map(|(name, domain, owner)| {
+            format!("limit `{name}` takes descriptors in the domain `{domain}` of {owner}")
+        })
+        .collect()
 }
 
 type IsOwn<'a> = &'a dyn Fn(&SourceLocation) -> bool;
 
 fn owner(place: &SourceLocation) -> String {
-    place.document().map_or("the node's file".to_string(), |name| format!("document `{name}`"))
+    place
+        .document()
+        .map_or("the node's file".to_string(), |name| {
+            format!("document `{name}`")
+        })
 }
 
-fn taken_requests(old: &GatewayConfig, new: &GatewayConfig, earlier: Option<&GatewayConfig>, is_own: IsOwn<'_>) -> Vec<String> {
-    let (own_before, mut others_before): (Vec<&Route>, Vec<&Route>) =
-        old.routes.iter().map(|route| &**route).partition(|it| is_own(&it.place));
+fn taken_requests(
+    old: &GatewayConfig,
+    new: &GatewayConfig,
+    earlier: Option<&GatewayConfig>,
+    is_own: IsOwn<'_>,
+) -> Vec<String> {
+    let (own_before, mut others_before): (Vec<&Route>, Vec<&Route>) = old
+        .routes
+        .iter()
+        .map(|route| &**route)
+        .partition(|it| is_own(&it.place));
     others_before.retain(|route| !earlier.is_some_and(|earlier| has_same_match(earlier, route)));
-    let (own, others): (Vec<&Route>, Vec<&Route>) = new.routes.iter().map(|route| &**route).partition(|it| is_own(&it.place));
-    let others_now: HashMap<_, _> = others.into_iter().map(|route| (position(route), route)).collect();
-    let mut search =
-        Search { others: RouteIndex::new(&others_before), own: RouteIndex::new(&own_before), others_now: &others_now, comparisons: 0 };
-    let mut found: Vec<String> =
-        others_before.iter().filter_map(|before| lost_requests(before, others_now.get(&position(before))?)).collect();
+    let (own, others): (Vec<&Route>, Vec<&Route>) = new
+        .routes
+        .iter()
+        .map(|route| &**route)
+        .partition(|it| is_own(&it.place));
+    let others_now: HashMap<_, _> = others
+        .into_iter()
+        .map(|route| (position(route), route))
+        .collect();
+    let mut search = Search {
+        others: RouteIndex::new(&others_before),
+        own: RouteIndex::new(&own_before),
+        others_now: &others_now,
+        comparisons: 0,
+    };
+    let mut found: Vec<String> = others_before
+        .iter()
+        .filter_map(|before| lost_requests(before, others_now.get(&position(before))?))
+        .collect();
     // Between equally specific routes the order of their documents decides, so a route that has moved counts as changed.
     for route in own.into_iter().filter(|route| !has_same_match(old, route)) {
         if let Some(other) = search.overridden_by(route) {
-            found.push(format!("{} takes requests from {} of {}", named(route), named(other), owner(&other.place)));
+            found.push(format!(
+                "{} takes requests from {} of {}",
+                named(route),
+                named(other),
+                owner(&other.place)
+            ));
         }
         if search.comparisons > COMPARISONS_MAX {
-            found.push("the change has too many routes that overlap with those of other documents; apply it in smaller steps".to_string());
+            found.push(
+                "the change has too many routes that overlap with those of other documents; \
+                 apply it in smaller steps"
+                    .to_string(),
+            );
             break;
         }
     }
@@ -94,13 +164,20 @@ fn taken_requests(old: &GatewayConfig, new: &GatewayConfig, earlier: Option<&Gat
 
 fn has_same_match(gateway: &GatewayConfig, route: &Route) -> bool {
     let mut same_id = gateway.routes.with_id(route.id.as_str()).iter();
-    same_id.any(|other| other.place.document() == route.place.document() && is_same(&other.matcher, &route.matcher))
+    same_id.any(|other| {
+        other.place.document() == route.place.document() && is_same(&other.matcher, &route.matcher)
+    })
 }
 
 /// Identifies a route of an unchanged configuration document by its source location and match index, because its id may depend on other
 /// documents.
 fn position(route: &Route) -> (&Path, u32, u32, usize) {
-    (&route.place.file, route.place.line, route.place.column, route.matcher.position())
+    (
+        &route.place.file,
+        route.place.line,
+        route.place.column,
+        route.matcher.position(),
+    )
 }
 
 fn named(route: &Route) -> String {
@@ -120,7 +197,11 @@ fn lost_requests(before: &Route, now: &Route) -> Option<String> {
     } else {
         return None;
     };
-    Some(format!("{} of {} would no longer answer {lost}", named(before), owner(&before.place)))
+    Some(format!(
+        "{} of {} would no longer answer {lost}",
+        named(before),
+        owner(&before.place)
+    ))
 }
 
 struct Search<'a> {
@@ -136,7 +217,11 @@ struct Search<'a> {
 impl<'a> Search<'a> {
     /// Returns a route of another operator's configuration document that may lose requests to `route`.
     fn overridden_by(&mut self, route: &Route) -> Option<&'a Route> {
-        let candidates = self.others.competing(&route.matcher.host, &route.matcher.path, &mut self.comparisons);
+        let candidates = self.others.competing(
+            &route.matcher.host,
+            &route.matcher.path,
+            &mut self.comparisons,
+        );
         for other in candidates {
             if self.comparisons > COMPARISONS_MAX {
                 return None;
@@ -145,8 +230,12 @@ impl<'a> Search<'a> {
             if now.is_some_and(|now| precedes(now, route)) {
                 continue;
             }
-            let Some(common) = CommonRequests::of(&route.matcher, &other.matcher) else { continue };
-            let mut earlier = self.own.overlapping(&route.matcher.host, &common.path, &mut self.comparisons);
+            let Some(common) = CommonRequests::of(&route.matcher, &other.matcher) else {
+                continue;
+            };
+            let mut earlier =
+                self.own
+                    .overlapping(&route.matcher.host, &common.path, &mut self.comparisons);
             earlier.retain(|own| precedes(own, other));
             if !common.are_matched_by(earlier.iter().map(|own| &*own.matcher)) {
                 return Some(other);
@@ -159,7 +248,9 @@ impl<'a> Search<'a> {
 /// Whether route `a` takes precedence over route `b` for a request that both match. Both must be from the same configuration, and not from
 /// Kubernetes objects.
 pub(crate) fn precedes(a: &Route, b: &Route) -> bool {
-    precedence_order(&a.matcher, &b.matcher).then_with(|| a.place.cmp(&b.place)).is_lt()
+    precedence_order(&a.matcher, &b.matcher)
+        .then_with(|| a.place.cmp(&b.place))
+        .is_lt()
 }
 
 /// Maps the kind and name of a service, queue, limit or processor to the first route or API that names it, and to where it is defined.
@@ -168,13 +259,34 @@ type NamedParts<'a> = BTreeMap<(&'static str, &'a str), (String, &'a SourceLocat
 /// Returns the services, queues, limits and processors that the operator's configuration documents use but other documents define. The
 /// limits of `[defaults]` and the processors of the document `main` are for all routes.
 fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedParts<'a> {
-    let services = gateway.services.iter().map(|service| (("service", service.name.as_str()), &service.place));
-    let limits = gateway.limits.iter().filter(|limit| !gateway.default_limits.iter().any(|name| **name == *limit.name.as_str()));
+    let services = gateway
+        .services
+        .iter()
+        .map(|service| (("service", service.name.as_str()), &service.place));
+    let limits = gateway.limits.iter().filter(|limit| {
+        !gateway
+            .default_limits
+            .iter()
+            .any(|name| **name == *limit.name.as_str())
+    });
     let limits = limits.map(|limit| (("limit", limit.name.as_str()), &limit.place));
-    let queues = gateway.queues.iter().map(|queue| (("queue", &*queue.config.name), &queue.config.place));
-    let processors = gateway.processors.iter().map(|it| &it.config).filter(|it| it.place.document() != Some(MAIN_DOCUMENT));
-    let processors = processors.map(|processor| (("processor", &*processor.name), &processor.place));
-    let foreign: HashMap<_, _> = services.chain(limits).chain(queues).chain(processors).filter(|(_, place)| !is_own(place)).collect();
+    let queues = gateway
+        .queues
+        .iter()
+        .map(|queue| (("queue", &*queue.config.name), &queue.config.place));
+    let processors = gateway
+        .processors
+        .iter()
+        .map(|it| &it.config)
+        .filter(|it| it.place.document() != Some(MAIN_DOCUMENT));
+    let processors =
+        processors.map(|processor| (("processor", &*processor.name), &processor.place));
+    let foreign: HashMap<_, _> = services
+        .chain(limits)
+        .chain(queues)
+        .chain(processors)
+        .filter(|(_, place)| !is_own(place))
+        .collect();
 
     let mut parts = NamedParts::new();
     let mut add = |part, user: &dyn Fn() -> String| {
@@ -183,29 +295,60 @@ fn foreign_parts<'a>(gateway: &'a GatewayConfig, is_own: IsOwn<'_>) -> NamedPart
         }
     };
     for route in gateway.routes.iter().filter(|route| is_own(&route.place)) {
-        let services = route.destinations().into_iter().map(|destination| ("service", destination.name().as_str()));
-        for part in services.chain(std::iter::once(route).chain(route.inner_routes()).flat_map(parts_of)) {
+        let services = route
+            .destinations()
+            .into_iter()
+            .map(|destination| ("service", destination.name().as_str()));
+        for part in services.chain(
+            std::iter::once(route)
+                .chain(route.inner_routes())
+                .flat_map(parts_of),
+        ) {
             add(part, &|| named(route));
         }
     }
     for api in gateway.apis.iter().filter(|api| is_own(&api.place)) {
         for version in &api.versions {
-            add(("service", &*version.service), &|| format!("api `{}`", api.name));
+            add(("service", &*version.service), &|| {
+                format!("api `{}`", api.name)
+            });
         }
     }
-    for queue in gateway.queues.iter().map(|queue| &queue.config).filter(|queue| is_own(&queue.place)) {
+    for queue in gateway
+        .queues
+        .iter()
+        .map(|queue| &queue.config)
+        .filter(|queue| is_own(&queue.place))
+    {
         if let Some(deliver) = &queue.deliver {
-            add(("service", &*deliver.service), &|| format!("queue `{}`", queue.name));
+            add(("service", &*deliver.service), &|| {
+                format!("queue `{}`", queue.name)
+            });
         }
     }
-    for processor in gateway.processors.iter().map(|it| &it.config).filter(|it| is_own(&it.place)) {
-        add(("service", &*processor.service), &|| format!("processor `{}`", processor.name));
+    for processor in gateway
+        .processors
+        .iter()
+        .map(|it| &it.config)
+        .filter(|it| is_own(&it.place))
+    {
+        add(("service", &*processor.service), &|| {
+            format!("processor `{}`", processor.name)
+        });
     }
     parts
 }
 
 fn parts_of(route: &Arc<Route>) -> impl Iterator<Item = (&'static str, &str)> {
-    let queue = route.enqueue.as_ref().map(|enqueue| ("queue", &*enqueue.queue.name));
+    let queue = route
+        .enqueue
+        .as_ref()
+        .map(|enqueue| ("queue", &*enqueue.queue.name));
     let processors = route.processors().iter().map(|name| ("processor", &**name));
-    queue.into_iter().chain(processors).chain(route.limits.iter().map(|limit| ("limit", limit.name.as_str())))
+    queue.into_iter().chain(processors).chain(
+        route
+            .limits
+            .iter()
+            .map(|limit| ("limit", limit.name.as_str())),
+    )
 }

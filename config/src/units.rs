@@ -18,7 +18,11 @@ pub struct Rate {
 
 impl ByteSize {
     pub fn parse(text: &str) -> Result<Self, UnitError> {
-        let wrong = || UnitError::new("a size is a whole number with B, KiB, MiB, GiB, KB, MB or GB, as in `64KiB`");
+        let wrong = || {
+            UnitError::new(
+                "a size is a whole number with B, KiB, MiB, GiB, KB, MB or GB, as in `64KiB`",
+            )
+        };
         let (count, unit) = split_unit(text).ok_or_else(wrong)?;
         let factor: u64 = match unit {
             "B" => 1,
@@ -45,7 +49,12 @@ impl Rate {
     }
 
     pub fn parse(text: &str) -> Result<Self, UnitError> {
-        let wrong = || UnitError::new("a rate is a count per s, min, h, d or a duration, as in `100/s`, `5/min` or `1/10s`");
+        let wrong = || {
+            UnitError::new(
+                "a rate is a count per s, min, h, d or a duration, as in `100/s`, \
+                 `5/min` or `1/10s`",
+            )
+        };
         let (count, span) = text.split_once('/').ok_or_else(wrong)?;
         let count = digits(count).ok_or_else(wrong)?;
         let per = match span {
@@ -56,10 +65,14 @@ impl Rate {
             span => parse_duration(span).map_err(|_| wrong())?,
         };
         match (count, per.is_zero()) {
-            (0, _) => Err(UnitError::new("a rate lets at least one request pass, as in `1/min`")),
+            (0, _) => Err(UnitError::new(
+                "a rate lets at least one request pass, as in `1/min`",
+            )),
             (_, true) => Err(UnitError::new("a rate counts over some time, as in `1/s`")),
             // The limiter calculates the time between two requests in whole nanoseconds.
-            (count, _) if u128::from(count) > per.as_nanos() => Err(UnitError::new("a rate is at most one request a nanosecond")),
+            (count, _) if u128::from(count) > per.as_nanos() => {
+                Err(UnitError::new("a rate is at most one request a nanosecond"))
+            }
             (count, _) => Ok(Self { count, per }),
         }
     }
@@ -67,20 +80,27 @@ impl Rate {
 
 impl Ratio {
     pub fn parse(text: &str) -> Result<Self, UnitError> {
-        let wrong = || UnitError::new("a share is a percentage between 0% and 100%, as in `20%` or `0.5%`");
+        let wrong =
+            || UnitError::new("a share is a percentage between 0% and 100%, as in `20%` or `0.5%`");
         let number = text.strip_suffix('%').ok_or_else(wrong)?;
         if number.is_empty() || !number.bytes().all(|b| b.is_ascii_digit() || b == b'.') {
             return Err(wrong());
         }
         let percent: f64 = number.parse().map_err(|_| wrong())?;
-        if percent > 100.0 { Err(wrong()) } else { Ok(Self(percent / 100.0)) }
+        if percent > 100.0 {
+            Err(wrong())
+        } else {
+            Ok(Self(percent / 100.0))
+        }
     }
 }
 
 /// Reads a duration: a whole number with `ms`, `s`, `m`, `h` or `d`. The maximum is 366 days, so that adding a duration to an instant
 /// cannot overflow.
 pub fn parse_duration(text: &str) -> Result<Duration, UnitError> {
-    let wrong = || UnitError::new("a duration is a whole number with ms, s, m, h or d, as in `250ms` or `30s`");
+    let wrong = || {
+        UnitError::new("a duration is a whole number with ms, s, m, h or d, as in `250ms` or `30s`")
+    };
     let (count, unit) = split_unit(text).ok_or_else(wrong)?;
     let millis: u64 = match unit {
         "ms" => 1,
@@ -108,7 +128,10 @@ fn split_unit(text: &str) -> Option<(u64, &str)> {
 
 /// Reads a number of digits only; `u64::from_str` would also accept a plus sign.
 fn digits(text: &str) -> Option<u64> {
-    text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok()).flatten()
+    text.bytes()
+        .all(|b| b.is_ascii_digit())
+        .then(|| text.parse().ok())
+        .flatten()
 }
 
 /// A share between 0 and 1, written `20%`.
@@ -134,7 +157,10 @@ impl fmt::Display for UnitError {
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [(u64, &str); 3] = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
-        match UNITS.iter().find(|(unit, _)| self.0 >= *unit && self.0.is_multiple_of(*unit)) {
+        match UNITS
+            .iter()
+            .find(|(unit, _)| self.0 >= *unit && self.0.is_multiple_of(*unit))
+        {
             Some((unit, name)) => write!(f, "{}{name}", self.0 / unit),
             None => write!(f, "{}B", self.0),
         }
@@ -200,7 +226,10 @@ mod tests {
     use proptest::prelude::*;
 
     /// Parses the first string of each case, and asserts that the quantity is formatted as the second. `None` means that parsing must fail.
-    fn check<T: fmt::Display>(parse: fn(&str) -> Result<T, UnitError>, cases: &[(&str, Option<&str>)]) {
+    fn check<T: fmt::Display>(
+        parse: fn(&str) -> Result<T, UnitError>,
+        cases: &[(&str, Option<&str>)],
+    ) {
         for (text, expected) in cases {
             let read = parse(text).ok().map(|value| value.to_string());
             assert_eq!(read.as_deref(), *expected, "{text}");
@@ -304,23 +333,40 @@ mod tests {
 
     proptest! {
         #[test]
-        fn written_quantities_are_read_back(millis in 0u64..366 * 86_400_000, bytes in 0u64..1 << 60, count in 1u64..1_000_000, per in 1u64..1_000_000, share in 0u32..=1_000_000) {
+        fn written_quantities_are_read_back(
+            millis in 0u64..366 * 86_400_000,
+            bytes in 0u64..1 << 60,
+            count in 1u64..1_000_000,
+            per in 1u64..1_000_000,
+            share in 0u32..=1_000_000,
+        ) {
             let duration = Duration::from_millis(millis);
             prop_assert_eq!(parse_duration(&format_duration(duration)), Ok(duration));
 
             let size = ByteSize(bytes);
             prop_assert_eq!(ByteSize::parse(&size.to_string()), Ok(size));
 
-            let rate = Rate { count, per: Duration::from_millis(per) };
+            let rate = Rate {
+                count,
+                per: Duration::from_millis(per),
+            };
             prop_assert_eq!(Rate::parse(&rate.to_string()), Ok(rate));
 
             let ratio = Ratio(f64::from(share) / 1e6);
-            prop_assert_eq!(Ratio::parse(&ratio.to_string()).map(|read| read.to_string()), Ok(ratio.to_string()));
+            prop_assert_eq!(
+                Ratio::parse(&ratio.to_string()).map(|read| read.to_string()),
+                Ok(ratio.to_string())
+            );
         }
 
         #[test]
         fn no_text_causes_a_panic(text in ".{0,12}") {
-            let _ = (parse_duration(&text), ByteSize::parse(&text), Rate::parse(&text), Ratio::parse(&text));
+            let _ = (
+                parse_duration(&text),
+                ByteSize::parse(&text),
+                Rate::parse(&text),
+                Ratio::parse(&text),
+            );
         }
     }
 }

@@ -52,15 +52,30 @@ impl ValueTemplatePart {
     /// Whether authentication has established this value, so that it may choose a path or an operation.
     pub fn is_of_identity(&self) -> bool {
         use RequestVariable::{Client, ClientRef, Plan};
-        matches!(self, Self::Claim(_) | Self::Attribute(_) | Self::Certificate(_) | Self::Variable(Client | ClientRef | Plan))
+        matches!(
+            self,
+            Self::Claim(_)
+                | Self::Attribute(_)
+                | Self::Certificate(_)
+                | Self::Variable(Client | ClientRef | Plan)
+        )
     }
 
     /// Whether this part of a template reveals something about the caller.
     pub fn is_personal(&self) -> bool {
         match self {
-            Self::Claim(_) | Self::Attribute(_) | Self::Certificate(_) | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_)) => true,
-            Self::Variable(variable) => self.is_of_identity() || matches!(variable, RequestVariable::ClientIp | RequestVariable::Key),
-            Self::Computed(expression) => expression.reads().iter().any(|read| read.input.is_personal()),
+            Self::Claim(_)
+            | Self::Attribute(_)
+            | Self::Certificate(_)
+            | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_)) => true,
+            Self::Variable(variable) => {
+                self.is_of_identity()
+                    || matches!(variable, RequestVariable::ClientIp | RequestVariable::Key)
+            }
+            Self::Computed(expression) => expression
+                .reads()
+                .iter()
+                .any(|read| read.input.is_personal()),
             Self::Literal(_) | Self::Capture(_) | Self::Sent(SentValue::Query(_)) => false,
         }
     }

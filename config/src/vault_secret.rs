@@ -11,7 +11,11 @@ use std::{
 };
 
 /// The Key Vault domains of Azure's clouds. Each also names the resource for which that cloud's access tokens are requested.
-pub(crate) const DOMAINS: [&str; 3] = ["vault.azure.net", "vault.usgovcloudapi.net", "vault.azure.cn"];
+pub(crate) const DOMAINS: [&str; 3] = [
+    "vault.azure.net",
+    "vault.usgovcloudapi.net",
+    "vault.azure.cn",
+];
 
 /// The address of a secret, in lower case as Key Vault compares it: `https://HOST/secrets/NAME[/VERSION]`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -22,18 +26,44 @@ impl VaultSecret {
     /// is wrong.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let text = text.trim().to_ascii_lowercase();
-        let uri: Uri = text.parse().ok().filter(|uri: &Uri| uri.scheme_str() == Some("https")).ok_or("it is not an https:// URL")?;
-        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or("it has a user before its host")?;
+        let uri: Uri = text
+            .parse()
+            .ok()
+            .filter(|uri: &Uri| uri.scheme_str() == Some("https"))
+            .ok_or("it is not an https:// URL")?;
+        let authority = uri
+            .authority()
+            .filter(|authority| !authority.as_str().contains('@'))
+            .ok_or("it has a user before its host")?;
         if domain(authority.host()).is_none() && !is_loopback(authority.host()) {
             return Err("its host is not a Key Vault, and would get the node's token");
         }
-        let is_name = |name: &&str| (1..=127).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        let segments: Vec<&str> = uri.path().trim_end_matches('/').split('/').skip(1).collect();
+        let is_name = |name: &&str| {
+            (1..=127).contains(&name.len())
+                && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
+        };
+        let segments: Vec<&str> = uri
+            .path()
+            .trim_end_matches('/')
+            .split('/')
+            .skip(1)
+            .collect();
         match &segments[..] {
-            _ if uri.query().is_some() || text.contains('#') => Err("it has something after its path"),
+            _ if uri.query().is_some() || text.contains('#') => {
+                Err("it has something after its path")
+            }
             ["keys", ..] => Err("Key Vault gives out secrets and certificates, but no keys"),
-            ["secrets" | "certificates", names @ ..] if (1..=2).contains(&names.len()) && names.iter().all(is_name) => {
-                Ok(Self(format!("https://{}/secrets/{}", authority.as_str().trim_end_matches(":443"), names.join("/")).into()))
+            ["secrets" | "certificates", names @ ..]
+                if (1..=2).contains(&names.len()) && names.iter().all(is_name) =>
+            {
+                Ok(Self(
+                    format!(
+                        "https://{}/secrets/{}",
+                        authority.as_str().trim_end_matches(":443"),
+                        names.join("/")
+                    )
+                    .into(),
+                ))
             }
             _ => Err("its path is not /secrets/NAME, with a name of letters, digits and `-`"),
         }
@@ -59,7 +89,10 @@ impl VaultSecret {
 
     /// Returns the Key Vault URL of the secret without a version, which refers to its current version.
     pub(crate) fn without_version(&self) -> &str {
-        self.0.match_indices('/').nth(4).map_or(&self.0, |(at, _)| &self.0[..at])
+        self.0
+            .match_indices('/')
+            .nth(4)
+            .map_or(&self.0, |(at, _)| &self.0[..at])
     }
 }
 
@@ -77,7 +110,11 @@ pub(crate) fn domain(host: &str) -> Option<&'static str> {
 
 /// Whether `host` is this machine, where emulators of Key Vault run.
 fn is_loopback(host: &str) -> bool {
-    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    host == "localhost"
+        || host
+            .trim_matches(['[', ']'])
+            .parse::<IpAddr>()
+            .is_ok_and(|ip| ip.is_loopback())
 }
 
 #[cfg(test)]
@@ -91,10 +128,20 @@ mod tests {
             "https://Shop.vault.azure.net:443/secrets/DB/",
             "https://shop.vault.azure.net/certificates/db",
         ] {
-            assert_eq!(VaultSecret::parse(text).expect(text).as_str(), "https://shop.vault.azure.net/secrets/db");
+            assert_eq!(
+                VaultSecret::parse(text).expect(text).as_str(),
+                "https://shop.vault.azure.net/secrets/db"
+            );
         }
-        let pinned = VaultSecret::parse("https://shop.vault.azure.cn/secrets/db/4387e9f3").expect("a version");
-        assert_eq!((pinned.without_version(), pinned.vault()), ("https://shop.vault.azure.cn/secrets/db", "shop.vault.azure.cn"));
+        let pinned = VaultSecret::parse("https://shop.vault.azure.cn/secrets/db/4387e9f3")
+            .expect("a version");
+        assert_eq!(
+            (pinned.without_version(), pinned.vault()),
+            (
+                "https://shop.vault.azure.cn/secrets/db",
+                "shop.vault.azure.cn"
+            )
+        );
     }
 
     #[test]

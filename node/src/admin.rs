@@ -132,10 +132,20 @@ pub(crate) trait AdminBackend: Send + Sync {
     fn route(&self, id: &str) -> Option<Value>;
 
     /// At most `count` routes, starting after the id `after`.
-    fn routes(&self, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart<RouteDescription>;
+    fn routes(
+        &self,
+        filter: &ListFilter,
+        after: Option<&str>,
+        count: usize,
+    ) -> ListPart<RouteDescription>;
 
     /// Returns at most `count` services after the id `after`, each with the number of its endpoints.
-    fn services(&self, _filter: &ListFilter, _after: Option<&str>, _count: usize) -> ListPart<ServiceSummary> {
+    fn services(
+        &self,
+        _filter: &ListFilter,
+        _after: Option<&str>,
+        _count: usize,
+    ) -> ListPart<ServiceSummary> {
         ListPart::default()
     }
 
@@ -151,13 +161,22 @@ pub(crate) trait AdminBackend: Send + Sync {
     fn upstreams(&self) -> Vec<UpstreamReport>;
 
     /// Drains an endpoint or ends its drain. `None` if there is no such service.
-    fn drain(&self, service: &str, endpoint: &str, wish: DrainCommand) -> Option<Result<DrainResult, DrainError>>;
+    fn drain(
+        &self,
+        service: &str,
+        endpoint: &str,
+        wish: DrainCommand,
+    ) -> Option<Result<DrainResult, DrainError>>;
 
     /// The records that all nodes hold: clients, API keys, tokens and the audit log.
     fn records(&self) -> &ReplicatedRecords;
 
     /// Verifies a token with a provider, without waiting for its keys. `None` if no provider for tokens has this name.
-    fn verify_token(&self, provider: &ProviderName, token: &[u8]) -> Option<Result<Arc<Identity>, TokenRefusal>>;
+    fn verify_token(
+        &self,
+        provider: &ProviderName,
+        token: &[u8],
+    ) -> Option<Result<Arc<Identity>, TokenRefusal>>;
 
     /// Sends changed replicated records, such as clients and API keys, to the other nodes.
     fn replicate(&self, changed: &[Record]);
@@ -244,36 +263,72 @@ struct AdminRequest<'a> {
 
 impl AdminApi {
     pub fn new(access: AccessPolicy) -> Self {
-        Self { access, lockout: Mutex::default(), operator_throttle: Mutex::default() }
+        Self {
+            access,
+            lockout: Mutex::default(),
+            operator_throttle: Mutex::default(),
+        }
     }
 
     /// Answers an admin request. May take milliseconds, so it must not run on a thread that serves requests.
-    fn handle(&self, head: &Parts, body: &AdminBody, backend: &dyn AdminBackend, now: Instant, request_id: &str) -> AdminResponse {
-        self.decide(head, body, backend, now).unwrap_or_else(|refusal| {
-            let mut response = refusal.response(request_id);
-            // The page asks for the password itself. By this header, the browser would do it, too.
-            if head.headers.get("sec-fetch-dest").is_some_and(|asked_for| asked_for == "empty") {
-                response.headers_mut().remove(header::WWW_AUTHENTICATE);
-            }
-            response.into()
-        })
+    fn handle(
+        &self,
+        head: &Parts,
+        body: &AdminBody,
+        backend: &dyn AdminBackend,
+        now: Instant,
+        request_id: &str,
+    ) -> AdminResponse {
+        self.decide(head, body, backend, now)
+            .unwrap_or_else(|refusal| {
+                let mut response = refusal.response(request_id);
+                // The page asks for the password itself. By this header, the browser would do it, too.
+                if head
+                    .headers
+                    .get("sec-fetch-dest")
+                    .is_some_and(|asked_for| asked_for == "empty")
+                {
+                    response.headers_mut().remove(header::WWW_AUTHENTICATE);
+                }
+                response.into()
+            })
     }
 
-    fn decide(&self, head: &Parts, body: &AdminBody, backend: &dyn AdminBackend, now: Instant) -> Result<AdminResponse, AdminError> {
+    fn decide(
+        &self,
+        head: &Parts,
+        body: &AdminBody,
+        backend: &dyn AdminBackend,
+        now: Instant,
+    ) -> Result<AdminResponse, AdminError> {
         let query = AdminQuery::of(&head.uri);
-        let request = |operator| AdminRequest { head, body, backend, query, operator, now };
+        let request = |operator| AdminRequest {
+            head,
+            body,
+            backend,
+            query,
+            operator,
+            now,
+        };
         let target = AdminTarget::of(head.uri.path());
         if let Ok(target) = &target
             && target.page.scope == PathScope::Health
         {
             // A wrong token counts as none here, and not against the lockout.
-            let operator = if self.access.has_main_token(&head.headers) { Operator::root() } else { Operator::reader() };
+            let operator = if self.access.has_main_token(&head.headers) {
+                Operator::root()
+            } else {
+                Operator::reader()
+            };
             return request(operator).dispatch(target);
         }
         self.access.check_host(head)?;
         self.access.check_origin(head)?;
         // Browsers send `Origin` with every change. A session proves nothing without it, because other pages can make the browser send one.
-        if head.extensions.get::<FromSession>().is_some() && !is_read(&head.method) && !head.headers.contains_key(header::ORIGIN) {
+        if head.extensions.get::<FromSession>().is_some()
+            && !is_read(&head.method)
+            && !head.headers.contains_key(header::ORIGIN)
+        {
             return Err(AdminError::Origin);
         }
         if let Ok(target) = &target
@@ -305,7 +360,11 @@ impl AdminApi {
 
     /// The longest body that is read for a request of an operator with a valid token.
     pub fn body_max(head: &Parts) -> usize {
-        match AdminTarget::of(head.uri.path()).ok().and_then(|target| target.page.operation(&head.method)).map(|it| it.body_kind) {
+        match AdminTarget::of(head.uri.path())
+            .ok()
+            .and_then(|target| target.page.operation(&head.method))
+            .map(|it| it.body_kind)
+        {
             Some(path_table::BodyKind::Document) => documents::DOCUMENT_BODY_MAX,
             Some(path_table::BodyKind::Directory) => documents::DIRECTORY_BODY_MAX,
             Some(path_table::BodyKind::Small) | None => BODY_MAX,
@@ -316,16 +375,23 @@ impl AdminApi {
     /// wait for the disk.
     fn is_record_change(&self, head: &Parts, backend: &dyn AdminBackend) -> bool {
         let changes_records = |target: AdminTarget| target.page.changes == PathChanges::Records;
-        !is_read(&head.method) && AdminTarget::of(head.uri.path()).is_ok_and(changes_records) && self.is_authenticated(head, backend)
+        !is_read(&head.method)
+            && AdminTarget::of(head.uri.path()).is_ok_and(changes_records)
+            && self.is_authenticated(head, backend)
     }
 
     /// Whether the request has the valid token or password of an operator.
     fn is_authenticated(&self, head: &Parts, backend: &dyn AdminBackend) -> bool {
-        self.authenticated_operator(head, backend).is_ok_and(|operator| !operator.has_no_role())
+        self.authenticated_operator(head, backend)
+            .is_ok_and(|operator| !operator.has_no_role())
     }
 
     /// The operator whose token or password the request has, if it is valid.
-    fn authenticated_operator(&self, head: &Parts, backend: &dyn AdminBackend) -> Result<Operator, AdminError> {
+    fn authenticated_operator(
+        &self,
+        head: &Parts,
+        backend: &dyn AdminBackend,
+    ) -> Result<Operator, AdminError> {
         let headers = &head.headers;
         if let Some(signed_in) = sign_in::operator(head) {
             return signed_in;
@@ -337,17 +403,27 @@ impl AdminApi {
             return Ok(Operator::from_file_token(token));
         }
         let given = access::bearer_token(headers).ok_or(AdminError::WrongToken)?;
-        let from = head.extensions.get::<SocketAddr>().map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
+        let from = head
+            .extensions
+            .get::<SocketAddr>()
+            .map_or(Ipv4Addr::UNSPECIFIED.into(), SocketAddr::ip);
         let records = backend.records();
         if let Ok(key) = records.keys.authenticate_operator(given, records.wall()) {
-            let allowed = key.check_access(from, &head.method).map_err(|_| AdminError::WrongToken);
+            let allowed = key
+                .check_access(from, &head.method)
+                .map_err(|_| AdminError::WrongToken);
             return allowed.map(|()| Operator::from_identity(key.identity()));
         }
         self.access.token_operator(given, backend)
     }
 
     /// Like [`Self::authenticated_operator`], but counts a wrong token and returns the error to send.
-    fn authenticate(&self, head: &Parts, backend: &dyn AdminBackend, now: Instant) -> Result<Operator, AdminError> {
+    fn authenticate(
+        &self,
+        head: &Parts,
+        backend: &dyn AdminBackend,
+        now: Instant,
+    ) -> Result<Operator, AdminError> {
         match self.authenticated_operator(head, backend) {
             Err(AdminError::WrongToken) => {}
             // Nobody guesses a token that an issuer has signed, and wrong passwords are counted by name.
@@ -372,7 +448,9 @@ impl<'a> AdminRequest<'a> {
 
     fn dispatch(self, target: &AdminTarget) -> Result<AdminResponse, AdminError> {
         let operation = target.page.operation(&self.head.method);
-        let operation = operation.ok_or_else(|| AdminError::Method { allowed: target.page.allowed_methods() })?;
+        let operation = operation.ok_or_else(|| AdminError::Method {
+            allowed: target.page.allowed_methods(),
+        })?;
         (operation.handler)(self, &target.values)
     }
 }
@@ -385,18 +463,32 @@ fn is_read(method: &Method) -> bool {
 fn audit_event(who: Arc<str>, head: &Parts, response: &Response<Bytes>) -> AuditEvent {
     AuditEvent {
         who,
-        from: head.extensions.get::<SocketAddr>().map(|from| from.ip().to_string()),
+        from: head
+            .extensions
+            .get::<SocketAddr>()
+            .map(|from| from.ip().to_string()),
         what: format!("{} {}", head.method, head.uri.path()),
-        made: response.headers().get(header::LOCATION).and_then(|made| made.to_str().ok()).map(String::from),
+        made: response
+            .headers()
+            .get(header::LOCATION)
+            .and_then(|made| made.to_str().ok())
+            .map(String::from),
         changed: response.extensions().get().cloned(),
         status: response.status().as_u16(),
     }
 }
 
-fn with_common_headers(mut response: Response<Bytes>, head: &Parts, request_id: &str) -> Response<Bytes> {
+fn with_common_headers(
+    mut response: Response<Bytes>,
+    head: &Parts,
+    request_id: &str,
+) -> Response<Bytes> {
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     if let Ok(request_id) = HeaderValue::from_str(request_id) {
         headers.insert(&X_REQUEST_ID, request_id);
     }
@@ -408,7 +500,9 @@ fn with_common_headers(mut response: Response<Bytes>, head: &Parts, request_id: 
 fn keep_head(method: &Method, response: &mut Response<Bytes>) {
     if method == Method::HEAD {
         let length = std::mem::take(response.body_mut()).len();
-        response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
+        response
+            .headers_mut()
+            .insert(header::CONTENT_LENGTH, length.into());
     }
 }
 

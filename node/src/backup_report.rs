@@ -36,7 +36,11 @@ pub(crate) struct BackupReport {
 impl BackupReport {
     pub(crate) fn read(disk: &dyn Disk, state_dir: &Path) -> io::Result<Option<Self>> {
         let file = state_dir.join(FILE);
-        if disk.is_absent(&file) { Ok(None) } else { Ok(serde_json::from_slice(&disk.read(&file)?)?) }
+        if disk.is_absent(&file) {
+            Ok(None)
+        } else {
+            Ok(serde_json::from_slice(&disk.read(&file)?)?)
+        }
     }
 
     pub(crate) fn write(&self, disk: &dyn Disk, state_dir: &Path) -> io::Result<()> {
@@ -47,7 +51,10 @@ impl BackupReport {
         if let Some(loss) = &self.loss {
             return Some((ProblemKind::StateLost, loss.clone()));
         }
-        Some((ProblemKind::BackupFailing, self.failure.clone().or_else(|| self.delay(wall))?))
+        Some((
+            ProblemKind::BackupFailing,
+            self.failure.clone().or_else(|| self.delay(wall))?,
+        ))
     }
 
     fn delay(&self, wall: SystemTime) -> Option<String> {
@@ -55,7 +62,8 @@ impl BackupReport {
         let last = UNIX_EPOCH.checked_add(Duration::from_secs(self.made.unwrap_or(self.since)))?;
         (wall.duration_since(last).ok()?.saturating_sub(every) > every / 4 + GRACE).then(|| {
             format!(
-                "a backup to {} is expected every {}, and there was none since {}; if they were turned off, run `shoal backup --forget`",
+                "a backup to {} is expected every {}, and there was none since {}; \
+                 if they were turned off, run `shoal backup --forget`",
                 self.to.display(),
                 format_duration(every),
                 format_date(last)
@@ -70,10 +78,39 @@ mod tests {
 
     #[test]
     fn a_daily_backup_is_overdue_after_30_hours_and_one_without_an_interval_never() {
-        let daily = BackupReport { every_s: Some(86_400), made: Some(0), ..BackupReport::default() };
-        let after = |report: &BackupReport, hours: u64| report.problem(UNIX_EPOCH + Duration::from_secs(hours * 3_600)).map(|it| it.0);
-        assert_eq!([after(&daily, 30), after(&daily, 31)], [None, Some(ProblemKind::BackupFailing)]);
-        assert_eq!(after(&BackupReport { made: None, ..daily.clone() }, 31), Some(ProblemKind::BackupFailing));
-        assert_eq!(after(&BackupReport { every_s: None, ..daily }, 10_000), None);
+        let daily = BackupReport {
+            every_s: Some(86_400),
+            made: Some(0),
+            ..BackupReport::default()
+        };
+        let after = |report: &BackupReport, hours: u64| {
+            report
+                .problem(UNIX_EPOCH + Duration::from_secs(hours * 3_600))
+                .map(|it| it.0)
+        };
+        assert_eq!(
+            [after(&daily, 30), after(&daily, 31)],
+            [None, Some(ProblemKind::BackupFailing)]
+        );
+        assert_eq!(
+            after(
+                &BackupReport {
+                    made: None,
+                    ..daily.clone()
+                },
+                31
+            ),
+            Some(ProblemKind::BackupFailing)
+        );
+        assert_eq!(
+            after(
+                &BackupReport {
+                    every_s: None,
+                    ..daily
+                },
+                10_000
+            ),
+            None
+        );
     }
 }

@@ -275,28 +275,53 @@ struct CliError {
 }
 
 /// Runs the command line. The first argument is the name of the program.
-pub fn main(arguments: impl IntoIterator<Item = OsString>, mut environment: HashMap<String, String>, sockets: InheritedSockets) -> Exit {
+pub fn main(
+    arguments: impl IntoIterator<Item = OsString>,
+    mut environment: HashMap<String, String>,
+    sockets: InheritedSockets,
+) -> Exit {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let program = arguments.first().map_or("shoal".to_string(), |program| program.to_string_lossy().into_owned());
+    let program = arguments.first().map_or("shoal".to_string(), |program| {
+        program.to_string_lossy().into_owned()
+    });
     let mut command = without_empty(grouped_command(), &environment);
-    let read = command.try_get_matches_from_mut(arguments).and_then(|matches| Cli::from_arg_matches(&matches));
+    let read = command
+        .try_get_matches_from_mut(arguments)
+        .and_then(|matches| Cli::from_arg_matches(&matches));
     let cli = match read.map_err(|error| error.format(&mut command)) {
         Ok(cli) => cli,
         Err(error) => {
             // clap returns help and version as errors too, and prints them to standard output.
             let _ = error.print();
-            return if error.use_stderr() { Exit::Usage } else { Exit::Ok };
+            return if error.use_stderr() {
+                Exit::Usage
+            } else {
+                Exit::Ok
+            };
         }
     };
     // It has the help of all commands, which a node would keep for as long as it runs.
     drop(command);
-    if let Verb::Run(run::Args { state_dir: Some(directory), .. }) = &cli.verb {
-        environment.insert(::config::STATE_DIR_VARIABLE.into(), directory.to_string_lossy().into());
+    if let Verb::Run(run::Args {
+        state_dir: Some(directory),
+        ..
+    }) = &cli.verb
+    {
+        environment.insert(
+            ::config::STATE_DIR_VARIABLE.into(),
+            directory.to_string_lossy().into(),
+        );
     }
-    let context = CliContext { knows_installation: !matches!(cli.verb, Verb::Run(_)), ..CliContext::new(environment, program, sockets) };
+    let context = CliContext {
+        knows_installation: !matches!(cli.verb, Verb::Run(_)),
+        ..CliContext::new(environment, program, sockets)
+    };
     let mut out = io::stdout();
     let mut err = io::stderr();
-    let mut terminal = Terminal { out: &mut out, err: &mut err };
+    let mut terminal = Terminal {
+        out: &mut out,
+        err: &mut err,
+    };
     match cli.verb.perform(&context, &mut terminal) {
         Ok(exit) => exit,
         Err(failure) => {
@@ -311,9 +336,16 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>, mut environment: Hash
 fn without_empty(command: Command, environment: &HashMap<String, String>) -> Command {
     let is_empty = |arg: &clap::Arg| {
         let name = arg.get_env().and_then(|name| name.to_str());
-        name.and_then(|name| environment.get(name)).is_some_and(String::is_empty)
+        name.and_then(|name| environment.get(name))
+            .is_some_and(String::is_empty)
     };
-    let command = command.mut_args(|arg| if is_empty(&arg) { arg.env(None::<&'static str>) } else { arg });
+    let command = command.mut_args(|arg| {
+        if is_empty(&arg) {
+            arg.env(None::<&'static str>)
+        } else {
+            arg
+        }
+    });
     command.mut_subcommands(|verb| without_empty(verb, environment))
 }
 
@@ -378,31 +410,57 @@ impl Verb {
 }
 
 impl CliContext {
-    fn new(environment: HashMap<String, String>, program: String, sockets: InheritedSockets) -> Self {
+    fn new(
+        environment: HashMap<String, String>,
+        program: String,
+        sockets: InheritedSockets,
+    ) -> Self {
         let environment = Arc::new(environment);
         let key_vault = Arc::new(KeyVault::new(environment.clone()));
         let sockets = Arc::new(sockets);
-        let world = Arc::new(RealWorld::with_remote_files(key_vault.clone()).with_sockets(sockets.clone()));
-        Self { world, environment, key_vault, sockets, program, knows_installation: false }
+        let world =
+            Arc::new(RealWorld::with_remote_files(key_vault.clone()).with_sockets(sockets.clone()));
+        Self {
+            world,
+            environment,
+            key_vault,
+            sockets,
+            program,
+            knows_installation: false,
+        }
     }
 
     /// The configuration file: `named`, or `shoal.toml` in the current directory, or that of `SHOAL_CONFIG`, or else the installed one.
     fn file(&self, named: Option<&PathBuf>) -> Result<PathBuf, CliError> {
         let disk = self.world.disk();
         // `sudo -u` stays in a directory that the other user may not enter, and none of its files is meant.
-        let here = || (!disk.is_absent(Path::new(FILE)) && disk.stamp(Path::new(".")).is_ok()).then(|| FILE.into());
-        let of_variable = || self.environment.get("SHOAL_CONFIG").filter(|path| !path.is_empty()).map(PathBuf::from);
-        let installed = || Some(PathBuf::from(installation::FILE)).filter(|file| self.is_installed(file));
-        named.cloned().or_else(here).or_else(of_variable).or_else(installed).ok_or_else(|| CliError {
-            exit: Exit::Failed,
-            code: error::NO_FILE,
-            message: if disk.is_absent(Path::new(FILE)) {
-                format!("there is no {FILE} here")
-            } else {
-                "this directory may not be read".into()
-            },
-            help: Some("name a file, or try `shoal demo`".to_string()),
-        })
+        let here = || {
+            (!disk.is_absent(Path::new(FILE)) && disk.stamp(Path::new(".")).is_ok())
+                .then(|| FILE.into())
+        };
+        let of_variable = || {
+            self.environment
+                .get("SHOAL_CONFIG")
+                .filter(|path| !path.is_empty())
+                .map(PathBuf::from)
+        };
+        let installed =
+            || Some(PathBuf::from(installation::FILE)).filter(|file| self.is_installed(file));
+        named
+            .cloned()
+            .or_else(here)
+            .or_else(of_variable)
+            .or_else(installed)
+            .ok_or_else(|| CliError {
+                exit: Exit::Failed,
+                code: error::NO_FILE,
+                message: if disk.is_absent(Path::new(FILE)) {
+                    format!("there is no {FILE} here")
+                } else {
+                    "this directory may not be read".into()
+                },
+                help: Some("name a file, or try `shoal demo`".to_string()),
+            })
     }
 
     /// Reads a configuration file with all files that it refers to.
@@ -414,11 +472,18 @@ impl CliContext {
         self.key_vault.use_settings_of(path);
         let mut environment = self.environment.clone();
         if self.is_installed(path)
-            && let Err(error) = installation::add_variables(&*self.world.disk(), Arc::make_mut(&mut environment))
+            && let Err(error) =
+                installation::add_variables(&*self.world.disk(), Arc::make_mut(&mut environment))
         {
-            data_plane::telemetry::log::write_line(format_args!("warning: {} cannot be read: {error}", installation::VARIABLES_FILE));
+            data_plane::telemetry::log::write_line(format_args!(
+                "warning: {} cannot be read: {error}",
+                installation::VARIABLES_FILE
+            ));
         }
-        crate::lifecycle::reload::ConfigFiles { path: path.to_path_buf(), environment }
+        crate::lifecycle::reload::ConfigFiles {
+            path: path.to_path_buf(),
+            environment,
+        }
     }
 
     /// Whether this is the configuration file of the node that systemd runs.
@@ -428,19 +493,36 @@ impl CliContext {
 
     /// The command that starts the node of this file.
     fn start_command(&self, file: &Path) -> String {
-        if self.is_installed(file) { "systemctl restart shoal".into() } else { format!("{} run -c {}", self.program, file.display()) }
+        if self.is_installed(file) {
+            "systemctl restart shoal".into()
+        } else {
+            format!("{} run -c {}", self.program, file.display())
+        }
     }
 }
 
 impl CliError {
     /// Creates the error for an invalid configuration. It only counts the problems, which have been printed already.
     fn problems(problems: &[ConfigProblem]) -> Self {
-        let message = format!("the configuration cannot be served: {}", ProblemCounts::of(problems));
-        Self { exit: Exit::Errors, code: error::PROBLEMS, message, help: None }
+        let message = format!(
+            "the configuration cannot be served: {}",
+            ProblemCounts::of(problems)
+        );
+        Self {
+            exit: Exit::Errors,
+            code: error::PROBLEMS,
+            message,
+            help: None,
+        }
     }
 
     fn usage(message: impl Into<String>, help: impl Into<String>) -> Self {
-        Self { exit: Exit::Usage, code: error::USAGE, message: message.into(), help: Some(help.into()) }
+        Self {
+            exit: Exit::Usage,
+            code: error::USAGE,
+            message: message.into(),
+            help: Some(help.into()),
+        }
     }
 }
 
@@ -450,7 +532,11 @@ impl fmt::Display for CliError {
             return Ok(());
         }
         writeln!(f, "shoal: {} {}", self.code, self.message)?;
-        let help = self.help.as_deref().map(|help| format!("{help}.  ")).unwrap_or_default();
+        let help = self
+            .help
+            .as_deref()
+            .map(|help| format!("{help}.  "))
+            .unwrap_or_default();
         writeln!(f, "   help: {help}shoal error {}", self.code)
     }
 }
@@ -460,8 +546,17 @@ impl From<io::Error> for CliError {
     fn from(error: io::Error) -> Self {
         // A closed pipe is no error: `head` closes it after the first lines.
         let gone = error.kind() == io::ErrorKind::BrokenPipe;
-        let message = if gone { String::new() } else { format!("the output cannot be written: {error}") };
-        Self { exit: Exit::Failed, code: error::OUTPUT, message, help: None }
+        let message = if gone {
+            String::new()
+        } else {
+            format!("the output cannot be written: {error}")
+        };
+        Self {
+            exit: Exit::Failed,
+            code: error::OUTPUT,
+            message,
+            help: None,
+        }
     }
 }
 
@@ -477,7 +572,12 @@ impl From<StartError> for CliError {
             StartError::Cluster(_) => error::CLUSTER,
             StartError::Memory(_) => error::MEMORY,
         };
-        Self { exit: Exit::Failed, code, message: error.to_string(), help: None }
+        Self {
+            exit: Exit::Failed,
+            code,
+            message: error.to_string(),
+            help: None,
+        }
     }
 }
 
@@ -486,13 +586,19 @@ fn duration(text: &str) -> Result<Duration, String> {
     ::config::parse_duration(text).map_err(|error| error.to_string())
 }
 
-#[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the command has nothing else to do"
+)]
 fn pause(time: Duration) {
     std::thread::sleep(time);
 }
 
 fn block_on<T>(future: impl Future<Output = T>) -> Result<T, CliError> {
-    Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future))
+    Ok(tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(future))
 }
 
 #[cfg(test)]

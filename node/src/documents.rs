@@ -37,8 +37,8 @@ use cluster::{BoxFuture, World, documents::Library, offload};
 use config::{ConfigDiff, ConfigOrigin, DocumentContent, GatewayConfig};
 use data_plane::{
     live::{
-        connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, start_error::StartError, status::NodeStatus,
-        supervision::Supervision,
+        connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot,
+        start_error::StartError, status::NodeStatus, supervision::Supervision,
     },
     membership::cluster_node::ClusterNode,
     outbound::Outbound,
@@ -56,7 +56,11 @@ use std::{
 
 /// The node's operations on a whole configuration: serving it, preparing it, and predicting its effect. `Err` says why it cannot be served.
 pub(crate) trait ConfigurationHost: Send + Sync {
-    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, StartError>>;
+    fn serve(
+        &self,
+        gateway: Arc<GatewayConfig>,
+        is_trial: bool,
+    ) -> BoxFuture<'_, Result<ConfigDiff, StartError>>;
 
     /// Runs all steps that can fail in serving this configuration, and changes nothing.
     fn prepare(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<(), StartError>>;
@@ -100,7 +104,11 @@ pub(crate) struct Documents {
 }
 
 impl Documents {
-    pub(crate) fn new(node: DocumentEnvironment, composer: Arc<Composer>, serving: Serving) -> Arc<Self> {
+    pub(crate) fn new(
+        node: DocumentEnvironment,
+        composer: Arc<Composer>,
+        serving: Serving,
+    ) -> Arc<Self> {
         let documents = Arc::new(Self {
             world: node.outbound.world.clone(),
             name: node.records.origin.clone(),
@@ -116,7 +124,12 @@ impl Documents {
             commit_turn: tokio::sync::Mutex::default(),
             host: OnceLock::new(),
         });
-        documents.node.snapshot.load().closed.set_newer(documents.serving.state().first_protection.take());
+        documents
+            .node
+            .snapshot
+            .load()
+            .closed
+            .set_newer(documents.serving.state().first_protection.take());
         documents.publish_readiness();
         documents
     }
@@ -126,7 +139,10 @@ impl Documents {
     }
 
     fn host(&self) -> Result<Arc<dyn ConfigurationHost>, String> {
-        self.host.get().and_then(Weak::upgrade).ok_or_else(|| "the node is starting or ending".into())
+        self.host
+            .get()
+            .and_then(Weak::upgrade)
+            .ok_or_else(|| "the node is starting or ending".into())
     }
 
     fn gateway(&self) -> Arc<GatewayConfig> {
@@ -139,13 +155,19 @@ impl Documents {
     }
 
     /// Runs work that takes too long for a thread that serves requests.
-    async fn offload<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+    async fn offload<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
         let documents = self.clone();
         offload(&*self.world, move || work(&documents)).await
     }
 
     fn log(&self, what: &'static str, about: impl Into<String>, text: String) {
-        self.node.telemetry.events.log("config", Event::new(EventKind::Config, what, about, text, self.world.wall_time()));
+        self.node.telemetry.events.log(
+            "config",
+            Event::new(EventKind::Config, what, about, text, self.world.wall_time()),
+        );
     }
 }
 

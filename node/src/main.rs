@@ -14,6 +14,7 @@ fn main() -> ExitCode {
     // Our own code passes its crypto provider explicitly. Dependencies may need a default.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let sockets = data_plane::world::InheritedSockets::take();
-    let environment = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    let environment = std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     node::cli::main(std::env::args_os(), environment.collect(), sockets).into()
 }

@@ -79,7 +79,12 @@ impl Node {
     pub(crate) fn shared_state<'a>(&'a self, previous: &'a Snapshot) -> SharedState<'a> {
         SharedState {
             previous: Some(previous),
-            ..SharedState::new(&self.outbound, &self.limiter, &self.telemetry.metrics, &self.records.keys)
+            ..SharedState::new(
+                &self.outbound,
+                &self.limiter,
+                &self.telemetry.metrics,
+                &self.records.keys,
+            )
         }
     }
 
@@ -100,6 +105,10 @@ impl Node {
 
     /// Adds an entry to the audit log of the cluster. Blocks.
     pub(crate) fn record_audit(&self, event: AuditEvent) {
-        self.replicate(&audit::record_event(&self.records, &self.telemetry.access_log, event));
+        self.replicate(&audit::record_event(
+            &self.records,
+            &self.telemetry.access_log,
+            event,
+        ));
     }
 }

@@ -34,7 +34,9 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::time::timeout;
-use translate::objects::{ObjectCounts, ObjectKey, ObjectKind, ObjectStore, Translator, WatchedObjects, WritePlan};
+use translate::objects::{
+    ObjectCounts, ObjectKey, ObjectKind, ObjectStore, Translator, WatchedObjects, WritePlan,
+};
 use watch::{Change, ChangeBatch, Inbox, WatchState};
 use writer::Writer;
 
@@ -84,10 +86,19 @@ pub(crate) struct ObjectEnvironment {
 impl Objects {
     /// Prepares to follow Kubernetes objects, or returns `None` if the node serves none. Nothing runs yet.
     pub(crate) fn new(first: &GatewayConfig, environment: ObjectEnvironment) -> Option<Arc<Self>> {
-        let ObjectEnvironment { outbound, host, status, telemetry, cluster_node } = environment;
+        let ObjectEnvironment {
+            outbound,
+            host,
+            status,
+            telemetry,
+            cluster_node,
+        } = environment;
         let watched = WatchedObjects::of(first)?;
         let world = outbound.world.clone();
-        let api = Arc::new(KubernetesApi::new(world.clone(), ApiServer::from(&watched.api)));
+        let api = Arc::new(KubernetesApi::new(
+            world.clone(),
+            ApiServer::from(&watched.api),
+        ));
         let inbox = Arc::new(Inbox::new(watched.collections.len()));
         status.set_awaits_objects(true);
         Some(Arc::new(Self {
@@ -116,20 +127,36 @@ impl Objects {
         })
     }
 
-    async fn offload<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+    async fn offload<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
         let objects = self.clone();
         offload(&*self.world, move || work(&objects)).await
     }
 
     /// Returns a watch for each collection of Kubernetes objects. They run for as long as the node does.
     pub(crate) fn watches(&self) -> impl Iterator<Item = impl Future<Output = ()> + use<>> {
-        self.watched.collections.iter().enumerate().map(|(position, (kind, namespace))| {
-            let world = self.world.clone();
-            let api = self.api.clone();
-            let inbox = self.inbox.clone();
-            let events = self.telemetry.events.clone();
-            watch::Watch { world, api, inbox, events, position, kind: *kind, namespace: namespace.clone() }.run()
-        })
+        self.watched
+            .collections
+            .iter()
+            .enumerate()
+            .map(|(position, (kind, namespace))| {
+                let world = self.world.clone();
+                let api = self.api.clone();
+                let inbox = self.inbox.clone();
+                let events = self.telemetry.events.clone();
+                watch::Watch {
+                    world,
+                    api,
+                    inbox,
+                    events,
+                    position,
+                    kind: *kind,
+                    namespace: namespace.clone(),
+                }
+                .run()
+            })
     }
 
     /// Waits up to `FIRST_LISTS` for the API server's initial lists of Kubernetes objects. If they do not all arrive, it uses the copy of
@@ -141,18 +168,28 @@ impl Objects {
             }
         };
         let _ = timeout(FIRST_LISTS, lists).await;
-        let Some(mut store) = self.offload(|it| it.copy.read()).await else { return };
+        let Some(mut store) = self.offload(|it| it.copy.read()).await else {
+            return;
+        };
         // The Secrets are always taken, because the copy may have a certificate that was kept in place of a broken renewal.
         let is_complete = !self.inbox.are_all_listed();
         store.retain(|key| {
-            let has_it =
-                |(kind, namespace): &(ObjectKind, Arc<str>)| *kind == key.kind && (namespace.is_empty() || *namespace == key.namespace);
+            let has_it = |(kind, namespace): &(ObjectKind, Arc<str>)| {
+                *kind == key.kind && (namespace.is_empty() || *namespace == key.namespace)
+            };
             (is_complete || key.kind.has_data()) && self.watched.collections.iter().any(has_it)
         });
         if is_complete {
-            log::write_line(format_args!("kubernetes: the objects from before the start are served until the API server has listed them"));
+            log::write_line(format_args!(
+                "kubernetes: the objects from before the start are served until the API server has \
+                 listed them"
+            ));
         }
-        *self.state() = State { store, is_complete, ..State::default() };
+        *self.state() = State {
+            store,
+            is_complete,
+            ..State::default()
+        };
     }
 
     /// Applies the changes that the Kubernetes watches have collected, and fetches the Secrets and ConfigMaps that objects name.
@@ -161,7 +198,10 @@ impl Objects {
         for _ in 0..FETCH_ROUNDS_MAX {
             let base = base.clone();
             let unfetched = self.offload(move |it| it.apply(batch, &base)).await;
-            batch = ChangeBatch { changes: self.fetcher.fetch(unfetched, &self.world).await, are_all_listed: false };
+            batch = ChangeBatch {
+                changes: self.fetcher.fetch(unfetched, &self.world).await,
+                are_all_listed: false,
+            };
             if batch.changes.is_empty() {
                 return;
             }
@@ -176,10 +216,16 @@ impl Objects {
             match change {
                 Change::Put(object) => state.store.put(object),
                 Change::Remove(key) => state.store.remove(&key),
-                Change::List(kind, namespace, objects) => state.store.replace(kind, &namespace, objects),
+                Change::List(kind, namespace, objects) => {
+                    state.store.replace(kind, &namespace, objects)
+                }
                 Change::Unknown(kind, namespace) => state.store.set_unknown(kind, &namespace),
                 Change::Data(key, data) => state.store.put_data(&key, data),
-                Change::Gone(key, version) if state.store.unfetched_version(&key) == Some(&version) => state.store.remove(&key),
+                Change::Gone(key, version)
+                    if state.store.unfetched_version(&key) == Some(&version) =>
+                {
+                    state.store.remove(&key)
+                }
                 Change::Gone(..) => {}
                 Change::Written(write, result) => state.plan.finish(&write, result),
             }
@@ -190,7 +236,10 @@ impl Objects {
         }
         self.translate_in(state, base);
         let unfetched = state.translator.unfetched(&mut state.store).into_iter();
-        unfetched.filter_map(|key| Some((state.store.unfetched_version(&key)?.clone(), key))).map(|(version, key)| (key, version)).collect()
+        unfetched
+            .filter_map(|key| Some((state.store.unfetched_version(&key)?.clone(), key)))
+            .map(|(version, key)| (key, version))
+            .collect()
     }
 
     /// Returns `base` extended by the translation of all Kubernetes objects. Blocks.
@@ -202,7 +251,12 @@ impl Objects {
         if !state.is_complete {
             return base.clone();
         }
-        state.translator.translate(&state.store, (base, self.is_configured(base)), &self.host, self.world.now())
+        state.translator.translate(
+            &state.store,
+            (base, self.is_configured(base)),
+            &self.host,
+            self.world.now(),
+        )
     }
 
     /// Whether the node has its base configuration, to which Kubernetes objects are added. That matters because the cluster's first
@@ -213,7 +267,11 @@ impl Objects {
 
     /// Returns what the node would serve with another base configuration and with these Kubernetes objects applied. It changes nothing.
     /// Blocks.
-    pub(crate) fn draft(&self, base: &Arc<GatewayConfig>, applied: &[(ObjectKind, &Value)]) -> (Arc<GatewayConfig>, Translator) {
+    pub(crate) fn draft(
+        &self,
+        base: &Arc<GatewayConfig>,
+        applied: &[(ObjectKind, &Value)],
+    ) -> (Arc<GatewayConfig>, Translator) {
         let (mut store, mut translator) = {
             let state = self.state();
             (state.store.clone(), state.translator.clone())
@@ -224,10 +282,22 @@ impl Objects {
         let base = (base, self.is_configured(base));
         translator.translate(&store, base, &self.host, self.world.now());
         // A draft must not have the node read a Secret.
-        for key in translator.unfetched(&mut store).iter().filter(|key| key.kind == ObjectKind::Secret) {
-            store.put_draft(key.kind, &serde_json::json!({ "metadata": { "namespace": key.namespace, "name": key.name } }));
+        for key in translator
+            .unfetched(&mut store)
+            .iter()
+            .filter(|key| key.kind == ObjectKind::Secret)
+        {
+            store.put_draft(
+                key.kind,
+                &serde_json::json!({
+                    "metadata": { "namespace": key.namespace, "name": key.name },
+                }),
+            );
         }
-        (translator.translate(&store, base, &self.host, self.world.now()), translator)
+        (
+            translator.translate(&store, base, &self.host, self.world.now()),
+            translator,
+        )
     }
 
     /// Returns the notes from translating the current Kubernetes objects, for comparison with those of a proposed change. Blocks.
@@ -240,8 +310,13 @@ impl Objects {
         let is_of_object = |part: &str| part.starts_with(&format!("[listen.{OBJECT_PREFIX}"));
         let translator = &mut self.state().translator;
         match error {
-            StartError::Bind { part, address, .. } | StartError::AddressConflict { part, address, .. } if is_of_object(part) => {
-                log::write_line(format_args!("kubernetes: {error}; its Gateway gets another port"));
+            StartError::Bind { part, address, .. }
+            | StartError::AddressConflict { part, address, .. }
+                if is_of_object(part) =>
+            {
+                log::write_line(format_args!(
+                    "kubernetes: {error}; its Gateway gets another port"
+                ));
                 translator.avoid_port(address.port())
             }
             StartError::InDocument { document, .. } if is_first && document.starts_with("k8s/") => {
@@ -264,13 +339,23 @@ impl Objects {
             return None;
         }
         // Without a Secret that exists, a new pod would close routes that the others serve.
-        let lacks_data = self.fetcher.unanswered().iter().any(|key| !state.store.has_data(key));
+        let lacks_data = self
+            .fetcher
+            .unanswered()
+            .iter()
+            .any(|key| !state.store.has_data(key));
         if !lacks_data {
             self.status.set_awaits_objects(false);
         }
-        if !state.planned.as_ref().is_some_and(|(clock, of)| *clock == state.store.clock() && Arc::ptr_eq(of, served)) {
+        if !state
+            .planned
+            .as_ref()
+            .is_some_and(|(clock, of)| *clock == state.store.clock() && Arc::ptr_eq(of, served))
+        {
             state.planned = Some((state.store.clock(), served.clone()));
-            state.plan.set_wishes(state.translator.wishes(&state.store, &self.host));
+            state
+                .plan
+                .set_wishes(state.translator.wishes(&state.store, &self.host));
             *lock(&self.counts) = state.translator.counts();
             *lock(&self.faults) = state.translator.faults();
         }
@@ -278,10 +363,24 @@ impl Objects {
         if lacks_data || !self.inbox.are_all_listed() || self.inbox.has_failing_watch() {
             return self.fetcher.next_attempt();
         }
-        let gateway = served.objects.as_ref().and_then(|objects| objects.settings.gateway.as_ref());
-        let controller = gateway.map(config::GatewayApiSettings::controller).unwrap_or_default();
-        let next_write = self.writer.plan(&mut state.plan, (&state.store, &controller), &*self.world);
-        [next_write, self.copy.save_if_due(&state.store), self.fetcher.next_attempt()].into_iter().flatten().min()
+        let gateway = served
+            .objects
+            .as_ref()
+            .and_then(|objects| objects.settings.gateway.as_ref());
+        let controller = gateway
+            .map(config::GatewayApiSettings::controller)
+            .unwrap_or_default();
+        let next_write =
+            self.writer
+                .plan(&mut state.plan, (&state.store, &controller), &*self.world);
+        [
+            next_write,
+            self.copy.save_if_due(&state.store),
+            self.fetcher.next_attempt(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Sends the planned writes, such as status updates, to the Kubernetes API server, and saves the copy of the Kubernetes objects to
@@ -292,7 +391,9 @@ impl Objects {
 
     /// Waits until Kubernetes objects or the base configuration have changed, or until `due`. Without `due`, waits at most a minute.
     pub(crate) async fn wait(&self, due: Option<Instant>) {
-        let longest = due.map_or(Duration::from_secs(60), |due| due.saturating_duration_since(self.world.now()));
+        let longest = due.map_or(Duration::from_secs(60), |due| {
+            due.saturating_duration_since(self.world.now())
+        });
         let _ = timeout(longest, self.inbox.changed()).await;
     }
 
@@ -303,29 +404,63 @@ impl Objects {
 
     pub(crate) fn report_problems(&self, found: &mut FoundProblems) {
         if self.inbox.has_failing_watch() {
-            found.add(ProblemKind::KubernetesFailing, "objects", "the API server does not answer, or refuses; what was known is served");
+            found.add(
+                ProblemKind::KubernetesFailing,
+                "objects",
+                "the API server does not answer, or refuses; what was known is served",
+            );
         }
-        for (kind, namespace) in self.inbox.watches_in(WatchState::Forbidden).into_iter().map(|it| &self.watched.collections[it]) {
-            let why =
-                format_args!("the API server refuses to list each {} there; give the rights, or stop naming the namespace", kind.name());
-            found.add(ProblemKind::KubernetesFailing, format!("{} in {namespace}", kind.name()), why);
+        for (kind, namespace) in self
+            .inbox
+            .watches_in(WatchState::Forbidden)
+            .into_iter()
+            .map(|it| &self.watched.collections[it])
+        {
+            let why = format_args!(
+                "the API server refuses to list each {} there; give the rights, or stop naming the \
+                 namespace",
+                kind.name()
+            );
+            found.add(
+                ProblemKind::KubernetesFailing,
+                format!("{} in {namespace}", kind.name()),
+                why,
+            );
         }
         for key in self.fetcher.unanswered() {
-            found.add(ProblemKind::KubernetesFailing, key.to_string(), "the API server does not answer for it; what was known is served");
+            found.add(
+                ProblemKind::KubernetesFailing,
+                key.to_string(),
+                "the API server does not answer for it; what was known is served",
+            );
         }
         for note in lock(&self.faults).iter() {
-            found.add(ProblemKind::ObjectNotServed, &note.object, format_args!("{}: {}", note.reason, note.message));
+            found.add(
+                ProblemKind::ObjectNotServed,
+                &note.object,
+                format_args!("{}: {}", note.reason, note.message),
+            );
         }
     }
 
     pub(crate) fn update_metrics(&self) {
         let metrics = &self.telemetry.metrics;
         let counts = lock(&self.counts);
-        metrics.gauge(&KUBERNETES_WATCH_FAILING, &[]).set(f64::from(u8::from(self.inbox.has_failing_watch())));
-        for kind in [ObjectKind::HttpRoute, ObjectKind::GrpcRoute, ObjectKind::Ingress].map(ObjectKind::name) {
+        metrics
+            .gauge(&KUBERNETES_WATCH_FAILING, &[])
+            .set(f64::from(u8::from(self.inbox.has_failing_watch())));
+        for kind in [
+            ObjectKind::HttpRoute,
+            ObjectKind::GrpcRoute,
+            ObjectKind::Ingress,
+        ]
+        .map(ObjectKind::name)
+        {
             let (all, faulty) = counts.get(kind).copied().unwrap_or_default();
             metrics.gauge(&KUBERNETES_OBJECTS, &[kind]).set(all as f64);
-            metrics.gauge(&KUBERNETES_FAULTY, &[kind]).set(faulty as f64);
+            metrics
+                .gauge(&KUBERNETES_FAULTY, &[kind])
+                .set(faulty as f64);
         }
     }
 }

@@ -16,7 +16,8 @@ pub const BANS_MAX: usize = 256;
 /// The longest client name, and the longest reason, in a message about bans, in bytes.
 pub const TEXT_MAX: usize = 256;
 
-const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> = bincode::config::legacy().with_limit();
+const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> =
+    bincode::config::legacy().with_limit();
 
 /// The caller that a ban applies to: an IP network with the length of its prefix, or a client by its name.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, bincode::Encode, bincode::Decode)]
@@ -89,11 +90,15 @@ pub enum BanMessage {
 
 impl BanMessage {
     pub fn encode(&self) -> Bytes {
-        bincode::encode_to_vec(self, FIXED).expect("memory can be written").into()
+        bincode::encode_to_vec(self, FIXED)
+            .expect("memory can be written")
+            .into()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        bincode::decode_from_slice(bytes, FIXED).ok().map(|(message, _)| message)
+        bincode::decode_from_slice(bytes, FIXED)
+            .ok()
+            .map(|(message, _)| message)
     }
 }
 
@@ -108,11 +113,17 @@ pub struct SavedBans {
 impl SavedBans {
     /// The magic bytes at the start of the file of saved bans. Another layout gets another number.
     const HEAD: &[u8] = b"shoal bans 1\n";
-    const LAYOUT: Configuration<LittleEndian, Fixint, Limit<{ 64 << 20 }>> = bincode::config::legacy().with_limit();
+    const LAYOUT: Configuration<LittleEndian, Fixint, Limit<{ 64 << 20 }>> =
+        bincode::config::legacy().with_limit();
 
     pub fn encode(&self) -> Vec<u8> {
         let content = bincode::encode_to_vec(self, Self::LAYOUT).expect("memory can be written");
-        [Self::HEAD, &crc32fast::hash(&content).to_le_bytes(), &content].concat()
+        [
+            Self::HEAD,
+            &crc32fast::hash(&content).to_le_bytes(),
+            &content,
+        ]
+        .concat()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
@@ -120,7 +131,9 @@ impl SavedBans {
         if crc32fast::hash(content) != u32::from_le_bytes(*checksum) {
             return None;
         }
-        bincode::decode_from_slice(content, Self::LAYOUT).ok().map(|(saved, _)| saved)
+        bincode::decode_from_slice(content, Self::LAYOUT)
+            .ok()
+            .map(|(saved, _)| saved)
     }
 }
 
@@ -131,12 +144,36 @@ mod tests {
     #[test]
     fn the_largest_messages_fit_into_a_frame() {
         let text: Arc<str> = "x".repeat(TEXT_MAX).into();
-        let key = BanKey { subject: BanSubject::Client(text.clone()), rule: Some("r".repeat(64).into()) };
-        let version = BanVersion { generation: 1, is_ban: true, ends_at_ms: 2 };
-        let ban = SentBan { key: key.clone(), version, left_ms: 3, kept_ms: 4, reason: Some(text) };
+        let key = BanKey {
+            subject: BanSubject::Client(text.clone()),
+            rule: Some("r".repeat(64).into()),
+        };
+        let version = BanVersion {
+            generation: 1,
+            is_ban: true,
+            ends_at_ms: 2,
+        };
+        let ban = SentBan {
+            key: key.clone(),
+            version,
+            left_ms: 3,
+            kept_ms: 4,
+            reason: Some(text),
+        };
         for message in [
-            BanMessage::Strikes(StrikeBatch { origin: 1, number: 2, sent_ms: 3, has_crossed: true, strikes: vec![(key, 1); STRIKES_MAX] }),
-            BanMessage::Changes { table: 1, after: 2, upto: 3, bans: vec![ban; BANS_MAX] },
+            BanMessage::Strikes(StrikeBatch {
+                origin: 1,
+                number: 2,
+                sent_ms: 3,
+                has_crossed: true,
+                strikes: vec![(key, 1); STRIKES_MAX],
+            }),
+            BanMessage::Changes {
+                table: 1,
+                after: 2,
+                upto: 3,
+                bans: vec![ban; BANS_MAX],
+            },
         ] {
             let bytes = message.encode();
             assert!(bytes.len() <= BYTES_MAX, "{} bytes", bytes.len());

@@ -85,7 +85,9 @@ pub(crate) fn at_most(items_max: usize, list: u32, mut bytes: &[u8]) -> Result<(
         let (tag, wire_type) = decode_key(&mut bytes).map_err(malformed)?;
         items += usize::from(tag == list);
         if items > items_max {
-            return Err(Status::out_of_range(format!("a list of more than {items_max} items")));
+            return Err(Status::out_of_range(format!(
+                "a list of more than {items_max} items"
+            )));
         }
         skip_field(wire_type, tag, &mut bytes, DecodeContext::default()).map_err(malformed)?;
     }
@@ -135,7 +137,10 @@ impl<T: WireMessage> Decoder for OneWayCodec<T> {
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<T>, Status> {
         let length = from.remaining();
         if length > T::BYTES_MAX {
-            return Err(Status::out_of_range(format!("a message of {length} bytes where at most {} are allowed", T::BYTES_MAX)));
+            return Err(Status::out_of_range(format!(
+                "a message of {length} bytes where at most {} are allowed",
+                T::BYTES_MAX
+            )));
         }
         T::take(from.copy_to_bytes(length)).map(Some)
     }
@@ -147,9 +152,23 @@ mod tests {
 
     #[test]
     fn lists_have_a_maximum_length() {
-        for (peers, taken) in [(0, true), (64, true), (PEERS_MAX, true), (PEERS_MAX + 1, false), (100_000, false)] {
-            let reply = EnrolReply { cluster: "shop".into(), peers: vec![String::new(); peers], ..EnrolReply::default() };
-            assert_eq!(EnrolReply::take(reply.encode_to_vec().into()).is_ok(), taken, "{peers} peers");
+        for (peers, taken) in [
+            (0, true),
+            (64, true),
+            (PEERS_MAX, true),
+            (PEERS_MAX + 1, false),
+            (100_000, false),
+        ] {
+            let reply = EnrolReply {
+                cluster: "shop".into(),
+                peers: vec![String::new(); peers],
+                ..EnrolReply::default()
+            };
+            assert_eq!(
+                EnrolReply::take(reply.encode_to_vec().into()).is_ok(),
+                taken,
+                "{peers} peers"
+            );
         }
     }
 }

@@ -1,6 +1,12 @@
 //! The messages of Envoy's rate limit service (`envoy.service.ratelimit.v3`).
 
-#[allow(unused_qualifications, unreachable_pub, clippy::all, clippy::allow_attributes_without_reason, reason = "written by prost")]
+#[allow(
+    unused_qualifications,
+    unreachable_pub,
+    clippy::all,
+    clippy::allow_attributes_without_reason,
+    reason = "written by prost"
+)]
 mod messages {
     tonic::include_proto!("envoy.service.ratelimit.v3");
 }

@@ -2,7 +2,13 @@
 
 use bytes::Bytes;
 
-#[allow(unused_qualifications, unreachable_pub, clippy::all, clippy::allow_attributes_without_reason, reason = "written by prost")]
+#[allow(
+    unused_qualifications,
+    unreachable_pub,
+    clippy::all,
+    clippy::allow_attributes_without_reason,
+    reason = "written by prost"
+)]
 mod messages {
     tonic::include_proto!("envoy.service.auth.v3");
 }
@@ -30,7 +36,8 @@ mod tests {
     fn only_one_whole_message_is_an_answer() {
         // `status { code: 7 }`
         let check = |body: &'static [u8], code: Option<i32>| {
-            let read = decode(Bytes::from_static(body)).map(|response| response.status.map_or(0, |status| status.code));
+            let read = decode(Bytes::from_static(body))
+                .map(|response| response.status.map_or(0, |status| status.code));
             assert_eq!(read, code, "{body:?}");
         };
         check(&[0, 0, 0, 0, 4, 10, 2, 8, 7], Some(7));

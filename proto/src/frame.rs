@@ -115,7 +115,19 @@ pub struct Beat {
 }
 
 /// The kinds of frames that counters distinguish.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, strum::Display, EnumCount, VariantArray)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    strum::Display,
+    EnumCount,
+    VariantArray,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum FrameKind {
     Hello,
@@ -159,39 +171,73 @@ pub enum FrameError {
 /// ```
 pub fn decode(bytes: &[u8]) -> Result<Frame, FrameError> {
     at_most(bytes.len(), BYTES_MAX)?;
-    let Some((envelope, body)) = bytes.split_at_checked(ENVELOPE) else { return Err(FrameError::TooShort { length: bytes.len() }) };
+    let Some((envelope, body)) = bytes.split_at_checked(ENVELOPE) else {
+        return Err(FrameError::TooShort {
+            length: bytes.len(),
+        });
+    };
     if envelope[0] != LAYOUT {
         return Err(FrameError::Layout(envelope[0]));
     }
     let number = u16::from_le_bytes([envelope[2], envelope[3]]);
-    let Some(kind) = FrameKind::of(number) else { return Ok(Frame::Unknown { kind: number, size: body.len() }) };
+    let Some(kind) = FrameKind::of(number) else {
+        return Ok(Frame::Unknown {
+            kind: number,
+            size: body.len(),
+        });
+    };
     at_most(body.len(), kind.body_max())?;
     match kind {
-        FrameKind::Hello => Hello::decode(body).map(Frame::Hello).map_err(|error| kind.malformed(error)),
-        FrameKind::Refusal => Refusal::decode(body).map(Frame::Refusal).map_err(|error| kind.malformed(error)),
+        FrameKind::Hello => Hello::decode(body)
+            .map(Frame::Hello)
+            .map_err(|error| kind.malformed(error)),
+        FrameKind::Refusal => Refusal::decode(body)
+            .map(Frame::Refusal)
+            .map_err(|error| kind.malformed(error)),
         FrameKind::Gossip => {
-            let Some((ring, bytes)) = body.split_first() else { return Err(FrameError::TooShort { length: body.len() }) };
-            let ring = Ring::of(*ring).ok_or_else(|| kind.malformed(format_args!("there is no ring {ring}")))?;
-            Ok(Frame::Gossip { ring, bytes: Bytes::copy_from_slice(bytes) })
+            let Some((ring, bytes)) = body.split_first() else {
+                return Err(FrameError::TooShort { length: body.len() });
+            };
+            let ring = Ring::of(*ring)
+                .ok_or_else(|| kind.malformed(format_args!("there is no ring {ring}")))?;
+            Ok(Frame::Gossip {
+                ring,
+                bytes: Bytes::copy_from_slice(bytes),
+            })
         }
         FrameKind::Beat if body.len() < BEAT => Err(FrameError::TooShort { length: body.len() }),
         FrameKind::Beat => {
             let read = bincode::decode_from_slice(body, FIXED);
-            read.map(|(beat, _)| Frame::Beat(beat)).map_err(|error| kind.malformed(error))
+            read.map(|(beat, _)| Frame::Beat(beat))
+                .map_err(|error| kind.malformed(error))
         }
         // The body is ignored: later releases may add one.
         FrameKind::Leave => Ok(Frame::Leave),
-        FrameKind::Limits => LimitMessage::read(body).map(Frame::Limits).map_err(|error| kind.malformed(error)),
+        FrameKind::Limits => LimitMessage::read(body)
+            .map(Frame::Limits)
+            .map_err(|error| kind.malformed(error)),
         FrameKind::Records => {
-            let Some((root, batch)) = body.split_first_chunk::<ROOT>() else { return Err(FrameError::TooShort { length: body.len() }) };
-            Ok(Frame::Records { root: u128::from_le_bytes(*root), batch: Bytes::copy_from_slice(batch) })
+            let Some((root, batch)) = body.split_first_chunk::<ROOT>() else {
+                return Err(FrameError::TooShort { length: body.len() });
+            };
+            Ok(Frame::Records {
+                root: u128::from_le_bytes(*root),
+                batch: Bytes::copy_from_slice(batch),
+            })
         }
         FrameKind::Load => Ok(Frame::Load(Bytes::copy_from_slice(body))),
-        FrameKind::Slots => SlotItem::read_all(body).map(Frame::Slots).ok_or(FrameError::TooShort { length: body.len() }),
+        FrameKind::Slots => SlotItem::read_all(body)
+            .map(Frame::Slots)
+            .ok_or(FrameError::TooShort { length: body.len() }),
         FrameKind::Purges => Ok(Frame::Purges(Bytes::copy_from_slice(body))),
         FrameKind::Bans => Ok(Frame::Bans(Bytes::copy_from_slice(body))),
-        FrameKind::Ask => LinkAsk::decode(body).map(Frame::Ask).map_err(|error| kind.malformed(error)),
-        FrameKind::Unknown => Ok(Frame::Unknown { kind: number, size: body.len() }),
+        FrameKind::Ask => LinkAsk::decode(body)
+            .map(Frame::Ask)
+            .map_err(|error| kind.malformed(error)),
+        FrameKind::Unknown => Ok(Frame::Unknown {
+            kind: number,
+            size: body.len(),
+        }),
     }
 }
 
@@ -213,11 +259,14 @@ impl Frame {
             }
             Self::Beat(beat) => {
                 let mut body = [0; BEAT];
-                bincode::encode_into_slice(beat, &mut body, FIXED).map_err(|error| FrameKind::Beat.malformed(error))?;
+                bincode::encode_into_slice(beat, &mut body, FIXED)
+                    .map_err(|error| FrameKind::Beat.malformed(error))?;
                 into.put_slice(&body);
             }
             Self::Leave => {}
-            Self::Limits(message) => message.write(&mut into).map_err(|error| FrameKind::Limits.malformed(error))?,
+            Self::Limits(message) => message
+                .write(&mut into)
+                .map_err(|error| FrameKind::Limits.malformed(error))?,
             Self::Records { root, batch } => {
                 into.put_u128_le(*root);
                 into.put_slice(batch);
@@ -323,7 +372,10 @@ impl FrameKind {
     }
 
     fn malformed(self, why: impl fmt::Display) -> FrameError {
-        FrameError::Body { kind: self, why: why.to_string() }
+        FrameError::Body {
+            kind: self,
+            why: why.to_string(),
+        }
     }
 }
 
@@ -332,7 +384,10 @@ impl Ring {
     pub const BYTES_MAX: usize = BYTES_MAX - ENVELOPE - RING;
 
     fn of(number: u8) -> Option<Self> {
-        Self::VARIANTS.iter().copied().find(|ring| ring.number() == number)
+        Self::VARIANTS
+            .iter()
+            .copied()
+            .find(|ring| ring.number() == number)
     }
 
     fn number(self) -> u8 {
@@ -346,9 +401,14 @@ impl Ring {
 impl fmt::Display for FrameError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::TooLong { length, max } => write!(f, "{length} bytes where at most {max} are allowed"),
+            Self::TooLong { length, max } => {
+                write!(f, "{length} bytes where at most {max} are allowed")
+            }
             Self::TooShort { length } => write!(f, "{length} bytes are not a complete frame"),
-            Self::Layout(layout) => write!(f, "an envelope with layout {layout}, where only {LAYOUT} is supported"),
+            Self::Layout(layout) => write!(
+                f,
+                "an envelope with layout {layout}, where only {LAYOUT} is supported"
+            ),
             Self::Body { kind, why } => write!(f, "a malformed {kind} body: {why}"),
         }
     }
@@ -357,9 +417,15 @@ impl fmt::Display for FrameError {
 impl std::error::Error for FrameError {}
 
 /// The bincode encoding of frame bodies with a fixed layout: fixed-width little-endian integers, at most [`BEAT`] bytes in all.
-const FIXED: Configuration<LittleEndian, Fixint, Limit<BEAT>> =
-    bincode::config::standard().with_little_endian().with_fixed_int_encoding().with_limit::<BEAT>();
+const FIXED: Configuration<LittleEndian, Fixint, Limit<BEAT>> = bincode::config::standard()
+    .with_little_endian()
+    .with_fixed_int_encoding()
+    .with_limit::<BEAT>();
 
 fn at_most(length: usize, max: usize) -> Result<(), FrameError> {
-    if length > max { Err(FrameError::TooLong { length, max }) } else { Ok(()) }
+    if length > max {
+        Err(FrameError::TooLong { length, max })
+    } else {
+        Ok(())
+    }
 }

@@ -32,7 +32,8 @@ mod peer {
 }
 
 pub use peer::{
-    AskReply, AskRequest, End, EnrolReply, EnrolRequest, Group, Hello, LinkAsk, Record, Refusal, Side, Signer,
+    AskReply, AskRequest, End, EnrolReply, EnrolRequest, Group, Hello, LinkAsk, Record, Refusal,
+    Side, Signer,
     peer_client::PeerClient,
     peer_server::{Peer, PeerServer},
     refusal::Reason,

@@ -216,9 +216,17 @@ impl QuotaRow {
     /// Converts stored rows of quota usage for another node's disk. What this node stored about itself becomes usage of `member`. The sum
     /// of all other nodes is dropped, because it includes the node that gets the rows.
     pub fn for_other_node(rows: Vec<Self>, member: u64) -> Vec<Self> {
-        let kept = rows.into_iter().filter(|row| row.used.window_start & Self::OTHER_NODES_FLAG == 0);
-        let moved =
-            |Self { header, used }| Self { header, used: if used.member == Self::THIS_NODE { QuotaUsed { member, ..used } } else { used } };
+        let kept = rows
+            .into_iter()
+            .filter(|row| row.used.window_start & Self::OTHER_NODES_FLAG == 0);
+        let moved = |Self { header, used }| Self {
+            header,
+            used: if used.member == Self::THIS_NODE {
+                QuotaUsed { member, ..used }
+            } else {
+                used
+            },
+        };
         kept.map(moved).collect()
     }
 
@@ -234,17 +242,28 @@ impl QuotaRow {
     /// Decodes stored quota rows. Returns `None` for bytes that [`QuotaRow::write_all`] did not write.
     pub fn read_all(bytes: &[u8]) -> Option<Vec<Self>> {
         let (rows, rest) = bytes.as_chunks::<ROW>();
-        if rest.is_empty() { rows.iter().map(|row| get(&mut &row[..]).ok()).collect() } else { None }
+        if rest.is_empty() {
+            rows.iter().map(|row| get(&mut &row[..]).ok()).collect()
+        } else {
+            None
+        }
     }
 }
 
 type ItemEncoding = Configuration<LittleEndian, Fixint, Limit<ITEM_BYTES_MAX>>;
-const LAYOUT: ItemEncoding = bincode::config::standard().with_little_endian().with_fixed_int_encoding().with_limit::<ITEM_BYTES_MAX>();
+const LAYOUT: ItemEncoding = bincode::config::standard()
+    .with_little_endian()
+    .with_fixed_int_encoding()
+    .with_limit::<ITEM_BYTES_MAX>();
 
 impl LimitMessage {
     /// The length of the message on the wire.
     pub fn size(&self) -> usize {
-        1 + 2 + self.from.len() + self.to.len() + 8 + self.items.iter().map(|item| item.size()).sum::<usize>()
+        1 + 2
+            + self.from.len()
+            + self.to.len()
+            + 8
+            + self.items.iter().map(|item| item.size()).sum::<usize>()
     }
 
     /// Encodes the message into a buffer. Skips items with invalid numbers: a peer would reject the whole message because of one of them,
@@ -252,7 +271,9 @@ impl LimitMessage {
     pub(crate) fn write(&self, into: &mut BytesMut) -> Result<(), String> {
         into.put_u8(self.hops_left);
         for name in [&self.from, &self.to] {
-            let length = u8::try_from(name.len()).ok().filter(|length| usize::from(*length) <= NAME_MAX);
+            let length = u8::try_from(name.len())
+                .ok()
+                .filter(|length| usize::from(*length) <= NAME_MAX);
             into.put_u8(length.ok_or_else(|| format!("a name of {} bytes", name.len()))?);
             into.put_slice(name.as_bytes());
         }
@@ -268,13 +289,23 @@ impl LimitMessage {
         let hops_left = take(&mut rest, 1)?[0];
         let [from, to] = [name(&mut rest)?, name(&mut rest)?];
         let incarnation = take(&mut rest, 8)?;
-        let incarnation = u64::from_le_bytes(incarnation.try_into().map_err(|_| "eight bytes are eight bytes")?);
+        let incarnation = u64::from_le_bytes(
+            incarnation
+                .try_into()
+                .map_err(|_| "eight bytes are eight bytes")?,
+        );
         let mut items = Vec::new();
         while !rest.is_empty() {
             items.push(LimitItem::read(&mut rest)?);
         }
         items.shrink_to_fit();
-        Ok(Self { hops_left, from, to, incarnation, items })
+        Ok(Self {
+            hops_left,
+            from,
+            to,
+            incarnation,
+            items,
+        })
     }
 }
 
@@ -330,7 +361,13 @@ impl LimitItem {
             9 => ItemBody::KeyReset(get(rest)?),
             other => return Err(format!("there is no item of kind {other}")),
         };
-        if body.is_sound() { Ok(Self { header, body }) } else { Err(format!("an item of kind {kind} has numbers that are out of range")) }
+        if body.is_sound() {
+            Ok(Self { header, body })
+        } else {
+            Err(format!(
+                "an item of kind {kind} has numbers that are out of range"
+            ))
+        }
     }
 }
 
@@ -352,10 +389,15 @@ impl ItemBody {
     /// Whether the numbers of this item of a rate limit message are in the range that a correct node sends.
     fn is_sound(&self) -> bool {
         let amount = |number: f32| number.is_finite() && number >= 0.0;
-        let terms = |terms: &LimitTerms| amount(terms.rate) && terms.rate > 0.0 && terms.burst.is_finite() && terms.burst >= 1.0;
+        let terms = |terms: &LimitTerms| {
+            amount(terms.rate) && terms.rate > 0.0 && terms.burst.is_finite() && terms.burst >= 1.0
+        };
         match self {
             Self::UsageReport(agreed, report) => {
-                terms(agreed) && amount(report.demand) && amount(report.lease_rate) && report.tokens_left.is_finite()
+                terms(agreed)
+                    && amount(report.demand)
+                    && amount(report.lease_rate)
+                    && report.tokens_left.is_finite()
             }
             Self::LeaseGrant(LeaseGrant { level, lease, .. }) => {
                 level.is_finite() && amount(lease.rate) && (0.0..=1.0).contains(&lease.portion)
@@ -380,13 +422,16 @@ fn put(value: &impl Encode, into: &mut BytesMut) -> Result<(), String> {
 }
 
 fn get<T: Decode<()>>(rest: &mut &[u8]) -> Result<T, String> {
-    let (value, length) = bincode::decode_from_slice(rest, LAYOUT).map_err(|_| "the last item is incomplete")?;
+    let (value, length) =
+        bincode::decode_from_slice(rest, LAYOUT).map_err(|_| "the last item is incomplete")?;
     *rest = &rest[length..];
     Ok(value)
 }
 
 fn take<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], String> {
-    let (taken, left) = rest.split_at_checked(length).ok_or("the message is incomplete")?;
+    let (taken, left) = rest
+        .split_at_checked(length)
+        .ok_or("the message is incomplete")?;
     *rest = left;
     Ok(taken)
 }
@@ -405,28 +450,69 @@ pub(crate) mod tests {
     use super::*;
     use proptest::{collection::vec, prelude::*};
 
-    const TERMS: LimitTerms = LimitTerms { rate: 100.0, burst: 20.0 };
+    const TERMS: LimitTerms = LimitTerms {
+        rate: 100.0,
+        burst: 20.0,
+    };
 
     fn body(kind: u8, [a, b, c]: [f32; 3], [n, m]: [u32; 2], flag: bool) -> ItemBody {
-        let terms = LimitTerms { rate: a.abs() + 1.0, burst: b.abs() + 1.0 };
+        let terms = LimitTerms {
+            rate: a.abs() + 1.0,
+            burst: b.abs() + 1.0,
+        };
         match kind {
             1 => ItemBody::UsageReport(
                 terms,
-                UsageReport { admitted: n, demand: a.abs(), tokens_left: b, lease_rate: c.abs(), confirmed: m, refused: flag },
+                UsageReport {
+                    admitted: n,
+                    demand: a.abs(),
+                    tokens_left: b,
+                    lease_rate: c.abs(),
+                    confirmed: m,
+                    refused: flag,
+                },
             ),
             2 => ItemBody::LeaseGrant(LeaseGrant {
                 level: a,
                 confirmed: n,
-                lease: Lease { rate: b.abs(), portion: c.abs() % 1.0 },
+                lease: Lease {
+                    rate: b.abs(),
+                    portion: c.abs() % 1.0,
+                },
                 is_binding: flag,
             }),
             3 => ItemBody::LevelHint(a),
-            4 => ItemBody::DecisionRequest(DecisionRequest { cost: n.max(1), time_to_full_us: m.into() }),
-            5 => ItemBody::DecisionReply(DecisionReply { request_number: n, has_limit: !flag, granted: flag, time_to_full_us: m.into() }),
-            7 => ItemBody::QuotaUsed(QuotaUsed { window_start: n.into(), member: m.into(), used: u64::from(n) << 8 }),
-            8 => ItemBody::QuotaTotal(QuotaTotal { window_start: n.into(), member: m.into(), used: m.into(), others: n.into() }),
+            4 => ItemBody::DecisionRequest(DecisionRequest {
+                cost: n.max(1),
+                time_to_full_us: m.into(),
+            }),
+            5 => ItemBody::DecisionReply(DecisionReply {
+                request_number: n,
+                has_limit: !flag,
+                granted: flag,
+                time_to_full_us: m.into(),
+            }),
+            7 => ItemBody::QuotaUsed(QuotaUsed {
+                window_start: n.into(),
+                member: m.into(),
+                used: u64::from(n) << 8,
+            }),
+            8 => ItemBody::QuotaTotal(QuotaTotal {
+                window_start: n.into(),
+                member: m.into(),
+                used: m.into(),
+                others: n.into(),
+            }),
             9 => ItemBody::KeyReset(KeyReset { stamp: n.into() }),
-            _ => ItemBody::RegionReport(terms, RegionReport { admitted: f64::from(n), demand: a.abs(), level: b, age: m }),
+            _ => ItemBody::RegionReport(
+                terms,
+                RegionReport {
+                    admitted: f64::from(n),
+                    demand: a.abs(),
+                    level: b,
+                    age: m,
+                },
+            ),
         }
     }
 
@@ -439,24 +525,46 @@ pub(crate) mod tests {
     /// Pins the wire encoding of a rate limit message, which has to be the same in every release.
     #[test]
     fn an_item_has_these_bytes_in_every_release() {
-        let header = ItemHeader { key: 0x0102, check: 3, limit: 4, number: 5 };
-        let report = UsageReport { admitted: 7, demand: 1.0, tokens_left: -2.0, lease_rate: 0.0, confirmed: 6, refused: true };
+        let header = ItemHeader {
+            key: 0x0102,
+            check: 3,
+            limit: 4,
+            number: 5,
+        };
+        let report = UsageReport {
+            admitted: 7,
+            demand: 1.0,
+            tokens_left: -2.0,
+            lease_rate: 0.0,
+            confirmed: 6,
+            refused: true,
+        };
         let message = LimitMessage {
             hops_left: 2,
             from: "a".into(),
             to: "bc".into(),
             incarnation: 9,
             items: vec![
-                LimitItem { header, body: ItemBody::UsageReport(TERMS, report) },
-                LimitItem { header, body: ItemBody::LevelHint(0.5) },
+                LimitItem {
+                    header,
+                    body: ItemBody::UsageReport(TERMS, report),
+                },
+                LimitItem {
+                    header,
+                    body: ItemBody::LevelHint(0.5),
+                },
             ],
         };
-        let header = [2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0];
+        let header = [
+            2, 1, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 4, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0,
+        ];
         let expected = [
             &[2, 1, b'a', 2, b'b', b'c', 9, 0, 0, 0, 0, 0, 0, 0, 1][..],
             &header,
             &[0, 0, 0xc8, 0x42, 0, 0, 0xa0, 0x41],
-            &[7, 0, 0, 0, 0, 0, 0x80, 0x3f, 0, 0, 0, 0xc0, 0, 0, 0, 0, 6, 0, 0, 0, 1],
+            &[
+                7, 0, 0, 0, 0, 0, 0x80, 0x3f, 0, 0, 0, 0xc0, 0, 0, 0, 0, 6, 0, 0, 0, 1,
+            ],
             &[3],
             &header,
             &[0, 0, 0, 0x3f],
@@ -467,23 +575,77 @@ pub(crate) mod tests {
 
     #[test]
     fn invalid_numbers_are_neither_sent_nor_accepted() {
-        let header = ItemHeader { key: 1, check: 1, limit: 1, number: 1 };
+        let header = ItemHeader {
+            key: 1,
+            check: 1,
+            limit: 1,
+            number: 1,
+        };
         for body in [
             ItemBody::LevelHint(f32::NAN),
-            ItemBody::RegionReport(LimitTerms { rate: 0.0, ..TERMS }, RegionReport { admitted: 1.0, demand: 1.0, level: 1.0, age: 0 }),
-            ItemBody::RegionReport(TERMS, RegionReport { admitted: f64::INFINITY, demand: 1.0, level: 1.0, age: 0 }),
+            ItemBody::RegionReport(
+                LimitTerms { rate: 0.0, ..TERMS },
+                RegionReport {
+                    admitted: 1.0,
+                    demand: 1.0,
+                    level: 1.0,
+                    age: 0,
+                },
+            ),
+            ItemBody::RegionReport(
+                TERMS,
+                RegionReport {
+                    admitted: f64::INFINITY,
+                    demand: 1.0,
+                    level: 1.0,
+                    age: 0,
+                },
+            ),
             ItemBody::UsageReport(
                 TERMS,
-                UsageReport { admitted: 0, demand: -1.0, tokens_left: 0.0, lease_rate: 0.0, confirmed: 0, refused: false },
+                UsageReport {
+                    admitted: 0,
+                    demand: -1.0,
+                    tokens_left: 0.0,
+                    lease_rate: 0.0,
+                    confirmed: 0,
+                    refused: false,
+                },
             ),
-            ItemBody::LeaseGrant(LeaseGrant { level: 0.0, confirmed: 0, lease: Lease { rate: 1.0, portion: 1.5 }, is_binding: true }),
-            ItemBody::QuotaUsed(QuotaUsed { window_start: 0, member: 0, used: u64::MAX }),
-            ItemBody::QuotaTotal(QuotaTotal { window_start: 0, member: 0, used: 0, others: QUOTA_USED_MAX + 1 }),
+            ItemBody::LeaseGrant(LeaseGrant {
+                level: 0.0,
+                confirmed: 0,
+                lease: Lease {
+                    rate: 1.0,
+                    portion: 1.5,
+                },
+                is_binding: true,
+            }),
+            ItemBody::QuotaUsed(QuotaUsed {
+                window_start: 0,
+                member: 0,
+                used: u64::MAX,
+            }),
+            ItemBody::QuotaTotal(QuotaTotal {
+                window_start: 0,
+                member: 0,
+                used: 0,
+                others: QUOTA_USED_MAX + 1,
+            }),
         ] {
-            let message = LimitMessage { items: vec![LimitItem { header, body }], ..LimitMessage::default() };
-            assert_eq!(written(&message), written(&LimitMessage::default()), "{body:?}");
+            let message = LimitMessage {
+                items: vec![LimitItem { header, body }],
+                ..LimitMessage::default()
+            };
+            assert_eq!(
+                written(&message),
+                written(&LimitMessage::default()),
+                "{body:?}"
+            );
             let mut bytes = BytesMut::from(&written(&LimitMessage::default())[..]);
-            message.items[0].write(&mut bytes).expect("it can be written");
+            message.items[0]
+                .write(&mut bytes)
+                .expect("it can be written");
             assert!(LimitMessage::read(&bytes).is_err(), "{body:?}");
         }
     }
@@ -491,8 +653,17 @@ pub(crate) mod tests {
     #[test]
     fn rows_are_read_as_they_were_written() {
         let row = |key| QuotaRow {
-            header: ItemHeader { key, check: 1, limit: 2, number: 0 },
-            used: QuotaUsed { window_start: 3, member: 4, used: 5 },
+            header: ItemHeader {
+                key,
+                check: 1,
+                limit: 2,
+                number: 0,
+            },
+            used: QuotaUsed {
+                window_start: 3,
+                member: 4,
+                used: 5,
+            },
         };
         let rows = [row(1), row(2)];
         let mut bytes = QuotaRow::write_all(&rows);
@@ -504,15 +675,30 @@ pub(crate) mod tests {
 
     pub(crate) fn messages() -> impl Strategy<Value = LimitMessage> {
         let numbers = (vec(-1e9..1e9_f32, 3), any::<[u32; 2]>(), any::<bool>());
-        let item =
-            (1..=9_u8, numbers, any::<(u64, u32, u64, u32)>()).prop_map(|(kind, (floats, ints, flag), (key, check, limit, number))| {
-                LimitItem {
-                    header: ItemHeader { key, check, limit, number },
-                    body: body(kind, [floats[0], floats[1], floats[2]], ints, flag),
-                }
-            });
-        ("[a-z]{0,63}", "[a-z]{0,63}", any::<(u8, u64)>(), vec(item, 0..40))
-            .prop_map(|(from, to, (hops_left, incarnation), items)| LimitMessage { hops_left, from, to, incarnation, items })
+        let item = (1..=9_u8, numbers, any::<(u64, u32, u64, u32)>()).prop_map(
+            |(kind, (floats, ints, flag), (key, check, limit, number))| LimitItem {
+                header: ItemHeader {
+                    key,
+                    check,
+                    limit,
+                    number,
+                },
+                body: body(kind, [floats[0], floats[1], floats[2]], ints, flag),
+            },
+        );
+        (
+            "[a-z]{0,63}",
+            "[a-z]{0,63}",
+            any::<(u8, u64)>(),
+            vec(item, 0..40),
+        )
+            .prop_map(|(from, to, (hops_left, incarnation), items)| LimitMessage {
+                hops_left,
+                from,
+                to,
+                incarnation,
+                items,
+            })
     }
 
     proptest! {
@@ -520,7 +706,12 @@ pub(crate) mod tests {
         fn messages_are_read_as_written_and_have_the_announced_size(message in messages()) {
             let bytes = written(&message);
             prop_assert_eq!(bytes.len(), message.size());
-            prop_assert!(message.items.iter().all(|item| item.size() <= ITEM_BYTES_MAX));
+            prop_assert!(
+                message
+                    .items
+                    .iter()
+                    .all(|item| item.size() <= ITEM_BYTES_MAX)
+            );
             prop_assert_eq!(LimitMessage::read(&bytes), Ok(message));
         }
 

@@ -19,7 +19,8 @@ pub const CLASSES: usize = 4;
 pub const ROUTES_MAX: usize = 256;
 
 /// The bincode encoding of load messages. Its limit also bounds the memory of a decoded message, whose lists take three times their bytes.
-const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> = bincode::config::legacy().with_limit();
+const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> =
+    bincode::config::legacy().with_limit();
 
 /// The encoded size of an empty load message, and of a load report or decision without the items of its lists, in bytes.
 const OVERHEAD: usize = 64;
@@ -113,12 +114,25 @@ impl LoadMessage {
     /// Encodes the load reports or decisions as the bodies of as many frames as are needed; none for an empty list.
     pub fn encode(self) -> Vec<Bytes> {
         let messages: Vec<_> = match self {
-            Self::Reports(reports) => batches(reports, |it| 6 * it.arrivals.len() + 20 * it.routes.len()).map(Self::Reports).collect(),
+            Self::Reports(reports) => {
+                batches(reports, |it| 6 * it.arrivals.len() + 20 * it.routes.len())
+                    .map(Self::Reports)
+                    .collect()
+            }
             Self::Decisions(decisions) => {
-                batches(decisions, |it| 12 * it.bases.len() + 2 * COHORTS + OVERHEAD).map(Self::Decisions).collect()
+                batches(decisions, |it| 12 * it.bases.len() + 2 * COHORTS + OVERHEAD)
+                    .map(Self::Decisions)
+                    .collect()
             }
         };
-        messages.iter().map(|message| bincode::encode_to_vec(message, FIXED).expect("a vector takes everything").into()).collect()
+        messages
+            .iter()
+            .map(|message| {
+                bincode::encode_to_vec(message, FIXED)
+                    .expect("a vector takes everything")
+                    .into()
+            })
+            .collect()
     }
 }
 
@@ -139,20 +153,35 @@ fn batches<T>(items: Vec<T>, size: impl Fn(&T) -> usize) -> impl Iterator<Item =
 impl LoadReport {
     fn is_valid(&self) -> bool {
         let cells = CLASSES * COHORTS;
-        self.routes.len() <= ROUTES_MAX && self.arrivals.len() <= cells && self.arrivals.iter().all(|(cell, _)| usize::from(*cell) < cells)
+        self.routes.len() <= ROUTES_MAX
+            && self.arrivals.len() <= cells
+            && self
+                .arrivals
+                .iter()
+                .all(|(cell, _)| usize::from(*cell) < cells)
     }
 }
 
 impl LoadDecision {
     fn is_valid(&self) -> bool {
-        let are_amounts = |numbers: &[f32]| numbers.iter().all(|number| number.is_finite() && *number >= 0.0);
+        let are_amounts = |numbers: &[f32]| {
+            numbers
+                .iter()
+                .all(|number| number.is_finite() && *number >= 0.0)
+        };
         let is_limit = |limit: &LoadLimit| {
             are_amounts(&[limit.capacity, limit.in_flight, limit.refused])
                 && usize::from(limit.class) < CLASSES
                 && limit.passing.len() == COHORTS
         };
-        are_amounts(&[self.rate, self.usual_rate, self.in_flight, self.standing, self.latency, self.usual_latency])
-            && self.nodes > 0
+        are_amounts(&[
+            self.rate,
+            self.usual_rate,
+            self.in_flight,
+            self.standing,
+            self.latency,
+            self.usual_latency,
+        ]) && self.nodes > 0
             && self.bases.len() <= ROUTES_MAX
             && self.limit.iter().all(is_limit)
     }
@@ -164,24 +193,49 @@ mod tests {
     use proptest::prelude::*;
 
     fn decision() -> LoadDecision {
-        let limit = LoadLimit { passing: vec![7; COHORTS], ..LoadLimit::default() };
-        LoadDecision { nodes: 1, bases: vec![(1, 2); ROUTES_MAX], limit: Some(limit), ..LoadDecision::default() }
+        let limit = LoadLimit {
+            passing: vec![7; COHORTS],
+            ..LoadLimit::default()
+        };
+        LoadDecision {
+            nodes: 1,
+            bases: vec![(1, 2); ROUTES_MAX],
+            limit: Some(limit),
+            ..LoadDecision::default()
+        }
     }
 
     #[test]
     fn many_services_arrive_whole_in_frames_that_fit() {
-        let routes = vec![RouteTimes { route: 1, count: 2, micros: 3 }; ROUTES_MAX];
-        let full = LoadReport { arrivals: vec![(0, 1); CLASSES * COHORTS], routes, ..LoadReport::default() };
-        let reports = |report: &LoadReport, count| (LoadMessage::Reports(vec![report.clone(); count]), count);
-        for (message, count) in
-            [reports(&full, 50), reports(&LoadReport::default(), 5_000), (LoadMessage::Decisions(vec![decision(); 90]), 90)]
-        {
+        let routes = vec![
+            RouteTimes {
+                route: 1,
+                count: 2,
+                micros: 3
+            };
+            ROUTES_MAX
+        ];
+        let full = LoadReport {
+            arrivals: vec![(0, 1); CLASSES * COHORTS],
+            routes,
+            ..LoadReport::default()
+        };
+        let reports =
+            |report: &LoadReport, count| (LoadMessage::Reports(vec![report.clone(); count]), count);
+        for (message, count) in [
+            reports(&full, 50),
+            reports(&LoadReport::default(), 5_000),
+            (LoadMessage::Decisions(vec![decision(); 90]), 90),
+        ] {
             let frames = message.encode();
             assert!(frames.iter().all(|frame| frame.len() <= BYTES_MAX));
-            let items = frames.iter().map(|frame| match LoadMessage::decode(frame).expect("a message") {
-                LoadMessage::Reports(reports) => reports.len(),
-                LoadMessage::Decisions(decisions) => decisions.len(),
-            });
+            let items =
+                frames.iter().map(
+                    |frame| match LoadMessage::decode(frame).expect("a message") {
+                        LoadMessage::Reports(reports) => reports.len(),
+                        LoadMessage::Decisions(decisions) => decisions.len(),
+                    },
+                );
             assert_eq!(items.sum::<usize>(), count);
         }
     }
@@ -189,10 +243,22 @@ mod tests {
     #[test]
     fn numbers_out_of_range_are_refused() {
         for wrong in [
-            LoadMessage::Decisions(vec![LoadDecision { rate: f32::NAN, ..decision() }]),
-            LoadMessage::Decisions(vec![LoadDecision { nodes: 0, ..decision() }]),
-            LoadMessage::Decisions(vec![LoadDecision { limit: Some(LoadLimit::default()), ..decision() }]),
-            LoadMessage::Reports(vec![LoadReport { arrivals: vec![(512, 1)], ..LoadReport::default() }]),
+            LoadMessage::Decisions(vec![LoadDecision {
+                rate: f32::NAN,
+                ..decision()
+            }]),
+            LoadMessage::Decisions(vec![LoadDecision {
+                nodes: 0,
+                ..decision()
+            }]),
+            LoadMessage::Decisions(vec![LoadDecision {
+                limit: Some(LoadLimit::default()),
+                ..decision()
+            }]),
+            LoadMessage::Reports(vec![LoadReport {
+                arrivals: vec![(512, 1)],
+                ..LoadReport::default()
+            }]),
         ] {
             assert_eq!(LoadMessage::decode(&wrong.encode()[0]), None);
         }
@@ -200,7 +266,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_damaged_message_is_refused_or_valid(at in 0..200usize, byte: u8, length in 0..4_000usize) {
+        fn a_damaged_message_is_refused_or_valid(
+            at in 0..200usize,
+            byte: u8,
+            length in 0..4_000usize,
+        ) {
             let mut bytes = LoadMessage::Decisions(vec![decision()]).encode()[0].to_vec();
             bytes[at] = byte;
             bytes.truncate(length);

@@ -15,7 +15,8 @@ pub const LOGS_MAX: usize = 4096;
 pub const PURGES_MAX: usize = 4096;
 pub const BATCH_COST: usize = 4;
 
-const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> = bincode::config::legacy().with_limit();
+const FIXED: Configuration<LittleEndian, Fixint, Limit<{ 4 * BYTES_MAX }>> =
+    bincode::config::legacy().with_limit();
 
 /// One cache purge: the hash of the purged tag. Its lowest bit says whether the purge is soft.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, bincode::Encode, bincode::Decode)]
@@ -58,11 +59,15 @@ impl Purge {
 
 impl PurgeMessage {
     pub fn encode(&self) -> Bytes {
-        bincode::encode_to_vec(self, FIXED).expect("memory can be written").into()
+        bincode::encode_to_vec(self, FIXED)
+            .expect("memory can be written")
+            .into()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        bincode::decode_from_slice(bytes, FIXED).ok().map(|(message, _)| message)
+        bincode::decode_from_slice(bytes, FIXED)
+            .ok()
+            .map(|(message, _)| message)
     }
 }
 
@@ -72,7 +77,13 @@ mod tests {
 
     #[test]
     fn the_largest_messages_fit_into_a_frame() {
-        let batch = |count| PurgeBatch { log: 1, first: 2, is_oldest: true, idle: 3, purges: vec![Purge::new(9, true); count] };
+        let batch = |count| PurgeBatch {
+            log: 1,
+            first: 2,
+            is_oldest: true,
+            idle: 3,
+            purges: vec![Purge::new(9, true); count],
+        };
         for message in [
             PurgeMessage::Positions(vec![(1, 2); LOGS_MAX]),
             PurgeMessage::Batches(vec![batch(PURGES_MAX - BATCH_COST)]),
@@ -86,6 +97,9 @@ mod tests {
 
     #[test]
     fn a_list_that_is_longer_than_its_message_is_refused() {
-        assert_eq!(PurgeMessage::decode(&[0, 0, 0, 0, 255, 255, 255, 255, 0, 0, 0, 0]), None);
+        assert_eq!(
+            PurgeMessage::decode(&[0, 0, 0, 0, 255, 255, 255, 255, 0, 0, 0, 0]),
+            None
+        );
     }
 }

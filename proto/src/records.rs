@@ -46,11 +46,15 @@ pub fn read_batch(batch: &[u8]) -> impl Iterator<Item = Result<Record, Malformed
     let mut rest = Some(batch);
     std::iter::from_fn(move || {
         let bytes = rest.take().filter(|bytes| !bytes.is_empty())?;
-        let parts = bytes.split_first_chunk::<LENGTH>().and_then(|(length, behind)| {
-            let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
-            behind.split_at_checked(length)
-        });
-        let Some((record, behind)) = parts else { return Some(Err(MalformedRecord)) };
+        let parts = bytes
+            .split_first_chunk::<LENGTH>()
+            .and_then(|(length, behind)| {
+                let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
+                behind.split_at_checked(length)
+            });
+        let Some((record, behind)) = parts else {
+            return Some(Err(MalformedRecord));
+        };
         rest = Some(behind);
         Some(read(record))
     })
@@ -63,31 +67,65 @@ mod tests {
     use proptest::prelude::*;
 
     fn record(id: u8, groups: usize) -> Record {
-        let group = |number| Group { number, stamp: 7, content: Bytes::from_static(b"{}"), ..Group::default() };
-        Record { id: vec![id; 16].into(), kind: 1, groups: (0..groups as u32).map(group).collect(), end: None }
+        let group = |number| Group {
+            number,
+            stamp: 7,
+            content: Bytes::from_static(b"{}"),
+            ..Group::default()
+        };
+        Record {
+            id: vec![id; 16].into(),
+            kind: 1,
+            groups: (0..groups as u32).map(group).collect(),
+            end: None,
+        }
     }
 
     #[test]
     fn a_batch_is_read_as_it_was_written() {
         let records = [record(1, 0), record(2, 3), record(3, GROUPS_MAX)];
-        let written: Vec<Bytes> = records.iter().map(|record| record.encode_to_vec().into()).collect();
+        let written: Vec<Bytes> = records
+            .iter()
+            .map(|record| record.encode_to_vec().into())
+            .collect();
         let batch = write_batch(&written);
-        assert_eq!(batch.len(), written.iter().map(|record| size_in_batch(record)).sum::<usize>());
-        assert_eq!(read_batch(&batch).collect::<Result<Vec<_>, _>>(), Ok(records.to_vec()));
+        assert_eq!(
+            batch.len(),
+            written
+                .iter()
+                .map(|record| size_in_batch(record))
+                .sum::<usize>()
+        );
+        assert_eq!(
+            read_batch(&batch).collect::<Result<Vec<_>, _>>(),
+            Ok(records.to_vec())
+        );
         let cut: Vec<_> = read_batch(&batch[..batch.len() - 1]).collect();
-        assert_eq!(cut, [Ok(records[0].clone()), Ok(records[1].clone()), Err(MalformedRecord)]);
+        assert_eq!(
+            cut,
+            [
+                Ok(records[0].clone()),
+                Ok(records[1].clone()),
+                Err(MalformedRecord)
+            ]
+        );
         assert_eq!(read_batch(&[]).count(), 0);
     }
 
     #[test]
     fn a_record_has_no_more_groups_than_it_may() {
-        assert_eq!(read(&record(1, GROUPS_MAX + 1).encode_to_vec()), Err(MalformedRecord));
+        assert_eq!(
+            read(&record(1, GROUPS_MAX + 1).encode_to_vec()),
+            Err(MalformedRecord)
+        );
         assert_eq!(read(&vec![0x7a; BYTES_MAX + 1]), Err(MalformedRecord));
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_to_their_end(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn any_bytes_are_read_to_their_end(
+            bytes in proptest::collection::vec(any::<u8>(), 0..300),
+        ) {
             prop_assert!(read_batch(&bytes).count() <= bytes.len());
         }
     }

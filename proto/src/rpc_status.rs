@@ -62,7 +62,10 @@ pub struct CallRejection<'a> {
 impl CallRejection<'_> {
     /// The encoded `google.rpc.Status`.
     pub fn encode(&self) -> Vec<u8> {
-        let any = |name: &str, value: Vec<u8>| Any { type_url: format!("type.googleapis.com/google.rpc.{name}"), value };
+        let any = |name: &str, value: Vec<u8>| Any {
+            type_url: format!("type.googleapis.com/google.rpc.{name}"),
+            value,
+        };
         let info = ErrorInfo {
             reason: self.code.to_string(),
             domain: "shoal".to_string(),
@@ -70,17 +73,39 @@ impl CallRejection<'_> {
         };
         let mut details = vec![any("ErrorInfo", info.encode_to_vec())];
         if let Some(wait) = self.retry_after {
-            let delay = Delay { seconds: i64::try_from(wait.as_secs()).unwrap_or(i64::MAX), nanos: wait.subsec_nanos() as i32 };
-            details.push(any("RetryInfo", RetryInfo { retry_delay: Some(delay) }.encode_to_vec()));
+            let delay = Delay {
+                seconds: i64::try_from(wait.as_secs()).unwrap_or(i64::MAX),
+                nanos: wait.subsec_nanos() as i32,
+            };
+            details.push(any(
+                "RetryInfo",
+                RetryInfo {
+                    retry_delay: Some(delay),
+                }
+                .encode_to_vec(),
+            ));
         }
-        Status { code: i32::from(self.status), message: self.message.to_string(), details }.encode_to_vec()
+        Status {
+            code: i32::from(self.status),
+            message: self.message.to_string(),
+            details,
+        }
+        .encode_to_vec()
     }
 }
 
 /// The wait that the `RetryInfo` of an encoded `google.rpc.Status` asks for; zero if it names none. `None` without a `RetryInfo`.
 pub fn retry_delay(status: &[u8]) -> Option<Duration> {
     let details = Status::decode(status).ok()?.details;
-    let info = details.iter().find(|detail| detail.type_url.rsplit('/').next() == Some("google.rpc.RetryInfo"))?;
-    let Delay { seconds, nanos } = RetryInfo::decode(&*info.value).ok()?.retry_delay.unwrap_or_default();
-    Some(Duration::from_secs(seconds.try_into().unwrap_or(0)) + Duration::from_nanos(nanos.try_into().unwrap_or(0)))
+    let info = details
+        .iter()
+        .find(|detail| detail.type_url.rsplit('/').next() == Some("google.rpc.RetryInfo"))?;
+    let Delay { seconds, nanos } = RetryInfo::decode(&*info.value)
+        .ok()?
+        .retry_delay
+        .unwrap_or_default();
+    Some(
+        Duration::from_secs(seconds.try_into().unwrap_or(0))
+            + Duration::from_nanos(nanos.try_into().unwrap_or(0)),
+    )
 }

@@ -74,7 +74,11 @@ pub struct SlotGrant {
 
 impl Default for SlotGrant {
     fn default() -> Self {
-        Self { share: UNRESTRICTED, number: 0, is_divided: false }
+        Self {
+            share: UNRESTRICTED,
+            number: 0,
+            is_divided: false,
+        }
     }
 }
 
@@ -83,13 +87,40 @@ impl SlotItem {
         let (kind, report) = match self.body {
             SlotBody::Presence => (1, SlotReport::default()),
             SlotBody::Report(report) => (2, report),
-            SlotBody::Grant(grant) => (3, SlotReport { grant, ..SlotReport::default() }),
+            SlotBody::Grant(grant) => (
+                3,
+                SlotReport {
+                    grant,
+                    ..SlotReport::default()
+                },
+            ),
         };
-        let SlotReport { limit, held, lasting, wanted, admitted, refused, grant } = report;
-        [self.from, self.to, self.key.0].into_iter().for_each(|number| into.put_u64_le(number));
+        let SlotReport {
+            limit,
+            held,
+            lasting,
+            wanted,
+            admitted,
+            refused,
+            grant,
+        } = report;
+        [self.from, self.to, self.key.0]
+            .into_iter()
+            .for_each(|number| into.put_u64_le(number));
         into.put_u32_le(self.key.1);
         into.put_slice(&[kind, self.hops_left, grant.is_divided.into(), 0]);
-        [grant.share, grant.number, limit, held, lasting, wanted, admitted, refused].into_iter().for_each(|number| into.put_u32_le(number));
+        [
+            grant.share,
+            grant.number,
+            limit,
+            held,
+            lasting,
+            wanted,
+            admitted,
+            refused,
+        ]
+        .into_iter()
+        .for_each(|number| into.put_u32_le(number));
     }
 
     /// Decodes the items about concurrency limits in a frame. Returns `None` if the last item is incomplete.
@@ -102,17 +133,48 @@ impl SlotItem {
 
     fn read(bytes: &[u8; ITEM_BYTES]) -> Option<Self> {
         let mut rest = &bytes[..];
-        let (from, to, key) = (rest.get_u64_le(), rest.get_u64_le(), (rest.get_u64_le(), rest.get_u32_le()));
+        let (from, to, key) = (
+            rest.get_u64_le(),
+            rest.get_u64_le(),
+            (rest.get_u64_le(), rest.get_u32_le()),
+        );
         let [kind, hops_left, is_divided, _] = rest.get_u32_le().to_le_bytes();
-        let [share, number, limit, held, lasting, wanted, admitted, refused] = std::array::from_fn(|_| rest.get_u32_le());
-        let grant = SlotGrant { share, number, is_divided: is_divided != 0 };
+        let [
+            share,
+            number,
+            limit,
+            held,
+            lasting,
+            wanted,
+            admitted,
+            refused,
+        ] = std::array::from_fn(|_| rest.get_u32_le());
+        let grant = SlotGrant {
+            share,
+            number,
+            is_divided: is_divided != 0,
+        };
         let body = match kind {
             1 => SlotBody::Presence,
-            2 => SlotBody::Report(SlotReport { limit, held, lasting, wanted, admitted, refused, grant }),
+            2 => SlotBody::Report(SlotReport {
+                limit,
+                held,
+                lasting,
+                wanted,
+                admitted,
+                refused,
+                grant,
+            }),
             3 => SlotBody::Grant(grant),
             _ => return None,
         };
-        Some(Self { from, to, hops_left, key, body })
+        Some(Self {
+            from,
+            to,
+            hops_left,
+            key,
+            body,
+        })
     }
 }
 
@@ -120,11 +182,32 @@ impl SlotItem {
 mod tests {
     use super::*;
 
-    const GRANT: SlotGrant = SlotGrant { share: 6, number: 7, is_divided: true };
-    const REPORT: SlotReport = SlotReport { limit: 8, held: 9, lasting: 10, wanted: 11, admitted: 12, refused: 13, grant: GRANT };
+    const GRANT: SlotGrant = SlotGrant {
+        share: 6,
+        number: 7,
+        is_divided: true,
+    };
+    const REPORT: SlotReport = SlotReport {
+        limit: 8,
+        held: 9,
+        lasting: 10,
+        wanted: 11,
+        admitted: 12,
+        refused: 13,
+        grant: GRANT,
+    };
 
     fn written(bodies: &[SlotBody]) -> (Vec<SlotItem>, BytesMut) {
-        let items: Vec<_> = bodies.iter().map(|body| SlotItem { from: 1, to: 2, hops_left: 5, key: (3, 4), body: *body }).collect();
+        let items: Vec<_> = bodies
+            .iter()
+            .map(|body| SlotItem {
+                from: 1,
+                to: 2,
+                hops_left: 5,
+                key: (3, 4),
+                body: *body,
+            })
+            .collect();
         let mut bytes = BytesMut::new();
         items.iter().for_each(|item| item.write(&mut bytes));
         (items, bytes)
@@ -132,13 +215,22 @@ mod tests {
 
     #[test]
     fn a_report_has_these_bytes_in_every_release() {
-        let words = [1_u32, 0, 2, 0, 3, 0, 4, 0x01_05_02, 6, 7, 8, 9, 10, 11, 12, 13];
-        assert_eq!(written(&[SlotBody::Report(REPORT)]).1[..], words.map(u32::to_le_bytes).concat());
+        let words = [
+            1_u32, 0, 2, 0, 3, 0, 4, 0x01_05_02, 6, 7, 8, 9, 10, 11, 12, 13,
+        ];
+        assert_eq!(
+            written(&[SlotBody::Report(REPORT)]).1[..],
+            words.map(u32::to_le_bytes).concat()
+        );
     }
 
     #[test]
     fn items_are_read_as_written_and_unknown_kinds_are_skipped() {
-        let (items, mut bytes) = written(&[SlotBody::Presence, SlotBody::Report(REPORT), SlotBody::Grant(GRANT)]);
+        let (items, mut bytes) = written(&[
+            SlotBody::Presence,
+            SlotBody::Report(REPORT),
+            SlotBody::Grant(GRANT),
+        ]);
         assert_eq!(SlotItem::read_all(&bytes).as_ref(), Some(&items));
         assert_eq!(SlotItem::read_all(&bytes[1..]), None);
         bytes[28] = 99;

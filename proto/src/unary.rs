@@ -19,7 +19,8 @@ pub fn encode(message: &impl Message) -> Bytes {
 pub fn decode<M: Message + Default>(body: Bytes) -> Option<M> {
     let (prefix, message) = body.split_first_chunk::<PREFIX>()?;
     let [compressed, length @ ..] = *prefix;
-    let is_whole = usize::try_from(u32::from_be_bytes(length)).is_ok_and(|length| length == message.len());
+    let is_whole =
+        usize::try_from(u32::from_be_bytes(length)).is_ok_and(|length| length == message.len());
     if compressed != 0 || !is_whole {
         return None;
     }

@@ -10,7 +10,11 @@ use turmoil::Sim;
 /// Removes the items with these indexes.
 pub(crate) fn remove_indexes<T>(all: &mut Vec<T>, without: &[usize]) {
     let mut number = 0..;
-    all.retain(|_| number.next().is_none_or(|number| !without.contains(&number)));
+    all.retain(|_| {
+        number
+            .next()
+            .is_none_or(|number| !without.contains(&number))
+    });
 }
 
 /// Faults of links, ordered by when they begin.
@@ -66,7 +70,14 @@ impl LinkFaults {
             }
             for _ in 0..rng.between(1..=2) {
                 let begins = rng.millis(200..=last);
-                faults.push(LinkFault { kind, from, to, begins, ends: begins + rng.millis(20..=600), state: LinkFaultState::Ahead });
+                faults.push(LinkFault {
+                    kind,
+                    from,
+                    to,
+                    begins,
+                    ends: begins + rng.millis(20..=600),
+                    state: LinkFaultState::Ahead,
+                });
             }
         }
         // turmoil has one state for each direction of a link, so overlapping faults would end each other.
@@ -118,25 +129,36 @@ impl LinkFaults {
 
     /// The end of the last fault.
     pub(crate) fn end(&self) -> Duration {
-        self.0.iter().map(|fault| fault.ends).max().unwrap_or_default()
+        self.0
+            .iter()
+            .map(|fault| fault.ends)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Whether a fault may have delayed the service's answers between `from` and `to`. A connection that lost bytes
     /// stays silent, so a cut counts for the rest of the run.
     pub(crate) fn may_delay_service(&self, from: Duration, to: Duration) -> bool {
-        let mut service_faults = self.0.iter().filter(|fault| fault.from != "caller" && fault.begins <= to);
+        let mut service_faults = self
+            .0
+            .iter()
+            .filter(|fault| fault.from != "caller" && fault.begins <= to);
         service_faults.any(|fault| fault.kind != LinkFaultKind::Stall || fault.ends >= from)
     }
 
     /// Whether bytes between the node and the service may have been lost between `from` and `to`.
     pub(crate) fn may_lose_bytes(&self, from: Duration, to: Duration) -> bool {
-        self.0.iter().any(|fault| fault.kind != LinkFaultKind::Stall && fault.begins <= to && fault.ends >= from)
+        self.0.iter().any(|fault| {
+            fault.kind != LinkFaultKind::Stall && fault.begins <= to && fault.ends >= from
+        })
     }
 
     /// For how long the link to the caller stalls between `from` and `to`.
     pub(crate) fn caller_stall_time(&self, from: Duration, to: Duration) -> Duration {
         let caller_faults = self.0.iter().filter(|fault| fault.from == "caller");
-        caller_faults.map(|fault| fault.ends.min(to).saturating_sub(fault.begins.max(from))).sum()
+        caller_faults
+            .map(|fault| fault.ends.min(to).saturating_sub(fault.begins.max(from)))
+            .sum()
     }
 }
 

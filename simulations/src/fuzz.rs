@@ -69,14 +69,24 @@ pub(crate) struct FuzzOptions {
 /// Fuzzes the chosen targets. Fails if any check was broken.
 pub(crate) fn fuzz(options: &FuzzOptions) -> Result<(), SimError> {
     shim::prove().map_err(SimError::Shim)?;
-    let chosen: Vec<&'static FuzzTarget> = targets::ALL.iter().filter(|target| options.target.is_none_or(|name| name.is(target))).collect();
+    let chosen: Vec<&'static FuzzTarget> = targets::ALL
+        .iter()
+        .filter(|target| options.target.is_none_or(|name| name.is(target)))
+        .collect();
     let mut broken = Vec::new();
     for target in chosen {
         if !fuzz_target(target, options)? {
             broken.push(target.name);
         }
     }
-    if broken.is_empty() { Ok(()) } else { Err(SimError::Broken(format!("something was found in {}", broken.join(", ")))) }
+    if broken.is_empty() {
+        Ok(())
+    } else {
+        Err(SimError::Broken(format!(
+            "something was found in {}",
+            broken.join(", ")
+        )))
+    }
 }
 
 /// Reads one input and prints the result. The input is hexadecimal digits, or `-` for standard input.
@@ -87,7 +97,9 @@ pub(crate) fn read_one(name: TargetName, hex: &str) -> Result<(), SimError> {
         digits.clear();
         io::stdin().read_to_string(&mut digits)?;
     }
-    let input = hex::decode(digits.trim()).map_err(|_| SimError::Broken("the input must be pairs of hexadecimal digits".to_owned()))?;
+    let input = hex::decode(digits.trim()).map_err(|_| {
+        SimError::Broken("the input must be pairs of hexadecimal digits".to_owned())
+    })?;
     let target = name.target();
     let verdict = run_on_new_thread(0, move || {
         catch_panic_messages();
@@ -95,7 +107,13 @@ pub(crate) fn read_one(name: TargetName, hex: &str) -> Result<(), SimError> {
     });
     let mut out = io::stdout().lock();
     match verdict {
-        Ok(accepted) => writeln!(out, "{}: {}", target.name, if accepted { "taken" } else { "refused" }).map_err(SimError::Io),
+        Ok(accepted) => writeln!(
+            out,
+            "{}: {}",
+            target.name,
+            if accepted { "taken" } else { "refused" }
+        )
+        .map_err(SimError::Io),
         Err(why) => Err(SimError::Broken(format!("{}: {why}", target.name))),
     }
 }
@@ -117,7 +135,9 @@ struct FuzzStatistics {
 /// Fuzzes one target. Returns whether all checks held.
 fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<bool, SimError> {
     let (stop_watcher, stopped) = mpsc::channel();
-    let watcher = thread::Builder::new().name("watch".to_owned()).spawn(move || watch(&stopped))?;
+    let watcher = thread::Builder::new()
+        .name("watch".to_owned())
+        .spawn(move || watch(&stopped))?;
     let seed = options.seed;
     let runs = options.runs;
     let limit = Duration::from_secs(options.seconds);
@@ -130,11 +150,25 @@ fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<boo
     let _ = watcher.join();
 
     let mut out = io::stdout().lock();
-    let FuzzStatistics { lasted, inputs, accepted, corpus, blocks_reached, slowest, most, found } = statistics;
-    let seen = if blocks_reached > 0 { format!(", {blocks_reached} places") } else { String::new() };
+    let FuzzStatistics {
+        lasted,
+        inputs,
+        accepted,
+        corpus,
+        blocks_reached,
+        slowest,
+        most,
+        found,
+    } = statistics;
+    let seen = if blocks_reached > 0 {
+        format!(", {blocks_reached} places")
+    } else {
+        String::new()
+    };
     writeln!(
         out,
-        "{:<14} {inputs:>9} inputs in {:>6.1} s, {accepted:>9} taken, {corpus:>4} kept{seen}; slowest {:.1} ms, most held {} KiB",
+        "{:<14} {inputs:>9} inputs in {:>6.1} s, {accepted:>9} taken, {corpus:>4} kept{seen}; \
+         slowest {:.1} ms, most held {} KiB",
         target.name,
         lasted.as_secs_f64(),
         slowest.as_secs_f64() * 1e3,
@@ -149,7 +183,12 @@ fn fuzz_target(target: &'static FuzzTarget, options: &FuzzOptions) -> Result<boo
     }
 }
 
-fn run(target: &'static FuzzTarget, seed: u64, runs: Option<u64>, limit: Duration) -> FuzzStatistics {
+fn run(
+    target: &'static FuzzTarget,
+    seed: u64,
+    runs: Option<u64>,
+    limit: Duration,
+) -> FuzzStatistics {
     let begun = shim::spent();
     let mut rng = SeededRng::of(seed, target.name);
     let mut target_run = TargetRun::new(target);
@@ -175,30 +214,58 @@ fn run(target: &'static FuzzTarget, seed: u64, runs: Option<u64>, limit: Duratio
         }
         // The inputs that were kept last have been mutated least.
         let newest = rng.one_in(3);
-        let from = if newest { corpus.len().saturating_sub(16) } else { 0 };
+        let from = if newest {
+            corpus.len().saturating_sub(16)
+        } else {
+            0
+        };
         let at = rng.between(from as u64..=corpus.len() as u64 - 1) as usize;
-        let FuzzTarget { structure, dictionary, .. } = *target;
+        let FuzzTarget {
+            structure,
+            dictionary,
+            ..
+        } = *target;
         // Long inputs are slow, and short ones reach most of the same code.
-        let length_max = if rng.one_in(32) { target.length_max } else { target.length_max.min(SHORT_LENGTH) };
-        let input = Mutator { rng: &mut rng, structure, dictionary, length_max, others: &corpus }.of(&corpus[at]);
+        let length_max = if rng.one_in(32) {
+            target.length_max
+        } else {
+            target.length_max.min(SHORT_LENGTH)
+        };
+        let input = Mutator {
+            rng: &mut rng,
+            structure,
+            dictionary,
+            length_max,
+            others: &corpus,
+        }
+        .of(&corpus[at]);
         let verdict = statistics.count(&mut target_run, &input);
         match verdict {
             Ok(accepted) => {
                 // Without coverage data, small accepted inputs are the best starting points.
                 let without_coverage = map.blocks_reached() == 0 && accepted && rng.one_in(64);
-                if (map.grows() || without_coverage) && (input.len() <= SHORT_LENGTH || rng.one_in(16)) {
+                if (map.grows() || without_coverage)
+                    && (input.len() <= SHORT_LENGTH || rng.one_in(16))
+                {
                     if corpus.len() < CORPUS_MAX {
                         corpus.push(input);
                     } else {
-                        let at = rng.between(target_run.reader.seeds.len() as u64..=corpus.len() as u64 - 1) as usize;
+                        let at = rng
+                            .between(target_run.reader.seeds.len() as u64..=corpus.len() as u64 - 1)
+                            as usize;
                         corpus[at] = input;
                     }
                 }
             }
             Err(why) => {
                 let until = shim::spent() + REDUCTION_TIME_MAX;
-                statistics.found =
-                    Some(smallest::of(input, why, |input| if shim::spent() < until { target_run.read(input).err() } else { None }));
+                statistics.found = Some(smallest::of(input, why, |input| {
+                    if shim::spent() < until {
+                        target_run.read(input).err()
+                    } else {
+                        None
+                    }
+                }));
                 break;
             }
         }
@@ -218,7 +285,12 @@ struct TargetRun {
 impl TargetRun {
     fn new(target: &'static FuzzTarget) -> Self {
         current().target = Some(target);
-        Self { target, reader: (target.open)(), took: Duration::ZERO, held: 0 }
+        Self {
+            target,
+            reader: (target.open)(),
+            took: Duration::ZERO,
+            held: 0,
+        }
     }
 
     /// Whether the target accepted the input. An error names the broken check.
@@ -258,7 +330,10 @@ impl TargetRun {
         let accepted = verdict.unwrap_or_else(|_| Err("it unwinds".to_owned()))?;
         let holds_max = MEMORY_FACTOR * input.len() + MEMORY_EXTRA + self.target.extra_memory;
         if self.held > holds_max {
-            return Err(format!("it holds {} bytes where {holds_max} are allowed", self.held));
+            return Err(format!(
+                "it holds {} bytes where {holds_max} are allowed",
+                self.held
+            ));
         }
         Ok(accepted)
     }
@@ -276,7 +351,10 @@ impl FuzzStatistics {
 }
 
 /// Ends the process if one input never ends. Time in which the whole process was stopped does not count.
-#[expect(clippy::disallowed_methods, reason = "the watcher needs real time to notice an endless input")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the watcher needs real time to notice an endless input"
+)]
 fn watch(stop_watcher: &mpsc::Receiver<()>) {
     const TICK: Duration = Duration::from_millis(20);
     let mut last = 0;
@@ -285,7 +363,11 @@ fn watch(stop_watcher: &mpsc::Receiver<()>) {
     while stop_watcher.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
         let now = Instant::now();
         let number = current().number;
-        stuck = if number == last { stuck + (now - looked).min(50 * TICK) } else { Duration::ZERO };
+        stuck = if number == last {
+            stuck + (now - looked).min(50 * TICK)
+        } else {
+            Duration::ZERO
+        };
         (last, looked) = (number, now);
         if stuck > ENDLESS_AFTER {
             abort_with_finding("it does not end");
@@ -301,7 +383,11 @@ struct CurrentInput {
     number: u64,
 }
 
-static CURRENT: Mutex<CurrentInput> = Mutex::new(CurrentInput { target: None, input: Vec::new(), number: 0 });
+static CURRENT: Mutex<CurrentInput> = Mutex::new(CurrentInput {
+    target: None,
+    input: Vec::new(),
+    number: 0,
+});
 
 thread_local! {
     static IS_READING: Cell<bool> = const { Cell::new(false) };
@@ -322,8 +408,12 @@ fn catch_panic_messages() {
         }
         let place = info.location().map(ToString::to_string).unwrap_or_default();
         let text = info.payload().downcast_ref::<&str>().copied();
-        let what = text.or_else(|| info.payload().downcast_ref::<String>().map(String::as_str)).unwrap_or("something that is not text");
-        let first = PANIC_MESSAGE.take().unwrap_or_else(|| format!("it panics at {place}: {what}"));
+        let what = text
+            .or_else(|| info.payload().downcast_ref::<String>().map(String::as_str))
+            .unwrap_or("something that is not text");
+        let first = PANIC_MESSAGE
+            .take()
+            .unwrap_or_else(|| format!("it panics at {place}: {what}"));
         PANIC_MESSAGE.set(Some(first));
     }));
 }
@@ -331,7 +421,10 @@ fn catch_panic_messages() {
 /// Prints the current input and ends the process, where it cannot continue.
 fn abort_with_finding(why: &str) -> ! {
     let current = current();
-    let text = current.target.map(|target| describe_finding(target, why, &current.input)).unwrap_or_default();
+    let text = current
+        .target
+        .map(|target| describe_finding(target, why, &current.input))
+        .unwrap_or_default();
     // If standard output is closed, the text is lost.
     let _ = io::stdout().write_all(text.as_bytes());
     process::exit(1)
@@ -345,7 +438,11 @@ fn describe_finding(target: &FuzzTarget, why: &str, input: &[u8]) -> String {
         1..=COMMAND_MAX => format!("shoal-sim fuzz {name} --input {hex}"),
         _ => format!("shoal-sim fuzz {name} --input - < FILE-WITH-THE-DIGITS"),
     };
-    format!("{name}, which reads {}: {why}\ninput of {} bytes: {hex}\nto repeat it: {command}\n", target.reads, input.len())
+    format!(
+        "{name}, which reads {}: {why}\ninput of {} bytes: {hex}\nto repeat it: {command}\n",
+        target.reads,
+        input.len()
+    )
 }
 
 #[cfg(test)]
@@ -355,13 +452,19 @@ mod tests {
     #[test]
     fn a_printed_input_can_be_read_again() {
         let printed = describe_finding(&targets::ALL[0], "it panics", &[0, 0x1f, 0xff]);
-        let hex = printed.trim().rsplit(' ').next().expect("the command ends in the input");
+        let hex = printed
+            .trim()
+            .rsplit(' ')
+            .next()
+            .expect("the command ends in the input");
         assert_eq!(hex::decode(hex), Ok(vec![0, 0x1f, 0xff]));
     }
 
     /// Trusts the length in the first byte.
     fn trust_length(input: &[u8]) -> ReadResult {
-        Ok(input.split_first().is_none_or(|(count, rest)| rest[..usize::from(*count)].len() < 256))
+        Ok(input
+            .split_first()
+            .is_none_or(|(count, rest)| rest[..usize::from(*count)].len() < 256))
     }
 
     /// Panics on an `x`.
@@ -372,8 +475,13 @@ mod tests {
 
     /// Allocates as much as the input announces.
     fn allocate_announced(input: &[u8]) -> ReadResult {
-        let Some(count) = input.first_chunk() else { return Ok(false) };
-        Ok(meter::with_memory_count(|| Vec::<u64>::with_capacity(usize::from(u16::from_le_bytes(*count)))).is_empty())
+        let Some(count) = input.first_chunk() else {
+            return Ok(false);
+        };
+        Ok(meter::with_memory_count(|| {
+            Vec::<u64>::with_capacity(usize::from(u16::from_le_bytes(*count)))
+        })
+        .is_empty())
     }
 
     const fn planted(name: &'static str, open: fn() -> TargetReader) -> FuzzTarget {
@@ -389,7 +497,10 @@ mod tests {
     }
 
     fn reader(seed: &[u8], read: fn(&[u8]) -> ReadResult) -> TargetReader {
-        TargetReader { seeds: vec![seed.to_vec()], read: Box::new(read) }
+        TargetReader {
+            seeds: vec![seed.to_vec()],
+            read: Box::new(read),
+        }
     }
 
     static LENGTH: FuzzTarget = planted("length", || reader(&[2, 1, 1], trust_length));
@@ -398,7 +509,11 @@ mod tests {
 
     #[test]
     fn planted_faults_are_found_and_reduced() {
-        for (target, why) in [(&LENGTH, "range end index"), (&PANIC, "an x"), (&MEMORY, "it holds")] {
+        for (target, why) in [
+            (&LENGTH, "range end index"),
+            (&PANIC, "an x"),
+            (&MEMORY, "it holds"),
+        ] {
             let found = run_on_new_thread(1, move || {
                 catch_panic_messages();
                 let found = run(target, 1, Some(200_000), Duration::MAX).found;
@@ -406,7 +521,11 @@ mod tests {
                 found
             });
             let (finding, input) = found.unwrap_or_else(|| panic!("{} is not found", target.name));
-            assert!(finding.contains(why) && input.len() <= 3, "{}: {finding} {input:?}", target.name);
+            assert!(
+                finding.contains(why) && input.len() <= 3,
+                "{}: {finding} {input:?}",
+                target.name
+            );
         }
     }
 }

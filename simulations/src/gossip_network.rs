@@ -83,21 +83,41 @@ impl GossipNetwork {
             cut: BTreeSet::new(),
             without_link: 0,
         };
-        Self(Arc::new(NetworkShared { state: Mutex::new(state), posted: Notify::new(), options }))
+        Self(Arc::new(NetworkShared {
+            state: Mutex::new(state),
+            posted: Notify::new(),
+            options,
+        }))
     }
 
     /// The transport of the member with this address.
     pub(crate) fn transport(&self, sender: GossipSender) -> Arc<dyn GossipTransport> {
-        Arc::new(MemberTransport { net: self.clone(), sender })
+        Arc::new(MemberTransport {
+            net: self.clone(),
+            sender,
+        })
     }
 
     /// Adds a member. `seed` is the address that it always dials.
-    pub(crate) fn add_member(&self, sender: &GossipSender, gossip: Arc<Gossip>, seed: Option<SocketAddr>) {
+    pub(crate) fn add_member(
+        &self,
+        sender: &GossipSender,
+        gossip: Arc<Gossip>,
+        seed: Option<SocketAddr>,
+    ) {
         let node = Arc::clone(&sender.node);
         let region = Arc::clone(&sender.region);
         let mut state = self.state();
         let introduced = seed.map_or_else(Vec::new, |seed| state.introductions(seed, &region));
-        let member = NetworkMember { gossip, node, region, targets: BTreeSet::new(), version: 0, seed, introduced };
+        let member = NetworkMember {
+            gossip,
+            node,
+            region,
+            targets: BTreeSet::new(),
+            version: 0,
+            seed,
+            introduced,
+        };
         state.members.insert(sender.address, member);
     }
 
@@ -124,18 +144,31 @@ impl GossipNetwork {
             let mut links: BTreeMap<SocketAddr, BTreeSet<SocketAddr>> = BTreeMap::new();
             let all: Vec<SocketAddr> = state.members.keys().copied().collect();
             for one in &all {
-                for other in state.link_targets(*one).into_iter().filter(|other| state.reaches(*one, *other)) {
+                for other in state
+                    .link_targets(*one)
+                    .into_iter()
+                    .filter(|other| state.reaches(*one, *other))
+                {
                     links.entry(*one).or_default().insert(other);
                     links.entry(other).or_default().insert(*one);
                 }
             }
             for (address, links) in links {
                 let peers = links.iter().filter_map(|other| state.members.get(other));
-                let peers = peers.map(|peer| (Arc::clone(&peer.node), Arc::clone(&peer.region))).collect();
-                announcements.extend(state.members.get(&address).map(|member| (Arc::clone(&member.gossip), peers)));
+                let peers = peers
+                    .map(|peer| (Arc::clone(&peer.node), Arc::clone(&peer.region)))
+                    .collect();
+                announcements.extend(
+                    state
+                        .members
+                        .get(&address)
+                        .map(|member| (Arc::clone(&member.gossip), peers)),
+                );
             }
         }
-        announcements.into_iter().for_each(|(gossip, peers)| gossip.set_linked_peers(peers));
+        announcements
+            .into_iter()
+            .for_each(|(gossip, peers)| gossip.set_linked_peers(peers));
     }
 
     /// Number of messages that were dropped because there was no link.
@@ -176,10 +209,17 @@ impl GossipNetwork {
 impl NetworkState {
     /// The next message that is due before `until`, with its recipient if that exists and can be reached.
     fn take(&mut self, until: Instant) -> Option<(InFlightGossip, Option<Arc<Gossip>>)> {
-        let first = self.in_flight.first_entry().filter(|first| first.key().0 <= until)?;
+        let first = self
+            .in_flight
+            .first_entry()
+            .filter(|first| first.key().0 <= until)?;
         let sent = first.remove();
         let member = self.members.get(&sent.to);
-        let reached = member.filter(|member| !self.cut.contains(&(Arc::clone(&sent.from.region), Arc::clone(&member.region))));
+        let reached = member.filter(|member| {
+            !self
+                .cut
+                .contains(&(Arc::clone(&sent.from.region), Arc::clone(&member.region)))
+        });
         let gossip = reached.map(|member| Arc::clone(&member.gossip));
         Some((sent, gossip))
     }
@@ -191,57 +231,100 @@ impl NetworkState {
 
     fn wants(&mut self, one: SocketAddr, other: SocketAddr) -> bool {
         self.refresh_targets(one);
-        self.members.get(&one).is_some_and(|member| member.targets.contains(&other) || member.fixed_targets().any(|known| known == other))
+        self.members.get(&one).is_some_and(|member| {
+            member.targets.contains(&other) || member.fixed_targets().any(|known| known == other)
+        })
     }
 
     fn link_targets(&mut self, one: SocketAddr) -> Vec<SocketAddr> {
         self.refresh_targets(one);
-        self.members.get(&one).into_iter().flat_map(|member| member.targets.iter().copied().chain(member.fixed_targets())).collect()
+        self.members
+            .get(&one)
+            .into_iter()
+            .flat_map(|member| member.targets.iter().copied().chain(member.fixed_targets()))
+            .collect()
     }
 
     /// Returns the members in `region` that a seed node introduces to a new member of that region.
     fn introductions(&mut self, seed: SocketAddr, region: &Arc<str>) -> Vec<SocketAddr> {
-        if self.members.get(&seed).is_none_or(|seed| seed.region == *region) {
+        if self
+            .members
+            .get(&seed)
+            .is_none_or(|seed| seed.region == *region)
+        {
             return Vec::new();
         }
-        let of_region = self.members.iter().filter(|(_, member)| member.region == *region);
+        let of_region = self
+            .members
+            .iter()
+            .filter(|(_, member)| member.region == *region);
         let of_region: Vec<SocketAddr> = of_region.map(|(address, _)| *address).collect();
         let view = self.members.get(&seed).map(|seed| seed.gossip.view());
         let seen: BTreeSet<SocketAddr> = view
             .iter()
-            .flat_map(|view| view.of_region(region).filter(|member| member.is_alive()).map(|member| member.info.address))
+            .flat_map(|view| {
+                view.of_region(region)
+                    .filter(|member| member.is_alive())
+                    .map(|member| member.info.address)
+            })
             .collect();
-        let mut known: Vec<SocketAddr> = of_region.into_iter().filter(|other| seen.contains(other) || self.linked(seed, *other)).collect();
+        let mut known: Vec<SocketAddr> = of_region
+            .into_iter()
+            .filter(|other| seen.contains(other) || self.linked(seed, *other))
+            .collect();
         let mut introduced = Vec::new();
         while introduced.len() < INTRODUCED_MAX && !known.is_empty() {
-            let place = self.rng.between(0..=u64::try_from(known.len() - 1).expect("few members"));
+            let place = self
+                .rng
+                .between(0..=u64::try_from(known.len() - 1).expect("few members"));
             introduced.push(known.swap_remove(usize::try_from(place).expect("few members")));
         }
         introduced
     }
 
     fn reaches(&self, one: SocketAddr, other: SocketAddr) -> bool {
-        let (Some(one), Some(other)) = (self.members.get(&one), self.members.get(&other)) else { return false };
-        !self.cut.contains(&(Arc::clone(&one.region), Arc::clone(&other.region)))
+        let (Some(one), Some(other)) = (self.members.get(&one), self.members.get(&other)) else {
+            return false;
+        };
+        !self
+            .cut
+            .contains(&(Arc::clone(&one.region), Arc::clone(&other.region)))
     }
 
     fn refresh_targets(&mut self, one: SocketAddr) {
-        let Some(member) = self.members.get_mut(&one) else { return };
+        let Some(member) = self.members.get_mut(&one) else {
+            return;
+        };
         let view = member.gossip.view();
         if member.version != view.version {
             member.version = view.version;
-            member.targets = topology::link_targets(&view).into_iter().map(|target| target.address).collect();
+            member.targets = topology::link_targets(&view)
+                .into_iter()
+                .map(|target| target.address)
+                .collect();
         }
     }
 
     /// A random linked member in the ring, for a message without a fixed recipient.
     fn random_recipient(&mut self, sender: &GossipSender, ring: RingScope) -> Option<SocketAddr> {
-        let fits = |member: &NetworkMember| (member.region == sender.region) == (ring == RingScope::Region);
-        let others = self.members.iter().filter(|(address, member)| **address != sender.address && fits(member));
+        let fits = |member: &NetworkMember| {
+            (member.region == sender.region) == (ring == RingScope::Region)
+        };
+        let others = self
+            .members
+            .iter()
+            .filter(|(address, member)| **address != sender.address && fits(member));
         let others: Vec<SocketAddr> = others.map(|(address, _)| *address).collect();
-        let others: Vec<SocketAddr> = others.into_iter().filter(|other| self.linked(sender.address, *other)).collect();
-        let place = self.rng.between(0..=u64::try_from(others.len().max(1) - 1).expect("few members"));
-        others.get(usize::try_from(place).expect("few members")).copied()
+        let others: Vec<SocketAddr> = others
+            .into_iter()
+            .filter(|other| self.linked(sender.address, *other))
+            .collect();
+        let place = self
+            .rng
+            .between(0..=u64::try_from(others.len().max(1) - 1).expect("few members"));
+        others
+            .get(usize::try_from(place).expect("few members"))
+            .copied()
     }
 }
 
@@ -258,7 +341,10 @@ struct MemberTransport {
 }
 
 impl GossipTransport for MemberTransport {
-    #[expect(clippy::disallowed_methods, reason = "the simulated network uses tokio's paused clock")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the simulated network uses tokio's paused clock"
+    )]
     fn send(&self, to: GossipDestination, ring: RingScope, bytes: Bytes) {
         let options = &self.net.0.options;
         let mut state = self.net.state();
@@ -270,7 +356,10 @@ impl GossipTransport for MemberTransport {
             GossipDestination::Anyone => state.random_recipient(&self.sender, ring),
         };
         let Some(to) = to else { return };
-        let near = state.members.get(&to).is_none_or(|member| member.region == self.sender.region);
+        let near = state
+            .members
+            .get(&to)
+            .is_none_or(|member| member.region == self.sender.region);
         if !near && !state.linked(self.sender.address, to) {
             state.without_link += 1;
             return;
@@ -278,11 +367,23 @@ impl GossipTransport for MemberTransport {
         if state.rng.one_in(options.lost_one_in) {
             return;
         }
-        let range = if near { options.near.clone() } else { options.far.clone() };
+        let range = if near {
+            options.near.clone()
+        } else {
+            options.far.clone()
+        };
         let arrives = Instant::now() + Duration::from_micros(state.rng.between(range));
         state.number += 1;
         let number = state.number;
-        state.in_flight.insert((arrives, number), InFlightGossip { from: self.sender.clone(), to, ring, bytes });
+        state.in_flight.insert(
+            (arrives, number),
+            InFlightGossip {
+                from: self.sender.clone(),
+                to,
+                ring,
+                bytes,
+            },
+        );
         drop(state);
         self.net.0.posted.notify_one();
     }

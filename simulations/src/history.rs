@@ -28,7 +28,10 @@ impl fmt::Display for Id {
 impl Id {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (caller, number) = text.split_once('-')?;
-        Some(Self { caller: caller.parse().ok()?, number: number.parse().ok()? })
+        Some(Self {
+            caller: caller.parse().ok()?,
+            number: number.parse().ok()?,
+        })
     }
 }
 
@@ -65,7 +68,16 @@ impl Exchange {
     }
 
     pub(crate) fn refused(&self) -> bool {
-        matches!(self.answer(), Some((_, RequestOutcome::Whole { status: StatusCode::TOO_MANY_REQUESTS, .. })))
+        matches!(
+            self.answer(),
+            Some((
+                _,
+                RequestOutcome::Whole {
+                    status: StatusCode::TOO_MANY_REQUESTS,
+                    ..
+                }
+            ))
+        )
     }
 }
 
@@ -122,7 +134,10 @@ pub(crate) struct Left {
 
 impl History {
     pub(crate) fn new(trace: Trace) -> Self {
-        Self { record: Arc::default(), trace }
+        Self {
+            record: Arc::default(),
+            trace,
+        }
     }
 
     /// Locks the record of the run. It is still valid if a panicking task has poisoned the lock.
@@ -131,7 +146,8 @@ impl History {
     }
 
     pub(crate) fn asked(&self, id: Id, method: Method, path: &str, limited: bool, echo: String) {
-        self.trace.line("caller", format_args!("{id} asks {method} {path}"));
+        self.trace
+            .line("caller", format_args!("{id} asks {method} {path}"));
         let exchange = Exchange {
             method,
             limited,
@@ -151,12 +167,19 @@ impl History {
 
     pub(crate) fn answered(&self, id: Id, answer: RequestOutcome) {
         match &answer {
-            RequestOutcome::Whole { status, .. } if status.is_success() => {
-                self.trace.line("caller", format_args!("{id} got {}", status.as_u16()))
-            }
-            RequestOutcome::Whole { status, echo, .. } => self.trace.line("caller", format_args!("{id} got {}: {echo}", status.as_u16())),
-            RequestOutcome::Broken(how) => self.trace.line("caller", format_args!("{id} got nothing whole: {how}")),
-            RequestOutcome::None(how) => self.trace.line("caller", format_args!("{id} got nothing: {how}")),
+            RequestOutcome::Whole { status, .. } if status.is_success() => self
+                .trace
+                .line("caller", format_args!("{id} got {}", status.as_u16())),
+            RequestOutcome::Whole { status, echo, .. } => self.trace.line(
+                "caller",
+                format_args!("{id} got {}: {echo}", status.as_u16()),
+            ),
+            RequestOutcome::Broken(how) => self
+                .trace
+                .line("caller", format_args!("{id} got nothing whole: {how}")),
+            RequestOutcome::None(how) => self
+                .trace
+                .line("caller", format_args!("{id} got nothing: {how}")),
         }
         let at = shim::elapsed();
         self.update(id, |exchange| exchange.answers.push((at, answer)));
@@ -182,7 +205,9 @@ impl History {
     /// The service closes a connection without a response. `latest` is the last request on it.
     pub(crate) fn service_closed(&self, latest: Option<Id>) {
         match latest {
-            Some(id) => self.trace.line("service", format_args!("hangs up after {id}")),
+            Some(id) => self
+                .trace
+                .line("service", format_args!("hangs up after {id}")),
             None => self.trace.line("service", "hangs up"),
         }
         self.record().closed_by_service.push(shim::elapsed());
@@ -213,17 +238,29 @@ impl History {
     /// The node that this caller uses has crashed. Answers after `known` may be missing from its access log.
     pub(crate) fn crashed(&self, caller: u32, known: Duration) {
         let first = Id { caller, number: 0 };
-        let last = Id { caller, number: u32::MAX };
+        let last = Id {
+            caller,
+            number: u32::MAX,
+        };
         for (_, exchange) in self.record().exchanges.range_mut(first..=last) {
             exchange.crashed |= exchange.answer().is_none_or(|(at, _)| *at >= known);
         }
     }
 
     pub(crate) fn panicked(&self, panic: &PanicHookInfo<'_>) {
-        let place = panic.location().map(|place| format!("{}:{}", place.file(), place.line())).unwrap_or_default();
+        let place = panic
+            .location()
+            .map(|place| format!("{}:{}", place.file(), place.line()))
+            .unwrap_or_default();
         let payload = panic.payload();
-        let message = payload.downcast_ref::<&str>().copied().or_else(|| payload.downcast_ref::<String>().map(String::as_str));
-        let text = format!("{} at {place}", message.unwrap_or("something that is not text"));
+        let message = payload
+            .downcast_ref::<&str>()
+            .copied()
+            .or_else(|| payload.downcast_ref::<String>().map(String::as_str));
+        let text = format!(
+            "{} at {place}",
+            message.unwrap_or("something that is not text")
+        );
         self.trace.line("panic", &text);
         // The panic may have begun while the record was locked.
         if let Ok(mut record) = self.record.try_lock() {
@@ -235,7 +272,10 @@ impl History {
     }
 
     /// Records the threads of this process. The order in which other threads run does not depend on the seed.
-    #[expect(clippy::disallowed_methods, reason = "threads are listed in the kernel's files, not on a simulated disk")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "threads are listed in the kernel's files, not on a simulated disk"
+    )]
     pub(crate) fn count_threads(&self) -> io::Result<()> {
         for thread in fs::read_dir("/proc/self/task")? {
             let thread = thread?;
@@ -253,6 +293,11 @@ impl History {
     }
 
     fn update(&self, id: Id, change: impl FnOnce(&mut Exchange)) {
-        change(self.record().exchanges.get_mut(&id).expect("the request has been recorded"));
+        change(
+            self.record()
+                .exchanges
+                .get_mut(&id)
+                .expect("the request has been recorded"),
+        );
     }
 }

@@ -9,13 +9,17 @@ mod admission_log;
 mod requests;
 
 use crate::{rng::SeededRng, shim};
-use actors::limiter::{KeyHash, LimitPolicy, Limiter, LimiterOptions, RemoteDecisions, SHARDS, ShardSync};
+use actors::limiter::{
+    KeyHash, LimitPolicy, Limiter, LimiterOptions, RemoteDecisions, SHARDS, ShardSync,
+};
 use admission_log::{AdmissionLog, IdealBuckets};
 use cluster::{
     limits::{DecisionReply, KeyOwners, LimitItem, LimitMessage, placement},
     member::{ClusterView, MemberLiveness},
 };
-use config::{Limit, LimitBackend, LimitScope, PartitionPolicy, Quota, QuotaWindow, Rate, StrictMode};
+use config::{
+    Limit, LimitBackend, LimitScope, PartitionPolicy, Quota, QuotaWindow, Rate, StrictMode,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, mpsc::Receiver},
@@ -35,8 +39,13 @@ pub(crate) struct LimitNetworkOptions {
     pub(crate) delayed: (u64, u64),
 }
 
-pub(crate) const RELIABLE: LimitNetworkOptions =
-    LimitNetworkOptions { lost: 0, duplicated: 0, near: (500, 1_500), far: (40_000, 100_000), delayed: (0, 0) };
+pub(crate) const RELIABLE: LimitNetworkOptions = LimitNetworkOptions {
+    lost: 0,
+    duplicated: 0,
+    near: (500, 1_500),
+    far: (40_000, 100_000),
+    delayed: (0, 0),
+};
 
 /// How long members take to notice that a region is cut off, and that it is back.
 const CUT_KNOWN: Duration = Duration::from_secs(6);
@@ -76,9 +85,26 @@ pub(crate) struct LimitClusterSetup {
 impl LimitClusterSetup {
     /// 1,000 requests per second with a burst of 100, for one caller on a reliable network.
     pub(crate) fn new(seed: u64, nodes: usize, regions: usize) -> Self {
-        let rate = Rate { count: 1_000, per: Duration::from_secs(1) };
-        let (strict, backend, quota, refused_elsewhere, retries) = (None, LimitBackend::Memory, None, 0, 0);
-        Self { seed, nodes, regions, rate, burst: 100, network: RELIABLE, callers: 1, strict, backend, quota, refused_elsewhere, retries }
+        let rate = Rate {
+            count: 1_000,
+            per: Duration::from_secs(1),
+        };
+        let (strict, backend, quota, refused_elsewhere, retries) =
+            (None, LimitBackend::Memory, None, 0, 0);
+        Self {
+            seed,
+            nodes,
+            regions,
+            rate,
+            burst: 100,
+            network: RELIABLE,
+            callers: 1,
+            strict,
+            backend,
+            quota,
+            refused_elsewhere,
+            retries,
+        }
     }
 }
 
@@ -142,11 +168,31 @@ struct InFlightMessage {
 }
 
 fn limit(setup: &LimitClusterSetup) -> Limit {
-    let LimitClusterSetup { rate, burst, strict, backend, .. } = *setup;
-    let partitioned = if strict.is_some() { PartitionPolicy::Deny } else { PartitionPolicy::Share };
-    let quota = setup.quota.map(|count| Quota { count, window: QuotaWindow::Day });
+    let LimitClusterSetup {
+        rate,
+        burst,
+        strict,
+        backend,
+        ..
+    } = *setup;
+    let partitioned = if strict.is_some() {
+        PartitionPolicy::Deny
+    } else {
+        PartitionPolicy::Share
+    };
+    let quota = setup.quota.map(|count| Quota {
+        count,
+        window: QuotaWindow::Day,
+    });
     let burst = setup.quota.unwrap_or(burst);
-    Limit { scope: LimitScope::Cluster, backend, strict, partitioned, quota, ..Limit::new("limit".into(), rate, burst) }
+    Limit {
+        scope: LimitScope::Cluster,
+        backend,
+        strict,
+        partitioned,
+        quota,
+        ..Limit::new("limit".into(), rate, burst)
+    }
 }
 
 impl LimitCluster {
@@ -186,10 +232,20 @@ impl LimitCluster {
         let regions = self.setup.regions;
         let limiter = Limiter::new(options(&self.setup, self.start));
         let policy = limiter.policy(&limit(&self.setup));
-        let quota_windows_due = self.now + limiter.open_quota_windows(SystemTime::UNIX_EPOCH + self.now, self.start + self.now);
+        let quota_windows_due = self.now
+            + limiter.open_quota_windows(SystemTime::UNIX_EPOCH + self.now, self.start + self.now);
         let owners = KeyOwners::new(name(at), region(at % regions));
-        let sync = ShardSync::new(&limiter, shard(self.keys[0]), owners, incarnation.into(), self.start + self.now);
-        let view = Arc::new(ClusterView { version: 0, ..ClusterView::of(&name(at), &[]) });
+        let sync = ShardSync::new(
+            &limiter,
+            shard(self.keys[0]),
+            owners,
+            incarnation.into(),
+            self.start + self.now,
+        );
+        let view = Arc::new(ClusterView {
+            version: 0,
+            ..ClusterView::of(&name(at), &[])
+        });
         let remote_decisions = RemoteDecisions::new(name(at), region(at % regions));
         let waiting = Vec::new();
         LimitNode {
@@ -210,24 +266,60 @@ impl LimitCluster {
 
     /// The view of a node if all members were alive.
     fn full_view(&self, at: usize) -> ClusterView {
-        let members: Vec<_> = self.nodes.iter().enumerate().map(|(at, node)| (region(node.region), name(at))).collect();
-        ClusterView::of(&name(at), &members.iter().map(|(region, name)| (&**region, &**name)).collect::<Vec<_>>())
+        let members: Vec<_> = self
+            .nodes
+            .iter()
+            .enumerate()
+            .map(|(at, node)| (region(node.region), name(at)))
+            .collect();
+        ClusterView::of(
+            &name(at),
+            &members
+                .iter()
+                .map(|(region, name)| (&**region, &**name))
+                .collect::<Vec<_>>(),
+        )
     }
 
     /// Rebuilds the view of each node.
     fn update_views(&mut self) {
         for at in 0..self.nodes.len() {
             let node = &self.nodes[at];
-            let mut view = ClusterView { version: node.view.version + 1, ..self.full_view(at) };
-            view.regions.values_mut().for_each(|region| region.reachable = false);
+            let mut view = ClusterView {
+                version: node.view.version + 1,
+                ..self.full_view(at)
+            };
+            view.regions
+                .values_mut()
+                .for_each(|region| region.reachable = false);
             for (other, member) in self.nodes.iter().enumerate() {
-                let noticed_cuts = self.noticed_cuts.get(&(node.region, member.region)).map(|since| self.start + *since);
-                let alive = if member.region == node.region { node.visible.contains(&other) } else { member.up && noticed_cuts.is_none() };
-                view.regions.entry(region(member.region)).or_default().reachable |= alive;
-                let before = node.view.members.get(&name(other)).map(|member| member.liveness);
-                let Some(member) = view.members.get_mut(&name(other)).filter(|_| !alive) else { continue };
-                let gone = MemberLiveness::Gone { since: noticed_cuts.unwrap_or(self.start + self.now) };
-                member.liveness = before.filter(|seen| *seen != MemberLiveness::Alive).unwrap_or(gone);
+                let noticed_cuts = self
+                    .noticed_cuts
+                    .get(&(node.region, member.region))
+                    .map(|since| self.start + *since);
+                let alive = if member.region == node.region {
+                    node.visible.contains(&other)
+                } else {
+                    member.up && noticed_cuts.is_none()
+                };
+                view.regions
+                    .entry(region(member.region))
+                    .or_default()
+                    .reachable |= alive;
+                let before = node
+                    .view
+                    .members
+                    .get(&name(other))
+                    .map(|member| member.liveness);
+                let Some(member) = view.members.get_mut(&name(other)).filter(|_| !alive) else {
+                    continue;
+                };
+                let gone = MemberLiveness::Gone {
+                    since: noticed_cuts.unwrap_or(self.start + self.now),
+                };
+                member.liveness = before
+                    .filter(|seen| *seen != MemberLiveness::Alive)
+                    .unwrap_or(gone);
             }
             self.nodes[at].view = Arc::new(view);
         }
@@ -237,7 +329,9 @@ impl LimitCluster {
     pub(crate) fn update_visibility(&mut self) {
         for at in 0..self.nodes.len() {
             let region = self.nodes[at].region;
-            let visible = (0..self.nodes.len()).filter(|other| self.nodes[*other].up && self.nodes[*other].region == region).collect();
+            let visible = (0..self.nodes.len())
+                .filter(|other| self.nodes[*other].up && self.nodes[*other].region == region)
+                .collect();
             self.nodes[at].visible = visible;
         }
         self.update_views();
@@ -250,9 +344,15 @@ impl LimitCluster {
     }
 
     pub(crate) fn owner_of(&self, region: usize) -> Option<usize> {
-        let nodes: Vec<usize> = (0..self.nodes.len()).filter(|at| self.nodes[*at].up && self.nodes[*at].region == region).collect();
+        let nodes: Vec<usize> = (0..self.nodes.len())
+            .filter(|at| self.nodes[*at].up && self.nodes[*at].region == region)
+            .collect();
         let names: Vec<Arc<str>> = nodes.iter().map(|at| name(*at)).collect();
-        placement::owner(placement::hash_slot(self.keys[0].bits()), names.iter().map(|name| &**name)).map(|at| nodes[at])
+        placement::owner(
+            placement::hash_slot(self.keys[0].bits()),
+            names.iter().map(|name| &**name),
+        )
+        .map(|at| nodes[at])
     }
 
     pub(crate) fn kill(&mut self, node: usize) {
@@ -267,10 +367,16 @@ impl LimitCluster {
 
     /// Like `restart`, but the node restores the quotas that it has saved.
     pub(crate) fn restart_with_quotas(&mut self, node: usize) {
-        let rows = self.nodes[node].limiter.save_quotas(0, usize::MAX, |rows| rows);
+        let rows = self.nodes[node]
+            .limiter
+            .save_quotas(0, usize::MAX, |rows| rows);
         self.restart(node);
         let now = self.start + self.now;
-        rows.iter().for_each(|(_, rows)| self.nodes[node].limiter.restore_quotas(&name(node), rows, now));
+        rows.iter().for_each(|(_, rows)| {
+            self.nodes[node]
+                .limiter
+                .restore_quotas(&name(node), rows, now)
+        });
     }
 
     pub(crate) fn cut(&mut self, one: usize, other: usize) {
@@ -287,8 +393,16 @@ impl LimitCluster {
     /// Number of links on the path from one region to another; `None` if there is no path.
     fn path_length(&self, from: usize, to: usize) -> Option<u32> {
         let open = |from: usize, to: usize| !self.cut.contains(&(from, to));
-        let between = || (0..self.setup.regions).any(|region| ![from, to].contains(&region) && open(from, region) && open(region, to));
-        if open(from, to) { Some(1) } else { between().then_some(2) }
+        let between = || {
+            (0..self.setup.regions).any(|region| {
+                ![from, to].contains(&region) && open(from, region) && open(region, to)
+            })
+        };
+        if open(from, to) {
+            Some(1)
+        } else {
+            between().then_some(2)
+        }
     }
 
     pub(crate) fn heal(&mut self) {
@@ -308,7 +422,8 @@ impl LimitCluster {
         for node in &mut self.nodes {
             node.policy = node.limiter.policy(&limit(&self.setup));
             for slower in [true, false] {
-                node.limiter.rescale_buckets(slower, || self.start + self.now);
+                node.limiter
+                    .rescale_buckets(slower, || self.start + self.now);
             }
         }
     }
@@ -322,21 +437,44 @@ impl LimitCluster {
     pub(crate) fn skip_to(&mut self, until: Duration) {
         while self.now < until {
             let next = self.next().unwrap_or(until).min(until).max(self.now + TICK);
-            self.go_to(Duration::from_millis(next.as_nanos().div_ceil(TICK.as_nanos()) as u64));
+            self.go_to(Duration::from_millis(
+                next.as_nanos().div_ceil(TICK.as_nanos()) as u64,
+            ));
         }
     }
 
     /// The time of the next event that is not a new request.
     fn next(&self) -> Option<Duration> {
         let arrives = self.in_flight.keys().next().map(|(at, _)| *at);
-        let waits = self.nodes.iter().flat_map(|node| &node.waiting).map(|waiting| waiting.until).min();
+        let waits = self
+            .nodes
+            .iter()
+            .flat_map(|node| &node.waiting)
+            .map(|waiting| waiting.until)
+            .min();
         let up = || self.nodes.iter().enumerate().filter(|(_, node)| node.up);
-        let synchronisations =
-            up().filter_map(|(_, node)| node.sync.due(&node.limiter)).min().map(|due| due.saturating_duration_since(self.start));
+        let synchronisations = up()
+            .filter_map(|(_, node)| node.sync.due(&node.limiter))
+            .min()
+            .map(|due| due.saturating_duration_since(self.start));
         let after = self.now.as_millis() as u64 + 1;
-        let sweeps = up().map(|(at, _)| Duration::from_millis(after + (at as u64 + SWEEP - after % SWEEP) % SWEEP)).min();
+        let sweeps = up()
+            .map(|(at, _)| {
+                Duration::from_millis(after + (at as u64 + SWEEP - after % SWEEP) % SWEEP)
+            })
+            .min();
         let quota_windows_due = up().map(|(_, node)| node.quota_windows_due).min();
-        [arrives, self.noticed_at, waits, synchronisations, sweeps, quota_windows_due].into_iter().flatten().min()
+        [
+            arrives,
+            self.noticed_at,
+            waits,
+            synchronisations,
+            sweeps,
+            quota_windows_due,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     fn go_to(&mut self, now: Duration) {
@@ -351,12 +489,21 @@ impl LimitCluster {
             self.deliver(sent);
         }
         self.collect_replies();
-        if self.noticed_at.is_some_and(|noticed_at| noticed_at <= self.now) {
+        if self
+            .noticed_at
+            .is_some_and(|noticed_at| noticed_at <= self.now)
+        {
             self.noticed_at = None;
             let since = self.now;
             // A region that is not heard counts as gone.
-            let lost = self.cut.iter().filter(|(from, to)| self.path_length(*from, *to).is_none()).map(|(from, to)| (*to, *from));
-            self.noticed_cuts = lost.map(|pair| (pair, self.noticed_cuts.get(&pair).copied().unwrap_or(since))).collect();
+            let lost = self
+                .cut
+                .iter()
+                .filter(|(from, to)| self.path_length(*from, *to).is_none())
+                .map(|(from, to)| (*to, *from));
+            self.noticed_cuts = lost
+                .map(|pair| (pair, self.noticed_cuts.get(&pair).copied().unwrap_or(since)))
+                .collect();
             self.update_views();
         }
         let now = self.start + self.now;
@@ -367,7 +514,10 @@ impl LimitCluster {
             }
             node.sync.update_view(&node.limiter, &node.view, now);
             if node.quota_windows_due <= self.now {
-                node.quota_windows_due = self.now + node.limiter.open_quota_windows(SystemTime::UNIX_EPOCH + self.now, now);
+                node.quota_windows_due = self.now
+                    + node
+                        .limiter
+                        .open_quota_windows(SystemTime::UNIX_EPOCH + self.now, now);
             }
             if self.now.as_millis() as u64 % SWEEP == at as u64 % SWEEP {
                 node.limiter.sweep(shard(self.keys[0]), now);
@@ -376,46 +526,88 @@ impl LimitCluster {
                 continue;
             }
             let rng = &mut self.rng;
-            let messages = node.sync.collect_messages(&node.limiter, || fraction(rng.draw()), |_| true, now);
+            let messages =
+                node.sync
+                    .collect_messages(&node.limiter, || fraction(rng.draw()), |_| true, now);
             for (to, message) in messages {
-                self.send(InFlightMessage { from: at, to: number(&to), message });
+                self.send(InFlightMessage {
+                    from: at,
+                    to: number(&to),
+                    message,
+                });
             }
         }
     }
 
-    fn deliver(&mut self, InFlightMessage { from, to, mut message }: InFlightMessage) {
+    fn deliver(
+        &mut self,
+        InFlightMessage {
+            from,
+            to,
+            mut message,
+        }: InFlightMessage,
+    ) {
         let now = self.start + self.now;
         let here = region(self.nodes[from].region);
         let node = &mut self.nodes[to];
         if node.up {
             let rng = &mut self.rng;
-            let items = node.remote_decisions.receive(&node.limiter, &name(from), &mut message, now);
-            node.sync.receive(&node.limiter, &name(from), &here, &message, || fraction(rng.draw()), now);
+            let items =
+                node.remote_decisions
+                    .receive(&node.limiter, &name(from), &mut message, now);
+            node.sync.receive(
+                &node.limiter,
+                &name(from),
+                &here,
+                &message,
+                || fraction(rng.draw()),
+                now,
+            );
             if !items.is_empty() {
-                self.send(InFlightMessage { from: to, to: from, message: LimitMessage { items, ..LimitMessage::default() } });
+                self.send(InFlightMessage {
+                    from: to,
+                    to: from,
+                    message: LimitMessage {
+                        items,
+                        ..LimitMessage::default()
+                    },
+                });
             }
         }
     }
 
     fn send(&mut self, sent: InFlightMessage) {
-        let InFlightMessage { from, to, ref message } = sent;
+        let InFlightMessage {
+            from,
+            to,
+            ref message,
+        } = sent;
         self.log.messages += 1;
         self.log.bytes += ENVELOPE + message.size() as u64;
         let (one, other) = (self.nodes[from].region, self.nodes[to].region);
         let copies = 1 + u64::from(self.rng.draw() % 1_000 < self.setup.network.duplicated);
         for _ in 0..copies {
-            let Some(links) = self.path_length(one, other) else { continue };
+            let Some(links) = self.path_length(one, other) else {
+                continue;
+            };
             if self.rng.draw() % 1_000 < self.setup.network.lost {
                 continue;
             }
-            let (least, most) = if one == other { self.setup.network.near } else { self.setup.network.far };
+            let (least, most) = if one == other {
+                self.setup.network.near
+            } else {
+                self.setup.network.far
+            };
             let mut delay = Duration::from_micros(self.rng.between(least..=most)) * links;
             let (often, delayed) = self.setup.network.delayed;
             if self.rng.draw() % 1_000 < often {
                 delay += Duration::from_millis(delayed);
             }
             self.sequence += 1;
-            self.in_flight.insert(((self.now + delay).max(self.hangs_until), self.sequence), sent.clone());
+            self.in_flight.insert(
+                ((self.now + delay).max(self.hangs_until), self.sequence),
+                sent.clone(),
+            );
         }
     }
 }
@@ -426,7 +618,9 @@ fn name(at: usize) -> Arc<str> {
 
 /// The number of the node with this name.
 fn number(name: &str) -> usize {
-    name.strip_prefix('n').and_then(|number| number.parse().ok()).expect("the name is the one of a simulated node")
+    name.strip_prefix('n')
+        .and_then(|number| number.parse().ok())
+        .expect("the name is the one of a simulated node")
 }
 
 fn region(at: usize) -> Arc<str> {
@@ -448,9 +642,17 @@ fn keys(setup: &LimitClusterSetup, start: Instant) -> Vec<KeyHash> {
     let policy = limiter.policy(&limit(setup));
     let key = |caller: u64| policy.key_hasher().value(&caller.to_le_bytes()).finish();
     let first = shard(key(0));
-    (0..).map(key).filter(|key| shard(*key) == first).take(setup.callers).collect()
+    (0..)
+        .map(key)
+        .filter(|key| shard(*key) == first)
+        .take(setup.callers)
+        .collect()
 }
 
 fn options(setup: &LimitClusterSetup, start: Instant) -> LimiterOptions {
-    LimiterOptions { capacity: 64 * setup.callers.next_power_of_two(), seed: [7; 16], epoch: start }
+    LimiterOptions {
+        capacity: 64 * setup.callers.next_power_of_two(),
+        seed: [7; 16],
+        epoch: start,
+    }
 }

@@ -26,7 +26,9 @@ mod sweep;
 mod trace;
 mod world;
 
-use clap::{ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand, builder::TypedValueParser};
+use clap::{
+    ArgMatches, Args, Command, FromArgMatches, Parser, Subcommand, builder::TypedValueParser,
+};
 use scenarios::{ClusterSize, DEFAULT_SIZE, RunResult, SCENES, Scenario, Scene, TrialOptions};
 use std::{
     collections::HashMap,
@@ -39,7 +41,11 @@ use std::{
 use sweep::SeedRange;
 
 #[derive(Parser)]
-#[command(name = "shoal-sim", about = "Runs shoal on a simulated network and clock, determined by a seed", max_term_width = 100)]
+#[command(
+    name = "shoal-sim",
+    about = "Runs shoal on a simulated network and clock, determined by a seed",
+    max_term_width = 100
+)]
 struct Cli {
     #[command(subcommand)]
     command: SimCommand,
@@ -185,9 +191,15 @@ struct TrialArgs {
 
 impl FromArgMatches for TrialCommand {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let found = matches.subcommand().and_then(|(name, matches)| Some((SCENES.iter().find(|scene| scene.name == name)?, matches)));
-        let (scene, matches) = found.ok_or_else(|| clap::Error::new(clap::error::ErrorKind::InvalidSubcommand))?;
-        Ok(Self { scene, args: TrialArgs::from_arg_matches(matches)? })
+        let found = matches.subcommand().and_then(|(name, matches)| {
+            Some((SCENES.iter().find(|scene| scene.name == name)?, matches))
+        });
+        let (scene, matches) =
+            found.ok_or_else(|| clap::Error::new(clap::error::ErrorKind::InvalidSubcommand))?;
+        Ok(Self {
+            scene,
+            args: TrialArgs::from_arg_matches(matches)?,
+        })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -198,8 +210,11 @@ impl FromArgMatches for TrialCommand {
 
 impl Subcommand for TrialCommand {
     fn augment_subcommands(command: Command) -> Command {
-        let with =
-            |command: Command, scene: &Scene| command.subcommand(TrialArgs::augment_args(Command::new(scene.name).about(scene.about)));
+        let with = |command: Command, scene: &Scene| {
+            command.subcommand(TrialArgs::augment_args(
+                Command::new(scene.name).about(scene.about),
+            ))
+        };
         SCENES.iter().fold(command, with)
     }
 
@@ -214,7 +229,11 @@ impl Subcommand for TrialCommand {
 
 fn scenario() -> impl TypedValueParser<Value = Scenario> {
     let names = clap::builder::PossibleValuesParser::new(Scenario::all().map(Scenario::name));
-    names.map(|name| Scenario::all().find(|scenario| scenario.name() == name).expect("no other values are possible"))
+    names.map(|name| {
+        Scenario::all()
+            .find(|scenario| scenario.name() == name)
+            .expect("no other values are possible")
+    })
 }
 
 #[derive(Args)]
@@ -321,30 +340,57 @@ fn main() -> ExitCode {
         }
         SimCommand::Stampede(one) => run_and_print(&one, scenarios::stampede),
         SimCommand::Trial(trial) => run_trial(trial),
-        SimCommand::Limits(LimitsArgs { one, nodes, regions }) => {
-            run_and_print(&one, move |seed| scenarios::limits(seed, nodes.map(|nodes| ClusterSize { nodes, regions })))
-        }
-        SimCommand::Overload(OverloadArgs { one, nodes }) => {
-            run_and_print(&one, move |seed| scenarios::overload(seed, nodes.map(usize::from)))
-        }
+        SimCommand::Limits(LimitsArgs {
+            one,
+            nodes,
+            regions,
+        }) => run_and_print(&one, move |seed| {
+            scenarios::limits(seed, nodes.map(|nodes| ClusterSize { nodes, regions }))
+        }),
+        SimCommand::Overload(OverloadArgs { one, nodes }) => run_and_print(&one, move |seed| {
+            scenarios::overload(seed, nodes.map(usize::from))
+        }),
         SimCommand::Weeks(one) => run_and_print(&one, scenarios::weeks),
-        SimCommand::Membership(MembershipArgs { one, nodes, regions }) => {
-            run_and_print(&one, move |seed| scenarios::membership(seed, ClusterSize { nodes, regions }))
-        }
+        SimCommand::Membership(MembershipArgs {
+            one,
+            nodes,
+            regions,
+        }) => run_and_print(&one, move |seed| {
+            scenarios::membership(seed, ClusterSize { nodes, regions })
+        }),
         SimCommand::Sweep(many) => sweep::sweep(many.scenario, &many.seeds, many.once),
         SimCommand::Shrink(shrink) => sweep::shrink(shrink.scenario, shrink.seed),
         SimCommand::Mistakes(chosen) => mistakes::mistakes(&chosen.names),
         SimCommand::Plant(copy) => mistakes::plant(&copy.folder),
         SimCommand::Meta(few) => sweep::meta(few.scenario, &few.seeds),
-        SimCommand::Fuzz(FuzzArgs { target: Some(target), input: Some(input), .. }) => fuzz::read_one(target, &input),
-        SimCommand::Fuzz(FuzzArgs { target, seconds, runs, seed, .. }) => fuzz::fuzz(&fuzz::FuzzOptions { target, seconds, runs, seed }),
+        SimCommand::Fuzz(FuzzArgs {
+            target: Some(target),
+            input: Some(input),
+            ..
+        }) => fuzz::read_one(target, &input),
+        SimCommand::Fuzz(FuzzArgs {
+            target,
+            seconds,
+            runs,
+            seed,
+            ..
+        }) => fuzz::fuzz(&fuzz::FuzzOptions {
+            target,
+            seconds,
+            runs,
+            seed,
+        }),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             // If standard error is closed, the text is lost.
             let _ = writeln!(io::stderr(), "shoal-sim: {failure}");
-            if matches!(failure, SimError::File(_)) { ExitCode::from(3) } else { ExitCode::FAILURE }
+            if matches!(failure, SimError::File(_)) {
+                ExitCode::from(3)
+            } else {
+                ExitCode::FAILURE
+            }
         }
     }
 }
@@ -354,7 +400,10 @@ fn run_scenario(one: &OneSeedArgs, scenario: Scenario) -> Result<(), SimError> {
     run_and_print(one, move |seed| scenario.run(seed, &without))
 }
 
-fn run_and_print(one: &OneSeedArgs, scenario: impl FnOnce(u64) -> RunResult + Send + 'static) -> Result<(), SimError> {
+fn run_and_print(
+    one: &OneSeedArgs,
+    scenario: impl FnOnce(u64) -> RunResult + Send + 'static,
+) -> Result<(), SimError> {
     let run_result = run_with_seed(one.seed, scenario)?;
     let mut out = io::stdout().lock();
     if one.trace.as_os_str() != "-" {
@@ -367,11 +416,22 @@ fn run_and_print(one: &OneSeedArgs, scenario: impl FnOnce(u64) -> RunResult + Se
 
 /// Runs an operator's configuration, prints a summary, and writes the picture and the events.
 fn run_trial(TrialCommand { scene, args }: TrialCommand) -> Result<(), SimError> {
-    let options = TrialOptions::read(scene, args.file.as_deref(), environment(), args.nodes.into(), args.without);
+    let options = TrialOptions::read(
+        scene,
+        args.file.as_deref(),
+        environment(),
+        args.nodes.into(),
+        args.without,
+    );
     let options = options.map_err(SimError::File)?;
-    let (run_result, report) = run_with_seed(args.seed, move |seed| scenarios::run_trial(seed, options))?;
+    let (run_result, report) =
+        run_with_seed(args.seed, move |seed| scenarios::run_trial(seed, options))?;
     let mut out = io::stdout().lock();
-    if args.trace.as_ref().is_some_and(|trace| trace.as_os_str() == "-") {
+    if args
+        .trace
+        .as_ref()
+        .is_some_and(|trace| trace.as_os_str() == "-")
+    {
         out.write_all(run_result.trace.as_bytes())?;
         return print_result(&mut out, args.seed, &run_result);
     }
@@ -379,51 +439,99 @@ fn run_trial(TrialCommand { scene, args }: TrialCommand) -> Result<(), SimError>
         write(trace, &run_result.trace)?;
     }
     let beside = args.trace.map(|trace| trace.with_extension("svg"));
-    let picture = args.picture.or(beside).unwrap_or_else(|| format!("{}-{}.svg", scene.name, args.seed).into());
+    let picture = args
+        .picture
+        .or(beside)
+        .unwrap_or_else(|| format!("{}-{}.svg", scene.name, args.seed).into());
     write!(out, "{}", report.summary)?;
     write(&picture, &report.picture)?;
     let events = picture.with_extension("events.txt");
     write(&events, &report.events)?;
-    writeln!(out, "picture   {}, and every event in {}", picture.display(), events.display())?;
+    writeln!(
+        out,
+        "picture   {}, and every event in {}",
+        picture.display(),
+        events.display()
+    )?;
     let broken = run_result.violations.len();
-    if broken == 0 { Ok(()) } else { Err(SimError::Broken(format!("{broken} promises were broken"))) }
+    if broken == 0 {
+        Ok(())
+    } else {
+        Err(SimError::Broken(format!("{broken} promises were broken")))
+    }
 }
 
 /// Environment variables that are valid UTF-8.
 fn environment() -> HashMap<String, String> {
-    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?))).collect()
+    std::env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
+        .collect()
 }
 
 fn write(path: &Path, text: &str) -> Result<(), SimError> {
-    let with_path = |error: io::Error| io::Error::new(error.kind(), format!("{} cannot be written: {error}", path.display()));
-    Ok(std::fs::File::create(path).and_then(|mut file| file.write_all(text.as_bytes())).map_err(with_path)?)
+    let with_path = |error: io::Error| {
+        io::Error::new(
+            error.kind(),
+            format!("{} cannot be written: {error}", path.display()),
+        )
+    };
+    Ok(std::fs::File::create(path)
+        .and_then(|mut file| file.write_all(text.as_bytes()))
+        .map_err(with_path)?)
 }
 
 /// Runs a scenario on its own thread with the seed's clock and entropy.
-fn run_with_seed<T: Send + 'static>(seed: u64, scenario: impl FnOnce(u64) -> T + Send + 'static) -> Result<T, SimError> {
+fn run_with_seed<T: Send + 'static>(
+    seed: u64,
+    scenario: impl FnOnce(u64) -> T + Send + 'static,
+) -> Result<T, SimError> {
     shim::prove().map_err(SimError::Shim)?;
     Ok(run_on_new_thread(seed, move || scenario(seed)))
 }
 
 fn print_result(out: &mut impl Write, seed: u64, run_result: &RunResult) -> Result<(), SimError> {
-    let RunResult { trace, hash, summary, violations, lasted } = run_result;
+    let RunResult {
+        trace,
+        hash,
+        summary,
+        violations,
+        lasted,
+    } = run_result;
     for violation in violations {
         writeln!(out, "{violation}")?;
     }
-    writeln!(out, "hash {hash:016x}, {} lines, {:.1} s; answers {summary}", trace.lines().count(), lasted.as_secs_f64())?;
-    if violations.is_empty() { Ok(()) } else { Err(SimError::Broken(format!("seed {seed} breaks {} invariants", violations.len()))) }
+    writeln!(
+        out,
+        "hash {hash:016x}, {} lines, {:.1} s; answers {summary}",
+        trace.lines().count(),
+        lasted.as_secs_f64()
+    )?;
+    if violations.is_empty() {
+        Ok(())
+    } else {
+        Err(SimError::Broken(format!(
+            "seed {seed} breaks {} invariants",
+            violations.len()
+        )))
+    }
 }
 
 /// Name of the thread that runs the simulation.
 pub(crate) const SIMULATION: &str = "simulation";
 
 /// Runs `work` on a new thread with the seed's entropy and clock.
-pub(crate) fn run_on_new_thread<T: Send + 'static>(seed: u64, work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) fn run_on_new_thread<T: Send + 'static>(
+    seed: u64,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     // hyper inside turmoil inside tokio needs a deep stack in unoptimised builds.
-    let thread = thread::Builder::new().name(SIMULATION.to_owned()).stack_size(8 << 20).spawn(move || {
-        shim::enable_on_thread(seed);
-        work()
-    });
+    let thread = thread::Builder::new()
+        .name(SIMULATION.to_owned())
+        .stack_size(8 << 20)
+        .spawn(move || {
+            shim::enable_on_thread(seed);
+            work()
+        });
     let finished = thread.expect("a new process can start a thread").join();
     finished.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -57,7 +57,8 @@ struct Mistake {
 }
 
 fn all_mistakes() -> Vec<Mistake> {
-    let table: MistakeTable = toml::from_str(include_str!("../mistakes.toml")).expect("a test reads the table");
+    let table: MistakeTable =
+        toml::from_str(include_str!("../mistakes.toml")).expect("a test reads the table");
     table.mistake
 }
 
@@ -65,14 +66,18 @@ fn all_mistakes() -> Vec<Mistake> {
 pub(crate) fn mistakes(names: &[String]) -> Result<(), SimError> {
     if !IS_PLANTED {
         return Err(SimError::Broken(
-            "this build has no mistakes in it; `bash .ci/run planted_mistakes` makes and runs one that has".to_owned(),
+            "this build has no mistakes in it; `bash .ci/run planted_mistakes` makes and runs one \
+             that has"
+                .to_owned(),
         ));
     }
 
     let mut chosen = all_mistakes();
     for name in names {
         if !chosen.iter().any(|mistake| mistake.name == *name) {
-            return Err(SimError::Broken(format!("simulations/mistakes.toml has no mistake `{name}`")));
+            return Err(SimError::Broken(format!(
+                "simulations/mistakes.toml has no mistake `{name}`"
+            )));
         }
     }
 
@@ -80,20 +85,47 @@ pub(crate) fn mistakes(names: &[String]) -> Result<(), SimError> {
     let mut wrong = Vec::new();
     if !names.is_empty() {
         chosen.retain(|mistake| names.contains(&mistake.name));
-    } else if let (runs, Some(BrokenRun { scenario, seed, line })) = find("none", &SCENARIOS, 1)? {
+    } else if let (
+        runs,
+        Some(BrokenRun {
+            scenario,
+            seed,
+            line,
+        }),
+    ) = find("none", &SCENARIOS, 1)?
+    {
         // The same scenarios must pass without a mistake.
-        writeln!(out, "none, and yet after {runs} runs: {scenario} {seed}: {line}")?;
+        writeln!(
+            out,
+            "none, and yet after {runs} runs: {scenario} {seed}: {line}"
+        )?;
         wrong.push("none");
     }
 
-    for Mistake { name, effect, found_by, .. } in &chosen {
+    for Mistake {
+        name,
+        effect,
+        found_by,
+        ..
+    } in &chosen
+    {
         let mut scenarios = SCENARIOS;
         scenarios.sort_by_key(|scenario| scenario != found_by);
 
         match find(name, &scenarios, SEEDS)? {
-            (runs, Some(BrokenRun { scenario, seed, line })) => {
+            (
+                runs,
+                Some(BrokenRun {
+                    scenario,
+                    seed,
+                    line,
+                }),
+            ) => {
                 let invariant = line.split_whitespace().nth(1).unwrap_or_default();
-                writeln!(out, "| `{name}` | {effect} | {invariant} | {scenario}, seed {seed} | {runs} |")?;
+                writeln!(
+                    out,
+                    "| `{name}` | {effect} | {invariant} | {scenario}, seed {seed} | {runs} |"
+                )?;
             }
             (runs, None) => {
                 writeln!(out, "| `{name}` | {effect} | NOT FOUND | | {runs} |")?;
@@ -102,11 +134,19 @@ pub(crate) fn mistakes(names: &[String]) -> Result<(), SimError> {
         }
     }
 
-    if wrong.is_empty() { Ok(()) } else { Err(SimError::Broken(format!("wrong: {}", wrong.join(", ")))) }
+    if wrong.is_empty() {
+        Ok(())
+    } else {
+        Err(SimError::Broken(format!("wrong: {}", wrong.join(", "))))
+    }
 }
 
 /// Returns the number of runs, and the first broken invariant.
-fn find(mistake: &str, scenarios: &[&'static str], seeds: u64) -> Result<(u64, Option<BrokenRun>), SimError> {
+fn find(
+    mistake: &str,
+    scenarios: &[&'static str],
+    seeds: u64,
+) -> Result<(u64, Option<BrokenRun>), SimError> {
     let mut runs = 0;
     for seed in 1..=seeds {
         for scenario in scenarios {
@@ -127,9 +167,21 @@ mod tests {
     #[test]
     fn each_mistake_has_a_name_of_its_own_a_switch_and_a_scenario() {
         let mut names = BTreeSet::new();
-        for Mistake { name, found_by, faulty, .. } in all_mistakes() {
-            assert!(SCENARIOS.contains(&found_by.as_str()), "{name}: `{found_by}` is not tried");
-            assert!(faulty.contains("PLANTED"), "{name} would be on in every run");
+        for Mistake {
+            name,
+            found_by,
+            faulty,
+            ..
+        } in all_mistakes()
+        {
+            assert!(
+                SCENARIOS.contains(&found_by.as_str()),
+                "{name}: `{found_by}` is not tried"
+            );
+            assert!(
+                faulty.contains("PLANTED"),
+                "{name} would be on in every run"
+            );
             assert!(names.insert(name.clone()), "{name} stands twice");
         }
     }

@@ -12,7 +12,9 @@ pub(crate) struct SeededRng(u64);
 
 impl SeededRng {
     pub(crate) fn of(seed: u64, name: &str) -> Self {
-        Self(content_hash(&[&seed.to_le_bytes(), name.as_bytes()].concat()))
+        Self(content_hash(
+            &[&seed.to_le_bytes(), name.as_bytes()].concat(),
+        ))
     }
 
     /// Continues from the `position` of another generator.

@@ -192,15 +192,22 @@ impl Scenario {
 /// Runs an operator's configuration like [`Scenario::run`], and returns a report for people, too.
 pub(crate) fn run_trial(seed: u64, options: TrialOptions) -> (RunResult, TrialReport) {
     let scene = options.scene;
-    let (run_result, run) = run_with_history(Scenario::Trial(scene), |trace, history| trial::run(seed, options, trace, history));
+    let (run_result, run) = run_with_history(Scenario::Trial(scene), |trace, history| {
+        trial::run(seed, options, trace, history)
+    });
     let report = trial::describe(scene, seed, &run, &run_result.violations);
     (run_result, report)
 }
 
 /// Runs a spike against a service with `overload`; `nodes` replaces the number of nodes that the seed has.
 pub(crate) fn overload(seed: u64, nodes: Option<usize>) -> RunResult {
-    let (run_result, summary) = run_with_history(Scenario::Overload, |trace, history| overload::run(seed, nodes, trace, history));
-    RunResult { summary, ..run_result }
+    let (run_result, summary) = run_with_history(Scenario::Overload, |trace, history| {
+        overload::run(seed, nodes, trace, history)
+    });
+    RunResult {
+        summary,
+        ..run_result
+    }
 }
 
 /// Runs a scenario with a new history, and checks the invariants of every run.
@@ -215,22 +222,41 @@ fn run_with_history<T>(
     let (faults, promises, mut violations, report) = run(&trace, &history);
     // Restores the default hook: later panics are bugs of the simulator.
     drop(panic::take_hook());
-    let common_violations = FinishedRun { record: &history.record(), faults: &faults, promises: &promises }.violations();
-    violations.extend(common_violations.into_iter().filter(|violation| violation.number != EXCUSED_ERRORS || !scenario.explains_errors()));
+    let common_violations = FinishedRun {
+        record: &history.record(),
+        faults: &faults,
+        promises: &promises,
+    }
+    .violations();
+    violations.extend(
+        common_violations
+            .into_iter()
+            .filter(|violation| violation.number != EXCUSED_ERRORS || !scenario.explains_errors()),
+    );
     violations.sort_by_key(|violation| violation.number);
     (run_result(&trace, &history, violations), report)
 }
 
 /// Runs gossip in a cluster of this size. There are no requests, so only the invariants of this scenario apply.
 pub(crate) fn membership(seed: u64, size: ClusterSize) -> RunResult {
-    let trace = if size.is_large() { Trace::with_stderr() } else { Trace::default() };
+    let trace = if size.is_large() {
+        Trace::with_stderr()
+    } else {
+        Trace::default()
+    };
     let history = History::new(trace.clone());
     let panic_history = history.clone();
     panic::set_hook(Box::new(move |panic| panic_history.panicked(panic)));
     let (summary, violations) = membership::run(seed, size, &trace, &history);
     drop(panic::take_hook());
     let hash = trace.hash();
-    RunResult { trace: trace.take(), hash, summary, violations, lasted: shim::elapsed() }
+    RunResult {
+        trace: trace.take(),
+        hash,
+        summary,
+        violations,
+        lasted: shim::elapsed(),
+    }
 }
 
 /// Runs restarts under half-used quotas. Its requests are not recorded, so only the invariants of this scenario apply.
@@ -300,7 +326,13 @@ fn run_without_panics(run: impl FnOnce(&Trace, &History) -> (String, Vec<Violati
         panic::set_hook(Box::new(move |panic| panic_history.panicked(panic)));
         let (summary, mut violations) = run(trace, history);
         drop(panic::take_hook());
-        violations.extend(history.record().panics.first().map(|panic| Violation::new(132, "no node panics", panic.clone())));
+        violations.extend(
+            history
+                .record()
+                .panics
+                .first()
+                .map(|panic| Violation::new(132, "no node panics", panic.clone())),
+        );
         (summary, violations)
     })
 }
@@ -310,7 +342,13 @@ fn run_alone(run: impl FnOnce(&Trace, &History) -> (String, Vec<Violation>)) -> 
     let trace = Trace::default();
     let (summary, violations) = run(&trace, &History::new(trace.clone()));
     let hash = trace.hash();
-    RunResult { trace: trace.take(), hash, summary, violations, lasted: shim::elapsed() }
+    RunResult {
+        trace: trace.take(),
+        hash,
+        summary,
+        violations,
+        lasted: shim::elapsed(),
+    }
 }
 
 /// Runs limiters without nodes: all measurements, or an overload of a cluster of this size.
@@ -327,13 +365,23 @@ fn run_table(run: impl FnOnce(&Trace) -> Vec<Violation>) -> RunResult {
     let trace = Trace::default();
     let violations = run(&trace);
     let hash = trace.hash();
-    RunResult { trace: trace.take(), hash, summary: format!("{} promises broken", violations.len()), violations, lasted: shim::elapsed() }
+    RunResult {
+        trace: trace.take(),
+        hash,
+        summary: format!("{} promises broken", violations.len()),
+        violations,
+        lasted: shim::elapsed(),
+    }
 }
 
 fn run_result(trace: &Trace, history: &History, violations: Vec<Violation>) -> RunResult {
     let record = history.record();
     let mut outcomes: BTreeMap<String, usize> = BTreeMap::new();
-    for (_, answer) in record.exchanges.values().flat_map(|exchange| &exchange.answers) {
+    for (_, answer) in record
+        .exchanges
+        .values()
+        .flat_map(|exchange| &exchange.answers)
+    {
         let outcome = match answer {
             RequestOutcome::Whole { status, .. } => status.as_u16().to_string(),
             RequestOutcome::Broken(_) => "broken".to_owned(),
@@ -341,7 +389,16 @@ fn run_result(trace: &Trace, history: &History, violations: Vec<Violation>) -> R
         };
         *outcomes.entry(outcome).or_default() += 1;
     }
-    let outcomes: Vec<String> = outcomes.into_iter().map(|(outcome, count)| format!("{outcome}: {count}")).collect();
+    let outcomes: Vec<String> = outcomes
+        .into_iter()
+        .map(|(outcome, count)| format!("{outcome}: {count}"))
+        .collect();
     let hash = trace.hash();
-    RunResult { trace: trace.take(), hash, summary: outcomes.join(", "), violations, lasted: shim::elapsed() }
+    RunResult {
+        trace: trace.take(),
+        hash,
+        summary: outcomes.join(", "),
+        violations,
+        lasted: shim::elapsed(),
+    }
 }

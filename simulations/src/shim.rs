@@ -6,7 +6,10 @@
 //!
 //! Code that does not call the C library is not covered: `rdrand`, raw system calls, and the keys of aws-lc, which seeds itself.
 
-#![expect(unsafe_code, reason = "symbols of the C library can only be replaced in unsafe code")]
+#![expect(
+    unsafe_code,
+    reason = "symbols of the C library can only be replaced in unsafe code"
+)]
 
 use crate::rng::SeededRng;
 use std::{
@@ -88,7 +91,9 @@ pub(crate) fn with_standard_error_kept<T>(work: impl FnOnce() -> T) -> (T, Strin
         libc::close(original);
     }
     let mut text = String::new();
-    kept.rewind().and_then(|()| kept.read_to_string(&mut text)).expect("nodes log text");
+    kept.rewind()
+        .and_then(|()| kept.read_to_string(&mut text))
+        .expect("nodes log text");
     (done, text)
 }
 
@@ -104,14 +109,24 @@ fn virtual_time() -> Option<VirtualTime> {
                 return None;
             }
             let between_hosts = state.between_hosts.get();
-            let outside = VirtualTime { elapsed: between_hosts, monotonic: BOOT + between_hosts };
+            let outside = VirtualTime {
+                elapsed: between_hosts,
+                monotonic: BOOT + between_hosts,
+            };
             if state.busy.replace(true) {
                 return Some(outside);
             }
             // Without a runtime turmoil would read the standard library's clock, which calls this function.
-            let host = if Handle::try_current().is_ok() { turmoil::sim_elapsed() } else { None };
+            let host = if Handle::try_current().is_ok() {
+                turmoil::sim_elapsed()
+            } else {
+                None
+            };
             state.busy.set(false);
-            Some(host.map_or(outside, |elapsed| VirtualTime { elapsed, monotonic: BOOT + elapsed + ROUNDING }))
+            Some(host.map_or(outside, |elapsed| VirtualTime {
+                elapsed,
+                monotonic: BOOT + elapsed + ROUNDING,
+            }))
         })
         .ok()
         .flatten()
@@ -147,7 +162,8 @@ mod symbols {
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getrandom(buffer: *mut c_void, length: size_t, flags: c_uint) -> ssize_t {
         // SAFETY: the caller promises the buffer; a length of zero comes with any pointer and is not touched.
-        let filled = length == 0 || fill(unsafe { slice::from_raw_parts_mut(buffer.cast(), length) });
+        let filled =
+            length == 0 || fill(unsafe { slice::from_raw_parts_mut(buffer.cast(), length) });
         if filled && length != 0 {
             return length.cast_signed();
         }
@@ -162,7 +178,11 @@ mod symbols {
     #[unsafe(no_mangle)]
     unsafe extern "C" fn getentropy(buffer: *mut c_void, length: size_t) -> c_int {
         // SAFETY: the caller promises the buffer.
-        if unsafe { getrandom(buffer, length, 0) } == length.cast_signed() { 0 } else { -1 }
+        if unsafe { getrandom(buffer, length, 0) } == length.cast_signed() {
+            0
+        } else {
+            -1
+        }
     }
 
     fn clock(id: clockid_t) -> Option<Duration> {
@@ -173,7 +193,9 @@ mod symbols {
         }
         let time = virtual_time()?;
         Some(match id {
-            libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE | libc::CLOCK_TAI => EPOCH + time.elapsed,
+            libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE | libc::CLOCK_TAI => {
+                EPOCH + time.elapsed
+            }
             _ => time.monotonic,
         })
     }
@@ -187,7 +209,12 @@ mod symbols {
         match clock(id) {
             Some(now) => {
                 // SAFETY: the caller promises the pointer.
-                unsafe { time.write(timespec { tv_sec: now.as_secs().cast_signed(), tv_nsec: now.subsec_nanos().into() }) };
+                unsafe {
+                    time.write(timespec {
+                        tv_sec: now.as_secs().cast_signed(),
+                        tv_nsec: now.subsec_nanos().into(),
+                    })
+                };
                 0
             }
             // SAFETY: the arguments are those of the system call.
@@ -204,7 +231,12 @@ mod symbols {
         match clock(libc::CLOCK_REALTIME) {
             Some(now) => {
                 // SAFETY: the caller promises the pointer.
-                unsafe { time.write(timeval { tv_sec: now.as_secs().cast_signed(), tv_usec: now.subsec_micros().into() }) };
+                unsafe {
+                    time.write(timeval {
+                        tv_sec: now.as_secs().cast_signed(),
+                        tv_usec: now.subsec_micros().into(),
+                    })
+                };
                 0
             }
             // SAFETY: the arguments are those of the system call.
@@ -218,7 +250,10 @@ mod symbols {
     /// `seconds` is null or valid for a write.
     #[unsafe(no_mangle)]
     unsafe extern "C" fn time(seconds: *mut time_t) -> time_t {
-        let mut now = timespec { tv_sec: 0, tv_nsec: 0 };
+        let mut now = timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         // SAFETY: the pointer is that of a local.
         unsafe { clock_gettime(libc::CLOCK_REALTIME, &raw mut now) };
         if !seconds.is_null() {
@@ -234,7 +269,8 @@ mod symbols {
             // SAFETY: the name is a string that ends with a zero byte.
             unsafe { libc::dlsym(libc::RTLD_DEFAULT, name.as_ptr()) }.addr()
         };
-        found(c"getrandom") == (getrandom as *const ()).addr() && found(c"clock_gettime") == (clock_gettime as *const ()).addr()
+        found(c"getrandom") == (getrandom as *const ()).addr()
+            && found(c"clock_gettime") == (clock_gettime as *const ()).addr()
     }
 }
 
@@ -247,7 +283,9 @@ pub(crate) fn prove() -> Result<(), &'static str> {
     let second = Sample::with(1);
     let other = Sample::with(2);
     if !symbols::are_found_by_name() {
-        return Err("getrandom and clock_gettime are not the simulator's own when looked up by name");
+        return Err(
+            "getrandom and clock_gettime are not the simulator's own when looked up by name",
+        );
     }
     if first.bytes != second.bytes || first.bytes == other.bytes {
         return Err("getrandom does not follow the seed");
@@ -255,7 +293,10 @@ pub(crate) fn prove() -> Result<(), &'static str> {
     if first.table != second.table || first.table == other.table {
         return Err("the keys of hash tables do not follow the seed");
     }
-    if first.wall != EPOCH || first.monotonic != second.monotonic || first.monotonic != other.monotonic {
+    if first.wall != EPOCH
+        || first.monotonic != second.monotonic
+        || first.monotonic != other.monotonic
+    {
         return Err("the clocks are not the simulation's");
     }
     Ok(())
@@ -263,15 +304,27 @@ pub(crate) fn prove() -> Result<(), &'static str> {
 
 #[cfg(not(target_os = "linux"))]
 pub(crate) fn prove() -> Result<(), &'static str> {
-    Err("the simulator takes the place of the C library's clock and entropy, which it can do on Linux only")
+    Err(
+        "the simulator takes the place of the C library's clock and entropy, which it can do on \
+         Linux only",
+    )
 }
 
 /// CPU time of this thread, from the kernel.
 #[cfg(target_os = "linux")]
 pub(crate) fn spent() -> Duration {
-    let mut spent = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    let mut spent = libc::timespec {
+        tv_sec: 0,
+        tv_nsec: 0,
+    };
     // SAFETY: the pointer is that of a local.
-    unsafe { libc::syscall(libc::SYS_clock_gettime, libc::CLOCK_THREAD_CPUTIME_ID, &raw mut spent) };
+    unsafe {
+        libc::syscall(
+            libc::SYS_clock_gettime,
+            libc::CLOCK_THREAD_CPUTIME_ID,
+            &raw mut spent,
+        )
+    };
     let nanos = spent.tv_nsec.cast_unsigned().min(999_999_999);
     Duration::new(spent.tv_sec.cast_unsigned(), nanos as u32)
 }
@@ -292,7 +345,10 @@ struct Sample {
 
 #[cfg(target_os = "linux")]
 impl Sample {
-    #[expect(clippy::disallowed_methods, reason = "whether the clocks are overridden can only be seen by reading them")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "whether the clocks are overridden can only be seen by reading them"
+    )]
     fn with(seed: u64) -> Self {
         use std::{
             hash::{BuildHasher, RandomState},
@@ -305,7 +361,9 @@ impl Sample {
             Self {
                 bytes,
                 table: RandomState::new().hash_one("shoal"),
-                wall: SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default(),
+                wall: SystemTime::now()
+                    .duration_since(SystemTime::UNIX_EPOCH)
+                    .unwrap_or_default(),
                 monotonic: Instant::now(),
             }
         })

@@ -27,7 +27,10 @@ impl std::str::FromStr for SeedRange {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let number = |text: &str| text.parse().map_err(|_| format!("{text:?} is not a number; write 7, or 1..50 for fifty seeds"));
+        let number = |text: &str| {
+            text.parse()
+                .map_err(|_| format!("{text:?} is not a number; write 7, or 1..50 for fifty seeds"))
+        };
         let (first, last) = match text.split_once("..") {
             Some((first, last)) => (number(first)?, number(last.trim_start_matches('='))?),
             None => (number(text)?, number(text)?),
@@ -45,8 +48,15 @@ pub(crate) fn sweep(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result
 }
 
 /// Like `sweep`, but returns the hash of each trace by its seed.
-#[expect(clippy::disallowed_methods, reason = "measures the real duration of a sweep")]
-fn run_seeds(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result<BTreeMap<u64, String>, SimError> {
+#[expect(
+    clippy::disallowed_methods,
+    reason = "measures the real duration of a sweep"
+)]
+fn run_seeds(
+    scenario: Scenario,
+    seeds: &SeedRange,
+    once: bool,
+) -> Result<BTreeMap<u64, String>, SimError> {
     let begun = Instant::now();
     let next = Mutex::new(seeds.0.clone());
     let found = Mutex::new(Vec::new());
@@ -58,46 +68,91 @@ fn run_seeds(scenario: Scenario, seeds: &SeedRange, once: bool) -> Result<BTreeM
             let Some(seed) = seed else { return Ok(()) };
             let result = run_seed(scenario, seed, once, coverage.as_ref())?;
             let mut found = lock(&found);
-            writeln!(io::stdout(), "[{}/{}] {result}", found.len() + 1, seeds.count())?;
+            writeln!(
+                io::stdout(),
+                "[{}/{}] {result}",
+                found.len() + 1,
+                seeds.count()
+            )?;
             found.push(result);
         }
     };
     thread::scope(|scope| {
         let working: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
-        working.into_iter().try_for_each(|worker| worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        working.into_iter().try_for_each(|worker| {
+            worker
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })
     })?;
     let mut found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
     found.sort_by_key(|result| result.seed);
     let hours = found.iter().map(SeedResult::simulated).sum::<f64>() / 3_600.0;
-    writeln!(io::stdout(), "{} seeds of {scenario}, {hours:.2} h simulated in {:.0} s", seeds.count(), begun.elapsed().as_secs_f64())?;
-    let (covered, is_covered) = coverage.map_or((String::new(), true), |coverage| lock(&coverage).report());
+    writeln!(
+        io::stdout(),
+        "{} seeds of {scenario}, {hours:.2} h simulated in {:.0} s",
+        seeds.count(),
+        begun.elapsed().as_secs_f64()
+    )?;
+    let (covered, is_covered) =
+        coverage.map_or((String::new(), true), |coverage| lock(&coverage).report());
     write!(io::stdout(), "{covered}")?;
-    let replays: Vec<String> =
-        found.iter().filter(|result| !result.passed()).map(|result| format!("  {}", replay(scenario, result.seed))).collect();
+    let replays: Vec<String> = found
+        .iter()
+        .filter(|result| !result.passed())
+        .map(|result| format!("  {}", replay(scenario, result.seed)))
+        .collect();
     if replays.is_empty() && !is_covered {
-        return Err(SimError::Broken("the seeds have not covered all combinations, or a known failure is gone and still listed".into()));
+        return Err(SimError::Broken(
+            "the seeds have not covered all combinations, or a known failure is gone and still \
+             listed"
+                .into(),
+        ));
     }
     if replays.is_empty() {
-        return Ok(found.iter().map(|result| (result.seed, result.hash().to_owned())).collect());
+        return Ok(found
+            .iter()
+            .map(|result| (result.seed, result.hash().to_owned()))
+            .collect());
     }
-    Err(SimError::Broken(format!("{} of {} seeds failed; to replay them:\n{}", replays.len(), seeds.count(), replays.join("\n"))))
+    Err(SimError::Broken(format!(
+        "{} of {} seeds failed; to replay them:\n{}",
+        replays.len(),
+        seeds.count(),
+        replays.join("\n")
+    )))
 }
 
 /// Removes one fault after the other, as long as the same invariant is still broken.
 pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
     let run_seeds = |without: &[usize]| -> Result<String, SimError> {
-        Ok(String::from_utf8_lossy(&start(scenario, seed, without)?.wait_with_output()?.stdout).into_owned())
+        Ok(
+            String::from_utf8_lossy(&start(scenario, seed, without)?.wait_with_output()?.stdout)
+                .into_owned(),
+        )
     };
     let mut smallest = run_seeds(&[])?;
-    let Some(first) = smallest.lines().find(|line| line.starts_with("invariant ")).map(str::to_owned) else {
-        return Err(SimError::Broken(format!("seed {seed} of {scenario} breaks nothing, so there is nothing to make smaller")));
+    let Some(first) = smallest
+        .lines()
+        .find(|line| line.starts_with("invariant "))
+        .map(str::to_owned)
+    else {
+        return Err(SimError::Broken(format!(
+            "seed {seed} of {scenario} breaks nothing, so there is nothing to make smaller"
+        )));
     };
     // The promises of `mixed` can be broken in several ways, each of which has its symptom before the evidence.
-    let same: String = match first.split_once(": at ").filter(|_| matches!(scenario, Scenario::Mixed)) {
+    let same: String = match first
+        .split_once(": at ")
+        .filter(|_| matches!(scenario, Scenario::Mixed))
+    {
         Some((with_symptom, _)) => format!("{with_symptom}:"),
         None => first.split_inclusive(' ').take(2).collect(),
     };
-    let planned = smallest.lines().find_map(|line| line.split_once(PLANNED)?.1.parse().ok()).unwrap_or(0);
+    let planned = smallest
+        .lines()
+        .find_map(|line| line.split_once(PLANNED)?.1.parse().ok())
+        .unwrap_or(0);
     let mut out = io::stdout().lock();
     let mut without = Vec::new();
     writeln!(out, "{first}")?;
@@ -117,11 +172,17 @@ pub(crate) fn shrink(scenario: Scenario, seed: u64) -> Result<(), SimError> {
     for line in smallest.lines() {
         match line.split_once(&described) {
             Some((_, text)) => writeln!(out, "{text}")?,
-            None if line.contains(" network ") || line.starts_with(&same) => writeln!(out, "{line}")?,
+            None if line.contains(" network ") || line.starts_with(&same) => {
+                writeln!(out, "{line}")?
+            }
             None => {}
         }
     }
-    let rest = if numbers.is_empty() { String::new() } else { format!(" --without {}", numbers.join(",")) };
+    let rest = if numbers.is_empty() {
+        String::new()
+    } else {
+        format!(" --without {}", numbers.join(","))
+    };
     writeln!(out, "\n{}{rest}", replay(scenario, seed))?;
     Ok(())
 }
@@ -132,10 +193,16 @@ pub(crate) fn meta(scenario: Scenario, seeds: &SeedRange) -> Result<(), SimError
     let mut known: HashMap<&str, u64> = HashMap::new();
     for (seed, hash) in &hashes {
         if let Some(other) = known.insert(hash, *seed) {
-            return Err(SimError::Broken(format!("seeds {other} and {seed} leave the same trace: the seed decides nothing")));
+            return Err(SimError::Broken(format!(
+                "seeds {other} and {seed} leave the same trace: the seed decides nothing"
+            )));
         }
     }
-    writeln!(io::stdout(), "the traces of {} seeds all differ", seeds.count())?;
+    writeln!(
+        io::stdout(),
+        "the traces of {} seeds all differ",
+        seeds.count()
+    )?;
     Ok(())
 }
 
@@ -165,7 +232,10 @@ impl SeedResult {
 
     /// Simulated seconds, from the last line.
     fn simulated(&self) -> f64 {
-        let seconds = self.last_line.split(", ").find_map(|part| part.split_once(" s;")?.0.parse().ok());
+        let seconds = self
+            .last_line
+            .split(", ")
+            .find_map(|part| part.split_once(" s;")?.0.parse().ok());
         seconds.unwrap_or_default()
     }
 }
@@ -177,7 +247,11 @@ impl std::fmt::Display for SeedResult {
             write!(f, "\n  {line}")?;
         }
         if let Some(difference) = &self.difference {
-            write!(f, "\n  the same seed gave two traces; they part at line {}:", difference.line)?;
+            write!(
+                f,
+                "\n  the same seed gave two traces; they part at line {}:",
+                difference.line
+            )?;
             write!(f, "\n    {}\n    {}", difference.one, difference.other)?;
         }
         Ok(())
@@ -192,33 +266,73 @@ pub(crate) struct BrokenRun {
 }
 
 /// Runs a seed with a deliberate mistake.
-pub(crate) fn run_with_mistake(scenario: &'static str, seed: u64, mistake: &str) -> Result<Option<BrokenRun>, SimError> {
+pub(crate) fn run_with_mistake(
+    scenario: &'static str,
+    seed: u64,
+    mistake: &str,
+) -> Result<Option<BrokenRun>, SimError> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args([scenario, "--seed", &seed.to_string(), "--trace", "-"]).env("SHOAL_PLANTED", mistake);
-    let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output()?;
+    command
+        .args([scenario, "--seed", &seed.to_string(), "--trace", "-"])
+        .env("SHOAL_PLANTED", mistake);
+    let output = command
+        .stdin(Stdio::null())
+        .stderr(Stdio::null())
+        .output()?;
     let text = String::from_utf8_lossy(&output.stdout);
-    let line = text.lines().find(|line| line.starts_with("invariant ")).map(str::to_owned);
+    let line = text
+        .lines()
+        .find(|line| line.starts_with("invariant "))
+        .map(str::to_owned);
     // A run that ends without a result counts as a finding, too.
-    let line = line.or_else(|| (!output.status.success()).then(|| format!("run broken: {}", output.status)));
-    Ok(line.map(|line| BrokenRun { scenario, seed, line }))
+    let line = line
+        .or_else(|| (!output.status.success()).then(|| format!("run broken: {}", output.status)));
+    Ok(line.map(|line| BrokenRun {
+        scenario,
+        seed,
+        line,
+    }))
 }
 
-fn run_seed(scenario: Scenario, seed: u64, once: bool, coverage: Option<&Mutex<Coverage>>) -> Result<SeedResult, SimError> {
+fn run_seed(
+    scenario: Scenario,
+    seed: u64,
+    once: bool,
+    coverage: Option<&Mutex<Coverage>>,
+) -> Result<SeedResult, SimError> {
     // The two runs use different directories at the same time: neither the directory nor the load may matter.
     let (one, other) = thread::scope(|scope| {
-        let elsewhere = || command(scenario, seed, &[])?.current_dir(std::env::temp_dir()).output();
+        let elsewhere = || {
+            command(scenario, seed, &[])?
+                .current_dir(std::env::temp_dir())
+                .output()
+        };
         let other = (!once).then(|| scope.spawn(elsewhere));
         let one = start(scenario, seed, &[])?.wait_with_output()?;
-        let other = other.map(|other| other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))).transpose()?;
+        let other = other
+            .map(|other| {
+                other
+                    .join()
+                    .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
+            .transpose()?;
         Ok::<_, io::Error>((one, other))
     })?;
     let text = String::from_utf8_lossy(&one.stdout);
     if let Some(coverage) = coverage {
         lock(coverage).add(&text);
     }
-    let mut broken: Vec<String> = text.lines().filter(|line| line.starts_with("invariant ")).map(str::to_owned).collect();
+    let mut broken: Vec<String> = text
+        .lines()
+        .filter(|line| line.starts_with("invariant "))
+        .map(str::to_owned)
+        .collect();
     if !one.status.success() && broken.is_empty() {
-        broken.push(format!("{}: {}", one.status, String::from_utf8_lossy(&one.stderr).trim()));
+        broken.push(format!(
+            "{}: {}",
+            one.status,
+            String::from_utf8_lossy(&one.stderr).trim()
+        ));
     }
     Ok(SeedResult {
         scenario,
@@ -240,7 +354,10 @@ fn command(scenario: Scenario, seed: u64, without: &[usize]) -> io::Result<Comma
         let numbers: Vec<String> = without.iter().map(usize::to_string).collect();
         command.args(["--without", &numbers.join(",")]);
     }
-    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     Ok(command)
 }
 
@@ -267,9 +384,16 @@ impl TraceDifference {
         for line in 1.. {
             let pair = (ones.next(), others.next());
             if pair.0 != pair.1 || pair == (None, None) {
-                let text =
-                    |line: Option<&[u8]>| line.map_or("(it has ended)".to_owned(), |line| String::from_utf8_lossy(line).into_owned());
-                return Some(Self { line, one: text(pair.0), other: text(pair.1) });
+                let text = |line: Option<&[u8]>| {
+                    line.map_or("(it has ended)".to_owned(), |line| {
+                        String::from_utf8_lossy(line).into_owned()
+                    })
+                };
+                return Some(Self {
+                    line,
+                    one: text(pair.0),
+                    other: text(pair.1),
+                });
             }
         }
         None
@@ -282,20 +406,29 @@ mod tests {
 
     #[test]
     fn seeds_are_written_as_one_number_or_as_first_and_last() {
-        for (text, seeds) in
-            [("7", Some(7..=7)), ("1..50", Some(1..=50)), ("1..=50", Some(1..=50)), ("5..4", None), ("x", None), ("1..", None)]
-        {
+        for (text, seeds) in [
+            ("7", Some(7..=7)),
+            ("1..50", Some(1..=50)),
+            ("1..=50", Some(1..=50)),
+            ("5..4", None),
+            ("x", None),
+            ("1..", None),
+        ] {
             assert_eq!(text.parse().ok(), seeds.map(SeedRange), "{text}");
         }
     }
 
     #[test]
     fn the_first_line_that_differs_is_named() {
-        for (one, other, line) in
-            [("a\nb\n", "a\nb\n", None), ("a\nb\n", "a\nc\n", Some(2)), ("a\n", "a\nb\n", Some(2)), ("", "a", Some(1))]
-        {
+        for (one, other, line) in [
+            ("a\nb\n", "a\nb\n", None),
+            ("a\nb\n", "a\nc\n", Some(2)),
+            ("a\n", "a\nb\n", Some(2)),
+            ("", "a", Some(1)),
+        ] {
             assert_eq!(
-                TraceDifference::between(one.as_bytes(), other.as_bytes()).map(|difference| difference.line),
+                TraceDifference::between(one.as_bytes(), other.as_bytes())
+                    .map(|difference| difference.line),
                 line,
                 "{one:?} {other:?}"
             );

@@ -29,12 +29,18 @@ pub(crate) struct Trace {
 impl Trace {
     /// Also writes each line to standard error, for long runs.
     pub(crate) fn with_stderr() -> Self {
-        Self { with_stderr: true, ..Self::default() }
+        Self {
+            with_stderr: true,
+            ..Self::default()
+        }
     }
 
     /// Drops all lines without formatting them.
     pub(crate) fn off() -> Self {
-        Self { is_off: true, ..Self::default() }
+        Self {
+            is_off: true,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn line(&self, host: &str, event: impl Display) {
@@ -42,7 +48,11 @@ impl Trace {
             return;
         }
         let micros = shim::elapsed().as_micros();
-        let line = format!("{:>7}.{:03} {host:<8} {event}", micros / 1_000, micros % 1_000);
+        let line = format!(
+            "{:>7}.{:03} {host:<8} {event}",
+            micros / 1_000,
+            micros % 1_000
+        );
         writeln!(self.text(), "{line}").expect("writing to a string cannot fail");
         if self.with_stderr {
             // The trace is complete without standard error.

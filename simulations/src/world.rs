@@ -73,7 +73,13 @@ struct HostState {
 }
 
 impl SimWorld {
-    pub(crate) fn new(host: &'static str, seed: u64, write_max: usize, names: HostNames, trace: Trace) -> Self {
+    pub(crate) fn new(
+        host: &'static str,
+        seed: u64,
+        write_max: usize,
+        names: HostNames,
+        trace: Trace,
+    ) -> Self {
         Self(Arc::new(HostState {
             host,
             names: Mutex::new(names),
@@ -95,13 +101,20 @@ impl SimWorld {
 
     /// Sets the loopback addresses of other hosts. Must be called before the first clone.
     pub(crate) fn with_neighbours(mut self, neighbours: BTreeMap<IpAddr, IpAddr>) -> Self {
-        Arc::get_mut(&mut self.0).expect("a new world has no clones").neighbours = neighbours;
+        Arc::get_mut(&mut self.0)
+            .expect("a new world has no clones")
+            .neighbours = neighbours;
         self
     }
 
     /// Sets replacements for configured addresses. Must be called before the first clone.
-    pub(crate) fn with_replacements(mut self, replacements: BTreeMap<SocketAddr, SocketAddr>) -> Self {
-        Arc::get_mut(&mut self.0).expect("a new world has no clones").replacements = replacements;
+    pub(crate) fn with_replacements(
+        mut self,
+        replacements: BTreeMap<SocketAddr, SocketAddr>,
+    ) -> Self {
+        Arc::get_mut(&mut self.0)
+            .expect("a new world has no clones")
+            .replacements = replacements;
         self
     }
 
@@ -161,7 +174,11 @@ impl SimWorld {
 
     /// Number of connections that this host has made to an address, and that have been open for this long.
     pub(crate) fn dialed(&self, address: SocketAddr, age_min: Duration) -> usize {
-        self.0.dialed().values().filter(|(to, opened)| *to == address && *opened + age_min <= shim::elapsed()).count()
+        self.0
+            .dialed()
+            .values()
+            .filter(|(to, opened)| *to == address && *opened + age_min <= shim::elapsed())
+            .count()
     }
 
     pub(crate) fn open_listeners(&self) -> usize {
@@ -178,7 +195,12 @@ impl HostState {
         lock(&self.dialed)
     }
 
-    fn wrap_stream(self: &Arc<Self>, stream: TcpStream, dialed: Option<SocketAddr>, event: impl Display) -> BoxStream {
+    fn wrap_stream(
+        self: &Arc<Self>,
+        stream: TcpStream,
+        dialed: Option<SocketAddr>,
+        event: impl Display,
+    ) -> BoxStream {
         let number = self.connections.fetch_add(1, Relaxed);
         self.open.fetch_add(1, Relaxed);
         self.trace(format_args!("#{number} {event}"));
@@ -191,19 +213,36 @@ impl HostState {
     fn lookup(&self, question: &DnsQuery) -> DnsResponse {
         let name = question.name.strip_suffix('.').unwrap_or(&question.name);
         let names = lock(&self.names);
-        let Some(addresses) = names.get(name) else { return DnsResponse::NotFound(DnsNotFound::NoName) };
+        let Some(addresses) = names.get(name) else {
+            return DnsResponse::NotFound(DnsNotFound::NoName);
+        };
         let asked = |ip: &&IpAddr| match question.kind {
             DnsRecordType::A => ip.is_ipv4(),
             DnsRecordType::Aaaa => ip.is_ipv6(),
             DnsRecordType::Srv => false,
         };
-        let records: Vec<_> = addresses.iter().filter(asked).copied().map(DnsRecord::Address).collect();
-        if records.is_empty() { DnsResponse::NotFound(DnsNotFound::NoRecord) } else { DnsResponse::Records { records, ttl: NAME_TTL } }
+        let records: Vec<_> = addresses
+            .iter()
+            .filter(asked)
+            .copied()
+            .map(DnsRecord::Address)
+            .collect();
+        if records.is_empty() {
+            DnsResponse::NotFound(DnsNotFound::NoRecord)
+        } else {
+            DnsResponse::Records {
+                records,
+                ttl: NAME_TTL,
+            }
+        }
     }
 }
 
 impl World for SimWorld {
-    #[expect(clippy::disallowed_methods, reason = "the simulated world uses tokio's clock, which the simulation advances")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the simulated world uses tokio's clock, which the simulation advances"
+    )]
     fn now(&self) -> Instant {
         tokio::time::Instant::now().into_std()
     }
@@ -223,25 +262,55 @@ impl World for SimWorld {
         Box::pin(async move {
             let host_state = &self.0;
             let neighbour = host_state.neighbours.contains_key(&address.ip());
-            let bound = if neighbour { SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port()) } else { address };
+            let bound = if neighbour {
+                SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), address.port())
+            } else {
+                address
+            };
             let listener = Arc::new(TcpListener::bind(bound).await?);
-            let address = if neighbour { address } else { listener.local_addr()? };
+            let address = if neighbour {
+                address
+            } else {
+                listener.local_addr()?
+            };
             self.0.trace(format_args!("listens on {address}"));
             self.0.listening.fetch_add(1, Relaxed);
             let accepting = Box::pin(accept(Arc::clone(&listener)));
-            Ok(Box::new(SimListener { listener, accepting, address, host_state: Arc::clone(&self.0) }) as Box<dyn Listener>)
+            Ok(Box::new(SimListener {
+                listener,
+                accepting,
+                address,
+                host_state: Arc::clone(&self.0),
+            }) as Box<dyn Listener>)
         })
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
         Box::pin(async move {
             self.0.trace(format_args!("connects to {address}"));
-            let host = self.0.neighbours.get(&address.ip()).copied().unwrap_or(address.ip());
-            let behind = self.0.replacements.get(&address).copied().unwrap_or(SocketAddr::new(host, address.port()));
+            let host = self
+                .0
+                .neighbours
+                .get(&address.ip())
+                .copied()
+                .unwrap_or(address.ip());
+            let behind = self
+                .0
+                .replacements
+                .get(&address)
+                .copied()
+                .unwrap_or(SocketAddr::new(host, address.port()));
             match connect(behind, &self.0.blocked).await {
-                Ok(stream) => Ok(self.0.wrap_stream(stream, Some(address), format_args!("connected to {address}"))),
+                Ok(stream) => Ok(self.0.wrap_stream(
+                    stream,
+                    Some(address),
+                    format_args!("connected to {address}"),
+                )),
                 Err(error) => {
-                    self.0.trace(format_args!("cannot connect to {address}: {}", error.kind()));
+                    self.0.trace(format_args!(
+                        "cannot connect to {address}: {}",
+                        error.kind()
+                    ));
                     Err(error)
                 }
             }
@@ -250,14 +319,23 @@ impl World for SimWorld {
 
     /// Connects to a simulated Unix socket. Its file name is the TCP address that replaces it, as in `/srv/shop/192.168.0.1:9000`.
     fn connect_socket<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
-        let address = path.file_name().and_then(|name| name.to_str()?.parse().ok());
+        let address = path
+            .file_name()
+            .and_then(|name| name.to_str()?.parse().ok());
         Box::pin(async move { self.connect(address.ok_or(io::ErrorKind::NotFound)?).await })
     }
 
-    fn lookup<'a>(&'a self, _: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
+    fn lookup<'a>(
+        &'a self,
+        _: &'a [SocketAddr],
+        question: &'a DnsQuery,
+    ) -> BoxFuture<'a, DnsResponse> {
         Box::pin(async move {
             let answer = self.0.lookup(question);
-            self.0.trace(format_args!("asks for {:?} of {}: {answer:?}", question.kind, question.name));
+            self.0.trace(format_args!(
+                "asks for {:?} of {}: {answer:?}",
+                question.kind, question.name
+            ));
             answer
         })
     }
@@ -306,9 +384,17 @@ async fn connect(address: SocketAddr, blocked: &Mutex<BTreeSet<IpAddr>>) -> io::
     for _ in 0..=SYN_RETRIES {
         let asked = shim::elapsed();
         let is_blocked = lock(blocked).contains(&address.ip());
-        let attempt = if is_blocked { Err(io::ErrorKind::ConnectionRefused.into()) } else { TcpStream::connect(address).await };
+        let attempt = if is_blocked {
+            Err(io::ErrorKind::ConnectionRefused.into())
+        } else {
+            TcpStream::connect(address).await
+        };
         match attempt {
-            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused && shim::elapsed() == asked => sleep(again).await,
+            Err(error)
+                if error.kind() == io::ErrorKind::ConnectionRefused && shim::elapsed() == asked =>
+            {
+                sleep(again).await
+            }
             answered => return answered,
         }
         again *= 2;
@@ -335,7 +421,11 @@ impl Listener for SimListener {
         let accepted = ready!(self.accepting.as_mut().poll(cx));
         self.accepting = Box::pin(accept(Arc::clone(&self.listener)));
         let (stream, caller) = accepted?;
-        Poll::Ready(Ok((self.host_state.wrap_stream(stream, None, format_args!("accepted from {caller}")), caller)))
+        Poll::Ready(Ok((
+            self.host_state
+                .wrap_stream(stream, None, format_args!("accepted from {caller}")),
+            caller,
+        )))
     }
 
     fn address(&self) -> SocketAddr {
@@ -346,6 +436,7 @@ impl Listener for SimListener {
 impl Drop for SimListener {
     fn drop(&mut self) {
         self.host_state.listening.fetch_sub(1, Relaxed);
-        self.host_state.trace(format_args!("no longer listens on {}", self.address));
+        self.host_state
+            .trace(format_args!("no longer listens on {}", self.address));
     }
 }

@@ -32,8 +32,15 @@ impl Answer {
 
     /// The error code of a problem document.
     pub fn code(&self) -> String {
-        assert_eq!(self.fields.get("content-type"), Some("application/problem+json"), "{self:?}");
-        self.json()["code"].as_str().expect("a problem has a code").to_string()
+        assert_eq!(
+            self.fields.get("content-type"),
+            Some("application/problem+json"),
+            "{self:?}"
+        );
+        self.json()["code"]
+            .as_str()
+            .expect("a problem has a code")
+            .to_string()
     }
 
     /// Asserts that the gateway refused the request with this status and code.
@@ -42,7 +49,11 @@ impl Answer {
         let problem = self.json();
         assert_eq!(self.code(), code, "{problem}");
         assert_eq!(problem["status"], status, "{problem}");
-        assert_eq!(problem["request_id"].as_str(), self.fields.get("x-request-id"), "{problem}");
+        assert_eq!(
+            problem["request_id"].as_str(),
+            self.fields.get("x-request-id"),
+            "{problem}"
+        );
     }
 }
 
@@ -54,26 +65,45 @@ impl Caller {
 
     /// Connects with a small receive buffer, so that a sender soon blocks when nothing is read.
     pub async fn connect_narrow(address: SocketAddr) -> Self {
-        Self::of(within("a connection", TcpStream::connect_narrow(address)).await.expect("the address is listened at"))
+        Self::of(
+            within("a connection", TcpStream::connect_narrow(address))
+                .await
+                .expect("the address is listened at"),
+        )
     }
 
     /// Connects so that dropping this resets the connection, as when a program is killed.
     pub async fn connect_abrupt(address: SocketAddr) -> Self {
-        Self::of(within("a connection", TcpStream::connect_abrupt(address)).await.expect("the address is listened at"))
+        Self::of(
+            within("a connection", TcpStream::connect_abrupt(address))
+                .await
+                .expect("the address is listened at"),
+        )
     }
 
     /// Connects to `address`. Returns `None` if nothing listens there.
     pub async fn try_connect(address: SocketAddr) -> Option<Self> {
-        within("a connection or its refusal", TcpStream::connect(address)).await.ok().map(Self::of)
+        within("a connection or its refusal", TcpStream::connect(address))
+            .await
+            .ok()
+            .map(Self::of)
     }
 
     fn of(stream: TcpStream) -> Self {
-        let local = stream.local_addr().expect("a connected socket has an address");
-        Self { wire: Wire::new(Box::new(stream)), local }
+        let local = stream
+            .local_addr()
+            .expect("a connected socket has an address");
+        Self {
+            wire: Wire::new(Box::new(stream)),
+            local,
+        }
     }
 
     pub fn over(io: Box<dyn Io>, local: SocketAddr) -> Self {
-        Self { wire: Wire::new(io), local }
+        Self {
+            wire: Wire::new(io),
+            local,
+        }
     }
 
     /// The client's own address.
@@ -82,7 +112,9 @@ impl Caller {
     }
 
     pub async fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        within("room to send", self.wire.send(bytes)).await.expect("the gateway still reads");
+        within("room to send", self.wire.send(bytes))
+            .await
+            .expect("the gateway still reads");
     }
 
     /// Sends bytes that the other end may refuse half-way.
@@ -93,8 +125,12 @@ impl Caller {
     /// The head of the next response, including 1xx responses.
     pub async fn head(&mut self) -> Head {
         let raw = within("the head of an answer", self.wire.head()).await;
-        let raw = raw.expect("the connection still stands").expect("an answer instead of the end of the connection");
-        Head::parse(&raw).unwrap_or_else(|fault| panic!("the gateway answered what a strict reader refuses: {fault}"))
+        let raw = raw
+            .expect("the connection still stands")
+            .expect("an answer instead of the end of the connection");
+        Head::parse(&raw).unwrap_or_else(|fault| {
+            panic!("the gateway answered what a strict reader refuses: {fault}")
+        })
     }
 
     /// The next complete response to a request with `method`.
@@ -103,7 +139,12 @@ impl Caller {
         let mut decoder = Decoder::new(framing(&head, method));
         let body = within("the body of an answer", self.wire.body(&mut decoder)).await;
         let body = body.unwrap_or_else(|error| panic!("the answer broke off: {error}; {head:?}"));
-        Answer { status: status(&head), fields: head.fields, body, trailers: decoder.trailers }
+        Answer {
+            status: status(&head),
+            fields: head.fields,
+            body,
+            trailers: decoder.trailers,
+        }
     }
 
     pub async fn answer(&mut self) -> Answer {
@@ -126,17 +167,27 @@ impl Caller {
     pub async fn ask(&mut self, request: impl AsRef<[u8]>) -> Answer {
         let request = request.as_ref();
         self.send(request).await;
-        let method = String::from_utf8_lossy(request.split(|byte| *byte == b' ').next().unwrap_or_default()).into_owned();
+        let method = String::from_utf8_lossy(
+            request
+                .split(|byte| *byte == b' ')
+                .next()
+                .unwrap_or_default(),
+        )
+        .into_owned();
         self.answer_to(&method).await
     }
 
     pub async fn get(&mut self, path: &str) -> Answer {
-        self.ask(format!("GET {path} HTTP/1.1\r\nhost: shop.test\r\n\r\n")).await
+        self.ask(format!("GET {path} HTTP/1.1\r\nhost: shop.test\r\n\r\n"))
+            .await
     }
 
     /// Waits until the other end closes the connection, and returns the remaining bytes.
     pub async fn end(&mut self) -> Vec<u8> {
-        within("the end of the connection", async { while matches!(self.wire.fill().await, Ok(1..)) {} }).await;
+        within("the end of the connection", async {
+            while matches!(self.wire.fill().await, Ok(1..)) {}
+        })
+        .await;
         std::mem::take(&mut self.wire.buffer)
     }
 }
@@ -166,13 +217,22 @@ pub fn request(line: &str, fields: &[&str], body: &str) -> String {
 
 pub fn status(head: &Head) -> u16 {
     let mut words = head.start.splitn(3, ' ');
-    assert!(matches!(words.next(), Some("HTTP/1.1" | "HTTP/1.0")), "{}", head.start);
-    words.next().and_then(|status| status.parse().ok()).unwrap_or_else(|| panic!("no status in {:?}", head.start))
+    assert!(
+        matches!(words.next(), Some("HTTP/1.1" | "HTTP/1.0")),
+        "{}",
+        head.start
+    );
+    words
+        .next()
+        .and_then(|status| status.parse().ok())
+        .unwrap_or_else(|| panic!("no status in {:?}", head.start))
 }
 
 /// RFC 9112 6.3: responses to HEAD and with some statuses have no body, whatever they declare.
 fn framing(head: &Head, method: &str) -> Framing {
-    let declared = head.framing().unwrap_or_else(|fault| panic!("the gateway answered with {fault}"));
+    let declared = head
+        .framing()
+        .unwrap_or_else(|fault| panic!("the gateway answered with {fault}"));
     match status(head) {
         100..200 | 204 | 304 => Framing::Length(0),
         _ if method == "HEAD" => Framing::Length(0),

@@ -2,7 +2,10 @@
 
 use crate::{caller::Caller, net::TcpStream, wait::within};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
-use rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider, server::WebPkiClientVerifier};
+use rustls::{
+    ClientConfig, RootCertStore, ServerConfig, crypto::aws_lc_rs::default_provider,
+    server::WebPkiClientVerifier,
+};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use std::{
     io,
@@ -37,8 +40,11 @@ impl Authority {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         // Some verifiers take a certificate for its own issuer if both have the same name.
-        params.distinguished_name.push(DnType::CommonName, "tests' own authority");
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a certificate");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "tests' own authority");
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+            .expect("a certificate");
         let folder = tempfile::tempdir().expect("a folder");
         std::fs::write(folder.path().join("ca.pem"), issuer.pem()).expect("a file");
         Self { issuer, folder }
@@ -58,7 +64,12 @@ impl Authority {
         self.issue_with(called, names, |_| {})
     }
 
-    fn issue_with(&self, called: &str, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Files {
+    fn issue_with(
+        &self,
+        called: &str,
+        names: &[&str],
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Files {
         let names: Vec<String> = names.iter().map(|name| name.to_string()).collect();
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(names).expect("names");
@@ -68,7 +79,10 @@ impl Authority {
     }
 
     fn write(&self, called: &str, certificate: &str, key: &KeyPair) -> Files {
-        let files = Files { cert: self.folder.path().join(format!("{called}.pem")), key: self.folder.path().join(format!("{called}.key")) };
+        let files = Files {
+            cert: self.folder.path().join(format!("{called}.pem")),
+            key: self.folder.path().join(format!("{called}.key")),
+        };
         std::fs::write(&files.cert, certificate).expect("a file");
         std::fs::write(&files.key, key.serialize_pem()).expect("a file");
         files
@@ -80,7 +94,11 @@ impl Authority {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::new(names).expect("names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        self.write(called, &params.self_signed(&key).expect("a certificate").pem(), &key)
+        self.write(
+            called,
+            &params.self_signed(&key).expect("a certificate").pem(),
+            &key,
+        )
     }
 
     /// Issues a certificate that ends at this time.
@@ -89,7 +107,9 @@ impl Authority {
     }
 
     pub fn issue_numbered(&self, name: &str, serial: u64) -> Files {
-        self.issue_with(name, &[name], |params| params.serial_number = Some(serial.into()))
+        self.issue_with(name, &[name], |params| {
+            params.serial_number = Some(serial.into())
+        })
     }
 
     /// Writes the authority's revocation list with these serial numbers, whose successor is due in the given year.
@@ -110,13 +130,21 @@ impl Authority {
             key_identifier_method: rcgen::KeyIdMethod::Sha256,
         };
         let file = self.folder.path().join("ca.crl");
-        std::fs::write(&file, list.signed_by(&self.issuer).and_then(|list| list.pem()).expect("a list")).expect("a file");
+        std::fs::write(
+            &file,
+            list.signed_by(&self.issuer)
+                .and_then(|list| list.pem())
+                .expect("a list"),
+        )
+        .expect("a file");
         file
     }
 
     /// Issues a certificate that ended long ago.
     pub fn issue_expired(&self, called: &str, names: &[&str]) -> Files {
-        self.issue_with(called, names, |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1))
+        self.issue_with(called, names, |params| {
+            params.not_after = rcgen::date_time_ymd(2020, 1, 1)
+        })
     }
 
     /// Issues a certificate through an intermediate authority. Its one file has what `order` spells: `k` for the key, `c` for the
@@ -124,29 +152,47 @@ impl Authority {
     pub fn issue_chain(&self, name: &str, order: &str) -> Files {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "tests' intermediate authority");
-        let between = CertifiedIssuer::signed_by(params, KeyPair::generate().expect("a key"), &self.issuer).expect("a certificate");
-        let (key, mut params) = (KeyPair::generate().expect("a key"), CertificateParams::new([name.to_string()]).expect("a name"));
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "tests' intermediate authority");
+        let between =
+            CertifiedIssuer::signed_by(params, KeyPair::generate().expect("a key"), &self.issuer)
+                .expect("a certificate");
+        let (key, mut params) = (
+            KeyPair::generate().expect("a key"),
+            CertificateParams::new([name.to_string()]).expect("a name"),
+        );
         let certificate = params.signed_by(&key, &between).expect("a certificate");
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
         let part = |letter| match letter {
             'k' => key.serialize_pem(),
             'c' => certificate.pem(),
-            'e' => params.signed_by(&key, &between).expect("a certificate").pem(),
+            'e' => params
+                .signed_by(&key, &between)
+                .expect("a certificate")
+                .pem(),
             'i' => between.pem(),
             'r' => self.issuer.pem(),
             other => panic!("`{other}` is not part of a chain"),
         };
         let file = self.folder.path().join(format!("{name}.pem"));
         std::fs::write(&file, order.chars().map(part).collect::<String>()).expect("a file");
-        Files { cert: file.clone(), key: file }
+        Files {
+            cert: file.clone(),
+            key: file,
+        }
     }
 
     /// The TLS settings of a test endpoint.
     pub fn acceptor(&self, files: &Files, alpn: &[&str]) -> TlsAcceptor {
         let (chain, key) = identity(files);
-        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
-        let mut config = builder.expect("versions").with_no_client_auth().with_single_cert(chain, key).expect("a pair");
+        let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions();
+        let mut config = builder
+            .expect("versions")
+            .with_no_client_auth()
+            .with_single_cert(chain, key)
+            .expect("a pair");
         config.alpn_protocols = alpn.iter().map(|name| name.as_bytes().to_vec()).collect();
         TlsAcceptor::from(Arc::new(config))
     }
@@ -155,9 +201,17 @@ impl Authority {
     pub fn demanding(&self, files: &Files) -> TlsAcceptor {
         let (chain, key) = identity(files);
         let provider = Arc::new(default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()), provider.clone()).build().expect("an authority");
-        let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("versions");
-        let config = builder.with_client_cert_verifier(verifier).with_single_cert(chain, key).expect("a pair");
+        let verifier =
+            WebPkiClientVerifier::builder_with_provider(Arc::new(self.roots()), provider.clone())
+                .build()
+                .expect("an authority");
+        let builder = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("versions");
+        let config = builder
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain, key)
+            .expect("a pair");
         TlsAcceptor::from(Arc::new(config))
     }
 
@@ -169,15 +223,22 @@ impl Authority {
 
     /// The settings of a client that speaks one TLS version.
     pub fn connector_of(&self, version: &'static rustls::SupportedProtocolVersion) -> TlsConnector {
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider())).with_protocol_versions(&[version]);
-        let config = builder.expect("a version").with_root_certificates(self.roots()).with_no_client_auth();
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_protocol_versions(&[version]);
+        let config = builder
+            .expect("a version")
+            .with_root_certificates(self.roots())
+            .with_no_client_auth();
         TlsConnector::from(Arc::new(config))
     }
 
     /// The settings of a client that trusts this authority.
     pub fn connector(&self, alpn: &[&str], shows: Option<&Files>) -> TlsConnector {
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
-        let builder = builder.expect("versions").with_root_certificates(self.roots());
+        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+            .with_safe_default_protocol_versions();
+        let builder = builder
+            .expect("versions")
+            .with_root_certificates(self.roots());
         let mut config = match shows {
             None => builder.with_no_client_auth(),
             Some(files) => {
@@ -190,24 +251,41 @@ impl Authority {
     }
 
     /// Connects over TLS and asks for `name`, or returns why that failed.
-    pub async fn try_call(&self, address: SocketAddr, name: &str, shows: Option<&Files>) -> io::Result<Caller> {
+    pub async fn try_call(
+        &self,
+        address: SocketAddr,
+        name: &str,
+        shows: Option<&Files>,
+    ) -> io::Result<Caller> {
         let stream = tls(self.connector(&["http/1.1"], shows), address, name).await?;
         let local = stream.get_ref().0.local_addr()?;
         Ok(Caller::over(Box::new(stream), local))
     }
 
     pub async fn call(&self, address: SocketAddr, name: &str) -> Caller {
-        self.try_call(address, name, None).await.expect("a handshake")
+        self.try_call(address, name, None)
+            .await
+            .expect("a handshake")
     }
 }
 
-pub async fn tls(connector: TlsConnector, address: SocketAddr, name: &str) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+pub async fn tls(
+    connector: TlsConnector,
+    address: SocketAddr,
+    name: &str,
+) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let stream = within("a connection", TcpStream::connect(address)).await?;
     let name = ServerName::try_from(name.to_string()).expect("a name");
     within("a handshake", connector.connect(name, stream)).await
 }
 
 fn identity(files: &Files) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
-    let chain = CertificateDer::pem_file_iter(&files.cert).expect("a file").collect::<Result<_, _>>().expect("certificates");
-    (chain, PrivateKeyDer::from_pem_file(&files.key).expect("a key"))
+    let chain = CertificateDer::pem_file_iter(&files.cert)
+        .expect("a file")
+        .collect::<Result<_, _>>()
+        .expect("certificates");
+    (
+        chain,
+        PrivateKeyDer::from_pem_file(&files.key).expect("a key"),
+    )
 }

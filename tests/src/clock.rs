@@ -70,12 +70,20 @@ pub fn takes_ms<T>(expected: u64, work: impl Future<Output = T>) -> impl Future<
     async move {
         let expected = Duration::from_millis(expected);
         // On the real clock, the node may have started its timer some time before `work` begins.
-        let allowed = if is_paused() { expected..=expected } else { expected / 2..=expected + LATE_MAX };
+        let allowed = if is_paused() {
+            expected..=expected
+        } else {
+            expected / 2..=expected + LATE_MAX
+        };
         let begun = Instant::now();
         IS_MEASURING.set(true);
         let result = work.await;
         IS_MEASURING.set(false);
-        assert!(allowed.contains(&begun.elapsed()), "{location} has taken {:?} instead of {expected:?}", begun.elapsed());
+        assert!(
+            allowed.contains(&begun.elapsed()),
+            "{location} has taken {:?} instead of {expected:?}",
+            begun.elapsed()
+        );
         result
     }
 }

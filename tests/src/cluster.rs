@@ -83,12 +83,21 @@ impl Cluster {
     pub fn called(name: &str, life: Duration, secret: u8) -> Self {
         let root = RootAuthority::create(name, wall_time()).expect("a root");
         let keyring = keyring(secret);
-        Self { folder: tempfile::tempdir().expect("a folder"), name: name.into(), root, life, keyring }
+        Self {
+            folder: tempfile::tempdir().expect("a folder"),
+            name: name.into(),
+            root,
+            life,
+            keyring,
+        }
     }
 
     /// Returns the cluster with the same CA but another keyring, derived from `secret`.
     pub fn with_secrets(self, secret: u8) -> Self {
-        Self { keyring: keyring(secret), ..self }
+        Self {
+            keyring: keyring(secret),
+            ..self
+        }
     }
 
     /// Returns the cluster with the same CA, which from now on issues certificates that are valid for `life`.
@@ -99,12 +108,17 @@ impl Cluster {
     /// Returns the cluster with its state directories in memory, where the system offers that. On a busy disk, a short-lived certificate
     /// may expire before its node has started. Call it before any node is added.
     pub fn in_memory(self) -> Self {
-        Self { folder: tempfile::tempdir_in("/dev/shm").unwrap_or(self.folder), ..self }
+        Self {
+            folder: tempfile::tempdir_in("/dev/shm").unwrap_or(self.folder),
+            ..self
+        }
     }
 
     /// A second node with the same name, its own certificate and another folder.
     pub fn reissued(&self, name: &str, region: &str, folder: &Path) -> Seat {
-        let seat = self.seat(name, region).remembers_in(Some(folder.to_path_buf()));
+        let seat = self
+            .seat(name, region)
+            .remembers_in(Some(folder.to_path_buf()));
         self.enrol(&seat, &self.signer(region));
         seat
     }
@@ -120,7 +134,10 @@ impl Cluster {
             keys: String::new(),
             node_keys: String::new(),
             rest: String::new(),
-            given: StartOptions { environment: Arc::new([("TOKEN".into(), gateway::TOKEN.into())].into()), ..StartOptions::default() },
+            given: StartOptions {
+                environment: Arc::new([("TOKEN".into(), gateway::TOKEN.into())].into()),
+                ..StartOptions::default()
+            },
             cluster: self.name.clone(),
             state_dir: Some(state_dir),
         }
@@ -141,9 +158,14 @@ impl Cluster {
     /// As [`Self::founder`], with a CA that was made at this time.
     pub fn founder_since(&self, name: &str, region: &str, made: std::time::SystemTime) -> Seat {
         let seat = self.seat(name, region);
-        let signer = self.root.create_region_authority(&self.name, region, self.life, made).expect("an authority");
+        let signer = self
+            .root
+            .create_region_authority(&self.name, region, self.life, made)
+            .expect("an authority");
         self.enrol(&seat, &signer);
-        memory(seat.state_dir()).save_region_authority(&signer).expect("it can be written");
+        memory(seat.state_dir())
+            .save_region_authority(&signer)
+            .expect("it can be written");
         seat
     }
 
@@ -153,21 +175,38 @@ impl Cluster {
     }
 
     pub fn signer(&self, region: &str) -> RegionAuthority {
-        self.root.create_region_authority(&self.name, region, self.life, wall_time()).expect("an authority")
+        self.root
+            .create_region_authority(&self.name, region, self.life, wall_time())
+            .expect("an authority")
     }
 
     fn enrol(&self, seat: &Seat, signer: &RegionAuthority) {
         let authority = CertificateSigner::open(&self.name, signer).expect("its own authority");
         let memory = memory(seat.state_dir());
-        memory.keep_credentials(&authority.issue_first(&seat.name, wall_time()).expect("a certificate")).expect("it can be written");
-        memory.keep_keyring(&self.keyring).expect("it can be written");
+        memory
+            .keep_credentials(
+                &authority
+                    .issue_first(&seat.name, wall_time())
+                    .expect("a certificate"),
+            )
+            .expect("it can be written");
+        memory
+            .keep_keyring(&self.keyring)
+            .expect("it can be written");
     }
 
     /// A join token as `shoal cluster token` prints it on this node.
     pub fn token(&self, by: &Seat, region: &str, expires: Duration) -> config::Secret {
         let desk = EnrolmentServer::new(self.name.clone(), Arc::new(memory(by.state_dir())));
-        let token = desk.create_join_token(region, JoinRole::Member, wall_time() + expires, rand(region, expires));
-        token.expect("a node that can sign can make tokens").reveal()
+        let token = desk.create_join_token(
+            region,
+            JoinRole::Member,
+            wall_time() + expires,
+            rand(region, expires),
+        );
+        token
+            .expect("a node that can sign can make tokens")
+            .reveal()
     }
 }
 
@@ -197,7 +236,10 @@ impl Seat {
     }
 
     pub fn remembers_in(self, folder: Option<PathBuf>) -> Self {
-        Self { state_dir: folder, ..self }
+        Self {
+            state_dir: folder,
+            ..self
+        }
     }
 
     /// Joins through this node.
@@ -247,13 +289,32 @@ impl Seat {
     }
 
     pub fn text(&self) -> String {
-        let Self { name, region, zone, keys, node_keys, rest, cluster, .. } = self;
-        let state_dir = self.state_dir.as_ref().map(|folder| format!("state_dir = {folder:?}\n")).unwrap_or_default();
-        let bind = if keys.contains("bind = ") { "" } else { "bind = \"127.0.0.1:0\"\n" };
+        let Self {
+            name,
+            region,
+            zone,
+            keys,
+            node_keys,
+            rest,
+            cluster,
+            ..
+        } = self;
+        let state_dir = self
+            .state_dir
+            .as_ref()
+            .map(|folder| format!("state_dir = {folder:?}\n"))
+            .unwrap_or_default();
+        let bind = if keys.contains("bind = ") {
+            ""
+        } else {
+            "bind = \"127.0.0.1:0\"\n"
+        };
         format!(
-            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nzone = \"{zone}\"\nworkers = 1\n{state_dir}{node_keys}\
+            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nzone = \"{zone}\"\nworkers = 1\n\
+             {state_dir}{node_keys}\
              [cluster]\nname = \"{cluster}\"\n{bind}{keys}\
-             [admin]\nbind = \"127.0.0.1:0\"\ntoken = {{ env = \"TOKEN\" }}\n[drills]\nallow = true\n{rest}"
+             [admin]\nbind = \"127.0.0.1:0\"\ntoken = {{ env = \"TOKEN\" }}\n[drills]\n\
+             allow = true\n{rest}"
         )
     }
 
@@ -274,14 +335,25 @@ impl Seat {
     }
 
     async fn try_start_on(&self, world: Arc<dyn World>) -> Result<Node, StartError> {
-        let mut gateway = gateway::read(&self.text()).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", self.text()));
+        let mut gateway = gateway::read(&self.text())
+            .unwrap_or_else(|problems| panic!("{problems}\nin\n{}", self.text()));
         gateway.cache.wait += self.given.extra_answer_time;
         let mut runner = NodeRunner::new();
-        let started = runner.spawn(node::lifecycle::startup::start_with_options(world, gateway, self.given.clone()));
-        let running = within("the start of a node", started).await.expect("a start does not panic")?;
+        let started = runner.spawn(node::lifecycle::startup::start_with_options(
+            world,
+            gateway,
+            self.given.clone(),
+        ));
+        let running = within("the start of a node", started)
+            .await
+            .expect("a start does not panic")?;
         runner.find_host(running.admin_address().expect("the text turns [admin] on"));
         crate::admin_schemas::watch(&running);
-        Ok(Node { name: self.name.clone(), running: Some(Arc::new(running)), runner })
+        Ok(Node {
+            name: self.name.clone(),
+            running: Some(Arc::new(running)),
+            runner,
+        })
     }
 }
 
@@ -297,15 +369,29 @@ impl Node {
 
     /// The address on which the node listens for callers.
     pub fn main(&self) -> SocketAddr {
-        self.running().addresses().first().expect("it has a listener").1
+        self.running()
+            .addresses()
+            .first()
+            .expect("it has a listener")
+            .1
     }
 
     pub async fn call(&self, line: &str, body: &str) -> Answer {
-        let address = self.running().admin_address().expect("the text turns [admin] on");
+        let address = self
+            .running()
+            .admin_address()
+            .expect("the text turns [admin] on");
         let token = self.running().admin_token().reveal();
         let length = body.len();
-        let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\ncontent-length: {length}\r\n");
-        ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
+        let head = format!(
+            "{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\
+             content-length: {length}\r\n"
+        );
+        ask(
+            address,
+            format!("{head}content-type: application/json\r\n\r\n{body}"),
+        )
+        .await
     }
 
     pub async fn get(&self, path: &str) -> Answer {
@@ -320,31 +406,51 @@ impl Node {
     pub async fn members(&self) -> BTreeMap<String, Value> {
         let page = self.get("/v1/members").await.json();
         let items = page["items"].as_array().expect("a list");
-        items.iter().map(|member| (member["name"].as_str().expect("a name").to_string(), member.clone())).collect()
+        items
+            .iter()
+            .map(|member| {
+                (
+                    member["name"].as_str().expect("a name").to_string(),
+                    member.clone(),
+                )
+            })
+            .collect()
     }
 
     /// The state of each member as this node sees it: `alive`, `gone` or `left`.
     pub async fn sees(&self) -> BTreeMap<String, String> {
         let members = self.members().await;
-        members.into_iter().map(|(name, member)| (name, member["seen"].as_str().expect("a word").to_string())).collect()
+        members
+            .into_iter()
+            .map(|(name, member)| (name, member["seen"].as_str().expect("a word").to_string()))
+            .collect()
     }
 
     /// The value of a series, written as in the exposition; 0 where there is none.
     pub async fn metric(&self, series: &str) -> f64 {
         let metrics = self.get("/metrics").await.text();
-        let value = metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
+        let value = metrics
+            .lines()
+            .find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok());
         value.unwrap_or_default()
     }
 
     /// Waits until it lists exactly these members in these states.
     pub async fn until_sees(&self, expected: &[(&str, &str)]) {
-        let expected: BTreeMap<String, String> = expected.iter().map(|(name, seen)| (name.to_string(), seen.to_string())).collect();
+        let expected: BTreeMap<String, String> = expected
+            .iter()
+            .map(|(name, seen)| (name.to_string(), seen.to_string()))
+            .collect();
         let mut seen = BTreeMap::new();
         let found = look_for(PATIENCE, async || {
             seen = self.sees().await;
             (seen == expected).then_some(())
         });
-        assert!(found.await.is_some(), "{} sees {seen:?}, not {expected:?}", self.name);
+        assert!(
+            found.await.is_some(),
+            "{} sees {seen:?}, not {expected:?}",
+            self.name
+        );
     }
 
     /// Waits until the value of a series satisfies `will_do`.
@@ -358,7 +464,10 @@ impl Node {
 
     /// Waits until it is ready.
     pub async fn until_ready(&self) {
-        eventually(&format!("{} is ready", self.name), async || self.get("/readyz").await.status == 200).await;
+        eventually(&format!("{} is ready", self.name), async || {
+            self.get("/readyz").await.status == 200
+        })
+        .await;
     }
 
     /// Waits until a page of the admin API satisfies `will_do`.
@@ -368,7 +477,11 @@ impl Node {
             page = self.get(path).await.json();
             will_do(&page).then_some(())
         });
-        assert!(found.await.is_some(), "{path} of {} says to the end: {page:#}", self.name);
+        assert!(
+            found.await.is_some(),
+            "{path} of {} says to the end: {page:#}",
+            self.name
+        );
         page
     }
 
@@ -381,7 +494,9 @@ impl Node {
             running.shutdown_requested().await;
             running.drain(wait, bound).await
         });
-        within("the end of a node", left).await.expect("a drain does not panic");
+        within("the end of a node", left)
+            .await
+            .expect("a drain does not panic");
         self.runner.end(addresses).await;
     }
 
@@ -394,17 +509,28 @@ impl Node {
 
     /// The addresses on which the node listens for callers and peers.
     fn addresses(&self) -> Vec<SocketAddr> {
-        self.running().addresses().into_iter().map(|(_, address)| address).chain([self.peers()]).collect()
+        self.running()
+            .addresses()
+            .into_iter()
+            .map(|(_, address)| address)
+            .chain([self.peers()])
+            .collect()
     }
 
     /// Freezes the node until the returned guard is dropped.
     pub async fn freeze(&self) -> std::sync::mpsc::Sender<()> {
         let (thaw, thawed) = std::sync::mpsc::channel::<()>();
         let (stands, still) = tokio::sync::oneshot::channel();
-        assert!(!clock::is_paused(), "only a node on the real clock has a thread to freeze");
+        assert!(
+            !clock::is_paused(),
+            "only a node on the real clock has a thread to freeze"
+        );
         // This blocks the runtime's only thread.
-        self.runner.spawn(async move { stands.send(()).is_ok() && thawed.recv().is_ok() });
-        within("a node that stands still", still).await.expect("it is told before the thread is kept");
+        self.runner
+            .spawn(async move { stands.send(()).is_ok() && thawed.recv().is_ok() });
+        within("a node that stands still", still)
+            .await
+            .expect("it is told before the thread is kept");
         thaw
     }
 }
@@ -419,10 +545,20 @@ impl Drop for Node {
 
 /// Waits until each node sees all nodes, and has the records of the cluster.
 pub async fn all_see_all(nodes: &[&Node]) {
-    let expected: Vec<(&str, &str)> = nodes.iter().map(|node| (node.name.as_str(), "alive")).collect();
+    let expected: Vec<(&str, &str)> = nodes
+        .iter()
+        .map(|node| (node.name.as_str(), "alive"))
+        .collect();
     for node in nodes {
         node.until_sees(&expected).await;
-        eventually("a new node has the records", async || !node.get("/readyz").await.text().contains("no clients and API keys")).await;
+        eventually("a new node has the records", async || {
+            !node
+                .get("/readyz")
+                .await
+                .text()
+                .contains("no clients and API keys")
+        })
+        .await;
     }
 }
 
@@ -440,7 +576,11 @@ pub async fn together<const COUNT: usize>(seats: [Seat; COUNT]) -> ([Seat; COUNT
     }
     all_see_all(&nodes.iter().collect::<Vec<_>>()).await;
     (
-        placed.try_into().unwrap_or_else(|_| unreachable!("as many as were given")),
-        nodes.try_into().unwrap_or_else(|_| unreachable!("as many as were given")),
+        placed
+            .try_into()
+            .unwrap_or_else(|_| unreachable!("as many as were given")),
+        nodes
+            .try_into()
+            .unwrap_or_else(|_| unreachable!("as many as were given")),
     )
 }

@@ -62,13 +62,23 @@ pub enum Says {
 #[derive(Clone, Debug)]
 pub enum Data {
     Address(IpAddr),
-    Service { priority: u16, weight: u16, port: u16, target: String },
+    Service {
+        priority: u16,
+        weight: u16,
+        port: u16,
+        target: String,
+    },
 }
 
 impl Says {
     /// Creates address records with a TTL of `ttl` seconds.
     pub fn addresses(ttl: u32, ips: &[&str]) -> Self {
-        Self::Records(ttl, ips.iter().map(|ip| Data::Address(ip.parse().expect("an address"))).collect())
+        Self::Records(
+            ttl,
+            ips.iter()
+                .map(|ip| Data::Address(ip.parse().expect("an address")))
+                .collect(),
+        )
     }
 }
 
@@ -76,16 +86,24 @@ impl NameServer {
     /// Starts with a table in which no name exists.
     pub async fn start() -> Self {
         let (udp, tcp) = loop {
-            let tcp = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
+            let tcp = TcpListener::bind("127.0.0.1:0")
+                .await
+                .expect("loopback has a free port");
             // Another process may use the port for the other transport.
-            if let Ok(udp) = UdpSocket::bind(tcp.local_addr().expect("a bound listener has an address")).await {
+            if let Ok(udp) =
+                UdpSocket::bind(tcp.local_addr().expect("a bound listener has an address")).await
+            {
                 break (udp, tcp);
             }
         };
         let address = udp.local_addr().expect("a bound socket has an address");
         let table = Arc::new(Mutex::new(Table::default()));
         let serving = tokio::spawn(serve(udp, tcp, table.clone()));
-        Self { address, table, serving }
+        Self {
+            address,
+            table,
+            serving,
+        }
     }
 
     /// Replaces the records of a name.
@@ -106,7 +124,10 @@ impl NameServer {
 
     /// How often the name was asked for.
     pub fn asked(&self, name: &str) -> usize {
-        self.table().asked.get(name).map_or(0, |(udp, tcp)| udp + tcp)
+        self.table()
+            .asked
+            .get(name)
+            .map_or(0, |(udp, tcp)| udp + tcp)
     }
 
     /// How often the name was asked for over TCP.
@@ -153,7 +174,9 @@ async fn serve_stream(mut stream: TcpStream, table: Arc<Mutex<Table>>) -> io::Re
         let mut question = vec![0; usize::from(stream.read_u16().await?)];
         stream.read_exact(&mut question).await?;
         if let Some(answer) = answer(&question, &table, true) {
-            stream.write_all(&[&(answer.len() as u16).to_be_bytes(), &answer[..]].concat()).await?;
+            stream
+                .write_all(&[&(answer.len() as u16).to_be_bytes(), &answer[..]].concat())
+                .await?;
         }
     }
 }
@@ -181,7 +204,11 @@ fn answer(message: &[u8], table: &Mutex<Table>, tcp: bool) -> Option<Vec<u8>> {
             Some(Says::ServerFailure) => code = SERVER_FAILURE,
             Some(Says::Silence | Says::NothingOnIpv6(_)) => return None,
             Some(Says::Records(ttl, all)) => {
-                records.extend(all.iter().filter(|data| data.kind() == question.kind).map(|data| record(&owner, *ttl, data)));
+                records.extend(
+                    all.iter()
+                        .filter(|data| data.kind() == question.kind)
+                        .map(|data| record(&owner, *ttl, data)),
+                );
             }
             Some(Says::Alias(ttl, target)) => {
                 records.push(line(&owner, CNAME, *ttl, &encoded(target)));
@@ -195,7 +222,9 @@ fn answer(message: &[u8], table: &Mutex<Table>, tcp: bool) -> Option<Vec<u8>> {
     if tcp || whole.len() <= DATAGRAM_MAX {
         return Some(whole);
     }
-    let Some(keeps) = table.keeps else { return Some(question.reply(code, true, &[])) };
+    let Some(keeps) = table.keeps else {
+        return Some(question.reply(code, true, &[]));
+    };
     let mut cut = question.reply(code, true, &records);
     cut.truncate(question.reply(code, true, &[]).len() + keeps);
     Some(cut)
@@ -232,8 +261,12 @@ impl Question {
         }
         let [kind_high, kind_low, class @ ..] = *message.get(at..)?.first_chunk::<4>()?;
         let section = message[header.len()..at + 4].to_vec();
-        let question =
-            Self { id: [header[0], header[1]], name: labels.join("."), kind: u16::from_be_bytes([kind_high, kind_low]), section };
+        let question = Self {
+            id: [header[0], header[1]],
+            name: labels.join("."),
+            kind: u16::from_be_bytes([kind_high, kind_low]),
+            section,
+        };
         (u16::from_be_bytes(class) == INTERNET).then_some(question)
     }
 
@@ -242,7 +275,11 @@ impl Question {
         const TRUNCATED: u16 = 1 << 9;
         const RECURSION_DESIRED: u16 = 1 << 8;
         const RECURSION_AVAILABLE: u16 = 1 << 7;
-        let flags = RESPONSE | RECURSION_DESIRED | RECURSION_AVAILABLE | code | if cut { TRUNCATED } else { 0 };
+        let flags = RESPONSE
+            | RECURSION_DESIRED
+            | RECURSION_AVAILABLE
+            | code
+            | if cut { TRUNCATED } else { 0 };
         let counts = [1, records.len() as u16, 0, 0];
         let mut reply = self.id.to_vec();
         reply.extend(flags.to_be_bytes());
@@ -267,8 +304,15 @@ fn record(owner: &str, ttl: u32, data: &Data) -> Vec<u8> {
     let bytes = match data {
         Data::Address(IpAddr::V4(ip)) => ip.octets().to_vec(),
         Data::Address(IpAddr::V6(ip)) => ip.octets().to_vec(),
-        Data::Service { priority, weight, port, target } => {
-            let numbers = [priority, weight, port].into_iter().flat_map(|number| number.to_be_bytes());
+        Data::Service {
+            priority,
+            weight,
+            port,
+            target,
+        } => {
+            let numbers = [priority, weight, port]
+                .into_iter()
+                .flat_map(|number| number.to_be_bytes());
             numbers.chain(encoded(target)).collect()
         }
     };
@@ -278,7 +322,11 @@ fn record(owner: &str, ttl: u32, data: &Data) -> Vec<u8> {
 /// Encodes a resource record without name compression (RFC 1035, 4.1.3).
 fn line(owner: &str, kind: u16, ttl: u32, data: &[u8]) -> Vec<u8> {
     let mut line = encoded(owner);
-    line.extend([kind, INTERNET].iter().flat_map(|number| number.to_be_bytes()));
+    line.extend(
+        [kind, INTERNET]
+            .iter()
+            .flat_map(|number| number.to_be_bytes()),
+    );
     line.extend(ttl.to_be_bytes());
     line.extend((data.len() as u16).to_be_bytes());
     line.extend(data);

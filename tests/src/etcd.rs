@@ -10,7 +10,10 @@ use tempfile::TempDir;
 
 /// Where Debian's `golang-etcd-server-dev` has the definitions and those that they import.
 const PROTO: &str = "/usr/share/gocode/src/go.etcd.io/etcd/etcdserver/etcdserverpb/rpc.proto";
-const INCLUDE: [&str; 2] = ["/usr/share/gocode/src/go.etcd.io", "/usr/share/gocode/src/github.com/gogo/protobuf"];
+const INCLUDE: [&str; 2] = [
+    "/usr/share/gocode/src/go.etcd.io",
+    "/usr/share/gocode/src/github.com/gogo/protobuf",
+];
 
 pub struct Etcd {
     pub address: SocketAddr,
@@ -38,13 +41,18 @@ impl Etcd {
         ];
         let process = start(&newest("etcd"), &arguments).await;
         until_listening("etcd", address).await;
-        Self { address, _process: process, _folder: folder }
+        Self {
+            address,
+            _process: process,
+            _folder: folder,
+        }
     }
 
     /// The service for a configuration, with these further keys in `grpc`, and a route to it.
     pub fn service(&self, more: &str) -> String {
         format!(
-            "[service.etcd]\nendpoints = [\"http://{}\"]\ngrpc = {{ proto = {PROTO:?}, include = {INCLUDE:?}{more} }}\n\
+            "[service.etcd]\nendpoints = [\"http://{}\"]\n\
+             grpc = {{ proto = {PROTO:?}, include = {INCLUDE:?}{more} }}\n\
              [[route]]\nmatch = \"/**\"\nservice = \"etcd\"\n",
             self.address
         )

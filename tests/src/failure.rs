@@ -3,11 +3,20 @@
 use node::RunningNode;
 
 pub(crate) fn print_timeline(node: &RunningNode) {
-    print(|| format!("the events of {}:\n{}", node.gateway().node.name, node.timeline()));
+    print(|| {
+        format!(
+            "the events of {}:\n{}",
+            node.gateway().node.name,
+            node.timeline()
+        )
+    });
 }
 
 /// Prints the text if the current test is failing.
-#[expect(clippy::print_stderr, reason = "the harness shows this beside the failure")]
+#[expect(
+    clippy::print_stderr,
+    reason = "the harness shows this beside the failure"
+)]
 pub(crate) fn print(text: impl FnOnce() -> String) {
     if std::thread::panicking() {
         eprintln!("{}", text());
@@ -27,15 +36,33 @@ mod tests {
         if std::env::var_os(FAIL).is_some() {
             let cluster = Cluster::new();
             let _member = cluster.enrolled("member", "eu").start().await;
-            let _alone = Gateway::start("[node]\nname = 'alone'\n[[route]]\nmatch = '/'\nrespond = {}\n").await;
+            let _alone =
+                Gateway::start("[node]\nname = 'alone'\n[[route]]\nmatch = '/'\nrespond = {}\n")
+                    .await;
             panic!("on purpose");
         }
-        let name = std::thread::current().name().expect("the thread of a test has its name").to_owned();
+        let name = std::thread::current()
+            .name()
+            .expect("the thread of a test has its name")
+            .to_owned();
         let program = std::env::current_exe().expect("a test has a file");
-        let output = Command::new(program).args(["--exact", &name]).env(FAIL, "1").output().expect("it can be started");
-        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        for expected in ["on purpose", "the events of member:", "node: member has started", "node: alone has started"] {
-            assert!(printed.contains(expected), "{expected} is not in:\n{printed}");
+        let output = Command::new(program)
+            .args(["--exact", &name])
+            .env(FAIL, "1")
+            .output()
+            .expect("it can be started");
+        let printed =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        for expected in [
+            "on purpose",
+            "the events of member:",
+            "node: member has started",
+            "node: alone has started",
+        ] {
+            assert!(
+                printed.contains(expected),
+                "{expected} is not in:\n{printed}"
+            );
         }
     }
 }

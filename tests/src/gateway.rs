@@ -35,7 +35,8 @@ impl Gateway {
     }
 
     pub async fn try_start(text: &str) -> Result<Self, StartError> {
-        let gateway = read(text).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", whole(text)));
+        let gateway =
+            read(text).unwrap_or_else(|problems| panic!("{problems}\nin\n{}", whole(text)));
         let running = node::start(crate::world(), gateway).await?;
         if crate::clock::is_paused() {
             // This ends when all tasks wait, so all actors have started.
@@ -46,11 +47,17 @@ impl Gateway {
 
     pub fn of(running: RunningNode) -> Self {
         crate::admin_schemas::watch(&running);
-        Self { running: RwLock::new(Some(Arc::new(running))) }
+        Self {
+            running: RwLock::new(Some(Arc::new(running))),
+        }
     }
 
     pub fn running(&self) -> Arc<RunningNode> {
-        self.running.read().expect("no test panics in here").clone().expect("the node has not been drained")
+        self.running
+            .read()
+            .expect("no test panics in here")
+            .clone()
+            .expect("the node has not been drained")
     }
 
     /// The address of the listener `main`.
@@ -61,11 +68,15 @@ impl Gateway {
     pub fn listener(&self, name: &str) -> SocketAddr {
         let addresses = self.running().addresses();
         let found = addresses.iter().find(|(known, _)| known.as_str() == name);
-        found.unwrap_or_else(|| panic!("no listener is called {name}: {addresses:?}")).1
+        found
+            .unwrap_or_else(|| panic!("no listener is called {name}: {addresses:?}"))
+            .1
     }
 
     pub fn admin(&self) -> SocketAddr {
-        self.running().admin_address().expect("the text turns [admin] on")
+        self.running()
+            .admin_address()
+            .expect("the text turns [admin] on")
     }
 
     pub fn admin_token(&self) -> String {
@@ -79,7 +90,11 @@ impl Gateway {
     /// Applies another configuration, or returns what is wrong with it.
     pub async fn reload(&self, text: &str) -> Result<(), String> {
         let gateway = read(text)?;
-        self.running().apply(gateway).await.map(|_diff| ()).map_err(|error| error.to_string())
+        self.running()
+            .apply(gateway)
+            .await
+            .map(|_diff| ())
+            .map_err(|error| error.to_string())
     }
 
     /// Drains the node and returns how many connections were cut off.
@@ -99,7 +114,11 @@ impl Gateway {
 
 impl Drop for Gateway {
     fn drop(&mut self) {
-        let running = self.running.write().ok().and_then(|mut running| running.take());
+        let running = self
+            .running
+            .write()
+            .ok()
+            .and_then(|mut running| running.take());
         if let Some(running) = &running {
             crate::failure::print_timeline(running);
         }
@@ -114,7 +133,11 @@ impl Drop for Gateway {
 /// Returns the configuration with the default test sections added.
 pub fn whole(text: &str) -> String {
     let mut whole = text.to_string();
-    for (mentioned, missing) in [("[listen.", LISTENER), ("[admin]", NO_ADMIN), ("[telemetry]", NO_LOG)] {
+    for (mentioned, missing) in [
+        ("[listen.", LISTENER),
+        ("[admin]", NO_ADMIN),
+        ("[telemetry]", NO_LOG),
+    ] {
         if !text.contains(mentioned) {
             whole.push('\n');
             whole.push_str(missing);
@@ -134,16 +157,34 @@ pub fn read_with(text: &str, variables: &[(&str, &str)]) -> Result<config::Gatew
 }
 
 /// Like `read_with`, but treats `text` as the content of `file`, against whose directory relative paths are resolved.
-pub(crate) fn read_as(file: &Path, text: &str, variables: &[(&str, &str)]) -> Result<config::GatewayConfig, String> {
-    let variables = [("TOKEN", TOKEN), ("SCRAPER", SCRAPER)].into_iter().chain(variables.iter().copied());
-    let source = OsSource::new(variables.map(|(name, value)| (name.to_string(), value.to_string())));
-    let LoadResult { gateway, problems, .. } = config::load_text(file, &whole(text), &source);
-    gateway.ok_or_else(|| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))
+pub(crate) fn read_as(
+    file: &Path,
+    text: &str,
+    variables: &[(&str, &str)],
+) -> Result<config::GatewayConfig, String> {
+    let variables = [("TOKEN", TOKEN), ("SCRAPER", SCRAPER)]
+        .into_iter()
+        .chain(variables.iter().copied());
+    let source =
+        OsSource::new(variables.map(|(name, value)| (name.to_string(), value.to_string())));
+    let LoadResult {
+        gateway, problems, ..
+    } = config::load_text(file, &whole(text), &source);
+    gateway.ok_or_else(|| {
+        problems
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join("\n")
+    })
 }
 
 /// A service and a catch-all route to it with these `keys`.
 pub fn in_front_of(endpoint: &str, keys: &str) -> String {
-    format!("[service.up]\nendpoints = [\"{endpoint}\"]\n\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nservice = \"up\"\n{keys}\n")
+    format!(
+        "[service.up]\nendpoints = [\"{endpoint}\"]\n\n[[route]]\nid = \"all\"\nmatch = \"/**\"\n\
+         service = \"up\"\n{keys}\n"
+    )
 }
 
 /// A listener `main` on a free port of loopback with these `keys`.

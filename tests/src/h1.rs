@@ -34,7 +34,11 @@ impl Fields {
     }
 
     pub fn all(&self, name: &str) -> Vec<&str> {
-        self.0.iter().filter(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, value)| value.as_str()).collect()
+        self.0
+            .iter()
+            .filter(|(known, _)| known.eq_ignore_ascii_case(name))
+            .map(|(_, value)| value.as_str())
+            .collect()
     }
 
     pub fn has(&self, name: &str) -> bool {
@@ -54,23 +58,38 @@ impl Head {
     /// Takes a head apart. `raw` ends with the empty line.
     pub fn parse(raw: &[u8]) -> Result<Self, String> {
         let text: String = raw.iter().map(|byte| char::from(*byte)).collect();
-        let mut lines = text.strip_suffix("\r\n\r\n").ok_or("no empty line")?.split("\r\n");
+        let mut lines = text
+            .strip_suffix("\r\n\r\n")
+            .ok_or("no empty line")?
+            .split("\r\n");
         let start = lines.next().unwrap_or_default().to_string();
         let mut fields = Vec::new();
         for line in lines {
             if line.starts_with([' ', '\t']) {
                 return Err(format!("a folded line: {line:?}"));
             }
-            let (name, value) = line.split_once(':').ok_or_else(|| format!("a field without a colon: {line:?}"))?;
+            let (name, value) = line
+                .split_once(':')
+                .ok_or_else(|| format!("a field without a colon: {line:?}"))?;
             if name.is_empty() || !name.bytes().all(strict::is_token) {
                 return Err(format!("a name that is not a token: {name:?}"));
             }
-            if let Some(control) = value.bytes().find(|byte| (*byte < b' ' && *byte != b'\t') || *byte == 0x7f) {
+            if let Some(control) = value
+                .bytes()
+                .find(|byte| (*byte < b' ' && *byte != b'\t') || *byte == 0x7f)
+            {
                 return Err(format!("byte {control} in the value of {name}"));
             }
-            fields.push((name.to_string(), value.trim_matches([' ', '\t']).to_string()));
+            fields.push((
+                name.to_string(),
+                value.trim_matches([' ', '\t']).to_string(),
+            ));
         }
-        Ok(Self { start, fields: Fields(fields), raw: raw.to_vec() })
+        Ok(Self {
+            start,
+            fields: Fields(fields),
+            raw: raw.to_vec(),
+        })
     }
 
     /// The framing that the fields declare, if any.
@@ -79,10 +98,17 @@ impl Head {
         let encodings = self.fields.all("transfer-encoding");
         match (lengths.as_slice(), encodings.as_slice()) {
             ([], []) => Ok(None),
-            ([length], []) if !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit()) => {
-                length.parse().map(|length| Some(Framing::Length(length))).map_err(|_| format!("a length of {length}"))
+            ([length], [])
+                if !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit()) =>
+            {
+                length
+                    .parse()
+                    .map(|length| Some(Framing::Length(length)))
+                    .map_err(|_| format!("a length of {length}"))
             }
-            ([], [encoding]) if encoding.eq_ignore_ascii_case("chunked") => Ok(Some(Framing::Chunked)),
+            ([], [encoding]) if encoding.eq_ignore_ascii_case("chunked") => {
+                Ok(Some(Framing::Chunked))
+            }
             _ => Err(format!("lengths {lengths:?} and encodings {encodings:?}")),
         }
     }
@@ -122,7 +148,10 @@ impl Decoder {
             Framing::Chunked => State::ChunkSize,
             Framing::UntilClose => State::UntilClose,
         };
-        Self { state, trailers: Fields::default() }
+        Self {
+            state,
+            trailers: Fields::default(),
+        }
     }
 
     pub fn is_done(&self) -> bool {
@@ -131,7 +160,9 @@ impl Decoder {
 
     fn step(&mut self, buffer: &mut Vec<u8>) -> Result<Step, String> {
         let take = |left: u64, buffer: &mut Vec<u8>| {
-            let count = usize::try_from(left).unwrap_or(usize::MAX).min(buffer.len());
+            let count = usize::try_from(left)
+                .unwrap_or(usize::MAX)
+                .min(buffer.len());
             buffer.drain(..count).collect::<Vec<u8>>()
         };
         match &mut self.state {
@@ -165,10 +196,18 @@ impl Decoder {
             State::ChunkSize => match line(buffer)? {
                 None => Ok(Step::NeedMore),
                 Some(line) => {
-                    let digits = !line.is_empty() && line.len() <= 16 && line.bytes().all(|byte| byte.is_ascii_hexdigit());
-                    let size = digits.then(|| u64::from_str_radix(&line, 16).ok()).flatten();
+                    let digits = !line.is_empty()
+                        && line.len() <= 16
+                        && line.bytes().all(|byte| byte.is_ascii_hexdigit());
+                    let size = digits
+                        .then(|| u64::from_str_radix(&line, 16).ok())
+                        .flatten();
                     let size = size.ok_or_else(|| format!("{line:?} for the size of a chunk"))?;
-                    self.state = if size == 0 { State::Trailers } else { State::ChunkData(size) };
+                    self.state = if size == 0 {
+                        State::Trailers
+                    } else {
+                        State::ChunkData(size)
+                    };
                     Ok(Step::Again)
                 }
             },
@@ -191,10 +230,16 @@ impl Decoder {
 /// Takes one line, which must end with CR and LF; `None` where it is not there yet.
 fn line(buffer: &mut Vec<u8>) -> Result<Option<String>, String> {
     let Some(end) = buffer.iter().position(|byte| *byte == b'\n') else {
-        return if buffer.len() > 16 * 1024 { Err("an endless line".into()) } else { Ok(None) };
+        return if buffer.len() > 16 * 1024 {
+            Err("an endless line".into())
+        } else {
+            Ok(None)
+        };
     };
     let line: Vec<u8> = buffer.drain(..=end).collect();
-    let line = line.strip_suffix(b"\r\n").ok_or("a line that ends with LF alone")?;
+    let line = line
+        .strip_suffix(b"\r\n")
+        .ok_or("a line that ends with LF alone")?;
     Ok(Some(line.iter().map(|byte| char::from(*byte)).collect()))
 }
 
@@ -211,7 +256,11 @@ mod tests {
         for (framing, bytes, expected) in [
             (Framing::Length(5), "hello", Ok("hello")),
             (Framing::Chunked, "5\r\nhello\r\n0\r\n\r\n", Ok("hello")),
-            (Framing::Chunked, "2\r\nhe\r\n3\r\nllo\r\n0\r\na: b\r\n\r\n", Ok("hello")),
+            (
+                Framing::Chunked,
+                "2\r\nhe\r\n3\r\nllo\r\n0\r\na: b\r\n\r\n",
+                Ok("hello"),
+            ),
             (Framing::UntilClose, "hello", Ok("hello")),
             (Framing::Chunked, "5\nhello\r\n0\r\n\r\n", Err(())),
             (Framing::Chunked, "5\r\nhello\n0\r\n\r\n", Err(())),
@@ -223,7 +272,11 @@ mod tests {
         ] {
             let mut wire = Wire::new(Box::new(io::Cursor::new(bytes.as_bytes().to_vec())));
             let read = wire.body(&mut Decoder::new(framing)).await;
-            assert_eq!(read.as_deref().map_err(|_| ()), expected.map(str::as_bytes), "{framing:?} {bytes:?}");
+            assert_eq!(
+                read.as_deref().map_err(|_| ()),
+                expected.map(str::as_bytes),
+                "{framing:?} {bytes:?}"
+            );
         }
     }
 }

@@ -38,18 +38,30 @@ pub struct Frame {
 
 impl Frame {
     pub fn new(kind: u8, flags: u8, stream: u32, payload: impl Into<Vec<u8>>) -> Self {
-        Self { kind, flags, stream, payload: payload.into() }
+        Self {
+            kind,
+            flags,
+            stream,
+            payload: payload.into(),
+        }
     }
 
     /// Builds the HEADERS frame of a request. It ends the stream unless `body` is set.
     pub fn request(stream: u32, method: &str, path: &str, body: bool) -> Self {
-        let fields = [(":method", method), (":scheme", "http"), (":path", path), (":authority", "shop.test")];
+        let fields = [
+            (":method", method),
+            (":scheme", "http"),
+            (":path", path),
+            (":authority", "shop.test"),
+        ];
         let end = if body { 0 } else { END_STREAM };
         Self::new(HEADERS, END_HEADERS | end, stream, block(&fields))
     }
 
     pub fn bytes(&self) -> Vec<u8> {
-        let length = u32::try_from(self.payload.len()).expect("a frame of a test is small").to_be_bytes();
+        let length = u32::try_from(self.payload.len())
+            .expect("a frame of a test is small")
+            .to_be_bytes();
         let mut bytes = vec![length[1], length[2], length[3], self.kind, self.flags];
         bytes.extend(self.stream.to_be_bytes());
         bytes.extend(&self.payload);
@@ -59,7 +71,11 @@ impl Frame {
     /// Why a GOAWAY or a RST_STREAM was sent.
     pub fn reason(&self) -> u32 {
         let at = if self.kind == GOAWAY { 4 } else { 0 };
-        u32::from_be_bytes(self.payload[at..at + 4].try_into().expect("a code of four bytes"))
+        u32::from_be_bytes(
+            self.payload[at..at + 4]
+                .try_into()
+                .expect("a code of four bytes"),
+        )
     }
 }
 
@@ -104,14 +120,22 @@ impl Framed {
 
     /// Like `connect`, with the given HTTP/2 settings.
     pub async fn connect_with(address: SocketAddr, settings: &[(u16, u32)]) -> Self {
-        let stream = within("a connection", TcpStream::connect(address)).await.expect("the gateway listens");
+        let stream = within("a connection", TcpStream::connect(address))
+            .await
+            .expect("the gateway listens");
         Self::over(Box::new(stream), settings).await
     }
 
     pub async fn over(io: Box<dyn Io>, settings: &[(u16, u32)]) -> Self {
-        let mut framed = Self { wire: Wire::new(io) };
-        let payload: Vec<u8> =
-            settings.iter().flat_map(|(name, value)| [name.to_be_bytes().to_vec(), value.to_be_bytes().to_vec()].concat()).collect();
+        let mut framed = Self {
+            wire: Wire::new(io),
+        };
+        let payload: Vec<u8> = settings
+            .iter()
+            .flat_map(|(name, value)| {
+                [name.to_be_bytes().to_vec(), value.to_be_bytes().to_vec()].concat()
+            })
+            .collect();
         let mut hello = PREFACE.to_vec();
         hello.extend(Frame::new(SETTINGS, 0, 0, payload).bytes());
         framed.send_bytes(hello).await.expect("the gateway reads");
@@ -120,14 +144,32 @@ impl Framed {
 
     /// Accepts the next connection as an endpoint, without sending settings.
     pub async fn accept(listener: &TcpListener) -> Self {
-        let (stream, _) = within("a connection", listener.accept()).await.expect("a listener that is open");
-        let mut framed = Self { wire: Wire::new(Box::new(stream)) };
+        let (stream, _) = within("a connection", listener.accept())
+            .await
+            .expect("a listener that is open");
+        let mut framed = Self {
+            wire: Wire::new(Box::new(stream)),
+        };
         while framed.wire.buffer.len() < PREFACE.len() {
-            assert!(within("a preface", framed.wire.fill()).await.expect("the gateway says hello") > 0);
+            assert!(
+                within("a preface", framed.wire.fill())
+                    .await
+                    .expect("the gateway says hello")
+                    > 0
+            );
         }
-        assert!(framed.wire.buffer.drain(..PREFACE.len()).eq(PREFACE.iter().copied()));
+        assert!(
+            framed
+                .wire
+                .buffer
+                .drain(..PREFACE.len())
+                .eq(PREFACE.iter().copied())
+        );
         for flags in [0, ACK] {
-            framed.send(&Frame::new(SETTINGS, flags, 0, [])).await.expect("the gateway reads");
+            framed
+                .send(&Frame::new(SETTINGS, flags, 0, []))
+                .await
+                .expect("the gateway reads");
         }
         framed
     }
@@ -165,13 +207,21 @@ impl Framed {
         }
         let payload = buffer.drain(..9 + length).skip(9).collect();
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]) & (u32::MAX >> 1);
-        Some(Frame { kind: head[3], flags: head[4], stream, payload })
+        Some(Frame {
+            kind: head[3],
+            flags: head[4],
+            stream,
+            payload,
+        })
     }
 
     /// The next frame of a kind. Panics where the connection ends before.
     pub async fn next_of(&mut self, kind: u8) -> Frame {
         loop {
-            let frame = self.next().await.unwrap_or_else(|| panic!("the connection ended before a frame of kind {kind}"));
+            let frame = self
+                .next()
+                .await
+                .unwrap_or_else(|| panic!("the connection ended before a frame of kind {kind}"));
             if frame.kind == kind {
                 return frame;
             }

@@ -34,13 +34,23 @@ struct Answers {
 
 impl Answers {
     fn hang(&self, hangs: bool) {
-        *self.hangs.lock().expect("no test panics while it holds this") = hangs;
+        *self
+            .hangs
+            .lock()
+            .expect("no test panics while it holds this") = hangs;
         self.again.notify_all();
     }
 
     fn wait(&self) {
-        let hangs = self.hangs.lock().expect("no test panics while it holds this");
-        drop(self.again.wait_while(hangs, |hangs| *hangs).expect("no test panics while it holds this"));
+        let hangs = self
+            .hangs
+            .lock()
+            .expect("no test panics while it holds this");
+        drop(
+            self.again
+                .wait_while(hangs, |hangs| *hangs)
+                .expect("no test panics while it holds this"),
+        );
     }
 }
 
@@ -54,16 +64,27 @@ impl Drop for Hanging {
 }
 
 impl HangingWorld {
-    #[expect(clippy::new_without_default, reason = "a world is made on purpose, once")]
+    #[expect(
+        clippy::new_without_default,
+        reason = "a world is made on purpose, once"
+    )]
     pub fn new() -> Self {
         let real = Arc::new(RealWorld::new());
-        let disk = Arc::new(HangingDisk { real: real.disk(), answers: Arc::default(), panics_at: Mutex::default() });
+        let disk = Arc::new(HangingDisk {
+            real: real.disk(),
+            answers: Arc::default(),
+            panics_at: Mutex::default(),
+        });
         Self { real, disk }
     }
 
     /// Makes reading `file` panic from now on, to imitate a library that panics on the file's content.
     pub fn panic_at(&self, file: Option<PathBuf>) {
-        *self.disk.panics_at.lock().expect("no test panics while it holds this") = file;
+        *self
+            .disk
+            .panics_at
+            .lock()
+            .expect("no test panics while it holds this") = file;
     }
 
     pub fn hang(&self) -> Hanging {
@@ -74,7 +95,9 @@ impl HangingWorld {
 
 /// Whether the path is one of the kernel's virtual files, which are not on the disk.
 fn is_told_by_the_kernel(path: &Path) -> bool {
-    ["/proc", "/sys"].iter().any(|folder| path.starts_with(folder))
+    ["/proc", "/sys"]
+        .iter()
+        .any(|folder| path.starts_with(folder))
 }
 
 impl Disk for HangingDisk {
@@ -82,7 +105,12 @@ impl Disk for HangingDisk {
         if is_told_by_the_kernel(path) {
             return self.real.read(path);
         }
-        let panics = self.panics_at.lock().expect("no test panics while it holds this").as_deref() == Some(path);
+        let panics = self
+            .panics_at
+            .lock()
+            .expect("no test panics while it holds this")
+            .as_deref()
+            == Some(path);
         assert!(!panics, "a bug on purpose");
         self.answers.wait();
         self.real.read(path)
@@ -110,7 +138,10 @@ impl Disk for HangingDisk {
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
         self.answers.wait();
         let real = self.real.open(path)?;
-        Ok(Box::new(HangingFile { real, answers: self.answers.clone() }))
+        Ok(Box::new(HangingFile {
+            real,
+            answers: self.answers.clone(),
+        }))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
@@ -165,7 +196,16 @@ impl DiskFile for HangingFile {
 }
 
 impl World for HangingWorld {
-    pass_to_real!(now, wall_time, random_u64, listen, connect, lookup, offload, offload_in_order);
+    pass_to_real!(
+        now,
+        wall_time,
+        random_u64,
+        listen,
+        connect,
+        lookup,
+        offload,
+        offload_in_order
+    );
 
     fn disk(&self) -> Arc<dyn Disk> {
         self.disk.clone()

@@ -13,7 +13,10 @@ thread_local! {
 /// Waits for a permit for CPU-heavy work, unless this test has one already. The test keeps the permit until it ends.
 pub async fn take_turn() {
     if TURN.with(|turn| turn.get().is_none()) {
-        let permit = TURNS.acquire().await.expect("the semaphore is never closed");
+        let permit = TURNS
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         TURN.with(|turn| _ = turn.set(permit));
     }
 }

@@ -37,7 +37,9 @@ pub struct Reply {
 
 impl Reply {
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.get(name).map(|value| value.to_str().expect("the header is text"))
+        self.headers
+            .get(name)
+            .map(|value| value.to_str().expect("the header is text"))
     }
 
     pub fn text(&self) -> String {
@@ -58,13 +60,17 @@ pub struct H2Caller {
 impl H2Caller {
     /// Connects with HTTP/2 over cleartext TCP, by prior knowledge.
     pub async fn connect(address: SocketAddr) -> Self {
-        let stream = within("a connection", TcpStream::connect(address)).await.expect("the gateway listens");
+        let stream = within("a connection", TcpStream::connect(address))
+            .await
+            .expect("the gateway listens");
         Self::over(stream).await
     }
 
     pub async fn over(io: impl Io + 'static) -> Self {
         let builder = hyper::client::conn::http2::Builder::new(TokioExecutor::new());
-        let (sender, connection) = within("settings", builder.handshake(TokioIo::new(io))).await.expect("HTTP/2");
+        let (sender, connection) = within("settings", builder.handshake(TokioIo::new(io)))
+            .await
+            .expect("HTTP/2");
         let connection = tokio::spawn(async move {
             // Errors of the connection reach the requests on it.
             let _ = connection.await;
@@ -72,7 +78,10 @@ impl H2Caller {
         Self { sender, connection }
     }
 
-    pub async fn try_send(&mut self, request: Request<AnyBody>) -> hyper::Result<Response<Incoming>> {
+    pub async fn try_send(
+        &mut self,
+        request: Request<AnyBody>,
+    ) -> hyper::Result<Response<Incoming>> {
         within("a stream", self.sender.ready()).await?;
         within("the head of an answer", self.sender.send_request(request)).await
     }
@@ -83,19 +92,34 @@ impl H2Caller {
     }
 
     pub async fn get(&mut self, path: &str) -> Reply {
-        self.send(request(Method::GET, path).body(nothing()).expect("a request")).await
+        self.send(
+            request(Method::GET, path)
+                .body(nothing())
+                .expect("a request"),
+        )
+        .await
     }
 
     /// Sends a request with a body; `None` if a GOAWAY says that it was not processed (RFC 9113 6.8).
     pub async fn post(&mut self, path: &str, body: &'static str) -> Option<Reply> {
         within("a stream", self.sender.ready()).await.ok()?;
-        let request = request(Method::POST, path).body(full(body)).expect("a request");
-        match within("the head of an answer", self.sender.try_send_request(request)).await {
+        let request = request(Method::POST, path)
+            .body(full(body))
+            .expect("a request");
+        match within(
+            "the head of an answer",
+            self.sender.try_send_request(request),
+        )
+        .await
+        {
             Ok(response) => Some(whole(response).await.expect("a whole answer")),
             Err(mut error) => {
                 let unsent = error.take_message().is_some();
                 let error = format!("{:?}", error.into_error());
-                assert!(unsent || error.contains("GoAway") && error.contains("NO_ERROR"), "what was taken is answered: {error}");
+                assert!(
+                    unsent || error.contains("GoAway") && error.contains("NO_ERROR"),
+                    "what was taken is answered: {error}"
+                );
                 None
             }
         }
@@ -109,7 +133,9 @@ impl H2Caller {
     /// Waits until the connection has ended.
     pub async fn end(mut self) {
         let connection = std::mem::replace(&mut self.connection, tokio::spawn(async {}));
-        within("the end of the connection", connection).await.expect("the connection does not panic");
+        within("the end of the connection", connection)
+            .await
+            .expect("the connection does not panic");
     }
 }
 
@@ -121,7 +147,9 @@ impl Drop for H2Caller {
 
 /// A request for the host that all tests use.
 pub fn request(method: Method, path: &str) -> http::request::Builder {
-    Request::builder().method(method).uri(format!("http://shop.test{path}"))
+    Request::builder()
+        .method(method)
+        .uri(format!("http://shop.test{path}"))
 }
 
 pub fn nothing() -> AnyBody {
@@ -138,7 +166,10 @@ pub fn pushed() -> (mpsc::UnboundedSender<Frame<Bytes>>, AnyBody) {
     impl Body for Pushed {
         type Data = Bytes;
         type Error = Infallible;
-        fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        fn poll_frame(
+            mut self: Pin<&mut Self>,
+            cx: &mut Context<'_>,
+        ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
             self.0.poll_recv(cx).map(|frame| frame.map(Ok))
         }
     }
@@ -150,7 +181,12 @@ pub async fn whole(response: Response<Incoming>) -> hyper::Result<Reply> {
     let (head, body) = response.into_parts();
     let body = within("the body of an answer", body.collect()).await?;
     let trailers = body.trailers().cloned().unwrap_or_default();
-    Ok(Reply { status: head.status, headers: head.headers, body: body.to_bytes(), trailers })
+    Ok(Reply {
+        status: head.status,
+        headers: head.headers,
+        body: body.to_bytes(),
+        trailers,
+    })
 }
 
 /// An endpoint that speaks HTTP/2 only and sends back what it gets, frame by frame, with the trailers that gRPC ends with.
@@ -177,11 +213,24 @@ impl H2Origin {
 
     async fn bound(tls: Option<TlsAcceptor>, streams: u32) -> Self {
         let listener = crate::ports::listen();
-        let address = listener.local_addr().expect("a bound listener has an address");
+        let address = listener
+            .local_addr()
+            .expect("a bound listener has an address");
         let heads = Arc::new(Mutex::new(Vec::new()));
         let trailers = Arc::new(Mutex::new(Vec::new()));
-        let accepting = tokio::spawn(accept(listener, tls, streams, heads.clone(), trailers.clone()));
-        Self { address, heads, trailers, accepting }
+        let accepting = tokio::spawn(accept(
+            listener,
+            tls,
+            streams,
+            heads.clone(),
+            trailers.clone(),
+        ));
+        Self {
+            address,
+            heads,
+            trailers,
+            accepting,
+        }
     }
 
     pub fn requests(&self) -> Vec<http::request::Parts> {
@@ -190,7 +239,10 @@ impl H2Origin {
 
     /// The trailers of the requests whose end has been seen.
     pub fn trailers(&self) -> Vec<HeaderMap> {
-        self.trailers.lock().expect("no test panics in here").clone()
+        self.trailers
+            .lock()
+            .expect("no test panics in here")
+            .clone()
     }
 }
 
@@ -223,12 +275,21 @@ async fn accept(
             let service = service_fn(move |request: Request<Incoming>| {
                 let (parts, incoming) = request.into_parts();
                 heads.lock().expect("no test panics in here").push(parts);
-                let echo = Echo { incoming, trailers: trailers.clone(), ended: false };
-                let response = Response::builder().header("content-type", "application/grpc").body(echo);
+                let echo = Echo {
+                    incoming,
+                    trailers: trailers.clone(),
+                    ended: false,
+                };
+                let response = Response::builder()
+                    .header("content-type", "application/grpc")
+                    .body(echo);
                 std::future::ready(response)
             });
             let mut builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
-            let _ = builder.max_concurrent_streams(streams).serve_connection(TokioIo::new(io), service).await;
+            let _ = builder
+                .max_concurrent_streams(streams)
+                .serve_connection(TokioIo::new(io), service)
+                .await;
         });
     }
 }
@@ -244,7 +305,10 @@ impl Body for Echo {
     type Data = Bytes;
     type Error = hyper::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
         if self.ended {
             return Poll::Ready(None);
         }
@@ -258,9 +322,14 @@ impl Body for Echo {
             None => {}
         }
         self.ended = true;
-        self.trailers.lock().expect("no test panics in here").push(received.clone());
+        self.trailers
+            .lock()
+            .expect("no test panics in here")
+            .push(received.clone());
         // A caller can ask for another status in its own trailers.
-        received.entry("grpc-status").or_insert(HeaderValue::from_static("0"));
+        received
+            .entry("grpc-status")
+            .or_insert(HeaderValue::from_static("0"));
         Poll::Ready(Some(Ok(Frame::trailers(received))))
     }
 

@@ -31,16 +31,32 @@ impl<'a> Issuer<'a> {
         }
         let files = authority.issue("issuer", &["127.0.0.1"]);
         let mut command = Command::new(newest("node"));
-        command.arg(SCRIPT).args([files.cert, files.key]).env("NODE_PATH", packages).kill_on_drop(true);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
+        command
+            .arg(SCRIPT)
+            .args([files.cert, files.key])
+            .env("NODE_PATH", packages)
+            .kill_on_drop(true);
+        command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null());
         let mut process = match command.spawn() {
             Ok(process) => process,
             Err(error) => missing("node", &error),
         };
         let commands = process.stdin.take().expect("it is piped");
         let mut answers = BufReader::new(process.stdout.take().expect("it is piped")).lines();
-        let address = started("the issuer", next(&mut answers)).await.parse().expect("it says where it listens");
-        Self { authority, address, process, commands, answers }
+        let address = started("the issuer", next(&mut answers))
+            .await
+            .parse()
+            .expect("it says where it listens");
+        Self {
+            authority,
+            address,
+            process,
+            commands,
+            answers,
+        }
     }
 
     /// What tokens have as `iss`, and where its discovery document is.
@@ -50,19 +66,37 @@ impl<'a> Issuer<'a> {
 
     /// A new token for this audience, with the scope `orders`, for ten minutes.
     pub async fn token(&self, audience: &str) -> String {
-        let answer = self.post("/token", &format!("grant_type=client_credentials&scope=orders&resource={audience}")).await;
-        answer.json()["access_token"].as_str().unwrap_or_else(|| panic!("no token but {}", answer.text())).to_string()
+        let answer = self
+            .post(
+                "/token",
+                &format!("grant_type=client_credentials&scope=orders&resource={audience}"),
+            )
+            .await;
+        answer.json()["access_token"]
+            .as_str()
+            .unwrap_or_else(|| panic!("no token but {}", answer.text()))
+            .to_string()
     }
 
     /// Sends a form as the client `robot`.
     pub async fn post(&self, path: &str, form: &str) -> crate::Answer {
         let body = format!("client_id=robot&client_secret=secret+of+the+robot&{form}");
-        let fields = ["content-type: application/x-www-form-urlencoded", &format!("content-length: {}", body.len())];
-        self.authority.call(self.address, "127.0.0.1").await.ask(request(&format!("POST {path}"), &fields, &body)).await
+        let fields = [
+            "content-type: application/x-www-form-urlencoded",
+            &format!("content-length: {}", body.len()),
+        ];
+        self.authority
+            .call(self.address, "127.0.0.1")
+            .await
+            .ask(request(&format!("POST {path}"), &fields, &body))
+            .await
     }
 
     pub async fn introspections(&mut self) -> usize {
-        self.tell("introspections").await.parse().expect("it is a number")
+        self.tell("introspections")
+            .await
+            .parse()
+            .expect("it is a number")
     }
 
     /// Makes the issuer sign with a new key at once, and returns that key's id. The older keys stay in its key set.
@@ -77,16 +111,25 @@ impl<'a> Issuer<'a> {
 
     /// Adds the client `shop`, whose users sign in at this origin, and which is told of logouts at `backchannel`.
     pub async fn add_site(&mut self, origin: &str, backchannel: SocketAddr) {
-        self.tell(&format!("site {origin} http://{backchannel}/login/backchannel")).await;
+        self.tell(&format!(
+            "site {origin} http://{backchannel}/login/backchannel"
+        ))
+        .await;
     }
 
     /// How often it has been sent a refresh token.
     pub async fn refreshes(&mut self) -> usize {
-        self.tell("refreshes").await.parse().expect("it is a number")
+        self.tell("refreshes")
+            .await
+            .parse()
+            .expect("it is a number")
     }
 
     async fn tell(&mut self, command: &str) -> String {
-        self.commands.write_all(format!("{command}\n").as_bytes()).await.expect("it runs");
+        self.commands
+            .write_all(format!("{command}\n").as_bytes())
+            .await
+            .expect("it runs");
         within("an answer of the issuer", next(&mut self.answers)).await
     }
 

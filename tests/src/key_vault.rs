@@ -1,6 +1,9 @@
 //! A mock of Azure Key Vault on loopback, with a mock metadata service that provides the access token for it.
 
-#![expect(clippy::disallowed_methods, reason = "the stand-in is no part of a simulated world")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "the stand-in is no part of a simulated world"
+)]
 
 use crate::{
     Origin,
@@ -27,8 +30,15 @@ impl KeyVault {
         let paths = [folder.path(), &files.cert, &files.key].map(|path| path.display().to_string());
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/peers/key_vault.py");
         let (process, port) = serve("python3", &[script, &paths[0], &paths[1], &paths[2]]).await;
-        let token = r#"{"access_token": "vault-token", "expires_in": "86400", "token_type": "Bearer"}"#;
-        Self { authority, metadata_service: Origin::saying("200 OK", token).await, folder, port, process }
+        let token =
+            r#"{"access_token": "vault-token", "expires_in": "86400", "token_type": "Bearer"}"#;
+        Self {
+            authority,
+            metadata_service: Origin::saying("200 OK", token).await,
+            folder,
+            port,
+            process,
+        }
     }
 
     pub fn url(&self) -> String {
@@ -45,7 +55,8 @@ impl KeyVault {
         let (endpoint, ca) = (self.metadata_service.url(), self.authority.file());
         format!(
             "[key_vault]\nca = {ca:?}\nrefresh = \"{refresh}\"\n\
-             credentials = {{ type = \"azure_managed_identity\", resource = \"https://vault.azure.net\", endpoint = \"{endpoint}\" }}\n"
+             credentials = {{ type = \"azure_managed_identity\", resource = \
+             \"https://vault.azure.net\", endpoint = \"{endpoint}\" }}\n"
         )
     }
 
@@ -56,12 +67,17 @@ impl KeyVault {
 
     /// Atomically writes one of the mock vault's files, which `peers/key_vault.py` describes.
     pub fn set(&self, name: &str, content: impl AsRef<[u8]>) {
-        fs::write(self.file("next.tmp"), content).and_then(|()| fs::rename(self.file("next.tmp"), self.file(name))).expect("a file");
+        fs::write(self.file("next.tmp"), content)
+            .and_then(|()| fs::rename(self.file("next.tmp"), self.file(name)))
+            .expect("a file");
     }
 
     /// How many requests for secrets it has had.
     pub fn asked(&self) -> usize {
-        fs::read_to_string(self.file("asked")).unwrap_or_default().lines().count()
+        fs::read_to_string(self.file("asked"))
+            .unwrap_or_default()
+            .lines()
+            .count()
     }
 
     /// Sends its process a signal.

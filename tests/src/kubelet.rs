@@ -60,30 +60,71 @@ impl Kubelet {
         fs::write(folder.path().join("hosts"), "127.0.0.1 localhost\n").expect("a file");
         let logs = serve_logs(folder.path().to_path_buf()).await;
         let labels = json!({ "kubernetes.io/hostname": NODE, "kubernetes.io/os": "linux" });
-        cluster.send("POST", "/api/v1/nodes", &json!({ "metadata": { "name": NODE, "labels": labels } })).await;
-        let machine = Arc::new(Machine { cluster: cluster.clone(), folder: folder.path().to_path_buf(), program });
+        cluster
+            .send(
+                "POST",
+                "/api/v1/nodes",
+                &json!({ "metadata": { "name": NODE, "labels": labels } }),
+            )
+            .await;
+        let machine = Arc::new(Machine {
+            cluster: cluster.clone(),
+            folder: folder.path().to_path_buf(),
+            program,
+        });
         let looking = tokio::spawn(look(machine, logs.address.port()));
-        Self { cluster, folder, looking, _logs: logs }
+        Self {
+            cluster,
+            folder,
+            looking,
+            _logs: logs,
+        }
     }
 
     /// The pods of a namespace that are ready and not about to end, by name, with their addresses.
     pub async fn ready(&self, namespace: &str) -> HashMap<String, IpAddr> {
-        let pods = self.cluster.send("GET", &format!("/api/v1/namespaces/{namespace}/pods"), &Value::Null).await;
+        let pods = self
+            .cluster
+            .send(
+                "GET",
+                &format!("/api/v1/namespaces/{namespace}/pods"),
+                &Value::Null,
+            )
+            .await;
         let pods = pods["items"].as_array().expect("a list").iter();
-        let ready = pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null() && is_ready(pod));
-        ready.map(|pod| (text(&pod["metadata"]["name"]), reached_at(&text(&pod["status"]["podIP"])))).collect()
+        let ready =
+            pods.filter(|pod| pod["metadata"]["deletionTimestamp"].is_null() && is_ready(pod));
+        ready
+            .map(|pod| {
+                (
+                    text(&pod["metadata"]["name"]),
+                    reached_at(&text(&pod["status"]["podIP"])),
+                )
+            })
+            .collect()
     }
 
     /// What all containers have printed so far, without the probes.
     pub fn logs(&self) -> String {
-        let files = fs::read_dir(self.folder.path()).expect("a folder").flatten().map(|entry| entry.path());
-        let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).collect();
+        let files = fs::read_dir(self.folder.path())
+            .expect("a folder")
+            .flatten()
+            .map(|entry| entry.path());
+        let mut files: Vec<PathBuf> = files
+            .filter(|path| path.extension().is_some_and(|extension| extension == "log"))
+            .collect();
         files.sort();
         let read = |path: &PathBuf| fs::read_to_string(path).unwrap_or_default();
         let lines = |text: String| {
-            text.lines().filter(|line| !line.contains(r#"z","status":"#)).map(|line| format!("{line}\n")).collect::<String>()
+            text.lines()
+                .filter(|line| !line.contains(r#"z","status":"#))
+                .map(|line| format!("{line}\n"))
+                .collect::<String>()
         };
-        files.iter().map(|path| format!("== {}\n{}", path.display(), lines(read(path)))).collect()
+        files
+            .iter()
+            .map(|path| format!("== {}\n{}", path.display(), lines(read(path))))
+            .collect()
     }
 }
 
@@ -119,7 +160,11 @@ async fn look(machine: Arc<Machine>, logs: u16) {
         };
         let names = objects.headless_names();
         if names != hosts {
-            fs::write(machine.folder.join("hosts"), format!("127.0.0.1 localhost\n{names}")).expect("a file");
+            fs::write(
+                machine.folder.join("hosts"),
+                format!("127.0.0.1 localhost\n{names}"),
+            )
+            .expect("a file");
             hosts = names;
         }
         let objects = Arc::new(objects);
@@ -131,7 +176,10 @@ async fn look(machine: Arc<Machine>, logs: u16) {
                 machine.bind(pod).await;
             } else if !runners.contains_key(&id) && !has_ended(pod) {
                 let address = machine.address();
-                runners.insert(id, tokio::spawn(PodRunner::new(machine.clone(), pod, address).run(told.clone())));
+                runners.insert(
+                    id,
+                    tokio::spawn(PodRunner::new(machine.clone(), pod, address).run(told.clone())),
+                );
             }
         }
         tokio::time::sleep(LOOK).await;
@@ -140,10 +188,20 @@ async fn look(machine: Arc<Machine>, logs: u16) {
 
 impl Machine {
     async fn bind(&self, pod: &Value) {
-        let (namespace, name) = (text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"]));
-        let binding = json!({ "metadata": { "name": name }, "target": { "kind": "Node", "name": NODE } });
+        let (namespace, name) = (
+            text(&pod["metadata"]["namespace"]),
+            text(&pod["metadata"]["name"]),
+        );
+        let binding =
+            json!({ "metadata": { "name": name }, "target": { "kind": "Node", "name": NODE } });
         // Refused if the pod has gone meanwhile.
-        self.cluster.try_send("POST", &format!("/api/v1/namespaces/{namespace}/pods/{name}/binding"), &binding.to_string()).await;
+        self.cluster
+            .try_send(
+                "POST",
+                &format!("/api/v1/namespaces/{namespace}/pods/{name}/binding"),
+                &binding.to_string(),
+            )
+            .await;
     }
 
     /// Allocates a pod address. Its first three octets depend on the API server's port, so concurrent test clusters never share them.
@@ -156,13 +214,33 @@ impl Machine {
 
     /// Reports the Kubernetes node as ready, so that its pods are not evicted. Only a change of the heartbeat time matters, not its value.
     async fn report_node(&self, beat: u32, logs: u16) {
-        let heartbeat = format!("2000-01-01T{:02}:{:02}:{:02}Z", beat / 3600, beat / 60 % 60, beat % 60);
-        let status = json!({ "status": {
-            "conditions": [{ "type": "Ready", "status": "True", "reason": "Tests", "lastHeartbeatTime": heartbeat }],
-            "addresses": [{ "type": "InternalIP", "address": "127.0.0.1" }],
-            "daemonEndpoints": { "kubeletEndpoint": { "Port": logs } },
-        } });
-        self.cluster.try_send("PATCH", &format!("/api/v1/nodes/{NODE}/status"), &status.to_string()).await;
+        let heartbeat = format!(
+            "2000-01-01T{:02}:{:02}:{:02}Z",
+            beat / 3600,
+            beat / 60 % 60,
+            beat % 60
+        );
+        let status = json!({
+            "status": {
+                "conditions": [
+                    {
+                        "type": "Ready",
+                        "status": "True",
+                        "reason": "Tests",
+                        "lastHeartbeatTime": heartbeat,
+                    },
+                ],
+                "addresses": [{ "type": "InternalIP", "address": "127.0.0.1" }],
+                "daemonEndpoints": { "kubeletEndpoint": { "Port": logs } },
+            },
+        });
+        self.cluster
+            .try_send(
+                "PATCH",
+                &format!("/api/v1/nodes/{NODE}/status"),
+                &status.to_string(),
+            )
+            .await;
     }
 }
 
@@ -170,13 +248,28 @@ impl Objects {
     /// Fetches all pods, ConfigMaps, Secrets and EndpointSlices. `None` if the API server does not answer.
     async fn list(cluster: &KubernetesCluster) -> Option<Self> {
         let mut all = HashMap::new();
-        for (kind, group) in
-            [("pods", "api/v1"), ("configmaps", "api/v1"), ("secrets", "api/v1"), ("endpointslices", "apis/discovery.k8s.io/v1")]
-        {
-            let listed = cluster.try_send("GET", &format!("/{group}/{kind}"), "").await.filter(|answer| answer.status == 200)?;
+        for (kind, group) in [
+            ("pods", "api/v1"),
+            ("configmaps", "api/v1"),
+            ("secrets", "api/v1"),
+            ("endpointslices", "apis/discovery.k8s.io/v1"),
+        ] {
+            let listed = cluster
+                .try_send("GET", &format!("/{group}/{kind}"), "")
+                .await
+                .filter(|answer| answer.status == 200)?;
             let items = listed.json()["items"].as_array().expect("a list").clone();
-            let key = |item: &Value| format!("{}/{}", text(&item["metadata"]["namespace"]), text(&item["metadata"]["name"]));
-            all.insert(kind, items.into_iter().map(|item| (key(&item), item)).collect());
+            let key = |item: &Value| {
+                format!(
+                    "{}/{}",
+                    text(&item["metadata"]["namespace"]),
+                    text(&item["metadata"]["name"])
+                )
+            };
+            all.insert(
+                kind,
+                items.into_iter().map(|item| (key(&item), item)).collect(),
+            );
         }
         Some(Self(all))
     }
@@ -193,9 +286,19 @@ impl Objects {
             if metadata["labels"]["service.kubernetes.io/headless"].is_null() {
                 continue;
             }
-            let name = format!("{}.{}.svc", text(&metadata["labels"]["kubernetes.io/service-name"]), text(&metadata["namespace"]));
-            let endpoints = slice["endpoints"].as_array().into_iter().flatten().filter(|endpoint| endpoint["conditions"]["ready"] != false);
-            lines.extend(endpoints.map(|endpoint| format!("{} {name}\n", reached_at(&text(&endpoint["addresses"][0])))));
+            let name = format!(
+                "{}.{}.svc",
+                text(&metadata["labels"]["kubernetes.io/service-name"]),
+                text(&metadata["namespace"])
+            );
+            let endpoints = slice["endpoints"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter(|endpoint| endpoint["conditions"]["ready"] != false);
+            lines.extend(endpoints.map(|endpoint| {
+                format!("{} {name}\n", reached_at(&text(&endpoint["addresses"][0])))
+            }));
         }
         lines.sort();
         lines.concat()
@@ -210,10 +313,20 @@ async fn serve_logs(folder: PathBuf) -> Origin {
     Origin::start_tls(tls, move |exchange: &mut Exchange| {
         let folder = folder.clone();
         Box::pin(async move {
-            let path = exchange.request.target.split('?').next().unwrap_or_default();
-            let file = path.strip_prefix("/containerLogs/").ok_or_else(|| io::Error::other("only logs are there"))?.replace('/', ".");
+            let path = exchange
+                .request
+                .target
+                .split('?')
+                .next()
+                .unwrap_or_default();
+            let file = path
+                .strip_prefix("/containerLogs/")
+                .ok_or_else(|| io::Error::other("only logs are there"))?
+                .replace('/', ".");
             let printed = fs::read(folder.join(format!("{file}.log"))).unwrap_or_default();
-            exchange.answer("200 OK", "content-type: text/plain\r\n", printed).await
+            exchange
+                .answer("200 OK", "content-type: text/plain\r\n", printed)
+                .await
         })
     })
     .await

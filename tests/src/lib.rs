@@ -3,7 +3,10 @@
 //! Apart from the node under test, nothing here uses the gateway's code, so that its mistakes
 //! cannot hide in the tests.
 
-#![expect(clippy::disallowed_methods, reason = "a node is met from outside here, over real sockets and with real files")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a node is met from outside here, over real sockets and with real files"
+)]
 
 mod admin_schemas;
 pub mod brokers;

@@ -27,10 +27,20 @@ struct KernelFiles(Mutex<HashMap<PathBuf, String>>);
 impl Machine {
     /// Starts a node from a text, as [`Gateway::start`] does.
     pub async fn start(text: &str) -> (Arc<Self>, Gateway) {
-        let machine = Arc::new(Self { real: crate::world(), files: Arc::default(), look: Mutex::default(), skipped: Mutex::default() });
+        let machine = Arc::new(Self {
+            real: crate::world(),
+            files: Arc::default(),
+            look: Mutex::default(),
+            skipped: Mutex::default(),
+        });
         let gateway = read(text).unwrap_or_else(|problems| panic!("{problems}"));
-        let running = node::start(machine.clone(), gateway).await.unwrap_or_else(|error| panic!("{error}"));
-        until("the node watches its memory", || lock(&machine.look).is_some()).await;
+        let running = node::start(machine.clone(), gateway)
+            .await
+            .unwrap_or_else(|error| panic!("{error}"));
+        until("the node watches its memory", || {
+            lock(&machine.look).is_some()
+        })
+        .await;
         (machine, Gateway::of(running))
     }
 
@@ -49,7 +59,10 @@ impl Machine {
     /// Sets the node's resident memory to `mebibytes`, and triggers a memory check. Returns false if the node has stopped checking.
     pub fn uses(&self, mebibytes: u64) -> bool {
         let kibibytes = mebibytes * 1024;
-        self.write("/proc/self/status", &format!("Name:\tshoal\nVmRSS:\t {kibibytes} kB\nRssAnon:\t {kibibytes} kB\n"));
+        self.write(
+            "/proc/self/status",
+            &format!("Name:\tshoal\nVmRSS:\t {kibibytes} kB\nRssAnon:\t {kibibytes} kB\n"),
+        );
         self.look()
     }
 
@@ -80,7 +93,10 @@ impl World for Machine {
 
 impl Disk for KernelFiles {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        lock(&self.0).get(path).map(|text| text.clone().into_bytes()).ok_or_else(|| io::ErrorKind::NotFound.into())
+        lock(&self.0)
+            .get(path)
+            .map(|text| text.clone().into_bytes())
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn replace(&self, _: &Path, _: &[u8]) -> io::Result<()> {

@@ -29,7 +29,11 @@ use std::{
 /// Returns a world for one node: in memory if the test's clock is paused, and the real one otherwise.
 pub fn world() -> Arc<dyn World> {
     match Network::of_test() {
-        Some(network) => Arc::new(MemoryWorld { real: RealWorld::new(), network, host: Host::of_node() }),
+        Some(network) => Arc::new(MemoryWorld {
+            real: RealWorld::new(),
+            network,
+            host: Host::of_node(),
+        }),
         None => Arc::new(RealWorld::new()),
     }
 }
@@ -62,17 +66,28 @@ impl World for MemoryWorld {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        Box::pin(async move { Ok(Box::new(self.network.connect(&self.host, address).await?) as BoxStream) })
+        Box::pin(async move {
+            Ok(Box::new(self.network.connect(&self.host, address).await?) as BoxStream)
+        })
     }
 
     /// Knows only `localhost`.
-    fn lookup<'a>(&'a self, _: &'a [SocketAddr], query: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
-        let found = |ip: IpAddr| DnsResponse::Records { records: vec![DnsRecord::Address(ip)], ttl: Duration::from_secs(30) };
-        Box::pin(std::future::ready(match (query.name.trim_end_matches('.'), query.kind) {
-            ("localhost", DnsRecordType::A) => found(Ipv4Addr::LOCALHOST.into()),
-            ("localhost", DnsRecordType::Aaaa) => found(Ipv6Addr::LOCALHOST.into()),
-            _ => DnsResponse::NotFound(DnsNotFound::NoName),
-        }))
+    fn lookup<'a>(
+        &'a self,
+        _: &'a [SocketAddr],
+        query: &'a DnsQuery,
+    ) -> BoxFuture<'a, DnsResponse> {
+        let found = |ip: IpAddr| DnsResponse::Records {
+            records: vec![DnsRecord::Address(ip)],
+            ttl: Duration::from_secs(30),
+        };
+        Box::pin(std::future::ready(
+            match (query.name.trim_end_matches('.'), query.kind) {
+                ("localhost", DnsRecordType::A) => found(Ipv4Addr::LOCALHOST.into()),
+                ("localhost", DnsRecordType::Aaaa) => found(Ipv6Addr::LOCALHOST.into()),
+                _ => DnsResponse::NotFound(DnsNotFound::NoName),
+            },
+        ))
     }
 
     fn offload(&self, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
@@ -83,6 +98,9 @@ impl World for MemoryWorld {
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
-        Arc::new(HostDisk { real: self.real.disk(), host: self.host.clone() })
+        Arc::new(HostDisk {
+            real: self.real.disk(),
+            host: self.host.clone(),
+        })
     }
 }

@@ -70,13 +70,19 @@ impl TcpStream {
     }
 
     fn of_pipe(pipe: Pipe) -> Self {
-        Self { local: pipe.local, stream: Box::new(pipe) }
+        Self {
+            local: pipe.local,
+            stream: Box::new(pipe),
+        }
     }
 
     fn of_socket(stream: tokio::net::TcpStream) -> io::Result<Self> {
         // Some systems refuse this for a connection that has been reset already.
         let _ = stream.set_nodelay(true);
-        Ok(Self { local: stream.local_addr()?, stream: Box::new(stream) })
+        Ok(Self {
+            local: stream.local_addr()?,
+            stream: Box::new(stream),
+        })
     }
 
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -85,13 +91,21 @@ impl TcpStream {
 }
 
 impl AsyncRead for TcpStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, into)
     }
 }
 
 impl AsyncWrite for TcpStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 
@@ -99,7 +113,11 @@ impl AsyncWrite for TcpStream {
         true
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, pieces: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, pieces))?;
         if let Some(network) = Network::of_test() {
             network.count_write(written);
@@ -118,7 +136,12 @@ impl AsyncWrite for TcpStream {
 
 impl TcpListener {
     pub async fn bind(address: impl ToSocketAddrs) -> io::Result<Self> {
-        Self::at(address.to_socket_addrs()?.next().ok_or(io::ErrorKind::InvalidInput)?)
+        Self::at(
+            address
+                .to_socket_addrs()?
+                .next()
+                .ok_or(io::ErrorKind::InvalidInput)?,
+        )
     }
 
     pub(crate) fn at(address: SocketAddr) -> io::Result<Self> {
@@ -170,5 +193,9 @@ fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
     // The tests that run side by side share one process, and need more files together than the usual 1,024.
     static RAISED: Once = Once::new();
     RAISED.call_once(|| _ = rlimit::increase_nofile_limit(u64::MAX));
-    if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }
+    if address.is_ipv4() {
+        TcpSocket::new_v4()
+    } else {
+        TcpSocket::new_v6()
+    }
 }

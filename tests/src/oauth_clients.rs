@@ -16,7 +16,12 @@ macro_rules! script {
 pub async fn authlib(authority: &Authority, arguments: &[&str]) -> String {
     let python = beside_build("authlib/bin/python").display().to_string();
     let environment = [("REQUESTS_CA_BUNDLE", authority.file())];
-    let output = run_with(&environment, &python, &[&[script!("authlib_client.py")], arguments].concat()).await;
+    let output = run_with(
+        &environment,
+        &python,
+        &[&[script!("authlib_client.py")], arguments].concat(),
+    )
+    .await;
     printed(&output)
 }
 
@@ -25,7 +30,15 @@ pub async fn openid_client(authority: &Authority, arguments: &[&str]) -> String 
     if let Err(error) = std::fs::metadata(&packages) {
         missing("npm's openid-client", &error);
     }
-    let environment = [("NODE_EXTRA_CA_CERTS", authority.file()), ("NODE_PATH", packages)];
-    let output = run_with(&environment, &newest("node"), &[&[script!("openid_client.js")], arguments].concat()).await;
+    let environment = [
+        ("NODE_EXTRA_CA_CERTS", authority.file()),
+        ("NODE_PATH", packages),
+    ];
+    let output = run_with(
+        &environment,
+        &newest("node"),
+        &[&[script!("openid_client.js")], arguments].concat(),
+    )
+    .await;
     printed(&output)
 }

@@ -23,9 +23,19 @@ impl Opa {
         let file = folder.path().join("policy.rego");
         std::fs::write(&file, policy).expect("a file");
         // Without the third option it asks the internet for its newest version.
-        let arguments = ["run", "--server", "--skip-version-check", &format!("--addr={address}"), &file.display().to_string()];
+        let arguments = [
+            "run",
+            "--server",
+            "--skip-version-check",
+            &format!("--addr={address}"),
+            &file.display().to_string(),
+        ];
         let process = start(&newest("opa"), &arguments).await;
         until_listening("OPA", address).await;
-        Self { address, _process: process, _folder: folder }
+        Self {
+            address,
+            _process: process,
+            _folder: folder,
+        }
     }
 }

@@ -123,10 +123,17 @@ impl Origin {
         });
         loop {
             let first = listen();
-            let port = first.local_addr().expect("a bound listener has an address").port();
+            let port = first
+                .local_addr()
+                .expect("a bound listener has an address")
+                .port();
             let mut listeners = vec![first];
             // Another process may use the port at one of the addresses.
-            listeners.extend((2..=COUNT as u8).map_while(|host| keep(([127, 0, 0, host], port).into()).and_then(TcpListener::at).ok()));
+            listeners.extend((2..=COUNT as u8).map_while(|host| {
+                keep(([127, 0, 0, host], port).into())
+                    .and_then(TcpListener::at)
+                    .ok()
+            }));
             if let Ok(listeners) = <[TcpListener; COUNT]>::try_from(listeners) {
                 return listeners.map(|listener| Self::listening(listener, None, script.clone()));
             }
@@ -149,10 +156,16 @@ impl Origin {
     }
 
     fn listening(listener: TcpListener, tls: Option<TlsAcceptor>, script: Arc<Script>) -> Self {
-        let address = listener.local_addr().expect("a bound listener has an address");
+        let address = listener
+            .local_addr()
+            .expect("a bound listener has an address");
         let log = Arc::new(Log::default());
         let accepting = tokio::spawn(accept(listener, tls, script, log.clone()));
-        Self { address, log, accepting }
+        Self {
+            address,
+            log,
+            accepting,
+        }
     }
 
     /// `http://address`, as in a configuration.
@@ -169,7 +182,11 @@ impl Origin {
     }
 
     pub fn last(&self) -> Recorded {
-        self.log.requests().last().cloned().expect("the origin was asked")
+        self.log
+            .requests()
+            .last()
+            .cloned()
+            .expect("the origin was asked")
     }
 
     /// The only request so far.
@@ -181,7 +198,14 @@ impl Origin {
 
     /// Waits until a recorded request satisfies `wanted`, and returns it.
     pub async fn until(&self, what: &str, wanted: impl Fn(&Recorded) -> bool) -> Recorded {
-        until_some(what, || self.log.requests().iter().find(|request| wanted(request)).cloned()).await
+        until_some(what, || {
+            self.log
+                .requests()
+                .iter()
+                .find(|request| wanted(request))
+                .cloned()
+        })
+        .await
     }
 
     /// Connections that were ever accepted.
@@ -212,11 +236,15 @@ impl Drop for Origin {
 
 impl Log {
     fn requests(&self) -> MutexGuard<'_, Vec<Recorded>> {
-        self.requests.lock().expect("no test panics while it holds the record")
+        self.requests
+            .lock()
+            .expect("no test panics while it holds the record")
     }
 
     fn faults(&self) -> MutexGuard<'_, Vec<String>> {
-        self.faults.lock().expect("no test panics while it holds the record")
+        self.faults
+            .lock()
+            .expect("no test panics while it holds the record")
     }
 
     fn fault(&self, what: impl Into<String>) {
@@ -224,7 +252,12 @@ impl Log {
     }
 }
 
-async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, script: Arc<Script>, log: Arc<Log>) {
+async fn accept(
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    script: Arc<Script>,
+    log: Arc<Log>,
+) {
     // Connections end with their origin.
     let mut serving = tokio::task::JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
@@ -236,7 +269,11 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, script: Arc<Scr
             log.open.fetch_add(1, SeqCst);
             let io: Option<Box<dyn Io>> = match tls {
                 None => Some(Box::new(stream)),
-                Some(tls) => tls.accept(stream).await.ok().map(|stream| Box::new(stream) as Box<dyn Io>),
+                Some(tls) => tls
+                    .accept(stream)
+                    .await
+                    .ok()
+                    .map(|stream| Box::new(stream) as Box<dyn Io>),
             };
             if let Some(io) = io {
                 // The gateway may close the connection in any way.
@@ -247,7 +284,12 @@ async fn accept(listener: TcpListener, tls: Option<TlsAcceptor>, script: Arc<Scr
     }
 }
 
-async fn serve(mut wire: Wire, script: &Script, log: &Arc<Log>, connection: usize) -> io::Result<()> {
+async fn serve(
+    mut wire: Wire,
+    script: &Script,
+    log: &Arc<Log>,
+    connection: usize,
+) -> io::Result<()> {
     while let Some(raw) = wire.head().await? {
         let head = match Head::parse(&raw) {
             Ok(head) => head,
@@ -271,10 +313,21 @@ async fn serve(mut wire: Wire, script: &Script, log: &Arc<Log>, connection: usiz
         let decoder = Decoder::new(head.framing().ok().flatten().unwrap_or(Framing::Length(0)));
         let index = {
             let mut requests = log.requests();
-            requests.push(Recorded { complete: decoder.is_done(), ..recorded.clone() });
+            requests.push(Recorded {
+                complete: decoder.is_done(),
+                ..recorded.clone()
+            });
             requests.len() - 1
         };
-        let mut exchange = Exchange { request: recorded, wire, decoder, log: log.clone(), index, keep: true, keep_body: true };
+        let mut exchange = Exchange {
+            request: recorded,
+            wire,
+            decoder,
+            log: log.clone(),
+            index,
+            keep: true,
+            keep_body: true,
+        };
         script(&mut exchange).await?;
         if !exchange.keep {
             return exchange.wire.finish().await;
@@ -316,7 +369,9 @@ impl Exchange {
                 recorded.complete = true;
                 recorded.trailers = self.decoder.trailers.clone();
             }
-            Err(error) if error.kind() == io::ErrorKind::InvalidData => self.log.fault(error.to_string()),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                self.log.fault(error.to_string())
+            }
             // A truncated body is not a malformed one.
             Err(_) => {}
         }
@@ -340,9 +395,18 @@ impl Exchange {
     }
 
     /// Sends a complete response with `Content-Length`. `fields` are header lines, including their line endings.
-    pub async fn answer(&mut self, status: &str, fields: &str, body: impl AsRef<[u8]>) -> io::Result<()> {
+    pub async fn answer(
+        &mut self,
+        status: &str,
+        fields: &str,
+        body: impl AsRef<[u8]>,
+    ) -> io::Result<()> {
         let body = body.as_ref();
-        let mut answer = format!("HTTP/1.1 {status}\r\n{fields}content-length: {}\r\n\r\n", body.len()).into_bytes();
+        let mut answer = format!(
+            "HTTP/1.1 {status}\r\n{fields}content-length: {}\r\n\r\n",
+            body.len()
+        )
+        .into_bytes();
         if self.request.method != "HEAD" {
             answer.extend(body);
         }

@@ -25,7 +25,11 @@ pub async fn run(program: &str, arguments: &[&str]) -> Output {
 }
 
 /// As [`run`], with files or folders that environment variables name.
-pub(crate) async fn run_with(environment: &[(&str, PathBuf)], program: &str, arguments: &[&str]) -> Output {
+pub(crate) async fn run_with(
+    environment: &[(&str, PathBuf)],
+    program: &str,
+    arguments: &[&str],
+) -> Output {
     let mut command = Command::new(program);
     command.args(arguments).env("no_proxy", "*");
     command.envs(environment.iter().map(|(name, path)| (name, path)));
@@ -39,38 +43,68 @@ pub(crate) async fn run_with(environment: &[(&str, PathBuf)], program: &str, arg
 pub async fn shoal(arguments: &[&str], environment: &[(&str, &str)], input: &str) -> Output {
     let program = shoal_program();
     let mut command = Command::new(&program);
-    command.args(arguments).env_clear().envs(environment.iter().copied()).kill_on_drop(true);
-    let mut child = match command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn() {
+    command
+        .args(arguments)
+        .env_clear()
+        .envs(environment.iter().copied())
+        .kill_on_drop(true);
+    let mut child = match command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+    {
         Ok(child) => child,
         Err(error) => missing(&program.display().to_string(), &error),
     };
     // It may end without reading all of it.
-    let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes()).await;
-    within("shoal", child.wait_with_output()).await.expect("its output can be read")
+    let _ = child
+        .stdin
+        .take()
+        .expect("it is piped")
+        .write_all(input.as_bytes())
+        .await;
+    within("shoal", child.wait_with_output())
+        .await
+        .expect("its output can be read")
 }
 
 /// The file of `shoal`.
 pub fn shoal_program() -> PathBuf {
     let program = built_shoal();
-    if program.exists() { program } else { missing(&program.display().to_string(), &io::ErrorKind::NotFound) }
+    if program.exists() {
+        program
+    } else {
+        missing(&program.display().to_string(), &io::ErrorKind::NotFound)
+    }
 }
 
 /// Where `shoal` is, if it has been built. `.ci/run` names a copy, because each start of `cargo` may replace the file.
 pub(crate) fn built_shoal() -> PathBuf {
-    std::env::var_os("SHOAL_CI_PROGRAMS").map_or_else(|| beside_build("debug/shoal"), |folder| PathBuf::from(folder).join("shoal"))
+    std::env::var_os("SHOAL_CI_PROGRAMS").map_or_else(
+        || beside_build("debug/shoal"),
+        |folder| PathBuf::from(folder).join("shoal"),
+    )
 }
 
 /// Resolves a path within the cargo target directory, where `.ci/run peers` installs external programs.
 pub fn beside_build(path: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a test has a file");
-    test.ancestors().nth(3).expect("it is in target/debug/deps").join(path)
+    test.ancestors()
+        .nth(3)
+        .expect("it is in target/debug/deps")
+        .join(path)
 }
 
 /// Returns the path of a program in the target directory's `peers/bin`, or else its bare name. For programs of which distributions have no
 /// suitable version.
 pub(crate) fn newest(program: &str) -> String {
     let file = beside_build("peers/bin").join(program);
-    if file.exists() { file.display().to_string() } else { program.to_string() }
+    if file.exists() {
+        file.display().to_string()
+    } else {
+        program.to_string()
+    }
 }
 
 /// Fails the test because a program is missing.
@@ -84,7 +118,12 @@ pub struct Peer(pub(crate) Child);
 /// Starts a program in the background.
 pub async fn start(program: &str, arguments: &[&str]) -> Peer {
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .kill_on_drop(true);
     match command.spawn() {
         Ok(child) => Peer(child),
         Err(error) => missing(program, &error),
@@ -92,9 +131,17 @@ pub async fn start(program: &str, arguments: &[&str]) -> Peer {
 }
 
 /// Starts a program in the background and reads what it prints.
-pub async fn read_lines(program: &str, arguments: &[&str]) -> (Peer, Lines<BufReader<ChildStdout>>) {
+pub async fn read_lines(
+    program: &str,
+    arguments: &[&str],
+) -> (Peer, Lines<BufReader<ChildStdout>>) {
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).env("no_proxy", "*");
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true)
+        .env("no_proxy", "*");
     match command.spawn() {
         Ok(mut child) => {
             let output = child.stdout.take().expect("its output is piped");
@@ -107,7 +154,11 @@ pub async fn read_lines(program: &str, arguments: &[&str]) -> (Peer, Lines<BufRe
 /// Starts a server that prints the port of loopback on which it listens.
 pub async fn serve(program: &str, arguments: &[&str]) -> (Peer, u16) {
     let mut command = Command::new(program);
-    command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);
+    command
+        .args(arguments)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .kill_on_drop(true);
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => missing(program, &error),
@@ -117,7 +168,10 @@ pub async fn serve(program: &str, arguments: &[&str]) -> (Peer, u16) {
     let _ = started(program, output.read_line(&mut line)).await;
     match line.trim().parse() {
         Ok(port) => (Peer(child), port),
-        Err(_) => missing(program, &io::Error::other(format!("{arguments:?} has not started"))),
+        Err(_) => missing(
+            program,
+            &io::Error::other(format!("{arguments:?} has not started")),
+        ),
     }
 }
 
@@ -125,7 +179,17 @@ pub async fn serve(program: &str, arguments: &[&str]) -> (Peer, u16) {
 pub async fn envoy(yaml: &str) -> Peer {
     take_turn().await;
     let program = beside_build("envoy/bin/envoy").display().to_string();
-    start(&program, &["--disable-hot-restart", "--concurrency", "1", "--config-yaml", yaml]).await
+    start(
+        &program,
+        &[
+            "--disable-hot-restart",
+            "--concurrency",
+            "1",
+            "--config-yaml",
+            yaml,
+        ],
+    )
+    .await
 }
 
 /// A Python that has the packages of gRPC.
@@ -137,13 +201,18 @@ impl Peer {
     /// Sends the process the signal with this name.
     pub async fn signal(&self, name: &str) {
         let pid = self.0.id().expect("it runs").to_string();
-        let sent = Command::new("kill").args([&format!("-{name}"), &pid]).status().await;
+        let sent = Command::new("kill")
+            .args([&format!("-{name}"), &pid])
+            .status()
+            .await;
         assert!(sent.is_ok_and(|status| status.success()), "kill -{name}");
     }
 
     /// Waits until the process exits by itself, and asserts that it has succeeded.
     pub async fn ended(mut self) {
-        let status = within("the end of a process", self.0.wait()).await.expect("it is a child of this one");
+        let status = within("the end of a process", self.0.wait())
+            .await
+            .expect("it is a child of this one");
         assert!(status.success(), "{status}");
     }
 
@@ -156,6 +225,11 @@ impl Peer {
 /// What a program printed. Panics where it failed.
 pub fn printed(output: &Output) -> String {
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert!(output.status.success(), "{}: {text}{}", output.status, String::from_utf8_lossy(&output.stderr));
+    assert!(
+        output.status.success(),
+        "{}: {text}{}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr)
+    );
     text
 }

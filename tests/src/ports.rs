@@ -28,7 +28,9 @@ pub fn unused_address() -> SocketAddr {
 /// A port that is unused on both 127.0.0.1 and ::1, unless the test starts something there. A name such as `localhost` leads to both.
 pub fn unused_port_of_both_families() -> u16 {
     let mut ports = (0..100).map(|_| unused_address().port());
-    ports.find(|port| keep((Ipv6Addr::LOCALHOST, *port).into()).is_ok()).expect("::1 has a free port")
+    ports
+        .find(|port| keep((Ipv6Addr::LOCALHOST, *port).into()).is_ok())
+        .expect("::1 has a free port")
 }
 
 /// A listener on a port that stays with the test after it is closed.
@@ -38,7 +40,8 @@ pub fn listen() -> TcpListener {
 
 /// Fails the test unless loopback has more addresses than 127.0.0.1, as it has on Linux and not on macOS.
 pub fn require_more_addresses() {
-    bound_socket(([127, 100, 0, 2], 0).into()).expect("this test needs all of 127.0.0.0/8 on loopback");
+    bound_socket(([127, 100, 0, 2], 0).into())
+        .expect("this test needs all of 127.0.0.0/8 on loopback");
 }
 
 /// Keeps an address at which nothing listens, and returns it with its port.
@@ -67,8 +70,16 @@ mod tests {
             let other = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             assert!(!kept.contains(&other.local_addr().expect("it is bound")));
         }
-        assert_eq!(TcpStream::connect(kept[0]).await.err().map(|error| error.kind()), Some(io::ErrorKind::ConnectionRefused));
-        let _server = TcpListener::bind(kept[0]).await.expect("its own test can listen there");
+        assert_eq!(
+            TcpStream::connect(kept[0])
+                .await
+                .err()
+                .map(|error| error.kind()),
+            Some(io::ErrorKind::ConnectionRefused)
+        );
+        let _server = TcpListener::bind(kept[0])
+            .await
+            .expect("its own test can listen there");
         TcpStream::connect(kept[0]).await.expect("it listens");
     }
 }

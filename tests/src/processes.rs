@@ -25,28 +25,44 @@ pub struct Release(PathBuf);
 impl Release {
     /// What `cargo test --workspace` has built.
     pub fn current() -> Self {
-        Self::at(built_shoal(), "shoal, which `cargo test --workspace` builds")
+        Self::at(
+            built_shoal(),
+            "shoal, which `cargo test --workspace` builds",
+        )
     }
 
     /// The release before this one, which `.ci/run released` has built from the history.
     pub fn previous() -> Self {
-        Self::at(beside_build("released-0e7c7ca9/shoal"), "the previous release, which `bash .ci/run released` builds")
+        Self::at(
+            beside_build("released-0e7c7ca9/shoal"),
+            "the previous release, which `bash .ci/run released` builds",
+        )
     }
 
     /// Release 0.4.0, whose faults a comparison has to find. `.ci/run known_faults` builds it.
     pub fn with_known_faults() -> Self {
-        Self::at(beside_build("released-6362f68b/shoal"), "release 0.4.0, which `bash .ci/run known_faults` builds")
+        Self::at(
+            beside_build("released-6362f68b/shoal"),
+            "release 0.4.0, which `bash .ci/run known_faults` builds",
+        )
     }
 
     /// The last release without configuration documents, which `.ci/run released` builds.
     pub fn before_documents() -> Self {
-        Self::at(beside_build("released-63ca578/shoal"), "an earlier release, which `bash .ci/run released` builds")
+        Self::at(
+            beside_build("released-63ca578/shoal"),
+            "an earlier release, which `bash .ci/run released` builds",
+        )
     }
 
     fn at(program: PathBuf, what: &str) -> Self {
         // Each of its nodes has an address to itself.
         require_more_addresses();
-        if program.exists() { Self(program) } else { missing(what, &Error::from(ErrorKind::NotFound)) }
+        if program.exists() {
+            Self(program)
+        } else {
+            missing(what, &Error::from(ErrorKind::NotFound))
+        }
     }
 }
 
@@ -67,7 +83,13 @@ impl ProcessNode {
 
     /// Like `new`, in the given region. Concurrent tests need different values of `number`. The nodes in each block of ten numbers join the
     /// first of that block: 1, 11 and so on.
-    pub fn in_region(folder: &std::path::Path, number: u8, name: &'static str, region: &str, rest: &str) -> Self {
+    pub fn in_region(
+        folder: &std::path::Path,
+        number: u8,
+        name: &'static str,
+        region: &str,
+        rest: &str,
+    ) -> Self {
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let ip = |number| Ipv4Addr::new(127, 100 + high % 100, low, number);
         let folder = folder.join(name);
@@ -75,13 +97,20 @@ impl ProcessNode {
         let first = ip(number / 10 * 10 + 1);
         std::fs::create_dir_all(&folder).expect("a folder");
         let text = format!(
-            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nstate_dir = {folder:?}\nworkers = 3\ndrain = {{ wait = \"1s\", bound = \"10s\" }}\n\
+            "[node]\nname = \"{name}\"\nregion = \"{region}\"\nstate_dir = {folder:?}\n\
+             workers = 3\ndrain = {{ wait = \"1s\", bound = \"10s\" }}\n\
              [cluster]\nname = \"shop\"\nbind = \"{own}:7900\"\njoin = [\"{first}:7900\"]\n\
              [listen.main]\nbind = \"{own}:8080\"\nserve = [\"health\"]\n\
-             [admin]\nbind = \"{own}:9901\"\ntoken = {{ env = \"TOKEN\" }}\n[telemetry]\naccess_log = {{ to = \"off\" }}\n{rest}"
+             [admin]\nbind = \"{own}:9901\"\ntoken = {{ env = \"TOKEN\" }}\n[telemetry]\n\
+             access_log = {{ to = \"off\" }}\n{rest}"
         );
         std::fs::write(folder.join("shoal.toml"), text).expect("a file");
-        Self { name, ip: own, folder, process: None }
+        Self {
+            name,
+            ip: own,
+            folder,
+            process: None,
+        }
     }
 
     /// The address on which the node listens for callers.
@@ -91,14 +120,23 @@ impl ProcessNode {
 
     fn command(&self, release: &Release, arguments: &[&str]) -> Command {
         let mut command = Command::new(&release.0);
-        command.args(arguments).arg("-c").arg(self.folder.join("shoal.toml"));
-        command.env_clear().env("TOKEN", TOKEN).stdin(Stdio::null()).kill_on_drop(true);
+        command
+            .args(arguments)
+            .arg("-c")
+            .arg(self.folder.join("shoal.toml"));
+        command
+            .env_clear()
+            .env("TOKEN", TOKEN)
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
         command
     }
 
     /// Runs a `shoal` command for this node, and returns its output.
     pub async fn run(&self, release: &Release, arguments: &[&str]) -> String {
-        let output = within("a command", self.command(release, arguments).output()).await.expect("it can be started");
+        let output = within("a command", self.command(release, arguments).output())
+            .await
+            .expect("it can be started");
         printed(&output).trim().to_string()
     }
 
@@ -106,10 +144,23 @@ impl ProcessNode {
     /// stdout and stderr.
     pub async fn ask(&self, release: &Release, arguments: &[&str]) -> (i32, String) {
         let mut command = Command::new(&release.0);
-        command.args(arguments).current_dir(self.folder.join("..")).env_clear().stdin(Stdio::null()).kill_on_drop(true);
-        command.env("SHOAL_TOKEN", TOKEN).env("SHOAL_ADMIN", format!("{}:9901", self.ip));
-        let output = tokio::time::timeout(Duration::from_secs(60), command.output()).await.expect("it ends").expect("it can be started");
-        (output.status.code().unwrap_or(-1), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+        command
+            .args(arguments)
+            .current_dir(self.folder.join(".."))
+            .env_clear()
+            .stdin(Stdio::null())
+            .kill_on_drop(true);
+        command
+            .env("SHOAL_TOKEN", TOKEN)
+            .env("SHOAL_ADMIN", format!("{}:9901", self.ip));
+        let output = tokio::time::timeout(Duration::from_secs(60), command.output())
+            .await
+            .expect("it ends")
+            .expect("it can be started");
+        (
+            output.status.code().unwrap_or(-1),
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
+        )
     }
 
     /// The node's `state_dir`, which also holds its configuration file.
@@ -125,15 +176,29 @@ impl ProcessNode {
 
     /// Starts it without waiting.
     pub fn launch(&mut self, release: &Release, join_token: Option<&str>) {
-        let log: File = OpenOptions::new().create(true).append(true).open(self.log()).expect("a file");
+        let log: File = OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(self.log())
+            .expect("a file");
         let mut command = self.command(release, &["run"]);
-        command.envs(join_token.map(|token| ("SHOAL_JOIN_TOKEN", token))).stdout(Stdio::null()).stderr(log);
+        command
+            .envs(join_token.map(|token| ("SHOAL_JOIN_TOKEN", token)))
+            .stdout(Stdio::null())
+            .stderr(log);
         self.process = Some(Peer(command.spawn().expect("it can be started")));
     }
 
     pub async fn until_ready(&self) {
-        let ready = look_for(Duration::from_secs(60), async || is_ready(self.main()).await.then_some(()));
-        assert!(ready.await.is_some(), "{} is not ready:\n{}", self.name, self.logged());
+        let ready = look_for(Duration::from_secs(60), async || {
+            is_ready(self.main()).await.then_some(())
+        });
+        assert!(
+            ready.await.is_some(),
+            "{} is not ready:\n{}",
+            self.name,
+            self.logged()
+        );
     }
 
     /// What all of its runs have written to standard error.
@@ -165,8 +230,16 @@ impl ProcessNode {
     /// Sends a request to the node's admin API. `line` is the method and the path.
     pub async fn order(&self, line: &str, body: &str) -> Answer {
         let address: SocketAddr = (self.ip, 9901).into();
-        let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {TOKEN}\r\ncontent-length: {}\r\n", body.len());
-        ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
+        let head = format!(
+            "{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {TOKEN}\r\n\
+             content-length: {}\r\n",
+            body.len()
+        );
+        ask(
+            address,
+            format!("{head}content-type: application/json\r\n\r\n{body}"),
+        )
+        .await
     }
 }
 
@@ -180,8 +253,13 @@ impl Drop for ProcessNode {
 pub async fn is_ready(address: SocketAddr) -> bool {
     let answered = async {
         let mut caller = Caller::try_connect(address).await?;
-        caller.try_send("GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n").await.ok()?;
+        caller
+            .try_send("GET /readyz HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n")
+            .await
+            .ok()?;
         Head::parse(&caller.wire.head().await.ok()??).ok()
     };
-    within("word of a node", answered).await.is_some_and(|head| status(&head) == 200)
+    within("word of a node", answered)
+        .await
+        .is_some_and(|head| status(&head) == 200)
 }

@@ -38,7 +38,11 @@ impl RegionLink {
 
     /// The world of a node whose peers in the other region listen on `far`.
     pub fn world(&self, far: IpAddr) -> Arc<dyn World> {
-        Arc::new(RegionWorld { real: crate::world(), far, link: self.clone() })
+        Arc::new(RegionWorld {
+            real: crate::world(),
+            far,
+            link: self.clone(),
+        })
     }
 }
 
@@ -49,7 +53,16 @@ struct RegionWorld {
 }
 
 impl World for RegionWorld {
-    pass_to_real!(now, wall_time, random_u64, listen, lookup, offload, offload_in_order, disk);
+    pass_to_real!(
+        now,
+        wall_time,
+        random_u64,
+        listen,
+        lookup,
+        offload,
+        offload_in_order,
+        disk
+    );
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
         if address.ip() != self.far {
@@ -65,7 +78,10 @@ impl World for RegionWorld {
                 // It also ends with the test.
                 let _ = connected.wait_for(|connected| !connected).await;
             });
-            Ok(Box::new(FarStream { stream, cut: Some(cut) }) as BoxStream)
+            Ok(Box::new(FarStream {
+                stream,
+                cut: Some(cut),
+            }) as BoxStream)
         })
     }
 }
@@ -80,21 +96,37 @@ struct FarStream {
 impl FarStream {
     /// The stream, unless it is cut. A waiting reader is woken when that happens.
     fn stream(&mut self, cx: &mut Context<'_>) -> io::Result<Pin<&mut BoxStream>> {
-        if self.cut.as_mut().is_some_and(|cut| cut.as_mut().poll(cx).is_ready()) {
+        if self
+            .cut
+            .as_mut()
+            .is_some_and(|cut| cut.as_mut().poll(cx).is_ready())
+        {
             self.cut = None;
         }
-        if self.cut.is_some() { Ok(Pin::new(&mut self.stream)) } else { Err(io::ErrorKind::ConnectionReset.into()) }
+        if self.cut.is_some() {
+            Ok(Pin::new(&mut self.stream))
+        } else {
+            Err(io::ErrorKind::ConnectionReset.into())
+        }
     }
 }
 
 impl AsyncRead for FarStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         self.stream(cx)?.poll_read(cx, into)
     }
 }
 
 impl AsyncWrite for FarStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.stream(cx)?.poll_write(cx, bytes)
     }
 

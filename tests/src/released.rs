@@ -36,8 +36,14 @@ pub struct ReleasedData {
 
 impl ReleasedData {
     pub fn of_format(format: u32) -> Self {
-        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/format-{format}"));
-        Self { source, folder: tempfile::tempdir().expect("a folder"), stand_ins: Vec::new(), begun: Instant::now() }
+        let source =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("released/format-{format}"));
+        Self {
+            source,
+            folder: tempfile::tempdir().expect("a folder"),
+            stand_ins: Vec::new(),
+            begun: Instant::now(),
+        }
     }
 
     /// Lets the node reach `server` when it calls this port of loopback.
@@ -54,7 +60,10 @@ impl ReleasedData {
     /// A key, token or password by its name in `credentials.txt`.
     pub fn credential(&self, name: &str) -> String {
         let text = self.text("credentials.txt");
-        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).unwrap_or_else(|| panic!("no {name}")).to_string()
+        text.lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix('='))
+            .unwrap_or_else(|| panic!("no {name}"))
+            .to_string()
     }
 
     /// Where a file or folder of this name lies in the nodes' folder.
@@ -74,7 +83,8 @@ impl ReleasedData {
     fn configuration(&self) -> String {
         let routes = self.text("routes.toml");
         format!(
-            "[node]\nname = \"eu-1\"\nregion = \"eu\"\nstate_dir = {:?}\n[cluster]\nname = \"released\"\nbind = \"127.0.0.1:0\"\n\
+            "[node]\nname = \"eu-1\"\nregion = \"eu\"\nstate_dir = {:?}\n[cluster]\n\
+             name = \"released\"\nbind = \"127.0.0.1:0\"\n\
              [listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"health\", \"auth\"]\n\
              [admin]\nbind = \"127.0.0.1:0\"\ntoken = {{ env = \"TOKEN\" }}\n{routes}",
             self.state_dir()
@@ -95,9 +105,27 @@ impl ReleasedData {
     /// Like `start_restored`, with the clock set to `seconds` since 1970.
     pub async fn start_restored_at(&self, seconds: u64) -> Gateway {
         fs::write(self.file(), self.configuration()).expect("a file");
-        let [backup, passphrase, file] =
-            [self.source.join("backup"), self.source.join("passphrase"), self.file()].map(|it| it.display().to_string());
-        printed(&shoal(&["restore", &backup, "-c", &file, "--passphrase-file", &passphrase], &[("TOKEN", TOKEN)], "").await);
+        let [backup, passphrase, file] = [
+            self.source.join("backup"),
+            self.source.join("passphrase"),
+            self.file(),
+        ]
+        .map(|it| it.display().to_string());
+        printed(
+            &shoal(
+                &[
+                    "restore",
+                    &backup,
+                    "-c",
+                    &file,
+                    "--passphrase-file",
+                    &passphrase,
+                ],
+                &[("TOKEN", TOKEN)],
+                "",
+            )
+            .await,
+        );
         self.start(&self.configuration(), seconds).await
     }
 
@@ -105,15 +133,20 @@ impl ReleasedData {
     pub async fn start_pod_at(&self, seconds: u64, gateways: Ipv4Addr) -> Gateway {
         let settings = format!(
             "ingress = {{ listen = ['main'] }}\n\
-             gateway = {{ bind = '{gateways}:25784', service = {{ namespace = 'gateway', selector = {{ app = 'shoal' }}, type = 'ClusterIP' }} }}\n"
+             gateway = {{ bind = '{gateways}:25784', service = {{ namespace = 'gateway', \
+             selector = {{ app = 'shoal' }}, type = 'ClusterIP' }} }}\n"
         );
         self.start_pod_with(seconds, &settings).await
     }
 
     /// Like `start_pod_at`, for a pod that serves only Ingresses and gives each host to one namespace.
     pub async fn start_ingress_pod_at(&self, seconds: u64) -> Gateway {
-        self.start_pod_with(seconds, "ingress = { listen = ['main'], service = 'shoal.gateway', status = false }\nshared_hosts = false\n")
-            .await
+        self.start_pod_with(
+            seconds,
+            "ingress = { listen = ['main'], service = 'shoal.gateway', status = false }\n\
+             shared_hosts = false\n",
+        )
+        .await
     }
 
     async fn start_pod_with(&self, seconds: u64, settings: &str) -> Gateway {
@@ -130,10 +163,16 @@ impl ReleasedData {
 
     /// Runs a `shoal` command against the node's admin API, and returns its output. Panics unless it exits with one of `exit_codes`.
     pub async fn command(node: &Gateway, line: &str, exit_codes: &[i32]) -> String {
-        let environment = [("SHOAL_ADMIN", &*node.admin().to_string()), ("SHOAL_TOKEN", TOKEN)];
+        let environment = [
+            ("SHOAL_ADMIN", &*node.admin().to_string()),
+            ("SHOAL_TOKEN", TOKEN),
+        ];
         let output = shoal(&line.split(' ').collect::<Vec<_>>(), &environment, "").await;
         assert!(
-            output.status.code().is_some_and(|code| exit_codes.contains(&code)),
+            output
+                .status
+                .code()
+                .is_some_and(|code| exit_codes.contains(&code)),
             "shoal {line}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
@@ -146,7 +185,8 @@ impl ReleasedData {
 
     async fn start(&self, text: &str, seconds: u64) -> Gateway {
         if self.source.join("site").exists() {
-            copy_folder(&self.source.join("site"), &self.folder.path().join("site")).expect("a copy");
+            copy_folder(&self.source.join("site"), &self.folder.path().join("site"))
+                .expect("a copy");
         }
 
         let node = self.launch(text, seconds, StartOptions::default()).await;
@@ -158,8 +198,14 @@ impl ReleasedData {
     /// Starts a node of this configuration with the clock set to `seconds` since 1970, and does not wait until it is ready.
     pub async fn launch(&self, text: &str, seconds: u64, options: StartOptions) -> Gateway {
         let wall = UNIX_EPOCH + Duration::from_secs(seconds);
-        let world = LonelyWorld { real: crate::world(), begun: self.begun, wall, stand_ins: self.stand_ins.clone() };
-        let gateway = read_as(&self.file(), text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
+        let world = LonelyWorld {
+            real: crate::world(),
+            begun: self.begun,
+            wall,
+            stand_ins: self.stand_ins.clone(),
+        };
+        let gateway =
+            read_as(&self.file(), text, &[]).unwrap_or_else(|problems| panic!("{problems}"));
 
         // The variables that the stored documents name.
         let variables = [
@@ -167,9 +213,21 @@ impl ReleasedData {
             ("BILLING", format!("http://127.0.0.1:{BILLING_PORT}")),
             ("GATEWAY_SECRET", "throw-away-secret".to_string()),
         ];
-        let environment = Arc::new(variables.map(|(name, value)| (name.to_string(), value)).into());
+        let environment = Arc::new(
+            variables
+                .map(|(name, value)| (name.to_string(), value))
+                .into(),
+        );
 
-        let started = node::start_with_options(Arc::new(world), gateway, StartOptions { environment, ..options }).await;
+        let started = node::start_with_options(
+            Arc::new(world),
+            gateway,
+            StartOptions {
+                environment,
+                ..options
+            },
+        )
+        .await;
         Gateway::of(started.unwrap_or_else(|error| panic!("{error}")))
     }
 }
@@ -201,7 +259,15 @@ struct LonelyWorld {
 }
 
 impl World for LonelyWorld {
-    pass_to_real!(now, random_u64, listen, lookup, offload, offload_in_order, disk);
+    pass_to_real!(
+        now,
+        random_u64,
+        listen,
+        lookup,
+        offload,
+        offload_in_order,
+        disk
+    );
 
     fn wall_time(&self) -> SystemTime {
         self.wall + self.begun.elapsed()
@@ -210,7 +276,9 @@ impl World for LonelyWorld {
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
         match self.stand_ins.iter().find(|(known, _)| *known == address) {
             Some((_, server)) => self.real.connect(*server),
-            None => Box::pin(std::future::ready(Err(io::ErrorKind::ConnectionRefused.into()))),
+            None => Box::pin(std::future::ready(Err(
+                io::ErrorKind::ConnectionRefused.into()
+            ))),
         }
     }
 }

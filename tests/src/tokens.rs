@@ -31,10 +31,20 @@ impl SigningKey {
         let pair = KeyPair::generate().expect("a key");
         let point = pair.der_bytes();
         let published = json!({
-            "kty": "EC", "crv": "P-256", "use": "sig", "kid": id, "x": base64url(&point[1..33]), "y": base64url(&point[33..]),
+            "kty": "EC",
+            "crv": "P-256",
+            "use": "sig",
+            "kid": id,
+            "x": base64url(&point[1..33]),
+            "y": base64url(&point[33..]),
         });
         let signing = EncodingKey::from_ec_der(&pair.serialize_der());
-        Self { id: id.to_string(), algorithm: Algorithm::ES256, signing, published }
+        Self {
+            id: id.to_string(),
+            algorithm: Algorithm::ES256,
+            signing,
+            published,
+        }
     }
 
     /// Returns the public key as a JWK, with the fields of `others` added or replaced.
@@ -51,8 +61,14 @@ impl SigningKey {
     }
 
     pub fn sign_with(&self, header: Value, claims: &Value) -> String {
-        let signed = format!("{}.{}", base64url(header.to_string().as_bytes()), base64url(claims.to_string().as_bytes()));
-        let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &self.signing, self.algorithm).expect("a signature");
+        let signed = format!(
+            "{}.{}",
+            base64url(header.to_string().as_bytes()),
+            base64url(claims.to_string().as_bytes())
+        );
+        let signature =
+            jsonwebtoken::crypto::sign(signed.as_bytes(), &self.signing, self.algorithm)
+                .expect("a signature");
         format!("{signed}.{signature}")
     }
 }
@@ -62,15 +78,22 @@ fn base64url(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     let mut text = String::new();
     for chunk in bytes.chunks(3) {
-        let bits = chunk.iter().fold(0_u32, |bits, byte| bits << 8 | u32::from(*byte)) << (8 * (3 - chunk.len()));
-        (0..=chunk.len()).for_each(|at| text.push(char::from(ALPHABET[(bits >> (18 - 6 * at)) as usize & 63])));
+        let bits = chunk
+            .iter()
+            .fold(0_u32, |bits, byte| bits << 8 | u32::from(*byte))
+            << (8 * (3 - chunk.len()));
+        (0..=chunk.len())
+            .for_each(|at| text.push(char::from(ALPHABET[(bits >> (18 - 6 * at)) as usize & 63])));
     }
     text
 }
 
 /// Seconds since 1970.
 pub fn now() -> u64 {
-    wall_time().duration_since(UNIX_EPOCH).expect("it is after 1970").as_secs()
+    wall_time()
+        .duration_since(UNIX_EPOCH)
+        .expect("it is after 1970")
+        .as_secs()
 }
 
 /// Publishes keys over plain HTTP.
@@ -83,29 +106,51 @@ pub struct Issuer {
 
 impl Issuer {
     pub async fn start(keys: &[&SigningKey]) -> Self {
-        let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("a free port");
+        let listener = TcpListener::bind(("127.0.0.1", 0))
+            .await
+            .expect("a free port");
         let address = listener.local_addr().expect("an address");
-        let keys = Arc::new(Mutex::new(keys.iter().map(|key| key.published.clone()).collect::<Vec<_>>()));
+        let keys = Arc::new(Mutex::new(
+            keys.iter()
+                .map(|key| key.published.clone())
+                .collect::<Vec<_>>(),
+        ));
         let fetches = Arc::new(AtomicUsize::new(0));
         let (published, counted) = (keys.clone(), fetches.clone());
         let serving = tokio::spawn(async move {
             loop {
-                let Ok((mut stream, _)) = listener.accept().await else { return };
+                let Ok((mut stream, _)) = listener.accept().await else {
+                    return;
+                };
                 let mut head = Vec::new();
-                while !head.ends_with(b"\r\n\r\n") && stream.read_buf(&mut head).await.is_ok_and(|read| read > 0) {}
+                while !head.ends_with(b"\r\n\r\n")
+                    && stream.read_buf(&mut head).await.is_ok_and(|read| read > 0)
+                {}
                 let body = if head.starts_with(b"GET /.well-known/openid-configuration ") {
-                    json!({ "issuer": format!("http://{address}"), "jwks_uri": format!("http://{address}/keys") })
+                    json!({
+                        "issuer": format!("http://{address}"),
+                        "jwks_uri": format!("http://{address}/keys"),
+                    })
                 } else {
                     counted.fetch_add(1, SeqCst);
                     json!({ "keys": *published.lock().expect("no test panics in here") })
                 };
                 let body = body.to_string();
-                let answer = format!("HTTP/1.1 200 OK\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+                let answer = format!(
+                    "HTTP/1.1 200 OK\r\ncontent-type: application/json\r\n\
+                     content-length: {}\r\n\r\n{body}",
+                    body.len()
+                );
                 // A node that has gone does not read it.
                 let _ = stream.write_all(answer.as_bytes()).await;
             }
         });
-        Self { address, keys, fetches, serving }
+        Self {
+            address,
+            keys,
+            fetches,
+            serving,
+        }
     }
 
     pub fn url(&self) -> String {
@@ -114,7 +159,8 @@ impl Issuer {
 
     /// Replaces the published keys, without notifying any node.
     pub fn rotate(&self, keys: &[&SigningKey]) {
-        *self.keys.lock().expect("no test panics in here") = keys.iter().map(|key| key.published.clone()).collect();
+        *self.keys.lock().expect("no test panics in here") =
+            keys.iter().map(|key| key.published.clone()).collect();
     }
 
     /// How often the key set was fetched.
@@ -123,7 +169,8 @@ impl Issuer {
     }
 
     pub fn claims(&self, others: Value) -> Value {
-        let mut claims = json!({ "iss": self.url(), "aud": "shop", "sub": "ann", "exp": now() + 300 });
+        let mut claims =
+            json!({ "iss": self.url(), "aud": "shop", "sub": "ann", "exp": now() + 300 });
         for (name, value) in others.as_object().expect("an object") {
             claims[name] = value.clone();
         }

@@ -38,13 +38,29 @@ impl TracedShop {
             Err(error) => missing("OpenTelemetry for Python", &error),
         };
         let mut output = BufReader::new(process.stdout.take().expect("it is piped")).lines();
-        let ports = started("the shop", output.next_line()).await.ok().flatten().unwrap_or_default();
-        let ports: Vec<u16> = ports.split(' ').filter_map(|port| port.parse().ok()).collect();
+        let ports = started("the shop", output.next_line())
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or_default();
+        let ports: Vec<u16> = ports
+            .split(' ')
+            .filter_map(|port| port.parse().ok())
+            .collect();
         let [collector, service @ ..] = &ports[..] else {
-            missing("OpenTelemetry for Python", &io::Error::other("the shop has not started"));
+            missing(
+                "OpenTelemetry for Python",
+                &io::Error::other("the shop has not started"),
+            );
         };
         let service = service.try_into().expect("the service has two servers");
-        Self { collector: *collector, service, input: process.stdin.take().expect("it is piped"), output, _process: process }
+        Self {
+            collector: *collector,
+            service,
+            input: process.stdin.take().expect("it is piped"),
+            output,
+            _process: process,
+        }
     }
 
     /// What the collector gets next, without a call.
@@ -54,8 +70,14 @@ impl TracedShop {
 
     /// Calls a URL, within a span unless a `header` is given, and returns all spans and log records that this has led to.
     pub async fn call(&mut self, url: &str, header: &str) -> Vec<Value> {
-        self.input.write_all(format!("{url} {header}\n").as_bytes()).await.expect("the shop reads");
-        let line = within("the spans of a request", self.output.next_line()).await.expect("it is text").expect("the shop still runs");
+        self.input
+            .write_all(format!("{url} {header}\n").as_bytes())
+            .await
+            .expect("the shop reads");
+        let line = within("the spans of a request", self.output.next_line())
+            .await
+            .expect("it is text")
+            .expect("the shop still runs");
         serde_json::from_str(&line).expect("it is JSON")
     }
 }

@@ -27,17 +27,25 @@ const PAUSE_MAX_IN_MEMORY: Duration = Duration::from_millis(128);
 
 /// The result of `work`. Panics if it takes longer than [`PATIENCE`].
 pub async fn within<T>(what: &str, work: impl Future<Output = T>) -> T {
-    timed(what, PATIENCE, work).await.unwrap_or_else(|| panic!("waited in vain for {what}"))
+    timed(what, PATIENCE, work)
+        .await
+        .unwrap_or_else(|| panic!("waited in vain for {what}"))
 }
 
 /// Like [`within`], for work that ends when another program has started.
 pub(crate) async fn started<T>(program: &str, work: impl Future<Output = T>) -> T {
-    timed(program, START_TIMEOUT, work).await.unwrap_or_else(|| panic!("{program} has not started within {START_TIMEOUT:?}"))
+    timed(program, START_TIMEOUT, work)
+        .await
+        .unwrap_or_else(|| panic!("{program} has not started within {START_TIMEOUT:?}"))
 }
 
 /// Waits until another program, which has just been started, accepts connections at `address`.
 pub async fn until_listening(program: &str, address: SocketAddr) {
-    started(program, poll(async || TcpStream::connect(address).await.ok())).await;
+    started(
+        program,
+        poll(async || TcpStream::connect(address).await.ok()),
+    )
+    .await;
 }
 
 /// Waits until `condition` holds.
@@ -80,9 +88,14 @@ async fn timed<T>(what: &str, limit: Duration, work: impl Future<Output = T>) ->
     let result = timeout(limit, work).await.ok()?;
     let waited = begun.elapsed();
     if waited > limit / 3 && !crate::clock::is_paused() {
-        let line = format!("SLOW {} waited {waited:.0?} of {limit:?} for {what}\n", thread::current().name().unwrap_or("a test"));
+        let line = format!(
+            "SLOW {} waited {waited:.0?} of {limit:?} for {what}\n",
+            thread::current().name().unwrap_or("a test")
+        );
         // The harness hides what `eprintln!` writes in a test that passes.
-        io::stderr().write_all(line.as_bytes()).expect("standard error is open");
+        io::stderr()
+            .write_all(line.as_bytes())
+            .expect("standard error is open");
     }
     Some(result)
 }
@@ -101,5 +114,9 @@ async fn poll<T>(mut find: impl AsyncFnMut() -> Option<T>) -> T {
 /// Sleeps, and returns the next pause.
 async fn pause_for(pause: Duration) -> Duration {
     sleep(pause).await;
-    (2 * pause).min(if crate::clock::is_paused() { PAUSE_MAX_IN_MEMORY } else { PAUSE_MAX })
+    (2 * pause).min(if crate::clock::is_paused() {
+        PAUSE_MAX_IN_MEMORY
+    } else {
+        PAUSE_MAX
+    })
 }

@@ -17,7 +17,10 @@ pub fn hello(path: &str) -> String {
 
 /// Returns an endpoint's WebSocket handshake response.
 pub fn welcome() -> String {
-    format!("HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: {ACCEPT}\r\n\r\n")
+    format!(
+        "HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+         sec-websocket-accept: {ACCEPT}\r\n\r\n"
+    )
 }
 
 /// Sends a text message of at most 125 bytes. A client must set `masked`.
@@ -27,7 +30,11 @@ pub async fn send(wire: &mut Wire, text: &str, masked: bool) -> io::Result<()> {
         let mask = [0x12, 0x34, 0x56, 0x78];
         frame[1] |= 0x80;
         frame.extend(mask);
-        frame.extend(text.bytes().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask));
+        frame.extend(
+            text.bytes()
+                .zip(mask.iter().cycle())
+                .map(|(byte, mask)| byte ^ mask),
+        );
     } else {
         frame.extend(text.as_bytes());
     }
@@ -43,8 +50,16 @@ pub async fn receive(wire: &mut Wire) -> io::Result<Option<String>> {
             let (length, head) = (usize::from(length & 0x7f), if masked { 6 } else { 2 });
             if buffer.len() >= head + length {
                 let frame: Vec<u8> = buffer.drain(..head + length).collect();
-                let mask = if masked { [frame[2], frame[3], frame[4], frame[5]] } else { [0; 4] };
-                let text = frame[head..].iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect();
+                let mask = if masked {
+                    [frame[2], frame[3], frame[4], frame[5]]
+                } else {
+                    [0; 4]
+                };
+                let text = frame[head..]
+                    .iter()
+                    .zip(mask.iter().cycle())
+                    .map(|(byte, mask)| byte ^ mask)
+                    .collect();
                 return String::from_utf8(text).map(Some).map_err(io::Error::other);
             }
         }
@@ -73,8 +88,12 @@ pub async fn echoing() -> Origin {
 }
 
 pub async fn echo(caller: &mut Caller, text: &str) {
-    within("room to send", send(&mut caller.wire, text, true)).await.expect("the socket stands");
-    let echoed = within("an echo", receive(&mut caller.wire)).await.expect("the socket stands");
+    within("room to send", send(&mut caller.wire, text, true))
+        .await
+        .expect("the socket stands");
+    let echoed = within("an echo", receive(&mut caller.wire))
+        .await
+        .expect("the socket stands");
     assert_eq!(echoed.as_deref(), Some(text));
 }
 

@@ -3,7 +3,10 @@
 //! Every test starts a whole node on loopback from the text of a configuration, and meets it only over sockets. Tests that depend on
 //! time have a paused clock, and sockets in memory. Those that need other programs or the real clock are in `system.rs`.
 
-#![expect(clippy::disallowed_methods, reason = "a node is met from outside here, over real sockets and with real files")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a node is met from outside here, over real sockets and with real files"
+)]
 
 #[path = "../support/inputs.rs"]
 mod inputs;

@@ -2,7 +2,10 @@
 //!
 //! `cargo test --workspace` leaves them out. `.ci/run` installs what they need and runs them; a test whose program is missing fails.
 
-#![expect(clippy::disallowed_methods, reason = "a node is met from outside here, over real sockets and with real files")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "a node is met from outside here, over real sockets and with real files"
+)]
 
 mod system {
     mod acme;

@@ -19,7 +19,8 @@ const CHECKSUM_LENGTH: usize = 6;
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
 /// The longest key, in bytes.
-pub(super) const LENGTH_MAX: usize = PREFIX.len() + ENV_MAX + 1 + ID_LENGTH + 1 + SECRET_LENGTH + CHECKSUM_LENGTH;
+pub(super) const LENGTH_MAX: usize =
+    PREFIX.len() + ENV_MAX + 1 + ID_LENGTH + 1 + SECRET_LENGTH + CHECKSUM_LENGTH;
 
 /// The public name of an API key, which may be logged and shown.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -75,14 +76,18 @@ pub(super) fn find_id(text: &[u8]) -> Option<&[u8; ID_LENGTH]> {
     if text.len() > LENGTH_MAX {
         return None;
     }
-    let end = text.len().checked_sub(1 + SECRET_LENGTH + CHECKSUM_LENGTH)?;
+    let end = text
+        .len()
+        .checked_sub(1 + SECRET_LENGTH + CHECKSUM_LENGTH)?;
     text[..end].last_chunk()
 }
 
 /// Returns the credentials after `Bearer` in an `Authorization` header (RFC 6750, section 2.1).
 pub fn strip_bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, shown) = value.split_at_checked(7)?;
-    scheme.eq_ignore_ascii_case(b"bearer ").then(|| shown.trim_ascii_start())
+    scheme
+        .eq_ignore_ascii_case(b"bearer ")
+        .then(|| shown.trim_ascii_start())
 }
 
 impl<'a> ParsedApiKey<'a> {
@@ -92,7 +97,10 @@ impl<'a> ParsedApiKey<'a> {
             return None;
         }
         let (signed, checksum) = text.split_at_checked(text.len().checked_sub(CHECKSUM_LENGTH)?)?;
-        let env = signed.strip_prefix(PREFIX)?.len().checked_sub(1 + ID_LENGTH + 1 + SECRET_LENGTH)?;
+        let env = signed
+            .strip_prefix(PREFIX)?
+            .len()
+            .checked_sub(1 + ID_LENGTH + 1 + SECRET_LENGTH)?;
         let (env, rest) = signed[PREFIX.len()..].split_at(env);
         let (id, secret) = rest.strip_prefix(b"_")?.split_at(ID_LENGTH);
         let secret = secret.strip_prefix(b"_")?;
@@ -106,7 +114,10 @@ impl<'a> ParsedApiKey<'a> {
 }
 
 pub(super) fn is_env(env: &[u8]) -> bool {
-    (1..=ENV_MAX).contains(&env.len()) && env.iter().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
+    (1..=ENV_MAX).contains(&env.len())
+        && env
+            .iter()
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit())
 }
 
 /// Formats a key. `bits` have to come from a secure source.
@@ -158,8 +169,14 @@ mod tests {
     #[test]
     fn a_key_looks_like_this_in_every_release() {
         let key = format_key("live", ApiKeyId::new(1 << 70), &[7; 32]);
-        assert_eq!(key.reveal(), "shl_live_Mgde9B8Mc7MW_1fJjkkpe9PiTw9KSulA8Ghct30vZz4HpdQ5c5b9cPF11riMFG");
-        assert_eq!(ParsedApiKey::parse(key.reveal().as_bytes()).map(|shown| shown.id), Some(ApiKeyId::new(1 << 70)));
+        assert_eq!(
+            key.reveal(),
+            "shl_live_Mgde9B8Mc7MW_1fJjkkpe9PiTw9KSulA8Ghct30vZz4HpdQ5c5b9cPF11riMFG"
+        );
+        assert_eq!(
+            ParsedApiKey::parse(key.reveal().as_bytes()).map(|shown| shown.id),
+            Some(ApiKeyId::new(1 << 70))
+        );
     }
 
     #[test]
@@ -167,17 +184,33 @@ mod tests {
         assert_eq!(&digits::<4>(&0_u32.to_be_bytes()), b"0000");
         assert_eq!(&digits::<4>(&61_u32.to_be_bytes()), b"000z");
         assert_eq!(&digits::<4>(&(62 * 62 + 1_u32).to_be_bytes()), b"0101");
-        assert_eq!(&digits::<SECRET_LENGTH>(&[u8::MAX; 32])[..1], b"y", "no more digits are needed for 256 bits");
+        assert_eq!(
+            &digits::<SECRET_LENGTH>(&[u8::MAX; 32])[..1],
+            b"y",
+            "no more digits are needed for 256 bits"
+        );
     }
 
     proptest! {
         #[test]
-        fn a_formatted_key_parses_and_a_wrong_character_is_detected(env in "[a-z0-9]{1,16}", id: u128, bits: [u8; 32], at: usize, with in "[0-9A-Za-z_]") {
+        fn a_formatted_key_parses_and_a_wrong_character_is_detected(
+            env in "[a-z0-9]{1,16}",
+            id: u128,
+            bits: [u8; 32],
+            at: usize,
+            with in "[0-9A-Za-z_]",
+        ) {
             let id = ApiKeyId::new(id);
             let key = format_key(&env, id, &bits);
             let text = key.reveal().as_bytes();
             prop_assert!(text.len() <= LENGTH_MAX);
-            prop_assert_eq!(ParsedApiKey::parse(text), Some(ParsedApiKey { id, signed: &text[..text.len() - CHECKSUM_LENGTH] }));
+            prop_assert_eq!(
+                ParsedApiKey::parse(text),
+                Some(ParsedApiKey {
+                    id,
+                    signed: &text[..text.len() - CHECKSUM_LENGTH]
+                })
+            );
             prop_assert_eq!(find_id(text), Some(id.bytes()));
             let mut wrong = text.to_vec();
             let at = at % wrong.len();
@@ -187,8 +220,14 @@ mod tests {
         }
 
         #[test]
-        fn anything_else_is_none(text in proptest::collection::vec(any::<u8>(), 0..100), tail in "(shl_)?[0-9A-Za-z_]{0,90}") {
-            prop_assert!(ParsedApiKey::parse(&text).is_none() && ParsedApiKey::parse(tail.as_bytes()).is_none());
+        fn anything_else_is_none(
+            text in proptest::collection::vec(any::<u8>(), 0..100),
+            tail in "(shl_)?[0-9A-Za-z_]{0,90}",
+        ) {
+            prop_assert!(
+                ParsedApiKey::parse(&text).is_none()
+                    && ParsedApiKey::parse(tail.as_bytes()).is_none()
+            );
         }
     }
 }

@@ -26,8 +26,9 @@ use crate::credentials::{
     identity::{AccessDenial, AssertionKeys, Client, Credential, Identity, User},
     jwt::KeySet,
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP, CLIENT_PROFILE_GROUP, ClientKeys,
-        ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, from_json,
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP,
+        CLIENT_PROFILE_GROUP, ClientKeys, ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP,
+        UserPassword, from_json,
     },
     shards::Shards,
     token_records::IssuedTokens,
@@ -167,7 +168,11 @@ impl Default for ApiKeyRegistry {
 
 impl ApiKeyRegistry {
     /// Authenticates a caller's key. Refusing a wrong key costs less than verifying a correct one.
-    pub fn authenticate(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+    pub fn authenticate(
+        &self,
+        shown: &[u8],
+        wall: SystemTime,
+    ) -> Result<Arc<ApiKey>, RefusedApiKey> {
         self.authenticate_as(shown, ApiKeyPurpose::Caller, wall)
     }
 
@@ -177,39 +182,73 @@ impl ApiKeyRegistry {
     }
 
     /// Authenticates an operator's key.
-    pub fn authenticate_operator(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+    pub fn authenticate_operator(
+        &self,
+        shown: &[u8],
+        wall: SystemTime,
+    ) -> Result<Arc<ApiKey>, RefusedApiKey> {
         self.authenticate_as(shown, ApiKeyPurpose::Operator, wall)
     }
 
     /// Authenticates a client secret. The calling code has to check that the result's `client` is the expected one.
-    pub fn authenticate_client_secret(&self, shown: &[u8], wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+    pub fn authenticate_client_secret(
+        &self,
+        shown: &[u8],
+        wall: SystemTime,
+    ) -> Result<Arc<ApiKey>, RefusedApiKey> {
         self.authenticate_as(shown, ApiKeyPurpose::ClientSecret, wall)
     }
 
-    fn authenticate_as(&self, shown: &[u8], purpose: ApiKeyPurpose, wall: SystemTime) -> Result<Arc<ApiKey>, RefusedApiKey> {
+    fn authenticate_as(
+        &self,
+        shown: &[u8],
+        purpose: ApiKeyPurpose,
+        wall: SystemTime,
+    ) -> Result<Arc<ApiKey>, RefusedApiKey> {
         let now = unix_millis(wall);
-        self.find_valid(shown, purpose, now).inspect(|key| key.record_use(now))
+        self.find_valid(shown, purpose, now)
+            .inspect(|key| key.record_use(now))
     }
 
     #[inline(always)]
-    fn find_valid(&self, shown: &[u8], purpose: ApiKeyPurpose, now: u64) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        let key =
-            self.prove(shown, purpose).or_else(|| if purpose == ApiKeyPurpose::Caller { self.prove_imported(shown, now) } else { None });
-        let key = key.ok_or(RefusedApiKey { reason: KeyRefusal::Unknown, key: None })?;
+    fn find_valid(
+        &self,
+        shown: &[u8],
+        purpose: ApiKeyPurpose,
+        now: u64,
+    ) -> Result<Arc<ApiKey>, RefusedApiKey> {
+        let key = self.prove(shown, purpose).or_else(|| {
+            if purpose == ApiKeyPurpose::Caller {
+                self.prove_imported(shown, now)
+            } else {
+                None
+            }
+        });
+        let key = key.ok_or(RefusedApiKey {
+            reason: KeyRefusal::Unknown,
+            key: None,
+        })?;
         match key.check_valid_at(now) {
             Ok(()) => Ok(key),
-            Err(why) => Err(RefusedApiKey { reason: why, key: Some(key) }),
+            Err(why) => Err(RefusedApiKey {
+                reason: why,
+                key: Some(key),
+            }),
         }
     }
 
     /// Verifies the text `shown` and returns the cluster's API key that it matches, even an expired or revoked one. Returns `None` if any
     /// part of the text is wrong.
     fn prove(&self, shown: &[u8], purpose: ApiKeyPurpose) -> Option<Arc<ApiKey>> {
-        let key = self.find(find_id(shown)?).filter(|key| key.purpose == purpose && !key.is_imported)?;
+        let key = self
+            .find(find_id(shown)?)
+            .filter(|key| key.purpose == purpose && !key.is_imported)?;
         let short = self.short.get()?.hash_of(shown)?;
         if !key.is_proven_by(short) {
             let signed = ParsedApiKey::parse(shown)?.signed;
-            let matches = |pepper: &Pepper| pepper.id == key.pepper && hmac::verify(&pepper.key, signed, &key.hash).is_ok();
+            let matches = |pepper: &Pepper| {
+                pepper.id == key.pepper && hmac::verify(&pepper.key, signed, &key.hash).is_ok()
+            };
             if !self.peppers.load().iter().any(matches) {
                 return None;
             }
@@ -242,18 +281,27 @@ impl ApiKeyRegistry {
 
     fn find(&self, id: &[u8; ID_LENGTH]) -> Option<Arc<ApiKey>> {
         let (shard, tag) = shard_and_tag(id);
-        self.shards.get()?.load(shard)?.iter().find(|(known, key)| *known == tag && key.id.bytes() == id).map(|(_, key)| key.clone())
+        self.shards
+            .get()?
+            .load(shard)?
+            .iter()
+            .find(|(known, key)| *known == tag && key.id.bytes() == id)
+            .map(|(_, key)| key.clone())
     }
 
     fn all(&self) -> impl Iterator<Item = Arc<ApiKey>> {
-        self.shards().flat_map(|shard| ApiKeyShard::clone(&shard)).map(|(_, key)| key)
+        self.shards()
+            .flat_map(|shard| ApiKeyShard::clone(&shard))
+            .map(|(_, key)| key)
     }
 
     /// The keys and secrets of all clients that have or had this name, in any order.
     pub fn keys_of_client(&self, name: &str) -> Vec<Arc<ApiKey>> {
         let mut found = Vec::new();
         for shard in self.shards() {
-            let is_theirs = |key: &&Arc<ApiKey>| key.purpose != ApiKeyPurpose::Operator && *key.client.name == *name;
+            let is_theirs = |key: &&Arc<ApiKey>| {
+                key.purpose != ApiKeyPurpose::Operator && *key.client.name == *name
+            };
             found.extend(shard.iter().map(|(_, key)| key).filter(is_theirs).cloned());
         }
         found
@@ -261,7 +309,11 @@ impl ApiKeyRegistry {
 
     /// Returns the name in each client record, in any order.
     pub fn client_names(&self) -> Vec<Arc<str>> {
-        self.clients().values().filter(|client| client.is_known() && !client.name.is_empty()).map(|client| client.name.clone()).collect()
+        self.clients()
+            .values()
+            .filter(|client| client.is_known() && !client.name.is_empty())
+            .map(|client| client.name.clone())
+            .collect()
     }
 
     /// Whether there is a client, a user or an operator's key.
@@ -279,7 +331,8 @@ impl ApiKeyRegistry {
     pub fn exchange_last_uses(&self, mut latest: impl FnMut(ApiKeyId, u32) -> u32) {
         for shard in self.shards() {
             for (_, key) in shard.iter() {
-                key.used_anywhere.store(latest(key.id, key.used.load(Relaxed)), Relaxed);
+                key.used_anywhere
+                    .store(latest(key.id, key.used.load(Relaxed)), Relaxed);
             }
         }
     }
@@ -297,12 +350,19 @@ impl ApiKeyRegistry {
     ///
     /// The random bytes in `chance` need not be secret, because the key also depends on the pepper.
     pub fn generate(&self, env: &str, id: ApiKeyId, chance: &[u8; 32]) -> Option<GeneratedApiKey> {
-        let Pepper { id: pepper, key, .. } = self.peppers.load().first().cloned()?;
+        let Pepper {
+            id: pepper, key, ..
+        } = self.peppers.load().first().cloned()?;
         let bits = hmac::sign(&key, &[&b"secret "[..], id.bytes(), chance].concat());
         let secret = api_key_format::format_key(env, id, bits.as_ref().first_chunk()?);
         let signed = ParsedApiKey::parse(secret.reveal().as_bytes())?.signed;
         let hash = hmac::sign(&key, signed).as_ref().try_into().ok()?;
-        Some(GeneratedApiKey { id, secret, pepper, hash })
+        Some(GeneratedApiKey {
+            id,
+            secret,
+            pepper,
+            hash,
+        })
     }
 
     /// Applies replicated records of clients, API keys and issued tokens to the registry. Ignores records of other kinds.
@@ -313,22 +373,34 @@ impl ApiKeyRegistry {
             match record.kind {
                 RecordKind::CLIENT => self.apply_client(record),
                 RecordKind::API_KEY => {
-                    let Some(id) = ApiKeyId::from_record_id(record.id) else { continue };
-                    changed.entry(shard_and_tag(id.bytes()).0).or_default().push((id, self.parse_record(id, record).map(Arc::new)));
+                    let Some(id) = ApiKeyId::from_record_id(record.id) else {
+                        continue;
+                    };
+                    changed
+                        .entry(shard_and_tag(id.bytes()).0)
+                        .or_default()
+                        .push((id, self.parse_record(id, record).map(Arc::new)));
                 }
                 _ => self.issued.apply_record(record),
             }
         }
         for (shard, keys) in changed {
-            let shard = self.shards.get_or_init(|| Shards::new(SHARDS)).get_or_create(shard);
+            let shard = self
+                .shards
+                .get_or_init(|| Shards::new(SHARDS))
+                .get_or_create(shard);
             let mut next = ApiKeyShard::clone(&shard.load());
             for (id, key) in keys {
-                let before = next.iter().position(|(_, known)| known.id == id).map(|at| next.swap_remove(at).1);
+                let before = next
+                    .iter()
+                    .position(|(_, known)| known.id == id)
+                    .map(|at| next.swap_remove(at).1);
                 self.update_alias(before.as_deref(), key.as_deref());
                 if let Some(key) = key {
                     if let Some(before) = before {
                         key.used.store(before.used.load(Relaxed), Relaxed);
-                        key.used_anywhere.store(before.used_anywhere.load(Relaxed), Relaxed);
+                        key.used_anywhere
+                            .store(before.used_anywhere.load(Relaxed), Relaxed);
                     }
                     next.push((shard_and_tag(id.bytes()).1, key));
                 }
@@ -341,18 +413,30 @@ impl ApiKeyRegistry {
     fn apply_client(&self, record: &Record) {
         let ended = record.end.is_some();
         // The profile of a deleted client is removed after a while, and its keys still have to be refused.
-        let profile = from_json::<ClientProfile>(record.content(CLIENT_PROFILE_GROUP)).or_else(|| ended.then(ClientProfile::default));
+        let profile = from_json::<ClientProfile>(record.content(CLIENT_PROFILE_GROUP))
+            .or_else(|| ended.then(ClientProfile::default));
         let Some(profile) = profile else { return };
         let client = self.client(record.id, &profile.name);
         client.update(profile, ended);
         let password: Option<UserPassword> = from_json(record.content(USER_PASSWORD_GROUP));
-        let user = password.filter(|password| !password.hash.is_empty() && !ended).map(|password| User {
-            password_hash: Secret::new(&*password.hash),
-            terms: from_json(record.content(USER_TERMS_GROUP)).unwrap_or_default(),
-        });
+        let user = password
+            .filter(|password| !password.hash.is_empty() && !ended)
+            .map(|password| User {
+                password_hash: Secret::new(&*password.hash),
+                terms: from_json(record.content(USER_TERMS_GROUP)).unwrap_or_default(),
+            });
         client.set_user(user);
-        let keys: Option<ClientKeys> = if ended { None } else { from_json(record.content(CLIENT_KEYS_GROUP)) };
-        let keys = keys.and_then(|content| Some((KeySet::parse_any(content.public.as_bytes()).ok()?, content.scopes)));
+        let keys: Option<ClientKeys> = if ended {
+            None
+        } else {
+            from_json(record.content(CLIENT_KEYS_GROUP))
+        };
+        let keys = keys.and_then(|content| {
+            Some((
+                KeySet::parse_any(content.public.as_bytes()).ok()?,
+                content.scopes,
+            ))
+        });
         client.set_assertion_keys(keys.map(|(keys, scopes)| AssertionKeys { keys, scopes }));
         self.clients_version.fetch_add(1, SeqCst);
     }
@@ -377,12 +461,17 @@ impl ApiKeyRegistry {
 
     /// Whether API keys refer to this client while the client's own replicated record is missing: it has yet to arrive, or was lost.
     pub fn is_client_missing(&self, client: RecordId) -> bool {
-        self.clients().get(&client).is_some_and(|client| !client.is_known())
+        self.clients()
+            .get(&client)
+            .is_some_and(|client| !client.is_known())
     }
 
     /// Returns the client with this record id, or adds a placeholder: a key's record may arrive before its client's.
     fn client(&self, id: RecordId, name: &Arc<str>) -> Arc<Client> {
-        self.clients().entry(id).or_insert_with(|| Arc::new(Client::new(name.clone()))).clone()
+        self.clients()
+            .entry(id)
+            .or_insert_with(|| Arc::new(Client::new(name.clone())))
+            .clone()
     }
 
     fn clients(&self) -> MutexGuard<'_, BTreeMap<RecordId, Arc<Client>>> {
@@ -401,7 +490,11 @@ impl ApiKeyRegistry {
             id,
             identity: OnceLock::new(),
             client: self.client(RecordId::parse(&proof.owner)?, &proof.client),
-            terms: if terms == *self.default_terms { self.default_terms.clone() } else { Arc::new(terms) },
+            terms: if terms == *self.default_terms {
+                self.default_terms.clone()
+            } else {
+                Arc::new(terms)
+            },
             purpose: match &*proof.env {
                 _ if is_imported => ApiKeyPurpose::Caller,
                 OPERATOR_ENV => ApiKeyPurpose::Operator,
@@ -435,7 +528,12 @@ impl ApiKey {
     pub fn identity(&self) -> &Arc<Identity> {
         self.identity.get_or_init(|| {
             let ApiKeyTerms { scopes, plan, .. } = &*self.terms;
-            Arc::new(Identity::new(self.client.clone(), Credential::ApiKey(self.id), scopes.clone(), plan.clone()))
+            Arc::new(Identity::new(
+                self.client.clone(),
+                Credential::ApiKey(self.id),
+                scopes.clone(),
+                plan.clone(),
+            ))
         })
     }
 
@@ -457,19 +555,29 @@ impl ApiKey {
         if self.terms.valid_until().is_some_and(|ends| ends <= now) {
             return Err(KeyRefusal::Expired);
         }
-        if self.terms.disabled || client.is_disabled() { Err(KeyRefusal::Disabled) } else { Ok(()) }
+        if self.terms.disabled || client.is_disabled() {
+            Err(KeyRefusal::Disabled)
+        } else {
+            Ok(())
+        }
     }
 
     /// Whether the key may be used from this address and for this method.
     pub fn check_access(&self, from: IpAddr, method: &http::Method) -> Result<(), AccessDenial> {
-        let ApiKeyTerms { networks, methods, .. } = &*self.terms;
+        let ApiKeyTerms {
+            networks, methods, ..
+        } = &*self.terms;
         if !networks.is_empty() && !networks.iter().any(|network| network.contains(&from)) {
             return Err(AccessDenial::Network);
         }
         // `GET` includes `HEAD`.
         let allowed = |name: &str| methods.iter().any(|allowed| **allowed == *name);
         let head = method == http::Method::HEAD && allowed("GET");
-        if methods.is_empty() || allowed(method.as_str()) || head { Ok(()) } else { Err(AccessDenial::Method) }
+        if methods.is_empty() || allowed(method.as_str()) || head {
+            Ok(())
+        } else {
+            Err(AccessDenial::Method)
+        }
     }
 
     /// When this node last accepted the key, to the minute.
@@ -479,7 +587,11 @@ impl ApiKey {
 
     /// When any node last accepted the key, to the minute, as far as this node knows.
     pub fn last_used_anywhere(&self) -> Option<SystemTime> {
-        time_of_minute(self.used.load(Relaxed).max(self.used_anywhere.load(Relaxed)))
+        time_of_minute(
+            self.used
+                .load(Relaxed)
+                .max(self.used_anywhere.load(Relaxed)),
+        )
     }
 
     fn is_proven_by(&self, short: u64) -> bool {
@@ -505,13 +617,25 @@ fn time_of_minute(minute: u32) -> Option<SystemTime> {
 
 impl GeneratedApiKey {
     /// Returns what the API key's replicated record stores to verify the key: its hash and owner, without the secret.
-    pub fn to_proof(&self, client: Arc<str>, owner: RecordId, env: Arc<str>, wall: SystemTime) -> ApiKeyProof {
+    pub fn to_proof(
+        &self,
+        client: Arc<str>,
+        owner: RecordId,
+        env: Arc<str>,
+        wall: SystemTime,
+    ) -> ApiKeyProof {
         let made = unix_millis(wall);
         proof_content((self.pepper, &self.hash), client, owner, env, made)
     }
 }
 
-fn proof_content((pepper, hash): (KeyId, &[u8; 32]), client: Arc<str>, owner: RecordId, env: Arc<str>, made: u64) -> ApiKeyProof {
+fn proof_content(
+    (pepper, hash): (KeyId, &[u8; 32]),
+    client: Arc<str>,
+    owner: RecordId,
+    env: Arc<str>,
+    made: u64,
+) -> ApiKeyProof {
     ApiKeyProof {
         client,
         owner: owner.to_string().into(),

@@ -36,13 +36,28 @@ pub enum CertificateRefusal {
 
 impl ShownCertificate {
     /// Wraps a verified client certificate. `names` are in the certificate's order. `text_of` gives the fields that are not lists of names.
-    pub fn new(names: Vec<(CertificateNameKind, Arc<str>)>, text_of: impl Fn(CertificateField) -> String, not_after: SystemTime) -> Self {
+    pub fn new(
+        names: Vec<(CertificateNameKind, Arc<str>)>,
+        text_of: impl Fn(CertificateField) -> String,
+        not_after: SystemTime,
+    ) -> Self {
         // A name that a header would change or cannot carry could be taken for another one.
-        let is_plain = |name: &str| !name.is_empty() && name.trim() == name && !name.contains(char::is_control);
-        let names: Vec<_> =
-            names.into_iter().filter(|(_, name)| is_plain(name)).map(|(kind, name)| (kind, name, OnceLock::new())).collect();
-        let list =
-            |kind| names.iter().filter(|(own, ..)| *own == kind).map(|(_, name, _)| name.replace(',', "%2C")).collect::<Vec<_>>().join(",");
+        let is_plain = |name: &str| {
+            !name.is_empty() && name.trim() == name && !name.contains(char::is_control)
+        };
+        let names: Vec<_> = names
+            .into_iter()
+            .filter(|(_, name)| is_plain(name))
+            .map(|(kind, name)| (kind, name, OnceLock::new()))
+            .collect();
+        let list = |kind| {
+            names
+                .iter()
+                .filter(|(own, ..)| *own == kind)
+                .map(|(_, name, _)| name.replace(',', "%2C"))
+                .collect::<Vec<_>>()
+                .join(",")
+        };
         let texts = std::array::from_fn(|at| match CertificateField::VARIANTS[at] {
             CertificateField::CommonName => list(CertificateNameKind::CommonName),
             CertificateField::Dns => list(CertificateNameKind::Dns),
@@ -50,21 +65,47 @@ impl ShownCertificate {
             CertificateField::Email => list(CertificateNameKind::Email),
             field => text_of(field),
         });
-        Self { texts: Arc::new(CertificateTexts(texts)), names, not_after }
+        Self {
+            texts: Arc::new(CertificateTexts(texts)),
+            names,
+            not_after,
+        }
     }
 
-    pub fn identify(&self, policy: &CertificatePolicy, wall: SystemTime) -> Result<Arc<Identity>, CertificateRefusal> {
+    pub fn identify(
+        &self,
+        policy: &CertificatePolicy,
+        wall: SystemTime,
+    ) -> Result<Arc<Identity>, CertificateRefusal> {
         if wall > self.not_after {
             return Err(CertificateRefusal::Expired);
         }
-        let of_kind = || self.names.iter().filter(|(kind, ..)| *kind == policy.client_name);
+        let of_kind = || {
+            self.names
+                .iter()
+                .filter(|(kind, ..)| *kind == policy.client_name)
+        };
         let Some((_, name, identity)) = of_kind().find(|(_, name, _)| policy.allows(name)) else {
-            let names = of_kind().take(SHOWN_NAMES_MAX).map(|(_, name, _)| name.clone());
-            return Err(CertificateRefusal::Name(policy.client_name, names.collect()));
+            let names = of_kind()
+                .take(SHOWN_NAMES_MAX)
+                .map(|(_, name, _)| name.clone());
+            return Err(CertificateRefusal::Name(
+                policy.client_name,
+                names.collect(),
+            ));
         };
         let make = || {
-            let credential = Credential::Certificate(self.texts.0[CertificateField::Fingerprint as usize].as_str().into());
-            let identity = Identity::new(Arc::new(Client::external(name.clone())), credential, Vec::new(), None);
+            let credential = Credential::Certificate(
+                self.texts.0[CertificateField::Fingerprint as usize]
+                    .as_str()
+                    .into(),
+            );
+            let identity = Identity::new(
+                Arc::new(Client::external(name.clone())),
+                credential,
+                Vec::new(),
+                None,
+            );
             Arc::new(identity.with_certificate(Some(self.texts.clone())))
         };
         Ok(identity.get_or_init(make).clone())
@@ -88,7 +129,9 @@ impl CertificateRefusal {
 
 impl fmt::Display for CertificateRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self::Name(kind, names) = self else { return f.write_str(self.caller_text()) };
+        let Self::Name(kind, names) = self else {
+            return f.write_str(self.caller_text());
+        };
         let kind = match kind {
             CertificateNameKind::CommonName => "common name",
             CertificateNameKind::Dns => "DNS name",
@@ -96,9 +139,16 @@ impl fmt::Display for CertificateRefusal {
             CertificateNameKind::Email => "e-mail address",
         };
         if names.is_empty() {
-            write!(f, "the certificate has no {kind}, which `client_name` asks for")
+            write!(
+                f,
+                "the certificate has no {kind}, which `client_name` asks for"
+            )
         } else {
-            write!(f, "`names` allows no {kind} of the certificate: {}", names.join(", "))
+            write!(
+                f,
+                "`names` allows no {kind} of the certificate: {}",
+                names.join(", ")
+            )
         }
     }
 }
@@ -111,9 +161,18 @@ mod tests {
 
     #[test]
     fn the_client_is_the_first_allowed_name_of_its_kind_until_the_certificate_ends() {
-        let names = [(CommonName, "admin\0x"), (CommonName, "admin "), (Dns, "a.test"), (Dns, "b.shop.test")];
+        let names = [
+            (CommonName, "admin\0x"),
+            (CommonName, "admin "),
+            (Dns, "a.test"),
+            (Dns, "b.shop.test"),
+        ];
         let end = UNIX_EPOCH + Duration::from_secs(10);
-        let shown = ShownCertificate::new(names.map(|(kind, name)| (kind, name.into())).into(), |field| field.as_str().into(), end);
+        let shown = ShownCertificate::new(
+            names.map(|(kind, name)| (kind, name.into())).into(),
+            |field| field.as_str().into(),
+            end,
+        );
         for (client_name, names, second, expected) in [
             (Dns, &[][..], 10, "a.test"),
             (Dns, &["*.shop.test"], 0, "b.shop.test"),
@@ -122,14 +181,30 @@ mod tests {
             (CommonName, &["admin*"], 0, "wrong_name"),
             (Dns, &[], 11, "expired"),
         ] {
-            let policy = CertificatePolicy { client_name, names: names.iter().copied().map(Arc::from).collect() };
+            let policy = CertificatePolicy {
+                client_name,
+                names: names.iter().copied().map(Arc::from).collect(),
+            };
             let found = shown.identify(&policy, UNIX_EPOCH + Duration::from_secs(second));
-            assert_eq!(&*found.map_or_else(|why| why.as_str().into(), |identity| identity.client.name.clone()), expected, "{policy:?}");
+            assert_eq!(
+                &*found.map_or_else(
+                    |why| why.as_str().into(),
+                    |identity| identity.client.name.clone()
+                ),
+                expected,
+                "{policy:?}"
+            );
         }
     }
 
     #[test]
     fn fields_are_found_by_their_position() {
-        assert!(CertificateField::VARIANTS.iter().copied().enumerate().all(|(position, field)| field as usize == position));
+        assert!(
+            CertificateField::VARIANTS
+                .iter()
+                .copied()
+                .enumerate()
+                .all(|(position, field)| field as usize == position)
+        );
     }
 }

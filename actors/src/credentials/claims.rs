@@ -35,9 +35,14 @@ impl Claims {
     pub fn meets(&self, name: &str, required: &RequiredValues) -> bool {
         let claim = self.get(name);
         required.is_met(|expected| match claim {
-            Some(Value::Array(entries)) => entries.iter().filter_map(scalar_text).any(|entry| entry == expected),
-            Some(value) => scalar_text(value)
-                .is_some_and(|text| text == expected || !required.is_whole && text.split(' ').any(|word| word == expected)),
+            Some(Value::Array(entries)) => entries
+                .iter()
+                .filter_map(scalar_text)
+                .any(|entry| entry == expected),
+            Some(value) => scalar_text(value).is_some_and(|text| {
+                text == expected
+                    || !required.is_whole && text.split(' ').any(|word| word == expected)
+            }),
             None => false,
         })
     }
@@ -50,8 +55,12 @@ impl Claims {
             _ if matches!(name, "scope" | "scp") => self.words(name),
             Some(Value::Array(entries)) => entries.iter().filter_map(scalar_text).collect(),
             Some(Value::Object(members)) => {
-                let granted = members.iter().filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
-                granted.map(|(role, _)| Cow::Borrowed(role.as_str())).collect()
+                let granted = members
+                    .iter()
+                    .filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
+                granted
+                    .map(|(role, _)| Cow::Borrowed(role.as_str()))
+                    .collect()
             }
             Some(Value::String(text)) if !text.is_empty() => vec![Cow::Borrowed(text)],
             _ => Vec::new(),
@@ -75,22 +84,33 @@ impl Claims {
     pub fn words(&self, name: &str) -> Vec<Cow<'_, str>> {
         match self.get(name) {
             Some(Value::Array(entries)) => entries.iter().filter_map(scalar_text).collect(),
-            Some(Value::String(text)) => text.split(' ').filter(|word| !word.is_empty()).map(Cow::Borrowed).collect(),
+            Some(Value::String(text)) => text
+                .split(' ')
+                .filter(|word| !word.is_empty())
+                .map(Cow::Borrowed)
+                .collect(),
             _ => Vec::new(),
         }
     }
 
     /// Whether the issuer has left the claim out because it is too long. Entra ID does so with more than 200 groups.
     pub fn is_left_out(&self, name: &str) -> bool {
-        let elsewhere = self.0.get("_claim_names").and_then(Value::as_object).is_some_and(|names| names.contains_key(name));
-        self.get(name).is_none() && (elsewhere || name == "groups" && self.0.get("hasgroups") == Some(&Value::Bool(true)))
+        let elsewhere = self
+            .0
+            .get("_claim_names")
+            .and_then(Value::as_object)
+            .is_some_and(|names| names.contains_key(name));
+        self.get(name).is_none()
+            && (elsewhere
+                || name == "groups" && self.0.get("hasgroups") == Some(&Value::Bool(true)))
     }
 }
 
 fn find<'c>(members: &'c Map<String, Value>, name: &str) -> Option<&'c Value> {
-    members
-        .get(name)
-        .or_else(|| name.match_indices('.').find_map(|(dot, _)| find(members.get(&name[..dot])?.as_object()?, &name[dot + 1..])))
+    members.get(name).or_else(|| {
+        name.match_indices('.')
+            .find_map(|(dot, _)| find(members.get(&name[..dot])?.as_object()?, &name[dot + 1..]))
+    })
 }
 
 fn scalar_text(value: &Value) -> Option<Cow<'_, str>> {
@@ -113,25 +133,47 @@ mod tests {
 
     impl Claims {
         fn has(&self, name: &str, value: &str) -> bool {
-            self.meets(name, &RequiredValues { values: vec![value.into()], any: false, is_whole: false })
+            self.meets(
+                name,
+                &RequiredValues {
+                    values: vec![value.into()],
+                    any: false,
+                    is_whole: false,
+                },
+            )
         }
 
         fn is(&self, name: &str, value: &str) -> bool {
-            self.meets(name, &RequiredValues { values: vec![value.into()], any: false, is_whole: true })
+            self.meets(
+                name,
+                &RequiredValues {
+                    values: vec![value.into()],
+                    any: false,
+                    is_whole: true,
+                },
+            )
         }
     }
 
     #[test]
     fn a_whole_value_is_no_word_of_a_text() {
-        let claims = claims(json!({ "department": "after sales", "groups": ["platform", "former staff"] }));
-        assert!(claims.has("department", "sales") && !claims.is("department", "sales") && claims.is("department", "after sales"));
+        let claims =
+            claims(json!({ "department": "after sales", "groups": ["platform", "former staff"] }));
+        assert!(
+            claims.has("department", "sales")
+                && !claims.is("department", "sales")
+                && claims.is("department", "after sales")
+        );
         assert!(claims.is("groups", "platform") && !claims.is("groups", "staff"));
     }
 
     #[test]
     fn roles_are_whole_texts_or_the_names_of_members() {
-        let members =
-            json!({ "one": "Billing Admin", "named": { "admin": { "1": "shop" }, "clerk": true, "gone": false }, "scope": "a b" });
+        let members = json!({
+            "one": "Billing Admin",
+            "named": { "admin": { "1": "shop" }, "clerk": true, "gone": false },
+            "scope": "a b",
+        });
         let claims = claims(members);
         assert_eq!(claims.roles("one"), ["Billing Admin"]);
         assert_eq!(claims.roles("named"), ["admin", "clerk"]);
@@ -140,24 +182,40 @@ mod tests {
 
     #[test]
     fn a_dot_leads_to_a_member_unless_the_name_has_it() {
-        let claims = claims(json!({ "realm_access": { "roles": ["a", "b"] }, "https://x.example/id": 7, "a.b": { "c": true } }));
+        let claims = claims(json!({
+            "realm_access": { "roles": ["a", "b"] },
+            "https://x.example/id": 7,
+            "a.b": { "c": true },
+        }));
         assert!(claims.has("realm_access.roles", "b") && !claims.has("realm_access.roles", "c"));
         assert_eq!(claims.text("https://x.example/id").as_deref(), Some("7"));
         assert_eq!(claims.text("a.b.c").as_deref(), Some("true"));
         assert_eq!(claims.text("realm_access.roles").as_deref(), Some("a,b"));
-        assert_eq!((claims.text("realm_access"), claims.text("realm_access.none")), (None, None));
+        assert_eq!(
+            (
+                claims.text("realm_access"),
+                claims.text("realm_access.none")
+            ),
+            (None, None)
+        );
     }
 
     #[test]
     fn a_text_has_its_words() {
         let claims = claims(json!({ "scope": "read write", "name": "Ann Lee" }));
-        assert!(claims.has("scope", "write") && claims.has("name", "Ann Lee") && !claims.has("scope", "rea"));
+        assert!(
+            claims.has("scope", "write")
+                && claims.has("name", "Ann Lee")
+                && !claims.has("scope", "rea")
+        );
         assert_eq!(claims.words("scope"), ["read", "write"]);
     }
 
     #[test]
     fn groups_that_do_not_fit_are_known_to_be_missing() {
-        let overage = claims(json!({ "_claim_names": { "groups": "src1" }, "_claim_sources": { "src1": {} } }));
+        let overage = claims(
+            json!({ "_claim_names": { "groups": "src1" }, "_claim_sources": { "src1": {} } }),
+        );
         assert!(overage.is_left_out("groups") && !overage.is_left_out("roles"));
         assert!(!claims(json!({ "groups": [] })).is_left_out("groups"));
     }

@@ -10,20 +10,33 @@ use std::sync::Arc;
 
 /// Returns the caller as the rest of the request sees it. The result is kept with `caller` until any client's record changes. Without
 /// `records`, no client has one.
-pub fn link(caller: Arc<Identity>, provider: &AuthProvider, records: Option<&ApiKeyRegistry>) -> Arc<Identity> {
-    let Some(names) = provider.clients else { return caller };
+pub fn link(
+    caller: Arc<Identity>,
+    provider: &AuthProvider,
+    records: Option<&ApiKeyRegistry>,
+) -> Arc<Identity> {
+    let Some(names) = provider.clients else {
+        return caller;
+    };
     if names == ClientNames::Records && records.is_none() {
         return caller;
     }
     let version = records.map_or(0, ApiKeyRegistry::clients_version);
     let mut kept = lock(&caller.linked);
-    kept.take_if(|kept| (kept.version, kept.names, &kept.provider) != (version, names, &provider.name));
+    kept.take_if(|kept| {
+        (kept.version, kept.names, &kept.provider) != (version, names, &provider.name)
+    });
     let kept = kept.get_or_insert_with(|| {
         let identity = match names {
             ClientNames::Records => records.and_then(|records| with_record(&caller, records)),
             ClientNames::Separate => Some(with_prefix(&caller, provider.name.as_str())),
         };
-        LinkedIdentity { version, names, provider: provider.name.clone(), identity: identity.map(Arc::new) }
+        LinkedIdentity {
+            version,
+            names,
+            provider: provider.name.clone(),
+            identity: identity.map(Arc::new),
+        }
     });
     kept.identity.clone().unwrap_or_else(|| caller.clone())
 }
@@ -39,8 +52,15 @@ pub fn check(client: &Client) -> Result<(), KeyRefusal> {
 
 fn with_record(caller: &Identity, records: &ApiKeyRegistry) -> Option<Identity> {
     let name = &caller.client.name;
-    let revoked = || records.client_of_record(client_record_id(name, 0)).filter(|client| client.is_ended());
-    let client = records.client_named(name).map(|(_, client)| client).or_else(revoked)?;
+    let revoked = || {
+        records
+            .client_of_record(client_record_id(name, 0))
+            .filter(|client| client.is_ended())
+    };
+    let client = records
+        .client_named(name)
+        .map(|(_, client)| client)
+        .or_else(revoked)?;
     Some(caller.renamed(client, caller.credential.clone()))
 }
 

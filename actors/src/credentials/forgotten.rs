@@ -49,7 +49,14 @@ impl ForgottenAnswers {
 
     /// Whether an order after the first `count` concerns a caller with these names. Every order concerns one without a name.
     pub fn has_since(&self, count: u64, names: &[impl AsRef<str>]) -> bool {
-        let is_named = |name: &str| lock(&self.last).get(name).is_some_and(|order| *order > count);
-        self.count() > count && (names.is_empty() || is_named(EVERYBODY) || names.iter().any(|name| is_named(name.as_ref())))
+        let is_named = |name: &str| {
+            lock(&self.last)
+                .get(name)
+                .is_some_and(|order| *order > count)
+        };
+        self.count() > count
+            && (names.is_empty()
+                || is_named(EVERYBODY)
+                || names.iter().any(|name| is_named(name.as_ref())))
     }
 }

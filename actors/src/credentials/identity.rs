@@ -144,8 +144,15 @@ pub enum AccessDenial {
 pub const UNNAMED_CLIENT: &str = "-";
 
 impl Identity {
-    pub fn new(client: Arc<Client>, credential: Credential, scopes: Vec<Arc<str>>, plan: Option<Arc<str>>) -> Self {
-        let scopes_header = (!scopes.is_empty()).then(|| HeaderValue::from_str(&scopes.join(" ")).ok()).flatten();
+    pub fn new(
+        client: Arc<Client>,
+        credential: Credential,
+        scopes: Vec<Arc<str>>,
+        plan: Option<Arc<str>>,
+    ) -> Self {
+        let scopes_header = (!scopes.is_empty())
+            .then(|| HeaderValue::from_str(&scopes.join(" ")).ok())
+            .flatten();
         let credential_header = header(credential.id());
         let mut identity = Self {
             client,
@@ -162,23 +169,40 @@ impl Identity {
             plan,
             linked: Mutex::default(),
         };
-        let lines = identity.header_fields().map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat());
+        let lines = identity.header_fields().map(|(name, value)| {
+            [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat()
+        });
         identity.h1_fields = lines.collect::<Vec<_>>().concat().into();
         identity
     }
 
     /// Returns the `x-shoal-*` headers that identify the caller to endpoints.
     pub fn header_fields(&self) -> impl Iterator<Item = (&'static HeaderName, &HeaderValue)> {
-        let always = [(&X_SHOAL_CLIENT, &self.client.header), (&X_SHOAL_KEY, &self.credential_header)];
-        always.into_iter().chain(self.scopes_header.iter().map(|scopes| (&X_SHOAL_SCOPES, scopes)))
+        let always = [
+            (&X_SHOAL_CLIENT, &self.client.header),
+            (&X_SHOAL_KEY, &self.credential_header),
+        ];
+        always.into_iter().chain(
+            self.scopes_header
+                .iter()
+                .map(|scopes| (&X_SHOAL_SCOPES, scopes)),
+        )
     }
 
     pub fn with_claims(self, roles: Vec<Arc<str>>, claims: Claims) -> Self {
-        Self { roles, claims, ..self }
+        Self {
+            roles,
+            claims,
+            ..self
+        }
     }
 
     pub(super) fn of_session(self, session: Arc<SessionHandle>, known: Vec<u32>) -> Self {
-        Self { session: Some(session), known_claims: Some(known.into()), ..self }
+        Self {
+            session: Some(session),
+            known_claims: Some(known.into()),
+            ..self
+        }
     }
 
     pub(super) fn renamed(&self, client: Arc<Client>, credential: Credential) -> Self {
@@ -194,15 +218,28 @@ impl Identity {
 
     /// Returns the names by which an operator may mean this caller.
     pub fn names(&self) -> Vec<Arc<str>> {
-        let claimed = ["client_id", "azp", "sub", "username", "email", "preferred_username"]
+        let claimed = [
+            "client_id",
+            "azp",
+            "sub",
+            "username",
+            "email",
+            "preferred_username",
+        ]
+        .into_iter()
+        .filter_map(|name| self.claims.text(name))
+        .map(Arc::from);
+        [self.client.name.clone(), self.credential.id().into()]
             .into_iter()
-            .filter_map(|name| self.claims.text(name))
-            .map(Arc::from);
-        [self.client.name.clone(), self.credential.id().into()].into_iter().chain(claimed).collect()
+            .chain(claimed)
+            .collect()
     }
 
     pub fn with_certificate(self, certificate: Option<Arc<CertificateTexts>>) -> Self {
-        Self { certificate, ..self }
+        Self {
+            certificate,
+            ..self
+        }
     }
 
     /// Returns a field of the client certificate, or `None` if there is no certificate or it lacks the field.
@@ -212,20 +249,45 @@ impl Identity {
 
     /// Returns this identity with the scopes, roles, claims and certificate of `other` added, for a request with two credentials.
     pub fn joined_with(self: Arc<Self>, other: &Self) -> Arc<Self> {
-        if other.scopes.is_empty() && other.roles.is_empty() && other.claims.is_empty() && other.certificate.is_none() {
+        if other.scopes.is_empty()
+            && other.roles.is_empty()
+            && other.claims.is_empty()
+            && other.certificate.is_none()
+        {
             return self;
         }
-        let both =
-            |own: &[Arc<str>], others: &[Arc<str>]| own.iter().chain(others.iter().filter(|it| !own.contains(it))).cloned().collect();
-        let joined = Self::new(self.client.clone(), self.credential.clone(), both(&self.scopes, &other.scopes), self.plan.clone());
-        let joined = joined.with_certificate(self.certificate.clone().or_else(|| other.certificate.clone()));
-        let joined = Self { session: self.session.clone().or_else(|| other.session.clone()), ..joined };
-        Arc::new(joined.with_claims(both(&self.roles, &other.roles), self.claims.joined_with(&other.claims)))
+        let both = |own: &[Arc<str>], others: &[Arc<str>]| {
+            own.iter()
+                .chain(others.iter().filter(|it| !own.contains(it)))
+                .cloned()
+                .collect()
+        };
+        let joined = Self::new(
+            self.client.clone(),
+            self.credential.clone(),
+            both(&self.scopes, &other.scopes),
+            self.plan.clone(),
+        );
+        let joined = joined.with_certificate(
+            self.certificate
+                .clone()
+                .or_else(|| other.certificate.clone()),
+        );
+        let joined = Self {
+            session: self.session.clone().or_else(|| other.session.clone()),
+            ..joined
+        };
+        Arc::new(joined.with_claims(
+            both(&self.roles, &other.roles),
+            self.claims.joined_with(&other.claims),
+        ))
     }
 
     /// The plan of the credential or, without one, the client's current plan.
     pub fn plan(&self) -> Option<Arc<str>> {
-        self.plan.clone().or_else(|| self.client.plan.load().as_deref().cloned())
+        self.plan
+            .clone()
+            .or_else(|| self.client.plan.load().as_deref().cloned())
     }
 
     /// Refuses an identity that lacks what a route asks for.
@@ -233,13 +295,23 @@ impl Identity {
         if rules.is_empty() {
             return Ok(());
         }
-        if !rules.scopes.is_met(|scope| self.scopes.iter().any(|known| **known == *scope)) {
+        if !rules
+            .scopes
+            .is_met(|scope| self.scopes.iter().any(|known| **known == *scope))
+        {
             return Err(AccessDenial::Scope);
         }
-        if !rules.roles.is_met(|role| self.roles.iter().any(|known| **known == *role)) {
+        if !rules
+            .roles
+            .is_met(|role| self.roles.iter().any(|known| **known == *role))
+        {
             // Entra ID's groups can stand for roles.
             let is_unknown = self.roles.is_empty() && self.claims.is_left_out("groups");
-            return Err(if is_unknown { AccessDenial::ClaimTooLong } else { AccessDenial::Role });
+            return Err(if is_unknown {
+                AccessDenial::ClaimTooLong
+            } else {
+                AccessDenial::Role
+            });
         }
         for (name, values) in &rules.claims {
             if self.claims.is_left_out(name) {
@@ -258,7 +330,11 @@ impl Credential {
     pub fn id(&self) -> &str {
         match self {
             Self::ApiKey(id) => id.as_str(),
-            Self::Token(id) | Self::Password(id) | Self::External(id) | Self::Webhook(id) | Self::Certificate(id) => id,
+            Self::Token(id)
+            | Self::Password(id)
+            | Self::External(id)
+            | Self::Webhook(id)
+            | Self::Certificate(id) => id,
         }
     }
 }
@@ -291,7 +367,8 @@ impl Client {
     pub(crate) fn update(&self, profile: ClientProfile, ended: bool) {
         self.plan.store(profile.plan.map(Arc::new));
         self.reference.store(profile.reference.map(Arc::new));
-        self.attributes.store((!profile.attributes.is_empty()).then(|| Arc::new(profile.attributes)));
+        self.attributes
+            .store((!profile.attributes.is_empty()).then(|| Arc::new(profile.attributes)));
         self.disabled.store(profile.disabled, Relaxed);
         self.ended.store(ended, Relaxed);
         self.known.store(true, Release);

@@ -117,7 +117,11 @@ impl LoginThrottle {
     /// Checks whether a login for this name from this address may be tried now. The error is how long the caller has to wait.
     #[inline]
     pub fn check(&self, name: &str, from: IpAddr, now: Instant) -> Result<(), Duration> {
-        if self.has_wrong.load(Relaxed) { self.check_counts(name, from, now) } else { Ok(()) }
+        if self.has_wrong.load(Relaxed) {
+            self.check_counts(name, from, now)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns what [`Self::check`] would, without entering the caller in the lottery for the next login attempt on a throttled account.
@@ -125,9 +129,11 @@ impl LoginThrottle {
         let key = self.key(name, from);
         let mut state = self.lock();
         let mut turns = state.turns(key, now).copied();
-        state
-            .check_caller(key, now)
-            .and_then(|wrong| turns.as_mut().map_or(Ok(()), |turns| turns.ask(key.caller, wrong, &self.hasher, now)))
+        state.check_caller(key, now).and_then(|wrong| {
+            turns.as_mut().map_or(Ok(()), |turns| {
+                turns.ask(key.caller, wrong, &self.hasher, now)
+            })
+        })
     }
 
     fn check_counts(&self, name: &str, from: IpAddr, now: Instant) -> Result<(), Duration> {
@@ -138,7 +144,9 @@ impl LoginThrottle {
             return Ok(());
         }
         let wrong = state.check_caller(key, now)?;
-        state.turns(key, now).map_or(Ok(()), |turns| turns.ask(key.caller, wrong, &self.hasher, now))
+        state.turns(key, now).map_or(Ok(()), |turns| {
+            turns.ask(key.caller, wrong, &self.hasher, now)
+        })
     }
 
     /// Counts a login with a wrong password or secret for `name` from the address `from`.
@@ -174,7 +182,10 @@ impl LoginThrottle {
 
     fn key(&self, name: &str, from: IpAddr) -> LoginKey {
         let name = self.hasher.hash_one(name);
-        LoginKey { name, caller: self.hasher.hash_one((name, network(from))) }
+        LoginKey {
+            name,
+            caller: self.hasher.hash_one((name, network(from))),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ThrottleState> {
@@ -186,9 +197,15 @@ impl ThrottleState {
     /// Returns the number of failed logins for this name from this address. The error is how long the caller still has to wait because of
     /// them.
     fn check_caller(&mut self, key: LoginKey, now: Instant) -> Result<u32, Duration> {
-        let Some(caller) = self.callers.get(key.caller, now) else { return Ok(0) };
+        let Some(caller) = self.callers.get(key.caller, now) else {
+            return Ok(0);
+        };
         let left = (caller.last + wait_after(caller.count)).saturating_duration_since(now);
-        if left.is_zero() { Ok(caller.count) } else { Err(left) }
+        if left.is_zero() {
+            Ok(caller.count)
+        } else {
+            Err(left)
+        }
     }
 
     /// Returns the state that lets one caller at a time try this login name, if it applies to this caller: the name has had too many failed
@@ -206,14 +223,18 @@ impl ThrottleState {
         }
         let name = self.names.count(key.name, now);
         if name.count >= FREE_TRIES_OF_NAME {
-            name.more.get_or_insert_with(|| Turns::new(now)).end_turn(key.caller);
+            name.more
+                .get_or_insert_with(|| Turns::new(now))
+                .end_turn(key.caller);
         }
     }
 
     fn record_success(&mut self, key: LoginKey, now: Instant) {
         self.known.insert(key, now);
         if let Some(caller) = self.callers.get(key.caller, now)
-            && caller.more.is_none_or(|forgiven| now.saturating_duration_since(forgiven) >= FORGOTTEN_AFTER)
+            && caller
+                .more
+                .is_none_or(|forgiven| now.saturating_duration_since(forgiven) >= FORGOTTEN_AFTER)
         {
             caller.count = 0;
             caller.more = Some(now);

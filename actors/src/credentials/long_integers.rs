@@ -10,7 +10,11 @@ pub fn keep_digits(mut members: Map<String, Value>, json: &[u8]) -> Map<String, 
     if members.values().any(has_float)
         && let Ok(exact) = serde_json::from_slice::<Map<String, Value>>(&quote_long_integers(json))
     {
-        members.extend(exact.into_iter().filter(|(name, _)| !DATES.contains(&name.as_str())));
+        members.extend(
+            exact
+                .into_iter()
+                .filter(|(name, _)| !DATES.contains(&name.as_str())),
+        );
     }
     members
 }
@@ -43,7 +47,10 @@ fn quote_long_integers(json: &[u8]) -> Vec<u8> {
 }
 
 fn is_long_integer(text: &str) -> bool {
-    let is_integer = text.trim_start_matches('-').bytes().all(|byte| byte.is_ascii_digit());
+    let is_integer = text
+        .trim_start_matches('-')
+        .bytes()
+        .all(|byte| byte.is_ascii_digit());
     is_integer && text.parse::<u64>().is_err() && text.parse::<i64>().is_err()
 }
 
@@ -54,20 +61,42 @@ mod tests {
     use serde_json::json;
 
     fn read(json: &str) -> Value {
-        keep_digits(serde_json::from_str(json).expect("an object"), json.as_bytes()).into()
+        keep_digits(
+            serde_json::from_str(json).expect("an object"),
+            json.as_bytes(),
+        )
+        .into()
     }
 
     #[test]
     fn only_integers_beyond_64_bits_become_strings() {
-        let ends = read(r#"{"a":[18446744073709551615,18446744073709551616,-9223372036854775808,-9223372036854775809]}"#);
-        assert_eq!(ends["a"], json!([u64::MAX, "18446744073709551616", i64::MIN, "-9223372036854775809"]));
-        let others = read(r#"{"a":[1e30,0.500000000000000000000000,true,false],"exp":100000000000000000000}"#);
-        assert_eq!(others, json!({ "a": [1e30, 0.5, true, false], "exp": 1e20 }));
+        let ends = read(
+            r#"{"a":[18446744073709551615,18446744073709551616,-9223372036854775808,-9223372036854775809]}"#,
+        );
+        assert_eq!(
+            ends["a"],
+            json!([
+                u64::MAX,
+                "18446744073709551616",
+                i64::MIN,
+                "-9223372036854775809"
+            ])
+        );
+        let others = read(
+            r#"{"a":[1e30,0.500000000000000000000000,true,false],"exp":100000000000000000000}"#,
+        );
+        assert_eq!(
+            others,
+            json!({ "a": [1e30, 0.5, true, false], "exp": 1e20 })
+        );
     }
 
     proptest! {
         #[test]
-        fn an_integer_keeps_its_digits_beside_any_string(text in r#"(["\\ é\ne-]|[0-9]{21}){0,8}"#, id in "-?[1-9][0-9]{20,60}") {
+        fn an_integer_keeps_its_digits_beside_any_string(
+            text in r#"(["\\ é\ne-]|[0-9]{21}){0,8}"#,
+            id in "-?[1-9][0-9]{20,60}",
+        ) {
             let written = json!(text);
             let members = read(&format!(r#"{{"a":{written},"b":{{{written}: {id} }}}}"#));
             prop_assert_eq!(members, json!({ "a": text, "b": { &text: id } }));

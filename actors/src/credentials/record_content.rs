@@ -165,12 +165,15 @@ impl ApiKeyTerms {
     }
 
     pub fn expires_at(&self) -> Option<SystemTime> {
-        self.valid_until().map(|millis| UNIX_EPOCH + Duration::from_millis(millis))
+        self.valid_until()
+            .map(|millis| UNIX_EPOCH + Duration::from_millis(millis))
     }
 }
 
 pub fn to_json(content: &impl Serialize) -> Bytes {
-    serde_json::to_vec(content).expect("text, numbers and lists are JSON").into()
+    serde_json::to_vec(content)
+        .expect("text, numbers and lists are JSON")
+        .into()
 }
 
 pub fn from_json<T: for<'a> Deserialize<'a>>(content: Option<&Bytes>) -> Option<T> {
@@ -191,7 +194,10 @@ mod tests {
     use super::*;
 
     /// Checks that a record is read completely and written as the same text. The names of the fields are the format.
-    fn check<T: for<'a> Deserialize<'a> + Serialize>(stored: &'static str, rest: impl Fn(&T) -> &UnknownFields) -> T {
+    fn check<T: for<'a> Deserialize<'a> + Serialize>(
+        stored: &'static str,
+        rest: impl Fn(&T) -> &UnknownFields,
+    ) -> T {
         let read: T = from_json(Some(&Bytes::from_static(stored.as_bytes()))).expect("a record");
         assert_eq!(*rest(&read), UnknownFields::new());
         assert_eq!(to_json(&read), stored);
@@ -221,6 +227,12 @@ mod tests {
         let written_later = Bytes::from_static(br#"{"scopes":["read"],"tags":["x"],"expires":5}"#);
         let terms: ApiKeyTerms = from_json(Some(&written_later)).expect("terms");
         assert_eq!(terms.expires, Some(5));
-        assert_eq!(to_json(&ApiKeyTerms { expires: None, ..terms }), r#"{"scopes":["read"],"tags":["x"]}"#);
+        assert_eq!(
+            to_json(&ApiKeyTerms {
+                expires: None,
+                ..terms
+            }),
+            r#"{"scopes":["read"],"tags":["x"]}"#
+        );
     }
 }

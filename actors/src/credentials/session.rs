@@ -14,7 +14,9 @@ pub use kept_claims::{ClaimOrigins, ClaimPart};
 pub use pending_login::{Browser, CallbackStep, PENDING_MAX, PendingLogin};
 pub use seal::SessionSeal;
 
-use super::{claims::Claims, identity::Identity, token_records::IssuedTokens, token_verifier::identity_of};
+use super::{
+    claims::Claims, identity::Identity, token_records::IssuedTokens, token_verifier::identity_of,
+};
 use cluster::replica::{RecordId, RecordKind};
 use config::{ClaimUse, LoginPolicy, TokenIssuer};
 use kept_claims::KeptClaims;
@@ -146,12 +148,23 @@ impl SessionMark<'_> {
 }
 
 fn record_of(mark: u64, provider: &str) -> RecordId {
-    RecordId::of(RecordKind::REVOKED_TOKEN, &[b"login ", &mark.to_be_bytes()[..], provider.as_bytes()].concat())
+    RecordId::of(
+        RecordKind::REVOKED_TOKEN,
+        &[b"login ", &mark.to_be_bytes()[..], provider.as_bytes()].concat(),
+    )
 }
 
-fn is_revoked(provider: &str, (ids, marks, began): ([Option<u64>; 2], &[u64], u64), revoked: &IssuedTokens) -> bool {
+fn is_revoked(
+    provider: &str,
+    (ids, marks, began): ([Option<u64>; 2], &[u64], u64),
+    revoked: &IssuedTokens,
+) -> bool {
     let at = |mark: &u64| revoked.revoked_at(record_of(*mark, provider));
-    ids.iter().flatten().any(|id| at(id).is_some()) || marks.iter().filter_map(at).any(|at| at + CLOCKS_APART_MAX >= began)
+    ids.iter().flatten().any(|id| at(id).is_some())
+        || marks
+            .iter()
+            .filter_map(at)
+            .any(|at| at + CLOCKS_APART_MAX >= began)
 }
 
 impl SessionHandle {
@@ -162,16 +175,33 @@ impl SessionHandle {
 
 impl Session {
     /// Starts a session from the issuer's grant. `wanted` lists the claims that routes read.
-    pub fn begin(id: u64, grant: Grant, (provider, policy): (&str, &LoginPolicy), wanted: &[ClaimUse<'_>], revoked: &IssuedTokens) -> Self {
+    pub fn begin(
+        id: u64,
+        grant: Grant,
+        (provider, policy): (&str, &LoginPolicy),
+        wanted: &[ClaimUse<'_>],
+        revoked: &IssuedTokens,
+    ) -> Self {
         let claims = Claims::new(grant.claims.clone().unwrap_or_default());
-        let names = USER_CLAIMS.into_iter().chain(policy.tokens.claims.client.as_deref()).filter_map(|name| claims.text(name));
-        let of_issuer = claims.text("sid").map(|sid| SessionMark::OfIssuer(&sid).number());
-        let mut marks: Vec<u64> = names.map(|name| SessionMark::User(&name).number()).chain(of_issuer).collect();
+        let names = USER_CLAIMS
+            .into_iter()
+            .chain(policy.tokens.claims.client.as_deref())
+            .filter_map(|name| claims.text(name));
+        let of_issuer = claims
+            .text("sid")
+            .map(|sid| SessionMark::OfIssuer(&sid).number());
+        let mut marks: Vec<u64> = names
+            .map(|name| SessionMark::User(&name).number())
+            .chain(of_issuer)
+            .collect();
         marks.sort_unstable();
         marks.dedup();
         // A revocation by a clock that is ahead must not end the login that follows it.
-        let after =
-            marks.iter().filter_map(|mark| revoked.revoked_at(record_of(*mark, provider))).max().map_or(0, |at| at + CLOCKS_APART_MAX + 1);
+        let after = marks
+            .iter()
+            .filter_map(|mark| revoked.revoked_at(record_of(*mark, provider)))
+            .max()
+            .map_or(0, |at| at + CLOCKS_APART_MAX + 1);
         let began = grant.issued.max(after);
         let mut session = Self {
             id,
@@ -211,7 +241,11 @@ impl Session {
         }
         self.refresh = grant.refresh_token.or(self.refresh.take());
         self.access = policy.tokens.forward.then_some(grant.access_token);
-        self.id_token = if policy.logout.sends_id_token { grant.id_token.or(self.id_token.take()) } else { None };
+        self.id_token = if policy.logout.sends_id_token {
+            grant.id_token.or(self.id_token.take())
+        } else {
+            None
+        };
     }
 
     /// Whether the session has kept enough claims to answer the lookups in `needed`.
@@ -225,7 +259,11 @@ impl Session {
     }
 
     pub fn subject(&self) -> &str {
-        self.kept.claims.get("sub").and_then(Value::as_str).unwrap_or_default()
+        self.kept
+            .claims
+            .get("sub")
+            .and_then(Value::as_str)
+            .unwrap_or_default()
     }
 
     pub fn ends(&self, policy: &LoginPolicy) -> u64 {
@@ -247,14 +285,24 @@ impl Session {
         let forwards = policy.tokens.forward;
         let is_outdated = !self.knows(needed) || forwards && self.access.is_none();
         let confirmed_until = self.confirmed_until.unwrap_or(self.expires);
-        let is_stale = stale_ok.is_some_and(|stale_ok| now >= confirmed_until.saturating_add(stale_ok.as_secs()));
-        let tenant = || self.kept.claims.get("tid").and_then(Value::as_str).unwrap_or_default();
-        let is_of_other_tenant = matches!(&policy.tokens.issuer, TokenIssuer::Entra(entra) if !entra.accepts(tenant()));
+        let is_stale = stale_ok
+            .is_some_and(|stale_ok| now >= confirmed_until.saturating_add(stale_ok.as_secs()));
+        let tenant = || {
+            self.kept
+                .claims
+                .get("tid")
+                .and_then(Value::as_str)
+                .unwrap_or_default()
+        };
+        let is_of_other_tenant =
+            matches!(&policy.tokens.issuer, TokenIssuer::Entra(entra) if !entra.accepts(tenant()));
         match self.refresh {
             _ if now >= self.ends(policy) => Standing::Over(SessionFault::Expired),
             _ if is_of_other_tenant => Standing::Over(SessionFault::OtherTenant),
             None if is_outdated => Standing::Over(SessionFault::Outdated),
-            None if is_stale || forwards && now >= self.expires => Standing::Over(SessionFault::Expired),
+            None if is_stale || forwards && now >= self.expires => {
+                Standing::Over(SessionFault::Expired)
+            }
             None => Standing::Good,
             Some(_) if is_stale && now < self.renews => Standing::Unconfirmed,
             Some(_) if is_outdated || is_stale => Standing::NeedsRefresh,
@@ -265,17 +313,35 @@ impl Session {
 
     pub fn into_identity(self, provider: &str, policy: &LoginPolicy) -> Identity {
         let ids = self.ids();
-        let KeptClaims { mut claims, known, .. } = self.kept;
-        claims.entry("iss").or_insert_with(|| (*policy.issuer).into());
-        let handle = SessionHandle { provider: provider.into(), ids, marks: self.marks, began: self.began };
-        identity_of(Claims::new(claims), &policy.tokens.claims, None).of_session(Arc::new(handle), known)
+        let KeptClaims {
+            mut claims, known, ..
+        } = self.kept;
+        claims
+            .entry("iss")
+            .or_insert_with(|| (*policy.issuer).into());
+        let handle = SessionHandle {
+            provider: provider.into(),
+            ids,
+            marks: self.marks,
+            began: self.began,
+        };
+        identity_of(Claims::new(claims), &policy.tokens.claims, None)
+            .of_session(Arc::new(handle), known)
     }
 
     /// Names the largest claim or token in the session, for an operator who has to make the cookie fit.
     pub fn largest_part(&self) -> String {
-        let tokens = [("the access token, by `forward`", &self.access), ("the refresh token", &self.refresh)];
-        let tokens = tokens.map(|(name, token)| (token.as_ref().map_or(0, String::len), name.to_string()));
-        let claims = self.kept.claims.iter().map(|(name, value)| (value.to_string().len(), format!("the claim `{name}`")));
+        let tokens = [
+            ("the access token, by `forward`", &self.access),
+            ("the refresh token", &self.refresh),
+        ];
+        let tokens =
+            tokens.map(|(name, token)| (token.as_ref().map_or(0, String::len), name.to_string()));
+        let claims = self
+            .kept
+            .claims
+            .iter()
+            .map(|(name, value)| (value.to_string().len(), format!("the claim `{name}`")));
         claims.chain(tokens).max().unwrap_or_default().1
     }
 }
@@ -283,7 +349,9 @@ impl Session {
 impl Identity {
     /// Whether the identity can answer the claim lookups in `needed`. A session holds only the claims that were read when it was made.
     pub fn knows_claims<'a>(&self, needed: impl Iterator<Item = ClaimUse<'a>>) -> bool {
-        self.known_claims.as_ref().is_none_or(|known| kept_claims::covers(known, needed))
+        self.known_claims
+            .as_ref()
+            .is_none_or(|known| kept_claims::covers(known, needed))
     }
 }
 
@@ -301,9 +369,14 @@ impl SessionFault {
     pub fn text(self) -> &'static str {
         match self {
             Self::Missing => "the browser has not signed in",
-            Self::Damaged => "the session's cookie is damaged, for another host, or encrypted with a key that was removed",
+            Self::Damaged => {
+                "the session's cookie is damaged, for another host, or encrypted with a key that \
+                 was removed"
+            }
             Self::Expired => "the session has expired",
-            Self::Outdated => "the session lacks a claim or a token that is needed now, and cannot be refreshed",
+            Self::Outdated => {
+                "the session lacks a claim or a token that is needed now, and cannot be refreshed"
+            }
             Self::SignedOut => "the session was ended by a logout",
             Self::RefreshRefused => "the issuer has refused to refresh the session",
             Self::OtherTenant => "the user's tenant is not among `tenants` any more",

@@ -21,8 +21,19 @@ const DAY: u64 = 24 * 60 * 60;
 /// A node that has the client `acme`, and a key to sign with.
 fn node(key: &SigningKeyContent) -> ApiKeyFixture {
     let mut node = ApiKeyFixture::new();
-    node.client(ClientProfile { name: "acme".into(), ..ClientProfile::default() }, false);
-    node.write(RecordId::of(RecordKind::SIGNING_KEY, b"1"), RecordKind::SIGNING_KEY, vec![(SIGNING_KEY_GROUP, to_json(key))], false);
+    node.client(
+        ClientProfile {
+            name: "acme".into(),
+            ..ClientProfile::default()
+        },
+        false,
+    );
+    node.write(
+        RecordId::of(RecordKind::SIGNING_KEY, b"1"),
+        RecordKind::SIGNING_KEY,
+        vec![(SIGNING_KEY_GROUP, to_json(key))],
+        false,
+    );
     node
 }
 
@@ -39,7 +50,9 @@ fn issue(node: &ApiKeyFixture, at: u64) -> String {
         plan: Some("gold"),
         lifetime: Duration::from_secs(900),
     };
-    node.keys.issue_token(&content, [7; 16], wall(at)).expect("there is a key")
+    node.keys
+        .issue_token(&content, [7; 16], wall(at))
+        .expect("there is a key")
 }
 
 fn verifier(node: ApiKeyFixture) -> (TokenVerifier, Arc<ApiKeyRegistry>) {
@@ -56,7 +69,10 @@ fn verifier(node: ApiKeyFixture) -> (TokenVerifier, Arc<ApiKeyRegistry>) {
         claims: ClaimNames::default(),
         ca: None,
     };
-    (TokenVerifier::of_cluster(Arc::new(policy), registry.clone()), registry)
+    (
+        TokenVerifier::of_cluster(Arc::new(policy), registry.clone()),
+        registry,
+    )
 }
 
 fn key() -> SigningKeyContent {
@@ -69,17 +85,44 @@ fn every_node_accepts_what_one_has_issued_until_it_is_revoked() {
     let one = node(&key);
     let other = node(&key);
     let token = issue(&one, 0);
-    let revoked = other.keys.read_issued_token(token.as_bytes(), wall(1)).expect("it is signed").id;
+    let revoked = other
+        .keys
+        .read_issued_token(token.as_bytes(), wall(1))
+        .expect("it is signed")
+        .id;
     let (verifier, registry) = verifier(other);
-    let identity = verifier.verify(token.as_bytes(), wall(1)).expect("it is valid");
-    assert_eq!((&*identity.client.name, identity.plan().as_deref()), ("acme", Some("gold")));
+    let identity = verifier
+        .verify(token.as_bytes(), wall(1))
+        .expect("it is valid");
+    assert_eq!(
+        (&*identity.client.name, identity.plan().as_deref()),
+        ("acme", Some("gold"))
+    );
     assert_eq!(identity.scopes, [Arc::from("orders")]);
-    assert!(Arc::ptr_eq(&identity.client, &registry.client_named("acme").expect("it is there").1), "limits count it as the client");
-    assert_eq!(verifier.verify(token.as_bytes(), wall(900)).err(), Some(TokenRefusal::Expired { seconds_ago: 0 }));
+    assert!(
+        Arc::ptr_eq(
+            &identity.client,
+            &registry.client_named("acme").expect("it is there").1
+        ),
+        "limits count it as the client"
+    );
+    assert_eq!(
+        verifier.verify(token.as_bytes(), wall(900)).err(),
+        Some(TokenRefusal::Expired { seconds_ago: 0 })
+    );
 
-    let record = Record { id: revoked, kind: RecordKind::REVOKED_TOKEN, groups: Default::default(), end: None };
+    let record = Record {
+        id: revoked,
+        kind: RecordKind::REVOKED_TOKEN,
+        groups: Default::default(),
+        end: None,
+    };
     registry.apply_records([&record]);
-    assert_eq!(verifier.verify(token.as_bytes(), wall(1)).err(), Some(TokenRefusal::Revoked), "although it was verified before");
+    assert_eq!(
+        verifier.verify(token.as_bytes(), wall(1)).err(),
+        Some(TokenRefusal::Revoked),
+        "although it was verified before"
+    );
 }
 
 #[test]
@@ -88,16 +131,33 @@ fn tokens_of_a_disabled_or_deleted_client_are_refused_at_once() {
     for (disabled, ended) in [(true, false), (false, true)] {
         let mut node = node(&key);
         let token = issue(&node, 0);
-        let profile = ClientProfile { name: "acme".into(), disabled, ..ClientProfile::default() };
+        let profile = ClientProfile {
+            name: "acme".into(),
+            disabled,
+            ..ClientProfile::default()
+        };
         let id = client_record_id("acme", 0);
         node.write(id, RecordKind::CLIENT, vec![(1, to_json(&profile))], ended);
         let record = node.replica.get(id).expect("it was written");
-        let undone = Record { end: None, groups: [(1, record.groups[&1].clone())].into(), ..record.clone() };
+        let undone = Record {
+            end: None,
+            groups: [(1, record.groups[&1].clone())].into(),
+            ..record.clone()
+        };
         let (verifier, registry) = verifier(node);
-        assert_eq!(verifier.verify(token.as_bytes(), wall(1)).err(), Some(TokenRefusal::Revoked));
+        assert_eq!(
+            verifier.verify(token.as_bytes(), wall(1)).err(),
+            Some(TokenRefusal::Revoked)
+        );
         // A later client of the same name is another one.
-        registry.apply_records([&Record { id: client_record_id("acme", 1), ..undone }]);
-        assert_eq!(verifier.verify(token.as_bytes(), wall(1)).err(), Some(TokenRefusal::Revoked));
+        registry.apply_records([&Record {
+            id: client_record_id("acme", 1),
+            ..undone
+        }]);
+        assert_eq!(
+            verifier.verify(token.as_bytes(), wall(1)).err(),
+            Some(TokenRefusal::Revoked)
+        );
     }
 }
 
@@ -108,18 +168,34 @@ fn a_new_key_signs_after_it_was_published_and_before_the_old_one_is_refused() {
         let mut content = serde_json::to_value(&base).expect("JSON");
         content["made"] = json!(config::unix_millis(wall(made)));
         let content = serde_json::from_value(content).expect("a key");
-        Arc::new(SigningKey::new(RecordId::of(RecordKind::SIGNING_KEY, name), content))
+        Arc::new(SigningKey::new(
+            RecordId::of(RecordKind::SIGNING_KEY, name),
+            content,
+        ))
     };
     let keys = [with_age(b"new", 30 * DAY), with_age(b"old", 0)];
-    let signs_with = |at: u64| choose_key(&keys, wall(at), |_| true).map(|key| key.content.made == keys[0].content.made);
-    assert_eq!(signs_with(30 * DAY + 60), Some(false), "others have not read the new key yet");
+    let signs_with = |at: u64| {
+        choose_key(&keys, wall(at), |_| true).map(|key| key.content.made == keys[0].content.made)
+    };
+    assert_eq!(
+        signs_with(30 * DAY + 60),
+        Some(false),
+        "others have not read the new key yet"
+    );
     assert_eq!(signs_with(30 * DAY + 3_600), Some(true));
-    assert!(keys[1].verifies(wall(31 * DAY + 3_600)), "its last token has ended by then");
+    assert!(
+        keys[1].verifies(wall(31 * DAY + 3_600)),
+        "its last token has ended by then"
+    );
     assert!(!keys[1].verifies(wall(45 * DAY)));
     assert_eq!(key_demand(&keys, wall(59 * DAY), |_| true), KeyDemand::None);
     assert_eq!(key_demand(&keys, wall(60 * DAY), |_| true), KeyDemand::Due);
     assert_eq!(key_demand(&keys, wall(62 * DAY), |_| true), KeyDemand::Now);
-    assert_eq!(key_demand(&keys, wall(0), |_| false), KeyDemand::Now, "none can be decrypted");
+    assert_eq!(
+        key_demand(&keys, wall(0), |_| false),
+        KeyDemand::Now,
+        "none can be decrypted"
+    );
 }
 
 #[test]
@@ -128,12 +204,32 @@ fn a_private_key_is_not_readable_in_its_record() {
     let text = to_json(&key);
     let registry = ApiKeyFixture::new().keys;
     let content: Value = serde_json::from_slice(&text).expect("JSON");
-    let sealed = base64::engine::general_purpose::STANDARD_NO_PAD.decode(content["sealed"].as_str().expect("text")).expect("base64");
-    let private =
-        registry.unseal(content["pepper"].as_str().expect("text").parse().expect("an id"), sealed.clone()).expect("the same pepper");
+    let sealed = base64::engine::general_purpose::STANDARD_NO_PAD
+        .decode(content["sealed"].as_str().expect("text"))
+        .expect("base64");
+    let private = registry
+        .unseal(
+            content["pepper"]
+                .as_str()
+                .expect("text")
+                .parse()
+                .expect("an id"),
+            sealed.clone(),
+        )
+        .expect("the same pepper");
     assert!(private.len() > 1_000 && !contains(&sealed, &private[100..132]));
     let other = ApiKeyRegistry::default();
-    assert_eq!(other.unseal(content["pepper"].as_str().expect("text").parse().expect("an id"), sealed), None);
+    assert_eq!(
+        other.unseal(
+            content["pepper"]
+                .as_str()
+                .expect("text")
+                .parse()
+                .expect("an id"),
+            sealed
+        ),
+        None
+    );
 }
 
 fn contains(text: &[u8], part: &[u8]) -> bool {

@@ -50,7 +50,11 @@ impl IssuedTokens {
     pub(crate) fn apply_record(&self, record: &Record) {
         match record.kind {
             RecordKind::SIGNING_KEY => {
-                let key = if record.end.is_none() { from_json(record.content(SIGNING_KEY_GROUP)) } else { None };
+                let key = if record.end.is_none() {
+                    from_json(record.content(SIGNING_KEY_GROUP))
+                } else {
+                    None
+                };
                 let key = key.map(|content| Arc::new(SigningKey::new(record.id, content)));
                 self.keys.rcu(|keys| {
                     let others = keys.iter().filter(|known| known.id != record.id);
@@ -102,7 +106,13 @@ impl IssuedTokens {
     /// Returns the public keys that verify the cluster's tokens, as a JWKS (RFC 7517).
     pub fn jwks(&self, wall: SystemTime) -> Value {
         let keys = self.keys.load();
-        json!({ "keys": keys.iter().filter(|key| key.verifies(wall)).map(|key| key.to_jwk()).collect::<Vec<_>>() })
+        json!({
+            "keys": keys
+                .iter()
+                .filter(|key| key.verifies(wall))
+                .map(|key| key.to_jwk())
+                .collect::<Vec<_>>(),
+        })
     }
 
     pub(super) fn revoked(&self) -> MutexGuard<'_, HashMap<RecordId, u64>> {

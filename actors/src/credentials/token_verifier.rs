@@ -10,7 +10,10 @@ pub mod key_refresh;
 mod tests;
 mod verified_tokens;
 
-pub use super::jwt::{ASSERTION_TYPE, CompactToken, KeyFault, KeySet, TOKEN_MAX, TokenRefusal, UnusedKey, VerifyingKey};
+pub use super::jwt::{
+    ASSERTION_TYPE, CompactToken, KeyFault, KeySet, TOKEN_MAX, TokenRefusal, UnusedKey,
+    VerifyingKey,
+};
 
 use crate::credentials::{
     api_keys::ApiKeyRegistry,
@@ -50,12 +53,20 @@ struct CurrentKeys {
 
 impl TokenVerifier {
     pub fn new(policy: Arc<TokenPolicy>) -> Self {
-        Self { policy, keys: ArcSwapOption::empty(), records: None }
+        Self {
+            policy,
+            keys: ArcSwapOption::empty(),
+            records: None,
+        }
     }
 
     /// Creates a verifier for the tokens that this cluster issues.
     pub fn of_cluster(policy: Arc<TokenPolicy>, records: Arc<ApiKeyRegistry>) -> Self {
-        Self { policy, keys: ArcSwapOption::empty(), records: Some(records) }
+        Self {
+            policy,
+            keys: ArcSwapOption::empty(),
+            records: Some(records),
+        }
     }
 
     /// Reloads the keys that verify the cluster's own tokens if its records have changed. Any change, a revocation too, empties the cache
@@ -76,13 +87,21 @@ impl TokenVerifier {
     pub fn set_keys(&self, source: &[u8], set: KeySet) {
         if !self.has_keys_of(source) {
             let other_keys = format!("{OTHER_KEYS}{:08x}", crc32fast::hash(source));
-            self.keys.store(Some(Arc::new(CurrentKeys { set, source: source.to_vec(), other_keys, verified: VerifiedTokens::default() })));
+            self.keys.store(Some(Arc::new(CurrentKeys {
+                set,
+                source: source.to_vec(),
+                other_keys,
+                verified: VerifiedTokens::default(),
+            })));
         }
     }
 
     /// Whether the current keys were read from this text.
     pub fn has_keys_of(&self, source: &[u8]) -> bool {
-        self.keys.load().as_ref().is_some_and(|keys| keys.source == source)
+        self.keys
+            .load()
+            .as_ref()
+            .is_some_and(|keys| keys.source == source)
     }
 
     /// Returns the bytes from which the issuer's current keys were parsed.
@@ -103,19 +122,31 @@ impl TokenVerifier {
 
     /// Returns the keys in the issuer's key set (JWKS) that cannot be used to verify JWTs, each with the reason.
     pub fn unused_keys(&self) -> Vec<UnusedKey> {
-        self.keys.load().as_ref().map_or_else(Vec::new, |keys| keys.set.unused().to_vec())
+        self.keys
+            .load()
+            .as_ref()
+            .map_or_else(Vec::new, |keys| keys.set.unused().to_vec())
     }
 
     /// Whether the issuer's current key set may have a key with this id. A placeholder id from [`Self::other_keys`] counts as known once
     /// the key set has changed.
     pub fn knows_key(&self, id: &str) -> bool {
-        self.keys.load().as_ref().is_some_and(|keys| if id.starts_with(OTHER_KEYS) { keys.other_keys != id } else { keys.set.knows(id) })
+        self.keys.load().as_ref().is_some_and(|keys| {
+            if id.starts_with(OTHER_KEYS) {
+                keys.other_keys != id
+            } else {
+                keys.set.knows(id)
+            }
+        })
     }
 
     /// Returns a placeholder key id that counts as unknown until the issuer's key set changes. It serves to ask for new keys when no real
     /// id is missing: an issuer may replace a key under its old id, or give it none.
     pub fn other_keys(&self) -> Option<String> {
-        self.keys.load().as_ref().map(|keys| keys.other_keys.clone())
+        self.keys
+            .load()
+            .as_ref()
+            .map(|keys| keys.other_keys.clone())
     }
 
     /// Verifies a JWT and returns the identity of its caller.
@@ -128,14 +159,28 @@ impl TokenVerifier {
             verified.lifetime.check(now, leeway)?;
             // Its client may have been disabled since.
             let is_active = self.records.is_none() || verified.identity.client.is_active();
-            return if is_active { Ok(verified.identity.clone()) } else { Err(TokenRefusal::Revoked) };
+            return if is_active {
+                Ok(verified.identity.clone())
+            } else {
+                Err(TokenRefusal::Revoked)
+            };
         }
-        let parsed = if self.policy.is_of_login { CompactToken::parse_of_any_length(token) } else { CompactToken::parse(token) }?;
+        let parsed = if self.policy.is_of_login {
+            CompactToken::parse_of_any_length(token)
+        } else {
+            CompactToken::parse(token)
+        }?;
         let signed = self.find_signer(keys.as_deref(), &parsed);
-        let (keys, key) = signed.map_err(|refusal| meant_for_another(&self.policy, &parsed.claims).unwrap_or(refusal))?;
+        let (keys, key) = signed.map_err(|refusal| {
+            meant_for_another(&self.policy, &parsed.claims).unwrap_or(refusal)
+        })?;
         let lifetime = check_claims(&self.policy, key, &parsed.claims)?;
         lifetime.check(now, leeway)?;
-        let client = self.records.as_ref().map(|records| records.owner_of_token(&parsed.claims)).transpose()?;
+        let client = self
+            .records
+            .as_ref()
+            .map(|records| records.owner_of_token(&parsed.claims))
+            .transpose()?;
         let identity = Arc::new(identity_of(parsed.claims, &self.policy.claims, client));
         if !self.policy.is_of_login {
             keys.verified.insert(token, lifetime, identity.clone(), now);
@@ -152,16 +197,21 @@ impl TokenVerifier {
         let algorithm = token.algorithm;
         let id = token.key_id.as_deref();
         if !self.policy.algorithms.contains(&algorithm) {
-            return Err(TokenRefusal::Algorithm(format!("{algorithm:?}").to_uppercase()));
+            return Err(TokenRefusal::Algorithm(
+                format!("{algorithm:?}").to_uppercase(),
+            ));
         }
         let keys = keys.ok_or(TokenRefusal::NoKeys)?;
-        let mut candidates = keys.set.candidates(id, algorithm).take(TRIES_MAX).peekable();
+        let mut candidates = keys
+            .set
+            .candidates(id, algorithm)
+            .take(TRIES_MAX)
+            .peekable();
         if candidates.peek().is_none() {
-            return Err(keys
-                .set
-                .unused_key(id)
-                .cloned()
-                .map_or_else(|| TokenRefusal::UnknownKey(token.key_id.clone()), TokenRefusal::UnusedKey));
+            return Err(keys.set.unused_key(id).cloned().map_or_else(
+                || TokenRefusal::UnknownKey(token.key_id.clone()),
+                TokenRefusal::UnusedKey,
+            ));
         }
         let key = candidates.find(|key| key.verify(token.signed, token.signature, algorithm));
         Ok((keys, key.ok_or(TokenRefusal::Signature)?))
@@ -169,7 +219,11 @@ impl TokenVerifier {
 }
 
 /// Builds a caller's identity from a token's claims: those in `names`, or else the usual ones. `known` is the client if it has a record.
-pub(super) fn identity_of(claims: Claims, names: &ClaimNames, known: Option<Arc<Client>>) -> Identity {
+pub(super) fn identity_of(
+    claims: Claims,
+    names: &ClaimNames,
+    known: Option<Arc<Client>>,
+) -> Identity {
     let first = |named: &Option<Arc<str>>, usual: &[&str]| {
         let found = match named {
             Some(name) => claims.text(name),
@@ -180,19 +234,36 @@ pub(super) fn identity_of(claims: Claims, names: &ClaimNames, known: Option<Arc<
     let words = |named: &Option<Arc<str>>, usual: &[&str]| -> Vec<Arc<str>> {
         let found = match named {
             Some(name) => claims.words(name),
-            None => usual.iter().map(|name| claims.words(name)).find(|words| !words.is_empty()).unwrap_or_default(),
+            None => usual
+                .iter()
+                .map(|name| claims.words(name))
+                .find(|words| !words.is_empty())
+                .unwrap_or_default(),
         };
         found.into_iter().map(|word| Arc::from(&*word)).collect()
     };
     // Version 1 of Entra ID's tokens has `appid`, version 2 and OpenID Connect have `azp`, and RFC 9068 has `client_id`. Kong identifies a
     // consumer by `iss`.
-    let client =
-        first(&names.client, &["client_id", "azp", "appid", "sub", "iss"]).unwrap_or_else(|| super::identity::UNNAMED_CLIENT.into());
+    let client = first(&names.client, &["client_id", "azp", "appid", "sub", "iss"])
+        .unwrap_or_else(|| super::identity::UNNAMED_CLIENT.into());
     // `sub` differs between applications of Entra ID, `oid` does not.
     let subject = first(&None, &["oid", "sub", "jti"]).unwrap_or_else(|| client.clone());
     let scopes = words(&names.scopes, &["scope", "scp"]);
-    let roles = claims.roles(names.roles.as_deref().unwrap_or("roles")).into_iter().map(|role| Arc::from(&*role)).collect();
-    let plan = if names.plan.is_some() || known.is_some() { first(&names.plan, &["plan"]) } else { None };
-    Identity::new(known.unwrap_or_else(|| Arc::new(Client::external(client))), Credential::Token(subject), scopes, plan)
-        .with_claims(roles, claims)
+    let roles = claims
+        .roles(names.roles.as_deref().unwrap_or("roles"))
+        .into_iter()
+        .map(|role| Arc::from(&*role))
+        .collect();
+    let plan = if names.plan.is_some() || known.is_some() {
+        first(&names.plan, &["plan"])
+    } else {
+        None
+    };
+    Identity::new(
+        known.unwrap_or_else(|| Arc::new(Client::external(client))),
+        Credential::Token(subject),
+        scopes,
+        plan,
+    )
+    .with_claims(roles, claims)
 }

@@ -25,7 +25,9 @@ use std::{
 /// A base64 decoder as lenient as the senders' own libraries: padding may be missing, and the spare bits of the last digit may be set.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent).with_decode_allow_trailing_bits(true),
+    GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true),
 );
 
 type Signature = [u8; 32];
@@ -69,18 +71,42 @@ impl WebhookVerifier {
     pub fn new(name: &str, header: HeaderName, policy: &WebhookPolicy) -> Self {
         let bytes = |secret: &Secret| match secret.reveal() {
             // Only the placeholder for a secret that is not at hand can fail here. It then verifies nothing.
-            digits if policy.is_base64 => BASE64.decode(digits.replace('-', "+").replace('_', "/")).ok(),
+            digits if policy.is_base64 => BASE64
+                .decode(digits.replace('-', "+").replace('_', "/"))
+                .ok(),
             text => Some(text.as_bytes().to_vec()),
         };
-        let keys = policy.secrets.iter().filter_map(bytes).map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &bytes)).collect();
-        let identity = Identity::new(Arc::new(Client::external(name.into())), Credential::Webhook(name.into()), Vec::new(), None);
-        Self { sender: policy.sender, header, keys, tolerance: policy.tolerance, identity: Arc::new(identity) }
+        let keys = policy
+            .secrets
+            .iter()
+            .filter_map(bytes)
+            .map(|bytes| hmac::Key::new(hmac::HMAC_SHA256, &bytes))
+            .collect();
+        let identity = Identity::new(
+            Arc::new(Client::external(name.into())),
+            Credential::Webhook(name.into()),
+            Vec::new(),
+            None,
+        );
+        Self {
+            sender: policy.sender,
+            header,
+            keys,
+            tolerance: policy.tolerance,
+            identity: Arc::new(identity),
+        }
     }
 
     /// Refuses a request whose signature is missing or malformed, or whose time is not within the tolerance of `now`.
-    pub fn read_head(&self, headers: &HeaderMap, now: SystemTime) -> Result<SignedHead, SignatureRefusal> {
-        let other_name = (self.sender == WebhookSender::Standard).then_some(SVIX_SIGNATURE.as_str());
-        let value = field(headers, self.header.as_str(), other_name)?.ok_or_else(|| SignatureRefusal::Missing(self.header.clone()))?;
+    pub fn read_head(
+        &self,
+        headers: &HeaderMap,
+        now: SystemTime,
+    ) -> Result<SignedHead, SignatureRefusal> {
+        let other_name =
+            (self.sender == WebhookSender::Standard).then_some(SVIX_SIGNATURE.as_str());
+        let value = field(headers, self.header.as_str(), other_name)?
+            .ok_or_else(|| SignatureRefusal::Missing(self.header.clone()))?;
         let (head, time) = match self.sender {
             WebhookSender::GitHub => return github(value),
             WebhookSender::Shopify => return shopify(value),
@@ -98,15 +124,25 @@ impl WebhookVerifier {
 
     /// Accepts the body if any of its signatures matches a configured secret. The body is hashed once for each secret, however many
     /// signatures there are.
-    pub fn verify(&self, head: &SignedHead, body: &[u8]) -> Result<Arc<Identity>, SignatureRefusal> {
+    pub fn verify(
+        &self,
+        head: &SignedHead,
+        body: &[u8],
+    ) -> Result<Arc<Identity>, SignatureRefusal> {
         let has_signed = |key| {
             let mut context = hmac::Context::with_key(key);
             context.update(&head.prefix);
             context.update(body);
             let expected = context.sign();
-            head.signatures.iter().any(|shown| constant_time::verify_slices_are_equal(expected.as_ref(), shown).is_ok())
+            head.signatures.iter().any(|shown| {
+                constant_time::verify_slices_are_equal(expected.as_ref(), shown).is_ok()
+            })
         };
-        if self.keys.iter().any(has_signed) { Ok(self.identity.clone()) } else { Err(SignatureRefusal::Wrong) }
+        if self.keys.iter().any(has_signed) {
+            Ok(self.identity.clone())
+        } else {
+            Err(SignatureRefusal::Wrong)
+        }
     }
 }
 
@@ -119,11 +155,28 @@ impl SignatureRefusal {
     /// Returns the error message for the sender's delivery log, where people look first. It reveals nothing about the secrets.
     pub fn caller_text(&self) -> String {
         match self {
-            Self::Missing(name) => format!("the header `{name}` is missing; a sender signs only once it has been given a secret"),
+            Self::Missing(name) => {
+                format!(
+                    "the header `{name}` is missing; a sender signs only once it has been given a \
+                     secret"
+                )
+            }
             Self::Malformed(what) => (*what).to_string(),
-            Self::TooOld(seconds) => format!("the signed time is {seconds} s ago; sign the request again, or set the clocks"),
-            Self::TooNew(seconds) => format!("the signed time is {seconds} s ahead; send it in seconds, or set the clocks"),
-            Self::Wrong => "the signature does not match this body: the secrets differ, or the body was changed on its way".to_string(),
+            Self::TooOld(seconds) => {
+                format!(
+                    "the signed time is {seconds} s ago; sign the request again, or set the clocks"
+                )
+            }
+            Self::TooNew(seconds) => {
+                format!(
+                    "the signed time is {seconds} s ahead; send it in seconds, or set the clocks"
+                )
+            }
+            Self::Wrong => {
+                "the signature does not match this body: the secrets differ, or the body was \
+                 changed on its way"
+                    .to_string()
+            }
         }
     }
 }
@@ -131,63 +184,129 @@ impl SignatureRefusal {
 /// Parses GitHub's signature header, `sha256=HEX`, which signs the body alone.
 fn github(value: &[u8]) -> Result<SignedHead, SignatureRefusal> {
     let signature = value.strip_prefix(b"sha256=").and_then(from_hex);
-    let signature = signature.ok_or(SignatureRefusal::Malformed("the signature is not `sha256=` and 64 hexadecimal digits"))?;
-    Ok(SignedHead { prefix: Vec::new(), signatures: vec![signature] })
+    let signature = signature.ok_or(SignatureRefusal::Malformed(
+        "the signature is not `sha256=` and 64 hexadecimal digits",
+    ))?;
+    Ok(SignedHead {
+        prefix: Vec::new(),
+        signatures: vec![signature],
+    })
 }
 
 /// Parses Shopify's signature header, which is in base64 and signs the body alone.
 fn shopify(value: &[u8]) -> Result<SignedHead, SignatureRefusal> {
-    let signature = BASE64.decode(value).ok().and_then(|bytes| Signature::try_from(bytes).ok());
+    let signature = BASE64
+        .decode(value)
+        .ok()
+        .and_then(|bytes| Signature::try_from(bytes).ok());
     Ok(SignedHead {
         prefix: Vec::new(),
-        signatures: vec![signature.ok_or(SignatureRefusal::Malformed("the signature is not 32 bytes in base64"))?],
+        signatures: vec![signature.ok_or(SignatureRefusal::Malformed(
+            "the signature is not 32 bytes in base64",
+        ))?],
     })
 }
 
 /// Parses Slack's signature header, `v0=HEX`, which signs `v0:TIME:BODY`.
 fn slack(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), SignatureRefusal> {
     let time = field(headers, "x-slack-request-timestamp", None)?;
-    let time = time.ok_or(SignatureRefusal::Malformed("the header `x-slack-request-timestamp` is missing"))?;
+    let time = time.ok_or(SignatureRefusal::Malformed(
+        "the header `x-slack-request-timestamp` is missing",
+    ))?;
     let signature = value.strip_prefix(b"v0=").and_then(from_hex);
-    let signature = signature.ok_or(SignatureRefusal::Malformed("the signature is not `v0=` and 64 hexadecimal digits"))?;
-    Ok((SignedHead { prefix: [b"v0:", time, b":"].concat(), signatures: vec![signature] }, seconds(time)?))
+    let signature = signature.ok_or(SignatureRefusal::Malformed(
+        "the signature is not `v0=` and 64 hexadecimal digits",
+    ))?;
+    Ok((
+        SignedHead {
+            prefix: [b"v0:", time, b":"].concat(),
+            signatures: vec![signature],
+        },
+        seconds(time)?,
+    ))
 }
 
 /// Parses Stripe's signature header, `t=TIME,v1=HEX,v1=HEX`, which signs `TIME.BODY`. Other entries, such as `v0`, are ignored.
 fn stripe(value: &[u8]) -> Result<(SignedHead, u64), SignatureRefusal> {
-    let entries = |key: &'static [u8]| value.split(|byte| *byte == b',').filter_map(move |entry| entry.trim_ascii().strip_prefix(key));
+    let entries = |key: &'static [u8]| {
+        value
+            .split(|byte| *byte == b',')
+            .filter_map(move |entry| entry.trim_ascii().strip_prefix(key))
+    };
     let mut times = entries(b"t=");
     let (Some(time), None) = (times.next(), times.next()) else {
-        return Err(SignatureRefusal::Malformed("the signature does not have exactly one time, as in `t=1700000000,v1=...`"));
+        return Err(SignatureRefusal::Malformed(
+            "the signature does not have exactly one time, as in `t=1700000000,v1=...`",
+        ));
     };
     let signatures: Vec<_> = entries(b"v1=").filter_map(from_hex).collect();
     if signatures.is_empty() {
-        return Err(SignatureRefusal::Malformed("the signature has no `v1=` with 64 hexadecimal digits"));
+        return Err(SignatureRefusal::Malformed(
+            "the signature has no `v1=` with 64 hexadecimal digits",
+        ));
     }
-    Ok((SignedHead { prefix: [time, b"."].concat(), signatures }, seconds(time)?))
+    Ok((
+        SignedHead {
+            prefix: [time, b"."].concat(),
+            signatures,
+        },
+        seconds(time)?,
+    ))
 }
 
 /// Parses a Standard Webhooks signature header, `v1,BASE64 v1,BASE64`, which signs `ID.TIME.BODY`. Other versions are ignored.
 fn standard(value: &[u8], headers: &HeaderMap) -> Result<(SignedHead, u64), SignatureRefusal> {
-    let required = |name, other_name, missing| field(headers, name, Some(other_name))?.ok_or(SignatureRefusal::Malformed(missing));
-    let id = required("webhook-id", "svix-id", "the header `webhook-id` is missing")?;
-    let time = required("webhook-timestamp", "svix-timestamp", "the header `webhook-timestamp` is missing")?;
-    let signature = |entry: &[u8]| Signature::try_from(BASE64.decode(entry.strip_prefix(b"v1,")?).ok()?).ok();
-    let signatures: Vec<_> = value.split(|byte| *byte == b' ').filter_map(signature).collect();
+    let required = |name, other_name, missing| {
+        field(headers, name, Some(other_name))?.ok_or(SignatureRefusal::Malformed(missing))
+    };
+    let id = required(
+        "webhook-id",
+        "svix-id",
+        "the header `webhook-id` is missing",
+    )?;
+    let time = required(
+        "webhook-timestamp",
+        "svix-timestamp",
+        "the header `webhook-timestamp` is missing",
+    )?;
+    let signature =
+        |entry: &[u8]| Signature::try_from(BASE64.decode(entry.strip_prefix(b"v1,")?).ok()?).ok();
+    let signatures: Vec<_> = value
+        .split(|byte| *byte == b' ')
+        .filter_map(signature)
+        .collect();
     if signatures.is_empty() {
-        return Err(SignatureRefusal::Malformed("the signature has no `v1,` with 32 bytes in base64"));
+        return Err(SignatureRefusal::Malformed(
+            "the signature has no `v1,` with 32 bytes in base64",
+        ));
     }
-    Ok((SignedHead { prefix: [id, b".", time, b"."].concat(), signatures }, seconds(time)?))
+    Ok((
+        SignedHead {
+            prefix: [id, b".", time, b"."].concat(),
+            signatures,
+        },
+        seconds(time)?,
+    ))
 }
 
 /// Returns the value of a header that may have two names; `None` if it is absent or empty. Fails if the header is repeated or its two names
 /// have different values, because an endpoint might then read a value that was not verified.
-fn field<'a>(headers: &'a HeaderMap, name: &str, other_name: Option<&str>) -> Result<Option<&'a [u8]>, SignatureRefusal> {
+fn field<'a>(
+    headers: &'a HeaderMap,
+    name: &str,
+    other_name: Option<&str>,
+) -> Result<Option<&'a [u8]>, SignatureRefusal> {
     let mut found = None;
     for name in std::iter::once(name).chain(other_name) {
         for (nth, value) in headers.get_all(name).iter().enumerate() {
-            if nth > 0 || found.replace(value.as_bytes()).is_some_and(|other| other != value.as_bytes()) {
-                return Err(SignatureRefusal::Malformed("a header of the signature is sent twice"));
+            if nth > 0
+                || found
+                    .replace(value.as_bytes())
+                    .is_some_and(|other| other != value.as_bytes())
+            {
+                return Err(SignatureRefusal::Malformed(
+                    "a header of the signature is sent twice",
+                ));
             }
         }
     }
@@ -195,10 +314,14 @@ fn field<'a>(headers: &'a HeaderMap, name: &str, other_name: Option<&str>) -> Re
 }
 
 fn seconds(text: &[u8]) -> Result<u64, SignatureRefusal> {
-    let digits = str::from_utf8(text).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
+    let digits = str::from_utf8(text)
+        .ok()
+        .filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     digits
         .and_then(|digits| digits.parse().ok())
-        .ok_or(SignatureRefusal::Malformed("the signed time is not a number of seconds since 1970"))
+        .ok_or(SignatureRefusal::Malformed(
+            "the signed time is not a number of seconds since 1970",
+        ))
 }
 
 fn from_hex(text: &[u8]) -> Option<Signature> {

@@ -4,7 +4,9 @@
 //! itself. While the actor is down, idle buckets are freed later, and the node does not learn what other nodes admit. The node then keeps
 //! enforcing its last leases (its shares of the limits), and limits new keys locally.
 
-use super::{Limiter, LimiterMemory, SHARDS, ShardSync, SweepResult, key::KeyHash, table::SHARD_BITS};
+use super::{
+    Limiter, LimiterMemory, SHARDS, ShardSync, SweepResult, key::KeyHash, table::SHARD_BITS,
+};
 use crate::runtime::{
     ActorContext, ActorLogic,
     mailbox::{ActorMessage, Mailbox, MailboxSender, OverflowPolicy},
@@ -88,14 +90,18 @@ pub fn child(
     cluster: Option<Arc<dyn ClusterHandle>>,
 ) -> (Child, ShardHandle) {
     let mailbox = Mailbox::new(limits.id().child(&format!("shard:{shard:02}")), "shard");
-    let messages = mailbox.open_queue(OverflowPolicy::DropOldest { bound: MESSAGES_MAX });
+    let messages = mailbox.open_queue(OverflowPolicy::DropOldest {
+        bound: MESSAGES_MAX,
+    });
     let queries = mailbox.open_queue(OverflowPolicy::Refuse { bound: QUERIES_MAX });
     limiter.report_queues.set_actor(shard, mailbox.slot());
     let limiter = Arc::clone(limiter);
     let starts = AtomicU64::new(0);
     let child = Child::actor(&mailbox, move |context| {
         let start = starts.fetch_add(1, Relaxed) << START_BITS & ((1 << INCARNATION_BITS) - 1);
-        let cluster_sync = cluster.as_ref().map(|cluster| ClusterSync::new(Arc::clone(cluster), &limiter, shard, start, context.now()));
+        let cluster_sync = cluster.as_ref().map(|cluster| {
+            ClusterSync::new(Arc::clone(cluster), &limiter, shard, start, context.now())
+        });
         ShardActor::new(Arc::clone(&limiter), shard, cluster_sync, context.now())
     });
     (child, ShardHandle { messages, queries })
@@ -106,10 +112,17 @@ pub fn child(
 pub(super) enum ShardMessage {
     /// A message from a member of this or another region.
     #[strum(serialize = "letter")]
-    Receive { from: Arc<str>, region: Arc<str>, message: LimitMessage },
+    Receive {
+        from: Arc<str>,
+        region: Arc<str>,
+        message: LimitMessage,
+    },
     /// Asks for a rate limit key's account: the shared token bucket and per-node demand that the node owning the key tracks.
     #[strum(serialize = "account")]
-    ShowAccount { limit_key: LimitKey, to: oneshot::Sender<Option<(AccountStatus, Vec<Arc<str>>)>> },
+    ShowAccount {
+        limit_key: LimitKey,
+        to: oneshot::Sender<Option<(AccountStatus, Vec<Arc<str>>)>>,
+    },
 }
 
 impl ActorMessage for ShardMessage {
@@ -127,33 +140,57 @@ impl FromIterator<ShardHandle> for ShardHandles {
 impl ShardHandles {
     /// Splits a message by shard and delivers the parts.
     pub fn deliver(&self, from: &Arc<str>, region: &Arc<str>, message: LimitMessage) {
-        let LimitMessage { hops_left, from: sender, to, incarnation, items } = message;
+        let LimitMessage {
+            hops_left,
+            from: sender,
+            to,
+            incarnation,
+            items,
+        } = message;
         let mut parts: BTreeMap<usize, LimitMessage> = BTreeMap::new();
         for item in items {
-            let key = KeyHash::from_limit_key(LimitKey { key: item.header.key, check: item.header.check, limit: item.header.limit });
-            let part = parts.entry(key.upper_bits(SHARD_BITS)).or_insert_with(|| LimitMessage {
-                hops_left,
-                from: sender.clone(),
-                to: to.clone(),
-                incarnation,
-                items: Vec::new(),
+            let key = KeyHash::from_limit_key(LimitKey {
+                key: item.header.key,
+                check: item.header.check,
+                limit: item.header.limit,
             });
+            let part = parts
+                .entry(key.upper_bits(SHARD_BITS))
+                .or_insert_with(|| LimitMessage {
+                    hops_left,
+                    from: sender.clone(),
+                    to: to.clone(),
+                    incarnation,
+                    items: Vec::new(),
+                });
             part.items.push(item);
         }
         for (shard, message) in parts {
             if let Some(shard) = self.0.get(shard) {
                 // Fails only while the node shuts down.
-                let _ = shard.messages.send(ShardMessage::Receive { from: Arc::clone(from), region: Arc::clone(region), message });
+                let _ = shard.messages.send(ShardMessage::Receive {
+                    from: Arc::clone(from),
+                    region: Arc::clone(region),
+                    message,
+                });
             }
         }
     }
 
     /// Returns a rate limit key's account (its shared token bucket and each node's demand), if this node keeps it. The outer `None` means
     /// that the shard's actor did not answer.
-    pub async fn account_status(&self, limit_key: LimitKey) -> Option<Option<(AccountStatus, Vec<Arc<str>>)>> {
+    pub async fn account_status(
+        &self,
+        limit_key: LimitKey,
+    ) -> Option<Option<(AccountStatus, Vec<Arc<str>>)>> {
         let (to, shown) = oneshot::channel();
-        let shard = self.0.get(KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS))?;
-        shard.queries.send(ShardMessage::ShowAccount { limit_key, to }).ok()?;
+        let shard = self
+            .0
+            .get(KeyHash::from_limit_key(limit_key).upper_bits(SHARD_BITS))?;
+        shard
+            .queries
+            .send(ShardMessage::ShowAccount { limit_key, to })
+            .ok()?;
         shown.await.ok()
     }
 }
@@ -177,19 +214,51 @@ struct ClusterSync {
 }
 
 impl ClusterSync {
-    fn new(cluster: Arc<dyn ClusterHandle>, limiter: &Limiter, shard: usize, start: u64, now: Instant) -> Self {
+    fn new(
+        cluster: Arc<dyn ClusterHandle>,
+        limiter: &Limiter,
+        shard: usize,
+        start: u64,
+        now: Instant,
+    ) -> Self {
         let view = cluster.view();
         let (others, since) = cluster.remembered_nodes();
-        let owners = KeyOwners::new(Arc::clone(&view.me), Arc::clone(&view.region)).with_remembered_nodes(others, since);
-        let shard_sync = ShardSync::new(limiter, shard, owners, cluster.generation() << INCARNATION_BITS | start, now);
-        Self { cluster, shard_sync }
+        let owners = KeyOwners::new(Arc::clone(&view.me), Arc::clone(&view.region))
+            .with_remembered_nodes(others, since);
+        let shard_sync = ShardSync::new(
+            limiter,
+            shard,
+            owners,
+            cluster.generation() << INCARNATION_BITS | start,
+            now,
+        );
+        Self {
+            cluster,
+            shard_sync,
+        }
     }
 }
 
 impl ShardActor {
-    fn new(limiter: Arc<Limiter>, shard: usize, cluster_sync: Option<ClusterSync>, now: Instant) -> Self {
-        let total = SweepResult { scanned: 0, freed: 0, wrapped: false };
-        Self { limiter, shard, sweeps_at: now + STEP * (shard as u32 + 1), total, rounds: 0, cluster_sync }
+    fn new(
+        limiter: Arc<Limiter>,
+        shard: usize,
+        cluster_sync: Option<ClusterSync>,
+        now: Instant,
+    ) -> Self {
+        let total = SweepResult {
+            scanned: 0,
+            freed: 0,
+            wrapped: false,
+        };
+        Self {
+            limiter,
+            shard,
+            sweeps_at: now + STEP * (shard as u32 + 1),
+            total,
+            rounds: 0,
+            cluster_sync,
+        }
     }
 
     fn sweep(&mut self, now: Instant) {
@@ -198,18 +267,30 @@ impl ShardActor {
         self.total.freed += swept.freed;
         self.rounds += u64::from(swept.wrapped);
         if let Some(ClusterSync { shard_sync, .. }) = &self.cluster_sync {
-            self.limiter.set_shared_key_counts(self.shard, shard_sync.shared_key_counts(now));
+            self.limiter
+                .set_shared_key_counts(self.shard, shard_sync.shared_key_counts(now));
         }
         self.sweeps_at = now + ROUND;
     }
 
     fn sync(&mut self, context: &ActorContext<'_, ShardMessage>) {
-        let Some(ClusterSync { cluster, shard_sync }) = &mut self.cluster_sync else { return };
+        let Some(ClusterSync {
+            cluster,
+            shard_sync,
+        }) = &mut self.cluster_sync
+        else {
+            return;
+        };
         shard_sync.update_view(&self.limiter, &cluster.view(), context.now());
         shard_sync.set_linked(cluster.is_linked());
         shard_sync.set_missed(cluster.missed_nodes());
         let has_link = |member: &str| cluster.has_link_to(member);
-        for (to, message) in shard_sync.collect_messages(&self.limiter, || fraction(context.random_u64()), has_link, context.now()) {
+        for (to, message) in shard_sync.collect_messages(
+            &self.limiter,
+            || fraction(context.random_u64()),
+            has_link,
+            context.now(),
+        ) {
             cluster.send_message(&to, message);
         }
     }
@@ -224,19 +305,41 @@ impl ActorLogic for ShardActor {
     type Message = ShardMessage;
 
     fn handle(&mut self, message: ShardMessage, context: &mut ActorContext<'_, ShardMessage>) {
-        let Some(ClusterSync { cluster, shard_sync }) = &mut self.cluster_sync else { return };
+        let Some(ClusterSync {
+            cluster,
+            shard_sync,
+        }) = &mut self.cluster_sync
+        else {
+            return;
+        };
         match message {
-            ShardMessage::Receive { from, region, message } => {
+            ShardMessage::Receive {
+                from,
+                region,
+                message,
+            } => {
                 shard_sync.update_view(&self.limiter, &cluster.view(), context.now());
-                shard_sync.receive(&self.limiter, &from, &region, &message, || fraction(context.random_u64()), context.now());
+                shard_sync.receive(
+                    &self.limiter,
+                    &from,
+                    &region,
+                    &message,
+                    || fraction(context.random_u64()),
+                    context.now(),
+                );
             }
             // Fails if the caller no longer waits.
-            ShardMessage::ShowAccount { limit_key, to } => drop(to.send(shard_sync.account_status(&limit_key, context.now()))),
+            ShardMessage::ShowAccount { limit_key, to } => {
+                drop(to.send(shard_sync.account_status(&limit_key, context.now())))
+            }
         }
     }
 
     fn deadline(&self) -> Option<Instant> {
-        let counts_at = self.cluster_sync.as_ref().and_then(|cluster_sync| cluster_sync.shard_sync.due(&self.limiter));
+        let counts_at = self
+            .cluster_sync
+            .as_ref()
+            .and_then(|cluster_sync| cluster_sync.shard_sync.due(&self.limiter));
         counts_at.into_iter().chain([self.sweeps_at]).min()
     }
 
@@ -249,15 +352,26 @@ impl ActorLogic for ShardActor {
 
     fn inspect(&self, now: Instant) -> Value {
         let LimiterMemory { keys, cells, bytes } = self.limiter.memory_of(self.shard);
-        let cluster_sync = self.cluster_sync.as_ref().map(|ClusterSync { shard_sync, .. }| {
-            json!({ "reported": shard_sync.watched_keys(), "accounts": shard_sync.ledger().len(), "turned_away": shard_sync.ledger().rejected() })
-        });
+        let cluster_sync = self
+            .cluster_sync
+            .as_ref()
+            .map(|ClusterSync { shard_sync, .. }| {
+                json!({
+                    "reported": shard_sync.watched_keys(),
+                    "accounts": shard_sync.ledger().len(),
+                    "turned_away": shard_sync.ledger().rejected(),
+                })
+            });
         json!({
             "shard": self.shard,
             "keys": keys,
             "cells": cells,
             "bytes": bytes,
-            "swept": { "seen": self.total.scanned, "freed": self.total.freed, "rounds": self.rounds },
+            "swept": {
+                "seen": self.total.scanned,
+                "freed": self.total.freed,
+                "rounds": self.rounds,
+            },
             "sweeps_in_ms": self.sweeps_at.saturating_duration_since(now).as_millis() as u64,
             "together": cluster_sync,
         })
@@ -273,17 +387,31 @@ mod tests {
     #[test]
     fn shards_are_swept_one_after_the_other_once_a_round() {
         let epoch = Instant::now();
-        let limiter = Arc::new(Limiter::new(LimiterOptions { capacity: 1, seed: [0; 16], epoch }));
-        let mut shards: Vec<ShardActor> = (0..SHARDS).map(|shard| ShardActor::new(Arc::clone(&limiter), shard, None, epoch)).collect();
+        let limiter = Arc::new(Limiter::new(LimiterOptions {
+            capacity: 1,
+            seed: [0; 16],
+            epoch,
+        }));
+        let mut shards: Vec<ShardActor> = (0..SHARDS)
+            .map(|shard| ShardActor::new(Arc::clone(&limiter), shard, None, epoch))
+            .collect();
         let mut swept = Vec::new();
         for _ in 0..2 * SHARDS {
-            let first = shards.iter_mut().min_by_key(|actor| actor.sweeps_at).expect("there are shards");
+            let first = shards
+                .iter_mut()
+                .min_by_key(|actor| actor.sweeps_at)
+                .expect("there are shards");
             let now = first.sweeps_at;
             first.expire(&mut ActorContext::new(now, &|| 0, 0));
             swept.push((now - epoch, first.shard));
         }
-        let expected: Vec<_> = (0..2 * SHARDS).map(|context| (STEP * (context as u32 + 1), context % SHARDS)).collect();
+        let expected: Vec<_> = (0..2 * SHARDS)
+            .map(|context| (STEP * (context as u32 + 1), context % SHARDS))
+            .collect();
         assert_eq!(swept, expected);
-        assert_eq!(shards[0].inspect(epoch)["swept"], json!({ "seen": 0, "freed": 0, "rounds": 2 }));
+        assert_eq!(
+            shards[0].inspect(epoch)["swept"],
+            json!({ "seen": 0, "freed": 0, "rounds": 2 })
+        );
     }
 }

@@ -29,7 +29,11 @@ impl Limiter {
     /// Takes tokens of all limits or of none, for a request that something else may still refuse. Cancelling the result returns them.
     pub fn reserve<'a>(&'a self, checks: &[LimitCheck<'a>], now: Instant) -> TokenReservation<'a> {
         let (taken, decision) = self.take_all(checks, self.clock.ticks(now));
-        TokenReservation { limiter: self, taken, decision }
+        TokenReservation {
+            limiter: self,
+            taken,
+            decision,
+        }
     }
 
     /// What [`Limiter::admit`] would return, without taking or counting anything.
@@ -68,7 +72,9 @@ impl Limiter {
         check.stripe().granted.fetch_add(1, Relaxed);
         if check.policy.is_quota() && !receipt.overflowed {
             // If the key was reset since the take, these tokens count after the reset, although the bucket no longer has them.
-            receipt.cell.update_own_usage(receipt.time, |used| used.saturating_add(check.cost));
+            receipt
+                .cell
+                .update_own_usage(receipt.time, |used| used.saturating_add(check.cost));
             self.mark_quota_used(check, receipt.cell);
         }
     }
@@ -84,14 +90,23 @@ impl Limiter {
 
     /// Takes a request's tokens from every limit that has enough. If a limit has too few and is not in shadow (dry-run) mode, it takes
     /// nothing and counts the refusal.
-    fn take_all<'a>(&'a self, checks: &[LimitCheck<'a>], now: u64) -> (PerLimit<(LimitCheck<'a>, Receipt<'a>)>, Decision) {
+    fn take_all<'a>(
+        &'a self,
+        checks: &[LimitCheck<'a>],
+        now: u64,
+    ) -> (PerLimit<(LimitCheck<'a>, Receipt<'a>)>, Decision) {
         let mut verdicts = PerLimit::new();
         for check in checks {
             verdicts.push(self.peek_one(check, now));
         }
         let mut taken = PerLimit::new();
-        let granted = verdicts.iter().all(LimitVerdict::can_pass) && self.take_each(checks, &mut verdicts, &mut taken, now);
-        for (check, _) in checks.iter().zip(verdicts.iter()).filter(|(_, verdict)| !verdict.granted()) {
+        let granted = verdicts.iter().all(LimitVerdict::can_pass)
+            && self.take_each(checks, &mut verdicts, &mut taken, now);
+        for (check, _) in checks
+            .iter()
+            .zip(verdicts.iter())
+            .filter(|(_, verdict)| !verdict.granted())
+        {
             check.count_refused();
             if let Some(cell) = self.table_of(check.policy).find(check.key) {
                 self.count_refused(check, cell);
@@ -114,7 +129,11 @@ impl Limiter {
         taken: &mut PerLimit<(LimitCheck<'a>, Receipt<'a>)>,
         now: u64,
     ) -> bool {
-        for (check, verdict) in checks.iter().zip(verdicts.iter_mut()).filter(|(_, verdict)| verdict.granted()) {
+        for (check, verdict) in checks
+            .iter()
+            .zip(verdicts.iter_mut())
+            .filter(|(_, verdict)| verdict.granted())
+        {
             let receipt = self.take(check, now);
             let verdict_now = receipt.verdict(check, now);
             if verdict_now.granted() {
@@ -141,7 +160,9 @@ impl Limiter {
         let (rule, time) = (policy.rule(), policy.bucket_time(now));
         let table = self.table_of(policy);
         let own = if policy.is_leased() {
-            table.visit(key, |cell| Some((cell, cell.take_leased(key, rule, now, cost)?)))
+            table.visit(key, |cell| {
+                Some((cell, cell.take_leased(key, rule, now, cost)?))
+            })
         } else {
             table.visit(key, |cell| Some((cell, cell.take(key, rule, time, cost)?)))
         };
@@ -152,7 +173,12 @@ impl Limiter {
                 // The window changed between reading the time and taking.
                 return self.take(check, now);
             }
-            return Receipt { outcome, cell, time, overflowed: false };
+            return Receipt {
+                outcome,
+                cell,
+                time,
+                overflowed: false,
+            };
         }
         table.with_assigned_cell(key, policy.state(), now, |assigned| {
             let (cell, key, overflowed) = match assigned {
@@ -162,11 +188,18 @@ impl Limiter {
             if overflowed {
                 check.stripe().overflowed.fetch_add(1, Relaxed);
             }
-            let outcome = cell.take(key, rule, time, cost).expect("a cell stays with its key while its shard is locked");
+            let outcome = cell
+                .take(key, rule, time, cost)
+                .expect("a cell stays with its key while its shard is locked");
             if policy.is_leased() && !overflowed {
                 self.request_report(check, cell, outcome, now);
             }
-            Receipt { outcome, cell, time, overflowed }
+            Receipt {
+                outcome,
+                cell,
+                time,
+                overflowed,
+            }
         })
     }
 
@@ -185,7 +218,10 @@ impl Limiter {
         if let Some((debt, granted)) = own {
             return LimitVerdict::new(policy, cost, debt, granted, now);
         }
-        let debt = policy.state().existing_overflow_cell(key).map_or(0, |cell| cell.bucket().debt(time));
+        let debt = policy
+            .state()
+            .existing_overflow_cell(key)
+            .map_or(0, |cell| cell.bucket().debt(time));
         LimitVerdict::new(policy, cost, debt, policy.rule().grants(debt, cost), now)
     }
 }
@@ -237,12 +273,18 @@ impl Receipt<'_> {
             Err(debt) => (false, debt),
         };
         let verdict = LimitVerdict::new(check.policy, check.cost, debt, granted, now);
-        if self.overflowed { verdict.overflowed() } else { verdict }
+        if self.overflowed {
+            verdict.overflowed()
+        } else {
+            verdict
+        }
     }
 
     fn give_back(&self, check: &LimitCheck<'_>, now: u64) {
         if let Ok(state) = self.outcome
-            && self.cell.give_back(check.policy.rule(), state.generation(), check.cost)
+            && self
+                .cell
+                .give_back(check.policy.rule(), state.generation(), check.cost)
         {
             if check.policy.is_leased() && !self.overflowed {
                 self.cell.return_to_lease(now, check.cost);
@@ -259,7 +301,11 @@ impl LimitCheck<'_> {
 
     fn count_refused(&self) {
         let stripe = self.stripe();
-        let counter = if self.policy.is_shadow() { &stripe.shadow_refused } else { &stripe.refused };
+        let counter = if self.policy.is_shadow() {
+            &stripe.shadow_refused
+        } else {
+            &stripe.refused
+        };
         counter.fetch_add(1, Relaxed);
     }
 }

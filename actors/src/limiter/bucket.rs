@@ -43,7 +43,9 @@ impl TickClock {
     pub(crate) fn ticks(self, now: Instant) -> u64 {
         let since = now.saturating_duration_since(self.epoch);
         let whole = since.as_secs().saturating_mul(Self::TICKS_PER_SECOND);
-        whole.saturating_add(u64::from(since.subsec_nanos()) / TICK_NANOS).min(LAST_TICK)
+        whole
+            .saturating_add(u64::from(since.subsec_nanos()) / TICK_NANOS)
+            .min(LAST_TICK)
     }
 }
 
@@ -101,21 +103,37 @@ impl BucketRule {
     /// Converts a rate and a burst to ticks. A burst that would take longer than `DEBT_MAX` to refill is reduced to what refills in that
     /// time.
     pub(crate) fn new(rate: Rate, burst: u64) -> Self {
-        let ticks_per_token = rate.per.as_nanos().div_ceil(u128::from(rate.count) * u128::from(TICK_NANOS));
-        let interval = u64::try_from(ticks_per_token).unwrap_or(DEBT_MAX).clamp(1, DEBT_MAX);
+        let ticks_per_token = rate
+            .per
+            .as_nanos()
+            .div_ceil(u128::from(rate.count) * u128::from(TICK_NANOS));
+        let interval = u64::try_from(ticks_per_token)
+            .unwrap_or(DEBT_MAX)
+            .clamp(1, DEBT_MAX);
         let burst = burst.clamp(1, DEBT_MAX / interval);
-        Self { interval, tolerance: burst * interval, burst }
+        Self {
+            interval,
+            tolerance: burst * interval,
+            burst,
+        }
     }
 
     /// Creates the rule for a quota of `count` tokens, in which each token costs one clock tick. The quota's clock stands still within a
     /// time window, so nothing is refilled.
     pub(crate) fn for_quota(count: u64) -> Self {
-        Self { interval: 1, tolerance: count, burst: count }
+        Self {
+            interval: 1,
+            tolerance: count,
+            burst: count,
+        }
     }
 
     /// Returns the rate in tokens per second and the burst in tokens, the form in which nodes exchange them.
     pub(crate) fn terms(self) -> RateTerms {
-        RateTerms::new(TickClock::TICKS_PER_SECOND as f64 / self.interval as f64, self.burst as f64)
+        RateTerms::new(
+            TickClock::TICKS_PER_SECOND as f64 / self.interval as f64,
+            self.burst as f64,
+        )
     }
 
     /// Returns the debt (the clock ticks until it is full) of a token bucket with `left` tokens. `left` may be negative, down to one burst
@@ -123,7 +141,11 @@ impl BucketRule {
     /// the tokens that are refilled in `CARRIED_DEBT_MAX`.
     pub(crate) fn debt_for(self, left: f64, carries_debt: bool) -> u64 {
         let RateTerms { rate, burst, .. } = self.terms();
-        let left = left.max(if carries_debt { -rate * CARRIED_DEBT_MAX.as_secs_f64() } else { -burst.max(rate / 2.0) });
+        let left = left.max(if carries_debt {
+            -rate * CARRIED_DEBT_MAX.as_secs_f64()
+        } else {
+            -burst.max(rate / 2.0)
+        });
         // A float beyond the range becomes the largest integer.
         ((burst - left).max(0.0) * self.interval as f64) as u64
     }
@@ -144,16 +166,33 @@ impl BucketRule {
         if !self.grants(debt, cost) {
             return Err(debt);
         }
-        let (since, generation) =
-            if state.full_at() < now { (now, state.generation().wrapping_add(1)) } else { (state.full_at(), state.generation()) };
+        let (since, generation) = if state.full_at() < now {
+            (now, state.generation().wrapping_add(1))
+        } else {
+            (state.full_at(), state.generation())
+        };
         let time = since + cost * self.interval;
-        if time > LAST_TICK { Err(debt) } else { Ok(BucketState::new(time, generation)) }
+        if time > LAST_TICK {
+            Err(debt)
+        } else {
+            Ok(BucketState::new(time, generation))
+        }
     }
 
     /// Returns the token bucket's state after a refund of `cost` tokens that were taken when its state had this `generation`. `None` if the
     /// bucket has been full since, because the refund would then add tokens.
-    pub(crate) fn give_back(self, state: BucketState, generation: u8, cost: u64) -> Option<BucketState> {
-        (state.generation() == generation).then(|| BucketState::new(state.full_at().saturating_sub(cost * self.interval), generation))
+    pub(crate) fn give_back(
+        self,
+        state: BucketState,
+        generation: u8,
+        cost: u64,
+    ) -> Option<BucketState> {
+        (state.generation() == generation).then(|| {
+            BucketState::new(
+                state.full_at().saturating_sub(cost * self.interval),
+                generation,
+            )
+        })
     }
 
     /// Converts a token bucket's debt (the clock ticks until it is full) from the rule `before` to this rule, so that it stays equally
@@ -172,7 +211,10 @@ impl BucketRule {
     /// Returns the clock ticks until a token bucket that is `debt` ticks from being full has `cost` tokens; `None` if it cannot hold as
     /// many.
     pub(crate) fn wait(self, debt: u64, cost: u64) -> Option<u64> {
-        (cost <= self.burst).then(|| debt.saturating_add(cost * self.interval).saturating_sub(self.tolerance))
+        (cost <= self.burst).then(|| {
+            debt.saturating_add(cost * self.interval)
+                .saturating_sub(self.tolerance)
+        })
     }
 }
 
@@ -188,7 +230,11 @@ mod tests {
     /// One token every 10 ticks and a burst of 3. Each take is `now cost`. Expected is the debt after each take, or `!`
     /// and the debt for which it was refused.
     fn check(takes: &str, expected: &str) {
-        let rule = BucketRule { interval: 10, tolerance: 30, burst: 3 };
+        let rule = BucketRule {
+            interval: 10,
+            tolerance: 30,
+            burst: 3,
+        };
         let mut state = BucketState::new(0, 0);
         let answers: Vec<String> = takes
             .split(", ")
@@ -238,14 +284,23 @@ mod tests {
     fn intervals_round_up_and_long_bursts_are_reduced() {
         let check = |count, per, burst, expected: (u64, u64)| {
             let rule = rule(count, per, burst);
-            assert_eq!((rule.interval, rule.burst), expected, "{count} per {per:?}, burst {burst}");
+            assert_eq!(
+                (rule.interval, rule.burst),
+                expected,
+                "{count} per {per:?}, burst {burst}"
+            );
         };
         check(1, Duration::from_secs(1), 1, (250_000_000, 1));
         check(100, Duration::from_secs(1), 20, (2_500_000, 20));
         check(3, Duration::from_secs(1), 3, (83_333_334, 3));
         check(1_000_000, Duration::from_secs(1), 1, (250, 1));
         check(u64::MAX, Duration::from_secs(1), u64::MAX, (1, DEBT_MAX));
-        check(1, Duration::from_secs(86_400), 10_000, (21_600_000_000_000, 1_667));
+        check(
+            1,
+            Duration::from_secs(86_400),
+            10_000,
+            (21_600_000_000_000, 1_667),
+        );
         check(1, Duration::MAX, 7, (DEBT_MAX, 1));
         check(10, Duration::from_secs(60), 0, (1_500_000_000, 1));
     }
@@ -254,15 +309,26 @@ mod tests {
     fn every_take_after_the_last_tick_is_refused() {
         let rule = rule(10, Duration::from_secs(1), 10);
         assert_eq!(rule.take(BucketState::new(0, 3), LAST_TICK, 1), Err(0));
-        assert!(rule.take(BucketState::new(0, 3), LAST_TICK - 10 * rule.interval, 10).is_ok());
+        assert!(
+            rule.take(BucketState::new(0, 3), LAST_TICK - 10 * rule.interval, 10)
+                .is_ok()
+        );
     }
 
     #[test]
     fn a_take_is_not_given_back_once_the_bucket_was_full() {
-        let rule = BucketRule { interval: 10, tolerance: 30, burst: 3 };
-        let first = rule.take(BucketState::new(0, 0), 100, 1).expect("the bucket is full");
+        let rule = BucketRule {
+            interval: 10,
+            tolerance: 30,
+            burst: 3,
+        };
+        let first = rule
+            .take(BucketState::new(0, 0), 100, 1)
+            .expect("the bucket is full");
         let second = rule.take(first, 105, 1).expect("two are left");
-        let returned = rule.give_back(second, first.generation(), 1).expect("it still lies under the second");
+        let returned = rule
+            .give_back(second, first.generation(), 1)
+            .expect("it still lies under the second");
         assert_eq!(returned.debt(105), 5 + 10 - 10);
         let later = rule.take(second, 200, 2).expect("the bucket is full");
         assert_eq!(rule.give_back(later, first.generation(), 1), None);
@@ -270,11 +336,17 @@ mod tests {
 
     #[test]
     fn an_instant_before_the_epoch_is_the_epoch() {
-        #[expect(clippy::disallowed_methods, reason = "an Instant has no other beginning")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "an Instant has no other beginning"
+        )]
         let epoch = Instant::now() + Duration::from_secs(10);
         let clock = TickClock::new(epoch);
         assert_eq!(clock.ticks(epoch - Duration::from_secs(1)), 0);
-        assert_eq!(clock.ticks(epoch + Duration::from_nanos(4_000_000_007)), 1_000_000_001);
+        assert_eq!(
+            clock.ticks(epoch + Duration::from_nanos(4_000_000_007)),
+            1_000_000_001
+        );
     }
 
     /// The textbook token bucket, with levels scaled by the interval so that they are in ticks.
@@ -295,7 +367,11 @@ mod tests {
     }
 
     fn rates() -> impl Strategy<Value = (u64, u64, u64)> {
-        (1..2_000_000u64, prop_oneof![Just(1u64), Just(60), Just(3_600)], 1..500u64)
+        (
+            1..2_000_000u64,
+            prop_oneof![Just(1u64), Just(60), Just(3_600)],
+            1..500u64,
+        )
     }
 
     proptest! {
@@ -306,7 +382,10 @@ mod tests {
         ) {
             let rule = rule(count, Duration::from_secs(per), burst);
             let mut state = BucketState::new(0, 0);
-            let mut reference = Reference { level: rule.tolerance, refilled: 0 };
+            let mut reference = Reference {
+                level: rule.tolerance,
+                refilled: 0,
+            };
             let mut now = 0;
             for (steps, eighths, cost) in steps {
                 now += steps * rule.interval / 8 * eighths + eighths;
@@ -314,19 +393,27 @@ mod tests {
                 prop_assert_eq!(granted.is_ok(), reference.take(rule, now, cost));
                 state = granted.unwrap_or(state);
                 prop_assert_eq!(rule.tolerance - state.debt(now), reference.level);
-                prop_assert_eq!(rule.remaining(state.debt(now)), reference.level / rule.interval);
+                prop_assert_eq!(
+                    rule.remaining(state.debt(now)),
+                    reference.level / rule.interval
+                );
             }
         }
 
         /// Compares with the exact rate: rounding costs less than `rate × 4 ns`.
         #[test]
-        fn a_saturated_bucket_grants_the_rate_within_the_rounding((count, per, burst) in rates(), tokens in 1..100_000u64) {
+        fn a_saturated_bucket_grants_the_rate_within_the_rounding(
+            (count, per, burst) in rates(),
+            tokens in 1..100_000u64,
+        ) {
             let rule = rule(count, Duration::from_secs(per), burst);
             let exact = per as f64 * 1e9 / count as f64 / TICK_NANOS as f64;
             let elapsed = tokens * rule.interval;
             let granted = (elapsed / rule.interval + burst) as f64;
             prop_assert!(granted <= elapsed as f64 / exact + burst as f64 + 1e-6);
-            prop_assert!(granted >= elapsed as f64 / exact * (1.0 - 1.0 / exact) + burst as f64 - 1.0);
+            prop_assert!(
+                granted >= elapsed as f64 / exact * (1.0 - 1.0 / exact) + burst as f64 - 1.0
+            );
         }
 
         #[test]
@@ -347,18 +434,28 @@ mod tests {
                 let mut sum = 0u128;
                 for to in from..granted.len() {
                     sum += u128::from(granted[to].1);
-                    let nanos = u128::from(granted[to].0 - granted[from].0) * u128::from(TICK_NANOS);
+                    let nanos =
+                        u128::from(granted[to].0 - granted[from].0) * u128::from(TICK_NANOS);
                     // sum <= rate × window + burst, without a division.
                     let per_nanos = u128::from(per) * 1_000_000_000;
-                    prop_assert!(sum * per_nanos <= nanos * u128::from(count) + u128::from(burst) * per_nanos);
+                    prop_assert!(
+                        sum * per_nanos
+                            <= nanos * u128::from(count) + u128::from(burst) * per_nanos
+                    );
                 }
             }
         }
 
         #[test]
-        fn the_wait_is_exact_to_a_tick((count, per, burst) in rates(), spent in 0..500u64, cost in 1..500u64) {
+        fn the_wait_is_exact_to_a_tick(
+            (count, per, burst) in rates(),
+            spent in 0..500u64,
+            cost in 1..500u64,
+        ) {
             let rule = rule(count, Duration::from_secs(per), burst);
-            let state = rule.take(BucketState::new(0, 0), 0, spent.min(burst)).expect("the bucket is full");
+            let state = rule
+                .take(BucketState::new(0, 0), 0, spent.min(burst))
+                .expect("the bucket is full");
             match rule.wait(state.debt(0), cost) {
                 None => prop_assert!(cost > burst),
                 Some(0) => prop_assert!(rule.take(state, 0, cost).is_ok()),

@@ -87,7 +87,13 @@ impl BucketCell {
     /// Takes `cost` tokens from `key`'s bucket. Returns the bucket's new state or, if it has too few, the clock ticks until it is full.
     /// `None` if this cell does not hold the key's bucket, or no longer does.
     #[inline]
-    pub(crate) fn take(&self, key: KeyHash, rule: BucketRule, now: u64, cost: u64) -> Option<Result<BucketState, u64>> {
+    pub(crate) fn take(
+        &self,
+        key: KeyHash,
+        rule: BucketRule,
+        now: u64,
+        cost: u64,
+    ) -> Option<Result<BucketState, u64>> {
         loop {
             let state = self.bucket();
             if !self.belongs_to(key) {
@@ -106,14 +112,24 @@ impl BucketCell {
     /// unspent tokens have to cover the cost as well. If they do not, the returned debt (clock ticks until the bucket is full) is chosen so
     /// that the caller's wait equals the time until they do.
     #[inline]
-    pub(crate) fn take_leased(&self, key: KeyHash, rule: BucketRule, now: u64, cost: u64) -> Option<Result<BucketState, u64>> {
+    pub(crate) fn take_leased(
+        &self,
+        key: KeyHash,
+        rule: BucketRule,
+        now: u64,
+        cost: u64,
+    ) -> Option<Result<BucketState, u64>> {
         let packed = self.packed_lease();
         if !packed.is_binding(now) {
             return self.take(key, rule, now, cost);
         }
         let lease = packed.lease();
-        let refusal =
-            |balance: LeaseBalance| Err(rule.tolerance.saturating_sub(cost.saturating_mul(rule.interval)) + balance.wait(lease, cost));
+        let refusal = |balance: LeaseBalance| {
+            Err(rule
+                .tolerance
+                .saturating_sub(cost.saturating_mul(rule.interval))
+                + balance.wait(lease, cost))
+        };
         let balance = self.lease_balance();
         let earned = balance.accrued(lease, now, cost);
         if !earned.can_afford(lease, cost) {
@@ -140,14 +156,28 @@ impl BucketCell {
 
     /// Adds `ticks` to the time that `key`'s token bucket needs to refill (its debt), up to `debt_max`, even if the bucket is empty. `None`
     /// if this cell does not hold the key's bucket.
-    pub(crate) fn charge(&self, key: KeyHash, now: u64, ticks: u64, debt_max: u64) -> Option<BucketState> {
+    pub(crate) fn charge(
+        &self,
+        key: KeyHash,
+        now: u64,
+        ticks: u64,
+        debt_max: u64,
+    ) -> Option<BucketState> {
         loop {
             let state = self.bucket();
             if !self.belongs_to(key) {
                 return None;
             }
-            let debt = state.debt(now).saturating_add(ticks).min(debt_max.max(state.debt(now)));
-            let generation = if state.full_at() < now { state.next_generation() } else { state }.generation();
+            let debt = state
+                .debt(now)
+                .saturating_add(ticks)
+                .min(debt_max.max(state.debt(now)));
+            let generation = if state.full_at() < now {
+                state.next_generation()
+            } else {
+                state
+            }
+            .generation();
             let next = BucketState::new((now + debt).min(LAST_TICK), generation);
             if self.swap(state, next) {
                 return Some(next);
@@ -159,7 +189,14 @@ impl BucketCell {
     pub(crate) fn charge_lease(&self, now: u64, cost: u64) {
         let packed = self.packed_lease();
         if packed.is_binding(now) {
-            let charged = |balance| Some(LeaseBalance(balance).accrued(packed.lease(), now, 0).minus(cost).0);
+            let charged = |balance| {
+                Some(
+                    LeaseBalance(balance)
+                        .accrued(packed.lease(), now, 0)
+                        .minus(cost)
+                        .0,
+                )
+            };
             let _ = self.lease_balance.fetch_update(Relaxed, Relaxed, charged);
         }
     }
@@ -175,27 +212,43 @@ impl BucketCell {
 
     fn earn(&self, lease: Lease, now: u64, asked: u64) {
         // Cannot fail: the closure always returns a value.
-        let _ = self.lease_balance.fetch_update(Relaxed, Relaxed, |balance| Some(LeaseBalance(balance).accrued(lease, now, asked).0));
+        let _ = self
+            .lease_balance
+            .fetch_update(Relaxed, Relaxed, |balance| {
+                Some(LeaseBalance(balance).accrued(lease, now, asked).0)
+            });
     }
 
     fn spend(&self, lease: Lease, now: u64, cost: u64) -> Result<(), LeaseBalance> {
-        let spent = self.lease_balance.fetch_update(Relaxed, Relaxed, |balance| {
-            let earned = LeaseBalance(balance).accrued(lease, now, cost);
-            earned.can_afford(lease, cost).then(|| earned.minus(cost).0)
-        });
+        let spent = self
+            .lease_balance
+            .fetch_update(Relaxed, Relaxed, |balance| {
+                let earned = LeaseBalance(balance).accrued(lease, now, cost);
+                earned.can_afford(lease, cost).then(|| earned.minus(cost).0)
+            });
         spent.map(|_| ()).map_err(LeaseBalance)
     }
 
     /// Returns tokens to the lease's balance after another limit refused the request.
     pub(crate) fn return_to_lease(&self, now: u64, cost: u64) {
         if self.packed_lease().is_binding(now) {
-            let _ = self.lease_balance.fetch_update(Relaxed, Relaxed, |balance| Some(LeaseBalance(balance).plus(cost).0));
+            let _ = self
+                .lease_balance
+                .fetch_update(Relaxed, Relaxed, |balance| {
+                    Some(LeaseBalance(balance).plus(cost).0)
+                });
         }
     }
 
     /// A dry run of `take_leased`. Returns the bucket's debt (the clock ticks until it is full), and whether `cost` tokens would be
     /// granted.
-    pub(crate) fn peek_leased(&self, key: KeyHash, rule: BucketRule, now: u64, cost: u64) -> Option<(u64, bool)> {
+    pub(crate) fn peek_leased(
+        &self,
+        key: KeyHash,
+        rule: BucketRule,
+        now: u64,
+        cost: u64,
+    ) -> Option<(u64, bool)> {
         let debt = self.debt(key, now)?;
         let packed = self.packed_lease();
         let granted = rule.grants(debt, cost);
@@ -207,7 +260,10 @@ impl BucketCell {
         if balance.can_afford(lease, cost) {
             return Some((debt, true));
         }
-        Some((rule.tolerance.saturating_sub(cost * rule.interval) + balance.wait(lease, cost), false))
+        Some((
+            rule.tolerance.saturating_sub(cost * rule.interval) + balance.wait(lease, cost),
+            false,
+        ))
     }
 
     /// Replaces the lease, this node's share of the rate limit. If a lease was in effect, its unspent tokens are kept; otherwise the
@@ -215,9 +271,18 @@ impl BucketCell {
     pub(crate) fn set_lease(&self, packed: PackedLease, initial: f32, now: u64) {
         let previous = self.packed_lease();
         let was_binding = previous.is_binding(now);
-        let _ = self.lease_balance.fetch_update(Relaxed, Relaxed, |balance| {
-            Some(if was_binding { LeaseBalance(balance).accrued(previous.lease(), now, 0) } else { LeaseBalance::new(initial, now) }.0)
-        });
+        let _ = self
+            .lease_balance
+            .fetch_update(Relaxed, Relaxed, |balance| {
+                Some(
+                    if was_binding {
+                        LeaseBalance(balance).accrued(previous.lease(), now, 0)
+                    } else {
+                        LeaseBalance::new(initial, now)
+                    }
+                    .0,
+                )
+            });
         self.lease.store(packed.0, Relaxed);
     }
 
@@ -233,7 +298,8 @@ impl BucketCell {
     #[inline]
     pub(crate) fn set_flags(&self, flags: u64) -> bool {
         // Load first: the flags are nearly always set, and a load does not claim the cache line.
-        self.watch.load(Relaxed) & flags != flags && self.watch.fetch_or(flags, Relaxed) & flags != flags
+        self.watch.load(Relaxed) & flags != flags
+            && self.watch.fetch_or(flags, Relaxed) & flags != flags
     }
 
     pub(crate) fn is_watched(&self) -> bool {
@@ -251,22 +317,37 @@ impl BucketCell {
     }
 
     pub(crate) fn confirm(&self, admitted: u32) {
-        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| Some(watch & u64::from(u32::MAX) | u64::from(admitted) << 32));
+        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
+            Some(watch & u64::from(u32::MAX) | u64::from(admitted) << 32)
+        });
     }
 
     /// Takes `cost` from the tokens that this node may admit without reporting to the key's owner; false if too few are left. They form a
     /// second bucket with the same rule, in which each token costs `parts` times as much, so that `parts` nodes together stay within the
     /// limit.
-    pub(crate) fn take_unreported(&self, rule: BucketRule, now: u64, cost: u64, parts: u64) -> bool {
+    pub(crate) fn take_unreported(
+        &self,
+        rule: BucketRule,
+        now: u64,
+        cost: u64,
+        parts: u64,
+    ) -> bool {
         let (now, ahead_max) = (now >> UNREPORTED_UNIT, rule.tolerance >> UNREPORTED_UNIT);
-        let price = cost.saturating_mul(parts).saturating_mul(rule.interval).div_ceil(1 << UNREPORTED_UNIT);
+        let price = cost
+            .saturating_mul(parts)
+            .saturating_mul(rule.interval)
+            .div_ceil(1 << UNREPORTED_UNIT);
         if price > ahead_max || ahead_max > UNREPORTED_TIME / 4 {
             return false;
         }
         let taken = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
             let ahead = (watch >> UNREPORTED_SHIFT).wrapping_sub(now) & UNREPORTED_TIME;
             // A time further ahead than possible lies in the past.
-            let next = if ahead > ahead_max + REPORT_ALL_TIME { price } else { ahead + price };
+            let next = if ahead > ahead_max + REPORT_ALL_TIME {
+                price
+            } else {
+                ahead + price
+            };
             (next <= ahead_max).then(|| with_unreported_until(watch, now + next))
         });
         taken.is_ok()
@@ -275,8 +356,11 @@ impl BucketCell {
     /// Uses up the tokens that this node may admit without a report, so that every request for the key is reported to its owner for a
     /// while.
     pub(crate) fn report_everything(&self, rule: BucketRule, now: u64) {
-        let until = (now >> UNREPORTED_UNIT) + (rule.tolerance >> UNREPORTED_UNIT) + REPORT_ALL_TIME;
-        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| Some(with_unreported_until(watch, until)));
+        let until =
+            (now >> UNREPORTED_UNIT) + (rule.tolerance >> UNREPORTED_UNIT) + REPORT_ALL_TIME;
+        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
+            Some(with_unreported_until(watch, until))
+        });
     }
 
     pub(crate) fn clear_flags(&self, flags: u64) {
@@ -307,7 +391,12 @@ impl BucketCell {
         loop {
             let state = self.bucket();
             // The next generation, because `floor` covers earlier takes: they must not be given back on top of it.
-            if state.full_at() >= floor || self.swap(state, BucketState::new(floor, state.next_generation().generation())) {
+            if state.full_at() >= floor
+                || self.swap(
+                    state,
+                    BucketState::new(floor, state.next_generation().generation()),
+                )
+            {
                 return;
             }
         }
@@ -319,11 +408,21 @@ impl BucketCell {
         loop {
             let state = self.bucket();
             let debt = state.debt(now);
-            if debt == 0 || self.key_and_limit().is_none_or(|(_, number)| number != limit) {
+            if debt == 0
+                || self
+                    .key_and_limit()
+                    .is_none_or(|(_, number)| number != limit)
+            {
                 return;
             }
             // The next generation, because earlier takes were counted by the old rule and must not be given back.
-            if self.swap(state, BucketState::new(now + rule.rescale_debt(debt, previous), state.next_generation().generation())) {
+            if self.swap(
+                state,
+                BucketState::new(
+                    now + rule.rescale_debt(debt, previous),
+                    state.next_generation().generation(),
+                ),
+            ) {
                 return;
             }
         }
@@ -333,7 +432,12 @@ impl BucketCell {
     pub(crate) fn refill(&self, now: u64) {
         loop {
             let state = self.bucket();
-            if state.full_at() <= now || self.swap(state, BucketState::new(now, state.next_generation().generation())) {
+            if state.full_at() <= now
+                || self.swap(
+                    state,
+                    BucketState::new(now, state.next_generation().generation()),
+                )
+            {
                 return;
             }
         }
@@ -348,7 +452,10 @@ impl BucketCell {
     /// Atomically replaces that usage by the result of `next`, unless a later window has begun. Returns the usage before.
     pub(crate) fn update_own_usage(&self, time: u64, next: impl Fn(u64) -> u64) -> u64 {
         let window = window_bits(time);
-        let update = |packed: u64| (packed & !OWN_USAGE <= window).then(|| window | next(usage_in(packed, time)).min(OWN_USAGE));
+        let update = |packed: u64| {
+            (packed & !OWN_USAGE <= window)
+                .then(|| window | next(usage_in(packed, time)).min(OWN_USAGE))
+        };
         let (Ok(before) | Err(before)) = self.refused.fetch_update(Relaxed, Relaxed, update);
         usage_in(before, time)
     }
@@ -363,7 +470,9 @@ impl BucketCell {
     pub(crate) fn set_used_by_others(&self, window: u64, window_start: u64, others: u64) {
         self.lease_balance.store(window_start, Release);
         self.lease.store(others, Relaxed);
-        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| Some(with_unreported_until(watch, window)));
+        let _ = self.watch.fetch_update(Relaxed, Relaxed, |watch| {
+            Some(with_unreported_until(watch, window))
+        });
     }
 
     /// Returns the `window_start` that was stored with the usage of other nodes. Usage that is read afterwards is not from before it.
@@ -375,7 +484,10 @@ impl BucketCell {
     pub(crate) fn update_full_at(&self, next: impl Fn(u64) -> u64) {
         loop {
             let state = self.bucket();
-            if self.swap(state, BucketState::new(next(state.full_at()), state.generation())) {
+            if self.swap(
+                state,
+                BucketState::new(next(state.full_at()), state.generation()),
+            ) {
                 return;
             }
         }
@@ -409,7 +521,9 @@ impl BucketCell {
     }
 
     fn swap(&self, state: BucketState, next: BucketState) -> bool {
-        self.tat.compare_exchange(state.0, next.0, AcqRel, Acquire).is_ok()
+        self.tat
+            .compare_exchange(state.0, next.0, AcqRel, Acquire)
+            .is_ok()
     }
 
     fn clear_key(&self) -> u64 {
@@ -440,11 +554,21 @@ impl BucketCell {
     /// Assigns a vacant cell of the bucket table to `key`, with a token bucket that is full at `time`. The caller must hold the shard's
     /// lock.
     pub(crate) fn assign(&self, key: KeyHash, limit: u32, time: u64) {
-        for field in [&self.lease, &self.lease_balance, &self.admitted, &self.refused, &self.watch] {
+        for field in [
+            &self.lease,
+            &self.lease_balance,
+            &self.admitted,
+            &self.refused,
+            &self.watch,
+        ] {
             field.store(0, Relaxed);
         }
-        self.misc.store(u64::from(key.check) << 32 | u64::from(limit), Relaxed);
-        self.tat.store(BucketState::new(time, self.bucket().generation()).0, Release);
+        self.misc
+            .store(u64::from(key.check) << 32 | u64::from(limit), Relaxed);
+        self.tat.store(
+            BucketState::new(time, self.bucket().generation()).0,
+            Release,
+        );
         self.set_key(key.hash);
     }
 
@@ -457,7 +581,13 @@ impl BucketCell {
     pub(crate) fn key_and_limit(&self) -> Option<(KeyHash, u32)> {
         let hash = self.hash();
         let misc = self.misc.load(Relaxed);
-        (hash != 0).then_some((KeyHash { hash, check: (misc >> 32) as u32 }, misc as u32))
+        (hash != 0).then_some((
+            KeyHash {
+                hash,
+                check: (misc >> 32) as u32,
+            },
+            misc as u32,
+        ))
     }
 
     /// Returns the link to the next unassigned token bucket in the shard's free list: its id plus one, or 0 at the end.
@@ -480,5 +610,9 @@ fn window_bits(time: u64) -> u64 {
 }
 
 fn usage_in(packed: u64, time: u64) -> u64 {
-    if packed & !OWN_USAGE == window_bits(time) { packed & OWN_USAGE } else { 0 }
+    if packed & !OWN_USAGE == window_bits(time) {
+        packed & OWN_USAGE
+    } else {
+        0
+    }
 }

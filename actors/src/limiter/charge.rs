@@ -14,10 +14,15 @@ impl Limiter {
         let rule = policy.rule();
         let time = policy.bucket_time(now);
         let table = self.table_of(policy);
-        let debt_max =
-            if policy.is_quota() { policy.state().current_window.load().distance() - 1 } else { rule.tolerance + ticks(CARRIED_DEBT_MAX) };
+        let debt_max = if policy.is_quota() {
+            policy.state().current_window.load().distance() - 1
+        } else {
+            rule.tolerance + ticks(CARRIED_DEBT_MAX)
+        };
         let price = cost.saturating_mul(rule.interval);
-        let own = table.visit(key, |cell| Some((cell, cell.charge(key, time, price, debt_max)?)));
+        let own = table.visit(key, |cell| {
+            Some((cell, cell.charge(key, time, price, debt_max)?))
+        });
         // The bucket may have been full, and its cell reclaimed, while the response went on.
         let own = own.or_else(|| {
             table.with_assigned_cell(key, policy.state(), now, |assigned| match assigned {

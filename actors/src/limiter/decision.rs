@@ -40,7 +40,10 @@ pub struct RemoteVerdict {
 
 impl Decision {
     pub(crate) fn new(granted: bool, verdicts: PerLimit<LimitVerdict>) -> Self {
-        Self { is_granted: granted, verdicts }
+        Self {
+            is_granted: granted,
+            verdicts,
+        }
     }
 
     /// Combines the results of limits that were checked separately for one request. The caller has to make sure that either all limits were
@@ -48,7 +51,10 @@ impl Decision {
     pub fn from_verdicts(parts: impl Iterator<Item = LimitVerdict>) -> Self {
         let verdicts: PerLimit<_> = parts.collect();
         let granted = verdicts.iter().all(LimitVerdict::can_pass);
-        Self { is_granted: granted, verdicts }
+        Self {
+            is_granted: granted,
+            verdicts,
+        }
     }
 
     /// Whether all limits admitted the request, ignoring those in shadow (dry-run) mode. If not, no tokens were taken from any limit.
@@ -69,17 +75,26 @@ impl Decision {
         if let [only] = self.verdicts.as_slice() {
             return (!only.is_shadow).then_some(0);
         }
-        let enforced = self.verdicts.iter().enumerate().filter(|(_, verdict)| !verdict.is_shadow);
-        enforced.max_by_key(|(index, verdict)| (verdict.urgency(), Reverse(*index))).map(|(index, _)| index)
+        let enforced = self
+            .verdicts
+            .iter()
+            .enumerate()
+            .filter(|(_, verdict)| !verdict.is_shadow);
+        enforced
+            .max_by_key(|(index, verdict)| (verdict.urgency(), Reverse(*index)))
+            .map(|(index, _)| index)
     }
 
     /// How long until every limit that refused would grant. Zero if none refused, `None` if one can never grant the
     /// cost.
     pub fn retry_after(&self) -> Option<Duration> {
-        self.verdicts.iter().filter(|verdict| !verdict.is_shadow).try_fold(Duration::ZERO, |longest, verdict| {
-            let wait = verdict.retry_after()?;
-            Some(longest.max(wait))
-        })
+        self.verdicts
+            .iter()
+            .filter(|verdict| !verdict.is_shadow)
+            .try_fold(Duration::ZERO, |longest, verdict| {
+                let wait = verdict.retry_after()?;
+                Some(longest.max(wait))
+            })
     }
 }
 
@@ -97,7 +112,14 @@ impl LimitVerdict {
     }
 
     /// Creates a limit's verdict from the decision of another node or a store (Redis).
-    pub fn from_remote(policy: &LimitPolicy, cost: u64, RemoteVerdict { granted, time_to_full }: RemoteVerdict) -> Self {
+    pub fn from_remote(
+        policy: &LimitPolicy,
+        cost: u64,
+        RemoteVerdict {
+            granted,
+            time_to_full,
+        }: RemoteVerdict,
+    ) -> Self {
         Self {
             is_granted: granted,
             is_shadow: policy.is_shadow(),
@@ -110,7 +132,10 @@ impl LimitVerdict {
     }
 
     pub(crate) fn overflowed(self) -> Self {
-        Self { overflowed: true, ..self }
+        Self {
+            overflowed: true,
+            ..self
+        }
     }
 
     /// Whether the limit had enough tokens. In shadow mode the request passes even if it had not.
@@ -148,8 +173,15 @@ impl LimitVerdict {
     /// Time until one more token is there; zero if the bucket is full.
     pub fn next_token_in(&self) -> Duration {
         let left = self.remaining();
-        let next = self.rule.wait(self.debt, left.saturating_add(1)).unwrap_or(0);
-        duration(if left < self.rule.burst { self.window_ends_in.unwrap_or(next) } else { 0 })
+        let next = self
+            .rule
+            .wait(self.debt, left.saturating_add(1))
+            .unwrap_or(0);
+        duration(if left < self.rule.burst {
+            self.window_ends_in.unwrap_or(next)
+        } else {
+            0
+        })
     }
 
     /// Time until the cost would be granted if nothing else is taken; zero if it was granted. `None` if the cost

@@ -9,7 +9,11 @@ use crate::inputs::input_size;
 use loom::sync::atomic::AtomicU64;
 
 #[path = "cell.rs"]
-#[expect(clippy::duplicate_mod, dead_code, reason = "the same source over other atomics; not all of it is modelled")]
+#[expect(
+    clippy::duplicate_mod,
+    dead_code,
+    reason = "the same source over other atomics; not all of it is modelled"
+)]
 mod cell;
 
 use self::cell::BucketCell;
@@ -25,7 +29,11 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-const RULE: BucketRule = BucketRule { interval: 10, tolerance: 20, burst: 2 };
+const RULE: BucketRule = BucketRule {
+    interval: 10,
+    tolerance: 20,
+    burst: 2,
+};
 const OLD: KeyHash = KeyHash { hash: 11, check: 1 };
 const NEW: KeyHash = KeyHash { hash: 22, check: 2 };
 
@@ -65,16 +73,33 @@ fn race_with_reclaiming(time: u64, requests: [(KeyHash, u64); 2]) -> (usize, usi
         if moved {
             cell.assign(NEW, 2, bucket.full_at());
         }
-        let granted = tasks.map(|(key, request)| (key, request.join().expect("it has not panicked")));
-        let of = |tasks: KeyHash| granted.iter().filter(|(key, _)| *key == tasks).map(|(_, granted)| granted).sum::<u64>();
+        let granted =
+            tasks.map(|(key, request)| (key, request.join().expect("it has not panicked")));
+        let of = |tasks: KeyHash| {
+            granted
+                .iter()
+                .filter(|(key, _)| *key == tasks)
+                .map(|(_, granted)| granted)
+                .sum::<u64>()
+        };
         let (old, new, bucket) = (of(OLD), of(NEW), cell.bucket());
         if moved {
             assert_eq!(cell.hash(), NEW.hash);
-            assert_eq!(bucket.debt(NOW), new * RULE.interval, "the new key owes what it took");
-            assert!(time + old * RULE.interval <= NOW, "a bucket that owed something was taken away");
+            assert_eq!(
+                bucket.debt(NOW),
+                new * RULE.interval,
+                "the new key owes what it took"
+            );
+            assert!(
+                time + old * RULE.interval <= NOW,
+                "a bucket that owed something was taken away"
+            );
         } else {
             assert_eq!((cell.hash(), new), (OLD.hash, 0));
-            assert!(bucket.full_at() >= time + old * RULE.interval, "a take was lost");
+            assert!(
+                bucket.full_at() >= time + old * RULE.interval,
+                "a take was lost"
+            );
         }
         counted[usize::from(moved)].fetch_add(1, Relaxed);
     });
@@ -108,7 +133,9 @@ fn tokens_go_back_only_to_the_bucket_that_they_were_taken_from() {
         let taken = thread::spawn({
             let cell = Arc::clone(&cell);
             move || {
-                let Some(Ok(bucket)) = cell.take(OLD, RULE, 10, 1) else { return None };
+                let Some(Ok(bucket)) = cell.take(OLD, RULE, 10, 1) else {
+                    return None;
+                };
                 Some(cell.give_back(RULE, bucket.generation(), 1))
             }
         });
@@ -120,7 +147,11 @@ fn tokens_go_back_only_to_the_bucket_that_they_were_taken_from() {
         }
         let given = taken.join().expect("it has not panicked");
         if moved {
-            assert_eq!(cell.debt(NEW, 100), Some(20), "what the old key gave back is not a token of the new one");
+            assert_eq!(
+                cell.debt(NEW, 100),
+                Some(20),
+                "what the old key gave back is not a token of the new one"
+            );
         } else {
             assert_eq!(given, Some(true));
         }
@@ -131,17 +162,39 @@ fn tokens_go_back_only_to_the_bucket_that_they_were_taken_from() {
 fn an_earned_token_is_spent_once_while_the_lease_changes() {
     explore(|| {
         let cell = assigned_cell(0);
-        let lease = Lease { rate: 0.001, portion: 0.0 };
+        let lease = Lease {
+            rate: 0.001,
+            portion: 0.0,
+        };
         cell.set_lease(PackedLease::new(lease, 0), 1.0, 0);
         let spend = || {
             let cell = Arc::clone(&cell);
-            thread::spawn(move || u64::from(matches!(cell.take_leased(OLD, RULE, 10, 1), Some(Ok(_)))))
+            thread::spawn(move || {
+                u64::from(matches!(cell.take_leased(OLD, RULE, 10, 1), Some(Ok(_))))
+            })
         };
         let requests = [spend(), spend()];
-        cell.set_lease(PackedLease::new(Lease { rate: 0.002, portion: 0.0 }, 0), 1.0, 10);
-        let granted: u64 = requests.into_iter().map(|request| request.join().expect("it has not panicked")).sum();
+        cell.set_lease(
+            PackedLease::new(
+                Lease {
+                    rate: 0.002,
+                    portion: 0.0,
+                },
+                0,
+            ),
+            1.0,
+            10,
+        );
+        let granted: u64 = requests
+            .into_iter()
+            .map(|request| request.join().expect("it has not panicked"))
+            .sum();
         assert_eq!(granted, 1);
-        assert_eq!(cell.bucket().debt(10), RULE.interval, "a refused request leaves no debt");
+        assert_eq!(
+            cell.bucket().debt(10),
+            RULE.interval,
+            "a refused request leaves no debt"
+        );
     });
 }
 
@@ -153,6 +206,9 @@ fn a_bucket_that_is_lowered_during_a_take_keeps_the_larger_debt() {
         cell.raise_full_at(110);
         let granted = request.join().expect("it has not panicked");
         let bucket: BucketState = cell.bucket();
-        assert!(granted == 1 && (bucket.full_at() == 110 || bucket.full_at() == 120), "{bucket:?}");
+        assert!(
+            granted == 1 && (bucket.full_at() == 110 || bucket.full_at() == 120),
+            "{bucket:?}"
+        );
     });
 }

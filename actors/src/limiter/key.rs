@@ -34,15 +34,25 @@ impl KeyHash {
 
     /// The id under which other nodes know this key of the limit `limit`.
     pub(crate) fn limit_key(self, limit: u64) -> LimitKey {
-        LimitKey { key: self.hash, check: self.check, limit }
+        LimitKey {
+            key: self.hash,
+            check: self.check,
+            limit,
+        }
     }
 
     pub(crate) fn from_limit_key(subject: LimitKey) -> Self {
-        Self { hash: subject.key.max(1), check: subject.check }
+        Self {
+            hash: subject.key.max(1),
+            check: subject.check,
+        }
     }
 
     /// The placeholder key of all overflow buckets, which rate limit keys share when the bucket table is full. It is in no table.
-    pub(crate) const OVERFLOW: Self = Self { hash: u64::MAX, check: 0 };
+    pub(crate) const OVERFLOW: Self = Self {
+        hash: u64::MAX,
+        check: 0,
+    };
 
     /// The uppermost `bits` of the hash. They select the shard on this node and the owner in a cluster.
     pub(crate) fn upper_bits(self, bits: u32) -> usize {
@@ -89,7 +99,10 @@ impl KeyHasher {
     #[inline]
     pub fn finish(&self) -> KeyHash {
         let hash = self.0.finish128();
-        KeyHash { hash: hash.h1.max(1), check: hash.h2 as u32 }
+        KeyHash {
+            hash: hash.h1.max(1),
+            check: hash.h2 as u32,
+        }
     }
 }
 
@@ -143,7 +156,10 @@ mod tests {
     /// its length.
     #[test]
     fn every_node_with_the_seed_makes_the_same_key() {
-        let expected = KeyHash { hash: 0x9e1a_6601_ae33_cd78, check: 0x0219_8461 };
+        let expected = KeyHash {
+            hash: 0x9e1a_6601_ae33_cd78,
+            check: 0x0219_8461,
+        };
         assert_eq!(key(7, "per-client", &[Some("192.0.2.1"), None]), expected);
     }
 }

@@ -33,7 +33,10 @@ impl PackedLease {
 
     pub(crate) fn lease(self) -> Lease {
         let portion = (self.0 >> 16) as u32 & 0xffff;
-        Lease { rate: f32::from_bits((self.0 >> 32) as u32), portion: f32::from_bits(portion << 16) }
+        Lease {
+            rate: f32::from_bits((self.0 >> 32) as u32),
+            portion: f32::from_bits(portion << 16),
+        }
     }
 
     #[inline]
@@ -122,14 +125,22 @@ impl LeaseBalance {
     /// Returns the clock ticks until the rate limit lease has accrued enough tokens for `cost`.
     pub(crate) fn wait(self, lease: Lease, cost: u64) -> u64 {
         let lacks = (cost as f32).min(balance_max(lease)) - self.tokens();
-        let seconds = if lease.rate > 0.0 { (lacks / lease.rate).clamp(0.0, 60.0) } else { 1.0 };
+        let seconds = if lease.rate > 0.0 {
+            (lacks / lease.rate).clamp(0.0, 60.0)
+        } else {
+            1.0
+        };
         (seconds * TickClock::TICKS_PER_SECOND as f32) as u64
     }
 }
 
 /// Returns the most unspent tokens that a lease (this node's share of a rate limit) can accumulate.
 fn balance_max(lease: Lease) -> f32 {
-    if lease.portion > 0.0 { 1.0 + lease.portion } else { (lease.rate * LEASE_BURST_SECONDS).max(LEASE_BURST_MIN) }
+    if lease.portion > 0.0 {
+        1.0 + lease.portion
+    } else {
+        (lease.rate * LEASE_BURST_SECONDS).max(LEASE_BURST_MIN)
+    }
 }
 
 #[cfg(test)]
@@ -158,11 +169,31 @@ mod tests {
 
     #[test]
     fn a_cost_that_no_balance_can_cover_is_refused() {
-        let (key, rule) = (KeyHash { hash: 11, check: 1 }, BucketRule { interval: 10, tolerance: 20, burst: 2 });
+        let (key, rule) = (
+            KeyHash { hash: 11, check: 1 },
+            BucketRule {
+                interval: 10,
+                tolerance: 20,
+                burst: 2,
+            },
+        );
         let cell = BucketCell::default();
         cell.assign(key, 1, 0);
-        cell.set_lease(PackedLease::new(Lease { rate: 0.001, portion: 0.0 }, 0), 1.0, 0);
-        assert!(matches!(cell.take_leased(key, rule, 10, u64::MAX), Some(Err(_))));
+        cell.set_lease(
+            PackedLease::new(
+                Lease {
+                    rate: 0.001,
+                    portion: 0.0,
+                },
+                0,
+            ),
+            1.0,
+            0,
+        );
+        assert!(matches!(
+            cell.take_leased(key, rule, 10, u64::MAX),
+            Some(Err(_))
+        ));
     }
 
     #[test]
@@ -170,7 +201,10 @@ mod tests {
         let lease = |rate| Lease { rate, portion: 0.0 };
         let check = |rate, cost, asked, seconds, expected: u64| {
             let granted = granted(lease(rate), cost, asked, seconds);
-            assert!(granted.abs_diff(expected) * 200 <= expected + 200, "{granted} of {asked}, {expected} expected");
+            assert!(
+                granted.abs_diff(expected) * 200 <= expected + 200,
+                "{granted} of {asked}, {expected} expected"
+            );
         };
         check(10.0, 1, 100, 10, 100);
         check(10.0, 1, 1_000, 10, 100);
@@ -182,20 +216,40 @@ mod tests {
 
     #[test]
     fn a_lease_by_request_admits_its_portion_whatever_the_time() {
-        let lease = Lease { rate: 0.0, portion: 0.125 };
+        let lease = Lease {
+            rate: 0.0,
+            portion: 0.125,
+        };
         assert_eq!(granted(lease, 1, 1_000, 1), 125);
         assert_eq!(granted(lease, 1, 1_000, 1_000), 125);
-        assert_eq!(granted(Lease { rate: 0.0, portion: 1.0 }, 3, 50, 1), 50);
+        assert_eq!(
+            granted(
+                Lease {
+                    rate: 0.0,
+                    portion: 1.0
+                },
+                3,
+                50,
+                1
+            ),
+            50
+        );
     }
 
     #[test]
     fn a_packed_lease_unpacks_to_the_same_values() {
-        let lease = Lease { rate: 123.5, portion: 0.0078125 };
+        let lease = Lease {
+            rate: 123.5,
+            portion: 0.0078125,
+        };
         let from = 7 * SECOND;
         let packed = PackedLease::new(lease, from);
         assert_eq!(packed.lease(), lease);
         let is_binding = |now| packed.is_binding(now);
-        assert_eq!([from - SECOND, from, from + SECOND, from + 200 * SECOND].map(is_binding), [false, true, true, true]);
+        assert_eq!(
+            [from - SECOND, from, from + SECOND, from + 200 * SECOND].map(is_binding),
+            [false, true, true, true]
+        );
         // A lease keeps binding for long, because the owner that would renew it may be gone.
         assert!((1..120).all(|minutes| is_binding(from + minutes * 60 * SECOND)));
         assert!(!PackedLease::NONE.is_binding(from));

@@ -56,8 +56,11 @@ pub struct LimitPolicy {
 
 impl LimitPolicy {
     pub(crate) fn new(limit: &Limit, seed: &[u8; 16], state: Arc<LimitState>) -> Self {
-        let (cluster_wide, store_backed, is_quota) =
-            (limit.scope == LimitScope::Cluster, limit.backend == LimitBackend::Redis, limit.quota.is_some());
+        let (cluster_wide, store_backed, is_quota) = (
+            limit.scope == LimitScope::Cluster,
+            limit.backend == LimitBackend::Redis,
+            limit.quota.is_some(),
+        );
         let rule = if is_quota || limit.concurrent.is_some() {
             BucketRule::for_quota(limit.burst)
         } else {
@@ -72,11 +75,19 @@ impl LimitPolicy {
             is_quota,
             is_cluster_wide: cluster_wide,
             is_exact: limit.is_exact,
-            refill: if is_quota { limit.rate.per } else { duration(rule.tolerance) },
+            refill: if is_quota {
+                limit.rate.per
+            } else {
+                duration(rule.tolerance)
+            },
             is_store_backed: store_backed,
             strict: limit.strict,
             partitioned: limit.partitioned,
-            prefix: if cluster_wide || store_backed || is_quota { state.shared() } else { KeyHasher::new(seed, limit.name.as_str()) },
+            prefix: if cluster_wide || store_backed || is_quota {
+                state.shared()
+            } else {
+                KeyHasher::new(seed, limit.name.as_str())
+            },
             prefix_version,
             state,
         }
@@ -137,12 +148,17 @@ impl LimitPolicy {
     /// refilled.
     #[inline]
     pub(crate) fn bucket_time(&self, now: u64) -> u64 {
-        if self.is_quota { self.state.current_window.load().frozen_tick } else { now }
+        if self.is_quota {
+            self.state.current_window.load().frozen_tick
+        } else {
+            now
+        }
     }
 
     /// For a quota: ticks until the next window begins.
     pub(crate) fn window_ends_in(&self, now: u64) -> Option<u64> {
-        self.is_quota.then(|| self.state.current_window.load().ticks_left(now))
+        self.is_quota
+            .then(|| self.state.current_window.load().ticks_left(now))
     }
 
     /// Marks the limit as one whose requests are [charged](super::Limiter::charge) more tokens after they were admitted, so that its token
@@ -281,12 +297,16 @@ impl LimitState {
     /// Returns the overflow bucket that `key` shares with other keys when the bucket table is full, if the limit has allocated such
     /// buckets.
     pub(crate) fn existing_overflow_cell(&self, key: KeyHash) -> Option<&BucketCell> {
-        self.overflow_cells.get().map(|cells| &cells[key.upper_bits(OVERFLOW_BITS)])
+        self.overflow_cells
+            .get()
+            .map(|cells| &cells[key.upper_bits(OVERFLOW_BITS)])
     }
 
     pub(crate) fn overflow_cell(&self, key: KeyHash) -> &BucketCell {
         let cells = self.overflow_cells.get_or_init(|| {
-            let cells: Box<[BucketCell]> = (0..1 << OVERFLOW_BITS).map(|_| BucketCell::default()).collect();
+            let cells: Box<[BucketCell]> = (0..1 << OVERFLOW_BITS)
+                .map(|_| BucketCell::default())
+                .collect();
             for cell in &cells {
                 cell.assign(KeyHash::OVERFLOW, self.number, 0);
             }
@@ -301,12 +321,21 @@ impl LimitState {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.overflow_cells.get().map_or(0, |cells| cells.len() * size_of::<BucketCell>())
+        size_of::<Self>()
+            + self
+                .overflow_cells
+                .get()
+                .map_or(0, |cells| cells.len() * size_of::<BucketCell>())
     }
 
     pub(crate) fn counts(&self) -> LimitCounts {
         let before = self.before;
-        let sum = |counter: fn(&CounterStripe) -> &AtomicU64| self.stripes.iter().map(|stripe| counter(stripe).load(Relaxed)).sum::<u64>();
+        let sum = |counter: fn(&CounterStripe) -> &AtomicU64| {
+            self.stripes
+                .iter()
+                .map(|stripe| counter(stripe).load(Relaxed))
+                .sum::<u64>()
+        };
         LimitCounts {
             granted: before.granted + sum(|stripe| &stripe.granted),
             refused: before.refused + sum(|stripe| &stripe.refused),

@@ -107,7 +107,9 @@ impl QuotaCounts {
     /// of `nodes` has used as much.
     pub(super) fn is_report_due(&self, quota: u64, confirmed: u32, nodes: usize) -> bool {
         let unknown = self.unconfirmed(confirmed);
-        unknown > 0 && unknown.saturating_mul(UNREPORTED_QUOTA_DIVISOR * nodes as u64) >= quota.saturating_sub(self.own + self.others)
+        unknown > 0
+            && unknown.saturating_mul(UNREPORTED_QUOTA_DIVISOR * nodes as u64)
+                >= quota.saturating_sub(self.own + self.others)
     }
 }
 
@@ -130,10 +132,22 @@ impl CurrentWindow {
         let next = if begins == current.begins && ends <= current.frozen_tick {
             WindowClock { ends, ..current }
         } else {
-            let distance = WindowClock { begins, until, ..current }.distance();
-            let time =
-                ends.saturating_add(ticks(correction_max)).max(current.frozen_tick.saturating_add(distance)).min(LAST_TICK - distance);
-            WindowClock { frozen_tick: time, ends, begins, until }
+            let distance = WindowClock {
+                begins,
+                until,
+                ..current
+            }
+            .distance();
+            let time = ends
+                .saturating_add(ticks(correction_max))
+                .max(current.frozen_tick.saturating_add(distance))
+                .min(LAST_TICK - distance);
+            WindowClock {
+                frozen_tick: time,
+                ends,
+                begins,
+                until,
+            }
         };
         if next != current {
             self.0.store(Arc::new(next));
@@ -173,18 +187,29 @@ impl WindowClock {
             return None;
         }
         let (window_start, others) = if cell.others_window() == self.number() {
-            (WindowStart(cell.quota_window_start()), cell.packed_lease().0)
+            (
+                WindowStart(cell.quota_window_start()),
+                cell.packed_lease().0,
+            )
         } else {
             (WindowStart::new(self.begins), 0)
         };
-        Some(QuotaCounts { window_start, own: cell.own_usage(self.frozen_tick), others })
+        Some(QuotaCounts {
+            window_start,
+            own: cell.own_usage(self.frozen_tick),
+            others,
+        })
     }
 
     /// Merges quota usage that another node reports: what other nodes have used, and what this node had used before it was restarted.
     /// Returns whether anything was new. The caller must hold the lock of the shard's quota ledger.
     fn merge(&self, cell: &BucketCell, reported: QuotaCounts) -> bool {
-        let Some(current) = self.counts_of(cell) else { return false };
-        if reported.window_start < current.window_start || reported.window_start.window_begin() != self.begins {
+        let Some(current) = self.counts_of(cell) else {
+            return false;
+        };
+        if reported.window_start < current.window_start
+            || reported.window_start.window_begin() != self.begins
+        {
             return false;
         }
         let time = self.frozen_tick;
@@ -211,7 +236,12 @@ impl WindowClock {
 /// revision that is then rejected does not disturb the one in use.
 pub(super) fn state_name(limit: &Limit) -> LimitName {
     match limit.quota {
-        Some(quota) => LimitName::new(format!("{}\n{} {}", limit.name, quota.window, limit.time_zone.name())),
+        Some(quota) => LimitName::new(format!(
+            "{}\n{} {}",
+            limit.name,
+            quota.window,
+            limit.time_zone.name()
+        )),
         None => limit.name.clone(),
     }
 }
@@ -249,17 +279,34 @@ impl Limiter {
         let now = self.clock.ticks(now);
         let mut registry = self.registry();
         registry.quota_states.retain(|_, state| {
-            Arc::strong_count(state) > 1 || state.current_window.load().frozen_tick.saturating_add(WINDOW_DISTANCE) > now
+            Arc::strong_count(state) > 1
+                || state
+                    .current_window
+                    .load()
+                    .frozen_tick
+                    .saturating_add(WINDOW_DISTANCE)
+                    > now
         });
-        let quotas = registry.limits.values().filter_map(|registered| Some((registered.limit.quota?, &registered.limit)));
+        let quotas = registry
+            .limits
+            .values()
+            .filter_map(|registered| Some((registered.limit.quota?, &registered.limit)));
         let opened = quotas.filter_map(|(quota, limit)| {
             let state = registry.states.get(&state_name(limit))?.upgrade()?;
             // Two references are held by the registry and by this closure. Without a third the limit was removed, and
             // no further window begins.
             let used = Arc::strong_count(&state) > 2;
-            used.then(|| state.current_window.advance(&quota.window.range_at(&limit.time_zone, wall), wall, now).ticks_left(now))
+            used.then(|| {
+                state
+                    .current_window
+                    .advance(&quota.window.range_at(&limit.time_zone, wall), wall, now)
+                    .ticks_left(now)
+            })
         });
-        opened.min().map_or(RECHECK_AFTER, super::bucket::duration).min(RECHECK_AFTER)
+        opened
+            .min()
+            .map_or(RECHECK_AFTER, super::bucket::duration)
+            .min(RECHECK_AFTER)
     }
 
     pub(super) fn has_quotas(&self) -> bool {
@@ -288,7 +335,9 @@ impl Limiter {
         }
         let is_urgent = || {
             let counts = check.policy.state().current_window.load().counts_of(cell);
-            counts.is_some_and(|counts| counts.is_report_due(check.policy.rule().burst, cell.confirmed(), nodes as usize))
+            counts.is_some_and(|counts| {
+                counts.is_report_due(check.policy.rule().burst, cell.confirmed(), nodes as usize)
+            })
         };
         if (!cell.is_watched() || is_urgent())
             && cell.set_flags(WATCHED | REPORT_DUE)
@@ -301,36 +350,70 @@ impl Limiter {
 
     /// Resets the usage of a rate limit or quota key on this node. Returns the reset's timestamp, for the other nodes that count the key.
     /// It is later than that of any reset this node knows of.
-    pub fn reset_key(&self, policy: &LimitPolicy, key: KeyHash, wall: SystemTime, now: Instant) -> WindowStart {
+    pub fn reset_key(
+        &self,
+        policy: &LimitPolicy,
+        key: KeyHash,
+        wall: SystemTime,
+        now: Instant,
+    ) -> WindowStart {
         let limit_key = self.limit_key(policy, key);
         let since_1970 = unix_time(wall);
-        let latest = self.recent_resets.latest_stamp(&limit_key).map_or(0, |latest| latest + 1);
+        let latest = self
+            .recent_resets
+            .latest_stamp(&limit_key)
+            .map_or(0, |latest| latest + 1);
         if !policy.is_quota() {
             self.refill_bucket(key, now);
             return WindowStart(unix_millis(wall).max(latest).max(1));
         }
         let window = policy.state().current_window.load();
-        let mut window_start = WindowStart::after_reset(window.begins, since_1970.saturating_sub(Duration::from_secs(window.begins)));
+        let mut window_start = WindowStart::after_reset(
+            window.begins,
+            since_1970.saturating_sub(Duration::from_secs(window.begins)),
+        );
         // Two resets within a moment, or a reset by a node whose clock is ahead, must not get the same or an older
         // stamp.
         let cell = self.quotas.table.find(key);
-        let current = cell.and_then(|cell| window.counts_of(cell)).map(|current| current.window_start);
-        let in_account = self.quotas.ledger(key.upper_bits(SHARD_BITS)).get(&limit_key).map(QuotaAccount::window_start);
-        for current in current.into_iter().chain(in_account).filter(|current| current.window_begin() == window.begins) {
+        let current = cell
+            .and_then(|cell| window.counts_of(cell))
+            .map(|current| current.window_start);
+        let in_account = self
+            .quotas
+            .ledger(key.upper_bits(SHARD_BITS))
+            .get(&limit_key)
+            .map(QuotaAccount::window_start);
+        for current in current
+            .into_iter()
+            .chain(in_account)
+            .filter(|current| current.window_begin() == window.begins)
+        {
             window_start = window_start.max(WindowStart(current.0 + 1));
         }
         if let Some(cell) = cell
             && (!policy.is_cluster_wide() || self.counting_nodes.load(Relaxed) == 0)
         {
             let _ledger = self.quotas.ledger(key.upper_bits(SHARD_BITS));
-            window.merge(cell, QuotaCounts { window_start, own: 0, others: 0 });
+            window.merge(
+                cell,
+                QuotaCounts {
+                    window_start,
+                    own: 0,
+                    others: 0,
+                },
+            );
             self.quotas.mark_unsaved(key.upper_bits(SHARD_BITS));
         }
         window_start
     }
 
     /// Whether `member` has confirmed that it applied an operator's reset of a rate limit or quota key.
-    pub fn has_confirmed_reset(&self, limit_key: &LimitKey, reset: WindowStart, member: &str) -> bool {
+    pub fn has_confirmed_reset(
+        &self,
+        limit_key: &LimitKey,
+        reset: WindowStart,
+        member: &str,
+    ) -> bool {
         self.recent_resets.is_confirmed(limit_key, reset.0, member)
     }
 
@@ -345,7 +428,14 @@ impl Limiter {
     }
 
     /// Merges other nodes' usage of a quota key into its local bucket. A missing bucket is created only if `create` is set.
-    pub(super) fn merge_quota_counts(&self, quota: &ActiveQuota, key: KeyHash, reported: QuotaCounts, create: bool, now: Instant) {
+    pub(super) fn merge_quota_counts(
+        &self,
+        quota: &ActiveQuota,
+        key: KeyHash,
+        reported: QuotaCounts,
+        create: bool,
+        now: Instant,
+    ) {
         // The lock keeps two threads from adding the same news twice.
         let _ledger = self.quotas.ledger(key.upper_bits(SHARD_BITS));
         if let Some(cell) = self.quotas.table.find(key) {
@@ -354,11 +444,16 @@ impl Limiter {
             }
         } else if create {
             self.quotas.mark_unsaved(key.upper_bits(SHARD_BITS));
-            self.quotas.table.with_assigned_cell(key, &quota.state, self.clock.ticks(now), |assigned| match assigned {
-                AssignedCell::Own(cell) => _ = quota.window.merge(cell, reported),
-                // The overflow cell is shared with keys that have used none of it.
-                AssignedCell::Overflow(_) => {}
-            });
+            self.quotas.table.with_assigned_cell(
+                key,
+                &quota.state,
+                self.clock.ticks(now),
+                |assigned| match assigned {
+                    AssignedCell::Own(cell) => _ = quota.window.merge(cell, reported),
+                    // The overflow cell is shared with keys that have used none of it.
+                    AssignedCell::Overflow(_) => {}
+                },
+            );
         }
     }
 
@@ -366,29 +461,51 @@ impl Limiter {
     pub(super) fn quota_usage(&self, policy: &LimitPolicy, key: KeyHash) -> Option<KeyUsage> {
         let cell = self.quotas.table.find(key)?;
         let admitted = policy.state().current_window.load().counts_of(cell)?.own;
-        Some(KeyUsage { admitted, offered: admitted })
+        Some(KeyUsage {
+            admitted,
+            offered: admitted,
+        })
     }
 
     /// Returns a quota key's usage by member in the current window (its account), if this node stores it.
     pub fn quota_account(&self, limit_key: &LimitKey) -> Result<Option<QuotaAccount>, NotAQuota> {
         let quota = self.quota_by_id(limit_key.limit).ok_or(NotAQuota)?;
-        let ledger = self.quotas.ledger(KeyHash::from_limit_key(*limit_key).upper_bits(SHARD_BITS));
-        Ok(ledger.get(limit_key).filter(|account| quota.window.contains(account.window_start())).cloned())
+        let ledger = self
+            .quotas
+            .ledger(KeyHash::from_limit_key(*limit_key).upper_bits(SHARD_BITS));
+        Ok(ledger
+            .get(limit_key)
+            .filter(|account| quota.window.contains(account.window_start()))
+            .cloned())
     }
 
     /// Calls `visit` for every key of a shard of which anything was used in the current window, on any node.
-    pub(super) fn for_each_quota_key(&self, shard: usize, mut visit: impl FnMut(KeyHash, &ActiveQuota, QuotaCounts)) {
+    pub(super) fn for_each_quota_key(
+        &self,
+        shard: usize,
+        mut visit: impl FnMut(KeyHash, &ActiveQuota, QuotaCounts),
+    ) {
         let registry = self.registry();
-        let quotas: BTreeMap<u32, ActiveQuota> =
-            registry.limits.iter().filter_map(|(number, registered)| Some((*number, registry.active_quota(registered)?))).collect();
+        let quotas: BTreeMap<u32, ActiveQuota> = registry
+            .limits
+            .iter()
+            .filter_map(|(number, registered)| Some((*number, registry.active_quota(registered)?)))
+            .collect();
         drop(registry);
         if quotas.is_empty() {
             return;
         }
         self.quotas.table.for_each_cell(shard, |cell| {
-            let Some((key, number)) = cell.key_and_limit() else { return };
-            let Some(quota) = quotas.get(&number) else { return };
-            let counts = quota.window.counts_of(cell).filter(|counts| counts.own + counts.others > 0);
+            let Some((key, number)) = cell.key_and_limit() else {
+                return;
+            };
+            let Some(quota) = quotas.get(&number) else {
+                return;
+            };
+            let counts = quota
+                .window
+                .counts_of(cell)
+                .filter(|counts| counts.own + counts.others > 0);
             // The cell may have gone to another key meanwhile.
             if let Some(counts) = counts
                 && cell.key_and_limit() == Some((key, number))

@@ -100,7 +100,10 @@ impl QuotaSync {
     /// Creates the state of a shard's quota usage reports. Clears the report flags that a previous instance has left on the shard's
     /// buckets, so that the next request for each key queues it for reporting again.
     pub(super) fn new(limiter: &Limiter, shard: usize, own_name: &str, now: Instant) -> Self {
-        limiter.quotas.table.for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
+        limiter
+            .quotas
+            .table
+            .for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
         let keys = BTreeMap::new();
         let due = BTreeSet::new();
         let holder_updates = BTreeMap::new();
@@ -118,19 +121,32 @@ impl QuotaSync {
     }
 
     pub(super) fn due(&self) -> Option<Instant> {
-        [self.due.first().map(|(due, _)| *due), self.updates_due.first().map(|(due, _)| *due), self.cleans_up_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.due.first().map(|(due, _)| *due),
+            self.updates_due.first().map(|(due, _)| *due),
+            self.cleans_up_at,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Sends this node's quota accounts to the nodes that have newly become their holders.
-    pub(super) fn update_holders(&mut self, limiter: &Limiter, owners: &mut KeyOwners, now: Instant) {
+    pub(super) fn update_holders(
+        &mut self,
+        limiter: &Limiter,
+        owners: &mut KeyOwners,
+        now: Instant,
+    ) {
         if !limiter.has_quotas() {
             return self.holders.clear();
         }
-        let slot_key = |at: usize| ((self.shard * SLOTS_PER_SHARD + at) as u64) << (u64::BITS - HASH_SLOT_BITS);
-        let holders: Vec<Vec<LimitNode>> = (0..SLOTS_PER_SHARD).map(|at| owners.quota_holders(slot_key(at))).collect();
+        let slot_key = |at: usize| {
+            ((self.shard * SLOTS_PER_SHARD + at) as u64) << (u64::BITS - HASH_SLOT_BITS)
+        };
+        let holders: Vec<Vec<LimitNode>> = (0..SLOTS_PER_SHARD)
+            .map(|at| owners.quota_holders(slot_key(at)))
+            .collect();
         if self.holders == holders {
             return;
         }
@@ -145,7 +161,11 @@ impl QuotaSync {
             }
         });
         let ledger = limiter.quotas.ledger(self.shard);
-        let held: Vec<LimitKey> = ledger.iter().map(|(limit_key, _)| *limit_key).filter(|limit_key| moved(limit_key.key)).collect();
+        let held: Vec<LimitKey> = ledger
+            .iter()
+            .map(|(limit_key, _)| *limit_key)
+            .filter(|limit_key| moved(limit_key.key))
+            .collect();
         drop(ledger);
         self.holders = holders;
         for (key, limit) in keys {
@@ -156,7 +176,14 @@ impl QuotaSync {
             self.watch(key, limit, now);
         }
         for limit_key in held {
-            self.schedule_update(limit_key, Some(HolderUpdate { due: now, patience: INTERVAL_MAX, more: 0 }));
+            self.schedule_update(
+                limit_key,
+                Some(HolderUpdate {
+                    due: now,
+                    patience: INTERVAL_MAX,
+                    more: 0,
+                }),
+            );
         }
     }
 
@@ -173,12 +200,19 @@ impl QuotaSync {
         if self.cleans_up_at.is_some_and(|due| due <= now) {
             let mut ledger = limiter.quotas.ledger(self.shard);
             ledger.retain(|limit_key, account| {
-                limiter.quota_by_id(limit_key.limit).is_some_and(|quota| quota.window.contains(account.window_start()))
+                limiter
+                    .quota_by_id(limit_key.limit)
+                    .is_some_and(|quota| quota.window.contains(account.window_start()))
             });
             self.cleans_up_at = (!ledger.is_empty()).then_some(now + CLEAN_UP_INTERVAL);
         }
         let mut items = Vec::new();
-        while let Some((due, key)) = self.due.first().copied().filter(|(due, _)| *due <= now && items.len() < ITEMS_MAX) {
+        while let Some((due, key)) = self
+            .due
+            .first()
+            .copied()
+            .filter(|(due, _)| *due <= now && items.len() < ITEMS_MAX)
+        {
             self.due.remove(&(due, key));
             let next = self.check_key(limiter, owners, key, now, &mut items);
             match (next, self.keys.get_mut(&key)) {
@@ -189,8 +223,13 @@ impl QuotaSync {
                 _ => _ = self.keys.remove(&key),
             }
         }
-        let due_updates: Vec<LimitKey> =
-            self.updates_due.iter().take_while(|(due, _)| *due <= now).map(|(_, limit_key)| *limit_key).take(ITEMS_MAX).collect();
+        let due_updates: Vec<LimitKey> = self
+            .updates_due
+            .iter()
+            .take_while(|(due, _)| *due <= now)
+            .map(|(_, limit_key)| *limit_key)
+            .take(ITEMS_MAX)
+            .collect();
         for limit_key in due_updates {
             self.update_other_holders(limiter, owners, limit_key, now, &mut items);
         }
@@ -208,18 +247,40 @@ impl QuotaSync {
         now: Instant,
     ) -> Vec<OutgoingItem> {
         let mut items = Vec::new();
-        let usage = MemberUsage { member: used.member, used: used.used };
+        let usage = MemberUsage {
+            member: used.member,
+            used: used.used,
+        };
         // Without the quota or without room, the reply repeats the report, so that the sender does not repeat it again
         // and again.
-        let mut total = QuotaTotal { window_start: used.window_start, member: usage.member, used: usage.used, others: 0 };
+        let mut total = QuotaTotal {
+            window_start: used.window_start,
+            member: usage.member,
+            used: usage.used,
+            others: 0,
+        };
         let Some(quota) = limiter.quota_by_id(limit_key.limit) else {
-            return vec![OutgoingItem { to: from.clone(), key: limit_key, body: ItemBody::QuotaTotal(total) }];
+            return vec![OutgoingItem {
+                to: from.clone(),
+                key: limit_key,
+                body: ItemBody::QuotaTotal(total),
+            }];
         };
         if !quota.window.contains(WindowStart(used.window_start)) {
             // Each node follows its own clock. A sender that is ahead repeats its report.
             return items;
         }
-        self.record_usage(limiter, owners, &quota, from, limit_key, WindowStart(used.window_start), usage, now, &mut items);
+        self.record_usage(
+            limiter,
+            owners,
+            &quota,
+            from,
+            limit_key,
+            WindowStart(used.window_start),
+            usage,
+            now,
+            &mut items,
+        );
         if let Some(account) = limiter.quotas.ledger(self.shard).get(&limit_key) {
             total = QuotaTotal {
                 window_start: account.window_start().0,
@@ -228,18 +289,34 @@ impl QuotaSync {
                 others: account.used_by_others(usage.member),
             };
         }
-        items.push(OutgoingItem { to: from.clone(), key: limit_key, body: ItemBody::QuotaTotal(total) });
+        items.push(OutgoingItem {
+            to: from.clone(),
+            key: limit_key,
+            body: ItemBody::QuotaTotal(total),
+        });
         items
     }
 
     /// Applies a quota key's total usage, which another node sends in reply to a usage report or when the quota is used up.
-    pub(super) fn handle_quota_total(&mut self, limiter: &Limiter, from: &LimitNode, limit_key: LimitKey, total: QuotaTotal, now: Instant) {
-        let Some(quota) = limiter.quota_by_id(limit_key.limit).filter(|quota| quota.window.contains(WindowStart(total.window_start)))
+    pub(super) fn handle_quota_total(
+        &mut self,
+        limiter: &Limiter,
+        from: &LimitNode,
+        limit_key: LimitKey,
+        total: QuotaTotal,
+        now: Instant,
+    ) {
+        let Some(quota) = limiter
+            .quota_by_id(limit_key.limit)
+            .filter(|quota| quota.window.contains(WindowStart(total.window_start)))
         else {
             return;
         };
         let window_start = WindowStart(total.window_start);
-        let usage = MemberUsage { member: total.member, used: total.used };
+        let usage = MemberUsage {
+            member: total.member,
+            used: total.used,
+        };
         if let Some(account) = limiter.quotas.ledger(self.shard).get_mut(&limit_key) {
             if window_start > account.window_start() {
                 // The key was reset while this node was away.
@@ -249,7 +326,11 @@ impl QuotaSync {
         }
         if total.member == self.own_id {
             let key = KeyHash::from_limit_key(limit_key);
-            let counts = QuotaCounts { window_start, own: total.used, others: total.others };
+            let counts = QuotaCounts {
+                window_start,
+                own: total.used,
+                others: total.others,
+            };
             limiter.merge_quota_counts(&quota, key, counts, total.others >= quota.count, now);
             confirm(limiter, limit_key, total.used);
         }
@@ -265,13 +346,41 @@ impl QuotaSync {
         window_start: WindowStart,
         now: Instant,
     ) {
-        let Some(quota) = limiter.quota_by_id(limit_key.limit).filter(|quota| quota.window.contains(window_start)) else { return };
-        limiter.merge_quota_counts(&quota, KeyHash::from_limit_key(limit_key), QuotaCounts { window_start, own: 0, others: 0 }, false, now);
-        let is_holder = owners.quota_holders(limit_key.key).iter().any(|holder| holder.name == *owners.own_name());
+        let Some(quota) = limiter
+            .quota_by_id(limit_key.limit)
+            .filter(|quota| quota.window.contains(window_start))
+        else {
+            return;
+        };
+        limiter.merge_quota_counts(
+            &quota,
+            KeyHash::from_limit_key(limit_key),
+            QuotaCounts {
+                window_start,
+                own: 0,
+                others: 0,
+            },
+            false,
+            now,
+        );
+        let is_holder = owners
+            .quota_holders(limit_key.key)
+            .iter()
+            .any(|holder| holder.name == *owners.own_name());
         let mut ledger = limiter.quotas.ledger(self.shard);
-        let account = if is_holder { ledger.get_or_open(limit_key) } else { ledger.get_mut(&limit_key) };
+        let account = if is_holder {
+            ledger.get_or_open(limit_key)
+        } else {
+            ledger.get_mut(&limit_key)
+        };
         if let Some(account) = account {
-            account.record(window_start, MemberUsage { member: self.own_id, used: 0 });
+            account.record(
+                window_start,
+                MemberUsage {
+                    member: self.own_id,
+                    used: 0,
+                },
+            );
             self.cleans_up_at = self.cleans_up_at.or(Some(now + CLEAN_UP_INTERVAL));
         }
         drop(ledger);
@@ -310,12 +419,21 @@ impl QuotaSync {
         };
         // Clear the flag before the counts are read, so that a request that comes in between sets it again.
         cell.clear_flags(REPORT_DUE);
-        let Some(counts) = quota.window.counts_of(cell) else { return Some(now + INTERVAL_MIN) };
-        let QuotaCounts { window_start, own, others, .. } = counts;
+        let Some(counts) = quota.window.counts_of(cell) else {
+            return Some(now + INTERVAL_MIN);
+        };
+        let QuotaCounts {
+            window_start,
+            own,
+            others,
+            ..
+        } = counts;
         let confirmed = cell.confirmed();
         let left = quota.count.saturating_sub(own + others);
         // Confirmed counts wrap around at 2³².
-        let unanswered = watch.last_report.filter(|(_, reported)| confirmed.wrapping_sub(*reported as u32) > u32::MAX / 2);
+        let unanswered = watch
+            .last_report
+            .filter(|(_, reported)| confirmed.wrapping_sub(*reported as u32) > u32::MAX / 2);
         let tell = match (watch.last_report, unanswered) {
             (None, _) => true,
             (_, Some((reported_at, _))) => now >= reported_at + watch.patience,
@@ -324,26 +442,70 @@ impl QuotaSync {
                     || now >= reported_at + KNOWN_WITHIN && counts.unconfirmed(confirmed) > 0
             }
         };
-        if !tell && unanswered.is_none() && watch.last_report.is_some_and(|(reported_at, _)| now >= reported_at + KNOWN_WITHIN) {
+        if !tell
+            && unanswered.is_none()
+            && watch
+                .last_report
+                .is_some_and(|(reported_at, _)| now >= reported_at + KNOWN_WITHIN)
+        {
             cell.clear_flags(WATCHED);
             // A request may have used tokens before the flag was cleared, and so not have reported them.
-            return quota.window.counts_of(cell).is_some_and(|counts| counts.own != own).then_some(now + INTERVAL_MIN);
+            return quota
+                .window
+                .counts_of(cell)
+                .is_some_and(|counts| counts.own != own)
+                .then_some(now + INTERVAL_MIN);
         }
-        let mut next = WatchedQuotaKey { last_total: Some((now, own + others)), checked_at: now, ..watch };
+        let mut next = WatchedQuotaKey {
+            last_total: Some((now, own + others)),
+            checked_at: now,
+            ..watch
+        };
         if tell {
             next.last_report = Some((now, own));
-            next.patience = if unanswered.is_some() { (2 * watch.patience).min(PATIENCE_MAX) } else { INTERVAL_MAX };
+            next.patience = if unanswered.is_some() {
+                (2 * watch.patience).min(PATIENCE_MAX)
+            } else {
+                INTERVAL_MAX
+            };
             let limit_key = key.limit_key(quota.id);
-            let usage = MemberUsage { member: self.own_id, used: own };
+            let usage = MemberUsage {
+                member: self.own_id,
+                used: own,
+            };
             let holders = owners.quota_holders(key.bits());
-            if let Some(own_node) = holders.iter().find(|holder| holder.name == *owners.own_name()) {
-                self.record_usage(limiter, owners, &quota, own_node, limit_key, window_start, usage, now, items);
+            if let Some(own_node) = holders
+                .iter()
+                .find(|holder| holder.name == *owners.own_name())
+            {
+                self.record_usage(
+                    limiter,
+                    owners,
+                    &quota,
+                    own_node,
+                    limit_key,
+                    window_start,
+                    usage,
+                    now,
+                    items,
+                );
                 confirm(limiter, limit_key, own);
             } else {
-                let used = QuotaUsed { window_start: window_start.0, member: self.own_id, used: own };
+                let used = QuotaUsed {
+                    window_start: window_start.0,
+                    member: self.own_id,
+                    used: own,
+                };
                 // If the first holder does not answer, try the next.
-                let to = holders.get(usize::from(unanswered.is_some())).or(holders.first()).cloned();
-                items.extend(to.map(|to| OutgoingItem { to, key: limit_key, body: ItemBody::QuotaUsed(used) }));
+                let to = holders
+                    .get(usize::from(unanswered.is_some()))
+                    .or(holders.first())
+                    .cloned();
+                items.extend(to.map(|to| OutgoingItem {
+                    to,
+                    key: limit_key,
+                    body: ItemBody::QuotaUsed(used),
+                }));
             }
         }
         *self.keys.get_mut(&key)? = next;
@@ -351,7 +513,10 @@ impl QuotaSync {
     }
 
     /// Records a member's usage in a quota key's cluster-wide total (its account), and tells all nodes when the quota is used up.
-    #[expect(clippy::too_many_arguments, reason = "a report has many parts, and the items to send are collected by the caller")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "a report has many parts, and the items to send are collected by the caller"
+    )]
     fn record_usage(
         &mut self,
         limiter: &Limiter,
@@ -364,9 +529,14 @@ impl QuotaSync {
         now: Instant,
         items: &mut Vec<OutgoingItem>,
     ) {
-        let others: Vec<u64> = others_to_tell(owners, limit_key.key).iter().map(|holder| holder.run_id).collect();
+        let others: Vec<u64> = others_to_tell(owners, limit_key.key)
+            .iter()
+            .map(|holder| holder.run_id)
+            .collect();
         let mut ledger = limiter.quotas.ledger(self.shard);
-        let Some(account) = ledger.get_or_open(limit_key) else { return };
+        let Some(account) = ledger.get_or_open(limit_key) else {
+            return;
+        };
         self.cleans_up_at = self.cleans_up_at.or(Some(now + CLEAN_UP_INTERVAL));
         account.set_holders(&others);
         let before = account.total();
@@ -385,7 +555,10 @@ impl QuotaSync {
             others: account.used_by_others(member),
         };
         if is_used_up {
-            let others = owners.reachable_nodes().into_iter().filter(|holder| holder.name != *owners.own_name());
+            let others = owners
+                .reachable_nodes()
+                .into_iter()
+                .filter(|holder| holder.name != *owners.own_name());
             items.extend(others.map(|to| OutgoingItem {
                 key: limit_key,
                 body: ItemBody::QuotaTotal(total_for(placement::member_id(&to.name))),
@@ -397,19 +570,40 @@ impl QuotaSync {
         let left = quota.count.saturating_sub(total);
         drop(ledger);
         if !others.is_empty() {
-            let known = self.holder_updates.get(&limit_key).copied().unwrap_or(HolderUpdate {
-                due: now + BETWEEN_HOLDERS,
-                patience: INTERVAL_MAX,
-                more: 0,
-            });
+            let known = self
+                .holder_updates
+                .get(&limit_key)
+                .copied()
+                .unwrap_or(HolderUpdate {
+                    due: now + BETWEEN_HOLDERS,
+                    patience: INTERVAL_MAX,
+                    more: 0,
+                });
             let more = known.more + total.saturating_sub(before);
-            let is_urgent = more.saturating_mul(UNREPORTED_QUOTA_DIVISOR * owners.node_count() as u64) >= left;
-            let due = known.due.min(now + if is_urgent { URGENT_INTERVAL } else { BETWEEN_HOLDERS });
+            let is_urgent =
+                more.saturating_mul(UNREPORTED_QUOTA_DIVISOR * owners.node_count() as u64) >= left;
+            let due = known.due.min(
+                now + if is_urgent {
+                    URGENT_INTERVAL
+                } else {
+                    BETWEEN_HOLDERS
+                },
+            );
             self.schedule_update(limit_key, Some(HolderUpdate { due, more, ..known }));
         }
         limiter.quotas.mark_unsaved(self.shard);
-        let counts = QuotaCounts { window_start, own: mine.used, others: mine.others };
-        limiter.merge_quota_counts(quota, KeyHash::from_limit_key(limit_key), counts, is_used_up || mine.used > 0, now);
+        let counts = QuotaCounts {
+            window_start,
+            own: mine.used,
+            others: mine.others,
+        };
+        limiter.merge_quota_counts(
+            quota,
+            KeyHash::from_limit_key(limit_key),
+            counts,
+            is_used_up || mine.used > 0,
+            now,
+        );
     }
 
     fn update_other_holders(
@@ -421,35 +615,63 @@ impl QuotaSync {
         items: &mut Vec<OutgoingItem>,
     ) {
         let others = others_to_tell(owners, limit_key.key);
-        let is_holder = owners.quota_holders(limit_key.key).iter().any(|holder| holder.name == *owners.own_name());
+        let is_holder = owners
+            .quota_holders(limit_key.key)
+            .iter()
+            .any(|holder| holder.name == *owners.own_name());
         let mut ledger = limiter.quotas.ledger(self.shard);
-        let current = limiter.quota_by_id(limit_key.limit).map(|quota| quota.window);
+        let current = limiter
+            .quota_by_id(limit_key.limit)
+            .map(|quota| quota.window);
         let Some(account) = ledger.get_mut(&limit_key) else {
             drop(ledger);
             return self.schedule_update(limit_key, None);
         };
-        account.set_holders(&others.iter().map(|holder| holder.run_id).collect::<Vec<_>>());
+        account.set_holders(
+            &others
+                .iter()
+                .map(|holder| holder.run_id)
+                .collect::<Vec<_>>(),
+        );
         let window_start = account.window_start();
         let is_past = current.is_none_or(|window| !window.contains(window_start));
-        let body =
-            |usage: MemberUsage| ItemBody::QuotaUsed(QuotaUsed { window_start: window_start.0, member: usage.member, used: usage.used });
+        let body = |usage: MemberUsage| {
+            ItemBody::QuotaUsed(QuotaUsed {
+                window_start: window_start.0,
+                member: usage.member,
+                used: usage.used,
+            })
+        };
         let before = items.len();
         if !is_past {
             for holder in &others {
                 let unconfirmed = account.unconfirmed_by(holder.run_id);
-                items.extend(unconfirmed.map(|usage| OutgoingItem { to: holder.clone(), key: limit_key, body: body(usage) }));
+                items.extend(unconfirmed.map(|usage| OutgoingItem {
+                    to: holder.clone(),
+                    key: limit_key,
+                    body: body(usage),
+                }));
             }
         }
         if items.len() > before {
             drop(ledger);
-            let patience = self.holder_updates.get(&limit_key).map_or(INTERVAL_MAX, |update| update.patience);
+            let patience = self
+                .holder_updates
+                .get(&limit_key)
+                .map_or(INTERVAL_MAX, |update| update.patience);
             return self.schedule_update(
                 limit_key,
-                Some(HolderUpdate { due: now + patience, patience: (2 * patience).min(PATIENCE_MAX), more: 0 }),
+                Some(HolderUpdate {
+                    due: now + patience,
+                    patience: (2 * patience).min(PATIENCE_MAX),
+                    more: 0,
+                }),
             );
         }
         // A node that drains keeps its accounts for its disk: after its restart, the members that they name may be down.
-        let stays = owners.nodes_in_region().any(|name| name == owners.own_name());
+        let stays = owners
+            .nodes_in_region()
+            .any(|name| name == owners.own_name());
         if !is_holder && stays && !others.is_empty() || is_past {
             ledger.close(&limit_key);
         }
@@ -474,23 +696,45 @@ impl QuotaSync {
 /// Returns the members to send a quota key's usage totals to: the others that hold a replica, or only the first if this node holds none.
 fn others_to_tell(owners: &mut KeyOwners, key: u64) -> Vec<LimitNode> {
     let holders = owners.quota_holders(key);
-    let is_holder = holders.iter().any(|holder| holder.name == *owners.own_name());
+    let is_holder = holders
+        .iter()
+        .any(|holder| holder.name == *owners.own_name());
     let all = if is_holder { holders.len() } else { 1 };
-    holders.into_iter().take(all).filter(|holder| holder.name != *owners.own_name()).collect()
+    holders
+        .into_iter()
+        .take(all)
+        .filter(|holder| holder.name != *owners.own_name())
+        .collect()
 }
 
 /// Marks `used` quota tokens of this node as acknowledged by a node that stores the key's total usage.
 fn confirm(limiter: &Limiter, limit_key: LimitKey, used: u64) {
-    if let Some(cell) = limiter.quotas.table.find(KeyHash::from_limit_key(limit_key)) {
+    if let Some(cell) = limiter
+        .quotas
+        .table
+        .find(KeyHash::from_limit_key(limit_key))
+    {
         cell.confirm(used as u32);
     }
 }
 
 /// Returns how long to wait before the usage of a quota key with `left` tokens remaining is checked again. The wait is shorter the faster
 /// the quota was used since the last check.
-fn next_interval(left: u64, used: u64, last_total: Option<(Instant, u64)>, now: Instant) -> Duration {
-    let Some((at, before)) = last_total else { return if left > 0 { FIRST_INTERVAL } else { INTERVAL_MAX } };
-    let grows = used.saturating_sub(before) as f64 / now.saturating_duration_since(at).as_secs_f64().max(0.001);
+fn next_interval(
+    left: u64,
+    used: u64,
+    last_total: Option<(Instant, u64)>,
+    now: Instant,
+) -> Duration {
+    let Some((at, before)) = last_total else {
+        return if left > 0 {
+            FIRST_INTERVAL
+        } else {
+            INTERVAL_MAX
+        };
+    };
+    let grows = used.saturating_sub(before) as f64
+        / now.saturating_duration_since(at).as_secs_f64().max(0.001);
     if left == 0 || grows == 0.0 {
         return INTERVAL_MAX;
     }

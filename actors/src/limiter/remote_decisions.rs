@@ -7,7 +7,10 @@
 
 use super::{Limiter, REPLY_WANTED, RemoteVerdict, recent_resets::ReportValidity};
 use cluster::{
-    limits::{DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyOwners, KeyReset, LimitItem, LimitKey, LimitMessage},
+    limits::{
+        DecisionReply, DecisionRequest, ItemBody, ItemHeader, KeyOwners, KeyReset, LimitItem,
+        LimitKey, LimitMessage,
+    },
     lock,
     member::ClusterView,
 };
@@ -66,7 +69,12 @@ pub enum DecidedBy {
 impl RemoteDecisions {
     pub fn new(me: Arc<str>, region: Arc<str>) -> Self {
         let owners = KeyOwners::new(me, region);
-        Self(Mutex::new(PendingDecisions { owners, number: 0, waiting: BTreeMap::new(), missed_replies: BTreeMap::new() }))
+        Self(Mutex::new(PendingDecisions {
+            owners,
+            number: 0,
+            waiting: BTreeMap::new(),
+            missed_replies: BTreeMap::new(),
+        }))
     }
 
     /// Finds the cluster member that decides each request for a key of a strict rate limit and, if that is another node, creates the
@@ -82,7 +90,9 @@ impl RemoteDecisions {
     ) -> DecidedBy {
         let mut pending = self.open();
         if pending.owners.apply_view(view, now) {
-            pending.missed_replies.retain(|name, _| view.members.contains_key(name));
+            pending
+                .missed_replies
+                .retain(|name, _| view.members.contains_key(name));
         }
         let (name, in_other_region) = match strict.within {
             StrictScope::Region => (pending.owners.owner_in_region(limit_key.key), false),
@@ -108,12 +118,27 @@ impl RemoteDecisions {
         }
         pending.number = pending.number.wrapping_add(1);
         let number = pending.number;
-        pending.waiting.insert(number, PendingDecision { owner: Arc::clone(&name), until: now + strict.wait, then: Box::new(then) });
+        pending.waiting.insert(
+            number,
+            PendingDecision {
+                owner: Arc::clone(&name),
+                until: now + strict.wait,
+                then: Box::new(then),
+            },
+        );
         let LimitKey { key, check, limit } = limit_key;
         DecidedBy::Owner {
             name,
             in_other_region,
-            item: LimitItem { header: ItemHeader { key, check, limit, number }, body: ItemBody::DecisionRequest(request) },
+            item: LimitItem {
+                header: ItemHeader {
+                    key,
+                    check,
+                    limit,
+                    number,
+                },
+                body: ItemBody::DecisionRequest(request),
+            },
         }
     }
 
@@ -121,33 +146,66 @@ impl RemoteDecisions {
     pub fn give_up(&self, item: &LimitItem, now: Instant) {
         let mut pending = self.open();
         if let Some(PendingDecision { owner, .. }) = pending.waiting.remove(&item.header.number) {
-            let missed = pending.missed_replies.entry(owner).or_insert(MissedReplies { misses: 0, asked: now });
-            *missed = MissedReplies { misses: missed.misses.saturating_add(1), asked: now };
+            let missed = pending
+                .missed_replies
+                .entry(owner)
+                .or_insert(MissedReplies {
+                    misses: 0,
+                    asked: now,
+                });
+            *missed = MissedReplies {
+                misses: missed.misses.saturating_add(1),
+                asked: now,
+            };
         }
     }
 
     /// Handles and removes the requests for rate limit decisions, and the replies to such requests, in a peer's message. Returns the
     /// replies to send.
-    pub fn receive(&self, limiter: &Limiter, from: &str, message: &mut LimitMessage, now: Instant) -> Vec<LimitItem> {
+    pub fn receive(
+        &self,
+        limiter: &Limiter,
+        from: &str,
+        message: &mut LimitMessage,
+        now: Instant,
+    ) -> Vec<LimitItem> {
         let mut replies = Vec::new();
         message.items.retain(|LimitItem { header, body }| {
             match body {
-                ItemBody::DecisionRequest(DecisionRequest { cost, time_to_full_us: time_to_full }) => {
-                    let limit_key = LimitKey { key: header.key, check: header.check, limit: header.limit };
+                ItemBody::DecisionRequest(DecisionRequest {
+                    cost,
+                    time_to_full_us: time_to_full,
+                }) => {
+                    let limit_key = LimitKey {
+                        key: header.key,
+                        check: header.check,
+                        limit: header.limit,
+                    };
                     let mut time_to_full = Duration::from_micros(*time_to_full);
-                    if let ReportValidity::Outdated { stamp, tell } = limiter.recent_resets.check_report(&limit_key, from, now) {
+                    if let ReportValidity::Outdated { stamp, tell } =
+                        limiter.recent_resets.check_report(&limit_key, from, now)
+                    {
                         // The sender has not applied a recent reset, so its value is outdated.
                         time_to_full = Duration::ZERO;
                         if tell {
                             replies.push(LimitItem {
-                                header: ItemHeader { number: REPLY_WANTED, ..*header },
+                                header: ItemHeader {
+                                    number: REPLY_WANTED,
+                                    ..*header
+                                },
                                 body: ItemBody::KeyReset(KeyReset { stamp }),
                             });
                         }
                     }
-                    let decided = limiter.decide_for_peer(limit_key, u64::from(*cost), time_to_full, now);
-                    let RemoteVerdict { granted, time_to_full } =
-                        decided.unwrap_or(RemoteVerdict { granted: false, time_to_full: Duration::ZERO });
+                    let decided =
+                        limiter.decide_for_peer(limit_key, u64::from(*cost), time_to_full, now);
+                    let RemoteVerdict {
+                        granted,
+                        time_to_full,
+                    } = decided.unwrap_or(RemoteVerdict {
+                        granted: false,
+                        time_to_full: Duration::ZERO,
+                    });
                     let time_to_full = u64::try_from(time_to_full.as_micros()).unwrap_or(u64::MAX);
                     let reply = DecisionReply {
                         request_number: header.number,
@@ -155,7 +213,10 @@ impl RemoteDecisions {
                         granted,
                         time_to_full_us: time_to_full,
                     };
-                    replies.push(LimitItem { header: *header, body: ItemBody::DecisionReply(reply) });
+                    replies.push(LimitItem {
+                        header: *header,
+                        body: ItemBody::DecisionReply(reply),
+                    });
                 }
                 ItemBody::DecisionReply(reply) => self.apply_reply(from, *reply),
                 _ => return true,
@@ -167,8 +228,12 @@ impl RemoteDecisions {
 
     fn apply_reply(&self, from: &str, reply: DecisionReply) {
         let mut pending = self.open();
-        if pending.waiting.get(&reply.request_number).is_some_and(|waiting| *waiting.owner == *from)
-            && let Some(PendingDecision { owner, then, .. }) = pending.waiting.remove(&reply.request_number)
+        if pending
+            .waiting
+            .get(&reply.request_number)
+            .is_some_and(|waiting| *waiting.owner == *from)
+            && let Some(PendingDecision { owner, then, .. }) =
+                pending.waiting.remove(&reply.request_number)
         {
             pending.missed_replies.remove(&owner);
             drop(pending);

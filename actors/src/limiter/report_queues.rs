@@ -50,13 +50,19 @@ struct Channel {
 impl Channel {
     fn new() -> Self {
         let (sender, receiver) = sync_channel(QUEUE_MAX);
-        Self { sender, receiver: Mutex::new(receiver) }
+        Self {
+            sender,
+            receiver: Mutex::new(receiver),
+        }
     }
 }
 
 impl ReportQueues {
     pub(super) fn new() -> Self {
-        Self { shards: (0..SHARDS).map(|_| ShardReportQueue::default()).collect(), full: AtomicU64::new(0) }
+        Self {
+            shards: (0..SHARDS).map(|_| ShardReportQueue::default()).collect(),
+            full: AtomicU64::new(0),
+        }
     }
 
     /// Sets the actor to wake when a rate limit key of `shard` is queued for a usage report.
@@ -79,10 +85,17 @@ impl ReportQueues {
     /// Queues a key to be reported and wakes the shard's actor if needed. Returns false if the queue is full.
     pub(super) fn push(&self, request: ReportRequest, is_urgent: bool) -> bool {
         let queue = &self.shards[request.key.upper_bits(SHARD_BITS)];
-        if queue.channel.get_or_init(Channel::new).sender.try_send(request).is_err() {
+        if queue
+            .channel
+            .get_or_init(Channel::new)
+            .sender
+            .try_send(request)
+            .is_err()
+        {
             return false;
         }
-        let is_new = !queue.has_keys.swap(true, Relaxed) | (is_urgent && !queue.is_urgent.swap(true, Relaxed));
+        let is_new = !queue.has_keys.swap(true, Relaxed)
+            | (is_urgent && !queue.is_urgent.swap(true, Relaxed));
         if is_new && let Some(actor) = queue.actor.get() {
             actor.waker.wake();
         }
@@ -91,7 +104,9 @@ impl ReportQueues {
 
     pub(super) fn drain(&self, shard: usize) -> Vec<ReportRequest> {
         let queue = &self.shards[shard];
-        let Some(channel) = queue.channel.get() else { return Vec::new() };
+        let Some(channel) = queue.channel.get() else {
+            return Vec::new();
+        };
         // Clear the flags before reading the queue, so that a key that is added meanwhile wakes the actor again.
         queue.has_keys.store(false, Relaxed);
         queue.is_urgent.store(false, Relaxed);
@@ -102,6 +117,9 @@ impl ReportQueues {
     /// Returns whether any key in the shard's queue is urgent, or `None` if the queue is empty.
     pub(super) fn urgency(&self, shard: usize) -> Option<bool> {
         let queue = &self.shards[shard];
-        queue.has_keys.load(Relaxed).then(|| queue.is_urgent.load(Relaxed))
+        queue
+            .has_keys
+            .load(Relaxed)
+            .then(|| queue.is_urgent.load(Relaxed))
     }
 }

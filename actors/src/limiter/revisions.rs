@@ -36,10 +36,14 @@ impl Limiter {
     /// and without it right after, for the others. In this order a request that comes in between is charged too little
     /// rather than too much. Visits every cell.
     pub fn rescale_buckets(&self, slower: bool, now: impl Fn() -> Instant) {
-        let is_due = |(_, changed): &(u32, RuleChange)| (changed.rule.tolerance > changed.before.tolerance) == slower;
+        let is_due = |(_, changed): &(u32, RuleChange)| {
+            (changed.rule.tolerance > changed.before.tolerance) == slower
+        };
         let changed: BTreeMap<u32, RuleChange> = {
             let mut registry = self.registry();
-            let (due, later) = std::mem::take(&mut registry.changed_rules).into_iter().partition(is_due);
+            let (due, later) = std::mem::take(&mut registry.changed_rules)
+                .into_iter()
+                .partition(is_due);
             registry.changed_rules = later;
             due
         };
@@ -47,14 +51,19 @@ impl Limiter {
             return;
         }
         let rescale = |cell: &BucketCell, now| {
-            let Some((_, number)) = cell.key_and_limit() else { return };
+            let Some((_, number)) = cell.key_and_limit() else {
+                return;
+            };
             if let Some(RuleChange { before, rule, .. }) = changed.get(&number) {
                 cell.rescale(number, *before, *rule, now);
             }
         };
         let now = || self.clock.ticks(now());
         // Overflow cells come first: a key that gets its own cell meanwhile copies the debt from there.
-        for cell in changed.values().flat_map(|changed| changed.state.overflow_cells()) {
+        for cell in changed
+            .values()
+            .flat_map(|changed| changed.state.overflow_cells())
+        {
             rescale(cell, now());
         }
         for shard in 0..SHARDS {
@@ -77,7 +86,10 @@ impl Limiter {
     pub(super) fn current_policy(&self, id: u64) -> Option<LimitPolicy> {
         let registry = self.registry();
         // Quotas are never leased or decided remotely; nodes only add up what was used.
-        let limit = &registry.limit_by_id(id).filter(|registered| registered.limit.quota.is_none())?.limit;
+        let limit = &registry
+            .limit_by_id(id)
+            .filter(|registered| registered.limit.quota.is_none())?
+            .limit;
         let state = registry.states.get(&limit.name)?.upgrade()?;
         Some(LimitPolicy::new(limit, &self.seed, state))
     }

@@ -13,8 +13,9 @@ use super::{
 };
 use cluster::{
     limits::{
-        AccountLedger, AccountOutput, AccountStatus, ItemBody, ItemHeader, ItemStamp, KeyOwners, KeyReset, Lease, LeaseGrant, LimitItem,
-        LimitKey, LimitMessage, MissedNodes, RateTerms, UsageReport, WindowStart, key_owners::LimitNode,
+        AccountLedger, AccountOutput, AccountStatus, ItemBody, ItemHeader, ItemStamp, KeyOwners,
+        KeyReset, Lease, LeaseGrant, LimitItem, LimitKey, LimitMessage, MissedNodes, RateTerms,
+        UsageReport, WindowStart, key_owners::LimitNode,
     },
     member::ClusterView,
 };
@@ -70,7 +71,15 @@ pub struct SharedKeyCounts {
 /// counts the key as if it were alone.
 fn unlimited_grant(terms: RateTerms, report: &UsageReport) -> LeaseGrant {
     let RateTerms { rate, burst, .. } = terms;
-    LeaseGrant { level: burst as f32, confirmed: report.admitted, lease: Lease { rate: rate as f32, portion: 0.0 }, is_binding: false }
+    LeaseGrant {
+        level: burst as f32,
+        confirmed: report.admitted,
+        lease: Lease {
+            rate: rate as f32,
+            portion: 0.0,
+        },
+        is_binding: false,
+    }
 }
 
 #[derive(Debug)]
@@ -102,15 +111,26 @@ impl Limiter {
     }
 
     fn set_counting_nodes(&self, owners: &KeyOwners) {
-        let nodes = if owners.has_other_nodes() { owners.node_count() } else { 0 };
-        self.counting_nodes.store(u32::try_from(nodes).unwrap_or(u32::MAX), Relaxed);
+        let nodes = if owners.has_other_nodes() {
+            owners.node_count()
+        } else {
+            0
+        };
+        self.counting_nodes
+            .store(u32::try_from(nodes).unwrap_or(u32::MAX), Relaxed);
     }
 }
 
 impl ShardSync {
     /// Creates the state with which a rate limiter shard exchanges usage with other nodes. `incarnation` orders its messages, and must be
     /// higher than that of any earlier instance for this node and shard.
-    pub fn new(limiter: &Limiter, shard: usize, owners: KeyOwners, incarnation: u64, now: Instant) -> Self {
+    pub fn new(
+        limiter: &Limiter,
+        shard: usize,
+        owners: KeyOwners,
+        incarnation: u64,
+        now: Instant,
+    ) -> Self {
         let reporter = UsageReporter::new(limiter, shard);
         let quota_sync = QuotaSync::new(limiter, shard, owners.own_name(), now);
         Self {
@@ -131,10 +151,12 @@ impl ShardSync {
     /// Applies a change of the cluster's members.
     pub fn update_view(&mut self, limiter: &Limiter, view: &ClusterView, now: Instant) {
         if self.owners.apply_view(view, now) {
-            self.quota_sync.update_holders(limiter, &mut self.owners, now);
+            self.quota_sync
+                .update_holders(limiter, &mut self.owners, now);
             let own_name = Arc::clone(self.owners.own_name());
             let owners = &mut self.owners;
-            self.ledger.update_ownership(|key| owners.owner_in_region(key) == own_name);
+            self.ledger
+                .update_ownership(|key| owners.owner_in_region(key) == own_name);
         }
         limiter.set_counting_nodes(&self.owners);
     }
@@ -150,12 +172,26 @@ impl ShardSync {
 
     /// Returns when the shard next has to collect its rate limit messages for other nodes.
     pub fn due(&self, limiter: &Limiter) -> Option<Instant> {
-        let report_due = limiter
-            .report_queues
-            .urgency(self.shard)
-            .map(|is_urgent| self.last_run + if is_urgent && !self.is_crowded { SOON } else { LATE });
-        let replies = (!self.replies.is_empty() || !self.resets.is_empty()).then_some(self.last_run + SOON);
-        [self.reporter.due(), self.quota_sync.due(), self.ledger.next_step_at(), report_due, replies].into_iter().flatten().min()
+        let report_due = limiter.report_queues.urgency(self.shard).map(|is_urgent| {
+            self.last_run
+                + if is_urgent && !self.is_crowded {
+                    SOON
+                } else {
+                    LATE
+                }
+        });
+        let replies =
+            (!self.replies.is_empty() || !self.resets.is_empty()).then_some(self.last_run + SOON);
+        [
+            self.reporter.due(),
+            self.quota_sync.due(),
+            self.ledger.next_step_at(),
+            report_due,
+            replies,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Applies a rate limit message from the member `from` of `region`. `begin` returns a random number from 0 to 1 for each granted lease:
@@ -173,22 +209,46 @@ impl ShardSync {
         let in_own_region = *region == *self.owners.own_region();
         let sender_node = self.owners.limit_node(from, !in_own_region);
         for LimitItem { header, body } in &message.items {
-            let stamp = ItemStamp { sender, incarnation: message.incarnation, number: header.number };
-            let limit_key = LimitKey { key: header.key, check: header.check, limit: header.limit };
-            let is_rate_item =
-                matches!(body, ItemBody::UsageReport(..) | ItemBody::LeaseGrant(_) | ItemBody::LevelHint(_) | ItemBody::RegionReport(..));
-            if is_rate_item && let ReportValidity::Outdated { stamp, tell } = limiter.recent_resets.check_report(&limit_key, from, now) {
+            let stamp = ItemStamp {
+                sender,
+                incarnation: message.incarnation,
+                number: header.number,
+            };
+            let limit_key = LimitKey {
+                key: header.key,
+                check: header.check,
+                limit: header.limit,
+            };
+            let is_rate_item = matches!(
+                body,
+                ItemBody::UsageReport(..)
+                    | ItemBody::LeaseGrant(_)
+                    | ItemBody::LevelHint(_)
+                    | ItemBody::RegionReport(..)
+            );
+            if is_rate_item
+                && let ReportValidity::Outdated { stamp, tell } =
+                    limiter.recent_resets.check_report(&limit_key, from, now)
+            {
                 if tell {
                     self.resets.push((sender_node.clone(), limit_key, stamp));
                 }
                 continue;
             }
             // The owner's own configuration takes precedence over the terms in the message.
-            let terms = |sent: &_| limiter.configured_terms(limit_key.limit).unwrap_or_else(|| RateTerms::from_message(*sent));
+            let terms = |sent: &_| {
+                limiter
+                    .configured_terms(limit_key.limit)
+                    .unwrap_or_else(|| RateTerms::from_message(*sent))
+            };
             match body {
                 ItemBody::UsageReport(agreed, report) if in_own_region => {
                     let terms = terms(agreed);
-                    if !self.ledger.apply_report(limit_key, terms, stamp, *report, now) && self.replies.len() < REPLIES_MAX {
+                    if !self
+                        .ledger
+                        .apply_report(limit_key, terms, stamp, *report, now)
+                        && self.replies.len() < REPLIES_MAX
+                    {
                         self.replies.push(OutgoingItem {
                             to: sender_node.clone(),
                             key: limit_key,
@@ -196,26 +256,58 @@ impl ShardSync {
                         });
                     }
                 }
-                ItemBody::LeaseGrant(grant) if in_own_region && self.may_grant(from, limit_key, now) => {
-                    self.reporter.apply_grant(limiter, limit_key, stamp, *grant, begin(), now);
+                ItemBody::LeaseGrant(grant)
+                    if in_own_region && self.may_grant(from, limit_key, now) =>
+                {
+                    self.reporter
+                        .apply_grant(limiter, limit_key, stamp, *grant, begin(), now);
                 }
-                ItemBody::LevelHint(level) if in_own_region && self.owners.owner_in_region(limit_key.key) == *from => {
+                ItemBody::LevelHint(level)
+                    if in_own_region && self.owners.owner_in_region(limit_key.key) == *from =>
+                {
                     limiter.apply_level_hint(limit_key, f64::from(*level), now)
                 }
                 ItemBody::RegionReport(agreed, region_report) if !in_own_region => {
                     let region = self.owners.region_number(region);
-                    self.ledger.apply_region_report(limit_key, terms(agreed), region, stamp, *region_report, now);
+                    self.ledger.apply_region_report(
+                        limit_key,
+                        terms(agreed),
+                        region,
+                        stamp,
+                        *region_report,
+                        now,
+                    );
                 }
                 // The sender sees other members than this node does, and takes it for the owner of the key, or itself.
-                ItemBody::UsageReport(..) | ItemBody::LeaseGrant(_) | ItemBody::LevelHint(_) | ItemBody::RegionReport(..) => {}
+                ItemBody::UsageReport(..)
+                | ItemBody::LeaseGrant(_)
+                | ItemBody::LevelHint(_)
+                | ItemBody::RegionReport(..) => {}
                 ItemBody::QuotaUsed(used) => {
-                    let replies = self.quota_sync.handle_quota_used(limiter, &mut self.owners, &sender_node, limit_key, *used, now);
+                    let replies = self.quota_sync.handle_quota_used(
+                        limiter,
+                        &mut self.owners,
+                        &sender_node,
+                        limit_key,
+                        *used,
+                        now,
+                    );
                     if self.replies.len() < REPLIES_MAX {
                         self.replies.extend(replies);
                     }
                 }
-                ItemBody::QuotaTotal(sum) => self.quota_sync.handle_quota_total(limiter, &sender_node, limit_key, *sum, now),
-                ItemBody::KeyReset(reset) => self.apply_reset(limiter, &sender_node, limit_key, *reset, header.number == REPLY_WANTED, now),
+                ItemBody::QuotaTotal(sum) => {
+                    self.quota_sync
+                        .handle_quota_total(limiter, &sender_node, limit_key, *sum, now)
+                }
+                ItemBody::KeyReset(reset) => self.apply_reset(
+                    limiter,
+                    &sender_node,
+                    limit_key,
+                    *reset,
+                    header.number == REPLY_WANTED,
+                    now,
+                ),
                 // Requests wait for these, so `RemoteDecisions` has already removed them from the message.
                 ItemBody::DecisionRequest(_) | ItemBody::DecisionReply(_) => {}
             }
@@ -224,7 +316,8 @@ impl ShardSync {
 
     fn may_grant(&mut self, member: &Arc<str>, key: LimitKey, now: Instant) -> bool {
         self.owners.owner_in_region(key.key) == *member
-            || self.reporter.is_orphaned(key, now) && self.owners.successor_in_region(key.key) == *member
+            || self.reporter.is_orphaned(key, now)
+                && self.owners.successor_in_region(key.key) == *member
     }
 
     /// Runs the shard's due work on shared limits, and returns the messages to send to other members. `has_link` says whether the link to a
@@ -244,36 +337,75 @@ impl ShardSync {
         let own_name = Arc::clone(self.owners.own_name());
         let number = self.owners.node_number(&own_name);
         let alone_share = 1.0 / self.owners.node_count() as f64;
-        let (quotas, rates) = limiter.report_queues.drain(self.shard).into_iter().partition(|request| request.quota);
+        let (quotas, rates) = limiter
+            .report_queues
+            .drain(self.shard)
+            .into_iter()
+            .partition(|request| request.quota);
         for (to, LimitKey { key, check, limit }, stamp) in std::mem::take(&mut self.resets) {
-            let item =
-                LimitItem { header: ItemHeader { key, check, limit, number: REPLY_WANTED }, body: ItemBody::KeyReset(KeyReset { stamp }) };
+            let item = LimitItem {
+                header: ItemHeader {
+                    key,
+                    check,
+                    limit,
+                    number: REPLY_WANTED,
+                },
+                body: ItemBody::KeyReset(KeyReset { stamp }),
+            };
             self.add_item(&mut messages, &to.name, item);
             if to.in_other_region {
                 self.add_route(&mut messages, &to.name);
             }
         }
         let mut items = std::mem::take(&mut self.replies);
-        items.extend(self.quota_sync.collect_items(limiter, &mut self.owners, quotas, now));
-        for OutgoingItem { to, key: limit_key, body } in items {
+        items.extend(
+            self.quota_sync
+                .collect_items(limiter, &mut self.owners, quotas, now),
+        );
+        for OutgoingItem {
+            to,
+            key: limit_key,
+            body,
+        } in items
+        {
             let item = self.new_item(limit_key, body);
             self.add_item(&mut messages, &to.name, item);
             if to.in_other_region {
                 self.add_route(&mut messages, &to.name);
             }
         }
-        let reports = self.reporter.collect_reports(limiter, rates, alone_share, now);
+        let reports = self
+            .reporter
+            .collect_reports(limiter, rates, alone_share, now);
         self.is_crowded = reports.len() > REPORTS_MANY;
         for report in reports {
             let mut owner = self.owners.owner_in_region(report.key.key);
-            if owner != own_name && self.reporter.is_orphaned(report.key, now) && !has_link(&owner) {
+            if owner != own_name && self.reporter.is_orphaned(report.key, now) && !has_link(&owner)
+            {
                 owner = self.owners.successor_in_region(report.key.key);
             }
-            let item = self.new_item(report.key, ItemBody::UsageReport(report.terms.to_message(), report.report));
+            let item = self.new_item(
+                report.key,
+                ItemBody::UsageReport(report.terms.to_message(), report.report),
+            );
             if owner == own_name {
-                let stamp = ItemStamp { sender: number, incarnation: self.incarnation, number: item.header.number };
-                if !self.ledger.apply_report(report.key, report.terms, stamp, report.report, now) {
-                    self.reporter.apply_grant(limiter, report.key, stamp, unlimited_grant(report.terms, &report.report), 0.0, now);
+                let stamp = ItemStamp {
+                    sender: number,
+                    incarnation: self.incarnation,
+                    number: item.header.number,
+                };
+                if !self
+                    .ledger
+                    .apply_report(report.key, report.terms, stamp, report.report, now)
+                {
+                    self.reporter.apply_grant(
+                        limiter,
+                        report.key,
+                        stamp,
+                        unlimited_grant(report.terms, &report.report),
+                        0.0,
+                        now,
+                    );
                 }
             } else {
                 self.add_item(&mut messages, &owner, item);
@@ -284,13 +416,25 @@ impl ShardSync {
         }
         let context = self.owners.account_context(now);
         for (limit_key, outcome) in self.ledger.step(&context, now) {
-            let AccountOutput { grants, region_report, level_hint, .. } = outcome;
+            let AccountOutput {
+                grants,
+                region_report,
+                level_hint,
+                ..
+            } = outcome;
             for (node, grant) in grants {
-                let Some(node) = self.owners.node_name(node).cloned() else { continue };
+                let Some(node) = self.owners.node_name(node).cloned() else {
+                    continue;
+                };
                 let item = self.new_item(limit_key, ItemBody::LeaseGrant(grant));
                 if node == own_name {
-                    let stamp = ItemStamp { sender: number, incarnation: self.incarnation, number: item.header.number };
-                    self.reporter.apply_grant(limiter, limit_key, stamp, grant, begin(), now);
+                    let stamp = ItemStamp {
+                        sender: number,
+                        incarnation: self.incarnation,
+                        number: item.header.number,
+                    };
+                    self.reporter
+                        .apply_grant(limiter, limit_key, stamp, grant, begin(), now);
                 } else {
                     self.add_item(&mut messages, &node, item);
                 }
@@ -299,10 +443,14 @@ impl ShardSync {
                 self.send_level_hint(limiter, &mut messages, limit_key, level, now);
             }
             if let Some(region_report) = region_report {
-                let terms =
-                    limiter.configured_terms(limit_key.limit).or_else(|| self.ledger.get(&limit_key).map(|account| account.terms()));
+                let terms = limiter
+                    .configured_terms(limit_key.limit)
+                    .or_else(|| self.ledger.get(&limit_key).map(|account| account.terms()));
                 let Some(terms) = terms else { continue };
-                let item = self.new_item(limit_key, ItemBody::RegionReport(terms.to_message(), region_report));
+                let item = self.new_item(
+                    limit_key,
+                    ItemBody::RegionReport(terms.to_message(), region_report),
+                );
                 for owner in self.owners.owners_in_other_regions(limit_key.key) {
                     self.add_item(&mut messages, &owner, item);
                     self.add_route(&mut messages, &owner);
@@ -314,9 +462,17 @@ impl ShardSync {
 
     pub fn shared_key_counts(&self, now: Instant) -> SharedKeyCounts {
         let unanswered = self.reporter.unanswered_keys(now);
-        let partitioned = self.ledger.accounts().filter(|account| account.is_partitioned()).count();
+        let partitioned = self
+            .ledger
+            .accounts()
+            .filter(|account| account.is_partitioned())
+            .count();
         // A float beyond the range becomes the largest integer.
-        let owed = self.ledger.accounts().map(|account| -account.level().min(0.0)).sum::<f64>() as u64;
+        let owed = self
+            .ledger
+            .accounts()
+            .map(|account| -account.level().min(0.0))
+            .sum::<f64>() as u64;
         SharedKeyCounts {
             with_owner: self.reporter.watched_keys() - unanswered,
             without_owner: unanswered,
@@ -338,9 +494,18 @@ impl ShardSync {
 
     /// Returns the shared token bucket and per-node demand of a rate limit key that this node owns, with the names of the other regions in
     /// the order of their numbers.
-    pub fn account_status(&self, limit_key: &LimitKey, now: Instant) -> Option<(AccountStatus, Vec<Arc<str>>)> {
+    pub fn account_status(
+        &self,
+        limit_key: &LimitKey,
+        now: Instant,
+    ) -> Option<(AccountStatus, Vec<Arc<str>>)> {
         let shown = self.ledger.get(limit_key)?.status(now);
-        let name = |region| self.owners.region_name(region).cloned().unwrap_or_else(|| "".into());
+        let name = |region| {
+            self.owners
+                .region_name(region)
+                .cloned()
+                .unwrap_or_else(|| "".into())
+        };
         let names = shown.regions.keys().copied().map(name).collect();
         Some((shown, names))
     }
@@ -360,28 +525,48 @@ impl ShardSync {
             return self.reset(limiter, limit_key, WindowStart(stamp), now);
         }
         let rate = limiter.current_policy(limit_key.limit);
-        let kept_for = rate.as_ref().map_or(Duration::ZERO, |policy| policy.refill().saturating_mul(2)) + RESET_KEPT_FOR;
-        if limiter.recent_resets.record(limit_key, stamp, kept_for, now) {
+        let kept_for = rate
+            .as_ref()
+            .map_or(Duration::ZERO, |policy| policy.refill().saturating_mul(2))
+            + RESET_KEPT_FOR;
+        if limiter
+            .recent_resets
+            .record(limit_key, stamp, kept_for, now)
+        {
             self.reset(limiter, limit_key, WindowStart(stamp), now);
             if rate.is_some() {
                 // Tells the nodes that count with this one that its reports are valid again.
                 let body = ItemBody::KeyReset(KeyReset { stamp });
                 let listeners = self.reset_listeners(limit_key.key);
-                self.replies.extend(listeners.into_iter().map(|to| OutgoingItem { to, key: limit_key, body }));
+                self.replies
+                    .extend(listeners.into_iter().map(|to| OutgoingItem {
+                        to,
+                        key: limit_key,
+                        body,
+                    }));
             }
         }
         limiter.recent_resets.confirm(&limit_key, stamp, &from.name);
         if wants_reply && from.name != *self.owners.own_name() {
-            let latest = limiter.recent_resets.latest_stamp(&limit_key).unwrap_or(stamp);
-            self.replies.push(OutgoingItem { to: from.clone(), key: limit_key, body: ItemBody::KeyReset(KeyReset { stamp: latest }) });
+            let latest = limiter
+                .recent_resets
+                .latest_stamp(&limit_key)
+                .unwrap_or(stamp);
+            self.replies.push(OutgoingItem {
+                to: from.clone(),
+                key: limit_key,
+                body: ItemBody::KeyReset(KeyReset { stamp: latest }),
+            });
         }
     }
 
     fn reset(&mut self, limiter: &Limiter, limit_key: LimitKey, stamp: WindowStart, now: Instant) {
         limiter.refill_bucket(KeyHash::from_limit_key(limit_key), now);
-        self.reporter.forget(limiter, KeyHash::from_limit_key(limit_key));
+        self.reporter
+            .forget(limiter, KeyHash::from_limit_key(limit_key));
         self.ledger.close(&limit_key);
-        self.quota_sync.apply_reset(limiter, &mut self.owners, limit_key, stamp, now);
+        self.quota_sync
+            .apply_reset(limiter, &mut self.owners, limit_key, stamp, now);
     }
 
     /// Returns the nodes to notify when a rate limit key is reset: those that use this node's reports or grants for the key.
@@ -392,15 +577,36 @@ impl ShardSync {
             return vec![self.owners.limit_node(&owner, false)];
         }
         let owners_elsewhere = self.owners.owners_in_other_regions(key);
-        let neighbours = self.owners.nodes_in_region().filter(|name| **name != own_name).map(|name| self.owners.limit_node(name, false));
-        neighbours.chain(owners_elsewhere.iter().map(|name| self.owners.limit_node(name, true))).collect()
+        let neighbours = self
+            .owners
+            .nodes_in_region()
+            .filter(|name| **name != own_name)
+            .map(|name| self.owners.limit_node(name, false));
+        neighbours
+            .chain(
+                owners_elsewhere
+                    .iter()
+                    .map(|name| self.owners.limit_node(name, true)),
+            )
+            .collect()
     }
 
-    fn send_level_hint(&mut self, limiter: &Limiter, messages: &mut OutgoingMessages, limit_key: LimitKey, level: f32, now: Instant) {
+    fn send_level_hint(
+        &mut self,
+        limiter: &Limiter,
+        messages: &mut OutgoingMessages,
+        limit_key: LimitKey,
+        level: f32,
+        now: Instant,
+    ) {
         let neighbours: Vec<Arc<str>> = self.owners.nodes_in_region().cloned().collect();
         for node in neighbours {
             let id = self.owners.node_number(&node);
-            if self.ledger.get(&limit_key).is_some_and(|account| account.is_reported_by(id)) {
+            if self
+                .ledger
+                .get(&limit_key)
+                .is_some_and(|account| account.is_reported_by(id))
+            {
                 continue;
             }
             if node == *self.owners.own_name() {
@@ -415,13 +621,22 @@ impl ShardSync {
     fn new_item(&mut self, limit_key: LimitKey, body: ItemBody) -> LimitItem {
         self.number += 1;
         let LimitKey { key, check, limit } = limit_key;
-        LimitItem { header: ItemHeader { key, check, limit, number: self.number }, body }
+        LimitItem {
+            header: ItemHeader {
+                key,
+                check,
+                limit,
+                number: self.number,
+            },
+            body,
+        }
     }
 
     /// Sets the sender, receiver and hop limit of a message to another region, because other nodes forward it.
     fn add_route(&self, messages: &mut OutgoingMessages, to: &Arc<str>) {
         let message = messages.entry(Arc::clone(to)).or_default();
-        (message.hops_left, message.from, message.to) = (HOPS_MAX, self.owners.own_name().to_string(), to.to_string());
+        (message.hops_left, message.from, message.to) =
+            (HOPS_MAX, self.owners.own_name().to_string(), to.to_string());
     }
 
     fn add_item(&self, messages: &mut OutgoingMessages, to: &Arc<str>, item: LimitItem) {

@@ -32,7 +32,13 @@ impl Limiter {
     /// Marks a rate limit key for regular usage reports to the node that owns it. Queues a report at once if other nodes need to know of
     /// this admission or refusal.
     #[inline]
-    pub(super) fn request_report(&self, check: &LimitCheck<'_>, cell: &BucketCell, outcome: Result<BucketState, u64>, now: u64) {
+    pub(super) fn request_report(
+        &self,
+        check: &LimitCheck<'_>,
+        cell: &BucketCell,
+        outcome: Result<BucketState, u64>,
+        now: u64,
+    ) {
         let nodes = self.counting_nodes.load(Relaxed);
         let rule = check.policy.rule();
         let is_low = is_low_rate(rule, nodes.into()) || check.policy.carries_debt();
@@ -46,7 +52,12 @@ impl Limiter {
             if !is_low
                 && outcome.is_ok()
                 && !cell.is_watched()
-                && cell.take_unreported(rule, now, check.cost, UNREPORTED_RATE_DIVISOR * u64::from(nodes))
+                && cell.take_unreported(
+                    rule,
+                    now,
+                    check.cost,
+                    UNREPORTED_RATE_DIVISOR * u64::from(nodes),
+                )
             {
                 return;
             }
@@ -56,7 +67,11 @@ impl Limiter {
             Ok(state) => !has_lease && (state.debt(now) > rule.tolerance / 4 || is_low),
             Err(_) => !has_lease,
         };
-        let flags = if is_urgent { WATCHED | REPORT_DUE } else { WATCHED };
+        let flags = if is_urgent {
+            WATCHED | REPORT_DUE
+        } else {
+            WATCHED
+        };
         if cell.set_flags(flags) && !self.report_queues.push(check.report_request(), is_urgent) {
             // The queue is full: clear the flags, so that the next request tries again.
             cell.clear_flags(flags);
@@ -65,17 +80,29 @@ impl Limiter {
 
     /// Tokens of a key that all nodes together may admit at once without reporting them to the key's owner.
     pub fn unreported_max(&self, limit_key: &LimitKey) -> u64 {
-        let Some(rule) = self.current_policy(limit_key.limit).map(|policy| policy.rule()) else { return 0 };
+        let Some(rule) = self
+            .current_policy(limit_key.limit)
+            .map(|policy| policy.rule())
+        else {
+            return 0;
+        };
         let nodes = u64::from(self.counting_nodes.load(Relaxed));
-        let has_share = nodes > 0 && !is_low_rate(rule, nodes) && UNREPORTED_RATE_DIVISOR * nodes <= rule.burst;
-        if has_share { rule.burst.div_ceil(UNREPORTED_RATE_DIVISOR) } else { 0 }
+        let has_share =
+            nodes > 0 && !is_low_rate(rule, nodes) && UNREPORTED_RATE_DIVISOR * nodes <= rule.burst;
+        if has_share {
+            rule.burst.div_ceil(UNREPORTED_RATE_DIVISOR)
+        } else {
+            0
+        }
     }
 
     /// Returns this node's share (lease) of the cluster-wide rate limit for `key`, if one is in effect.
     pub fn current_lease(&self, key: KeyHash, now: Instant) -> Option<Lease> {
         let cell = self.table.find(key)?;
         let lease = cell.packed_lease();
-        lease.is_binding(self.clock.ticks(now)).then(|| lease.lease())
+        lease
+            .is_binding(self.clock.ticks(now))
+            .then(|| lease.lease())
     }
 
     /// The id under which other nodes know this key.
@@ -86,48 +113,86 @@ impl Limiter {
     /// Lowers a rate limit key's local token bucket to `level` tokens, which the node that owns the key reports for the region. The key may
     /// be new to this node.
     pub(super) fn apply_level_hint(&self, limit_key: LimitKey, level: f64, now: Instant) {
-        let Some(policy) = self.current_policy(limit_key.limit) else { return };
+        let Some(policy) = self.current_policy(limit_key.limit) else {
+            return;
+        };
         let rule = policy.rule();
         let state = policy.state();
         let now = self.clock.ticks(now);
         let time = now.saturating_add(rule.debt_for(level, policy.carries_debt()));
-        self.table.with_assigned_cell(KeyHash::from_limit_key(limit_key), state, now, |assigned| match assigned {
-            AssignedCell::Own(cell) if !cell.packed_lease().is_binding(now) => {
-                cell.raise_full_at(time);
-                cell.report_everything(rule, now);
-            }
-            AssignedCell::Own(_) | AssignedCell::Overflow(_) => {}
-        });
+        self.table
+            .with_assigned_cell(KeyHash::from_limit_key(limit_key), state, now, |assigned| {
+                match assigned {
+                    AssignedCell::Own(cell) if !cell.packed_lease().is_binding(now) => {
+                        cell.raise_full_at(time);
+                        cell.report_everything(rule, now);
+                    }
+                    AssignedCell::Own(_) | AssignedCell::Overflow(_) => {}
+                }
+            });
     }
 
     /// Copies the decision of the key's owner or store into the local bucket, so that this node can go on from there if
     /// the other side stops answering. The debt counts from when the decision was `asked` for, not from when it
     /// arrived, which would add the round trip.
-    pub fn apply_remote_verdict(&self, check: &LimitCheck<'_>, RemoteVerdict { granted, time_to_full }: RemoteVerdict, asked: Instant) {
-        let time_to_full =
-            if self.recent_resets.is_outdated(|| self.limit_key(check.policy, check.key), asked) { Duration::ZERO } else { time_to_full };
+    pub fn apply_remote_verdict(
+        &self,
+        check: &LimitCheck<'_>,
+        RemoteVerdict {
+            granted,
+            time_to_full,
+        }: RemoteVerdict,
+        asked: Instant,
+    ) {
+        let time_to_full = if self
+            .recent_resets
+            .is_outdated(|| self.limit_key(check.policy, check.key), asked)
+        {
+            Duration::ZERO
+        } else {
+            time_to_full
+        };
         let apply = |cell: &BucketCell| {
             cell.raise_full_at(self.clock.ticks(asked + time_to_full));
             // A limit that another node decides is counted on that node.
             if check.policy.is_store_backed() {
-                if granted { cell.count_admitted(check.cost) } else { cell.count_refused(check.cost) }
+                if granted {
+                    cell.count_admitted(check.cost)
+                } else {
+                    cell.count_refused(check.cost)
+                }
             }
         };
         if let Some(cell) = self.table.find(check.key) {
             return apply(cell);
         }
-        self.table.with_assigned_cell(check.key, check.policy.state(), self.clock.ticks(asked), |assigned| match assigned {
-            AssignedCell::Own(cell) => apply(cell),
-            AssignedCell::Overflow(_) => {}
-        });
+        self.table.with_assigned_cell(
+            check.key,
+            check.policy.state(),
+            self.clock.ticks(asked),
+            |assigned| match assigned {
+                AssignedCell::Own(cell) => apply(cell),
+                AssignedCell::Overflow(_) => {}
+            },
+        );
     }
 
     /// Decides about a request that another node received. That node answers its caller and counts the request in its
     /// metrics. `None` if this node has no such limit. `time_to_full` is how long the bucket takes to be full as far as the
     /// other node knows.
-    pub(super) fn decide_for_peer(&self, limit_key: LimitKey, cost: u64, time_to_full: Duration, now: Instant) -> Option<RemoteVerdict> {
+    pub(super) fn decide_for_peer(
+        &self,
+        limit_key: LimitKey,
+        cost: u64,
+        time_to_full: Duration,
+        now: Instant,
+    ) -> Option<RemoteVerdict> {
         let policy = self.current_policy(limit_key.limit)?;
-        let check = LimitCheck { policy: &policy, key: KeyHash::from_limit_key(limit_key), cost };
+        let check = LimitCheck {
+            policy: &policy,
+            key: KeyHash::from_limit_key(limit_key),
+            cost,
+        };
         let time_to_full = time_to_full.min(policy.refill());
         let until = self.clock.ticks(now + time_to_full);
         // The other node's value may be off by the time a reply takes, at most `strict.wait`. Without this tolerance
@@ -136,20 +201,33 @@ impl Limiter {
         let threshold = self.clock.ticks(now + time_to_full.saturating_sub(wait));
         let now = self.clock.ticks(now);
         if threshold > now {
-            self.table.with_assigned_cell(check.key, policy.state(), now, |assigned| match assigned {
-                AssignedCell::Own(cell) if cell.bucket().full_at() < threshold => cell.raise_full_at(until),
-                AssignedCell::Own(_) | AssignedCell::Overflow(_) => {}
-            });
+            self.table.with_assigned_cell(
+                check.key,
+                policy.state(),
+                now,
+                |assigned| match assigned {
+                    AssignedCell::Own(cell) if cell.bucket().full_at() < threshold => {
+                        cell.raise_full_at(until)
+                    }
+                    AssignedCell::Own(_) | AssignedCell::Overflow(_) => {}
+                },
+            );
         }
         let Receipt { outcome, cell, .. } = self.take(&check, now);
         Some(match outcome {
             Ok(state) => {
                 cell.count_admitted(cost);
-                RemoteVerdict { granted: true, time_to_full: bucket::duration(state.debt(now)) }
+                RemoteVerdict {
+                    granted: true,
+                    time_to_full: bucket::duration(state.debt(now)),
+                }
             }
             Err(debt) => {
                 cell.count_refused(cost);
-                RemoteVerdict { granted: false, time_to_full: bucket::duration(debt) }
+                RemoteVerdict {
+                    granted: false,
+                    time_to_full: bucket::duration(debt),
+                }
             }
         })
     }
@@ -157,13 +235,15 @@ impl Limiter {
     /// Returns statistics on the rate limit keys whose usage is counted together with other nodes, summed over all shards.
     pub fn shared_key_counts(&self) -> SharedKeyCounts {
         let shards = lock(&self.shard_key_counts);
-        shards.iter().fold(SharedKeyCounts::default(), |sum, counts| SharedKeyCounts {
-            with_owner: sum.with_owner + counts.with_owner,
-            without_owner: sum.without_owner + counts.without_owner,
-            connected_accounts: sum.connected_accounts + counts.connected_accounts,
-            partitioned_accounts: sum.partitioned_accounts + counts.partitioned_accounts,
-            tokens_owed: sum.tokens_owed.saturating_add(counts.tokens_owed),
-        })
+        shards
+            .iter()
+            .fold(SharedKeyCounts::default(), |sum, counts| SharedKeyCounts {
+                with_owner: sum.with_owner + counts.with_owner,
+                without_owner: sum.without_owner + counts.without_owner,
+                connected_accounts: sum.connected_accounts + counts.connected_accounts,
+                partitioned_accounts: sum.partitioned_accounts + counts.partitioned_accounts,
+                tokens_owed: sum.tokens_owed.saturating_add(counts.tokens_owed),
+            })
     }
 
     pub(super) fn set_shared_key_counts(&self, shard: usize, counts: SharedKeyCounts) {

@@ -15,7 +15,9 @@ use cluster::{
     limits::{
         LimitKey,
         placement::member_id,
-        slot_account::{EXACT, ITEMS_MAX, REPEAT_INTERVAL, SILENCE_MAX, SlotAccount, SlotBody, SlotItem},
+        slot_account::{
+            EXACT, ITEMS_MAX, REPEAT_INTERVAL, SILENCE_MAX, SlotAccount, SlotBody, SlotItem,
+        },
     },
     member::{ClusterView, MemberLiveness},
 };
@@ -75,7 +77,10 @@ pub struct SlotSync {
 impl SlotSync {
     /// Starts sharing concurrency limits. `remembered` is the number of other nodes that this one knew before it was started.
     pub fn new(limiter: &Limiter, own_name: &str, remembered: usize, now: Instant) -> Self {
-        let (own_id, nodes) = (member_id(own_name), u32::try_from(remembered + 1).unwrap_or(u32::MAX));
+        let (own_id, nodes) = (
+            member_id(own_name),
+            u32::try_from(remembered + 1).unwrap_or(u32::MAX),
+        );
         limiter.slots.set_expected_nodes(nodes);
         Self {
             own_id,
@@ -97,13 +102,20 @@ impl SlotSync {
     }
 
     /// Applies the messages about concurrency limits that `peer` has sent. Those for other members are forwarded in the next round.
-    pub fn receive(&mut self, limiter: &Limiter, peer: &Arc<str>, items: Vec<SlotItem>, now: Instant) {
+    pub fn receive(
+        &mut self,
+        limiter: &Limiter,
+        peer: &Arc<str>,
+        items: Vec<SlotItem>,
+        now: Instant,
+    ) {
         for item in items {
             if item.to != self.own_id {
                 if self.outgoing.len() < CLAIMS_MAX
                     && let Some(hops_left) = item.hops_left.min(HOPS_MAX).checked_sub(1)
                 {
-                    self.outgoing.push((SlotItem { hops_left, ..item }, Some(Arc::clone(peer))));
+                    self.outgoing
+                        .push((SlotItem { hops_left, ..item }, Some(Arc::clone(peer))));
                 }
             } else if self.names.contains_key(&item.from) {
                 if item.body == SlotBody::Presence || self.members.contains(&item.from) {
@@ -128,16 +140,32 @@ impl SlotSync {
             self.repeats_at = now + REPEAT_INTERVAL;
             self.changing_keys = self.keys.keys().copied().collect();
             self.changing_accounts = self.accounts.keys().copied().collect();
-            self.claims_room = CLAIMS_MAX.saturating_sub(self.accounts.values().map(SlotAccount::claim_count).sum());
-            for member in view.alive().filter(|member| has_limits && member.name != view.me) {
-                self.send(limiter, member_id(&member.name), KeyHash::OVERFLOW, SlotBody::Presence, now);
+            self.claims_room = CLAIMS_MAX
+                .saturating_sub(self.accounts.values().map(SlotAccount::claim_count).sum());
+            for member in view
+                .alive()
+                .filter(|member| has_limits && member.name != view.me)
+            {
+                self.send(
+                    limiter,
+                    member_id(&member.name),
+                    KeyHash::OVERFLOW,
+                    SlotBody::Presence,
+                    now,
+                );
             }
         }
         let (nodes, until) = self.expected;
         let is_restarting = nodes > 1 && now < until;
         // While a member is missing, grants are ignored until then, and the next one comes only when it is repeated.
-        let granted_by = if self.members.len() < nodes as usize { until + 2 * REPEAT_INTERVAL } else { until };
-        limiter.slots.set_expected_nodes(if now < granted_by { nodes } else { 1 });
+        let granted_by = if self.members.len() < nodes as usize {
+            until + 2 * REPEAT_INTERVAL
+        } else {
+            until
+        };
+        limiter
+            .slots
+            .set_expected_nodes(if now < granted_by { nodes } else { 1 });
         self.report_keys(limiter, now);
         let alive = if has_limits { view.alive().count() } else { 0 };
         if alive > std::mem::replace(&mut self.gathering.0, alive) {
@@ -151,7 +179,15 @@ impl SlotSync {
         }
         self.route(next_hops);
         self.queues.retain(|_, queue| !queue.is_empty());
-        self.queues.iter_mut().map(|(peer, queue)| (Arc::clone(peer), queue.drain(..queue.len().min(ITEMS_MAX)).collect())).collect()
+        self.queues
+            .iter_mut()
+            .map(|(peer, queue)| {
+                (
+                    Arc::clone(peer),
+                    queue.drain(..queue.len().min(ITEMS_MAX)).collect(),
+                )
+            })
+            .collect()
     }
 
     /// The name of the key's owner; `None` if that is this node.
@@ -173,11 +209,21 @@ impl SlotSync {
     /// Updates the set of nodes that count together, and the owners of keys. Returns whether the set has changed.
     fn update_members(&mut self, view: &ClusterView, now: Instant) -> bool {
         if self.view_version.replace(view.version) != Some(view.version) {
-            let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
-            self.names = others.map(|member| (member_id(&member.name), Arc::clone(&member.name))).collect();
+            let others = view
+                .members
+                .values()
+                .filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
+            self.names = others
+                .map(|member| (member_id(&member.name), Arc::clone(&member.name)))
+                .collect();
         }
-        self.heard_at.retain(|id, at| self.names.contains_key(id) && now < *at + SILENCE_MAX);
-        if self.heard_at.keys().eq(self.members.iter().filter(|id| **id != self.own_id)) {
+        self.heard_at
+            .retain(|id, at| self.names.contains_key(id) && now < *at + SILENCE_MAX);
+        if self
+            .heard_at
+            .keys()
+            .eq(self.members.iter().filter(|id| **id != self.own_id))
+        {
             return false;
         }
         if self.awaits_members(now) {
@@ -200,17 +246,24 @@ impl SlotSync {
         for counter in limiter.slots.take_changed() {
             let key = counter.key;
             if !self.keys.contains_key(&key) {
-                if self.keys.len() >= KEYS_MAX || counter.sample().held == 0 && counter.sample().limit & EXACT == 0 {
+                if self.keys.len() >= KEYS_MAX
+                    || counter.sample().held == 0 && counter.sample().limit & EXACT == 0
+                {
                     // They would be out of date in a later report.
                     counter.take_refused();
                     continue;
                 }
-                self.keys.insert(key, ReportedKey::new(counter, owner(&self.members, key), now));
+                self.keys.insert(
+                    key,
+                    ReportedKey::new(counter, owner(&self.members, key), now),
+                );
             }
             self.changing_keys.insert(key);
         }
         for key in std::mem::take(&mut self.changing_keys) {
-            let Some(reported) = self.keys.get_mut(&key) else { continue };
+            let Some(reported) = self.keys.get_mut(&key) else {
+                continue;
+            };
             let (report, owner) = (reported.report(now), reported.owner());
             if reported.is_changing() {
                 self.changing_keys.insert(key);
@@ -225,7 +278,9 @@ impl SlotSync {
 
     fn decide_accounts(&mut self, limiter: &Limiter, is_gathering: bool, now: Instant) {
         for key in std::mem::take(&mut self.changing_accounts) {
-            let Some(account) = self.accounts.get_mut(&key) else { continue };
+            let Some(account) = self.accounts.get_mut(&key) else {
+                continue;
+            };
             // A node that has not heard of all members yet may report here. A second account would hand out the places again.
             if account.is_exact() && owner(&self.members, key) != self.own_id {
                 self.accounts.remove(&key);
@@ -248,22 +303,41 @@ impl SlotSync {
     }
 
     fn send(&mut self, limiter: &Limiter, to: u64, key: KeyHash, body: SlotBody, now: Instant) {
-        let item = SlotItem { from: self.own_id, to, hops_left: HOPS_MAX, key: key.parts(), body };
-        if to == self.own_id { self.apply(limiter, item, now) } else { self.outgoing.push((item, None)) }
+        let item = SlotItem {
+            from: self.own_id,
+            to,
+            hops_left: HOPS_MAX,
+            key: key.parts(),
+            body,
+        };
+        if to == self.own_id {
+            self.apply(limiter, item, now)
+        } else {
+            self.outgoing.push((item, None))
+        }
     }
 
     fn apply(&mut self, limiter: &Limiter, item: SlotItem, now: Instant) {
-        let key = KeyHash { hash: item.key.0, check: item.key.1 };
+        let key = KeyHash {
+            hash: item.key.0,
+            check: item.key.1,
+        };
         match item.body {
             // A report is taken even if this node sees another owner: views differ for a moment.
-            SlotBody::Report(report) if self.claims_room > 0 || self.accounts.contains_key(&key) => {
-                self.accounts.entry(key).or_insert_with(|| SlotAccount::new(now)).record(item.from, report, &mut self.claims_room, now);
+            SlotBody::Report(report)
+                if self.claims_room > 0 || self.accounts.contains_key(&key) =>
+            {
+                self.accounts
+                    .entry(key)
+                    .or_insert_with(|| SlotAccount::new(now))
+                    .record(item.from, report, &mut self.claims_room, now);
                 self.changing_accounts.insert(key);
             }
             // The real owner may be a node that has not been heard yet, and then this grant comes from a second account.
             SlotBody::Grant(_) if self.awaits_members(now) => {}
             SlotBody::Grant(grant)
-                if item.from == owner(&self.members, key) && (self.keys.len() < KEYS_MAX || self.keys.contains_key(&key)) =>
+                if item.from == owner(&self.members, key)
+                    && (self.keys.len() < KEYS_MAX || self.keys.contains_key(&key)) =>
             {
                 let new = || ReportedKey::new(limiter.slots.counter(key, true), item.from, now);
                 self.keys.entry(key).or_insert_with(new).apply(grant, now);
@@ -277,14 +351,18 @@ impl SlotSync {
     fn route(&mut self, next_hops: impl Fn(&Arc<str>) -> Vec<Arc<str>>) {
         let mut routes = BTreeMap::new();
         for (item, passed_by) in std::mem::take(&mut self.outgoing) {
-            let Some(name) = self.names.get(&item.to) else { continue };
+            let Some(name) = self.names.get(&item.to) else {
+                continue;
+            };
             let hops: &Vec<Arc<str>> = routes.entry(item.to).or_insert_with(|| {
                 // A peer that does not count along may be of a release that forwards nothing.
                 let mut hops = next_hops(name);
                 hops.sort_by_key(|hop| hop != name && !self.members.contains(&member_id(hop)));
                 hops
             });
-            let Some(hop) = hops.iter().find(|hop| passed_by.as_ref() != Some(*hop)) else { continue };
+            let Some(hop) = hops.iter().find(|hop| passed_by.as_ref() != Some(*hop)) else {
+                continue;
+            };
             let queue = self.queues.entry(Arc::clone(hop)).or_default();
             if item.body == SlotBody::Presence {
                 queue.push_front(item);
@@ -304,5 +382,9 @@ fn owner(members: &BTreeSet<u64>, key: KeyHash) -> u64 {
         let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
         mixed ^ mixed >> 31
     };
-    members.iter().copied().max_by_key(score).expect("this node is a member")
+    members
+        .iter()
+        .copied()
+        .max_by_key(score)
+        .expect("this node is a member")
 }

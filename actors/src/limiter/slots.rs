@@ -95,12 +95,16 @@ impl Limiter {
     pub fn take_slot(&self, check: &LimitCheck<'_>) -> Option<Slot> {
         let LimitCheck { policy, key, .. } = *check;
         let counter = self.slots.counter(key, policy.is_cluster_wide());
-        let limit = u64::from(policy.state().number()) << 32 | policy.burst() | if policy.is_exact() { EXACT.into() } else { 0 };
+        let limit = u64::from(policy.state().number()) << 32
+            | policy.burst()
+            | if policy.is_exact() { EXACT.into() } else { 0 };
         if counter.limit.load(Relaxed) != limit {
             counter.limit.store(limit, Relaxed);
         }
         let allowed = self.slots.allowed(policy, counter.share.load(SeqCst));
-        let take = |requests: u64| ((requests as u32) < allowed).then(|| requests.wrapping_add(ONE_ADMITTED_AND_HELD));
+        let take = |requests: u64| {
+            ((requests as u32) < allowed).then(|| requests.wrapping_add(ONE_ADMITTED_AND_HELD))
+        };
         let is_taken = counter.requests.fetch_update(SeqCst, SeqCst, take).is_ok();
         if !is_taken {
             counter.refused.fetch_add(1, Relaxed);
@@ -111,13 +115,20 @@ impl Limiter {
 
     pub fn slot_usage(&self, policy: &LimitPolicy, key: KeyHash) -> SlotUsage {
         let counters = self.slots.shard(key).read();
-        let (held, share) = counters.by_key.get(&key).map_or((0, UNRESTRICTED), |it| (it.sample().held, it.share.load(Relaxed)));
-        SlotUsage { held, allowed: self.slots.allowed(policy, share) }
+        let (held, share) = counters.by_key.get(&key).map_or((0, UNRESTRICTED), |it| {
+            (it.sample().held, it.share.load(Relaxed))
+        });
+        SlotUsage {
+            held,
+            allowed: self.slots.allowed(policy, share),
+        }
     }
 
     /// Whether a key received from another node belongs to a concurrency limit.
     pub fn is_concurrent(&self, key: &LimitKey) -> bool {
-        self.registry().limit_by_id(key.limit).is_some_and(|registered| registered.limit.concurrent.is_some())
+        self.registry()
+            .limit_by_id(key.limit)
+            .is_some_and(|registered| registered.limit.concurrent.is_some())
     }
 
     /// Returns a function that tells how many requests of a limit were in flight on this node at the time of this call. Visits every counter.
@@ -125,10 +136,17 @@ impl Limiter {
         let mut by_limit = BTreeMap::<u32, u64>::new();
         for shard in &self.slots.shards {
             for counter in shard.read().by_key.values() {
-                *by_limit.entry((counter.limit.load(Relaxed) >> 32) as u32).or_default() += u64::from(counter.sample().held);
+                *by_limit
+                    .entry((counter.limit.load(Relaxed) >> 32) as u32)
+                    .or_default() += u64::from(counter.sample().held);
             }
         }
-        move |policy| by_limit.get(&policy.state().number()).copied().unwrap_or_default()
+        move |policy| {
+            by_limit
+                .get(&policy.state().number())
+                .copied()
+                .unwrap_or_default()
+        }
     }
 }
 
@@ -140,7 +158,10 @@ impl SlotUsage {
 
 impl SlotTable {
     pub(super) fn new() -> Self {
-        Self { shards: (0..SHARDS).map(|_| SlotShard::default()).collect(), expected_nodes: AtomicU32::new(1) }
+        Self {
+            shards: (0..SHARDS).map(|_| SlotShard::default()).collect(),
+            expected_nodes: AtomicU32::new(1),
+        }
     }
 
     /// Finds or creates the request counter of a concurrency limit key. It stays the key's counter as long as the result is kept.
@@ -149,9 +170,14 @@ impl SlotTable {
         if let Some(counter) = shard.read().by_key.get(&key) {
             return Arc::clone(counter);
         }
-        let mut counters = shard.counters.write().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = shard
+            .counters
+            .write()
+            .unwrap_or_else(PoisonError::into_inner);
         if counters.by_key.len() >= counters.purge_len {
-            counters.by_key.retain(|_, counter| Arc::strong_count(counter) > 1);
+            counters
+                .by_key
+                .retain(|_, counter| Arc::strong_count(counter) > 1);
             counters.purge_len = (2 * counters.by_key.len()).max(PURGE_LEN_MIN);
         }
         let new = || SlotCounter {
@@ -163,13 +189,21 @@ impl SlotTable {
             is_queued: AtomicBool::new(false),
             changed: is_shared.then(|| Arc::downgrade(&shard.changed)),
         };
-        Arc::clone(counters.by_key.entry(key).or_insert_with(|| Arc::new(new())))
+        Arc::clone(
+            counters
+                .by_key
+                .entry(key)
+                .or_insert_with(|| Arc::new(new())),
+        )
     }
 
     /// Returns the counters of cluster-wide concurrency limits that have changed since the last call.
     pub(super) fn take_changed(&self) -> impl Iterator<Item = Arc<SlotCounter>> {
         let of_shard = |shard: &SlotShard| std::mem::take(&mut *lock(&shard.changed));
-        self.shards.iter().flat_map(of_shard).inspect(|counter| counter.is_queued.store(false, SeqCst))
+        self.shards
+            .iter()
+            .flat_map(of_shard)
+            .inspect(|counter| counter.is_queued.store(false, SeqCst))
     }
 
     pub(super) fn set_expected_nodes(&self, nodes: u32) {
@@ -178,7 +212,10 @@ impl SlotTable {
 
     #[cfg(test)]
     pub(super) fn counter_count(&self) -> usize {
-        self.shards.iter().map(|shard| shard.read().by_key.len()).sum()
+        self.shards
+            .iter()
+            .map(|shard| shard.read().by_key.len())
+            .sum()
     }
 
     fn allowed(&self, policy: &LimitPolicy, share: u32) -> u32 {
@@ -204,7 +241,11 @@ impl SlotShard {
 impl SlotCounter {
     pub(super) fn sample(&self) -> SlotSample {
         let requests = self.requests.load(SeqCst);
-        SlotSample { limit: self.limit.load(Relaxed) as u32, held: requests as u32, admitted: (requests >> 32) as u32 }
+        SlotSample {
+            limit: self.limit.load(Relaxed) as u32,
+            held: requests as u32,
+            admitted: (requests >> 32) as u32,
+        }
     }
 
     /// Returns how many requests the concurrency limit has refused for this key since the last call.
@@ -224,7 +265,11 @@ impl SlotCounter {
             && let Some(changed) = changed.upgrade()
         {
             let mut changed = lock(&changed);
-            if changed.len() < CHANGED_MAX { changed.push(Arc::clone(self)) } else { self.is_queued.store(false, SeqCst) }
+            if changed.len() < CHANGED_MAX {
+                changed.push(Arc::clone(self))
+            } else {
+                self.is_queued.store(false, SeqCst)
+            }
         }
     }
 }

@@ -105,9 +105,14 @@ impl CellTable {
     /// deviations, because keys spread unevenly. That adds a few percent.
     pub(crate) fn new(capacity: usize, idle: u64) -> Self {
         let share = capacity.clamp(SHARDS, CAPACITY_MAX).div_ceil(SHARDS);
-        let shard_max = u32::try_from(share + 6 * share.isqrt()).expect("a shard's part of the capacity is below 2^23");
+        let shard_max = u32::try_from(share + 6 * share.isqrt())
+            .expect("a shard's part of the capacity is below 2^23");
         let shards = (0..SHARDS).map(|_| TableShard::new(shard_max)).collect();
-        Self { shards, shard_max, idle }
+        Self {
+            shards,
+            shard_max,
+            idle,
+        }
     }
 
     /// Looks up the token bucket of `key` without a lock. It may miss the key while a neighbouring index entry is being moved;
@@ -127,7 +132,11 @@ impl CellTable {
     /// Calls `visit` with each token bucket that the hash index suggests for `key`, until it returns a value. `visit` has to check that the
     /// bucket belongs to the key.
     #[inline]
-    pub(crate) fn visit<'a, T>(&'a self, key: KeyHash, mut visit: impl FnMut(&'a BucketCell) -> Option<T>) -> Option<T> {
+    pub(crate) fn visit<'a, T>(
+        &'a self,
+        key: KeyHash,
+        mut visit: impl FnMut(&'a BucketCell) -> Option<T>,
+    ) -> Option<T> {
         let shard = self.shard(key);
         shard.index.find(key.hash, |id| visit(shard.slab.cell(id)))
     }
@@ -155,11 +164,15 @@ impl CellTable {
         };
         // While the table was full, the key may have taken tokens from its overflow cell. The new cell starts with the
         // debt of that cell, including that of other keys: too much is better than a second burst.
-        let shared = limit.existing_overflow_cell(key).map_or(0, |cell| cell.bucket().full_at());
+        let shared = limit
+            .existing_overflow_cell(key)
+            .map_or(0, |cell| cell.bucket().full_at());
         let cell = shard.slab.cell(id);
         cell.assign(key, limit.number(), shared.max(state.floor));
         state.keys += 1;
-        shard.index.insert(key.hash, id, state.keys, || shard.hashes(state.used));
+        shard
+            .index
+            .insert(key.hash, id, state.keys, || shard.hashes(state.used));
         then(AssignedCell::Own(cell))
     }
 
@@ -167,7 +180,11 @@ impl CellTable {
     pub(crate) fn sweep(&self, shard: usize, now: u64) -> SweepResult {
         let shard = &self.shards[shard];
         let mut state = shard.lock();
-        let mut swept = SweepResult { scanned: 0, freed: 0, wrapped: false };
+        let mut swept = SweepResult {
+            scanned: 0,
+            freed: 0,
+            wrapped: false,
+        };
         let left = state.used - state.hand.min(state.used);
         for _ in 0..left.min(REACH_SWEEP) {
             swept.scanned += 1;
@@ -194,7 +211,10 @@ impl CellTable {
     }
 
     pub(crate) fn memory(&self) -> LimiterMemory {
-        let mut memory = LimiterMemory { bytes: size_of_val(&*self.shards), ..LimiterMemory::default() };
+        let mut memory = LimiterMemory {
+            bytes: size_of_val(&*self.shards),
+            ..LimiterMemory::default()
+        };
         for shard in (0..SHARDS).map(|shard| self.memory_of(shard)) {
             memory.keys += shard.keys;
             memory.cells += shard.cells;
@@ -205,7 +225,11 @@ impl CellTable {
 
     pub(crate) fn memory_of(&self, shard: usize) -> LimiterMemory {
         let shard = &self.shards[shard];
-        LimiterMemory { keys: shard.lock().keys as usize, cells: shard.slab.cells(), bytes: shard.slab.bytes() + shard.index.bytes() }
+        LimiterMemory {
+            keys: shard.lock().keys as usize,
+            cells: shard.slab.cells(),
+            bytes: shard.slab.bytes() + shard.index.bytes(),
+        }
     }
 
     fn shard(&self, key: KeyHash) -> &TableShard {
@@ -215,7 +239,11 @@ impl CellTable {
 
 impl TableShard {
     fn new(cells_max: u32) -> Self {
-        Self { index: CellIndex::new(cells_max), slab: Slab::new(cells_max), state: CachePadded(Mutex::default()) }
+        Self {
+            index: CellIndex::new(cells_max),
+            slab: Slab::new(cells_max),
+            state: CachePadded(Mutex::default()),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, ShardState> {
@@ -224,7 +252,9 @@ impl TableShard {
     }
 
     fn hashes(&self, used: u32) -> impl Iterator<Item = (u64, u32)> {
-        (0..used).map(|id| (self.slab.cell(id).hash(), id)).filter(|(hash, _)| *hash != 0)
+        (0..used)
+            .map(|id| (self.slab.cell(id).hash(), id))
+            .filter(|(hash, _)| *hash != 0)
     }
 
     /// Finds a token bucket for a new key and returns its id. It tries, in order: a free one, an idle one near the eviction cursor, a newly
@@ -252,14 +282,22 @@ impl TableShard {
         if state.used == 0 {
             return None;
         }
-        let id = if state.hand < state.used { state.hand } else { 0 };
+        let id = if state.hand < state.used {
+            state.hand
+        } else {
+            0
+        };
         state.hand = id + 1;
         let cell = self.slab.cell(id);
         let hash: u64 = cell.hash();
         let bucket: BucketState = cell.bucket();
         // While the shard can grow, keys that are counted together with other nodes keep their cells, because those
         // hold the leases.
-        if hash == 0 || bucket.full_at().saturating_add(idle) > now || idle > 0 && cell.is_watched() || !cell.vacate(bucket) {
+        if hash == 0
+            || bucket.full_at().saturating_add(idle) > now
+            || idle > 0 && cell.is_watched()
+            || !cell.vacate(bucket)
+        {
             return None;
         }
         self.index.remove(hash, id, |id| self.slab.cell(id).hash());

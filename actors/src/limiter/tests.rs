@@ -22,13 +22,24 @@ struct Fixture {
 
 impl Fixture {
     fn new(capacity: usize) -> Self {
-        #[expect(clippy::disallowed_methods, reason = "an Instant has no other beginning")]
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "an Instant has no other beginning"
+        )]
         let epoch = Instant::now();
-        Self { limiter: Limiter::new(LimiterOptions { capacity, seed: [7; 16], epoch }), epoch }
+        Self {
+            limiter: Limiter::new(LimiterOptions {
+                capacity,
+                seed: [7; 16],
+                epoch,
+            }),
+            epoch,
+        }
     }
 
     fn policy(&self, name: &str, rate: &str, burst: u64) -> Arc<LimitPolicy> {
-        self.limiter.policy(&limit(name, rate, burst, LimitMode::Enforce))
+        self.limiter
+            .policy(&limit(name, rate, burst, LimitMode::Enforce))
     }
 
     /// Converts the buckets as a reload does, at the epoch.
@@ -52,8 +63,14 @@ fn limit(name: &str, rate: &str, burst: u64, mode: LimitMode) -> Limit {
         "h" => 3_600,
         _ => panic!("{per} is not a unit of this table"),
     });
-    let rate = Rate { count: count.parse().expect("a count"), per };
-    Limit { mode, ..Limit::new(name.into(), rate, burst) }
+    let rate = Rate {
+        count: count.parse().expect("a count"),
+        per,
+    };
+    Limit {
+        mode,
+        ..Limit::new(name.into(), rate, burst)
+    }
 }
 
 fn key(policy: &LimitPolicy, value: impl AsRef<[u8]>) -> KeyHash {
@@ -61,7 +78,11 @@ fn key(policy: &LimitPolicy, value: impl AsRef<[u8]>) -> KeyHash {
 }
 
 fn take<'a>(policy: &'a LimitPolicy, value: &str, cost: u64) -> LimitCheck<'a> {
-    LimitCheck { policy, key: key(policy, value), cost }
+    LimitCheck {
+        policy,
+        key: key(policy, value),
+        cost,
+    }
 }
 
 /// Takes tokens of one key under `10/s` with a burst of 5. Each take is `at_ms cost`. Expected is `remaining/reset_ms`,
@@ -77,8 +98,15 @@ fn check(takes: &str, expected: &str) {
             let now = fixture.at(at.parse().expect("milliseconds"));
             let expected = fixture.limiter.peek(&[take], now);
             let decision = fixture.limiter.admit(&[take], now);
-            let verdict = decision.verdicts().next().expect("one take has one verdict");
-            assert_eq!(decision.is_granted(), expected.is_granted(), "peek and admit agree on {written}");
+            let verdict = decision
+                .verdicts()
+                .next()
+                .expect("one take has one verdict");
+            assert_eq!(
+                decision.is_granted(),
+                expected.is_granted(),
+                "peek and admit agree on {written}"
+            );
             match (decision.is_granted(), verdict.retry_after()) {
                 (true, _) => format!("{}/{}", verdict.remaining(), verdict.reset().as_millis()),
                 (false, Some(wait)) => format!("!{}", wait.as_millis()),
@@ -103,14 +131,41 @@ fn the_tightest_limit_is_reported_to_the_caller() {
     let fixture = Fixture::new(1_000);
     let wide = fixture.policy("wide", "100/s", 100);
     let narrow = fixture.policy("narrow", "1/s", 2);
-    let shadow = fixture.limiter.policy(&limit("shadow", "1/h", 1, LimitMode::Shadow));
-    let takes = [take(&shadow, "a", 1), take(&wide, "a", 1), take(&narrow, "a", 1)];
-    let tightest = |decision: &Decision| (decision.is_granted(), decision.tightest(), decision.retry_after());
-    assert_eq!(tightest(&fixture.limiter.admit(&takes, fixture.epoch)), (true, Some(2), Some(Duration::ZERO)));
-    assert_eq!(tightest(&fixture.limiter.admit(&takes, fixture.epoch)), (true, Some(2), Some(Duration::ZERO)));
-    assert_eq!(tightest(&fixture.limiter.admit(&takes, fixture.epoch)), (false, Some(2), Some(Duration::from_secs(1))));
-    assert_eq!(tightest(&fixture.limiter.admit(&takes[..1], fixture.epoch)), (true, None, Some(Duration::ZERO)));
-    assert_eq!(tightest(&fixture.limiter.admit(&[], fixture.epoch)), (true, None, Some(Duration::ZERO)));
+    let shadow = fixture
+        .limiter
+        .policy(&limit("shadow", "1/h", 1, LimitMode::Shadow));
+    let takes = [
+        take(&shadow, "a", 1),
+        take(&wide, "a", 1),
+        take(&narrow, "a", 1),
+    ];
+    let tightest = |decision: &Decision| {
+        (
+            decision.is_granted(),
+            decision.tightest(),
+            decision.retry_after(),
+        )
+    };
+    assert_eq!(
+        tightest(&fixture.limiter.admit(&takes, fixture.epoch)),
+        (true, Some(2), Some(Duration::ZERO))
+    );
+    assert_eq!(
+        tightest(&fixture.limiter.admit(&takes, fixture.epoch)),
+        (true, Some(2), Some(Duration::ZERO))
+    );
+    assert_eq!(
+        tightest(&fixture.limiter.admit(&takes, fixture.epoch)),
+        (false, Some(2), Some(Duration::from_secs(1)))
+    );
+    assert_eq!(
+        tightest(&fixture.limiter.admit(&takes[..1], fixture.epoch)),
+        (true, None, Some(Duration::ZERO))
+    );
+    assert_eq!(
+        tightest(&fixture.limiter.admit(&[], fixture.epoch)),
+        (true, None, Some(Duration::ZERO))
+    );
 }
 
 #[test]
@@ -118,16 +173,53 @@ fn each_decision_is_counted_for_the_limit_that_made_it() {
     let fixture = Fixture::new(1_000);
     let wide = fixture.policy("wide", "100/s", 100);
     let narrow = fixture.policy("narrow", "1/s", 2);
-    let shadow = fixture.limiter.policy(&limit("shadow", "1/h", 1, LimitMode::Shadow));
+    let shadow = fixture
+        .limiter
+        .policy(&limit("shadow", "1/h", 1, LimitMode::Shadow));
     for _ in 0..5 {
-        fixture.limiter.admit(&[take(&wide, "a", 1), take(&shadow, "a", 1), take(&narrow, "a", 1)], fixture.epoch);
+        fixture.limiter.admit(
+            &[
+                take(&wide, "a", 1),
+                take(&shadow, "a", 1),
+                take(&narrow, "a", 1),
+            ],
+            fixture.epoch,
+        );
     }
-    assert_eq!(wide.counts(), LimitCounts { granted: 2, ..LimitCounts::default() });
-    assert_eq!(narrow.counts(), LimitCounts { granted: 2, refused: 3, ..LimitCounts::default() });
-    assert_eq!(shadow.counts(), LimitCounts { granted: 1, shadow_refused: 4, ..LimitCounts::default() });
+    assert_eq!(
+        wide.counts(),
+        LimitCounts {
+            granted: 2,
+            ..LimitCounts::default()
+        }
+    );
+    assert_eq!(
+        narrow.counts(),
+        LimitCounts {
+            granted: 2,
+            refused: 3,
+            ..LimitCounts::default()
+        }
+    );
+    assert_eq!(
+        shadow.counts(),
+        LimitCounts {
+            granted: 1,
+            shadow_refused: 4,
+            ..LimitCounts::default()
+        }
+    );
     // Requests that the narrow limit refuses do not count as offered to the wide one.
-    let usage = |policy| fixture.limiter.usage(policy, key(policy, "a")).map(|usage| (usage.admitted, usage.offered));
-    assert_eq!([usage(&wide), usage(&narrow), usage(&shadow)], [Some((2, 2)), Some((2, 5)), Some((1, 5))]);
+    let usage = |policy| {
+        fixture
+            .limiter
+            .usage(policy, key(policy, "a"))
+            .map(|usage| (usage.admitted, usage.offered))
+    };
+    assert_eq!(
+        [usage(&wide), usage(&narrow), usage(&shadow)],
+        [Some((2, 2)), Some((2, 5)), Some((1, 5))]
+    );
     assert_eq!(fixture.limiter.usage(&wide, key(&wide, "b")), None);
 }
 
@@ -135,12 +227,23 @@ fn each_decision_is_counted_for_the_limit_that_made_it() {
 fn a_reload_keeps_buckets_and_counters_by_name() {
     let fixture = Fixture::new(1_000);
     let reset = |policy: &LimitPolicy, at| {
-        let decision = fixture.limiter.peek(&[take(policy, "a", 1)], fixture.at(at));
-        let verdict = *decision.verdicts().next().expect("one take has one verdict");
-        (verdict.granted(), verdict.remaining(), verdict.reset().as_millis())
+        let decision = fixture
+            .limiter
+            .peek(&[take(policy, "a", 1)], fixture.at(at));
+        let verdict = *decision
+            .verdicts()
+            .next()
+            .expect("one take has one verdict");
+        (
+            verdict.granted(),
+            verdict.remaining(),
+            verdict.reset().as_millis(),
+        )
     };
     let first = fixture.policy("per-client", "10/s", 10);
-    fixture.limiter.admit(&[take(&first, "a", 10)], fixture.at(0));
+    fixture
+        .limiter
+        .admit(&[take(&first, "a", 10)], fixture.at(0));
     assert_eq!(reset(&first, 500), (true, 5, 500));
 
     let same = fixture.policy("per-client", "10/s", 10);
@@ -157,19 +260,38 @@ fn a_changed_rate_or_burst_leaves_each_bucket_as_full_as_it_was() {
     let check = |taken: u64, limits: &[(&str, u64)], expected: &[(u64, u128)]| {
         let fixture = Fixture::new(1_000);
         let first = fixture.policy("per-client", "10/s", 10);
-        fixture.limiter.admit(&[take(&first, "a", taken)], fixture.epoch);
+        fixture
+            .limiter
+            .admit(&[take(&first, "a", taken)], fixture.epoch);
         let left = |(rate, burst): &(&str, u64)| {
             let policy = fixture.policy("per-client", rate, *burst);
             fixture.rescale_buckets();
-            let decision = fixture.limiter.peek(&[take(&policy, "a", 1)], fixture.epoch);
-            let verdict = *decision.verdicts().next().expect("one take has one verdict");
+            let decision = fixture
+                .limiter
+                .peek(&[take(&policy, "a", 1)], fixture.epoch);
+            let verdict = *decision
+                .verdicts()
+                .next()
+                .expect("one take has one verdict");
             (verdict.remaining(), verdict.reset().as_millis())
         };
-        assert_eq!(limits.iter().map(left).collect::<Vec<_>>(), expected, "{taken} taken, then {limits:?}");
+        assert_eq!(
+            limits.iter().map(left).collect::<Vec<_>>(),
+            expected,
+            "{taken} taken, then {limits:?}"
+        );
     };
-    check(5, &[("100/s", 100), ("1/s", 4), ("10/s", 10)], &[(50, 500), (2, 2_000), (5, 500)]);
+    check(
+        5,
+        &[("100/s", 100), ("1/s", 4), ("10/s", 10)],
+        &[(50, 500), (2, 2_000), (5, 500)],
+    );
     // A key that was refused for long under a small limit is not under a large one.
-    check(10, &[("1/min", 10), ("10/s", 10)], &[(0, 600_000), (0, 1_000)]);
+    check(
+        10,
+        &[("1/min", 10), ("10/s", 10)],
+        &[(0, 600_000), (0, 1_000)],
+    );
     check(0, &[("1/min", 1), ("10/s", 100)], &[(1, 0), (100, 0)]);
 }
 
@@ -177,7 +299,9 @@ fn a_changed_rate_or_burst_leaves_each_bucket_as_full_as_it_was() {
 fn a_limit_that_was_removed_and_comes_back_is_converted_too() {
     let fixture = Fixture::new(1_000);
     let small = fixture.policy("back", "1/h", 10);
-    fixture.limiter.admit(&[take(&small, "a", 10)], fixture.epoch);
+    fixture
+        .limiter
+        .admit(&[take(&small, "a", 10)], fixture.epoch);
     drop(small);
     // Enough others to have removed limits dropped.
     for name in 0..100 {
@@ -186,7 +310,13 @@ fn a_limit_that_was_removed_and_comes_back_is_converted_too() {
     let large = fixture.policy("back", "10/s", 10);
     fixture.rescale_buckets();
     let decision = fixture.limiter.peek(&[take(&large, "a", 1)], fixture.epoch);
-    assert_eq!(decision.verdicts().map(|verdict| verdict.reset().as_millis()).collect::<Vec<_>>(), [1_000]);
+    assert_eq!(
+        decision
+            .verdicts()
+            .map(|verdict| verdict.reset().as_millis())
+            .collect::<Vec<_>>(),
+        [1_000]
+    );
 }
 
 #[test]
@@ -196,16 +326,36 @@ fn a_changed_limit_does_not_change_the_buckets_of_others() {
     let other = fixture.policy("other", "10/s", 10);
     let names: Vec<String> = (0..2_000).map(|name| name.to_string()).collect();
     let ask = |policy: &LimitPolicy, cost| {
-        names.iter().filter(|name| fixture.limiter.admit(&[take(policy, name, cost)], fixture.epoch).is_granted()).count()
+        names
+            .iter()
+            .filter(|name| {
+                fixture
+                    .limiter
+                    .admit(&[take(policy, name, cost)], fixture.epoch)
+                    .is_granted()
+            })
+            .count()
     };
     ask(&first, 10);
     ask(&other, 10);
-    assert!(first.counts().overflowed > 0 && other.counts().overflowed > 0, "some share a bucket");
+    assert!(
+        first.counts().overflowed > 0 && other.counts().overflowed > 0,
+        "some share a bucket"
+    );
     let slow = fixture.policy("first", "1/h", 10);
     fixture.rescale_buckets();
     let later = fixture.at(100);
-    let granted =
-        |policy: &LimitPolicy| names.iter().filter(|name| fixture.limiter.peek(&[take(policy, name, 1)], later).is_granted()).count();
+    let granted = |policy: &LimitPolicy| {
+        names
+            .iter()
+            .filter(|name| {
+                fixture
+                    .limiter
+                    .peek(&[take(policy, name, 1)], later)
+                    .is_granted()
+            })
+            .count()
+    };
     assert_eq!([granted(&slow), granted(&other)], [0, names.len()]);
 }
 
@@ -217,7 +367,12 @@ fn removed_limits_are_forgotten() {
         fixture.policy(&format!("inline-{name}"), "1/s", 1);
     }
     let registry = fixture.limiter.registry.lock().expect("no panic");
-    assert!(registry.states.len() < 40 && registry.limits.len() < 2_100, "{} and {}", registry.states.len(), registry.limits.len());
+    assert!(
+        registry.states.len() < 40 && registry.limits.len() < 2_100,
+        "{} and {}",
+        registry.states.len(),
+        registry.limits.len()
+    );
     drop(registry);
     fixture.limiter.admit(&[take(&kept, "a", 1)], fixture.epoch);
     assert_eq!(fixture.policy("kept", "1/s", 1).counts().granted, 1);
@@ -226,13 +381,26 @@ fn removed_limits_are_forgotten() {
 #[test]
 fn a_request_may_have_more_limits_than_fit_inline() {
     let fixture = Fixture::new(1_000);
-    let policies: Vec<_> = (0..9).map(|index| fixture.policy(&format!("limit-{index}"), "1/s", 1 + index % 3)).collect();
+    let policies: Vec<_> = (0..9)
+        .map(|index| fixture.policy(&format!("limit-{index}"), "1/s", 1 + index % 3))
+        .collect();
     let takes: Vec<_> = policies.iter().map(|policy| take(policy, "a", 1)).collect();
     assert!(fixture.limiter.admit(&takes, fixture.epoch).is_granted());
     let second = fixture.limiter.admit(&takes, fixture.epoch);
-    assert_eq!(second.verdicts().filter(|verdict| verdict.granted()).count(), 6);
+    assert_eq!(
+        second
+            .verdicts()
+            .filter(|verdict| verdict.granted())
+            .count(),
+        6
+    );
     assert!(!second.is_granted());
-    let left: Vec<_> = fixture.limiter.peek(&takes, fixture.epoch).verdicts().map(LimitVerdict::remaining).collect();
+    let left: Vec<_> = fixture
+        .limiter
+        .peek(&takes, fixture.epoch)
+        .verdicts()
+        .map(LimitVerdict::remaining)
+        .collect();
     assert_eq!(left, [0, 1, 2, 0, 1, 2, 0, 1, 2]);
 }
 
@@ -241,15 +409,27 @@ proptest! {
     #[test]
     fn a_request_takes_tokens_of_all_its_limits_or_of_none(
         bursts in prop::collection::vec((1..6u64, any::<bool>()), 3),
-        requests in prop::collection::vec((0..200u64, prop::collection::vec((0..3usize, 0..2u8, 0..4u64), 0..6)), 1..60),
+        requests in prop::collection::vec(
+            (
+                0..200u64,
+                prop::collection::vec((0..3usize, 0..2u8, 0..4u64), 0..6),
+            ),
+            1..60,
+        ),
     ) {
         let fixture = Fixture::new(1_000);
         let policies: Vec<_> = bursts
             .iter()
             .enumerate()
             .map(|(index, (burst, shadow))| {
-                let mode = if *shadow { LimitMode::Shadow } else { LimitMode::Enforce };
-                fixture.limiter.policy(&limit(&format!("limit-{index}"), "10/s", *burst, mode))
+                let mode = if *shadow {
+                    LimitMode::Shadow
+                } else {
+                    LimitMode::Enforce
+                };
+                fixture
+                    .limiter
+                    .policy(&limit(&format!("limit-{index}"), "10/s", *burst, mode))
             })
             .collect();
         let mut buckets: BTreeMap<(usize, u8), BucketState> = BTreeMap::new();
@@ -257,23 +437,42 @@ proptest! {
         for (step, checks) in requests {
             at += step;
             let now = fixture.limiter.clock.ticks(fixture.at(at));
-            let debt = |buckets: &BTreeMap<(usize, u8), BucketState>, limit, client| buckets.get(&(limit, client)).map_or(0, |bucket| bucket.debt(now));
+            let debt = |buckets: &BTreeMap<(usize, u8), BucketState>, limit, client| {
+                buckets
+                    .get(&(limit, client))
+                    .map_or(0, |bucket| bucket.debt(now))
+            };
             let mut after = buckets.clone();
             let seen = checks.iter().all(|&(limit, client, cost)| {
-                policies[limit].is_shadow() || policies[limit].rule().grants(debt(&buckets, limit, client), cost)
+                policies[limit].is_shadow()
+                    || policies[limit]
+                        .rule()
+                        .grants(debt(&buckets, limit, client), cost)
             });
-            let expected = seen && checks.iter().all(|&(limit, client, cost)| {
-                let rule = policies[limit].rule();
-                let bucket = after.get(&(limit, client)).copied().unwrap_or(BucketState::new(0, 0));
-                let granted = rule.grants(debt(&buckets, limit, client), cost) && match rule.take(bucket, now, cost) {
-                    Ok(next) => { after.insert((limit, client), next); true }
-                    Err(_) => false,
-                };
-                granted || policies[limit].is_shadow()
-            });
+            let expected = seen
+                && checks.iter().all(|&(limit, client, cost)| {
+                    let rule = policies[limit].rule();
+                    let bucket = after
+                        .get(&(limit, client))
+                        .copied()
+                        .unwrap_or(BucketState::new(0, 0));
+                    let granted = rule.grants(debt(&buckets, limit, client), cost)
+                        && match rule.take(bucket, now, cost) {
+                            Ok(next) => {
+                                after.insert((limit, client), next);
+                                true
+                            }
+                            Err(_) => false,
+                        };
+                    granted || policies[limit].is_shadow()
+                });
             let takes: Vec<_> = checks
                 .iter()
-                .map(|&(limit, client, cost)| LimitCheck { policy: &policies[limit], key: key(&policies[limit], [client]), cost })
+                .map(|&(limit, client, cost)| LimitCheck {
+                    policy: &policies[limit],
+                    key: key(&policies[limit], [client]),
+                    cost,
+                })
                 .collect();
             let decision = fixture.limiter.admit(&takes, fixture.at(at));
             prop_assert_eq!(decision.is_granted(), expected);
@@ -282,8 +481,15 @@ proptest! {
             }
             for (limit, policy) in policies.iter().enumerate() {
                 for client in 0..2 {
-                    let take = LimitCheck { policy, key: key(policy, [client]), cost: 1 };
-                    prop_assert_eq!(fixture.limiter.peek_one(&take, now).reset(), bucket::duration(debt(&buckets, limit, client)));
+                    let take = LimitCheck {
+                        policy,
+                        key: key(policy, [client]),
+                        cost: 1,
+                    };
+                    prop_assert_eq!(
+                        fixture.limiter.peek_one(&take, now).reset(),
+                        bucket::duration(debt(&buckets, limit, client))
+                    );
                 }
             }
         }
@@ -292,12 +498,19 @@ proptest! {
 
 #[test]
 fn a_cell_is_one_cache_line() {
-    assert_eq!((size_of::<BucketCell>(), align_of::<BucketCell>()), (64, 64));
+    assert_eq!(
+        (size_of::<BucketCell>(), align_of::<BucketCell>()),
+        (64, 64)
+    );
 }
 
 #[test]
 fn an_assigned_cell_starts_from_zero() {
-    const RULE: BucketRule = BucketRule { interval: 10, tolerance: 20, burst: 2 };
+    const RULE: BucketRule = BucketRule {
+        interval: 10,
+        tolerance: 20,
+        burst: 2,
+    };
     const OLD: KeyHash = KeyHash { hash: 11, check: 1 };
     const NEW: KeyHash = KeyHash { hash: 22, check: 2 };
     let cell = BucketCell::default();
@@ -306,7 +519,10 @@ fn an_assigned_cell_starts_from_zero() {
     cell.count_admitted(2);
     cell.count_refused(1);
     assert_eq!((cell.admitted(), cell.offered()), (2, 3));
-    assert!(!cell.vacate(BucketState::new(0, 0)), "the bucket has changed");
+    assert!(
+        !cell.vacate(BucketState::new(0, 0)),
+        "the bucket has changed"
+    );
     assert_eq!(cell.hash(), OLD.hash);
     assert!(cell.vacate(cell.bucket()));
     assert_eq!(cell.take(OLD, RULE, 100, 1), None);

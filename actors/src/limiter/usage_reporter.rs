@@ -17,7 +17,10 @@ use super::{
     report_queues::ReportRequest,
     shared_keys::{UNREPORTED_RATE_DIVISOR, is_low_rate},
 };
-use cluster::limits::{ItemStamp, LEASE_DEMAND_MIN, Lease, LeaseGrant, LimitKey, REPORT_TIMEOUT, RateTerms, UsageReport, next_round};
+use cluster::limits::{
+    ItemStamp, LEASE_DEMAND_MIN, Lease, LeaseGrant, LimitKey, REPORT_TIMEOUT, RateTerms,
+    UsageReport, next_round,
+};
 use config::PartitionPolicy;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -92,8 +95,14 @@ struct WatchedKey {
 impl UsageReporter {
     /// Starts a shard's usage reports. Clears the flags that a previous instance has set, so that the next requests mark their keys again.
     pub(super) fn new(limiter: &Limiter, shard: usize) -> Self {
-        limiter.table.for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
-        Self { shard, keys: BTreeMap::new(), due: BTreeSet::new() }
+        limiter
+            .table
+            .for_each_cell(shard, |cell| cell.clear_flags(WATCHED | REPORT_DUE));
+        Self {
+            shard,
+            keys: BTreeMap::new(),
+            due: BTreeSet::new(),
+        }
     }
 
     pub(super) fn watched_keys(&self) -> usize {
@@ -102,12 +111,17 @@ impl UsageReporter {
 
     /// Counts the rate limit keys whose owning node has not answered usage reports for [`REPORT_TIMEOUT`].
     pub(super) fn unanswered_keys(&self, now: Instant) -> usize {
-        self.keys.values().filter(|watch| watch.is_unanswered(now)).count()
+        self.keys
+            .values()
+            .filter(|watch| watch.is_unanswered(now))
+            .count()
     }
 
     /// Whether the key has only just begun to be reported, and its owner did not answer.
     pub(super) fn is_orphaned(&self, key: LimitKey, now: Instant) -> bool {
-        self.keys.get(&KeyHash::from_limit_key(key)).is_some_and(|watch| watch.is_orphaned && now < watch.watched_since + ORPHANED_FOR)
+        self.keys
+            .get(&KeyHash::from_limit_key(key))
+            .is_some_and(|watch| watch.is_orphaned && now < watch.watched_since + ORPHANED_FOR)
     }
 
     /// Returns when the usage of a rate limit key has to be checked next, unless a request triggers a report earlier.
@@ -117,11 +131,19 @@ impl UsageReporter {
 
     /// Checks every rate limit key that is due or that a request has queued, and returns the usage reports to send. `alone` is the fraction
     /// of a limit that this node uses for keys whose owning node never answered.
-    pub(super) fn collect_reports(&mut self, limiter: &Limiter, requests: Vec<ReportRequest>, alone: f64, now: Instant) -> Vec<KeyReport> {
+    pub(super) fn collect_reports(
+        &mut self,
+        limiter: &Limiter,
+        requests: Vec<ReportRequest>,
+        alone: f64,
+        now: Instant,
+    ) -> Vec<KeyReport> {
         for ReportRequest { key, limit, .. } in requests {
             self.watch(limiter, key, limit, now);
         }
-        limiter.report_queues.set_full(self.shard, self.keys.len() >= WATCHED_MAX);
+        limiter
+            .report_queues
+            .set_full(self.shard, self.keys.len() >= WATCHED_MAX);
         let mut reports = Vec::new();
         while let Some((due, key)) = self.due.first().copied().filter(|(due, _)| *due <= now) {
             self.due.remove(&(due, key));
@@ -153,19 +175,28 @@ impl UsageReporter {
         let Some(watch) = self.keys.get_mut(&key) else {
             // The owner may not have this node's last report yet. It then sends a low level only in this grant, and in no hint.
             let level = f64::from(grant.level);
-            let is_low = limiter.configured_terms(limit_key.limit).is_some_and(|terms| 2.0 * level < terms.burst);
+            let is_low = limiter
+                .configured_terms(limit_key.limit)
+                .is_some_and(|terms| 2.0 * level < terms.burst);
             if is_low && !grant.is_binding {
                 limiter.apply_level_hint(limit_key, level, now);
             }
             return;
         };
-        if watch.last_grant.is_some_and(|(_, before, _)| stamp.is_stale(before)) {
+        if watch
+            .last_grant
+            .is_some_and(|(_, before, _)| stamp.is_stale(before))
+        {
             return;
         }
-        let Some(limit) = limiter.limit_by_number(watch.limit) else { return };
+        let Some(limit) = limiter.limit_by_number(watch.limit) else {
+            return;
+        };
         let rule = limit.rule;
         let carries_debt = limit.terms().carries_debt;
-        let Some(cell) = limiter.table.find(key) else { return };
+        let Some(cell) = limiter.table.find(key) else {
+            return;
+        };
         watch.last_grant = Some((now, stamp, grant.level));
         cell.confirm(grant.confirmed);
         let ticks = limiter.clock.ticks(now);
@@ -174,11 +205,20 @@ impl UsageReporter {
             if grant.lease.portion > 0.0 && 2.0 * f64::from(grant.level) < -(rule.burst as f64) {
                 // A portion does not limit a key whose requests come in bursts. Such a key waits until its debt is
                 // paid.
-                cell.raise_full_at(ticks.saturating_add(rule.debt_for(grant.level.into(), carries_debt)));
+                cell.raise_full_at(
+                    ticks.saturating_add(rule.debt_for(grant.level.into(), carries_debt)),
+                );
             }
         } else {
-            let fallback = Lease { portion: 0.0, ..grant.lease };
-            cell.set_lease(PackedLease::new(fallback, limiter.clock.ticks(now + REPORT_TIMEOUT)), 0.0, ticks);
+            let fallback = Lease {
+                portion: 0.0,
+                ..grant.lease
+            };
+            cell.set_lease(
+                PackedLease::new(fallback, limiter.clock.ticks(now + REPORT_TIMEOUT)),
+                0.0,
+                ticks,
+            );
             let unseen = (cell.admitted() as u32).wrapping_sub(grant.confirmed);
             let unseen = if unseen < u32::MAX / 2 { unseen } else { 0 };
             let left = f64::from(grant.level) - f64::from(unseen);
@@ -189,7 +229,9 @@ impl UsageReporter {
     /// Stops reporting the usage of a rate limit key that was reset. The node that owns the key would otherwise keep reserving tokens for
     /// the demand from before the reset.
     pub(super) fn forget(&mut self, limiter: &Limiter, key: KeyHash) {
-        let Some(watch) = self.keys.remove(&key) else { return };
+        let Some(watch) = self.keys.remove(&key) else {
+            return;
+        };
         self.due.remove(&(watch.due, key));
         limiter.report_queues.set_full(self.shard, false);
         if let Some(cell) = limiter.table.find_reliably(key) {
@@ -199,8 +241,15 @@ impl UsageReporter {
 
     fn watch(&mut self, limiter: &Limiter, key: KeyHash, limit: u32, now: Instant) {
         if let Some(watch) = self.keys.get_mut(&key) {
-            let interval = if watch.demand.value() > 20.0 { URGENT_INTERVAL_LARGE } else { URGENT_INTERVAL };
-            let soonest = watch.last_report.map_or(now, |(reported_at, _)| reported_at + interval).max(now);
+            let interval = if watch.demand.value() > 20.0 {
+                URGENT_INTERVAL_LARGE
+            } else {
+                URGENT_INTERVAL
+            };
+            let soonest = watch
+                .last_report
+                .map_or(now, |(reported_at, _)| reported_at + interval)
+                .max(now);
             if soonest < watch.due {
                 self.due.remove(&(watch.due, key));
                 watch.due = soonest;
@@ -215,7 +264,9 @@ impl UsageReporter {
             }
             return;
         }
-        if let (Some(cell), Some(RegisteredLimit { rule, .. })) = (limiter.table.find(key), limiter.limit_by_number(limit)) {
+        if let (Some(cell), Some(RegisteredLimit { rule, .. })) =
+            (limiter.table.find(key), limiter.limit_by_number(limit))
+        {
             // Tokens admitted without a report that the bucket has regained since are not charged.
             let admitted = cell.admitted() as u32;
             let debt = cell.bucket().debt(limiter.clock.ticks(now));
@@ -242,7 +293,14 @@ impl UsageReporter {
     }
 
     /// Adds a usage report for a rate limit key if one is due. Returns when to check the key again, or `None` if it is no longer tracked.
-    fn check_key(&mut self, limiter: &Limiter, key: KeyHash, alone: f64, now: Instant, reports: &mut Vec<KeyReport>) -> Option<Instant> {
+    fn check_key(
+        &mut self,
+        limiter: &Limiter,
+        key: KeyHash,
+        alone: f64,
+        now: Instant,
+        reports: &mut Vec<KeyReport>,
+    ) -> Option<Instant> {
         let watch = self.keys.get_mut(&key)?;
         let cell = limiter.table.find_reliably(key)?;
         let ticks = limiter.clock.ticks(now);
@@ -253,16 +311,28 @@ impl UsageReporter {
         };
         let rule = limit.rule;
         let id = limit.id;
-        let is_small = is_low_rate(rule, (1.0 / alone).round() as u64) && !limit.terms().carries_debt;
-        let single_until = watch.watched_since + Duration::from_secs_f64(1.0 / alone / LEASE_DEMAND_MIN).min(SINGLE_WITHIN_MAX);
+        let is_small =
+            is_low_rate(rule, (1.0 / alone).round() as u64) && !limit.terms().carries_debt;
+        let single_until = watch.watched_since
+            + Duration::from_secs_f64(1.0 / alone / LEASE_DEMAND_MIN).min(SINGLE_WITHIN_MAX);
         let single = watch.single;
-        let is_single = || is_small && single == Some(cell.offered()) && !cell.packed_lease().is_binding(ticks);
+        let is_single =
+            || is_small && single == Some(cell.offered()) && !cell.packed_lease().is_binding(ticks);
         let has_used_nothing = || cell.admitted() as u32 == cell.confirmed();
-        if watch.last_report.is_none() && is_single() && has_used_nothing() && cell.packed_lease() == PackedLease::NONE {
-            cell.clear_flags(if now < single_until { REPORT_DUE } else { WATCHED | REPORT_DUE });
+        if watch.last_report.is_none()
+            && is_single()
+            && has_used_nothing()
+            && cell.packed_lease() == PackedLease::NONE
+        {
+            cell.clear_flags(if now < single_until {
+                REPORT_DUE
+            } else {
+                WATCHED | REPORT_DUE
+            });
             // A request may have come before the flags were cleared, and found them set.
             if is_single() {
-                return (now < single_until).then(|| next_round(single_until, limiter.clock.epoch(), true));
+                return (now < single_until)
+                    .then(|| next_round(single_until, limiter.clock.epoch(), true));
             }
             cell.set_flags(WATCHED | REPORT_DUE);
         }
@@ -272,7 +342,10 @@ impl UsageReporter {
             watch.demand = DemandEstimate::new();
         }
         let offered = cell.offered();
-        watch.demand.add(offered.saturating_sub(watch.offered), now.saturating_duration_since(watch.checked_at));
+        watch.demand.add(
+            offered.saturating_sub(watch.offered),
+            now.saturating_duration_since(watch.checked_at),
+        );
         watch.checked_at = now;
         watch.offered = offered;
         let was_requested = cell.is_report_due();
@@ -284,7 +357,11 @@ impl UsageReporter {
         }
 
         let lease = cell.packed_lease();
-        let held = if lease.is_binding(ticks) { lease.lease().rate.max(f32::MIN_POSITIVE) } else { 0.0 };
+        let held = if lease.is_binding(ticks) {
+            lease.lease().rate.max(f32::MIN_POSITIVE)
+        } else {
+            0.0
+        };
         let demand = watch.demand.value();
         let report = UsageReport {
             admitted: cell.admitted() as u32,
@@ -295,15 +372,25 @@ impl UsageReporter {
             refused: was_requested && held == 0.0,
         };
         // The owner last reported a level above half of the burst.
-        let is_calm = held == 0.0 && watch.last_grant.is_some_and(|(.., level)| 2.0 * f64::from(level) > rule.burst as f64);
+        let is_calm = held == 0.0
+            && watch
+                .last_grant
+                .is_some_and(|(.., level)| 2.0 * f64::from(level) > rule.burst as f64);
         // All nodes together should admit at most a quarter of the burst between two reports.
-        let quarter = Duration::try_from_secs_f64(rule.burst as f64 * alone / f64::from(demand) / 4.0).unwrap_or(CALM_INTERVAL);
+        let quarter =
+            Duration::try_from_secs_f64(rule.burst as f64 * alone / f64::from(demand) / 4.0)
+                .unwrap_or(CALM_INTERVAL);
         let rest = quarter.clamp(STEADY_INTERVAL, CALM_INTERVAL);
         // The demand is so low that it fits into the unreported share, and the owner knows all earlier usage.
-        let answered =
-            watch.last_grant.is_some_and(|(granted_at, ..)| watch.last_report.is_some_and(|(reported_at, _)| granted_at >= reported_at));
-        let is_low =
-            is_calm && answered && !was_requested && f64::from(demand) < rule.terms().rate * alone / UNREPORTED_RATE_DIVISOR as f64 / 2.0;
+        let answered = watch.last_grant.is_some_and(|(granted_at, ..)| {
+            watch
+                .last_report
+                .is_some_and(|(reported_at, _)| granted_at >= reported_at)
+        });
+        let is_low = is_calm
+            && answered
+            && !was_requested
+            && f64::from(demand) < rule.terms().rate * alone / UNREPORTED_RATE_DIVISOR as f64 / 2.0;
         let due = match watch.last_report {
             _ if is_low => false,
             None => true,
@@ -312,7 +399,8 @@ impl UsageReporter {
                 let since = now.saturating_duration_since(at);
                 let has_admitted = report.admitted != last_report.admitted;
                 let refusal_changed = report.refused != last_report.refused;
-                let changes = (report.demand - last_report.demand).abs() > 0.25 * last_report.demand;
+                let changes =
+                    (report.demand - last_report.demand).abs() > 0.25 * last_report.demand;
                 since >= URGENT_INTERVAL && was_requested && (has_admitted || refusal_changed)
                     || since >= CHANGING_INTERVAL && changes
                     || since >= STEADY_INTERVAL && has_admitted
@@ -321,11 +409,17 @@ impl UsageReporter {
         };
         if due {
             watch.last_report = Some((now, report));
-            reports.push(KeyReport { key: key.limit_key(id), terms: limit.terms(), report });
+            reports.push(KeyReport {
+                key: key.limit_key(id),
+                terms: limit.terms(),
+                report,
+            });
         }
         if is_low
             || demand == 0.0
-                && watch.last_report.is_some_and(|(_, last_report)| last_report.demand == 0.0 && last_report.admitted == report.admitted)
+                && watch.last_report.is_some_and(|(_, last_report)| {
+                    last_report.demand == 0.0 && last_report.admitted == report.admitted
+                })
         {
             // The lease would never be removed later. Tokens that other nodes may still admit are part of the level.
             cell.set_lease(PackedLease::NONE, 0.0, ticks);
@@ -333,7 +427,9 @@ impl UsageReporter {
                 && let Some((at, _, level)) = watch.last_grant
             {
                 let gained = rule.terms().rate * now.saturating_duration_since(at).as_secs_f64();
-                cell.raise_full_at(ticks.saturating_add(rule.debt_for(f64::from(level) + gained, limit.terms().carries_debt)));
+                cell.raise_full_at(ticks.saturating_add(
+                    rule.debt_for(f64::from(level) + gained, limit.terms().carries_debt),
+                ));
             }
             cell.clear_flags(WATCHED | REPORT_DUE);
             return None;
@@ -345,7 +441,11 @@ impl UsageReporter {
             true => STEADY_INTERVAL,
             false => CHANGING_INTERVAL,
         };
-        Some(next_round((reported_at + next).max(now + URGENT_INTERVAL), limiter.clock.epoch(), is_calm && rest > STEADY_INTERVAL))
+        Some(next_round(
+            (reported_at + next).max(now + URGENT_INTERVAL),
+            limiter.clock.epoch(),
+            is_calm && rest > STEADY_INTERVAL,
+        ))
     }
 }
 
@@ -355,25 +455,45 @@ impl WatchedKey {
         match self.last_grant {
             None => now >= self.watched_since + ORPHANED_AFTER,
             Some((granted_at, ..)) => {
-                granted_at < self.watched_since + DEMAND_KNOWN_AFTER && now >= granted_at + CALM_INTERVAL + ORPHANED_AFTER
+                granted_at < self.watched_since + DEMAND_KNOWN_AFTER
+                    && now >= granted_at + CALM_INTERVAL + ORPHANED_AFTER
             }
         }
     }
 
     fn is_unanswered(&self, now: Instant) -> bool {
-        self.last_report.is_some() && now >= self.last_grant.map_or(self.watched_since, |(granted_at, ..)| granted_at) + REPORT_TIMEOUT
+        self.last_report.is_some()
+            && now
+                >= self
+                    .last_grant
+                    .map_or(self.watched_since, |(granted_at, ..)| granted_at)
+                    + REPORT_TIMEOUT
     }
 
     /// Sets this node's share (lease) of a rate limit key whose owning node does not answer: the rate of the last lease, or else the
     /// fraction `alone` of the limit. With `partitioned = "local"` there is no lease, and the node's own bucket alone limits the key.
-    fn limit_without_owner(&self, cell: &BucketCell, limit: &RegisteredLimit, alone: f64, now: u64) {
+    fn limit_without_owner(
+        &self,
+        cell: &BucketCell,
+        limit: &RegisteredLimit,
+        alone: f64,
+        now: u64,
+    ) {
         if limit.limit.partitioned == PartitionPolicy::Local {
             return cell.set_lease(PackedLease::NONE, 0.0, now);
         }
         let lease = cell.packed_lease();
-        let rate = if lease == PackedLease::NONE { (limit.rule.terms().rate * alone) as f32 } else { lease.lease().rate };
+        let rate = if lease == PackedLease::NONE {
+            (limit.rule.terms().rate * alone) as f32
+        } else {
+            lease.lease().rate
+        };
         if lease == PackedLease::NONE || lease.lease().portion > 0.0 || !lease.is_binding(now) {
-            cell.set_lease(PackedLease::new(Lease { rate, portion: 0.0 }, now), 0.0, now);
+            cell.set_lease(
+                PackedLease::new(Lease { rate, portion: 0.0 }, now),
+                0.0,
+                now,
+            );
         }
     }
 }
@@ -398,7 +518,11 @@ const SAMPLES_MIN: f32 = 3.0;
 
 impl DemandEstimate {
     fn new() -> Self {
-        Self { fast: 0.0, slow: 0.0, quiet: 0.0 }
+        Self {
+            fast: 0.0,
+            slow: 0.0,
+            quiet: 0.0,
+        }
     }
 
     fn add(&mut self, asked: u64, passed: Duration) {
@@ -406,7 +530,11 @@ impl DemandEstimate {
         let rate = asked as f32 / passed;
         let approach = |mean: f32, time: f32| mean + (rate - mean) * (1.0 - (-passed / time).exp());
         self.fast = approach(self.fast, FAST);
-        let time = if self.slow > 0.0 { (3.0 / self.slow).clamp(SLOW_MIN, SLOW_MAX) } else { SLOW_MAX };
+        let time = if self.slow > 0.0 {
+            (3.0 / self.slow).clamp(SLOW_MIN, SLOW_MAX)
+        } else {
+            SLOW_MAX
+        };
         self.slow = approach(self.slow, time);
         if self.is_moving() {
             self.slow = self.fast;
@@ -418,7 +546,8 @@ impl DemandEstimate {
     }
 
     fn is_moving(&self) -> bool {
-        self.fast.max(self.slow) * FAST >= SAMPLES_MIN && (self.fast < 0.3 * self.slow || self.fast > 2.0 * self.slow)
+        self.fast.max(self.slow) * FAST >= SAMPLES_MIN
+            && (self.fast < 0.3 * self.slow || self.fast > 2.0 * self.slow)
     }
 
     fn is_settled(&self) -> bool {

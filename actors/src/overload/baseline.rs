@@ -47,17 +47,27 @@ impl Baseline {
     /// Compares a measurement window with the routes' baseline latencies. `latency` is the configured latency, in seconds, up to which the
     /// service never counts as slow. `None` if no route with a baseline has a sample.
     pub(super) fn measure(&self, window: &Window, latency: Option<f64>) -> Option<Measurement> {
-        let known: Vec<_> =
-            window.routes.iter().filter_map(|(route, (count, sum))| Some((*count, *sum, self.routes.get(route)?.seconds))).collect();
+        let known: Vec<_> = window
+            .routes
+            .iter()
+            .filter_map(|(route, (count, sum))| {
+                Some((*count, *sum, self.routes.get(route)?.seconds))
+            })
+            .collect();
         let known = || known.iter().copied();
         // The harmonic mean, which a few slow routes do not move.
-        let typical = known().map(|(count, ..)| count).sum::<f64>() / known().map(|(count, _, base)| count / base).sum::<f64>();
-        let counted = known().filter(|(.., base)| *base < LONG_POLL.as_secs_f64().max(LONG_POLL_FACTOR * typical));
-        let (samples, sum, bases) =
-            counted.fold((0.0, 0.0, 0.0), |all, (count, sum, base)| (all.0 + count, all.1 + sum, all.2 + count * base));
+        let typical = known().map(|(count, ..)| count).sum::<f64>()
+            / known().map(|(count, _, base)| count / base).sum::<f64>();
+        let counted = known()
+            .filter(|(.., base)| *base < LONG_POLL.as_secs_f64().max(LONG_POLL_FACTOR * typical));
+        let (samples, sum, bases) = counted.fold((0.0, 0.0, 0.0), |all, (count, sum, base)| {
+            (all.0 + count, all.1 + sum, all.2 + count * base)
+        });
         (samples > 0.0).then(|| {
             let base = bases / samples;
-            let threshold = (2.0 * base).max(base + WAIT_MIN).max(latency.unwrap_or_default());
+            let threshold = (2.0 * base)
+                .max(base + WAIT_MIN)
+                .max(latency.unwrap_or_default());
             Measurement {
                 seconds: window.seconds,
                 samples,
@@ -79,7 +89,11 @@ impl Baseline {
         self.round += 1;
         let before = self.routes.len();
         for (route, (count, sum)) in &window.routes {
-            let first = RouteBase { seconds: (sum / count / slowdown).max(1e-6), samples: 0.0, used: 0 };
+            let first = RouteBase {
+                seconds: (sum / count / slowdown).max(1e-6),
+                samples: 0.0,
+                used: 0,
+            };
             self.routes.entry(*route).or_insert(first).used = self.round;
         }
         let has_added = self.routes.len() > before;
@@ -90,11 +104,17 @@ impl Baseline {
     /// Updates the routes' baseline latencies from a measurement window in which the service was not overloaded.
     pub(super) fn learn(&mut self, window: &Window) {
         for (route, (count, sum)) in &window.routes {
-            let Some(base) = self.routes.get_mut(route) else { continue };
+            let Some(base) = self.routes.get_mut(route) else {
+                continue;
+            };
             let latency = (sum / count).max(1e-6);
             base.samples = (base.samples + count).min(SAMPLES_MAX);
             // The first samples are averaged, and later ones count by their time.
-            let by_count = if base.samples < SAMPLES_MAX { count / base.samples } else { 0.0 };
+            let by_count = if base.samples < SAMPLES_MAX {
+                count / base.samples
+            } else {
+                0.0
+            };
             let by_time = window.seconds / if latency < base.seconds { FALL } else { RISE };
             approach(&mut base.seconds, latency, by_count.max(by_time));
         }
@@ -104,7 +124,10 @@ impl Baseline {
     /// route.
     pub(super) fn scale(&mut self, factor: f64) {
         for base in self.routes.values_mut() {
-            (base.seconds, base.samples) = ((base.seconds * factor).max(1e-6), base.samples.min(SAMPLES_SCALED));
+            (base.seconds, base.samples) = (
+                (base.seconds * factor).max(1e-6),
+                base.samples.min(SAMPLES_SCALED),
+            );
         }
     }
 
@@ -112,19 +135,32 @@ impl Baseline {
     pub(super) fn adopt(&mut self, bases: &[(u64, u32)]) {
         self.round += 1;
         for (route, micros) in bases {
-            self.routes.insert(*route, RouteBase { seconds: f64::from((*micros).max(1)) / 1e6, samples: SAMPLES_MAX, used: self.round });
+            self.routes.insert(
+                *route,
+                RouteBase {
+                    seconds: f64::from((*micros).max(1)) / 1e6,
+                    samples: SAMPLES_MAX,
+                    used: self.round,
+                },
+            );
         }
         self.forget_unused();
     }
 
     /// Returns a route's baseline latency in microseconds, if it is known.
     pub(super) fn of_route(&self, route: u64) -> Option<u32> {
-        self.routes.get(&route).map(|base| (base.seconds * 1e6) as u32)
+        self.routes
+            .get(&route)
+            .map(|base| (base.seconds * 1e6) as u32)
     }
 
     fn forget_unused(&mut self) {
         if self.routes.len() > ROUTES_MAX {
-            let mut oldest: Vec<_> = self.routes.iter().map(|(route, base)| (base.used, *route)).collect();
+            let mut oldest: Vec<_> = self
+                .routes
+                .iter()
+                .map(|(route, base)| (base.used, *route))
+                .collect();
             oldest.sort_unstable();
             for (_, route) in oldest.iter().take(oldest.len() - ROUTES_MAX / 2) {
                 self.routes.remove(route);

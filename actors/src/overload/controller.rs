@@ -118,14 +118,24 @@ impl Controller {
     }
 
     pub(super) fn decide(&mut self, service: u64, tick: &Tick<'_>) -> LoadDecision {
-        let Tick { reports, seconds, .. } = *tick;
+        let Tick {
+            reports, seconds, ..
+        } = *tick;
         self.set_nodes(tick.nodes);
-        let rate = |count: fn(&LoadReport) -> u32| reports.iter().map(|report| f64::from(count(report)) * per_second(report)).sum::<f64>();
+        let rate = |count: fn(&LoadReport) -> u32| {
+            reports
+                .iter()
+                .map(|report| f64::from(count(report)) * per_second(report))
+                .sum::<f64>()
+        };
         approach(&mut self.passed, rate(|report| report.passed), seconds);
         let started = rate(|report| report.started);
         approach(&mut self.started, started, seconds);
         self.arrivals.update(reports, seconds);
-        let in_flight: f64 = reports.iter().map(|report| f64::from(report.in_flight)).sum();
+        let in_flight: f64 = reports
+            .iter()
+            .map(|report| f64::from(report.in_flight))
+            .sum();
         self.wary_for -= seconds;
         self.window.seconds += seconds;
         for report in reports {
@@ -135,7 +145,11 @@ impl Controller {
             let window = std::mem::take(&mut self.window);
             self.judge(&window, in_flight, tick.policy);
         }
-        let mut routes: Vec<u64> = reports.iter().flat_map(|report| &report.routes).map(|times| times.route).collect();
+        let mut routes: Vec<u64> = reports
+            .iter()
+            .flat_map(|report| &report.routes)
+            .map(|times| times.route)
+            .collect();
         routes.sort_unstable();
         routes.dedup();
         LoadDecision {
@@ -148,7 +162,11 @@ impl Controller {
             standing: self.standing as f32,
             latency: self.seen.latency as f32,
             usual_latency: self.seen.base as f32,
-            bases: routes.into_iter().filter_map(|route| Some((route, self.baseline.of_route(route)?))).take(ROUTES_MAX).collect(),
+            bases: routes
+                .into_iter()
+                .filter_map(|route| Some((route, self.baseline.of_route(route)?)))
+                .take(ROUTES_MAX)
+                .collect(),
         }
     }
 
@@ -160,9 +178,16 @@ impl Controller {
             nodes: decision.nodes,
             baseline: std::mem::take(&mut self.baseline),
             usual_rate: decision.usual_rate.into(),
-            calm_seconds: if decision.usual_rate > 0.0 { USUAL_SECONDS } else { 0.0 },
+            calm_seconds: if decision.usual_rate > 0.0 {
+                USUAL_SECONDS
+            } else {
+                0.0
+            },
             standing,
-            limiting: decision.limit.as_ref().map(|limit| Limiting::resume(limit, standing)),
+            limiting: decision
+                .limit
+                .as_ref()
+                .map(|limit| Limiting::resume(limit, standing)),
             ..Self::default()
         };
     }
@@ -187,7 +212,9 @@ impl Controller {
         {
             limiting.rest(window.seconds);
         }
-        let written = policy.and_then(|policy| policy.latency).map(|latency| latency.as_secs_f64());
+        let written = policy
+            .and_then(|policy| policy.latency)
+            .map(|latency| latency.as_secs_f64());
         let of_known_routes = self.baseline.measure(window, written);
         let slowdown = match of_known_routes {
             Some(seen) if seen.is_slow() || self.is_overloaded() => seen.latency / seen.base,
@@ -196,7 +223,13 @@ impl Controller {
             None => written.map_or(1.0, |written| 2.0 * mean_latency(window) / written),
         };
         let has_new_routes = self.baseline.add_new_routes(window, slowdown.max(1.0));
-        let Some(seen) = (if has_new_routes { self.baseline.measure(window, written) } else { of_known_routes }) else { return };
+        let Some(seen) = (if has_new_routes {
+            self.baseline.measure(window, written)
+        } else {
+            of_known_routes
+        }) else {
+            return;
+        };
         self.seen = seen;
         let slowdown = match &mut self.limiting {
             Some(limiting) if is_enforced(policy) => {
@@ -211,10 +244,14 @@ impl Controller {
             }
             Some(limiting) => {
                 limiting.observe(&seen);
-                self.limiting.take_if(|limiting| limiting.age > UNENFORCED_MAX).map(|_| seen.latency / seen.base)
+                self.limiting
+                    .take_if(|limiting| limiting.age > UNENFORCED_MAX)
+                    .map(|_| seen.latency / seen.base)
             }
             // The first answers are the quick ones, so what follows them is usual unless requests pile up.
-            None if self.calm_seconds < CALM_KNOWN && written.is_none() && !seen.is_growing() => return self.learn(window, &seen),
+            None if self.calm_seconds < CALM_KNOWN && written.is_none() && !seen.is_growing() => {
+                return self.learn(window, &seen);
+            }
             None if seen.is_slow() => self.judge_slow(window, seen, in_flight, written.is_some()),
             None => return self.learn(window, &seen),
         };
@@ -236,36 +273,63 @@ impl Controller {
         self.baseline.learn(window);
         self.calm_seconds += seen.seconds;
         let over = USUAL_SECONDS.max(10.0 * seen.seconds);
-        approach(&mut self.usual_rate, seen.started / seen.seconds, seen.seconds / self.calm_seconds.min(over));
-        approach(&mut self.usual_given_up, seen.share_given_up(), seen.seconds / over);
+        approach(
+            &mut self.usual_rate,
+            seen.started / seen.seconds,
+            seen.seconds / self.calm_seconds.min(over),
+        );
+        approach(
+            &mut self.usual_given_up,
+            seen.share_given_up(),
+            seen.seconds / over,
+        );
         self.learn_standing(seen, over);
     }
 
     fn learn_standing(&mut self, seen: &Measurement, over: f64) {
-        approach(&mut self.standing, seen.in_flight - seen.explained(), seen.seconds / over.max(2.0 * seen.latency));
+        approach(
+            &mut self.standing,
+            seen.in_flight - seen.explained(),
+            seen.seconds / over.max(2.0 * seen.latency),
+        );
         self.standing = self.standing.max(0.0);
     }
 
     /// Evaluates a measurement window with high latency, and starts load shedding if the service is overloaded. If it has merely become
     /// slower, returns its latency divided by the baseline latency.
-    fn judge_slow(&mut self, window: &Window, seen: Measurement, in_flight: f64, has_latency: bool) -> Option<f64> {
+    fn judge_slow(
+        &mut self,
+        window: &Window,
+        seen: Measurement,
+        in_flight: f64,
+        has_latency: bool,
+    ) -> Option<f64> {
         if self.slow.is_empty() {
             self.slow_samples = Window::default();
         }
         self.slow_samples.add_samples(window);
         self.slow.push(seen);
-        let is_base_known = self.calm_seconds >= CALM_KNOWN && self.calm_seconds * self.usual_rate >= CALM_SAMPLES;
+        let is_base_known =
+            self.calm_seconds >= CALM_KNOWN && self.calm_seconds * self.usual_rate >= CALM_SAMPLES;
         let lately = sum(&self.slow[self.slow.len().saturating_sub(SPIKE_WINDOWS)..]);
         let has_backlog = self.arrivals.background() > BACKLOG_SHARE * self.started;
-        let is_expected = has_latency || self.wary_for > 0.0 || is_base_known && (has_backlog || self.is_spike(&lately));
+        let is_expected = has_latency
+            || self.wary_for > 0.0
+            || is_base_known && (has_backlog || self.is_spike(&lately));
         let is_busy = seen.samples / seen.seconds * seen.base >= BUSY_MIN;
         if self.has_queue(in_flight) && (is_expected && is_busy || is_falling_behind(&self.slow)) {
             self.slow.clear();
-            self.limiting = Some(Limiting::begin(&seen, self.usual_rate, self.usual_given_up, is_base_known));
+            self.limiting = Some(Limiting::begin(
+                &seen,
+                self.usual_rate,
+                self.usual_given_up,
+                is_base_known,
+            ));
             return None;
         }
         let (first, second) = halves(&self.slow);
-        let is_lasting = first.seconds + second.seconds >= SLOWER_AFTER.max(10.0 * second.latency) || self.slow.len() >= SLOW_WINDOWS_MAX;
+        let is_lasting = first.seconds + second.seconds >= SLOWER_AFTER.max(10.0 * second.latency)
+            || self.slow.len() >= SLOW_WINDOWS_MAX;
         is_lasting.then_some(second.latency / second.base)
     }
 
@@ -277,20 +341,37 @@ impl Controller {
     /// Whether requests are queueing at the service: more are in flight than an acceptable latency and random variation can explain.
     fn has_queue(&self, in_flight: f64) -> bool {
         let seen = &self.seen;
-        let throughput = if seen.samples > 0.0 { seen.throughput() } else { 0.0 };
+        let throughput = if seen.samples > 0.0 {
+            seen.throughput()
+        } else {
+            0.0
+        };
         let most = throughput.max(self.usual_rate.min(2.0 * throughput)) * seen.threshold;
         in_flight - self.standing > most + 2.0 * (1.0 + self.standing).sqrt()
     }
 
     fn limit(&mut self, in_flight: f64, tick: &Tick<'_>) -> Option<LoadLimit> {
-        let has_queue = self.has_queue(in_flight) || self.limiting.as_ref().is_some_and(Limiting::has_unseen_queue);
+        let has_queue = self.has_queue(in_flight)
+            || self
+                .limiting
+                .as_ref()
+                .is_some_and(Limiting::has_unseen_queue);
         let limiting = self.limiting.as_mut()?;
         let allowed = if is_enforced(tick.policy) {
             // Critical requests do not wait for the queue to shrink, unless they are too many by themselves.
             let (critical, lasting) = self.arrivals.critical();
-            let least = if lasting <= limiting.answered_max() { 1.01 * critical } else { 0.5 * limiting.capacity() }.max(1.0);
+            let least = if lasting <= limiting.answered_max() {
+                1.01 * critical
+            } else {
+                0.5 * limiting.capacity()
+            }
+            .max(1.0);
             // Limits refuse some of those that pass here.
-            let sent = if self.passed > 0.0 { (self.started / self.passed).clamp(0.02, 1.0) } else { 1.0 };
+            let sent = if self.passed > 0.0 {
+                (self.started / self.passed).clamp(0.02, 1.0)
+            } else {
+                1.0
+            };
             limiting.allowed(in_flight - self.standing).max(least) / sent
         } else if has_queue {
             limiting.capacity().max(1.0)
@@ -298,16 +379,28 @@ impl Controller {
             f64::INFINITY
         };
         // The nodes refuse further ones when they are full.
-        let served = if is_enforced(tick.policy) { allowed.min(limiting.capacity().max(self.started)) } else { allowed };
+        let served = if is_enforced(tick.policy) {
+            allowed.min(limiting.capacity().max(self.started))
+        } else {
+            allowed
+        };
         let refused = (1.0 - served / self.arrivals.total()).max(0.0);
         limiting.age += tick.seconds;
-        limiting.calm_for = if has_queue || refused > 0.0 { 0.0 } else { limiting.calm_for + tick.seconds };
-        if limiting.calm_for >= (OVER_SAMPLES / limiting.capacity()).clamp(OVER_AFTER, OVER_AFTER_MAX) {
+        limiting.calm_for = if has_queue || refused > 0.0 {
+            0.0
+        } else {
+            limiting.calm_for + tick.seconds
+        };
+        if limiting.calm_for
+            >= (OVER_SAMPLES / limiting.capacity()).clamp(OVER_AFTER, OVER_AFTER_MAX)
+        {
             (self.limiting, self.wary_for) = (None, WARY_FOR);
             return None;
         }
         let turn = unix_seconds(tick.wall) / TURN.as_secs();
-        let (class, passing) = self.arrivals.divide(allowed, (turn * TURN_COHORTS) as usize % COHORTS);
+        let (class, passing) = self
+            .arrivals
+            .divide(allowed, (turn * TURN_COHORTS) as usize % COHORTS);
         Some(LoadLimit {
             capacity: limiting.capacity() as f32,
             in_flight: (limiting.in_flight() + self.standing) as f32,
@@ -323,7 +416,10 @@ fn is_enforced(policy: Option<OverloadPolicy>) -> bool {
 }
 
 fn mean_latency(window: &Window) -> f64 {
-    let (count, sum) = window.routes.values().fold((0.0, 0.0), |all, (count, sum)| (all.0 + count, all.1 + sum));
+    let (count, sum) = window
+        .routes
+        .values()
+        .fold((0.0, 0.0), |all, (count, sum)| (all.0 + count, all.1 + sum));
     sum / count.max(f64::MIN_POSITIVE)
 }
 
@@ -347,6 +443,7 @@ fn is_falling_behind(slow: &[Measurement]) -> bool {
     first.seconds + second.seconds >= 0.75
         && first.samples >= 12.0
         && second.throughput() <= 1.1 * first.throughput()
-        && (second.latency / second.base >= 1.3 * first.latency / first.base || second.share_given_up() > 0.8)
+        && (second.latency / second.base >= 1.3 * first.latency / first.base
+            || second.share_given_up() > 0.8)
         && second.started - second.ended + second.given_up > 2.0 * second.in_flight.sqrt()
 }

@@ -76,12 +76,31 @@ pub(super) struct Limiting {
 
 impl Limiting {
     /// Starts load shedding for an overloaded service. `is_base_known` says whether its baseline latency was measured before the overload.
-    pub(super) fn begin(seen: &Measurement, usual_rate: f64, usual_given_up: f64, is_base_known: bool) -> Self {
+    pub(super) fn begin(
+        seen: &Measurement,
+        usual_rate: f64,
+        usual_given_up: f64,
+        is_base_known: bool,
+    ) -> Self {
         // While requests are given up, the service does more than it answers.
-        let capacity = seen.answered().max(if seen.share_given_up() > usual_given_up + GIVEN_UP_MAX { usual_rate } else { 0.0 });
-        let until_try = if is_base_known { TRY_INTERVAL } else { TRY_SOON };
+        let capacity =
+            seen.answered()
+                .max(if seen.share_given_up() > usual_given_up + GIVEN_UP_MAX {
+                    usual_rate
+                } else {
+                    0.0
+                });
+        let until_try = if is_base_known {
+            TRY_INTERVAL
+        } else {
+            TRY_SOON
+        };
         Self {
-            answered_max: if is_base_known { capacity.max(usual_rate) } else { capacity },
+            answered_max: if is_base_known {
+                capacity.max(usual_rate)
+            } else {
+                capacity
+            },
             until_try,
             given_up: seen.share_given_up(),
             usual_given_up,
@@ -92,7 +111,10 @@ impl Limiting {
     /// Takes over load shedding for an overloaded service, with the capacity that another node has estimated.
     pub(super) fn resume(limit: &LoadLimit, standing: f64) -> Self {
         let capacity = f64::from(limit.capacity).max(0.1);
-        Self::new(capacity, (f64::from(limit.in_flight) - standing).max(0.0) / capacity)
+        Self::new(
+            capacity,
+            (f64::from(limit.in_flight) - standing).max(0.0) / capacity,
+        )
     }
 
     fn new(capacity: f64, target: f64) -> Self {
@@ -131,9 +153,16 @@ impl Limiting {
 
     /// Returns the requests per second that may be sent to the overloaded service while it has `in_flight` requests in flight.
     pub(super) fn allowed(&self, in_flight: f64) -> f64 {
-        let within = CORRECTION.max(self.target).max(CORRECTION_SAMPLES / self.capacity.max(1.0)).min(CORRECTION.max(4.0 * self.target));
+        let within = CORRECTION
+            .max(self.target)
+            .max(CORRECTION_SAMPLES / self.capacity.max(1.0))
+            .min(CORRECTION.max(4.0 * self.target));
         let allowed = self.capacity + (self.in_flight() - in_flight) / within;
-        if self.has_unseen_queue() { allowed.min(self.capacity * (1.0 - (self.given_up - self.usual_given_up))) } else { allowed }
+        if self.has_unseen_queue() {
+            allowed.min(self.capacity * (1.0 - (self.given_up - self.usual_given_up)))
+        } else {
+            allowed
+        }
     }
 
     /// Whether so many requests were abandoned that the service is assumed to still have them queued, although they no longer count as in
@@ -177,7 +206,11 @@ impl Limiting {
             // What it answers now is less than what it can. The queue may have come from too high a capacity, though.
             self.capacity *= 1.0 - UNSEEN_QUEUE_LOSS * seen.seconds;
         } else if seen.latency > seen.base + 0.3 * (seen.target - seen.base) {
-            approach(&mut self.capacity, answered, seen.ended / (seen.ended + CAPACITY_SAMPLES) + seen.seconds / 10.0);
+            approach(
+                &mut self.capacity,
+                answered,
+                seen.ended / (seen.ended + CAPACITY_SAMPLES) + seen.seconds / 10.0,
+            );
             // Nodes beyond a cut may fill the service. A side that gave way without end would leave it all to them.
             if !seen.is_slow() {
                 self.capacity = self.capacity.max(SHARE_KEPT * self.answered_max);
@@ -194,10 +227,15 @@ impl Limiting {
     /// service with a queue would answer as much as before until the queue is gone.
     fn find_slower(&mut self, seen: &Measurement) -> Option<f64> {
         let is_level = |seen: &Measurement, by: f64| {
-            (seen.ended - seen.started).abs() <= by * seen.ended + 2.0 * seen.in_flight.min(seen.ended).sqrt()
+            (seen.ended - seen.started).abs()
+                <= by * seen.ended + 2.0 * seen.in_flight.min(seen.ended).sqrt()
         };
         // The queue of nodes that are not heard looks the same.
-        if seen.latency < 0.9 * seen.target || !is_level(seen, 0.3) || self.is_trying() || self.unheard_for > 0.0 {
+        if seen.latency < 0.9 * seen.target
+            || !is_level(seen, 0.3)
+            || self.is_trying()
+            || self.unheard_for > 0.0
+        {
             self.evidence = Measurement::default();
             return None;
         }
@@ -206,13 +244,18 @@ impl Limiting {
             self.evidence.add(seen);
         }
         let all = self.evidence;
-        if all.seconds < (2.0 * all.latency).max(1.0) || all.samples < EVIDENCE_SAMPLES && all.seconds < (4.0 * all.latency).max(2.0) {
+        if all.seconds < (2.0 * all.latency).max(1.0)
+            || all.samples < EVIDENCE_SAMPLES && all.seconds < (4.0 * all.latency).max(2.0)
+        {
             return None;
         }
         self.evidence = Measurement::default();
         let share = all.answered() / self.answered_max;
         // Nothing is known of a service that answers next to nothing.
-        if all.share_given_up() > 0.8 || !is_level(&all, 0.05) || all.latency <= all.target || share > if all.is_slow() { 0.6 } else { 0.3 }
+        if all.share_given_up() > 0.8
+            || !is_level(&all, 0.05)
+            || all.latency <= all.target
+            || share > if all.is_slow() { 0.6 } else { 0.3 }
         {
             return None;
         }
@@ -232,12 +275,18 @@ impl Limiting {
         if has_settled {
             self.evidence.add(seen);
         }
-        if self.evidence.samples < EVIDENCE_SAMPLES && self.evidence.seconds < (2.0 * seen.target).max(2.0) {
+        if self.evidence.samples < EVIDENCE_SAMPLES
+            && self.evidence.seconds < (2.0 * seen.target).max(2.0)
+        {
             return None;
         }
         let all = std::mem::take(&mut self.evidence);
         let is_faster = all.latency < 0.9 * all.base;
-        self.until_try = if is_faster { 0.0 } else { TRY_INTERVAL.max(50.0 * seen.target) };
+        self.until_try = if is_faster {
+            0.0
+        } else {
+            TRY_INTERVAL.max(50.0 * seen.target)
+        };
         is_faster.then_some((all.latency / all.base).max(0.5))
     }
 }

@@ -87,7 +87,12 @@ impl RegionLoad {
         if (load.is_used() || self.services.contains_key(&load.id()))
             && let Some(service) = self.wake(load.id())
         {
-            (service.load, service.policy, service.waiting_since, service.was_busy) = (load.clone(), policy, None, true);
+            (
+                service.load,
+                service.policy,
+                service.waiting_since,
+                service.was_busy,
+            ) = (load.clone(), policy, None, true);
         }
     }
 
@@ -117,7 +122,10 @@ impl RegionLoad {
     }
 
     pub fn tick(&mut self, members: &RegionMembers, now: Instant, wall: SystemTime) -> Outgoing {
-        let passed = self.last_tick.replace(now).map_or(TICK, |last| now.saturating_duration_since(last));
+        let passed = self
+            .last_tick
+            .replace(now)
+            .map_or(TICK, |last| now.saturating_duration_since(last));
         self.decider.clone_from(&members.decider);
         let mut reports = Vec::new();
         let mut decisions = Vec::new();
@@ -131,14 +139,23 @@ impl RegionLoad {
                 continue;
             };
             service.unreported += passed;
-            if service.policy.is_none() && service.unreported < CALM_WATCH_INTERVAL && service.controller.is_calm() {
+            if service.policy.is_none()
+                && service.unreported < CALM_WATCH_INTERVAL
+                && service.controller.is_calm()
+            {
                 continue;
             }
             let span = std::mem::take(&mut service.unreported);
             let own = service.load.take_report(span);
             let was_busy = std::mem::replace(&mut service.was_busy, own.is_some());
-            service.reports.retain(|_, (at, _)| now.saturating_duration_since(*at) <= REPORT_LASTS);
-            if own.is_none() && !was_busy && service.reports.is_empty() && !service.controller.is_overloaded() {
+            service
+                .reports
+                .retain(|_, (at, _)| now.saturating_duration_since(*at) <= REPORT_LASTS);
+            if own.is_none()
+                && !was_busy
+                && service.reports.is_empty()
+                && !service.controller.is_overloaded()
+            {
                 service.waiting_since = None;
                 if !service.load.is_used() {
                     self.busy.remove(id);
@@ -149,8 +166,13 @@ impl RegionLoad {
             let follows = is_shared && members.decider.is_some();
             if follows {
                 // An empty report takes the place of the last one.
-                reports.push(own.clone().unwrap_or(LoadReport { service: *id, ..LoadReport::default() }));
-                if now.saturating_duration_since(*service.waiting_since.get_or_insert(now)) < DECISION_LASTS {
+                reports.push(own.clone().unwrap_or(LoadReport {
+                    service: *id,
+                    ..LoadReport::default()
+                }));
+                if now.saturating_duration_since(*service.waiting_since.get_or_insert(now))
+                    < DECISION_LASTS
+                {
                     continue;
                 }
             }
@@ -161,7 +183,16 @@ impl RegionLoad {
             }
             let nodes = if for_all { members.count } else { 1 };
             let seconds = span.as_secs_f64().clamp(0.01, 1.0);
-            let decision = service.controller.decide(*id, &Tick { reports: &all, seconds, wall, nodes, policy: service.policy });
+            let decision = service.controller.decide(
+                *id,
+                &Tick {
+                    reports: &all,
+                    seconds,
+                    wall,
+                    nodes,
+                    policy: service.policy,
+                },
+            );
             decisions.extend((nodes > 1).then(|| decision.clone()));
             service.apply(decision, now);
         }
@@ -176,7 +207,10 @@ impl RegionLoad {
         match message {
             LoadMessage::Reports(reports) => {
                 for report in reports {
-                    if let Some(service) = self.shared_service(report.service).filter(|service| service.reports.len() < REPORTERS_MAX) {
+                    if let Some(service) = self
+                        .shared_service(report.service)
+                        .filter(|service| service.reports.len() < REPORTERS_MAX)
+                    {
                         service.reports.insert(from.clone(), (now, report));
                     }
                 }
@@ -202,6 +236,11 @@ impl RegionLoad {
 
 impl WatchedService {
     fn apply(&self, decision: LoadDecision, now: Instant) {
-        self.load.apply(decision, self.policy.is_some_and(|policy| policy.mode == LimitMode::Enforce), now);
+        self.load.apply(
+            decision,
+            self.policy
+                .is_some_and(|policy| policy.mode == LimitMode::Enforce),
+            now,
+        );
     }
 }

@@ -141,10 +141,20 @@ impl ServiceLoad {
     /// Returns the latency counters of a route. All revisions that have a route with this id share them.
     pub fn route(&self, id: &str) -> Arc<RouteLoad> {
         let id = stable_hash(&[id.as_bytes()]);
-        let fresh = || Arc::new(RouteLoad { base: AtomicU32::new(0), longest: AtomicU32::new(0), samples: LazyPerWorker::default() });
+        let fresh = || {
+            Arc::new(RouteLoad {
+                base: AtomicU32::new(0),
+                longest: AtomicU32::new(0),
+                samples: LazyPerWorker::default(),
+            })
+        };
         let mut routes = lock(&self.routes);
         // Those that no revision has any more are forgotten now and then: a pass for each would take the square of their number.
-        if routes.len().is_multiple_of((routes.len() / 4).next_power_of_two()) && !routes.contains_key(&id) {
+        if routes
+            .len()
+            .is_multiple_of((routes.len() / 4).next_power_of_two())
+            && !routes.contains_key(&id)
+        {
             routes.retain(|_, route| Arc::strong_count(route) > 1);
         }
         routes.entry(id).or_insert_with(fresh).clone()
@@ -152,9 +162,16 @@ impl ServiceLoad {
 
     /// Counts a request for the service, and decides whether to shed it. `caller` is a hash of the caller's name or address.
     #[inline]
-    pub fn admit(&self, importance: Importance, caller: u64, random: impl FnOnce() -> u64) -> Verdict {
+    pub fn admit(
+        &self,
+        importance: Importance,
+        caller: u64,
+        random: impl FnOnce() -> u64,
+    ) -> Verdict {
         let counts = self.counts.own();
-        let arrivals = counts.arrivals.get_or_init(|| (0..CLASSES * COHORTS).map(|_| AtomicU32::new(0)).collect());
+        let arrivals = counts
+            .arrivals
+            .get_or_init(|| (0..CLASSES * COHORTS).map(|_| AtomicU32::new(0)).collect());
         arrivals[importance as usize * COHORTS + cohort(caller)].fetch_add(1, Relaxed);
         let verdict = self.peek(importance, caller, random);
         // The share that passes makes up for bursts that find the node full, and not for a queue that keeps it so.
@@ -167,8 +184,17 @@ impl ServiceLoad {
 
     /// Decides whether a request would pass, as `admit` does, without counting it.
     #[inline]
-    pub fn peek(&self, importance: Importance, caller: u64, random: impl FnOnce() -> u64) -> Verdict {
-        if self.is_limiting.load(Relaxed) { self.decide(importance, cohort(caller), random()) } else { Verdict::Pass }
+    pub fn peek(
+        &self,
+        importance: Importance,
+        caller: u64,
+        random: impl FnOnce() -> u64,
+    ) -> Verdict {
+        if self.is_limiting.load(Relaxed) {
+            self.decide(importance, cohort(caller), random())
+        } else {
+            Verdict::Pass
+        }
     }
 
     /// Whether the service counts as overloaded now.
@@ -178,25 +204,49 @@ impl ServiceLoad {
 
     fn decide(&self, importance: Importance, cohort: usize, random: u64) -> Verdict {
         let applied = self.applied.load();
-        let Some((limit, applied)) = applied.as_ref().and_then(|applied| Some((applied.decision.limit.as_ref()?, applied))) else {
+        let Some((limit, applied)) = applied
+            .as_ref()
+            .and_then(|applied| Some((applied.decision.limit.as_ref()?, applied)))
+        else {
             return Verdict::Pass;
         };
-        let most = if importance == Importance::Background { applied.background_max } else { applied.in_flight_max };
+        let most = if importance == Importance::Background {
+            applied.background_max
+        } else {
+            applied.in_flight_max
+        };
         let class = importance as u8;
-        if class < limit.class || class == limit.class && u64::from(limit.passing[cohort]) <= random % u64::from(u16::MAX) {
+        if class < limit.class
+            || class == limit.class
+                && u64::from(limit.passing[cohort]) <= random % u64::from(u16::MAX)
+        {
             return Verdict::Shed;
         }
         if importance == Importance::Critical && class > limit.class {
             return Verdict::Pass;
         }
         // More important requests find room when the others do not, and so do those of callers beside one that floods.
-        let is_spared = class > limit.class || limit.passing[cohort] == u16::MAX && !limit.passing.contains(&0);
+        let is_spared =
+            class > limit.class || limit.passing[cohort] == u16::MAX && !limit.passing.contains(&0);
         let has_reserve = is_spared && limit.refused > 0.0 && importance != Importance::Background;
-        if self.in_flight() < if has_reserve { most.saturating_add(most / 2 + 2) } else { most } { Verdict::Pass } else { Verdict::Full }
+        if self.in_flight()
+            < if has_reserve {
+                most.saturating_add(most / 2 + 2)
+            } else {
+                most
+            }
+        {
+            Verdict::Pass
+        } else {
+            Verdict::Full
+        }
     }
 
     fn has_long_queue(&self) -> bool {
-        self.applied.load().as_ref().is_some_and(|applied| self.in_flight() > applied.in_flight_max.saturating_add(1))
+        self.applied
+            .load()
+            .as_ref()
+            .is_some_and(|applied| self.in_flight() > applied.in_flight_max.saturating_add(1))
     }
 
     /// Counts a request as sent to the service. [`ServiceLoad::end`] has to follow.
@@ -253,11 +303,17 @@ impl ServiceLoad {
     pub fn in_flight(&self) -> u32 {
         let ended = self.total(|counts| &counts.ended);
         // A request that begins and ends between the two sums must not make the number negative.
-        self.total(|counts| &counts.started).wrapping_sub(ended).cast_signed().max(0).cast_unsigned()
+        self.total(|counts| &counts.started)
+            .wrapping_sub(ended)
+            .cast_signed()
+            .max(0)
+            .cast_unsigned()
     }
 
     fn total(&self, of: fn(&WorkerCounts) -> &AtomicU32) -> u32 {
-        self.counts.all().fold(0, |sum, counts| sum.wrapping_add(of(counts).load(Relaxed)))
+        self.counts
+            .all()
+            .fold(0, |sum, counts| sum.wrapping_add(of(counts).load(Relaxed)))
     }
 
     /// Returns a report of the service's load since the last call, `span` ago. `None` if there was no request, and none is in flight.
@@ -266,31 +322,61 @@ impl ServiceLoad {
             return None;
         }
         let mut history = lock(&self.history);
-        let counters: [fn(&WorkerCounts) -> &AtomicU32; 4] = [|it| &it.started, |it| &it.ended, |it| &it.passed, |it| &it.given_up];
+        let counters: [fn(&WorkerCounts) -> &AtomicU32; 4] = [
+            |it| &it.started,
+            |it| &it.ended,
+            |it| &it.passed,
+            |it| &it.given_up,
+        ];
         let totals = counters.map(|counter| self.total(counter));
         let before = std::mem::replace(&mut history.reported, totals);
-        let [started, ended, passed, given_up] = std::array::from_fn(|at| totals[at].wrapping_sub(before[at]));
+        let [started, ended, passed, given_up] =
+            std::array::from_fn(|at| totals[at].wrapping_sub(before[at]));
         let in_flight = self.in_flight();
         let is_limiting = self.is_limiting.load(Relaxed);
-        let arrivals = if passed > 0 || is_limiting { self.take_arrivals() } else { Vec::new() };
-        let rate = arrivals.iter().map(|(_, count)| f64::from(*count)).sum::<f64>() / span.as_secs_f64().max(0.01);
+        let arrivals = if passed > 0 || is_limiting {
+            self.take_arrivals()
+        } else {
+            Vec::new()
+        };
+        let rate = arrivals
+            .iter()
+            .map(|(_, count)| f64::from(*count))
+            .sum::<f64>()
+            / span.as_secs_f64().max(0.01);
         history.rate += (rate - history.rate) / 2.0;
         if started == 0 && ended == 0 && in_flight == 0 && arrivals.is_empty() {
             if history.rate < RATE_MIN {
                 self.is_used.store(false, SeqCst);
                 // A request that has just come may have found the flag still set.
-                self.is_used.fetch_or(counters.map(|counter| self.total(counter)) != totals, SeqCst);
+                self.is_used.fetch_or(
+                    counters.map(|counter| self.total(counter)) != totals,
+                    SeqCst,
+                );
             }
             return None;
         }
         let span = u32::try_from(span.as_micros()).unwrap_or(u32::MAX);
-        Some(LoadReport { service: self.id, span, in_flight, passed, started, ended, given_up, arrivals, routes: self.take_samples() })
+        Some(LoadReport {
+            service: self.id,
+            span,
+            in_flight,
+            passed,
+            started,
+            ended,
+            given_up,
+            arrivals,
+            routes: self.take_samples(),
+        })
     }
 
     fn take_arrivals(&self) -> Vec<(u16, u32)> {
         let mut cells = BTreeMap::<u16, u32>::new();
         for arrivals in self.counts.all().filter_map(|counts| counts.arrivals.get()) {
-            for (cell, count) in (0..).zip(arrivals).filter(|(_, count)| count.load(Relaxed) > 0) {
+            for (cell, count) in (0..)
+                .zip(arrivals)
+                .filter(|(_, count)| count.load(Relaxed) > 0)
+            {
                 *cells.entry(cell).or_default() += count.swap(0, Relaxed);
             }
         }
@@ -302,10 +388,20 @@ impl ServiceLoad {
         let mut all = Vec::new();
         for (route, load) in lock(&self.routes).iter() {
             let written = load.samples.all().filter(|packed| packed.load(Relaxed) > 0);
-            let (count, micros) = written
-                .map(|packed| packed.swap(0, Relaxed))
-                .fold((0, 0), |(count, micros), packed| (count + (packed >> SUM_BITS) as u32, micros + (packed & ((1 << SUM_BITS) - 1))));
-            all.extend((count > 0).then_some(RouteTimes { route: *route, count, micros }));
+            let (count, micros) = written.map(|packed| packed.swap(0, Relaxed)).fold(
+                (0, 0),
+                |(count, micros), packed| {
+                    (
+                        count + (packed >> SUM_BITS) as u32,
+                        micros + (packed & ((1 << SUM_BITS) - 1)),
+                    )
+                },
+            );
+            all.extend((count > 0).then_some(RouteTimes {
+                route: *route,
+                count,
+                micros,
+            }));
         }
         all.sort_by_key(|times| std::cmp::Reverse(times.count));
         all.truncate(ROUTES_MAX);
@@ -316,21 +412,37 @@ impl ServiceLoad {
     /// their number does not come down.
     pub(super) fn apply(&self, decision: LoadDecision, is_enforced: bool, now: Instant) {
         let routes = lock(&self.routes);
-        for (load, base) in decision.bases.iter().filter_map(|(route, base)| Some((routes.get(route)?, *base))) {
-            let longest = base.max((decision.latency * 1e6) as u32).saturating_mul(OUTLIER_FACTOR).max(LONG_POLL.as_micros() as u32);
+        for (load, base) in decision
+            .bases
+            .iter()
+            .filter_map(|(route, base)| Some((routes.get(route)?, *base)))
+        {
+            let longest = base
+                .max((decision.latency * 1e6) as u32)
+                .saturating_mul(OUTLIER_FACTOR)
+                .max(LONG_POLL.as_micros() as u32);
             load.base.store(base, Relaxed);
             load.longest.store(longest, Relaxed);
         }
         drop(routes);
         let mut history = lock(&self.history);
-        let enforced = if is_enforced { decision.limit.as_ref() } else { None };
+        let enforced = if is_enforced {
+            decision.limit.as_ref()
+        } else {
+            None
+        };
         let (background_max, in_flight_max) = enforced.map_or((u32::MAX, u32::MAX), |limit| {
-            let share = (history.rate / f64::from(decision.rate).max(1e-3)).clamp(1.0 / f64::from(decision.nodes), 1.0);
+            let share = (history.rate / f64::from(decision.rate).max(1e-3))
+                .clamp(1.0 / f64::from(decision.nodes), 1.0);
             let part = share * f64::from(limit.in_flight);
             // Requests come in bursts, so a node needs more room than its mean.
             (part.ceil() as u32, (part + 2.0 * part.sqrt()).ceil() as u32)
         });
-        let applied = Arc::new(AppliedDecision { decision, in_flight_max, background_max });
+        let applied = Arc::new(AppliedDecision {
+            decision,
+            in_flight_max,
+            background_max,
+        });
         let is_limiting = applied.decision.limit.is_some();
         self.applied.store(Some(applied.clone()));
         self.has_been_overloaded.fetch_or(is_limiting, Relaxed);
@@ -343,16 +455,26 @@ impl ServiceLoad {
                     *worst = applied;
                 }
             }
-            _ => (history.overloaded, history.episodes) = (Some((now, now, applied)), history.episodes + 1),
+            _ => {
+                (history.overloaded, history.episodes) =
+                    (Some((now, now, applied)), history.episodes + 1)
+            }
         }
     }
 
     pub fn status(&self) -> LoadStatus {
         let history = lock(&self.history);
         LoadStatus {
-            decision: self.applied.load().as_ref().map(|applied| applied.decision.clone()),
+            decision: self
+                .applied
+                .load()
+                .as_ref()
+                .map(|applied| applied.decision.clone()),
             episodes: history.episodes,
-            overloaded: history.overloaded.as_ref().map(|(since, last, worst)| (*since, *last, worst.decision.clone())),
+            overloaded: history
+                .overloaded
+                .as_ref()
+                .map(|(since, last, worst)| (*since, *last, worst.decision.clone())),
         }
     }
 }
@@ -373,13 +495,18 @@ impl RouteLoad {
         let micros = latency.as_micros() as u64;
         match self.base.load(Relaxed) {
             0 => !is_error,
-            base => micros <= self.longest.load(Relaxed).into() && !(is_error && micros < base.into()),
+            base => {
+                micros <= self.longest.load(Relaxed).into() && !(is_error && micros < base.into())
+            }
         }
     }
 
     #[inline]
     fn add(&self, latency: Duration) {
-        self.samples.own().fetch_add(1 << SUM_BITS | (latency.as_micros() as u64).min(SAMPLE_MAX), Relaxed);
+        self.samples.own().fetch_add(
+            1 << SUM_BITS | (latency.as_micros() as u64).min(SAMPLE_MAX),
+            Relaxed,
+        );
     }
 }
 

@@ -44,7 +44,11 @@ impl Arrivals {
             let rate: f64 = class.iter().sum();
             // A spike counts at once.
             let is_spike = rate > 1.5 * *average + 4.0 * (*average / seconds).sqrt();
-            approach(average, rate, if is_spike { 1.0 } else { weight(CLASS_SECONDS) });
+            approach(
+                average,
+                rate,
+                if is_spike { 1.0 } else { weight(CLASS_SECONDS) },
+            );
         }
         self.cohorts.resize(rates.len(), 0.0);
         for (average, rate) in self.cohorts.iter_mut().zip(rates) {
@@ -62,7 +66,10 @@ impl Arrivals {
 
     /// Returns the requests per second in the highest importance class (critical), as a short-term and a longer-term average.
     pub(super) fn critical(&self) -> (f64, f64) {
-        (self.classes[CLASSES - 1], self.cohorts.iter().skip((CLASSES - 1) * COHORTS).sum())
+        (
+            self.classes[CLASSES - 1],
+            self.cohorts.iter().skip((CLASSES - 1) * COHORTS).sum(),
+        )
     }
 
     /// Decides which requests to shed so that `allowed` per second pass. Returns the importance class that is partly shed, and the share
@@ -72,7 +79,12 @@ impl Arrivals {
             if self.classes[class] > allowed {
                 let rates = &self.cohorts[class * COHORTS..][..COHORTS];
                 let passing = divide_class(rates, allowed / self.classes[class], first);
-                return (class as u8, passing.map(|share| (share * f64::from(u16::MAX)) as u16).to_vec());
+                return (
+                    class as u8,
+                    passing
+                        .map(|share| (share * f64::from(u16::MAX)) as u16)
+                        .to_vec(),
+                );
             }
             allowed -= self.classes[class];
         }
@@ -83,9 +95,15 @@ impl Arrivals {
 /// Returns the share of requests that passes for each cohort (group of callers), such that `share` of the class's requests pass in total.
 fn divide_class(rates: &[f64], share: f64, first: usize) -> [f64; COHORTS] {
     let allowed = rates.iter().sum::<f64>() * share;
-    let mut active: Vec<f64> = rates.iter().copied().filter(|rate| *rate >= RATE_MIN).collect();
+    let mut active: Vec<f64> = rates
+        .iter()
+        .copied()
+        .filter(|rate| *rate >= RATE_MIN)
+        .collect();
     active.sort_by(f64::total_cmp);
-    let Some(median) = active.get(active.len().saturating_sub(1) / 2) else { return [share; COHORTS] };
+    let Some(median) = active.get(active.len().saturating_sub(1) / 2) else {
+        return [share; COHORTS];
+    };
     let cap = (FLOOD_FACTOR * median).max(level(&active, allowed));
     let mut excess = rates.iter().map(|rate| rate.min(cap)).sum::<f64>() - allowed;
     let mut passing = [1.0; COHORTS];

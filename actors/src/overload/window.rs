@@ -46,7 +46,8 @@ impl Window {
     }
 
     pub(super) fn is_complete(&self) -> bool {
-        self.seconds >= SECONDS_MAX || self.routes.values().map(|(count, _)| count).sum::<f64>() >= SAMPLES_MIN
+        self.seconds >= SECONDS_MAX
+            || self.routes.values().map(|(count, _)| count).sum::<f64>() >= SAMPLES_MIN
     }
 }
 
@@ -81,7 +82,11 @@ impl Measurement {
         self.started += later.started;
         self.ended += later.ended;
         self.given_up += later.given_up;
-        approach(&mut self.in_flight, later.in_flight, later.seconds / self.seconds);
+        approach(
+            &mut self.in_flight,
+            later.in_flight,
+            later.seconds / self.seconds,
+        );
         let weight = later.samples / self.samples;
         approach(&mut self.latency, later.latency, weight);
         approach(&mut self.base, later.base, weight);

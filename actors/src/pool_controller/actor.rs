@@ -39,10 +39,16 @@ pub trait ConnectionPool: Send + Sync + 'static {
 }
 
 /// Creates the actor of a connection pool, to be added to its service's supervisor, and a sender for commands.
-pub fn child(service: &SupervisorHandle, endpoint: &str, connections: Arc<dyn ConnectionPool>) -> (Child, MailboxSender<PoolCommand>) {
+pub fn child(
+    service: &SupervisorHandle,
+    endpoint: &str,
+    connections: Arc<dyn ConnectionPool>,
+) -> (Child, MailboxSender<PoolCommand>) {
     let mailbox = Mailbox::new(service.id().child(&format!("pool:{endpoint}")), "pool");
     let sender = mailbox.open_queue(OverflowPolicy::KeepLatest);
-    let child = Child::actor(&mailbox, move |context| PoolActor::new(Arc::clone(&connections), context.now()));
+    let child = Child::actor(&mailbox, move |context| {
+        PoolActor::new(Arc::clone(&connections), context.now())
+    });
     (child, sender)
 }
 
@@ -73,7 +79,11 @@ impl PoolActor {
     fn new(connections: Arc<dyn ConnectionPool>, now: Instant) -> Self {
         let pool = PoolController::new(connections.policy(), now);
         let lost_before = connections.observe().lost;
-        Self { pool, connections, lost_before }
+        Self {
+            pool,
+            connections,
+            lost_before,
+        }
     }
 
     fn observe(&mut self, context: &mut ActorContext<'_, PoolCommand>) {
@@ -84,7 +94,13 @@ impl PoolActor {
             None => self.pool.revive(now),
         }
         let observation = self.connections.observe();
-        self.pool.observe(PoolObservation { lost: observation.lost - self.lost_before, ..observation }, now);
+        self.pool.observe(
+            PoolObservation {
+                lost: observation.lost - self.lost_before,
+                ..observation
+            },
+            now,
+        );
         if self.apply_effects(context) {
             self.pool.reaped(self.connections.observe(), now);
             self.apply_effects(context);
@@ -116,7 +132,10 @@ impl PoolActor {
 
     fn open(&mut self, context: &mut ActorContext<'_, PoolCommand>) {
         let opening = self.connections.open();
-        if context.spawn(Box::pin(async move { PoolCommand::Opened(opening.await) })).is_err() {
+        if context
+            .spawn(Box::pin(async move { PoolCommand::Opened(opening.await) }))
+            .is_err()
+        {
             self.pool.opened(false, context.now(), context.random_u64());
         }
     }
@@ -131,7 +150,10 @@ impl ActorLogic for PoolActor {
                 self.pool.end_rest();
                 self.observe(context);
             }
-            PoolCommand::Opened(succeeded) => self.pool.opened(succeeded, context.now(), context.random_u64()),
+            PoolCommand::Opened(succeeded) => {
+                self.pool
+                    .opened(succeeded, context.now(), context.random_u64())
+            }
         }
     }
 
@@ -144,10 +166,18 @@ impl ActorLogic for PoolActor {
     }
 
     fn inspect(&self, now: Instant) -> Value {
-        let PoolSizes { observation, target, opening, failures } = self.pool.sizes();
+        let PoolSizes {
+            observation,
+            target,
+            opening,
+            failures,
+        } = self.pool.sizes();
         let (phase, left) = match self.pool.phase() {
             PoolPhase::Serving => ("serving", None),
-            PoolPhase::Draining { until } => ("draining", Some(until.saturating_duration_since(now).as_millis() as u64)),
+            PoolPhase::Draining { until } => (
+                "draining",
+                Some(until.saturating_duration_since(now).as_millis() as u64),
+            ),
             PoolPhase::Gone => ("gone", None),
         };
         json!({

@@ -190,7 +190,12 @@ impl ActorSlot {
             (record.state, record.incarnation) = (ActorState::Running, record.incarnation + 1);
         }
         let count = |counter: &AtomicU64| counter.load(Relaxed);
-        let failed = |incarnation: &ActorIncarnation| incarnation.ended.clone().filter(|(_, exit)| exit.is_failure());
+        let failed = |incarnation: &ActorIncarnation| {
+            incarnation
+                .ended
+                .clone()
+                .filter(|(_, exit)| exit.is_failure())
+        };
         ActorStatus {
             id: self.id.clone(),
             kind: self.kind,
@@ -236,7 +241,13 @@ impl ActorSlot {
     /// Returns the status of an idle actor that was taken out of the tree. It shows as running, because it runs as soon as it has work.
     pub fn resting_status(id: ActorPath, kind: &'static str, bound: u64) -> ActorStatus {
         let status = Self::new(id, kind).status();
-        ActorStatus { state: ActorState::Running, incarnation: 1, last_activity: Some("rest"), bound, ..status }
+        ActorStatus {
+            state: ActorState::Running,
+            incarnation: 1,
+            last_activity: Some("rest"),
+            bound,
+            ..status
+        }
     }
 
     /// Marks a resting actor that its supervisor is about to start, so that it shows as running.
@@ -280,7 +291,11 @@ impl ActorSlot {
         if let Some(incarnation) = incarnation {
             self.end_as_killed(incarnation, now);
         }
-        self.record().history.last().and_then(|incarnation| incarnation.ended.as_ref()).map(|(_, exit)| exit.clone())
+        self.record()
+            .history
+            .last()
+            .and_then(|incarnation| incarnation.ended.as_ref())
+            .map(|(_, exit)| exit.clone())
     }
 
     fn inherit_history(&self, previous: &Self) {
@@ -294,19 +309,29 @@ impl ActorSlot {
 /// The methods by which an actor records its own start, activity and end.
 impl ActorSlot {
     /// Records the start of a new run (incarnation) of the actor. Returns the run's number and how the previous run ended.
-    pub(crate) fn begin_incarnation(&self, now: Instant) -> Result<(u64, Option<ExitReason>), SlotOccupied> {
+    pub(crate) fn begin_incarnation(
+        &self,
+        now: Instant,
+    ) -> Result<(u64, Option<ExitReason>), SlotOccupied> {
         let mut record = self.record();
         if record.current_incarnation().is_some() {
             return Err(SlotOccupied);
         }
-        let previous = record.history.last().and_then(|incarnation| incarnation.ended.as_ref()).map(|(_, exit)| exit.clone());
+        let previous = record
+            .history
+            .last()
+            .and_then(|incarnation| incarnation.ended.as_ref())
+            .map(|(_, exit)| exit.clone());
         record.incarnation += 1;
         let incarnation = record.incarnation;
         record.history.begin(incarnation, now);
         record.state = ActorState::Running;
         record.until = None;
         record.kill_reason = None;
-        record.busy = Some(ActorActivity { since: now, name: "start" });
+        record.busy = Some(ActorActivity {
+            since: now,
+            name: "start",
+        });
         if !std::mem::take(&mut record.is_waking) {
             self.drills.clear();
         }
@@ -331,13 +356,19 @@ impl ActorSlot {
 
     pub(crate) fn set_busy(&self, activity: &'static str, now: Instant) {
         let mut record = self.record();
-        record.busy = Some(ActorActivity { since: now, name: activity });
+        record.busy = Some(ActorActivity {
+            since: now,
+            name: activity,
+        });
         record.last = Some(activity);
     }
 
     /// Records the actor's current activity without changing the kind of its last message.
     pub(crate) fn set_busy_without_message(&self, activity: &'static str, now: Instant) {
-        self.record().busy = Some(ActorActivity { since: now, name: activity });
+        self.record().busy = Some(ActorActivity {
+            since: now,
+            name: activity,
+        });
     }
 
     pub(crate) fn set_idle(&self) {
@@ -347,7 +378,11 @@ impl ActorSlot {
     /// The current activity, or else the last one.
     pub(crate) fn current_activity(&self) -> &'static str {
         let record = self.record();
-        record.busy.map(|busy| busy.name).or(record.last).unwrap_or("start")
+        record
+            .busy
+            .map(|busy| busy.name)
+            .or(record.last)
+            .unwrap_or("start")
     }
 
     pub(crate) fn is_stop_requested(&self) -> bool {
@@ -432,6 +467,9 @@ impl ActorState {
 impl SlotRecord {
     /// Returns the number of the actor's current run (incarnation), or `None` if it is not running.
     fn current_incarnation(&self) -> Option<u64> {
-        self.history.last().filter(|incarnation| incarnation.ended.is_none()).map(|incarnation| incarnation.number)
+        self.history
+            .last()
+            .filter(|incarnation| incarnation.ended.is_none())
+            .map(|incarnation| incarnation.number)
     }
 }

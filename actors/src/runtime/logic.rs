@@ -59,7 +59,14 @@ pub struct TaskLimitReached;
 impl<'a, M> ActorContext<'a, M> {
     /// A context with room for `room` tasks.
     pub fn new(now: Instant, random_u64: &'a dyn Fn() -> u64, room: usize) -> Self {
-        Self { now, random_u64, tasks: Vec::new(), room, is_finished: false, failure: None }
+        Self {
+            now,
+            random_u64,
+            tasks: Vec::new(),
+            room,
+            is_finished: false,
+            failure: None,
+        }
     }
 
     pub fn now(&self) -> Instant {

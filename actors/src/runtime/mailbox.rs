@@ -85,17 +85,33 @@ impl OverflowPolicy {
 impl<M: ActorMessage> Mailbox<M> {
     /// Creates the mailbox of an actor, before the actor is added to a supervisor.
     pub fn new(id: ActorPath, kind: &'static str) -> Arc<Self> {
-        let queues = MailboxQueues { queues: Vec::new(), sent: 0, closed: false };
-        Arc::new(Self { slot: Arc::new(ActorSlot::new(id, kind)), queues: Mutex::new(queues) })
+        let queues = MailboxQueues {
+            queues: Vec::new(),
+            sent: 0,
+            closed: false,
+        };
+        Arc::new(Self {
+            slot: Arc::new(ActorSlot::new(id, kind)),
+            queues: Mutex::new(queues),
+        })
     }
 
     /// Adds a queue. A bound of 0 counts as 1. Queues are added once, when the mailbox is created.
     #[must_use]
     pub fn open_queue(self: &Arc<Self>, overflow: OverflowPolicy) -> MailboxSender<M> {
         let mut queues = self.locked();
-        queues.queues.push(MailboxQueue { waiting: VecDeque::new(), overflow });
-        self.slot.stats.bound.fetch_add(overflow.bound() as u64, Relaxed);
-        MailboxSender { mailbox: Arc::clone(self), queue: queues.queues.len() - 1 }
+        queues.queues.push(MailboxQueue {
+            waiting: VecDeque::new(),
+            overflow,
+        });
+        self.slot
+            .stats
+            .bound
+            .fetch_add(overflow.bound() as u64, Relaxed);
+        MailboxSender {
+            mailbox: Arc::clone(self),
+            queue: queues.queues.len() - 1,
+        }
     }
 
     pub fn slot(&self) -> &Arc<ActorSlot> {
@@ -105,8 +121,13 @@ impl<M: ActorMessage> Mailbox<M> {
     /// Takes the message that was sent first.
     pub(crate) fn take(&self) -> Option<M> {
         let mut queues = self.locked();
-        let number = |queue: &&mut MailboxQueue<M>| queue.waiting.front().map(|(number, _)| *number);
-        let first = queues.queues.iter_mut().filter(|queue| !queue.waiting.is_empty()).min_by_key(number)?;
+        let number =
+            |queue: &&mut MailboxQueue<M>| queue.waiting.front().map(|(number, _)| *number);
+        let first = queues
+            .queues
+            .iter_mut()
+            .filter(|queue| !queue.waiting.is_empty())
+            .min_by_key(number)?;
         let (_, message) = first.waiting.pop_front()?;
         self.slot.stats.depth.fetch_sub(1, Relaxed);
         Some(message)
@@ -116,7 +137,11 @@ impl<M: ActorMessage> Mailbox<M> {
     pub(crate) fn close(&self) {
         let mut queues = self.locked();
         queues.closed = true;
-        let waiting: Vec<_> = queues.queues.iter_mut().map(|queue| std::mem::take(&mut queue.waiting)).collect();
+        let waiting: Vec<_> = queues
+            .queues
+            .iter_mut()
+            .map(|queue| std::mem::take(&mut queue.waiting))
+            .collect();
         drop(queues);
         let count = waiting.iter().map(|queue| queue.len() as u64).sum();
         self.slot.stats.depth.fetch_sub(count, Relaxed);
@@ -189,7 +214,10 @@ impl<M: ActorMessage> MailboxSender<M> {
 
 impl<M> Clone for MailboxSender<M> {
     fn clone(&self) -> Self {
-        Self { mailbox: Arc::clone(&self.mailbox), queue: self.queue }
+        Self {
+            mailbox: Arc::clone(&self.mailbox),
+            queue: self.queue,
+        }
     }
 }
 

@@ -84,13 +84,22 @@ pub struct Supervisor {
 
 enum SupervisorPhase {
     Working,
-    Stopping { outcome: SupervisorOutcome, kill_at: Instant, abandon_at: Option<Instant> },
+    Stopping {
+        outcome: SupervisorOutcome,
+        kill_at: Instant,
+        abandon_at: Option<Instant>,
+    },
     Ended,
 }
 
 impl Supervisor {
     pub fn new(policy: SupervisorPolicy) -> Self {
-        Self { policy, children: Vec::new(), phase: SupervisorPhase::Working, effects: Vec::new() }
+        Self {
+            policy,
+            children: Vec::new(),
+            phase: SupervisorPhase::Working,
+            effects: Vec::new(),
+        }
     }
 
     /// Adds a child after all others. If a removed child with the same id has not ended yet, the new one starts after
@@ -103,8 +112,16 @@ impl Supervisor {
         if at.is_some_and(|at| self.children[at].is_wanted()) {
             return Err(AddChildError::Exists);
         }
-        if self.children.iter().filter(|child| child.is_wanted()).count() >= self.policy.children_max {
-            return Err(AddChildError::Full { max: self.policy.children_max });
+        if self
+            .children
+            .iter()
+            .filter(|child| child.is_wanted())
+            .count()
+            >= self.policy.children_max
+        {
+            return Err(AddChildError::Full {
+                max: self.policy.children_max,
+            });
         }
         if let Some(at) = at {
             self.children[at].removed = Some(Some(spec));
@@ -116,7 +133,9 @@ impl Supervisor {
     }
 
     pub fn remove(&mut self, id: &ActorPath, now: Instant) -> ChildRemoval {
-        let Some(at) = self.position(id) else { return ChildRemoval::Unknown };
+        let Some(at) = self.position(id) else {
+            return ChildRemoval::Unknown;
+        };
         let child = &mut self.children[at];
         let alive = child.is_alive();
         let removal = match &mut child.removed {
@@ -156,7 +175,13 @@ impl Supervisor {
         } else {
             let wait = self.policy.restart_wait(1, chance);
             self.children[at].restarts_with_others = false;
-            self.set_child_state(at, ChildState::BackingOff { until: now + wait, down: false });
+            self.set_child_state(
+                at,
+                ChildState::BackingOff {
+                    until: now + wait,
+                    down: false,
+                },
+            );
         }
         self.start_or_stop_next(now);
     }
@@ -200,7 +225,12 @@ impl Supervisor {
     /// Stops all children in reverse order. [`SupervisorEffect::Ended`] follows at most a second after the policy's
     /// `stop_within`.
     pub fn shut_down(&mut self, now: Instant) {
-        self.begin_stop(SupervisorOutcome::Stopped { abandoned: Vec::new() }, now);
+        self.begin_stop(
+            SupervisorOutcome::Stopped {
+                abandoned: Vec::new(),
+            },
+            now,
+        );
         self.start_or_stop_next(now);
     }
 
@@ -212,7 +242,11 @@ impl Supervisor {
         });
         let own = match &self.phase {
             SupervisorPhase::Working => None,
-            SupervisorPhase::Stopping { kill_at, abandon_at, .. } => Some(abandon_at.unwrap_or(*kill_at)),
+            SupervisorPhase::Stopping {
+                kill_at,
+                abandon_at,
+                ..
+            } => Some(abandon_at.unwrap_or(*kill_at)),
             SupervisorPhase::Ended => return None,
         };
         children.chain(own).min()
@@ -221,8 +255,12 @@ impl Supervisor {
     pub fn expire(&mut self, now: Instant) {
         for at in 0..self.children.len() {
             match self.children[at].state {
-                ChildState::BackingOff { until, .. } if until <= now => self.set_child_state(at, ChildState::Waiting),
-                ChildState::Stopping { kill_at: Some(kill_at) } if kill_at <= now => self.kill(at),
+                ChildState::BackingOff { until, .. } if until <= now => {
+                    self.set_child_state(at, ChildState::Waiting)
+                }
+                ChildState::Stopping {
+                    kill_at: Some(kill_at),
+                } if kill_at <= now => self.kill(at),
                 _ => {}
             }
         }
@@ -243,13 +281,22 @@ impl Supervisor {
     }
 
     fn expire_stop(&mut self, now: Instant) {
-        let SupervisorPhase::Stopping { kill_at, abandon_at, .. } = &mut self.phase else { return };
+        let SupervisorPhase::Stopping {
+            kill_at,
+            abandon_at,
+            ..
+        } = &mut self.phase
+        else {
+            return;
+        };
         match abandon_at {
             None if *kill_at <= now => {
                 *abandon_at = Some(now + ABANDON_AFTER);
                 for at in (0..self.children.len()).rev() {
                     match self.children[at].state {
-                        ChildState::Running { .. } | ChildState::Stopping { kill_at: Some(_) } => self.kill(at),
+                        ChildState::Running { .. } | ChildState::Stopping { kill_at: Some(_) } => {
+                            self.kill(at)
+                        }
                         _ => {}
                     }
                 }
@@ -268,24 +315,36 @@ impl Supervisor {
             SupervisorPhase::Ended => return,
         }
         for at in 0..self.children.len() {
-            if self.children[at].removed.is_some() && matches!(self.children[at].state, ChildState::Running { .. }) {
+            if self.children[at].removed.is_some()
+                && matches!(self.children[at].state, ChildState::Running { .. })
+            {
                 self.stop(at, now);
             }
         }
-        if let Some(at) = self.children.iter().rposition(|child| child.restarts_with_others && child.is_alive()) {
+        if let Some(at) = self
+            .children
+            .iter()
+            .rposition(|child| child.restarts_with_others && child.is_alive())
+        {
             if matches!(self.children[at].state, ChildState::Running { .. }) {
                 self.stop(at, now);
             }
             // No child starts while others stop, because they may depend on each other.
             return;
         }
-        if self.children.iter().any(|child| child.state == ChildState::Starting) {
+        if self
+            .children
+            .iter()
+            .any(|child| child.state == ChildState::Starting)
+        {
             return;
         }
-        let next = (0..self.children.len()).find(|at| self.children[*at].state == ChildState::Waiting && self.may_start(*at));
+        let next = (0..self.children.len())
+            .find(|at| self.children[*at].state == ChildState::Waiting && self.may_start(*at));
         if let Some(at) = next {
             self.set_child_state(at, ChildState::Starting);
-            self.effects.push(SupervisorEffect::Start(self.children[at].spec.id.clone()));
+            self.effects
+                .push(SupervisorEffect::Start(self.children[at].spec.id.clone()));
         }
     }
 
@@ -294,7 +353,8 @@ impl Supervisor {
             RestartStrategy::OneForOne => true,
             RestartStrategy::RestForOne => self.children[..at].iter().all(ChildRecord::is_ready),
             RestartStrategy::OneForAll => {
-                self.children[..at].iter().all(ChildRecord::is_ready) && !self.children.iter().any(ChildRecord::is_backing_off)
+                self.children[..at].iter().all(ChildRecord::is_ready)
+                    && !self.children.iter().any(ChildRecord::is_backing_off)
             }
         }
     }
@@ -302,7 +362,9 @@ impl Supervisor {
     fn stop_next(&mut self, now: Instant) {
         match self.children.iter().rposition(ChildRecord::is_alive) {
             None => self.finish_stop(),
-            Some(at) if matches!(self.children[at].state, ChildState::Running { .. }) => self.stop(at, now),
+            Some(at) if matches!(self.children[at].state, ChildState::Running { .. }) => {
+                self.stop(at, now)
+            }
             Some(_) => {}
         }
     }
@@ -311,7 +373,11 @@ impl Supervisor {
         if !matches!(self.phase, SupervisorPhase::Working) {
             return;
         }
-        self.phase = SupervisorPhase::Stopping { outcome, kill_at: now + self.policy.stop_within, abandon_at: None };
+        self.phase = SupervisorPhase::Stopping {
+            outcome,
+            kill_at: now + self.policy.stop_within,
+            abandon_at: None,
+        };
         for at in 0..self.children.len() {
             if !self.children[at].is_alive() {
                 self.set_child_state(at, ChildState::Ended);
@@ -320,16 +386,29 @@ impl Supervisor {
     }
 
     fn finish_stop(&mut self) {
-        let SupervisorPhase::Stopping { mut outcome, .. } = std::mem::replace(&mut self.phase, SupervisorPhase::Ended) else { return };
+        let SupervisorPhase::Stopping { mut outcome, .. } =
+            std::mem::replace(&mut self.phase, SupervisorPhase::Ended)
+        else {
+            return;
+        };
         if let SupervisorOutcome::Stopped { abandoned } = &mut outcome {
-            abandoned.extend(self.children.iter().filter(|child| child.is_alive()).map(|child| child.spec.id.clone()));
+            abandoned.extend(
+                self.children
+                    .iter()
+                    .filter(|child| child.is_alive())
+                    .map(|child| child.spec.id.clone()),
+            );
         }
         self.effects.push(SupervisorEffect::Ended(outcome));
     }
 
     /// Handles the failure of a child that is to be restarted.
     fn failed(&mut self, at: usize, chance: u64, now: Instant) {
-        let SupervisorPolicy { window, restarts_max, .. } = self.policy;
+        let SupervisorPolicy {
+            window,
+            restarts_max,
+            ..
+        } = self.policy;
         let recent = |failed: Instant| now.saturating_duration_since(failed) < window;
         let child = &mut self.children[at];
         if matches!(child.state, ChildState::Running { since } if !recent(since)) {
@@ -346,13 +425,24 @@ impl Supervisor {
             child.failures.clear();
             self.policy.down_wait(child.times_down, chance)
         } else {
-            self.policy.restart_wait(child.failures.len() as u32, chance)
+            self.policy
+                .restart_wait(child.failures.len() as u32, chance)
         };
-        self.set_child_state(at, ChildState::BackingOff { until: now + wait, down });
+        self.set_child_state(
+            at,
+            ChildState::BackingOff {
+                until: now + wait,
+                down,
+            },
+        );
         self.restart_others_with(at);
 
         let all = self.children.len();
-        let failing = || self.children.iter().filter(|child| child.last_failed_at.is_some_and(recent));
+        let failing = || {
+            self.children
+                .iter()
+                .filter(|child| child.last_failed_at.is_some_and(recent))
+        };
         if failing().count() > self.policy.failing_max.max(all / 4) {
             let reason = format!(
                 "{} of {all} children failed within {}s, most recently {}",
@@ -381,13 +471,20 @@ impl Supervisor {
     }
 
     fn stop(&mut self, at: usize, now: Instant) {
-        self.set_child_state(at, ChildState::Stopping { kill_at: Some(now + self.children[at].spec.stop_within) });
-        self.effects.push(SupervisorEffect::Stop(self.children[at].spec.id.clone()));
+        self.set_child_state(
+            at,
+            ChildState::Stopping {
+                kill_at: Some(now + self.children[at].spec.stop_within),
+            },
+        );
+        self.effects
+            .push(SupervisorEffect::Stop(self.children[at].spec.id.clone()));
     }
 
     fn kill(&mut self, at: usize) {
         self.set_child_state(at, ChildState::Stopping { kill_at: None });
-        self.effects.push(SupervisorEffect::Kill(self.children[at].spec.id.clone()));
+        self.effects
+            .push(SupervisorEffect::Kill(self.children[at].spec.id.clone()));
     }
 
     /// Removes the child at index `at`, which has ended for good, and adds the child with the same id that was waiting to replace it, if
@@ -415,7 +512,11 @@ impl Supervisor {
     fn report_state(&mut self, at: usize) {
         let child = &self.children[at];
         let (state, until) = child.state.actor_state();
-        self.effects.push(SupervisorEffect::StateChanged { id: child.spec.id.clone(), state, until });
+        self.effects.push(SupervisorEffect::StateChanged {
+            id: child.spec.id.clone(),
+            state,
+            until,
+        });
     }
 
     fn position(&self, id: &ActorPath) -> Option<usize> {

@@ -51,11 +51,19 @@ pub trait ServiceEnvironment: Send + Sync + 'static {
     fn known_pods(&self, service: &KubernetesService) -> Option<Arc<ServicePods>>;
 
     /// Waits until a Kubernetes Service's pods differ from `known`. Returns `None` if the node does not watch this Service.
-    fn next_pods(&self, service: &KubernetesService, known: Option<Arc<ServicePods>>) -> BoxFuture<'static, Option<Arc<ServicePods>>>;
+    fn next_pods(
+        &self,
+        service: &KubernetesService,
+        known: Option<Arc<ServicePods>>,
+    ) -> BoxFuture<'static, Option<Arc<ServicePods>>>;
 
     /// Replaces the endpoints of the service for requests and in its [`ServiceState`]. Does nothing if another revision
     /// of the service is in use by then; the actor is told of that separately.
-    fn publish(&self, service: Arc<ServiceConfig>, endpoints: Arc<[LocatedEndpoint]>) -> BoxFuture<'static, ()>;
+    fn publish(
+        &self,
+        service: Arc<ServiceConfig>,
+        endpoints: Arc<[LocatedEndpoint]>,
+    ) -> BoxFuture<'static, ()>;
 
     /// Among how many nodes this one shares its probes of a service, including itself: 1 for the node that probes at the configured interval.
     fn node_count(&self, service: &str) -> u32;
@@ -73,7 +81,9 @@ pub fn child(
     let mailbox = Mailbox::new(service.id().child("service"), "service");
     let sender = mailbox.open_queue(OverflowPolicy::KeepLatest);
     let state = Arc::clone(state);
-    let child = Child::actor(&mailbox, move |context| ServiceActor::new(Arc::clone(&state), Arc::clone(&environment), context));
+    let child = Child::actor(&mailbox, move |context| {
+        ServiceActor::new(Arc::clone(&state), Arc::clone(&environment), context)
+    });
     (child, sender)
 }
 
@@ -145,7 +155,11 @@ struct ServiceActor {
 }
 
 impl ServiceActor {
-    fn new(state: Arc<ServiceState>, environment: Arc<dyn ServiceEnvironment>, context: &ActorContext<'_, ServiceCommand>) -> Self {
+    fn new(
+        state: Arc<ServiceState>,
+        environment: Arc<dyn ServiceEnvironment>,
+        context: &ActorContext<'_, ServiceCommand>,
+    ) -> Self {
         let now = context.now();
         let endpoint_set = state.endpoint_set();
         let levels = LevelAllocator::resume(
@@ -161,9 +175,17 @@ impl ServiceActor {
             last_published: None,
             healths: BTreeMap::new(),
             unreachable: BTreeMap::new(),
-            outlier: OutlierDetector::new(endpoint_set.service.outlier.as_ref(), Arc::clone(state.breaker()), now),
+            outlier: OutlierDetector::new(
+                endpoint_set.service.outlier.as_ref(),
+                Arc::clone(state.breaker()),
+                now,
+            ),
             levels,
-            verdicts: if state.set_unwatched(false) { ServiceReport::default() } else { state.report(now) },
+            verdicts: if state.set_unwatched(false) {
+                ServiceReport::default()
+            } else {
+                state.report(now)
+            },
             next_check: now + CHECK_INTERVAL,
             last_check: now,
             picks: 0,
@@ -179,7 +201,11 @@ impl ServiceActor {
 
     /// Applies the Kubernetes pods that the node already knows, so that no endpoint is missing until the next change.
     fn take_known_pods(&mut self, now: Instant) {
-        let services: Vec<KubernetesService> = self.resolver.pod_services().map(|(service, _)| service.clone()).collect();
+        let services: Vec<KubernetesService> = self
+            .resolver
+            .pod_services()
+            .map(|(service, _)| service.clone())
+            .collect();
         for service in services {
             if let Some(pods) = self.environment.known_pods(&service) {
                 self.resolver.observe_pods(&service, &pods, now);
@@ -198,7 +224,15 @@ impl ServiceActor {
             let service = service.clone();
             let awaited = service.clone();
             // If there are too many tasks, the next check tries again.
-            if context.spawn(Box::pin(async move { ServiceCommand::PodsChanged(PodsChange { service, pods: change.await }) })).is_ok() {
+            if context
+                .spawn(Box::pin(async move {
+                    ServiceCommand::PodsChanged(PodsChange {
+                        service,
+                        pods: change.await,
+                    })
+                }))
+                .is_ok()
+            {
                 self.awaited_pods.insert(awaited);
             }
         }
@@ -221,8 +255,10 @@ impl ServiceActor {
             }
         }
         self.take_endpoints(context);
-        self.levels.reconfigure(self.endpoint_set.service.spread, now);
-        self.levels.observe(&self.endpoint_set.balancer.capacities(now), now);
+        self.levels
+            .reconfigure(self.endpoint_set.service.spread, now);
+        self.levels
+            .observe(&self.endpoint_set.balancer.capacities(now), now);
         // A new balancer has started with shares of its own.
         self.endpoint_set.balancer.set_shares(self.levels.shares());
         if !Arc::ptr_eq(&previous.service, &self.endpoint_set.service) {
@@ -239,10 +275,16 @@ impl ServiceActor {
                 EndpointListEffect::Lookup(query) => {
                     let pending = self.environment.lookup(query.clone());
                     // If there are too many tasks, the query counts as failed and is repeated.
-                    let _ = context
-                        .spawn(Box::pin(async move { ServiceCommand::Answered(DnsLookupResult { query, response: pending.await }) }));
+                    let _ = context.spawn(Box::pin(async move {
+                        ServiceCommand::Answered(DnsLookupResult {
+                            query,
+                            response: pending.await,
+                        })
+                    }));
                 }
-                EndpointListEffect::TooMany { name, found, used } => self.environment.warn_too_many_addresses(&name, found, used),
+                EndpointListEffect::TooMany { name, found, used } => {
+                    self.environment.warn_too_many_addresses(&name, found, used)
+                }
                 // `publish` compares the complete list.
                 EndpointListEffect::Endpoints(_) => {}
             }
@@ -259,7 +301,10 @@ impl ServiceActor {
         if self.is_publishing || *endpoints == self.endpoint_set.located {
             return;
         }
-        let publication = self.environment.publish(Arc::clone(&self.endpoint_set.service), Arc::clone(endpoints));
+        let publication = self.environment.publish(
+            Arc::clone(&self.endpoint_set.service),
+            Arc::clone(endpoints),
+        );
         let begun = context.spawn(Box::pin(async move {
             publication.await;
             ServiceCommand::Published
@@ -278,13 +323,30 @@ impl ServiceActor {
 
         let since = now.saturating_duration_since(self.last_check);
         let mut hosts: BTreeMap<&Arc<str>, HostFailures> = BTreeMap::new();
-        for (located, target) in self.endpoint_set.located.iter().zip(&self.endpoint_set.endpoints) {
-            if located.address.is_none() || located.endpoint.address().is_some() || target.is_draining() {
+        for (located, target) in self
+            .endpoint_set
+            .located
+            .iter()
+            .zip(&self.endpoint_set.endpoints)
+        {
+            if located.address.is_none()
+                || located.endpoint.address().is_some()
+                || target.is_draining()
+            {
                 continue;
             }
-            let probed = self.unreachable.get(&target.endpoint).map(|at| now.saturating_duration_since(*at));
-            let failed = unreachable_for(&target.load, now).into_iter().chain(probed).min();
-            let failures = hosts.entry(&located.endpoint.host).or_insert(HostFailures { all_failed: true, any_failed_recently: false });
+            let probed = self
+                .unreachable
+                .get(&target.endpoint)
+                .map(|at| now.saturating_duration_since(*at));
+            let failed = unreachable_for(&target.load, now)
+                .into_iter()
+                .chain(probed)
+                .min();
+            let failures = hosts.entry(&located.endpoint.host).or_insert(HostFailures {
+                all_failed: true,
+                any_failed_recently: false,
+            });
             failures.all_failed &= failed.is_some();
             failures.any_failed_recently |= failed.is_some_and(|age| age <= since);
         }
@@ -301,9 +363,17 @@ impl ServiceActor {
         for target in &self.endpoint_set.endpoints {
             match &self.endpoint_set.service.health {
                 Some(policy) => {
-                    let known = previous.remove(&target.endpoint).filter(|health| health.is_healthy() == target.load.is_healthy());
-                    let health =
-                        known.unwrap_or_else(|| EndpointHealth::new(policy.clone(), target.load.is_healthy(), context.random_u64(), now));
+                    let known = previous
+                        .remove(&target.endpoint)
+                        .filter(|health| health.is_healthy() == target.load.is_healthy());
+                    let health = known.unwrap_or_else(|| {
+                        EndpointHealth::new(
+                            policy.clone(),
+                            target.load.is_healthy(),
+                            context.random_u64(),
+                            now,
+                        )
+                    });
                     self.healths.insert(Arc::clone(&target.endpoint), health);
                 }
                 // Without probes an unhealthy endpoint would never become healthy again.
@@ -311,53 +381,96 @@ impl ServiceActor {
             }
         }
         self.share_probes();
-        self.unreachable.retain(|endpoint, _| self.healths.contains_key(endpoint));
-        let loads = self.endpoint_set.endpoints.iter().map(|target| (Arc::clone(&target.endpoint), Arc::clone(&target.load)));
+        self.unreachable
+            .retain(|endpoint, _| self.healths.contains_key(endpoint));
+        let loads = self
+            .endpoint_set
+            .endpoints
+            .iter()
+            .map(|target| (Arc::clone(&target.endpoint), Arc::clone(&target.load)));
         self.outlier.set_endpoints(loads, now);
     }
 
     fn share_probes(&mut self) {
-        let nodes = if self.healths.is_empty() { 1 } else { self.environment.node_count(self.endpoint_set.service.name.as_str()) };
+        let nodes = if self.healths.is_empty() {
+            1
+        } else {
+            self.environment
+                .node_count(self.endpoint_set.service.name.as_str())
+        };
         for health in self.healths.values_mut() {
             health.set_nodes(nodes);
         }
     }
 
     fn probe(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
-        let (Some(policy), now) = (&self.endpoint_set.service.health, context.now()) else { return };
+        let (Some(policy), now) = (&self.endpoint_set.service.health, context.now()) else {
+            return;
+        };
         for endpoint in self.state.take_requested_probes() {
-            self.healths.entry(endpoint).and_modify(|health| health.probe_soon(now));
+            self.healths
+                .entry(endpoint)
+                .and_modify(|health| health.probe_soon(now));
         }
         for target in &self.endpoint_set.endpoints {
-            let Some(health) = self.healths.get_mut(&target.endpoint) else { continue };
+            let Some(health) = self.healths.get_mut(&target.endpoint) else {
+                continue;
+            };
             health.expire(now);
-            let Some(health_probes::DueProbe { number, .. }) = health.take_due_probe() else { continue };
+            let Some(health_probes::DueProbe { number, .. }) = health.take_due_probe() else {
+                continue;
+            };
             let endpoint = Arc::clone(&target.endpoint);
             let pending = target.prober.probe(policy);
             // If there are too many tasks, the probe counts as lost and is repeated.
-            let _ =
-                context.spawn(Box::pin(async move { ServiceCommand::Probed(ProbeResult { endpoint, number, outcome: pending.await }) }));
+            let _ = context.spawn(Box::pin(async move {
+                ServiceCommand::Probed(ProbeResult {
+                    endpoint,
+                    number,
+                    outcome: pending.await,
+                })
+            }));
         }
     }
 
     fn observe(&mut self, probed: ProbeResult, context: &ActorContext<'_, ServiceCommand>) {
-        let ProbeResult { endpoint, number, outcome } = probed;
+        let ProbeResult {
+            endpoint,
+            number,
+            outcome,
+        } = probed;
         let now = context.now();
-        let Some(policy) = &self.endpoint_set.service.health else { return };
-        let Some(target) = self.endpoint_set.endpoints.iter().find(|target| target.endpoint == endpoint) else { return };
-        let Some(health) = self.healths.get_mut(&endpoint) else { return };
+        let Some(policy) = &self.endpoint_set.service.health else {
+            return;
+        };
+        let Some(target) = self
+            .endpoint_set
+            .endpoints
+            .iter()
+            .find(|target| target.endpoint == endpoint)
+        else {
+            return;
+        };
+        let Some(health) = self.healths.get_mut(&endpoint) else {
+            return;
+        };
         self.state.record_probe(&endpoint, &outcome, now);
         match outcome {
-            Err(ProbeError::Connect(_) | ProbeError::Timeout) => drop(self.unreachable.insert(Arc::clone(&endpoint), now)),
+            Err(ProbeError::Connect(_) | ProbeError::Timeout) => {
+                drop(self.unreachable.insert(Arc::clone(&endpoint), now))
+            }
             Ok(()) | Err(_) => drop(self.unreachable.remove(&endpoint)),
         }
         let passed = outcome.is_ok();
         match health.observe(number, outcome, context.random_u64(), now) {
-            Some(health_probes::HealthChange::BecameUnhealthy) => target.load.set_healthy(false, now),
+            Some(health_probes::HealthChange::BecameUnhealthy) => {
+                target.load.set_healthy(false, now)
+            }
             Some(health_probes::HealthChange::BecameHealthy) => target.load.set_healthy(true, now),
             None => {}
         }
-        self.outlier.record_probe(&endpoint, passed, policy.healthy, now);
+        self.outlier
+            .record_probe(&endpoint, passed, policy.healthy, now);
         self.check(now);
     }
 
@@ -367,9 +480,16 @@ impl ServiceActor {
         picks == self.picks
             && self.healths.is_empty()
             && self.endpoint_set.endpoints.iter().all(is_calm)
-            && self.verdicts.endpoints.iter().all(|report| report.verdict == EndpointVerdict::Healthy)
+            && self
+                .verdicts
+                .endpoints
+                .iter()
+                .all(|report| report.verdict == EndpointVerdict::Healthy)
             && *self.resolver.endpoints() == self.endpoint_set.located
-            && self.resolver.pod_services().all(|(service, _)| self.awaited_pods.contains(service))
+            && self
+                .resolver
+                .pod_services()
+                .all(|(service, _)| self.awaited_pods.contains(service))
     }
 
     fn is_resting(&self) -> bool {
@@ -379,17 +499,26 @@ impl ServiceActor {
     /// Counts new ejections of endpoints, whatever caused them, and updates the traffic shares of the failover levels.
     fn check(&mut self, now: Instant) {
         let verdicts = self.state.report(now);
-        let is_out = |report: &EndpointReport| matches!(report.verdict, EndpointVerdict::Ejected | EndpointVerdict::Open);
+        let is_out = |report: &EndpointReport| {
+            matches!(
+                report.verdict,
+                EndpointVerdict::Ejected | EndpointVerdict::Open
+            )
+        };
         for report in verdicts.endpoints.iter().filter(|report| is_out(report)) {
             let previous = self.verdicts.endpoint(&report.endpoint);
             // A failed test counts as another ejection, even if the half-open state was never observed.
-            let is_new = previous.is_none_or(|previous| !is_out(previous) || report.times_out > previous.times_out);
+            let is_new = previous
+                .is_none_or(|previous| !is_out(previous) || report.times_out > previous.times_out);
             if let (true, Some(reason)) = (is_new, report.why) {
                 self.state.record_ejection(reason);
             }
         }
         self.verdicts = verdicts;
-        if let Some(shares) = self.levels.observe(&self.endpoint_set.balancer.capacities(now), now) {
+        if let Some(shares) = self
+            .levels
+            .observe(&self.endpoint_set.balancer.capacities(now), now)
+        {
             self.endpoint_set.balancer.set_shares(shares);
         }
     }
@@ -408,12 +537,16 @@ impl ActorLogic for ServiceActor {
     const TASKS_MAX: usize = 512;
 
     fn handle(&mut self, command: ServiceCommand, context: &mut ActorContext<'_, ServiceCommand>) {
-        (self.busy_at, self.next_check) = (context.now(), self.next_check.min(context.now() + CHECK_INTERVAL));
+        (self.busy_at, self.next_check) = (
+            context.now(),
+            self.next_check.min(context.now() + CHECK_INTERVAL),
+        );
         match command {
             ServiceCommand::EndpointsChanged => self.apply_changes(context),
             ServiceCommand::Probed(probed) => self.observe(probed, context),
             ServiceCommand::Answered(DnsLookupResult { query, response }) => {
-                self.resolver.observe(&query, &response, context.now(), context.random_u64());
+                self.resolver
+                    .observe(&query, &response, context.now(), context.random_u64());
                 self.resolve(context);
             }
             ServiceCommand::PodsChanged(PodsChange { service, pods }) => {
@@ -438,8 +571,17 @@ impl ActorLogic for ServiceActor {
 
     fn deadline(&self) -> Option<Instant> {
         let probes = self.healths.values().filter_map(EndpointHealth::deadline);
-        let outlier = if self.is_resting() { None } else { self.outlier.deadline() };
-        probes.chain(self.resolver.deadline()).chain(outlier).chain(self.levels.deadline()).chain([self.next_check]).min()
+        let outlier = if self.is_resting() {
+            None
+        } else {
+            self.outlier.deadline()
+        };
+        probes
+            .chain(self.resolver.deadline())
+            .chain(outlier)
+            .chain(self.levels.deadline())
+            .chain([self.next_check])
+            .min()
     }
 
     fn expire(&mut self, context: &mut ActorContext<'_, ServiceCommand>) {
@@ -459,17 +601,29 @@ impl ActorLogic for ServiceActor {
             self.share_probes();
             self.await_pods(context);
             self.publish(context);
-            let picks = self.endpoint_set.endpoints.iter().map(|target| target.load.picks()).sum();
+            let picks = self
+                .endpoint_set
+                .endpoints
+                .iter()
+                .map(|target| target.load.picks())
+                .sum();
             if !self.is_quiet(picks) {
                 self.busy_at = now;
             }
             (self.picks, self.last_check) = (picks, now);
-            self.next_check = now + if self.is_resting() { RESTING_INTERVAL } else { CHECK_INTERVAL };
+            self.next_check = now
+                + if self.is_resting() {
+                    RESTING_INTERVAL
+                } else {
+                    CHECK_INTERVAL
+                };
         }
     }
 
     fn inspect(&self, now: Instant) -> Value {
-        let left = |until: Option<Instant>| until.map(|until| until.saturating_duration_since(now).as_millis() as u64);
+        let left = |until: Option<Instant>| {
+            until.map(|until| until.saturating_duration_since(now).as_millis() as u64)
+        };
         let probes: Vec<Value> = self
             .healths
             .iter()
@@ -486,7 +640,11 @@ impl ActorLogic for ServiceActor {
             .collect();
         json!({
             "endpoints": self.state.report(now),
-            "names": self.resolver.states().map(|(name, state)| state.to_json(name, now)).collect::<Vec<_>>(),
+            "names": self
+                .resolver
+                .states()
+                .map(|(name, state)| state.to_json(name, now))
+                .collect::<Vec<_>>(),
             "probes": probes,
             "outliers_compared_in_ms": left(self.outlier.deadline()),
             "levels": format!("{:?}", self.levels.shares()),

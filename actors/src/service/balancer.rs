@@ -97,14 +97,27 @@ pub struct Balancer {
 impl Balancer {
     /// Creates a balancer whose failover levels get traffic shares that follow from the current state of the endpoints. Later shares are
     /// set by [`Balancer::set_shares`].
-    pub fn new(balance: &BalancePolicy, spread: &SpreadPolicy, targets: Vec<BalancerTarget>, now: Instant) -> Self {
+    pub fn new(
+        balance: &BalancePolicy,
+        spread: &SpreadPolicy,
+        targets: Vec<BalancerTarget>,
+        now: Instant,
+    ) -> Self {
         let all_zero = targets.iter().all(|target| target.weight == 0);
         let mut ranks: Vec<EndpointRank> = Vec::new();
         let mut members: Vec<Vec<(usize, BalancerTarget)>> = Vec::new();
         let mut weighted: Vec<(usize, BalancerTarget)> = targets
             .into_iter()
             .enumerate()
-            .map(|(at, target)| (at, BalancerTarget { weight: if all_zero { 1 } else { target.weight }, ..target }))
+            .map(|(at, target)| {
+                (
+                    at,
+                    BalancerTarget {
+                        weight: if all_zero { 1 } else { target.weight },
+                        ..target
+                    },
+                )
+            })
             .filter(|(_, target)| target.weight > 0)
             .collect();
         weighted.sort_by_key(|(_, target)| target.rank);
@@ -114,26 +127,51 @@ impl Balancer {
                 ranks.push(target.rank);
                 members.push(Vec::new());
             }
-            members.last_mut().expect("the first target opens a level").push((at, target));
+            members
+                .last_mut()
+                .expect("the first target opens a level")
+                .push((at, target));
         }
-        let levels: Box<[EndpointLevel]> =
-            ranks.into_iter().zip(members).map(|(rank, members)| EndpointLevel::new(balance, rank, members)).collect();
+        let levels: Box<[EndpointLevel]> = ranks
+            .into_iter()
+            .zip(members)
+            .map(|(rank, members)| EndpointLevel::new(balance, rank, members))
+            .collect();
         let takes_ids = !matches!(balance, BalancePolicy::Hash { .. });
-        let balancer = Self { levels, shares: AtomicU64::new(0), ramp: SlowStartRamp::new(spread.slow_start), takes_ids };
+        let balancer = Self {
+            levels,
+            shares: AtomicU64::new(0),
+            ramp: SlowStartRamp::new(spread.slow_start),
+            takes_ids,
+        };
         balancer.set_shares(LevelAllocator::new(*spread, &balancer.capacities(now)).shares());
         balancer
     }
 
     /// The endpoint for a request, as its index in the list passed to [`Balancer::new`]. `None` only if that list is
     /// empty. `key` is the hashed key for a hashing balancer; without one it picks at random.
-    pub fn pick(&self, chance: u64, now: Instant, key: Option<u64>, tried: TriedEndpoints) -> Option<usize> {
+    pub fn pick(
+        &self,
+        chance: u64,
+        now: Instant,
+        key: Option<u64>,
+        tried: TriedEndpoints,
+    ) -> Option<usize> {
         self.choose(chance, now, key, tried, |next| next.advance())
     }
 
     /// What [`Balancer::pick`] would return, without advancing round robin.
-    pub fn peek(&self, chance: u64, now: Instant, key: Option<u64>, tried: TriedEndpoints) -> Option<usize> {
+    pub fn peek(
+        &self,
+        chance: u64,
+        now: Instant,
+        key: Option<u64>,
+        tried: TriedEndpoints,
+    ) -> Option<usize> {
         let offset = Cell::new(0);
-        self.choose(chance, now, key, tried, |next| next.ahead(offset.replace(offset.get() + 1)))
+        self.choose(chance, now, key, tried, |next| {
+            next.ahead(offset.replace(offset.get() + 1))
+        })
     }
 
     fn choose(
@@ -148,8 +186,19 @@ impl Balancer {
         if self.takes_ids
             && let Some(id) = key
         {
-            let context = |at| PickContext { ramp: &self.ramp, now, key: id, tried, panicking: shares.is_panicking(at) };
-            match self.levels.iter().enumerate().find_map(|(at, level)| level.by_id(id, &context(at))) {
+            let context = |at| PickContext {
+                ramp: &self.ramp,
+                now,
+                key: id,
+                tried,
+                panicking: shares.is_panicking(at),
+            };
+            match self
+                .levels
+                .iter()
+                .enumerate()
+                .find_map(|(at, level)| level.by_id(id, &context(at)))
+            {
                 Some((endpoint, true)) => return Some(endpoint),
                 // Its callers are spread over the others.
                 Some((_, false)) => key = None,
@@ -165,13 +214,25 @@ impl Balancer {
                 }
                 0
             }
-            levels => shares.level(key.map_or_else(|| random.next(), |key| mix(key ^ LEVEL_SALT))).min(levels.len() - 1),
+            levels => shares
+                .level(key.map_or_else(|| random.next(), |key| mix(key ^ LEVEL_SALT)))
+                .min(levels.len() - 1),
         };
-        let mut context = PickContext { ramp: &self.ramp, now, key: key.unwrap_or(chance), tried, panicking: false };
+        let mut context = PickContext {
+            ramp: &self.ramp,
+            now,
+            key: key.unwrap_or(chance),
+            tried,
+            panicking: false,
+        };
         for &preference in PickPreference::VARIANTS {
-            for at in std::iter::once(drawn_level).chain((0..self.levels.len()).filter(|at| *at != drawn_level)) {
+            for at in std::iter::once(drawn_level)
+                .chain((0..self.levels.len()).filter(|at| *at != drawn_level))
+            {
                 context.panicking = shares.is_panicking(at);
-                if let Some(endpoint) = self.levels[at].pick(preference, &context, &mut random, &next_index) {
+                if let Some(endpoint) =
+                    self.levels[at].pick(preference, &context, &mut random, &next_index)
+                {
                     return Some(endpoint);
                 }
             }
@@ -181,11 +242,20 @@ impl Balancer {
 
     /// Returns why no endpoint can be used. Unlike [`Balancer::pick`], it ignores panic mode.
     pub fn obstacle(&self, now: Instant) -> Option<Obstacle> {
-        let staying = || self.levels.iter().flat_map(|level| &level.candidates).filter(|candidate| !candidate.is_draining());
+        let staying = || {
+            self.levels
+                .iter()
+                .flat_map(|level| &level.candidates)
+                .filter(|candidate| !candidate.is_draining())
+        };
         if staying().any(|candidate| candidate.load.is_eligible(now)) {
             return None;
         }
-        Some(if staying().next().is_none() && !self.levels.is_empty() { Obstacle::Drained } else { Obstacle::Down })
+        Some(if staying().next().is_none() && !self.levels.is_empty() {
+            Obstacle::Drained
+        } else {
+            Obstacle::Down
+        })
     }
 
     /// Returns the share of the traffic that each failover level gets.
@@ -200,23 +270,34 @@ impl Balancer {
 
     /// Returns the total, non-draining and healthy endpoint weight of each failover level, the preferred level first.
     pub fn capacities(&self, now: Instant) -> Vec<LevelCapacity> {
-        self.levels.iter().map(|level| level.capacity(now)).collect()
+        self.levels
+            .iter()
+            .map(|level| level.capacity(now))
+            .collect()
     }
 
     /// Returns the index of an endpoint's failover level, 0 for the preferred one; `None` if the endpoint has no weight. Used by `explain`.
     pub fn level_of(&self, endpoint: usize) -> Option<usize> {
-        self.levels.iter().position(|level| level.candidate(endpoint).is_some())
+        self.levels
+            .iter()
+            .position(|level| level.candidate(endpoint).is_some())
     }
 
     /// Returns the fraction of its configured weight that an endpoint has at `now`: below 1 during its slow start, 0 if it has no weight.
     pub fn slow_start_factor(&self, endpoint: usize, now: Instant) -> f64 {
-        let candidate = self.levels.iter().find_map(|level| level.candidate(endpoint));
+        let candidate = self
+            .levels
+            .iter()
+            .find_map(|level| level.candidate(endpoint));
         candidate.map_or(0.0, |candidate| self.ramp.factor(&candidate.load, now))
     }
 
     /// Whether the configuration or an operator drains the endpoint.
     pub fn is_draining(&self, endpoint: usize) -> bool {
-        self.levels.iter().find_map(|level| level.candidate(endpoint)).is_some_and(|candidate| candidate.is_draining())
+        self.levels
+            .iter()
+            .find_map(|level| level.candidate(endpoint))
+            .is_some_and(|candidate| candidate.is_draining())
     }
 
     /// Takes over state from the balancer of the previous configuration: endpoints drained by an operator stay drained, failover levels
@@ -231,7 +312,9 @@ impl Balancer {
                 .collect()
         };
         let previous: BTreeMap<u64, bool> = candidates(before).into_iter().collect();
-        let all_new = !candidates(self).iter().any(|(hash, _)| previous.contains_key(hash));
+        let all_new = !candidates(self)
+            .iter()
+            .any(|(hash, _)| previous.contains_key(hash));
         for candidate in self.levels.iter().flat_map(|level| &level.candidates) {
             match previous.get(&candidate.hash) {
                 // The endpoint may have a new load, if its connection settings have changed.
@@ -240,7 +323,9 @@ impl Balancer {
                 Some(false) | None => {}
             }
         }
-        let ranks = |balancer: &'_ Self| -> Vec<EndpointRank> { balancer.levels.iter().map(|level| level.rank).collect() };
+        let ranks = |balancer: &'_ Self| -> Vec<EndpointRank> {
+            balancer.levels.iter().map(|level| level.rank).collect()
+        };
         if ranks(self) == ranks(before) {
             self.set_shares(before.shares());
         }

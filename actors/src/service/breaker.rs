@@ -117,10 +117,14 @@ pub fn pick_and_admit<'a>(
     let (mut excluded, mut refused_by) = (tried, TriedEndpoints::default());
     let mut refused: Option<BreakerRefusal> = None;
     loop {
-        let Some(endpoint) = pick(excluded) else { return Err(refused.unwrap_or(BreakerRefusal::NoEndpoint)) };
+        let Some(endpoint) = pick(excluded) else {
+            return Err(refused.unwrap_or(BreakerRefusal::NoEndpoint));
+        };
         if refused_by.contains(endpoint) {
             return match refused {
-                None | Some(BreakerRefusal::HalfOpen) => Ok((endpoint, load(endpoint).force_admit(now))),
+                None | Some(BreakerRefusal::HalfOpen) => {
+                    Ok((endpoint, load(endpoint).force_admit(now)))
+                }
                 Some(refused) => Err(refused),
             };
         }
@@ -137,15 +141,23 @@ pub fn pick_and_admit<'a>(
 
 impl Breaker {
     pub fn new(breaker: &BreakerPolicy, outlier: Option<&OutlierPolicy>) -> Self {
-        let created = Self::with(BreakerRules { breaker: breaker.clone(), outlier: outlier.cloned() });
+        let created = Self::with(BreakerRules {
+            breaker: breaker.clone(),
+            outlier: outlier.cloned(),
+        });
         created.reconfigure(breaker, outlier);
         created
     }
 
     /// A breaker without limits that never takes an endpoint out.
     pub fn unlimited() -> Self {
-        let unbounded =
-            BreakerPolicy { max_requests: None, max_requests_per_endpoint: None, max_waiting: u32::MAX, errors: None, half_open: 1 };
+        let unbounded = BreakerPolicy {
+            max_requests: None,
+            max_requests_per_endpoint: None,
+            max_waiting: u32::MAX,
+            errors: None,
+            half_open: 1,
+        };
         Self::new(&unbounded, None)
     }
 
@@ -161,10 +173,24 @@ impl Breaker {
     /// Applies new circuit breaker and outlier policies. Endpoints that are out of rotation stay out for their original time. The maximum
     /// number of ejected endpoints changes with the next [`Breaker::set_endpoints`].
     pub fn reconfigure(&self, breaker: &BreakerPolicy, outlier: Option<&OutlierPolicy>) {
-        self.rules.store(Arc::new(BreakerRules { breaker: breaker.clone(), outlier: outlier.cloned() }));
-        self.endpoint_max.store(breaker.max_requests_per_endpoint.unwrap_or(u32::MAX), Relaxed);
-        self.error_window_millis.store(breaker.errors.as_ref().map_or(0, |errors| millis(errors.window)), Relaxed);
-        self.counts.in_flight_max.store(breaker.max_requests.unwrap_or(u32::MAX), Relaxed);
+        self.rules.store(Arc::new(BreakerRules {
+            breaker: breaker.clone(),
+            outlier: outlier.cloned(),
+        }));
+        self.endpoint_max.store(
+            breaker.max_requests_per_endpoint.unwrap_or(u32::MAX),
+            Relaxed,
+        );
+        self.error_window_millis.store(
+            breaker
+                .errors
+                .as_ref()
+                .map_or(0, |errors| millis(errors.window)),
+            Relaxed,
+        );
+        self.counts
+            .in_flight_max
+            .store(breaker.max_requests.unwrap_or(u32::MAX), Relaxed);
         self.counts.waiting_max.store(breaker.max_waiting, Relaxed);
     }
 
@@ -180,17 +206,21 @@ impl Breaker {
             let kept = (endpoints as f64 * panic.0 - NOISE).ceil() as usize;
             share.min(endpoints.saturating_sub(kept.max(policy.min_healthy as usize)))
         });
-        self.counts.out_max.store(u32::try_from(out_max).unwrap_or(u32::MAX), Relaxed);
+        self.counts
+            .out_max
+            .store(u32::try_from(out_max).unwrap_or(u32::MAX), Relaxed);
     }
 
     /// Counts a request of the service until the permit is dropped. Without a limit nothing is counted.
     pub fn acquire_request(self: &Arc<Self>) -> Result<Permit, BreakerRefusal> {
-        self.permit(PermitKind::InFlight).ok_or(BreakerRefusal::ServiceFull)
+        self.permit(PermitKind::InFlight)
+            .ok_or(BreakerRefusal::ServiceFull)
     }
 
     /// Counts a request that is about to wait for a connection.
     pub fn acquire_waiting(self: &Arc<Self>) -> Result<Permit, BreakerRefusal> {
-        self.permit(PermitKind::Waiting).ok_or(BreakerRefusal::WaitingFull)
+        self.permit(PermitKind::Waiting)
+            .ok_or(BreakerRefusal::WaitingFull)
     }
 
     fn permit(self: &Arc<Self>, kind: PermitKind) -> Option<Permit> {
@@ -199,7 +229,9 @@ impl Breaker {
         if max == u32::MAX {
             return Some(Permit(None));
         }
-        count.fetch_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1)).ok()?;
+        count
+            .fetch_update(Relaxed, Relaxed, |count| (count < max).then_some(count + 1))
+            .ok()?;
         Some(Permit(Some((Arc::clone(self), kind))))
     }
 
@@ -224,8 +256,15 @@ impl Breaker {
     }
 
     pub(super) fn reserve_out_place(&self, bound: EjectionBound) -> bool {
-        let max = if bound == EjectionBound::Share { self.endpoints_out_max() } else { u32::MAX };
-        self.counts.out.fetch_update(Relaxed, Relaxed, |out| (out < max).then_some(out + 1)).is_ok()
+        let max = if bound == EjectionBound::Share {
+            self.endpoints_out_max()
+        } else {
+            u32::MAX
+        };
+        self.counts
+            .out
+            .fetch_update(Relaxed, Relaxed, |out| (out < max).then_some(out + 1))
+            .is_ok()
     }
 
     pub(super) fn release_out_place(&self) {
@@ -246,7 +285,13 @@ impl Breaker {
 
     /// Returns the milliseconds that an endpoint has to stay in rotation for each of its earlier ejections to be forgotten.
     pub(super) fn forget_after_millis(&self) -> u32 {
-        millis(self.rules.load().outlier.as_ref().map_or(FORGET, |policy| policy.interval))
+        millis(
+            self.rules
+                .load()
+                .outlier
+                .as_ref()
+                .map_or(FORGET, |policy| policy.interval),
+        )
     }
 
     pub(super) fn reached_threshold(&self, run: FailureRun) -> Option<ReachedThreshold> {
@@ -255,7 +300,9 @@ impl Breaker {
 
     pub(super) fn exceeds_error_ratio(&self, failed: u32, total: u32) -> bool {
         let rules = self.rules.load();
-        let Some(errors) = &rules.breaker.errors else { return false };
+        let Some(errors) = &rules.breaker.errors else {
+            return false;
+        };
         total >= errors.min_requests && f64::from(failed) >= f64::from(total) * errors.ratio.0
     }
 
@@ -264,10 +311,17 @@ impl Breaker {
     pub(super) fn out_duration_millis(&self, open: bool, times: u32, chance: u64) -> u32 {
         let rules = self.rules.load();
         let (length, jitter) = match (&rules.breaker.errors, &rules.outlier) {
-            (Some(errors), _) if open => (doubled(errors.open, times.saturating_sub(1), errors.open_max), Ratio(0.1)),
-            (_, Some(policy)) => {
-                (policy.base_ejection_time.saturating_mul(times).min(policy.max_ejection_time), policy.max_ejection_time_jitter)
-            }
+            (Some(errors), _) if open => (
+                doubled(errors.open, times.saturating_sub(1), errors.open_max),
+                Ratio(0.1),
+            ),
+            (_, Some(policy)) => (
+                policy
+                    .base_ejection_time
+                    .saturating_mul(times)
+                    .min(policy.max_ejection_time),
+                policy.max_ejection_time_jitter,
+            ),
             // A reload has removed the policy that took the endpoint out, so it is tested at once.
             _ => return 0,
         };

@@ -48,24 +48,39 @@ pub struct Choice {
 pub fn choose(all: &impl Destinations, start: Start) -> Choice {
     let mut skipped = Vec::new();
     let mut destination = match start {
-        Start::Held(destination) => return Choice { destination, skipped },
+        Start::Held(destination) => {
+            return Choice {
+                destination,
+                skipped,
+            };
+        }
         Start::Side(side) => side,
         Start::Failed => all.sides(),
         Start::Number(number) => {
             let last = all.sides() - 1;
             // Multiply and shift distribute as evenly as a remainder, and need no division.
             let point = ((u128::from(number) * u128::from(all.weight_up_to(last))) >> 64) as u64;
-            (0..last).find(|side| all.weight_up_to(*side) > point).unwrap_or(last)
+            (0..last)
+                .find(|side| all.weight_up_to(*side) > point)
+                .unwrap_or(last)
         }
     };
     for next in all.sides().max(destination + 1)..all.count() {
         // A service that seems down may still answer, so it is asked unless a later one is usable.
         let has_better = || (next..all.count()).any(|later| all.obstacle(later).is_none());
-        let Some(obstacle) = all.obstacle(destination).filter(|it| *it == Obstacle::Paused || has_better()) else { break };
+        let Some(obstacle) = all
+            .obstacle(destination)
+            .filter(|it| *it == Obstacle::Paused || has_better())
+        else {
+            break;
+        };
         skipped.push((destination, obstacle));
         destination = next;
     }
-    Choice { destination, skipped }
+    Choice {
+        destination,
+        skipped,
+    }
 }
 
 /// How strongly a request is bound to an endpoint of its service.
@@ -111,7 +126,9 @@ impl Affinity {
         let position = |id| ids.iter().position(|own| *own == id);
         match self {
             Self::None | Self::Prefer(_) => balance(),
-            Self::Hold(id) => position(id).filter(|at| !tried.contains(*at) && !is_lost(*at)).or_else(balance),
+            Self::Hold(id) => position(id)
+                .filter(|at| !tried.contains(*at) && !is_lost(*at))
+                .or_else(balance),
             Self::Require(id) => position(id),
         }
     }
@@ -147,23 +164,39 @@ mod tests {
             assert_eq!(of_both_sides([obstacle, None]), [0, 1]);
             assert_eq!(of_both_sides([obstacle, None, None]), [2, 1]);
             assert_eq!(of_both_sides([None, obstacle, obstacle, None]), [0, 3]);
-            assert_eq!(choose(&[obstacle, None, None], Start::Held(0)).destination, 0);
+            assert_eq!(
+                choose(&[obstacle, None, None], Start::Held(0)).destination,
+                0
+            );
         }
     }
 
     #[test]
     fn if_all_seem_down_each_is_asked_unless_it_has_asked_for_a_pause() {
-        assert_eq!(of_both_sides([Some(Down), Some(Paused), Some(Down)]), [0, 2]);
-        assert_eq!(choose(&[None, None, Some(Paused), Some(Paused)], Start::Failed), Choice { destination: 3, skipped: vec![(2, Paused)] });
+        assert_eq!(
+            of_both_sides([Some(Down), Some(Paused), Some(Down)]),
+            [0, 2]
+        );
+        assert_eq!(
+            choose(&[None, None, Some(Paused), Some(Paused)], Start::Failed),
+            Choice {
+                destination: 3,
+                skipped: vec![(2, Paused)]
+            }
+        );
     }
 
     #[test]
     fn a_held_request_moves_only_from_a_lost_endpoint_and_a_session_never() {
         let none = TriedEndpoints::default();
-        for (id, tried, is_lost, held, required) in
-            [(8, none, false, 1, Some(1)), (8, none.with(1), false, 0, Some(1)), (8, none, true, 0, Some(1)), (9, none, false, 0, None)]
-        {
-            let picked = [Affinity::Hold(id), Affinity::Require(id)].map(|it| it.endpoint(&[7, 8], tried, |_| is_lost, || Some(0)));
+        for (id, tried, is_lost, held, required) in [
+            (8, none, false, 1, Some(1)),
+            (8, none.with(1), false, 0, Some(1)),
+            (8, none, true, 0, Some(1)),
+            (9, none, false, 0, None),
+        ] {
+            let picked = [Affinity::Hold(id), Affinity::Require(id)]
+                .map(|it| it.endpoint(&[7, 8], tried, |_| is_lost, || Some(0)));
             assert_eq!(picked, [Some(held), required]);
         }
     }

@@ -124,8 +124,14 @@ impl DiscoveryState {
             Self::Stale { since, why } => ("stale", Some((since, why))),
             Self::Empty { since, why } => ("empty", Some((since, why))),
         };
-        let for_ms = problem.map(|(since, _)| now.saturating_duration_since(*since).as_millis() as u64);
-        json!({ "name": name, "state": state, "for_ms": for_ms, "why": problem.map(|(_, why)| why) })
+        let for_ms =
+            problem.map(|(since, _)| now.saturating_duration_since(*since).as_millis() as u64);
+        json!({
+            "name": name,
+            "state": state,
+            "for_ms": for_ms,
+            "why": problem.map(|(_, why)| why),
+        })
     }
 }
 
@@ -137,7 +143,13 @@ impl Discovery {
 
     /// Starts with the DNS records of a previous instance and repeats all queries at once. Addresses from these records are not reported as
     /// added.
-    pub fn resume(name: Arc<str>, mode: DiscoveryMode, policy: DiscoveryPolicy, known: &KnownRecords, now: Instant) -> Self {
+    pub fn resume(
+        name: Arc<str>,
+        mode: DiscoveryMode,
+        policy: DiscoveryPolicy,
+        known: &KnownRecords,
+        now: Instant,
+    ) -> Self {
         let mut discovery = Self {
             name,
             mode,
@@ -163,14 +175,20 @@ impl Discovery {
     /// Applies the result of a DNS query. `chance` is random bits that jitter the next query, so that nodes do not query at the same time.
     /// Results of queries that are no longer needed are ignored.
     pub fn observe(&mut self, query: &DnsQuery, response: DnsResponse, now: Instant, chance: u64) {
-        let Some(lookup) = self.lookups.get_mut(query) else { return };
+        let Some(lookup) = self.lookups.get_mut(query) else {
+            return;
+        };
         lookup.observe(sanitize(query.kind, response), &self.policy, now, chance);
         self.update(now);
     }
 
     /// When the next query is due or a kept record expires.
     pub fn deadline(&self) -> Option<Instant> {
-        self.lookups.values().map(|lookup| lookup.deadline(&self.policy)).chain(self.waits_until).min()
+        self.lookups
+            .values()
+            .map(|lookup| lookup.deadline(&self.policy))
+            .chain(self.waits_until)
+            .min()
     }
 
     /// Starts the DNS queries that are due. A query without a response for too long counts as failed. `chance` is random bits for jitter.
@@ -214,9 +232,18 @@ impl Discovery {
     /// Returns the DNS records with which a restarted discovery can continue. There are none until the first responses have been applied
     /// together.
     pub fn known(&self) -> impl Iterator<Item = (&DnsQuery, &[DnsRecord])> {
-        let settled = self.lookups.iter().filter(|_| self.waits_until.is_none() && !self.outdated);
-        let before = self.found_by.iter().filter(|_| self.outdated).map(|(query, records)| (query, &records[..]));
-        settled.filter_map(|(query, lookup)| Some((query, lookup.known()?))).chain(before)
+        let settled = self
+            .lookups
+            .iter()
+            .filter(|_| self.waits_until.is_none() && !self.outdated);
+        let before = self
+            .found_by
+            .iter()
+            .filter(|_| self.outdated)
+            .map(|(query, records)| (query, &records[..]));
+        settled
+            .filter_map(|(query, lookup)| Some((query, lookup.known()?)))
+            .chain(before)
     }
 
     pub fn name(&self) -> &Arc<str> {
@@ -230,9 +257,19 @@ impl Discovery {
     pub fn state(&self) -> DiscoveryState {
         // Reports the problem that keeps old records in use before one that only leaves records missing. That a name
         // has no addresses of one IP version matters least.
-        let weight = |lookup: &DnsLookup| (lookup.records().is_empty(), lookup.state() == LookupState::Lacking);
-        let problems = self.lookups.values().filter_map(|lookup| Some((weight(lookup), lookup.problem()?)));
-        let problem = problems.min_by_key(|(weight, (since, _))| (*weight, *since)).map(|(_, problem)| problem);
+        let weight = |lookup: &DnsLookup| {
+            (
+                lookup.records().is_empty(),
+                lookup.state() == LookupState::Lacking,
+            )
+        };
+        let problems = self
+            .lookups
+            .values()
+            .filter_map(|lookup| Some((weight(lookup), lookup.problem()?)));
+        let problem = problems
+            .min_by_key(|(weight, (since, _))| (*weight, *since))
+            .map(|(_, problem)| problem);
         if !self.found.is_empty() {
             return match problem {
                 Some((since, why)) if !self.is_complete() => DiscoveryState::Stale { since, why },
@@ -241,22 +278,35 @@ impl Discovery {
         }
         match problem {
             _ if self.lookups.values().any(DnsLookup::is_unheard) => DiscoveryState::Unknown,
-            Some((_, why)) => DiscoveryState::Empty { since: self.empty_since, why },
-            None => DiscoveryState::Empty { since: self.empty_since, why: "the name has no addresses".into() },
+            Some((_, why)) => DiscoveryState::Empty {
+                since: self.empty_since,
+                why,
+            },
+            None => DiscoveryState::Empty {
+                since: self.empty_since,
+                why: "the name has no addresses".into(),
+            },
         }
     }
 
     /// Whether all addresses in use come from current DNS responses, and none is only kept because a query is failing.
     fn is_complete(&self) -> bool {
         let roots_fresh = match self.mode {
-            DiscoveryMode::SrvRecords => self.own_lookup(DnsRecordType::Srv).is_some_and(|lookup| lookup.state() == LookupState::Fresh),
+            DiscoveryMode::SrvRecords => self
+                .own_lookup(DnsRecordType::Srv)
+                .is_some_and(|lookup| lookup.state() == LookupState::Fresh),
             DiscoveryMode::Addresses { .. } => true,
         };
         roots_fresh
             && self.hosts().iter().all(|host| {
-                let lookups: Vec<&DnsLookup> = self.lookups_of(host).map(|(_, lookup)| lookup).collect();
-                let fresh = lookups.iter().any(|lookup| lookup.state() == LookupState::Fresh);
-                let kept = lookups.iter().any(|lookup| lookup.state() == LookupState::Failing && !lookup.records().is_empty());
+                let lookups: Vec<&DnsLookup> =
+                    self.lookups_of(host).map(|(_, lookup)| lookup).collect();
+                let fresh = lookups
+                    .iter()
+                    .any(|lookup| lookup.state() == LookupState::Fresh);
+                let kept = lookups.iter().any(|lookup| {
+                    lookup.state() == LookupState::Failing && !lookup.records().is_empty()
+                });
                 fresh && !kept
             })
     }
@@ -264,13 +314,19 @@ impl Discovery {
     /// Updates the queries and the addresses after a change, and reports the differences.
     fn update(&mut self, now: Instant) {
         self.update_queries(now);
-        if self.waits_until.is_some_and(|until| now < until) && self.lookups.values().any(DnsLookup::is_unheard) {
+        if self.waits_until.is_some_and(|until| now < until)
+            && self.lookups.values().any(DnsLookup::is_unheard)
+        {
             return;
         }
         self.waits_until = None;
         self.forget_missing_families();
         let addresses = self.select_addresses();
-        if self.mode == DiscoveryMode::SrvRecords && addresses.is_empty() && !self.found.is_empty() && self.is_incomplete(now) {
+        if self.mode == DiscoveryMode::SrvRecords
+            && addresses.is_empty()
+            && !self.found.is_empty()
+            && self.is_incomplete(now)
+        {
             // All targets are new, for example after a rollout. The previous addresses stay in use until one of the new
             // targets has an address.
             self.outdated = true;
@@ -278,19 +334,32 @@ impl Discovery {
         }
         self.outdated = false;
         if self.mode == DiscoveryMode::SrvRecords {
-            self.found_by = self.known().map(|(query, records)| (query.clone(), records.to_vec())).collect();
+            self.found_by = self
+                .known()
+                .map(|(query, records)| (query.clone(), records.to_vec()))
+                .collect();
         }
-        let before: BTreeMap<SocketAddr, DiscoveredAddress> =
-            std::mem::take(&mut self.found).into_iter().map(|found| (found.address, found)).collect();
+        let before: BTreeMap<SocketAddr, DiscoveredAddress> = std::mem::take(&mut self.found)
+            .into_iter()
+            .map(|found| (found.address, found))
+            .collect();
         let after: BTreeSet<SocketAddr> = addresses.iter().map(|found| found.address).collect();
         for found in &addresses {
             match before.get(&found.address) {
                 None => self.effects.push(DiscoveryEffect::Added(found.clone())),
-                Some(known) if known != found => self.effects.push(DiscoveryEffect::Changed(found.clone())),
+                Some(known) if known != found => {
+                    self.effects.push(DiscoveryEffect::Changed(found.clone()))
+                }
                 Some(_) => {}
             }
         }
-        self.effects.extend(before.keys().filter(|address| !after.contains(address)).copied().map(DiscoveryEffect::Removed));
+        self.effects.extend(
+            before
+                .keys()
+                .filter(|address| !after.contains(address))
+                .copied()
+                .map(DiscoveryEffect::Removed),
+        );
         if addresses.is_empty() && !before.is_empty() {
             self.empty_since = now;
         }
@@ -300,14 +369,22 @@ impl Discovery {
     /// Whether a host has no addresses yet and may still get some.
     fn is_incomplete(&self, now: Instant) -> bool {
         // A new name may not exist in DNS for the first seconds.
-        let is_recent = |lookup: &DnsLookup| lookup.problem().is_some_and(|(since, _)| now < since + self.policy.stale);
+        let is_recent = |lookup: &DnsLookup| {
+            lookup
+                .problem()
+                .is_some_and(|(since, _)| now < since + self.policy.stale)
+        };
         let unknown = |lookup: &DnsLookup| match lookup.state() {
             LookupState::Unheard => true,
             LookupState::Failing => lookup.records().is_empty(),
-            LookupState::Gone | LookupState::Lacking => lookup.records().is_empty() && is_recent(lookup),
+            LookupState::Gone | LookupState::Lacking => {
+                lookup.records().is_empty() && is_recent(lookup)
+            }
             LookupState::Fresh => false,
         };
-        self.lookups.iter().any(|(query, lookup)| query.kind != DnsRecordType::Srv && unknown(lookup))
+        self.lookups
+            .iter()
+            .any(|(query, lookup)| query.kind != DnsRecordType::Srv && unknown(lookup))
     }
 
     /// Adds new queries, which are due at once, and removes those for targets that are no longer listed.
@@ -316,9 +393,17 @@ impl Discovery {
     }
 
     fn update_queries_from(&mut self, known: &KnownRecords, now: Instant) {
-        let new_lookup = |query: &DnsQuery| known.get(query).map_or_else(|| DnsLookup::new(now), |records| DnsLookup::resume(records, now));
+        let new_lookup = |query: &DnsQuery| {
+            known.get(query).map_or_else(
+                || DnsLookup::new(now),
+                |records| DnsLookup::resume(records, now),
+            )
+        };
         if self.mode == DiscoveryMode::SrvRecords {
-            let query = DnsQuery { name: Arc::clone(&self.name), kind: DnsRecordType::Srv };
+            let query = DnsQuery {
+                name: Arc::clone(&self.name),
+                kind: DnsRecordType::Srv,
+            };
             self.lookups.entry(query).or_insert_with_key(new_lookup);
         }
         let hosts = self.hosts();
@@ -327,11 +412,19 @@ impl Discovery {
             AddressFamily::Ipv6 => &[DnsRecordType::Aaaa],
             AddressFamily::Auto | AddressFamily::Both => &[DnsRecordType::A, DnsRecordType::Aaaa],
         };
-        let kept = |query: &DnsQuery| query.kind == DnsRecordType::Srv || (hosts.contains(&query.name) && kinds.contains(&query.kind));
+        let kept = |query: &DnsQuery| {
+            query.kind == DnsRecordType::Srv
+                || (hosts.contains(&query.name) && kinds.contains(&query.kind))
+        };
         self.lookups.retain(|query, _| kept(query));
         for name in &hosts {
             for kind in kinds {
-                self.lookups.entry(DnsQuery { name: Arc::clone(name), kind: *kind }).or_insert_with_key(new_lookup);
+                self.lookups
+                    .entry(DnsQuery {
+                        name: Arc::clone(name),
+                        kind: *kind,
+                    })
+                    .or_insert_with_key(new_lookup);
             }
         }
     }
@@ -339,8 +432,10 @@ impl Discovery {
     /// Drops a host's cached A or AAAA records if DNS says that it has none of that type while it has addresses of the other type. Such an
     /// empty response is final and not a problem.
     fn forget_missing_families(&mut self) {
-        let known =
-            |lookup: &DnsLookup| matches!(lookup.state(), LookupState::Fresh | LookupState::Failing) && !lookup.records().is_empty();
+        let known = |lookup: &DnsLookup| {
+            matches!(lookup.state(), LookupState::Fresh | LookupState::Failing)
+                && !lookup.records().is_empty()
+        };
         let hosts: BTreeSet<Arc<str>> = self
             .lookups
             .iter()
@@ -348,7 +443,10 @@ impl Discovery {
             .map(|(query, _)| Arc::clone(&query.name))
             .collect();
         for (query, lookup) in &mut self.lookups {
-            if query.kind != DnsRecordType::Srv && lookup.state() == LookupState::Lacking && hosts.contains(&query.name) {
+            if query.kind != DnsRecordType::Srv
+                && lookup.state() == LookupState::Lacking
+                && hosts.contains(&query.name)
+            {
                 lookup.forget();
             }
         }
@@ -372,7 +470,10 @@ impl Discovery {
 
     /// The SRV records in use, in order of preference.
     fn srv_targets(&self) -> Vec<SrvTarget> {
-        let records = self.own_lookup(DnsRecordType::Srv).map(DnsLookup::records).unwrap_or_default();
+        let records = self
+            .own_lookup(DnsRecordType::Srv)
+            .map(DnsLookup::records)
+            .unwrap_or_default();
         let mut srv_targets: Vec<SrvTarget> = records.iter().filter_map(SrvTarget::of).collect();
         srv_targets.sort();
         srv_targets.dedup_by(|a, b| (&a.target, a.port) == (&b.target, b.port));
@@ -380,11 +481,19 @@ impl Discovery {
     }
 
     fn own_lookup(&self, kind: DnsRecordType) -> Option<&DnsLookup> {
-        self.lookups.get(&DnsQuery { name: Arc::clone(&self.name), kind })
+        self.lookups.get(&DnsQuery {
+            name: Arc::clone(&self.name),
+            kind,
+        })
     }
 
-    fn lookups_of<'a>(&'a self, host: &'a str) -> impl Iterator<Item = (&'a DnsQuery, &'a DnsLookup)> {
-        self.lookups.iter().filter(move |(query, _)| *query.name == *host && query.kind != DnsRecordType::Srv)
+    fn lookups_of<'a>(
+        &'a self,
+        host: &'a str,
+    ) -> impl Iterator<Item = (&'a DnsQuery, &'a DnsLookup)> {
+        self.lookups
+            .iter()
+            .filter(move |(query, _)| *query.name == *host && query.kind != DnsRecordType::Srv)
     }
 
     /// Selects the addresses to use, by priority and address.
@@ -393,7 +502,9 @@ impl Discovery {
         let mut overlooked = 0;
         match &self.mode {
             DiscoveryMode::Addresses { port } => {
-                let fallback_address = self.other_family_address(&self.name).map(|ip| SocketAddr::new(ip, *port));
+                let fallback_address = self
+                    .other_family_address(&self.name)
+                    .map(|ip| SocketAddr::new(ip, *port));
                 let found = |ip| DiscoveredAddress {
                     address: SocketAddr::new(ip, *port),
                     fallback_address,
@@ -406,38 +517,64 @@ impl Discovery {
             DiscoveryMode::SrvRecords => {
                 let srv_targets = self.srv_targets();
                 // Beside heavier records, a weight of 0 becomes 1 and the others are multiplied by 100.
-                let mixed = srv_targets.iter().any(|service| service.weight == 0) && srv_targets.iter().any(|service| service.weight > 0);
-                let weight = |weight: u16| if mixed { (u32::from(weight) * 100).max(1) } else { u32::from(weight).max(1) };
+                let mixed = srv_targets.iter().any(|service| service.weight == 0)
+                    && srv_targets.iter().any(|service| service.weight > 0);
+                let weight = |weight: u16| {
+                    if mixed {
+                        (u32::from(weight) * 100).max(1)
+                    } else {
+                        u32::from(weight).max(1)
+                    }
+                };
                 let hosts = self.hosts();
                 for service in srv_targets {
                     if !hosts.contains(&service.target) {
                         overlooked += 1;
                         continue;
                     }
-                    let fallback_address = self.other_family_address(&service.target).map(|ip| SocketAddr::new(ip, service.port));
-                    candidates.extend(self.addresses(&service.target).into_iter().map(|ip| DiscoveredAddress {
-                        address: SocketAddr::new(ip, service.port),
-                        fallback_address,
-                        host: service.target.strip_suffix('.').unwrap_or(&service.target).into(),
-                        priority: service.priority,
-                        weight: weight(service.weight),
+                    let fallback_address = self
+                        .other_family_address(&service.target)
+                        .map(|ip| SocketAddr::new(ip, service.port));
+                    candidates.extend(self.addresses(&service.target).into_iter().map(|ip| {
+                        DiscoveredAddress {
+                            address: SocketAddr::new(ip, service.port),
+                            fallback_address,
+                            host: service
+                                .target
+                                .strip_suffix('.')
+                                .unwrap_or(&service.target)
+                                .into(),
+                            priority: service.priority,
+                            weight: weight(service.weight),
+                        }
                     }));
                 }
             }
         }
         // If two records lead to the same address, the first one counts.
-        candidates.sort_by(|a, b| (a.address, a.priority, &a.host).cmp(&(b.address, b.priority, &b.host)));
+        candidates.sort_by(|a, b| {
+            (a.address, a.priority, &a.host).cmp(&(b.address, b.priority, &b.host))
+        });
         candidates.dedup_by_key(|found| found.address);
         let all = candidates.len() + overlooked;
         if candidates.len() > ADDRESSES_MAX {
             let used: BTreeSet<SocketAddr> = self.found.iter().map(|found| found.address).collect();
-            candidates.sort_by_key(|found| (!used.contains(&found.address), found.priority, found.address));
+            candidates.sort_by_key(|found| {
+                (
+                    !used.contains(&found.address),
+                    found.priority,
+                    found.address,
+                )
+            });
             candidates.truncate(ADDRESSES_MAX);
         }
         candidates.sort_by_key(|found| (found.priority, found.address));
         let has_too_many = all > candidates.len();
         if has_too_many && !self.has_too_many {
-            self.effects.push(DiscoveryEffect::TooMany { found: all, used: candidates.len() });
+            self.effects.push(DiscoveryEffect::TooMany {
+                found: all,
+                used: candidates.len(),
+            });
         }
         self.has_too_many = has_too_many;
         candidates
@@ -461,11 +598,15 @@ impl Discovery {
     /// The second address of a host that has exactly one of each IP version. With more it is unknown which belong
     /// together.
     fn other_family_address(&self, host: &str) -> Option<IpAddr> {
-        let records: Vec<&[DnsRecord]> = self.lookups_of(host).map(|(_, lookup)| lookup.records()).collect();
+        let records: Vec<&[DnsRecord]> = self
+            .lookups_of(host)
+            .map(|(_, lookup)| lookup.records())
+            .collect();
         match records[..] {
-            [[DnsRecord::Address(_)], [DnsRecord::Address(other_family_address)]] if self.joins_families(host) => {
-                Some(*other_family_address)
-            }
+            [
+                [DnsRecord::Address(_)],
+                [DnsRecord::Address(other_family_address)],
+            ] if self.joins_families(host) => Some(*other_family_address),
             _ => None,
         }
     }
@@ -483,7 +624,10 @@ impl Discovery {
 
 /// Whether the host is `localhost` or a name below it (RFC 6761, section 6.3).
 fn is_this_machine(host: &str) -> bool {
-    host.trim_end_matches('.').rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost"))
+    host.trim_end_matches('.')
+        .rsplit('.')
+        .next()
+        .is_some_and(|last| last.eq_ignore_ascii_case("localhost"))
 }
 
 #[cfg(test)]

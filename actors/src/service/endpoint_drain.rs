@@ -38,13 +38,24 @@ pub enum DrainError {
 
 impl ServiceState {
     /// Begins or ends draining an endpoint on an operator's command. The caller should then wake the service's actor.
-    pub fn drain(&self, endpoint: &str, command: DrainCommand, now: Instant) -> Result<DrainResult, DrainError> {
+    pub fn drain(
+        &self,
+        endpoint: &str,
+        command: DrainCommand,
+        now: Instant,
+    ) -> Result<DrainResult, DrainError> {
         let _lock = self.lock_updates();
         let endpoint_set = self.endpoint_set();
-        let target = endpoint_set.endpoints.iter().find(|target| *target.endpoint == *endpoint).ok_or(DrainError::UnknownEndpoint)?;
+        let target = endpoint_set
+            .endpoints
+            .iter()
+            .find(|target| *target.endpoint == *endpoint)
+            .ok_or(DrainError::UnknownEndpoint)?;
         let before = target.load.is_draining();
         match command {
-            DrainCommand::Begin { force: false } if !target.is_draining() && !endpoint_set.has_other_eligible(target, now) => {
+            DrainCommand::Begin { force: false }
+                if !target.is_draining() && !endpoint_set.has_other_eligible(target, now) =>
+            {
                 return Err(DrainError::LastHealthyEndpoint);
             }
             DrainCommand::End if target.drain => return Err(DrainError::DrainedByConfiguration),
@@ -53,13 +64,20 @@ impl ServiceState {
         let draining = command != DrainCommand::End;
         target.load.set_draining(draining, now);
         self.update_breaker(&endpoint_set);
-        Ok(DrainResult { changed: before != draining, in_flight: target.load.in_flight() })
+        Ok(DrainResult {
+            changed: before != draining,
+            in_flight: target.load.in_flight(),
+        })
     }
 }
 
 impl EndpointSet {
     /// Whether another endpoint that has weight and is not draining can take the requests.
     fn has_other_eligible(&self, endpoint: &ServiceEndpoint, now: Instant) -> bool {
-        self.weighted().any(|other| other.endpoint != endpoint.endpoint && !other.is_draining() && other.load.is_eligible(now))
+        self.weighted().any(|other| {
+            other.endpoint != endpoint.endpoint
+                && !other.is_draining()
+                && other.load.is_eligible(now)
+        })
     }
 }

@@ -13,7 +13,10 @@ mod pod_source;
 
 use self::pod_source::PodSource;
 use super::{
-    discovery::{self, DiscoveredAddress, Discovery, DiscoveryMode, DiscoveryState, DnsQuery, DnsResponse, KnownRecords},
+    discovery::{
+        self, DiscoveredAddress, Discovery, DiscoveryMode, DiscoveryState, DnsQuery, DnsResponse,
+        KnownRecords,
+    },
     pods::ServicePods,
 };
 use config::{DiscoveryPolicy, Endpoint, KubernetesService, ServiceConfig, SrvLookup};
@@ -33,14 +36,20 @@ pub struct LocatedEndpoint {
 impl LocatedEndpoint {
     /// An endpoint as it is configured, without a lookup.
     pub fn from_configuration(endpoint: Endpoint) -> Self {
-        Self { address: endpoint.address(), fallback_address: None, endpoint }
+        Self {
+            address: endpoint.address(),
+            fallback_address: None,
+            endpoint,
+        }
     }
 
     /// The name that operators see and that hashing uses: `host@address:port` for an address found by DNS, otherwise
     /// `host:port`.
     pub fn name(&self) -> String {
         match self.address {
-            Some(address) if self.endpoint.address().is_none() => format!("{}@{address}", self.endpoint.host),
+            Some(address) if self.endpoint.address().is_none() => {
+                format!("{}@{address}", self.endpoint.host)
+            }
             _ => self.endpoint.authority(),
         }
     }
@@ -53,7 +62,11 @@ pub enum EndpointListEffect {
     /// The complete new list of endpoints. May be empty if all endpoints come from SRV records or are pods.
     Endpoints(Arc<[LocatedEndpoint]>),
     /// A name has more addresses or targets than are used. Reported once until the number falls.
-    TooMany { name: Arc<str>, found: usize, used: usize },
+    TooMany {
+        name: Arc<str>,
+        found: usize,
+        used: usize,
+    },
 }
 
 /// The endpoints of one service.
@@ -68,8 +81,14 @@ pub struct EndpointList {
 #[derive(Debug)]
 enum EndpointSource {
     Written(LocatedEndpoint),
-    Name { written: Endpoint, discovery: Discovery },
-    Services { lookup: SrvLookup, discovery: Discovery },
+    Name {
+        written: Endpoint,
+        discovery: Discovery,
+    },
+    Services {
+        lookup: SrvLookup,
+        discovery: Discovery,
+    },
     Pods(PodSource),
 }
 
@@ -81,7 +100,11 @@ impl EndpointList {
 
     /// Starts with the DNS records of a previous instance, and looks up all names again at once.
     pub fn resume(service: &ServiceConfig, known: &KnownRecords, now: Instant) -> Self {
-        let mut resolver = Self { sources: Vec::new(), endpoints: Arc::new([]), effects: Vec::new() };
+        let mut resolver = Self {
+            sources: Vec::new(),
+            endpoints: Arc::new([]),
+            effects: Vec::new(),
+        };
         resolver.set_sources(service, known, now);
         resolver.endpoints = resolver.collect_endpoints().into();
         resolver
@@ -98,14 +121,23 @@ impl EndpointList {
     /// Applies the response to a DNS query. `chance` is random bits that jitter the next query, so that nodes do not query at the same
     /// time. Responses for names that are no longer needed are ignored.
     pub fn observe(&mut self, query: &DnsQuery, response: &DnsResponse, now: Instant, chance: u64) {
-        for discovery in self.sources.iter_mut().filter_map(EndpointSource::discovery_mut) {
+        for discovery in self
+            .sources
+            .iter_mut()
+            .filter_map(EndpointSource::discovery_mut)
+        {
             discovery.observe(query, response.clone(), now, chance);
         }
         self.update();
     }
 
     /// Applies what is known of the pods of a Service. Other Services are ignored.
-    pub fn observe_pods(&mut self, service: &KubernetesService, pods: &Arc<ServicePods>, now: Instant) {
+    pub fn observe_pods(
+        &mut self,
+        service: &KubernetesService,
+        pods: &Arc<ServicePods>,
+        now: Instant,
+    ) {
         for source in &mut self.sources {
             if let EndpointSource::Pods(source) = source
                 && source.written().service == *service
@@ -113,25 +145,39 @@ impl EndpointList {
             {
                 let name = Arc::clone(source.name());
                 let used = source.endpoints().len();
-                self.effects.push(EndpointListEffect::TooMany { name, found, used });
+                self.effects
+                    .push(EndpointListEffect::TooMany { name, found, used });
             }
         }
         self.update();
     }
 
     /// The Services whose pods are endpoints, and what is known of each.
-    pub fn pod_services(&self) -> impl Iterator<Item = (&KubernetesService, Option<&Arc<ServicePods>>)> {
-        self.sources.iter().filter_map(EndpointSource::pods).map(|source| (&source.written().service, source.known()))
+    pub fn pod_services(
+        &self,
+    ) -> impl Iterator<Item = (&KubernetesService, Option<&Arc<ServicePods>>)> {
+        self.sources
+            .iter()
+            .filter_map(EndpointSource::pods)
+            .map(|source| (&source.written().service, source.known()))
     }
 
     /// When the next lookup is due or a kept record expires. `None` if the service has no names.
     pub fn deadline(&self) -> Option<Instant> {
-        self.sources.iter().filter_map(EndpointSource::discovery).filter_map(Discovery::deadline).min()
+        self.sources
+            .iter()
+            .filter_map(EndpointSource::discovery)
+            .filter_map(Discovery::deadline)
+            .min()
     }
 
     /// Starts the lookups that are due.
     pub fn expire(&mut self, now: Instant, chance: u64) {
-        for discovery in self.sources.iter_mut().filter_map(EndpointSource::discovery_mut) {
+        for discovery in self
+            .sources
+            .iter_mut()
+            .filter_map(EndpointSource::discovery_mut)
+        {
             discovery.expire(now, chance);
         }
         self.update();
@@ -140,8 +186,14 @@ impl EndpointList {
     /// Looks up the names that lead to `host` sooner, within the limits of the policy. Called when no connection to the
     /// host succeeds, because it may have moved.
     pub fn refresh_host_soon(&mut self, host: &str, now: Instant) {
-        for discovery in self.sources.iter_mut().filter_map(EndpointSource::discovery_mut) {
-            if **discovery.name() == *host || discovery.found().iter().any(|found| *found.host == *host) {
+        for discovery in self
+            .sources
+            .iter_mut()
+            .filter_map(EndpointSource::discovery_mut)
+        {
+            if **discovery.name() == *host
+                || discovery.found().iter().any(|found| *found.host == *host)
+            {
                 discovery.refresh_soon(now);
             }
         }
@@ -170,31 +222,64 @@ impl EndpointList {
 
     /// Returns the DNS records of all the service's names, with which a new endpoint list can continue after a restart or reload.
     pub fn known(&self) -> KnownRecords {
-        let all = self.sources.iter().filter_map(EndpointSource::discovery).flat_map(Discovery::known);
-        all.map(|(query, records)| (query.clone(), records.to_vec())).collect()
+        let all = self
+            .sources
+            .iter()
+            .filter_map(EndpointSource::discovery)
+            .flat_map(Discovery::known);
+        all.map(|(query, records)| (query.clone(), records.to_vec()))
+            .collect()
     }
 
     /// Sets up the sources of the service's endpoints from its configuration: fixed addresses, DNS names, SRV lookups and Kubernetes pods.
     fn set_sources(&mut self, service: &ServiceConfig, known: &KnownRecords, now: Instant) {
         let policy = &service.discovery;
-        let known_pods: Vec<(KubernetesService, Arc<ServicePods>)> =
-            self.pod_services().filter_map(|(service, pods)| Some((service.clone(), Arc::clone(pods?)))).collect();
-        let mut before: Vec<Discovery> = std::mem::take(&mut self.sources).into_iter().filter_map(EndpointSource::into_discovery).collect();
-        let mut discovery = |name: &Arc<str>, mode: DiscoveryMode| reuse_or_create(&mut before, name, mode, policy, known, now);
-        let services = policy.srv.iter().map(|lookup| (lookup, discovery(&lookup.name, DiscoveryMode::SrvRecords)));
-        self.sources.extend(services.map(|(lookup, discovery)| EndpointSource::Services { lookup: lookup.clone(), discovery }));
+        let known_pods: Vec<(KubernetesService, Arc<ServicePods>)> = self
+            .pod_services()
+            .filter_map(|(service, pods)| Some((service.clone(), Arc::clone(pods?))))
+            .collect();
+        let mut before: Vec<Discovery> = std::mem::take(&mut self.sources)
+            .into_iter()
+            .filter_map(EndpointSource::into_discovery)
+            .collect();
+        let mut discovery = |name: &Arc<str>, mode: DiscoveryMode| {
+            reuse_or_create(&mut before, name, mode, policy, known, now)
+        };
+        let services = policy
+            .srv
+            .iter()
+            .map(|lookup| (lookup, discovery(&lookup.name, DiscoveryMode::SrvRecords)));
+        self.sources.extend(
+            services.map(|(lookup, discovery)| EndpointSource::Services {
+                lookup: lookup.clone(),
+                discovery,
+            }),
+        );
         for endpoint in &service.endpoints {
             self.sources.push(match endpoint.needs_lookup() {
-                false => EndpointSource::Written(LocatedEndpoint::from_configuration(endpoint.clone())),
+                false => {
+                    EndpointSource::Written(LocatedEndpoint::from_configuration(endpoint.clone()))
+                }
                 true => {
-                    let discovery = discovery(&endpoint.host, DiscoveryMode::Addresses { port: endpoint.port });
-                    EndpointSource::Name { written: endpoint.clone(), discovery }
+                    let discovery = discovery(
+                        &endpoint.host,
+                        DiscoveryMode::Addresses {
+                            port: endpoint.port,
+                        },
+                    );
+                    EndpointSource::Name {
+                        written: endpoint.clone(),
+                        discovery,
+                    }
                 }
             });
         }
         for written in &service.pods {
             let mut source = PodSource::new(written, policy.family, now);
-            if let Some((_, pods)) = known_pods.iter().find(|(service, _)| *service == written.service) {
+            if let Some((_, pods)) = known_pods
+                .iter()
+                .find(|(service, _)| *service == written.service)
+            {
                 source.observe(Arc::clone(pods), now);
             }
             self.sources.push(EndpointSource::Pods(source));
@@ -204,7 +289,11 @@ impl EndpointList {
     /// Collects the DNS queries and warnings of all host names as pending effects, and adds the list of endpoints if it has changed.
     fn update(&mut self) {
         let mut asked = HashSet::new();
-        for discovery in self.sources.iter_mut().filter_map(EndpointSource::discovery_mut) {
+        for discovery in self
+            .sources
+            .iter_mut()
+            .filter_map(EndpointSource::discovery_mut)
+        {
             for effect in discovery.take_effects() {
                 match effect {
                     // One name with several ports is looked up once.
@@ -212,7 +301,11 @@ impl EndpointList {
                         self.effects.push(EndpointListEffect::Lookup(query))
                     }
                     discovery::DiscoveryEffect::TooMany { found, used } => {
-                        self.effects.push(EndpointListEffect::TooMany { name: Arc::clone(discovery.name()), found, used });
+                        self.effects.push(EndpointListEffect::TooMany {
+                            name: Arc::clone(discovery.name()),
+                            found,
+                            used,
+                        });
                     }
                     // The complete list is read below.
                     discovery::DiscoveryEffect::Lookup(_)
@@ -225,7 +318,8 @@ impl EndpointList {
         let endpoints = self.collect_endpoints();
         if endpoints[..] != self.endpoints[..] {
             self.endpoints = endpoints.into();
-            self.effects.push(EndpointListEffect::Endpoints(Arc::clone(&self.endpoints)));
+            self.effects
+                .push(EndpointListEffect::Endpoints(Arc::clone(&self.endpoints)));
         }
     }
 
@@ -246,7 +340,10 @@ fn reuse_or_create(
     known: &KnownRecords,
     now: Instant,
 ) -> Discovery {
-    match before.iter().position(|known| known.name() == name && *known.mode() == mode) {
+    match before
+        .iter()
+        .position(|known| known.name() == name && *known.mode() == mode)
+    {
         Some(at) => {
             let mut known = before.swap_remove(at);
             known.reconfigure(policy.clone(), now);
@@ -299,7 +396,11 @@ impl EndpointSource {
                 };
                 discovery.found().iter().map(located).collect()
             }
-            Self::Services { lookup, discovery } => discovery.found().iter().map(|found| endpoint_from_srv(lookup, found)).collect(),
+            Self::Services { lookup, discovery } => discovery
+                .found()
+                .iter()
+                .map(|found| endpoint_from_srv(lookup, found))
+                .collect(),
             Self::Pods(source) => source.endpoints().to_vec(),
         }
     }
@@ -312,7 +413,11 @@ fn endpoint_from_srv(lookup: &SrvLookup, found: &DiscoveredAddress) -> LocatedEn
         priority: found.priority,
         ..Endpoint::new(lookup.tls, Arc::clone(&found.host), found.address.port())
     };
-    LocatedEndpoint { endpoint, address: Some(found.address), fallback_address: found.fallback_address }
+    LocatedEndpoint {
+        endpoint,
+        address: Some(found.address),
+        fallback_address: found.fallback_address,
+    }
 }
 
 #[cfg(test)]

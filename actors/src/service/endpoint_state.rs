@@ -218,7 +218,9 @@ impl EndpointState {
             RotationPhase::Out(OutOfRotation::Open) => Err(BreakerRefusal::Open),
             RotationPhase::HalfOpen(out) => {
                 let half_open = self.hot.breaker.half_open_max();
-                match self.change(EjectionBound::None, |state| state.with_trial(stamp, half_open)) {
+                match self.change(EjectionBound::None, |state| {
+                    state.with_trial(stamp, half_open)
+                }) {
                     Some(after) => Ok(after.stamp()),
                     None if out == OutOfRotation::Open => Err(BreakerRefusal::Open),
                     None => Err(BreakerRefusal::HalfOpen),
@@ -284,30 +286,44 @@ impl EndpointState {
     /// Stores whether the configuration drains the endpoint. Balancers know that from the configuration; here it only
     /// keeps the endpoint from being counted among those that are out.
     pub(super) fn set_withdrawn(&self, withdrawn: bool) {
-        self.change(EjectionBound::None, |state| state.flagged(RotationFlag::Withdrawn, withdrawn));
+        self.change(EjectionBound::None, |state| {
+            state.flagged(RotationFlag::Withdrawn, withdrawn)
+        });
     }
 
     /// Marks the endpoint as newly added to its service, so that its share can grow slowly.
     pub fn mark_new(&self, now: Instant) {
-        self.change(EjectionBound::None, |state| state.flagged(RotationFlag::Retired, false));
+        self.change(EjectionBound::None, |state| {
+            state.flagged(RotationFlag::Retired, false)
+        });
         self.hot.since.store(self.since_units(now), Relaxed);
     }
 
     /// Marks the endpoint as removed from its service. It no longer counts against the maximum of endpoints out of rotation, and its
     /// requests in flight continue.
     pub fn retire(&self) {
-        self.change(EjectionBound::None, |state| state.flagged(RotationFlag::Retired, true));
+        self.change(EjectionBound::None, |state| {
+            state.flagged(RotationFlag::Retired, true)
+        });
     }
 
     /// Ejects the endpoint unless too many are out already. Returns whether it did. `chance` selects the jitter.
     pub fn eject(&self, reason: VerdictReason, chance: u64, now: Instant) -> bool {
-        self.take_out(OutOfRotation::Ejected, reason, EjectionBound::Share, chance, now)
+        self.take_out(
+            OutOfRotation::Ejected,
+            reason,
+            EjectionBound::Share,
+            chance,
+            now,
+        )
     }
 
     /// Records that the endpoint has stopped responding on an open connection. That ejects it like a run of timeouts, because callers
     /// may give up before any timeout.
     pub fn record_silence(&self, now: Instant) {
-        self.cold.silent_at.store(self.hot.successes.load(Relaxed), Relaxed);
+        self.cold
+            .silent_at
+            .store(self.hot.successes.load(Relaxed), Relaxed);
         if let Some(reached) = self.hot.breaker.reached_threshold(FailureRun(u64::MAX)) {
             self.eject(reached.why, self.chance(now), now);
         }
@@ -320,14 +336,18 @@ impl EndpointState {
     /// Ends an ejection early, so that requests may test the endpoint. Returns whether it was ejected.
     pub fn end_ejection(&self, now: Instant) -> bool {
         let stamp = self.stamp(now);
-        self.change(EjectionBound::None, |state| state.half_opened(stamp)).inspect(|_| self.mark_changed(now)).is_some()
+        self.change(EjectionBound::None, |state| state.half_opened(stamp))
+            .inspect(|_| self.mark_changed(now))
+            .is_some()
     }
 
     /// Puts the endpoint back into rotation without a test, after an ejection or an open breaker. Returns whether it
     /// was out.
     pub fn restore(&self, now: Instant) -> bool {
         let stamp = self.stamp(now);
-        let restored = self.change(EjectionBound::None, |state| state.restored(stamp)).is_some();
+        let restored = self
+            .change(EjectionBound::None, |state| state.restored(stamp))
+            .is_some();
         if restored {
             self.forget_failures(0.0, now);
         }
@@ -339,7 +359,8 @@ impl EndpointState {
     /// flight, and much from then on. One that is waiting to be tested costs nothing.
     pub(super) fn cost(&self, share: f64, now: Instant) -> f64 {
         let (in_flight, average) = (self.in_flight(), self.average());
-        if !self.rotation().is_free() && self.is_half_open(now) || self.is_in_doubt(in_flight, now) {
+        if !self.rotation().is_free() && self.is_half_open(now) || self.is_in_doubt(in_flight, now)
+        {
             return 0.0;
         }
         let nanos = match average.nanos {
@@ -358,7 +379,8 @@ impl EndpointState {
     /// Whether the endpoint is half-open and has room for another trial request.
     fn is_half_open(&self, now: Instant) -> bool {
         let (state, stamp) = (self.rotation(), self.stamp(now));
-        matches!(state.phase(stamp), RotationPhase::HalfOpen(_)) && state.is_eligible(stamp, self.hot.breaker.half_open_max())
+        matches!(state.phase(stamp), RotationPhase::HalfOpen(_))
+            && state.is_eligible(stamp, self.hot.breaker.half_open_max())
     }
 
     /// Whether the endpoint's last request failed at least `RECHECK` ago and none is in flight, so that the next request tests it again.
@@ -377,15 +399,33 @@ impl EndpointState {
     }
 
     fn set_flag(&self, set_flag: RotationFlag, is_set: bool, now: Instant) {
-        if self.change(EjectionBound::None, |state| state.flagged(set_flag, is_set)).is_some() {
-            if is_set { self.mark_changed(now) } else { self.forget_failures(0.0, now) }
+        if self
+            .change(EjectionBound::None, |state| state.flagged(set_flag, is_set))
+            .is_some()
+        {
+            if is_set {
+                self.mark_changed(now)
+            } else {
+                self.forget_failures(0.0, now)
+            }
         }
     }
 
-    fn take_out(&self, out: OutOfRotation, reason: VerdictReason, bound: EjectionBound, chance: u64, now: Instant) -> bool {
+    fn take_out(
+        &self,
+        out: OutOfRotation,
+        reason: VerdictReason,
+        bound: EjectionBound,
+        chance: u64,
+        now: Instant,
+    ) -> bool {
         let (stamp, breaker) = (self.stamp(now), &self.hot.breaker);
         let length = |times| breaker.out_duration_millis(out == OutOfRotation::Open, times, chance);
-        let taken = self.change(bound, |state| state.taken_out(out, reason, stamp, breaker.forget_after_millis(), length)).is_some();
+        let taken = self
+            .change(bound, |state| {
+                state.taken_out(out, reason, stamp, breaker.forget_after_millis(), length)
+            })
+            .is_some();
         if taken {
             self.hot.run.store(0, Relaxed);
             self.cold.window.store(0, Relaxed);
@@ -396,7 +436,11 @@ impl EndpointState {
 
     /// Atomically replaces the endpoint's rotation state by the result of `next`, and updates the service's count of endpoints out of
     /// rotation. Returns `None` if nothing changes, or if that count is at the maximum that `bound` applies.
-    fn change(&self, bound: EjectionBound, next: impl Fn(RotationState) -> Option<RotationState>) -> Option<RotationState> {
+    fn change(
+        &self,
+        bound: EjectionBound,
+        next: impl Fn(RotationState) -> Option<RotationState>,
+    ) -> Option<RotationState> {
         let breaker = &self.hot.breaker;
         let mut before = self.rotation();
         loop {
@@ -405,7 +449,11 @@ impl EndpointState {
             if takes_place && !breaker.reserve_out_place(bound) {
                 return None;
             }
-            match self.hot.rotation.compare_exchange_weak(before.0, after.0, Relaxed, Relaxed) {
+            match self
+                .hot
+                .rotation
+                .compare_exchange_weak(before.0, after.0, Relaxed, Relaxed)
+            {
                 Ok(_) => {
                     if before.is_counted() && !after.is_counted() {
                         breaker.release_out_place();
@@ -430,7 +478,9 @@ impl EndpointState {
     }
 
     fn restart_latency(&self, nanos: f32, now: Instant) {
-        self.hot.latency.store(LatencyAverage::of(nanos, self.stamp(now)).pack(), Relaxed);
+        self.hot
+            .latency
+            .store(LatencyAverage::of(nanos, self.stamp(now)).pack(), Relaxed);
         self.cold.measured.store(0, Relaxed);
     }
 
@@ -438,7 +488,9 @@ impl EndpointState {
     /// average. Of concurrent samples one may be lost.
     #[cold]
     fn observe_measured(&self, nanos: f32, now: Instant) -> LatencyAverage {
-        let measured = self.measured_average().observe(nanos.max(1.0), self.stamp(now));
+        let measured = self
+            .measured_average()
+            .observe(nanos.max(1.0), self.stamp(now));
         self.cold.measured.store(measured.pack(), Relaxed);
         measured
     }
@@ -446,7 +498,9 @@ impl EndpointState {
     /// Adds the latency of a request that did not fail to the endpoint's moving averages.
     fn observe_latency(&self, nanos: f32, now: Instant) {
         self.observe(|_| nanos, now);
-        if self.cold.measured.load(Relaxed) != 0 && self.average().nanos <= self.observe_measured(nanos, now).nanos * SAME_LATENCY {
+        if self.cold.measured.load(Relaxed) != 0
+            && self.average().nanos <= self.observe_measured(nanos, now).nanos * SAME_LATENCY
+        {
             self.cold.measured.store(0, Relaxed);
         }
     }
@@ -482,17 +536,34 @@ impl EndpointState {
         let stamp = self.stamp(now);
         let update = |word| Some(ErrorWindow(word).with_outcome(failed, stamp, length).0);
         // Cannot fail: the closure always returns a value. The result is the previous window.
-        let before = self.cold.window.fetch_update(Relaxed, Relaxed, update).unwrap_or_default();
+        let before = self
+            .cold
+            .window
+            .fetch_update(Relaxed, Relaxed, update)
+            .unwrap_or_default();
         let window = ErrorWindow(before).with_outcome(failed, stamp, length);
-        if failed && self.hot.breaker.exceeds_error_ratio(window.failed(), window.total()) {
-            self.take_out(OutOfRotation::Open, VerdictReason::ErrorRatio, EjectionBound::None, self.chance(now), now);
+        if failed
+            && self
+                .hot
+                .breaker
+                .exceeds_error_ratio(window.failed(), window.total())
+        {
+            self.take_out(
+                OutOfRotation::Open,
+                VerdictReason::ErrorRatio,
+                EjectionBound::None,
+                self.chance(now),
+                now,
+            );
         }
     }
 
     /// Removes a success from the circuit breaker's error ratio, so that a request which fails after its response head counts once.
     fn revoke_for_error_ratio(&self) {
         // Fails only if the window has no success.
-        let _ = self.cold.window.fetch_update(Relaxed, Relaxed, |word| Some(ErrorWindow(word).without_success()?.0));
+        let _ = self.cold.window.fetch_update(Relaxed, Relaxed, |word| {
+            Some(ErrorWindow(word).without_success()?.0)
+        });
     }
 
     /// Pseudo-random bits for the jitter. Nodes start at different instants, so their values are unrelated.
@@ -516,7 +587,9 @@ impl EndpointState {
     fn since_units(&self, now: Instant) -> u32 {
         let millis = now.saturating_duration_since(self.cold.epoch).as_millis();
         // Zero means never.
-        u32::try_from(millis >> SINCE_SHIFT).unwrap_or(u32::MAX).max(1)
+        u32::try_from(millis >> SINCE_SHIFT)
+            .unwrap_or(u32::MAX)
+            .max(1)
     }
 }
 

@@ -97,7 +97,12 @@ impl EndpointHealth {
     /// Switches to another policy. Counts under the old policy are dropped, and the next probe is sent soon.
     pub fn reconfigure(&mut self, policy: HealthPolicy, chance: u64, now: Instant) {
         let (nodes, since, number) = (self.nodes, self.since, self.number);
-        *self = Self { nodes, since, number, ..Self::new(policy, self.healthy, chance, now) };
+        *self = Self {
+            nodes,
+            since,
+            number,
+            ..Self::new(policy, self.healthy, chance, now)
+        };
     }
 
     /// Sets how many nodes probe this endpoint, including this one. Applies from the next interval on.
@@ -127,7 +132,10 @@ impl EndpointHealth {
 
     pub fn last_error(&self, now: Instant) -> Option<LastError> {
         let (error, at) = self.last_error.as_ref()?;
-        Some(LastError { what: error.to_string().into(), age: now.saturating_duration_since(*at) })
+        Some(LastError {
+            what: error.to_string().into(),
+            age: now.saturating_duration_since(*at),
+        })
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -141,18 +149,29 @@ impl EndpointHealth {
         if self.deadline().is_some_and(|until| now >= until) {
             self.number += 1;
             self.due = true;
-            self.state = ProbeState::Asked { until: now + self.policy.timeout + GRACE };
+            self.state = ProbeState::Asked {
+                until: now + self.policy.timeout + GRACE,
+            };
         }
     }
 
     /// Returns the probe to send, once.
     pub fn take_due_probe(&mut self) -> Option<DueProbe> {
-        std::mem::take(&mut self.due).then_some(DueProbe { number: self.number, timeout: self.policy.timeout })
+        std::mem::take(&mut self.due).then_some(DueProbe {
+            number: self.number,
+            timeout: self.policy.timeout,
+        })
     }
 
     /// Applies the outcome of the health probe `number`, and returns the change of the endpoint's health, if any. Ignores outcomes of
     /// earlier probes.
-    pub fn observe(&mut self, number: u64, outcome: Result<(), ProbeError>, chance: u64, now: Instant) -> Option<HealthChange> {
+    pub fn observe(
+        &mut self,
+        number: u64,
+        outcome: Result<(), ProbeError>,
+        chance: u64,
+        now: Instant,
+    ) -> Option<HealthChange> {
         if number != self.number || !matches!(self.state, ProbeState::Asked { .. }) {
             return None;
         }
@@ -162,7 +181,9 @@ impl EndpointHealth {
             self.last_error = Some((error, now));
         }
         let change = self.count(passed, now);
-        self.state = ProbeState::Waiting { until: now + self.wait(chance) };
+        self.state = ProbeState::Waiting {
+            until: now + self.wait(chance),
+        };
         change
     }
 
@@ -172,7 +193,11 @@ impl EndpointHealth {
             return None;
         }
         self.contradictions += 1;
-        let needed = if self.healthy { self.policy.unhealthy } else { self.passes_needed() };
+        let needed = if self.healthy {
+            self.policy.unhealthy
+        } else {
+            self.passes_needed()
+        };
         if self.contradictions < needed {
             return None;
         }
@@ -182,15 +207,25 @@ impl EndpointHealth {
         if passed {
             return Some(HealthChange::BecameHealthy);
         }
-        let is_repeated = self.fell_at.is_some_and(|fell_at| now.saturating_duration_since(fell_at) < CALM);
-        self.falls = if is_repeated { (self.falls + 1).min(DOUBLINGS_MAX) } else { 0 };
+        let is_repeated = self
+            .fell_at
+            .is_some_and(|fell_at| now.saturating_duration_since(fell_at) < CALM);
+        self.falls = if is_repeated {
+            (self.falls + 1).min(DOUBLINGS_MAX)
+        } else {
+            0
+        };
         self.fell_at = Some(now);
         Some(HealthChange::BecameUnhealthy)
     }
 
     fn wait(&self, chance: u64) -> Duration {
         let Ratio(jitter) = self.policy.jitter;
-        let stretch = if self.contradictions > 0 { 1 } else { self.nodes };
+        let stretch = if self.contradictions > 0 {
+            1
+        } else {
+            self.nodes
+        };
         let jitter_factor = 1.0 + jitter * (2.0 * fraction(chance) - 1.0);
         (self.policy.interval * stretch).mul_f64(jitter_factor)
     }

@@ -56,7 +56,12 @@ impl OutlierDetector {
     /// Creates a service's outlier detector. `breaker` must be the one that the service's endpoints refer to.
     pub fn new(policy: Option<&OutlierPolicy>, breaker: Arc<Breaker>, now: Instant) -> Self {
         let due = now + policy.map_or(Duration::ZERO, |policy| policy.interval);
-        Self { policy: policy.cloned(), breaker, due, members: Vec::new() }
+        Self {
+            policy: policy.cloned(),
+            breaker,
+            due,
+            members: Vec::new(),
+        }
     }
 
     /// Applies another outlier detection policy, and starts its interval now. Requests counted so far are judged by the new policy.
@@ -67,13 +72,27 @@ impl OutlierDetector {
 
     /// Sets the endpoints of the service. Endpoints that were there before keep their counters. If more are out than
     /// the new number allows, those whose ejections would end first are restored.
-    pub fn set_endpoints(&mut self, endpoints: impl IntoIterator<Item = (Arc<str>, Arc<EndpointState>)>, now: Instant) {
+    pub fn set_endpoints(
+        &mut self,
+        endpoints: impl IntoIterator<Item = (Arc<str>, Arc<EndpointState>)>,
+        now: Instant,
+    ) {
         let mut previous = std::mem::take(&mut self.members);
         self.members = endpoints
             .into_iter()
-            .map(|(endpoint, load)| match previous.iter().position(|member| Arc::ptr_eq(&member.load, &load)) {
-                Some(at) => previous.swap_remove(at),
-                None => ComparedEndpoint { endpoint, before: load.request_counts(), load, passes: 0 },
+            .map(|(endpoint, load)| {
+                match previous
+                    .iter()
+                    .position(|member| Arc::ptr_eq(&member.load, &load))
+                {
+                    Some(at) => previous.swap_remove(at),
+                    None => ComparedEndpoint {
+                        endpoint,
+                        before: load.request_counts(),
+                        load,
+                        passes: 0,
+                    },
+                }
             })
             .collect();
         self.members.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
@@ -91,7 +110,9 @@ impl OutlierDetector {
         if now < self.due {
             return 0;
         }
-        let Some(policy) = self.policy.clone() else { return 0 };
+        let Some(policy) = self.policy.clone() else {
+            return 0;
+        };
         self.due = now + policy.interval;
         let records = self.records(now);
         let mut outliers = by_success_rate(&policy, &records);
@@ -99,7 +120,9 @@ impl OutlierDetector {
         // The sort is stable, so equally bad endpoints stay in the order of their names.
         outliers.sort_by(|(a, _), (b, _)| a.success_rate().total_cmp(&b.success_rate()));
         let eject = |(record, reason): &(IntervalCounts, VerdictReason)| {
-            let chance = chance.wrapping_add(record.member as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let chance = chance
+                .wrapping_add(record.member as u64)
+                .wrapping_mul(0x9e37_79b9_7f4a_7c15);
             self.members[record.member].load.eject(*reason, chance, now)
         };
         outliers.iter().filter(|outlier| eject(outlier)).count()
@@ -107,9 +130,23 @@ impl OutlierDetector {
 
     /// Counts a health probe of an ejected endpoint. The ejection ends early once the probes passed in a row reach `healthy` times the
     /// endpoint's number of consecutive ejections. Returns whether it has ended.
-    pub fn record_probe(&mut self, endpoint: &str, passed: bool, healthy: u32, now: Instant) -> bool {
-        let ends_ejections = self.policy.as_ref().is_some_and(|policy| policy.successful_active_health_check_uneject_host);
-        let Ok(at) = self.members.binary_search_by(|member| (*member.endpoint).cmp(endpoint)) else { return false };
+    pub fn record_probe(
+        &mut self,
+        endpoint: &str,
+        passed: bool,
+        healthy: u32,
+        now: Instant,
+    ) -> bool {
+        let ends_ejections = self
+            .policy
+            .as_ref()
+            .is_some_and(|policy| policy.successful_active_health_check_uneject_host);
+        let Ok(at) = self
+            .members
+            .binary_search_by(|member| (*member.endpoint).cmp(endpoint))
+        else {
+            return false;
+        };
         let member = &mut self.members[at];
         if !passed || !ends_ejections || member.load.verdict(now) != EndpointVerdict::Ejected {
             member.passes = 0;
@@ -132,18 +169,30 @@ impl OutlierDetector {
             let requests = counts.outcomes().saturating_sub(before.outcomes());
             let failures = counts.failures().saturating_sub(before.failures());
             if requests > 0 && member.load.verdict(now) == EndpointVerdict::Healthy {
-                records.push(IntervalCounts { member: at, requests, failures });
+                records.push(IntervalCounts {
+                    member: at,
+                    requests,
+                    failures,
+                });
             }
         }
         records
     }
 
     fn restore_surplus(&self, now: Instant) {
-        let mut ejected: Vec<&ComparedEndpoint> =
-            self.members.iter().filter(|member| member.load.verdict(now) == EndpointVerdict::Ejected).collect();
+        let mut ejected: Vec<&ComparedEndpoint> = self
+            .members
+            .iter()
+            .filter(|member| member.load.verdict(now) == EndpointVerdict::Ejected)
+            .collect();
         ejected.sort_by_key(|member| member.load.out_for(now));
         // Endpoints without a connection are ejected regardless of the maximum, so they take no place.
-        let reachable = |member: &&ComparedEndpoint| !matches!(member.load.last_failure(now), Some((EndpointFailure::Connect, _)));
+        let reachable = |member: &&ComparedEndpoint| {
+            !matches!(
+                member.load.last_failure(now),
+                Some((EndpointFailure::Connect, _))
+            )
+        };
         for member in ejected.into_iter().filter(reachable) {
             if self.breaker.endpoints_out() <= self.breaker.endpoints_out_max() {
                 break;
@@ -153,29 +202,60 @@ impl OutlierDetector {
     }
 }
 
-fn by_success_rate(policy: &OutlierPolicy, records: &[IntervalCounts]) -> Vec<(IntervalCounts, VerdictReason)> {
-    let enough = |record: &&IntervalCounts| record.requests >= u64::from(policy.success_rate_request_volume);
+fn by_success_rate(
+    policy: &OutlierPolicy,
+    records: &[IntervalCounts],
+) -> Vec<(IntervalCounts, VerdictReason)> {
+    let enough =
+        |record: &&IntervalCounts| record.requests >= u64::from(policy.success_rate_request_volume);
     let records: Vec<IntervalCounts> = records.iter().filter(enough).copied().collect();
-    if policy.success_rate_stdev_factor == 0 || records.len() < policy.success_rate_minimum_hosts as usize {
+    if policy.success_rate_stdev_factor == 0
+        || records.len() < policy.success_rate_minimum_hosts as usize
+    {
         return Vec::new();
     }
     let count = records.len() as f64;
-    let mean = records.iter().map(|record| record.success_rate()).sum::<f64>() / count;
-    let variance = records.iter().map(|record| (record.success_rate() - mean).powi(2)).sum::<f64>() / count;
-    let below = (variance.sqrt() * f64::from(policy.success_rate_stdev_factor) / 1_000.0).max(MARGIN);
+    let mean = records
+        .iter()
+        .map(|record| record.success_rate())
+        .sum::<f64>()
+        / count;
+    let variance = records
+        .iter()
+        .map(|record| (record.success_rate() - mean).powi(2))
+        .sum::<f64>()
+        / count;
+    let below =
+        (variance.sqrt() * f64::from(policy.success_rate_stdev_factor) / 1_000.0).max(MARGIN);
     let outlier = |record: &IntervalCounts| record.success_rate() < mean - below;
-    records.into_iter().filter(outlier).map(|record| (record, VerdictReason::SuccessRate)).collect()
+    records
+        .into_iter()
+        .filter(outlier)
+        .map(|record| (record, VerdictReason::SuccessRate))
+        .collect()
 }
 
-fn by_failure_percentage(policy: &OutlierPolicy, records: &[IntervalCounts]) -> Vec<(IntervalCounts, VerdictReason)> {
-    let Some(threshold) = policy.failure_percentage_threshold else { return Vec::new() };
-    let enough = |record: &&IntervalCounts| record.requests >= u64::from(policy.failure_percentage_request_volume);
+fn by_failure_percentage(
+    policy: &OutlierPolicy,
+    records: &[IntervalCounts],
+) -> Vec<(IntervalCounts, VerdictReason)> {
+    let Some(threshold) = policy.failure_percentage_threshold else {
+        return Vec::new();
+    };
+    let enough = |record: &&IntervalCounts| {
+        record.requests >= u64::from(policy.failure_percentage_request_volume)
+    };
     let records: Vec<IntervalCounts> = records.iter().filter(enough).copied().collect();
     if records.len() < policy.failure_percentage_minimum_hosts as usize {
         return Vec::new();
     }
-    let outlier = |record: &IntervalCounts| record.failures as f64 >= record.requests as f64 * threshold.0;
-    records.into_iter().filter(outlier).map(|record| (record, VerdictReason::FailurePercentage)).collect()
+    let outlier =
+        |record: &IntervalCounts| record.failures as f64 >= record.requests as f64 * threshold.0;
+    records
+        .into_iter()
+        .filter(outlier)
+        .map(|record| (record, VerdictReason::FailurePercentage))
+        .collect()
 }
 
 #[cfg(test)]

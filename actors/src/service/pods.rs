@@ -111,7 +111,13 @@ impl ServicePods {
     /// Whether the slices have ports that the Service did not have when it was read: it has to be read again.
     pub fn is_service_outdated(&self) -> bool {
         let is_known = |name: &Arc<str>| self.ports.iter().any(|port| port.name == *name);
-        !self.slices.is_empty() && (!self.exists || !self.slices.values().flat_map(|slice| slice.ports.keys()).all(is_known))
+        !self.slices.is_empty()
+            && (!self.exists
+                || !self
+                    .slices
+                    .values()
+                    .flat_map(|slice| slice.ports.keys())
+                    .all(is_known))
     }
 
     /// Whether the Service exists, and did not have this port when it was read.
@@ -120,7 +126,12 @@ impl ServicePods {
     }
 
     /// The pods behind a port of the Service, or why there are none. If there are too many, those in `used` are preferred.
-    pub fn find(&self, port: &KubernetesServicePort, family: AddressFamily, used: &HashSet<SocketAddr>) -> Result<FoundPods, Arc<str>> {
+    pub fn find(
+        &self,
+        port: &KubernetesServicePort,
+        family: AddressFamily,
+        used: &HashSet<SocketAddr>,
+    ) -> Result<FoundPods, Arc<str>> {
         self.find_up_to(ADDRESSES_MAX, port, family, used)
     }
 
@@ -139,7 +150,12 @@ impl ServicePods {
         };
         let mut found: BTreeMap<SocketAddr, FoundPod> = BTreeMap::new();
         for family_of_slices in families {
-            for pod in self.slices.values().filter(|slice| slice.family == *family_of_slices).flat_map(|slice| slice.pods(&port)) {
+            for pod in self
+                .slices
+                .values()
+                .filter(|slice| slice.family == *family_of_slices)
+                .flat_map(|slice| slice.pods(&port))
+            {
                 // While a pod moves to another slice, both have it. A pod that ends does not come back, so the slice that still calls it ready
                 // is the older one.
                 let known = found.entry(pod.address).or_insert_with(|| pod.clone());
@@ -150,7 +166,11 @@ impl ServicePods {
             }
         }
         if found.is_empty() {
-            return Err(if self.exists { "no pod of the Service is ready".into() } else { "there is no such Service".into() });
+            return Err(if self.exists {
+                "no pod of the Service is ready".into()
+            } else {
+                "there is no such Service".into()
+            });
         }
         let all = found.len();
         let mut pods: Vec<FoundPod> = found.into_values().collect();
@@ -178,26 +198,48 @@ impl ServicePods {
             KubernetesServicePort::Number(number) => number.to_string(),
             KubernetesServicePort::Name(name) => name.to_string(),
         };
-        let named =
-            |port: &ServicePort| if port.name.is_empty() { port.number.to_string() } else { format!("{} ({})", port.number, port.name) };
+        let named = |port: &ServicePort| {
+            if port.name.is_empty() {
+                port.number.to_string()
+            } else {
+                format!("{} ({})", port.number, port.name)
+            }
+        };
         let known: Vec<String> = self.ports.iter().take(8).map(named).collect();
-        Err(format!("the Service has no port {wanted}, but {}", if known.is_empty() { "none".to_string() } else { known.join(", ") })
-            .into())
+        Err(format!(
+            "the Service has no port {wanted}, but {}",
+            if known.is_empty() {
+                "none".to_string()
+            } else {
+                known.join(", ")
+            }
+        )
+        .into())
     }
 }
 
 /// Reads the TCP ports of a Kubernetes Service. The Service may list the same port number for UDP as well.
 fn read_ports(service: &Value) -> Vec<ServicePort> {
-    let ports = service["spec"]["ports"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let ports = service["spec"]["ports"]
+        .as_array()
+        .map(Vec::as_slice)
+        .unwrap_or_default();
     let read = |port: &Value| {
-        let number = port["port"].as_u64().and_then(|number| u16::try_from(number).ok())?;
-        is_tcp(port).then(|| ServicePort { number, name: port["name"].as_str().unwrap_or_default().into() })
+        let number = port["port"]
+            .as_u64()
+            .and_then(|number| u16::try_from(number).ok())?;
+        is_tcp(port).then(|| ServicePort {
+            number,
+            name: port["name"].as_str().unwrap_or_default().into(),
+        })
     };
     ports.iter().filter_map(read).collect()
 }
 
 fn is_tcp(port: &Value) -> bool {
-    port["protocol"].as_str().is_none_or(|protocol| protocol == "TCP")
+    port["protocol"]
+        .as_str()
+        .is_none_or(|protocol| protocol == "TCP")
 }
 
 #[cfg(test)]

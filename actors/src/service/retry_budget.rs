@@ -46,7 +46,10 @@ struct BudgetBalance {
 
 impl BudgetBalance {
     fn unpack(word: u64) -> Self {
-        Self { amount: word >> STAMP_BITS, stamp: word & ((1 << STAMP_BITS) - 1) }
+        Self {
+            amount: word >> STAMP_BITS,
+            stamp: word & ((1 << STAMP_BITS) - 1),
+        }
     }
 
     fn pack(self) -> u64 {
@@ -59,7 +62,10 @@ impl BudgetBalance {
             return self;
         }
         let factor = (-(passed as f64) / (DECAY_TIME.as_secs() * STAMPS_PER_SECOND) as f64).exp();
-        Self { amount: (self.amount as f64 * factor) as u64, stamp }
+        Self {
+            amount: (self.amount as f64 * factor) as u64,
+            stamp,
+        }
     }
 }
 
@@ -71,7 +77,15 @@ impl RetryBudget {
             balance: AtomicU64::new(0),
             reserve: AtomicU64::new(0),
             deposit: (policy.budget.0.clamp(0.0, 1.0) * TOKEN as f64) as u64,
-            rule: (reserve > 0).then(|| BucketRule::new(Rate { count: reserve, per: Duration::from_secs(1) }, reserve)),
+            rule: (reserve > 0).then(|| {
+                BucketRule::new(
+                    Rate {
+                        count: reserve,
+                        per: Duration::from_secs(1),
+                    },
+                    reserve,
+                )
+            }),
             clock: TickClock::new(epoch),
         }
     }
@@ -81,7 +95,10 @@ impl RetryBudget {
         let stamp = self.stamp(now);
         self.update(|balance| {
             let balance = balance.at(stamp);
-            Some(BudgetBalance { amount: balance.amount + self.deposit, ..balance })
+            Some(BudgetBalance {
+                amount: balance.amount + self.deposit,
+                ..balance
+            })
         });
     }
 
@@ -89,7 +106,13 @@ impl RetryBudget {
     pub fn withdraw(&self, now: Instant) -> bool {
         let ticks = self.clock.ticks(now);
         let from_reserve = self.rule.is_some_and(|rule| {
-            self.reserve.fetch_update(Relaxed, Relaxed, |word| rule.take(BucketState(word), ticks, 1).ok().map(|word| word.0)).is_ok()
+            self.reserve
+                .fetch_update(Relaxed, Relaxed, |word| {
+                    rule.take(BucketState(word), ticks, 1)
+                        .ok()
+                        .map(|word| word.0)
+                })
+                .is_ok()
         });
         if from_reserve {
             return true;
@@ -97,16 +120,24 @@ impl RetryBudget {
         let stamp = self.stamp(now);
         self.update(|balance| {
             let balance = balance.at(stamp);
-            Some(BudgetBalance { amount: balance.amount.checked_sub(TOKEN)?, ..balance })
+            Some(BudgetBalance {
+                amount: balance.amount.checked_sub(TOKEN)?,
+                ..balance
+            })
         })
     }
 
     fn update(&self, change: impl Fn(BudgetBalance) -> Option<BudgetBalance>) -> bool {
-        self.balance.fetch_update(Relaxed, Relaxed, |word| change(BudgetBalance::unpack(word)).map(BudgetBalance::pack)).is_ok()
+        self.balance
+            .fetch_update(Relaxed, Relaxed, |word| {
+                change(BudgetBalance::unpack(word)).map(BudgetBalance::pack)
+            })
+            .is_ok()
     }
 
     fn stamp(&self, now: Instant) -> u64 {
-        (self.clock.ticks(now) / (TickClock::TICKS_PER_SECOND / STAMPS_PER_SECOND)) & ((1 << STAMP_BITS) - 1)
+        (self.clock.ticks(now) / (TickClock::TICKS_PER_SECOND / STAMPS_PER_SECOND))
+            & ((1 << STAMP_BITS) - 1)
     }
 }
 
@@ -119,7 +150,14 @@ mod tests {
 
     fn policy(budget: f64, budget_min: u32) -> RetryPolicy {
         let (backoff_min, backoff_max) = (Duration::from_millis(25), Duration::from_millis(250));
-        RetryPolicy { max: 1, statuses: Vec::new(), budget: Ratio(budget), budget_min, backoff_min, backoff_max }
+        RetryPolicy {
+            max: 1,
+            statuses: Vec::new(),
+            budget: Ratio(budget),
+            budget_min,
+            backoff_min,
+            backoff_max,
+        }
     }
 
     /// Takes steps of `at_ms deposits withdrawals` with a budget of 20 % and a reserve. Expected is the number of
@@ -130,12 +168,18 @@ mod tests {
         let granted: Vec<String> = steps
             .split(", ")
             .map(|step| {
-                let numbers: Vec<u64> = step.split(' ').map(|number| number.parse().expect("a number")).collect();
+                let numbers: Vec<u64> = step
+                    .split(' ')
+                    .map(|number| number.parse().expect("a number"))
+                    .collect();
                 let now = epoch + Duration::from_millis(1_000_000 + numbers[0]);
                 for _ in 0..numbers[1] {
                     budget.deposit(now);
                 }
-                (0..numbers[2]).filter(|_| budget.withdraw(now)).count().to_string()
+                (0..numbers[2])
+                    .filter(|_| budget.withdraw(now))
+                    .count()
+                    .to_string()
             })
             .collect();
         assert_eq!(granted.join(" "), expected, "{steps}");

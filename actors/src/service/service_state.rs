@@ -51,9 +51,17 @@ pub struct ServiceEndpoint {
 impl EndpointSet {
     /// Endpoints that get requests by weight: those with a weight above 0, or all if none has one.
     pub(super) fn weighted(&self) -> impl Iterator<Item = &ServiceEndpoint> {
-        let weightless = self.located.iter().all(|located| located.endpoint.weight == 0);
-        let gets_requests = move |located: &LocatedEndpoint| weightless || located.endpoint.weight > 0;
-        self.located.iter().zip(&self.endpoints).filter(move |(located, _)| gets_requests(located)).map(|(_, target)| target)
+        let weightless = self
+            .located
+            .iter()
+            .all(|located| located.endpoint.weight == 0);
+        let gets_requests =
+            move |located: &LocatedEndpoint| weightless || located.endpoint.weight > 0;
+        self.located
+            .iter()
+            .zip(&self.endpoints)
+            .filter(move |(located, _)| gets_requests(located))
+            .map(|(_, target)| target)
     }
 }
 
@@ -152,30 +160,55 @@ impl ServiceState {
     pub fn set_endpoints(&self, endpoint_set: EndpointSet, now: Instant) {
         let _lock = self.lock_updates();
         let before = self.endpoint_set.load_full();
-        let drained = before.endpoints.iter().filter(|target| target.load.is_draining());
-        let drained_by_operator: BTreeSet<&Arc<str>> = drained.map(|target| &target.endpoint).collect();
+        let drained = before
+            .endpoints
+            .iter()
+            .filter(|target| target.load.is_draining());
+        let drained_by_operator: BTreeSet<&Arc<str>> =
+            drained.map(|target| &target.endpoint).collect();
         for target in &endpoint_set.endpoints {
             if target.load.is_retired() {
                 target.load.mark_new(now);
             }
             target.load.set_withdrawn(target.drain);
-            target.load.set_draining(drained_by_operator.contains(&target.endpoint), now);
+            target
+                .load
+                .set_draining(drained_by_operator.contains(&target.endpoint), now);
         }
         self.update_breaker(&endpoint_set);
-        self.probe_errors().retain(|endpoint, _| endpoint_set.endpoints.iter().any(|target| target.endpoint == *endpoint));
+        self.probe_errors().retain(|endpoint, _| {
+            endpoint_set
+                .endpoints
+                .iter()
+                .any(|target| target.endpoint == *endpoint)
+        });
         let endpoint_set = Arc::new(endpoint_set);
         self.endpoint_set.store(Arc::clone(&endpoint_set));
-        let is_kept = |load: &Arc<EndpointState>| endpoint_set.endpoints.iter().any(|target| Arc::ptr_eq(&target.load, load));
-        for target in before.endpoints.iter().filter(|target| !is_kept(&target.load)) {
+        let is_kept = |load: &Arc<EndpointState>| {
+            endpoint_set
+                .endpoints
+                .iter()
+                .any(|target| Arc::ptr_eq(&target.load, load))
+        };
+        for target in before
+            .endpoints
+            .iter()
+            .filter(|target| !is_kept(&target.load))
+        {
             target.load.retire();
         }
     }
 
     pub(super) fn update_breaker(&self, endpoint_set: &EndpointSet) {
         let service = &endpoint_set.service;
-        self.breaker.reconfigure(&service.breaker, service.outlier.as_ref());
-        let remaining = endpoint_set.weighted().filter(|target| !target.is_draining()).count();
-        self.breaker.set_endpoints(remaining, service.spread.panic_threshold);
+        self.breaker
+            .reconfigure(&service.breaker, service.outlier.as_ref());
+        let remaining = endpoint_set
+            .weighted()
+            .filter(|target| !target.is_draining())
+            .count();
+        self.breaker
+            .set_endpoints(remaining, service.spread.panic_threshold);
     }
 
     /// Sets whether the service runs without an actor, so that the next one to start has to count the ejections that have happened
@@ -195,20 +228,35 @@ impl ServiceState {
     /// Returns the status of each endpoint, such as healthy, ejected or draining. Works without the service's actor.
     pub fn report(&self, now: Instant) -> ServiceReport {
         let endpoint_set = self.endpoint_set.load();
-        let loads = endpoint_set.endpoints.iter().map(|target| (&target.endpoint, &*target.load));
+        let loads = endpoint_set
+            .endpoints
+            .iter()
+            .map(|target| (&target.endpoint, &*target.load));
         let mut service_report = ServiceReport::read(&self.breaker, loads, now);
-        let drained: BTreeSet<&Arc<str>> =
-            endpoint_set.endpoints.iter().filter(|target| target.drain).map(|target| &target.endpoint).collect();
+        let drained: BTreeSet<&Arc<str>> = endpoint_set
+            .endpoints
+            .iter()
+            .filter(|target| target.drain)
+            .map(|target| &target.endpoint)
+            .collect();
         let probe_errors = self.probe_errors();
         for report in &mut service_report.endpoints {
             // Takes precedence, because the endpoint gets no new requests whatever else is known of it.
             if drained.contains(&report.endpoint) {
-                (report.verdict, report.why) = (EndpointVerdict::Draining, Some(VerdictReason::Drain));
+                (report.verdict, report.why) =
+                    (EndpointVerdict::Draining, Some(VerdictReason::Drain));
             }
-            let probed = if endpoint_set.service.health.is_some() { probe_errors.get(&report.endpoint) } else { None };
+            let probed = if endpoint_set.service.health.is_some() {
+                probe_errors.get(&report.endpoint)
+            } else {
+                None
+            };
             report.checked |= probed.is_some();
             let error = probed.and_then(Option::as_ref);
-            report.last_probe_error = error.map(|(what, at)| LastError { what: Arc::clone(what), age: now.saturating_duration_since(*at) });
+            report.last_probe_error = error.map(|(what, at)| LastError {
+                what: Arc::clone(what),
+                age: now.saturating_duration_since(*at),
+            });
         }
         service_report
     }
@@ -219,20 +267,37 @@ impl ServiceState {
     }
 
     pub(super) fn set_resolution(&self, resolver: &EndpointList) {
-        let states = resolver.states().map(|(name, state)| (Arc::clone(name), state)).collect();
-        self.resolution.store(Arc::new(NameResolution { known: resolver.known(), states }));
+        let states = resolver
+            .states()
+            .map(|(name, state)| (Arc::clone(name), state))
+            .collect();
+        self.resolution.store(Arc::new(NameResolution {
+            known: resolver.known(),
+            states,
+        }));
     }
 
     pub fn counters(&self) -> ServiceCounters {
-        let ejections = VerdictReason::VARIANTS.iter().copied().zip(&self.ejections).map(|(reason, count)| (reason, count.load(Relaxed)));
+        let ejections = VerdictReason::VARIANTS
+            .iter()
+            .copied()
+            .zip(&self.ejections)
+            .map(|(reason, count)| (reason, count.load(Relaxed)));
         ServiceCounters {
             probes_passed: self.passed.load(Relaxed),
             probes_failed: self.failed.load(Relaxed),
-            ejections: ejections.filter(|(reason, _)| reason.is_ejection()).collect(),
+            ejections: ejections
+                .filter(|(reason, _)| reason.is_ejection())
+                .collect(),
         }
     }
 
-    pub(super) fn record_probe(&self, endpoint: &Arc<str>, outcome: &Result<(), ProbeError>, now: Instant) {
+    pub(super) fn record_probe(
+        &self,
+        endpoint: &Arc<str>,
+        outcome: &Result<(), ProbeError>,
+        now: Instant,
+    ) {
         match outcome {
             Ok(()) => {
                 self.passed.fetch_add(1, Relaxed);
@@ -240,7 +305,8 @@ impl ServiceState {
             }
             Err(error) => {
                 self.failed.fetch_add(1, Relaxed);
-                self.probe_errors().insert(Arc::clone(endpoint), Some((error.to_string().into(), now)));
+                self.probe_errors()
+                    .insert(Arc::clone(endpoint), Some((error.to_string().into(), now)));
             }
         }
     }

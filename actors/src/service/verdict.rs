@@ -16,7 +16,9 @@ use std::{
 use strum::{EnumCount, EnumString, IntoStaticStr, VariantArray};
 
 /// Whether an endpoint gets requests, and if not, why.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, IntoStaticStr, VariantArray,
+)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum EndpointVerdict {
@@ -72,7 +74,10 @@ impl VerdictReason {
 
     /// Converts back from the number in the packed state.
     pub(super) fn of(number: u32) -> Option<Self> {
-        Self::VARIANTS.iter().copied().find(|reason| *reason as u32 == number)
+        Self::VARIANTS
+            .iter()
+            .copied()
+            .find(|reason| *reason as u32 == number)
     }
 }
 
@@ -155,7 +160,9 @@ impl PackedFailure {
             1 => Some(EndpointFailure::Connect),
             2 => Some(EndpointFailure::Timeout),
             3 => Some(EndpointFailure::Reset),
-            4..8 => Some(EndpointFailure::Grpc(GrpcFailure::VARIANTS[self.0 as usize - 4])),
+            4..8 => Some(EndpointFailure::Grpc(
+                GrpcFailure::VARIANTS[self.0 as usize - 4],
+            )),
             status => Some(EndpointFailure::Status(status as u16)),
         }
     }
@@ -179,12 +186,20 @@ pub struct EndpointReport {
     /// Whether any request or probe has finished. Before that, `healthy` is only assumed.
     pub checked: bool,
     /// How long the endpoint has had its current status (`verdict`); absent if that never changed.
-    #[serde(rename = "for_ms", serialize_with = "millis", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "for_ms",
+        serialize_with = "millis",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub unchanged_for: Option<Duration>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<VerdictReason>,
     /// The time until the ejected endpoint gets requests again.
-    #[serde(rename = "tried_in_ms", serialize_with = "millis", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "tried_in_ms",
+        serialize_with = "millis",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub out_for: Option<Duration>,
     /// Ejections in a row.
     pub times_out: u32,
@@ -207,22 +222,38 @@ pub struct LastError {
 
 impl ServiceReport {
     /// Builds the status report of a service from the current state of its circuit breaker and its endpoints.
-    pub fn read<'a>(breaker: &Breaker, endpoints: impl IntoIterator<Item = (&'a Arc<str>, &'a EndpointState)>, now: Instant) -> Self {
-        let mut endpoints: Vec<EndpointReport> =
-            endpoints.into_iter().map(|(endpoint, load)| EndpointReport::read(endpoint, load, now)).collect();
+    pub fn read<'a>(
+        breaker: &Breaker,
+        endpoints: impl IntoIterator<Item = (&'a Arc<str>, &'a EndpointState)>,
+        now: Instant,
+    ) -> Self {
+        let mut endpoints: Vec<EndpointReport> = endpoints
+            .into_iter()
+            .map(|(endpoint, load)| EndpointReport::read(endpoint, load, now))
+            .collect();
         endpoints.sort_by(|a, b| a.endpoint.cmp(&b.endpoint));
-        Self { out: breaker.endpoints_out(), out_max: breaker.endpoints_out_max(), endpoints }
+        Self {
+            out: breaker.endpoints_out(),
+            out_max: breaker.endpoints_out_max(),
+            endpoints,
+        }
     }
 
     /// The report about the endpoint with this name.
     pub fn endpoint(&self, endpoint: &str) -> Option<&EndpointReport> {
-        self.endpoints.binary_search_by(|report| (*report.endpoint).cmp(endpoint)).ok().map(|at| &self.endpoints[at])
+        self.endpoints
+            .binary_search_by(|report| (*report.endpoint).cmp(endpoint))
+            .ok()
+            .map(|at| &self.endpoints[at])
     }
 }
 
 impl EndpointReport {
     fn read(endpoint: &Arc<str>, load: &EndpointState, now: Instant) -> Self {
-        let error = |(failure, age): (EndpointFailure, Duration)| LastError { what: failure.to_string().into(), age };
+        let error = |(failure, age): (EndpointFailure, Duration)| LastError {
+            what: failure.to_string().into(),
+            age,
+        };
         Self {
             endpoint: endpoint.clone(),
             verdict: load.verdict(now),

@@ -38,7 +38,10 @@ pub struct Target {
 
 impl Target {
     pub fn new(address: SocketAddr, tls: bool) -> io::Result<Self> {
-        Ok(Self { address, tls: tls.then(tls_config).transpose()? })
+        Ok(Self {
+            address,
+            tls: tls.then(tls_config).transpose()?,
+        })
     }
 
     pub fn connect(&self) -> io::Result<Connection> {
@@ -54,7 +57,11 @@ impl Target {
             }
             None => None,
         };
-        Ok(Connection { socket, tls, answer: None })
+        Ok(Connection {
+            socket,
+            tls,
+            answer: None,
+        })
     }
 }
 
@@ -94,7 +101,9 @@ impl Connection {
             let read = match read {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(read) => read,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Progress::Waiting),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Ok(Progress::Waiting);
+                }
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
@@ -117,7 +126,9 @@ impl Connection {
             let read = match tls.reader().read(scratch) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(read) => read,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(Progress::Waiting),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => {
+                    return Ok(Progress::Waiting);
+                }
                 Err(error) => return Err(error),
             };
             if let Progress::Answered { status, last_one } = self.take(&scratch[..read])? {
@@ -133,14 +144,19 @@ impl Connection {
         match answer.take(bytes).map_err(io::Error::other)? {
             Some(end) => {
                 self.answer = None;
-                Ok(Progress::Answered { status: end.status, last_one: end.closes })
+                Ok(Progress::Answered {
+                    status: end.status,
+                    last_one: end.closes,
+                })
             }
             None => Ok(Progress::Waiting),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let Some(tls) = &mut self.tls else { return Ok(()) };
+        let Some(tls) = &mut self.tls else {
+            return Ok(());
+        };
         while tls.wants_write() {
             tls.write_tls(&mut self.socket)?;
         }
@@ -150,7 +166,10 @@ impl Connection {
 
 /// No resumption, so that every handshake is a full one, and X25519 only, so that every proxy does the same work.
 fn tls_config() -> io::Result<Arc<ClientConfig>> {
-    let provider = Arc::new(CryptoProvider { kx_groups: vec![aws_lc_rs::kx_group::X25519], ..aws_lc_rs::default_provider() });
+    let provider = Arc::new(CryptoProvider {
+        kx_groups: vec![aws_lc_rs::kx_group::X25519],
+        ..aws_lc_rs::default_provider()
+    });
     let mut config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?

@@ -49,7 +49,9 @@ fn main() -> ExitCode {
     if let [mode, key] = &std::env::args().skip(1).collect::<Vec<_>>()[..]
         && mode == "sign"
     {
-        return signing::sign_lines(key).inspect_err(|error| eprintln!("{key}: {error}")).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+        return signing::sign_lines(key)
+            .inspect_err(|error| eprintln!("{key}: {error}"))
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
     }
     let options = match Options::parse(std::env::args().skip(1)) {
         Ok(options) => options,
@@ -128,12 +130,26 @@ impl Options {
             tls: mode == Mode::Handshakes,
         };
         while let Some(name) = arguments.next() {
-            let value = arguments.next().ok_or_else(|| format!("{name} needs a value"))?;
-            let number = |value: &str| value.parse::<usize>().map_err(|_| format!("{name} {value} is not a number"));
+            let value = arguments
+                .next()
+                .ok_or_else(|| format!("{name} needs a value"))?;
+            let number = |value: &str| {
+                value
+                    .parse::<usize>()
+                    .map_err(|_| format!("{name} {value} is not a number"))
+            };
             match name.as_str() {
-                "--to" => options.to = value.parse().map_err(|_| format!("{value} is not an address with a port"))?,
+                "--to" => {
+                    options.to = value
+                        .parse()
+                        .map_err(|_| format!("{value} is not an address with a port"))?
+                }
                 "--rate" => options.rate = number(&value)? as f64,
-                "--seconds" => options.seconds = value.parse().map_err(|_| format!("{value} is not a number"))?,
+                "--seconds" => {
+                    options.seconds = value
+                        .parse()
+                        .map_err(|_| format!("{value} is not a number"))?
+                }
                 "--connections" => options.connections = number(&value)?.max(1),
                 "--requests" => options.requests = number(&value)? as u64,
                 "--path" => options.path = value,
@@ -151,23 +167,45 @@ impl Options {
     /// Every request that will be sent, in an order that jumps about among paths and keys.
     fn written(&self) -> Vec<Vec<u8>> {
         const STRIDE: usize = 7_919;
-        let ends = if self.mode == Mode::Handshakes { "Connection: close\r\n" } else { "" };
-        let usual = if self.headers.contains("User-Agent:") { "" } else { "User-Agent: load\r\nAccept: */*\r\n" };
+        let ends = if self.mode == Mode::Handshakes {
+            "Connection: close\r\n"
+        } else {
+            ""
+        };
+        let usual = if self.headers.contains("User-Agent:") {
+            ""
+        } else {
+            "User-Agent: load\r\nAccept: */*\r\n"
+        };
         let one = |index: usize| {
-            let path = self.path.replace("{}", &format!("{:05}", index * STRIDE % self.paths));
+            let path = self
+                .path
+                .replace("{}", &format!("{:05}", index * STRIDE % self.paths));
             let key = match self.keys {
                 0 => String::new(),
                 keys => format!("x-api-key: key-{:06}\r\n", index * STRIDE % keys),
             };
-            format!("GET {path} HTTP/1.1\r\nHost: bench.local\r\n{usual}{key}{ends}{}\r\n", self.headers).into_bytes()
+            format!(
+                "GET {path} HTTP/1.1\r\nHost: bench.local\r\n{usual}{key}{ends}{}\r\n",
+                self.headers
+            )
+            .into_bytes()
         };
         (0..self.paths.max(self.keys).max(1)).map(one).collect()
     }
 }
 
 fn read_requests(file: &str) -> io::Result<Vec<Vec<u8>>> {
-    let requests: Vec<_> = std::fs::read(file)?.split(|byte| *byte == 0).filter(|one| !one.is_empty()).map(<[u8]>::to_vec).collect();
-    if requests.is_empty() { Err(io::Error::other(format!("{file} has no request"))) } else { Ok(requests) }
+    let requests: Vec<_> = std::fs::read(file)?
+        .split(|byte| *byte == 0)
+        .filter(|one| !one.is_empty())
+        .map(<[u8]>::to_vec)
+        .collect();
+    if requests.is_empty() {
+        Err(io::Error::other(format!("{file} has no request")))
+    } else {
+        Ok(requests)
+    }
 }
 
 /// What came of the requests.
@@ -182,7 +220,8 @@ struct Tally {
 
 impl Tally {
     fn answered(&mut self, status: u16, latency: Duration) {
-        self.latencies.push(latency.as_micros().min(u128::from(u32::MAX)) as u32);
+        self.latencies
+            .push(latency.as_micros().min(u128::from(u32::MAX)) as u32);
         self.not_2xx += u64::from(!(200..300).contains(&status));
     }
 
@@ -222,7 +261,10 @@ impl Load {
     fn new(options: &Options) -> io::Result<Self> {
         Ok(Self {
             target: Target::new(options.to, options.tls)?,
-            requests: options.from.as_deref().map_or_else(|| Ok(options.written()), read_requests)?,
+            requests: options
+                .from
+                .as_deref()
+                .map_or_else(|| Ok(options.written()), read_requests)?,
             sent: 0,
             poll: epoll::create(epoll::CreateFlags::CLOEXEC)?,
             ready: Vec::with_capacity(512),
@@ -234,7 +276,10 @@ impl Load {
     fn in_turns(&mut self, options: &Options) -> io::Result<()> {
         // Handshakes and first requests are not what is measured.
         let not_2xx = self.open_and_ask(options.connections)?;
-        println!("{{\"ready\":{},\"not_2xx\":{not_2xx}}}", options.connections);
+        println!(
+            "{{\"ready\":{},\"not_2xx\":{not_2xx}}}",
+            options.connections
+        );
         let (mut tally, mut elapsed, mut unsent) = (Tally::default(), Duration::ZERO, 0);
         while io::stdin().read_line(&mut String::new())? > 0 {
             let (took, left) = match options.mode {
@@ -277,7 +322,11 @@ impl Load {
                     }
                 }
             }
-            let wake = if begun_requests < total && !free.is_empty() { due(begun_requests) } else { last };
+            let wake = if begun_requests < total && !free.is_empty() {
+                due(begun_requests)
+            } else {
+                last
+            };
             for index in self.wait(wake)? {
                 match self.receive(index) {
                     Ok(Progress::Waiting) => continue,
@@ -318,7 +367,9 @@ impl Load {
         }
         while open > 0 && Instant::now() < last + GRACE {
             for index in self.wait(last + GRACE)? {
-                let Progress::Answered { status, last_one } = self.receive(index)? else { continue };
+                let Progress::Answered { status, last_one } = self.receive(index)? else {
+                    continue;
+                };
                 let now = Instant::now();
                 tally.answered(status, now - sent_at[index]);
                 if last_one {
@@ -349,7 +400,9 @@ impl Load {
             for index in self.wait(last)? {
                 match self.receive(index) {
                     Ok(Progress::Waiting) => continue,
-                    Ok(Progress::Answered { status, .. }) => tally.answered(status, begun_at[index].elapsed()),
+                    Ok(Progress::Answered { status, .. }) => {
+                        tally.answered(status, begun_at[index].elapsed())
+                    }
                     Err(_) => tally.errors += 1,
                 }
                 if tally.errors > 1_000 {
@@ -402,7 +455,10 @@ impl Load {
 
     fn idle(&mut self, options: &Options) -> io::Result<()> {
         let not_2xx = self.open_and_ask(options.connections)?;
-        println!("{{\"ready\":{},\"not_2xx\":{not_2xx}}}", options.connections);
+        println!(
+            "{{\"ready\":{},\"not_2xx\":{not_2xx}}}",
+            options.connections
+        );
         io::stdout().flush()?;
 
         let held = std::thread::spawn(|| io::stdin().read(&mut [0]));
@@ -414,7 +470,10 @@ impl Load {
         for index in self.wait(Instant::now())? {
             closed += usize::from(self.receive(index).is_err());
         }
-        println!("{{\"held\":{},\"closed\":{closed}}}", options.connections - closed);
+        println!(
+            "{{\"held\":{},\"closed\":{closed}}}",
+            options.connections - closed
+        );
         Ok(())
     }
 
@@ -423,7 +482,9 @@ impl Load {
         let mut answered = 0;
         let mut not_2xx = 0;
         while answered < connections {
-            while self.connections.len() < connections && self.connections.len() - answered < OPENING_MAX {
+            while self.connections.len() < connections
+                && self.connections.len() - answered < OPENING_MAX
+            {
                 let index = self.open()?;
                 self.send(index)?;
             }
@@ -458,7 +519,12 @@ impl Load {
     }
 
     fn watch(&self, index: usize, connection: &Connection) -> io::Result<()> {
-        epoll::add(&self.poll, connection.socket(), epoll::EventData::new_u64(index as u64), epoll::EventFlags::IN)?;
+        epoll::add(
+            &self.poll,
+            connection.socket(),
+            epoll::EventData::new_u64(index as u64),
+            epoll::EventFlags::IN,
+        )?;
         Ok(())
     }
 
@@ -475,18 +541,31 @@ impl Load {
     /// The connections that have something to read, at the latest at `until`.
     fn wait(&mut self, until: Instant) -> io::Result<Vec<usize>> {
         let left = until.saturating_duration_since(Instant::now());
-        let timeout = Timespec { tv_sec: left.as_secs() as i64, tv_nsec: i64::from(left.subsec_nanos()) };
+        let timeout = Timespec {
+            tv_sec: left.as_secs() as i64,
+            tv_nsec: i64::from(left.subsec_nanos()),
+        };
         self.ready.clear();
         match epoll::wait(&self.poll, spare_capacity(&mut self.ready), Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        Ok(self.ready.iter().map(|event| event.data.u64() as usize).collect())
+        Ok(self
+            .ready
+            .iter()
+            .map(|event| event.data.u64() as usize)
+            .collect())
     }
 }
 
 fn raise_descriptors() -> io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, maximum: limit.maximum })?;
+    setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: limit.maximum,
+            maximum: limit.maximum,
+        },
+    )?;
     Ok(())
 }

@@ -13,7 +13,9 @@ use std::{
 /// Prints the signature of each line of standard input, in hexadecimal. The key is a file in PEM.
 pub fn sign_lines(key: &str) -> Result<(), Box<dyn Error>> {
     let key = any_supported_type(&PrivateKeyDer::from_pem_file(key)?)?;
-    let signer = key.choose_scheme(&[SignatureScheme::RSA_PKCS1_SHA256]).ok_or("not a key of RSA")?;
+    let signer = key
+        .choose_scheme(&[SignatureScheme::RSA_PKCS1_SHA256])
+        .ok_or("not a key of RSA")?;
     let mut output = BufWriter::new(io::stdout().lock());
     for line in io::stdin().lines() {
         for byte in signer.sign(line?.as_bytes())? {

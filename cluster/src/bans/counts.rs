@@ -31,20 +31,37 @@ struct Window {
 
 impl StrikeCounts {
     pub(super) fn new(now: Instant) -> Self {
-        Self { begun: now, windows: BTreeMap::new() }
+        Self {
+            begun: now,
+            windows: BTreeMap::new(),
+        }
     }
 
     /// Adds `count` strikes (responses that match a ban rule) that occurred `age` ago. Returns whether the caller has reached the rule's
     /// threshold; its count then starts again.
-    pub(super) fn add(&mut self, rule: &BanRule, key: &BanKey, count: u32, age: Duration, now: Instant) -> bool {
+    pub(super) fn add(
+        &mut self,
+        rule: &BanRule,
+        key: &BanKey,
+        count: u32,
+        age: Duration,
+        now: Instant,
+    ) -> bool {
         if self.windows.len() >= COUNTED_MAX && !self.windows.contains_key(key) {
             self.forget_fewest();
         }
         // One period is added, so that strikes from before this node's start have a slot.
         let per = rule.after.per;
         let elapsed = now.saturating_duration_since(self.begun) + rule.after.per;
-        let empty = Window { per, newest: 0, slots: [0; SLOTS as usize] };
-        let window = self.windows.entry(key.clone()).or_insert(Window { ..empty });
+        let empty = Window {
+            per,
+            newest: 0,
+            slots: [0; SLOTS as usize],
+        };
+        let window = self
+            .windows
+            .entry(key.clone())
+            .or_insert(Window { ..empty });
         if window.per != per {
             *window = empty;
         }
@@ -65,7 +82,10 @@ impl StrikeCounts {
         let elapsed = now.saturating_duration_since(self.begun);
         self.windows.retain(|key, window| {
             window.advance(slot(elapsed + window.per, window.per));
-            window.total() > 0 && rules.iter().any(|rule| key.rule.as_ref() == Some(&rule.name))
+            window.total() > 0
+                && rules
+                    .iter()
+                    .any(|rule| key.rule.as_ref() == Some(&rule.name))
         });
     }
 

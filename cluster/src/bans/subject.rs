@@ -16,7 +16,9 @@ pub fn address_subject(address: IpAddr) -> BanSubject {
 /// Returns the IPv4 address within an IPv4-mapped or NAT64 address (RFC 6052, section 2.1), and any other address unchanged.
 fn unmapped(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
-        IpAddr::V6(six) if u128::from(six) >> 32 == 0x0064_ff9b << 64 => Ipv4Addr::from(u128::from(six) as u32).into(),
+        IpAddr::V6(six) if u128::from(six) >> 32 == 0x0064_ff9b << 64 => {
+            Ipv4Addr::from(u128::from(six) as u32).into()
+        }
         address => address,
     }
 }
@@ -26,13 +28,26 @@ pub fn parse_network(text: &str) -> Result<BanSubject, String> {
     if let Ok(address) = text.parse() {
         return Ok(address_subject(address));
     }
-    let network: IpNet = text.parse().map_err(|_| "write an address such as 203.0.113.7, or a network such as 203.0.113.0/24")?;
+    let network: IpNet = text
+        .parse()
+        .map_err(|_| "write an address such as 203.0.113.7, or a network such as 203.0.113.0/24")?;
     match network {
-        _ if network.trunc() != network => Err(format!("write {} for the network, or {} for the address", network.trunc(), network.addr())),
-        IpNet::V4(four) if four.prefix_len() >= 8 => Ok(BanSubject::V4(four.addr().into(), four.prefix_len())),
+        _ if network.trunc() != network => Err(format!(
+            "write {} for the network, or {} for the address",
+            network.trunc(),
+            network.addr()
+        )),
+        IpNet::V4(four) if four.prefix_len() >= 8 => {
+            Ok(BanSubject::V4(four.addr().into(), four.prefix_len()))
+        }
         IpNet::V6(six) if six.prefix_len() >= 64 => Ok(address_subject(network.addr())),
-        IpNet::V6(six) if six.prefix_len() >= 16 => Ok(BanSubject::V6(six.addr().into(), six.prefix_len())),
-        _ => Err("a ban covers at most a /8 of IPv4 or a /16 of IPv6; `allow` of a route keeps out more".into()),
+        IpNet::V6(six) if six.prefix_len() >= 16 => {
+            Ok(BanSubject::V6(six.addr().into(), six.prefix_len()))
+        }
+        _ => Err(
+            "a ban covers at most a /8 of IPv4 or a /16 of IPv6; `allow` of a route keeps out more"
+                .into(),
+        ),
     }
 }
 
@@ -55,7 +70,10 @@ pub fn subject_text(subject: &BanSubject) -> String {
 
 /// Returns the subject, followed by the enclosing networks whose prefix length is in `prefixes`. These are two bit masks, for IPv4 and for
 /// IPv6, in which bit n stands for prefix length n.
-pub(super) fn with_wider(subject: BanSubject, prefixes: [u64; 2]) -> impl Iterator<Item = BanSubject> {
+pub(super) fn with_wider(
+    subject: BanSubject,
+    prefixes: [u64; 2],
+) -> impl Iterator<Item = BanSubject> {
     let (mut bits, own) = match subject {
         BanSubject::V4(_, prefix) => (prefixes[0], prefix),
         BanSubject::V6(_, prefix) => (prefixes[1], prefix),
@@ -66,8 +84,13 @@ pub(super) fn with_wider(subject: BanSubject, prefixes: [u64; 2]) -> impl Iterat
         let prefix = Some(bits.trailing_zeros() as u8).filter(|prefix| *prefix < own.min(64))?;
         bits &= bits - 1;
         match narrowest {
-            BanSubject::V4(address, _) => Some(BanSubject::V4(address & !u32::MAX.unbounded_shr(prefix.into()), prefix)),
-            BanSubject::V6(address, _) => Some(BanSubject::V6(address & !(u128::MAX >> prefix), prefix)),
+            BanSubject::V4(address, _) => Some(BanSubject::V4(
+                address & !u32::MAX.unbounded_shr(prefix.into()),
+                prefix,
+            )),
+            BanSubject::V6(address, _) => {
+                Some(BanSubject::V6(address & !(u128::MAX >> prefix), prefix))
+            }
             BanSubject::Client(_) => None,
         }
     });

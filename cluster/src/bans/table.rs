@@ -55,7 +55,11 @@ impl Ban {
     }
 
     fn time_left(&self, now: Instant) -> Duration {
-        if self.is_active(now) { self.until - now } else { Duration::ZERO }
+        if self.is_active(now) {
+            self.until - now
+        } else {
+            Duration::ZERO
+        }
     }
 }
 
@@ -70,12 +74,25 @@ impl BanTable {
     }
 
     /// Returns the active bans of a subject and of the networks that contain it.
-    pub fn covering(&self, subject: BanSubject, now: Instant) -> impl Iterator<Item = (&BanKey, &Ban)> {
-        with_wider(subject, self.prefixes).flat_map(|subject| self.of_subject(subject)).filter(move |(_, ban)| ban.is_active(now))
+    pub fn covering(
+        &self,
+        subject: BanSubject,
+        now: Instant,
+    ) -> impl Iterator<Item = (&BanKey, &Ban)> {
+        with_wider(subject, self.prefixes)
+            .flat_map(|subject| self.of_subject(subject))
+            .filter(move |(_, ban)| ban.is_active(now))
     }
 
     fn of_subject(&self, subject: BanSubject) -> impl Iterator<Item = (&BanKey, &Ban)> {
-        self.bans.range(BanKey { subject: subject.clone(), rule: None }..).take_while(move |(key, _)| key.subject == subject)
+        self.bans
+            .range(
+                BanKey {
+                    subject: subject.clone(),
+                    rule: None,
+                }..,
+            )
+            .take_while(move |(key, _)| key.subject == subject)
     }
 
     /// Whether strikes (responses that match a ban rule) of this age count towards a new ban of the caller. Those from before its last ban
@@ -92,27 +109,80 @@ impl BanTable {
     }
 
     /// Adds an operator's ban, replacing an earlier one of the subject. Returns false if the table is full.
-    pub fn add(&mut self, subject: BanSubject, duration: Duration, reason: Option<Arc<str>>, time: BanTime) -> bool {
-        let key = BanKey { subject, rule: None };
-        let generation = self.bans.get(&key).map_or(0, |ban| ban.version.generation).saturating_add(1);
+    pub fn add(
+        &mut self,
+        subject: BanSubject,
+        duration: Duration,
+        reason: Option<Arc<str>>,
+        time: BanTime,
+    ) -> bool {
+        let key = BanKey {
+            subject,
+            rule: None,
+        };
+        let generation = self
+            .bans
+            .get(&key)
+            .map_or(0, |ban| ban.version.generation)
+            .saturating_add(1);
         self.make(key, generation, duration, reason, time)
     }
 
-    fn make(&mut self, key: BanKey, generation: u32, duration: Duration, reason: Option<Arc<str>>, time: BanTime) -> bool {
+    fn make(
+        &mut self,
+        key: BanKey,
+        generation: u32,
+        duration: Duration,
+        reason: Option<Arc<str>>,
+        time: BanTime,
+    ) -> bool {
         let ends_at_ms = unix_millis(time.wall + duration);
         let left_ms = millis(duration);
-        let kept_ms = millis(duration + if generation > 0 { DECISION_KEPT } else { ENDED_KEPT });
-        self.put(SentBan { key, version: BanVersion { generation, is_ban: true, ends_at_ms }, left_ms, kept_ms, reason }, time.now)
+        let kept_ms = millis(
+            duration
+                + if generation > 0 {
+                    DECISION_KEPT
+                } else {
+                    ENDED_KEPT
+                },
+        );
+        self.put(
+            SentBan {
+                key,
+                version: BanVersion {
+                    generation,
+                    is_ban: true,
+                    ends_at_ms,
+                },
+                left_ms,
+                kept_ms,
+                reason,
+            },
+            time.now,
+        )
     }
 
     /// Returns the keys of all bans that a network or client has here, or may have on the other side of a network partition: one per ban
     /// rule, and one for an operator's ban.
     pub(super) fn keys_of(&self, subject: &BanSubject, rules: &[Arc<BanRule>]) -> Vec<BanKey> {
-        let known = self.of_subject(subject.clone()).map(|(key, _)| key.rule.clone());
-        let mut names: Vec<_> = rules.iter().map(|rule| Some(rule.name.clone())).chain([None]).chain(known).collect();
+        let known = self
+            .of_subject(subject.clone())
+            .map(|(key, _)| key.rule.clone());
+        let mut names: Vec<_> = rules
+            .iter()
+            .map(|rule| Some(rule.name.clone()))
+            .chain([None])
+            .chain(known)
+            .collect();
         names.sort();
         names.dedup();
-        names.into_iter().map(|rule| BanKey { subject: subject.clone(), rule }).collect()
+        names
+            .into_iter()
+            .map(|rule| BanKey {
+                subject: subject.clone(),
+                rule,
+            })
+            .collect()
     }
 
     /// Lifts the bans with these keys. Returns how many were active, or `None` if the table is too full to record that they were lifted.
@@ -123,10 +193,27 @@ impl BanTable {
             let ban = self.bans.get(&key);
             lifted += usize::from(ban.is_some_and(|ban| ban.is_active(now)));
             // By two, so that it also wins against a ban that an operator has added on the other side of a partition.
-            let generation = ban.map_or(0, |ban| ban.version.generation).saturating_add(2);
-            let kept = ban.map_or(Duration::ZERO, |ban| ban.time_left(now)).max(DECISION_KEPT);
-            let version = BanVersion { generation, is_ban: false, ends_at_ms: 0 };
-            is_remembered |= self.put(SentBan { key, version, left_ms: 0, kept_ms: millis(kept), reason: None }, now);
+            let generation = ban
+                .map_or(0, |ban| ban.version.generation)
+                .saturating_add(2);
+            let kept = ban
+                .map_or(Duration::ZERO, |ban| ban.time_left(now))
+                .max(DECISION_KEPT);
+            let version = BanVersion {
+                generation,
+                is_ban: false,
+                ends_at_ms: 0,
+            };
+            is_remembered |= self.put(
+                SentBan {
+                    key,
+                    version,
+                    left_ms: 0,
+                    kept_ms: millis(kept),
+                    reason: None,
+                },
+                now,
+            );
         }
         is_remembered.then_some(lifted)
     }
@@ -134,25 +221,56 @@ impl BanTable {
     /// Stores a peer's version of a ban if it wins against this node's. Returns whether it was stored.
     pub(super) fn merge(&mut self, sent: SentBan, now: Instant) -> bool {
         let wins = |own: &Ban| {
-            let is_next = |own: BanVersion| own.is_ban && own.generation == sent.version.generation && own != sent.version;
+            let is_next = |own: BanVersion| {
+                own.is_ban && own.generation == sent.version.generation && own != sent.version
+            };
             // A ban that follows an ended one may come from a node whose clock is behind.
             sent.version > own.version && (sent.left_ms > 0 || !is_next(own.version))
                 || !own.is_active(now) && sent.left_ms > millis(ENDED_KEPT) && is_next(own.version)
         };
-        self.bans.get(&sent.key).map_or(sent.left_ms > 0 || sent.version.generation > 0, wins) && self.put(sent, now)
+        self.bans
+            .get(&sent.key)
+            .map_or(sent.left_ms > 0 || sent.version.generation > 0, wins)
+            && self.put(sent, now)
     }
 
-    fn put(&mut self, SentBan { key, version, left_ms, kept_ms, reason }: SentBan, now: Instant) -> bool {
+    fn put(
+        &mut self,
+        SentBan {
+            key,
+            version,
+            left_ms,
+            kept_ms,
+            reason,
+        }: SentBan,
+        now: Instant,
+    ) -> bool {
         let before = self.bans.get(&key);
-        if before.is_none() && self.bans.len() >= BANS_MAX + if version.generation > 0 { OPERATORS_MAX } else { 0 } {
+        if before.is_none()
+            && self.bans.len()
+                >= BANS_MAX
+                    + if version.generation > 0 {
+                        OPERATORS_MAX
+                    } else {
+                        0
+                    }
+        {
             return false;
         }
         let after = |ms: u64| now + Duration::from_millis(ms).min(BAN_DURATION_MAX + DECISION_KEPT);
         self.last_change += 1;
-        let ban = Ban { until: after(left_ms), reason, version, kept_until: after(kept_ms), change: self.last_change };
+        let ban = Ban {
+            until: after(left_ms),
+            reason,
+            version,
+            kept_until: after(kept_ms),
+            change: self.last_change,
+        };
         if ban.is_active(now) && before.is_none_or(|before| !before.is_active(now)) {
             self.begun.1 += 1;
-            self.begun.0.extend((self.begun.0.len() < BEGUN_MAX).then(|| (key.clone(), ban.clone())));
+            self.begun
+                .0
+                .extend((self.begun.0.len() < BEGUN_MAX).then(|| (key.clone(), ban.clone())));
         }
         before.inspect(|before| _ = self.changed.remove(&before.change));
         note_prefix(&mut self.prefixes, &key.subject);
@@ -178,10 +296,21 @@ impl BanTable {
             let ban = &self.bans[key];
             let left_ms = millis(ban.time_left(now));
             let kept_ms = millis(ban.kept_until.saturating_duration_since(now));
-            SentBan { key: key.clone(), version: ban.version, left_ms, kept_ms, reason: ban.reason.clone() }
+            SentBan {
+                key: key.clone(),
+                version: ban.version,
+                left_ms,
+                kept_ms,
+                reason: ban.reason.clone(),
+            }
         };
         let bans = changed.by_ref().take(count).map(sent).collect();
-        (bans, changed.next().map_or(self.last_change, |(change, _)| change - 1))
+        (
+            bans,
+            changed
+                .next()
+                .map_or(self.last_change, |(change, _)| change - 1),
+        )
     }
 
     /// Returns a change marker of the ban table, which differs after each change of what [`Self::saved`] returns.
@@ -190,14 +319,24 @@ impl BanTable {
     }
 
     pub fn saved(&self, time: BanTime) -> SavedBans {
-        SavedBans { saved_at_ms: unix_millis(time.wall), bans: self.changes(0, usize::MAX, time.now).0 }
+        SavedBans {
+            saved_at_ms: unix_millis(time.wall),
+            bans: self.changes(0, usize::MAX, time.now).0,
+        }
     }
 
     /// Restores the bans that were saved before a restart, shortened by the time that has passed since. They are not reported as new.
     pub fn restore(&mut self, saved: SavedBans, time: BanTime) {
         let passed = unix_millis(time.wall).saturating_sub(saved.saved_at_ms);
         for ban in saved.bans.into_iter().filter(|ban| ban.kept_ms > passed) {
-            self.merge(SentBan { left_ms: ban.left_ms.saturating_sub(passed), kept_ms: ban.kept_ms - passed, ..ban }, time.now);
+            self.merge(
+                SentBan {
+                    left_ms: ban.left_ms.saturating_sub(passed),
+                    kept_ms: ban.kept_ms - passed,
+                    ..ban
+                },
+                time.now,
+            );
         }
         self.take_begun();
     }

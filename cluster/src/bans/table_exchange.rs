@@ -27,18 +27,36 @@ struct Peer {
 
 impl TableExchange {
     pub(super) fn new(id: u64) -> Self {
-        Self { id, peers: BTreeMap::new() }
+        Self {
+            id,
+            peers: BTreeMap::new(),
+        }
     }
 
     /// Returns the ban changes to send, at most one message per peer. A newly linked peer gets the whole table.
-    pub(super) fn take(&mut self, table: &BanTable, linked: &[Arc<str>], now: Instant) -> Vec<(Arc<str>, BanMessage)> {
+    pub(super) fn take(
+        &mut self,
+        table: &BanTable,
+        linked: &[Arc<str>],
+        now: Instant,
+    ) -> Vec<(Arc<str>, BanMessage)> {
         self.peers.retain(|name, _| linked.contains(name));
         let mut messages = Vec::new();
         for name in linked {
             let peer = self.peers.entry(name.clone()).or_default();
-            if peer.sent_upto < table.last_change() || !table.is_empty() && peer.sent_at.is_none_or(|at| now >= at + HEARTBEAT) {
+            if peer.sent_upto < table.last_change()
+                || !table.is_empty() && peer.sent_at.is_none_or(|at| now >= at + HEARTBEAT)
+            {
                 let (bans, upto) = table.changes(peer.sent_upto, BANS_MAX, now);
-                messages.push((name.clone(), BanMessage::Changes { table: self.id, after: peer.sent_upto, upto, bans }));
+                messages.push((
+                    name.clone(),
+                    BanMessage::Changes {
+                        table: self.id,
+                        after: peer.sent_upto,
+                        upto,
+                        bans,
+                    },
+                ));
                 (peer.sent_upto, peer.sent_at) = (upto, Some(now));
             }
         }
@@ -46,15 +64,37 @@ impl TableExchange {
     }
 
     pub(super) fn is_behind(&self, table: &BanTable) -> bool {
-        self.peers.values().any(|peer| peer.sent_upto < table.last_change())
+        self.peers
+            .values()
+            .any(|peer| peer.sent_upto < table.last_change())
     }
 
     /// Notes which ban changes a peer has sent. Returns a resend request if earlier ones are missing.
-    pub(super) fn hear(&mut self, from: &Arc<str>, table: u64, after: u64, upto: u64) -> Option<BanMessage> {
+    pub(super) fn hear(
+        &mut self,
+        from: &Arc<str>,
+        table: u64,
+        after: u64,
+        upto: u64,
+    ) -> Option<BanMessage> {
         let peer = self.peers.entry(from.clone()).or_default();
-        let heard = if peer.heard.0 == table { peer.heard.1 } else { 0 };
-        peer.heard = (table, if after <= heard { heard.max(upto) } else { heard });
-        (after > heard).then_some(BanMessage::Resend { table, after: heard })
+        let heard = if peer.heard.0 == table {
+            peer.heard.1
+        } else {
+            0
+        };
+        peer.heard = (
+            table,
+            if after <= heard {
+                heard.max(upto)
+            } else {
+                heard
+            },
+        );
+        (after > heard).then_some(BanMessage::Resend {
+            table,
+            after: heard,
+        })
     }
 
     pub(super) fn go_back(&mut self, to: &str, table: u64, after: u64) {

@@ -17,7 +17,12 @@ pub struct BlobId(pub [u8; 32]);
 
 impl BlobId {
     pub fn of(bytes: &[u8]) -> Self {
-        Self(*digest::digest(&digest::SHA256, bytes).as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+        Self(
+            *digest::digest(&digest::SHA256, bytes)
+                .as_ref()
+                .first_chunk()
+                .expect("SHA-256 has 32 bytes"),
+        )
     }
 
     pub fn parse(text: &str) -> Option<Self> {
@@ -50,7 +55,8 @@ impl Serialize for BlobId {
 
 impl<'de> Deserialize<'de> for BlobId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Self::parse(&String::deserialize(deserializer)?).ok_or_else(|| D::Error::custom("a hash has 64 hexadecimal digits"))
+        Self::parse(&String::deserialize(deserializer)?)
+            .ok_or_else(|| D::Error::custom("a hash has 64 hexadecimal digits"))
     }
 }
 
@@ -64,17 +70,33 @@ struct StoredContent {
 }
 
 pub fn encode_content(content: &DocumentContent) -> Bytes {
-    let files = content.files.iter().map(|(path, bytes)| (path.to_string(), bytes.to_vec())).collect();
-    StoredContent { main: content.main.to_string(), files }.encode_to_vec().into()
+    let files = content
+        .files
+        .iter()
+        .map(|(path, bytes)| (path.to_string(), bytes.to_vec()))
+        .collect();
+    StoredContent {
+        main: content.main.to_string(),
+        files,
+    }
+    .encode_to_vec()
+    .into()
 }
 
 pub fn decode_content(bytes: &[u8]) -> Option<DocumentContent> {
     let StoredContent { main, files } = StoredContent::decode(bytes).ok()?;
-    let content =
-        DocumentContent { main: main.into(), files: files.into_iter().map(|(path, bytes)| (path.into(), bytes.into())).collect() };
+    let content = DocumentContent {
+        main: main.into(),
+        files: files
+            .into_iter()
+            .map(|(path, bytes)| (path.into(), bytes.into()))
+            .collect(),
+    };
     content.validate().is_ok().then_some(content)
 }
 
 pub(super) fn to_json(value: &impl Serialize) -> Bytes {
-    serde_json::to_vec(value).expect("names, numbers and hashes are JSON").into()
+    serde_json::to_vec(value)
+        .expect("names, numbers and hashes are JSON")
+        .into()
 }

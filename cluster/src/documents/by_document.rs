@@ -28,7 +28,10 @@ pub(super) fn part_of(document: &str) -> usize {
 
 impl<V> Default for ByDocument<V> {
     fn default() -> Self {
-        let empty = Arc::new(Part { entries: BTreeMap::new(), blob: OnceLock::new() });
+        let empty = Arc::new(Part {
+            entries: BTreeMap::new(),
+            blob: OnceLock::new(),
+        });
         Self(vec![empty; PARTS].into())
     }
 }
@@ -54,17 +57,32 @@ impl<V: Clone + Default> ByDocument<V> {
     }
 
     /// Iterates over the documents' entries, each with the same document's entry in `other`, without a lookup for each.
-    pub(super) fn beside<'a, W>(&'a self, other: &'a ByDocument<W>) -> impl Iterator<Item = (&'a Arc<str>, &'a V, Option<&'a W>)> {
-        self.0.iter().zip(&other.0).flat_map(|(own, other)| own.beside(other))
+    pub(super) fn beside<'a, W>(
+        &'a self,
+        other: &'a ByDocument<W>,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a V, Option<&'a W>)> {
+        self.0
+            .iter()
+            .zip(&other.0)
+            .flat_map(|(own, other)| own.beside(other))
     }
 }
 
 impl<V> Part<V> {
-    pub(super) fn beside<'a, W>(&'a self, other: &'a Part<W>) -> impl Iterator<Item = (&'a Arc<str>, &'a V, Option<&'a W>)> {
+    pub(super) fn beside<'a, W>(
+        &'a self,
+        other: &'a Part<W>,
+    ) -> impl Iterator<Item = (&'a Arc<str>, &'a V, Option<&'a W>)> {
         let mut others = other.entries.iter().peekable();
         self.entries.iter().map(move |(name, value)| {
             while others.next_if(|(other, _)| *other < name).is_some() {}
-            (name, value, others.next_if(|(other, _)| *other == name).map(|(_, value)| value))
+            (
+                name,
+                value,
+                others
+                    .next_if(|(other, _)| *other == name)
+                    .map(|(_, value)| value),
+            )
         })
     }
 }

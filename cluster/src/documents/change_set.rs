@@ -39,24 +39,52 @@ impl ChangeSet {
     /// revision whose author knew that one.
     pub(super) fn is_followed_by(&self, head: &Head) -> bool {
         let revision = &head.revision;
-        revision.node == self.node && revision.stamp >= self.stamp || revision.knew.get(&self.node).is_some_and(|it| *it >= self.stamp)
+        revision.node == self.node && revision.stamp >= self.stamp
+            || revision
+                .knew
+                .get(&self.node)
+                .is_some_and(|it| *it >= self.stamp)
     }
 }
 
 impl Change {
     /// Stores a configuration change's revisions in `library` and returns the change. `revisions` are from [`Merged::next_revision`] of
     /// `base`, sorted by their document.
-    pub fn new(mut revisions: Vec<DocumentRevision>, base: &Merged, library: &Library, now: Instant) -> Result<Self, LibraryFull> {
-        let add = |revision: DocumentRevision| Ok(Arc::new(Head { id: library.add(revision.encode(), now)?, revision }));
+    pub fn new(
+        mut revisions: Vec<DocumentRevision>,
+        base: &Merged,
+        library: &Library,
+        now: Instant,
+    ) -> Result<Self, LibraryFull> {
+        let add = |revision: DocumentRevision| {
+            Ok(Arc::new(Head {
+                id: library.add(revision.encode(), now)?,
+                revision,
+            }))
+        };
         let mut lead = revisions.pop().expect("a change has a revision");
         let mut heads = Vec::with_capacity(revisions.len() + 1);
         if !revisions.is_empty() {
-            let documents = revisions.iter().chain([&lead]).map(|it| (it.document.clone(), it.content)).collect();
-            let set = ChangeSet { node: lead.node.clone(), stamp: lead.stamp, before: lead.list, documents };
+            let documents = revisions
+                .iter()
+                .chain([&lead])
+                .map(|it| (it.document.clone(), it.content))
+                .collect();
+            let set = ChangeSet {
+                node: lead.node.clone(),
+                stamp: lead.stamp,
+                before: lead.list,
+                documents,
+            };
             lead.set = Some(library.add(to_json(&set), now)?);
             let mut list = base.list.clone();
             for revision in revisions {
-                let head = add(DocumentRevision { set: lead.set, stamp: set.stamp, list: NO_LIST, ..revision })?;
+                let head = add(DocumentRevision {
+                    set: lead.set,
+                    stamp: set.stamp,
+                    list: NO_LIST,
+                    ..revision
+                })?;
                 list.serve(&head);
                 heads.push(head);
             }
@@ -77,11 +105,17 @@ impl Change {
     }
 
     pub fn of(&self, document: &str) -> Option<&Arc<Head>> {
-        self.0.binary_search_by(|head| (*head.revision.document).cmp(document)).ok().map(|at| &self.0[at])
+        self.0
+            .binary_search_by(|head| (*head.revision.document).cmp(document))
+            .ok()
+            .map(|at| &self.0[at])
     }
 
     /// Returns the names of the changed documents, sorted.
     pub fn documents(&self) -> Arc<[Arc<str>]> {
-        self.0.iter().map(|head| head.revision.document.clone()).collect()
+        self.0
+            .iter()
+            .map(|head| head.revision.document.clone())
+            .collect()
     }
 }

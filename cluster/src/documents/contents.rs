@@ -60,9 +60,23 @@ impl Contents {
     /// removed.
     pub fn changes_since<'a>(&'a self, before: &'a Self) -> Vec<(&'a Arc<str>, Option<BlobId>)> {
         let mut changes = Vec::new();
-        for (now, before) in self.0.iter().zip(&before.0).filter(|(now, before)| !Arc::ptr_eq(now, before)) {
-            changes.extend(now.iter().filter(|(name, id)| before.get(*name) != Some(id)).map(|(name, id)| (name, Some(*id))));
-            changes.extend(before.keys().filter(|name| !now.contains_key(*name)).map(|name| (name, None)));
+        for (now, before) in self
+            .0
+            .iter()
+            .zip(&before.0)
+            .filter(|(now, before)| !Arc::ptr_eq(now, before))
+        {
+            changes.extend(
+                now.iter()
+                    .filter(|(name, id)| before.get(*name) != Some(id))
+                    .map(|(name, id)| (name, Some(*id))),
+            );
+            changes.extend(
+                before
+                    .keys()
+                    .filter(|name| !now.contains_key(*name))
+                    .map(|name| (name, None)),
+            );
         }
         changes.sort();
         changes

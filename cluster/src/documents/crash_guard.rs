@@ -89,7 +89,12 @@ impl CrashGuard {
     /// Returns the wait before the current configuration is tried again. It is random, so that nodes that crashed together do not retry
     /// together.
     pub fn retry_delay(&self, chance: u64) -> Duration {
-        backoff(self.unclean_ends.saturating_sub(UNCLEAN_ENDS_MAX) + 1, chance, RETRY_MIN, RETRY_MAX)
+        backoff(
+            self.unclean_ends.saturating_sub(UNCLEAN_ENDS_MAX) + 1,
+            chance,
+            RETRY_MIN,
+            RETRY_MAX,
+        )
     }
 
     /// Records the configuration that is about to be loaded, so that a crash is blamed on it. This `CrashGuard` has to be written to disk
@@ -115,7 +120,11 @@ impl CrashGuard {
     }
 
     pub fn serves(&mut self, list: BlobId, now: Instant) {
-        if self.candidates.back().is_none_or(|(_, newest)| *newest != list) {
+        if self
+            .candidates
+            .back()
+            .is_none_or(|(_, newest)| *newest != list)
+        {
             if let [.., (before, _), (newest, _)] = self.candidates.make_contiguous()
                 && newest.saturating_duration_since(*before) < CANDIDATE_INTERVAL
                 && now.saturating_duration_since(*newest) < CANDIDATE_INTERVAL
@@ -129,7 +138,9 @@ impl CrashGuard {
 
     /// Returns when the next configuration will have run long enough for [`CrashGuard::advance`] to mark it as known good.
     pub fn deadline(&self) -> Option<Instant> {
-        self.candidates.front().map(|(since, _)| *since + GOOD_AFTER)
+        self.candidates
+            .front()
+            .map(|(since, _)| *since + GOOD_AFTER)
     }
 
     /// Marks as known good the configurations that the node has served for `GOOD_AFTER` without a crash, and resets the crash counts if
@@ -146,7 +157,10 @@ impl CrashGuard {
 
     /// Returns the hashes of the configurations that the crash guard refers to, whose stored data has to be kept.
     pub(super) fn lists(&self) -> impl Iterator<Item = BlobId> {
-        [self.good, self.last, self.attempt].into_iter().flatten().chain(self.candidates.iter().map(|(_, list)| *list))
+        [self.good, self.last, self.attempt]
+            .into_iter()
+            .flatten()
+            .chain(self.candidates.iter().map(|(_, list)| *list))
     }
 }
 
@@ -156,7 +170,8 @@ mod tests {
     use super::*;
 
     fn restarted(guard: &mut CrashGuard) -> StartChoice {
-        *guard = serde_json::from_slice(&serde_json::to_vec(guard).expect("JSON")).expect("what was stored");
+        *guard = serde_json::from_slice(&serde_json::to_vec(guard).expect("JSON"))
+            .expect("what was stored");
         guard.start()
     }
 
@@ -169,19 +184,31 @@ mod tests {
         guard.serves(good, now);
         guard.advance(now + GOOD_AFTER);
         assert_eq!(restarted(&mut guard), StartChoice::Current);
-        for expected in [StartChoice::Current, StartChoice::Current, StartChoice::Fallback] {
+        for expected in [
+            StartChoice::Current,
+            StartChoice::Current,
+            StartChoice::Fallback,
+        ] {
             guard.before_loading(bad);
             guard.serves(bad, now);
             guard.advance(now + GOOD_AFTER / 2);
             assert_eq!((restarted(&mut guard), guard.good), (expected, Some(good)));
         }
-        for expected in [StartChoice::Fallback, StartChoice::Fallback, StartChoice::Nothing] {
+        for expected in [
+            StartChoice::Fallback,
+            StartChoice::Fallback,
+            StartChoice::Nothing,
+        ] {
             guard.before_fallback();
             assert_eq!(restarted(&mut guard), expected);
         }
         guard.serves(good, now);
         guard.advance(now + GOOD_AFTER);
-        assert_eq!(restarted(&mut guard), StartChoice::Current, "ten good minutes clear the count");
+        assert_eq!(
+            restarted(&mut guard),
+            StartChoice::Current,
+            "ten good minutes clear the count"
+        );
     }
 
     #[test]

@@ -3,7 +3,10 @@
 //! A change is accepted only once all blobs needed to serve it are present, so the library always provides a complete configuration. Other
 //! blobs, such as those of uncommitted changes (drafts), stay in memory for [`UNUSED_KEPT`].
 
-use super::{BlobId, Change, ChangeSet, CrashGuard, DocumentList, Head, Heads, blob::to_json, decode_content, list::ListPart};
+use super::{
+    BlobId, Change, ChangeSet, CrashGuard, DocumentList, Head, Heads, blob::to_json,
+    decode_content, list::ListPart,
+};
 use crate::{
     lock,
     store::{DocumentStore, StoreError},
@@ -79,7 +82,14 @@ struct Blob {
 
 impl Blob {
     fn new(bytes: Bytes, used: Instant, is_kept: bool) -> Self {
-        Self { bytes, used, is_kept, content: None, part: OnceLock::new(), is_whole: false }
+        Self {
+            bytes,
+            used,
+            is_kept,
+            content: None,
+            part: OnceLock::new(),
+            is_whole: false,
+        }
     }
 
     fn decoded_part(&self) -> Option<&Arc<ListPart>> {
@@ -93,7 +103,12 @@ pub struct LibraryFull;
 
 impl fmt::Display for LibraryFull {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "documents, their history and the drafts of the last two minutes take {} MiB, which is the limit", BYTES_MAX >> 20)
+        write!(
+            f,
+            "documents, their history and the drafts of the last two minutes take {} MiB, \
+             which is the limit",
+            BYTES_MAX >> 20
+        )
     }
 }
 
@@ -105,7 +120,10 @@ impl Library {
         let read = store.each(|name, bytes| {
             if name.starts_with(BLOB) {
                 state.bytes += bytes.len();
-                state.blobs.insert(BlobId::of(bytes), Blob::new(Bytes::copy_from_slice(bytes), now, true));
+                state.blobs.insert(
+                    BlobId::of(bytes),
+                    Blob::new(Bytes::copy_from_slice(bytes), now, true),
+                );
             } else if name.starts_with(HEAD) {
                 heads.extend(bytes.try_into().ok().map(BlobId));
             } else if name == GUARD {
@@ -122,10 +140,18 @@ impl Library {
                 state.heads.insert(head);
             }
         }
-        if state.heads.latest().is_some_and(|latest| !state.missing(latest.id, true).is_empty()) {
+        if state
+            .heads
+            .latest()
+            .is_some_and(|latest| !state.missing(latest.id, true).is_empty())
+        {
             state.heads = Heads::default();
         }
-        Self { store, disk_access: Mutex::default(), state: Mutex::new(state) }
+        Self {
+            store,
+            disk_access: Mutex::default(),
+            state: Mutex::new(state),
+        }
     }
 
     pub fn add(&self, bytes: Bytes, now: Instant) -> Result<BlobId, LibraryFull> {
@@ -146,7 +172,10 @@ impl Library {
         while state.decoded_parts.len() > DECODED_PARTS_MAX
             && let Some(oldest) = state.decoded_parts.pop_front()
         {
-            state.blobs.entry(oldest).and_modify(|blob| (blob.part, blob.is_whole) = (OnceLock::new(), false));
+            state
+                .blobs
+                .entry(oldest)
+                .and_modify(|blob| (blob.part, blob.is_whole) = (OnceLock::new(), false));
         }
         state.add(id, index, now).map(|()| id)
     }
@@ -175,21 +204,35 @@ impl Library {
     pub fn change(&self, lead: BlobId) -> Option<Change> {
         let state = self.state();
         let lead = state.head(lead)?;
-        let others = state.rest_of_set(&lead)?.into_iter().map(|id| state.head(id));
-        others.chain([Some(lead)]).collect::<Option<_>>().map(Change)
+        let others = state
+            .rest_of_set(&lead)?
+            .into_iter()
+            .map(|id| state.head(id));
+        others
+            .chain([Some(lead)])
+            .collect::<Option<_>>()
+            .map(Change)
     }
 
     /// Returns the list of configuration documents and their versions that was served before the revision `head` was made.
     pub fn list_before(&self, head: &Head) -> Option<DocumentList> {
         let state = self.state();
-        state.list(head.revision.set.map_or(Some(head.revision.list), |set| Some(state.set(set)?.before))?)
+        state.list(
+            head.revision
+                .set
+                .map_or(Some(head.revision.list), |set| Some(state.set(set)?.before))?,
+        )
     }
 
     /// Returns the blobs to fetch next for a configuration document's revision; they may refer to further blobs. Set `with_list` for the
     /// latest change, because its list of all document versions is served and is therefore needed too.
     pub fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let state = self.state();
-        state.wanted(revision, with_list).into_iter().filter(|id| !state.blobs.contains_key(id)).collect()
+        state
+            .wanted(revision, with_list)
+            .into_iter()
+            .filter(|id| !state.blobs.contains_key(id))
+            .collect()
     }
 
     /// Marks the blobs of a configuration document's uncommitted revision as used now, so that they are kept for another `UNUSED_KEPT`.
@@ -211,11 +254,17 @@ impl Library {
     /// the latest of all is only accepted if the node also has the list of document versions that it was checked with.
     pub fn admit(&self, revisions: &[BlobId]) -> Vec<Arc<Head>> {
         let mut state = self.state();
-        let whole = revisions.iter().filter(|id| state.missing(**id, false).is_empty());
+        let whole = revisions
+            .iter()
+            .filter(|id| state.missing(**id, false).is_empty());
         let mut whole: Vec<Arc<Head>> = whole.filter_map(|id| state.head(*id)).collect();
         whole.sort_by(|a, b| a.order().cmp(&b.order()));
         let latest = state.heads.latest().cloned();
-        while let Some(last) = whole.last().filter(|last| latest.as_ref().is_none_or(|latest| last.order() > latest.order())) {
+        while let Some(last) = whole.last().filter(|last| {
+            latest
+                .as_ref()
+                .is_none_or(|latest| last.order() > latest.order())
+        }) {
             if state.missing(last.id, true).is_empty() {
                 let wanted = state.wanted(last.id, true);
                 state.keep(wanted);
@@ -225,9 +274,17 @@ impl Library {
         }
         whole.retain(|head| state.heads.insert(head.clone()));
         for head in &whole {
-            state.keep([head.id].into_iter().chain(head.revision.content).chain(head.revision.set));
+            state.keep(
+                [head.id]
+                    .into_iter()
+                    .chain(head.revision.content)
+                    .chain(head.revision.set),
+            );
             state.await_set(head);
-            state.unwritten.insert(format!("{HEAD}{}", head.record().id()), Some(Bytes::copy_from_slice(&head.id.0)));
+            state.unwritten.insert(
+                format!("{HEAD}{}", head.record().id()),
+                Some(Bytes::copy_from_slice(&head.id.0)),
+            );
             state.generation += 1;
         }
         whole
@@ -259,15 +316,37 @@ impl Library {
             blob.is_whole = false;
         }
         // The contents of a list are in use for as long as its parts are.
-        let parts: Vec<_> = state.blobs.values().filter_map(|blob| Some((blob.decoded_part()?.clone(), blob.used))).collect();
+        let parts: Vec<_> = state
+            .blobs
+            .values()
+            .filter_map(|blob| Some((blob.decoded_part()?.clone(), blob.used)))
+            .collect();
         for (part, used) in parts {
             for (_, id) in part.contents() {
-                state.blobs.entry(id).and_modify(|blob| blob.used = blob.used.max(used));
+                state
+                    .blobs
+                    .entry(id)
+                    .and_modify(|blob| blob.used = blob.used.max(used));
             }
         }
-        let mut kept: BTreeSet<BlobId> = state.heads.iter().flat_map(|head| state.wanted(head.id, false)).collect();
-        kept.extend(state.heads.latest().into_iter().flat_map(|latest| state.wanted(latest.id, true)));
-        kept.extend(state.guard.lists().flat_map(|list| state.needed_by_list(list, None)));
+        let mut kept: BTreeSet<BlobId> = state
+            .heads
+            .iter()
+            .flat_map(|head| state.wanted(head.id, false))
+            .collect();
+        kept.extend(
+            state
+                .heads
+                .latest()
+                .into_iter()
+                .flat_map(|latest| state.wanted(latest.id, true)),
+        );
+        kept.extend(
+            state
+                .guard
+                .lists()
+                .flat_map(|list| state.needed_by_list(list, None)),
+        );
         let mut earlier = Vec::new();
         let mut missing = Vec::new();
         for document in state.heads.documents() {
@@ -277,7 +356,12 @@ impl Library {
         }
         earlier.sort_by(|a, b| b.order().cmp(&a.order()));
         let mut room = HISTORY_BYTES;
-        for id in earlier.iter().flat_map(|head| [head.id].into_iter().chain(head.revision.content).chain(head.revision.set)) {
+        for id in earlier.iter().flat_map(|head| {
+            [head.id]
+                .into_iter()
+                .chain(head.revision.content)
+                .chain(head.revision.set)
+        }) {
             match state.blob(id) {
                 Some(_) if kept.contains(&id) => {}
                 Some(bytes) if bytes.len() <= room => _ = (room -= bytes.len(), kept.insert(id)),
@@ -286,7 +370,8 @@ impl Library {
             }
         }
         for (id, mut blob) in std::mem::take(&mut state.blobs) {
-            blob.content.take_if(|content| Arc::strong_count(content) == 1);
+            blob.content
+                .take_if(|content| Arc::strong_count(content) == 1);
             if kept.contains(&id) || now.saturating_duration_since(blob.used) < UNUSED_KEPT {
                 state.blobs.insert(id, blob);
                 continue;
@@ -300,7 +385,12 @@ impl Library {
         // With little room, what is fetched would be forgotten again.
         missing.retain(|id| room >= HISTORY_BYTES / 2 && !state.awaited_sets.contains(id));
         let awaited = std::mem::take(&mut state.awaited_sets);
-        state.awaited_sets = state.heads.iter().filter_map(|head| head.revision.set).filter(|id| awaited.contains(id)).collect();
+        state.awaited_sets = state
+            .heads
+            .iter()
+            .filter_map(|head| head.revision.set)
+            .filter(|id| awaited.contains(id))
+            .collect();
         missing.extend(&state.awaited_sets);
         missing.sort();
         missing.dedup();
@@ -314,8 +404,15 @@ impl Library {
             let mut state = self.state();
             let guard = to_json(&state.guard);
             if guard != state.stored_guard {
-                let lists: BTreeSet<BlobId> = [state.guard.good, state.guard.last, state.guard.attempt].into_iter().flatten().collect();
-                let needed: Vec<BlobId> = lists.into_iter().flat_map(|list| state.needed_by_list(list, None)).collect();
+                let lists: BTreeSet<BlobId> =
+                    [state.guard.good, state.guard.last, state.guard.attempt]
+                        .into_iter()
+                        .flatten()
+                        .collect();
+                let needed: Vec<BlobId> = lists
+                    .into_iter()
+                    .flat_map(|list| state.needed_by_list(list, None))
+                    .collect();
                 state.keep(needed);
                 state.stored_guard = guard.clone();
                 state.unwritten.insert(GUARD.into(), Some(guard));
@@ -363,7 +460,11 @@ impl LibraryState {
     }
 
     fn await_set(&mut self, head: &Head) {
-        self.awaited_sets.extend(head.revision.set.filter(|set| !self.blobs.contains_key(set)));
+        self.awaited_sets.extend(
+            head.revision
+                .set
+                .filter(|set| !self.blobs.contains_key(set)),
+        );
     }
 
     fn set(&self, id: BlobId) -> Option<ChangeSet> {
@@ -373,18 +474,29 @@ impl LibraryState {
     /// Returns the other document revisions of the configuration change whose last revision is `lead`, or `None` if a needed blob is
     /// missing.
     fn rest_of_set(&self, lead: &Head) -> Option<Vec<BlobId>> {
-        let Some(set) = lead.revision.set else { return Some(Vec::new()) };
+        let Some(set) = lead.revision.set else {
+            return Some(Vec::new());
+        };
         let list = self.list(lead.revision.list)?;
-        let documents = self.set(set)?.documents.into_keys().filter(|document| *document != lead.revision.document);
-        documents.map(|document| Some(list.version(&document)?.revision)).collect()
+        let documents = self
+            .set(set)?
+            .documents
+            .into_keys()
+            .filter(|document| *document != lead.revision.document);
+        documents
+            .map(|document| Some(list.version(&document)?.revision))
+            .collect()
     }
 
     fn keep(&mut self, ids: impl IntoIterator<Item = BlobId>) {
         let mut parts = Vec::new();
         for id in ids {
-            let Some(blob) = self.blobs.get_mut(&id) else { continue };
+            let Some(blob) = self.blobs.get_mut(&id) else {
+                continue;
+            };
             if !std::mem::replace(&mut blob.is_kept, true) {
-                self.unwritten.insert(format!("{BLOB}{id}"), Some(blob.bytes.clone()));
+                self.unwritten
+                    .insert(format!("{BLOB}{id}"), Some(blob.bytes.clone()));
             }
             if let Some(part) = blob.decoded_part()
                 && !blob.is_whole
@@ -393,8 +505,12 @@ impl LibraryState {
             }
         }
         for (id, part) in parts {
-            let is_whole = part.contents().all(|(_, content)| self.blobs.get(&content).is_some_and(|blob| blob.is_kept));
-            self.blobs.entry(id).and_modify(|blob| blob.is_whole = is_whole);
+            let is_whole = part
+                .contents()
+                .all(|(_, content)| self.blobs.get(&content).is_some_and(|blob| blob.is_kept));
+            self.blobs
+                .entry(id)
+                .and_modify(|blob| blob.is_whole = is_whole);
         }
     }
 
@@ -408,7 +524,9 @@ impl LibraryState {
 
     fn part(&self, id: BlobId) -> Option<&Arc<ListPart>> {
         let blob = self.blobs.get(&id)?;
-        blob.part.get_or_init(|| ListPart::decode(id, &blob.bytes).map(Arc::new)).as_ref()
+        blob.part
+            .get_or_init(|| ListPart::decode(id, &blob.bytes).map(Arc::new))
+            .as_ref()
     }
 
     fn blob(&self, id: BlobId) -> Option<&Bytes> {
@@ -416,11 +534,18 @@ impl LibraryState {
     }
 
     fn head(&self, id: BlobId) -> Option<Arc<Head>> {
-        Some(Arc::new(Head { id, revision: serde_json::from_slice(self.blob(id)?).ok()? }))
+        Some(Arc::new(Head {
+            id,
+            revision: serde_json::from_slice(self.blob(id)?).ok()?,
+        }))
     }
 
     fn list(&self, id: BlobId) -> Option<DocumentList> {
-        DocumentList::of_parts(DocumentList::parts(self.blob(id)?)?.into_iter().map(|part| self.part(part)))
+        DocumentList::of_parts(
+            DocumentList::parts(self.blob(id)?)?
+                .into_iter()
+                .map(|part| self.part(part)),
+        )
     }
 
     fn missing(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
@@ -432,8 +557,13 @@ impl LibraryState {
     /// Returns the hashes of the blobs that a configuration document's revision needs, with those of its list of document versions if
     /// `with_list` is set. The result lacks blobs that only a still missing blob refers to.
     fn needed(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
-        let Some(head) = self.head(revision) else { return vec![revision] };
-        let mut needed: Vec<BlobId> = [revision].into_iter().chain(head.revision.content).collect();
+        let Some(head) = self.head(revision) else {
+            return vec![revision];
+        };
+        let mut needed: Vec<BlobId> = [revision]
+            .into_iter()
+            .chain(head.revision.content)
+            .collect();
         if with_list {
             needed.extend(self.needed_by_list(head.revision.list, Some(&head.revision.document)));
         }
@@ -445,7 +575,12 @@ impl LibraryState {
     /// configuration before it.
     fn wanted(&self, revision: BlobId, with_list: bool) -> Vec<BlobId> {
         let mut wanted = self.needed(revision, with_list);
-        let Some((set, head)) = self.head(revision).and_then(|head| Some((head.revision.set?, head))) else { return wanted };
+        let Some((set, head)) = self
+            .head(revision)
+            .and_then(|head| Some((head.revision.set?, head)))
+        else {
+            return wanted;
+        };
         wanted.push(set);
         if with_list && let Some(set) = self.set(set) {
             wanted.extend(self.rest_of_set(&head).unwrap_or_default());
@@ -457,15 +592,31 @@ impl LibraryState {
     /// Returns the blobs that a list of configuration documents needs. It omits the content of the document `replaced`, and the contents in
     /// shards of the list that are already stored completely.
     fn needed_by_list(&self, id: BlobId, replaced: Option<&str>) -> Vec<BlobId> {
-        let parts = self.blob(id).and_then(|index| DocumentList::parts(index)).unwrap_or_default();
-        let open = parts.iter().filter(|part| self.blobs.get(part).is_some_and(|blob| !blob.is_whole)).filter_map(|part| self.part(*part));
-        let contents = open.flat_map(|part| part.contents()).filter(|(name, _)| Some(&***name) != replaced).map(|(_, content)| content);
-        [id].into_iter().chain(parts.iter().copied()).chain(contents).collect()
+        let parts = self
+            .blob(id)
+            .and_then(|index| DocumentList::parts(index))
+            .unwrap_or_default();
+        let open = parts
+            .iter()
+            .filter(|part| self.blobs.get(part).is_some_and(|blob| !blob.is_whole))
+            .filter_map(|part| self.part(*part));
+        let contents = open
+            .flat_map(|part| part.contents())
+            .filter(|(name, _)| Some(&***name) != replaced)
+            .map(|(_, content)| content);
+        [id].into_iter()
+            .chain(parts.iter().copied())
+            .chain(contents)
+            .collect()
     }
 
     /// Returns a document's recent revisions, latest first, and the ids of those that belong among them but are missing.
     fn history(&self, document: &str) -> (Vec<Arc<Head>>, Vec<BlobId>) {
-        let mut next: BinaryHeap<(u64, BlobId)> = self.heads.of(document).map(|head| (head.revision.stamp, head.id)).collect();
+        let mut next: BinaryHeap<(u64, BlobId)> = self
+            .heads
+            .of(document)
+            .map(|head| (head.revision.stamp, head.id))
+            .collect();
         let mut seen: BTreeSet<BlobId> = next.iter().map(|(_, id)| *id).collect();
         let mut history = Vec::new();
         let mut missing = Vec::new();

@@ -56,7 +56,13 @@ impl ListPart {
     pub(super) fn decode(id: BlobId, blob: &Bytes) -> Option<Self> {
         let entries: BTreeMap<Arc<str>, ListEntry> = serde_json::from_slice(blob).ok()?;
         let part = part_of(entries.keys().next()?);
-        entries.keys().all(|name| part_of(name) == part).then(|| Self { entries, blob: (id, blob.clone()).into() })
+        entries
+            .keys()
+            .all(|name| part_of(name) == part)
+            .then(|| Self {
+                entries,
+                blob: (id, blob.clone()).into(),
+            })
     }
 
     pub(super) fn encode(&self) -> &(BlobId, Bytes) {
@@ -67,7 +73,9 @@ impl ListPart {
     }
 
     pub(super) fn contents(&self) -> impl Iterator<Item = (&Arc<str>, BlobId)> {
-        self.entries.iter().filter_map(|(name, entry)| Some((name, entry.served.as_ref()?.content?)))
+        self.entries
+            .iter()
+            .filter_map(|(name, entry)| Some((name, entry.served.as_ref()?.content?)))
     }
 }
 
@@ -90,12 +98,29 @@ impl DocumentList {
     }
 
     /// Returns the configuration documents of this list that have another version in `other`, each with both versions.
-    pub fn differing<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Arc<str>, [Option<&'a ServedVersion>; 2])> {
-        let parts = self.0.0.iter().zip(&other.0.0).filter(|(own, other)| !Arc::ptr_eq(own, other));
+    pub fn differing<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = (&'a Arc<str>, [Option<&'a ServedVersion>; 2])> {
+        let parts = self
+            .0
+            .0
+            .iter()
+            .zip(&other.0.0)
+            .filter(|(own, other)| !Arc::ptr_eq(own, other));
         let versions = |(name, own, other): (_, &'a ListEntry, Option<&'a ListEntry>)| {
-            (name, [own.served.as_ref(), other.and_then(|other| other.served.as_ref())])
+            (
+                name,
+                [
+                    own.served.as_ref(),
+                    other.and_then(|other| other.served.as_ref()),
+                ],
+            )
         };
-        parts.flat_map(|(own, other)| own.beside(other)).map(versions).filter(|(_, [own, other])| own != other)
+        parts
+            .flat_map(|(own, other)| own.beside(other))
+            .map(versions)
+            .filter(|(_, [own, other])| own != other)
     }
 
     /// Returns the same as [`DocumentList::contents`], but cheaply, by updating the `contents` of the similar list `before`.
@@ -111,7 +136,12 @@ impl DocumentList {
     }
 
     pub fn contents(&self) -> Contents {
-        self.0.0.iter().flat_map(|part| part.contents()).map(|(name, content)| (name.clone(), content)).collect()
+        self.0
+            .0
+            .iter()
+            .flat_map(|part| part.contents())
+            .map(|(name, content)| (name.clone(), content))
+            .collect()
     }
 
     pub fn version(&self, document: &str) -> Option<&ServedVersion> {
@@ -120,9 +150,21 @@ impl DocumentList {
 
     /// Makes the revision `head` the served version of its configuration document.
     pub fn serve(&mut self, head: &Head) {
-        let DocumentRevision { content, stamp, ref node, set, .. } = head.revision;
+        let DocumentRevision {
+            content,
+            stamp,
+            ref node,
+            set,
+            ..
+        } = head.revision;
         let entry = self.note(head);
-        entry.served = Some(ServedVersion { revision: head.id, content, stamp, node: node.clone(), set });
+        entry.served = Some(ServedVersion {
+            revision: head.id,
+            content,
+            stamp,
+            node: node.clone(),
+            set,
+        });
         entry.aside = None;
     }
 
@@ -131,7 +173,11 @@ impl DocumentList {
     pub(super) fn note(&mut self, head: &Head) -> &mut ListEntry {
         let revision = &head.revision;
         let entry = self.0.get_or_add(&revision.document);
-        for (node, stamp) in revision.knew.iter().chain([(&revision.node, &revision.stamp)]) {
+        for (node, stamp) in revision
+            .knew
+            .iter()
+            .chain([(&revision.node, &revision.stamp)])
+        {
             let known = entry.known.entry(node.clone()).or_default();
             *known = (*known).max(*stamp);
         }
@@ -139,12 +185,19 @@ impl DocumentList {
     }
 
     pub fn knows(&self, document: &str, node: &str, stamp: u64) -> bool {
-        self.0.get(document).is_some_and(|entry| entry.knows(node, stamp))
+        self.0
+            .get(document)
+            .is_some_and(|entry| entry.knows(node, stamp))
     }
 
     /// Serialises the index of this configuration document list, which holds the hashes of its shards. Returns the index's hash and bytes.
     pub fn encode(&self) -> (BlobId, Bytes) {
-        let index = to_json(&self.filled_parts().map(|part| part.encode().0).collect::<Vec<_>>());
+        let index = to_json(
+            &self
+                .filled_parts()
+                .map(|part| part.encode().0)
+                .collect::<Vec<_>>(),
+        );
         (BlobId::of(&index), index)
     }
 
@@ -154,11 +207,15 @@ impl DocumentList {
 
     /// Parses the index blob of a configuration document list into the hashes of the list's shards.
     pub(super) fn parts(index: &[u8]) -> Option<Vec<BlobId>> {
-        serde_json::from_slice(index).ok().filter(|parts: &Vec<BlobId>| parts.len() <= PARTS)
+        serde_json::from_slice(index)
+            .ok()
+            .filter(|parts: &Vec<BlobId>| parts.len() <= PARTS)
     }
 
     /// Assembles a document list from its parts. Returns `None` if a part is missing or invalid.
-    pub(super) fn of_parts<'p>(parts: impl Iterator<Item = Option<&'p Arc<ListPart>>>) -> Option<Self> {
+    pub(super) fn of_parts<'p>(
+        parts: impl Iterator<Item = Option<&'p Arc<ListPart>>>,
+    ) -> Option<Self> {
         let mut list = Self::default();
         for part in parts {
             let part = part?;

@@ -53,15 +53,26 @@ impl Heads {
     /// Stores a revision of a configuration document if it is later than the last one that the same node made of it. Returns whether it
     /// was.
     pub fn insert(&mut self, head: Arc<Head>) -> bool {
-        let is_new = !self.has(&head.revision.document, &head.revision.node, head.revision.stamp);
+        let is_new = !self.has(
+            &head.revision.document,
+            &head.revision.node,
+            head.revision.stamp,
+        );
         if is_new {
-            if self.latest.as_ref().is_none_or(|latest| head.order() > latest.order()) {
+            if self
+                .latest
+                .as_ref()
+                .is_none_or(|latest| head.order() > latest.order())
+            {
                 self.latest = Some(head.clone());
             }
             let heads = self.all.get_or_add(&head.revision.document);
             heads.retain(|other| other.revision.node != head.revision.node);
             heads.reserve_exact(1);
-            heads.insert(heads.partition_point(|other| other.revision.node < head.revision.node), head);
+            heads.insert(
+                heads.partition_point(|other| other.revision.node < head.revision.node),
+                head,
+            );
         }
         is_new
     }
@@ -69,7 +80,8 @@ impl Heads {
     /// Whether the revision of a configuration document that `node` made at the logical time `stamp`, or a later one by that node, is
     /// stored.
     pub fn has(&self, document: &str, node: &str, stamp: u64) -> bool {
-        self.of(document).any(|head| *head.revision.node == *node && head.revision.stamp >= stamp)
+        self.of(document)
+            .any(|head| *head.revision.node == *node && head.revision.stamp >= stamp)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Head>> {
@@ -90,7 +102,8 @@ impl Heads {
 
     /// Returns the revisions of a configuration document that no other revision has superseded.
     fn open(&self, document: &str) -> impl Iterator<Item = &Arc<Head>> {
-        self.of(document).filter(|head| !self.of(document).any(|other| other.knew(head)))
+        self.of(document)
+            .filter(|head| !self.of(document).any(|other| other.knew(head)))
     }
 
     /// Decides which version of each configuration document is served. `list` has the document versions that the latest change was checked
@@ -109,15 +122,24 @@ impl Heads {
         let mut undecided = self.unknown_to(&list, similar);
         let mut sets = BTreeMap::new();
         for id in undecided.iter().filter_map(|head| head.revision.set) {
-            let is_here = |set: &ChangeSet| set.documents.keys().all(|document| self.has(document, &set.node, set.stamp));
+            let is_here = |set: &ChangeSet| {
+                set.documents
+                    .keys()
+                    .all(|document| self.has(document, &set.node, set.stamp))
+            };
             sets.entry(id).or_insert_with(|| set_of(id).filter(is_here));
         }
         let is_decided = sets.values().all(Option::is_some);
-        let sets: BTreeMap<BlobId, ChangeSet> = sets.into_iter().filter_map(|(id, set)| Some((id, set?))).collect();
+        let sets: BTreeMap<BlobId, ChangeSet> = sets
+            .into_iter()
+            .filter_map(|(id, set)| Some((id, set?)))
+            .collect();
         undecided.retain(|head| head.revision.set.is_none_or(|id| sets.contains_key(&id)));
 
         let by_document = undecided.chunk_by(|a, b| a.revision.document == b.revision.document);
-        let successors = by_document.filter_map(|heads| self.successor(heads, &list).cloned()).collect();
+        let successors = by_document
+            .filter_map(|heads| self.successor(heads, &list).cloned())
+            .collect();
         let (mut waiting, refused) = units::of(successors, &sets, &list);
         for (unit, why) in refused {
             for head in &unit {
@@ -154,55 +176,110 @@ impl Heads {
         for head in &undecided {
             list.note(head);
         }
-        Merged { heads: self, list, is_decided }
+        Merged {
+            heads: self,
+            list,
+            is_decided,
+        }
     }
 
     /// Returns each node's latest revisions of configuration documents that are not merged into `list` yet, grouped by document. `similar`
     /// is another merge result, which only saves time.
     fn unknown_to(&self, list: &DocumentList, similar: Option<&Merged>) -> Vec<Arc<Head>> {
         let is_known = |part: &usize| {
-            let is_same =
-                |it: &Merged| Arc::ptr_eq(&it.heads.all.0[*part], &self.all.0[*part]) && Arc::ptr_eq(&it.list.0.0[*part], &list.0.0[*part]);
+            let is_same = |it: &Merged| {
+                Arc::ptr_eq(&it.heads.all.0[*part], &self.all.0[*part])
+                    && Arc::ptr_eq(&it.list.0.0[*part], &list.0.0[*part])
+            };
             similar.is_some_and(|similar| similar.is_decided && is_same(similar))
         };
         let mut unknown = Vec::new();
-        for (_, heads, entry) in (0..PARTS).filter(|part| !is_known(part)).flat_map(|part| self.all.0[part].beside(&list.0.0[part])) {
-            unknown.extend(heads.iter().filter(|head| entry.is_none_or(|it| !it.knows(&head.revision.node, head.revision.stamp))).cloned());
+        for (_, heads, entry) in (0..PARTS)
+            .filter(|part| !is_known(part))
+            .flat_map(|part| self.all.0[part].beside(&list.0.0[part]))
+        {
+            unknown.extend(
+                heads
+                    .iter()
+                    .filter(|head| {
+                        entry.is_none_or(|it| !it.knows(&head.revision.node, head.revision.stamp))
+                    })
+                    .cloned(),
+            );
         }
         unknown
     }
 
     /// Picks the next revision to serve from `unknown`, the revisions of one configuration document that `list` has not merged yet. That is
     /// the latest one that no other has superseded, if it is later than the version in `list`.
-    fn successor<'h>(&self, unknown: &'h [Arc<Head>], list: &DocumentList) -> Option<&'h Arc<Head>> {
+    fn successor<'h>(
+        &self,
+        unknown: &'h [Arc<Head>],
+        list: &DocumentList,
+    ) -> Option<&'h Arc<Head>> {
         let document = &unknown.first()?.revision.document;
-        let served = list.version(document).map(|version| (version.stamp, &version.node, version.revision));
-        let counts = |other: &&Arc<Head>| unknown.contains(other) || list.knows(document, &other.revision.node, other.revision.stamp);
-        let open = unknown.iter().filter(|head| !self.of(document).filter(counts).any(|other| other.knew(head)));
-        open.max_by_key(|head| head.order()).filter(|head| Some(head.order()) > served)
+        let served = list
+            .version(document)
+            .map(|version| (version.stamp, &version.node, version.revision));
+        let counts = |other: &&Arc<Head>| {
+            unknown.contains(other)
+                || list.knows(document, &other.revision.node, other.revision.stamp)
+        };
+        let open = unknown.iter().filter(|head| {
+            !self
+                .of(document)
+                .filter(counts)
+                .any(|other| other.knew(head))
+        });
+        open.max_by_key(|head| head.order())
+            .filter(|head| Some(head.order()) > served)
     }
 }
 
 impl Merged {
     /// Creates a merge result from a document list that was served earlier, without the changes that led to it.
     pub fn of_list(list: DocumentList) -> Self {
-        Self { list, ..Self::default() }
+        Self {
+            list,
+            ..Self::default()
+        }
     }
 
     /// Returns the names of all configuration documents whose served version or latest revisions differ from `before`. It may include a few
     /// unchanged ones, and duplicates.
     pub fn touched_since<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a Arc<str>> {
-        let lists = self.list.differing(&before.list).chain(before.list.differing(&self.list)).map(|(document, _)| document);
-        let parts = self.heads.all.0.iter().zip(&before.heads.all.0).filter(|(now, before)| !Arc::ptr_eq(now, before));
-        let heads = parts.flat_map(|(now, before)| now.beside(before)).filter(|(_, now, before)| Some(*now) != *before);
+        let lists = self
+            .list
+            .differing(&before.list)
+            .chain(before.list.differing(&self.list))
+            .map(|(document, _)| document);
+        let parts = self
+            .heads
+            .all
+            .0
+            .iter()
+            .zip(&before.heads.all.0)
+            .filter(|(now, before)| !Arc::ptr_eq(now, before));
+        let heads = parts
+            .flat_map(|(now, before)| now.beside(before))
+            .filter(|(_, now, before)| Some(*now) != *before);
         lists.chain(heads.map(|(document, ..)| document))
     }
 
     pub fn conflicts(&self) -> Vec<Conflict> {
-        let is_served =
-            |head: &Arc<Head>, entry: Option<&ListEntry>| entry.and_then(|it| it.served.as_ref()).is_some_and(|it| it.revision == head.id);
-        let others = self.heads.all.beside(&self.list.0).filter(|(_, heads, entry)| !heads.iter().all(|head| is_served(head, *entry)));
-        let mut conflicts: Vec<_> = others.flat_map(|(document, ..)| self.conflicts_of(document)).collect();
+        let is_served = |head: &Arc<Head>, entry: Option<&ListEntry>| {
+            entry
+                .and_then(|it| it.served.as_ref())
+                .is_some_and(|it| it.revision == head.id)
+        };
+        let others = self
+            .heads
+            .all
+            .beside(&self.list.0)
+            .filter(|(_, heads, entry)| !heads.iter().all(|head| is_served(head, *entry)));
+        let mut conflicts: Vec<_> = others
+            .flat_map(|(document, ..)| self.conflicts_of(document))
+            .collect();
         conflicts.sort_by(|a, b| a.change.revision.document.cmp(&b.change.revision.document));
         conflicts
     }
@@ -210,15 +287,33 @@ impl Merged {
     /// Returns the served revision of a configuration document, unless the node that made it has since made a later one.
     pub fn served_head(&self, document: &str) -> Option<&Arc<Head>> {
         let version = self.list.version(document)?;
-        self.heads.of(document).find(|head| head.id == version.revision)
+        self.heads
+            .of(document)
+            .find(|head| head.id == version.revision)
     }
 
     pub fn conflicts_of(&self, document: &str) -> Vec<Conflict> {
-        let Some(entry) = self.list.0.get(document) else { return Vec::new() };
-        let conflict = |change: &Arc<Head>| Some(Conflict { change: change.clone(), reason: self.conflict_reason(change, entry)? });
+        let Some(entry) = self.list.0.get(document) else {
+            return Vec::new();
+        };
+        let conflict = |change: &Arc<Head>| {
+            Some(Conflict {
+                change: change.clone(),
+                reason: self.conflict_reason(change, entry)?,
+            })
+        };
         // Nothing is lost of a change whose text somebody else has applied at the same time.
-        let differs = |head: &&Arc<Head>| entry.served.as_ref().is_none_or(|served| served.content != head.revision.content);
-        self.heads.open(document).filter(differs).filter_map(conflict).collect()
+        let differs = |head: &&Arc<Head>| {
+            entry
+                .served
+                .as_ref()
+                .is_none_or(|served| served.content != head.revision.content)
+        };
+        self.heads
+            .open(document)
+            .filter(differs)
+            .filter_map(conflict)
+            .collect()
     }
 
     /// Says why `change` is not served, given its document's `entry`. `None` while the records that decide this are still under way.
@@ -229,31 +324,60 @@ impl Merged {
             return Some(ConflictReason::SetAside(why.clone()));
         }
 
-        let later = self.heads.of(&change.revision.document).filter(|other| other.order() > change.order());
+        let later = self
+            .heads
+            .of(&change.revision.document)
+            .filter(|other| other.order() > change.order());
         if let Some(winner) = later.max_by_key(|other| other.order()) {
             return Some(ConflictReason::Lost(winner.clone()));
         }
 
         // An entry holds one reason, which is dropped when an older concurrent change of the document arrives afterwards.
-        let served = entry.served.as_ref().map(|version| (version.stamp, &version.node, version.revision));
-        let was_set_aside = entry.knows(&change.revision.node, change.revision.stamp) && Some(change.order()) > served;
-        was_set_aside.then(|| ConflictReason::SetAside("the two could not be served together".into()))
+        let served = entry
+            .served
+            .as_ref()
+            .map(|version| (version.stamp, &version.node, version.revision));
+        let was_set_aside = entry.knows(&change.revision.node, change.revision.stamp)
+            && Some(change.order()) > served;
+        was_set_aside
+            .then(|| ConflictReason::SetAside("the two could not be served together".into()))
     }
 
     /// Creates a revision of `document` that is ordered after all known changes, whatever the clock says. It has no content and no author
     /// yet. `list` is the hash of [`Merged::list`].
-    pub fn next_revision(&self, document: &str, node: &Arc<str>, list: BlobId, wall: SystemTime) -> DocumentRevision {
+    pub fn next_revision(
+        &self,
+        document: &str,
+        node: &Arc<str>,
+        list: BlobId,
+        wall: SystemTime,
+    ) -> DocumentRevision {
         DocumentRevision {
             document: document.into(),
             node: node.clone(),
-            stamp: Hlc::after(self.heads.latest().map(|latest| Hlc::from_bits(latest.revision.stamp)), wall).to_bits(),
+            stamp: Hlc::after(
+                self.heads
+                    .latest()
+                    .map(|latest| Hlc::from_bits(latest.revision.stamp)),
+                wall,
+            )
+            .to_bits(),
             at_ms: unix_millis(wall),
             author: "".into(),
             message: String::new(),
             content: None,
             parent: self.list.version(document).map(|version| version.revision),
-            settles: self.conflicts_of(document).iter().map(|conflict| conflict.change.id).collect(),
-            knew: self.list.0.get(document).map(|entry| entry.known.clone()).unwrap_or_default(),
+            settles: self
+                .conflicts_of(document)
+                .iter()
+                .map(|conflict| conflict.change.id)
+                .collect(),
+            knew: self
+                .list
+                .0
+                .get(document)
+                .map(|entry| entry.known.clone())
+                .unwrap_or_default(),
             list,
             protected: Vec::new(),
             opened: Vec::new(),

@@ -82,12 +82,25 @@ impl Head {
     /// Whether the author of this revision knew `other`, another revision of the same configuration document, so that the two are not
     /// concurrent.
     pub fn knew(&self, other: &Self) -> bool {
-        self.revision.knew.get(&other.revision.node).is_some_and(|known| *known >= other.revision.stamp)
+        self.revision
+            .knew
+            .get(&other.revision.node)
+            .is_some_and(|known| *known >= other.revision.stamp)
     }
 
     pub fn record(&self) -> ChangeRecord {
-        let DocumentRevision { document, node, stamp, .. } = &self.revision;
-        ChangeRecord { document: document.clone(), node: node.clone(), stamp: *stamp, revision: self.id }
+        let DocumentRevision {
+            document,
+            node,
+            stamp,
+            ..
+        } = &self.revision;
+        ChangeRecord {
+            document: document.clone(),
+            node: node.clone(),
+            stamp: *stamp,
+            revision: self.id,
+        }
     }
 }
 
@@ -99,14 +112,25 @@ impl ChangeRecord {
             return None;
         }
         let content = record.content(CHANGE_GROUP)?;
-        serde_json::from_slice(content).ok().filter(|change: &Self| change.id() == record.id)
+        serde_json::from_slice(content)
+            .ok()
+            .filter(|change: &Self| change.id() == record.id)
     }
 
     pub fn id(&self) -> RecordId {
-        RecordId::of(RecordKind::DOCUMENT, format!("{}\n{}", self.document, self.node).as_bytes())
+        RecordId::of(
+            RecordKind::DOCUMENT,
+            format!("{}\n{}", self.document, self.node).as_bytes(),
+        )
     }
 
     pub fn edit(&self, author: Arc<str>) -> RecordEdit {
-        RecordEdit { id: self.id(), kind: RecordKind::DOCUMENT, author, groups: vec![(CHANGE_GROUP, to_json(self))], end: false }
+        RecordEdit {
+            id: self.id(),
+            kind: RecordKind::DOCUMENT,
+            author,
+            groups: vec![(CHANGE_GROUP, to_json(self))],
+            end: false,
+        }
     }
 }

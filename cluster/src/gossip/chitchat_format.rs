@@ -84,17 +84,35 @@ pub(super) fn read(bytes: &[u8]) -> Option<ParsedMessage<'_>> {
         let count = usize::from(rest.u16()?);
         digest.reserve(count.min(rest.0.len() / 32));
         for _ in 0..count {
-            digest.push(DigestEntry { id: rest.id()?, heartbeat: rest.u64()?, collected: rest.u64()?, version: rest.u64()? });
+            digest.push(DigestEntry {
+                id: rest.id()?,
+                heartbeat: rest.u64()?,
+                collected: rest.u64()?,
+                version: rest.u64()?,
+            });
         }
     }
     // The rest of a Syn is the name of the ring, which the receiver adds itself.
-    let delta = if kind == MessageKind::Syn { &[] } else { rest.0 };
-    Some(ParsedMessage { kind, digest, delta })
+    let delta = if kind == MessageKind::Syn {
+        &[]
+    } else {
+        rest.0
+    };
+    Some(ParsedMessage {
+        kind,
+        digest,
+        delta,
+    })
 }
 
 /// Encodes a gossip message in the format of chitchat, the gossip library, for this node's own instance of it to read. `delta` has the
 /// changes of members' state, already encoded in blocks.
-pub(super) fn write(kind: MessageKind, ring: &str, digest: &[DigestEntry], delta: &[u8]) -> Vec<u8> {
+pub(super) fn write(
+    kind: MessageKind,
+    ring: &str,
+    digest: &[DigestEntry],
+    delta: &[u8],
+) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(64 + digest.len() * 64 + delta.len());
     bytes.extend(MAGIC.to_le_bytes());
     bytes.extend([VERSION, kind.code()]);
@@ -188,8 +206,12 @@ impl<'a> ByteReader<'a> {
 
     pub(super) fn ip(&mut self) -> Option<IpAddr> {
         match self.u8()? {
-            4 => self.array().map(|octets: [u8; 4]| Ipv4Addr::from(octets).into()),
-            6 => self.array().map(|octets: [u8; 16]| Ipv6Addr::from(octets).into()),
+            4 => self
+                .array()
+                .map(|octets: [u8; 4]| Ipv4Addr::from(octets).into()),
+            6 => self
+                .array()
+                .map(|octets: [u8; 16]| Ipv6Addr::from(octets).into()),
             _ => None,
         }
     }
@@ -198,6 +220,10 @@ impl<'a> ByteReader<'a> {
         let name = self.text()?;
         let incarnation = self.u64()?;
         let address = SocketAddr::new(self.ip()?, self.u16()?);
-        Some(IncarnationId { name: name.into(), incarnation, address })
+        Some(IncarnationId {
+            name: name.into(),
+            incarnation,
+            address,
+        })
     }
 }

@@ -47,9 +47,15 @@ pub(super) struct ValidatedDelta {
 }
 
 /// Validates the encoded blocks of a gossip delta. `wanted` decides whether changes of a member's incarnation are accepted at all.
-pub(super) fn validate(blocks: &[u8], mut wanted: impl FnMut(&IncarnationId) -> bool) -> Result<ValidatedDelta, MalformedDelta> {
+pub(super) fn validate(
+    blocks: &[u8],
+    mut wanted: impl FnMut(&IncarnationId) -> bool,
+) -> Result<ValidatedDelta, MalformedDelta> {
     if blocks == EMPTY_DELTA {
-        return Ok(ValidatedDelta { blocks: EMPTY_DELTA.to_vec(), left_out: 0 });
+        return Ok(ValidatedDelta {
+            blocks: EMPTY_DELTA.to_vec(),
+            left_out: 0,
+        });
     }
     let (raw, cut) = unpack(blocks)?;
     let mut rest = ByteReader(&raw);
@@ -78,10 +84,18 @@ pub(super) fn validate(blocks: &[u8], mut wanted: impl FnMut(&IncarnationId) -> 
                 } else {
                     left_out += 1;
                 }
-                progress = Some(MemberProgress { wanted, version: 0, kept: 0, closed: false });
+                progress = Some(MemberProgress {
+                    wanted,
+                    version: 0,
+                    kept: 0,
+                    closed: false,
+                });
             }
             DeltaOperation::Change { version, sound } => {
-                let member = progress.as_mut().filter(|member| !member.closed && version > member.version).ok_or(MalformedDelta)?;
+                let member = progress
+                    .as_mut()
+                    .filter(|member| !member.closed && version > member.version)
+                    .ok_or(MalformedDelta)?;
                 member.version = version;
                 if member.wanted && sound {
                     kept.extend(bytes);
@@ -92,7 +106,10 @@ pub(super) fn validate(blocks: &[u8], mut wanted: impl FnMut(&IncarnationId) -> 
             }
             DeltaOperation::Version => {
                 // This operation is for a state without changes. Together with changes it could set the version back.
-                let member = progress.as_mut().filter(|member| !member.closed && member.version == 0).ok_or(MalformedDelta)?;
+                let member = progress
+                    .as_mut()
+                    .filter(|member| !member.closed && member.version == 0)
+                    .ok_or(MalformedDelta)?;
                 member.closed = true;
                 if member.wanted {
                     kept.extend(bytes);
@@ -101,7 +118,10 @@ pub(super) fn validate(blocks: &[u8], mut wanted: impl FnMut(&IncarnationId) -> 
         }
     }
     MemberProgress::end(progress, &mut kept);
-    Ok(ValidatedDelta { blocks: pack(&kept), left_out })
+    Ok(ValidatedDelta {
+        blocks: pack(&kept),
+        left_out,
+    })
 }
 
 /// The state of validating one member's changes in a gossip delta.
@@ -116,7 +136,12 @@ impl MemberProgress {
     /// Ends a member's section of a gossip delta. If validation has removed all its changes, adds its version alone. Otherwise the peer
     /// would resend them for ever.
     fn end(member: Option<Self>, kept: &mut Vec<u8>) {
-        if let Some(Self { wanted: true, kept: 0, closed: false, version }) = member
+        if let Some(Self {
+            wanted: true,
+            kept: 0,
+            closed: false,
+            version,
+        }) = member
             && version > 0
         {
             kept.push(VERSION);
@@ -143,7 +168,10 @@ impl DeltaOperation {
                 let (key, value, version) = (rest.text()?, rest.text()?, rest.u64()?);
                 // The key is set, deleted, or will be deleted after a while.
                 let status = rest.u8().filter(|status| *status <= 2)?;
-                Some(Self::Change { version, sound: is_sound(key, value, status) })
+                Some(Self::Change {
+                    version,
+                    sound: is_sound(key, value, status),
+                })
             }
             VERSION => rest.u64().map(|_| Self::Version),
             _ => None,
@@ -154,13 +182,24 @@ impl DeltaOperation {
 /// Whether a cluster member of any release could have gossiped this key and value. Unknown keys are accepted, because a newer release may
 /// use them.
 fn is_sound(key: &str, value: &str, status: u8) -> bool {
-    let graphic = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ');
-    !key.is_empty() && key.len() <= KEY_MAX && value.len() <= VALUE_MAX && graphic(key) && graphic(value) && status != 2
+    let graphic = |text: &str| {
+        text.bytes()
+            .all(|byte| byte.is_ascii_graphic() || byte == b' ')
+    };
+    !key.is_empty()
+        && key.len() <= KEY_MAX
+        && value.len() <= VALUE_MAX
+        && graphic(key)
+        && graphic(value)
+        && status != 2
 }
 
 /// Decompresses a gossip delta into its encoded operations. Returns `None` if it is malformed or longer than [`RAW_MAX`].
 pub(super) fn unpacked(blocks: &[u8]) -> Option<Vec<u8>> {
-    unpack(blocks).ok().filter(|(_, cut)| !cut).map(|(raw, _)| raw)
+    unpack(blocks)
+        .ok()
+        .filter(|(_, cut)| !cut)
+        .map(|(raw, _)| raw)
 }
 
 /// Decompresses the blocks of a gossip delta. Returns its operations as one sequence of bytes, and whether they were truncated.
@@ -171,13 +210,18 @@ fn unpack(blocks: &[u8]) -> Result<(Vec<u8>, bool), MalformedDelta> {
     for _ in 0..=BLOCKS_MAX {
         let kind = rest.u8().ok_or(MalformedDelta)?;
         if kind == END {
-            return if rest.0.is_empty() { Ok((raw, false)) } else { Err(MalformedDelta) };
+            return if rest.0.is_empty() {
+                Ok((raw, false))
+            } else {
+                Err(MalformedDelta)
+            };
         }
         let length = usize::from(rest.u16().ok_or(MalformedDelta)?);
         let bytes = rest.take(length).ok_or(MalformedDelta)?;
         match kind {
             COMPRESSED => {
-                let length = zstd::bulk::decompress_to_buffer(bytes, &mut block).map_err(|_| MalformedDelta)?;
+                let length = zstd::bulk::decompress_to_buffer(bytes, &mut block)
+                    .map_err(|_| MalformedDelta)?;
                 raw.extend(&block[..length]);
             }
             PLAIN => raw.extend(bytes),

@@ -27,11 +27,23 @@ pub(super) struct ForgottenEntry {
 }
 
 impl ForgottenMembers {
-    pub(super) fn forget_member(&mut self, name: &Arc<str>, generation: u64, ours: bool, now: Instant) -> bool {
+    pub(super) fn forget_member(
+        &mut self,
+        name: &Arc<str>,
+        generation: u64,
+        ours: bool,
+        now: Instant,
+    ) -> bool {
         hold(&mut self.members, name, generation, ours, now)
     }
 
-    pub(super) fn forget_region(&mut self, name: &Arc<str>, generation: u64, ours: bool, now: Instant) -> bool {
+    pub(super) fn forget_region(
+        &mut self,
+        name: &Arc<str>,
+        generation: u64,
+        ours: bool,
+        now: Instant,
+    ) -> bool {
         hold(&mut self.regions, name, generation, ours, now)
     }
 
@@ -41,7 +53,8 @@ impl ForgottenMembers {
     }
 
     pub(super) fn contains(&self, name: &str, region: &str, generation: u64) -> bool {
-        let holds = |held: Option<&ForgottenEntry>| held.is_some_and(|held| generation <= held.generation);
+        let holds =
+            |held: Option<&ForgottenEntry>| held.is_some_and(|held| generation <= held.generation);
         holds(self.members.get(name)) || holds(self.regions.get(region))
     }
 
@@ -56,11 +69,25 @@ impl ForgottenMembers {
 
 /// Records in `held` that an operator has removed the member or region `name` from the cluster, for all its runs up to the number
 /// `generation`. Returns `false` if that was known already, or if there is no room.
-fn hold(held: &mut BTreeMap<Arc<str>, ForgottenEntry>, name: &Arc<str>, generation: u64, ours: bool, now: Instant) -> bool {
+fn hold(
+    held: &mut BTreeMap<Arc<str>, ForgottenEntry>,
+    name: &Arc<str>,
+    generation: u64,
+    ours: bool,
+    now: Instant,
+) -> bool {
     let known = held.get(name);
-    let news = known.is_none_or(|known| generation > known.generation) && (known.is_some() || held.len() < FORGOTTEN_MAX);
+    let news = known.is_none_or(|known| generation > known.generation)
+        && (known.is_some() || held.len() < FORGOTTEN_MAX);
     if news {
-        held.insert(Arc::clone(name), ForgottenEntry { generation, until: now + HELD, ours });
+        held.insert(
+            Arc::clone(name),
+            ForgottenEntry {
+                generation,
+                until: now + HELD,
+                ours,
+            },
+        );
     }
     news
 }

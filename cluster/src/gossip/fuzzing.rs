@@ -28,7 +28,9 @@ impl<'a> FuzzMessage<'a> {
 
 /// Validates a gossip delta (changes of members' state), and returns its blocks without the invalid changes; `None` if it is malformed.
 pub fn validate_delta(blocks: &[u8]) -> Option<Vec<u8>> {
-    delta::validate(blocks, |_| true).ok().map(|validated| validated.blocks)
+    delta::validate(blocks, |_| true)
+        .ok()
+        .map(|validated| validated.blocks)
 }
 
 /// Splits a gossip message into the bytes before its delta (the state changes) and the decompressed delta.
@@ -52,13 +54,29 @@ pub fn operations(blocks: &[u8]) -> Option<Vec<u8>> {
 pub struct FuzzValidator(GossipValidator);
 
 impl FuzzValidator {
-    pub fn new(ring: &str, name: &str, incarnation: u64, address: SocketAddr, now: Instant) -> Self {
-        Self(GossipValidator::new(ring.to_owned(), IncarnationId { name: name.into(), incarnation, address }, now))
+    pub fn new(
+        ring: &str,
+        name: &str,
+        incarnation: u64,
+        address: SocketAddr,
+        now: Instant,
+    ) -> Self {
+        Self(GossipValidator::new(
+            ring.to_owned(),
+            IncarnationId {
+                name: name.into(),
+                incarnation,
+                address,
+            },
+            now,
+        ))
     }
 
     /// Validates a peer's gossip message, and returns it as the gossip library would receive it; `None` if it is rejected.
     pub fn validate(&mut self, bytes: &[u8], now: Instant) -> Option<Vec<u8>> {
-        self.0.validate(bytes, now).map(|validated| validated.native)
+        self.0
+            .validate(bytes, now)
+            .map(|validated| validated.native)
     }
 
     /// Returns how many incarnations (runs) of cluster members the gossip validator knows.
@@ -70,7 +88,9 @@ impl FuzzValidator {
 /// Whether chitchat, the gossip library, parses the message to its end, and this node's own parser accepts it, too.
 pub fn is_native(bytes: &[u8]) -> bool {
     let mut rest = bytes;
-    ChitchatMessage::deserialize(&mut rest).is_ok() && rest.is_empty() && chitchat_format::read(bytes).is_some()
+    ChitchatMessage::deserialize(&mut rest).is_ok()
+        && rest.is_empty()
+        && chitchat_format::read(bytes).is_some()
 }
 
 /// The state that one incarnation (run) of a member has published by gossip, exposed to fuzzers.
@@ -86,24 +106,49 @@ impl FuzzPublishedState {
     /// Returns the total number of entries in all lists of a member's gossiped state.
     pub fn entries(&self) -> usize {
         let state = &self.0;
-        let notes: usize = state.notes.values().map(|note| note.representatives.len() + note.heard_regions.len()).sum();
-        let regional: usize = state.region_health.values().map(|services| services.len()).sum();
-        let lists = state.health.len() + state.forgotten.len() + state.forgotten_regions.len() + state.heard_regions.len();
-        lists + state.records.len() + state.notes.len() + notes + state.region_health.len() + regional
+        let notes: usize = state
+            .notes
+            .values()
+            .map(|note| note.representatives.len() + note.heard_regions.len())
+            .sum();
+        let regional: usize = state
+            .region_health
+            .values()
+            .map(|services| services.len())
+            .sum();
+        let lists = state.health.len()
+            + state.forgotten.len()
+            + state.forgotten_regions.len()
+            + state.heard_regions.len();
+        lists
+            + state.records.len()
+            + state.notes.len()
+            + notes
+            + state.region_health.len()
+            + regional
     }
 
     /// Whether a member's gossiped state is unchanged after it has been serialised and parsed again.
     pub fn reads_itself(&self, address: SocketAddr) -> bool {
-        let Some(info) = self.0.member_info(address) else { return true };
+        let Some(info) = self.0.member_info(address) else {
+            return true;
+        };
         let mut again = Self::default();
         again.take("f", Some(&StaticInfo::text(&info)));
         again.take("s", Some(&info.state.name()[..1]));
         again.take("c", Some(&published_state::to_token(&info.configuration)));
         again.take("l", Some(&info.load.to_string()));
         for (service, summary) in &info.health {
-            again.take(&format!("h/{service}"), Some(&published_state::summary_text(*summary)));
+            again.take(
+                &format!("h/{service}"),
+                Some(&published_state::summary_text(*summary)),
+            );
         }
-        let notes = self.0.notes.values().all(|note| RegionNote::read(&note.text()).as_ref() == Some(note));
+        let notes = self
+            .0
+            .notes
+            .values()
+            .all(|note| RegionNote::read(&note.text()).as_ref() == Some(note));
         notes && again.0.unreadable == 0 && again.0.member_info(address) == Some(info)
     }
 }
@@ -126,15 +171,34 @@ impl FuzzRecord {
         let (mut one, mut two) = (self.0.clone(), other.0.clone());
         one.merge(&other.0);
         two.merge(&self.0);
-        let known = |record: &member_record::MemberRecord| (record.incarnation, record.version, record.heartbeat, record.gone);
+        let known = |record: &member_record::MemberRecord| {
+            (
+                record.incarnation,
+                record.version,
+                record.heartbeat,
+                record.gone,
+            )
+        };
         known(&one) == known(&two)
     }
 }
 
 /// Encodes the operations of a gossip delta in which a member publishes these keys and values, as a seed for a fuzzer.
-pub fn operations_of(name: &str, incarnation: u64, address: SocketAddr, keys: &[(&str, &str)]) -> Vec<u8> {
+pub fn operations_of(
+    name: &str,
+    incarnation: u64,
+    address: SocketAddr,
+    keys: &[(&str, &str)],
+) -> Vec<u8> {
     let mut operations = vec![delta::NODE];
-    chitchat_format::put_id(&mut operations, &IncarnationId { name: Arc::from(name), incarnation, address });
+    chitchat_format::put_id(
+        &mut operations,
+        &IncarnationId {
+            name: Arc::from(name),
+            incarnation,
+            address,
+        },
+    );
     operations.extend([0; 16]);
     for (version, (key, value)) in (1u64..).zip(keys) {
         operations.push(delta::CHANGE);
@@ -149,9 +213,35 @@ pub fn operations_of(name: &str, incarnation: u64, address: SocketAddr, keys: &[
 }
 
 /// Builds a gossip message with `delta` and a digest entry that names this member's incarnation in full.
-pub fn message_of(ring: &str, name: &str, incarnation: u64, address: SocketAddr, delta: &[u8]) -> Vec<u8> {
-    let id = IncarnationId { name: name.into(), incarnation, address };
-    let entry = chitchat_format::DigestEntry { id, heartbeat: 3, collected: 0, version: 0 };
-    let kind = if delta.is_empty() { chitchat_format::MessageKind::Syn } else { chitchat_format::MessageKind::SynAck };
-    PackedMessage { kind, ring_hash: packing::ring_hash(ring), full: vec![entry], short: Vec::new(), delta }.bytes()
+pub fn message_of(
+    ring: &str,
+    name: &str,
+    incarnation: u64,
+    address: SocketAddr,
+    delta: &[u8],
+) -> Vec<u8> {
+    let id = IncarnationId {
+        name: name.into(),
+        incarnation,
+        address,
+    };
+    let entry = chitchat_format::DigestEntry {
+        id,
+        heartbeat: 3,
+        collected: 0,
+        version: 0,
+    };
+    let kind = if delta.is_empty() {
+        chitchat_format::MessageKind::Syn
+    } else {
+        chitchat_format::MessageKind::SynAck
+    };
+    PackedMessage {
+        kind,
+        ring_hash: packing::ring_hash(ring),
+        full: vec![entry],
+        short: Vec::new(),
+        delta,
+    }
+    .bytes()
 }

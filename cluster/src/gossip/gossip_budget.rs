@@ -9,9 +9,15 @@ use super::RingScope;
 use std::time::Instant;
 
 /// The limit on the bytes sent for gossip within the region and between regions together.
-const COMMON: BudgetRate = BudgetRate { rate: 18_000.0, burst: 50_000.0 };
+const COMMON: BudgetRate = BudgetRate {
+    rate: 18_000.0,
+    burst: 50_000.0,
+};
 /// An additional byte budget for gossip between regions. Few members take part in it, and all nodes depend on what they learn there.
-const WORLD: BudgetRate = BudgetRate { rate: 3_000.0, burst: 80_000.0 };
+const WORLD: BudgetRate = BudgetRate {
+    rate: 3_000.0,
+    burst: 80_000.0,
+};
 
 #[derive(Debug)]
 struct BudgetRate {
@@ -30,20 +36,32 @@ pub(super) struct GossipBudget {
 
 impl GossipBudget {
     pub(super) fn new(now: Instant) -> Self {
-        Self { common: COMMON.burst, world: WORLD.burst, at: now }
+        Self {
+            common: COMMON.burst,
+            world: WORLD.burst,
+            at: now,
+        }
     }
 
     /// Whether the bandwidth budget allows sending replies in this gossip group.
     pub(super) fn allows(&mut self, ring: RingScope, now: Instant) -> bool {
         let passed = now.saturating_duration_since(self.at).as_secs_f64();
         let earned = |left: f64, terms: &BudgetRate| (left + terms.rate * passed).min(terms.burst);
-        (self.common, self.world, self.at) = (earned(self.common, &COMMON), earned(self.world, &WORLD), self.at.max(now));
+        (self.common, self.world, self.at) = (
+            earned(self.common, &COMMON),
+            earned(self.world, &WORLD),
+            self.at.max(now),
+        );
         self.common > 0.0 || ring == RingScope::World && self.world > 0.0
     }
 
     pub(super) fn spend(&mut self, ring: RingScope, bytes: usize) {
         let own = ring == RingScope::World && self.world > 0.0;
-        *(if own { &mut self.world } else { &mut self.common }) -= bytes as f64;
+        *(if own {
+            &mut self.world
+        } else {
+            &mut self.common
+        }) -= bytes as f64;
     }
 }
 
@@ -61,7 +79,11 @@ mod tests {
         let tenth = |number: u32| {
             let now = start + Duration::from_millis(100) * number;
             let mut goes = |ring| {
-                let bytes = if budget.allows(ring, now) { due + replies } else { due };
+                let bytes = if budget.allows(ring, now) {
+                    due + replies
+                } else {
+                    due
+                };
                 budget.spend(ring, bytes);
                 bytes
             };
@@ -72,8 +94,17 @@ mod tests {
 
     #[test]
     fn twenty_seconds_cost_at_most_thirty_kilobytes_per_second_whatever_is_requested() {
-        for (due, replies) in [(0, BYTES_MAX / 4), (800, BYTES_MAX / 4), (1_000, 9_000), (250, 9_000), (0, 3_000)] {
-            let most = sent(due, replies).windows(200).map(|span| span.iter().sum::<usize>()).max();
+        for (due, replies) in [
+            (0, BYTES_MAX / 4),
+            (800, BYTES_MAX / 4),
+            (1_000, 9_000),
+            (250, 9_000),
+            (0, 3_000),
+        ] {
+            let most = sent(due, replies)
+                .windows(200)
+                .map(|span| span.iter().sum::<usize>())
+                .max();
             assert!(most <= Some(20 * 30_000), "{due} and {replies}: {most:?}");
         }
     }

@@ -152,7 +152,12 @@ impl GossipValidator {
 
     /// Converts a message of this node's gossip library, chitchat, into the compact format that peers exchange. Returns `None` if it is not
     /// worth sending.
-    pub(super) fn pack(&mut self, message: &[u8], recipient: GossipRecipient<'_>, now: Instant) -> Option<Vec<u8>> {
+    pub(super) fn pack(
+        &mut self,
+        message: &[u8],
+        recipient: GossipRecipient<'_>,
+        now: Instant,
+    ) -> Option<Vec<u8>> {
         let message = chitchat_format::read(message)?;
         if message.kind != MessageKind::Ack {
             self.roster.observe(&message.digest, now);
@@ -172,7 +177,10 @@ impl GossipValidator {
         let (mut full, mut shorts) = (Vec::new(), Vec::new());
         for entry in message.digest {
             if entry.id == *self.roster.me() {
-                self.published_max = (self.published_max.0.max(entry.heartbeat), self.published_max.1.max(entry.version));
+                self.published_max = (
+                    self.published_max.0.max(entry.heartbeat),
+                    self.published_max.1.max(entry.version),
+                );
             }
             if self.roster.is_muted(&entry.id) {
                 continue;
@@ -180,26 +188,53 @@ impl GossipValidator {
             let hash = short_id(&entry.id);
             let known = self.roster.resolve(hash);
             let heard = match recipient {
-                GossipRecipient::Asker(heard) | GossipRecipient::Newcomer(heard) => heard.0.get(&hash),
+                GossipRecipient::Asker(heard) | GossipRecipient::Newcomer(heard) => {
+                    heard.0.get(&hash)
+                }
                 GossipRecipient::Member(_) | GossipRecipient::Anyone => None,
             };
-            let has_turn = self.message_count.wrapping_add(hash as usize).is_multiple_of(turns);
+            let has_turn = self
+                .message_count
+                .wrapping_add(hash as usize)
+                .is_multiple_of(turns);
             let in_short = match (recipient, heard) {
                 // The recipient has at least this version, and concludes that from the missing entry.
-                (_, Some((heartbeat, version))) if *heartbeat >= entry.heartbeat && entry.version >= *version => continue,
-                (GossipRecipient::Newcomer(_), heard) if entry.id != *self.roster.me() && (heard.is_some() || !has_turn) => continue,
-                (GossipRecipient::Asker(_) | GossipRecipient::Newcomer(_), heard) => heard.is_some() && known.is_some(),
+                (_, Some((heartbeat, version)))
+                    if *heartbeat >= entry.heartbeat && entry.version >= *version =>
+                {
+                    continue;
+                }
+                (GossipRecipient::Newcomer(_), heard)
+                    if entry.id != *self.roster.me() && (heard.is_some() || !has_turn) =>
+                {
+                    continue;
+                }
+                (GossipRecipient::Asker(_) | GossipRecipient::Newcomer(_), heard) => {
+                    heard.is_some() && known.is_some()
+                }
                 (GossipRecipient::Member(_) | GossipRecipient::Anyone, _) => {
-                    entry.id != *self.roster.me() && known.is_some_and(|known| !has_turn || !is_new(known))
+                    entry.id != *self.roster.me()
+                        && known.is_some_and(|known| !has_turn || !is_new(known))
                 }
             };
             if in_short {
-                shorts.push(ShortDigestEntry { hash, heartbeat: entry.heartbeat, collected: entry.collected, version: entry.version });
+                shorts.push(ShortDigestEntry {
+                    hash,
+                    heartbeat: entry.heartbeat,
+                    collected: entry.collected,
+                    version: entry.version,
+                });
             } else {
                 full.push(entry);
             }
         }
-        let packed = PackedMessage { kind: message.kind, ring_hash: self.ring_hash, full, short: shorts, delta };
+        let packed = PackedMessage {
+            kind: message.kind,
+            ring_hash: self.ring_hash,
+            full,
+            short: shorts,
+            delta,
+        };
         Some(packed.bytes())
     }
 
@@ -219,8 +254,14 @@ impl GossipValidator {
             }
         };
         let heard = (packed.kind == MessageKind::Syn).then(|| {
-            let full = packed.full.iter().map(|entry| (short_id(&entry.id), (entry.heartbeat, entry.version)));
-            let short = packed.short.iter().map(|entry| (entry.hash, (entry.heartbeat, entry.version)));
+            let full = packed
+                .full
+                .iter()
+                .map(|entry| (short_id(&entry.id), (entry.heartbeat, entry.version)));
+            let short = packed
+                .short
+                .iter()
+                .map(|entry| (entry.hash, (entry.heartbeat, entry.version)));
             SynDigest(full.chain(short).collect())
         });
 
@@ -233,19 +274,37 @@ impl GossipValidator {
                 RosterAdmission::Muted | RosterAdmission::Outdated => {}
             }
         }
-        for ShortDigestEntry { hash, heartbeat, collected, version } in packed.short {
-            let Some(known) = self.roster.resolve(hash) else { continue };
+        for ShortDigestEntry {
+            hash,
+            heartbeat,
+            collected,
+            version,
+        } in packed.short
+        {
+            let Some(known) = self.roster.resolve(hash) else {
+                continue;
+            };
             let id = known.id.clone();
             self.check_own(&id, heartbeat, version);
             if !self.roster.is_muted(&id) {
-                digest.push(DigestEntry { id, heartbeat, collected, version });
+                digest.push(DigestEntry {
+                    id,
+                    heartbeat,
+                    collected,
+                    version,
+                });
             }
         }
         self.fill(packed.kind, &mut digest);
 
-        let wanted = |id: &IncarnationId| *id != *self.roster.me() && self.roster.knows(id) && !self.roster.is_muted(id);
+        let wanted = |id: &IncarnationId| {
+            *id != *self.roster.me() && self.roster.knows(id) && !self.roster.is_muted(id)
+        };
         let validated = match packed.kind {
-            MessageKind::Syn => Ok(delta::ValidatedDelta { blocks: Vec::new(), left_out: 0 }),
+            MessageKind::Syn => Ok(delta::ValidatedDelta {
+                blocks: Vec::new(),
+                left_out: 0,
+            }),
             MessageKind::SynAck | MessageKind::Ack => delta::validate(packed.delta, wanted),
         };
         let Ok(delta::ValidatedDelta { blocks, left_out }) = validated else {
@@ -253,26 +312,47 @@ impl GossipValidator {
             return None;
         };
         self.rejections.left_out += left_out;
-        Some(ValidatedMessage { native: chitchat_format::write(packed.kind, &self.ring, &digest, &blocks), heard })
+        Some(ValidatedMessage {
+            native: chitchat_format::write(packed.kind, &self.ring, &digest, &blocks),
+            heard,
+        })
     }
 
     /// Adds entries to a peer's gossip digest so that chitchat, the gossip library, sends it no unnecessary changes. They are added for
     /// member incarnations that are excluded from gossip (muted), and in a SynAck for all that it does not list, because its sender omits
     /// what is the same on both sides.
     fn fill(&self, kind: MessageKind, digest: &mut Vec<DigestEntry>) {
-        let silent = |id: &IncarnationId| DigestEntry { id: id.clone(), heartbeat: 0, collected: 0, version: NOTHING_NEWER };
+        let silent = |id: &IncarnationId| DigestEntry {
+            id: id.clone(),
+            heartbeat: 0,
+            collected: 0,
+            version: NOTHING_NEWER,
+        };
         match kind {
-            MessageKind::Syn => digest.extend(self.roster.muted().filter(|id| self.roster.knows(id)).map(silent)),
+            MessageKind::Syn => digest.extend(
+                self.roster
+                    .muted()
+                    .filter(|id| self.roster.knows(id))
+                    .map(silent),
+            ),
             MessageKind::SynAck => {
-                let named: BTreeSet<IncarnationId> = digest.iter().map(|entry| entry.id.clone()).collect();
-                digest.extend(self.roster.ids().filter(|id| !named.contains(id)).map(silent));
+                let named: BTreeSet<IncarnationId> =
+                    digest.iter().map(|entry| entry.id.clone()).collect();
+                digest.extend(
+                    self.roster
+                        .ids()
+                        .filter(|id| !named.contains(id))
+                        .map(silent),
+                );
             }
             MessageKind::Ack => {}
         }
     }
 
     fn check_own(&mut self, id: &IncarnationId, heartbeat: u64, version: u64) {
-        if id == self.roster.me() && (heartbeat > self.published_max.0 || version > self.published_max.1) {
+        if id == self.roster.me()
+            && (heartbeat > self.published_max.0 || version > self.published_max.1)
+        {
             self.forged = true;
             self.rejections.forged += 1;
         }
@@ -280,7 +360,9 @@ impl GossipValidator {
 
     fn is_worthwhile(&mut self, recipient: GossipRecipient<'_>) -> bool {
         match recipient {
-            GossipRecipient::Anyone | GossipRecipient::Asker(_) | GossipRecipient::Newcomer(_) => true,
+            GossipRecipient::Anyone | GossipRecipient::Asker(_) | GossipRecipient::Newcomer(_) => {
+                true
+            }
             GossipRecipient::Member(address) => {
                 self.earned_syn += (1_000 * FULL_FAN_OUT / self.roster.len().max(1)).min(1_000);
                 let earned = self.earned_syn >= 1_000;

@@ -32,7 +32,16 @@ impl MemberRecord {
         let info = status.published.member_info(id.address)?;
         // The entry counts of the two rings are unrelated. Without it, any real record is newer than this one.
         let incarnation = id.incarnation >> ENTRY_COUNT_BITS << ENTRY_COUNT_BITS;
-        Some(Self { incarnation, version: 0, heartbeat: 0, gone: false, info: Arc::new(MemberInfo { health: BTreeMap::new(), ..info }) })
+        Some(Self {
+            incarnation,
+            version: 0,
+            heartbeat: 0,
+            gone: false,
+            info: Arc::new(MemberInfo {
+                health: BTreeMap::new(),
+                ..info
+            }),
+        })
     }
 
     /// Merges whatever is newer in another record of the same member. Returns whether anything was newer.
@@ -72,11 +81,23 @@ impl MemberRecord {
         self.incarnation == other.incarnation
             && self.gone == other.gone
             && (one.state, one.address, one.protocol) == (two.state, two.address, two.protocol)
-            && (&one.region, &one.zone, &one.build, &one.configuration) == (&two.region, &two.zone, &two.build, &two.configuration)
+            && (&one.region, &one.zone, &one.build, &one.configuration)
+                == (&two.region, &two.zone, &two.build, &two.configuration)
     }
 
     pub(super) fn text(&self) -> String {
-        let MemberInfo { region, zone, address, protocol, build, state, configuration, load, forget_after: _, health: _ } = &*self.info;
+        let MemberInfo {
+            region,
+            zone,
+            address,
+            protocol,
+            build,
+            state,
+            configuration,
+            load,
+            forget_after: _,
+            health: _,
+        } = &*self.info;
         format!(
             "{:x} {:x} {:x} {} {} {load} {address} {}-{} {region} {} {} {}",
             self.incarnation,
@@ -117,8 +138,25 @@ impl MemberRecord {
         let zone = if zone == "-" { "" } else { zone };
         let (region, zone) = (region.into(), zone.into());
         let (forget_after, health) = (REMEMBERED_FOR, BTreeMap::new());
-        let info = MemberInfo { region, zone, address, protocol, build, state, configuration, load, forget_after, health };
-        Some(Self { incarnation, version, heartbeat, gone, info: Arc::new(info) })
+        let info = MemberInfo {
+            region,
+            zone,
+            address,
+            protocol,
+            build,
+            state,
+            configuration,
+            load,
+            forget_after,
+            health,
+        };
+        Some(Self {
+            incarnation,
+            version,
+            heartbeat,
+            gone,
+            info: Arc::new(info),
+        })
     }
 }
 

@@ -31,8 +31,15 @@ const SHORT_MIN: usize = 4 + 3;
 
 /// Returns the hash that replaces a member's name, incarnation and address in gossip digests.
 pub(super) fn short_id(id: &IncarnationId) -> u32 {
-    let with_ip =
-        |ip: &[u8]| stable_hash(&[id.name.as_bytes(), &[0xff], &id.incarnation.to_le_bytes(), ip, &id.address.port().to_le_bytes()]) as u32;
+    let with_ip = |ip: &[u8]| {
+        stable_hash(&[
+            id.name.as_bytes(),
+            &[0xff],
+            &id.incarnation.to_le_bytes(),
+            ip,
+            &id.address.port().to_le_bytes(),
+        ]) as u32
+    };
     match id.address.ip() {
         IpAddr::V4(ip) => with_ip(&ip.octets()),
         IpAddr::V6(ip) => with_ip(&ip.octets()),
@@ -75,11 +82,19 @@ pub(super) enum UnpackError {
 
 impl PackedMessage<'_> {
     pub(super) fn bytes(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(16 + 32 * self.full.len() + 12 * self.short.len() + self.delta.len());
+        let mut bytes = Vec::with_capacity(
+            16 + 32 * self.full.len() + 12 * self.short.len() + self.delta.len(),
+        );
         bytes.extend([FORMAT, self.kind.code()]);
         bytes.extend(self.ring_hash.to_le_bytes());
         encode_varint(self.full.len() as u64, &mut bytes);
-        for DigestEntry { id, heartbeat, collected, version } in &self.full {
+        for DigestEntry {
+            id,
+            heartbeat,
+            collected,
+            version,
+        } in &self.full
+        {
             encode_varint(id.name.len() as u64, &mut bytes);
             bytes.extend(id.name.as_bytes());
             encode_varint(id.incarnation, &mut bytes);
@@ -90,7 +105,13 @@ impl PackedMessage<'_> {
             }
         }
         encode_varint(self.short.len() as u64, &mut bytes);
-        for ShortDigestEntry { hash, heartbeat, collected, version } in &self.short {
+        for ShortDigestEntry {
+            hash,
+            heartbeat,
+            collected,
+            version,
+        } in &self.short
+        {
             bytes.extend(hash.to_le_bytes());
             for number in [*heartbeat, *collected, *version] {
                 encode_varint(number, &mut bytes);
@@ -110,9 +131,16 @@ pub(super) fn unpack(bytes: &[u8], entries_max: usize) -> Result<PackedMessage<'
     let (kind, ring_hash) = head(&mut rest).ok_or(UnpackError::Format)?;
 
     let count = |rest: &mut ByteReader<'_>, before: usize, least: usize| {
-        let count = rest.varint().and_then(|count| usize::try_from(count).ok()).ok_or(UnpackError::Count)?;
+        let count = rest
+            .varint()
+            .and_then(|count| usize::try_from(count).ok())
+            .ok_or(UnpackError::Count)?;
         let fits = count <= entries_max.saturating_sub(before) && count <= rest.0.len() / least;
-        if fits { Ok(count) } else { Err(UnpackError::Count) }
+        if fits {
+            Ok(count)
+        } else {
+            Err(UnpackError::Count)
+        }
     };
     let fulls = count(&mut rest, 0, FULL_MIN)?;
     let mut full = Vec::with_capacity(fulls);
@@ -124,7 +152,13 @@ pub(super) fn unpack(bytes: &[u8], entries_max: usize) -> Result<PackedMessage<'
     for _ in 0..shorts {
         short.push(short_entry(&mut rest).ok_or(UnpackError::Entry)?);
     }
-    Ok(PackedMessage { kind, ring_hash, full, short, delta: rest.0 })
+    Ok(PackedMessage {
+        kind,
+        ring_hash,
+        full,
+        short,
+        delta: rest.0,
+    })
 }
 
 fn head(rest: &mut ByteReader<'_>) -> Option<(MessageKind, u32)> {
@@ -136,15 +170,31 @@ fn head(rest: &mut ByteReader<'_>) -> Option<(MessageKind, u32)> {
 
 fn full_entry(rest: &mut ByteReader<'_>) -> Option<DigestEntry> {
     let length = usize::try_from(rest.varint()?).ok()?;
-    let name = std::str::from_utf8(rest.take(length)?).ok().filter(|name| is_name(name))?;
+    let name = std::str::from_utf8(rest.take(length)?)
+        .ok()
+        .filter(|name| is_name(name))?;
     let incarnation = rest.varint()?;
     let address = SocketAddr::new(rest.ip()?, rest.u16()?);
-    let id = IncarnationId { name: name.into(), incarnation, address };
-    Some(DigestEntry { id, heartbeat: rest.varint()?, collected: rest.varint()?, version: rest.varint()? })
+    let id = IncarnationId {
+        name: name.into(),
+        incarnation,
+        address,
+    };
+    Some(DigestEntry {
+        id,
+        heartbeat: rest.varint()?,
+        collected: rest.varint()?,
+        version: rest.varint()?,
+    })
 }
 
 fn short_entry(rest: &mut ByteReader<'_>) -> Option<ShortDigestEntry> {
-    Some(ShortDigestEntry { hash: rest.u32()?, heartbeat: rest.varint()?, collected: rest.varint()?, version: rest.varint()? })
+    Some(ShortDigestEntry {
+        hash: rest.u32()?,
+        heartbeat: rest.varint()?,
+        collected: rest.varint()?,
+        version: rest.varint()?,
+    })
 }
 
 #[cfg(test)]

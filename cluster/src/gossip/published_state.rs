@@ -116,7 +116,10 @@ impl PublishedState {
             }
             ("p", value) => self.cut_off_from = value.map_or(Some(0), number)?,
             ("w", value) => self.is_representative = value == Some("1"),
-            ("n", value) => self.heard_regions = value.map_or_else(|| Some(BTreeSet::new()), |value| names(value, REGIONS_MAX))?,
+            ("n", value) => {
+                self.heard_regions = value
+                    .map_or_else(|| Some(BTreeSet::new()), |value| names(value, REGIONS_MAX))?
+            }
             ("e", value) => self.ended = value == Some("1"),
             // Unknown keys come from a newer release. A deleted state or configuration keeps its last value.
             _ => {}
@@ -126,18 +129,56 @@ impl PublishedState {
 
     fn take_named(&mut self, kind: &str, name: &str, value: Option<&str>) -> Option<()> {
         match kind {
-            "h" => put(&mut self.health, service(name)?, value, summary, SERVICES_MAX),
-            "x" => put(&mut self.forgotten, named(name)?, value, number, FORGOTTEN_MAX),
-            "X" => put(&mut self.forgotten_regions, named(name)?, value, number, FORGOTTEN_MAX),
-            "m" => put(&mut self.records, named(name)?, value, MemberRecord::read, RECORDS_MAX),
-            "r" => put(&mut self.notes, named(name)?, value, RegionNote::read, REGIONS_MAX),
+            "h" => put(
+                &mut self.health,
+                service(name)?,
+                value,
+                summary,
+                SERVICES_MAX,
+            ),
+            "x" => put(
+                &mut self.forgotten,
+                named(name)?,
+                value,
+                number,
+                FORGOTTEN_MAX,
+            ),
+            "X" => put(
+                &mut self.forgotten_regions,
+                named(name)?,
+                value,
+                number,
+                FORGOTTEN_MAX,
+            ),
+            "m" => put(
+                &mut self.records,
+                named(name)?,
+                value,
+                MemberRecord::read,
+                RECORDS_MAX,
+            ),
+            "r" => put(
+                &mut self.notes,
+                named(name)?,
+                value,
+                RegionNote::read,
+                REGIONS_MAX,
+            ),
             "q" => {
                 let (region, name) = name.split_once('/')?;
                 let (region, name) = (named(region)?, service(name)?);
-                if !self.region_health.contains_key(region) && self.region_health.len() >= REGIONS_MAX {
+                if !self.region_health.contains_key(region)
+                    && self.region_health.len() >= REGIONS_MAX
+                {
                     return None;
                 }
-                put(self.region_health.entry(region.into()).or_default(), name, value, summary, SERVICES_MAX)
+                put(
+                    self.region_health.entry(region.into()).or_default(),
+                    name,
+                    value,
+                    summary,
+                    SERVICES_MAX,
+                )
             }
             _ => Some(()),
         }
@@ -146,20 +187,48 @@ impl PublishedState {
     /// Builds a member's info from its gossip keys. Returns `None` until it has published at least its static info (the key `f`) and its
     /// state (the key `s`).
     pub(super) fn member_info(&self, address: SocketAddr) -> Option<MemberInfo> {
-        let StaticInfo { region, zone, protocol, build } = self.static_info.clone()?;
-        let (configuration, load, health) = (Arc::clone(&self.configuration), self.load, self.health.clone());
+        let StaticInfo {
+            region,
+            zone,
+            protocol,
+            build,
+        } = self.static_info.clone()?;
+        let (configuration, load, health) = (
+            Arc::clone(&self.configuration),
+            self.load,
+            self.health.clone(),
+        );
         let forget_after = self.forget_after.unwrap_or(REMEMBERED_FOR);
-        Some(MemberInfo { region, zone, address, protocol, build, state: self.state?, configuration, load, forget_after, health })
+        Some(MemberInfo {
+            region,
+            zone,
+            address,
+            protocol,
+            build,
+            state: self.state?,
+            configuration,
+            load,
+            forget_after,
+            health,
+        })
     }
 }
 
 /// Parses a member's `forget_after`: the seconds for which others keep listing it after it stops responding. Returns `None` for a time too
 /// short for them to be sure that it is gone, or longer than other members are remembered.
 fn forget_after(seconds: &str) -> Option<Duration> {
-    number(seconds).map(Duration::from_secs).filter(|after| (FORGET_AFTER_MIN..=REMEMBERED_FOR).contains(after))
+    number(seconds)
+        .map(Duration::from_secs)
+        .filter(|after| (FORGET_AFTER_MIN..=REMEMBERED_FOR).contains(after))
 }
 
-fn put<T>(map: &mut BTreeMap<Arc<str>, T>, name: &str, value: Option<&str>, read: impl Fn(&str) -> Option<T>, most: usize) -> Option<()> {
+fn put<T>(
+    map: &mut BTreeMap<Arc<str>, T>,
+    name: &str,
+    value: Option<&str>,
+    read: impl Fn(&str) -> Option<T>,
+    most: usize,
+) -> Option<()> {
     let Some(value) = value else {
         map.remove(name);
         return Some(());
@@ -177,7 +246,12 @@ fn put<T>(map: &mut BTreeMap<Arc<str>, T>, name: &str, value: Option<&str>, read
 impl StaticInfo {
     pub(super) fn text(info: &MemberInfo) -> String {
         let (oldest, newest) = info.protocol;
-        format!("{} {} {oldest}-{newest} {}", info.region, to_token(&info.zone), to_token(&info.build))
+        format!(
+            "{} {} {oldest}-{newest} {}",
+            info.region,
+            to_token(&info.zone),
+            to_token(&info.build)
+        )
     }
 
     fn read(text: &str) -> Option<Self> {
@@ -186,25 +260,45 @@ impl StaticInfo {
         let build = token(words.next()?)?;
         let (oldest, newest) = protocol.split_once('-')?;
         let zone = if zone == "-" { "" } else { named(zone)? };
-        let base = Self { region: named(region)?.into(), zone: zone.into(), protocol: (number(oldest)?, number(newest)?), build };
+        let base = Self {
+            region: named(region)?.into(),
+            zone: zone.into(),
+            protocol: (number(oldest)?, number(newest)?),
+            build,
+        };
         words.next().is_none().then_some(base)
     }
 }
 
 impl RegionNote {
     pub(super) fn text(&self) -> String {
-        format!("{} {}", list(&self.representatives), list(&self.heard_regions))
+        format!(
+            "{} {}",
+            list(&self.representatives),
+            list(&self.heard_regions)
+        )
     }
 
     pub(super) fn read(text: &str) -> Option<Self> {
         let (speakers, hears) = text.split_once(' ')?;
-        Some(Self { representatives: names(speakers, SPEAKERS_MAX)?, heard_regions: names(hears, REGIONS_MAX)? })
+        Some(Self {
+            representatives: names(speakers, SPEAKERS_MAX)?,
+            heard_regions: names(hears, REGIONS_MAX)?,
+        })
     }
 }
 
 /// Joins names with commas; `-` for an empty list.
 pub(super) fn list(names: &BTreeSet<Arc<str>>) -> String {
-    if names.is_empty() { "-".to_owned() } else { names.iter().map(|name| &**name).collect::<Vec<&str>>().join(",") }
+    if names.is_empty() {
+        "-".to_owned()
+    } else {
+        names
+            .iter()
+            .map(|name| &**name)
+            .collect::<Vec<&str>>()
+            .join(",")
+    }
 }
 
 fn names(text: &str, most: usize) -> Option<BTreeSet<Arc<str>>> {
@@ -227,7 +321,10 @@ fn named(name: &str) -> Option<&str> {
 
 /// Returns a service's name if its length and characters allow it to be part of a gossip key.
 pub(super) fn service(name: &str) -> Option<&str> {
-    (!name.is_empty() && name.len() <= 2 * TOKEN_MAX - 8 && name.bytes().all(|byte| byte.is_ascii_graphic())).then_some(name)
+    (!name.is_empty()
+        && name.len() <= 2 * TOKEN_MAX - 8
+        && name.bytes().all(|byte| byte.is_ascii_graphic()))
+    .then_some(name)
 }
 
 pub(super) fn summary_text(summary: ServiceHealth) -> String {
@@ -236,13 +333,20 @@ pub(super) fn summary_text(summary: ServiceHealth) -> String {
 
 fn summary(text: &str) -> Option<ServiceHealth> {
     let (usable, total) = text.split_once('/')?;
-    let summary = ServiceHealth { usable: number(usable)?, total: number(total)? };
+    let summary = ServiceHealth {
+        usable: number(usable)?,
+        total: number(total)?,
+    };
     (summary.usable <= summary.total).then_some(summary)
 }
 
 /// Parses a decimal number without sign or spaces.
 pub(super) fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
-    if text.bytes().all(|byte| byte.is_ascii_digit()) { text.parse().ok() } else { None }
+    if text.bytes().all(|byte| byte.is_ascii_digit()) {
+        text.parse().ok()
+    } else {
+        None
+    }
 }
 
 pub(super) fn address(text: &str) -> Option<SocketAddr> {
@@ -250,7 +354,10 @@ pub(super) fn address(text: &str) -> Option<SocketAddr> {
 }
 
 pub(super) fn state(text: &str) -> Option<MemberState> {
-    MemberState::VARIANTS.iter().copied().find(|state| text == &state.name()[..1])
+    MemberState::VARIANTS
+        .iter()
+        .copied()
+        .find(|state| text == &state.name()[..1])
 }
 
 /// Sanitises a string for use as a gossip value: `-` if it is empty, truncated if it is too long, with `_` for characters that are not
@@ -259,12 +366,20 @@ pub(super) fn to_token(text: &str) -> String {
     if text.is_empty() {
         return "-".to_owned();
     }
-    let fit = |letter: char| if letter.is_ascii_graphic() { letter } else { '_' };
+    let fit = |letter: char| {
+        if letter.is_ascii_graphic() {
+            letter
+        } else {
+            '_'
+        }
+    };
     text.chars().take(TOKEN_MAX).map(fit).collect()
 }
 
 pub(super) fn token(text: &str) -> Option<Arc<str>> {
-    let sound = !text.is_empty() && text.len() <= TOKEN_MAX && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let sound = !text.is_empty()
+        && text.len() <= TOKEN_MAX
+        && text.bytes().all(|byte| byte.is_ascii_graphic());
     sound.then(|| if text == "-" { "".into() } else { text.into() })
 }
 

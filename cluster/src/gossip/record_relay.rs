@@ -28,16 +28,30 @@ impl RecordRelay {
     /// Decides which membership records this node publishes by gossip as a representative of its region. `known` are all records that it
     /// has, and `others` those that other live representatives publish. `beyond` are those of representatives behind a network partition:
     /// this node corrects them if they are outdated, but does not count on them to inform anyone.
-    pub(super) fn step(&mut self, known: &MemberRecords, others: &MemberRecords, beyond: &MemberRecords, rank: usize, now: Instant) {
+    pub(super) fn step(
+        &mut self,
+        known: &MemberRecords,
+        others: &MemberRecords,
+        beyond: &MemberRecords,
+        rank: usize,
+        now: Instant,
+    ) {
         self.written.retain(|name, _| known.contains_key(name));
         self.unpublished.retain(|name, _| known.contains_key(name));
         let delay = TURN * u32::try_from(rank).unwrap_or(u32::MAX);
         for (name, record) in known {
             // A record that this node has published and that is no longer true is corrected at once, whatever the
             // node's rank.
-            if self.written.get(name).is_some_and(|written| !written.is_equivalent_to(record)) {
+            if self
+                .written
+                .get(name)
+                .is_some_and(|written| !written.is_equivalent_to(record))
+            {
                 self.written.remove(name);
-                if !others.get(name).is_some_and(|read| read.is_equivalent_to(record)) {
+                if !others
+                    .get(name)
+                    .is_some_and(|read| read.is_equivalent_to(record))
+                {
                     self.written.insert(Arc::clone(name), record.clone());
                 }
             }

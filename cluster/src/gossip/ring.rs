@@ -14,8 +14,8 @@ use super::{
 use crate::{World, lock};
 use bytes::Bytes;
 use chitchat::{
-    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, FailureDetectorConfig, NodeState, Serializable,
-    spawn_chitchat,
+    ChitchatConfig, ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable,
+    FailureDetectorConfig, NodeState, Serializable, spawn_chitchat,
     transport::{Socket, Transport},
 };
 use std::{
@@ -31,7 +31,8 @@ use std::{
 use tokio::sync::mpsc;
 
 /// A placeholder seed address for chitchat, the gossip library. Messages sent to it go to any connected peer. No member has this address.
-const ANYONE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 1);
+const ANYONE: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::UNSPECIFIED), 1);
 
 /// The maximum number of received gossip messages that wait to be read. A node receives about six for each gossip exchange that it starts.
 const INBOX_MAX: usize = 256;
@@ -118,11 +119,18 @@ impl RingChannel {
             None if anyone => GossipRecipient::Anyone,
             None => GossipRecipient::Member(to),
         };
-        let Some(bytes) = self.validator().pack(&message.serialize_to_vec(), recipient, now) else { return };
+        let Some(bytes) = self
+            .validator()
+            .pack(&message.serialize_to_vec(), recipient, now)
+        else {
+            return;
+        };
         let is_due = match message {
             ChitchatMessage::Syn { .. } => true,
             ChitchatMessage::Ack { .. } => bytes.len() <= NEWS_MAX,
-            ChitchatMessage::SynAck { .. } | ChitchatMessage::BadCluster => matches!(recipient, GossipRecipient::Newcomer(_)),
+            ChitchatMessage::SynAck { .. } | ChitchatMessage::BadCluster => {
+                matches!(recipient, GossipRecipient::Newcomer(_))
+            }
         };
         if !goes && !is_due {
             self.context.counters.postponed();
@@ -130,7 +138,11 @@ impl RingChannel {
         }
         self.budget().spend(self.ring, bytes.len());
         self.context.counters.sent(bytes.len());
-        let to = if anyone { self.anyone() } else { GossipDestination::Member(to) };
+        let to = if anyone {
+            self.anyone()
+        } else {
+            GossipDestination::Member(to)
+        };
         self.context.transport.send(to, self.ring, bytes.into());
     }
 
@@ -148,7 +160,10 @@ impl RingChannel {
     fn validate(&self, bytes: &[u8]) -> Option<(ChitchatMessage, Option<SynDigest>)> {
         let validated = self.validator().validate(bytes, self.context.world.now())?;
         let message = ChitchatMessage::deserialize(&mut &validated.native[..]);
-        Some((message.expect("validated messages are in chitchat's format"), validated.heard))
+        Some((
+            message.expect("validated messages are in chitchat's format"),
+            validated.heard,
+        ))
     }
 }
 
@@ -160,23 +175,49 @@ pub(super) struct OpenRing {
 }
 
 impl OpenRing {
-    pub(super) async fn open(ring: RingScope, name: String, id: &IncarnationId, context: RingContext) -> Result<Self, String> {
+    pub(super) async fn open(
+        ring: RingScope,
+        name: String,
+        id: &IncarnationId,
+        context: RingContext,
+    ) -> Result<Self, String> {
         let (inbox, messages) = mpsc::channel(INBOX_MAX);
-        let validator = Mutex::new(GossipValidator::new(name.clone(), id.clone(), context.world.now()));
-        let channel = Arc::new(RingChannel { ring, validator, inbox, neighbours: Mutex::default(), context });
+        let validator = Mutex::new(GossipValidator::new(
+            name.clone(),
+            id.clone(),
+            context.world.now(),
+        ));
+        let channel = Arc::new(RingChannel {
+            ring,
+            validator,
+            inbox,
+            neighbours: Mutex::default(),
+            context,
+        });
         let config = ChitchatConfig {
             chitchat_id: ChitchatId::new(Arc::clone(&id.name), id.incarnation, id.address),
             cluster_id: name,
             gossip_interval: super::INTERVAL,
             listen_addr: id.address,
             seed_nodes: vec![ANYONE.to_string()],
-            failure_detector_config: FailureDetectorConfig::new(PHI, SAMPLES, PAUSE_MAX, super::INTERVAL, DEAD_FOR),
+            failure_detector_config: FailureDetectorConfig::new(
+                PHI,
+                SAMPLES,
+                PAUSE_MAX,
+                super::INTERVAL,
+                DEAD_FOR,
+            ),
             marked_for_deletion_grace_period: TOMBSTONE_FOR,
             catchup_callback: None,
             extra_liveness_predicate: None,
         };
-        let counter = ChitchatTransport { channel: Arc::clone(&channel), messages: Mutex::new(Some(messages)) };
-        let handle = spawn_chitchat(config, Vec::new(), &counter).await.map_err(|error| error.to_string())?;
+        let counter = ChitchatTransport {
+            channel: Arc::clone(&channel),
+            messages: Mutex::new(Some(messages)),
+        };
+        let handle = spawn_chitchat(config, Vec::new(), &counter)
+            .await
+            .map_err(|error| error.to_string())?;
         let watcher = handle.termination_watcher();
         let ended = Box::pin(async move {
             match watcher.await {
@@ -184,7 +225,11 @@ impl OpenRing {
                 Err(error) => error.to_string(),
             }
         });
-        Ok(Self { handle, channel, ended })
+        Ok(Self {
+            handle,
+            channel,
+            ended,
+        })
     }
 
     pub(super) fn channel(&self) -> &Arc<RingChannel> {
@@ -198,7 +243,8 @@ impl OpenRing {
     /// Starts a gossip exchange with one of these members. The gossip library itself rarely tries them if it knows many dead members, and
     /// those that have left count as dead for minutes.
     pub(super) fn contact_one_of(&self, missing_neighbours: &[SocketAddr]) {
-        let first = self.channel.context.world.random_u64() as usize % missing_neighbours.len().max(1);
+        let first =
+            self.channel.context.world.random_u64() as usize % missing_neighbours.len().max(1);
         if let Some(address) = missing_neighbours.get(first) {
             // This fails only if chitchat has ended, which `ended` reports.
             let _ = self.handle.gossip(*address);
@@ -253,10 +299,19 @@ impl OpenRing {
         self.channel.validator().writes(own.max_version());
         if hurry {
             let own = chitchat.self_chitchat_id();
-            let mut others: Vec<SocketAddr> = chitchat.live_nodes().filter(|id| *id != own).map(|id| id.gossip_advertise_addr).collect();
+            let mut others: Vec<SocketAddr> = chitchat
+                .live_nodes()
+                .filter(|id| *id != own)
+                .map(|id| id.gossip_advertise_addr)
+                .collect();
             others.sort();
             let first = self.channel.context.world.random_u64() as usize % others.len().max(1);
-            for address in others.iter().cycle().skip(first).take(HURRY.min(others.len())) {
+            for address in others
+                .iter()
+                .cycle()
+                .skip(first)
+                .take(HURRY.min(others.len()))
+            {
                 // This fails only if chitchat has ended, which `ended` reports.
                 let _ = self.handle.gossip(*address);
             }
@@ -271,12 +326,23 @@ impl Drop for OpenRing {
 }
 
 fn own_id(id: &ChitchatId) -> IncarnationId {
-    IncarnationId { name: Arc::clone(&id.node_id), incarnation: id.generation_id, address: id.gossip_advertise_addr }
+    IncarnationId {
+        name: Arc::clone(&id.node_id),
+        incarnation: id.generation_id,
+        address: id.gossip_advertise_addr,
+    }
 }
 
 fn keys(node: &NodeState) -> impl Iterator<Item = (&str, Option<&str>, u64)> {
     let value = |value: &chitchat::VersionedValue| !value.is_deleted();
-    node.key_values_including_deleted().map(move |(key, versioned)| (key, value(versioned).then_some(&*versioned.value), versioned.version))
+    node.key_values_including_deleted()
+        .map(move |(key, versioned)| {
+            (
+                key,
+                value(versioned).then_some(&*versioned.value),
+                versioned.version,
+            )
+        })
 }
 
 /// Gives chitchat, the gossip library, the one virtual socket through which a gossip group reaches its peers.
@@ -290,7 +356,11 @@ impl Transport for ChitchatTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let messages = lock(&self.messages).take();
         let messages = messages.ok_or_else(|| anyhow::anyhow!("a ring has one socket"))?;
-        Ok(Box::new(ChitchatSocket { channel: Arc::clone(&self.channel), messages, asker: None }))
+        Ok(Box::new(ChitchatSocket {
+            channel: Arc::clone(&self.channel),
+            messages,
+            asker: None,
+        }))
     }
 }
 
@@ -307,13 +377,18 @@ impl Socket for ChitchatSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let answers = matches!(message, ChitchatMessage::SynAck { .. });
         let asker = self.asker.take_if(|(from, _)| answers && *from == to);
-        self.channel.send(to, &message, asker.as_ref().map(|(_, heard)| heard));
+        self.channel
+            .send(to, &message, asker.as_ref().map(|(_, heard)| heard));
         Ok(())
     }
 
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
-            let (from, bytes) = self.messages.recv().await.ok_or_else(|| anyhow::anyhow!("the ring is closed"))?;
+            let (from, bytes) = self
+                .messages
+                .recv()
+                .await
+                .ok_or_else(|| anyhow::anyhow!("the ring is closed"))?;
             if let Some((message, heard)) = self.channel.validate(&bytes) {
                 self.asker = heard.map(|heard| (from, heard));
                 return Ok((from, message));

@@ -71,7 +71,12 @@ pub(super) struct ChitchatStatus {
 impl RingTable {
     /// Begins an update of the table of members from gossip. Time in which this node was suspended does not count as silence of others.
     pub(super) fn begin_update(&mut self, now: Instant) {
-        let since = self.updated_at.replace(now).map_or(Duration::ZERO, |updated_at| now.saturating_duration_since(updated_at));
+        let since = self
+            .updated_at
+            .replace(now)
+            .map_or(Duration::ZERO, |updated_at| {
+                now.saturating_duration_since(updated_at)
+            });
         if since > STALLED {
             for status in self.incarnations.values_mut().filter(|status| status.live) {
                 status.heard_at += since;
@@ -88,7 +93,12 @@ impl RingTable {
         keys: impl Iterator<Item = (&'a str, Option<&'a str>, u64)>,
         now: Instant,
     ) {
-        let ChitchatStatus { mut live, heartbeat, version, collected } = chitchat_status;
+        let ChitchatStatus {
+            mut live,
+            heartbeat,
+            version,
+            collected,
+        } = chitchat_status;
         let round = self.round;
         let new = || {
             let (published, quiet_since) = (PublishedState::default(), (!live).then_some(now));
@@ -152,7 +162,11 @@ impl RingTable {
             status.info = info.map(Arc::new);
         }
         let over = status.published.ended || status.published.state == Some(MemberState::Left);
-        status.over_since = if over { status.over_since.or(Some(now)) } else { None };
+        status.over_since = if over {
+            status.over_since.or(Some(now))
+        } else {
+            None
+        };
     }
 
     /// Ends an update of the gossip member table, and removes the entries that the update did not include.
@@ -186,16 +200,29 @@ impl RingTable {
         &self,
         name: &Arc<str>,
     ) -> impl DoubleEndedIterator<Item = (&IncarnationId, &IncarnationStatus)> + use<'_> {
-        let least = IncarnationId { name: Arc::clone(name), incarnation: 0, address: ([0; 4], 0).into() };
-        let most = IncarnationId { name: Arc::clone(name), incarnation: u64::MAX, address: ([u16::MAX; 8], u16::MAX).into() };
+        let least = IncarnationId {
+            name: Arc::clone(name),
+            incarnation: 0,
+            address: ([0; 4], 0).into(),
+        };
+        let most = IncarnationId {
+            name: Arc::clone(name),
+            incarnation: u64::MAX,
+            address: ([u16::MAX; 8], u16::MAX).into(),
+        };
         self.incarnations.range(least..=most)
     }
 
     /// Whether a newer incarnation (a later run) of the same member is known, and has gossiped its static info, such as its region and
     /// zone.
     pub(super) fn is_superseded(&self, id: &IncarnationId) -> bool {
-        let newer = self.incarnations.range((Excluded(id), Unbounded)).take_while(|(other, _)| other.name == id.name);
-        newer.map(|(_, status)| status).any(|status| status.published.static_info.is_some())
+        let newer = self
+            .incarnations
+            .range((Excluded(id), Unbounded))
+            .take_while(|(other, _)| other.name == id.name);
+        newer
+            .map(|(_, status)| status)
+            .any(|status| status.published.static_info.is_some())
     }
 }
 
@@ -212,11 +239,13 @@ impl IncarnationStatus {
     }
 
     pub(super) fn quiet_for(&self, now: Instant) -> Duration {
-        self.quiet_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+        self.quiet_since
+            .map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 
     pub(super) fn over_for(&self, now: Instant) -> Duration {
-        self.over_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+        self.over_since
+            .map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
     }
 }
 

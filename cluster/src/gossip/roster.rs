@@ -81,7 +81,11 @@ impl Roster {
                 Some(_) if contains(&self.twins, hash, &entry.id) => {}
                 Some(_) | None => {
                     self.add(entry.id.clone(), now);
-                    if let Some(known) = self.known.get_mut(&hash).filter(|known| known.id == entry.id) {
+                    if let Some(known) = self
+                        .known
+                        .get_mut(&hash)
+                        .filter(|known| known.id == entry.id)
+                    {
                         known.present = true;
                     }
                 }
@@ -93,19 +97,29 @@ impl Roster {
             }
             return;
         }
-        let named: BTreeSet<&IncarnationId> =
-            if self.twins.is_empty() { BTreeSet::new() } else { digest.iter().map(|entry| &entry.id).collect() };
+        let named: BTreeSet<&IncarnationId> = if self.twins.is_empty() {
+            BTreeSet::new()
+        } else {
+            digest.iter().map(|entry| &entry.id).collect()
+        };
         self.twins.retain(|_, twins| {
             twins.retain(|twin| named.contains(twin));
             !twins.is_empty()
         });
-        self.known.retain(|_, known| std::mem::take(&mut known.present));
-        let ids = self.known.values().map(|known| &known.id).chain(self.twins.values().flatten());
+        self.known
+            .retain(|_, known| std::mem::take(&mut known.present));
+        let ids = self
+            .known
+            .values()
+            .map(|known| &known.id)
+            .chain(self.twins.values().flatten());
         let mut newest: BTreeMap<Arc<str>, (u64, SocketAddr)> = BTreeMap::new();
         let mut length = 0;
         for id in ids {
             length += id.entry_len();
-            let newest = newest.entry(Arc::clone(&id.name)).or_insert((id.incarnation, id.address));
+            let newest = newest
+                .entry(Arc::clone(&id.name))
+                .or_insert((id.incarnation, id.address));
             *newest = (*newest).max((id.incarnation, id.address));
         }
         (self.newest, self.length) = (newest, length);
@@ -119,7 +133,11 @@ impl Roster {
         if self.knows(id) {
             return RosterAdmission::Known;
         }
-        if self.newest.get(&id.name).is_some_and(|newest| *newest > (id.incarnation, id.address)) {
+        if self
+            .newest
+            .get(&id.name)
+            .is_some_and(|newest| *newest > (id.incarnation, id.address))
+        {
             return RosterAdmission::Outdated;
         }
         if self.length + id.entry_len() > DIGEST_MAX {
@@ -144,12 +162,17 @@ impl Roster {
 
     pub(super) fn knows(&self, id: &IncarnationId) -> bool {
         let hash = short_id(id);
-        self.known.get(&hash).is_some_and(|known| known.id == *id) || contains(&self.twins, hash, id)
+        self.known.get(&hash).is_some_and(|known| known.id == *id)
+            || contains(&self.twins, hash, id)
     }
 
     /// Returns the member incarnation whose gossip identifier has this hash, unless two have the same hash.
     pub(super) fn resolve(&self, hash: u32) -> Option<&RosterEntry> {
-        if self.twins.contains_key(&hash) { None } else { self.known.get(&hash) }
+        if self.twins.contains_key(&hash) {
+            None
+        } else {
+            self.known.get(&hash)
+        }
     }
 
     /// Counts the known member incarnations (runs) for which `is_new` holds. Those whose id hash collides with that of an earlier one are
@@ -159,22 +182,37 @@ impl Roster {
     }
 
     pub(super) fn ids(&self) -> impl Iterator<Item = &IncarnationId> {
-        self.known.values().map(|known| &known.id).chain(self.twins.values().flatten())
+        self.known
+            .values()
+            .map(|known| &known.id)
+            .chain(self.twins.values().flatten())
     }
 
     /// Whether the address is worth gossiping with: some member incarnation there is not muted (excluded from gossip).
     pub(super) fn is_worthwhile(&self, address: SocketAddr) -> bool {
-        self.muted.is_empty() || self.ids().any(|id| id.address == address && !self.muted.contains(id))
+        self.muted.is_empty()
+            || self
+                .ids()
+                .any(|id| id.address == address && !self.muted.contains(id))
     }
 
     fn add(&mut self, id: IncarnationId, since: Instant) {
         self.length += id.entry_len();
-        let newest = self.newest.entry(Arc::clone(&id.name)).or_insert((id.incarnation, id.address));
+        let newest = self
+            .newest
+            .entry(Arc::clone(&id.name))
+            .or_insert((id.incarnation, id.address));
         *newest = (*newest).max((id.incarnation, id.address));
         let hash = short_id(&id);
         match self.known.entry(hash) {
             Entry::Occupied(_) => _ = self.twins.entry(hash).or_default().insert(id),
-            Entry::Vacant(free) => _ = free.insert(RosterEntry { id, since, present: false }),
+            Entry::Vacant(free) => {
+                _ = free.insert(RosterEntry {
+                    id,
+                    since,
+                    present: false,
+                })
+            }
         }
     }
 }
@@ -189,7 +227,11 @@ mod tests {
     use crate::gossip::chitchat_format::DigestEntry;
 
     fn id(name: &str) -> IncarnationId {
-        IncarnationId { name: name.into(), incarnation: 1, address: ([10, 0, 0, 1], 7_400).into() }
+        IncarnationId {
+            name: name.into(),
+            incarnation: 1,
+            address: ([10, 0, 0, 1], 7_400).into(),
+        }
     }
 
     /// Two members with the same short identifier, and another one.
@@ -197,7 +239,8 @@ mod tests {
         let mut seen = BTreeMap::new();
         let pair = (0..).find_map(|number| {
             let one = id(&format!("n{number}"));
-            seen.insert(short_id(&one), one.clone()).map(|other| [other, one])
+            seen.insert(short_id(&one), one.clone())
+                .map(|other| [other, one])
         });
         let [one, other] = pair.expect("among so many there are two");
         [one, other, id("single")]
@@ -214,16 +257,34 @@ mod tests {
             assert_eq!(roster.admit(id, now), RosterAdmission::Known);
         }
         assert!(roster.len() == 4 && roster.ids().count() == 4);
-        assert!(roster.resolve(short_id(&one)).is_none() && roster.knows(&one) && roster.knows(&other));
-        assert!(roster.resolve(short_id(&single)).is_some_and(|known| known.id == single));
+        assert!(
+            roster.resolve(short_id(&one)).is_none() && roster.knows(&one) && roster.knows(&other)
+        );
+        assert!(
+            roster
+                .resolve(short_id(&single))
+                .is_some_and(|known| known.id == single)
+        );
 
         let digest = |ids: &[&IncarnationId]| {
-            ids.iter().map(|id| DigestEntry { id: (*id).clone(), heartbeat: 1, collected: 0, version: 0 }).collect::<Vec<_>>()
+            ids.iter()
+                .map(|id| DigestEntry {
+                    id: (*id).clone(),
+                    heartbeat: 1,
+                    collected: 0,
+                    version: 0,
+                })
+                .collect::<Vec<_>>()
         };
         let me = id("me");
         roster.observe(&digest(&[&me, &one, &other, &single]), now);
         assert_eq!(roster.len(), 4);
         roster.observe(&digest(&[&me, &one, &single]), now);
-        assert!(roster.resolve(short_id(&one)).is_some_and(|known| known.id == one) && !roster.knows(&other));
+        assert!(
+            roster
+                .resolve(short_id(&one))
+                .is_some_and(|known| known.id == one)
+                && !roster.knows(&other)
+        );
     }
 }

@@ -12,13 +12,18 @@ use super::{
     chitchat_format::IncarnationId,
     forced_leaves::ForgottenMembers,
     member_record::MemberRecord,
-    published_state::{PublishedState, RegionNote, StaticInfo, list, service, summary_text, to_token},
+    published_state::{
+        PublishedState, RegionNote, StaticInfo, list, service, summary_text, to_token,
+    },
     record_relay::RecordRelay,
     ring_table::{IncarnationStatus, RingTable},
 };
 use crate::{
     health::{self, ServiceHealth},
-    member::{ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, RegionLosses, RegionView},
+    member::{
+        ClusterView, Member, MemberInfo, MemberLiveness, MemberSource, MemberState, RegionLosses,
+        RegionView,
+    },
     topology,
     visibility::VisibilityRow,
 };
@@ -172,7 +177,10 @@ impl ViewBuilder {
         };
         let itself = builder.itself(generation);
         builder.ours.insert(Arc::clone(&builder.me), itself);
-        builder.view = Arc::new(ClusterView { version: 1, ..builder.build_view(&OtherRegions::default()) });
+        builder.view = Arc::new(ClusterView {
+            version: 1,
+            ..builder.build_view(&OtherRegions::default())
+        });
         builder
     }
 
@@ -188,7 +196,11 @@ impl ViewBuilder {
     pub(super) fn publish(&mut self, info: MemberInfo) {
         let (region, address) = (Arc::clone(&self.info.region), self.info.address);
         let left = self.info.state == MemberState::Left;
-        self.info = MemberInfo { region, address, ..info };
+        self.info = MemberInfo {
+            region,
+            address,
+            ..info
+        };
         if left {
             self.info.state = MemberState::Left;
         }
@@ -232,12 +244,17 @@ impl ViewBuilder {
 
     /// Updates this node's view of the cluster and decides what to publish by gossip.
     pub(super) fn step(&mut self, now: Instant) -> GossipActions {
-        let changed = self.region.take_changed() | self.world.take_changed() | std::mem::take(&mut self.needs_update);
+        let changed = self.region.take_changed()
+            | self.world.take_changed()
+            | std::mem::take(&mut self.needs_update);
         if !changed && self.next.is_some_and(|next| now < next) {
             return self.unchanged_actions();
         }
         if let Some(conflict) = self.conflict(now) {
-            return GossipActions { conflict: Some(conflict), ..self.unchanged_actions() };
+            return GossipActions {
+                conflict: Some(conflict),
+                ..self.unchanged_actions()
+            };
         }
         self.learn_forgotten(now);
         let other_regions = OtherRegions::of(self, now);
@@ -250,38 +267,80 @@ impl ViewBuilder {
         let view = self.build_view(&other_regions);
         let changed = view != *self.view;
         if changed {
-            self.view = Arc::new(ClusterView { version: view.version + 1, ..view });
+            self.view = Arc::new(ClusterView {
+                version: view.version + 1,
+                ..view
+            });
         }
 
         let (in_world, rank) = self.decide_role(&other_regions, now);
         let (region, world) = self.key_changes(rank, &other_regions, now);
-        self.next = Some(now + if self.is_busy() { Duration::from_millis(250) } else { Duration::from_secs(2) });
-        let to_mute = Some(MutedIncarnations { region: self.to_mute(&self.region, now), world: self.to_mute(&self.world, now) });
-        GossipActions { region, world, to_mute, in_world, changed, ..self.unchanged_actions() }
+        self.next = Some(
+            now + if self.is_busy() {
+                Duration::from_millis(250)
+            } else {
+                Duration::from_secs(2)
+            },
+        );
+        let to_mute = Some(MutedIncarnations {
+            region: self.to_mute(&self.region, now),
+            world: self.to_mute(&self.world, now),
+        });
+        GossipActions {
+            region,
+            world,
+            to_mute,
+            in_world,
+            changed,
+            ..self.unchanged_actions()
+        }
     }
 
     /// Returns a conflict if another process uses this node's name, or if an operator has removed this node from the cluster.
     fn conflict(&self, now: Instant) -> Option<IdentityConflict> {
-        for (table, own) in [(&self.region, &self.region_id), (&self.world, &self.world_id)] {
+        for (table, own) in [
+            (&self.region, &self.region_id),
+            (&self.world, &self.world_id),
+        ] {
             let Some(own) = own else { continue };
             for (id, status) in table.incarnations_of(&self.me).filter(|(id, _)| *id > own) {
                 let generation = id.incarnation >> ENTRY_COUNT_BITS;
                 if status.live || now.saturating_duration_since(status.first) >= NAMED_FOR {
-                    return Some(IdentityConflict::Superseded { generation, alive: status.live });
+                    return Some(IdentityConflict::Superseded {
+                        generation,
+                        alive: status.live,
+                    });
                 }
             }
         }
         let generation = self.generation();
         let forgotten_in = |has_current_row: &PublishedState| {
             let by_name = has_current_row.forgotten.get(&self.me).copied();
-            by_name.max(has_current_row.forgotten_regions.get(&self.info.region).copied()).filter(|forgotten| *forgotten >= generation)
+            by_name
+                .max(
+                    has_current_row
+                        .forgotten_regions
+                        .get(&self.info.region)
+                        .copied(),
+                )
+                .filter(|forgotten| *forgotten >= generation)
         };
-        let others = self.region.iter().chain(self.world.iter()).filter(|(id, _)| id.name != self.me);
-        others.filter_map(|(_, status)| forgotten_in(&status.published)).max().map(|generation| IdentityConflict::Forgotten { generation })
+        let others = self
+            .region
+            .iter()
+            .chain(self.world.iter())
+            .filter(|(id, _)| id.name != self.me);
+        others
+            .filter_map(|(_, status)| forgotten_in(&status.published))
+            .max()
+            .map(|generation| IdentityConflict::Forgotten { generation })
     }
 
     fn generation(&self) -> u64 {
-        self.region_id.as_ref().map_or_else(|| self.ours[&self.me].member.generation, |id| id.incarnation >> ENTRY_COUNT_BITS)
+        self.region_id.as_ref().map_or_else(
+            || self.ours[&self.me].member.generation,
+            |id| id.incarnation >> ENTRY_COUNT_BITS,
+        )
     }
 
     /// Builds the view of the cluster from the collected gossip state. It gets the version number of the current view.
@@ -295,7 +354,11 @@ impl ViewBuilder {
             rows: BTreeMap::new(),
             losses: self.region_losses(),
         };
-        view.members = self.ours.iter().map(|(name, ours)| (Arc::clone(name), ours.member.clone())).collect();
+        view.members = self
+            .ours
+            .iter()
+            .map(|(name, ours)| (Arc::clone(name), ours.member.clone()))
+            .collect();
         for (name, other) in &self.others {
             let record = &other.record;
             let seen = match (record.info.state, other.since) {
@@ -303,31 +366,74 @@ impl ViewBuilder {
                 (_, Some(since)) => MemberLiveness::Gone { since },
                 (_, None) => MemberLiveness::Alive,
             };
-            let (generation, info) = (record.incarnation >> ENTRY_COUNT_BITS, Arc::clone(&record.info));
+            let (generation, info) = (
+                record.incarnation >> ENTRY_COUNT_BITS,
+                Arc::clone(&record.info),
+            );
             let by = MemberSource::Representative(Arc::clone(&other.by));
-            view.members.insert(Arc::clone(name), Member { name: Arc::clone(name), generation, info, liveness: seen, source: by });
+            view.members.insert(
+                Arc::clone(name),
+                Member {
+                    name: Arc::clone(name),
+                    generation,
+                    info,
+                    liveness: seen,
+                    source: by,
+                },
+            );
         }
-        let names: BTreeSet<Arc<str>> =
-            view.members.values().map(|member| Arc::clone(&member.info.region)).chain(other_regions.regions()).collect();
+        let names: BTreeSet<Arc<str>> = view
+            .members
+            .values()
+            .map(|member| Arc::clone(&member.info.region))
+            .chain(other_regions.regions())
+            .collect();
         for name in names {
             let own = name == view.region;
             let representatives = topology::representatives(&view, &name);
             let health = if own {
-                health::region_health(view.of_region(&name).filter(|member| member.is_alive()).map(|member| &member.info.health))
+                health::region_health(
+                    view.of_region(&name)
+                        .filter(|member| member.is_alive())
+                        .map(|member| &member.info.health),
+                )
             } else {
                 other_regions.health(&name)
             };
-            let (reachable, sees) = (own || other_regions.reachable(&name), other_regions.hears(&name));
-            view.regions.insert(name, RegionView { reachable, representatives, reachable_regions: sees, health });
+            let (reachable, sees) = (
+                own || other_regions.reachable(&name),
+                other_regions.hears(&name),
+            );
+            view.regions.insert(
+                name,
+                RegionView {
+                    reachable,
+                    representatives,
+                    reachable_regions: sees,
+                    health,
+                },
+            );
         }
         // The last row that a member behind a partition has published dates from before the partition.
-        let has_current_row = |ours: &OwnRegionMember| !ours.member.is_alive() || ours.member.source == MemberSource::Direct;
-        for (name, ours) in self.ours.iter().filter(|(name, ours)| **name != self.me && has_current_row(ours)) {
-            if let Some(row) = self.status_of(ours).and_then(|status| status.published.row.clone()) {
+        let has_current_row = |ours: &OwnRegionMember| {
+            !ours.member.is_alive() || ours.member.source == MemberSource::Direct
+        };
+        for (name, ours) in self
+            .ours
+            .iter()
+            .filter(|(name, ours)| **name != self.me && has_current_row(ours))
+        {
+            if let Some(row) = self
+                .status_of(ours)
+                .and_then(|status| status.published.row.clone())
+            {
                 view.rows.insert(Arc::clone(name), row);
             }
         }
-        let linked = self.linked.as_ref().map(|linked| linked.keys().cloned().collect());
+        let linked = self
+            .linked
+            .as_ref()
+            .map(|linked| linked.keys().cloned().collect());
         let row = VisibilityRow::of(&view, linked.as_ref());
         view.rows.insert(Arc::clone(&self.me), row);
         view
@@ -335,20 +441,40 @@ impl ViewBuilder {
 
     /// Returns the other members that represent this region in the gossip between regions (the world ring).
     fn neighbours(&self) -> impl Iterator<Item = &Member> {
-        let representatives = self.view.regions.get(&self.info.region).into_iter().flat_map(|region| &region.representatives);
-        representatives.filter(|name| **name != self.me).filter_map(|name| self.view.members.get(name))
+        let representatives = self
+            .view
+            .regions
+            .get(&self.info.region)
+            .into_iter()
+            .flat_map(|region| &region.representatives);
+        representatives
+            .filter(|name| **name != self.me)
+            .filter_map(|name| self.view.members.get(name))
     }
 
     fn is_in_world(&self, name: &Arc<str>) -> bool {
-        self.world.incarnations_of(name).any(|(_, status)| status.live)
+        self.world
+            .incarnations_of(name)
+            .any(|(_, status)| status.live)
     }
 
     /// Returns the instructions for the gossip task when the view of the cluster has not changed.
     fn unchanged_actions(&self) -> GossipActions {
-        let neighbours = self.neighbours().map(|member| member.info.address).collect();
-        let missing_neighbours =
-            self.neighbours().filter(|member| !self.is_in_world(&member.name)).map(|member| member.info.address).collect();
-        GossipActions { in_world: self.world_id.is_some(), neighbours, missing_neighbours, ..GossipActions::default() }
+        let neighbours = self
+            .neighbours()
+            .map(|member| member.info.address)
+            .collect();
+        let missing_neighbours = self
+            .neighbours()
+            .filter(|member| !self.is_in_world(&member.name))
+            .map(|member| member.info.address)
+            .collect();
+        GossipActions {
+            in_world: self.world_id.is_some(),
+            neighbours,
+            missing_neighbours,
+            ..GossipActions::default()
+        }
     }
 
     fn is_busy(&self) -> bool {

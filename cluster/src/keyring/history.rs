@@ -54,7 +54,11 @@ impl Keyring {
     /// Returns when the keys of a purpose were last changed for the whole cluster.
     pub fn changed_at(&self, purpose: KeyPurpose) -> Option<SystemTime> {
         let Version { steps, at, .. } = self.history.versions[purpose as usize];
-        if steps > 0 { UNIX_EPOCH.checked_add(Duration::from_millis(at)) } else { None }
+        if steps > 0 {
+            UNIX_EPOCH.checked_add(Duration::from_millis(at))
+        } else {
+            None
+        }
     }
 
     /// Returns the keyring after a step that all nodes are to take.
@@ -72,7 +76,10 @@ impl Keyring {
 
     /// Returns the keyring with these lock-outs, and with `token` as the only key for join tokens.
     pub fn after_lock_out(&self, lock_outs: LockOuts, token: SecretKey, wall: SystemTime) -> Self {
-        let mut next = Self { token: KeySet::of(token), ..self.clone() };
+        let mut next = Self {
+            token: KeySet::of(token),
+            ..self.clone()
+        };
         next.history.lock_outs = lock_outs;
         next.raise_version(KeyPurpose::Token, LOCK_OUT_STEPS, wall);
         next
@@ -86,9 +93,13 @@ impl Keyring {
     pub fn merged(&self, other: &Self) -> Self {
         let mut merged = self.clone();
         merged.history.lock_outs.merge(&other.history.lock_outs);
-        merged.history.removed_peppers.extend(&other.history.removed_peppers);
+        merged
+            .history
+            .removed_peppers
+            .extend(&other.history.removed_peppers);
         for &purpose in KeyPurpose::VARIANTS {
-            let [ours, theirs] = [self, other].map(|keyring| keyring.history.versions[purpose as usize]);
+            let [ours, theirs] =
+                [self, other].map(|keyring| keyring.history.versions[purpose as usize]);
             if theirs > ours {
                 *merged.key_set_mut(purpose) = other.key_set(purpose).clone();
                 merged.history.versions[purpose as usize] = theirs;
@@ -102,8 +113,16 @@ impl Keyring {
 
     /// If both sides of a partition have rotated the pepper, API keys need that of the side that loses too.
     fn keep_peppers_of(&mut self, loser: &Self) {
-        for key in loser.pepper.keys.iter().rev().skip_while(|key| key.id() != loser.pepper.used) {
-            if self.pepper.get(key.id()).is_none() && !self.history.removed_peppers.contains(&key.id()) && self.pepper.keys.len() < KEYS_MAX
+        for key in loser
+            .pepper
+            .keys
+            .iter()
+            .rev()
+            .skip_while(|key| key.id() != loser.pepper.used)
+        {
+            if self.pepper.get(key.id()).is_none()
+                && !self.history.removed_peppers.contains(&key.id())
+                && self.pepper.keys.len() < KEYS_MAX
             {
                 self.pepper.keys.insert(0, key.clone());
                 self.raise_version(KeyPurpose::Pepper, 1, UNIX_EPOCH);
@@ -118,22 +137,38 @@ impl Keyring {
     }
 
     fn raise_version(&mut self, purpose: KeyPurpose, steps: u64, wall: SystemTime) {
-        let keys = self.ids(purpose).fold(self.active_key_id(purpose).0, |hash, id| hash.rotate_left(7) ^ id.0);
+        let keys = self
+            .ids(purpose)
+            .fold(self.active_key_id(purpose).0, |hash, id| {
+                hash.rotate_left(7) ^ id.0
+            });
         let now = unix_time(wall).as_millis() as u64;
         let version = &mut self.history.versions[purpose as usize];
-        *version = Version { steps: version.steps.saturating_add(steps), at: now.max(version.at.saturating_add(1)), keys };
+        *version = Version {
+            steps: version.steps.saturating_add(steps),
+            at: now.max(version.at.saturating_add(1)),
+            keys,
+        };
     }
 
     /// Returns the keys and the history apart, for places from which earlier releases read the keys.
     pub fn reveal_apart(&self) -> (config::Secret, Option<String>) {
-        (Self { history: KeyringHistory::default(), ..self.clone() }.reveal(), self.has_history().then(|| self.history_json()))
+        (
+            Self {
+                history: KeyringHistory::default(),
+                ..self.clone()
+            }
+            .reveal(),
+            self.has_history().then(|| self.history_json()),
+        )
     }
 
     /// Reads what [`Self::reveal_apart`] has returned.
     pub fn from_parts(keys: &[u8], history: Option<&[u8]>) -> Result<Self, KeyringError> {
         let mut keyring: Self = String::from_utf8_lossy(keys).parse()?;
         if let Some(history) = history {
-            keyring.history = serde_json::from_slice(history).or(Err(KeyringError::Malformed("its history cannot be read")))?;
+            keyring.history = serde_json::from_slice(history)
+                .or(Err(KeyringError::Malformed("its history cannot be read")))?;
         }
         Ok(keyring)
     }
@@ -157,15 +192,25 @@ mod tests {
     }
 
     fn rotated(keyring: &Keyring, purpose: KeyPurpose, seed: u8) -> Keyring {
-        keyring.after_step(purpose, UNIX_EPOCH, |it| it.add(purpose, key(seed)).and_then(|id| it.activate(purpose, id))).expect("room")
+        keyring
+            .after_step(purpose, UNIX_EPOCH, |it| {
+                it.add(purpose, key(seed))
+                    .and_then(|id| it.activate(purpose, id))
+            })
+            .expect("room")
     }
 
     #[test]
     fn no_earlier_keyring_undoes_a_step_or_brings_a_removed_pepper_back() {
         let second = rotated(&first(), Pepper, 4);
-        let third = second.after_step(Pepper, UNIX_EPOCH, |it| it.remove(Pepper, key(2).id())).expect("it is not in use");
+        let third = second
+            .after_step(Pepper, UNIX_EPOCH, |it| it.remove(Pepper, key(2).id()))
+            .expect("it is not in use");
         for earlier in [first(), second] {
-            assert_eq!((&third.merged(&earlier), &earlier.merged(&third)), (&third, &third));
+            assert_eq!(
+                (&third.merged(&earlier), &earlier.merged(&third)),
+                (&third, &third)
+            );
         }
     }
 
@@ -174,25 +219,44 @@ mod tests {
         let [left, right] = [4, 5].map(|seed| rotated(&first(), Pepper, seed));
         let merged = left.merged(&right);
         assert!(merged.includes(&left) && merged.includes(&right));
-        assert_eq!([&right.merged(&left), &left.merged(&merged), &right.merged(&merged)], [&merged; 3]);
+        assert_eq!(
+            [
+                &right.merged(&left),
+                &left.merged(&merged),
+                &right.merged(&merged)
+            ],
+            [&merged; 3]
+        );
     }
 
     #[test]
     fn a_lock_out_wins_over_token_keys_that_the_node_has_seen_meanwhile() {
         let locked = first().after_lock_out(LockOuts::default(), key(9), UNIX_EPOCH);
-        assert_eq!(rotated(&rotated(&first(), Token, 4), Token, 5).merged(&locked), locked);
+        assert_eq!(
+            rotated(&rotated(&first(), Token, 4), Token, 5).merged(&locked),
+            locked
+        );
     }
 
     #[test]
     fn a_change_by_hand_stays_at_its_node_and_in_the_released_format() {
         let mut changed = first();
         changed.add(Pepper, key(4)).expect("room");
-        assert_eq!((changed.merged(&first()), first().merged(&changed)), (changed.clone(), first()));
+        assert_eq!(
+            (changed.merged(&first()), first().merged(&changed)),
+            (changed.clone(), first())
+        );
         assert!(!changed.reveal().reveal().contains("history"));
 
         let rotated = rotated(&changed, Token, 5);
         let (keys, history) = rotated.reveal_apart();
         assert!(!keys.reveal().contains("history"));
-        assert_eq!(Keyring::from_parts(keys.reveal().as_bytes(), history.as_deref().map(str::as_bytes)), Ok(rotated));
+        assert_eq!(
+            Keyring::from_parts(
+                keys.reveal().as_bytes(),
+                history.as_deref().map(str::as_bytes)
+            ),
+            Ok(rotated)
+        );
     }
 }

@@ -57,23 +57,33 @@ pub struct PeerCertificate {
 
 impl CertificateId {
     pub fn of(der: &[u8]) -> Self {
-        Self(BASE64.encode(&digest::digest(&digest::SHA256, der).as_ref()[..12]).into())
+        Self(
+            BASE64
+                .encode(&digest::digest(&digest::SHA256, der).as_ref()[..12])
+                .into(),
+        )
     }
 }
 
 impl LockOuts {
     pub fn admits(&self, peer: &PeerCertificate) -> bool {
-        let is_listed = |replaced: &ReplacedAuthority| replaced.members.contains(&peer.id) || replaced.signers.contains(&peer.id);
+        let is_listed = |replaced: &ReplacedAuthority| {
+            replaced.members.contains(&peer.id) || replaced.signers.contains(&peer.id)
+        };
         !self.names.contains(&peer.node) && self.replacement_for(peer).is_none_or(is_listed)
     }
 
     /// Returns the replacement of the CA that has signed a certificate, if there was one.
     pub fn replacement_for(&self, peer: &PeerCertificate) -> Option<&ReplacedAuthority> {
-        self.regions.get(peer.region.as_ref()?).filter(|replaced| !peer.authorities.iter().all(|it| replaced.allows(it)))
+        self.regions
+            .get(peer.region.as_ref()?)
+            .filter(|replaced| !peer.authorities.iter().all(|it| replaced.allows(it)))
     }
 
     pub fn may_sign(&self, region: &str, authority: &AuthorityId) -> bool {
-        self.regions.get(region).is_none_or(|replaced| replaced.allows(authority))
+        self.regions
+            .get(region)
+            .is_none_or(|replaced| replaced.allows(authority))
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
@@ -99,10 +109,24 @@ mod tests {
     #[test]
     fn of_a_replaced_ca_only_the_listed_certificates_are_admitted() {
         let id = |name: &str| CertificateId::of(name.as_bytes());
-        let [old, new, later] = [("old", 5), ("new", 5), ("later", 6)].map(|(name, made)| AuthorityId { certificate: id(name), made });
+        let [old, new, later] =
+            [("old", 5), ("new", 5), ("later", 6)].map(|(name, made)| AuthorityId {
+                certificate: id(name),
+                made,
+            });
         let (members, signers) = ([id("a")].into(), [].into());
-        let replaced = ReplacedAuthority { number: 1, until: 5, successor: id("new"), locked_out: "x".into(), members, signers };
-        let lock_outs = LockOuts { names: ["y".into()].into(), regions: [("eu".into(), replaced)].into() };
+        let replaced = ReplacedAuthority {
+            number: 1,
+            until: 5,
+            successor: id("new"),
+            locked_out: "x".into(),
+            members,
+            signers,
+        };
+        let lock_outs = LockOuts {
+            names: ["y".into()].into(),
+            regions: [("eu".into(), replaced)].into(),
+        };
         for (node, region, authorities, expected) in [
             ("a", "eu", vec![old.clone()], true),
             ("b", "eu", vec![old.clone()], false),
@@ -112,7 +136,12 @@ mod tests {
             ("x", "eu", vec![new.clone()], true),
             ("y", "eu", vec![new], false),
         ] {
-            let peer = PeerCertificate { node: node.into(), region: Some(region.into()), id: id(node), authorities };
+            let peer = PeerCertificate {
+                node: node.into(),
+                region: Some(region.into()),
+                id: id(node),
+                authorities,
+            };
             assert_eq!(lock_outs.admits(&peer), expected, "{peer:?}");
         }
     }

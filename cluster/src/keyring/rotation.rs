@@ -30,20 +30,33 @@ pub enum RotationStep {
 impl Keyring {
     /// Returns the step of a key rotation that this node may take next, given the keys of the other nodes.
     pub fn next_step(&self, purpose: KeyPurpose, others: &[NodeKeys]) -> RotationStep {
-        let newest = self.ids(purpose).last().expect("a keyring holds a key for each purpose");
+        let newest = self
+            .ids(purpose)
+            .last()
+            .expect("a keyring holds a key for each purpose");
         let used = self.active_key_id(purpose);
         if newest != used {
-            return wait_for(newest, others, |other| other.keys.contains(&newest)).unwrap_or(RotationStep::Use(newest));
+            return wait_for(newest, others, |other| other.keys.contains(&newest))
+                .unwrap_or(RotationStep::Use(newest));
         }
         let Some(old) = self.ids(purpose).find(|id| *id != used) else {
             // Nodes that are behind have to catch up first: a third key would leave them two steps back.
-            return wait_for(used, others, |other| other.keys == [used]).unwrap_or(RotationStep::Add);
+            return wait_for(used, others, |other| other.keys == [used])
+                .unwrap_or(RotationStep::Add);
         };
         wait_for(used, others, |other| other.used == used).unwrap_or(RotationStep::Remove(old))
     }
 }
 
-fn wait_for(key: KeyId, others: &[NodeKeys], is_there: impl Fn(&NodeKeys) -> bool) -> Option<RotationStep> {
-    let nodes: Vec<_> = others.iter().filter(|other| !is_there(other)).map(|other| other.node.clone()).collect();
+fn wait_for(
+    key: KeyId,
+    others: &[NodeKeys],
+    is_there: impl Fn(&NodeKeys) -> bool,
+) -> Option<RotationStep> {
+    let nodes: Vec<_> = others
+        .iter()
+        .filter(|other| !is_there(other))
+        .map(|other| other.node.clone())
+        .collect();
     (!nodes.is_empty()).then_some(RotationStep::Wait { key, nodes })
 }

@@ -11,7 +11,11 @@ fn keyring() -> Keyring {
 }
 
 fn holding(node: usize, ring: &Keyring, purpose: KeyPurpose) -> NodeKeys {
-    NodeKeys { node: format!("n{node}").into(), keys: ring.ids(purpose).collect(), used: ring.active_key_id(purpose) }
+    NodeKeys {
+        node: format!("n{node}").into(),
+        keys: ring.ids(purpose).collect(),
+        used: ring.active_key_id(purpose),
+    }
 }
 
 #[test]
@@ -38,24 +42,44 @@ fn keys_that_are_being_added_differ_from_keys_that_were_removed() {
     let old = keyring();
     let mut both = old.clone();
     let id = both.add(KeyPurpose::Pepper, key(9)).expect("there is room");
-    assert!(both.has_only_newer_keys_than(&old), "the new key is not used yet");
+    assert!(
+        both.has_only_newer_keys_than(&old),
+        "the new key is not used yet"
+    );
     let mut turned = both.clone();
     turned.activate(KeyPurpose::Pepper, id).expect("it is held");
-    assert!(turned.has_only_newer_keys_than(&old), "a node that missed the new key gets it");
+    assert!(
+        turned.has_only_newer_keys_than(&old),
+        "a node that missed the new key gets it"
+    );
     let mut new = turned.clone();
-    new.remove(KeyPurpose::Pepper, old.active_key_id(KeyPurpose::Pepper)).expect("it is not used");
-    assert!(!turned.has_only_newer_keys_than(&new), "the old key has gone elsewhere");
+    new.remove(KeyPurpose::Pepper, old.active_key_id(KeyPurpose::Pepper))
+        .expect("it is not used");
+    assert!(
+        !turned.has_only_newer_keys_than(&new),
+        "the old key has gone elsewhere"
+    );
     assert!(turned.includes(&new) && new.has_only_newer_keys_than(&new));
 }
 
 #[test]
 fn no_key_can_be_printed() {
     let ring = keyring();
-    let shown = format!("{ring:?} {:?} {:?}", ring.active_key(KeyPurpose::Hash), ring.reveal());
+    let shown = format!(
+        "{ring:?} {:?} {:?}",
+        ring.active_key(KeyPurpose::Hash),
+        ring.reveal()
+    );
     for &purpose in KeyPurpose::VARIANTS {
-        assert!(!shown.contains(ring.active_key(purpose).reveal().reveal()), "{shown}");
+        assert!(
+            !shown.contains(ring.active_key(purpose).reveal().reveal()),
+            "{shown}"
+        );
     }
-    assert!(shown.contains(&ring.active_key_id(KeyPurpose::Hash).to_string()), "{shown}");
+    assert!(
+        shown.contains(&ring.active_key_id(KeyPurpose::Hash).to_string()),
+        "{shown}"
+    );
 }
 
 #[test]
@@ -71,14 +95,39 @@ fn malformed_keyrings_are_refused_without_quoting_them() {
     for (text, expected) in [
         (String::new(), "it is not the JSON of a keyring"),
         ("{}".into(), "it is not the JSON of a keyring"),
-        (keyring().reveal().reveal().replace("\"version\":1", "\"version\":2"), "it has an unsupported version"),
-        (ring(&format!(r#"{{"use":"{id}","keys":[]}}"#)), "there are one to three keys for each purpose"),
-        (ring(&format!(r#"{{"use":"{id}","keys":["{a}","{a}"]}}"#)), "a key occurs twice"),
-        (ring(&format!(r#"{{"use":"00000000","keys":["{a}"]}}"#)), "the active key is missing"),
-        (ring(&format!(r#"{{"use":"+1","keys":["{a}"]}}"#)), "the id of a key is eight hexadecimal digits"),
-        (ring(&format!(r#"{{"use":"{id}","keys":["c2hvcnQ"]}}"#)), "a key is 32 bytes in base64"),
+        (
+            keyring()
+                .reveal()
+                .reveal()
+                .replace("\"version\":1", "\"version\":2"),
+            "it has an unsupported version",
+        ),
+        (
+            ring(&format!(r#"{{"use":"{id}","keys":[]}}"#)),
+            "there are one to three keys for each purpose",
+        ),
+        (
+            ring(&format!(r#"{{"use":"{id}","keys":["{a}","{a}"]}}"#)),
+            "a key occurs twice",
+        ),
+        (
+            ring(&format!(r#"{{"use":"00000000","keys":["{a}"]}}"#)),
+            "the active key is missing",
+        ),
+        (
+            ring(&format!(r#"{{"use":"+1","keys":["{a}"]}}"#)),
+            "the id of a key is eight hexadecimal digits",
+        ),
+        (
+            ring(&format!(r#"{{"use":"{id}","keys":["c2hvcnQ"]}}"#)),
+            "a key is 32 bytes in base64",
+        ),
     ] {
-        assert_eq!(text.parse::<Keyring>(), Err(KeyringError::Malformed(expected)), "{text}");
+        assert_eq!(
+            text.parse::<Keyring>(),
+            Err(KeyringError::Malformed(expected)),
+            "{text}"
+        );
     }
 }
 
@@ -86,17 +135,33 @@ fn malformed_keyrings_are_refused_without_quoting_them() {
 fn keys_are_held_before_they_are_used_and_unused_before_they_are_removed() {
     let mut ring = keyring();
     let (old, new) = (ring.active_key_id(KeyPurpose::Token), key(9).id());
-    assert_eq!(ring.activate(KeyPurpose::Token, new), Err(KeyringError::Unknown(new)));
+    assert_eq!(
+        ring.activate(KeyPurpose::Token, new),
+        Err(KeyringError::Unknown(new))
+    );
     assert_eq!(ring.add(KeyPurpose::Token, key(9)), Ok(new));
-    assert_eq!(ring.add(KeyPurpose::Token, key(9)), Err(KeyringError::Held(new)));
-    assert_eq!(ring.remove(KeyPurpose::Token, old), Err(KeyringError::InUse(old)));
+    assert_eq!(
+        ring.add(KeyPurpose::Token, key(9)),
+        Err(KeyringError::Held(new))
+    );
+    assert_eq!(
+        ring.remove(KeyPurpose::Token, old),
+        Err(KeyringError::InUse(old))
+    );
     ring.activate(KeyPurpose::Token, new).expect("it is held");
     ring.remove(KeyPurpose::Token, old).expect("it is not used");
-    assert_eq!(ring.remove(KeyPurpose::Token, old), Err(KeyringError::Unknown(old)));
+    assert_eq!(
+        ring.remove(KeyPurpose::Token, old),
+        Err(KeyringError::Unknown(old))
+    );
     for seed in [10, 11] {
-        ring.add(KeyPurpose::Token, key(seed)).expect("there is room");
+        ring.add(KeyPurpose::Token, key(seed))
+            .expect("there is room");
     }
-    assert_eq!(ring.add(KeyPurpose::Token, key(12)), Err(KeyringError::Full(KeyPurpose::Token)));
+    assert_eq!(
+        ring.add(KeyPurpose::Token, key(12)),
+        Err(KeyringError::Full(KeyPurpose::Token))
+    );
 }
 
 #[test]
@@ -117,17 +182,27 @@ proptest! {
         let purpose = KeyPurpose::Hash;
         let mut rings = vec![keyring(); 3];
         for turn in turns {
-            let others: Vec<_> =
-                rings.iter().enumerate().filter(|(node, _)| *node != turn).map(|(node, ring)| holding(node, ring, purpose)).collect();
+            let others: Vec<_> = rings
+                .iter()
+                .enumerate()
+                .filter(|(node, _)| *node != turn)
+                .map(|(node, ring)| holding(node, ring, purpose))
+                .collect();
             let ring = &mut rings[turn];
             match ring.next_step(purpose, &others) {
                 // The first node makes the key; the others get a copy.
-                RotationStep::Add if others.iter().all(|other| other.keys.len() == 1) && !ring.ids(purpose).any(|id| id == key(7).id()) => {
+                RotationStep::Add
+                    if others.iter().all(|other| other.keys.len() == 1)
+                        && !ring.ids(purpose).any(|id| id == key(7).id()) =>
+                {
                     ring.add(purpose, key(7)).expect("there is room");
                 }
                 RotationStep::Wait { .. } | RotationStep::Add => {
                     let given = others.iter().any(|other| other.keys.contains(&key(7).id()));
-                    if given && ring.ids(purpose).count() == 1 && ring.active_key_id(purpose) != key(7).id() {
+                    if given
+                        && ring.ids(purpose).count() == 1
+                        && ring.active_key_id(purpose) != key(7).id()
+                    {
                         ring.add(purpose, key(7)).expect("there is room");
                     }
                 }
@@ -160,23 +235,40 @@ fn a_rotation_completes() {
     }
     for _ in 0..2 {
         for node in 0..3 {
-            let others: Vec<_> = (0..3).filter(|other| *other != node).map(|other| holding(other, &rings[other], purpose)).collect();
+            let others: Vec<_> = (0..3)
+                .filter(|other| *other != node)
+                .map(|other| holding(other, &rings[other], purpose))
+                .collect();
             match rings[node].next_step(purpose, &others) {
                 RotationStep::Use(id) => rings[node].activate(purpose, id).expect("it is held"),
-                RotationStep::Remove(id) => rings[node].remove(purpose, id).expect("it is not used"),
-                RotationStep::Wait { .. } => assert!(node < 2, "the last node does not have to wait"),
+                RotationStep::Remove(id) => {
+                    rings[node].remove(purpose, id).expect("it is not used")
+                }
+                RotationStep::Wait { .. } => {
+                    assert!(node < 2, "the last node does not have to wait")
+                }
                 RotationStep::Add => unreachable!("the key has been added"),
             }
         }
     }
     for node in 0..2 {
-        let others: Vec<_> = (0..3).filter(|other| *other != node).map(|other| holding(other, &rings[other], purpose)).collect();
+        let others: Vec<_> = (0..3)
+            .filter(|other| *other != node)
+            .map(|other| holding(other, &rings[other], purpose))
+            .collect();
         if let RotationStep::Remove(id) = rings[node].next_step(purpose, &others) {
             rings[node].remove(purpose, id).expect("it is not used");
         }
     }
-    assert!(rings.iter().all(|ring| ring.ids(purpose).collect::<Vec<_>>() == [new.id()]));
-    assert_eq!(rings[0].next_step(purpose, &[holding(1, &rings[1], purpose)]), RotationStep::Add);
+    assert!(
+        rings
+            .iter()
+            .all(|ring| ring.ids(purpose).collect::<Vec<_>>() == [new.id()])
+    );
+    assert_eq!(
+        rings[0].next_step(purpose, &[holding(1, &rings[1], purpose)]),
+        RotationStep::Add
+    );
 }
 
 #[test]
@@ -184,7 +276,19 @@ fn a_node_that_lacks_the_key_is_waited_for_by_name() {
     let mut ring = keyring();
     let behind = holding(1, &ring, KeyPurpose::Hash);
     let new = ring.add(KeyPurpose::Hash, key(7)).expect("there is room");
-    let step = ring.next_step(KeyPurpose::Hash, &[behind, holding(2, &ring, KeyPurpose::Hash)]);
-    assert_eq!(step, RotationStep::Wait { key: new, nodes: vec!["n1".into()] });
-    assert_eq!(ring.next_step(KeyPurpose::Hash, &[]), RotationStep::Use(new));
+    let step = ring.next_step(
+        KeyPurpose::Hash,
+        &[behind, holding(2, &ring, KeyPurpose::Hash)],
+    );
+    assert_eq!(
+        step,
+        RotationStep::Wait {
+            key: new,
+            nodes: vec!["n1".into()]
+        }
+    );
+    assert_eq!(
+        ring.next_step(KeyPurpose::Hash, &[]),
+        RotationStep::Use(new)
+    );
 }

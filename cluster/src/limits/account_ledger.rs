@@ -2,7 +2,10 @@
 //!
 //! The number of accounts is limited. If a node reports a key for which there is no room, it is told so and counts that key locally.
 
-use super::{Account, AccountContext, AccountOutput, ItemStamp, LimitKey, RateTerms, RegionReport, UsageReport};
+use super::{
+    Account, AccountContext, AccountOutput, ItemStamp, LimitKey, RateTerms, RegionReport,
+    UsageReport,
+};
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Instant,
@@ -29,7 +32,13 @@ impl AccountLedger {
     /// Creates a ledger with room for the accounts of `accounts_max` rate limit keys. Updates that can wait run in
     /// [rounds](super::next_round) counted from `epoch`.
     pub fn new(accounts_max: usize, epoch: Instant) -> Self {
-        Self { accounts: BTreeMap::new(), schedule: BTreeSet::new(), accounts_max, rejected: 0, epoch }
+        Self {
+            accounts: BTreeMap::new(),
+            schedule: BTreeSet::new(),
+            accounts_max,
+            rejected: 0,
+            epoch,
+        }
     }
 
     /// Returns when the next rate limit account is due for an update, and so when to call [`AccountLedger::step`]; `None` without accounts.
@@ -59,8 +68,17 @@ impl AccountLedger {
     }
 
     /// Applies a node's usage report to the key's account, which is opened if necessary. Returns whether there was room for the key.
-    pub fn apply_report(&mut self, limit_key: LimitKey, terms: RateTerms, stamp: ItemStamp, report: UsageReport, now: Instant) -> bool {
-        self.with(limit_key, terms, now, |account| account.apply_report(stamp, report, now))
+    pub fn apply_report(
+        &mut self,
+        limit_key: LimitKey,
+        terms: RateTerms,
+        stamp: ItemStamp,
+        report: UsageReport,
+        now: Instant,
+    ) -> bool {
+        self.with(limit_key, terms, now, |account| {
+            account.apply_report(stamp, report, now)
+        })
     }
 
     pub fn apply_region_report(
@@ -72,19 +90,36 @@ impl AccountLedger {
         report: RegionReport,
         now: Instant,
     ) {
-        self.with(limit_key, terms, now, |account| account.apply_region_report(region, stamp, report, now));
+        self.with(limit_key, terms, now, |account| {
+            account.apply_region_report(region, stamp, report, now)
+        });
     }
 
-    fn with(&mut self, limit_key: LimitKey, terms: RateTerms, now: Instant, change: impl FnOnce(&mut Account)) -> bool {
+    fn with(
+        &mut self,
+        limit_key: LimitKey,
+        terms: RateTerms,
+        now: Instant,
+        change: impl FnOnce(&mut Account),
+    ) -> bool {
         if !self.accounts.contains_key(&limit_key) {
             if self.accounts.len() >= self.accounts_max {
                 self.rejected += 1;
                 return false;
             }
-            self.accounts.insert(limit_key, Box::new(LedgerEntry { account: Account::new(terms, now), due: now }));
+            self.accounts.insert(
+                limit_key,
+                Box::new(LedgerEntry {
+                    account: Account::new(terms, now),
+                    due: now,
+                }),
+            );
             self.schedule.insert((now, limit_key));
         }
-        let entry = self.accounts.get_mut(&limit_key).expect("it is there, or has just been opened");
+        let entry = self
+            .accounts
+            .get_mut(&limit_key)
+            .expect("it is there, or has just been opened");
         entry.account.set_terms(terms);
         change(&mut entry.account);
         let due = entry.account.next_step_at(now).min(entry.due);
@@ -98,7 +133,11 @@ impl AccountLedger {
 
     /// Notifies the account (usage state) of each rate limit key that this node no longer owns.
     pub fn update_ownership(&mut self, mut is_owned: impl FnMut(u64) -> bool) {
-        for (_, entry) in self.accounts.iter_mut().filter(|(limit_key, _)| !is_owned(limit_key.key)) {
+        for (_, entry) in self
+            .accounts
+            .iter_mut()
+            .filter(|(limit_key, _)| !is_owned(limit_key.key))
+        {
             entry.account.lose_ownership();
         }
     }
@@ -112,15 +151,27 @@ impl AccountLedger {
 
     /// Runs the scheduled update of each rate limit account that is due, and returns the outputs by key. Removes the accounts that need no
     /// further update.
-    pub fn step(&mut self, context: &AccountContext, now: Instant) -> Vec<(LimitKey, AccountOutput)> {
+    pub fn step(
+        &mut self,
+        context: &AccountContext,
+        now: Instant,
+    ) -> Vec<(LimitKey, AccountOutput)> {
         let mut outputs = Vec::new();
-        while let Some((due, limit_key)) = self.schedule.first().copied().filter(|(due, _)| *due <= now) {
+        while let Some((due, limit_key)) = self
+            .schedule
+            .first()
+            .copied()
+            .filter(|(due, _)| *due <= now)
+        {
             self.schedule.remove(&(due, limit_key));
-            let Some(entry) = self.accounts.get_mut(&limit_key) else { continue };
+            let Some(entry) = self.accounts.get_mut(&limit_key) else {
+                continue;
+            };
             let output = entry.account.step(context, now);
             match output.next_step_at {
                 Some(next) => {
-                    let next = super::next_round(next, self.epoch, entry.account.is_far_from_limit());
+                    let next =
+                        super::next_round(next, self.epoch, entry.account.is_far_from_limit());
                     entry.due = next;
                     self.schedule.insert((next, limit_key));
                 }
@@ -141,7 +192,11 @@ mod tests {
     const TERMS: RateTerms = RateTerms::new(10.0, 10.0);
 
     fn limit_key(key: u64) -> LimitKey {
-        LimitKey { key, check: 0, limit: 1 }
+        LimitKey {
+            key,
+            check: 0,
+            limit: 1,
+        }
     }
 
     fn context() -> AccountContext {
@@ -158,8 +213,25 @@ mod tests {
     }
 
     fn add_report(ledger: &mut AccountLedger, key: u64, now: Instant) {
-        let report = UsageReport { admitted: 1, demand: 1.0, tokens_left: 9.0, lease_rate: 0.0, confirmed: 0, refused: false };
-        ledger.apply_report(limit_key(key), TERMS, ItemStamp { sender: 1, incarnation: 1, number: 1 }, report, now);
+        let report = UsageReport {
+            admitted: 1,
+            demand: 1.0,
+            tokens_left: 9.0,
+            lease_rate: 0.0,
+            confirmed: 0,
+            refused: false,
+        };
+        ledger.apply_report(
+            limit_key(key),
+            TERMS,
+            ItemStamp {
+                sender: 1,
+                incarnation: 1,
+                number: 1,
+            },
+            report,
+            now,
+        );
     }
 
     #[test]
@@ -179,7 +251,9 @@ mod tests {
         let mut ledger = AccountLedger::new(2, now);
         add_report(&mut ledger, 1, now);
         for _ in 0..1_000 {
-            let Some(due) = ledger.next_step_at() else { break };
+            let Some(due) = ledger.next_step_at() else {
+                break;
+            };
             assert!(due <= now + Duration::from_secs(10));
             now = due.max(now + Duration::from_millis(1));
             ledger.step(&context(), now);

@@ -42,11 +42,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_whole_capacity_and_no_more_is_given(capacity in 0.0..1e6f64, demands in prop::collection::vec(0.0..1e5f64, 0..50)) {
+        fn the_whole_capacity_and_no_more_is_given(
+            capacity in 0.0..1e6f64,
+            demands in prop::collection::vec(0.0..1e5f64, 0..50),
+        ) {
             let level = max_min_level(capacity, demands.iter().copied());
             let given: f64 = demands.iter().map(|demand| demand.min(level)).sum();
             let total_demand: f64 = demands.iter().sum();
-            prop_assert!((given - capacity.min(total_demand)).abs() <= 1e-9 * capacity.max(1.0), "{given} of {capacity}, asked for {total_demand}");
+            prop_assert!(
+                (given - capacity.min(total_demand)).abs() <= 1e-9 * capacity.max(1.0),
+                "{given} of {capacity}, asked for {total_demand}"
+            );
         }
     }
 }

@@ -97,7 +97,10 @@ struct NameNumbers {
 impl KeyOwners {
     /// Creates the table of limit key owners for a cluster in which this node, `me`, is the only member.
     pub fn new(me: Arc<str>, region: Arc<str>) -> Self {
-        let itself = RegionOwners { present: vec![Arc::clone(&me)], ..RegionOwners::default() };
+        let itself = RegionOwners {
+            present: vec![Arc::clone(&me)],
+            ..RegionOwners::default()
+        };
         let regions = BTreeMap::from([(Arc::clone(&region), itself)]);
         let names = NameNumbers::default();
         let region_names = NameNumbers::default();
@@ -127,7 +130,10 @@ impl KeyOwners {
     /// Sets how many other nodes the cluster had before this node restarted. During the few seconds in which it waits to see one of them,
     /// it takes only its own share of each limit, so that a restart does not double the limit. After that wait they count as down.
     pub fn with_remembered_nodes(self, others: usize, now: Instant) -> Self {
-        Self { remembered_nodes: (others > 0).then_some((others, now)), ..self }
+        Self {
+            remembered_nodes: (others > 0).then_some((others, now)),
+            ..self
+        }
     }
 
     /// Sets whether this node has a peer link to any other node.
@@ -154,23 +160,56 @@ impl KeyOwners {
         }
         self.version = view.version;
         self.quota_holders.clear();
-        self.zones = view.alive().map(|it| (Arc::clone(&it.name), (Arc::clone(&it.info.region), Arc::clone(&it.info.zone)))).collect();
-        let generations = view.members.values().map(|member| (Arc::clone(&member.name), member.generation)).collect();
+        self.zones = view
+            .alive()
+            .map(|it| {
+                (
+                    Arc::clone(&it.name),
+                    (Arc::clone(&it.info.region), Arc::clone(&it.info.zone)),
+                )
+            })
+            .collect();
+        let generations = view
+            .members
+            .values()
+            .map(|member| (Arc::clone(&member.name), member.generation))
+            .collect();
         let before = std::mem::replace(&mut self.generations, generations);
-        let has_started = |member: &&Member| before.get(&member.name).is_none_or(|before| *before < member.generation);
+        let has_started = |member: &&Member| {
+            before
+                .get(&member.name)
+                .is_none_or(|before| *before < member.generation)
+        };
         if !before.is_empty() {
             for member in view.members.values().filter(has_started) {
-                if member.info.region == view.region { self.recent_starts.push(now) } else { self.other_region_starts += 1 }
+                if member.info.region == view.region {
+                    self.recent_starts.push(now)
+                } else {
+                    self.other_region_starts += 1
+                }
             }
         }
         let mut before = std::mem::take(&mut self.regions);
         // A member that has left is not missed, nor is a region whose members have all left.
-        let stayed = |name: &&Arc<str>| **name == view.region || view.of_region(name).any(|member| member.liveness != MemberLiveness::Left);
+        let stayed = |name: &&Arc<str>| {
+            **name == view.region
+                || view
+                    .of_region(name)
+                    .any(|member| member.liveness != MemberLiveness::Left)
+        };
         for (name, seen) in view.regions.iter().filter(|(name, _)| stayed(name)) {
             let alive = || view.of_region(name).filter(|member| member.is_alive());
             // Draining members hand their keys over before they stop.
-            let stays = |member: &&Member| matches!(member.info.state, MemberState::Serving | MemberState::Joining);
-            let mut present: Vec<Arc<str>> = alive().filter(stays).map(|member| Arc::clone(&member.name)).collect();
+            let stays = |member: &&Member| {
+                matches!(
+                    member.info.state,
+                    MemberState::Serving | MemberState::Joining
+                )
+            };
+            let mut present: Vec<Arc<str>> = alive()
+                .filter(stays)
+                .map(|member| Arc::clone(&member.name))
+                .collect();
             if present.is_empty() {
                 present = alive().map(|member| Arc::clone(&member.name)).collect();
             }
@@ -178,14 +217,29 @@ impl KeyOwners {
             let heard = *name == self.own_region || seen.reachable && !present.is_empty();
             // A region that was never heard of counts from its first contact on.
             let was_there = !known.present.is_empty() || known.unreachable_since.is_some();
-            let unreachable_since = (!heard && was_there).then(|| known.unreachable_since.unwrap_or(now));
+            let unreachable_since =
+                (!heard && was_there).then(|| known.unreachable_since.unwrap_or(now));
             if present.is_empty() {
                 present.clone_from(&known.present);
             }
-            let owners = if known.present == present { known.owners } else { BTreeMap::new() };
-            self.regions.insert(Arc::clone(name), RegionOwners { present, unreachable_since, owners });
+            let owners = if known.present == present {
+                known.owners
+            } else {
+                BTreeMap::new()
+            };
+            self.regions.insert(
+                Arc::clone(name),
+                RegionOwners {
+                    present,
+                    unreachable_since,
+                    owners,
+                },
+            );
         }
-        let ours = || view.of_region(&view.region).filter(|member| member.liveness != MemberLiveness::Left);
+        let ours = || {
+            view.of_region(&view.region)
+                .filter(|member| member.liveness != MemberLiveness::Left)
+        };
         self.seen = ours().filter(|member| member.is_alive()).count();
         self.known = ours().count();
         self.lost = view.lost_neighbours().collect();
@@ -194,9 +248,17 @@ impl KeyOwners {
         if self.known > 1 || self.regions.len() > 1 {
             self.remembered_nodes = None;
         }
-        let heard = |member: &&Member| self.regions.get(&member.info.region).is_some_and(|region| region.unreachable_since.is_none());
-        self.gone_nodes =
-            view.members.values().filter(heard).filter(|member| matches!(member.liveness, MemberLiveness::Gone { .. })).count();
+        let heard = |member: &&Member| {
+            self.regions
+                .get(&member.info.region)
+                .is_some_and(|region| region.unreachable_since.is_none())
+        };
+        self.gone_nodes = view
+            .members
+            .values()
+            .filter(heard)
+            .filter(|member| matches!(member.liveness, MemberLiveness::Gone { .. }))
+            .count();
         self.names.keep(view.members.keys().collect());
         self.region_names.keep(view.regions.keys().collect());
         true
@@ -209,25 +271,40 @@ impl KeyOwners {
 
     /// The number of reachable nodes in all regions.
     pub fn node_count(&self) -> usize {
-        self.regions.values().map(|region| region.present.len()).sum::<usize>().max(1)
+        self.regions
+            .values()
+            .map(|region| region.present.len())
+            .sum::<usize>()
+            .max(1)
     }
 
     /// The nodes of this region that may own (coordinate) limit keys.
     pub fn nodes_in_region(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.regions.get(&self.own_region).into_iter().flat_map(|region| &region.present)
+        self.regions
+            .get(&self.own_region)
+            .into_iter()
+            .flat_map(|region| &region.present)
     }
 
     /// Returns the member that coordinates the limit key in this node's region.
     pub fn owner_in_region(&mut self, key: u64) -> Arc<str> {
         let region = Arc::clone(&self.own_region);
-        self.owner_in(&region, key).unwrap_or_else(|| Arc::clone(&self.own_name))
+        self.owner_in(&region, key)
+            .unwrap_or_else(|| Arc::clone(&self.own_name))
     }
 
     /// Returns the member that takes the key over in this node's region if its owner is lost.
     pub fn successor_in_region(&mut self, key: u64) -> Arc<str> {
         let owner = self.owner_in_region(key);
-        let others: Vec<&Arc<str>> = self.nodes_in_region().filter(|name| **name != owner).collect();
-        placement::owner(placement::hash_slot(key), others.iter().map(|name| &***name)).map_or(owner, |at| Arc::clone(others[at]))
+        let others: Vec<&Arc<str>> = self
+            .nodes_in_region()
+            .filter(|name| **name != owner)
+            .collect();
+        placement::owner(
+            placement::hash_slot(key),
+            others.iter().map(|name| &***name),
+        )
+        .map_or(owner, |at| Arc::clone(others[at]))
     }
 
     /// Returns the owner of the key in the whole cluster, and whether it is in another region. It is the best of the
@@ -236,12 +313,17 @@ impl KeyOwners {
         let here = self.owner_in_region(key);
         // Unreachable regions cannot be asked.
         let heard = |(name, region): (&Arc<str>, &RegionOwners)| {
-            (region.unreachable_since.is_none() && *name != self.own_region).then(|| Arc::clone(name))
+            (region.unreachable_since.is_none() && *name != self.own_region)
+                .then(|| Arc::clone(name))
         };
         let others: Vec<Arc<str>> = self.regions.iter().filter_map(heard).collect();
-        let far: Vec<Arc<str>> = others.iter().filter_map(|region| self.owner_in(region, key)).collect();
+        let far: Vec<Arc<str>> = others
+            .iter()
+            .filter_map(|region| self.owner_in(region, key))
+            .collect();
         let all = || std::iter::once(&here).chain(&far);
-        let best = placement::owner(placement::hash_slot(key), all().map(|name| &**name)).unwrap_or_default();
+        let best = placement::owner(placement::hash_slot(key), all().map(|name| &**name))
+            .unwrap_or_default();
         (all().nth(best).unwrap_or(&here).clone(), best > 0)
     }
 
@@ -254,15 +336,23 @@ impl KeyOwners {
         }
         let here = self.owner_in_region(key);
         let heard = |(name, region): (&Arc<str>, &RegionOwners)| {
-            (region.unreachable_since.is_none() && *name != self.own_region).then(|| Arc::clone(name))
+            (region.unreachable_since.is_none() && *name != self.own_region)
+                .then(|| Arc::clone(name))
         };
         let others: Vec<Arc<str>> = self.regions.iter().filter_map(heard).collect();
-        let far: Vec<Arc<str>> = others.iter().filter_map(|region| self.owner_in(region, key)).collect();
-        let mut holders: Vec<LimitNode> =
-            std::iter::once(self.limit_node(&here, false)).chain(far.iter().map(|name| self.limit_node(name, true))).collect();
+        let far: Vec<Arc<str>> = others
+            .iter()
+            .filter_map(|region| self.owner_in(region, key))
+            .collect();
+        let mut holders: Vec<LimitNode> = std::iter::once(self.limit_node(&here, false))
+            .chain(far.iter().map(|name| self.limit_node(name, true)))
+            .collect();
         let reachable = self.reachable_nodes();
         if reachable.len() <= ALL_HOLD_MAX {
-            let others = reachable.into_iter().filter(|node| holders.iter().all(|holder| holder.name != node.name)).collect::<Vec<_>>();
+            let others = reachable
+                .into_iter()
+                .filter(|node| holders.iter().all(|holder| holder.name != node.name))
+                .collect::<Vec<_>>();
             holders.extend(others);
         } else {
             for _ in holders.len()..HOLDERS_MIN {
@@ -274,30 +364,66 @@ impl KeyOwners {
     }
 
     /// Chooses one more holder for the quota accounts of a hash slot. The choice is the same in every region.
-    fn next_holder(&self, slot: usize, holders: &[LimitNode], nodes: &[LimitNode]) -> Option<LimitNode> {
-        let zones: Vec<_> = holders.iter().map(|holder| self.zones.get(&holder.name)).collect();
+    fn next_holder(
+        &self,
+        slot: usize,
+        holders: &[LimitNode],
+        nodes: &[LimitNode],
+    ) -> Option<LimitNode> {
+        let zones: Vec<_> = holders
+            .iter()
+            .map(|holder| self.zones.get(&holder.name))
+            .collect();
         let rest = nodes.iter().filter(|node| !holders.contains(node));
-        let (beside, elsewhere): (Vec<_>, Vec<_>) = rest.partition(|node| zones.contains(&self.zones.get(&node.name)));
-        let candidates = if elsewhere.is_empty() { beside } else { elsewhere };
-        placement::owner(slot, candidates.iter().map(|node| &*node.name)).map(|at| candidates[at].clone())
+        let (beside, elsewhere): (Vec<_>, Vec<_>) =
+            rest.partition(|node| zones.contains(&self.zones.get(&node.name)));
+        let candidates = if elsewhere.is_empty() {
+            beside
+        } else {
+            elsewhere
+        };
+        placement::owner(slot, candidates.iter().map(|node| &*node.name))
+            .map(|at| candidates[at].clone())
     }
 
     /// All reachable nodes that may own (coordinate) limit keys, this node included.
     pub fn reachable_nodes(&self) -> Vec<LimitNode> {
-        let heard = self.regions.iter().filter(|(_, region)| region.unreachable_since.is_none());
-        let nodes = heard.flat_map(|(name, region)| region.present.iter().map(|member| (member, *name != self.own_region)));
-        nodes.map(|(name, far)| self.limit_node(name, far)).collect()
+        let heard = self
+            .regions
+            .iter()
+            .filter(|(_, region)| region.unreachable_since.is_none());
+        let nodes = heard.flat_map(|(name, region)| {
+            region
+                .present
+                .iter()
+                .map(|member| (member, *name != self.own_region))
+        });
+        nodes
+            .map(|(name, far)| self.limit_node(name, far))
+            .collect()
     }
 
     pub fn limit_node(&self, name: &Arc<str>, far: bool) -> LimitNode {
         let generation = self.generations.get(name).copied().unwrap_or_default();
-        LimitNode { name: Arc::clone(name), in_other_region: far, run_id: placement::member_id(name) ^ generation }
+        LimitNode {
+            name: Arc::clone(name),
+            in_other_region: far,
+            run_id: placement::member_id(name) ^ generation,
+        }
     }
 
     /// Returns the member that coordinates the limit key in each other region.
     pub fn owners_in_other_regions(&mut self, key: u64) -> Vec<Arc<str>> {
-        let others: Vec<Arc<str>> = self.regions.keys().filter(|region| **region != self.own_region).cloned().collect();
-        others.iter().filter_map(|region| self.owner_in(region, key)).collect()
+        let others: Vec<Arc<str>> = self
+            .regions
+            .keys()
+            .filter(|region| **region != self.own_region)
+            .cloned()
+            .collect();
+        others
+            .iter()
+            .filter_map(|region| self.owner_in(region, key))
+            .collect()
     }
 
     fn owner_in(&mut self, region: &str, key: u64) -> Option<Arc<str>> {
@@ -315,21 +441,43 @@ impl KeyOwners {
     /// Returns the cluster state that rate limit accounting needs: the numbers of regions and live nodes, and which regions are
     /// unreachable.
     pub fn account_context(&mut self, now: Instant) -> AccountContext {
-        let unreachable_regions =
-            self.regions.iter().filter_map(|(name, region)| Some((self.region_names.number(name), region.unreachable_since?))).collect();
+        let unreachable_regions = self
+            .regions
+            .iter()
+            .filter_map(|(name, region)| {
+                Some((self.region_names.number(name), region.unreachable_since?))
+            })
+            .collect();
         let seen = self.seen.max(1);
-        let patience = if self.is_linked { SEEN_WITHIN } else { LINKED_WITHIN };
-        let expected = self.remembered_nodes.filter(|(_, since)| now < *since + patience);
-        let beside = |lost: usize, since: Instant| reachable_share(seen, seen + lost, now.saturating_duration_since(since));
+        let patience = if self.is_linked {
+            SEEN_WITHIN
+        } else {
+            LINKED_WITHIN
+        };
+        let expected = self
+            .remembered_nodes
+            .filter(|(_, since)| now < *since + patience);
+        let beside = |lost: usize, since: Instant| {
+            reachable_share(seen, seen + lost, now.saturating_duration_since(since))
+        };
         // Each loss expires by its own age, so that a new one does not renew the claim of older ones.
-        let shares = self.lost.iter().enumerate().map(|(later, since)| beside(later + 1, *since));
-        let reachable_share = expected.map_or_else(|| shares.fold(1.0, f64::min), |(others, since)| beside(others, since));
+        let shares = self
+            .lost
+            .iter()
+            .enumerate()
+            .map(|(later, since)| beside(later + 1, *since));
+        let reachable_share = expected.map_or_else(
+            || shares.fold(1.0, f64::min),
+            |(others, since)| beside(others, since),
+        );
         let lost = self.lost.len().max(self.reported_lost);
         let regions = self.regions.len() as f64;
-        let share_beside_missed =
-            beside(lost.max(self.lost.len() + self.missed.in_region), now) * regions / (regions + self.missed.regions as f64);
+        let share_beside_missed = beside(lost.max(self.lost.len() + self.missed.in_region), now)
+            * regions
+            / (regions + self.missed.regions as f64);
         let kept_share = beside(lost, now).min(reachable_share);
-        self.recent_starts.retain(|since| now < *since + REPORTED_WITHIN);
+        self.recent_starts
+            .retain(|since| now < *since + REPORTED_WITHIN);
         let gone_nodes = self.gone_nodes + self.recent_starts.len();
         AccountContext {
             regions: self.regions.len(),
@@ -337,7 +485,9 @@ impl KeyOwners {
             live_nodes: seen,
             reachable_share,
             kept_share,
-            share_beside_missed: (self.missed != MissedNodes::default()).then_some(share_beside_missed).filter(|share| *share < 1.0),
+            share_beside_missed: (self.missed != MissedNodes::default())
+                .then_some(share_beside_missed)
+                .filter(|share| *share < 1.0),
             other_region_starts: self.other_region_starts,
             lost_nodes: gone_nodes,
         }

@@ -19,7 +19,10 @@ pub fn hash_slot(key: u64) -> usize {
 
 /// Returns the index of the member that coordinates the limit keys in this hash slot; `None` if there are no members.
 pub fn owner<'a>(slot: usize, members: impl IntoIterator<Item = &'a str>) -> Option<usize> {
-    let scored = members.into_iter().enumerate().map(|(at, name)| (score(slot, name), name, at));
+    let scored = members
+        .into_iter()
+        .enumerate()
+        .map(|(at, name)| (score(slot, name), name, at));
     scored.max().map(|(.., at)| at)
 }
 
@@ -37,7 +40,13 @@ mod tests {
     use super::*;
 
     fn owners(members: &[&str]) -> Vec<String> {
-        (0..HASH_SLOTS).map(|slot| owner(slot, members.iter().copied()).map(|at| members[at].to_owned()).unwrap_or_default()).collect()
+        (0..HASH_SLOTS)
+            .map(|slot| {
+                owner(slot, members.iter().copied())
+                    .map(|at| members[at].to_owned())
+                    .unwrap_or_default()
+            })
+            .collect()
     }
 
     #[test]
@@ -51,14 +60,20 @@ mod tests {
         let owners = owners(&["west-1", "west-2", "west-3", "west-4"]);
         for name in ["west-1", "west-2", "west-3", "west-4"] {
             let slots = owners.iter().filter(|owner| *owner == name).count();
-            assert!((190..=322).contains(&slots), "{name} owns {slots} of {HASH_SLOTS}");
+            assert!(
+                (190..=322).contains(&slots),
+                "{name} owns {slots} of {HASH_SLOTS}"
+            );
         }
     }
 
     #[test]
     fn a_member_that_leaves_moves_only_its_own_slots() {
         let (before, after) = (owners(&["a", "b", "c", "d"]), owners(&["a", "b", "d"]));
-        let moved = before.iter().zip(&after).filter(|(before, after)| before != after);
+        let moved = before
+            .iter()
+            .zip(&after)
+            .filter(|(before, after)| before != after);
         assert!(moved.clone().count() > 0);
         assert!(moved.clone().all(|(before, _)| before == "c"));
     }
@@ -66,7 +81,13 @@ mod tests {
     /// The expected values were computed by another program, because members of different builds have to agree.
     #[test]
     fn ownership_is_part_of_the_protocol() {
-        assert_eq!([hash_slot(0), hash_slot(1 << 54), hash_slot(u64::MAX)], [0, 1, HASH_SLOTS - 1]);
-        assert_eq!(owners(&["a", "b", "c", "d"])[..24].concat(), "dbdbabadaddcbdcaadbcccaa");
+        assert_eq!(
+            [hash_slot(0), hash_slot(1 << 54), hash_slot(u64::MAX)],
+            [0, 1, HASH_SLOTS - 1]
+        );
+        assert_eq!(
+            owners(&["a", "b", "c", "d"])[..24].concat(),
+            "dbdbabadaddcbdcaadbcccaa"
+        );
     }
 }

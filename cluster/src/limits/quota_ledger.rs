@@ -73,7 +73,9 @@ impl QuotaAccount {
     }
 
     pub fn total(&self) -> u64 {
-        self.used.values().fold(0, |sum: u64, used| sum.saturating_add(*used))
+        self.used
+            .values()
+            .fold(0, |sum: u64, used| sum.saturating_add(*used))
     }
 
     pub fn used_by(&self, member: u64) -> u64 {
@@ -90,7 +92,10 @@ impl QuotaAccount {
     }
 
     pub fn usage_by_member(&self) -> impl Iterator<Item = MemberUsage> {
-        self.used.iter().map(|(member, used)| MemberUsage { member: *member, used: *used })
+        self.used.iter().map(|(member, used)| MemberUsage {
+            member: *member,
+            used: *used,
+        })
     }
 
     /// Records a member's usage, and returns whether it is new or higher than was known. Usage in an earlier window is ignored.
@@ -99,12 +104,21 @@ impl QuotaAccount {
             return false;
         }
         if window_start > self.window_start {
-            *self = Self { window_start, holders: std::mem::take(&mut self.holders), ..Self::default() };
+            *self = Self {
+                window_start,
+                holders: std::mem::take(&mut self.holders),
+                ..Self::default()
+            };
         }
-        let news = usage.used > self.used_by(usage.member) || self.used.get(&usage.member).is_none();
+        let news =
+            usage.used > self.used_by(usage.member) || self.used.get(&usage.member).is_none();
         if news {
             self.used.insert(usage.member, usage.used);
-            let Self { holders, unconfirmed, .. } = self;
+            let Self {
+                holders,
+                unconfirmed,
+                ..
+            } = self;
             let all = holders.iter().map(|holder| (*holder, usage.member));
             let more: Vec<_> = all.filter(|pair| !unconfirmed.contains(pair)).collect();
             unconfirmed.extend(more);
@@ -117,24 +131,36 @@ impl QuotaAccount {
         if self.holders == holders {
             return;
         }
-        self.unconfirmed.retain(|(holder, _)| holders.contains(holder));
-        for holder in holders.iter().filter(|holder| !self.holders.contains(holder)) {
-            self.unconfirmed.extend(self.used.iter().map(|(member, _)| (*holder, *member)));
+        self.unconfirmed
+            .retain(|(holder, _)| holders.contains(holder));
+        for holder in holders
+            .iter()
+            .filter(|holder| !self.holders.contains(holder))
+        {
+            self.unconfirmed
+                .extend(self.used.iter().map(|(member, _)| (*holder, *member)));
         }
         self.holders = holders.to_vec();
     }
 
     /// Returns the quota usage of each member whose latest count the node `holder` has not confirmed yet.
     pub fn unconfirmed_by(&self, holder: u64) -> impl Iterator<Item = MemberUsage> {
-        let unconfirmed = self.unconfirmed.iter().filter(move |(lacking, _)| *lacking == holder);
-        unconfirmed.map(|(_, member)| MemberUsage { member: *member, used: self.used_by(*member) })
+        let unconfirmed = self
+            .unconfirmed
+            .iter()
+            .filter(move |(lacking, _)| *lacking == holder);
+        unconfirmed.map(|(_, member)| MemberUsage {
+            member: *member,
+            used: self.used_by(*member),
+        })
     }
 
     /// Notes that the node `from`, which stores a copy of this quota's usage, has confirmed a member's count, so that it is not sent there
     /// again.
     pub fn confirm(&mut self, from: u64, window_start: WindowStart, usage: MemberUsage) {
         if window_start == self.window_start && usage.used >= self.used_by(usage.member) {
-            self.unconfirmed.retain(|pair| *pair != (from, usage.member));
+            self.unconfirmed
+                .retain(|pair| *pair != (from, usage.member));
             if self.unconfirmed.is_empty() {
                 // Frees the memory: there may be a hundred thousand accounts without requests.
                 self.unconfirmed = Vec::new();
@@ -205,12 +231,31 @@ mod tests {
     #[test]
     fn the_total_is_the_sum_of_the_latest_reports() {
         let mut account = QuotaAccount::default();
-        assert!(account.record(JULY, usage(1, 5)) && account.record(JULY, usage(2, 7)) && account.record(JULY, usage(1, 6)));
+        assert!(
+            account.record(JULY, usage(1, 5))
+                && account.record(JULY, usage(2, 7))
+                && account.record(JULY, usage(1, 6))
+        );
         assert!(!account.record(JULY, usage(1, 5)), "it is older");
-        assert_eq!((account.total(), account.used_by(1), account.used_by_others(1), account.used_by_others(3)), (13, 6, 7, 13));
+        assert_eq!(
+            (
+                account.total(),
+                account.used_by(1),
+                account.used_by_others(1),
+                account.used_by_others(3)
+            ),
+            (13, 6, 7, 13)
+        );
         assert!(!account.record(JUNE, usage(1, 100)), "June is over");
-        assert!(account.record(WindowStart::after_reset(7, Duration::from_secs(5)), usage(1, 1)));
-        assert_eq!((account.total(), account.window_start().window_begin()), (1, 7), "it was given a new start");
+        assert!(account.record(
+            WindowStart::after_reset(7, Duration::from_secs(5)),
+            usage(1, 1)
+        ));
+        assert_eq!(
+            (account.total(), account.window_start().window_begin()),
+            (1, 7),
+            "it was given a new start"
+        );
     }
 
     #[test]
@@ -218,19 +263,37 @@ mod tests {
         let mut account = QuotaAccount::default();
         account.record(JULY, usage(1, 5));
         account.record(JULY, usage(2, 7));
-        let untold = |account: &QuotaAccount, holder| account.unconfirmed_by(holder).collect::<Vec<_>>();
+        let untold =
+            |account: &QuotaAccount, holder| account.unconfirmed_by(holder).collect::<Vec<_>>();
         account.set_holders(&[8, 9]);
         assert_eq!(untold(&account, 9), [usage(1, 5), usage(2, 7)]);
         account.confirm(9, JULY, usage(1, 5));
         account.confirm(8, JULY, usage(2, 7));
-        account.confirm(9, WindowStart::after_reset(7, Duration::from_secs(5)), usage(2, 7));
-        assert_eq!([untold(&account, 8), untold(&account, 9)], [[usage(1, 5)], [usage(2, 7)]]);
+        account.confirm(
+            9,
+            WindowStart::after_reset(7, Duration::from_secs(5)),
+            usage(2, 7),
+        );
+        assert_eq!(
+            [untold(&account, 8), untold(&account, 9)],
+            [[usage(1, 5)], [usage(2, 7)]]
+        );
         account.confirm(9, JULY, usage(2, 9));
         assert_eq!(untold(&account, 9), []);
         account.record(JULY, usage(1, 6));
-        assert_eq!([untold(&account, 8), untold(&account, 9)], [[usage(1, 6)], [usage(1, 6)]]);
+        assert_eq!(
+            [untold(&account, 8), untold(&account, 9)],
+            [[usage(1, 6)], [usage(1, 6)]]
+        );
         account.set_holders(&[9, 7]);
-        assert_eq!([untold(&account, 7).len(), untold(&account, 8).len(), untold(&account, 9).len()], [2, 0, 1]);
+        assert_eq!(
+            [
+                untold(&account, 7).len(),
+                untold(&account, 8).len(),
+                untold(&account, 9).len()
+            ],
+            [2, 0, 1]
+        );
     }
 
     #[test]
@@ -259,8 +322,15 @@ mod tests {
             WindowStart::after_reset(7, Duration::from_secs(31 * 86_400 + 3_600)),
             WindowStart::new(8),
         ];
-        assert!(openings.is_sorted_by(|one, other| one < other), "{openings:?}");
-        assert!(openings[1..5].iter().all(|window_start| window_start.window_begin() == 7));
+        assert!(
+            openings.is_sorted_by(|one, other| one < other),
+            "{openings:?}"
+        );
+        assert!(
+            openings[1..5]
+                .iter()
+                .all(|window_start| window_start.window_begin() == 7)
+        );
     }
 
     proptest! {
@@ -271,7 +341,9 @@ mod tests {
         ) {
             let account = |parts: &[(u64, u64, u64)]| {
                 let mut account = QuotaAccount::default();
-                for (begins, member, used) in parts.iter() { account.record(WindowStart::new(*begins), usage(*member, *used)); }
+                for (begins, member, used) in parts.iter() {
+                    account.record(WindowStart::new(*begins), usage(*member, *used));
+                }
                 account
             };
             let mut others: Vec<_> = again.iter().map(|index| *index.get(&parts)).collect();

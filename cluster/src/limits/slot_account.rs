@@ -105,15 +105,25 @@ impl SlotAccount {
     /// Records a node's report of its requests in flight for this concurrency limit key. `room` is how many more per-node entries may be
     /// stored. If it is zero, the report of a node that has no entry yet is ignored.
     pub fn record(&mut self, node: u64, report: SlotReport, room: &mut usize, now: Instant) {
-        let Some(claim) = claim_of(&mut self.claims, node, room) else { return };
-        let is_inherited = report.grant.is_divided && (report.grant.number == 0 || claim.granted_at.is_none());
+        let Some(claim) = claim_of(&mut self.claims, node, room) else {
+            return;
+        };
+        let is_inherited =
+            report.grant.is_divided && (report.grant.number == 0 || claim.granted_at.is_none());
         if is_inherited && !claim.is_inherited {
-            self.division = Some(Division { begins: now + TAKEOVER_WAIT, ends: now + DIVIDED_FOR, spare: 0.0 });
+            self.division = Some(Division {
+                begins: now + TAKEOVER_WAIT,
+                ends: now + DIVIDED_FOR,
+                spare: 0.0,
+            });
             claim.reserved = claim.reserved.max(report.grant.share);
         }
         claim.is_inherited = is_inherited;
         // Grants with the same number only lower the share, so none that is still on its way allows more than the one in force.
-        if report.grant.is_divided && claim.grant.is_divided && report.grant.number == claim.grant.number {
+        if report.grant.is_divided
+            && claim.grant.is_divided
+            && report.grant.number == claim.grant.number
+        {
             claim.reserved = report.grant.share;
         }
         claim.reserved = claim.reserved.max(report.held);
@@ -128,7 +138,12 @@ impl SlotAccount {
 
     /// Computes how many concurrency slots of this key each node may use, and returns the grants to send, by member id. `members` are the
     /// nodes that share the limit, this one included.
-    pub fn decide(&mut self, members: &BTreeSet<u64>, room: &mut usize, now: Instant) -> Vec<(u64, SlotGrant)> {
+    pub fn decide(
+        &mut self,
+        members: &BTreeSet<u64>,
+        room: &mut usize,
+        now: Instant,
+    ) -> Vec<(u64, SlotGrant)> {
         self.forget_silent(members, now);
         if self.limit == 0 {
             return Vec::new();
@@ -143,18 +158,32 @@ impl SlotAccount {
         let shares = match self.division {
             Some(division) if now < division.begins => return self.stop_nodes_without_share(now),
             // The shares stay with the nodes that have used them last.
-            Some(_) if self.is_exact && self.sum(|claim| claim.report.wanted) == 0 => {
-                self.claims.values().map(|claim| if claim.grant.is_divided { claim.grant.share } else { 0 }).collect()
-            }
+            Some(_) if self.is_exact && self.sum(|claim| claim.report.wanted) == 0 => self
+                .claims
+                .values()
+                .map(|claim| {
+                    if claim.grant.is_divided {
+                        claim.grant.share
+                    } else {
+                        0
+                    }
+                })
+                .collect(),
             Some(division) => self.divided_shares(u64::from(self.limit) + division.spare as u64),
             None if self.is_exact => vec![UNRESTRICTED; self.claims.len()],
-            None => self.claims.values().map(|claim| open_share(self.limit, lasting - u64::from(claim.report.lasting))).collect(),
+            None => self
+                .claims
+                .values()
+                .map(|claim| open_share(self.limit, lasting - u64::from(claim.report.lasting)))
+                .collect(),
         };
         let is_divided = self.division.is_some();
         self.claims
             .iter_mut()
             .zip(shares)
-            .filter_map(|((node, claim), share)| Some((*node, claim.grant(share, is_divided, now)?)))
+            .filter_map(|((node, claim), share)| {
+                Some((*node, claim.grant(share, is_divided, now)?))
+            })
             .collect()
     }
 
@@ -165,7 +194,10 @@ impl SlotAccount {
 
     /// Returns the number of nodes that have requests in flight.
     pub fn holders(&self) -> usize {
-        self.claims.values().filter(|claim| claim.report.held > 0).count()
+        self.claims
+            .values()
+            .filter(|claim| claim.report.held > 0)
+            .count()
     }
 
     pub fn is_exact(&self) -> bool {
@@ -187,7 +219,9 @@ impl SlotAccount {
 
     /// Whether no node reports usage of the concurrency limit key, and no node has a restricted share of its slots.
     pub fn is_idle(&self) -> bool {
-        self.claims.values().all(|claim| claim.reported_at.is_none() && claim.grant.share == UNRESTRICTED)
+        self.claims
+            .values()
+            .all(|claim| claim.reported_at.is_none() && claim.grant.share == UNRESTRICTED)
     }
 
     fn sum(&self, of: impl Fn(&NodeClaim) -> u32) -> u64 {
@@ -196,9 +230,17 @@ impl SlotAccount {
 
     fn forget_silent(&mut self, members: &BTreeSet<u64>, now: Instant) {
         self.claims.retain(|node, _| members.contains(node));
-        for claim in self.claims.values_mut().filter(|claim| claim.reported_at.is_some_and(|at| now >= at + SILENCE_MAX)) {
+        for claim in self
+            .claims
+            .values_mut()
+            .filter(|claim| claim.reported_at.is_some_and(|at| now >= at + SILENCE_MAX))
+        {
             (claim.report, claim.reported_at) = (SlotReport::default(), None);
-            claim.reserved = if claim.grant.is_divided { claim.grant.share } else { 0 };
+            claim.reserved = if claim.grant.is_divided {
+                claim.grant.share
+            } else {
+                0
+            };
         }
     }
 
@@ -213,16 +255,31 @@ impl SlotAccount {
         let kept = 1.0 / (1.0 + elapsed.as_secs_f64() / REQUESTS_DECAY_SECONDS);
         (self.admitted, self.refused) = (self.admitted * kept, self.refused * kept);
 
-        let excess_max = EXCESS_SECONDS_PER_NODE * self.claims.values().filter(|claim| claim.report.wanted > 0).count().max(1) as f64;
+        let excess_max = EXCESS_SECONDS_PER_NODE
+            * self
+                .claims
+                .values()
+                .filter(|claim| claim.report.wanted > 0)
+                .count()
+                .max(1) as f64;
         // The half lets the excess of a key that is exactly at its limit drain.
         self.excess = (self.excess + (demand - limit - 0.5) * step).clamp(0.0, excess_max);
         if self.excess >= excess_max || self.is_exact && self.sum(|claim| claim.report.wanted) > 0 {
-            self.division.get_or_insert(Division { begins: now, ends: now, spare: 0.0 }).ends = now + DIVIDED_FOR;
+            self.division
+                .get_or_insert(Division {
+                    begins: now,
+                    ends: now,
+                    spare: 0.0,
+                })
+                .ends = now + DIVIDED_FOR;
         }
         self.division = self.division.filter(|division| now < division.ends);
         match &mut self.division {
             Some(_) if self.is_exact => {}
-            Some(division) => division.spare = (division.spare + (limit - held) * step * SPARE_GAIN).clamp(0.0, nodes.max(1) as f64 - 1.0),
+            Some(division) => {
+                division.spare = (division.spare + (limit - held) * step * SPARE_GAIN)
+                    .clamp(0.0, nodes.max(1) as f64 - 1.0)
+            }
             None => {
                 for claim in self.claims.values_mut() {
                     claim.reserved = claim.report.held;
@@ -234,8 +291,13 @@ impl SlotAccount {
     /// Grants no concurrency slots to the nodes that have no share. While the limit key moves to a new owner node, a node that has just
     /// started would otherwise take slots that the others still have.
     fn stop_nodes_without_share(&mut self, now: Instant) -> Vec<(u64, SlotGrant)> {
-        let without_share = self.claims.iter_mut().filter(|(_, claim)| claim.reported_at.is_some() && !claim.report.grant.is_divided);
-        without_share.filter_map(|(node, claim)| Some((*node, claim.grant(0, true, now)?))).collect()
+        let without_share = self
+            .claims
+            .iter_mut()
+            .filter(|(_, claim)| claim.reported_at.is_some() && !claim.report.grant.is_divided);
+        without_share
+            .filter_map(|(node, claim)| Some((*node, claim.grant(0, true, now)?)))
+            .collect()
     }
 
     /// Returns each node's next share of a concurrency limit: its fair part of the slots in `slots`, as far as other nodes have given them
@@ -245,14 +307,28 @@ impl SlotAccount {
         // Places that cannot be divided evenly stay where they are. Those of an exact limit go round, because no node has a spare one.
         let mut order: Vec<usize> = (0..claims.len()).collect();
         if self.is_exact {
-            order.rotate_left((self.decided_at.saturating_duration_since(self.opened_at).as_secs() as usize) % claims.len().max(1));
+            order.rotate_left(
+                (self
+                    .decided_at
+                    .saturating_duration_since(self.opened_at)
+                    .as_secs() as usize)
+                    % claims.len().max(1),
+            );
         } else {
             order.sort_by_key(|at| Reverse(claims[*at].reserved));
         }
         let mut shares = vec![0; claims.len()];
-        let left = fill_evenly(&mut shares, &order, slots, |at| claims[at].report.wanted.min(self.limit));
+        let left = fill_evenly(&mut shares, &order, slots, |at| {
+            claims[at].report.wanted.min(self.limit)
+        });
         // Where work waits for a grant, the rest goes to the nodes that have some.
-        fill_evenly(&mut shares, &order, left, |at| if self.is_exact && claims[at].report.wanted == 0 { 0 } else { self.limit });
+        fill_evenly(&mut shares, &order, left, |at| {
+            if self.is_exact && claims[at].report.wanted == 0 {
+                0
+            } else {
+                self.limit
+            }
+        });
 
         let mut free = slots.cast_signed() - self.sum(|claim| claim.reserved).cast_signed();
         order.sort_by_key(|at| claims[*at].report.wanted <= claims[*at].reserved);
@@ -273,12 +349,18 @@ impl NodeClaim {
         let before = self.grant;
         let is_raised = share > before.share || is_divided != before.is_divided;
         let number = before.number.wrapping_add(is_raised.into()).max(1);
-        self.grant = SlotGrant { share, number, is_divided };
+        self.grant = SlotGrant {
+            share,
+            number,
+            is_divided,
+        };
         if is_divided {
             self.reserved = self.reserved.max(share);
         }
         let is_restricted = share != UNRESTRICTED || self.report.grant.share != UNRESTRICTED;
-        let is_due = is_raised || share != before.share || is_restricted && self.granted_at.is_none_or(|at| now >= at + REPEAT_INTERVAL);
+        let is_due = is_raised
+            || share != before.share
+            || is_restricted && self.granted_at.is_none_or(|at| now >= at + REPEAT_INTERVAL);
         is_due.then(|| {
             self.granted_at = Some(now);
             self.grant
@@ -286,7 +368,11 @@ impl NodeClaim {
     }
 }
 
-fn claim_of<'a>(claims: &'a mut BTreeMap<u64, NodeClaim>, node: u64, room: &mut usize) -> Option<&'a mut NodeClaim> {
+fn claim_of<'a>(
+    claims: &'a mut BTreeMap<u64, NodeClaim>,
+    node: u64,
+    room: &mut usize,
+) -> Option<&'a mut NodeClaim> {
     if !claims.contains_key(&node) {
         *room = room.checked_sub(1)?;
     }
@@ -297,19 +383,38 @@ fn claim_of<'a>(claims: &'a mut BTreeMap<u64, NodeClaim>, node: u64, room: &mut 
 /// at least one, because the caller may have ended a request at another node just now.
 fn open_share(limit: u32, held_elsewhere: u64) -> u32 {
     let share = (u64::from(limit) + 1).saturating_sub(held_elsewhere).max(1);
-    if share < u64::from(limit) { share as u32 } else { UNRESTRICTED }
+    if share < u64::from(limit) {
+        share as u32
+    } else {
+        UNRESTRICTED
+    }
 }
 
 /// Distributes `slots` slots of a concurrency limit over the nodes' `shares`. Raises the lowest shares first, each up to its `most`, and
 /// among equal ones those that come first in `order`. Returns the slots that are left.
-fn fill_evenly(shares: &mut [u32], order: &[usize], slots: u64, most: impl Fn(usize) -> u32) -> u64 {
-    let raise = |shares: &[u32], at: usize, level: u32| level.min(most(at)).saturating_sub(shares[at]);
-    let cost = |shares: &[u32], level: u32| order.iter().map(|at| u64::from(raise(shares, *at, level))).sum::<u64>();
+fn fill_evenly(
+    shares: &mut [u32],
+    order: &[usize],
+    slots: u64,
+    most: impl Fn(usize) -> u32,
+) -> u64 {
+    let raise =
+        |shares: &[u32], at: usize, level: u32| level.min(most(at)).saturating_sub(shares[at]);
+    let cost = |shares: &[u32], level: u32| {
+        order
+            .iter()
+            .map(|at| u64::from(raise(shares, *at, level)))
+            .sum::<u64>()
+    };
     let mut level = 0;
     let mut highest = order.iter().map(|at| most(*at)).max().unwrap_or(0);
     while level < highest {
         let middle = level + (highest - level).div_ceil(2);
-        if cost(shares, middle) <= slots { level = middle } else { highest = middle - 1 }
+        if cost(shares, middle) <= slots {
+            level = middle
+        } else {
+            highest = middle - 1
+        }
     }
     let mut left = slots;
     for level in [level, level.saturating_add(1)] {
@@ -331,18 +436,30 @@ mod tests {
         let check = |before: [u32; 3], most: [u32; 3], slots, expected: ([u32; 3], u64)| {
             let mut shares = before;
             let left = fill_evenly(&mut shares, &[2, 1, 0], slots, |at| most[at]);
-            assert_eq!((shares, left), expected, "{slots} places for {before:?}, up to {most:?}");
+            assert_eq!(
+                (shares, left),
+                expected,
+                "{slots} places for {before:?}, up to {most:?}"
+            );
         };
         check([0, 0, 0], [10, 10, 10], 10, ([3, 3, 4], 0));
         check([0, 0, 0], [10, 1, 0], 10, ([9, 1, 0], 0));
         check([0, 0, 0], [1, 1, 1], 2, ([0, 1, 1], 0));
         check([0, 0, 0], [2, 1, 0], 10, ([2, 1, 0], 7));
         check([7, 1, 0], [10, 10, 10], 4, ([7, 2, 3], 0));
-        check([0, 0, 0], [u32::MAX; 3], u64::MAX, ([u32::MAX; 3], u64::MAX - 3 * u64::from(u32::MAX)));
+        check(
+            [0, 0, 0],
+            [u32::MAX; 3],
+            u64::MAX,
+            ([u32::MAX; 3], u64::MAX - 3 * u64::from(u32::MAX)),
+        );
     }
 
     #[test]
     fn an_undivided_key_leaves_each_node_one_more_than_is_free() {
-        assert_eq!([0, 1, 2, 9, 10, 50].map(|elsewhere| open_share(10, elsewhere)), [UNRESTRICTED, UNRESTRICTED, 9, 2, 1, 1]);
+        assert_eq!(
+            [0, 1, 2, 9, 10, 50].map(|elsewhere| open_share(10, elsewhere)),
+            [UNRESTRICTED, UNRESTRICTED, 9, 2, 1, 1]
+        );
     }
 }

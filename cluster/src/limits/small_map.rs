@@ -19,7 +19,10 @@ impl<K: Ord, V> SmallMap<K, V> {
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&V> {
-        self.0.binary_search_by(|(known, _)| known.cmp(key)).ok().map(|at| &self.0[at].1)
+        self.0
+            .binary_search_by(|(known, _)| known.cmp(key))
+            .ok()
+            .map(|at| &self.0[at].1)
     }
 
     pub(super) fn insert(&mut self, key: K, value: V) {

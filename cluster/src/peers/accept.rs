@@ -19,7 +19,10 @@ use futures_util::{
     StreamExt,
     stream::{self, Map},
 };
-use proto::{AskReply, AskRequest, EnrolReply, EnrolRequest, Peer, PeerServer, Reason, codec::RawFrame, frame};
+use proto::{
+    AskReply, AskRequest, EnrolReply, EnrolRequest, Peer, PeerServer, Reason, codec::RawFrame,
+    frame,
+};
 use std::{
     convert::Infallible,
     future::{pending, poll_fn},
@@ -58,7 +61,12 @@ pub(super) async fn serve(inner: &Arc<PeersInner>, mut listener: Box<dyn Listene
         };
         match ConnectionPermit::enter(inner, ConnectionStage::Handshaking(from.ip())) {
             Some(handshake_permit) => {
-                connections.spawn(handle_connection(Arc::clone(inner), stream, from, handshake_permit));
+                connections.spawn(handle_connection(
+                    Arc::clone(inner),
+                    stream,
+                    from,
+                    handshake_permit,
+                ));
             }
             None => {
                 drop(stream);
@@ -69,14 +77,27 @@ pub(super) async fn serve(inner: &Arc<PeersInner>, mut listener: Box<dyn Listene
 }
 
 /// Authenticates one incoming connection, and serves its calls and its link until it ends.
-async fn handle_connection(inner: Arc<PeersInner>, stream: BoxStream, from: SocketAddr, handshake_permit: ConnectionPermit) {
+async fn handle_connection(
+    inner: Arc<PeersInner>,
+    stream: BoxStream,
+    from: SocketAddr,
+    handshake_permit: ConnectionPermit,
+) {
     let authenticated = timeout(inner.options.handshake, inner.authenticator.accept(stream)).await;
     let (stream, identity) = match authenticated {
         Ok(Ok(authenticated)) => authenticated,
         broken => {
-            let doubt = broken.ok().and_then(Result::err).and_then(|error| Some((is_peer_untrusted(&error)?, error)));
+            let doubt = broken
+                .ok()
+                .and_then(Result::err)
+                .and_then(|error| Some((is_peer_untrusted(&error)?, error)));
             match doubt {
-                Some((by_us, error)) => inner.refused(&LinkRefusal::new(by_us, None, from, &refusal(Reason::Untrusted, error))),
+                Some((by_us, error)) => inner.refused(&LinkRefusal::new(
+                    by_us,
+                    None,
+                    from,
+                    &refusal(Reason::Untrusted, error),
+                )),
                 None => _ = inner.counts.unfinished_handshakes.fetch_add(1, Relaxed),
             }
             return;
@@ -84,7 +105,9 @@ async fn handle_connection(inner: Arc<PeersInner>, stream: BoxStream, from: Sock
     };
     let stage = identity
         .as_ref()
-        .map_or(ConnectionStage::Anonymous(from.ip()), |identity| ConnectionStage::Authenticated(Arc::clone(&identity.node)));
+        .map_or(ConnectionStage::Anonymous(from.ip()), |identity| {
+            ConnectionStage::Authenticated(Arc::clone(&identity.node))
+        });
     let Some(permit) = ConnectionPermit::enter(&inner, stage) else {
         if identity.is_none() {
             inner.handler.on_overload();
@@ -96,8 +119,18 @@ async fn handle_connection(inner: Arc<PeersInner>, stream: BoxStream, from: Sock
     let (closable, mut handle) = ClosableStream::new(stream);
     let (links, mut link) = mpsc::channel(1);
     let exchanged = Arc::new(Notify::new());
-    let streams_max = if identity.is_some() { exchange::OPEN_MAX } else { STREAMS_MAX };
-    let service = PeerService { inner: Arc::clone(&inner), identity: identity.clone(), from, links, exchanged: Arc::clone(&exchanged) };
+    let streams_max = if identity.is_some() {
+        exchange::OPEN_MAX
+    } else {
+        STREAMS_MAX
+    };
+    let service = PeerService {
+        inner: Arc::clone(&inner),
+        identity: identity.clone(),
+        from,
+        links,
+        exchanged: Arc::clone(&exchanged),
+    };
     let service = PeerServer::new(service).max_decoding_message_size(frame::BYTES_MAX);
     let server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
@@ -108,8 +141,17 @@ async fn handle_connection(inner: Arc<PeersInner>, stream: BoxStream, from: Sock
         .http2_max_local_error_reset_streams(Some(streams_max as usize));
     // tonic would end the server, and with it this connection, as soon as no further connection can arrive. The stream
     // therefore never ends.
-    let incoming = stream::once(async { Ok::<_, Infallible>(closable) }).chain(stream::once(pending()));
-    let unused = async { while timeout(inner.options.unlinked_connection_timeout, exchanged.notified()).await.is_ok() {} };
+    let incoming =
+        stream::once(async { Ok::<_, Infallible>(closable) }).chain(stream::once(pending()));
+    let unused = async {
+        while timeout(
+            inner.options.unlinked_connection_timeout,
+            exchanged.notified(),
+        )
+        .await
+        .is_ok()
+        {}
+    };
     let opened = tokio::select! {
         biased;
         _ = server.serve_with_incoming(service, incoming) => None,
@@ -121,7 +163,17 @@ async fn handle_connection(inner: Arc<PeersInner>, stream: BoxStream, from: Sock
     drop(link);
     if let (Some((incoming, state)), Some(identity)) = (opened, identity) {
         let receiver = FrameReceiver::new(&inner, incoming);
-        LinkSession { inner, identity, address: from, state, dialed: None, receiver, answers: JoinSet::new() }.run(permit).await;
+        LinkSession {
+            inner,
+            identity,
+            address: from,
+            state,
+            dialed: None,
+            receiver,
+            answers: JoinSet::new(),
+        }
+        .run(permit)
+        .await;
     }
 }
 
@@ -140,7 +192,12 @@ impl PeerService {
     fn identity(&self) -> Result<&PeerIdentity, Status> {
         self.identity.as_ref().ok_or_else(|| {
             let message = "a connection without a certificate of the cluster may only request one";
-            self.inner.refused(&LinkRefusal::new(true, None, self.from, &refusal(Reason::Anonymous, message)));
+            self.inner.refused(&LinkRefusal::new(
+                true,
+                None,
+                self.from,
+                &refusal(Reason::Anonymous, message),
+            ));
             Status::unauthenticated(message)
         })
     }
@@ -150,28 +207,48 @@ impl PeerService {
 impl Peer for PeerService {
     type LinkStream = Map<OutgoingFrames, fn(RawFrame) -> Result<RawFrame, Status>>;
 
-    async fn link(&self, request: Request<Streaming<RawFrame>>) -> Result<Response<Self::LinkStream>, Status> {
+    async fn link(
+        &self,
+        request: Request<Streaming<RawFrame>>,
+    ) -> Result<Response<Self::LinkStream>, Status> {
         self.identity()?;
         let state = LinkState::new(self.inner.world.now());
-        let opened = self.links.try_send((request.into_inner(), Arc::clone(&state)));
+        let opened = self
+            .links
+            .try_send((request.into_inner(), Arc::clone(&state)));
         opened.map_err(|_| Status::already_exists("a connection carries one link"))?;
-        Ok(Response::new(OutgoingFrames::new(&self.inner, &state).map(Ok)))
+        Ok(Response::new(
+            OutgoingFrames::new(&self.inner, &state).map(Ok),
+        ))
     }
 
     type ExchangeStream = ReplyFrames;
 
-    async fn exchange(&self, request: Request<Streaming<RawFrame>>) -> Result<Response<ReplyFrames>, Status> {
+    async fn exchange(
+        &self,
+        request: Request<Streaming<RawFrame>>,
+    ) -> Result<Response<ReplyFrames>, Status> {
         let identity = self.identity()?;
         self.exchanged.notify_one();
-        Ok(Response::new(Exchange::accept(request.into_inner(), |exchange| self.inner.handler.exchange(identity, exchange))))
+        Ok(Response::new(Exchange::accept(
+            request.into_inner(),
+            |exchange| self.inner.handler.exchange(identity, exchange),
+        )))
     }
 
     async fn ask(&self, request: Request<AskRequest>) -> Result<Response<AskReply>, Status> {
-        self.inner.answer(self.identity()?, request.into_inner()).await.map(Response::new)
+        self.inner
+            .answer(self.identity()?, request.into_inner())
+            .await
+            .map(Response::new)
     }
 
-    async fn answer(&self, request: Request<Streaming<RawFrame>>) -> Result<Response<RawFrame>, Status> {
-        let received = link_asks::receive_answer(&self.inner, &self.identity()?.node, request.into_inner());
+    async fn answer(
+        &self,
+        request: Request<Streaming<RawFrame>>,
+    ) -> Result<Response<RawFrame>, Status> {
+        let received =
+            link_asks::receive_answer(&self.inner, &self.identity()?.node, request.into_inner());
         match timeout(self.inner.options.ask, received).await {
             Ok(Some(())) => Ok(Response::new(RawFrame(bytes::Bytes::new()))),
             Ok(None) | Err(_) => Err(Status::cancelled("no request waits for this reply")),
@@ -179,12 +256,26 @@ impl Peer for PeerService {
     }
 
     async fn enrol(&self, request: Request<EnrolRequest>) -> Result<Response<EnrolReply>, Status> {
-        let _permit = self.inner.enrolments.try_acquire().map_err(|_| Status::unavailable("too many nodes join at once"))?;
+        let _permit = self
+            .inner
+            .enrolments
+            .try_acquire()
+            .map_err(|_| Status::unavailable("too many nodes join at once"))?;
+        let response = timeout(
+            self.inner.options.unlinked_connection_timeout,
+            self.inner
+                .handler
+                .enrol(self.identity.as_ref(), request.into_inner()),
+        )
+        .await;
         let response =
-            timeout(self.inner.options.unlinked_connection_timeout, self.inner.handler.enrol(self.identity.as_ref(), request.into_inner()))
-                .await;
-        let response = response.map_err(|_| Status::deadline_exceeded("there was no response in time"))?;
-        Ok(Response::new(response.unwrap_or_else(|refusal| EnrolReply { refusal: Some(refusal), ..EnrolReply::default() })))
+            response.map_err(|_| Status::deadline_exceeded("there was no response in time"))?;
+        Ok(Response::new(response.unwrap_or_else(|refusal| {
+            EnrolReply {
+                refusal: Some(refusal),
+                ..EnrolReply::default()
+            }
+        })))
     }
 }
 
@@ -197,7 +288,10 @@ struct ConnectionPermit {
 impl ConnectionPermit {
     fn enter(inner: &Arc<PeersInner>, stage: ConnectionStage) -> Option<Self> {
         if inner.connection_limiter().enter(&stage) {
-            return Some(Self { inner: Arc::clone(inner), stage });
+            return Some(Self {
+                inner: Arc::clone(inner),
+                stage,
+            });
         }
         inner.counts.rejected_connections.fetch_add(1, Relaxed);
         None

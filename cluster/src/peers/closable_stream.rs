@@ -60,7 +60,20 @@ impl ClosableStream {
         let (hold, held) = oneshot::channel();
         let (tell, gone) = oneshot::channel();
         let outcome = Arc::new(StreamOutcome::default());
-        (Self { stream, held, cut: false, _gone: tell, outcome: Arc::clone(&outcome) }, StreamHandle { _held: hold, gone, outcome })
+        (
+            Self {
+                stream,
+                held,
+                cut: false,
+                _gone: tell,
+                outcome: Arc::clone(&outcome),
+            },
+            StreamHandle {
+                _held: hold,
+                gone,
+                outcome,
+            },
+        )
     }
 
     fn is_cut(&mut self, cx: &mut Context<'_>) -> bool {
@@ -92,13 +105,20 @@ fn cut<T>() -> Poll<io::Result<T>> {
 }
 
 impl AsyncRead for ClosableStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.is_cut(cx) {
             return cut();
         }
         let before = buffer.filled().len();
         let read = due!(Pin::new(&mut self.stream).poll_read(cx, buffer));
-        let rejection = read.as_ref().err().filter(|error| is_peer_untrusted(error).is_some());
+        let rejection = read
+            .as_ref()
+            .err()
+            .filter(|error| is_peer_untrusted(error).is_some());
         if let Some(error) = rejection {
             // Only the first error names the cause.
             let _ = self.outcome.distrust.set(error.to_string());
@@ -113,7 +133,11 @@ impl AsyncRead for ClosableStream {
 
 impl AsyncWrite for ClosableStream {
     // Each function checks whether the connection is closed: a task that is blocked in a write does not read.
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if self.is_cut(cx) {
             return cut();
         }
@@ -125,11 +149,19 @@ impl AsyncWrite for ClosableStream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.is_cut(cx) { cut() } else { Pin::new(&mut self.stream).poll_flush(cx) }
+        if self.is_cut(cx) {
+            cut()
+        } else {
+            Pin::new(&mut self.stream).poll_flush(cx)
+        }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.is_cut(cx) { cut() } else { Pin::new(&mut self.stream).poll_shutdown(cx) }
+        if self.is_cut(cx) {
+            cut()
+        } else {
+            Pin::new(&mut self.stream).poll_shutdown(cx)
+        }
     }
 }
 
@@ -158,6 +190,11 @@ impl Service<Uri> for SingleConnector {
     }
 
     fn call(&mut self, _: Uri) -> Self::Future {
-        ready(self.0.take().map(TokioIo::new).ok_or_else(|| io::ErrorKind::NotConnected.into()))
+        ready(
+            self.0
+                .take()
+                .map(TokioIo::new)
+                .ok_or_else(|| io::ErrorKind::NotConnected.into()),
+        )
     }
 }

@@ -37,7 +37,12 @@ pub(super) enum ConnectionStage {
 
 impl ConnectionLimiter {
     pub(super) fn new(limits: ConnectionLimits) -> Self {
-        Self { limits, handshaking: BTreeMap::new(), anonymous: BTreeMap::new(), authenticated: BTreeMap::new() }
+        Self {
+            limits,
+            handshaking: BTreeMap::new(),
+            anonymous: BTreeMap::new(),
+            authenticated: BTreeMap::new(),
+        }
     }
 
     /// Counts a peer connection in a stage of its setup, such as the handshake, and returns whether there was room for it. Each `true` must
@@ -46,13 +51,21 @@ impl ConnectionLimiter {
         match stage {
             ConnectionStage::Handshaking(ip) => {
                 let room = count(&self.handshaking) < self.limits.handshaking;
-                room && enter(&mut self.handshaking, ip, self.limits.handshaking_per_address)
+                room && enter(
+                    &mut self.handshaking,
+                    ip,
+                    self.limits.handshaking_per_address,
+                )
             }
             ConnectionStage::Anonymous(ip) => {
                 let room = count(&self.anonymous) < self.limits.anonymous;
                 room && enter(&mut self.anonymous, ip, self.limits.anonymous_per_address)
             }
-            ConnectionStage::Authenticated(node) => enter(&mut self.authenticated, node, self.limits.authenticated_per_node),
+            ConnectionStage::Authenticated(node) => enter(
+                &mut self.authenticated,
+                node,
+                self.limits.authenticated_per_node,
+            ),
         }
     }
 
@@ -96,8 +109,13 @@ mod tests {
         proptest,
     };
 
-    const LIMITS: ConnectionLimits =
-        ConnectionLimits { handshaking: 3, handshaking_per_address: 2, anonymous: 3, anonymous_per_address: 2, authenticated_per_node: 1 };
+    const LIMITS: ConnectionLimits = ConnectionLimits {
+        handshaking: 3,
+        handshaking_per_address: 2,
+        anonymous: 3,
+        anonymous_per_address: 2,
+        authenticated_per_node: 1,
+    };
 
     fn stage(n: u8) -> ConnectionStage {
         match n % 7 {
@@ -114,18 +132,29 @@ mod tests {
         let handshaking = [(0, true), (0, true), (0, false), (1, true), (2, false)];
         let anonymous = [(3, true), (3, true), (3, false), (4, true), (4, false)];
         let authenticated = [(5, true), (5, false), (6, true)];
-        for (n, room) in handshaking.into_iter().chain(anonymous).chain(authenticated) {
+        for (n, room) in handshaking
+            .into_iter()
+            .chain(anonymous)
+            .chain(authenticated)
+        {
             assert_eq!(connection_limiter.enter(&stage(n)), room, "{:?}", stage(n));
         }
         for leaves in [0, 3] {
             connection_limiter.leave(&stage(leaves));
         }
-        assert!([2, 4].into_iter().all(|enters| connection_limiter.enter(&stage(enters))), "a closed connection makes room");
+        assert!(
+            [2, 4]
+                .into_iter()
+                .all(|enters| connection_limiter.enter(&stage(enters))),
+            "a closed connection makes room"
+        );
     }
 
     proptest! {
         #[test]
-        fn the_counters_match_the_open_connections(moves in proptest::collection::vec((any::<u8>(), any::<bool>()), 0..200)) {
+        fn the_counters_match_the_open_connections(
+            moves in proptest::collection::vec((any::<u8>(), any::<bool>()), 0..200),
+        ) {
             let mut connection_limiter = ConnectionLimiter::new(LIMITS);
             let mut open: Vec<ConnectionStage> = Vec::new();
             for (n, enters) in moves {
@@ -136,15 +165,31 @@ mod tests {
                 } else if !open.is_empty() {
                     connection_limiter.leave(&open.swap_remove(n as usize % open.len()));
                 }
-                let handshaking = open.iter().filter(|stage| matches!(stage, ConnectionStage::Handshaking(_))).count();
-                let anonymous = open.iter().filter(|stage| matches!(stage, ConnectionStage::Anonymous(_))).count();
-                prop_assert!(handshaking <= 3 && count(&connection_limiter.handshaking) == handshaking);
-                prop_assert!(anonymous <= 3 && count(&connection_limiter.anonymous) == anonymous && connection_limiter.authenticated.len() <= 2);
+                let handshaking = open
+                    .iter()
+                    .filter(|stage| matches!(stage, ConnectionStage::Handshaking(_)))
+                    .count();
+                let anonymous = open
+                    .iter()
+                    .filter(|stage| matches!(stage, ConnectionStage::Anonymous(_)))
+                    .count();
+                prop_assert!(
+                    handshaking <= 3 && count(&connection_limiter.handshaking) == handshaking
+                );
+                prop_assert!(
+                    anonymous <= 3
+                        && count(&connection_limiter.anonymous) == anonymous
+                        && connection_limiter.authenticated.len() <= 2
+                );
             }
             for stage in open.drain(..) {
                 connection_limiter.leave(&stage);
             }
-            prop_assert!(connection_limiter.handshaking.is_empty() && connection_limiter.authenticated.is_empty() && connection_limiter.anonymous.is_empty());
+            prop_assert!(
+                connection_limiter.handshaking.is_empty()
+                    && connection_limiter.authenticated.is_empty()
+                    && connection_limiter.anonymous.is_empty()
+            );
         }
     }
 }

@@ -53,7 +53,12 @@ impl FrameCounters {
     }
 
     pub fn total(&self) -> (u64, u64) {
-        FrameKind::VARIANTS.iter().copied().fold((0, 0), |(frames, bytes), kind| (frames + self.frames(kind), bytes + self.bytes(kind)))
+        FrameKind::VARIANTS
+            .iter()
+            .copied()
+            .fold((0, 0), |(frames, bytes), kind| {
+                (frames + self.frames(kind), bytes + self.bytes(kind))
+            })
     }
 }
 
@@ -81,7 +86,10 @@ mod tests {
             assert_eq!(reason as usize, n);
             assert_eq!(Reason::try_from(n as i32), Ok(reason));
         }
-        assert!(Reason::try_from(Reason::COUNT as i32).is_err(), "a reason is missing in the table");
+        assert!(
+            Reason::try_from(Reason::COUNT as i32).is_err(),
+            "a reason is missing in the table"
+        );
         for (n, kind) in FrameKind::VARIANTS.iter().copied().enumerate() {
             assert_eq!(kind as usize, n);
         }

@@ -53,7 +53,8 @@ const LOOK: Duration = Duration::from_secs(1);
 /// The time limit for a node's request for its certificate. The peer that receives the request may have to forward it.
 const ENROL: Duration = Duration::from_secs(20);
 
-const HANGS_UP: &str = "it closed the connection without a response: it is busy, or is not a node of a cluster";
+const HANGS_UP: &str =
+    "it closed the connection without a response: it is busy, or is not a node of a cluster";
 
 const STREAM_WINDOW: u32 = 512 << 10;
 const CONNECTION_WINDOW: u32 = 1 << 20;
@@ -143,7 +144,12 @@ pub(super) async fn run(inner: &Arc<PeersInner>) {
 impl WantedLinks {
     fn goals(&self) -> Vec<DialGoal> {
         let seeds = self.seeds.union(&self.introduced).copied();
-        self.targets.keys().cloned().map(DialGoal::Target).chain(seeds.map(DialGoal::Seed)).collect()
+        self.targets
+            .keys()
+            .cloned()
+            .map(DialGoal::Target)
+            .chain(seeds.map(DialGoal::Seed))
+            .collect()
     }
 
     fn seeks(&self, address: SocketAddr) -> bool {
@@ -157,9 +163,13 @@ fn close_unwanted(inner: &PeersInner, since: &mut BTreeMap<Arc<str>, Instant>) {
     let now = inner.world.now();
     let wanted = inner.wanted.borrow();
     let table = inner.table();
-    let is_unwanted = |node: &Arc<str>| !wanted.targets.is_empty() && !wanted.targets.contains_key(node);
-    let unwanted: BTreeSet<Arc<str>> =
-        table.iter().filter(|link| link.dialed_by_us && is_unwanted(&link.peer.node)).map(|link| Arc::clone(&link.peer.node)).collect();
+    let is_unwanted =
+        |node: &Arc<str>| !wanted.targets.is_empty() && !wanted.targets.contains_key(node);
+    let unwanted: BTreeSet<Arc<str>> = table
+        .iter()
+        .filter(|link| link.dialed_by_us && is_unwanted(&link.peer.node))
+        .map(|link| Arc::clone(&link.peer.node))
+        .collect();
     since.retain(|node, _| unwanted.contains(node));
     for node in unwanted {
         let begun = *since.entry(Arc::clone(&node)).or_insert(now);
@@ -186,7 +196,9 @@ async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
     let mut backoff = Backoff::new(REDIAL_MIN, REDIAL_MAX);
     let mut waits_for_them = *inner.me().node > **name;
     loop {
-        let Some(address) = wanted.borrow_and_update().targets.get(name).copied() else { return };
+        let Some(address) = wanted.borrow_and_update().targets.get(name).copied() else {
+            return;
+        };
         changes.borrow_and_update();
         if inner.table().get(name).is_some() {
             tokio::select! {
@@ -204,7 +216,12 @@ async fn pursue_target(inner: &Arc<PeersInner>, name: &Arc<str>) {
         let ended = dial(inner, address, Some(name)).await;
         note(inner, DialGoal::Target(Arc::clone(name)), address, &ended);
         advance(&mut backoff, &ended);
-        rest(&mut wanted, backoff.next_delay_with_jitter(inner.world.random_u64()), still).await;
+        rest(
+            &mut wanted,
+            backoff.next_delay_with_jitter(inner.world.random_u64()),
+            still,
+        )
+        .await;
     }
 }
 
@@ -244,16 +261,27 @@ async fn pursue_seed(inner: &Arc<PeersInner>, address: SocketAddr) {
         }
         let ended = dial(inner, address, None).await;
         match &ended {
-            LinkOutcome::Linked { .. } | LinkOutcome::Refused(Reason::Duplicate) => linked_in = wanted.borrow().round,
+            LinkOutcome::Linked { .. } | LinkOutcome::Refused(Reason::Duplicate) => {
+                linked_in = wanted.borrow().round
+            }
             LinkOutcome::Refused(Reason::Itself) => {
                 itself_in = round;
-                lock(&inner.seed_nodes).entry(address).or_insert_with(|| Arc::clone(&inner.me().node));
+                lock(&inner.seed_nodes)
+                    .entry(address)
+                    .or_insert_with(|| Arc::clone(&inner.me().node));
             }
-            LinkOutcome::Refused(_) | LinkOutcome::Failed(_) => _ = lock(&inner.seed_nodes).remove(&address),
+            LinkOutcome::Refused(_) | LinkOutcome::Failed(_) => {
+                _ = lock(&inner.seed_nodes).remove(&address)
+            }
         }
         note(inner, DialGoal::Seed(address), address, &ended);
         advance(&mut backoff, &ended);
-        rest(&mut wanted, backoff.next_delay_with_jitter(inner.world.random_u64()), |wanted| wanted.seeks(address)).await;
+        rest(
+            &mut wanted,
+            backoff.next_delay_with_jitter(inner.world.random_u64()),
+            |wanted| wanted.seeks(address),
+        )
+        .await;
     }
 }
 
@@ -265,10 +293,22 @@ fn note(inner: &PeersInner, goal: DialGoal, address: SocketAddr, ended: &LinkOut
             failures.remove(&goal);
             return;
         }
-        LinkOutcome::Refused(reason) => (format!("the link was refused ({})", reason.as_str_name().to_lowercase()), Some(*reason)),
+        LinkOutcome::Refused(reason) => (
+            format!(
+                "the link was refused ({})",
+                reason.as_str_name().to_lowercase()
+            ),
+            Some(*reason),
+        ),
         LinkOutcome::Failed(why) => (why.clone(), None),
     };
-    let begun = || DialFailure { address, since: inner.world.now(), attempts: 0, why: String::new(), refused: None };
+    let begun = || DialFailure {
+        address,
+        since: inner.world.now(),
+        attempts: 0,
+        why: String::new(),
+        refused: None,
+    };
     let known = failures.entry(goal).or_insert_with(begun);
     known.attempts = known.attempts.saturating_add(1);
     (known.address, known.why, known.refused) = (address, why, refused);
@@ -278,14 +318,20 @@ fn advance(backoff: &mut Backoff, ended: &LinkOutcome) {
     match ended {
         LinkOutcome::Linked { lasted } if *lasted >= REDIAL_MAX => backoff.reset(),
         // The existing link may be about to end.
-        LinkOutcome::Refused(Reason::Duplicate) | LinkOutcome::Linked { .. } | LinkOutcome::Failed(_) => {}
+        LinkOutcome::Refused(Reason::Duplicate)
+        | LinkOutcome::Linked { .. }
+        | LinkOutcome::Failed(_) => {}
         // An operator has to change something before another attempt can succeed.
         LinkOutcome::Refused(_) => backoff.skip_to_max(),
     }
 }
 
 /// Waits for the time `wait`, or until `still` no longer holds for the set of wanted peer links.
-async fn rest(wanted: &mut watch::Receiver<WantedLinks>, wait: Duration, still: impl Fn(&WantedLinks) -> bool) {
+async fn rest(
+    wanted: &mut watch::Receiver<WantedLinks>,
+    wait: Duration,
+    still: impl Fn(&WantedLinks) -> bool,
+) {
     let retries = wanted.borrow().retries;
     tokio::select! {
         biased;
@@ -295,22 +341,42 @@ async fn rest(wanted: &mut watch::Receiver<WantedLinks>, wait: Duration, still: 
 }
 
 /// Dials, and runs the link until it ends. A panic ends only this link.
-async fn dial(inner: &Arc<PeersInner>, address: SocketAddr, expected: Option<&Arc<str>>) -> LinkOutcome {
-    let ended = AssertUnwindSafe(dial_once(inner, address, expected)).catch_unwind().await;
+async fn dial(
+    inner: &Arc<PeersInner>,
+    address: SocketAddr,
+    expected: Option<&Arc<str>>,
+) -> LinkOutcome {
+    let ended = AssertUnwindSafe(dial_once(inner, address, expected))
+        .catch_unwind()
+        .await;
     ended.unwrap_or(LinkOutcome::Refused(Reason::Unspecified))
 }
 
-async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Option<&Arc<str>>) -> LinkOutcome {
+async fn dial_once(
+    inner: &Arc<PeersInner>,
+    address: SocketAddr,
+    expected: Option<&Arc<str>>,
+) -> LinkOutcome {
     let unreached = |why: String| {
         inner.counts.failed_dials.fetch_add(1, Relaxed);
         LinkOutcome::Failed(why)
     };
-    let opened = timeout(inner.options.handshake, open(&*inner.world, &*inner.authenticator, address)).await;
+    let opened = timeout(
+        inner.options.handshake,
+        open(&*inner.world, &*inner.authenticator, address),
+    )
+    .await;
     let mut open = match opened {
         Ok(Ok(open)) => open,
         Ok(Err(error)) => {
             return match is_peer_untrusted(&error) {
-                Some(by_us) => refused(inner, by_us, None, address, &refusal(Reason::Untrusted, error)),
+                Some(by_us) => refused(
+                    inner,
+                    by_us,
+                    None,
+                    address,
+                    &refusal(Reason::Untrusted, error),
+                ),
                 None => unreached(error.to_string()),
             };
         }
@@ -318,9 +384,18 @@ async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Optio
     };
     let node = Arc::clone(&open.identity.node);
     if let Some(expected) = expected.filter(|expected| **expected != node) {
-        let wrong = refusal(Reason::Name, format_args!("expected {expected} at this address and found {node}"));
+        let wrong = refusal(
+            Reason::Name,
+            format_args!("expected {expected} at this address and found {node}"),
+        );
         // A node that has taken over the address of a dead member finds itself there, which is no second node of its name.
-        return refused(inner, true, (node != inner.me().node).then_some(node), address, &wrong);
+        return refused(
+            inner,
+            true,
+            (node != inner.me().node).then_some(node),
+            address,
+            &wrong,
+        );
     }
     if expected.is_none() && node != inner.me().node {
         lock(&inner.seed_nodes).insert(address, Arc::clone(&node));
@@ -331,7 +406,11 @@ async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Optio
     let dial = inner.dial_number();
     let state = LinkState::new(inner.world.now());
     state.put(Frame::Hello(inner.greeting(&node, dial)), &inner.counts);
-    let response = timeout(inner.options.handshake, open.client.link(OutgoingFrames::new(inner, &state))).await;
+    let response = timeout(
+        inner.options.handshake,
+        open.client.link(OutgoingFrames::new(inner, &state)),
+    )
+    .await;
     let incoming = match response {
         Ok(Ok(response)) => response.into_inner(),
         Ok(Err(status)) => {
@@ -356,7 +435,13 @@ async fn dial_once(inner: &Arc<PeersInner>, address: SocketAddr, expected: Optio
     ended
 }
 
-fn refused(inner: &PeersInner, by_us: bool, node: Option<Arc<str>>, address: SocketAddr, refusal: &Refusal) -> LinkOutcome {
+fn refused(
+    inner: &PeersInner,
+    by_us: bool,
+    node: Option<Arc<str>>,
+    address: SocketAddr,
+    refusal: &Refusal,
+) -> LinkOutcome {
     let refused = LinkRefusal::new(by_us, node, address, refusal);
     inner.refused(&refused);
     LinkOutcome::Refused(refused.reason)
@@ -381,51 +466,94 @@ struct OpenConnection {
     handle: StreamHandle,
 }
 
-async fn open(world: &dyn World, authenticator: &dyn PeerAuthenticator, address: SocketAddr) -> io::Result<OpenConnection> {
+async fn open(
+    world: &dyn World,
+    authenticator: &dyn PeerAuthenticator,
+    address: SocketAddr,
+) -> io::Result<OpenConnection> {
     let (stream, identity) = authenticator.connect(world.connect(address).await?).await?;
     let (closable, handle) = ClosableStream::new(stream);
     let endpoint = Endpoint::from_static("http://peer")
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .http2_max_header_list_size(8 << 10);
-    let connected = endpoint.connect_with_connector(SingleConnector::new(closable)).await;
+    let connected = endpoint
+        .connect_with_connector(SingleConnector::new(closable))
+        .await;
     let channel = connected.map_err(|error| match handle.distrust() {
         Some(distrust) => io::Error::new(ErrorKind::InvalidInput, distrust),
         None if handle.was_hung_up() => ErrorKind::UnexpectedEof.into(),
         None => io::Error::other(cause(&error)),
     })?;
     let client = PeerClient::new(channel).max_decoding_message_size(frame::BYTES_MAX);
-    Ok(OpenConnection { identity, client, handle })
+    Ok(OpenConnection {
+        identity,
+        client,
+        handle,
+    })
 }
 
-pub(super) async fn ask(inner: &PeersInner, to: &str, ask: AskRequest) -> Result<AskReply, PeerCallError> {
+pub(super) async fn ask(
+    inner: &PeersInner,
+    to: &str,
+    ask: AskRequest,
+) -> Result<AskReply, PeerCallError> {
     let asking = async {
-        let accepted = inner.table().get(to).filter(|link| !link.dialed_by_us && link.peer.protocol >= PROTOCOL_TWO_WAY).cloned();
+        let accepted = inner
+            .table()
+            .get(to)
+            .filter(|link| !link.dialed_by_us && link.peer.protocol >= PROTOCOL_TWO_WAY)
+            .cloned();
         if let Some(link) = accepted {
             return link_asks::ask(inner, link, ask).await;
         }
         let (client, handle) = client(inner, to).await?;
-        let answered = client.max_decoding_message_size(AskReply::BYTES_MAX).ask(ask).await;
-        answered.map(tonic::Response::into_inner).map_err(|status| failed(&status, handle.as_ref()))
+        let answered = client
+            .max_decoding_message_size(AskReply::BYTES_MAX)
+            .ask(ask)
+            .await;
+        answered
+            .map(tonic::Response::into_inner)
+            .map_err(|status| failed(&status, handle.as_ref()))
     };
-    timeout(inner.options.ask, asking).await.unwrap_or(Err(PeerCallError::TimedOut))
+    timeout(inner.options.ask, asking)
+        .await
+        .unwrap_or(Err(PeerCallError::TimedOut))
 }
 
-pub(super) async fn ask_at(inner: &PeersInner, address: SocketAddr, ask: AskRequest) -> Result<(Arc<str>, AskReply), PeerCallError> {
+pub(super) async fn ask_at(
+    inner: &PeersInner,
+    address: SocketAddr,
+    ask: AskRequest,
+) -> Result<(Arc<str>, AskReply), PeerCallError> {
     let asking = async {
-        let mut open = open(&*inner.world, &*inner.authenticator, address).await.map_err(|error| not_open(&error))?;
-        let reply = open.client.ask(ask).await.map_err(|status| failed(&status, Some(&open.handle)))?;
+        let mut open = open(&*inner.world, &*inner.authenticator, address)
+            .await
+            .map_err(|error| not_open(&error))?;
+        let reply = open
+            .client
+            .ask(ask)
+            .await
+            .map_err(|status| failed(&status, Some(&open.handle)))?;
         Ok((open.identity.node, reply.into_inner()))
     };
-    timeout(inner.options.ask, asking).await.unwrap_or(Err(PeerCallError::TimedOut))
+    timeout(inner.options.ask, asking)
+        .await
+        .unwrap_or(Err(PeerCallError::TimedOut))
 }
 
-pub(super) async fn pass_on(inner: &PeersInner, to: &str, request: EnrolRequest) -> Result<EnrolReply, PeerCallError> {
+pub(super) async fn pass_on(
+    inner: &PeersInner,
+    to: &str,
+    request: EnrolRequest,
+) -> Result<EnrolReply, PeerCallError> {
     let passing = async {
         let (client, handle) = client(inner, to).await?;
         request_certificate(client, handle.as_ref(), request).await
     };
-    timeout(ENROL, passing).await.unwrap_or(Err(PeerCallError::TimedOut))
+    timeout(ENROL, passing)
+        .await
+        .unwrap_or(Err(PeerCallError::TimedOut))
 }
 
 /// Sends a token and a signing request to the member at `address`, for a node without a certificate. `authenticator` verifies that it is a
@@ -437,10 +565,14 @@ pub async fn enrol(
     request: EnrolRequest,
 ) -> Result<EnrolReply, PeerCallError> {
     let enrolling = async {
-        let open = open(world, authenticator, address).await.map_err(|error| not_open(&error))?;
+        let open = open(world, authenticator, address)
+            .await
+            .map_err(|error| not_open(&error))?;
         request_certificate(open.client, Some(&open.handle), request).await
     };
-    timeout(ENROL, enrolling).await.unwrap_or(Err(PeerCallError::TimedOut))
+    timeout(ENROL, enrolling)
+        .await
+        .unwrap_or(Err(PeerCallError::TimedOut))
 }
 
 async fn request_certificate(
@@ -448,8 +580,15 @@ async fn request_certificate(
     handle: Option<&StreamHandle>,
     request: EnrolRequest,
 ) -> Result<EnrolReply, PeerCallError> {
-    let answered = client.max_decoding_message_size(EnrolReply::BYTES_MAX).enrol(request).await;
-    check_enrol_reply(answered.map(tonic::Response::into_inner).map_err(|status| failed(&status, handle))?)
+    let answered = client
+        .max_decoding_message_size(EnrolReply::BYTES_MAX)
+        .enrol(request)
+        .await;
+    check_enrol_reply(
+        answered
+            .map(tonic::Response::into_inner)
+            .map_err(|status| failed(&status, handle))?,
+    )
 }
 
 /// Turns a refusal in the reply to a request for a node certificate into an error, whose message is safe to print.
@@ -462,27 +601,57 @@ pub(super) fn check_enrol_reply(mut reply: EnrolReply) -> Result<EnrolReply, Pee
 
 /// Returns the link's connection if this node dialed it, and otherwise a new one: calls are only possible from the
 /// dialing side to the other.
-async fn client(inner: &PeersInner, to: &str) -> Result<(PeerClient<Channel>, Option<StreamHandle>), PeerCallError> {
-    let known = inner.table().get(to).map(|link| (link.client.clone(), link.peer.address));
+async fn client(
+    inner: &PeersInner,
+    to: &str,
+) -> Result<(PeerClient<Channel>, Option<StreamHandle>), PeerCallError> {
+    let known = inner
+        .table()
+        .get(to)
+        .map(|link| (link.client.clone(), link.peer.address));
     let address = match known {
         Some((Some(client), _)) => return Ok((client, None)),
         Some((None, address)) => address,
-        None => inner.wanted.borrow().targets.get(to).copied().ok_or(PeerCallError::Unknown)?,
+        None => inner
+            .wanted
+            .borrow()
+            .targets
+            .get(to)
+            .copied()
+            .ok_or(PeerCallError::Unknown)?,
     };
     let open = open_to(inner, to, address).await?;
     Ok((open.client, Some(open.handle)))
 }
 
-pub(super) async fn connect_for_exchanges(inner: &PeersInner, to: &str) -> Result<ExchangeConnection, PeerCallError> {
-    let address = inner.table().get(to).map(|link| link.peer.address).ok_or(PeerCallError::Unknown)?;
-    let open = timeout(inner.options.handshake, open_to(inner, to, address)).await.unwrap_or(Err(PeerCallError::TimedOut))?;
+pub(super) async fn connect_for_exchanges(
+    inner: &PeersInner,
+    to: &str,
+) -> Result<ExchangeConnection, PeerCallError> {
+    let address = inner
+        .table()
+        .get(to)
+        .map(|link| link.peer.address)
+        .ok_or(PeerCallError::Unknown)?;
+    let open = timeout(inner.options.handshake, open_to(inner, to, address))
+        .await
+        .unwrap_or(Err(PeerCallError::TimedOut))?;
     Ok(ExchangeConnection::new(open.client, open.handle))
 }
 
-async fn open_to(inner: &PeersInner, to: &str, address: SocketAddr) -> Result<OpenConnection, PeerCallError> {
-    let open = open(&*inner.world, &*inner.authenticator, address).await.map_err(|error| not_open(&error))?;
+async fn open_to(
+    inner: &PeersInner,
+    to: &str,
+    address: SocketAddr,
+) -> Result<OpenConnection, PeerCallError> {
+    let open = open(&*inner.world, &*inner.authenticator, address)
+        .await
+        .map_err(|error| not_open(&error))?;
     if *open.identity.node != *to {
-        return Err(PeerCallError::Failed(format!("found {} at {address} instead", open.identity.node)));
+        return Err(PeerCallError::Failed(format!(
+            "found {} at {address} instead",
+            open.identity.node
+        )));
     }
     Ok(open)
 }
@@ -490,7 +659,11 @@ async fn open_to(inner: &PeersInner, to: &str, address: SocketAddr) -> Result<Op
 fn not_open(error: &io::Error) -> PeerCallError {
     match is_peer_untrusted(error) {
         Some(_) => PeerCallError::Refused(refusal(Reason::Untrusted, error)),
-        None if matches!(error.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {
+        None if matches!(
+            error.kind(),
+            ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe
+        ) =>
+        {
             PeerCallError::Failed(HANGS_UP.into())
         }
         None => PeerCallError::Failed(error.to_string()),
@@ -500,7 +673,9 @@ fn not_open(error: &io::Error) -> PeerCallError {
 fn failed(status: &Status, handle: Option<&StreamHandle>) -> PeerCallError {
     match said_no(status, handle) {
         Some(refusal) => PeerCallError::Refused(refusal),
-        None if handle.is_some_and(StreamHandle::was_hung_up) => PeerCallError::Failed(HANGS_UP.into()),
+        None if handle.is_some_and(StreamHandle::was_hung_up) => {
+            PeerCallError::Failed(HANGS_UP.into())
+        }
         None => PeerCallError::Failed(cause(status)),
     }
 }

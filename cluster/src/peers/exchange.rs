@@ -40,7 +40,10 @@ pub struct Exchange {
 
 impl ExchangeConnection {
     pub(super) fn new(client: PeerClient<Channel>, handle: StreamHandle) -> Self {
-        Self { client, _handle: handle }
+        Self {
+            client,
+            _handle: handle,
+        }
     }
 
     /// Opens an exchange (a bidirectional message stream) with the peer, and sends the short message `first`. Returns `None` if the
@@ -48,7 +51,13 @@ impl ExchangeConnection {
     pub async fn open(&self, first: &[u8]) -> Option<Exchange> {
         let (outgoing, mut frames) = mpsc::channel(1);
         outgoing.try_send(piece(LAST, first)).ok()?;
-        let incoming = self.client.clone().exchange(stream::poll_fn(move |cx| frames.poll_recv(cx))).await.ok()?.into_inner();
+        let incoming = self
+            .client
+            .clone()
+            .exchange(stream::poll_fn(move |cx| frames.poll_recv(cx)))
+            .await
+            .ok()?
+            .into_inner();
         Some(Exchange { outgoing, incoming })
     }
 }
@@ -56,11 +65,17 @@ impl ExchangeConnection {
 impl Exchange {
     /// Accepts an exchange that a peer has opened, and returns the frames that `converse` sends. `converse` runs while the frames are
     /// polled, and so ends with the stream.
-    pub(super) fn accept(incoming: Streaming<RawFrame>, converse: impl FnOnce(Self) -> BoxFuture<'static, ()>) -> ReplyFrames {
+    pub(super) fn accept(
+        incoming: Streaming<RawFrame>,
+        converse: impl FnOnce(Self) -> BoxFuture<'static, ()>,
+    ) -> ReplyFrames {
         let (outgoing, mut frames) = mpsc::channel(1);
         let mut conversation = Some(converse(Self { outgoing, incoming }));
         let replies = stream::poll_fn(move |cx| {
-            if conversation.as_mut().is_some_and(|running| running.as_mut().poll(cx) == Poll::Ready(())) {
+            if conversation
+                .as_mut()
+                .is_some_and(|running| running.as_mut().poll(cx) == Poll::Ready(()))
+            {
                 conversation = None;
             }
             frames.poll_recv(cx)
@@ -72,7 +87,12 @@ impl Exchange {
     pub async fn send(&mut self, mut message: &[u8]) -> bool {
         loop {
             let (now, later) = message.split_at(message.len().min(PIECE_MAX));
-            if self.outgoing.send(piece(if later.is_empty() { LAST } else { MORE }, now)).await.is_err() {
+            if self
+                .outgoing
+                .send(piece(if later.is_empty() { LAST } else { MORE }, now))
+                .await
+                .is_err()
+            {
                 return false;
             }
             if later.is_empty() {
@@ -87,7 +107,9 @@ impl Exchange {
         let mut message = BytesMut::new();
         loop {
             let RawFrame(frame) = self.incoming.message().await.ok()??;
-            let (mark, data) = frame.split_first().filter(|(_, data)| message.len() + data.len() <= bytes_max)?;
+            let (mark, data) = frame
+                .split_first()
+                .filter(|(_, data)| message.len() + data.len() <= bytes_max)?;
             message.put_slice(data);
             if *mark == LAST {
                 return Some(message.freeze());
@@ -97,7 +119,10 @@ impl Exchange {
 
     /// Waits until the peer has closed this message stream, and so has read all that it wants of what was sent.
     pub async fn finish(self) {
-        let Self { outgoing, mut incoming } = self;
+        let Self {
+            outgoing,
+            mut incoming,
+        } = self;
         drop(outgoing);
         while let Ok(Some(_)) = incoming.message().await {}
     }

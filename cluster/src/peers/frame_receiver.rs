@@ -26,11 +26,20 @@ pub(super) struct FrameReceiver {
 
 impl FrameReceiver {
     pub(super) fn new(inner: &PeersInner, incoming: Streaming<RawFrame>) -> Self {
-        Self { incoming, limiter: ReceiveLimiter::new(inner.options.rates, inner.world.now()), pause: None, is_broken: false }
+        Self {
+            incoming,
+            limiter: ReceiveLimiter::new(inner.options.rates, inner.world.now()),
+            pause: None,
+            is_broken: false,
+        }
     }
 
     /// Returns the next frame of a known kind. The future may be dropped while it waits, without losing a frame.
-    pub(super) async fn next_frame(&mut self, inner: &PeersInner, state: &LinkState) -> Result<Frame, LinkEndReason> {
+    pub(super) async fn next_frame(
+        &mut self,
+        inner: &PeersInner,
+        state: &LinkState,
+    ) -> Result<Frame, LinkEndReason> {
         if self.is_broken {
             return Err(LinkEndReason::Closed);
         }

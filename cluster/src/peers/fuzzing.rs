@@ -18,7 +18,11 @@ pub fn greeting(me: &LocalPeer, them: &str, dial: u64) -> Hello {
 }
 
 /// Validates the hello, the first frame of a peer link, and returns the peer's details or the refusal. Exposed for fuzzers.
-pub fn check_hello(me: &LocalPeer, identity: &PeerIdentity, hello: &Hello) -> Result<PeerInfo, Refusal> {
+pub fn check_hello(
+    me: &LocalPeer,
+    identity: &PeerIdentity,
+    hello: &Hello,
+) -> Result<PeerInfo, Refusal> {
     hello::check_hello(me, identity, hello)
 }
 

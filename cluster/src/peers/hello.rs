@@ -64,13 +64,25 @@ pub(super) fn greeting(me: &LocalPeer, them: &str, dial: u64) -> Hello {
 
 /// Adds the addresses of members of the peer's region to a hello. The peer will dial them.
 pub(super) fn introducing(hello: Hello, members: &[SocketAddr]) -> Hello {
-    let introduced: Vec<String> = members.iter().take(INTRODUCED_MAX).map(SocketAddr::to_string).collect();
-    Hello { introduced: introduced.join(" "), ..hello }
+    let introduced: Vec<String> = members
+        .iter()
+        .take(INTRODUCED_MAX)
+        .map(SocketAddr::to_string)
+        .collect();
+    Hello {
+        introduced: introduced.join(" "),
+        ..hello
+    }
 }
 
 /// Returns the addresses of other members that a peer's hello (handshake frame) offers for dialing, except those that cannot be dialed.
 pub(super) fn introduced(hello: &Hello) -> impl Iterator<Item = SocketAddr> + '_ {
-    hello.introduced.split(' ').take(INTRODUCED_MAX).filter_map(|address| address.parse().ok()).filter(reachable)
+    hello
+        .introduced
+        .split(' ')
+        .take(INTRODUCED_MAX)
+        .filter_map(|address| address.parse().ok())
+        .filter(reachable)
 }
 
 /// Whether a name is valid: labels of letters, digits, hyphens and underscores, joined by dots.
@@ -78,14 +90,22 @@ pub fn is_name(name: &str) -> bool {
     let label = |label: &str| {
         let edge = |byte: Option<&u8>| byte.is_some_and(u8::is_ascii_alphanumeric);
         let bytes = label.as_bytes();
-        edge(bytes.first()) && edge(bytes.last()) && bytes.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
+        edge(bytes.first())
+            && edge(bytes.last())
+            && bytes
+                .iter()
+                .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
     };
     name.len() <= NAME_MAX && name.split('.').all(label)
 }
 
 /// Returns the fingerprint of the cluster secrets that the peer `them` proves to use in its hello (handshake frame); `None` if this node
 /// does not hold those secrets.
-pub(super) fn matching_fingerprint(me: &LocalPeer, them: &str, hello: &Hello) -> Option<KeyringFingerprint> {
+pub(super) fn matching_fingerprint(
+    me: &LocalPeer,
+    them: &str,
+    hello: &Hello,
+) -> Option<KeyringFingerprint> {
     std::iter::once(&me.keyring_fingerprint)
         .chain(&me.accepted_fingerprints)
         .find(|secrets| secrets.proof(them, &me.node) == hello.secrets)
@@ -94,39 +114,68 @@ pub(super) fn matching_fingerprint(me: &LocalPeer, them: &str, hello: &Hello) ->
 
 /// Validates a peer's hello (handshake frame), and returns the peer's details or the refusal. Does not check whether there is a link to the
 /// peer already.
-pub(super) fn check_hello(me: &LocalPeer, identity: &PeerIdentity, hello: &Hello) -> Result<PeerInfo, Refusal> {
+pub(super) fn check_hello(
+    me: &LocalPeer,
+    identity: &PeerIdentity,
+    hello: &Hello,
+) -> Result<PeerInfo, Refusal> {
     let (us, them) = (&*me.node, &*identity.node);
     if !is_name(&identity.node) || !is_name(&hello.node) {
         return Err(refusal(
             Reason::Name,
-            format_args!("the name of a node consists of at most {NAME_MAX} letters, digits, hyphens and dots"),
+            format_args!(
+                "the name of a node consists of at most {NAME_MAX} letters, digits, \
+                 hyphens and dots"
+            ),
         ));
     }
     // This comes first, so that a node that has dialed itself gets exactly this reason.
     if hello.node == us && identity.node == me.node && hello.generation == me.generation {
-        return Err(refusal(Reason::Itself, format_args!("{us} has dialed itself at {}", printable(&hello.address))));
+        return Err(refusal(
+            Reason::Itself,
+            format_args!("{us} has dialed itself at {}", printable(&hello.address)),
+        ));
     }
     if hello.node != *identity.node {
         return Err(refusal(
             Reason::Name,
-            format_args!("{them} has a certificate for that name and announces the name {}", printable(&hello.node)),
+            format_args!(
+                "{them} has a certificate for that name and announces the name {}",
+                printable(&hello.node)
+            ),
         ));
     }
     if hello.node == us {
-        return Err(refusal(Reason::Name, format_args!("two nodes have the name {us}: names have to be unique in a cluster")));
+        return Err(refusal(
+            Reason::Name,
+            format_args!("two nodes have the name {us}: names have to be unique in a cluster"),
+        ));
     }
     if hello.cluster != *me.cluster {
         let theirs = printable(&hello.cluster);
-        return Err(refusal(Reason::Cluster, format_args!("{us} belongs to the cluster {}, {them} to the cluster {theirs}", me.cluster)));
+        return Err(refusal(
+            Reason::Cluster,
+            format_args!(
+                "{us} belongs to the cluster {}, {them} to the cluster {theirs}",
+                me.cluster
+            ),
+        ));
     }
     let protocol = hello.protocol_max.min(*PROTOCOLS.end());
-    if protocol < hello.protocol_min.max(*PROTOCOLS.start()) || hello.protocol_min > hello.protocol_max {
+    if protocol < hello.protocol_min.max(*PROTOCOLS.start())
+        || hello.protocol_min > hello.protocol_max
+    {
         let (ours_min, ours_max) = (PROTOCOLS.start(), PROTOCOLS.end());
-        let (theirs_min, theirs_max, build) = (hello.protocol_min, hello.protocol_max, printable(&hello.build));
+        let (theirs_min, theirs_max, build) = (
+            hello.protocol_min,
+            hello.protocol_max,
+            printable(&hello.build),
+        );
         return Err(refusal(
             Reason::Protocol,
             format_args!(
-                "{us} ({}) supports protocols {ours_min} to {ours_max}, {them} ({build}) supports {theirs_min} to {theirs_max}: upgrade one release at a time",
+                "{us} ({}) supports protocols {ours_min} to {ours_max}, {them} ({build}) supports \
+                 {theirs_min} to {theirs_max}: upgrade one release at a time",
                 me.build
             ),
         ));
@@ -134,33 +183,55 @@ pub(super) fn check_hello(me: &LocalPeer, identity: &PeerIdentity, hello: &Hello
     if !is_name(&hello.region) || !(hello.zone.is_empty() || is_name(&hello.zone)) {
         return Err(refusal(
             Reason::Region,
-            format_args!("the region and the zone of {them} have to consist of at most {NAME_MAX} letters, digits, hyphens and dots"),
+            format_args!(
+                "the region and the zone of {them} have to consist of at most {NAME_MAX} letters, \
+                 digits, hyphens and dots"
+            ),
         ));
     }
-    if let Some(certified) = identity.region.as_ref().filter(|region| ***region != *hello.region) {
+    if let Some(certified) = identity
+        .region
+        .as_ref()
+        .filter(|region| ***region != *hello.region)
+    {
         let claimed = &hello.region;
         return Err(refusal(
             Reason::Region,
-            format_args!("{them} has a certificate for the region {certified} and announces the region {claimed}"),
+            format_args!(
+                "{them} has a certificate for the region {certified} and announces the region \
+                 {claimed}"
+            ),
         ));
     }
     if matching_fingerprint(me, them, hello).is_none() {
         return Err(refusal(
             Reason::Secrets,
             format_args!(
-                "{them} uses a secret that {us} does not hold: the one that missed a rotation needs a new join token, or the keys of the other (`shoal keyring list` shows both)"
+                "{them} uses a secret that {us} does not hold: the one that missed a rotation \
+                 needs a new join token, or the keys of the other (`shoal keyring list` shows both)"
             ),
         ));
     }
     if hello.generation == 0 {
-        return Err(refusal(Reason::Generation, format_args!("{them} does not announce its generation")));
+        return Err(refusal(
+            Reason::Generation,
+            format_args!("{them} does not announce its generation"),
+        ));
     }
     let Some(address) = hello.address.parse().ok().filter(reachable) else {
         let announced = printable(&hello.address);
-        return Err(refusal(Reason::Address, format_args!("{them} announces the address {announced}, which is not that of a single node")));
+        return Err(refusal(
+            Reason::Address,
+            format_args!(
+                "{them} announces the address {announced}, which is not that of a single node"
+            ),
+        ));
     };
     if hello.build.len() > NAME_MAX {
-        return Err(refusal(Reason::Malformed, format_args!("the name of the build of {them} is longer than {NAME_MAX} bytes")));
+        return Err(refusal(
+            Reason::Malformed,
+            format_args!("the name of the build of {them} is longer than {NAME_MAX} bytes"),
+        ));
     }
     Ok(PeerInfo {
         node: Arc::clone(&identity.node),
@@ -174,12 +245,28 @@ pub(super) fn check_hello(me: &LocalPeer, identity: &PeerIdentity, hello: &Hello
 }
 
 pub fn refusal(reason: Reason, message: impl fmt::Display) -> Refusal {
-    Refusal { reason: reason.into(), message: printable(&message.to_string()).to_string(), side: None }
+    Refusal {
+        reason: reason.into(),
+        message: printable(&message.to_string()).to_string(),
+        side: None,
+    }
 }
 
 impl LinkRefusal {
-    pub fn new(by_us: bool, node: Option<Arc<str>>, address: SocketAddr, refusal: &Refusal) -> Self {
-        Self { by_us, node, address, reason: refusal.reason(), message: printable(&refusal.message).to_string(), side: refusal.side }
+    pub fn new(
+        by_us: bool,
+        node: Option<Arc<str>>,
+        address: SocketAddr,
+        refusal: &Refusal,
+    ) -> Self {
+        Self {
+            by_us,
+            node,
+            address,
+            reason: refusal.reason(),
+            message: printable(&refusal.message).to_string(),
+            side: refusal.side,
+        }
     }
 }
 
@@ -199,6 +286,16 @@ fn reachable(address: &SocketAddr) -> bool {
 /// Makes text from a peer safe to print in a log line: it contains no control characters and is limited in length.
 pub(super) fn printable(written: &str) -> impl fmt::Display {
     const CHARACTERS_MAX: usize = 240;
-    let clean = |c: char| if c.is_ascii_graphic() || c == ' ' { c } else { '?' };
-    written.chars().take(CHARACTERS_MAX).map(clean).collect::<String>()
+    let clean = |c: char| {
+        if c.is_ascii_graphic() || c == ' ' {
+            c
+        } else {
+            '?'
+        }
+    };
+    written
+        .chars()
+        .take(CHARACTERS_MAX)
+        .map(clean)
+        .collect::<String>()
 }

@@ -59,7 +59,8 @@ impl Link {
 
     pub(super) fn status(&self, now: Instant, timeouts: &SilenceTimeouts) -> LinkStatus {
         let clock = self.state.clock();
-        let ((frames_in, bytes_in), (frames_out, bytes_out)) = (self.state.received.total(), self.state.sent.total());
+        let ((frames_in, bytes_in), (frames_out, bytes_out)) =
+            (self.state.received.total(), self.state.sent.total());
         LinkStatus {
             peer: Arc::clone(&self.peer),
             dialed_by_us: self.dialed_by_us,

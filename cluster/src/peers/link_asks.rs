@@ -30,7 +30,11 @@ const UNANSWERED: u32 = 0;
 pub(super) struct PendingAsks(Mutex<BTreeMap<u64, oneshot::Sender<AskReply>>>);
 
 /// Sends a request as a frame of the link, and waits for the reply or for the end of the link.
-pub(super) async fn ask(inner: &PeersInner, link: Arc<Link>, request: AskRequest) -> Result<AskReply, PeerCallError> {
+pub(super) async fn ask(
+    inner: &PeersInner,
+    link: Arc<Link>,
+    request: AskRequest,
+) -> Result<AskReply, PeerCallError> {
     let failed = |why: &str| PeerCallError::Failed(printable(why).to_string());
     if request.encoded_len() > AskRequest::BYTES_MAX {
         return Err(failed("the request is longer than a peer accepts"));
@@ -42,39 +46,76 @@ pub(super) async fn ask(inner: &PeersInner, link: Arc<Link>, request: AskRequest
         pending.retain(|_, sender| !sender.is_closed());
         pending.insert(number, sender);
     }
-    if !link.send(Frame::Ask(LinkAsk { number, request: Some(request) }), &inner.counts) {
+    if !link.send(
+        Frame::Ask(LinkAsk {
+            number,
+            request: Some(request),
+        }),
+        &inner.counts,
+    ) {
         return Err(failed("its link is ending, or has too many requests"));
     }
     // The link holds the sender, so that its end also ends the wait.
     drop(link);
     match reply.await {
-        Ok(AskReply { status: UNANSWERED, body, .. }) => Err(failed(&String::from_utf8_lossy(&body))),
+        Ok(AskReply {
+            status: UNANSWERED,
+            body,
+            ..
+        }) => Err(failed(&String::from_utf8_lossy(&body))),
         Ok(reply) => Ok(reply),
         Err(_) => Err(failed("its link has ended")),
     }
 }
 
 /// Answers a request that has come as a frame.
-pub(super) async fn answer(inner: Arc<PeersInner>, from: PeerIdentity, mut client: PeerClient<Channel>, ask: LinkAsk) {
-    let unanswered = |why: &str| AskReply { status: UNANSWERED, body: why.to_owned().into(), ..AskReply::default() };
+pub(super) async fn answer(
+    inner: Arc<PeersInner>,
+    from: PeerIdentity,
+    mut client: PeerClient<Channel>,
+    ask: LinkAsk,
+) {
+    let unanswered = |why: &str| AskReply {
+        status: UNANSWERED,
+        body: why.to_owned().into(),
+        ..AskReply::default()
+    };
     let reply = match inner.answer(&from, ask.request.unwrap_or_default()).await {
-        Ok(reply) if reply.encoded_len() > AskReply::BYTES_MAX => unanswered("the reply is longer than a peer accepts"),
+        Ok(reply) if reply.encoded_len() > AskReply::BYTES_MAX => {
+            unanswered("the reply is longer than a peer accepts")
+        }
         Ok(reply) => reply,
         Err(status) => unanswered(status.message()),
     };
     let encoded = Bytes::from(reply.encode_to_vec());
-    let head = [ask.number, encoded.len() as u64].map(u64::to_be_bytes).concat();
+    let head = [ask.number, encoded.len() as u64]
+        .map(u64::to_be_bytes)
+        .concat();
     let mut frames = vec![RawFrame(head.into())];
-    frames.extend(encoded.chunks(PIECE_MAX).map(|piece| RawFrame(encoded.slice_ref(piece))));
+    frames.extend(
+        encoded
+            .chunks(PIECE_MAX)
+            .map(|piece| RawFrame(encoded.slice_ref(piece))),
+    );
     // If this fails, the request times out at the peer.
-    let _ = timeout(inner.options.ask, client.answer(futures_util::stream::iter(frames))).await;
+    let _ = timeout(
+        inner.options.ask,
+        client.answer(futures_util::stream::iter(frames)),
+    )
+    .await;
 }
 
 /// Reads a reply and hands it to the request that waits for it. Returns `None` if there is none, or if the reply is not whole.
-pub(super) async fn receive_answer(inner: &PeersInner, from: &str, mut frames: Streaming<RawFrame>) -> Option<()> {
+pub(super) async fn receive_answer(
+    inner: &PeersInner,
+    from: &str,
+    mut frames: Streaming<RawFrame>,
+) -> Option<()> {
     let RawFrame(mut head) = frames.message().await.ok()??;
     let number = head.try_get_u64().ok()?;
-    let length = usize::try_from(head.try_get_u64().ok()?).ok().filter(|length| *length <= AskReply::BYTES_MAX)?;
+    let length = usize::try_from(head.try_get_u64().ok()?)
+        .ok()
+        .filter(|length| *length <= AskReply::BYTES_MAX)?;
     let sender = lock(&inner.table().get(from)?.asks.0).remove(&number)?;
     let mut encoded = BytesMut::new();
     while let Some(RawFrame(piece)) = frames.message().await.ok()? {

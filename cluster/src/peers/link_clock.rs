@@ -49,13 +49,25 @@ pub enum LinkLiveness {
 
 impl LinkClock {
     pub(super) fn new(now: Instant) -> Self {
-        Self { began: now, heard: now, last: None, samples: VecDeque::with_capacity(SAMPLES) }
+        Self {
+            began: now,
+            heard: now,
+            last: None,
+            samples: VecDeque::with_capacity(SAMPLES),
+        }
     }
 
     /// Builds the heartbeat to send to the peer now, which echoes the last one received.
     pub(super) fn beat(&self, now: Instant, wall: SystemTime) -> Beat {
-        let (echo, held) = self.last.map_or((0, 0), |(sent, came)| (sent, micros(now.saturating_duration_since(came))));
-        Beat { sent: self.reading(now), echo, echo_delay: held, wall_time: unix(wall) }
+        let (echo, held) = self.last.map_or((0, 0), |(sent, came)| {
+            (sent, micros(now.saturating_duration_since(came)))
+        });
+        Beat {
+            sent: self.reading(now),
+            echo,
+            echo_delay: held,
+            wall_time: unix(wall),
+        }
     }
 
     /// Notes that a frame was received, of any kind.
@@ -70,16 +82,26 @@ impl LinkClock {
         if beat.echo == 0 {
             return true;
         }
-        let Some(round_trip) = self.reading(now).checked_sub(beat.echo).and_then(|away| away.checked_sub(beat.echo_delay)) else {
+        let Some(round_trip) = self
+            .reading(now)
+            .checked_sub(beat.echo)
+            .and_then(|away| away.checked_sub(beat.echo_delay))
+        else {
             return false;
         };
         // Both values fit: a clock would have to be more than 2^62 microseconds away from 1970.
-        let theirs = beat.wall_time.saturating_add(round_trip / 2).min(i64::MAX as u64) as i64;
+        let theirs = beat
+            .wall_time
+            .saturating_add(round_trip / 2)
+            .min(i64::MAX as u64) as i64;
         let ours = unix(wall).min(i64::MAX as u64) as i64;
         if self.samples.len() == SAMPLES {
             self.samples.pop_front();
         }
-        self.samples.push_back(ClockSample { round_trip: Duration::from_micros(round_trip), offset: theirs.saturating_sub(ours) });
+        self.samples.push_back(ClockSample {
+            round_trip: Duration::from_micros(round_trip),
+            offset: theirs.saturating_sub(ours),
+        });
         true
     }
 
@@ -112,7 +134,10 @@ impl LinkClock {
 
     fn best(&self) -> Option<&ClockSample> {
         // Prefers the newest of equal samples.
-        self.samples.iter().rev().min_by_key(|sample| sample.round_trip)
+        self.samples
+            .iter()
+            .rev()
+            .min_by_key(|sample| sample.round_trip)
     }
 
     /// Returns the microseconds since the peer link began, plus one: zero means "none" in a heartbeat.
@@ -131,13 +156,19 @@ fn unix(wall: SystemTime) -> u64 {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "a test makes up its clock, which has to begin somewhere")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test makes up its clock, which has to begin somewhere"
+)]
 mod tests {
     use super::*;
     use proptest::{prelude::any, prop_assert, proptest};
     use std::time::UNIX_EPOCH;
 
-    const TIMEOUTS: SilenceTimeouts = SilenceTimeouts { silent: Duration::from_secs(1), dead: Duration::from_secs(5) };
+    const TIMEOUTS: SilenceTimeouts = SilenceTimeouts {
+        silent: Duration::from_secs(1),
+        dead: Duration::from_secs(5),
+    };
 
     fn ms(n: u64) -> Duration {
         Duration::from_millis(n)
@@ -178,7 +209,11 @@ mod tests {
             (&[(0, 0)], 5, 0, 5_000),
         ] {
             let clock = exchange(rounds, ahead);
-            assert_eq!((clock.round_trip(), clock.offset_micros()), (Some(ms(round_trip)), Some(offset)), "{rounds:?}");
+            assert_eq!(
+                (clock.round_trip(), clock.offset_micros()),
+                (Some(ms(round_trip)), Some(offset)),
+                "{rounds:?}"
+            );
         }
     }
 
@@ -186,7 +221,11 @@ mod tests {
     fn a_wall_clock_that_is_set_changes_the_offset_only() {
         let start = Instant::now();
         let (mut near, mut far) = (LinkClock::new(start), LinkClock::new(start));
-        far.record_beat(&near.beat(start + ms(1), wall(9_000_000)), start + ms(2), wall(10));
+        far.record_beat(
+            &near.beat(start + ms(1), wall(9_000_000)),
+            start + ms(2),
+            wall(10),
+        );
         let answer = far.beat(start + ms(2), wall(10));
         assert!(near.record_beat(&answer, start + ms(3), wall(3)));
         assert_eq!(near.round_trip(), Some(ms(2)));
@@ -199,15 +238,44 @@ mod tests {
         let now = start + ms(50);
         for (echo, echo_delay) in [(60_000, 0), (10_000, 60_000), (u64::MAX, 0), (1, u64::MAX)] {
             let mut clock = LinkClock::new(start);
-            assert!(!clock.record_beat(&Beat { sent: 1, echo, echo_delay, wall_time: 0 }, now, wall(5)), "{echo} {echo_delay}");
+            assert!(
+                !clock.record_beat(
+                    &Beat {
+                        sent: 1,
+                        echo,
+                        echo_delay,
+                        wall_time: 0
+                    },
+                    now,
+                    wall(5)
+                ),
+                "{echo} {echo_delay}"
+            );
             assert_eq!((clock.round_trip(), clock.offset_micros()), (None, None));
         }
         let mut clock = LinkClock::new(start);
         assert!(
-            clock.record_beat(&Beat { sent: u64::MAX, echo: 1, echo_delay: 0, wall_time: u64::MAX }, now, wall(5)),
+            clock.record_beat(
+                &Beat {
+                    sent: u64::MAX,
+                    echo: 1,
+                    echo_delay: 0,
+                    wall_time: u64::MAX
+                },
+                now,
+                wall(5)
+            ),
             "a wall clock may say anything"
         );
-        assert_eq!(clock.beat(now, UNIX_EPOCH - ms(1)), Beat { sent: 50_001, echo: u64::MAX, echo_delay: 0, wall_time: 0 });
+        assert_eq!(
+            clock.beat(now, UNIX_EPOCH - ms(1)),
+            Beat {
+                sent: 50_001,
+                echo: u64::MAX,
+                echo_delay: 0,
+                wall_time: 0
+            }
+        );
     }
 
     #[test]
@@ -223,23 +291,42 @@ mod tests {
             (5_500, LinkLiveness::Dead),
             (90_000, LinkLiveness::Dead),
         ] {
-            assert_eq!(clock.liveness(&TIMEOUTS, start + ms(at)), liveness, "after {at} ms");
+            assert_eq!(
+                clock.liveness(&TIMEOUTS, start + ms(at)),
+                liveness,
+                "after {at} ms"
+            );
         }
     }
 
     proptest! {
         #[test]
         fn no_forged_beat_causes_a_panic(
-            beats in proptest::collection::vec((any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>()), 1..40)
+            beats in proptest::collection::vec(
+                (any::<u64>(), any::<u64>(), any::<u64>(), any::<u64>()),
+                1..40,
+            ),
         ) {
             let start = Instant::now();
             let mut clock = LinkClock::new(start);
             for (n, (sent, echo, echo_delay, wall_time)) in beats.into_iter().enumerate() {
                 let now = start + ms(n as u64);
-                clock.record_beat(&Beat { sent, echo, echo_delay, wall_time }, now, wall(7));
+                clock.record_beat(
+                    &Beat {
+                        sent,
+                        echo,
+                        echo_delay,
+                        wall_time,
+                    },
+                    now,
+                    wall(7),
+                );
                 clock.beat(now, wall(7));
                 prop_assert!(clock.samples.len() <= SAMPLES);
-                prop_assert!(clock.round_trip().is_none_or(|way| way <= ms(n as u64 + 1)), "longer than the link has been there");
+                prop_assert!(
+                    clock.round_trip().is_none_or(|way| way <= ms(n as u64 + 1)),
+                    "longer than the link has been there"
+                );
             }
         }
     }

@@ -41,7 +41,11 @@ impl fmt::Display for LinkEndReason {
             Self::Stuck => f.write_str("it does not read any more"),
             Self::Malformed(why) => write!(f, "it has sent a malformed frame: {why}"),
             Self::UnexpectedFrame(kind) => write!(f, "it has sent an unexpected {kind} frame"),
-            Self::Refused(reason) => write!(f, "it refused the link ({})", reason.as_str_name().to_lowercase()),
+            Self::Refused(reason) => write!(
+                f,
+                "it refused the link ({})",
+                reason.as_str_name().to_lowercase()
+            ),
             Self::Unwanted => f.write_str("the link is no longer wanted"),
             Self::ClosedByUs => f.write_str("this node ended the link"),
         }

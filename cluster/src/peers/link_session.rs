@@ -16,7 +16,9 @@ use super::{
     link_table::LinkCandidate,
     outbox::{ASKS_MAX, Outbox},
 };
-use crate::{keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, replica::OldRevocation};
+use crate::{
+    keyring::KeyringFingerprint, peer_authenticator::PeerIdentity, replica::OldRevocation,
+};
 use proto::{
     PeerClient, Reason, Refusal, Side,
     frame::{Frame, FrameKind},
@@ -53,7 +55,11 @@ impl LinkSession {
         let mut registered = match greeting {
             Ok(Ok(registered)) => registered,
             Ok(Err(refused_or_lost)) => return self.not_linked(refused_or_lost).await,
-            Err(_) => return self.not_linked(LinkFailure::Lost(LinkEndReason::Silent)).await,
+            Err(_) => {
+                return self
+                    .not_linked(LinkFailure::Lost(LinkEndReason::Silent))
+                    .await;
+            }
         };
         drop(greeted);
         let why = self.run_established(&registered.link).await;
@@ -66,30 +72,48 @@ impl LinkSession {
 
     async fn handshake(&mut self) -> Result<LinkRegistration, LinkFailure> {
         let Frame::Hello(hello) = self.first_frame().await? else {
-            return Err(self.refuse(refusal(Reason::Malformed, format_args!("{} did not send a hello first", self.identity.node))));
+            return Err(self.refuse(refusal(
+                Reason::Malformed,
+                format_args!("{} did not send a hello first", self.identity.node),
+            )));
         };
         let me = self.inner.me();
         let peer = match hello::check_hello(&me, &self.identity, &hello) {
             Ok(peer) => Arc::new(peer),
             Err(refusal) => return Err(self.refuse_side(refusal, hello.side)),
         };
-        if let Err(refusal) = self.inner.handler.check_state(&peer.node, OldRevocation::from_bytes(&hello.old_revocation)) {
+        if let Err(refusal) = self
+            .inner
+            .handler
+            .check_state(&peer.node, OldRevocation::from_bytes(&hello.old_revocation))
+        {
             return Err(self.refuse_side(refusal, hello.side));
         }
-        let secrets = hello::matching_fingerprint(&me, &self.identity.node, &hello).unwrap_or_default();
-        let candidate =
-            LinkCandidate { peer, dialed_by_us: self.dialed.is_some(), dial: self.dialed.as_ref().map_or(hello.dial, |(dial, _)| *dial) };
+        let secrets =
+            hello::matching_fingerprint(&me, &self.identity.node, &hello).unwrap_or_default();
+        let candidate = LinkCandidate {
+            peer,
+            dialed_by_us: self.dialed.is_some(),
+            dial: self.dialed.as_ref().map_or(hello.dial, |(dial, _)| *dial),
+        };
         if self.dialed.is_some() {
-            let introduced = (candidate.peer.region != me.region).then(|| hello::introduced(&hello).collect());
+            let introduced =
+                (candidate.peer.region != me.region).then(|| hello::introduced(&hello).collect());
             let registered = self.register(candidate, secrets)?;
             self.inner.introduced(introduced.unwrap_or_default());
             return Ok(registered);
         }
-        let admitted = self.inner.table().admits(&candidate, |link| self.inner.silent(link));
+        let admitted = self
+            .inner
+            .table()
+            .admits(&candidate, |link| self.inner.silent(link));
         if let Err(refusal) = admitted {
             return Err(self.refuse(refusal));
         }
-        let greeting = hello::introducing(self.inner.greeting(&self.identity.node, 0), &self.inner.introductions(&candidate.peer));
+        let greeting = hello::introducing(
+            self.inner.greeting(&self.identity.node, 0),
+            &self.inner.introductions(&candidate.peer),
+        );
         self.state.put(Frame::Hello(greeting), &self.inner.counts);
         let first = self.first_frame().await?;
         let registered = self.register(candidate, secrets)?;
@@ -103,7 +127,12 @@ impl LinkSession {
     async fn first_frame(&mut self) -> Result<Frame, LinkFailure> {
         match self.receiver.next_frame(&self.inner, &self.state).await {
             Ok(Frame::Refusal(refusal)) => {
-                let refused = LinkRefusal::new(false, Some(Arc::clone(&self.identity.node)), self.address, &refusal);
+                let refused = LinkRefusal::new(
+                    false,
+                    Some(Arc::clone(&self.identity.node)),
+                    self.address,
+                    &refusal,
+                );
                 self.inner.refused(&refused);
                 Err(LinkFailure::Refused(refused.reason))
             }
@@ -118,13 +147,28 @@ impl LinkSession {
 
     /// Refuses the link of a peer that has described its side.
     fn refuse_side(&self, refusal: Refusal, side: Option<Side>) -> LinkFailure {
-        let refused = LinkRefusal { side, ..LinkRefusal::new(true, Some(Arc::clone(&self.identity.node)), self.address, &refusal) };
-        self.state.end(Some(Refusal { side: self.inner.handler.side(), ..refusal }));
+        let refused = LinkRefusal {
+            side,
+            ..LinkRefusal::new(
+                true,
+                Some(Arc::clone(&self.identity.node)),
+                self.address,
+                &refusal,
+            )
+        };
+        self.state.end(Some(Refusal {
+            side: self.inner.handler.side(),
+            ..refusal
+        }));
         self.inner.refused(&refused);
         LinkFailure::Refused(refused.reason)
     }
 
-    fn register(&self, candidate: LinkCandidate, secrets: KeyringFingerprint) -> Result<LinkRegistration, LinkFailure> {
+    fn register(
+        &self,
+        candidate: LinkCandidate,
+        secrets: KeyringFingerprint,
+    ) -> Result<LinkRegistration, LinkFailure> {
         let inner = &self.inner;
         let link = Arc::new(Link {
             peer: Arc::clone(&candidate.peer),
@@ -138,17 +182,23 @@ impl LinkSession {
         });
         // The handler learns of links in the order in which they are set up and end.
         let _notifying = inner.notifying();
-        let inserted = inner.table().insert(candidate, Arc::clone(&link), |link| inner.silent(link));
+        let inserted = inner
+            .table()
+            .insert(candidate, Arc::clone(&link), |link| inner.silent(link));
         let replaced = match inserted {
             Ok(replaced) => replaced,
             Err(refusal) => return Err(self.refuse(refusal)),
         };
-        let known = replaced.as_ref().is_some_and(|older| older.peer == link.peer);
+        let known = replaced
+            .as_ref()
+            .is_some_and(|older| older.peer == link.peer);
         if let Some(older) = replaced {
             older.close(CloseReason::Replaced);
             if !known {
                 inner.counts.lost.fetch_add(1, Relaxed);
-                inner.handler.on_link_down(&older.peer, &LinkEndReason::Restarted);
+                inner
+                    .handler
+                    .on_link_down(&older.peer, &LinkEndReason::Restarted);
             }
         }
         if !known {
@@ -161,7 +211,11 @@ impl LinkSession {
             link.close(CloseReason::Unwanted);
         }
         self.state.change(Outbox::beat);
-        Ok(LinkRegistration { inner: Arc::clone(inner), link, why: LinkEndReason::ClosedByUs })
+        Ok(LinkRegistration {
+            inner: Arc::clone(inner),
+            link,
+            why: LinkEndReason::ClosedByUs,
+        })
     }
 
     /// Runs an established link until it ends.
@@ -196,7 +250,9 @@ impl LinkSession {
                     left |= frame == Frame::Leave;
                     self.take(&link.peer, frame)
                 }
-                Err(LinkEndReason::Closed | LinkEndReason::Broken(_)) if left => Some(LinkEndReason::Left),
+                Err(LinkEndReason::Closed | LinkEndReason::Broken(_)) if left => {
+                    Some(LinkEndReason::Left)
+                }
                 Err(lost) => Some(lost),
             };
             if let Some(lost) = lost {
@@ -223,7 +279,11 @@ impl LinkSession {
         match frame {
             Frame::Beat(beat) => {
                 let world = &self.inner.world;
-                if !self.state.clock().record_beat(&beat, world.now(), world.wall_time()) {
+                if !self
+                    .state
+                    .clock()
+                    .record_beat(&beat, world.now(), world.wall_time())
+                {
                     self.inner.counts.implausible_beats.fetch_add(1, Relaxed);
                 }
                 None
@@ -240,7 +300,8 @@ impl LinkSession {
                 None
             }
             Frame::Refusal(refusal) => {
-                let refused = LinkRefusal::new(false, Some(Arc::clone(&peer.node)), self.address, &refusal);
+                let refused =
+                    LinkRefusal::new(false, Some(Arc::clone(&peer.node)), self.address, &refusal);
                 self.inner.refused(&refused);
                 Some(LinkEndReason::Refused(refused.reason))
             }
@@ -249,7 +310,12 @@ impl LinkSession {
                 if let Some((_, client)) = &self.dialed
                     && self.answers.len() < ASKS_MAX
                 {
-                    self.answers.spawn(link_asks::answer(Arc::clone(&self.inner), self.identity.clone(), client.clone(), ask));
+                    self.answers.spawn(link_asks::answer(
+                        Arc::clone(&self.inner),
+                        self.identity.clone(),
+                        client.clone(),
+                        ask,
+                    ));
                 }
                 None
             }
@@ -293,7 +359,10 @@ impl LinkSession {
             }
             LinkFailure::Lost(lost) => {
                 if self.dialed.is_none() {
-                    self.inner.counts.unfinished_handshakes.fetch_add(1, Relaxed);
+                    self.inner
+                        .counts
+                        .unfinished_handshakes
+                        .fetch_add(1, Relaxed);
                 }
                 self.notify_peer(&lost).await;
                 LinkOutcome::Failed(lost.to_string())
@@ -304,17 +373,24 @@ impl LinkSession {
     /// Tells the peer why the link ends, if the peer may not know.
     async fn notify_peer(&mut self, why: &LinkEndReason) {
         let refusal = match why {
-            LinkEndReason::Malformed(what) => {
-                Some(refusal(Reason::Malformed, format_args!("{} has sent a malformed frame: {what}", self.identity.node)))
-            }
-            LinkEndReason::UnexpectedFrame(kind) => {
-                Some(refusal(Reason::Malformed, format_args!("{} has sent an unexpected {kind} frame", self.identity.node)))
-            }
+            LinkEndReason::Malformed(what) => Some(refusal(
+                Reason::Malformed,
+                format_args!("{} has sent a malformed frame: {what}", self.identity.node),
+            )),
+            LinkEndReason::UnexpectedFrame(kind) => Some(refusal(
+                Reason::Malformed,
+                format_args!("{} has sent an unexpected {kind} frame", self.identity.node),
+            )),
             LinkEndReason::Unwanted => None,
             _ => return,
         };
         if let Some(refusal) = &refusal {
-            let refused = LinkRefusal::new(true, Some(Arc::clone(&self.identity.node)), self.address, refusal);
+            let refused = LinkRefusal::new(
+                true,
+                Some(Arc::clone(&self.identity.node)),
+                self.address,
+                refusal,
+            );
             self.inner.refused(&refused);
         }
         self.state.end(refusal);
@@ -325,7 +401,12 @@ impl LinkSession {
     async fn drain(&mut self) {
         self.state.end(None);
         let drained = async {
-            while self.receiver.next_frame(&self.inner, &self.state).await.is_ok() {}
+            while self
+                .receiver
+                .next_frame(&self.inner, &self.state)
+                .await
+                .is_ok()
+            {}
             if self.receiver.is_broken {
                 // The refusal can still be sent, but the peer's reaction cannot be read.
                 std::future::pending::<()>().await;
@@ -350,7 +431,10 @@ struct LinkRegistration {
 impl Drop for LinkRegistration {
     fn drop(&mut self) {
         let _notifying = self.inner.notifying();
-        let there = self.inner.table().remove(&self.link.peer.node, |link| Arc::ptr_eq(link, &self.link));
+        let there = self
+            .inner
+            .table()
+            .remove(&self.link.peer.node, |link| Arc::ptr_eq(link, &self.link));
         if there {
             self.inner.counts.lost.fetch_add(1, Relaxed);
             self.inner.handler.on_link_down(&self.link.peer, &self.why);

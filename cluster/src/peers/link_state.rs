@@ -29,7 +29,11 @@ pub(super) struct LinkState {
 
 impl LinkState {
     pub(super) fn new(now: Instant) -> Arc<Self> {
-        let outbox_state = OutboxState { outbox: Outbox::default(), waker: None, moved: now };
+        let outbox_state = OutboxState {
+            outbox: Outbox::default(),
+            waker: None,
+            moved: now,
+        };
         Arc::new(Self {
             outbox_state: Mutex::new(outbox_state),
             clock: Mutex::new(LinkClock::new(now)),
@@ -73,7 +77,11 @@ impl LinkState {
     /// For how long the connection has accepted no frame although some are queued.
     pub(super) fn stuck(&self, now: Instant) -> Duration {
         let outbox_state = self.outbox_state();
-        if outbox_state.outbox.waits() { now.saturating_duration_since(outbox_state.moved) } else { Duration::ZERO }
+        if outbox_state.outbox.waits() {
+            now.saturating_duration_since(outbox_state.moved)
+        } else {
+            Duration::ZERO
+        }
     }
 
     fn outbox_state(&self) -> MutexGuard<'_, OutboxState> {
@@ -117,7 +125,10 @@ pub(super) struct OutgoingFrames {
 
 impl OutgoingFrames {
     pub(super) fn new(inner: &Arc<PeersInner>, state: &Arc<LinkState>) -> Self {
-        Self { inner: Arc::clone(inner), state: Arc::clone(state) }
+        Self {
+            inner: Arc::clone(inner),
+            state: Arc::clone(state),
+        }
     }
 
     fn seal(&self, frame: &Frame, counts: &PeerCounters) -> Option<RawFrame> {

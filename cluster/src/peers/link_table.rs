@@ -35,22 +35,45 @@ pub(super) struct LinkCandidate {
 
 impl<L> LinkTable<L> {
     pub(super) fn new(us: Arc<str>, links_max: usize) -> Self {
-        Self { us, links: BTreeMap::new(), links_max }
+        Self {
+            us,
+            links: BTreeMap::new(),
+            links_max,
+        }
     }
 
     /// Checks whether a new peer link may be added, and returns the refusal if not: its address is taken, the table is full, or the
     /// existing link to that peer wins. `silent` tells whether an existing link is silent.
-    pub(super) fn admits(&self, candidate: &LinkCandidate, silent: impl Fn(&L) -> bool) -> Result<(), Refusal> {
+    pub(super) fn admits(
+        &self,
+        candidate: &LinkCandidate,
+        silent: impl Fn(&L) -> bool,
+    ) -> Result<(), Refusal> {
         let (us, them) = (&self.us, &candidate.peer.node);
-        let same_address =
-            |entry: &&LinkEntry<L>| entry.candidate.peer.address == candidate.peer.address && entry.candidate.peer.node != *them;
-        if let Some(other) = self.links.values().filter(same_address).find(|entry| !silent(&entry.link)) {
+        let same_address = |entry: &&LinkEntry<L>| {
+            entry.candidate.peer.address == candidate.peer.address
+                && entry.candidate.peer.node != *them
+        };
+        if let Some(other) = self
+            .links
+            .values()
+            .filter(same_address)
+            .find(|entry| !silent(&entry.link))
+        {
             let (other, address) = (&other.candidate.peer.node, candidate.peer.address);
-            return Err(refusal(Reason::Address, format_args!("{them} and {other} announce the same address {address}")));
+            return Err(refusal(
+                Reason::Address,
+                format_args!("{them} and {other} announce the same address {address}"),
+            ));
         }
         let Some(known) = self.links.get(them) else {
             let full = self.links.len() >= self.links_max;
-            let busy = || refusal(Reason::Busy, format_args!("{us} has {} links and accepts no more", self.links_max));
+            let busy = || {
+                refusal(
+                    Reason::Busy,
+                    format_args!("{us} has {} links and accepts no more", self.links_max),
+                )
+            };
             return if full { Err(busy()) } else { Ok(()) };
         };
         if silent(&known.link) || self.rank(candidate) > self.rank(&known.candidate) {
@@ -61,18 +84,30 @@ impl<L> LinkTable<L> {
             refusal(
                 Reason::Generation,
                 format_args!(
-                    "{us} has a link to {them} of generation {newer}, and this is {older}: two nodes use the same name, or this process has been replaced"
+                    "{us} has a link to {them} of generation {newer}, and this is {older}: \
+                     two nodes use the same name, or this process has been replaced"
                 ),
             )
         } else {
-            refusal(Reason::Duplicate, format_args!("{us} and {them} have a link already"))
+            refusal(
+                Reason::Duplicate,
+                format_args!("{us} and {them} have a link already"),
+            )
         })
     }
 
     /// Adds a link, and returns the one that it replaces.
-    pub(super) fn insert(&mut self, candidate: LinkCandidate, link: L, silent: impl Fn(&L) -> bool) -> Result<Option<L>, Refusal> {
+    pub(super) fn insert(
+        &mut self,
+        candidate: LinkCandidate,
+        link: L,
+        silent: impl Fn(&L) -> bool,
+    ) -> Result<Option<L>, Refusal> {
         self.admits(&candidate, silent)?;
-        let replaced = self.links.insert(Arc::clone(&candidate.peer.node), LinkEntry { candidate, link });
+        let replaced = self.links.insert(
+            Arc::clone(&candidate.peer.node),
+            LinkEntry { candidate, link },
+        );
         Ok(replaced.map(|entry| entry.link))
     }
 
@@ -91,7 +126,11 @@ impl<L> LinkTable<L> {
 
     /// The link to the peer with this address. If two peers claim the address, the one that is not silent is preferred.
     pub(super) fn at(&self, address: SocketAddr, silent: impl Fn(&L) -> bool) -> Option<&L> {
-        let there = self.links.values().filter(|entry| entry.candidate.peer.address == address).map(|entry| &entry.link);
+        let there = self
+            .links
+            .values()
+            .filter(|entry| entry.candidate.peer.address == address)
+            .map(|entry| &entry.link);
         there.min_by_key(|link| silent(link))
     }
 
@@ -107,6 +146,10 @@ impl<L> LinkTable<L> {
     /// the same two processes.
     fn rank(&self, candidate: &LinkCandidate) -> (u64, bool, u64) {
         let smaller_is_ours = self.us < candidate.peer.node;
-        (candidate.peer.generation, candidate.dialed_by_us == smaller_is_ours, candidate.dial)
+        (
+            candidate.peer.generation,
+            candidate.dialed_by_us == smaller_is_ours,
+            candidate.dial,
+        )
     }
 }

@@ -53,7 +53,10 @@ pub(super) enum PutResult {
 }
 
 #[derive(PartialEq, Debug)]
-#[expect(clippy::large_enum_variant, reason = "there is one at a time, and nearly all are the large one")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one at a time, and nearly all are the large one"
+)]
 pub(super) enum NextFrame {
     Frame(Frame),
     /// The next frame to send is a heartbeat. It is created at the moment of sending, because it contains the time.
@@ -117,8 +120,18 @@ impl Outbox {
         if std::mem::take(&mut self.beat) {
             return NextFrame::Beat;
         }
-        let queues = [&mut self.load, &mut self.slots, &mut self.purges, &mut self.records, &mut self.bans];
-        if let Some(frame) = self.limit_messages.take().or_else(|| queues.into_iter().find_map(FrameQueue::take)) {
+        let queues = [
+            &mut self.load,
+            &mut self.slots,
+            &mut self.purges,
+            &mut self.records,
+            &mut self.bans,
+        ];
+        if let Some(frame) = self
+            .limit_messages
+            .take()
+            .or_else(|| queues.into_iter().find_map(FrameQueue::take))
+        {
             return NextFrame::Frame(frame);
         }
         if let Some(frame) = self.asks.pop_front() {
@@ -130,7 +143,11 @@ impl Outbox {
                 return NextFrame::Frame(frame);
             }
         }
-        if self.ending { NextFrame::End } else { NextFrame::Nothing }
+        if self.ending {
+            NextFrame::End
+        } else {
+            NextFrame::Nothing
+        }
     }
 
     /// Whether any frame waits to be sent to the peer.
@@ -158,7 +175,11 @@ impl FrameQueue {
         }
         self.bytes += size;
         self.waiting.push_back(frame);
-        if dropped == 0 { PutResult::Kept } else { PutResult::Displaced(dropped) }
+        if dropped == 0 {
+            PutResult::Kept
+        } else {
+            PutResult::Displaced(dropped)
+        }
     }
 
     fn take(&mut self) -> Option<Frame> {
@@ -180,7 +201,10 @@ mod tests {
     fn gossip(ring: Ring, length: usize, first: u8) -> Frame {
         let mut bytes = vec![0; length.max(1)];
         bytes[0] = first;
-        Frame::Gossip { ring, bytes: Bytes::from(bytes) }
+        Frame::Gossip {
+            ring,
+            bytes: Bytes::from(bytes),
+        }
     }
 
     #[test]
@@ -219,18 +243,36 @@ mod tests {
         let mut outbox = Outbox::default();
         assert_eq!(outbox.put(gossip(Ring::World, 1, 99)), PutResult::Kept);
         for n in 0..GOSSIP_MAX {
-            assert_eq!(outbox.put(gossip(Ring::Region, 1, n as u8)), PutResult::Kept);
+            assert_eq!(
+                outbox.put(gossip(Ring::Region, 1, n as u8)),
+                PutResult::Kept
+            );
         }
-        assert_eq!(outbox.put(gossip(Ring::Region, 1, 50)), PutResult::Displaced(1));
+        assert_eq!(
+            outbox.put(gossip(Ring::Region, 1, 50)),
+            PutResult::Displaced(1)
+        );
         assert_eq!(outbox.next(), NextFrame::Frame(gossip(Ring::World, 1, 99)));
         assert_eq!(outbox.next(), NextFrame::Frame(gossip(Ring::Region, 1, 1)));
 
         let mut outbox = Outbox::default();
-        for (n, put) in [(0, PutResult::Kept), (1, PutResult::Kept), (2, PutResult::Displaced(1)), (3, PutResult::Displaced(1))] {
+        for (n, put) in [
+            (0, PutResult::Kept),
+            (1, PutResult::Kept),
+            (2, PutResult::Displaced(1)),
+            (3, PutResult::Displaced(1)),
+        ] {
             assert_eq!(outbox.put(gossip(Ring::Region, 250_000, n)), put);
         }
-        assert_eq!(outbox.put(gossip(Ring::Region, frame::BYTES_MAX, 4)), PutResult::Full, "no peer would accept it");
-        assert_eq!(outbox.next(), NextFrame::Frame(gossip(Ring::Region, 250_000, 2)));
+        assert_eq!(
+            outbox.put(gossip(Ring::Region, frame::BYTES_MAX, 4)),
+            PutResult::Full,
+            "no peer would accept it"
+        );
+        assert_eq!(
+            outbox.next(),
+            NextFrame::Frame(gossip(Ring::Region, 250_000, 2))
+        );
     }
 
     #[test]
@@ -242,7 +284,14 @@ mod tests {
         outbox.end();
         outbox.beat();
         assert_eq!(outbox.put(Frame::Leave), PutResult::Full);
-        assert_eq!((outbox.next(), outbox.next(), outbox.next()), (NextFrame::Frame(Frame::Leave), NextFrame::End, NextFrame::End));
+        assert_eq!(
+            (outbox.next(), outbox.next(), outbox.next()),
+            (
+                NextFrame::Frame(Frame::Leave),
+                NextFrame::End,
+                NextFrame::End
+            )
+        );
     }
 
     proptest! {
@@ -250,12 +299,16 @@ mod tests {
         fn it_never_holds_more_than_it_may(
             puts in proptest::collection::vec(
                 prop_oneof![
-                    (any::<bool>(), 0..300_000_usize).prop_map(|(world, n)| Some(gossip(if world { Ring::World } else { Ring::Region }, n, 0))),
+                    (any::<bool>(), 0..300_000_usize).prop_map(|(world, n)| Some(gossip(
+                        if world { Ring::World } else { Ring::Region },
+                        n,
+                        0
+                    ))),
                     any::<bool>().prop_map(|_| Some(Frame::Leave)),
                     any::<bool>().prop_map(|_| None),
                 ],
                 1..200,
-            )
+            ),
         ) {
             let mut outbox = Outbox::default();
             for put in puts {
@@ -270,8 +323,13 @@ mod tests {
                 }
                 prop_assert!(outbox.control.len() <= CONTROL_MAX);
                 for gossip in &outbox.gossip {
-                    prop_assert!(gossip.waiting.len() <= GOSSIP_MAX && gossip.bytes <= GOSSIP_BYTES_MAX);
-                    prop_assert_eq!(gossip.bytes, gossip.waiting.iter().map(Frame::size).sum::<usize>());
+                    prop_assert!(
+                        gossip.waiting.len() <= GOSSIP_MAX && gossip.bytes <= GOSSIP_BYTES_MAX
+                    );
+                    prop_assert_eq!(
+                        gossip.bytes,
+                        gossip.waiting.iter().map(Frame::size).sum::<usize>()
+                    );
                 }
             }
         }

@@ -20,12 +20,17 @@ pub(super) struct ReceiveLimiter {
 
 impl ReceiveLimiter {
     pub(super) fn new(rates: ReceiveRates, now: Instant) -> Self {
-        Self { frames: RateBucket::new(rates.frames, now), bytes: RateBucket::new(rates.bytes, now) }
+        Self {
+            frames: RateBucket::new(rates.frames, now),
+            bytes: RateBucket::new(rates.bytes, now),
+        }
     }
 
     /// Notes a received frame. Returns how long to wait before reading the next one.
     pub(super) fn take(&mut self, bytes: usize, now: Instant) -> Duration {
-        self.frames.take(1, now).max(self.bytes.take(bytes as u64, now))
+        self.frames
+            .take(1, now)
+            .max(self.bytes.take(bytes as u64, now))
     }
 }
 
@@ -42,7 +47,10 @@ const BURST: Duration = Duration::from_secs(1);
 
 impl RateBucket {
     fn new(rate: u32, now: Instant) -> Self {
-        Self { each: BURST / rate.max(1), paid_until: now }
+        Self {
+            each: BURST / rate.max(1),
+            paid_until: now,
+        }
     }
 
     fn take(&mut self, n: u64, now: Instant) -> Duration {
@@ -53,34 +61,65 @@ impl RateBucket {
 }
 
 #[cfg(test)]
-#[expect(clippy::disallowed_methods, reason = "a test makes up its clock, which has to begin somewhere")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a test makes up its clock, which has to begin somewhere"
+)]
 mod tests {
     use super::*;
     use proptest::{prelude::any, prop_assert, proptest};
 
-    const RATES: ReceiveRates = ReceiveRates { frames: 10, bytes: 1000 };
+    const RATES: ReceiveRates = ReceiveRates {
+        frames: 10,
+        bytes: 1000,
+    };
 
     #[test]
     fn a_burst_is_free_and_what_follows_waits() {
         let start = Instant::now();
-        for (frames, bytes, last_wait) in [(10, 1, 0), (11, 1, 100), (13, 1, 300), (2, 500, 0), (2, 1000, 1000), (1, 1000, 0)] {
+        for (frames, bytes, last_wait) in [
+            (10, 1, 0),
+            (11, 1, 100),
+            (13, 1, 300),
+            (2, 500, 0),
+            (2, 1000, 1000),
+            (1, 1000, 0),
+        ] {
             let mut bound = ReceiveLimiter::new(RATES, start);
             let waits: Vec<Duration> = (0..frames).map(|_| bound.take(bytes, start)).collect();
-            assert_eq!(waits.last(), Some(&Duration::from_millis(last_wait)), "{frames} frames of {bytes} bytes");
+            assert_eq!(
+                waits.last(),
+                Some(&Duration::from_millis(last_wait)),
+                "{frames} frames of {bytes} bytes"
+            );
         }
     }
 
     proptest! {
         #[test]
-        fn with_the_returned_delays_the_rate_is_never_exceeded(sizes in proptest::collection::vec(0..2000_usize, 1..200), pause in any::<bool>()) {
+        fn with_the_returned_delays_the_rate_is_never_exceeded(
+            sizes in proptest::collection::vec(0..2000_usize, 1..200),
+            pause in any::<bool>(),
+        ) {
             let start = Instant::now();
             let (mut now, mut bytes) = (start, 0);
             let mut bound = ReceiveLimiter::new(RATES, now);
             for (frames, size) in sizes.into_iter().enumerate() {
                 let elapsed = now.duration_since(start).as_secs_f64();
-                prop_assert!(frames as f64 <= 10.0 * (elapsed + 1.0) + 1e-3, "{frames} frames in {elapsed} s");
-                prop_assert!(bytes as f64 <= 1000.0 * (elapsed + 1.0) + 1e-3, "{bytes} bytes in {elapsed} s");
-                now += bound.take(size, now) + if pause { Duration::from_millis(7) } else { Duration::ZERO };
+                prop_assert!(
+                    frames as f64 <= 10.0 * (elapsed + 1.0) + 1e-3,
+                    "{frames} frames in {elapsed} s"
+                );
+                prop_assert!(
+                    bytes as f64 <= 1000.0 * (elapsed + 1.0) + 1e-3,
+                    "{bytes} bytes in {elapsed} s"
+                );
+                now += bound.take(size, now)
+                    + if pause {
+                        Duration::from_millis(7)
+                    } else {
+                        Duration::ZERO
+                    };
                 bytes += size;
             }
         }

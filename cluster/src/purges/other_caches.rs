@@ -33,7 +33,12 @@ type Digest = (u64, u64);
 
 impl OtherCaches {
     pub fn hear(&mut self, peer: &Arc<str>, positions: &[(u64, u64)], now: Instant) {
-        let digests = positions.iter().filter(|(hops, _)| *hops < HOPS_MAX).take(TOLD_MAX).copied().collect();
+        let digests = positions
+            .iter()
+            .filter(|(hops, _)| *hops < HOPS_MAX)
+            .take(TOLD_MAX)
+            .copied()
+            .collect();
         self.0.insert(peer.clone(), (digests, now));
     }
 
@@ -45,7 +50,10 @@ impl OtherCaches {
     /// this node's hash, or 0 if it has no cache.
     pub fn told(&self, own: u64) -> Vec<(u64, u64)> {
         let heard = self.digests().map(|(hops, digest)| (hops + 1, digest));
-        let mut told: Vec<_> = heard.chain([(0, own)]).filter(|(hops, digest)| *hops < HOPS_MAX && *digest != 0).collect();
+        let mut told: Vec<_> = heard
+            .chain([(0, own)])
+            .filter(|(hops, digest)| *hops < HOPS_MAX && *digest != 0)
+            .collect();
         told.sort_unstable_by_key(|(hops, digest)| (*digest, *hops));
         told.dedup_by_key(|(_, digest)| *digest);
         told.sort_unstable();
@@ -61,11 +69,16 @@ impl OtherCaches {
     /// Summarises which routes other cluster members cache: 0 if none has a cache, the digest of those routes if all have the same, and
     /// otherwise a digest that no node has.
     pub fn summary(&self) -> u64 {
-        self.digests().map(|(_, digest)| digest).reduce(|all, digest| if all == digest { all } else { u64::MAX }).unwrap_or(0)
+        self.digests()
+            .map(|(_, digest)| digest)
+            .reduce(|all, digest| if all == digest { all } else { u64::MAX })
+            .unwrap_or(0)
     }
 
     fn digests(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.0.values().flat_map(|(digests, _)| digests.iter().copied())
+        self.0
+            .values()
+            .flat_map(|(digests, _)| digests.iter().copied())
     }
 }
 

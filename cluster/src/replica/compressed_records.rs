@@ -63,8 +63,18 @@ impl Default for CompressedRecords {
     fn default() -> Self {
         let compressor = Compressor::new(LEVEL).expect("there is memory for a few tables");
         let decompressor = Decompressor::new().expect("there is memory for a few tables");
-        let codec = RefCell::new(LeafCodec { compressor, decompressor, plain: Vec::new(), packed: Vec::new() });
-        Self { packed: vec![CompressedLeaf::default(); LEAVES].into(), open: Default::default(), len: 0, codec }
+        let codec = RefCell::new(LeafCodec {
+            compressor,
+            decompressor,
+            plain: Vec::new(),
+            packed: Vec::new(),
+        });
+        Self {
+            packed: vec![CompressedLeaf::default(); LEAVES].into(),
+            open: Default::default(),
+            len: 0,
+            codec,
+        }
     }
 }
 
@@ -75,11 +85,18 @@ impl CompressedRecords {
 
     pub(super) fn get(&self, id: RecordId) -> Option<Bytes> {
         let (open, leaf) = &self.open;
-        if *open == leaf_of(id) { leaf.get(&id).cloned() } else { self.leaf(leaf_of(id)).remove(&id) }
+        if *open == leaf_of(id) {
+            leaf.get(&id).cloned()
+        } else {
+            self.leaf(leaf_of(id)).remove(&id)
+        }
     }
 
     pub(super) fn reader(&self) -> LeafReader<'_> {
-        LeafReader { held: self, last: None }
+        LeafReader {
+            held: self,
+            last: None,
+        }
     }
 
     /// Stores an encoded record, and returns the one that it replaces.
@@ -99,13 +116,24 @@ impl CompressedRecords {
     pub(super) fn length(&self, at: u16) -> usize {
         let (open, leaf) = &self.open;
         let written = |written: &Bytes| ENTRY_HEADER + written.len();
-        if *open == at { leaf.values().map(written).sum() } else { self.packed[usize::from(at)].lengths.1 }
+        if *open == at {
+            leaf.values().map(written).sum()
+        } else {
+            self.packed[usize::from(at)].lengths.1
+        }
     }
 
     pub(super) fn leaf(&self, at: u16) -> LeafRecords {
         let (open, leaf) = &self.open;
         let unpack = |packed| self.codec.borrow_mut().unpack(packed);
-        if *open == at { leaf.clone() } else { self.packed.get(usize::from(at)).map(unpack).unwrap_or_default() }
+        if *open == at {
+            leaf.clone()
+        } else {
+            self.packed
+                .get(usize::from(at))
+                .map(unpack)
+                .unwrap_or_default()
+        }
     }
 
     /// Returns the encoded records in this range of the hash tree's leaves, in the order of their ids.
@@ -127,7 +155,12 @@ impl CompressedRecords {
 
 impl LeafCodec {
     fn pack(&mut self, leaf: &LeafRecords) -> CompressedLeaf {
-        let Self { compressor, plain, packed, .. } = self;
+        let Self {
+            compressor,
+            plain,
+            packed,
+            ..
+        } = self;
         plain.clear();
         for (id, written) in leaf {
             plain.extend_from_slice(&id.0);
@@ -139,17 +172,27 @@ impl LeafCodec {
         }
         packed.clear();
         packed.reserve(compress_bound(plain.len()));
-        compressor.compress_to_buffer(&plain[..], packed).expect("the room for it is as long as it can become");
+        compressor
+            .compress_to_buffer(&plain[..], packed)
+            .expect("the room for it is as long as it can become");
         let block = |some: &[u8]| {
             let mut block = Box::new([0; BLOCK]);
             block[..some.len()].copy_from_slice(some);
             block
         };
-        CompressedLeaf { blocks: packed.chunks(BLOCK).map(block).collect(), lengths: (packed.len(), plain.len()) }
+        CompressedLeaf {
+            blocks: packed.chunks(BLOCK).map(block).collect(),
+            lengths: (packed.len(), plain.len()),
+        }
     }
 
     fn unpack(&mut self, leaf: &CompressedLeaf) -> LeafRecords {
-        let Self { decompressor, plain, packed, .. } = self;
+        let Self {
+            decompressor,
+            plain,
+            packed,
+            ..
+        } = self;
         let (length, room) = leaf.lengths;
         if room == 0 {
             return LeafRecords::new();
@@ -160,7 +203,9 @@ impl LeafCodec {
         }
         plain.clear();
         plain.reserve(room);
-        decompressor.decompress_to_buffer(&packed[..length], plain).expect("it was packed here");
+        decompressor
+            .decompress_to_buffer(&packed[..length], plain)
+            .expect("it was packed here");
         let mut rest = &plain[..];
         let next = || {
             let (id, behind) = rest.split_first_chunk()?;
@@ -185,7 +230,9 @@ impl LeafReader<'_> {
 
 impl fmt::Debug for CompressedRecords {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.leaves(0..LEAVES as u16)).finish()
+        f.debug_map()
+            .entries(self.leaves(0..LEAVES as u16))
+            .finish()
     }
 }
 
@@ -208,8 +255,12 @@ mod tests {
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let id = || [0..4_u8, 0..4_u8];
-        let insert = (id(), proptest::collection::vec(any::<u8>(), 0..40)).prop_map(|(id, bytes)| Step::Insert(id, bytes));
-        proptest::collection::vec(prop_oneof![3 => insert, 1 => id().prop_map(Step::Remove)], 0..60)
+        let insert = (id(), proptest::collection::vec(any::<u8>(), 0..40))
+            .prop_map(|(id, bytes)| Step::Insert(id, bytes));
+        proptest::collection::vec(
+            prop_oneof![3 => insert, 1 => id().prop_map(Step::Remove)],
+            0..60,
+        )
     }
 
     proptest! {
@@ -220,7 +271,10 @@ mod tests {
                 match step {
                     Step::Insert(at, bytes) => {
                         let written = Bytes::from(bytes);
-                        prop_assert_eq!(held.insert(id(at), written.clone()), map.insert(id(at), written));
+                        prop_assert_eq!(
+                            held.insert(id(at), written.clone()),
+                            map.insert(id(at), written)
+                        );
                     }
                     Step::Remove(at) => prop_assert_eq!(held.remove(id(at)), map.remove(&id(at))),
                 }
@@ -231,9 +285,17 @@ mod tests {
                 prop_assert_eq!(held.get(wanted), map.get(&wanted).cloned());
                 prop_assert_eq!(reader.get(wanted), map.get(&wanted));
             }
-            prop_assert_eq!(held.leaves(0..LEAVES as u16).collect::<BTreeMap<_, _>>(), map.clone());
+            prop_assert_eq!(
+                held.leaves(0..LEAVES as u16).collect::<BTreeMap<_, _>>(),
+                map.clone()
+            );
             let lengths = (0..LEAVES as u16).map(|at| held.length(at)).sum::<usize>();
-            prop_assert_eq!(lengths, map.values().map(|written| ENTRY_HEADER + written.len()).sum::<usize>());
+            prop_assert_eq!(
+                lengths,
+                map.values()
+                    .map(|written| ENTRY_HEADER + written.len())
+                    .sum::<usize>()
+            );
         }
     }
 }

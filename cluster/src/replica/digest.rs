@@ -17,7 +17,10 @@ pub(super) struct RecordDigest {
 
 impl Default for RecordDigest {
     fn default() -> Self {
-        Self { leaves: vec![0; LEAVES].into(), root: 0 }
+        Self {
+            leaves: vec![0; LEAVES].into(),
+            root: 0,
+        }
     }
 }
 
@@ -46,12 +49,22 @@ impl RecordDigest {
     }
 
     pub(super) fn branches(&self) -> Vec<u128> {
-        self.leaves.chunks(BRANCHES).map(|leaves| leaves.iter().fold(0, |sum: u128, leaf| sum.wrapping_add(*leaf))).collect()
+        self.leaves
+            .chunks(BRANCHES)
+            .map(|leaves| {
+                leaves
+                    .iter()
+                    .fold(0, |sum: u128, leaf| sum.wrapping_add(*leaf))
+            })
+            .collect()
     }
 
     /// Returns the hash sums of the leaves in one branch of the hash tree over all records; empty if there is no such branch.
     pub(super) fn leaves(&self, branch: u8) -> &[u128] {
-        self.leaves.chunks(BRANCHES).nth(usize::from(branch)).unwrap_or_default()
+        self.leaves
+            .chunks(BRANCHES)
+            .nth(usize::from(branch))
+            .unwrap_or_default()
     }
 }
 
@@ -62,7 +75,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_order_does_not_matter_and_removals_leave_no_trace(records: Vec<([u8; 16], u128)>, gone: ([u8; 16], u128)) {
+        fn the_order_does_not_matter_and_removals_leave_no_trace(
+            records: Vec<([u8; 16], u128)>,
+            gone: ([u8; 16], u128),
+        ) {
             let (mut forwards, mut backwards) = (RecordDigest::default(), RecordDigest::default());
             forwards.add(RecordId(gone.0), gone.1);
             for (id, version) in &records {
@@ -74,7 +90,13 @@ mod tests {
             }
             prop_assert_eq!(forwards.root(), backwards.root());
             prop_assert_eq!(forwards.branches(), backwards.branches());
-            prop_assert_eq!(forwards.branches().iter().fold(0, |sum: u128, branch| sum.wrapping_add(*branch)), forwards.root());
+            prop_assert_eq!(
+                forwards
+                    .branches()
+                    .iter()
+                    .fold(0, |sum: u128, branch| sum.wrapping_add(*branch)),
+                forwards.root()
+            );
         }
     }
 }

@@ -111,7 +111,13 @@ impl RecordId {
         let mut context = digest::Context::new(&digest::SHA256);
         context.update(&kind.0.to_le_bytes());
         context.update(name);
-        Self(*context.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+        Self(
+            *context
+                .finish()
+                .as_ref()
+                .first_chunk()
+                .expect("SHA-256 has 32 bytes"),
+        )
     }
 
     pub fn parse(text: &str) -> Option<Self> {
@@ -124,20 +130,43 @@ impl RecordGroup {
     /// any property that all nodes see alike. Creating a client a second time, without knowledge of the first, therefore does not undo
     /// changes made to the first one.
     fn rank(&self) -> (bool, Hlc, &Arc<str>, &Bytes, &Arc<str>, &[Hlc]) {
-        (!self.before.is_empty(), self.stamp, &self.origin, &self.content, &self.author, &self.before)
+        (
+            !self.before.is_empty(),
+            self.stamp,
+            &self.origin,
+            &self.content,
+            &self.author,
+            &self.before,
+        )
     }
 
     /// Whether this version of a record's field group was written with knowledge of `other`, so that the two are not concurrent. A version
     /// older than all in a full `before` list counts as known.
     fn has_seen(&self, other: &Self) -> bool {
-        let forgotten = self.before.len() == BEFORE_MAX && self.before.last().is_some_and(|last| other.stamp < *last);
+        let forgotten = self.before.len() == BEFORE_MAX
+            && self.before.last().is_some_and(|last| other.stamp < *last);
         self.before.contains(&other.stamp) || forgotten
     }
 
     /// Returns the next version of this field group of a replicated record, with new content and a later timestamp.
-    pub fn followed_by(&self, content: Bytes, origin: Arc<str>, author: Arc<str>, wall: SystemTime) -> Self {
-        let before = std::iter::once(self.stamp).chain(self.before.iter().copied()).take(BEFORE_MAX).collect();
-        Self { stamp: Hlc::after(Some(self.stamp), wall), origin, author, before, content }
+    pub fn followed_by(
+        &self,
+        content: Bytes,
+        origin: Arc<str>,
+        author: Arc<str>,
+        wall: SystemTime,
+    ) -> Self {
+        let before = std::iter::once(self.stamp)
+            .chain(self.before.iter().copied())
+            .take(BEFORE_MAX)
+            .collect();
+        Self {
+            stamp: Hlc::after(Some(self.stamp), wall),
+            origin,
+            author,
+            before,
+            content,
+        }
     }
 }
 
@@ -148,7 +177,12 @@ impl Record {
 
     /// Returns the timestamp of the latest change to this replicated record.
     pub fn stamp(&self) -> Hlc {
-        self.groups.values().map(|group| group.stamp).chain(self.end.as_ref().map(|end| end.stamp)).max().unwrap_or_default()
+        self.groups
+            .values()
+            .map(|group| group.stamp)
+            .chain(self.end.as_ref().map(|end| end.stamp))
+            .max()
+            .unwrap_or_default()
     }
 
     /// Returns when an API key expires or retires. `None` also if its terms cannot be read, because a later release may have written them.
@@ -158,13 +192,18 @@ impl Record {
             expires: Option<u64>,
             retires: Option<u64>,
         }
-        let Ends { expires, retires } = serde_json::from_slice(self.content(API_KEY_TERMS_GROUP)?).ok()?;
-        UNIX_EPOCH.checked_add(Duration::from_millis(expires.into_iter().chain(retires).min()?))
+        let Ends { expires, retires } =
+            serde_json::from_slice(self.content(API_KEY_TERMS_GROUP)?).ok()?;
+        UNIX_EPOCH.checked_add(Duration::from_millis(
+            expires.into_iter().chain(retires).min()?,
+        ))
     }
 
     /// Whether this API key is an operator's token.
     pub(super) fn is_of_operator(&self) -> bool {
-        let proof = self.content(API_KEY_PROOF_GROUP).and_then(|content| serde_json::from_slice::<serde_json::Value>(content).ok());
+        let proof = self
+            .content(API_KEY_PROOF_GROUP)
+            .and_then(|content| serde_json::from_slice::<serde_json::Value>(content).ok());
         proof.is_some_and(|proof| proof["env"] == OPERATOR_ENV)
     }
 
@@ -180,9 +219,18 @@ impl Record {
             if ours == theirs {
                 continue;
             }
-            let loser = if theirs.rank() > ours.rank() { std::mem::replace(ours, theirs.clone()) } else { theirs.clone() };
+            let loser = if theirs.rank() > ours.rank() {
+                std::mem::replace(ours, theirs.clone())
+            } else {
+                theirs.clone()
+            };
             if !ours.has_seen(&loser) && ours.content != loser.content {
-                lost.push(LostEdit { id: self.id, kind: self.kind, number: *number, group: loser });
+                lost.push(LostEdit {
+                    id: self.id,
+                    kind: self.kind,
+                    number: *number,
+                    group: loser,
+                });
             }
         }
         joined.end = match (joined.end.take(), &other.end) {
@@ -218,7 +266,13 @@ impl Record {
                 }
             }
         }
-        u128::from_le_bytes(*context.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes"))
+        u128::from_le_bytes(
+            *context
+                .finish()
+                .as_ref()
+                .first_chunk()
+                .expect("SHA-256 has 32 bytes"),
+        )
     }
 
     pub fn encode(&self) -> Bytes {
@@ -231,8 +285,11 @@ impl Record {
             before: bits(&group.before),
             content: group.content.clone(),
         };
-        let end =
-            |end: &RecordEnd| proto::End { stamp: end.stamp.to_bits(), origin: end.origin.to_string(), author: end.author.to_string() };
+        let end = |end: &RecordEnd| proto::End {
+            stamp: end.stamp.to_bits(),
+            origin: end.origin.to_string(),
+            author: end.author.to_string(),
+        };
         let written = proto::Record {
             id: Bytes::copy_from_slice(&self.id.0),
             kind: self.kind.0,
@@ -250,20 +307,45 @@ impl Record {
     pub(super) fn of(written: proto::Record) -> Option<Self> {
         let id = RecordId(written.id.as_ref().try_into().ok()?);
         let mut groups = BTreeMap::new();
-        for proto::Group { number, stamp, origin, author, before, content } in written.groups {
+        for proto::Group {
+            number,
+            stamp,
+            origin,
+            author,
+            before,
+            content,
+        } in written.groups
+        {
             let before: Vec<Hlc> = before.into_iter().map(Hlc::from_bits).collect();
             let falling = before.iter().is_sorted_by(|newer, older| newer > older);
-            if before.len() > BEFORE_MAX || !falling || before.first().is_some_and(|last| last.to_bits() >= stamp) {
+            if before.len() > BEFORE_MAX
+                || !falling
+                || before.first().is_some_and(|last| last.to_bits() >= stamp)
+            {
                 return None;
             }
-            let group = RecordGroup { stamp: Hlc::from_bits(stamp), origin: origin.into(), author: author.into(), before, content };
+            let group = RecordGroup {
+                stamp: Hlc::from_bits(stamp),
+                origin: origin.into(),
+                author: author.into(),
+                before,
+                content,
+            };
             if groups.insert(number, group).is_some() {
                 return None;
             }
         }
-        let end =
-            written.end.map(|end| RecordEnd { stamp: Hlc::from_bits(end.stamp), origin: end.origin.into(), author: end.author.into() });
-        (!groups.is_empty() || end.is_some()).then_some(Self { id, kind: RecordKind(written.kind), groups, end })
+        let end = written.end.map(|end| RecordEnd {
+            stamp: Hlc::from_bits(end.stamp),
+            origin: end.origin.into(),
+            author: end.author.into(),
+        });
+        (!groups.is_empty() || end.is_some()).then_some(Self {
+            id,
+            kind: RecordKind(written.kind),
+            groups,
+            end,
+        })
     }
 }
 

@@ -5,7 +5,9 @@
 //! A tombstone keeps a node that was away from bringing the record back. Of those whose time is over, the newest stays. A node that lacks
 //! it may have missed the earlier ones too, and must not be linked.
 
-use super::{API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordGroup, RecordId, RecordKind, Replica};
+use super::{
+    API_KEY_TERMS_GROUP, LOST_KEPT, LostEdit, Record, RecordGroup, RecordId, RecordKind, Replica,
+};
 use crate::hybrid_clock::Hlc;
 use bytes::Bytes;
 use config::unix_seconds;
@@ -58,7 +60,9 @@ pub struct SteadyClock(Option<(Instant, SystemTime)>);
 impl SteadyClock {
     /// Takes a reading of both clocks, and returns whether they have agreed for [`CLOCK_TRUSTED_AFTER`].
     pub fn read(&mut self, now: Instant, wall: SystemTime) -> bool {
-        self.0.take_if(|(since, then)| hour_of(*then + now.saturating_duration_since(*since)).abs_diff(hour_of(wall)) > 1);
+        self.0.take_if(|(since, then)| {
+            hour_of(*then + now.saturating_duration_since(*since)).abs_diff(hour_of(wall)) > 1
+        });
         now >= self.0.get_or_insert((now, wall)).0 + CLOCK_TRUSTED_AFTER
     }
 }
@@ -68,17 +72,28 @@ impl Retention {
         self.latest = self.latest.max(record.stamp());
         self.first_over = self.first_over.into_iter().chain(revocation(record)).min();
         if record.kind == RecordKind::API_KEY && record.end.is_none() {
-            self.oldest_key = self.oldest_key.into_iter().chain(record.groups.values().map(|group| group.stamp)).min();
+            self.oldest_key = self
+                .oldest_key
+                .into_iter()
+                .chain(record.groups.values().map(|group| group.stamp))
+                .min();
         }
     }
 
     /// Returns the time that an end gets if it is made now.
     pub(super) fn time_of_end(&self, wall: SystemTime) -> SystemTime {
-        if wall + BEHIND_MAX < self.latest.wall_time() { self.latest.wall_time() } else { wall }
+        if wall + BEHIND_MAX < self.latest.wall_time() {
+            self.latest.wall_time()
+        } else {
+            wall
+        }
     }
 
     pub(super) fn is_removed(&self, record: &Record, wall: SystemTime) -> bool {
-        let is_over = self.removed_until.zip(over_at(record)).is_some_and(|(now, over)| over <= now.min(wall));
+        let is_over = self
+            .removed_until
+            .zip(over_at(record))
+            .is_some_and(|(now, over)| over <= now.min(wall));
         is_over && revocation(record).is_none_or(|(_, revocation)| Some(revocation) < self.kept)
     }
 }
@@ -86,7 +101,11 @@ impl Retention {
 impl Replica {
     /// Removes expired records, and the content of those that were deleted long enough ago. Returns the changes to store, where `None`
     /// deletes a record, and the lost edits that are too old to keep.
-    pub fn remove_expired(&mut self, wall: SystemTime, is_clock_steady: bool) -> (Vec<(RecordId, Option<Bytes>)>, Vec<LostEdit>) {
+    pub fn remove_expired(
+        &mut self,
+        wall: SystemTime,
+        is_clock_steady: bool,
+    ) -> (Vec<(RecordId, Option<Bytes>)>, Vec<LostEdit>) {
         let mut retention = Retention::default();
         let mut witnessed = UNIX_EPOCH;
         let mut candidates = Vec::new();
@@ -101,9 +120,25 @@ impl Replica {
             }
         }
         // All nodes remove a record at the same full hour.
-        let now = UNIX_EPOCH + Duration::from_secs(hour_of(if is_clock_steady { wall } else { wall.min(witnessed) }) * HOUR);
-        let kept = candidates.iter().filter_map(revocation).filter(|(over, _)| *over <= now).map(|(_, revocation)| revocation).max();
-        self.retention = Retention { removed_until: Some(now), kept, ..retention };
+        let now = UNIX_EPOCH
+            + Duration::from_secs(
+                hour_of(if is_clock_steady {
+                    wall
+                } else {
+                    wall.min(witnessed)
+                }) * HOUR,
+            );
+        let kept = candidates
+            .iter()
+            .filter_map(revocation)
+            .filter(|(over, _)| *over <= now)
+            .map(|(_, revocation)| revocation)
+            .max();
+        self.retention = Retention {
+            removed_until: Some(now),
+            kept,
+            ..retention
+        };
 
         let mut changed = Vec::new();
         for mut record in candidates {
@@ -118,8 +153,18 @@ impl Replica {
                 self.retention.note(&record);
             }
         }
-        let old: Vec<_> = self.lost.keys().filter(|(stamp, ..)| stamp.wall_time() + LOST_KEPT <= now).copied().collect();
-        (changed, old.into_iter().filter_map(|key| self.lost.remove(&key)).collect())
+        let old: Vec<_> = self
+            .lost
+            .keys()
+            .filter(|(stamp, ..)| stamp.wall_time() + LOST_KEPT <= now)
+            .copied()
+            .collect();
+        (
+            changed,
+            old.into_iter()
+                .filter_map(|key| self.lost.remove(&key))
+                .collect(),
+        )
     }
 
     pub fn latest_change(&self) -> Hlc {
@@ -128,31 +173,45 @@ impl Replica {
 
     /// Returns the revocation that a peer has to know.
     pub fn old_revocation(&self, wall: SystemTime) -> Option<OldRevocation> {
-        self.retention.first_over.filter(|(over, _)| *over <= wall).map(|(_, revocation)| revocation)
+        self.retention
+            .first_over
+            .filter(|(over, _)| *over <= wall)
+            .map(|(_, revocation)| revocation)
     }
 
     /// Whether this replica may have keys whose tombstones a peer with this revocation has removed.
     pub fn has_missed(&self, theirs: OldRevocation, wall: SystemTime) -> bool {
         self.old_revocation(wall) < Some(theirs)
             && !self.knows(theirs.id, theirs.stamp)
-            && self.retention.oldest_key.is_some_and(|oldest| oldest <= theirs.stamp)
+            && self
+                .retention
+                .oldest_key
+                .is_some_and(|oldest| oldest <= theirs.stamp)
     }
 
     /// Whether the record is a key that a complete replica can lack only because it has removed the tombstone.
     pub fn has_forgotten(&self, record: &Record, wall: SystemTime) -> bool {
-        let is_older = |old: OldRevocation| record.groups.values().any(|group| group.stamp <= old.stamp);
-        record.kind == RecordKind::API_KEY && self.old_revocation(wall).is_some_and(is_older) && self.held.get(record.id).is_none()
+        let is_older =
+            |old: OldRevocation| record.groups.values().any(|group| group.stamp <= old.stamp);
+        record.kind == RecordKind::API_KEY
+            && self.old_revocation(wall).is_some_and(is_older)
+            && self.held.get(record.id).is_none()
     }
 }
 
 impl OldRevocation {
     pub fn to_bytes(self) -> Bytes {
-        [&self.stamp.to_bits().to_be_bytes()[..], &self.id.0].concat().into()
+        [&self.stamp.to_bits().to_be_bytes()[..], &self.id.0]
+            .concat()
+            .into()
     }
 
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let (stamp, id) = bytes.split_first_chunk()?;
-        Some(Self { stamp: Hlc::from_bits(u64::from_be_bytes(*stamp)), id: RecordId(id.try_into().ok()?) })
+        Some(Self {
+            stamp: Hlc::from_bits(u64::from_be_bytes(*stamp)),
+            id: RecordId(id.try_into().ok()?),
+        })
     }
 }
 
@@ -162,7 +221,11 @@ pub fn hour_of(wall: SystemTime) -> u64 {
 }
 
 fn is_hidden(record: &Record, now: SystemTime) -> bool {
-    !record.groups.is_empty() && record.end.as_ref().is_some_and(|end| end.stamp.wall_time() + ENDED_SHOWN_FOR <= now)
+    !record.groups.is_empty()
+        && record
+            .end
+            .as_ref()
+            .is_some_and(|end| end.stamp.wall_time() + ENDED_SHOWN_FOR <= now)
 }
 
 /// Returns from when on the record may be removed.
@@ -170,9 +233,10 @@ fn over_at(record: &Record) -> Option<SystemTime> {
     match (record.kind.lasts(), revocation(record)) {
         (Some(lasts), _) => Some(record.stamp().wall_time() + lasts),
         (None, Some((over, _))) => Some(over),
-        (None, None) if record.kind == RecordKind::API_KEY => {
-            record.expires()?.max(record.stamp().wall_time()).checked_add(EXPIRED_KEPT_FOR)
-        }
+        (None, None) if record.kind == RecordKind::API_KEY => record
+            .expires()?
+            .max(record.stamp().wall_time())
+            .checked_add(EXPIRED_KEPT_FOR),
         (None, None) => None,
     }
 }
@@ -185,10 +249,21 @@ fn revocation(record: &Record) -> Option<(SystemTime, OldRevocation)> {
         Some(end) => (end.stamp, end.stamp.wall_time()),
         None => {
             // An import may have copied the terms of a rotated key into a new record.
-            let is_changed = |terms: &RecordGroup| !terms.before.is_empty() || memmem::find(&terms.content, RETIRES).is_some();
-            let terms = record.groups.get(&API_KEY_TERMS_GROUP).filter(|it| record.kind == RecordKind::API_KEY && is_changed(it))?;
+            let is_changed = |terms: &RecordGroup| {
+                !terms.before.is_empty() || memmem::find(&terms.content, RETIRES).is_some()
+            };
+            let terms = record
+                .groups
+                .get(&API_KEY_TERMS_GROUP)
+                .filter(|it| record.kind == RecordKind::API_KEY && is_changed(it))?;
             (terms.stamp, record.expires()?.max(terms.stamp.wall_time()))
         }
     };
-    Some((ended.checked_add(ENDED_KEPT_FOR)?, OldRevocation { stamp, id: record.id }))
+    Some((
+        ended.checked_add(ENDED_KEPT_FOR)?,
+        OldRevocation {
+            stamp,
+            id: record.id,
+        },
+    ))
 }

@@ -5,8 +5,9 @@
 //! 8018). The line is authenticated, too, so that any change is detected.
 
 use super::{
-    AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KEYRING_HISTORY, KeyValueStore, LOCK, NODE_FILE, QUOTAS, RECORDS_FILE, RUN, RegionAuthority,
-    SIGNER, StoreError, StoredRecords, add_checksum, redb::RedbFile, verify_checksum,
+    AWAITS_RECORDS, DOCUMENTS_FILE, KEYRING, KEYRING_HISTORY, KeyValueStore, LOCK, NODE_FILE,
+    QUOTAS, RECORDS_FILE, RUN, RegionAuthority, SIGNER, StoreError, StoredRecords, add_checksum,
+    redb::RedbFile, verify_checksum,
 };
 use crate::{
     Disk,
@@ -80,7 +81,9 @@ impl BackupLabel {
         let mut head = vec![0; stamp.length.min(HEAD_MAX as u64) as usize];
         file.read_at(0, &mut head)?;
         let line = head.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        Ok(serde_json::from_slice::<BackupHeader>(line).ok().map(|header| header.label))
+        Ok(serde_json::from_slice::<BackupHeader>(line)
+            .ok()
+            .map(|header| header.label))
     }
 }
 
@@ -122,7 +125,12 @@ impl Backup {
         let mut node = read(&disk, directory, NODE_FILE)?;
         // A node that starts from the backup of a running one has no unclean end to report.
         node.remove(RUN);
-        Ok(Self { records, documents, node, files: StoredRecords::new() })
+        Ok(Self {
+            records,
+            documents,
+            node,
+            files: StoredRecords::new(),
+        })
     }
 
     /// Adapts the backup for a node called `name`: quota usage of the node that made it is assigned to that node, not
@@ -132,10 +140,17 @@ impl Backup {
             return self;
         }
         let member = placement::member_id(made_by);
-        for (record, encoded) in self.node.iter_mut().filter(|(record, _)| record.starts_with(QUOTAS)) {
+        for (record, encoded) in self
+            .node
+            .iter_mut()
+            .filter(|(record, _)| record.starts_with(QUOTAS))
+        {
             // Damaged records are left as they are, and the node ignores them.
             if let Some(rows) = verify_checksum(record, encoded).and_then(QuotaRow::read_all) {
-                *encoded = add_checksum(record, &QuotaRow::write_all(&QuotaRow::for_other_node(rows, member)));
+                *encoded = add_checksum(
+                    record,
+                    &QuotaRow::write_all(&QuotaRow::for_other_node(rows, member)),
+                );
             }
         }
         self
@@ -144,29 +159,52 @@ impl Backup {
     /// Writes the content of the backup into a directory whose files are empty or missing.
     pub fn restore(&self, disk: &Arc<dyn Disk>, directory: &Path) -> Result<(), BackupError> {
         let lock = directory.join(LOCK);
-        let held = disk.open(&lock).map_err(|error| StoreError::io(&lock, &error))?;
+        let held = disk
+            .open(&lock)
+            .map_err(|error| StoreError::io(&lock, &error))?;
         let files = [(NODE_FILE, &self.node), (RECORDS_FILE, &self.records)];
         let documents = (!self.documents.is_empty()).then_some((DOCUMENTS_FILE, &self.documents));
-        let files: Vec<_> = files.into_iter().chain(documents).map(|(name, content)| (directory.join(name), content)).collect();
+        let files: Vec<_> = files
+            .into_iter()
+            .chain(documents)
+            .map(|(name, content)| (directory.join(name), content))
+            .collect();
         for (file, _) in &files {
             // Files that cannot be read are not overwritten: they may still be recovered.
-            if !matches!(RedbFile::new(disk.clone(), file.clone()).read(), Ok(records) if records.is_empty()) {
+            if !matches!(
+                RedbFile::new(disk.clone(), file.clone()).read(),
+                Ok(records) if records.is_empty()
+            ) {
                 return Err(BackupError::FileExists(file.as_path().into()));
             }
         }
-        let is_plain = |path: &str| Path::new(path).components().map(|part| matches!(part, Component::Normal(_))).eq([true; 2]);
+        let is_plain = |path: &str| {
+            Path::new(path)
+                .components()
+                .map(|part| matches!(part, Component::Normal(_)))
+                .eq([true; 2])
+        };
         if !self.files.keys().all(|path| is_plain(path)) {
             return Err(BackupError::Damaged);
         }
         let mut others = self.files.keys().map(|path| directory.join(path));
-        if let Some(file) = others.find(|file| disk.stamp(file).is_ok_and(|stamp| stamp.length > 0)) {
+        if let Some(file) = others.find(|file| disk.stamp(file).is_ok_and(|stamp| stamp.length > 0))
+        {
             return Err(BackupError::FileExists(file.into()));
         }
-        for (path, content) in self.files.iter().map(|(path, content)| (directory.join(path), content)) {
-            crate::replace_in_directory(&**disk, &path, content).map_err(|error| StoreError::io(&path, &error))?;
+        for (path, content) in self
+            .files
+            .iter()
+            .map(|(path, content)| (directory.join(path), content))
+        {
+            crate::replace_in_directory(&**disk, &path, content)
+                .map_err(|error| StoreError::io(&path, &error))?;
         }
         for (file, content) in files {
-            let changes: Vec<(&str, Option<&[u8]>)> = content.iter().map(|(name, content)| (name.as_str(), Some(&content[..]))).collect();
+            let changes: Vec<(&str, Option<&[u8]>)> = content
+                .iter()
+                .map(|(name, content)| (name.as_str(), Some(&content[..])))
+                .collect();
             if !changes.is_empty() {
                 RedbFile::new(disk.clone(), file).write(&changes)?;
             }
@@ -217,12 +255,24 @@ impl Backup {
     }
 
     /// Encrypts the backup. The salt must come from a cryptographic random source.
-    pub fn encrypt(&self, label: BackupLabel, passphrase: &Secret, salt: [u8; 16]) -> Result<Vec<u8>, BackupError> {
+    pub fn encrypt(
+        &self,
+        label: BackupLabel,
+        passphrase: &Secret,
+        salt: [u8; 16],
+    ) -> Result<Vec<u8>, BackupError> {
         if passphrase.reveal().len() < PASSPHRASE_MIN {
             return Err(BackupError::ShortPassphrase);
         }
-        let mut content = zstd::bulk::compress(&self.encode_to_vec(), LEVEL).map_err(|_| BackupError::Damaged)?;
-        let mut head = BackupHeader { shoal_backup: FORMAT, label, rounds: ROUNDS, salt: BASE64.encode(salt), sha256: String::new() };
+        let mut content =
+            zstd::bulk::compress(&self.encode_to_vec(), LEVEL).map_err(|_| BackupError::Damaged)?;
+        let mut head = BackupHeader {
+            shoal_backup: FORMAT,
+            label,
+            rounds: ROUNDS,
+            salt: BASE64.encode(salt),
+            sha256: String::new(),
+        };
         key(passphrase, &salt, ROUNDS)?
             .seal_in_place_append_tag(nonce(), Aad::from(authenticated_part(&head)?), &mut content)
             .map_err(|_| BackupError::Damaged)?;
@@ -235,26 +285,38 @@ impl Backup {
 
     /// Decrypts and decodes a backup file, which may come from an untrusted source.
     pub fn decrypt(file: &[u8], passphrase: &Secret) -> Result<(BackupLabel, Self), BackupError> {
-        let end = file.iter().take(HEAD_MAX).position(|byte| *byte == b'\n').ok_or(BackupError::NotABackup)?;
+        let end = file
+            .iter()
+            .take(HEAD_MAX)
+            .position(|byte| *byte == b'\n')
+            .ok_or(BackupError::NotABackup)?;
         let line = &file[..end];
         let content = &file[end + 1..];
-        let format = serde_json::from_slice::<serde_json::Value>(line).ok().and_then(|head| head["shoal_backup"].as_u64());
+        let format = serde_json::from_slice::<serde_json::Value>(line)
+            .ok()
+            .and_then(|head| head["shoal_backup"].as_u64());
         match format {
             None => return Err(BackupError::NotABackup),
-            Some(format) if format != u64::from(FORMAT) => return Err(BackupError::Format(format.try_into().unwrap_or(u32::MAX))),
+            Some(format) if format != u64::from(FORMAT) => {
+                return Err(BackupError::Format(format.try_into().unwrap_or(u32::MAX)));
+            }
             Some(_) => {}
         }
         let head: BackupHeader = serde_json::from_slice(line).map_err(|_| BackupError::Damaged)?;
         if head.rounds > ROUNDS_MAX || head.sha256 != sha256(content) {
             return Err(BackupError::Damaged);
         }
-        let salt = BASE64.decode(&head.salt).map_err(|_| BackupError::Damaged)?;
+        let salt = BASE64
+            .decode(&head.salt)
+            .map_err(|_| BackupError::Damaged)?;
         let aad = Aad::from(authenticated_part(&head)?);
         let mut content = content.to_vec();
         let plain = key(passphrase, &salt, head.rounds)?.open_in_place(nonce(), aad, &mut content);
         let plain = plain.map_err(|_| BackupError::Passphrase)?;
         let plain = zstd::bulk::decompress(plain, BACKUP_MAX).ok();
-        let backup = plain.and_then(|plain| Self::decode(&*plain).ok()).ok_or(BackupError::Damaged)?;
+        let backup = plain
+            .and_then(|plain| Self::decode(&*plain).ok())
+            .ok_or(BackupError::Damaged)?;
         Ok((head.label, backup))
     }
 }
@@ -262,19 +324,32 @@ impl Backup {
 /// Reads the records of one store file. A missing file is not created, because it would belong to the user who makes the backup.
 fn read(disk: &Arc<dyn Disk>, directory: &Path, name: &str) -> Result<StoredRecords, StoreError> {
     let file = directory.join(name);
-    if disk.is_absent(&file) { Ok(StoredRecords::new()) } else { RedbFile::new(disk.clone(), file).read() }
+    if disk.is_absent(&file) {
+        Ok(StoredRecords::new())
+    } else {
+        RedbFile::new(disk.clone(), file).read()
+    }
 }
 
 /// The authenticated part of a backup file's header line: everything except the checksum, which is computed last.
 fn authenticated_part(head: &BackupHeader) -> Result<Vec<u8>, BackupError> {
-    serde_json::to_vec(&(FORMAT, &head.label, head.rounds, &head.salt)).map_err(|_| BackupError::Damaged)
+    serde_json::to_vec(&(FORMAT, &head.label, head.rounds, &head.salt))
+        .map_err(|_| BackupError::Damaged)
 }
 
 fn key(passphrase: &Secret, salt: &[u8], rounds: u32) -> Result<LessSafeKey, BackupError> {
     let rounds = NonZeroU32::new(rounds).ok_or(BackupError::Damaged)?;
     let mut bits = [0; 32];
-    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, rounds, salt, passphrase.reveal().as_bytes(), &mut bits);
-    UnboundKey::new(&AES_256_GCM, &bits).map(LessSafeKey::new).map_err(|_| BackupError::Damaged)
+    pbkdf2::derive(
+        pbkdf2::PBKDF2_HMAC_SHA256,
+        rounds,
+        salt,
+        passphrase.reveal().as_bytes(),
+        &mut bits,
+    );
+    UnboundKey::new(&AES_256_GCM, &bits)
+        .map(LessSafeKey::new)
+        .map_err(|_| BackupError::Damaged)
 }
 
 /// A constant nonce is safe here: each key is used only once, because each backup has its own salt.
@@ -296,11 +371,23 @@ impl fmt::Display for BackupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotABackup => f.write_str("this is not a shoal backup"),
-            Self::Format(format) => write!(f, "the backup has format {format}, and this build reads format {FORMAT}"),
+            Self::Format(format) => write!(
+                f,
+                "the backup has format {format}, and this build reads format {FORMAT}"
+            ),
             Self::Damaged => f.write_str("the backup is damaged: its checksum does not match"),
-            Self::Passphrase => f.write_str("this is not the passphrase that the backup was encrypted with"),
-            Self::ShortPassphrase => write!(f, "a passphrase of fewer than {PASSPHRASE_MIN} bytes can be guessed"),
-            Self::FileExists(file) => write!(f, "{} exists already, and nothing was overwritten", file.display()),
+            Self::Passphrase => {
+                f.write_str("this is not the passphrase that the backup was encrypted with")
+            }
+            Self::ShortPassphrase => write!(
+                f,
+                "a passphrase of fewer than {PASSPHRASE_MIN} bytes can be guessed"
+            ),
+            Self::FileExists(file) => write!(
+                f,
+                "{} exists already, and nothing was overwritten",
+                file.display()
+            ),
             Self::Store(error) => error.fmt(f),
         }
     }
@@ -314,18 +401,39 @@ mod tests {
 
     fn backup() -> Backup {
         let records = |name: &str| StoredRecords::from([(name.to_string(), vec![7; 3_000])]);
-        Backup { node: records("keyring"), records: records("record/1"), documents: records("blob/1"), files: records("usage/a") }
+        Backup {
+            node: records("keyring"),
+            records: records("record/1"),
+            documents: records("blob/1"),
+            files: records("usage/a"),
+        }
     }
 
     fn label() -> BackupLabel {
-        BackupLabel { cluster: Some("shop".into()), region: "eu".into(), node: "eu-1".into(), made: "2026-01-01T00:00:00Z".into() }
+        BackupLabel {
+            cluster: Some("shop".into()),
+            region: "eu".into(),
+            node: "eu-1".into(),
+            made: "2026-01-01T00:00:00Z".into(),
+        }
     }
 
     #[test]
     fn quota_usage_in_a_backup_stays_with_the_node_that_made_it() {
-        let about = crate::limits::ItemHeader { key: 1, check: 2, limit: 3, number: 0 };
-        let row =
-            |opening, member, used| QuotaRow { header: about, used: crate::limits::QuotaUsed { window_start: opening, member, used } };
+        let about = crate::limits::ItemHeader {
+            key: 1,
+            check: 2,
+            limit: 3,
+            number: 0,
+        };
+        let row = |opening, member, used| QuotaRow {
+            header: about,
+            used: crate::limits::QuotaUsed {
+                window_start: opening,
+                member,
+                used,
+            },
+        };
         let [eu_1, eu_2] = ["eu-1", "eu-2"].map(placement::member_id);
         let rows = [
             row(5, QuotaRow::THIS_NODE, 40),
@@ -335,19 +443,31 @@ mod tests {
         ];
         let record = format!("{QUOTAS}01");
         let backup = Backup {
-            node: StoredRecords::from([(record.clone(), add_checksum(&record, &QuotaRow::write_all(&rows)))]),
+            node: StoredRecords::from([(
+                record.clone(),
+                add_checksum(&record, &QuotaRow::write_all(&rows)),
+            )]),
             ..Backup::default()
         };
-        let read = |backup: &Backup| verify_checksum(&record, &backup.node[&record]).and_then(QuotaRow::read_all).expect("rows");
+        let read = |backup: &Backup| {
+            verify_checksum(&record, &backup.node[&record])
+                .and_then(QuotaRow::read_all)
+                .expect("rows")
+        };
         assert_eq!(read(&backup.clone().for_node("eu-1", "eu-1")), rows);
-        assert_eq!(read(&backup.for_node("eu-1", "eu-2")), [row(5, eu_1, 40), row(5, eu_1, 38), row(5, eu_2, 7)]);
+        assert_eq!(
+            read(&backup.for_node("eu-1", "eu-2")),
+            [row(5, eu_1, 40), row(5, eu_1, 38), row(5, eu_2, 7)]
+        );
     }
 
     #[test]
     fn a_backup_opens_only_with_its_passphrase() {
         let right = Secret::new("correct horse battery");
         let wrong = Secret::new("correct horse batterz");
-        let file = backup().encrypt(label(), &right, [3; 16]).expect("it is long enough");
+        let file = backup()
+            .encrypt(label(), &right, [3; 16])
+            .expect("it is long enough");
         assert!(file.starts_with(br#"{"shoal_backup":1,"cluster":"shop","region":"eu","node":"eu-1","made":"2026-01-01T00:00:00Z","#));
         assert_eq!(Backup::decrypt(&file, &right), Ok((label(), backup())));
         assert_eq!(Backup::decrypt(&file, &wrong), Err(BackupError::Passphrase));
@@ -364,12 +484,18 @@ mod tests {
             (changed("eu-1", "us-1"), BackupError::Passphrase),
             (changed("600000", "600001"), BackupError::Passphrase),
             (changed("600000", "4000000000"), BackupError::Damaged),
-            (changed(r#"backup":1"#, r#"backup":2"#), BackupError::Format(2)),
+            (
+                changed(r#"backup":1"#, r#"backup":2"#),
+                BackupError::Format(2),
+            ),
             (b"[listen.main]\n".to_vec(), BackupError::NotABackup),
             (Vec::new(), BackupError::NotABackup),
         ] {
             assert_eq!(Backup::decrypt(&file, &right), Err(error));
         }
-        assert_eq!(backup().encrypt(label(), &Secret::new("short"), [3; 16]), Err(BackupError::ShortPassphrase));
+        assert_eq!(
+            backup().encrypt(label(), &Secret::new("short"), [3; 16]),
+            Err(BackupError::ShortPassphrase)
+        );
     }
 }

@@ -41,25 +41,42 @@ struct RegionAuthorityJson {
 
 impl Credentials {
     pub(super) fn written(&self) -> Vec<u8> {
-        let written = CredentialsJson { chain: self.chain.clone(), key: self.key.reveal().into(), roots: self.roots.clone() };
+        let written = CredentialsJson {
+            chain: self.chain.clone(),
+            key: self.key.reveal().into(),
+            roots: self.roots.clone(),
+        };
         serde_json::to_vec(&written).expect("text is JSON")
     }
 
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let written: CredentialsJson = serde_json::from_slice(bytes).ok()?;
-        Some(Self { chain: written.chain, key: Secret::new(written.key), roots: written.roots })
+        Some(Self {
+            chain: written.chain,
+            key: Secret::new(written.key),
+            roots: written.roots,
+        })
     }
 }
 
 impl RegionAuthority {
     pub(super) fn written(&self) -> Vec<u8> {
-        let written = RegionAuthorityJson { chain: self.chain.clone(), key: self.key.reveal().into(), life_seconds: self.life.as_secs() };
+        let written = RegionAuthorityJson {
+            chain: self.chain.clone(),
+            key: self.key.reveal().into(),
+            life_seconds: self.life.as_secs(),
+        };
         serde_json::to_vec(&written).expect("text and numbers are JSON")
     }
 
     pub(super) fn read(region: &str, bytes: &[u8]) -> Option<Self> {
         let written: RegionAuthorityJson = serde_json::from_slice(bytes).ok()?;
         let life = Duration::from_secs(written.life_seconds);
-        Some(Self { region: region.into(), chain: written.chain, key: Secret::new(written.key), life })
+        Some(Self {
+            region: region.into(),
+            chain: written.chain,
+            key: Secret::new(written.key),
+            life,
+        })
     }
 }

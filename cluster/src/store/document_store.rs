@@ -20,11 +20,17 @@ impl DocumentStore {
     pub fn new(disk: Arc<dyn Disk>, directory: Option<&Path>) -> Self {
         let file = directory.map(|directory| directory.join(DOCUMENTS_FILE));
         let exists = file.as_ref().is_some_and(|file| !disk.is_absent(file));
-        Self { store: file.map(|file| Box::new(RedbFile::sole_writer(disk, file)) as _), exists }
+        Self {
+            store: file.map(|file| Box::new(RedbFile::sole_writer(disk, file)) as _),
+            exists,
+        }
     }
 
     pub fn from_store(store: Box<dyn KeyValueStore>) -> Self {
-        Self { store: Some(store), exists: true }
+        Self {
+            store: Some(store),
+            exists: true,
+        }
     }
 
     /// Calls `take` with the name and the content of each stored entry that is not damaged.
@@ -32,7 +38,9 @@ impl DocumentStore {
         if !self.exists {
             return Ok(());
         }
-        let Some(store) = &self.store else { return Ok(()) };
+        let Some(store) = &self.store else {
+            return Ok(());
+        };
         with_retry(|| {
             store.each(&mut |name, encoded| {
                 if let Some(content) = verify_checksum(name, encoded) {
@@ -45,14 +53,28 @@ impl DocumentStore {
     /// Writes all of the changes or none; `None` deletes an entry.
     pub fn write(&self, changes: &BTreeMap<String, Option<Bytes>>) -> Result<(), StoreError> {
         let store = self.store.as_ref().ok_or(StoreError::NoStateDir)?;
-        let encoded: Vec<_> =
-            changes.iter().map(|(name, content)| (name, content.as_ref().map(|content| add_checksum(name, content)))).collect();
-        let changes: Vec<_> = encoded.iter().map(|(name, content)| (name.as_str(), content.as_deref())).collect();
+        let encoded: Vec<_> = changes
+            .iter()
+            .map(|(name, content)| {
+                (
+                    name,
+                    content.as_ref().map(|content| add_checksum(name, content)),
+                )
+            })
+            .collect();
+        let changes: Vec<_> = encoded
+            .iter()
+            .map(|(name, content)| (name.as_str(), content.as_deref()))
+            .collect();
         with_retry(|| store.write(&changes))
     }
 }
 
 fn with_retry(mut access: impl FnMut() -> Result<(), StoreError>) -> Result<(), StoreError> {
-    let is_free = |result: &Result<(), StoreError>| !matches!(result, Err(StoreError::InUse { .. }));
-    (0..TRIES).map(|_| access()).find(is_free).unwrap_or_else(access)
+    let is_free =
+        |result: &Result<(), StoreError>| !matches!(result, Err(StoreError::InUse { .. }));
+    (0..TRIES)
+        .map(|_| access())
+        .find(is_free)
+        .unwrap_or_else(access)
 }

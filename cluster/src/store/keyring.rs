@@ -23,9 +23,14 @@ impl NodeStore {
     pub fn keyring(&self) -> Option<Keyring> {
         let (keys, history) = {
             let inner = self.inner();
-            (inner.records.get(KEYRING)?.clone(), inner.records.get(KEYRING_HISTORY).cloned())
+            (
+                inner.records.get(KEYRING)?.clone(),
+                inner.records.get(KEYRING_HISTORY).cloned(),
+            )
         };
-        self.read(KEYRING, |_| Keyring::from_parts(&keys, history.as_deref()).ok())
+        self.read(KEYRING, |_| {
+            Keyring::from_parts(&keys, history.as_deref()).ok()
+        })
     }
 
     pub fn keep_keyring(&self, keyring: &Keyring) -> Result<(), StoreError> {
@@ -41,55 +46,97 @@ impl NodeStore {
     /// Changes the keyring and these CAs in one step.
     pub fn hold_keyring_with(&self, keyring: &Keyring, authorities: &[RegionAuthority]) {
         let (keys, history) = keyring.reveal_apart();
-        let history = history.or_else(|| self.inner().records.contains_key(KEYRING_HISTORY).then(|| "{}".into()));
+        let history = history.or_else(|| {
+            self.inner()
+                .records
+                .contains_key(KEYRING_HISTORY)
+                .then(|| "{}".into())
+        });
         let mut entries = vec![(KEYRING.into(), keys.reveal().into())];
         entries.extend(history.map(|history| (KEYRING_HISTORY.into(), history.into())));
-        entries.extend(authorities.iter().map(|authority| (format!("{SIGNER}{}", authority.region), authority.written())));
+        entries.extend(
+            authorities
+                .iter()
+                .map(|authority| (format!("{SIGNER}{}", authority.region), authority.written())),
+        );
         self.hold(entries);
     }
 
     /// Whether the keyring is on the disk, or the node has no `state_dir`.
     pub fn is_keyring_stored(&self) -> bool {
         let inner = self.inner();
-        inner.trouble == Some(StoreError::NoStateDir) || ![KEYRING, KEYRING_HISTORY].iter().any(|name| inner.unwritten.contains(*name))
+        inner.trouble == Some(StoreError::NoStateDir)
+            || ![KEYRING, KEYRING_HISTORY]
+                .iter()
+                .any(|name| inner.unwritten.contains(*name))
     }
 
     /// Returns the keyring for a start with this one in the configuration. It replaces the stored one only if it has changed since the
     /// last start, and never undoes a change that was made for the whole cluster.
     pub fn keyring_at_start(&self, configured: &Keyring) -> Keyring {
         let mark = hash(CONFIGURED, configured.reveal().reveal().as_bytes());
-        let is_unchanged = self.read(CONFIGURED, |bytes| Some(bytes == mark)).unwrap_or_default();
+        let is_unchanged = self
+            .read(CONFIGURED, |bytes| Some(bytes == mark))
+            .unwrap_or_default();
         self.hold([(CONFIGURED.into(), mark.into())]);
-        let Some(stored) = self.keyring() else { return configured.clone() };
-        let keyring = if is_unchanged { stored.merged(configured) } else { configured.merged(&stored) };
+        let Some(stored) = self.keyring() else {
+            return configured.clone();
+        };
+        let keyring = if is_unchanged {
+            stored.merged(configured)
+        } else {
+            configured.merged(&stored)
+        };
         self.note_removed_peppers(&stored, &keyring);
         keyring
     }
 
     /// Returns the peppers that the cluster has removed and that this node's records may need, because it was away or is from a backup.
     pub fn removed_peppers(&self) -> Vec<SecretKey> {
-        self.read(REMOVED_PEPPERS, |bytes| Some(bytes.as_chunks().0.iter().copied().map(SecretKey::new).collect())).unwrap_or_default()
+        self.read(REMOVED_PEPPERS, |bytes| {
+            Some(
+                bytes
+                    .as_chunks()
+                    .0
+                    .iter()
+                    .copied()
+                    .map(SecretKey::new)
+                    .collect(),
+            )
+        })
+        .unwrap_or_default()
     }
 
     /// Updates [`Self::removed_peppers`] for a change of the keyring. A pepper that was removed by hand is not kept.
     pub fn note_removed_peppers(&self, before: &Keyring, after: &Keyring) {
         let mut removed = self.removed_peppers();
         if before.changed_at(Pepper) != after.changed_at(Pepper) {
-            removed.extend(before.ids(Pepper).filter_map(|id| before.get(Pepper, id).cloned()));
+            removed.extend(
+                before
+                    .ids(Pepper)
+                    .filter_map(|id| before.get(Pepper, id).cloned()),
+            );
         }
         removed.retain(|key| after.get(Pepper, key.id()).is_none());
         self.hold_removed_peppers(&removed);
     }
 
     pub fn hold_removed_peppers(&self, removed: &[SecretKey]) {
-        self.hold([(REMOVED_PEPPERS.into(), removed.iter().flat_map(|key| *key.bits()).collect())]);
+        self.hold([(
+            REMOVED_PEPPERS.into(),
+            removed.iter().flat_map(|key| *key.bits()).collect(),
+        )]);
     }
 
     pub fn roles(&self) -> BTreeMap<Arc<str>, NodeRole> {
-        self.read(ROLES, |bytes| serde_json::from_slice(bytes).ok()).unwrap_or_default()
+        self.read(ROLES, |bytes| serde_json::from_slice(bytes).ok())
+            .unwrap_or_default()
     }
 
     pub fn keep_roles(&self, roles: &BTreeMap<Arc<str>, NodeRole>) -> Result<(), StoreError> {
-        self.write(ROLES, serde_json::to_vec(roles).expect("texts and numbers are JSON"))
+        self.write(
+            ROLES,
+            serde_json::to_vec(roles).expect("texts and numbers are JSON"),
+        )
     }
 }

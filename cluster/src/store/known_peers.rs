@@ -31,11 +31,20 @@ pub struct KnownPeer {
 pub fn select_peers(known: Vec<KnownPeer>, now: Vec<KnownPeer>) -> Vec<KnownPeer> {
     // Times from a clock that was ahead are limited to the current time.
     let latest = now.iter().map(|peer| peer.seen).max().unwrap_or(u64::MAX);
-    let known = known.into_iter().map(|peer| KnownPeer { seen: peer.seen.min(latest), ..peer });
-    let by_name: BTreeMap<Arc<str>, KnownPeer> = known.chain(now).map(|peer| (peer.name.clone(), peer)).collect();
+    let known = known.into_iter().map(|peer| KnownPeer {
+        seen: peer.seen.min(latest),
+        ..peer
+    });
+    let by_name: BTreeMap<Arc<str>, KnownPeer> = known
+        .chain(now)
+        .map(|peer| (peer.name.clone(), peer))
+        .collect();
     let mut zones: BTreeMap<(Arc<str>, Arc<str>), Vec<KnownPeer>> = BTreeMap::new();
     for peer in by_name.into_values() {
-        zones.entry((peer.region.clone(), peer.zone.clone())).or_default().push(peer);
+        zones
+            .entry((peer.region.clone(), peer.zone.clone()))
+            .or_default()
+            .push(peer);
     }
     let mut ranked = Vec::new();
     for peers in zones.values_mut() {

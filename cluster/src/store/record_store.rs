@@ -35,15 +35,35 @@ impl RecordStore {
     /// Opens the record file of a node that is about to run, and passes its records to `take` one after the other. A file that cannot be
     /// read is neither changed nor written. If [`RecordStore::trouble`] has a value, the records may be incomplete: the tombstones of some
     /// revoked API keys may be missing.
-    pub fn open(disk: Arc<dyn Disk>, directory: Option<&Path>, take: impl FnMut(Record)) -> (Self, LoadedExtras) {
+    pub fn open(
+        disk: Arc<dyn Disk>,
+        directory: Option<&Path>,
+        take: impl FnMut(Record),
+    ) -> (Self, LoadedExtras) {
         match directory {
-            Some(directory) => Self::from_store(Box::new(redb::RedbFile::sole_writer(disk, directory.join(RECORDS_FILE))), take),
-            None => (Self { store: None, trouble: Some(StoreError::NoStateDir) }, LoadedExtras::default()),
+            Some(directory) => Self::from_store(
+                Box::new(redb::RedbFile::sole_writer(
+                    disk,
+                    directory.join(RECORDS_FILE),
+                )),
+                take,
+            ),
+            None => (
+                Self {
+                    store: None,
+                    trouble: Some(StoreError::NoStateDir),
+                },
+                LoadedExtras::default(),
+            ),
         }
     }
 
     /// Reads the file of a node that may be running and may write meanwhile. Needs memory for all of it.
-    pub fn read_shared(disk: Arc<dyn Disk>, directory: &Path, mut take: impl FnMut(Record)) -> Result<LoadedExtras, StoreError> {
+    pub fn read_shared(
+        disk: Arc<dyn Disk>,
+        directory: &Path,
+        mut take: impl FnMut(Record),
+    ) -> Result<LoadedExtras, StoreError> {
         let mut extras = LoadedExtras::default();
         let stored = redb::RedbFile::new(disk, directory.join(RECORDS_FILE)).read()?;
         for (name, encoded) in &stored {
@@ -53,7 +73,10 @@ impl RecordStore {
     }
 
     /// Reads the replicated records from a key-value store and passes each to `take`, as [`RecordStore::open`] does for a file.
-    pub fn from_store(store: Box<dyn KeyValueStore>, mut take: impl FnMut(Record)) -> (Self, LoadedExtras) {
+    pub fn from_store(
+        store: Box<dyn KeyValueStore>,
+        mut take: impl FnMut(Record),
+    ) -> (Self, LoadedExtras) {
         let mut extras = LoadedExtras::default();
         let mut read = || store.each(&mut |name, encoded| extras.read(name, encoded, &mut take));
         let mut done = read();
@@ -64,8 +87,20 @@ impl RecordStore {
             }
         }
         match done {
-            Ok(()) => (Self { store: Some(store), trouble: None }, extras),
-            Err(trouble) => (Self { store: None, trouble: Some(trouble) }, extras),
+            Ok(()) => (
+                Self {
+                    store: Some(store),
+                    trouble: None,
+                },
+                extras,
+            ),
+            Err(trouble) => (
+                Self {
+                    store: None,
+                    trouble: Some(trouble),
+                },
+                extras,
+            ),
         }
     }
 
@@ -80,10 +115,17 @@ impl RecordStore {
         records: impl IntoIterator<Item = (RecordId, Option<Bytes>)>,
         lost: impl IntoIterator<Item = &'a LostEdit>,
     ) -> Result<(), StoreError> {
-        let Some(store) = &self.store else { return Err(self.trouble.clone().unwrap_or(StoreError::NoStateDir)) };
-        let records = records.into_iter().map(|(id, written)| (format!("{RECORD}{id}"), written));
+        let Some(store) = &self.store else {
+            return Err(self.trouble.clone().unwrap_or(StoreError::NoStateDir));
+        };
+        let records = records
+            .into_iter()
+            .map(|(id, written)| (format!("{RECORD}{id}"), written));
         let changes: Vec<(String, Option<Vec<u8>>)> = records
-            .chain(lost.into_iter().map(|lost| (name_of(lost), Some(written(lost)))))
+            .chain(
+                lost.into_iter()
+                    .map(|lost| (name_of(lost), Some(written(lost)))),
+            )
             .map(|(name, content)| {
                 let encoded = content.map(|content| add_checksum(&name, &content));
                 (name, encoded)
@@ -92,18 +134,30 @@ impl RecordStore {
         if changes.is_empty() {
             return Ok(());
         }
-        let changes: Vec<_> = changes.iter().map(|(name, encoded)| (name.as_str(), encoded.as_deref())).collect();
+        let changes: Vec<_> = changes
+            .iter()
+            .map(|(name, encoded)| (name.as_str(), encoded.as_deref()))
+            .collect();
         store.write(&changes)
     }
 
     /// Creates the file if it is missing. An empty file tells a cluster without records from a node that has lost them.
     pub fn create(&self) -> Result<(), StoreError> {
-        self.store.as_ref().map_or(Ok(()), |store| store.write(&[(RECORD, None)]))
+        self.store
+            .as_ref()
+            .map_or(Ok(()), |store| store.write(&[(RECORD, None)]))
     }
 
     /// Writes records that must be stored before the call returns. Tries again if a backup is using the file.
     pub fn write_with_retry(&self, records: &[(RecordId, Bytes)]) -> Result<(), StoreError> {
-        let write = || self.write(records.iter().map(|(id, written)| (*id, Some(written.clone()))), []);
+        let write = || {
+            self.write(
+                records
+                    .iter()
+                    .map(|(id, written)| (*id, Some(written.clone()))),
+                [],
+            )
+        };
         let mut written = write();
         for _ in 0..TRIES {
             if matches!(written, Err(StoreError::InUse { .. })) {
@@ -118,9 +172,16 @@ impl RecordStore {
         if lost.is_empty() {
             return Ok(());
         }
-        let Some(store) = &self.store else { return Ok(()) };
+        let Some(store) = &self.store else {
+            return Ok(());
+        };
         let names: Vec<String> = lost.iter().map(name_of).collect();
-        store.write(&names.iter().map(|name| (name.as_str(), None)).collect::<Vec<_>>())
+        store.write(
+            &names
+                .iter()
+                .map(|name| (name.as_str(), None))
+                .collect::<Vec<_>>(),
+        )
     }
 }
 
@@ -130,7 +191,13 @@ impl LoadedExtras {
             Some(record) if name == format!("{RECORD}{}", record.id) => take(record),
             Some(mut record) if name.starts_with(LOST) => {
                 let (id, kind) = (record.id, record.kind);
-                self.lost.extend(record.groups.pop_first().map(|(number, group)| LostEdit { id, kind, number, group }));
+                self.lost
+                    .extend(record.groups.pop_first().map(|(number, group)| LostEdit {
+                        id,
+                        kind,
+                        number,
+                        group,
+                    }));
             }
             _ => self.damaged += 1,
         }
@@ -140,13 +207,24 @@ impl LoadedExtras {
 /// Returns the name under which a lost edit (a record edit overwritten by a concurrent one) is stored. Names sort by time, so that the
 /// oldest edits come first.
 fn name_of(lost: &LostEdit) -> String {
-    format!("{LOST}{:016x}/{}/{}", lost.group.stamp.to_bits(), lost.id, lost.number)
+    format!(
+        "{LOST}{:016x}/{}/{}",
+        lost.group.stamp.to_bits(),
+        lost.id,
+        lost.number
+    )
 }
 
 /// Encodes an edit that a concurrent one has overwritten, as a replicated record with a single field group.
 fn written(lost: &LostEdit) -> Bytes {
     let groups = BTreeMap::from([(lost.number, lost.group.clone())]);
-    Record { id: lost.id, kind: lost.kind, groups, end: None }.encode()
+    Record {
+        id: lost.id,
+        kind: lost.kind,
+        groups,
+        end: None,
+    }
+    .encode()
 }
 
 #[cfg(test)]
@@ -168,22 +246,38 @@ mod tests {
     impl TestStore {
         /// Fails with `InUse` for the configured number of attempts, and then succeeds.
         fn is_free(&self) -> Result<(), StoreError> {
-            let waits = self.1.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok();
-            if waits { Err(StoreError::InUse { file: RECORDS_FILE.into() }) } else { Ok(()) }
+            let waits = self
+                .1
+                .try_update(Relaxed, Relaxed, |left| left.checked_sub(1))
+                .is_ok();
+            if waits {
+                Err(StoreError::InUse {
+                    file: RECORDS_FILE.into(),
+                })
+            } else {
+                Ok(())
+            }
         }
     }
 
     impl KeyValueStore for TestStore {
         fn read(&self) -> Result<StoredRecords, StoreError> {
             self.is_free()?;
-            Ok(self.0.lock().expect("no test panics with the lock").0.clone())
+            Ok(self
+                .0
+                .lock()
+                .expect("no test panics with the lock")
+                .0
+                .clone())
         }
 
         fn write(&self, changes: &[(&str, Option<&[u8]>)]) -> Result<(), StoreError> {
             self.is_free()?;
             let mut test_store = self.0.lock().expect("no test panics with the lock");
             if test_store.1 {
-                return Err(StoreError::Full { file: RECORDS_FILE.into() });
+                return Err(StoreError::Full {
+                    file: RECORDS_FILE.into(),
+                });
             }
             for (name, content) in changes {
                 match content {
@@ -208,20 +302,42 @@ mod tests {
                 groups,
                 end: false,
             };
-            Replica::default().prepare_edit(edit, &"a".into(), wall).expect("it may be written")
+            Replica::default()
+                .prepare_edit(edit, &"a".into(), wall)
+                .expect("it may be written")
         };
         let open = || {
             let mut records = Vec::new();
-            let (record_store, extras) = RecordStore::from_store(Box::new(test_store.clone()), |record| records.push(record));
+            let (record_store, extras) =
+                RecordStore::from_store(Box::new(test_store.clone()), |record| {
+                    records.push(record)
+                });
             (record_store, records, extras)
         };
         let (record_store, read, _) = open();
         assert!(read.is_empty() && record_store.trouble().is_none());
         let records = [record(1), record(2)];
-        let lost = LostEdit { id: records[0].id, kind: RecordKind::CLIENT, number: 1, group: records[0].groups[&1].clone() };
+        let lost = LostEdit {
+            id: records[0].id,
+            kind: RecordKind::CLIENT,
+            number: 1,
+            group: records[0].groups[&1].clone(),
+        };
         test_store.1.store(5, Relaxed);
-        assert!(matches!(record_store.write([], [&lost]), Err(StoreError::InUse { .. })), "the plain write does not try again");
-        record_store.write_with_retry(&records.each_ref().map(|record| (record.id, record.encode()))).expect("there is room");
+        assert!(
+            matches!(
+                record_store.write([], [&lost]),
+                Err(StoreError::InUse { .. })
+            ),
+            "the plain write does not try again"
+        );
+        record_store
+            .write_with_retry(
+                &records
+                    .each_ref()
+                    .map(|record| (record.id, record.encode())),
+            )
+            .expect("there is room");
         record_store.write([], [&lost]).expect("there is room");
 
         test_store
@@ -232,12 +348,18 @@ mod tests {
             .get_mut(&format!("{RECORD}{}", records[1].id))
             .expect("it is there")[9] ^= 1;
         let (record_store, read, extras) = open();
-        assert_eq!((&read[..], extras.damaged, &extras.lost[..]), (&records[..1], 1, std::slice::from_ref(&lost)));
+        assert_eq!(
+            (&read[..], extras.damaged, &extras.lost[..]),
+            (&records[..1], 1, std::slice::from_ref(&lost))
+        );
         test_store.1.store(5, Relaxed);
         assert_eq!(open().1, records[..1], "a backup was made meanwhile");
         record_store.forget(&[lost]).expect("there is room");
         test_store.0.lock().expect("no test panics with the lock").1 = true;
-        assert!(matches!(record_store.write([(records[0].id, None)], []), Err(StoreError::Full { .. })));
+        assert!(matches!(
+            record_store.write([(records[0].id, None)], []),
+            Err(StoreError::Full { .. })
+        ));
         assert_eq!(open().2.lost, []);
     }
 }

@@ -15,7 +15,8 @@ use super::{KeyValueStore, StoreError, StoredRecords};
 use crate::{Disk, DiskFile, lock};
 use copy_on_write::CopyOnWriteFile;
 use redb::{
-    Builder, Database, DatabaseError, Error, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, backends::InMemoryBackend,
+    Builder, Database, DatabaseError, Error, ReadableDatabase, ReadableTable, StorageBackend,
+    TableDefinition, backends::InMemoryBackend,
 };
 use std::{
     fmt, io,
@@ -53,28 +54,49 @@ pub(super) struct RedbFile {
 impl RedbFile {
     /// Creates a store in a file that other processes may write, too.
     pub(super) fn new(disk: Arc<dyn Disk>, file: PathBuf) -> Self {
-        Self { disk, file, is_sole_writer: false, open: Mutex::default() }
+        Self {
+            disk,
+            file,
+            is_sole_writer: false,
+            open: Mutex::default(),
+        }
     }
 
     /// Creates a store in a file that no other process writes while this value exists.
     pub(super) fn sole_writer(disk: Arc<dyn Disk>, file: PathBuf) -> Self {
-        Self { disk, file, is_sole_writer: true, open: Mutex::default() }
+        Self {
+            disk,
+            file,
+            is_sole_writer: true,
+            open: Mutex::default(),
+        }
     }
 
     fn open(&self) -> Result<Box<dyn DiskFile>, StoreError> {
-        self.disk.open(&self.file).map_err(|error| match error.kind() {
-            io::ErrorKind::PermissionDenied if !self.disk.is_absent(&self.file) => StoreError::NotReadable { file: self.file.clone() },
-            _ => StoreError::io(&self.file, &error),
-        })
+        self.disk
+            .open(&self.file)
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::PermissionDenied if !self.disk.is_absent(&self.file) => {
+                    StoreError::NotReadable {
+                        file: self.file.clone(),
+                    }
+                }
+                _ => StoreError::io(&self.file, &error),
+            })
     }
 
     /// Opens the file and returns it with its length, or `None` if it is empty.
     fn filled(&self) -> Result<Option<FileWithLength>, StoreError> {
         let file = self.open()?;
-        match file.length().map_err(|error| StoreError::io(&self.file, &error))? {
+        match file
+            .length()
+            .map_err(|error| StoreError::io(&self.file, &error))?
+        {
             0 => Ok(None),
             length @ 1..=FILE_MAX => Ok(Some((file, length))),
-            _ => Err(StoreError::Damaged { file: self.file.clone() }),
+            _ => Err(StoreError::Damaged {
+                file: self.file.clone(),
+            }),
         }
     }
 
@@ -82,7 +104,9 @@ impl RedbFile {
     fn catch_panic<T>(&self, act: impl FnOnce() -> Result<T, Error>) -> Result<T, StoreError> {
         match catch_unwind(AssertUnwindSafe(act)) {
             Ok(done) => done.map_err(|error| self.to_store_error(error)),
-            Err(_) => Err(StoreError::Damaged { file: self.file.clone() }),
+            Err(_) => Err(StoreError::Damaged {
+                file: self.file.clone(),
+            }),
         }
     }
 
@@ -96,7 +120,11 @@ impl RedbFile {
     }
 
     /// Opens a database, uses it and closes it.
-    fn with<T>(&self, backend: impl StorageBackend, act: impl FnOnce(&Database) -> Result<T, Error>) -> Result<T, StoreError> {
+    fn with<T>(
+        &self,
+        backend: impl StorageBackend,
+        act: impl FnOnce(&Database) -> Result<T, Error>,
+    ) -> Result<T, StoreError> {
         let database = self.catch_panic(|| Ok(database(backend)?))?;
         let done = self.catch_panic(|| act(&database));
         let closed = self.close(database);
@@ -107,48 +135,74 @@ impl RedbFile {
         let file = self.file.clone();
         match error {
             // redb reports a file with invalid content this way.
-            Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => StoreError::Damaged { file },
+            Error::Io(error) if error.kind() == io::ErrorKind::InvalidData => {
+                StoreError::Damaged { file }
+            }
             Error::Io(error) => StoreError::io(&file, &error),
             Error::UpgradeRequired(_) => StoreError::OtherVersion { file },
             Error::DatabaseAlreadyOpen => StoreError::InUse { file },
-            Error::Corrupted(_) | Error::RepairAborted | Error::TableTypeMismatch { .. } | Error::TypeDefinitionChanged { .. } => {
-                StoreError::Damaged { file }
-            }
-            error => StoreError::Disk { file, error: error.to_string().into() },
+            Error::Corrupted(_)
+            | Error::RepairAborted
+            | Error::TableTypeMismatch { .. }
+            | Error::TypeDefinitionChanged { .. } => StoreError::Damaged { file },
+            error => StoreError::Disk {
+                file,
+                error: error.to_string().into(),
+            },
         }
     }
 
     /// Creates the database with its first records in memory, and atomically replaces the empty file with it. Holds the empty file open
     /// until the end, so that no other process writes meanwhile.
-    fn begin(&self, _held: Box<dyn DiskFile>, changes: &[(&str, Option<&[u8]>)]) -> Result<(), StoreError> {
+    fn begin(
+        &self,
+        _held: Box<dyn DiskFile>,
+        changes: &[(&str, Option<&[u8]>)],
+    ) -> Result<(), StoreError> {
         let draft = InMemoryFile::default();
         self.with(draft.clone(), |database| apply(database, changes))?;
-        let made = draft.content().map_err(|error| StoreError::io(&self.file, &error))?;
-        self.disk.replace_secret(&self.file, &made).map_err(|error| StoreError::io(&self.file, &error))
+        let made = draft
+            .content()
+            .map_err(|error| StoreError::io(&self.file, &error))?;
+        self.disk
+            .replace_secret(&self.file, &made)
+            .map_err(|error| StoreError::io(&self.file, &error))
     }
 }
 
 impl KeyValueStore for RedbFile {
     fn read(&self) -> Result<StoredRecords, StoreError> {
         let mut records = StoredRecords::new();
-        let Some((file, length)) = self.filled()? else { return Ok(records) };
+        let Some((file, length)) = self.filled()? else {
+            return Ok(records);
+        };
         let failed = |error| StoreError::io(&self.file, &error);
         let copy = InMemoryBackend::new();
         copy.set_len(length).map_err(failed)?;
         let mut part = vec![0; PART];
         for offset in (0..length).step_by(PART) {
             let rest = usize::try_from(length - offset).unwrap_or(PART).min(PART);
-            file.read_at(offset, &mut part[..rest]).and_then(|()| copy.write(offset, &part[..rest])).map_err(failed)?;
+            file.read_at(offset, &mut part[..rest])
+                .and_then(|()| copy.write(offset, &part[..rest]))
+                .map_err(failed)?;
         }
         // Other processes may write again.
         drop(file);
-        self.with(copy, |database| each(database, &mut |name, content| _ = records.insert(name.into(), content.into())))?;
+        self.with(copy, |database| {
+            each(database, &mut |name, content| {
+                _ = records.insert(name.into(), content.into())
+            })
+        })?;
         Ok(records)
     }
 
     fn each(&self, take: &mut dyn FnMut(&str, &[u8])) -> Result<(), StoreError> {
-        let Some((file, length)) = self.filled()? else { return Ok(()) };
-        self.with(CopyOnWriteFile::new(file, length), |database| each(database, take))
+        let Some((file, length)) = self.filled()? else {
+            return Ok(());
+        };
+        self.with(CopyOnWriteFile::new(file, length), |database| {
+            each(database, take)
+        })
     }
 
     fn write(&self, changes: &[(&str, Option<&[u8]>)]) -> Result<(), StoreError> {
@@ -210,7 +264,10 @@ fn apply(database: &Database, changes: &[(&str, Option<&[u8]>)]) -> Result<(), E
 }
 
 fn database(backend: impl StorageBackend) -> Result<Database, DatabaseError> {
-    Builder::new().set_cache_size(CACHE).set_check_integrity_on_open(true).create_with_backend(backend)
+    Builder::new()
+        .set_cache_size(CACHE)
+        .set_check_integrity_on_open(true)
+        .create_with_backend(backend)
 }
 
 /// A file in memory that can be read once its database is closed.
@@ -264,8 +321,15 @@ type FileMark = (u64, [u8; 320]);
 
 impl OpenDatabase {
     fn new(file: Box<dyn DiskFile>) -> Result<Self, Error> {
-        let file = OpenFile(Arc::new(LockableFile { file, is_locked: AtomicBool::new(true) }));
-        Ok(Self { database: database(file.clone())?, file, mark: None })
+        let file = OpenFile(Arc::new(LockableFile {
+            file,
+            is_locked: AtomicBool::new(true),
+        }));
+        Ok(Self {
+            database: database(file.clone())?,
+            file,
+            mark: None,
+        })
     }
 
     /// Unlocks the file, so that other processes can open it.
@@ -300,7 +364,11 @@ struct LockableFile {
 
 impl OpenFile {
     fn locked(&self) -> io::Result<&dyn DiskFile> {
-        if self.0.is_locked.load(Relaxed) { Ok(&*self.0.file) } else { Err(io::ErrorKind::WouldBlock.into()) }
+        if self.0.is_locked.load(Relaxed) {
+            Ok(&*self.0.file)
+        } else {
+            Err(io::ErrorKind::WouldBlock.into())
+        }
     }
 
     fn mark(&self) -> io::Result<FileMark> {

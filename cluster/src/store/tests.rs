@@ -56,7 +56,11 @@ impl Disk for Faulty {
         if path.ends_with(NODE_FILE) {
             state.content.get_or_insert_default();
         }
-        Ok(Box::new(FaultyFile { state: self.0.clone(), path: path.into(), is_ours: true.into() }))
+        Ok(Box::new(FaultyFile {
+            state: self.0.clone(),
+            path: path.into(),
+            is_ours: true.into(),
+        }))
     }
 
     fn read(&self, _: &Path) -> io::Result<Vec<u8>> {
@@ -70,7 +74,12 @@ impl Disk for Faulty {
     fn replace_secret(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         assert_eq!(path, file(), "nothing else is secret");
         // The replacement is atomic.
-        FaultyFile { state: self.0.clone(), path: beside(), is_ours: true.into() }.change(|before| *before = content.to_vec())
+        FaultyFile {
+            state: self.0.clone(),
+            path: beside(),
+            is_ours: true.into(),
+        }
+        .change(|before| *before = content.to_vec())
     }
 
     fn append(&self, _: &Path, _: &[u8]) -> io::Result<()> {
@@ -109,7 +118,13 @@ impl FaultyFile {
 
 impl DiskFile for FaultyFile {
     fn length(&self) -> io::Result<u64> {
-        Ok(self.state.lock().expect("no test panics with the disk").content.as_ref().map_or(0, Vec::len) as u64)
+        Ok(self
+            .state
+            .lock()
+            .expect("no test panics with the disk")
+            .content
+            .as_ref()
+            .map_or(0, Vec::len) as u64)
     }
 
     fn resize(&self, length: u64) -> io::Result<()> {
@@ -119,7 +134,9 @@ impl DiskFile for FaultyFile {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let state = self.state.lock().expect("no test panics with the disk");
         let content = state.content.as_deref().unwrap_or_default();
-        let span = (offset as usize).checked_add(into.len()).and_then(|end| content.get(offset as usize..end));
+        let span = (offset as usize)
+            .checked_add(into.len())
+            .and_then(|end| content.get(offset as usize..end));
         into.copy_from_slice(span.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
     }
@@ -148,7 +165,13 @@ impl DiskFile for FaultyFile {
     }
 
     fn lock(&self) -> io::Result<bool> {
-        if !self.state.lock().expect("no test panics with the disk").open.insert(self.path.clone()) {
+        if !self
+            .state
+            .lock()
+            .expect("no test panics with the disk")
+            .open
+            .insert(self.path.clone())
+        {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         self.is_ours.store(true, Relaxed);
@@ -205,11 +228,20 @@ fn peer(name: &str, zone: &str, seen: u64) -> KnownPeer {
 }
 
 fn credentials() -> Credentials {
-    Credentials { chain: "chain".into(), key: Secret::new("key"), roots: "roots".into() }
+    Credentials {
+        chain: "chain".into(),
+        key: Secret::new("key"),
+        roots: "roots".into(),
+    }
 }
 
 fn signer(region: &str) -> RegionAuthority {
-    RegionAuthority { region: region.into(), chain: "chain".into(), key: Secret::new("key"), life: Duration::from_secs(60) }
+    RegionAuthority {
+        region: region.into(),
+        chain: "chain".into(),
+        key: Secret::new("key"),
+        life: Duration::from_secs(60),
+    }
 }
 
 fn keyring() -> Keyring {
@@ -217,12 +249,24 @@ fn keyring() -> Keyring {
 }
 
 fn fill(node_store: &NodeStore) {
-    node_store.keep_credentials(&credentials()).expect("a disk that can be written");
-    node_store.keep_keyring(&keyring()).expect("a disk that can be written");
-    node_store.save_region_authority(&signer("west")).expect("a disk that can be written");
-    node_store.save_region_authority(&signer("east")).expect("a disk that can be written");
-    node_store.keep_configuration(b"[node]").expect("a disk that can be written");
-    node_store.save_peers(vec![peer("a", "1", 5)]).expect("a disk that can be written");
+    node_store
+        .keep_credentials(&credentials())
+        .expect("a disk that can be written");
+    node_store
+        .keep_keyring(&keyring())
+        .expect("a disk that can be written");
+    node_store
+        .save_region_authority(&signer("west"))
+        .expect("a disk that can be written");
+    node_store
+        .save_region_authority(&signer("east"))
+        .expect("a disk that can be written");
+    node_store
+        .keep_configuration(b"[node]")
+        .expect("a disk that can be written");
+    node_store
+        .save_peers(vec![peer("a", "1", 5)])
+        .expect("a disk that can be written");
 }
 
 #[test]
@@ -233,20 +277,38 @@ fn stored_data_survives_a_restart() {
     assert_eq!(node_store.trouble(), None);
     assert_eq!(node_store.credentials(), Some(credentials()));
     assert!(node_store.keyring() == Some(keyring()));
-    assert_eq!(node_store.region_authorities(), [signer("east"), signer("west")]);
-    assert_eq!((node_store.region_authority("west"), node_store.region_authority("north")), (Some(signer("west")), None));
+    assert_eq!(
+        node_store.region_authorities(),
+        [signer("east"), signer("west")]
+    );
+    assert_eq!(
+        (
+            node_store.region_authority("west"),
+            node_store.region_authority("north")
+        ),
+        (Some(signer("west")), None)
+    );
     assert_eq!(node_store.configuration().as_deref(), Some(&b"[node]"[..]));
     assert_eq!(node_store.peers(), [peer("a", "1", 5)]);
-    node_store.forget(|peer| &*peer.name == "a").expect("a disk that can be written");
+    node_store
+        .forget(|peer| &*peer.name == "a")
+        .expect("a disk that can be written");
     assert_eq!(node_store.peers(), []);
 }
 
 #[test]
 fn generations_increase_whatever_the_clock_does() {
     let disk = Arc::new(Faulty::default());
-    let lives: Vec<u64> = [1000, 5000, 4000, 0].iter().map(|wall| open(&disk).begin_generation(at(*wall))).collect();
+    let lives: Vec<u64> = [1000, 5000, 4000, 0]
+        .iter()
+        .map(|wall| open(&disk).begin_generation(at(*wall)))
+        .collect();
     assert_eq!(lives, [1000, 5000, 5001, 5002]);
-    for (stored, wall, expected) in [(None, 7, 7), (Some(9), 7, 10), (Some(u64::MAX), 7, u64::MAX)] {
+    for (stored, wall, expected) in [
+        (None, 7, 7),
+        (Some(9), 7, 10),
+        (Some(u64::MAX), 7, u64::MAX),
+    ] {
         assert_eq!(next_generation(stored, at(wall)), expected);
     }
 }
@@ -257,12 +319,19 @@ fn a_second_node_in_the_same_folder_is_refused_but_commands_are_not() {
     let node = open(&disk);
     fill(&node);
     let lock = Path::new("/var/lib/shoal").join(LOCK);
-    assert_eq!(NodeStore::open(disk.clone(), directory()).err(), Some(StoreError::InUse { file: lock }));
+    assert_eq!(
+        NodeStore::open(disk.clone(), directory()).err(),
+        Some(StoreError::InUse { file: lock })
+    );
 
-    let beside = NodeStore::open_shared(disk.clone(), directory()).expect("the file is only open while something is written");
+    let beside = NodeStore::open_shared(disk.clone(), directory())
+        .expect("the file is only open while something is written");
     let mut ring = beside.keyring().expect("it was kept");
-    ring.add(crate::keyring::KeyPurpose::Hash, SecretKey::new([9; 32])).expect("there is room");
-    beside.keep_keyring(&ring).expect("the node writes nothing right now");
+    ring.add(crate::keyring::KeyPurpose::Hash, SecretKey::new([9; 32]))
+        .expect("there is room");
+    beside
+        .keep_keyring(&ring)
+        .expect("the node writes nothing right now");
     assert!(node.keyring() == Some(keyring()));
     node.reload().expect("no other process has it open");
     assert!(node.keyring() == Some(ring));
@@ -277,15 +346,27 @@ fn a_full_disk_is_reported_and_writes_are_repeated() {
     disk.state().room = Some(100);
     let node_store = open(&disk);
     let full = StoreError::Full { file: file() };
-    assert_eq!(node_store.keep_credentials(&credentials()), Err(full.clone()));
-    assert_eq!((node_store.credentials(), node_store.trouble()), (Some(credentials()), Some(full.clone())));
-    assert_eq!((node_store.begin_generation(at(3)), node_store.flush()), (3, Err(full)));
+    assert_eq!(
+        node_store.keep_credentials(&credentials()),
+        Err(full.clone())
+    );
+    assert_eq!(
+        (node_store.credentials(), node_store.trouble()),
+        (Some(credentials()), Some(full.clone()))
+    );
+    assert_eq!(
+        (node_store.begin_generation(at(3)), node_store.flush()),
+        (3, Err(full))
+    );
     disk.state().room = None;
     node_store.flush().expect("there is room");
     assert_eq!(node_store.trouble(), None);
     drop(node_store);
     let node_store = open(&disk);
-    assert_eq!((node_store.credentials(), node_store.begin_generation(at(0))), (Some(credentials()), 4));
+    assert_eq!(
+        (node_store.credentials(), node_store.begin_generation(at(0))),
+        (Some(credentials()), 4)
+    );
 }
 
 #[test]
@@ -294,9 +375,15 @@ fn a_disk_that_turns_read_only_is_still_read() {
     fill(&open(&disk));
     disk.state().read_only = true;
     let node_store = open(&disk);
-    assert_eq!((node_store.credentials(), node_store.trouble()), (Some(credentials()), None));
+    assert_eq!(
+        (node_store.credentials(), node_store.trouble()),
+        (Some(credentials()), None)
+    );
     assert_eq!(node_store.begin_generation(at(3)), 3);
-    assert_eq!(node_store.trouble(), Some(StoreError::NotWritable { file: file() }));
+    assert_eq!(
+        node_store.trouble(),
+        Some(StoreError::NotWritable { file: file() })
+    );
 }
 
 #[test]
@@ -304,11 +391,20 @@ fn a_node_starts_without_a_writable_disk() {
     let disk = Arc::new(Faulty::default());
     disk.state().read_only = true;
     let node_store = open(&disk);
-    assert_eq!(node_store.trouble(), Some(StoreError::NotWritable { file: file() }));
+    assert_eq!(
+        node_store.trouble(),
+        Some(StoreError::NotWritable { file: file() })
+    );
     assert_eq!(node_store.begin_generation(at(3)), 3);
     let nowhere = NodeStore::open(disk, None).expect("without a folder there is no conflict");
-    assert_eq!((nowhere.begin_generation(at(3)), nowhere.trouble()), (3, Some(StoreError::NoStateDir)));
-    assert_eq!(nowhere.keep_credentials(&credentials()), Err(StoreError::NoStateDir));
+    assert_eq!(
+        (nowhere.begin_generation(at(3)), nowhere.trouble()),
+        (3, Some(StoreError::NoStateDir))
+    );
+    assert_eq!(
+        nowhere.keep_credentials(&credentials()),
+        Err(StoreError::NoStateDir)
+    );
     assert_eq!(nowhere.credentials(), Some(credentials()));
 }
 
@@ -318,12 +414,21 @@ fn a_foreign_file_is_not_changed() {
         let disk = Arc::new(Faulty::default());
         disk.state().content = Some(content.clone());
         let node_store = open(&disk);
-        assert_eq!(node_store.trouble(), Some(StoreError::Damaged { file: file() }));
+        assert_eq!(
+            node_store.trouble(),
+            Some(StoreError::Damaged { file: file() })
+        );
         assert_eq!(node_store.begin_generation(at(3)), 3);
-        assert_eq!(node_store.keep_credentials(&credentials()), Err(StoreError::Damaged { file: file() }));
+        assert_eq!(
+            node_store.keep_credentials(&credentials()),
+            Err(StoreError::Damaged { file: file() })
+        );
         assert_eq!(node_store.credentials(), Some(credentials()));
         assert_eq!(disk.content(), content);
-        assert_eq!(NodeStore::open_shared(disk, directory()).err(), Some(StoreError::Damaged { file: file() }));
+        assert_eq!(
+            NodeStore::open_shared(disk, directory()).err(),
+            Some(StoreError::Damaged { file: file() })
+        );
     }
 }
 
@@ -345,9 +450,14 @@ fn a_damaged_record_does_not_affect_others() {
         fn read(&self) -> Result<StoredRecords, StoreError> {
             let sound = add_checksum(CONFIGURATION, b"[node]");
             let nonsense = add_checksum(CREDENTIALS, b"{}");
-            Ok([(CONFIGURATION, sound.clone()), (KEYRING, sound), (PEERS, vec![1, 2]), (CREDENTIALS, nonsense)]
-                .map(|(name, bytes)| (name.to_string(), bytes))
-                .into())
+            Ok([
+                (CONFIGURATION, sound.clone()),
+                (KEYRING, sound),
+                (PEERS, vec![1, 2]),
+                (CREDENTIALS, nonsense),
+            ]
+            .map(|(name, bytes)| (name.to_string(), bytes))
+            .into())
         }
 
         fn write(&self, _: &[(&str, Option<&[u8]>)]) -> Result<(), StoreError> {
@@ -356,8 +466,18 @@ fn a_damaged_record_does_not_affect_others() {
     }
     let node_store = NodeStore::from_store(Box::new(Shelf));
     assert_eq!(node_store.configuration().as_deref(), Some(&b"[node]"[..]));
-    assert!(node_store.keyring().is_none() && node_store.peers().is_empty() && node_store.credentials().is_none());
-    assert_eq!((node_store.damaged(), node_store.trouble()), ([KEYRING, PEERS, CREDENTIALS].map(String::from).to_vec(), None));
+    assert!(
+        node_store.keyring().is_none()
+            && node_store.peers().is_empty()
+            && node_store.credentials().is_none()
+    );
+    assert_eq!(
+        (node_store.damaged(), node_store.trouble()),
+        (
+            [KEYRING, PEERS, CREDENTIALS].map(String::from).to_vec(),
+            None
+        )
+    );
 }
 
 #[test]
@@ -375,7 +495,10 @@ fn writes_are_atomic_when_the_power_fails() {
         disk.state().writes_left = None;
         let torn = disk.content();
         let [one_by_one, at_once] = read_in_both_ways(&disk);
-        assert!(one_by_one.is_some() && one_by_one == at_once && disk.content() == torn, "{writes}");
+        assert!(
+            one_by_one.is_some() && one_by_one == at_once && disk.content() == torn,
+            "{writes}"
+        );
         let node_store = open(&disk);
         assert_eq!(node_store.trouble(), None, "{writes}");
         let found = node_store.configuration().expect("one of both");
@@ -400,19 +523,30 @@ fn a_failed_first_write_leaves_no_damaged_file() {
         disk.state().writes_left = None;
         (disk, written)
     };
-    let enough = (0..1_000).find(|writes| first(*writes).1).expect("a file is made with fewer writes");
+    let enough = (0..1_000)
+        .find(|writes| first(*writes).1)
+        .expect("a file is made with fewer writes");
     for writes in 0..=enough {
         let (disk, written) = first(writes);
         let node_store = open(&disk);
-        assert_eq!((node_store.trouble(), node_store.credentials()), (None, written.then(credentials)), "{writes} of {enough}");
+        assert_eq!(
+            (node_store.trouble(), node_store.credentials()),
+            (None, written.then(credentials)),
+            "{writes} of {enough}"
+        );
         fill(&node_store);
-        assert_eq!(open_again(node_store, &disk).credentials(), Some(credentials()));
+        assert_eq!(
+            open_again(node_store, &disk).credentials(),
+            Some(credentials())
+        );
     }
 }
 
 /// The content after this many writes of one record each.
 fn after(writes: u8) -> StoredRecords {
-    (1..=writes).map(|number| (number.to_string(), vec![number; 2_000])).collect()
+    (1..=writes)
+        .map(|number| (number.to_string(), vec![number; 2_000]))
+        .collect()
 }
 
 fn write(writer: &redb::RedbFile, number: u8) -> Result<(), StoreError> {
@@ -426,19 +560,27 @@ fn readers_of_an_open_file_see_every_write() {
     for number in 1..=20 {
         write(&writer, number).expect("no other process reads it");
         let before = disk.content();
-        assert_eq!(read_in_both_ways(&disk), [Some(after(number)), Some(after(number))]);
+        assert_eq!(
+            read_in_both_ways(&disk),
+            [Some(after(number)), Some(after(number))]
+        );
         assert!(disk.content() == before);
     }
     let reader = disk.open(&file()).expect("no other process writes it");
     assert_eq!(write(&writer, 21), Err(StoreError::InUse { file: file() }));
     drop(reader);
     disk.state().room = Some(disk.content().len());
-    let stored = (21..=250).take_while(|number| write(&writer, *number).is_ok()).count() as u8;
+    let stored = (21..=250)
+        .take_while(|number| write(&writer, *number).is_ok())
+        .count() as u8;
     assert!(stored < 230, "it was to be full");
     disk.state().room = None;
     write(&writer, 21 + stored).expect("there is room again");
     drop(writer);
-    assert_eq!(read_in_both_ways(&disk), [Some(after(21 + stored)), Some(after(21 + stored))]);
+    assert_eq!(
+        read_in_both_ways(&disk),
+        [Some(after(21 + stored)), Some(after(21 + stored))]
+    );
 }
 
 #[test]
@@ -450,7 +592,9 @@ fn a_restored_older_file_is_used_with_later_writes() {
         write(&writer, number).expect("no other process reads it");
     }
     let older = disk.content();
-    let other = |number: u8, content: u8| writer.write(&[(&format!("other {number}"), Some(&[content; 9_000]))]);
+    let other = |number: u8, content: u8| {
+        writer.write(&[(&format!("other {number}"), Some(&[content; 9_000]))])
+    };
     for number in 0..200 {
         other(number, number).expect("no other process reads it");
     }
@@ -471,11 +615,18 @@ fn no_completed_write_to_an_open_file_is_lost_when_the_power_fails() {
         let writer = redb::RedbFile::sole_writer(disk.clone(), file());
         write(&writer, 1).expect("the power is there");
         disk.state().writes_left = Some(left);
-        let ended = 1 + (2..=5).take_while(|number| write(&writer, *number).is_ok()).count() as u8;
+        let ended = 1
+            + (2..=5)
+                .take_while(|number| write(&writer, *number).is_ok())
+                .count() as u8;
         drop(writer);
         disk.state().writes_left = None;
         let [one_by_one, at_once] = read_in_both_ways(&disk);
-        assert!(one_by_one == at_once && (one_by_one == Some(after(ended)) || one_by_one == Some(after(ended + 1))), "{left}: {ended}");
+        assert!(
+            one_by_one == at_once
+                && (one_by_one == Some(after(ended)) || one_by_one == Some(after(ended + 1))),
+            "{left}: {ended}"
+        );
         if ended == 5 {
             return;
         }
@@ -495,11 +646,18 @@ proptest! {
     fn lost_writes_leave_an_earlier_state_or_a_damaged_file(
         writes in 2..12u8,
         stays_open: bool,
-        lost in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>()), 1..12),
+        lost in prop::collection::vec(
+            (any::<prop::sample::Index>(), any::<prop::sample::Index>()),
+            1..12,
+        ),
     ) {
         const SECTOR: usize = 512;
         let disk = Arc::new(Faulty::default());
-        let make = if stays_open { redb::RedbFile::sole_writer } else { redb::RedbFile::new };
+        let make = if stays_open {
+            redb::RedbFile::sole_writer
+        } else {
+            redb::RedbFile::new
+        };
         let writer = make(disk.clone(), file());
         let mut past = Vec::new();
         for number in 1..=writes {
@@ -511,7 +669,9 @@ proptest! {
         for (then, sector) in lost {
             let then = &past[then.index(past.len())];
             let differing: Vec<usize> = (0..then.len().min(content.len()) / SECTOR)
-                .filter(|sector| then[sector * SECTOR..][..SECTOR] != content[sector * SECTOR..][..SECTOR])
+                .filter(|sector| {
+                    then[sector * SECTOR..][..SECTOR] != content[sector * SECTOR..][..SECTOR]
+                })
                 .collect();
             if !differing.is_empty() {
                 let lost = differing[sector.index(differing.len())] * SECTOR;
@@ -521,7 +681,11 @@ proptest! {
         disk.state().content = Some(content);
         let [one_by_one, at_once] = read_in_both_ways(&disk);
         prop_assert!(one_by_one == at_once);
-        prop_assert!(at_once.as_ref().is_none_or(|found| (1..=writes).any(|number| *found == after(number))));
+        prop_assert!(
+            at_once
+                .as_ref()
+                .is_none_or(|found| (1..=writes).any(|number| *found == after(number)))
+        );
         let written = redb::RedbFile::new(disk.clone(), file()).write(&[("new", Some(b"content"))]);
         prop_assert_eq!(written.is_ok(), at_once.is_some());
         if let Some(mut found) = at_once {
@@ -555,7 +719,11 @@ proptest! {
             prop_assert_eq!(found, credentials());
         }
         prop_assert!(node_store.keyring().is_none_or(|found| found == keyring()));
-        prop_assert!(node_store.configuration().is_none_or(|found| found == b"[node]"));
+        prop_assert!(
+            node_store
+                .configuration()
+                .is_none_or(|found| found == b"[node]")
+        );
         let generation = node_store.begin_generation(at(3));
         prop_assert!(generation >= 3);
         let _ = node_store.keep_credentials(&credentials());
@@ -573,14 +741,25 @@ impl KeyValueStore for Slow {
     }
 
     fn write(&self, changes: &[(&str, Option<&[u8]>)]) -> Result<(), StoreError> {
-        let node_store = self.0.get().and_then(Weak::upgrade).expect("it is there while it writes");
-        let mut inner = node_store.inner.try_lock().expect("reads do not wait for the disk");
+        let node_store = self
+            .0
+            .get()
+            .and_then(Weak::upgrade)
+            .expect("it is there while it writes");
+        let mut inner = node_store
+            .inner
+            .try_lock()
+            .expect("reads do not wait for the disk");
         let mut written = self.1.lock().expect("no test panics with the lock");
         if written.is_empty() {
             inner.records.insert(SEED.into(), vec![2; 16]);
             inner.unwritten.insert(SEED.into());
         }
-        written.extend(changes.iter().filter_map(|(_, content)| Some(content.as_ref()?[CHECKSUM..].to_vec())));
+        written.extend(
+            changes
+                .iter()
+                .filter_map(|(_, content)| Some(content.as_ref()?[CHECKSUM..].to_vec())),
+        );
         Ok(())
     }
 }
@@ -589,9 +768,14 @@ impl KeyValueStore for Slow {
 fn reads_do_not_wait_for_the_disk_and_later_changes_are_written_next() {
     let disk = Slow::default();
     let node_store = Arc::new(NodeStore::from_store(Box::new(disk.clone())));
-    disk.0.set(Arc::downgrade(&node_store)).expect("it is set once");
+    disk.0
+        .set(Arc::downgrade(&node_store))
+        .expect("it is set once");
     node_store.write(SEED, vec![1; 16]).expect("there is room");
     node_store.flush().expect("there is room");
     node_store.flush().expect("nothing is left to write");
-    assert_eq!(*disk.1.lock().expect("no test panics with the lock"), [vec![1; 16], vec![2; 16]]);
+    assert_eq!(
+        *disk.1.lock().expect("no test panics with the lock"),
+        [vec![1; 16], vec![2; 16]]
+    );
 }

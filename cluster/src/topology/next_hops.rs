@@ -8,17 +8,29 @@ use std::{collections::BTreeSet, sync::Arc};
 /// member itself; representatives and other members of its region; members of regions that reach that region; then
 /// representatives and other members of this node's own region. Members that report no link to it come after those that have one.
 pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> Vec<Arc<str>> {
-    let Some(member) = view.members.get(to) else { return Vec::new() };
+    let Some(member) = view.members.get(to) else {
+        return Vec::new();
+    };
     let mut hops: Vec<Arc<str>> = Vec::new();
     let mut add = |name: &Arc<str>| {
-        if linked.contains(name) && *name != view.me && !hops.contains(name) && hops.len() < HOPS_MAX {
+        if linked.contains(name)
+            && *name != view.me
+            && !hops.contains(name)
+            && hops.len() < HOPS_MAX
+        {
             hops.push(Arc::clone(name));
         }
     };
     add(&member.name);
     let region = &member.info.region;
     if *region == view.region {
-        let has_link = |other: &&Member| other.is_alive() && view.rows.get(&other.name).is_some_and(|row| !row.lacks_link_to(to));
+        let has_link = |other: &&Member| {
+            other.is_alive()
+                && view
+                    .rows
+                    .get(&other.name)
+                    .is_some_and(|row| !row.lacks_link_to(to))
+        };
         if member.source == MemberSource::Direct {
             for other in view.of_region(region).filter(has_link) {
                 add(&other.name);
@@ -38,7 +50,10 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
     } else {
         // If its region is split, the representative that reports the member is on the same side.
         if let MemberSource::Representative(name) = &member.source
-            && view.members.get(name).is_some_and(|reporter| reporter.info.region == *region)
+            && view
+                .members
+                .get(name)
+                .is_some_and(|reporter| reporter.info.region == *region)
         {
             add(name);
         }
@@ -49,15 +64,25 @@ pub fn next_hops(view: &ClusterView, linked: &BTreeSet<Arc<str>>, to: &str) -> V
             add(&other.name);
         }
         // If two regions cannot reach each other, the request goes through a region that reaches both.
-        let between = |name: &&Arc<str>| **name != view.region && view.regions[*name].reachable_regions.contains(region);
-        for other in view.regions.keys().filter(between).flat_map(|name| view.of_region(name)) {
+        let between = |name: &&Arc<str>| {
+            **name != view.region && view.regions[*name].reachable_regions.contains(region)
+        };
+        for other in view
+            .regions
+            .keys()
+            .filter(between)
+            .flat_map(|name| view.of_region(name))
+        {
             add(&other.name);
         }
         for name in &representatives(view, &view.region) {
             add(name);
         }
     }
-    for other in view.of_region(&view.region).filter(|other| other.is_alive()) {
+    for other in view
+        .of_region(&view.region)
+        .filter(|other| other.is_alive())
+    {
         add(&other.name);
     }
     hops
@@ -71,7 +96,9 @@ const HOPS_MAX: usize = 4;
 #[expect(clippy::disallowed_methods, reason = "an instant to count from")]
 mod tests {
     use super::*;
-    use crate::member::{Member, MemberInfo, MemberLiveness, MemberSource, MemberState, RegionView};
+    use crate::member::{
+        Member, MemberInfo, MemberLiveness, MemberSource, MemberState, RegionView,
+    };
     use std::{collections::BTreeMap, time::Instant};
 
     /// Builds node `me`'s view of a cluster for tests. `members` are separated by spaces and written as `region/name`, with a `-` in front
@@ -88,7 +115,12 @@ mod tests {
         };
         for word in members.split(' ') {
             let (seen, word) = match word.strip_prefix('-') {
-                Some(word) => (MemberLiveness::Gone { since: Instant::now() }, word),
+                Some(word) => (
+                    MemberLiveness::Gone {
+                        since: Instant::now(),
+                    },
+                    word,
+                ),
                 None => (MemberLiveness::Alive, word),
             };
             let (region, name) = word.split_once('/').expect("a region and a name");
@@ -107,7 +139,13 @@ mod tests {
                 forget_after: crate::member::REMEMBERED_FOR,
                 health: BTreeMap::new(),
             };
-            let member = Member { name: name.into(), generation: 1, info: Arc::new(info), liveness: seen, source: MemberSource::Direct };
+            let member = Member {
+                name: name.into(),
+                generation: 1,
+                info: Arc::new(info),
+                liveness: seen,
+                source: MemberSource::Direct,
+            };
             view.regions.insert(region.into(), RegionView::default());
             view.members.insert(name.into(), member);
         }
@@ -116,7 +154,10 @@ mod tests {
 
     #[track_caller]
     fn check(linked: &str, to: &str, expected: &str) {
-        let view = view("e1", "eu/e1 eu/e2 eu/e3 eu/e4 eu/e5 us/u1 us/u2 us/u3 us/u4 -us/u5");
+        let view = view(
+            "e1",
+            "eu/e1 eu/e2 eu/e3 eu/e4 eu/e5 us/u1 us/u2 us/u3 us/u4 -us/u5",
+        );
         let linked: BTreeSet<Arc<str>> = linked.split_whitespace().map(Arc::from).collect();
         let hops = next_hops(&view, &linked, to);
         assert_eq!(hops.join(" "), expected);
@@ -139,14 +180,23 @@ mod tests {
     fn to_another_region_it_goes_through_representatives() {
         let view = view("e1", "eu/e1 eu/e2 eu/e3 eu/e4 eu/e5 us/u1");
         let linked: BTreeSet<Arc<str>> = ["e2", "e3", "e4", "e5"].map(Arc::from).into();
-        let representatives_of_region: Vec<Arc<str>> = representatives(&view, "eu").into_iter().filter(|name| &**name != "e1").collect();
-        assert_eq!(next_hops(&view, &linked, "u1")[..representatives_of_region.len()], representatives_of_region);
+        let representatives_of_region: Vec<Arc<str>> = representatives(&view, "eu")
+            .into_iter()
+            .filter(|name| &**name != "e1")
+            .collect();
+        assert_eq!(
+            next_hops(&view, &linked, "u1")[..representatives_of_region.len()],
+            representatives_of_region
+        );
     }
 
     #[test]
     fn between_partitioned_regions_it_goes_through_one_that_reaches_both() {
         let mut view = view("e1", "eu/e1 eu/e2 us/u1 ap/a1 sa/s1");
-        view.regions.get_mut("ap").expect("it is there").reachable_regions = BTreeSet::from(["us".into(), "eu".into()]);
+        view.regions
+            .get_mut("ap")
+            .expect("it is there")
+            .reachable_regions = BTreeSet::from(["us".into(), "eu".into()]);
         let linked = BTreeSet::from(["e2", "a1", "s1"].map(Arc::from));
         assert_eq!(next_hops(&view, &linked, "u1").join(" "), "a1 e2");
     }
@@ -156,10 +206,16 @@ mod tests {
         let members = "eu/e1 eu/e2 eu/e3 eu/e4";
         let mut own = view("e1", members);
         for (name, linked) in [("e3", ["e1", "e4"]), ("e4", ["e1", "e2"])] {
-            let row = crate::visibility::VisibilityRow::of(&view(name, members), Some(&linked.map(Arc::from).into()));
+            let row = crate::visibility::VisibilityRow::of(
+                &view(name, members),
+                Some(&linked.map(Arc::from).into()),
+            );
             own.rows.insert(name.into(), row);
         }
-        assert_eq!(next_hops(&own, &["e3", "e4"].map(Arc::from).into(), "e2").join(" "), "e4 e3");
+        assert_eq!(
+            next_hops(&own, &["e3", "e4"].map(Arc::from).into(), "e2").join(" "),
+            "e4 e3"
+        );
     }
 
     #[test]

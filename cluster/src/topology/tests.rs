@@ -10,7 +10,11 @@ use std::{
 fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
     let one = |(number, word): (usize, &str)| {
         let mut parts = word.split('/');
-        let mut part = || parts.next().expect("a case names a member, its zone and what it is");
+        let mut part = || {
+            parts
+                .next()
+                .expect("a case names a member, its zone and what it is")
+        };
         let (name, zone, what) = (part(), part(), part());
         let state = match what {
             "j" => MemberState::Joining,
@@ -35,7 +39,13 @@ fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
             forget_after: crate::member::REMEMBERED_FOR,
             health: BTreeMap::new(),
         };
-        Member { name: name.into(), generation: 1, info: Arc::new(info), liveness: seen, source: MemberSource::Direct }
+        Member {
+            name: name.into(),
+            generation: 1,
+            info: Arc::new(info),
+            liveness: seen,
+            source: MemberSource::Direct,
+        }
     };
     words.split_whitespace().enumerate().map(one).collect()
 }
@@ -43,14 +53,29 @@ fn members(region: &str, words: &str, now: Instant) -> Vec<Member> {
 fn view(me: &str, regions: &[(&str, &str)]) -> ClusterView {
     #[expect(clippy::disallowed_methods, reason = "any instant does")]
     let now = Instant::now() + Duration::from_secs(1);
-    let all: Vec<Member> = regions.iter().flat_map(|(region, words)| members(region, words, now)).collect();
-    let region = all.iter().find(|member| &*member.name == me).expect("the case names the node that has the view").info.region.clone();
+    let all: Vec<Member> = regions
+        .iter()
+        .flat_map(|(region, words)| members(region, words, now))
+        .collect();
+    let region = all
+        .iter()
+        .find(|member| &*member.name == me)
+        .expect("the case names the node that has the view")
+        .info
+        .region
+        .clone();
     ClusterView {
         version: 1,
         me: me.into(),
         region,
-        members: all.into_iter().map(|member| (Arc::clone(&member.name), member)).collect(),
-        regions: regions.iter().map(|(name, _)| (Arc::from(*name), RegionView::default())).collect(),
+        members: all
+            .into_iter()
+            .map(|member| (Arc::clone(&member.name), member))
+            .collect(),
+        regions: regions
+            .iter()
+            .map(|(name, _)| (Arc::from(*name), RegionView::default()))
+            .collect(),
         rows: BTreeMap::new(),
         losses: Default::default(),
     }
@@ -69,8 +94,16 @@ fn a_region_is_a_full_mesh_of_all_members_that_have_not_left() {
 #[test]
 fn each_node_dials_different_gone_members() {
     let gone: Vec<String> = (0..200).map(|number| format!("g{number}/z/-")).collect();
-    let of = |me: &str| link_targets(&view(me, &[("eu", &format!("a/z/+ b/z/+ {}", gone.join(" ")))]));
-    assert_eq!((of("a").len(), of("b").len()), (GONE_DIALED + 1, GONE_DIALED + 1));
+    let of = |me: &str| {
+        link_targets(&view(
+            me,
+            &[("eu", &format!("a/z/+ b/z/+ {}", gone.join(" ")))],
+        ))
+    };
+    assert_eq!(
+        (of("a").len(), of("b").len()),
+        (GONE_DIALED + 1, GONE_DIALED + 1)
+    );
     assert_ne!(of("a")[1..], of("b")[1..]);
 }
 
@@ -87,8 +120,19 @@ fn only_representatives_keep_links_to_other_regions() {
     assert_eq!(speakers.len(), REPRESENTATIVES);
     for me in ["e1", "e2", "e3", "e4"] {
         let view = view(me, &[("eu", eu), ("us", us)]);
-        let across = link_targets(&view).iter().filter(|target| target.name.starts_with('u')).count();
-        assert_eq!(across, if speakers.iter().any(|name| &**name == me) { REPRESENTATIVES } else { 0 }, "{me}");
+        let across = link_targets(&view)
+            .iter()
+            .filter(|target| target.name.starts_with('u'))
+            .count();
+        assert_eq!(
+            across,
+            if speakers.iter().any(|name| &**name == me) {
+                REPRESENTATIVES
+            } else {
+                0
+            },
+            "{me}"
+        );
     }
 }
 
@@ -117,7 +161,10 @@ fn of_up_to_three_members_all_are_representatives() {
 #[test]
 fn representatives_come_from_different_zones() {
     check("a/x/+ b/x/+ c/x/+ d/x/+ e/y/+ f/z/+", &{
-        let one = ["a", "b", "c", "d"].into_iter().max_by_key(|name| score("eu", name)).expect("there are four");
+        let one = ["a", "b", "c", "d"]
+            .into_iter()
+            .max_by_key(|name| score("eu", name))
+            .expect("there are four");
         format!("{one} e f")
     });
 }
@@ -135,7 +182,10 @@ proptest! {
         let word = |number| format!("n{number}/z/+");
         let all: Vec<String> = (0..count).map(word).collect();
         let gone = gone % count;
-        let rest: Vec<String> = (0..count).filter(|number| *number != gone).map(word).collect();
+        let rest: Vec<String> = (0..count)
+            .filter(|number| *number != gone)
+            .map(word)
+            .collect();
         #[expect(clippy::disallowed_methods, reason = "any instant does")]
         let now = Instant::now();
         let before = choose_representatives("eu", members("eu", &all.join(" "), now).iter());

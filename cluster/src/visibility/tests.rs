@@ -26,14 +26,23 @@ fn view(words: &str) -> ClusterView {
             forget_after: crate::member::REMEMBERED_FOR,
             health: BTreeMap::new(),
         };
-        Member { name: name.into(), generation: 1, info: Arc::new(info), liveness: seen, source: MemberSource::Direct }
+        Member {
+            name: name.into(),
+            generation: 1,
+            info: Arc::new(info),
+            liveness: seen,
+            source: MemberSource::Direct,
+        }
     };
     let members: Vec<Member> = words.split_whitespace().map(one).collect();
     ClusterView {
         version: 1,
         me: Arc::clone(&members[0].name),
         region: "eu".into(),
-        members: members.into_iter().map(|member| (Arc::clone(&member.name), member)).collect(),
+        members: members
+            .into_iter()
+            .map(|member| (Arc::clone(&member.name), member))
+            .collect(),
         regions: BTreeMap::from([("eu".into(), RegionView::default())]),
         rows: BTreeMap::new(),
         losses: Default::default(),
@@ -44,12 +53,21 @@ fn view(words: &str) -> ClusterView {
 /// `L` linked, `h` alive without a link, `-` gone, `?` unknown, `~` unsure.
 fn check(view_of_member: &str, linked: Option<&str>, names: &str, expected: &str) {
     let view_of_member = view(view_of_member);
-    let linked = linked.map(|linked| linked.split_whitespace().map(Arc::from).collect::<BTreeSet<Arc<str>>>());
+    let linked = linked.map(|linked| {
+        linked
+            .split_whitespace()
+            .map(Arc::from)
+            .collect::<BTreeSet<Arc<str>>>()
+    });
     let row = VisibilityRow::of(&view_of_member, linked.as_ref());
     let read = VisibilityRow::read(&row.text());
     assert_eq!(read.as_ref(), Some(&row), "what is written is what is read");
     let names: Vec<Arc<str>> = names.split_whitespace().map(Arc::from).collect();
-    let drawn: String = row.cells(&view_of_member.me, &names).iter().map(|cell| sign(*cell)).collect();
+    let drawn: String = row
+        .cells(&view_of_member.me, &names)
+        .iter()
+        .map(|cell| sign(*cell))
+        .collect();
     assert_eq!(drawn, expected, "{view_of_member:?} {names:?}");
 }
 
@@ -105,18 +123,37 @@ fn rows_agree_when_all_see_the_same() {
 
 #[test]
 fn malformed_rows_are_rejected() {
-    for text in ["", "1", "1 0 g : : :", "x 0 g : :", "1 0 q : :", "1 0 g AAAA :", "1 0 g :AAA :", "-1 0 g : :"] {
+    for text in [
+        "",
+        "1",
+        "1 0 g : : :",
+        "x 0 g : :",
+        "1 0 q : :",
+        "1 0 g AAAA :",
+        "1 0 g :AAA :",
+        "-1 0 g : :",
+    ] {
         assert_eq!(VisibilityRow::read(text), None, "{text:?}");
     }
     let long = format!("1 0 g :{} :", "AAAA".repeat(400));
     assert!(long.len() < ROW_MAX);
-    assert_eq!(VisibilityRow::read(&long), None, "a list is at most as long as a member writes it");
+    assert_eq!(
+        VisibilityRow::read(&long),
+        None,
+        "a list is at most as long as a member writes it"
+    );
 }
 
 proptest! {
     #[test]
-    fn a_row_stays_short_whatever_the_size_of_the_region(alive in 1usize..700, gone in 0usize..700) {
-        let words: Vec<String> = (0..alive).map(|n| format!("alive{n}")).chain((0..gone).map(|n| format!("gone{n}-"))).collect();
+    fn a_row_stays_short_whatever_the_size_of_the_region(
+        alive in 1usize..700,
+        gone in 0usize..700,
+    ) {
+        let words: Vec<String> = (0..alive)
+            .map(|n| format!("alive{n}"))
+            .chain((0..gone).map(|n| format!("gone{n}-")))
+            .collect();
         let row = VisibilityRow::of(&view(&words.join(" ")), Some(&BTreeSet::new()));
         prop_assert!(row.text().len() <= ROW_MAX);
         prop_assert_eq!(VisibilityRow::read(&row.text()), Some(row));

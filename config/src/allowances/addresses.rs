@@ -41,8 +41,16 @@ pub(crate) struct AllowedAddress {
 
 impl AllowedAddress {
     pub(crate) fn parse(text: &str) -> Option<Self> {
-        let network = text.parse().ok().or_else(|| text.parse().ok().map(|ip| IpNet::from(canonical_ip(ip))));
-        network.map(|network| Self { network, port: None }).or_else(|| text.parse::<SocketAddr>().ok().map(Self::from))
+        let network = text
+            .parse()
+            .ok()
+            .or_else(|| text.parse().ok().map(|ip| IpNet::from(canonical_ip(ip))));
+        network
+            .map(|network| Self {
+                network,
+                port: None,
+            })
+            .or_else(|| text.parse::<SocketAddr>().ok().map(Self::from))
     }
 
     pub(super) fn contains(self, address: SocketAddr) -> bool {
@@ -52,7 +60,10 @@ impl AllowedAddress {
 
 impl From<SocketAddr> for AllowedAddress {
     fn from(address: SocketAddr) -> Self {
-        Self { network: canonical_ip(address.ip()).into(), port: Some(address.port()) }
+        Self {
+            network: canonical_ip(address.ip()).into(),
+            port: Some(address.port()),
+        }
     }
 }
 
@@ -68,7 +79,8 @@ pub(super) fn is_metadata(ip: IpAddr) -> bool {
 /// for a socket that is bound to all of them, the port alone decides.
 pub(super) fn may_reach(address: SocketAddr, bound: SocketAddr) -> bool {
     let (ip, own) = (address.ip(), bound.ip().to_canonical());
-    address.port() == bound.port() && (own.is_unspecified() || own == ip || own.is_loopback() && ip.is_loopback())
+    address.port() == bound.port()
+        && (own.is_unspecified() || own == ip || own.is_loopback() && ip.is_loopback())
 }
 
 pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
@@ -78,16 +90,18 @@ pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
 /// Returns where a connection to this address arrives: at the IPv4 address within an IPv6 address, and at loopback for the unspecified
 /// address.
 fn canonical_ip(ip: IpAddr) -> IpAddr {
-    let embedded = |high: u16, low: u16| IpAddr::V4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)));
+    let embedded = |high: u16, low: u16| {
+        IpAddr::V4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)))
+    };
     match ip {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
         IpAddr::V4(_) => ip,
         IpAddr::V6(v6) => match v6.segments() {
             [0, 0, 0, 0, 0, 0, 0, 0 | 1] => Ipv6Addr::LOCALHOST.into(),
             // Compatible and mapped addresses, NAT64 (RFC 6052 and 8215), and 6to4.
-            [0, 0, 0, 0, 0, 0 | 0xffff, high, low] | [0x64, 0xff9b, 0 | 1, _, _, _, high, low] | [0x2002, high, low, ..] => {
-                canonical_ip(embedded(high, low))
-            }
+            [0, 0, 0, 0, 0, 0 | 0xffff, high, low]
+            | [0x64, 0xff9b, 0 | 1, _, _, _, high, low]
+            | [0x2002, high, low, ..] => canonical_ip(embedded(high, low)),
             _ => ip,
         },
     }
@@ -95,15 +109,23 @@ fn canonical_ip(ip: IpAddr) -> IpAddr {
 
 /// Returns the address of a host if it is known without a lookup.
 pub(super) fn known_address(host: &str) -> Option<IpAddr> {
-    let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
+    let host = host
+        .trim_matches(['[', ']'])
+        .trim_end_matches('.')
+        .to_ascii_lowercase();
     if host.is_empty() || host == "localhost" || host.ends_with(".localhost") {
         return Some(Ipv4Addr::LOCALHOST.into());
     }
-    if METADATA_NAMES.contains(&&*host) || host.starts_with("instance-data.") && host.ends_with(".compute.internal") {
+    if METADATA_NAMES.contains(&&*host)
+        || host.starts_with("instance-data.") && host.ends_with(".compute.internal")
+    {
         return Some(METADATA.into());
     }
     let without_zone = host.split('%').next()?;
-    without_zone.parse().ok().or_else(|| numeric_address(&host).map(IpAddr::V4))
+    without_zone
+        .parse()
+        .ok()
+        .or_else(|| numeric_address(&host).map(IpAddr::V4))
 }
 
 /// Reads an address as `inet_aton` does, and with it many proxies: up to four numbers, decimal, octal or hexadecimal, of which the last
@@ -131,7 +153,8 @@ mod tests {
 
     #[test]
     fn a_metadata_service_is_recognised_in_every_spelling() {
-        let is_refused = |host: &str| known_address(host).is_some_and(|ip| is_metadata(canonical_ip(ip)));
+        let is_refused =
+            |host: &str| known_address(host).is_some_and(|ip| is_metadata(canonical_ip(ip)));
         for host in [
             "169.254.169.254",
             "169.254.170.2.",
@@ -154,9 +177,16 @@ mod tests {
         ] {
             assert!(is_refused(host), "{host}");
         }
-        for host in
-            ["10.0.0.1", "169.253.1.1", "169.254.1.1.1", "169.254.65536", "::1", "localhost", "metadata.shop.svc", "2001:db8::a9fe:a9fe"]
-        {
+        for host in [
+            "10.0.0.1",
+            "169.253.1.1",
+            "169.254.1.1.1",
+            "169.254.65536",
+            "::1",
+            "localhost",
+            "metadata.shop.svc",
+            "2001:db8::a9fe:a9fe",
+        ] {
             assert!(!is_refused(host), "{host}");
         }
     }
@@ -176,7 +206,11 @@ mod tests {
             ("[::]:9901", "127.0.0.1:9901", true),
         ] {
             let parsed = |text: &str| text.parse().expect("an address");
-            assert_eq!(may_reach(canonical(parsed(address)), parsed(bound)), expected, "{address} {bound}");
+            assert_eq!(
+                may_reach(canonical(parsed(address)), parsed(bound)),
+                expected,
+                "{address} {bound}"
+            );
         }
     }
 }

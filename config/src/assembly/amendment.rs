@@ -9,8 +9,8 @@ mod assembled;
 
 use super::{DocumentCache, NodeValues, Outcome, Sources, read_and_check};
 use crate::{
-    CarriedFiles, ConfigProblem, ConfigSource, Document, LoadResult, MAIN_DOCUMENT, Route, check::Link, is_among, problem::codes,
-    recording_source::RecordingSource,
+    CarriedFiles, ConfigProblem, ConfigSource, Document, LoadResult, MAIN_DOCUMENT, Route,
+    check::Link, is_among, problem::codes, recording_source::RecordingSource,
 };
 use assembled::Assembled;
 use std::{
@@ -41,15 +41,23 @@ impl Latest {
     /// Keeps a configuration as the base of incremental updates, if it can be one. Must be called right after it was built from its
     /// documents.
     pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
-        let is_plain = !outcome.has_moved_problems && outcome.loaded.gateway.as_ref()?.objects.is_none();
+        let is_plain =
+            !outcome.has_moved_problems && outcome.loaded.gateway.as_ref()?.objects.is_none();
         let whole = is_plain.then(|| Assembled::of(outcome, cache))??;
         let mut index = HashMap::<Link, Names>::new();
         for document in whole.documents() {
             for link in whole.links(&document.name) {
-                index.entry(link.clone()).or_default().insert(Arc::clone(&document.name));
+                index
+                    .entry(link.clone())
+                    .or_default()
+                    .insert(Arc::clone(&document.name));
             }
         }
-        Some(Self { whole, index, amendments: 0 })
+        Some(Self {
+            whole,
+            index,
+            amendments: 0,
+        })
     }
 
     /// Updates the last configuration incrementally to the documents in `sources`. Returns `None`, and leaves it unchanged, if all
@@ -66,18 +74,44 @@ impl Latest {
         let is_possible = self.amendments < AMENDMENTS_MAX
             && !changed.contains(MAIN_DOCUMENT)
             && !self.index.contains_key(&Link::MayLoop)
-            && !changed.iter().any(|name| self.whole.links(name).contains(&Link::ConcernsAll))
-            && !self.whole.problems.iter().any(|problem| is_moved(problem, sources.changed))
-            && self.whole.gateway.inputs.0.values().all(|known| inputs.confirms(known));
+            && !changed
+                .iter()
+                .any(|name| self.whole.links(name).contains(&Link::ConcernsAll))
+            && !self
+                .whole
+                .problems
+                .iter()
+                .any(|problem| is_moved(problem, sources.changed))
+            && self
+                .whole
+                .gateway
+                .inputs
+                .0
+                .values()
+                .all(|known| inputs.confirms(known));
         if !is_possible {
             return None;
         }
 
         let resets = cache.resets;
         let mut check = |all: &[Document], near: &Names| {
-            let position = |name: &Arc<str>| all.binary_search_by(|other| other.name.cmp(name)).ok();
-            let some: Vec<Document> = near.iter().filter_map(position).map(|at| all[at].clone()).collect();
-            let outcome = read_and_check(Sources { documents: Some(&some), are_only_some: true, changed: &[], ..sources }, source, cache);
+            let position =
+                |name: &Arc<str>| all.binary_search_by(|other| other.name.cmp(name)).ok();
+            let some: Vec<Document> = near
+                .iter()
+                .filter_map(position)
+                .map(|at| all[at].clone())
+                .collect();
+            let outcome = read_and_check(
+                Sources {
+                    documents: Some(&some),
+                    are_only_some: true,
+                    changed: &[],
+                    ..sources
+                },
+                source,
+                cache,
+            );
             match Assembled::of(&outcome, cache) {
                 Some(assembled) if cache.resets == resets => Ok(assembled),
                 _ => Err(outcome.unresolved),
@@ -94,9 +128,15 @@ impl Latest {
             }
             let count = near.len();
             after = match check(documents, &near) {
-                Ok(found) => self.add_neighbours(&found, &changed, &mut near, &mut dependents).map(|()| Some(found))?,
+                Ok(found) => self
+                    .add_neighbours(&found, &changed, &mut near, &mut dependents)
+                    .map(|()| Some(found))?,
                 Err(unresolved) => {
-                    near.extend(unresolved.into_iter().flat_map(|name| self.with(&Link::Defines(name)).cloned()));
+                    near.extend(
+                        unresolved
+                            .into_iter()
+                            .flat_map(|name| self.with(&Link::Defines(name)).cloned()),
+                    );
                     None
                 }
             };
@@ -106,9 +146,17 @@ impl Latest {
             after = None;
         }
         let after = after?;
-        let before = if changed.is_empty() { None } else { Some(check(self.whole.documents(), &near).ok()?) };
+        let before = if changed.is_empty() {
+            None
+        } else {
+            Some(check(self.whole.documents(), &near).ok()?)
+        };
         let replaced: Names = changed.union(&dependents).cloned().collect();
-        if !self.is_local(before.as_ref().unwrap_or(&after), &after, (&changed, &replaced)) {
+        if !self.is_local(
+            before.as_ref().unwrap_or(&after),
+            &after,
+            (&changed, &replaced),
+        ) {
             return None;
         }
 
@@ -119,7 +167,8 @@ impl Latest {
             }
         }
         self.amendments += u32::from(!changed.is_empty());
-        self.whole.replace(&replaced, after, CarriedFiles::new(documents));
+        self.whole
+            .replace(&replaced, after, CarriedFiles::new(documents));
         Some(self.whole.result())
     }
 
@@ -131,15 +180,33 @@ impl Latest {
     /// others. It adds one unchanged document with `cors` and one with a service of Kubernetes pods, because the checks only ask whether
     /// any exists.
     fn always_near(&self, changed: &Names) -> Names {
-        let samples = [Link::HasCors, Link::HasPods].map(|link| self.with(&link).find(|name| !changed.contains(*name)));
-        let lacking_cors = self.whole.problems.iter().filter(|it| it.code == codes::NO_CORS).filter_map(|it| it.place.document());
+        let samples = [Link::HasCors, Link::HasPods]
+            .map(|link| self.with(&link).find(|name| !changed.contains(*name)));
+        let lacking_cors = self
+            .whole
+            .problems
+            .iter()
+            .filter(|it| it.code == codes::NO_CORS)
+            .filter_map(|it| it.place.document());
         let named = lacking_cors.chain([MAIN_DOCUMENT]).map(Arc::from);
-        changed.iter().chain(self.with(&Link::ConcernsAll)).chain(samples.into_iter().flatten()).cloned().chain(named).collect()
+        changed
+            .iter()
+            .chain(self.with(&Link::ConcernsAll))
+            .chain(samples.into_iter().flatten())
+            .cloned()
+            .chain(named)
+            .collect()
     }
 
     /// Adds to `near` the configuration documents that share a service or limit name or a route path with the `changed` ones, as those are
     /// in `version`. Those that use their definitions are also added to `dependents`. Returns `None` if all documents have to be checked.
-    fn add_neighbours(&self, version: &Assembled, changed: &Names, near: &mut Names, dependents: &mut Names) -> Option<()> {
+    fn add_neighbours(
+        &self,
+        version: &Assembled,
+        changed: &Names,
+        near: &mut Names,
+        dependents: &mut Names,
+    ) -> Option<()> {
         for name in changed {
             for link in version.links(name) {
                 match link {
@@ -153,7 +220,12 @@ impl Latest {
             }
             for route in version.routes_of(name) {
                 near.extend(
-                    self.whole.gateway.routes.with_shape_of(&route.matcher)?.filter_map(|other| other.place.document()).map(Arc::from),
+                    self.whole
+                        .gateway
+                        .routes
+                        .with_shape_of(&route.matcher)?
+                        .filter_map(|other| other.place.document())
+                        .map(Arc::from),
                 );
                 if self.shares_id(route, changed) {
                     return None;
@@ -169,9 +241,17 @@ impl Latest {
     fn shares_id(&self, route: &Route, changed: &Names) -> bool {
         let id = route.id.as_str();
         let is_other = |document: &str| !changed.contains(document);
-        let rows = [id].into_iter().chain(id.rsplit_once('-').map(|(base, _)| base));
-        self.whole.gateway.routes.get(id).is_some_and(|other| other.place.document().is_none_or(is_other))
-            || rows.flat_map(|base| self.with(&Link::Numbers(base.into()))).any(|document| is_other(document))
+        let rows = [id]
+            .into_iter()
+            .chain(id.rsplit_once('-').map(|(base, _)| base));
+        self.whole
+            .gateway
+            .routes
+            .get(id)
+            .is_some_and(|other| other.place.document().is_none_or(is_other))
+            || rows
+                .flat_map(|base| self.with(&Link::Numbers(base.into())))
+                .any(|document| is_other(document))
     }
 
     fn add_what_they_use(&self, near: &mut Names) {
@@ -179,44 +259,84 @@ impl Latest {
         while let Some(name) = open.pop() {
             for link in self.whole.links(&name) {
                 let Link::Uses(used) = link else { continue };
-                open.extend(self.with(&Link::Defines(Arc::clone(used))).filter(|other| near.insert(Arc::clone(other))).cloned());
+                open.extend(
+                    self.with(&Link::Defines(Arc::clone(used)))
+                        .filter(|other| near.insert(Arc::clone(other)))
+                        .cloned(),
+                );
             }
         }
     }
 
     /// Whether a change of some documents leaves the rest of the configuration as it is, so that an incremental update is safe. Compares
     /// what the checks of the related documents have found `before` and `after` the change.
-    fn is_local(&self, before: &Assembled, after: &Assembled, (changed, replaced): (&Names, &Names)) -> bool {
+    fn is_local(
+        &self,
+        before: &Assembled,
+        after: &Assembled,
+        (changed, replaced): (&Names, &Names),
+    ) -> bool {
         let whole = &self.whole;
         let is_about_changed = |problem: &&ConfigProblem| {
-            [&problem.place].into_iter().chain(&problem.also).any(|place| place.document().is_some_and(|it| changed.contains(it)))
+            [&problem.place]
+                .into_iter()
+                .chain(&problem.also)
+                .any(|place| place.document().is_some_and(|it| changed.contains(it)))
         };
-        let has_cors = |it: &Assembled| it.documents().iter().any(|document| it.links(&document.name).contains(&Link::HasCors));
-        let pods =
-            |it: &Assembled| it.gateway.services.iter().flat_map(|it| &it.pods).map(|it| it.service.clone()).collect::<BTreeSet<_>>();
-        let mut unchanged = after.documents().iter().map(|document| &document.name).filter(|name| !changed.contains(*name));
+        let has_cors = |it: &Assembled| {
+            it.documents()
+                .iter()
+                .any(|document| it.links(&document.name).contains(&Link::HasCors))
+        };
+        let pods = |it: &Assembled| {
+            it.gateway
+                .services
+                .iter()
+                .flat_map(|it| &it.pods)
+                .map(|it| it.service.clone())
+                .collect::<BTreeSet<_>>()
+        };
+        let mut unchanged = after
+            .documents()
+            .iter()
+            .map(|document| &document.name)
+            .filter(|name| !changed.contains(*name));
         let stays = |name: &Arc<str>| {
             before.has_routes_of(after, name)
                 && before.node_values.get(name) == after.node_values.get(name)
                 && after.shares_definitions_of(whole, name)
         };
-        (&before.problems, &before.gateway.files, &before.directories) == (&after.problems, &after.gateway.files, &after.directories)
-            && whole.problems.iter().filter(is_about_changed).all(|problem| before.problems.contains(problem))
+        (&before.problems, &before.gateway.files, &before.directories)
+            == (&after.problems, &after.gateway.files, &after.directories)
+            && whole
+                .problems
+                .iter()
+                .filter(is_about_changed)
+                .all(|problem| before.problems.contains(problem))
             && has_cors(before) == has_cors(after)
             && pods(after).is_subset(&pods(before))
             && after.shares_providers_of(whole)
-            && replaced.iter().all(|name| before.has_routes_of(whole, name))
+            && replaced
+                .iter()
+                .all(|name| before.has_routes_of(whole, name))
             && unchanged.all(stays)
     }
 
     fn relink(&mut self, name: &Arc<str>, after: &Assembled) {
         for link in self.whole.links(name) {
-            if self.index.get_mut(link).is_some_and(|names| names.remove(name) && names.is_empty()) {
+            if self
+                .index
+                .get_mut(link)
+                .is_some_and(|names| names.remove(name) && names.is_empty())
+            {
                 self.index.remove(link);
             }
         }
         for link in after.links(name) {
-            self.index.entry(link.clone()).or_default().insert(Arc::clone(name));
+            self.index
+                .entry(link.clone())
+                .or_default()
+                .insert(Arc::clone(name));
         }
     }
 }
@@ -224,7 +344,11 @@ impl Latest {
 /// Whether a problem with two source locations would be reported at the second, because only that is in a configuration document that is
 /// being changed.
 fn is_moved(problem: &ConfigProblem, changed: &[Arc<str>]) -> bool {
-    let is_changed = |place: &crate::SourceLocation| place.document().is_some_and(|document| is_among(changed, document));
+    let is_changed = |place: &crate::SourceLocation| {
+        place
+            .document()
+            .is_some_and(|document| is_among(changed, document))
+    };
     problem.also.iter().any(is_changed) && !is_changed(&problem.place)
 }
 
@@ -232,14 +356,24 @@ fn is_moved(problem: &ConfigProblem, changed: &[Arc<str>]) -> bool {
 fn differing(mut old: &[Document], new: &[Document]) -> Option<Names> {
     let mut names = Names::new();
     for (at, document) in new.iter().enumerate() {
-        if old.first().is_some_and(|known| Arc::ptr_eq(&known.name, &document.name) && known.content == document.content) {
+        if old.first().is_some_and(|known| {
+            Arc::ptr_eq(&known.name, &document.name) && known.content == document.content
+        }) {
             old = &old[1..];
             continue;
         }
-        if new[at.saturating_sub(1)..new.len().min(at + 2)].windows(2).any(|pair| pair[0].name >= pair[1].name) {
+        if new[at.saturating_sub(1)..new.len().min(at + 2)]
+            .windows(2)
+            .any(|pair| pair[0].name >= pair[1].name)
+        {
             return None;
         }
-        let gone = old.split_off(..old.iter().take_while(|known| known.name < document.name).count())?;
+        let gone = old.split_off(
+            ..old
+                .iter()
+                .take_while(|known| known.name < document.name)
+                .count(),
+        )?;
         names.extend(gone.iter().map(|known| Arc::clone(&known.name)));
         let known = old.first().filter(|known| known.name == document.name);
         old = &old[usize::from(known.is_some())..];

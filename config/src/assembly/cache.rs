@@ -62,7 +62,10 @@ impl DocumentCache {
     }
 
     pub(super) fn reset(&mut self) {
-        *self = Self { resets: self.resets + 1, ..Self::default() };
+        *self = Self {
+            resets: self.resets + 1,
+            ..Self::default()
+        };
     }
 
     /// Returns the most recently used version of a configuration document in the cache.
@@ -76,28 +79,55 @@ impl DocumentCache {
 
     /// Takes a cached version of a configuration document out of the cache if reading and checking it again would give the same result.
     /// `has_redis` is `None` for the document `main`, which decides whether there is Redis.
-    pub(super) fn take(&mut self, document: &Document, has_redis: Option<bool>, source: &RecordingSource<'_>) -> Option<CheckedDocument> {
+    pub(super) fn take(
+        &mut self,
+        document: &Document,
+        has_redis: Option<bool>,
+        source: &RecordingSource<'_>,
+    ) -> Option<CheckedDocument> {
         let versions = self.versions.get_mut(&document.name)?;
         let fits = |known: &CheckedDocument| {
-            known.content == document.content && has_redis.is_none_or(|it| it == known.has_redis) && source.confirms(&known.inputs)
+            known.content == document.content
+                && has_redis.is_none_or(|it| it == known.has_redis)
+                && source.confirms(&known.inputs)
         };
         let known = versions.remove(versions.iter().position(fits)?);
-        Some(CheckedDocument { content: Arc::clone(&document.content), ..known })
+        Some(CheckedDocument {
+            content: Arc::clone(&document.content),
+            ..known
+        })
     }
 
     /// Returns the services, limits and other definitions of each cached version of the configuration document `name`.
     pub(super) fn parts(&self, name: &str) -> impl Iterator<Item = &Part> {
-        self.versions.get(name).into_iter().flatten().map(|known| &known.part)
+        self.versions
+            .get(name)
+            .into_iter()
+            .flatten()
+            .map(|known| &known.part)
     }
 
     /// Ends a build of the configuration, and caches the documents that it has used. Only a build from all documents (`is_of_all`) evicts
     /// unused versions.
-    pub(super) fn end<'d>(&mut self, used: impl Iterator<Item = (&'d Document, CheckedDocument)>, is_of_all: bool) {
+    pub(super) fn end<'d>(
+        &mut self,
+        used: impl Iterator<Item = (&'d Document, CheckedDocument)>,
+        is_of_all: bool,
+    ) {
         self.assemblies += u64::from(is_of_all);
         for (document, checked) in used.filter(|(_, checked)| !checked.findings.has_errors()) {
-            let versions = self.versions.entry(Arc::clone(&document.name)).or_insert_with(|| Vec::with_capacity(1));
+            let versions = self
+                .versions
+                .entry(Arc::clone(&document.name))
+                .or_insert_with(|| Vec::with_capacity(1));
             versions.truncate(VERSIONS_MAX - 1);
-            versions.insert(0, CheckedDocument { used_at: self.assemblies, ..checked });
+            versions.insert(
+                0,
+                CheckedDocument {
+                    used_at: self.assemblies,
+                    ..checked
+                },
+            );
         }
         if !is_of_all {
             return;
@@ -107,7 +137,12 @@ impl DocumentCache {
             !versions.is_empty()
         });
         if self.assemblies.is_multiple_of(UNUSED_MAX) {
-            let files: HashSet<u32> = self.versions.values().flatten().flat_map(|known| known.findings.files()).collect();
+            let files: HashSet<u32> = self
+                .versions
+                .values()
+                .flatten()
+                .flat_map(|known| known.findings.files())
+                .collect();
             self.file_numbers.retain(|file| files.contains(&file));
         }
     }

@@ -32,16 +32,40 @@ impl NewerProtection {
     /// current ones.
     pub(super) fn new(outdated: BTreeSet<Arc<str>>, outlines: Option<[Outline; 2]>) -> Self {
         let Some([served, current]) = outlines else {
-            return Self { unknown: outdated.clone(), outdated, current: None, covered: HashSet::new() };
+            return Self {
+                unknown: outdated.clone(),
+                outdated,
+                current: None,
+                covered: HashSet::new(),
+            };
         };
-        let unknown = outdated.iter().filter(|name| served.guessed.contains(*name) || current.guessed.contains(*name)).cloned().collect();
+        let unknown = outdated
+            .iter()
+            .filter(|name| served.guessed.contains(*name) || current.guessed.contains(*name))
+            .cloned()
+            .collect();
         let is_covered = |route: &&Arc<Route>| {
-            let [before, now] = [&served, &current].map(|outline| outline.gateway.routes.with_id(route.id.as_str()));
+            let [before, now] = [&served, &current]
+                .map(|outline| outline.gateway.routes.with_id(route.id.as_str()));
             before.len() == now.len()
-                && before.iter().zip(now).all(|(before, now)| covers((before, &served.gateway), (now, &current.gateway)))
+                && before
+                    .iter()
+                    .zip(now)
+                    .all(|(before, now)| covers((before, &served.gateway), (now, &current.gateway)))
         };
-        let covered = current.gateway.routes.each_once().filter(is_covered).map(|route| route.id.clone()).collect();
-        Self { outdated, unknown, current: Some(current.gateway), covered }
+        let covered = current
+            .gateway
+            .routes
+            .each_once()
+            .filter(is_covered)
+            .map(|route| route.id.clone())
+            .collect();
+        Self {
+            outdated,
+            unknown,
+            current: Some(current.gateway),
+            covered,
+        }
     }
 
     /// Whether all requests have to be refused, because the node serves an outdated version of the configuration document `main` and cannot
@@ -54,28 +78,51 @@ impl NewerProtection {
     /// cannot serve, may restrict access more.
     pub fn closes(&self, route: &Route, request: &RoutingRequest<'_>) -> bool {
         let depends_on = |documents: &BTreeSet<Arc<str>>, route: &Route| {
-            documents.contains(MAIN_DOCUMENT) || route.place.document().is_some_and(|document| documents.contains(document))
+            documents.contains(MAIN_DOCUMENT)
+                || route
+                    .place
+                    .document()
+                    .is_some_and(|document| documents.contains(document))
         };
         let is_stricter = |now: &Arc<Route>| {
             (depends_on(&self.outdated, now) || depends_on(&self.outdated, route))
                 && !(now.id == route.id && self.covered.contains(&now.id))
-                && [now].into_iter().chain(now.inner_routes()).any(|route| route.protection().has_guards())
+                && [now]
+                    .into_iter()
+                    .chain(now.inner_routes())
+                    .any(|route| route.protection().has_guards())
         };
-        depends_on(&self.unknown, route) || self.current.as_ref().and_then(|it| it.routes.find(request, &mut ())).is_some_and(is_stricter)
+        depends_on(&self.unknown, route)
+            || self
+                .current
+                .as_ref()
+                .and_then(|it| it.routes.find(request, &mut ()))
+                .is_some_and(is_stricter)
     }
 }
 
-fn covers((before, served): (&Route, &GatewayConfig), (now, current): (&Route, &GatewayConfig)) -> bool {
+fn covers(
+    (before, served): (&Route, &GatewayConfig),
+    (now, current): (&Route, &GatewayConfig),
+) -> bool {
     let is_as_strict = |before: &Route, now: &Route| {
         before
             .protection()
             .with_processors(&served.processors)
             .is_at_least_as_strict_as(now.protection().with_processors(&current.processors))
     };
-    let earlier: HashMap<&RouteId, &Route> = before.inner_routes().map(|inner| (&inner.id, &**inner)).collect();
+    let earlier: HashMap<&RouteId, &Route> = before
+        .inner_routes()
+        .map(|inner| (&inner.id, &**inner))
+        .collect();
     let is_gone = |inner: &&Arc<Route>| now.inner_routes().all(|kept| kept.id != inner.id);
     // An operation that one version lacks is served as its route is there, if at all.
     is_as_strict(before, now)
-        && now.inner_routes().all(|inner| is_as_strict(earlier.get(&inner.id).unwrap_or(&before), inner))
-        && before.inner_routes().filter(|inner| !is_as_strict(inner, now)).all(|inner| !is_gone(&inner))
+        && now
+            .inner_routes()
+            .all(|inner| is_as_strict(earlier.get(&inner.id).unwrap_or(&before), inner))
+        && before
+            .inner_routes()
+            .filter(|inner| !is_as_strict(inner, now))
+            .all(|inner| !is_gone(&inner))
 }

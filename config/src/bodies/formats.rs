@@ -35,9 +35,16 @@ impl FormatRules {
 pub(super) fn lenient_check(format: &str) -> Option<fn(&str) -> bool> {
     Some(match format {
         "time" => is_time,
-        "date-time" => |text| text.split_once(['T', 't', ' ']).is_some_and(|(date, time)| is_date(date) && is_time(time)),
+        "date-time" => |text| {
+            text.split_once(['T', 't', ' '])
+                .is_some_and(|(date, time)| is_date(date) && is_time(time))
+        },
         "duration" => is_duration,
-        "email" => |text| text.rsplit_once('@').is_some_and(|(name, host)| is_word(host) && (is_word(name) || name.starts_with('"'))),
+        "email" => |text| {
+            text.rsplit_once('@').is_some_and(|(name, host)| {
+                is_word(host) && (is_word(name) || name.starts_with('"'))
+            })
+        },
         "uri" => |text| SCHEME.is_match(text) && is_word(text),
         _ => return None,
     })
@@ -60,7 +67,9 @@ fn is_date(text: &str) -> bool {
 /// Whether a string is a time of day. Seconds and the offset may be left out.
 fn is_time(text: &str) -> bool {
     static TIME: LazyLock<Regex> = LazyLock::new(|| {
-        compiled("^([01][0-9]|2[0-3]):[0-5][0-9](:([0-5][0-9]|60)([.,][0-9]+)?)?([Zz]|[+-]([01][0-9]|2[0-3])(:?[0-5][0-9])?)?$")
+        compiled(
+            "^([01][0-9]|2[0-3]):[0-5][0-9](:([0-5][0-9]|60)([.,][0-9]+)?)?([Zz]|[+-]([01][0-9]|2[0-3])(:?[0-5][0-9])?)?$",
+        )
     });
     TIME.is_match(text)
 }
@@ -68,7 +77,8 @@ fn is_time(text: &str) -> bool {
 /// Whether a string is a duration: as in ISO 8601 with a sign and fractions, as in Django and .NET, or in seconds as in Protocol Buffers.
 fn is_duration(text: &str) -> bool {
     static DURATION: LazyLock<Regex> = LazyLock::new(|| {
-        let pattern = "^[+-]?(P(#Y)?(#M)?(#W)?(#D)?(T(#H)?(#M)?(#S)?)?|([0-9]+[ .])?[0-9]{1,2}:[0-5][0-9]:[0-5][0-9]([.][0-9]+)?|#s)$";
+        let pattern = "^[+-]?(P(#Y)?(#M)?(#W)?(#D)?(T(#H)?(#M)?(#S)?)?|([0-9]+[ \
+                       .])?[0-9]{1,2}:[0-5][0-9]:[0-5][0-9]([.][0-9]+)?|#s)$";
         compiled(&pattern.replace('#', "-?[0-9]+([.,][0-9]+)?"))
     });
     DURATION.is_match(text) && !text.ends_with(['P', 'T'])
@@ -81,11 +91,27 @@ mod tests {
     #[test]
     fn values_pass_as_frameworks_and_browsers_write_them() {
         for (format, fitting, others) in [
-            ("time", "10:30|10:30:00|10:30:00.123456|10:30:00Z|23:59:60+01:00", "24:00|10|10:30:00+|soon"),
-            ("date-time", "2026-01-31T10:30|2026-01-31 10:30:00+0100|2026-01-31t10:30:00.5z", "2026-02-30T10:30|2026-01-31|20260131T10:30"),
-            ("duration", "PT0.5S|P1DT1H30S|-P3W|1 02:03:04.5|00:10:00|3.5s", "P|P1DT|PT1D|5|"),
+            (
+                "time",
+                "10:30|10:30:00|10:30:00.123456|10:30:00Z|23:59:60+01:00",
+                "24:00|10|10:30:00+|soon",
+            ),
+            (
+                "date-time",
+                "2026-01-31T10:30|2026-01-31 10:30:00+0100|2026-01-31t10:30:00.5z",
+                "2026-02-30T10:30|2026-01-31|20260131T10:30",
+            ),
+            (
+                "duration",
+                "PT0.5S|P1DT1H30S|-P3W|1 02:03:04.5|00:10:00|3.5s",
+                "P|P1DT|PT1D|5|",
+            ),
             ("email", "jörg@büro.example|a@b", "a|@b|a b@c|"),
-            ("uri", "https://example.com/ü?a[]=1|urn:a", "/a|https://a b|"),
+            (
+                "uri",
+                "https://example.com/ü?a[]=1|urn:a",
+                "/a|https://a b|",
+            ),
         ] {
             let fits = lenient_check(format).expect("it has a lenient form");
             for text in fitting.split('|') {

@@ -42,7 +42,11 @@ impl JsonFiles {
 
     fn file(&self, path: &Path) -> Result<Located<'_>, String> {
         match self.files.get_key_value(path) {
-            Some((file, Ok(parsed))) => Ok(Located { files: self, file, value: &parsed.value }),
+            Some((file, Ok(parsed))) => Ok(Located {
+                files: self,
+                file,
+                value: &parsed.value,
+            }),
             Some((_, Err(why))) => Err(format!("cannot be read: {why}")),
             None => Err("leads nowhere".to_string()),
         }
@@ -64,11 +68,19 @@ impl<'f> Located<'f> {
     }
 
     pub fn members(self) -> impl Iterator<Item = (&'f str, Self)> {
-        self.value.as_object().into_iter().flatten().map(move |(name, value)| (&**name, self.with(value)))
+        self.value
+            .as_object()
+            .into_iter()
+            .flatten()
+            .map(move |(name, value)| (&**name, self.with(value)))
     }
 
     pub(crate) fn items(self) -> impl Iterator<Item = Self> {
-        self.value.as_array().into_iter().flatten().map(move |value| self.with(value))
+        self.value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(move |value| self.with(value))
     }
 
     /// Returns the value that a `$ref` in this file points to. The error is a sentence for the operator.
@@ -80,27 +92,45 @@ impl<'f> Located<'f> {
             _ => Err("is not a local file, and nothing is fetched".to_string()),
         };
         let pointer = String::from_utf8_lossy(&percent::decode(pointer.as_bytes())).into_owned();
-        let found = file.and_then(|file| file.value.pointer(&pointer).map(|value| file.with(value)).ok_or("leads nowhere".to_string()));
+        let found = file.and_then(|file| {
+            file.value
+                .pointer(&pointer)
+                .map(|value| file.with(value))
+                .ok_or("leads nowhere".to_string())
+        });
         found.map_err(|why| format!("`$ref` `{reference}` {why}"))
     }
 
     /// Follows a chain of `$ref`s to its end. A value without `$ref` is returned as it is.
     pub fn resolved(mut self) -> Result<Self, String> {
         for _ in 0..CHAIN_MAX {
-            let Some(reference) = self.text("$ref") else { return Ok(self) };
+            let Some(reference) = self.text("$ref") else {
+                return Ok(self);
+            };
             self = self.follow(reference)?;
         }
-        Err(format!("`$ref` `{}` leads in a circle", self.text("$ref").unwrap_or_default()))
+        Err(format!(
+            "`$ref` `{}` leads in a circle",
+            self.text("$ref").unwrap_or_default()
+        ))
     }
 }
 
 impl JsonFiles {
     /// Bundles all files into one JSON value: the main file, with the others below `$files` and with references rewritten to point there.
     pub(super) fn bundled(&self) -> Value {
-        let readable: Vec<_> = self.files.iter().filter_map(|(path, file)| Some((path, &file.as_ref().ok()?.value))).collect();
+        let readable: Vec<_> = self
+            .files
+            .iter()
+            .filter_map(|(path, file)| Some((path, &file.as_ref().ok()?.value)))
+            .collect();
         let start = |path: &Path| {
             let position = readable.iter().position(|(own, _)| *own == path)?;
-            Some(if path == self.main { "#".to_string() } else { format!("#/$files/{position}") })
+            Some(if path == self.main {
+                "#".to_string()
+            } else {
+                format!("#/$files/{position}")
+            })
         };
         let mut main = Value::Null;
         let mut others = Vec::new();
@@ -108,9 +138,19 @@ impl JsonFiles {
             let mut value = (*value).clone();
             change_references(&mut value, &|reference| {
                 let (name, pointer) = reference.split_once('#').unwrap_or((reference, ""));
-                Some(start(&if name.is_empty() { path.to_path_buf() } else { beside(path, name) })? + pointer)
+                Some(
+                    start(&if name.is_empty() {
+                        path.to_path_buf()
+                    } else {
+                        beside(path, name)
+                    })? + pointer,
+                )
             });
-            others.push(if **path == self.main { std::mem::replace(&mut main, value) } else { value });
+            others.push(if **path == self.main {
+                std::mem::replace(&mut main, value)
+            } else {
+                value
+            });
         }
         if let Some(keywords) = main.as_object_mut()
             && others.len() > 1
@@ -125,9 +165,21 @@ impl JsonFiles {
         let mut names = BTreeSet::new();
         let mut waiting = Vec::from_iter(self.files.values().flatten().map(|file| &file.value));
         while let Some(value) = waiting.pop() {
-            names.extend(value["properties"].as_object().into_iter().flatten().map(|(name, _)| name.as_str()));
+            names.extend(
+                value["properties"]
+                    .as_object()
+                    .into_iter()
+                    .flatten()
+                    .map(|(name, _)| name.as_str()),
+            );
             waiting.extend(value.as_array().into_iter().flatten());
-            waiting.extend(value.as_object().into_iter().flatten().map(|(_, inner)| inner));
+            waiting.extend(
+                value
+                    .as_object()
+                    .into_iter()
+                    .flatten()
+                    .map(|(_, inner)| inner),
+            );
         }
         names
     }
@@ -171,23 +223,46 @@ pub(crate) fn parse_text(text: &str) -> Result<Value, FileMistake> {
     }
     // YAML may begin with a brace, but then seldom with a name in quotes.
     let is_json = text.trim_start()[1..].trim_start().starts_with('"');
-    serde_json::from_str(text)
-        .or_else(|error| if is_json { Err(FileMistake::of_json(&error, "this is not JSON", "correct the file")) } else { yaml() })
+    serde_json::from_str(text).or_else(|error| {
+        if is_json {
+            Err(FileMistake::of_json(
+                &error,
+                "this is not JSON",
+                "correct the file",
+            ))
+        } else {
+            yaml()
+        }
+    })
 }
 
 /// Adds the local files that the `$ref`s in a value name to `found`.
 pub(crate) fn collect_references(value: &Value, found: &mut BTreeSet<String>) {
     match value {
         Value::Object(members) => {
-            let name = members.get("$ref").and_then(Value::as_str).and_then(|reference| reference.split('#').next());
+            let name = members
+                .get("$ref")
+                .and_then(Value::as_str)
+                .and_then(|reference| reference.split('#').next());
             found.extend(name.filter(|name| is_local(name)).map(String::from));
             // Examples and descriptions may be in files that are neither JSON nor YAML.
             let is_prose = |name: &str, value: &Value| {
-                let file = value["$ref"].as_str().and_then(|reference| reference.split('#').next()).unwrap_or_default();
-                let is_data = [".json", ".yaml", ".yml"].iter().any(|ending| file.to_ascii_lowercase().ends_with(ending));
-                !file.is_empty() && !is_data && (name.starts_with("x-") || matches!(name, "description" | "example" | "value" | "source"))
+                let file = value["$ref"]
+                    .as_str()
+                    .and_then(|reference| reference.split('#').next())
+                    .unwrap_or_default();
+                let is_data = [".json", ".yaml", ".yml"]
+                    .iter()
+                    .any(|ending| file.to_ascii_lowercase().ends_with(ending));
+                !file.is_empty()
+                    && !is_data
+                    && (name.starts_with("x-")
+                        || matches!(name, "description" | "example" | "value" | "source"))
             };
-            for (_, value) in members.iter().filter(|(name, value)| !is_prose(name, value)) {
+            for (_, value) in members
+                .iter()
+                .filter(|(name, value)| !is_prose(name, value))
+            {
                 collect_references(value, found);
             }
         }

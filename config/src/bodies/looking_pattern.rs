@@ -29,8 +29,15 @@ pub(super) fn renew_work() {
 
 impl LookingPattern {
     pub(super) fn new(pattern: &str) -> Option<Self> {
-        let options = |steps| jsonschema::options().with_pattern_options(PatternOptions::fancy_regex().backtrack_limit(steps));
-        STEPS.into_iter().map(|steps| options(steps).build(&json!({ "pattern": pattern })).ok()).collect::<Option<_>>().map(Self)
+        let options = |steps| {
+            jsonschema::options()
+                .with_pattern_options(PatternOptions::fancy_regex().backtrack_limit(steps))
+        };
+        STEPS
+            .into_iter()
+            .map(|steps| options(steps).build(&json!({ "pattern": pattern })).ok())
+            .collect::<Option<_>>()
+            .map(Self)
     }
 
     /// Whether a string matches this backtracking regex. If matching would exceed the work budget, the string counts as not matching.
@@ -39,11 +46,19 @@ impl LookingPattern {
         let length = text.len().max(16);
         for (validator, steps) in self.0.iter().zip(STEPS) {
             // Also without going back, it may look ahead from each character.
-            let work = length.saturating_mul(steps + length / 16).saturating_sub(2 * STEPS[0] * length);
-            let Some(left) = WORK_LEFT.get().checked_sub(work) else { return false };
+            let work = length
+                .saturating_mul(steps + length / 16)
+                .saturating_sub(2 * STEPS[0] * length);
+            let Some(left) = WORK_LEFT.get().checked_sub(work) else {
+                return false;
+            };
             WORK_LEFT.set(left);
             match validator.validate(&value) {
-                Err(error) if matches!(error.kind(), ValidationErrorKind::BacktrackLimitExceeded { .. }) => {}
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        ValidationErrorKind::BacktrackLimitExceeded { .. }
+                    ) => {}
                 matched => return matched.is_ok(),
             }
         }
@@ -58,10 +73,20 @@ mod tests {
     #[test]
     fn usual_patterns_match_and_a_costly_one_uses_up_the_work() {
         let password = LookingPattern::new(r"^(?=.*\d)(?!.*(.)\1\1).{8,}$").expect("a pattern");
-        assert!(password.fits("correct horse 1") && !password.fits("correct horse") && !password.fits("aaa horse 1"));
+        assert!(
+            password.fits("correct horse 1")
+                && !password.fits("correct horse")
+                && !password.fits("aaa horse 1")
+        );
         let costly = LookingPattern::new(r"^(a|a)*\1b").expect("a pattern");
-        assert!((0..1000).all(|_| !costly.fits(&"a".repeat(1000))) && WORK_LEFT.get() < WORK_MAX / 16);
+        assert!(
+            (0..1000).all(|_| !costly.fits(&"a".repeat(1000))) && WORK_LEFT.get() < WORK_MAX / 16
+        );
         renew_work();
-        assert!(LookingPattern::new(r"^(?!\s*$).+").expect("a pattern").fits(&"word ".repeat(3000)));
+        assert!(
+            LookingPattern::new(r"^(?!\s*$).+")
+                .expect("a pattern")
+                .fits(&"word ".repeat(3000))
+        );
     }
 }

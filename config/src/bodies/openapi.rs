@@ -23,7 +23,9 @@ use serde_json::json;
 use std::{collections::HashSet, fmt, sync::Arc};
 
 /// The methods of an OpenAPI path item that become operations. TRACE is missing because it is never forwarded.
-const METHODS: [&str; 8] = ["get", "head", "post", "put", "patch", "delete", "options", "query"];
+const METHODS: [&str; 8] = [
+    "get", "head", "post", "put", "patch", "delete", "options", "query",
+];
 
 pub const MULTIPART_FORM: &str = "multipart/form-data";
 
@@ -98,21 +100,38 @@ pub struct ApiForm {
 
 impl ApiDocument {
     /// Compiles an OpenAPI document from its parsed files. The error is a message and a hint for the operator.
-    pub(crate) fn of_files(file: &str, files: &JsonFiles, rules: &DocumentRules) -> Result<Self, (String, &'static str)> {
+    pub(crate) fn of_files(
+        file: &str,
+        files: &JsonFiles,
+        rules: &DocumentRules,
+    ) -> Result<Self, (String, &'static str)> {
         let root = files.root();
-        let version = root.text("openapi").map_or_else(|| root.value["openapi"].to_string(), String::from);
-        if !["3.0", "3.1", "3.2"].iter().any(|known| version.starts_with(known)) {
+        let version = root
+            .text("openapi")
+            .map_or_else(|| root.value["openapi"].to_string(), String::from);
+        if !["3.0", "3.1", "3.2"]
+            .iter()
+            .any(|known| version.starts_with(known))
+        {
             return Err(match &*version {
-                _ if root.value.get("swagger").is_some() => {
-                    (format!("`{file}` is of Swagger 2.0"), "convert it to OpenAPI 3.0, for example with `npx swagger2openapi FILE`")
-                }
-                "null" => {
-                    (format!("`{file}` is not an OpenAPI document"), "it needs `openapi: 3.1.0`; a JSON Schema belongs into `validate`")
-                }
-                _ => (format!("`{file}` is of OpenAPI {version}"), "shoal reads 3.0 to 3.2"),
+                _ if root.value.get("swagger").is_some() => (
+                    format!("`{file}` is of Swagger 2.0"),
+                    "convert it to OpenAPI 3.0, for example with `npx swagger2openapi FILE`",
+                ),
+                "null" => (
+                    format!("`{file}` is not an OpenAPI document"),
+                    "it needs `openapi: 3.1.0`; a JSON Schema belongs into `validate`",
+                ),
+                _ => (
+                    format!("`{file}` is of OpenAPI {version}"),
+                    "shoal reads 3.0 to 3.2",
+                ),
             });
         }
-        let server_path = server_urls(root).next().map(|url| split_url(&url).1.to_string()).unwrap_or_default();
+        let server_path = server_urls(root)
+            .next()
+            .map(|url| split_url(&url).1.to_string())
+            .unwrap_or_default();
         let mut document = Self {
             file: file.into(),
             server_path,
@@ -127,24 +146,43 @@ impl ApiDocument {
         let mut names = HashSet::new();
         for written in written_operations(root, &mut document.skipped) {
             let path = ApiPath::parse(written.path, |name| {
-                written.takes_several_segments(name) || rules.multi_segment.iter().any(|it| **it == *name)
+                written.takes_several_segments(name)
+                    || rules.multi_segment.iter().any(|it| **it == *name)
             });
-            if let Err(earlier) = document.paths.insert(&path, &written.method, document.operations.len()) {
-                let earlier = &document.operations[earlier].path.text;
+            if let Err(earlier) =
                 document
-                    .skipped
-                    .push(format!("{} {} is checked as {earlier}, which takes the same requests", written.method, written.path));
+                    .paths
+                    .insert(&path, &written.method, document.operations.len())
+            {
+                let earlier = &document.operations[earlier].path.text;
+                document.skipped.push(format!(
+                    "{} {} is checked as {earlier}, which takes the same requests",
+                    written.method, written.path
+                ));
                 continue;
             }
             let mut operation = written.compile(path, &mut names, &mut schemas);
-            if let Some(url) = written.own_server().filter(|url| split_url(url).1 != document.server_path) {
-                operation.unchecked.push(format!("its path begins where all others do, and not after that of its own server {url}"));
+            if let Some(url) = written
+                .own_server()
+                .filter(|url| split_url(url).1 != document.server_path)
+            {
+                operation.unchecked.push(format!(
+                    "its path begins where all others do, and not after that of its own server \
+                     {url}"
+                ));
             }
             document.operations.push(operation);
         }
         if document.operations.is_empty() {
-            let why = document.skipped.first().map(|why| format!(": {why}")).unwrap_or_default();
-            return Err((format!("`{file}` has no operation{why}"), "describe them under `paths`"));
+            let why = document
+                .skipped
+                .first()
+                .map(|why| format!(": {why}"))
+                .unwrap_or_default();
+            return Err((
+                format!("`{file}` has no operation{why}"),
+                "describe them under `paths`",
+            ));
         }
         Ok(document)
     }
@@ -162,36 +200,59 @@ impl ApiDocument {
 impl ApiOperation {
     /// Returns the operation's description of request bodies of this media type; `None` if it does not take them.
     pub fn body(&self, media_type: &str) -> Option<&ApiBody> {
-        self.bodies.iter().find(|body| match body.media_type.split_once('*') {
-            Some(("", _)) => true,
-            Some((start, end)) => media_type.starts_with(start) && media_type.ends_with(end),
-            None => body.media_type == media_type,
-        })
+        self.bodies
+            .iter()
+            .find(|body| match body.media_type.split_once('*') {
+                Some(("", _)) => true,
+                Some((start, end)) => media_type.starts_with(start) && media_type.ends_with(end),
+                None => body.media_type == media_type,
+            })
     }
 
     /// Returns the media types of this operation's request bodies for which only the `Content-Type` is checked, not the content. Within a
     /// range such as `*/*`, JSON content is still checked.
     pub fn checked_by_type(&self) -> impl Iterator<Item = &str> {
-        let is_other = |body: &&ApiBody| body.form.is_none() && BodyFormat::of_media_type(&body.media_type) != Some(BodyFormat::Json);
-        self.bodies.iter().filter(is_other).map(|body| &*body.media_type)
+        let is_other = |body: &&ApiBody| {
+            body.form.is_none()
+                && BodyFormat::of_media_type(&body.media_type) != Some(BodyFormat::Json)
+        };
+        self.bodies
+            .iter()
+            .filter(is_other)
+            .map(|body| &*body.media_type)
     }
 
     /// Whether a key in a route's `operations` names this operation: by method and path, by name, or by `operationId`.
     pub(crate) fn is_named(&self, key: &str) -> bool {
-        let by_path = key.split_once(' ').is_some_and(|(method, path)| self.method == method && *self.path.text == *path);
+        let by_path = key
+            .split_once(' ')
+            .is_some_and(|(method, path)| self.method == method && *self.path.text == *path);
         by_path || *self.name == *key || self.written_id.as_deref() == Some(key)
     }
 }
 
 impl ApiBody {
-    fn compile<'f>(media_type: String, content: Located<'f>, schemas: &mut SchemaCompiler<'f>, gaps: &mut Vec<String>) -> Self {
+    fn compile<'f>(
+        media_type: String,
+        content: Located<'f>,
+        schemas: &mut SchemaCompiler<'f>,
+        gaps: &mut Vec<String>,
+    ) -> Self {
         let format = BodyFormat::of_media_type(&media_type);
         let written = content.get("schema");
-        let is_file = written.resolved().is_ok_and(|schema| schema.text("format") == Some("binary"));
+        let is_file = written
+            .resolved()
+            .is_ok_and(|schema| schema.text("format") == Some("binary"));
         // Uploads stream, whatever their size.
-        let is_form = format == Some(BodyFormat::Form) || media_type == MULTIPART_FORM && !schemas::has_file(written);
+        let is_form = format == Some(BodyFormat::Form)
+            || media_type == MULTIPART_FORM && !schemas::has_file(written);
         let has_schema = !is_file && !written.value.is_null();
-        let mut body = Self { media_type, schema: None, form: None, needs_thorough: has_schema && is_form && !schemas.rules.thorough };
+        let mut body = Self {
+            media_type,
+            schema: None,
+            form: None,
+            needs_thorough: has_schema && is_form && !schemas.rules.thorough,
+        };
         if has_schema && is_form && schemas.rules.thorough {
             let separator = |(name, encoding): (&str, Located<'_>)| match encoding.text("style") {
                 _ if encoding.value["explode"] == true => None,
@@ -200,10 +261,19 @@ impl ApiBody {
                 _ => (encoding.value["explode"] == false).then(|| (name.to_string(), ',')),
             };
             let compiled = schemas.compile(written, true, gaps);
-            let separators = content.get("encoding").members().filter_map(separator).collect();
-            body.form = Some(ApiForm { shape: compiled.shape, separators, is_lenient: schemas.rules.is_lenient() });
+            let separators = content
+                .get("encoding")
+                .members()
+                .filter_map(separator)
+                .collect();
+            body.form = Some(ApiForm {
+                shape: compiled.shape,
+                separators,
+                is_lenient: schemas.rules.is_lenient(),
+            });
             body.schema = compiled.schema;
-        } else if has_schema && (body.media_type.contains('*') || format == Some(BodyFormat::Json)) {
+        } else if has_schema && (body.media_type.contains('*') || format == Some(BodyFormat::Json))
+        {
             body.schema = schemas.compile(written, false, gaps).schema;
         }
         body
@@ -218,19 +288,42 @@ pub struct WrittenOperation<'f> {
     pub operation: Located<'f>,
 }
 
-pub fn written_operations<'f>(root: Located<'f>, skipped: &mut Vec<String>) -> Vec<WrittenOperation<'f>> {
+pub fn written_operations<'f>(
+    root: Located<'f>,
+    skipped: &mut Vec<String>,
+) -> Vec<WrittenOperation<'f>> {
     let mut found = Vec::new();
-    let paths = root.get("paths").resolved().map_err(|why| skipped.push(why));
-    for (path, item) in paths.into_iter().flat_map(Located::members).filter(|(path, _)| !path.starts_with("x-")) {
-        let Ok(item) = item.resolved().map_err(|why| skipped.push(format!("{path} is not served: {why}"))) else { continue };
+    let paths = root
+        .get("paths")
+        .resolved()
+        .map_err(|why| skipped.push(why));
+    for (path, item) in paths
+        .into_iter()
+        .flat_map(Located::members)
+        .filter(|(path, _)| !path.starts_with("x-"))
+    {
+        let Ok(item) = item
+            .resolved()
+            .map_err(|why| skipped.push(format!("{path} is not served: {why}")))
+        else {
+            continue;
+        };
         let usual = METHODS.into_iter().map(|name| (name, item.get(name)));
-        for (name, operation) in usual.chain(item.get("additionalOperations").members()).filter(|(_, it)| it.value.is_object()) {
+        for (name, operation) in usual
+            .chain(item.get("additionalOperations").members())
+            .filter(|(_, it)| it.value.is_object())
+        {
             let Ok(method) = name.to_ascii_uppercase().parse::<Method>() else {
                 skipped.push(format!("{name} {path} is not served: this is not a method"));
                 continue;
             };
             match operation.resolved() {
-                Ok(operation) => found.push(WrittenOperation { method, path, item, operation }),
+                Ok(operation) => found.push(WrittenOperation {
+                    method,
+                    path,
+                    item,
+                    operation,
+                }),
                 Err(why) => skipped.push(format!("{method} {path} is not served: {why}")),
             }
         }
@@ -241,34 +334,70 @@ pub fn written_operations<'f>(root: Located<'f>, skipped: &mut Vec<String>) -> V
 impl<'f> WrittenOperation<'f> {
     /// Returns the parameters of the operation. Its own come first, and replace those of its path.
     fn parameters(&self) -> impl Iterator<Item = Result<Located<'f>, String>> + use<'f> {
-        self.operation.get("parameters").items().chain(self.item.get("parameters").items()).map(Located::resolved)
+        self.operation
+            .get("parameters")
+            .items()
+            .chain(self.item.get("parameters").items())
+            .map(Located::resolved)
     }
 
     /// Returns the first URL in the `servers` of the operation, or else in those of its path.
     pub fn own_server(&self) -> Option<String> {
-        server_urls(self.operation).chain(server_urls(self.item)).next()
+        server_urls(self.operation)
+            .chain(server_urls(self.item))
+            .next()
     }
 
     fn takes_several_segments(&self, name: &str) -> bool {
-        self.parameters().flatten().any(|it| it.text("name") == Some(name) && it.value["x-multi-segment"] == true)
+        self.parameters()
+            .flatten()
+            .any(|it| it.text("name") == Some(name) && it.value["x-multi-segment"] == true)
     }
 
-    fn compile(&self, path: ApiPath, names: &mut HashSet<Arc<str>>, schemas: &mut SchemaCompiler<'f>) -> ApiOperation {
+    fn compile(
+        &self,
+        path: ApiPath,
+        names: &mut HashSet<Arc<str>>,
+        schemas: &mut SchemaCompiler<'f>,
+    ) -> ApiOperation {
         let mut unchecked = Vec::new();
         let mut parameters = Vec::<ApiParameter>::new();
         for written in self.parameters() {
             let mut gaps = Vec::new();
-            let parameter = written.map_err(|why| gaps.push(why)).ok().and_then(|it| ApiParameter::compile(it, &path, schemas, &mut gaps));
-            if !parameter.as_ref().is_some_and(|new| parameters.iter().any(|known| known.name == new.name && known.place == new.place)) {
+            let parameter = written
+                .map_err(|why| gaps.push(why))
+                .ok()
+                .and_then(|it| ApiParameter::compile(it, &path, schemas, &mut gaps));
+            if !parameter.as_ref().is_some_and(|new| {
+                parameters
+                    .iter()
+                    .any(|known| known.name == new.name && known.place == new.place)
+            }) {
                 parameters.extend(parameter);
                 unchecked.append(&mut gaps);
             }
         }
-        let body = self.operation.get("requestBody").resolved().map_err(|why| unchecked.push(why)).ok();
+        let body = self
+            .operation
+            .get("requestBody")
+            .resolved()
+            .map_err(|why| unchecked.push(why))
+            .ok();
         let mut bodies = Vec::new();
-        for (written, content) in body.into_iter().flat_map(|body| body.get("content").members()) {
-            let content = content.resolved().map_err(|why| unchecked.push(why)).unwrap_or(content);
-            bodies.push(ApiBody::compile(BodyFormat::media_type(written), content, schemas, &mut unchecked));
+        for (written, content) in body
+            .into_iter()
+            .flat_map(|body| body.get("content").members())
+        {
+            let content = content
+                .resolved()
+                .map_err(|why| unchecked.push(why))
+                .unwrap_or(content);
+            bodies.push(ApiBody::compile(
+                BodyFormat::media_type(written),
+                content,
+                schemas,
+                &mut unchecked,
+            ));
         }
         bodies.sort_by_key(|body| body.media_type.matches('*').count());
         let mut seen = HashSet::new();
@@ -286,14 +415,32 @@ impl<'f> WrittenOperation<'f> {
     }
 
     fn name(&self, taken: &mut HashSet<Arc<str>>) -> Arc<str> {
-        let plain = |c: char| if c.is_ascii_alphanumeric() || "_.~".contains(c) { c } else { '-' };
-        let written = self.operation.text("operationId").filter(|id| id.contains(|c: char| c.is_ascii_alphanumeric()));
+        let plain = |c: char| {
+            if c.is_ascii_alphanumeric() || "_.~".contains(c) {
+                c
+            } else {
+                '-'
+            }
+        };
+        let written = self
+            .operation
+            .text("operationId")
+            .filter(|id| id.contains(|c: char| c.is_ascii_alphanumeric()));
         let base = match written {
             Some(id) => id.chars().map(plain).take(NAME_MAX).collect(),
             None => route_id_from_match(&format!("{} {}", self.method, self.path)),
         };
-        let numbered = (1..).map(|number| if number == 1 { base.as_str().into() } else { Arc::from(format!("{base}-{number}")) });
-        numbered.take(taken.len() + 1).find(|name: &Arc<str>| taken.insert(Arc::clone(name))).expect("one of so many names is free")
+        let numbered = (1..).map(|number| {
+            if number == 1 {
+                base.as_str().into()
+            } else {
+                Arc::from(format!("{base}-{number}"))
+            }
+        });
+        numbered
+            .take(taken.len() + 1)
+            .find(|name: &Arc<str>| taken.insert(Arc::clone(name)))
+            .expect("one of so many names is free")
     }
 }
 
@@ -301,18 +448,35 @@ impl<'f> WrittenOperation<'f> {
 pub fn server_urls(root: Located<'_>) -> impl Iterator<Item = String> {
     root.get("servers").items().filter_map(|server| {
         let fill = |url: String, (name, variable): (&str, Located<'_>)| {
-            let default = variable.text("default").map_or_else(|| variable.value["default"].to_string(), String::from);
+            let default = variable
+                .text("default")
+                .map_or_else(|| variable.value["default"].to_string(), String::from);
             url.replace(&format!("{{{name}}}"), &default)
         };
-        Some(server.get("variables").members().fold(server.text("url")?.trim().to_string(), fill))
+        Some(
+            server
+                .get("variables")
+                .members()
+                .fold(server.text("url")?.trim().to_string(), fill),
+        )
     })
 }
 
 /// Splits a URL into its scheme with the authority, and its path without a slash at the end.
 pub fn split_url(url: &str) -> (&str, &str) {
     let after_scheme = url.find("//").map_or(0, |at| at + 2);
-    let (origin, path) = url.split_at(url[after_scheme..].find('/').map_or(url.len(), |at| after_scheme + at));
-    (origin, path.split(['?', '#']).next().unwrap_or_default().trim_end_matches('/'))
+    let (origin, path) = url.split_at(
+        url[after_scheme..]
+            .find('/')
+            .map_or(url.len(), |at| after_scheme + at),
+    );
+    (
+        origin,
+        path.split(['?', '#'])
+            .next()
+            .unwrap_or_default()
+            .trim_end_matches('/'),
+    )
 }
 
 impl PartialEq for ApiDocument {
@@ -329,7 +493,11 @@ impl fmt::Debug for ApiDocument {
 
 impl Serialize for ApiDocument {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        let mut shown = json!({ "file": self.file, "hash": format!("{:016x}", self.hash), "operations": self.operations.len() });
+        let mut shown = json!({
+            "file": self.file,
+            "hash": format!("{:016x}", self.hash),
+            "operations": self.operations.len(),
+        });
         if self.rules != DocumentRules::default() {
             shown["rules"] = json!(self.rules);
         }

@@ -8,8 +8,8 @@ use super::{
 };
 use crate::percent;
 use jsonschema::{
-    Draft, PatternCache, PatternOptions, Retrieve, Uri, ValidationError, ValidationOptions, Validator, error::ValidationErrorKind,
-    json::JsonText,
+    Draft, PatternCache, PatternOptions, Retrieve, Uri, ValidationError, ValidationOptions,
+    Validator, error::ValidationErrorKind, json::JsonText,
 };
 use serde_json::{Map, Number, Value, json};
 use std::{error::Error, fmt, path::Path, sync::Arc};
@@ -39,8 +39,13 @@ impl BodySchema {
         if root.get("openapi").is_some() {
             return Err("it is an OpenAPI document, which belongs into `openapi`".to_string());
         }
-        let readable = files.files.iter().filter_map(|(path, file)| Some((path, &file.as_ref().ok()?.value)));
-        let mut all: Vec<_> = readable.map(|(path, value)| (file_uri(path), value.clone())).collect();
+        let readable = files
+            .files
+            .iter()
+            .filter_map(|(path, file)| Some((path, &file.as_ref().ok()?.value)));
+        let mut all: Vec<_> = readable
+            .map(|(path, value)| (file_uri(path), value.clone()))
+            .collect();
         // A reference into a list of alternatives needs that list where it is.
         let keeps_alternatives = all.iter().any(|(_, value)| refers_into_alternatives(value));
         let has_if = Draft::default().detect(root) >= Draft::Draft7;
@@ -56,9 +61,19 @@ impl BodySchema {
             for_each_schema(value, &prepare);
         }
         let main = file_uri(&files.main);
-        let root = all.iter().find(|(uri, _)| *uri == main).map(|(_, value)| value.clone()).unwrap_or_default();
-        let validator = options(formats).with_base_uri(main).with_retriever(LocalFiles(all)).build(&root);
-        Ok(Self { validator: validator.map_err(|error| mistake(&error))?, source: source_text(files.bundled(), formats) })
+        let root = all
+            .iter()
+            .find(|(uri, _)| *uri == main)
+            .map(|(_, value)| value.clone())
+            .unwrap_or_default();
+        let validator = options(formats)
+            .with_base_uri(main)
+            .with_retriever(LocalFiles(all))
+            .build(&root);
+        Ok(Self {
+            validator: validator.map_err(|error| mistake(&error))?,
+            source: source_text(files.bundled(), formats),
+        })
     }
 
     /// Compiles a schema of draft 2020-12 that refers only to itself.
@@ -68,11 +83,17 @@ impl BodySchema {
         formats: &FormatRules,
         looking: &[LookingFormat],
     ) -> Result<Self, String> {
-        let mut options = options(formats).with_draft(Draft::Draft202012).offline().with_pattern_cache(patterns.clone());
+        let mut options = options(formats)
+            .with_draft(Draft::Draft202012)
+            .offline()
+            .with_pattern_cache(patterns.clone());
         for (name, pattern) in looking.iter().cloned() {
             options = options.with_format(name, move |text| pattern.fits(text));
         }
-        Ok(Self { validator: options.build(schema).map_err(|error| mistake(&error))?, source: source_text(schema.clone(), formats) })
+        Ok(Self {
+            validator: options.build(schema).map_err(|error| mistake(&error))?,
+            source: source_text(schema.clone(), formats),
+        })
     }
 
     /// Returns the schema as one JSON string, whose references are pointers into itself. Its extra key `$formats` says how strictly string
@@ -86,7 +107,10 @@ impl BodySchema {
     pub fn violations(&self, text: &[u8], max: usize) -> Vec<SchemaViolation> {
         let Ok(document) = JsonText::parse(text) else {
             let detail = "has a number that is too large, or half of a surrogate pair".to_string();
-            return vec![SchemaViolation { pointer: String::new(), detail }];
+            return vec![SchemaViolation {
+                pointer: String::new(),
+                detail,
+            }];
         };
         looking_pattern::renew_work();
         if self.validator.is_valid(document.root()) {
@@ -94,13 +118,29 @@ impl BodySchema {
         }
         looking_pattern::renew_work();
         let errors: Vec<_> = match max {
-            1 => self.validator.validate(document.root()).err().into_iter().collect(),
-            _ => self.validator.iter_errors(document.root()).take(max).collect(),
+            1 => self
+                .validator
+                .validate(document.root())
+                .err()
+                .into_iter()
+                .collect(),
+            _ => self
+                .validator
+                .iter_errors(document.root())
+                .take(max)
+                .collect(),
         };
-        let found: Vec<_> = errors.iter().flat_map(|error| described(error, max)).take(max).collect();
+        let found: Vec<_> = errors
+            .iter()
+            .flat_map(|error| described(error, max))
+            .take(max)
+            .collect();
         // The bound of work may fall otherwise the second time.
         if found.is_empty() {
-            vec![SchemaViolation { pointer: String::new(), detail: "takes too much work to check".into() }]
+            vec![SchemaViolation {
+                pointer: String::new(),
+                detail: "takes too much work to check".into(),
+            }]
         } else {
             found
         }
@@ -108,7 +148,11 @@ impl BodySchema {
 
     /// Returns the names of the string formats that can be checked.
     pub(crate) fn formats() -> Vec<String> {
-        options(&FormatRules::default()).known_formats(Draft::Draft202012).into_iter().map(String::from).collect()
+        options(&FormatRules::default())
+            .known_formats(Draft::Draft202012)
+            .into_iter()
+            .map(String::from)
+            .collect()
     }
 }
 
@@ -131,13 +175,21 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
     let within = |bits: i32| {
         move |number: &Number| match number.as_i64() {
             Some(whole) => bits == 64 || i32::try_from(whole).is_ok(),
-            None => number.as_f64().is_some_and(|number| number.abs() < 2f64.powi(bits - 1)),
+            None => number
+                .as_f64()
+                .is_some_and(|number| number.abs() < 2f64.powi(bits - 1)),
         }
     };
     // Drafts before 2019-09 lack this format, and their schemas use it all the same.
     let is_uuid = |text: &str| {
         text.len() == 36
-            && text.bytes().enumerate().all(|(at, c)| if matches!(at, 8 | 13 | 18 | 23) { c == b'-' } else { c.is_ascii_hexdigit() })
+            && text.bytes().enumerate().all(|(at, c)| {
+                if matches!(at, 8 | 13 | 18 | 23) {
+                    c == b'-'
+                } else {
+                    c.is_ascii_hexdigit()
+                }
+            })
     };
     let mut options = jsonschema::options_for::<JsonText>()
         .should_validate_formats(true)
@@ -145,7 +197,12 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
         .with_number_format("int32", within(32))
         .with_number_format("int64", within(64))
         .with_pattern_options(PatternOptions::regex());
-    for name in options.known_formats(Draft::Draft202012).into_iter().map(String::from).collect::<Vec<_>>() {
+    for name in options
+        .known_formats(Draft::Draft202012)
+        .into_iter()
+        .map(String::from)
+        .collect::<Vec<_>>()
+    {
         match (formats.of(&name), lenient_check(&name)) {
             (Strictness::None, _) => options = options.with_format(name, |_| true),
             (Strictness::Lenient, Some(check)) => options = options.with_format(name, check),
@@ -156,20 +213,38 @@ fn options(formats: &FormatRules) -> ValidationOptions<'static, Arc<dyn Retrieve
 }
 
 fn mistake(error: &ValidationError<'_>) -> String {
-    let place = error.instance_path().as_str().replace("/if/anyOf", "/anyOf").replace("/if/oneOf", "/oneOf");
+    let place = error
+        .instance_path()
+        .as_str()
+        .replace("/if/anyOf", "/anyOf")
+        .replace("/if/oneOf", "/oneOf");
     let why = match error.kind() {
         ValidationErrorKind::Referencing(_) if error.to_string().contains("in the registry") => {
             "its `$schema` is none of the drafts 4, 6, 7, 2019-09 and 2020-12".to_string()
         }
-        ValidationErrorKind::Referencing(_) => error.to_string().replace("file:///", "").replace("-/", ""),
-        ValidationErrorKind::Format { format } if format == "regex" => format!("{error}, or it looks ahead, behind or back"),
+        ValidationErrorKind::Referencing(_) => {
+            error.to_string().replace("file:///", "").replace("-/", "")
+        }
+        ValidationErrorKind::Format { format } if format == "regex" => {
+            format!("{error}, or it looks ahead, behind or back")
+        }
         _ => error.to_string(),
     };
-    cut(if place.is_empty() { why } else { format!("at {place}: {why}") }, 2 * DETAIL_MAX)
+    cut(
+        if place.is_empty() {
+            why
+        } else {
+            format!("at {place}: {why}")
+        },
+        2 * DETAIL_MAX,
+    )
 }
 
 fn cut(text: String, max: usize) -> String {
-    text.char_indices().nth(max).map(|(end, _)| format!("{}…", &text[..end])).unwrap_or(text)
+    text.char_indices()
+        .nth(max)
+        .map(|(end, _)| format!("{}…", &text[..end]))
+        .unwrap_or(text)
 }
 
 fn described(error: &ValidationError<'_>, max: usize) -> Vec<SchemaViolation> {
@@ -179,21 +254,43 @@ fn described(error: &ValidationError<'_>, max: usize) -> Vec<SchemaViolation> {
         detail: detail.to_string(),
     };
     let detail = match error.kind() {
-        ValidationErrorKind::Required { property } => return vec![member(property.as_str().unwrap_or_default(), "is required")],
-        ValidationErrorKind::AdditionalProperties { unexpected } | ValidationErrorKind::UnevaluatedProperties { unexpected } => {
-            return unexpected.iter().take(max).map(|name| member(name, "is not allowed")).collect();
+        ValidationErrorKind::Required { property } => {
+            return vec![member(property.as_str().unwrap_or_default(), "is required")];
         }
-        ValidationErrorKind::FalseSchema if error.schema_path().as_str().ends_with("/else") => NO_ALTERNATIVE.to_string(),
-        ValidationErrorKind::Not { schema } if schema.get("not").is_some() => NO_ALTERNATIVE.to_string(),
-        ValidationErrorKind::FalseSchema | ValidationErrorKind::Not { .. } => "is not allowed".to_string(),
-        ValidationErrorKind::AdditionalItems { .. } | ValidationErrorKind::UnevaluatedItems { .. } => "has too many entries".to_string(),
+        ValidationErrorKind::AdditionalProperties { unexpected }
+        | ValidationErrorKind::UnevaluatedProperties { unexpected } => {
+            return unexpected
+                .iter()
+                .take(max)
+                .map(|name| member(name, "is not allowed"))
+                .collect();
+        }
+        ValidationErrorKind::FalseSchema if error.schema_path().as_str().ends_with("/else") => {
+            NO_ALTERNATIVE.to_string()
+        }
+        ValidationErrorKind::Not { schema } if schema.get("not").is_some() => {
+            NO_ALTERNATIVE.to_string()
+        }
+        ValidationErrorKind::FalseSchema | ValidationErrorKind::Not { .. } => {
+            "is not allowed".to_string()
+        }
+        ValidationErrorKind::AdditionalItems { .. }
+        | ValidationErrorKind::UnevaluatedItems { .. } => "has too many entries".to_string(),
         ValidationErrorKind::Format { format } if format.starts_with(FORMAT_START) => {
-            format!("does not match \"{}\", or is too long for it", &format[FORMAT_START.len()..])
+            format!(
+                "does not match \"{}\", or is too long for it",
+                &format[FORMAT_START.len()..]
+            )
         }
-        ValidationErrorKind::PropertyNames { .. } => "has a field whose name is not allowed".to_string(),
+        ValidationErrorKind::PropertyNames { .. } => {
+            "has a field whose name is not allowed".to_string()
+        }
         _ => error.masked_with("").to_string().trim().to_string(),
     };
-    vec![SchemaViolation { pointer: place.to_string(), detail: cut(detail, DETAIL_MAX) }]
+    vec![SchemaViolation {
+        pointer: place.to_string(),
+        detail: cut(detail, DETAIL_MAX),
+    }]
 }
 
 const NO_ALTERNATIVE: &str = "fits none of the alternatives (anyOf, oneOf), or several of oneOf";
@@ -202,7 +299,9 @@ const NO_ALTERNATIVE: &str = "fits none of the alternatives (anyOf, oneOf), or s
 /// for nested ones takes time and memory beyond any limit. `has_if` says whether the draft has `if`, which keeps what
 /// `unevaluatedProperties` needs.
 pub(super) fn simplify_alternatives(schema: &mut Map<String, Value>, has_if: bool) {
-    let is_null = |schema: &Value| *schema == json!({ "type": "null" }) || *schema == json!({ "type": ["null"] });
+    let is_null = |schema: &Value| {
+        *schema == json!({ "type": "null" }) || *schema == json!({ "type": ["null"] })
+    };
     for keyword in ["anyOf", "oneOf"] {
         if schema.get("allOf").is_some_and(|all| !all.is_array()) {
             continue;
@@ -213,7 +312,9 @@ pub(super) fn simplify_alternatives(schema: &mut Map<String, Value>, has_if: boo
         let simple = match &alternatives[..] {
             [only] => only.clone(),
             // An optional value, whose errors keep their places.
-            [a, b] if has_if && (is_null(a) || is_null(b)) => json!({ "if": { "type": "null" }, "else": if is_null(a) { b } else { a } }),
+            [a, b] if has_if && (is_null(a) || is_null(b)) => {
+                json!({ "if": { "type": "null" }, "else": if is_null(a) { b } else { a } })
+            }
             _ if has_if => json!({ "if": { keyword: alternatives }, "then": true, "else": false }),
             _ => json!({ "not": { "not": { keyword: alternatives } } }),
         };
@@ -236,7 +337,10 @@ fn for_each_schema(value: &mut Value, change: &impl Fn(&mut Map<String, Value>))
             for (keyword, inner) in members.iter_mut() {
                 match (&**keyword, inner) {
                     ("const" | "enum" | "default" | "examples" | "dependentRequired", _) => {}
-                    ("properties" | "patternProperties" | "$defs" | "definitions", Value::Object(named)) => {
+                    (
+                        "properties" | "patternProperties" | "$defs" | "definitions",
+                        Value::Object(named),
+                    ) => {
                         for schema in named.values_mut() {
                             for_each_schema(schema, change);
                         }
@@ -258,8 +362,13 @@ fn for_each_schema(value: &mut Value, change: &impl Fn(&mut Map<String, Value>))
 fn refers_into_alternatives(value: &Value) -> bool {
     match value {
         Value::Object(members) => {
-            let reference = members.get("$ref").and_then(Value::as_str).unwrap_or_default();
-            reference.contains("/anyOf/") || reference.contains("/oneOf/") || members.values().any(refers_into_alternatives)
+            let reference = members
+                .get("$ref")
+                .and_then(Value::as_str)
+                .unwrap_or_default();
+            reference.contains("/anyOf/")
+                || reference.contains("/oneOf/")
+                || members.values().any(refers_into_alternatives)
         }
         Value::Array(items) => items.iter().any(refers_into_alternatives),
         _ => false,
@@ -270,7 +379,10 @@ fn refers_into_alternatives(value: &Value) -> bool {
 /// several dummy directories.
 fn file_uri(path: &Path) -> String {
     let path = crate::without_dots(&Path::new("/-/-/-/-/-/-/-/-").join(path));
-    format!("file://{}", percent::encode(&path.to_string_lossy()).replace("%2F", "/"))
+    format!(
+        "file://{}",
+        percent::encode(&path.to_string_lossy()).replace("%2F", "/")
+    )
 }
 
 /// The files that were read, by their URIs.
@@ -281,13 +393,22 @@ impl Retrieve for LocalFiles {
         let decoded = |uri: &str| percent::decode(uri.as_bytes()).into_owned();
         let name = |uri: &str| decoded(uri.rsplit('/').next().unwrap_or_default());
         let wanted = uri.as_str();
-        let exact = self.0.iter().find(|(own, value)| decoded(own) == decoded(wanted) || value["$id"] == wanted);
+        let exact = self
+            .0
+            .iter()
+            .find(|(own, value)| decoded(own) == decoded(wanted) || value["$id"] == wanted);
         // Below an `$id`, a reference to the file beside it becomes a URL.
         let by_name = || {
-            let mut named = self.0.iter().filter(|(own, _)| !wanted.starts_with("file:") && name(own) == name(wanted));
+            let mut named = self
+                .0
+                .iter()
+                .filter(|(own, _)| !wanted.starts_with("file:") && name(own) == name(wanted));
             let first = named.next();
             if named.next().is_none() { first } else { None }
         };
-        exact.or_else(by_name).map(|(_, value)| value.clone()).ok_or_else(|| "there is no such local file, and nothing is fetched".into())
+        exact
+            .or_else(by_name)
+            .map(|(_, value)| value.clone())
+            .ok_or_else(|| "there is no such local file, and nothing is fetched".into())
     }
 }

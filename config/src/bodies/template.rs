@@ -9,7 +9,9 @@ pub use escape::JsonNumberText;
 use super::hash;
 use crate::{PathPattern, percent, problem::FileMistake};
 use http::HeaderValue;
-use minijinja::{AutoEscape, Environment, ErrorKind, State, UndefinedBehavior, Value, filters, value::Kwargs};
+use minijinja::{
+    AutoEscape, Environment, ErrorKind, State, UndefinedBehavior, Value, filters, value::Kwargs,
+};
 use serde::{Serialize, Serializer};
 use serde_json::json;
 use std::{collections::BTreeSet, fmt, sync::Arc};
@@ -70,7 +72,9 @@ impl BodyFormat {
             "application/json" | "text/json" => Some(Self::Json),
             "application/x-www-form-urlencoded" => Some(Self::Form),
             "application/xml" | "text/xml" => Some(Self::Xml),
-            _ if media_type.ends_with("+json") && !media_type.starts_with("application/grpc") => Some(Self::Json),
+            _ if media_type.ends_with("+json") && !media_type.starts_with("application/grpc") => {
+                Some(Self::Json)
+            }
             _ if media_type.ends_with("+xml") => Some(Self::Xml),
             _ => None,
         }
@@ -78,7 +82,12 @@ impl BodyFormat {
 
     /// A `Content-Type` without its parameters, in lower case.
     pub fn media_type(content_type: &str) -> String {
-        content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase()
+        content_type
+            .split(';')
+            .next()
+            .unwrap_or_default()
+            .trim()
+            .to_ascii_lowercase()
     }
 }
 
@@ -105,8 +114,18 @@ impl BodyTemplate {
         if !found.is_empty() {
             return Err(found);
         }
-        let variables = names.iter().map(|name| name.split('.').next().unwrap_or(name).to_string()).collect();
-        Ok(Self { file, content_type, format, source, variables, environment })
+        let variables = names
+            .iter()
+            .map(|name| name.split('.').next().unwrap_or(name).to_string())
+            .collect();
+        Ok(Self {
+            file,
+            content_type,
+            format,
+            source,
+            variables,
+            environment,
+        })
     }
 
     /// Returns the variables that the template reads, such as `body` and `claim`.
@@ -116,15 +135,18 @@ impl BodyTemplate {
 
     /// Returns the variables that the template reads and that describe the caller.
     pub fn personal_variables(&self) -> impl Iterator<Item = &str> {
-        self.variables().filter(|name| matches!(*name, "claim" | "key" | "plan") || name.starts_with("client"))
+        self.variables()
+            .filter(|name| matches!(*name, "claim" | "key" | "plan") || name.starts_with("client"))
     }
 
     /// Renders the body, with at most `fuel` units of work. One unit is a step of the template, or 64 bytes of output.
     pub fn render(&self, variables: Value, fuel: u64) -> Result<String, TemplateFailure> {
         let mut environment = self.environment.clone();
         environment.set_fuel(Some(fuel));
-        let marked =
-            environment.get_template(NAME).and_then(|template| template.render(variables)).map_err(|error| self.failure(&error))?;
+        let marked = environment
+            .get_template(NAME)
+            .and_then(|template| template.render(variables))
+            .map_err(|error| self.failure(&error))?;
         escape::resolve(&marked, self.format)
     }
 
@@ -133,12 +155,19 @@ impl BodyTemplate {
             return TemplateFailure::OutOfFuel;
         }
         // The library's own detail may quote a value.
-        let expression = error.range().and_then(|range| self.source.get(range)).unwrap_or("a value").trim_start_matches('.');
+        let expression = error
+            .range()
+            .and_then(|range| self.source.get(range))
+            .unwrap_or("a value")
+            .trim_start_matches('.');
         let what = match error.kind() {
             ErrorKind::UndefinedError => format!("`{expression}` is missing"),
             _ => format!("a value does not fit `{expression}`"),
         };
-        TemplateFailure::Values { what, place: format!("{}:{}", self.file, error.line().unwrap_or(1)) }
+        TemplateFailure::Values {
+            what,
+            place: format!("{}:{}", self.file, error.line().unwrap_or(1)),
+        }
     }
 }
 
@@ -152,27 +181,58 @@ fn environment(format: BodyFormat) -> Environment<'static> {
     environment.remove_filter("safe");
     environment.remove_global("debug");
     // These would make 0 of a missing value.
-    environment.add_filter("int", |state: &State<'_, '_>, value: &Value, default: Option<Value>, base: Option<u32>, named: Kwargs| {
-        filters::int(state, present(value, &default, &named)?, default, base, named)
-    });
-    environment.add_filter("float", |state: &State<'_, '_>, value: &Value, default: Option<Value>, named: Kwargs| {
-        filters::float(state, present(value, &default, &named)?, default, named)
-    });
+    environment.add_filter(
+        "int",
+        |state: &State<'_, '_>,
+         value: &Value,
+         default: Option<Value>,
+         base: Option<u32>,
+         named: Kwargs| {
+            filters::int(
+                state,
+                present(value, &default, &named)?,
+                default,
+                base,
+                named,
+            )
+        },
+    );
+    environment.add_filter(
+        "float",
+        |state: &State<'_, '_>, value: &Value, default: Option<Value>, named: Kwargs| {
+            filters::float(state, present(value, &default, &named)?, default, named)
+        },
+    );
     environment.add_filter("tojson", escape::to_json);
     // Values are escaped in any case, and must not be escaped twice.
     environment.add_filter("escape", |value: Value| value);
     environment.add_filter("e", |value: Value| value);
-    environment.add_filter("urlencode", move |text: String| if format == BodyFormat::Form { text } else { percent::encode(&text) });
+    environment.add_filter("urlencode", move |text: String| {
+        if format == BodyFormat::Form {
+            text
+        } else {
+            percent::encode(&text)
+        }
+    });
     environment
 }
 
-fn present<'v>(value: &'v Value, default: &Option<Value>, named: &Kwargs) -> Result<&'v Value, minijinja::Error> {
-    if value.is_undefined() && default.is_none() && !named.has("default") { Err(ErrorKind::UndefinedError.into()) } else { Ok(value) }
+fn present<'v>(
+    value: &'v Value,
+    default: &Option<Value>,
+    named: &Kwargs,
+) -> Result<&'v Value, minijinja::Error> {
+    if value.is_undefined() && default.is_none() && !named.has("default") {
+        Err(ErrorKind::UndefinedError.into())
+    } else {
+        Ok(value)
+    }
 }
 
 impl PartialEq for BodyTemplate {
     fn eq(&self, other: &Self) -> bool {
-        (&self.file, &self.content_type, &self.source) == (&other.file, &other.content_type, &other.source)
+        (&self.file, &self.content_type, &self.source)
+            == (&other.file, &other.content_type, &other.source)
     }
 }
 

@@ -35,13 +35,41 @@ pub fn yaml_options(length: usize) -> serde_saphyr::Options {
 
 /// Rewordings of the YAML parser's errors: a part of a message that only a programmer would understand, its replacement, and a hint.
 const REWORDED: [(&str, &str, &str); 7] = [
-    ("too large or too complex", "its aliases expand to too much", "use `$ref` in place of aliases of aliases"),
-    ("recursion limit", "it is nested too deeply", "use `$ref` for the inner parts"),
-    ("reference to unknown value", "this alias has no anchor before it", "add the anchor, or put a string that begins with * in quotes"),
-    ("only single YAML document", "the file has several documents", "remove the `---` and what follows it"),
-    ("expected string scalar", "a key has to be a string", "put it in quotes"),
-    ("null is not allowed", "a key has to be a string", "put it in quotes"),
-    ("invalid u128", "this is not a whole number", "remove its tag, or put it in quotes"),
+    (
+        "too large or too complex",
+        "its aliases expand to too much",
+        "use `$ref` in place of aliases of aliases",
+    ),
+    (
+        "recursion limit",
+        "it is nested too deeply",
+        "use `$ref` for the inner parts",
+    ),
+    (
+        "reference to unknown value",
+        "this alias has no anchor before it",
+        "add the anchor, or put a string that begins with * in quotes",
+    ),
+    (
+        "only single YAML document",
+        "the file has several documents",
+        "remove the `---` and what follows it",
+    ),
+    (
+        "expected string scalar",
+        "a key has to be a string",
+        "put it in quotes",
+    ),
+    (
+        "null is not allowed",
+        "a key has to be a string",
+        "put it in quotes",
+    ),
+    (
+        "invalid u128",
+        "this is not a whole number",
+        "remove its tag, or put it in quotes",
+    ),
 ];
 
 pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {
@@ -49,14 +77,25 @@ pub(super) fn parse(text: &str) -> Result<Value, FileMistake> {
     // OpenAPI asks for YAML 1.2, in which `no` and `on` are text. Codes such as `01` are meant as texts, too.
     options.strict_booleans = true;
     options.leading_zero_numbers_as_strings = true;
-    serde_saphyr::from_str_with_options(text, options).map(|AnyValue(value)| value).map_err(|error| {
-        let (line, column) = error.location().map_or((1, 1), |at| (at.line() as usize, at.column() as usize));
-        let why = error.render_with_formatter(&UserMessageFormatter);
-        let why = why.split(" at line ").next().unwrap_or(&why);
-        let (why, help) =
-            REWORDED.iter().find(|(part, ..)| why.contains(part)).map_or((why, "correct the file"), |(_, why, help)| (why, help));
-        FileMistake { line: line.max(1), column: column.max(1), message: format!("this is not YAML: {why}"), help: help.into() }
-    })
+    serde_saphyr::from_str_with_options(text, options)
+        .map(|AnyValue(value)| value)
+        .map_err(|error| {
+            let (line, column) = error
+                .location()
+                .map_or((1, 1), |at| (at.line() as usize, at.column() as usize));
+            let why = error.render_with_formatter(&UserMessageFormatter);
+            let why = why.split(" at line ").next().unwrap_or(&why);
+            let (why, help) = REWORDED
+                .iter()
+                .find(|(part, ..)| why.contains(part))
+                .map_or((why, "correct the file"), |(_, why, help)| (why, help));
+            FileMistake {
+                line: line.max(1),
+                column: column.max(1),
+                message: format!("this is not YAML: {why}"),
+                help: help.into(),
+            }
+        })
 }
 
 /// A JSON value that is read from YAML. A number beyond 64 bits becomes the nearest float, as when JSON is read: published documents have
@@ -84,7 +123,15 @@ impl<'de> Visitor<'de> for AnyValue {
         f.write_str("a value of JSON")
     }
 
-    visit!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_f64: f64, visit_i128: i128 as f64, visit_u128: u128 as f64, visit_str: &str);
+    visit!(
+        visit_bool: bool,
+        visit_i64: i64,
+        visit_u64: u64,
+        visit_f64: f64,
+        visit_i128: i128 as f64,
+        visit_u128: u128 as f64,
+        visit_str: &str
+    );
 
     fn visit_unit<E>(self) -> Result<Value, E> {
         Ok(Value::Null)
@@ -99,11 +146,22 @@ impl<'de> Visitor<'de> for AnyValue {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        std::iter::from_fn(|| access.next_element().map(|item| item.map(|Self(value)| value)).transpose()).collect()
+        std::iter::from_fn(|| {
+            access
+                .next_element()
+                .map(|item| item.map(|Self(value)| value))
+                .transpose()
+        })
+        .collect()
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut access: A) -> Result<Value, A::Error> {
-        let members = std::iter::from_fn(|| access.next_entry().map(|it| it.map(|(name, Self(value))| (name, value))).transpose());
+        let members = std::iter::from_fn(|| {
+            access
+                .next_entry()
+                .map(|it| it.map(|(name, Self(value))| (name, value)))
+                .transpose()
+        });
         members.collect::<Result<Map<_, _>, _>>().map(Value::Object)
     }
 }

@@ -19,9 +19,17 @@ const COMBINED: &str = r#"{client_ip} - {client} [{time}] "{method} {target} {pr
 pub(super) fn format(log: &AccessLogTable, r: &mut ConfigReader<'_>) -> Option<AccessLogFormat> {
     let Spanned { value: format, at } = &log.format;
     match (&**format, &log.fields) {
-        ("json", written) => Some(AccessLogFormat::Fields(fields(written.as_ref()?, log.meta.has_valid(&["fields"]), r))),
+        ("json", written) => Some(AccessLogFormat::Fields(fields(
+            written.as_ref()?,
+            log.meta.has_valid(&["fields"]),
+            r,
+        ))),
         (_, Some(fields)) => {
-            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, fields.at, "`fields` applies only to JSON, and `format` is not JSON");
+            let problem = r.problems.error(
+                codes::EXCLUSIVE_KEYS,
+                fields.at,
+                "`fields` applies only to JSON, and `format` is not JSON",
+            );
             problem.help("remove one of them").also(*at);
             None
         }
@@ -32,11 +40,23 @@ pub(super) fn format(log: &AccessLogTable, r: &mut ConfigReader<'_>) -> Option<A
 
 pub(super) fn line(text: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<LogTemplate> {
     let (message, help) = if text.contains(|it: char| it.is_control() && it != '\t') {
-        ("`format` has a line break or another control character", "write one line; shoal adds the line break")
-    } else if text.strip_prefix('{').is_some_and(|rest| rest.trim_start().starts_with('"')) {
-        ("values in a `format` are not escaped as JSON needs it", "write fields = { code = \"{status}\" } in its place")
+        (
+            "`format` has a line break or another control character",
+            "write one line; shoal adds the line break",
+        )
+    } else if text
+        .strip_prefix('{')
+        .is_some_and(|rest| rest.trim_start().starts_with('"'))
+    {
+        (
+            "values in a `format` are not escaped as JSON needs it",
+            "write fields = { code = \"{status}\" } in its place",
+        )
     } else if !text.contains('{') {
-        ("`format` has no placeholder", "write \"json\", \"combined\", or a line such as \"{client_ip} {status} {path}\"")
+        (
+            "`format` has no placeholder",
+            "write \"json\", \"combined\", or a line such as \"{client_ip} {status} {path}\"",
+        )
     } else {
         return Some(template(text, at, r));
     };
@@ -44,18 +64,36 @@ pub(super) fn line(text: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Log
     None
 }
 
-pub(super) fn fields(written: &Spanned<LogFieldsChoice>, is_valid: bool, r: &mut ConfigReader<'_>) -> Vec<(Arc<str>, LogTemplate)> {
+pub(super) fn fields(
+    written: &Spanned<LogFieldsChoice>,
+    is_valid: bool,
+    r: &mut ConfigReader<'_>,
+) -> Vec<(Arc<str>, LogTemplate)> {
     if written.0.is_empty() && is_valid {
-        r.problems.error(codes::EMPTY, written.at, "`fields` is empty").help("name some, or write to = \"off\" for no log");
+        r.problems
+            .error(codes::EMPTY, written.at, "`fields` is empty")
+            .help("name some, or write to = \"off\" for no log");
     }
     let mut fields: Vec<(Arc<str>, LogTemplate)> = Vec::new();
     for (name, text) in &written.0 {
         if fields.iter().any(|(earlier, _)| *earlier == name.value) {
-            r.problems.error(codes::DUPLICATE_KEY, name.at, format!("`{}` is written twice", name.value)).help("once is enough");
+            r.problems
+                .error(
+                    codes::DUPLICATE_KEY,
+                    name.at,
+                    format!("`{}` is written twice", name.value),
+                )
+                .help("once is enough");
         } else if let Some(text) = text {
             fields.push((name.value.clone(), template(text, text.at, r)));
         } else if let Some(part) = placeholder(name, r) {
-            fields.push((name.value.clone(), LogTemplate { text: format!("{{{}}}", name.value).into(), parts: vec![part] }));
+            fields.push((
+                name.value.clone(),
+                LogTemplate {
+                    text: format!("{{{}}}", name.value).into(),
+                    parts: vec![part],
+                },
+            ));
         } else {
             report_unknown(name, name.at, r);
         }
@@ -68,8 +106,12 @@ pub(super) fn fields(written: &Spanned<LogFieldsChoice>, is_valid: bool, r: &mut
 fn template(text: &str, at: Span, r: &mut ConfigReader<'_>) -> LogTemplate {
     let (mut parts, mut known, mut done) = (Vec::new(), Vec::new(), 0);
     for (open, _) in text.match_indices('{') {
-        let Some((name, _)) = text[open + 1..].split_once('}') else { continue };
-        let Some(part) = placeholder(name, r) else { continue };
+        let Some((name, _)) = text[open + 1..].split_once('}') else {
+            continue;
+        };
+        let Some(part) = placeholder(name, r) else {
+            continue;
+        };
         parts.extend((done < open).then(|| LogPart::Literal(text[done..open].into())));
         parts.push(part);
         known.push(name);
@@ -79,7 +121,10 @@ fn template(text: &str, at: Span, r: &mut ConfigReader<'_>) -> LogTemplate {
     for range in lookalikes(text, |name| known.contains(&name)) {
         report_unknown(&text[range.clone()], r.texts.subspan(at, text, range), r);
     }
-    LogTemplate { text: text.into(), parts }
+    LogTemplate {
+        text: text.into(),
+        parts,
+    }
 }
 
 fn placeholder(name: &str, r: &mut ConfigReader<'_>) -> Option<LogPart> {
@@ -87,7 +132,9 @@ fn placeholder(name: &str, r: &mut ConfigReader<'_>) -> Option<LogPart> {
         return Some(LogPart::Field(field));
     }
     match ValueTemplatePart::of_prefixed_name(name)? {
-        ValueTemplatePart::Sent(SentValue::Header(name)) => r.header_names.parse(&name).ok().map(LogPart::Header),
+        ValueTemplatePart::Sent(SentValue::Header(name)) => {
+            r.header_names.parse(&name).ok().map(LogPart::Header)
+        }
         ValueTemplatePart::Claim(name) => Some(LogPart::Claim(name)),
         ValueTemplatePart::Attribute(name) => Some(LogPart::Attribute(name)),
         ValueTemplatePart::Certificate(field) => Some(LogPart::Certificate(field)),
@@ -97,11 +144,22 @@ fn placeholder(name: &str, r: &mut ConfigReader<'_>) -> Option<LogPart> {
 
 fn report_unknown(written: &str, at: Span, r: &mut ConfigReader<'_>) {
     let name = written.trim_matches(['{', '}', '$', ' ']);
-    let near = closest_match(name, LogField::VARIANTS.iter().copied()).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
+    let near = closest_match(name, LogField::VARIANTS.iter().copied())
+        .map(|near| format!("; did you mean `{near}`?"))
+        .unwrap_or_default();
     let help = if name.starts_with("cookie") {
         "cookies are never logged, because they often have credentials".to_string()
     } else {
-        format!("known are {}, header.NAME, claim.NAME, client.ATTRIBUTE and cert.FIELD", LogField::VARIANTS.join(", "))
+        format!(
+            "known are {}, header.NAME, claim.NAME, client.ATTRIBUTE and cert.FIELD",
+            LogField::VARIANTS.join(", ")
+        )
     };
-    r.problems.error(codes::UNKNOWN_WORD, at, format!("`{written}` is not an access log field{near}")).help(help);
+    r.problems
+        .error(
+            codes::UNKNOWN_WORD,
+            at,
+            format!("`{written}` is not an access log field{near}"),
+        )
+        .help(help);
 }

@@ -22,15 +22,51 @@ pub(super) fn allowance(table: &AllowTable, r: &mut ConfigReader<'_>) -> Allowan
         }
     }
     Allowance {
-        documents: table.documents.as_ref().map(|patterns| patterns.0.iter().map(|pattern| Arc::clone(pattern)).collect()),
-        files: table.files.0.iter().map(|path| path.value.0.clone()).collect(),
+        documents: table.documents.as_ref().map(|patterns| {
+            patterns
+                .0
+                .iter()
+                .map(|pattern| Arc::clone(pattern))
+                .collect()
+        }),
+        files: table
+            .files
+            .0
+            .iter()
+            .map(|path| path.value.0.clone())
+            .collect(),
         env: table.env.0.iter().map(|name| Arc::clone(name)).collect(),
-        key_vault: table.key_vault.0.iter().map(|pattern| Arc::clone(&pattern.value.0)).collect(),
-        identities: table.identities.0.iter().map(|identity| identity.value).collect(),
-        addresses: table.addresses.0.iter().map(|address| address.value).collect(),
-        providers: table.providers.0.iter().map(|name| Arc::clone(name)).collect(),
+        key_vault: table
+            .key_vault
+            .0
+            .iter()
+            .map(|pattern| Arc::clone(&pattern.value.0))
+            .collect(),
+        identities: table
+            .identities
+            .0
+            .iter()
+            .map(|identity| identity.value)
+            .collect(),
+        addresses: table
+            .addresses
+            .0
+            .iter()
+            .map(|address| address.value)
+            .collect(),
+        providers: table
+            .providers
+            .0
+            .iter()
+            .map(|name| Arc::clone(name))
+            .collect(),
         limits: table.limits.0.iter().map(|name| Arc::clone(name)).collect(),
-        hosts: table.hosts.0.iter().map(|name| name.to_ascii_lowercase().into()).collect(),
+        hosts: table
+            .hosts
+            .0
+            .iter()
+            .map(|name| name.to_ascii_lowercase().into())
+            .collect(),
     }
 }
 
@@ -49,24 +85,43 @@ impl NodeSections {
 
     pub(super) fn allowances(&self, served: Vec<OwnResource>, r: &ConfigReader<'_>) -> Allowances {
         let mut of_served = Allowance::default();
-        let is_shared = |own: &OwnResource| own.keys.first().is_none_or(|section| !NODE_SECTIONS.contains(&&**section));
+        let is_shared = |own: &OwnResource| {
+            own.keys
+                .first()
+                .is_none_or(|section| !NODE_SECTIONS.contains(&&**section))
+        };
         for own in served.into_iter().filter(is_shared) {
             of_served.add(own.resource);
         }
 
         let own_files = r.texts.sources().into_iter().map(|(path, _)| path);
         let variable = |name| r.implied_variable(name).filter(|value| !value.is_empty());
-        let token_directories = TOKEN_DIRECTORIES.iter().filter_map(|(base, directory)| Some(Path::new(&variable(base)?).join(directory)));
+        let token_directories = TOKEN_DIRECTORIES
+            .iter()
+            .filter_map(|(base, directory)| Some(Path::new(&variable(base)?).join(directory)));
         let mut allowances = Allowances {
             granted: self.allowed.iter().cloned().chain([of_served]).collect(),
-            private_paths: own_files.chain(token_directories).chain(self.node.state_dir.clone()).collect(),
+            private_paths: own_files
+                .chain(token_directories)
+                .chain(self.node.state_dir.clone())
+                .collect(),
             private_variables: Vec::new(),
             private_secrets: Vec::new(),
             admin: self.admin.as_ref().and_then(|admin| admin.bind),
-            cluster: self.cluster.iter().flatten().flat_map(|cluster| [cluster.bind, cluster.advertise]).collect(),
+            cluster: self
+                .cluster
+                .iter()
+                .flatten()
+                .flat_map(|cluster| [cluster.bind, cluster.advertise])
+                .collect(),
             own_file: r.texts.path(self.at.file).to_path_buf(),
         };
-        for secret in r.permissions.own.iter().filter(|own| self.is_secret(&own.keys)) {
+        for secret in r
+            .permissions
+            .own
+            .iter()
+            .filter(|own| self.is_secret(&own.keys))
+        {
             match &secret.resource {
                 NodeResource::Path(path) => allowances.private_paths.push(path.clone()),
                 NodeResource::Variable(name) => allowances.private_variables.push(Arc::clone(name)),
@@ -82,7 +137,9 @@ impl NodeSections {
         match keys {
             // The reader of an address is below the key that it is the value of.
             [outer @ .., key] if key == "key_vault" && !outer.is_empty() => self.is_secret(outer),
-            [section, .., key] if section == "admin" || section == "cluster" => !PUBLIC_KEYS.contains(&&**key),
+            [section, .., key] if section == "admin" || section == "cluster" => {
+                !PUBLIC_KEYS.contains(&&**key)
+            }
             [section, .., key] if section == "key_vault" => key == "client_secret",
             [section, provider, key] if section == "auth" && key == "secret" => self
                 .admin

@@ -13,28 +13,52 @@ const RULES_MAX: usize = 16;
 const SECOND: Duration = Duration::from_secs(1);
 const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
-pub(super) fn rule(name: &Arc<str>, table: Spanned<BanTable>, r: &mut ConfigReader<'_>) -> Option<BanRule> {
+pub(super) fn rule(
+    name: &Arc<str>,
+    table: Spanned<BanTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<BanRule> {
     let errors = r.problems.errors();
     if !table.meta.is_valid() {
         return None;
     }
     let (count, after) = table.count.as_ref().zip(table.after.as_ref())?;
     if **name == *OPERATOR_BAN {
-        let problem = r.problems.error(codes::DUPLICATE_NAME, table.at, format!("`{name}` is the name of the bans that operators add"));
+        let problem = r.problems.error(
+            codes::DUPLICATE_NAME,
+            table.at,
+            format!("`{name}` is the name of the bans that operators add"),
+        );
         problem.help("give this rule another name");
     }
     if count.0.is_empty() {
-        r.problems.error(codes::CONTRADICTION, count.at, "this rule counts nothing").help("write count = [401], or remove the rule");
+        r.problems
+            .error(codes::CONTRADICTION, count.at, "this rule counts nothing")
+            .help("write count = [401], or remove the rule");
     }
     if !(SECOND..=PERIOD_MAX).contains(&after.per) {
-        r.problems.error(codes::OUT_OF_RANGE, after.at, "a ban counts over a time from a second to a day").help("write it like \"20/min\"");
+        r.problems
+            .error(
+                codes::OUT_OF_RANGE,
+                after.at,
+                "a ban counts over a time from a second to a day",
+            )
+            .help("write it like \"20/min\"");
     }
     if !(SECOND..=BAN_DURATION_MAX).contains(&table.r#for.value) {
-        let problem = r.problems.error(codes::OUT_OF_RANGE, table.r#for.at, "a ban lasts from a second to 30 days");
+        let problem = r.problems.error(
+            codes::OUT_OF_RANGE,
+            table.r#for.at,
+            "a ban lasts from a second to 30 days",
+        );
         problem.help("`deny` of [defaults] refuses a network permanently");
     }
     if let Some(routes) = table.routes.as_ref().filter(|routes| routes.0.is_empty()) {
-        let problem = r.problems.error(codes::EMPTY, routes.at, "`routes` is empty, so this rule would count nothing");
+        let problem = r.problems.error(
+            codes::EMPTY,
+            routes.at,
+            "`routes` is empty, so this rule would count nothing",
+        );
         problem.help("write the ids of routes, or remove it for all requests");
     }
     (r.problems.errors() == errors).then(|| BanRule {
@@ -44,26 +68,52 @@ pub(super) fn rule(name: &Arc<str>, table: Spanned<BanTable>, r: &mut ConfigRead
         duration: table.r#for.value,
         key: table.key.value,
         except: table.except.iter().map(|network| network.value).collect(),
-        routes: table.routes.iter().flat_map(|routes| &routes.0).map(|id| BanRoute(id.value.clone())).collect(),
+        routes: table
+            .routes
+            .iter()
+            .flat_map(|routes| &routes.0)
+            .map(|id| BanRoute(id.value.clone()))
+            .collect(),
         mode: table.mode.value,
         place: place(table.at, r),
     })
 }
 
 /// Returns the ban rules. Reports too many rules, and route ids that do not exist. `routes` is `None` if not all routes are known.
-pub(super) fn rules(defined: Definitions<BanRule>, routes: Option<&[Arc<Route>]>, r: &mut ConfigReader<'_>) -> Vec<Arc<BanRule>> {
+pub(super) fn rules(
+    defined: Definitions<BanRule>,
+    routes: Option<&[Arc<Route>]>,
+    r: &mut ConfigReader<'_>,
+) -> Vec<Arc<BanRule>> {
     let exists = |named: &BanRoute| {
-        let has = |route: &Arc<Route>| std::iter::once(route).chain(route.inner_routes()).any(|it| named.covers(it.id.as_str()));
+        let has = |route: &Arc<Route>| {
+            std::iter::once(route)
+                .chain(route.inner_routes())
+                .any(|it| named.covers(it.id.as_str()))
+        };
         routes.is_none_or(|routes| routes.iter().any(has))
     };
     for rule in &defined.all {
-        for unknown in rule.value.iter().flat_map(|rule| &rule.routes).filter(|named| !exists(named)) {
-            let problem = r.problems.warning(codes::UNKNOWN_NAME, rule.at, format!("no route has the id `{}`", unknown.0));
+        for unknown in rule
+            .value
+            .iter()
+            .flat_map(|rule| &rule.routes)
+            .filter(|named| !exists(named))
+        {
+            let problem = r.problems.warning(
+                codes::UNKNOWN_NAME,
+                rule.at,
+                format!("no route has the id `{}`", unknown.0),
+            );
             problem.help("give the route an `id`; `shoal routes` lists them");
         }
     }
     if let Some(excess) = defined.all.get(RULES_MAX) {
-        let problem = r.problems.error(codes::OUT_OF_RANGE, excess.at, format!("there are at most {RULES_MAX} rules for bans"));
+        let problem = r.problems.error(
+            codes::OUT_OF_RANGE,
+            excess.at,
+            format!("there are at most {RULES_MAX} rules for bans"),
+        );
         problem.help("one rule can count several statuses and codes");
     }
     defined.into_values()

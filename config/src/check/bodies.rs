@@ -2,7 +2,8 @@
 
 use super::header_edits::value_template;
 use crate::{
-    BodyFormat, BodyStep, BodyTemplate, JsonEdits, JsonPath, JsonSetValue, JsonStep, PathPattern, Route, RouteAction, Secret, TemplateRole,
+    BodyFormat, BodyStep, BodyTemplate, JsonEdits, JsonPath, JsonSetValue, JsonStep, PathPattern,
+    Route, RouteAction, Secret, TemplateRole,
     file::{
         ConfigReader, RouteTable,
         bodies::{JsonTable, TemplateFile, TemplateTable, WrittenJson},
@@ -25,29 +26,72 @@ pub(super) fn steps(
     path: Option<&PathPattern>,
     r: &mut ConfigReader<'_>,
 ) -> Vec<BodyStep> {
-    let edits = json.as_ref().and_then(|table| edits(table, path, r)).map(|edits| BodyStep::Json(Arc::new(edits)));
-    let template = body.as_ref().and_then(|table| template(table, is_for_response, path, r));
-    edits.into_iter().chain(template.map(|template| BodyStep::Template(Arc::new(template)))).collect()
+    let edits = json
+        .as_ref()
+        .and_then(|table| edits(table, path, r))
+        .map(|edits| BodyStep::Json(Arc::new(edits)));
+    let template = body
+        .as_ref()
+        .and_then(|table| template(table, is_for_response, path, r));
+    edits
+        .into_iter()
+        .chain(template.map(|template| BodyStep::Template(Arc::new(template))))
+        .collect()
 }
 
 /// Checks a `json` table and returns its edits of the body; `None` if it changes nothing.
-fn edits(table: &JsonTable, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> Option<JsonEdits> {
-    let set = table.set.0.iter().map(|(to, value)| (without_any_depth(to, r), set_value(value, path, r))).collect();
+fn edits(
+    table: &JsonTable,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> Option<JsonEdits> {
+    let set = table
+        .set
+        .0
+        .iter()
+        .map(|(to, value)| (without_any_depth(to, r), set_value(value, path, r)))
+        .collect();
     let edits = JsonEdits {
         unwrap: table.unwrap.as_ref().map(|path| only_names(path, r)),
-        keep: table.keep.as_ref().map(|paths| paths.0.iter().map(|path| without_any_depth(path, r)).collect()),
-        remove: table.remove.0.iter().map(|path| path.value.clone()).collect(),
+        keep: table.keep.as_ref().map(|paths| {
+            paths
+                .0
+                .iter()
+                .map(|path| without_any_depth(path, r))
+                .collect()
+        }),
+        remove: table
+            .remove
+            .0
+            .iter()
+            .map(|path| path.value.clone())
+            .collect(),
         rename: renames(&table.rename.0, r),
         set,
         wrap: table.wrap.as_ref().map(|path| only_names(path, r)),
     };
-    for (path, _) in table.set.0.iter().filter(|(path, _)| path.split_at_names().1.is_empty()) {
-        r.problems.error(codes::BAD_JSON_PATH, path.at, "`set` needs the name of the field").help("write a name in place of the last `*`");
+    for (path, _) in table
+        .set
+        .0
+        .iter()
+        .filter(|(path, _)| path.split_at_names().1.is_empty())
+    {
+        r.problems
+            .error(
+                codes::BAD_JSON_PATH,
+                path.at,
+                "`set` needs the name of the field",
+            )
+            .help("write a name in place of the last `*`");
     }
     if edits == JsonEdits::default() {
         if table.meta.is_valid() {
             r.problems
-                .warning(codes::NO_EFFECT, table.meta.at, "this `json` changes nothing")
+                .warning(
+                    codes::NO_EFFECT,
+                    table.meta.at,
+                    "this `json` changes nothing",
+                )
                 .help("add `keep`, `remove`, `rename` or `set`");
         }
         return None;
@@ -58,7 +102,11 @@ fn edits(table: &JsonTable, path: Option<&PathPattern>, r: &mut ConfigReader<'_>
 fn only_names(path: &Spanned<JsonPath>, r: &mut ConfigReader<'_>) -> JsonPath {
     if !path.split_at_names().0.is_empty() {
         r.problems
-            .error(codes::BAD_JSON_PATH, path.at, "this path has to lead to one value")
+            .error(
+                codes::BAD_JSON_PATH,
+                path.at,
+                "this path has to lead to one value",
+            )
             .help("leave out `[]` and `*`, or use a template");
     }
     path.value.clone()
@@ -66,24 +114,40 @@ fn only_names(path: &Spanned<JsonPath>, r: &mut ConfigReader<'_>) -> JsonPath {
 
 fn without_any_depth(path: &Spanned<JsonPath>, r: &mut ConfigReader<'_>) -> JsonPath {
     if path.0.contains(&JsonStep::AnyDepth) {
-        r.problems.error(codes::BAD_JSON_PATH, path.at, "only `remove` takes `**`").help("write the whole path");
+        r.problems
+            .error(codes::BAD_JSON_PATH, path.at, "only `remove` takes `**`")
+            .help("write the whole path");
     }
     path.value.clone()
 }
 
-fn renames(written: &[(Spanned<JsonPath>, Spanned<Arc<str>>)], r: &mut ConfigReader<'_>) -> Vec<(JsonPath, JsonPath)> {
+fn renames(
+    written: &[(Spanned<JsonPath>, Spanned<Arc<str>>)],
+    r: &mut ConfigReader<'_>,
+) -> Vec<(JsonPath, JsonPath)> {
     let mut renames: Vec<(JsonPath, JsonPath)> = Vec::new();
     for (source, target) in written {
         let from = without_any_depth(source, r);
-        let Some(mut to) = parse_json_path(target).map_or_else(|error| error.report(target.at, target, r), Some) else { continue };
+        let Some(mut to) =
+            parse_json_path(target).map_or_else(|error| error.report(target.at, target, r), Some)
+        else {
+            continue;
+        };
         if to.0.len() == 1 && !target.starts_with('.') {
             to.0 = [&from.0[..from.0.len() - 1], &to.0].concat();
         }
         let (from_lists, from_names) = from.split_at_names();
         let (to_lists, to_names) = to.split_at_names();
         if from_names.is_empty() || to_names.is_empty() || from_lists != to_lists {
-            let problem = r.problems.error(codes::BAD_JSON_PATH, target.at, format!("`{from}` cannot become `{to}`"));
-            problem.help("write a new name alone, or a path with the same lists that ends with a name; a template can do more");
+            let problem = r.problems.error(
+                codes::BAD_JSON_PATH,
+                target.at,
+                format!("`{from}` cannot become `{to}`"),
+            );
+            problem.help(
+                "write a new name alone, or a path with the same lists that ends with a name; \
+                 a template can do more",
+            );
         } else if let Some((first, _)) = renames.iter().find(|(_, earlier)| *earlier == from) {
             let problem = r.problems.error(
                 codes::CONTRADICTION,
@@ -97,34 +161,69 @@ fn renames(written: &[(Spanned<JsonPath>, Spanned<Arc<str>>)], r: &mut ConfigRea
     renames
 }
 
-fn set_value(written: &Spanned<WrittenJson>, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> JsonSetValue {
+fn set_value(
+    written: &Spanned<WrittenJson>,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> JsonSetValue {
     match &written.value {
         WrittenJson::Fixed(json) => JsonSetValue::Fixed(json.as_str().into()),
-        WrittenJson::Text(text) if text.is_external => JsonSetValue::External(Secret::new(Arc::clone(&text.text))),
+        WrittenJson::Text(text) if text.is_external => {
+            JsonSetValue::External(Secret::new(Arc::clone(&text.text)))
+        }
         WrittenJson::Text(text) if &*text.text == "{null}" => JsonSetValue::Fixed("null".into()),
         WrittenJson::Text(text) => match value_template(&text.text, written.at, false, path, r) {
             Some(template) => JsonSetValue::Template(template),
             None => JsonSetValue::Fixed(json!(text.text).to_string().into()),
         },
-        WrittenJson::List(items) => JsonSetValue::List(items.iter().map(|item| set_value(item, path, r)).collect()),
-        WrittenJson::Object(members) => {
-            JsonSetValue::Object(members.iter().map(|(name, value)| (Arc::clone(name), set_value(value, path, r))).collect())
+        WrittenJson::List(items) => {
+            JsonSetValue::List(items.iter().map(|item| set_value(item, path, r)).collect())
         }
+        WrittenJson::Object(members) => JsonSetValue::Object(
+            members
+                .iter()
+                .map(|(name, value)| (Arc::clone(name), set_value(value, path, r)))
+                .collect(),
+        ),
     }
 }
 
-fn template(table: &TemplateTable, is_for_response: bool, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> Option<BodyTemplate> {
+fn template(
+    table: &TemplateTable,
+    is_for_response: bool,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> Option<BodyTemplate> {
     let content_type = table.content_type.0.clone();
-    let Some(format) = BodyFormat::of_media_type(&BodyFormat::media_type(content_type.to_str().unwrap_or_default())) else {
-        let problem = r.problems.error(codes::BAD_TEMPLATE, table.content_type.at, "a template writes JSON, XML or a form");
-        problem.help("write application/json, text/xml, application/x-www-form-urlencoded, or a type that ends in +json or +xml");
+    let Some(format) = BodyFormat::of_media_type(&BodyFormat::media_type(
+        content_type.to_str().unwrap_or_default(),
+    )) else {
+        let problem = r.problems.error(
+            codes::BAD_TEMPLATE,
+            table.content_type.at,
+            "a template writes JSON, XML or a form",
+        );
+        problem.help(
+            "write application/json, text/xml, application/x-www-form-urlencoded, \
+             or a type that ends in +json or +xml",
+        );
         return None;
     };
     if !table.meta.is_valid() {
         return None;
     }
-    let role = if is_for_response { TemplateRole::Response } else { TemplateRole::Request };
-    compile(table.template.as_ref()?, (content_type, format), role, path, r)
+    let role = if is_for_response {
+        TemplateRole::Response
+    } else {
+        TemplateRole::Request
+    };
+    compile(
+        table.template.as_ref()?,
+        (content_type, format),
+        role,
+        path,
+        r,
+    )
 }
 
 /// Checks `respond.template`.
@@ -140,10 +239,23 @@ pub(super) fn own_response(
         other => BodyFormat::of_media_type(other),
     };
     if format.is_none() {
-        let problem = r.problems.error(codes::BAD_TEMPLATE, content_type.at, "values cannot be escaped for this type");
-        problem.help("write text/plain, text/html, application/x-www-form-urlencoded, or a type of JSON or XML");
+        let problem = r.problems.error(
+            codes::BAD_TEMPLATE,
+            content_type.at,
+            "values cannot be escaped for this type",
+        );
+        problem.help(
+            "write text/plain, text/html, application/x-www-form-urlencoded, or a type of JSON or \
+             XML",
+        );
     }
-    compile(file, (content_type.value, format?), TemplateRole::OwnResponse, path, r)
+    compile(
+        file,
+        (content_type.value, format?),
+        TemplateRole::OwnResponse,
+        path,
+        r,
+    )
 }
 
 fn compile(
@@ -156,16 +268,37 @@ fn compile(
     let source = (Arc::clone(&file.written), Arc::clone(&file.source));
     let report = |mistakes: Vec<_>| {
         for mistake in mistakes {
-            r.problems.error_in_file(codes::BAD_TEMPLATE, file.at, &file.path, &file.source, mistake);
+            r.problems.error_in_file(
+                codes::BAD_TEMPLATE,
+                file.at,
+                &file.path,
+                &file.source,
+                mistake,
+            );
         }
     };
-    let template = BodyTemplate::compile(source, output, path, role).map_err(report).ok()?;
+    let template = BodyTemplate::compile(source, output, path, role)
+        .map_err(report)
+        .ok()?;
     if template.variables().any(|name| name == "claim") {
         r.header_names.read_claim(ClaimRead::All);
     }
-    let without_comments: String = file.source.split("#}").map(|part| part.split("{#").next().unwrap_or_default()).collect();
-    let text = SentText { text: &without_comments, at: file.at, is_file: true, path };
-    text.warn_of_placeholders(&[], "a template has double braces, as in {{ claim.sub }}", r);
+    let without_comments: String = file
+        .source
+        .split("#}")
+        .map(|part| part.split("{#").next().unwrap_or_default())
+        .collect();
+    let text = SentText {
+        text: &without_comments,
+        at: file.at,
+        is_file: true,
+        path,
+    };
+    text.warn_of_placeholders(
+        &[],
+        "a template has double braces, as in {{ claim.sub }}",
+        r,
+    );
     Some(template)
 }
 
@@ -178,9 +311,18 @@ pub(super) fn check_without_service(route: &Route, table: &RouteTable, r: &mut C
     let response = &table.response;
     let edits = [&request.json, &response.json].map(|it| it.as_ref().map(|it| it.at));
     let templates = [&request.body, &response.body].map(|it| it.as_ref().map(|it| it.at));
-    let checks = [table.validate.as_ref().map(|it| it.at), table.openapi.as_ref().map(|it| it.at)];
+    let checks = [
+        table.validate.as_ref().map(|it| it.at),
+        table.openapi.as_ref().map(|it| it.at),
+    ];
     for at in [edits, templates, checks].into_iter().flatten().flatten() {
-        r.problems.warning(codes::NO_EFFECT, at, "bodies are checked and changed only on routes with a service").help("remove it");
+        r.problems
+            .warning(
+                codes::NO_EFFECT,
+                at,
+                "bodies are checked and changed only on routes with a service",
+            )
+            .help("remove it");
     }
 }
 
@@ -196,7 +338,8 @@ pub(super) fn check_order(steps: &[BodyStep], at: Span, r: &mut ConfigReader<'_>
         let problem = r.problems.error(
             codes::CONTRADICTION,
             at,
-            "a version or an operation changes the body after this route's template, which writes no JSON",
+            "a version or an operation changes the body after this route's template, \
+             which writes no JSON",
         );
         problem.help("move the template into the versions or operations");
     }

@@ -2,8 +2,8 @@
 
 use super::header_edits::value_template;
 use crate::{
-    AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern, RegionTier, RequestRewrite,
-    ValueTemplate, ValueTemplatePart,
+    AuthProvider, CacheConfig, CachePolicy, CacheSharing, HeaderEditValue, LimitMode, PathPattern,
+    RegionTier, RequestRewrite, ValueTemplate, ValueTemplatePart,
     file::{
         ConfigReader, RouteTable,
         cache::NodeCacheTable,
@@ -20,21 +20,42 @@ const WAIT_MAX: Duration = Duration::from_secs(1);
 /// The maximum number of cache tags in a route's `cache.tags`, and in its `purge`.
 const TAGS_MAX: usize = 16;
 
-pub(super) fn node_cache(table: &NodeCacheTable, has_redis: bool, r: &mut ConfigReader<'_>) -> CacheConfig {
+pub(super) fn node_cache(
+    table: &NodeCacheTable,
+    has_redis: bool,
+    r: &mut ConfigReader<'_>,
+) -> CacheConfig {
     if table.wait.value > WAIT_MAX {
-        let problem = r.problems.error(codes::OUT_OF_RANGE, table.wait.at, "a request waits at most 1s for the tier of its region");
+        let problem = r.problems.error(
+            codes::OUT_OF_RANGE,
+            table.wait.at,
+            "a request waits at most 1s for the tier of its region",
+        );
         problem.help("write a shorter time, such as \"100ms\"");
     }
     if table.region.value == RegionTier::Redis && !r.has_cluster {
-        let message = "region = \"redis\" needs a [cluster], whose key encrypts the entries and whose members tell each other of purges";
-        r.problems.error(codes::MISSING_KEY, table.region.at, message).help("add [cluster], or remove `region`");
+        let message = "region = \"redis\" needs a [cluster], whose key encrypts the entries and \
+                       whose members tell each other of purges";
+        r.problems
+            .error(codes::MISSING_KEY, table.region.at, message)
+            .help("add [cluster], or remove `region`");
     } else if table.region.value == RegionTier::Redis && !has_redis {
-        let problem = r.problems.warning(codes::NO_EFFECT, table.region.at, "there is no [redis], so each node fetches for itself");
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            table.region.at,
+            "there is no [redis], so each node fetches for itself",
+        );
         problem.help("add [redis] with address = \"redis.internal:6379\"");
     }
     let memory = table.memory.map(|size| size.value.0);
-    if memory.is_some_and(|memory| table.body_max.0.0 > memory.0 / 16) && table.meta.is_written("body_max") {
-        let problem = r.problems.warning(codes::NO_EFFECT, table.body_max.at, "no body is stored that takes over a sixteenth of `memory`");
+    if memory.is_some_and(|memory| table.body_max.0.0 > memory.0 / 16)
+        && table.meta.is_written("body_max")
+    {
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            table.body_max.at,
+            "no body is stored that takes over a sixteenth of `memory`",
+        );
         problem.help("raise `memory`, or lower `body_max`");
     }
     CacheConfig {
@@ -56,15 +77,26 @@ pub(super) fn policy(
     let table = route.cache.0.as_ref()?;
     let at = route.cache.at;
     let matched = &route.r#match.as_ref()?.parsed;
-    let has_only_files = route.files.is_some() && route.service.is_none() && route.split.is_none() && route.api.is_none();
-    let answers_itself = route.redirect.is_some() || route.respond.is_some() || route.account.is_some();
-    let useless = if answers_itself || has_only_files || route.enqueue.is_some() && route.service.is_none() {
-        Some(("`cache` has no effect on a route without a service", "remove it"))
-    } else if !matched.methods.is_empty() && !matched.methods.contains(&Method::GET) {
-        Some(("only responses to GET are stored, which this route does not take", "remove it; a write purges its path without it"))
-    } else {
-        None
-    };
+    let has_only_files = route.files.is_some()
+        && route.service.is_none()
+        && route.split.is_none()
+        && route.api.is_none();
+    let answers_itself =
+        route.redirect.is_some() || route.respond.is_some() || route.account.is_some();
+    let useless =
+        if answers_itself || has_only_files || route.enqueue.is_some() && route.service.is_none() {
+            Some((
+                "`cache` has no effect on a route without a service",
+                "remove it",
+            ))
+        } else if !matched.methods.is_empty() && !matched.methods.contains(&Method::GET) {
+            Some((
+                "only responses to GET are stored, which this route does not take",
+                "remove it; a write purges its path without it",
+            ))
+        } else {
+            None
+        };
     if let Some((message, help)) = useless {
         // `[defaults]` is meant for the routes that can use it.
         if route.meta.is_written("cache") {
@@ -77,17 +109,44 @@ pub(super) fn policy(
         None if providers.is_empty() => CacheSharing::Anonymous,
         None => CacheSharing::Caller,
     };
-    check_sharing(&per, table.per.as_ref().map_or(at, |written| written.at), providers, request, r);
+    check_sharing(
+        &per,
+        table.per.as_ref().map_or(at, |written| written.at),
+        providers,
+        request,
+        r,
+    );
     let mut told = route.response.set.0.iter().chain(&route.response.add.0);
-    let forbids_storing = |value: &HeaderText| matches!(value, OrExpression::Written(value) if value.text.contains("no-store"));
-    if let Some((_, value)) = told.find(|(name, value)| name.eq_ignore_ascii_case("cache-control") && forbids_storing(value)) {
-        let message = "this `no-store` reaches only callers: the route's `cache` goes by what the endpoint says, and stores the response";
+    let forbids_storing = |value: &HeaderText| {
+        matches!(
+            value,
+            OrExpression::Written(value) if value.text.contains("no-store")
+        )
+    };
+    if let Some((_, value)) = told
+        .find(|(name, value)| name.eq_ignore_ascii_case("cache-control") && forbids_storing(value))
+    {
+        let message = "this `no-store` reaches only callers: the route's `cache` goes by what the \
+                       endpoint says, and stores the response";
         r.problems
             .warning(codes::NO_EFFECT, value.at, message)
-            .help("write cache = false, or \"no-cache\" if only shoal may reuse it without revalidation");
+            .help(
+                "write cache = false, or \"no-cache\" if only shoal may reuse it without \
+                 revalidation",
+            );
     }
-    let ttl_by_status = table.ttl_by_status.0.iter().filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0))).collect();
-    let vary = table.vary.0.iter().filter_map(|name| varied_header(name, providers, r)).collect();
+    let ttl_by_status = table
+        .ttl_by_status
+        .0
+        .iter()
+        .filter_map(|(name, ttl)| Some((status(name, r)?, ttl.0)))
+        .collect();
+    let vary = table
+        .vary
+        .0
+        .iter()
+        .filter_map(|name| varied_header(name, providers, r))
+        .collect();
     Some(Arc::new(CachePolicy {
         ttl: table.ttl.map(|it| it.value),
         ttl_by_status,
@@ -100,18 +159,39 @@ pub(super) fn policy(
 }
 
 fn status(name: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<u16> {
-    let status = name.parse().ok().filter(|status| (200..=599).contains(status));
+    let status = name
+        .parse()
+        .ok()
+        .filter(|status| (200..=599).contains(status));
     if status.is_none() {
-        r.problems.error(codes::OUT_OF_RANGE, name.at, format!("`{}` is not a status", name.value)).help("write one from 200 to 599");
+        r.problems
+            .error(
+                codes::OUT_OF_RANGE,
+                name.at,
+                format!("`{}` is not a status", name.value),
+            )
+            .help("write one from 200 to 599");
     }
     status
 }
 
-fn varied_header(name: &Spanned<Arc<str>>, providers: &[Arc<AuthProvider>], r: &mut ConfigReader<'_>) -> Option<HeaderName> {
-    let header = r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some)?;
+fn varied_header(
+    name: &Spanned<Arc<str>>,
+    providers: &[Arc<AuthProvider>],
+    r: &mut ConfigReader<'_>,
+) -> Option<HeaderName> {
+    let header = r
+        .header_names
+        .parse(name)
+        .map_or_else(|error| error.report(name.at, name, r), Some)?;
     if let Some(provider) = providers.iter().find(|provider| provider.header == header) {
-        let message = format!("provider `{}` may remove `{header}` before the cache sees it", provider.name);
-        r.problems.error(codes::CONTRADICTION, name.at, message).help("remove it, and write per = \"caller\"");
+        let message = format!(
+            "provider `{}` may remove `{header}` before the cache sees it",
+            provider.name
+        );
+        r.problems
+            .error(codes::CONTRADICTION, name.at, message)
+            .help("remove it, and write per = \"caller\"");
     }
     Some(header)
 }
@@ -124,26 +204,60 @@ fn check_sharing(
     r: &mut ConfigReader<'_>,
 ) {
     let names_callers = !matches!(per, CacheSharing::Anonymous | CacheSharing::All);
-    let has_tokens = providers.iter().any(|provider| provider.method.has_claims());
+    let has_tokens = providers
+        .iter()
+        .any(|provider| provider.method.has_claims());
     if names_callers && providers.is_empty() {
-        let message = format!("per = \"{per}\" needs to know the caller, and this route has no authentication");
-        r.problems.error(codes::CONTRADICTION, at, message).help("add `auth`, or remove `per`");
+        let message = format!(
+            "per = \"{per}\" needs to know the caller, and this route has no authentication"
+        );
+        r.problems
+            .error(codes::CONTRADICTION, at, message)
+            .help("add `auth`, or remove `per`");
     } else if matches!(per, CacheSharing::Claim(_)) && !has_tokens {
-        let problem = r.problems.error(codes::CONTRADICTION, at, "only tokens have claims, and no provider of this route takes any");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            at,
+            "only tokens have claims, and no provider of this route takes any",
+        );
         problem.help("write per = \"client\" or \"caller\"");
-    } else if let Some(shadow) = providers.iter().find(|provider| provider.mode == LimitMode::Shadow && *per == CacheSharing::Caller) {
-        let message = format!("nothing is stored for single callers while provider `{}` is in shadow mode", shadow.name);
-        r.problems.warning(codes::NO_EFFECT, at, message).help("write per = \"all\" if all callers get the same response");
+    } else if let Some(shadow) = providers
+        .iter()
+        .find(|provider| provider.mode == LimitMode::Shadow && *per == CacheSharing::Caller)
+    {
+        let message = format!(
+            "nothing is stored for single callers while provider `{}` is in shadow mode",
+            shadow.name
+        );
+        r.problems
+            .warning(codes::NO_EFFECT, at, message)
+            .help("write per = \"all\" if all callers get the same response");
     }
-    let edits = request.iter().flat_map(|request| request.headers.set.iter().chain(&request.headers.add));
-    let templates =
-        edits.filter_map(|(_, value)| if let HeaderEditValue::Template { template, .. } = value { Some(template) } else { None });
-    let mut parts = templates.chain(request.iter().flat_map(|request| &request.query_templates).map(|(_, it)| it)).flat_map(|it| &it.0);
+    let edits = request
+        .iter()
+        .flat_map(|request| request.headers.set.iter().chain(&request.headers.add));
+    let templates = edits.filter_map(|(_, value)| {
+        if let HeaderEditValue::Template { template, .. } = value {
+            Some(template)
+        } else {
+            None
+        }
+    });
+    let mut parts = templates
+        .chain(
+            request
+                .iter()
+                .flat_map(|request| &request.query_templates)
+                .map(|(_, it)| it),
+        )
+        .flat_map(|it| &it.0);
     if let Some(part) = parts.find(|part| part.is_personal())
         && *per == CacheSharing::All
     {
-        let message =
-            format!("the endpoint is sent {}, so only callers with the same value share a response", ValueTemplate(vec![part.clone()]));
+        let message = format!(
+            "the endpoint is sent {}, so only callers with the same value share a response",
+            ValueTemplate(vec![part.clone()])
+        );
         r.problems
             .warning(codes::NO_EFFECT, at, message)
             .help("take the placeholder out of `request` if the response does not depend on it");
@@ -152,25 +266,47 @@ fn check_sharing(
 
 /// Returns the cache tags that a write request through this route purges.
 pub(super) fn purged_tags(route: &RouteTable, r: &mut ConfigReader<'_>) -> Vec<ValueTemplate> {
-    let Some(matched) = route.r#match.as_ref().map(|written| &written.parsed) else { return Vec::new() };
-    if !route.purge.0.is_empty() && !matched.methods.is_empty() && matched.methods.iter().all(Method::is_safe) {
-        let problem = r.problems.warning(codes::NO_EFFECT, route.purge.at, "only writes purge, and this route takes none");
+    let Some(matched) = route.r#match.as_ref().map(|written| &written.parsed) else {
+        return Vec::new();
+    };
+    if !route.purge.0.is_empty()
+        && !matched.methods.is_empty()
+        && matched.methods.iter().all(Method::is_safe)
+    {
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            route.purge.at,
+            "only writes purge, and this route takes none",
+        );
         problem.help("write `purge` into the route for POST, PUT, PATCH or DELETE");
     }
     tags(&route.purge.0, Some(&matched.path), r)
 }
 
-fn tags(written: &[Spanned<Arc<str>>], path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> Vec<ValueTemplate> {
+fn tags(
+    written: &[Spanned<Arc<str>>],
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> Vec<ValueTemplate> {
     if let Some(excess) = written.get(TAGS_MAX) {
-        let problem = r.problems.error(codes::OUT_OF_RANGE, excess.at, format!("a route has at most {TAGS_MAX} tags"));
+        let problem = r.problems.error(
+            codes::OUT_OF_RANGE,
+            excess.at,
+            format!("a route has at most {TAGS_MAX} tags"),
+        );
         problem.help("have the endpoint send more in `Cache-Tag`");
     }
     let tag = |text: &Spanned<Arc<str>>| {
         if text.is_empty() || text.contains(|it: char| it.is_whitespace() || it == ',') {
-            let problem = r.problems.error(codes::BAD_TEXT, text.at, "a tag cannot be empty or have spaces or commas");
+            let problem = r.problems.error(
+                codes::BAD_TEXT,
+                text.at,
+                "a tag cannot be empty or have spaces or commas",
+            );
             problem.help("write each tag on its own, as in [\"products\", \"product:{id}\"]");
         }
-        value_template(text, text.at, false, path, r).unwrap_or_else(|| ValueTemplate(vec![ValueTemplatePart::Literal(text.value.clone())]))
+        value_template(text, text.at, false, path, r)
+            .unwrap_or_else(|| ValueTemplate(vec![ValueTemplatePart::Literal(text.value.clone())]))
     };
     written.iter().map(tag).collect()
 }

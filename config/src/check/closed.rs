@@ -4,7 +4,8 @@
 
 use super::{ConfigDefinitions, queue::plain_route};
 use crate::{
-    DirectResponse, Limit, LimitBackend, MAIN_DOCUMENT, QueueStore, Route, RouteAction, RouteId, RouteMatcher,
+    DirectResponse, Limit, LimitBackend, MAIN_DOCUMENT, QueueStore, Route, RouteAction, RouteId,
+    RouteMatcher,
     file::{ConfigReader, RouteTable},
     source_text::Span,
 };
@@ -45,27 +46,58 @@ pub(super) fn cause(
     known: &ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> Option<Arc<str>> {
-    let queue = table.enqueue.as_ref().and_then(|enqueue| known.queues.get(&enqueue.queue)?.value.as_ref()).map(|queue| &queue.config);
+    let queue = table
+        .enqueue
+        .as_ref()
+        .and_then(|enqueue| known.queues.get(&enqueue.queue)?.value.as_ref())
+        .map(|queue| &queue.config);
     let delivers_to = queue.and_then(|queue| known.services.get(&queue.deliver.as_ref()?.service));
     if let Some(service) = delivers_to {
         r.note_use(service.at);
     }
-    let needs_redis = limits.iter().any(|limit| limit.backend == LimitBackend::Redis)
+    let needs_redis = limits
+        .iter()
+        .any(|limit| limit.backend == LimitBackend::Redis)
         || queue.is_some_and(|queue| matches!(queue.store, QueueStore::Redis { .. }));
     let main = (needs_redis && r.closing.lacks_redis).then(|| MAIN_DOCUMENT.into());
-    r.closed_at(at).or_else(|| r.closing.needed.clone()).or(main)
+    r.closed_at(at)
+        .or_else(|| r.closing.needed.clone())
+        .or(main)
 }
 
 /// Builds a route with the same match and limits in place of one that depends on a configuration document that cannot be served. Its fixed
 /// 503 response is never sent, because the node rejects its requests earlier.
-pub(super) fn placeholder(remains: RouteRemains, document: Arc<str>, at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<Route>> {
-    let RouteRemains { id, matcher, limits, is_open } = remains;
+pub(super) fn placeholder(
+    remains: RouteRemains,
+    document: Arc<str>,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<Route>> {
+    let RouteRemains {
+        id,
+        matcher,
+        limits,
+        is_open,
+    } = remains;
     let Some(matcher) = matcher else {
         r.closing.unplaced.extend((!is_open).then_some(document));
         return None;
     };
-    let response = DirectResponse { status: 503, body: "".into(), template: None, content_type: HeaderValue::from_static("text/plain") };
-    let plain = plain_route(id.to_string(), RouteMatcher::clone(&matcher), RouteAction::Respond(Arc::new(response)), r.texts.place(at));
+    let response = DirectResponse {
+        status: 503,
+        body: "".into(),
+        template: None,
+        content_type: HeaderValue::from_static("text/plain"),
+    };
+    let plain = plain_route(
+        id.to_string(),
+        RouteMatcher::clone(&matcher),
+        RouteAction::Respond(Arc::new(response)),
+        r.texts.place(at),
+    );
     r.closing.routes.insert(id);
-    Some(Arc::new(Route { limits: limits.into(), ..plain }))
+    Some(Arc::new(Route {
+        limits: limits.into(),
+        ..plain
+    }))
 }

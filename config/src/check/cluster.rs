@@ -28,7 +28,11 @@ pub(super) fn cluster(
     (build_cluster(cluster, node, r), bind)
 }
 
-fn build_cluster(cluster: Spanned<ClusterTable>, node: &NodeTable, r: &mut ConfigReader<'_>) -> Option<ClusterConfig> {
+fn build_cluster(
+    cluster: Spanned<ClusterTable>,
+    node: &NodeTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<ClusterConfig> {
     let (table, at) = (cluster.value, cluster.at);
     let errors = r.problems.errors();
     check_names(node, r);
@@ -37,18 +41,33 @@ fn build_cluster(cluster: Spanned<ClusterTable>, node: &NodeTable, r: &mut Confi
     if let Some((_, tls_at)) = &tls {
         if table.secrets.is_none() && table.meta.has_valid(&["secrets"]) {
             r.problems
-                .error(codes::MISSING_KEY, *tls_at, "`secrets` is missing: certificates of your own do not include the keyring")
-                .help("make one with `shoal keyring new FILE`, give it to every node, and write secrets = { file = \"…\" }");
+                .error(
+                    codes::MISSING_KEY,
+                    *tls_at,
+                    "`secrets` is missing: certificates of your own do not include the keyring",
+                )
+                .help(
+                    "make one with `shoal keyring new FILE`, give it to every node, \
+                     and write secrets = { file = \"…\" }",
+                );
         }
         if let Some(authority) = &table.authority {
             r.problems
-                .error(codes::EXCLUSIVE_KEYS, authority.at, "`authority` signs this node's certificate, and `tls` names another one")
+                .error(
+                    codes::EXCLUSIVE_KEYS,
+                    authority.at,
+                    "`authority` signs this node's certificate, and `tls` names another one",
+                )
                 .help("remove one of them")
                 .also(*tls_at);
         }
         if let Some(token) = &table.token {
             r.problems
-                .warning(codes::NO_EFFECT, token.at, "a join token is for nodes without a certificate, and this one has `tls`")
+                .warning(
+                    codes::NO_EFFECT,
+                    token.at,
+                    "a join token is for nodes without a certificate, and this one has `tls`",
+                )
                 .help("remove one of them")
                 .also(*tls_at);
         }
@@ -57,24 +76,40 @@ fn build_cluster(cluster: Spanned<ClusterTable>, node: &NodeTable, r: &mut Confi
             .error(
                 codes::EXCLUSIVE_KEYS,
                 secrets.at,
-                "`secrets` is only for `tls`: certificates that the cluster issues include the keyring",
+                "`secrets` is only for `tls`: certificates that the cluster issues include the \
+                 keyring",
             )
             .help("remove it, or add `tls`");
     }
     if let (Some(authority), Some(token)) = (&table.authority, &table.token) {
         r.problems
-            .warning(codes::NO_EFFECT, token.at, "a join token is for nodes without a certificate, and this one signs its own")
+            .warning(
+                codes::NO_EFFECT,
+                token.at,
+                "a join token is for nodes without a certificate, and this one signs its own",
+            )
             .help("remove one of them")
             .also(authority.at);
     }
     if !(FORGET_AFTER_MIN..=FORGET_AFTER_MAX).contains(&table.forget_after.value) {
         r.problems
-            .error(codes::OUT_OF_RANGE, table.forget_after.at, "`forget_after` must be from 1m to 24h")
+            .error(
+                codes::OUT_OF_RANGE,
+                table.forget_after.at,
+                "`forget_after` must be from 1m to 24h",
+            )
             .help("`shoal force-leave` removes a member immediately");
     }
-    if super::node::state_dir(node, r).is_none() && table.authority.is_none() && node.meta.has_valid(&["state_dir"]) {
+    if super::node::state_dir(node, r).is_none()
+        && table.authority.is_none()
+        && node.meta.has_valid(&["state_dir"])
+    {
         r.problems
-            .warning(codes::NO_STATE_DIR, at, "the node forgets its certificate and its peers when it stops")
+            .warning(
+                codes::NO_STATE_DIR,
+                at,
+                "the node forgets its certificate and its peers when it stops",
+            )
             .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
     }
     let place = place(at, r);
@@ -88,7 +123,12 @@ fn build_cluster(cluster: Spanned<ClusterTable>, node: &NodeTable, r: &mut Confi
         bind,
         advertise,
         forget_after: table.forget_after.value,
-        join: table.join.value.into_iter().map(|seed| seed.value.0).collect(),
+        join: table
+            .join
+            .value
+            .into_iter()
+            .map(|seed| seed.value.0)
+            .collect(),
         token: table.token.map(|token| token.value),
         authority: table.authority.map(|authority| authority.value),
         tls,
@@ -104,21 +144,41 @@ pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
     if node.name.at == node.meta.at {
         if node.meta.has_valid(&["name"]) {
             r.problems
-                .error(codes::NAMELESS_NODE, node.meta.at, "a node of a cluster needs a name of its own")
+                .error(
+                    codes::NAMELESS_NODE,
+                    node.meta.at,
+                    "a node of a cluster needs a name of its own",
+                )
                 .help("add `name = \"west-1\"` to [node], or `name = { env = \"HOSTNAME\" }`");
         }
     } else if !is_dns_name(&node.name.text) && node.meta.has_valid(&["name"]) {
-        let message = format!("`{}` cannot be the name of a node of a cluster", node.name.text);
-        r.problems.error(codes::BAD_LABEL, node.name.at, message).help(format!("{LABEL}, with dots between parts if you like"));
+        let message = format!(
+            "`{}` cannot be the name of a node of a cluster",
+            node.name.text
+        );
+        r.problems
+            .error(codes::BAD_LABEL, node.name.at, message)
+            .help(format!("{LABEL}, with dots between parts if you like"));
     }
     if !is_dns_label(&node.region.text) && node.meta.has_valid(&["region"]) {
-        let message = format!("`{}` cannot be the region of a node of a cluster", node.region.text);
-        r.problems.error(codes::BAD_LABEL, node.region.at, message).help(LABEL);
+        let message = format!(
+            "`{}` cannot be the region of a node of a cluster",
+            node.region.text
+        );
+        r.problems
+            .error(codes::BAD_LABEL, node.region.at, message)
+            .help(LABEL);
     }
     if !is_label_value(&node.zone.text) && node.meta.has_valid(&["zone"]) {
-        let message = format!("`{}` cannot be the zone of a node of a cluster", node.zone.text);
-        let help = "write up to 63 letters, digits, `-`, `_` and `.`, with a letter or a digit at both ends";
-        r.problems.error(codes::BAD_LABEL, node.zone.at, message).help(help);
+        let message = format!(
+            "`{}` cannot be the zone of a node of a cluster",
+            node.zone.text
+        );
+        let help = "write up to 63 letters, digits, `-`, `_` and `.`, with a letter or a digit at \
+                    both ends";
+        r.problems
+            .error(codes::BAD_LABEL, node.zone.at, message)
+            .help(help);
     }
 }
 
@@ -126,24 +186,42 @@ pub(super) fn check_names(node: &NodeTable, r: &mut ConfigReader<'_>) {
 fn advertise(table: &ClusterTable, r: &mut ConfigReader<'_>) -> Option<SocketAddr> {
     let bind = table.bind.as_ref()?;
     let (address, at) = match &table.advertise {
-        Some(written) => (SocketAddr::new(written.ip, written.port.unwrap_or(bind.port())), written.at),
+        Some(written) => (
+            SocketAddr::new(written.ip, written.port.unwrap_or(bind.port())),
+            written.at,
+        ),
         None if table.meta.has_valid(&["advertise"]) => (bind.value, bind.at),
         None => return None,
     };
     if address.ip().is_unspecified() || address.ip().is_multicast() {
-        let message = format!("other nodes would be told to reach this one at {}", address.ip());
-        r.problems.error(codes::UNREACHABLE_NODE, at, message).help("add `advertise` with the address that they reach it at");
+        let message = format!(
+            "other nodes would be told to reach this one at {}",
+            address.ip()
+        );
+        r.problems
+            .error(codes::UNREACHABLE_NODE, at, message)
+            .help("add `advertise` with the address that they reach it at");
         return None;
     }
     if address.ip().is_loopback() && !bind.ip().is_loopback() {
         let message = format!("other machines cannot reach this node at {}", address.ip());
-        r.problems.error(codes::UNREACHABLE_NODE, at, message).help("advertise the address that they reach it at, or bind to loopback too");
+        r.problems
+            .error(codes::UNREACHABLE_NODE, at, message)
+            .help("advertise the address that they reach it at, or bind to loopback too");
         return None;
     }
     Some(address)
 }
 
 fn files(table: &ClusterTlsTable) -> Option<ClusterTls> {
-    let path = |file: &Option<Spanned<crate::file::reference::InputFile>>| file.as_ref().map(|file| file.value.0.clone());
-    Some(ClusterTls { identity: CertificateFiles { cert: path(&table.cert)?, key: path(&table.key)? }, ca: path(&table.ca)? })
+    let path = |file: &Option<Spanned<crate::file::reference::InputFile>>| {
+        file.as_ref().map(|file| file.value.0.clone())
+    };
+    Some(ClusterTls {
+        identity: CertificateFiles {
+            cert: path(&table.cert)?,
+            key: path(&table.key)?,
+        },
+        ca: path(&table.ca)?,
+    })
 }

@@ -8,8 +8,11 @@ use crate::{
 
 pub(super) fn settings(table: &ConfigTable, r: &mut ConfigReader<'_>) -> ConfigSettings {
     if table.source.value == ConfigOrigin::Cluster && !r.has_state_dir {
-        let message = "source = \"cluster\" needs a `state_dir`, in which the node keeps the documents";
-        r.problems.error(codes::MISSING_KEY, table.source.at, message).help("add `state_dir = \"/var/lib/shoal\"` to [node]");
+        let message =
+            "source = \"cluster\" needs a `state_dir`, in which the node keeps the documents";
+        r.problems
+            .error(codes::MISSING_KEY, table.source.at, message)
+            .help("add `state_dir = \"/var/lib/shoal\"` to [node]");
     }
     ConfigSettings {
         source: table.source.value,

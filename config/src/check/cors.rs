@@ -11,49 +11,100 @@ use std::sync::Arc;
 
 /// Warns of a route that browsers cannot call cross-origin, because it requires credentials and preflight requests have none. Called only
 /// if no route has `cors`: otherwise the operator is assumed to know about CORS.
-pub(super) fn check_missing_cors(routes: &[Arc<Route>], drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) {
+pub(super) fn check_missing_cors(
+    routes: &[Arc<Route>],
+    drafts: &[&RouteDraft],
+    r: &mut ConfigReader<'_>,
+) {
     let requires_key = |route: &&Arc<Route>| {
-        let is_for_pages = route.providers.iter().any(|provider| !provider.is_webhook());
+        let is_for_pages = route
+            .providers
+            .iter()
+            .any(|provider| !provider.is_webhook());
         is_for_pages
             && route.protection().needs_credentials()
             && matches!(route.action, RouteAction::Forward(_))
             && !route.matcher.methods.is_empty()
     };
-    let Some(first) = routes.iter().find(requires_key) else { return };
-    let Some(draft) = drafts.iter().find(|draft| draft.id == first.id) else { return };
+    let Some(first) = routes.iter().find(requires_key) else {
+        return;
+    };
+    let Some(draft) = drafts.iter().find(|draft| draft.id == first.id) else {
+        return;
+    };
     let message = format!(
-        "pages of other sites cannot call route `{}`: it asks for credentials, and browsers ask without them, and `cors` is missing",
+        "pages of other sites cannot call route `{}`: it asks for credentials, and browsers ask \
+         without them, and `cors` is missing",
         first.id
     );
-    let help = "add cors = { origins = \"https://app.example.com\" }, or cors = \"none\" where no page is to call";
-    r.problems.warning(codes::NO_CORS, draft.at, message).help(help);
+    let help = "add cors = { origins = \"https://app.example.com\" }, or cors = \"none\" where no \
+                page is to call";
+    r.problems
+        .warning(codes::NO_CORS, draft.at, message)
+        .help(help);
 }
 
 pub(super) fn cors(table: &CorsTable, r: &mut ConfigReader<'_>) -> Option<CorsPolicy> {
     let errors = r.problems.errors();
     let written = table.origins.as_ref()?;
-    let origins: Vec<CorsOrigin> = written.value.0.iter().filter_map(|origin| parse_origin(origin, r)).collect();
+    let origins: Vec<CorsOrigin> = written
+        .value
+        .0
+        .iter()
+        .filter_map(|origin| parse_origin(origin, r))
+        .collect();
     if written.value.0.is_empty() {
         r.problems
-            .error(codes::EMPTY, written.at, "`origins` is empty, so no page could call")
+            .error(
+                codes::EMPTY,
+                written.at,
+                "`origins` is empty, so no page could call",
+            )
             .help("write origins = \"https://app.example.com\"");
     }
     if table.credentials.value && origins.contains(&CorsOrigin::Any) {
-        let problem = r.problems.error(codes::CONTRADICTION, table.credentials.at, "browsers send no cookies if all origins are allowed");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            table.credentials.at,
+            "browsers send no cookies if all origins are allowed",
+        );
         problem.help("list the allowed origins").also(written.at);
     }
     let mut names = |written: &[Spanned<Arc<str>>]| {
-        written.iter().filter_map(|name| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some)).collect()
+        written
+            .iter()
+            .filter_map(|name| {
+                r.header_names
+                    .parse(name)
+                    .map_or_else(|error| error.report(name.at, name, r), Some)
+            })
+            .collect()
     };
     let (headers, expose) = (names(&table.headers), names(&table.expose));
-    let is_method = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_uppercase() || byte == b'-');
+    let is_method = |text: &str| {
+        !text.is_empty()
+            && text
+                .bytes()
+                .all(|byte| byte.is_ascii_uppercase() || byte == b'-')
+    };
     for method in table.methods.iter().filter(|method| !is_method(method)) {
-        let problem = r.problems.error(codes::BAD_METHOD, method.at, format!("`{}` is not a method", method.value));
-        problem.help("write each in capitals, as in methods = [\"GET\", \"PUT\"]; without `methods`, pages may use all");
+        let problem = r.problems.error(
+            codes::BAD_METHOD,
+            method.at,
+            format!("`{}` is not a method", method.value),
+        );
+        problem.help(
+            "write each in capitals, as in methods = [\"GET\", \"PUT\"]; without `methods`, \
+             pages may use all",
+        );
     }
     (r.problems.errors() == errors).then(|| CorsPolicy {
         origins,
-        methods: table.methods.iter().map(|method| Arc::clone(method)).collect(),
+        methods: table
+            .methods
+            .iter()
+            .map(|method| Arc::clone(method))
+            .collect(),
         headers,
         expose,
         keeps_endpoint_headers: table.endpoint_headers.0,
@@ -73,15 +124,31 @@ fn parse_origin(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option
     }
     let is_scheme = |scheme: &str| {
         scheme.starts_with(|it: char| it.is_ascii_lowercase())
-            && scheme.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'+' | b'-' | b'.'))
+            && scheme
+                .bytes()
+                .all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'+' | b'-' | b'.'))
     };
-    let (scheme, host) = text.split_once("://").filter(|(scheme, _)| is_scheme(scheme)).unwrap_or_default();
+    let (scheme, host) = text
+        .split_once("://")
+        .filter(|(scheme, _)| is_scheme(scheme))
+        .unwrap_or_default();
     let below = host.strip_prefix("*.");
-    let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || matches!(byte, b'-' | b'.' | b':' | b'[' | b']');
+    let plain = |byte: u8| {
+        byte.is_ascii_lowercase()
+            || byte.is_ascii_digit()
+            || matches!(byte, b'-' | b'.' | b':' | b'[' | b']')
+    };
     let name = below.unwrap_or(host);
     if name.is_empty() || !name.bytes().all(plain) {
-        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{text}` is not the origin of a web page"));
-        problem.help("write it as browsers do: https://app.example.com, without a path, and with a port only if it is not the default");
+        let problem = r.problems.error(
+            codes::BAD_TEXT,
+            written.at,
+            format!("`{text}` is not the origin of a web page"),
+        );
+        problem.help(
+            "write it as browsers do: https://app.example.com, without a path, and with a port \
+             only if it is not the default",
+        );
         return None;
     }
     // Browsers omit the default port.
@@ -92,7 +159,11 @@ fn parse_origin(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option
     };
     let name = name.strip_suffix(default_port).unwrap_or(name);
     Some(match below {
-        Some(_) => CorsOrigin::Below { scheme: scheme.into(), name: name.into(), is_one_label: false },
+        Some(_) => CorsOrigin::Below {
+            scheme: scheme.into(),
+            name: name.into(),
+            is_one_label: false,
+        },
         None => CorsOrigin::Exact(format!("{scheme}://{name}").into()),
     })
 }

@@ -64,7 +64,13 @@ impl<T> Definitions<T> {
             let begun = r.header_names.mark();
             r.header_names.include(&table.value.meta().header_names);
             let value = make(&name.value, table, r).map(Arc::new);
-            definitions.push(Definition { name: name.value, at: name.at, value, header_names: r.header_names.since(begun), used: false });
+            definitions.push(Definition {
+                name: name.value,
+                at: name.at,
+                value,
+                header_names: r.header_names.since(begun),
+                used: false,
+            });
         }
         definitions
     }
@@ -89,19 +95,35 @@ impl<T> Definitions<T> {
     }
 
     fn empty(kind: &'static str, header: &'static str) -> Self {
-        Self { kind, header, all: Vec::new(), index: HashMap::default(), resolved: BTreeSet::new(), were_all_resolved: false }
+        Self {
+            kind,
+            header,
+            all: Vec::new(),
+            index: HashMap::default(),
+            resolved: BTreeSet::new(),
+            were_all_resolved: false,
+        }
     }
 
     fn push(&mut self, definition: Definition<T>) {
-        self.index.insert(Arc::clone(&definition.name), self.all.len());
+        self.index
+            .insert(Arc::clone(&definition.name), self.all.len());
         self.all.push(definition);
     }
 
     /// Reports an error if a definition already has this name, and returns whether one has.
     fn report_duplicate(&self, name: &str, at: Span, r: &mut ConfigReader<'_>) -> bool {
-        let Some(earlier) = self.get(name) else { return false };
-        let problem = r.problems.error(codes::DUPLICATE_NAME, at, format!("{} `{name}` is defined twice", self.kind));
-        problem.help("rename one of them, or remove it").also(earlier.at);
+        let Some(earlier) = self.get(name) else {
+            return false;
+        };
+        let problem = r.problems.error(
+            codes::DUPLICATE_NAME,
+            at,
+            format!("{} `{name}` is defined twice", self.kind),
+        );
+        problem
+            .help("rename one of them, or remove it")
+            .also(earlier.at);
         true
     }
 
@@ -120,8 +142,14 @@ impl<T> Definitions<T> {
 
     /// Returns the definitions, such as services or limits, that were looked up by name since the last call.
     pub(super) fn take_uses(&mut self) -> Uses<T> {
-        let definitions = std::mem::take(&mut self.resolved).into_iter().map(|index| self.all[index].clone()).collect();
-        Uses { definitions, are_all: std::mem::take(&mut self.were_all_resolved) }
+        let definitions = std::mem::take(&mut self.resolved)
+            .into_iter()
+            .map(|index| self.all[index].clone())
+            .collect();
+        Uses {
+            definitions,
+            are_all: std::mem::take(&mut self.were_all_resolved),
+        }
     }
 
     /// Marks the definitions named in `uses` as used, and updates `uses` to their current values.
@@ -138,20 +166,35 @@ impl<T> Definitions<T> {
     }
 
     /// Returns the definition with this name and marks it as used. The inner option is `None` if the definition has errors.
-    pub(super) fn resolve(&mut self, name: &Spanned<Arc<str>>, unknown: &'static str, r: &mut ConfigReader<'_>) -> Option<Option<Arc<T>>> {
+    pub(super) fn resolve(
+        &mut self,
+        name: &Spanned<Arc<str>>,
+        unknown: &'static str,
+        r: &mut ConfigReader<'_>,
+    ) -> Option<Option<Arc<T>>> {
         if let Some(index) = self.index.get(&name.value).copied() {
             self.mark_used(index, r);
             return Some(self.all[index].value.clone());
         }
         r.unresolved.push(Arc::clone(&name.value));
         if !r.lost_header {
-            let near = closest_match(&name.value, self.all.iter().map(|definition| &*definition.name));
-            let (suggestion, or) = near.map(|near| (format!("; did you mean `{near}`?"), "or ")).unwrap_or_default();
+            let near = closest_match(
+                &name.value,
+                self.all.iter().map(|definition| &*definition.name),
+            );
+            let (suggestion, or) = near
+                .map(|near| (format!("; did you mean `{near}`?"), "or "))
+                .unwrap_or_default();
             let message = format!("there is no {} `{}`{suggestion}", self.kind, name.value);
             let help = if name.contains('*') {
-                "write the full name; `*` is allowed only at the end of a name in a route's `limit` or `auth`".to_string()
+                "write the full name; `*` is allowed only at the end of a name in a route's \
+                 `limit` or `auth`"
+                    .to_string()
             } else {
-                format!("{or}define it: {}", self.header.replace("NAME", &name.value))
+                format!(
+                    "{or}define it: {}",
+                    self.header.replace("NAME", &name.value)
+                )
             };
             r.problems.error(unknown, name.at, message).help(help);
         }
@@ -166,19 +209,36 @@ impl<T> Definitions<T> {
         unknown: &'static str,
         r: &mut ConfigReader<'_>,
     ) -> Vec<Option<Arc<T>>> {
-        let Some(start) = name.strip_suffix('*') else { return vec![self.resolve(name, unknown, r).flatten()] };
-        let fits = |index: &usize| self.all[*index].name.starts_with(start) && self.all[*index].at.file == name.at.file;
+        let Some(start) = name.strip_suffix('*') else {
+            return vec![self.resolve(name, unknown, r).flatten()];
+        };
+        let fits = |index: &usize| {
+            self.all[*index].name.starts_with(start) && self.all[*index].at.file == name.at.file
+        };
         let found: Vec<usize> = (0..self.all.len()).filter(fits).collect();
         if found.is_empty() {
-            let problem = r.problems.error(unknown, name.at, format!("this file has no {} whose name begins with `{start}`", self.kind));
-            problem.help(format!("define one: {}", self.header.replace("NAME", &format!("{start}NAME"))));
+            let problem = r.problems.error(
+                unknown,
+                name.at,
+                format!(
+                    "this file has no {} whose name begins with `{start}`",
+                    self.kind
+                ),
+            );
+            problem.help(format!(
+                "define one: {}",
+                self.header.replace("NAME", &format!("{start}NAME"))
+            ));
             return vec![None];
         }
         self.were_all_resolved = true;
         for index in &found {
             self.mark_used(*index, r);
         }
-        found.into_iter().map(|index| self.all[index].value.clone()).collect()
+        found
+            .into_iter()
+            .map(|index| self.all[index].value.clone())
+            .collect()
     }
 
     /// Marks all definitions as used, and returns those without errors.
@@ -187,7 +247,10 @@ impl<T> Definitions<T> {
             self.mark_used(index, r);
         }
         self.were_all_resolved = true;
-        self.all.iter().filter_map(|definition| definition.value.clone()).collect()
+        self.all
+            .iter()
+            .filter_map(|definition| definition.value.clone())
+            .collect()
     }
 
     /// Marks the definitions for which `is_used` holds as used, although no route names them.
@@ -200,11 +263,16 @@ impl<T> Definitions<T> {
     pub(super) fn report_unused(&self, r: &mut ConfigReader<'_>) {
         for unused in self.all.iter().filter(|definition| !definition.used) {
             let message = format!("{} `{}` is used by no route", self.kind, unused.name);
-            r.problems.warning(codes::UNUSED, unused.at, message).help("name it in a route, or remove it");
+            r.problems
+                .warning(codes::UNUSED, unused.at, message)
+                .help("name it in a route, or remove it");
         }
     }
 
     pub(super) fn into_values(self) -> Vec<Arc<T>> {
-        self.all.into_iter().filter_map(|definition| definition.value).collect()
+        self.all
+            .into_iter()
+            .filter_map(|definition| definition.value)
+            .collect()
     }
 }

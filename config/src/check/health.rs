@@ -18,7 +18,10 @@ const OUT_MAX: Duration = Duration::from_secs(3_600);
 /// The minimum interval between active health checks of an endpoint.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-pub(super) fn health(table: &Spanned<HealthTable>, r: &mut ConfigReader<'_>) -> Option<HealthPolicy> {
+pub(super) fn health(
+    table: &Spanned<HealthTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<HealthPolicy> {
     let at = table.at;
     let table = &table.value;
     if table.meta.has_valid(&["kind"]) {
@@ -26,9 +29,17 @@ pub(super) fn health(table: &Spanned<HealthTable>, r: &mut ConfigReader<'_>) -> 
     }
     let probe = match table.kind.value {
         ProbeKeyword::Http => {
-            if table.path.is_none() && table.meta.has_valid(&["kind", "path"]) && !r.texts.is_damaged(at) {
-                let problem = r.problems.error(codes::MISSING_KEY, at, "`path` is missing: a probe of kind `http` needs a path to request");
-                problem.help("add path = \"/healthz\", or kind = \"tcp\" to test only the connection");
+            if table.path.is_none()
+                && table.meta.has_valid(&["kind", "path"])
+                && !r.texts.is_damaged(at)
+            {
+                let problem = r.problems.error(
+                    codes::MISSING_KEY,
+                    at,
+                    "`path` is missing: a probe of kind `http` needs a path to request",
+                );
+                problem
+                    .help("add path = \"/healthz\", or kind = \"tcp\" to test only the connection");
             }
             ProbeKind::Http {
                 path: table.path.as_ref().map(|path| Arc::clone(&path.value.0))?,
@@ -38,21 +49,44 @@ pub(super) fn health(table: &Spanned<HealthTable>, r: &mut ConfigReader<'_>) -> 
             }
         }
         ProbeKeyword::Tcp => ProbeKind::Tcp,
-        ProbeKeyword::Grpc => {
-            ProbeKind::Grpc { service: table.grpc_service.as_ref().map_or_else(|| "".into(), |name| Arc::clone(&name.value)) }
-        }
+        ProbeKeyword::Grpc => ProbeKind::Grpc {
+            service: table
+                .grpc_service
+                .as_ref()
+                .map_or_else(|| "".into(), |name| Arc::clone(&name.value)),
+        },
     };
     if let Some(body) = table.body.as_ref().filter(|body| body.is_empty()) {
-        r.problems.error(codes::EMPTY, body.at, "`body` is empty, so every response would pass").help("remove it");
+        r.problems
+            .error(
+                codes::EMPTY,
+                body.at,
+                "`body` is empty, so every response would pass",
+            )
+            .help("remove it");
     }
     if table.interval.value < INTERVAL_MIN {
-        let message =
-            format!("`interval` must be at least {}, not {}", format_duration(INTERVAL_MIN), format_duration(table.interval.value));
-        r.problems.error(codes::OUT_OF_RANGE, table.interval.at, message);
-    } else if table.timeout.value > table.interval.value && table.meta.has_valid(&["timeout", "interval"]) {
-        let (timeout, interval) = (format_duration(table.timeout.value), format_duration(table.interval.value));
-        let message = format!("`timeout` ({timeout}) is longer than `interval` ({interval}), so that probes would overlap");
-        r.problems.error(codes::CONTRADICTION, table.timeout.at, message).help("shorten `timeout`, or lengthen `interval`");
+        let message = format!(
+            "`interval` must be at least {}, not {}",
+            format_duration(INTERVAL_MIN),
+            format_duration(table.interval.value)
+        );
+        r.problems
+            .error(codes::OUT_OF_RANGE, table.interval.at, message);
+    } else if table.timeout.value > table.interval.value
+        && table.meta.has_valid(&["timeout", "interval"])
+    {
+        let (timeout, interval) = (
+            format_duration(table.timeout.value),
+            format_duration(table.interval.value),
+        );
+        let message = format!(
+            "`timeout` ({timeout}) is longer than `interval` ({interval}), so that probes would \
+             overlap"
+        );
+        r.problems
+            .error(codes::CONTRADICTION, table.timeout.at, message)
+            .help("shorten `timeout`, or lengthen `interval`");
     }
     Some(HealthPolicy {
         probe,
@@ -66,9 +100,17 @@ pub(super) fn health(table: &Spanned<HealthTable>, r: &mut ConfigReader<'_>) -> 
 }
 
 fn statuses(table: &HealthTable, r: &mut ConfigReader<'_>) -> Vec<StatusRange> {
-    let Some(written) = &table.statuses else { return vec![StatusRangeValue::OK] };
+    let Some(written) = &table.statuses else {
+        return vec![StatusRangeValue::OK];
+    };
     if written.is_empty() && table.meta.has_valid(&["statuses"]) {
-        r.problems.error(codes::EMPTY, written.at, "no status passes, so that every endpoint fails").help("write statuses = [\"200-299\"]");
+        r.problems
+            .error(
+                codes::EMPTY,
+                written.at,
+                "no status passes, so that every endpoint fails",
+            )
+            .help("write statuses = [\"200-299\"]");
     }
     written.iter().map(|range| range.value.0).collect()
 }
@@ -81,15 +123,23 @@ fn check_foreign_keys(table: &HealthTable, r: &mut ConfigReader<'_>) {
         ("host", table.host.as_ref().map(|it| it.at), HTTP),
         ("statuses", table.statuses.as_ref().map(|it| it.at), HTTP),
         ("body", table.body.as_ref().map(|it| it.at), HTTP),
-        ("grpc_service", table.grpc_service.as_ref().map(|it| it.at), "grpc"),
+        (
+            "grpc_service",
+            table.grpc_service.as_ref().map(|it| it.at),
+            "grpc",
+        ),
     ];
     let kind = table.kind.value.as_str();
     for (key, at, of) in keys {
         if let Some(at) = at
             && of != kind
         {
-            let message = format!("`{key}` belongs to probes of kind `{of}`, and this one is `{kind}`");
-            r.problems.error(codes::EXCLUSIVE_KEYS, at, message).help(format!("remove it, or write kind = \"{of}\"")).also(table.kind.at);
+            let message =
+                format!("`{key}` belongs to probes of kind `{of}`, and this one is `{kind}`");
+            r.problems
+                .error(codes::EXCLUSIVE_KEYS, at, message)
+                .help(format!("remove it, or write kind = \"{of}\""))
+                .also(table.kind.at);
         }
     }
 }
@@ -99,18 +149,27 @@ pub(super) fn outlier(table: &OutlierTable, r: &mut ConfigReader<'_>) -> Option<
     let (base, max) = (&table.base_ejection_time, &table.max_ejection_time);
     if max.value > OUT_MAX {
         report_too_long("max_ejection_time", max, r);
-    } else if base.value > max.value && table.meta.has_valid(&["base_ejection_time", "max_ejection_time"]) {
+    } else if base.value > max.value
+        && table
+            .meta
+            .has_valid(&["base_ejection_time", "max_ejection_time"])
+    {
         let message = format!(
             "`base_ejection_time` ({}) is longer than `max_ejection_time` ({})",
             format_duration(base.value),
             format_duration(max.value)
         );
-        r.problems.error(codes::CONTRADICTION, base.at, message).help("make `max_ejection_time` the longer one");
+        r.problems
+            .error(codes::CONTRADICTION, base.at, message)
+            .help("make `max_ejection_time` the longer one");
     }
     let threshold = table.failure_percentage_threshold.as_ref();
     if let Some(zero) = threshold.filter(|threshold| threshold.value.0 == 0.0) {
-        let message = "`failure_percentage_threshold` must be more than 0%, or it would eject endpoints that never fail";
-        r.problems.error(codes::OUT_OF_RANGE, zero.at, message).help("remove it to turn it off");
+        let message = "`failure_percentage_threshold` must be more than 0%, or it would eject \
+                       endpoints that never fail";
+        r.problems
+            .error(codes::OUT_OF_RANGE, zero.at, message)
+            .help("remove it to turn it off");
     }
     table.enabled.value.then(|| OutlierPolicy {
         consecutive_5xx: table.consecutive_5xx.get(),
@@ -128,7 +187,9 @@ pub(super) fn outlier(table: &OutlierTable, r: &mut ConfigReader<'_>) -> Option<
         failure_percentage_threshold: threshold.map(|threshold| threshold.value),
         failure_percentage_minimum_hosts: table.failure_percentage_minimum_hosts.get(),
         failure_percentage_request_volume: table.failure_percentage_request_volume.get(),
-        successful_active_health_check_uneject_host: table.successful_active_health_check_uneject_host.value,
+        successful_active_health_check_uneject_host: table
+            .successful_active_health_check_uneject_host
+            .value,
     })
 }
 
@@ -137,12 +198,25 @@ pub(super) fn breaker(table: &BreakerTable, r: &mut ConfigReader<'_>) -> Breaker
     if max.value > OUT_MAX {
         report_too_long("open_max", max, r);
     } else if open.value > max.value && table.meta.has_valid(&["open", "open_max"]) {
-        let message = format!("`open` ({}) is longer than `open_max` ({})", format_duration(open.value), format_duration(max.value));
-        r.problems.error(codes::CONTRADICTION, open.at, message).help("make `open_max` the longer one");
+        let message = format!(
+            "`open` ({}) is longer than `open_max` ({})",
+            format_duration(open.value),
+            format_duration(max.value)
+        );
+        r.problems
+            .error(codes::CONTRADICTION, open.at, message)
+            .help("make `open_max` the longer one");
     }
-    if let Some(zero) = table.error_ratio.as_ref().filter(|ratio| ratio.value.0 == 0.0) {
-        let message = "`error_ratio` must be more than 0%, or the breaker would open without an error";
-        r.problems.error(codes::OUT_OF_RANGE, zero.at, message).help("remove it to turn the breaker off");
+    if let Some(zero) = table
+        .error_ratio
+        .as_ref()
+        .filter(|ratio| ratio.value.0 == 0.0)
+    {
+        let message =
+            "`error_ratio` must be more than 0%, or the breaker would open without an error";
+        r.problems
+            .error(codes::OUT_OF_RANGE, zero.at, message)
+            .help("remove it to turn the breaker off");
     }
     if table.window.value > OUT_MAX {
         report_too_long("window", &table.window, r);
@@ -163,6 +237,10 @@ pub(super) fn breaker(table: &BreakerTable, r: &mut ConfigReader<'_>) -> Breaker
 }
 
 fn report_too_long(key: &str, value: &Spanned<Duration>, r: &mut ConfigReader<'_>) {
-    let message = format!("`{key}` must be at most {}, not {}", format_duration(OUT_MAX), format_duration(value.value));
+    let message = format!(
+        "`{key}` must be at most {}, not {}",
+        format_duration(OUT_MAX),
+        format_duration(value.value)
+    );
     r.problems.error(codes::OUT_OF_RANGE, value.at, message);
 }

@@ -30,13 +30,27 @@ pub(super) fn kubernetes(
     has_documents: bool,
     r: &mut ConfigReader<'_>,
 ) -> Option<KubernetesConfig> {
-    let mut user = table.as_ref().and_then(|table| table.gateway.as_ref().map(|it| it.at).or(table.ingress.as_ref().map(|it| it.at)));
+    let mut user = table.as_ref().and_then(|table| {
+        table
+            .gateway
+            .as_ref()
+            .map(|it| it.at)
+            .or(table.ingress.as_ref().map(|it| it.at))
+    });
     let mut named = BTreeSet::new();
-    for (service, at) in services.all.iter().filter_map(|service| Some((service.value.as_ref()?, service.at))) {
+    for (service, at) in services
+        .all
+        .iter()
+        .filter_map(|service| Some((service.value.as_ref()?, service.at)))
+    {
         named.extend(service.pods.iter().map(|pods| &pods.service));
         user = user.or((!named.is_empty()).then_some(at));
         if named.len() > SERVICES_MAX {
-            let problem = r.problems.error(codes::OUT_OF_RANGE, at, format!("a node follows the pods of at most {SERVICES_MAX} Services"));
+            let problem = r.problems.error(
+                codes::OUT_OF_RANGE,
+                at,
+                format!("a node follows the pods of at most {SERVICES_MAX} Services"),
+            );
             problem.help("use names in DNS for some of them: \"http://orders.shop.svc:8080\"");
             return None;
         }
@@ -47,8 +61,15 @@ pub(super) fn kubernetes(
             && r.problems.errors() == 0
             && !has_documents
         {
-            let problem = r.problems.warning(codes::UNUSED, table.at, "no service has pods as its endpoints");
-            problem.help("write endpoints = [\"k8s://orders.shop:8080\"] into a [service.NAME], or remove this");
+            let problem = r.problems.warning(
+                codes::UNUSED,
+                table.at,
+                "no service has pods as its endpoints",
+            );
+            problem.help(
+                "write endpoints = [\"k8s://orders.shop:8080\"] into a [service.NAME], \
+                 or remove this",
+            );
         }
         return None;
     };
@@ -56,13 +77,22 @@ pub(super) fn kubernetes(
     if table.as_ref().is_some_and(|table| !table.meta.is_valid()) {
         return None;
     }
-    let (server, token, ca) = table.map_or((None, None, None), |table| (table.server, table.token, table.ca));
+    let (server, token, ca) = table.map_or((None, None, None), |table| {
+        (table.server, table.token, table.ca)
+    });
     let server = match server {
         Some(written) => {
-            let text = Spanned { value: Arc::clone(&written.text), at: written.at };
+            let text = Spanned {
+                value: Arc::clone(&written.text),
+                at: written.at,
+            };
             let (server, is_exposed) = provider::address(&text, r)?;
             if is_exposed {
-                let problem = r.problems.error(codes::BAD_URL, written.at, "the token would be readable on the way to this API server");
+                let problem = r.problems.error(
+                    codes::BAD_URL,
+                    written.at,
+                    "the token would be readable on the way to this API server",
+                );
                 problem.help("write https://…; http:// is for this machine only");
                 return None;
             }
@@ -72,8 +102,16 @@ pub(super) fn kubernetes(
     };
     let token = account_file(token, "token", user, r);
     // Without TLS there is nothing to verify.
-    let ca = if server.starts_with("http:") { Some(PathBuf::new()) } else { account_file(ca, "ca.crt", user, r) };
-    Some(KubernetesConfig { server, token: token?, ca: ca? })
+    let ca = if server.starts_with("http:") {
+        Some(PathBuf::new())
+    } else {
+        account_file(ca, "ca.crt", user, r)
+    };
+    Some(KubernetesConfig {
+        server,
+        token: token?,
+        ca: ca?,
+    })
 }
 
 fn server_of_pod(user: Span, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
@@ -83,27 +121,45 @@ fn server_of_pod(user: Span, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let host = r.implied_variable("KUBERNETES_SERVICE_HOST");
     let port = r.implied_variable("KUBERNETES_SERVICE_PORT");
     let Some(host) = host.filter(|host| !host.is_empty()) else {
-        let message = "pods and objects are unknown outside of Kubernetes: `KUBERNETES_SERVICE_HOST` is not set";
+        let message = "pods and objects are unknown outside of Kubernetes: \
+                       `KUBERNETES_SERVICE_HOST` is not set";
         let problem = r.problems.error(codes::MISSING_ENV, user, message);
-        problem.help("write `server`, `token` and `ca` into [kubernetes], or check the file with `--without-secrets`");
+        problem.help(
+            "write `server`, `token` and `ca` into [kubernetes], or check the file with \
+             `--without-secrets`",
+        );
         return None;
     };
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host
+    };
     Some(format!("https://{host}:{}", port.as_deref().unwrap_or("443")).into())
 }
 
-fn account_file(written: Option<Spanned<AccountFile>>, name: &str, user: Span, r: &mut ConfigReader<'_>) -> Option<PathBuf> {
+fn account_file(
+    written: Option<Spanned<AccountFile>>,
+    name: &str,
+    user: Span,
+    r: &mut ConfigReader<'_>,
+) -> Option<PathBuf> {
     let Some(written) = written else {
         let path = Path::new(ACCOUNT).join(name);
         if r.is_readable_now(&path) {
             return Some(path);
         }
-        let message = format!("pods and objects cannot be read from Kubernetes: there is no {}", path.display());
+        let message = format!(
+            "pods and objects cannot be read from Kubernetes: there is no {}",
+            path.display()
+        );
         let problem = r.problems.error(codes::UNREADABLE_FILE, user, message);
         problem.help(
-            "give this pod the token of a service account: `endpointNamespaces` of the Helm chart, or `automountServiceAccountToken`",
+            "give this pod the token of a service account: `endpointNamespaces` of the Helm chart, \
+             or `automountServiceAccountToken`",
         );
         return None;
     };
-    r.check_readable_now(&written.value.0, written.at).map(|()| written.value.0)
+    r.check_readable_now(&written.value.0, written.at)
+        .map(|()| written.value.0)
 }

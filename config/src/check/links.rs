@@ -37,24 +37,68 @@ impl Part {
         let built = self.built.first()?;
         let services = || self.services.iter().filter_map(|it| it.value.as_ref());
         let routes = || built.routes.iter().filter_map(|it| it.route.as_ref());
-        let defined = self.services.iter().map(|it| &it.name).chain(self.limits.iter().map(|it| &it.name));
-        let of_queues = self.queues.iter().filter_map(|it| it.value.as_ref()?.service_name());
-        let of_processors = self.processors.iter().filter_map(|it| Some(&it.value.as_ref()?.service.value));
+        let defined = self
+            .services
+            .iter()
+            .map(|it| &it.name)
+            .chain(self.limits.iter().map(|it| &it.name));
+        let of_queues = self
+            .queues
+            .iter()
+            .filter_map(|it| it.value.as_ref()?.service_name());
+        let of_processors = self
+            .processors
+            .iter()
+            .filter_map(|it| Some(&it.value.as_ref()?.service.value));
 
         let mut links: Vec<Link> = defined.cloned().map(Link::Defines).collect();
-        links.extend(built.used_names().chain(of_queues).chain(of_processors).cloned().map(Link::Uses));
-        links.extend(routes().filter_map(|route| route.numbered_id_base()).map(|base| Link::Numbers(base.into())));
+        links.extend(
+            built
+                .used_names()
+                .chain(of_queues)
+                .chain(of_processors)
+                .cloned()
+                .map(Link::Uses),
+        );
+        links.extend(
+            routes()
+                .filter_map(|route| route.numbered_id_base())
+                .map(|base| Link::Numbers(base.into())),
+        );
         links.extend(built.has_cors.then_some(Link::HasCors));
-        links.extend(services().any(|service| !service.pods.is_empty()).then_some(Link::HasPods));
-        links.extend(services().any(|service| loops::leads_to_listener(service, listeners)).then_some(Link::MayLoop));
-        links.extend((self.has_listed_definitions() || routes().any(|route| concerns_all(route))).then_some(Link::ConcernsAll));
-        Some(PartLinks { links, sizes: [self.services.len(), self.limits.len(), routes().count()] })
+        links.extend(
+            services()
+                .any(|service| !service.pods.is_empty())
+                .then_some(Link::HasPods),
+        );
+        links.extend(
+            services()
+                .any(|service| loops::leads_to_listener(service, listeners))
+                .then_some(Link::MayLoop),
+        );
+        links.extend(
+            (self.has_listed_definitions() || routes().any(|route| concerns_all(route)))
+                .then_some(Link::ConcernsAll),
+        );
+        Some(PartLinks {
+            links,
+            sizes: [self.services.len(), self.limits.len(), routes().count()],
+        })
     }
 
     fn has_listed_definitions(&self) -> bool {
-        let is_special = |name: &str, limit: Option<&crate::Limit>| name == limit::NONE || limit.is_some_and(|limit| limit.envoy.is_some());
-        !(self.providers.is_empty() && self.apis.is_empty() && self.queues.is_empty() && self.processors.is_empty() && self.bans.is_empty())
-            || self.limits.iter().any(|it| is_special(&it.name, it.value.as_deref()))
+        let is_special = |name: &str, limit: Option<&crate::Limit>| {
+            name == limit::NONE || limit.is_some_and(|limit| limit.envoy.is_some())
+        };
+        !(self.providers.is_empty()
+            && self.apis.is_empty()
+            && self.queues.is_empty()
+            && self.processors.is_empty()
+            && self.bans.is_empty())
+            || self
+                .limits
+                .iter()
+                .any(|it| is_special(&it.name, it.value.as_deref()))
     }
 }
 
@@ -62,6 +106,14 @@ impl Part {
 /// OpenAPI operations with settings of their own, whose requests any other route might match first.
 fn concerns_all(route: &Route) -> bool {
     route.matcher.http_only_hosts.is_some()
-        || route.enqueue.as_ref().is_some_and(|enqueue| enqueue.status_path.is_some())
-        || route.inner_routes().any(|inner| inner.operation.as_ref().is_some_and(|operation| operation.has_settings))
+        || route
+            .enqueue
+            .as_ref()
+            .is_some_and(|enqueue| enqueue.status_path.is_some())
+        || route.inner_routes().any(|inner| {
+            inner
+                .operation
+                .as_ref()
+                .is_some_and(|operation| operation.has_settings)
+        })
 }

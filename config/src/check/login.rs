@@ -5,8 +5,8 @@ use super::{
     provider::{claim_names, path, required, tenants, url},
 };
 use crate::{
-    ClaimNames, ClientAssertion, ClientRegistration, DONE_PLACEHOLDER, EntraPolicy, LoginPolicy, LogoutPolicy, SESSION_MAX, TokenAlgorithm,
-    TokenIssuer, TokenKeySource, TokenPolicy,
+    ClaimNames, ClientAssertion, ClientRegistration, DONE_PLACEHOLDER, EntraPolicy, LoginPolicy,
+    LogoutPolicy, SESSION_MAX, TokenAlgorithm, TokenIssuer, TokenKeySource, TokenPolicy,
     allowances::NodeIdentity,
     entra_tenant,
     file::{ConfigReader, auth::ProviderTable, credentials::HttpUrl},
@@ -20,8 +20,9 @@ use std::sync::Arc;
 /// The keys of an `oidc` provider, without those for verifying tokens.
 #[rustfmt::skip]
 pub(super) const KEYS: &[&str] = &[
-    "issuer", "discovery", "client_id", "client_secret", "client_certificate", "client_key", "workload_identity", "scopes", "parameters",
-    "session", "path", "userinfo", "id_token_hint", "logout_url", "logout_parameters", "after_logout", "secret_in", "clients",
+    "issuer", "discovery", "client_id", "client_secret", "client_certificate", "client_key",
+    "workload_identity", "scopes", "parameters", "session", "path", "userinfo", "id_token_hint",
+    "logout_url", "logout_parameters", "after_logout", "secret_in", "clients",
 ];
 
 const OKTA_DOMAINS: [&str; 3] = [".okta.com", ".oktapreview.com", ".okta-emea.com"];
@@ -29,30 +30,71 @@ const OKTA_DOMAINS: [&str; 3] = [".okta.com", ".oktapreview.com", ".okta-emea.co
 /// The login request parameters that operators cannot set: shoal writes them itself, or could not read the response to them.
 #[rustfmt::skip]
 const OWN_PARAMETERS: [&str; 11] = [
-    "client_id", "redirect_uri", "response_type", "response_mode", "scope", "state", "nonce", "code_challenge", "code_challenge_method", "request",
-    "request_uri",
+    "client_id", "redirect_uri", "response_type", "response_mode", "scope", "state", "nonce",
+    "code_challenge", "code_challenge_method", "request", "request_uri",
 ];
 
 pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<LoginPolicy> {
-    let issuer = required(table.issuer.as_ref(), "issuer", "its address, as in https://login.example.com", table, r);
+    let issuer = required(
+        table.issuer.as_ref(),
+        "issuer",
+        "its address, as in https://login.example.com",
+        table,
+        r,
+    );
     let issuer = issuer.and_then(|written| issuer_address(written, table, r));
     let client = client(table, r);
     if table.session.value > SESSION_MAX {
-        let problem = r.problems.error(codes::OUT_OF_RANGE, table.session.at, "a session lasts at most 24h");
+        let problem = r.problems.error(
+            codes::OUT_OF_RANGE,
+            table.session.at,
+            "a session lasts at most 24h",
+        );
         problem.help("the next login needs no password while the issuer's own session lasts");
     }
-    let is_segment = |it: &str| it.starts_with(|c: char| c != '.') && it.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));
-    if !table.path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment)) {
-        let problem =
-            r.problems.error(codes::BAD_PATH, table.path.at, format!("the pages of a login cannot be below `{}`", table.path.value));
-        problem.help("write a path of letters, digits and `-` without a slash at its end, as in \"/login\"");
+    let is_segment = |it: &str| {
+        it.starts_with(|c: char| c != '.')
+            && it
+                .bytes()
+                .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+    };
+    if !table
+        .path
+        .strip_prefix('/')
+        .is_some_and(|rest| rest.split('/').all(is_segment))
+    {
+        let problem = r.problems.error(
+            codes::BAD_PATH,
+            table.path.at,
+            format!(
+                "the pages of a login cannot be below `{}`",
+                table.path.value
+            ),
+        );
+        problem.help(
+            "write a path of letters, digits and `-` without a slash at its end, as in \"/login\"",
+        );
     }
-    for (name, _) in table.parameters.0.iter().filter(|(name, _)| OWN_PARAMETERS.contains(&&*name.value)) {
-        let problem = r.problems.error(codes::CONTRADICTION, name.at, format!("`{}` cannot be among `parameters`", name.value));
+    for (name, _) in table
+        .parameters
+        .0
+        .iter()
+        .filter(|(name, _)| OWN_PARAMETERS.contains(&&*name.value))
+    {
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            name.at,
+            format!("`{}` cannot be among `parameters`", name.value),
+        );
         problem.help("shoal writes it; scopes belong in `scopes`");
     }
     let mut scopes: Vec<Arc<str>> = vec!["openid".into()];
-    for scope in table.scopes.0.iter().flat_map(|written| written.split_whitespace()) {
+    for scope in table
+        .scopes
+        .0
+        .iter()
+        .flat_map(|written| written.split_whitespace())
+    {
         if !scopes.iter().any(|known| **known == *scope) {
             scopes.push(scope.into());
         }
@@ -74,7 +116,9 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         audiences: vec![client.client_id.clone()],
         algorithms: {
             use TokenAlgorithm::{EdDsa, Es256, Es384, Ps256, Ps384, Ps512, Rs256, Rs384, Rs512};
-            vec![Rs256, Rs384, Rs512, Ps256, Ps384, Ps512, Es256, Es384, EdDsa]
+            vec![
+                Rs256, Rs384, Rs512, Ps256, Ps384, Ps512, Es256, Es384, EdDsa,
+            ]
         },
         leeway: table.leeway.0,
         // Older issuers write no `exp` into logout tokens.
@@ -82,108 +126,231 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         is_of_login: true,
         forward: table.forward.value,
         // With the application as their client, all users would share limits and cached responses.
-        claims: ClaimNames { client: names.client.or_else(|| Some("sub".into())), ..names },
+        claims: ClaimNames {
+            client: names.client.or_else(|| Some("sub".into())),
+            ..names
+        },
         ca: path(table.ca.as_ref()),
     };
     Some(LoginPolicy {
-        asks_userinfo: table.userinfo.as_ref().map_or(entra_tenant(&issuer).is_none(), |written| written.value),
+        asks_userinfo: table
+            .userinfo
+            .as_ref()
+            .map_or(entra_tenant(&issuer).is_none(), |written| written.value),
         issuer,
         client,
         discovery,
         logout,
         scopes,
-        parameters: table.parameters.0.iter().map(|(name, value)| (name.value.clone(), value.value.clone())).collect(),
+        parameters: table
+            .parameters
+            .0
+            .iter()
+            .map(|(name, value)| (name.value.clone(), value.value.clone()))
+            .collect(),
         session: table.session.value,
         path: table.path.value.clone(),
         tokens: Arc::new(tokens),
     })
 }
 
-fn issuer_address(written: &Spanned<Arc<str>>, table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
+fn issuer_address(
+    written: &Spanned<Arc<str>>,
+    table: &ProviderTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<str>> {
     let help = match (written.split_once("/.well-known/"), entra_tenant(written)) {
-        (Some((issuer, _)), _) => format!("write {issuer}; if the issuer has another name, write this address into `discovery`"),
+        (Some((issuer, _)), _) => {
+            format!(
+                "write {issuer}; if the issuer has another name, write this address into \
+                 `discovery`"
+            )
+        }
         (_, Some((_, "common" | "organizations"))) if table.tenants.is_none() => {
-            "add `tenants`, or write the id of your tenant: https://login.microsoftonline.com/TENANT/v2.0".into()
+            "add `tenants`, or write the id of your tenant: \
+             https://login.microsoftonline.com/TENANT/v2.0"
+                .into()
         }
         _ => return url(written, r),
     };
-    r.problems.error(codes::BAD_URL, written.at, format!("no token names `{}` as its issuer", written.value)).help(help);
+    r.problems
+        .error(
+            codes::BAD_URL,
+            written.at,
+            format!("no token names `{}` as its issuer", written.value),
+        )
+        .help(help);
     None
 }
 
-fn accepted_issuers(issuer: &Arc<str>, table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<TokenIssuer> {
-    let Some(written) = &table.tenants else { return Some(TokenIssuer::Exact(issuer.clone())) };
+fn accepted_issuers(
+    issuer: &Arc<str>,
+    table: &ProviderTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<TokenIssuer> {
+    let Some(written) = &table.tenants else {
+        return Some(TokenIssuer::Exact(issuer.clone()));
+    };
     match entra_tenant(issuer) {
         Some((cloud, "common" | "organizations")) if issuer.ends_with("/v2.0") => {
             if written.0.is_empty() {
-                let problem = r.problems.error(codes::EMPTY, written.at, "`tenants` is empty, so nobody could sign in");
+                let problem = r.problems.error(
+                    codes::EMPTY,
+                    written.at,
+                    "`tenants` is empty, so nobody could sign in",
+                );
                 problem.help("write the ids of your tenants, or [\"*\"] for all organisations");
             }
-            Some(TokenIssuer::Entra(EntraPolicy { cloud, tenants: tenants(table, r)? }))
+            Some(TokenIssuer::Entra(EntraPolicy {
+                cloud,
+                tenants: tenants(table, r)?,
+            }))
         }
         _ => {
-            let problem = r.problems.error(codes::CONTRADICTION, written.at, "`tenants` needs Entra ID's issuer for several tenants");
-            problem.help("write issuer = \"https://login.microsoftonline.com/organizations/v2.0\", or remove `tenants`");
+            let problem = r.problems.error(
+                codes::CONTRADICTION,
+                written.at,
+                "`tenants` needs Entra ID's issuer for several tenants",
+            );
+            problem.help(
+                "write issuer = \"https://login.microsoftonline.com/organizations/v2.0\", \
+                 or remove `tenants`",
+            );
             None
         }
     }
 }
 
-pub(super) fn client(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<ClientRegistration> {
-    let client_id = required(table.client_id.as_ref(), "client_id", "the id that the issuer has given to this application", table, r);
+pub(super) fn client(
+    table: &ProviderTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<ClientRegistration> {
+    let client_id = required(
+        table.client_id.as_ref(),
+        "client_id",
+        "the id that the issuer has given to this application",
+        table,
+        r,
+    );
     Some(ClientRegistration {
         client_assertion: client_assertion(table, r),
         client_id: client_id?.value.clone(),
-        client_secret: table.client_secret.as_ref().map(|secret| secret.value.clone()),
+        client_secret: table
+            .client_secret
+            .as_ref()
+            .map(|secret| secret.value.clone()),
         secret_in: table.secret_in.map(|place| place.value),
     })
 }
 
 fn client_assertion(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<ClientAssertion> {
-    let workload = table.workload_identity.value.then_some(table.workload_identity.at);
-    let proofs = [table.client_secret.as_ref().map(|it| it.at), table.client_certificate.as_ref().map(|it| it.at), workload];
+    let workload = table
+        .workload_identity
+        .value
+        .then_some(table.workload_identity.at);
+    let proofs = [
+        table.client_secret.as_ref().map(|it| it.at),
+        table.client_certificate.as_ref().map(|it| it.at),
+        workload,
+    ];
     let mut proofs = proofs.into_iter().flatten();
     if let (Some(first), Some(second)) = (proofs.next(), proofs.next()) {
-        let message = "a provider has one of `client_secret`, `client_certificate` and `workload_identity`";
-        r.problems.error(codes::EXCLUSIVE_KEYS, second, message).help("keep the one that is registered at the issuer").also(first);
+        let message =
+            "a provider has one of `client_secret`, `client_certificate` and `workload_identity`";
+        r.problems
+            .error(codes::EXCLUSIVE_KEYS, second, message)
+            .help("keep the one that is registered at the issuer")
+            .also(first);
     }
     if table.client_key.is_some() {
-        required(table.client_certificate.as_ref(), "client_certificate", "the certificate of `client_key`", table, r);
+        required(
+            table.client_certificate.as_ref(),
+            "client_certificate",
+            "the certificate of `client_key`",
+            table,
+            r,
+        );
     }
     if let Some(at) = workload {
         r.permit_identity(NodeIdentity::Azure, at)?;
-        let named = r.implied_variable("AZURE_FEDERATED_TOKEN_FILE").filter(|value| r.has_external_values() && !value.is_empty());
-        return Some(ClientAssertion::WorkloadIdentity { token_file: named.as_deref().unwrap_or(TOKEN_FILE).into() });
+        let named = r
+            .implied_variable("AZURE_FEDERATED_TOKEN_FILE")
+            .filter(|value| r.has_external_values() && !value.is_empty());
+        return Some(ClientAssertion::WorkloadIdentity {
+            token_file: named.as_deref().unwrap_or(TOKEN_FILE).into(),
+        });
     }
     let certificate = table.client_certificate.as_ref()?;
-    Some(ClientAssertion::Certificate { cert: certificate.0.clone(), key: table.client_key.as_ref().unwrap_or(certificate).0.clone() })
+    Some(ClientAssertion::Certificate {
+        cert: certificate.0.clone(),
+        key: table.client_key.as_ref().unwrap_or(certificate).0.clone(),
+    })
 }
 
 fn logout(issuer: &str, table: &ProviderTable, r: &mut ConfigReader<'_>) -> LogoutPolicy {
-    let is_address = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic()) && HttpUrl::is_valid(text);
-    let is_path = |text: &str| text.starts_with('/') && !text[1..].starts_with(['/', '\\']) && text.bytes().all(|it| it.is_ascii_graphic());
-    if let Some(written) = table.logout_url.as_ref().filter(|written| !is_address(written)) {
-        let problem = r.problems.error(codes::BAD_URL, written.at, format!("`{}` is not an address", written.value));
+    let is_address =
+        |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic()) && HttpUrl::is_valid(text);
+    let is_path = |text: &str| {
+        text.starts_with('/')
+            && !text[1..].starts_with(['/', '\\'])
+            && text.bytes().all(|it| it.is_ascii_graphic())
+    };
+    if let Some(written) = table
+        .logout_url
+        .as_ref()
+        .filter(|written| !is_address(written))
+    {
+        let problem = r.problems.error(
+            codes::BAD_URL,
+            written.at,
+            format!("`{}` is not an address", written.value),
+        );
         problem.help("write it as in https://login.example.com/logout");
     }
     if let Some(written) = &table.after_logout {
-        let is_own_page = written.strip_prefix(&*table.path.value).is_some_and(|rest| matches!(rest, "/done" | "/logout"));
+        let is_own_page = written
+            .strip_prefix(&*table.path.value)
+            .is_some_and(|rest| matches!(rest, "/done" | "/logout"));
         if is_own_page || !(is_address(written) || is_path(written)) {
-            let problem = r.problems.error(codes::BAD_URL, written.at, format!("a logout cannot end at `{}`", written.value));
+            let problem = r.problems.error(
+                codes::BAD_URL,
+                written.at,
+                format!("a logout cannot end at `{}`", written.value),
+            );
             problem.help("write the path or the address of a public page, as in \"/goodbye\"");
         }
     }
     for (_, value) in &table.logout_parameters.0 {
         for range in lookalikes(value, |name| name == "done") {
-            let problem = r.problems.warning(codes::UNKNOWN_NAME, value.at, format!("`{}` is not replaced", &value[range]));
+            let problem = r.problems.warning(
+                codes::UNKNOWN_NAME,
+                value.at,
+                format!("`{}` is not replaced", &value[range]),
+            );
             problem.help(format!("the only placeholder here is {DONE_PLACEHOLDER}"));
         }
     }
-    let is_okta = OKTA_DOMAINS.iter().any(|domain| issuer_host(issuer).ends_with(domain));
+    let is_okta = OKTA_DOMAINS
+        .iter()
+        .any(|domain| issuer_host(issuer).ends_with(domain));
     LogoutPolicy {
-        url: table.logout_url.as_ref().map(|written| written.value.clone()),
-        parameters: table.logout_parameters.0.iter().map(|(name, value)| (name.value.clone(), value.value.clone())).collect(),
-        sends_id_token: table.id_token_hint.as_ref().map_or(is_okta, |written| written.value),
-        ends_at: table.after_logout.as_ref().map(|written| written.value.clone()),
+        url: table
+            .logout_url
+            .as_ref()
+            .map(|written| written.value.clone()),
+        parameters: table
+            .logout_parameters
+            .0
+            .iter()
+            .map(|(name, value)| (name.value.clone(), value.value.clone()))
+            .collect(),
+        sends_id_token: table
+            .id_token_hint
+            .as_ref()
+            .map_or(is_okta, |written| written.value),
+        ends_at: table
+            .after_logout
+            .as_ref()
+            .map(|written| written.value.clone()),
     }
 }

@@ -5,8 +5,9 @@
 
 use super::Definitions;
 use crate::{
-    Endpoint, HostHeaderPolicy, ListenerConfig, ListenerName, Route, RoutingRequest, RoutingTable, ServiceConfig, ValueMatch,
-    file::ConfigReader, problem::codes, routing_table::SegmentHashBuilder,
+    Endpoint, HostHeaderPolicy, ListenerConfig, ListenerName, Route, RoutingRequest, RoutingTable,
+    ServiceConfig, ValueMatch, file::ConfigReader, problem::codes,
+    routing_table::SegmentHashBuilder,
 };
 use http::{HeaderMap, HeaderValue, Method};
 use std::{
@@ -24,9 +25,18 @@ pub(super) fn report(
     services: &Definitions<ServiceConfig>,
     r: &mut ConfigReader<'_>,
 ) {
-    let listeners: Vec<&Arc<ListenerConfig>> = listeners.all.iter().filter_map(|definition| definition.value.as_ref()).collect();
-    let suspects = services.all.iter().filter_map(|definition| Some((definition, definition.value.as_ref()?)));
-    let suspects: Vec<_> = suspects.filter(|(_, service)| target_listener(service, &listeners).is_some()).collect();
+    let listeners: Vec<&Arc<ListenerConfig>> = listeners
+        .all
+        .iter()
+        .filter_map(|definition| definition.value.as_ref())
+        .collect();
+    let suspects = services
+        .all
+        .iter()
+        .filter_map(|definition| Some((definition, definition.value.as_ref()?)));
+    let suspects: Vec<_> = suspects
+        .filter(|(_, service)| target_listener(service, &listeners).is_some())
+        .collect();
     // Most configurations have no endpoint that is a listener.
     if suspects.is_empty() {
         return;
@@ -34,18 +44,34 @@ pub(super) fn report(
     let by_service = routes_by_service(routes);
     for (definition, service) in suspects {
         let mut forwarding = by_service.get(service.name.as_str()).into_iter().flatten();
-        let looping = forwarding.find_map(|route| Some((route, returning_listener(route, service, routes, &listeners)?)));
+        let looping = forwarding.find_map(|route| {
+            Some((
+                route,
+                returning_listener(route, service, routes, &listeners)?,
+            ))
+        });
         if let Some((route, listener)) = looping {
-            let message =
-                format!("service `{}` leads back to this gateway: listener `{listener}` has route `{}` again", service.name, route.id);
-            let problem = r.problems.warning(codes::ROUTING_LOOP, definition.at, message);
-            problem.help("give it the address of the service itself, or serve the route on other listeners only (`listen`)");
+            let message = format!(
+                "service `{}` leads back to this gateway: listener `{listener}` has route `{}` \
+                 again",
+                service.name, route.id
+            );
+            let problem = r
+                .problems
+                .warning(codes::ROUTING_LOOP, definition.at, message);
+            problem.help(
+                "give it the address of the service itself, or serve the route on other listeners \
+                 only (`listen`)",
+            );
         }
     }
 }
 
 /// Whether one of the endpoints of a service is a listener of this gateway.
-pub(super) fn leads_to_listener(service: &ServiceConfig, listeners: &[Arc<ListenerConfig>]) -> bool {
+pub(super) fn leads_to_listener(
+    service: &ServiceConfig,
+    listeners: &[Arc<ListenerConfig>],
+) -> bool {
     target_listener(service, &listeners.iter().collect::<Vec<_>>()).is_some()
 }
 
@@ -53,8 +79,15 @@ pub(super) fn leads_to_listener(service: &ServiceConfig, listeners: &[Arc<Listen
 fn routes_by_service(routes: &RoutingTable) -> HashMap<&str, Vec<&Arc<Route>>, SegmentHashBuilder> {
     let mut by_service: HashMap<_, Vec<_>, _> = HashMap::default();
     for route in routes.iter() {
-        for to in route.destinations().into_iter().filter(|to| to.gets_request() && to.weight() != Some(0)) {
-            by_service.entry(to.name().as_str()).or_default().push(route);
+        for to in route
+            .destinations()
+            .into_iter()
+            .filter(|to| to.gets_request() && to.weight() != Some(0))
+        {
+            by_service
+                .entry(to.name().as_str())
+                .or_default()
+                .push(route);
         }
     }
     by_service
@@ -77,36 +110,59 @@ fn returning_listener(
         if route.index == start.index {
             return Some(listener.name.clone());
         }
-        service = route.services().into_iter().find(|service| target_listener(service, listeners).is_some())?;
+        service = route
+            .services()
+            .into_iter()
+            .find(|service| target_listener(service, listeners).is_some())?;
     }
     None
 }
 
 /// Returns the listener at the address of one of the service's endpoints.
-fn target_listener<'l>(service: &ServiceConfig, listeners: &[&'l Arc<ListenerConfig>]) -> Option<&'l Arc<ListenerConfig>> {
-    let active = service.endpoints.iter().filter(|endpoint| endpoint.weight > 0 && !endpoint.drain);
-    active.filter_map(|endpoint| Some((endpoint, address(endpoint)?))).find_map(|(endpoint, address)| {
-        let is = |listener: &&&Arc<ListenerConfig>| {
-            listener.tls.is_some() == endpoint.tls && listener.bind.iter().any(|bind| reaches(address, *bind))
-        };
-        listeners.iter().find(is).copied()
-    })
+fn target_listener<'l>(
+    service: &ServiceConfig,
+    listeners: &[&'l Arc<ListenerConfig>],
+) -> Option<&'l Arc<ListenerConfig>> {
+    let active = service
+        .endpoints
+        .iter()
+        .filter(|endpoint| endpoint.weight > 0 && !endpoint.drain);
+    active
+        .filter_map(|endpoint| Some((endpoint, address(endpoint)?)))
+        .find_map(|(endpoint, address)| {
+            let is = |listener: &&&Arc<ListenerConfig>| {
+                listener.tls.is_some() == endpoint.tls
+                    && listener.bind.iter().any(|bind| reaches(address, *bind))
+            };
+            listeners.iter().find(is).copied()
+        })
 }
 
 /// Whether an endpoint of the service is the socket that is bound to `bind`.
 pub(super) fn leads_to(service: &ServiceConfig, bind: SocketAddr) -> bool {
-    service.endpoints.iter().filter_map(address).any(|address| reaches(address, bind))
+    service
+        .endpoints
+        .iter()
+        .filter_map(address)
+        .any(|address| reaches(address, bind))
 }
 
 fn address(endpoint: &Endpoint) -> Option<SocketAddr> {
-    let local = || endpoint.host.eq_ignore_ascii_case("localhost").then(|| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), endpoint.port));
+    let local = || {
+        endpoint
+            .host
+            .eq_ignore_ascii_case("localhost")
+            .then(|| SocketAddr::new(Ipv4Addr::LOCALHOST.into(), endpoint.port))
+    };
     endpoint.address().or_else(local)
 }
 
 /// Returns whether a connection to `address` reaches a socket bound to `bind`. A socket bound to an unspecified address is assumed to be
 /// reachable only at loopback addresses.
 fn reaches(address: SocketAddr, bind: SocketAddr) -> bool {
-    let all = |ip: IpAddr| ip.is_unspecified() && (ip.is_ipv6() || address.is_ipv4()) && address.ip().is_loopback();
+    let all = |ip: IpAddr| {
+        ip.is_unspecified() && (ip.is_ipv6() || address.is_ipv4()) && address.ip().is_loopback()
+    };
     address.port() == bind.port() && (address.ip() == bind.ip() || all(bind.ip()))
 }
 
@@ -149,7 +205,10 @@ impl SampleRequest {
         let path = matcher.path.example(ANY);
         Some(Self {
             method: matcher.methods.first().cloned().unwrap_or(Method::GET),
-            host: matcher.host.example(ANY).unwrap_or_else(|| "any.example".into()),
+            host: matcher
+                .host
+                .example(ANY)
+                .unwrap_or_else(|| "any.example".into()),
             path,
             query,
             headers,
@@ -159,16 +218,28 @@ impl SampleRequest {
     /// Changes the loop check's sample request as forwarding it by this route to this service would. Returns `None` if the result cannot be
     /// predicted from the configuration, as when the route rewrites the path or edits headers.
     fn apply_forward(&mut self, route: &Route, service: &ServiceConfig) -> Option<()> {
-        let routes = [route].into_iter().chain(route.inner_routes().map(|inner| &**inner));
-        let mut rewrites = routes.flat_map(|route| route.fallbacks().iter().map(|fallback| &fallback.request).chain([&*route.request]));
-        if rewrites.any(|rewrite| rewrite.path.is_some() || !rewrite.headers.is_empty() || rewrite.has_query_edits()) {
+        let routes = [route]
+            .into_iter()
+            .chain(route.inner_routes().map(|inner| &**inner));
+        let mut rewrites = routes.flat_map(|route| {
+            route
+                .fallbacks()
+                .iter()
+                .map(|fallback| &fallback.request)
+                .chain([&*route.request])
+        });
+        if rewrites.any(|rewrite| {
+            rewrite.path.is_some() || !rewrite.headers.is_empty() || rewrite.has_query_edits()
+        }) {
             return None;
         }
         let endpoint = service.endpoints.first()?;
         match &service.host {
             HostHeaderPolicy::Keep => {}
             HostHeaderPolicy::Endpoint => self.host = endpoint.host.to_string(),
-            HostHeaderPolicy::Name(name) => self.host = name.to_str().ok()?.split(':').next()?.to_string(),
+            HostHeaderPolicy::Name(name) => {
+                self.host = name.to_str().ok()?.split(':').next()?.to_string()
+            }
         }
         Some(())
     }

@@ -11,7 +11,11 @@ use crate::{
 use std::sync::Arc;
 
 /// Builds the matcher of a route, and returns it with the location of `match`; `None` if there is an error in it.
-pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Option<(RouteMatcher, Span)> {
+pub(super) fn matcher(
+    table: &RouteTable,
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Option<(RouteMatcher, Span)> {
     let errors = r.problems.errors();
     report_case_duplicates(&table.headers, r);
     let mut headers = Vec::with_capacity(table.headers.0.len());
@@ -19,12 +23,19 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
         match r.header_names.parse(name) {
             Ok(header) if header == http::header::HOST => {
                 let message = "the host does not belong to the headers of a route";
-                r.problems.error(codes::FORBIDDEN_HEADER, name.at, message).help("write it in `match`, as in \"shop.example.com/**\"");
+                r.problems
+                    .error(codes::FORBIDDEN_HEADER, name.at, message)
+                    .help("write it in `match`, as in \"shop.example.com/**\"");
             }
             Ok(header) => {
                 if is_identity_header(header.as_str()) && !matches!(wanted.0, ValueMatch::Absent) {
-                    let message = format!("this route can never match: shoal removes `{header}` from what callers send");
-                    let problem = r.problems.warning(codes::UNREACHABLE_ROUTE, name.at, message);
+                    let message = format!(
+                        "this route can never match: shoal removes `{header}` from what callers \
+                         send"
+                    );
+                    let problem = r
+                        .problems
+                        .warning(codes::UNREACHABLE_ROUTE, name.at, message);
                     problem.help("write `auth` and `scopes` to say which clients may call");
                 }
                 headers.push((header, wanted.0.clone()));
@@ -42,7 +53,14 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
         listeners.push(ListenerName::new(Arc::clone(&name.value)));
     }
     let written = table.r#match.as_ref()?;
-    let valid = table.meta.has_valid(&["match", "headers", "query", "path_regex", "priority", "listen"]) && r.problems.errors() == errors;
+    let valid = table.meta.has_valid(&[
+        "match",
+        "headers",
+        "query",
+        "path_regex",
+        "priority",
+        "listen",
+    ]) && r.problems.errors() == errors;
     let matcher = RouteMatcher {
         match_text: Arc::clone(&written.text),
         list: None,
@@ -51,8 +69,16 @@ pub(super) fn matcher(table: &RouteTable, known: &mut ConfigDefinitions, r: &mut
         host: written.parsed.host.clone(),
         path: written.parsed.path.clone(),
         headers,
-        query: table.query.0.iter().map(|(name, wanted)| (Arc::clone(&name.value), wanted.0.clone())).collect(),
-        path_regex: table.path_regex.as_ref().map(|pattern| Box::new(pattern.value.0.clone())),
+        query: table
+            .query
+            .0
+            .iter()
+            .map(|(name, wanted)| (Arc::clone(&name.value), wanted.0.clone()))
+            .collect(),
+        path_regex: table
+            .path_regex
+            .as_ref()
+            .map(|pattern| Box::new(pattern.value.0.clone())),
         priority: table.priority.map(|priority| priority.get()),
         listeners,
         http_only_hosts: None,
@@ -69,32 +95,68 @@ fn check_matcher(matcher: &RouteMatcher, table: &RouteTable, at: Span, r: &mut C
     if let Some(regex) = &table.path_regex {
         check_path_regex(regex, matcher, at, r);
     }
-    let semicolon =
-        |segment: &PathSegment| matches!(segment, PathSegment::Literal(literal) if literal.contains(';') || literal.contains("%3B"));
-    if table.semicolon.value == KeepOrReject::Reject && matcher.path.segments.iter().any(semicolon) {
+    let semicolon = |segment: &PathSegment| {
+        matches!(
+            segment,
+            PathSegment::Literal(literal) if literal.contains(';') || literal.contains("%3B")
+        )
+    };
+    if table.semicolon.value == KeepOrReject::Reject && matcher.path.segments.iter().any(semicolon)
+    {
         let message = "this route can never match: a `;` in a path is refused";
-        r.problems.warning(codes::UNREACHABLE_ROUTE, at, message).help("add semicolon = \"keep\"");
+        r.problems
+            .warning(codes::UNREACHABLE_ROUTE, at, message)
+            .help("add semicolon = \"keep\"");
     }
     // A host of digits and dots that is not an IPv4 address is a mistyped address.
     if let HostPattern::Exact(host) = &matcher.host
         && host.bytes().all(|b| b.is_ascii_digit() || b == b'.')
         && host.parse::<std::net::Ipv4Addr>().is_err()
     {
-        r.problems.error(codes::BAD_HOST, at, format!("`{host}` is neither a name nor an address")).help("write all four numbers");
+        r.problems
+            .error(
+                codes::BAD_HOST,
+                at,
+                format!("`{host}` is neither a name nor an address"),
+            )
+            .help("write all four numbers");
     }
 }
 
 /// Warns of a `path_regex` that matches no path of the route, or that was probably written for only the beginning of the path.
-fn check_path_regex(regex: &Spanned<FullMatchRegex>, matcher: &RouteMatcher, at: Span, r: &mut ConfigReader<'_>) {
+fn check_path_regex(
+    regex: &Spanned<FullMatchRegex>,
+    matcher: &RouteMatcher,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) {
     let whole = regex.value.0.as_str();
-    let written = whole.trim_start_matches("(?i)").strip_prefix("^(?:").and_then(|rest| rest.strip_suffix(")$")).unwrap_or(whole);
+    let written = whole
+        .trim_start_matches("(?i)")
+        .strip_prefix("^(?:")
+        .and_then(|rest| rest.strip_suffix(")$"))
+        .unwrap_or(whole);
     if path_regex::can_match(whole, &matcher.path) == Some(false) {
-        let message = format!("this route can never match: its `path_regex` fits no path of `{}`", matcher.match_text);
+        let message = format!(
+            "this route can never match: its `path_regex` fits no path of `{}`",
+            matcher.match_text
+        );
         let problem = r.problems.warning(codes::UNREACHABLE_ROUTE, at, message);
-        problem.help("it has to match the whole path, from the first slash to the end, as in `/v[0-9]+/.*`").also(regex.at);
-    } else if written.starts_with('^') && !written.trim_end_matches(')').ends_with(['$', '*', '+']) {
-        let message = "`path_regex` has to match the whole path, and this one seems to be meant for its beginning";
-        r.problems.warning(codes::PARTIAL_REGEX, regex.at, message).help(format!("write `{written}.*`, or `{written}$` where it is whole"));
+        problem
+            .help(
+                "it has to match the whole path, from the first slash to the end, \
+                 as in `/v[0-9]+/.*`",
+            )
+            .also(regex.at);
+    } else if written.starts_with('^') && !written.trim_end_matches(')').ends_with(['$', '*', '+'])
+    {
+        let message = "`path_regex` has to match the whole path, and this one seems to be meant \
+                       for its beginning";
+        r.problems
+            .warning(codes::PARTIAL_REGEX, regex.at, message)
+            .help(format!(
+                "write `{written}.*`, or `{written}$` where it is whole"
+            ));
     }
 }
 

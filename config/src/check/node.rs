@@ -2,8 +2,9 @@
 
 use super::{Definitions, acme, ciphers, operators, otlp, place};
 use crate::{
-    AccessLogConfig, AccessLogTarget, AdminConfig, AdminToken, CertificateFiles, ClientAuth, HostCertificates, ListenerBounds,
-    ListenerConfig, ListenerName, ListenerTls, NodeConfig, RecentRequestsConfig, RoutingTable, TelemetryConfig,
+    AccessLogConfig, AccessLogTarget, AdminConfig, AdminToken, CertificateFiles, ClientAuth,
+    HostCertificates, ListenerBounds, ListenerConfig, ListenerName, ListenerTls, NodeConfig,
+    RecentRequestsConfig, RoutingTable, TelemetryConfig,
     file::{
         AccessLogTable, AdminTable, ConfigReader, NodeTable, TelemetryTable,
         choice::{AccessLogChoice, TlsChoice},
@@ -23,11 +24,18 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
         && node.trusted_proxies.is_empty()
         && node.meta.has_valid(&["trusted_proxies"])
     {
-        let problem =
-            r.problems.warning(codes::NO_EFFECT, first.at, "these headers are read only from trusted proxies, and there are none");
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            first.at,
+            "these headers are read only from trusted proxies, and there are none",
+        );
         problem.help("name the networks of the proxies in `trusted_proxies`");
     }
-    let header = |name: &Spanned<Arc<str>>| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some);
+    let header = |name: &Spanned<Arc<str>>| {
+        r.header_names
+            .parse(name)
+            .map_or_else(|error| error.report(name.at, name, r), Some)
+    };
     let client_ip_headers = node.client_ip_headers.iter().filter_map(header).collect();
     NodeConfig {
         state_dir: state_dir(&node, r),
@@ -37,11 +45,18 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
         workers: node.workers.map(|workers| workers.get()),
         max_connections: node.max_connections.get(),
         max_connections_per_address: node.max_connections_per_address.get(),
-        upload_dir: node.upload_dir.as_ref().map_or_else(|| "/var/tmp".into(), |directory| directory.value.0.clone()),
+        upload_dir: node
+            .upload_dir
+            .as_ref()
+            .map_or_else(|| "/var/tmp".into(), |directory| directory.value.0.clone()),
         upload_space: node.upload_space.value.0,
         memory: node.memory.map(|memory| memory.value.0),
         overload: node.overload.value,
-        trusted_proxies: node.trusted_proxies.iter().map(|network| network.value).collect(),
+        trusted_proxies: node
+            .trusted_proxies
+            .iter()
+            .map(|network| network.value)
+            .collect(),
         client_ip_headers,
         dns: node.dns.iter().map(|server| server.value.0).collect(),
         drain_wait: node.drain.wait.0,
@@ -51,23 +66,43 @@ pub(super) fn node(node: Spanned<NodeTable>, r: &mut ConfigReader<'_>) -> NodeCo
 
 /// The `state_dir` of the file, or else that of the environment.
 pub(super) fn state_dir(node: &NodeTable, r: &ConfigReader<'_>) -> Option<std::path::PathBuf> {
-    let of_environment = || r.implied_variable(crate::STATE_DIR_VARIABLE).filter(|directory| !directory.is_empty()).map(Into::into);
-    node.state_dir.as_ref().map(|directory| directory.value.0.clone()).or_else(of_environment)
+    let of_environment = || {
+        r.implied_variable(crate::STATE_DIR_VARIABLE)
+            .filter(|directory| !directory.is_empty())
+            .map(Into::into)
+    };
+    node.state_dir
+        .as_ref()
+        .map(|directory| directory.value.0.clone())
+        .or_else(of_environment)
 }
 
-pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut ConfigReader<'_>) -> Option<ListenerConfig> {
+pub(super) fn listener(
+    name: &Arc<str>,
+    table: Spanned<ListenTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<ListenerConfig> {
     let transparent = super::transparency::of_listener(&table);
     let at = table.at;
     let table = table.value;
     let bind = table.bind?;
     let errors = r.problems.errors();
     if bind.0.is_empty() && table.meta.has_valid(&["bind"]) {
-        r.problems.error(codes::EMPTY, bind.at, "a listener needs an address").help("write bind = \"127.0.0.1:8080\"");
+        r.problems
+            .error(codes::EMPTY, bind.at, "a listener needs an address")
+            .help("write bind = \"127.0.0.1:8080\"");
     }
     if table.http.is_empty() && table.meta.has_valid(&["http"]) {
-        r.problems.error(codes::EMPTY, table.http.at, "a listener speaks at least one protocol").help("write http = [\"h1\", \"h2\"]");
+        r.problems
+            .error(
+                codes::EMPTY,
+                table.http.at,
+                "a listener speaks at least one protocol",
+            )
+            .help("write http = [\"h1\", \"h2\"]");
     }
-    let has_protocol = |protocol: ListenerProtocol| table.http.iter().any(|written| written.value == protocol);
+    let has_protocol =
+        |protocol: ListenerProtocol| table.http.iter().any(|written| written.value == protocol);
     let has_page = |part: BuiltinPath| table.serve.iter().any(|written| written.value == part);
     let tls = match table.tls.as_ref().map(|choice| (&choice.value, choice.at)) {
         Some((TlsChoice::Tls(written), at)) => Some(tls(written, at, r)?),
@@ -78,9 +113,15 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
             if let Some(address) = exposed
                 && table.meta.has_valid(&["tls"])
             {
-                let message = format!("listener `{name}` can be reached from outside and has no TLS");
-                let problem = r.problems.warning(codes::PLAINTEXT_LISTENER, address.at, message);
-                problem.help("write tls = \"none\" where that is meant, or tls = { cert = \"…\", key = \"…\" }");
+                let message =
+                    format!("listener `{name}` can be reached from outside and has no TLS");
+                let problem = r
+                    .problems
+                    .warning(codes::PLAINTEXT_LISTENER, address.at, message);
+                problem.help(
+                    "write tls = \"none\" where that is meant, or tls = { cert = \"…\", \
+                     key = \"…\" }",
+                );
             }
             None
         }
@@ -88,8 +129,11 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
     if let Some(redirect) = table.redirect.as_ref()
         && tls.is_some()
     {
-        let message = format!("`redirect` has no effect: callers of listener `{name}` come by https");
-        r.problems.warning(codes::NO_EFFECT, redirect.at, message).help("move it to the listener without TLS");
+        let message =
+            format!("`redirect` has no effect: callers of listener `{name}` come by https");
+        r.problems
+            .warning(codes::NO_EFFECT, redirect.at, message)
+            .help("move it to the listener without TLS");
     }
     let listener = ListenerConfig {
         name: ListenerName::new(Arc::clone(name)),
@@ -97,7 +141,11 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         http1: has_protocol(ListenerProtocol::H1),
         http2: has_protocol(ListenerProtocol::H2),
         tls,
-        proxy_protocol: table.proxy_protocol.iter().map(|network| network.value).collect(),
+        proxy_protocol: table
+            .proxy_protocol
+            .iter()
+            .map(|network| network.value)
+            .collect(),
         serve_health: has_page(BuiltinPath::Health),
         serve_metrics: has_page(BuiltinPath::Metrics),
         serve_ratelimit: has_page(BuiltinPath::RateLimit),
@@ -113,7 +161,11 @@ pub(super) fn listener(name: &Arc<str>, table: Spanned<ListenTable>, r: &mut Con
         gateway_port: None,
         place: place(at, r),
     };
-    if let Some(page) = table.serve.iter().find(|page| page.value == BuiltinPath::EnvoyRateLimit) {
+    if let Some(page) = table
+        .serve
+        .iter()
+        .find(|page| page.value == BuiltinPath::EnvoyRateLimit)
+    {
         super::envoy::check_listener(&listener, page.at, r);
     }
     (r.problems.errors() == errors).then_some(listener)
@@ -142,36 +194,74 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
     let mut certificates = Vec::new();
     let ordered = table.acme.as_ref().map_or(&[][..], |names| &names.value.0);
     let acme = acme::names(ordered, r);
-    let ciphers = if table.meta.has_valid(&["ciphers", "min"]) { table.ciphers.as_ref() } else { None };
-    let ciphers = ciphers.map(|written| ciphers::ciphers(written, table.min.value, r)).unwrap_or_default();
+    let ciphers = if table.meta.has_valid(&["ciphers", "min"]) {
+        table.ciphers.as_ref()
+    } else {
+        None
+    };
+    let ciphers = ciphers
+        .map(|written| ciphers::ciphers(written, table.min.value, r))
+        .unwrap_or_default();
     match (&table.cert, &table.key, &table.certificates) {
-        (Some(cert), Some(key), None) => certificates.push(CertificateFiles { cert: cert.value.0.clone(), key: key.value.0.clone() }),
+        (Some(cert), Some(key), None) => certificates.push(CertificateFiles {
+            cert: cert.value.0.clone(),
+            key: key.value.0.clone(),
+        }),
         (None, None, Some(several)) if !several.is_empty() => {
             for written in several.iter() {
                 if let (Some(cert), Some(key)) = (&written.cert, &written.key) {
-                    certificates.push(CertificateFiles { cert: cert.value.0.clone(), key: key.value.0.clone() });
+                    certificates.push(CertificateFiles {
+                        cert: cert.value.0.clone(),
+                        key: key.value.0.clone(),
+                    });
                 }
             }
         }
         (None, None, None) if !ordered.is_empty() => {}
-        _ if table.meta.has_valid(&["cert", "key", "certificates", "acme"]) && !r.texts.is_damaged(at) => {
-            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "TLS needs a certificate and its key, or a list of both");
-            problem.help("write { cert = \"…\", key = \"…\" } or { certificates = [{ cert = \"…\", key = \"…\" }] }, or have them ordered with `acme`");
+        _ if table
+            .meta
+            .has_valid(&["cert", "key", "certificates", "acme"])
+            && !r.texts.is_damaged(at) =>
+        {
+            let problem = r.problems.error(
+                codes::EXCLUSIVE_KEYS,
+                at,
+                "TLS needs a certificate and its key, or a list of both",
+            );
+            problem.help(
+                "write { cert = \"…\", key = \"…\" } or { certificates = [{ cert = \"…\", \
+                 key = \"…\" }] }, or have them ordered with `acme`",
+            );
         }
         _ => {}
     }
     let asked = table.client_auth.map(|auth| auth.value);
-    let client_auth = asked.unwrap_or(if table.client_ca.is_some() { ClientAuth::Required } else { ClientAuth::None });
-    if client_auth != ClientAuth::None && table.client_ca.is_none() && table.meta.has_valid(&["client_ca"]) {
+    let client_auth = asked.unwrap_or(if table.client_ca.is_some() {
+        ClientAuth::Required
+    } else {
+        ClientAuth::None
+    });
+    if client_auth != ClientAuth::None
+        && table.client_ca.is_none()
+        && table.meta.has_valid(&["client_ca"])
+    {
         let at = table.client_auth.map_or(at, |auth| auth.at);
-        let problem = r.problems.error(codes::MISSING_KEY, at, "callers' certificates need `client_ca` to be checked against");
+        let problem = r.problems.error(
+            codes::MISSING_KEY,
+            at,
+            "callers' certificates need `client_ca` to be checked against",
+        );
         problem.help("add client_ca = \"/path/to/authorities.pem\"");
     }
     if let Some(lists) = table.client_crl.as_ref()
         && client_auth == ClientAuth::None
         && table.meta.has_valid(&["client_ca"])
     {
-        let problem = r.problems.error(codes::MISSING_KEY, lists.at, "`client_crl` revokes client certificates, and none is asked for");
+        let problem = r.problems.error(
+            codes::MISSING_KEY,
+            lists.at,
+            "`client_crl` revokes client certificates, and none is asked for",
+        );
         problem.help("add `client_ca`, or remove `client_crl`");
     }
     let complete = r.problems.errors() == errors && !(certificates.is_empty() && acme.is_empty());
@@ -189,10 +279,18 @@ fn tls(table: &TlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<ListenerT
 }
 
 /// Returns the addresses of all listeners in the order of the files. Duplicate definitions of a listener are skipped.
-pub(super) fn bound_addresses(listen: &[(Spanned<Arc<str>>, Spanned<ListenTable>)]) -> Vec<Spanned<SocketAddr>> {
+pub(super) fn bound_addresses(
+    listen: &[(Spanned<Arc<str>>, Spanned<ListenTable>)],
+) -> Vec<Spanned<SocketAddr>> {
     let mut names = HashSet::new();
-    let tables = listen.iter().filter(|(name, _)| names.insert(&name.value)).map(|(_, table)| table);
-    tables.filter_map(|table| table.bind.as_ref()).flat_map(|bind| bind.0.iter().copied()).collect()
+    let tables = listen
+        .iter()
+        .filter(|(name, _)| names.insert(&name.value))
+        .map(|(_, table)| table);
+    tables
+        .filter_map(|table| table.bind.as_ref())
+        .flat_map(|bind| bind.0.iter().copied())
+        .collect()
 }
 
 /// Reports addresses of listeners and the admin API that cannot be bound at the same time.
@@ -203,17 +301,32 @@ pub(super) fn check_address_conflicts(
     r: &mut ConfigReader<'_>,
 ) {
     for (index, address) in bound.iter().enumerate() {
-        if let Some(earlier) = bound[..index].iter().find(|earlier| is_bind_conflict(earlier.value, address.value)) {
+        if let Some(earlier) = bound[..index]
+            .iter()
+            .find(|earlier| is_bind_conflict(earlier.value, address.value))
+        {
             let message = if earlier.value == address.value {
                 format!("{} is bound twice", address.value)
             } else {
-                format!("{} and {} cannot be bound at the same time", earlier.value, address.value)
+                format!(
+                    "{} and {} cannot be bound at the same time",
+                    earlier.value, address.value
+                )
             };
-            let problem = r.problems.error(codes::DUPLICATE_ADDRESS, address.at, message);
-            problem.help("give one of them another port").also(earlier.at);
+            let problem = r
+                .problems
+                .error(codes::DUPLICATE_ADDRESS, address.at, message);
+            problem
+                .help("give one of them another port")
+                .also(earlier.at);
         } else if let Some(admin) = admin.filter(|admin| is_bind_conflict(*admin, address.value)) {
-            let problem = r.problems.error(codes::DUPLICATE_ADDRESS, address.at, format!("the admin API listens on {admin}"));
-            let problem = problem.help("give one of them another port, as in [admin] bind = \"127.0.0.1:9902\"");
+            let problem = r.problems.error(
+                codes::DUPLICATE_ADDRESS,
+                address.at,
+                format!("the admin API listens on {admin}"),
+            );
+            let problem = problem
+                .help("give one of them another port, as in [admin] bind = \"127.0.0.1:9902\"");
             if let Some(at) = admin_at {
                 problem.also(at);
             }
@@ -229,13 +342,33 @@ pub(super) fn check_https_reachable(
     node: &NodeConfig,
     r: &mut ConfigReader<'_>,
 ) {
-    let redirects = |listener: &ListenerConfig| listener.tls.is_none() && listener.redirect.is_some();
-    let all = listeners.all.iter().all(|definition| definition.value.as_deref().is_some_and(redirects));
-    let waiting = routes.iter().find(|route| route.matcher.listeners.is_empty());
-    if let (Some(first), Some(route), true, true) = (listeners.all.first(), waiting, all, node.trusted_proxies.is_empty()) {
-        let message = format!("route `{}` can never match: callers are sent to https, and nothing here is reached by it", route.id);
-        let problem = r.problems.warning(codes::UNREACHABLE_ROUTE, first.at, message);
-        problem.help("add a listener with `tls`, or name the load balancer that terminates TLS in `trusted_proxies` of [node]");
+    let redirects =
+        |listener: &ListenerConfig| listener.tls.is_none() && listener.redirect.is_some();
+    let all = listeners
+        .all
+        .iter()
+        .all(|definition| definition.value.as_deref().is_some_and(redirects));
+    let waiting = routes
+        .iter()
+        .find(|route| route.matcher.listeners.is_empty());
+    if let (Some(first), Some(route), true, true) = (
+        listeners.all.first(),
+        waiting,
+        all,
+        node.trusted_proxies.is_empty(),
+    ) {
+        let message = format!(
+            "route `{}` can never match: callers are sent to https, and nothing here is reached by \
+             it",
+            route.id
+        );
+        let problem = r
+            .problems
+            .warning(codes::UNREACHABLE_ROUTE, first.at, message);
+        problem.help(
+            "add a listener with `tls`, or name the load balancer that terminates TLS in \
+             `trusted_proxies` of [node]",
+        );
     }
 }
 
@@ -245,24 +378,38 @@ const TOKEN_MIN: usize = 16;
 pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Option<AdminConfig> {
     let table = admin.value;
     let bind = table.bind;
-    let (tls, plaintext_is_meant) = match table.tls.as_ref().map(|choice| (&choice.value, choice.at)) {
-        Some((TlsChoice::Ingress, at)) => {
-            let problem = r.problems.error(codes::CONTRADICTION, at, "the admin API cannot show the certificates of Ingresses");
-            problem.help("write tls = { cert = \"…\", key = \"…\" }");
-            return None;
-        }
-        Some((TlsChoice::Tls(written), at)) => {
-            if let Some(names) = &written.acme {
-                let problem =
-                    r.problems.error(codes::EXCLUSIVE_KEYS, names.at, "certificates are ordered only for listeners, not for [admin]");
-                problem.help("give `cert` and `key`, so that the admin API also answers while an order fails");
+    let (tls, plaintext_is_meant) =
+        match table.tls.as_ref().map(|choice| (&choice.value, choice.at)) {
+            Some((TlsChoice::Ingress, at)) => {
+                let problem = r.problems.error(
+                    codes::CONTRADICTION,
+                    at,
+                    "the admin API cannot show the certificates of Ingresses",
+                );
+                problem.help("write tls = { cert = \"…\", key = \"…\" }");
+                return None;
             }
-            (Some(tls(written, at, r)?), false)
-        }
-        Some((TlsChoice::None, _)) => (None, true),
-        None => (None, false),
-    };
-    if table.enabled.value && !bind.ip().is_loopback() && table.meta.has_valid(&["token", "tls", "bind", "enabled"]) {
+            Some((TlsChoice::Tls(written), at)) => {
+                if let Some(names) = &written.acme {
+                    let problem = r.problems.error(
+                        codes::EXCLUSIVE_KEYS,
+                        names.at,
+                        "certificates are ordered only for listeners, not for [admin]",
+                    );
+                    problem.help(
+                        "give `cert` and `key`, so that the admin API also answers while an order \
+                         fails",
+                    );
+                }
+                (Some(tls(written, at, r)?), false)
+            }
+            Some((TlsChoice::None, _)) => (None, true),
+            None => (None, false),
+        };
+    if table.enabled.value
+        && !bind.ip().is_loopback()
+        && table.meta.has_valid(&["token", "tls", "bind", "enabled"])
+    {
         let missing = match (tls.is_some() || plaintext_is_meant, &table.token) {
             (false, None) => Some("`tls` and `token`"),
             (false, Some(_)) => Some("`tls`"),
@@ -273,8 +420,9 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
             let message = format!("the admin API can be reached from outside and lacks {missing}");
             let problem = r.problems.error(codes::ADMIN_EXPOSED, bind.at, message);
             problem.help(
-                "bind it to 127.0.0.1, or add tls = { cert = \"…\", key = \"…\" } and token = { file = \"…\" }; for Prometheus and probes write \
-                 serve = [\"health\", \"metrics\"] into an internal listener",
+                "bind it to 127.0.0.1, or add tls = { cert = \"…\", key = \"…\" } and token = { \
+                 file = \"…\" }; for Prometheus and probes write serve = [\"health\", \
+                 \"metrics\"] into an internal listener",
             );
         }
     }
@@ -282,26 +430,61 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
     for (name, token) in &table.tokens.value.0 {
         // The audit log uses these names for the token of [admin] and for other nodes.
         if ["admin", "peer"].contains(&&*name.value) {
-            let problem = r.problems.error(codes::BAD_NAME, name.at, format!("`{}` is reserved in the audit log", name.value));
+            let problem = r.problems.error(
+                codes::BAD_NAME,
+                name.at,
+                format!("`{}` is reserved in the audit log", name.value),
+            );
             problem.help("choose another name");
         }
-        let (Some(secret), Some(roles)) = (&token.token, &token.roles) else { continue };
+        let (Some(secret), Some(roles)) = (&token.token, &token.roles) else {
+            continue;
+        };
         if roles.value.0.is_empty() {
-            r.problems.error(codes::EMPTY, roles.at, "a token without a role has no rights").help("write roles = \"viewer\"");
+            r.problems
+                .error(
+                    codes::EMPTY,
+                    roles.at,
+                    "a token without a role has no rights",
+                )
+                .help("write roles = \"viewer\"");
         }
         let roles: Vec<_> = roles.value.0.iter().map(|role| role.value).collect();
         let documents = operators::confinement(token.documents.as_ref(), &roles, &token.meta, r);
-        tokens.push(AdminToken { name: name.value.clone(), token: secret.value.clone(), roles, documents });
+        tokens.push(AdminToken {
+            name: name.value.clone(),
+            token: secret.value.clone(),
+            roles,
+            documents,
+        });
     }
-    let secrets: Vec<_> = table.token.iter().chain(table.tokens.value.0.iter().filter_map(|(_, token)| token.token.as_ref())).collect();
+    let secrets: Vec<_> = table
+        .token
+        .iter()
+        .chain(
+            table
+                .tokens
+                .value
+                .0
+                .iter()
+                .filter_map(|(_, token)| token.token.as_ref()),
+        )
+        .collect();
     for (at, token) in secrets.iter().enumerate() {
-        if let Some(earlier) = secrets[..at].iter().find(|earlier| earlier.reveal() == token.reveal()) {
-            let problem = r.problems.error(codes::SAME_TOKEN, token.at, "this token is used twice");
+        if let Some(earlier) = secrets[..at]
+            .iter()
+            .find(|earlier| earlier.reveal() == token.reveal())
+        {
+            let problem = r
+                .problems
+                .error(codes::SAME_TOKEN, token.at, "this token is used twice");
             problem.help("make one for each").also(earlier.at);
         }
         if token.reveal().len() < TOKEN_MIN {
             let message = format!("the token has fewer than {TOKEN_MIN} characters");
-            r.problems.warning(codes::SHORT_TOKEN, token.at, message).help("use 32 random characters");
+            r.problems
+                .warning(codes::SHORT_TOKEN, token.at, message)
+                .help("use 32 random characters");
         }
     }
     Some(AdminConfig {
@@ -315,10 +498,20 @@ pub(super) fn admin(admin: Spanned<AdminTable>, r: &mut ConfigReader<'_>) -> Opt
     })
 }
 
-pub(super) fn telemetry(telemetry: Spanned<TelemetryTable>, r: &mut ConfigReader<'_>) -> Option<TelemetryConfig> {
+pub(super) fn telemetry(
+    telemetry: Spanned<TelemetryTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<TelemetryConfig> {
     let log = &telemetry.access_log;
     let names = |written: &[Spanned<Arc<str>>], r: &mut ConfigReader<'_>| -> Vec<HeaderName> {
-        written.iter().filter_map(|name| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some)).collect()
+        written
+            .iter()
+            .filter_map(|name| {
+                r.header_names
+                    .parse(name)
+                    .map_or_else(|error| error.report(name.at, name, r), Some)
+            })
+            .collect()
     };
     let headers = names(&log.headers, r);
     let mut redact = names(&log.redact, r);
@@ -343,7 +536,11 @@ pub(super) fn telemetry(telemetry: Spanned<TelemetryTable>, r: &mut ConfigReader
         format: super::access_log::format(log, r),
     };
     let recent = &telemetry.requests;
-    let requests = RecentRequestsConfig { memory: recent.memory.value.0, slow: recent.slow.value, share: recent.share.value };
+    let requests = RecentRequestsConfig {
+        memory: recent.memory.value.0,
+        slow: recent.slow.value,
+        share: recent.share.value,
+    };
     let otlp = otlp::otlp(&telemetry.otlp, r);
     let usage = telemetry.usage.enabled.value;
     let usage_addresses = telemetry.usage.addresses.value;

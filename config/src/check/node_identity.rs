@@ -2,7 +2,9 @@
 //! certificates and variables.
 
 use super::{cluster, first, node, single};
-use crate::{ConfigProblem, ConfigSource, Secret, file::ConfigReader, loader::FileLoader, sections::FileRole};
+use crate::{
+    ConfigProblem, ConfigSource, Secret, file::ConfigReader, loader::FileLoader, sections::FileRole,
+};
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
@@ -24,7 +26,11 @@ pub struct OwnCluster {
     pub authority: Option<Secret>,
 }
 
-pub fn node_identity(path: &Path, with_authority: bool, source: &dyn ConfigSource) -> Result<NodeIdentity, Vec<ConfigProblem>> {
+pub fn node_identity(
+    path: &Path,
+    with_authority: bool,
+    source: &dyn ConfigSource,
+) -> Result<NodeIdentity, Vec<ConfigProblem>> {
     let mut r = ConfigReader::new(source);
     match read(path, with_authority, &mut r) {
         Some(identity) if r.problems.errors() == 0 => Ok(identity),
@@ -36,14 +42,41 @@ fn read(path: &Path, with_authority: bool, r: &mut ConfigReader<'_>) -> Option<N
     let content = r.source().read(path);
     let mut files = FileLoader::new(r, FileRole::Identity { with_authority }).load(path, content);
     let at = files.roots.first()?.meta.at;
-    let node = single(files.roots.iter_mut().filter_map(|root| root.node.take()).collect(), "[node]", at, r).value;
-    let cluster = match first(files.roots.iter_mut().filter_map(|root| root.cluster.take()).collect(), "[cluster]", r) {
+    let node = single(
+        files
+            .roots
+            .iter_mut()
+            .filter_map(|root| root.node.take())
+            .collect(),
+        "[node]",
+        at,
+        r,
+    )
+    .value;
+    let cluster = match first(
+        files
+            .roots
+            .iter_mut()
+            .filter_map(|root| root.cluster.take())
+            .collect(),
+        "[cluster]",
+        r,
+    ) {
         Some(table) => {
             cluster::check_names(&node, r);
             let authority = table.value.authority.map(|authority| authority.value);
-            Some(OwnCluster { name: table.value.name?.value.0, has_external_certificates: files.has_cluster_tls, authority })
+            Some(OwnCluster {
+                name: table.value.name?.value.0,
+                has_external_certificates: files.has_cluster_tls,
+                authority,
+            })
         }
         None => None,
     };
-    Some(NodeIdentity { state_dir: node::state_dir(&node, r), name: node.name.value.text, region: node.region.value.text, cluster })
+    Some(NodeIdentity {
+        state_dir: node::state_dir(&node, r),
+        name: node.name.value.text,
+        region: node.region.value.text,
+        cluster,
+    })
 }

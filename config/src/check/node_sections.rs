@@ -2,13 +2,17 @@
 //! as routes, are used.
 
 use super::{
-    Definitions, SharedTables, acme, allowances, cluster, config_settings, first, key_vault, node, object_settings, operators, single,
+    Definitions, SharedTables, acme, allowances, cluster, config_settings, first, key_vault, node,
+    object_settings, operators, single,
 };
 use crate::{
-    AcmeConfig, AdminConfig, AuthProvider, ClusterConfig, ConfigOrigin, ConfigSettings, DrillsConfig, KeyVaultConfig, ListenerConfig,
-    NodeConfig, ObjectSettings, TelemetryConfig,
+    AcmeConfig, AdminConfig, AuthProvider, ClusterConfig, ConfigOrigin, ConfigSettings,
+    DrillsConfig, KeyVaultConfig, ListenerConfig, NodeConfig, ObjectSettings, TelemetryConfig,
     allowances::Allowance,
-    file::{ConfigReader, OperatorTable, Root, cache::NodeCacheTable, kubernetes::KubernetesTable, value::SpannedList},
+    file::{
+        ConfigReader, OperatorTable, Root, cache::NodeCacheTable, kubernetes::KubernetesTable,
+        value::SpannedList,
+    },
     loader::LoadedFiles,
     sections::{FileRole, SharedSection},
     source_text::{Span, Spanned},
@@ -53,30 +57,71 @@ pub(super) enum Operators {
 impl NodeSections {
     /// Checks the node's own sections. Also returns the shared sections of the file, unless documents replace them. Returns `None` if the
     /// file cannot be read.
-    pub(crate) fn new(own: LoadedFiles, role: FileRole<'_>, r: &mut ConfigReader<'_>) -> Option<(Self, Option<SharedTables>)> {
-        let LoadedFiles { mut roots, shared_sections, .. } = own;
+    pub(crate) fn new(
+        own: LoadedFiles,
+        role: FileRole<'_>,
+        r: &mut ConfigReader<'_>,
+    ) -> Option<(Self, Option<SharedTables>)> {
+        let LoadedFiles {
+            mut roots,
+            shared_sections,
+            ..
+        } = own;
         let at = roots.first()?.meta.at;
         let mut shared = SharedTables::default();
         for root in &mut roots {
             shared.take_from(root);
         }
-        let listen: Vec<_> = roots.iter_mut().flat_map(|root| std::mem::take(&mut root.listen.value.0)).collect();
+        let listen: Vec<_> = roots
+            .iter_mut()
+            .flat_map(|root| std::mem::take(&mut root.listen.value.0))
+            .collect();
 
         let admin = take(&mut roots, |root| root.admin.take());
         let admin_at = admin.first().map(|admin| admin.bind.at);
         let admin = single(admin, "[admin]", at, r);
         let node = single(take(&mut roots, |root| root.node.take()), "[node]", at, r);
-        let config = single(take(&mut roots, |root| root.config.take()), "[config]", at, r);
-        let telemetry = single(take(&mut roots, |root| root.telemetry.take()), "[telemetry]", at, r);
-        let drills = single(take(&mut roots, |root| root.drills.take()), "[drills]", at, r);
+        let config = single(
+            take(&mut roots, |root| root.config.take()),
+            "[config]",
+            at,
+            r,
+        );
+        let telemetry = single(
+            take(&mut roots, |root| root.telemetry.take()),
+            "[telemetry]",
+            at,
+            r,
+        );
+        let drills = single(
+            take(&mut roots, |root| root.drills.take()),
+            "[drills]",
+            at,
+            r,
+        );
         let cache = single(take(&mut roots, |root| root.cache.take()), "[cache]", at, r);
-        let kubernetes = first(take(&mut roots, |root| root.kubernetes.take()), "[kubernetes]", r);
-        let key_vault = first(take(&mut roots, |root| root.key_vault.take()), "[key_vault]", r).and_then(|it| key_vault::key_vault(&it, r));
+        let kubernetes = first(
+            take(&mut roots, |root| root.kubernetes.take()),
+            "[kubernetes]",
+            r,
+        );
+        let key_vault = first(
+            take(&mut roots, |root| root.key_vault.take()),
+            "[key_vault]",
+            r,
+        )
+        .and_then(|it| key_vault::key_vault(&it, r));
         let cluster = first(take(&mut roots, |root| root.cluster.take()), "[cluster]", r);
         r.has_cluster = cluster.is_some() || r.is_for_any_node;
-        r.has_state_dir = node::state_dir(&node, r).is_some() || !node.meta.has_valid(&["state_dir"]) || r.is_for_any_node;
+        r.has_state_dir = node::state_dir(&node, r).is_some()
+            || !node.meta.has_valid(&["state_dir"])
+            || r.is_for_any_node;
 
-        let allowed = config.allow.iter().map(|table| allowances::allowance(table, r)).collect();
+        let allowed = config
+            .allow
+            .iter()
+            .map(|table| allowances::allowance(table, r))
+            .collect();
         let config = config_settings::settings(&config, r);
         let cluster = cluster.map(|cluster| cluster::cluster(cluster, &node, r));
         let written_operators = admin.operators.value.clone();
@@ -84,23 +129,47 @@ impl NodeSections {
         let telemetry = node::telemetry(telemetry, r);
         let mut bound = node::bound_addresses(&listen);
         bound.extend(cluster.iter().flat_map(|(_, bind)| *bind));
-        let mut listeners = Definitions::new("listener", "[listen.NAME]", listen, r, node::listener);
+        let mut listeners =
+            Definitions::new("listener", "[listen.NAME]", listen, r, node::listener);
         let acme = first(take(&mut roots, |root| root.acme.take()), "[acme]", r);
         let acme = acme::acme(acme, &mut listeners, r);
-        node::check_address_conflicts(&bound, admin.as_ref().and_then(|admin| admin.bind), admin_at, r);
+        node::check_address_conflicts(
+            &bound,
+            admin.as_ref().and_then(|admin| admin.bind),
+            admin_at,
+            r,
+        );
 
         let (operators, shared) = if config.source == ConfigOrigin::File && role == FileRole::Own {
             (Operators::Shared(written_operators), Some(shared))
         } else {
-            let is_named = |name: &str| written_operators.iter().any(|rule| rule.auth.as_ref().is_some_and(|auth| *auth.value == *name));
-            let (named, others): (Vec<_>, Vec<_>) = shared.auth.into_iter().partition(|(name, _)| is_named(name));
+            let is_named = |name: &str| {
+                written_operators
+                    .iter()
+                    .any(|rule| rule.auth.as_ref().is_some_and(|auth| *auth.value == *name))
+            };
+            let (named, others): (Vec<_>, Vec<_>) = shared
+                .auth
+                .into_iter()
+                .partition(|(name, _)| is_named(name));
             if config.source == ConfigOrigin::Cluster {
-                let providers = others.iter().map(|(name, _)| SharedSection { name: "auth", at: name.at });
+                let providers = others.iter().map(|(name, _)| SharedSection {
+                    name: "auth",
+                    at: name.at,
+                });
                 for section in shared_sections.into_iter().chain(providers) {
                     section.report(r);
                 }
             }
-            (Operators::Own(operators::own_providers(&written_operators, named, admin.as_mut(), r)), None)
+            (
+                Operators::Own(operators::own_providers(
+                    &written_operators,
+                    named,
+                    admin.as_mut(),
+                    r,
+                )),
+                None,
+            )
         };
         let mut sections = Self {
             at,
@@ -113,7 +182,9 @@ impl NodeSections {
             admin,
             operators,
             telemetry,
-            drills: DrillsConfig { allow: drills.value.allow.value },
+            drills: DrillsConfig {
+                allow: drills.value.allow.value,
+            },
             cache,
             kubernetes,
             objects: None,

@@ -10,8 +10,9 @@ use super::{
     route_ids,
 };
 use crate::{
-    Allowances, AuthProvider, CarriedFiles, ConfigProblem, ConfigSource, CorsOrigin, Document, ErrorService, HeaderEditValue, HeaderEdits,
-    Limit, ObjectRules, RedirectEdit, Route, RouteAction, RouteRefusal, ServiceConfig, ServiceName, SourceLocation, SplitShare,
+    Allowances, AuthProvider, CarriedFiles, ConfigProblem, ConfigSource, CorsOrigin, Document,
+    ErrorService, HeaderEditValue, HeaderEdits, Limit, ObjectRules, RedirectEdit, Route,
+    RouteAction, RouteRefusal, ServiceConfig, ServiceName, SourceLocation, SplitShare,
     documents::{ObjectFiles, document_path},
     file::{ConfigReader, Root, auth::AuthChoice, defaults::DefaultsTable},
     pattern::parse_value_template,
@@ -24,7 +25,11 @@ use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
 
 impl SharedDefinitions {
-    pub(super) fn of(known: &ConfigDefinitions, defaults: Option<&Spanned<DefaultsTable>>, r: &ConfigReader<'_>) -> Self {
+    pub(super) fn of(
+        known: &ConfigDefinitions,
+        defaults: Option<&Spanned<DefaultsTable>>,
+        r: &ConfigReader<'_>,
+    ) -> Self {
         let places = (known.limits.all.iter().map(|it| it.at))
             .chain(known.providers.all.iter().map(|it| it.at))
             .chain(known.processors.all.iter().map(|it| it.at))
@@ -43,22 +48,36 @@ impl SharedDefinitions {
 
     /// Whether `[defaults]` has a value for this key of a route.
     pub fn has_default(&self, key: &'static str) -> bool {
-        self.defaults.as_ref().is_some_and(|defaults| defaults.meta.is_written(key))
+        self.defaults
+            .as_ref()
+            .is_some_and(|defaults| defaults.meta.is_written(key))
     }
 
     /// Returns the `auth` setting of `[defaults]`, if it requires callers to authenticate.
     pub fn default_auth(&self) -> Option<&AuthChoice> {
-        self.defaults.as_ref()?.auth.as_deref().filter(|auth| !super::auth::is_open(auth))
+        self.defaults
+            .as_ref()?
+            .auth
+            .as_deref()
+            .filter(|auth| !super::auth::is_open(auth))
     }
 
     /// Whether `[defaults]` locks this key, so that routes cannot change it.
     pub fn is_locked(&self, key: &str) -> bool {
-        self.defaults.iter().flat_map(|defaults| defaults.locked.iter()).any(|locked| locked.0 == key)
+        self.defaults
+            .iter()
+            .flat_map(|defaults| defaults.locked.iter())
+            .any(|locked| locked.0 == key)
     }
 
     pub fn sets_response_header(&self, name: &str) -> bool {
-        let set = self.defaults.iter().flat_map(|defaults| &defaults.response.set).flat_map(|set| &set.0);
-        set.into_iter().any(|(own, _)| own.eq_ignore_ascii_case(name))
+        let set = self
+            .defaults
+            .iter()
+            .flat_map(|defaults| &defaults.response.set)
+            .flat_map(|set| &set.0);
+        set.into_iter()
+            .any(|(own, _)| own.eq_ignore_ascii_case(name))
     }
 }
 
@@ -131,7 +150,12 @@ impl PartValues<'_> {
 /// Checks the tables that were generated from a Kubernetes object, and builds their routes, services, limits and providers. `extras` has
 /// one entry for each `[[route]]`. `finish_service` may change each service before routes refer to it.
 pub fn check_object_part(
-    PartValues { document, files, root, count }: PartValues<'_>,
+    PartValues {
+        document,
+        files,
+        root,
+        count,
+    }: PartValues<'_>,
     extras: &[&RouteExtras],
     finish_service: &dyn Fn(&mut ServiceConfig),
     (shared, allowances): (&SharedDefinitions, &Arc<Allowances>),
@@ -145,29 +169,55 @@ pub fn check_object_part(
     r.permissions.allowances = Arc::clone(allowances);
     r.carried = CarriedFiles::new(std::slice::from_ref(document));
     r.carried.of_objects = Arc::clone(files);
-    let file = r.texts.add(&document_path(&document.name, &document.content.main), "\n".repeat(count).into());
+    let file = r.texts.add(
+        &document_path(&document.name, &document.content.main),
+        "\n".repeat(count).into(),
+    );
     let mut tables = SharedTables::default();
     if let Some(mut root) = r.file::<Root>(file, &DeValue::Table(root)) {
         tables.take_from(&mut root);
     }
     let mut part = Part::new(tables, None, r);
-    for service in part.services.iter_mut().flat_map(|definition| &mut definition.value) {
+    for service in part
+        .services
+        .iter_mut()
+        .flat_map(|definition| &mut definition.value)
+    {
         finish_service(Arc::make_mut(service));
     }
     let mut known = ConfigDefinitions {
         listeners: Definitions::joined("listener", "[listen.NAME]", [].iter(), r),
         services: Definitions::joined("service", "[service.NAME]", part.services.iter(), r),
-        limits: Definitions::joined("limit", "[limit.NAME]", part.limits.iter().chain(&shared.limits), r),
-        providers: Definitions::joined("provider", "[auth.NAME]", part.providers.iter().chain(&shared.providers), r),
+        limits: Definitions::joined(
+            "limit",
+            "[limit.NAME]",
+            part.limits.iter().chain(&shared.limits),
+            r,
+        ),
+        providers: Definitions::joined(
+            "provider",
+            "[auth.NAME]",
+            part.providers.iter().chain(&shared.providers),
+            r,
+        ),
         apis: Definitions::joined("api", "[api.NAME]", [].iter(), r),
         queues: Definitions::joined("queue", "[queue.NAME]", [].iter(), r),
-        processors: Definitions::joined("processor", "[processor.NAME]", shared.processors.iter(), r),
+        processors: Definitions::joined(
+            "processor",
+            "[processor.NAME]",
+            shared.processors.iter(),
+            r,
+        ),
     };
     let ids = route_ids::ids(&part.wanted_ids.iter().collect::<Vec<_>>(), r);
     let mut routes = Vec::with_capacity(ids.len());
     let mut is_complete = ids.len() == extras.len();
     for ((mut table, id), extras) in part.take_route_tables(r).into_iter().zip(&ids).zip(extras) {
-        let defaults = if extras.takes_defaults { shared.defaults.as_ref() } else { None };
+        let defaults = if extras.takes_defaults {
+            shared.defaults.as_ref()
+        } else {
+            None
+        };
         let at = table.at;
         if let Some(defaults) = defaults {
             locks::enforce(&mut table.value, defaults, r);
@@ -177,24 +227,50 @@ pub fn check_object_part(
         let mut checked = Vec::new();
         route::add_routes(&mut checked, table, id, defaults, &mut known, r);
         is_complete &= checked.iter().all(|checked| checked.route.is_some());
-        let own = checked.into_iter().filter_map(|CheckedRoute { route, .. }| route);
-        routes.push(own.collect::<Vec<_>>().into_iter().map(|route| with_extras(route, extras, at, r)).collect());
+        let own = checked
+            .into_iter()
+            .filter_map(|CheckedRoute { route, .. }| route);
+        routes.push(
+            own.collect::<Vec<_>>()
+                .into_iter()
+                .map(|route| with_extras(route, extras, at, r))
+                .collect(),
+        );
     }
     if !is_complete && r.problems.errors() == 0 {
-        let message = "a provider, a limit or a default of the node that the route needs has errors";
-        r.problems.error(codes::BAD_DOCUMENT, Span::new(0, 0..0), message);
+        let message =
+            "a provider, a limit or a default of the node that the route needs has errors";
+        r.problems
+            .error(codes::BAD_DOCUMENT, Span::new(0, 0..0), message);
     }
     if r.problems.errors() > 0 {
-        return Err(std::mem::take(&mut r.problems).into_problems(&r.texts).into_iter().filter(ConfigProblem::is_error).collect());
+        return Err(std::mem::take(&mut r.problems)
+            .into_problems(&r.texts)
+            .into_iter()
+            .filter(ConfigProblem::is_error)
+            .collect());
     }
-    Ok(CheckedPart { routes, services: values(part.services), limits: values(part.limits), providers: values(part.providers) })
+    Ok(CheckedPart {
+        routes,
+        services: values(part.services),
+        limits: values(part.limits),
+        providers: values(part.providers),
+    })
 }
 
 fn values<T>(definitions: Vec<Definition<T>>) -> Vec<Arc<T>> {
-    definitions.into_iter().filter_map(|definition| definition.value).collect()
+    definitions
+        .into_iter()
+        .filter_map(|definition| definition.value)
+        .collect()
 }
 
-fn with_extras(mut route: Arc<Route>, extras: &RouteExtras, at: Span, r: &mut ConfigReader<'_>) -> Arc<Route> {
+fn with_extras(
+    mut route: Arc<Route>,
+    extras: &RouteExtras,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) -> Arc<Route> {
     let own = Arc::make_mut(&mut route);
     let matcher = Arc::make_mut(&mut own.matcher);
     matcher.is_of_ingress = extras.is_of_ingress;
@@ -204,19 +280,48 @@ fn with_extras(mut route: Arc<Route>, extras: &RouteExtras, at: Span, r: &mut Co
     }
     let begun = r.header_names.mark();
     r.header_names.include(&own.named_headers);
-    let hash_by = extras.hash_by.as_ref().and_then(|text| parse_value_template(text, &matcher.path));
-    let redirect_edit =
-        extras.redirect_edit.as_ref().map(|[from, to]| RedirectEdit::new(from, to, |text| parse_value_template(text, &matcher.path)));
-    for template in hash_by.iter().chain(redirect_edit.iter().flat_map(|edit| [&edit.from, &edit.to])) {
+    let hash_by = extras
+        .hash_by
+        .as_ref()
+        .and_then(|text| parse_value_template(text, &matcher.path));
+    let redirect_edit = extras.redirect_edit.as_ref().map(|[from, to]| {
+        RedirectEdit::new(from, to, |text| parse_value_template(text, &matcher.path))
+    });
+    for template in hash_by
+        .iter()
+        .chain(redirect_edit.iter().flat_map(|edit| [&edit.from, &edit.to]))
+    {
         r.header_names.read_by(template);
     }
-    let shares: Vec<_> = extras.shares.iter().map(|draft| Arc::new(share(draft, at, r))).collect();
+    let shares: Vec<_> = extras
+        .shares
+        .iter()
+        .map(|draft| Arc::new(share(draft, at, r)))
+        .collect();
     own.named_headers = r.header_names.since(begun);
     match &mut own.action {
         RouteAction::Forward(forward) if !shares.is_empty() => {
-            let named = |name: &String| forward.split.iter().find(|(service, _)| service.name.as_str() == name);
-            let service = |draft: &ShareDraft| Arc::clone(&draft.service.as_ref().and_then(named).unwrap_or(&forward.split[0]).0);
-            forward.split = extras.shares.iter().map(|draft| (service(draft), draft.weight)).collect();
+            let named = |name: &String| {
+                forward
+                    .split
+                    .iter()
+                    .find(|(service, _)| service.name.as_str() == name)
+            };
+            let service = |draft: &ShareDraft| {
+                Arc::clone(
+                    &draft
+                        .service
+                        .as_ref()
+                        .and_then(named)
+                        .unwrap_or(&forward.split[0])
+                        .0,
+                )
+            };
+            forward.split = extras
+                .shares
+                .iter()
+                .map(|draft| (service(draft), draft.weight))
+                .collect();
         }
         RouteAction::Redirect(redirect) if extras.keeps_port => redirect.port = None,
         _ => {}
@@ -242,7 +347,12 @@ fn with_extras(mut route: Arc<Route>, extras: &RouteExtras, at: Span, r: &mut Co
         headers: draft
             .headers
             .iter()
-            .filter_map(|(name, text)| Some((HeaderName::from_static(name), HeaderValue::try_from(text).ok()?)))
+            .filter_map(|(name, text)| {
+                Some((
+                    HeaderName::from_static(name),
+                    HeaderValue::try_from(text).ok()?,
+                ))
+            })
             .collect(),
     });
     let object = ObjectRules {
@@ -260,12 +370,24 @@ fn with_extras(mut route: Arc<Route>, extras: &RouteExtras, at: Span, r: &mut Co
 }
 
 fn share(draft: &ShareDraft, at: Span, r: &mut ConfigReader<'_>) -> SplitShare {
-    let name = |name: &str, r: &mut ConfigReader<'_>| editable(&Spanned { value: name.into(), at }, r);
+    let name = |name: &str, r: &mut ConfigReader<'_>| {
+        editable(
+            &Spanned {
+                value: name.into(),
+                at,
+            },
+            r,
+        )
+    };
     let mut edits = |all: &[(String, String)]| {
         let edit = |(header, text): &(String, String)| {
             let value = HeaderValue::from_bytes(text.as_bytes()).ok();
             if value.is_none() {
-                r.problems.error(codes::BAD_TEXT, at, format!("this cannot be the value of the header `{header}`"));
+                r.problems.error(
+                    codes::BAD_TEXT,
+                    at,
+                    format!("this cannot be the value of the header `{header}`"),
+                );
             }
             name(header, r).zip(value.map(HeaderEditValue::Fixed))
         };
@@ -273,6 +395,13 @@ fn share(draft: &ShareDraft, at: Span, r: &mut ConfigReader<'_>) -> SplitShare {
     };
     let set = edits(&draft.set);
     let add = edits(&draft.add);
-    let remove = draft.remove.iter().filter_map(|header| name(header, r)).collect();
-    SplitShare { is_refused: draft.service.is_none(), request: HeaderEdits { remove, set, add } }
+    let remove = draft
+        .remove
+        .iter()
+        .filter_map(|header| name(header, r))
+        .collect();
+    SplitShare {
+        is_refused: draft.service.is_none(),
+        request: HeaderEdits { remove, set, add },
+    }
 }

@@ -3,7 +3,8 @@
 
 use super::{Definitions, NamedTables, provider};
 use crate::{
-    AdminConfig, AdminRole, AuthMethod, AuthProvider, OperatorRule, ProviderName, TokenKeySource, check_confinement,
+    AdminConfig, AdminRole, AuthMethod, AuthProvider, OperatorRule, ProviderName, TokenKeySource,
+    check_confinement,
     file::{
         ConfigReader, OperatorTable,
         auth::ProviderTable,
@@ -32,7 +33,16 @@ pub(super) fn own_providers(
             rule.auth = renamed(&rule.auth);
         }
     }
-    providers.into_values().iter().map(|it| Arc::new(AuthProvider { name: renamed(&it.name), ..AuthProvider::clone(it) })).collect()
+    providers
+        .into_values()
+        .iter()
+        .map(|it| {
+            Arc::new(AuthProvider {
+                name: renamed(&it.name),
+                ..AuthProvider::clone(it)
+            })
+        })
+        .collect()
 }
 
 pub(super) fn rules(
@@ -44,47 +54,118 @@ pub(super) fn rules(
     if let Some(first) = written.first()
         && !is_enabled
     {
-        let problem = r.problems.warning(codes::NO_EFFECT, first.at, "the admin API is off, so it has no operators");
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            first.at,
+            "the admin API is off, so it has no operators",
+        );
         problem.help("remove `enabled = false`, or the operators");
     }
-    written.iter().filter_map(|table| rule(table, providers, r)).collect()
+    written
+        .iter()
+        .filter_map(|table| rule(table, providers, r))
+        .collect()
 }
 
-fn rule(table: &Spanned<OperatorTable>, providers: &mut Definitions<AuthProvider>, r: &mut ConfigReader<'_>) -> Option<OperatorRule> {
+fn rule(
+    table: &Spanned<OperatorTable>,
+    providers: &mut Definitions<AuthProvider>,
+    r: &mut ConfigReader<'_>,
+) -> Option<OperatorRule> {
     if let Some(claims) = table.claims.as_ref().filter(|claims| claims.0.is_empty()) {
         r.problems
-            .error(codes::EMPTY, claims.at, "everybody with a token of this provider would be an operator")
-            .help("name a claim that only operators have, as in claims = { groups = { is = \"platform\" } }");
+            .error(
+                codes::EMPTY,
+                claims.at,
+                "everybody with a token of this provider would be an operator",
+            )
+            .help(
+                "name a claim that only operators have, as in claims = { groups = { is = \
+                 \"platform\" } }",
+            );
     }
-    for (name, values) in table.claims.iter().flat_map(|claims| &claims.0).filter(|(_, values)| !values.0.is_whole) {
-        let Some(value) = values.0.values.first() else { continue };
-        let message = format!("a token whose `{}` is a string with the word `{value}` makes an operator, too", name.value);
-        let written = if values.0.values.len() == 1 { format!("\"{value}\"") } else { "…".to_string() };
-        let help = format!("write {} = {{ is = {written} }} to compare the whole text", name.value);
-        r.problems.warning(codes::CLAIM_BY_WORD, values.at, message).help(help);
+    for (name, values) in table
+        .claims
+        .iter()
+        .flat_map(|claims| &claims.0)
+        .filter(|(_, values)| !values.0.is_whole)
+    {
+        let Some(value) = values.0.values.first() else {
+            continue;
+        };
+        let message = format!(
+            "a token whose `{}` is a string with the word `{value}` makes an operator, too",
+            name.value
+        );
+        let written = if values.0.values.len() == 1 {
+            format!("\"{value}\"")
+        } else {
+            "…".to_string()
+        };
+        let help = format!(
+            "write {} = {{ is = {written} }} to compare the whole text",
+            name.value
+        );
+        r.problems
+            .warning(codes::CLAIM_BY_WORD, values.at, message)
+            .help(help);
     }
     if let Some(roles) = table.roles.as_ref().filter(|roles| roles.0.is_empty()) {
-        r.problems.error(codes::EMPTY, roles.at, "an operator without a role has no rights").help("write roles = \"viewer\"");
+        r.problems
+            .error(
+                codes::EMPTY,
+                roles.at,
+                "an operator without a role has no rights",
+            )
+            .help("write roles = \"viewer\"");
     }
     let auth = table.auth.as_ref()?;
     let provider = providers.resolve(auth, codes::UNKNOWN_PROVIDER, r)??;
     if !matches!(provider.method, AuthMethod::Token(_)) {
-        let message = format!("operators authenticate with tokens, and the provider `{}` does not accept any", auth.value);
-        r.problems.error(codes::CONTRADICTION, auth.at, message).help("name one of type `jwt` or `entra`");
+        let message = format!(
+            "operators authenticate with tokens, and the provider `{}` does not accept any",
+            auth.value
+        );
+        r.problems
+            .error(codes::CONTRADICTION, auth.at, message)
+            .help("name one of type `jwt` or `entra`");
     }
     if provider.introspection().is_some() {
-        let problem = r.problems.error(codes::CONTRADICTION, auth.at, "the admin API has to work while an issuer is down, so it asks none");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            auth.at,
+            "the admin API has to work while an issuer is down, so it asks none",
+        );
         problem.help("name a provider of type `jwt` or `entra`");
     }
-    if matches!(&provider.method, AuthMethod::Token(policy) if policy.keys == TokenKeySource::Cluster) {
+    if matches!(
+        &provider.method,
+        AuthMethod::Token(policy) if policy.keys == TokenKeySource::Cluster
+    ) {
         // A client-admin chooses the scopes and roles in these tokens, and must not make operators.
-        let problem = r.problems.error(codes::CONTRADICTION, auth.at, "tokens from `/auth` are for routes, not for the admin API");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            auth.at,
+            "tokens from `/auth` are for routes, not for the admin API",
+        );
         problem.help("give users an `--admin-role`: shoal users change NAME --admin-role viewer");
     }
-    let roles: Vec<_> = table.roles.as_ref()?.0.iter().map(|role| role.value).collect();
+    let roles: Vec<_> = table
+        .roles
+        .as_ref()?
+        .0
+        .iter()
+        .map(|role| role.value)
+        .collect();
     Some(OperatorRule {
         auth: provider.name.clone(),
-        claims: table.claims.as_ref()?.0.iter().map(|(name, values)| (name.value.clone(), values.0.clone())).collect(),
+        claims: table
+            .claims
+            .as_ref()?
+            .0
+            .iter()
+            .map(|(name, values)| (name.value.clone(), values.0.clone()))
+            .collect(),
         documents: confinement(table.documents.as_ref(), &roles, &table.meta, r),
         roles,
     })
@@ -98,11 +179,17 @@ pub(super) fn confinement(
     r: &mut ConfigReader<'_>,
 ) -> Option<Vec<Arc<str>>> {
     let written = written?;
-    let patterns: Vec<_> = written.0.iter().map(|pattern| Arc::clone(&pattern.value)).collect();
+    let patterns: Vec<_> = written
+        .0
+        .iter()
+        .map(|pattern| Arc::clone(&pattern.value))
+        .collect();
     if let Err(why) = check_confinement(roles, &patterns)
         && table.has_valid(&["roles", "documents"])
     {
-        r.problems.error(codes::BAD_CONFINEMENT, written.at, why).help("write roles = \"config-admin\" and documents = [\"orders*\"]");
+        r.problems
+            .error(codes::BAD_CONFINEMENT, written.at, why)
+            .help("write roles = \"config-admin\" and documents = [\"orders*\"]");
     }
     Some(patterns)
 }

@@ -5,7 +5,8 @@
 
 use super::{access_log, credentials::header_value, header_edits, service};
 use crate::{
-    AccessLogFormat, ClientCertificateFiles, EndpointTls, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, Secret,
+    AccessLogFormat, ClientCertificateFiles, EndpointTls, OtlpCollector, OtlpConfig, OtlpProtocol,
+    Ratio, Secret,
     file::{ConfigReader, credentials::HttpUrl, otlp::OtlpTable},
     percent,
     problem::codes,
@@ -59,25 +60,75 @@ struct WrittenCollector<'a> {
 pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Option<OtlpConfig> {
     let errors = r.problems.errors();
     // Checked also where the table has no effect.
-    let headers = table.headers.as_ref().map(|headers| headers.0.iter().filter_map(|(name, value)| header(name, value, r)).collect());
+    let headers = table.headers.as_ref().map(|headers| {
+        headers
+            .0
+            .iter()
+            .filter_map(|(name, value)| header(name, value, r))
+            .collect()
+    });
     let tls = match &table.tls {
         Some(tls) => Some(service::endpoint_tls(tls, tls.at, r)?),
         None => None,
     };
-    let log_format = table.log_format.as_ref().and_then(|text| access_log::line(text, text.at, r)).map(AccessLogFormat::Line);
-    let log_fields = table.log_fields.as_ref().map(|fields| access_log::fields(fields, table.meta.has_valid(&["log_fields"]), r));
-    let span_attributes = table.span_attributes.as_ref().map(|fields| AccessLogFormat::Fields(access_log::fields(fields, false, r)));
+    let log_format = table
+        .log_format
+        .as_ref()
+        .and_then(|text| access_log::line(text, text.at, r))
+        .map(AccessLogFormat::Line);
+    let log_fields = table
+        .log_fields
+        .as_ref()
+        .map(|fields| access_log::fields(fields, table.meta.has_valid(&["log_fields"]), r));
+    let span_attributes = table
+        .span_attributes
+        .as_ref()
+        .map(|fields| AccessLogFormat::Fields(access_log::fields(fields, false, r)));
     let is_valid = table.meta.is_valid() && r.problems.errors() == errors;
-    let are_traces_meant = headers.is_some() || tls.is_some() || table.sample.is_some() || span_attributes.is_some();
-    let written = WrittenCollector { table, headers, tls };
-    let mut variables = Variables { r, at: table.at, ignored: HashSet::new() };
+    let are_traces_meant =
+        headers.is_some() || tls.is_some() || table.sample.is_some() || span_attributes.is_some();
+    let written = WrittenCollector {
+        table,
+        headers,
+        tls,
+    };
+    let mut variables = Variables {
+        r,
+        at: table.at,
+        ignored: HashSet::new(),
+    };
     let are_logs_meant = table.logs.as_ref().is_some_and(|logs| logs.value);
-    let sends_logs = table.logs.as_ref().map_or_else(|| variables.sends_logs(), |logs| logs.value);
-    let traces = collector(Signal::Traces, &written, are_traces_meant && is_valid, &mut variables);
-    let logs = if sends_logs { collector(Signal::Logs, &written, are_logs_meant && is_valid, &mut variables) } else { None };
-    let unused = table.log_format.as_ref().map(|it| it.at).or(table.log_fields.as_ref().map(|it| it.at));
+    let sends_logs = table
+        .logs
+        .as_ref()
+        .map_or_else(|| variables.sends_logs(), |logs| logs.value);
+    let traces = collector(
+        Signal::Traces,
+        &written,
+        are_traces_meant && is_valid,
+        &mut variables,
+    );
+    let logs = if sends_logs {
+        collector(
+            Signal::Logs,
+            &written,
+            are_logs_meant && is_valid,
+            &mut variables,
+        )
+    } else {
+        None
+    };
+    let unused = table
+        .log_format
+        .as_ref()
+        .map(|it| it.at)
+        .or(table.log_fields.as_ref().map(|it| it.at));
     if !sends_logs && let Some(at) = unused {
-        variables.r.problems.warning(codes::NO_EFFECT, at, "the collector gets no log").help("add `logs = true`");
+        variables
+            .r
+            .problems
+            .warning(codes::NO_EFFECT, at, "the collector gets no log")
+            .help("add `logs = true`");
     }
     if traces.is_none() && logs.is_none() {
         return None;
@@ -99,9 +150,18 @@ pub(super) fn otlp(table: &Spanned<OtlpTable>, r: &mut ConfigReader<'_>) -> Opti
 }
 
 /// Returns the collector of a signal, or `None` if the signal is not sent. Warns of a missing endpoint if the signal `is_meant` to be sent.
-fn collector(signal: Signal, written: &WrittenCollector<'_>, is_meant: bool, variables: &mut Variables<'_, '_>) -> Option<OtlpCollector> {
+fn collector(
+    signal: Signal,
+    written: &WrittenCollector<'_>,
+    is_meant: bool,
+    variables: &mut Variables<'_, '_>,
+) -> Option<OtlpCollector> {
     let table = written.table;
-    let protocol = table.protocol.as_ref().map(|protocol| protocol.value).or_else(|| variables.protocol(signal));
+    let protocol = table
+        .protocol
+        .as_ref()
+        .map(|protocol| protocol.value)
+        .or_else(|| variables.protocol(signal));
     let protocol = protocol.unwrap_or(OtlpProtocol::HttpProtobuf);
     let endpoint = match &table.endpoint {
         Some(written) => Some(signal_url(&written.value.0, signal, protocol)),
@@ -110,29 +170,55 @@ fn collector(signal: Signal, written: &WrittenCollector<'_>, is_meant: bool, var
     let Some(endpoint) = endpoint else {
         if is_meant {
             let message = format!("{}: there is no `endpoint`", signal.absence());
-            let problem = variables.r.problems.warning(codes::NO_EFFECT, variables.at, message);
-            problem.help("add endpoint = \"http://collector:4318\", or set OTEL_EXPORTER_OTLP_ENDPOINT");
+            let problem = variables
+                .r
+                .problems
+                .warning(codes::NO_EFFECT, variables.at, message);
+            problem.help(
+                "add endpoint = \"http://collector:4318\", or set OTEL_EXPORTER_OTLP_ENDPOINT",
+            );
         }
         return None;
     };
     if variables.is_disabled(signal) {
         if let Some(written) = &table.endpoint {
-            let message = format!("{}: `OTEL_SDK_DISABLED` or `OTEL_{}_EXPORTER` turns this off", signal.absence(), signal.variable());
-            variables.r.problems.warning(codes::NO_EFFECT, written.at, message).help("unset the variable");
+            let message = format!(
+                "{}: `OTEL_SDK_DISABLED` or `OTEL_{}_EXPORTER` turns this off",
+                signal.absence(),
+                signal.variable()
+            );
+            variables
+                .r
+                .problems
+                .warning(codes::NO_EFFECT, written.at, message)
+                .help("unset the variable");
         }
         return None;
     }
     Some(OtlpCollector {
         endpoint,
         protocol,
-        headers: written.headers.clone().unwrap_or_else(|| variables.headers(signal)),
+        headers: written
+            .headers
+            .clone()
+            .unwrap_or_else(|| variables.headers(signal)),
         tls: written.tls.clone().unwrap_or_else(|| variables.tls(signal)),
-        timeout: table.timeout.as_ref().map_or_else(|| variables.timeout(signal), |timeout| timeout.value),
+        timeout: table
+            .timeout
+            .as_ref()
+            .map_or_else(|| variables.timeout(signal), |timeout| timeout.value),
     })
 }
 
-fn header(name: &Spanned<Arc<str>>, value: &Spanned<Secret>, r: &mut ConfigReader<'_>) -> Option<(HeaderName, Secret)> {
-    Some((header_edits::editable(name, r)?, header_value(name, Some(value), r)?))
+fn header(
+    name: &Spanned<Arc<str>>,
+    value: &Spanned<Secret>,
+    r: &mut ConfigReader<'_>,
+) -> Option<(HeaderName, Secret)> {
+    Some((
+        header_edits::editable(name, r)?,
+        header_value(name, Some(value), r)?,
+    ))
 }
 
 /// Adds the path of a signal to the address of a collector. gRPC has paths of its own.
@@ -142,7 +228,10 @@ fn signal_url(base: &str, signal: Signal, protocol: OtlpProtocol) -> Arc<str> {
         return base.into();
     }
     // Some write the whole address of one signal.
-    let base = [Signal::Traces, Signal::Logs].into_iter().find_map(|known| base.strip_suffix(known.path())).unwrap_or(base);
+    let base = [Signal::Traces, Signal::Logs]
+        .into_iter()
+        .find_map(|known| base.strip_suffix(known.path()))
+        .unwrap_or(base);
     format!("{base}{}", signal.path()).into()
 }
 
@@ -164,26 +253,39 @@ impl Variables<'_, '_> {
 
     /// Returns the name and the value of the OTLP exporter's variable for a signal, or else of the one for all signals.
     fn exporter(&self, signal: Signal, what: &str) -> Option<(String, String)> {
-        let names = [format!("OTEL_EXPORTER_OTLP_{}_{what}", signal.variable()), format!("OTEL_EXPORTER_OTLP_{what}")];
-        names.into_iter().find_map(|name| self.get(&name).map(|value| (name, value)))
+        let names = [
+            format!("OTEL_EXPORTER_OTLP_{}_{what}", signal.variable()),
+            format!("OTEL_EXPORTER_OTLP_{what}"),
+        ];
+        names
+            .into_iter()
+            .find_map(|name| self.get(&name).map(|value| (name, value)))
     }
 
     /// Warns once that an environment variable is ignored. Its value may be secret, and is not shown.
     fn ignored(&mut self, name: &str, why: &str) {
         if self.ignored.insert(name.to_string()) {
-            self.r.problems.warning(codes::NO_EFFECT, self.at, format!("the environment variable `{name}` is ignored: {why}"));
+            self.r.problems.warning(
+                codes::NO_EFFECT,
+                self.at,
+                format!("the environment variable `{name}` is ignored: {why}"),
+            );
         }
     }
 
     fn is_disabled(&self, signal: Signal) -> bool {
-        self.get("OTEL_SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
-            || self.get(&format!("OTEL_{}_EXPORTER", signal.variable())).is_some_and(|value| value == "none")
+        self.get("OTEL_SDK_DISABLED")
+            .is_some_and(|value| value.eq_ignore_ascii_case("true"))
+            || self
+                .get(&format!("OTEL_{}_EXPORTER", signal.variable()))
+                .is_some_and(|value| value == "none")
     }
 
     /// Whether `OTEL_LOGS_EXPORTER` explicitly asks for OTLP. OpenTelemetry sends logs unless a variable says otherwise, but an access log
     /// can be much data.
     fn sends_logs(&self) -> bool {
-        self.get("OTEL_LOGS_EXPORTER").is_some_and(|value| value.split(',').any(|exporter| exporter.trim() == "otlp"))
+        self.get("OTEL_LOGS_EXPORTER")
+            .is_some_and(|value| value.split(',').any(|exporter| exporter.trim() == "otlp"))
     }
 
     fn protocol(&mut self, signal: Signal) -> Option<OtlpProtocol> {
@@ -202,11 +304,17 @@ impl Variables<'_, '_> {
             self.ignored(&name, "it is not an address such as http://collector:4318");
             return None;
         }
-        Some(if name.contains(signal.variable()) { value.into() } else { signal_url(&value, signal, protocol) })
+        Some(if name.contains(signal.variable()) {
+            value.into()
+        } else {
+            signal_url(&value, signal, protocol)
+        })
     }
 
     fn headers(&mut self, signal: Signal) -> Vec<(HeaderName, Secret)> {
-        let Some((name, value)) = self.exporter(signal, "HEADERS") else { return Vec::new() };
+        let Some((name, value)) = self.exporter(signal, "HEADERS") else {
+            return Vec::new();
+        };
         let read = |(name, value): (Arc<str>, Arc<str>)| {
             HeaderValue::from_str(&value).ok()?;
             Some((self.r.header_names.parse(&name).ok()?, Secret::new(value)))
@@ -228,12 +336,21 @@ impl Variables<'_, '_> {
             self.ignored(&name, "its file cannot be read");
             None
         };
-        let identity = file("CLIENT_CERTIFICATE").zip(file("CLIENT_KEY")).map(|(cert, key)| ClientCertificateFiles { cert, key });
-        EndpointTls { ca: file("CERTIFICATE"), identity, server_name: None, check: None }
+        let identity = file("CLIENT_CERTIFICATE")
+            .zip(file("CLIENT_KEY"))
+            .map(|(cert, key)| ClientCertificateFiles { cert, key });
+        EndpointTls {
+            ca: file("CERTIFICATE"),
+            identity,
+            server_name: None,
+            check: None,
+        }
     }
 
     fn timeout(&mut self, signal: Signal) -> Duration {
-        let Some((name, value)) = self.exporter(signal, "TIMEOUT") else { return TIMEOUT };
+        let Some((name, value)) = self.exporter(signal, "TIMEOUT") else {
+            return TIMEOUT;
+        };
         match value.parse() {
             Ok(millis @ 1..) => Duration::from_millis(millis),
             _ => {
@@ -246,19 +363,32 @@ impl Variables<'_, '_> {
     fn sample(&mut self) -> Ratio {
         const SAMPLER: &str = "OTEL_TRACES_SAMPLER";
         const ARGUMENT: &str = "OTEL_TRACES_SAMPLER_ARG";
-        match self.get(SAMPLER).as_deref().map(|name| name.trim_start_matches("parentbased_")) {
+        match self
+            .get(SAMPLER)
+            .as_deref()
+            .map(|name| name.trim_start_matches("parentbased_"))
+        {
             None | Some("always_on") => Ratio(1.0),
             Some("always_off") => Ratio(0.0),
             Some("traceidratio") => {
-                let Some(argument) = self.get(ARGUMENT) else { return Ratio(1.0) };
-                let share = argument.parse().ok().filter(|share| (0.0..=1.0).contains(share));
+                let Some(argument) = self.get(ARGUMENT) else {
+                    return Ratio(1.0);
+                };
+                let share = argument
+                    .parse()
+                    .ok()
+                    .filter(|share| (0.0..=1.0).contains(share));
                 Ratio(share.unwrap_or_else(|| {
                     self.ignored(ARGUMENT, "it is not a number from 0 to 1");
                     1.0
                 }))
             }
             Some(_) => {
-                self.ignored(SAMPLER, "shoal has `always_on`, `always_off` and `traceidratio`, each also with `parentbased_`");
+                self.ignored(
+                    SAMPLER,
+                    "shoal has `always_on`, `always_off` and `traceidratio`, each also with \
+                     `parentbased_`",
+                );
                 Ratio(1.0)
             }
         }
@@ -267,10 +397,16 @@ impl Variables<'_, '_> {
     fn resource(&mut self) -> Vec<(Arc<str>, Arc<str>)> {
         const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
         const SERVICE_NAME: &str = "service.name";
-        let mut attributes = self.get(ATTRIBUTES).map_or(Some(Vec::new()), |value| pairs(&value)).unwrap_or_else(|| {
-            self.ignored(ATTRIBUTES, "it is not a list such as name=value,other=value");
-            Vec::new()
-        });
+        let mut attributes = self
+            .get(ATTRIBUTES)
+            .map_or(Some(Vec::new()), |value| pairs(&value))
+            .unwrap_or_else(|| {
+                self.ignored(
+                    ATTRIBUTES,
+                    "it is not a list such as name=value,other=value",
+                );
+                Vec::new()
+            });
         if let Some(name) = self.get("OTEL_SERVICE_NAME") {
             attributes.retain(|(key, _)| &**key != SERVICE_NAME);
             attributes.push((SERVICE_NAME.into(), name.into()));
@@ -285,7 +421,11 @@ impl Variables<'_, '_> {
 /// Reads `name=value,other=value`, where values may be percent-encoded. The last value of a name counts.
 fn pairs(text: &str) -> Option<Vec<(Arc<str>, Arc<str>)>> {
     let mut pairs: Vec<(Arc<str>, Arc<str>)> = Vec::new();
-    for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+    for pair in text
+        .split(',')
+        .map(str::trim)
+        .filter(|pair| !pair.is_empty())
+    {
         let (name, value) = pair.split_once('=')?;
         let decode = |text: &str| percent::decode_strictly(text.trim()).map(Arc::<str>::from);
         let name = decode(name)?;

@@ -34,25 +34,43 @@ pub(super) struct RouteDraft {
 /// matches `GET` does (RFC 9110, section 9.3.2), unless a route with the same host and path names `HEAD`.
 pub(super) fn compare_all(drafts: &[&RouteDraft], r: &mut ConfigReader<'_>) -> Vec<bool> {
     // Most routes are alone in their group, and get no list.
-    let mut firsts: HashMap<PathShape<'_>, usize, SegmentHashBuilder> = HashMap::with_capacity_and_hasher(drafts.len(), Default::default());
+    let mut firsts: HashMap<PathShape<'_>, usize, SegmentHashBuilder> =
+        HashMap::with_capacity_and_hasher(drafts.len(), Default::default());
     let mut groups: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
     for (index, draft) in drafts.iter().enumerate() {
         let first = *firsts.entry(PathShape::of(&draft.matcher)).or_insert(index);
         if first != index {
-            groups.entry(first).or_insert_with(|| vec![first]).push(index);
+            groups
+                .entry(first)
+                .or_insert_with(|| vec![first])
+                .push(index);
         }
     }
     let names = |index: usize, method: Method| drafts[index].matcher.methods.contains(&method);
-    let mut takes_head: Vec<bool> = (0..drafts.len()).map(|index| names(index, Method::GET) && !names(index, Method::HEAD)).collect();
+    let mut takes_head: Vec<bool> = (0..drafts.len())
+        .map(|index| names(index, Method::GET) && !names(index, Method::HEAD))
+        .collect();
     for group in groups.into_values() {
-        let with_head: Vec<usize> = group.iter().copied().filter(|index| names(*index, Method::HEAD)).collect();
+        let with_head: Vec<usize> = group
+            .iter()
+            .copied()
+            .filter(|index| names(*index, Method::HEAD))
+            .collect();
         let mut earlier = RoutesByValue::default();
         for index in &group {
             let draft = drafts[*index];
-            compare(draft, earlier.not_excluded_by(&draft.matcher).map(|other| drafts[group[other]]), r);
+            compare(
+                draft,
+                earlier
+                    .not_excluded_by(&draft.matcher)
+                    .map(|other| drafts[group[other]]),
+                r,
+            );
             earlier.add(&draft.matcher);
-            takes_head[*index] =
-                takes_head[*index] && with_head.iter().all(|other| differ_in_case(&draft.matcher, &drafts[*other].matcher));
+            takes_head[*index] = takes_head[*index]
+                && with_head
+                    .iter()
+                    .all(|other| differ_in_case(&draft.matcher, &drafts[*other].matcher));
         }
     }
     takes_head
@@ -85,8 +103,11 @@ impl<'m> PathShape<'m> {
 
 impl PartialEq for PathShape<'_> {
     fn eq(&self, other: &Self) -> bool {
-        let in_any_case = |(a, b): (Option<&str>, Option<&str>)| a.zip(b).map_or(a == b, |(a, b)| a.eq_ignore_ascii_case(b));
-        (self.host, self.has_catch_all, self.segments.len()) == (other.host, other.has_catch_all, other.segments.len())
+        let in_any_case = |(a, b): (Option<&str>, Option<&str>)| {
+            a.zip(b).map_or(a == b, |(a, b)| a.eq_ignore_ascii_case(b))
+        };
+        (self.host, self.has_catch_all, self.segments.len())
+            == (other.host, other.has_catch_all, other.segments.len())
             && self.literals().zip(other.literals()).all(in_any_case)
     }
 }
@@ -103,26 +124,47 @@ impl Hash for PathShape<'_> {
 }
 
 /// Compares a route with the earlier ones of the same host and path, and reports the first case of an ambiguous or unreachable route.
-fn compare<'d>(draft: &RouteDraft, earlier: impl Iterator<Item = &'d RouteDraft>, r: &mut ConfigReader<'_>) {
+fn compare<'d>(
+    draft: &RouteDraft,
+    earlier: impl Iterator<Item = &'d RouteDraft>,
+    r: &mut ConfigReader<'_>,
+) {
     for other in earlier {
         let (a, b) = (&draft.matcher, &other.matcher);
         // A duplicate id has already been reported.
         if draft.id == other.id || are_disjoint(a, b) {
             continue;
         }
-        let decided = (a.priority.is_some() || b.priority.is_some()) && a.priority.unwrap_or(0) != b.priority.unwrap_or(0);
+        let decided = (a.priority.is_some() || b.priority.is_some())
+            && a.priority.unwrap_or(0) != b.priority.unwrap_or(0);
         if !decided && routing_table::specificity(a) == routing_table::specificity(b) {
-            let message = format!("routes `{}` and `{}` match the same requests and neither is more specific", other.id, draft.id);
+            let message = format!(
+                "routes `{}` and `{}` match the same requests and neither is more specific",
+                other.id, draft.id
+            );
             let problem = r.problems.error(codes::AMBIGUOUS_ROUTES, draft.at, message);
-            problem.help("give one of them a method, a header or a literal segment, or set `priority`").also(other.at);
+            problem
+                .help("give one of them a method, a header or a literal segment, or set `priority`")
+                .also(other.at);
             return;
         }
         let (first, second) =
-            if routing_table::predicate_precedence(a) < routing_table::predicate_precedence(b) { (draft, other) } else { (other, draft) };
+            if routing_table::predicate_precedence(a) < routing_table::predicate_precedence(b) {
+                (draft, other)
+            } else {
+                (other, draft)
+            };
         if covers(&first.matcher, &second.matcher) {
-            let message = format!("route `{}` can never match: route `{}` takes all of its requests", second.id, first.id);
-            let problem = r.problems.warning(codes::UNREACHABLE_ROUTE, second.at, message);
-            problem.help("remove it, or make it more specific").also(first.at);
+            let message = format!(
+                "route `{}` can never match: route `{}` takes all of its requests",
+                second.id, first.id
+            );
+            let problem = r
+                .problems
+                .warning(codes::UNREACHABLE_ROUTE, second.at, message);
+            problem
+                .help("remove it, or make it more specific")
+                .also(first.at);
             return;
         }
     }
@@ -130,9 +172,20 @@ fn compare<'d>(draft: &RouteDraft, earlier: impl Iterator<Item = &'d RouteDraft>
 
 /// Warns of a route that redirects all requests to https, if more specific routes on the same listener answer in plaintext. Routes that
 /// name their listeners are assumed to do so intentionally.
-pub(super) fn check_plaintext_routes(drafts: &[&RouteDraft], listeners: &Definitions<ListenerConfig>, r: &mut ConfigReader<'_>) {
-    let plain: Vec<&ListenerConfig> = listeners.all.iter().filter_map(|definition| definition.value.as_deref()).collect();
-    let plain: Vec<&ListenerConfig> = plain.into_iter().filter(|listener| listener.tls.is_none() && listener.redirect.is_none()).collect();
+pub(super) fn check_plaintext_routes(
+    drafts: &[&RouteDraft],
+    listeners: &Definitions<ListenerConfig>,
+    r: &mut ConfigReader<'_>,
+) {
+    let plain: Vec<&ListenerConfig> = listeners
+        .all
+        .iter()
+        .filter_map(|definition| definition.value.as_deref())
+        .collect();
+    let plain: Vec<&ListenerConfig> = plain
+        .into_iter()
+        .filter(|listener| listener.tls.is_none() && listener.redirect.is_none())
+        .collect();
     let everything = |draft: &&RouteDraft| {
         draft.matcher.http_only_hosts.is_some()
             && draft.matcher.path.segments.is_empty()
@@ -140,41 +193,73 @@ pub(super) fn check_plaintext_routes(drafts: &[&RouteDraft], listeners: &Definit
             && draft.matcher.path.rest_begins.is_none()
     };
     for all in drafts.iter().copied().filter(everything) {
-        let on = |listener: &&&ListenerConfig| all.matcher.listeners.is_empty() || all.matcher.listeners.contains(&listener.name);
-        let Some(listener) = plain.iter().find(on) else { continue };
+        let on = |listener: &&&ListenerConfig| {
+            all.matcher.listeners.is_empty() || all.matcher.listeners.contains(&listener.name)
+        };
+        let Some(listener) = plain.iter().find(on) else {
+            continue;
+        };
         let within = |host: &HostPattern| match (&all.matcher.host, host) {
             (HostPattern::Any, _) => true,
-            (HostPattern::Wildcard(outer), HostPattern::Wildcard(inner) | HostPattern::Exact(inner)) => {
-                inner == outer || inner.strip_suffix(&**outer).is_some_and(|left| left.ends_with('.'))
+            (
+                HostPattern::Wildcard(outer),
+                HostPattern::Wildcard(inner) | HostPattern::Exact(inner),
+            ) => {
+                inner == outer
+                    || inner
+                        .strip_suffix(&**outer)
+                        .is_some_and(|left| left.ends_with('.'))
             }
             (outer, inner) => outer == inner,
         };
-        let mut exposed =
-            drafts.iter().filter(|other| !other.redirects && other.matcher.listeners.is_empty() && within(&other.matcher.host));
+        let mut exposed = drafts.iter().filter(|other| {
+            !other.redirects && other.matcher.listeners.is_empty() && within(&other.matcher.host)
+        });
         if let Some(first) = exposed.next() {
             let more = match exposed.count() {
                 0 => String::new(),
                 more => format!(" and {more} more"),
             };
-            let message =
-                format!("not everything is redirected: route `{}`{more} answers in plaintext on listener `{}`", first.id, listener.name);
-            let help = format!("write redirect = \"https\" into [listen.{}] instead of this route", listener.name);
-            r.problems.warning(codes::PLAINTEXT_ROUTE, all.at, message).help(help).also(first.at);
+            let message = format!(
+                "not everything is redirected: route `{}`{more} answers in plaintext on listener \
+                 `{}`",
+                first.id, listener.name
+            );
+            let help = format!(
+                "write redirect = \"https\" into [listen.{}] instead of this route",
+                listener.name
+            );
+            r.problems
+                .warning(codes::PLAINTEXT_ROUTE, all.at, message)
+                .help(help)
+                .also(first.at);
         }
     }
 }
 
 /// Returns whether two case-sensitive routes, whose paths are otherwise the same, differ in letter case.
 fn differ_in_case(a: &RouteMatcher, b: &RouteMatcher) -> bool {
-    !a.ignores_case && !b.ignores_case && PathShape::of(a).literals().ne(PathShape::of(b).literals())
+    !a.ignores_case
+        && !b.ignores_case
+        && PathShape::of(a).literals().ne(PathShape::of(b).literals())
 }
 
 /// Returns whether no request can match both routes, given the same host and path.
 fn are_disjoint(a: &RouteMatcher, b: &RouteMatcher) -> bool {
-    let different_listeners =
-        !a.listeners.is_empty() && !b.listeners.is_empty() && !a.listeners.iter().any(|listener| b.listeners.contains(listener));
-    let methods = !a.methods.is_empty() && !b.methods.is_empty() && !a.methods.iter().any(|method| b.methods.contains(method));
-    different_listeners || methods || differ_in_case(a, b) || are_exclusive(&a.headers, &b.headers) || are_exclusive(&a.query, &b.query)
+    let different_listeners = !a.listeners.is_empty()
+        && !b.listeners.is_empty()
+        && !a
+            .listeners
+            .iter()
+            .any(|listener| b.listeners.contains(listener));
+    let methods = !a.methods.is_empty()
+        && !b.methods.is_empty()
+        && !a.methods.iter().any(|method| b.methods.contains(method));
+    different_listeners
+        || methods
+        || differ_in_case(a, b)
+        || are_exclusive(&a.headers, &b.headers)
+        || are_exclusive(&a.query, &b.query)
 }
 
 fn are_exclusive<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
@@ -184,8 +269,11 @@ fn are_exclusive<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> 
             name == other_name
                 && match (one, other) {
                     (Exact(one), Exact(other)) => one != other,
-                    (Exact(exact), Regex(regex)) | (Regex(regex), Exact(exact)) => !regex.is_match(exact),
-                    (Absent, Present | Exact(_) | Regex(_)) | (Present | Exact(_) | Regex(_), Absent) => true,
+                    (Exact(exact), Regex(regex)) | (Regex(regex), Exact(exact)) => {
+                        !regex.is_match(exact)
+                    }
+                    (Absent, Present | Exact(_) | Regex(_))
+                    | (Present | Exact(_) | Regex(_), Absent) => true,
                     _ => false,
                 }
         })
@@ -194,8 +282,13 @@ fn are_exclusive<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> 
 
 /// Returns whether every request that matches `b` also matches `a`, given the same host and path.
 fn covers(a: &RouteMatcher, b: &RouteMatcher) -> bool {
-    let listeners = a.listeners.is_empty() || !b.listeners.is_empty() && b.listeners.iter().all(|listener| a.listeners.contains(listener));
-    let methods = a.methods.is_empty() || !b.methods.is_empty() && b.methods.iter().all(|method| a.methods.contains(method));
+    let listeners = a.listeners.is_empty()
+        || !b.listeners.is_empty()
+            && b.listeners
+                .iter()
+                .all(|listener| a.listeners.contains(listener));
+    let methods = a.methods.is_empty()
+        || !b.methods.is_empty() && b.methods.iter().all(|method| a.methods.contains(method));
     let regex = match (&a.path_regex, &b.path_regex) {
         (None, _) => true,
         (Some(a), Some(b)) if a.as_str() == b.as_str() => true,
@@ -211,5 +304,8 @@ fn covers(a: &RouteMatcher, b: &RouteMatcher) -> bool {
 
 /// Returns whether the header or query conditions in `b` imply those in `a`.
 fn are_implied<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
-    a.iter().all(|(name, wanted)| b.iter().any(|(other_name, given)| name == other_name && given.implies(wanted)))
+    a.iter().all(|(name, wanted)| {
+        b.iter()
+            .any(|(other_name, given)| name == other_name && given.implies(wanted))
+    })
 }

@@ -60,22 +60,54 @@ pub(crate) struct Part {
 }
 
 impl Part {
-    pub(crate) fn new(tables: SharedTables, document: Option<&Document>, r: &mut ConfigReader<'_>) -> Self {
+    pub(crate) fn new(
+        tables: SharedTables,
+        document: Option<&Document>,
+        r: &mut ConfigReader<'_>,
+    ) -> Self {
         r.has_redis |= !tables.redis.is_empty();
         Self {
-            services: Definitions::new("service", "[service.NAME]", tables.service, r, service::service).all,
-            limits: Definitions::new("limit", "[limit.NAME]", tables.limit, r, limit::named_limit).all,
-            providers: Definitions::new("provider", "[auth.NAME]", tables.auth, r, provider::provider).all,
+            services: Definitions::new(
+                "service",
+                "[service.NAME]",
+                tables.service,
+                r,
+                service::service,
+            )
+            .all,
+            limits: Definitions::new("limit", "[limit.NAME]", tables.limit, r, limit::named_limit)
+                .all,
+            providers: Definitions::new(
+                "provider",
+                "[auth.NAME]",
+                tables.auth,
+                r,
+                provider::provider,
+            )
+            .all,
             apis: Definitions::new("api", "[api.NAME]", tables.api, r, api::api).all,
             queues: Definitions::new("queue", "[queue.NAME]", tables.queue, r, queue::queue).all,
-            processors: Definitions::new("processor", "[processor.NAME]", tables.processor, r, processor::processor).all,
+            processors: Definitions::new(
+                "processor",
+                "[processor.NAME]",
+                tables.processor,
+                r,
+                processor::processor,
+            )
+            .all,
             bans: Definitions::new("ban", "[ban.NAME]", tables.ban, r, ban::rule).all,
             defaults: tables.defaults,
             tokens: tables.tokens,
             redis: tables.redis,
             defaults_identity: None,
-            defaults_text: tables.up_to_defaults.map(|at| (at.file, r.texts.text(at).into())),
-            wanted_ids: tables.route.iter().map(|table| WantedId::of(table)).collect(),
+            defaults_text: tables
+                .up_to_defaults
+                .map(|at| (at.file, r.texts.text(at).into())),
+            wanted_ids: tables
+                .route
+                .iter()
+                .map(|table| WantedId::of(table))
+                .collect(),
             route_tables: Some(tables.route),
             document: document.cloned(),
             built: Vec::new(),
@@ -88,7 +120,11 @@ impl Part {
         // Defaults in a second file are an error that is reported later. The text is then not of those that count.
         let text = self.defaults_text.take();
         self.defaults_identity = match text {
-            Some((file, text)) if self.defaults.len() == 1 => Some(Arc::new(DefaultsIdentity { file, text, inputs: inputs.clone() })),
+            Some((file, text)) if self.defaults.len() == 1 => Some(Arc::new(DefaultsIdentity {
+                file,
+                text,
+                inputs: inputs.clone(),
+            })),
             _ => None,
         };
     }
@@ -118,11 +154,18 @@ impl Part {
         }
     }
 
-    pub(super) fn take_route_tables(&mut self, r: &mut ConfigReader<'_>) -> Vec<Spanned<RouteTable>> {
+    pub(super) fn take_route_tables(
+        &mut self,
+        r: &mut ConfigReader<'_>,
+    ) -> Vec<Spanned<RouteTable>> {
         // Reading again repeats the warnings, of which each is shown once.
         let read = || {
-            let document = self.document.as_ref().expect("only a document is built twice");
-            r.in_document(&document.name, |r| SharedTables::read(document, r)).route
+            let document = self
+                .document
+                .as_ref()
+                .expect("only a document is built twice");
+            r.in_document(&document.name, |r| SharedTables::read(document, r))
+                .route
         };
         self.route_tables.take().unwrap_or_else(read)
     }
@@ -131,7 +174,11 @@ impl Part {
 /// Makes equal definitions share the allocation in `other`. Only definitions at the same position are compared: one that has another
 /// position has nearly always moved to another line, too.
 fn share<T: PartialEq>(own: &mut [Definition<T>], other: &[Definition<T>]) {
-    for (own, other) in own.iter_mut().zip(other).filter(|(own, other)| own.value == other.value) {
+    for (own, other) in own
+        .iter_mut()
+        .zip(other)
+        .filter(|(own, other)| own.value == other.value)
+    {
         own.value.clone_from(&other.value);
     }
 }
@@ -158,7 +205,10 @@ impl SharedTables {
         let path = document_path(&document.name, &document.content.main);
         let content = r.read(&path);
         let loaded = FileLoader::new(r, FileRole::Document(&document.name)).load(&path, content);
-        let mut tables = Self { up_to_defaults: loaded.up_to_defaults, ..Self::default() };
+        let mut tables = Self {
+            up_to_defaults: loaded.up_to_defaults,
+            ..Self::default()
+        };
         for mut root in loaded.roots {
             tables.take_from(&mut root);
         }

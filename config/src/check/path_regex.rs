@@ -48,7 +48,11 @@ impl PatternPosition {
             Self::Capture(index, _) if byte != b'/' => Some(Self::Capture(index, true)),
             Self::Capture(index, true) => Self::Slash(index + 1).step(byte, pattern),
             Self::Capture(_, false) => None,
-            Self::Rest(done) => match pattern.rest_begins.as_ref().and_then(|begins| begins.as_bytes().get(done)) {
+            Self::Rest(done) => match pattern
+                .rest_begins
+                .as_ref()
+                .and_then(|begins| begins.as_bytes().get(done))
+            {
                 Some(next) => (*next == byte).then_some(Self::Rest(done + 1)),
                 None => Some(self),
             },
@@ -60,21 +64,40 @@ impl PatternPosition {
         match self {
             Self::Slash(_) => false,
             Self::Literal(index, done) => {
-                last(index) && matches!(&pattern.segments[index], PathSegment::Literal(literal) if done == literal.len())
+                last(index)
+                    && matches!(
+                        &pattern.segments[index],
+                        PathSegment::Literal(literal) if done == literal.len()
+                    )
             }
             Self::Capture(index, filled) => last(index) && filled,
-            Self::Rest(done) => done == pattern.rest_begins.as_ref().map_or(0, |begins| begins.len()),
+            Self::Rest(done) => {
+                done == pattern
+                    .rest_begins
+                    .as_ref()
+                    .map_or(0, |begins| begins.len())
+            }
         }
     }
 }
 
 /// Returns whether the regex can match any path that the pattern allows; `None` if the search exceeds its limits.
 pub(super) fn can_match(regex: &str, pattern: &PathPattern) -> Option<bool> {
-    let config = DFA::config().cache_capacity(CACHE_MAX).skip_cache_capacity_check(true).minimum_cache_clear_count(Some(0));
-    let dfa = DFA::builder().configure(config).syntax(syntax::Config::new()).build(regex).ok()?;
+    let config = DFA::config()
+        .cache_capacity(CACHE_MAX)
+        .skip_cache_capacity_check(true)
+        .minimum_cache_clear_count(Some(0));
+    let dfa = DFA::builder()
+        .configure(config)
+        .syntax(syntax::Config::new())
+        .build(regex)
+        .ok()?;
     let mut cache = dfa.create_cache();
-    let start = dfa.start_state_forward(&mut cache, &Input::new("").anchored(Anchored::Yes)).ok()?;
-    let mut seen: HashSet<(LazyStateID, PatternPosition)> = HashSet::from([(start, PatternPosition::Slash(0))]);
+    let start = dfa
+        .start_state_forward(&mut cache, &Input::new("").anchored(Anchored::Yes))
+        .ok()?;
+    let mut seen: HashSet<(LazyStateID, PatternPosition)> =
+        HashSet::from([(start, PatternPosition::Slash(0))]);
     let mut open: Vec<_> = seen.iter().copied().collect();
     while let Some((state, at)) = open.pop() {
         if at.is_whole(pattern) && dfa.next_eoi_state(&mut cache, state).ok()?.is_match() {
@@ -82,7 +105,9 @@ pub(super) fn can_match(regex: &str, pattern: &PathPattern) -> Option<bool> {
         }
         // All other bytes are percent-encoded in paths.
         for byte in (b'!'..=b'~').filter(|byte| !matches!(byte, b'?' | b'#')) {
-            let Some(at) = at.step(byte, pattern) else { continue };
+            let Some(at) = at.step(byte, pattern) else {
+                continue;
+            };
             let next = dfa.next_state(&mut cache, state, byte).ok()?;
             if next.is_quit() || seen.len() > PAIRS_MAX {
                 return None;
@@ -104,7 +129,11 @@ mod tests {
     fn an_expression_that_matches_no_path_of_the_route_is_found() {
         let check = |path: &str, regex: &str, expected: bool| {
             let pattern = pattern::parse_path(path).expect("a path");
-            assert_eq!(can_match(&format!("^(?:{regex})$"), &pattern), Some(expected), "{path} {regex}");
+            assert_eq!(
+                can_match(&format!("^(?:{regex})$"), &pattern),
+                Some(expected),
+                "{path} {regex}"
+            );
         };
         check("/**", "/v[0-9]+/.*", true);
         check("/**", "v[0-9]+/.*", false);

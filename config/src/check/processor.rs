@@ -2,7 +2,8 @@
 
 use super::{ConfigDefinitions, place, queue::own_route};
 use crate::{
-    Deadlines, EndpointProtocol, ProcessorConfig, ProcessorProtocol, ProcessorWithRoute, Route, ServiceConfig, ShownPart, WHOLE_BODY_MAX,
+    Deadlines, EndpointProtocol, ProcessorConfig, ProcessorProtocol, ProcessorWithRoute, Route,
+    ServiceConfig, ShownPart, WHOLE_BODY_MAX,
     file::{ConfigReader, RouteTable, processor::ProcessorTable},
     problem::codes,
     shared_definitions::ProcessorDefinition,
@@ -15,26 +16,54 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of processors of one route.
 const PROCESSORS_MAX: usize = 8;
 
-pub(super) fn processor(name: &Arc<str>, table: Spanned<ProcessorTable>, r: &mut ConfigReader<'_>) -> Option<ProcessorDefinition> {
+pub(super) fn processor(
+    name: &Arc<str>,
+    table: Spanned<ProcessorTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<ProcessorDefinition> {
     let errors = r.problems.errors();
     if !table.meta.is_valid() {
         return None;
     }
     let service = table.service.clone()?;
-    for timeout in [table.timeout].into_iter().chain(table.timeout_max).filter(|timeout| timeout.value > TIMEOUT_MAX) {
-        r.problems.error(codes::OUT_OF_RANGE, timeout.at, "the timeout of a processor is at most a minute").help("write `\"1m\"` or less");
+    for timeout in [table.timeout]
+        .into_iter()
+        .chain(table.timeout_max)
+        .filter(|timeout| timeout.value > TIMEOUT_MAX)
+    {
+        r.problems
+            .error(
+                codes::OUT_OF_RANGE,
+                timeout.at,
+                "the timeout of a processor is at most a minute",
+            )
+            .help("write `\"1m\"` or less");
     }
     if let Some(written) = table.timeout_max
         && table.protocol.value == ProcessorProtocol::Http
     {
-        r.problems.warning(codes::NO_EFFECT, written.at, "only an `ext_proc` processor can ask for more time").help("remove it");
+        r.problems
+            .warning(
+                codes::NO_EFFECT,
+                written.at,
+                "only an `ext_proc` processor can ask for more time",
+            )
+            .help("remove it");
     }
     if table.protocol.value == ProcessorProtocol::Http && table.response.value != ShownPart::None {
-        let problem = r.problems.error(codes::CONTRADICTION, table.response.at, "an `http` processor receives only requests");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            table.response.at,
+            "an `http` processor receives only requests",
+        );
         problem.help("remove `response`, or write protocol = \"ext_proc\"");
     } else if [table.request.value, table.response.value] == [ShownPart::None; 2] {
         r.problems
-            .error(codes::CONTRADICTION, table.request.at, "this processor receives neither requests nor responses")
+            .error(
+                codes::CONTRADICTION,
+                table.request.at,
+                "this processor receives neither requests nor responses",
+            )
             .help("write request = \"head\"");
     }
     let config = ProcessorConfig {
@@ -44,12 +73,17 @@ pub(super) fn processor(name: &Arc<str>, table: Spanned<ProcessorTable>, r: &mut
         request: table.request.value,
         response: table.response.value,
         timeout: table.timeout.value,
-        timeout_max: table.timeout_max.map_or(Duration::ZERO, |written| written.value),
+        timeout_max: table
+            .timeout_max
+            .map_or(Duration::ZERO, |written| written.value),
         failure: table.failure.value,
         mode: table.mode.value,
         place: place(table.at, r),
     };
-    (r.problems.errors() == errors).then(|| ProcessorDefinition { config: Arc::new(config), service })
+    (r.problems.errors() == errors).then(|| ProcessorDefinition {
+        config: Arc::new(config),
+        service,
+    })
 }
 
 /// Checks and returns the processor names in `process` of a route that forwards to these services.
@@ -62,55 +96,112 @@ pub(super) fn of_route(
     let names = &route.process.0;
     if let Some(excess) = names.get(PROCESSORS_MAX) {
         r.problems
-            .error(codes::OUT_OF_RANGE, excess.at, format!("a route has at most {PROCESSORS_MAX} processors"))
+            .error(
+                codes::OUT_OF_RANGE,
+                excess.at,
+                format!("a route has at most {PROCESSORS_MAX} processors"),
+            )
             .help("join some of them");
     }
     for (index, name) in names.iter().enumerate() {
-        if let Some(earlier) = names[..index].iter().find(|earlier| earlier.value == name.value) {
+        if let Some(earlier) = names[..index]
+            .iter()
+            .find(|earlier| earlier.value == name.value)
+        {
             let message = format!("processor `{}` is written twice", name.value);
-            r.problems.error(codes::DUPLICATE_KEY, name.at, message).help("once is enough").also(earlier.at);
+            r.problems
+                .error(codes::DUPLICATE_KEY, name.at, message)
+                .help("once is enough")
+                .also(earlier.at);
         }
-        let Some(Some(processor)) = known.processors.resolve(name, codes::UNKNOWN_PROCESSOR, r) else { continue };
+        let Some(Some(processor)) = known.processors.resolve(name, codes::UNKNOWN_PROCESSOR, r)
+        else {
+            continue;
+        };
         let config = &processor.config;
         if let Some(service) = known.services.get(&config.service) {
             r.note_use(service.at);
         }
-        let streams = if config.request == ShownPart::Body && route.max_body.0.is_none_or(|max| max.0 > WHOLE_BODY_MAX) {
-            format!("a body of more than {} MiB is refused", WHOLE_BODY_MAX >> 20)
-        } else if [config.request, config.response].contains(&ShownPart::Body) && services.iter().any(|service| service.grpc.is_some()) {
+        let streams = if config.request == ShownPart::Body
+            && route.max_body.0.is_none_or(|max| max.0 > WHOLE_BODY_MAX)
+        {
+            format!(
+                "a body of more than {} MiB is refused",
+                WHOLE_BODY_MAX >> 20
+            )
+        } else if [config.request, config.response].contains(&ShownPart::Body)
+            && services.iter().any(|service| service.grpc.is_some())
+        {
             "gRPC streams do not work".to_string()
         } else {
             continue;
         };
         let at = route.r#match.as_ref().map_or(name.at, |written| written.at);
-        let message = format!("processor `{}` is shown whole bodies, so {streams} on this route", name.value);
+        let message = format!(
+            "processor `{}` is shown whole bodies, so {streams} on this route",
+            name.value
+        );
         if !services.is_empty() {
-            r.problems.warning(codes::WHOLE_BODIES, at, message).help("give this route a processor that is shown only heads");
+            r.problems
+                .warning(codes::WHOLE_BODIES, at, message)
+                .help("give this route a processor that is shown only heads");
         }
     }
     names.iter().map(|name| Arc::clone(&name.value)).collect()
 }
 
 /// Returns each processor that has no errors, with the route by which the node calls its service.
-pub(super) fn with_routes(known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Vec<ProcessorWithRoute> {
+pub(super) fn with_routes(
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Vec<ProcessorWithRoute> {
     let mut all = Vec::new();
-    for ProcessorDefinition { config, service: name } in known.processors.all.iter().filter_map(|definition| definition.value.as_deref()) {
-        let Some(Some(service)) = known.services.resolve(name, codes::UNKNOWN_SERVICE, r) else { continue };
+    for ProcessorDefinition {
+        config,
+        service: name,
+    } in known
+        .processors
+        .all
+        .iter()
+        .filter_map(|definition| definition.value.as_deref())
+    {
+        let Some(Some(service)) = known.services.resolve(name, codes::UNKNOWN_SERVICE, r) else {
+            continue;
+        };
         super::oauth::check_without_caller(&service, "the call of a processor", name.at, r);
-        let is_plain = service.endpoints.iter().any(|endpoint| !endpoint.tls) || service.pods.iter().any(|pods| !pods.tls);
-        let is_h1 = service.protocol == EndpointProtocol::H1 || service.protocol == EndpointProtocol::Auto && is_plain;
+        let is_plain = service.endpoints.iter().any(|endpoint| !endpoint.tls)
+            || service.pods.iter().any(|pods| !pods.tls);
+        let is_h1 = service.protocol == EndpointProtocol::H1
+            || service.protocol == EndpointProtocol::Auto && is_plain;
         // A check without the node's variables has made up the scheme.
         if config.protocol == ProcessorProtocol::ExtProc && is_h1 && r.has_external_values() {
-            let message = format!("`ext_proc` is gRPC, and service `{}` is called over HTTP/1.1", name.value);
-            r.problems.error(codes::CONTRADICTION, name.at, message).help("write its endpoints with h2c://, or give it protocol = \"h2\"");
+            let message = format!(
+                "`ext_proc` is gRPC, and service `{}` is called over HTTP/1.1",
+                name.value
+            );
+            r.problems
+                .error(codes::CONTRADICTION, name.at, message)
+                .help("write its endpoints with h2c://, or give it protocol = \"h2\"");
         }
         // The processor's `timeout` comes first. Its stream stays open for as long as the route's endpoint takes.
         let wait = 2 * (config.timeout + config.timeout_max);
-        let deadlines = Deadlines { total: None, first_byte: wait, idle: wait, ..service.deadlines };
-        let route = own_route(format!("processor:{}", config.name), service, config.place.clone());
+        let deadlines = Deadlines {
+            total: None,
+            first_byte: wait,
+            idle: wait,
+            ..service.deadlines
+        };
+        let route = own_route(
+            format!("processor:{}", config.name),
+            service,
+            config.place.clone(),
+        );
         all.push(ProcessorWithRoute {
             config: Arc::clone(config),
-            route: Arc::new(Route { deadlines: Some(Box::new(deadlines)), ..route }),
+            route: Arc::new(Route {
+                deadlines: Some(Box::new(deadlines)),
+                ..route
+            }),
         });
     }
     all

@@ -4,9 +4,9 @@ mod keys;
 
 use super::{auth::NONE, header_edits::editable, login, place, webhook};
 use crate::{
-    AuthMethod, AuthProvider, CertificateNameKind, CertificatePolicy, ClaimNames, ClientNames, DecisionCache, EntraPolicy,
-    ExternalAuthPolicy, ExternalAuthProtocol, IntrospectionPolicy, LOGIN_COOKIE_PREFIX, ProviderName, TokenAlgorithm, TokenIssuer,
-    TokenKeySource, TokenPolicy,
+    AuthMethod, AuthProvider, CertificateNameKind, CertificatePolicy, ClaimNames, ClientNames,
+    DecisionCache, EntraPolicy, ExternalAuthPolicy, ExternalAuthProtocol, IntrospectionPolicy,
+    LOGIN_COOKIE_PREFIX, ProviderName, TokenAlgorithm, TokenIssuer, TokenKeySource, TokenPolicy,
     allowances::NodeIdentity,
     file::{
         ConfigReader,
@@ -28,12 +28,19 @@ const SECRET_MIN: usize = 32;
 /// The `issuer` whose tokens the cluster signs itself.
 const CLUSTER: &str = "cluster";
 
-pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut ConfigReader<'_>) -> Option<AuthProvider> {
+pub(super) fn provider(
+    name: &Arc<str>,
+    table: Spanned<ProviderTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<AuthProvider> {
     let at = table.at;
     let table = table.value;
     if **name == *NONE {
-        let problem =
-            r.problems.error(codes::BAD_NAME, at, "`none` cannot be the name of a provider: in a route it means no authentication");
+        let problem = r.problems.error(
+            codes::BAD_NAME,
+            at,
+            "`none` cannot be the name of a provider: in a route it means no authentication",
+        );
         problem.help("choose another name");
     }
     let header = match &table.header {
@@ -44,48 +51,82 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
     let errors = r.problems.errors();
     check_keys(&table, kind, r);
     check_places(&table, r);
-    if let Some(clients) = table.clients.filter(|clients| clients.value == ClientNames::Records) {
+    if let Some(clients) = table
+        .clients
+        .filter(|clients| clients.value == ClientNames::Records)
+    {
         // Its issuer can act as any client.
         r.permit_identity(NodeIdentity::Clients, clients.at);
     }
-    let method = match kind {
-        ProviderKind::ApiKey => {
-            // In a cluster, the other nodes keep the keys.
-            if !r.has_state_dir && !r.has_cluster {
-                let problem = r.problems.warning(codes::NO_STATE_DIR, at, "API keys are forgotten when the node stops");
-                problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
+    let method =
+        match kind {
+            ProviderKind::ApiKey => {
+                // In a cluster, the other nodes keep the keys.
+                if !r.has_state_dir && !r.has_cluster {
+                    let problem = r.problems.warning(
+                        codes::NO_STATE_DIR,
+                        at,
+                        "API keys are forgotten when the node stops",
+                    );
+                    problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
+                }
+                Some(AuthMethod::ApiKey)
             }
-            Some(AuthMethod::ApiKey)
-        }
-        ProviderKind::Oidc => {
-            if !r.has_state_dir && !r.has_cluster {
-                let problem = r.problems.warning(codes::NO_STATE_DIR, at, "all sessions end when the node stops");
-                problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
+            ProviderKind::Oidc => {
+                if !r.has_state_dir && !r.has_cluster {
+                    let problem = r.problems.warning(
+                        codes::NO_STATE_DIR,
+                        at,
+                        "all sessions end when the node stops",
+                    );
+                    problem.help("add `state_dir = \"/var/lib/shoal\"` to [node]");
+                }
+                login::policy(&table, r).map(|policy| AuthMethod::Login(Arc::new(policy)))
             }
-            login::policy(&table, r).map(|policy| AuthMethod::Login(Arc::new(policy)))
-        }
-        ProviderKind::Jwt => token_policy(&table, jwt_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
-        ProviderKind::Entra => token_policy(&table, entra_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
-        ProviderKind::Introspection => token_policy(&table, asked_issuer, r).map(|policy| AuthMethod::Token(Arc::new(policy))),
-        ProviderKind::Basic => required(table.file.as_ref(), "file", "a file in the format of `htpasswd`", &table, r)
-            .map(|file| AuthMethod::Basic { file: file.0.clone(), realm: realm(&table, r) }),
-        ProviderKind::External => external_policy(&table, r).map(|policy| AuthMethod::External(Arc::new(policy))),
-        ProviderKind::Webhook => webhook::policy(&table, r).map(|policy| AuthMethod::Webhook(Arc::new(policy))),
-        ProviderKind::Mtls => Some(AuthMethod::Certificate(Arc::new(certificate_policy(&table, r)))),
-    };
+            ProviderKind::Jwt => token_policy(&table, jwt_issuer, r)
+                .map(|policy| AuthMethod::Token(Arc::new(policy))),
+            ProviderKind::Entra => token_policy(&table, entra_issuer, r)
+                .map(|policy| AuthMethod::Token(Arc::new(policy))),
+            ProviderKind::Introspection => token_policy(&table, asked_issuer, r)
+                .map(|policy| AuthMethod::Token(Arc::new(policy))),
+            ProviderKind::Basic => required(
+                table.file.as_ref(),
+                "file",
+                "a file in the format of `htpasswd`",
+                &table,
+                r,
+            )
+            .map(|file| AuthMethod::Basic {
+                file: file.0.clone(),
+                realm: realm(&table, r),
+            }),
+            ProviderKind::External => {
+                external_policy(&table, r).map(|policy| AuthMethod::External(Arc::new(policy)))
+            }
+            ProviderKind::Webhook => {
+                webhook::policy(&table, r).map(|policy| AuthMethod::Webhook(Arc::new(policy)))
+            }
+            ProviderKind::Mtls => Some(AuthMethod::Certificate(Arc::new(certificate_policy(
+                &table, r,
+            )))),
+        };
     let method = match method {
         Some(AuthMethod::ApiKey) if r.closed_at(at).is_some() => AuthMethod::ApiKey,
         // No route asks it, and this method needs nothing of the node.
-        _ if r.closed_at(at).is_some() => AuthMethod::Certificate(Arc::new(certificate_policy(&table, r))),
+        _ if r.closed_at(at).is_some() => {
+            AuthMethod::Certificate(Arc::new(certificate_policy(&table, r)))
+        }
         Some(method) if r.problems.errors() == errors => method,
         _ => return None,
     };
     let default = match &method {
         AuthMethod::ApiKey => HeaderName::from_static("x-api-key"),
         AuthMethod::Webhook(policy) => policy.sender.header(),
-        AuthMethod::Token(_) | AuthMethod::Basic { .. } | AuthMethod::External(_) | AuthMethod::Certificate(_) | AuthMethod::Login(_) => {
-            AUTHORIZATION
-        }
+        AuthMethod::Token(_)
+        | AuthMethod::Basic { .. }
+        | AuthMethod::External(_)
+        | AuthMethod::Certificate(_)
+        | AuthMethod::Login(_) => AUTHORIZATION,
     };
     Some(AuthProvider {
         name: ProviderName::new(name.clone()),
@@ -108,28 +149,62 @@ pub(super) fn provider(name: &Arc<str>, table: Spanned<ProviderTable>, r: &mut C
 
 fn certificate_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> CertificatePolicy {
     let client_name = table.client_name.value;
-    if let Some(names) = table.names.as_ref().filter(|names| names.0.is_empty() && table.meta.has_valid(&["names"])) {
-        let problem = r.problems.error(codes::EMPTY, names.at, "`names` is empty, so no certificate would be accepted");
+    if let Some(names) = table
+        .names
+        .as_ref()
+        .filter(|names| names.0.is_empty() && table.meta.has_valid(&["names"]))
+    {
+        let problem = r.problems.error(
+            codes::EMPTY,
+            names.at,
+            "`names` is empty, so no certificate would be accepted",
+        );
         problem.help("remove it to accept every certificate that the listener verifies");
     }
     let written = || table.names.iter().flat_map(|names| &names.0);
-    for name in written().filter(|name| client_name == CertificateNameKind::CommonName && (name.contains("://") || name.starts_with("CN=")))
-    {
-        let problem = r.problems.warning(codes::NO_EFFECT, name.at, format!("`{}` is compared with the common name alone", name.value));
+    for name in written().filter(|name| {
+        client_name == CertificateNameKind::CommonName
+            && (name.contains("://") || name.starts_with("CN="))
+    }) {
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            name.at,
+            format!("`{}` is compared with the common name alone", name.value),
+        );
         problem.help("write the name without `CN=`, or client_name = \"uri\" for a URI");
     }
-    let normal = |name: &Arc<str>| if client_name == CertificateNameKind::Dns { name.to_ascii_lowercase().into() } else { name.clone() };
-    CertificatePolicy { client_name, names: written().map(|name| normal(name)).collect() }
+    let normal = |name: &Arc<str>| {
+        if client_name == CertificateNameKind::Dns {
+            name.to_ascii_lowercase().into()
+        } else {
+            name.clone()
+        }
+    };
+    CertificatePolicy {
+        client_name,
+        names: written().map(|name| normal(name)).collect(),
+    }
 }
 
 /// Reports a provider's `query` or `cookie` whose name no request can have.
 fn check_places(table: &ProviderTable, r: &mut ConfigReader<'_>) {
     if let Some(query) = table.query.as_ref().filter(|query| query.is_empty()) {
-        r.problems.warning(codes::NO_EFFECT, query.at, "`query` is empty").help("write the name of a parameter, such as access_token");
+        r.problems
+            .warning(codes::NO_EFFECT, query.at, "`query` is empty")
+            .help("write the name of a parameter, such as access_token");
     }
-    let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte));
+    let is_name = |name: &str| {
+        !name.is_empty()
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && !b"=;,\"".contains(&byte))
+    };
     if let Some(cookie) = table.cookie.as_ref().filter(|cookie| !is_name(cookie)) {
-        let problem = r.problems.error(codes::BAD_TEXT, cookie.at, format!("`{}` is not a cookie name", cookie.value));
+        let problem = r.problems.error(
+            codes::BAD_TEXT,
+            cookie.at,
+            format!("`{}` is not a cookie name", cookie.value),
+        );
         problem.help("write the name alone, such as session");
     }
 }
@@ -167,89 +242,179 @@ pub(super) fn claim_names(table: &ProviderTable) -> ClaimNames {
     }
 }
 
-fn jwt_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenIssuer, TokenKeySource)> {
+fn jwt_issuer(
+    table: &ProviderTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<(TokenIssuer, TokenKeySource)> {
     let is_base64 = table.secret_encoding.value == SecretEncoding::Base64;
     if is_base64 && table.secret.is_none() && table.meta.is_valid() {
-        let problem = r.problems.warning(codes::NO_EFFECT, table.secret_encoding.at, "there is no `secret` that could be in base64");
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            table.secret_encoding.at,
+            "there is no `secret` that could be in base64",
+        );
         problem.help("remove `secret_encoding`");
     }
     if let Some(secrets) = table.secret.as_ref().filter(|secrets| secrets.0.len() != 1) {
-        let problem = r.problems.error(codes::CONTRADICTION, secrets.at, "a provider of type `jwt` has one `secret`");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            secrets.at,
+            "a provider of type `jwt` has one `secret`",
+        );
         problem.help("write a provider for each; a route can name several");
         return None;
     }
     let secret = table.secret.as_ref().map(|secrets| &secrets.0[0]);
-    let secret_source = if is_base64 { TokenKeySource::Base64Secret } else { TokenKeySource::Secret };
+    let secret_source = if is_base64 {
+        TokenKeySource::Base64Secret
+    } else {
+        TokenKeySource::Secret
+    };
     let sources = [
         table.jwks.as_ref().map(|jwks| (jwks.at, key_set(jwks, r))),
-        table.public_key.as_ref().map(|file| (file.at, Some(TokenKeySource::PublicKey(file.0.clone())))),
+        table
+            .public_key
+            .as_ref()
+            .map(|file| (file.at, Some(TokenKeySource::PublicKey(file.0.clone())))),
         secret.map(|secret| (secret.at, Some(secret_source(secret.value.clone())))),
     ];
     let mut sources = sources.into_iter().flatten();
     let source = sources.next();
     if let (Some((first, _)), Some((second, _))) = (&source, sources.next()) {
-        let problem = r.problems.error(codes::EXCLUSIVE_KEYS, second, "a provider has one of `jwks`, `public_key` and `secret`");
-        problem.help("write a provider for each; a route can name several").also(*first);
+        let problem = r.problems.error(
+            codes::EXCLUSIVE_KEYS,
+            second,
+            "a provider has one of `jwks`, `public_key` and `secret`",
+        );
+        problem
+            .help("write a provider for each; a route can name several")
+            .also(*first);
         return None;
     }
-    let bytes = |text: &str| if is_base64 { text.trim_end_matches('=').len() * 3 / 4 } else { text.len() };
-    if let Some(secret) = secret.filter(|secret| r.has_external_values() && bytes(secret.reveal()) < SECRET_MIN) {
-        let message = format!("`secret` has fewer than {SECRET_MIN} bytes, so it can be guessed from any token");
-        r.problems.warning(codes::SHORT_TOKEN, secret.at, message).help("make a longer one: openssl rand -hex 32");
+    let bytes = |text: &str| {
+        if is_base64 {
+            text.trim_end_matches('=').len() * 3 / 4
+        } else {
+            text.len()
+        }
+    };
+    if let Some(secret) =
+        secret.filter(|secret| r.has_external_values() && bytes(secret.reveal()) < SECRET_MIN)
+    {
+        let message = format!(
+            "`secret` has fewer than {SECRET_MIN} bytes, so it can be guessed from any token"
+        );
+        r.problems
+            .warning(codes::SHORT_TOKEN, secret.at, message)
+            .help("make a longer one: openssl rand -hex 32");
     }
-    if let Some(issuer) = table.issuer.as_ref().filter(|issuer| *issuer.value == *CLUSTER) {
+    if let Some(issuer) = table
+        .issuer
+        .as_ref()
+        .filter(|issuer| *issuer.value == *CLUSTER)
+    {
         if let Some((at, _)) = source {
-            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "the keys of the cluster's own tokens are known");
+            let problem = r.problems.error(
+                codes::EXCLUSIVE_KEYS,
+                at,
+                "the keys of the cluster's own tokens are known",
+            );
             problem.help("remove this").also(issuer.at);
             return None;
         }
         if let Some(clients) = &table.clients {
-            let problem =
-                r.problems.error(codes::CONTRADICTION, clients.at, "the cluster's own tokens always follow their client's record");
+            let problem = r.problems.error(
+                codes::CONTRADICTION,
+                clients.at,
+                "the cluster's own tokens always follow their client's record",
+            );
             problem.help("remove `clients`");
         }
         return Some((TokenIssuer::Any, TokenKeySource::Cluster));
     }
-    let exact = table.issuer.as_ref().map_or(TokenIssuer::Any, |issuer| TokenIssuer::Exact(issuer.value.clone()));
+    let exact = table.issuer.as_ref().map_or(TokenIssuer::Any, |issuer| {
+        TokenIssuer::Exact(issuer.value.clone())
+    });
     if let Some((_, source)) = source {
         return Some((exact, source?));
     }
     let Some(issuer) = &table.issuer else {
         if table.meta.is_valid() {
             r.problems
-                .error(codes::MISSING_KEY, table.meta.at, "this provider has no key to verify tokens with")
-                .help("add `issuer`, whose OpenID configuration names them, or `jwks`, `public_key` or `secret`");
+                .error(
+                    codes::MISSING_KEY,
+                    table.meta.at,
+                    "this provider has no key to verify tokens with",
+                )
+                .help(
+                    "add `issuer`, whose OpenID configuration names them, or `jwks`, \
+                     `public_key` or `secret`",
+                );
         }
         return None;
     };
     if !issuer.value.contains("://") {
         r.problems
-            .error(codes::BAD_URL, issuer.at, format!("`{}` is not an issuer whose keys could be fetched", issuer.value))
-            .help("write its address, as in https://login.example.com, or \"cluster\" for the tokens that this cluster issues");
+            .error(
+                codes::BAD_URL,
+                issuer.at,
+                format!(
+                    "`{}` is not an issuer whose keys could be fetched",
+                    issuer.value
+                ),
+            )
+            .help(
+                "write its address, as in https://login.example.com, or \"cluster\" for the tokens \
+                 that this cluster issues",
+            );
         return None;
     }
     url(issuer, r).map(|address| (exact, TokenKeySource::Discovery(address)))
 }
 
-fn asked_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenIssuer, TokenKeySource)> {
+fn asked_issuer(
+    table: &ProviderTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<(TokenIssuer, TokenKeySource)> {
     let client = login::client(table, r);
     let cache = answer_cache(table, false, r).map_or(Duration::from_secs(30), |cache| cache.ttl);
-    let issuer = required(table.issuer.as_ref(), "issuer", "its address, as in https://login.example.com", table, r)?;
+    let issuer = required(
+        table.issuer.as_ref(),
+        "issuer",
+        "its address, as in https://login.example.com",
+        table,
+        r,
+    )?;
     let address = url(table.url.as_ref().unwrap_or(issuer), r)?;
     let policy = IntrospectionPolicy {
         issuer: issuer.value.clone(),
         url: table.url.is_some().then_some(address),
         client: client?,
         cache,
-        timeout: if table.meta.is_written("timeout") { table.timeout.value } else { Duration::from_secs(5) },
+        timeout: if table.meta.is_written("timeout") {
+            table.timeout.value
+        } else {
+            Duration::from_secs(5)
+        },
     };
-    Some((TokenIssuer::Exact(issuer.value.clone()), TokenKeySource::Introspection(Arc::new(policy))))
+    Some((
+        TokenIssuer::Exact(issuer.value.clone()),
+        TokenKeySource::Introspection(Arc::new(policy)),
+    ))
 }
 
-fn answer_cache(table: &ProviderTable, takes_without: bool, r: &mut ConfigReader<'_>) -> Option<DecisionCache> {
+fn answer_cache(
+    table: &ProviderTable,
+    takes_without: bool,
+    r: &mut ConfigReader<'_>,
+) -> Option<DecisionCache> {
     let cache = table.cache.as_ref()?;
     if !takes_without && !cache.0.without.is_empty() {
-        let problem = r.problems.error(codes::CONTRADICTION, cache.at, "`without` is for the type `external` with the protocol `http`");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            cache.at,
+            "`without` is for the type `external` with the protocol `http`",
+        );
         problem.help("write the time alone, as in cache = \"5s\"");
     }
     Some(cache.0.clone())
@@ -257,27 +422,68 @@ fn answer_cache(table: &ProviderTable, takes_without: bool, r: &mut ConfigReader
 
 /// Returns the Entra ID tenant ids that a provider accepts, in lower case. The list is empty for all organisations.
 pub(super) fn tenants(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<str>>> {
-    let tenants = required(table.tenants.as_ref(), "tenants", "ids of your tenants, or [\"*\"] for all organisations", table, r)?;
+    let tenants = required(
+        table.tenants.as_ref(),
+        "tenants",
+        "ids of your tenants, or [\"*\"] for all organisations",
+        table,
+        r,
+    )?;
     let is_id = |text: &str| {
-        text.len() == 36 && text.char_indices().all(|(at, c)| if matches!(at, 8 | 13 | 18 | 23) { c == '-' } else { c.is_ascii_hexdigit() })
+        text.len() == 36
+            && text.char_indices().all(|(at, c)| {
+                if matches!(at, 8 | 13 | 18 | 23) {
+                    c == '-'
+                } else {
+                    c.is_ascii_hexdigit()
+                }
+            })
     };
     let any = tenants.0.iter().any(|tenant| &*tenant.value == "*");
-    for tenant in tenants.0.iter().filter(|tenant| &*tenant.value != "*" && !is_id(&tenant.value)) {
+    for tenant in tenants
+        .0
+        .iter()
+        .filter(|tenant| &*tenant.value != "*" && !is_id(&tenant.value))
+    {
         r.problems
-            .error(codes::BAD_TEXT, tenant.at, format!("`{}` is not a tenant id", tenant.value))
-            .help("tokens name the tenant by its id, as in 72f988bf-86f1-41af-91ab-2d7cd011db47; the overview of your directory shows it");
+            .error(
+                codes::BAD_TEXT,
+                tenant.at,
+                format!("`{}` is not a tenant id", tenant.value),
+            )
+            .help(
+                "tokens name the tenant by its id, as in 72f988bf-86f1-41af-91ab-2d7cd011db47; \
+                 the overview of your directory shows it",
+            );
     }
-    Some(if any { Vec::new() } else { tenants.0.iter().map(|tenant| tenant.value.to_ascii_lowercase().into()).collect() })
+    Some(if any {
+        Vec::new()
+    } else {
+        tenants
+            .0
+            .iter()
+            .map(|tenant| tenant.value.to_ascii_lowercase().into())
+            .collect()
+    })
 }
 
-fn entra_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(TokenIssuer, TokenKeySource)> {
+fn entra_issuer(
+    table: &ProviderTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<(TokenIssuer, TokenKeySource)> {
     let tenants = tenants(table, r)?;
     let cloud = table.cloud.value;
     let keys = match &table.jwks {
         Some(jwks) => key_set(jwks, r)?,
         None => {
-            let tenant = if let [only] = &tenants[..] { only } else { "common" };
-            TokenKeySource::Url(format!("https://{}/{tenant}/discovery/v2.0/keys", cloud.authority()).into())
+            let tenant = if let [only] = &tenants[..] {
+                only
+            } else {
+                "common"
+            };
+            TokenKeySource::Url(
+                format!("https://{}/{tenant}/discovery/v2.0/keys", cloud.authority()).into(),
+            )
         }
     };
     Some((TokenIssuer::Entra(EntraPolicy { cloud, tenants }), keys))
@@ -287,43 +493,96 @@ fn entra_issuer(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<(Toke
 /// its own audience.
 fn audiences(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Vec<Arc<str>>> {
     // A secret or a single key is usually shared with this gateway alone, and Kong's tokens have no audience.
-    let is_of_cluster = table.issuer.as_ref().is_some_and(|issuer| *issuer.value == *CLUSTER) && table.url.is_none();
+    let is_of_cluster = table
+        .issuer
+        .as_ref()
+        .is_some_and(|issuer| *issuer.value == *CLUSTER)
+        && table.url.is_none();
     let is_own_key = table.secret.is_some() || table.public_key.is_some() || is_of_cluster;
     let Some(written) = table.audiences.as_ref() else {
         if !is_own_key {
-            required(None::<&Spanned<()>>, "audiences", "the audience that the issuer writes into tokens for you, or [\"*\"]", table, r)?;
+            required(
+                None::<&Spanned<()>>,
+                "audiences",
+                "the audience that the issuer writes into tokens for you, or [\"*\"]",
+                table,
+                r,
+            )?;
         }
         return Some(Vec::new());
     };
     if written.0.is_empty() {
         r.problems
-            .error(codes::EMPTY, written.at, "`audiences` is empty, so no token would be accepted")
+            .error(
+                codes::EMPTY,
+                written.at,
+                "`audiences` is empty, so no token would be accepted",
+            )
             .help("write [\"*\"] to accept any");
         return None;
     }
     let any = written.0.iter().any(|audience| &*audience.value == "*");
-    Some(if any { Vec::new() } else { written.0.iter().map(|audience| audience.value.clone()).collect() })
+    Some(if any {
+        Vec::new()
+    } else {
+        written
+            .0
+            .iter()
+            .map(|audience| audience.value.clone())
+            .collect()
+    })
 }
 
-fn algorithms(table: &ProviderTable, keys: &TokenKeySource, r: &mut ConfigReader<'_>) -> Option<Vec<TokenAlgorithm>> {
-    let is_secret = matches!(keys, TokenKeySource::Secret(_) | TokenKeySource::Base64Secret(_));
+fn algorithms(
+    table: &ProviderTable,
+    keys: &TokenKeySource,
+    r: &mut ConfigReader<'_>,
+) -> Option<Vec<TokenAlgorithm>> {
+    let is_secret = matches!(
+        keys,
+        TokenKeySource::Secret(_) | TokenKeySource::Base64Secret(_)
+    );
     let Some(written) = &table.algorithms else {
-        let public = [TokenAlgorithm::Rs256, TokenAlgorithm::Ps256, TokenAlgorithm::Es256, TokenAlgorithm::EdDsa];
-        return Some(if is_secret { vec![TokenAlgorithm::Hs256] } else { public.to_vec() });
+        let public = [
+            TokenAlgorithm::Rs256,
+            TokenAlgorithm::Ps256,
+            TokenAlgorithm::Es256,
+            TokenAlgorithm::EdDsa,
+        ];
+        return Some(if is_secret {
+            vec![TokenAlgorithm::Hs256]
+        } else {
+            public.to_vec()
+        });
     };
     if written.0.is_empty() {
         if !table.meta.has_valid(&["algorithms"]) {
             return None;
         }
         r.problems
-            .error(codes::EMPTY, written.at, "`algorithms` is empty, so no token would be accepted")
+            .error(
+                codes::EMPTY,
+                written.at,
+                "`algorithms` is empty, so no token would be accepted",
+            )
             .help("remove it for the usual ones");
         return None;
     }
-    if let Some(wrong) = written.0.iter().find(|algorithm| algorithm.is_hmac() != is_secret) {
-        let message = if is_secret { "a `secret` verifies only HS256, HS384 and HS512" } else { "HMAC algorithms need a `secret`" };
-        let help = "a public key is not a secret: with HMAC, everybody who knows it could sign tokens";
-        r.problems.error(codes::CONTRADICTION, wrong.at, message).help(help);
+    if let Some(wrong) = written
+        .0
+        .iter()
+        .find(|algorithm| algorithm.is_hmac() != is_secret)
+    {
+        let message = if is_secret {
+            "a `secret` verifies only HS256, HS384 and HS512"
+        } else {
+            "HMAC algorithms need a `secret`"
+        };
+        let help =
+            "a public key is not a secret: with HMAC, everybody who knows it could sign tokens";
+        r.problems
+            .error(codes::CONTRADICTION, wrong.at, message)
+            .help(help);
         return None;
     }
     Some(written.0.iter().map(|algorithm| algorithm.value).collect())
@@ -332,17 +591,36 @@ fn algorithms(table: &ProviderTable, keys: &TokenKeySource, r: &mut ConfigReader
 fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<ExternalAuthPolicy> {
     let request_headers = header_list(&table.request_headers, r);
     let renamed = &table.renamed_headers.0;
-    let endpoint_headers: Vec<_> =
-        table.endpoint_headers.iter().chain(renamed.iter().map(|(name, _)| name)).map(|it| editable(it, r)).collect();
-    let renamed_headers = renamed.iter().filter_map(|(name, source)| Some((name.to_ascii_lowercase(), editable(source, r)?.to_string())));
+    let endpoint_headers: Vec<_> = table
+        .endpoint_headers
+        .iter()
+        .chain(renamed.iter().map(|(name, _)| name))
+        .map(|it| editable(it, r))
+        .collect();
+    let renamed_headers = renamed.iter().filter_map(|(name, source)| {
+        Some((name.to_ascii_lowercase(), editable(source, r)?.to_string()))
+    });
     let renamed_headers = renamed_headers.collect();
-    let written = required(table.url.as_ref(), "url", "the address where the service is asked", table, r)?;
+    let written = required(
+        table.url.as_ref(),
+        "url",
+        "the address where the service is asked",
+        table,
+        r,
+    )?;
     let protocol = table.protocol.value;
-    let is_by_status = matches!(protocol, ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp);
+    let is_by_status = matches!(
+        protocol,
+        ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp
+    );
     if let Some(login) = table.login.as_ref()
         && !is_by_status
     {
-        let problem = r.problems.error(codes::CONTRADICTION, login.at, "`login` is for the protocols `http` and `envoy_http`");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            login.at,
+            "`login` is for the protocols `http` and `envoy_http`",
+        );
         problem.help("a gRPC service or an OPA rule returns the redirect itself");
     }
     if !renamed.is_empty() && !is_by_status {
@@ -353,15 +631,35 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
     }
     if let Some(token) = &table.token {
         if protocol != ExternalAuthProtocol::Opa {
-            let problem = r.problems.error(codes::CONTRADICTION, token.at, "`token` is for the protocol `opa`");
+            let problem = r.problems.error(
+                codes::CONTRADICTION,
+                token.at,
+                "`token` is for the protocol `opa`",
+            );
             problem.help("remove it: other services get the caller's `Authorization`");
         } else if !token.reveal().bytes().all(|byte| byte.is_ascii_graphic()) {
-            r.problems.error(codes::BAD_TEXT, token.at, "this token cannot be sent in a header").help("leave out spaces and line breaks");
+            r.problems
+                .error(
+                    codes::BAD_TEXT,
+                    token.at,
+                    "this token cannot be sent in a header",
+                )
+                .help("leave out spaces and line breaks");
         }
     }
-    if written.split('/').nth(2).is_some_and(|authority| authority.contains('@')) {
+    if written
+        .split('/')
+        .nth(2)
+        .is_some_and(|authority| authority.contains('@'))
+    {
         r.texts.mark_secret(written.at);
-        r.problems.error(codes::BAD_URL, written.at, "`url` cannot have a name or a password").help("OPA's token belongs in `token`");
+        r.problems
+            .error(
+                codes::BAD_URL,
+                written.at,
+                "`url` cannot have a name or a password",
+            )
+            .help("OPA's token belongs in `token`");
         return None;
     }
     check_service_path(written, protocol, r);
@@ -388,23 +686,39 @@ fn external_policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Ex
 }
 
 /// Reports a `url` of an external auth service whose path does not fit the protocol.
-fn check_service_path(url: &Spanned<Arc<str>>, protocol: ExternalAuthProtocol, r: &mut ConfigReader<'_>) {
+fn check_service_path(
+    url: &Spanned<Arc<str>>,
+    protocol: ExternalAuthProtocol,
+    r: &mut ConfigReader<'_>,
+) {
     let Ok(uri) = url.parse::<Uri>() else { return };
     let has = |part: &str| format!("{}/", uri.path()).contains(part);
     match protocol {
-        ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp if has("/v1/data/") || has("/v0/data/") => {
-            let message = "OPA answers 200 at this address whatever its rule says, so every caller would pass";
+        ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp
+            if has("/v1/data/") || has("/v0/data/") =>
+        {
+            let message = "OPA answers 200 at this address whatever its rule says, \
+                           so every caller would pass";
             r.problems
                 .warning(codes::OPA_BY_STATUS, url.at, message)
                 .help("add protocol = \"opa\", with a path that begins with /v1/data/");
         }
         ExternalAuthProtocol::EnvoyHttp if uri.query().is_some() => {
-            let message = "with `envoy_http`, the caller's path and query follow `url`, so it cannot have a query";
-            r.problems.error(codes::BAD_URL, url.at, message).help("end it with the path, which is Envoy's `path_prefix`");
+            let message = "with `envoy_http`, the caller's path and query follow `url`, \
+                           so it cannot have a query";
+            r.problems
+                .error(codes::BAD_URL, url.at, message)
+                .help("end it with the path, which is Envoy's `path_prefix`");
         }
         ExternalAuthProtocol::Opa if !has("/v1/data/") => {
-            let problem = r.problems.error(codes::BAD_URL, url.at, "this is not the address of a rule in OPA");
-            problem.help("for `allow` in `package shop`, write http://127.0.0.1:8181/v1/data/shop/allow");
+            let problem = r.problems.error(
+                codes::BAD_URL,
+                url.at,
+                "this is not the address of a rule in OPA",
+            );
+            problem.help(
+                "for `allow` in `package shop`, write http://127.0.0.1:8181/v1/data/shop/allow",
+            );
         }
         _ => {}
     }
@@ -416,7 +730,8 @@ fn key_set(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Toke
         return url(written, r).map(TokenKeySource::Url);
     }
     let path = r.resolve_public(&written.value, written.at)?;
-    r.check_readable(&path, written.at).map(|()| TokenKeySource::File(path))
+    r.check_readable(&path, written.at)
+        .map(|()| TokenKeySource::File(path))
 }
 
 /// Checks and returns a URL of a token issuer. Warns if it is on another machine and reached without TLS.
@@ -425,7 +740,11 @@ pub(super) fn url(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Opti
     r.permit_url(&url, written.at)?;
     if is_exposed {
         r.problems
-            .warning(codes::PLAINTEXT_ISSUER, written.at, format!("`{url}` is reached without TLS"))
+            .warning(
+                codes::PLAINTEXT_ISSUER,
+                written.at,
+                format!("`{url}` is reached without TLS"),
+            )
             .help("use https://, and `ca` if its certificate is your own");
     }
     Some(url)
@@ -436,22 +755,33 @@ fn login(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Arc<st
     if &*written.value == "{location}" {
         return Some(written.value.clone());
     }
-    let is_place = ["/", "http://", "https://"].iter().any(|start| written.value.starts_with(start));
+    let is_place = ["/", "http://", "https://"]
+        .iter()
+        .any(|start| written.value.starts_with(start));
     if is_place && written.value.bytes().all(|byte| byte.is_ascii_graphic()) {
         for range in lookalikes(written, |name| matches!(name, "path" | "url" | "method")) {
             let message = format!("`{}` is not replaced", &written[range.clone()]);
             let at = r.texts.subspan(written.at, written, range);
-            r.problems.warning(codes::UNKNOWN_NAME, at, message).help("known are {path}, {url} and {method}");
+            r.problems
+                .warning(codes::UNKNOWN_NAME, at, message)
+                .help("known are {path}, {url} and {method}");
         }
         return Some(written.value.clone());
     }
-    let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("a browser cannot be sent to `{}`", written.value));
+    let problem = r.problems.error(
+        codes::BAD_TEXT,
+        written.at,
+        format!("a browser cannot be sent to `{}`", written.value),
+    );
     problem.help("write a path or an address, as in \"/oauth2/sign_in?rd={path}\"");
     None
 }
 
 /// Checks an http or https URL. Returns it, and whether it is on another machine and without TLS.
-pub(super) fn address(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<(Arc<str>, bool)> {
+pub(super) fn address(
+    written: &Spanned<Arc<str>>,
+    r: &mut ConfigReader<'_>,
+) -> Option<(Arc<str>, bool)> {
     let parsed = written.value.parse::<Uri>().ok();
     let scheme = parsed.as_ref().and_then(Uri::scheme_str);
     let host = parsed.as_ref().and_then(Uri::host);
@@ -460,7 +790,11 @@ pub(super) fn address(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> 
         (Some("http"), Some(host)) => !matches!(host, "localhost" | "127.0.0.1" | "[::1]"),
         _ => {
             r.problems
-                .error(codes::BAD_URL, written.at, format!("`{}` is not an address", written.value))
+                .error(
+                    codes::BAD_URL,
+                    written.at,
+                    format!("`{}` is not an address", written.value),
+                )
                 .help("write it as in https://login.example.com/path");
             return None;
         }
@@ -477,7 +811,11 @@ pub(super) fn required<'t, T>(
 ) -> Option<&'t Spanned<T>> {
     if value.is_none() && table.meta.is_valid() {
         r.problems
-            .error(codes::MISSING_KEY, table.meta.at, format!("`{key}` is missing for a provider of this type"))
+            .error(
+                codes::MISSING_KEY,
+                table.meta.at,
+                format!("`{key}` is missing for a provider of this type"),
+            )
             .help(format!("add `{key} = …`: {what}"));
     }
     value
@@ -490,7 +828,10 @@ fn header_name(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<
     }
 }
 
-fn header_list(written: &SpannedList<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Vec<HeaderName>> {
+fn header_list(
+    written: &SpannedList<Arc<str>>,
+    r: &mut ConfigReader<'_>,
+) -> Option<Vec<HeaderName>> {
     let names: Vec<_> = written.iter().map(|name| header_name(name, r)).collect();
     names.into_iter().collect()
 }
@@ -502,7 +843,9 @@ pub(super) fn path(file: Option<&Spanned<PublicFile>>) -> Option<PathBuf> {
 fn realm(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let written = table.realm.as_ref()?;
     if !crate::is_realm(written) {
-        let problem = r.problems.error(codes::BAD_TEXT, written.at, "this cannot be a realm");
+        let problem = r
+            .problems
+            .error(codes::BAD_TEXT, written.at, "this cannot be a realm");
         problem.help("write up to 256 printable ASCII characters, without quotes and backslashes");
     }
     Some(Arc::clone(&written.value))

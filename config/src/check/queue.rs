@@ -7,9 +7,9 @@ pub(super) use status_route::add_status_routes;
 
 use super::{ConfigDefinitions, limit, place, service};
 use crate::{
-    AuthProvider, AuthRule, Enqueue, ForwardAction, HeaderEditValue, HostPattern, KeyPart, Limit, LimitName, PathPattern, QueueConfig,
-    QueueDelivery, QueueStore, QueueWithRoute, Rate, RequestRewrite, Route, RouteAction, RouteId, RouteMatcher, ServiceConfig,
-    SourceLocation,
+    AuthProvider, AuthRule, Enqueue, ForwardAction, HeaderEditValue, HostPattern, KeyPart, Limit,
+    LimitName, PathPattern, QueueConfig, QueueDelivery, QueueStore, QueueWithRoute, Rate,
+    RequestRewrite, Route, RouteAction, RouteId, RouteMatcher, ServiceConfig, SourceLocation,
     file::{
         ConfigReader, RouteTable,
         queue::{DeliverTable, MessageIdSource, QueueTable},
@@ -38,40 +38,90 @@ enum QueueService {
 
 impl QueueDefinition {
     pub(super) fn service_name(&self) -> Option<&Arc<str>> {
-        if let QueueService::Named(name) = &self.service { Some(&name.value) } else { None }
+        if let QueueService::Named(name) = &self.service {
+            Some(&name.value)
+        } else {
+            None
+        }
     }
 }
 
-pub(super) fn queue(name: &Arc<str>, table: Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<QueueDefinition> {
+pub(super) fn queue(
+    name: &Arc<str>,
+    table: Spanned<QueueTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<QueueDefinition> {
     let errors = r.problems.errors();
     if !table.meta.is_valid() || table.deliver.iter().any(|deliver| !deliver.meta.is_valid()) {
         return None;
     }
     if table.wait.value > WAIT_MAX {
-        r.problems.error(codes::OUT_OF_RANGE, table.wait.at, "a caller waits at most a minute for a queue").help("write `\"1m\"` or less");
+        r.problems
+            .error(
+                codes::OUT_OF_RANGE,
+                table.wait.at,
+                "a caller waits at most a minute for a queue",
+            )
+            .help("write `\"1m\"` or less");
     }
-    for secret in table.secret.0.iter().filter(|secret| secret.reveal().len() < SECRET_LENGTH_MIN) {
-        let problem = r.problems.error(codes::BAD_TEXT, secret.at, format!("a `secret` has at least {SECRET_LENGTH_MIN} characters"));
+    for secret in table
+        .secret
+        .0
+        .iter()
+        .filter(|secret| secret.reveal().len() < SECRET_LENGTH_MIN)
+    {
+        let problem = r.problems.error(
+            codes::BAD_TEXT,
+            secret.at,
+            format!("a `secret` has at least {SECRET_LENGTH_MIN} characters"),
+        );
         problem.help("`openssl rand -hex 32` makes one");
     }
     let store = store::store(name, &table, r);
     let (deliver, service) = match &table.deliver {
-        Some(deliver) => (Some(delivery(deliver, r)?), QueueService::Named(deliver.service.clone()?)),
+        Some(deliver) => (
+            Some(delivery(deliver, r)?),
+            QueueService::Named(deliver.service.clone()?),
+        ),
         None => (None, QueueService::Unserved(unserved(name, table.at, r)?)),
     };
-    let secrets = table.secret.0.iter().map(|secret| secret.value.clone()).collect();
-    let config = QueueConfig { name: Arc::clone(name), store: store?, wait: table.wait.value, secrets, deliver, place: place(table.at, r) };
-    (r.problems.errors() == errors).then(|| QueueDefinition { config: Arc::new(config), service, at: table.at })
+    let secrets = table
+        .secret
+        .0
+        .iter()
+        .map(|secret| secret.value.clone())
+        .collect();
+    let config = QueueConfig {
+        name: Arc::clone(name),
+        store: store?,
+        wait: table.wait.value,
+        secrets,
+        deliver,
+        place: place(table.at, r),
+    };
+    (r.problems.errors() == errors).then(|| QueueDefinition {
+        config: Arc::new(config),
+        service,
+        at: table.at,
+    })
 }
 
 fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDelivery> {
     if table.backoff.value > BACKOFF_MAX {
-        let problem = r.problems.error(codes::OUT_OF_RANGE, table.backoff.at, "a message waits at most an hour for its next attempt");
+        let problem = r.problems.error(
+            codes::OUT_OF_RANGE,
+            table.backoff.at,
+            "a message waits at most an hour for its next attempt",
+        );
         problem.help("write `\"1h\"` or less");
     }
     if !table.path.starts_with('/') || table.path.parse::<PathAndQuery>().is_err() {
         r.problems
-            .error(codes::BAD_TEXT, table.path.at, format!("`{}` is not a path", table.path.value))
+            .error(
+                codes::BAD_TEXT,
+                table.path.at,
+                format!("`{}` is not a path", table.path.value),
+            )
             .help("write path = \"/messages\"");
     }
     Some(QueueDelivery {
@@ -79,7 +129,10 @@ fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDeliv
         at_once: table.at_once.get(),
         rate: table.rate.map(|rate| rate.value),
         attempts: table.attempts.get(),
-        statuses: table.statuses.as_ref().map(|statuses| statuses.iter().map(|status| status.get()).collect()),
+        statuses: table
+            .statuses
+            .as_ref()
+            .map(|statuses| statuses.iter().map(|status| status.get()).collect()),
         backoff: table.backoff.value,
         expires: table.expires.value,
         path: Arc::clone(&table.path.value),
@@ -88,13 +141,27 @@ fn delivery(table: &DeliverTable, r: &mut ConfigReader<'_>) -> Option<QueueDeliv
 
 /// Builds the stand-in service of a queue without `deliver`, with all defaults. It lets a request be prepared as for forwarding.
 fn unserved(queue: &str, at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<ServiceConfig>> {
-    let table = Spanned { value: r.read_default("{ endpoints = ['http://queue.invalid'] }", at)?, at };
-    Some(Arc::new(ServiceConfig { endpoints: Vec::new(), ..service::service(&format!("queue:{queue}").into(), table, r)? }))
+    let table = Spanned {
+        value: r.read_default("{ endpoints = ['http://queue.invalid'] }", at)?,
+        at,
+    };
+    Some(Arc::new(ServiceConfig {
+        endpoints: Vec::new(),
+        ..service::service(&format!("queue:{queue}").into(), table, r)?
+    }))
 }
 
 /// Returns the service to which the queue with this name delivers, or a placeholder service if the queue has no `deliver`.
-pub(super) fn service(name: &Spanned<Arc<str>>, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Option<Arc<ServiceConfig>> {
-    match &known.queues.resolve(name, codes::UNKNOWN_QUEUE, r)??.service {
+pub(super) fn service(
+    name: &Spanned<Arc<str>>,
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<ServiceConfig>> {
+    match &known
+        .queues
+        .resolve(name, codes::UNKNOWN_QUEUE, r)??
+        .service
+    {
         QueueService::Unserved(service) => Some(Arc::clone(service)),
         QueueService::Named(name) => {
             // `with_routes` reports one that is unknown, once for all routes.
@@ -105,22 +172,41 @@ pub(super) fn service(name: &Spanned<Arc<str>>, known: &mut ConfigDefinitions, r
 }
 
 /// Reports queues of type `redis` if there is no `[redis]`. Returns whether there are any such queues.
-pub(super) fn use_redis(known: &ConfigDefinitions, has_redis: bool, has_responses: bool, r: &mut ConfigReader<'_>) -> bool {
-    let queues = known.queues.all.iter().filter_map(|definition| definition.value.as_ref());
-    let in_redis: Vec<_> = queues.filter(|queue| matches!(queue.config.store, QueueStore::Redis { .. })).collect();
+pub(super) fn use_redis(
+    known: &ConfigDefinitions,
+    has_redis: bool,
+    has_responses: bool,
+    r: &mut ConfigReader<'_>,
+) -> bool {
+    let queues = known
+        .queues
+        .all
+        .iter()
+        .filter_map(|definition| definition.value.as_ref());
+    let in_redis: Vec<_> = queues
+        .filter(|queue| matches!(queue.config.store, QueueStore::Redis { .. }))
+        .collect();
     if !has_redis {
         for queue in &in_redis {
-            let problem = r.problems.error(codes::MISSING_KEY, queue.at, "a queue of type `redis` needs [redis]");
+            let problem = r.problems.error(
+                codes::MISSING_KEY,
+                queue.at,
+                "a queue of type `redis` needs [redis]",
+            );
             problem.help("add [redis] with address = \"redis.internal:6379\"");
         }
     }
     if let Some(queue) = in_redis.first()
         && has_responses
     {
-        let message = "cached responses are in the same Redis as this queue, and may take all of its memory";
+        let message =
+            "cached responses are in the same Redis as this queue, and may take all of its memory";
         r.problems
             .warning(codes::SHARED_REDIS, queue.at, message)
-            .help("to end this warning, write region = \"peers\" into [cache], or take the queue out of Redis");
+            .help(
+                "to end this warning, write region = \"peers\" into [cache], or take the queue out \
+                 of Redis",
+            );
     }
     !in_redis.is_empty()
 }
@@ -137,28 +223,61 @@ pub(super) fn enqueue(
     let queue = Arc::clone(&known.queues.get(&choice.queue)?.value.as_ref()?.config);
     let path = route.r#match.as_ref().map(|written| &written.parsed.path);
     let is_on_request = route.service.is_some();
-    let service = format!("[service.{}]", queue.deliver.as_ref().map_or("NAME", |deliver| &deliver.service));
-    if queue.store.is_broker() && queue.deliver.is_some() && queue.secrets.is_empty() && !r.has_cluster && !providers.is_empty() {
-        let message = "the service will not learn who has called, because nothing signs the messages in the broker";
-        r.problems.warning(codes::UNSIGNED_MESSAGES, choice.at, message).help(format!("add a `secret` to [queue.{}]", queue.name));
+    let service = format!(
+        "[service.{}]",
+        queue
+            .deliver
+            .as_ref()
+            .map_or("NAME", |deliver| &deliver.service)
+    );
+    if queue.store.is_broker()
+        && queue.deliver.is_some()
+        && queue.secrets.is_empty()
+        && !r.has_cluster
+        && !providers.is_empty()
+    {
+        let message = "the service will not learn who has called, because nothing signs the \
+                       messages in the broker";
+        r.problems
+            .warning(codes::UNSIGNED_MESSAGES, choice.at, message)
+            .help(format!("add a `secret` to [queue.{}]", queue.name));
     }
-    for (key, at) in [("deadlines", route.deadlines.as_ref().map(|it| it.at)), ("retry", route.retry.as_ref().map(|it| it.at))] {
+    for (key, at) in [
+        ("deadlines", route.deadlines.as_ref().map(|it| it.at)),
+        ("retry", route.retry.as_ref().map(|it| it.at)),
+    ] {
         if let Some(at) = at
             && route.meta.is_written(key)
             && !is_on_request
         {
-            let problem = r.problems.warning(codes::NO_EFFECT, at, format!("`{key}` of a route has no effect on deliveries"));
+            let problem = r.problems.warning(
+                codes::NO_EFFECT,
+                at,
+                format!("`{key}` of a route has no effect on deliveries"),
+            );
             problem.help(format!("write it into {service}"));
         }
     }
-    let is_credential =
-        |name| Enqueue::is_credential(name) || providers.iter().any(|provider| !provider.is_webhook() && provider.header == name);
-    let mut report_credential = |name: &str, at| {
-        let problem =
-            r.problems.error(codes::FORBIDDEN_HEADER, at, format!("the header `{name}` has a credential, and is not stored in a queue"));
-        problem.help(format!("give {service} `credentials`, which each delivery gets"));
+    let is_credential = |name| {
+        Enqueue::is_credential(name)
+            || providers
+                .iter()
+                .any(|provider| !provider.is_webhook() && provider.header == name)
     };
-    for (name, value) in request.iter().flat_map(|request| request.headers.set.iter().chain(&request.headers.add)) {
+    let mut report_credential = |name: &str, at| {
+        let problem = r.problems.error(
+            codes::FORBIDDEN_HEADER,
+            at,
+            format!("the header `{name}` has a credential, and is not stored in a queue"),
+        );
+        problem.help(format!(
+            "give {service} `credentials`, which each delivery gets"
+        ));
+    };
+    for (name, value) in request
+        .iter()
+        .flat_map(|request| request.headers.set.iter().chain(&request.headers.add))
+    {
         let is_secret = match value {
             HeaderEditValue::Fixed(value) => value.is_sensitive(),
             HeaderEditValue::Template { sensitive, .. } => *sensitive,
@@ -167,17 +286,42 @@ pub(super) fn enqueue(
             report_credential(name.as_str(), route.request.at);
         }
     }
-    let status_path = if is_on_request && queue.deliver.is_some() { path.map(|path| status_route::status_path(id, path)) } else { None };
-    let plain = Enqueue { queue, group: None, id: None, id_in_body: None, status: 202, headers: Vec::new(), is_on_request, status_path };
-    let Some(table) = &choice.table else { return Some(Arc::new(plain)) };
+    let status_path = if is_on_request && queue.deliver.is_some() {
+        path.map(|path| status_route::status_path(id, path))
+    } else {
+        None
+    };
+    let plain = Enqueue {
+        queue,
+        group: None,
+        id: None,
+        id_in_body: None,
+        status: 202,
+        headers: Vec::new(),
+        is_on_request,
+        status_path,
+    };
+    let Some(table) = &choice.table else {
+        return Some(Arc::new(plain));
+    };
     let mut headers = Vec::new();
     for written in &table.headers.0 {
         match r.header_names.parse(written) {
             Ok(name)
-                if Enqueue::is_credential(&name) || providers.iter().any(|provider| !provider.is_webhook() && provider.header == name) =>
+                if Enqueue::is_credential(&name)
+                    || providers
+                        .iter()
+                        .any(|provider| !provider.is_webhook() && provider.header == name) =>
             {
-                let problem = r.problems.error(codes::FORBIDDEN_HEADER, written.at, "credentials are not stored in a queue");
-                problem.help("remove it: the service gets the caller in `x-shoal-client`, and its own `credentials`");
+                let problem = r.problems.error(
+                    codes::FORBIDDEN_HEADER,
+                    written.at,
+                    "credentials are not stored in a queue",
+                );
+                problem.help(
+                    "remove it: the service gets the caller in `x-shoal-client`, \
+                     and its own `credentials`",
+                );
             }
             Ok(name) => headers.push(name),
             Err(error) => _ = error.report::<()>(written.at, written, r),
@@ -188,10 +332,24 @@ pub(super) fn enqueue(
     }
     let mut id = None;
     let mut id_in_body = None;
-    match table.id.as_ref().map(|written| (&written.value, written.at)) {
-        Some((MessageIdSource::Key(part), at)) => limit::check_key_capture(id.insert(part.clone()), at, path, r),
-        Some((MessageIdSource::Body(field), at)) if field.split('.').any(|name| name.is_empty() || name.contains(['[', '*', '$'])) => {
-            let problem = r.problems.error(codes::BAD_JSON_PATH, at, format!("`{field}` does not lead to one field"));
+    match table
+        .id
+        .as_ref()
+        .map(|written| (&written.value, written.at))
+    {
+        Some((MessageIdSource::Key(part), at)) => {
+            limit::check_key_capture(id.insert(part.clone()), at, path, r)
+        }
+        Some((MessageIdSource::Body(field), at))
+            if field
+                .split('.')
+                .any(|name| name.is_empty() || name.contains(['[', '*', '$'])) =>
+        {
+            let problem = r.problems.error(
+                codes::BAD_JSON_PATH,
+                at,
+                format!("`{field}` does not lead to one field"),
+            );
             problem.help("write names with dots between them, as in \"body:event.id\"");
         }
         Some((MessageIdSource::Body(field), _)) => id_in_body = Some(field.clone()),
@@ -199,38 +357,81 @@ pub(super) fn enqueue(
     }
     let status: u16 = table.status.get();
     if status == 201 {
-        r.problems.error(codes::OUT_OF_RANGE, table.status.at, "a request that is stored has created nothing yet").help("write 200 or 202");
+        r.problems
+            .error(
+                codes::OUT_OF_RANGE,
+                table.status.at,
+                "a request that is stored has created nothing yet",
+            )
+            .help("write 200 or 202");
     }
     if let Some(group) = table.group.as_ref()
         && r.has_cluster
         && plain.queue.deliver.is_some()
     {
-        let problem =
-            r.problems.warning(codes::ORDER_BY_NODE, group.at, "the order within a `group` holds on each node, not in the cluster");
-        problem.help("have the load balancer send the requests of one group to one node, or do not rely on their order");
+        let problem = r.problems.warning(
+            codes::ORDER_BY_NODE,
+            group.at,
+            "the order within a `group` holds on each node, not in the cluster",
+        );
+        problem.help(
+            "have the load balancer send the requests of one group to one node, or do not rely on \
+             their order",
+        );
     }
     let group = table.group.as_ref().map(|part| part.value.clone());
-    Some(Arc::new(Enqueue { group, id, id_in_body, status, headers, ..plain }))
+    Some(Arc::new(Enqueue {
+        group,
+        id,
+        id_in_body,
+        status,
+        headers,
+        ..plain
+    }))
 }
 
 /// Returns each queue that has no errors, with the route by which it delivers. A queue that no route names still delivers its messages.
-pub(super) fn with_routes(known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Vec<QueueWithRoute> {
+pub(super) fn with_routes(
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) -> Vec<QueueWithRoute> {
     let mut queues = Vec::new();
-    for queue in known.queues.all.iter().filter_map(|definition| definition.value.as_ref()) {
+    for queue in known
+        .queues
+        .all
+        .iter()
+        .filter_map(|definition| definition.value.as_ref())
+    {
         let (service, unserved) = match &queue.service {
-            QueueService::Named(name) => (known.services.resolve(name, codes::UNKNOWN_SERVICE, r).flatten(), None),
-            QueueService::Unserved(service) => (Some(Arc::clone(service)), Some(Arc::clone(service))),
+            QueueService::Named(name) => (
+                known
+                    .services
+                    .resolve(name, codes::UNKNOWN_SERVICE, r)
+                    .flatten(),
+                None,
+            ),
+            QueueService::Unserved(service) => {
+                (Some(Arc::clone(service)), Some(Arc::clone(service)))
+            }
         };
         if let (Some(service), QueueService::Named(name)) = (&service, &queue.service) {
             super::oauth::check_without_caller(service, "a delivery from a queue", name.at, r);
         }
         let route = service.map(|service| Arc::new(delivery_route(&queue.config, service, r)));
-        queues.extend(route.map(|route| QueueWithRoute { config: Arc::clone(&queue.config), route, unserved }));
+        queues.extend(route.map(|route| QueueWithRoute {
+            config: Arc::clone(&queue.config),
+            route,
+            unserved,
+        }));
     }
     queues
 }
 
-fn delivery_route(queue: &QueueConfig, service: Arc<ServiceConfig>, r: &mut ConfigReader<'_>) -> Route {
+fn delivery_route(
+    queue: &QueueConfig,
+    service: Arc<ServiceConfig>,
+    r: &mut ConfigReader<'_>,
+) -> Route {
     let id = format!("queue:{}", queue.name);
     let scope = limit::scope(None, r);
     let limit = |key: &str, rate, burst| Limit {
@@ -239,12 +440,31 @@ fn delivery_route(queue: &QueueConfig, service: Arc<ServiceConfig>, r: &mut Conf
         place: queue.place.clone(),
         ..Limit::new(LimitName::new(format!("{id}#{key}")), rate, burst)
     };
-    let limits = queue.deliver.iter().flat_map(|&QueueDelivery { at_once, rate, .. }| {
-        let places = limit("at_once", Rate { count: at_once, per: Duration::from_secs(1) }, at_once);
-        let rate = rate.map(|rate| limit("rate", rate, limit::one_second_of(rate)));
-        [Limit { concurrent: Some(at_once), is_exact: true, ..places }].into_iter().chain(rate)
-    });
-    Route { limits: limits.map(Arc::new).collect(), ..own_route(id.clone(), service, queue.place.clone()) }
+    let limits = queue
+        .deliver
+        .iter()
+        .flat_map(|&QueueDelivery { at_once, rate, .. }| {
+            let places = limit(
+                "at_once",
+                Rate {
+                    count: at_once,
+                    per: Duration::from_secs(1),
+                },
+                at_once,
+            );
+            let rate = rate.map(|rate| limit("rate", rate, limit::one_second_of(rate)));
+            [Limit {
+                concurrent: Some(at_once),
+                is_exact: true,
+                ..places
+            }]
+            .into_iter()
+            .chain(rate)
+        });
+    Route {
+        limits: limits.map(Arc::new).collect(),
+        ..own_route(id.clone(), service, queue.place.clone())
+    }
 }
 
 /// Builds a route to `service` for requests that the node itself originates, such as the deliveries of a queue.
@@ -255,7 +475,12 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
         ignores_case: false,
         methods: Vec::new(),
         host: HostPattern::Any,
-        path: PathPattern { segments: Vec::new(), catch_all: None, rest_begins: None, groups: None },
+        path: PathPattern {
+            segments: Vec::new(),
+            catch_all: None,
+            rest_begins: None,
+            groups: None,
+        },
         headers: Vec::new(),
         query: Box::default(),
         path_regex: None,
@@ -264,11 +489,19 @@ pub(super) fn own_route(id: String, service: Arc<ServiceConfig>, place: SourceLo
         http_only_hosts: None,
         is_of_ingress: false,
     };
-    let action = RouteAction::Forward(ForwardAction { split: vec![(service, 1)], sticky: None });
+    let action = RouteAction::Forward(ForwardAction {
+        split: vec![(service, 1)],
+        sticky: None,
+    });
     plain_route(id, matcher, action, place)
 }
 
-pub(super) fn plain_route(id: String, matcher: RouteMatcher, action: RouteAction, place: SourceLocation) -> Route {
+pub(super) fn plain_route(
+    id: String,
+    matcher: RouteMatcher,
+    action: RouteAction,
+    place: SourceLocation,
+) -> Route {
     Route {
         limits: Box::default(),
         id: RouteId::new(id),

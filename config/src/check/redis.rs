@@ -18,11 +18,17 @@ fn server(address: &Spanned<Arc<str>>, default_port: u16, r: &mut ConfigReader<'
     let written = &*address.value;
     if !is_authority(written) {
         r.problems
-            .error(codes::BAD_ADDRESS, address.at, format!("`{written}` is not a host with a port"))
+            .error(
+                codes::BAD_ADDRESS,
+                address.at,
+                format!("`{written}` is not a host with a port"),
+            )
             .help("write it as \"redis.internal:6379\"");
     }
     let (host, port) = match written.rsplit_once(':') {
-        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().unwrap_or(default_port)),
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => {
+            (host, port.parse().unwrap_or(default_port))
+        }
         _ => (written, default_port),
     };
     let host = host.trim_matches(['[', ']']).into();
@@ -35,68 +41,145 @@ fn server(address: &Spanned<Arc<str>>, default_port: u16, r: &mut ConfigReader<'
 fn token_credentials(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<UpstreamCredentials> {
     let written = table.credentials.as_ref()?;
     if let Some(password) = &table.password {
-        let problem = r.problems.error(codes::EXCLUSIVE_KEYS, written.at, "the token of `credentials` replaces `password`");
+        let problem = r.problems.error(
+            codes::EXCLUSIVE_KEYS,
+            written.at,
+            "the token of `credentials` replaces `password`",
+        );
         problem.help("remove one of them").also(password.at);
     }
     let kind = written.r#type.as_ref()?;
     if matches!(kind.value, CredentialsKind::Basic | CredentialsKind::Header) {
-        let message = format!("credentials of type `{}` are for HTTP, and give no token for a Redis", kind.value.as_str());
-        r.problems.error(codes::EXCLUSIVE_KEYS, kind.at, message).help("write `user` and `password` into [redis] itself");
+        let message = format!(
+            "credentials of type `{}` are for HTTP, and give no token for a Redis",
+            kind.value.as_str()
+        );
+        r.problems
+            .error(codes::EXCLUSIVE_KEYS, kind.at, message)
+            .help("write `user` and `password` into [redis] itself");
         return None;
     }
     credentials::credentials(written, r)
 }
 
 fn sentinel(table: &RedisTable, r: &mut ConfigReader<'_>) -> Option<RedisSentinel> {
-    const HELP: &str = "write the name from `sentinel monitor` in sentinel.conf, as in sentinel = \"mymaster\"";
-    let (user, password) = (table.sentinel_user.as_ref(), table.sentinel_password.as_ref());
+    const HELP: &str =
+        "write the name from `sentinel monitor` in sentinel.conf, as in sentinel = \"mymaster\"";
+    let (user, password) = (
+        table.sentinel_user.as_ref(),
+        table.sentinel_password.as_ref(),
+    );
     let Some(name) = &table.sentinel else {
         if let Some(at) = password.map(|it| it.at).or(user.map(|it| it.at))
             && table.meta.has_valid(&["sentinel"])
         {
-            r.problems.error(codes::MISSING_KEY, at, "`sentinel` is missing").help(HELP);
+            r.problems
+                .error(codes::MISSING_KEY, at, "`sentinel` is missing")
+                .help(HELP);
         }
         return None;
     };
     if name.value.is_empty() || name.value.contains(char::is_whitespace) {
-        r.problems.error(codes::BAD_TEXT, name.at, "the name of a primary is one word").help(HELP);
+        r.problems
+            .error(
+                codes::BAD_TEXT,
+                name.at,
+                "the name of a primary is one word",
+            )
+            .help(HELP);
     }
     if let (Some(user), None) = (user, password) {
-        r.problems.warning(codes::NO_EFFECT, user.at, "`sentinel_user` has no effect without a password").help("add `sentinel_password`");
+        r.problems
+            .warning(
+                codes::NO_EFFECT,
+                user.at,
+                "`sentinel_user` has no effect without a password",
+            )
+            .help("add `sentinel_password`");
     }
-    Some(RedisSentinel { name: name.value.clone(), user: user.map(|it| it.value.clone()), password: password.map(|it| it.value.clone()) })
+    Some(RedisSentinel {
+        name: name.value.clone(),
+        user: user.map(|it| it.value.clone()),
+        password: password.map(|it| it.value.clone()),
+    })
 }
 
 pub(super) fn redis(table: Spanned<RedisTable>, r: &mut ConfigReader<'_>) -> Option<RedisConfig> {
     let errors = r.problems.errors();
     let (table, at) = (table.value, table.at);
     let readable = table.meta.has_valid(&["cert", "key"]) && !r.texts.is_damaged(at);
-    let identity = client_identity(table.cert.as_ref(), table.key.as_ref(), readable.then_some(at), r);
+    let identity = client_identity(
+        table.cert.as_ref(),
+        table.key.as_ref(),
+        readable.then_some(at),
+        r,
+    );
     let credentials = token_credentials(&table, r);
     let sentinel = sentinel(&table, r);
     let address = table.address?;
     if address.value.0.is_empty() {
-        r.problems.error(codes::EMPTY, address.at, "there is no address").help("write address = \"redis.internal:6379\"");
+        r.problems
+            .error(codes::EMPTY, address.at, "there is no address")
+            .help("write address = \"redis.internal:6379\"");
     }
-    let servers = address.value.0.iter().map(|written| server(written, if sentinel.is_some() { SENTINEL_PORT } else { PORT }, r)).collect();
+    let servers = address
+        .value
+        .0
+        .iter()
+        .map(|written| {
+            server(
+                written,
+                if sentinel.is_some() {
+                    SENTINEL_PORT
+                } else {
+                    PORT
+                },
+                r,
+            )
+        })
+        .collect();
     if table.prefix.value.is_empty() || table.prefix.value.contains(['{', '}']) {
-        let message = "a prefix cannot be empty or contain braces, by which a Redis Cluster distributes its keys";
-        r.problems.error(codes::BAD_TEXT, table.prefix.at, message).help("write prefix = \"shoal\"");
+        let message = "a prefix cannot be empty or contain braces, by which a Redis Cluster \
+                       distributes its keys";
+        r.problems
+            .error(codes::BAD_TEXT, table.prefix.at, message)
+            .help("write prefix = \"shoal\"");
     }
-    if let Some(at) = table.ca.as_ref().map(|ca| ca.at).or(table.cert.as_ref().map(|cert| cert.at))
+    if let Some(at) = table
+        .ca
+        .as_ref()
+        .map(|ca| ca.at)
+        .or(table.cert.as_ref().map(|cert| cert.at))
         && !table.tls.value
     {
-        r.problems.warning(codes::NO_EFFECT, at, "certificates are for TLS, which is off").help("write `tls = true`");
+        r.problems
+            .warning(
+                codes::NO_EFFECT,
+                at,
+                "certificates are for TLS, which is off",
+            )
+            .help("write `tls = true`");
     }
     if let Some(user) = table.user.as_ref()
         && table.password.is_none()
         && table.credentials.is_none()
     {
-        r.problems.warning(codes::NO_EFFECT, user.at, "`user` has no effect without a password").help("add its `password`");
+        r.problems
+            .warning(
+                codes::NO_EFFECT,
+                user.at,
+                "`user` has no effect without a password",
+            )
+            .help("add its `password`");
     }
     limit::is_wait_allowed(&table.wait, r);
-    let token_ca = table.credentials.iter().filter_map(|credentials| credentials.ca.as_ref());
-    let carried = r.carried.only(table.ca.iter().chain(token_ca).map(|file| &file.value.0));
+    let token_ca = table
+        .credentials
+        .iter()
+        .filter_map(|credentials| credentials.ca.as_ref());
+    let carried = r
+        .carried
+        .only(table.ca.iter().chain(token_ca).map(|file| &file.value.0));
     (r.problems.errors() == errors).then(|| RedisConfig {
         carried,
         servers,

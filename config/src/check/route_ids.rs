@@ -22,7 +22,10 @@ pub(super) enum WantedId {
 impl WantedId {
     pub(super) fn of(table: &RouteTable) -> Self {
         match (&table.id, &table.r#match) {
-            (Some(id), _) => Self::Written(Spanned { value: Arc::clone(&id.value.0), at: id.at }),
+            (Some(id), _) => Self::Written(Spanned {
+                value: Arc::clone(&id.value.0),
+                at: id.at,
+            }),
             (None, Some(written)) => Self::Derived(route_id_from_match(&written.text).into()),
             (None, None) => Self::Derived("route".into()),
         }
@@ -32,12 +35,22 @@ impl WantedId {
 /// Returns the ids of all routes, in their order.
 pub(super) fn ids(wanted: &[&WantedId], r: &mut ConfigReader<'_>) -> Vec<RouteId> {
     // With the place of those that are written.
-    let mut taken: HashMap<&str, Option<Span>, SegmentHashBuilder> = HashMap::with_capacity_and_hasher(wanted.len(), Default::default());
+    let mut taken: HashMap<&str, Option<Span>, SegmentHashBuilder> =
+        HashMap::with_capacity_and_hasher(wanted.len(), Default::default());
     for wanted in wanted {
-        let WantedId::Written(id) = wanted else { continue };
-        if let Some(earlier) = taken.entry(id).or_insert(Some(id.at)).filter(|earlier| *earlier != id.at) {
+        let WantedId::Written(id) = wanted else {
+            continue;
+        };
+        if let Some(earlier) = taken
+            .entry(id)
+            .or_insert(Some(id.at))
+            .filter(|earlier| *earlier != id.at)
+        {
             let message = format!("two routes have the id `{}`", id.value);
-            r.problems.error(codes::DUPLICATE_NAME, id.at, message).help("rename one of them").also(earlier);
+            r.problems
+                .error(codes::DUPLICATE_NAME, id.at, message)
+                .help("rename one of them")
+                .also(earlier);
         }
     }
     let mut numbered: HashSet<Arc<str>> = HashSet::new();

@@ -30,10 +30,19 @@ pub(super) fn routes(
     known: &mut ConfigDefinitions,
     r: &mut ConfigReader<'_>,
 ) -> Vec<Arc<Route>> {
-    let ids = route_ids::ids(&parts.iter().flat_map(|part| &part.wanted_ids).collect::<Vec<_>>(), r);
+    let ids = route_ids::ids(
+        &parts
+            .iter()
+            .flat_map(|part| &part.wanted_ids)
+            .collect::<Vec<_>>(),
+        r,
+    );
     let in_effect = match defaults {
         None => DefaultsInEffect::None,
-        Some(_) => parts.iter().find_map(|part| part.defaults_identity.clone()).map_or(DefaultsInEffect::Unknown, DefaultsInEffect::Known),
+        Some(_) => parts
+            .iter()
+            .find_map(|part| part.defaults_identity.clone())
+            .map_or(DefaultsInEffect::Unknown, DefaultsInEffect::Known),
     };
     // What operators use is no input of routes.
     known.providers.take_uses();
@@ -42,19 +51,32 @@ pub(super) fn routes(
     let mut later_ids = &ids[..];
     let mut all = Vec::with_capacity(parts.len());
     for part in parts.iter_mut() {
-        let ids = later_ids.split_off(..part.wanted_ids.len()).expect("each route has an id");
+        let ids = later_ids
+            .split_off(..part.wanted_ids.len())
+            .expect("each route has an id");
         let before = r.problems.count();
-        all.push(match part.built.iter().position(|built| built.fits(ids, &in_effect, known)) {
-            Some(position) => part.built.remove(position).use_again(&in_effect, known, r),
-            None => build(part, ids, defaults, &in_effect, known, r),
-        });
+        all.push(
+            match part
+                .built
+                .iter()
+                .position(|built| built.fits(ids, &in_effect, known))
+            {
+                Some(position) => part.built.remove(position).use_again(&in_effect, known, r),
+                None => build(part, ids, defaults, &in_effect, known, r),
+            },
+        );
         r.problems.drop_repeated_warnings(before, &mut warned);
     }
 
     let takes_head = overlap::compare_all(&drafts(&all), r);
-    let with_draft = all.iter_mut().flat_map(|built| &mut built.routes).filter(|checked| checked.draft.is_some());
-    let mut placed: Vec<&mut Arc<Route>> =
-        with_draft.zip(takes_head).filter_map(|(checked, takes_head)| with_head(checked, takes_head)).collect();
+    let with_draft = all
+        .iter_mut()
+        .flat_map(|built| &mut built.routes)
+        .filter(|checked| checked.draft.is_some());
+    let mut placed: Vec<&mut Arc<Route>> = with_draft
+        .zip(takes_head)
+        .filter_map(|(checked, takes_head)| with_head(checked, takes_head))
+        .collect();
     // A slot that is free among some documents may be taken among all, so it is given to a copy and not kept.
     if !r.has_only_some {
         assign_slots(placed.iter_mut().map(|route| &mut **route));
@@ -71,7 +93,11 @@ pub(super) fn routes(
     overlap::check_plaintext_routes(&drafts, &known.listeners, r);
 
     // After a header that cannot be read, unknown names are not reported, and a route may lack a limit without having an error.
-    for (part, built) in parts.iter_mut().zip(all).filter(|(_, built)| built.is_complete() && !r.lost_header) {
+    for (part, built) in parts
+        .iter_mut()
+        .zip(all)
+        .filter(|(_, built)| built.is_complete() && !r.lost_header)
+    {
         part.built.truncate(BUILDS_MAX - 1);
         part.built.reserve_exact(1);
         part.built.insert(0, built);
@@ -80,7 +106,10 @@ pub(super) fn routes(
 }
 
 fn drafts(all: &[BuiltRoutes]) -> Vec<&RouteDraft> {
-    all.iter().flat_map(|built| &built.routes).filter_map(|checked| checked.draft.as_ref()).collect()
+    all.iter()
+        .flat_map(|built| &built.routes)
+        .filter_map(|checked| checked.draft.as_ref())
+        .collect()
 }
 
 fn build(
@@ -99,17 +128,29 @@ fn build(
         let mut routes = Vec::with_capacity(ids.len());
         for (mut table, id) in tables.into_iter().zip(ids) {
             // An error may have left any key of the defaults out.
-            let needs_defaults = defaults
-                .is_some_and(|it| locks::enforce(&mut table.value, it, r) | apply_defaults(&mut table.value, it) | !it.meta.is_valid());
+            let needs_defaults = defaults.is_some_and(|it| {
+                locks::enforce(&mut table.value, it, r)
+                    | apply_defaults(&mut table.value, it)
+                    | !it.meta.is_valid()
+            });
             has_cors |= table.cors.is_some();
-            r.closing.needed = if needs_defaults { defaults.and_then(|defaults| r.closed_at(defaults.meta.at)) } else { None };
+            r.closing.needed = if needs_defaults {
+                defaults.and_then(|defaults| r.closed_at(defaults.meta.at))
+            } else {
+                None
+            };
             let before = r.problems.count();
             route::add_routes(&mut routes, table, id, defaults, known, r);
             r.problems.drop_repeated_warnings(before, &mut warned);
         }
         routes
     });
-    BuiltRoutes { routes, has_cors, findings, inputs: RouteInputs::take(in_effect, known) }
+    BuiltRoutes {
+        routes,
+        has_cors,
+        findings,
+        inputs: RouteInputs::take(in_effect, known),
+    }
 }
 
 /// Adds `HEAD` to a route's methods or removes it, which depends on the other routes. The route is copied only if its methods change and an
@@ -119,7 +160,11 @@ fn with_head(checked: &mut CheckedRoute, takes_head: bool) -> Option<&mut Arc<Ro
     let written = &checked.draft.as_ref()?.matcher.methods;
     if takes_head != (route.matcher.methods.len() > written.len()) {
         let route = Arc::make_mut(route);
-        Arc::make_mut(&mut route.matcher).methods = written.iter().cloned().chain(takes_head.then_some(Method::HEAD)).collect();
+        Arc::make_mut(&mut route.matcher).methods = written
+            .iter()
+            .cloned()
+            .chain(takes_head.then_some(Method::HEAD))
+            .collect();
         route.build = RouteBuild::default();
     }
     Some(route)

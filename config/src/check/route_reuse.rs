@@ -3,7 +3,10 @@
 //! A route depends on its `[[route]]` table, its id, `[defaults]`, the definitions that it refers to, and the node's local file. The
 //! document cache compares the table and the local file; this module compares the rest.
 
-use super::{ConfigDefinitions, Definitions, api::ApiDefinition, definitions::Uses, limit, queue::QueueDefinition, route::CheckedRoute};
+use super::{
+    ConfigDefinitions, Definitions, api::ApiDefinition, definitions::Uses, limit,
+    queue::QueueDefinition, route::CheckedRoute,
+};
 use crate::{
     AuthProvider, Destination, Limit, Route, RouteId, ServiceConfig,
     file::ConfigReader,
@@ -72,33 +75,71 @@ impl RouteInputs {
 impl BuiltRoutes {
     /// Returns the names of the services and limits that these built routes refer to.
     pub(super) fn used_names(&self) -> impl Iterator<Item = &Arc<str>> {
-        let RouteInputs { services, limits, .. } = &self.inputs;
-        services.definitions.iter().map(|it| &it.name).chain(limits.definitions.iter().map(|it| &it.name))
+        let RouteInputs {
+            services, limits, ..
+        } = &self.inputs;
+        services
+            .definitions
+            .iter()
+            .map(|it| &it.name)
+            .chain(limits.definitions.iter().map(|it| &it.name))
     }
 
     /// Whether the routes and the definitions they use are free of errors. Only such routes are kept for reuse.
     pub(super) fn is_complete(&self) -> bool {
         fn are_valid<T>(uses: &Uses<T>) -> bool {
-            uses.definitions.iter().all(|definition| definition.value.is_some())
+            uses.definitions
+                .iter()
+                .all(|definition| definition.value.is_some())
         }
-        let RouteInputs { defaults, services, limits, providers, apis, queues, processors, has_limit_none: _ } = &self.inputs;
+        let RouteInputs {
+            defaults,
+            services,
+            limits,
+            providers,
+            apis,
+            queues,
+            processors,
+            has_limit_none: _,
+        } = &self.inputs;
         !self.findings.has_errors()
             && self.routes.iter().all(|checked| checked.route.is_some())
             && !matches!(defaults, DefaultsInEffect::Unknown)
-            && (are_valid(services) && are_valid(limits) && are_valid(providers) && are_valid(apis) && are_valid(queues))
+            && (are_valid(services)
+                && are_valid(limits)
+                && are_valid(providers)
+                && are_valid(apis)
+                && are_valid(queues))
             && are_valid(processors)
     }
 
     /// Whether these cached routes can be reused in a new configuration: building them again would give the same routes, apart from
     /// references to replaced definitions.
-    pub(super) fn fits(&self, ids: &[RouteId], defaults: &DefaultsInEffect, known: &ConfigDefinitions) -> bool {
-        let RouteInputs { defaults: before, services, limits, providers, apis, queues, processors, has_limit_none } = &self.inputs;
+    pub(super) fn fits(
+        &self,
+        ids: &[RouteId],
+        defaults: &DefaultsInEffect,
+        known: &ConfigDefinitions,
+    ) -> bool {
+        let RouteInputs {
+            defaults: before,
+            services,
+            limits,
+            providers,
+            apis,
+            queues,
+            processors,
+            has_limit_none,
+        } = &self.inputs;
         let same_defaults = match (before, defaults) {
             (DefaultsInEffect::None, DefaultsInEffect::None) => true,
             (DefaultsInEffect::Known(before), DefaultsInEffect::Known(now)) => before == now,
             _ => false,
         };
-        let drafts = self.routes.iter().filter_map(|checked| checked.draft.as_ref());
+        let drafts = self
+            .routes
+            .iter()
+            .filter_map(|checked| checked.draft.as_ref());
         same_defaults
             && *has_limit_none == known.limits.contains(limit::NONE)
             && drafts.filter(|draft| draft.matcher.position() == 0).map(|draft| &draft.id).eq(ids)
@@ -112,10 +153,30 @@ impl BuiltRoutes {
     }
 
     /// Returns these cached routes for reuse in a compatible configuration, pointing at its services, limits and other definitions.
-    pub(super) fn use_again(mut self, defaults: &DefaultsInEffect, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) -> Self {
-        let RouteInputs { services, limits, providers, apis, queues, processors, .. } = &mut self.inputs;
-        if !(are_same(services, &known.services) && are_same(limits, &known.limits) && are_same(providers, &known.providers)) {
-            for route in self.routes.iter_mut().filter_map(|checked| checked.route.as_mut()) {
+    pub(super) fn use_again(
+        mut self,
+        defaults: &DefaultsInEffect,
+        known: &mut ConfigDefinitions,
+        r: &mut ConfigReader<'_>,
+    ) -> Self {
+        let RouteInputs {
+            services,
+            limits,
+            providers,
+            apis,
+            queues,
+            processors,
+            ..
+        } = &mut self.inputs;
+        if !(are_same(services, &known.services)
+            && are_same(limits, &known.limits)
+            && are_same(providers, &known.providers))
+        {
+            for route in self
+                .routes
+                .iter_mut()
+                .filter_map(|checked| checked.route.as_mut())
+            {
                 refer_to_current(route, known);
             }
         }
@@ -135,11 +196,21 @@ impl BuiltRoutes {
 /// `is_alike` holds.
 fn are_alike<T>(uses: &Uses<T>, known: &Definitions<T>, is_alike: fn(&T, &T) -> bool) -> bool {
     let fits = |before: &Definition<T>| {
-        let now = known.get(&before.name).filter(|now| now.header_names == before.header_names);
-        let values = before.value.as_ref().zip(now.and_then(|now| now.value.as_ref()));
+        let now = known
+            .get(&before.name)
+            .filter(|now| now.header_names == before.header_names);
+        let values = before
+            .value
+            .as_ref()
+            .zip(now.and_then(|now| now.value.as_ref()));
         values.is_some_and(|(before, now)| Arc::ptr_eq(before, now) || is_alike(before, now))
     };
-    let same_names = || uses.definitions.iter().map(|it| &it.name).eq(known.all.iter().map(|it| &it.name));
+    let same_names = || {
+        uses.definitions
+            .iter()
+            .map(|it| &it.name)
+            .eq(known.all.iter().map(|it| &it.name))
+    };
     uses.definitions.iter().all(fits) && (!uses.are_all || same_names())
 }
 
@@ -187,22 +258,47 @@ fn refer_to_current(route: &mut Arc<Route>, known: &ConfigDefinitions) {
             refer_to_current(route, known);
         }
     }
-    if let Some(rules) = route.rules.as_mut().filter(|rules| rules.body_operations.is_some()) {
-        for route in Arc::make_mut(rules).body_operations.iter_mut().flat_map(|operations| &mut operations.routes) {
+    if let Some(rules) = route
+        .rules
+        .as_mut()
+        .filter(|rules| rules.body_operations.is_some())
+    {
+        for route in Arc::make_mut(rules)
+            .body_operations
+            .iter_mut()
+            .flat_map(|operations| &mut operations.routes)
+        {
             refer_to_current(route, known);
         }
     }
 }
 
 fn is_outdated(route: &Route, known: &ConfigDefinitions) -> bool {
-    route.own_destinations().filter_map(Destination::answering).any(|it| successor(it, it.name.as_str(), &known.services).is_some())
-        || route.limits.iter().any(|limit| successor(limit, limit.name.as_str(), &known.limits).is_some())
-        || route.providers.iter().any(|provider| successor(provider, provider.name.as_str(), &known.providers).is_some())
+    route
+        .own_destinations()
+        .filter_map(Destination::answering)
+        .any(|it| successor(it, it.name.as_str(), &known.services).is_some())
+        || route
+            .limits
+            .iter()
+            .any(|limit| successor(limit, limit.name.as_str(), &known.limits).is_some())
+        || route
+            .providers
+            .iter()
+            .any(|provider| successor(provider, provider.name.as_str(), &known.providers).is_some())
         || route.inner_routes().any(|route| is_outdated(route, known))
 }
 
 /// Returns the definition that `name` has in `known`, if that is another object than `definition`. Returns `None` for a limit that is
 /// written inline in a route, because `known` does not list it.
-fn successor<'k, T>(definition: &Arc<T>, name: &str, known: &'k Definitions<T>) -> Option<&'k Arc<T>> {
-    known.get(name)?.value.as_ref().filter(|current| !Arc::ptr_eq(current, definition))
+fn successor<'k, T>(
+    definition: &Arc<T>,
+    name: &str,
+    known: &'k Definitions<T>,
+) -> Option<&'k Arc<T>> {
+    known
+        .get(name)?
+        .value
+        .as_ref()
+        .filter(|current| !Arc::ptr_eq(current, definition))
 }

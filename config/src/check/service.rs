@@ -6,8 +6,8 @@ use super::{
     grpc, health, place,
 };
 use crate::{
-    BalancePolicy, ClientCertificateFiles, Deadlines, EndpointProtocol, EndpointTls, HostHeaderPolicy, PoolPolicy, RetryPolicy,
-    ServiceConfig, ServiceName, SlowStart, SpreadPolicy,
+    BalancePolicy, ClientCertificateFiles, Deadlines, EndpointProtocol, EndpointTls,
+    HostHeaderPolicy, PoolPolicy, RetryPolicy, ServiceConfig, ServiceName, SlowStart, SpreadPolicy,
     file::{
         BalanceTable, ConfigReader, PoolTable, RetryTable, ServiceTable, ServiceTlsTable,
         choice::BalanceChoice,
@@ -19,7 +19,11 @@ use crate::{
 };
 use std::sync::Arc;
 
-pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut ConfigReader<'_>) -> Option<ServiceConfig> {
+pub(super) fn service(
+    name: &Arc<str>,
+    table: Spanned<ServiceTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<ServiceConfig> {
     let at = table.at;
     let table = table.value;
     let errors = r.problems.errors();
@@ -31,13 +35,24 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
     }
     let protocol = protocol(&table, r);
     let tls = table.tls.as_ref().map(|tls| (&tls.value, tls.at));
-    if let (Some((_, at)), Some(EndpointSources { endpoints, pods, discovery })) = (tls, &sources)
+    if let (
+        Some((_, at)),
+        Some(EndpointSources {
+            endpoints,
+            pods,
+            discovery,
+        }),
+    ) = (tls, &sources)
         && table.meta.has_valid(&["endpoints", "discovery"])
         && !endpoints.iter().any(|endpoint| endpoint.tls)
         && !pods.iter().any(|pods| pods.tls)
         && !discovery.srv.as_ref().is_some_and(|srv| srv.tls)
     {
-        let problem = r.problems.warning(codes::NO_EFFECT, at, format!("no endpoint of service `{name}` is reached over TLS"));
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            at,
+            format!("no endpoint of service `{name}` is reached over TLS"),
+        );
         problem.help("write its endpoints as https://…, or remove `tls`");
     }
     let tls = match tls {
@@ -45,31 +60,66 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
         None => Some(EndpointTls::default()),
     };
     let grpc = table.grpc.as_ref().map(|grpc| grpc::grpc(grpc, &table, r));
-    let credentials = table.credentials.as_ref().and_then(|table| credentials::of_service(table, r));
+    let credentials = table
+        .credentials
+        .as_ref()
+        .and_then(|table| credentials::of_service(table, r));
     let retry = retry(&table.retry);
-    check_backoff(&retry, table.retry.backoff_min.at, table.retry.meta.has_valid(&["backoff_min", "backoff_max"]), r);
+    check_backoff(
+        &retry,
+        table.retry.backoff_min.at,
+        table.retry.meta.has_valid(&["backoff_min", "backoff_max"]),
+        r,
+    );
     let pool = pool(&table.pool, r);
     let base_path = base_path(&table, r);
     if let Some(version) = table.proxy_protocol.as_ref()
         && pool.warm > 0
     {
-        let message = "a connection with a PROXY header cannot be opened before its caller is known";
-        r.problems.error(codes::CONTRADICTION, table.pool.warm.at, message).help("remove `warm`").also(version.at);
+        let message =
+            "a connection with a PROXY header cannot be opened before its caller is known";
+        r.problems
+            .error(codes::CONTRADICTION, table.pool.warm.at, message)
+            .help("remove `warm`")
+            .also(version.at);
     }
     let spread = spread(&table);
-    let EndpointSources { endpoints, pods, discovery } = sources?;
-    let health = table.health.as_ref().and_then(|health| health::health(health, r));
+    let EndpointSources {
+        endpoints,
+        pods,
+        discovery,
+    } = sources?;
+    let health = table
+        .health
+        .as_ref()
+        .and_then(|health| health::health(health, r));
     if let Some(port) = table.health.as_ref().and_then(|health| health.port) {
         if endpoints.iter().any(|endpoint| endpoint.socket().is_some()) {
-            r.problems.error(codes::CONTRADICTION, port.at, "an endpoint on a Unix socket has no other port").help("remove `port`");
+            r.problems
+                .error(
+                    codes::CONTRADICTION,
+                    port.at,
+                    "an endpoint on a Unix socket has no other port",
+                )
+                .help("remove `port`");
         }
-        endpoints.iter().try_for_each(|endpoint| r.permit_address(&endpoint.host, port.get(), port.at))?;
+        endpoints
+            .iter()
+            .try_for_each(|endpoint| r.permit_address(&endpoint.host, port.get(), port.at))?;
     }
     let outlier = health::outlier(&table.outlier, r);
     let breaker = health::breaker(&table.breaker, r);
-    if table.overload.0.and_then(|policy| policy.latency).is_some_and(|latency| latency >= table.deadlines.first_byte.timeout()) {
-        let problem =
-            r.problems.warning(codes::NO_EFFECT, at, format!("requests to service `{name}` time out before they reach `overload.latency`"));
+    if table
+        .overload
+        .0
+        .and_then(|policy| policy.latency)
+        .is_some_and(|latency| latency >= table.deadlines.first_byte.timeout())
+    {
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            at,
+            format!("requests to service `{name}` time out before they reach `overload.latency`"),
+        );
         problem.help("write a `latency` well below `deadlines.first_byte`, or leave it out");
     }
     let service = ServiceConfig {
@@ -120,17 +170,40 @@ pub(super) fn service(name: &Arc<str>, table: Spanned<ServiceTable>, r: &mut Con
 
 fn keyed_balance(table: BalanceTable, r: &mut ConfigReader<'_>) -> Option<BalancePolicy> {
     match (table.hash, table.cookie) {
-        (Some(key), None) if table.max_age.is_none() => return Some(BalancePolicy::Hash { key: key.value, bound: table.bound.0 }),
+        (Some(key), None) if table.max_age.is_none() => {
+            return Some(BalancePolicy::Hash {
+                key: key.value,
+                bound: table.bound.0,
+            });
+        }
         (None, Some(name)) if !table.meta.is_written("bound") => {
-            if name.is_empty() || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte)) {
-                let problem = r.problems.error(codes::BAD_TEXT, name.at, format!("`{}` is not a cookie name", name.value));
+            if name.is_empty()
+                || !name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+            {
+                let problem = r.problems.error(
+                    codes::BAD_TEXT,
+                    name.at,
+                    format!("`{}` is not a cookie name", name.value),
+                );
                 problem.help("write letters, digits, `-`, `_` and `.`, such as \"shop_endpoint\"");
             }
-            return Some(BalancePolicy::Cookie { name: name.value, max_age_s: table.max_age.map(|age| age.as_secs().max(1)) });
+            return Some(BalancePolicy::Cookie {
+                name: name.value,
+                max_age_s: table.max_age.map(|age| age.as_secs().max(1)),
+            });
         }
         _ if table.meta.is_valid() => {
-            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, table.meta.at, "`balance` has either `hash` or `cookie`");
-            problem.help("write { hash = \"client_ip\" }, which may have `bound`, or { cookie = \"NAME\" }, which may have `max_age`");
+            let problem = r.problems.error(
+                codes::EXCLUSIVE_KEYS,
+                table.meta.at,
+                "`balance` has either `hash` or `cookie`",
+            );
+            problem.help(
+                "write { hash = \"client_ip\" }, which may have `bound`, or { cookie = \"NAME\" }, \
+                 which may have `max_age`",
+            );
         }
         _ => {}
     }
@@ -139,82 +212,185 @@ fn keyed_balance(table: BalanceTable, r: &mut ConfigReader<'_>) -> Option<Balanc
 
 /// Checks and returns the `base_path` of a service. Returns `None` also for `/`, which changes no path.
 fn base_path(table: &ServiceTable, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
-    let written = table.base_path.as_ref().filter(|path| &*path.value != "/")?;
+    let written = table
+        .base_path
+        .as_ref()
+        .filter(|path| &*path.value != "/")?;
     if let Some(grpc) = &table.grpc {
-        let problem =
-            r.problems.error(codes::CONTRADICTION, written.at, "the path of a gRPC call is the name of its method, so it has no base");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            written.at,
+            "the path of a gRPC call is the name of its method, so it has no base",
+        );
         problem.help("remove `base_path`").also(grpc.at);
     }
-    let is_escape = |after: &str| after.as_bytes().first_chunk::<2>().is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit));
+    let is_escape = |after: &str| {
+        after
+            .as_bytes()
+            .first_chunk::<2>()
+            .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit))
+    };
     let is_segment = |segment: &str| {
         !matches!(segment, "" | "." | "..")
-            && segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@%".contains(&byte))
+            && segment
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-._~!$&'()*+,;=:@%".contains(&byte))
             && segment.split('%').skip(1).all(is_escape)
     };
-    if !written.strip_prefix('/').is_some_and(|rest| rest.strip_suffix('/').unwrap_or(rest).split('/').all(is_segment)) {
-        let problem = r.problems.error(codes::BAD_TEXT, written.at, format!("`{}` is not a base path", written.value));
-        problem.help("write a path without query, placeholders, `//` and `..`, such as \"/api/v1\"; escape other characters as in %20");
+    if !written.strip_prefix('/').is_some_and(|rest| {
+        rest.strip_suffix('/')
+            .unwrap_or(rest)
+            .split('/')
+            .all(is_segment)
+    }) {
+        let problem = r.problems.error(
+            codes::BAD_TEXT,
+            written.at,
+            format!("`{}` is not a base path", written.value),
+        );
+        problem.help(
+            "write a path without query, placeholders, `//` and `..`, such as \"/api/v1\"; \
+             escape other characters as in %20",
+        );
     }
     Some(written.value.clone())
 }
 
-fn check_endpoints(name: &str, endpoints: &[Spanned<EndpointChoice>], at: Span, r: &mut ConfigReader<'_>) {
+fn check_endpoints(
+    name: &str,
+    endpoints: &[Spanned<EndpointChoice>],
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) {
     if endpoints.is_empty() {
-        r.problems.error(codes::EMPTY, at, "a service needs an endpoint").help("write endpoints = [\"http://127.0.0.1:3000\"]");
+        r.problems
+            .error(codes::EMPTY, at, "a service needs an endpoint")
+            .help("write endpoints = [\"http://127.0.0.1:3000\"]");
     } else if endpoints.iter().all(|endpoint| endpoint.weight == 0) {
-        r.problems.error(codes::NO_WEIGHT, at, "all endpoints have the weight 0").help("give one of them a weight");
-    } else if endpoints.iter().all(|endpoint| endpoint.drain || endpoint.weight == 0) {
-        let problem =
-            r.problems.warning(codes::NO_EFFECT, at, format!("all endpoints of service `{name}` drain, so requests still go to them"));
+        r.problems
+            .error(codes::NO_WEIGHT, at, "all endpoints have the weight 0")
+            .help("give one of them a weight");
+    } else if endpoints
+        .iter()
+        .all(|endpoint| endpoint.drain || endpoint.weight == 0)
+    {
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            at,
+            format!("all endpoints of service `{name}` drain, so requests still go to them"),
+        );
         problem.help("leave one of them in, or remove the service");
     }
-    let places = endpoints.iter().flat_map(|endpoint| [&endpoint.region, &endpoint.zone]).flatten();
+    let places = endpoints
+        .iter()
+        .flat_map(|endpoint| [&endpoint.region, &endpoint.zone])
+        .flatten();
     for empty in places.filter(|place| place.is_empty()) {
-        r.problems.error(codes::EMPTY, empty.at, "`region` and `zone` cannot be empty").help("leave it out to use that of the node");
+        r.problems
+            .error(
+                codes::EMPTY,
+                empty.at,
+                "`region` and `zone` cannot be empty",
+            )
+            .help("leave it out to use that of the node");
     }
     for (index, endpoint) in endpoints.iter().enumerate() {
         let same = |earlier: &&Spanned<EndpointChoice>| earlier.url.is_same(&endpoint.url);
         if let Some(earlier) = endpoints[..index].iter().find(same) {
-            let problem = r.problems.error(codes::DUPLICATE_NAME, endpoint.at, "this endpoint is listed twice");
-            problem.help("give it a weight instead: { url = \"…\", weight = 2 }").also(earlier.at);
+            let problem = r.problems.error(
+                codes::DUPLICATE_NAME,
+                endpoint.at,
+                "this endpoint is listed twice",
+            );
+            problem
+                .help("give it a weight instead: { url = \"…\", weight = 2 }")
+                .also(earlier.at);
         }
     }
 }
 
 /// Returns the protocol of the service. `h2c://` sets it for all endpoints.
 fn protocol(table: &ServiceTable, r: &mut ConfigReader<'_>) -> EndpointProtocol {
-    let scheme = table.discovery.as_ref().and_then(|discovery| discovery.scheme.as_ref());
+    let scheme = table
+        .discovery
+        .as_ref()
+        .and_then(|discovery| discovery.scheme.as_ref());
     if let Some(scheme) = scheme.filter(|scheme| scheme.value == EndpointScheme::H2c) {
         if table.protocol.value == EndpointProtocol::H1 {
-            let problem = r.problems.error(codes::MIXED_PROTOCOLS, scheme.at, "`h2c` is HTTP/2, and the service's protocol is `h1`");
-            problem.help("write scheme = \"http\", or remove `protocol`").also(table.protocol.at);
+            let problem = r.problems.error(
+                codes::MIXED_PROTOCOLS,
+                scheme.at,
+                "`h2c` is HTTP/2, and the service's protocol is `h1`",
+            );
+            problem
+                .help("write scheme = \"http\", or remove `protocol`")
+                .also(table.protocol.at);
         }
         return EndpointProtocol::H2;
     }
     if table.grpc.is_some() {
         return EndpointProtocol::H2;
     }
-    let endpoints = table.endpoints.as_ref().map(|endpoints| &endpoints.value[..]).unwrap_or_default();
+    let endpoints = table
+        .endpoints
+        .as_ref()
+        .map(|endpoints| &endpoints.value[..])
+        .unwrap_or_default();
     let h2c = |endpoint: &&Spanned<EndpointChoice>| endpoint.url.is_h2c();
-    let Some(first) = endpoints.iter().find(h2c) else { return table.protocol.value };
-    let other = if table.protocol.value == EndpointProtocol::H2 { None } else { endpoints.iter().find(|endpoint| !h2c(endpoint)) };
+    let Some(first) = endpoints.iter().find(h2c) else {
+        return table.protocol.value;
+    };
+    let other = if table.protocol.value == EndpointProtocol::H2 {
+        None
+    } else {
+        endpoints.iter().find(|endpoint| !h2c(endpoint))
+    };
     if table.protocol.value == EndpointProtocol::H1 {
-        let problem = r.problems.error(codes::MIXED_PROTOCOLS, first.at, "`h2c://` is HTTP/2, and the service's protocol is `h1`");
-        problem.help("write http://…, or remove `protocol`").also(table.protocol.at);
+        let problem = r.problems.error(
+            codes::MIXED_PROTOCOLS,
+            first.at,
+            "`h2c://` is HTTP/2, and the service's protocol is `h1`",
+        );
+        problem
+            .help("write http://…, or remove `protocol`")
+            .also(table.protocol.at);
     } else if let Some(other) = other
         && table.meta.has_valid(&["endpoints", "protocol"])
     {
-        let problem = r.problems.error(codes::MIXED_PROTOCOLS, other.at, "the endpoints of a service speak the same protocol");
-        problem.help("write h2c://… for all of them, or set protocol = \"h2\"").also(first.at);
+        let problem = r.problems.error(
+            codes::MIXED_PROTOCOLS,
+            other.at,
+            "the endpoints of a service speak the same protocol",
+        );
+        problem
+            .help("write h2c://… for all of them, or set protocol = \"h2\"")
+            .also(first.at);
     }
     EndpointProtocol::H2
 }
 
-pub(super) fn endpoint_tls(table: &ServiceTlsTable, at: Span, r: &mut ConfigReader<'_>) -> Option<EndpointTls> {
+pub(super) fn endpoint_tls(
+    table: &ServiceTlsTable,
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) -> Option<EndpointTls> {
     let readable = table.meta.has_valid(&["cert", "key"]) && !r.texts.is_damaged(at);
-    let identity = client_identity(table.cert.as_ref(), table.key.as_ref(), readable.then_some(at), r);
-    let server_name = table.server_name.as_ref().map(|name| Arc::clone(&name.value.0));
-    Some(EndpointTls { ca: table.ca.as_ref().map(|file| file.value.0.clone()), identity, server_name, check: None })
+    let identity = client_identity(
+        table.cert.as_ref(),
+        table.key.as_ref(),
+        readable.then_some(at),
+        r,
+    );
+    let server_name = table
+        .server_name
+        .as_ref()
+        .map(|name| Arc::clone(&name.value.0));
+    Some(EndpointTls {
+        ca: table.ca.as_ref().map(|file| file.value.0.clone()),
+        identity,
+        server_name,
+        check: None,
+    })
 }
 
 /// Returns the files of a client certificate. If only one of `cert` and `key` is set, reports an error at `at`. `at` is `None` if the table
@@ -226,12 +402,19 @@ pub(super) fn client_identity(
     r: &mut ConfigReader<'_>,
 ) -> Option<ClientCertificateFiles> {
     if let (Some(cert), Some(key)) = (cert, key) {
-        return Some(ClientCertificateFiles { cert: cert.value.0.clone(), key: key.value.0.clone() });
+        return Some(ClientCertificateFiles {
+            cert: cert.value.0.clone(),
+            key: key.value.0.clone(),
+        });
     }
     if let Some(at) = at
         && (cert.is_some() || key.is_some())
     {
-        let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "a client certificate needs both `cert` and `key`");
+        let problem = r.problems.error(
+            codes::EXCLUSIVE_KEYS,
+            at,
+            "a client certificate needs both `cert` and `key`",
+        );
         problem.help("add the one that is missing");
     }
     None
@@ -240,7 +423,10 @@ pub(super) fn client_identity(
 fn spread(table: &ServiceTable) -> SpreadPolicy {
     SpreadPolicy {
         panic_threshold: table.panic_threshold.value,
-        slow_start: SlowStart { window: table.slow_start.window.0, weight_min: table.slow_start.weight_min.value },
+        slow_start: SlowStart {
+            window: table.slow_start.window.0,
+            weight_min: table.slow_start.weight_min.value,
+        },
         spill: table.locality.spill.0,
         ignores_zones: !table.locality.zones.value,
         hysteresis: table.locality.hysteresis.0,
@@ -258,9 +444,18 @@ fn pool(table: &PoolTable, r: &mut ConfigReader<'_>) -> PoolPolicy {
         age_max: table.age_max.value,
         drain: table.drain.0,
     };
-    if pool.warm > pool.max_idle && table.meta.has_valid(&["warm", "max_idle", "max_connections"]) {
-        let message = format!("`warm` ({}) is more than may be idle ({})", pool.warm, pool.max_idle);
-        r.problems.error(codes::CONTRADICTION, table.warm.at, message).help("raise `max_idle` and `max_connections`, or lower `warm`");
+    if pool.warm > pool.max_idle
+        && table
+            .meta
+            .has_valid(&["warm", "max_idle", "max_connections"])
+    {
+        let message = format!(
+            "`warm` ({}) is more than may be idle ({})",
+            pool.warm, pool.max_idle
+        );
+        r.problems
+            .error(codes::CONTRADICTION, table.warm.at, message)
+            .help("raise `max_idle` and `max_connections`, or lower `warm`");
     }
     pool
 }
@@ -284,6 +479,8 @@ pub(super) fn check_backoff(retry: &RetryPolicy, at: Span, valid: bool, r: &mut 
             crate::format_duration(retry.backoff_min),
             crate::format_duration(retry.backoff_max)
         );
-        r.problems.error(codes::CONTRADICTION, at, message).help("make `backoff_max` the longer one");
+        r.problems
+            .error(codes::CONTRADICTION, at, message)
+            .help("make `backoff_max` the longer one");
     }
 }

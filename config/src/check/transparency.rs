@@ -1,7 +1,8 @@
 //! Applies the relaxed defaults of `transparent` routes. They affect only keys that are neither set explicitly nor locked by `[defaults]`.
 
 use crate::{
-    ByteSize, ListenerBounds, Route, RouteAction, TRANSPARENT_TIMEOUT, TransparentListener, UnderscoreRule,
+    ByteSize, ListenerBounds, Route, RouteAction, TRANSPARENT_TIMEOUT, TransparentListener,
+    UnderscoreRule,
     file::{
         ConfigReader, RouteTable,
         defaults::DefaultsTable,
@@ -16,20 +17,32 @@ const URI_SIZE: ByteSize = ByteSize(64 << 10);
 const HEAD_SIZE: ByteSize = ByteSize(128 << 10);
 
 /// Applies the defaults of `transparent` to a route that sets it. `table` already includes the values of `[defaults]`.
-pub(super) fn apply(route: &mut Route, table: &RouteTable, defaults: Option<&DefaultsTable>, r: &mut ConfigReader<'_>) {
+pub(super) fn apply(
+    route: &mut Route,
+    table: &RouteTable,
+    defaults: Option<&DefaultsTable>,
+    r: &mut ConfigReader<'_>,
+) {
     if !table.transparent.value {
         return;
     }
     if !matches!(route.action, RouteAction::Forward(_)) || route.enqueue.is_some() {
         if table.meta.is_written("transparent") {
-            let what = if route.enqueue.is_some() { "with `enqueue`" } else { "without a service" };
+            let what = if route.enqueue.is_some() {
+                "with `enqueue`"
+            } else {
+                "without a service"
+            };
             let message = format!("`transparent` has no effect on a route {what}");
-            r.problems.warning(codes::NO_EFFECT, table.transparent.at, message).help("remove it");
+            r.problems
+                .warning(codes::NO_EFFECT, table.transparent.at, message)
+                .help("remove it");
         }
         return;
     }
     let is_default = |key: &str, is_in_defaults: fn(&DefaultsTable) -> bool| {
-        !table.meta.is_written(key) && !defaults.is_some_and(|defaults| is_in_defaults(defaults) || defaults.locks(key))
+        !table.meta.is_written(key)
+            && !defaults.is_some_and(|defaults| is_in_defaults(defaults) || defaults.locks(key))
     };
     route.transparent = true;
     if is_default("max_body", |it| it.max_body.is_some()) {
@@ -55,8 +68,15 @@ pub(super) fn restrict_paths(route: &mut Route, table: &RouteTable) {
 
 pub(super) fn of_listener(table: &ListenTable) -> TransparentListener {
     let is_written = table.meta.is_written("underscores_in_headers");
-    let underscores = if is_written { table.underscores_in_headers.value } else { UnderscoreRule::Keep };
-    TransparentListener { bounds: bounds(&table.bounds), underscores }
+    let underscores = if is_written {
+        table.underscores_in_headers.value
+    } else {
+        UnderscoreRule::Keep
+    };
+    TransparentListener {
+        bounds: bounds(&table.bounds),
+        underscores,
+    }
 }
 
 pub(super) fn bounds(table: &BoundsTable) -> ListenerBounds {

@@ -15,23 +15,47 @@ const SECRET_MIN: usize = 16;
 const SECRET_PREFIX: &str = "whsec_";
 
 pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<WebhookPolicy> {
-    let sender = required(table.sender.as_ref(), "sender", "\"github\", \"stripe\", \"slack\", \"shopify\" or \"standard\"", table, r);
-    let written = required(table.secret.as_ref(), "secret", "what the sender signs with, as { env = \"NAME\" }", table, r);
+    let sender = required(
+        table.sender.as_ref(),
+        "sender",
+        "\"github\", \"stripe\", \"slack\", \"shopify\" or \"standard\"",
+        table,
+        r,
+    );
+    let written = required(
+        table.secret.as_ref(),
+        "secret",
+        "what the sender signs with, as { env = \"NAME\" }",
+        table,
+        r,
+    );
     let sender = sender?.value;
     let written = written?;
     if written.0.is_empty() {
-        let problem = r.problems.error(codes::EMPTY, written.at, "`secret` is empty, so no signature could be right");
+        let problem = r.problems.error(
+            codes::EMPTY,
+            written.at,
+            "`secret` is empty, so no signature could be right",
+        );
         problem.help("write { env = \"NAME\" } or { file = \"/path\" }");
     }
-    if matches!(sender, WebhookSender::GitHub | WebhookSender::Shopify) && table.meta.is_written("tolerance") {
+    if matches!(sender, WebhookSender::GitHub | WebhookSender::Shopify)
+        && table.meta.is_written("tolerance")
+    {
         let message = format!("{sender:?} signs no time, so `tolerance` cannot be checked");
-        let problem = r.problems.error(codes::CONTRADICTION, table.tolerance.at, message);
+        let problem = r
+            .problems
+            .error(codes::CONTRADICTION, table.tolerance.at, message);
         problem.help("remove it; the service has to recognise a request that it has had before");
     }
     if let Some(header) = table.header.as_ref()
         && sender == WebhookSender::Standard
     {
-        let problem = r.problems.error(codes::CONTRADICTION, header.at, "Standard Webhooks have three headers with fixed names");
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            header.at,
+            "Standard Webhooks have three headers with fixed names",
+        );
         problem.help("remove `header`: `webhook-*` and `svix-*` are both read");
     }
     let is_base64 = if table.meta.is_written("secret_encoding") {
@@ -45,18 +69,36 @@ pub(super) fn policy(table: &ProviderTable, r: &mut ConfigReader<'_>) -> Option<
         true => base64_secret(secret, r),
         false => text_secret(secret, is_from_stripe, r),
     };
-    Some(WebhookPolicy { sender, secrets: written.0.iter().map(secret).collect(), is_base64, tolerance: table.tolerance.value })
+    Some(WebhookPolicy {
+        sender,
+        secrets: written.0.iter().map(secret).collect(),
+        is_base64,
+        tolerance: table.tolerance.value,
+    })
 }
 
 fn text_secret(secret: &Spanned<Secret>, is_from_stripe: bool, r: &mut ConfigReader<'_>) -> Secret {
     let text = secret.reveal();
     if text.trim().is_empty() {
-        r.problems.error(codes::EMPTY_SECRET, secret.at, "`secret` has nothing but white space");
+        r.problems.error(
+            codes::EMPTY_SECRET,
+            secret.at,
+            "`secret` has nothing but white space",
+        );
     } else if text.trim() != text {
-        let problem = r.problems.warning(codes::ODD_SECRET, secret.at, "`secret` begins or ends with white space, which counts");
-        problem.help("remove it unless the sender has it, too; `echo` without -n adds a line break");
+        let problem = r.problems.warning(
+            codes::ODD_SECRET,
+            secret.at,
+            "`secret` begins or ends with white space, which counts",
+        );
+        problem
+            .help("remove it unless the sender has it, too; `echo` without -n adds a line break");
     } else if is_from_stripe && !text.starts_with(SECRET_PREFIX) {
-        let problem = r.problems.warning(codes::ODD_SECRET, secret.at, "`secret` does not begin with `whsec_`, as those of Stripe do");
+        let problem = r.problems.warning(
+            codes::ODD_SECRET,
+            secret.at,
+            "`secret` does not begin with `whsec_`, as those of Stripe do",
+        );
         problem.help("use the whole signing secret of the endpoint, not its id or an API key");
     } else {
         check_length(text.len(), secret, r);
@@ -70,14 +112,28 @@ fn base64_secret(secret: &Spanned<Secret>, r: &mut ConfigReader<'_>) -> Secret {
     let text = secret.reveal().trim();
     // Supabase shows its secrets with the version of the signature before them.
     let text = text.strip_prefix("v1,").unwrap_or(text);
-    let digits = text.strip_prefix(SECRET_PREFIX).unwrap_or(text).trim_end_matches('=');
+    let digits = text
+        .strip_prefix(SECRET_PREFIX)
+        .unwrap_or(text)
+        .trim_end_matches('=');
     let is_digit = |byte: u8| byte.is_ascii_alphanumeric() || b"+/-_".contains(&byte);
     if text.starts_with("whpk_") || text.starts_with("whsk_") {
-        let problem = r.problems.error(codes::BAD_TEXT, secret.at, "`secret` is a key for asymmetric signatures, which are not verified");
+        let problem = r.problems.error(
+            codes::BAD_TEXT,
+            secret.at,
+            "`secret` is a key for asymmetric signatures, which are not verified",
+        );
         problem.help("have the sender sign with a shared secret, which begins with `whsec_`");
     } else if digits.is_empty() || digits.len() % 4 == 1 || !digits.bytes().all(is_digit) {
-        let problem = r.problems.error(codes::BAD_TEXT, secret.at, "`secret` is not base64, with or without `whsec_` before it");
-        problem.help("copy it again; if the sender signs with the text itself, write secret_encoding = \"text\"");
+        let problem = r.problems.error(
+            codes::BAD_TEXT,
+            secret.at,
+            "`secret` is not base64, with or without `whsec_` before it",
+        );
+        problem.help(
+            "copy it again; if the sender signs with the text itself, write secret_encoding = \
+             \"text\"",
+        );
     } else {
         check_length(digits.len() * 3 / 4, secret, r);
     }
@@ -86,27 +142,58 @@ fn base64_secret(secret: &Spanned<Secret>, r: &mut ConfigReader<'_>) -> Secret {
 
 fn check_length(bytes: usize, secret: &Spanned<Secret>, r: &mut ConfigReader<'_>) {
     if bytes < SECRET_MIN {
-        let message = format!("`secret` has fewer than {SECRET_MIN} bytes, so it can be guessed from any signed request");
-        r.problems.warning(codes::SHORT_TOKEN, secret.at, message).help("give the sender a longer one: openssl rand -hex 32");
+        let message = format!(
+            "`secret` has fewer than {SECRET_MIN} bytes, so it can be guessed from any signed \
+             request"
+        );
+        r.problems
+            .warning(codes::SHORT_TOKEN, secret.at, message)
+            .help("give the sender a longer one: openssl rand -hex 32");
     }
 }
 
 /// Reports route settings that cannot work with webhook signatures as authentication, such as optional `auth`, `scopes` or WebSockets.
-pub(super) fn check_route(table: &RouteTable, providers: &[Arc<AuthProvider>], rule: AuthRule, r: &mut ConfigReader<'_>) {
-    let Some(name) = providers.iter().find(|provider| provider.is_webhook()).map(|provider| &provider.name) else { return };
+pub(super) fn check_route(
+    table: &RouteTable,
+    providers: &[Arc<AuthProvider>],
+    rule: AuthRule,
+    r: &mut ConfigReader<'_>,
+) {
+    let Some(name) = providers
+        .iter()
+        .find(|provider| provider.is_webhook())
+        .map(|provider| &provider.name)
+    else {
+        return;
+    };
     let has_others = !providers.iter().all(|provider| provider.is_webhook());
     if let Some(auth) = table.auth.as_ref()
         && rule == AuthRule::Optional
     {
-        let message = format!("`{name}` cannot be optional: a forged request would pass by leaving its signature out");
-        r.problems.error(codes::CONTRADICTION, auth.at, message).help(format!("to try it out, write mode = \"shadow\" into [auth.{name}]"));
+        let message = format!(
+            "`{name}` cannot be optional: a forged request would pass by leaving its signature out"
+        );
+        r.problems
+            .error(codes::CONTRADICTION, auth.at, message)
+            .help(format!(
+                "to try it out, write mode = \"shadow\" into [auth.{name}]"
+            ));
     }
     if !has_others && !table.scopes.0.values.is_empty() {
-        let message = format!("`scopes` are in keys and tokens, and the signatures of `{name}` have none");
-        r.problems.error(codes::CONTRADICTION, table.scopes.at, message).help("remove `scopes`, or write scopes = []");
+        let message =
+            format!("`scopes` are in keys and tokens, and the signatures of `{name}` have none");
+        r.problems
+            .error(codes::CONTRADICTION, table.scopes.at, message)
+            .help("remove `scopes`, or write scopes = []");
     }
-    if (!has_others || rule == AuthRule::All) && table.websocket.value && table.meta.is_written("websocket") {
-        let message = format!("`{name}` verifies bodies, and the messages of a WebSocket are not signed");
-        r.problems.error(codes::CONTRADICTION, table.websocket.at, message).help("give WebSockets a route with another provider");
+    if (!has_others || rule == AuthRule::All)
+        && table.websocket.value
+        && table.meta.is_written("websocket")
+    {
+        let message =
+            format!("`{name}` verifies bodies, and the messages of a WebSocket are not signed");
+        r.problems
+            .error(codes::CONTRADICTION, table.websocket.at, message)
+            .help("give WebSockets a route with another provider");
     }
 }

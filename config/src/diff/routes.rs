@@ -9,9 +9,20 @@ const DEFAULTS: &str = "[defaults]";
 
 pub(super) fn route_changes(old: &GatewayConfig, new: &GatewayConfig) -> ResourceChanges {
     // The description of the first match lists the others.
-    let firsts = |routes: &[Arc<Route>]| routes.iter().filter(|route| route.matcher.position() == 0).cloned().collect::<Vec<_>>();
+    let firsts = |routes: &[Arc<Route>]| {
+        routes
+            .iter()
+            .filter(|route| route.matcher.position() == 0)
+            .cloned()
+            .collect::<Vec<_>>()
+    };
     let (before, after) = routes_that_may_differ(old, new);
-    let mut found = changes(&firsts(before), &firsts(after), |it| it.id.as_str(), |a, b| a.is_copy_of(b) || a.eq_ignoring_place(b));
+    let mut found = changes(
+        &firsts(before),
+        &firsts(after),
+        |it| it.id.as_str(),
+        |a, b| a.is_copy_of(b) || a.eq_ignoring_place(b),
+    );
     if old.routes.default_errors() != new.routes.default_errors()
         || old.routes.default_error_headers() != new.routes.default_error_headers()
     {

@@ -16,7 +16,9 @@ use crate::{
 };
 use cel::{
     IdedExpr, ParseErrors,
-    common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, SourceInfo, operators},
+    common::ast::{
+        CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, SourceInfo, operators,
+    },
 };
 use std::ops::Range;
 
@@ -32,59 +34,127 @@ const RESULT: &str = "@result";
 
 #[rustfmt::skip]
 const COMMON_FUNCTIONS: [&str; 20] = [
-    "startsWith", "endsWith", "contains", "matches", "size", "lowerAscii", "upperAscii", "trim", "split", "join", "replace", "substring", "int",
-    "string", "orValue", "exists", "all", "cidr", "containsIP", "has",
+    "startsWith", "endsWith", "contains", "matches", "size", "lowerAscii", "upperAscii", "trim",
+    "split", "join", "replace", "substring", "int", "string", "orValue", "exists", "all", "cidr",
+    "containsIP", "has",
 ];
 
 type Checked = Result<ValueType, PatternError>;
 
 impl Expression {
-    pub(crate) fn compile(text: &str, wanted: Wanted, is_masked: bool, place: SourceLocation) -> Result<Self, PatternError> {
+    pub(crate) fn compile(
+        text: &str,
+        wanted: Wanted,
+        is_masked: bool,
+        place: SourceLocation,
+    ) -> Result<Self, PatternError> {
         let all = 0..text.len();
         if text.len() > LENGTH_MAX {
             let help = "write several in a list, or leave the decision to a processor";
-            return Err(PatternError::new(codes::BAD_EXPRESSION, all, format!("an expression has at most {LENGTH_MAX} bytes"), help));
+            return Err(PatternError::new(
+                codes::BAD_EXPRESSION,
+                all,
+                format!("an expression has at most {LENGTH_MAX} bytes"),
+                help,
+            ));
         }
-        let parser = LIBRARY.parser().enable_ident_escape_syntax(true).max_recursion_depth(DEPTH_MAX);
-        let (mut tree, source) = parser.parse_with_source_info(text).map_err(|errors| syntax_error(text, &errors, is_masked))?;
-        let mut compiler = Compiler { text, source, reads: Vec::new(), patterns: Vec::new(), locals: Vec::new(), depth: 0 };
+        let parser = LIBRARY
+            .parser()
+            .enable_ident_escape_syntax(true)
+            .max_recursion_depth(DEPTH_MAX);
+        let (mut tree, source) = parser
+            .parse_with_source_info(text)
+            .map_err(|errors| syntax_error(text, &errors, is_masked))?;
+        let mut compiler = Compiler {
+            text,
+            source,
+            reads: Vec::new(),
+            patterns: Vec::new(),
+            locals: Vec::new(),
+            depth: 0,
+        };
         let found = compiler.check(&mut tree)?;
-        let inner = if let ValueType::Optional(inner) = &found { inner } else { &found };
+        let inner = if let ValueType::Optional(inner) = &found {
+            inner
+        } else {
+            &found
+        };
         let (fits, message, help) = match wanted {
-            Wanted::Condition => (found.may_be(&["bool"]), "a condition is true or false", "compare it with something, as in … == 'a'"),
+            Wanted::Condition => (
+                found.may_be(&["bool"]),
+                "a condition is true or false",
+                "compare it with something, as in … == 'a'",
+            ),
             Wanted::Text => {
                 let fits = inner.may_be(&["string", "int", "uint", "double", "bool", "null_type"]);
-                (fits, "a value is a string, a number, true or false", "make a string of it, as with .join(',') or string(…)")
+                (
+                    fits,
+                    "a value is a string, a number, true or false",
+                    "make a string of it, as with .join(',') or string(…)",
+                )
             }
         };
         if !fits {
-            return Err(PatternError::new(codes::EXPRESSION_TYPE, all, format!("{message}, and this gives {found}"), help));
+            return Err(PatternError::new(
+                codes::EXPRESSION_TYPE,
+                all,
+                format!("{message}, and this gives {found}"),
+                help,
+            ));
         }
-        Ok(Self { text: text.into(), is_masked, tree, reads: compiler.reads, patterns: compiler.patterns, place })
+        Ok(Self {
+            text: text.into(),
+            is_masked,
+            tree,
+            reads: compiler.reads,
+            patterns: compiler.patterns,
+            place,
+        })
     }
 }
 
 fn syntax_error(text: &str, errors: &ParseErrors, is_masked: bool) -> PatternError {
-    let (detail, (line, column)) = errors.errors.first().map_or(("", (0, 0)), |error| (&*error.msg, error.pos));
-    let before: usize = text.split_inclusive('\n').take(usize::try_from(line - 1).unwrap_or(0)).map(str::len).sum();
-    let at = text[before..].char_indices().nth(usize::try_from(column - 1).unwrap_or(0));
-    let range = at.map_or(0..text.len(), |(at, found)| before + at..before + at + found.len_utf8());
+    let (detail, (line, column)) = errors
+        .errors
+        .first()
+        .map_or(("", (0, 0)), |error| (&*error.msg, error.pos));
+    let before: usize = text
+        .split_inclusive('\n')
+        .take(usize::try_from(line - 1).unwrap_or(0))
+        .map(str::len)
+        .sum();
+    let at = text[before..]
+        .char_indices()
+        .nth(usize::try_from(column - 1).unwrap_or(0));
+    let range = at.map_or(0..text.len(), |(at, found)| {
+        before + at..before + at + found.len_utf8()
+    });
     let is_too_deep = detail.to_ascii_lowercase().contains("recursion");
     let help = if detail.contains("has()") {
         "write has(query.name), or 'x-name' in headers for a name with a hyphen"
     } else if is_too_deep {
         "it is nested too deeply: write several in a list"
     } else {
-        "it is written in CEL, with ==, !=, &&, || and !, and with strings in quotes: method == 'GET' && has(query.id)"
+        "it is written in CEL, with ==, !=, &&, || and !, and with strings in quotes: \
+         method == 'GET' && has(query.id)"
     };
     // The parser lists all tokens that could follow.
-    let detail = detail.trim_start_matches("Syntax error: ").split(" expecting ").next().unwrap_or_default();
+    let detail = detail
+        .trim_start_matches("Syntax error: ")
+        .split(" expecting ")
+        .next()
+        .unwrap_or_default();
     let detail = if is_masked || is_too_deep || detail.is_empty() {
         String::new()
     } else {
         format!(": {}", detail.escape_debug()).replace("\\'", "'")
     };
-    PatternError::new(codes::BAD_EXPRESSION, range, format!("this expression cannot be read{detail}"), help)
+    PatternError::new(
+        codes::BAD_EXPRESSION,
+        range,
+        format!("this expression cannot be read{detail}"),
+        help,
+    )
 }
 
 struct Compiler<'t> {
@@ -99,21 +169,45 @@ struct Compiler<'t> {
 
 impl Compiler<'_> {
     fn range(&self, id: u64) -> Range<usize> {
-        let range = self.source.offset_for(id).map(|(first, last)| first as usize..last as usize + 1);
-        range.filter(|range| self.text.get(range.clone()).is_some()).unwrap_or(0..self.text.len())
+        let range = self
+            .source
+            .offset_for(id)
+            .map(|(first, last)| first as usize..last as usize + 1);
+        range
+            .filter(|range| self.text.get(range.clone()).is_some())
+            .unwrap_or(0..self.text.len())
     }
 
-    fn error<T>(&self, code: &'static str, id: u64, message: String, help: impl Into<String>) -> Result<T, PatternError> {
-        Err(PatternError::new(code, self.range(id), message, help.into()))
+    fn error<T>(
+        &self,
+        code: &'static str,
+        id: u64,
+        message: String,
+        help: impl Into<String>,
+    ) -> Result<T, PatternError> {
+        Err(PatternError::new(
+            code,
+            self.range(id),
+            message,
+            help.into(),
+        ))
     }
 
     fn local(&self, name: &str) -> Option<&ValueType> {
-        self.locals.iter().rfind(|(own, _)| own == name).map(|(_, found)| found)
+        self.locals
+            .iter()
+            .rfind(|(own, _)| own == name)
+            .map(|(_, found)| found)
     }
 
     fn check(&mut self, node: &mut IdedExpr) -> Checked {
         if self.depth == 2 * DEPTH_MAX {
-            return self.error(codes::BAD_EXPRESSION, node.id, "this expression is nested too deeply".into(), "write several in a list");
+            return self.error(
+                codes::BAD_EXPRESSION,
+                node.id,
+                "this expression is nested too deeply".into(),
+                "write several in a list",
+            );
         }
         self.depth += 1;
         let found = self.check_node(node);
@@ -124,10 +218,17 @@ impl Compiler<'_> {
     fn check_node(&mut self, node: &mut IdedExpr) -> Checked {
         let id = node.id;
         if let Some((group, name, form)) = self.member_read(&node.expr) {
-            let (Expr::Ident(group_name), at) = (&group.expr, group.id) else { unreachable!("a group is a name") };
+            let (Expr::Ident(group_name), at) = (&group.expr, group.id) else {
+                unreachable!("a group is a name")
+            };
             return match Input::member(group_name, name) {
                 Ok(input) => Ok(self.read(node, input, form, at)),
-                Err(help) => self.error(codes::EXPRESSION_NAME, at, format!("`{group_name}` has no member `{name}`"), help),
+                Err(help) => self.error(
+                    codes::EXPRESSION_NAME,
+                    at,
+                    format!("`{group_name}` has no member `{name}`"),
+                    help,
+                ),
             };
         }
         match &mut node.expr {
@@ -141,12 +242,25 @@ impl Compiler<'_> {
                 match of.indexed(&ValueType::named("string")) {
                     Some(_) if select.test => Ok(ValueType::named("bool")),
                     Some(found) => Ok(found),
-                    None => self.error(codes::EXPRESSION_TYPE, id, format!("{of} has no member `{}`", select.field), "a call needs ( )"),
+                    None => self.error(
+                        codes::EXPRESSION_TYPE,
+                        id,
+                        format!("{of} has no member `{}`", select.field),
+                        "a call needs ( )",
+                    ),
                 }
             }
             Expr::List(list) => {
-                let entries = list.elements.iter_mut().map(|entry| self.check(entry)).collect::<Result<Vec<_>, _>>()?;
-                let entry = if list.optional_indices.is_empty() { entries.into_iter().reduce(ValueType::or) } else { None };
+                let entries = list
+                    .elements
+                    .iter_mut()
+                    .map(|entry| self.check(entry))
+                    .collect::<Result<Vec<_>, _>>()?;
+                let entry = if list.optional_indices.is_empty() {
+                    entries.into_iter().reduce(ValueType::or)
+                } else {
+                    None
+                };
                 Ok(ValueType::List(Box::new(entry.unwrap_or(ValueType::Any))))
             }
             Expr::Map(map) => {
@@ -160,9 +274,12 @@ impl Compiler<'_> {
             }
             Expr::Comprehension(each) => self.check_loop(each, id),
             Expr::Call(_) => self.check_call(node),
-            Expr::Struct(_) | Expr::Unspecified => {
-                self.error(codes::BAD_EXPRESSION, id, "there are no messages of protobuf here".into(), "write a map, as in {'a': 1}")
-            }
+            Expr::Struct(_) | Expr::Unspecified => self.error(
+                codes::BAD_EXPRESSION,
+                id,
+                "there are no messages of protobuf here".into(),
+                "write a map, as in {'a': 1}",
+            ),
         }
     }
 
@@ -170,16 +287,34 @@ impl Compiler<'_> {
     /// the read: value, optional or presence test.
     fn member_read<'e>(&self, expr: &'e Expr) -> Option<(&'e IdedExpr, &'e str, InputForm)> {
         let (group, name, form) = match expr {
-            Expr::Select(select) => (&*select.operand, &*select.field, if select.test { InputForm::Presence } else { InputForm::Value }),
-            Expr::Call(CallExpr { func_name, target: None, args }) => match (&**func_name, &args[..]) {
+            Expr::Select(select) => (
+                &*select.operand,
+                &*select.field,
+                if select.test {
+                    InputForm::Presence
+                } else {
+                    InputForm::Value
+                },
+            ),
+            Expr::Call(CallExpr {
+                func_name,
+                target: None,
+                args,
+            }) => match (&**func_name, &args[..]) {
                 (operators::INDEX, [group, name]) => (group, literal_text(name)?, InputForm::Value),
-                (operators::OPT_INDEX | operators::OPT_SELECT, [group, name]) => (group, literal_text(name)?, InputForm::Optional),
+                (operators::OPT_INDEX | operators::OPT_SELECT, [group, name]) => {
+                    (group, literal_text(name)?, InputForm::Optional)
+                }
                 (operators::IN, [name, group]) => (group, literal_text(name)?, InputForm::Presence),
                 _ => return None,
             },
             _ => return None,
         };
-        matches!(&group.expr, Expr::Ident(it) if GROUPS.contains(&&**it) && self.local(it).is_none()).then_some((group, name, form))
+        matches!(
+            &group.expr,
+            Expr::Ident(it) if GROUPS.contains(&&**it) && self.local(it).is_none()
+        )
+        .then_some((group, name, form))
     }
 
     fn read(&mut self, node: &mut IdedExpr, input: Input, form: InputForm, at: u64) -> ValueType {
@@ -189,7 +324,11 @@ impl Compiler<'_> {
             _ => ValueType::named("string"),
         };
         node.expr = Expr::Ident(format!("{}{}", library::INPUT, self.reads.len()));
-        self.reads.push(InputRead { input, form, range: self.range(at) });
+        self.reads.push(InputRead {
+            input,
+            form,
+            range: self.range(at),
+        });
         match form {
             InputForm::Value => found,
             InputForm::Presence => ValueType::named("bool"),
@@ -211,24 +350,52 @@ impl Compiler<'_> {
             return Ok(ValueType::named("type"));
         }
         if GROUPS.contains(&name) {
-            let whole = if name == "path" { "; the whole path is url_path" } else { "" };
+            let whole = if name == "path" {
+                "; the whole path is url_path"
+            } else {
+                ""
+            };
             let help = format!("write {name}.name, {name}['a-name'] or 'a-name' in {name}{whole}");
-            return self.error(codes::EXPRESSION_NAME, node.id, format!("`{name}` needs the name of one of its members"), help);
+            return self.error(
+                codes::EXPRESSION_NAME,
+                node.id,
+                format!("`{name}` needs the name of one of its members"),
+                help,
+            );
         }
         let plain = PLAIN.map(|(name, _)| name);
-        let near = closest_match(name, plain.into_iter().chain(GROUPS)).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
-        let help = format!("known are {}, and the members of {}; a string needs quotes", plain.join(", "), GROUPS.join(", "));
-        self.error(codes::EXPRESSION_NAME, node.id, format!("there is no `{name}`{near}"), help)
+        let near = closest_match(name, plain.into_iter().chain(GROUPS))
+            .map(|near| format!("; did you mean `{near}`?"))
+            .unwrap_or_default();
+        let help = format!(
+            "known are {}, and the members of {}; a string needs quotes",
+            plain.join(", "),
+            GROUPS.join(", ")
+        );
+        self.error(
+            codes::EXPRESSION_NAME,
+            node.id,
+            format!("there is no `{name}`{near}"),
+            help,
+        )
     }
 
     fn check_loop(&mut self, each: &mut ComprehensionExpr, id: u64) -> Checked {
         let range = self.check(&mut each.iter_range)?;
         let Some(entry) = range.entry() else {
-            return self.error(codes::EXPRESSION_TYPE, id, format!("{range} has no entries"), "make a list of a string with .split(',')");
+            return self.error(
+                codes::EXPRESSION_TYPE,
+                id,
+                format!("{range} has no entries"),
+                "make a list of a string with .split(',')",
+            );
         };
         let start = self.check(&mut each.accu_init)?;
         let outer = self.locals.len();
-        self.locals.extend([(each.accu_var.clone(), start), (each.iter_var.clone(), entry)]);
+        self.locals.extend([
+            (each.accu_var.clone(), start),
+            (each.iter_var.clone(), entry),
+        ]);
         self.check(&mut each.loop_cond)?;
         self.check(&mut each.loop_step)?;
         self.locals.pop();
@@ -238,9 +405,13 @@ impl Compiler<'_> {
     }
 
     fn check_call(&mut self, node: &mut IdedExpr) -> Checked {
-        let (id, Expr::Call(call)) = (node.id, &mut node.expr) else { unreachable!("it is a call") };
+        let (id, Expr::Call(call)) = (node.id, &mut node.expr) else {
+            unreachable!("it is a call")
+        };
         if let Some(Expr::Ident(space)) = call.target.as_deref().map(|target| &target.expr)
-            && LIBRARY.function(&format!("{space}.{}", call.func_name)).is_some()
+            && LIBRARY
+                .function(&format!("{space}.{}", call.func_name))
+                .is_some()
         {
             (call.func_name, call.target) = (format!("{space}.{}", call.func_name), None);
         }
@@ -250,16 +421,24 @@ impl Compiler<'_> {
             self.check_fixed_arguments(call, id)?;
         }
         let all = call.target.as_deref_mut().into_iter().chain(&mut call.args);
-        let args = all.map(|arg| self.check(arg)).collect::<Result<Vec<_>, _>>()?;
+        let args = all
+            .map(|arg| self.check(arg))
+            .collect::<Result<Vec<_>, _>>()?;
         if !is_member && name.starts_with(['_', '!', '-', '@']) {
-            return value_type::of_operator(&name, &args).map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
+            return value_type::of_operator(&name, &args)
+                .map_or_else(|| self.wrong_operands(&name, &args, id), Ok);
         }
         if name == "matches" {
             return self.check_matches(call, &args, id);
         }
         match value_type::of_function(&name, is_member, &args) {
             // A text of a few bytes can ask `format` for a billion digits.
-            Ok(_) if name == "format" => self.error(codes::EXPRESSION_NAME, id, "there is no `format`".into(), "join strings with +"),
+            Ok(_) if name == "format" => self.error(
+                codes::EXPRESSION_NAME,
+                id,
+                "there is no `format`".into(),
+                "join strings with +",
+            ),
             Ok(found) => {
                 if MULTIPLYING.contains(&&*name) || ["split", "strings.quote"].contains(&&*name) {
                     count_size(node);
@@ -267,13 +446,28 @@ impl Compiler<'_> {
                 Ok(found)
             }
             Err(forms) if forms.is_empty() => {
-                let near = closest_match(&name, COMMON_FUNCTIONS).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
+                let near = closest_match(&name, COMMON_FUNCTIONS)
+                    .map(|near| format!("; did you mean `{near}`?"))
+                    .unwrap_or_default();
                 let help = format!("the usual ones are {}", COMMON_FUNCTIONS.join(", "));
-                self.error(codes::EXPRESSION_NAME, id, format!("there is no function `{name}` with these arguments{near}"), help)
+                self.error(
+                    codes::EXPRESSION_NAME,
+                    id,
+                    format!("there is no function `{name}` with these arguments{near}"),
+                    help,
+                )
             }
             Err(forms) => {
-                let message = format!("there is no {}", value_type::call_text(&name, is_member, &args));
-                self.error(codes::EXPRESSION_TYPE, id, message, format!("there is {}", forms.join(", ")))
+                let message = format!(
+                    "there is no {}",
+                    value_type::call_text(&name, is_member, &args)
+                );
+                self.error(
+                    codes::EXPRESSION_TYPE,
+                    id,
+                    message,
+                    format!("there is {}", forms.join(", ")),
+                )
             }
         }
     }
@@ -281,57 +475,131 @@ impl Compiler<'_> {
     fn wrong_operands(&self, name: &str, args: &[ValueType], id: u64) -> Checked {
         let sign = name.replace(['_', '@'], "");
         let args = args.iter().map(ValueType::to_string).collect::<Vec<_>>();
-        let help = "headers, parameters, cookies and captures are strings: int(…) makes a number of one, and string(…) the reverse";
-        self.error(codes::EXPRESSION_TYPE, id, format!("`{sign}` cannot take {}", args.join(" and ")), help)
+        let help = "headers, parameters, cookies and captures are strings: int(…) makes a number \
+                    of one, and string(…) the reverse";
+        self.error(
+            codes::EXPRESSION_TYPE,
+            id,
+            format!("`{sign}` cannot take {}", args.join(" and ")),
+            help,
+        )
     }
 
     fn check_fixed_arguments(&self, call: &CallExpr, id: u64) -> Result<(), PatternError> {
         let name = &call.func_name;
         if MULTIPLYING.contains(&&**name) {
             let texts = call.args.iter().take(if name == "replace" { 2 } else { 1 });
-            if !texts.map(literal_text).all(|text| text.is_some_and(|text| text.len() <= FACTOR_MAX)) {
-                let message = format!("`{name}` takes only strings that are written out, of at most {FACTOR_MAX} bytes");
-                return self.error(codes::BAD_EXPRESSION, id, message, "write them in quotes; `contains` and `split` take any text");
+            if !texts
+                .map(literal_text)
+                .all(|text| text.is_some_and(|text| text.len() <= FACTOR_MAX))
+            {
+                let message = format!(
+                    "`{name}` takes only strings that are written out, of at most {FACTOR_MAX} \
+                     bytes"
+                );
+                return self.error(
+                    codes::BAD_EXPRESSION,
+                    id,
+                    message,
+                    "write them in quotes; `contains` and `split` take any text",
+                );
             }
         } else if let ([address], None) = (&call.args[..], &call.target)
             && literal_text(address).is_some()
-            && cel::Value::resolve_val(&IdedExpr { id, expr: Expr::Call(call.clone()) }, &ROOT).is_err()
+            && cel::Value::resolve_val(
+                &IdedExpr {
+                    id,
+                    expr: Expr::Call(call.clone()),
+                },
+                &ROOT,
+            )
+            .is_err()
         {
             let help = "write cidr('10.0.0.0/8') for a network, and ip('10.0.0.1') for an address";
-            return self.error(codes::BAD_EXPRESSION, address.id, format!("`{name}` cannot read this text"), help);
+            return self.error(
+                codes::BAD_EXPRESSION,
+                address.id,
+                format!("`{name}` cannot read this text"),
+                help,
+            );
         }
         Ok(())
     }
 
     fn check_matches(&mut self, call: &mut CallExpr, args: &[ValueType], id: u64) -> Checked {
         let last = call.args.pop();
-        let written = if args.len() == 2 && args[0].may_be(&["string"]) { last } else { None };
-        let Some((at, pattern)) = written.as_ref().and_then(|written| Some((written.id, literal_text(written)?))) else {
-            let message = "`matches` takes a string, and a regular expression that is written out".to_string();
-            return self.error(codes::EXPRESSION_TYPE, id, message, "write url_path.matches('^/a/[0-9]+$')");
+        let written = if args.len() == 2 && args[0].may_be(&["string"]) {
+            last
+        } else {
+            None
         };
-        let regex = match regex::RegexBuilder::new(pattern).size_limit(PATTERN_SIZE_MAX).build() {
+        let Some((at, pattern)) = written
+            .as_ref()
+            .and_then(|written| Some((written.id, literal_text(written)?)))
+        else {
+            let message = "`matches` takes a string, and a regular expression that is written out"
+                .to_string();
+            return self.error(
+                codes::EXPRESSION_TYPE,
+                id,
+                message,
+                "write url_path.matches('^/a/[0-9]+$')",
+            );
+        };
+        let regex = match regex::RegexBuilder::new(pattern)
+            .size_limit(PATTERN_SIZE_MAX)
+            .build()
+        {
             Ok(regex) => regex,
             Err(error) => {
-                let why = error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_string();
-                let help = "the syntax is that of RE2, without look-around; r'…' keeps backslashes as they are";
-                return self.error(codes::BAD_REGEX, at, format!("this regular expression cannot be used: {why}"), help);
+                let why = error
+                    .to_string()
+                    .lines()
+                    .last()
+                    .unwrap_or_default()
+                    .trim_start_matches("error: ")
+                    .to_string();
+                let help = "the syntax is that of RE2, without look-around; r'…' keeps backslashes \
+                            as they are";
+                return self.error(
+                    codes::BAD_REGEX,
+                    at,
+                    format!("this regular expression cannot be used: {why}"),
+                    help,
+                );
             }
         };
-        let pattern = IdedExpr { id, expr: Expr::Ident(format!("{}{}", library::PATTERN, self.patterns.len())) };
+        let pattern = IdedExpr {
+            id,
+            expr: Expr::Ident(format!("{}{}", library::PATTERN, self.patterns.len())),
+        };
         self.patterns.push(Pattern(regex));
         let text = call.target.take().map(|target| *target).or(call.args.pop());
-        (call.func_name, call.args) = (library::MATCHES.into(), text.into_iter().chain([pattern]).collect());
+        (call.func_name, call.args) = (
+            library::MATCHES.into(),
+            text.into_iter().chain([pattern]).collect(),
+        );
         Ok(ValueType::named("bool"))
     }
 }
 
 fn literal_text(node: &IdedExpr) -> Option<&str> {
-    if let Expr::Literal(LiteralValue::String(text)) = &node.expr { Some(text.inner()) } else { None }
+    if let Expr::Literal(LiteralValue::String(text)) = &node.expr {
+        Some(text.inner())
+    } else {
+        None
+    }
 }
 
 /// Wraps a node of the syntax tree so that the size of its value counts towards the evaluation's work limit.
 fn count_size(node: &mut IdedExpr) {
-    let work = IdedExpr { id: node.id, expr: Expr::Ident(library::WORK.into()) };
-    node.expr = Expr::Call(CallExpr { func_name: library::COUNT.into(), target: None, args: vec![std::mem::take(node), work] });
+    let work = IdedExpr {
+        id: node.id,
+        expr: Expr::Ident(library::WORK.into()),
+    };
+    node.expr = Expr::Call(CallExpr {
+        func_name: library::COUNT.into(),
+        target: None,
+        args: vec![std::mem::take(node), work],
+    });
 }

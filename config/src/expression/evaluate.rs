@@ -7,7 +7,10 @@ use super::{
 use cel::{
     ExecutionError, Value,
     common::{
-        types::{CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelOptional, CelString, CelUInt},
+        types::{
+            CelBool, CelDouble, CelInt, CelList, CelMap, CelMapKey, CelNull, CelOptional,
+            CelString, CelUInt,
+        },
         value::{CowVal, Val},
     },
     context::VariableResolver,
@@ -20,26 +23,37 @@ impl Expression {
     pub fn holds(&self, request: &dyn RequestInputs) -> Result<bool, String> {
         match self.evaluate(request)? {
             Value::Bool(holds) => Ok(holds),
-            other => Err(format!("it gives {} in place of true or false", other.type_of())),
+            other => Err(format!(
+                "it gives {} in place of true or false",
+                other.type_of()
+            )),
         }
     }
 
     /// Evaluates the expression to a string. Returns `None` for `null` and for an empty optional.
     pub fn text(&self, request: &dyn RequestInputs) -> Result<Option<String>, String> {
         let value = self.evaluate(request)?;
-        Ok(match <&OptionalValue>::try_from(&value).map_or(Some(&value), OptionalValue::value) {
-            None | Some(Value::Null) => None,
-            Some(Value::String(text)) => Some(text.to_string()),
-            Some(Value::Int(number)) => Some(number.to_string()),
-            Some(Value::UInt(number)) => Some(number.to_string()),
-            Some(Value::Float(number)) => Some(number.to_string()),
-            Some(Value::Bool(flag)) => Some(flag.to_string()),
-            Some(other) => return Err(format!("it gives {} in place of a string", other.type_of())),
-        })
+        Ok(
+            match <&OptionalValue>::try_from(&value).map_or(Some(&value), OptionalValue::value) {
+                None | Some(Value::Null) => None,
+                Some(Value::String(text)) => Some(text.to_string()),
+                Some(Value::Int(number)) => Some(number.to_string()),
+                Some(Value::UInt(number)) => Some(number.to_string()),
+                Some(Value::Float(number)) => Some(number.to_string()),
+                Some(Value::Bool(flag)) => Some(flag.to_string()),
+                Some(other) => {
+                    return Err(format!("it gives {} in place of a string", other.type_of()));
+                }
+            },
+        )
     }
 
     fn evaluate(&self, request: &dyn RequestInputs) -> Result<Value, String> {
-        let names = Names { expression: self, request, work: Work::default() };
+        let names = Names {
+            expression: self,
+            request,
+            work: Work::default(),
+        };
         let mut scope = ROOT.new_inner_scope();
         scope.set_variable_resolver(&names);
         let result = Value::resolve(&self.tree, &scope);
@@ -67,49 +81,88 @@ impl VariableResolver for Names<'_> {
         if name == library::WORK {
             return Some(CowVal::Borrowed(&self.work));
         }
-        Some(CowVal::Borrowed(self.expression.patterns.get(name.strip_prefix(library::PATTERN)?.parse::<usize>().ok()?)?))
+        Some(CowVal::Borrowed(self.expression.patterns.get(
+            name.strip_prefix(library::PATTERN)?.parse::<usize>().ok()?,
+        )?))
     }
 }
 
 impl Names<'_> {
     fn read_named(&self, name: &str) -> Option<&InputRead> {
-        self.expression.reads.get(name.strip_prefix(library::INPUT)?.parse::<usize>().ok()?)
+        self.expression
+            .reads
+            .get(name.strip_prefix(library::INPUT)?.parse::<usize>().ok()?)
     }
 
     fn value(&self, read: &InputRead) -> Option<Box<dyn Val + '_>> {
         let value: Box<dyn Val + '_> = match (self.request.read(&read.input), read.form) {
             (InputValue::Unknown(_), _) => return None,
-            (found, InputForm::Presence) => return Some(Box::new(CelBool::from(!matches!(found, InputValue::Missing)))),
-            (InputValue::Missing, InputForm::Optional) => return Some(Box::new(CelOptional::none())),
+            (found, InputForm::Presence) => {
+                return Some(Box::new(CelBool::from(!matches!(
+                    found,
+                    InputValue::Missing
+                ))));
+            }
+            (InputValue::Missing, InputForm::Optional) => {
+                return Some(Box::new(CelOptional::none()));
+            }
             (InputValue::Missing, _) if read.input.may_be_null() => Box::new(CelNull),
             (InputValue::Missing | InputValue::Unclear(_), _) => return None,
             (InputValue::Text(Cow::Borrowed(text)), _) => Box::new(CelString::from(text)),
             (InputValue::Text(Cow::Owned(text)), _) => Box::new(CelString::from(text)),
-            (InputValue::Texts(texts), _) => list(texts.iter().map(|text| Box::new(CelString::from(&**text)) as _)),
+            (InputValue::Texts(texts), _) => list(
+                texts
+                    .iter()
+                    .map(|text| Box::new(CelString::from(&**text)) as _),
+            ),
             (InputValue::Json(json), _) => of_json(json),
         };
-        Some(if read.form == InputForm::Optional { Box::new(CelOptional::of(value)) } else { value })
+        Some(if read.form == InputForm::Optional {
+            Box::new(CelOptional::of(value))
+        } else {
+            value
+        })
     }
 
     /// Describes an evaluation error without request data. The `cel` crate's own messages quote the values that an operation rejected.
     fn sentence(&self, error: &ExecutionError) -> String {
-        let is_written = |name: &str| !self.expression.is_masked && self.expression.text.contains(name);
+        let is_written =
+            |name: &str| !self.expression.is_masked && self.expression.text.contains(name);
         match error {
             ExecutionError::UndeclaredReference(name) => {
-                match self.read_named(name).map(|read| (&read.input, self.request.read(&read.input))) {
-                    Some((input, InputValue::Unclear(why) | InputValue::Unknown(why))) => format!("{input} {why}"),
+                match self
+                    .read_named(name)
+                    .map(|read| (&read.input, self.request.read(&read.input)))
+                {
+                    Some((input, InputValue::Unclear(why) | InputValue::Unknown(why))) => {
+                        format!("{input} {why}")
+                    }
                     Some((input, _)) => format!("the request has no {input}"),
                     None => "a name has no value".into(),
                 }
             }
-            ExecutionError::NoSuchKey(name) if is_written(name) => format!("there is no member `{name}`"),
-            ExecutionError::NoSuchKey(_) | ExecutionError::IndexOutOfBounds(_) => "a list or a map lacks the entry".into(),
-            ExecutionError::NoSuchOverload(call) => {
-                format!("`{}` cannot take {}", call.function().replace(['_', '@'], ""), call.argument_types().join(" and "))
+            ExecutionError::NoSuchKey(name) if is_written(name) => {
+                format!("there is no member `{name}`")
             }
-            ExecutionError::FunctionError { function, .. } => format!("`{function}` cannot take this value"),
-            ExecutionError::IterationBudgetExceeded { .. } => format!("its loops take more than {TURNS_MAX} turns"),
-            ExecutionError::DivisionByZero(_) | ExecutionError::RemainderByZero(_) => "it divides by zero".into(),
+            ExecutionError::NoSuchKey(_) | ExecutionError::IndexOutOfBounds(_) => {
+                "a list or a map lacks the entry".into()
+            }
+            ExecutionError::NoSuchOverload(call) => {
+                format!(
+                    "`{}` cannot take {}",
+                    call.function().replace(['_', '@'], ""),
+                    call.argument_types().join(" and ")
+                )
+            }
+            ExecutionError::FunctionError { function, .. } => {
+                format!("`{function}` cannot take this value")
+            }
+            ExecutionError::IterationBudgetExceeded { .. } => {
+                format!("its loops take more than {TURNS_MAX} turns")
+            }
+            ExecutionError::DivisionByZero(_) | ExecutionError::RemainderByZero(_) => {
+                "it divides by zero".into()
+            }
             ExecutionError::Overflow(..) => "a number is too large".into(),
             _ => "a value has a type that its operation cannot take".into(),
         }
@@ -132,7 +185,9 @@ fn of_json(json: &Json) -> Box<dyn Val + '_> {
         Json::String(text) => Box::new(CelString::from(&**text)),
         Json::Array(entries) => list(entries.iter().map(of_json)),
         Json::Object(members) => {
-            let members = members.iter().map(|(name, value)| (CelMapKey::String(CelString::from(&**name)), of_json(value)));
+            let members = members
+                .iter()
+                .map(|(name, value)| (CelMapKey::String(CelString::from(&**name)), of_json(value)));
             Box::new(CelMap::from(members.collect::<HashMap<_, _>>()))
         }
     }

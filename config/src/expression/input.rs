@@ -54,7 +54,9 @@ pub trait RequestInputs: Sync {
 }
 
 /// The top-level names in CEL expressions whose members are values of the request, such as `query` in `query.a`.
-pub(super) const GROUPS: [&str; 7] = ["path", "query", "headers", "cookie", "claim", "client", "cert"];
+pub(super) const GROUPS: [&str; 7] = [
+    "path", "query", "headers", "cookie", "claim", "client", "cert",
+];
 
 pub(super) const PLAIN: [(&str, Input); 13] = [
     ("method", Input::Method),
@@ -74,7 +76,10 @@ pub(super) const PLAIN: [(&str, Input); 13] = [
 
 impl Input {
     pub(super) fn named(name: &str) -> Option<Self> {
-        PLAIN.into_iter().find(|(known, _)| *known == name).map(|(_, input)| input)
+        PLAIN
+            .into_iter()
+            .find(|(known, _)| *known == name)
+            .map(|(_, input)| input)
     }
 
     /// Returns the request value that `group.name` reads in a CEL expression, where `group` is one of the [`GROUPS`], such as `query`. The
@@ -87,28 +92,55 @@ impl Input {
             "cookie" => Self::Sent(SentValue::Cookie(name.into())),
             "claim" => Self::Claim(name.into()),
             "client" if crate::is_attribute_name(name) => Self::Attribute(name.into()),
-            "client" => return Err("the name of an attribute has small letters, digits, `_` and `-`".into()),
+            "client" => {
+                return Err(
+                    "the name of an attribute has small letters, digits, `_` and `-`".into(),
+                );
+            }
             _ => match name.parse() {
                 Ok(field) => Self::Certificate(field),
-                Err(_) => return Err(format!("a certificate has {}", CertificateField::VARIANTS.join(", "))),
+                Err(_) => {
+                    return Err(format!(
+                        "a certificate has {}",
+                        CertificateField::VARIANTS.join(", ")
+                    ));
+                }
             },
         })
     }
 
     /// Whether this input exists only after a provider has accepted the caller.
     pub fn needs_identity(&self) -> bool {
-        self.may_be_null() || matches!(self, Self::Scopes | Self::Roles | Self::Claim(_) | Self::Attribute(_) | Self::Certificate(_))
+        self.may_be_null()
+            || matches!(
+                self,
+                Self::Scopes
+                    | Self::Roles
+                    | Self::Claim(_)
+                    | Self::Attribute(_)
+                    | Self::Certificate(_)
+            )
     }
 
     /// Whether this input is `null` when it has no value. CEL cannot test a plain name for presence.
     pub(super) fn may_be_null(&self) -> bool {
-        matches!(self, Self::Plan | Self::Variable(RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::Key))
+        matches!(
+            self,
+            Self::Plan
+                | Self::Variable(
+                    RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::Key
+                )
+        )
     }
 
     /// Whether this input reveals something about the caller.
     pub(crate) fn is_personal(&self) -> bool {
         self.needs_identity()
-            || matches!(self, Self::Variable(RequestVariable::ClientIp) | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_)))
+            || matches!(
+                self,
+                Self::Variable(RequestVariable::ClientIp)
+                    | Self::Sent(SentValue::Header(_) | SentValue::Cookie(_))
+            )
     }
 }
 
@@ -122,7 +154,14 @@ impl fmt::Display for Input {
             Self::Sent(SentValue::Header(name)) => write!(f, "header `{name}`"),
             Self::Sent(SentValue::Cookie(name)) => write!(f, "cookie `{name}`"),
             Self::Sent(SentValue::Query(name)) => write!(f, "parameter `{name}`"),
-            plain => write!(f, "`{}`", PLAIN.iter().find(|(_, input)| input == plain).map_or("", |(name, _)| name)),
+            plain => write!(
+                f,
+                "`{}`",
+                PLAIN
+                    .iter()
+                    .find(|(_, input)| input == plain)
+                    .map_or("", |(name, _)| name)
+            ),
         }
     }
 }

@@ -5,7 +5,9 @@ use super::{TURNS_MAX, WORK_MAX};
 use cel::{
     Context, Env, ExecutionError, RuntimeOptions,
     common::{
-        types::{CelBool, CelBytes, CelList, CelMap, CelOptional, CelString, DYN_TYPE, STRING_TYPE, Type},
+        types::{
+            CelBool, CelBytes, CelList, CelMap, CelOptional, CelString, DYN_TYPE, STRING_TYPE, Type,
+        },
         value::{CowVal, StaticVal, Val},
     },
     extensions,
@@ -41,12 +43,16 @@ pub(super) static LIBRARY: LazyLock<Arc<Env>> = LazyLock::new(|| {
         env.add_overload(MATCHES, MATCHES, vec![STRING_TYPE, DYN_TYPE], matches),
         env.add_overload(COUNT, COUNT, vec![DYN_TYPE, DYN_TYPE], count),
     ];
-    assert!(added.iter().all(Result::is_ok), "no function is declared twice");
+    assert!(
+        added.iter().all(Result::is_ok),
+        "no function is declared twice"
+    );
     Arc::new(env)
 });
 
 /// The root CEL context. Each evaluation runs in a scope within it, so that workers share no reference count.
-pub(super) static ROOT: LazyLock<Context<'static, 'static>> = LazyLock::new(|| Context::with_env(Arc::clone(&LIBRARY)));
+pub(super) static ROOT: LazyLock<Context<'static, 'static>> =
+    LazyLock::new(|| Context::with_env(Arc::clone(&LIBRARY)));
 
 #[derive(Clone, Debug)]
 pub(super) struct Pattern(pub(super) regex::Regex);
@@ -81,23 +87,40 @@ fn size(value: &dyn Val) -> usize {
     } else if let Some(bytes) = value.downcast_ref::<CelBytes<'_>>() {
         bytes.inner().len()
     } else if let Some(list) = value.downcast_ref::<CelList<'_>>() {
-        list.inner().iter().map(|entry| ENTRY_SIZE + size(&**entry)).sum()
+        list.inner()
+            .iter()
+            .map(|entry| ENTRY_SIZE + size(&**entry))
+            .sum()
     } else if let Some(map) = value.downcast_ref::<CelMap<'_>>() {
-        map.inner().iter().map(|(key, entry)| ENTRY_SIZE + size(key.inner()) + size(&**entry)).sum()
+        map.inner()
+            .iter()
+            .map(|(key, entry)| ENTRY_SIZE + size(key.inner()) + size(&**entry))
+            .sum()
     } else {
-        value.downcast_ref::<CelOptional<'_>>().and_then(|optional| optional.inner()).map_or(0, size)
+        value
+            .downcast_ref::<CelOptional<'_>>()
+            .and_then(|optional| optional.inner())
+            .map_or(0, size)
     }
 }
 
 fn matches<'b, 'v>(args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let both = args[0].downcast_ref::<CelString<'_>>().zip(args[1].downcast_ref::<Pattern>());
+    let both = args[0]
+        .downcast_ref::<CelString<'_>>()
+        .zip(args[1].downcast_ref::<Pattern>());
     let (text, pattern) = both.ok_or(ExecutionError::MissingArgumentOrTarget)?;
-    Ok(CowVal::owned(CelBool::from(pattern.0.is_match(text.inner()))))
+    Ok(CowVal::owned(CelBool::from(
+        pattern.0.is_match(text.inner()),
+    )))
 }
 
 fn count<'b, 'v>(mut args: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, ExecutionError> {
-    let may_go_on = args[1].downcast_ref::<Work>().is_some_and(|work| work.add(&*args[0]));
-    may_go_on.then(|| args.swap_remove(0)).ok_or(ExecutionError::MissingArgumentOrTarget)
+    let may_go_on = args[1]
+        .downcast_ref::<Work>()
+        .is_some_and(|work| work.add(&*args[0]));
+    may_go_on
+        .then(|| args.swap_remove(0))
+        .ok_or(ExecutionError::MissingArgumentOrTarget)
 }
 
 static OWN_TYPE: Type = Type::new_unspecified_type("shoal");

@@ -51,7 +51,11 @@ impl ValueType {
         const NUMBERS: [&str; 3] = ["int", "uint", "double"];
         match (self, other) {
             (List(a), List(b)) | (Optional(a), Optional(b)) => a.may_equal(b),
-            _ => self.fits(other) || self.may_be(&NUMBERS) && other.may_be(&NUMBERS) || [self, other].contains(&&Self::named("null_type")),
+            _ => {
+                self.fits(other)
+                    || self.may_be(&NUMBERS) && other.may_be(&NUMBERS)
+                    || [self, other].contains(&&Self::named("null_type"))
+            }
         }
     }
 
@@ -62,7 +66,11 @@ impl ValueType {
 
     /// Returns the type of the loop variable when iterating over this type, or `None` if it cannot be iterated.
     pub(super) fn entry(&self) -> Option<Self> {
-        if let List(entry) = self { Some(Self::clone(entry)) } else { self.may_be(&["map"]).then_some(Any) }
+        if let List(entry) = self {
+            Some(Self::clone(entry))
+        } else {
+            self.may_be(&["map"]).then_some(Any)
+        }
     }
 
     /// Returns the type that results from indexing a value of this type with `key`, or `None` if it cannot be indexed that way.
@@ -90,28 +98,52 @@ impl fmt::Display for ValueType {
 pub(super) fn of_operator(name: &str, args: &[ValueType]) -> Option<ValueType> {
     let boolean = || ValueType::named("bool");
     let calculated = |a: &ValueType, b: &ValueType, names: &[&str]| {
-        (a.fits(b) && a.may_be(names) && b.may_be(names)).then(|| if *a == Any { b.clone() } else { a.clone() })
+        (a.fits(b) && a.may_be(names) && b.may_be(names))
+            .then(|| if *a == Any { b.clone() } else { a.clone() })
     };
     match (name, args) {
-        (operators::CONDITIONAL, [condition, a, b]) => condition.may_be(&["bool"]).then(|| a.clone().or(b.clone())),
-        (operators::LOGICAL_AND | operators::LOGICAL_OR | operators::LOGICAL_NOT | operators::NOT_STRICTLY_FALSE, _) => {
-            args.iter().all(|arg| arg.may_be(&["bool"])).then(boolean)
+        (operators::CONDITIONAL, [condition, a, b]) => {
+            condition.may_be(&["bool"]).then(|| a.clone().or(b.clone()))
         }
+        (
+            operators::LOGICAL_AND
+            | operators::LOGICAL_OR
+            | operators::LOGICAL_NOT
+            | operators::NOT_STRICTLY_FALSE,
+            _,
+        ) => args.iter().all(|arg| arg.may_be(&["bool"])).then(boolean),
         (operators::EQUALS | operators::NOT_EQUALS, [a, b]) => a.may_equal(b).then(boolean),
-        (operators::LESS | operators::LESS_EQUALS | operators::GREATER | operators::GREATER_EQUALS, [a, b]) => {
-            let is_ordered = |arg: &ValueType| arg.may_be(&["int", "uint", "double", "string", "bytes", "bool"]);
+        (
+            operators::LESS
+            | operators::LESS_EQUALS
+            | operators::GREATER
+            | operators::GREATER_EQUALS,
+            [a, b],
+        ) => {
+            let is_ordered =
+                |arg: &ValueType| arg.may_be(&["int", "uint", "double", "string", "bytes", "bool"]);
             (is_ordered(a) && is_ordered(b) && a.may_equal(b)).then(boolean)
         }
         (operators::IN, [entry, all]) => all.entry()?.may_equal(entry).then(boolean),
-        (operators::ADD, [List(a), List(b)]) => Some(List(Box::new(ValueType::clone(a).or(ValueType::clone(b))))),
+        (operators::ADD, [List(a), List(b)]) => {
+            Some(List(Box::new(ValueType::clone(a).or(ValueType::clone(b)))))
+        }
         (operators::ADD, [List(_), Any] | [Any, List(_)]) => Some(List(Box::new(Any))),
         (operators::ADD, [a, b]) => calculated(a, b, &["int", "uint", "double", "string", "bytes"]),
-        (operators::SUBSTRACT | operators::MULTIPLY | operators::DIVIDE, [a, b]) => calculated(a, b, &["int", "uint", "double"]),
+        (operators::SUBSTRACT | operators::MULTIPLY | operators::DIVIDE, [a, b]) => {
+            calculated(a, b, &["int", "uint", "double"])
+        }
         (operators::MODULO, [a, b]) => calculated(a, b, &["int", "uint"]),
         (operators::NEGATE, [a]) => calculated(a, a, &["int", "double"]),
         (operators::INDEX, [all, key]) => all.indexed(key),
         (operators::OPT_INDEX | operators::OPT_SELECT, [all, key]) => {
-            all.indexed(key).map(|found| if let Optional(_) = found { found } else { Optional(Box::new(found)) })
+            all.indexed(key).map(|found| {
+                if let Optional(_) = found {
+                    found
+                } else {
+                    Optional(Box::new(found))
+                }
+            })
         }
         _ => None,
     }
@@ -119,17 +151,31 @@ pub(super) fn of_operator(name: &str, args: &[ValueType]) -> Option<ValueType> {
 
 /// Returns the result type of a function. The first of `args` is the target of a member function. The error lists the forms that the
 /// function has.
-pub(super) fn of_function(name: &str, is_member: bool, args: &[ValueType]) -> Result<ValueType, Vec<String>> {
+pub(super) fn of_function(
+    name: &str,
+    is_member: bool,
+    args: &[ValueType],
+) -> Result<ValueType, Vec<String>> {
     if let ("orValue" | "value", true, [Optional(inner), default @ ..]) = (name, is_member, args)
         && default.len() == usize::from(name == "orValue")
     {
-        return Ok(default.iter().cloned().fold(ValueType::clone(inner), ValueType::or));
+        return Ok(default
+            .iter()
+            .cloned()
+            .fold(ValueType::clone(inner), ValueType::or));
     }
     let mut results = Vec::new();
     let mut forms = Vec::new();
-    for overload in LIBRARY.function(name).into_iter().flat_map(|function| function.overloads()) {
+    for overload in LIBRARY
+        .function(name)
+        .into_iter()
+        .flat_map(|function| function.overloads())
+    {
         let declared: Vec<_> = overload.arg_types().map(ValueType::of).collect();
-        if overload.is_member_function() == is_member && declared.len() == args.len() && declared.iter().zip(args).all(|(a, b)| a.fits(b)) {
+        if overload.is_member_function() == is_member
+            && declared.len() == args.len()
+            && declared.iter().zip(args).all(|(a, b)| a.fits(b))
+        {
             results.push(ValueType::of(overload.result_type()));
         }
         forms.push(call_text(name, overload.is_member_function(), &declared));
@@ -139,7 +185,12 @@ pub(super) fn of_function(name: &str, is_member: bool, args: &[ValueType]) -> Re
 
 /// Formats the signature of a call for messages, such as `string.startsWith(string)`.
 pub(super) fn call_text(name: &str, is_member: bool, args: &[ValueType]) -> String {
-    let listed = |args: &[ValueType]| args.iter().map(ValueType::to_string).collect::<Vec<_>>().join(", ");
+    let listed = |args: &[ValueType]| {
+        args.iter()
+            .map(ValueType::to_string)
+            .collect::<Vec<_>>()
+            .join(", ")
+    };
     match args {
         [target, rest @ ..] if is_member => format!("{target}.{name}({})", listed(rest)),
         _ => format!("{name}({})", listed(args)),

@@ -56,8 +56,15 @@ impl ConfigValue for AllowedPath {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let path = r.text(node, &Self::schema())?;
         if path.is_empty() || path.contains('*') {
-            let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{path}` is not a file or directory"));
-            problem.help("write a directory without `*`, as in \"/run/secrets/shop\": it includes everything below it");
+            let problem = r.problems.error(
+                codes::BAD_TEXT,
+                node.at,
+                format!("`{path}` is not a file or directory"),
+            );
+            problem.help(
+                "write a directory without `*`, as in \"/run/secrets/shop\": it includes \
+                 everything below it",
+            );
             return None;
         }
         r.node_path(path, node.at).map(Self)
@@ -73,8 +80,15 @@ impl ConfigValue for AllowedAddress {
         let text = r.text(node, &Self::schema())?;
         let address = Self::parse(text);
         if address.is_none() {
-            let problem = r.problems.error(codes::BAD_ADDRESS, node.at, format!("`{text}` is neither an address nor a network"));
-            problem.help("write 169.254.20.10:8080, 169.254.20.10 or 10.1.0.0/16; a name is judged by the addresses that it has");
+            let problem = r.problems.error(
+                codes::BAD_ADDRESS,
+                node.at,
+                format!("`{text}` is neither an address nor a network"),
+            );
+            problem.help(
+                "write 169.254.20.10:8080, 169.254.20.10 or 10.1.0.0/16; a name is judged by the \
+                 addresses that it has",
+            );
         }
         address
     }

@@ -62,7 +62,10 @@ pub(crate) enum AfterSunset {
 
 impl ConfigValue for VersionSource {
     fn schema() -> ValueSchema {
-        ValueSchema::text("`path`, `media_type`, a header or a query parameter", "header:api-version")
+        ValueSchema::text(
+            "`path`, `media_type`, a header or a query parameter",
+            "header:api-version",
+        )
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -80,7 +83,9 @@ impl ConfigValue for VersionSource {
         if source.is_none() {
             let message = format!("`{text}` is not a location for a version");
             let right = "use path, header:NAME, query:NAME or media_type";
-            r.problems.error(codes::BAD_TEXT, node.at, message).help(right);
+            r.problems
+                .error(codes::BAD_TEXT, node.at, message)
+                .help(right);
         }
         source
     }
@@ -100,13 +105,23 @@ impl ConfigValue for Moment {
             DeValue::Datetime(date) => date.to_string(),
             _ => r.text(node, &Self::schema())?.trim().to_string(),
         };
-        let day = |text: &str| TimeZone::UTC.to_timestamp(text.parse::<Date>().ok()?.at(0, 0, 0, 0)).ok();
+        let day = |text: &str| {
+            TimeZone::UTC
+                .to_timestamp(text.parse::<Date>().ok()?.at(0, 0, 0, 0))
+                .ok()
+        };
         // A time without a zone would be parsed as its day alone.
         let is_day = !text.contains(['T', 't', ':', ' ']);
-        let moment = if is_day { day(&text) } else { text.parse().ok() };
+        let moment = if is_day {
+            day(&text)
+        } else {
+            text.parse().ok()
+        };
         if moment.is_none() {
             let message = format!("`{text}` is not a date");
-            r.problems.error(codes::BAD_TEXT, node.at, message).help("write it as 2026-09-01, or as 2026-09-01T12:00:00Z");
+            r.problems
+                .error(codes::BAD_TEXT, node.at, message)
+                .help("write it as 2026-09-01, or as 2026-09-01T12:00:00Z");
         }
         moment.map(Self)
     }
@@ -123,10 +138,17 @@ impl ConfigValue for LinkTarget {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let is_url = text.starts_with("https://") || text.starts_with("http://") || text.starts_with('/');
-        if !is_url || !text.bytes().all(|byte| byte.is_ascii_graphic() && !b"<>\"\\^`{|}".contains(&byte)) {
+        let is_url =
+            text.starts_with("https://") || text.starts_with("http://") || text.starts_with('/');
+        if !is_url
+            || !text
+                .bytes()
+                .all(|byte| byte.is_ascii_graphic() && !b"<>\"\\^`{|}".contains(&byte))
+        {
             let right = "begin with https:// or /, and percent-encode other characters";
-            r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a URL")).help(right);
+            r.problems
+                .error(codes::BAD_TEXT, node.at, format!("`{text}` is not a URL"))
+                .help(right);
             return None;
         }
         Some(Self(text.into()))

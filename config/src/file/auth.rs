@@ -10,8 +10,9 @@ use super::{
     value_schema::ValueSchema,
 };
 use crate::{
-    AuthRule, CertificateNameKind, ClientNames, DecisionCache, EntraCloud, ExternalAuthProtocol, LimitMode, RequestDetail, RequiredValues,
-    Secret, SecretPlace, TokenAlgorithm, WebhookSender, pattern::lookalikes, problem::codes,
+    AuthRule, CertificateNameKind, ClientNames, DecisionCache, EntraCloud, ExternalAuthProtocol,
+    LimitMode, RequestDetail, RequiredValues, Secret, SecretPlace, TokenAlgorithm, WebhookSender,
+    pattern::lookalikes, problem::codes,
 };
 use ipnet::IpNet;
 use std::{sync::Arc, time::Duration};
@@ -207,13 +208,25 @@ impl ConfigValue for AnswerCacheChoice {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let cache = if node.value.is_table() {
             let table = AnswerCacheTable::read(node, r)?;
-            DecisionCache { ttl: table.ttl?.0, without: table.without.iter().map(|detail| detail.value).collect() }
+            DecisionCache {
+                ttl: table.ttl?.0,
+                without: table.without.iter().map(|detail| detail.value).collect(),
+            }
         } else {
-            DecisionCache { ttl: DurationOrZero::read(node, r)?.0, without: Vec::new() }
+            DecisionCache {
+                ttl: DurationOrZero::read(node, r)?.0,
+                without: Vec::new(),
+            }
         };
         if cache.ttl > Duration::from_secs(60 * 60) {
-            let problem = r.problems.error(codes::OUT_OF_RANGE, node.at, "an answer is cached for at most 1h");
-            problem.help("write the time for which a revoked credential may still pass, such as \"30s\"");
+            let problem = r.problems.error(
+                codes::OUT_OF_RANGE,
+                node.at,
+                "an answer is cached for at most 1h",
+            );
+            problem.help(
+                "write the time for which a revoked credential may still pass, such as \"30s\"",
+            );
         }
         Some(Self(cache))
     }
@@ -247,11 +260,19 @@ pub(crate) struct RequiredValuesChoice(pub(crate) RequiredValues);
 
 impl ConfigValue for RequiredValuesChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::list(SharedStr::schema()), SharedStr::schema(), AnyOfTable::schema()])
+        ValueSchema::Any(vec![
+            ValueSchema::list(SharedStr::schema()),
+            SharedStr::schema(),
+            AnyOfTable::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let plain = |list: SpannedList<SharedStr>| list.into_iter().map(|value| value.value).collect::<Vec<_>>();
+        let plain = |list: SpannedList<SharedStr>| {
+            list.into_iter()
+                .map(|value| value.value)
+                .collect::<Vec<_>>()
+        };
         let (values, any) = match node.value {
             DeValue::String(text) => (vec![Arc::from(&**text)], false),
             DeValue::Array(_) => (plain(SpannedList::read(node, r)?), false),
@@ -260,18 +281,29 @@ impl ConfigValue for RequiredValuesChoice {
         };
         if any && values.is_empty() {
             r.problems
-                .error(codes::EMPTY, node.at, "`any` is empty, so no caller could have one of them")
+                .error(
+                    codes::EMPTY,
+                    node.at,
+                    "`any` is empty, so no caller could have one of them",
+                )
                 .help("name the values, or remove it");
             return None;
         }
-        if let Some(value) = values.iter().find(|value| lookalikes(value, |_| false).iter().any(|found| value[found.clone()].contains('{')))
-        {
+        if let Some(value) = values.iter().find(|value| {
+            lookalikes(value, |_| false)
+                .iter()
+                .any(|found| value[found.clone()].contains('{'))
+        }) {
             let message = format!("`{value}` is compared as it is: there are no placeholders here");
             r.problems
                 .warning(codes::UNKNOWN_NAME, node.at, message)
                 .help("write the value itself, or have an external service compare them");
         }
-        Some(Self(RequiredValues { values, any, is_whole: false }))
+        Some(Self(RequiredValues {
+            values,
+            any,
+            is_whole: false,
+        }))
     }
 }
 
@@ -293,7 +325,11 @@ pub(crate) struct ClaimChoice(pub(crate) RequiredValues);
 
 impl ConfigValue for ClaimChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::list(SharedStr::schema()), SharedStr::schema(), ClaimTable::schema()])
+        ValueSchema::Any(vec![
+            ValueSchema::list(SharedStr::schema()),
+            SharedStr::schema(),
+            ClaimTable::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -304,13 +340,26 @@ impl ConfigValue for ClaimChoice {
         match (table.is, table.any) {
             _ if !table.meta.is_valid() => None,
             (Some(is), None) if is.0.values.is_empty() => {
-                r.problems.error(codes::EMPTY, is.at, "`is` is empty, so every caller would pass").help("name the value, or remove it");
+                r.problems
+                    .error(
+                        codes::EMPTY,
+                        is.at,
+                        "`is` is empty, so every caller would pass",
+                    )
+                    .help("name the value, or remove it");
                 None
             }
-            (Some(is), None) => Some(Self(RequiredValues { is_whole: true, ..is.value.0 })),
+            (Some(is), None) => Some(Self(RequiredValues {
+                is_whole: true,
+                ..is.value.0
+            })),
             (None, Some(_)) => RequiredValuesChoice::read(node, r).map(|choice| Self(choice.0)),
             _ => {
-                let problem = r.problems.error(codes::EXCLUSIVE_KEYS, node.at, "a claim has either `is` or `any`");
+                let problem = r.problems.error(
+                    codes::EXCLUSIVE_KEYS,
+                    node.at,
+                    "a claim has either `is` or `any`",
+                );
                 problem.help("write { is = \"one\" }, or { is = { any = [\"one\", \"other\"] } }");
                 None
             }
@@ -350,7 +399,11 @@ impl ConfigValue for AuthChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         if !node.value.is_table() {
-            return OneOrMany::read(node, r).map(|names| Self { names: names.0, rule: AuthRule::Any, exempt: Vec::new() });
+            return OneOrMany::read(node, r).map(|names| Self {
+                names: names.0,
+                rule: AuthRule::Any,
+                exempt: Vec::new(),
+            });
         }
         let table = AuthTable::read(node, r)?;
         let (names, rule) = match (table.any, table.all, table.optional) {
@@ -359,16 +412,28 @@ impl ConfigValue for AuthChoice {
             (None, Some(names), None) => (names, AuthRule::All),
             (None, None, Some(names)) => (names, AuthRule::Optional),
             _ => {
-                let problem = r.problems.error(codes::EXCLUSIVE_KEYS, node.at, "`auth` has exactly one of `any`, `all` and `optional`");
+                let problem = r.problems.error(
+                    codes::EXCLUSIVE_KEYS,
+                    node.at,
+                    "`auth` has exactly one of `any`, `all` and `optional`",
+                );
                 problem.help("write auth = { all = [\"staff\", \"policy\"] }");
                 return None;
             }
         };
         if rule == AuthRule::Optional && !table.except.is_empty() {
-            let problem = r.problems.error(codes::CONTRADICTION, table.except.at, "with `optional`, no caller needs a credential anyway");
+            let problem = r.problems.error(
+                codes::CONTRADICTION,
+                table.except.at,
+                "with `optional`, no caller needs a credential anyway",
+            );
             problem.help("write `any` in place of `optional`");
         }
-        Some(Self { names: names.value.0, rule, exempt: table.except.iter().map(|network| network.value).collect() })
+        Some(Self {
+            names: names.value.0,
+            rule,
+            exempt: table.except.iter().map(|network| network.value).collect(),
+        })
     }
 }
 

@@ -37,8 +37,15 @@ section! {
 
 impl ConfigValue for BanCause {
     fn schema() -> ValueSchema {
-        let code = TextSchema { what: "an error code", example: "E4011", pattern: Some("^E4[0-9]{3}$") };
-        ValueSchema::Any(vec![BoundedInt::<300, 499>::schema(), ValueSchema::Text(code)])
+        let code = TextSchema {
+            what: "an error code",
+            example: "E4011",
+            pattern: Some("^E4[0-9]{3}$"),
+        };
+        ValueSchema::Any(vec![
+            BoundedInt::<300, 499>::schema(),
+            ValueSchema::Text(code),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -47,8 +54,15 @@ impl ConfigValue for BanCause {
             DeValue::String(text) => {
                 let cause = text.parse().ok().and_then(Self::of_code);
                 if cause.is_none() {
-                    let problem = r.problems.error(codes::BAD_STATUS, node.at, format!("a ban cannot count `{text}`"));
-                    problem.help("write a status without quotes, as in 401, or the code of an error that is the caller's, as in \"E4011\"");
+                    let problem = r.problems.error(
+                        codes::BAD_STATUS,
+                        node.at,
+                        format!("a ban cannot count `{text}`"),
+                    );
+                    problem.help(
+                        "write a status without quotes, as in 401, or the code of an error that is \
+                         the caller's, as in \"E4011\"",
+                    );
                 }
                 cause
             }

@@ -23,7 +23,10 @@ use super::{
     value::{OneOrMany, SpannedList, SpannedMap},
     value_schema::ValueSchema,
 };
-use crate::{BodyValidation, JsonPath, JsonStep, json_path::parse_json_path, problem::codes, source_text::Spanned, strip_bom};
+use crate::{
+    BodyValidation, JsonPath, JsonStep, json_path::parse_json_path, problem::codes,
+    source_text::Spanned, strip_bom,
+};
 use ipnet::IpNet;
 use std::{path::PathBuf, sync::Arc};
 use toml::de::{DeTable, DeValue};
@@ -147,7 +150,9 @@ impl<T: ConfigValue> ConfigValue for ByJsonPath<T> {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let DeValue::Table(table) = node.value else { return r.wrong_type(node, &Self::schema()) };
+        let DeValue::Table(table) = node.value else {
+            return r.wrong_type(node, &Self::schema());
+        };
         let mut entries = Self(Vec::new());
         entries.add(&[], table, r);
         entries.0.sort_by_key(|(path, _)| path.at);
@@ -159,20 +164,42 @@ impl<T: ConfigValue> ByJsonPath<T> {
     fn add(&mut self, before: &[JsonStep], table: &DeTable<'_>, r: &mut ConfigReader<'_>) {
         for (key, value) in table {
             let at = r.span(key.span());
-            let node = TomlNode { value: value.get_ref(), at: r.span(value.span()) };
-            let Some(path) = parse_json_path(key.get_ref()).map_or_else(|error| error.report(at, key.get_ref(), r), Some) else { continue };
+            let node = TomlNode {
+                value: value.get_ref(),
+                at: r.span(value.span()),
+            };
+            let Some(path) = parse_json_path(key.get_ref())
+                .map_or_else(|error| error.report(at, key.get_ref(), r), Some)
+            else {
+                continue;
+            };
             let steps = [before, &path.0].concat();
             match node.value {
-                DeValue::Table(inner) if !inner.is_empty() && !is_reference(inner) => self.add(&steps, inner, r),
-                _ => self.0.extend(T::read(node, r).map(|value| (Spanned { value: JsonPath(steps), at }, Spanned { value, at: node.at }))),
+                DeValue::Table(inner) if !inner.is_empty() && !is_reference(inner) => {
+                    self.add(&steps, inner, r)
+                }
+                _ => self.0.extend(T::read(node, r).map(|value| {
+                    (
+                        Spanned {
+                            value: JsonPath(steps),
+                            at,
+                        },
+                        Spanned { value, at: node.at },
+                    )
+                })),
             }
         }
     }
 }
 
 fn is_reference(table: &DeTable<'_>) -> bool {
-    let has_only = |keys: &[&str]| table.contains_key(keys[0]) && table.keys().all(|key| keys.contains(&&**key.get_ref()));
-    has_only(&["env", "default"]) || ["file", "expand", "key_vault"].into_iter().any(|key| has_only(&[key]))
+    let has_only = |keys: &[&str]| {
+        table.contains_key(keys[0]) && table.keys().all(|key| keys.contains(&&**key.get_ref()))
+    };
+    has_only(&["env", "default"])
+        || ["file", "expand", "key_vault"]
+            .into_iter()
+            .any(|key| has_only(&[key]))
 }
 
 /// A JSON value as written in `json.set`, the table of fields to set in a body.
@@ -194,17 +221,33 @@ impl ConfigValue for WrittenJson {
         let number = match node.value {
             DeValue::Table(table) if !is_reference(table) => {
                 let members = SpannedMap::read(node, r)?.0;
-                return Some(Self::Object(members.into_iter().map(|(name, value)| (name.value, value)).collect()));
+                return Some(Self::Object(
+                    members
+                        .into_iter()
+                        .map(|(name, value)| (name.value, value))
+                        .collect(),
+                ));
             }
-            DeValue::String(_) | DeValue::Table(_) => return ExternalText::read(node, r).map(Self::Text),
+            DeValue::String(_) | DeValue::Table(_) => {
+                return ExternalText::read(node, r).map(Self::Text);
+            }
             DeValue::Array(_) => return SpannedList::read(node, r).map(Self::List),
             DeValue::Boolean(value) => return Some(Self::Fixed(value.to_string())),
             DeValue::Datetime(date) => return Some(Self::Fixed(format!("\"{date}\""))),
-            DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix()).ok().map(|number| number.to_string()),
-            DeValue::Float(number) => number.as_str().parse().ok().and_then(serde_json::Number::from_f64).map(|number| number.to_string()),
+            DeValue::Integer(number) => i128::from_str_radix(number.as_str(), number.radix())
+                .ok()
+                .map(|number| number.to_string()),
+            DeValue::Float(number) => number
+                .as_str()
+                .parse()
+                .ok()
+                .and_then(serde_json::Number::from_f64)
+                .map(|number| number.to_string()),
         };
         if number.is_none() {
-            r.problems.error(codes::OUT_OF_RANGE, node.at, "JSON cannot have this number").help("write it as a string");
+            r.problems
+                .error(codes::OUT_OF_RANGE, node.at, "JSON cannot have this number")
+                .help("write it as a string");
         }
         number.map(Self::Fixed)
     }
@@ -225,12 +268,20 @@ impl ConfigValue for TemplateFile {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let written = r.text(node, &Self::schema())?;
         if written.contains("{{") || written.contains("{%") {
-            let problem = r.problems.error(codes::BAD_TEMPLATE, node.at, "`template` is the path of a file, not the template itself");
+            let problem = r.problems.error(
+                codes::BAD_TEMPLATE,
+                node.at,
+                "`template` is the path of a file, not the template itself",
+            );
             problem.help("move it into a file next to this one");
             return None;
         }
         let path = r.resolve_public(written, node.at)?;
         let content = r.read_if_available(&path, node.at)?;
-        Some(Self { written: written.into(), source: strip_bom(r.utf8(&path, &content, node.at)?).into(), path })
+        Some(Self {
+            written: written.into(),
+            source: strip_bom(r.utf8(&path, &content, node.at)?).into(),
+            path,
+        })
     }
 }

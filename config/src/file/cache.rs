@@ -8,7 +8,9 @@ use super::{
     value::{OneOrMany, SpannedMap},
     value_schema::{TextSchema, ValueSchema},
 };
-use crate::{CacheSharing, RegionTier, header_names::ClaimRead, pattern::is_claim_name, problem::codes};
+use crate::{
+    CacheSharing, RegionTier, header_names::ClaimRead, pattern::is_claim_name, problem::codes,
+};
 use std::time::Duration;
 use toml::de::DeValue;
 
@@ -70,10 +72,18 @@ impl ConfigValue for CacheChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
-            DeValue::Boolean(is_on) => Some(Self(is_on.then(|| Box::new(r.read_empty_table(node.at))))),
-            DeValue::Table(_) => RouteCacheTable::read(node, r).map(|table| Self(Some(Box::new(table)))),
+            DeValue::Boolean(is_on) => {
+                Some(Self(is_on.then(|| Box::new(r.read_empty_table(node.at)))))
+            }
+            DeValue::Table(_) => {
+                RouteCacheTable::read(node, r).map(|table| Self(Some(Box::new(table))))
+            }
             DeValue::String(_) | DeValue::Integer(_) => {
-                let problem = r.problems.error(codes::WRONG_TYPE, node.at, "`cache` must be true, false or a table");
+                let problem = r.problems.error(
+                    codes::WRONG_TYPE,
+                    node.at,
+                    "`cache` must be true, false or a table",
+                );
                 problem.help("write cache = true, or cache = { ttl = \"5m\" }");
                 None
             }
@@ -85,7 +95,11 @@ impl ConfigValue for CacheChoice {
 impl ConfigValue for CacheSharing {
     fn schema() -> ValueSchema {
         let pattern = Some("^(caller|client|all|claim:.+)$");
-        ValueSchema::Text(TextSchema { what: "a group of callers", example: "client", pattern })
+        ValueSchema::Text(TextSchema {
+            what: "a group of callers",
+            example: "client",
+            pattern,
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -99,7 +113,11 @@ impl ConfigValue for CacheSharing {
                 Some(Self::Claim(name.into()))
             }
             _ => {
-                let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a group of callers"));
+                let problem = r.problems.error(
+                    codes::BAD_TEXT,
+                    node.at,
+                    format!("`{text}` is not a group of callers"),
+                );
                 problem.help("write \"caller\", \"client\", \"all\" or \"claim:NAME\"");
                 None
             }

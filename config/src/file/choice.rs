@@ -3,7 +3,10 @@
 mod answers;
 
 pub use answers::PAGE_MAX;
-pub(crate) use answers::{CookiesChoice, EndpointHeadersRule, ErrorsChoice, FilesChoice, LinkRule, PageFile, PagesOrAll, PathCase};
+pub(crate) use answers::{
+    CookiesChoice, EndpointHeadersRule, ErrorsChoice, FilesChoice, LinkRule, PageFile, PagesOrAll,
+    PathCase,
+};
 
 use super::{
     AccessLogTable, BalanceTable, OutputTable,
@@ -28,7 +31,10 @@ pub(crate) enum TlsChoice {
 
 impl ConfigValue for TlsChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![TlsTable::schema(), ValueSchema::Keywords(&["none", "ingress"])])
+        ValueSchema::Any(vec![
+            TlsTable::schema(),
+            ValueSchema::Keywords(&["none", "ingress"]),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -48,7 +54,10 @@ pub(crate) struct HttpsRedirectChoice(pub(crate) crate::HttpsRedirect);
 
 impl ConfigValue for HttpsRedirectChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::Keywords(&["https"]), HttpsRedirectTable::schema()])
+        ValueSchema::Any(vec![
+            ValueSchema::Keywords(&["https"]),
+            HttpsRedirectTable::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -57,7 +66,10 @@ impl ConfigValue for HttpsRedirectChoice {
             DeValue::String(text) => unknown_word(text, &["https"], node.at, r),
             DeValue::Table(_) => {
                 let table = HttpsRedirectTable::read(node, r)?;
-                Some(Self(crate::HttpsRedirect { port: table.port.get(), status: table.status.0 }))
+                Some(Self(crate::HttpsRedirect {
+                    port: table.port.get(),
+                    status: table.status.0,
+                }))
             }
             _ => r.wrong_type(node, &Self::schema()),
         }
@@ -82,8 +94,15 @@ impl ConfigValue for CorsChoice {
             DeValue::String(text) => unknown_word(text, &["none"], node.at, r),
             DeValue::Table(_) => CorsTable::read(node, r).map(|table| Self::Pages(Box::new(table))),
             DeValue::Boolean(_) => {
-                let problem = r.problems.error(codes::WRONG_TYPE, node.at, "`cors` must be a table or \"none\", not true or false");
-                problem.help("write cors = { origins = \"https://app.example.com\" } to allow a site, or cors = \"none\"");
+                let problem = r.problems.error(
+                    codes::WRONG_TYPE,
+                    node.at,
+                    "`cors` must be a table or \"none\", not true or false",
+                );
+                problem.help(
+                    "write cors = { origins = \"https://app.example.com\" } to allow a site, \
+                     or cors = \"none\"",
+                );
                 None
             }
             _ => r.wrong_type(node, &Self::schema()),
@@ -105,7 +124,10 @@ impl BalanceChoice {
 
 impl ConfigValue for BalanceChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::Keywords(Self::WORDS), BalanceTable::schema()])
+        ValueSchema::Any(vec![
+            ValueSchema::Keywords(Self::WORDS),
+            BalanceTable::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -131,7 +153,10 @@ pub(crate) enum AccessLogChoice {
 
 impl ConfigValue for AccessLogChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::Keywords(&["stdout", "off"]), OutputTable::schema()])
+        ValueSchema::Any(vec![
+            ValueSchema::Keywords(&["stdout", "off"]),
+            OutputTable::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -141,7 +166,9 @@ impl ConfigValue for AccessLogChoice {
                 "stdout" => Some(Self::Stdout),
                 text => unknown_word(text, &["stdout", "off"], node.at, r),
             },
-            DeValue::Table(_) => OutputTable::read(node, r)?.file.map(|file| Self::File(file.value.0)),
+            DeValue::Table(_) => OutputTable::read(node, r)?
+                .file
+                .map(|file| Self::File(file.value.0)),
             _ => r.wrong_type(node, &Self::schema()),
         }
     }
@@ -149,5 +176,6 @@ impl ConfigValue for AccessLogChoice {
 
 impl AccessLogTable {
     /// Headers that are always masked in the log.
-    pub(crate) const ALWAYS_REDACTED: [&str; 4] = ["authorization", "cookie", "set-cookie", "x-api-key"];
+    pub(crate) const ALWAYS_REDACTED: [&str; 4] =
+        ["authorization", "cookie", "set-cookie", "x-api-key"];
 }

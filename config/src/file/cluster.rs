@@ -62,14 +62,22 @@ pub(crate) struct ClusterName(pub(crate) Arc<str>);
 
 impl ConfigValue for ClusterName {
     fn schema() -> ValueSchema {
-        ValueSchema::Text(TextSchema { what: "a name", example: "shop", pattern: Some("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$") })
+        ValueSchema::Text(TextSchema {
+            what: "a name",
+            example: "shop",
+            pattern: Some("^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$"),
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         if !is_dns_label(text) {
             r.problems
-                .error(codes::BAD_LABEL, node.at, format!("`{text}` cannot be the name of a cluster"))
+                .error(
+                    codes::BAD_LABEL,
+                    node.at,
+                    format!("`{text}` cannot be the name of a cluster"),
+                )
                 .help("write up to 63 lower-case letters, digits and `-`, as in \"shop\"");
             return None;
         }
@@ -95,15 +103,35 @@ impl ConfigValue for AdvertisedAddress {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let ExternalText { text, is_external } = ExternalText::read(node, r)?;
         if is_external && !r.has_external_values() {
-            return Some(Self { ip: IpAddr::V4(PLACEHOLDER_ADDRESS), port: None });
+            return Some(Self {
+                ip: IpAddr::V4(PLACEHOLDER_ADDRESS),
+                port: None,
+            });
         }
-        let bare = text.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().ok().map(|ip| Self { ip, port: None });
-        let whole = || text.parse::<SocketAddr>().ok().map(|address| Self { ip: address.ip(), port: Some(address.port()) });
+        let bare = text
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .parse::<IpAddr>()
+            .ok()
+            .map(|ip| Self { ip, port: None });
+        let whole = || {
+            text.parse::<SocketAddr>().ok().map(|address| Self {
+                ip: address.ip(),
+                port: Some(address.port()),
+            })
+        };
         let read = bare.or_else(whole).filter(|read| read.port != Some(0));
         if read.is_none() {
             r.problems
-                .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is not an address that other nodes could reach"))
-                .help("write 192.0.2.7, 192.0.2.7:7900 or { env = \"POD_IP\" }; a name is not looked up here");
+                .error(
+                    codes::BAD_ADDRESS,
+                    node.at,
+                    format!("`{text}` is not an address that other nodes could reach"),
+                )
+                .help(
+                    "write 192.0.2.7, 192.0.2.7:7900 or { env = \"POD_IP\" }; a name is not looked \
+                     up here",
+                );
         }
         read
     }
@@ -119,15 +147,26 @@ impl SeedAddress {
         if let Some(name) = text.strip_prefix("srv:") {
             return LookupName::is_valid(name).then(|| Self::Srv { name: name.into() });
         }
-        let (dns, rest) = text.strip_prefix("dns:").map_or((false, text), |rest| (true, rest));
+        let (dns, rest) = text
+            .strip_prefix("dns:")
+            .map_or((false, text), |rest| (true, rest));
         let (host, digits) = rest.rsplit_once(':')?;
-        let port = digits.parse::<u16>().ok().filter(|port| *port > 0 && digits.bytes().all(|byte| byte.is_ascii_digit()))?;
+        let port = digits
+            .parse::<u16>()
+            .ok()
+            .filter(|port| *port > 0 && digits.bytes().all(|byte| byte.is_ascii_digit()))?;
         if dns {
-            return LookupName::is_valid(host).then(|| Self::Dns { name: host.into(), port });
+            return LookupName::is_valid(host).then(|| Self::Dns {
+                name: host.into(),
+                port,
+            });
         }
         let bracketed = host.starts_with('[') && host.ends_with(']');
         let usable = is_host(host) && (bracketed || !host.contains(':'));
-        usable.then(|| Self::Host { host: host.trim_start_matches('[').trim_end_matches(']').into(), port })
+        usable.then(|| Self::Host {
+            host: host.trim_start_matches('[').trim_end_matches(']').into(),
+            port,
+        })
     }
 }
 
@@ -141,8 +180,15 @@ impl ConfigValue for SeedAddressValue {
         let seed = SeedAddress::parse(text);
         if seed.is_none() {
             r.problems
-                .error(codes::BAD_SEED, node.at, format!("`{text}` is not the address of a node"))
-                .help("write \"host:port\", \"dns:name:port\" for every address of a name, or \"srv:_name._tcp.domain\"");
+                .error(
+                    codes::BAD_SEED,
+                    node.at,
+                    format!("`{text}` is not the address of a node"),
+                )
+                .help(
+                    "write \"host:port\", \"dns:name:port\" for every address of a name, \
+                     or \"srv:_name._tcp.domain\"",
+                );
         }
         seed.map(Self)
     }

@@ -32,22 +32,37 @@ section! {
 
 impl ConfigValue for TrialStage {
     fn schema() -> ValueSchema {
-        ValueSchema::Text(TextSchema { what: "a stage of a trial", example: "node 10s", pattern: Some("^(node|region) .+$") })
+        ValueSchema::Text(TextSchema {
+            what: "a stage of a trial",
+            example: "node 10s",
+            pattern: Some("^(node|region) .+$"),
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         let stage = text.split_once(' ').and_then(|(scope, duration)| {
             let scope: TrialScope = scope.parse().ok()?;
-            Some(Self { scope, duration: parse_duration(duration).ok()? })
+            Some(Self {
+                scope,
+                duration: parse_duration(duration).ok()?,
+            })
         });
         let Some(stage) = stage else {
-            let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a stage of a trial"));
+            let problem = r.problems.error(
+                codes::BAD_TEXT,
+                node.at,
+                format!("`{text}` is not a stage of a trial"),
+            );
             problem.help("write `node` or `region` and a duration, as in \"node 10s\"");
             return None;
         };
         if !(TRIAL_MIN..=TRIAL_MAX).contains(&stage.duration) {
-            let problem = r.problems.error(codes::OUT_OF_RANGE, node.at, "a stage of a trial takes from 1s to 1h");
+            let problem = r.problems.error(
+                codes::OUT_OF_RANGE,
+                node.at,
+                "a stage of a trial takes from 1s to 1h",
+            );
             problem.help("write a duration between these, or trial = [] for no trial");
             return None;
         }

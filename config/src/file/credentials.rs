@@ -7,7 +7,9 @@ use super::{
     value::{OneOrMany, SpannedMap, unknown_word},
     value_schema::ValueSchema,
 };
-use crate::{AZURE_METADATA_SERVICE, Secret, SecretPlace, allowances::NodeIdentity, problem::codes};
+use crate::{
+    AZURE_METADATA_SERVICE, Secret, SecretPlace, allowances::NodeIdentity, problem::codes,
+};
 use std::{path::PathBuf, sync::Arc};
 use strum::{EnumString, IntoStaticStr, VariantNames};
 
@@ -125,9 +127,14 @@ pub(crate) struct HttpUrl(pub(crate) Arc<str>);
 
 impl HttpUrl {
     pub(crate) fn is_valid(text: &str) -> bool {
-        let uri = text.parse::<http::Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+        let uri = text
+            .parse::<http::Uri>()
+            .ok()
+            .filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
         // A fragment would be left out silently.
-        uri.and_then(|uri| uri.into_parts().authority).is_some_and(|host| !host.as_str().contains('@')) && !text.contains('#')
+        uri.and_then(|uri| uri.into_parts().authority)
+            .is_some_and(|host| !host.as_str().contains('@'))
+            && !text.contains('#')
     }
 }
 
@@ -154,7 +161,11 @@ impl ConfigValue for HttpUrl {
             r.texts.mark_secret(node.at);
         }
         r.problems
-            .error(codes::BAD_TEXT, node.at, format!("`{key}` is not the URL of a web service"))
+            .error(
+                codes::BAD_TEXT,
+                node.at,
+                format!("`{key}` is not the URL of a web service"),
+            )
             .help("write https://host/path, without a user, a password and `#`");
         None
     }

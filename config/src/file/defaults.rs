@@ -114,8 +114,9 @@ pub(crate) struct LockedKey(pub(crate) &'static str);
 
 #[rustfmt::skip]
 const LOCKABLE: &[&str] = &[
-    "limit", "deny", "process", "listen", "allow", "max_body", "auth", "scopes", "roles", "claims", "cors", "cost", "importance", "cache", "websocket",
-    "encoded_slash", "semicolon", "double_escape", "access_log", "transparent", "path_case", "double_slash",
+    "limit", "deny", "process", "listen", "allow", "max_body", "auth", "scopes", "roles", "claims",
+    "cors", "cost", "importance", "cache", "websocket", "encoded_slash", "semicolon",
+    "double_escape", "access_log", "transparent", "path_case", "double_slash",
 ];
 
 impl ConfigValue for LockedKey {
@@ -127,8 +128,14 @@ impl ConfigValue for LockedKey {
         let text = r.text(node, &Self::schema())?;
         let key = LOCKABLE.iter().find(|key| **key == text);
         if key.is_none() {
-            let help = if text == "require" { "remove it: it always holds".into() } else { format!("these can: {}", LOCKABLE.join(", ")) };
-            r.problems.error(codes::LOCKED, node.at, format!("`{text}` cannot be locked")).help(help);
+            let help = if text == "require" {
+                "remove it: it always holds".into()
+            } else {
+                format!("these can: {}", LOCKABLE.join(", "))
+            };
+            r.problems
+                .error(codes::LOCKED, node.at, format!("`{text}` cannot be locked"))
+                .help(help);
         }
         key.copied().map(Self)
     }

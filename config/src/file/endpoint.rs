@@ -6,7 +6,10 @@ use super::{
     reader::{ConfigReader, ConfigValue, TomlNode},
     value_schema::{TextSchema, ValueSchema},
 };
-use crate::{KubernetesService, KubernetesServicePort, allowances::NodeIdentity, pattern, problem::codes, source_text::Spanned};
+use crate::{
+    KubernetesService, KubernetesServicePort, allowances::NodeIdentity, pattern, problem::codes,
+    source_text::Spanned,
+};
 use http::HeaderValue;
 use std::{ops::Range, sync::Arc};
 use toml::de::DeValue;
@@ -26,7 +29,8 @@ pub(crate) struct EndpointUrl {
     pub(crate) port: u16,
 }
 
-const FORM: &str = "an endpoint is written http://host:port, https://host:port, h2c://host:port, unix:/path or k8s://name.namespace:port";
+const FORM: &str = "an endpoint is written http://host:port, https://host:port, h2c://host:port, \
+                    unix:/path or k8s://name.namespace:port";
 
 /// The maximum length of a Unix socket's path, in bytes. `sun_path` has 104 bytes on macOS and 108 on Linux, with a zero at the end.
 const SOCKET_PATH_MAX: usize = 103;
@@ -42,29 +46,55 @@ impl EndpointUrl {
             _ => return Err((0..scheme.len(), FORM)),
         };
         let at = text.len() - rest.len();
-        let (text, rest) = text.strip_suffix('/').zip(rest.strip_suffix('/')).unwrap_or((text, rest));
+        let (text, rest) = text
+            .strip_suffix('/')
+            .zip(rest.strip_suffix('/'))
+            .unwrap_or((text, rest));
         if let Some(end) = rest.rfind('@') {
             return Err((
                 at..at + end + 1,
-                "credentials do not belong into an endpoint; set the header `authorization` in a route's `request.set`",
+                "credentials do not belong into an endpoint; set the header `authorization` in a \
+                 route's `request.set`",
             ));
         }
         if let Some(slash) = rest.find(['/', '?', '#']) {
-            return Err((at + slash..text.len(), "an endpoint has no path; write it as the service's `base_path`"));
+            return Err((
+                at + slash..text.len(),
+                "an endpoint has no path; write it as the service's `base_path`",
+            ));
         }
         let (host, port) = match rest.rsplit_once(':') {
             Some((host, _)) if host.contains(':') && !host.ends_with(']') => (rest, port),
             Some((host, digits)) => {
-                let valid = digits.parse::<u16>().ok().filter(|port| *port > 0 && digits.bytes().all(|b| b.is_ascii_digit()));
-                (host, valid.ok_or((text.len() - digits.len()..text.len(), "a port is a number from 1 to 65535"))?)
+                let valid = digits
+                    .parse::<u16>()
+                    .ok()
+                    .filter(|port| *port > 0 && digits.bytes().all(|b| b.is_ascii_digit()));
+                (
+                    host,
+                    valid.ok_or((
+                        text.len() - digits.len()..text.len(),
+                        "a port is a number from 1 to 65535",
+                    ))?,
+                )
             }
             None => (rest, port),
         };
         if !is_host(host) {
-            return Err((at..at + host.len(), "a host is a name, an IPv4 address, or an IPv6 address in brackets"));
+            return Err((
+                at..at + host.len(),
+                "a host is a name, an IPv4 address, or an IPv6 address in brackets",
+            ));
         }
-        let host = host.trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase();
-        Ok(Self { scheme, host: host.into(), port })
+        let host = host
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_ascii_lowercase();
+        Ok(Self {
+            scheme,
+            host: host.into(),
+            port,
+        })
     }
 }
 
@@ -83,27 +113,53 @@ impl EndpointTarget {
         const SCHEME: &str = "k8s://";
         if let Some(written) = text.strip_prefix("unix:") {
             let path = written.strip_prefix("//").unwrap_or(written);
-            let is_valid = path.starts_with('/') && path.len() <= SOCKET_PATH_MAX && !path.contains(char::is_control);
-            let right = "a socket is written unix:/run/app.sock, with an absolute path of up to 103 bytes";
-            return is_valid.then(|| Self::Socket(path.into())).ok_or((0..text.len(), right));
+            let is_valid = path.starts_with('/')
+                && path.len() <= SOCKET_PATH_MAX
+                && !path.contains(char::is_control);
+            let right =
+                "a socket is written unix:/run/app.sock, with an absolute path of up to 103 bytes";
+            return is_valid
+                .then(|| Self::Socket(path.into()))
+                .ok_or((0..text.len(), right));
         }
-        let Some(rest) = text.strip_prefix(SCHEME) else { return EndpointUrl::parse(text).map(Self::Url) };
+        let Some(rest) = text.strip_prefix(SCHEME) else {
+            return EndpointUrl::parse(text).map(Self::Url);
+        };
         let (name, port) = rest.split_once(':').unwrap_or((rest, "80"));
         let at = SCHEME.len();
-        let service = parse_service(name)
-            .ok_or((at..at + name.len(), "pods are written k8s://name.namespace:port, with the name of a Service and its namespace"))?;
-        let wrong_port = || (text.len() - port.len()..text.len(), "write the number or the name of a port of the Service");
-        Ok(Self::Pods(service, PortChoice::parse(port).ok_or_else(wrong_port)?.0))
+        let service = parse_service(name).ok_or((
+            at..at + name.len(),
+            "pods are written k8s://name.namespace:port, with the name of a Service and its \
+             namespace",
+        ))?;
+        let wrong_port = || {
+            (
+                text.len() - port.len()..text.len(),
+                "write the number or the name of a port of the Service",
+            )
+        };
+        Ok(Self::Pods(
+            service,
+            PortChoice::parse(port).ok_or_else(wrong_port)?.0,
+        ))
     }
 
     pub(crate) fn is_h2c(&self) -> bool {
-        matches!(self, Self::Url(EndpointUrl { scheme: EndpointScheme::H2c, .. }))
+        matches!(
+            self,
+            Self::Url(EndpointUrl {
+                scheme: EndpointScheme::H2c,
+                ..
+            })
+        )
     }
 
     /// Whether two endpoint URLs lead to the same endpoints, whatever their schemes are.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
-            (Self::Url(one), Self::Url(other)) => (&one.host, one.port) == (&other.host, other.port),
+            (Self::Url(one), Self::Url(other)) => {
+                (&one.host, one.port) == (&other.host, other.port)
+            }
             _ => self == other,
         }
     }
@@ -112,15 +168,25 @@ impl EndpointTarget {
 impl ConfigValue for EndpointTarget {
     fn schema() -> ValueSchema {
         let pattern = Some("^((https?|h2c|k8s)://[^/?#@]+/?|unix:/.+)$");
-        ValueSchema::Text(TextSchema { what: "an endpoint", example: "http://127.0.0.1:3000", pattern })
+        ValueSchema::Text(TextSchema {
+            what: "an endpoint",
+            example: "http://127.0.0.1:3000",
+            pattern,
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         match Self::parse(text) {
-            Ok(Self::Url(url)) => r.permit_address(&url.host, url.port, node.at).map(|()| Self::Url(url)),
-            Ok(Self::Socket(path)) => r.node_path(&path, node.at).map(|path| Self::Socket(path.to_string_lossy().into())),
-            Ok(pods @ Self::Pods(..)) => r.permit_identity(NodeIdentity::Kubernetes, node.at).map(|()| pods),
+            Ok(Self::Url(url)) => r
+                .permit_address(&url.host, url.port, node.at)
+                .map(|()| Self::Url(url)),
+            Ok(Self::Socket(path)) => r
+                .node_path(&path, node.at)
+                .map(|path| Self::Socket(path.to_string_lossy().into())),
+            Ok(pods @ Self::Pods(..)) => r
+                .permit_identity(NodeIdentity::Kubernetes, node.at)
+                .map(|()| pods),
             Err((range, right)) => {
                 let at = r.texts.subspan(node.at, text, range.clone());
                 let message = if text[range.clone()].contains('@') {
@@ -131,7 +197,9 @@ impl ConfigValue for EndpointTarget {
                 } else {
                     format!("`{}` cannot stand in an endpoint", &text[range])
                 };
-                r.problems.error(codes::BAD_ENDPOINT, at, message).help(right);
+                r.problems
+                    .error(codes::BAD_ENDPOINT, at, message)
+                    .help(right);
                 None
             }
         }
@@ -151,7 +219,14 @@ pub(crate) struct EndpointChoice {
 
 impl From<EndpointTarget> for EndpointChoice {
     fn from(url: EndpointTarget) -> Self {
-        Self { url, weight: 1, region: None, zone: None, priority: 0, drain: false }
+        Self {
+            url,
+            weight: 1,
+            region: None,
+            zone: None,
+            priority: 0,
+            drain: false,
+        }
     }
 }
 
@@ -190,10 +265,11 @@ impl HostChoice {
     /// Returns the keyword that is meant by another gateway's term, or by a spelling in different case.
     fn meant_keyword(text: &str) -> Option<&'static str> {
         match text.to_ascii_lowercase().replace(['-', '_'], "").as_str() {
-            "keep" | "preserve" | "preserved" | "preservehost" | "pass" | "passthrough" | "original" | "caller" | "incoming" | "true" => {
-                Some("keep")
+            "keep" | "preserve" | "preserved" | "preservehost" | "pass" | "passthrough"
+            | "original" | "caller" | "incoming" | "true" => Some("keep"),
+            "endpoint" | "endpoints" | "upstream" | "rewrite" | "auto" | "node" | "false" => {
+                Some("endpoint")
             }
-            "endpoint" | "endpoints" | "upstream" | "rewrite" | "auto" | "node" | "false" => Some("endpoint"),
             _ => None,
         }
     }
@@ -201,7 +277,10 @@ impl HostChoice {
 
 impl ConfigValue for HostChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::Keywords(&["keep", "endpoint"]), ValueSchema::text("a host", "shop.example.com")])
+        ValueSchema::Any(vec![
+            ValueSchema::Keywords(&["keep", "endpoint"]),
+            ValueSchema::text("a host", "shop.example.com"),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -210,9 +289,15 @@ impl ConfigValue for HostChoice {
             "endpoint" => Some(Self::Endpoint),
             text if is_authority(text) => {
                 if let Some(meant) = Self::meant_keyword(text) {
-                    let message = format!("`{text}` is not a keyword here, so endpoints get `Host: {text}`");
-                    let help = format!("write \"{meant}\"; \"keep\" sends the caller's host, and \"endpoint\" the endpoint's own");
-                    r.problems.warning(codes::UNKNOWN_NAME, node.at, message).help(help);
+                    let message =
+                        format!("`{text}` is not a keyword here, so endpoints get `Host: {text}`");
+                    let help = format!(
+                        "write \"{meant}\"; \"keep\" sends the caller's host, and \"endpoint\" the \
+                         endpoint's own"
+                    );
+                    r.problems
+                        .warning(codes::UNKNOWN_NAME, node.at, message)
+                        .help(help);
                 }
                 HeaderValue::from_str(text).ok().map(Self::Name)
             }
@@ -239,7 +324,9 @@ pub(crate) fn is_authority(text: &str) -> bool {
 /// Returns whether a string is a host name, which may end with a dot, an IPv4 address, or an IPv6 address in brackets.
 pub(super) fn is_host(text: &str) -> bool {
     match text.strip_prefix('[') {
-        Some(inner) => inner.strip_suffix(']').is_some_and(|inner| inner.parse::<std::net::Ipv6Addr>().is_ok()),
+        Some(inner) => inner
+            .strip_suffix(']')
+            .is_some_and(|inner| inner.parse::<std::net::Ipv6Addr>().is_ok()),
         None => pattern::is_host(&text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase()),
     }
 }
@@ -252,7 +339,9 @@ impl LookupName {
     pub(super) fn is_valid(text: &str) -> bool {
         let label = |label: &str| {
             (1..=63).contains(&label.len())
-                && label.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
+                && label
+                    .bytes()
+                    .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_'))
                 && !label.starts_with('-')
                 && !label.ends_with('-')
         };
@@ -276,7 +365,13 @@ impl ConfigValue for LookupName {
         } else {
             "write a name such as \"orders.shop.internal\", without a scheme or a port"
         };
-        r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is not a name to look up")).help(help);
+        r.problems
+            .error(
+                codes::BAD_HOST,
+                node.at,
+                format!("`{text}` is not a name to look up"),
+            )
+            .help(help);
         None
     }
 }
@@ -293,10 +388,17 @@ impl ConfigValue for ServerName {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         if !is_host(text) {
-            r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is not a host")).help("write a name such as \"shop.example.com\"");
+            r.problems
+                .error(codes::BAD_HOST, node.at, format!("`{text}` is not a host"))
+                .help("write a name such as \"shop.example.com\"");
             return None;
         }
-        Some(Self(text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase().into()))
+        Some(Self(
+            text.strip_suffix('.')
+                .unwrap_or(text)
+                .to_ascii_lowercase()
+                .into(),
+        ))
     }
 }
 
@@ -306,7 +408,8 @@ mod tests {
 
     #[test]
     fn a_name_to_look_up_consists_of_dns_labels() {
-        let check = |text: &str, expected: bool| assert_eq!(LookupName::is_valid(text), expected, "{text}");
+        let check =
+            |text: &str, expected: bool| assert_eq!(LookupName::is_valid(text), expected, "{text}");
         check("orders", true);
         check("orders.shop.internal", true);
         check("orders.shop.internal.", true);
@@ -328,7 +431,9 @@ mod tests {
     fn an_endpoint_has_a_scheme_a_host_and_a_port() {
         let check = |text: &str, expected: &str| {
             let found = match EndpointTarget::parse(text) {
-                Ok(EndpointTarget::Url(url)) => format!("{:?} {} {}", url.scheme, url.host, url.port),
+                Ok(EndpointTarget::Url(url)) => {
+                    format!("{:?} {} {}", url.scheme, url.host, url.port)
+                }
                 Ok(EndpointTarget::Socket(path)) => format!("socket {path}"),
                 Ok(EndpointTarget::Pods(service, port)) => format!("pods of {service} {port:?}"),
                 Err((range, _)) => format!("not `{}`", &text[range]),
@@ -337,12 +442,18 @@ mod tests {
         };
         check("http://127.0.0.1:3000", "Http 127.0.0.1 3000");
         check("http://Example.com", "Http example.com 80");
-        check("http://orders.shop.svc.cluster.local.:8080", "Http orders.shop.svc.cluster.local. 8080");
+        check(
+            "http://orders.shop.svc.cluster.local.:8080",
+            "Http orders.shop.svc.cluster.local. 8080",
+        );
         check("https://example.com", "Https example.com 443");
         check("h2c://[::1]:9000", "H2c ::1 9000");
         check("https://[::1]", "Https ::1 443");
         check("k8s://orders.shop:8080", "pods of orders.shop Number(8080)");
-        check("k8s://orders.shop:http", "pods of orders.shop Name(\"http\")");
+        check(
+            "k8s://orders.shop:http",
+            "pods of orders.shop Name(\"http\")",
+        );
         check("k8s://orders.shop", "pods of orders.shop Number(80)");
         check("k8s://orders:80", "not `orders`");
         check("k8s://orders.shop.svc", "not `orders.shop.svc`");

@@ -19,7 +19,9 @@ const FORM: &str = "write ${NAME} or ${NAME:-default}, and $$ for a dollar sign"
 /// Splits a string into literal text and `${NAME}` variables. A `$` that cannot begin a variable stays as it is, as at the end of a regular
 /// expression.
 pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
-    let wrong = |range: Range<usize>, message: &str| PatternError::new(codes::BAD_TEXT, range, message, FORM);
+    let wrong = |range: Range<usize>, message: &str| {
+        PatternError::new(codes::BAD_TEXT, range, message, FORM)
+    };
     let begins_name = |text: &str| text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_');
     let (mut pieces, mut next) = (Vec::new(), 0);
     while let Some(dollar) = text[next..].find('$').map(|found| next + found) {
@@ -33,19 +35,35 @@ pub(super) fn parse(text: &str) -> Result<Vec<Piece<'_>>, PatternError> {
             next = dollar + 1 + usize::from(after.starts_with('$'));
             continue;
         };
-        let inner = &inner[..closing_brace(inner).ok_or_else(|| wrong(dollar..text.len(), "a variable is not closed"))?];
+        let inner = &inner[..closing_brace(inner)
+            .ok_or_else(|| wrong(dollar..text.len(), "a variable is not closed"))?];
         next = dollar + inner.len() + 3;
-        let (name, default) = inner.split_once(":-").map_or((inner, None), |(name, default)| (name, Some(default)));
+        let (name, default) = inner
+            .split_once(":-")
+            .map_or((inner, None), |(name, default)| (name, Some(default)));
         if !begins_name(name) || !name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
-            return Err(wrong(dollar..next, "the name of a variable has only letters, digits and `_`"));
+            return Err(wrong(
+                dollar..next,
+                "the name of a variable has only letters, digits and `_`",
+            ));
         }
         if default.is_some_and(|default| default.contains("${")) {
-            return Err(wrong(dollar..next, "a default cannot have a variable in it"));
+            return Err(wrong(
+                dollar..next,
+                "a default cannot have a variable in it",
+            ));
         }
-        pieces.push(Piece::Variable { name, default, at: dollar..next });
+        pieces.push(Piece::Variable {
+            name,
+            default,
+            at: dollar..next,
+        });
     }
     pieces.push(Piece::Text(&text[next..]));
-    if !pieces.iter().any(|piece| matches!(piece, Piece::Variable { .. })) {
+    if !pieces
+        .iter()
+        .any(|piece| matches!(piece, Piece::Variable { .. }))
+    {
         return Err(wrong(0..text.len(), "`expand` names no variable"));
     }
     Ok(pieces)
@@ -67,7 +85,9 @@ mod tests {
     fn shown(text: &str) -> Option<String> {
         let show = |piece| match piece {
             Piece::Text(text) => text.to_string(),
-            Piece::Variable { name, default, .. } => format!("<{name}|{}>", default.unwrap_or("none")),
+            Piece::Variable { name, default, .. } => {
+                format!("<{name}|{}>", default.unwrap_or("none"))
+            }
         };
         Some(parse(text).ok()?.into_iter().map(show).collect())
     }
@@ -75,7 +95,10 @@ mod tests {
     #[test]
     fn variables_are_written_as_in_a_shell() {
         for (text, expected) in [
-            ("http://${HOST}:${PORT:-80}/{id}", "http://<HOST|none>:<PORT|80>/{id}"),
+            (
+                "http://${HOST}:${PORT:-80}/{id}",
+                "http://<HOST|none>:<PORT|80>/{id}",
+            ),
             ("${URL:-http://a:80}${X:-}", "<URL|http://a:80><X|>"),
             ("${A:-/a/{id}/b}/c", "<A|/a/{id}/b>/c"),
             ("$${A} é$$${B} $1 ^a$", "${A} é$<B|none> $1 ^a$"),
@@ -86,7 +109,17 @@ mod tests {
 
     #[test]
     fn the_forms_of_other_programs_are_refused_and_not_taken_for_text() {
-        for text in ["$HOST", "${HOST", "${HOST:local}", "${HOST-local}", "${{HOST}}", "{$HOST}", "${A:-${B}}", "${}", "plain"] {
+        for text in [
+            "$HOST",
+            "${HOST",
+            "${HOST:local}",
+            "${HOST-local}",
+            "${{HOST}}",
+            "{$HOST}",
+            "${A:-${B}}",
+            "${}",
+            "plain",
+        ] {
             assert_eq!(shown(text), None, "{text}");
         }
     }

@@ -43,18 +43,34 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let wanted = if IS_CONDITION { Wanted::Condition } else { Wanted::Text };
-        let expression = match Expression::compile(text, wanted, r.texts.is_external(node.at), r.texts.place(node.at)) {
+        let wanted = if IS_CONDITION {
+            Wanted::Condition
+        } else {
+            Wanted::Text
+        };
+        let expression = match Expression::compile(
+            text,
+            wanted,
+            r.texts.is_external(node.at),
+            r.texts.place(node.at),
+        ) {
             Ok(expression) => expression,
             Err(error) => return error.report(node.at, text, r),
         };
         if expression.has_backspace_in_pattern() {
-            let message = "`\\b` is a backspace here, so this regular expression does not match the boundary of a word";
-            r.problems
-                .warning(codes::NO_EFFECT, node.at, message)
-                .help(r#"write a raw text within TOML's single quotes: 'url_path.matches(r"\badmin\b")'"#);
+            let message = "`\\b` is a backspace here, so this regular expression does not match \
+                           the boundary of a word";
+            r.problems.warning(codes::NO_EFFECT, node.at, message).help(
+                r#"write a raw text within TOML's single quotes: 'url_path.matches(r"\badmin\b")'"#,
+            );
         }
-        let written = Spanned { value: Self { expression: Arc::new(expression), text: text.into() }, at: node.at };
+        let written = Spanned {
+            value: Self {
+                expression: Arc::new(expression),
+                text: text.into(),
+            },
+            at: node.at,
+        };
         let errors = r.problems.errors();
         for read in written.expression.reads() {
             match &read.input {
@@ -62,14 +78,22 @@ impl<const IS_CONDITION: bool> ConfigValue for WrittenExpression<IS_CONDITION> {
                 Input::Roles => r.header_names.read_claim(ClaimRead::Roles),
                 _ => {}
             }
-            let Input::Sent(sent) = &read.input else { continue };
+            let Input::Sent(sent) = &read.input else {
+                continue;
+            };
             r.header_names.read_of_request(sent);
-            let (SentValue::Header(name), at) = (sent, written.place_of(read, r)) else { continue };
+            let (SentValue::Header(name), at) = (sent, written.place_of(read, r)) else {
+                continue;
+            };
             if let Err(error) = r.header_names.parse(name) {
                 error.report::<()>(at, "", r);
             } else if is_identity_header(name) {
-                let message = format!("no request has the header `{name}`: shoal removes it from what callers send");
-                r.problems.error(codes::EXPRESSION_NAME, at, message).help("write client, key or scopes");
+                let message = format!(
+                    "no request has the header `{name}`: shoal removes it from what callers send"
+                );
+                r.problems
+                    .error(codes::EXPRESSION_NAME, at, message)
+                    .help("write client, key or scopes");
             }
         }
         (r.problems.errors() == errors).then_some(written.value)
@@ -97,7 +121,11 @@ pub(crate) type ParameterText = OrExpression<SharedStr>;
 impl<T> Spanned<OrExpression<T>> {
     /// Returns the location of the string itself, which may come from a variable.
     pub(crate) fn text_at(&self) -> Span {
-        if let OrExpression::Computed(written) = &self.value { written.at } else { self.at }
+        if let OrExpression::Computed(written) = &self.value {
+            written.at
+        } else {
+            self.at
+        }
     }
 }
 
@@ -107,11 +135,20 @@ impl<T: ConfigValue> ConfigValue for OrExpression<T> {
             ValueSchema::Any(forms) => forms,
             one => vec![one],
         };
-        ValueSchema::Any(forms.into_iter().chain([ExpressionTable::schema()]).collect())
+        ValueSchema::Any(
+            forms
+                .into_iter()
+                .chain([ExpressionTable::schema()])
+                .collect(),
+        )
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        if node.value.as_table().is_some_and(|table| table.contains_key("expr")) {
+        if node
+            .value
+            .as_table()
+            .is_some_and(|table| table.contains_key("expr"))
+        {
             return ExpressionTable::read(node, r)?.expr.map(Self::Computed);
         }
         variables::read(node, r).map(Self::Written)

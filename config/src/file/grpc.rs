@@ -55,7 +55,9 @@ impl ConfigValue for Directory {
         let path = r.text(node, &Self::schema())?;
         if path.is_empty() {
             let key = r.current_key();
-            r.problems.error(codes::EMPTY, node.at, format!("`{key}` is empty")).help("write \".\" for the directory of this file");
+            r.problems
+                .error(codes::EMPTY, node.at, format!("`{key}` is empty"))
+                .help("write \".\" for the directory of this file");
             return None;
         }
         r.resolve_public(path, node.at).map(Self)

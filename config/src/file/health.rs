@@ -143,13 +143,20 @@ pub(crate) struct ProbePath(pub(crate) Arc<str>);
 
 impl ConfigValue for ProbePath {
     fn schema() -> ValueSchema {
-        ValueSchema::Text(TextSchema { what: "a path", example: "/healthz", pattern: Some("^/[^ #]*$") })
+        ValueSchema::Text(TextSchema {
+            what: "a path",
+            example: "/healthz",
+            pattern: Some("^/[^ #]*$"),
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         // hyper would silently drop a fragment.
-        if !text.starts_with('/') || text.contains('#') || text.parse::<http::uri::PathAndQuery>().is_err() {
+        if !text.starts_with('/')
+            || text.contains('#')
+            || text.parse::<http::uri::PathAndQuery>().is_err()
+        {
             let message = format!("`{text}` is not a path that can be requested");
             r.problems
                 .error(codes::BAD_TEXT, node.at, message)
@@ -171,9 +178,15 @@ impl ConfigValue for ProbeHost {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let host = if is_authority(text) { HeaderValue::from_str(text).ok() } else { None };
+        let host = if is_authority(text) {
+            HeaderValue::from_str(text).ok()
+        } else {
+            None
+        };
         if host.is_none() {
-            r.problems.error(codes::BAD_HOST, node.at, format!("`{text}` is not a host")).help("write a name such as \"shop.example.com\"");
+            r.problems
+                .error(codes::BAD_HOST, node.at, format!("`{text}` is not a host"))
+                .help("write a name such as \"shop.example.com\"");
         }
         host.map(Self)
     }
@@ -184,11 +197,20 @@ impl ConfigValue for ProbeHost {
 pub(crate) struct StatusRangeValue(pub(crate) StatusRange);
 
 impl StatusRangeValue {
-    pub(crate) const OK: StatusRange = StatusRange { first: 200, last: 299 };
+    pub(crate) const OK: StatusRange = StatusRange {
+        first: 200,
+        last: 299,
+    };
 
     fn parse(text: &str) -> Option<StatusRange> {
         let (first, last) = text.split_once('-')?;
-        let number = |text: &str| if text.len() == 3 && text.bytes().all(|b| b.is_ascii_digit()) { text.parse().ok() } else { None };
+        let number = |text: &str| {
+            if text.len() == 3 && text.bytes().all(|b| b.is_ascii_digit()) {
+                text.parse().ok()
+            } else {
+                None
+            }
+        };
         let (first, last) = (number(first)?, number(last)?);
         ((100..=last).contains(&first) && last <= 599).then_some(StatusRange { first, last })
     }
@@ -196,21 +218,36 @@ impl StatusRangeValue {
 
 impl ConfigValue for StatusRangeValue {
     fn schema() -> ValueSchema {
-        let range = TextSchema { what: "a range of statuses", example: "200-299", pattern: Some("^[1-5][0-9]{2}-[1-5][0-9]{2}$") };
-        ValueSchema::Any(vec![BoundedInt::<100, 599>::schema(), ValueSchema::Text(range)])
+        let range = TextSchema {
+            what: "a range of statuses",
+            example: "200-299",
+            pattern: Some("^[1-5][0-9]{2}-[1-5][0-9]{2}$"),
+        };
+        ValueSchema::Any(vec![
+            BoundedInt::<100, 599>::schema(),
+            ValueSchema::Text(range),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
             DeValue::Integer(_) => {
                 let status = BoundedInt::<100, 599>::read(node, r)?.get();
-                Some(Self(StatusRange { first: status, last: status }))
+                Some(Self(StatusRange {
+                    first: status,
+                    last: status,
+                }))
             }
             DeValue::String(text) => {
                 let range = Self::parse(text);
                 if range.is_none() {
-                    let problem = r.problems.error(codes::BAD_STATUS, node.at, format!("`{text}` is not a range of statuses"));
-                    problem.help("write the first and the last one, as in \"200-299\", or a number");
+                    let problem = r.problems.error(
+                        codes::BAD_STATUS,
+                        node.at,
+                        format!("`{text}` is not a range of statuses"),
+                    );
+                    problem
+                        .help("write the first and the last one, as in \"200-299\", or a number");
                 }
                 range.map(Self)
             }

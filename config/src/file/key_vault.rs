@@ -33,13 +33,21 @@ impl ConfigValue for VaultSecret {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         if r.current_keys().len() > 1 && r.current_keys()[0] == "key_vault" {
-            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, node.at, "what [key_vault] needs to ask a vault cannot come from one");
+            let problem = r.problems.error(
+                codes::EXCLUSIVE_KEYS,
+                node.at,
+                "what [key_vault] needs to ask a vault cannot come from one",
+            );
             problem.help("write { env = \"NAME\" } or { file = \"/path\" }");
             return None;
         }
         let secret = Self::parse(text).map_err(|why| {
             r.problems
-                .error(codes::BAD_TEXT, node.at, format!("`{text}` is not a Key Vault secret: {why}"))
+                .error(
+                    codes::BAD_TEXT,
+                    node.at,
+                    format!("`{text}` is not a Key Vault secret: {why}"),
+                )
                 .help(format!("write {EXAMPLE}"));
         });
         let secret = secret.ok()?;
@@ -53,22 +61,38 @@ pub(crate) struct VaultPattern(pub(crate) Arc<str>);
 
 impl ConfigValue for VaultPattern {
     fn schema() -> ValueSchema {
-        ValueSchema::text("the address of secrets", "https://shop.vault.azure.net/secrets/orders-*")
+        ValueSchema::text(
+            "the address of secrets",
+            "https://shop.vault.azure.net/secrets/orders-*",
+        )
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let pattern = text.trim_end_matches('/').rsplit_once('/').and_then(|(directory, name)| {
-            let plain = VaultSecret::parse(&format!("{directory}/{}", name.replace('*', "a"))).ok()?;
-            if plain.without_version() != plain.as_str() {
-                return None;
-            }
-            let (directory, _) = plain.as_str().rsplit_once('/')?;
-            Some(Self(format!("{directory}/{}", name.to_ascii_lowercase()).into()))
-        });
+        let pattern = text
+            .trim_end_matches('/')
+            .rsplit_once('/')
+            .and_then(|(directory, name)| {
+                let plain =
+                    VaultSecret::parse(&format!("{directory}/{}", name.replace('*', "a"))).ok()?;
+                if plain.without_version() != plain.as_str() {
+                    return None;
+                }
+                let (directory, _) = plain.as_str().rsplit_once('/')?;
+                Some(Self(
+                    format!("{directory}/{}", name.to_ascii_lowercase()).into(),
+                ))
+            });
         if pattern.is_none() {
-            let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` does not name Key Vault secrets"));
-            problem.help("write https://shop.vault.azure.net/secrets/orders-*, with `*` only in the name, and without a version");
+            let problem = r.problems.error(
+                codes::BAD_TEXT,
+                node.at,
+                format!("`{text}` does not name Key Vault secrets"),
+            );
+            problem.help(
+                "write https://shop.vault.azure.net/secrets/orders-*, with `*` only in the name, \
+                 and without a version",
+            );
         }
         pattern
     }

@@ -106,7 +106,10 @@ pub(crate) struct AccountFile(pub(crate) PathBuf);
 
 impl ConfigValue for AccountFile {
     fn schema() -> ValueSchema {
-        ValueSchema::text("a path", "/var/run/secrets/kubernetes.io/serviceaccount/token")
+        ValueSchema::text(
+            "a path",
+            "/var/run/secrets/kubernetes.io/serviceaccount/token",
+        )
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -132,14 +135,23 @@ impl PortChoice {
 impl ConfigValue for PortChoice {
     fn schema() -> ValueSchema {
         ValueSchema::Any(vec![
-            ValueSchema::Whole { min: 1, max: 65_535 },
-            ValueSchema::Text(TextSchema { what: "the name of a port", example: "http", pattern: Some("^[a-z0-9-]{1,63}$") }),
+            ValueSchema::Whole {
+                min: 1,
+                max: 65_535,
+            },
+            ValueSchema::Text(TextSchema {
+                what: "the name of a port",
+                example: "http",
+                pattern: Some("^[a-z0-9-]{1,63}$"),
+            }),
         ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let found = match node.value {
-            DeValue::Integer(number) => u16::from_str_radix(number.as_str(), number.radix()).ok().filter(|port| *port > 0),
+            DeValue::Integer(number) => u16::from_str_radix(number.as_str(), number.radix())
+                .ok()
+                .filter(|port| *port > 0),
             // Digits in a string are reported as a number of the wrong type.
             DeValue::String(text) => match Self::parse(text) {
                 Some(named @ Self(KubernetesServicePort::Name(_))) => return Some(named),
@@ -149,7 +161,11 @@ impl ConfigValue for PortChoice {
         };
         if found.is_none() {
             let key = r.current_key();
-            r.problems.error(codes::OUT_OF_RANGE, node.at, format!("`{key}` must be {}", Self::schema().expected()));
+            r.problems.error(
+                codes::OUT_OF_RANGE,
+                node.at,
+                format!("`{key}` must be {}", Self::schema().expected()),
+            );
         }
         found.map(|port| Self(KubernetesServicePort::Number(port)))
     }
@@ -159,5 +175,8 @@ impl ConfigValue for PortChoice {
 pub(crate) fn parse_service(text: &str) -> Option<KubernetesService> {
     let (name, namespace) = text.split_once('.')?;
     let valid = names::is_dns_label(name) && names::is_dns_label(namespace);
-    valid.then(|| KubernetesService { namespace: Arc::from(namespace), name: Arc::from(name) })
+    valid.then(|| KubernetesService {
+        namespace: Arc::from(namespace),
+        name: Arc::from(name),
+    })
 }

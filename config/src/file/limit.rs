@@ -11,7 +11,8 @@ use super::{
     value_schema::ValueSchema,
 };
 use crate::{
-    FixedVerdict, KeyPart, LimitMode, MissingKeyPolicy, PartitionPolicy, Quota, Rate, Secret, StrictScope, TimeZone, source_text::Spanned,
+    FixedVerdict, KeyPart, LimitMode, MissingKeyPolicy, PartitionPolicy, Quota, Rate, Secret,
+    StrictScope, TimeZone, source_text::Spanned,
 };
 use std::time::Duration;
 use toml::de::DeValue;
@@ -101,12 +102,19 @@ pub(crate) struct LimitKeyChoice(pub(crate) Vec<Spanned<KeyPart>>);
 
 impl ConfigValue for LimitKeyChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![KeyPart::schema(), ValueSchema::list(KeyPart::schema()), ValueSchema::Keywords(&["all"])])
+        ValueSchema::Any(vec![
+            KeyPart::schema(),
+            ValueSchema::list(KeyPart::schema()),
+            ValueSchema::Keywords(&["all"]),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
-            DeValue::String(text) if text == "all" => Some(Self(vec![Spanned { value: KeyPart::All, at: node.at }])),
+            DeValue::String(text) if text == "all" => Some(Self(vec![Spanned {
+                value: KeyPart::All,
+                at: node.at,
+            }])),
             _ => OneOrMany::read(node, r).map(|parts| Self(parts.0)),
         }
     }

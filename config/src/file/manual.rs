@@ -12,11 +12,17 @@ use std::{collections::BTreeMap, fmt::Write};
 
 /// Returns the configuration reference as Markdown, with the type, default and description of every key.
 pub fn manual() -> String {
-    let ValueSchema::Table(root) = Root::schema() else { unreachable!("a file is a table") };
+    let ValueSchema::Table(root) = Root::schema() else {
+        unreachable!("a file is a table")
+    };
     let mut page = INTRODUCTION.to_string();
     page += "\n## Top level\n";
     let keys = (root.keys)();
-    let plain: Vec<ManualRow> = keys.iter().filter(|key| key.schema.table().is_none()).map(|key| row(key, key.name.to_string())).collect();
+    let plain: Vec<ManualRow> = keys
+        .iter()
+        .filter(|key| key.schema.table().is_none())
+        .map(|key| row(key, key.name.to_string()))
+        .collect();
     page += &markdown_table(&plain);
     // A nested table is listed once, and readers look for it under the route first.
     let mut sections: Vec<_> = keys.iter().enumerate().collect();
@@ -24,10 +30,15 @@ pub fn manual() -> String {
     let mut listed = Vec::new();
     let mut texts = BTreeMap::new();
     for (position, key) in sections {
-        let Some(table) = key.schema.table() else { continue };
+        let Some(table) = key.schema.table() else {
+            continue;
+        };
         let header = table_header(key.name, &key.schema);
         let rows = markdown_table(&section_rows(&table, "", &header, &mut listed));
-        texts.insert(position, format!("\n## `{header}`\n\n{}\n{rows}", join_doc_lines(key.doc)));
+        texts.insert(
+            position,
+            format!("\n## `{header}`\n\n{}\n{rows}", join_doc_lines(key.doc)),
+        );
     }
     page.extend(texts.into_values());
     page
@@ -44,7 +55,10 @@ pub(crate) fn table_header(name: &str, schema: &ValueSchema) -> String {
 
 /// Joins the lines of a doc comment into one paragraph.
 pub(crate) fn join_doc_lines(doc: &[&str]) -> String {
-    doc.iter().map(|line| line.trim()).collect::<Vec<_>>().join(" ")
+    doc.iter()
+        .map(|line| line.trim())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[derive(PartialEq)]
@@ -64,11 +78,17 @@ struct ListedTable {
 }
 
 /// Returns the rows of a section: its keys, and those of nested tables with their path in front.
-fn section_rows(table: &TableSchema, prefix: &str, section: &str, listed: &mut Vec<ListedTable>) -> Vec<ManualRow> {
+fn section_rows(
+    table: &TableSchema,
+    prefix: &str,
+    section: &str,
+    listed: &mut Vec<ListedTable>,
+) -> Vec<ManualRow> {
     let mut rows = Vec::new();
     // These keys repeat tables of their route. They come last, so that the rows are `cache.ttl` and not `operations.NAME.cache.ttl`.
-    let (last, first): (Vec<_>, Vec<_>) =
-        (table.keys)().into_iter().partition(|key| ["fallback", "operations"].contains(&key.name) && key.schema.table().is_some());
+    let (last, first): (Vec<_>, Vec<_>) = (table.keys)().into_iter().partition(|key| {
+        ["fallback", "operations"].contains(&key.name) && key.schema.table().is_some()
+    });
     for key in first.into_iter().chain(last) {
         let name = format!("{prefix}{}", key.name);
         let mut own = row(&key, name.clone());
@@ -78,13 +98,26 @@ fn section_rows(table: &TableSchema, prefix: &str, section: &str, listed: &mut V
         };
         let inner_rows = all_rows(&inner, "");
         if let Some(earlier) = listed.iter().find(|earlier| earlier.rows == inner_rows) {
-            let place = if earlier.section == section { String::new() } else { format!(" of `{}`", earlier.section) };
+            let place = if earlier.section == section {
+                String::new()
+            } else {
+                format!(" of `{}`", earlier.section)
+            };
             own.description += &format!(" Same keys as `{}`{place}.", earlier.key);
             rows.push(own);
         } else {
-            listed.push(ListedTable { rows: inner_rows, section: section.to_string(), key: name.clone() });
+            listed.push(ListedTable {
+                rows: inner_rows,
+                section: section.to_string(),
+                key: name.clone(),
+            });
             rows.push(own);
-            rows.extend(section_rows(&inner, &nested_prefix(&name, &key.schema), section, listed));
+            rows.extend(section_rows(
+                &inner,
+                &nested_prefix(&name, &key.schema),
+                section,
+                listed,
+            ));
         }
     }
     rows
@@ -113,7 +146,13 @@ fn nested_prefix(name: &str, schema: &ValueSchema) -> String {
     let step = match schema {
         ValueSchema::List(_) => "[].",
         ValueSchema::Map(_) => ".NAME.",
-        ValueSchema::Any(schemas) if schemas.iter().any(|schema| matches!(schema, ValueSchema::List(_))) => "[].",
+        ValueSchema::Any(schemas)
+            if schemas
+                .iter()
+                .any(|schema| matches!(schema, ValueSchema::List(_))) =>
+        {
+            "[]."
+        }
         _ => ".",
     };
     format!("{name}{step}")
@@ -122,18 +161,27 @@ fn nested_prefix(name: &str, schema: &ValueSchema) -> String {
 fn is_reference(table: &TableSchema) -> bool {
     let keys = (table.keys)();
     keys.iter().any(|key| key.name == "file")
-        && keys.iter().all(|key| ["env", "default", "file", "expand", "key_vault"].contains(&key.name))
+        && keys
+            .iter()
+            .all(|key| ["env", "default", "file", "expand", "key_vault"].contains(&key.name))
 }
 
 fn row(key: &KeySchema, name: String) -> ManualRow {
     let mut description = join_doc_lines(key.doc);
     let default = match (key.default, key.required) {
         (_, true) => "required".to_string(),
-        (Some("{}" | "[]") | None, _) if description.contains(DEFAULT_MARK) => take_default(&mut description),
+        (Some("{}" | "[]") | None, _) if description.contains(DEFAULT_MARK) => {
+            take_default(&mut description)
+        }
         (Some("{}"), _) | (None, _) => "–".to_string(),
         (Some(default), _) => format!("`{default}`"),
     };
-    ManualRow { name, kind: type_text(&key.schema), default, description }
+    ManualRow {
+        name,
+        kind: type_text(&key.schema),
+        default,
+        description,
+    }
 }
 
 /// Begins the sentence of a doc comment that gives a default which is no fixed value.
@@ -142,17 +190,27 @@ const DEFAULT_MARK: &str = " Default: ";
 fn take_default(description: &mut String) -> String {
     let whole = std::mem::take(description);
     let (before, rest) = whole.split_once(DEFAULT_MARK).unwrap_or((&whole, ""));
-    let (default, after) = rest.split_once(". ").unwrap_or((rest.trim_end_matches('.'), ""));
+    let (default, after) = rest
+        .split_once(". ")
+        .unwrap_or((rest.trim_end_matches('.'), ""));
     *description = format!("{before} {after}").trim_end().to_string();
     default.to_string()
 }
 
 fn markdown_table(rows: &[ManualRow]) -> String {
-    let mut table = "\n| key | type | default | description |\n| --- | --- | --- | --- |\n".to_string();
+    let mut table =
+        "\n| key | type | default | description |\n| --- | --- | --- | --- |\n".to_string();
     for row in rows {
         let cell = |text: &str| text.replace('|', "\\|");
         // Writing to a string cannot fail.
-        let _ = writeln!(table, "| `{}` | {} | {} | {} |", row.name, cell(&row.kind), cell(&row.default), cell(&row.description));
+        let _ = writeln!(
+            table,
+            "| `{}` | {} | {} | {} |",
+            row.name,
+            cell(&row.kind),
+            cell(&row.default),
+            cell(&row.description)
+        );
     }
     table
 }
@@ -160,14 +218,28 @@ fn markdown_table(rows: &[ManualRow]) -> String {
 fn type_text(schema: &ValueSchema) -> String {
     match schema {
         ValueSchema::Anything => "any value".to_string(),
-        ValueSchema::Text(text) => text.what.trim_start_matches("a ").trim_start_matches("an ").to_string(),
-        ValueSchema::Keywords(words) => join_with_or(words.iter().map(|word| format!("`\"{word}\"`"))),
+        ValueSchema::Text(text) => text
+            .what
+            .trim_start_matches("a ")
+            .trim_start_matches("an ")
+            .to_string(),
+        ValueSchema::Keywords(words) => {
+            join_with_or(words.iter().map(|word| format!("`\"{word}\"`")))
+        }
         ValueSchema::Boolean => "boolean".to_string(),
         ValueSchema::Whole { min, max } if min == max => format!("`{min}`"),
-        ValueSchema::Whole { min, max } if *max >= i64::from(u32::MAX) => format!("integer from {min}"),
-        ValueSchema::Whole { min: min @ 0.., max } => format!("integer {min}–{max}"),
+        ValueSchema::Whole { min, max } if *max >= i64::from(u32::MAX) => {
+            format!("integer from {min}")
+        }
+        ValueSchema::Whole {
+            min: min @ 0..,
+            max,
+        } => format!("integer {min}–{max}"),
         ValueSchema::Whole { min, max } => format!("integer, {min} to {max}"),
-        ValueSchema::Size { min: ByteSize(0), max: ByteSize(u64::MAX) } => "size".to_string(),
+        ValueSchema::Size {
+            min: ByteSize(0),
+            max: ByteSize(u64::MAX),
+        } => "size".to_string(),
         ValueSchema::Size { min, max } => format!("size, {min} to {max}"),
         ValueSchema::Number { min, max } => format!("number, {min} to {max}"),
         ValueSchema::List(of) => format!("list of: {}", type_text(of)),
@@ -182,7 +254,11 @@ fn type_text(schema: &ValueSchema) -> String {
                 && type_text(items) == type_text(one)
             {
                 let one = type_text(one);
-                return if one.ends_with(", or a list") { format!("{one} that may contain lists") } else { format!("{one}, or a list") };
+                return if one.ends_with(", or a list") {
+                    format!("{one} that may contain lists")
+                } else {
+                    format!("{one}, or a list")
+                };
             }
             let mut kinds: Vec<String> = schemas.iter().map(type_text).collect();
             kinds.dedup();

@@ -198,14 +198,24 @@ pub(crate) struct LogFieldsChoice(pub(crate) Vec<(Spanned<SharedStr>, Option<Spa
 
 impl ConfigValue for LogFieldsChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![SpannedList::<SharedStr>::schema(), SpannedMap::<SharedStr>::schema()])
+        ValueSchema::Any(vec![
+            SpannedList::<SharedStr>::schema(),
+            SpannedMap::<SharedStr>::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         Some(Self(if node.value.is_table() {
-            SpannedMap::read(node, r)?.0.into_iter().map(|(name, template)| (name, Some(template))).collect()
+            SpannedMap::read(node, r)?
+                .0
+                .into_iter()
+                .map(|(name, template)| (name, Some(template)))
+                .collect()
         } else {
-            SpannedList::read(node, r)?.into_iter().map(|name| (name, None)).collect()
+            SpannedList::read(node, r)?
+                .into_iter()
+                .map(|name| (name, None))
+                .collect()
         }))
     }
 }

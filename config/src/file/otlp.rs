@@ -1,6 +1,9 @@
 //! The table `[telemetry.otlp]`.
 
-use super::{ServiceTlsTable, credentials::HttpUrl, node::LogFieldsChoice, reader::SharedStr, section::section, value::SpannedMap};
+use super::{
+    ServiceTlsTable, credentials::HttpUrl, node::LogFieldsChoice, reader::SharedStr,
+    section::section, value::SpannedMap,
+};
 use crate::{OtlpProtocol, Ratio, Secret};
 use std::time::Duration;
 

@@ -42,14 +42,27 @@ impl ConfigValue for OverloadChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
-            DeValue::Boolean(is_on) => Some(Self(is_on.then_some(OverloadPolicy { mode: LimitMode::Enforce, latency: None }))),
+            DeValue::Boolean(is_on) => Some(Self(is_on.then_some(OverloadPolicy {
+                mode: LimitMode::Enforce,
+                latency: None,
+            }))),
             DeValue::Table(_) => {
                 let table = OverloadTable::read(node, r)?;
-                Some(Self(Some(OverloadPolicy { mode: table.mode.value, latency: table.latency.map(|latency| latency.value) })))
+                Some(Self(Some(OverloadPolicy {
+                    mode: table.mode.value,
+                    latency: table.latency.map(|latency| latency.value),
+                })))
             }
             DeValue::String(_) => {
-                let help = "write overload = true, overload = { mode = \"shadow\" } or overload = { latency = \"150ms\" }";
-                r.problems.error(codes::WRONG_TYPE, node.at, "`overload` must be true, false or a table, not a string").help(help);
+                let help = "write overload = true, overload = { mode = \"shadow\" } or overload = \
+                            { latency = \"150ms\" }";
+                r.problems
+                    .error(
+                        codes::WRONG_TYPE,
+                        node.at,
+                        "`overload` must be true, false or a table, not a string",
+                    )
+                    .help(help);
                 None
             }
             _ => r.wrong_type(node, &Self::schema()),
@@ -68,11 +81,24 @@ impl ConfigValue for ImportanceChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
-            DeValue::String(_) => Importance::read(node, r).map(|default| Self(RouteImportance { default, ..RouteImportance::default() })),
+            DeValue::String(_) => Importance::read(node, r).map(|default| {
+                Self(RouteImportance {
+                    default,
+                    ..RouteImportance::default()
+                })
+            }),
             DeValue::Table(_) => {
                 let table = ImportanceTable::read(node, r)?;
-                let plans = table.plans.0.iter().map(|(plan, importance)| (plan.value.clone(), importance.value)).collect();
-                Some(Self(RouteImportance { default: table.default.value, plans }))
+                let plans = table
+                    .plans
+                    .0
+                    .iter()
+                    .map(|(plan, importance)| (plan.value.clone(), importance.value))
+                    .collect();
+                Some(Self(RouteImportance {
+                    default: table.default.value,
+                    plans,
+                }))
             }
             _ => r.wrong_type(node, &Self::schema()),
         }

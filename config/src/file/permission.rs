@@ -43,15 +43,24 @@ impl ConfigReader<'_> {
         if self.is_for_any_node {
             return Some(());
         }
-        let Err(refusal) = self.permissions.allowances.check(document, &resource, &|path| self.source().real_path(path)) else {
+        let Err(refusal) = self
+            .permissions
+            .allowances
+            .check(document, &resource, &|path| self.source().real_path(path))
+        else {
             return Some(());
         };
         let code = match resource {
             _ if refusal.is_final => codes::NEVER_ALLOWED,
             NodeResource::Address(..) => codes::ADDRESS_NOT_ALLOWED,
-            NodeResource::Path(_) | NodeResource::Variable(_) | NodeResource::Secret(_) | NodeResource::Identity(_) => codes::NOT_ALLOWED,
+            NodeResource::Path(_)
+            | NodeResource::Variable(_)
+            | NodeResource::Secret(_)
+            | NodeResource::Identity(_) => codes::NOT_ALLOWED,
         };
-        self.problems.error(code, at, refusal.message).help(refusal.help);
+        self.problems
+            .error(code, at, refusal.message)
+            .help(refusal.help);
         None
     }
 
@@ -62,15 +71,25 @@ impl ConfigReader<'_> {
             return Some(written.into());
         }
         let path = self.resolve_from(at.file, written);
-        let path = if self.is_in_document(at) { without_dots(&path) } else { path };
+        let path = if self.is_in_document(at) {
+            without_dots(&path)
+        } else {
+            path
+        };
         // A file on the node must not be taken for one of a document, or for a secret of Key Vault.
-        let path = if self.carried.covers(&path) || path.starts_with("https:") { Path::new(".").join(path) } else { path };
-        self.permit(NodeResource::Path(path.clone()), at).map(|()| path)
+        let path = if self.carried.covers(&path) || path.starts_with("https:") {
+            Path::new(".").join(path)
+        } else {
+            path
+        };
+        self.permit(NodeResource::Path(path.clone()), at)
+            .map(|()| path)
     }
 
     /// Returns the value of a variable that a key names. The inner option is `None` if it is not set.
     pub(crate) fn variable(&mut self, name: &Arc<str>, at: Span) -> Option<Option<String>> {
-        self.permit(NodeResource::Variable(Arc::clone(name)), at).map(|()| self.implied_variable(name))
+        self.permit(NodeResource::Variable(Arc::clone(name)), at)
+            .map(|()| self.implied_variable(name))
     }
 
     pub(crate) fn permit_secret(&mut self, secret: &VaultSecret, at: Span) -> Option<()> {
@@ -92,9 +111,18 @@ impl ConfigReader<'_> {
 
     /// Checks that the document may name a URL that the node will send requests to. The caller of this function reports malformed URLs.
     pub(crate) fn permit_url(&mut self, url: &str, at: Span) -> Option<()> {
-        let Ok(url) = url.parse::<Uri>() else { return Some(()) };
-        let port = url.port_u16().unwrap_or(if url.scheme_str() == Some("https") { 443 } else { 80 });
-        url.host().map_or(Some(()), |host| self.permit_address(&host.into(), port, at))
+        let Ok(url) = url.parse::<Uri>() else {
+            return Some(());
+        };
+        let port = url
+            .port_u16()
+            .unwrap_or(if url.scheme_str() == Some("https") {
+                443
+            } else {
+                80
+            });
+        url.host()
+            .map_or(Some(()), |host| self.permit_address(&host.into(), port, at))
     }
 
     pub(crate) fn is_in_document(&self, at: Span) -> bool {

@@ -25,12 +25,21 @@ impl<const MIN: i64, const MAX: i64> ConfigValue for BoundedInt<MIN, MAX> {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let DeValue::Integer(number) = node.value else { return r.wrong_type(node, &Self::schema()) };
+        let DeValue::Integer(number) = node.value else {
+            return r.wrong_type(node, &Self::schema());
+        };
         match i64::from_str_radix(number.as_str(), number.radix()) {
             Ok(value) if (MIN..=MAX).contains(&value) => Some(Self(value)),
             _ => {
                 let key = r.current_key();
-                r.problems.error(codes::OUT_OF_RANGE, node.at, format!("`{key}` must be {}, not {number}", Self::schema().expected()));
+                r.problems.error(
+                    codes::OUT_OF_RANGE,
+                    node.at,
+                    format!(
+                        "`{key}` must be {}, not {number}",
+                        Self::schema().expected()
+                    ),
+                );
                 None
             }
         }
@@ -43,43 +52,70 @@ pub(crate) struct LoadFactor(pub(crate) f64);
 
 impl ConfigValue for LoadFactor {
     fn schema() -> ValueSchema {
-        ValueSchema::Number { min: 1.0, max: 100.0 }
+        ValueSchema::Number {
+            min: 1.0,
+            max: 100.0,
+        }
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let number = match node.value {
             DeValue::Float(number) => number.as_str().replace('_', "").parse().ok(),
-            DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix()).ok().map(|number| number as f64),
+            DeValue::Integer(number) => i64::from_str_radix(number.as_str(), number.radix())
+                .ok()
+                .map(|number| number as f64),
             _ => return r.wrong_type(node, &Self::schema()),
         };
         let valid = number.filter(|number| (1.0..=100.0).contains(number));
         if valid.is_none() {
             let key = r.current_key();
-            r.problems.error(codes::OUT_OF_RANGE, node.at, format!("`{key}` must be {}", Self::schema().expected()));
+            r.problems.error(
+                codes::OUT_OF_RANGE,
+                node.at,
+                format!("`{key}` must be {}", Self::schema().expected()),
+            );
         }
         valid.map(Self)
     }
 }
 
 /// Reads a quantity with its unit, or reports what is expected.
-fn quantity<T>(node: TomlNode<'_>, r: &mut ConfigReader<'_>, schema: &ValueSchema, parse: fn(&str) -> Result<T, UnitError>) -> Option<T> {
+fn quantity<T>(
+    node: TomlNode<'_>,
+    r: &mut ConfigReader<'_>,
+    schema: &ValueSchema,
+    parse: fn(&str) -> Result<T, UnitError>,
+) -> Option<T> {
     let text = r.text(node, schema)?;
     match parse(text) {
         Ok(value) => Some(value),
         Err(error) => {
             let key = r.current_key();
-            r.problems.error(codes::BAD_QUANTITY, node.at, format!("`{key}` must be {}, not \"{text}\"", schema.expected())).help(error.0);
+            r.problems
+                .error(
+                    codes::BAD_QUANTITY,
+                    node.at,
+                    format!("`{key}` must be {}, not \"{text}\"", schema.expected()),
+                )
+                .help(error.0);
             None
         }
     }
 }
 
 pub(crate) fn duration_schema() -> ValueSchema {
-    ValueSchema::Text(TextSchema { what: "a duration", example: "250ms", pattern: Some("^[0-9]+ ?(ms|s|m|h|d)$") })
+    ValueSchema::Text(TextSchema {
+        what: "a duration",
+        example: "250ms",
+        pattern: Some("^[0-9]+ ?(ms|s|m|h|d)$"),
+    })
 }
 
 fn size_schema() -> ValueSchema {
-    ValueSchema::Size { min: ByteSize(0), max: ByteSize(u64::MAX) }
+    ValueSchema::Size {
+        min: ByteSize(0),
+        max: ByteSize(u64::MAX),
+    }
 }
 
 /// Reads a duration such as `"250ms"`. Zero is rejected, because a timeout of zero would fail every request.
@@ -92,7 +128,11 @@ impl ConfigValue for Duration {
         let duration = quantity(node, r, &Self::schema(), parse_duration)?;
         if duration.is_zero() {
             let key = r.current_key();
-            r.problems.error(codes::OUT_OF_RANGE, node.at, format!("`{key}` must be longer than zero"));
+            r.problems.error(
+                codes::OUT_OF_RANGE,
+                node.at,
+                format!("`{key}` must be longer than zero"),
+            );
             return None;
         }
         Some(duration)
@@ -142,7 +182,10 @@ pub(crate) struct BoundedSize<const MIN: u64, const MAX: u64>(pub(crate) ByteSiz
 
 impl<const MIN: u64, const MAX: u64> ConfigValue for BoundedSize<MIN, MAX> {
     fn schema() -> ValueSchema {
-        ValueSchema::Size { min: ByteSize(MIN), max: ByteSize(MAX) }
+        ValueSchema::Size {
+            min: ByteSize(MIN),
+            max: ByteSize(MAX),
+        }
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -150,7 +193,11 @@ impl<const MIN: u64, const MAX: u64> ConfigValue for BoundedSize<MIN, MAX> {
         if !(MIN..=MAX).contains(&size.0) {
             let key = r.current_key();
             let bounds = format!("between {} and {}", ByteSize(MIN), ByteSize(MAX));
-            r.problems.error(codes::OUT_OF_RANGE, node.at, format!("`{key}` must be {bounds}, not {size}"));
+            r.problems.error(
+                codes::OUT_OF_RANGE,
+                node.at,
+                format!("`{key}` must be {bounds}, not {size}"),
+            );
             return None;
         }
         Some(Self(size))
@@ -190,7 +237,11 @@ impl ConfigValue for Rate {
 
 impl ConfigValue for Quota {
     fn schema() -> ValueSchema {
-        ValueSchema::Text(TextSchema { what: "a quota", example: "100000/month", pattern: Some("^[0-9]+/(day|week|month)$") })
+        ValueSchema::Text(TextSchema {
+            what: "a quota",
+            example: "100000/month",
+            pattern: Some("^[0-9]+/(day|week|month)$"),
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -200,7 +251,11 @@ impl ConfigValue for Quota {
 
 impl ConfigValue for TimeZone {
     fn schema() -> ValueSchema {
-        ValueSchema::Text(TextSchema { what: "a time zone", example: "Europe/Berlin", pattern: None })
+        ValueSchema::Text(TextSchema {
+            what: "a time zone",
+            example: "Europe/Berlin",
+            pattern: None,
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -210,7 +265,11 @@ impl ConfigValue for TimeZone {
 
 impl ConfigValue for Ratio {
     fn schema() -> ValueSchema {
-        ValueSchema::Text(TextSchema { what: "a share", example: "20%", pattern: Some("^[0-9]+(\\.[0-9]+)?%$") })
+        ValueSchema::Text(TextSchema {
+            what: "a share",
+            example: "20%",
+            pattern: Some("^[0-9]+(\\.[0-9]+)?%$"),
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {

@@ -105,8 +105,13 @@ pub(crate) enum MessageIdSource {
 
 impl ConfigValue for MessageIdSource {
     fn schema() -> ValueSchema {
-        let pattern = Some("^(client_ip|client|api_key|host|route|(header|cookie|path|claim|body):.+)$");
-        ValueSchema::Text(TextSchema { what: "a key", example: "header:x-github-delivery", pattern })
+        let pattern =
+            Some("^(client_ip|client|api_key|host|route|(header|cookie|path|claim|body):.+)$");
+        ValueSchema::Text(TextSchema {
+            what: "a key",
+            example: "header:x-github-delivery",
+            pattern,
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -131,9 +136,18 @@ impl ConfigValue for EnqueueChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         if !node.value.is_table() {
-            return Some(Self { queue: Spanned { value: SharedStr::read(node, r)?, at: node.at }, table: None });
+            return Some(Self {
+                queue: Spanned {
+                    value: SharedStr::read(node, r)?,
+                    at: node.at,
+                },
+                table: None,
+            });
         }
         let table = EnqueueTable::read(node, r).filter(|table| table.meta.is_valid())?;
-        Some(Self { queue: table.queue.clone()?, table: Some(Box::new(table)) })
+        Some(Self {
+            queue: table.queue.clone()?,
+            table: Some(Box::new(table)),
+        })
     }
 }

@@ -93,8 +93,18 @@ pub struct ConfigReader<'s> {
 
 impl<'s> ConfigReader<'s> {
     /// Reads a value that is in no file, as if it were written at this location.
-    pub(crate) fn read_default<T: ConfigValue>(&mut self, default: &'static str, at: Span) -> Option<T> {
-        let parse = || Rc::new(DeValue::parse(default).expect("every default is TOML").into_inner());
+    pub(crate) fn read_default<T: ConfigValue>(
+        &mut self,
+        default: &'static str,
+        at: Span,
+    ) -> Option<T> {
+        let parse = || {
+            Rc::new(
+                DeValue::parse(default)
+                    .expect("every default is TOML")
+                    .into_inner(),
+            )
+        };
         let parsed = Rc::clone(self.defaults.entry(default).or_insert_with(parse));
         self.as_if_at(at, |r| T::read(TomlNode { value: &parsed, at }, r))
     }
@@ -140,7 +150,13 @@ impl<'s> ConfigReader<'s> {
     /// Reads the tables of a file that was parsed.
     pub(crate) fn file<T: ConfigValue>(&mut self, file: u32, value: &DeValue<'_>) -> Option<T> {
         self.file = file;
-        T::read(TomlNode { value, at: Span::new(file, 0..0) }, self)
+        T::read(
+            TomlNode {
+                value,
+                at: Span::new(file, 0..0),
+            },
+            self,
+        )
     }
 
     /// Returns the value of a table that is missing in the file, with all defaults.
@@ -153,10 +169,15 @@ impl<'s> ConfigReader<'s> {
     }
 
     pub(crate) fn span(&self, range: Range<usize>) -> Span {
-        self.default_at.unwrap_or_else(|| Span::new(self.file, range))
+        self.default_at
+            .unwrap_or_else(|| Span::new(self.file, range))
     }
 
-    pub(crate) fn wrong_type<T>(&mut self, node: TomlNode<'_>, expected: &ValueSchema) -> Option<T> {
+    pub(crate) fn wrong_type<T>(
+        &mut self,
+        node: TomlNode<'_>,
+        expected: &ValueSchema,
+    ) -> Option<T> {
         let found = match node.value {
             DeValue::String(_) => "a string",
             DeValue::Integer(_) => "a whole number",
@@ -167,7 +188,11 @@ impl<'s> ConfigReader<'s> {
             DeValue::Table(_) => "a table",
         };
         let key = self.current_key();
-        self.problems.error(codes::WRONG_TYPE, node.at, format!("`{key}` must be {}, not {found}", expected.expected()));
+        self.problems.error(
+            codes::WRONG_TYPE,
+            node.at,
+            format!("`{key}` must be {}, not {found}", expected.expected()),
+        );
         None
     }
 
@@ -187,10 +212,16 @@ impl<'s> ConfigReader<'s> {
         let (header, len) = match self.path.first().map(String::as_str) {
             None => return "the file".to_string(),
             Some("route") => ("[[route]]".to_string(), 1),
-            Some(kind @ ("listen" | "service" | "limit")) if named(2) => (format!("[{kind}.{}]", self.path[1]), 2),
+            Some(kind @ ("listen" | "service" | "limit")) if named(2) => {
+                (format!("[{kind}.{}]", self.path[1]), 2)
+            }
             Some(section) => (format!("[{section}]"), 1),
         };
-        if self.path.len() > len { format!("`{}` of {header}", self.path[len..].join(".")) } else { header }
+        if self.path.len() > len {
+            format!("`{}` of {header}", self.path[len..].join("."))
+        } else {
+            header
+        }
     }
 
     /// Returns the top-level table whose own keys are being read, such as `route`. Empty at the top level, and for nested tables.
@@ -202,7 +233,11 @@ impl<'s> ConfigReader<'s> {
         }
     }
 
-    pub(crate) fn text<'v>(&mut self, node: TomlNode<'v>, expected: &ValueSchema) -> Option<&'v str> {
+    pub(crate) fn text<'v>(
+        &mut self,
+        node: TomlNode<'v>,
+        expected: &ValueSchema,
+    ) -> Option<&'v str> {
         match node.value {
             DeValue::String(text) => Some(text),
             _ => self.wrong_type(node, expected),
@@ -226,7 +261,11 @@ impl<'s> ConfigReader<'s> {
     }
 
     /// Runs `read` with the source of this document.
-    pub(crate) fn in_document<T>(&mut self, document: &str, read: impl FnOnce(&mut Self) -> T) -> T {
+    pub(crate) fn in_document<T>(
+        &mut self,
+        document: &str,
+        read: impl FnOnce(&mut Self) -> T,
+    ) -> T {
         let outer = self.source;
         self.source = self.kept.get(document).copied().unwrap_or(outer);
         let value = read(self);
@@ -243,8 +282,16 @@ impl<'s> ConfigReader<'s> {
     /// Resolves `path` against the directory of a configuration file, without checking permissions. For a path that a key names, use
     /// [`Self::node_path`] or [`Self::resolve_public`].
     pub(crate) fn resolve_from(&self, file: u32, path: &str) -> PathBuf {
-        let file = if self.texts.document_of(file).is_some() { 0 } else { file };
-        self.texts.path(file).parent().unwrap_or(Path::new("")).join(path)
+        let file = if self.texts.document_of(file).is_some() {
+            0
+        } else {
+            file
+        };
+        self.texts
+            .path(file)
+            .parent()
+            .unwrap_or(Path::new(""))
+            .join(path)
     }
 
     /// Resolves the path of a public file or directory, written `at`. In a document, a relative one is among the files of the document.
@@ -256,16 +303,20 @@ impl<'s> ConfigReader<'s> {
             return self.resolve_in_document(path, at);
         }
         let path = self.resolve_from(at.file, path);
-        self.relative_public_paths.push(Spanned { value: path.clone(), at });
+        self.relative_public_paths.push(Spanned {
+            value: path.clone(),
+            at,
+        });
         Some(path)
     }
 
     /// Resolves a path that is written `at` in a document and has to stay within it.
     pub(crate) fn resolve_in_document(&mut self, path: &str, at: Span) -> Option<PathBuf> {
-        let resolved = split_document_path(self.texts.path(at.file)).and_then(|(document, file)| {
-            let joined = Path::new(file).parent()?.join(path);
-            Some(document_path(document, &normalize(joined.to_str()?)?))
-        });
+        let resolved =
+            split_document_path(self.texts.path(at.file)).and_then(|(document, file)| {
+                let joined = Path::new(file).parent()?.join(path);
+                Some(document_path(document, &normalize(joined.to_str()?)?))
+            });
         if resolved.is_none() {
             self.report_outside_document(Path::new(path), at);
         }
@@ -273,9 +324,15 @@ impl<'s> ConfigReader<'s> {
     }
 
     pub(crate) fn report_outside_document(&mut self, path: &Path, at: Span) {
-        let message = format!("`{}` is outside the directory of the document", path.display());
-        let help = "move it into the directory of the main file, or below; a public file that is on each node has an absolute path";
-        self.problems.error(codes::OUTSIDE_DOCUMENT, at, message).help(help);
+        let message = format!(
+            "`{}` is outside the directory of the document",
+            path.display()
+        );
+        let help = "move it into the directory of the main file, or below; a public file that is \
+                    on each node has an absolute path";
+        self.problems
+            .error(codes::OUTSIDE_DOCUMENT, at, message)
+            .help(help);
     }
 
     /// Notes a file whose changes can change the configuration.
@@ -286,7 +343,9 @@ impl<'s> ConfigReader<'s> {
     }
 
     pub(crate) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.carried.read(path).unwrap_or_else(|| self.source.read(path))
+        self.carried
+            .read(path)
+            .unwrap_or_else(|| self.source.read(path))
     }
 
     pub(crate) fn list(&mut self, directory: &Path) -> io::Result<Vec<PathBuf>> {
@@ -309,7 +368,15 @@ impl<'s> ConfigReader<'s> {
     pub(crate) fn read_if_available(&mut self, path: &Path, at: Span) -> Option<Vec<u8>> {
         let content = match self.has_external_values() || self.carried.covers(path) {
             true => self.read_file(path, at)?,
-            false => self.read(path).inspect_err(|_| self.node_values.push(NodeValueUse { at, is_lacking: true })).ok()?,
+            false => self
+                .read(path)
+                .inspect_err(|_| {
+                    self.node_values.push(NodeValueUse {
+                        at,
+                        is_lacking: true,
+                    })
+                })
+                .ok()?,
         };
         self.keep_text(path, &content, at);
         Some(content)
@@ -321,14 +388,26 @@ impl<'s> ConfigReader<'s> {
             self.texts.mark_external(at);
         }
         if !self.is_in_document(at) && !self.compiled.texts.contains_key(path) {
-            self.compiled.texts.extend(str::from_utf8(content).ok().map(|text| (path.to_path_buf(), text.into())));
+            self.compiled.texts.extend(
+                str::from_utf8(content)
+                    .ok()
+                    .map(|text| (path.to_path_buf(), text.into())),
+            );
         }
     }
 
     /// Returns a file's content as a string, or reports an error if it is not UTF-8.
     pub(crate) fn utf8<'c>(&mut self, path: &Path, content: &'c [u8], at: Span) -> Option<&'c str> {
-        let report =
-            |_| _ = self.problems.error(codes::NOT_UTF8, at, format!("`{}` is not UTF-8 text", path.display())).help("save it as UTF-8");
+        let report = |_| {
+            _ = self
+                .problems
+                .error(
+                    codes::NOT_UTF8,
+                    at,
+                    format!("`{}` is not UTF-8 text", path.display()),
+                )
+                .help("save it as UTF-8")
+        };
         str::from_utf8(content).map_err(report).ok()
     }
 
@@ -359,19 +438,35 @@ impl<'s> ConfigReader<'s> {
 
     fn unreadable<T>(&mut self, path: &Path, at: Span, error: &io::Error) -> Option<T> {
         let is_in_vault = VaultSecret::of_path(path).is_some();
-        let reason = if is_in_vault { error.to_string() } else { io_error_text(error) };
+        let reason = if is_in_vault {
+            error.to_string()
+        } else {
+            io_error_text(error)
+        };
         let help = match self.texts.document_of(at.file) {
             _ if is_in_vault && error.kind() == io::ErrorKind::PermissionDenied => {
                 "the secret has to be enabled, and the node needs the role Key Vault Secrets User"
             }
-            _ if is_in_vault => "docs/secrets.md says how a node asks a vault, and what it takes from it",
+            _ if is_in_vault => {
+                "docs/secrets.md says how a node asks a vault, and what it takes from it"
+            }
             None => "relative paths start at the directory of the file that names them",
             Some(_) if self.carried.covers(path) => {
-                "send it with the document, as `shoal apply` does, or write its absolute path on the nodes"
+                "send it with the document, as `shoal apply` does, or write its absolute path on \
+                 the nodes"
             }
-            Some(_) => "this file has to be on each node; a relative path starts at the directory of the node's own file",
+            Some(_) => {
+                "this file has to be on each node; a relative path starts at the directory of the \
+                 node's own file"
+            }
         };
-        self.problems.error(codes::UNREADABLE_FILE, at, format!("`{}` cannot be read: {reason}", path.display())).help(help);
+        self.problems
+            .error(
+                codes::UNREADABLE_FILE,
+                at,
+                format!("`{}` cannot be read: {reason}", path.display()),
+            )
+            .help(help);
         None
     }
 }
@@ -425,19 +520,37 @@ pub(crate) struct TableReader<'v> {
 }
 
 impl<'v> TableReader<'v> {
-    pub(crate) fn open(node: TomlNode<'v>, r: &mut ConfigReader<'_>, keys: &'static [&'static str]) -> Option<Self> {
+    pub(crate) fn open(
+        node: TomlNode<'v>,
+        r: &mut ConfigReader<'_>,
+        keys: &'static [&'static str],
+    ) -> Option<Self> {
         match node.value {
             DeValue::Table(table) => {
-                let meta =
-                    TableMeta { at: node.at, header_names: NamedHeaders::default(), bad: Vec::new(), absent: Vec::new(), unknown: false };
-                Some(Self { table, keys, meta, opened: r.header_names.mark() })
+                let meta = TableMeta {
+                    at: node.at,
+                    header_names: NamedHeaders::default(),
+                    bad: Vec::new(),
+                    absent: Vec::new(),
+                    unknown: false,
+                };
+                Some(Self {
+                    table,
+                    keys,
+                    meta,
+                    opened: r.header_names.mark(),
+                })
             }
             _ => r.wrong_type(node, &ValueSchema::Map(Box::new(ValueSchema::Boolean))),
         }
     }
 
     #[inline(never)]
-    pub(crate) fn optional<T: ConfigValue>(&mut self, key: &'static str, r: &mut ConfigReader<'_>) -> Option<Spanned<T>> {
+    pub(crate) fn optional<T: ConfigValue>(
+        &mut self,
+        key: &'static str,
+        r: &mut ConfigReader<'_>,
+    ) -> Option<Spanned<T>> {
         let mut found = None;
         self.read_key(strip_raw_prefix(key), T::schema, r, &mut |node, r| {
             found = variables::read(node, r).map(|value| Spanned { value, at: node.at });
@@ -448,9 +561,20 @@ impl<'v> TableReader<'v> {
 
     /// The part of `optional` that hundreds of types share, compiled once. `read` returns whether it has found a value.
     #[inline(never)]
-    fn read_key(&mut self, key: &'static str, schema: fn() -> ValueSchema, r: &mut ConfigReader<'_>, read: ReadKey<'_>) {
-        let Some(value) = self.table.get(key) else { return };
-        let node = TomlNode { value: value.get_ref(), at: r.span(value.span()) };
+    fn read_key(
+        &mut self,
+        key: &'static str,
+        schema: fn() -> ValueSchema,
+        r: &mut ConfigReader<'_>,
+        read: ReadKey<'_>,
+    ) {
+        let Some(value) = self.table.get(key) else {
+            return;
+        };
+        let node = TomlNode {
+            value: value.get_ref(),
+            at: r.span(value.span()),
+        };
         let errors = r.problems.errors();
         let has_value = r.with_key(key, |r| read(node, r));
         if r.problems.errors() > errors {
@@ -459,20 +583,37 @@ impl<'v> TableReader<'v> {
             // Its variable is empty.
             self.meta.absent.push(key);
         } else if unfilled::may_have_any(node.value) {
-            unfilled::check_key((&r.path.last().cloned().unwrap_or_default(), key), node.value, node.at, schema, r);
+            unfilled::check_key(
+                (&r.path.last().cloned().unwrap_or_default(), key),
+                node.value,
+                node.at,
+                schema,
+                r,
+            );
         }
     }
 
-    pub(crate) fn required<T: ConfigValue>(&mut self, key: &'static str, r: &mut ConfigReader<'_>) -> Option<Spanned<T>> {
+    pub(crate) fn required<T: ConfigValue>(
+        &mut self,
+        key: &'static str,
+        r: &mut ConfigReader<'_>,
+    ) -> Option<Spanned<T>> {
         if !self.table.contains_key(strip_raw_prefix(key)) {
             self.meta.bad.push(strip_raw_prefix(key));
             // A misspelt key and a syntax error have already been reported.
-            let misspelt = self.unknown(r).iter().any(|(unknown, _)| closest_match(unknown, [strip_raw_prefix(key)]).is_some());
+            let misspelt = self
+                .unknown(r)
+                .iter()
+                .any(|(unknown, _)| closest_match(unknown, [strip_raw_prefix(key)]).is_some());
             if !misspelt && !r.texts.is_damaged(self.meta.at) {
                 let table = r.table_name();
                 let key = strip_raw_prefix(key);
                 r.problems
-                    .error(codes::MISSING_KEY, self.meta.at, format!("`{key}` is missing in {table}"))
+                    .error(
+                        codes::MISSING_KEY,
+                        self.meta.at,
+                        format!("`{key}` is missing in {table}"),
+                    )
                     .help(format!("add `{key} = …`: {}", T::schema().expected()));
             }
             return None;
@@ -482,8 +623,13 @@ impl<'v> TableReader<'v> {
             && !self.meta.is_written(strip_raw_prefix(key))
         {
             self.meta.bad.push(strip_raw_prefix(key));
-            let message = format!("`{}` is required, and its variable is empty", strip_raw_prefix(key));
-            r.problems.error(codes::MISSING_ENV, r.span(written.span()), message).help("set it, or give it a default that is not empty");
+            let message = format!(
+                "`{}` is required, and its variable is empty",
+                strip_raw_prefix(key)
+            );
+            r.problems
+                .error(codes::MISSING_ENV, r.span(written.span()), message)
+                .help("set it, or give it a default that is not empty");
         }
         value
     }
@@ -503,7 +649,12 @@ impl<'v> TableReader<'v> {
             self.meta.absent.push(strip_raw_prefix(key));
         }
         let at = self.meta.at;
-        Spanned { value: r.with_key(key, |r| r.read_default(default, at)).expect("every default can be read"), at }
+        Spanned {
+            value: r
+                .with_key(key, |r| r.read_default(default, at))
+                .expect("every default can be read"),
+            at,
+        }
     }
 
     /// Reports unknown keys.
@@ -513,17 +664,26 @@ impl<'v> TableReader<'v> {
             let table = r.table_name();
             let known = self.keys.iter().map(|key| strip_raw_prefix(key));
             if let Some(equivalent) = super::hints::equivalent_key(r.section(), &key) {
-                let message = format!("unknown key `{key}` in {table}; its equivalent is {equivalent}");
+                let message =
+                    format!("unknown key `{key}` in {table}; its equivalent is {equivalent}");
                 r.problems.error(codes::UNKNOWN_KEY, at, message);
                 continue;
             }
-            let similar = closest_match(&key, known.clone()).map(|similar| format!("; did you mean `{similar}`?")).unwrap_or_default();
+            let similar = closest_match(&key, known.clone())
+                .map(|similar| format!("; did you mean `{similar}`?"))
+                .unwrap_or_default();
             let elsewhere = super::tables_with(&key);
             let help = match &elsewhere[..] {
                 [] => format!("the keys here are {}", known.collect::<Vec<_>>().join(", ")),
                 tables => format!("`{key}` is a key of {}", tables.join(", ")),
             };
-            r.problems.error(codes::UNKNOWN_KEY, at, format!("unknown key `{key}` in {table}{similar}")).help(help);
+            r.problems
+                .error(
+                    codes::UNKNOWN_KEY,
+                    at,
+                    format!("unknown key `{key}` in {table}{similar}"),
+                )
+                .help(help);
         }
         self.meta.header_names = r.header_names.since(self.opened);
         self.meta
@@ -532,7 +692,9 @@ impl<'v> TableReader<'v> {
     fn unknown(&self, r: &ConfigReader<'_>) -> Vec<(String, Span)> {
         let known = |key: &str| self.keys.iter().any(|known| strip_raw_prefix(known) == key);
         let unknown = self.table.keys().filter(|key| !known(key.get_ref()));
-        unknown.map(|key| (key.get_ref().to_string(), r.span(key.span()))).collect()
+        unknown
+            .map(|key| (key.get_ref().to_string(), r.span(key.span())))
+            .collect()
     }
 }
 
@@ -550,7 +712,9 @@ impl PatternError {
     /// Reports this error of the string `text`, which is written at `at`. Always returns `None`.
     pub(crate) fn report<T>(self, at: Span, text: &str, r: &mut ConfigReader<'_>) -> Option<T> {
         let at = r.texts.subspan(at, text, self.range);
-        r.problems.error(self.code, at, self.message).help(self.help);
+        r.problems
+            .error(self.code, at, self.message)
+            .help(self.help);
         None
     }
 }

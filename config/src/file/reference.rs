@@ -37,42 +37,60 @@ section! {
 impl Reference {
     /// Returns the value that the reference points to. A secret is refused where all viewers could read its default.
     fn resolve(self, at: Span, is_secret: bool, r: &mut ConfigReader<'_>) -> Option<String> {
-        let (expanded, default_at) = match (self.env, self.expand, self.file, self.key_vault) {
-            (Some(name), None, None, None) => {
-                let default = self.default.as_ref();
-                (Expanded::of_variable(&name, default.map(|default| &*default.value), r), default.map(|default| default.at))
-            }
-            (None, Some(_), None, None) if self.default.is_some() => return variables::report_mixed(at, r),
-            (None, Some(text), None, None) => {
-                let expanded = Expanded::of_text(&text, r)?;
-                let default_at = expanded.has_default.then_some(text.at);
-                (Some(expanded), default_at)
-            }
-            (None, None, Some(file), None) => {
-                if is_secret {
-                    refuse_default(self.default.map(|default| default.at), r)?;
+        let (expanded, default_at) =
+            match (self.env, self.expand, self.file, self.key_vault) {
+                (Some(name), None, None, None) => {
+                    let default = self.default.as_ref();
+                    (
+                        Expanded::of_variable(&name, default.map(|default| &*default.value), r),
+                        default.map(|default| default.at),
+                    )
                 }
-                return text_of_file(&r.node_path(&file, file.at)?, &file, r);
-            }
-            (None, None, None, Some(secret)) if self.default.is_none() => {
-                return text_of_file(&secret.path(), &Spanned { value: secret.as_str().into(), at: secret.at }, r);
-            }
-            _ if self.meta.is_valid() => {
-                if is_secret && let Some(default) = &self.default {
-                    r.texts.mark_secret(default.at);
+                (None, Some(_), None, None) if self.default.is_some() => {
+                    return variables::report_mixed(at, r);
                 }
-                r.problems
-                    .error(codes::EXCLUSIVE_KEYS, at, "a reference names either `env`, `file`, `expand` or `key_vault`")
-                    .help("write { env = \"NAME\" } or { file = \"/path\" }; only `env` can have a `default`");
-                return None;
-            }
-            _ => {
-                if is_secret {
-                    refuse_default(self.default.map(|default| default.at), r)?;
+                (None, Some(text), None, None) => {
+                    let expanded = Expanded::of_text(&text, r)?;
+                    let default_at = expanded.has_default.then_some(text.at);
+                    (Some(expanded), default_at)
                 }
-                return None;
-            }
-        };
+                (None, None, Some(file), None) => {
+                    if is_secret {
+                        refuse_default(self.default.map(|default| default.at), r)?;
+                    }
+                    return text_of_file(&r.node_path(&file, file.at)?, &file, r);
+                }
+                (None, None, None, Some(secret)) if self.default.is_none() => {
+                    return text_of_file(
+                        &secret.path(),
+                        &Spanned {
+                            value: secret.as_str().into(),
+                            at: secret.at,
+                        },
+                        r,
+                    );
+                }
+                _ if self.meta.is_valid() => {
+                    if is_secret && let Some(default) = &self.default {
+                        r.texts.mark_secret(default.at);
+                    }
+                    r.problems
+                    .error(
+                        codes::EXCLUSIVE_KEYS,
+                        at,
+                        "a reference names either `env`, `file`, `expand` or `key_vault`",
+                    )
+                    .help("write { env = \"NAME\" } or { file = \"/path\" }; only `env` can have a \
+                           `default`");
+                    return None;
+                }
+                _ => {
+                    if is_secret {
+                        refuse_default(self.default.map(|default| default.at), r)?;
+                    }
+                    return None;
+                }
+            };
         if is_secret {
             refuse_default(default_at, r)?;
         }
@@ -86,13 +104,19 @@ fn refuse_default(at: Option<Span>, r: &mut ConfigReader<'_>) -> Option<()> {
     r.texts.mark_secret(at);
     if r.is_in_document(at) {
         let message = "a secret cannot have a `default` in a document, which all viewers can read";
-        r.problems.error(codes::SECRET_IN_FILE, at, message).help("remove it, and set the variable on each node");
+        r.problems
+            .error(codes::SECRET_IN_FILE, at, message)
+            .help("remove it, and set the variable on each node");
         return None;
     }
     Some(())
 }
 
-fn text_of_file(path: &Path, written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<String> {
+fn text_of_file(
+    path: &Path,
+    written: &Spanned<Arc<str>>,
+    r: &mut ConfigReader<'_>,
+) -> Option<String> {
     if !r.has_external_values() {
         return Some(variables::placeholder(written));
     }
@@ -100,8 +124,15 @@ fn text_of_file(path: &Path, written: &Spanned<Arc<str>>, r: &mut ConfigReader<'
         Ok(text) => Some(strip_bom(&text).trim_end_matches(['\n', '\r']).to_string()),
         Err(_) => {
             r.problems
-                .error(codes::NOT_UTF8, written.at, format!("`{}` is not UTF-8 text", written.value))
-                .help("save it as UTF-8; the `secret` of tokens may be bytes in base64, with secret_encoding = \"base64\"");
+                .error(
+                    codes::NOT_UTF8,
+                    written.at,
+                    format!("`{}` is not UTF-8 text", written.value),
+                )
+                .help(
+                    "save it as UTF-8; the `secret` of tokens may be bytes in base64, \
+                     with secret_encoding = \"base64\"",
+                );
             None
         }
     }
@@ -123,18 +154,30 @@ impl ConfigValue for ExternalText {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
             // Braces in a string from a Kubernetes object are not placeholders.
-            DeValue::Table(table) if r.is_for_object && table.len() == 1 && table.contains_key("text") => {
+            DeValue::Table(table)
+                if r.is_for_object && table.len() == 1 && table.contains_key("text") =>
+            {
                 let text = table.get("text").and_then(|text| text.get_ref().as_str());
-                text.map(|text| Self { text: text.into(), is_external: true }).or_else(|| r.wrong_type(node, &Self::schema()))
+                text.map(|text| Self {
+                    text: text.into(),
+                    is_external: true,
+                })
+                .or_else(|| r.wrong_type(node, &Self::schema()))
             }
             DeValue::Table(_) => {
                 let text = Reference::read(node, r)?.resolve(node.at, false, r)?;
                 if r.has_external_values() {
                     r.texts.mark_external(node.at);
                 }
-                Some(Self { text: text.into(), is_external: true })
+                Some(Self {
+                    text: text.into(),
+                    is_external: true,
+                })
             }
-            DeValue::String(text) => Some(Self { text: Arc::from(&**text), is_external: false }),
+            DeValue::String(text) => Some(Self {
+                text: Arc::from(&**text),
+                is_external: false,
+            }),
             _ => r.wrong_type(node, &Self::schema()),
         }
     }
@@ -151,14 +194,19 @@ impl ConfigValue for Secret {
             r.texts.mark_secret(node.at);
             let key = r.current_key();
             r.problems
-                .error(codes::SECRET_IN_FILE, node.at, format!("`{key}` is a secret and does not belong into the file"))
+                .error(
+                    codes::SECRET_IN_FILE,
+                    node.at,
+                    format!("`{key}` is a secret and does not belong into the file"),
+                )
                 .help("write { env = \"NAME\" } or { file = \"/path\" }");
             return None;
         }
         let secret = Reference::read(node, r)?.resolve(node.at, true, r)?;
         if secret.is_empty() {
             let key = r.current_key();
-            r.problems.error(codes::EMPTY_SECRET, node.at, format!("`{key}` is empty"));
+            r.problems
+                .error(codes::EMPTY_SECRET, node.at, format!("`{key}` is empty"));
             return None;
         }
         Some(Self::new(secret))
@@ -181,7 +229,10 @@ pub(crate) struct InputFile(pub(crate) PathBuf);
 
 impl ConfigValue for InputFile {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::text("a path", "/etc/shoal/cert.pem"), FileTable::schema()])
+        ValueSchema::Any(vec![
+            ValueSchema::text("a path", "/etc/shoal/cert.pem"),
+            FileTable::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -212,20 +263,43 @@ fn readable_path<'s>(
     let (path, at) = match node.value {
         DeValue::String(text) if text.contains("-----BEGIN") => {
             let key = r.current_key();
-            let problem = r.problems.error(codes::BAD_TEXT, node.at, format!("`{key}` is the path of a file, not its content"));
+            let problem = r.problems.error(
+                codes::BAD_TEXT,
+                node.at,
+                format!("`{key}` is the path of a file, not its content"),
+            );
             problem.help("write the content to a file and name that, or keep it in Key Vault");
             r.texts.mark_secret(node.at);
             return None;
         }
         DeValue::String(path) => (resolve(r, path, node.at)?, node.at),
         DeValue::Table(_) => match FileTable::read(node, r)? {
-            FileTable { file: Some(file), key_vault: None, .. } => (resolve(r, &file, file.at)?, file.at),
-            FileTable { file: None, key_vault: Some(secret), .. } => (secret.path(), secret.at),
+            FileTable {
+                file: Some(file),
+                key_vault: None,
+                ..
+            } => (resolve(r, &file, file.at)?, file.at),
+            FileTable {
+                file: None,
+                key_vault: Some(secret),
+                ..
+            } => (secret.path(), secret.at),
             table => {
                 if table.meta.is_valid() {
-                    let code = if table.file.is_some() { codes::EXCLUSIVE_KEYS } else { codes::MISSING_KEY };
-                    let problem = r.problems.error(code, node.at, "this table names either `file` or `key_vault`");
-                    problem.help("write \"/path\", or { key_vault = \"https://NAME.vault.azure.net/secrets/NAME\" }");
+                    let code = if table.file.is_some() {
+                        codes::EXCLUSIVE_KEYS
+                    } else {
+                        codes::MISSING_KEY
+                    };
+                    let problem = r.problems.error(
+                        code,
+                        node.at,
+                        "this table names either `file` or `key_vault`",
+                    );
+                    problem.help(
+                        "write \"/path\", or { key_vault = \
+                         \"https://NAME.vault.azure.net/secrets/NAME\" }",
+                    );
                 }
                 return None;
             }
@@ -248,7 +322,8 @@ impl ConfigValue for OutputPath {
         let path = r.text(node, &Self::schema())?;
         if path.is_empty() {
             let key = r.current_key();
-            r.problems.error(codes::EMPTY, node.at, format!("`{key}` is empty"));
+            r.problems
+                .error(codes::EMPTY, node.at, format!("`{key}` is empty"));
             return None;
         }
         r.node_path(path, node.at).map(Self)

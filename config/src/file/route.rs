@@ -16,10 +16,13 @@ use super::{
     reader::SharedStr,
     section::section,
     text::{
-        FullMatchRegex, HeaderValueText, MatchText, PathPrefix, PathTemplateText, RedirectScheme, RedirectStatus, RedirectTarget,
-        RespondStatus, ValueChoice,
+        FullMatchRegex, HeaderValueText, MatchText, PathPrefix, PathTemplateText, RedirectScheme,
+        RedirectStatus, RedirectTarget, RespondStatus, ValueChoice,
     },
-    value::{ConfigName, DoubleSlashRule, KeepOrReject, OneOrMany, RedirectQueryRule, SpannedList, SpannedMap},
+    value::{
+        ConfigName, DoubleSlashRule, KeepOrReject, OneOrMany, RedirectQueryRule, SpannedList,
+        SpannedMap,
+    },
 };
 use crate::{BodyValidation, KeyPart, LimitHeaderFormat, WHOLE_BODY_MAX};
 use ipnet::IpNet;

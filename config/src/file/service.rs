@@ -5,7 +5,9 @@ use super::{
     bodies::OpenApiChoice,
     choice::BalanceChoice,
     credentials::CredentialsTable,
-    endpoint::{EndpointChoice, EndpointScheme, EndpointTarget, HostChoice, LookupName, ServerName},
+    endpoint::{
+        EndpointChoice, EndpointScheme, EndpointTarget, HostChoice, LookupName, ServerName,
+    },
     grpc::GrpcTable,
     health::{BreakerTable, HealthTable, OutlierTable},
     kubernetes::PortChoice,

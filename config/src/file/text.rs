@@ -23,9 +23,23 @@ pub(crate) struct FullMatchRegex(pub(crate) regex::Regex);
 
 /// Restricts classes such as `\w` to ASCII, as in nginx and Envoy. With all Unicode letters, `\w` takes 50 KiB for each repetition.
 fn with_ascii_classes(text: &str) -> String {
-    let classes = [(r"\w", "[[:word:]]"), (r"\W", "[[:^word:]]"), (r"\d", "[[:digit:]]"), (r"\D", "[[:^digit:]]")];
-    let replaced = |part: &str| classes.iter().fold(part.to_string(), |part, (class, ascii)| part.replace(class, ascii));
-    text.split(r"\\").map(replaced).collect::<Vec<_>>().join(r"\\")
+    let classes = [
+        (r"\w", "[[:word:]]"),
+        (r"\W", "[[:^word:]]"),
+        (r"\d", "[[:digit:]]"),
+        (r"\D", "[[:^digit:]]"),
+    ];
+    let replaced = |part: &str| {
+        classes
+            .iter()
+            .fold(part.to_string(), |part, (class, ascii)| {
+                part.replace(class, ascii)
+            })
+    };
+    text.split(r"\\")
+        .map(replaced)
+        .collect::<Vec<_>>()
+        .join(r"\\")
 }
 
 impl ConfigValue for FullMatchRegex {
@@ -37,7 +51,11 @@ impl ConfigValue for FullMatchRegex {
         let text = r.text(node, &Self::schema())?;
         // Compiled without the anchors first: `a)(b` is invalid, but would be valid between `(?:` and `)`.
         let compile = |text: &str| {
-            regex::Regex::new(text).and_then(|_| regex::RegexBuilder::new(&format!("^(?:{text})$")).size_limit(1 << 20).build())
+            regex::Regex::new(text).and_then(|_| {
+                regex::RegexBuilder::new(&format!("^(?:{text})$"))
+                    .size_limit(1 << 20)
+                    .build()
+            })
         };
         let compiled = match compile(text) {
             Err(regex::Error::CompiledTooBig(_)) => compile(&with_ascii_classes(text)),
@@ -48,9 +66,19 @@ impl ConfigValue for FullMatchRegex {
             Err(error) => {
                 let why = match &error {
                     regex::Error::CompiledTooBig(_) => "it would take more than 1 MiB".to_string(),
-                    error => error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_string(),
+                    error => error
+                        .to_string()
+                        .lines()
+                        .last()
+                        .unwrap_or_default()
+                        .trim_start_matches("error: ")
+                        .to_string(),
                 };
-                r.problems.error(codes::BAD_REGEX, node.at, format!("this is not a regular expression: {why}"));
+                r.problems.error(
+                    codes::BAD_REGEX,
+                    node.at,
+                    format!("this is not a regular expression: {why}"),
+                );
                 None
             }
         }
@@ -73,7 +101,10 @@ pub(crate) struct ValueChoice(pub(crate) crate::ValueMatch);
 
 impl ConfigValue for ValueChoice {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![ValueSchema::text("a string", "exact"), ConditionTable::schema()])
+        ValueSchema::Any(vec![
+            ValueSchema::text("a string", "exact"),
+            ConditionTable::schema(),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -84,10 +115,14 @@ impl ConfigValue for ValueChoice {
                 let table = ConditionTable::read(node, r)?;
                 match (table.regex, table.present) {
                     (Some(regex), None) => Some(Self(Regex(regex.value.0))),
-                    (None, Some(present)) => Some(Self(if present.value { Present } else { Absent })),
+                    (None, Some(present)) => {
+                        Some(Self(if present.value { Present } else { Absent }))
+                    }
                     _ if table.meta.is_valid() => {
                         let message = "a condition has either `regex` or `present`";
-                        r.problems.error(codes::EXCLUSIVE_KEYS, node.at, message).help("write { regex = \"…\" } or { present = true }");
+                        r.problems
+                            .error(codes::EXCLUSIVE_KEYS, node.at, message)
+                            .help("write { regex = \"…\" } or { present = true }");
                         None
                     }
                     _ => None,
@@ -116,21 +151,44 @@ impl ConfigValue for MatchText {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let DeValue::Array(written) = node.value else { return SingleMatch::read(node, r).map(|only| only.0) };
+        let DeValue::Array(written) = node.value else {
+            return SingleMatch::read(node, r).map(|only| only.0);
+        };
         if !(1..=MATCHES_MAX).contains(&written.len()) {
-            let message = format!("a route has 1 to {MATCHES_MAX} matches, and this one has {}", written.len());
-            r.problems.error(codes::OUT_OF_RANGE, node.at, message).help("write match = [\"a.example.com/**\", \"b.example.com/**\"]");
+            let message = format!(
+                "a route has 1 to {MATCHES_MAX} matches, and this one has {}",
+                written.len()
+            );
+            r.problems
+                .error(codes::OUT_OF_RANGE, node.at, message)
+                .help("write match = [\"a.example.com/**\", \"b.example.com/**\"]");
             return None;
         }
-        let list: Vec<_> =
-            OneOrMany::<SingleMatch>::read(node, r)?.0.into_iter().map(|one| Spanned { value: one.value.0, at: one.at }).collect();
+        let list: Vec<_> = OneOrMany::<SingleMatch>::read(node, r)?
+            .0
+            .into_iter()
+            .map(|one| Spanned {
+                value: one.value.0,
+                at: one.at,
+            })
+            .collect();
         for (index, one) in list.iter().enumerate() {
-            if let Some(earlier) = list[..index].iter().find(|earlier| earlier.text == one.text) {
-                r.problems.error(codes::DUPLICATE_KEY, one.at, "this match is written twice").help("once is enough").also(earlier.at);
+            if let Some(earlier) = list[..index]
+                .iter()
+                .find(|earlier| earlier.text == one.text)
+            {
+                r.problems
+                    .error(codes::DUPLICATE_KEY, one.at, "this match is written twice")
+                    .help("once is enough")
+                    .also(earlier.at);
             }
         }
         let first = list.first()?.value.clone();
-        Some(if list.len() > 1 { Self { list, ..first } } else { first })
+        Some(if list.len() > 1 {
+            Self { list, ..first }
+        } else {
+            first
+        })
     }
 }
 
@@ -148,7 +206,11 @@ impl ConfigValue for SingleMatch {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
         match pattern::parse_match(text) {
-            Ok(parsed) => Some(Self(MatchText { text: text.into(), parsed, list: Vec::new() })),
+            Ok(parsed) => Some(Self(MatchText {
+                text: text.into(),
+                parsed,
+                list: Vec::new(),
+            })),
             Err(error) => error.report(node.at, text, r),
         }
     }
@@ -157,17 +219,37 @@ impl ConfigValue for SingleMatch {
 /// The captures that a template uses, each with its location.
 pub(crate) type CaptureUses = Vec<(Arc<str>, Span)>;
 
-fn capture_uses(parsed: &ParsedPathTemplate, text: &str, offset: usize, at: Span, r: &ConfigReader<'_>) -> CaptureUses {
-    let place = |range: &Range<usize>| r.texts.subspan(at, text, range.start + offset..range.end + offset);
-    parsed.captures.iter().map(|(name, range)| (Arc::clone(name), place(range))).collect()
+fn capture_uses(
+    parsed: &ParsedPathTemplate,
+    text: &str,
+    offset: usize,
+    at: Span,
+    r: &ConfigReader<'_>,
+) -> CaptureUses {
+    let place = |range: &Range<usize>| {
+        r.texts
+            .subspan(at, text, range.start + offset..range.end + offset)
+    };
+    parsed
+        .captures
+        .iter()
+        .map(|(name, range)| (Arc::clone(name), place(range)))
+        .collect()
 }
 
 /// Warns of the variables of other gateways in a path, such as `$1`. Unknown names in braces are errors there.
 fn warn_of_lookalikes(text: &str, at: Span, r: &mut ConfigReader<'_>) {
     for range in pattern::lookalikes(text, |_| true) {
         let message = format!("`{}` is not replaced", &text[range.clone()]);
-        let help = "name a part of the path in `match`, as in /old/{rest=**}, or in `path_regex`, as in (?<rest>.*), and write {rest} here";
-        r.problems.warning(codes::UNKNOWN_NAME, r.texts.subspan(at, text, range), message).help(help);
+        let help = "name a part of the path in `match`, as in /old/{rest=**}, or in `path_regex`, \
+                    as in (?<rest>.*), and write {rest} here";
+        r.problems
+            .warning(
+                codes::UNKNOWN_NAME,
+                r.texts.subspan(at, text, range),
+                message,
+            )
+            .help(help);
     }
 }
 
@@ -188,7 +270,10 @@ impl ConfigValue for PathTemplateText {
         match pattern::parse_path_template(text, false) {
             Ok(written) => {
                 warn_of_lookalikes(text, node.at, r);
-                Some(Self { uses: capture_uses(&written, text, 0, node.at, r), template: written.template })
+                Some(Self {
+                    uses: capture_uses(&written, text, 0, node.at, r),
+                    template: written.template,
+                })
             }
             Err(error) => error.report(node.at, text, r),
         }
@@ -214,14 +299,27 @@ impl ConfigValue for RedirectTarget {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let mut target = Self { scheme: None, host: None, port: None, path: None, uses: Vec::new(), has_query: text.contains('?') };
+        let mut target = Self {
+            scheme: None,
+            host: None,
+            port: None,
+            path: None,
+            uses: Vec::new(),
+            has_query: text.contains('?'),
+        };
         let mut path = text;
         if let Some((scheme, rest)) = text.split_once("://") {
             let slash = rest.find(['/', '?', '#']).unwrap_or(rest.len());
             let authority = &rest[..slash];
             if !matches!(scheme, "http" | "https") || !is_authority(authority) {
                 let right = "write it as https://host/path, or as a path alone";
-                r.problems.error(codes::BAD_TEXT, node.at, format!("`{text}` is not a location")).help(right);
+                r.problems
+                    .error(
+                        codes::BAD_TEXT,
+                        node.at,
+                        format!("`{text}` is not a location"),
+                    )
+                    .help(right);
                 return None;
             }
             let (host, port) = match authority.rsplit_once(':') {
@@ -265,7 +363,9 @@ impl ConfigValue for PathPrefix {
         let text = r.text(node, &Self::schema())?;
         if !text.starts_with('/') || text.len() < 2 || text.ends_with('/') {
             let message = format!("`{text}` is not a prefix");
-            r.problems.error(codes::BAD_TEXT, node.at, message).help("a prefix begins with a slash and ends without one: \"/api\"");
+            r.problems
+                .error(codes::BAD_TEXT, node.at, message)
+                .help("a prefix begins with a slash and ends without one: \"/api\"");
             return None;
         }
         match pattern::parse_path(text) {
@@ -277,7 +377,9 @@ impl ConfigValue for PathPrefix {
                 Some(Self(path.segments.into_iter().map(literal).collect()))
             }
             Ok(_) => {
-                r.problems.error(codes::BAD_TEXT, node.at, "a prefix has no captures").help("use `path` to replace the whole path");
+                r.problems
+                    .error(codes::BAD_TEXT, node.at, "a prefix has no captures")
+                    .help("use `path` to replace the whole path");
                 None
             }
             Err(error) => error.report(node.at, text, r),
@@ -300,7 +402,11 @@ impl ConfigValue for HeaderValueText {
         if value.is_none() {
             let key = r.current_key();
             r.problems
-                .error(codes::BAD_TEXT, node.at, format!("`{key}` cannot be the value of a header"))
+                .error(
+                    codes::BAD_TEXT,
+                    node.at,
+                    format!("`{key}` cannot be the value of a header"),
+                )
                 .help("leave out control characters");
         }
         value.map(Self)
@@ -323,12 +429,26 @@ impl ConfigValue for RedirectScheme {
     }
 }
 
-fn status(node: TomlNode<'_>, r: &mut ConfigReader<'_>, schema: &ValueSchema, valid: fn(u16) -> bool, expected: &str) -> Option<u16> {
-    let DeValue::Integer(number) = node.value else { return r.wrong_type(node, schema) };
-    let status = u16::from_str_radix(number.as_str(), number.radix()).ok().filter(|status| valid(*status));
+fn status(
+    node: TomlNode<'_>,
+    r: &mut ConfigReader<'_>,
+    schema: &ValueSchema,
+    valid: fn(u16) -> bool,
+    expected: &str,
+) -> Option<u16> {
+    let DeValue::Integer(number) = node.value else {
+        return r.wrong_type(node, schema);
+    };
+    let status = u16::from_str_radix(number.as_str(), number.radix())
+        .ok()
+        .filter(|status| valid(*status));
     if status.is_none() {
         let key = r.current_key();
-        r.problems.error(codes::BAD_STATUS, node.at, format!("`{key}` must be {expected}, not {number}"));
+        r.problems.error(
+            codes::BAD_STATUS,
+            node.at,
+            format!("`{key}` must be {expected}, not {number}"),
+        );
     }
     status
 }
@@ -356,6 +476,13 @@ impl ConfigValue for RespondStatus {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        status(node, r, &Self::schema(), |status| (200..=599).contains(&status), "a status from 200 to 599").map(Self)
+        status(
+            node,
+            r,
+            &Self::schema(),
+            |status| (200..=599).contains(&status),
+            "a status from 200 to 599",
+        )
+        .map(Self)
     }
 }

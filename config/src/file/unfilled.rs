@@ -4,14 +4,17 @@
 //! shoal or another gateway fills in elsewhere are reported.
 
 use super::{ConfigReader, value_schema::ValueSchema};
-use crate::{PathPattern, RequestVariable, ValueTemplatePart, pattern, problem::codes, source_text::Span};
+use crate::{
+    PathPattern, RequestVariable, ValueTemplatePart, pattern, problem::codes, source_text::Span,
+};
 use toml::de::DeValue;
 
 /// Keys that fill placeholders and report the others themselves, or in which braces mean something else.
 #[rustfmt::skip]
 const OWN_SYNTAX: [&str; 22] = [
-    "add", "any", "body", "claims", "expand", "expr", "fields", "format", "is", "log_format", "login", "logout_parameters", "match",
-    "path_regex", "purge", "regex", "require", "set", "span_attributes", "tags", "to", "when",
+    "add", "any", "body", "claims", "expand", "expr", "fields", "format", "is", "log_format",
+    "login", "logout_parameters", "match", "path_regex", "purge", "regex", "require", "set",
+    "span_attributes", "tags", "to", "when",
 ];
 
 pub(crate) struct SentText<'t> {
@@ -25,51 +28,100 @@ pub(crate) struct SentText<'t> {
 
 impl SentText<'_> {
     /// Warns of the first placeholder whose name is not among `filled`.
-    pub(crate) fn warn_of_placeholders(&self, filled: &[&str], help: &str, r: &mut ConfigReader<'_>) {
+    pub(crate) fn warn_of_placeholders(
+        &self,
+        filled: &[&str],
+        help: &str,
+        r: &mut ConfigReader<'_>,
+    ) {
         if !self.text.contains(['{', '$', '%']) {
             return;
         }
         let all = pattern::lookalikes(self.text, |name| filled.contains(&name));
-        let Some(range) = all.into_iter().find(|range| self.is_placeholder(&self.text[range.clone()])) else { return };
-        let message = format!("`{}` is not replaced here, and is used as it is written", &self.text[range.clone()]);
-        let at = if self.is_file { self.at } else { r.texts.subspan(self.at, self.text, range) };
-        r.problems.warning(codes::UNKNOWN_NAME, at, message).help(help);
+        let Some(range) = all
+            .into_iter()
+            .find(|range| self.is_placeholder(&self.text[range.clone()]))
+        else {
+            return;
+        };
+        let message = format!(
+            "`{}` is not replaced here, and is used as it is written",
+            &self.text[range.clone()]
+        );
+        let at = if self.is_file {
+            self.at
+        } else {
+            r.texts.subspan(self.at, self.text, range)
+        };
+        r.problems
+            .warning(codes::UNKNOWN_NAME, at, message)
+            .help(help);
     }
 
     fn is_placeholder(&self, found: &str) -> bool {
-        let name = found.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).unwrap_or_default();
-        let is_known = ValueTemplatePart::of_prefixed_name(name).is_some() || RequestVariable::from_name(name).is_some();
+        let name = found
+            .strip_prefix('{')
+            .and_then(|rest| rest.strip_suffix('}'))
+            .unwrap_or_default();
+        let is_known = ValueTemplatePart::of_prefixed_name(name).is_some()
+            || RequestVariable::from_name(name).is_some();
         if self.is_file {
             return is_known && name.contains(['.', '_']);
         }
-        is_known || pattern::meant_placeholder(found).is_some() || self.path.is_some_and(|path| path.capture_names().any(|own| own == name))
+        is_known
+            || pattern::meant_placeholder(found).is_some()
+            || self
+                .path
+                .is_some_and(|path| path.capture_names().any(|own| own == name))
     }
 }
 
 /// Checks the strings that the key `key` of the table `table` has.
-pub(super) fn check_key((table, key): (&str, &str), value: &DeValue<'_>, at: Span, schema: fn() -> ValueSchema, r: &mut ConfigReader<'_>) {
+pub(super) fn check_key(
+    (table, key): (&str, &str),
+    value: &DeValue<'_>,
+    at: Span,
+    schema: fn() -> ValueSchema,
+    r: &mut ConfigReader<'_>,
+) {
     if OWN_SYNTAX.contains(&key) || matches!((table, key), ("request" | "redirect", "path")) {
         return;
     }
     let items: Vec<_> = match value {
-        DeValue::Array(items) => items.iter().map(|item| (item.get_ref(), r.span(item.span()))).collect(),
+        DeValue::Array(items) => items
+            .iter()
+            .map(|item| (item.get_ref(), r.span(item.span())))
+            .collect(),
         // The keys of other tables are checked when they are read.
-        DeValue::Table(entries) if matches!(schema(), ValueSchema::Map(_)) => {
-            entries.iter().map(|(_, item)| (item.get_ref(), r.span(item.span()))).collect()
-        }
+        DeValue::Table(entries) if matches!(schema(), ValueSchema::Map(_)) => entries
+            .iter()
+            .map(|(_, item)| (item.get_ref(), r.span(item.span())))
+            .collect(),
         _ => vec![(value, at)],
     };
     for (item, at) in items {
         if let DeValue::String(text) = item {
-            let help = "placeholders work in `request.path`, in headers, queries and JSON that a route sets, and in cache tags";
-            SentText { text, at, is_file: false, path: None }.warn_of_placeholders(&[], help, r);
+            let help = "placeholders work in `request.path`, in headers, queries and JSON that a \
+                        route sets, and in cache tags";
+            SentText {
+                text,
+                at,
+                is_file: false,
+                path: None,
+            }
+            .warn_of_placeholders(&[], help, r);
         }
     }
 }
 
 /// Whether a value, or an item of it, has a character with which a placeholder begins.
 pub(super) fn may_have_any(value: &DeValue<'_>) -> bool {
-    let has_mark = |item: &DeValue<'_>| matches!(item, DeValue::String(text) if text.contains(['{', '$', '%']));
+    let has_mark = |item: &DeValue<'_>| {
+        matches!(
+            item,
+            DeValue::String(text) if text.contains(['{', '$', '%'])
+        )
+    };
     match value {
         DeValue::Array(items) => items.iter().any(|item| has_mark(item.get_ref())),
         DeValue::Table(entries) => entries.iter().any(|(_, item)| has_mark(item.get_ref())),

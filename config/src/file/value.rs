@@ -9,10 +9,12 @@ use super::{
     variables,
 };
 use crate::{
-    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ClientNames, ConfigOrigin, EndpointProtocol, EntraCloud,
-    ExternalAuthProtocol, FixedVerdict, Importance, KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, ModelApi, OtlpProtocol,
-    PartitionPolicy, ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding, QueueKind, RegionTier, RequestDetail,
-    SecretPlace, ShownPart, StrictScope, Strictness, TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
+    AddressFamily, AdminRole, BanKeyKind, CertificateNameKind, ClientAuth, ClientNames,
+    ConfigOrigin, EndpointProtocol, EntraCloud, ExternalAuthProtocol, FixedVerdict, Importance,
+    KeyPart, LimitHeaderFormat, LimitMode, MissingKeyPolicy, ModelApi, OtlpProtocol,
+    PartitionPolicy, ProcessorFailure, ProcessorProtocol, ProxyProtocolVersion, QueryEncoding,
+    QueueKind, RegionTier, RequestDetail, SecretPlace, ShownPart, StrictScope, Strictness,
+    TlsVersion, TokenAlgorithm, UnderscoreRule, UnknownFields, WebhookSender,
     allowances::NodeIdentity,
     names::is_valid_name,
     pattern::parse_key_part,
@@ -89,11 +91,22 @@ macro_rules! words {
     };
 }
 
-pub(crate) fn unknown_word<T>(text: &str, words: &[&str], at: Span, r: &mut ConfigReader<'_>) -> Option<T> {
+pub(crate) fn unknown_word<T>(
+    text: &str,
+    words: &[&str],
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) -> Option<T> {
     let key = r.current_key();
-    let near = closest_match(text, words.iter().copied()).map(|near| format!("; did you mean \"{near}\"?")).unwrap_or_default();
+    let near = closest_match(text, words.iter().copied())
+        .map(|near| format!("; did you mean \"{near}\"?"))
+        .unwrap_or_default();
     let expected = join_with_or(words.iter().map(|word| format!("\"{word}\"")));
-    r.problems.error(codes::UNKNOWN_WORD, at, format!("`{key}` must be {expected}, not \"{text}\"{near}"));
+    r.problems.error(
+        codes::UNKNOWN_WORD,
+        at,
+        format!("`{key}` must be {expected}, not \"{text}\"{near}"),
+    );
     None
 }
 
@@ -141,7 +154,13 @@ words!(ClientNames { Records = "records", Separate = "separate" });
 words!(RequestDetail { Path = "path", Method = "method", ClientIp = "client_ip" });
 words!(CertificateNameKind { CommonName = "cn", Dns = "dns", Uri = "uri", Email = "email" });
 words!(ProxyProtocolVersion { V1 = "v1", V2 = "v2" });
-words!(WebhookSender { GitHub = "github", Stripe = "stripe", Standard = "standard", Slack = "slack", Shopify = "shopify" });
+words!(WebhookSender {
+    GitHub = "github",
+    Stripe = "stripe",
+    Standard = "standard",
+    Slack = "slack",
+    Shopify = "shopify",
+});
 words!(TokenAlgorithm {
     Rs256 = "RS256",
     Rs384 = "RS384",
@@ -157,7 +176,12 @@ words!(TokenAlgorithm {
     Hs512 = "HS512",
 });
 words!(EntraCloud { Global = "global", UsGovernment = "us_government", China = "china" });
-words!(ExternalAuthProtocol { Http = "http", Grpc = "grpc", EnvoyHttp = "envoy_http", Opa = "opa" });
+words!(ExternalAuthProtocol {
+    Http = "http",
+    Grpc = "grpc",
+    EnvoyHttp = "envoy_http",
+    Opa = "opa",
+});
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum SecretEncoding {
@@ -166,8 +190,18 @@ pub(crate) enum SecretEncoding {
 }
 words!(SecretEncoding { Text = "text", Base64 = "base64" });
 
-words!(LimitHeaderFormat { Standard = "ratelimit", Seconds = "x-ratelimit", Epoch = "x-ratelimit-epoch", Kong = "kong" });
-words!(Importance { Critical = "critical", Normal = "normal", Low = "low", Background = "background" });
+words!(LimitHeaderFormat {
+    Standard = "ratelimit",
+    Seconds = "x-ratelimit",
+    Epoch = "x-ratelimit-epoch",
+    Kong = "kong",
+});
+words!(Importance {
+    Critical = "critical",
+    Normal = "normal",
+    Low = "low",
+    Background = "background",
+});
 words!(LimitMode { Enforce = "enforce", Shadow = "shadow" });
 words!(MissingKeyPolicy { Share = "share", Skip = "skip", Refuse = "refuse" });
 words!(EndpointScheme { Http = "http", Https = "https", H2c = "h2c" });
@@ -200,7 +234,14 @@ pub(crate) enum BuiltinPath {
     Auth,
     Jwks,
 }
-words!(BuiltinPath { Health = "health", Metrics = "metrics", RateLimit = "ratelimit", Auth = "auth", Jwks = "jwks", EnvoyRateLimit = "envoy_ratelimit" });
+words!(BuiltinPath {
+    Health = "health",
+    Metrics = "metrics",
+    RateLimit = "ratelimit",
+    Auth = "auth",
+    Jwks = "jwks",
+    EnvoyRateLimit = "envoy_ratelimit",
+});
 words!(FixedVerdict { Allow = "allow", Deny = "deny" });
 
 /// Where a limit is counted.
@@ -271,7 +312,11 @@ impl ConfigValue for FormatVersion {
         match node.value {
             DeValue::Integer(number) if number.as_str() == "1" => Some(Self),
             DeValue::Integer(number) => {
-                r.problems.error(codes::VERSION, node.at, format!("this shoal supports version 1 of the format, not {number}"));
+                r.problems.error(
+                    codes::VERSION,
+                    node.at,
+                    format!("this shoal supports version 1 of the format, not {number}"),
+                );
                 None
             }
             _ => r.wrong_type(node, &Self::schema()),
@@ -293,7 +338,11 @@ impl ConfigName {
 
 impl ConfigValue for ConfigName {
     fn schema() -> ValueSchema {
-        ValueSchema::Text(TextSchema { what: "a name", example: "orders", pattern: Some("^[A-Za-z0-9._~-]{1,128}$") })
+        ValueSchema::Text(TextSchema {
+            what: "a name",
+            example: "orders",
+            pattern: Some("^[A-Za-z0-9._~-]{1,128}$"),
+        })
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -313,21 +362,37 @@ impl ConfigValue for IpNet {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let parsed = text.parse::<Self>().ok().or_else(|| text.parse::<IpAddr>().ok().map(Self::from));
+        let parsed = text
+            .parse::<Self>()
+            .ok()
+            .or_else(|| text.parse::<IpAddr>().ok().map(Self::from));
         match parsed {
             Some(network) if network.trunc() == network => Some(network),
             Some(network) => {
-                r.problems.error(codes::BAD_NETWORK, node.at, format!("`{text}` has host bits set")).help(format!(
-                    "write {} for the network, or {} for the address",
-                    network.trunc(),
-                    network.addr()
-                ));
+                r.problems
+                    .error(
+                        codes::BAD_NETWORK,
+                        node.at,
+                        format!("`{text}` has host bits set"),
+                    )
+                    .help(format!(
+                        "write {} for the network, or {} for the address",
+                        network.trunc(),
+                        network.addr()
+                    ));
                 None
             }
             None => {
                 r.problems
-                    .error(codes::BAD_NETWORK, node.at, format!("`{text}` is not a network"))
-                    .help("a network is an address and the length of its prefix, as in 10.0.0.0/8 or 2001:db8::/32");
+                    .error(
+                        codes::BAD_NETWORK,
+                        node.at,
+                        format!("`{text}` is not a network"),
+                    )
+                    .help(
+                        "a network is an address and the length of its prefix, as in 10.0.0.0/8 or \
+                         2001:db8::/32",
+                    );
                 None
             }
         }
@@ -344,11 +409,20 @@ impl ConfigValue for SocketAddr {
         if let Ok(address) = text.parse() {
             return Some(address);
         }
-        let port = text.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+        let port = text
+            .rsplit_once(':')
+            .and_then(|(_, port)| port.parse::<u16>().ok());
         let port = port.map_or("8080".to_string(), |port| port.to_string());
         r.problems
-            .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is not an address to listen on"))
-            .help(format!("write 127.0.0.1:{port} for this machine alone, 0.0.0.0:{port} for everyone, [::]:{port} for everyone by IPv6"));
+            .error(
+                codes::BAD_ADDRESS,
+                node.at,
+                format!("`{text}` is not an address to listen on"),
+            )
+            .help(format!(
+                "write 127.0.0.1:{port} for this machine alone, 0.0.0.0:{port} for everyone, \
+                 [::]:{port} for everyone by IPv6"
+            ));
         None
     }
 }
@@ -364,12 +438,23 @@ impl ConfigValue for DnsServer {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let text = r.text(node, &Self::schema())?;
-        let address = text.parse().ok().or_else(|| text.parse().ok().map(|ip: IpAddr| SocketAddr::new(ip, 53)));
-        let usable = address.filter(|address| address.port() != 0 && !address.ip().is_unspecified());
+        let address = text
+            .parse()
+            .ok()
+            .or_else(|| text.parse().ok().map(|ip: IpAddr| SocketAddr::new(ip, 53)));
+        let usable =
+            address.filter(|address| address.port() != 0 && !address.ip().is_unspecified());
         if usable.is_none() {
             r.problems
-                .error(codes::BAD_ADDRESS, node.at, format!("`{text}` is not the address of a DNS server"))
-                .help("write its address, as in 10.0.0.10:53 or [2001:db8::10]:53; names are not looked up here");
+                .error(
+                    codes::BAD_ADDRESS,
+                    node.at,
+                    format!("`{text}` is not the address of a DNS server"),
+                )
+                .help(
+                    "write its address, as in 10.0.0.10:53 or [2001:db8::10]:53; \
+                     names are not looked up here",
+                );
         }
         usable.map(Self)
     }
@@ -402,11 +487,22 @@ impl<T: ConfigValue> ConfigValue for SpannedList<T> {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let DeValue::Array(entries) = node.value else { return r.wrong_type(node, &Self::schema()) };
+        let DeValue::Array(entries) = node.value else {
+            return r.wrong_type(node, &Self::schema());
+        };
         let mut list = Vec::with_capacity(entries.len());
         for entry in entries {
             let at = r.span(entry.span());
-            list.extend(variables::read::<T>(TomlNode { value: entry.get_ref(), at }, r).map(|value| Spanned { value, at }));
+            list.extend(
+                variables::read::<T>(
+                    TomlNode {
+                        value: entry.get_ref(),
+                        at,
+                    },
+                    r,
+                )
+                .map(|value| Spanned { value, at }),
+            );
         }
         Some(list)
     }
@@ -439,12 +535,25 @@ impl<T: ConfigValue> ConfigValue for SpannedMap<T> {
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let DeValue::Table(table) = node.value else { return r.wrong_type(node, &Self::schema()) };
+        let DeValue::Table(table) = node.value else {
+            return r.wrong_type(node, &Self::schema());
+        };
         let mut named = Vec::with_capacity(table.len());
         for (key, value) in table {
-            let name = Spanned { value: Arc::from(&**key.get_ref()), at: r.span(key.span()) };
+            let name = Spanned {
+                value: Arc::from(&**key.get_ref()),
+                at: r.span(key.span()),
+            };
             let at = r.span(value.span());
-            let value = r.with_key(&name, |r| variables::read::<T>(TomlNode { value: value.get_ref(), at }, r));
+            let value = r.with_key(&name, |r| {
+                variables::read::<T>(
+                    TomlNode {
+                        value: value.get_ref(),
+                        at,
+                    },
+                    r,
+                )
+            });
             named.extend(value.map(|value| (name, Spanned { value, at })));
         }
         named.sort_by_key(|(name, _)| name.at);

@@ -59,7 +59,11 @@ pub(crate) struct KeySchema {
 
 impl ValueSchema {
     pub(crate) fn text(what: &'static str, example: &'static str) -> Self {
-        Self::Text(TextSchema { what, example, pattern: None })
+        Self::Text(TextSchema {
+            what,
+            example,
+            pattern: None,
+        })
     }
 
     pub(crate) fn list(of: ValueSchema) -> Self {
@@ -79,7 +83,11 @@ impl ValueSchema {
             Self::List(of) => format!("a list, each entry {}", of.expected()),
             Self::Anything => "any value".to_string(),
             Self::Map(_) | Self::Table(_) => "a table".to_string(),
-            Self::Any(schemas) => schemas.iter().map(Self::expected).collect::<Vec<_>>().join(", or "),
+            Self::Any(schemas) => schemas
+                .iter()
+                .map(Self::expected)
+                .collect::<Vec<_>>()
+                .join(", or "),
         }
     }
 

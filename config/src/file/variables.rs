@@ -36,7 +36,14 @@ pub(crate) struct WrittenDefault(Arc<str>);
 
 impl ConfigValue for WrittenDefault {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![SharedStr::schema(), ValueSchema::Number { min: f64::MIN, max: f64::MAX }, ValueSchema::Boolean])
+        ValueSchema::Any(vec![
+            SharedStr::schema(),
+            ValueSchema::Number {
+                min: f64::MIN,
+                max: f64::MAX,
+            },
+            ValueSchema::Boolean,
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
@@ -67,25 +74,44 @@ enum Part {
 
 impl Expanded {
     fn new() -> Self {
-        Self { parts: Vec::new(), names: Vec::new(), empty: Vec::new(), has_default: false }
+        Self {
+            parts: Vec::new(),
+            names: Vec::new(),
+            empty: Vec::new(),
+            has_default: false,
+        }
     }
 
-    pub(super) fn of_variable(name: &Spanned<Arc<str>>, default: Option<&str>, r: &mut ConfigReader<'_>) -> Option<Self> {
+    pub(super) fn of_variable(
+        name: &Spanned<Arc<str>>,
+        default: Option<&str>,
+        r: &mut ConfigReader<'_>,
+    ) -> Option<Self> {
         let mut expanded = Self::new();
-        expanded.add_variable(name, default, "set it, or add `default = \"…\"`", r).map(|()| expanded)
+        expanded
+            .add_variable(name, default, "set it, or add `default = \"…\"`", r)
+            .map(|()| expanded)
     }
 
     /// Rejects empty variables. An empty host or network list would open a route to all callers, so only a written default may be empty.
     pub(super) fn without_empty_variables(self, r: &mut ConfigReader<'_>) -> Option<Self> {
         for name in &self.empty {
-            let problem = r.problems.error(codes::MISSING_ENV, name.at, format!("the environment variable `{}` is empty", name.value));
-            problem.help(format!("set it; if it may be empty, add default = \"\" or write ${{{}:-}}", name.value));
+            let problem = r.problems.error(
+                codes::MISSING_ENV,
+                name.at,
+                format!("the environment variable `{}` is empty", name.value),
+            );
+            problem.help(format!(
+                "set it; if it may be empty, add default = \"\" or write ${{{}:-}}",
+                name.value
+            ));
         }
         self.empty.is_empty().then_some(self)
     }
 
     pub(super) fn of_text(text: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Self> {
-        let pieces = expansion::parse(text).map_or_else(|error| error.report(text.at, text, r), Some)?;
+        let pieces =
+            expansion::parse(text).map_or_else(|error| error.report(text.at, text, r), Some)?;
         let mut expanded = Self::new();
         let mut is_whole = true;
         for piece in pieces {
@@ -94,7 +120,10 @@ impl Expanded {
                 Piece::Text(text) => expanded.parts.push(Part::Known(text.to_string())),
                 Piece::Variable { name, default, at } => {
                     let help = format!("set it, or write ${{{name}:-…}} with a default");
-                    let name = Spanned { value: Arc::from(name), at: r.texts.subspan(text.at, text, at) };
+                    let name = Spanned {
+                        value: Arc::from(name),
+                        at: r.texts.subspan(text.at, text, at),
+                    };
                     is_whole &= expanded.add_variable(&name, default, &help, r).is_some();
                 }
             }
@@ -103,20 +132,35 @@ impl Expanded {
         if is_whole { expanded } else { None }
     }
 
-    fn add_variable(&mut self, name: &Spanned<Arc<str>>, default: Option<&str>, help: &str, r: &mut ConfigReader<'_>) -> Option<()> {
+    fn add_variable(
+        &mut self,
+        name: &Spanned<Arc<str>>,
+        default: Option<&str>,
+        help: &str,
+        r: &mut ConfigReader<'_>,
+    ) -> Option<()> {
         // Kubernetes sets a variable to an empty string if the label that it comes from is missing.
-        let value = r.variable(name, name.at)?.filter(|value| !value.is_empty() || default.is_none());
+        let value = r
+            .variable(name, name.at)?
+            .filter(|value| !value.is_empty() || default.is_none());
         if default.is_none() && value.as_ref().is_some_and(|value| value.trim().is_empty()) {
             self.empty.push(name.clone());
         }
-        self.parts.push(match value.or(default.map(str::to_string)) {
-            Some(value) => Part::Known(value),
-            None if !r.has_external_values() => Part::Unknown(Arc::clone(name)),
-            None => {
-                r.problems.error(codes::MISSING_ENV, name.at, format!("the environment variable `{}` is not set", name.value)).help(help);
-                return None;
-            }
-        });
+        self.parts
+            .push(match value.or(default.map(str::to_string)) {
+                Some(value) => Part::Known(value),
+                None if !r.has_external_values() => Part::Unknown(Arc::clone(name)),
+                None => {
+                    r.problems
+                        .error(
+                            codes::MISSING_ENV,
+                            name.at,
+                            format!("the environment variable `{}` is not set", name.value),
+                        )
+                        .help(help);
+                    return None;
+                }
+            });
         self.names.push(Arc::clone(name));
         self.has_default |= default.is_some();
         Some(())
@@ -125,7 +169,11 @@ impl Expanded {
     /// Returns the string with a placeholder for each unknown variable: a number after a colon, a path directly after another variable, and
     /// otherwise a name.
     pub(super) fn text(&self) -> String {
-        let is_after_unknown = |before: &str| self.names.iter().any(|name| before.ends_with(&placeholder(name)));
+        let is_after_unknown = |before: &str| {
+            self.names
+                .iter()
+                .any(|name| before.ends_with(&placeholder(name)))
+        };
         self.joined(|name, before| match before {
             _ if before.ends_with(':') => number_placeholder(name),
             _ if is_after_unknown(before) => format!("/{}", placeholder(name)),
@@ -144,10 +192,12 @@ impl Expanded {
     }
 
     fn joined(&self, unknown: impl Fn(&str, &str) -> String) -> String {
-        self.parts.iter().fold(String::new(), |before, part| match part {
-            Part::Known(text) => before + text,
-            Part::Unknown(name) => format!("{before}{}", unknown(name, &before)),
-        })
+        self.parts
+            .iter()
+            .fold(String::new(), |before, part| match part {
+                Part::Known(text) => before + text,
+                Part::Unknown(name) => format!("{before}{}", unknown(name, &before)),
+            })
     }
 
     /// Returns substitutes for a string with unknown variables, the most likely first. They differ between variables where possible, so
@@ -159,16 +209,33 @@ impl Expanded {
             // These keys take any string, which is parsed later.
             ([_], "limit") => vec![format!("{number}/s per client_ip")],
             (_, "limit") if name.contains(" per ") => {
-                let has_unit = number.split(' ').next().is_some_and(|rate| rate.contains('/'));
-                vec![if has_unit { number } else { self.joined(|name, _| number_placeholder(name) + "/s") }]
+                let has_unit = number
+                    .split(' ')
+                    .next()
+                    .is_some_and(|rate| rate.contains('/'));
+                vec![if has_unit {
+                    number
+                } else {
+                    self.joined(|name, _| number_placeholder(name) + "/s")
+                }]
             }
             ([_], "contact") => vec![format!("{name}@example.com")],
             ([_], "tenants") => vec![format!("00000000-0000-0000-0000-{number:0>12}")],
             ([_], "url") if keys[0] == "queue" => vec![format!("amqps://{name}")],
             // These have to be longer than other times.
             ([_], "interval" | "total" | "backoff_max") => vec!["1m".to_string()],
-            ([Part::Unknown(_), ..], "issuer" | "jwks" | "origins" | "url") if !name.contains("://") => vec![format!("https://{name}")],
-            _ => vec![name.clone(), format!("/{name}"), format!("http://{name}"), format!("127.0.0.1:{number}"), number],
+            ([Part::Unknown(_), ..], "issuer" | "jwks" | "origins" | "url")
+                if !name.contains("://") =>
+            {
+                vec![format!("https://{name}")]
+            }
+            _ => vec![
+                name.clone(),
+                format!("/{name}"),
+                format!("http://{name}"),
+                format!("127.0.0.1:{number}"),
+                number,
+            ],
         };
         texts.push(self.joined(|_, _| "1".to_string()));
         texts.extend(forms(schema).into_iter().filter_map(example));
@@ -179,9 +246,16 @@ impl Expanded {
 /// Returns a replacement for a value that is not available: valid as a name, long enough for a secret, and different for each variable and
 /// file.
 pub(super) fn placeholder(name: &str) -> String {
-    let plain: String = name.to_ascii_lowercase().chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let plain: String = name
+        .to_ascii_lowercase()
+        .chars()
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+        .collect();
     let plain = plain.trim_matches('-');
-    format!("{:x<32}", &plain[plain.len().saturating_sub(60)..].trim_start_matches('-'))
+    format!(
+        "{:x<32}",
+        &plain[plain.len().saturating_sub(60)..].trim_start_matches('-')
+    )
 }
 
 /// Returns a replacement for a port or a count that is not available.
@@ -200,7 +274,10 @@ fn example(form: &ValueSchema) -> Option<String> {
         ValueSchema::Number { min, .. } => Some(min.to_string()),
         ValueSchema::Size { min, .. } => Some(format!("{}B", min.0.max(1))),
         ValueSchema::List(of) => forms(of).into_iter().find_map(example),
-        ValueSchema::Map(_) | ValueSchema::Table(_) | ValueSchema::Any(_) | ValueSchema::Anything => None,
+        ValueSchema::Map(_)
+        | ValueSchema::Table(_)
+        | ValueSchema::Any(_)
+        | ValueSchema::Anything => None,
     }
 }
 
@@ -226,7 +303,10 @@ pub(super) fn takes_variable(schema: &ValueSchema) -> bool {
 /// Whether a value refers to the environment, and a key with this schema may do so.
 #[inline(never)]
 pub(super) fn is_variable(node: TomlNode<'_>, schema: fn() -> ValueSchema) -> bool {
-    node.value.as_table().is_some_and(|table| table.contains_key("env") || table.contains_key("expand")) && takes_variable(&schema())
+    node.value
+        .as_table()
+        .is_some_and(|table| table.contains_key("env") || table.contains_key("expand"))
+        && takes_variable(&schema())
 }
 
 /// Reads a value, or what the environment has in its place.
@@ -235,28 +315,49 @@ pub(super) fn read<T: ConfigValue>(node: TomlNode<'_>, r: &mut ConfigReader<'_>)
         return T::read(node, r);
     }
     let mut value = None;
-    read_from_environment(node, &T::schema(), r, &mut |node, r| value = T::read(node, r))?;
+    read_from_environment(node, &T::schema(), r, &mut |node, r| {
+        value = T::read(node, r)
+    })?;
     value
 }
 
 type ReadValue<'a> = &'a mut dyn FnMut(TomlNode<'_>, &mut ConfigReader<'_>);
 
 /// Returns `None` without an error if the text is empty: the key or the entry then counts as not written.
-fn read_from_environment(node: TomlNode<'_>, schema: &ValueSchema, r: &mut ConfigReader<'_>, read: ReadValue<'_>) -> Option<()> {
+fn read_from_environment(
+    node: TomlNode<'_>,
+    schema: &ValueSchema,
+    r: &mut ConfigReader<'_>,
+    read: ReadValue<'_>,
+) -> Option<()> {
     let table = VariableTable::read(node, r).filter(|table| table.meta.is_valid())?;
     let expanded = match (&table.env, &table.default, &table.expand) {
         (Some(name), default, None) => {
-            Expanded::of_variable(name, default.as_ref().map(|default| &*default.0), r)?.without_empty_variables(r)?
+            Expanded::of_variable(name, default.as_ref().map(|default| &*default.0), r)?
+                .without_empty_variables(r)?
         }
         (None, None, Some(text)) => Expanded::of_text(text, r)?,
         _ => return report_mixed(node.at, r),
     };
     let expanded = expanded.without_line_ends();
-    let is_known = expanded.parts.iter().all(|part| matches!(part, Part::Known(_)));
-    if matches!(r.current_keys().first().map(String::as_str), Some("route" | "defaults" | "auth")) {
-        r.node_values.push(NodeValueUse { at: node.at, is_lacking: !is_known });
+    let is_known = expanded
+        .parts
+        .iter()
+        .all(|part| matches!(part, Part::Known(_)));
+    if matches!(
+        r.current_keys().first().map(String::as_str),
+        Some("route" | "defaults" | "auth")
+    ) {
+        r.node_values.push(NodeValueUse {
+            at: node.at,
+            is_lacking: !is_known,
+        });
     }
-    let texts = if is_known { vec![expanded.text()] } else { expanded.stand_ins(r.current_keys(), schema) };
+    let texts = if is_known {
+        vec![expanded.text()]
+    } else {
+        expanded.stand_ins(r.current_keys(), schema)
+    };
     texts.first().filter(|text| !text.trim().is_empty())?;
     if r.has_external_values() {
         r.texts.mark_external(node.at);
@@ -265,18 +366,35 @@ fn read_from_environment(node: TomlNode<'_>, schema: &ValueSchema, r: &mut Confi
     let errors = r.problems.errors();
     for text in &texts {
         r.problems.truncate(count);
-        r.as_if_at(node.at, |r| read(TomlNode { value: &toml_value(text.trim(), schema), at: node.at }, r));
+        r.as_if_at(node.at, |r| {
+            read(
+                TomlNode {
+                    value: &toml_value(text.trim(), schema),
+                    at: node.at,
+                },
+                r,
+            )
+        });
         if r.problems.errors() == errors {
             break;
         }
     }
-    let names: Vec<String> = expanded.names.iter().map(|name| format!("`{name}`")).collect();
-    r.problems.add_to_messages(count, &format!(" (from {})", names.join(", ")));
+    let names: Vec<String> = expanded
+        .names
+        .iter()
+        .map(|name| format!("`{name}`"))
+        .collect();
+    r.problems
+        .add_to_messages(count, &format!(" (from {})", names.join(", ")));
     Some(())
 }
 
 pub(super) fn report_mixed<T>(at: Span, r: &mut ConfigReader<'_>) -> Option<T> {
-    let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "`expand` stands alone in its table");
+    let problem = r.problems.error(
+        codes::EXCLUSIVE_KEYS,
+        at,
+        "`expand` stands alone in its table",
+    );
     problem.help("write { expand = \"${NAME:-default}\" }, or { env = \"NAME\", default = \"…\" }");
     None
 }
@@ -295,15 +413,39 @@ fn toml_value<'t>(text: &'t str, schema: &ValueSchema) -> DeValue<'t> {
         ValueSchema::Whole { .. } | ValueSchema::Number { .. } => {
             // TOML has no zeros before a number.
             let is_padded = text.len() > 1 && text.bytes().all(|b| b.is_ascii_digit());
-            let zeros = if is_padded { text.len() - text.trim_start_matches('0').len().max(1) } else { 0 };
-            DeValue::parse(&text[zeros..]).ok().map(toml::Spanned::into_inner).filter(|value| value.is_integer() || value.is_float())
+            let zeros = if is_padded {
+                text.len() - text.trim_start_matches('0').len().max(1)
+            } else {
+                0
+            };
+            DeValue::parse(&text[zeros..])
+                .ok()
+                .map(toml::Spanned::into_inner)
+                .filter(|value| value.is_integer() || value.is_float())
         }
-        ValueSchema::Size { .. } if text.bytes().all(|b| b.is_ascii_digit()) => Some(DeValue::String(format!("{text}B").into())),
+        ValueSchema::Size { .. } if text.bytes().all(|b| b.is_ascii_digit()) => {
+            Some(DeValue::String(format!("{text}B").into()))
+        }
         // A value that may be one or a list is one if it has a space without a comma before it, as in `10/s per client,route`.
-        ValueSchema::List(of) if forms.iter().all(|form| is_list(form) || example(form).is_none()) || is_plain_list(text) => {
+        ValueSchema::List(of)
+            if forms
+                .iter()
+                .all(|form| is_list(form) || example(form).is_none())
+                || is_plain_list(text) =>
+        {
             let has_commas = text.contains(',');
-            let entries = text.split(|c: char| if has_commas { c == ',' } else { c.is_whitespace() }).map(str::trim);
-            let entries = entries.filter(|entry| !entry.is_empty()).map(|entry| toml::Spanned::new(0..0, toml_value(entry, of)));
+            let entries = text
+                .split(|c: char| {
+                    if has_commas {
+                        c == ','
+                    } else {
+                        c.is_whitespace()
+                    }
+                })
+                .map(str::trim);
+            let entries = entries
+                .filter(|entry| !entry.is_empty())
+                .map(|entry| toml::Spanned::new(0..0, toml_value(entry, of)));
             Some(DeValue::Array(entries.collect::<DeArray<'_>>()))
         }
         _ => None,

@@ -23,13 +23,26 @@ pub struct AccountPolicy {
 impl AccountPolicy {
     /// Whether callers get nothing here that `other` would not give them.
     pub(crate) fn is_within(&self, other: &Self) -> bool {
-        let Self { keys, plan, scopes, expires, path: _ } = self;
-        *keys <= other.keys && *plan == other.plan && *expires <= other.expires && scopes.iter().all(|scope| other.scopes.contains(scope))
+        let Self {
+            keys,
+            plan,
+            scopes,
+            expires,
+            path: _,
+        } = self;
+        *keys <= other.keys
+            && *plan == other.plan
+            && *expires <= other.expires
+            && scopes.iter().all(|scope| other.scopes.contains(scope))
     }
 }
 
 impl Route {
     pub fn account(&self) -> Option<&Arc<AccountPolicy>> {
-        if let RouteAction::Account(account) = &self.action { Some(account) } else { None }
+        if let RouteAction::Account(account) = &self.action {
+            Some(account)
+        } else {
+            None
+        }
     }
 }

@@ -47,7 +47,20 @@ pub struct OperatorRule {
 }
 
 /// A role that determines what an operator may do through the admin API.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, EnumString, IntoStaticStr, VariantArray, VariantNames)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    Serialize,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
+    VariantNames,
+)]
 #[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub enum AdminRole {
@@ -104,20 +117,34 @@ pub(crate) fn check_document_pattern(pattern: &str) -> Result<(), String> {
     if (1..=PATTERN_LENGTH_MAX).contains(&pattern.len()) && pattern.bytes().all(is_plain) {
         return Ok(());
     }
-    Err(format!("an entry of `documents` is a name in which `*` stands for any characters, as in \"orders*\", not {pattern:?}"))
+    Err(format!(
+        "an entry of `documents` is a name in which `*` stands for any characters, \
+         as in \"orders*\", not {pattern:?}"
+    ))
 }
 
 /// Checks that an operator with these roles can be restricted to the configuration documents that match the patterns in `documents`. The
 /// error says how to correct the settings.
 pub fn check_confinement(roles: &[AdminRole], documents: &[Arc<str>]) -> Result<(), String> {
     if roles.contains(&AdminRole::Admin) {
-        return Err("`documents` cannot confine the role `admin`, which makes tokens; use `config-admin` in its place".into());
+        return Err(
+            "`documents` cannot confine the role `admin`, which makes tokens; use `config-admin` \
+             in its place"
+                .into(),
+        );
     }
     if !roles.contains(&AdminRole::ConfigAdmin) {
-        return Err("`documents` confines the role `config-admin`; add that role, or leave `documents` out".into());
+        return Err(
+            "`documents` confines the role `config-admin`; add that role, or leave `documents` out"
+                .into(),
+        );
     }
     if !(1..=PATTERNS_MAX).contains(&documents.len()) {
-        return Err(format!("`documents` has 1 to {PATTERNS_MAX} entries; leave it out to allow all documents"));
+        return Err(format!(
+            "`documents` has 1 to {PATTERNS_MAX} entries; leave it out to allow all documents"
+        ));
     }
-    documents.iter().try_for_each(|pattern| check_document_pattern(pattern))
+    documents
+        .iter()
+        .try_for_each(|pattern| check_document_pattern(pattern))
 }

@@ -37,7 +37,10 @@ impl ApiVersion {
     /// Whether this API version is retired at `now`, so that its requests get 410.
     pub fn has_ended(&self, now: SystemTime) -> bool {
         let now = unix_seconds(now);
-        self.ends && self.sunset.is_some_and(|end| u64::try_from(end.as_second()).unwrap_or_default() <= now)
+        self.ends
+            && self
+                .sunset
+                .is_some_and(|end| u64::try_from(end.as_second()).unwrap_or_default() <= now)
     }
 }
 
@@ -82,7 +85,11 @@ impl HeaderEdits {
     /// Returns these header edits followed by `later`.
     fn then(&self, later: Self) -> Self {
         let Self { remove, set, add } = later;
-        Self { remove: chained(&self.remove, remove), set: chained(&self.set, set), add: chained(&self.add, add) }
+        Self {
+            remove: chained(&self.remove, remove),
+            set: chained(&self.set, set),
+            add: chained(&self.add, add),
+        }
     }
 }
 
@@ -90,17 +97,23 @@ impl RequestRewrite {
     /// Returns these changes without the parameters that `later` does not keep. `later` is for another service.
     pub(crate) fn kept_by(&self, later: &Self) -> Self {
         let mut kept = self.clone();
-        kept.query_set.retain(|(name, _)| !later.removes_parameter(name.as_bytes()));
-        kept.query_templates.retain(|(name, _)| !later.removes_parameter(name.as_bytes()));
-        kept.query_masked.retain(|name| !later.removes_parameter(name.as_bytes()));
+        kept.query_set
+            .retain(|(name, _)| !later.removes_parameter(name.as_bytes()));
+        kept.query_templates
+            .retain(|(name, _)| !later.removes_parameter(name.as_bytes()));
+        kept.query_masked
+            .retain(|name| !later.removes_parameter(name.as_bytes()));
         kept
     }
 
     /// Returns these request changes followed by `later`, whose path rewrite replaces this one's. A header or parameter that `later`
     /// removes or sets is not set first, because its value may be the secret for another service.
     pub(crate) fn then(&self, later: Self) -> Self {
-        let (mut headers, mut query_set, mut query_templates) =
-            (self.headers.clone(), self.query_set.clone(), self.query_templates.clone());
+        let (mut headers, mut query_set, mut query_templates) = (
+            self.headers.clone(),
+            self.query_set.clone(),
+            self.query_templates.clone(),
+        );
         for edits in [&mut headers.set, &mut headers.add] {
             edits.retain(|(name, _)| !later.headers.removes_original(name.as_str()));
         }
@@ -141,10 +154,18 @@ impl ResponseRewrite {
     }
 }
 
-fn kept_by_both(first: &Option<Vec<Arc<str>>>, later: Option<Vec<Arc<str>>>) -> Option<Vec<Arc<str>>> {
-    let (Some(first), Some(later)) = (first, &later) else { return later.or_else(|| first.clone()) };
+fn kept_by_both(
+    first: &Option<Vec<Arc<str>>>,
+    later: Option<Vec<Arc<str>>>,
+) -> Option<Vec<Arc<str>>> {
+    let (Some(first), Some(later)) = (first, &later) else {
+        return later.or_else(|| first.clone());
+    };
     let within = |list: &[Arc<str>], other| {
-        list.iter().filter(|name| RequestRewrite::names_parameter(other, name.as_bytes())).cloned().collect::<Vec<_>>()
+        list.iter()
+            .filter(|name| RequestRewrite::names_parameter(other, name.as_bytes()))
+            .cloned()
+            .collect::<Vec<_>>()
     };
     Some([within(first, later), within(later, first)].concat())
 }

@@ -1,8 +1,8 @@
 //! Authentication providers, and the scopes, roles and claims that a route requires of its callers.
 
 use crate::{
-    ClientAuth, ClientRegistration, LimitMode, ListenerConfig, LoginPolicy, ProviderName, SVIX_SIGNATURE, Secret, SourceLocation,
-    WebhookPolicy, WebhookSender,
+    ClientAuth, ClientRegistration, LimitMode, ListenerConfig, LoginPolicy, ProviderName,
+    SVIX_SIGNATURE, Secret, SourceLocation, WebhookPolicy, WebhookSender,
 };
 use http::HeaderName;
 use serde::Serialize;
@@ -69,27 +69,42 @@ impl AuthProvider {
             _ if self.clients == Some(ClientNames::Records) => true,
             AuthMethod::ApiKey | AuthMethod::Login(_) => true,
             AuthMethod::Token(policy) => policy.keys == TokenKeySource::Cluster,
-            AuthMethod::Basic { .. } | AuthMethod::External(_) | AuthMethod::Webhook(_) | AuthMethod::Certificate(_) => false,
+            AuthMethod::Basic { .. }
+            | AuthMethod::External(_)
+            | AuthMethod::Webhook(_)
+            | AuthMethod::Certificate(_) => false,
         }
     }
 
     /// Returns the rules for the provider's tokens; for a login, those for ID tokens.
     pub fn token_policy(&self) -> Option<&Arc<TokenPolicy>> {
-        if let AuthMethod::Token(policy) = &self.method { Some(policy) } else { self.login().map(|login| &login.tokens) }
+        if let AuthMethod::Token(policy) = &self.method {
+            Some(policy)
+        } else {
+            self.login().map(|login| &login.tokens)
+        }
     }
 
     pub fn introspection(&self) -> Option<&Arc<IntrospectionPolicy>> {
-        if let TokenKeySource::Introspection(policy) = &self.token_policy()?.keys { Some(policy) } else { None }
+        if let TokenKeySource::Introspection(policy) = &self.token_policy()?.keys {
+            Some(policy)
+        } else {
+            None
+        }
     }
 
     /// Whether an issuer or a CA outside the cluster chooses the names of its callers.
     pub fn has_outside_names(&self) -> bool {
-        matches!(self.method, AuthMethod::Certificate(_)) || self.token_policy().is_some_and(|it| it.keys != TokenKeySource::Cluster)
+        matches!(self.method, AuthMethod::Certificate(_))
+            || self
+                .token_policy()
+                .is_some_and(|it| it.keys != TokenKeySource::Cluster)
     }
 
     /// Whether endpoints receive the token of a caller that this provider accepts.
     pub fn forwards_token(&self) -> bool {
-        matches!(&self.method, AuthMethod::Token(policy) if policy.forward) || self.login().is_some_and(|login| login.tokens.forward)
+        matches!(&self.method, AuthMethod::Token(policy) if policy.forward)
+            || self.login().is_some_and(|login| login.tokens.forward)
     }
 
     /// Whether endpoints receive the token or API key of a caller that this provider accepts.
@@ -104,7 +119,10 @@ impl AuthProvider {
 
     /// Returns the headers that may carry the credential: `header` and, for Standard Webhooks, its Svix alias.
     pub fn headers(&self) -> impl Iterator<Item = &HeaderName> {
-        let is_standard = matches!(&self.method, AuthMethod::Webhook(policy) if policy.sender == WebhookSender::Standard);
+        let is_standard = matches!(
+            &self.method,
+            AuthMethod::Webhook(policy) if policy.sender == WebhookSender::Standard
+        );
         std::iter::once(&self.header).chain(is_standard.then_some(&SVIX_SIGNATURE))
     }
 }
@@ -168,14 +186,20 @@ pub enum CertificateNameKind {
 
 impl CertificatePolicy {
     pub fn allows(&self, name: &str) -> bool {
-        self.names.is_empty() || self.names.iter().any(|pattern| crate::names::glob(pattern, name))
+        self.names.is_empty()
+            || self
+                .names
+                .iter()
+                .any(|pattern| crate::names::glob(pattern, name))
     }
 }
 
 impl ListenerConfig {
     /// Whether callers can present a client certificate on this listener.
     pub fn asks_for_certificates(&self) -> bool {
-        self.tls.as_ref().is_some_and(|tls| tls.client_auth != ClientAuth::None)
+        self.tls
+            .as_ref()
+            .is_some_and(|tls| tls.client_auth != ClientAuth::None)
     }
 }
 
@@ -296,8 +320,15 @@ impl TokenKeySource {
     /// Returns the configured URL from which keys are fetched, or `None` for keys that are not fetched.
     pub fn address(&self) -> Option<&Arc<str>> {
         match self {
-            Self::Discovery(address) | Self::Configuration(address) | Self::Url(address) => Some(address),
-            Self::File(_) | Self::PublicKey(_) | Self::Secret(_) | Self::Base64Secret(_) | Self::Cluster | Self::Introspection(_) => None,
+            Self::Discovery(address) | Self::Configuration(address) | Self::Url(address) => {
+                Some(address)
+            }
+            Self::File(_)
+            | Self::PublicKey(_)
+            | Self::Secret(_)
+            | Self::Base64Secret(_)
+            | Self::Cluster
+            | Self::Introspection(_) => None,
         }
     }
 }
@@ -328,7 +359,9 @@ impl EntraPolicy {
         if self.tenants.is_empty() {
             return !tenant.eq_ignore_ascii_case(Self::PERSONAL_ACCOUNTS);
         }
-        self.tenants.iter().any(|known| known.eq_ignore_ascii_case(tenant))
+        self.tenants
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(tenant))
     }
 }
 
@@ -462,7 +495,13 @@ impl AccessRules {
 impl Serialize for RequiredValues {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.is_whole {
-            serializer.collect_map([("is", Self { is_whole: false, ..self.clone() })])
+            serializer.collect_map([(
+                "is",
+                Self {
+                    is_whole: false,
+                    ..self.clone()
+                },
+            )])
         } else if self.any {
             serializer.collect_map([("any", &self.values)])
         } else {
@@ -473,5 +512,8 @@ impl Serialize for RequiredValues {
 
 /// Whether a string can be quoted as the realm of a challenge without escaping.
 pub fn is_realm(text: &str) -> bool {
-    text.len() <= 256 && text.bytes().all(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte))
+    text.len() <= 256
+        && text
+            .bytes()
+            .all(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte))
 }

@@ -35,7 +35,9 @@ impl BanRoute {
     pub fn covers(&self, id: &str) -> bool {
         match self.0.strip_suffix('*') {
             Some(beginning) => id.starts_with(beginning),
-            None => id.strip_prefix(&*self.0).is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', ':'])),
+            None => id
+                .strip_prefix(&*self.0)
+                .is_some_and(|rest| rest.is_empty() || rest.starts_with(['@', ':'])),
         }
     }
 }
@@ -52,7 +54,10 @@ impl BanCause {
     /// and errors for a request head that cannot be parsed.
     pub(crate) fn of_code(code: ErrorCode) -> Option<Self> {
         match code {
-            ErrorCode::Banned | ErrorCode::HeadTooSlow | ErrorCode::HeadTooLarge | ErrorCode::UriTooLong => None,
+            ErrorCode::Banned
+            | ErrorCode::HeadTooSlow
+            | ErrorCode::HeadTooLarge
+            | ErrorCode::UriTooLong => None,
             _ => (code.class() == ErrorClass::Caller).then_some(Self::Code(code)),
         }
     }
@@ -68,7 +73,11 @@ pub enum BanKeyKind {
 impl BanRule {
     /// Compares everything except the source location.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        *self == Self { place: self.place.clone(), ..other.clone() }
+        *self
+            == Self {
+                place: self.place.clone(),
+                ..other.clone()
+            }
     }
 
     /// Whether a response with this status and shoal error code counts towards a ban under this rule.
@@ -81,8 +90,13 @@ impl BanRule {
 
     /// Whether the ban rule counts and refuses the requests from `address` to the route with this id.
     pub fn applies_to(&self, address: IpAddr, route: Option<&str>) -> bool {
-        let has_route = self.routes.is_empty() || route.is_some_and(|id| self.routes.iter().any(|named| named.covers(id)));
-        has_route && !self.except.iter().any(|network| network.contains(&address.to_canonical()))
+        let has_route = self.routes.is_empty()
+            || route.is_some_and(|id| self.routes.iter().any(|named| named.covers(id)));
+        has_route
+            && !self
+                .except
+                .iter()
+                .any(|network| network.contains(&address.to_canonical()))
     }
 
     pub fn is_shadow(&self) -> bool {
@@ -100,7 +114,11 @@ mod tests {
 
         for code in ErrorCode::all() {
             let is_counted = code.as_str().starts_with("E4") && !uncounted.contains(&code.as_str());
-            assert_eq!(BanCause::of_code(code), is_counted.then_some(BanCause::Code(code)), "{code}");
+            assert_eq!(
+                BanCause::of_code(code),
+                is_counted.then_some(BanCause::Code(code)),
+                "{code}"
+            );
         }
     }
 }

@@ -1,8 +1,9 @@
 //! A route's settings for validating and transforming bodies, and the operations of its OpenAPI document.
 
 use crate::{
-    ApiDocument, ApiOperation, ApiSegment, BodySchema, BodyTemplate, CatchAll, JsonPath, LimitMode, PathPattern, PathRewrite, PathSegment,
-    Route, RouteId, RouteMatcher, Secret, ValueTemplate, ValueTemplatePart, gateway::common_requests::CommonRequests,
+    ApiDocument, ApiOperation, ApiSegment, BodySchema, BodyTemplate, CatchAll, JsonPath, LimitMode,
+    PathPattern, PathRewrite, PathSegment, Route, RouteId, RouteMatcher, Secret, ValueTemplate,
+    ValueTemplatePart, gateway::common_requests::CommonRequests,
 };
 use http::Method;
 use serde::Serialize;
@@ -115,7 +116,12 @@ impl RouteDocument {
         let rest = self.base.iter().try_fold(path, |rest, wanted| {
             let rest = rest.strip_prefix('/')?;
             let (segment, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
-            wanted.as_ref().is_none_or(|wanted| *crate::percent::decode(segment.as_bytes()) == *wanted.as_bytes()).then_some(rest)
+            wanted
+                .as_ref()
+                .is_none_or(|wanted| {
+                    *crate::percent::decode(segment.as_bytes()) == *wanted.as_bytes()
+                })
+                .then_some(rest)
         })?;
         Some(if rest.is_empty() { "/" } else { rest })
     }
@@ -124,7 +130,11 @@ impl RouteDocument {
 impl RouteOperations {
     /// Returns the position in `routes` of the route for the operation that has this index in the OpenAPI document.
     pub fn position(&self, index: usize) -> Option<usize> {
-        self.routes.binary_search_by_key(&Some(index), |route| route.operation.as_ref().map(|operation| operation.index)).ok()
+        self.routes
+            .binary_search_by_key(&Some(index), |route| {
+                route.operation.as_ref().map(|operation| operation.index)
+            })
+            .ok()
     }
 }
 
@@ -135,7 +145,11 @@ impl RouteOperation {
 
     /// Returns the operation's full path: the base, followed by its path in the OpenAPI document.
     pub fn path(&self) -> String {
-        let base = self.document.base.iter().flat_map(|segment| ["/", segment.as_deref().unwrap_or("*")]);
+        let base = self
+            .document
+            .base
+            .iter()
+            .flat_map(|segment| ["/", segment.as_deref().unwrap_or("*")]);
         base.chain([&*self.described().path.text]).collect()
     }
 }
@@ -144,7 +158,9 @@ impl Route {
     /// Returns the routes for this route's versions and operations, including the operations of each version.
     pub fn inner_routes(&self) -> impl Iterator<Item = &Arc<Route>> {
         let versions = self.versions.iter().flat_map(|versions| &versions.routes);
-        let with_operations = [self].into_iter().chain(versions.clone().map(|route| &**route));
+        let with_operations = [self]
+            .into_iter()
+            .chain(versions.clone().map(|route| &**route));
         versions.chain(with_operations.flat_map(Self::operation_routes))
     }
 
@@ -160,35 +176,79 @@ impl Route {
         let mut matcher = RouteMatcher::clone(&self.matcher);
         let document = &operation.document;
         let described = operation.described();
-        matcher.methods = [described.method.clone()].into_iter().chain((described.method == Method::GET).then_some(Method::HEAD)).collect();
-        matcher
-            .methods
-            .retain(|method| self.matcher.methods.is_empty() || self.matcher.methods.contains(method) || method == described.method);
+        matcher.methods = [described.method.clone()]
+            .into_iter()
+            .chain((described.method == Method::GET).then_some(Method::HEAD))
+            .collect();
+        matcher.methods.retain(|method| {
+            self.matcher.methods.is_empty()
+                || self.matcher.methods.contains(method)
+                || method == described.method
+        });
         let prefix = match &self.request.path {
             _ if !document.is_of_service => Vec::new(),
             Some(PathRewrite::To(_)) => return Some(matcher),
-            Some(PathRewrite::StripPrefix(prefix)) => prefix.split('/').skip(1).map(|text| PathSegment::Literal(text.into())).collect(),
+            Some(PathRewrite::StripPrefix(prefix)) => prefix
+                .split('/')
+                .skip(1)
+                .map(|text| PathSegment::Literal(text.into()))
+                .collect(),
             None => Vec::new(),
         };
         let any = || PathSegment::Capture("".into());
         // A route has its literals with escapes, and a document without.
         let literal = |text: &str| {
-            let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte));
-            if is_plain { PathSegment::Literal(text.into()) } else { any() }
+            let is_plain = text
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte));
+            if is_plain {
+                PathSegment::Literal(text.into())
+            } else {
+                any()
+            }
         };
-        let base = document.base.iter().map(|segment| segment.as_deref().map_or_else(any, literal));
-        let own = described.path.segments.iter().map(|segment| if let ApiSegment::Literal(text) = segment { literal(text) } else { any() });
-        let catch_all = matches!(described.path.segments.last(), Some(ApiSegment::Rest(_))).then(|| CatchAll("".into()));
-        let path =
-            PathPattern { segments: prefix.into_iter().chain(base).chain(own).collect(), catch_all, rest_begins: None, groups: None };
+        let base = document
+            .base
+            .iter()
+            .map(|segment| segment.as_deref().map_or_else(any, literal));
+        let own = described.path.segments.iter().map(|segment| {
+            if let ApiSegment::Literal(text) = segment {
+                literal(text)
+            } else {
+                any()
+            }
+        });
+        let catch_all = matches!(described.path.segments.last(), Some(ApiSegment::Rest(_)))
+            .then(|| CatchAll("".into()));
+        let path = PathPattern {
+            segments: prefix.into_iter().chain(base).chain(own).collect(),
+            catch_all,
+            rest_begins: None,
+            groups: None,
+        };
         // The route may have only some of the operation's paths.
-        let whole = RouteMatcher { path, ..matcher.clone() };
-        Some(CommonRequests::of(&whole, &self.matcher).map_or(matcher.clone(), |common| RouteMatcher { path: common.path, ..matcher }))
+        let whole = RouteMatcher {
+            path,
+            ..matcher.clone()
+        };
+        Some(
+            CommonRequests::of(&whole, &self.matcher).map_or(matcher.clone(), |common| {
+                RouteMatcher {
+                    path: common.path,
+                    ..matcher
+                }
+            }),
+        )
     }
 
     /// Returns the route's id or, for an operation, the id of the route or version that it belongs to.
     pub fn id_without_operation(&self) -> &RouteId {
-        let of_document = self.operation.as_ref().map(|operation| &operation.document.route);
-        of_document.or_else(|| Some(&self.body_operation()?.route)).unwrap_or(&self.id)
+        let of_document = self
+            .operation
+            .as_ref()
+            .map(|operation| &operation.document.route);
+        of_document
+            .or_else(|| Some(&self.body_operation()?.route))
+            .unwrap_or(&self.id)
     }
 }

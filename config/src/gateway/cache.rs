@@ -14,7 +14,10 @@ pub struct CachePolicy {
     #[serde(serialize_with = "serialize_duration_or_none")]
     pub ttl: Option<Duration>,
     /// The `ttl` for specific statuses. `ttl` itself applies to the other statuses that HTTP lets a cache store by default.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty", serialize_with = "serialize_ttls")]
+    #[serde(
+        skip_serializing_if = "BTreeMap::is_empty",
+        serialize_with = "serialize_ttls"
+    )]
     pub ttl_by_status: BTreeMap<u16, Duration>,
     pub per: CacheSharing,
     /// The request headers that are part of every cache key.
@@ -30,7 +33,10 @@ pub struct CachePolicy {
 }
 
 fn serialize_ttls<S: Serializer>(ttls: &BTreeMap<u16, Duration>, s: S) -> Result<S::Ok, S::Error> {
-    s.collect_map(ttls.iter().map(|(status, ttl)| (status.to_string(), crate::format_duration(*ttl))))
+    s.collect_map(
+        ttls.iter()
+            .map(|(status, ttl)| (status.to_string(), crate::format_duration(*ttl))),
+    )
 }
 
 /// Which callers share a cached response.
@@ -75,7 +81,14 @@ impl CacheConfig {
 
     /// Returns the bytes that the cache may use on a node whose total memory limit is `node_bound`.
     pub fn memory_within(&self, node_bound: Option<u64>) -> u64 {
-        self.memory.map_or_else(|| node_bound.map_or(u64::MAX, |bound| bound / 4).min(Self::MEMORY_DEFAULT), |written| written.0)
+        self.memory.map_or_else(
+            || {
+                node_bound
+                    .map_or(u64::MAX, |bound| bound / 4)
+                    .min(Self::MEMORY_DEFAULT)
+            },
+            |written| written.0,
+        )
     }
 }
 

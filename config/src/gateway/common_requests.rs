@@ -3,7 +3,9 @@
 //! Both results are conservative: the set may include requests that do not match both routes, and a covered set may be reported as not
 //! covered.
 
-use crate::{ListenerName, PathPattern, PathSegment, RouteMatcher, ValueMatch, path_pattern::literal};
+use crate::{
+    ListenerName, PathPattern, PathSegment, RouteMatcher, ValueMatch, path_pattern::literal,
+};
 use http::Method;
 
 pub(crate) struct CommonRequests<'a> {
@@ -23,24 +25,50 @@ impl<'a> CommonRequests<'a> {
         if are_exclusive(&a.headers, &b.headers) || are_exclusive(&a.query, &b.query) {
             return None;
         }
-        let (methods, listeners) = (common(&a.methods, &b.methods)?, common(&a.listeners, &b.listeners)?);
+        let (methods, listeners) = (
+            common(&a.methods, &b.methods)?,
+            common(&a.listeners, &b.listeners)?,
+        );
         // One route that ignores case is enough: it takes or closes the other spellings of both.
         let in_any_case = a.ignores_case || b.ignores_case;
         let path = common_path(&a.path, &b.path, in_any_case)?;
-        let literals = path.segments.iter().map(|segment| literal(segment).map(|text| format!("/{text}")));
-        let only_path = if path.catch_all.is_none() && !in_any_case { literals.collect::<Option<String>>() } else { None };
+        let literals = path
+            .segments
+            .iter()
+            .map(|segment| literal(segment).map(|text| format!("/{text}")));
+        let only_path = if path.catch_all.is_none() && !in_any_case {
+            literals.collect::<Option<String>>()
+        } else {
+            None
+        };
         let mut regexes = a.path_regex.iter().chain(&b.path_regex);
-        if only_path.as_ref().is_some_and(|path| regexes.any(|regex| !regex.is_match(path))) {
+        if only_path
+            .as_ref()
+            .is_some_and(|path| regexes.any(|regex| !regex.is_match(path)))
+        {
             return None;
         }
-        Some(Self { both: [a, b], path, only_path, methods, listeners })
+        Some(Self {
+            both: [a, b],
+            path,
+            only_path,
+            methods,
+            listeners,
+        })
     }
 
     /// Whether every request in this intersection of two routes also matches one of `routes`. Different routes may cover different methods.
-    pub(crate) fn are_matched_by<'m>(&self, routes: impl Iterator<Item = &'m RouteMatcher>) -> bool {
-        let routes: Vec<_> = routes.filter(|route| self.meet_all_but_methods(route)).collect();
-        let is_matched = |method: &&Method| routes.iter().any(|route| route.methods.contains(method));
-        routes.iter().any(|route| route.methods.is_empty()) || !self.methods.is_empty() && self.methods.iter().all(is_matched)
+    pub(crate) fn are_matched_by<'m>(
+        &self,
+        routes: impl Iterator<Item = &'m RouteMatcher>,
+    ) -> bool {
+        let routes: Vec<_> = routes
+            .filter(|route| self.meet_all_but_methods(route))
+            .collect();
+        let is_matched =
+            |method: &&Method| routes.iter().any(|route| route.methods.contains(method));
+        routes.iter().any(|route| route.methods.is_empty())
+            || !self.methods.is_empty() && self.methods.iter().all(is_matched)
     }
 
     fn meet_all_but_methods(&self, route: &RouteMatcher) -> bool {
@@ -49,11 +77,21 @@ impl<'a> CommonRequests<'a> {
         let listeners = if route.listeners.is_empty() {
             either(&|one| one.listeners.is_empty())
         } else {
-            !self.listeners.is_empty() && self.listeners.iter().all(|listener| route.listeners.contains(listener))
+            !self.listeners.is_empty()
+                && self
+                    .listeners
+                    .iter()
+                    .all(|listener| route.listeners.contains(listener))
         };
         let regex = route.path_regex.as_ref().is_none_or(|regex| {
-            either(&|one| one.path_regex.as_ref().is_some_and(|own| own.as_str() == regex.as_str()))
-                || self.only_path.as_ref().is_some_and(|path| regex.is_match(path))
+            either(&|one| {
+                one.path_regex
+                    .as_ref()
+                    .is_some_and(|own| own.as_str() == regex.as_str())
+            }) || self
+                .only_path
+                .as_ref()
+                .is_some_and(|path| regex.is_match(path))
         });
         let path = if route.ignores_case || !either(&|one| one.ignores_case) {
             includes(&route.path, &self.path, route.ignores_case)
@@ -63,9 +101,16 @@ impl<'a> CommonRequests<'a> {
         listeners
             && regex
             && path
-            && (route.http_only_hosts.is_none() || either(&|one| one.http_only_hosts == route.http_only_hosts))
-            && route.headers.iter().all(|wanted| either(&|one| is_implied(wanted, &one.headers)))
-            && route.query.iter().all(|wanted| either(&|one| is_implied(wanted, &one.query)))
+            && (route.http_only_hosts.is_none()
+                || either(&|one| one.http_only_hosts == route.http_only_hosts))
+            && route
+                .headers
+                .iter()
+                .all(|wanted| either(&|one| is_implied(wanted, &one.headers)))
+            && route
+                .query
+                .iter()
+                .all(|wanted| either(&|one| is_implied(wanted, &one.query)))
     }
 }
 
@@ -78,7 +123,11 @@ fn common<'a, T: PartialEq>(a: &'a [T], b: &'a [T]) -> Option<Vec<&'a T>> {
 }
 
 fn common_path(a: &PathPattern, b: &PathPattern, in_any_case: bool) -> Option<PathPattern> {
-    let (short, long) = if a.segments.len() <= b.segments.len() { (a, b) } else { (b, a) };
+    let (short, long) = if a.segments.len() <= b.segments.len() {
+        (a, b)
+    } else {
+        (b, a)
+    };
     let is_longer = long.segments.len() > short.segments.len();
     if is_longer && short.catch_all.is_none() {
         return None;
@@ -89,7 +138,10 @@ fn common_path(a: &PathPattern, b: &PathPattern, in_any_case: bool) -> Option<Pa
         match (long.segments.get(short.segments.len()), &long.rest_begins) {
             (Some(next), _) if literal(next).is_none_or(|text| fits(begins, text)) => {}
             (None, Some(other)) if fits(begins, other) => {}
-            (None, other) if long.catch_all.is_some() && other.as_ref().is_none_or(|other| fits(other, begins)) => {
+            (None, other)
+                if long.catch_all.is_some()
+                    && other.as_ref().is_none_or(|other| fits(other, begins)) =>
+            {
                 rest_begins = Some(begins.clone());
             }
             _ => return None,
@@ -108,14 +160,19 @@ fn common_path(a: &PathPattern, b: &PathPattern, in_any_case: bool) -> Option<Pa
     }
     Some(PathPattern {
         segments,
-        catch_all: if short.catch_all.is_some() { long.catch_all.clone() } else { None },
+        catch_all: if short.catch_all.is_some() {
+            long.catch_all.clone()
+        } else {
+            None
+        },
         rest_begins,
         groups: None,
     })
 }
 
 fn has_beginning(text: &str, begins: &str, in_any_case: bool) -> bool {
-    text.get(..begins.len()).is_some_and(|start| start == begins || in_any_case && start.eq_ignore_ascii_case(begins))
+    text.get(..begins.len())
+        .is_some_and(|start| start == begins || in_any_case && start.eq_ignore_ascii_case(begins))
 }
 
 /// Whether `outer` matches every path that `inner` matches.
@@ -124,16 +181,30 @@ fn includes(outer: &PathPattern, inner: &PathPattern, in_any_case: bool) -> bool
         Some(_) => outer.segments.len() <= inner.segments.len(),
         None => outer.segments.len() == inner.segments.len() && inner.catch_all.is_none(),
     };
-    let next =
-        inner.segments.get(outer.segments.len()).map_or(inner.rest_begins.as_deref(), |next| Some(literal(next).unwrap_or_default()));
-    let begins = outer.rest_begins.as_ref().is_none_or(|begins| next.is_some_and(|text| has_beginning(text, begins, in_any_case)));
-    length && begins && outer.segments.iter().zip(&inner.segments).all(|(outer, inner)| segment_includes(outer, inner, in_any_case))
+    let next = inner
+        .segments
+        .get(outer.segments.len())
+        .map_or(inner.rest_begins.as_deref(), |next| {
+            Some(literal(next).unwrap_or_default())
+        });
+    let begins = outer
+        .rest_begins
+        .as_ref()
+        .is_none_or(|begins| next.is_some_and(|text| has_beginning(text, begins, in_any_case)));
+    length
+        && begins
+        && outer
+            .segments
+            .iter()
+            .zip(&inner.segments)
+            .all(|(outer, inner)| segment_includes(outer, inner, in_any_case))
 }
 
 /// Whether `outer` matches every segment that `inner` matches. A capture matches every segment but the empty one.
 fn segment_includes(outer: &PathSegment, inner: &PathSegment, in_any_case: bool) -> bool {
     match literal(outer) {
-        Some(text) => literal(inner).is_some_and(|inner| inner == text || in_any_case && inner.eq_ignore_ascii_case(text)),
+        Some(text) => literal(inner)
+            .is_some_and(|inner| inner == text || in_any_case && inner.eq_ignore_ascii_case(text)),
         None => literal(inner) != Some(""),
     }
 }
@@ -142,23 +213,32 @@ fn segment_includes(outer: &PathSegment, inner: &PathSegment, in_any_case: bool)
 /// header or a parameter twice.
 fn are_exclusive<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
     let is_absent = |value: &ValueMatch| matches!(value, ValueMatch::Absent);
-    a.iter().any(|(name, one)| b.iter().any(|(other_name, other)| name == other_name && is_absent(one) != is_absent(other)))
+    a.iter().any(|(name, one)| {
+        b.iter()
+            .any(|(other_name, other)| name == other_name && is_absent(one) != is_absent(other))
+    })
 }
 
 /// Whether a request that meets all of `given` meets `wanted`.
 fn is_implied<N: PartialEq>((name, wanted): &(N, ValueMatch), given: &[(N, ValueMatch)]) -> bool {
-    given.iter().any(|(other, given)| name == other && given.implies(wanted))
+    given
+        .iter()
+        .any(|(other, given)| name == other && given.implies(wanted))
 }
 
 fn are_same<N: PartialEq>(a: &[(N, ValueMatch)], b: &[(N, ValueMatch)]) -> bool {
-    a.len() == b.len() && a.iter().all(|one| is_implied(one, b)) && b.iter().all(|one| is_implied(one, a))
+    a.len() == b.len()
+        && a.iter().all(|one| is_implied(one, b))
+        && b.iter().all(|one| is_implied(one, a))
 }
 
 /// Whether two matchers have the same conditions and priority.
 pub(crate) fn is_same(a: &RouteMatcher, b: &RouteMatcher) -> bool {
-    (&a.host, &a.path, &a.methods, &a.listeners, a.priority) == (&b.host, &b.path, &b.methods, &b.listeners, b.priority)
+    (&a.host, &a.path, &a.methods, &a.listeners, a.priority)
+        == (&b.host, &b.path, &b.methods, &b.listeners, b.priority)
         && (&a.http_only_hosts, a.ignores_case) == (&b.http_only_hosts, b.ignores_case)
-        && a.path_regex.as_deref().map(regex::Regex::as_str) == b.path_regex.as_deref().map(regex::Regex::as_str)
+        && a.path_regex.as_deref().map(regex::Regex::as_str)
+            == b.path_regex.as_deref().map(regex::Regex::as_str)
         && are_same(&a.headers, &b.headers)
         && are_same(&a.query, &b.query)
 }

@@ -1,7 +1,9 @@
 //! The credentials with which the gateway authenticates to the upstream endpoints of a service.
 
 use super::header_name;
-use crate::{AuthProvider, ClientRegistration, Secret, ServiceConfig, TokenIssuer, entra_tenant, issuer_host};
+use crate::{
+    AuthProvider, ClientRegistration, Secret, ServiceConfig, TokenIssuer, entra_tenant, issuer_host,
+};
 use http::HeaderName;
 use serde::Serialize;
 
@@ -55,15 +57,26 @@ pub struct TokenExchange {
 impl TokenExchange {
     /// Whether the token endpoint may see the tokens that this provider accepts. A login keeps the access token only to forward it.
     pub fn takes_tokens_of(&self, provider: &AuthProvider) -> bool {
-        let Some(policy) = provider.token_policy().filter(|policy| policy.forward || !policy.is_of_login) else { return false };
+        let Some(policy) = provider
+            .token_policy()
+            .filter(|policy| policy.forward || !policy.is_of_login)
+        else {
+            return false;
+        };
         match &policy.issuer {
-            _ if !self.from.is_empty() => self.from.iter().any(|name| **name == *provider.name.as_str()),
+            _ if !self.from.is_empty() => self
+                .from
+                .iter()
+                .any(|name| **name == *provider.name.as_str()),
             TokenIssuer::Any => false,
-            TokenIssuer::Exact(issuer) if entra_tenant(issuer).is_some() => issuer_host(issuer) == issuer_host(&self.token_url),
-            // One host may have several issuers, as the realms of Keycloak.
-            TokenIssuer::Exact(issuer) => {
-                self.token_url.strip_prefix(issuer.trim_end_matches('/')).is_some_and(|rest| rest.starts_with('/'))
+            TokenIssuer::Exact(issuer) if entra_tenant(issuer).is_some() => {
+                issuer_host(issuer) == issuer_host(&self.token_url)
             }
+            // One host may have several issuers, as the realms of Keycloak.
+            TokenIssuer::Exact(issuer) => self
+                .token_url
+                .strip_prefix(issuer.trim_end_matches('/'))
+                .is_some_and(|rest| rest.starts_with('/')),
             TokenIssuer::Entra(entra) => entra.cloud.authority() == issuer_host(&self.token_url),
         }
     }
@@ -71,14 +84,22 @@ impl TokenExchange {
 
 impl ServiceConfig {
     pub fn token_exchange(&self) -> Option<&Arc<TokenExchange>> {
-        if let UpstreamCredentials::Exchange(exchange) = self.credentials.as_deref()? { Some(exchange) } else { None }
+        if let UpstreamCredentials::Exchange(exchange) = self.credentials.as_deref()? {
+            Some(exchange)
+        } else {
+            None
+        }
     }
 }
 
 impl UpstreamCredentials {
     /// Returns the name of the header that carries the credentials.
     pub fn header(&self) -> &str {
-        if let Self::Header { name, .. } = self { name.as_str() } else { "authorization" }
+        if let Self::Header { name, .. } = self {
+            name.as_str()
+        } else {
+            "authorization"
+        }
     }
 }
 
@@ -161,13 +182,19 @@ pub struct WorkloadEnvironment {
 
 impl WorkloadIdentity {
     pub fn authority_in_effect(&self) -> &str {
-        self.from_environment.authority.as_ref().unwrap_or(&self.authority)
+        self.from_environment
+            .authority
+            .as_ref()
+            .unwrap_or(&self.authority)
     }
 
     /// Returns the path of the file with the workload's own token, which is exchanged for an Entra ID token. The file is read for each
     /// exchange, because the token in it is rotated.
     pub fn token_file_in_effect(&self) -> &Path {
-        self.from_environment.token_file.as_ref().unwrap_or(&self.token_file)
+        self.from_environment
+            .token_file
+            .as_ref()
+            .unwrap_or(&self.token_file)
     }
 }
 

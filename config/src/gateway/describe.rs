@@ -3,10 +3,11 @@
 //! The revision is a hash of this description, so this module decides which settings of a route the revision covers.
 
 use crate::{
-    AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, HeaderEditValue, HeaderEdits, HostPattern, LinkRewrite,
-    NetworkRules, ObjectRules, OperationSelector, PathRewrite, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite,
-    ResponseRewrite, Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRefusal, RouteRules, RouteVersions,
-    ValueMatch,
+    AccessRules, AuthProvider, AuthRule, Deadlines, DirectResponse, ForwardAction, HeaderEditValue,
+    HeaderEdits, HostPattern, LinkRewrite, NetworkRules, ObjectRules, OperationSelector,
+    PathRewrite, PathTemplate, PathTemplatePart, RedirectAction, RequestRewrite, ResponseRewrite,
+    Route, RouteAction, RouteImportance, RouteMatcher, RouteOperations, RouteRefusal, RouteRules,
+    RouteVersions, ValueMatch,
 };
 use http::{HeaderName, HeaderValue};
 use serde_json::{Map, Value, json};
@@ -94,7 +95,12 @@ impl Route {
             named_headers: _,
         } = self;
         let NetworkRules { allow, deny } = &**networks;
-        let AccessRules { scopes, roles, claims, exempt } = &**access;
+        let AccessRules {
+            scopes,
+            roles,
+            claims,
+            exempt,
+        } = &**access;
         let RequestRewrite {
             headers: request_headers,
             keep,
@@ -107,8 +113,15 @@ impl Route {
             query_keep,
             body: request_body,
         } = &**request;
-        let ResponseRewrite { headers: response_headers, always, body: response_body, max_body: response_max, on_success, links, cookies } =
-            &**response;
+        let ResponseRewrite {
+            headers: response_headers,
+            always,
+            body: response_body,
+            max_body: response_max,
+            on_success,
+            links,
+            cookies,
+        } = &**response;
         let mut route = matcher.describe();
         route["id"] = json!(id);
         route["place"] = json!(place);
@@ -117,8 +130,15 @@ impl Route {
                 match &split[..] {
                     [(service, _)] => route["service"] = json!(service.name),
                     split => {
-                        route["split"] =
-                            split.iter().map(|(service, weight)| json!({ "service": service.name, "weight": weight })).collect();
+                        route["split"] = split
+                            .iter()
+                            .map(|(service, weight)| {
+                                json!({
+                                    "service": service.name,
+                                    "weight": weight,
+                                })
+                            })
+                            .collect();
                     }
                 }
                 if let Some(sticky) = sticky {
@@ -126,7 +146,14 @@ impl Route {
                 }
             }
             RouteAction::Redirect(redirect) => {
-                let RedirectAction { status, scheme, host, port, path, keep_query } = &**redirect;
+                let RedirectAction {
+                    status,
+                    scheme,
+                    host,
+                    port,
+                    path,
+                    keep_query,
+                } = &**redirect;
                 route["redirect"] = json!({
                     "status": status,
                     "scheme": scheme,
@@ -139,14 +166,28 @@ impl Route {
             RouteAction::Files => {}
             RouteAction::Account(account) => route["account"] = json!(account),
             RouteAction::Respond(response) => {
-                let DirectResponse { status, body, content_type, template } = &**response;
-                route["respond"] = json!({ "status": status, "content_type": header_text(content_type), "body": body });
+                let DirectResponse {
+                    status,
+                    body,
+                    content_type,
+                    template,
+                } = &**response;
+                route["respond"] = json!({
+                    "status": status,
+                    "content_type": header_text(content_type),
+                    "body": body,
+                });
                 if let Some(template) = template {
                     route["respond"]["template"] = json!(template);
                 }
             }
         }
-        if let Some(RouteVersions { api, sources, routes }) = versions.as_deref() {
+        if let Some(RouteVersions {
+            api,
+            sources,
+            routes,
+        }) = versions.as_deref()
+        {
             route["api"] = json!(api.name);
             route["version_from"] = json!(sources);
             route["version_default"] = json!(api.default.map(|index| &api.versions[index].name));
@@ -173,9 +214,14 @@ impl Route {
             rules.describe(&mut route);
         }
         route["limits"] = json!(limits);
-        route["cost"] = reported_cost.as_ref().map_or_else(|| json!(cost), |reported| reported.describe());
+        route["cost"] = reported_cost
+            .as_ref()
+            .map_or_else(|| json!(cost), |reported| reported.describe());
         route["limit_headers"] = json!(limit_headers);
-        route["auth"] = providers.iter().map(|provider| json!(provider.name)).collect();
+        route["auth"] = providers
+            .iter()
+            .map(|provider| json!(provider.name))
+            .collect();
         route["scopes"] = json!(scopes);
         // Left out where there are none: nodes compare a hash of this, and older ones do not write them.
         if !roles.values.is_empty() {
@@ -188,7 +234,11 @@ impl Route {
             route["auth_except"] = exempt.iter().map(ToString::to_string).collect();
         }
         if !claims.is_empty() {
-            route["claims"] = claims.iter().map(|(name, values)| (name.to_string(), json!(values))).collect::<Map<_, _>>().into();
+            route["claims"] = claims
+                .iter()
+                .map(|(name, values)| (name.to_string(), json!(values)))
+                .collect::<Map<_, _>>()
+                .into();
         }
         if !self.conditions().is_empty() {
             route["require"] = json!(self.conditions());
@@ -199,7 +249,11 @@ impl Route {
         if !self.fallbacks().is_empty() {
             let describe = |it: &crate::Fallback| {
                 let request = self.for_fallback(it).describe()["request"].take();
-                let mut fallback = json!({ "service": it.service.name, "request": request, "after_timeout": it.after_timeout });
+                let mut fallback = json!({
+                    "service": it.service.name,
+                    "request": request,
+                    "after_timeout": it.after_timeout,
+                });
                 if let Some(statuses) = &it.statuses {
                     fallback["statuses"] = json!(statuses);
                 }
@@ -218,14 +272,29 @@ impl Route {
         route["deny"] = json!(deny);
         route["request"] = describe_edits(request_headers);
         match path {
-            Some(PathRewrite::To(template)) => route["request"]["path"] = json!(template.to_string()),
-            Some(PathRewrite::StripPrefix(prefix)) => route["request"]["strip_prefix"] = json!(prefix),
+            Some(PathRewrite::To(template)) => {
+                route["request"]["path"] = json!(template.to_string())
+            }
+            Some(PathRewrite::StripPrefix(prefix)) => {
+                route["request"]["strip_prefix"] = json!(prefix)
+            }
             None => {}
         }
-        let set = query_set.iter().map(|(name, value)| (name.to_string(), json!(value)));
-        let set = set.chain(query_templates.iter().map(|(name, value)| (name.to_string(), json!(value.to_string()))));
-        let set = set.chain(query_masked.iter().map(|name| (name.to_string(), json!(MASKED))));
-        route["request"]["query"] = json!({ "set": set.collect::<Map<_, _>>(), "remove": query_remove });
+        let set = query_set
+            .iter()
+            .map(|(name, value)| (name.to_string(), json!(value)));
+        let set = set.chain(
+            query_templates
+                .iter()
+                .map(|(name, value)| (name.to_string(), json!(value.to_string()))),
+        );
+        let set = set.chain(
+            query_masked
+                .iter()
+                .map(|name| (name.to_string(), json!(MASKED))),
+        );
+        route["request"]["query"] =
+            json!({ "set": set.collect::<Map<_, _>>(), "remove": query_remove });
         if let Some(kept) = query_keep {
             route["request"]["query"]["keep"] = json!(kept);
         }
@@ -234,7 +303,10 @@ impl Route {
         if **importance != RouteImportance::default() {
             route["importance"] = json!(importance);
         }
-        for (side, steps) in [("request", request_body), ("response", response_body)].into_iter().filter(|(_, steps)| !steps.is_empty()) {
+        for (side, steps) in [("request", request_body), ("response", response_body)]
+            .into_iter()
+            .filter(|(_, steps)| !steps.is_empty())
+        {
             route[side]["body"] = json!(steps);
         }
         if let Some(size) = response_max {
@@ -307,18 +379,29 @@ impl Route {
             route["above_root"] = json!("reject");
         }
         route["websocket"] = json!(websocket);
-        let version_routes = versions.as_ref().map_or(&[][..], |versions| &versions.routes);
+        let version_routes = versions
+            .as_ref()
+            .map_or(&[][..], |versions| &versions.routes);
         (
             route,
-            UndescribedKeys { providers, version_routes, request, response, rules, deadlines, is_max_body_written: *is_max_body_written },
+            UndescribedKeys {
+                providers,
+                version_routes,
+                request,
+                response,
+                rules,
+                deadlines,
+                is_max_body_written: *is_max_body_written,
+            },
         )
     }
 }
 
 #[rustfmt::skip]
 const POLICY_KEYS: [&str; 17] = [
-    "claims", "require", "allow", "deny", "request", "response", "max_body", "validate", "deadlines", "retry", "cache", "purge", "read_only_post", "compress",
-    "importance", "errors", "websocket",
+    "claims", "require", "allow", "deny", "request", "response", "max_body", "validate",
+    "deadlines", "retry", "cache", "purge", "read_only_post", "compress", "importance", "errors",
+    "websocket",
 ];
 
 impl RouteOperations {
@@ -329,16 +412,32 @@ impl RouteOperations {
         described["of_service"] = json!(self.document.is_of_service);
         described["base"] = json!(self.document.base);
         described["operations"] = json!(self.routes.len());
-        let with_settings = self.routes.iter().filter(|route| route.operation.as_ref().is_some_and(|it| it.has_settings));
+        let with_settings = self
+            .routes
+            .iter()
+            .filter(|route| route.operation.as_ref().is_some_and(|it| it.has_settings));
         let settings = with_settings.map(|route| {
             let all = route.describe();
             // The revision of a configuration without these stays what earlier releases have made of it.
             let has_policies = route.operation.as_ref().is_some_and(|it| it.has_policies);
             let policies = if has_policies { &POLICY_KEYS[..] } else { &[] };
-            let keys = ["limits", "cost", "auth", "auth_rule", "auth_except", "scopes", "roles", "fallback"]
-                .into_iter()
-                .chain(policies.iter().copied());
-            (route.id.to_string(), keys.filter_map(|key| Some((key, all.get(key)?.clone()))).collect::<Value>())
+            let keys = [
+                "limits",
+                "cost",
+                "auth",
+                "auth_rule",
+                "auth_except",
+                "scopes",
+                "roles",
+                "fallback",
+            ]
+            .into_iter()
+            .chain(policies.iter().copied());
+            (
+                route.id.to_string(),
+                keys.filter_map(|key| Some((key, all.get(key)?.clone())))
+                    .collect::<Value>(),
+            )
         });
         described["settings"] = settings.collect();
         described
@@ -348,16 +447,29 @@ impl RouteOperations {
 impl crate::BodyOperations {
     fn describe(&self, route: &mut Value) {
         match &self.by {
-            OperationSelector::Field(field) => route["operations_by"] = json!(format!("body:{field}")),
+            OperationSelector::Field(field) => {
+                route["operations_by"] = json!(format!("body:{field}"))
+            }
             OperationSelector::Identity(value) => {
-                route["operations_by"] = json!(value.to_string().trim_matches(['{', '}']).replacen("claim.", "claim:", 1));
+                route["operations_by"] = json!(
+                    value
+                        .to_string()
+                        .trim_matches(['{', '}'])
+                        .replacen("claim.", "claim:", 1)
+                );
             }
             OperationSelector::Tool => route["mcp"] = json!(true),
         }
         let settings = self.names().zip(&self.routes).map(|(name, route)| {
             let all = route.describe();
-            let keys = ["service", "fallback", "limits", "cost", "scopes", "roles"].into_iter().chain(POLICY_KEYS);
-            (name, keys.filter_map(|key| Some((key, all.get(key)?.clone()))).collect::<Value>())
+            let keys = ["service", "fallback", "limits", "cost", "scopes", "roles"]
+                .into_iter()
+                .chain(POLICY_KEYS);
+            (
+                name,
+                keys.filter_map(|key| Some((key, all.get(key)?.clone())))
+                    .collect::<Value>(),
+            )
         });
         route["operations"] = settings.collect();
     }
@@ -365,7 +477,14 @@ impl crate::BodyOperations {
 
 impl ObjectRules {
     fn describe(&self, route: &mut Value) {
-        let Self { refusal, shares, hash_by, cookie_attributes, redirect_edit, error_service } = self;
+        let Self {
+            refusal,
+            shares,
+            hash_by,
+            cookie_attributes,
+            redirect_edit,
+            error_service,
+        } = self;
         if let Some(attributes) = cookie_attributes {
             route["affinity_cookie"] = json!(attributes);
         }
@@ -376,14 +495,25 @@ impl ObjectRules {
             route["closed"] = json!(why);
         }
         if !shares.is_empty() {
-            route["shares"] = shares.iter().map(|it| json!({ "refused": it.is_refused, "request": describe_edits(&it.request) })).collect();
+            route["shares"] = shares
+                .iter()
+                .map(|it| {
+                    json!({
+                        "refused": it.is_refused,
+                        "request": describe_edits(&it.request),
+                    })
+                })
+                .collect();
         }
         if let Some(template) = hash_by {
             route["hash_by"] = json!(template);
         }
         if let Some(errors) = error_service {
-            route["error_service"] =
-                json!({ "service": errors.service, "statuses": errors.statuses, "without_endpoints": errors.is_for_endpoints });
+            route["error_service"] = json!({
+                "service": errors.service,
+                "statuses": errors.statuses,
+                "without_endpoints": errors.is_for_endpoints,
+            });
         }
     }
 }
@@ -406,8 +536,12 @@ impl RouteMatcher {
             http_only_hosts: _,
             is_of_ingress: _,
         } = self;
-        let headers = headers.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));
-        let query = query.iter().map(|(name, wanted)| (name.to_string(), condition(wanted)));
+        let headers = headers
+            .iter()
+            .map(|(name, wanted)| (name.to_string(), condition(wanted)));
+        let query = query
+            .iter()
+            .map(|(name, wanted)| (name.to_string(), condition(wanted)));
         let mut described = json!({
             "match": match_text,
             "methods": methods.iter().map(http::Method::as_str).collect::<Vec<_>>(),
@@ -441,11 +575,17 @@ fn condition(wanted: &ValueMatch) -> Value {
 pub(crate) fn describe_edits(HeaderEdits { remove, set, add }: &HeaderEdits) -> Value {
     let written = |value: &HeaderEditValue| match value {
         HeaderEditValue::Fixed(value) => header_text(value),
-        HeaderEditValue::Template { sensitive: true, .. } => MASKED.to_string(),
+        HeaderEditValue::Template {
+            sensitive: true, ..
+        } => MASKED.to_string(),
         HeaderEditValue::Template { template, .. } => template.to_string(),
     };
     let pairs = |pairs: &[(HeaderName, HeaderEditValue)]| -> Value {
-        pairs.iter().map(|(name, value)| (name.to_string(), json!(written(value)))).collect::<Map<_, _>>().into()
+        pairs
+            .iter()
+            .map(|(name, value)| (name.to_string(), json!(written(value))))
+            .collect::<Map<_, _>>()
+            .into()
     };
     json!({
         "set": pairs(set),
@@ -457,7 +597,11 @@ pub(crate) fn describe_edits(HeaderEdits { remove, set, add }: &HeaderEdits) -> 
 const MASKED: &str = "••••";
 
 fn header_text(value: &HeaderValue) -> String {
-    if value.is_sensitive() { MASKED.to_string() } else { String::from_utf8_lossy(value.as_bytes()).into_owned() }
+    if value.is_sensitive() {
+        MASKED.to_string()
+    } else {
+        String::from_utf8_lossy(value.as_bytes()).into_owned()
+    }
 }
 
 impl fmt::Display for HostPattern {
@@ -486,7 +630,9 @@ pub(crate) fn remove_locations(value: &mut Value) {
     match value {
         Value::Object(members) => {
             // An operator may use the name `place`, so the other two fields are checked too.
-            members.retain(|name, value| !(name == "place" && value["line"].is_number() && value["column"].is_number()));
+            members.retain(|name, value| {
+                !(name == "place" && value["line"].is_number() && value["column"].is_number())
+            });
             for member in members.values_mut() {
                 remove_locations(member);
             }

@@ -32,7 +32,16 @@ pub struct Endpoint {
 impl Endpoint {
     /// Creates an endpoint with the default weight and priority, in the node's own region and zone.
     pub fn new(tls: bool, host: Arc<str>, port: u16) -> Self {
-        Self { tls, host, port, weight: 1, region: None, zone: None, priority: 0, drain: false }
+        Self {
+            tls,
+            host,
+            port,
+            weight: 1,
+            region: None,
+            zone: None,
+            priority: 0,
+            drain: false,
+        }
     }
 
     /// Returns a copy with only what connections to the endpoint depend on: TLS, host and port. Weight, priority, region, zone and drain
@@ -43,7 +52,10 @@ impl Endpoint {
 
     /// Returns the address if the host is an IP address.
     pub fn address(&self) -> Option<SocketAddr> {
-        self.host.parse().ok().map(|ip: IpAddr| SocketAddr::new(ip, self.port))
+        self.host
+            .parse()
+            .ok()
+            .map(|ip: IpAddr| SocketAddr::new(ip, self.port))
     }
 
     pub fn socket(&self) -> Option<&Path> {
@@ -57,8 +69,13 @@ impl Endpoint {
 
     /// Returns how far the endpoint is from a node. An endpoint without region or zone counts as being in those of the node.
     pub fn locality(&self, node: &NodeConfig) -> Locality {
-        let same = |place: &Option<Arc<str>>, of_node: &Arc<str>| place.as_ref().is_none_or(|place| place == of_node);
-        match (same(&self.region, &node.region), same(&self.zone, &node.zone)) {
+        let same = |place: &Option<Arc<str>>, of_node: &Arc<str>| {
+            place.as_ref().is_none_or(|place| place == of_node)
+        };
+        match (
+            same(&self.region, &node.region),
+            same(&self.zone, &node.zone),
+        ) {
             (true, true) => Locality::Zone,
             (true, false) => Locality::Region,
             (false, _) => Locality::Elsewhere,
@@ -72,7 +89,11 @@ impl Endpoint {
             return format!("unix:{}", self.host);
         }
         let host = self.host.strip_suffix('.').unwrap_or(&self.host);
-        if host.contains(':') { format!("[{host}]:{}", self.port) } else { format!("{host}:{}", self.port) }
+        if host.contains(':') {
+            format!("[{host}]:{}", self.port)
+        } else {
+            format!("{host}:{}", self.port)
+        }
     }
 }
 

@@ -85,9 +85,19 @@ impl EnvoyRate {
     pub fn of(limit: &Limit) -> Self {
         use EnvoyUnit::{Day, Hour, Minute, Month, Second, Week, Year};
         const DAY: u128 = 86_400;
-        const UNITS: [(EnvoyUnit, u128); 7] =
-            [(Second, 1), (Minute, 60), (Hour, 3_600), (Day, DAY), (Week, 7 * DAY), (Month, 30 * DAY), (Year, 365 * DAY)];
-        let (count, unit) = match limit.quota.map(|quota| (u128::from(quota.count), quota.window)) {
+        const UNITS: [(EnvoyUnit, u128); 7] = [
+            (Second, 1),
+            (Minute, 60),
+            (Hour, 3_600),
+            (Day, DAY),
+            (Week, 7 * DAY),
+            (Month, 30 * DAY),
+            (Year, 365 * DAY),
+        ];
+        let (count, unit) = match limit
+            .quota
+            .map(|quota| (u128::from(quota.count), quota.window))
+        {
             Some((count, QuotaWindow::Minute)) => (count, Minute),
             Some((count, QuotaWindow::Hour)) => (count, Hour),
             Some((count, QuotaWindow::Day)) => (count, Day),
@@ -95,10 +105,19 @@ impl EnvoyRate {
             Some((count, QuotaWindow::Month)) => (count, Month),
             None => {
                 let millis = limit.rate.per.as_millis().max(1);
-                let (unit, seconds) = UNITS.into_iter().find(|(_, seconds)| seconds * 1_000 >= millis).unwrap_or(UNITS[6]);
-                (u128::from(limit.rate.count) * seconds * 1_000 / millis, unit)
+                let (unit, seconds) = UNITS
+                    .into_iter()
+                    .find(|(_, seconds)| seconds * 1_000 >= millis)
+                    .unwrap_or(UNITS[6]);
+                (
+                    u128::from(limit.rate.count) * seconds * 1_000 / millis,
+                    unit,
+                )
             }
         };
-        Self { count: u32::try_from(count).unwrap_or(u32::MAX), unit }
+        Self {
+            count: u32::try_from(count).unwrap_or(u32::MAX),
+            unit,
+        }
     }
 }

@@ -25,7 +25,10 @@ pub struct GrpcTranscoding {
 #[serde(rename_all = "snake_case")]
 pub enum ProtoSource {
     /// `.proto` files, and the directories in which their imports are searched.
-    Files { files: Vec<PathBuf>, include: Vec<PathBuf> },
+    Files {
+        files: Vec<PathBuf>,
+        include: Vec<PathBuf>,
+    },
     /// A compiled `google.protobuf.FileDescriptorSet`.
     DescriptorSet(PathBuf),
     /// The definitions are fetched from the endpoints by gRPC server reflection (`grpc.reflection`).

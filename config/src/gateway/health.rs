@@ -65,7 +65,11 @@ impl StatusRange {
 
 impl Serialize for StatusRange {
     fn serialize<S: Serializer>(&self, s: S) -> Result<S::Ok, S::Error> {
-        if self.first == self.last { s.serialize_u16(self.first) } else { s.collect_str(&format_args!("{}-{}", self.first, self.last)) }
+        if self.first == self.last {
+            s.serialize_u16(self.first)
+        } else {
+            s.collect_str(&format_args!("{}-{}", self.first, self.last))
+        }
     }
 }
 
@@ -138,7 +142,10 @@ pub struct ErrorRatePolicy {
     pub open_max: Duration,
 }
 
-fn header_value_or_none<S: Serializer>(value: &Option<HeaderValue>, s: S) -> Result<S::Ok, S::Error> {
+fn header_value_or_none<S: Serializer>(
+    value: &Option<HeaderValue>,
+    s: S,
+) -> Result<S::Ok, S::Error> {
     match value {
         Some(value) => header_value(value, s),
         None => s.serialize_none(),

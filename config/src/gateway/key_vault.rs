@@ -32,14 +32,22 @@ pub enum VaultIdentity {
 impl VaultIdentity {
     /// The identity of a virtual machine.
     pub(crate) fn of_machine(client_id: Option<Arc<str>>) -> ManagedIdentity {
-        ManagedIdentity { resource: "".into(), client_id, endpoint: AZURE_METADATA_SERVICE.into(), identity_header: None }
+        ManagedIdentity {
+            resource: "".into(),
+            client_id,
+            endpoint: AZURE_METADATA_SERVICE.into(),
+            identity_header: None,
+        }
     }
 
     pub fn credentials_for(&self, secret: &VaultSecret) -> UpstreamCredentials {
         let resource = format!("https://{}", domain(secret.vault()).unwrap_or(DOMAINS[0]));
         match self.clone() {
             Self::Found(UpstreamCredentials::AzureManagedIdentity(identity)) => {
-                UpstreamCredentials::AzureManagedIdentity(ManagedIdentity { resource: resource.into(), ..identity })
+                UpstreamCredentials::AzureManagedIdentity(ManagedIdentity {
+                    resource: resource.into(),
+                    ..identity
+                })
             }
             Self::Found(UpstreamCredentials::AzureWorkloadIdentity(identity)) => {
                 UpstreamCredentials::AzureWorkloadIdentity(WorkloadIdentity {

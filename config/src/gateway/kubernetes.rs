@@ -62,7 +62,16 @@ pub struct PodEndpoints {
 impl PodEndpoints {
     /// Creates the endpoints for the pods of a Service, with the default weight, priority, region and zone.
     pub fn new(service: KubernetesService, port: KubernetesServicePort, tls: bool) -> Self {
-        Self { service, port, tls, weight: 1, region: None, zone: None, priority: 0, drain: false }
+        Self {
+            service,
+            port,
+            tls,
+            weight: 1,
+            region: None,
+            zone: None,
+            priority: 0,
+            drain: false,
+        }
     }
 }
 
@@ -89,8 +98,17 @@ impl ObjectSettings {
     /// Returns the namespace of shoal's pods, taken from the Services that the settings name for Gateways or Ingresses. `None` if they name
     /// none.
     pub fn own_namespace(&self) -> Option<&Arc<str>> {
-        let of_ingresses = || self.ingress.as_ref()?.service.as_ref().map(|service| &service.namespace);
-        self.gateway.as_ref().map(|gateway| &gateway.service_namespace).or_else(of_ingresses)
+        let of_ingresses = || {
+            self.ingress
+                .as_ref()?
+                .service
+                .as_ref()
+                .map(|service| &service.namespace)
+        };
+        self.gateway
+            .as_ref()
+            .map(|gateway| &gateway.service_namespace)
+            .or_else(of_ingresses)
     }
 }
 

@@ -1,6 +1,8 @@
 //! Rate limits, quotas and concurrency limits, and the keys by which they count requests.
 
-use crate::{EnvoyMatch, Expression, FixedVerdict, LimitName, Quota, Rate, SourceLocation, TimeZone};
+use crate::{
+    EnvoyMatch, Expression, FixedVerdict, LimitName, Quota, Rate, SourceLocation, TimeZone,
+};
 use http::HeaderName;
 use serde::Serialize;
 use std::{sync::Arc, time::Duration};
@@ -52,8 +54,14 @@ impl Limit {
     /// that the author of another file cannot override this limit.
     pub fn is_replaced_by(&self, other: &Self) -> bool {
         let name = other.name.as_str();
-        let names = |pattern: &Arc<str>| pattern.strip_suffix('*').map_or(**pattern == *name, |start| name.starts_with(start));
-        self.yields_to.as_ref().is_some_and(names) && self.name != other.name && self.place.file == other.place.file
+        let names = |pattern: &Arc<str>| {
+            pattern
+                .strip_suffix('*')
+                .map_or(**pattern == *name, |start| name.starts_with(start))
+        };
+        self.yields_to.as_ref().is_some_and(names)
+            && self.name != other.name
+            && self.place.file == other.place.file
     }
 
     /// A limit that each node enforces by itself and that counts all requests together.

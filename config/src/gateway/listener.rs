@@ -56,7 +56,10 @@ pub struct HttpsRedirect {
 
 impl Default for HttpsRedirect {
     fn default() -> Self {
-        Self { port: 443, status: 308 }
+        Self {
+            port: 443,
+            status: 308,
+        }
     }
 }
 
@@ -93,7 +96,10 @@ pub struct ListenerBounds {
     #[serde(serialize_with = "serialize_duration")]
     pub write_stall: Duration,
     /// How long a response may take to begin, or pause, once a caller of HTTP/1 has closed its sending side.
-    #[serde(serialize_with = "serialize_duration", skip_serializing_if = "is_default_half_closed")]
+    #[serde(
+        serialize_with = "serialize_duration",
+        skip_serializing_if = "is_default_half_closed"
+    )]
     pub half_closed: Duration,
     #[serde(serialize_with = "serialize_duration")]
     pub tls_handshake: Duration,
@@ -201,29 +207,69 @@ pub struct CipherSuite {
 
 impl CipherSuite {
     pub const ALL: [Self; 9] = [
-        Self::tls12(0xc02b, "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", "ECDHE-ECDSA-AES128-GCM-SHA256"),
-        Self::tls12(0xc02c, "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384", "ECDHE-ECDSA-AES256-GCM-SHA384"),
-        Self::tls12(0xcca9, "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256", "ECDHE-ECDSA-CHACHA20-POLY1305"),
-        Self::tls12(0xc02f, "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", "ECDHE-RSA-AES128-GCM-SHA256"),
-        Self::tls12(0xc030, "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384", "ECDHE-RSA-AES256-GCM-SHA384"),
-        Self::tls12(0xcca8, "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256", "ECDHE-RSA-CHACHA20-POLY1305"),
+        Self::tls12(
+            0xc02b,
+            "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
+            "ECDHE-ECDSA-AES128-GCM-SHA256",
+        ),
+        Self::tls12(
+            0xc02c,
+            "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
+            "ECDHE-ECDSA-AES256-GCM-SHA384",
+        ),
+        Self::tls12(
+            0xcca9,
+            "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256",
+            "ECDHE-ECDSA-CHACHA20-POLY1305",
+        ),
+        Self::tls12(
+            0xc02f,
+            "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+            "ECDHE-RSA-AES128-GCM-SHA256",
+        ),
+        Self::tls12(
+            0xc030,
+            "TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384",
+            "ECDHE-RSA-AES256-GCM-SHA384",
+        ),
+        Self::tls12(
+            0xcca8,
+            "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
+            "ECDHE-RSA-CHACHA20-POLY1305",
+        ),
         Self::tls13(0x1301, "TLS_AES_128_GCM_SHA256"),
         Self::tls13(0x1302, "TLS_AES_256_GCM_SHA384"),
         Self::tls13(0x1303, "TLS_CHACHA20_POLY1305_SHA256"),
     ];
 
     const fn tls12(code: u16, iana_name: &'static str, openssl_name: &'static str) -> Self {
-        Self { code, iana_name, openssl_name, version: TlsVersion::Tls12 }
+        Self {
+            code,
+            iana_name,
+            openssl_name,
+            version: TlsVersion::Tls12,
+        }
     }
 
     const fn tls13(code: u16, name: &'static str) -> Self {
-        Self { code, iana_name: name, openssl_name: name, version: TlsVersion::Tls13 }
+        Self {
+            code,
+            iana_name: name,
+            openssl_name: name,
+            version: TlsVersion::Tls13,
+        }
     }
 
     /// Whether `name` is the suite's IANA or OpenSSL name. Go, and so Traefik, also names the ChaCha20 suites without their hash.
     pub(crate) fn has_name(&self, name: &str) -> bool {
-        let of_go = self.iana_name.strip_suffix("_SHA256").filter(|rest| rest.ends_with("POLY1305"));
-        [self.iana_name, self.openssl_name].into_iter().chain(of_go).any(|known| known.eq_ignore_ascii_case(name))
+        let of_go = self
+            .iana_name
+            .strip_suffix("_SHA256")
+            .filter(|rest| rest.ends_with("POLY1305"));
+        [self.iana_name, self.openssl_name]
+            .into_iter()
+            .chain(of_go)
+            .any(|known| known.eq_ignore_ascii_case(name))
     }
 }
 

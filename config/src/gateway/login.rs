@@ -1,8 +1,8 @@
 //! The settings for browser login with OpenID Connect, and the token claims that a session has to store because a route reads them.
 
 use crate::{
-    ACCOUNT_NAME_CLAIMS, AuthMethod, AuthProvider, EntraCloud, ExternalAuthProtocol, HostPattern, Route, Secret, SecretPlace, TokenPolicy,
-    header_names::ClaimRead,
+    ACCOUNT_NAME_CLAIMS, AuthMethod, AuthProvider, EntraCloud, ExternalAuthProtocol, HostPattern,
+    Route, Secret, SecretPlace, TokenPolicy, header_names::ClaimRead,
 };
 use serde::Serialize;
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
@@ -93,7 +93,11 @@ pub fn issuer_host(issuer: &str) -> &str {
 pub fn entra_tenant(issuer: &str) -> Option<(EntraCloud, &str)> {
     let mut parts = issuer.strip_prefix("https://")?.split('/');
     let host = parts.next()?;
-    EntraCloud::VARIANTS.iter().copied().find(|cloud| cloud.authority() == host).zip(parts.next())
+    EntraCloud::VARIANTS
+        .iter()
+        .copied()
+        .find(|cloud| cloud.authority() == host)
+        .zip(parts.next())
 }
 
 /// A token claim that the configuration reads: either its whole value, or only whether it contains one specific value.
@@ -115,12 +119,16 @@ impl<'a> ClaimUse<'a> {
 impl LoginPolicy {
     /// Whether the issuer is Entra ID or Entra External ID.
     pub fn is_entra(&self) -> bool {
-        entra_tenant(&self.issuer).is_some() || issuer_host(&self.issuer).ends_with(".ciamlogin.com")
+        entra_tenant(&self.issuer).is_some()
+            || issuer_host(&self.issuer).ends_with(".ciamlogin.com")
     }
 
     /// The `prompt` with which the issuer lets a person choose another account. Not all issuers take `select_account`.
     pub fn prompt_for_other_account(&self) -> &'static str {
-        let asks_consent = self.parameters.get("prompt").is_some_and(|prompt| prompt.contains("consent"));
+        let asks_consent = self
+            .parameters
+            .get("prompt")
+            .is_some_and(|prompt| prompt.contains("consent"));
         match issuer_host(&self.issuer) {
             "accounts.google.com" if asks_consent => "consent select_account",
             "accounts.google.com" => "select_account",
@@ -134,27 +142,63 @@ impl LoginPolicy {
     pub fn claims_for<'a>(&'a self, route: &'a Route) -> impl Iterator<Item = ClaimUse<'a>> {
         let names = &self.tokens.claims;
         let roles = names.roles.as_deref().unwrap_or("roles");
-        let of_identity = [&names.client, &names.scopes, &names.plan].into_iter().flatten().map(|name| ClaimUse::whole(name));
-        let read = route.named_headers.claims().iter().map(move |read| match read {
-            ClaimRead::Named(name) => ClaimUse::whole(name),
-            ClaimRead::Roles => ClaimUse::whole(roles),
-            ClaimRead::All => ClaimUse::ALL,
-        });
+        let of_identity = [&names.client, &names.scopes, &names.plan]
+            .into_iter()
+            .flatten()
+            .map(|name| ClaimUse::whole(name));
+        let read = route
+            .named_headers
+            .claims()
+            .iter()
+            .map(move |read| match read {
+                ClaimRead::Named(name) => ClaimUse::whole(name),
+                ClaimRead::Roles => ClaimUse::whole(roles),
+                ClaimRead::All => ClaimUse::ALL,
+            });
         // The session is checked before the body names its operation.
-        let of_operations = route.body_operations().into_iter().flat_map(|operations| &operations.routes).map(|inner| &inner.access);
+        let of_operations = route
+            .body_operations()
+            .into_iter()
+            .flat_map(|operations| &operations.routes)
+            .map(|inner| &inner.access);
         let rules = [&route.access].into_iter().chain(of_operations);
-        let required = rules.flat_map(move |it| it.claims.iter().map(|(name, values)| (&**name, values)).chain([(roles, &it.roles)]));
-        let compared = required.flat_map(|(name, required)| required.values.iter().map(move |value| ClaimUse { name, value: Some(value) }));
-        let is_opa =
-            |provider: &Arc<AuthProvider>| matches!(&provider.method, AuthMethod::External(it) if it.protocol == ExternalAuthProtocol::Opa);
-        let of_account = route.account().into_iter().flat_map(|_| ACCOUNT_NAME_CLAIMS.map(ClaimUse::whole));
-        of_identity.chain(of_account).chain(read).chain(compared).chain(route.providers.iter().any(is_opa).then_some(ClaimUse::ALL))
+        let required = rules.flat_map(move |it| {
+            it.claims
+                .iter()
+                .map(|(name, values)| (&**name, values))
+                .chain([(roles, &it.roles)])
+        });
+        let compared = required.flat_map(|(name, required)| {
+            required.values.iter().map(move |value| ClaimUse {
+                name,
+                value: Some(value),
+            })
+        });
+        let is_opa = |provider: &Arc<AuthProvider>| {
+            matches!(
+                &provider.method,
+                AuthMethod::External(it) if it.protocol == ExternalAuthProtocol::Opa
+            )
+        };
+        let of_account = route
+            .account()
+            .into_iter()
+            .flat_map(|_| ACCOUNT_NAME_CLAIMS.map(ClaimUse::whole));
+        of_identity
+            .chain(of_account)
+            .chain(read)
+            .chain(compared)
+            .chain(route.providers.iter().any(is_opa).then_some(ClaimUse::ALL))
     }
 }
 
 impl AuthProvider {
     pub fn login(&self) -> Option<&Arc<LoginPolicy>> {
-        if let AuthMethod::Login(policy) = &self.method { Some(policy) } else { None }
+        if let AuthMethod::Login(policy) = &self.method {
+            Some(policy)
+        } else {
+            None
+        }
     }
 }
 
@@ -164,8 +208,12 @@ impl HostPattern {
         match self {
             Self::Any => true,
             Self::Exact(own) => **own == *host,
-            Self::Wildcard(domain) => host.strip_suffix(&**domain).is_some_and(|labels| labels.ends_with('.')),
-            Self::Leading(start) => host.strip_prefix(&**start).is_some_and(|labels| labels.starts_with('.')),
+            Self::Wildcard(domain) => host
+                .strip_suffix(&**domain)
+                .is_some_and(|labels| labels.ends_with('.')),
+            Self::Leading(start) => host
+                .strip_prefix(&**start)
+                .is_some_and(|labels| labels.starts_with('.')),
         }
     }
 

@@ -26,7 +26,10 @@ pub struct NodeConfig {
     /// Networks whose `X-Forwarded-*`, `Forwarded` and PROXY headers are trusted.
     pub trusted_proxies: Vec<IpNet>,
     /// The headers in which trusted proxies name the caller's address. Empty means `X-Forwarded-For` or `Forwarded`.
-    #[serde(serialize_with = "super::header_names", skip_serializing_if = "Vec::is_empty")]
+    #[serde(
+        serialize_with = "super::header_names",
+        skip_serializing_if = "Vec::is_empty"
+    )]
     pub client_ip_headers: Vec<http::HeaderName>,
     /// DNS servers, asked in this order. If empty, those of the system.
     pub dns: Vec<SocketAddr>,
@@ -44,7 +47,11 @@ impl NodeConfig {
     pub fn announced_zone(&self) -> Arc<str> {
         let zone = self.zone.replace('_', "-");
         let has_bad_label = ["..", ".-", "-."].iter().any(|pair| zone.contains(pair));
-        if has_bad_label { zone.replace('.', "-").into() } else { zone.into() }
+        if has_bad_label {
+            zone.replace('.', "-").into()
+        } else {
+            zone.into()
+        }
     }
 }
 

@@ -56,7 +56,10 @@ pub enum OtlpProtocol {
     Grpc,
 }
 
-fn serialize_headers<S: Serializer>(headers: &[(HeaderName, Secret)], s: S) -> Result<S::Ok, S::Error> {
+fn serialize_headers<S: Serializer>(
+    headers: &[(HeaderName, Secret)],
+    s: S,
+) -> Result<S::Ok, S::Error> {
     s.collect_map(headers.iter().map(|(name, value)| (name.as_str(), value)))
 }
 

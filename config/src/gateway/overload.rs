@@ -15,7 +15,21 @@ pub struct OverloadPolicy {
 }
 
 /// The importance of a request under overload. The variants are ordered from the least important, which is refused first.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, EnumCount, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    Default,
+    Serialize,
+    EnumCount,
+    IntoStaticStr,
+    VariantArray,
+)]
 #[serde(rename_all = "snake_case")]
 #[strum(serialize_all = "snake_case")]
 pub enum Importance {
@@ -42,6 +56,8 @@ pub struct RouteImportance {
 
 impl RouteImportance {
     pub fn of_plan(&self, plan: Option<&str>) -> Importance {
-        plan.and_then(|plan| self.plans.get(plan)).copied().unwrap_or(self.default)
+        plan.and_then(|plan| self.plans.get(plan))
+            .copied()
+            .unwrap_or(self.default)
     }
 }

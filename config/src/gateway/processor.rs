@@ -15,7 +15,10 @@ pub struct ProcessorConfig {
     #[serde(serialize_with = "super::serialize_duration")]
     pub timeout: Duration,
     /// The longest timeout that the processor may ask for in place of `timeout`. Zero if it may not ask.
-    #[serde(serialize_with = "super::serialize_duration", skip_serializing_if = "Duration::is_zero")]
+    #[serde(
+        serialize_with = "super::serialize_duration",
+        skip_serializing_if = "Duration::is_zero"
+    )]
     pub timeout_max: Duration,
     pub failure: ProcessorFailure,
     pub mode: LimitMode,
@@ -56,7 +59,11 @@ pub enum ProcessorFailure {
 impl ProcessorConfig {
     /// Compares everything except the source location.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        *self == Self { place: self.place.clone(), ..other.clone() }
+        *self
+            == Self {
+                place: self.place.clone(),
+                ..other.clone()
+            }
     }
 
     pub fn is_shadow(&self) -> bool {

@@ -1,7 +1,10 @@
 //! The settings of message queues, and of routes that store requests in a queue.
 
 use super::{header_names, serialize_duration};
-use crate::{ByteSize, CarriedFiles, EndpointTls, KeyPart, Rate, Route, Secret, ServiceConfig, SourceLocation, UpstreamCredentials};
+use crate::{
+    ByteSize, CarriedFiles, EndpointTls, KeyPart, Rate, Route, Secret, ServiceConfig,
+    SourceLocation, UpstreamCredentials,
+};
 use http::{HeaderName, header};
 use serde::{Serialize, Serializer};
 use std::{sync::Arc, time::Duration};
@@ -149,7 +152,11 @@ impl QueueStore {
 impl QueueConfig {
     /// Compares everything except the source location.
     pub fn eq_ignoring_place(&self, other: &Self) -> bool {
-        *self == Self { place: self.place.clone(), ..other.clone() }
+        *self
+            == Self {
+                place: self.place.clone(),
+                ..other.clone()
+            }
     }
 }
 
@@ -160,7 +167,12 @@ impl Enqueue {
     /// Whether a header carries a credential and is therefore never stored with a queued request, whichever authentication providers the
     /// route has.
     pub fn is_credential(name: &HeaderName) -> bool {
-        [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, header::COOKIE].contains(name)
+        [
+            header::AUTHORIZATION,
+            header::PROXY_AUTHORIZATION,
+            header::COOKIE,
+        ]
+        .contains(name)
     }
 }
 

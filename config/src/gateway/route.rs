@@ -10,21 +10,26 @@ mod rules;
 mod transparency;
 
 pub(crate) use alternatives::ServiceTerms;
-pub use alternatives::{BodyOperation, BodyOperations, Fallback, OTHER_OPERATIONS, OperationSelector};
+pub use alternatives::{
+    BodyOperation, BodyOperations, Fallback, OTHER_OPERATIONS, OperationSelector,
+};
 pub(crate) use answers::ErrorSelector;
 pub use answers::{CookieFlags, ErrorPage, ErrorPages, FileDirectory};
 pub use content_types::content_type_of;
-pub use cost::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost};
+pub use cost::{
+    COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, ModelApi, ModelSign, ReportedCost,
+};
 pub use destinations::{Destination, Way};
 pub use mirror::Mirror;
 pub use rules::{ErrorService, ObjectRules, RedirectEdit, RouteRefusal, RouteRules, SplitShare};
 pub use transparency::{TRANSPARENT_TIMEOUT, TransparentListener};
 
 use crate::{
-    AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize, CachePolicy, Deadlines, Enqueue, Expression,
-    HeaderEditValue, JsonEdits, KeyPart, Limit, ListenerName, NamedHeaders, PathPattern, ProviderName, RetryPolicy, RouteId,
-    RouteImportance, RouteOperation, RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate, ValueTemplatePart,
-    names::route_id_from_match,
+    AccessRules, AuthMethod, AuthProvider, AuthRule, BodyStep, BodyValidation, ByteSize,
+    CachePolicy, Deadlines, Enqueue, Expression, HeaderEditValue, JsonEdits, KeyPart, Limit,
+    ListenerName, NamedHeaders, PathPattern, ProviderName, RetryPolicy, RouteId, RouteImportance,
+    RouteOperation, RouteOperations, RouteVersions, ServiceConfig, SourceLocation, ValueTemplate,
+    ValueTemplatePart, names::route_id_from_match,
 };
 use http::{HeaderName, HeaderValue, Method};
 use ipnet::{IpNet, Ipv6Net};
@@ -135,7 +140,9 @@ impl Route {
     /// Returns the route's id without its number, if the id is derived from the match and numbered because another route has it.
     pub(crate) fn numbered_id_base(&self) -> Option<&str> {
         let (base, number) = self.id.as_str().rsplit_once('-')?;
-        (number.bytes().all(|byte| byte.is_ascii_digit()) && base == route_id_from_match(&self.matcher.match_text)).then_some(base)
+        (number.bytes().all(|byte| byte.is_ascii_digit())
+            && base == route_id_from_match(&self.matcher.match_text))
+        .then_some(base)
     }
 
     /// Whether the route only serves static files.
@@ -179,17 +186,40 @@ impl Route {
     /// Returns the CEL expressions that compute values of headers and query parameters, each with the route key that contains it: `request`
     /// or `response`. Those of the route's fallbacks are among them.
     pub fn computed_values(&self) -> impl Iterator<Item = (&'static str, &Arc<Expression>)> {
-        let requests = || [&*self.request].into_iter().chain(self.fallbacks().iter().map(|fallback| &fallback.request));
-        let of_query = requests().flat_map(|request| &request.query_templates).map(|(_, template)| ("request", template));
-        let sides = requests().map(|request| ("request", &request.headers)).chain([("response", &self.response.headers)]);
-        let sides = sides.chain(self.response.on_success.as_deref().map(|edits| ("response", edits)));
+        let requests = || {
+            [&*self.request]
+                .into_iter()
+                .chain(self.fallbacks().iter().map(|fallback| &fallback.request))
+        };
+        let of_query = requests()
+            .flat_map(|request| &request.query_templates)
+            .map(|(_, template)| ("request", template));
+        let sides = requests()
+            .map(|request| ("request", &request.headers))
+            .chain([("response", &self.response.headers)]);
+        let sides = sides.chain(
+            self.response
+                .on_success
+                .as_deref()
+                .map(|edits| ("response", edits)),
+        );
         let of_headers = sides.flat_map(|(key, edits)| {
             let values = edits.set.iter().chain(&edits.add);
-            values.filter_map(move |(_, it)| if let HeaderEditValue::Template { template, .. } = it { Some((key, template)) } else { None })
+            values.filter_map(move |(_, it)| {
+                if let HeaderEditValue::Template { template, .. } = it {
+                    Some((key, template))
+                } else {
+                    None
+                }
+            })
         });
-        of_query
-            .chain(of_headers)
-            .filter_map(|(key, it)| if let [ValueTemplatePart::Computed(it)] = &it.0[..] { Some((key, it)) } else { None })
+        of_query.chain(of_headers).filter_map(|(key, it)| {
+            if let [ValueTemplatePart::Computed(it)] = &it.0[..] {
+                Some((key, it))
+            } else {
+                None
+            }
+        })
     }
 
     /// Whether the route may read or change this header of a request: it is named by the route, by `[defaults]`, or by a limit, service,
@@ -198,7 +228,11 @@ impl Route {
     /// Names of response headers count, too. Ask once for each revision, not for each request.
     pub fn names_header(&self, name: &HeaderName) -> bool {
         // An external service gets the headers of the request, and may change any of them.
-        self.named_headers.contains(name) || self.providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)))
+        self.named_headers.contains(name)
+            || self
+                .providers
+                .iter()
+                .any(|provider| matches!(provider.method, AuthMethod::External(_)))
     }
 }
 
@@ -363,13 +397,22 @@ impl NetworkRules {
 
     /// Whether `networks` cover neither all of IPv4 nor all public IPv6 addresses. False for an empty list.
     pub(crate) fn leave_out_internet(networks: &[IpNet]) -> bool {
-        const PUBLIC_V6: IpNet = IpNet::V6(Ipv6Net::new_assert(Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0), 3));
-        let Some(halvings) = networks.len().checked_ilog2() else { return false };
+        const PUBLIC_V6: IpNet = IpNet::V6(Ipv6Net::new_assert(
+            Ipv6Addr::new(0x2000, 0, 0, 0, 0, 0, 0, 0),
+            3,
+        ));
+        let Some(halvings) = networks.len().checked_ilog2() else {
+            return false;
+        };
         // So few networks that are all so small cannot add up to that, which saves merging them.
-        if networks.iter().all(|network| u32::from(network.prefix_len()) > u32::from(PUBLIC_V6.prefix_len()) + halvings) {
+        if networks.iter().all(|network| {
+            u32::from(network.prefix_len()) > u32::from(PUBLIC_V6.prefix_len()) + halvings
+        }) {
             return true;
         }
-        !IpNet::aggregate(&networks.to_vec()).iter().any(|network| network.prefix_len() == 0 || network.contains(&PUBLIC_V6))
+        !IpNet::aggregate(&networks.to_vec())
+            .iter()
+            .any(|network| network.prefix_len() == 0 || network.contains(&PUBLIC_V6))
     }
 }
 
@@ -404,26 +447,49 @@ impl RequestRewrite {
     }
 
     pub fn json_edits(&self) -> impl Iterator<Item = &JsonEdits> {
-        self.body.iter().filter_map(|step| if let BodyStep::Json(edits) = step { Some(&**edits) } else { None })
+        self.body.iter().filter_map(|step| {
+            if let BodyStep::Json(edits) = step {
+                Some(&**edits)
+            } else {
+                None
+            }
+        })
     }
 
     pub fn has_query_edits(&self) -> bool {
-        !(self.query_set.is_empty() && self.query_templates.is_empty() && self.query_remove.is_empty() && self.query_keep.is_none())
+        !(self.query_set.is_empty()
+            && self.query_templates.is_empty()
+            && self.query_remove.is_empty()
+            && self.query_keep.is_none())
     }
 
     /// Whether the caller's parameter of this unescaped name is removed, or replaced.
     pub fn removes_parameter(&self, name: &[u8]) -> bool {
-        self.replaces_parameter(name) || self.query_keep.as_ref().is_some_and(|kept| !Self::names_parameter(kept, name))
+        self.replaces_parameter(name)
+            || self
+                .query_keep
+                .as_ref()
+                .is_some_and(|kept| !Self::names_parameter(kept, name))
     }
 
     /// Whether the parameter is set or removed by its name.
     pub(crate) fn replaces_parameter(&self, name: &[u8]) -> bool {
-        let mut set = self.query_set.iter().map(|(set, _)| set).chain(self.query_templates.iter().map(|(set, _)| set));
+        let mut set = self
+            .query_set
+            .iter()
+            .map(|(set, _)| set)
+            .chain(self.query_templates.iter().map(|(set, _)| set));
         set.any(|set| set.as_bytes() == name) || Self::names_parameter(&self.query_remove, name)
     }
 
     pub(crate) fn names_parameter(list: &[Arc<str>], name: &[u8]) -> bool {
-        list.iter().any(|listed| listed.strip_suffix('*').map_or(name == listed.as_bytes(), |start| name.starts_with(start.as_bytes())))
+        list.iter().any(|listed| {
+            listed
+                .strip_suffix('*')
+                .map_or(name == listed.as_bytes(), |start| {
+                    name.starts_with(start.as_bytes())
+                })
+        })
     }
 }
 
@@ -480,7 +546,11 @@ impl RedirectAction {
     /// Returns the hosts for which the redirect changes only the scheme, to https.
     pub(crate) fn https_upgrade_hosts(&self) -> Option<HostPattern> {
         let changes_scheme = self.scheme.as_deref() == Some("https") && self.path.is_none();
-        changes_scheme.then(|| self.host.clone().map_or(HostPattern::Any, HostPattern::Exact))
+        changes_scheme.then(|| {
+            self.host
+                .clone()
+                .map_or(HostPattern::Any, HostPattern::Exact)
+        })
     }
 }
 
@@ -491,7 +561,10 @@ impl HeaderEdits {
 
     /// Returns whether the original values of a header are removed.
     pub fn removes_original(&self, name: &str) -> bool {
-        self.remove.iter().chain(self.set.iter().map(|(name, _)| name)).any(|known| known == name)
+        self.remove
+            .iter()
+            .chain(self.set.iter().map(|(name, _)| name))
+            .any(|known| known == name)
     }
 }
 
@@ -539,7 +612,11 @@ pub enum CorsOrigin {
 impl CorsPolicy {
     /// Returns whether cross-origin requests may use this method. `GET` includes `HEAD`.
     pub fn allows_method(&self, method: &Method) -> bool {
-        self.methods.is_empty() || self.methods.iter().any(|own| **own == *method.as_str() || &**own == "GET" && method == Method::HEAD)
+        self.methods.is_empty()
+            || self
+                .methods
+                .iter()
+                .any(|own| **own == *method.as_str() || &**own == "GET" && method == Method::HEAD)
     }
 
     /// Returns whether the CORS policy allows requests from this origin.
@@ -547,10 +624,22 @@ impl CorsPolicy {
         self.origins.iter().any(|allowed| match allowed {
             CorsOrigin::Any | CorsOrigin::Each => true,
             CorsOrigin::Exact(exact) => **exact == *origin,
-            CorsOrigin::Below { scheme, name, is_one_label } => {
-                let host = origin.strip_prefix(&**scheme).and_then(|rest| rest.strip_prefix("://"));
-                let below = host.and_then(|host| host.strip_suffix(&**name)).and_then(|host| host.strip_suffix('.'));
-                below.is_some_and(|below| !(below.is_empty() || below.starts_with('.') || *is_one_label && below.contains('.')))
+            CorsOrigin::Below {
+                scheme,
+                name,
+                is_one_label,
+            } => {
+                let host = origin
+                    .strip_prefix(&**scheme)
+                    .and_then(|rest| rest.strip_prefix("://"));
+                let below = host
+                    .and_then(|host| host.strip_suffix(&**name))
+                    .and_then(|host| host.strip_suffix('.'));
+                below.is_some_and(|below| {
+                    !(below.is_empty()
+                        || below.starts_with('.')
+                        || *is_one_label && below.contains('.'))
+                })
             }
         })
     }
@@ -564,7 +653,10 @@ mod tests {
     #[test]
     fn a_route_and_its_matcher_fit_small_blocks_with_their_reference_counts() {
         for (size, block) in [(size_of::<Route>(), 384), (size_of::<RouteMatcher>(), 256)] {
-            assert!(size + 2 * size_of::<usize>() < block, "{size} bytes: put a rare setting behind a pointer");
+            assert!(
+                size + 2 * size_of::<usize>() < block,
+                "{size} bytes: put a rare setting behind a pointer"
+            );
         }
     }
 }

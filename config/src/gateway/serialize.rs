@@ -5,15 +5,24 @@ use http::{HeaderName, HeaderValue};
 use serde::Serializer;
 use std::time::Duration;
 
-pub(super) fn serialize_duration<S: Serializer>(duration: &Duration, s: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize_duration<S: Serializer>(
+    duration: &Duration,
+    s: S,
+) -> Result<S::Ok, S::Error> {
     s.serialize_str(&format_duration(*duration))
 }
 
-pub(super) fn serialize_duration_or_none<S: Serializer>(duration: &Option<Duration>, s: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize_duration_or_none<S: Serializer>(
+    duration: &Option<Duration>,
+    s: S,
+) -> Result<S::Ok, S::Error> {
     s.serialize_str(&duration.map_or("none".to_string(), format_duration))
 }
 
-pub(super) fn serialize_duration_or_forever<S: Serializer>(duration: &Option<Duration>, s: S) -> Result<S::Ok, S::Error> {
+pub(super) fn serialize_duration_or_forever<S: Serializer>(
+    duration: &Option<Duration>,
+    s: S,
+) -> Result<S::Ok, S::Error> {
     s.serialize_str(&duration.map_or("forever".to_string(), format_duration))
 }
 

@@ -1,8 +1,9 @@
 //! Services: how requests are spread over their endpoints, how long they may take, and when they are retried.
 
 use crate::{
-    BreakerPolicy, DiscoveryPolicy, Endpoint, EndpointProtocol, EndpointTls, GrpcTranscoding, HealthPolicy, KeyPart, OpenApiUse,
-    OutlierPolicy, OverloadPolicy, PodEndpoints, Ratio, ServiceName, SourceLocation, UpstreamCredentials,
+    BreakerPolicy, DiscoveryPolicy, Endpoint, EndpointProtocol, EndpointTls, GrpcTranscoding,
+    HealthPolicy, KeyPart, OpenApiUse, OutlierPolicy, OverloadPolicy, PodEndpoints, Ratio,
+    ServiceName, SourceLocation, UpstreamCredentials,
 };
 use http::HeaderValue;
 use serde::Serialize;
@@ -71,7 +72,9 @@ impl ServiceConfig {
     /// configured, with or without a trailing slash, because few endpoints accept both forms.
     pub fn path_below_base<'p>(&self, target: &'p str) -> Cow<'p, str> {
         match (&self.base_path, target.strip_prefix('/')) {
-            (Some(base), Some(rest)) if rest.is_empty() || rest.starts_with('?') => format!("{base}{rest}").into(),
+            (Some(base), Some(rest)) if rest.is_empty() || rest.starts_with('?') => {
+                format!("{base}{rest}").into()
+            }
             (Some(base), Some(rest)) => format!("{}/{rest}", base.trim_end_matches('/')).into(),
             // `OPTIONS *` has no path.
             _ => target.into(),

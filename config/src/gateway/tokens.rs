@@ -20,14 +20,23 @@ pub struct TokensConfig {
 
 impl Default for TokensConfig {
     fn default() -> Self {
-        Self { path: "/auth".into(), issuer: None, audience: None, lifetime: Duration::from_secs(900), password_grant: false }
+        Self {
+            path: "/auth".into(),
+            issuer: None,
+            audience: None,
+            lifetime: Duration::from_secs(900),
+            password_grant: false,
+        }
     }
 }
 
 /// The path that serves the keys that verify the cluster's tokens.
 pub const JWKS_PATH: &str = "/.well-known/jwks.json";
 /// Where clients find out how to get tokens (RFC 8414, and OpenID Connect Discovery).
-pub const METADATA_PATHS: [&str; 2] = ["/.well-known/oauth-authorization-server", "/.well-known/openid-configuration"];
+pub const METADATA_PATHS: [&str; 2] = [
+    "/.well-known/oauth-authorization-server",
+    "/.well-known/openid-configuration",
+];
 
 impl TokensConfig {
     pub fn revocation_path(&self) -> String {

@@ -49,10 +49,18 @@ impl GatewayConfig {
             described["default_error_headers"] = describe_edits(headers);
         }
         if !self.queues.is_empty() {
-            described["queues"] = self.queues.iter().map(|queue| json!(queue.config)).collect();
+            described["queues"] = self
+                .queues
+                .iter()
+                .map(|queue| json!(queue.config))
+                .collect();
         }
         if !self.processors.is_empty() {
-            described["processors"] = self.processors.iter().map(|processor| json!(processor.config)).collect();
+            described["processors"] = self
+                .processors
+                .iter()
+                .map(|processor| json!(processor.config))
+                .collect();
         }
         if !self.bans.is_empty() {
             described["bans"] = json!(self.bans);
@@ -81,7 +89,11 @@ impl GatewayConfig {
             parts.into()
         }
         let mut common = json!({
-            "services": sorted(self.services.iter().map(|service| without_environment(json!(service)))),
+            "services": sorted(
+                self.services
+                    .iter()
+                    .map(|service| without_environment(json!(service))),
+            ),
             "limits": sorted(self.limits.iter().map(|limit| json!(limit))),
             "auth": sorted(self.providers.iter().map(|provider| json!(provider))),
             "routes": sorted(self.routes.iter().map(|route| route.describe())),
@@ -94,7 +106,11 @@ impl GatewayConfig {
             common["queues"] = sorted(self.queues.iter().map(|queue| json!(queue.config)));
         }
         if !self.processors.is_empty() {
-            common["processors"] = sorted(self.processors.iter().map(|processor| json!(processor.config)));
+            common["processors"] = sorted(
+                self.processors
+                    .iter()
+                    .map(|processor| json!(processor.config)),
+            );
         }
         if !self.bans.is_empty() {
             common["bans"] = sorted(self.bans.iter().map(|rule| json!(rule)));

@@ -51,13 +51,17 @@ impl HeldDocuments {
     }
 
     pub fn is(&self, document: &str, state: HeldState) -> bool {
-        self.documents.get(document).is_some_and(|held| held.state == state)
+        self.documents
+            .get(document)
+            .is_some_and(|held| held.state == state)
     }
 
     /// Whether a route answers 503 because of a configuration document that cannot be served.
     pub fn closes(&self, route: &Route) -> bool {
         self.closed_routes.contains(&route.id)
-            || self.has_unplaced_route && !route.protection().keeps_strangers_out() && route.has_content()
+            || self.has_unplaced_route
+                && !route.protection().keeps_strangers_out()
+                && route.has_content()
     }
 }
 
@@ -65,7 +69,13 @@ impl GatewayConfig {
     /// Returns the content that a local file had when it was last served, for a configuration document that is kept in an older version.
     /// `place` is the location of the setting that names the file.
     pub fn kept_file(&self, place: &SourceLocation, path: &Path) -> Option<io::Result<Vec<u8>>> {
-        let document = place.document().filter(|document| self.held.is(document, HeldState::Kept))?;
-        self.inputs.0.get(document)?.content(path).map(|content| Ok(content.to_vec()))
+        let document = place
+            .document()
+            .filter(|document| self.held.is(document, HeldState::Kept))?;
+        self.inputs
+            .0
+            .get(document)?
+            .content(path)
+            .map(|content| Ok(content.to_vec()))
     }
 }

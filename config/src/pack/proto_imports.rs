@@ -27,7 +27,11 @@ pub(super) fn imports(text: &str) -> Vec<String> {
                 word.len()
             }
             _ => {
-                found.extend(import.take().filter(|name| first == ';' && !name.is_empty()));
+                found.extend(
+                    import
+                        .take()
+                        .filter(|name| first == ';' && !name.is_empty()),
+                );
                 first.len_utf8()
             }
         };
@@ -58,9 +62,18 @@ mod tests {
     #[test]
     fn imports_are_found_outside_of_comments_and_strings() {
         for (text, expected) in [
-            ("import \"a.proto\"; import public 'b/' \"c.proto\" ;", &["a.proto", "b/c.proto"][..]),
-            ("// import \"a\";\n/* import \"b\"; */ import /* ü */ weak\n\"c\";", &["c"]),
-            ("option x = \"\\\" import 'a';\"; string import = 1 [json_name = \"b\"];", &[]),
+            (
+                "import \"a.proto\"; import public 'b/' \"c.proto\" ;",
+                &["a.proto", "b/c.proto"][..],
+            ),
+            (
+                "// import \"a\";\n/* import \"b\"; */ import /* ü */ weak\n\"c\";",
+                &["c"],
+            ),
+            (
+                "option x = \"\\\" import 'a';\"; string import = 1 [json_name = \"b\"];",
+                &[],
+            ),
             ("import \"a", &[]),
             ("/*/", &[]),
         ] {

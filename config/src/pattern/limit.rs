@@ -22,9 +22,15 @@ pub fn is_inline_limit(text: &str) -> bool {
     text.contains(['/', ' '])
 }
 
-pub fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Result<InlineLimit, PatternError> {
-    const FORM: &str = "a limit is the name of a [limit.NAME], or RATE[ burst N] per KEY[,KEY], as in `10/s burst 20 per client_ip`";
-    let wrong = |range: Range<usize>, message: String| Err(PatternError::new(codes::BAD_LIMIT, range, message, FORM));
+pub fn parse_inline_limit(
+    text: &str,
+    header_names: &mut HeaderNameLog,
+) -> Result<InlineLimit, PatternError> {
+    const FORM: &str = "a limit is the name of a [limit.NAME], or RATE[ burst N] per KEY[,KEY], \
+                        as in `10/s burst 20 per client_ip`";
+    let wrong = |range: Range<usize>, message: String| {
+        Err(PatternError::new(codes::BAD_LIMIT, range, message, FORM))
+    };
     let mut words = Vec::new();
     let mut at = 0;
     for word in text.split(' ') {
@@ -36,27 +42,52 @@ pub fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Resul
         [rate, rest @ ..] => (rate, None, rest),
         [] => unreachable!("splitting a text gives at least one piece"),
     };
-    let rate = Rate::parse(rate.0)
-        .map_err(|error| PatternError::new(codes::BAD_QUANTITY, rate.1.clone(), format!("`{}` is not a rate", rate.0), error.0))?;
+    let rate = Rate::parse(rate.0).map_err(|error| {
+        PatternError::new(
+            codes::BAD_QUANTITY,
+            rate.1.clone(),
+            format!("`{}` is not a rate", rate.0),
+            error.0,
+        )
+    })?;
     let burst = match burst {
         None => None,
         Some((number, range)) => match number.parse::<u64>() {
             Ok(burst @ 1..=BURST_MAX) => Some(burst),
-            _ => return wrong(range.clone(), format!("a burst must be a whole number of at least 1, not `{number}`")),
+            _ => {
+                return wrong(
+                    range.clone(),
+                    format!("a burst must be a whole number of at least 1, not `{number}`"),
+                );
+            }
         },
     };
     let (keys, range) = match per {
         [(word, _), keys] if *word == "per" => keys,
         [] => return wrong(0..text.len(), "this limit has no key".to_string()),
-        [(word, range), ..] if *word != "per" => return wrong(range.clone(), format!("`per` is expected here, not `{word}`")),
+        [(word, range), ..] if *word != "per" => {
+            return wrong(
+                range.clone(),
+                format!("`per` is expected here, not `{word}`"),
+            );
+        }
         [(_, range)] => return wrong(range.clone(), "a key is missing after `per`".to_string()),
-        [_, _, (_, range), ..] => return wrong(range.start..text.len(), "keys are separated by commas, without spaces".to_string()),
+        [_, _, (_, range), ..] => {
+            return wrong(
+                range.start..text.len(),
+                "keys are separated by commas, without spaces".to_string(),
+            );
+        }
         _ => return wrong(0..text.len(), "this is not a limit".to_string()),
     };
     let mut key = Vec::new();
     let mut at = range.start;
     for word in keys.split(',') {
-        let part = if *keys == "all" { KeyPart::All } else { parse_key_part(word, header_names).map_err(|error| error.shifted(at))? };
+        let part = if *keys == "all" {
+            KeyPart::All
+        } else {
+            parse_key_part(word, header_names).map_err(|error| error.shifted(at))?
+        };
         if key.iter().any(|(earlier, _)| *earlier == part) {
             return wrong(at..at + word.len(), format!("`{word}` is named twice"));
         }
@@ -69,11 +100,21 @@ pub fn parse_inline_limit(text: &str, header_names: &mut HeaderNameLog) -> Resul
 /// The largest burst of a limit: above any real burst, and small enough not to overflow.
 pub const BURST_MAX: u64 = 1_000_000_000;
 
-pub fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<KeyPart, PatternError> {
-    const FORM: &str =
-        "a key is client_ip, client, api_key, claim:NAME, header:NAME, cookie:NAME, path:CAPTURE, host or route; a limit also takes all";
+pub fn parse_key_part(
+    text: &str,
+    header_names: &mut HeaderNameLog,
+) -> Result<KeyPart, PatternError> {
+    const FORM: &str = "a key is client_ip, client, api_key, claim:NAME, header:NAME, cookie:NAME, \
+                        path:CAPTURE, host or route; a limit also takes all";
     let all = 0..text.len();
-    let wrong = |message: String| Err(PatternError::new(codes::BAD_KEY, all.clone(), message, FORM));
+    let wrong = |message: String| {
+        Err(PatternError::new(
+            codes::BAD_KEY,
+            all.clone(),
+            message,
+            FORM,
+        ))
+    };
     match text.split_once(':') {
         None => match text {
             "client_ip" => Ok(KeyPart::ClientIp),
@@ -83,8 +124,15 @@ pub fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<Ke
             "route" => Ok(KeyPart::Route),
             "all" => wrong("`all` is only for limits, and stands alone".to_string()),
             _ => {
-                let near = crate::spelling::closest_match(text, ["client_ip", "client", "api_key", "host", "route"]);
-                wrong(format!("`{text}` is not a key{}", near.map(|near| format!("; did you mean `{near}`?")).unwrap_or_default()))
+                let near = crate::spelling::closest_match(
+                    text,
+                    ["client_ip", "client", "api_key", "host", "route"],
+                );
+                wrong(format!(
+                    "`{text}` is not a key{}",
+                    near.map(|near| format!("; did you mean `{near}`?"))
+                        .unwrap_or_default()
+                ))
             }
         },
         Some((_, "")) => wrong(format!("`{text}` lacks a name after the colon")),
@@ -97,7 +145,10 @@ pub fn parse_key_part(text: &str, header_names: &mut HeaderNameLog) -> Result<Ke
             Err(error) => Err(error.shifted("header:".len())),
         },
         Some(("cookie", name))
-            if name.trim_start_matches(crate::ANY_CASE).bytes().all(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?={}".contains(&b)) =>
+            if name
+                .trim_start_matches(crate::ANY_CASE)
+                .bytes()
+                .all(|b| b.is_ascii_graphic() && !b"()<>@,;:\\\"/[]?={}".contains(&b)) =>
         {
             Ok(KeyPart::Cookie(name.into()))
         }
@@ -117,7 +168,10 @@ mod tests {
             ("client_ip", Ok(KeyPart::ClientIp)),
             ("host", Ok(KeyPart::Host)),
             ("route", Ok(KeyPart::Route)),
-            ("header:X-Tenant", Ok(KeyPart::Header(HeaderName::from_static("x-tenant")))),
+            (
+                "header:X-Tenant",
+                Ok(KeyPart::Header(HeaderName::from_static("x-tenant"))),
+            ),
             ("cookie:sid", Ok(KeyPart::Cookie("sid".into()))),
             ("path:id", Ok(KeyPart::Path("id".into()))),
             ("clientip", Err(codes::BAD_KEY)),
@@ -127,7 +181,11 @@ mod tests {
             ("principal", Err(codes::BAD_KEY)),
             ("claim:sub", Ok(KeyPart::Claim("sub".into()))),
         ] {
-            assert_eq!(parse_key_part(text, &mut HeaderNameLog::default()).map_err(|error| error.code), expected, "{text}");
+            assert_eq!(
+                parse_key_part(text, &mut HeaderNameLog::default()).map_err(|error| error.code),
+                expected,
+                "{text}"
+            );
         }
     }
 
@@ -136,14 +194,26 @@ mod tests {
         let check = |text: &str, expected: &str| {
             let found = match parse_inline_limit(text, &mut HeaderNameLog::default()) {
                 Ok(limit) => {
-                    format!("{} {:?} {:?}", limit.rate, limit.burst, limit.key.iter().map(|(_, at)| &text[at.clone()]).collect::<Vec<_>>())
+                    format!(
+                        "{} {:?} {:?}",
+                        limit.rate,
+                        limit.burst,
+                        limit
+                            .key
+                            .iter()
+                            .map(|(_, at)| &text[at.clone()])
+                            .collect::<Vec<_>>()
+                    )
                 }
                 Err(error) => format!("{} at `{}`", error.code, &text[error.range]),
             };
             assert_eq!(found, expected, "{text}");
         };
         check("10/s per client_ip", "10/s None [\"client_ip\"]");
-        check("5/min burst 20 per header:x-a,path:id", "5/min Some(20) [\"header:x-a\", \"path:id\"]");
+        check(
+            "5/min burst 20 per header:x-a,path:id",
+            "5/min Some(20) [\"header:x-a\", \"path:id\"]",
+        );
         check("10/s per all", "10/s None [\"all\"]");
         check("10/s per all,host", "E1114 at `all`");
         check("10/s", "E1115 at `10/s`");

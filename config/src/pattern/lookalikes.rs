@@ -26,39 +26,86 @@ static LOOKALIKE: LazyLock<Regex> = LazyLock::new(|| {
 /// Returns the ranges of everything in a string that looks like a placeholder but is none. `is_replaced` says whether a name in braces is a
 /// real placeholder there.
 pub(crate) fn lookalikes(text: &str, is_replaced: impl Fn(&str) -> bool) -> Vec<Range<usize>> {
-    let is_real = |found: &str| found.strip_prefix('{').and_then(|rest| rest.strip_suffix('}')).is_some_and(&is_replaced);
-    let is_hash = text.starts_with('$') && text.matches('$').count() >= 3 && !text.contains([' ', '/', '_', ':']);
+    let is_real = |found: &str| {
+        found
+            .strip_prefix('{')
+            .and_then(|rest| rest.strip_suffix('}'))
+            .is_some_and(&is_replaced)
+    };
+    let is_hash = text.starts_with('$')
+        && text.matches('$').count() >= 3
+        && !text.contains([' ', '/', '_', ':']);
     if is_hash {
         return Vec::new();
     }
-    LOOKALIKE.find_iter(text).filter(|found| !is_real(found.as_str())).map(|found| found.range()).collect()
+    LOOKALIKE
+        .find_iter(text)
+        .filter(|found| !is_real(found.as_str()))
+        .map(|found| found.range())
+        .collect()
 }
 
 /// Returns the shoal placeholder that was probably meant by a mistyped one or one of another gateway, if it is known.
 pub(crate) fn meant_placeholder(lookalike: &str) -> Option<String> {
     let name = lookalike.trim_matches(|c: char| "${}()%[] .".contains(c));
     let lower = name.to_ascii_lowercase().replace('-', "_");
-    let prefixes = ["claims.", "claim:", "claims:", "claim.", "jwt.claims.", "jwt_claim_", "jwt.", "token."];
+    let prefixes = [
+        "claims.",
+        "claim:",
+        "claims:",
+        "claim.",
+        "jwt.claims.",
+        "jwt_claim_",
+        "jwt.",
+        "token.",
+    ];
     if let Some(prefix) = prefixes.iter().find(|prefix| lower.starts_with(**prefix)) {
         return Some(format!("{{claim.{}}}", &name[prefix.len()..]));
     }
     let sent = [
-        ("header", &["http.request.header.", "headers.", "header.", "header:", "req(", "http_"][..]),
-        ("cookie", &["http.request.cookie.", "cookies.", "cookie:", "cookie_"]),
-        ("query", &["http.request.uri.query.", "query_params.", "query:", "arg_"]),
+        (
+            "header",
+            &[
+                "http.request.header.",
+                "headers.",
+                "header.",
+                "header:",
+                "req(",
+                "http_",
+            ][..],
+        ),
+        (
+            "cookie",
+            &["http.request.cookie.", "cookies.", "cookie:", "cookie_"],
+        ),
+        (
+            "query",
+            &["http.request.uri.query.", "query_params.", "query:", "arg_"],
+        ),
     ];
     if lower != "http_host" {
         for (kind, prefixes) in sent {
             if let Some(prefix) = prefixes.iter().find(|prefix| lower.starts_with(**prefix)) {
                 let rest = &name[prefix.len()..];
-                return Some(format!("{{{kind}.{}}}", if kind == "header" { rest.replace('_', "-") } else { rest.to_string() }));
+                return Some(format!(
+                    "{{{kind}.{}}}",
+                    if kind == "header" {
+                        rest.replace('_', "-")
+                    } else {
+                        rest.to_string()
+                    }
+                ));
             }
         }
     }
     let meant = match lower.as_str() {
         "ssl_client_s_dn" | "downstream_peer_subject" => "cert.subject",
         "ssl_client_i_dn" | "downstream_peer_issuer" => "cert.issuer",
-        "client_ip" | "remote_addr" | "remote_host" | "src" | "downstream_remote_address_without_port" => "client_ip",
+        "client_ip"
+        | "remote_addr"
+        | "remote_host"
+        | "src"
+        | "downstream_remote_address_without_port" => "client_ip",
         "host" | "http_host" | "http.request.host" => "host",
         "client" | "remote_user" | "consumer_name" => "client",
         "server_port" => "port",
@@ -74,7 +121,10 @@ mod tests {
 
     #[track_caller]
     fn check(text: &str, expected: &[&str]) {
-        let found: Vec<&str> = lookalikes(text, |name| ["client", "claim.sub"].contains(&name)).into_iter().map(|at| &text[at]).collect();
+        let found: Vec<&str> = lookalikes(text, |name| ["client", "claim.sub"].contains(&name))
+            .into_iter()
+            .map(|at| &text[at])
+            .collect();
         assert_eq!(found, expected, "{text}");
     }
 
@@ -121,12 +171,18 @@ mod tests {
 
     #[test]
     fn what_was_meant_is_named() {
-        for (text, meant) in [("{claims.Sub}", "{claim.Sub}"), ("$remote_addr", "{client_ip}"), ("{{ client }}", "{client}")] {
+        for (text, meant) in [
+            ("{claims.Sub}", "{claim.Sub}"),
+            ("$remote_addr", "{client_ip}"),
+            ("{{ client }}", "{client}"),
+        ] {
             assert_eq!(meant_placeholder(text).as_deref(), Some(meant));
         }
-        for (text, meant) in
-            [("$http_x_user", "{header.x-user}"), ("%REQ(accept)%", "{header.accept}"), ("$arg_page_no", "{query.page_no}")]
-        {
+        for (text, meant) in [
+            ("$http_x_user", "{header.x-user}"),
+            ("%REQ(accept)%", "{header.accept}"),
+            ("$arg_page_no", "{query.page_no}"),
+        ] {
             assert_eq!(meant_placeholder(text).as_deref(), Some(meant));
         }
         assert_eq!(meant_placeholder("$scheme"), None);

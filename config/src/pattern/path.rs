@@ -15,10 +15,24 @@ const SEGMENT_DECODED: &[u8] = b"-._~:@!$&'()*+,=";
 /// Parses the path of a match. The text begins with a slash.
 pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
     if let Some(at) = text.find(['?', '#']) {
-        let help = if text[at..].starts_with('?') { "use `query = { name = \"value\" }`" } else { "callers never send a fragment" };
-        return Err(PatternError::new(codes::BAD_PATH, at..text.len(), "a match ends with its path", help));
+        let help = if text[at..].starts_with('?') {
+            "use `query = { name = \"value\" }`"
+        } else {
+            "callers never send a fragment"
+        };
+        return Err(PatternError::new(
+            codes::BAD_PATH,
+            at..text.len(),
+            "a match ends with its path",
+            help,
+        ));
     }
-    let mut pattern = PathPattern { segments: Vec::new(), catch_all: None, rest_begins: None, groups: None };
+    let mut pattern = PathPattern {
+        segments: Vec::new(),
+        catch_all: None,
+        rest_begins: None,
+        groups: None,
+    };
     let mut at = 1;
     let mut left = text[1..].split('/').peekable();
     while let Some(segment) = left.next() {
@@ -28,20 +42,29 @@ pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
             let name = rest.map_err(|error| error.shifted(range.start))?;
             if !last {
                 let help = "move it to the end, or write `{name}` for a single segment";
-                return Err(PatternError::new(codes::BAD_CAPTURE, range, format!("`{segment}` can only be the last segment"), help));
+                return Err(PatternError::new(
+                    codes::BAD_CAPTURE,
+                    range,
+                    format!("`{segment}` can only be the last segment"),
+                    help,
+                ));
             }
             check_unique_capture(&pattern, &name, &range)?;
             pattern.catch_all = Some(CatchAll(name));
         } else if let Some((begins, name)) = split_beginning(segment)
             && last
         {
-            let name = name.map_or(Ok(Arc::default()), |name| capture_name(name, range.start + begins.len() + 1))?;
+            let name = name.map_or(Ok(Arc::default()), |name| {
+                capture_name(name, range.start + begins.len() + 1)
+            })?;
             check_unique_capture(&pattern, &name, &range)?;
-            let begins = normalise(begins, is_segment_byte, SEGMENT_DECODED).map_err(|error| error.shifted(range.start))?;
+            let begins = normalise(begins, is_segment_byte, SEGMENT_DECODED)
+                .map_err(|error| error.shifted(range.start))?;
             pattern.rest_begins = Some(begins.into());
             pattern.catch_all = Some(CatchAll(name));
         } else {
-            let segment = parse_segment(segment, last).map_err(|error| error.shifted(range.start))?;
+            let segment =
+                parse_segment(segment, last).map_err(|error| error.shifted(range.start))?;
             if let PathSegment::Capture(name) = &segment {
                 check_unique_capture(&pattern, name, &range)?;
             }
@@ -51,21 +74,37 @@ pub(crate) fn parse_path(text: &str) -> Result<PathPattern, PatternError> {
     }
     if pattern.segments.len() > SEGMENTS_MAX {
         let help = format!("shorten it to {SEGMENTS_MAX} segments, or end it with `**`");
-        return Err(PatternError::new(codes::BAD_PATH, 0..text.len(), "this path has too many segments", help));
+        return Err(PatternError::new(
+            codes::BAD_PATH,
+            0..text.len(),
+            "this path has too many segments",
+            help,
+        ));
     }
     Ok(pattern)
 }
 
-fn check_unique_capture(pattern: &PathPattern, name: &str, range: &Range<usize>) -> Result<(), PatternError> {
+fn check_unique_capture(
+    pattern: &PathPattern,
+    name: &str,
+    range: &Range<usize>,
+) -> Result<(), PatternError> {
     if name.is_empty() || !pattern.capture_names().any(|earlier| earlier == name) {
         return Ok(());
     }
-    Err(PatternError::new(codes::BAD_CAPTURE, range.clone(), format!("`{name}` is captured twice"), "give one of them another name"))
+    Err(PatternError::new(
+        codes::BAD_CAPTURE,
+        range.clone(),
+        format!("`{name}` is captured twice"),
+        "give one of them another name",
+    ))
 }
 
 pub(super) fn is_capture_name(name: &str) -> bool {
     let mut bytes = name.bytes();
-    bytes.next().is_some_and(|b| b.is_ascii_alphabetic() || b == b'_')
+    bytes
+        .next()
+        .is_some_and(|b| b.is_ascii_alphabetic() || b == b'_')
         && bytes.all(|b| b.is_ascii_alphanumeric() || b == b'_')
         && name.len() <= 64
 }
@@ -82,7 +121,9 @@ fn parse_catch_all(segment: &str) -> Option<Result<Arc<str>, PatternError>> {
 /// Splits `TEXT*` or `TEXT{name=*}` into the text and the name. Returns `None` for other segments.
 fn split_beginning(segment: &str) -> Option<(&str, Option<&str>)> {
     let (begins, name) = match segment.strip_suffix("=*}") {
-        Some(named) => named.split_once('{').map(|(begins, name)| (begins, Some(name)))?,
+        Some(named) => named
+            .split_once('{')
+            .map(|(begins, name)| (begins, Some(name)))?,
         None => (segment.strip_suffix('*')?, None),
     };
     (!begins.contains(['*', '{', '}']) && !begins.starts_with(':')).then_some((begins, name))
@@ -92,14 +133,26 @@ fn capture_name(name: &str, at: usize) -> Result<Arc<str>, PatternError> {
     if is_capture_name(name) {
         return Ok(name.into());
     }
-    let message = if name.is_empty() { "a capture needs a name".to_string() } else { format!("`{name}` cannot name a capture") };
-    let help = "names of captures consist of letters, digits and `_`, and begin with a letter: `{name}`";
-    Err(PatternError::new(codes::BAD_CAPTURE, at..at + name.len(), message, help))
+    let message = if name.is_empty() {
+        "a capture needs a name".to_string()
+    } else {
+        format!("`{name}` cannot name a capture")
+    };
+    let help =
+        "names of captures consist of letters, digits and `_`, and begin with a letter: `{name}`";
+    Err(PatternError::new(
+        codes::BAD_CAPTURE,
+        at..at + name.len(),
+        message,
+        help,
+    ))
 }
 
 fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
     let all = 0..text.len();
-    let whole = text.strip_prefix('{').and_then(|name| name.strip_suffix('}'));
+    let whole = text
+        .strip_prefix('{')
+        .and_then(|name| name.strip_suffix('}'));
     if let Some(name) = whole.filter(|name| !name.contains(['{', '}'])) {
         return capture_name(name, 1).map(PathSegment::Capture);
     }
@@ -112,11 +165,22 @@ fn parse_segment(text: &str, last: bool) -> Result<PathSegment, PatternError> {
         ));
     }
     if text.contains('*') {
-        let help = "one segment is written `{name}`, everything that is left `**`, and all paths with one beginning `/TEXT*`";
-        return Err(PatternError::new(codes::BAD_CAPTURE, all, format!("`{text}` is not a valid segment"), help));
+        let help = "one segment is written `{name}`, everything that is left `**`, \
+                    and all paths with one beginning `/TEXT*`";
+        return Err(PatternError::new(
+            codes::BAD_CAPTURE,
+            all,
+            format!("`{text}` is not a valid segment"),
+            help,
+        ));
     }
     if let Some(name) = text.strip_prefix(':') {
-        return Err(PatternError::new(codes::BAD_CAPTURE, all, format!("`{text}` is not a capture"), format!("write `{{{name}}}`")));
+        return Err(PatternError::new(
+            codes::BAD_CAPTURE,
+            all,
+            format!("`{text}` is not a capture"),
+            format!("write `{{{name}}}`"),
+        ));
     }
     if text.is_empty() && !last {
         return Err(PatternError::new(
@@ -164,9 +228,16 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
             match escaped {
                 b'/' | b'\\' | 0..=31 | 127 => {
                     let help = "requests with it are refused, or match only `{name}` and `**`";
-                    return Err(PatternError::new(codes::BAD_PATH, at..at + 3, format!("`%{code}` cannot be matched"), help));
+                    return Err(PatternError::new(
+                        codes::BAD_PATH,
+                        at..at + 3,
+                        format!("`%{code}` cannot be matched"),
+                        help,
+                    ));
                 }
-                byte if byte.is_ascii_alphanumeric() || decoded.contains(&byte) => literal.push(char::from(byte)),
+                byte if byte.is_ascii_alphanumeric() || decoded.contains(&byte) => {
+                    literal.push(char::from(byte))
+                }
                 _ => {
                     literal.push('%');
                     literal.push_str(&code.to_ascii_uppercase());
@@ -180,8 +251,16 @@ fn normalise(text: &str, allowed: fn(u8) -> bool, decoded: &[u8]) -> Result<Stri
             literal.push(char::from(byte));
             at += 1;
         } else {
-            let message = format!("`{}` is not allowed in a path", char::from(byte).escape_default());
-            return Err(PatternError::new(codes::BAD_PATH, at..at + 1, message, format!("write %{byte:02X}")));
+            let message = format!(
+                "`{}` is not allowed in a path",
+                char::from(byte).escape_default()
+            );
+            return Err(PatternError::new(
+                codes::BAD_PATH,
+                at..at + 1,
+                message,
+                format!("write %{byte:02X}"),
+            ));
         }
     }
     Ok(literal)
@@ -195,9 +274,17 @@ pub(crate) struct ParsedPathTemplate {
 }
 
 /// Parses a path with captures in braces. With `query`, a `?` is allowed.
-pub(crate) fn parse_path_template(text: &str, query: bool) -> Result<ParsedPathTemplate, PatternError> {
+pub(crate) fn parse_path_template(
+    text: &str,
+    query: bool,
+) -> Result<ParsedPathTemplate, PatternError> {
     if !text.starts_with('/') {
-        return Err(PatternError::new(codes::BAD_TEXT, 0..text.len(), "a path begins with a slash", format!("write /{text}")));
+        return Err(PatternError::new(
+            codes::BAD_TEXT,
+            0..text.len(),
+            "a path begins with a slash",
+            format!("write /{text}"),
+        ));
     }
     let mut parts = Vec::new();
     let mut captures = Vec::new();
@@ -206,11 +293,17 @@ pub(crate) fn parse_path_template(text: &str, query: bool) -> Result<ParsedPathT
         let left = &text[at..];
         if let Some(inner) = left.strip_prefix('{') {
             let Some(end) = inner.find('}') else {
-                return Err(PatternError::new(codes::BAD_CAPTURE, at..text.len(), "a capture has no closing brace", "add `}`"));
+                return Err(PatternError::new(
+                    codes::BAD_CAPTURE,
+                    at..text.len(),
+                    "a capture has no closing brace",
+                    "add `}`",
+                ));
             };
             // The check of the route finds out which names are values of the caller, and whether they are allowed.
             let name = &inner[..end];
-            if let Some(meant) = super::meant_placeholder(name).filter(|meant| meant.starts_with("{claim.") && *meant != left[..end + 2])
+            if let Some(meant) = super::meant_placeholder(name)
+                .filter(|meant| meant.starts_with("{claim.") && *meant != left[..end + 2])
                 && !is_capture_name(name)
             {
                 return Err(PatternError::new(
@@ -220,25 +313,43 @@ pub(crate) fn parse_path_template(text: &str, query: bool) -> Result<ParsedPathT
                     format!("write {meant}"),
                 ));
             }
-            let name = if crate::ValueTemplatePart::of_prefixed_name(name).is_some() { name.into() } else { capture_name(name, at + 1)? };
+            let name = if crate::ValueTemplatePart::of_prefixed_name(name).is_some() {
+                name.into()
+            } else {
+                capture_name(name, at + 1)?
+            };
             captures.push((Arc::clone(&name), at..at + end + 2));
             parts.push(PathTemplatePart::Capture(name));
             at += end + 2;
         } else {
             let end = left.find('{').unwrap_or(left.len());
             if let (Some(mark), false) = (left[..end].find('?'), query) {
-                let help = "write parameters into `request.query.set`, or into `to` of a redirect; %3F is the sign itself";
-                return Err(PatternError::new(codes::BAD_PATH, at + mark..at + mark + 1, "`?` is not allowed in a path", help));
+                let help = "write parameters into `request.query.set`, or into `to` of a redirect; \
+                            %3F is the sign itself";
+                return Err(PatternError::new(
+                    codes::BAD_PATH,
+                    at + mark..at + mark + 1,
+                    "`?` is not allowed in a path",
+                    help,
+                ));
             }
             let allowed = |byte: u8| byte == b'/' || is_segment_byte(byte);
-            let allowed_with_query = |byte: u8| byte == b'?' || byte == b'/' || is_segment_byte(byte);
-            let literal =
-                normalise(&left[..end], if query { allowed_with_query } else { allowed }, b"-._~").map_err(|error| error.shifted(at))?;
+            let allowed_with_query =
+                |byte: u8| byte == b'?' || byte == b'/' || is_segment_byte(byte);
+            let literal = normalise(
+                &left[..end],
+                if query { allowed_with_query } else { allowed },
+                b"-._~",
+            )
+            .map_err(|error| error.shifted(at))?;
             parts.push(PathTemplatePart::Literal(literal.into()));
             at += end;
         }
     }
-    Ok(ParsedPathTemplate { template: crate::PathTemplate(parts), captures })
+    Ok(ParsedPathTemplate {
+        template: crate::PathTemplate(parts),
+        captures,
+    })
 }
 
 #[cfg(test)]
@@ -317,7 +428,10 @@ mod tests {
             };
             assert_eq!(found, expected, "{text}");
         };
-        check("/v2/{a}.x", r#"[Literal("/v2/"), Capture("a"), Literal(".x")]"#);
+        check(
+            "/v2/{a}.x",
+            r#"[Literal("/v2/"), Capture("a"), Literal(".x")]"#,
+        );
         check("/", r#"[Literal("/")]"#);
         check("v2", "E1120 at `v2`");
         check("/{a", "E1205 at `{a`");
@@ -332,11 +446,17 @@ mod tests {
             for text in [format!("/{text}"), format!("/{tail}")] {
                 let _ = (parse_path(&text), parse_path_template(&text, true));
             }
-            let _ = (super::super::parse_match(&text), super::super::parse_match(&tail), super::super::parse_inline_limit(&text, &mut Default::default()));
+            let _ = (
+                super::super::parse_match(&text),
+                super::super::parse_match(&tail),
+                super::super::parse_inline_limit(&text, &mut Default::default()),
+            );
         }
 
         #[test]
-        fn a_normalised_pattern_is_read_back_the_same(segments in prop::collection::vec("[a-z~%:]{1,6}", 1..4)) {
+        fn a_normalised_pattern_is_read_back_the_same(
+            segments in prop::collection::vec("[a-z~%:]{1,6}", 1..4),
+        ) {
             let text = format!("/{}", segments.join("/"));
             if let Ok(pattern) = parse_path(&text) {
                 let again = pattern.to_string();

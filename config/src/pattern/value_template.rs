@@ -3,7 +3,9 @@
 //! Only known names are replaced, because braces are ordinary text in values such as JSON.
 
 use super::path::is_capture_name;
-use crate::{PathPattern, RequestVariable, SentValue, ValueTemplate, ValueTemplatePart, is_attribute_name};
+use crate::{
+    PathPattern, RequestVariable, SentValue, ValueTemplate, ValueTemplatePart, is_attribute_name,
+};
 
 /// Parses a value with placeholders into a template. `None` if it has no placeholder.
 pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<ValueTemplate> {
@@ -12,8 +14,12 @@ pub(crate) fn parse_value_template(text: &str, path: &PathPattern) -> Option<Val
     let mut done = 0;
     for (open, _) in text.match_indices('{') {
         let inner = &text[open + 1..];
-        let Some(name) = inner.find('}').map(|end| &inner[..end]) else { continue };
-        let Some(known) = placeholder(name, path) else { continue };
+        let Some(name) = inner.find('}').map(|end| &inner[..end]) else {
+            continue;
+        };
+        let Some(known) = placeholder(name, path) else {
+            continue;
+        };
         if done < open {
             parts.push(ValueTemplatePart::Literal(text[done..open].into()));
         }
@@ -43,15 +49,25 @@ pub(crate) fn placeholder(name: &str, path: &PathPattern) -> Option<ValueTemplat
 impl ValueTemplatePart {
     /// Parses a placeholder name with a prefix, such as `header.accept` or `claim.sub`. `None` if it is not a valid one.
     pub(crate) fn of_prefixed_name(name: &str) -> Option<Self> {
-        let (prefix, name) = name.split_once('.').filter(|(_, name)| is_claim_name(name.trim_start_matches(crate::ANY_CASE)))?;
+        let (prefix, name) = name
+            .split_once('.')
+            .filter(|(_, name)| is_claim_name(name.trim_start_matches(crate::ANY_CASE)))?;
         match prefix {
             "claim" => Some(Self::Claim(name.into())),
             "client" if is_attribute_name(name) => Some(Self::Attribute(name.into())),
             "cert" => name.parse().ok().map(Self::Certificate),
-            "header" if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte)) => {
-                Some(Self::Sent(SentValue::Header(name.to_ascii_lowercase().into())))
+            "header"
+                if name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte)) =>
+            {
+                Some(Self::Sent(SentValue::Header(
+                    name.to_ascii_lowercase().into(),
+                )))
             }
-            "cookie" if !name.contains(['=', ';', ',']) => Some(Self::Sent(SentValue::Cookie(name.into()))),
+            "cookie" if !name.contains(['=', ';', ',']) => {
+                Some(Self::Sent(SentValue::Cookie(name.into())))
+            }
             "query" => Some(Self::Sent(SentValue::Query(name.into()))),
             _ => None,
         }
@@ -61,7 +77,10 @@ impl ValueTemplatePart {
 /// Whether a string is a valid claim name. Such names are often URLs, such as `https://example.com/tenant`. A dot also leads to a member of
 /// an object.
 pub(crate) fn is_claim_name(name: &str) -> bool {
-    (1..=256).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"{}".contains(&byte))
+    (1..=256).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"\"{}".contains(&byte))
 }
 
 #[cfg(test)]
@@ -72,17 +91,35 @@ mod tests {
     #[track_caller]
     fn check(text: &str, expected: &str) {
         let path = crate::pattern::parse_path("/users/{id}/{rest=**}").expect("a path");
-        assert_eq!(parse_value_template(text, &path).map(|template| format!("{:?}", template.0)).unwrap_or_default(), expected, "{text}");
+        assert_eq!(
+            parse_value_template(text, &path)
+                .map(|template| format!("{:?}", template.0))
+                .unwrap_or_default(),
+            expected,
+            "{text}"
+        );
     }
 
     #[test]
     fn known_names_are_placeholders() {
         check("{id}", r#"[Capture("id")]"#);
-        check("a {id}/{rest} b", r#"[Literal("a "), Capture("id"), Literal("/"), Capture("rest"), Literal(" b")]"#);
+        check(
+            "a {id}/{rest} b",
+            r#"[Literal("a "), Capture("id"), Literal("/"), Capture("rest"), Literal(" b")]"#,
+        );
         check("{client_ip}{host}", "[Variable(ClientIp), Variable(Host)]");
-        check("{claim.https://a.example/id}", r#"[Claim("https://a.example/id")]"#);
-        check("{header.X-Tenant}{cookie.Sid}{query.a[]}", r#"[Sent(Header("x-tenant")), Sent(Cookie("Sid")), Sent(Query("a[]"))]"#);
-        check("{client.email}{cert.cn}", r#"[Attribute("email"), Certificate(CommonName)]"#);
+        check(
+            "{claim.https://a.example/id}",
+            r#"[Claim("https://a.example/id")]"#,
+        );
+        check(
+            "{header.X-Tenant}{cookie.Sid}{query.a[]}",
+            r#"[Sent(Header("x-tenant")), Sent(Cookie("Sid")), Sent(Query("a[]"))]"#,
+        );
+        check(
+            "{client.email}{cert.cn}",
+            r#"[Attribute("email"), Certificate(CommonName)]"#,
+        );
         check("{{id}}", r#"[Literal("{"), Capture("id"), Literal("}")]"#);
     }
 

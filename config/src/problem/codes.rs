@@ -13,7 +13,10 @@ macro_rules! codes {
 
 /// Returns the explanation of a code, or `None` if the code does not exist.
 pub fn explain_code(code: &str) -> Option<&'static str> {
-    TABLE.iter().find(|(known, _)| known.eq_ignore_ascii_case(code)).map(|(_, text)| text.trim_start())
+    TABLE
+        .iter()
+        .find(|(known, _)| known.eq_ignore_ascii_case(code))
+        .map(|(_, text)| text.trim_start())
 }
 
 codes! {
@@ -360,7 +363,10 @@ mod tests {
     #[test]
     fn every_code_is_unique_and_explained() {
         for (index, (code, text)) in TABLE.iter().enumerate() {
-            assert!(TABLE[..index].iter().all(|(earlier, _)| earlier < code), "{code} is out of order or used twice");
+            assert!(
+                TABLE[..index].iter().all(|(earlier, _)| earlier < code),
+                "{code} is out of order or used twice"
+            );
             assert!(code.starts_with(['E', 'W']) && code.len() == 5, "{code}");
             assert!(text.trim().len() > 40, "{code} has no paragraph");
             assert_eq!(explain_code(&code.to_lowercase()), Some(text.trim_start()));

@@ -2,9 +2,18 @@
 
 /// Describes the first invisible character of a line from `column` on, or else before it. Columns count from 1.
 pub(super) fn describe(line: &str, column: u32) -> Option<String> {
-    let found = || line.chars().zip(1..).filter_map(|(character, at)| Some((at, character, name(character)?)));
-    let (at, character, name) = found().find(|(at, ..)| *at >= column).or_else(|| found().next())?;
-    Some(format!("column {at} has {name}, U+{:04X}, which cannot be seen", u32::from(character)))
+    let found = || {
+        line.chars()
+            .zip(1..)
+            .filter_map(|(character, at)| Some((at, character, name(character)?)))
+    };
+    let (at, character, name) = found()
+        .find(|(at, ..)| *at >= column)
+        .or_else(|| found().next())?;
+    Some(format!(
+        "column {at} has {name}, U+{:04X}, which cannot be seen",
+        u32::from(character)
+    ))
 }
 
 fn name(character: char) -> Option<&'static str> {
@@ -19,8 +28,14 @@ fn name(character: char) -> Option<&'static str> {
         '\u{2060}' => "a word joiner",
         '\u{feff}' => "a byte order mark",
         '\u{2028}' | '\u{2029}' => "a separator of lines",
-        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => "a mark for the direction of text",
-        '\u{34f}' | '\u{180e}' | '\u{2061}'..='\u{2064}' | '\u{3164}' | '\u{e0000}'..='\u{e007f}' => "a formatting character",
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            "a mark for the direction of text"
+        }
+        '\u{34f}'
+        | '\u{180e}'
+        | '\u{2061}'..='\u{2064}'
+        | '\u{3164}'
+        | '\u{e0000}'..='\u{e007f}' => "a formatting character",
         other if other.is_control() => "a control character",
         other if other.is_whitespace() => "a special space",
         _ => return None,

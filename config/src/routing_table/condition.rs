@@ -5,14 +5,24 @@ use crate::{HostPattern, RouteMatcher, ValueMatch, percent::decode_form};
 use std::borrow::Cow;
 
 /// Returns the first condition that the request does not meet. Cheap conditions are checked first.
-pub(super) fn first_mismatch(matcher: &RouteMatcher, request: &RoutingRequest<'_>) -> Option<RouteMismatch> {
-    let served = if matcher.listeners.is_empty() { !request.explicit_listener_only } else { matcher.listeners.contains(request.listener) };
+pub(super) fn first_mismatch(
+    matcher: &RouteMatcher,
+    request: &RoutingRequest<'_>,
+) -> Option<RouteMismatch> {
+    let served = if matcher.listeners.is_empty() {
+        !request.explicit_listener_only
+    } else {
+        matcher.listeners.contains(request.listener)
+    };
     if !served {
         return Some(RouteMismatch::Listener);
     }
     if matcher.is_of_ingress
         && let HostPattern::Wildcard(suffix) = &matcher.host
-        && request.host.split_once('.').is_none_or(|(_, parent)| *parent != **suffix)
+        && request
+            .host
+            .split_once('.')
+            .is_none_or(|(_, parent)| *parent != **suffix)
     {
         return Some(RouteMismatch::Host);
     }
@@ -27,24 +37,36 @@ pub(super) fn first_mismatch(matcher: &RouteMatcher, request: &RoutingRequest<'_
         return Some(RouteMismatch::Method);
     }
     let header = |(name, wanted): &(http::HeaderName, ValueMatch)| {
-        let values = request.headers.get_all(name).iter().map(|value| RequestValue::Header(value.as_bytes()));
+        let values = request
+            .headers
+            .get_all(name)
+            .iter()
+            .map(|value| RequestValue::Header(value.as_bytes()));
         !meets(wanted, values)
     };
     if let Some(index) = matcher.headers.iter().position(header) {
         return Some(RouteMismatch::Header(index));
     }
-    let parameter = |(name, wanted): &(std::sync::Arc<str>, ValueMatch)| !meets(wanted, parameters(request.query, name));
+    let parameter = |(name, wanted): &(std::sync::Arc<str>, ValueMatch)| {
+        !meets(wanted, parameters(request.query, name))
+    };
     if let Some(index) = matcher.query.iter().position(parameter) {
         return Some(RouteMismatch::Query(index));
     }
-    matcher.path_regex.as_ref().filter(|regex| !regex.is_match(request.path)).map(|_| RouteMismatch::PathRegex)
+    matcher
+        .path_regex
+        .as_ref()
+        .filter(|regex| !regex.is_match(request.path))
+        .map(|_| RouteMismatch::PathRegex)
 }
 
 /// Returns whether any of the values with the same name meets the condition.
 fn meets<'a>(wanted: &ValueMatch, mut values: impl Iterator<Item = RequestValue<'a>>) -> bool {
     match wanted {
         ValueMatch::Exact(exact) => values.any(|value| value.is(exact)),
-        ValueMatch::Regex(regex) => values.any(|value| value.text().is_some_and(|text| regex.is_match(&text))),
+        ValueMatch::Regex(regex) => {
+            values.any(|value| value.text().is_some_and(|text| regex.is_match(&text)))
+        }
         ValueMatch::Present => values.next().is_some(),
         ValueMatch::Absent => values.next().is_none(),
     }
@@ -68,15 +90,20 @@ impl<'a> RequestValue<'a> {
         match self {
             Self::Header(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
             Self::Parameter(text) if !text.contains(['%', '+']) => Some(Cow::Borrowed(text)),
-            Self::Parameter(text) => String::from_utf8(decode_form(text).collect()).ok().map(Cow::Owned),
+            Self::Parameter(text) => String::from_utf8(decode_form(text).collect())
+                .ok()
+                .map(Cow::Owned),
         }
     }
 }
 
 /// Returns the values of a query parameter. Names are decoded before they are compared, so `a%62c` equals `abc`.
 fn parameters<'a>(query: &'a str, name: &'a str) -> impl Iterator<Item = RequestValue<'a>> {
-    query.split('&').filter(|pair| !pair.is_empty()).filter_map(move |pair| {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        crate::is_named(|| decode_form(key), name).then_some(RequestValue::Parameter(value))
-    })
+    query
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+        .filter_map(move |pair| {
+            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+            crate::is_named(|| decode_form(key), name).then_some(RequestValue::Parameter(value))
+        })
 }

@@ -18,13 +18,25 @@ impl MixedCase {
     /// Builds the data for case-insensitive lookups. `None` if no route ignores case.
     pub(super) fn of(routes: &[Arc<Route>]) -> Option<Self> {
         let exact = routes.iter().filter(|route| !route.matcher.ignores_case);
-        let regexes = exact.filter_map(|route| Some((route.index, in_any_case(route.matcher.path_regex.as_ref()?))));
-        routes.iter().any(|route| route.matcher.ignores_case).then(|| Self { regexes: regexes.collect() })
+        let regexes = exact.filter_map(|route| {
+            Some((route.index, in_any_case(route.matcher.path_regex.as_ref()?)))
+        });
+        routes
+            .iter()
+            .any(|route| route.matcher.ignores_case)
+            .then(|| Self {
+                regexes: regexes.collect(),
+            })
     }
 
     /// Returns why a route whose path matches when case is ignored does not take the request. Routes have to be passed in order of
     /// precedence, with the same `search`.
-    pub(super) fn mismatch(&self, route: &Route, request: &RoutingRequest<'_>, search: &mut CaseSearch) -> Option<RouteMismatch> {
+    pub(super) fn mismatch(
+        &self,
+        route: &Route,
+        request: &RoutingRequest<'_>,
+        search: &mut CaseSearch,
+    ) -> Option<RouteMismatch> {
         let mismatch = condition::first_mismatch(&route.matcher, request);
         if search.is_closed || route.matcher.ignores_case {
             search.is_closed |= mismatch.is_none() && search.is_misspelt;
@@ -32,11 +44,18 @@ impl MixedCase {
         }
         let is_misspelt = match mismatch {
             None => !is_spelt_alike(route, request.path),
-            Some(RouteMismatch::PathRegex) => self.regexes.get(&route.index).is_some_and(|regex| regex.is_match(request.path)),
+            Some(RouteMismatch::PathRegex) => self
+                .regexes
+                .get(&route.index)
+                .is_some_and(|regex| regex.is_match(request.path)),
             Some(_) => false,
         };
         search.is_misspelt |= is_misspelt;
-        if is_misspelt { Some(RouteMismatch::Case) } else { mismatch }
+        if is_misspelt {
+            Some(RouteMismatch::Case)
+        } else {
+            mismatch
+        }
     }
 }
 
@@ -52,16 +71,29 @@ pub(super) struct CaseSearch {
 fn is_spelt_alike(route: &Route, path: &str) -> bool {
     let pattern = &route.matcher.path;
     let mut sent = path.split('/').skip(1);
-    pattern.segments.iter().zip(&mut sent).all(|(own, sent)| !matches!(own, PathSegment::Literal(literal) if **literal != *sent))
-        && pattern.rest_begins.as_ref().is_none_or(|begins| sent.next().is_some_and(|rest| rest.starts_with(&**begins)))
+    pattern
+        .segments
+        .iter()
+        .zip(&mut sent)
+        .all(|(own, sent)| !matches!(own, PathSegment::Literal(literal) if **literal != *sent))
+        && pattern
+            .rest_begins
+            .as_ref()
+            .is_none_or(|begins| sent.next().is_some_and(|rest| rest.starts_with(&**begins)))
 }
 
 /// Returns a case-insensitive copy of a regular expression. If that would be too large, the result matches every path.
 fn in_any_case(regex: &Regex) -> Regex {
-    Regex::new(&format!("(?i){}", regex.as_str())).or_else(|_| Regex::new("")).expect("the empty expression is valid")
+    Regex::new(&format!("(?i){}", regex.as_str()))
+        .or_else(|_| Regex::new(""))
+        .expect("the empty expression is valid")
 }
 
 /// The text with its ASCII letters in lower case. Allocates only if that changes it.
 pub fn lower_case(text: &str) -> Cow<'_, str> {
-    if text.bytes().any(|byte| byte.is_ascii_uppercase()) { text.to_ascii_lowercase().into() } else { text.into() }
+    if text.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        text.to_ascii_lowercase().into()
+    } else {
+        text.into()
+    }
 }

@@ -39,7 +39,9 @@ impl fmt::Display for PrecedenceReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Host => f.write_str("its host is less specific"),
-            Self::Segment(number) => write!(f, "its path is less specific from segment {number} on"),
+            Self::Segment(number) => {
+                write!(f, "its path is less specific from segment {number} on")
+            }
             Self::Method => f.write_str("it names no method"),
             Self::Headers => f.write_str("it has fewer header predicates"),
             Self::Query => f.write_str("it has fewer query predicates"),
@@ -61,7 +63,12 @@ pub(crate) fn specificity(matcher: &RouteMatcher) -> (bool, Reverse<usize>, Reve
     if matcher.is_of_ingress {
         return (true, Reverse(0), Reverse(0), matcher.path_regex.is_none());
     }
-    (matcher.methods.is_empty(), Reverse(matcher.headers.len()), Reverse(matcher.query.len()), matcher.path_regex.is_none())
+    (
+        matcher.methods.is_empty(),
+        Reverse(matcher.headers.len()),
+        Reverse(matcher.query.len()),
+        matcher.path_regex.is_none(),
+    )
 }
 
 /// Precedence of a host. Smaller comes first.

@@ -15,7 +15,10 @@ pub fn assign_slots<'r>(routes: impl Iterator<Item = &'r mut Arc<Route>>) {
         if route.index != NO_SLOT && is_taken.len() <= route.index {
             is_taken.resize(route.index + 1, false);
         }
-        if is_taken.get_mut(route.index).is_none_or(|is_taken| std::mem::replace(is_taken, true)) {
+        if is_taken
+            .get_mut(route.index)
+            .is_none_or(|is_taken| std::mem::replace(is_taken, true))
+        {
             homeless.push(route);
         }
     }

@@ -32,7 +32,9 @@ struct TrieNode {
 
 impl Default for Trie {
     fn default() -> Self {
-        Self { nodes: vec![TrieNode::default()] }
+        Self {
+            nodes: vec![TrieNode::default()],
+        }
     }
 }
 
@@ -43,8 +45,13 @@ impl Trie {
             let next = self.nodes.len() as u32;
             let node = &mut self.nodes[at];
             let child = match segment {
-                PathSegment::Literal(literal) if in_lower_case => *node.literals.entry(literal.to_ascii_lowercase().into()).or_insert(next),
-                PathSegment::Literal(literal) => *node.literals.entry(Arc::clone(literal)).or_insert(next),
+                PathSegment::Literal(literal) if in_lower_case => *node
+                    .literals
+                    .entry(literal.to_ascii_lowercase().into())
+                    .or_insert(next),
+                PathSegment::Literal(literal) => {
+                    *node.literals.entry(Arc::clone(literal)).or_insert(next)
+                }
                 PathSegment::Capture(_) => *node.capture.get_or_insert(next),
             };
             if child == next {
@@ -54,9 +61,20 @@ impl Trie {
         }
         let node = &mut self.nodes[at];
         if let Some(begins) = &path.rest_begins {
-            return node.beginnings.push((if in_lower_case { begins.to_ascii_lowercase().into() } else { Arc::clone(begins) }, position));
+            return node.beginnings.push((
+                if in_lower_case {
+                    begins.to_ascii_lowercase().into()
+                } else {
+                    Arc::clone(begins)
+                },
+                position,
+            ));
         }
-        let routes = if path.catch_all.is_some() { &mut node.catch_alls } else { &mut node.ends };
+        let routes = if path.catch_all.is_some() {
+            &mut node.catch_alls
+        } else {
+            &mut node.ends
+        };
         // Most paths have one route.
         if routes.is_empty() {
             routes.reserve_exact(1);
@@ -69,24 +87,34 @@ impl Trie {
         let mut node = &self.nodes[0];
         for segment in &path.segments {
             let child = match segment {
-                PathSegment::Literal(literal) if in_lower_case => *node.literals.get(&*literal.to_ascii_lowercase())?,
+                PathSegment::Literal(literal) if in_lower_case => {
+                    *node.literals.get(&*literal.to_ascii_lowercase())?
+                }
                 PathSegment::Literal(literal) => *node.literals.get(literal)?,
                 PathSegment::Capture(_) => node.capture?,
             };
             node = &self.nodes[child as usize];
         }
-        Some(if path.catch_all.is_some() { &node.catch_alls } else { &node.ends })
+        Some(if path.catch_all.is_some() {
+            &node.catch_alls
+        } else {
+            &node.ends
+        })
     }
 
     /// Sorts the routes at each node of the path tree by precedence. The sort is stable, so equal routes keep the order of the file.
     pub(super) fn sort_routes(&mut self, all: &[Arc<Route>]) {
         for node in &mut self.nodes {
             for routes in [&mut node.ends, &mut node.catch_alls] {
-                routes.sort_by_key(|position| precedence::predicate_precedence(&all[*position as usize].matcher));
+                routes.sort_by_key(|position| {
+                    precedence::predicate_precedence(&all[*position as usize].matcher)
+                });
                 routes.shrink_to_fit();
             }
-            let precedence = |position: u32| precedence::predicate_precedence(&all[position as usize].matcher);
-            node.beginnings.sort_by_key(|(begins, position)| (Reverse(begins.len()), precedence(*position)));
+            let precedence =
+                |position: u32| precedence::predicate_precedence(&all[position as usize].matcher);
+            node.beginnings
+                .sort_by_key(|(begins, position)| (Reverse(begins.len()), precedence(*position)));
         }
         // The allocator ignores `shrink_to_fit` while more than half of a block is used.
         let mut exact = Vec::with_capacity(self.nodes.len());
@@ -105,16 +133,36 @@ impl Trie {
 
     /// Whether the choice of route can depend on the part of a path that follows `prefix`. `prefix` holds the segments that remain to be
     /// matched from the tree node `at`, or is `None` if none remain, as `path` does in [`Self::descend`].
-    pub(super) fn depends_on_rest(&self, all: &[Arc<Route>], at: u32, prefix: Option<&str>) -> bool {
+    pub(super) fn depends_on_rest(
+        &self,
+        all: &[Arc<Route>],
+        at: u32,
+        prefix: Option<&str>,
+    ) -> bool {
         let node = &self.nodes[at as usize];
         let is_deeper = match prefix.map(split) {
-            None => !node.literals.is_empty() || node.capture.is_some() || !node.ends.is_empty() || !node.beginnings.is_empty(),
-            Some((segment, tail)) => {
-                node.literals.get(segment).into_iter().chain(&node.capture).any(|child| self.depends_on_rest(all, *child, tail))
+            None => {
+                !node.literals.is_empty()
+                    || node.capture.is_some()
+                    || !node.ends.is_empty()
+                    || !node.beginnings.is_empty()
             }
+            Some((segment, tail)) => node
+                .literals
+                .get(segment)
+                .into_iter()
+                .chain(&node.capture)
+                .any(|child| self.depends_on_rest(all, *child, tail)),
         };
-        let begun = node.beginnings.iter().filter(|(begins, _)| prefix.is_some_and(|rest| rest.starts_with(&**begins)));
-        is_deeper || begun.map(|(_, position)| position).chain(&node.catch_alls).any(|at| all[*at as usize].matcher.path_regex.is_some())
+        let begun = node
+            .beginnings
+            .iter()
+            .filter(|(begins, _)| prefix.is_some_and(|rest| rest.starts_with(&**begins)));
+        is_deeper
+            || begun
+                .map(|(_, position)| position)
+                .chain(&node.catch_alls)
+                .any(|at| all[*at as usize].matcher.path_regex.is_some())
     }
 
     /// Visits the routes at and below the node `at` that match a path. `path` is the text after the next slash, or `None` after the last
@@ -128,7 +176,10 @@ impl Trie {
     ) -> ControlFlow<()> {
         let node = &self.nodes[at as usize];
         match path.map(split) {
-            None => node.ends.iter().try_for_each(|position| visit(&all[*position as usize]))?,
+            None => node
+                .ends
+                .iter()
+                .try_for_each(|position| visit(&all[*position as usize]))?,
             Some((segment, tail)) => {
                 if let Some(child) = node.literals.get(segment) {
                     self.descend(all, *child, tail, visit)?;
@@ -138,11 +189,16 @@ impl Trie {
                 {
                     self.descend(all, child, tail, visit)?;
                 }
-                let mut begun = node.beginnings.iter().filter(|(begins, _)| segment.starts_with(&**begins));
+                let mut begun = node
+                    .beginnings
+                    .iter()
+                    .filter(|(begins, _)| segment.starts_with(&**begins));
                 begun.try_for_each(|(_, position)| visit(&all[*position as usize]))?;
             }
         }
-        node.catch_alls.iter().try_for_each(|position| visit(&all[*position as usize]))?;
+        node.catch_alls
+            .iter()
+            .try_for_each(|position| visit(&all[*position as usize]))?;
         Continue(())
     }
 }
@@ -157,7 +213,9 @@ impl Hasher for SegmentHasher {
     fn write(&mut self, bytes: &[u8]) {
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
-            self.mix(u64::from_le_bytes(chunk.try_into().expect("a chunk has eight bytes")));
+            self.mix(u64::from_le_bytes(
+                chunk.try_into().expect("a chunk has eight bytes"),
+            ));
         }
         let mut last = [0; 8];
         let rest = chunks.remainder();

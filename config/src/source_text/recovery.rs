@@ -35,7 +35,12 @@ pub(crate) struct RecoveredToml {
 
 impl RecoveredToml {
     pub(crate) fn new(text: &str) -> Self {
-        let mut parsed = Self { text: text.to_string(), faults: Vec::new(), damaged: Vec::new(), lost_header: false };
+        let mut parsed = Self {
+            text: text.to_string(),
+            faults: Vec::new(),
+            damaged: Vec::new(),
+            lost_header: false,
+        };
         while let Some(error) = first_error(&parsed.text) {
             if parsed.faults.len() == FAULTS_MAX {
                 parsed.blank(0..text.len());
@@ -57,28 +62,44 @@ impl RecoveredToml {
             None
         } else {
             // If the parser noticed the error after the statement, parsing the statement alone gives the better message.
-            first_error(&self.text[statement.clone()])
-                .map(|inner| TomlError { at: inner.at.start + statement.start..inner.at.end + statement.start, ..inner })
+            first_error(&self.text[statement.clone()]).map(|inner| TomlError {
+                at: inner.at.start + statement.start..inner.at.end + statement.start,
+                ..inner
+            })
         };
         let error = separate_error.unwrap_or(error);
 
         // Something missing at the end is reported directly after the last character of the statement.
         let end = statement.start + self.text[statement.clone()].trim_end().len();
-        let at = if error.at.start > end { end..end } else { error.at.start..error.at.end.clamp(error.at.start, end.max(error.at.start)) };
+        let at = if error.at.start > end {
+            end..end
+        } else {
+            error.at.start..error.at.end.clamp(error.at.start, end.max(error.at.start))
+        };
 
         let section = section(&self.text, &lines, faulty_lines.start);
-        let first_occurrence =
-            if error.is_duplicate() { first_occurrence(original, &self.text, &lines, &faulty_lines, &section, kind) } else { None };
-        let blanked = if kind == Some(StatementKind::Header) { byte_range(&lines, &section) } else { statement };
+        let first_occurrence = if error.is_duplicate() {
+            first_occurrence(original, &self.text, &lines, &faulty_lines, &section, kind)
+        } else {
+            None
+        };
+        let blanked = if kind == Some(StatementKind::Header) {
+            byte_range(&lines, &section)
+        } else {
+            statement
+        };
         self.lost_header |= kind == Some(StatementKind::Header) && !error.is_duplicate();
-        self.faults.push(error.fault(at, &self.text, first_occurrence));
+        self.faults
+            .push(error.fault(at, &self.text, first_occurrence));
         self.damaged.push(byte_range(&lines, &section));
         self.blank(blanked);
     }
 
     fn blank(&mut self, range: Range<usize>) {
-        let blank: String =
-            self.text[range.clone()].chars().flat_map(|c| std::iter::repeat_n(if c == '\n' { '\n' } else { ' ' }, c.len_utf8())).collect();
+        let blank: String = self.text[range.clone()]
+            .chars()
+            .flat_map(|c| std::iter::repeat_n(if c == '\n' { '\n' } else { ' ' }, c.len_utf8()))
+            .collect();
         self.text.replace_range(range, &blank);
     }
 }
@@ -93,18 +114,35 @@ impl TomlError {
         self.message == "duplicate key"
     }
 
-    fn fault(self, at: Range<usize>, text: &str, first_occurrence: Option<Range<usize>>) -> SyntaxFault {
+    fn fault(
+        self,
+        at: Range<usize>,
+        text: &str,
+        first_occurrence: Option<Range<usize>>,
+    ) -> SyntaxFault {
         let word = text[at.clone()].trim();
         let (message, help) = if self.is_duplicate() {
-            (format!("`{word}` is written twice"), Some("remove one of them, or rename it".to_string()))
+            (
+                format!("`{word}` is written twice"),
+                Some("remove one of them, or rename it".to_string()),
+            )
         } else if word.starts_with(|c: char| c.is_alphabetic()) && !self.message.contains("key") {
-            (format!("`{word}` is not a value; a string needs quotes"), Some(format!("write \"{word}\"")))
+            (
+                format!("`{word}` is not a value; a string needs quotes"),
+                Some(format!("write \"{word}\"")),
+            )
         } else if self.message.starts_with("string values must be quoted") && word.is_empty() {
             ("a value is missing".to_string(), None)
         } else {
             (self.message.clone(), None)
         };
-        SyntaxFault { at, message, help, first_occurrence, duplicate: self.is_duplicate() }
+        SyntaxFault {
+            at,
+            message,
+            help,
+            first_occurrence,
+            duplicate: self.is_duplicate(),
+        }
     }
 }
 
@@ -112,7 +150,10 @@ fn first_error(text: &str) -> Option<TomlError> {
     let (_, errors) = DeTable::parse_recoverable(text);
     errors
         .into_iter()
-        .map(|error| TomlError { at: error.span().unwrap_or_default(), message: error.message().to_string() })
+        .map(|error| TomlError {
+            at: error.span().unwrap_or_default(),
+            message: error.message().to_string(),
+        })
         .min_by_key(|error| error.at.start)
 }
 
@@ -157,14 +198,25 @@ fn byte_range(lines: &[Range<usize>], range: &Range<usize>) -> Range<usize> {
 
 /// Returns the lines of the statement that caused an error.
 fn faulty_lines(text: &str, lines: &[Range<usize>], error: &TomlError) -> Range<usize> {
-    let line = lines.partition_point(|line| line.start <= error.at.start).max(1) - 1;
+    let line = lines
+        .partition_point(|line| line.start <= error.at.start)
+        .max(1)
+        - 1;
     let kind_of = |line: usize| kind(&text[lines[line].clone()]);
     let statement = |line: usize| {
-        let Some(start) = (0..=line).rev().find(|line| kind_of(*line).is_some()) else { return line..line + 1 };
-        let next = (start + 1..lines.len()).find(|line| kind_of(*line).is_some()).unwrap_or(lines.len());
+        let Some(start) = (0..=line).rev().find(|line| kind_of(*line).is_some()) else {
+            return line..line + 1;
+        };
+        let next = (start + 1..lines.len())
+            .find(|line| kind_of(*line).is_some())
+            .unwrap_or(lines.len());
         let end = start + statement_length(&text[byte_range(lines, &(start..next))]);
         // A line after the end of a statement that begins none is a statement of its own.
-        if line < end { start..end } else { line..line + 1 }
+        if line < end {
+            start..end
+        } else {
+            line..line + 1
+        }
     };
     let has_error = |range: &Range<usize>| first_error(&text[byte_range(lines, range)]).is_some();
 
@@ -173,7 +225,10 @@ fn faulty_lines(text: &str, lines: &[Range<usize>], error: &TomlError) -> Range<
         return here;
     }
     // An error at the start of a statement is usually caused by the one above, which does not end.
-    let beginning = lines[here.start].start + text[lines[here.start].clone()].find(['=', ']']).unwrap_or(0);
+    let beginning = lines[here.start].start
+        + text[lines[here.start].clone()]
+            .find(['=', ']'])
+            .unwrap_or(0);
     let above = (here.start > 0).then(|| statement(here.start - 1));
     if let Some(above) = above
         && error.at.start <= beginning
@@ -208,7 +263,10 @@ fn statement_length(text: &str) -> usize {
                     block = None;
                     step = quotes.len();
                 }
-            } else if let Some(quotes) = ["\"\"\"", "'''"].into_iter().find(|quotes| rest.starts_with(quotes)) {
+            } else if let Some(quotes) = ["\"\"\"", "'''"]
+                .into_iter()
+                .find(|quotes| rest.starts_with(quotes))
+            {
                 block = Some(quotes);
                 step = quotes.len();
             } else {
@@ -249,18 +307,33 @@ fn first_occurrence(
     let name = |line: &Range<usize>| -> String {
         let line = &text[line.clone()];
         let name = match kind_of {
-            Some(StatementKind::Header) => line.split('#').next().unwrap_or_default().trim().trim_matches(['[', ']']),
+            Some(StatementKind::Header) => line
+                .split('#')
+                .next()
+                .unwrap_or_default()
+                .trim()
+                .trim_matches(['[', ']']),
             _ => line.split('=').next().unwrap_or_default(),
         };
-        name.chars().filter(|c| !c.is_whitespace() && !matches!(c, '"' | '\'')).collect()
+        name.chars()
+            .filter(|c| !c.is_whitespace() && !matches!(c, '"' | '\''))
+            .collect()
     };
     let wanted = name(&lines[faulty_lines.start]);
-    let from = if kind_of == Some(StatementKind::Header) { 0 } else { section.start };
-    let line = (from..faulty_lines.start).find(|line| kind(&text[lines[*line].clone()]) == kind_of && name(&lines[*line]) == wanted)?;
+    let from = if kind_of == Some(StatementKind::Header) {
+        0
+    } else {
+        section.start
+    };
+    let line = (from..faulty_lines.start).find(|line| {
+        kind(&text[lines[*line].clone()]) == kind_of && name(&lines[*line]) == wanted
+    })?;
     let begin = lines[line].start;
     let written = &original[lines[line].clone()];
     let indent = written.len() - written.trim_start_matches([' ', '\t', '[']).len();
-    let end = written.find(['=', ']']).map_or(written.len(), |end| written[..end].trim_end().len());
+    let end = written
+        .find(['=', ']'])
+        .map_or(written.len(), |end| written[..end].trim_end().len());
     Some(begin + indent..begin + end.max(indent))
 }
 
@@ -276,29 +349,59 @@ mod tests {
             .iter()
             .map(|fault| {
                 let line = text[..fault.at.start].matches('\n').count() + 1;
-                let column = fault.at.start - text[..fault.at.start].rfind('\n').map_or(0, |at| at + 1) + 1;
+                let column =
+                    fault.at.start - text[..fault.at.start].rfind('\n').map_or(0, |at| at + 1) + 1;
                 format!("{line}:{column} {}", fault.message)
             })
             .collect();
         assert_eq!(found, faults, "{text}");
         assert!(DeTable::parse(&parsed.text).is_ok(), "{text}");
-        let remaining: Vec<&str> = parsed.text.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        let remaining: Vec<&str> = parsed
+            .text
+            .lines()
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .collect();
         assert_eq!(remaining, left, "{text}");
         assert_eq!(parsed.text.len(), text.len());
     }
 
     #[test]
     fn a_valid_file_is_not_changed() {
-        check("a = 1\n[s]\nb = [\n 1,\n]\n", &[], &["a = 1", "[s]", "b = [", "1,", "]"]);
+        check(
+            "a = 1\n[s]\nb = [\n 1,\n]\n",
+            &[],
+            &["a = 1", "[s]", "b = [", "1,", "]"],
+        );
     }
 
     #[test]
     fn an_unclosed_value_is_reported_where_it_should_end() {
-        check("a = [\"x\"\nb = 1\n[s]\nd = 1\n", &["1:9 unclosed array, expected `]`"], &["b = 1", "[s]", "d = 1"]);
-        check("a = [1,\n 2\n\n[[s]]\nd = 1\n", &["2:3 unclosed array, expected `]`"], &["[[s]]", "d = 1"]);
-        check("a = { x = 1\n[t]\nc = 1\n", &["1:12 unclosed inline table, expected `}`"], &["[t]", "c = 1"]);
-        check("a = \"x\nb = 1\n", &["1:7 invalid basic string, expected `\"`"], &["b = 1"]);
-        check("a = 1\nb = \"\"\"x\nc = 1\n", &["2:9 invalid multi-line basic string, expected `\"`"], &["a = 1", "c = 1"]);
+        check(
+            "a = [\"x\"\nb = 1\n[s]\nd = 1\n",
+            &["1:9 unclosed array, expected `]`"],
+            &["b = 1", "[s]", "d = 1"],
+        );
+        check(
+            "a = [1,\n 2\n\n[[s]]\nd = 1\n",
+            &["2:3 unclosed array, expected `]`"],
+            &["[[s]]", "d = 1"],
+        );
+        check(
+            "a = { x = 1\n[t]\nc = 1\n",
+            &["1:12 unclosed inline table, expected `}`"],
+            &["[t]", "c = 1"],
+        );
+        check(
+            "a = \"x\nb = 1\n",
+            &["1:7 invalid basic string, expected `\"`"],
+            &["b = 1"],
+        );
+        check(
+            "a = 1\nb = \"\"\"x\nc = 1\n",
+            &["2:9 invalid multi-line basic string, expected `\"`"],
+            &["a = 1", "c = 1"],
+        );
         check("a = [1,", &["1:8 unclosed array, expected `]`"], &[]);
     }
 
@@ -319,16 +422,27 @@ mod tests {
     #[test]
     fn a_section_with_an_invalid_header_is_removed() {
         let text = "[s\na = 1\n[t]\nb = 2\n";
-        check(text, &["1:3 unclosed table, expected `]`"], &["[t]", "b = 2"]);
+        check(
+            text,
+            &["1:3 unclosed table, expected `]`"],
+            &["[t]", "b = 2"],
+        );
         assert!(RecoveredToml::new(text).lost_header);
     }
 
     #[test]
     fn a_duplicate_names_the_first_occurrence() {
         let text = "[ s ]\na = 1\na = 2\n[t]\n[\"s\"]\nb = 2\n";
-        check(text, &["3:1 `a` is written twice", "5:2 `\"s\"` is written twice"], &["[ s ]", "a = 1", "[t]"]);
-        let first_occurrence: Vec<_> =
-            RecoveredToml::new(text).faults.into_iter().map(|fault| fault.first_occurrence.map(|at| &text[at])).collect();
+        check(
+            text,
+            &["3:1 `a` is written twice", "5:2 `\"s\"` is written twice"],
+            &["[ s ]", "a = 1", "[t]"],
+        );
+        let first_occurrence: Vec<_> = RecoveredToml::new(text)
+            .faults
+            .into_iter()
+            .map(|fault| fault.first_occurrence.map(|at| &text[at]))
+            .collect();
         assert_eq!(first_occurrence, [Some("a"), Some("s")]);
     }
 }

@@ -31,22 +31,51 @@ impl<'a> RouteIndex<'a> {
             nodes.resize_with(nodes.len().max(at + 1), IndexNode::default);
             for segment in &route.matcher.path.segments {
                 let next = nodes.len();
-                at = *nodes[at].children.entry(literal(segment).map(lower_case)).or_insert(next);
+                at = *nodes[at]
+                    .children
+                    .entry(literal(segment).map(lower_case))
+                    .or_insert(next);
                 nodes.resize_with(next.max(at + 1), IndexNode::default);
             }
-            if route.matcher.path.catch_all.is_some() { &mut nodes[at].catch_alls } else { &mut nodes[at].ends }.push(route);
+            if route.matcher.path.catch_all.is_some() {
+                &mut nodes[at].catch_alls
+            } else {
+                &mut nodes[at].ends
+            }
+            .push(route);
         }
-        let leading = routes.iter().map(|route| &route.matcher.host).filter(|host| matches!(host, HostPattern::Leading(_)));
-        Self { leading: leading.map(|host| hosts[host]).collect(), hosts, nodes }
+        let leading = routes
+            .iter()
+            .map(|route| &route.matcher.host)
+            .filter(|host| matches!(host, HostPattern::Leading(_)));
+        Self {
+            leading: leading.map(|host| hosts[host]).collect(),
+            hosts,
+            nodes,
+        }
     }
 
     /// Returns the routes that match every host of `host` and may match a path of `path`. Adds the work that this took to `steps`.
-    pub(crate) fn overlapping(&self, host: &HostPattern, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
-        self.below(covering(host).filter_map(|host| self.hosts.get(&host)), path, steps)
+    pub(crate) fn overlapping(
+        &self,
+        host: &HostPattern,
+        path: &PathPattern,
+        steps: &mut usize,
+    ) -> Vec<&'a Route> {
+        self.below(
+            covering(host).filter_map(|host| self.hosts.get(&host)),
+            path,
+            steps,
+        )
     }
 
     /// Like `overlapping`, but for a host `*.NAME` also returns the routes for `NAME.*`, which have some hosts in common with it.
-    pub(crate) fn competing(&self, host: &HostPattern, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
+    pub(crate) fn competing(
+        &self,
+        host: &HostPattern,
+        path: &PathPattern,
+        steps: &mut usize,
+    ) -> Vec<&'a Route> {
         let mut found = self.overlapping(host, path, steps);
         if matches!(host, HostPattern::Wildcard(_)) {
             found.extend(self.below(self.leading.iter(), path, steps));
@@ -54,7 +83,12 @@ impl<'a> RouteIndex<'a> {
         found
     }
 
-    fn below<'r>(&self, roots: impl Iterator<Item = &'r usize>, path: &PathPattern, steps: &mut usize) -> Vec<&'a Route> {
+    fn below<'r>(
+        &self,
+        roots: impl Iterator<Item = &'r usize>,
+        path: &PathPattern,
+        steps: &mut usize,
+    ) -> Vec<&'a Route> {
         let mut found = Vec::new();
         let mut waiting: Vec<(usize, usize)> = roots.map(|root| (*root, 0)).collect();
         while let Some((at, depth)) = waiting.pop() {
@@ -65,7 +99,12 @@ impl<'a> RouteIndex<'a> {
             match path.segments.get(depth).map(literal) {
                 Some(Some(text)) => {
                     let children: &BTreeMap<Option<Cow<'_, str>>, usize> = &node.children;
-                    waiting.extend([Some(lower_case(text)), None].iter().filter_map(|key| children.get(key)).map(below));
+                    waiting.extend(
+                        [Some(lower_case(text)), None]
+                            .iter()
+                            .filter_map(|key| children.get(key))
+                            .map(below),
+                    );
                 }
                 Some(None) => waiting.extend(node.children.values().map(below)),
                 None => {
@@ -88,8 +127,19 @@ fn covering(host: &HostPattern) -> impl Iterator<Item = HostPattern> {
         HostPattern::Exact(name) => (&**name, true),
         HostPattern::Wildcard(name) | HostPattern::Leading(name) => (&**name, false),
     };
-    let dots = move |counts: bool| name.match_indices('.').map(|(at, _)| at).filter(move |_| counts || is_whole);
-    let wildcards = dots(matches!(host, HostPattern::Wildcard(_))).map(move |at| HostPattern::Wildcard(name[at + 1..].into()));
-    let leading = dots(matches!(host, HostPattern::Leading(_))).map(move |at| HostPattern::Leading(name[..at].into()));
-    Some(host.clone()).filter(|host| *host != HostPattern::Any).into_iter().chain(wildcards).chain(leading).chain([HostPattern::Any])
+    let dots = move |counts: bool| {
+        name.match_indices('.')
+            .map(|(at, _)| at)
+            .filter(move |_| counts || is_whole)
+    };
+    let wildcards = dots(matches!(host, HostPattern::Wildcard(_)))
+        .map(move |at| HostPattern::Wildcard(name[at + 1..].into()));
+    let leading = dots(matches!(host, HostPattern::Leading(_)))
+        .map(move |at| HostPattern::Leading(name[..at].into()));
+    Some(host.clone())
+        .filter(|host| *host != HostPattern::Any)
+        .into_iter()
+        .chain(wildcards)
+        .chain(leading)
+        .chain([HostPattern::Any])
 }

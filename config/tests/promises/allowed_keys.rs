@@ -14,11 +14,29 @@ use std::{
     path::{Path, PathBuf},
 };
 
-const NODE_SECTIONS: [&str; 10] =
-    ["node", "cluster", "config", "listen", "acme", "kubernetes", "key_vault", "admin", "telemetry", "drills"];
+const NODE_SECTIONS: [&str; 10] = [
+    "node",
+    "cluster",
+    "config",
+    "listen",
+    "acme",
+    "kubernetes",
+    "key_vault",
+    "admin",
+    "telemetry",
+    "drills",
+];
 
 /// The string types, such as durations, that never refer to a resource of the node. Each is identified by the example in its schema.
-const PLAIN_KINDS: [&str; 7] = ["250ms", "20%", "64KiB", "100/s", "100000/month", "Europe/Berlin", "http"];
+const PLAIN_KINDS: [&str; 7] = [
+    "250ms",
+    "20%",
+    "64KiB",
+    "100/s",
+    "100000/month",
+    "Europe/Berlin",
+    "http",
+];
 
 /// The configuration keys that do not refer to a resource of the node. `*` stands for any name, and `[]` for an entry of a list.
 const PLAIN_KEYS: &str = "
@@ -150,13 +168,22 @@ const PLAIN_KEYS: &str = "
 /// Configuration keys whose value is only checked if other keys are set, each with the TOML that sets those.
 const CONTEXTS: [(&str, &str); 8] = [
     ("auth.*.discovery", "auth.a.type = 'oidc'"),
-    ("auth.*.issuer", "auth.a.type = 'jwt'\nauth.a.audiences = 'a'"),
+    (
+        "auth.*.issuer",
+        "auth.a.type = 'jwt'\nauth.a.audiences = 'a'",
+    ),
     ("auth.*.jwks", "auth.a.type = 'jwt'\nauth.a.audiences = 'a'"),
     ("auth.*.url", "auth.a.type = 'external'"),
     ("queue.*.url", "queue.a.type = 'amqp'"),
     ("service.*.discovery.name", "service.a.discovery.port = 80"),
-    ("service.*.discovery.port", "service.a.discovery.name = 'localhost'"),
-    ("service.*.health.port", "service.a.endpoints = ['http://localhost']\nservice.a.health.path = '/'"),
+    (
+        "service.*.discovery.port",
+        "service.a.discovery.name = 'localhost'",
+    ),
+    (
+        "service.*.health.port",
+        "service.a.endpoints = ['http://localhost']\nservice.a.health.path = '/'",
+    ),
 ];
 
 const FORBIDDEN_FILE: &str = "/forbidden";
@@ -190,17 +217,46 @@ fn collect(schema: &Value, key: &[&str], found: &mut Vec<(String, Vec<Value>)>) 
     let mut below = |part: &str, schema: &Value| collect(schema, &[key, &[part]].concat(), found);
     match schema["type"].as_str() {
         Some("object") if schema["properties"].is_object() => {
-            schema["properties"].as_object().into_iter().flatten().for_each(|(name, schema)| below(name, schema));
+            schema["properties"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .for_each(|(name, schema)| below(name, schema));
         }
         Some("object") => below("*", &schema["additionalProperties"]),
         Some("array") => below("[]", &schema["items"]),
-        Some("string") if !PLAIN_KINDS.iter().any(|example| schema["examples"][0] == *example) => {
-            let values = [FORBIDDEN_FILE, "http://169.254.169.254", "169.254.169.254:80", "metadata.google.internal"];
-            let references = ["${FORBIDDEN}", "https://forbidden.vault.azure.net/secrets/a"];
-            found.push((key.join("."), values.into_iter().chain(references).map(Value::from).collect()));
+        Some("string")
+            if !PLAIN_KINDS
+                .iter()
+                .any(|example| schema["examples"][0] == *example) =>
+        {
+            let values = [
+                FORBIDDEN_FILE,
+                "http://169.254.169.254",
+                "169.254.169.254:80",
+                "metadata.google.internal",
+            ];
+            let references = [
+                "${FORBIDDEN}",
+                "https://forbidden.vault.azure.net/secrets/a",
+            ];
+            found.push((
+                key.join("."),
+                values
+                    .into_iter()
+                    .chain(references)
+                    .map(Value::from)
+                    .collect(),
+            ));
         }
-        Some("integer") if key.last().is_some_and(|name| name.ends_with("port")) => found.push((key.join("."), vec![json!(9901)])),
-        _ => schema["anyOf"].as_array().into_iter().flatten().for_each(|schema| collect(schema, key, found)),
+        Some("integer") if key.last().is_some_and(|name| name.ends_with("port")) => {
+            found.push((key.join("."), vec![json!(9901)]))
+        }
+        _ => schema["anyOf"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .for_each(|schema| collect(schema, key, found)),
     }
 }
 
@@ -215,36 +271,71 @@ fn assignment(key: &str, value: &Value) -> String {
 
 /// Whether a document that sets `key` to `value` is refused because it refers to a forbidden file, variable or address.
 fn is_refused(key: &str, value: &Value) -> bool {
-    let context = CONTEXTS.iter().find(|(known, _)| *known == key).map_or("", |(_, context)| context);
+    let context = CONTEXTS
+        .iter()
+        .find(|(known, _)| *known == key)
+        .map_or("", |(_, context)| context);
     let text = format!("{context}\n{}", assignment(&key.replace('*', "a"), value));
     let node = WatchedNode(Files::new(&[("/etc/shoal.toml", OWN)]));
-    let loaded = Assembler::default().assemble(Path::new("/etc/shoal.toml"), &node, &[document("main", &text)]);
+    let loaded = Assembler::default().assemble(
+        Path::new("/etc/shoal.toml"),
+        &node,
+        &[document("main", &text)],
+    );
     // The reader turns a panic into a problem.
-    assert!(!errors(&loaded).contains(&"E1006"), "`{key}` goes around file/permission.rs: {:?}", loaded.problems);
-    errors(&loaded).iter().any(|code| ["E3007", "E3021", "E3023"].contains(code))
+    assert!(
+        !errors(&loaded).contains(&"E1006"),
+        "`{key}` goes around file/permission.rs: {:?}",
+        loaded.problems
+    );
+    errors(&loaded)
+        .iter()
+        .any(|code| ["E3007", "E3021", "E3023"].contains(code))
 }
 
 #[test]
 fn every_key_is_checked_or_names_nothing_of_the_node() {
     let mut keys = Vec::new();
     collect(&json_schema(), &[], &mut keys);
-    keys.retain(|(key, _)| !NODE_SECTIONS.iter().any(|section| key.split('.').next() == Some(section)));
+    keys.retain(|(key, _)| {
+        !NODE_SECTIONS
+            .iter()
+            .any(|section| key.split('.').next() == Some(section))
+    });
     // The `default` of a reference is the value itself.
-    let is_default =
-        |key: &str| key.strip_suffix(".default").is_some_and(|table| keys.iter().any(|(key, _)| *key == format!("{table}.env")));
-    let unchecked =
-        keys.iter().filter(|(key, values)| !is_default(key) && values.iter().filter(|value| is_refused(key, value)).count() == 0);
-    let mut unchecked: Vec<&str> = unchecked.map(|(key, _)| key.trim_end_matches(".[]")).collect();
+    let is_default = |key: &str| {
+        key.strip_suffix(".default")
+            .is_some_and(|table| keys.iter().any(|(key, _)| *key == format!("{table}.env")))
+    };
+    let unchecked = keys.iter().filter(|(key, values)| {
+        !is_default(key) && values.iter().filter(|value| is_refused(key, value)).count() == 0
+    });
+    let mut unchecked: Vec<&str> = unchecked
+        .map(|(key, _)| key.trim_end_matches(".[]"))
+        .collect();
     unchecked.sort_unstable();
     unchecked.dedup();
     let listed: Vec<&str> = PLAIN_KEYS.split_whitespace().collect();
-    let new: Vec<_> = unchecked.iter().filter(|key| !listed.contains(key)).collect();
-    assert!(new.is_empty(), "read these through file/permission.rs, or add them to PLAIN_KEYS if they name nothing of the node: {new:?}");
-    let stale: Vec<_> = listed.iter().filter(|key| !unchecked.contains(key)).collect();
+    let new: Vec<_> = unchecked
+        .iter()
+        .filter(|key| !listed.contains(key))
+        .collect();
+    assert!(
+        new.is_empty(),
+        "read these through file/permission.rs, or add them to PLAIN_KEYS if they name nothing of \
+         the node: {new:?}"
+    );
+    let stale: Vec<_> = listed
+        .iter()
+        .filter(|key| !unchecked.contains(key))
+        .collect();
     assert!(stale.is_empty(), "take these out of PLAIN_KEYS: {stale:?}");
 }
 
 #[test]
 fn a_key_set_is_checked_as_a_file_and_as_an_address() {
-    assert!(is_refused("auth.*.jwks", &json!(FORBIDDEN_FILE)) && is_refused("auth.*.jwks", &json!("http://169.254.169.254")));
+    assert!(
+        is_refused("auth.*.jwks", &json!(FORBIDDEN_FILE))
+            && is_refused("auth.*.jwks", &json!("http://169.254.169.254"))
+    );
 }

@@ -1,17 +1,32 @@
 //! Tests the checks of JSON edits, templates, schemas and OpenAPI documents, and how their files are packed into a configuration document.
 
 use super::{BASE, Files, shorts};
-use shoal_config::{Assembler, Document, GatewayConfig, LoadResult, diff, opened_routes, pack_document};
+use shoal_config::{
+    Assembler, Document, GatewayConfig, LoadResult, diff, opened_routes, pack_document,
+};
 use std::path::Path;
 
-const API: &str =
-    "openapi: 3.1.0\nservers: [{url: /v1}]\npaths:\n  /a: {get: {operationId: showA}}\n  /b: {post: {requestBody: {$ref: 'parts/b.yaml'}}}";
+const API: &str = "openapi: 3.1.0\nservers: [{url: /v1}]\n\
+                   paths:\n  /a: {get: {operationId: showA}}\n  /b: {post: {requestBody: {$ref: \
+                   'parts/b.yaml'}}}";
 const PART: &str = "content: {application/json: {schema: {$ref: '../c.json'}}}";
 
 /// Loads the base configuration plus a route with the match `matched` and the settings `keys`, which begin at line 18 of the file.
 fn load(matched: &str, keys: &str, files: &[(&str, &str)]) -> LoadResult {
     let text = format!("{BASE}[[route]]\nmatch = '{matched}'\n{keys}\nservice = 'hello'\nid = 'r'");
-    Files::new(&[&[("shoal.toml", &*text), ("api.yaml", API), ("parts/b.yaml", PART), ("c.json", "{}")], files].concat()).load("shoal.toml")
+    Files::new(
+        &[
+            &[
+                ("shoal.toml", &*text),
+                ("api.yaml", API),
+                ("parts/b.yaml", PART),
+                ("c.json", "{}"),
+            ],
+            files,
+        ]
+        .concat(),
+    )
+    .load("shoal.toml")
 }
 
 #[track_caller]
@@ -22,33 +37,88 @@ fn check(keys: &str, file: &str, expected: &[&str]) {
 
 #[test]
 fn a_path_that_cannot_do_what_its_key_does_is_an_error() {
-    check("request.json.remove = 'items[0].a'", "", &["shoal.toml:18:29 E1207"]);
-    check("request.json = { keep = '**.a', wrap = 'a[].b' }", "", &["shoal.toml:18:25 E1207", "shoal.toml:18:40 E1207"]);
-    check("response.json.rename = { 'a[].b' = '.b' }", "", &["shoal.toml:18:36 E1207"]);
-    check("response.json.rename = { a = 'b', b = 'a' }", "", &["shoal.toml:18:35 E2023"]);
-    check("request.json.set.a = '{clinet}'", "", &["shoal.toml:18:23 W4014"]);
+    check(
+        "request.json.remove = 'items[0].a'",
+        "",
+        &["shoal.toml:18:29 E1207"],
+    );
+    check(
+        "request.json = { keep = '**.a', wrap = 'a[].b' }",
+        "",
+        &["shoal.toml:18:25 E1207", "shoal.toml:18:40 E1207"],
+    );
+    check(
+        "response.json.rename = { 'a[].b' = '.b' }",
+        "",
+        &["shoal.toml:18:36 E1207"],
+    );
+    check(
+        "response.json.rename = { a = 'b', b = 'a' }",
+        "",
+        &["shoal.toml:18:35 E2023"],
+    );
+    check(
+        "request.json.set.a = '{clinet}'",
+        "",
+        &["shoal.toml:18:23 W4014"],
+    );
     check("request.json = {}", "", &["shoal.toml:18:16 W4006"]);
 }
 
 #[test]
 fn a_mistake_in_a_template_is_found_at_its_place() {
     let keys = "request.body.template = 'f'";
-    check(keys, "{\"a\": {{ path.id }},\r\n \"{{ body.b }}\": \"{{ {'a': {'b': 1}} | length }} | text\"{# c | d #}}", &[]);
+    check(
+        keys,
+        "{\"a\": {{ path.id }},\r\n \"{{ body.b }}\": \"{{ {'a': {'b': 1}} | length }} | text\"{# \
+         c | d #}}",
+        &[],
+    );
     check(keys, "{\n  {% for a in body %}", &["f:2:20 E3012"]);
-    check(keys, "[{{ body.boyd }},\n {{ boyd.a }}, {{ path.other }}, {{ status }}]", &["f:2:5 E3012", "f:2:19 E3012", "f:2:37 E3012"]);
-    check(keys, "{{ body | safe if body is big }}", &["f:1:11 E3012", "f:1:27 E3012"]);
-    check(keys, "{{ body.a.upper() ~ headers['X-A'] ~ headers['x-a'] ~ '.b()' }}", &["f:1:11 E3012", "f:1:30 E3012"]);
+    check(
+        keys,
+        "[{{ body.boyd }},\n {{ boyd.a }}, {{ path.other }}, {{ status }}]",
+        &["f:2:5 E3012", "f:2:19 E3012", "f:2:37 E3012"],
+    );
+    check(
+        keys,
+        "{{ body | safe if body is big }}",
+        &["f:1:11 E3012", "f:1:27 E3012"],
+    );
+    check(
+        keys,
+        "{{ body.a.upper() ~ headers['X-A'] ~ headers['x-a'] ~ '.b()' }}",
+        &["f:1:11 E3012", "f:1:30 E3012"],
+    );
     check(keys, "{\"a\": {{ body.a }},\n}", &["f:2:1 E3012"]);
-    check("request.body = { template = 'f', content_type = 'text/html' }", "", &["shoal.toml:18:49 E3012"]);
+    check(
+        "request.body = { template = 'f', content_type = 'text/html' }",
+        "",
+        &["shoal.toml:18:49 E3012"],
+    );
 }
 
 #[test]
 fn a_schema_or_document_that_cannot_be_used_is_an_error_and_nothing_is_fetched() {
-    check("validate = 'f'", "{\"type\": \"object\",\n}", &["f:2:1 E3011"]);
-    for schema in ["type: thing", "$ref: https://schemas.example/a.json", "$ref: missing.json", "pattern: (?=a)", API] {
+    check(
+        "validate = 'f'",
+        "{\"type\": \"object\",\n}",
+        &["f:2:1 E3011"],
+    );
+    for schema in [
+        "type: thing",
+        "$ref: https://schemas.example/a.json",
+        "$ref: missing.json",
+        "pattern: (?=a)",
+        API,
+    ] {
         check("validate = 'f'", schema, &["shoal.toml:18:12 E3011"]);
     }
-    for document in ["swagger: '2.0'", "type: object", "openapi: 3.0.0\npaths: {}"] {
+    for document in [
+        "swagger: '2.0'",
+        "type: object",
+        "openapi: 3.0.0\npaths: {}",
+    ] {
         check("openapi = 'f'", document, &["shoal.toml:18:11 E3011"]);
     }
 }
@@ -56,7 +126,10 @@ fn a_schema_or_document_that_cannot_be_used_is_an_error_and_nothing_is_fetched()
 #[test]
 fn what_cannot_be_checked_costs_its_operation_a_warning() {
     let body = |content: &str| format!("{{post: {{requestBody: {{content: {content}}}}}}}");
-    let (remote, form) = (body("{application/json: {schema: {$ref: 'https://a.example/b'}}}"), body("{multipart/form-data: {}}"));
+    let (remote, form) = (
+        body("{application/json: {schema: {$ref: 'https://a.example/b'}}}"),
+        body("{multipart/form-data: {}}"),
+    );
     check(
         "openapi = 'f'",
         &format!("openapi: 3.0.1\npaths: {{/v1/a: {remote}, /v1/b: {form}, /v1/c: {form}}}"),
@@ -70,53 +143,138 @@ fn the_paths_of_a_document_begin_where_the_route_reaches_them() {
         ("/**", "", &["/v1/a", "/v1/b"][..]),
         ("GET /v1/**", "", &["/v1/a"]),
         ("/b", "", &["/b"]),
-        ("/shop/**", "request.strip_prefix = '/shop'", &["/shop/v1/a", "/shop/v1/b"]),
+        (
+            "/shop/**",
+            "request.strip_prefix = '/shop'",
+            &["/shop/v1/a", "/shop/v1/b"],
+        ),
         ("/api/v2/**", "", &["/api/v2/a", "/api/v2/b"]),
     ] {
-        let gateway = load(matched, &format!("openapi = 'api.yaml'\n{keys}"), &[]).gateway.expect("it has no errors");
+        let gateway = load(matched, &format!("openapi = 'api.yaml'\n{keys}"), &[])
+            .gateway
+            .expect("it has no errors");
         let routes = gateway.routes.get("r").expect("the route").inner_routes();
-        assert_eq!(routes.filter_map(|route| Some(route.operation.as_ref()?.path())).collect::<Vec<_>>(), expected, "{matched}");
+        assert_eq!(
+            routes
+                .filter_map(|route| Some(route.operation.as_ref()?.path()))
+                .collect::<Vec<_>>(),
+            expected,
+            "{matched}"
+        );
     }
-    let of_service =
-        "request.strip_prefix = '/v1'\nservice = 'b'\n[service.b]\nendpoints = ['http://b']\nopenapi = 'api.yaml'\n[[route]]\nmatch = '/c'";
-    let gateway = load("/v1/**", &format!("id = 'stripping'\n{of_service}"), &[]).gateway.expect("it has no errors");
-    let operations = gateway.routes.get("stripping").and_then(|route| route.operations.as_ref()).expect("its operations");
-    assert_eq!(operations.document.below_base("/a"), Some("/a"), "the service gets no /v1");
-    assert_eq!(shorts(&load("/c", "openapi = 'api.yaml'", &[])), ["shoal.toml:18:11 E2006"]);
-    assert_eq!(shorts(&load("/**", "operations.showB.cost = 1\nopenapi = 'api.yaml'", &[])), ["shoal.toml:18:12 E2006"]);
+    let of_service = "request.strip_prefix = '/v1'\nservice = 'b'\n[service.b]\n\
+                      endpoints = ['http://b']\nopenapi = 'api.yaml'\n[[route]]\nmatch = '/c'";
+    let gateway = load("/v1/**", &format!("id = 'stripping'\n{of_service}"), &[])
+        .gateway
+        .expect("it has no errors");
+    let operations = gateway
+        .routes
+        .get("stripping")
+        .and_then(|route| route.operations.as_ref())
+        .expect("its operations");
+    assert_eq!(
+        operations.document.below_base("/a"),
+        Some("/a"),
+        "the service gets no /v1"
+    );
+    assert_eq!(
+        shorts(&load("/c", "openapi = 'api.yaml'", &[])),
+        ["shoal.toml:18:11 E2006"]
+    );
+    assert_eq!(
+        shorts(&load(
+            "/**",
+            "operations.showB.cost = 1\nopenapi = 'api.yaml'",
+            &[]
+        )),
+        ["shoal.toml:18:12 E2006"]
+    );
 }
 
 #[test]
 fn a_change_of_a_file_or_of_an_operation_is_a_change_of_the_route() {
     let with = |settings: &str, schema: &str| -> GatewayConfig {
-        let files = [("c.json", schema), ("auth.toml", "auth.keys.type = 'api_key'")];
+        let files = [
+            ("c.json", schema),
+            ("auth.toml", "auth.keys.type = 'api_key'"),
+        ];
         let text = format!(
-            "include = ['auth.toml']\n{BASE}[[route]]\nid = 'r'\nmatch = '/**'\nservice = 'hello'\nopenapi = 'api.yaml'\n{settings}"
+            "include = ['auth.toml']\n{BASE}[[route]]\nid = 'r'\nmatch = '/**'\nservice = 'hello'\n\
+             openapi = 'api.yaml'\n{settings}"
         );
-        let loaded =
-            Files::new(&[&[("shoal.toml", &*text), ("api.yaml", API), ("parts/b.yaml", PART)], &files[..]].concat()).load("shoal.toml");
+        let loaded = Files::new(
+            &[
+                &[
+                    ("shoal.toml", &*text),
+                    ("api.yaml", API),
+                    ("parts/b.yaml", PART),
+                ],
+                &files[..],
+            ]
+            .concat(),
+        )
+        .load("shoal.toml");
         assert!(loaded.files.contains(&"c.json".into()), "it is watched");
         loaded.gateway.expect("it has no errors")
     };
-    assert_eq!(with("", "{}").body_files.len(), 3, "they are saved with the last good configuration");
+    assert_eq!(
+        with("", "{}").body_files.len(),
+        3,
+        "they are saved with the last good configuration"
+    );
     let (plain, opened) = (with("", "{}"), with("operations.showA.auth = 'none'", "{}"));
     assert!(diff(&plain, &with("", "{}")).is_empty() && !diff(&plain, &opened).is_empty());
     assert_ne!(plain.revision, with("", "{\"type\":\"object\"}").revision);
-    assert_eq!((opened_routes(&plain, &opened), opened_routes(&opened, &plain)), (vec!["r:showA".into()], vec![]));
+    assert_eq!(
+        (
+            opened_routes(&plain, &opened),
+            opened_routes(&opened, &plain)
+        ),
+        (vec!["r:showA".into()], vec![])
+    );
 }
 
 #[test]
 fn referenced_files_travel_in_a_document_and_cannot_name_those_of_the_node() {
-    let main = "service.a = { endpoints = ['http://a'], openapi = 'api.yaml' }\n[[route]]\nmatch = '/**'\nservice = 'a'\nrequest.body.template = 't.j2'";
+    let main = "service.a = { endpoints = ['http://a'], openapi = 'api.yaml' }\n[[route]]\n\
+                match = '/**'\nservice = 'a'\nrequest.body.template = 't.j2'";
     let assemble = |schema: &str| {
-        let files =
-            Files::new(&[("a/main.toml", main), ("a/api.yaml", API), ("a/parts/b.yaml", PART), ("a/c.json", schema), ("a/t.j2", "{}")]);
-        let content = pack_document(Path::new("a/main.toml"), &files).expect("a document").content;
+        let files = Files::new(&[
+            ("a/main.toml", main),
+            ("a/api.yaml", API),
+            ("a/parts/b.yaml", PART),
+            ("a/c.json", schema),
+            ("a/t.j2", "{}"),
+        ]);
+        let content = pack_document(Path::new("a/main.toml"), &files)
+            .expect("a document")
+            .content;
         assert_eq!(content.files.len(), 5);
-        let node = Files::new(&[("/etc/shoal.toml", super::allowances::OWN), ("/etc/secret.json", "{}")]);
-        Assembler::default().assemble(Path::new("/etc/shoal.toml"), &node, &[Document { name: "main".into(), content: content.into() }])
+        let node = Files::new(&[
+            ("/etc/shoal.toml", super::allowances::OWN),
+            ("/etc/secret.json", "{}"),
+        ]);
+        Assembler::default().assemble(
+            Path::new("/etc/shoal.toml"),
+            &node,
+            &[Document {
+                name: "main".into(),
+                content: content.into(),
+            }],
+        )
     };
     let served = assemble("{\"$ref\":\"gone.json\"}");
-    assert!(served.gateway.is_some() && served.problems.iter().any(|problem| problem.code == "W4025"), "{:?}", served.problems);
-    assert_eq!(super::allowances::errors(&assemble("{\"$ref\":\"/etc/secret.json\"}")), ["E3021"]);
+    assert!(
+        served.gateway.is_some()
+            && served
+                .problems
+                .iter()
+                .any(|problem| problem.code == "W4025"),
+        "{:?}",
+        served.problems
+    );
+    assert_eq!(
+        super::allowances::errors(&assemble("{\"$ref\":\"/etc/secret.json\"}")),
+        ["E3021"]
+    );
 }

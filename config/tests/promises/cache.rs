@@ -7,10 +7,21 @@ const KEYS: &str = "\n[auth.keys]\ntype = \"api_key\"";
 
 #[test]
 fn responses_belong_to_their_caller_wherever_a_route_knows_it() {
-    let per = |lines: &str| gateway(&format!("{BASE}{lines}\n")).routes.iter().find_map(|route| Some(route.cache.as_ref()?.per.clone()));
+    let per = |lines: &str| {
+        gateway(&format!("{BASE}{lines}\n"))
+            .routes
+            .iter()
+            .find_map(|route| Some(route.cache.as_ref()?.per.clone()))
+    };
     assert_eq!(per("cache = true"), Some(CacheSharing::Anonymous));
-    assert_eq!(per(&format!("cache = true{KEYS}")), Some(CacheSharing::Caller));
-    assert_eq!(per(&format!("[defaults]\ncache = {{ ttl = \"1m\" }}{KEYS}")), Some(CacheSharing::Caller));
+    assert_eq!(
+        per(&format!("cache = true{KEYS}")),
+        Some(CacheSharing::Caller)
+    );
+    assert_eq!(
+        per(&format!("[defaults]\ncache = {{ ttl = \"1m\" }}{KEYS}")),
+        Some(CacheSharing::Caller)
+    );
     assert_eq!(per("cache = false\n[defaults]\ncache = true"), None);
 }
 
@@ -19,21 +30,69 @@ fn what_cannot_work_as_written_is_reported_with_what_would() {
     for (lines, is_error, said) in [
         ("cache = \"5m\"", true, "cache = { ttl = \"5m\" }"),
         ("cache = { per = \"user\" }", true, "\"claim:NAME\""),
-        ("cache = { per = \"caller\" }", true, "this route has no authentication"),
-        (&format!("cache = {{ per = \"claim:team\" }}{KEYS}"), true, "only tokens have claims"),
-        ("cache = { tags = \"a, b\" }", true, "write each tag on its own"),
-        (&format!("cache = {{ per = \"all\", vary = \"X-Api-Key\" }}{KEYS}"), true, "write per = \"caller\""),
+        (
+            "cache = { per = \"caller\" }",
+            true,
+            "this route has no authentication",
+        ),
+        (
+            &format!("cache = {{ per = \"claim:team\" }}{KEYS}"),
+            true,
+            "only tokens have claims",
+        ),
+        (
+            "cache = { tags = \"a, b\" }",
+            true,
+            "write each tag on its own",
+        ),
+        (
+            &format!("cache = {{ per = \"all\", vary = \"X-Api-Key\" }}{KEYS}"),
+            true,
+            "write per = \"caller\"",
+        ),
         ("[cache]\nwait = \"5s\"", true, "at most 1s"),
         ("[cache]\nregion = \"redis\"", true, "needs a [cluster]"),
-        ("cache = { tags = [\"item:{idd}\"] }", false, "`{idd}` is not replaced"),
-        (&format!("cache = true{KEYS}\nmode = \"shadow\""), false, "in shadow mode"),
-        (&format!("cache = {{ per = \"all\" }}\nrequest.set.x-who = \"{{client}}\"{KEYS}"), false, "only callers with the same value"),
-        ("[[route]]\nmatch = \"/fixed\"\nrespond = {}\ncache = true", false, "without a service"),
-        ("[[route]]\nmatch = \"GET /read\"\nrespond = {}\npurge = \"a\"", false, "only writes purge"),
-        ("[cache]\nmemory = \"8MiB\"\nbody_max = \"1MiB\"", false, "a sixteenth"),
+        (
+            "cache = { tags = [\"item:{idd}\"] }",
+            false,
+            "`{idd}` is not replaced",
+        ),
+        (
+            &format!("cache = true{KEYS}\nmode = \"shadow\""),
+            false,
+            "in shadow mode",
+        ),
+        (
+            &format!("cache = {{ per = \"all\" }}\nrequest.set.x-who = \"{{client}}\"{KEYS}"),
+            false,
+            "only callers with the same value",
+        ),
+        (
+            "[[route]]\nmatch = \"/fixed\"\nrespond = {}\ncache = true",
+            false,
+            "without a service",
+        ),
+        (
+            "[[route]]\nmatch = \"GET /read\"\nrespond = {}\npurge = \"a\"",
+            false,
+            "only writes purge",
+        ),
+        (
+            "[cache]\nmemory = \"8MiB\"\nbody_max = \"1MiB\"",
+            false,
+            "a sixteenth",
+        ),
     ] {
         let loaded = Files::new(&[("shoal.toml", &format!("{BASE}{lines}\n"))]).load("shoal.toml");
-        let problems: Vec<String> = loaded.problems.iter().map(|problem| problem.render()).collect();
-        assert!(loaded.gateway.is_none() == is_error && problems.iter().any(|problem| problem.contains(said)), "{lines}: {problems:?}");
+        let problems: Vec<String> = loaded
+            .problems
+            .iter()
+            .map(|problem| problem.render())
+            .collect();
+        assert!(
+            loaded.gateway.is_none() == is_error
+                && problems.iter().any(|problem| problem.contains(said)),
+            "{lines}: {problems:?}"
+        );
     }
 }

@@ -18,7 +18,14 @@ service = "model"
 "#;
 
 fn counting(route: &Route) -> Vec<&str> {
-    route.reported_cost.as_ref().expect("a reported cost").limits.iter().map(|name| name.as_str()).collect()
+    route
+        .reported_cost
+        .as_ref()
+        .expect("a reported cost")
+        .limits
+        .iter()
+        .map(|name| name.as_str())
+        .collect()
 }
 
 #[test]
@@ -32,18 +39,33 @@ fn a_pattern_among_the_limits_does_not_change_which_of_them_count_the_cost() {
         ("cost.limit = '9/s per client_ip'", &["chat#2"]),
     ];
     for (chosen, expected) in cases {
-        let gateway =
-            gateway(&format!("{ROUTE}limit = ['team-*', '9/s per client_ip', 'team-b', 'total']\ncost.header = 'x-cost'\n{chosen}"));
-        assert_eq!(counting(gateway.routes.get("chat").expect("the route")), expected, "{chosen}");
+        let gateway = gateway(&format!(
+            "{ROUTE}limit = ['team-*', '9/s per client_ip', 'team-b', 'total']\n\
+             cost.header = 'x-cost'\n{chosen}"
+        ));
+        assert_eq!(
+            counting(gateway.routes.get("chat").expect("the route")),
+            expected,
+            "{chosen}"
+        );
     }
 }
 
 #[test]
 fn an_operation_counts_the_cost_in_all_limits_of_a_pattern() {
     for (of_route, of_operation) in [("team-*", "total"), ("total", "team-*")] {
-        let keys = format!("limit = '{of_route}'\noperations_by = 'body:model'\noperations.large.limit = '{of_operation}'");
+        let keys = format!(
+            "limit = '{of_route}'\noperations_by = 'body:model'\n\
+             operations.large.limit = '{of_operation}'"
+        );
         let gateway = gateway(&format!("{ROUTE}cost.header = 'x-cost'\n{keys}"));
-        let mut names = counting(&gateway.routes.get("chat").expect("the route").operation_routes()[0]);
+        let mut names = counting(
+            &gateway
+                .routes
+                .get("chat")
+                .expect("the route")
+                .operation_routes()[0],
+        );
         names.sort_unstable();
         assert_eq!(names, ["team-b", "team-c", "total"], "{keys}");
     }

@@ -43,7 +43,9 @@ mod variables;
 #[path = "../../../tests/support/inputs.rs"]
 mod inputs;
 
-use shoal_config::{ConfigProblem, ConfigSource, Document, DocumentContent, GatewayConfig, LoadResult, load};
+use shoal_config::{
+    ConfigProblem, ConfigSource, Document, DocumentContent, GatewayConfig, LoadResult, load,
+};
 use std::{
     collections::BTreeMap,
     io,
@@ -62,8 +64,14 @@ struct Files {
 
 impl Files {
     fn new(files: &[(&str, &str)]) -> Self {
-        let files = files.iter().map(|(path, content)| (PathBuf::from(path), content.as_bytes().to_vec())).collect();
-        Self { files, ..Self::default() }
+        let files = files
+            .iter()
+            .map(|(path, content)| (PathBuf::from(path), content.as_bytes().to_vec()))
+            .collect();
+        Self {
+            files,
+            ..Self::default()
+        }
     }
 
     fn env(mut self, name: &str, value: &str) -> Self {
@@ -78,16 +86,32 @@ impl Files {
 
 impl ConfigSource for Files {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+        self.files
+            .get(path)
+            .cloned()
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
-        Ok(self.links.get(path).cloned().unwrap_or_else(|| shoal_config::without_dots(&Path::new("/").join(path))))
+        Ok(self
+            .links
+            .get(path)
+            .cloned()
+            .unwrap_or_else(|| shoal_config::without_dots(&Path::new("/").join(path))))
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        let files: Vec<PathBuf> = self.files.keys().filter(|path| path.parent() == Some(folder)).cloned().collect();
-        if files.is_empty() { Err(io::ErrorKind::NotFound.into()) } else { Ok(files) }
+        let files: Vec<PathBuf> = self
+            .files
+            .keys()
+            .filter(|path| path.parent() == Some(folder))
+            .cloned()
+            .collect();
+        if files.is_empty() {
+            Err(io::ErrorKind::NotFound.into())
+        } else {
+            Ok(files)
+        }
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -121,9 +145,15 @@ limit = ["slow"]
 fn document(name: &str, files: &[(&str, &str)]) -> Document {
     let content = DocumentContent {
         main: files[0].0.into(),
-        files: files.iter().map(|(path, text)| ((*path).into(), text.as_bytes().into())).collect(),
+        files: files
+            .iter()
+            .map(|(path, text)| ((*path).into(), text.as_bytes().into()))
+            .collect(),
     };
-    Document { name: name.into(), content: content.into() }
+    Document {
+        name: name.into(),
+        content: content.into(),
+    }
 }
 
 /// A problem as `file:line:column CODE`.
@@ -139,5 +169,7 @@ fn shorts(loaded: &LoadResult) -> Vec<String> {
 fn gateway(text: &str) -> GatewayConfig {
     let loaded = Files::new(&[("shoal.toml", text)]).load("shoal.toml");
     let rendered: Vec<String> = loaded.problems.iter().map(ConfigProblem::render).collect();
-    loaded.gateway.unwrap_or_else(|| panic!("{}", rendered.join("\n")))
+    loaded
+        .gateway
+        .unwrap_or_else(|| panic!("{}", rendered.join("\n")))
 }

@@ -4,15 +4,28 @@ use shoal_config::{OsSource, load_text};
 
 fn messages(text: &str) -> Vec<String> {
     let problems = load_text("x.toml".as_ref(), text, &OsSource::new([])).problems;
-    problems.into_iter().filter(|problem| problem.is_error()).map(|problem| problem.message).collect()
+    problems
+        .into_iter()
+        .filter(|problem| problem.is_error())
+        .map(|problem| problem.message)
+        .collect()
 }
 
 #[test]
 fn a_character_that_cannot_be_seen_is_named() {
     for (line, expected) in [
-        ("match\u{a0}= \"/a\"", "column 6 has a no-break space, U+00A0"),
-        ("match = \"GET\u{2003}/a\"", "column 13 has a special space, U+2003"),
-        ("match = \"/a\"\nlimit = [\"10/s\u{200b} per client_ip\"]", "column 15 has a zero-width space, U+200B"),
+        (
+            "match\u{a0}= \"/a\"",
+            "column 6 has a no-break space, U+00A0",
+        ),
+        (
+            "match = \"GET\u{2003}/a\"",
+            "column 13 has a special space, U+2003",
+        ),
+        (
+            "match = \"/a\"\nlimit = [\"10/s\u{200b} per client_ip\"]",
+            "column 15 has a zero-width space, U+200B",
+        ),
     ] {
         let found = messages(&format!("[[route]]\nrespond = {{}}\n{line}\n"));
         assert!(found.len() == 1 && found[0].contains(expected), "{found:?}");
@@ -21,19 +34,46 @@ fn a_character_that_cannot_be_seen_is_named() {
 
 #[test]
 fn a_mistake_in_the_defaults_is_reported_once() {
-    let routes: String = (0..3).map(|route| format!("[[route]]\nmatch = \"/{route}\"\nrespond = {{}}\n")).collect();
-    for mistake in ["limit = [\"10/x\"]", "auth = \"none-such\"", "listen = [\"none-such\"]", "limit = [\"1/s per path:id\"]"] {
-        assert_eq!(messages(&format!("[defaults]\n{mistake}\n{routes}")).len(), 1, "{mistake}");
+    let routes: String = (0..3)
+        .map(|route| format!("[[route]]\nmatch = \"/{route}\"\nrespond = {{}}\n"))
+        .collect();
+    for mistake in [
+        "limit = [\"10/x\"]",
+        "auth = \"none-such\"",
+        "listen = [\"none-such\"]",
+        "limit = [\"1/s per path:id\"]",
+    ] {
+        assert_eq!(
+            messages(&format!("[defaults]\n{mistake}\n{routes}")).len(),
+            1,
+            "{mistake}"
+        );
     }
-    let text = format!("[listen.main]\nbind = \"127.0.0.1:1\"\n[defaults]\nlimit = [\"1/s per client\"]\n{routes}");
-    assert_eq!(load_text("x.toml".as_ref(), &text, &OsSource::new([])).problems.len(), 1, "a warning that names the limit of a route");
+    let text = format!(
+        "[listen.main]\nbind = \"127.0.0.1:1\"\n[defaults]\nlimit = [\"1/s per client\"]\n{routes}"
+    );
+    assert_eq!(
+        load_text("x.toml".as_ref(), &text, &OsSource::new([]))
+            .problems
+            .len(),
+        1,
+        "a warning that names the limit of a route"
+    );
 }
 
 #[test]
 fn the_help_for_a_misplaced_wildcard_or_a_boolean_cors_can_be_followed() {
-    for (line, expected) in [("limit = '*-a'", "only at the end of a name"), ("cors = true", "cors = { origins = ")] {
+    for (line, expected) in [
+        ("limit = '*-a'", "only at the end of a name"),
+        ("cors = true", "cors = { origins = "),
+    ] {
         let text = format!("[[route]]\nmatch = '/'\nrespond = {{}}\n{line}\n");
         let problems = load_text("x.toml".as_ref(), &text, &OsSource::new([])).problems;
-        assert!(problems.iter().any(|problem| problem.is_error() && problem.render().contains(expected)), "{problems:?}");
+        assert!(
+            problems
+                .iter()
+                .any(|problem| problem.is_error() && problem.render().contains(expected)),
+            "{problems:?}"
+        );
     }
 }

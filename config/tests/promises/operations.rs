@@ -3,7 +3,8 @@
 use super::document;
 use shoal_config::{Assembler, GatewayConfig, LoadResult, diff, opened_by_change};
 
-const START: &str = "[auth.keys]\ntype = 'api_key'\n[service.shop]\nendpoints = ['http://10.0.0.1']\n";
+const START: &str =
+    "[auth.keys]\ntype = 'api_key'\n[service.shop]\nendpoints = ['http://10.0.0.1']\n";
 const API: &str = r#"{"openapi": "3.0.0", "info": {"title": "shop", "version": "1"}, "paths": {
     "/shop/items": {"get": {"operationId": "items"}},
     "/shop/export/{id}": {"get": {"operationId": "export"}},
@@ -11,60 +12,141 @@ const API: &str = r#"{"openapi": "3.0.0", "info": {"title": "shop", "version": "
 const GUARDED: &str = "id = 'shop'\nopenapi = 'api.json'\noperations.export.auth = 'keys'";
 
 fn route(matched: &str, keys: &str) -> String {
-    let auth = if keys.contains("\nauth") { "" } else { "auth = 'none'\n" };
+    let auth = if keys.contains("\nauth") {
+        ""
+    } else {
+        "auth = 'none'\n"
+    };
     format!("[[route]]\nmatch = '{matched}'\nservice = 'shop'\ncors = 'none'\n{auth}{keys}\n")
 }
 
 fn check(routes: &str) -> LoadResult {
-    Assembler::default().check_documents(&[document("main", &[("a.toml", &format!("{START}{routes}")), ("api.json", API)])])
+    Assembler::default().check_documents(&[document(
+        "main",
+        &[("a.toml", &format!("{START}{routes}")), ("api.json", API)],
+    )])
 }
 
 #[track_caller]
 fn checked(routes: &str) -> GatewayConfig {
     let loaded = check(routes);
-    loaded.gateway.unwrap_or_else(|| panic!("{:#?}", loaded.problems))
+    loaded
+        .gateway
+        .unwrap_or_else(|| panic!("{:#?}", loaded.problems))
 }
 
 #[test]
 fn a_change_that_opens_requests_of_an_operation_is_found_however_it_is_made() {
     let guarded = route("/shop/**", GUARDED);
     let all = route("/**", "id = 'all'");
-    let with_open_items =
-        |id: &str| route("/shop/**", &format!("id = '{id}'\nauth = 'keys'\nopenapi = 'api.json'\noperations.items.auth = 'none'"));
+    let with_open_items = |id: &str| {
+        route(
+            "/shop/**",
+            &format!(
+                "id = '{id}'\nauth = 'keys'\nopenapi = 'api.json'\noperations.items.auth = 'none'"
+            ),
+        )
+    };
     for (before, after, opens) in [
-        (guarded.clone(), guarded.clone() + &route("/shop/export/7", ""), true),
-        (guarded.clone(), guarded.clone() + &route("a.test/**", ""), true),
+        (
+            guarded.clone(),
+            guarded.clone() + &route("/shop/export/7", ""),
+            true,
+        ),
+        (
+            guarded.clone(),
+            guarded.clone() + &route("a.test/**", ""),
+            true,
+        ),
         (guarded.clone() + &all, all.clone(), true),
-        (guarded.clone() + &all, route("/shop/items", "id = 'shop'") + &all, true),
-        (guarded.clone(), route("/shop/**", "id = 'store'\nopenapi = 'api.json'"), true),
-        (route("/shop/**", "id = 'a'\nauth = 'keys'"), with_open_items("b"), true),
-        (guarded.clone(), guarded.replace("'shop'\nopenapi", "'store'\nopenapi"), false),
+        (
+            guarded.clone() + &all,
+            route("/shop/items", "id = 'shop'") + &all,
+            true,
+        ),
+        (
+            guarded.clone(),
+            route("/shop/**", "id = 'store'\nopenapi = 'api.json'"),
+            true,
+        ),
+        (
+            route("/shop/**", "id = 'a'\nauth = 'keys'"),
+            with_open_items("b"),
+            true,
+        ),
+        (
+            guarded.clone(),
+            guarded.replace("'shop'\nopenapi", "'store'\nopenapi"),
+            false,
+        ),
         (with_open_items("a"), with_open_items("b"), false),
-        (guarded.clone(), guarded.clone() + "max_body = '2MiB'\n", false),
+        (
+            guarded.clone(),
+            guarded.clone() + "max_body = '2MiB'\n",
+            false,
+        ),
         (guarded.clone(), guarded.clone() + &all, false),
-        (guarded.clone(), guarded.clone() + &route("/shop/items", ""), false),
-        (guarded.clone(), guarded.clone() + &route("/shop/export/sample", ""), false),
-        (guarded.clone(), guarded.clone() + &route("POST /shop/export/7", ""), false),
-        (guarded.clone(), guarded.clone() + &route("/shop/export/7", "\nauth = 'keys'"), false),
+        (
+            guarded.clone(),
+            guarded.clone() + &route("/shop/items", ""),
+            false,
+        ),
+        (
+            guarded.clone(),
+            guarded.clone() + &route("/shop/export/sample", ""),
+            false,
+        ),
+        (
+            guarded.clone(),
+            guarded.clone() + &route("POST /shop/export/7", ""),
+            false,
+        ),
+        (
+            guarded.clone(),
+            guarded.clone() + &route("/shop/export/7", "\nauth = 'keys'"),
+            false,
+        ),
     ] {
         let opened = opened_by_change(&checked(&before), &checked(&after));
-        assert_eq!(!opened.is_empty(), opens, "{before}becomes\n{after}{opened:?}");
+        assert_eq!(
+            !opened.is_empty(),
+            opens,
+            "{before}becomes\n{after}{opened:?}"
+        );
     }
 }
 
 #[test]
 fn check_warns_of_a_route_that_takes_requests_from_an_operation_with_rules_of_its_own() {
     let warns = |keys: &str, matched: &str| {
-        let routes = route("/shop/**", &format!("openapi = 'api.json'\noperations.export = {keys}")) + &route(matched, "");
-        check(&routes).problems.iter().any(|problem| problem.code == "W4031")
+        let routes = route(
+            "/shop/**",
+            &format!("openapi = 'api.json'\noperations.export = {keys}"),
+        ) + &route(matched, "");
+        check(&routes)
+            .problems
+            .iter()
+            .any(|problem| problem.code == "W4031")
     };
-    assert!(warns("{ auth = 'keys' }", "/shop/export/**") && warns("{ limit = '1/s per route' }", "GET /shop/export/7"));
-    assert!(!warns("{ auth = 'keys' }", "/shop/items") && !warns("{ auth = 'keys' }", "/**") && !warns("{ cost = 2 }", "/shop/export/7"));
+    assert!(
+        warns("{ auth = 'keys' }", "/shop/export/**")
+            && warns("{ limit = '1/s per route' }", "GET /shop/export/7")
+    );
+    assert!(
+        !warns("{ auth = 'keys' }", "/shop/items")
+            && !warns("{ auth = 'keys' }", "/**")
+            && !warns("{ cost = 2 }", "/shop/export/7")
+    );
 }
 
 #[test]
 fn each_policy_of_an_operation_is_a_change_of_its_route() {
-    let with = |keys: &str| checked(&route("/shop/**", &format!("{GUARDED}\noperations.items = {{ compress = false, {keys} }}")));
+    let with = |keys: &str| {
+        checked(&route(
+            "/shop/**",
+            &format!("{GUARDED}\noperations.items = {{ compress = false, {keys} }}"),
+        ))
+    };
     let plain = with("cost = 1");
     for keys in [
         "allow = ['10.0.0.0/8']",
@@ -81,8 +163,17 @@ fn each_policy_of_an_operation_is_a_change_of_its_route() {
     ] {
         assert_eq!(diff(&plain, &with(keys)).to_string(), "routes ~1", "{keys}");
     }
-    let moved = check(&route("/shop/**", "openapi = 'api.json'\noperations.items.request.path = '/a'"));
-    assert!(moved.gateway.is_none() && moved.problems.iter().any(|problem| problem.message.contains("found by its path")));
+    let moved = check(&route(
+        "/shop/**",
+        "openapi = 'api.json'\noperations.items.request.path = '/a'",
+    ));
+    assert!(
+        moved.gateway.is_none()
+            && moved
+                .problems
+                .iter()
+                .any(|problem| problem.message.contains("found by its path"))
+    );
 }
 
 #[test]
@@ -91,11 +182,23 @@ fn check_names_settings_that_do_not_do_what_they_seem_to() {
         (r"path_regex = '/[\w-]{1,64}/\w{1,255}'", None),
         ("path_regex = '^/api/(.*)'", None),
         ("path_regex = '^/(v1|api)'", Some("meant for its beginning")),
-        ("cache = true\nresponse.set.Cache-Control = 'no-store'", Some("reaches only callers")),
+        (
+            "cache = true\nresponse.set.Cache-Control = 'no-store'",
+            Some("reaches only callers"),
+        ),
         ("request.query.remove = ['*_id']", Some("only at the end")),
-        ("openapi = { file = 'api.json', formats.emial = 'none' }", Some("did you mean `email`")),
+        (
+            "openapi = { file = 'api.json', formats.emial = 'none' }",
+            Some("did you mean `email`"),
+        ),
     ] {
         let said = format!("{:?}", check(&route("/**", keys)).problems);
-        assert!(expected.map_or(!said.contains("path_regex") && !said.contains("regular"), |text| said.contains(text)), "{keys}: {said}");
+        assert!(
+            expected.map_or(
+                !said.contains("path_regex") && !said.contains("regular"),
+                |text| said.contains(text)
+            ),
+            "{keys}: {said}"
+        );
     }
 }

@@ -4,11 +4,13 @@ use crate::{BASE, Files, shorts};
 
 #[track_caller]
 fn check(admin: &str, operator: &str, problems: &[&str]) {
-    let providers = "[auth.staff]\ntype = \"jwt\"\nissuer = \"https://login.example\"\naudiences = \"shoal\"\n[auth.partner]\ntype = \"api_key\"\n\
-         [auth.own]\ntype = \"jwt\"\nissuer = \"cluster\"\n\
-         [listen.tokens]\nbind = \"127.0.0.1:9\"\nserve = [\"auth\"]\n";
+    let providers = "[auth.staff]\ntype = \"jwt\"\nissuer = \"https://login.example\"\n\
+                     audiences = \"shoal\"\n[auth.partner]\ntype = \"api_key\"\n\
+                     [auth.own]\ntype = \"jwt\"\nissuer = \"cluster\"\n\
+                     [listen.tokens]\nbind = \"127.0.0.1:9\"\nserve = [\"auth\"]\n";
     let text = format!(
-        "[defaults]\nauth = \"none\"\n[admin]\n{admin}\n[[admin.operators]]\n{operator}\n[node]\nstate_dir = \"/s\"\n{providers}{BASE}"
+        "[defaults]\nauth = \"none\"\n[admin]\n{admin}\n[[admin.operators]]\n{operator}\n[node]\n\
+         state_dir = \"/s\"\n{providers}{BASE}"
     );
     let mut found = shorts(&Files::new(&[("shoal.toml", &text)]).load("shoal.toml"));
     // No route uses the other provider.
@@ -18,37 +20,107 @@ fn check(admin: &str, operator: &str, problems: &[&str]) {
 
 #[test]
 fn operators_need_a_provider_for_tokens_a_claim_and_a_role() {
-    check("", "auth = \"staff\"\nclaims = { groups = { is = \"platform\" } }\nroles = [\"viewer\", \"client-admin\"]", &[]);
-    check("", "auth = \"partner\"\nclaims = { groups = { is = \"platform\" } }\nroles = \"viewer\"", &["shoal.toml:6:8 E2023"]);
-    check("", "auth = \"nobody\"\nclaims = { groups = { is = \"platform\" } }\nroles = \"viewer\"", &["shoal.toml:6:8 E2004"]);
+    check(
+        "",
+        "auth = \"staff\"\nclaims = { groups = { is = \"platform\" } }\n\
+         roles = [\"viewer\", \"client-admin\"]",
+        &[],
+    );
+    check(
+        "",
+        "auth = \"partner\"\nclaims = { groups = { is = \"platform\" } }\nroles = \"viewer\"",
+        &["shoal.toml:6:8 E2023"],
+    );
+    check(
+        "",
+        "auth = \"nobody\"\nclaims = { groups = { is = \"platform\" } }\nroles = \"viewer\"",
+        &["shoal.toml:6:8 E2004"],
+    );
     // Client-admins choose what is in these tokens.
-    check("", "auth = \"own\"\nclaims = { roles = { is = \"platform\" } }\nroles = \"viewer\"", &["shoal.toml:6:8 E2023"]);
-    check("", "auth = \"staff\"\nclaims = {}\nroles = []", &["shoal.toml:7:10 E1119", "shoal.toml:8:9 E1119"]);
-    check("", "auth = \"staff\"\nroles = \"viewer\"", &["shoal.toml:5:1 E1102"]);
-    check("enabled = false", "auth = \"staff\"\nclaims = { groups = { is = \"a\" } }\nroles = \"viewer\"", &["shoal.toml:5:1 W4006"]);
+    check(
+        "",
+        "auth = \"own\"\nclaims = { roles = { is = \"platform\" } }\nroles = \"viewer\"",
+        &["shoal.toml:6:8 E2023"],
+    );
+    check(
+        "",
+        "auth = \"staff\"\nclaims = {}\nroles = []",
+        &["shoal.toml:7:10 E1119", "shoal.toml:8:9 E1119"],
+    );
+    check(
+        "",
+        "auth = \"staff\"\nroles = \"viewer\"",
+        &["shoal.toml:5:1 E1102"],
+    );
+    check(
+        "enabled = false",
+        "auth = \"staff\"\nclaims = { groups = { is = \"a\" } }\nroles = \"viewer\"",
+        &["shoal.toml:5:1 W4006"],
+    );
 }
 
 #[test]
 fn a_claim_that_a_word_of_a_text_would_fit_is_warned_of() {
-    check("", "auth = \"staff\"\nclaims = { groups = \"platform\" }\nroles = \"viewer\"", &["shoal.toml:7:21 W4021"]);
-    check("", "auth = \"staff\"\nclaims = { groups = { any = [\"a\", \"b\"] } }\nroles = \"viewer\"", &["shoal.toml:7:21 W4021"]);
-    check("", "auth = \"staff\"\nclaims = { groups = { is = { any = [\"a\", \"b\"] } } }\nroles = \"viewer\"", &[]);
+    check(
+        "",
+        "auth = \"staff\"\nclaims = { groups = \"platform\" }\nroles = \"viewer\"",
+        &["shoal.toml:7:21 W4021"],
+    );
+    check(
+        "",
+        "auth = \"staff\"\nclaims = { groups = { any = [\"a\", \"b\"] } }\nroles = \"viewer\"",
+        &["shoal.toml:7:21 W4021"],
+    );
+    check(
+        "",
+        "auth = \"staff\"\nclaims = { groups = { is = { any = [\"a\", \"b\"] } } }\n\
+         roles = \"viewer\"",
+        &[],
+    );
 }
 
 #[test]
 fn only_a_config_admin_is_confined_to_documents() {
-    let confined =
-        |rest: &str, problems| check("", &format!("auth = \"staff\"\nclaims = {{ groups = {{ is = \"a\" }} }}\n{rest}"), problems);
-    confined("roles = \"config-admin\"\ndocuments = [\"orders*\", \"route/orders-*\"]", &[]);
-    confined("roles = \"operator\"\ndocuments = \"orders*\"", &["shoal.toml:9:13 E2055"]);
-    confined("roles = [\"config-admin\", \"admin\"]\ndocuments = \"orders*\"", &["shoal.toml:9:13 E2055"]);
-    confined("roles = \"config-admin\"\ndocuments = []", &["shoal.toml:9:13 E2055"]);
-    confined("roles = \"config-admin\"\ndocuments = \"orders, carts\"", &["shoal.toml:9:13 E2055"]);
+    let confined = |rest: &str, problems| {
+        check(
+            "",
+            &format!("auth = \"staff\"\nclaims = {{ groups = {{ is = \"a\" }} }}\n{rest}"),
+            problems,
+        )
+    };
+    confined(
+        "roles = \"config-admin\"\ndocuments = [\"orders*\", \"route/orders-*\"]",
+        &[],
+    );
+    confined(
+        "roles = \"operator\"\ndocuments = \"orders*\"",
+        &["shoal.toml:9:13 E2055"],
+    );
+    confined(
+        "roles = [\"config-admin\", \"admin\"]\ndocuments = \"orders*\"",
+        &["shoal.toml:9:13 E2055"],
+    );
+    confined(
+        "roles = \"config-admin\"\ndocuments = []",
+        &["shoal.toml:9:13 E2055"],
+    );
+    confined(
+        "roles = \"config-admin\"\ndocuments = \"orders, carts\"",
+        &["shoal.toml:9:13 E2055"],
+    );
 }
 
 #[test]
 fn a_token_of_the_file_keeps_its_documents() {
-    let text = format!("[admin.tokens.shop]\ntoken = {{ env = \"T\" }}\nroles = \"config-admin\"\ndocuments = \"orders*\"\n{BASE}");
-    let loaded = Files::new(&[("shoal.toml", &text)]).env("T", &"t".repeat(32)).load("shoal.toml");
-    assert_eq!(loaded.gateway.expect("no error").admin.tokens[0].documents, Some(vec!["orders*".into()]));
+    let text = format!(
+        "[admin.tokens.shop]\ntoken = {{ env = \"T\" }}\nroles = \"config-admin\"\n\
+         documents = \"orders*\"\n{BASE}"
+    );
+    let loaded = Files::new(&[("shoal.toml", &text)])
+        .env("T", &"t".repeat(32))
+        .load("shoal.toml");
+    assert_eq!(
+        loaded.gateway.expect("no error").admin.tokens[0].documents,
+        Some(vec!["orders*".into()])
+    );
 }

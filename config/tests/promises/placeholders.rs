@@ -6,46 +6,104 @@ use super::{BASE, Files};
 fn warnings(lines: &str) -> Vec<String> {
     let loaded = Files::new(&[("shoal.toml", &format!("{BASE}{lines}\n"))]).load("shoal.toml");
     assert!(loaded.gateway.is_some(), "{:?}", loaded.problems);
-    loaded.problems.iter().filter(|problem| problem.code == "W4014").map(|problem| problem.render()).collect()
+    loaded
+        .problems
+        .iter()
+        .filter(|problem| problem.code == "W4014")
+        .map(|problem| problem.render())
+        .collect()
 }
 
 #[test]
 fn what_looks_like_a_placeholder_is_warned_of_wherever_placeholders_work() {
     for (lines, said) in [
-        (r#"request.set = { x-user = "{claims.sub}" }"#, "did you mean {claim.sub}?"),
-        (r#"request.add = { x-real-ip = "$remote_addr" }"#, "did you mean {client_ip}?"),
-        (r#"response.set = { x-id = "%REQ(x-request-id)%" }"#, "`%REQ(x-request-id)%` is not replaced"),
-        (r#"request.query.set = { user = "{{ client }}" }"#, "did you mean {client}?"),
+        (
+            r#"request.set = { x-user = "{claims.sub}" }"#,
+            "did you mean {claim.sub}?",
+        ),
+        (
+            r#"request.add = { x-real-ip = "$remote_addr" }"#,
+            "did you mean {client_ip}?",
+        ),
+        (
+            r#"response.set = { x-id = "%REQ(x-request-id)%" }"#,
+            "`%REQ(x-request-id)%` is not replaced",
+        ),
+        (
+            r#"request.query.set = { user = "{{ client }}" }"#,
+            "did you mean {client}?",
+        ),
         (r#"request.path = "/v2/$1""#, "`$1` is not replaced"),
-        ("[[route]]\nmatch = \"/old\"\nredirect = { to = \"https://shop.example/$request_uri\" }", "`$request_uri` is not replaced"),
-        ("[service.other]\nendpoints = [\"http://127.0.0.1:1\"]\nhost = \"preserve\"", "write \"keep\""),
+        (
+            "[[route]]\nmatch = \"/old\"\n\
+             redirect = { to = \"https://shop.example/$request_uri\" }",
+            "`$request_uri` is not replaced",
+        ),
+        (
+            "[service.other]\nendpoints = [\"http://127.0.0.1:1\"]\nhost = \"preserve\"",
+            "write \"keep\"",
+        ),
     ] {
         let warnings = warnings(lines);
-        assert!(matches!(&warnings[..], [only] if only.contains(said)), "{lines}: {warnings:?}");
+        assert!(
+            matches!(&warnings[..], [only] if only.contains(said)),
+            "{lines}: {warnings:?}"
+        );
     }
-    assert_eq!(warnings(r#"request.set = { x-user = "{claim.sub} {client}", nel = '{"max_age":1}' }"#), [""; 0]);
+    assert_eq!(
+        warnings(r#"request.set = { x-user = "{claim.sub} {client}", nel = '{"max_age":1}' }"#),
+        [""; 0]
+    );
 }
 
 #[test]
 fn the_warning_does_not_quote_a_secret() {
     let warnings = warnings(r#"request.set = { authorization = "Bearer ab$cdefgh" }"#);
-    assert!(matches!(&warnings[..], [only] if !only.contains("cdefgh")), "{warnings:?}");
+    assert!(
+        matches!(&warnings[..], [only] if !only.contains("cdefgh")),
+        "{warnings:?}"
+    );
 }
 
 #[test]
 fn a_placeholder_in_text_that_is_sent_as_written_is_warned_of() {
-    let service = "[service.other]\nendpoints = ['http://127.0.0.1:1']\ncredentials = { type = 'oauth2', client_id = 'a', \
-                   client_secret = { env = 'S', default = 's' }, token_url = 'https://login.test/token', ";
+    let service = "[service.other]\nendpoints = ['http://127.0.0.1:1']\n\
+                   credentials = { type = 'oauth2', client_id = 'a', client_secret = { env = 'S', \
+                   default = 's' }, token_url = 'https://login.test/token', ";
     for (lines, found) in [
-        ("[[route]]\nmatch = '/hi/{name}'\nrespond.body = 'hi {name}'", "{name}"),
-        ("[[route]]\nmatch = '/ip'\nrespond.body = '$remote_addr'", "$remote_addr"),
-        (r#"errors.403.body = '{"a":"{status} for {client_ip}"}'"#, "{client_ip}"),
-        (&format!("{service}parameters.assertion = '{{header.authorization}}' }}"), "{header.authorization}"),
-        (&format!("{service}audience = '{{claim.tenant}}' }}"), "{claim.tenant}"),
-        (&format!("{service}scopes = ['a', '{{client}}'] }}"), "{client}"),
+        (
+            "[[route]]\nmatch = '/hi/{name}'\nrespond.body = 'hi {name}'",
+            "{name}",
+        ),
+        (
+            "[[route]]\nmatch = '/ip'\nrespond.body = '$remote_addr'",
+            "$remote_addr",
+        ),
+        (
+            r#"errors.403.body = '{"a":"{status} for {client_ip}"}'"#,
+            "{client_ip}",
+        ),
+        (
+            &format!("{service}parameters.assertion = '{{header.authorization}}' }}"),
+            "{header.authorization}",
+        ),
+        (
+            &format!("{service}audience = '{{claim.tenant}}' }}"),
+            "{claim.tenant}",
+        ),
+        (
+            &format!("{service}scopes = ['a', '{{client}}'] }}"),
+            "{client}",
+        ),
     ] {
         let warnings = warnings(lines);
-        assert!(matches!(&warnings[..], [only] if only.contains(&format!("`{found}` is not replaced"))), "{lines}: {warnings:?}");
+        assert!(
+            matches!(&warnings[..], [only] if only.contains(&format!("`{found}` is not replaced"))),
+            "{lines}: {warnings:?}"
+        );
     }
-    assert_eq!(warnings("errors.403.body = '{\"a\":{\"b\":1}} p{color:red} `${total}` $5 {code}'"), [""; 0]);
+    assert_eq!(
+        warnings("errors.403.body = '{\"a\":{\"b\":1}} p{color:red} `${total}` $5 {code}'"),
+        [""; 0]
+    );
 }

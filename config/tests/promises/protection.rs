@@ -4,7 +4,8 @@
 use crate::{Files, gateway};
 use shoal_config::{GatewayConfig, diff_of_change};
 
-const SERVICE: &str = "[listen.main]\nbind = '127.0.0.1:8080'\n[service.up]\nendpoints = ['http://127.0.0.1:3000']\n";
+const SERVICE: &str =
+    "[listen.main]\nbind = '127.0.0.1:8080'\n[service.up]\nendpoints = ['http://127.0.0.1:3000']\n";
 const OFFICE: &str = "require = \"client_ip == '10.0.0.9'\"";
 const PAGING: &str = "require = '!has(query.page) || int(query.page) < 100'";
 
@@ -19,33 +20,61 @@ fn losses(old: &GatewayConfig, new: &GatewayConfig) -> [String; 2] {
 }
 
 fn of_texts(old: &str, new: &str) -> [String; 2] {
-    losses(&gateway(&format!("{SERVICE}{old}")), &gateway(&format!("{SERVICE}{new}")))
+    losses(
+        &gateway(&format!("{SERVICE}{old}")),
+        &gateway(&format!("{SERVICE}{new}")),
+    )
 }
 
 #[test]
 fn one_condition_is_not_the_equal_of_another() {
     let admin = route("admin", "/admin/**", OFFICE);
-    for (of_rest, opened) in [(PAGING, "admin (by rest)"), ("", "admin (by rest)"), (OFFICE, "")] {
+    for (of_rest, opened) in [
+        (PAGING, "admin (by rest)"),
+        ("", "admin (by rest)"),
+        (OFFICE, ""),
+    ] {
         let rest = route("rest", "/**", of_rest);
-        assert_eq!(of_texts(&format!("{rest}{admin}"), &rest), [opened, ""], "{of_rest}");
+        assert_eq!(
+            of_texts(&format!("{rest}{admin}"), &rest),
+            [opened, ""],
+            "{of_rest}"
+        );
     }
-    assert_eq!(of_texts(&admin, &route("admin", "/admin/**", PAGING)), ["admin", ""]);
-    assert_eq!(of_texts(&admin, &admin.replace("0.9", "0.8")), ["", "admin in `require`"]);
+    assert_eq!(
+        of_texts(&admin, &route("admin", "/admin/**", PAGING)),
+        ["admin", ""]
+    );
+    assert_eq!(
+        of_texts(&admin, &admin.replace("0.9", "0.8")),
+        ["", "admin in `require`"]
+    );
 }
 
 #[test]
 fn a_narrower_route_opens_an_operation_whose_condition_it_lacks() {
-    let document = "openapi: 3.0.3\ninfo: { title: a, version: '1' }\npaths:\n  /api/users: { get: { operationId: users } }\n  /api/news: { get: {} }\n";
-    let api = route("api", "/api/**", &format!("openapi = 'api.yaml'\noperations.users.{OFFICE}"));
+    let document = "openapi: 3.0.3\ninfo: { title: a, version: '1' }\n\
+                    paths:\n  /api/users: { get: { operationId: users } }\n  /api/news: { get: \
+                    {} }\n";
+    let api = route(
+        "api",
+        "/api/**",
+        &format!("openapi = 'api.yaml'\noperations.users.{OFFICE}"),
+    );
     let load = |more: &str| {
-        Files::new(&[("shoal.toml", &format!("{SERVICE}{api}{more}")), ("api.yaml", document)])
-            .load("shoal.toml")
-            .gateway
-            .expect("it is valid")
+        Files::new(&[
+            ("shoal.toml", &format!("{SERVICE}{api}{more}")),
+            ("api.yaml", document),
+        ])
+        .load("shoal.toml")
+        .gateway
+        .expect("it is valid")
     };
     let opened = |more: &str| !losses(&load(""), &load(more))[0].is_empty();
     assert!(opened(&route("own", "/api/users", "")) && opened(&route("own", "/api/users", PAGING)));
-    assert!(!opened(&route("own", "/api/users", OFFICE)) && !opened(&route("own", "/api/news", "")));
+    assert!(
+        !opened(&route("own", "/api/users", OFFICE)) && !opened(&route("own", "/api/news", ""))
+    );
 }
 
 #[test]
@@ -59,18 +88,38 @@ fn a_change_that_needs_no_flag_and_admits_more_callers_names_the_key() {
         ("process = 'firewall'", "", "process"),
     ] {
         let [old, new] = [old, new].map(|keys| format!("{known}{}", route("a", "/**", keys)));
-        assert_eq!(of_texts(&old, &new), [String::new(), format!("a in `{key}`")]);
+        assert_eq!(
+            of_texts(&old, &new),
+            [String::new(), format!("a in `{key}`")]
+        );
         assert_eq!(of_texts(&new, &old), ["", ""], "{key}");
     }
     let guarded = format!("{known}{}", route("a", "/**", "process = 'firewall'"));
-    assert_eq!(of_texts(&guarded, &guarded.replace("firewall]", "firewall]\nmode = 'shadow'")), ["", "a in `process`"]);
+    assert_eq!(
+        of_texts(
+            &guarded,
+            &guarded.replace("firewall]", "firewall]\nmode = 'shadow'")
+        ),
+        ["", "a in `process`"]
+    );
 }
 
 #[test]
 fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word() {
-    let known = format!("[service.other]\nendpoints = ['http://127.0.0.1:4000']\n{}", route("adm", "/adm/**", "allow = ['10.0.0.0/8']"));
-    let open = |pattern: &str, keys: &str| format!("{known}[[route]]\nid = 'open'\nmatch = '{pattern}'\n{keys}\n");
-    assert_eq!(of_texts(&open("/adm/x", "respond.status = 404"), &open("/adm/x", "service = 'up'"))[0], "adm (by open)");
+    let known = format!(
+        "[service.other]\nendpoints = ['http://127.0.0.1:4000']\n{}",
+        route("adm", "/adm/**", "allow = ['10.0.0.0/8']")
+    );
+    let open = |pattern: &str, keys: &str| {
+        format!("{known}[[route]]\nid = 'open'\nmatch = '{pattern}'\n{keys}\n")
+    };
+    assert_eq!(
+        of_texts(
+            &open("/adm/x", "respond.status = 404"),
+            &open("/adm/x", "service = 'up'")
+        )[0],
+        "adm (by open)"
+    );
     let elsewhere = open("a.test/**", "service = 'other'");
     assert_eq!(of_texts(&known, &elsewhere), ["", ""]);
     for keys in [
@@ -79,68 +128,144 @@ fn an_open_route_does_not_reach_a_protected_service_in_two_steps_without_a_word(
         "service = 'other'\nfallback = 'up'",
         "service = 'other'\noperations_by = 'body:a'\noperations.b.service = 'up'",
     ] {
-        assert_eq!(of_texts(&known, &open("a.test/**", keys))[0], "adm (by open)", "{keys}");
-        assert_eq!(of_texts(&elsewhere, &open("a.test/**", keys)), ["", "adm (by open) in `allow`"], "{keys}");
+        assert_eq!(
+            of_texts(&known, &open("a.test/**", keys))[0],
+            "adm (by open)",
+            "{keys}"
+        );
+        assert_eq!(
+            of_texts(&elsewhere, &open("a.test/**", keys)),
+            ["", "adm (by open) in `allow`"],
+            "{keys}"
+        );
     }
 }
 
 #[test]
 fn exempt_networks_open_a_route_as_an_allow_list_would() {
-    let with = |auth: &str| format!("[auth.keys]\ntype = 'api_key'\n{}", route("admin", "/admin*", &format!("auth = {auth}")));
+    let with = |auth: &str| {
+        format!(
+            "[auth.keys]\ntype = 'api_key'\n{}",
+            route("admin", "/admin*", &format!("auth = {auth}"))
+        )
+    };
     let except = |networks: &str| with(&format!("{{ any = 'keys', except = [{networks}] }}"));
-    assert_eq!(of_texts(&with("'keys'"), &except("'10.0.0.0/8'")), ["admin", ""]);
-    assert_eq!(of_texts(&except("'10.0.0.0/8'"), &except("'10.1.0.0/16'")), ["", ""]);
-    assert_eq!(of_texts(&except("'10.1.0.0/16'"), &except("'10.0.0.0/8'")), ["", "admin in `auth`"]);
-    assert_eq!(of_texts(&except("'10.0.0.0/8'"), &except("'0.0.0.0/0'")), ["admin", ""]);
+    assert_eq!(
+        of_texts(&with("'keys'"), &except("'10.0.0.0/8'")),
+        ["admin", ""]
+    );
+    assert_eq!(
+        of_texts(&except("'10.0.0.0/8'"), &except("'10.1.0.0/16'")),
+        ["", ""]
+    );
+    assert_eq!(
+        of_texts(&except("'10.1.0.0/16'"), &except("'10.0.0.0/8'")),
+        ["", "admin in `auth`"]
+    );
+    assert_eq!(
+        of_texts(&except("'10.0.0.0/8'"), &except("'0.0.0.0/0'")),
+        ["admin", ""]
+    );
 }
 
 #[test]
 fn a_route_that_takes_some_paths_or_hosts_of_a_guarded_one_opens_it() {
-    for (guarded, other, is_opened) in
-        [("/admin*", "/admins*", true), ("/admin*", "/admin/**", true), ("/admin*", "/ad*", false), ("auth.*/**", "*.example.com/**", true)]
-    {
+    for (guarded, other, is_opened) in [
+        ("/admin*", "/admins*", true),
+        ("/admin*", "/admin/**", true),
+        ("/admin*", "/ad*", false),
+        ("auth.*/**", "*.example.com/**", true),
+    ] {
         let before = route("admin", guarded, OFFICE);
-        assert_eq!(!of_texts(&before, &format!("{before}{}", route("other", other, "")))[0].is_empty(), is_opened, "{guarded} {other}");
+        assert_eq!(
+            !of_texts(&before, &format!("{before}{}", route("other", other, "")))[0].is_empty(),
+            is_opened,
+            "{guarded} {other}"
+        );
     }
 }
 
 #[test]
 fn a_list_of_operations_and_what_chooses_among_them_protect_a_route() {
-    let tools = |keys: &str| format!("[auth.keys]\ntype = 'api_key'\n{}", route("tools", "/mcp", &format!("scopes = ['use']\n{keys}")));
+    let tools = |keys: &str| {
+        format!(
+            "[auth.keys]\ntype = 'api_key'\n{}",
+            route("tools", "/mcp", &format!("scopes = ['use']\n{keys}"))
+        )
+    };
     let closed = tools("mcp = true\noperations.read = {}");
     for (keys, weakened) in [
         ("mcp = true\noperations.read.scopes = ['read']", ""),
         ("mcp = true", "tools in `operations`"),
-        ("mcp = true\noperations = { read = {}, '*' = {} }", "tools in `operations`"),
-        ("operations_by = 'body:kind'\noperations.read = {}", "tools in `operations`"),
+        (
+            "mcp = true\noperations = { read = {}, '*' = {} }",
+            "tools in `operations`",
+        ),
+        (
+            "operations_by = 'body:kind'\noperations.read = {}",
+            "tools in `operations`",
+        ),
     ] {
         assert_eq!(of_texts(&closed, &tools(keys)), ["", weakened], "{keys}");
     }
     let rest = route("rest", "/**", "");
     assert_eq!(
-        of_texts(&(route("tools", "/mcp", "mcp = true\noperations.read = {}") + &rest), &rest),
+        of_texts(
+            &(route("tools", "/mcp", "mcp = true\noperations.read = {}") + &rest),
+            &rest
+        ),
         ["", "tools (by rest) in `operations`"]
     );
 }
 
 #[test]
 fn a_secret_or_an_operators_token_that_reaches_another_service_is_warned_of() {
-    let others = "[node]\nstate_dir = 'state'\n[service.console]\nendpoints = ['http://127.0.0.1:9901']\n\
-        [service.other]\nendpoints = ['http://127.0.0.1:1']\ncredentials = { type = 'header', name = 'api-key', value.env = 'KEY' }\n\
-        [auth.people]\ntype = 'oidc'\nissuer = 'https://id.test'\nclient_id = 'a'\nclient_secret.env = 'KEY'\nforward = true\n\
-        [[route]]\nmatch = 'console.test/**'\nservice = 'console'\n";
+    let others = "[node]\nstate_dir = 'state'\n[service.console]\n\
+                  endpoints = ['http://127.0.0.1:9901']\n\
+                  [service.other]\nendpoints = ['http://127.0.0.1:1']\n\
+                  credentials = { type = 'header', name = 'api-key', value.env = 'KEY' }\n\
+                  [auth.people]\ntype = 'oidc'\nissuer = 'https://id.test'\nclient_id = 'a'\n\
+                  client_secret.env = 'KEY'\nforward = true\n\
+                  [[route]]\nmatch = 'console.test/**'\nservice = 'console'\n";
     for (console, keys, code) in [
         ("", "auth = 'none'\nmirror = 'other'", ""),
-        ("", "auth = 'none'\nmirror = 'other'\nrequest.set.api-key = 'a'", "W4036"),
-        ("", "auth = 'none'\nmirror = 'other'\nrequest.path.expand = '/${KEY}/a'", "W4036"),
+        (
+            "",
+            "auth = 'none'\nmirror = 'other'\nrequest.set.api-key = 'a'",
+            "W4036",
+        ),
+        (
+            "",
+            "auth = 'none'\nmirror = 'other'\nrequest.path.expand = '/${KEY}/a'",
+            "W4036",
+        ),
         ("", "auth = 'none'\nfallback = 'other'", "W4036"),
-        ("", "auth = 'none'\nfallback = { service = 'other', request.remove = ['authorization'] }", ""),
+        (
+            "",
+            "auth = 'none'\nfallback = { service = 'other', request.remove = ['authorization'] }",
+            "",
+        ),
         ("", "", "W4037"),
-        ("request.remove = ['origin']\ncors.origins = 'https://shop.test'", "auth = 'none'", "W4037"),
+        (
+            "request.remove = ['origin']\ncors.origins = 'https://shop.test'",
+            "auth = 'none'",
+            "W4037",
+        ),
     ] {
         let text = format!("{SERVICE}{others}{console}\n{}", route("a", "/a", keys));
-        let loaded = Files::new(&[("shoal.toml", &text)]).env("KEY", "0123456789abcdef").load("shoal.toml");
-        let codes = loaded.problems.iter().map(|problem| problem.code.to_string());
-        assert_eq!(String::from_iter(codes.filter(|code| code.starts_with('E') || ["W4036", "W4037"].contains(&&**code))), code, "{keys}");
+        let loaded = Files::new(&[("shoal.toml", &text)])
+            .env("KEY", "0123456789abcdef")
+            .load("shoal.toml");
+        let codes = loaded
+            .problems
+            .iter()
+            .map(|problem| problem.code.to_string());
+        assert_eq!(
+            String::from_iter(
+                codes.filter(|code| code.starts_with('E') || ["W4036", "W4037"].contains(&&**code))
+            ),
+            code,
+            "{keys}"
+        );
     }
 }

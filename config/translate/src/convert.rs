@@ -50,10 +50,18 @@ pub struct ConvertError {
 
 impl ConvertError {
     pub fn syntax(message: String, help: &'static str) -> Self {
-        Self { code: codes::SYNTAX, message, help }
+        Self {
+            code: codes::SYNTAX,
+            message,
+            help,
+        }
     }
 
     pub fn too_large(message: String, help: &'static str) -> Self {
-        Self { code: codes::OUT_OF_RANGE, message, help }
+        Self {
+            code: codes::OUT_OF_RANGE,
+            message,
+            help,
+        }
     }
 }

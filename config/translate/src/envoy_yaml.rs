@@ -70,17 +70,35 @@ pub fn convert_envoy_limits(text: &str) -> Option<Result<String, EnvoyYamlError>
     if has("domain") || has("descriptors") {
         return Some(read(text).and_then(|domains| toml_text::write(&domains)));
     }
-    let maps = documents.iter().filter(|document| document["kind"] == "ConfigMap").filter_map(|map| map["data"].as_object());
-    let files = maps.flatten().filter_map(|(name, text)| Some((name, text.as_str()?)));
-    let files: Vec<_> = files.filter(|(_, text)| text.lines().any(|line| line.trim_start().starts_with("domain:"))).collect();
+    let maps = documents
+        .iter()
+        .filter(|document| document["kind"] == "ConfigMap")
+        .filter_map(|map| map["data"].as_object());
+    let files = maps
+        .flatten()
+        .filter_map(|(name, text)| Some((name, text.as_str()?)));
+    let files: Vec<_> = files
+        .filter(|(_, text)| {
+            text.lines()
+                .any(|line| line.trim_start().starts_with("domain:"))
+        })
+        .collect();
     let domains = files.iter().map(|(name, text)| {
-        read::<Domain>(text).map_err(|error| EnvoyYamlError { message: format!("in `{name}`: {}", error.message), ..error })
+        read::<Domain>(text).map_err(|error| EnvoyYamlError {
+            message: format!("in `{name}`: {}", error.message),
+            ..error
+        })
     });
-    let domains = domains.collect::<Result<Vec<_>, _>>().map(|domains| domains.into_iter().flatten().collect::<Vec<_>>());
+    let domains = domains
+        .collect::<Result<Vec<_>, _>>()
+        .map(|domains| domains.into_iter().flatten().collect::<Vec<_>>());
     (!files.is_empty()).then(|| toml_text::write(&domains?))
 }
 
 fn read<T: DeserializeOwned>(text: &str) -> Result<Vec<T>, EnvoyYamlError> {
     let read = serde_saphyr::from_multiple_with_options(text, yaml_options(text.len()));
-    read.map_err(|error| EnvoyYamlError { code: codes::WRONG_TYPE, message: error.to_string() })
+    read.map_err(|error| EnvoyYamlError {
+        code: codes::WRONG_TYPE,
+        message: error.to_string(),
+    })
 }

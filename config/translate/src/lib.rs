@@ -8,7 +8,7 @@ mod envoy_yaml;
 pub mod objects;
 
 pub use convert::{
-    CONVERT_SIZE_MAX, Conversion, ConversionCounts, ConvertError, convert_kong, convert_nginx, convert_openapi, is_kong, is_nginx,
-    with_plain_variables,
+    CONVERT_SIZE_MAX, Conversion, ConversionCounts, ConvertError, convert_kong, convert_nginx,
+    convert_openapi, is_kong, is_nginx, with_plain_variables,
 };
 pub use envoy_yaml::{EnvoyYamlError, convert_envoy_limits};

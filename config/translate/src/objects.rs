@@ -57,7 +57,12 @@ pub trait ObjectHost {
     fn source(&self) -> &dyn ConfigSource;
 
     /// Checks that the node can prepare these services and providers. The error says why not, such as a damaged password file.
-    fn try_prepare(&self, services: &[Arc<ServiceConfig>], providers: &[Arc<AuthProvider>], files: &CarriedFiles) -> Result<(), String>;
+    fn try_prepare(
+        &self,
+        services: &[Arc<ServiceConfig>],
+        providers: &[Arc<AuthProvider>],
+        files: &CarriedFiles,
+    ) -> Result<(), String>;
 
     /// Returns the pods behind a port of a Kubernetes Service as endpoints without TLS, from its EndpointSlices.
     fn endpoints(&self, service: &Value, slices: &[Value], port: u16) -> Vec<Endpoint>;
@@ -90,5 +95,8 @@ fn members(value: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// Returns a hash of `value` that is valid only for comparisons within one process.
 fn fingerprint(value: &impl std::hash::Hash) -> u64 {
-    std::hash::BuildHasher::hash_one(&std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::default(), value)
+    std::hash::BuildHasher::hash_one(
+        &std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::default(),
+        value,
+    )
 }

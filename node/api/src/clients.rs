@@ -122,7 +122,11 @@ pub struct ClientChange {
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub plan: Option<Option<String>>,
     /// The client's id in other systems.
-    #[serde(rename = "ref", deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        rename = "ref",
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub reference: Option<Option<String>>,
     /// The attributes to change; others stay. `null` removes one attribute, or in place of the object all of them.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
@@ -185,7 +189,9 @@ pub struct RecordConflict {
 }
 
 /// What two concurrent changes conflict over: either the id of an API key or the name of a client.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(
+    Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(default)]
 pub struct ConflictSubject {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -197,7 +203,14 @@ pub struct ConflictSubject {
 impl NewClient {
     /// Splits a new client into its name and a change that sets its other fields.
     pub fn into_parts(self) -> (String, ClientChange) {
-        let Self { name, note, plan, reference, attributes, disabled } = self;
+        let Self {
+            name,
+            note,
+            plan,
+            reference,
+            attributes,
+            disabled,
+        } = self;
         let change = ClientChange {
             note: note.map(Some),
             plan: plan.map(Some),
@@ -210,6 +223,8 @@ impl NewClient {
 }
 
 /// Distinguishes `null` from a missing member.
-fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(value: D) -> Result<Option<Option<T>>, D::Error> {
+fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+    value: D,
+) -> Result<Option<Option<T>>, D::Error> {
     Option::deserialize(value).map(Some)
 }

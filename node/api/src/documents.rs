@@ -3,8 +3,14 @@
 mod changes;
 mod impact;
 
-pub use changes::{ChangeReport, ConfigChanges, DocumentOutcome, KubernetesNote, ObjectsDiff, ObjectsDraft, TrialStageReport};
-pub use impact::{DraftImpact, ExampleRequest, Finding, FindingKind, ImpactReport, NewStatuses, RequestCount, StatusForecast};
+pub use changes::{
+    ChangeReport, ConfigChanges, DocumentOutcome, KubernetesNote, ObjectsDiff, ObjectsDraft,
+    TrialStageReport,
+};
+pub use impact::{
+    DraftImpact, ExampleRequest, Finding, FindingKind, ImpactReport, NewStatuses, RequestCount,
+    StatusForecast,
+};
 
 use super::SilentMember;
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -56,9 +62,18 @@ impl DocumentFiles {
     pub fn encode(content: &DocumentContent) -> Self {
         let file = |bytes: &[u8]| match std::str::from_utf8(bytes) {
             Ok(text) => DocumentFile::Text(text.into()),
-            Err(_) => DocumentFile::Binary { base64: STANDARD.encode(bytes) },
+            Err(_) => DocumentFile::Binary {
+                base64: STANDARD.encode(bytes),
+            },
         };
-        Self { main: content.main.clone(), files: content.files.iter().map(|(path, bytes)| (path.clone(), file(bytes))).collect() }
+        Self {
+            main: content.main.clone(),
+            files: content
+                .files
+                .iter()
+                .map(|(path, bytes)| (path.clone(), file(bytes)))
+                .collect(),
+        }
     }
 
     /// Converts the files of a document from their JSON form to bytes. `None` if one is not valid base64. Paths and sizes are not checked.
@@ -71,7 +86,10 @@ impl DocumentFiles {
             };
             files.insert(path, bytes.into());
         }
-        Some(DocumentContent { main: self.main, files })
+        Some(DocumentContent {
+            main: self.main,
+            files,
+        })
     }
 }
 

@@ -51,21 +51,53 @@ impl ImpactReport {
     pub fn of(requests: impl Iterator<Item = JudgedRequest>) -> Self {
         let mut report = Self::default();
         let mut findings = BTreeMap::new();
-        for JudgedRequest { weight, age_s, example, findings: found, habits, new_statuses, routes } in requests {
-            let count = RequestCount { sampled: 1, estimated: weight };
+        for JudgedRequest {
+            weight,
+            age_s,
+            example,
+            findings: found,
+            habits,
+            new_statuses,
+            routes,
+        } in requests
+        {
+            let count = RequestCount {
+                sampled: 1,
+                estimated: weight,
+            };
             report.requests.add(count);
             report.oldest_s = report.oldest_s.max(age_s);
             report.all.add(new_statuses, weight);
             for (route, statuses) in routes {
-                report.routes.entry(route).or_default().add(statuses, weight);
+                report
+                    .routes
+                    .entry(route)
+                    .or_default()
+                    .add(statuses, weight);
             }
             for (kind, detail) in found {
                 let clients = example.client.iter().cloned().collect();
                 let has_other_callers = example.client.is_none();
-                let habit = habits.iter().find(|(of, _)| *of == detail).map(|(_, habit)| habit.clone()).unwrap_or_default();
+                let habit = habits
+                    .iter()
+                    .find(|(of, _)| *of == detail)
+                    .map(|(_, habit)| habit.clone())
+                    .unwrap_or_default();
                 let examples = vec![example.clone()];
                 let by_client = [(example.client.clone().unwrap_or_default(), count)].into();
-                join(&mut findings, Finding { kind, detail, requests: count, clients, has_other_callers, examples, habit, by_client });
+                join(
+                    &mut findings,
+                    Finding {
+                        kind,
+                        detail,
+                        requests: count,
+                        clients,
+                        has_other_callers,
+                        examples,
+                        habit,
+                        by_client,
+                    },
+                );
             }
         }
         report.cut_to_size(findings);
@@ -74,13 +106,20 @@ impl ImpactReport {
 
     /// Returns the impact report of a node that keeps no request sample.
     pub fn without_sample() -> Self {
-        Self { nodes_without_sample: 1, ..Self::default() }
+        Self {
+            nodes_without_sample: 1,
+            ..Self::default()
+        }
     }
 
     /// Adapts an older node's report on the impact of a configuration change. Releases before 0.4.0 list predicted response statuses
     /// together with those that may result from changes that they cannot evaluate.
     pub fn of_earlier_release(mut self) -> Self {
-        if self.findings.iter().all(|finding| finding.kind != FindingKind::NotJudged) {
+        if self
+            .findings
+            .iter()
+            .all(|finding| finding.kind != FindingKind::NotJudged)
+        {
             let forecasts = self.routes.values_mut().chain([&mut self.all]);
             for (statuses, _) in forecasts.flat_map(|forecast| &mut forecast.new_statuses) {
                 statuses.foretold = statuses.listed.clone();
@@ -101,7 +140,9 @@ impl ImpactReport {
     /// Adds another node's report on how a configuration change would affect recent requests.
     pub fn merge(&mut self, other: Self) {
         self.oldest_s = self.oldest_s.max(other.oldest_s);
-        self.nodes_without_sample = self.nodes_without_sample.saturating_add(other.nodes_without_sample);
+        self.nodes_without_sample = self
+            .nodes_without_sample
+            .saturating_add(other.nodes_without_sample);
         self.requests.add(other.requests);
         self.add_unjudged(other.unjudged);
         self.all.merge(other.all);
@@ -120,36 +161,65 @@ impl ImpactReport {
     ///
     /// The route "" has the requests without a route. A refusal that moves to another route is new there. Without requests the share is 0.
     pub fn foretold_share(&self, route: Option<&str>, statuses: &RangeInclusive<u16>) -> f64 {
-        let Some(forecast) = route.map_or(Some(&self.all), |route| self.routes.get(route)) else { return 0.0 };
-        let is_meant = |new: &NewStatuses| new.foretold.iter().any(|status| statuses.contains(status));
-        let foretold: f64 = forecast.new_statuses.iter().filter(|(new, _)| is_meant(new)).map(|(_, weight)| *weight as f64).sum();
+        let Some(forecast) = route.map_or(Some(&self.all), |route| self.routes.get(route)) else {
+            return 0.0;
+        };
+        let is_meant =
+            |new: &NewStatuses| new.foretold.iter().any(|status| statuses.contains(status));
+        let foretold: f64 = forecast
+            .new_statuses
+            .iter()
+            .filter(|(new, _)| is_meant(new))
+            .map(|(_, weight)| *weight as f64)
+            .sum();
         (foretold / forecast.requests.max(1) as f64).clamp(0.0, 1.0)
     }
 
     /// Whether a configuration change whose effect cannot be predicted may give recent requests on this route one of these statuses.
     pub fn doubts(&self, route: Option<&str>, statuses: &RangeInclusive<u16>) -> bool {
-        let is_open = |new: &NewStatuses| new.listed.difference(&new.foretold).any(|status| statuses.contains(status));
-        route.and_then(|route| self.routes.get(route)).is_some_and(|forecast| forecast.new_statuses.iter().any(|(new, _)| is_open(new)))
+        let is_open = |new: &NewStatuses| {
+            new.listed
+                .difference(&new.foretold)
+                .any(|status| statuses.contains(status))
+        };
+        route
+            .and_then(|route| self.routes.get(route))
+            .is_some_and(|forecast| forecast.new_statuses.iter().any(|(new, _)| is_open(new)))
     }
 
     fn cut_to_size(&mut self, findings: FindingMap) {
         let mut findings: Vec<_> = findings.into_values().collect();
-        findings.sort_by_key(|finding| (finding.detail.is_empty(), Reverse(finding.requests.estimated)));
+        findings.sort_by_key(|finding| {
+            (
+                finding.detail.is_empty(),
+                Reverse(finding.requests.estimated),
+            )
+        });
         let mut kept = FindingMap::new();
         for (rank, mut finding) in findings.into_iter().enumerate() {
             let mut clients = Vec::from_iter(std::mem::take(&mut finding.by_client));
             clients.sort_by_key(|(_, count)| Reverse(count.estimated));
             match rank {
-                ..FINDINGS_MAX => finding.by_client.extend(clients.into_iter().take(COUNTED_CLIENTS_MAX)),
+                ..FINDINGS_MAX => finding
+                    .by_client
+                    .extend(clients.into_iter().take(COUNTED_CLIENTS_MAX)),
                 _ => (finding.detail, finding.habit) = Default::default(),
             }
             join(&mut kept, finding);
         }
         self.findings = kept.into_values().collect();
-        self.findings.sort_by_key(|finding| (finding.kind, finding.detail.is_empty(), Reverse(finding.requests.estimated)));
+        self.findings.sort_by_key(|finding| {
+            (
+                finding.kind,
+                finding.detail.is_empty(),
+                Reverse(finding.requests.estimated),
+            )
+        });
 
         let mut routes: Vec<_> = std::mem::take(&mut self.routes).into_iter().collect();
-        routes.sort_by_key(|(_, forecast)| (forecast.new_statuses.is_empty(), Reverse(forecast.requests)));
+        routes.sort_by_key(|(_, forecast)| {
+            (forecast.new_statuses.is_empty(), Reverse(forecast.requests))
+        });
         self.routes = routes.into_iter().take(ROUTES_MAX).collect();
     }
 }
@@ -159,14 +229,24 @@ type FindingMap = BTreeMap<(FindingKind, String), Finding>;
 fn join(findings: &mut FindingMap, more: Finding) {
     let kind = more.kind;
     let detail = clipped(&more.detail);
-    let finding = findings.entry((kind, detail.clone())).or_insert_with(|| Finding { kind, detail, ..Finding::default() });
+    let finding = findings
+        .entry((kind, detail.clone()))
+        .or_insert_with(|| Finding {
+            kind,
+            detail,
+            ..Finding::default()
+        });
     finding.requests.add(more.requests);
     finding.has_other_callers |= more.has_other_callers;
     if finding.habit.is_empty() {
         finding.habit = clipped(&more.habit);
     }
     for (client, count) in more.by_client {
-        finding.by_client.entry(clipped(&client)).or_default().add(count);
+        finding
+            .by_client
+            .entry(clipped(&client))
+            .or_default()
+            .add(count);
     }
     for client in more.clients.iter().map(|client| clipped(client)) {
         if finding.clients.len() < CLIENTS_MAX || finding.clients.contains(&client) {
@@ -184,8 +264,13 @@ fn join(findings: &mut FindingMap, more: Finding) {
 
 /// Returns a string as printable and short text. Callers write paths, and issuers write the names of clients.
 fn clipped(text: &str) -> String {
-    let is_printable = |c: char| c == ' ' || c == '…' || c.is_ascii_graphic() || c.is_alphanumeric();
-    let mut shown: String = text.chars().take(TEXT_MAX).map(|c| if is_printable(c) { c } else { '?' }).collect();
+    let is_printable =
+        |c: char| c == ' ' || c == '…' || c.is_ascii_graphic() || c.is_alphanumeric();
+    let mut shown: String = text
+        .chars()
+        .take(TEXT_MAX)
+        .map(|c| if is_printable(c) { c } else { '?' })
+        .collect();
     if text.chars().nth(TEXT_MAX).is_some() {
         shown.pop();
         shown.push('…');
@@ -203,7 +288,10 @@ impl ExampleRequest {
             client: optional(&self.client),
             route_before: optional(&self.route_before),
             route_after: optional(&self.route_after),
-            endpoint_paths: self.endpoint_paths.as_ref().map(|(before, after)| (clipped(before), clipped(after))),
+            endpoint_paths: self
+                .endpoint_paths
+                .as_ref()
+                .map(|(before, after)| (clipped(before), clipped(after))),
         }
     }
 }
@@ -217,17 +305,35 @@ impl RequestCount {
 
 impl StatusForecast {
     fn add(&mut self, statuses: NewStatuses, weight: u64) {
-        self.merge(Self { requests: weight, new_statuses: vec![(statuses, weight)] });
+        self.merge(Self {
+            requests: weight,
+            new_statuses: vec![(statuses, weight)],
+        });
     }
 
     fn merge(&mut self, other: Self) {
         self.requests = self.requests.saturating_add(other.requests);
-        for (mut statuses, weight) in other.new_statuses.into_iter().filter(|(statuses, _)| *statuses != NewStatuses::default()) {
-            let is_listed = self.new_statuses.iter().any(|(known, _)| *known == statuses);
+        for (mut statuses, weight) in other
+            .new_statuses
+            .into_iter()
+            .filter(|(statuses, _)| *statuses != NewStatuses::default())
+        {
+            let is_listed = self
+                .new_statuses
+                .iter()
+                .any(|(known, _)| *known == statuses);
             if statuses.is_any || (!is_listed && self.new_statuses.len() >= STATUS_SETS_MAX) {
-                statuses = NewStatuses { listed: statuses.foretold.clone(), is_any: true, ..statuses };
+                statuses = NewStatuses {
+                    listed: statuses.foretold.clone(),
+                    is_any: true,
+                    ..statuses
+                };
             }
-            match self.new_statuses.iter_mut().find(|(known, _)| *known == statuses) {
+            match self
+                .new_statuses
+                .iter_mut()
+                .find(|(known, _)| *known == statuses)
+            {
                 Some((_, known)) => *known = known.saturating_add(weight),
                 None => self.new_statuses.push((statuses, weight)),
             }

@@ -7,7 +7,20 @@ use std::{collections::BTreeMap, ops::AddAssign};
 use strum::{EnumString, IntoStaticStr, VariantArray};
 
 #[derive(
-    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema, EnumString, IntoStaticStr, VariantArray,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
 )]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "snake_case")]
@@ -108,7 +121,10 @@ impl AddAssign for SubjectOutcomes {
         sum.usually_served += more.usually_served;
         sum.usually_unserved += more.usually_unserved;
         sum.served_before += more.served_before;
-        for (sums, more) in [(&mut self.failure_reasons, other.failure_reasons), (&mut self.refusal_reasons, other.refusal_reasons)] {
+        for (sums, more) in [
+            (&mut self.failure_reasons, other.failure_reasons),
+            (&mut self.refusal_reasons, other.refusal_reasons),
+        ] {
             for (reason, weight) in more {
                 *sums.entry(reason).or_default() += weight;
             }

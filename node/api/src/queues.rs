@@ -127,7 +127,10 @@ pub struct QueueOrderResult {
 
 impl QueueOrderResult {
     pub fn failed(why: impl ToString) -> Self {
-        Self { error: Some(why.to_string()), ..Self::default() }
+        Self {
+            error: Some(why.to_string()),
+            ..Self::default()
+        }
     }
 }
 

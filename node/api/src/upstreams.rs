@@ -34,7 +34,9 @@ pub struct UpstreamReport {
 
 impl UpstreamReport {
     pub fn endpoint(&self, name: &str) -> Option<&UpstreamEndpoint> {
-        self.endpoints.iter().find(|endpoint| endpoint.endpoint == name)
+        self.endpoints
+            .iter()
+            .find(|endpoint| endpoint.endpoint == name)
     }
 }
 

@@ -149,7 +149,14 @@ mod tests {
     #[test]
     fn a_row_is_written_as_it_was_read() {
         let row = json!({
-            "client": null, "route": "shop", "requests": 2, "refused": 1, "errors": 0, "bytes_in": 0, "bytes_out": 9, "cost": 0,
+            "client": null,
+            "route": "shop",
+            "requests": 2,
+            "refused": 1,
+            "errors": 0,
+            "bytes_in": 0,
+            "bytes_out": 9,
+            "cost": 0,
             "latency_ms": { "mean": 1.0, "p50": 1, "p99": null },
         });
         assert_eq!(json!(UsageTableRow::deserialize(&row).expect("a row")), row);

@@ -81,7 +81,12 @@ pub struct Usable {
 }
 
 impl ResponseCache {
-    pub fn new(world: &Arc<dyn World>, config: &CacheConfig, metrics: &Arc<Metrics>, has_cluster: bool) -> Self {
+    pub fn new(
+        world: &Arc<dyn World>,
+        config: &CacheConfig,
+        metrics: &Arc<Metrics>,
+        has_cluster: bool,
+    ) -> Self {
         Self {
             world: world.clone(),
             secret: ArcSwap::from_pointee(CacheSecret::random(&**world)),
@@ -104,9 +109,13 @@ impl ResponseCache {
     pub fn check(&self, response: Arc<StoredResponse>, now: Instant) -> Option<Usable> {
         let tags = &response.tags;
         let since = response.purgeable_since();
-        let is_usable = now.saturating_duration_since(response.began) < USED_FOR && !self.purge_times.is_purged(tags, since);
+        let is_usable = now.saturating_duration_since(response.began) < USED_FOR
+            && !self.purge_times.is_purged(tags, since);
         let softly_purged = self.purge_times.softly_purged(tags, since);
-        is_usable.then_some(Usable { response, softly_purged })
+        is_usable.then_some(Usable {
+            response,
+            softly_purged,
+        })
     }
 
     /// Removes the cached responses that were purged, or that `is_wanted` rejects. The rest are marked as not purged up to now, so that
@@ -117,19 +126,27 @@ impl ResponseCache {
             self.world.now()
         };
         self.store.retain(|response| {
-            let Some(usable) = self.check(response.clone(), now) else { return false };
+            let Some(usable) = self.check(response.clone(), now) else {
+                return false;
+            };
             if !is_wanted(response) {
                 return false;
             }
             if usable.softly_purged.is_none() {
-                response.unpurged_for.store(now.saturating_duration_since(response.began).as_micros() as u64, Relaxed);
+                response.unpurged_for.store(
+                    now.saturating_duration_since(response.began).as_micros() as u64,
+                    Relaxed,
+                );
             }
             true
         });
     }
 
     pub(crate) fn new_body(&self, bytes: Box<[u8]>) -> StoredBody {
-        StoredBody { bytes: self.store.lent.keep(bytes), id: self.world.random_u64() }
+        StoredBody {
+            bytes: self.store.lent.keep(bytes),
+            id: self.world.random_u64(),
+        }
     }
 
     /// Returns when one of the cache tags was last purged, even softly (marked stale). Only responses whose fetch began later are
@@ -140,7 +157,8 @@ impl ResponseCache {
 
     /// Whether one of the cache tags was purged, if only softly (marked stale), at this time or later.
     pub(crate) fn is_purged(&self, tags: &[Tag], since: Instant) -> bool {
-        self.purge_times.is_purged(tags, since) || self.purge_times.softly_purged(tags, since).is_some()
+        self.purge_times.is_purged(tags, since)
+            || self.purge_times.softly_purged(tags, since).is_some()
     }
 
     /// Stores a response, unless it was purged while it was fetched. Returns whether it did.
@@ -157,7 +175,11 @@ impl ResponseCache {
     pub(crate) fn insert_shared(&self, item: SharedItem, asked_for: CacheKey) {
         match item {
             SharedItem::Response(response) if !self.store.may_keep(response.body.bytes.len()) => {}
-            SharedItem::Response(response) if response.variant == asked_for || response.key == asked_for => _ = self.insert(&response),
+            SharedItem::Response(response)
+                if response.variant == asked_for || response.key == asked_for =>
+            {
+                _ = self.insert(&response)
+            }
             SharedItem::Response(_) => {}
             SharedItem::Varies(names) => self.store.insert(asked_for, Item::Varies(names)),
         }
@@ -190,7 +212,11 @@ impl ResponseCache {
             if !due.is_empty() {
                 self.purge(&due);
             }
-            if is_empty { self.has_repeated.notified().await } else { sleep(repeated_purges::FIRST_AFTER / 2).await }
+            if is_empty {
+                self.has_repeated.notified().await
+            } else {
+                sleep(repeated_purges::FIRST_AFTER / 2).await
+            }
         }
     }
 
@@ -203,9 +229,15 @@ impl ResponseCache {
     }
 
     /// Applies the cache purges that a peer has sent, and returns the replies to that peer.
-    pub(crate) fn receive_purges(&self, message: PurgeMessage, is_from_other_region: bool) -> Vec<PurgeMessage> {
+    pub(crate) fn receive_purges(
+        &self,
+        message: PurgeMessage,
+        is_from_other_region: bool,
+    ) -> Vec<PurgeMessage> {
         // The lock is held until they are made, so that no position is confirmed before.
-        let Some(mut logs) = self.logs() else { return Vec::new() };
+        let Some(mut logs) = self.logs() else {
+            return Vec::new();
+        };
         let now = self.world.now();
         let mut received = logs.receive(message, is_from_other_region, now);
         self.metrics.count_purges("peer", received.purges.len());

@@ -93,7 +93,8 @@ pub async fn accept(
                     let _elapsed = tokio::time::timeout(LAST_HANDSHAKE, async {
                         loop {
                             let accepted = poll_fn(|cx| socket.poll_accept(cx)).await;
-                            handle_accepted(&environment, &live, socket.address().port(), accepted).await;
+                            handle_accepted(&environment, &live, socket.address().port(), accepted)
+                                .await;
                         }
                     })
                     .await;
@@ -123,7 +124,11 @@ async fn handle_accepted(
     match accepted {
         Ok((stream, peer)) => start_connection(environment, live, port, stream, peer),
         Err(error) => {
-            environment.telemetry.stats.descriptor_shortage.accept_failed(&error, environment.world.now());
+            environment
+                .telemetry
+                .stats
+                .descriptor_shortage
+                .accept_failed(&error, environment.world.now());
             live.metrics.count_refusal(ConnectionRefusal::Resources);
             tokio::time::sleep(ACCEPT_REST).await;
         }
@@ -132,7 +137,13 @@ async fn handle_accepted(
 
 // `node` polls `accept`, and so compiles it. This keeps the task of a connection in this crate, which is optimised for speed.
 #[inline(never)]
-fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListener>, port: u16, stream: BoxStream, peer: SocketAddr) {
+fn start_connection(
+    environment: &Arc<RequestEnvironment>,
+    live: &Arc<LiveListener>,
+    port: u16,
+    stream: BoxStream,
+    peer: SocketAddr,
+) {
     let settings = live.settings.load_full();
     let is_overloaded = environment.pressure.load().step() >= PressureStep::CONNECTIONS;
     // Only its request tells whether a connection is for a health page, without which the node would be taken for dead.
@@ -140,19 +151,34 @@ fn start_connection(environment: &Arc<RequestEnvironment>, live: &Arc<LiveListen
         failed_connection::count(environment, live, peer.ip(), "the node is overloaded");
         return live.metrics.count_refusal(ConnectionRefusal::Overloaded);
     }
-    match environment.connections.admit(live, settings.listener.max_connections, &environment.connection_limits()) {
+    match environment.connections.admit(
+        live,
+        settings.listener.max_connections,
+        &environment.connection_limits(),
+    ) {
         Ok(counted) => {
             let port = settings.listener.gateway_port.unwrap_or(port);
-            let connection = AcceptedConnection { environment: environment.clone(), listener: live.clone(), settings, port, peer, counted };
+            let connection = AcceptedConnection {
+                environment: environment.clone(),
+                listener: live.clone(),
+                settings,
+                port,
+                peer,
+                counted,
+            };
             if is_overloaded {
-                environment.workers.serve(connection.serve_once(stream, environment.pressure.take_spare_slot()));
+                environment
+                    .workers
+                    .serve(connection.serve_once(stream, environment.pressure.take_spare_slot()));
             } else {
                 environment.workers.serve(connection.serve(stream));
             }
         }
         Err(refused) => {
             live.metrics.count_refusal(refused);
-            let cause = || "it has as many as `max_connections` of the listener or the node allows".to_string();
+            let cause = || {
+                "it has as many as `max_connections` of the listener or the node allows".to_string()
+            };
             failed_connection::count(environment, live, peer.ip(), &cause());
             environment.telemetry.problems.requests.count(
                 Symptom::RefusedConnection,

@@ -48,37 +48,76 @@ pub struct Outbound {
 
 impl Outbound {
     pub fn report_problems(&self, gateway: &GatewayConfig, found: &mut FoundProblems) {
-        for (purpose, store) in [("limits", &self.redis_store), ("cache", &self.redis_responses), ("queues", &self.redis_queues)] {
+        for (purpose, store) in [
+            ("limits", &self.redis_store),
+            ("cache", &self.redis_responses),
+            ("queues", &self.redis_queues),
+        ] {
             if let Some(cause) = store.outage() {
                 found.add(ProblemKind::RedisUnreachable, purpose, cause);
             }
         }
         // Not the secrets that only a draft or a refused file has named.
         let secrets = self.key_vault.iter().flat_map(|vault| vault.statuses());
-        for status in secrets.filter(|status| status.is_failing && gateway.files.binary_search(&status.secret.path()).is_ok()) {
-            found.add(ProblemKind::KeyVaultFailing, status.secret.as_str(), "the last value is used; the node's log has the reason");
+        for status in secrets.filter(|status| {
+            status.is_failing && gateway.files.binary_search(&status.secret.path()).is_ok()
+        }) {
+            found.add(
+                ProblemKind::KeyVaultFailing,
+                status.secret.as_str(),
+                "the last value is used; the node's log has the reason",
+            );
         }
         self.pods.report_problems(found);
     }
 
     pub fn configure_redis(&self, gateway: &GatewayConfig) {
-        let for_responses = if gateway.cache.region == RegionTier::Redis { gateway.redis.as_ref() } else { None };
-        let in_redis = gateway.queues.iter().filter(|queue| matches!(queue.config.store, QueueStore::Redis { .. }));
+        let for_responses = if gateway.cache.region == RegionTier::Redis {
+            gateway.redis.as_ref()
+        } else {
+            None
+        };
+        let in_redis = gateway
+            .queues
+            .iter()
+            .filter(|queue| matches!(queue.config.store, QueueStore::Redis { .. }));
         let wait = in_redis.map(|queue| queue.config.wait).max();
         if wait.is_some() || self.redis_queues.is_configured() {
-            self.redis_queues.keep_for_queues(gateway.redis.as_ref(), wait);
+            self.redis_queues
+                .keep_for_queues(gateway.redis.as_ref(), wait);
         }
         let has_other_use = for_responses.is_some() || wait.is_some();
-        let counts_limits = !has_other_use || gateway.limits.iter().any(|limit| limit.backend == LimitBackend::Redis);
-        self.redis_store.configure(if counts_limits { gateway.redis.as_ref() } else { None });
-        self.redis_responses.configure(for_responses.map(|it| RedisConfig { wait: gateway.cache.wait, ..it.clone() }).as_ref());
+        let counts_limits = !has_other_use
+            || gateway
+                .limits
+                .iter()
+                .any(|limit| limit.backend == LimitBackend::Redis);
+        self.redis_store.configure(if counts_limits {
+            gateway.redis.as_ref()
+        } else {
+            None
+        });
+        self.redis_responses.configure(
+            for_responses
+                .map(|it| RedisConfig {
+                    wait: gateway.cache.wait,
+                    ..it.clone()
+                })
+                .as_ref(),
+        );
     }
 
     /// Keeps the connections to Redis open until the future is dropped.
     pub async fn maintain_redis(self: Arc<Self>) {
-        let dialer = RedisDialer { world: &*self.world, roots: &self.system_roots, upstreams: &self.upstreams, proxy: &self.proxy };
+        let dialer = RedisDialer {
+            world: &*self.world,
+            roots: &self.system_roots,
+            upstreams: &self.upstreams,
+            proxy: &self.proxy,
+        };
         let [limits, responses, queues] =
-            [&self.redis_store, &self.redis_responses, &self.redis_queues].map(|it| it.maintain_connection(dialer));
+            [&self.redis_store, &self.redis_responses, &self.redis_queues]
+                .map(|it| it.maintain_connection(dialer));
         tokio::join!(limits, responses, queues);
     }
 }

@@ -74,7 +74,15 @@ impl Queues {
         let directory = state_dir.map(|directory| directory.join(DIRECTORY));
         let questions = Semaphore::new(QUESTIONS_MAX);
         let delivered_bytes = Arc::new(Semaphore::new(DELIVERED_BYTES_MAX));
-        Self { world, telemetry, directory, by_name: Mutex::default(), has_listed: AtomicBool::new(false), questions, delivered_bytes }
+        Self {
+            world,
+            telemetry,
+            directory,
+            by_name: Mutex::default(),
+            has_listed: AtomicBool::new(false),
+            questions,
+            delivered_bytes,
+        }
     }
 
     fn by_name(&self) -> MutexGuard<'_, BTreeMap<Arc<str>, Arc<Queue>>> {
@@ -82,8 +90,18 @@ impl Queues {
     }
 
     pub fn get_or_add(&self, name: &Arc<str>) -> Arc<Queue> {
-        let new = || Arc::new(Queue::new(name.clone(), self.directory.clone(), self.world.clone(), self.telemetry.clone()));
-        self.by_name().entry(name.clone()).or_insert_with(new).clone()
+        let new = || {
+            Arc::new(Queue::new(
+                name.clone(),
+                self.directory.clone(),
+                self.world.clone(),
+                self.telemetry.clone(),
+            ))
+        };
+        self.by_name()
+            .entry(name.clone())
+            .or_insert_with(new)
+            .clone()
     }
 
     pub fn all(&self) -> Vec<Arc<Queue>> {
@@ -96,22 +114,34 @@ impl Queues {
 
     /// Adds the queues that have files or message counters on disk from an earlier run. A directory that cannot be read is logged.
     pub async fn add_stored(&self) {
-        let (Some(directory), disk) = (self.directory.clone(), self.world.disk()) else { return };
+        let (Some(directory), disk) = (self.directory.clone(), self.world.disk()) else {
+            return;
+        };
         let list = move || {
-            [books::directory_of(&directory), directory]
-                .map(|it| disk.list(&it).or_else(cluster::unless_missing).map_err(|error| (it, error)))
+            [books::directory_of(&directory), directory].map(|it| {
+                disk.list(&it)
+                    .or_else(cluster::unless_missing)
+                    .map_err(|error| (it, error))
+            })
         };
         match offload(&*self.world, list).await {
             [Ok(books), Ok(files)] => {
-                let locks = files.iter().filter(|path| path.extension().is_some_and(|ending| ending == files::LOCK));
-                let names = locks.filter_map(|path| path.file_stem()).chain(books.iter().filter_map(|path| path.file_name()));
+                let locks = files
+                    .iter()
+                    .filter(|path| path.extension().is_some_and(|ending| ending == files::LOCK));
+                let names = locks
+                    .filter_map(|path| path.file_stem())
+                    .chain(books.iter().filter_map(|path| path.file_name()));
                 for name in names.filter_map(|name| name.to_str()) {
                     self.get_or_add(&name.into());
                 }
                 self.has_listed.store(true, Relaxed);
             }
             [Err((directory, error)), _] | [_, Err((directory, error))] => {
-                node_log::write_line(format_args!("queues: {} cannot be read, so messages may be missing: {error}", directory.display()));
+                node_log::write_line(format_args!(
+                    "queues: {} cannot be read, so messages may be missing: {error}",
+                    directory.display()
+                ));
             }
         }
     }
@@ -123,7 +153,9 @@ impl Queues {
 
     /// Runs an operator's command on a queue. The result is null if this node has no such queue, and has `error` if the command failed.
     pub async fn carry_out(&self, order: QueueCommand) -> Value {
-        let Some(queue) = self.get(&order.queue) else { return Value::Null };
+        let Some(queue) = self.get(&order.queue) else {
+            return Value::Null;
+        };
         order.carry_out(queue).await
     }
 }

@@ -23,7 +23,10 @@ use cluster::{
     documents::ChangeRecord,
     hybrid_clock::Hlc,
     lock,
-    replica::{LOST_MAX, LostEdit, OldRevocation, Record, RecordEdit, RecordId, RecordKind, RecordRefusal, Replica, batches, read_batch},
+    replica::{
+        LOST_MAX, LostEdit, OldRevocation, Record, RecordEdit, RecordId, RecordKind, RecordRefusal,
+        Replica, batches, read_batch,
+    },
     store::{LoadedExtras, RECORDS_FILE, RecordStore, StoreError},
 };
 use std::{
@@ -148,17 +151,31 @@ const NEARLY_FULL: u32 = 800;
 
 impl ReplicatedRecords {
     /// Loads the replicated records from the disk. Blocks.
-    pub fn open(world: Arc<dyn World>, site: &config::NodeConfig, keys: Arc<ApiKeyRegistry>) -> Self {
+    pub fn open(
+        world: Arc<dyn World>,
+        site: &config::NodeConfig,
+        keys: Arc<ApiKeyRegistry>,
+    ) -> Self {
         let disk = world.disk();
-        let is_new = site.state_dir.as_ref().is_some_and(|directory| disk.is_absent(&directory.join(RECORDS_FILE)));
-        let records = Self::of(world, site.name.clone(), keys, |take| RecordStore::open(disk, site.state_dir.as_deref(), take));
-        Self { is_blank: is_new || records.store.trouble().is_some(), ..records }
+        let is_new = site
+            .state_dir
+            .as_ref()
+            .is_some_and(|directory| disk.is_absent(&directory.join(RECORDS_FILE)));
+        let records = Self::of(world, site.name.clone(), keys, |take| {
+            RecordStore::open(disk, site.state_dir.as_deref(), take)
+        });
+        Self {
+            is_blank: is_new || records.store.trouble().is_some(),
+            ..records
+        }
     }
 
     /// Creates a store that keeps replicated records in memory only.
     pub fn in_memory(world: Arc<dyn World>, origin: &str) -> Self {
         let disk = world.disk();
-        Self::of(world, origin.into(), Arc::default(), |take| RecordStore::open(disk, None, take))
+        Self::of(world, origin.into(), Arc::default(), |take| {
+            RecordStore::open(disk, None, take)
+        })
     }
 
     fn of(
@@ -175,10 +192,17 @@ impl ReplicatedRecords {
             // With only a part of the records, keys could be valid whose revocation is in the other part.
             state.replica = Replica::default();
             if *error != StoreError::NoStateDir {
-                log(&format!("{error}; this node uses only the clients and API keys that it gets from other nodes, and stores none"));
+                log(&format!(
+                    "{error}; this node uses only the clients and API keys that it gets from other \
+                     nodes, and stores none"
+                ));
             }
         } else {
-            let forgotten: Vec<LostEdit> = loaded.lost.into_iter().filter_map(|lost| state.replica.keep_lost(lost, wall)).collect();
+            let forgotten: Vec<LostEdit> = loaded
+                .lost
+                .into_iter()
+                .filter_map(|lost| state.replica.keep_lost(lost, wall))
+                .collect();
             state.add_dropped_edits(forgotten);
         }
         let mut documents = BTreeMap::new();
@@ -191,7 +215,10 @@ impl ReplicatedRecords {
         }));
         state.audit_tail = audit::find_tail(&state.replica, &origin, wall);
         if loaded.damaged > 0 {
-            log(&format!("{} damaged records on the disk were skipped; other nodes may have copies", loaded.damaged));
+            log(&format!(
+                "{} damaged records on the disk were skipped; other nodes may have copies",
+                loaded.damaged
+            ));
         }
         let records = Self {
             world,
@@ -234,7 +261,9 @@ impl ReplicatedRecords {
 
     pub(crate) fn start_catching_up(&self, reason: CatchUpReason) {
         *self.lock_catching_up() = Some((reason, self.world.now()));
-        self.keys.is_incomplete.store(reason == CatchUpReason::Joined, Relaxed);
+        self.keys
+            .is_incomplete
+            .store(reason == CatchUpReason::Joined, Relaxed);
     }
 
     /// Answers credentials with 503 until `finish_catching_up`, at a node that stays ready.
@@ -282,10 +311,17 @@ impl ReplicatedRecords {
         let wall = self.world.wall_time();
         let edited = {
             let state = self.state();
-            let edited = edits.into_iter().map(|edit| state.replica.prepare_edit(edit, &self.origin, wall));
-            edited.collect::<Result<Vec<Record>, RecordRefusal>>().map_err(RecordWriteError::Refused)?
+            let edited = edits
+                .into_iter()
+                .map(|edit| state.replica.prepare_edit(edit, &self.origin, wall));
+            edited
+                .collect::<Result<Vec<Record>, RecordRefusal>>()
+                .map_err(RecordWriteError::Refused)?
         };
-        let writes: Vec<_> = edited.iter().map(|record| (record.id, record.encode())).collect();
+        let writes: Vec<_> = edited
+            .iter()
+            .map(|record| (record.id, record.encode()))
+            .collect();
         let written = self.store.write_with_retry(&writes);
         let mut state = self.state();
         match written {
@@ -297,19 +333,32 @@ impl ReplicatedRecords {
                 return Err(RecordWriteError::Disk(error));
             }
         }
-        let settled: Vec<Result<Record, RecordRefusal>> = edited.into_iter().map(|record| state.apply_written(record, wall)).collect();
-        let refused = settled.iter().find_map(|settled| settled.as_ref().err().copied());
+        let settled: Vec<Result<Record, RecordRefusal>> = edited
+            .into_iter()
+            .map(|record| state.apply_written(record, wall))
+            .collect();
+        let refused = settled
+            .iter()
+            .find_map(|settled| settled.as_ref().err().copied());
         let changed: Vec<Record> = settled.into_iter().flatten().collect();
         self.publish(&state, &changed);
-        refused.map_or(Ok(changed), |refused| Err(RecordWriteError::Refused(refused)))
+        refused.map_or(Ok(changed), |refused| {
+            Err(RecordWriteError::Refused(refused))
+        })
     }
 
     /// Adds an entry to the audit log. The command has already been carried out, so the entry takes effect before it is stored: see
     /// [`Self::wait_for_audit`].
-    pub(crate) fn append_audit(&self, next: impl FnOnce(&audit::AuditTail) -> (RecordEdit, audit::AuditTail)) -> Vec<Record> {
+    pub(crate) fn append_audit(
+        &self,
+        next: impl FnOnce(&audit::AuditTail) -> (RecordEdit, audit::AuditTail),
+    ) -> Vec<Record> {
         let mut state = self.state();
         let (edit, last) = next(&state.audit_tail);
-        match state.replica.prepare_edit(edit, &self.origin, self.world.wall_time()) {
+        match state
+            .replica
+            .prepare_edit(edit, &self.origin, self.world.wall_time())
+        {
             Ok(entry) => {
                 self.audit_number.store(last.number(), Relaxed);
                 state.audit_tail = last;
@@ -321,7 +370,10 @@ impl ReplicatedRecords {
                 vec![entry]
             }
             Err(RecordRefusal::Full) if !self.is_audit_full.swap(true, Relaxed) => {
-                log("the audit log is full: admin commands are only in the access log until older entries expire");
+                log(
+                    "the audit log is full: admin commands are only in the access log until older \
+                     entries expire",
+                );
                 Vec::new()
             }
             // An entry is never too long, and never of another kind.
@@ -339,7 +391,9 @@ impl ReplicatedRecords {
         let mut forgotten = Vec::new();
         for record in read_batch(batch) {
             result.last = record.as_ref().map(|record| record.id).or(result.last);
-            let is_audit = record.as_ref().is_some_and(|record| record.kind == RecordKind::AUDIT);
+            let is_audit = record
+                .as_ref()
+                .is_some_and(|record| record.kind == RecordKind::AUDIT);
             let merged = match record.map(|record| state.replica.merge(record, wall)) {
                 Some(Ok(merged)) => merged,
                 refused => {
@@ -377,7 +431,10 @@ impl ReplicatedRecords {
 
     fn publish(&self, state: &RecordState, records: &[Record]) {
         self.keys.apply_records(records);
-        if records.iter().any(|record| record.kind == RecordKind::REVOKED_TOKEN) {
+        if records
+            .iter()
+            .any(|record| record.kind == RecordKind::REVOKED_TOKEN)
+        {
             self.token_revoked.notify_waiters();
         }
         for change in records.iter().filter_map(ChangeRecord::of) {
@@ -385,11 +442,17 @@ impl ReplicatedRecords {
             lock(&self.documents).insert(change.id(), change);
             self.document_changed.notify_one();
         }
-        for record in records.iter().filter(|record| record.kind == RecordKind::ACME) {
+        for record in records
+            .iter()
+            .filter(|record| record.kind == RecordKind::ACME)
+        {
             lock(&self.acme).insert(record.id, record.clone());
             self.acme_changed.notify_one();
         }
-        for (id, backlog) in records.iter().filter_map(|record| Some((record.id, backlogs::NodeBacklog::of(record)?))) {
+        for (id, backlog) in records
+            .iter()
+            .filter_map(|record| Some((record.id, backlogs::NodeBacklog::of(record)?)))
+        {
             lock(&self.backlogs).insert(id, backlog);
         }
         self.update_counts(state);
@@ -397,7 +460,10 @@ impl ReplicatedRecords {
         *lock(&self.old_revocation) = state.replica.old_revocation(self.wall());
         let fill = (state.replica.fill() * 1_000.0) as u32;
         if fill >= NEARLY_FULL && self.fill_ratio.swap(fill, Relaxed) < NEARLY_FULL {
-            log("four fifths of the space for clients, API keys and the audit log are used; when it is full, no key can be created");
+            log(
+                "four fifths of the space for clients, API keys and the audit log are used; \
+                 when it is full, no key can be created",
+            );
         }
         self.fill_ratio.store(fill, Relaxed);
     }
@@ -419,7 +485,10 @@ impl ReplicatedRecords {
     /// Removes from a batch the keys whose tombstones this node no longer has.
     pub(crate) fn without_forgotten_keys(&self, batch: &[u8]) -> bytes::Bytes {
         let state = self.state();
-        let kept: Vec<Record> = read_batch(batch).flatten().filter(|it| !state.replica.has_forgotten(it, self.wall())).collect();
+        let kept: Vec<Record> = read_batch(batch)
+            .flatten()
+            .filter(|it| !state.replica.has_forgotten(it, self.wall()))
+            .collect();
         batches(&kept, usize::MAX).pop().unwrap_or_default()
     }
 
@@ -435,7 +504,10 @@ impl ReplicatedRecords {
         bytes
     }
 
-    pub fn with_document_records<T>(&self, look: impl FnOnce(&BTreeMap<RecordId, ChangeRecord>) -> T) -> T {
+    pub fn with_document_records<T>(
+        &self,
+        look: impl FnOnce(&BTreeMap<RecordId, ChangeRecord>) -> T,
+    ) -> T {
         look(&lock(&self.documents))
     }
 
@@ -464,8 +536,14 @@ impl ReplicatedRecords {
 
     fn set_error(&self, error: Option<StoreError>) {
         let mut before = self.lock_error();
-        if let Some(new) = error.as_ref().filter(|new| **new != StoreError::NoStateDir && before.as_ref() != Some(*new)) {
-            log(&format!("{new}; clients and API keys cannot be stored on this node, and requests are served as before"));
+        if let Some(new) = error
+            .as_ref()
+            .filter(|new| **new != StoreError::NoStateDir && before.as_ref() != Some(*new))
+        {
+            log(&format!(
+                "{new}; clients and API keys cannot be stored on this node, and requests are \
+                 served as before"
+            ));
         }
         *before = error;
     }
@@ -486,7 +564,11 @@ impl ReplicatedRecords {
 impl RecordState {
     /// Adds a replicated record that has just been written to disk. If another node has changed it during the write, both changes are
     /// merged, which is refused only if the result is too long; then the caller gets an error although its change is on the disk.
-    fn apply_written(&mut self, written: Record, wall: SystemTime) -> Result<Record, RecordRefusal> {
+    fn apply_written(
+        &mut self,
+        written: Record,
+        wall: SystemTime,
+    ) -> Result<Record, RecordRefusal> {
         if !self.unwritten.contains(&written.id) || self.replica.get(written.id).is_none() {
             self.replica.load(&written);
             return Ok(written);
@@ -521,10 +603,13 @@ impl fmt::Display for RecordWriteError {
         match self {
             Self::Refused(refused) => refused.fmt(f),
             Self::NotCaughtUp => f.write_str(
-                "this node has just joined and does not have all records yet; ask another node, or try again in a moment; \
-                 `shoal status` says what it waits for",
+                "this node has just joined and does not have all records yet; ask another node, \
+                 or try again in a moment; `shoal status` says what it waits for",
             ),
-            Self::Disk(error) => write!(f, "{error}; nothing was changed, and requests are served as before"),
+            Self::Disk(error) => write!(
+                f,
+                "{error}; nothing was changed, and requests are served as before"
+            ),
         }
     }
 }

@@ -42,7 +42,9 @@ pub use answer::listener_paths::ListenerPaths;
 pub(crate) use answer::unparsed_head::reject_unread;
 pub use context::RequestContext;
 pub(crate) use features::bodies::BodyResources;
-pub use features::bodies::{BodyProspect, ForeseenChecks, foresee_checks, prospect as body_prospect};
+pub use features::bodies::{
+    BodyProspect, ForeseenChecks, foresee_checks, prospect as body_prospect,
+};
 pub use head::{Arrival, CheckedRequest};
 pub use hooks::AdmitHooks;
 pub use rejection::{CredentialRefusal, Rejection};
@@ -53,7 +55,10 @@ pub use send::upstream_head::UpstreamHead;
 pub(crate) use step::boxed;
 
 use self::{
-    admit::{action, bans, choice, conditions, identify, limits, operation, overload, pressure, routing, sent_path, slots, transparency},
+    admit::{
+        action, bans, choice, conditions, identify, limits, operation, overload, pressure, routing,
+        sent_path, slots, transparency,
+    },
     answer::{account, caller_body, early_answer, enqueue, files, redirect},
     connection::ConnectionContext,
     features::{bodies, cache, cost, grpc_call, login, mcp, operation_list, process, uploads},
@@ -102,10 +107,22 @@ pub async fn admit<'a>(
     } else if checked.head.has_cookies() {
         login::remove_former_sessions(parts, hooks);
     }
-    if let Some(page) = ListenerPath::of(&checked, arrival.connection.listener, &arrival.snapshot.gateway.tokens) {
+    if let Some(page) = ListenerPath::of(
+        &checked,
+        arrival.connection.listener,
+        &arrival.snapshot.gateway.tokens,
+    ) {
         return Err(EarlyAnswer::Page(page, Box::new(checked)));
     }
-    if arrival.snapshot.uses_mcp && mcp::login::metadata(&checked, parts, arrival.connection.listener, arrival.snapshot).is_some() {
+    if arrival.snapshot.uses_mcp
+        && mcp::login::metadata(
+            &checked,
+            parts,
+            arrival.connection.listener,
+            arrival.snapshot,
+        )
+        .is_some()
+    {
         return Err(EarlyAnswer::Page(ListenerPath::Resource, Box::new(checked)));
     }
     let live = routing::find_route(&mut checked, parts, arrival, kept, hooks)?;
@@ -122,10 +139,24 @@ pub async fn admit<'a>(
     identify::remove_from_query(live, &mut checked, hooks);
     bans::check_on_route(live, &checked, &caller, hooks)?;
     pressure::check(live, &checked, &caller, parts, hooks)?;
-    when(caller.is_pending(), || identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)).await?;
+    when(caller.is_pending(), || {
+        identify::by_waiting(&mut caller, live, &checked, parts, body, hooks)
+    })
+    .await?;
     // Only an accepted caller, or its body, names an operation. That brings conditions, services and limits, so it precedes those.
     let matched = live;
-    when(live.has_body_operations, || operation::choose(&mut live, &mut caller, &mut checked, parts, body, arrival, hooks)).await?;
+    when(live.has_body_operations, || {
+        operation::choose(
+            &mut live,
+            &mut caller,
+            &mut checked,
+            parts,
+            body,
+            arrival,
+            hooks,
+        )
+    })
+    .await?;
     conditions::evaluate(live, &mut checked, &mut caller, parts, hooks);
     // Destination. It precedes overload, which is that of one service. Both precede the limits, so that a shed request is not charged.
     let chosen = choice::first(&mut live, &mut checked, &mut caller, parts, arrival, hooks);
@@ -134,33 +165,84 @@ pub async fn admit<'a>(
     // down guessing. For others, another node or a store is asked last, once nothing here can refuse them.
     let slots = slots::take(live, &checked, &caller, parts, hooks)?;
     let mut taken = limits::take(live, &checked, &caller, parts, hooks)?;
-    when(taken.is_undecided() && caller.is_refused(), || limits::take_remotely(&mut taken, &checked, None, parts, hooks)).await?;
-    let identity =
-        caller.into_result().map_err(|why| if live.is_mcp { mcp::login::with_challenge(why, [matched, live], &checked) } else { why });
+    when(taken.is_undecided() && caller.is_refused(), || {
+        limits::take_remotely(&mut taken, &checked, None, parts, hooks)
+    })
+    .await?;
+    let identity = caller.into_result().map_err(|why| {
+        if live.is_mcp {
+            mcp::login::with_challenge(why, [matched, live], &checked)
+        } else {
+            why
+        }
+    });
     let identity = identity.map_err(|why| login::refuse(why, live, &checked, parts, arrival))?;
-    let action = action::resolve(live, chosen, &checked, identity.as_deref(), parts, arrival, hooks)?;
-    when(taken.is_undecided(), || limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)).await?;
-    Ok(AdmittedRequest { checked, live_route: live, identity, slots, limit_result: taken, action })
+    let action = action::resolve(
+        live,
+        chosen,
+        &checked,
+        identity.as_deref(),
+        parts,
+        arrival,
+        hooks,
+    )?;
+    when(taken.is_undecided(), || {
+        limits::take_remotely(&mut taken, &checked, identity.as_deref(), parts, hooks)
+    })
+    .await?;
+    Ok(AdmittedRequest {
+        checked,
+        live_route: live,
+        identity,
+        slots,
+        limit_result: taken,
+        action,
+    })
 }
 
-async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut RequestContext, connection: &ConnectionContext) -> Answer {
+async fn answer(
+    parts: &mut Parts,
+    mut body: IncomingBody,
+    context: &mut RequestContext,
+    connection: &ConnectionContext,
+) -> Answer {
     let snapshot = context.snapshot.clone();
     let uri = parts.uri.clone();
     let mut route = None;
-    let arrival = Arrival { uri: &uri, declared_length: body.size_hint().exact(), connection: connection.info(), snapshot: &snapshot };
+    let arrival = Arrival {
+        uri: &uri,
+        declared_length: body.size_hint().exact(),
+        connection: connection.info(),
+        snapshot: &snapshot,
+    };
     let mut admission = admit(parts, &mut body, &arrival, &mut route, context).await;
     drop(snapshot);
 
     // Prepare: deals with the body, and builds what the action needs.
-    when(caller_body::is_unneeded(&body, &admission), || caller_body::discard(&mut body, parts, context)).await;
-    let Ok(admitted) = &mut admission else { return apart(|| early_answer::respond(admission, parts, body, context)).await };
-    when(caller_body::is_declared_empty(&body, parts, admitted), || caller_body::confirm_empty(&mut body, connection)).await?;
-    when(admitted.live_route.route.buffers_uploads && !body.is_end_stream(), || uploads::buffer(admitted, parts, &mut body, context))
-        .await?;
+    when(caller_body::is_unneeded(&body, &admission), || {
+        caller_body::discard(&mut body, parts, context)
+    })
+    .await;
+    let Ok(admitted) = &mut admission else {
+        return apart(|| early_answer::respond(admission, parts, body, context)).await;
+    };
+    when(
+        caller_body::is_declared_empty(&body, parts, admitted),
+        || caller_body::confirm_empty(&mut body, connection),
+    )
+    .await?;
+    when(
+        admitted.live_route.route.buffers_uploads && !body.is_end_stream(),
+        || uploads::buffer(admitted, parts, &mut body, context),
+    )
+    .await?;
     // Processors come next, because all later steps work on what they leave. The steps up to `prepare::action` read the caller's headers,
     // which it takes away. The copy for fallbacks is made last of them, so that it has nothing of one service.
     let mut awaited = None;
-    when(admitted.live_route.has_processors, || process::request(&mut awaited, admitted, parts, &mut body, context)).await?;
+    when(admitted.live_route.has_processors, || {
+        process::request(&mut awaited, admitted, parts, &mut body, context)
+    })
+    .await?;
     cost::begin(admitted, parts, context);
     error_service::begin(admitted, parts);
     cache::begin(admitted, context);
@@ -170,48 +252,81 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
         operation_list::ask(parts);
     }
     let mut spare = None;
-    when(admitted.live_route.may_send_again, || fallback::begin(&mut spare, admitted, parts, &mut body, context)).await?;
+    when(admitted.live_route.may_send_again, || {
+        fallback::begin(&mut spare, admitted, parts, &mut body, context)
+    })
+    .await?;
     let mut action = prepare::action(admitted, parts, body, context);
     if whole_response::takes(admitted.live_route) {
         whole_response::ask(&mut awaited, &mut action, admitted, parts, context);
     }
     // Only a valid request is copied or looked up in the cache. Both need it before it is translated to gRPC.
-    when(admitted.live_route.route.files.is_some(), || files::try_first(&mut action, admitted, parts, context)).await?;
-    let has_checks = bodies::takes(admitted.live_route, &action, context) && !choice::defers_checks(admitted.live_route);
-    when(has_checks, || bodies::check_request(&mut action, admitted, parts, context)).await?;
+    when(admitted.live_route.route.files.is_some(), || {
+        files::try_first(&mut action, admitted, parts, context)
+    })
+    .await?;
+    let has_checks = bodies::takes(admitted.live_route, &action, context)
+        && !choice::defers_checks(admitted.live_route);
+    when(has_checks, || {
+        bodies::check_request(&mut action, admitted, parts, context)
+    })
+    .await?;
     let copies = mirror::copy(&mut action, admitted, context);
-    when(cache::takes(admitted.live_route, &parts.method), || cache::answer(&mut action, admitted, parts, context)).await?;
-    when(grpc_call::is_wanted(&action), || grpc_call::begin(&mut action, parts, context)).await?;
+    when(cache::takes(admitted.live_route, &parts.method), || {
+        cache::answer(&mut action, admitted, parts, context)
+    })
+    .await?;
+    when(grpc_call::is_wanted(&action), || {
+        grpc_call::begin(&mut action, parts, context)
+    })
+    .await?;
 
     // Act: gets the head of a response.
     let mut response = match &mut action {
-        PreparedAction::Respond(respond) if respond.template.is_some() => bodies::own_response(respond, admitted, parts, context)?,
+        PreparedAction::Respond(respond) if respond.template.is_some() => {
+            bodies::own_response(respond, admitted, parts, context)?
+        }
         PreparedAction::Respond(respond) => transform::fixed_response(respond, &parts.method),
         PreparedAction::Redirect(status, location) => redirect::response(*status, location.clone()),
         PreparedAction::Files => apart(|| files::answer(admitted, parts, context)).await?,
-        PreparedAction::Account(policy, body) => apart(|| account::answer((policy, body), admitted, parts, context)).await?,
-        PreparedAction::Enqueue(prepared) => apart(|| enqueue::store(prepared, admitted, parts, context)).await?,
+        PreparedAction::Account(policy, body) => {
+            apart(|| account::answer((policy, body), admitted, parts, context)).await?
+        }
+        PreparedAction::Enqueue(prepared) => {
+            apart(|| enqueue::store(prepared, admitted, parts, context)).await?
+        }
         PreparedAction::QueueStatus => apart(|| enqueue::status(admitted, parts, context)).await?,
-        PreparedAction::Answered(response) => response.take().expect("an earlier step has put it there"),
+        PreparedAction::Answered(response) => {
+            response.take().expect("an earlier step has put it there")
+        }
         PreparedAction::Forward(_) if spare.is_some() => {
             let spare = spare.expect("it was looked at");
-            apart(|| fallback::forward(spare, &mut action, &mut awaited, admitted, parts, context)).await?
+            apart(|| fallback::forward(spare, &mut action, &mut awaited, admitted, parts, context))
+                .await?
         }
         PreparedAction::Forward(prepared) => {
             // An endpoint may take minutes, in which the request would keep all routes of a replaced revision in memory.
             context.snapshot.keep_only_for_report();
             let context = &mut context.for_forwarding(prepared, &admitted.checked);
-            forward::forward(&prepared.to, &mut prepared.request, context).await.inspect_err(|_| prepared.return_headers(parts))?
+            forward::forward(&prepared.to, &mut prepared.request, context)
+                .await
+                .inspect_err(|_| prepared.return_headers(parts))?
         }
     };
 
     // Finish: changes the response for its caller.
     // The cost is read from the endpoint's own bytes. Mirrors and purges need the response before it is changed for this caller.
     cost::watch(&mut response, &action, context);
-    when(grpc_call::is_open(&action, context), || grpc_call::finish(&mut action, &mut response, context)).await?;
+    when(grpc_call::is_open(&action, context), || {
+        grpc_call::finish(&mut action, &mut response, context)
+    })
+    .await?;
     mirror::send(copies, &mut response, context);
     cache::finish(&mut response, admitted, context);
-    when(whole_response::takes(admitted.live_route), || whole_response::finish(awaited, &mut response, admitted, context)).await?;
+    when(whole_response::takes(admitted.live_route), || {
+        whole_response::finish(awaited, &mut response, admitted, context)
+    })
+    .await?;
     if admitted.live_route.may_list_operations {
         mcp::add_mark(response.headers_mut(), &action, context);
         apart(|| operation_list::finish(&mut response, admitted, parts, context)).await?;
@@ -219,26 +334,45 @@ async fn answer(parts: &mut Parts, mut body: IncomingBody, context: &mut Request
     // The route's edits follow all that shoal writes, so that they win. Compression is last, because no step can read its result.
     finish::adapt_response(&mut response, &action, admitted, context);
     finish::edit_response(&mut response, admitted, context);
-    Ok(if let Some(compression) = compression { compression.apply(response, &connection.environment) } else { response })
+    Ok(if let Some(compression) = compression {
+        compression.apply(response, &connection.environment)
+    } else {
+        response
+    })
 }
 
 /// Serves one request, and always returns a response. The request is counted and logged when the response body ends. `interims` is `None`
 /// if the caller accepts no interim responses.
-pub(crate) async fn serve(connection: &Arc<ConnectionContext>, parts: &mut Parts, body: IncomingBody, interims: Interims) -> Reply {
+pub(crate) async fn serve(
+    connection: &Arc<ConnectionContext>,
+    parts: &mut Parts,
+    body: IncomingBody,
+    interims: Interims,
+) -> Reply {
     let mut context = RequestContext::new(connection, parts, interims);
     let answered = answer(parts, body, &mut context, connection).await;
     let is_own = answered.is_err();
-    let mut response = answered.unwrap_or_else(|why| finish::rejection_response(why, parts, &mut context));
-    when(error_service::takes(&response, &context), || error_service::replace(&mut response, is_own, parts, &mut context)).await;
+    let mut response =
+        answered.unwrap_or_else(|why| finish::rejection_response(why, parts, &mut context));
+    when(error_service::takes(&response, &context), || {
+        error_service::replace(&mut response, is_own, parts, &mut context)
+    })
+    .await;
     finish::complete_head(&mut response, &mut context);
-    when(context.is_guessing, || tokio::time::sleep(identify::WRONG_KEY_DELAY)).await;
+    when(context.is_guessing, || {
+        tokio::time::sleep(identify::WRONG_KEY_DELAY)
+    })
+    .await;
     response.body_mut().set_context(context);
     response
 }
 
 /// Serves a request without a body, for the tests of `node`. If `serve` were public, fewer of its steps would be inlined.
 #[cfg(feature = "for-tests")]
-pub fn serve_for_test<'a>(connection: &'a Arc<ConnectionContext>, parts: &'a mut Parts) -> cluster::BoxFuture<'a, Reply> {
+pub fn serve_for_test<'a>(
+    connection: &'a Arc<ConnectionContext>,
+    parts: &'a mut Parts,
+) -> cluster::BoxFuture<'a, Reply> {
     Box::pin(serve(connection, parts, IncomingBody::Empty, None))
 }
 
@@ -264,6 +398,9 @@ mod tests {
             ("PreparedAction", size_of::<PreparedAction<'_>>(), 384),
             ("Answer", size_of::<Answer>(), 256),
         ];
-        assert!(sizes.iter().all(|(_, size, most)| size <= most), "put the state of a rare feature behind a pointer: {sizes:?}");
+        assert!(
+            sizes.iter().all(|(_, size, most)| size <= most),
+            "put the state of a rare feature behind a pointer: {sizes:?}"
+        );
     }
 }

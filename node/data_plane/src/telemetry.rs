@@ -59,7 +59,12 @@ pub struct Telemetry {
 
 impl Telemetry {
     /// Creates a node's telemetry. `workers` is the number of threads that write lines of the access log.
-    pub fn new(metrics: Arc<Metrics>, events: Arc<EventLog>, workers: usize, world: &dyn World) -> Self {
+    pub fn new(
+        metrics: Arc<Metrics>,
+        events: Arc<EventLog>,
+        workers: usize,
+        world: &dyn World,
+    ) -> Self {
         let stats = NodeStats::new(&metrics, world);
         let log_records = ExportQueue::new(Signal::Logs, stats.node.logs_dropped.clone());
         Self {

@@ -75,7 +75,11 @@ pub trait UsagePeers: Send + Sync {
     fn gone(&self) -> Vec<(Arc<str>, String)>;
 
     /// Sends an encoded question about usage to a cluster member, which passes it to `Usage::answer`, and returns the reply.
-    fn ask<'a>(&'a self, member: &'a str, question: String) -> BoxFuture<'a, Result<Bytes, AskFailure>>;
+    fn ask<'a>(
+        &'a self,
+        member: &'a str,
+        question: String,
+    ) -> BoxFuture<'a, Result<Bytes, AskFailure>>;
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -142,7 +146,11 @@ impl Usage {
         let world = &environment.world;
         let directory = state_dir.map(|directory| directory.join(DIRECTORY));
         let state = UsageState {
-            key_uses: GreatestValues::new(directory.as_ref().map(|directory| directory.join(key_uses::KEY_USES_FILE))),
+            key_uses: GreatestValues::new(
+                directory
+                    .as_ref()
+                    .map(|directory| directory.join(key_uses::KEY_USES_FILE)),
+            ),
             catalog: Catalog::new(directory.as_deref()),
             store: UsageStore::new(world.disk(), directory),
             recorder: Recorder::new(&environment.node),
@@ -165,41 +173,82 @@ impl Usage {
 
     /// Answers another member's encoded question about usage. `None` for a question that this release does not know.
     pub(crate) async fn answer(self: &Arc<Self>, question: &str) -> Option<Bytes> {
-        let question = UsageQuestion::decode(&*URL_SAFE_NO_PAD.decode(question).ok()?).ok()?.question?;
+        let question = UsageQuestion::decode(&*URL_SAFE_NO_PAD.decode(question).ok()?)
+            .ok()?
+            .question?;
         Some(self.answer_question(question).await.into())
     }
 
     async fn answer_question(self: &Arc<Self>, question: Question) -> Vec<u8> {
         match question {
             Question::Offer(offer) => self.take_offer(offer).await.encode_to_vec(),
-            Question::Fetch(fetch) => self.with_state(move |_, state| state.store.piece(&fetch)).await.encode_to_vec(),
-            Question::List(list) => self.with_state(move |usage, state| usage.list(state, &list)).await.encode_to_vec(),
-            Question::Scan(scan) => self.with_state(move |_, state| scan::scan(&mut state.store, &scan)).await.encode_to_vec(),
-            Question::KeyUses(after) => self.with_state(move |usage, state| usage.key_uses_after(state, &after)).await.encode_to_vec(),
-            Question::Catalog(after) => self.with_state(move |usage, state| usage.catalog_after(state, &after)).await.encode_to_vec(),
+            Question::Fetch(fetch) => self
+                .with_state(move |_, state| state.store.piece(&fetch))
+                .await
+                .encode_to_vec(),
+            Question::List(list) => self
+                .with_state(move |usage, state| usage.list(state, &list))
+                .await
+                .encode_to_vec(),
+            Question::Scan(scan) => self
+                .with_state(move |_, state| scan::scan(&mut state.store, &scan))
+                .await
+                .encode_to_vec(),
+            Question::KeyUses(after) => self
+                .with_state(move |usage, state| usage.key_uses_after(state, &after))
+                .await
+                .encode_to_vec(),
+            Question::Catalog(after) => self
+                .with_state(move |usage, state| usage.catalog_after(state, &after))
+                .await
+                .encode_to_vec(),
             Question::Leaving(member) => {
-                let _ = tokio::join!(biased; self.fetch_key_uses(&member), self.fetch_catalog(&member));
+                let _ =
+                    tokio::join!(biased; self.fetch_key_uses(&member), self.fetch_catalog(&member));
                 Vec::new()
             }
         }
     }
 
     /// Sends a question about usage to a member, which may be this node, and decodes the reply.
-    async fn ask<T: Message + Default>(self: &Arc<Self>, member: &str, question: Question) -> Result<T, AskFailure> {
+    async fn ask<T: Message + Default>(
+        self: &Arc<Self>,
+        member: &str,
+        question: Question,
+    ) -> Result<T, AskFailure> {
         if *member == *self.environment.node {
             return decoded(self.answer_question(question).await.into());
         }
         self.ask_peer(member, question).await
     }
 
-    async fn ask_peer<T: Message + Default>(&self, member: &str, question: Question) -> Result<T, AskFailure> {
+    async fn ask_peer<T: Message + Default>(
+        &self,
+        member: &str,
+        question: Question,
+    ) -> Result<T, AskFailure> {
         let peers = self.environment.peers.as_ref().ok_or(AskFailure::Unknown)?;
-        decoded(peers.ask(member, URL_SAFE_NO_PAD.encode(UsageQuestion { question: Some(question) }.encode_to_vec())).await?)
+        decoded(
+            peers
+                .ask(
+                    member,
+                    URL_SAFE_NO_PAD.encode(
+                        UsageQuestion {
+                            question: Some(question),
+                        }
+                        .encode_to_vec(),
+                    ),
+                )
+                .await?,
+        )
     }
 
     /// Runs `work` with the locked usage state on a thread that may block. Loads the files of earlier runs first, unless that has been
     /// done.
-    async fn with_state<T: Send + 'static>(self: &Arc<Self>, work: impl FnOnce(&Self, &mut UsageState) -> T + Send + 'static) -> T {
+    async fn with_state<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self, &mut UsageState) -> T + Send + 'static,
+    ) -> T {
         let mut state = self.state.clone().lock_owned().await;
         let usage = self.clone();
         offload_in_order(&*self.environment.world, WorkQueue::Usage, move || {
@@ -214,7 +263,11 @@ impl Usage {
     }
 
     fn members(&self) -> Vec<UsageMember> {
-        self.environment.peers.as_ref().map(|peers| peers.members()).unwrap_or_default()
+        self.environment
+            .peers
+            .as_ref()
+            .map(|peers| peers.members())
+            .unwrap_or_default()
     }
 
     /// Returns the current time in seconds since 1970.
@@ -225,10 +278,15 @@ impl Usage {
 
 impl std::fmt::Display for AskFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if let Self::Unreachable(why) = self { why } else { "its release keeps no usage" })
+        f.write_str(if let Self::Unreachable(why) = self {
+            why
+        } else {
+            "its release keeps no usage"
+        })
     }
 }
 
 fn decoded<T: Message + Default>(answer: Bytes) -> Result<T, AskFailure> {
-    T::decode(answer).map_err(|error| AskFailure::Unreachable(format!("its answer cannot be read: {error}")))
+    T::decode(answer)
+        .map_err(|error| AskFailure::Unreachable(format!("its answer cannot be read: {error}")))
 }

@@ -1,6 +1,9 @@
 //! The production implementation of [`World`], the interface to the machine's clock, sockets, DNS resolver, threads and files.
 
-#![expect(clippy::disallowed_methods, reason = "this is the one place that uses the operating system")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "this is the one place that uses the operating system"
+)]
 
 pub mod address_guard;
 mod blocking;
@@ -51,13 +54,26 @@ pub struct RealWorld {
 }
 
 impl RealWorld {
-    #[expect(clippy::new_without_default, reason = "a process makes one world, explicitly")]
+    #[expect(
+        clippy::new_without_default,
+        reason = "a process makes one world, explicitly"
+    )]
     pub fn new() -> Self {
-        Self { disk: Arc::default(), blocking: BlockingThreads::default(), inherited: Arc::default() }
+        Self {
+            disk: Arc::default(),
+            blocking: BlockingThreads::default(),
+            inherited: Arc::default(),
+        }
     }
 
     pub fn with_remote_files(remote: Arc<dyn RemoteFiles>) -> Self {
-        Self { disk: Arc::new(RealDisk { remote: Some(remote), ..RealDisk::default() }), ..Self::new() }
+        Self {
+            disk: Arc::new(RealDisk {
+                remote: Some(remote),
+                ..RealDisk::default()
+            }),
+            ..Self::new()
+        }
     }
 
     pub fn with_sockets(self, inherited: Arc<InheritedSockets>) -> Self {
@@ -74,13 +90,17 @@ pub trait RemoteFiles: Send + Sync {
 /// Blocks until a future is done. It runs on a thread and a runtime of its own, so the caller may be on any thread.
 pub(crate) fn run_apart<T: Send>(future: impl Future<Output = T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
-        let running = thread::Builder::new().name("apart".into()).spawn_scoped(scope, || {
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let done = runtime.block_on(future);
-            // A lookup of a name may still be running.
-            runtime.shutdown_background();
-            Ok(done)
-        })?;
+        let running = thread::Builder::new()
+            .name("apart".into())
+            .spawn_scoped(scope, || {
+                let runtime = tokio::runtime::Builder::new_current_thread()
+                    .enable_all()
+                    .build()?;
+                let done = runtime.block_on(future);
+                // A lookup of a name may still be running.
+                runtime.shutdown_background();
+                Ok(done)
+            })?;
         running.join().unwrap_or_else(|panic| resume_unwind(panic))
     })
 }
@@ -108,18 +128,30 @@ impl World for RealWorld {
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
-        Box::pin(async move { Ok(Box::new(RealListener::open(address, &self.inherited)?) as Box<dyn Listener>) })
+        Box::pin(async move {
+            Ok(Box::new(RealListener::open(address, &self.inherited)?) as Box<dyn Listener>)
+        })
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        Box::pin(async move { Ok(Box::new(RealStream::connected(connect_tcp(address).await?)) as BoxStream) })
+        Box::pin(async move {
+            Ok(Box::new(RealStream::connected(connect_tcp(address).await?)) as BoxStream)
+        })
     }
 
     fn connect_socket<'a>(&'a self, path: &'a Path) -> BoxFuture<'a, io::Result<BoxStream>> {
-        Box::pin(async move { Ok(Box::new(RealStream::connected(tokio::net::UnixStream::connect(path).await?)) as BoxStream) })
+        Box::pin(async move {
+            Ok(Box::new(RealStream::connected(
+                tokio::net::UnixStream::connect(path).await?,
+            )) as BoxStream)
+        })
     }
 
-    fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
+    fn lookup<'a>(
+        &'a self,
+        servers: &'a [SocketAddr],
+        question: &'a DnsQuery,
+    ) -> BoxFuture<'a, DnsResponse> {
         Box::pin(resolve::lookup(self, servers, question))
     }
 
@@ -170,14 +202,20 @@ fn replace(path: &Path, content: &[u8], mode: u32, owner: &DirectoryOwner) -> io
     // A temporary file from an earlier attempt may be readable by other users, or be a link.
     std::fs::remove_file(&beside).or_else(cluster::unless_missing)?;
     let mut file = owner.create(&beside, mode)?;
-    let written = file.write_all(content).and_then(|()| file.sync_all()).and_then(|()| std::fs::rename(&beside, path));
+    let written = file
+        .write_all(content)
+        .and_then(|()| file.sync_all())
+        .and_then(|()| std::fs::rename(&beside, path));
     if let Err(error) = written {
         // An incomplete file is of no use, and the disk may be full.
         let _ = std::fs::remove_file(&beside);
         return Err(error);
     }
     // The rename itself is durable only once its folder is.
-    match path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
+    match path
+        .parent()
+        .filter(|directory| !directory.as_os_str().is_empty())
+    {
         Some(directory) => std::fs::File::open(directory)?.sync_all(),
         None => Ok(()),
     }
@@ -229,7 +267,9 @@ impl DiskFile for RealFile {
         let begun = Instant::now();
         let locked = loop {
             match self.file.try_lock() {
-                Err(std::fs::TryLockError::WouldBlock) if begun.elapsed() < LOCK_TIMEOUT => thread::sleep(LOCK_RETRY_INTERVAL),
+                Err(std::fs::TryLockError::WouldBlock) if begun.elapsed() < LOCK_TIMEOUT => {
+                    thread::sleep(LOCK_RETRY_INTERVAL)
+                }
                 locked => break locked,
             }
         };
@@ -237,13 +277,15 @@ impl DiskFile for RealFile {
             Ok(()) => {}
             Err(std::fs::TryLockError::WouldBlock) => return Err(io::ErrorKind::WouldBlock.into()),
             // Some network file systems have no locks. There the operator has to make sure that each node has a folder of its own.
-            Err(std::fs::TryLockError::Error(error)) if error.kind() == io::ErrorKind::Unsupported => {}
+            Err(std::fs::TryLockError::Error(error))
+                if error.kind() == io::ErrorKind::Unsupported => {}
             Err(std::fs::TryLockError::Error(error)) => return Err(error),
         }
         // The process that held the lock may have replaced the file.
         let ours = self.file.metadata()?;
         let there = std::fs::metadata(&self.path).ok();
-        let is_there = there.is_some_and(|there| (there.dev(), there.ino()) == (ours.dev(), ours.ino()));
+        let is_there =
+            there.is_some_and(|there| (there.dev(), there.ino()) == (ours.dev(), ours.ino()));
         if !is_there {
             self.unlock()?;
         }
@@ -257,9 +299,14 @@ impl Disk for RealDisk {
             return read;
         }
         let mut content = Vec::new();
-        std::fs::File::open(path)?.take(FILE_MAX + 1).read_to_end(&mut content)?;
+        std::fs::File::open(path)?
+            .take(FILE_MAX + 1)
+            .read_to_end(&mut content)?;
         if content.len() as u64 > FILE_MAX {
-            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is larger than 64 MiB"));
+            return Err(io::Error::new(
+                io::ErrorKind::FileTooLarge,
+                "it is larger than 64 MiB",
+            ));
         }
         Ok(content)
     }
@@ -277,28 +324,52 @@ impl Disk for RealDisk {
     }
 
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>> {
-        if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty())
+        if let Some(directory) = path
+            .parent()
+            .filter(|directory| !directory.as_os_str().is_empty())
             && !directory.exists()
         {
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+            std::fs::DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(directory)?;
             self.owner.adopt_directory(directory);
         }
-        let existing = || std::fs::OpenOptions::new().read(true).write(true).open(path);
+        let existing = || {
+            std::fs::OpenOptions::new()
+                .read(true)
+                .write(true)
+                .open(path)
+        };
         let opened = match existing() {
             // Another process may create it at the same time.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                self.owner.create(path, OWNER_ONLY).or_else(|error| existing().or(Err(error)))
-            }
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self
+                .owner
+                .create(path, OWNER_ONLY)
+                .or_else(|error| existing().or(Err(error))),
             opened => opened,
         };
         let file = match opened {
-            Err(error) if matches!(error.kind(), io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied) => {
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::ReadOnlyFilesystem | io::ErrorKind::PermissionDenied
+                ) =>
+            {
                 std::fs::File::open(path).map_err(|_| error)?
             }
             opened => opened?,
         };
-        let file = RealFile { file, path: path.into(), is_local: false };
-        if file.lock()? { Ok(Box::new(file)) } else { Err(io::ErrorKind::WouldBlock.into()) }
+        let file = RealFile {
+            file,
+            path: path.into(),
+            is_local: false,
+        };
+        if file.lock()? {
+            Ok(Box::new(file))
+        } else {
+            Err(io::ErrorKind::WouldBlock.into())
+        }
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
@@ -306,11 +377,17 @@ impl Disk for RealDisk {
     }
 
     fn append(&self, path: &Path, content: &[u8]) -> io::Result<()> {
-        std::fs::OpenOptions::new().create(true).append(true).open(path)?.write_all(content)
+        std::fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(path)?
+            .write_all(content)
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        let mut entries = std::fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect::<io::Result<Vec<_>>>()?;
+        let mut entries = std::fs::read_dir(directory)?
+            .map(|entry| entry.map(|entry| entry.path()))
+            .collect::<io::Result<Vec<_>>>()?;
         entries.sort();
         Ok(entries)
     }
@@ -330,28 +407,58 @@ impl Disk for RealDisk {
         // Opening a named pipe would block.
         let kind = std::fs::symlink_metadata(path)?.file_type();
         if !kind.is_file() {
-            return Err(if kind.is_dir() { io::ErrorKind::IsADirectory } else { io::ErrorKind::NotFound }.into());
+            return Err(if kind.is_dir() {
+                io::ErrorKind::IsADirectory
+            } else {
+                io::ErrorKind::NotFound
+            }
+            .into());
         }
         let file = std::fs::File::open(path)?;
         // Linux tells where an open file is. Elsewhere the path is resolved once more.
-        let opened = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd())).or_else(|_| self.real_path(path))?;
+        let opened = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))
+            .or_else(|_| self.real_path(path))?;
         let meta = file.metadata()?;
         // Linux adds a word to the name if a new version has just taken the place of the file.
-        let is_replaced = || opened.as_os_str().as_encoded_bytes().strip_suffix(b" (deleted)") == Some(path.as_os_str().as_encoded_bytes());
+        let is_replaced = || {
+            opened
+                .as_os_str()
+                .as_encoded_bytes()
+                .strip_suffix(b" (deleted)")
+                == Some(path.as_os_str().as_encoded_bytes())
+        };
         if !meta.is_file() || opened != path && !is_replaced() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        Ok((Box::new(RealFile { is_local: page_cache::is_local(&file), file, path: path.into() }), stamp_of(&meta)?))
+        Ok((
+            Box::new(RealFile {
+                is_local: page_cache::is_local(&file),
+                file,
+                path: path.into(),
+            }),
+            stamp_of(&meta)?,
+        ))
     }
 
     fn open_cached(&self, path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
         let file = page_cache::open(path)?;
         let stamp = stamp_of(&file.metadata()?)?;
-        Ok((Box::new(RealFile { file, path: path.into(), is_local: true }), stamp))
+        Ok((
+            Box::new(RealFile {
+                file,
+                path: path.into(),
+                is_local: true,
+            }),
+            stamp,
+        ))
     }
 
     fn create_unnamed(&self, directory: &Path) -> io::Result<Box<dyn DiskFile>> {
-        Ok(Box::new(RealFile { file: unnamed_file(directory)?, path: PathBuf::new(), is_local: false }))
+        Ok(Box::new(RealFile {
+            file: unnamed_file(directory)?,
+            path: PathBuf::new(),
+            is_local: false,
+        }))
     }
 
     fn cached_real_path(&self, path: &Path) -> io::Result<PathBuf> {
@@ -363,7 +470,11 @@ fn unnamed_file(directory: &Path) -> io::Result<std::fs::File> {
     let mut options = std::fs::OpenOptions::new();
     options.read(true).write(true).mode(OWNER_ONLY);
     #[cfg(target_os = "linux")]
-    if let Ok(file) = options.clone().custom_flags(rustix::fs::OFlags::TMPFILE.bits() as i32).open(directory) {
+    if let Ok(file) = options
+        .clone()
+        .custom_flags(rustix::fs::OFlags::TMPFILE.bits() as i32)
+        .open(directory)
+    {
         return Ok(file);
     }
     // Without `O_TMPFILE`, the file has a name while it is still empty.
@@ -374,8 +485,16 @@ fn unnamed_file(directory: &Path) -> io::Result<std::fs::File> {
 
 fn stamp_of(meta: &std::fs::Metadata) -> io::Result<FileStamp> {
     let modified = unix_time(meta.modified()?);
-    let changed = Duration::new(meta.ctime().try_into().unwrap_or(0), meta.ctime_nsec().try_into().unwrap_or(0));
-    Ok(FileStamp { modified, changed, length: meta.len(), identity: meta.ino() })
+    let changed = Duration::new(
+        meta.ctime().try_into().unwrap_or(0),
+        meta.ctime_nsec().try_into().unwrap_or(0),
+    );
+    Ok(FileStamp {
+        modified,
+        changed,
+        length: meta.len(),
+        identity: meta.ino(),
+    })
 }
 
 #[cfg(test)]
@@ -386,7 +505,11 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     fn mode(path: &Path) -> u32 {
-        std::fs::metadata(path).expect("a file").permissions().mode() & 0o777
+        std::fs::metadata(path)
+            .expect("a file")
+            .permissions()
+            .mode()
+            & 0o777
     }
 
     #[test]
@@ -394,7 +517,10 @@ mod tests {
         let disk = RealWorld::new().disk();
         let file = tempfile::NamedTempFile::new().expect("a file");
         let overwrite = |content: &[u8]| {
-            file.as_file().write_all_at(content, 0).and_then(|()| file.as_file().set_modified(UNIX_EPOCH)).expect("it can be written");
+            file.as_file()
+                .write_all_at(content, 0)
+                .and_then(|()| file.as_file().set_modified(UNIX_EPOCH))
+                .expect("it can be written");
             disk.stamp(file.path()).expect("it exists")
         };
         let before = overwrite(b"old");
@@ -408,7 +534,12 @@ mod tests {
         let (free, hangs) = std::sync::mpsc::channel::<()>();
         let writing = tokio::spawn({
             let world = world.clone();
-            async move { offload_in_order(&*world, WorkQueue::RecordStore, move || hangs.recv().is_ok()).await }
+            async move {
+                offload_in_order(&*world, WorkQueue::RecordStore, move || {
+                    hangs.recv().is_ok()
+                })
+                .await
+            }
         });
         assert!(offload_in_order(&*world, WorkQueue::Records, || true).await);
         free.send(()).expect("it waits");
@@ -425,7 +556,9 @@ mod tests {
                 assert_ne!(turn, 10, "a bug");
                 thread::current().id()
             };
-            threads.push(tokio::spawn(async move { offload_in_order(&*world, WorkQueue::Records, work).await }));
+            threads.push(tokio::spawn(async move {
+                offload_in_order(&*world, WorkQueue::Records, work).await
+            }));
         }
         let threads = futures_util::future::join_all(threads).await;
         let done: Vec<_> = threads.into_iter().flatten().collect();
@@ -441,9 +574,21 @@ mod tests {
         drop(RealDisk::default().open(&opened).expect("a file"));
         // A temporary file from an earlier attempt is replaced and not reused.
         std::fs::write(directory.path().join("root.key.new"), "old").expect("a file");
-        RealDisk::default().replace_secret(&replaced, b"secret").expect("a file");
-        assert_eq!((mode(&opened), mode(&replaced), mode(opened.parent().expect("a folder"))), (0o600, 0o600, 0o700));
-        assert_eq!(RealDisk::default().read(&replaced).expect("a file"), b"secret");
+        RealDisk::default()
+            .replace_secret(&replaced, b"secret")
+            .expect("a file");
+        assert_eq!(
+            (
+                mode(&opened),
+                mode(&replaced),
+                mode(opened.parent().expect("a folder"))
+            ),
+            (0o600, 0o600, 0o700)
+        );
+        assert_eq!(
+            RealDisk::default().read(&replaced).expect("a file"),
+            b"secret"
+        );
     }
 
     #[test]
@@ -451,23 +596,41 @@ mod tests {
         let directory = tempfile::tempdir().expect("a folder");
         let path = directory.path().join("node.redb");
         let file = RealDisk::default().open(&path).expect("a file");
-        assert_eq!(RealDisk::default().open(&path).err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
-        file.write_at(3, b"abc").expect("a file that can be written");
+        assert_eq!(
+            RealDisk::default()
+                .open(&path)
+                .err()
+                .map(|error| error.kind()),
+            Some(io::ErrorKind::WouldBlock)
+        );
+        file.write_at(3, b"abc")
+            .expect("a file that can be written");
         let mut read = [0; 6];
         file.read_at(0, &mut read).expect("six bytes");
         assert_eq!(&read, b"\0\0\0abc");
-        assert_eq!(file.read_at(1, &mut read).expect_err("only five").kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(
+            file.read_at(1, &mut read).expect_err("only five").kind(),
+            io::ErrorKind::UnexpectedEof
+        );
         file.resize(1).expect("a file that can be cut");
         assert_eq!(file.length().expect("a length"), 1);
         file.unlock().expect("it was locked by us");
         let other = RealDisk::default().open(&path).expect("it is not locked");
-        assert_eq!(file.lock().expect_err("it is locked by another").kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(
+            file.lock().expect_err("it is locked by another").kind(),
+            io::ErrorKind::WouldBlock
+        );
         drop(other);
         assert!(file.lock().expect("it is not locked"));
         assert!(RealDisk::default().open(&path).is_err());
         file.unlock().expect("it was locked by us");
-        RealDisk::default().replace_secret(&path, b"other").expect("a file");
-        assert!(!file.lock().expect("it is not locked"), "another file is there now");
+        RealDisk::default()
+            .replace_secret(&path, b"other")
+            .expect("a file");
+        assert!(
+            !file.lock().expect("it is not locked"),
+            "another file is there now"
+        );
         assert!(RealDisk::default().open(&path).is_ok());
     }
 }

@@ -47,7 +47,11 @@ impl AccessPolicy {
     /// Checks that the request's host is a name of the admin listener. Any other is refused with 421.
     pub(super) fn check_host(&self, head: &Parts) -> Result<(), AdminError> {
         let authority = authority(head).ok_or(AdminError::MissingHost)?;
-        if self.hosts.contains(&authority) { Ok(()) } else { Err(AdminError::UnknownHost) }
+        if self.hosts.contains(&authority) {
+            Ok(())
+        } else {
+            Err(AdminError::UnknownHost)
+        }
     }
 
     /// Refuses what a page of another origin has sent. Behind a route, the console's own origin is the forwarded one. A page cannot send
@@ -60,18 +64,31 @@ impl AccessPolicy {
             return Err(AdminError::Origin);
         }
         let mut origins = head.headers.get_all(header::ORIGIN).iter();
-        let Some(origin) = origins.next() else { return Ok(()) };
-        let (scheme, asked) = origin.to_str().ok().and_then(|origin| origin.split_once("://")).ok_or(AdminError::Origin)?;
-        let is_own = scheme == if self.hosts.tls { "https" } else { "http" } && authority(head).is_some_and(|authority| authority == asked);
+        let Some(origin) = origins.next() else {
+            return Ok(());
+        };
+        let (scheme, asked) = origin
+            .to_str()
+            .ok()
+            .and_then(|origin| origin.split_once("://"))
+            .ok_or(AdminError::Origin)?;
+        let is_own = scheme == if self.hosts.tls { "https" } else { "http" }
+            && authority(head).is_some_and(|authority| authority == asked);
         // A load balancer before the route may have ended TLS.
-        let is_of_route = text("x-forwarded-host").is_some_and(|host| host.eq_ignore_ascii_case(asked))
+        let is_of_route = text("x-forwarded-host")
+            .is_some_and(|host| host.eq_ignore_ascii_case(asked))
             && (scheme == "https" || text("x-forwarded-proto") == Some(scheme));
-        if (is_own || is_of_route) && origins.next().is_none() { Ok(()) } else { Err(AdminError::Origin) }
+        if (is_own || is_of_route) && origins.next().is_none() {
+            Ok(())
+        } else {
+            Err(AdminError::Origin)
+        }
     }
 
     /// Whether the request has the token of `[admin]`.
     pub(super) fn has_main_token(&self, headers: &HeaderMap) -> bool {
-        bearer_token(headers).is_some_and(|token| is_same_token(token, self.token.reveal().as_bytes()))
+        bearer_token(headers)
+            .is_some_and(|token| is_same_token(token, self.token.reveal().as_bytes()))
     }
 
     /// Returns the named token that the request has. It always compares with all tokens, so that the time taken does not show which one
@@ -92,7 +109,9 @@ impl AccessPolicy {
 /// The token of `Authorization: Bearer`, if there is exactly one such header.
 pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&[u8]> {
     let mut given = headers.get_all(header::AUTHORIZATION).iter();
-    let (Some(value), None) = (given.next(), given.next()) else { return None };
+    let (Some(value), None) = (given.next(), given.next()) else {
+        return None;
+    };
     strip_bearer(value.as_bytes())
 }
 
@@ -102,17 +121,30 @@ impl AdminHosts {
     fn contains(&self, authority: &Authority) -> bool {
         let host = authority.host().to_ascii_lowercase();
         let host = host.strip_suffix('.').unwrap_or(&host);
-        let literal = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let literal = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'))
+            .unwrap_or(host);
         match literal.parse::<IpAddr>() {
-            Ok(address) => address.is_loopback() || address == self.bound.ip() || self.bound.ip().is_unspecified(),
-            Err(_) => host == "localhost" || host.ends_with(".localhost") || self.names.iter().any(|name| covers(name, host)),
+            Ok(address) => {
+                address.is_loopback()
+                    || address == self.bound.ip()
+                    || self.bound.ip().is_unspecified()
+            }
+            Err(_) => {
+                host == "localhost"
+                    || host.ends_with(".localhost")
+                    || self.names.iter().any(|name| covers(name, host))
+            }
         }
     }
 }
 
 fn covers(name: &str, host: &str) -> bool {
     match name.strip_prefix("*.") {
-        Some(parent) => host.split_once('.').is_some_and(|(label, rest)| !label.is_empty() && rest == parent),
+        Some(parent) => host
+            .split_once('.')
+            .is_some_and(|(label, rest)| !label.is_empty() && rest == parent),
         None => name == host,
     }
 }
@@ -123,7 +155,14 @@ fn authority(head: &Parts) -> Option<Authority> {
     let authority = match (head.uri.authority(), hosts.next()) {
         (Some(authority), None) => authority.clone(),
         (None, Some(host)) => Authority::try_from(host.as_bytes()).ok()?,
-        (Some(authority), Some(host)) if authority.as_str().as_bytes().eq_ignore_ascii_case(host.as_bytes()) => authority.clone(),
+        (Some(authority), Some(host))
+            if authority
+                .as_str()
+                .as_bytes()
+                .eq_ignore_ascii_case(host.as_bytes()) =>
+        {
+            authority.clone()
+        }
         (Some(_), Some(_)) | (None, None) => return None,
     };
     let plain = hosts.next().is_none() && !authority.as_str().contains('@');
@@ -145,7 +184,11 @@ pub(super) struct Lockout {
 impl Lockout {
     /// Returns how long to wait if there were [`FAILURES_MAX`] wrong tokens within [`LOCKOUT_WINDOW`].
     pub(super) fn record_failure(&mut self, now: Instant) -> Option<Duration> {
-        while self.failures.front().is_some_and(|first| now.saturating_duration_since(*first) >= LOCKOUT_WINDOW) {
+        while self
+            .failures
+            .front()
+            .is_some_and(|first| now.saturating_duration_since(*first) >= LOCKOUT_WINDOW)
+        {
             self.failures.pop_front();
         }
         if let Some(first) = self.failures.front()
@@ -192,7 +235,13 @@ mod tests {
 
     #[track_caller]
     fn check_name(bound: &str, host: &str, known: bool) {
-        assert_eq!(policy(bound).check_host(&head("/", &[("host", host)])).is_ok(), known, "{host} on {bound}");
+        assert_eq!(
+            policy(bound)
+                .check_host(&head("/", &[("host", host)]))
+                .is_ok(),
+            known,
+            "{host} on {bound}"
+        );
     }
 
     #[test]
@@ -233,11 +282,27 @@ mod tests {
     fn a_request_needs_exactly_one_host() {
         let policy = policy("127.0.0.1:9901");
         assert!(policy.check_host(&head("/", &[])).is_err());
-        assert!(policy.check_host(&head("/", &[("host", "localhost"), ("host", "localhost")])).is_err());
+        assert!(
+            policy
+                .check_host(&head("/", &[("host", "localhost"), ("host", "localhost")]))
+                .is_err()
+        );
         assert!(policy.check_host(&head("http://localhost/", &[])).is_ok());
-        assert!(policy.check_host(&head("http://localhost/", &[("host", "localhost")])).is_ok());
-        assert!(policy.check_host(&head("http://localhost/", &[("host", "evil.example")])).is_err());
-        assert!(policy.check_host(&head("http://evil.example/", &[])).is_err());
+        assert!(
+            policy
+                .check_host(&head("http://localhost/", &[("host", "localhost")]))
+                .is_ok()
+        );
+        assert!(
+            policy
+                .check_host(&head("http://localhost/", &[("host", "evil.example")]))
+                .is_err()
+        );
+        assert!(
+            policy
+                .check_host(&head("http://evil.example/", &[]))
+                .is_err()
+        );
     }
 
     #[test]
@@ -253,7 +318,13 @@ mod tests {
         ] {
             let mut headers = vec![("host", "localhost:9901")];
             headers.extend(origins.iter().map(|origin| ("origin", *origin)));
-            assert_eq!(policy("127.0.0.1:9901").check_origin(&head("/", &headers)).is_ok(), own, "{origins:?}");
+            assert_eq!(
+                policy("127.0.0.1:9901")
+                    .check_origin(&head("/", &headers))
+                    .is_ok(),
+                own,
+                "{origins:?}"
+            );
         }
     }
 
@@ -272,24 +343,46 @@ mod tests {
             (&["Bearer right", "Bearer right"], false),
             (&[], false),
         ] {
-            let headers = given.iter().map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value))).collect();
+            let headers = given
+                .iter()
+                .map(|value| (header::AUTHORIZATION, HeaderValue::from_static(value)))
+                .collect();
             let policy = policy("127.0.0.1:9901");
-            assert_eq!((policy.has_main_token(&headers), policy.named_token(&headers).is_some()), (right, false), "{given:?}");
+            assert_eq!(
+                (
+                    policy.has_main_token(&headers),
+                    policy.named_token(&headers).is_some()
+                ),
+                (right, false),
+                "{given:?}"
+            );
         }
     }
 
     #[test]
     fn a_named_token_identifies_its_operator() {
         let policy = policy("127.0.0.1:9901");
-        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("Bearer theirs"))]);
-        assert_eq!(policy.named_token(&headers).map(|token| &*token.name), Some("grafana"));
+        let headers = HeaderMap::from_iter([(
+            header::AUTHORIZATION,
+            HeaderValue::from_static("Bearer theirs"),
+        )]);
+        assert_eq!(
+            policy.named_token(&headers).map(|token| &*token.name),
+            Some("grafana")
+        );
         assert!(!policy.has_main_token(&headers));
     }
 
     #[test]
     fn an_empty_token_is_never_accepted() {
-        let policy = AccessPolicy { token: Secret::new(""), ..policy("127.0.0.1:9901") };
-        assert!(!policy.has_main_token(&HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static("Bearer "))])));
+        let policy = AccessPolicy {
+            token: Secret::new(""),
+            ..policy("127.0.0.1:9901")
+        };
+        assert!(!policy.has_main_token(&HeaderMap::from_iter([(
+            header::AUTHORIZATION,
+            HeaderValue::from_static("Bearer ")
+        )])));
     }
 
     #[test]
@@ -298,12 +391,27 @@ mod tests {
         let start = Instant::now();
         let mut lockout = Lockout::default();
         for second in 0..10 {
-            assert_eq!(lockout.record_failure(start + Duration::from_secs(second)), None);
+            assert_eq!(
+                lockout.record_failure(start + Duration::from_secs(second)),
+                None
+            );
         }
-        assert_eq!(lockout.record_failure(start + Duration::from_secs(20)), Some(Duration::from_secs(40)));
-        assert_eq!(lockout.record_failure(start + Duration::from_secs(59)), Some(Duration::from_secs(1)));
-        assert_eq!(lockout.record_failure(start + Duration::from_secs(60)), None);
-        assert_eq!(lockout.record_failure(start + Duration::from_secs(60)), Some(Duration::from_secs(1)));
+        assert_eq!(
+            lockout.record_failure(start + Duration::from_secs(20)),
+            Some(Duration::from_secs(40))
+        );
+        assert_eq!(
+            lockout.record_failure(start + Duration::from_secs(59)),
+            Some(Duration::from_secs(1))
+        );
+        assert_eq!(
+            lockout.record_failure(start + Duration::from_secs(60)),
+            None
+        );
+        assert_eq!(
+            lockout.record_failure(start + Duration::from_secs(60)),
+            Some(Duration::from_secs(1))
+        );
     }
 
     #[test]
@@ -315,8 +423,19 @@ mod tests {
             (("sec-fetch-site", "same-origin"), true),
             (("sec-fetch-site", "same-site"), false),
         ] {
-            let fields = [field, ("x-forwarded-host", "console.test"), ("x-forwarded-proto", "https"), ("sec-fetch-mode", "cors")];
-            assert_eq!(policy("127.0.0.1:9901").check_origin(&head("/", &fields)).is_ok(), is_own, "{field:?}");
+            let fields = [
+                field,
+                ("x-forwarded-host", "console.test"),
+                ("x-forwarded-proto", "https"),
+                ("sec-fetch-mode", "cors"),
+            ];
+            assert_eq!(
+                policy("127.0.0.1:9901")
+                    .check_origin(&head("/", &fields))
+                    .is_ok(),
+                is_own,
+                "{field:?}"
+            );
         }
     }
 }

@@ -6,13 +6,14 @@
 
 use super::{AdminError, AdminRequest, AdminResult, Reply, error::StoppedAncestor};
 use actors::runtime::inspect::{
-    ActorActivity, ActorIncarnation, ActorInspection, ActorPath, ActorSlot, ActorState, ActorStatus, Drill, ExitReason, TreeEntry,
+    ActorActivity, ActorIncarnation, ActorInspection, ActorPath, ActorSlot, ActorState,
+    ActorStatus, Drill, ExitReason, TreeEntry,
 };
 use api::{
     Page,
     actors::{
-        ActorExit, ActorFailure, ActorHistory, ActorLife, ActorMailbox, ActorReport, ActorSums, ActorWork, DrillReport, DrillRequest,
-        EarlierActorState, InspectedActor, ListedActor,
+        ActorExit, ActorFailure, ActorHistory, ActorLife, ActorMailbox, ActorReport, ActorSums,
+        ActorWork, DrillReport, DrillRequest, EarlierActorState, InspectedActor, ListedActor,
     },
 };
 use http::StatusCode;
@@ -41,21 +42,40 @@ impl AdminRequest<'_> {
         let after = page.after.as_deref().map(ActorPath::from_text);
         let wanted = |view: &ActorStatus| {
             under.as_ref().is_none_or(|under| under.covers(&view.id))
-                && filter.depth.is_none_or(|depth| view.id.depth() <= base + depth)
+                && filter
+                    .depth
+                    .is_none_or(|depth| view.id.depth() <= base + depth)
                 && filter.kind.as_deref().is_none_or(|kind| view.kind == kind)
                 && after.as_ref().is_none_or(|after| view.id > *after)
         };
         let all = self.backend.actors();
-        let mut views: Vec<(usize, &ActorStatus)> = all.iter().enumerate().filter(|(_, view)| wanted(view)).take(page.limit + 1).collect();
+        let mut views: Vec<(usize, &ActorStatus)> = all
+            .iter()
+            .enumerate()
+            .filter(|(_, view)| wanted(view))
+            .take(page.limit + 1)
+            .collect();
         let more = views.len() > page.limit;
         views.truncate(page.limit);
-        let last = if more { views.last().map(|(_, view)| view.id.to_string()) } else { None };
+        let last = if more {
+            views.last().map(|(_, view)| view.id.to_string())
+        } else {
+            None
+        };
         let shown = |(at, view): (usize, &ActorStatus)| ListedActor {
             actor: actor_report(view, self.now),
-            below: sums(all[at + 1..].iter().take_while(|other| view.id.covers(&other.id))),
+            below: sums(
+                all[at + 1..]
+                    .iter()
+                    .take_while(|other| view.id.covers(&other.id)),
+            ),
         };
         let items = views.into_iter().map(shown).collect();
-        Ok(Reply::page(items, last.as_deref(), &format!("/v1/actors?limit={}{}", page.limit, filter.written)))
+        Ok(Reply::page(
+            items,
+            last.as_deref(),
+            &format!("/v1/actors?limit={}{}", page.limit, filter.written),
+        ))
     }
 
     pub(super) fn actor(self, id: &str) -> AdminResult<InspectedActor> {
@@ -63,16 +83,36 @@ impl AdminRequest<'_> {
         let slot = self.slot(&ActorPath::from_operator_input(id))?;
         Ok(Reply::after(async move |waiting| {
             let state = ::actors::runtime::inspect::inspect_actor(&slot).await;
-            Ok(Reply::json(&inspected_actor(&slot, &state, waiting.node().world.now())))
+            Ok(Reply::json(&inspected_actor(
+                &slot,
+                &state,
+                waiting.node().world.now(),
+            )))
         }))
     }
 
     pub(super) fn history(self, id: &str) -> AdminResult<ActorHistory> {
         self.query.expect_empty()?;
         let slot = self.slot(&ActorPath::from_operator_input(id))?;
-        let lives = slot.incarnations().iter().map(|life| actor_life(life, self.now)).collect();
-        let ActorReport { id, kind, state, again_in_ms, .. } = actor_report(&slot.status(), self.now);
-        Ok(Reply::json(&ActorHistory { id, kind, state, again_in_ms, lives }))
+        let lives = slot
+            .incarnations()
+            .iter()
+            .map(|life| actor_life(life, self.now))
+            .collect();
+        let ActorReport {
+            id,
+            kind,
+            state,
+            again_in_ms,
+            ..
+        } = actor_report(&slot.status(), self.now);
+        Ok(Reply::json(&ActorHistory {
+            id,
+            kind,
+            state,
+            again_in_ms,
+            lives,
+        }))
     }
 
     pub(super) fn drill(self) -> AdminResult<DrillReport> {
@@ -80,32 +120,58 @@ impl AdminRequest<'_> {
         if !self.backend.drills_allowed() {
             return Err(AdminError::DrillsDisabled);
         }
-        let order = DrillCommand::of(&self.json()?).map_err(|detail| AdminError::InvalidBody { detail })?;
+        let order =
+            DrillCommand::of(&self.json()?).map_err(|detail| AdminError::InvalidBody { detail })?;
         let slot = self.slot(&order.actor)?;
         let drill = match order.action {
             DrillAction::Kill => Drill::Kill,
-            DrillAction::Stall(stall) => Drill::Stall { until: Some(self.now + stall) },
+            DrillAction::Stall(stall) => Drill::Stall {
+                until: Some(self.now + stall),
+            },
             DrillAction::Release => Drill::Release,
         };
         let incarnation = slot.status().incarnation;
         slot.drill(drill).map_err(|state| {
             let above = self.stopped_ancestor(&order.actor);
-            AdminError::ActorNotRunning { id: order.actor.to_string(), state: state.as_str(), above }
+            AdminError::ActorNotRunning {
+                id: order.actor.to_string(),
+                state: state.as_str(),
+                above,
+            }
         })?;
         self.backend.log_drill(&order.actor, order.action.name());
 
-        let for_ms = if let DrillAction::Stall(stall) = order.action { Some(millis(stall)) } else { None };
-        let report = DrillReport { actor: order.actor.as_str().into(), action: order.action.name().into(), incarnation, for_ms };
+        let for_ms = if let DrillAction::Stall(stall) = order.action {
+            Some(millis(stall))
+        } else {
+            None
+        };
+        let report = DrillReport {
+            actor: order.actor.as_str().into(),
+            action: order.action.name().into(),
+            incarnation,
+            for_ms,
+        };
         Ok(Reply::json(&report).status(StatusCode::ACCEPTED))
     }
 
     /// Returns the stopped ancestor of an actor that is closest to the root of the supervision tree. `None` if all its ancestors are
     /// running.
     fn stopped_ancestor(&self, id: &ActorPath) -> Option<StoppedAncestor> {
-        let mut views: Vec<ActorStatus> = self.backend.actors().into_iter().filter(|view| view.id != *id && view.id.covers(id)).collect();
+        let mut views: Vec<ActorStatus> = self
+            .backend
+            .actors()
+            .into_iter()
+            .filter(|view| view.id != *id && view.id.covers(id))
+            .collect();
         views.retain(|view| view.state != ActorState::Running);
         views.sort_by_key(|view| view.id.depth());
-        let ActorStatus { id, state, restarts_at: until, .. } = views.into_iter().next()?;
+        let ActorStatus {
+            id,
+            state,
+            restarts_at: until,
+            ..
+        } = views.into_iter().next()?;
         Some(StoppedAncestor {
             id: id.to_string(),
             state: state.as_str(),
@@ -117,9 +183,16 @@ impl AdminRequest<'_> {
         match self.backend.actor(id) {
             Some(TreeEntry::Present(slot)) => Ok(slot),
             Some(TreeEntry::Removed(slot)) => {
-                let ended = slot.incarnations().last().and_then(|life| life.ended.clone());
-                let ended = ended.map(|(at, exit)| format!("{exit}, {} s ago", ago(at, self.now).as_secs()));
-                Err(AdminError::ActorGone { id: id.to_string(), ended })
+                let ended = slot
+                    .incarnations()
+                    .last()
+                    .and_then(|life| life.ended.clone());
+                let ended = ended
+                    .map(|(at, exit)| format!("{exit}, {} s ago", ago(at, self.now).as_secs()));
+                Err(AdminError::ActorGone {
+                    id: id.to_string(),
+                    ended,
+                })
             }
             None => Err(AdminError::NoActor { id: id.to_string() }),
         }
@@ -127,14 +200,28 @@ impl AdminRequest<'_> {
 }
 
 /// One actor with its state, or with the last known state if it did not reply in time.
-pub(super) fn inspected_actor(slot: &ActorSlot, state: &ActorInspection, now: Instant) -> InspectedActor {
+pub(super) fn inspected_actor(
+    slot: &ActorSlot,
+    state: &ActorInspection,
+    now: Instant,
+) -> InspectedActor {
     let actor = actor_report(&slot.status(), now);
     match state {
-        ActorInspection::Fresh(state) => InspectedActor { actor, inside: (**state).clone(), told_last: None },
+        ActorInspection::Fresh(state) => InspectedActor {
+            actor,
+            inside: (**state).clone(),
+            told_last: None,
+        },
         ActorInspection::Stale(before) => {
-            let told_last =
-                before.as_ref().map(|(at, state)| EarlierActorState { ms_ago: millis(ago(*at, now)), inside: (**state).clone() });
-            InspectedActor { actor, inside: Value::Null, told_last }
+            let told_last = before.as_ref().map(|(at, state)| EarlierActorState {
+                ms_ago: millis(ago(*at, now)),
+                inside: (**state).clone(),
+            });
+            InspectedActor {
+                actor,
+                inside: Value::Null,
+                told_last,
+            }
         }
     }
 }
@@ -145,10 +232,15 @@ fn actor_report(view: &ActorStatus, now: Instant) -> ActorReport {
         kind: view.kind.into(),
         depth: view.id.depth(),
         state: view.state.as_str().into(),
-        again_in_ms: view.restarts_at.map(|until| millis(until.saturating_duration_since(now))),
+        again_in_ms: view
+            .restarts_at
+            .map(|until| millis(until.saturating_duration_since(now))),
         incarnation: view.incarnation,
         restarts: view.restarts,
-        busy: view.busy.map(|ActorActivity { since, name }| ActorWork { with: name.into(), for_ms: millis(ago(since, now)) }),
+        busy: view.busy.map(|ActorActivity { since, name }| ActorWork {
+            with: name.into(),
+            for_ms: millis(ago(since, now)),
+        }),
         last: view.last_activity.map(String::from),
         mailbox: ActorMailbox {
             depth: view.depth,
@@ -158,7 +250,10 @@ fn actor_report(view: &ActorStatus, now: Instant) -> ActorReport {
             dropped: view.dropped,
             replaced: view.replaced,
         },
-        failure: view.failure.as_ref().map(|(at, exit)| ActorFailure { ms_ago: millis(ago(*at, now)), exit: actor_exit(exit) }),
+        failure: view.failure.as_ref().map(|(at, exit)| ActorFailure {
+            ms_ago: millis(ago(*at, now)),
+            exit: actor_exit(exit),
+        }),
     }
 }
 
@@ -175,7 +270,11 @@ fn sums<'a>(actors: impl Iterator<Item = &'a ActorStatus>) -> ActorSums {
 }
 
 fn actor_life(life: &ActorIncarnation, now: Instant) -> ActorLife {
-    let lasted = life.ended.as_ref().map_or(now, |(at, _)| *at).saturating_duration_since(life.started);
+    let lasted = life
+        .ended
+        .as_ref()
+        .map_or(now, |(at, _)| *at)
+        .saturating_duration_since(life.started);
     ActorLife {
         incarnation: life.number,
         started_ms_ago: millis(ago(life.started, now)),
@@ -186,8 +285,17 @@ fn actor_life(life: &ActorIncarnation, now: Instant) -> ActorLife {
 }
 
 fn actor_exit(exit: &ExitReason) -> ActorExit {
-    let during = if let ExitReason::Panicked { during, .. } = exit { Some(during.to_string()) } else { None };
-    ActorExit { how: exit.name().into(), failed: exit.is_failure(), during, text: exit.to_string() }
+    let during = if let ExitReason::Panicked { during, .. } = exit {
+        Some(during.to_string())
+    } else {
+        None
+    };
+    ActorExit {
+        how: exit.name().into(),
+        failed: exit.is_failure(),
+        during,
+        text: exit.to_string(),
+    }
 }
 
 fn ago(at: Instant, now: Instant) -> Duration {
@@ -221,9 +329,16 @@ impl DrillAction {
 /// Parses a request for a drill, which injects a fault into an actor. Checks the fields first, because serde's messages would not say what
 /// they are for.
 fn drill_request(body: &Value) -> Result<DrillRequest, String> {
-    let fields = body.as_object().ok_or("a drill is an object: {\"actor\": ID, \"do\": \"kill\"}")?;
-    if let Some(unknown) = fields.keys().find(|name| !["actor", "do", "for"].contains(&name.as_str())) {
-        return Err(format!("`{unknown}` is not known here; `actor`, `do` and `for` are"));
+    let fields = body
+        .as_object()
+        .ok_or("a drill is an object: {\"actor\": ID, \"do\": \"kill\"}")?;
+    if let Some(unknown) = fields
+        .keys()
+        .find(|name| !["actor", "do", "for"].contains(&name.as_str()))
+    {
+        return Err(format!(
+            "`{unknown}` is not known here; `actor`, `do` and `for` are"
+        ));
     }
     let is_text = |name: &str| body[name].is_string();
     let is_absent = |name: &str| body[name].is_null();
@@ -238,20 +353,33 @@ fn drill_request(body: &Value) -> Result<DrillRequest, String> {
 
 impl DrillCommand {
     fn of(body: &Value) -> Result<Self, String> {
-        let DrillRequest { actor, action, lasts } = drill_request(body)?;
-        let last = lasts.map(|written| config::parse_duration(&written)).transpose().map_err(|error| format!("`for`: {error}"))?;
+        let DrillRequest {
+            actor,
+            action,
+            lasts,
+        } = drill_request(body)?;
+        let last = lasts
+            .map(|written| config::parse_duration(&written))
+            .transpose()
+            .map_err(|error| format!("`for`: {error}"))?;
         let does = match (action.as_str(), last) {
             ("stall", last) => DrillAction::Stall(last.unwrap_or(STALL)),
-            ("kill" | "release", Some(_)) => return Err("`for` is only valid with \"stall\"".into()),
+            ("kill" | "release", Some(_)) => {
+                return Err("`for` is only valid with \"stall\"".into());
+            }
             ("kill", None) => DrillAction::Kill,
             ("release", None) => DrillAction::Release,
             _ => return Err(DRILL_ACTIONS.into()),
         };
         match does {
-            DrillAction::Stall(stall) if stall.is_zero() || stall > STALL_MAX => {
-                Err(format!("`for` is more than 0 and at most {} s", STALL_MAX.as_secs()))
-            }
-            does => Ok(Self { actor: ActorPath::from_operator_input(&actor), action: does }),
+            DrillAction::Stall(stall) if stall.is_zero() || stall > STALL_MAX => Err(format!(
+                "`for` is more than 0 and at most {} s",
+                STALL_MAX.as_secs()
+            )),
+            does => Ok(Self {
+                actor: ActorPath::from_operator_input(&actor),
+                action: does,
+            }),
         }
     }
 }
@@ -272,17 +400,47 @@ mod tests {
 
     #[test]
     fn a_drill_is_read_strictly() {
-        check(json!({ "actor": "root", "do": "kill" }), Ok(DrillAction::Kill));
-        check(json!({ "actor": "root", "do": "release" }), Ok(DrillAction::Release));
-        check(json!({ "actor": "root", "do": "stall" }), Ok(DrillAction::Stall(STALL)));
-        check(json!({ "actor": "root", "do": "stall", "for": "250ms" }), Ok(DrillAction::Stall(Duration::from_millis(250))));
-        check(json!({ "actor": "root", "do": "stall", "for": "11m" }), Err("at most 600 s"));
-        check(json!({ "actor": "root", "do": "stall", "for": "0s" }), Err("more than 0"));
-        check(json!({ "actor": "root", "do": "stall", "for": 30 }), Err("a duration"));
-        check(json!({ "actor": "root", "do": "stall", "for": "soon" }), Err("`for`"));
-        check(json!({ "actor": "root", "do": "kill", "for": "1s" }), Err("only valid with"));
+        check(
+            json!({ "actor": "root", "do": "kill" }),
+            Ok(DrillAction::Kill),
+        );
+        check(
+            json!({ "actor": "root", "do": "release" }),
+            Ok(DrillAction::Release),
+        );
+        check(
+            json!({ "actor": "root", "do": "stall" }),
+            Ok(DrillAction::Stall(STALL)),
+        );
+        check(
+            json!({ "actor": "root", "do": "stall", "for": "250ms" }),
+            Ok(DrillAction::Stall(Duration::from_millis(250))),
+        );
+        check(
+            json!({ "actor": "root", "do": "stall", "for": "11m" }),
+            Err("at most 600 s"),
+        );
+        check(
+            json!({ "actor": "root", "do": "stall", "for": "0s" }),
+            Err("more than 0"),
+        );
+        check(
+            json!({ "actor": "root", "do": "stall", "for": 30 }),
+            Err("a duration"),
+        );
+        check(
+            json!({ "actor": "root", "do": "stall", "for": "soon" }),
+            Err("`for`"),
+        );
+        check(
+            json!({ "actor": "root", "do": "kill", "for": "1s" }),
+            Err("only valid with"),
+        );
         check(json!({ "actor": "root", "do": "burn" }), Err("`do` is"));
-        check(json!({ "actor": "root", "do": "kill", "now": true }), Err("`now` is not known"));
+        check(
+            json!({ "actor": "root", "do": "kill", "now": true }),
+            Err("`now` is not known"),
+        );
         check(json!({ "do": "kill" }), Err("`actor` is"));
         check(json!([]), Err("a drill is an object"));
     }

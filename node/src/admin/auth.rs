@@ -14,8 +14,16 @@ impl AdminRequest<'_> {
     pub(super) fn auth(self) -> AdminResult<Vec<ProviderReport>> {
         self.query.expect_empty()?;
         let node = self.node()?;
-        let (snapshot, now, wall) = (node.snapshot.load(), node.world.now(), node.world.wall_time());
-        let providers: Vec<_> = snapshot.providers.iter().map(|live| provider_report(live, now, wall)).collect();
+        let (snapshot, now, wall) = (
+            node.snapshot.load(),
+            node.world.now(),
+            node.world.wall_time(),
+        );
+        let providers: Vec<_> = snapshot
+            .providers
+            .iter()
+            .map(|live| provider_report(live, now, wall))
+            .collect();
         Ok(self.tagged(&providers))
     }
 }
@@ -42,9 +50,22 @@ fn provider_report(live: &LiveProvider, now: Instant, wall: SystemTime) -> Provi
     ProviderReport {
         provider: provider.name.to_string(),
         r#type: kind.into(),
-        mode: if provider.mode == LimitMode::Shadow { "shadow" } else { "enforce" }.into(),
-        place: ProviderPlace { file: place.file.display().to_string(), line: place.line, column: place.column },
-        issuer: live.method.issuer().map(|issuer| issuer_report(issuer, now, wall)).or(asked),
+        mode: if provider.mode == LimitMode::Shadow {
+            "shadow"
+        } else {
+            "enforce"
+        }
+        .into(),
+        place: ProviderPlace {
+            file: place.file.display().to_string(),
+            line: place.line,
+            column: place.column,
+        },
+        issuer: live
+            .method
+            .issuer()
+            .map(|issuer| issuer_report(issuer, now, wall))
+            .or(asked),
     }
 }
 
@@ -53,10 +74,28 @@ fn issuer_report(issuer: &Issuer, now: Instant, wall: SystemTime) -> IssuerRepor
     IssuerReport {
         name: issuer.issuer_text(),
         keys_from: status.source,
-        keys: status.keys.into_iter().map(|(id, kind)| VerifyingKeyReport { id, r#type: kind.into() }).collect(),
-        unused_keys: status.unused_keys.into_iter().map(|key| UnusedIssuerKey { id: key.id, why: key.why.to_string() }).collect(),
-        fetched_s_ago: status.fetched.map(|fetched| now.saturating_duration_since(fetched).as_secs()),
-        next_fetch_in_s: status.next_fetch.map(|next| next.saturating_duration_since(now).as_secs()),
+        keys: status
+            .keys
+            .into_iter()
+            .map(|(id, kind)| VerifyingKeyReport {
+                id,
+                r#type: kind.into(),
+            })
+            .collect(),
+        unused_keys: status
+            .unused_keys
+            .into_iter()
+            .map(|key| UnusedIssuerKey {
+                id: key.id,
+                why: key.why.to_string(),
+            })
+            .collect(),
+        fetched_s_ago: status
+            .fetched
+            .map(|fetched| now.saturating_duration_since(fetched).as_secs()),
+        next_fetch_in_s: status
+            .next_fetch
+            .map(|next| next.saturating_duration_since(now).as_secs()),
         fetched_by: status.fetched_by,
         last_error: status.last_error,
     }

@@ -1,6 +1,9 @@
 //! Implements [`AdminBackend`] for the node.
 
-use super::{AdminBackend, Console, ListFilter, ListPart, NodeHealth, lists, node_metrics::update_metrics, overview::Overview, upstreams};
+use super::{
+    AdminBackend, Console, ListFilter, ListPart, NodeHealth, lists, node_metrics::update_metrics,
+    overview::Overview, upstreams,
+};
 use crate::{
     admin::explain::{self, ExplainRequest, Explanation},
     node::Node,
@@ -38,7 +41,11 @@ pub(crate) struct NodeBackend {
 
 impl NodeBackend {
     pub(crate) fn new(node: Arc<Node>, console: Console) -> Self {
-        Self { node, console, overview: Overview::default() }
+        Self {
+            node,
+            console,
+            overview: Overview::default(),
+        }
     }
 }
 
@@ -53,7 +60,12 @@ impl AdminBackend for NodeBackend {
 
     fn health(&self) -> NodeHealth {
         let failing: Vec<_> = self.node.status.obstacles().map(String::from).collect();
-        NodeHealth { started: self.node.status.is_started(), live: true, ready: failing.is_empty(), failing }
+        NodeHealth {
+            started: self.node.status.is_started(),
+            live: true,
+            ready: failing.is_empty(),
+            failing,
+        }
     }
 
     fn metrics(&self) -> String {
@@ -62,51 +74,106 @@ impl AdminBackend for NodeBackend {
     }
 
     fn route(&self, id: &str) -> Option<Value> {
-        self.node.snapshot.load().routing_table().get(id).map(|route| route.describe())
+        self.node
+            .snapshot
+            .load()
+            .routing_table()
+            .get(id)
+            .map(|route| route.describe())
     }
 
-    fn routes(&self, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart<RouteDescription> {
+    fn routes(
+        &self,
+        filter: &ListFilter,
+        after: Option<&str>,
+        count: usize,
+    ) -> ListPart<RouteDescription> {
         lists::routes(&self.node, filter, after, count)
     }
 
-    fn services(&self, filter: &ListFilter, after: Option<&str>, count: usize) -> ListPart<ServiceSummary> {
+    fn services(
+        &self,
+        filter: &ListFilter,
+        after: Option<&str>,
+        count: usize,
+    ) -> ListPart<ServiceSummary> {
         lists::services(&self.node, filter, after, count)
     }
 
     fn upstream(&self, service: &str) -> Option<UpstreamReport> {
         let snapshot = self.node.snapshot.load();
-        let live = snapshot.services.iter().find(|live| live.service.name.as_str() == service)?;
-        Some(upstreams::upstream_report(live, &snapshot.gateway.node, self.node.world.now()))
+        let live = snapshot
+            .services
+            .iter()
+            .find(|live| live.service.name.as_str() == service)?;
+        Some(upstreams::upstream_report(
+            live,
+            &snapshot.gateway.node,
+            self.node.world.now(),
+        ))
     }
 
     fn config(&self) -> ConfigDescription {
         let gateway = &self.node.snapshot.load().gateway;
         let mut described = gateway.describe();
-        self.node.startup_settings.restore_in_description(gateway, &mut described);
+        self.node
+            .startup_settings
+            .restore_in_description(gateway, &mut described);
 
         // The rest is moved and not read, because it has megabytes with thousands of routes.
-        let Value::Object(mut rest) = described else { unreachable!("a configuration is described as an object") };
+        let Value::Object(mut rest) = described else {
+            unreachable!("a configuration is described as an object")
+        };
         rest.remove("revision");
-        let node = rest.remove("node").and_then(|node| serde_json::from_value(node).ok()).expect("a node has a name, a region and a zone");
-        ConfigDescription { revision: gateway.revision.0.to_string(), node, rest }
+        let node = rest
+            .remove("node")
+            .and_then(|node| serde_json::from_value(node).ok())
+            .expect("a node has a name, a region and a zone");
+        ConfigDescription {
+            revision: gateway.revision.0.to_string(),
+            node,
+            rest,
+        }
     }
 
     fn upstreams(&self) -> Vec<UpstreamReport> {
         let snapshot = self.node.snapshot.load();
-        let describe = |live: &Arc<LiveService>| upstreams::upstream_report(live, &snapshot.gateway.node, self.node.world.now());
+        let describe = |live: &Arc<LiveService>| {
+            upstreams::upstream_report(live, &snapshot.gateway.node, self.node.world.now())
+        };
         snapshot.services.iter().map(describe).collect()
     }
 
-    fn drain(&self, service: &str, endpoint: &str, wish: DrainCommand) -> Option<Result<DrainResult, DrainError>> {
+    fn drain(
+        &self,
+        service: &str,
+        endpoint: &str,
+        wish: DrainCommand,
+    ) -> Option<Result<DrainResult, DrainError>> {
         let snapshot = self.node.snapshot.load();
-        let live = snapshot.services.iter().find(|live| live.service.name.as_str() == service)?;
+        let live = snapshot
+            .services
+            .iter()
+            .find(|live| live.service.name.as_str() == service)?;
         let drained = self.node.supervision.drain(live, endpoint, wish);
         if let Ok(DrainResult { changed: true, .. }) = drained {
-            let (what, text) =
-                if wish == DrainCommand::End { ("undrained", "takes requests again") } else { ("drained", "gets no new requests") };
+            let (what, text) = if wish == DrainCommand::End {
+                ("undrained", "takes requests again")
+            } else {
+                ("drained", "gets no new requests")
+            };
             let about = format!("{endpoint} of {service}");
             let text = format!("{about} {text}, by hand");
-            self.node.telemetry.events.log("upstreams", Event::new(EventKind::Endpoint, what, about, text, self.node.world.wall_time()));
+            self.node.telemetry.events.log(
+                "upstreams",
+                Event::new(
+                    EventKind::Endpoint,
+                    what,
+                    about,
+                    text,
+                    self.node.world.wall_time(),
+                ),
+            );
         }
         Some(drained)
     }
@@ -115,10 +182,21 @@ impl AdminBackend for NodeBackend {
         &self.node.records
     }
 
-    fn verify_token(&self, provider: &ProviderName, token: &[u8]) -> Option<Result<Arc<Identity>, TokenRefusal>> {
+    fn verify_token(
+        &self,
+        provider: &ProviderName,
+        token: &[u8],
+    ) -> Option<Result<Arc<Identity>, TokenRefusal>> {
         let snapshot = self.node.snapshot.load();
-        let live = snapshot.providers.iter().find(|live| live.provider.name == *provider)?;
-        if let LiveAuthMethod::Token(issuer) = &live.method { Some(issuer.verify(token, self.node.world.wall_time())) } else { None }
+        let live = snapshot
+            .providers
+            .iter()
+            .find(|live| live.provider.name == *provider)?;
+        if let LiveAuthMethod::Token(issuer) = &live.method {
+            Some(issuer.verify(token, self.node.world.wall_time()))
+        } else {
+            None
+        }
     }
 
     fn replicate(&self, changed: &[Record]) {
@@ -150,7 +228,10 @@ impl AdminBackend for NodeBackend {
     }
 
     fn cluster(&self) -> Option<&dyn ClusterBackend> {
-        self.node.cluster_node.as_deref().map(|part| part as &dyn ClusterBackend)
+        self.node
+            .cluster_node
+            .as_deref()
+            .map(|part| part as &dyn ClusterBackend)
     }
 
     fn console(&self) -> &Console {
@@ -158,9 +239,17 @@ impl AdminBackend for NodeBackend {
     }
 
     fn leave(&self, wait: bool) -> (String, Duration) {
-        self.node.shutdown_requested.send_replace(Some(if wait { ShutdownMode::Graceful } else { ShutdownMode::Immediate }));
+        self.node.shutdown_requested.send_replace(Some(if wait {
+            ShutdownMode::Graceful
+        } else {
+            ShutdownMode::Immediate
+        }));
         let site = &self.node.snapshot.load().gateway.node;
-        let noticing = if wait { site.drain_wait } else { Duration::ZERO };
+        let noticing = if wait {
+            site.drain_wait
+        } else {
+            Duration::ZERO
+        };
         (site.name.to_string(), noticing + site.drain_bound)
     }
 }

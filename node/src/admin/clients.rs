@@ -22,8 +22,8 @@ use api::{
     clients::{
         ChangedClient, ClientChange, ClientReport, NewClient, NewPublicKeys, RecordConflict,
         keys::{
-            ApiKeyChange, ApiKeyReport, ApiKeyRotation, ApiKeyVerdict, ChangedApiKey, CreatedApiKey, NewApiKey, NewClientSecret,
-            ShownApiKey,
+            ApiKeyChange, ApiKeyReport, ApiKeyRotation, ApiKeyVerdict, ChangedApiKey,
+            CreatedApiKey, NewApiKey, NewClientSecret, ShownApiKey,
         },
     },
 };
@@ -40,7 +40,9 @@ impl AdminRequest<'_> {
             return Err(invalid("`name` is missing: the name of the client"));
         }
         let (name, change) = self.body::<NewClient>()?.into_parts();
-        self.apply_change(StatusCode::CREATED, |given| clients::create_client(self.backend.records(), &name, change, given))
+        self.apply_change(StatusCode::CREATED, |given| {
+            clients::create_client(self.backend.records(), &name, change, given)
+        })
     }
 
     pub(super) fn clients(self) -> AdminResult<Page<ClientReport>> {
@@ -49,8 +51,9 @@ impl AdminRequest<'_> {
             return Ok(self.found_clients(&page, &filter));
         }
         let list = self.backend.records().with_replica(|replica| {
-            let clients =
-                replica.iter_after(page.after.as_deref().and_then(RecordId::parse)).filter(|record| record.kind == RecordKind::CLIENT);
+            let clients = replica
+                .iter_after(page.after.as_deref().and_then(RecordId::parse))
+                .filter(|record| record.kind == RecordKind::CLIENT);
             page_items(clients, page.limit, clients::client_report)
         });
         Ok(listed(list, page.limit, "/v1/clients"))
@@ -67,7 +70,12 @@ impl AdminRequest<'_> {
         let count = names.len();
         let names = first_by_id(names, |name| name, page.after.as_deref(), page.limit + 1);
         let items = records.with_replica(|replica| {
-            let shown = |name: &Arc<str>| Some((name.to_string(), clients::client_report(&clients::find_client(replica, name)?)?));
+            let shown = |name: &Arc<str>| {
+                Some((
+                    name.to_string(),
+                    clients::client_report(&clients::find_client(replica, name)?)?,
+                ))
+            };
             names.iter().filter_map(shown).collect()
         });
         self.counted_page(crate::admin::ListPart { items, count }, page, filter)
@@ -75,33 +83,49 @@ impl AdminRequest<'_> {
 
     pub(super) fn client(self, name: &str) -> AdminResult<ClientReport> {
         self.query.expect_empty()?;
-        let found = self.backend.records().with_replica(|replica| clients::find_client(replica, name));
+        let found = self
+            .backend
+            .records()
+            .with_replica(|replica| clients::find_client(replica, name));
         let record = found.ok_or_else(|| AdminError::NoClient { name: name.into() })?;
-        Ok(self.tagged_record(&record, &clients::client_report(&record).unwrap_or_default()))
+        Ok(self.tagged_record(
+            &record,
+            &clients::client_report(&record).unwrap_or_default(),
+        ))
     }
 
     pub(super) fn change_client(self, name: &str) -> AdminResult<ChangedClient> {
         let change: ClientChange = self.body()?;
-        let affects_callers = change.disabled.is_some() || change.plan.is_some() || change.attributes.is_some();
+        let affects_callers =
+            change.disabled.is_some() || change.plan.is_some() || change.attributes.is_some();
         self.apply_change(StatusCode::OK, |given| {
             let done = clients::change_client(self.backend.records(), name, change, given)?;
-            Ok(if affects_callers { self.with_unreached_providers(done) } else { done })
+            Ok(if affects_callers {
+                self.with_unreached_providers(done)
+            } else {
+                done
+            })
         })
     }
 
     pub(super) fn revoke_client(self, name: &str) -> AdminResult<ChangedClient> {
         self.apply_change(StatusCode::OK, |given| {
-            clients::revoke_client(self.backend.records(), name, given).map(|done| self.with_unreached_providers(done))
+            clients::revoke_client(self.backend.records(), name, given)
+                .map(|done| self.with_unreached_providers(done))
         })
     }
 
     pub(super) fn set_public_keys(self, client: &str) -> AdminResult<ChangedClient> {
         let new: NewPublicKeys = self.body()?;
-        self.apply_change(StatusCode::OK, |given| clients::set_public_keys(self.backend.records(), client, new, given))
+        self.apply_change(StatusCode::OK, |given| {
+            clients::set_public_keys(self.backend.records(), client, new, given)
+        })
     }
 
     pub(super) fn remove_public_keys(self, client: &str) -> AdminResult<ChangedClient> {
-        self.apply_change(StatusCode::OK, |given| clients::remove_public_keys(self.backend.records(), client, given))
+        self.apply_change(StatusCode::OK, |given| {
+            clients::remove_public_keys(self.backend.records(), client, given)
+        })
     }
 
     pub(super) fn create_api_key(self) -> AdminResult<CreatedApiKey> {
@@ -113,10 +137,14 @@ impl AdminRequest<'_> {
         let has_client = has_text(&question, "client")?;
         has_text(&question, "env")?;
         if !has_client {
-            return Err(invalid("`client` is required: it is the client that the key belongs to"));
+            return Err(invalid(
+                "`client` is required: it is the client that the key belongs to",
+            ));
         }
         let order: NewApiKey = self.body()?;
-        self.apply_change(StatusCode::CREATED, |given| clients::make(self.backend.records(), order, body.as_bytes(), given))
+        self.apply_change(StatusCode::CREATED, |given| {
+            clients::make(self.backend.records(), order, body.as_bytes(), given)
+        })
     }
 
     pub(super) fn api_keys(self) -> AdminResult<Page<ApiKeyReport>> {
@@ -124,19 +152,38 @@ impl AdminRequest<'_> {
         let (page, filter) = self.query.keys()?;
         let after = page.after.as_deref().and_then(RecordId::parse);
         // The registry finds the keys of a client without reading the records of all others.
-        let of_client: Option<BTreeSet<RecordId>> =
-            filter.client.as_deref().map(|name| records.keys.keys_of_client(name).iter().map(|key| key.id.record_id()).collect());
+        let of_client: Option<BTreeSet<RecordId>> = filter.client.as_deref().map(|name| {
+            records
+                .keys
+                .keys_of_client(name)
+                .iter()
+                .map(|key| key.id.record_id())
+                .collect()
+        });
         let all = records.with_replica(|replica| {
             let behind: Box<dyn Iterator<Item = Record>> = match &of_client {
-                Some(ids) => Box::new(ids.iter().filter(|id| Some(**id) > after).filter_map(|id| replica.get(*id))),
+                Some(ids) => Box::new(
+                    ids.iter()
+                        .filter(|id| Some(**id) > after)
+                        .filter_map(|id| replica.get(*id)),
+                ),
                 None => Box::new(replica.iter_after(after)),
             };
-            let is_wanted = |record: &Record| clients::belongs_to(record, filter.client.as_deref(), filter.source.as_deref());
-            let keys = behind.filter(|record| record.kind == RecordKind::API_KEY && is_wanted(record));
+            let is_wanted = |record: &Record| {
+                clients::belongs_to(record, filter.client.as_deref(), filter.source.as_deref())
+            };
+            let keys =
+                behind.filter(|record| record.kind == RecordKind::API_KEY && is_wanted(record));
             keys.take(page.limit + 1).collect::<Vec<_>>()
         });
-        let list = page_items(all.into_iter(), page.limit, |record| clients::key_report(records, record));
-        Ok(listed(list, page.limit, &format!("/v1/apikeys?{}", filter.written)))
+        let list = page_items(all.into_iter(), page.limit, |record| {
+            clients::key_report(records, record)
+        });
+        Ok(listed(
+            list,
+            page.limit,
+            &format!("/v1/apikeys?{}", filter.written),
+        ))
     }
 
     pub(super) fn api_key(self, id: &str) -> AdminResult<ApiKeyReport> {
@@ -150,16 +197,22 @@ impl AdminRequest<'_> {
 
     pub(super) fn change_api_key(self, id: &str) -> AdminResult<ChangedApiKey> {
         let change: ApiKeyChange = self.body()?;
-        self.apply_change(StatusCode::OK, |given| clients::change_key(self.backend.records(), id, change, given))
+        self.apply_change(StatusCode::OK, |given| {
+            clients::change_key(self.backend.records(), id, change, given)
+        })
     }
 
     pub(super) fn revoke_api_key(self, id: &str) -> AdminResult<ChangedApiKey> {
-        self.apply_change(StatusCode::OK, |given| clients::revoke_key(self.backend.records(), id, given))
+        self.apply_change(StatusCode::OK, |given| {
+            clients::revoke_key(self.backend.records(), id, given)
+        })
     }
 
     pub(super) fn rotate(self, id: &str) -> AdminResult<CreatedApiKey> {
         let overlap = read_overlap(&self.json()?)?;
-        self.apply_change(StatusCode::CREATED, |given| clients::rotate(self.backend.records(), id, overlap, given))
+        self.apply_change(StatusCode::CREATED, |given| {
+            clients::rotate(self.backend.records(), id, overlap, given)
+        })
     }
 
     pub(super) fn renew_secret(self, client: &str) -> AdminResult<CreatedApiKey> {
@@ -168,7 +221,9 @@ impl AdminRequest<'_> {
         let overlap = read_overlap(&question)?;
         let change = self.body::<NewClientSecret>()?.into_change();
         let records = self.backend.records();
-        self.apply_change(StatusCode::CREATED, |given| clients::renew_secret(records, client, change, overlap, body.as_bytes(), given))
+        self.apply_change(StatusCode::CREATED, |given| {
+            clients::renew_secret(records, client, change, overlap, body.as_bytes(), given)
+        })
     }
 
     /// Checks whether an API key is valid. This is a POST because URLs are logged and bodies are not.
@@ -178,23 +233,33 @@ impl AdminRequest<'_> {
             return Err(invalid("`key` is missing: the API key to check"));
         }
         let shown: ShownApiKey = self.body()?;
-        Ok(Reply::json(&clients::verify_key(self.backend.records(), shown.key.as_bytes())))
+        Ok(Reply::json(&clients::verify_key(
+            self.backend.records(),
+            shown.key.as_bytes(),
+        )))
     }
 
     pub(super) fn conflicts(self) -> AdminResult<List<RecordConflict>> {
         self.query.expect_empty()?;
-        Ok(Reply::json(&List { items: clients::conflicts(self.backend.records()) }))
+        Ok(Reply::json(&List {
+            items: clients::conflicts(self.backend.records()),
+        }))
     }
 
     /// Replies with a replicated record, such as a client, and its `ETag`, which changes with the record, but not with the last use of an
     /// API key.
     fn tagged_record<T: Serialize>(&self, record: &Record, shown: &T) -> Reply<T> {
-        Reply::prepared(self.tagged_response(json_response_of(shown), &EntityTag::of(&clients::etag_content(record))))
+        Reply::prepared(self.tagged_response(
+            json_response_of(shown),
+            &EntityTag::of(&clients::etag_content(record)),
+        ))
     }
 }
 
 fn invalid(detail: impl Into<String>) -> AdminError {
-    AdminError::InvalidBody { detail: detail.into() }
+    AdminError::InvalidBody {
+        detail: detail.into(),
+    }
 }
 
 /// Whether a JSON body has this member. Returns an error if it is not a string.
@@ -212,27 +277,51 @@ fn read_overlap(question: &Value) -> Result<Duration, AdminError> {
     if !question.is_object() {
         return Ok(clients::OVERLAP);
     }
-    let wrong = || invalid("`overlap` is how long the old key stays valid, such as \"24h\"; \"0s\" ends it now");
+    let wrong = || {
+        invalid(
+            "`overlap` is how long the old key stays valid, such as \"24h\"; \"0s\" ends it now",
+        )
+    };
     let ApiKeyRotation { overlap } = ApiKeyRotation::deserialize(question).map_err(|_| wrong())?;
-    overlap.map_or(Ok(clients::OVERLAP), |text| config::parse_duration(&text).map_err(|_| wrong()))
+    overlap.map_or(Ok(clients::OVERLAP), |text| {
+        config::parse_duration(&text).map_err(|_| wrong())
+    })
 }
 
 /// Converts up to `count + 1` replicated records, such as clients, to list items with their ids. The extra item shows that there is a next
 /// page.
-fn page_items<T>(records: impl Iterator<Item = Record>, count: usize, show: impl Fn(&Record) -> Option<T>) -> Vec<(String, T)> {
-    records.filter_map(|record| show(&record).map(|shown| (record.id.to_string(), shown))).take(count + 1).collect()
+fn page_items<T>(
+    records: impl Iterator<Item = Record>,
+    count: usize,
+    show: impl Fn(&Record) -> Option<T>,
+) -> Vec<(String, T)> {
+    records
+        .filter_map(|record| show(&record).map(|shown| (record.id.to_string(), shown)))
+        .take(count + 1)
+        .collect()
 }
 
 /// The first `limit` items without their ids, and the id of the last of them if more follow.
-pub(super) fn cut_to_page<T>(mut items: Vec<(String, T)>, limit: usize) -> (Vec<T>, Option<String>) {
+pub(super) fn cut_to_page<T>(
+    mut items: Vec<(String, T)>,
+    limit: usize,
+) -> (Vec<T>, Option<String>) {
     let more = items.len() > limit;
     items.truncate(limit);
-    let last = if more { items.last().map(|(id, _)| id.clone()) } else { None };
+    let last = if more {
+        items.last().map(|(id, _)| id.clone())
+    } else {
+        None
+    };
     (items.into_iter().map(|(_, item)| item).collect(), last)
 }
 
 fn listed<T: Serialize>(items: Vec<(String, T)>, limit: usize, path: &str) -> Reply<Page<T>> {
     let (items, last) = cut_to_page(items, limit);
     let separator = if path.contains('?') { "" } else { "?" };
-    Reply::page(items, last.as_deref(), &format!("{path}{separator}limit={limit}"))
+    Reply::page(
+        items,
+        last.as_deref(),
+        &format!("{path}{separator}limit={limit}"),
+    )
 }

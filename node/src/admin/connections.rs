@@ -30,7 +30,9 @@ impl AdminConnections {
     pub(super) fn add(&self) -> Option<Arc<AdminConnection>> {
         let mut connections = self.lock();
         if connections.len() >= CONNECTIONS_MAX {
-            let oldest = connections.iter().position(|connection| !connection.is_authenticated())?;
+            let oldest = connections
+                .iter()
+                .position(|connection| !connection.is_authenticated())?;
             if let Some(oldest) = connections.remove(oldest) {
                 oldest.evicted.notify_one();
             }
@@ -74,8 +76,14 @@ mod tests {
     #[test]
     fn the_oldest_connection_without_a_token_is_closed_first() {
         let connections = AdminConnections::default();
-        let open: Vec<_> = (0..CONNECTIONS_MAX).map(|_| connections.add().expect("there is room")).collect();
-        let closed = || open.iter().map(|connection| connection.wait_for_eviction().now_or_never().is_some()).collect::<Vec<_>>();
+        let open: Vec<_> = (0..CONNECTIONS_MAX)
+            .map(|_| connections.add().expect("there is room"))
+            .collect();
+        let closed = || {
+            open.iter()
+                .map(|connection| connection.wait_for_eviction().now_or_never().is_some())
+                .collect::<Vec<_>>()
+        };
         assert!(closed().iter().all(|closed| !closed));
 
         open[0].set_authenticated();
@@ -90,7 +98,9 @@ mod tests {
     #[test]
     fn connections_with_a_token_stay() {
         let connections = AdminConnections::default();
-        let open: Vec<_> = (0..CONNECTIONS_MAX).map(|_| connections.add().expect("there is room")).collect();
+        let open: Vec<_> = (0..CONNECTIONS_MAX)
+            .map(|_| connections.add().expect("there is room"))
+            .collect();
         for connection in &open {
             connection.set_authenticated();
         }

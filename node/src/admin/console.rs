@@ -13,7 +13,8 @@ mod sessions;
 use self::sessions::SessionStore;
 use super::{AdminError, AdminRequest, AdminResult, Reply, pages::fields_of};
 use api::console::{
-    CODE_SECONDS_MAX, ConsoleCode, ConsoleCodeRequest, ConsoleSession, ConsoleSessionChange, DemoRequest, DemoState, RedeemedCode,
+    CODE_SECONDS_MAX, ConsoleCode, ConsoleCodeRequest, ConsoleSession, ConsoleSessionChange,
+    DemoRequest, DemoState, RedeemedCode,
 };
 use bytes::Bytes;
 use cluster::{World, lock};
@@ -28,8 +29,8 @@ use strum::VariantArray;
 
 /// The console's content security policy: only its own files may run, and no other site may show it in a frame.
 const CONTENT_POLICY: HeaderValue = HeaderValue::from_static(
-    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; \
-     form-action 'none'; frame-ancestors 'none'",
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
+     connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
 );
 
 /// How many seconds a one-time sign-in code is valid, unless the request says otherwise.
@@ -62,18 +63,37 @@ pub(super) struct FromSession;
 
 impl fmt::Debug for Console {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Console").field("cookie", &self.cookie).finish_non_exhaustive()
+        f.debug_struct("Console")
+            .field("cookie", &self.cookie)
+            .finish_non_exhaustive()
     }
 }
 
 impl Console {
-    pub fn new(world: Arc<dyn World>, node: &str, region: &str, has_tls: bool, demo: Option<Arc<dyn DemoControl>>) -> Self {
+    pub fn new(
+        world: Arc<dyn World>,
+        node: &str,
+        region: &str,
+        has_tls: bool,
+        demo: Option<Arc<dyn DemoControl>>,
+    ) -> Self {
         // Browsers accept the prefix only with `Secure`. It keeps other hosts of the domain from setting the cookie.
         let prefix = if has_tls { "__Host-" } else { "" };
-        let name: String = node.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+        let name: String = node
+            .chars()
+            .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
+            .collect();
         let node = node.into();
         let region = region.into();
-        Self { world, node, region, cookie: format!("{prefix}shoal-{name}"), has_tls, sessions: Mutex::default(), demo }
+        Self {
+            world,
+            node,
+            region,
+            cookie: format!("{prefix}shoal-{name}"),
+            has_tls,
+            sessions: Mutex::default(),
+            demo,
+        }
     }
 
     fn sessions(&self) -> MutexGuard<'_, SessionStore> {
@@ -81,37 +101,55 @@ impl Console {
     }
 
     fn random_secret(&self) -> String {
-        [(); 4].map(|()| format!("{:016x}", self.world.random_u64())).concat()
+        [(); 4]
+            .map(|()| format!("{:016x}", self.world.random_u64()))
+            .concat()
     }
 
     fn set_cookie(&self, value: &str, ends: &str) -> HeaderValue {
         let secure = if self.has_tls { "; Secure" } else { "" };
-        let cookie = format!("{}={value}; Path=/; HttpOnly; SameSite=Strict{secure}{ends}", self.cookie);
+        let cookie = format!(
+            "{}={value}; Path=/; HttpOnly; SameSite=Strict{secure}{ends}",
+            self.cookie
+        );
         HeaderValue::from_str(&cookie).expect("the name is a token and the value hexadecimal")
     }
 
     /// Returns the id of the web console session in a request's cookie.
     fn session<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
-        let cookies = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-        let mut pairs = cookies.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-        pairs.find(|(name, _)| *name == self.cookie).map(|(_, value)| value)
+        let cookies = headers
+            .get_all(header::COOKIE)
+            .into_iter()
+            .filter_map(|value| value.to_str().ok());
+        let mut pairs = cookies
+            .flat_map(|value| value.split(';'))
+            .filter_map(|pair| pair.trim().split_once('='));
+        pairs
+            .find(|(name, _)| *name == self.cookie)
+            .map(|(_, value)| value)
     }
 
     fn begin(&self, authorization: HeaderValue, now: Instant) -> Reply<ConsoleSessionChange> {
         let session = self.random_secret();
         self.sessions().begin(session.clone(), authorization, now);
-        Reply::json(&ConsoleSessionChange {}).header(header::SET_COOKIE, self.set_cookie(&session, ""))
+        Reply::json(&ConsoleSessionChange {})
+            .header(header::SET_COOKIE, self.set_cookie(&session, ""))
     }
 }
 
 /// If the request has the cookie of a web console session, adds the `Authorization` header with which that session began.
 pub(super) fn restore(head: &mut Parts, console: &Console, now: Instant) {
     // Other ports of the same host count as the same site, so `SameSite` does not keep their pages from sending the cookie.
-    let is_own = head.headers.get("sec-fetch-site").is_none_or(|site| site == "same-origin" || site == "none");
+    let is_own = head
+        .headers
+        .get("sec-fetch-site")
+        .is_none_or(|site| site == "same-origin" || site == "none");
     if !is_own || head.headers.contains_key(header::AUTHORIZATION) {
         return;
     }
-    let authorization = console.session(&head.headers).and_then(|session| console.sessions().authorization(session, now));
+    let authorization = console
+        .session(&head.headers)
+        .and_then(|session| console.sessions().authorization(session, now));
     if let Some(authorization) = authorization {
         head.headers.insert(header::AUTHORIZATION, authorization);
         head.extensions.insert(FromSession);
@@ -125,7 +163,10 @@ impl AdminRequest<'_> {
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(header::CONTENT_SECURITY_POLICY, CONTENT_POLICY);
-        headers.insert(header::REFERRER_POLICY, HeaderValue::from_static("no-referrer"));
+        headers.insert(
+            header::REFERRER_POLICY,
+            HeaderValue::from_static("no-referrer"),
+        );
         Ok(Reply::prepared(response))
     }
 
@@ -139,11 +180,26 @@ impl AdminRequest<'_> {
             return Err(AdminError::InvalidBody { detail: expected });
         }
 
-        let authorization = self.head.headers.get(header::AUTHORIZATION).cloned().ok_or(AdminError::MissingToken)?;
+        let authorization = self
+            .head
+            .headers
+            .get(header::AUTHORIZATION)
+            .cloned()
+            .ok_or(AdminError::MissingToken)?;
         let console = self.backend.console();
         let code = console.random_secret();
-        console.sessions().add_code(code.clone(), authorization, Duration::from_secs(valid_for_s), self.now);
-        Ok(Reply::json(&ConsoleCode { path: format!("/#{code}"), code, valid_for_s }).status(StatusCode::CREATED))
+        console.sessions().add_code(
+            code.clone(),
+            authorization,
+            Duration::from_secs(valid_for_s),
+            self.now,
+        );
+        Ok(Reply::json(&ConsoleCode {
+            path: format!("/#{code}"),
+            code,
+            valid_for_s,
+        })
+        .status(StatusCode::CREATED))
     }
 
     /// Begins a session with a one-time code.
@@ -151,14 +207,22 @@ impl AdminRequest<'_> {
         self.query.expect_empty()?;
         let RedeemedCode { code } = fields_of(self.json()?, "`code` is missing")?;
         let console = self.backend.console();
-        let authorization = console.sessions().take_code(&code, self.now).ok_or(AdminError::WrongCode)?;
+        let authorization = console
+            .sessions()
+            .take_code(&code, self.now)
+            .ok_or(AdminError::WrongCode)?;
         Ok(console.begin(authorization, self.now))
     }
 
     /// Begins a session with the token or password of the request.
     pub(super) fn begin_session(self) -> AdminResult<ConsoleSessionChange> {
         self.query.expect_empty()?;
-        let authorization = self.head.headers.get(header::AUTHORIZATION).cloned().ok_or(AdminError::MissingToken)?;
+        let authorization = self
+            .head
+            .headers
+            .get(header::AUTHORIZATION)
+            .cloned()
+            .ok_or(AdminError::MissingToken)?;
         Ok(self.backend.console().begin(authorization, self.now))
     }
 
@@ -167,22 +231,42 @@ impl AdminRequest<'_> {
         if let Some(session) = console.session(&self.head.headers) {
             console.sessions().end(session);
         }
-        Ok(Reply::json(&ConsoleSessionChange {}).header(header::SET_COOKIE, console.set_cookie("", "; Max-Age=0")))
+        Ok(Reply::json(&ConsoleSessionChange {})
+            .header(header::SET_COOKIE, console.set_cookie("", "; Max-Age=0")))
     }
 
     /// Describes the console session: the operator with all implied roles, the node, and the console's optional features.
     pub(super) fn session(self) -> AdminResult<ConsoleSession> {
         self.query.expect_empty()?;
         let console = self.backend.console();
-        let source = if self.backend.documents().is_some_and(|documents| documents.is_source()) { "cluster" } else { "file" };
+        let source = if self
+            .backend
+            .documents()
+            .is_some_and(|documents| documents.is_source())
+        {
+            "cluster"
+        } else {
+            "file"
+        };
         Ok(Reply::json(&ConsoleSession {
             operator: self.operator.name.to_string(),
-            may: AdminRole::VARIANTS.iter().copied().filter(|role| self.operator.has(*role)).map(|role| role.as_str().into()).collect(),
-            documents: self.operator.documents.as_deref().map(|patterns| patterns.iter().map(ToString::to_string).collect()),
+            may: AdminRole::VARIANTS
+                .iter()
+                .copied()
+                .filter(|role| self.operator.has(*role))
+                .map(|role| role.as_str().into())
+                .collect(),
+            documents: self
+                .operator
+                .documents
+                .as_deref()
+                .map(|patterns| patterns.iter().map(ToString::to_string).collect()),
             drills: self.backend.drills_allowed(),
             source: source.into(),
             in_cluster: self.backend.cluster().is_some(),
-            routes: self.node().map_or(0, |node| node.snapshot.load().gateway.routes.len()),
+            routes: self
+                .node()
+                .map_or(0, |node| node.snapshot.load().gateway.routes.len()),
             now_ms: unix_millis(console.world.wall_time()),
             node: console.node.to_string(),
             region: console.region.to_string(),
@@ -195,11 +279,18 @@ impl AdminRequest<'_> {
     pub(super) fn demo(self) -> AdminResult<DemoState> {
         self.query.expect_empty()?;
         let body = self.json()?;
-        let demo = self.backend.console().demo.as_ref().ok_or(AdminError::UnknownPath)?;
+        let demo = self
+            .backend
+            .console()
+            .demo
+            .as_ref()
+            .ok_or(AdminError::UnknownPath)?;
         let expected = "`command` is `partition`, `flood`, `spike`, `calm` or `heal`";
         let DemoRequest { command } = fields_of(body, expected)?;
         if !demo.run(&command) {
-            return Err(AdminError::InvalidBody { detail: expected.into() });
+            return Err(AdminError::InvalidBody {
+                detail: expected.into(),
+            });
         }
         Ok(Reply::json(&demo.state()).status(StatusCode::ACCEPTED))
     }
@@ -208,7 +299,9 @@ impl AdminRequest<'_> {
 #[cfg(test)]
 mod tests {
     use super::{
-        super::{AccessPolicy, AdminApi, AdminBackend, AdminBody, AdminHosts, tests::ScriptedBackend},
+        super::{
+            AccessPolicy, AdminApi, AdminBackend, AdminBody, AdminHosts, tests::ScriptedBackend,
+        },
         *,
     };
     use config::Secret;
@@ -225,10 +318,17 @@ mod tests {
             tokens: Vec::new(),
             operators: Vec::new(),
             is_metrics_public: false,
-            hosts: AdminHosts { bound: ([127, 0, 0, 1], 9901).into(), names: Vec::new(), tls: false },
+            hosts: AdminHosts {
+                bound: ([127, 0, 0, 1], 9901).into(),
+                names: Vec::new(),
+                tls: false,
+            },
         };
         let backend = ScriptedBackend::well();
-        let mut request = Request::builder().method(method).uri(path).header("host", "localhost:9901");
+        let mut request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header("host", "localhost:9901");
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -240,18 +340,33 @@ mod tests {
 
     fn member(response: &Response<Bytes>, name: &str) -> String {
         let body: Value = serde_json::from_slice(response.body()).expect("JSON");
-        body[name].as_str().unwrap_or_else(|| panic!("no `{name}` in {body}")).to_string()
+        body[name]
+            .as_str()
+            .unwrap_or_else(|| panic!("no `{name}` in {body}"))
+            .to_string()
     }
 
     /// Signs in with a new code, and returns the cookie.
     fn sign_in() -> String {
-        let created = ask("POST", "/v1/session/codes", &[JSON, ("authorization", "Bearer right")], "{}".into());
+        let created = ask(
+            "POST",
+            "/v1/session/codes",
+            &[JSON, ("authorization", "Bearer right")],
+            "{}".into(),
+        );
         let code = json!({ "code": member(&created, "code") }).to_string();
         let begun = ask("POST", "/v1/session/redeem", &[JSON, ORIGIN], code.clone());
         assert_eq!(begun.status(), StatusCode::OK, "{:?}", begun.body());
         let again = ask("POST", "/v1/session/redeem", &[JSON, ORIGIN], code);
-        assert_eq!((again.status(), member(&again, "code").as_str()), (StatusCode::UNAUTHORIZED, "E9052"), "a code works once");
-        let cookie = begun.headers()[header::SET_COOKIE].to_str().expect("text").to_string();
+        assert_eq!(
+            (again.status(), member(&again, "code").as_str()),
+            (StatusCode::UNAUTHORIZED, "E9052"),
+            "a code works once"
+        );
+        let cookie = begun.headers()[header::SET_COOKIE]
+            .to_str()
+            .expect("text")
+            .to_string();
         let (value, attributes) = cookie.split_once(';').expect("attributes");
         assert_eq!(attributes, " Path=/; HttpOnly; SameSite=Strict");
         value.to_string()
@@ -263,10 +378,21 @@ mod tests {
         assert!(cookie.starts_with("shoal-a="), "{cookie}");
         let cookies = format!("shoal-b=1; {cookie}");
         let shown = ask("GET", "/v1/session", &[("cookie", &cookies)], String::new());
-        assert_eq!((member(&shown, "operator"), member(&shown, "node")), ("admin".into(), "a".into()));
-        let ended = ask("DELETE", "/v1/session", &[("cookie", &cookies), ORIGIN], String::new());
+        assert_eq!(
+            (member(&shown, "operator"), member(&shown, "node")),
+            ("admin".into(), "a".into())
+        );
+        let ended = ask(
+            "DELETE",
+            "/v1/session",
+            &[("cookie", &cookies), ORIGIN],
+            String::new(),
+        );
         assert_eq!(ended.status(), StatusCode::OK);
-        assert_eq!(ask("GET", "/v1/session", &[("cookie", &cookies)], String::new()).status(), StatusCode::UNAUTHORIZED);
+        assert_eq!(
+            ask("GET", "/v1/session", &[("cookie", &cookies)], String::new()).status(),
+            StatusCode::UNAUTHORIZED
+        );
     }
 
     #[test]
@@ -274,11 +400,36 @@ mod tests {
         let cookie = sign_in();
         let cookie = ("cookie", &*cookie);
         for (method, path, headers, expected) in [
-            ("POST", "/v1/leave", &[cookie, JSON][..], StatusCode::FORBIDDEN),
-            ("POST", "/v1/leave", &[cookie, JSON, ("origin", "http://localhost:3000")], StatusCode::FORBIDDEN),
-            ("GET", "/v1/config", &[cookie, ("sec-fetch-site", "same-site")], StatusCode::UNAUTHORIZED),
-            ("GET", "/v1/config", &[cookie, ("sec-fetch-site", "same-origin")], StatusCode::OK),
-            ("POST", "/v1/leave", &[cookie, JSON, ORIGIN], StatusCode::ACCEPTED),
+            (
+                "POST",
+                "/v1/leave",
+                &[cookie, JSON][..],
+                StatusCode::FORBIDDEN,
+            ),
+            (
+                "POST",
+                "/v1/leave",
+                &[cookie, JSON, ("origin", "http://localhost:3000")],
+                StatusCode::FORBIDDEN,
+            ),
+            (
+                "GET",
+                "/v1/config",
+                &[cookie, ("sec-fetch-site", "same-site")],
+                StatusCode::UNAUTHORIZED,
+            ),
+            (
+                "GET",
+                "/v1/config",
+                &[cookie, ("sec-fetch-site", "same-origin")],
+                StatusCode::OK,
+            ),
+            (
+                "POST",
+                "/v1/leave",
+                &[cookie, JSON, ORIGIN],
+                StatusCode::ACCEPTED,
+            ),
         ] {
             let status = ask(method, path, headers, "{\"wait\":false}".into()).status();
             assert_eq!(status, expected, "{method} {path} {headers:?}");
@@ -287,21 +438,44 @@ mod tests {
 
     #[test]
     fn the_page_needs_no_token_and_runs_nothing_from_elsewhere() {
-        for (path, content_type) in
-            [("/", "text/html"), ("/console.css", "text/css"), ("/console.js", "text/javascript"), ("/console/dom.js", "text/javascript")]
-        {
+        for (path, content_type) in [
+            ("/", "text/html"),
+            ("/console.css", "text/css"),
+            ("/console.js", "text/javascript"),
+            ("/console/dom.js", "text/javascript"),
+        ] {
             let response = ask("GET", path, &[], String::new());
             assert_eq!(response.status(), StatusCode::OK, "{path}");
-            assert!(response.headers()[header::CONTENT_TYPE].to_str().is_ok_and(|found| found.starts_with(content_type)), "{path}");
-            assert_eq!(response.headers()[header::CONTENT_SECURITY_POLICY], CONTENT_POLICY);
+            assert!(
+                response.headers()[header::CONTENT_TYPE]
+                    .to_str()
+                    .is_ok_and(|found| found.starts_with(content_type)),
+                "{path}"
+            );
+            assert_eq!(
+                response.headers()[header::CONTENT_SECURITY_POLICY],
+                CONTENT_POLICY
+            );
         }
-        assert_eq!(ask("GET", "/console/../sessions.rs", &[], String::new()).status(), StatusCode::NOT_FOUND);
+        assert_eq!(
+            ask("GET", "/console/../sessions.rs", &[], String::new()).status(),
+            StatusCode::NOT_FOUND
+        );
     }
 
     #[test]
     fn a_cookie_of_a_node_with_tls_is_bound_to_its_host() {
-        let console = Console::new(Arc::new(data_plane::world::RealWorld::new()), "eu.1", "eu", true, None);
+        let console = Console::new(
+            Arc::new(data_plane::world::RealWorld::new()),
+            "eu.1",
+            "eu",
+            true,
+            None,
+        );
         let cookie = console.set_cookie("00", "");
-        assert_eq!(cookie, "__Host-shoal-eu-1=00; Path=/; HttpOnly; SameSite=Strict; Secure");
+        assert_eq!(
+            cookie,
+            "__Host-shoal-eu-1=00; Path=/; HttpOnly; SameSite=Strict; Secure"
+        );
     }
 }

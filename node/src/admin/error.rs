@@ -213,8 +213,12 @@ impl AdminError {
             Self::NoApiKey { .. } => (StatusCode::NOT_FOUND, "E9041"),
             Self::Revoked { .. } => (StatusCode::CONFLICT, "E9042"),
             Self::IdempotencyKeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "E9043"),
-            Self::PreconditionFailed | Self::Change(ChangeError::Outdated(_)) => (StatusCode::PRECONDITION_FAILED, "E9044"),
-            Self::NotWritten { .. } | Self::Change(ChangeError::NotWritten(_)) => (StatusCode::SERVICE_UNAVAILABLE, "E9045"),
+            Self::PreconditionFailed | Self::Change(ChangeError::Outdated(_)) => {
+                (StatusCode::PRECONDITION_FAILED, "E9044")
+            }
+            Self::NotWritten { .. } | Self::Change(ChangeError::NotWritten(_)) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "E9045")
+            }
             Self::NoUser { .. } => (StatusCode::NOT_FOUND, "E9049"),
             Self::MissingPassword | Self::WrongPassword => (StatusCode::UNAUTHORIZED, "E9050"),
             Self::TooManyPasswords { .. } => (StatusCode::TOO_MANY_REQUESTS, "E9051"),
@@ -225,7 +229,9 @@ impl AdminError {
             Self::Change(ChangeError::Opens(_)) => (StatusCode::CONFLICT, "E9055"),
             Self::Change(ChangeError::Confined(_)) => (StatusCode::FORBIDDEN, "E9056"),
             Self::Change(ChangeError::Concurrent(_)) => (StatusCode::CONFLICT, "E9057"),
-            Self::Change(ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)) => (StatusCode::CONFLICT, "E9058"),
+            Self::Change(ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)) => {
+                (StatusCode::CONFLICT, "E9058")
+            }
             Self::Change(ChangeError::Members(_)) => (StatusCode::CONFLICT, "E9059"),
             Self::NoDocument { .. } => (StatusCode::NOT_FOUND, "E9060"),
             Self::Owned { .. } => (StatusCode::CONFLICT, "E9061"),
@@ -273,8 +279,12 @@ impl AdminError {
             Self::NoApiKey { .. } => "there is no such key",
             Self::Revoked { .. } => "it was revoked for good",
             Self::IdempotencyKeyReused => "another request had this Idempotency-Key",
-            Self::PreconditionFailed | Self::Change(ChangeError::Outdated(_)) => "it has changed, or exists already",
-            Self::NotWritten { .. } | Self::Change(ChangeError::NotWritten(_)) => "nothing was changed",
+            Self::PreconditionFailed | Self::Change(ChangeError::Outdated(_)) => {
+                "it has changed, or exists already"
+            }
+            Self::NotWritten { .. } | Self::Change(ChangeError::NotWritten(_)) => {
+                "nothing was changed"
+            }
             Self::NotReloaded { .. } => "the configuration was not changed",
             Self::NoService { .. } => "there is no such service",
             Self::NoEndpoint { .. } => "the service has no such endpoint",
@@ -286,7 +296,9 @@ impl AdminError {
             Self::Change(ChangeError::Opens(_)) => "the change opens a protected route",
             Self::Change(ChangeError::Confined(_)) => "the token is confined to other documents",
             Self::Change(ChangeError::Concurrent(_)) => "somebody else changes the document",
-            Self::Change(ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)) => "the change was tried and taken back",
+            Self::Change(ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)) => {
+                "the change was tried and taken back"
+            }
             Self::Change(ChangeError::Members(_)) => "not all members can serve the change",
             Self::NoDocument { .. } => "there is no such document or revision",
             Self::Keyring(_) => "the keyring cannot be changed now",
@@ -296,64 +308,143 @@ impl AdminError {
 
     fn detail(&self) -> Option<String> {
         match self {
-            Self::UnknownHost => Some("use its IP address, localhost, or a name of its certificate".into()),
-            Self::MissingToken => Some("send `Authorization: Bearer TOKEN`, as printed at the start or set in [admin]".into()),
-            Self::ExpiredToken { seconds_ago } => Some(format!("it expired {seconds_ago} s ago; get a new one from its issuer")),
-            Self::Role { name, needed: Some(needed) } => Some(format!("it needs the role `{needed}`, which `{name}` does not have")),
-            Self::Role { name, needed: None } => {
-                Some(format!("`{name}` has no role in the admin API; `--admin-role` of `shoal users change` gives a user one"))
+            Self::UnknownHost => {
+                Some("use its IP address, localhost, or a name of its certificate".into())
             }
-            Self::TooFast { .. } => Some("nothing was changed; Retry-After says when to continue".into()),
-            Self::Encoding => Some("a % has to be followed by two hexadecimal digits, and the decoded path has to be UTF-8".into()),
-            Self::NoQueue { name } => Some(format!("no member has a queue `{name}`; `shoal queues` lists them")),
-            Self::NoRoute { id } => Some(format!("no route has the id `{id}`; /v1/routes lists them")),
-            Self::Parameter { detail } | Self::NotJson { detail } | Self::InvalidBody { detail } => Some(detail.clone()),
-            Self::DrillsDisabled => Some("set `[drills] allow = true` in its configuration; a reload is enough".into()),
-            Self::NoActor { id } => Some(format!("no actor has the id `{id}`; /v1/actors lists them")),
+            Self::MissingToken => Some(
+                "send `Authorization: Bearer TOKEN`, as printed at the start or set in [admin]"
+                    .into(),
+            ),
+            Self::ExpiredToken { seconds_ago } => Some(format!(
+                "it expired {seconds_ago} s ago; get a new one from its issuer"
+            )),
+            Self::Role {
+                name,
+                needed: Some(needed),
+            } => Some(format!(
+                "it needs the role `{needed}`, which `{name}` does not have"
+            )),
+            Self::Role { name, needed: None } => Some(format!(
+                "`{name}` has no role in the admin API; `--admin-role` of `shoal users change` \
+                 gives a user one"
+            )),
+            Self::TooFast { .. } => {
+                Some("nothing was changed; Retry-After says when to continue".into())
+            }
+            Self::Encoding => Some(
+                "a % has to be followed by two hexadecimal digits, and the decoded path has to be \
+                 UTF-8"
+                    .into(),
+            ),
+            Self::NoQueue { name } => Some(format!(
+                "no member has a queue `{name}`; `shoal queues` lists them"
+            )),
+            Self::NoRoute { id } => {
+                Some(format!("no route has the id `{id}`; /v1/routes lists them"))
+            }
+            Self::Parameter { detail }
+            | Self::NotJson { detail }
+            | Self::InvalidBody { detail } => Some(detail.clone()),
+            Self::DrillsDisabled => {
+                Some("set `[drills] allow = true` in its configuration; a reload is enough".into())
+            }
+            Self::NoActor { id } => {
+                Some(format!("no actor has the id `{id}`; /v1/actors lists them"))
+            }
             Self::ActorGone { id, ended } => {
-                let ended = ended.as_ref().map(|ended| format!("; it ended: {ended}")).unwrap_or_default();
+                let ended = ended
+                    .as_ref()
+                    .map(|ended| format!("; it ended: {ended}"))
+                    .unwrap_or_default();
                 Some(format!("`{id}` is no longer in the configuration{ended}"))
             }
             Self::NoCluster => Some("add `[cluster]` to its configuration and restart it".into()),
-            Self::NoMember { name } => Some(format!("no member is called `{name}`; /v1/members lists all")),
-            Self::NoRegion { name } => Some(format!("no member is in the region `{name}`; /v1/members lists all")),
+            Self::NoMember { name } => Some(format!(
+                "no member is called `{name}`; /v1/members lists all"
+            )),
+            Self::NoRegion { name } => Some(format!(
+                "no member is in the region `{name}`; /v1/members lists all"
+            )),
             Self::Unreachable { member, why, gone } => {
-                let gone = gone.map(|gone| format!("; not seen for {} s", gone.as_secs())).unwrap_or_default();
+                let gone = gone
+                    .map(|gone| format!("; not seen for {} s", gone.as_secs()))
+                    .unwrap_or_default();
                 Some(format!("`{member}` did not answer: {why}{gone}"))
             }
-            Self::MemberAlive { names } => {
-                Some(format!("still alive: {names}; to stop a member, run `shoal leave --admin ADDR` with its admin address"))
+            Self::MemberAlive { names } => Some(format!(
+                "still alive: {names}; to stop a member, run `shoal leave --admin ADDR` with its \
+                 admin address"
+            )),
+            Self::ActorNotRunning {
+                id,
+                state,
+                above: None,
+            } => Some(format!("`{id}` is {state}; wait until it runs again")),
+            Self::ActorNotRunning {
+                id,
+                state,
+                above:
+                    Some(StoppedAncestor {
+                        id: reason,
+                        state: theirs,
+                        restarts_in: again,
+                    }),
+            } => {
+                let again = again
+                    .map(|again| format!(" and restarts in {} s", again.as_secs() + 1))
+                    .unwrap_or_default();
+                Some(format!(
+                    "`{id}` is {state}, because `{reason}` above it is {theirs}{again}; \
+                     wait until that runs again"
+                ))
             }
-            Self::ActorNotRunning { id, state, above: None } => Some(format!("`{id}` is {state}; wait until it runs again")),
-            Self::ActorNotRunning { id, state, above: Some(StoppedAncestor { id: reason, state: theirs, restarts_in: again }) } => {
-                let again = again.map(|again| format!(" and restarts in {} s", again.as_secs() + 1)).unwrap_or_default();
-                Some(format!("`{id}` is {state}, because `{reason}` above it is {theirs}{again}; wait until that runs again"))
+            Self::NoLimit { name } => Some(format!(
+                "no route has a limit called `{name}`; use one full name from `shoal limits` or \
+                 /v1/limits"
+            )),
+            Self::NoClient { name } => Some(format!(
+                "no client is called `{name}`; /v1/clients lists them"
+            )),
+            Self::NoUser { name } => {
+                Some(format!("no user is called `{name}`; /v1/users lists them"))
             }
-            Self::NoLimit { name } => {
-                Some(format!("no route has a limit called `{name}`; use one full name from `shoal limits` or /v1/limits"))
-            }
-            Self::NoClient { name } => Some(format!("no client is called `{name}`; /v1/clients lists them")),
-            Self::NoUser { name } => Some(format!("no user is called `{name}`; /v1/users lists them")),
             Self::WrongCode => Some("`shoal console` prints a new one".into()),
-            Self::TooManyPasswords { .. } => Some("this one was not checked; Retry-After says when to try again".into()),
-            Self::NoApiKey { id } => Some(format!("no key has the id `{id}`; /v1/apikeys lists them")),
-            Self::Revoked { name } => Some(format!("`{name}` cannot be used again; create a new one")),
-            Self::IdempotencyKeyReused => Some("that request was different; use another key".into()),
+            Self::TooManyPasswords { .. } => {
+                Some("this one was not checked; Retry-After says when to try again".into())
+            }
+            Self::NoApiKey { id } => {
+                Some(format!("no key has the id `{id}`; /v1/apikeys lists them"))
+            }
+            Self::Revoked { name } => {
+                Some(format!("`{name}` cannot be used again; create a new one"))
+            }
+            Self::IdempotencyKeyReused => {
+                Some("that request was different; use another key".into())
+            }
             Self::PreconditionFailed => Some("read it again before you repeat the change".into()),
             Self::NotWritten { why } | Self::NotReloaded { why } => Some(why.clone()),
-            Self::NoService { service } => Some(format!("no service is called `{service}`; /v1/upstreams lists them")),
-            Self::NoEndpoint { service, endpoint } => {
-                Some(format!("`{service}` has no endpoint `{endpoint}`; /v1/upstreams lists them, by their addresses"))
-            }
-            Self::LastEndpoint { service, endpoint } => Some(format!(
-                "without `{endpoint}`, requests to `{service}` would go to unhealthy endpoints, or still to this one if all others are \
-                 draining too; wait until another one is healthy, or use `force`"
+            Self::NoService { service } => Some(format!(
+                "no service is called `{service}`; /v1/upstreams lists them"
             )),
-            Self::DrainedByFile { endpoint } => Some(format!("remove `drain = true` of `{endpoint}` from the file and reload")),
+            Self::NoEndpoint { service, endpoint } => Some(format!(
+                "`{service}` has no endpoint `{endpoint}`; /v1/upstreams lists them, \
+                 by their addresses"
+            )),
+            Self::LastEndpoint { service, endpoint } => Some(format!(
+                "without `{endpoint}`, requests to `{service}` would go to unhealthy endpoints, or \
+                 still to this one if all others are draining too; wait until another one is \
+                 healthy, or use `force`"
+            )),
+            Self::DrainedByFile { endpoint } => Some(format!(
+                "remove `drain = true` of `{endpoint}` from the file and reload"
+            )),
             Self::NoDocument { detail } | Self::Owned { detail } => Some(detail.clone()),
             Self::Keyring(refusal) => Some(refusal.to_string()),
             Self::Change(error) => Some(error.to_string()),
-            Self::DocumentTooLarge => Some(format!("the files of a document have at most {} MiB; split it", config::DOCUMENT_MAX >> 20)),
+            Self::DocumentTooLarge => Some(format!(
+                "the files of a document have at most {} MiB; split it",
+                config::DOCUMENT_MAX >> 20
+            )),
             Self::TooLarge => Some(format!("the limit is {} bytes", super::BODY_MAX)),
             Self::MissingHost
             | Self::Origin
@@ -372,9 +463,9 @@ impl AdminError {
         let kind = format!("/errors/{code}");
         let detail = self.detail();
         let seconds = match self {
-            Self::TooManyWrongTokens { wait } | Self::TooManyPasswords { wait } | Self::TooFast { wait } => {
-                Some(wait.as_secs() + u64::from(wait.subsec_nanos() > 0))
-            }
+            Self::TooManyWrongTokens { wait }
+            | Self::TooManyPasswords { wait }
+            | Self::TooFast { wait } => Some(wait.as_secs() + u64::from(wait.subsec_nanos() > 0)),
             _ => None,
         };
         let extra = seconds.map(|seconds| ("retry_after_s", ProblemValue::Number(seconds)));
@@ -390,32 +481,60 @@ impl AdminError {
         };
         let mut response = Response::new(problem.to_json());
         if let Self::Change(ChangeError::Invalid(problems) | ChangeError::InUse(problems)) = self {
-            let document: ErrorReply = serde_json::from_slice(response.body()).expect("a problem document is JSON");
-            *response.body_mut() = super::pages::json_body(&ErrorReply { problems: draft_problems(problems), ..document });
+            let document: ErrorReply =
+                serde_json::from_slice(response.body()).expect("a problem document is JSON");
+            *response.body_mut() = super::pages::json_body(&ErrorReply {
+                problems: draft_problems(problems),
+                ..document
+            });
         }
-        if let Self::Change(error @ (ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_))) = self {
-            let document: ErrorReply = serde_json::from_slice(response.body()).expect("a problem document is JSON");
+        if let Self::Change(
+            error @ (ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_)),
+        ) = self
+        {
+            let document: ErrorReply =
+                serde_json::from_slice(response.body()).expect("a problem document is JSON");
             let unexpected_refusals = Some(matches!(error, ChangeError::UnexpectedRefusals(_)));
-            *response.body_mut() = super::pages::json_body(&ErrorReply { unexpected_refusals, ..document });
+            *response.body_mut() = super::pages::json_body(&ErrorReply {
+                unexpected_refusals,
+                ..document
+            });
         }
         *response.status_mut() = status;
         let headers = response.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(problem_document::CONTENT_TYPE));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static(problem_document::CONTENT_TYPE),
+        );
         match self {
             Self::MissingToken => {
-                headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"shoal admin\""));
-                headers.append(header::WWW_AUTHENTICATE, HeaderValue::from_static(PASSWORD_CHALLENGE));
+                headers.insert(
+                    header::WWW_AUTHENTICATE,
+                    HeaderValue::from_static("Bearer realm=\"shoal admin\""),
+                );
+                headers.append(
+                    header::WWW_AUTHENTICATE,
+                    HeaderValue::from_static(PASSWORD_CHALLENGE),
+                );
             }
             Self::MissingPassword | Self::WrongPassword => {
-                headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(PASSWORD_CHALLENGE));
+                headers.insert(
+                    header::WWW_AUTHENTICATE,
+                    HeaderValue::from_static(PASSWORD_CHALLENGE),
+                );
             }
             Self::WrongToken | Self::ExpiredToken { .. } | Self::WrongCode => {
-                let challenge = HeaderValue::from_static("Bearer realm=\"shoal admin\", error=\"invalid_token\"");
+                let challenge = HeaderValue::from_static(
+                    "Bearer realm=\"shoal admin\", error=\"invalid_token\"",
+                );
                 headers.insert(header::WWW_AUTHENTICATE, challenge);
             }
             Self::Method { allowed } => {
                 let allowed: Vec<_> = allowed.iter().map(Method::as_str).collect();
-                headers.insert(header::ALLOW, HeaderValue::from_str(&allowed.join(", ")).expect("methods are tokens"));
+                headers.insert(
+                    header::ALLOW,
+                    HeaderValue::from_str(&allowed.join(", ")).expect("methods are tokens"),
+                );
             }
             _ => {}
         }

@@ -39,8 +39,13 @@ pub(crate) struct EventFilter {
 impl EventFilter {
     fn matches(&self, event: &Event, seen_by: &str, wall: SystemTime) -> bool {
         self.kind.is_none_or(|kind| event.kind == kind)
-            && self.node.as_ref().is_none_or(|node| *node == *seen_by || *node == event.about)
-            && self.since.is_none_or(|since| wall.duration_since(event.at).unwrap_or_default() <= since)
+            && self
+                .node
+                .as_ref()
+                .is_none_or(|node| *node == *seen_by || *node == event.about)
+            && self
+                .since
+                .is_none_or(|since| wall.duration_since(event.at).unwrap_or_default() <= since)
     }
 }
 
@@ -52,9 +57,20 @@ fn find(events: &EventLog, node: &str, filter: &EventFilter, wall: SystemTime) -
     let more = found.len() > filter.limit;
     found.truncate(filter.limit);
 
-    let items = found.into_iter().map(|(id, event)| node_event(id, event, node)).collect();
-    let forgotten = events.forgotten().into_iter().map(|(kind, until)| (kind.name().to_string(), format_date(until)));
-    NodeEvents { now_ms: unix_millis(wall), items, more, forgotten: forgotten.collect() }
+    let items = found
+        .into_iter()
+        .map(|(id, event)| node_event(id, event, node))
+        .collect();
+    let forgotten = events
+        .forgotten()
+        .into_iter()
+        .map(|(kind, until)| (kind.name().to_string(), format_date(until)));
+    NodeEvents {
+        now_ms: unix_millis(wall),
+        items,
+        more,
+        forgotten: forgotten.collect(),
+    }
 }
 
 fn node_event(id: u64, event: Event, node: &str) -> NodeEvent {
@@ -67,7 +83,11 @@ fn node_event(id: u64, event: Event, node: &str) -> NodeEvent {
         text: event.text,
         refused: event.refused,
     };
-    NodeEvent { id: format!("{node}/{id}"), node: node.into(), facts }
+    NodeEvent {
+        id: format!("{node}/{id}"),
+        node: node.into(),
+        facts,
+    }
 }
 
 /// How far the clock of a member is ahead of the clock of this node, in milliseconds.
@@ -81,12 +101,20 @@ struct ClockDifference {
 impl ClockDifference {
     /// Estimates the clock difference to a member. `theirs` is what the member's clock showed at some time while this node `waited`.
     fn of(waited: &Range<SystemTime>, theirs: u64) -> Self {
-        let [asked, answered, theirs] = [unix_millis(waited.start), unix_millis(waited.end), theirs].map(u64::cast_signed);
+        let [asked, answered, theirs] =
+            [unix_millis(waited.start), unix_millis(waited.end), theirs].map(u64::cast_signed);
         // Milliseconds are cut off on both sides.
         let error = answered.saturating_sub(asked).max(0) / 2 + 1;
         let ahead = theirs.saturating_sub(asked.midpoint(answered));
         // The clocks may well be the same, and times that are left alone do not change from one request to the next.
-        if ahead.saturating_abs() <= error { Self { ahead: 0, error: error + ahead.abs() } } else { Self { ahead, error } }
+        if ahead.saturating_abs() <= error {
+            Self {
+                ahead: 0,
+                error: error + ahead.abs(),
+            }
+        } else {
+            Self { ahead, error }
+        }
     }
 }
 
@@ -99,16 +127,28 @@ fn join_reports(mut reports: Vec<(i64, NodeEvent)>) -> Vec<(i64, ClusterEvent)> 
         let key = [facts.kind.clone(), facts.what.clone(), facts.about.clone()];
         let same = latest.get(&key).map(|place| &mut merged[*place]);
         // A node reports an event once: its second report is about the next one.
-        match same.filter(|(first_at, event)| at - *first_at <= TOGETHER.as_millis() as i64 && !event.nodes.contains(&node)) {
+        match same.filter(|(first_at, event)| {
+            at - *first_at <= TOGETHER.as_millis() as i64 && !event.nodes.contains(&node)
+        }) {
             Some((_, event)) => {
                 event.nodes.push(node);
                 event.ids.push(id);
-                event.facts.refused =
-                    event.facts.refused.map(|sum| sum.saturating_add(facts.refused.unwrap_or_default())).or(facts.refused);
+                event.facts.refused = event
+                    .facts
+                    .refused
+                    .map(|sum| sum.saturating_add(facts.refused.unwrap_or_default()))
+                    .or(facts.refused);
             }
             None => {
                 latest.insert(key, merged.len());
-                merged.push((at, ClusterEvent { ids: vec![id], nodes: vec![node], facts }));
+                merged.push((
+                    at,
+                    ClusterEvent {
+                        ids: vec![id],
+                        nodes: vec![node],
+                        facts,
+                    },
+                ));
             }
         }
     }
@@ -124,21 +164,40 @@ fn merge(answers: Vec<MemberAnswer>, limit: usize) -> ClusterEvents {
     }
 
     let mut reports = Vec::new();
-    for MemberAnswer { member, page, waited } in answers {
-        let page =
-            page.and_then(|page| serde_json::from_value(page).map_err(|error| format!("its response is not a list of events: {error}")));
+    for MemberAnswer {
+        member,
+        page,
+        waited,
+    } in answers
+    {
+        let page = page.and_then(|page| {
+            serde_json::from_value(page)
+                .map_err(|error| format!("its response is not a list of events: {error}"))
+        });
         let page: NodeEvents = match page {
             Ok(page) => page,
             Err(why) => {
-                timeline.silent.push(SilentMember { name: member.to_string(), why });
+                timeline.silent.push(SilentMember {
+                    name: member.to_string(),
+                    why,
+                });
                 continue;
             }
         };
         let clock = ClockDifference::of(&waited, page.now_ms);
-        timeline.clocks.push(EventClock { name: member.to_string(), ahead_ms: clock.ahead, error_ms: clock.error });
+        timeline.clocks.push(EventClock {
+            name: member.to_string(),
+            ahead_ms: clock.ahead,
+            error_ms: clock.error,
+        });
         timeline.more |= page.more;
         // The oldest first, so that events of the same millisecond keep their order.
-        reports.extend(page.items.into_iter().rev().map(|item| (item.facts.ts_ms.cast_signed().saturating_sub(clock.ahead), item)));
+        reports.extend(page.items.into_iter().rev().map(|item| {
+            (
+                item.facts.ts_ms.cast_signed().saturating_sub(clock.ahead),
+                item,
+            )
+        }));
         for (kind, until) in page.forgotten {
             let latest = timeline.forgotten.entry(kind).or_default();
             *latest = until.max(std::mem::take(latest));
@@ -159,13 +218,20 @@ impl AdminRequest<'_> {
     pub(super) fn events(self) -> AdminResult<NodeEvents> {
         let filter = self.query.events()?;
         let node = self.node()?;
-        Ok(Reply::json(&find(&node.telemetry.events, &node.snapshot.load().gateway.node.name, &filter, node.world.wall_time())))
+        Ok(Reply::json(&find(
+            &node.telemetry.events,
+            &node.snapshot.load().gateway.node.name,
+            &filter,
+            node.world.wall_time(),
+        )))
     }
 
     pub(super) fn cluster_events(self) -> AdminResult<ClusterEvents> {
         let limit = self.query.events()?.limit;
         let query = self.head.uri.query().unwrap_or_default().to_string();
-        Ok(Reply::of_all_members("/v1/events", query, move |answers| merge(answers, limit)))
+        Ok(Reply::of_all_members("/v1/events", query, move |answers| {
+            merge(answers, limit)
+        }))
     }
 }
 
@@ -182,47 +248,123 @@ mod tests {
     fn answer(member: &str, ahead: u64, events: &[(u64, &'static str, &str)]) -> MemberAnswer {
         let log = EventLog::default();
         for (when, what, about) in events {
-            log.add(Event::new(EventKind::Member, what, *about, format!("{about} {what}"), at(*when + ahead)));
+            log.add(Event::new(
+                EventKind::Member,
+                what,
+                *about,
+                format!("{about} {what}"),
+                at(*when + ahead),
+            ));
         }
-        let filter = EventFilter { limit: 100, ..EventFilter::default() };
+        let filter = EventFilter {
+            limit: 100,
+            ..EventFilter::default()
+        };
         let page = find(&log, member, &filter, at(100_005 + ahead));
-        MemberAnswer { member: member.into(), page: Ok(json!(page)), waited: at(100_000)..at(100_010) }
+        MemberAnswer {
+            member: member.into(),
+            page: Ok(json!(page)),
+            waited: at(100_000)..at(100_010),
+        }
     }
 
     fn told(page: &ClusterEvents) -> Vec<String> {
-        page.items.iter().map(|item| format!("{} {} {}", item.facts.ts_ms, item.facts.text, json!(item.nodes))).collect()
+        page.items
+            .iter()
+            .map(|item| {
+                format!(
+                    "{} {} {}",
+                    item.facts.ts_ms,
+                    item.facts.text,
+                    json!(item.nodes)
+                )
+            })
+            .collect()
     }
 
     #[test]
     fn the_same_event_of_several_nodes_is_one() {
         let answers = vec![
-            answer("a", 0, &[(50_000, "gone", "c"), (70_000, "back", "c"), (80_000, "gone", "c")]),
-            answer("b", 0, &[(52_000, "gone", "c"), (90_000, "gone", "c"), (91_000, "gone", "d")]),
+            answer(
+                "a",
+                0,
+                &[
+                    (50_000, "gone", "c"),
+                    (70_000, "back", "c"),
+                    (80_000, "gone", "c"),
+                ],
+            ),
+            answer(
+                "b",
+                0,
+                &[
+                    (52_000, "gone", "c"),
+                    (90_000, "gone", "c"),
+                    (91_000, "gone", "d"),
+                ],
+            ),
         ];
-        let expected = [r#"91000 d gone ["b"]"#, r#"80000 c gone ["a","b"]"#, r#"70000 c back ["a"]"#, r#"50000 c gone ["a","b"]"#];
+        let expected = [
+            r#"91000 d gone ["b"]"#,
+            r#"80000 c gone ["a","b"]"#,
+            r#"70000 c back ["a"]"#,
+            r#"50000 c gone ["a","b"]"#,
+        ];
         assert_eq!(told(&merge(answers.clone(), 100)), expected);
         assert_eq!(told(&merge(answers, 1)), expected[..1], "the newest one");
     }
 
     #[test]
     fn what_a_node_reports_twice_are_two_events() {
-        let page = merge(vec![answer("a", 0, &[(1_000, "gone", "c"), (2_000, "gone", "c")])], 100);
+        let page = merge(
+            vec![answer(
+                "a",
+                0,
+                &[(1_000, "gone", "c"), (2_000, "gone", "c")],
+            )],
+            100,
+        );
         assert_eq!(told(&page).len(), 2);
     }
 
     #[test]
     fn events_of_the_same_millisecond_keep_their_order() {
-        let page = merge(vec![answer("a", 0, &[(1_000, "refuses", "x"), (1_000, "ends", "x")])], 100);
-        assert_eq!(told(&page), [r#"1000 x ends ["a"]"#, r#"1000 x refuses ["a"]"#], "the newest first");
+        let page = merge(
+            vec![answer(
+                "a",
+                0,
+                &[(1_000, "refuses", "x"), (1_000, "ends", "x")],
+            )],
+            100,
+        );
+        assert_eq!(
+            told(&page),
+            [r#"1000 x ends ["a"]"#, r#"1000 x refuses ["a"]"#],
+            "the newest first"
+        );
     }
 
     #[test]
     fn the_times_of_a_clock_that_is_ahead_are_corrected() {
-        let answers = vec![answer("a", 0, &[(50_000, "gone", "x")]), answer("b", 7_000, &[(49_000, "gone", "y")])];
+        let answers = vec![
+            answer("a", 0, &[(50_000, "gone", "x")]),
+            answer("b", 7_000, &[(49_000, "gone", "y")]),
+        ];
         let page = merge(answers, 100);
-        assert_eq!(told(&page), [r#"50000 x gone ["a"]"#, r#"49000 y gone ["b"]"#]);
-        assert_eq!(json!(page.clocks[1]), json!({ "name": "b", "ahead_ms": 7_000, "error_ms": 6 }));
-        for (theirs, expected) in [(100_005, (0, 6)), (100_008, (0, 9)), (100_100, (95, 6)), (99_000, (-1_005, 6))] {
+        assert_eq!(
+            told(&page),
+            [r#"50000 x gone ["a"]"#, r#"49000 y gone ["b"]"#]
+        );
+        assert_eq!(
+            json!(page.clocks[1]),
+            json!({ "name": "b", "ahead_ms": 7_000, "error_ms": 6 })
+        );
+        for (theirs, expected) in [
+            (100_005, (0, 6)),
+            (100_008, (0, 9)),
+            (100_100, (95, 6)),
+            (99_000, (-1_005, 6)),
+        ] {
             let clock = ClockDifference::of(&(at(100_000)..at(100_010)), theirs);
             assert_eq!((clock.ahead, clock.error), expected, "{theirs}");
         }
@@ -231,8 +373,16 @@ mod tests {
     #[test]
     fn members_that_cannot_tell_are_named() {
         let waited = at(0)..at(1);
-        let strange = MemberAnswer { member: "b".into(), page: Ok(json!([])), waited: waited.clone() };
-        let late = MemberAnswer { member: "c".into(), page: Err("it does not respond in time".into()), waited };
+        let strange = MemberAnswer {
+            member: "b".into(),
+            page: Ok(json!([])),
+            waited: waited.clone(),
+        };
+        let late = MemberAnswer {
+            member: "c".into(),
+            page: Err("it does not respond in time".into()),
+            waited,
+        };
         let page = merge(vec![answer("a", 0, &[]), strange, late], 100);
         let names: Vec<&str> = page.silent.iter().map(|member| &*member.name).collect();
         assert_eq!((names, &*page.by), (vec!["b", "c"], "a"));
@@ -242,9 +392,30 @@ mod tests {
     fn the_refusals_of_all_nodes_are_added_up() {
         let report = |member: &str, refused| {
             let log = EventLog::default();
-            log.add(Event { refused, ..Event::new(EventKind::Limit, "refuses_no_more", "per-client", "", at(1_000)) });
-            let page = find(&log, member, &EventFilter { limit: 1, ..EventFilter::default() }, at(2_000));
-            MemberAnswer { member: member.into(), page: Ok(json!(page)), waited: at(2_000)..at(2_000) }
+            log.add(Event {
+                refused,
+                ..Event::new(
+                    EventKind::Limit,
+                    "refuses_no_more",
+                    "per-client",
+                    "",
+                    at(1_000),
+                )
+            });
+            let page = find(
+                &log,
+                member,
+                &EventFilter {
+                    limit: 1,
+                    ..EventFilter::default()
+                },
+                at(2_000),
+            );
+            MemberAnswer {
+                member: member.into(),
+                page: Ok(json!(page)),
+                waited: at(2_000)..at(2_000),
+            }
         };
         let page = merge(vec![report("a", Some(7)), report("b", Some(5))], 100);
         assert_eq!(page.items[0].facts.refused, Some(12));
@@ -256,15 +427,61 @@ mod tests {
         let all = EventFilter::default;
         for (filter, expected) in [
             (all(), true),
-            (EventFilter { kind: Some(EventKind::Member), ..all() }, true),
-            (EventFilter { kind: Some(EventKind::Limit), ..all() }, false),
-            (EventFilter { node: Some("a".into()), ..all() }, true),
-            (EventFilter { node: Some("c".into()), ..all() }, true),
-            (EventFilter { node: Some("b".into()), ..all() }, false),
-            (EventFilter { since: Some(Duration::from_secs(40)), ..all() }, true),
-            (EventFilter { since: Some(Duration::from_secs(39)), ..all() }, false),
+            (
+                EventFilter {
+                    kind: Some(EventKind::Member),
+                    ..all()
+                },
+                true,
+            ),
+            (
+                EventFilter {
+                    kind: Some(EventKind::Limit),
+                    ..all()
+                },
+                false,
+            ),
+            (
+                EventFilter {
+                    node: Some("a".into()),
+                    ..all()
+                },
+                true,
+            ),
+            (
+                EventFilter {
+                    node: Some("c".into()),
+                    ..all()
+                },
+                true,
+            ),
+            (
+                EventFilter {
+                    node: Some("b".into()),
+                    ..all()
+                },
+                false,
+            ),
+            (
+                EventFilter {
+                    since: Some(Duration::from_secs(40)),
+                    ..all()
+                },
+                true,
+            ),
+            (
+                EventFilter {
+                    since: Some(Duration::from_secs(39)),
+                    ..all()
+                },
+                false,
+            ),
         ] {
-            assert_eq!(filter.matches(&event, "a", at(100_000)), expected, "{filter:?}");
+            assert_eq!(
+                filter.matches(&event, "a", at(100_000)),
+                expected,
+                "{filter:?}"
+            );
         }
     }
 }

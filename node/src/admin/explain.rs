@@ -22,7 +22,10 @@ use crate::node::Node;
 use actors::{
     credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle},
     limiter::{LimitVerdict, Limiter},
-    service::{EndpointReport, EndpointVerdict as HealthVerdict, TriedEndpoints, VerdictReason, choice::Obstacle},
+    service::{
+        EndpointReport, EndpointVerdict as HealthVerdict, TriedEndpoints, VerdictReason,
+        choice::Obstacle,
+    },
 };
 use cluster::World;
 use config::{LimitBackend, LimitMode, MissingKeyPolicy, Route};
@@ -41,8 +44,8 @@ use data_plane::{
         request_target::{RawTarget, mask_parameters},
     },
     request::{
-        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, Rejection, ResolvedAction, SLOT_RETRY_AFTER, SkippedServices,
-        admit,
+        Admission, AdmittedRequest, Arrival, EarlyAnswer, ForwardTarget, Rejection, ResolvedAction,
+        SLOT_RETRY_AFTER, SkippedServices, admit,
         admit::limits::key_text::{key_part_name, key_part_value},
         body_prospect,
         connection::ConnectionInfo,
@@ -67,11 +70,22 @@ const OTHERS_MAX: usize = 20;
 /// Explains a request on a running node.
 pub(crate) fn explain(node: &Node, request: &ExplainRequest) -> Result<Explanation, String> {
     let mut listeners = Vec::<ListenerPorts>::new();
-    let bound: Vec<_> = node.listeners.lock().values().map(|serves| serves.borrow().clone()).collect();
+    let bound: Vec<_> = node
+        .listeners
+        .lock()
+        .values()
+        .map(|serves| serves.borrow().clone())
+        .collect();
     for live in bound {
-        match listeners.iter_mut().find(|listener| listener.settings.listener.name == live.name) {
+        match listeners
+            .iter_mut()
+            .find(|listener| listener.settings.listener.name == live.name)
+        {
             Some(listener) => listener.ports.push(live.address.port()),
-            None => listeners.push(ListenerPorts { settings: live.settings.load_full(), ports: vec![live.address.port()] }),
+            None => listeners.push(ListenerPorts {
+                settings: live.settings.load_full(),
+                ports: vec![live.address.port()],
+            }),
         }
     }
     let snapshot = node.snapshot.load_full();
@@ -115,29 +129,65 @@ impl ExplainContext<'_> {
         let parsed = request.parse()?;
         let first = self.select_listener(request, &parsed)?;
         let explanation = self.explain_at(first, request)?;
-        if explanation.route.is_some() || request.listener.is_some() || parsed.port.is_some_and(|port| first.ports.contains(&port)) {
+        if explanation.route.is_some()
+            || request.listener.is_some()
+            || parsed.port.is_some_and(|port| first.ports.contains(&port))
+        {
             return Ok(explanation);
         }
         // The port of a Gateway in a pod is not the one that callers use, so its listener is found by its routes.
-        let of_gateways = self.listeners.iter().filter(|it| it.settings.listener.name.as_str().starts_with(config::OBJECT_PREFIX));
-        let fitting = of_gateways.filter(|it| parsed.tls.is_none_or(|tls| tls == it.settings.tls.is_some()));
-        Ok(fitting.filter_map(|it| self.explain_at(it, request).ok()).find(|it| it.route.is_some()).unwrap_or(explanation))
+        let of_gateways = self.listeners.iter().filter(|it| {
+            it.settings
+                .listener
+                .name
+                .as_str()
+                .starts_with(config::OBJECT_PREFIX)
+        });
+        let fitting = of_gateways.filter(|it| {
+            parsed
+                .tls
+                .is_none_or(|tls| tls == it.settings.tls.is_some())
+        });
+        Ok(fitting
+            .filter_map(|it| self.explain_at(it, request).ok())
+            .find(|it| it.route.is_some())
+            .unwrap_or(explanation))
     }
 
-    fn explain_at(&self, ListenerPorts { settings, ports }: &ListenerPorts, request: &ExplainRequest) -> Result<Explanation, String> {
+    fn explain_at(
+        &self,
+        ListenerPorts { settings, ports }: &ListenerPorts,
+        request: &ExplainRequest,
+    ) -> Result<Explanation, String> {
         let mut parsed = request.parse()?;
         let connection = ConnectionInfo {
-            port: parsed.port.filter(|port| ports.contains(port)).or(ports.first().copied()).unwrap_or_default(),
+            port: parsed
+                .port
+                .filter(|port| ports.contains(port))
+                .or(ports.first().copied())
+                .unwrap_or_default(),
             listener: &settings.listener,
             facts: parsed.connection_facts(settings.tls.is_some()),
-            tls: settings.tls.as_deref().map(|tls| (tls, parsed.server_name.as_deref())),
+            tls: settings
+                .tls
+                .as_deref()
+                .map(|tls| (tls, parsed.server_name.as_deref())),
         };
-        let certificate = request.certificate.as_deref().map(certificate_of_pem).transpose().map_err(|error| error.to_string())?;
+        let certificate = request
+            .certificate
+            .as_deref()
+            .map(certificate_of_pem)
+            .transpose()
+            .map_err(|error| error.to_string())?;
         let began = self.world.now();
         let mut hooks = ExplainHooks {
             context: self,
             now: began,
-            certificate: if settings.listener.asks_for_certificates() { certificate } else { None },
+            certificate: if settings.listener.asks_for_certificates() {
+                certificate
+            } else {
+                None
+            },
             body: request.body.as_deref().map(str::as_bytes),
             request_id: RequestId::new(UNIX_EPOCH, [0, 0]),
             trace: DecisionTrace::default(),
@@ -145,25 +195,62 @@ impl ExplainContext<'_> {
         let uri = parsed.parts.uri.clone();
         let sent = parsed.parts.headers.clone();
         let mut kept = None;
-        let arrival = Arrival { uri: &uri, declared_length: parsed.declared, connection, snapshot: self.snapshot };
-        let mut decision = admit(&mut parsed.parts, &mut IncomingBody::Empty, &arrival, &mut kept, &mut hooks).now_or_never();
+        let arrival = Arrival {
+            uri: &uri,
+            declared_length: parsed.declared,
+            connection,
+            snapshot: self.snapshot,
+        };
+        let mut decision = admit(
+            &mut parsed.parts,
+            &mut IncomingBody::Empty,
+            &arrival,
+            &mut kept,
+            &mut hooks,
+        )
+        .now_or_never();
         let (mut prospect, mut errors) = Default::default();
         if let Some(Ok(admitted)) = &decision {
-            match body_prospect(admitted, &parsed.parts, &hooks.request_id, request.body.clone().map(Into::into)) {
+            match body_prospect(
+                admitted,
+                &parsed.parts,
+                &hooks.request_id,
+                request.body.clone().map(Into::into),
+            ) {
                 Ok(found) => prospect = found,
-                Err(rejection) => (errors, decision) = (rejection.violations().to_vec(), Some(Err(rejection.into()))),
+                Err(rejection) => {
+                    (errors, decision) =
+                        (rejection.violations().to_vec(), Some(Err(rejection.into())))
+                }
             }
         }
         let elapsed = self.world.now().saturating_duration_since(began);
-        let ExplainHooks { mut trace, request_id, .. } = hooks;
+        let ExplainHooks {
+            mut trace,
+            request_id,
+            ..
+        } = hooks;
         if let Some(Ok(admitted)) = &decision {
-            let processors = admitted.live_route.route.processors().iter().filter_map(|name| self.snapshot.gateway.processor(name));
-            trace.rules.extend(processors.map(|processor| ExplainedRule::of_processor(processor)));
+            let processors = admitted
+                .live_route
+                .route
+                .processors()
+                .iter()
+                .filter_map(|name| self.snapshot.gateway.processor(name));
+            trace
+                .rules
+                .extend(processors.map(|processor| ExplainedRule::of_processor(processor)));
         }
 
         let (mut service, mut head, mut hint) = (None, None, None);
         match &decision {
-            Some(Ok(admitted @ AdmittedRequest { live_route: live, action: ResolvedAction::Forward(target), .. })) => {
+            Some(Ok(
+                admitted @ AdmittedRequest {
+                    live_route: live,
+                    action: ResolvedAction::Forward(target),
+                    ..
+                },
+            )) => {
                 let (chosen, upstream) = self.chosen_service(live, target, &parsed.parts, &trace);
                 let inputs = head::HeadInputs {
                     sent: &sent,
@@ -179,40 +266,84 @@ impl ExplainContext<'_> {
                 service = Some(chosen);
             }
             Some(Err(EarlyAnswer::Rejected(why))) => {
-                hint = hints::of_rejection(why, trace.route.as_ref().map(|live| &*live.route), &settings.listener);
+                hint = hints::of_rejection(
+                    why,
+                    trace.route.as_ref().map(|live| &*live.route),
+                    &settings.listener,
+                );
             }
             _ => {}
         }
-        let cache = decision.as_ref().and_then(|decision| decision.as_ref().ok()).and_then(|admitted| {
-            let prospect =
-                cache::prospect(admitted, (&parsed.parts, &arrival), (&trace.accepted, self.keys), self.cache, self.region_silence, began);
-            let route = &admitted.live_route.route;
-            let method = route.request.method_for(&parsed.parts.method);
-            let why_not = why_not_copied(admitted, &parsed.parts.headers, prospect.result);
-            let own = trace.route.as_deref().unwrap_or(admitted.live_route);
-            trace.rules.extend(own.route.mirrors().iter().map(|mirror| ExplainedRule::of_mirror(mirror, route, method, why_not)));
-            let skipped = parsed.parts.extensions.get::<SkippedServices>().map_or(&[][..], |skipped| &skipped.0);
-            let fallbacks = own.fallbacks().enumerate();
-            trace
-                .rules
-                .extend(fallbacks.map(|(at, it)| ExplainedRule::of_fallback(&it.config, route, skipped.get(at).map(|(_, why)| *why))));
-            explained_cache(prospect, route)
-        });
+        let cache = decision
+            .as_ref()
+            .and_then(|decision| decision.as_ref().ok())
+            .and_then(|admitted| {
+                let prospect = cache::prospect(
+                    admitted,
+                    (&parsed.parts, &arrival),
+                    (&trace.accepted, self.keys),
+                    self.cache,
+                    self.region_silence,
+                    began,
+                );
+                let route = &admitted.live_route.route;
+                let method = route.request.method_for(&parsed.parts.method);
+                let why_not = why_not_copied(admitted, &parsed.parts.headers, prospect.result);
+                let own = trace.route.as_deref().unwrap_or(admitted.live_route);
+                trace.rules.extend(
+                    own.route
+                        .mirrors()
+                        .iter()
+                        .map(|mirror| ExplainedRule::of_mirror(mirror, route, method, why_not)),
+                );
+                let skipped = parsed
+                    .parts
+                    .extensions
+                    .get::<SkippedServices>()
+                    .map_or(&[][..], |skipped| &skipped.0);
+                let fallbacks = own.fallbacks().enumerate();
+                trace.rules.extend(fallbacks.map(|(at, it)| {
+                    ExplainedRule::of_fallback(
+                        &it.config,
+                        route,
+                        skipped.get(at).map(|(_, why)| *why),
+                    )
+                }));
+                explained_cache(prospect, route)
+            });
         let route = trace.route.as_ref().map(|live| &*live.route);
-        let pages = route.map_or(self.snapshot.routing_table().default_errors(), |route| route.errors.as_ref());
+        let pages = route.map_or(self.snapshot.routing_table().default_errors(), |route| {
+            route.errors.as_ref()
+        });
         let answer = answer::of(decision.as_ref(), route, pages.map(|pages| &**pages));
-        let missing = matches!(decision, Some(Err(EarlyAnswer::Rejected(Rejection::LimitKey))));
-        let limits = trace.route.as_ref().map(|live| self.limits(live, &parsed.parts, &trace, missing)).unwrap_or_default();
-        let is_shed = matches!(decision, Some(Err(EarlyAnswer::Rejected(Rejection::Overloaded { .. }))));
+        let missing = matches!(
+            decision,
+            Some(Err(EarlyAnswer::Rejected(Rejection::LimitKey)))
+        );
+        let limits = trace
+            .route
+            .as_ref()
+            .map(|live| self.limits(live, &parsed.parts, &trace, missing))
+            .unwrap_or_default();
+        let is_shed = matches!(
+            decision,
+            Some(Err(EarlyAnswer::Rejected(Rejection::Overloaded { .. })))
+        );
         let mut verdict = verdict(decision);
         // Callers are not told the names of services.
-        if is_shed && let (ExplainVerdict::Reject { detail, .. }, Some(service)) = (&mut verdict, &trace.overloaded) {
+        if is_shed
+            && let (ExplainVerdict::Reject { detail, .. }, Some(service)) =
+                (&mut verdict, &trace.overloaded)
+        {
             *detail = format!("service {service} is overloaded: {detail}");
         }
         Ok(Explanation {
             verdict,
             listener: settings.listener.name.to_string(),
-            route: trace.route.as_ref().map(|live| matched_route(&live.route, trace.path())),
+            route: trace
+                .route
+                .as_ref()
+                .map(|live| matched_route(&live.route, trace.path())),
             auth: trace.proofs,
             rules: trace.rules,
             others: trace.others,
@@ -224,7 +355,10 @@ impl ExplainContext<'_> {
             hint: hint.map(|hint| hint.text),
             cache,
             answer,
-            body: trace.route.as_ref().and_then(|live| ExplainedBody::of(&live.route, prospect, errors)),
+            body: trace
+                .route
+                .as_ref()
+                .and_then(|live| ExplainedBody::of(&live.route, prospect, errors)),
             config: self.snapshot.gateway.revision.to_string(),
             node: self.snapshot.gateway.node.name.to_string(),
             elapsed_us: u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX),
@@ -233,16 +367,39 @@ impl ExplainContext<'_> {
     }
 
     /// Returns the listener that is named, or else the one with the port of the URL, or else the first one with its scheme.
-    fn select_listener(&self, request: &ExplainRequest, parsed: &ParsedExplainRequest) -> Result<&ListenerPorts, String> {
+    fn select_listener(
+        &self,
+        request: &ExplainRequest,
+        parsed: &ParsedExplainRequest,
+    ) -> Result<&ListenerPorts, String> {
         let first = self.listeners.first().ok_or("there is no listener")?;
         if let Some(name) = &request.listener {
-            let names = || self.listeners.iter().map(|listener| listener.settings.listener.name.as_str()).collect::<Vec<_>>().join(", ");
-            let named = self.listeners.iter().find(|listener| listener.settings.listener.name.as_str() == name);
+            let names = || {
+                self.listeners
+                    .iter()
+                    .map(|listener| listener.settings.listener.name.as_str())
+                    .collect::<Vec<_>>()
+                    .join(", ")
+            };
+            let named = self
+                .listeners
+                .iter()
+                .find(|listener| listener.settings.listener.name.as_str() == name);
             return named.ok_or_else(|| format!("there is no listener `{name}`, only {}", names()));
         }
-        let speaks = |listener: &&ListenerPorts| parsed.tls.is_none_or(|tls| tls == listener.settings.tls.is_some());
-        let by_port = self.listeners.iter().filter(speaks).find(|listener| parsed.port.is_some_and(|port| listener.ports.contains(&port)));
-        Ok(by_port.or_else(|| self.listeners.iter().find(speaks)).unwrap_or(first))
+        let speaks = |listener: &&ListenerPorts| {
+            parsed
+                .tls
+                .is_none_or(|tls| tls == listener.settings.tls.is_some())
+        };
+        let by_port = self.listeners.iter().filter(speaks).find(|listener| {
+            parsed
+                .port
+                .is_some_and(|port| listener.ports.contains(&port))
+        });
+        Ok(by_port
+            .or_else(|| self.listeners.iter().find(speaks))
+            .unwrap_or(first))
     }
 
     /// Describes the service that would get the request, with the endpoint that would be picked.
@@ -263,22 +420,41 @@ impl ExplainContext<'_> {
                 before = *upto;
             }
             if split.len() > 1 {
-                let sticks = to.sticky.as_ref().and_then(|sticky| trace.keys(parts, &live.route)?.hash_part(sticky));
-                let has_side = data_plane::request::send::endpoint_cookie::side(to, &parts.headers).is_some();
-                by = if has_side || sticks.is_some() { ServiceChoiceReason::Sticky } else { ServiceChoiceReason::Chance };
+                let sticks = to
+                    .sticky
+                    .as_ref()
+                    .and_then(|sticky| trace.keys(parts, &live.route)?.hash_part(sticky));
+                let has_side =
+                    data_plane::request::send::endpoint_cookie::side(to, &parts.headers).is_some();
+                by = if has_side || sticks.is_some() {
+                    ServiceChoiceReason::Sticky
+                } else {
+                    ServiceChoiceReason::Chance
+                };
             }
         }
         let now = self.world.now();
         let endpoints = target.to.service.endpoints.load();
-        let affinity = target.endpoint(live, &parts.headers, || Some(self.cache?.secret.load().cookie_writer()));
+        let affinity = target.endpoint(live, &parts.headers, || {
+            Some(self.cache?.secret.load().cookie_writer())
+        });
         let method = live.route.request.method_for(&parts.method);
         let none = TriedEndpoints::default();
-        let picked =
-            endpoints.for_affinity(affinity, none, now, || endpoints.balancer.peek(self.world.random_u64(), now, affinity.key(), none));
+        let picked = endpoints.for_affinity(affinity, none, now, || {
+            endpoints
+                .balancer
+                .peek(self.world.random_u64(), now, affinity.key(), none)
+        });
         let reports = target.to.service.state.report(now).endpoints.into_iter();
         let is_sent_raw = live.route.transparent && target.path.as_str() == parts.uri;
-        let sent = if is_sent_raw { parts.extensions.get::<RawTarget>() } else { None };
-        let path = sent.map_or(target.path.as_str().into(), |sent| String::from_utf8_lossy(&sent.0));
+        let sent = if is_sent_raw {
+            parts.extensions.get::<RawTarget>()
+        } else {
+            None
+        };
+        let path = sent.map_or(target.path.as_str().into(), |sent| {
+            String::from_utf8_lossy(&sent.0)
+        });
         let chosen = ChosenService {
             name: service.name.to_string(),
             by,
@@ -286,44 +462,99 @@ impl ExplainContext<'_> {
             balance: service.balance.as_str().to_string(),
             endpoint: picked.map(|index| endpoints.located[index].name()),
             endpoints: endpoints.located.len(),
-            left_out: reports.filter_map(ExcludedEndpoint::of).take(OTHERS_MAX).collect(),
+            left_out: reports
+                .filter_map(ExcludedEndpoint::of)
+                .take(OTHERS_MAX)
+                .collect(),
             panic: endpoints.balancer.shares().any_panicking(),
-            path: mask_parameters(&service.path_below_base(&path), &live.route.request.query_masked),
+            path: mask_parameters(
+                &service.path_below_base(&path),
+                &live.route.request.query_masked,
+            ),
             method: (*method != parts.method).then(|| method.to_string()),
-            queue: data_plane::request::answer::enqueue::of(live, &parts.headers).map(|enqueue| enqueue.queue.name.to_string()),
+            queue: data_plane::request::answer::enqueue::of(live, &parts.headers)
+                .map(|enqueue| enqueue.queue.name.to_string()),
             buffers_upload: !parts.method.is_safe()
-                && data_plane::request::features::uploads::is_buffered(&live.route, target, &parts.headers),
+                && data_plane::request::features::uploads::is_buffered(
+                    &live.route,
+                    target,
+                    &parts.headers,
+                ),
             queue_status: live.route.enqueue.as_ref().map(|enqueue| enqueue.status),
-            importance: trace.importance.map(|importance| importance.as_str().to_string()),
-            calls: target.to.service.methods.as_ref().and_then(|methods| methods.explain_call(method, &parts.headers, &target.path)),
+            importance: trace
+                .importance
+                .map(|importance| importance.as_str().to_string()),
+            calls: target
+                .to
+                .service
+                .methods
+                .as_ref()
+                .and_then(|methods| methods.explain_call(method, &parts.headers, &target.path)),
         };
-        (chosen, picked.map(|index| endpoints.upstreams[index].clone()))
+        (
+            chosen,
+            picked.map(|index| endpoints.upstreams[index].clone()),
+        )
     }
 
-    fn limits(&self, live: &LiveRoute, parts: &Parts, trace: &DecisionTrace, missing: bool) -> Vec<ExplainedLimit> {
-        let Some(keys) = trace.keys(parts, &live.route) else { return Vec::new() };
+    fn limits(
+        &self,
+        live: &LiveRoute,
+        parts: &Parts,
+        trace: &DecisionTrace,
+        missing: bool,
+    ) -> Vec<ExplainedLimit> {
+        let Some(keys) = trace.keys(parts, &live.route) else {
+            return Vec::new();
+        };
         let redact = &self.snapshot.gateway.telemetry.access_log.redact;
         let one = |limit: &Arc<config::Limit>| {
-            let key: Vec<_> = limit.key.iter().map(|part| (key_part_name(part), key_part_value(&keys, part, redact))).collect();
+            let key: Vec<_> = limit
+                .key
+                .iter()
+                .map(|part| (key_part_name(part), key_part_value(&keys, part, redact)))
+                .collect();
             let complete = key.iter().all(|(_, value)| value.is_some());
-            let verdict = trace.verdicts.iter().find(|(name, _)| *name == limit.name).map(|(_, verdict)| verdict);
-            let free = trace.slots.iter().filter(|(name, _)| *name == limit.name).map(|(_, usage)| u64::from(usage.free())).min();
-            let answer = match verdict.map(LimitVerdict::granted).or(free.map(|free| free > 0)) {
+            let verdict = trace
+                .verdicts
+                .iter()
+                .find(|(name, _)| *name == limit.name)
+                .map(|(_, verdict)| verdict);
+            let free = trace
+                .slots
+                .iter()
+                .filter(|(name, _)| *name == limit.name)
+                .map(|(_, usage)| u64::from(usage.free()))
+                .min();
+            let answer = match verdict
+                .map(LimitVerdict::granted)
+                .or(free.map(|free| free > 0))
+            {
                 Some(true) => ExplainedLimitResult::Grant,
                 Some(_) if limit.mode == LimitMode::Shadow => ExplainedLimitResult::ShadowRefusal,
                 Some(_) => ExplainedLimitResult::Refusal,
-                None if limit.plan.is_some() && keys.plan() != limit.plan || trace.exempt.contains(&limit.name) => {
+                None if limit.plan.is_some() && keys.plan() != limit.plan
+                    || trace.exempt.contains(&limit.name) =>
+                {
                     ExplainedLimitResult::Others
                 }
-                None if !complete && limit.missing == MissingKeyPolicy::Refuse && missing => ExplainedLimitResult::Missing,
-                None if !complete && limit.missing == MissingKeyPolicy::Skip => ExplainedLimitResult::Skipped,
+                None if !complete && limit.missing == MissingKeyPolicy::Refuse && missing => {
+                    ExplainedLimitResult::Missing
+                }
+                None if !complete && limit.missing == MissingKeyPolicy::Skip => {
+                    ExplainedLimitResult::Skipped
+                }
                 None => ExplainedLimitResult::NotAsked,
             };
             let refusal = verdict.filter(|verdict| !verdict.granted());
             ExplainedLimit {
                 name: limit.name.to_string(),
                 answer,
-                rate: if limit.is_rate() { limit.rate.to_string() } else { limit.rate_text() },
+                rate: if limit.is_rate() {
+                    limit.rate.to_string()
+                } else {
+                    limit.rate_text()
+                },
                 burst: limit.burst,
                 key,
                 remaining: verdict.map(LimitVerdict::remaining).or(free),
@@ -346,25 +577,64 @@ impl ExplainContext<'_> {
 impl ExplainedRule {
     /// `skipped` is why the service before the fallback is not asked.
     fn of_fallback(fallback: &config::Fallback, route: &Route, skipped: Option<Obstacle>) -> Self {
-        let statuses = fallback.statuses.as_ref().map_or("429 or 5xx".into(), |all| format!("one of {all:?}"));
+        let statuses = fallback
+            .statuses
+            .as_ref()
+            .map_or("429 or 5xx".into(), |all| format!("one of {all:?}"));
         let (result, reason) = match skipped {
-            Some(Obstacle::Paused) => ("in_use", "the service before it has asked for a pause by Retry-After".into()),
-            Some(Obstacle::Drained) => ("in_use", "all endpoints of the service before it are drained".into()),
-            Some(Obstacle::Down) => ("in_use", "the service before it has no healthy endpoint".into()),
-            None if fallback.after_timeout => {
-                ("ready", format!("if the service before it is unreachable, answers {statuses}, or not in time"))
-            }
-            None => ("ready", format!("if the service before it is unreachable, or answers {statuses}")),
+            Some(Obstacle::Paused) => (
+                "in_use",
+                "the service before it has asked for a pause by Retry-After".into(),
+            ),
+            Some(Obstacle::Drained) => (
+                "in_use",
+                "all endpoints of the service before it are drained".into(),
+            ),
+            Some(Obstacle::Down) => (
+                "in_use",
+                "the service before it has no healthy endpoint".into(),
+            ),
+            None if fallback.after_timeout => (
+                "ready",
+                format!(
+                    "if the service before it is unreachable, answers {statuses}, or not in time"
+                ),
+            ),
+            None => (
+                "ready",
+                format!("if the service before it is unreachable, or answers {statuses}"),
+            ),
         };
         let (text, place) = (fallback.service.name.to_string(), route.place.to_string());
-        Self { key: "fallback".into(), text, place, result: result.into(), reason: Some(reason) }
+        Self {
+            key: "fallback".into(),
+            text,
+            place,
+            result: result.into(),
+            reason: Some(reason),
+        }
     }
 
-    fn of_mirror(mirror: &config::Mirror, route: &Route, method: &http::Method, why_not: Option<&str>) -> Self {
+    fn of_mirror(
+        mirror: &config::Mirror,
+        route: &Route,
+        method: &http::Method,
+        why_not: Option<&str>,
+    ) -> Self {
         let (result, reason) = match (mirror.takes(method), why_not) {
             (true, Some(why)) => ("not_copied", why.to_string()),
-            (true, None) => ("copied", format!("{} of such requests{}", mirror.share, if mirror.compare { ", and compared" } else { "" })),
-            (false, _) => ("not_copied", format!("it takes only {}", mirror.methods.join(", "))),
+            (true, None) => (
+                "copied",
+                format!(
+                    "{} of such requests{}",
+                    mirror.share,
+                    if mirror.compare { ", and compared" } else { "" }
+                ),
+            ),
+            (false, _) => (
+                "not_copied",
+                format!("it takes only {}", mirror.methods.join(", ")),
+            ),
         };
         Self {
             key: "mirror".into(),
@@ -376,16 +646,29 @@ impl ExplainedRule {
     }
 
     fn of_processor(config: &config::ProcessorConfig) -> Self {
-        let may = if config.is_shadow() { "is in shadow mode" } else { "may refuse or change the request" };
+        let may = if config.is_shadow() {
+            "is in shadow mode"
+        } else {
+            "may refuse or change the request"
+        };
         let text = config.name.to_string();
         let place = config.place.to_string();
-        Self { key: "process".into(), text, place, result: "not_asked".into(), reason: Some(format!("service {} {may}", config.service)) }
+        Self {
+            key: "process".into(),
+            text,
+            place,
+            result: "not_asked".into(),
+            reason: Some(format!("service {} {may}", config.service)),
+        }
     }
 }
 
 impl ExcludedEndpoint {
     fn of(report: EndpointReport) -> Option<Self> {
-        if matches!(report.verdict, HealthVerdict::Healthy | HealthVerdict::HalfOpen) {
+        if matches!(
+            report.verdict,
+            HealthVerdict::Healthy | HealthVerdict::HalfOpen
+        ) {
             return None;
         }
         let why = report.why.map_or("", VerdictReason::as_str);
@@ -399,29 +682,40 @@ impl ExcludedEndpoint {
             endpoint: report.endpoint.to_string(),
             verdict: report.verdict.as_str().to_string(),
             reason: format!("{why}{}", error.unwrap_or_default()),
-            tried_in_ms: report.out_for.map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
+            tried_in_ms: report
+                .out_for
+                .map(|wait| u64::try_from(wait.as_millis()).unwrap_or(u64::MAX)),
         })
     }
 }
 
 /// Converts an admission decision to the verdict of an explanation. `None` stands for a request that has to wait for a provider.
 pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
-    let Some(decision) = decision else { return ExplainVerdict::AwaitsIdentity };
+    let Some(decision) = decision else {
+        return ExplainVerdict::AwaitsIdentity;
+    };
     match decision {
-        Err(EarlyAnswer::Login(visit)) if visit.refusal.is_some() => {
-            ExplainVerdict::Redirect { status: 302, location: visit.issuer().into() }
-        }
+        Err(EarlyAnswer::Login(visit)) if visit.refusal.is_some() => ExplainVerdict::Redirect {
+            status: 302,
+            location: visit.issuer().into(),
+        },
         Err(EarlyAnswer::Page(..) | EarlyAnswer::Login(_)) => ExplainVerdict::Health,
         Err(EarlyAnswer::Preflight { .. }) => ExplainVerdict::Respond { status: 204 },
-        Err(EarlyAnswer::RedirectToHttps { status, location }) => ExplainVerdict::Redirect { status, location: header_text(&location) },
+        Err(EarlyAnswer::RedirectToHttps { status, location }) => ExplainVerdict::Redirect {
+            status,
+            location: header_text(&location),
+        },
         Ok(admitted) => match admitted.action {
             ResolvedAction::Forward(_) => ExplainVerdict::Forward,
             ResolvedAction::Files => ExplainVerdict::Files,
             ResolvedAction::Account(_) => ExplainVerdict::Account,
-            ResolvedAction::Respond(respond) => ExplainVerdict::Respond { status: respond.status },
-            ResolvedAction::Redirect(redirect, location) => {
-                ExplainVerdict::Redirect { status: redirect.status, location: header_text(&location) }
-            }
+            ResolvedAction::Respond(respond) => ExplainVerdict::Respond {
+                status: respond.status,
+            },
+            ResolvedAction::Redirect(redirect, location) => ExplainVerdict::Redirect {
+                status: redirect.status,
+                location: header_text(&location),
+            },
         },
         Err(EarlyAnswer::Rejected(rejection)) => ExplainVerdict::Reject {
             status: rejection.status().as_u16(),
@@ -433,7 +727,15 @@ pub(crate) fn verdict(decision: Option<Admission<'_>>) -> ExplainVerdict {
 }
 
 fn explained_cache(prospect: CacheProspect, route: &Route) -> Option<ExplainedCache> {
-    let CacheProspect { result, not_stored, needs_public, key, ttl, tags, purges } = prospect;
+    let CacheProspect {
+        result,
+        not_stored,
+        needs_public,
+        key,
+        ttl,
+        tags,
+        purges,
+    } = prospect;
     (result.is_some() || !purges.is_empty()).then(|| ExplainedCache {
         result: result.map(|result| result.as_str().to_string()),
         per: route.cache.as_ref().map(|policy| policy.per.to_string()),
@@ -448,7 +750,11 @@ fn explained_cache(prospect: CacheProspect, route: &Route) -> Option<ExplainedCa
 }
 
 fn matched_route(route: &Route, path: &str) -> MatchedRoute {
-    let captures = route.matcher.path.captures(path).map(|(name, value)| (name.to_string(), value.to_string()));
+    let captures = route
+        .matcher
+        .path
+        .captures(path)
+        .map(|(name, value)| (name.to_string(), value.to_string()));
     MatchedRoute {
         id: route.id.to_string(),
         place: route.place.to_string(),

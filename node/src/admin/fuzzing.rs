@@ -31,7 +31,10 @@ use api::{
 use data_plane::{
     membership::{
         authority::{AuthorityError, RootAuthority, SigningRequest},
-        enrolment::{CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentServer},
+        enrolment::{
+            CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant,
+            EnrolmentServer,
+        },
         member_api::ClusterBackend,
         tls::{self, CertificateNames, PeerAuthError},
     },
@@ -49,12 +52,14 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// The bytes before the key in the PKCS #8 form of an Ed25519 key.
-const ED25519: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+const ED25519: [u8; 16] = [
+    0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
+];
 
 /// The bytes before the key in the PKCS #8 form of a P-256 key without its public half.
 const P256: [u8; 36] = [
-    0x30, 0x41, 2, 1, 0, 0x30, 0x13, 6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1, 6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7, 4, 0x27, 0x30,
-    0x25, 2, 1, 1, 4, 0x20, 0,
+    0x30, 0x41, 2, 1, 0, 0x30, 0x13, 6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1, 6, 8, 0x2a, 0x86,
+    0x48, 0xce, 0x3d, 3, 1, 7, 4, 0x27, 0x30, 0x25, 2, 1, 1, 4, 0x20, 0,
 ];
 
 const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
@@ -78,16 +83,31 @@ impl FuzzCluster {
         let wall = world.wall_time();
         let root = RootAuthority::of(key(&ED25519, 1)?, &cluster, wall)?;
         let signer = root.authority_of(key(&ED25519, 2)?, &cluster, "west", LIFE, wall)?;
-        let authority = data_plane::membership::authority::CertificateSigner::open(&cluster, &signer)?;
+        let authority =
+            data_plane::membership::authority::CertificateSigner::open(&cluster, &signer)?;
         let keyring = Keyring::new([1, 2, 3].map(|bits| SecretKey::new([bits; 32])));
-        let store = Arc::new(NodeStore::open(world.disk(), None).map_err(|_| AuthorityError::Unreadable("the memory"))?);
+        let store = Arc::new(
+            NodeStore::open(world.disk(), None)
+                .map_err(|_| AuthorityError::Unreadable("the memory"))?,
+        );
         // Without a disk the store returns an error, and keeps both in memory.
         let _ = store.keep_keyring(&keyring);
         let _ = store.save_region_authority(&signer);
 
-        let grant = JoinGrant { number: 7, authority: root.hash(), region: "west".into(), role: JoinRole::Signer, expires: wall + LIFE };
+        let grant = JoinGrant {
+            number: 7,
+            authority: root.hash(),
+            region: "west".into(),
+            role: JoinRole::Signer,
+            expires: wall + LIFE,
+        };
         let token = JoinToken::issue(grant, &keyring);
-        let client = EnrolmentClient::with_signing_request(token, SigningRequest::of(key(&ED25519, 3)?, &node)?, &cluster, &node);
+        let client = EnrolmentClient::with_signing_request(
+            token,
+            SigningRequest::of(key(&ED25519, 3)?, &node)?,
+            &cluster,
+            &node,
+        );
 
         let old = SigningRequest::of(key(&P256, 4)?, &node)?;
         let chain = authority.sign(&old.der, &node, wall)?;
@@ -100,7 +120,9 @@ impl FuzzCluster {
             signing_request: request.into(),
             ..EnrolRequest::default()
         };
-        let names = CertificateNames::Cluster { cluster: cluster.clone() };
+        let names = CertificateNames::Cluster {
+            cluster: cluster.clone(),
+        };
         Ok(Self {
             names,
             wall,
@@ -122,18 +144,24 @@ impl FuzzCluster {
     /// Handles a node's request to join the cluster (enrolment), and returns the reply with its certificate or the refusal.
     pub fn admit(&self, request: &EnrolRequest) -> Result<EnrolReply, Refusal> {
         let request = CertificateRequest::from_wire(request)?;
-        let grant = self.server.enrol(&request, |_| false, self.wall).map_err(|no| no.to_wire())?;
+        let grant = self
+            .server
+            .enrol(&request, |_| false, self.wall)
+            .map_err(|no| no.to_wire())?;
         Ok(grant.to_wire("shop", vec!["192.0.2.1:7900".to_string()]))
     }
 
     /// Parses an enrolment request and encodes it again, as for forwarding. `None` if it is invalid.
     pub fn reencoded(request: &EnrolRequest) -> Option<EnrolRequest> {
-        CertificateRequest::from_wire(request).ok().map(|parsed| parsed.to_wire(request.hops_left))
+        CertificateRequest::from_wire(request)
+            .ok()
+            .map(|parsed| parsed.to_wire(request.hops_left))
     }
 
     /// Handles an enrolment reply as the joining node does, which has sent its request with a join token.
     pub fn accept(&self, reply: EnrolReply) -> Result<EnrolledCredentials, EnrolError> {
-        self.client.accept(EnrolmentGrant::from_wire(reply, "west"), self.wall)
+        self.client
+            .accept(EnrolmentGrant::from_wire(reply, "west"), self.wall)
     }
 
     /// The certificate of a node and its chain to the root, in PEM.
@@ -143,7 +171,10 @@ impl FuzzCluster {
 
     /// Returns the node's certificate chain in DER, its own certificate first and the root last.
     pub fn certificates(&self) -> Vec<Vec<u8>> {
-        CertificateDer::pem_slice_iter(self.chain.as_bytes()).filter_map(Result::ok).map(|certificate| certificate.to_vec()).collect()
+        CertificateDer::pem_slice_iter(self.chain.as_bytes())
+            .filter_map(Result::ok)
+            .map(|certificate| certificate.to_vec())
+            .collect()
     }
 
     /// Returns the node that a chain names, if it leads to the root.
@@ -152,13 +183,23 @@ impl FuzzCluster {
     }
 
     /// Returns the peer identity in a certificate, read once as issued by the cluster's CA and once as by an external CA.
-    pub fn identities_of_certificate(&self, certificate: &[u8]) -> [Result<PeerIdentity, PeerAuthError>; 2] {
-        [self.names.identity(certificate), CertificateNames::External.identity(certificate)]
+    pub fn identities_of_certificate(
+        &self,
+        certificate: &[u8],
+    ) -> [Result<PeerIdentity, PeerAuthError>; 2] {
+        [
+            self.names.identity(certificate),
+            CertificateNames::External.identity(certificate),
+        ]
     }
 
     /// Whether this chain and key are a valid CA of the region.
     pub fn can_sign(&self, chain: &str, key: &str) -> bool {
-        let signer = RegionAuthority { chain: chain.into(), key: config::Secret::new(key.to_string()), ..self.signer.clone() };
+        let signer = RegionAuthority {
+            chain: chain.into(),
+            key: config::Secret::new(key.to_string()),
+            ..self.signer.clone()
+        };
         data_plane::membership::authority::CertificateSigner::open("shop", &signer).is_ok()
     }
 
@@ -169,7 +210,10 @@ impl FuzzCluster {
 
 fn key(prefix: &[u8], bits: u8) -> Result<KeyPair, AuthorityError> {
     let mut der = prefix.to_vec();
-    der.resize(prefix.len() + if prefix.len() == P256.len() { 31 } else { 32 }, bits);
+    der.resize(
+        prefix.len() + if prefix.len() == P256.len() { 31 } else { 32 },
+        bits,
+    );
     Ok(KeyPair::try_from(der)?)
 }
 
@@ -179,14 +223,20 @@ pub async fn read_verdict(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<(
 }
 
 /// Tells a peer whether this side of the connection has authenticated it.
-pub async fn send_verdict(stream: &mut (impl AsyncWrite + Unpin), verified: Result<(), PeerAuthError>) -> io::Result<()> {
+pub async fn send_verdict(
+    stream: &mut (impl AsyncWrite + Unpin),
+    verified: Result<(), PeerAuthError>,
+) -> io::Result<()> {
     tls::send_verdict(stream, &verified).await
 }
 
 /// Returns the status of the response to another node's admin API request; `None` if the response needs to wait for something.
 pub fn peer_page_status(path: &str, query: &str, now: Instant) -> Option<u16> {
     let response = members::handle_peer_request(path, query, &EmptyBackend, now, "fuzzed");
-    response.rest.is_none().then(|| response.first.status().as_u16())
+    response
+        .rest
+        .is_none()
+        .then(|| response.first.status().as_u16())
 }
 
 /// An admin API backend for fuzzing, which acts as a node without any data.
@@ -205,9 +255,21 @@ impl AdminBackend for EmptyBackend {
         (id == "shop").then(|| json!({ "id": id }))
     }
 
-    fn routes(&self, _: &admin::ListFilter, _: Option<&str>, count: usize) -> admin::ListPart<RouteDescription> {
-        let route = |id: &str| RouteDescription { id: id.into(), ..RouteDescription::default() };
-        let items = ["shop", "stock"].into_iter().take(count).map(|id| (id.to_string(), route(id))).collect();
+    fn routes(
+        &self,
+        _: &admin::ListFilter,
+        _: Option<&str>,
+        count: usize,
+    ) -> admin::ListPart<RouteDescription> {
+        let route = |id: &str| RouteDescription {
+            id: id.into(),
+            ..RouteDescription::default()
+        };
+        let items = ["shop", "stock"]
+            .into_iter()
+            .take(count)
+            .map(|id| (id.to_string(), route(id)))
+            .collect();
         admin::ListPart { items, count: 2 }
     }
 
@@ -224,16 +286,22 @@ impl AdminBackend for EmptyBackend {
     }
 
     fn records(&self) -> &ReplicatedRecords {
-        static NOTHING: LazyLock<ReplicatedRecords> = LazyLock::new(|| ReplicatedRecords::in_memory(Arc::new(RealWorld::new()), "a"));
+        static NOTHING: LazyLock<ReplicatedRecords> =
+            LazyLock::new(|| ReplicatedRecords::in_memory(Arc::new(RealWorld::new()), "a"));
         &NOTHING
     }
 
     fn console(&self) -> &Console {
-        static CONSOLE: LazyLock<Console> = LazyLock::new(|| Console::new(Arc::new(RealWorld::new()), "a", "b", false, None));
+        static CONSOLE: LazyLock<Console> =
+            LazyLock::new(|| Console::new(Arc::new(RealWorld::new()), "a", "b", false, None));
         &CONSOLE
     }
 
-    fn verify_token(&self, _: &config::ProviderName, _: &[u8]) -> Option<Result<Arc<Identity>, TokenRefusal>> {
+    fn verify_token(
+        &self,
+        _: &config::ProviderName,
+        _: &[u8],
+    ) -> Option<Result<Arc<Identity>, TokenRefusal>> {
         None
     }
 

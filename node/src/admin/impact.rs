@@ -22,13 +22,22 @@ use std::sync::Arc;
 /// Reports how a draft configuration would treat recent requests. Blocks. Changes nothing on the node: no counter, limit, pool, metric
 /// series, log line or connection. `Err` says why the draft cannot be prepared.
 pub(crate) fn judge(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
-    judge_whole(node, node.objects.as_ref().map_or(draft.clone(), |objects| objects.draft(&draft, &[]).0))
+    judge_whole(
+        node,
+        node.objects
+            .as_ref()
+            .map_or(draft.clone(), |objects| objects.draft(&draft, &[]).0),
+    )
 }
 
 /// Like [`judge`], for a draft configuration that already includes the parts from Kubernetes objects.
 pub(super) fn judge_whole(node: &Node, draft: Arc<GatewayConfig>) -> Result<ImpactReport, String> {
     let served = node.snapshot.load_full();
-    let mut report = replay_sample(node, &served, &PreparedDraft::new(node, &served, draft.clone())?);
+    let mut report = replay_sample(
+        node,
+        &served,
+        &PreparedDraft::new(node, &served, draft.clone())?,
+    );
     report.add_unjudged(unjudged::changes(&served.gateway, &draft));
     Ok(report)
 }
@@ -42,7 +51,15 @@ fn replay_sample(node: &Node, served: &Snapshot, draft: &PreparedDraft) -> Impac
     let before = Replayer::new(served, &[], wall);
     let after = Replayer::new(&draft.snapshot, &draft.providers_with_new_files, wall);
     // The newest first, because the first requests become the examples.
-    let requests = node.telemetry.request_sample.requests(now).into_iter().rev();
+    let requests = node
+        .telemetry
+        .request_sample
+        .requests(now)
+        .into_iter()
+        .rev();
     let schemas = checks::Schemas::default();
-    ImpactReport::of(requests.filter_map(|request| comparison::compare(&request, (&before, &after), &schemas, now)))
+    ImpactReport::of(
+        requests
+            .filter_map(|request| comparison::compare(&request, (&before, &after), &schemas, now)),
+    )
 }

@@ -11,8 +11,8 @@ use actors::limiter::{KeyHash, LimitCheck, LimitCounts};
 use api::{
     List, Page,
     limits::{
-        LimitKeyAccount, LimitKeyAtNode, LimitKeyReset, LimitKeyStatus, LimitKeyToReset, LimitLease, LimitReport, LimitRequests,
-        LimitStrictness, LimitTotals, RefusedLimitKey,
+        LimitKeyAccount, LimitKeyAtNode, LimitKeyReset, LimitKeyStatus, LimitKeyToReset,
+        LimitLease, LimitReport, LimitRequests, LimitStrictness, LimitTotals, RefusedLimitKey,
     },
 };
 use cluster::limits::{LimitKey, WindowStart};
@@ -55,41 +55,77 @@ impl AdminRequest<'_> {
         let more = limits.len() > wanted.limit;
         limits.truncate(wanted.limit);
 
-        let last = if more { limits.last().map(|limit| limit.name.clone()) } else { None };
-        Ok(Reply::page(limits, last.as_deref(), &format!("/v1/limits?limit={}", wanted.limit)))
+        let last = if more {
+            limits.last().map(|limit| limit.name.clone())
+        } else {
+            None
+        };
+        Ok(Reply::page(
+            limits,
+            last.as_deref(),
+            &format!("/v1/limits?limit={}", wanted.limit),
+        ))
     }
 
     pub(super) fn limit_totals(self) -> AdminResult<LimitTotals> {
         self.query.expect_empty()?;
         let totals = |live: &LiveLimit| {
-            let LimitCounts { granted, refused, shadow_refused, overflowed, .. } = live.policy.counts();
-            (granted + refused + shadow_refused > 0).then(|| (live.limit.name.to_string(), [granted, refused, shadow_refused, overflowed]))
+            let LimitCounts {
+                granted,
+                refused,
+                shadow_refused,
+                overflowed,
+                ..
+            } = live.policy.counts();
+            (granted + refused + shadow_refused > 0).then(|| {
+                (
+                    live.limit.name.to_string(),
+                    [granted, refused, shadow_refused, overflowed],
+                )
+            })
         };
-        Ok(Reply::json(&self.node()?.snapshot.load().limits_by_name().iter().filter_map(totals).collect()))
+        Ok(Reply::json(
+            &self
+                .node()?
+                .snapshot
+                .load()
+                .limits_by_name()
+                .iter()
+                .filter_map(totals)
+                .collect(),
+        ))
     }
 
     /// The query is `?top=COUNT`. Lists the keys that this node refused most often in the last minutes.
     pub(super) fn refused(self, limit: &str) -> AdminResult<List<RefusedLimitKey>> {
         let count = self.query.top(CALLERS_MAX)?;
-        let items = refused(self.node()?, limit, count, self.now).ok_or_else(|| AdminError::NoLimit { name: limit.to_string() })?;
+        let items =
+            refused(self.node()?, limit, count, self.now).ok_or_else(|| AdminError::NoLimit {
+                name: limit.to_string(),
+            })?;
         Ok(Reply::json(&List { items }))
     }
 
     pub(super) fn reset(self, limit: &str) -> AdminResult<LimitKeyReset> {
         self.query.expect_empty()?;
         let LimitKeyToReset { key: values } = self.body().map_err(|error| match error {
-            AdminError::InvalidBody { .. } => {
-                AdminError::InvalidBody { detail: "`key` is a list of values, one for each part of the limit's key".into() }
-            }
+            AdminError::InvalidBody { .. } => AdminError::InvalidBody {
+                detail: "`key` is a list of values, one for each part of the limit's key".into(),
+            },
             other => other,
         })?;
 
         match reset(self.node()?, limit, &values, self.now) {
             Ok(reset) => {
                 let changes = reset.changes.clone();
-                Ok(Reply::after(async move |waiting| Ok(Reply::json(&reset.notify_others(waiting.node()).await))).audited(changes))
+                Ok(Reply::after(async move |waiting| {
+                    Ok(Reply::json(&reset.notify_others(waiting.node()).await))
+                })
+                .audited(changes))
             }
-            Err(KeyLookupError::UnknownLimit) => Err(AdminError::NoLimit { name: limit.to_string() }),
+            Err(KeyLookupError::UnknownLimit) => Err(AdminError::NoLimit {
+                name: limit.to_string(),
+            }),
             Err(KeyLookupError::InvalidKey(detail)) => Err(AdminError::InvalidBody { detail }),
         }
     }
@@ -100,7 +136,11 @@ impl AdminRequest<'_> {
         match usage(self.node()?, &limit, &key, self.now) {
             Ok((local, report)) => Ok(Reply::after(async move |waiting| {
                 let usage = waiting.node().limit_usage.add_owner_usage(report).await;
-                Ok(Reply::json(&LimitKeyStatus { remaining: usage.remaining, cluster: usage.account, ..local }))
+                Ok(Reply::json(&LimitKeyStatus {
+                    remaining: usage.remaining,
+                    cluster: usage.account,
+                    ..local
+                }))
             })),
             Err(KeyLookupError::UnknownLimit) => Err(AdminError::NoLimit { name: limit }),
             Err(KeyLookupError::InvalidKey(detail)) => Err(AdminError::Parameter { detail }),
@@ -110,26 +150,58 @@ impl AdminRequest<'_> {
     pub(super) fn account(self, subject: &str) -> AdminResult<LimitKeyAccount> {
         self.query.expect_empty()?;
         let subject = parse_limit_key(subject).ok_or(AdminError::UnknownPath)?;
-        Ok(Reply::after(async move |waiting| Ok(Reply::json(&waiting.node().limit_usage.account(subject).await))))
+        Ok(Reply::after(async move |waiting| {
+            Ok(Reply::json(
+                &waiting.node().limit_usage.account(subject).await,
+            ))
+        }))
     }
 }
 
 /// All limits that routes or Envoy use, sorted by name.
 fn page(node: &Node, after: Option<&str>, count: usize) -> Vec<LimitReport> {
     let snapshot = node.snapshot.load();
-    let size = node.cluster_node.as_ref().map_or(ClusterSize::ALONE, |part| ClusterSize::of(&part.membership().view()));
+    let size = node
+        .cluster_node
+        .as_ref()
+        .map_or(ClusterSize::ALONE, |part| {
+            ClusterSize::of(&part.membership().view())
+        });
     let all = snapshot.limits_by_name();
     let first = all.partition_point(|live| Some(live.limit.name.as_str()) <= after);
-    all[first..].iter().take(count).map(|live| limit_report(live, size)).collect()
+    all[first..]
+        .iter()
+        .take(count)
+        .map(|live| limit_report(live, size))
+        .collect()
 }
 
 fn refused(node: &Node, limit: &str, count: usize, now: Instant) -> Option<Vec<RefusedLimitKey>> {
     let snapshot = node.snapshot.load();
-    let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit)?;
-    let most = node.telemetry.stats.refused_callers.top(&live.limit.name, count, now).into_iter();
+    let live = snapshot
+        .limits()
+        .find(|live| live.limit.name.as_str() == limit)?;
+    let most = node
+        .telemetry
+        .stats
+        .refused_callers
+        .top(&live.limit.name, count, now)
+        .into_iter();
     Some(
-        most.map(|(key, RefusalCount { refused, error_bound })| RefusedLimitKey { key, refused, at_least: refused - error_bound })
-            .collect(),
+        most.map(
+            |(
+                key,
+                RefusalCount {
+                    refused,
+                    error_bound,
+                },
+            )| RefusedLimitKey {
+                key,
+                refused,
+                at_least: refused - error_bound,
+            },
+        )
+        .collect(),
     )
 }
 
@@ -147,34 +219,66 @@ impl PendingKeyReset {
             Some((limit, key)) => node.outbound.redis_store.reset_key(limit, *key).await,
             None => true,
         };
-        LimitKeyReset { reset: stored, unheard: unheard.iter().map(ToString::to_string).collect() }
+        LimitKeyReset {
+            reset: stored,
+            unheard: unheard.iter().map(ToString::to_string).collect(),
+        }
     }
 }
 
-pub(super) fn reset(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<PendingKeyReset, KeyLookupError> {
+pub(super) fn reset(
+    node: &Node,
+    limit: &str,
+    values: &[String],
+    now: Instant,
+) -> Result<PendingKeyReset, KeyLookupError> {
     let snapshot = node.snapshot.load();
-    let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit).ok_or(KeyLookupError::UnknownLimit)?;
+    let live = snapshot
+        .limits()
+        .find(|live| live.limit.name.as_str() == limit)
+        .ok_or(KeyLookupError::UnknownLimit)?;
     let key = key(&snapshot, live, values).map_err(KeyLookupError::InvalidKey)?;
     if live.limit.concurrent.is_some() {
         return Err(KeyLookupError::InvalidKey(format!(
-            "`{limit}` counts requests in flight, so there is nothing to reset: each gives its slot back when it ends"
+            "`{limit}` counts requests in flight, so there is nothing to reset: each gives its \
+             slot back when it ends"
         )));
     }
-    let before = usage(node, limit, values, now).ok().map(|(local, _)| local.remaining);
-    let opening = node.limiter.reset_key(&live.policy, key, node.world.wall_time(), now);
+    let before = usage(node, limit, values, now)
+        .ok()
+        .map(|(local, _)| local.remaining);
+    let opening = node
+        .limiter
+        .reset_key(&live.policy, key, node.world.wall_time(), now);
     let shared = node.cluster_node.is_some() && live.limit.scope == LimitScope::Cluster;
-    let shown = displayed_descriptor(&snapshot, live, values).unwrap_or_else(|| redacted_key(&live.limit.key, values));
+    let shown = displayed_descriptor(&snapshot, live, values)
+        .unwrap_or_else(|| redacted_key(&live.limit.key, values));
     Ok(PendingKeyReset {
         shared: shared.then(|| (node.limiter.limit_key(&live.policy, key), opening)),
-        stored: live.policy.is_store_backed().then(|| (live.limit.name.to_string(), key)),
-        changes: Some(AuditChanges::one("remaining", before, live.policy.burst()).with("key", shown)),
+        stored: live
+            .policy
+            .is_store_backed()
+            .then(|| (live.limit.name.to_string(), key)),
+        changes: Some(
+            AuditChanges::one("remaining", before, live.policy.burst()).with("key", shown),
+        ),
     })
 }
 
 /// Returns the values of a rate limit key for the audit log. Headers and cookies are redacted, because they may be secrets.
 fn redacted_key(parts: &[KeyPart], values: &[String]) -> Vec<String> {
     let secret = |part: &KeyPart| matches!(part, KeyPart::Header(_) | KeyPart::Cookie(_));
-    parts.iter().zip(values).map(|(part, value)| if secret(part) { "[redacted]".into() } else { value.clone() }).collect()
+    parts
+        .iter()
+        .zip(values)
+        .map(|(part, value)| {
+            if secret(part) {
+                "[redacted]".into()
+            } else {
+                value.clone()
+            }
+        })
+        .collect()
 }
 
 /// What a limit lets pass, as in `10/s` or `3 at once`.
@@ -194,7 +298,8 @@ pub(super) fn setting_word(choice: impl Serialize) -> String {
 
 fn limit_report(live: &LiveLimit, size: ClusterSize) -> LimitReport {
     let limit = &live.limit;
-    let mut report: LimitReport = serde_json::from_value(json!(limit)).expect("a report has the settings in the form of their description");
+    let mut report: LimitReport = serde_json::from_value(json!(limit))
+        .expect("a report has the settings in the form of their description");
     if let Some(verdict) = limit.fixed_verdict() {
         report.rate = Some(verdict.allows().to_string());
         report.burst = 0;
@@ -202,17 +307,44 @@ fn limit_report(live: &LiveLimit, size: ClusterSize) -> LimitReport {
         report.rate = None;
     }
 
-    let LimitCounts { granted, refused, shadow_refused, overflowed, .. } = live.policy.counts();
-    LimitReport { requests: LimitRequests { granted, refused, shadow_refused, overflowed }, at_worst: size.worst_case(limit), ..report }
+    let LimitCounts {
+        granted,
+        refused,
+        shadow_refused,
+        overflowed,
+        ..
+    } = live.policy.counts();
+    LimitReport {
+        requests: LimitRequests {
+            granted,
+            refused,
+            shadow_refused,
+            overflowed,
+        },
+        at_worst: size.worst_case(limit),
+        ..report
+    }
 }
 
 /// Returns this node's status of one key of a limit, and what is needed to ask the member that owns the key.
-fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<(LimitKeyStatus, KeyUsageReport), KeyLookupError> {
+fn usage(
+    node: &Node,
+    limit: &str,
+    values: &[String],
+    now: Instant,
+) -> Result<(LimitKeyStatus, KeyUsageReport), KeyLookupError> {
     let snapshot = node.snapshot.load();
-    let live = snapshot.limits().find(|live| live.limit.name.as_str() == limit).ok_or(KeyLookupError::UnknownLimit)?;
+    let live = snapshot
+        .limits()
+        .find(|live| live.limit.name.as_str() == limit)
+        .ok_or(KeyLookupError::UnknownLimit)?;
     let key = key(&snapshot, live, values).map_err(KeyLookupError::InvalidKey)?;
     let (limit, site) = (&live.limit, &snapshot.gateway.node);
-    let owner = if limit.scope == LimitScope::Cluster { node.limit_usage.key_owner(live, key, now) } else { None };
+    let owner = if limit.scope == LimitScope::Cluster {
+        node.limit_usage.key_owner(live, key, now)
+    } else {
+        None
+    };
 
     let mut status = LimitKeyStatus {
         limit: limit.name.to_string(),
@@ -221,7 +353,11 @@ fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<(L
         burst: limit.concurrent.unwrap_or(limit.burst),
         mode: setting_word(limit.mode),
         scope: setting_word(limit.scope),
-        here: LimitKeyAtNode { node: site.name.to_string(), region: site.region.to_string(), ..LimitKeyAtNode::default() },
+        here: LimitKeyAtNode {
+            node: site.name.to_string(),
+            region: site.region.to_string(),
+            ..LimitKeyAtNode::default()
+        },
         ..LimitKeyStatus::default()
     };
     if let Some(slots) = limit.concurrent {
@@ -230,8 +366,18 @@ fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<(L
         status.here.in_flight = Some(here.held);
         status.here.share = Some(here.allowed);
     } else {
-        let decision = node.limiter.peek(&[LimitCheck { policy: &live.policy, key, cost: 1 }], now);
-        let verdict = decision.verdicts().next().ok_or(KeyLookupError::UnknownLimit)?;
+        let decision = node.limiter.peek(
+            &[LimitCheck {
+                policy: &live.policy,
+                key,
+                cost: 1,
+            }],
+            now,
+        );
+        let verdict = decision
+            .verdicts()
+            .next()
+            .ok_or(KeyLookupError::UnknownLimit)?;
         status.shown_as = displayed_descriptor(&snapshot, live, values);
         status.rate = Some(limit.rate.to_string());
         status.quota = Some(limit.quota.map(|quota| quota.to_string()));
@@ -242,38 +388,77 @@ fn usage(node: &Node, limit: &str, values: &[String], now: Instant) -> Result<(L
 
         let here = node.limiter.usage(&live.policy, key);
         status.here.admitted = Some(here.map_or(0, |usage| usage.admitted));
-        status.here.asked = Some(limit.quota.is_none().then(|| here.map_or(0, |usage| usage.offered)));
-        status.here.lease = Some(node.limiter.current_lease(key, now).map(|lease| match lease.portion > 0.0 {
-            true => LimitLease { rate: None, portion: Some(lease.portion) },
-            false => LimitLease { rate: Some(lease.rate), portion: None },
-        }));
+        status.here.asked = Some(
+            limit
+                .quota
+                .is_none()
+                .then(|| here.map_or(0, |usage| usage.offered)),
+        );
+        status.here.lease =
+            Some(
+                node.limiter
+                    .current_lease(key, now)
+                    .map(|lease| match lease.portion > 0.0 {
+                        true => LimitLease {
+                            rate: None,
+                            portion: Some(lease.portion),
+                        },
+                        false => LimitLease {
+                            rate: Some(lease.rate),
+                            portion: None,
+                        },
+                    }),
+            );
     }
 
-    let report = KeyUsageReport { is_quota: limit.quota.is_some(), burst: status.burst, remaining: status.remaining, owner };
+    let report = KeyUsageReport {
+        is_quota: limit.quota.is_some(),
+        burst: status.burst,
+        remaining: status.remaining,
+        owner,
+    };
     Ok((status, report))
 }
 
 fn strictness(strict: StrictMode) -> LimitStrictness {
-    LimitStrictness { within: setting_word(strict.within), wait: config::format_duration(strict.wait) }
+    LimitStrictness {
+        within: setting_word(strict.within),
+        wait: config::format_duration(strict.wait),
+    }
 }
 
 fn for_envoy<'a>(snapshot: &'a Snapshot, live: &LiveLimit) -> Option<&'a EnvoyLimit> {
-    snapshot.envoy.limits.iter().find(|it| it.live.limit.name == live.limit.name)
+    snapshot
+        .envoy
+        .limits
+        .iter()
+        .find(|it| it.live.limit.name == live.limit.name)
 }
 
 /// Returns the values of an Envoy rate limit descriptor as usage reports and `shoal limits top` show them. `None` unless the limit is for
 /// Envoy.
-fn displayed_descriptor(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Option<Vec<String>> {
+fn displayed_descriptor(
+    snapshot: &Snapshot,
+    live: &LiveLimit,
+    values: &[String],
+) -> Option<Vec<String>> {
     Some(for_envoy(snapshot, live)?.displayed_key(values.iter().map(String::as_bytes)))
 }
 
 fn descriptor_key(limit: &EnvoyLimit, values: &[String]) -> Result<KeyHash, String> {
     let names: Vec<&str> = limit.envoy.counted().map(|entry| &*entry.key).collect();
     match limit.envoy.verdict {
-        Some(verdict) => Err(format!("`{}` allows {}, so it counts no key", limit.live.limit.name, verdict.allows())),
+        Some(verdict) => Err(format!(
+            "`{}` allows {}, so it counts no key",
+            limit.live.limit.name,
+            verdict.allows()
+        )),
         None if names.len() == values.len() => Ok(limit.key(values.iter().map(String::as_bytes))),
         None if names.is_empty() => Err("this limit has one bucket, so it takes no `key`".into()),
-        None => Err(format!("`key` takes a value for each of these entries, in this order: {}", names.join(", "))),
+        None => Err(format!(
+            "`key` takes a value for each of these entries, in this order: {}",
+            names.join(", ")
+        )),
     }
 }
 
@@ -285,14 +470,23 @@ fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHa
     let parts = &live.limit.key;
     if parts.len() != values.len() {
         let names: Vec<String> = parts.iter().map(key_part_name).collect();
-        let values = if parts.len() == 1 { "one value" } else { "a value for each part" };
-        return Err(format!("`key` takes {values}, in this order: {}", names.join(", ")));
+        let values = if parts.len() == 1 {
+            "one value"
+        } else {
+            "a value for each part"
+        };
+        return Err(format!(
+            "`key` takes {values}, in this order: {}",
+            names.join(", ")
+        ));
     }
     let mut hasher = live.policy.key_hasher();
     for (part, value) in parts.iter().zip(values) {
         match part {
             KeyPart::ClientIp => {
-                let address: IpAddr = value.parse().map_err(|_| format!("`{value}` is not an IP address, which this limit needs"))?;
+                let address: IpAddr = value.parse().map_err(|_| {
+                    format!("`{value}` is not an IP address, which this limit needs")
+                })?;
                 hasher.value(&address_key(address));
             }
             KeyPart::All => _ = hasher.value(b"all"),
@@ -305,8 +499,12 @@ fn key(snapshot: &Snapshot, live: &LiveLimit, values: &[String]) -> Result<KeyHa
 }
 
 /// Parses `limit=NAME&key=VALUE&key=VALUE`.
-pub(super) fn parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Result<(String, Vec<String>), AdminError> {
-    let wrong = |detail: &str| AdminError::Parameter { detail: detail.into() };
+pub(super) fn parameters<'a>(
+    pairs: impl Iterator<Item = (&'a str, &'a str)>,
+) -> Result<(String, Vec<String>), AdminError> {
+    let wrong = |detail: &str| AdminError::Parameter {
+        detail: detail.into(),
+    };
     let (mut limit, mut key) = (None, Vec::new());
     for (name, value) in pairs {
         let value = decode_strictly(value).ok_or(AdminError::Encoding)?;
@@ -314,10 +512,17 @@ pub(super) fn parameters<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) ->
             "limit" if limit.is_none() => limit = Some(value),
             "limit" => return Err(wrong("`limit` is given twice")),
             "key" if key.len() < 64 => key.push(value),
-            _ => return Err(wrong("the parameters are one `limit` and one `key` for each part of its key")),
+            _ => {
+                return Err(wrong(
+                    "the parameters are one `limit` and one `key` for each part of its key",
+                ));
+            }
         }
     }
-    Ok((limit.ok_or_else(|| wrong("`limit` is missing; /v1/limits lists them"))?, key))
+    Ok((
+        limit.ok_or_else(|| wrong("`limit` is missing; /v1/limits lists them"))?,
+        key,
+    ))
 }
 
 #[cfg(test)]
@@ -328,10 +533,18 @@ mod tests {
     fn parameters_are_read_strictly() {
         let check = |pairs: &[(&str, &str)], expected: Option<(&str, &[&str])>| {
             let read = parameters(pairs.iter().copied()).ok();
-            let expected = expected.map(|(limit, key)| (limit.to_string(), key.iter().map(|key| key.to_string()).collect()));
+            let expected = expected.map(|(limit, key)| {
+                (
+                    limit.to_string(),
+                    key.iter().map(|key| key.to_string()).collect(),
+                )
+            });
             assert_eq!(read, expected, "{pairs:?}");
         };
-        check(&[("limit", "a%2Fb#1"), ("key", "::1"), ("key", "x%20y")], Some(("a/b#1", &["::1", "x y"])));
+        check(
+            &[("limit", "a%2Fb#1"), ("key", "::1"), ("key", "x%20y")],
+            Some(("a/b#1", &["::1", "x y"])),
+        );
         check(&[("limit", "a")], Some(("a", &[])));
         check(&[("key", "a")], None);
         check(&[("limit", "a"), ("limit", "b")], None);

@@ -4,19 +4,21 @@
 //! may only read.
 
 use super::{
-    AdminBackend, AdminBody, AdminError, AdminRequest, AdminResult, Reply, pages::fields_of, path_match::AdminTarget, query::AdminQuery,
-    roles::Operator,
+    AdminBackend, AdminBody, AdminError, AdminRequest, AdminResult, Reply, pages::fields_of,
+    path_match::AdminTarget, query::AdminQuery, roles::Operator,
 };
 use api::{
     Page,
     members::{
-        ClusterMember, ForceReadyReport, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews,
-        SeenMembers,
+        ClusterMember, ForceReadyReport, ForgottenMembers, GoneMembers, JoinReport, JoinRequest,
+        LeaveReport, LeaveRequest, MemberViews, SeenMembers,
     },
 };
 use bytes::Bytes;
 use config::SeedAddress;
-use data_plane::membership::member_api::{ClusterBackend, ForgetRequest, MemberApiReply, MemberApiRequest, MemberLocation};
+use data_plane::membership::member_api::{
+    ClusterBackend, ForgetRequest, MemberApiReply, MemberApiRequest, MemberLocation,
+};
 use http::{Request, Response, StatusCode};
 use serde_json::Value;
 use std::time::Instant;
@@ -29,31 +31,59 @@ pub(crate) fn handle_peer_request(
     now: Instant,
     request_id: &str,
 ) -> super::AdminResponse {
-    let uri = if query.is_empty() { path.to_string() } else { format!("{path}?{query}") };
-    let Ok(request) = Request::get(uri).body(()) else { return AdminError::Encoding.response(request_id).into() };
+    let uri = if query.is_empty() {
+        path.to_string()
+    } else {
+        format!("{path}?{query}")
+    };
+    let Ok(request) = Request::get(uri).body(()) else {
+        return AdminError::Encoding.response(request_id).into();
+    };
     let (head, ()) = request.into_parts();
     let (body, operator) = (AdminBody::Whole(Bytes::new()), Operator::reader());
-    let question =
-        AdminRequest { head: &head, body: &body, backend: look, query: AdminQuery::of(&head.uri), operator: operator.clone(), now };
+    let question = AdminRequest {
+        head: &head,
+        body: &body,
+        backend: look,
+        query: AdminQuery::of(&head.uri),
+        operator: operator.clone(),
+        now,
+    };
     let answer = match AdminTarget::of(head.uri.path()) {
         Ok(target) if !target.page.is_open_to_members() => Err(AdminError::UnknownPath),
-        Ok(target) => operator.authorize(target.page, &head.method).and_then(|()| question.dispatch(&target)),
+        Ok(target) => operator
+            .authorize(target.page, &head.method)
+            .and_then(|()| question.dispatch(&target)),
         Err(refusal) => Err(refusal),
     };
     answer.unwrap_or_else(|refusal| refusal.response(request_id).into())
 }
 
-pub(super) fn member_response(asked: &MemberApiRequest, reply: MemberApiReply) -> Result<Response<Bytes>, AdminError> {
+pub(super) fn member_response(
+    asked: &MemberApiRequest,
+    reply: MemberApiReply,
+) -> Result<Response<Bytes>, AdminError> {
     match reply {
-        MemberApiReply::Page { status, content_type, body } => {
+        MemberApiReply::Page {
+            status,
+            content_type,
+            body,
+        } => {
             let mut response = Response::new(body);
-            *response.status_mut() = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+            *response.status_mut() =
+                StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
             if let Ok(content_type) = content_type.parse() {
-                response.headers_mut().insert(http::header::CONTENT_TYPE, content_type);
+                response
+                    .headers_mut()
+                    .insert(http::header::CONTENT_TYPE, content_type);
             }
             Ok(response)
         }
-        MemberApiReply::Unreachable { why, gone } => Err(AdminError::Unreachable { member: asked.member.clone(), why, gone }),
+        MemberApiReply::Unreachable { why, gone } => Err(AdminError::Unreachable {
+            member: asked.member.clone(),
+            why,
+            gone,
+        }),
     }
 }
 
@@ -61,18 +91,34 @@ impl AdminRequest<'_> {
     pub(super) fn members(self) -> AdminResult<Page<ClusterMember>> {
         let page = self.query.page()?;
         let mut members = self.cluster()?.members(self.now);
-        members.retain(|member| page.after.as_deref().is_none_or(|after| member.name.as_str() > after));
+        members.retain(|member| {
+            page.after
+                .as_deref()
+                .is_none_or(|after| member.name.as_str() > after)
+        });
         let more = members.len() > page.limit;
         members.truncate(page.limit);
-        let last = if more { members.last().map(|member| member.name.clone()) } else { None };
-        Ok(Reply::page(members, last.as_deref(), &format!("/v1/members?limit={}", page.limit)))
+        let last = if more {
+            members.last().map(|member| member.name.clone())
+        } else {
+            None
+        };
+        Ok(Reply::page(
+            members,
+            last.as_deref(),
+            &format!("/v1/members?limit={}", page.limit),
+        ))
     }
 
     pub(super) fn views(self) -> AdminResult<MemberViews> {
         self.query.expect_empty()?;
         self.cluster()?;
         Ok(Reply::after(async |waiting| {
-            let part = waiting.node().cluster_node.as_ref().ok_or(AdminError::NoCluster)?;
+            let part = waiting
+                .node()
+                .cluster_node
+                .as_ref()
+                .ok_or(AdminError::NoCluster)?;
             Ok(Reply::json(&part.visibility_matrix().await))
         }))
     }
@@ -84,15 +130,27 @@ impl AdminRequest<'_> {
 
     pub(super) fn member(self, name: &str) -> AdminResult<ClusterMember> {
         let cluster = self.cluster()?;
-        cluster.locate(name).ok_or_else(|| AdminError::NoMember { name: name.into() })?;
+        cluster
+            .locate(name)
+            .ok_or_else(|| AdminError::NoMember { name: name.into() })?;
         self.query.expect_empty()?;
-        let found = cluster.members(self.now).into_iter().find(|found| found.name == name);
-        found.map(|found| Reply::json(&found)).ok_or_else(|| AdminError::NoMember { name: name.into() })
+        let found = cluster
+            .members(self.now)
+            .into_iter()
+            .find(|found| found.name == name);
+        found
+            .map(|found| Reply::json(&found))
+            .ok_or_else(|| AdminError::NoMember { name: name.into() })
     }
 
     /// Returns the admin API response of the named member. `page` is the path without `/v1/`.
     pub(super) fn member_page(self, member: &str, page: &str) -> AdminResult<Value> {
-        let place = self.cluster()?.locate(member).ok_or_else(|| AdminError::NoMember { name: member.into() })?;
+        let place = self
+            .cluster()?
+            .locate(member)
+            .ok_or_else(|| AdminError::NoMember {
+                name: member.into(),
+            })?;
         let path = format!("/v1/{page}");
         let target = AdminTarget::of(&path)?;
         self.operator.authorize(target.page, &self.head.method)?;
@@ -103,10 +161,19 @@ impl AdminRequest<'_> {
             MemberLocation::Local => self.dispatch(&target).map(Reply::from),
             MemberLocation::Remote => {
                 let query = self.head.uri.query().unwrap_or_default().to_string();
-                let asked = MemberApiRequest { member: member.into(), path, query };
+                let asked = MemberApiRequest {
+                    member: member.into(),
+                    path,
+                    query,
+                };
                 Ok(Reply::after(async move |waiting| {
-                    let part = waiting.node().cluster_node.as_ref().ok_or(AdminError::NoCluster)?;
-                    member_response(&asked, part.request_member_page(&asked).await).map(Reply::prepared)
+                    let part = waiting
+                        .node()
+                        .cluster_node
+                        .as_ref()
+                        .ok_or(AdminError::NoCluster)?;
+                    member_response(&asked, part.request_member_page(&asked).await)
+                        .map(Reply::prepared)
                 }))
             }
         }
@@ -115,12 +182,16 @@ impl AdminRequest<'_> {
     pub(super) fn join(self) -> AdminResult<JoinReport> {
         self.query.expect_empty()?;
         let cluster = self.cluster()?;
-        let expected =
-            "`address` is the peer address of a node, such as \"192.0.2.7:7900\", \"node-1.example:7900\" or \"dns:nodes.example:7900\"";
+        let expected = "`address` is the peer address of a node, such as \"192.0.2.7:7900\", \
+                        \"node-1.example:7900\" or \"dns:nodes.example:7900\"";
         let JoinRequest { address } = fields_of(self.json()?, expected)?;
-        let seed = SeedAddress::parse(&address).ok_or_else(|| AdminError::InvalidBody { detail: expected.into() })?;
+        let seed = SeedAddress::parse(&address).ok_or_else(|| AdminError::InvalidBody {
+            detail: expected.into(),
+        })?;
 
-        let report = JoinReport { address: seed.to_string() };
+        let report = JoinReport {
+            address: seed.to_string(),
+        };
         cluster.join(seed);
         Ok(Reply::json(&report).status(StatusCode::ACCEPTED))
     }
@@ -130,9 +201,19 @@ impl AdminRequest<'_> {
         let cluster = self.cluster()?;
         let expected = "either `name` or `region` is needed: the members that will not come back";
         let selected = match fields_of(self.json()?, expected)? {
-            GoneMembers { name: Some(name), region: None } => ForgetRequest::Member(name),
-            GoneMembers { name: None, region: Some(region) } => ForgetRequest::Region(region),
-            _ => return Err(AdminError::InvalidBody { detail: expected.into() }),
+            GoneMembers {
+                name: Some(name),
+                region: None,
+            } => ForgetRequest::Member(name),
+            GoneMembers {
+                name: None,
+                region: Some(region),
+            } => ForgetRequest::Region(region),
+            _ => {
+                return Err(AdminError::InvalidBody {
+                    detail: expected.into(),
+                });
+            }
         };
 
         let mut meant = cluster.members(self.now);
@@ -146,12 +227,21 @@ impl AdminRequest<'_> {
                 ForgetRequest::Region(name) => AdminError::NoRegion { name },
             });
         }
-        let alive: Vec<&str> = meant.iter().filter(|member| member.seen == "alive").map(|member| member.name.as_str()).collect();
+        let alive: Vec<&str> = meant
+            .iter()
+            .filter(|member| member.seen == "alive")
+            .map(|member| member.name.as_str())
+            .collect();
         if !alive.is_empty() {
-            return Err(AdminError::MemberAlive { names: alive.join(", ") });
+            return Err(AdminError::MemberAlive {
+                names: alive.join(", "),
+            });
         }
 
-        Ok(Reply::json(&ForgottenMembers { forgotten: cluster.forget(&selected) }).status(StatusCode::ACCEPTED))
+        Ok(Reply::json(&ForgottenMembers {
+            forgotten: cluster.forget(&selected),
+        })
+        .status(StatusCode::ACCEPTED))
     }
 
     pub(super) fn force_ready(self) -> AdminResult<ForceReadyReport> {
@@ -159,17 +249,30 @@ impl AdminRequest<'_> {
         let node = self.node()?;
         let cluster_node = node.cluster_node.as_ref().ok_or(AdminError::NoCluster)?;
         let obstacles = node.status.obstacles().map(String::from).collect();
-        let waits = cluster_node.awaits_first_sync() || node.status.is_behind() && !node.status.awaits_configuration();
+        let waits = cluster_node.awaits_first_sync()
+            || node.status.is_behind() && !node.status.awaits_configuration();
         let overridden = waits && cluster_node.override_wait() || node.status.is_refused();
         cluster_node.override_exclusion();
-        Ok(Reply::json(&ForceReadyReport { name: node.records.origin.to_string(), overridden, obstacles }))
+        Ok(Reply::json(&ForceReadyReport {
+            name: node.records.origin.to_string(),
+            overridden,
+            obstacles,
+        }))
     }
 
     pub(super) fn leave(self) -> AdminResult<LeaveReport> {
         self.query.expect_empty()?;
-        let LeaveRequest { wait } = fields_of(self.json()?, "`wait` is true to give load balancers time to notice, or else false")?;
+        let LeaveRequest { wait } = fields_of(
+            self.json()?,
+            "`wait` is true to give load balancers time to notice, or else false",
+        )?;
         let (name, within) = self.backend.leave(wait);
-        Ok(Reply::json(&LeaveReport { name, wait, within_ms: Some(within.as_millis() as u64) }).status(StatusCode::ACCEPTED))
+        Ok(Reply::json(&LeaveReport {
+            name,
+            wait,
+            within_ms: Some(within.as_millis() as u64),
+        })
+        .status(StatusCode::ACCEPTED))
     }
 
     fn cluster(&self) -> Result<&dyn ClusterBackend, AdminError> {

@@ -10,7 +10,9 @@ use data_plane::membership::member_api::MemberAnswer;
 
 impl AdminRequest<'_> {
     pub(super) fn mirrors(self) -> AdminResult<List<MirrorReport>> {
-        Ok(Reply::json(&List { items: reports(self.node()?, self.mirrored_route()?.as_deref()) }))
+        Ok(Reply::json(&List {
+            items: reports(self.node()?, self.mirrored_route()?.as_deref()),
+        }))
     }
 
     pub(super) fn cluster_mirrors(self) -> AdminResult<ClusterMirrors> {
@@ -18,15 +20,22 @@ impl AdminRequest<'_> {
         if let Some(id) = route.clone().filter(|id| self.backend.route(id).is_none()) {
             return Err(AdminError::NoRoute { id });
         }
-        let query = route.map(|id| format!("route={}", config::percent::encode(&id))).unwrap_or_default();
+        let query = route
+            .map(|id| format!("route={}", config::percent::encode(&id)))
+            .unwrap_or_default();
         Ok(Reply::of_all_members("/v1/mirrors", query, merge))
     }
 
     fn mirrored_route(&self) -> Result<Option<String>, AdminError> {
-        self.query.pairs().try_fold(None, |_, (name, value)| match name {
-            "route" => Ok(Some(String::from_utf8_lossy(&config::percent::decode(value.as_bytes())).into_owned())),
-            _ => Err(query::unknown(name, "`route`")),
-        })
+        self.query
+            .pairs()
+            .try_fold(None, |_, (name, value)| match name {
+                "route" => Ok(Some(
+                    String::from_utf8_lossy(&config::percent::decode(value.as_bytes()))
+                        .into_owned(),
+                )),
+                _ => Err(query::unknown(name, "`route`")),
+            })
     }
 }
 
@@ -35,12 +44,20 @@ impl AdminRequest<'_> {
 fn reports(node: &Node, route: Option<&str>) -> Vec<MirrorReport> {
     let snapshot = node.snapshot.load();
     let now = node.world.now();
-    let routes = snapshot.routes.iter().filter(|live| route.is_none_or(|id| live.route.id.as_str() == id));
-    let mirrors = routes.flat_map(|live| &live.mirrors).flat_map(|mirrors| mirrors.iter());
+    let routes = snapshot
+        .routes
+        .iter()
+        .filter(|live| route.is_none_or(|id| live.route.id.as_str() == id));
+    let mirrors = routes
+        .flat_map(|live| &live.mirrors)
+        .flat_map(|mirrors| mirrors.iter());
     MirrorReport::added_up(mirrors.map(|mirror| mirror.report(route.is_some(), now)))
 }
 
 fn merge(answers: Vec<MemberAnswer>) -> ClusterMirrors {
     let (pages, silent) = read_pages::<List<MirrorReport>>(answers);
-    ClusterMirrors { items: MirrorReport::added_up(pages.into_iter().flat_map(|(_, page)| page.items)), silent }
+    ClusterMirrors {
+        items: MirrorReport::added_up(pages.into_iter().flat_map(|(_, page)| page.items)),
+        silent,
+    }
 }

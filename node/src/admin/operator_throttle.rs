@@ -22,7 +22,9 @@ impl OperatorThrottle {
     pub(super) fn take(&mut self, who: &Arc<str>, now: Instant) -> Option<Duration> {
         self.0.retain(|_, until| *until > now);
         let until = self.0.get(who).copied().unwrap_or(now) + INTERVAL;
-        let wait = until.saturating_duration_since(now).saturating_sub(BURST * INTERVAL);
+        let wait = until
+            .saturating_duration_since(now)
+            .saturating_sub(BURST * INTERVAL);
         if wait.is_zero() {
             self.0.insert(who.clone(), until);
             return None;
@@ -38,14 +40,28 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any instant will do")]
     fn a_thousand_changes_may_come_at_once_and_then_a_hundred_a_second() {
-        let (start, mut limit, ana) = (Instant::now(), OperatorThrottle::default(), Arc::from("ana"));
+        let (start, mut limit, ana) = (
+            Instant::now(),
+            OperatorThrottle::default(),
+            Arc::from("ana"),
+        );
         for _ in 0..1_000 {
             assert_eq!(limit.take(&ana, start), None);
         }
         assert_eq!(limit.take(&ana, start), Some(INTERVAL));
-        assert_eq!(limit.take(&"ben".into(), start), None, "each operator has a limit of its own");
+        assert_eq!(
+            limit.take(&"ben".into(), start),
+            None,
+            "each operator has a limit of its own"
+        );
         let later = start + Duration::from_secs(1);
-        let done = (0..200).filter(|_| limit.take(&ana, later).is_none()).count();
-        assert_eq!((done, limit.0.len()), (100, 1), "operators without recent changes are removed");
+        let done = (0..200)
+            .filter(|_| limit.take(&ana, later).is_none())
+            .count();
+        assert_eq!(
+            (done, limit.0.len()),
+            (100, 1),
+            "operators without recent changes are removed"
+        );
     }
 }

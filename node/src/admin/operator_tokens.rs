@@ -20,15 +20,27 @@ const READABLE_MAX: usize = 100;
 impl AccessPolicy {
     /// Verifies a token with the authentication providers of `[[admin.operators]]`, and returns its operator with the roles of all entries
     /// that match the token. If no entry matches, the operator has no roles.
-    pub(super) fn token_operator(&self, token: &[u8], backend: &dyn AdminBackend) -> Result<Operator, AdminError> {
+    pub(super) fn token_operator(
+        &self,
+        token: &[u8],
+        backend: &dyn AdminBackend,
+    ) -> Result<Operator, AdminError> {
         let mut error = AdminError::WrongToken;
         for provider in self.operator_providers() {
             match backend.verify_token(provider, token) {
                 Some(Ok(identity)) => {
-                    let fitting = self.operators.iter().filter(|rule| rule.auth == *provider && fits(rule, &identity));
-                    return Ok(Operator::from_rules(audit_name(provider, &identity), fitting));
+                    let fitting = self
+                        .operators
+                        .iter()
+                        .filter(|rule| rule.auth == *provider && fits(rule, &identity));
+                    return Ok(Operator::from_rules(
+                        audit_name(provider, &identity),
+                        fitting,
+                    ));
                 }
-                Some(Err(TokenRefusal::Expired { seconds_ago })) => error = AdminError::ExpiredToken { seconds_ago },
+                Some(Err(TokenRefusal::Expired { seconds_ago })) => {
+                    error = AdminError::ExpiredToken { seconds_ago }
+                }
                 Some(Err(_)) | None => {}
             }
         }
@@ -38,22 +50,37 @@ impl AccessPolicy {
     /// Returns the distinct providers that `[[admin.operators]]` names.
     fn operator_providers(&self) -> impl Iterator<Item = &ProviderName> {
         let names = self.operators.iter().map(|rule| &rule.auth).enumerate();
-        names.filter(|(at, name)| self.operators[..*at].iter().all(|earlier| earlier.auth != **name)).map(|(_, name)| name)
+        names
+            .filter(|(at, name)| {
+                self.operators[..*at]
+                    .iter()
+                    .all(|earlier| earlier.auth != **name)
+            })
+            .map(|(_, name)| name)
     }
 }
 
 fn fits(rule: &OperatorRule, identity: &Identity) -> bool {
-    rule.claims.iter().all(|(name, values)| identity.claims.meets(name, values))
+    rule.claims
+        .iter()
+        .all(|(name, values)| identity.claims.meets(name, values))
 }
 
 /// Returns an operator's name for the audit log: the readable name, which may change or be given to somebody else, and the id, which may
 /// not. It has a space, so it is never the name of another kind of token.
 fn audit_name(provider: &ProviderName, identity: &Identity) -> Arc<str> {
     let id = identity.credential.id();
-    let readable = READABLE.iter().find_map(|claim| identity.claims.text(claim)).filter(|name| **name != *id);
+    let readable = READABLE
+        .iter()
+        .find_map(|claim| identity.claims.text(claim))
+        .filter(|name| **name != *id);
     match readable {
         Some(name) => {
-            let name: String = name.chars().filter(|c| !c.is_control()).take(READABLE_MAX).collect();
+            let name: String = name
+                .chars()
+                .filter(|c| !c.is_control())
+                .take(READABLE_MAX)
+                .collect();
             format!("{name} ({provider} {id})").into()
         }
         None => format!("{provider} {id}").into(),
@@ -63,16 +90,23 @@ fn audit_name(provider: &ProviderName, identity: &Identity) -> Arc<str> {
 /// Waits for the token issuer's signing keys if an admin request's bearer token may need keys that the node lacks. After this, the token
 /// can be verified without I/O.
 pub(super) async fn fetch_keys(access: &AccessPolicy, headers: &HeaderMap, node: &Node) {
-    let Some(token) = bearer_token(headers) else { return };
+    let Some(token) = bearer_token(headers) else {
+        return;
+    };
     for name in access.operator_providers() {
         let snapshot = node.snapshot.load_full();
-        let provider = snapshot.providers.iter().find(|live| live.provider.name == *name);
+        let provider = snapshot
+            .providers
+            .iter()
+            .find(|live| live.provider.name == *name);
         if let Some(LiveAuthMethod::Token(issuer)) = provider.map(|live| &live.method)
             && let Err(refusal) = issuer.verify(token, node.world.wall_time())
             && issuer.may_have_new_keys(&refusal)
         {
             // Its result is remembered, or decided again.
-            let _ = issuer.verify_with_new_keys(token, refusal, node.world.now(), node.world.wall_time()).await;
+            let _ = issuer
+                .verify_with_new_keys(token, refusal, node.world.now(), node.world.wall_time())
+                .await;
         }
     }
 }
@@ -89,14 +123,21 @@ mod tests {
     fn identity(claims: Value) -> Identity {
         let client = Arc::new(Client::external("cli".into()));
         let claims = Claims::new(claims.as_object().expect("an object").clone());
-        Identity::new(client, Credential::Token("5b0c".into()), Vec::new(), None).with_claims(Vec::new(), claims)
+        Identity::new(client, Credential::Token("5b0c".into()), Vec::new(), None)
+            .with_claims(Vec::new(), claims)
     }
 
     #[test]
     fn the_audit_log_has_a_name_and_an_id() {
         let name = |claims| audit_name(&ProviderName::new("staff"), &identity(claims)).to_string();
-        assert_eq!(name(json!({ "preferred_username": "ann@example.com", "name": "Ann" })), "ann@example.com (staff 5b0c)");
+        assert_eq!(
+            name(json!({ "preferred_username": "ann@example.com", "name": "Ann" })),
+            "ann@example.com (staff 5b0c)"
+        );
         assert_eq!(name(json!({ "name": "admin\n" })), "admin (staff 5b0c)");
-        assert_eq!((name(json!({})), name(json!({ "email": "5b0c" }))), ("staff 5b0c".into(), "staff 5b0c".into()));
+        assert_eq!(
+            (name(json!({})), name(json!({ "email": "5b0c" }))),
+            ("staff 5b0c".into(), "staff 5b0c".into())
+        );
     }
 }

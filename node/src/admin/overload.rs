@@ -18,21 +18,36 @@ pub(super) fn is_told(live: &LiveService, now: Instant) -> bool {
 }
 
 pub(super) fn told(live: &LiveService, now: Instant) -> Option<String> {
-    sentence(live.service.name.as_str(), live.service.overload.map(|policy| policy.mode), &live.load.status(), now)
+    sentence(
+        live.service.name.as_str(),
+        live.service.overload.map(|policy| policy.mode),
+        &live.load.status(),
+        now,
+    )
 }
 
 pub(super) fn overload_report(live: &LiveService, now: Instant) -> OverloadReport {
     let status = live.load.status();
     let mode = live.service.overload.map(|policy| policy.mode);
-    let limit = status.decision.as_ref().and_then(|decision| Some((decision.limit.as_ref()?, decision.nodes)));
-    let last = status.overloaded.as_ref().map(|(since, last, worst)| OverloadEpisode {
-        ago_ms: if limit.is_some() { 0 } else { now.saturating_duration_since(*last).as_millis() as u64 },
-        for_ms: last.saturating_duration_since(*since).as_millis() as u64,
-        latency_ms: millis(worst.latency),
-        usual_latency_ms: millis(worst.usual_latency),
-        rate: worst.rate.round() as u64,
-        usual_rate: worst.usual_rate.round() as u64,
-    });
+    let limit = status
+        .decision
+        .as_ref()
+        .and_then(|decision| Some((decision.limit.as_ref()?, decision.nodes)));
+    let last = status
+        .overloaded
+        .as_ref()
+        .map(|(since, last, worst)| OverloadEpisode {
+            ago_ms: if limit.is_some() {
+                0
+            } else {
+                now.saturating_duration_since(*last).as_millis() as u64
+            },
+            for_ms: last.saturating_duration_since(*since).as_millis() as u64,
+            latency_ms: millis(worst.latency),
+            usual_latency_ms: millis(worst.usual_latency),
+            rate: worst.rate.round() as u64,
+            usual_rate: worst.usual_rate.round() as u64,
+        });
     let shown_limit = limit.map(|(limit, nodes)| OverloadLimit {
         in_flight: limit.in_flight.round() as u64,
         capacity: limit.capacity.round() as u64,
@@ -57,10 +72,17 @@ pub(super) fn overload_report(live: &LiveService, now: Instant) -> OverloadRepor
 
 /// Returns the text of the event for the start of a service's overload. It omits which requests are being refused at that moment, because
 /// that says little about the rest of the overload.
-pub(super) fn beginning(service: &str, mode: Option<LimitMode>, status: &LoadStatus) -> Option<String> {
+pub(super) fn beginning(
+    service: &str,
+    mode: Option<LimitMode>,
+    status: &LoadStatus,
+) -> Option<String> {
     let (.., worst) = status.overloaded.as_ref()?;
     let (latency, usual) = (millis(worst.latency), millis(worst.usual_latency));
-    Some(format!("{service} is overloaded: responses took up to {latency} ms instead of {usual} ms; {}", remedy(service, mode)))
+    Some(format!(
+        "{service} is overloaded: responses took up to {latency} ms instead of {usual} ms; {}",
+        remedy(service, mode)
+    ))
 }
 
 fn remedy(service: &str, mode: Option<LimitMode>) -> String {
@@ -73,24 +95,49 @@ fn remedy(service: &str, mode: Option<LimitMode>) -> String {
 }
 
 /// Describes the overload of a service in a sentence. `None` if it has not been overloaded lately.
-fn sentence(service: &str, mode: Option<LimitMode>, status: &LoadStatus, now: Instant) -> Option<String> {
+fn sentence(
+    service: &str,
+    mode: Option<LimitMode>,
+    status: &LoadStatus,
+    now: Instant,
+) -> Option<String> {
     let (since, last, worst) = status.overloaded.as_ref()?;
-    let limit = status.decision.as_ref().and_then(|decision| decision.limit.as_ref());
+    let limit = status
+        .decision
+        .as_ref()
+        .and_then(|decision| decision.limit.as_ref());
     let ago = now.saturating_duration_since(*last);
     let state = match limit {
         Some(_) => "is overloaded".to_string(),
         None if ago > TOLD_FOR => return None,
-        None => format!("was overloaded for {}, until {} ago", rounded(last.saturating_duration_since(*since)), rounded(ago)),
+        None => format!(
+            "was overloaded for {}, until {} ago",
+            rounded(last.saturating_duration_since(*since)),
+            rounded(ago)
+        ),
     };
     let (latency, usual) = (millis(worst.latency), millis(worst.usual_latency));
-    let seen = format!("{service} {state}: responses took up to {latency} ms instead of {usual} ms");
-    let refused =
-        |limit: &LoadLimit| format!("{:.0} % of requests, none more important than {}", 100.0 * limit.refused, class(limit).as_str());
+    let seen =
+        format!("{service} {state}: responses took up to {latency} ms instead of {usual} ms");
+    let refused = |limit: &LoadLimit| {
+        format!(
+            "{:.0} % of requests, none more important than {}",
+            100.0 * limit.refused,
+            class(limit).as_str()
+        )
+    };
     Some(match (mode, limit.filter(|limit| limit.refused > 0.0)) {
-        (Some(LimitMode::Shadow), Some(limit)) => format!("{seen}; `mode = \"enforce\"` would refuse {}", refused(limit)),
+        (Some(LimitMode::Shadow), Some(limit)) => format!(
+            "{seen}; `mode = \"enforce\"` would refuse {}",
+            refused(limit)
+        ),
         (None, _) | (Some(LimitMode::Shadow), None) => format!("{seen}; {}", remedy(service, mode)),
         (Some(LimitMode::Enforce), Some(limit)) => {
-            format!("{seen}; it answers about {:.0} a second, and shoal refuses {}", limit.capacity, refused(limit))
+            format!(
+                "{seen}; it answers about {:.0} a second, and shoal refuses {}",
+                limit.capacity,
+                refused(limit)
+            )
         }
         (Some(LimitMode::Enforce), None) => seen,
     })
@@ -103,5 +150,9 @@ fn class(limit: &LoadLimit) -> Importance {
 /// Converts seconds to milliseconds, rounded to a tenth below 10 ms and to whole numbers otherwise.
 fn millis(seconds: f32) -> f64 {
     let millis = f64::from(seconds) * 1e3;
-    if millis < 10.0 { (millis * 10.0).round() / 10.0 } else { millis.round() }
+    if millis < 10.0 {
+        (millis * 10.0).round() / 10.0
+    } else {
+        millis.round()
+    }
 }

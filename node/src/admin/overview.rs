@@ -13,7 +13,9 @@ use super::{
     upstreams::{EndpointCounts, upstream_report},
 };
 use crate::node::Node;
-use api::traffic::{NodeOverview, OverviewLimit, OverviewLimits, OverviewServices, OverviewTraffic, RouteResponses};
+use api::traffic::{
+    NodeOverview, OverviewLimit, OverviewLimits, OverviewServices, OverviewTraffic, RouteResponses,
+};
 use cluster::lock;
 use data_plane::{
     live::snapshot::Snapshot,
@@ -64,21 +66,38 @@ impl Overview {
     fn traffic(&self, node: &Node, snapshot: &Snapshot, now: Instant) -> OverviewTraffic {
         let mut window = lock(&self.routes);
         let mut unserved = unserved_of_rows(node);
-        let totals = counted_routes(node, snapshot).map(|(id, totals)| (id.unwrap_or_default(), numbers(&totals, unserved(id, &totals))));
+        let totals = counted_routes(node, snapshot).map(|(id, totals)| {
+            (
+                id.unwrap_or_default(),
+                numbers(&totals, unserved(id, &totals)),
+            )
+        });
         let (span, mut rows) = window.advance(totals, now);
         let count = rows.len();
         rows.sort_by_key(|(_, numbers)| Reverse(numbers[FAILED]));
-        let erring = rows.iter().take(ERRING_MAX).filter(|(_, numbers)| numbers[FAILED] > 0).count();
+        let erring = rows
+            .iter()
+            .take(ERRING_MAX)
+            .filter(|(_, numbers)| numbers[FAILED] > 0)
+            .count();
         rows[erring..].sort_by_key(|(_, numbers)| Reverse(numbers[..CLASSES].iter().sum::<u64>()));
 
-        let items = rows.iter().take(ROWS_MAX).map(|(id, numbers)| RouteResponses {
-            route: (!id.is_empty()).then(|| id.to_string()),
-            responses: numbers[..CLASSES].to_vec(),
-            durations: numbers[CLASSES..REFUSED].to_vec(),
-            refused: Some(numbers[REFUSED]),
-            failed: Some(numbers[FAILED]),
-        });
-        OverviewTraffic { for_ms: span.as_millis() as u64, bounds_ms: bounds_ms(), items: items.collect(), count }
+        let items = rows
+            .iter()
+            .take(ROWS_MAX)
+            .map(|(id, numbers)| RouteResponses {
+                route: (!id.is_empty()).then(|| id.to_string()),
+                responses: numbers[..CLASSES].to_vec(),
+                durations: numbers[CLASSES..REFUSED].to_vec(),
+                refused: Some(numbers[REFUSED]),
+                failed: Some(numbers[FAILED]),
+            });
+        OverviewTraffic {
+            for_ms: span.as_millis() as u64,
+            bounds_ms: bounds_ms(),
+            items: items.collect(),
+            count,
+        }
     }
 
     /// Lists the limits for the overview: those that refuse first, then the busiest, then all others.
@@ -87,23 +106,46 @@ impl Overview {
         let all = snapshot.limits_by_name();
         let totals = all.iter().map(|live| {
             let counts = live.policy.counts();
-            (live.limit.name.as_str(), [counts.granted, counts.refused, counts.shadow_refused])
+            (
+                live.limit.name.as_str(),
+                [counts.granted, counts.refused, counts.shadow_refused],
+            )
         });
         let (span, used) = window.advance(totals, now);
         let used: HashMap<_, _> = used.into_iter().collect();
-        let mut rows: Vec<_> =
-            all.iter().map(|live| (used.get(live.limit.name.as_str()).copied().unwrap_or_default(), &live.limit)).collect();
-        rows.sort_by_key(|([granted, refused, shadow_refused], _)| Reverse((*refused, *shadow_refused, *granted)));
-
-        let items = rows.iter().take(ROWS_MAX).map(|&([granted, refused, shadow_refused], limit)| OverviewLimit {
-            name: limit.name.to_string(),
-            allows: allowance(limit),
-            mode: setting_word(limit.mode),
-            granted,
-            refused,
-            shadow_refused,
+        let mut rows: Vec<_> = all
+            .iter()
+            .map(|live| {
+                (
+                    used.get(live.limit.name.as_str())
+                        .copied()
+                        .unwrap_or_default(),
+                    &live.limit,
+                )
+            })
+            .collect();
+        rows.sort_by_key(|([granted, refused, shadow_refused], _)| {
+            Reverse((*refused, *shadow_refused, *granted))
         });
-        OverviewLimits { for_ms: span.as_millis() as u64, items: items.collect(), count: rows.len() }
+
+        let items =
+            rows.iter()
+                .take(ROWS_MAX)
+                .map(
+                    |&([granted, refused, shadow_refused], limit)| OverviewLimit {
+                        name: limit.name.to_string(),
+                        allows: allowance(limit),
+                        mode: setting_word(limit.mode),
+                        granted,
+                        refused,
+                        shadow_refused,
+                    },
+                );
+        OverviewLimits {
+            for_ms: span.as_millis() as u64,
+            items: items.collect(),
+            count: rows.len(),
+        }
     }
 }
 
@@ -116,13 +158,25 @@ fn numbers(totals: &RouteTotals, unserved: [u64; 2]) -> Counts<ROUTE_NUMBERS> {
 }
 
 fn services(snapshot: &Snapshot, now: Instant) -> OverviewServices {
-    let all: Vec<_> = snapshot.services.iter().map(|live| (live, EndpointCounts::of(live, now))).collect();
-    let troubled: Vec<_> = all.iter().filter(|(live, counts)| counts.failing > 0 || is_told(live, now)).map(|(live, _)| live).collect();
+    let all: Vec<_> = snapshot
+        .services
+        .iter()
+        .map(|live| (live, EndpointCounts::of(live, now)))
+        .collect();
+    let troubled: Vec<_> = all
+        .iter()
+        .filter(|(live, counts)| counts.failing > 0 || is_told(live, now))
+        .map(|(live, _)| live)
+        .collect();
     OverviewServices {
         count: snapshot.services.len(),
         endpoints: all.iter().map(|(_, counts)| counts.all).sum(),
         untried: all.iter().map(|(_, counts)| counts.untried).sum(),
-        troubled: troubled.iter().take(ROWS_MAX).map(|live| upstream_report(live, &snapshot.gateway.node, now)).collect(),
+        troubled: troubled
+            .iter()
+            .take(ROWS_MAX)
+            .map(|live| upstream_report(live, &snapshot.gateway.node, now))
+            .collect(),
         troubled_count: troubled.len(),
     }
 }

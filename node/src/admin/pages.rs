@@ -1,6 +1,9 @@
 //! Admin API handlers for the configuration and the metrics, and what all handlers need to read bodies and write responses.
 
-use super::{AdminBody, AdminError, AdminRequest, AdminResult, BODY_MAX, EntityTag, Reply, explain::Explanation, metrics};
+use super::{
+    AdminBody, AdminError, AdminRequest, AdminResult, BODY_MAX, EntityTag, Reply,
+    explain::Explanation, metrics,
+};
 use crate::node::Node;
 use api::configuration::{ConfigDescription, ReloadOptions, ReloadReport};
 use bytes::Bytes;
@@ -14,7 +17,10 @@ impl AdminRequest<'_> {
     pub(super) fn metrics(self) -> AdminResult<String> {
         self.query.expect_empty()?;
         let mut response = Response::new(Bytes::from(self.backend.metrics()));
-        response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(metrics::CONTENT_TYPE));
+        response.headers_mut().insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static(metrics::CONTENT_TYPE),
+        );
         Ok(Reply::prepared(response))
     }
 
@@ -24,7 +30,10 @@ impl AdminRequest<'_> {
         let options: ReloadOptions = fields_of(self.json()?, "`allow_empty` is true or false")?;
         let allow_empty = options.allow_empty.unwrap_or_default();
         Ok(Reply::after(async move |waiting| {
-            reload(waiting.node(), allow_empty).await.map(|done| Reply::json(&done)).map_err(|why| AdminError::NotReloaded { why })
+            reload(waiting.node(), allow_empty)
+                .await
+                .map(|done| Reply::json(&done))
+                .map_err(|why| AdminError::NotReloaded { why })
         }))
     }
 
@@ -35,7 +44,10 @@ impl AdminRequest<'_> {
 
     pub(super) fn explain(self) -> AdminResult<Explanation> {
         let with_text = self.query.flag("text")?;
-        let mut explanation = self.backend.explain(&self.body()?).map_err(|detail| AdminError::InvalidBody { detail })?;
+        let mut explanation = self
+            .backend
+            .explain(&self.body()?)
+            .map_err(|detail| AdminError::InvalidBody { detail })?;
         if with_text {
             explanation.text = Some(explanation.to_string());
         }
@@ -47,9 +59,13 @@ impl AdminRequest<'_> {
         let json = self.json()?;
         // serde would take the items of a list for the fields.
         if json.is_array() {
-            return Err(AdminError::InvalidBody { detail: "the body is an object".into() });
+            return Err(AdminError::InvalidBody {
+                detail: "the body is an object".into(),
+            });
         }
-        serde_json::from_value(json).map_err(|error| AdminError::InvalidBody { detail: error.to_string() })
+        serde_json::from_value(json).map_err(|error| AdminError::InvalidBody {
+            detail: error.to_string(),
+        })
     }
 
     /// The content with its `ETag`, or 304 if the caller has it already.
@@ -70,16 +86,26 @@ impl AdminRequest<'_> {
             AdminBody::Whole(body) if body.len() <= bytes_max => body,
             AdminBody::Whole(_) | AdminBody::TooLarge => return Err(AdminError::TooLarge),
         };
-        serde_json::from_slice(body).map_err(|error| AdminError::NotJson { detail: error.to_string() })
+        serde_json::from_slice(body).map_err(|error| AdminError::NotJson {
+            detail: error.to_string(),
+        })
     }
 
     /// Whether the request has exactly this `Content-Type`. A web page of another site can send some media types without a CORS preflight,
     /// so each page names the one that it takes.
     pub(super) fn has_media_type(&self, media_type: &str) -> bool {
         let mut types = self.head.headers.get_all(header::CONTENT_TYPE).iter();
-        let (Some(value), None) = (types.next(), types.next()) else { return false };
-        let essence = value.as_bytes().split(|byte| *byte == b';').next().unwrap_or_default();
-        essence.trim_ascii().eq_ignore_ascii_case(media_type.as_bytes())
+        let (Some(value), None) = (types.next(), types.next()) else {
+            return false;
+        };
+        let essence = value
+            .as_bytes()
+            .split(|byte| *byte == b';')
+            .next()
+            .unwrap_or_default();
+        essence
+            .trim_ascii()
+            .eq_ignore_ascii_case(media_type.as_bytes())
     }
 
     /// The content with its `ETag`, or 304 if the caller has it already.
@@ -89,7 +115,11 @@ impl AdminRequest<'_> {
         self.tagged_response(json_response(body), &tag)
     }
 
-    pub(super) fn tagged_response(&self, mut response: Response<Bytes>, tag: &EntityTag) -> Response<Bytes> {
+    pub(super) fn tagged_response(
+        &self,
+        mut response: Response<Bytes>,
+        tag: &EntityTag,
+    ) -> Response<Bytes> {
         if tag.matches_if_none_match(&self.head.headers) {
             response = Response::new(Bytes::new());
             *response.status_mut() = StatusCode::NOT_MODIFIED;
@@ -102,21 +132,37 @@ impl AdminRequest<'_> {
 /// Deserializes a JSON request body, with `expected` as the error message because it says more than serde's. A body that is not an object
 /// is read as an empty one.
 pub(super) fn fields_of<T: DeserializeOwned>(body: Value, expected: &str) -> Result<T, AdminError> {
-    let body = if body.is_object() { body } else { Value::Object(Map::new()) };
-    serde_json::from_value(body).map_err(|_| AdminError::InvalidBody { detail: expected.into() })
+    let body = if body.is_object() {
+        body
+    } else {
+        Value::Object(Map::new())
+    };
+    serde_json::from_value(body).map_err(|_| AdminError::InvalidBody {
+        detail: expected.into(),
+    })
 }
 
 async fn reload(node: &Node, allow_empty: bool) -> ReloadResult {
     let no_files = || "this node was started without a file that could be read again".to_string();
     let (answer, answered) = oneshot::channel();
     let ask = node.reload_requests.get().ok_or_else(no_files)?;
-    ask.send(ReloadRequest { allow_empty, reply: Some(answer) }).await.map_err(|_| no_files())?;
-    answered.await.map_err(|_| "the node is leaving".to_string())?
+    ask.send(ReloadRequest {
+        allow_empty,
+        reply: Some(answer),
+    })
+    .await
+    .map_err(|_| no_files())?;
+    answered
+        .await
+        .map_err(|_| "the node is leaving".to_string())?
 }
 
 /// Serializes a response body. The fields of objects are sorted, so that equal content has the same bytes and the same `ETag`.
 pub(super) fn json_body(content: &impl Serialize) -> Bytes {
-    let mut body = serde_json::to_value(content).expect("a reply has only texts as keys").to_string().into_bytes();
+    let mut body = serde_json::to_value(content)
+        .expect("a reply has only texts as keys")
+        .to_string()
+        .into_bytes();
     body.push(b'\n');
     Bytes::from(body)
 }
@@ -127,6 +173,9 @@ pub(super) fn json_response_of(content: &impl Serialize) -> Response<Bytes> {
 
 pub(super) fn json_response(body: Bytes) -> Response<Bytes> {
     let mut response = Response::new(body);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
     response
 }

@@ -98,7 +98,8 @@ pub(super) struct AdminOperation {
 /// The handler of an admin API operation. It gets the request and the values of the path's parameters, in their order.
 type AdminHandler<T> = for<'a> fn(AdminRequest<'a>, &[String]) -> AdminResult<T>;
 
-pub(super) type UntypedHandler = dyn Fn(AdminRequest<'_>, &[String]) -> Result<AdminResponse, AdminError> + Send + Sync;
+pub(super) type UntypedHandler =
+    dyn Fn(AdminRequest<'_>, &[String]) -> Result<AdminResponse, AdminError> + Send + Sync;
 
 pub(super) type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
@@ -109,19 +110,40 @@ impl AdminPath {
 
     /// Returns the page's operation for a method. HEAD is allowed wherever GET is.
     pub(super) fn operation(&self, method: &Method) -> Option<&'static AdminOperation> {
-        let method = if *method == Method::HEAD { &Method::GET } else { method };
-        self.operations.iter().find(|operation| operation.method == *method)
+        let method = if *method == Method::HEAD {
+            &Method::GET
+        } else {
+            method
+        };
+        self.operations
+            .iter()
+            .find(|operation| operation.method == *method)
     }
 
     pub(super) fn allowed_methods(&self) -> Vec<Method> {
-        let with_head = |method: &Method| if *method == Method::GET { vec![Method::GET, Method::HEAD] } else { vec![method.clone()] };
-        self.operations.iter().flat_map(|operation| with_head(&operation.method)).collect()
+        let with_head = |method: &Method| {
+            if *method == Method::GET {
+                vec![Method::GET, Method::HEAD]
+            } else {
+                vec![method.clone()]
+            }
+        };
+        self.operations
+            .iter()
+            .flat_map(|operation| with_head(&operation.method))
+            .collect()
     }
 }
 
 impl AdminOperation {
-    fn new<T: JsonSchema + 'static>(method: Method, id: &'static str, summary: &'static str, handler: AdminHandler<T>) -> Self {
-        let handler: Box<UntypedHandler> = Box::new(move |request, path| handler(request, path).map(Reply::into_response));
+    fn new<T: JsonSchema + 'static>(
+        method: Method,
+        id: &'static str,
+        summary: &'static str,
+        handler: AdminHandler<T>,
+    ) -> Self {
+        let handler: Box<UntypedHandler> =
+            Box::new(move |request, path| handler(request, path).map(Reply::into_response));
         let reply = SchemaGenerator::subschema_for::<T>;
         Self {
             method,
@@ -168,19 +190,35 @@ impl AdminOperation {
     }
 }
 
-fn get<T: JsonSchema + 'static>(id: &'static str, summary: &'static str, handler: AdminHandler<T>) -> AdminOperation {
+fn get<T: JsonSchema + 'static>(
+    id: &'static str,
+    summary: &'static str,
+    handler: AdminHandler<T>,
+) -> AdminOperation {
     AdminOperation::new(Method::GET, id, summary, handler)
 }
 
-fn post<T: JsonSchema + 'static>(id: &'static str, summary: &'static str, handler: AdminHandler<T>) -> AdminOperation {
+fn post<T: JsonSchema + 'static>(
+    id: &'static str,
+    summary: &'static str,
+    handler: AdminHandler<T>,
+) -> AdminOperation {
     AdminOperation::new(Method::POST, id, summary, handler)
 }
 
-fn patch<T: JsonSchema + 'static>(id: &'static str, summary: &'static str, handler: AdminHandler<T>) -> AdminOperation {
+fn patch<T: JsonSchema + 'static>(
+    id: &'static str,
+    summary: &'static str,
+    handler: AdminHandler<T>,
+) -> AdminOperation {
     AdminOperation::new(Method::PATCH, id, summary, handler)
 }
 
-fn delete<T: JsonSchema + 'static>(id: &'static str, summary: &'static str, handler: AdminHandler<T>) -> AdminOperation {
+fn delete<T: JsonSchema + 'static>(
+    id: &'static str,
+    summary: &'static str,
+    handler: AdminHandler<T>,
+) -> AdminOperation {
     AdminOperation::new(Method::DELETE, id, summary, handler)
 }
 
@@ -203,18 +241,34 @@ const NODE: AdminPath = AdminPath {
     changes: PathChanges::Node,
     operations: &[],
 };
-const HEALTH: AdminPath = AdminPath { scope: PathScope::Health, ..NODE };
-const CLUSTER: AdminPath = AdminPath { scope: PathScope::Cluster, ..NODE };
+const HEALTH: AdminPath = AdminPath {
+    scope: PathScope::Health,
+    ..NODE
+};
+const CLUSTER: AdminPath = AdminPath {
+    scope: PathScope::Cluster,
+    ..NODE
+};
 /// The defaults for admin API paths that change configuration documents. Their handlers confine a `config-admin` to its own documents.
-const OF_DOCUMENTS: AdminPath = AdminPath { write_roles: &[AdminRole::Operator, AdminRole::ConfigAdmin], ..CLUSTER };
+const OF_DOCUMENTS: AdminPath = AdminPath {
+    write_roles: &[AdminRole::Operator, AdminRole::ConfigAdmin],
+    ..CLUSTER
+};
 const CLIENTS: AdminPath = AdminPath {
     read_roles: &[AdminRole::Viewer, AdminRole::ClientAdmin],
     write_roles: &[AdminRole::ClientAdmin],
     changes: PathChanges::Records,
     ..NODE
 };
-const ADMINS: AdminPath = AdminPath { read_roles: &[AdminRole::Admin], write_roles: &[AdminRole::Admin], ..NODE };
-const TOKENS: AdminPath = AdminPath { changes: PathChanges::Records, ..ADMINS };
+const ADMINS: AdminPath = AdminPath {
+    read_roles: &[AdminRole::Admin],
+    write_roles: &[AdminRole::Admin],
+    ..NODE
+};
+const TOKENS: AdminPath = AdminPath {
+    changes: PathChanges::Records,
+    ..ADMINS
+};
 
 /// Leaks the operations of an admin API path to make them static. The table of paths is built once, and lasts as long as the process.
 fn operations<const COUNT: usize>(all: [AdminOperation; COUNT]) -> &'static [AdminOperation] {

@@ -23,7 +23,9 @@ use data_plane::{
     telemetry::{
         events::{Event, EventKind},
         metrics::PROBLEMS,
-        problems::{CurrentProblem, FoundProblems, KindFacts, LastCheck, ProblemChange, ProblemKind},
+        problems::{
+            CurrentProblem, FoundProblems, KindFacts, LastCheck, ProblemChange, ProblemKind,
+        },
     },
 };
 use std::{
@@ -46,28 +48,46 @@ impl AdminRequest<'_> {
         let node = self.node()?;
         let name = node.snapshot.load().gateway.node.name.clone();
         let (current, outcomes) = look(node);
-        let items = current.into_iter().map(|problem| shown(problem, &name, node.world.wall_time())).collect();
+        let items = current
+            .into_iter()
+            .map(|problem| shown(problem, &name, node.world.wall_time()))
+            .collect();
         Ok(Reply::json(&NodeProblems { items, outcomes }))
     }
 
     pub(super) fn cluster_problems(self) -> AdminResult<ClusterProblems> {
         self.query.expect_empty()?;
         let world = self.node()?.world.clone();
-        Ok(Reply::of_all_members("/v1/problems", String::new(), move |answers| merge::merge(answers, world.wall_time())))
+        Ok(Reply::of_all_members(
+            "/v1/problems",
+            String::new(),
+            move |answers| merge::merge(answers, world.wall_time()),
+        ))
     }
 
     pub(super) fn outcomes(self, kind: &str, name: &str) -> AdminResult<OutcomeHistory> {
         self.query.expect_empty()?;
         let node = self.node()?;
         let current_minute = outcomes::current_minute(node);
-        let minutes = node.telemetry.outcomes.last_hour(subject_kind(kind)?, name, current_minute);
-        Ok(Reply::json(&OutcomeHistory { minutes, current_minute, silent: Vec::new() }))
+        let minutes = node
+            .telemetry
+            .outcomes
+            .last_hour(subject_kind(kind)?, name, current_minute);
+        Ok(Reply::json(&OutcomeHistory {
+            minutes,
+            current_minute,
+            silent: Vec::new(),
+        }))
     }
 
     pub(super) fn cluster_outcomes(self, kind: &str) -> AdminResult<OutcomeHistory> {
         self.query.expect_empty()?;
         subject_kind(kind)?;
-        Ok(Reply::of_all_members(self.head.uri.path().replacen("/cluster", "", 1), String::new(), merge::sum_histories))
+        Ok(Reply::of_all_members(
+            self.head.uri.path().replacen("/cluster", "", 1),
+            String::new(),
+            merge::sum_histories,
+        ))
     }
 }
 
@@ -81,7 +101,9 @@ pub(crate) async fn keep_looking(node: Arc<Node>) {
 }
 
 async fn look_at_intervals(node: &Arc<Node>) {
-    lock(&node.telemetry.problems.last_check).at.get_or_insert(node.world.now());
+    lock(&node.telemetry.problems.last_check)
+        .at
+        .get_or_insert(node.world.now());
     loop {
         tokio::time::sleep(INTERVAL).await;
         let looked_at = node.clone();
@@ -95,10 +117,14 @@ pub(super) fn update_metrics(node: &Node) {
         *counts.entry(problem.kind).or_default() += 1;
     }
     let metrics = &node.telemetry.metrics;
-    metrics.remove_series(&PROBLEMS, |labels| counts.keys().all(|kind| *kind.facts().name != *labels[0]));
+    metrics.remove_series(&PROBLEMS, |labels| {
+        counts.keys().all(|kind| *kind.facts().name != *labels[0])
+    });
     for (kind, count) in counts {
         let KindFacts { name, severity, .. } = kind.facts();
-        metrics.gauge(&PROBLEMS, &[name, severity.as_str()]).set(count.into());
+        metrics
+            .gauge(&PROBLEMS, &[name, severity.as_str()])
+            .set(count.into());
     }
 }
 
@@ -130,7 +156,9 @@ fn look(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOutcomes>) {
     queues::report(node, &mut found);
 
     for change in node.telemetry.problems.update(found, now) {
-        node.telemetry.events.add(event(change, node.world.wall_time()));
+        node.telemetry
+            .events
+            .add(event(change, node.world.wall_time()));
     }
     (node.telemetry.problems.current(now), outcomes)
 }
@@ -138,58 +166,134 @@ fn look(node: &Node) -> (Vec<CurrentProblem>, Vec<SubjectOutcomes>) {
 /// Counting reads all keys, so the pause until the next count grows with the time that it takes.
 fn unverifiable_keys(node: &Node, last: &mut LastCheck) -> usize {
     let began = node.world.now();
-    let known = last.unverifiable_keys.filter(|(_, due)| began < *due).unwrap_or_else(|| {
-        let count = node.records.keys.count_unverifiable(node.world.wall_time());
-        (count, began + (node.world.now().saturating_duration_since(began) * 1_000).min(6 * INTERVAL))
-    });
+    let known = last
+        .unverifiable_keys
+        .filter(|(_, due)| began < *due)
+        .unwrap_or_else(|| {
+            let count = node.records.keys.count_unverifiable(node.world.wall_time());
+            (
+                count,
+                began
+                    + (node.world.now().saturating_duration_since(began) * 1_000).min(6 * INTERVAL),
+            )
+        });
     last.unverifiable_keys.insert(known).0
 }
 
 fn of_process(node: &Node, name: &str, last: &mut LastCheck, found: &mut FoundProblems) {
     let is_changing = !node.status.is_started() || node.status.drain.is_announced();
     if let Some(obstacle) = node.status.obstacles().next() {
-        found.add(if is_changing { ProblemKind::NodeChanging } else { ProblemKind::NodeNotReady }, name, obstacle);
+        found.add(
+            if is_changing {
+                ProblemKind::NodeChanging
+            } else {
+                ProblemKind::NodeNotReady
+            },
+            name,
+            obstacle,
+        );
     }
     if !node.requests.pressure.load().is_calm() {
-        found.add(ProblemKind::NodeOverloaded, name, "it is near its memory limit, or its workers are behind");
+        found.add(
+            ProblemKind::NodeOverloaded,
+            name,
+            "it is near its memory limit, or its workers are behind",
+        );
     }
-    if node.telemetry.stats.descriptor_shortage.is_current(node.world.now()) {
-        found.add(ProblemKind::OutOfDescriptors, name, "it accepts no new connection; raise the limit on open files");
+    if node
+        .telemetry
+        .stats
+        .descriptor_shortage
+        .is_current(node.world.now())
+    {
+        found.add(
+            ProblemKind::OutOfDescriptors,
+            name,
+            "it accepts no new connection; raise the limit on open files",
+        );
     }
 
     let of_store = node.node_store.as_ref().and_then(|store| store.trouble());
-    let of_stores = node.records.last_error().into_iter().chain(of_store).filter(|error| *error != cluster::store::StoreError::NoStateDir);
-    for cause in of_stores.map(|error| error.to_string()).chain(node.usage.status().trouble) {
+    let of_stores = node
+        .records
+        .last_error()
+        .into_iter()
+        .chain(of_store)
+        .filter(|error| *error != cluster::store::StoreError::NoStateDir);
+    for cause in of_stores
+        .map(|error| error.to_string())
+        .chain(node.usage.status().trouble)
+    {
         found.add(ProblemKind::DiskFailing, name, cause);
     }
     if let Some(cause) = node.telemetry.access_log.failure() {
         found.add(ProblemKind::TelemetryLost, "access log", cause);
     }
     if let count @ 1.. = node.telemetry.metrics.merged_lines() {
-        let cause = format_args!("/metrics counts {count} series under `_other`; raise `max_series` of [telemetry]");
+        let cause = format_args!(
+            "/metrics counts {count} series under `_other`; raise `max_series` of [telemetry]"
+        );
         found.add(ProblemKind::SeriesMerged, name, cause);
     }
     if node.records.fill() > RECORDS_FILL_MAX {
-        found.add(ProblemKind::RecordsFull, "clients and API keys", format_args!("{:.0} % are used", node.records.fill() * 100.0));
+        found.add(
+            ProblemKind::RecordsFull,
+            "clients and API keys",
+            format_args!("{:.0} % are used", node.records.fill() * 100.0),
+        );
     }
     if node.records.is_audit_full() {
-        found.add(ProblemKind::RecordsFull, "audit log", "it has no space for the commands of operators");
+        found.add(
+            ProblemKind::RecordsFull,
+            "audit log",
+            "it has no space for the commands of operators",
+        );
     }
     if let count @ 1.. = unverifiable_keys(node, last) {
-        found.add(ProblemKind::ApiKeysRefused, name, format_args!("API keys that are refused for that: {count}"));
+        found.add(
+            ProblemKind::ApiKeysRefused,
+            name,
+            format_args!("API keys that are refused for that: {count}"),
+        );
     }
 
     // Listing the actors takes long with many services, and none is down unless one has been restarted.
     let tree = node.supervision.tree();
     if tree.restarts().into_iter().any(|(.., count)| count > 0) {
-        for status in tree.statuses().into_iter().filter(|status| status.state == ActorState::Down) {
-            found.add(ProblemKind::ActorDown, &status.id, status.failure.map(|(_, why)| why.to_string()).unwrap_or_default());
+        for status in tree
+            .statuses()
+            .into_iter()
+            .filter(|status| status.state == ActorState::Down)
+        {
+            found.add(
+                ProblemKind::ActorDown,
+                &status.id,
+                status
+                    .failure
+                    .map(|(_, why)| why.to_string())
+                    .unwrap_or_default(),
+            );
         }
     }
 }
 
-fn shown(CurrentProblem { kind, subject, cause, requests, lasts }: CurrentProblem, node: &str, wall: SystemTime) -> NodeProblem {
-    let KindFacts { name, severity, title, .. } = kind.facts();
+fn shown(
+    CurrentProblem {
+        kind,
+        subject,
+        cause,
+        requests,
+        lasts,
+    }: CurrentProblem,
+    node: &str,
+    wall: SystemTime,
+) -> NodeProblem {
+    let KindFacts {
+        name,
+        severity,
+        title,
+        ..
+    } = kind.facts();
     let since = format_date(wall - lasts);
     NodeProblem {
         kind: name.into(),
@@ -208,13 +312,29 @@ fn shown(CurrentProblem { kind, subject, cause, requests, lasts }: CurrentProble
 
 fn event(change: ProblemChange, wall: SystemTime) -> Event {
     let (ProblemChange::Began(problem) | ProblemChange::Ended(problem)) = &change;
-    let CurrentProblem { kind, subject, cause, lasts, .. } = problem;
+    let CurrentProblem {
+        kind,
+        subject,
+        cause,
+        lasts,
+        ..
+    } = problem;
     let KindFacts { name, title, .. } = kind.facts();
     let about = format!("{name} {subject}");
     match change {
-        ProblemChange::Began(_) => Event::new(EventKind::Problem, "began", about, format!("{title}: {subject}: {cause}"), wall - *lasts),
-        ProblemChange::Ended(_) => {
-            Event::new(EventKind::Problem, "ended", about, format!("resolved after {}: {title}: {subject}", rounded(*lasts)), wall)
-        }
+        ProblemChange::Began(_) => Event::new(
+            EventKind::Problem,
+            "began",
+            about,
+            format!("{title}: {subject}: {cause}"),
+            wall - *lasts,
+        ),
+        ProblemChange::Ended(_) => Event::new(
+            EventKind::Problem,
+            "ended",
+            about,
+            format!("resolved after {}: {title}: {subject}", rounded(*lasts)),
+            wall,
+        ),
     }
 }

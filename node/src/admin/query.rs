@@ -11,8 +11,10 @@ use strum::VariantNames;
 const WAIT: Duration = Duration::from_secs(5);
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-pub(super) const REQUEST_PARAMETERS: &[&str] =
-    &["id", "route", "service", "listener", "provider", "status", "client", "endpoint", "reason", "kind", "after", "limit"];
+pub(super) const REQUEST_PARAMETERS: &[&str] = &[
+    "id", "route", "service", "listener", "provider", "status", "client", "endpoint", "reason",
+    "kind", "after", "limit",
+];
 
 /// The query of a request, not decoded.
 #[derive(Clone, Copy, Debug)]
@@ -71,7 +73,10 @@ impl ListFilter {
     pub(super) fn finds(&self, name: &str) -> bool {
         match self.search.as_deref() {
             None | Some("") => true,
-            Some(part) if name.is_ascii() => name.as_bytes().windows(part.len()).any(|it| it.eq_ignore_ascii_case(part.as_bytes())),
+            Some(part) if name.is_ascii() => name
+                .as_bytes()
+                .windows(part.len())
+                .any(|it| it.eq_ignore_ascii_case(part.as_bytes())),
             Some(part) => name.to_lowercase().contains(part),
         }
     }
@@ -96,7 +101,9 @@ impl<'a> AdminQuery<'a> {
     pub(super) fn expect_empty(self) -> Result<(), AdminError> {
         match self.pairs().next() {
             None => Ok(()),
-            Some((name, _)) => Err(AdminError::Parameter { detail: format!("`{}` is not known here", shortened(name)) }),
+            Some((name, _)) => Err(AdminError::Parameter {
+                detail: format!("`{}` is not known here", shortened(name)),
+            }),
         }
     }
 
@@ -119,7 +126,12 @@ impl<'a> AdminQuery<'a> {
                 Some("search") => filter.search.replace(decoded()?.to_lowercase()).is_some(),
                 Some("service") => filter.service.replace(decoded()?).is_some(),
                 _ if page.accept(name, value)? => continue,
-                _ => return Err(unknown(name, &format!("`{}`, `limit` and `cursor` are", known.join("`, `")))),
+                _ => {
+                    return Err(unknown(
+                        name,
+                        &format!("`{}`, `limit` and `cursor` are", known.join("`, `")),
+                    ));
+                }
             };
             if twice {
                 return Err(refused(format!("`{name}` is given twice")));
@@ -131,11 +143,12 @@ impl<'a> AdminQuery<'a> {
 
     /// Parses a query whose only parameter is the boolean `flag`, which defaults to false.
     pub(super) fn flag(self, flag: &str) -> Result<bool, AdminError> {
-        self.pairs().try_fold(false, |_, (name, value)| match value {
-            _ if name != flag => Err(unknown(name, &format!("`{flag}` is"))),
-            "" | "true" | "false" => Ok(value != "false"),
-            _ => Err(refused(format!("`{flag}` is true or false"))),
-        })
+        self.pairs()
+            .try_fold(false, |_, (name, value)| match value {
+                _ if name != flag => Err(unknown(name, &format!("`{flag}` is"))),
+                "" | "true" | "false" => Ok(value != "false"),
+                _ => Err(refused(format!("`{flag}` is true or false"))),
+            })
     }
 
     pub(super) fn actors(self) -> Result<(PageRequest, ActorFilter), AdminError> {
@@ -148,13 +161,20 @@ impl<'a> AdminQuery<'a> {
             };
             let twice = match name {
                 "depth" => {
-                    let depth = value.parse().map_err(|_| refused("`depth` is a number of levels below the root".into()))?;
+                    let depth = value.parse().map_err(|_| {
+                        refused("`depth` is a number of levels below the root".into())
+                    })?;
                     filter.depth.replace(depth).is_some()
                 }
                 "under" => filter.under.replace(decoded()?).is_some(),
                 "kind" => filter.kind.replace(decoded()?).is_some(),
                 _ if page.accept(name, value)? => continue,
-                _ => return Err(unknown(name, "`depth`, `under`, `kind`, `limit` and `cursor` are")),
+                _ => {
+                    return Err(unknown(
+                        name,
+                        "`depth`, `under`, `kind`, `limit` and `cursor` are",
+                    ));
+                }
             };
             if twice {
                 return Err(refused(format!("`{name}` is given twice")));
@@ -169,7 +189,12 @@ impl<'a> AdminQuery<'a> {
         let (mut page, mut filter) = (PageParameters::default(), RequestFilter::default());
         for (name, value) in self.pairs() {
             let value = decode_strictly(value).filter(|value| !value.is_empty());
-            let value = value.ok_or_else(|| refused(format!("`{}` needs a value, percent-encoded", shortened(name))))?;
+            let value = value.ok_or_else(|| {
+                refused(format!(
+                    "`{}` needs a value, percent-encoded",
+                    shortened(name)
+                ))
+            })?;
             let wanted = match name {
                 "id" => &mut filter.id,
                 "route" => &mut filter.route,
@@ -180,15 +205,24 @@ impl<'a> AdminQuery<'a> {
                 "endpoint" => &mut filter.endpoint,
                 "reason" => &mut filter.reason,
                 "after" => &mut filter.after,
-                "status" if !RequestFilter::is_status(&value) => return Err(refused("`status` is a number or a class such as 5xx".into())),
+                "status" if !RequestFilter::is_status(&value) => {
+                    return Err(refused(
+                        "`status` is a number or a class such as 5xx".into(),
+                    ));
+                }
                 "status" => &mut filter.status,
                 "kind" if !RequestFilter::is_kind(&value) => {
-                    return Err(refused("`kind` is `failed`, `refused`, `slow`, `retried` or `sampled`".into()));
+                    return Err(refused(
+                        "`kind` is `failed`, `refused`, `slow`, `retried` or `sampled`".into(),
+                    ));
                 }
                 "kind" => &mut filter.kind,
                 "limit" if page.accept(name, &value)? => continue,
                 _ => {
-                    return Err(unknown(name, &format!("`{}` are", REQUEST_PARAMETERS.join("`, `"))));
+                    return Err(unknown(
+                        name,
+                        &format!("`{}` are", REQUEST_PARAMETERS.join("`, `")),
+                    ));
                 }
             };
             if wanted.replace(value).is_some() {
@@ -204,14 +238,28 @@ impl<'a> AdminQuery<'a> {
         let (mut page, mut filter) = (PageParameters::default(), EventFilter::default());
         for (name, value) in self.pairs() {
             let value = decode_strictly(value).filter(|value| !value.is_empty());
-            let value = value.ok_or_else(|| refused(format!("`{}` needs a value, percent-encoded", shortened(name))))?;
+            let value = value.ok_or_else(|| {
+                refused(format!(
+                    "`{}` needs a value, percent-encoded",
+                    shortened(name)
+                ))
+            })?;
             let twice = match name {
                 "kind" => {
-                    let known = || refused(format!("`kind` is one of {}", EventKind::VARIANTS.join(", ")));
-                    filter.kind.replace(EventKind::of(&value).ok_or_else(known)?).is_some()
+                    let known = || {
+                        refused(format!(
+                            "`kind` is one of {}",
+                            EventKind::VARIANTS.join(", ")
+                        ))
+                    };
+                    filter
+                        .kind
+                        .replace(EventKind::of(&value).ok_or_else(known)?)
+                        .is_some()
                 }
                 "since" => {
-                    let since = config::parse_duration(&value).map_err(|_| refused("`since` is a duration such as 10m".into()))?;
+                    let since = config::parse_duration(&value)
+                        .map_err(|_| refused("`since` is a duration such as 10m".into()))?;
                     filter.since.replace(since).is_some()
                 }
                 "node" => filter.node.replace(value).is_some(),
@@ -233,8 +281,16 @@ impl<'a> AdminQuery<'a> {
             if name != "top" {
                 return Err(unknown(name, "`top` is"));
             }
-            let wanted = value.parse().ok().filter(|wanted| (1..=most).contains(wanted));
-            if count.replace(wanted.ok_or_else(|| refused(format!("`top` is a number from 1 to {most}")))?).is_some() {
+            let wanted = value
+                .parse()
+                .ok()
+                .filter(|wanted| (1..=most).contains(wanted));
+            if count
+                .replace(
+                    wanted.ok_or_else(|| refused(format!("`top` is a number from 1 to {most}")))?,
+                )
+                .is_some()
+            {
                 return Err(refused("`top` is given twice".into()));
             }
         }
@@ -253,9 +309,17 @@ impl<'a> AdminQuery<'a> {
                 "client" => &mut filter.client,
                 "source" => &mut filter.source,
                 _ if page.accept(name, value)? => continue,
-                _ => return Err(unknown(name, "`client`, `source`, `limit` and `cursor` are")),
+                _ => {
+                    return Err(unknown(
+                        name,
+                        "`client`, `source`, `limit` and `cursor` are",
+                    ));
+                }
             };
-            if wanted.replace(decode_strictly(value).ok_or(AdminError::Encoding)?).is_some() {
+            if wanted
+                .replace(decode_strictly(value).ok_or(AdminError::Encoding)?)
+                .is_some()
+            {
                 return Err(refused(format!("`{name}` is given twice")));
             }
             filter.written += &format!("{name}={value}&");
@@ -271,8 +335,14 @@ impl<'a> AdminQuery<'a> {
                 ("wait", "cluster") => region.replace(false).is_some(),
                 ("wait", _) => return Err(refused("`wait` is `region` or `cluster`".into())),
                 ("timeout", _) => {
-                    let span = config::parse_duration(value).ok().filter(|span| *span <= WAIT_MAX);
-                    within.replace(span.ok_or_else(|| refused("`timeout` is a duration of up to 60s".into()))?).is_some()
+                    let span = config::parse_duration(value)
+                        .ok()
+                        .filter(|span| *span <= WAIT_MAX);
+                    within
+                        .replace(span.ok_or_else(|| {
+                            refused("`timeout` is a duration of up to 60s".into())
+                        })?)
+                        .is_some()
                 }
                 _ => return Err(unknown(name, "`wait` and `timeout` are")),
             };
@@ -280,11 +350,17 @@ impl<'a> AdminQuery<'a> {
                 return Err(refused(format!("`{name}` is given twice")));
             }
         }
-        Ok(region.map(|region| ReplicationWait { region, within: within.unwrap_or(WAIT) }))
+        Ok(region.map(|region| ReplicationWait {
+            region,
+            within: within.unwrap_or(WAIT),
+        }))
     }
 
     pub(super) fn pairs(self) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.0.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        self.0
+            .split('&')
+            .filter(|pair| !pair.is_empty())
+            .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
     }
 }
 
@@ -300,20 +376,38 @@ impl PageParameters {
     fn accept(&mut self, name: &str, value: &str) -> Result<bool, AdminError> {
         let twice = match name {
             "limit" => match value.parse() {
-                Ok(count) if (1..=PageRequest::LIMIT_MAX).contains(&count) => self.limit.replace(count).is_some(),
-                _ => return Err(refused(format!("`limit` is a number from 1 to {}", PageRequest::LIMIT_MAX))),
+                Ok(count) if (1..=PageRequest::LIMIT_MAX).contains(&count) => {
+                    self.limit.replace(count).is_some()
+                }
+                _ => {
+                    return Err(refused(format!(
+                        "`limit` is a number from 1 to {}",
+                        PageRequest::LIMIT_MAX
+                    )));
+                }
             },
             "cursor" => match decode_cursor(value) {
                 Some(id) => self.after.replace(id).is_some(),
-                None => return Err(refused("`cursor` is the `next` of the previous page".into())),
+                None => {
+                    return Err(refused(
+                        "`cursor` is the `next` of the previous page".into(),
+                    ));
+                }
             },
             _ => return Ok(false),
         };
-        if twice { Err(refused(format!("`{name}` is given twice"))) } else { Ok(true) }
+        if twice {
+            Err(refused(format!("`{name}` is given twice")))
+        } else {
+            Ok(true)
+        }
     }
 
     fn read(self) -> PageRequest {
-        PageRequest { limit: self.limit.unwrap_or(PageRequest::LIMIT), after: self.after }
+        PageRequest {
+            limit: self.limit.unwrap_or(PageRequest::LIMIT),
+            after: self.after,
+        }
     }
 }
 
@@ -347,7 +441,12 @@ mod tests {
 
     #[test]
     fn queries_are_read_strictly() {
-        let page = |limit, after: Option<&str>| Some(PageRequest { limit, after: after.map(str::to_owned) });
+        let page = |limit, after: Option<&str>| {
+            Some(PageRequest {
+                limit,
+                after: after.map(str::to_owned),
+            })
+        };
         for (query, expected) in [
             ("", page(50, None)),
             ("limit=500", page(500, None)),
@@ -366,17 +465,24 @@ mod tests {
             assert_eq!(AdminQuery(query).page().ok(), expected, "{query}");
         }
         assert!(
-            AdminQuery("").expect_empty().is_ok() && AdminQuery("&").expect_empty().is_ok() && AdminQuery("pretty").expect_empty().is_err()
+            AdminQuery("").expect_empty().is_ok()
+                && AdminQuery("&").expect_empty().is_ok()
+                && AdminQuery("pretty").expect_empty().is_err()
         );
     }
 
     #[test]
     fn filters_of_actors_are_read_strictly() {
-        let filter = |depth, under: Option<&str>, kind: Option<&str>| Some((depth, under.map(str::to_owned), kind.map(str::to_owned)));
+        let filter = |depth, under: Option<&str>, kind: Option<&str>| {
+            Some((depth, under.map(str::to_owned), kind.map(str::to_owned)))
+        };
         for (query, expected) in [
             ("", filter(None, None, None)),
             ("depth=0&limit=1", filter(Some(0), None, None)),
-            ("under=root%2Fservices&kind=pool", filter(None, Some("root/services"), Some("pool"))),
+            (
+                "under=root%2Fservices&kind=pool",
+                filter(None, Some("root/services"), Some("pool")),
+            ),
             ("depth=", None),
             ("depth=-1", None),
             ("depth=1&depth=1", None),
@@ -386,7 +492,10 @@ mod tests {
             ("deep=1", None),
             ("limit=0", None),
         ] {
-            let read = AdminQuery(query).actors().ok().map(|(_, filter)| (filter.depth, filter.under, filter.kind));
+            let read = AdminQuery(query)
+                .actors()
+                .ok()
+                .map(|(_, filter)| (filter.depth, filter.under, filter.kind));
             assert_eq!(read, expected, "{query}");
         }
     }
@@ -395,7 +504,10 @@ mod tests {
     fn filters_of_events_are_read_strictly() {
         for (query, expected) in [
             ("", Some((None, None, None, 50))),
-            ("kind=member&since=10m&node=eu%2D1&limit=7", Some((Some(EventKind::Member), Some(600), Some("eu-1"), 7))),
+            (
+                "kind=member&since=10m&node=eu%2D1&limit=7",
+                Some((Some(EventKind::Member), Some(600), Some("eu-1"), 7)),
+            ),
             ("kind=breaker", None),
             ("since=yesterday", None),
             ("since=1m&since=1m", None),
@@ -403,8 +515,14 @@ mod tests {
             ("cursor=61", None),
         ] {
             let read = AdminQuery(query).events().ok();
-            let read =
-                read.as_ref().map(|filter| (filter.kind, filter.since.map(|since| since.as_secs()), filter.node.as_deref(), filter.limit));
+            let read = read.as_ref().map(|filter| {
+                (
+                    filter.kind,
+                    filter.since.map(|since| since.as_secs()),
+                    filter.node.as_deref(),
+                    filter.limit,
+                )
+            });
             assert_eq!(read, expected, "{query}");
         }
     }

@@ -10,7 +10,8 @@ use data_plane::{
     membership::member_api::MemberAnswer,
     queues::QueueStatus,
     telemetry::metrics::{
-        QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_LOST, QUEUE_OLDEST, QUEUE_PAUSED, QUEUE_SIZE, QUEUE_STRANDED, QUEUE_USED, QUEUE_WAITING,
+        QUEUE_AVAILABLE, QUEUE_DEAD, QUEUE_LOST, QUEUE_OLDEST, QUEUE_PAUSED, QUEUE_SIZE,
+        QUEUE_STRANDED, QUEUE_USED, QUEUE_WAITING,
     },
 };
 use std::{collections::BTreeMap, time::SystemTime};
@@ -22,7 +23,10 @@ impl AdminRequest<'_> {
     pub(super) fn queues(self) -> AdminResult<NodeQueues> {
         self.query.expect_empty()?;
         let node = self.node()?;
-        Ok(Reply::json(&NodeQueues { items: reports(node), stranded: stranded(node) }))
+        Ok(Reply::json(&NodeQueues {
+            items: reports(node),
+            stranded: stranded(node),
+        }))
     }
 
     pub(super) fn cluster_queues(self) -> AdminResult<ClusterQueues> {
@@ -41,12 +45,27 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
         let config = snapshot.queue(&queue.name).map(|live| &live.config);
         let is_foreign = config.is_some_and(|config| {
             let status = queue.status();
-            !config.store.is_broker() && status.owner.is_some() && status.claimant(config).is_some() && status.waiting + status.dead > 0
+            !config.store.is_broker()
+                && status.owner.is_some()
+                && status.claimant(config).is_some()
+                && status.waiting + status.dead > 0
         });
         let status = queue.status().clone();
         let is_final = status.is_final();
-        let QueueStatus { is_open, waiting, dead, used, is_paused, delivery, broker, last_error, books, lost_at, left_in_redis, .. } =
-            status;
+        let QueueStatus {
+            is_open,
+            waiting,
+            dead,
+            used,
+            is_paused,
+            delivery,
+            broker,
+            last_error,
+            books,
+            lost_at,
+            left_in_redis,
+            ..
+        } = status;
         let node = snapshot.gateway.node.name.to_string();
         let progress = queue.jobs.progress();
         let left = |(waiting, dead), is_in_broker| QueueReport {
@@ -60,16 +79,29 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
             ..QueueReport::default()
         };
         // What an earlier `type` has left has a row of its own, after that of the queue.
-        let on_disk = (broker.is_some() && waiting + dead > 0).then(|| QueueReport { used: Some(used), ..left((waiting, dead), false) });
-        let earlier = on_disk.into_iter().chain(left_in_redis.map(|counts| left(counts, true)));
+        let on_disk = (broker.is_some() && waiting + dead > 0).then(|| QueueReport {
+            used: Some(used),
+            ..left((waiting, dead), false)
+        });
+        let earlier = on_disk
+            .into_iter()
+            .chain(left_in_redis.map(|counts| left(counts, true)));
         if config.is_none() && (!queue.has_files() || is_open && waiting + dead + books.lost == 0) {
             reports.extend(earlier.map(|report| QueueReport { progress, ..report }));
             continue;
         }
         let states = [
-            (broker.map_or(!is_open || is_foreign, |broker| broker.cannot_send || broker.cannot_receive), UNAVAILABLE),
+            (
+                broker.map_or(!is_open || is_foreign, |broker| {
+                    broker.cannot_send || broker.cannot_receive
+                }),
+                UNAVAILABLE,
+            ),
             (config.is_none(), UNCONFIGURED),
-            (config.is_some_and(|config| config.deliver.is_none()), "storing"),
+            (
+                config.is_some_and(|config| config.deliver.is_none()),
+                "storing",
+            ),
             (is_paused, "paused"),
             (delivery.is_held, "held"),
         ];
@@ -77,14 +109,24 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
         reports.push(QueueReport {
             queue: queue.name.to_string(),
             node: node.clone(),
-            state: states.iter().find(|(holds, _)| *holds).map_or("delivering", |(_, word)| word).to_string(),
+            state: states
+                .iter()
+                .find(|(holds, _)| *holds)
+                .map_or("delivering", |(_, word)| word)
+                .to_string(),
             is_in_broker: broker.is_some(),
             waiting: counts.map(|(waiting, _)| waiting),
             in_flight: delivery.in_flight as u64,
             dead: counts.map(|(_, dead)| dead),
             oldest_ms: delivery.oldest.map(ago),
             used: (is_open && broker.is_none()).then_some(used),
-            size: config.and_then(|config| if let QueueStore::Disk { size } = config.store { Some(size.0) } else { None }),
+            size: config.and_then(|config| {
+                if let QueueStore::Disk { size } = config.store {
+                    Some(size.0)
+                } else {
+                    None
+                }
+            }),
             last_error_ago_ms: last_error.as_ref().map(|(time, _)| ago(*time)),
             last_error: last_error.map(|(_, text)| text),
             books: (is_open && broker.is_none()).then_some(books),
@@ -99,9 +141,23 @@ pub(super) fn reports(node: &Node) -> Vec<QueueReport> {
 
 /// Returns the message queues of cluster members that are not alive, with the backlog that each member last reported.
 pub(super) fn stranded(node: &Node) -> Vec<QueueReport> {
-    let is_away = |name: &str| node.cluster_node.as_ref().is_some_and(|cluster| !cluster.is_alive(name)) && *node.records.origin != *name;
-    let backlogs = node.records.backlogs().into_iter().filter(|backlog| is_away(&backlog.node));
-    let all = backlogs.flat_map(|backlog| backlog.queues.into_iter().map(move |(queue, counts)| (backlog.node.clone(), queue, counts)));
+    let is_away = |name: &str| {
+        node.cluster_node
+            .as_ref()
+            .is_some_and(|cluster| !cluster.is_alive(name))
+            && *node.records.origin != *name
+    };
+    let backlogs = node
+        .records
+        .backlogs()
+        .into_iter()
+        .filter(|backlog| is_away(&backlog.node));
+    let all = backlogs.flat_map(|backlog| {
+        backlog
+            .queues
+            .into_iter()
+            .map(move |(queue, counts)| (backlog.node.clone(), queue, counts))
+    });
     let report = |(node, queue, (waiting, dead))| QueueReport {
         queue,
         node,
@@ -119,27 +175,43 @@ pub(super) fn update_metrics(node: &Node) {
     let mut left = BTreeMap::<String, u64>::new();
     let is_left = |report: &&QueueReport| report.state == UNCONFIGURED;
     for report in stranded(node).iter().chain(reports.iter().filter(is_left)) {
-        *left.entry(report.queue.clone()).or_default() += report.waiting.unwrap_or_default() + report.dead.unwrap_or_default();
+        *left.entry(report.queue.clone()).or_default() +=
+            report.waiting.unwrap_or_default() + report.dead.unwrap_or_default();
     }
     metrics.remove_series(&QUEUE_STRANDED, |labels| !left.contains_key(&*labels[0]));
     for (queue, messages) in &left {
-        metrics.gauge(&QUEUE_STRANDED, &[queue]).set(*messages as f64);
+        metrics
+            .gauge(&QUEUE_STRANDED, &[queue])
+            .set(*messages as f64);
     }
     reports.dedup_by(|later, first| later.queue == first.queue);
     type Reading = fn(&QueueReport) -> Option<f64>;
     let families: [(_, Reading); 8] = [
         (&QUEUE_LOST, |it| it.books.map(|books| books.lost as f64)),
-        (&QUEUE_PAUSED, |it| Some(u8::from(it.state == "paused").into())),
-        (&QUEUE_AVAILABLE, |it| Some(u8::from(it.state != UNAVAILABLE).into())),
+        (&QUEUE_PAUSED, |it| {
+            Some(u8::from(it.state == "paused").into())
+        }),
+        (&QUEUE_AVAILABLE, |it| {
+            Some(u8::from(it.state != UNAVAILABLE).into())
+        }),
         (&QUEUE_WAITING, |it| it.waiting.map(|count| count as f64)),
         (&QUEUE_DEAD, |it| it.dead.map(|count| count as f64)),
-        (&QUEUE_OLDEST, |it| Some(it.oldest_ms.unwrap_or_default() as f64 / 1e3)),
+        (&QUEUE_OLDEST, |it| {
+            Some(it.oldest_ms.unwrap_or_default() as f64 / 1e3)
+        }),
         (&QUEUE_USED, |it| it.used.map(|bytes| bytes as f64)),
-        (&QUEUE_SIZE, |it| it.used.map(|_| it.size.unwrap_or_default() as f64)),
+        (&QUEUE_SIZE, |it| {
+            it.used.map(|_| it.size.unwrap_or_default() as f64)
+        }),
     ];
     for (family, read) in families {
-        let values: Vec<_> = reports.iter().filter_map(|report| Some((&*report.queue, read(report)?))).collect();
-        metrics.remove_series(family, |labels| values.iter().all(|(queue, _)| **queue != *labels[0]));
+        let values: Vec<_> = reports
+            .iter()
+            .filter_map(|report| Some((&*report.queue, read(report)?)))
+            .collect();
+        metrics.remove_series(family, |labels| {
+            values.iter().all(|(queue, _)| **queue != *labels[0])
+        });
         for (queue, value) in values {
             metrics.gauge(family, &[queue]).set(value);
         }

@@ -1,12 +1,17 @@
 //! The return type of admin API handlers: an immediate or asynchronous reply, whose body has the type that the OpenAPI document declares
 //! for the operation.
 
-use super::{AdminError, NodeBackend, pages::json_response_of, query::PageRequest, server::serve_peer_page};
+use super::{
+    AdminError, NodeBackend, pages::json_response_of, query::PageRequest, server::serve_peer_page,
+};
 use crate::node::Node;
 use api::{ByMember, Page, SilentMember};
 use bytes::Bytes;
 use cluster::BoxFuture;
-use data_plane::{membership::member_api::MemberAnswer, records::audit::AuditChanges, telemetry::request_id::RequestId};
+use data_plane::{
+    membership::member_api::MemberAnswer, records::audit::AuditChanges,
+    telemetry::request_id::RequestId,
+};
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -46,22 +51,43 @@ impl<T: Serialize> Reply<Page<T>> {
     /// query.
     pub(super) fn page(items: Vec<T>, last: Option<&str>, path: &str) -> Self {
         let (page, link) = page_and_link(items, last, path);
-        link.into_iter().fold(Self::json(&page), |reply, link| reply.header(header::LINK, link))
+        link.into_iter().fold(Self::json(&page), |reply, link| {
+            reply.header(header::LINK, link)
+        })
     }
 }
 
 /// One page of a list, and the `Link` header to the next one.
-pub(super) fn page_and_link<T>(items: Vec<T>, last: Option<&str>, path: &str) -> (Page<T>, Option<HeaderValue>) {
+pub(super) fn page_and_link<T>(
+    items: Vec<T>,
+    last: Option<&str>,
+    path: &str,
+) -> (Page<T>, Option<HeaderValue>) {
     let next = last.map(PageRequest::encode_cursor);
-    let link = next.as_ref().map(|next| format!("<{path}&cursor={next}>; rel=\"next\""));
-    let link = link.map(|link| HeaderValue::try_from(link).expect("a cursor is made of digits, and a query came as a header"));
-    (Page { items, next, count: None }, link)
+    let link = next
+        .as_ref()
+        .map(|next| format!("<{path}&cursor={next}>; rel=\"next\""));
+    let link = link.map(|link| {
+        HeaderValue::try_from(link)
+            .expect("a cursor is made of digits, and a query came as a header")
+    });
+    (
+        Page {
+            items,
+            next,
+            count: None,
+        },
+        link,
+    )
 }
 
 impl<T> Reply<T> {
     /// Wraps a finished response whose body is not the JSON of `T`: text, a 304, or another member's response.
     pub(super) fn prepared(first: Response<Bytes>) -> Self {
-        Self { response: AdminResponse { first, rest: None }, content: PhantomData }
+        Self {
+            response: AdminResponse { first, rest: None },
+            content: PhantomData,
+        }
     }
 
     /// Creates a reply that `rest` computes asynchronously. Use it in a handler that waits for an actor, the disk or other members. The
@@ -79,7 +105,9 @@ impl<T> Reply<T> {
     where
         F: Future<Output = AdminResult<T>> + Send + 'static,
     {
-        self.response.rest = Some(Box::new(|waiting| Box::pin(async { rest(waiting).await.map(Self::into_response) })));
+        self.response.rest = Some(Box::new(|waiting| {
+            Box::pin(async { rest(waiting).await.map(Self::into_response) })
+        }));
         self
     }
 
@@ -93,7 +121,11 @@ impl<T> Reply<T> {
         T: Serialize,
     {
         let path = path.into();
-        Self::after(async move |waiting| Ok(Self::json(&merge(waiting.ask_all_members(&path, &query).await))))
+        Self::after(async move |waiting| {
+            Ok(Self::json(&merge(
+                waiting.ask_all_members(&path, &query).await,
+            )))
+        })
     }
 
     pub(super) fn status(mut self, status: StatusCode) -> Self {
@@ -121,7 +153,10 @@ impl<T> Reply<T> {
 /// Wraps a member's response, which may be of any type.
 impl From<AdminResponse> for Reply<Value> {
     fn from(response: AdminResponse) -> Self {
-        Self { response, content: PhantomData }
+        Self {
+            response,
+            content: PhantomData,
+        }
     }
 }
 
@@ -134,7 +169,9 @@ impl From<Response<Bytes>> for AdminResponse {
 impl AdminResponse {
     pub(super) async fn complete(mut self, waiting: &Waiting) -> Response<Bytes> {
         while let Some(rest) = self.rest {
-            self = rest(waiting.clone()).await.unwrap_or_else(|error| error.response(waiting.request_id.as_str()).into());
+            self = rest(waiting.clone())
+                .await
+                .unwrap_or_else(|error| error.response(waiting.request_id.as_str()).into());
         }
         self.first
     }
@@ -152,7 +189,11 @@ impl Waiting {
         let own = serve_peer_page(self.clone(), path.to_string(), query.to_string()).await;
         let name = node.snapshot.load().gateway.node.name.clone();
         let page = serde_json::from_slice(own.body()).map_err(|error| error.to_string());
-        let mut answers = vec![MemberAnswer { member: name, page, waited: asked..node.world.wall_time() }];
+        let mut answers = vec![MemberAnswer {
+            member: name,
+            page,
+            waited: asked..node.world.wall_time(),
+        }];
         if let Some(part) = &node.cluster_node {
             answers.extend(part.ask_all_members(path, query).await);
             answers.extend(part.gone_members(node.world.now()));
@@ -162,13 +203,19 @@ impl Waiting {
 }
 
 /// Deserializes the members' responses. Returns them with the members' names, and the members without a valid response.
-pub(super) fn read_pages<P: DeserializeOwned>(answers: Vec<MemberAnswer>) -> (Vec<(Arc<str>, P)>, Vec<SilentMember>) {
+pub(super) fn read_pages<P: DeserializeOwned>(
+    answers: Vec<MemberAnswer>,
+) -> (Vec<(Arc<str>, P)>, Vec<SilentMember>) {
     let mut pages = Vec::new();
     let mut silent = Vec::new();
     for MemberAnswer { member, page, .. } in answers {
-        match page.and_then(|page| serde_json::from_value(page).map_err(|error| error.to_string())) {
+        match page.and_then(|page| serde_json::from_value(page).map_err(|error| error.to_string()))
+        {
             Ok(page) => pages.push((member, page)),
-            Err(why) => silent.push(SilentMember { name: member.to_string(), why }),
+            Err(why) => silent.push(SilentMember {
+                name: member.to_string(),
+                why,
+            }),
         }
     }
     (pages, silent)
@@ -176,5 +223,11 @@ pub(super) fn read_pages<P: DeserializeOwned>(answers: Vec<MemberAnswer>) -> (Ve
 
 pub(super) fn by_member<P: DeserializeOwned>(answers: Vec<MemberAnswer>) -> ByMember<P> {
     let (pages, silent) = read_pages(answers);
-    ByMember { members: pages.into_iter().map(|(member, page)| (member.to_string(), page)).collect(), silent }
+    ByMember {
+        members: pages
+            .into_iter()
+            .map(|(member, page)| (member.to_string(), page))
+            .collect(),
+        silent,
+    }
 }

@@ -38,12 +38,20 @@ impl Operator {
     }
 
     pub(super) fn new(name: Arc<str>, roles: Vec<AdminRole>) -> Self {
-        Self { name, roles, documents: None, user: None }
+        Self {
+            name,
+            roles,
+            documents: None,
+            user: None,
+        }
     }
 
     /// Creates an operator with the combined rights of several grants. Each grant has admin roles, and may be restricted to certain
     /// configuration documents. Only a grant that itself allows all documents lifts another's restriction.
-    fn with_grants<'a>(name: Arc<str>, grants: impl IntoIterator<Item = (&'a [AdminRole], Option<&'a [Arc<str>]>)>) -> Self {
+    fn with_grants<'a>(
+        name: Arc<str>,
+        grants: impl IntoIterator<Item = (&'a [AdminRole], Option<&'a [Arc<str>]>)>,
+    ) -> Self {
         let mut roles = Vec::new();
         let mut patterns = Vec::new();
         let mut is_confined = false;
@@ -52,19 +60,34 @@ impl Operator {
             roles.extend(granted);
             patterns.extend(documents.into_iter().flatten().cloned());
             is_confined |= documents.is_some();
-            has_all |= documents.is_none() && granted.iter().any(|role| role.covers(AdminRole::ConfigAdmin));
+            has_all |= documents.is_none()
+                && granted
+                    .iter()
+                    .any(|role| role.covers(AdminRole::ConfigAdmin));
         }
-        Self { documents: (is_confined && !has_all).then(|| patterns.into()), ..Self::new(name, roles) }
+        Self {
+            documents: (is_confined && !has_all).then(|| patterns.into()),
+            ..Self::new(name, roles)
+        }
     }
 
     /// Creates an operator with the combined rights of these matching entries of `[[admin.operators]]`.
-    pub(super) fn from_rules<'a>(name: Arc<str>, rules: impl Iterator<Item = &'a OperatorRule>) -> Self {
-        Self::with_grants(name, rules.map(|rule| (&rule.roles[..], rule.documents.as_deref())))
+    pub(super) fn from_rules<'a>(
+        name: Arc<str>,
+        rules: impl Iterator<Item = &'a OperatorRule>,
+    ) -> Self {
+        Self::with_grants(
+            name,
+            rules.map(|rule| (&rule.roles[..], rule.documents.as_deref())),
+        )
     }
 
     /// The operator of a named token of the configuration file.
     pub(super) fn from_file_token(token: &AdminToken) -> Self {
-        Self::with_grants(token.name.clone(), [(&token.roles[..], token.documents.as_deref())])
+        Self::with_grants(
+            token.name.clone(),
+            [(&token.roles[..], token.documents.as_deref())],
+        )
     }
 
     /// Whether one of the operator's roles covers this one.
@@ -86,50 +109,90 @@ impl Operator {
         let client = &identity.client;
         // The token may belong to a user, who may have fewer roles by now. Other tokens have a client without a record.
         let user = client.is_active().then(|| client.user());
-        let has =
-            |role: &Arc<str>| user.as_ref().is_none_or(|user| user.as_ref().is_some_and(|user| user.terms.admin_roles.contains(role)));
-        Self::from_scopes(client.name.clone(), identity.scopes.iter().filter(|role| has(role)))
+        let has = |role: &Arc<str>| {
+            user.as_ref().is_none_or(|user| {
+                user.as_ref()
+                    .is_some_and(|user| user.terms.admin_roles.contains(role))
+            })
+        };
+        Self::from_scopes(
+            client.name.clone(),
+            identity.scopes.iter().filter(|role| has(role)),
+        )
     }
 
     fn from_scopes<'a>(name: Arc<str>, scopes: impl Iterator<Item = &'a Arc<str>> + Clone) -> Self {
-        let patterns: Vec<Arc<str>> = scopes.clone().filter_map(|scope| scope.strip_prefix(CONFINED_SCOPE)).map(Arc::from).collect();
-        let confined = (!patterns.is_empty()).then_some((&[AdminRole::ConfigAdmin][..], Some(&patterns[..])));
-        Self::with_grants(name, [(&parse_roles(scopes)[..], None)].into_iter().chain(confined))
+        let patterns: Vec<Arc<str>> = scopes
+            .clone()
+            .filter_map(|scope| scope.strip_prefix(CONFINED_SCOPE))
+            .map(Arc::from)
+            .collect();
+        let confined =
+            (!patterns.is_empty()).then_some((&[AdminRole::ConfigAdmin][..], Some(&patterns[..])));
+        Self::with_grants(
+            name,
+            [(&parse_roles(scopes)[..], None)]
+                .into_iter()
+                .chain(confined),
+        )
     }
 
     pub(super) fn from_user(user: PasswordUser) -> Self {
         let roles = parse_roles(&user.user.terms.admin_roles);
-        Self { user: Some(user.clone()), ..Self::new(user.client.name.clone(), roles) }
+        Self {
+            user: Some(user.clone()),
+            ..Self::new(user.client.name.clone(), roles)
+        }
     }
 
     /// Whether the operator may apply, change or remove this document.
     pub(super) fn may_change(&self, document: &str) -> bool {
-        self.has(AdminRole::ConfigAdmin) && self.documents.as_ref().is_none_or(|patterns| config::is_within_confinement(patterns, document))
+        self.has(AdminRole::ConfigAdmin)
+            && self
+                .documents
+                .as_ref()
+                .is_none_or(|patterns| config::is_within_confinement(patterns, document))
     }
 
     /// Whether the operator may purge the cache of the route, or replay the dead letters of the queue, that is defined at `place`.
     pub(super) fn may_operate(&self, place: &SourceLocation) -> bool {
-        self.has(AdminRole::Operator) || place.document().is_some_and(|document| self.may_change(document))
+        self.has(AdminRole::Operator)
+            || place
+                .document()
+                .is_some_and(|document| self.may_change(document))
     }
 
     /// Returns the error for a command that needs the `operator` role because it affects more than the operator's own documents.
     pub(super) fn lacks_operator_role(&self) -> AdminError {
-        AdminError::Role { name: self.name.to_string(), needed: Some(AdminRole::Operator) }
+        AdminError::Role {
+            name: self.name.to_string(),
+            needed: Some(AdminRole::Operator),
+        }
     }
 
     /// Checks that the operator has one of the roles that the page needs for this method.
     pub(super) fn authorize(&self, page: &AdminPath, method: &Method) -> Result<(), AdminError> {
-        let needed = if is_read(method) { page.read_roles } else { page.write_roles };
+        let needed = if is_read(method) {
+            page.read_roles
+        } else {
+            page.write_roles
+        };
         if needed.iter().any(|needed| self.has(*needed)) {
             return Ok(());
         }
-        Err(AdminError::Role { name: self.name.to_string(), needed: (!self.has_no_role()).then(|| needed[0]) })
+        Err(AdminError::Role {
+            name: self.name.to_string(),
+            needed: (!self.has_no_role()).then(|| needed[0]),
+        })
     }
 }
 
 /// Parses role names, and skips the unknown ones of later releases.
 fn parse_roles<'a>(names: impl IntoIterator<Item = &'a Arc<str>>) -> Vec<AdminRole> {
-    names.into_iter().filter_map(|name| AdminRole::parse(name)).collect()
+    names
+        .into_iter()
+        .filter_map(|name| AdminRole::parse(name))
+        .collect()
 }
 
 #[cfg(test)]
@@ -160,7 +223,11 @@ mod tests {
         ] {
             let may = pages.iter().map(|(path, method)| {
                 let target = AdminTarget::of(path).expect("a page");
-                if operator(roles).authorize(target.page, method).is_ok() { 'x' } else { '-' }
+                if operator(roles).authorize(target.page, method).is_ok() {
+                    'x'
+                } else {
+                    '-'
+                }
             });
             let may: String = may.collect();
             assert_eq!(may, expected, "{roles:?}");
@@ -169,7 +236,10 @@ mod tests {
 
     /// Which of the documents `orders`, `orders/v2`, `carts` and `main` the operator may change.
     fn changes(operator: &Operator) -> String {
-        ["orders", "orders/v2", "carts", "main"].iter().map(|name| if operator.may_change(name) { 'x' } else { '-' }).collect()
+        ["orders", "orders/v2", "carts", "main"]
+            .iter()
+            .map(|name| if operator.may_change(name) { 'x' } else { '-' })
+            .collect()
     }
 
     #[test]
@@ -185,20 +255,42 @@ mod tests {
             (vec![], "----"),
             (vec![rule(AdminRole::Operator, None)], "----"),
             (vec![orders()], "xx--"),
-            (vec![rule(AdminRole::Viewer, None), orders(), rule(AdminRole::Operator, None)], "xx--"),
-            (vec![orders(), rule(AdminRole::ConfigAdmin, Some("carts"))], "xxx-"),
+            (
+                vec![
+                    rule(AdminRole::Viewer, None),
+                    orders(),
+                    rule(AdminRole::Operator, None),
+                ],
+                "xx--",
+            ),
+            (
+                vec![orders(), rule(AdminRole::ConfigAdmin, Some("carts"))],
+                "xxx-",
+            ),
             (vec![orders(), rule(AdminRole::ConfigAdmin, None)], "xxxx"),
             (vec![rule(AdminRole::Admin, None), orders()], "xxxx"),
         ] {
-            assert_eq!(changes(&Operator::from_rules("a".into(), rules.iter())), expected, "{rules:?}");
+            assert_eq!(
+                changes(&Operator::from_rules("a".into(), rules.iter())),
+                expected,
+                "{rules:?}"
+            );
         }
     }
 
     #[test]
     fn a_stored_token_is_confined_by_scopes_that_are_no_roles() {
-        let stored = |scopes: &str| Operator::from_scopes("a".into(), scopes.split(' ').map(Arc::from).collect::<Vec<_>>().iter());
+        let stored = |scopes: &str| {
+            Operator::from_scopes(
+                "a".into(),
+                scopes.split(' ').map(Arc::from).collect::<Vec<_>>().iter(),
+            )
+        };
         assert_eq!(changes(&stored("config-admin")), "xxxx");
-        assert_eq!(changes(&stored("operator config-admin:orders config-admin:carts")), "x-x-");
+        assert_eq!(
+            changes(&stored("operator config-admin:orders config-admin:carts")),
+            "x-x-"
+        );
         assert_eq!(changes(&stored("viewer")), "----");
         assert_eq!(AdminRole::parse("config-admin:orders"), None);
     }

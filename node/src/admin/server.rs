@@ -13,7 +13,10 @@ use super::{
 use bytes::Bytes;
 use cluster::{BoxFuture, BoxStream, Listener, WorkQueue, offload, offload_in_order};
 use config::Secret;
-use data_plane::{live::drain::DrainStage, membership::member_api::AdminApiForMembers, telemetry::request_id::RequestId};
+use data_plane::{
+    live::drain::DrainStage, membership::member_api::AdminApiForMembers,
+    telemetry::request_id::RequestId,
+};
 use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
@@ -45,13 +48,36 @@ struct AdminServer {
 }
 
 /// Accepts and serves admin connections until the node has drained.
-pub(crate) async fn accept(backend: Arc<NodeBackend>, token: Secret, mut socket: Box<dyn Listener>) {
+pub(crate) async fn accept(
+    backend: Arc<NodeBackend>,
+    token: Secret,
+    mut socket: Box<dyn Listener>,
+) {
     let node = backend.node.clone();
-    let config::AdminConfig { metrics_open, tokens, operators, .. } = node.snapshot.load().gateway.admin.clone();
+    let config::AdminConfig {
+        metrics_open,
+        tokens,
+        operators,
+        ..
+    } = node.snapshot.load().gateway.admin.clone();
     let first = node.listeners.admin_tls.load_full();
-    let hosts = AdminHosts { bound: socket.address(), names: first.iter().flat_map(|tls| tls.names()).collect(), tls: first.is_some() };
-    let admin = AdminApi::new(AccessPolicy { token, tokens, operators, is_metrics_public: metrics_open, hosts });
-    let server = Arc::new(AdminServer { backend, api: admin, connections: AdminConnections::default() });
+    let hosts = AdminHosts {
+        bound: socket.address(),
+        names: first.iter().flat_map(|tls| tls.names()).collect(),
+        tls: first.is_some(),
+    };
+    let admin = AdminApi::new(AccessPolicy {
+        token,
+        tokens,
+        operators,
+        is_metrics_public: metrics_open,
+        hosts,
+    });
+    let server = Arc::new(AdminServer {
+        backend,
+        api: admin,
+        connections: AdminConnections::default(),
+    });
     let mut over = pin!(node.status.drain.wait_for(DrainStage::Aborted));
     loop {
         let accepted = poll_fn(|cx| match socket.poll_accept(cx) {
@@ -62,7 +88,9 @@ pub(crate) async fn accept(backend: Arc<NodeBackend>, token: Secret, mut socket:
         match accepted {
             None => return,
             Some(Ok((stream, from))) => {
-                let Some(connection) = server.connections.add() else { continue };
+                let Some(connection) = server.connections.add() else {
+                    continue;
+                };
                 let guard = AdminConnectionGuard(server.clone(), connection);
                 tokio::spawn(async move {
                     let AdminConnectionGuard(server, connection) = &guard;
@@ -73,7 +101,10 @@ pub(crate) async fn accept(backend: Arc<NodeBackend>, token: Secret, mut socket:
                 });
             }
             Some(Err(error)) => {
-                node.telemetry.stats.descriptor_shortage.accept_failed(&error, node.world.now());
+                node.telemetry
+                    .stats
+                    .descriptor_shortage
+                    .accept_failed(&error, node.world.now());
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
@@ -89,13 +120,21 @@ impl Drop for AdminConnectionGuard {
     }
 }
 
-async fn serve_connection(server: &Arc<AdminServer>, connection: &Arc<AdminConnection>, stream: BoxStream, from: SocketAddr) {
+async fn serve_connection(
+    server: &Arc<AdminServer>,
+    connection: &Arc<AdminConnection>,
+    stream: BoxStream,
+    from: SocketAddr,
+) {
     let stream = match server.backend.node.listeners.admin_tls.load_full() {
         None => Some(stream),
         Some(tls) => {
             let accepting = TlsAcceptor::from(tls.config()).accept(stream);
             let accepted = tokio::time::timeout(READ_TIMEOUT, accepting).await;
-            accepted.ok().and_then(Result::ok).map(|stream| Box::new(stream) as BoxStream)
+            accepted
+                .ok()
+                .and_then(Result::ok)
+                .map(|stream| Box::new(stream) as BoxStream)
         }
     };
     if let Some(stream) = stream {
@@ -106,9 +145,16 @@ async fn serve_connection(server: &Arc<AdminServer>, connection: &Arc<AdminConne
             async move { Ok::<_, Infallible>(answer(server, connection, request).await) }
         });
         let mut builder = http1::Builder::new();
-        builder.timer(TokioTimer::new()).header_read_timeout(READ_TIMEOUT);
+        builder
+            .timer(TokioTimer::new())
+            .header_read_timeout(READ_TIMEOUT);
         let mut served = pin!(builder.serve_connection(TokioIo::new(stream), service));
-        let over = server.backend.node.status.drain.wait_for(DrainStage::Aborted);
+        let over = server
+            .backend
+            .node
+            .status
+            .drain
+            .wait_for(DrainStage::Aborted);
         tokio::select! {
             // An error here only means that the caller closed the connection.
             _ = served.as_mut() => {}
@@ -117,7 +163,11 @@ async fn serve_connection(server: &Arc<AdminServer>, connection: &Arc<AdminConne
     }
 }
 
-async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, request: Request<Incoming>) -> Response<Full<Bytes>> {
+async fn answer(
+    server: Arc<AdminServer>,
+    connection: Arc<AdminConnection>,
+    request: Request<Incoming>,
+) -> Response<Full<Bytes>> {
     let (mut head, body) = request.into_parts();
     let world = server.backend.node.world.clone();
     console::restore(&mut head, &server.backend.console, world.now());
@@ -135,23 +185,44 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
         })
         .await;
     }
-    let body_max = if connection.is_authenticated() { AdminApi::body_max(&head) } else { BODY_MAX };
-    let within = if body_max > BODY_MAX { DOCUMENT_READ_TIMEOUT } else { READ_TIMEOUT };
+    let body_max = if connection.is_authenticated() {
+        AdminApi::body_max(&head)
+    } else {
+        BODY_MAX
+    };
+    let within = if body_max > BODY_MAX {
+        DOCUMENT_READ_TIMEOUT
+    } else {
+        READ_TIMEOUT
+    };
     let request_id = RequestId::new(world.wall_time(), [world.random_u64(), world.random_u64()]);
     let body = match tokio::time::timeout(within, Limited::new(body, body_max).collect()).await {
         Ok(Ok(body)) => AdminBody::Whole(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => AdminBody::TooLarge,
         // Without its body, an order could mean more than was meant.
         Ok(Err(_)) | Err(_) => {
-            let refusal = AdminError::InvalidBody { detail: "it is incomplete, or did not arrive in time".into() };
-            return with_common_headers(refusal.response(request_id.as_str()), &head, request_id.as_str()).map(Full::new);
+            let refusal = AdminError::InvalidBody {
+                detail: "it is incomplete, or did not arrive in time".into(),
+            };
+            return with_common_headers(
+                refusal.response(request_id.as_str()),
+                &head,
+                request_id.as_str(),
+            )
+            .map(Full::new);
         }
     };
     let writes = server.api.is_record_change(&head, &*server.backend);
     let records = server.backend.node.records.clone();
     let orders = ![Method::GET, Method::HEAD].contains(&head.method);
     let work = move || {
-        let reply = server.api.handle(&head, &body, &*server.backend, server.backend.node.world.now(), request_id.as_str());
+        let reply = server.api.handle(
+            &head,
+            &body,
+            &*server.backend,
+            server.backend.node.world.now(),
+            request_id.as_str(),
+        );
         (reply, head, server, request_id)
     };
     // Pages may take milliseconds, so they do not run on threads that serve requests. Changes of records run one after the other, except
@@ -161,8 +232,15 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
     } else {
         offload(&*world, work).await
     };
-    let waiting = Waiting { backend: server.backend.clone(), request_id };
-    let response = with_common_headers(reply.complete(&waiting).await, &head, waiting.request_id.as_str());
+    let waiting = Waiting {
+        backend: server.backend.clone(),
+        request_id,
+    };
+    let response = with_common_headers(
+        reply.complete(&waiting).await,
+        &head,
+        waiting.request_id.as_str(),
+    );
     if orders && connection.is_authenticated() {
         records.wait_for_audit().await;
     }
@@ -170,16 +248,46 @@ async fn answer(server: Arc<AdminServer>, connection: Arc<AdminConnection>, requ
 }
 
 impl AdminApiForMembers for NodeBackend {
-    fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>> {
-        serve_peer_page(Waiting { backend: self, request_id }, path, query)
+    fn page(
+        self: Arc<Self>,
+        path: String,
+        query: String,
+        request_id: RequestId,
+    ) -> BoxFuture<'static, Response<Bytes>> {
+        serve_peer_page(
+            Waiting {
+                backend: self,
+                request_id,
+            },
+            path,
+            query,
+        )
     }
 }
 
 /// Handles another cluster member's request to this node's admin API.
-pub(super) fn serve_peer_page(waiting: Waiting, path: String, query: String) -> BoxFuture<'static, Response<Bytes>> {
+pub(super) fn serve_peer_page(
+    waiting: Waiting,
+    path: String,
+    query: String,
+) -> BoxFuture<'static, Response<Bytes>> {
     Box::pin(async move {
-        let Waiting { backend, request_id } = waiting.clone();
-        let handle = move || handle_peer_request(&path, &query, &*backend, backend.node.world.now(), request_id.as_str());
-        offload(&*waiting.node().world, handle).await.complete(&waiting).await
+        let Waiting {
+            backend,
+            request_id,
+        } = waiting.clone();
+        let handle = move || {
+            handle_peer_request(
+                &path,
+                &query,
+                &*backend,
+                backend.node.world.now(),
+                request_id.as_str(),
+            )
+        };
+        offload(&*waiting.node().world, handle)
+            .await
+            .complete(&waiting)
+            .await
     })
 }

@@ -1,6 +1,8 @@
 //! Admin API handlers for the tokens of operators and for the audit log.
 
-use super::{AdminError, AdminRequest, AdminResult, Reply, clients::cut_to_page, reply::page_and_link};
+use super::{
+    AdminError, AdminRequest, AdminResult, Reply, clients::cut_to_page, reply::page_and_link,
+};
 use api::{
     List, Page,
     auth::{AuditLogPage, NewToken},
@@ -18,29 +20,56 @@ impl AdminRequest<'_> {
     pub(super) fn create_token(self) -> AdminResult<CreatedApiKey> {
         let question = self.json()?;
         let body = question.to_string();
-        let documents = check_new_token(&question).map_err(|detail| AdminError::InvalidBody { detail })?;
+        let documents =
+            check_new_token(&question).map_err(|detail| AdminError::InvalidBody { detail })?;
         let new: NewToken = self.body()?;
         self.apply_change(StatusCode::CREATED, |given| {
-            clients::create_token(self.backend.records(), &new.name, new.terms(), documents.as_deref(), body.as_bytes(), given)
+            clients::create_token(
+                self.backend.records(),
+                &new.name,
+                new.terms(),
+                documents.as_deref(),
+                body.as_bytes(),
+                given,
+            )
         })
     }
 
     pub(super) fn tokens(self) -> AdminResult<List<ApiKeyReport>> {
         self.query.expect_empty()?;
-        Ok(Reply::json(&List { items: clients::tokens(self.backend.records()) }))
+        Ok(Reply::json(&List {
+            items: clients::tokens(self.backend.records()),
+        }))
     }
 
     pub(super) fn revoke_token(self, id: &str) -> AdminResult<ChangedApiKey> {
-        self.apply_change(StatusCode::OK, |given| clients::revoke_token(self.backend.records(), id, given))
+        self.apply_change(StatusCode::OK, |given| {
+            clients::revoke_token(self.backend.records(), id, given)
+        })
     }
 
     /// Returns one page of the audit log: the changes made on all nodes, the latest first.
     pub(super) fn audit(self) -> AdminResult<AuditLogPage> {
         let page = self.query.page()?;
-        let (entries, not_whole) = audit::page(self.backend.records(), page.after.as_deref(), page.limit + 1);
+        let (entries, not_whole) = audit::page(
+            self.backend.records(),
+            page.after.as_deref(),
+            page.limit + 1,
+        );
         let (entries, last) = cut_to_page(entries, page.limit);
-        let (Page { items, next, .. }, link) = page_and_link(entries, last.as_deref(), &format!("/v1/audit?limit={}", page.limit));
-        Ok(link.into_iter().fold(Reply::json(&AuditLogPage { items, next, not_whole }), |reply, link| reply.header(header::LINK, link)))
+        let (Page { items, next, .. }, link) = page_and_link(
+            entries,
+            last.as_deref(),
+            &format!("/v1/audit?limit={}", page.limit),
+        );
+        Ok(link.into_iter().fold(
+            Reply::json(&AuditLogPage {
+                items,
+                next,
+                not_whole,
+            }),
+            |reply, link| reply.header(header::LINK, link),
+        ))
     }
 }
 
@@ -54,17 +83,29 @@ fn check_new_token(question: &Value) -> Result<Option<Vec<Arc<str>>>, String> {
         return Err("`name` is missing: the person or program that will use the token".into());
     }
 
-    let roles: Option<Vec<AdminRole>> = question
-        .get("roles")
-        .and_then(Value::as_array)
-        .and_then(|roles| roles.iter().map(|role| role.as_str().and_then(AdminRole::parse)).collect());
+    let roles: Option<Vec<AdminRole>> =
+        question
+            .get("roles")
+            .and_then(Value::as_array)
+            .and_then(|roles| {
+                roles
+                    .iter()
+                    .map(|role| role.as_str().and_then(AdminRole::parse))
+                    .collect()
+            });
     let Some(roles) = roles.filter(|roles| !roles.is_empty()) else {
-        return Err(format!("`roles` needs at least one of {}", AdminRole::VARIANTS.join(", ")));
+        return Err(format!(
+            "`roles` needs at least one of {}",
+            AdminRole::VARIANTS.join(", ")
+        ));
     };
 
     // `null` is refused: a script that has lost its list must not make a token for all documents.
-    let Some(documents) = question.get("documents") else { return Ok(None) };
-    let documents = Vec::<Arc<str>>::deserialize(documents).map_err(|_| "`documents` is a list of names, as in [\"orders*\"]")?;
+    let Some(documents) = question.get("documents") else {
+        return Ok(None);
+    };
+    let documents = Vec::<Arc<str>>::deserialize(documents)
+        .map_err(|_| "`documents` is a list of names, as in [\"orders*\"]")?;
     check_confinement(&roles, &documents)?;
     Ok(Some(documents))
 }

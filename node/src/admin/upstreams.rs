@@ -2,12 +2,14 @@
 
 use super::{AdminRequest, AdminResult, Reply, overload::overload_report, reply::by_member};
 use actors::service::{
-    EndpointReport, EndpointVerdict, LastError, LevelCapacity, RequestCounts, discovery::DiscoveryState, endpoint_list::LocatedEndpoint,
+    EndpointReport, EndpointVerdict, LastError, LevelCapacity, RequestCounts,
+    discovery::DiscoveryState, endpoint_list::LocatedEndpoint,
 };
 use api::{
     ByMember,
     upstreams::{
-        EndpointOutcomes, NamedUpstream, ProbeCounts, UpstreamEndpoint, UpstreamFailure, UpstreamLevel, UpstreamName, UpstreamReport,
+        EndpointOutcomes, NamedUpstream, ProbeCounts, UpstreamEndpoint, UpstreamFailure,
+        UpstreamLevel, UpstreamName, UpstreamReport,
     },
 };
 use config::NodeConfig;
@@ -25,18 +27,30 @@ impl AdminRequest<'_> {
 
     pub(super) fn upstream(self, service: &str) -> AdminResult<NamedUpstream> {
         self.query.expect_empty()?;
-        Ok(Reply::json(&NamedUpstream { service: self.backend.upstream(service) }))
+        Ok(Reply::json(&NamedUpstream {
+            service: self.backend.upstream(service),
+        }))
     }
 
     pub(super) fn cluster_upstream(self, service: &str) -> AdminResult<ByMember<NamedUpstream>> {
         self.query.expect_empty()?;
-        Ok(Reply::of_all_members(upstream_path(service), String::new(), by_member))
+        Ok(Reply::of_all_members(
+            upstream_path(service),
+            String::new(),
+            by_member,
+        ))
     }
 }
 
 /// Returns the admin API path of one service, with its name percent-encoded.
 pub(super) fn upstream_path(service: &str) -> String {
-    format!("/v1/upstreams/{}", service.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>())
+    format!(
+        "/v1/upstreams/{}",
+        service
+            .bytes()
+            .map(|byte| format!("%{byte:02X}"))
+            .collect::<String>()
+    )
 }
 
 /// The endpoints of a service, as this node sees them.
@@ -52,18 +66,30 @@ impl EndpointCounts {
     pub(super) fn of(live: &LiveService, now: Instant) -> Self {
         let (endpoints, report) = (live.endpoints.load(), live.state.report(now));
         let with_upstreams = endpoints.located.iter().zip(&endpoints.upstreams);
-        let unconnected: HashSet<_> =
-            with_upstreams.filter(|(_, upstream)| upstream.outage.last_failure(now).is_some()).map(|(located, _)| located.name()).collect();
-        let is_failing = |judged: &&EndpointReport| judged.verdict != EndpointVerdict::Healthy || unconnected.contains(&*judged.endpoint);
+        let unconnected: HashSet<_> = with_upstreams
+            .filter(|(_, upstream)| upstream.outage.last_failure(now).is_some())
+            .map(|(located, _)| located.name())
+            .collect();
+        let is_failing = |judged: &&EndpointReport| {
+            judged.verdict != EndpointVerdict::Healthy || unconnected.contains(&*judged.endpoint)
+        };
         Self {
             all: endpoints.located.len(),
             failing: report.endpoints.iter().filter(is_failing).count(),
-            untried: report.endpoints.iter().filter(|judged| !judged.checked && !is_failing(judged)).count(),
+            untried: report
+                .endpoints
+                .iter()
+                .filter(|judged| !judged.checked && !is_failing(judged))
+                .count(),
         }
     }
 }
 
-pub(super) fn upstream_report(live: &LiveService, node: &NodeConfig, now: Instant) -> UpstreamReport {
+pub(super) fn upstream_report(
+    live: &LiveService,
+    node: &NodeConfig,
+    now: Instant,
+) -> UpstreamReport {
     let endpoints = live.endpoints.load();
     let balancer = &endpoints.balancer;
     let shares = balancer.shares();
@@ -83,7 +109,10 @@ pub(super) fn upstream_report(live: &LiveService, node: &NodeConfig, now: Instan
         let name = located.name();
         let endpoint = &located.endpoint;
         let upstream = &endpoints.upstreams[at];
-        let health = verdicts.endpoint(&name).map(health_fields).unwrap_or_default();
+        let health = verdicts
+            .endpoint(&name)
+            .map(health_fields)
+            .unwrap_or_default();
         UpstreamEndpoint {
             endpoint: name,
             host: endpoint.host.to_string(),
@@ -97,7 +126,10 @@ pub(super) fn upstream_report(live: &LiveService, node: &NodeConfig, now: Instan
             connections: upstream.open_connections(),
             active_requests: upstream.load.in_flight(),
             latency_ms: upstream.load.measured_latency(now).as_secs_f64() * 1e3,
-            connect_error: upstream.outage.last_failure(now).map(|(what, age)| failure(&LastError { what, age })),
+            connect_error: upstream
+                .outage
+                .last_failure(now)
+                .map(|(what, age)| failure(&LastError { what, age })),
             slow_start_percent: (balancer.slow_start_factor(at, now) * 100.0).round(),
             ..health
         }
@@ -113,18 +145,43 @@ pub(super) fn upstream_report(live: &LiveService, node: &NodeConfig, now: Instan
         out_max: verdicts.out_max,
         active_requests_bounded: breaker.in_flight(),
         waiting_requests_bounded: breaker.waiting(),
-        probes: live.service.health.is_some().then_some(ProbeCounts { passed: counted.probes_passed, failed: counted.probes_failed }),
-        credentials: live.credentials.as_ref().map(|credentials| credentials.describe(now)),
+        probes: live.service.health.is_some().then_some(ProbeCounts {
+            passed: counted.probes_passed,
+            failed: counted.probes_failed,
+        }),
+        credentials: live
+            .credentials
+            .as_ref()
+            .map(|credentials| credentials.describe(now)),
         overload: overload_report(live, now),
-        levels: balancer.capacities(now).iter().enumerate().map(level).collect(),
-        names: live.state.resolved().states.iter().map(|(name, state)| name_report(name, state, now)).collect(),
+        levels: balancer
+            .capacities(now)
+            .iter()
+            .enumerate()
+            .map(level)
+            .collect(),
+        names: live
+            .state
+            .resolved()
+            .states
+            .iter()
+            .map(|(name, state)| name_report(name, state, now))
+            .collect(),
         endpoints: endpoints.located.iter().enumerate().map(endpoint).collect(),
     }
 }
 
 /// Converts an endpoint's health report to its admin API form. All other fields keep their defaults.
 fn health_fields(judged: &EndpointReport) -> UpstreamEndpoint {
-    let RequestCounts { picks, successes, server_errors, gateway_failures, connects, timeouts, resets } = judged.requests;
+    let RequestCounts {
+        picks,
+        successes,
+        server_errors,
+        gateway_failures,
+        connects,
+        timeouts,
+        resets,
+    } = judged.requests;
     UpstreamEndpoint {
         verdict: Some(judged.verdict.as_str().into()),
         checked: Some(judged.checked),
@@ -134,7 +191,15 @@ fn health_fields(judged: &EndpointReport) -> UpstreamEndpoint {
         times_out: Some(judged.times_out),
         last_error: judged.last_error.as_ref().map(failure),
         last_probe_error: judged.last_probe_error.as_ref().map(failure),
-        requests: Some(EndpointOutcomes { picks, successes, server_errors, gateway_failures, connects, timeouts, resets }),
+        requests: Some(EndpointOutcomes {
+            picks,
+            successes,
+            server_errors,
+            gateway_failures,
+            connects,
+            timeouts,
+            resets,
+        }),
         ..UpstreamEndpoint::default()
     }
 }
@@ -155,7 +220,10 @@ fn name_report(name: &str, state: &DiscoveryState, now: Instant) -> UpstreamName
 }
 
 fn failure(error: &LastError) -> UpstreamFailure {
-    UpstreamFailure { what: error.what.to_string(), age_ms: millis(error.age) }
+    UpstreamFailure {
+        what: error.what.to_string(),
+        age_ms: millis(error.age),
+    }
 }
 
 fn millis(duration: Duration) -> u64 {

@@ -32,7 +32,12 @@ pub(crate) struct UsageQuestion {
 
 impl AdminRequest<'_> {
     pub(super) fn usage_report(self) -> AdminResult<UsageTable> {
-        let mut question = UsageQuestion { parameters: QueryParameters::default(), cursor: None, format: None, written: String::new() };
+        let mut question = UsageQuestion {
+            parameters: QueryParameters::default(),
+            cursor: None,
+            format: None,
+            written: String::new(),
+        };
         for (name, value) in self.query.pairs() {
             let parameters = &mut question.parameters;
             let wanted = match name {
@@ -50,21 +55,31 @@ impl AdminRequest<'_> {
                 _ => {
                     return Err(unknown(
                         name,
-                        "`client`, `route`, `by`, `since`, `until`, `month`, `top`, `order`, `format`, `limit` and `cursor` are",
+                        "`client`, `route`, `by`, `since`, `until`, `month`, `top`, `order`, \
+                         `format`, `limit` and `cursor` are",
                     ));
                 }
             };
-            if wanted.replace(decode_strictly(value).ok_or(AdminError::Encoding)?).is_some() {
+            if wanted
+                .replace(decode_strictly(value).ok_or(AdminError::Encoding)?)
+                .is_some()
+            {
                 return Err(refused(format!("`{name}` is given twice")));
             }
             if name != "cursor" {
                 question.written += &format!("{name}={value}&");
             }
         }
-        if question.format.as_deref().is_some_and(|format| !["json", "csv"].contains(&format)) {
+        if question
+            .format
+            .as_deref()
+            .is_some_and(|format| !["json", "csv"].contains(&format))
+        {
             return Err(refused("`format` is `json` or `csv`".into()));
         }
-        Ok(Reply::after(async move |waiting| question.answer(waiting.node()).await))
+        Ok(Reply::after(async move |waiting| {
+            question.answer(waiting.node()).await
+        }))
     }
 }
 
@@ -73,38 +88,66 @@ impl UsageQuestion {
     pub(super) async fn answer(self, node: &Node) -> AdminResult<UsageTable> {
         let (asked_at, after) = match &self.cursor {
             Some(cursor) => {
-                let position = if self.parameters.top.is_none() { decode_cursor(cursor) } else { None };
-                position.ok_or_else(|| refused("`cursor` is the `next` of the previous page".into()))?
+                let position = if self.parameters.top.is_none() {
+                    decode_cursor(cursor)
+                } else {
+                    None
+                };
+                position
+                    .ok_or_else(|| refused("`cursor` is the `next` of the previous page".into()))?
             }
             None => (node.usage.now(), Vec::new()),
         };
         let mut query = UsageQuery::new(&self.parameters, asked_at).map_err(refused)?;
         query.after = after;
         let report = node.usage.report(&query).await;
-        let next = report.next.as_ref().map(|key| URL_SAFE_NO_PAD.encode([&asked_at.to_be_bytes()[..], key].concat()));
-        let link = next.as_ref().map(|next| format!("</v1/usage?{}cursor={next}>; rel=\"next\"", self.written));
+        let next = report
+            .next
+            .as_ref()
+            .map(|key| URL_SAFE_NO_PAD.encode([&asked_at.to_be_bytes()[..], key].concat()));
+        let link = next
+            .as_ref()
+            .map(|next| format!("</v1/usage?{}cursor={next}>; rel=\"next\"", self.written));
         let page = usage_table(&query, &report, next);
 
         let is_csv = self.format.as_deref() == Some("csv");
-        let reply = if is_csv { Reply::prepared(csv_response(&page, self.cursor.is_none())) } else { Reply::json(&page) };
-        Ok(match link.and_then(|link| HeaderValue::try_from(link).ok()) {
-            Some(link) => reply.header(header::LINK, link),
-            None => reply,
-        })
+        let reply = if is_csv {
+            Reply::prepared(csv_response(&page, self.cursor.is_none()))
+        } else {
+            Reply::json(&page)
+        };
+        Ok(
+            match link.and_then(|link| HeaderValue::try_from(link).ok()) {
+                Some(link) => reply.header(header::LINK, link),
+                None => reply,
+            },
+        )
     }
 }
 
 /// Formats a page of usage as CSV. Only the first page has the heading, so that the pages can be joined.
 fn csv_response(page: &UsageTable, is_first: bool) -> Response<Bytes> {
     let columns = columns(page);
-    let heading = if is_first { csv_heading(&columns) } else { Vec::new() };
-    let mut response = Response::new(Bytes::from([heading, csv_rows(&page.items, &columns)].concat()));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/csv; charset=utf-8"));
+    let heading = if is_first {
+        csv_heading(&columns)
+    } else {
+        Vec::new()
+    };
+    let mut response = Response::new(Bytes::from(
+        [heading, csv_rows(&page.items, &columns)].concat(),
+    ));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("text/csv; charset=utf-8"),
+    );
     response
 }
 
 fn decode_cursor(cursor: &str) -> Option<(u64, Vec<u8>)> {
-    let bytes = URL_SAFE_NO_PAD.decode(cursor).ok().filter(|bytes| bytes.len() <= CURSOR_MAX)?;
+    let bytes = URL_SAFE_NO_PAD
+        .decode(cursor)
+        .ok()
+        .filter(|bytes| bytes.len() <= CURSOR_MAX)?;
     let (time, key) = bytes.split_first_chunk()?;
     Some((u64::from_be_bytes(*time), key.to_vec())).filter(|(time, _)| *time < 1 << 37)
 }
@@ -112,7 +155,13 @@ fn decode_cursor(cursor: &str) -> Option<(u64, Vec<u8>)> {
 pub(super) fn update_metrics(node: &Node) {
     let (status, metrics) = (node.usage.status(), &node.telemetry.metrics);
     metrics.gauge(&USAGE_STORED, &[]).set(status.bytes as f64);
-    metrics.gauge(&USAGE_WITHOUT_COPIES, &[]).set(status.files_without_copies as f64);
-    metrics.counter(&USAGE_TOGETHER, &[]).raise_to(status.counted_together);
-    metrics.gauge(&USAGE_TROUBLE, &[]).set(u8::from(status.trouble.is_some()).into());
+    metrics
+        .gauge(&USAGE_WITHOUT_COPIES, &[])
+        .set(status.files_without_copies as f64);
+    metrics
+        .counter(&USAGE_TOGETHER, &[])
+        .raise_to(status.counted_together);
+    metrics
+        .gauge(&USAGE_TROUBLE, &[])
+        .set(u8::from(status.trouble.is_some()).into());
 }

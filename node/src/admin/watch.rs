@@ -14,7 +14,10 @@ use certificate_watch::{CertificateChange, CertificateWatch};
 use cluster::{World, offload};
 use config::ServiceName;
 use data_plane::{
-    live::{current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, supervision::Supervision},
+    live::{
+        current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot,
+        supervision::Supervision,
+    },
     membership::cluster_node::ClusterNode,
     records::clients::format_date,
     telemetry::events::{Event, EventKind, EventLog},
@@ -95,14 +98,26 @@ async fn report_pauses(parts: &WatchedParts) {
             let (what, text) = match pause {
                 Pause::NotRun(span) => {
                     let causes = "its process was stopped, or its machine was paused or overloaded";
-                    ("paused", format!("{name} did not run for {}: {causes}", rounded(span)))
+                    (
+                        "paused",
+                        format!("{name} did not run for {}: {causes}", rounded(span)),
+                    )
                 }
                 Pause::ClockJumped(span) => {
                     let causes = "its machine was suspended and did not run, or the clock was set";
-                    ("clock_jumped", format!("the clock of {name} has jumped ahead by {}: {causes}", rounded(span)))
+                    (
+                        "clock_jumped",
+                        format!(
+                            "the clock of {name} has jumped ahead by {}: {causes}",
+                            rounded(span)
+                        ),
+                    )
                 }
             };
-            parts.events.log("node", Event::new(EventKind::Node, what, &*name, text, wall));
+            parts.events.log(
+                "node",
+                Event::new(EventKind::Node, what, &*name, text, wall),
+            );
         }
     }
 }
@@ -123,7 +138,10 @@ async fn report_changes(parts: &Arc<WatchedParts>) {
 
 impl NodeWatch {
     fn look(&mut self, parts: &WatchedParts) {
-        let moment = Moment { now: parts.world.now(), wall: parts.world.wall_time() };
+        let moment = Moment {
+            now: parts.world.now(),
+            wall: parts.world.wall_time(),
+        };
         let snapshot = parts.snapshot.load_full();
         self.look_at_endpoints(parts, &snapshot, moment);
         self.look_at_overloads(parts, &snapshot, moment);
@@ -141,18 +159,39 @@ impl NodeWatch {
             let name = &live.service.name;
             let mut report = None;
             for target in &live.state.endpoint_set().endpoints {
-                let verdict = if target.drain { EndpointVerdict::Draining } else { target.load.verdict(moment.now) };
+                let verdict = if target.drain {
+                    EndpointVerdict::Draining
+                } else {
+                    target.load.verdict(moment.now)
+                };
                 let since = moment.now - target.load.unchanged_for(moment.now).unwrap_or_default();
-                let Some(change) = self.endpoints.update(name, &target.endpoint, verdict, since) else { continue };
+                let Some(change) = self
+                    .endpoints
+                    .update(name, &target.endpoint, verdict, since)
+                else {
+                    continue;
+                };
                 let about = format!("{} of {name}", target.endpoint);
                 let (what, text) = match change {
                     EndpointChange::Out(verdict) => {
                         let report = report.get_or_insert_with(|| live.state.report(moment.now));
-                        (verdict.as_str(), out_text(&about, verdict, report.endpoint(&target.endpoint)))
+                        (
+                            verdict.as_str(),
+                            out_text(&about, verdict, report.endpoint(&target.endpoint)),
+                        )
                     }
-                    EndpointChange::Back { after } => ("back", format!("{about} gets requests again after {}", rounded(after))),
+                    EndpointChange::Back { after } => (
+                        "back",
+                        format!("{about} gets requests again after {}", rounded(after)),
+                    ),
                 };
-                parts.events.add(Event::new(EventKind::Endpoint, what, about, text, moment.wall_at(since)));
+                parts.events.add(Event::new(
+                    EventKind::Endpoint,
+                    what,
+                    about,
+                    text,
+                    moment.wall_at(since),
+                ));
             }
         }
         self.endpoints.end_round();
@@ -160,39 +199,107 @@ impl NodeWatch {
 
     fn look_at_overloads(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
         let mut before = std::mem::take(&mut self.overloads);
-        for live in snapshot.services.iter().filter(|live| live.load.has_been_overloaded()) {
+        for live in snapshot
+            .services
+            .iter()
+            .filter(|live| live.load.has_been_overloaded())
+        {
             let name = &live.service.name;
             let status = live.load.status();
-            let Some((since, last, _)) = &status.overloaded else { continue };
-            let is_overloaded = status.decision.as_ref().is_some_and(|decision| decision.limit.is_some());
-            let SeenOverload { episodes, is_overloaded: was_overloaded } = before.remove(name).unwrap_or_default();
+            let Some((since, last, _)) = &status.overloaded else {
+                continue;
+            };
+            let is_overloaded = status
+                .decision
+                .as_ref()
+                .is_some_and(|decision| decision.limit.is_some());
+            let SeenOverload {
+                episodes,
+                is_overloaded: was_overloaded,
+            } = before.remove(name).unwrap_or_default();
             let log = |what, text, at| {
-                parts.events.log("upstreams", Event::new(EventKind::Endpoint, what, name.as_str(), text, moment.wall_at(at)))
+                parts.events.log(
+                    "upstreams",
+                    Event::new(
+                        EventKind::Endpoint,
+                        what,
+                        name.as_str(),
+                        text,
+                        moment.wall_at(at),
+                    ),
+                )
             };
             if status.episodes != episodes {
                 let mode = live.service.overload.map(|policy| policy.mode);
-                log("overloaded", overload::beginning(name.as_str(), mode, &status).unwrap_or_default(), *since);
+                log(
+                    "overloaded",
+                    overload::beginning(name.as_str(), mode, &status).unwrap_or_default(),
+                    *since,
+                );
             } else if was_overloaded && !is_overloaded {
-                log("overload_over", format!("{name} is not overloaded any more, after {}", rounded(*last - *since)), *last);
+                log(
+                    "overload_over",
+                    format!(
+                        "{name} is not overloaded any more, after {}",
+                        rounded(*last - *since)
+                    ),
+                    *last,
+                );
             }
-            self.overloads.insert(name.clone(), SeenOverload { episodes: status.episodes, is_overloaded });
+            self.overloads.insert(
+                name.clone(),
+                SeenOverload {
+                    episodes: status.episodes,
+                    is_overloaded,
+                },
+            );
         }
     }
 
     fn look_at_limits(&mut self, parts: &WatchedParts, snapshot: &Snapshot, moment: Moment) {
         // The limits of a queue set its pace, and refuse nobody.
-        for live in snapshot.limits().filter(|live| !live.limit.name.as_str().starts_with("queue:")) {
+        for live in snapshot
+            .limits()
+            .filter(|live| !live.limit.name.as_str().starts_with("queue:"))
+        {
             let name = &live.limit.name;
-            let Some(change) = self.refusals.update(name, live.policy.counts().refused, moment.now) else { continue };
+            let Some(change) = self
+                .refusals
+                .update(name, live.policy.counts().refused, moment.now)
+            else {
+                continue;
+            };
             let event = match change {
                 RefusalChange::Began => {
                     let text = format!("limit {name} refuses requests");
-                    Event::new(EventKind::Limit, "refuses", name.as_str(), text, moment.wall)
+                    Event::new(
+                        EventKind::Limit,
+                        "refuses",
+                        name.as_str(),
+                        text,
+                        moment.wall,
+                    )
                 }
-                RefusalChange::Ended(RefusalBurst { first, last, refused }) => {
-                    let text = format!("limit {name} no longer refuses requests, after {}", rounded(last - first));
-                    let event = Event::new(EventKind::Limit, "refuses_no_more", name.as_str(), text, moment.wall_at(last));
-                    Event { refused: Some(refused), ..event }
+                RefusalChange::Ended(RefusalBurst {
+                    first,
+                    last,
+                    refused,
+                }) => {
+                    let text = format!(
+                        "limit {name} no longer refuses requests, after {}",
+                        rounded(last - first)
+                    );
+                    let event = Event::new(
+                        EventKind::Limit,
+                        "refuses_no_more",
+                        name.as_str(),
+                        text,
+                        moment.wall_at(last),
+                    );
+                    Event {
+                        refused: Some(refused),
+                        ..event
+                    }
                 }
             };
             parts.events.add(event);
@@ -208,43 +315,91 @@ impl NodeWatch {
                 None => (moment.wall, String::new()),
             };
             let text = format!("actor {} was restarted{why}", status.id);
-            parts.events.add(Event::new(EventKind::Actor, "restarted", status.id.as_str(), text, at));
+            parts.events.add(Event::new(
+                EventKind::Actor,
+                "restarted",
+                status.id.as_str(),
+                text,
+                at,
+            ));
         }
         if restarted.len() > ACTORS_MAX {
-            let text = format!("{} more actors were restarted, see `shoal actors`", restarted.len() - ACTORS_MAX);
-            parts.events.add(Event::new(EventKind::Actor, "restarted", "others", text, moment.wall));
+            let text = format!(
+                "{} more actors were restarted, see `shoal actors`",
+                restarted.len() - ACTORS_MAX
+            );
+            parts.events.add(Event::new(
+                EventKind::Actor,
+                "restarted",
+                "others",
+                text,
+                moment.wall,
+            ));
         }
     }
 
     fn look_at_certificates(&mut self, parts: &WatchedParts, moment: Moment) {
         let listeners = parts.listeners.settings();
         let admin = parts.listeners.admin_tls.load_full();
-        let shown = listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin.as_deref());
-        for (file, not_after, change) in self.certificates.update(shown.flat_map(|tls| tls.not_after()), moment.wall) {
+        let shown = listeners
+            .iter()
+            .filter_map(|settings| settings.tls.as_deref())
+            .chain(admin.as_deref());
+        for (file, not_after, change) in self
+            .certificates
+            .update(shown.flat_map(|tls| tls.not_after()), moment.wall)
+        {
             let file = file.display().to_string();
             let until = format_date(not_after);
             let (what, text) = match change {
-                CertificateChange::Renewed => ("renewed", format!("certificate {file} is renewed, and valid until {until}")),
+                CertificateChange::Renewed => (
+                    "renewed",
+                    format!("certificate {file} is renewed, and valid until {until}"),
+                ),
                 CertificateChange::EndsWithin(left) => {
                     let hours = left.as_secs() / 3_600;
-                    let left = if hours < 48 { format!("{hours} hours") } else { format!("{} days", hours / 24) };
-                    ("ends_soon", format!("certificate {file} expires in {left}: {until}"))
+                    let left = if hours < 48 {
+                        format!("{hours} hours")
+                    } else {
+                        format!("{} days", hours / 24)
+                    };
+                    (
+                        "ends_soon",
+                        format!("certificate {file} expires in {left}: {until}"),
+                    )
                 }
-                CertificateChange::Expired => ("expired", format!("certificate {file} has expired: {until}")),
+                CertificateChange::Expired => (
+                    "expired",
+                    format!("certificate {file} has expired: {until}"),
+                ),
             };
-            parts.events.add(Event::new(EventKind::Certificate, what, file, text, moment.wall));
+            parts.events.add(Event::new(
+                EventKind::Certificate,
+                what,
+                file,
+                text,
+                moment.wall,
+            ));
         }
     }
 
     fn look_at_views(&mut self, parts: &WatchedParts, moment: Moment) {
-        let Some(cluster_node) = &parts.cluster_node else { return };
+        let Some(cluster_node) = &parts.cluster_node else {
+            return;
+        };
         let unseen = view_watch::unseen_members(&cluster_node.membership().view());
         let (what, text) = match self.views.update(!unseen.is_empty(), moment.now) {
             Some(true) => ("views_disagree", view_watch::difference_text(&unseen)),
             Some(false) => ("views_agree", "views agree again".to_string()),
             None => return,
         };
-        parts.events.add(Event::new(EventKind::Member, what, "views", text, moment.wall));
+        parts.events.add(Event::new(
+            EventKind::Member,
+            what,
+            "views",
+            text,
+            moment.wall,
+        ));
     }
 }
 
@@ -256,13 +411,24 @@ fn out_text(about: &str, verdict: EndpointVerdict, report: Option<&EndpointRepor
         _ => "is ejected",
     };
     let last = |report: &EndpointReport| {
-        let error = if verdict == EndpointVerdict::Unhealthy { &report.last_probe_error } else { &report.last_error };
+        let error = if verdict == EndpointVerdict::Unhealthy {
+            &report.last_probe_error
+        } else {
+            &report.last_error
+        };
         error.as_ref().map(|error| error.what.to_string())
     };
     // That probes made it unhealthy goes without saying.
-    let why = report.and_then(|report| report.why).filter(|why| why.is_ejection()).map(|why| why.as_str().to_string());
+    let why = report
+        .and_then(|report| report.why)
+        .filter(|why| why.is_ejection())
+        .map(|why| why.as_str().to_string());
     let why: Vec<String> = why.into_iter().chain(report.and_then(last)).collect();
-    if why.is_empty() { format!("{about} {state}") } else { format!("{about} {state}: {}", why.join(", ")) }
+    if why.is_empty() {
+        format!("{about} {state}")
+    } else {
+        format!("{about} {state}: {}", why.join(", "))
+    }
 }
 
 pub(crate) fn rounded(span: Duration) -> String {
@@ -281,7 +447,12 @@ mod tests {
 
     #[test]
     fn an_outage_is_told_with_its_cause() {
-        let error = |what: &str| Some(LastError { what: what.into(), age: Duration::ZERO });
+        let error = |what: &str| {
+            Some(LastError {
+                what: what.into(),
+                age: Duration::ZERO,
+            })
+        };
         let report = |verdict, why| EndpointReport {
             endpoint: "a:80".into(),
             verdict,
@@ -296,12 +467,30 @@ mod tests {
             requests: RequestCounts::default(),
         };
         for (verdict, why, expected) in [
-            (EndpointVerdict::Ejected, Some(VerdictReason::Consecutive5xx), "a:80 of shop is ejected: consecutive_5xx, answered 503"),
-            (EndpointVerdict::Unhealthy, Some(VerdictReason::Probes), "a:80 of shop is unhealthy: not connected"),
-            (EndpointVerdict::Open, None, "a:80 of shop gets no requests, its breaker is open: answered 503"),
+            (
+                EndpointVerdict::Ejected,
+                Some(VerdictReason::Consecutive5xx),
+                "a:80 of shop is ejected: consecutive_5xx, answered 503",
+            ),
+            (
+                EndpointVerdict::Unhealthy,
+                Some(VerdictReason::Probes),
+                "a:80 of shop is unhealthy: not connected",
+            ),
+            (
+                EndpointVerdict::Open,
+                None,
+                "a:80 of shop gets no requests, its breaker is open: answered 503",
+            ),
         ] {
-            assert_eq!(out_text("a:80 of shop", verdict, Some(&report(verdict, why))), expected);
+            assert_eq!(
+                out_text("a:80 of shop", verdict, Some(&report(verdict, why))),
+                expected
+            );
         }
-        assert_eq!(out_text("a:80 of shop", EndpointVerdict::Ejected, None), "a:80 of shop is ejected");
+        assert_eq!(
+            out_text("a:80 of shop", EndpointVerdict::Ejected, None),
+            "a:80 of shop is ejected"
+        );
     }
 }

@@ -57,35 +57,65 @@ pub(super) struct ActorArgs {
     args: Args,
 }
 
-pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: &Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match verb {
         Verb::Tree { args, under, depth } => {
-            let under = under.as_deref().map(|under| format!("&under={}", percent_encoded(under))).unwrap_or_default();
-            let depth = depth.map(|depth| format!("&depth={depth}")).unwrap_or_default();
-            let actors = args.admin.fetch_all::<ActorReport>(&format!("/v1/actors?limit={PAGE}{under}{depth}"), context)?;
+            let under = under
+                .as_deref()
+                .map(|under| format!("&under={}", percent_encoded(under)))
+                .unwrap_or_default();
+            let depth = depth
+                .map(|depth| format!("&depth={depth}"))
+                .unwrap_or_default();
+            let actors = args.admin.fetch_all::<ActorReport>(
+                &format!("/v1/actors?limit={PAGE}{under}{depth}"),
+                context,
+            )?;
             args.show(&actors, terminal, |actors| text::tree_text(actors))
         }
         Verb::Top { args, count } => {
-            let mut actors: Vec<_> =
-                args.admin.fetch_all::<ActorReport>(&format!("/v1/actors?limit={PAGE}"), context)?.into_items().collect();
+            let mut actors: Vec<_> = args
+                .admin
+                .fetch_all::<ActorReport>(&format!("/v1/actors?limit={PAGE}"), context)?
+                .into_items()
+                .collect();
             // The sort is stable, so actors that are equally busy stay in the order of the tree.
-            actors.sort_by_key(|actor| Reverse((actor.mailbox.depth, actor.busy.as_ref().map(|busy| busy.for_ms))));
+            actors.sort_by_key(|actor| {
+                Reverse((
+                    actor.mailbox.depth,
+                    actor.busy.as_ref().map(|busy| busy.for_ms),
+                ))
+            });
             let busiest: Received<Vec<ActorReport>> = actors.into_iter().take(*count).collect();
             args.show(&busiest, terminal, |actors| text::table_text(actors))
         }
         Verb::Inspect(ActorArgs { id, args }) => {
-            let actor = args.admin.fetch::<InspectedActor>(&format!("/v1/actors/{}", percent_encoded(id)), context)?;
+            let actor = args
+                .admin
+                .fetch::<InspectedActor>(&format!("/v1/actors/{}", percent_encoded(id)), context)?;
             args.show(&actor, terminal, text::actor_text)
         }
         Verb::Why(ActorArgs { id, args }) => {
-            let history = args.admin.fetch::<ActorHistory>(&format!("/v1/actors/{}/history", percent_encoded(id)), context)?;
+            let history = args.admin.fetch::<ActorHistory>(
+                &format!("/v1/actors/{}/history", percent_encoded(id)),
+                context,
+            )?;
             args.show(&history, terminal, text::history_text)
         }
     }
 }
 
 impl Args {
-    fn show<T>(&self, answer: &Received<T>, terminal: &mut Terminal<'_>, to_text: impl FnOnce(&T) -> String) -> Result<Exit, CliError> {
+    fn show<T>(
+        &self,
+        answer: &Received<T>,
+        terminal: &mut Terminal<'_>,
+        to_text: impl FnOnce(&T) -> String,
+    ) -> Result<Exit, CliError> {
         match self.output {
             OutputFormat::Json => writeln!(terminal.out, "{:#}", answer.json)?,
             OutputFormat::Text => write!(terminal.out, "{}", to_text(&answer.content))?,

@@ -68,9 +68,20 @@ pub(super) enum Verb {
     },
 }
 
-pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: &Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match verb {
-        Verb::Token { name, roles, documents, expires, admin, output } => {
+        Verb::Token {
+            name,
+            roles,
+            documents,
+            expires,
+            admin,
+            output,
+        } => {
             let order = NewToken {
                 name: name.clone(),
                 roles: roles.clone(),
@@ -78,7 +89,11 @@ pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal
                 expires_in: expires.clone(),
                 ..NewToken::default()
             };
-            print_secret(&admin.submit(Method::POST, "/v1/tokens?wait=cluster", &order, context)?, *output, terminal)?;
+            print_secret(
+                &admin.submit(Method::POST, "/v1/tokens?wait=cluster", &order, context)?,
+                *output,
+                terminal,
+            )?;
         }
         Verb::Tokens { admin, output } => {
             let all = admin.fetch_all::<ApiKeyReport>("/v1/tokens", context)?;
@@ -87,22 +102,42 @@ pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal
                 OutputFormat::Text => write!(terminal.out, "{}", tokens(&all))?,
             }
         }
-        Verb::Revoke { id, missing, admin, output } => {
-            let revoked = admin.remove::<ChangedApiKey>(&format!("/v1/tokens/{}?wait=cluster", percent_encoded(id)), context)?;
+        Verb::Revoke {
+            id,
+            missing,
+            admin,
+            output,
+        } => {
+            let revoked = admin.remove::<ChangedApiKey>(
+                &format!("/v1/tokens/{}?wait=cluster", percent_encoded(id)),
+                context,
+            )?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
-        Verb::Audit { count, admin, output } => {
+        Verb::Audit {
+            count,
+            admin,
+            output,
+        } => {
             let page = admin.fetch::<AuditLogPage>(&format!("/v1/audit?limit={count}"), context)?;
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", page.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", audit(&page))?,
             }
             if page.next.is_some() {
-                writeln!(terminal.err, "{}", cut_note("entries", page.items.len(), ""))?;
+                writeln!(
+                    terminal.err,
+                    "{}",
+                    cut_note("entries", page.items.len(), "")
+                )?;
             }
             if !page.not_whole.is_empty() {
-                writeln!(terminal.err, "entries of {} are missing or were changed", page.not_whole.join(", "))?;
+                writeln!(
+                    terminal.err,
+                    "entries of {} are missing or were changed",
+                    page.not_whole.join(", ")
+                )?;
                 return Ok(Exit::Failed);
             }
         }
@@ -122,34 +157,63 @@ fn tokens(all: &[ApiKeyReport]) -> String {
         ]
     };
     let head = ["id", "name", "state", "roles", "made", "expires"].map(String::from);
-    aligned(&std::iter::once(head).chain(all.iter().map(row)).collect::<Vec<_>>())
+    aligned(
+        &std::iter::once(head)
+            .chain(all.iter().map(row))
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// Formats the changed values of an audit entry, such as ` (plan "silver" to "gold")`.
 fn changes(changed: Option<&Map<String, Value>>) -> String {
-    let one = |(name, value): (&String, &Value)| match value.as_object().and_then(|object| AuditedValue::deserialize(object).ok()) {
-        Some(AuditedValue { from: Value::Null, to }) => format!("{name} {to}"),
-        Some(AuditedValue { from, to: Value::Null }) => format!("{name} {from} to none"),
+    let one = |(name, value): (&String, &Value)| match value
+        .as_object()
+        .and_then(|object| AuditedValue::deserialize(object).ok())
+    {
+        Some(AuditedValue {
+            from: Value::Null,
+            to,
+        }) => format!("{name} {to}"),
+        Some(AuditedValue {
+            from,
+            to: Value::Null,
+        }) => format!("{name} {from} to none"),
         Some(AuditedValue { from, to }) => format!("{name} {from} to {to}"),
         None => format!("{name} {value}"),
     };
     let changed: Vec<String> = changed.into_iter().flatten().map(one).collect();
-    if changed.is_empty() { String::new() } else { format!(" ({})", changed.join(", ")) }
+    if changed.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", changed.join(", "))
+    }
 }
 
 fn audit(page: &AuditLogPage) -> String {
     let row = |entry: &AuditLogEntry| {
-        let made = entry.made.as_ref().map(|made| format!(" made {made}")).unwrap_or_default();
+        let made = entry
+            .made
+            .as_ref()
+            .map(|made| format!(" made {made}"))
+            .unwrap_or_default();
         [
             second(&entry.when),
             or_dash(&entry.node),
             or_dash(&entry.who),
             or_dash(entry.from.as_deref().unwrap_or_default()),
-            format!("{}{made}{}", or_dash(&entry.what), changes(entry.changed.as_ref())),
+            format!(
+                "{}{made}{}",
+                or_dash(&entry.what),
+                changes(entry.changed.as_ref())
+            ),
         ]
     };
     let head = ["when", "node", "who", "from", "what"].map(String::from);
-    aligned(&std::iter::once(head).chain(page.items.iter().map(row)).collect::<Vec<_>>())
+    aligned(
+        &std::iter::once(head)
+            .chain(page.items.iter().map(row))
+            .collect::<Vec<_>>(),
+    )
 }
 
 #[cfg(test)]
@@ -159,13 +223,33 @@ mod tests {
 
     #[test]
     fn an_entry_shows_old_and_new_values() {
-        let entry = |what: &str, changed: Value| json!({ "when": "2026-12-17T21:45:00.000Z", "node": "eu-1", "who": "ana", "from": null, "what": what, "made": null, "changed": changed });
-        let plan = json!({ "plan": { "from": "silver", "to": "gold" }, "scopes": { "from": null, "to": ["read"] } });
-        let page = json!({ "items": [entry("PATCH /v1/clients/acme", plan), entry("reload", json!({ "refused": "no" })), entry("POST /v1/leave", Value::Null)] });
+        let entry = |what: &str, changed: Value| {
+            json!({
+                "when": "2026-12-17T21:45:00.000Z",
+                "node": "eu-1",
+                "who": "ana",
+                "from": null,
+                "what": what,
+                "made": null,
+                "changed": changed,
+            })
+        };
+        let plan = json!({
+            "plan": { "from": "silver", "to": "gold" },
+            "scopes": { "from": null, "to": ["read"] },
+        });
+        let page = json!({
+            "items": [
+                entry("PATCH /v1/clients/acme", plan),
+                entry("reload", json!({ "refused": "no" })),
+                entry("POST /v1/leave", Value::Null),
+            ],
+        });
         assert_eq!(
             audit(&serde_json::from_value(page).expect("a page")),
             "when                 node  who  from  what\n\
-             2026-12-17 21:45:00  eu-1  ana  -     PATCH /v1/clients/acme (plan \"silver\" to \"gold\", scopes [\"read\"])\n\
+             2026-12-17 21:45:00  eu-1  ana  -     PATCH /v1/clients/acme (plan \"silver\" to \
+             \"gold\", scopes [\"read\"])\n\
              2026-12-17 21:45:00  eu-1  ana  -     reload (refused \"no\")\n\
              2026-12-17 21:45:00  eu-1  ana  -     POST /v1/leave\n"
         );

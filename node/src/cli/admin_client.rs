@@ -104,13 +104,27 @@ impl From<SendFailure> for CliError {
 }
 
 impl AdminClient {
-    pub(super) fn fetch<T: DeserializeOwned>(&self, path: &str, surroundings: &CliContext) -> Result<Received<T>, CliError> {
+    pub(super) fn fetch<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        surroundings: &CliContext,
+    ) -> Result<Received<T>, CliError> {
         Ok(self.try_fetch(path, surroundings)?)
     }
 
     /// Fetches a path of the admin API, for a command that acts differently if no node runs.
-    pub(super) fn try_fetch<T: DeserializeOwned>(&self, path: &str, surroundings: &CliContext) -> Result<Received<T>, SendFailure> {
-        let answer = self.node.exchange(self.authorization(surroundings), Request::get(path), None, RESPONSE_TIMEOUT, surroundings)?;
+    pub(super) fn try_fetch<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        surroundings: &CliContext,
+    ) -> Result<Received<T>, SendFailure> {
+        let answer = self.node.exchange(
+            self.authorization(surroundings),
+            Request::get(path),
+            None,
+            RESPONSE_TIMEOUT,
+            surroundings,
+        )?;
         let json = self.with_token_help(self.node.read_answer(&answer), surroundings)?;
         Ok(self.node.received(json)?)
     }
@@ -121,16 +135,29 @@ impl AdminClient {
         path: &str,
         surroundings: &CliContext,
     ) -> Result<Option<Received<T>>, CliError> {
-        let answer = self.node.exchange(self.authorization(surroundings), Request::get(path), None, RESPONSE_TIMEOUT, surroundings)?;
+        let answer = self.node.exchange(
+            self.authorization(surroundings),
+            Request::get(path),
+            None,
+            RESPONSE_TIMEOUT,
+            surroundings,
+        )?;
         if answer.status == StatusCode::NOT_FOUND {
             return Ok(None);
         }
-        self.node.received(self.with_token_help(self.node.read_answer(&answer), surroundings)?).map(Some)
+        self.node
+            .received(self.with_token_help(self.node.read_answer(&answer), surroundings)?)
+            .map(Some)
     }
 
     /// Fetches all items of a list, page by page. `path` must already have a query.
-    pub(super) fn fetch_all<T: DeserializeOwned>(&self, path: &str, surroundings: &CliContext) -> Result<Received<Vec<T>>, CliError> {
-        self.node.received(Value::Array(self.list(path, surroundings)?))
+    pub(super) fn fetch_all<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        surroundings: &CliContext,
+    ) -> Result<Received<Vec<T>>, CliError> {
+        self.node
+            .received(Value::Array(self.list(path, surroundings)?))
     }
 
     pub(super) fn submit<T: DeserializeOwned>(
@@ -140,31 +167,71 @@ impl AdminClient {
         body: &impl Serialize,
         surroundings: &CliContext,
     ) -> Result<Received<T>, CliError> {
-        self.node.received(self.send(method, path, Some(&serde_json::json!(body)), surroundings)?)
+        self.node
+            .received(self.send(method, path, Some(&serde_json::json!(body)), surroundings)?)
     }
 
     /// Sends a POST, for a command that acts differently if the node's release does not understand it.
-    pub(super) fn try_post(&self, path: &str, body: &Value, surroundings: &CliContext) -> Result<Value, SendFailure> {
-        let answer =
-            self.node.exchange(self.authorization(surroundings), Request::post(path), Some(body), RESPONSE_TIMEOUT, surroundings)?;
+    pub(super) fn try_post(
+        &self,
+        path: &str,
+        body: &Value,
+        surroundings: &CliContext,
+    ) -> Result<Value, SendFailure> {
+        let answer = self.node.exchange(
+            self.authorization(surroundings),
+            Request::post(path),
+            Some(body),
+            RESPONSE_TIMEOUT,
+            surroundings,
+        )?;
         self.read_reply(&answer, surroundings)
     }
 
-    pub(super) fn remove<T: DeserializeOwned>(&self, path: &str, surroundings: &CliContext) -> Result<Received<T>, CliError> {
-        self.node.received(self.send(Method::DELETE, path, None, surroundings)?)
+    pub(super) fn remove<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        surroundings: &CliContext,
+    ) -> Result<Received<T>, CliError> {
+        self.node
+            .received(self.send(Method::DELETE, path, None, surroundings)?)
     }
 
     /// Deserializes the JSON that [`Self::post_slow`] or [`Self::send_change`] has returned.
-    pub(super) fn received<T: DeserializeOwned>(&self, json: Value) -> Result<Received<T>, CliError> {
+    pub(super) fn received<T: DeserializeOwned>(
+        &self,
+        json: Value,
+    ) -> Result<Received<T>, CliError> {
         self.node.received(json)
     }
 
     /// Sends a POST that waits for other members, and that earlier releases do not know.
-    pub(super) fn order<T: DeserializeOwned>(&self, path: &str, body: &Value, surroundings: &CliContext) -> Result<Received<T>, CliError> {
-        let answer = self.node.exchange(self.authorization(surroundings), Request::post(path), Some(body), CHANGE_TIMEOUT, surroundings)?;
-        if serde_json::from_slice::<ErrorReply>(&answer.body).is_ok_and(|reply| ["E9008", "E9010"].contains(&&*reply.code)) {
-            let message = format!("the release of {} is too old for this command; upgrade all members first", self.node.name());
-            return Err(CliError { exit: Exit::Failed, code: error::OTHER_VERSION, message, help: None });
+    pub(super) fn order<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        body: &Value,
+        surroundings: &CliContext,
+    ) -> Result<Received<T>, CliError> {
+        let answer = self.node.exchange(
+            self.authorization(surroundings),
+            Request::post(path),
+            Some(body),
+            CHANGE_TIMEOUT,
+            surroundings,
+        )?;
+        if serde_json::from_slice::<ErrorReply>(&answer.body)
+            .is_ok_and(|reply| ["E9008", "E9010"].contains(&&*reply.code))
+        {
+            let message = format!(
+                "the release of {} is too old for this command; upgrade all members first",
+                self.node.name()
+            );
+            return Err(CliError {
+                exit: Exit::Failed,
+                code: error::OTHER_VERSION,
+                message,
+                help: None,
+            });
         }
         self.received(self.with_token_help(self.node.read_answer(&answer), surroundings)?)
     }
@@ -182,12 +249,22 @@ impl AdminClient {
         let answer = std::thread::scope(|scope| {
             let waiting = scope.spawn(move || {
                 let _ended = ended;
-                self.node.exchange(authorization, Request::post(path), Some(body), CHANGE_TIMEOUT, surroundings)
+                self.node.exchange(
+                    authorization,
+                    Request::post(path),
+                    Some(body),
+                    CHANGE_TIMEOUT,
+                    surroundings,
+                )
             });
-            while end.recv_timeout(Duration::from_secs(1)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+            while end.recv_timeout(Duration::from_secs(1))
+                == Err(std::sync::mpsc::RecvTimeoutError::Timeout)
+            {
                 meanwhile();
             }
-            waiting.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            waiting
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         });
         self.with_token_help(self.node.read_answer(&answer?), surroundings)
     }
@@ -197,7 +274,9 @@ impl AdminClient {
         let mut items = Vec::new();
         let mut cursor = String::new();
         loop {
-            let page: Page<Value> = self.fetch(&format!("{path}{cursor}"), surroundings)?.content;
+            let page: Page<Value> = self
+                .fetch(&format!("{path}{cursor}"), surroundings)?
+                .content;
             items.extend(page.items);
             match page.next {
                 Some(next) => cursor = format!("&cursor={next}"),
@@ -216,18 +295,46 @@ impl AdminClient {
     }
 
     /// Fetches a path whose response is not JSON, and returns the body whatever the status.
-    pub(super) fn get_text(&self, path: &str, surroundings: &CliContext) -> Result<String, CliError> {
-        let answer = self.node.exchange(self.authorization(surroundings), Request::get(path), None, RESPONSE_TIMEOUT, surroundings)?;
+    pub(super) fn get_text(
+        &self,
+        path: &str,
+        surroundings: &CliContext,
+    ) -> Result<String, CliError> {
+        let answer = self.node.exchange(
+            self.authorization(surroundings),
+            Request::get(path),
+            None,
+            RESPONSE_TIMEOUT,
+            surroundings,
+        )?;
         Ok(String::from_utf8_lossy(&answer.body).into_owned())
     }
 
     fn authorization(&self, surroundings: &CliContext) -> Option<String> {
-        let token = self.token.clone().or_else(|| local_node::read_token(self.node.address(surroundings), surroundings))?;
+        let token = self
+            .token
+            .clone()
+            .or_else(|| local_node::read_token(self.node.address(surroundings), surroundings))?;
         Some(format!("Bearer {token}"))
     }
 
-    fn send(&self, method: Method, path: &str, json: Option<&Value>, surroundings: &CliContext) -> Result<Value, CliError> {
-        self.with_token_help(self.node.send(self.authorization(surroundings), method, path, json, surroundings), surroundings)
+    fn send(
+        &self,
+        method: Method,
+        path: &str,
+        json: Option<&Value>,
+        surroundings: &CliContext,
+    ) -> Result<Value, CliError> {
+        self.with_token_help(
+            self.node.send(
+                self.authorization(surroundings),
+                method,
+                path,
+                json,
+                surroundings,
+            ),
+            surroundings,
+        )
     }
 
     /// Sends a change of a configuration document, or its dry run, to the admin API. Prints the errors that the node has found in it.
@@ -240,17 +347,37 @@ impl AdminClient {
         terminal: &mut Terminal<'_>,
     ) -> Result<Value, SendFailure> {
         let may_change = precondition.is_some();
-        let request =
-            precondition.into_iter().fold(Request::builder().method(method).uri(path), |it, (name, value)| it.header(name, value));
-        let answer =
-            self.node.exchange(self.authorization(surroundings), request, json, CHANGE_TIMEOUT, surroundings).map_err(|failure| {
+        let request = precondition.into_iter().fold(
+            Request::builder().method(method).uri(path),
+            |it, (name, value)| it.header(name, value),
+        );
+        let answer = self
+            .node
+            .exchange(
+                self.authorization(surroundings),
+                request,
+                json,
+                CHANGE_TIMEOUT,
+                surroundings,
+            )
+            .map_err(|failure| {
                 let error = CliError::from(failure);
-                let help =
-                    "a trial ends by itself within five seconds; `shoal history` at another node shows whether the change was stored";
-                CliError { help: if may_change { Some(help.into()) } else { error.help.clone() }, ..error }
+                let help = "a trial ends by itself within five seconds; `shoal history` at another \
+                            node shows whether the change was stored";
+                CliError {
+                    help: if may_change {
+                        Some(help.into())
+                    } else {
+                        error.help.clone()
+                    },
+                    ..error
+                }
             })?;
         if !answer.status.is_success() {
-            for problem in serde_json::from_slice::<ErrorReply>(&answer.body).unwrap_or_default().problems {
+            for problem in serde_json::from_slice::<ErrorReply>(&answer.body)
+                .unwrap_or_default()
+                .problems
+            {
                 write!(terminal.err, "{}", problem.text).map_err(CliError::from)?;
             }
         }
@@ -258,48 +385,86 @@ impl AdminClient {
     }
 
     /// Returns the JSON of a reply, or the failure that its error code stands for.
-    fn read_reply(&self, answer: &HttpResponse, surroundings: &CliContext) -> Result<Value, SendFailure> {
-        self.with_token_help(self.node.read_answer(answer), surroundings).map_err(|error| {
-            let reply: ErrorReply = serde_json::from_slice(&answer.body).unwrap_or_default();
-            match reply.code.as_str() {
-                "E9008" => SendFailure::UnknownPath(error),
-                "E9011" => SendFailure::InvalidParameter(error),
-                _ => SendFailure::Other(error),
-            }
-        })
+    fn read_reply(
+        &self,
+        answer: &HttpResponse,
+        surroundings: &CliContext,
+    ) -> Result<Value, SendFailure> {
+        self.with_token_help(self.node.read_answer(answer), surroundings)
+            .map_err(|error| {
+                let reply: ErrorReply = serde_json::from_slice(&answer.body).unwrap_or_default();
+                match reply.code.as_str() {
+                    "E9008" => SendFailure::UnknownPath(error),
+                    "E9011" => SendFailure::InvalidParameter(error),
+                    _ => SendFailure::Other(error),
+                }
+            })
     }
 
-    fn with_token_help(&self, mut result: Result<Value, CliError>, surroundings: &CliContext) -> Result<Value, CliError> {
-        if let (Err(CliError { code: error::TOKEN, help, .. }), None) = (&mut result, &self.token) {
-            *help = Some(local_node::token_help(self.node.address(surroundings), surroundings));
+    fn with_token_help(
+        &self,
+        mut result: Result<Value, CliError>,
+        surroundings: &CliContext,
+    ) -> Result<Value, CliError> {
+        if let (
+            Err(CliError {
+                code: error::TOKEN,
+                help,
+                ..
+            }),
+            None,
+        ) = (&mut result, &self.token)
+        {
+            *help = Some(local_node::token_help(
+                self.node.address(surroundings),
+                surroundings,
+            ));
         }
         result
     }
 }
 
 impl AdminNode {
-    pub(super) fn received<T: DeserializeOwned>(&self, json: Value) -> Result<Received<T>, CliError> {
-        let content = serde_json::from_value(json.clone()).map_err(|error| self.version_mismatch(&error.to_string()))?;
+    pub(super) fn received<T: DeserializeOwned>(
+        &self,
+        json: Value,
+    ) -> Result<Received<T>, CliError> {
+        let content = serde_json::from_value(json.clone())
+            .map_err(|error| self.version_mismatch(&error.to_string()))?;
         Ok(Received { content, json })
     }
 
     /// Sends a user's name and password in place of a token.
-    pub(super) fn post_as(&self, name: &str, password: &str, path: &str, surroundings: &CliContext) -> Result<Value, CliError> {
+    pub(super) fn post_as(
+        &self,
+        name: &str,
+        password: &str,
+        path: &str,
+        surroundings: &CliContext,
+    ) -> Result<Value, CliError> {
         let authorization = format!("Basic {}", STANDARD.encode(format!("{name}:{password}")));
         self.send(Some(authorization), Method::POST, path, None, surroundings)
     }
 
     fn address(&self, surroundings: &CliContext) -> &HostAddress {
         self.resolved.get_or_init(|| {
-            let address = self.admin.clone().unwrap_or_else(|| local_node::admin_address(surroundings));
+            let address = self
+                .admin
+                .clone()
+                .unwrap_or_else(|| local_node::admin_address(surroundings));
             // With `--ca`, TLS is used even if the address says otherwise, so that the token is never sent unencrypted.
-            HostAddress { tls: address.tls || self.ca.is_some(), ..address }
+            HostAddress {
+                tls: address.tls || self.ca.is_some(),
+                ..address
+            }
         })
     }
 
     /// Returns how error messages name the node: by its address, if that is known.
     fn name(&self) -> String {
-        self.resolved.get().map_or_else(|| "the node".to_string(), HostAddress::to_string)
+        self.resolved
+            .get()
+            .map_or_else(|| "the node".to_string(), HostAddress::to_string)
     }
 
     fn send(
@@ -321,7 +486,8 @@ impl AdminNode {
 
     fn read_answer(&self, answer: &HttpResponse) -> Result<Value, CliError> {
         if answer.status.is_success() {
-            return serde_json::from_slice(&answer.body).map_err(|error| self.version_mismatch(&error.to_string()));
+            return serde_json::from_slice(&answer.body)
+                .map_err(|error| self.version_mismatch(&error.to_string()));
         }
         Err(self.api_error(answer.status, &answer.body))
     }
@@ -340,13 +506,24 @@ impl AdminNode {
         let mut body = Bytes::new();
         if let Some(json) = json {
             request = request.header(header::CONTENT_TYPE, "application/json");
-            body = serde_json::to_vec(json).expect("a JSON value can be written").into();
+            body = serde_json::to_vec(json)
+                .expect("a JSON value can be written")
+                .into();
         }
         let request = request.body(Full::new(body)).map_err(|_| {
-            CliError::usage("the token contains characters that are not valid in a header", "copy it from what the node printed")
+            CliError::usage(
+                "the token contains characters that are not valid in a header",
+                "copy it from what the node printed",
+            )
         })?;
         let trust = CertificateTrust::Authorities(self.ca.as_deref());
-        block_on(send_request(&*surroundings.world, self.address(surroundings), trust, request, within))?
+        block_on(send_request(
+            &*surroundings.world,
+            self.address(surroundings),
+            trust,
+            request,
+            within,
+        ))?
     }
 
     fn version_mismatch(&self, why: &str) -> CliError {
@@ -360,8 +537,19 @@ impl AdminNode {
 
     /// Converts an error response of the admin API into the command's error, with the node's own message.
     fn api_error(&self, status: StatusCode, body: &[u8]) -> CliError {
-        let ErrorReply { code, title, detail, retry_after_s, unexpected_refusals, .. } = serde_json::from_slice(body).unwrap_or_default();
-        let title = if title.is_empty() { status.to_string() } else { title };
+        let ErrorReply {
+            code,
+            title,
+            detail,
+            retry_after_s,
+            unexpected_refusals,
+            ..
+        } = serde_json::from_slice(body).unwrap_or_default();
+        let title = if title.is_empty() {
+            status.to_string()
+        } else {
+            title
+        };
         let said = detail.clone().unwrap_or_else(|| title.clone());
         match code.as_str() {
             "E9004" | "E9005" | "E9006" => CliError {
@@ -393,19 +581,27 @@ impl AdminNode {
                 help: None,
             },
             code @ ("E9055" | "E9056" | "E9057" | "E9058" | "E9059") => CliError {
-                exit: if code == "E9056" { Exit::Refused } else { Exit::Failed },
+                exit: if code == "E9056" {
+                    Exit::Refused
+                } else {
+                    Exit::Failed
+                },
                 code: error::known_code(code),
                 message: format!("nothing was changed: {said}"),
                 help: match code {
                     "E9055" => Some("if that is intended, use --allow-open"),
-                    "E9057" => Some("look at it with `shoal history` and `shoal diff`, and apply again"),
-                    "E9058" if unexpected_refusals == Some(false) => {
-                        Some("fix the cause and apply again; --now skips the trial if this failure is expected")
+                    "E9057" => {
+                        Some("look at it with `shoal history` and `shoal diff`, and apply again")
                     }
+                    "E9058" if unexpected_refusals == Some(false) => Some(
+                        "fix the cause and apply again; --now skips the trial if this failure is \
+                         expected",
+                    ),
                     // Also for a node of an earlier release, whose reply lacks the field.
-                    "E9058" => {
-                        Some("fix the cause and apply again; --accept-refusals accepts intended refusals, and --now skips the trial")
-                    }
+                    "E9058" => Some(
+                        "fix the cause and apply again; --accept-refusals accepts intended \
+                         refusals, and --now skips the trial",
+                    ),
                     "E9059" => Some("correct that, or go on without a member by --skip NODE"),
                     _ => None,
                 }
@@ -418,16 +614,22 @@ impl AdminNode {
                 message: format!("{}: {}", self.name(), title),
                 help: Some(said),
             },
-            code @ ("E9017" | "E9018" | "E9019" | "E9020" | "E9021" | "E9022" | "E9023" | "E9024" | "E9030" | "E9031" | "E9032"
-            | "E9033" | "E9040" | "E9041" | "E9042" | "E9043" | "E9044" | "E9045" | "E9046" | "E9047" | "E9048" | "E9049"
-            | "E9013" | "E9060" | "E9061" | "E9062" | "E9063") => {
-                CliError { exit: Exit::Failed, code: error::known_code(code), message: said, help: None }
-            }
+            code @ ("E9017" | "E9018" | "E9019" | "E9020" | "E9021" | "E9022" | "E9023"
+            | "E9024" | "E9030" | "E9031" | "E9032" | "E9033" | "E9040" | "E9041"
+            | "E9042" | "E9043" | "E9044" | "E9045" | "E9046" | "E9047" | "E9048"
+            | "E9049" | "E9013" | "E9060" | "E9061" | "E9062" | "E9063") => CliError {
+                exit: Exit::Failed,
+                code: error::known_code(code),
+                message: said,
+                help: None,
+            },
             _ => CliError {
                 exit: Exit::Failed,
                 code: error::UNREACHABLE,
                 message: format!("{} answered {status}: {said}", self.name()),
-                help: (!code.starts_with("E9")).then(|| "check that this is the admin listener: its address is `bind` of [admin]".into()),
+                help: (!code.starts_with("E9")).then(|| {
+                    "check that this is the admin listener: its address is `bind` of [admin]".into()
+                }),
             },
         }
     }
@@ -438,7 +640,9 @@ pub(super) fn percent_encoded(word: &str) -> String {
     let mut encoded = String::with_capacity(word.len());
     for byte in word.bytes() {
         match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b':' => encoded.push(byte.into()),
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b':' => {
+                encoded.push(byte.into())
+            }
             _ => encoded += &format!("%{byte:02X}"),
         }
     }
@@ -462,13 +666,24 @@ pub(super) async fn send_request(
     request: Request<Full<Bytes>>,
     within: Duration,
 ) -> Result<HttpResponse, SendFailure> {
-    let tls = if address.tls { Some(tls(world, trust)?) } else { None };
+    let tls = if address.tls {
+        Some(tls(world, trust)?)
+    } else {
+        None
+    };
     let endpoint = address.endpoint(EndpointProtocol::H1, NameServers::default());
-    let authority = address.authority().parse().expect("an address is a header value");
+    let authority = address
+        .authority()
+        .parse()
+        .expect("an address is a header value");
     let target = HttpTarget::direct(&endpoint, tls.as_ref(), &authority);
-    let response = target.send(world, request, within, BodyLimit::Whole(RESPONSE_MAX)).await;
+    let response = target
+        .send(world, request, within, BodyLimit::Whole(RESPONSE_MAX))
+        .await;
     response.map_err(|error| match &error {
-        HttpClientError::Connect(ConnectError::Refused(cause)) if cause.kind() == io::ErrorKind::ConnectionRefused => {
+        HttpClientError::Connect(ConnectError::Refused(cause))
+            if cause.kind() == io::ErrorKind::ConnectionRefused =>
+        {
             SendFailure::ConnectionRefused(unreachable(address, "connection refused"))
         }
         _ => SendFailure::Other(unreachable(address, &describe(&error, address))),
@@ -479,27 +694,48 @@ fn tls(world: &dyn World, trust: CertificateTrust<'_>) -> Result<UpstreamTls, Cl
     let made = match trust {
         CertificateTrust::Local => UpstreamTls::for_loopback(),
         CertificateTrust::Authorities(ca) => {
-            let files = EndpointTls { ca: ca.map(Path::to_path_buf), ..EndpointTls::default() };
+            let files = EndpointTls {
+                ca: ca.map(Path::to_path_buf),
+                ..EndpointTls::default()
+            };
             let disk = world.disk();
             let read = |path: &Path| disk.read(path);
-            UpstreamTls::load(&files, EndpointProtocol::H1, &SystemRoots::default(), &read, world.wall_time())
+            UpstreamTls::load(
+                &files,
+                EndpointProtocol::H1,
+                &SystemRoots::default(),
+                &read,
+                world.wall_time(),
+            )
         }
     };
-    made.map_err(|error| CliError { exit: Exit::Failed, code: error::TLS, message: error.to_string(), help: None })
+    made.map_err(|error| CliError {
+        exit: Exit::Failed,
+        code: error::TLS,
+        message: error.to_string(),
+        help: None,
+    })
 }
 
 fn describe(error: &HttpClientError, address: &HostAddress) -> String {
     match error {
         HttpClientError::Connect(error) => describe_connect_error(error),
-        HttpClientError::Head(error) if !error.is_parse() => "it closed the connection without an answer".to_string(),
+        HttpClientError::Head(error) if !error.is_parse() => {
+            "it closed the connection without an answer".to_string()
+        }
         HttpClientError::Head(error) if address.tls => format!("it does not speak HTTP: {error}"),
         HttpClientError::Head(error) => {
-            format!("it does not speak HTTP: {error}; if it speaks TLS, write https://{}", address.authority())
+            format!(
+                "it does not speak HTTP: {error}; if it speaks TLS, write https://{}",
+                address.authority()
+            )
         }
         HttpClientError::Url(error) => error.clone(),
         HttpClientError::Request(error) => format!("the request cannot be written: {error}"),
         HttpClientError::Body(error) => format!("its response is incomplete: {error}"),
-        HttpClientError::BodyTooLong => "its response is incomplete: length limit exceeded".to_string(),
+        HttpClientError::BodyTooLong => {
+            "its response is incomplete: length limit exceeded".to_string()
+        }
         HttpClientError::Closed => "it closed the connection".to_string(),
         HttpClientError::TimedOut => "it does not answer in time".to_string(),
     }
@@ -510,7 +746,9 @@ fn describe_connect_error(error: &ConnectError) -> String {
         ConnectError::Name(error) => format!("its name has no address: {error}"),
         ConnectError::Refused(error) => format!("the connection failed: {error}"),
         ConnectError::Tls(error) => format!("no TLS with it: {}", describe_handshake_error(error)),
-        ConnectError::TimedOut | ConnectError::PoolFull | ConnectError::WaitingFull => "it does not answer in time".to_string(),
+        ConnectError::TimedOut | ConnectError::PoolFull | ConnectError::WaitingFull => {
+            "it does not answer in time".to_string()
+        }
     }
 }
 
@@ -520,8 +758,9 @@ fn unreachable(address: &HostAddress, why: &str) -> CliError {
         code: error::UNREACHABLE,
         message: format!("{address}: {why}"),
         help: Some(
-            "start a node with `shoal run`, or name the one you mean by --admin or SHOAL_ADMIN; without them, ./shoal.toml names it. \
-             A node that runs may be out of file descriptors: see its log, or ask another member"
+            "start a node with `shoal run`, or name the one you mean by --admin or SHOAL_ADMIN; \
+             without them, ./shoal.toml names it. A node that runs may be out of file descriptors: \
+             see its log, or ask another member"
                 .to_string(),
         ),
     }

@@ -7,7 +7,9 @@ use super::{
     keys::changes::{MissingMembersArgs, replication_text},
     table::aligned,
 };
-use api::auth::{CallerToForget, EndedSessions, ForgottenCaller, IssuerReport, LogoutOrder, ProviderReport};
+use api::auth::{
+    CallerToForget, EndedSessions, ForgottenCaller, IssuerReport, LogoutOrder, ProviderReport,
+};
 use http::Method;
 
 #[derive(clap::Subcommand, Debug)]
@@ -55,7 +57,11 @@ pub(super) struct StatusArgs {
     output: OutputFormat,
 }
 
-pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: &Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match verb {
         Verb::Status(args) => status(args, context, terminal),
         Verb::Forget(args) => forget(args, context, terminal),
@@ -63,22 +69,47 @@ pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal
     }
 }
 
-fn forget(args: &ForgetArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let order = CallerToForget { client: args.client.clone() };
-    let done = args.admin.submit::<ForgottenCaller>(Method::POST, "/v1/auth/forget?wait=cluster", &order, context)?;
+fn forget(
+    args: &ForgetArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let order = CallerToForget {
+        client: args.client.clone(),
+    };
+    let done = args.admin.submit::<ForgottenCaller>(
+        Method::POST,
+        "/v1/auth/forget?wait=cluster",
+        &order,
+        context,
+    )?;
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
         OutputFormat::Text => {
             let callers = args.client.as_deref().unwrap_or("all callers");
-            writeln!(terminal.out, "any cached answer about {callers} is forgotten {}", replication_text(done.held_by.as_ref()))?;
+            writeln!(
+                terminal.out,
+                "any cached answer about {callers} is forgotten {}",
+                replication_text(done.held_by.as_ref())
+            )?;
         }
     }
     args.missing.exit_status(done.held_by.as_ref(), terminal)
 }
 
-fn logout(args: &LogoutArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let order = LogoutOrder { user: args.user.clone(), provider: args.provider.clone() };
-    let send = |path: &str| args.admin.try_post(path, &serde_json::json!(order), context);
+fn logout(
+    args: &LogoutArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let order = LogoutOrder {
+        user: args.user.clone(),
+        provider: args.provider.clone(),
+    };
+    let send = |path: &str| {
+        args.admin
+            .try_post(path, &serde_json::json!(order), context)
+    };
     let done = match send("/v1/auth/logout?wait=cluster") {
         // A node of version 0.3.0 refuses `wait`, and has not ended any session then.
         Err(SendFailure::InvalidParameter(_)) => send("/v1/auth/logout")?,
@@ -90,48 +121,108 @@ fn logout(args: &LogoutArgs, context: &CliContext, terminal: &mut Terminal<'_>) 
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
         OutputFormat::Text => {
-            let place = if held_by.is_some() { replication_text(held_by) } else { "on this node".into() };
-            writeln!(terminal.out, "any session that {} has at {} has ended {place}", args.user, done.providers.join(", "))?;
-            writeln!(terminal.err, "the user can sign in again, unless the account is disabled at the issuer")?;
+            let place = if held_by.is_some() {
+                replication_text(held_by)
+            } else {
+                "on this node".into()
+            };
+            writeln!(
+                terminal.out,
+                "any session that {} has at {} has ended {place}",
+                args.user,
+                done.providers.join(", ")
+            )?;
+            writeln!(
+                terminal.err,
+                "the user can sign in again, unless the account is disabled at the issuer"
+            )?;
         }
     }
     if held_by.is_none() {
         writeln!(
             terminal.err,
-            "warning: this node's release does not say which members have the logout; `shoal members` shows those that are gone"
+            "warning: this node's release does not say which members have the logout; \
+             `shoal members` shows those that are gone"
         )?;
     }
     args.missing.exit_status(held_by, terminal)
 }
 
-fn status(args: &StatusArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let providers = args.admin.fetch::<Vec<ProviderReport>>("/v1/auth", context)?;
+fn status(
+    args: &StatusArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let providers = args
+        .admin
+        .fetch::<Vec<ProviderReport>>("/v1/auth", context)?;
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", providers.json)?,
-        OutputFormat::Text if providers.is_empty() => writeln!(terminal.out, "no provider: callers need no credentials")?,
+        OutputFormat::Text if providers.is_empty() => {
+            writeln!(terminal.out, "no provider: callers need no credentials")?
+        }
         OutputFormat::Text => write!(terminal.out, "{}", status_text(&providers))?,
     }
     Ok(Exit::Ok)
 }
 
 fn status_text(providers: &[ProviderReport]) -> String {
-    let mut rows = vec![["provider", "type", "issuer", "keys", "age", "next fetch", "last error"].map(str::to_string)];
+    let mut rows = vec![
+        [
+            "provider",
+            "type",
+            "issuer",
+            "keys",
+            "age",
+            "next fetch",
+            "last error",
+        ]
+        .map(str::to_string),
+    ];
     let mut unused = String::new();
     for provider in providers {
-        for key in provider.issuer.iter().flat_map(|issuer| &issuer.unused_keys) {
-            let id = key.id.as_ref().map_or_else(|| "without id".to_string(), |id| id.escape_debug().to_string());
+        for key in provider
+            .issuer
+            .iter()
+            .flat_map(|issuer| &issuer.unused_keys)
+        {
+            let id = key.id.as_ref().map_or_else(
+                || "without id".to_string(),
+                |id| id.escape_debug().to_string(),
+            );
             unused += &format!("{}: key {id} is not used: {}\n", provider.provider, key.why);
         }
-        let [issuer, keys, age, next_fetch, last_error] = provider.issuer.as_ref().map_or_else(|| ["-"; 5].map(String::from), issuer_cells);
-        rows.push([provider.provider.clone(), provider.r#type.clone(), issuer, keys, age, next_fetch, last_error]);
+        let [issuer, keys, age, next_fetch, last_error] = provider
+            .issuer
+            .as_ref()
+            .map_or_else(|| ["-"; 5].map(String::from), issuer_cells);
+        rows.push([
+            provider.provider.clone(),
+            provider.r#type.clone(),
+            issuer,
+            keys,
+            age,
+            next_fetch,
+            last_error,
+        ]);
     }
     aligned(&rows) + &unused
 }
 
 fn issuer_cells(issuer: &IssuerReport) -> [String; 5] {
-    let duration = |seconds: Option<u64>| seconds.map_or_else(|| "-".to_string(), |seconds| format_duration(seconds * 1_000));
+    let duration = |seconds: Option<u64>| {
+        seconds.map_or_else(
+            || "-".to_string(),
+            |seconds| format_duration(seconds * 1_000),
+        )
+    };
     let keys = if !issuer.keys.is_empty() {
-        issuer.keys.iter().map(|key| key.id.as_deref().unwrap_or("without id")).collect::<Vec<_>>().join(", ")
+        issuer
+            .keys
+            .iter()
+            .map(|key| key.id.as_deref().unwrap_or("without id"))
+            .collect::<Vec<_>>()
+            .join(", ")
     } else if issuer.keys_from.is_empty() {
         "-".into()
     } else if issuer.unused_keys.is_empty() {
@@ -140,5 +231,11 @@ fn issuer_cells(issuer: &IssuerReport) -> [String; 5] {
         "none usable".into()
     };
     let last_error = issuer.last_error.as_deref().unwrap_or("-").into();
-    [issuer.name.clone(), keys, duration(issuer.fetched_s_ago), duration(issuer.next_fetch_in_s), last_error]
+    [
+        issuer.name.clone(),
+        keys,
+        duration(issuer.fetched_s_ago),
+        duration(issuer.next_fetch_in_s),
+        last_error,
+    ]
 }

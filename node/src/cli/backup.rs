@@ -9,7 +9,10 @@ mod job;
 mod reporting;
 pub(super) mod restore;
 
-use super::{CliContext, CliError, Exit, OutputFormat, Terminal, configured_node::ConfiguredNode, duration, error, signals::Signals};
+use super::{
+    CliContext, CliError, Exit, OutputFormat, Terminal, configured_node::ConfiguredNode, duration,
+    error, signals::Signals,
+};
 use ::cluster::{
     Disk,
     backoff::Backoff,
@@ -80,7 +83,13 @@ pub(super) struct PassphraseArgs {
     #[arg(long, value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
     /// The passphrase itself, for use with a secret store.
-    #[arg(long, env = "SHOAL_BACKUP_PASSPHRASE", hide_env_values = true, hide = true, conflicts_with = "passphrase_file")]
+    #[arg(
+        long,
+        env = "SHOAL_BACKUP_PASSPHRASE",
+        hide_env_values = true,
+        hide = true,
+        conflicts_with = "passphrase_file"
+    )]
     passphrase: Option<String>,
 }
 
@@ -124,12 +133,16 @@ impl PassphraseArgs {
     fn passphrase(&self, disk: &dyn Disk) -> Result<Secret, CliError> {
         let text = match (&self.passphrase_file, &self.passphrase) {
             (Some(file), _) => {
-                let content = disk.read(file).map_err(|error| refused(format!("{} cannot be read: {error}", file.display())))?;
-                String::from_utf8(content).map_err(|_| refused(format!("{} is not text", file.display())))?
+                let content = disk.read(file).map_err(|error| {
+                    refused(format!("{} cannot be read: {error}", file.display()))
+                })?;
+                String::from_utf8(content)
+                    .map_err(|_| refused(format!("{} is not text", file.display())))?
             }
             (None, Some(text)) => text.clone(),
             (None, None) => {
-                let help = "use --passphrase-file FILE, or set SHOAL_BACKUP_PASSPHRASE; keep it secret: with a backup and its passphrase, anyone can act as any node";
+                let help = "use --passphrase-file FILE, or set SHOAL_BACKUP_PASSPHRASE; keep it \
+                            secret: with a backup and its passphrase, anyone can act as any node";
                 return Err(CliError::usage("a backup needs a passphrase", help));
             }
         };
@@ -137,9 +150,15 @@ impl PassphraseArgs {
     }
 }
 
-pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn backup(
+    args: &BackupArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let here = ConfiguredNode::with_state_dir(args.config.as_ref(), context, terminal);
-    let Some(to) = &args.to else { return reporting::forget(&here?.directory, context, terminal) };
+    let Some(to) = &args.to else {
+        return reporting::forget(&here?.directory, context, terminal);
+    };
     let reporter = Reporter::new(args, to, here.as_ref().ok(), context);
     let made = match here.and_then(|here| prepare(args, to, here, context)) {
         Ok(job) => match args.every {
@@ -153,87 +172,174 @@ pub(super) fn backup(args: &BackupArgs, context: &CliContext, terminal: &mut Ter
 }
 
 /// Checks the arguments.
-fn prepare<'a>(args: &'a BackupArgs, to: &'a Path, here: ConfiguredNode, context: &'a CliContext) -> Result<BackupJob<'a>, CliError> {
+fn prepare<'a>(
+    args: &'a BackupArgs,
+    to: &'a Path,
+    here: ConfiguredNode,
+    context: &'a CliContext,
+) -> Result<BackupJob<'a>, CliError> {
     let passphrase = args.sealed.passphrase(&*context.world.disk())?;
     if passphrase.reveal().len() < PASSPHRASE_MIN {
         return Err(BackupError::ShortPassphrase.into());
     }
-    if to == Path::new(STREAM) && (args.output == OutputFormat::Json || io::stdout().is_terminal()) {
-        let help = "send it to a file, as in `--to - > shoal.backup`, without `-o json`, and without `-t` for kubectl or docker";
-        return Err(CliError::usage("with `--to -`, standard output has the backup alone, and must not be a terminal", help));
+    if to == Path::new(STREAM) && (args.output == OutputFormat::Json || io::stdout().is_terminal())
+    {
+        let help = "send it to a file, as in `--to - > shoal.backup`, without `-o json`, \
+                    and without `-t` for kubectl or docker";
+        return Err(CliError::usage(
+            "with `--to -`, standard output has the backup alone, and must not be a terminal",
+            help,
+        ));
     }
-    if args.every.is_some_and(|every| every < Duration::from_secs(1)) {
-        return Err(CliError::usage("--every is too short", "use at least 1s, as in --every 24h"));
+    if args
+        .every
+        .is_some_and(|every| every < Duration::from_secs(1))
+    {
+        return Err(CliError::usage(
+            "--every is too short",
+            "use at least 1s, as in --every 24h",
+        ));
     }
-    let job = BackupJob { args, to, here, passphrase, context };
+    let job = BackupJob {
+        args,
+        to,
+        here,
+        passphrase,
+        context,
+    };
     job.directory()?;
     Ok(job)
 }
 
 /// Makes backups until a signal comes. A failed backup does not end the loop, because a pod whose container has ended gets no requests.
-fn repeat(every: Duration, job: &BackupJob<'_>, reporter: &Reporter<'_>, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+fn repeat(
+    every: Duration,
+    job: &BackupJob<'_>,
+    reporter: &Reporter<'_>,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let world = &job.context.world;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
     let mut signals = runtime.block_on(async { Signals::new() })?;
-    writeln!(terminal.err, "a backup goes to {} whenever the newest there is {} old", job.to.display(), format_duration(every))?;
+    writeln!(
+        terminal.err,
+        "a backup goes to {} whenever the newest there is {} old",
+        job.to.display(),
+        format_duration(every)
+    )?;
     reporter.record(None, terminal)?;
     let mut pauses = Backoff::new(every.min(LOOK_PAUSE_MIN), every.min(LOOK_PAUSE_MAX));
     let mut is_compared = false;
     loop {
         // At random, so that nodes that start together do not all find the same backup due.
         let pause = pauses.next_delay_with_jitter(world.random_u64());
-        if runtime.block_on(async { tokio::time::timeout(pause, signals.leaving()).await }).is_ok() {
+        if runtime
+            .block_on(async { tokio::time::timeout(pause, signals.leaving()).await })
+            .is_ok()
+        {
             return Ok(Exit::Ok);
         }
-        let recent = job.directory().ok().flatten().and_then(|directory| directory.recent(job.own_name(), every, world.wall_time()));
+        let recent = job
+            .directory()
+            .ok()
+            .flatten()
+            .and_then(|directory| directory.recent(job.own_name(), every, world.wall_time()));
         let made = match recent {
             None => job.make(terminal),
             // A loss is reported now, and not only when the next backup is due.
             Some(made) if !is_compared || job.last_reported().is_none() => {
-                job.compare().and_then(|is_whole| if is_whole { Ok(made) } else { job.make(terminal) })
+                job.compare().and_then(|is_whole| {
+                    if is_whole {
+                        Ok(made)
+                    } else {
+                        job.make(terminal)
+                    }
+                })
             }
             Some(made) => Ok(made),
         };
         is_compared = made.is_ok();
         // A node that is still starting has its own problem, and its backup becomes overdue.
-        reporter.record(Some(&made).filter(|made| !matches!(made, Err(BackupFailure::NoState(_)))), terminal)?;
+        reporter.record(
+            Some(&made).filter(|made| !matches!(made, Err(BackupFailure::NoState(_)))),
+            terminal,
+        )?;
         if let Err(failure) = made {
-            writeln!(terminal.err, "the backup has failed, and is tried again: {}", failure.text())?;
+            writeln!(
+                terminal.err,
+                "the backup has failed, and is tried again: {}",
+                failure.text()
+            )?;
         }
     }
 }
 
 fn has_directory(backup: &Backup, directory: &str) -> bool {
-    backup.files.keys().any(|path| Path::new(path).starts_with(directory))
+    backup
+        .files
+        .keys()
+        .any(|path| Path::new(path).starts_with(directory))
 }
 
 fn contents(backup: &Backup) -> String {
     let parts = [
-        (true, "clients, keys, the audit log, quotas and certificates"),
+        (
+            true,
+            "clients, keys, the audit log, quotas and certificates",
+        ),
         (backup.has_documents(), "documents of the configuration"),
-        (has_directory(backup, usage::DIRECTORY), "usage and the last uses of keys, as far as this node has stored them"),
-        (has_directory(backup, queues::DIRECTORY), "messages in this node's queues on disk (`shoal backup --queues`)"),
-        (false, "the node's configuration file, and the files and secrets that it names"),
+        (
+            has_directory(backup, usage::DIRECTORY),
+            "usage and the last uses of keys, as far as this node has stored them",
+        ),
+        (
+            has_directory(backup, queues::DIRECTORY),
+            "messages in this node's queues on disk (`shoal backup --queues`)",
+        ),
+        (
+            false,
+            "the node's configuration file, and the files and secrets that it names",
+        ),
         (false, "messages in brokers, and the cache"),
     ];
-    let list = |is_in: bool| parts.iter().filter(|(has, _)| *has == is_in).map(|(_, part)| *part).collect::<Vec<_>>().join("; ");
+    let list = |is_in: bool| {
+        parts
+            .iter()
+            .filter(|(has, _)| *has == is_in)
+            .map(|(_, part)| *part)
+            .collect::<Vec<_>>()
+            .join("; ")
+    };
     format!("in it: {}\nnot in it: {}\n", list(true), list(false))
 }
 
 fn refused(message: String) -> CliError {
-    CliError { exit: Exit::Failed, code: error::BACKUP, message, help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::BACKUP,
+        message,
+        help: None,
+    }
 }
 
 impl From<BackupError> for CliError {
     fn from(error: BackupError) -> Self {
         let help = match &error {
-            BackupError::FileExists(_) => Some("stop the node if it is running, and move the existing files away".to_string()),
-            BackupError::ShortPassphrase => {
-                Some(format!("it needs at least {PASSPHRASE_MIN} bytes; `openssl rand -base64 24` prints a good one"))
+            BackupError::FileExists(_) => {
+                Some("stop the node if it is running, and move the existing files away".to_string())
             }
+            BackupError::ShortPassphrase => Some(format!(
+                "it needs at least {PASSPHRASE_MIN} bytes; `openssl rand -base64 24` prints a good \
+                 one"
+            )),
             _ => None,
         };
-        Self { help, ..refused(error.to_string()) }
+        Self {
+            help,
+            ..refused(error.to_string())
+        }
     }
 }
 
@@ -248,10 +354,21 @@ mod tests {
         let directory = tempfile::tempdir().expect("a folder");
         let file = directory.path().join("passphrase");
         let disk = RealWorld::new().disk();
-        for saved in ["correct horse", "correct horse\n", "\u{feff}correct horse\r\n"] {
+        for saved in [
+            "correct horse",
+            "correct horse\n",
+            "\u{feff}correct horse\r\n",
+        ] {
             disk.replace(&file, saved.as_bytes()).expect("a file");
-            let sealed = PassphraseArgs { passphrase_file: Some(file.clone()), passphrase: None };
-            assert_eq!(sealed.passphrase(&*disk).expect("it is text").reveal(), "correct horse", "{saved:?}");
+            let sealed = PassphraseArgs {
+                passphrase_file: Some(file.clone()),
+                passphrase: None,
+            };
+            assert_eq!(
+                sealed.passphrase(&*disk).expect("it is text").reveal(),
+                "correct horse",
+                "{saved:?}"
+            );
         }
     }
 }

@@ -22,17 +22,39 @@ pub(super) fn copy(
     let path = disk.real_path(&state_dir.join(directory))?;
     for path in (0..rounds).map(|_| disk.list(&path).or_else(unless_missing)) {
         for path in path? {
-            let Some(name) = path.file_name().and_then(|name| name.to_str()).filter(|name| !name.ends_with(".new")) else { continue };
+            let Some(name) = path
+                .file_name()
+                .and_then(|name| name.to_str())
+                .filter(|name| !name.ends_with(".new"))
+            else {
+                continue;
+            };
             // Its node may have deleted it since.
             let file = match disk.open_to_serve(&path) {
-                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::IsADirectory) => continue,
-                opened => opened.map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?.0,
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::NotFound | io::ErrorKind::IsADirectory
+                    ) =>
+                {
+                    continue;
+                }
+                opened => {
+                    opened
+                        .map_err(|error| {
+                            io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+                        })?
+                        .0
+                }
             };
             let content = files.entry(format!("{directory}/{name}")).or_default();
             let before = content.len();
             let length = usize::try_from(file.length()?).unwrap_or(usize::MAX);
             if length > before {
-                size = size.checked_add(length - before).filter(|size| *size <= size_max).ok_or(io::ErrorKind::FileTooLarge)?;
+                size = size
+                    .checked_add(length - before)
+                    .filter(|size| *size <= size_max)
+                    .ok_or(io::ErrorKind::FileTooLarge)?;
                 content.resize(length, 0);
                 file.read_at(before as u64, &mut content[before..])?;
             }

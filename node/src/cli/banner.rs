@@ -25,16 +25,35 @@ impl StartupBanner {
         let gateway = running.gateway();
         let mut listeners = Vec::new();
         for (name, address) in running.addresses() {
-            let listener = gateway.listeners.iter().find(|listener| listener.name == name);
-            let speaks = listener.map(|listener| listening(address, listener)).unwrap_or_default();
+            let listener = gateway
+                .listeners
+                .iter()
+                .find(|listener| listener.name == name);
+            let speaks = listener
+                .map(|listener| listening(address, listener))
+                .unwrap_or_default();
             listeners.push((name.to_string(), speaks));
         }
-        let admin = running.admin_address().map(|address| url(address, gateway.admin.tls.is_some()));
-        let made = gateway.admin.token.is_none().then(|| running.admin_token().reveal().to_string());
+        let admin = running
+            .admin_address()
+            .map(|address| url(address, gateway.admin.tls.is_some()));
+        let made = gateway
+            .admin
+            .token
+            .is_none()
+            .then(|| running.admin_token().reveal().to_string());
         let for_envoy = gateway.limits.iter().filter(|limit| limit.envoy.is_some());
-        let used = gateway.routes.iter().flat_map(|route| &route.limits).chain(for_envoy);
+        let used = gateway
+            .routes
+            .iter()
+            .flat_map(|route| &route.limits)
+            .chain(for_envoy);
         let limits = used.map(|limit| &limit.name).collect::<HashSet<_>>().len();
-        let serves = [count(gateway.routes.len(), "route"), count(gateway.services.len(), "service"), count(limits, "limit")];
+        let serves = [
+            count(gateway.routes.len(), "route"),
+            count(gateway.services.len(), "service"),
+            count(limits, "limit"),
+        ];
         Self {
             source,
             revision: gateway.revision.to_string(),
@@ -42,7 +61,9 @@ impl StartupBanner {
             token: if admin.is_some() { made } else { None },
             token_place: None,
             admin,
-            cluster: running.cluster().map(|(name, advertised, _)| format!("{name}, reached by other nodes at {advertised}")),
+            cluster: running.cluster().map(|(name, advertised, _)| {
+                format!("{name}, reached by other nodes at {advertised}")
+            }),
             serves: serves.join(", "),
         }
     }
@@ -50,10 +71,21 @@ impl StartupBanner {
 
 impl fmt::Display for StartupBanner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let source = self.source.as_ref().map(|source| format!("{source} ")).unwrap_or_default();
+        let source = self
+            .source
+            .as_ref()
+            .map(|source| format!("{source} "))
+            .unwrap_or_default();
         writeln!(f, "shoal {VERSION}  config {source}({})", self.revision)?;
         let names = self.listeners.iter().map(|(name, _)| name.chars().count());
-        let width = names.chain(["admin".len(), "serves".len(), self.cluster.as_ref().map_or(0, |_| "cluster".len())]).max().unwrap_or(0);
+        let width = names
+            .chain([
+                "admin".len(),
+                "serves".len(),
+                self.cluster.as_ref().map_or(0, |_| "cluster".len()),
+            ])
+            .max()
+            .unwrap_or(0);
         for (name, speaks) in &self.listeners {
             writeln!(f, "  {name:<width$}  {speaks}")?;
         }
@@ -93,16 +125,26 @@ fn listening(address: SocketAddr, listener: &ListenerConfig) -> String {
     if !listener.proxy_protocol.is_empty() {
         speaks.push("proxy protocol".to_string());
     }
-    let is_any_ipv4 = |other: &SocketAddr| other.is_ipv4() && other.ip().is_unspecified() && other.port() == address.port();
-    if address.is_ipv6() && address.ip().is_unspecified() && !listener.bind.iter().any(is_any_ipv4) {
-        speaks.push(format!("IPv6 only; add \"0.0.0.0:{}\" for IPv4", address.port()));
+    let is_any_ipv4 = |other: &SocketAddr| {
+        other.is_ipv4() && other.ip().is_unspecified() && other.port() == address.port()
+    };
+    if address.is_ipv6() && address.ip().is_unspecified() && !listener.bind.iter().any(is_any_ipv4)
+    {
+        speaks.push(format!(
+            "IPv6 only; add \"0.0.0.0:{}\" for IPv4",
+            address.port()
+        ));
     }
     speaks.join("  ")
 }
 
 /// Like [`listening`], for all addresses of a listener in a configuration.
 pub(super) fn listens(listener: &ListenerConfig) -> String {
-    let all: Vec<_> = listener.bind.iter().map(|address| listening(*address, listener)).collect();
+    let all: Vec<_> = listener
+        .bind
+        .iter()
+        .map(|address| listening(*address, listener))
+        .collect();
     all.join(", ")
 }
 
@@ -134,8 +176,16 @@ shoal VERSION  config shop.toml (a1f3c9)
   serves      3 routes, 1 service, 0 limits
 ";
         assert_eq!(banner.to_string(), expected.replace("VERSION", VERSION));
-        banner = StartupBanner { source: None, listeners: Vec::new(), admin: None, cluster: None, token: None, ..banner };
-        let expected = "shoal VERSION  config (a1f3c9)\n  admin   off\n  serves  3 routes, 1 service, 0 limits\n";
+        banner = StartupBanner {
+            source: None,
+            listeners: Vec::new(),
+            admin: None,
+            cluster: None,
+            token: None,
+            ..banner
+        };
+        let expected = "shoal VERSION  config (a1f3c9)\n  admin   off\n  serves  3 routes, \
+                        1 service, 0 limits\n";
         assert_eq!(banner.to_string(), expected.replace("VERSION", VERSION));
     }
 }

@@ -55,35 +55,64 @@ struct Caller {
     output: OutputFormat,
 }
 
-pub(super) fn bans(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn bans(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match &args.verb {
         None => list(args, context, terminal)?,
-        Some(Verb::Add { caller, duration, reason }) => {
+        Some(Verb::Add {
+            caller,
+            duration,
+            reason,
+        }) => {
             let order = BanOrder {
                 address: caller.address.clone(),
                 client: caller.client.clone(),
                 duration: Some(duration.clone()),
                 reason: reason.clone(),
             };
-            let ban = caller.admin.submit::<BanReport>(Method::POST, "/v1/bans", &order, context)?;
+            let ban =
+                caller
+                    .admin
+                    .submit::<BanReport>(Method::POST, "/v1/bans", &order, context)?;
             match caller.output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", ban.json)?,
-                OutputFormat::Text => writeln!(terminal.out, "{} is banned until {}", escaped(&ban.subject), escaped(&ban.until))?,
+                OutputFormat::Text => writeln!(
+                    terminal.out,
+                    "{} is banned until {}",
+                    escaped(&ban.subject),
+                    escaped(&ban.until)
+                )?,
             }
         }
         Some(Verb::Lift(caller)) => {
-            let order = BannedCaller { address: caller.address.clone(), client: caller.client.clone() };
-            let done = caller.admin.submit::<LiftedBans>(Method::POST, "/v1/bans/lift", &order, context)?;
+            let order = BannedCaller {
+                address: caller.address.clone(),
+                client: caller.client.clone(),
+            };
+            let done = caller.admin.submit::<LiftedBans>(
+                Method::POST,
+                "/v1/bans/lift",
+                &order,
+                context,
+            )?;
             let subject = escaped(&done.subject);
             match caller.output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
-                OutputFormat::Text if done.lifted == 0 => {
-                    writeln!(terminal.out, "{subject} had no ban of its own; its strikes are forgotten")?
-                }
+                OutputFormat::Text if done.lifted == 0 => writeln!(
+                    terminal.out,
+                    "{subject} had no ban of its own; its strikes are forgotten"
+                )?,
                 OutputFormat::Text => writeln!(terminal.out, "the ban of {subject} is lifted")?,
             }
             if let Some(network) = done.still_banned_by.first().map(|network| escaped(network)) {
-                writeln!(terminal.err, "it is still refused, because its network is banned: `shoal bans lift {network}` lifts that")?;
+                writeln!(
+                    terminal.err,
+                    "it is still refused, because its network is banned: \
+                     `shoal bans lift {network}` lifts that"
+                )?;
             }
         }
     }
@@ -92,16 +121,40 @@ pub(super) fn bans(args: &Args, context: &CliContext, terminal: &mut Terminal<'_
 
 fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     let search = percent_encoded(args.search.as_deref().unwrap_or_default());
-    let bans = args.admin.fetch_all::<BanReport>(&format!("/v1/bans?limit=500&search={search}"), context)?;
+    let bans = args
+        .admin
+        .fetch_all::<BanReport>(&format!("/v1/bans?limit=500&search={search}"), context)?;
     let row = |ban: &BanReport| {
-        let caller = format!("{}{}", if ban.kind == "client" { "client " } else { "" }, escaped(&ban.subject));
-        let by = format!("{}{}", escaped(&ban.by), if ban.mode == "shadow" { " (shadow)" } else { "" });
-        [caller, by, escaped(&ban.until), escaped(ban.reason.as_deref().unwrap_or_default())]
+        let caller = format!(
+            "{}{}",
+            if ban.kind == "client" { "client " } else { "" },
+            escaped(&ban.subject)
+        );
+        let by = format!(
+            "{}{}",
+            escaped(&ban.by),
+            if ban.mode == "shadow" {
+                " (shadow)"
+            } else {
+                ""
+            }
+        );
+        [
+            caller,
+            by,
+            escaped(&ban.until),
+            escaped(ban.reason.as_deref().unwrap_or_default()),
+        ]
     };
-    let rows: Vec<_> = [["caller", "by", "until", "why"].map(String::from)].into_iter().chain(bans.iter().map(row)).collect();
+    let rows: Vec<_> = [["caller", "by", "until", "why"].map(String::from)]
+        .into_iter()
+        .chain(bans.iter().map(row))
+        .collect();
     Ok(match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "items": bans.json })),
-        OutputFormat::Text if bans.is_empty() && args.search.is_some() => writeln!(terminal.out, "no such caller is banned"),
+        OutputFormat::Text if bans.is_empty() && args.search.is_some() => {
+            writeln!(terminal.out, "no such caller is banned")
+        }
         OutputFormat::Text if bans.is_empty() => writeln!(terminal.out, "nobody is banned"),
         OutputFormat::Text => write!(terminal.out, "{}", aligned(&rows)),
     }?)

@@ -56,29 +56,58 @@ struct PurgeArgs {
     output: OutputFormat,
 }
 
-pub(super) fn cache(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn cache(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     if let Some(Verb::Purge(args)) = &args.verb {
         return purge(args, context, terminal);
     }
-    let page = args.admin.fetch::<ClusterCacheReport>("/v1/cluster/cache", context)?;
+    let page = args
+        .admin
+        .fetch::<ClusterCacheReport>("/v1/cluster/cache", context)?;
     let routes = &page.routes;
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", page.json)?,
-        OutputFormat::Text if routes.is_empty() => {
-            writeln!(terminal.out, "no route has a cache; `cache = true` in a [[route]] gives it one")?
-        }
-        OutputFormat::Text => write!(terminal.out, "{}\n{}{}", routes_text(routes), not_stored_text(routes), nodes_text(&page.nodes))?,
+        OutputFormat::Text if routes.is_empty() => writeln!(
+            terminal.out,
+            "no route has a cache; `cache = true` in a [[route]] gives it one"
+        )?,
+        OutputFormat::Text => write!(
+            terminal.out,
+            "{}\n{}{}",
+            routes_text(routes),
+            not_stored_text(routes),
+            nodes_text(&page.nodes)
+        )?,
     }
     report_silent(&page.silent, terminal)?;
     Ok(Exit::Ok)
 }
 
-fn purge(args: &PurgeArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let order = PurgeOrder { tags: args.tag.clone(), urls: args.url.clone(), routes: args.route.clone(), all: args.all, soft: args.soft };
-    let done = args.admin.submit::<PurgeReport>(Method::POST, "/v1/cache/purge", &order, context)?;
+fn purge(
+    args: &PurgeArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let order = PurgeOrder {
+        tags: args.tag.clone(),
+        urls: args.url.clone(),
+        routes: args.route.clone(),
+        all: args.all,
+        soft: args.soft,
+    };
+    let done =
+        args.admin
+            .submit::<PurgeReport>(Method::POST, "/v1/cache/purge", &order, context)?;
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", done.json)?,
-        OutputFormat::Text => writeln!(terminal.out, "purged on {}", escaped(&done.confirmed.join(", ")))?,
+        OutputFormat::Text => writeln!(
+            terminal.out,
+            "purged on {}",
+            escaped(&done.confirmed.join(", "))
+        )?,
     }
     for member in &done.unconfirmed {
         writeln!(
@@ -88,34 +117,77 @@ fn purge(args: &PurgeArgs, context: &CliContext, terminal: &mut Terminal<'_>) ->
             escaped(&member.why)
         )?;
     }
-    Ok(if done.unconfirmed.is_empty() || args.accept_missing { Exit::Ok } else { Exit::TimedOut })
+    Ok(if done.unconfirmed.is_empty() || args.accept_missing {
+        Exit::Ok
+    } else {
+        Exit::TimedOut
+    })
 }
 
 fn routes_text(routes: &[RouteCacheReport]) -> String {
     let words = || CacheResult::VARIANTS.iter().copied();
-    let mut rows: Vec<Vec<String>> =
-        vec![["route", "per", "responses", "size", "spared"].into_iter().chain(words()).map(String::from).collect()];
+    let mut rows: Vec<Vec<String>> = vec![
+        ["route", "per", "responses", "size", "spared"]
+            .into_iter()
+            .chain(words())
+            .map(String::from)
+            .collect(),
+    ];
     for route in routes {
         let count = |word: &str| route.requests.get(word).copied().unwrap_or_default();
         let all: u64 = route.requests.values().sum();
-        let spared =
-            [CacheResult::Hit, CacheResult::Region, CacheResult::Collapsed, CacheResult::Stale].map(|result| count(result.as_str()));
-        let share = (100 * spared.iter().sum::<u64>()).checked_div(all).map_or("-".into(), |percent| format!("{percent} %"));
-        let first = [route.route.clone(), route.per.clone(), route.responses.to_string(), size(route.bytes), share];
-        rows.push(first.into_iter().chain(words().map(|word| count(word).to_string())).collect());
+        let spared = [
+            CacheResult::Hit,
+            CacheResult::Region,
+            CacheResult::Collapsed,
+            CacheResult::Stale,
+        ]
+        .map(|result| count(result.as_str()));
+        let share = (100 * spared.iter().sum::<u64>())
+            .checked_div(all)
+            .map_or("-".into(), |percent| format!("{percent} %"));
+        let first = [
+            route.route.clone(),
+            route.per.clone(),
+            route.responses.to_string(),
+            size(route.bytes),
+            share,
+        ];
+        rows.push(
+            first
+                .into_iter()
+                .chain(words().map(|word| count(word).to_string()))
+                .collect(),
+        );
     }
     aligned(&rows)
 }
 
 fn not_stored_text(routes: &[RouteCacheReport]) -> String {
-    let mut reasons: Vec<_> =
-        routes.iter().flat_map(|route| route.not_stored.iter().map(|(word, count)| (&route.route, count, word))).collect();
+    let mut reasons: Vec<_> = routes
+        .iter()
+        .flat_map(|route| {
+            route
+                .not_stored
+                .iter()
+                .map(|(word, count)| (&route.route, count, word))
+        })
+        .collect();
     reasons.sort_by_key(|(route, count, _)| (*route, Reverse(**count)));
     let mut rows = vec![["route", "not stored", "reason", ""].map(String::from)];
     for (route, count, word) in reasons {
-        rows.push([route.clone(), count.to_string(), word.clone(), word.parse().map_or("", NotStored::text).to_string()]);
+        rows.push([
+            route.clone(),
+            count.to_string(),
+            word.clone(),
+            word.parse().map_or("", NotStored::text).to_string(),
+        ]);
     }
-    if rows.len() > 1 { aligned(&rows) + "\n" } else { String::new() }
+    if rows.len() > 1 {
+        aligned(&rows) + "\n"
+    } else {
+        String::new()
+    }
 }
 
 fn nodes_text(nodes: &[MemberCacheState]) -> String {
@@ -132,7 +204,11 @@ fn nodes_text(nodes: &[MemberCacheState]) -> String {
         };
         if state.purge_collisions >= 0.05 {
             let percent = state.purge_collisions * 100.0;
-            let _ = writeln!(notes, "on {name}, the many purges of the last minute also remove {percent:.0} % of other responses");
+            let _ = writeln!(
+                notes,
+                "on {name}, the many purges of the last minute also remove {percent:.0} % of other \
+                 responses"
+            );
         }
         rows.push([name, size(state.used), size(state.memory), shares]);
     }

@@ -28,16 +28,34 @@ pub(super) struct Args {
 }
 
 fn host_name(text: &str) -> Result<String, &'static str> {
-    let is_plain = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
-    if is_plain { Ok(text.to_string()) } else { Err("write a host name, such as api.example.com") }
+    let is_plain = !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte));
+    if is_plain {
+        Ok(text.to_string())
+    } else {
+        Err("write a host name, such as api.example.com")
+    }
 }
 
-pub(super) fn certificates(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn certificates(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let items: Received<Vec<CertificateReport>> = match &args.renew {
         Some(name) => {
-            let Received { content, json } =
-                args.admin.submit(Method::POST, &format!("/v1/certificates/{name}/renew"), &Map::new(), context)?;
-            Received { content: vec![content], json: Value::Array(vec![json]) }
+            let Received { content, json } = args.admin.submit(
+                Method::POST,
+                &format!("/v1/certificates/{name}/renew"),
+                &Map::new(),
+                context,
+            )?;
+            Received {
+                content: vec![content],
+                json: Value::Array(vec![json]),
+            }
         }
         None => args.admin.fetch_all("/v1/certificates", context)?,
     };
@@ -53,7 +71,17 @@ pub(super) fn certificates(args: &Args, context: &CliContext, terminal: &mut Ter
 
 fn certificates_text(items: &[CertificateReport]) -> String {
     let list = |texts: &[String]| texts.iter().map(|text| escaped(text)).collect::<Vec<_>>();
-    let mut rows = vec![["names", "used by", "source", "expires (UTC)", "left", "next attempt"].map(String::from)];
+    let mut rows = vec![
+        [
+            "names",
+            "used by",
+            "source",
+            "expires (UTC)",
+            "left",
+            "next attempt",
+        ]
+        .map(String::from),
+    ];
     let mut errors = String::new();
     for item in items {
         let mut names = list(&item.names);
@@ -62,13 +90,27 @@ fn certificates_text(items: &[CertificateReport]) -> String {
             names.push(format!("{more} more"));
         }
         let acme = item.acme.clone().unwrap_or_default();
-        let next = acme.ordering.map_or_else(|| minute(&acme.next_attempt), |node| format!("under way on {node}"));
+        let next = acme.ordering.map_or_else(
+            || minute(&acme.next_attempt),
+            |node| format!("under way on {node}"),
+        );
         if let Some(error) = acme.last_error {
-            errors += &format!("\n{}: failures in a row: {}; {error}\n", names.join(", "), acme.failures);
+            errors += &format!(
+                "\n{}: failures in a row: {}; {error}\n",
+                names.join(", "),
+                acme.failures
+            );
         }
         let source = escaped(item.file.as_ref().unwrap_or(&item.source));
         let ends = minute(item.not_after.as_deref().unwrap_or_default());
-        rows.push([names.join(", "), list(&item.used_by).join(", "), source, ends, left(item.left_s), next]);
+        rows.push([
+            names.join(", "),
+            list(&item.used_by).join(", "),
+            source,
+            ends,
+            left(item.left_s),
+            next,
+        ]);
     }
     aligned(&rows) + &errors
 }

@@ -6,7 +6,8 @@
 use super::{CliContext, CliError, Exit, OutputFormat, ProblemCounts, Terminal, count};
 use crate::{StartProblem, check_files};
 use ::config::{
-    AuthProvider, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode, LimitScope, Route, format_duration,
+    AuthProvider, ConfigProblem, GatewayConfig, HostPattern, Limit, LimitBackend, LimitMode,
+    LimitScope, Route, format_duration,
 };
 use data_plane::request::admit::limits::key_text::key_part_name;
 use serde_json::{Value, json};
@@ -34,11 +35,19 @@ pub(super) struct Args {
     without_secrets: bool,
 }
 
-pub(super) fn check(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn check(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let path = context.file(args.file.as_ref().or(args.config.as_ref()))?;
     let world = &*context.world;
     let files = context.files(&path);
-    let mut loaded = if args.without_secrets { files.load_without_secrets(world) } else { files.load(world) };
+    let mut loaded = if args.without_secrets {
+        files.load_without_secrets(world)
+    } else {
+        files.load(world)
+    };
     let shape = loaded.gateway.as_ref().map(ConfigSummary::of);
     let referenced = match loaded.gateway.take() {
         Some(gateway) if !args.without_secrets => check_files(context.world.clone(), gateway),
@@ -51,7 +60,14 @@ pub(super) fn check(args: &Args, context: &CliContext, terminal: &mut Terminal<'
     tally.errors += obstacles.len();
     let file = path.display().to_string();
     match args.output {
-        OutputFormat::Text => text(&file, &loaded.problems, shape.as_ref(), obstacles, tally, terminal.out)?,
+        OutputFormat::Text => text(
+            &file,
+            &loaded.problems,
+            shape.as_ref(),
+            obstacles,
+            tally,
+            terminal.out,
+        )?,
         OutputFormat::Json => {
             let json = json(&file, &loaded.problems, shape.as_ref(), obstacles, tally);
             writeln!(terminal.out, "{json:#}")?;
@@ -75,7 +91,11 @@ fn text(
     for StartProblem { place, error } in obstacles {
         let failure = CliError::from(error);
         let place = place.map_or_else(|| file.to_string(), |place| place.to_string());
-        writeln!(out, "{place}  {} {}\n   help: shoal error {}", failure.code, failure.message, failure.code)?;
+        writeln!(
+            out,
+            "{place}  {} {}\n   help: shoal error {}",
+            failure.code, failure.message, failure.code
+        )?;
     }
     match shape {
         Some(shape) if tally.errors == 0 => {
@@ -83,10 +103,17 @@ fn text(
                 _ if shape.has_documents && !shape.listeners.is_empty() => {
                     "is good; its routes come from the cluster, where `shoal diff` checks them"
                 }
-                routes if routes == 0 || shape.listeners.is_empty() => "has no errors, and serves nothing",
+                routes if routes == 0 || shape.listeners.is_empty() => {
+                    "has no errors, and serves nothing"
+                }
                 _ => "is good",
             };
-            writeln!(out, "{file} {verdict}: {}, revision {}", count(tally.warnings, "warning"), shape.revision)?;
+            writeln!(
+                out,
+                "{file} {verdict}: {}, revision {}",
+                count(tally.warnings, "warning"),
+                shape.revision
+            )?;
             shape.write(out)
         }
         _ => writeln!(out, "{tally}"),
@@ -104,7 +131,10 @@ fn json(
     for StartProblem { place, error } in obstacles {
         let failure = CliError::from(error);
         let (uri, at) = match place {
-            Some(place) => (place.file.display().to_string(), json!({ "line": place.line - 1, "character": place.column - 1 })),
+            Some(place) => (
+                place.file.display().to_string(),
+                json!({ "line": place.line - 1, "character": place.column - 1 }),
+            ),
             None => (file.to_string(), json!({ "line": 0, "character": 0 })),
         };
         diagnostics.push(json!({
@@ -123,11 +153,29 @@ fn json(
         "warnings": tally.warnings,
         "problems": diagnostics,
         "revision": shape.map(|shape| &shape.revision),
-        "listeners": shape.map(|shape| shape.listeners.iter().map(|(name, _)| name).collect::<Vec<_>>()),
+        "listeners": shape.map(|shape| {
+            shape
+                .listeners
+                .iter()
+                .map(|(name, _)| name)
+                .collect::<Vec<_>>()
+        }),
         "services": shape.map(|shape| shape.services),
         "routes": shape.map(|shape| shape.routes),
-        "logins": shape.map(|shape| shape.logins.iter().map(|(name, at)| json!({ "name": name, "redirect_uri": format!("{at}/callback") })).collect::<Vec<_>>()),
-        "limits": shape.map(|shape| shape.limits.iter().map(|(name, worst)| json!({ "name": name, "worst_case": worst })).collect::<Vec<_>>()),
+        "logins": shape.map(|shape| {
+            shape
+                .logins
+                .iter()
+                .map(|(name, at)| json!({ "name": name, "redirect_uri": format!("{at}/callback") }))
+                .collect::<Vec<_>>()
+        }),
+        "limits": shape.map(|shape| {
+            shape
+                .limits
+                .iter()
+                .map(|(name, worst)| json!({ "name": name, "worst_case": worst }))
+                .collect::<Vec<_>>()
+        }),
     })
 }
 
@@ -146,35 +194,75 @@ struct ConfigSummary {
 
 impl ConfigSummary {
     fn of(gateway: &GatewayConfig) -> Self {
-        let routes = gateway.routes.iter().flat_map(|route| [route].into_iter().chain(route.inner_routes()));
-        let costs: Vec<_> = routes.filter_map(|route| route.reported_cost.as_deref()).collect();
-        let listeners = gateway.listeners.iter().map(|listener| (listener.name.to_string(), super::banner::listens(listener)));
+        let routes = gateway
+            .routes
+            .iter()
+            .flat_map(|route| [route].into_iter().chain(route.inner_routes()));
+        let costs: Vec<_> = routes
+            .filter_map(|route| route.reported_cost.as_deref())
+            .collect();
+        let listeners = gateway
+            .listeners
+            .iter()
+            .map(|listener| (listener.name.to_string(), super::banner::listens(listener)));
         Self {
             revision: gateway.revision.to_string(),
             listeners: listeners.collect(),
             services: gateway.services.len(),
-            endpoints: gateway.services.iter().map(|service| service.endpoints.len()).sum(),
+            endpoints: gateway
+                .services
+                .iter()
+                .map(|service| service.endpoints.len())
+                .sum(),
             routes: gateway.routes.len(),
             has_documents: gateway.config.source == ::config::ConfigOrigin::Cluster,
-            limits: limits(gateway).map(|limit| (limit.name.to_string(), worst_case(limit) + &overshoot(limit, &costs))).collect(),
-            logins: gateway.providers.iter().flat_map(|provider| login_addresses(provider, gateway)).collect(),
+            limits: limits(gateway)
+                .map(|limit| {
+                    (
+                        limit.name.to_string(),
+                        worst_case(limit) + &overshoot(limit, &costs),
+                    )
+                })
+                .collect(),
+            logins: gateway
+                .providers
+                .iter()
+                .flat_map(|provider| login_addresses(provider, gateway))
+                .collect(),
         }
     }
 
     fn write(&self, out: &mut (impl Write + ?Sized)) -> io::Result<()> {
-        let named = |out: &mut dyn Write, what: &str, parts: &[(String, String)]| -> io::Result<()> {
-            writeln!(out, "  {}", count(parts.len(), what))?;
-            let width = parts.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0).min(40);
-            parts.iter().try_for_each(|(name, about)| writeln!(out, "    {name:<width$}  {about}"))
-        };
+        let named =
+            |out: &mut dyn Write, what: &str, parts: &[(String, String)]| -> io::Result<()> {
+                writeln!(out, "  {}", count(parts.len(), what))?;
+                let width = parts
+                    .iter()
+                    .map(|(name, _)| name.chars().count())
+                    .max()
+                    .unwrap_or(0)
+                    .min(40);
+                parts
+                    .iter()
+                    .try_for_each(|(name, about)| writeln!(out, "    {name:<width$}  {about}"))
+            };
         let mut out = out;
         named(&mut out, "listener", &self.listeners)?;
-        writeln!(out, "  {}, {}", count(self.services, "service"), count(self.endpoints, "endpoint"))?;
+        writeln!(
+            out,
+            "  {}, {}",
+            count(self.services, "service"),
+            count(self.endpoints, "endpoint")
+        )?;
         writeln!(out, "  {}", count(self.routes, "route"))?;
         named(&mut out, "limit", &self.limits)?;
         for (name, address) in &self.logins {
             writeln!(out, "  login {name}: register at its issuer")?;
-            for (purpose, page) in [("redirect URI", "callback"), ("after a logout", "done"), ("back-channel logout", "backchannel")] {
+            for (purpose, page) in [
+                ("redirect URI", "callback"),
+                ("after a logout", "done"),
+                ("back-channel logout", "backchannel"),
+            ] {
                 writeln!(out, "    {purpose:<19}  {address}/{page}")?;
             }
         }
@@ -185,16 +273,26 @@ impl ConfigSummary {
 /// Returns the base URL of a provider's login pages for each host of its routes. The scheme and port that browsers use are known only for a
 /// listener on loopback.
 fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet<(String, String)> {
-    let Some(login) = provider.login() else { return BTreeSet::new() };
+    let Some(login) = provider.login() else {
+        return BTreeSet::new();
+    };
     let address = |route: &Arc<Route>| {
         let named = &route.matcher.listeners;
-        let mut listeners = gateway.listeners.iter().filter(|listener| named.is_empty() || named.contains(&listener.name));
+        let mut listeners = gateway
+            .listeners
+            .iter()
+            .filter(|listener| named.is_empty() || named.contains(&listener.name));
         let local = match (listeners.next(), listeners.next()) {
             (Some(only), None) if only.bind.iter().all(|it| it.ip().is_loopback()) => Some(only),
             _ => None,
         };
-        let origin = match (&route.matcher.host, local.and_then(|only| Some((only.bind.first()?, only.tls.is_some())))) {
-            (HostPattern::Any, Some((address, is_tls))) => format!("http{}://{address}", if is_tls { "s" } else { "" }),
+        let origin = match (
+            &route.matcher.host,
+            local.and_then(|only| Some((only.bind.first()?, only.tls.is_some()))),
+        ) {
+            (HostPattern::Any, Some((address, is_tls))) => {
+                format!("http{}://{address}", if is_tls { "s" } else { "" })
+            }
             (HostPattern::Any, None) => "https://HOST".into(),
             (host, _) => format!("https://{host}"),
         };
@@ -206,14 +304,29 @@ fn login_addresses(provider: &AuthProvider, gateway: &GatewayConfig) -> BTreeSet
 /// Every limit once: first the named ones, then those that are defined on a route.
 fn limits(gateway: &GatewayConfig) -> impl Iterator<Item = &Arc<Limit>> {
     let mut seen = HashSet::new();
-    let inline = gateway.routes.iter().flat_map(|route| [route].into_iter().chain(route.inner_routes())).flat_map(|route| &route.limits);
-    gateway.limits.iter().chain(inline).filter(move |limit| seen.insert(limit.name.as_str()))
+    let inline = gateway
+        .routes
+        .iter()
+        .flat_map(|route| [route].into_iter().chain(route.inner_routes()))
+        .flat_map(|route| &route.limits);
+    gateway
+        .limits
+        .iter()
+        .chain(inline)
+        .filter(move |limit| seen.insert(limit.name.as_str()))
 }
 
 /// Returns a note on how far a caller can exceed a limit that counts the costs which responses report.
 fn overshoot(limit: &Limit, costs: &[&::config::ReportedCost]) -> String {
-    let most = costs.iter().filter(|cost| cost.limits.contains(&limit.name)).map(|cost| cost.max - cost.min).max();
-    most.map(|most| format!("; counts reported costs, so each request in flight may add up to {most}")).unwrap_or_default()
+    let most = costs
+        .iter()
+        .filter(|cost| cost.limits.contains(&limit.name))
+        .map(|cost| cost.max - cost.min)
+        .max();
+    most.map(|most| {
+        format!("; counts reported costs, so each request in flight may add up to {most}")
+    })
+    .unwrap_or_default()
 }
 
 /// Describes the most that a limit admits for one key while all nodes can reach each other: the burst, the rate, and what a caller can get
@@ -222,11 +335,27 @@ fn worst_case(limit: &Limit) -> String {
     let key: Vec<String> = limit.key.iter().map(key_part_name).collect();
     let key = match &limit.envoy {
         Some(envoy) if envoy.verdict.is_some() && limit.mode == LimitMode::Enforce => {
-            return format!("allows {} for a descriptor of Envoy's domain {}", limit.rate_text(), envoy.domain);
+            return format!(
+                "allows {} for a descriptor of Envoy's domain {}",
+                limit.rate_text(),
+                envoy.domain
+            );
         }
         Some(envoy) => {
-            let counted = envoy.counted().map(|entry| &*entry.key).collect::<Vec<_>>().join(",");
-            format!("{} of Envoy's domain {}", if counted.is_empty() { "descriptor" } else { &counted }, envoy.domain)
+            let counted = envoy
+                .counted()
+                .map(|entry| &*entry.key)
+                .collect::<Vec<_>>()
+                .join(",");
+            format!(
+                "{} of Envoy's domain {}",
+                if counted.is_empty() {
+                    "descriptor"
+                } else {
+                    &counted
+                },
+                envoy.domain
+            )
         }
         None => key.join(","),
     };
@@ -243,22 +372,44 @@ fn worst_case(limit: &Limit) -> String {
     let predict = "`shoal limits predict` shows the limits during a partition";
     if let Some(places) = limit.concurrent {
         let apart = format!(
-            ", and one more for each further node; a caller that asks all nodes at once may at first get {places} of each; {predict}"
+            ", and one more for each further node; a caller that asks all nodes at once may at \
+             first get {places} of each; {predict}"
         );
-        return format!("{rule}: at most {places} in flight {place}{}", if limit.scope == LimitScope::Cluster { &apart } else { "" });
+        return format!(
+            "{rule}: at most {places} in flight {place}{}",
+            if limit.scope == LimitScope::Cluster {
+                &apart
+            } else {
+                ""
+            }
+        );
     }
     if let Some(quota) = limit.quota {
-        let apart = if limit.scope == LimitScope::Cluster { format!("; {predict}") } else { String::new() };
-        return format!("{rule}: at most {} in each {}, {place}{apart}", quota.count, quota.window);
+        let apart = if limit.scope == LimitScope::Cluster {
+            format!("; {predict}")
+        } else {
+            String::new()
+        };
+        return format!(
+            "{rule}: at most {} in each {}, {place}{apart}",
+            quota.count, quota.window
+        );
     }
     let most = burst.saturating_add(limit.rate.count);
-    let each = format_duration(limit.rate.per / u32::try_from(limit.rate.count).unwrap_or(u32::MAX));
+    let each =
+        format_duration(limit.rate.per / u32::try_from(limit.rate.count).unwrap_or(u32::MAX));
     let apart = match (limit.backend, limit.scope, limit.strict) {
         (LimitBackend::Memory, LimitScope::Cluster, None) => {
-            format!("; a caller that asks all nodes at once may get up to {burst} more of each; {predict}")
+            format!(
+                "; a caller that asks all nodes at once may get up to {burst} more of each; \
+                 {predict}"
+            )
         }
         (LimitBackend::Memory, LimitScope::Cluster, Some(_)) => format!("; {predict}"),
         _ => String::new(),
     };
-    format!("{rule}: {burst} at once, then one each {each}; at most {most} in any {}, {place}{apart}", format_duration(limit.rate.per))
+    format!(
+        "{rule}: {burst} at once, then one each {each}; at most {most} in any {}, {place}{apart}",
+        format_duration(limit.rate.per)
+    )
 }

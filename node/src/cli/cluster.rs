@@ -89,7 +89,11 @@ pub(super) struct TokenArgs {
     output: OutputFormat,
 }
 
-pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match verb {
         Verb::Init(args) => init(args, context, terminal),
         Verb::Token(args) => token(args, context, terminal),
@@ -98,19 +102,31 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
     }
 }
 
-fn init(args: InitArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+fn init(
+    args: InitArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let here = ConfiguredNode::of(args.config.as_ref(), context, terminal)?;
     let life = args.certificate_life.unwrap_or(NODE_LIFE);
     if life < LIFE_MIN {
         return Err(CliError::usage(
-            format!("a certificate lifetime of {} is too short", format_duration(life)),
+            format!(
+                "a certificate lifetime of {} is too short",
+                format_duration(life)
+            ),
             format!("use at least {}", format_duration(LIFE_MIN)),
         ));
     }
-    let key_file = args.root_key.clone().unwrap_or_else(|| here.directory.join(ROOT_KEY));
+    let key_file = args
+        .root_key
+        .clone()
+        .unwrap_or_else(|| here.directory.join(ROOT_KEY));
     match &args.region {
         None => create_cluster(&here, &key_file, life, args.output, context, terminal),
-        Some(region) => create_region_authority(&here, region, &key_file, life, &args, context, terminal),
+        Some(region) => {
+            create_region_authority(&here, region, &key_file, life, &args, context, terminal)
+        }
     }
 }
 
@@ -127,27 +143,42 @@ fn create_cluster(
     let certificate_file = key_file.with_extension("pem");
     for file in [key_file, &certificate_file] {
         if disk.stamp(file).is_ok() {
-            return Err(already_exists(format!("{} is there already", file.display())));
+            return Err(already_exists(format!(
+                "{} is there already",
+                file.display()
+            )));
         }
     }
     let memory = here.memory(context)?;
-    if memory.credentials().is_some() || memory.keyring().is_some() || !memory.region_authorities().is_empty() {
-        return Err(already_exists(format!("the node in {} is in a cluster already", here.directory.display())));
+    if memory.credentials().is_some()
+        || memory.keyring().is_some()
+        || !memory.region_authorities().is_empty()
+    {
+        return Err(already_exists(format!(
+            "the node in {} is in a cluster already",
+            here.directory.display()
+        )));
     }
 
     let cluster = here.cluster();
     let (node, region, wall) = (&here.node.name, &here.node.region, world.wall_time());
     let root = RootAuthority::create(&cluster.name, wall)?;
     let signer = root.create_region_authority(&cluster.name, region, life, wall)?;
-    let credentials = data_plane::membership::authority::CertificateSigner::open(&cluster.name, &signer)?.issue_first(node, wall)?;
+    let credentials =
+        data_plane::membership::authority::CertificateSigner::open(&cluster.name, &signer)?
+            .issue_first(node, wall)?;
     // API keys that this node has created before stay valid only with the same pepper.
     let pepper = memory.pepper().map_or_else(random_key, Ok)?;
     let keyring = Keyring::new([random_key()?, pepper, random_key()?]);
 
-    let unwritable = |file: &Path, error: std::io::Error| memory_error(format!("{} cannot be written: {error}", file.display()));
+    let unwritable = |file: &Path, error: std::io::Error| {
+        memory_error(format!("{} cannot be written: {error}", file.display()))
+    };
     // The root key is written first: without it the cluster could never get another region.
-    disk.replace_secret(key_file, root.reveal_key().reveal().as_bytes()).map_err(|error| unwritable(key_file, error))?;
-    disk.replace(&certificate_file, root.pem().as_bytes()).map_err(|error| unwritable(&certificate_file, error))?;
+    disk.replace_secret(key_file, root.reveal_key().reveal().as_bytes())
+        .map_err(|error| unwritable(key_file, error))?;
+    disk.replace(&certificate_file, root.pem().as_bytes())
+        .map_err(|error| unwritable(&certificate_file, error))?;
     retry_while_in_use(|| memory.keep_keyring(&keyring))?;
     retry_while_in_use(|| memory.save_region_authority(&signer))?;
     retry_while_in_use(|| memory.keep_credentials(&credentials))?;
@@ -169,13 +200,12 @@ fn create_cluster(
     let (program, file) = (&context.program, here.file.display());
     writeln!(
         terminal.out,
-        "created cluster `{}` (CA {}) with node `{node}` in region `{region}`\n  \
-         state             {}\n  root certificate  {}\n  root key          {}\n  certificates      valid for {}, renewed automatically\n\n\
-         next:\n  \
-         1. keep the root key offline: it is needed only for new regions (`{program} cluster init --region`),\n     \
-         and anyone who has it can act as any node\n  \
-         2. {}\n  \
-         3. {program} cluster token -c {file}   prints a token for the next node",
+        "created cluster `{}` (CA {}) with node `{node}` in region `{region}`\n  state             \
+         {}\n  root certificate  {}\n  root key          {}\n  certificates      valid for {}, \
+         renewed automatically\n\n\
+         next:\n  1. keep the root key offline: it is needed only for new regions \
+         (`{program} cluster init --region`),\n     and anyone who has it can act as any node\n  \
+         2. {}\n  3. {program} cluster token -c {file}   prints a token for the next node",
         cluster.name,
         root.hash(),
         here.directory.display(),
@@ -204,48 +234,69 @@ fn create_region_authority(
             exit: Exit::Failed,
             code: error::AUTHORITY,
             message: format!("{} cannot be read: {error}", file.display()),
-            help: Some("this needs the root key of the cluster; name its file with --root-key".to_string()),
+            help: Some(
+                "this needs the root key of the cluster; name its file with --root-key".to_string(),
+            ),
         })?;
         Ok(strip_bom(&String::from_utf8_lossy(&content)).to_string())
     };
     let root = RootAuthority::read(&read(&key_file.with_extension("pem"))?, &read(key_file)?)?;
     let memory = here.memory(context)?;
     if memory.region_authority(region).is_some() && !args.replace {
-        return Err(already_exists(format!("this node already has the CA of region `{region}`; --replace creates a new one")));
+        return Err(already_exists(format!(
+            "this node already has the CA of region `{region}`; --replace creates a new one"
+        )));
     }
     let name = &here.cluster().name;
     if let Some(own) = memory.region_authorities().first() {
         let ours = data_plane::membership::authority::CertificateSigner::open(name, own)?.hash();
         if ours != root.hash() {
-            return Err(authority_error(format!("the root key belongs to CA {}, but this node to {ours}", root.hash())));
+            return Err(authority_error(format!(
+                "the root key belongs to CA {}, but this node to {ours}",
+                root.hash()
+            )));
         }
     }
-    let signer: RegionAuthority = root.create_region_authority(name, region, life, context.world.wall_time())?;
+    let signer: RegionAuthority =
+        root.create_region_authority(name, region, life, context.world.wall_time())?;
     retry_while_in_use(|| memory.save_region_authority(&signer))?;
 
     if args.output == OutputFormat::Json {
         let authority = root.hash().to_string();
-        let created = json!({ "cluster": name, "authority": authority, "region": region, "certificate_life_s": life.as_secs() });
+        let created = json!({
+            "cluster": name,
+            "authority": authority,
+            "region": region,
+            "certificate_life_s": life.as_secs(),
+        });
         writeln!(terminal.out, "{created:#}")?;
         return Ok(Exit::Ok);
     }
     let (program, file) = (&context.program, here.file.display());
     writeln!(
         terminal.out,
-        "created the CA of region `{region}` in cluster `{name}`; nodes of that region can now join through this node\n\nnext:\n  \
-         {program} cluster token -c {file} --region {region} --signer   prints a token for the first node there;\n  \
-         the other nodes of the region can then join through that node"
+        "created the CA of region `{region}` in cluster `{name}`; nodes of that region can now \
+         join through this node\n\n\
+         next:\n  {program} cluster token -c {file} --region {region} --signer   prints a token \
+         for the first node there;\n  the other nodes of the region can then join through that node"
     )?;
     Ok(Exit::Ok)
 }
 
-fn token(args: TokenArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+fn token(
+    args: TokenArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let here = ConfiguredNode::of(args.config.as_ref(), context, terminal)?;
     let region = args.region.unwrap_or_else(|| here.node.region.to_string());
     check_region(&region)?;
     if args.expires < EXPIRES_MIN {
         return Err(CliError::usage(
-            format!("a token that is valid for {} is too short-lived", format_duration(args.expires)),
+            format!(
+                "a token that is valid for {} is too short-lived",
+                format_duration(args.expires)
+            ),
             format!("use at least {}", format_duration(EXPIRES_MIN)),
         ));
     }
@@ -254,30 +305,60 @@ fn token(args: TokenArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> 
         return Err(CliError {
             exit: Exit::Failed,
             code: error::NO_CLUSTER,
-            message: format!("the node of {} is not in a cluster yet", here.file.display()),
+            message: format!(
+                "the node of {} is not in a cluster yet",
+                here.file.display()
+            ),
             help: Some(
-                "`shoal cluster init` creates one; to join an existing cluster, start the node with a token from one of its members".into(),
+                "`shoal cluster init` creates one; to join an existing cluster, start the node \
+                 with a token from one of its members"
+                    .into(),
             ),
         });
     }
     let has_signer = memory.region_authority(&region).is_some();
     let world = &context.world;
-    let role = if args.signer { JoinRole::Signer } else { JoinRole::Member };
+    let role = if args.signer {
+        JoinRole::Signer
+    } else {
+        JoinRole::Member
+    };
     let enrolment = EnrolmentServer::new(here.cluster().name.clone(), memory);
-    let token = enrolment.create_join_token(&region, role, world.wall_time() + args.expires, world.random_u64())?;
+    let token = enrolment.create_join_token(
+        &region,
+        role,
+        world.wall_time() + args.expires,
+        world.random_u64(),
+    )?;
     let token = token.reveal();
     match args.output {
         OutputFormat::Json => {
             let valid_for_s = args.expires.as_secs();
-            let created = json!({ "token": token.reveal(), "region": region, "signer": args.signer, "valid_for_s": valid_for_s });
+            let created = json!({
+                "token": token.reveal(),
+                "region": region,
+                "signer": args.signer,
+                "valid_for_s": valid_for_s,
+            });
             writeln!(terminal.out, "{created:#}")?;
         }
         OutputFormat::Text => writeln!(terminal.out, "{}", token.reveal())?,
     }
-    let may = if args.signer { ", and let other nodes join" } else { "" };
-    writeln!(terminal.err, "for {}, nodes can join region `{region}` with this token{may}", format_duration(args.expires))?;
+    let may = if args.signer {
+        ", and let other nodes join"
+    } else {
+        ""
+    };
+    writeln!(
+        terminal.err,
+        "for {}, nodes can join region `{region}` with this token{may}",
+        format_duration(args.expires)
+    )?;
     if !has_signer {
-        writeln!(terminal.err, "this node cannot sign certificates for that region: a node that can has to be running")?;
+        writeln!(
+            terminal.err,
+            "this node cannot sign certificates for that region: a node that can has to be running"
+        )?;
     }
     Ok(Exit::Ok)
 }
@@ -286,7 +367,9 @@ fn token(args: TokenArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> 
 pub(super) fn random_key() -> Result<SecretKey, CliError> {
     let mut bits = [0; 32];
     let source = rustls::crypto::aws_lc_rs::default_provider().secure_random;
-    source.fill(&mut bits).map_err(|_| authority_error("the operating system returned no random data".to_string()))?;
+    source
+        .fill(&mut bits)
+        .map_err(|_| authority_error("the operating system returned no random data".to_string()))?;
     Ok(SecretKey::new(bits))
 }
 
@@ -294,15 +377,28 @@ pub(super) fn check_region(region: &str) -> Result<(), CliError> {
     if is_dns_label(region) {
         return Ok(());
     }
-    Err(CliError::usage(format!("`{region}` is not a valid region"), "use up to 63 lower-case letters, digits and `-`"))
+    Err(CliError::usage(
+        format!("`{region}` is not a valid region"),
+        "use up to 63 lower-case letters, digits and `-`",
+    ))
 }
 
 fn already_exists(message: String) -> CliError {
-    CliError { exit: Exit::Failed, code: error::CLUSTER_EXISTS, message, help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::CLUSTER_EXISTS,
+        message,
+        help: None,
+    }
 }
 
 fn authority_error(message: String) -> CliError {
-    CliError { exit: Exit::Failed, code: error::AUTHORITY, message, help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::AUTHORITY,
+        message,
+        help: None,
+    }
 }
 
 impl From<AuthorityError> for CliError {
@@ -314,11 +410,18 @@ impl From<AuthorityError> for CliError {
 impl From<EnrolRefusal> for CliError {
     fn from(refusal: EnrolRefusal) -> Self {
         let help = match refusal {
-            EnrolRefusal::NoKeyring => Some("the node has to be in a cluster: `shoal cluster init` creates one".to_string()),
-            EnrolRefusal::NoSigner { .. } => Some("ask a node that joined with a token of --signer, or the first one".to_string()),
+            EnrolRefusal::NoKeyring => Some(
+                "the node has to be in a cluster: `shoal cluster init` creates one".to_string(),
+            ),
+            EnrolRefusal::NoSigner { .. } => Some(
+                "ask a node that joined with a token of --signer, or the first one".to_string(),
+            ),
             _ => None,
         };
-        Self { help, ..authority_error(refusal.to_string()) }
+        Self {
+            help,
+            ..authority_error(refusal.to_string())
+        }
     }
 }
 

@@ -55,7 +55,11 @@ pub(super) struct JsonOnly {
     _format: Option<String>,
 }
 
-pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let shown = match verb {
         Verb::List(args) => return documents::list(&args, context, terminal),
         Verb::Get(args) => return documents::get(&args, context, terminal),
@@ -71,12 +75,21 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
                         writeln!(terminal.out, "{:#}", served.json)?;
                         return Ok(Exit::Ok);
                     }
-                    Err(SendFailure::UnknownPath(failure) | SendFailure::InvalidParameter(failure) | SendFailure::Other(failure)) => {
+                    Err(
+                        SendFailure::UnknownPath(failure)
+                        | SendFailure::InvalidParameter(failure)
+                        | SendFailure::Other(failure),
+                    ) => {
                         return Err(failure);
                     }
                     Err(SendFailure::ConnectionRefused(failure)) => {
                         let file = context.file(None).map_err(|_| failure.clone())?;
-                        writeln!(terminal.err, "{}; showing the file {} instead", failure.message, file.display())?;
+                        writeln!(
+                            terminal.err,
+                            "{}; showing the file {} instead",
+                            failure.message,
+                            file.display()
+                        )?;
                         file
                     }
                 },
@@ -85,7 +98,9 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
             for problem in &loaded.problems {
                 write!(terminal.err, "{problem}")?;
             }
-            let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
+            let Some(gateway) = loaded.gateway else {
+                return Err(CliError::problems(&loaded.problems));
+            };
             gateway.describe()
         }
         Verb::Dump { config, .. } => return dump(config.as_ref(), context, terminal),
@@ -94,18 +109,33 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
     Ok(Exit::Ok)
 }
 
-fn dump(config: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+fn dump(
+    config: Option<&PathBuf>,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let here = ConfiguredNode::with_state_dir(config, context, terminal)?;
     let disk = context.world.disk();
     // Opening a missing file would create it, owned by the current user.
     disk.stamp(&here.directory.join(RECORDS_FILE))
-        .map_err(|error| memory_error(format!("{}: {error}", here.directory.join(RECORDS_FILE).display())))?;
+        .map_err(|error| {
+            memory_error(format!(
+                "{}: {error}",
+                here.directory.join(RECORDS_FILE).display()
+            ))
+        })?;
     let mut dumped = String::new();
-    let archived = RecordStore::read_shared(disk, &here.directory, |record| dumped += &format!("{}\n", clients::record_json(&record)));
+    let archived = RecordStore::read_shared(disk, &here.directory, |record| {
+        dumped += &format!("{}\n", clients::record_json(&record))
+    });
     let archived = archived.map_err(|error| memory_error(error.to_string()))?;
     write!(terminal.out, "{dumped}")?;
     if archived.damaged > 0 {
-        writeln!(terminal.err, "{} more records are damaged; other nodes may still have them", archived.damaged)?;
+        writeln!(
+            terminal.err,
+            "{} more records are damaged; other nodes may still have them",
+            archived.damaged
+        )?;
         return Ok(Exit::Failed);
     }
     Ok(Exit::Ok)

@@ -18,23 +18,41 @@ pub(super) struct ConfiguredNode {
 
 impl ConfiguredNode {
     /// Reads a node's configuration file. Fails unless the node is in a cluster that signs its own certificates.
-    pub(super) fn of(named: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Self, CliError> {
-        Self::open(named, false, context, terminal, |node| match &node.cluster {
-            None => Some(("there is no [cluster]", "add [cluster] with name = \"shop\" and bind = \"192.0.2.7:7900\"")),
-            Some(cluster) if cluster.has_external_certificates => {
-                Some(("its certificates come from an external CA", "remove `tls` if the cluster should sign its own"))
+    pub(super) fn of(
+        named: Option<&PathBuf>,
+        context: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Self, CliError> {
+        Self::open(named, false, context, terminal, |node| {
+            match &node.cluster {
+                None => Some((
+                    "there is no [cluster]",
+                    "add [cluster] with name = \"shop\" and bind = \"192.0.2.7:7900\"",
+                )),
+                Some(cluster) if cluster.has_external_certificates => Some((
+                    "its certificates come from an external CA",
+                    "remove `tls` if the cluster should sign its own",
+                )),
+                Some(_) => None,
             }
-            Some(_) => None,
         })
     }
 
     /// Reads a node's configuration file. Fails unless the node has a `state_dir`.
-    pub(super) fn with_state_dir(named: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Self, CliError> {
+    pub(super) fn with_state_dir(
+        named: Option<&PathBuf>,
+        context: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Self, CliError> {
         Self::open(named, false, context, terminal, |_| None)
     }
 
     /// As [`Self::with_state_dir`], and also reads the secret of `[cluster] authority`.
-    pub(super) fn with_authority(named: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Self, CliError> {
+    pub(super) fn with_authority(
+        named: Option<&PathBuf>,
+        context: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Self, CliError> {
         Self::open(named, true, context, terminal, |_| None)
     }
 
@@ -46,7 +64,10 @@ impl ConfiguredNode {
         lacks: impl Fn(&NodeIdentity) -> Option<(&'static str, &'static str)>,
     ) -> Result<Self, CliError> {
         let file = context.file(named)?;
-        let node = match context.files(&file).load_identity(&*context.world, with_authority) {
+        let node = match context
+            .files(&file)
+            .load_identity(&*context.world, with_authority)
+        {
             Ok(node) => node,
             Err(problems) => {
                 for problem in problems.iter().filter(|problem| problem.is_error()) {
@@ -55,22 +76,37 @@ impl ConfiguredNode {
                 return Err(CliError::problems(&problems));
             }
         };
-        let no_state_dir = ("the node has no state_dir", "add state_dir = \"/var/lib/shoal\" to [node]");
+        let no_state_dir = (
+            "the node has no state_dir",
+            "add state_dir = \"/var/lib/shoal\" to [node]",
+        );
         match (lacks(&node), node.state_dir.clone()) {
             (None, Some(directory)) => {
                 context.world.disk().keep_owner_of(&directory);
-                Ok(Self { file, node, directory })
+                Ok(Self {
+                    file,
+                    node,
+                    directory,
+                })
             }
             (lack, _) => {
                 let (message, help) = lack.unwrap_or(no_state_dir);
                 let message = format!("{}: {message}", file.display());
-                Err(CliError { exit: Exit::Failed, code: error::NO_CLUSTER, message, help: Some(help.to_string()) })
+                Err(CliError {
+                    exit: Exit::Failed,
+                    code: error::NO_CLUSTER,
+                    message,
+                    help: Some(help.to_string()),
+                })
             }
         }
     }
 
     pub(super) fn cluster(&self) -> &OwnCluster {
-        self.node.cluster.as_ref().expect("what has no cluster is not here")
+        self.node
+            .cluster
+            .as_ref()
+            .expect("what has no cluster is not here")
     }
 
     pub(super) fn memory(&self, context: &CliContext) -> Result<NodeStore, CliError> {
@@ -79,7 +115,9 @@ impl ConfiguredNode {
 }
 
 /// Runs `act` on the node's store, and tries again while a running node has the file open.
-pub(super) fn retry_while_in_use<T>(act: impl Fn() -> Result<T, StoreError>) -> Result<T, CliError> {
+pub(super) fn retry_while_in_use<T>(
+    act: impl Fn() -> Result<T, StoreError>,
+) -> Result<T, CliError> {
     let tried = block_on(async {
         for _ in 1..RETRIES {
             match act() {
@@ -93,5 +131,10 @@ pub(super) fn retry_while_in_use<T>(act: impl Fn() -> Result<T, StoreError>) -> 
 }
 
 pub(super) fn memory_error(message: String) -> CliError {
-    CliError { exit: Exit::Failed, code: error::MEMORY, message, help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::MEMORY,
+        message,
+        help: None,
+    }
 }

@@ -13,18 +13,34 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn console(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let code = args.admin.submit::<ConsoleCode>(Method::POST, "/v1/session/codes", &ConsoleCodeRequest::default(), context)?;
+pub(super) fn console(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let code = args.admin.submit::<ConsoleCode>(
+        Method::POST,
+        "/v1/session/codes",
+        &ConsoleCodeRequest::default(),
+        context,
+    )?;
     if code.path.is_empty() {
         return Err(args.admin.version_mismatch("no code"));
     }
     let link = format!("{}{}", args.admin.origin(context), code.path);
     match args.output {
-        OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "link": link, "valid_for_s": code.valid_for_s }))?,
+        OutputFormat::Json => writeln!(
+            terminal.out,
+            "{:#}",
+            json!({ "link": link, "valid_for_s": code.valid_for_s })
+        )?,
         OutputFormat::Text => {
             writeln!(terminal.out, "{link}")?;
             let minutes = code.valid_for_s / 60;
-            writeln!(terminal.err, "it works once, within {minutes} minutes, and can do what your token can")?;
+            writeln!(
+                terminal.err,
+                "it works once, within {minutes} minutes, and can do what your token can"
+            )?;
         }
     }
     Ok(Exit::Ok)

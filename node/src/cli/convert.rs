@@ -24,24 +24,58 @@ pub(super) struct Args {
     ignore: Vec<String>,
 }
 
-pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let text = context.world.disk().read(&args.file).ok().map(|content| String::from_utf8_lossy(&content).into_owned());
+pub(super) fn convert(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let text = context
+        .world
+        .disk()
+        .read(&args.file)
+        .ok()
+        .map(|content| String::from_utf8_lossy(&content).into_owned());
     let failed = |error: ConvertError| {
         let message = format!("{}: {}", args.file.display(), error.message);
-        CliError { exit: Exit::Failed, code: error.code, message, help: Some(error.help.into()) }
+        CliError {
+            exit: Exit::Failed,
+            code: error.code,
+            message,
+            help: Some(error.help.into()),
+        }
     };
-    if let Some(documents) = text.as_deref().and_then(read_objects).transpose().map_err(failed)?.filter(|all| all.iter().any(is_kubernetes))
+    if let Some(documents) = text
+        .as_deref()
+        .and_then(read_objects)
+        .transpose()
+        .map_err(failed)?
+        .filter(|all| all.iter().any(is_kubernetes))
     {
-        let host = NodeObjectHost::new(context.world.clone(), node_source(context.world.disk(), Default::default()), false);
+        let host = NodeObjectHost::new(
+            context.world.clone(),
+            node_source(context.world.disk(), Default::default()),
+            false,
+        );
         let report = convert_objects(&documents, &host, context.world.now()).map_err(failed)?;
         write!(terminal.out, "{}", report.text)?;
         for line in &report.lines {
             writeln!(terminal.err, "{}", line.replace(char::is_control, " "))?;
         }
-        writeln!(terminal.err, "{} of {} Ingresses and routes work", report.working, report.all)?;
-        return Ok(if report.is_same { Exit::Ok } else { Exit::Failed });
+        writeln!(
+            terminal.err,
+            "{} of {} Ingresses and routes work",
+            report.working, report.all
+        )?;
+        return Ok(if report.is_same {
+            Exit::Ok
+        } else {
+            Exit::Failed
+        });
     }
-    if let Some(converted) = text.as_deref().and_then(|text| of_gateway(args, text, context)) {
+    if let Some(converted) = text
+        .as_deref()
+        .and_then(|text| of_gateway(args, text, context))
+    {
         return report(&converted.map_err(failed)?, terminal);
     }
     if let Some(converted) = text.and_then(|text| translate::convert_envoy_limits(&text)) {
@@ -49,10 +83,16 @@ pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal
             exit: Exit::Failed,
             code: error.code,
             message: format!("{}: {}", args.file.display(), error.message),
-            help: Some("this was read as a configuration of envoyproxy/ratelimit; correct it there".into()),
+            help: Some(
+                "this was read as a configuration of envoyproxy/ratelimit; correct it there".into(),
+            ),
         })?;
         write!(terminal.out, "{text}")?;
-        for note in text.lines().filter_map(|line| line.strip_prefix("# differs: ")).collect::<std::collections::BTreeSet<_>>() {
+        for note in text
+            .lines()
+            .filter_map(|line| line.strip_prefix("# differs: "))
+            .collect::<std::collections::BTreeSet<_>>()
+        {
             writeln!(terminal.err, "differs: {note}")?;
         }
         return Ok(Exit::Ok);
@@ -60,7 +100,11 @@ pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal
     match context.files(&args.file).convert_openapi(&*context.world) {
         Ok(text) => write!(terminal.out, "{text}")?,
         Err(problem) => {
-            let place = if problem.place.file.as_os_str().is_empty() { String::new() } else { format!("{}: ", problem.place) };
+            let place = if problem.place.file.as_os_str().is_empty() {
+                String::new()
+            } else {
+                format!("{}: ", problem.place)
+            };
             return Err(CliError {
                 exit: Exit::Failed,
                 code: problem.code,
@@ -75,7 +119,10 @@ pub(super) fn convert(args: &Args, context: &CliContext, terminal: &mut Terminal
 /// Parses the YAML or JSON documents of a file with Kubernetes objects. `None` if the file has no such objects.
 pub(super) fn read_objects(text: &str) -> Option<Result<Vec<serde_json::Value>, ConvertError>> {
     let text = ::config::strip_bom(text);
-    let begins_key = |line: &str| line.trim_start_matches([' ', '-', '{', '"']).starts_with("apiVersion");
+    let begins_key = |line: &str| {
+        line.trim_start_matches([' ', '-', '{', '"'])
+            .starts_with("apiVersion")
+    };
     if !text.lines().any(begins_key) || text.contains("_format_version") {
         return None;
     }
@@ -86,39 +133,75 @@ pub(super) fn read_objects(text: &str) -> Option<Result<Vec<serde_json::Value>, 
         )));
     }
     match yaml::read(text) {
-        Err(message) if text.contains("networking.k8s.io") => {
-            Some(Err(ConvertError::syntax(message, "render the templates of a chart first: `helm template`")))
-        }
+        Err(message) if text.contains("networking.k8s.io") => Some(Err(ConvertError::syntax(
+            message,
+            "render the templates of a chart first: `helm template`",
+        ))),
         read => read.ok().map(Ok),
     }
 }
 
 /// Converts a configuration of nginx or Kong. `None` if `text` is neither.
-fn of_gateway(args: &Args, text: &str, context: &CliContext) -> Option<Result<Conversion, ConvertError>> {
+fn of_gateway(
+    args: &Args,
+    text: &str,
+    context: &CliContext,
+) -> Option<Result<Conversion, ConvertError>> {
     let text = ::config::strip_bom(text);
     let names_format = text.contains("_format_version");
-    if names_format || text.contains("services") && text.contains("routes") && text.len() <= CONVERT_SIZE_MAX {
+    if names_format
+        || text.contains("services") && text.contains("routes") && text.len() <= CONVERT_SIZE_MAX
+    {
         if text.len() > CONVERT_SIZE_MAX {
             let message = format!("it has more than {} MiB", CONVERT_SIZE_MAX >> 20);
-            return Some(Err(ConvertError::too_large(message, "dump it without consumers: `deck gateway dump --skip-consumers`")));
+            return Some(Err(ConvertError::too_large(
+                message,
+                "dump it without consumers: `deck gateway dump --skip-consumers`",
+            )));
         }
         match yaml::read(&translate::with_plain_variables(text)) {
             Ok(documents) if documents.iter().any(translate::is_kong) => {
-                return Some(translate::convert_kong(&args.file.display().to_string(), &documents, &args.ignore));
+                return Some(translate::convert_kong(
+                    &args.file.display().to_string(),
+                    &documents,
+                    &args.ignore,
+                ));
             }
-            Err(message) if names_format => return Some(Err(ConvertError::syntax(message, "`deck file validate` checks it"))),
+            Err(message) if names_format => {
+                return Some(Err(ConvertError::syntax(
+                    message,
+                    "`deck file validate` checks it",
+                )));
+            }
             _ => {}
         }
     }
-    translate::is_nginx(text).then(|| context.files(&args.file).convert_nginx(&*context.world, text, &args.ignore))
+    translate::is_nginx(text).then(|| {
+        context
+            .files(&args.file)
+            .convert_nginx(&*context.world, text, &args.ignore)
+    })
 }
 
 fn report(conversion: &Conversion, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let Conversion { text, notes, counts, routes, closed_routes } = conversion;
+    let Conversion {
+        text,
+        notes,
+        counts,
+        routes,
+        closed_routes,
+    } = conversion;
     write!(terminal.out, "{text}")?;
     for note in notes {
         writeln!(terminal.err, "{}", note.replace(char::is_control, " "))?;
     }
-    writeln!(terminal.err, "{counts}; {closed_routes} of {routes} routes are closed")?;
-    Ok(if *closed_routes > 0 { Exit::Failed } else { Exit::Ok })
+    writeln!(
+        terminal.err,
+        "{counts}; {closed_routes} of {routes} routes are closed"
+    )?;
+    Ok(if *closed_routes > 0 {
+        Exit::Failed
+    } else {
+        Exit::Ok
+    })
 }

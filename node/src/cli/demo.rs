@@ -74,7 +74,11 @@ pub(super) struct Args {
     lasts: Option<Duration>,
 }
 
-pub(super) fn demo(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn demo(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let runtime = Threads::shared().map_err(|error| setup_failed(&error))?;
     if let Some(wish) = &args.wish {
         return runtime.block_on(control::send_command(wish, context, terminal));
@@ -84,27 +88,54 @@ pub(super) fn demo(args: &Args, context: &CliContext, terminal: &mut Terminal<'_
         let mut signals = Signals::new()?;
         let world = &context.world;
         let mut nodes = start_cluster(world, &directory).await?;
-        let mut control = control::listen(&**world).await.map_err(|error| no_port(&error))?;
+        let mut control = control::listen(&**world)
+            .await
+            .map_err(|error| no_port(&error))?;
         let secret = create_client(&**world, &nodes).await?;
         let link = console_link(&**world, &nodes).await?;
         let keys = create_keys(&**world, &nodes).await?;
-        let guide = DemoGuide::of(&nodes, &directory, link, secret, control.address().port(), args, &context.program);
+        let guide = DemoGuide::of(
+            &nodes,
+            &directory,
+            link,
+            secret,
+            control.address().port(),
+            args,
+            &context.program,
+        );
         guide.write(terminal.out)?;
 
         let tally = Arc::new(StatusCounts::default());
         let rate = if args.no_traffic { 0 } else { args.rate };
-        let shares = (0_u32..).zip(&nodes.nodes).map(|(at, node)| (node.gateway, (rate + at) / nodes.nodes.len() as u32));
+        let shares = (0_u32..)
+            .zip(&nodes.nodes)
+            .map(|(at, node)| (node.gateway, (rate + at) / nodes.nodes.len() as u32));
         let flows: Vec<_> = shares
             .filter(|(_, rate)| *rate > 0)
             .map(|(gateway, rate)| {
-                tokio::spawn(traffic::send_requests(world.clone(), gateway, rate, tally.clone(), traffic::mixed_request))
+                tokio::spawn(traffic::send_requests(
+                    world.clone(),
+                    gateway,
+                    rate,
+                    tally.clone(),
+                    traffic::mixed_request,
+                ))
             })
             .collect();
-        let versioned =
-            traffic::send_requests(world.clone(), nodes.nodes[0].gateway, rate.div_ceil(10), tally.clone(), move |chance, host| {
-                traffic::versioned_request(&keys, chance, host)
-            });
-        let versioned = async { if rate == 0 { std::future::pending().await } else { versioned.await } };
+        let versioned = traffic::send_requests(
+            world.clone(),
+            nodes.nodes[0].gateway,
+            rate.div_ceil(10),
+            tally.clone(),
+            move |chance, host| traffic::versioned_request(&keys, chance, host),
+        );
+        let versioned = async {
+            if rate == 0 {
+                std::future::pending().await
+            } else {
+                versioned.await
+            }
+        };
         tokio::select! {
             () = versioned => {}
             _ = signals.leaving() => {}
@@ -134,8 +165,12 @@ async fn sleep_or_forever(duration: Option<Duration>) {
 }
 
 fn summary(tally: &StatusCounts) -> String {
-    let classes = (2..=5).map(|class| (class, tally.of(class))).filter(|(_, number)| *number > 0);
-    let classes: Vec<_> = classes.map(|(class, number)| format!("{number} × {class}xx")).collect();
+    let classes = (2..=5)
+        .map(|class| (class, tally.of(class)))
+        .filter(|(_, number)| *number > 0);
+    let classes: Vec<_> = classes
+        .map(|(class, number)| format!("{number} × {class}xx"))
+        .collect();
     match &*classes.join(", ") {
         "" => "ended; nothing was kept".to_string(),
         classes => format!("ended; requests of the demo: {classes}; nothing was kept"),
@@ -143,10 +178,16 @@ fn summary(tally: &StatusCounts) -> String {
 }
 
 /// Starts the services and the nodes, applies the documents, and writes the files to try.
-async fn start_cluster(world: &Arc<dyn World>, directory: &DemoDirectory) -> Result<DemoCluster, CliError> {
+async fn start_cluster(
+    world: &Arc<dyn World>,
+    directory: &DemoDirectory,
+) -> Result<DemoCluster, CliError> {
     let mut texts = [MAIN, ORDERS, ORDERS_CHANGE].map(String::from);
     for sample in DemoService::ALL {
-        let address = sample.start(&**world).await.map_err(|error| no_port(&error))?;
+        let address = sample
+            .start(&**world)
+            .await
+            .map_err(|error| no_port(&error))?;
         texts = texts.map(|text| text.replace(&sample.placeholder(), &address.to_string()));
     }
     let [main, orders, change] = texts;
@@ -154,10 +195,18 @@ async fn start_cluster(world: &Arc<dyn World>, directory: &DemoDirectory) -> Res
     directory.write(&**world, ORDERS_FILE, &change)?;
     let mut nodes = DemoCluster::start_first(world, directory.path()).await?;
     // While the first node is alone, a change waits for no answer from the other region.
-    for (name, file, text) in [(::config::MAIN_DOCUMENT, MAIN_FILE, main), ("orders", ORDERS_FILE, orders)] {
+    for (name, file, text) in [
+        (::config::MAIN_DOCUMENT, MAIN_FILE, main),
+        ("orders", ORDERS_FILE, orders),
+    ] {
         let path = format!("/v1/documents/{name}?now=true&message=start+of+the+demo");
-        ask_admin::<IgnoredAny>(&**world, &nodes, (Method::PUT, &path), json!({ "main": file, "files": { file: text } }).to_string())
-            .await?;
+        ask_admin::<IgnoredAny>(
+            &**world,
+            &nodes,
+            (Method::PUT, &path),
+            json!({ "main": file, "files": { file: text } }).to_string(),
+        )
+        .await?;
     }
     nodes.start_others().await?;
     nodes.until_alike().await;
@@ -171,23 +220,45 @@ async fn create_client(world: &dyn World, nodes: &DemoCluster) -> Result<String,
 
 /// Returns a link with which a browser signs in to the console of the first node.
 async fn console_link(world: &dyn World, nodes: &DemoCluster) -> Result<String, CliError> {
-    let request = json!(ConsoleCodeRequest { valid_for_s: Some(CODE_SECONDS_MAX) });
-    let code: ConsoleCode = ask_admin(world, nodes, (Method::POST, "/v1/session/codes"), request.to_string()).await?;
+    let request = json!(ConsoleCodeRequest {
+        valid_for_s: Some(CODE_SECONDS_MAX)
+    });
+    let code: ConsoleCode = ask_admin(
+        world,
+        nodes,
+        (Method::POST, "/v1/session/codes"),
+        request.to_string(),
+    )
+    .await?;
     Ok(format!("http://{}{}", nodes.nodes[0].admin, code.path))
 }
 
 /// Creates an API key for each of the two clients of the demo's versioned API. Returns each key with the version that its client calls.
-async fn create_keys(world: &dyn World, nodes: &DemoCluster) -> Result<Vec<(&'static str, HeaderValue)>, CliError> {
+async fn create_keys(
+    world: &dyn World,
+    nodes: &DemoCluster,
+) -> Result<Vec<(&'static str, HeaderValue)>, CliError> {
     let mut keys = Vec::new();
-    for (version, client) in [("v1", r#"{"client": "till"}"#), ("v2", r#"{"client": "web-shop"}"#)] {
+    for (version, client) in [
+        ("v1", r#"{"client": "till"}"#),
+        ("v2", r#"{"client": "web-shop"}"#),
+    ] {
         let key = create_key(world, nodes, "/v1/apikeys", client).await?;
-        keys.push((version, HeaderValue::try_from(key).expect("a key is a header value")));
+        keys.push((
+            version,
+            HeaderValue::try_from(key).expect("a key is a header value"),
+        ));
     }
     Ok(keys)
 }
 
 /// Creates an API key or the secret of a client at the first node.
-async fn create_key(world: &dyn World, nodes: &DemoCluster, path: &str, body: &str) -> Result<String, CliError> {
+async fn create_key(
+    world: &dyn World,
+    nodes: &DemoCluster,
+    path: &str,
+    body: &str,
+) -> Result<String, CliError> {
     #[derive(Deserialize)]
     struct CreatedKey {
         key: String,
@@ -204,7 +275,11 @@ async fn ask_admin<T: DeserializeOwned>(
     body: String,
 ) -> Result<T, CliError> {
     let admin = nodes.nodes[0].admin;
-    let address = HostAddress { tls: false, host: admin.ip().to_string(), port: admin.port() };
+    let address = HostAddress {
+        tls: false,
+        host: admin.ip().to_string(),
+        port: admin.port(),
+    };
     let request = Request::builder()
         .method(method)
         .uri(path)
@@ -212,21 +287,42 @@ async fn ask_admin<T: DeserializeOwned>(
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(body.into()))
         .expect("a token is a header value");
-    let response = send_request(world, &address, CertificateTrust::Authorities(None), request, START_MAX).await?;
+    let response = send_request(
+        world,
+        &address,
+        CertificateTrust::Authorities(None),
+        request,
+        START_MAX,
+    )
+    .await?;
     if !response.status.is_success() {
         let error: ErrorReply = serde_json::from_slice(&response.body).unwrap_or_default();
-        return Err(created_nothing(path, error.detail.as_deref().unwrap_or(response.status.as_str())));
+        return Err(created_nothing(
+            path,
+            error.detail.as_deref().unwrap_or(response.status.as_str()),
+        ));
     }
-    serde_json::from_slice(&response.body).map_err(|error| created_nothing(path, &error.to_string()))
+    serde_json::from_slice(&response.body)
+        .map_err(|error| created_nothing(path, &error.to_string()))
 }
 
 fn created_nothing(path: &str, why: &str) -> CliError {
-    CliError { exit: Exit::Failed, code: error::UNREACHABLE, message: format!("{path} created nothing: {why}"), help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::UNREACHABLE,
+        message: format!("{path} created nothing: {why}"),
+        help: None,
+    }
 }
 
 fn no_port(error: &io::Error) -> CliError {
     let message = format!("the services of the demo cannot listen on 127.0.0.1: {error}");
-    CliError { exit: Exit::Failed, code: error::BIND, message, help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::BIND,
+        message,
+        help: None,
+    }
 }
 
 /// What the demo prints at its start: the nodes, and commands to try.
@@ -257,16 +353,37 @@ struct DemoRequest {
     note: &'static str,
 }
 
-const fn demo_request(topic: &'static str, path: &'static str, status: u16, note: &'static str) -> DemoRequest {
-    DemoRequest { topic, path, headers: &[], status, note }
+const fn demo_request(
+    topic: &'static str,
+    path: &'static str,
+    status: u16,
+    note: &'static str,
+) -> DemoRequest {
+    DemoRequest {
+        topic,
+        path,
+        headers: &[],
+        status,
+        note,
+    }
 }
 
 const DEMO_REQUESTS: &[DemoRequest] = &[
-    demo_request("route", "/v1/catalog/3", 200, "two endpoints share the work"),
+    demo_request(
+        "route",
+        "/v1/catalog/3",
+        200,
+        "two endpoints share the work",
+    ),
     demo_request("", "/old/3", 308, "to /v1/catalog/3"),
     demo_request("", "/", 200, "from the gateway itself"),
     demo_request("", "/internal/user/7", 403, "only from 10.0.0.0/8"),
-    demo_request("", "/v1/nothing", 404, "a problem document, as for everything that the gateway refuses"),
+    demo_request(
+        "",
+        "/v1/nothing",
+        404,
+        "a problem document, as for everything that the gateway refuses",
+    ),
     DemoRequest {
         topic: "rewrite",
         path: "/api/users/7?page=2",
@@ -274,23 +391,68 @@ const DEMO_REQUESTS: &[DemoRequest] = &[
         status: 200,
         note: "the request as the service got it",
     },
-    demo_request("", "/v2/products/3", 200, "the JSON of /v1/catalog/3, changed by the gateway"),
-    demo_request("cache", "/v1/news/today", 200, "the same for 30 s; Cache-Status says where it came from"),
+    demo_request(
+        "",
+        "/v2/products/3",
+        200,
+        "the JSON of /v1/catalog/3, changed by the gateway",
+    ),
+    demo_request(
+        "cache",
+        "/v1/news/today",
+        200,
+        "the same for 30 s; Cache-Status says where it came from",
+    ),
 ];
 
 impl DemoGuide {
-    fn of(nodes: &DemoCluster, directory: &DemoDirectory, link: String, secret: String, control: u16, args: &Args, program: &str) -> Self {
-        let traffic = if args.no_traffic { "no traffic".to_string() } else { format!("{} requests/s of traffic", args.rate) };
-        let nodes_shown = nodes.nodes.iter().map(|node| (node.name, node.gateway, node.admin)).collect();
+    fn of(
+        nodes: &DemoCluster,
+        directory: &DemoDirectory,
+        link: String,
+        secret: String,
+        control: u16,
+        args: &Args,
+        program: &str,
+    ) -> Self {
+        let traffic = if args.no_traffic {
+            "no traffic".to_string()
+        } else {
+            format!("{} requests/s of traffic", args.rate)
+        };
+        let nodes_shown = nodes
+            .nodes
+            .iter()
+            .map(|node| (node.name, node.gateway, node.admin))
+            .collect();
         let change = directory.shell_word(ORDERS_FILE);
-        Self { nodes: nodes_shown, token: nodes.token.clone(), link, secret, change, control, traffic, program: program.to_string() }
+        Self {
+            nodes: nodes_shown,
+            token: nodes.token.clone(),
+            link,
+            secret,
+            change,
+            control,
+            traffic,
+            program: program.to_string(),
+        }
     }
 
     fn write(&self, out: &mut (dyn io::Write + Send)) -> io::Result<()> {
-        let Self { nodes, token, link, change, control, traffic, program, .. } = self;
+        let Self {
+            nodes,
+            token,
+            link,
+            change,
+            control,
+            traffic,
+            program,
+            ..
+        } = self;
         writeln!(
             out,
-            "shoal {VERSION} demo · {} nodes in 2 regions, 80 ms apart · {traffic} · nothing is kept, ctrl-c ends it",
+            "shoal {VERSION} demo · {} nodes in 2 regions, 80 ms apart · {traffic} · nothing is \
+             kept, ctrl-c ends it",
             nodes.len()
         )?;
         writeln!(out, "open     {link}\n")?;
@@ -301,15 +463,24 @@ impl DemoGuide {
         for (topic, command, note) in self.commands() {
             writeln!(out, "{topic:<9}{command:<COMMAND$}  # {note}")?;
         }
-        let at = if *control == control::CONTROL.port() { String::new() } else { format!(" --at 127.0.0.1:{control}") };
-        let mut breaks =
-            ["flood", "spike", "guess", "partition", "kill us-1", "heal"].map(|wish| format!("{program} demo {wish}{at}")).into_iter();
+        let at = if *control == control::CONTROL.port() {
+            String::new()
+        } else {
+            format!(" --at 127.0.0.1:{control}")
+        };
+        let mut breaks = ["flood", "spike", "guess", "partition", "kill us-1", "heal"]
+            .map(|wish| format!("{program} demo {wish}{at}"))
+            .into_iter();
         writeln!(out, "\n{:<9}{}", "break", breaks.next().unwrap_or_default())?;
         for command in breaks {
             writeln!(out, "{:<9}{command}", "")?;
         }
         let (_, gateway, admin) = nodes[0];
-        writeln!(out, "\n{:<9}export SHOAL_TOKEN={token} SHOAL_ADMIN={admin}", "look")?;
+        writeln!(
+            out,
+            "\n{:<9}export SHOAL_TOKEN={token} SHOAL_ADMIN={admin}",
+            "look"
+        )?;
         for command in [
             "status".to_string(),
             "members --views".to_string(),
@@ -328,12 +499,32 @@ impl DemoGuide {
         }
         writeln!(out)?;
         for (topic, command, note) in [
-            ("change", format!("diff {change} --impact"), "after the export above: which recent requests would go to v2"),
-            ("", format!("apply {change} -m 'all to v2'"), "one node tries it for 10 s, then all serve it"),
-            ("", "rollback orders".to_string(), "three of four users get v1 again"),
-            ("", "history".to_string(), "who has changed what; shoal.toml in that directory has all other routes"),
+            (
+                "change",
+                format!("diff {change} --impact"),
+                "after the export above: which recent requests would go to v2",
+            ),
+            (
+                "",
+                format!("apply {change} -m 'all to v2'"),
+                "one node tries it for 10 s, then all serve it",
+            ),
+            (
+                "",
+                "rollback orders".to_string(),
+                "three of four users get v1 again",
+            ),
+            (
+                "",
+                "history".to_string(),
+                "who has changed what; shoal.toml in that directory has all other routes",
+            ),
         ] {
-            writeln!(out, "{topic:<9}{:<COMMAND$}  # {note}", format!("{program} {command}"))?;
+            writeln!(
+                out,
+                "{topic:<9}{:<COMMAND$}  # {note}",
+                format!("{program} {command}")
+            )?;
         }
         Ok(())
     }
@@ -344,13 +535,23 @@ impl DemoGuide {
         let mut commands: Vec<_> = DEMO_REQUESTS
             .iter()
             .map(|attempt| {
-                let headers: String = attempt.headers.iter().map(|(name, value)| format!(" -H '{name}: {value}'")).collect();
-                (attempt.topic, format!("curl -i{headers} '{at}{}'", attempt.path), format!("{}: {}", attempt.status, attempt.note))
+                let headers: String = attempt
+                    .headers
+                    .iter()
+                    .map(|(name, value)| format!(" -H '{name}: {value}'"))
+                    .collect();
+                (
+                    attempt.topic,
+                    format!("curl -i{headers} '{at}{}'", attempt.path),
+                    format!("{}: {}", attempt.status, attempt.note),
+                )
             })
             .collect();
         commands.push((
             "split",
-            format!("for user in 1 2 3 4 5 6 7 8; do curl -s -H \"x-user: $user\" {at}/v1/orders; done"),
+            format!(
+                "for user in 1 2 3 4 5 6 7 8; do curl -s -H \"x-user: $user\" {at}/v1/orders; done"
+            ),
             "200: v1 for three of four users; each user always gets the same version".to_string(),
         ));
         commands.push((
@@ -361,20 +562,40 @@ impl DemoGuide {
         commands.push((
             "limit",
             {
-                let nodes: Vec<String> = self.nodes.iter().map(|(_, gateway, _)| gateway.port().to_string()).collect();
+                let nodes: Vec<String> = self
+                    .nodes
+                    .iter()
+                    .map(|(_, gateway, _)| gateway.port().to_string())
+                    .collect();
                 let ask = "curl -s -o /dev/null -w '%{http_code} ' http://127.0.0.1:$p/v1/search";
-                format!("for i in 1 2 3 4 5 6 7; do for p in {}; do {ask}; done; done; echo", nodes.join(" "))
+                format!(
+                    "for i in 1 2 3 4 5 6 7; do for p in {}; do {ask}; done; done; echo",
+                    nodes.join(" ")
+                )
             },
-            "200 until the limit of the whole cluster is used up, and a few more until the other region knows of them; then 429"
+            "200 until the limit of the whole cluster is used up, and a few more until the other \
+             region knows of them; then 429"
                 .to_string(),
         ));
-        commands.push(("stream", format!("curl -N {at}/v1/ticks"), "200: one event per second, streamed".to_string()));
-        let get = format!("curl -s -u demo:{} -d grant_type=client_credentials {at}/auth", self.secret);
-        commands.push(("token", format!("token=$({get} | cut -d '\"' -f 4)"), "a token of this cluster, for 15 minutes".to_string()));
+        commands.push((
+            "stream",
+            format!("curl -N {at}/v1/ticks"),
+            "200: one event per second, streamed".to_string(),
+        ));
+        let get = format!(
+            "curl -s -u demo:{} -d grant_type=client_credentials {at}/auth",
+            self.secret
+        );
+        commands.push((
+            "token",
+            format!("token=$({get} | cut -d '\"' -f 4)"),
+            "a token of this cluster, for 15 minutes".to_string(),
+        ));
         commands.push((
             "",
             format!("curl -i -H \"authorization: Bearer $token\" {at}/v1/account"),
-            "200 at every node: the service gets the client's name; 401 without the token".to_string(),
+            "200 at every node: the service gets the client's name; 401 without the token"
+                .to_string(),
         ));
         commands
     }
@@ -396,38 +617,81 @@ mod tests {
 
     async fn started() -> (Arc<dyn World>, DemoDirectory, DemoCluster) {
         let context = context();
-        let directory = DemoDirectory::create(&context).unwrap_or_else(|failure| panic!("{failure}"));
-        let nodes = start_cluster(&context.world, &directory).await.unwrap_or_else(|failure| panic!("{failure}"));
+        let directory =
+            DemoDirectory::create(&context).unwrap_or_else(|failure| panic!("{failure}"));
+        let nodes = start_cluster(&context.world, &directory)
+            .await
+            .unwrap_or_else(|failure| panic!("{failure}"));
         (context.world, directory, nodes)
     }
 
     async fn orders_status(world: &dyn World, node: &nodes::DemoNode) -> u16 {
-        let address = HostAddress { tls: false, host: node.gateway.ip().to_string(), port: node.gateway.port() };
-        let request = Request::get("/v1/orders").body(Full::new(Bytes::new())).expect("a request");
-        let answer = send_request(world, &address, CertificateTrust::Authorities(None), request, START_MAX).await;
-        answer.unwrap_or_else(|failure| panic!("{failure:?}")).status.as_u16()
+        let address = HostAddress {
+            tls: false,
+            host: node.gateway.ip().to_string(),
+            port: node.gateway.port(),
+        };
+        let request = Request::get("/v1/orders")
+            .body(Full::new(Bytes::new()))
+            .expect("a request");
+        let answer = send_request(
+            world,
+            &address,
+            CertificateTrust::Authorities(None),
+            request,
+            START_MAX,
+        )
+        .await;
+        answer
+            .unwrap_or_else(|failure| panic!("{failure:?}"))
+            .status
+            .as_u16()
     }
 
     #[test]
     fn the_own_file_has_no_problems_in_a_folder_of_any_name() {
         let directory = Path::new("/srv/NAME \"of\" it");
         let text = nodes::node_config(directory, &nodes::DemoNode::unbound(), "\"127.0.0.1:6\"");
-        let source = OsSource::new([("DEMO_TOKEN".to_string(), "0123456789abcdef0123456789abcdef".to_string())]);
+        let source = OsSource::new([(
+            "DEMO_TOKEN".to_string(),
+            "0123456789abcdef0123456789abcdef".to_string(),
+        )]);
         let loaded = load_text(Path::new("node.toml"), &text, &source);
-        assert_eq!(loaded.problems.iter().map(ToString::to_string).collect::<String>(), "");
-        assert_eq!(loaded.gateway.expect("it has no errors").node.state_dir.as_deref(), Some(&*directory.join("eu-1")));
+        assert_eq!(
+            loaded
+                .problems
+                .iter()
+                .map(ToString::to_string)
+                .collect::<String>(),
+            ""
+        );
+        assert_eq!(
+            loaded
+                .gateway
+                .expect("it has no errors")
+                .node
+                .state_dir
+                .as_deref(),
+            Some(&*directory.join("eu-1"))
+        );
     }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn the_files_to_try_have_no_problems_and_only_orders_is_a_change() {
         let (world, directory, nodes) = started().await;
         for (name, file, is_same) in [("main", MAIN_FILE, true), ("orders", ORDERS_FILE, false)] {
-            let packed = ::config::pack_document(&directory.path().join(file), &OsSource::default()).expect("it was written");
+            let packed =
+                ::config::pack_document(&directory.path().join(file), &OsSource::default())
+                    .expect("it was written");
             let path = format!("/v1/documents/{name}/diff");
             let body = json!(api::documents::DocumentFiles::encode(&packed.content)).to_string();
-            let draft: serde_json::Value =
-                ask_admin(&*world, &nodes, (Method::POST, &path), body).await.unwrap_or_else(|failure| panic!("{failure}"));
-            assert!(draft["same"] == is_same && draft["problems"] == json!([]), "{draft:#}");
+            let draft: serde_json::Value = ask_admin(&*world, &nodes, (Method::POST, &path), body)
+                .await
+                .unwrap_or_else(|failure| panic!("{failure}"));
+            assert!(
+                draft["same"] == is_same && draft["problems"] == json!([]),
+                "{draft:#}"
+            );
         }
         nodes.end().await;
     }
@@ -437,7 +701,13 @@ mod tests {
         let (world, _directory, mut nodes) = started().await;
         for _ in 0..4 {
             assert!(nodes.kill("us-1").await);
-            assert_eq!(nodes.restart_killed().await.unwrap_or_else(|failure| panic!("{failure}")), ["us-1"]);
+            assert_eq!(
+                nodes
+                    .restart_killed()
+                    .await
+                    .unwrap_or_else(|failure| panic!("{failure}")),
+                ["us-1"]
+            );
             assert_eq!(orders_status(&*world, &nodes.nodes[2]).await, 200);
         }
         nodes.end().await;
@@ -447,20 +717,44 @@ mod tests {
     async fn every_command_has_the_printed_status_at_every_node() {
         let (world, _directory, nodes) = started().await;
         for node in &nodes.nodes {
-            let address = HostAddress { tls: false, host: node.gateway.ip().to_string(), port: node.gateway.port() };
+            let address = HostAddress {
+                tls: false,
+                host: node.gateway.ip().to_string(),
+                port: node.gateway.port(),
+            };
             for attempt in DEMO_REQUESTS {
                 let mut request = Request::get(attempt.path);
                 for (name, value) in attempt.headers {
                     request = request.header(*name, *value);
                 }
                 let request = request.body(Full::new(Bytes::new())).expect("a request");
-                let answer = send_request(&*world, &address, CertificateTrust::Authorities(None), request, Duration::from_secs(5)).await;
-                let answer = answer.unwrap_or_else(|failure| panic!("{}: {failure:?}", attempt.path));
-                assert_eq!(answer.status.as_u16(), attempt.status, "{}: {:?}", attempt.path, answer.body);
+                let answer = send_request(
+                    &*world,
+                    &address,
+                    CertificateTrust::Authorities(None),
+                    request,
+                    Duration::from_secs(5),
+                )
+                .await;
+                let answer =
+                    answer.unwrap_or_else(|failure| panic!("{}: {failure:?}", attempt.path));
+                assert_eq!(
+                    answer.status.as_u16(),
+                    attempt.status,
+                    "{}: {:?}",
+                    attempt.path,
+                    answer.body
+                );
                 if attempt.topic == "rewrite" {
                     let got = String::from_utf8_lossy(&answer.body).into_owned();
-                    assert!(got.starts_with("GET /internal/user/7?page=2&source=gateway "), "{got}");
-                    assert!(got.contains("x-seen-by: shoal demo") && !got.contains("x-debug"), "{got}");
+                    assert!(
+                        got.starts_with("GET /internal/user/7?page=2&source=gateway "),
+                        "{got}"
+                    );
+                    assert!(
+                        got.contains("x-seen-by: shoal demo") && !got.contains("x-debug"),
+                        "{got}"
+                    );
                 }
             }
         }
@@ -471,7 +765,12 @@ mod tests {
     async fn a_caller_that_guesses_keys_ends_up_refused_by_every_node() {
         let (world, _directory, nodes) = started().await;
         let said = traffic::guess_keys(&*world, &nodes.nodes).await;
-        assert!(said.lines().skip(1).all(|line| line.contains(" 401 401 401") && line.ends_with(" 429")), "{said}");
+        assert!(
+            said.lines()
+                .skip(1)
+                .all(|line| line.contains(" 401 401 401") && line.ends_with(" 429")),
+            "{said}"
+        );
         nodes.end().await;
     }
 
@@ -480,7 +779,10 @@ mod tests {
         let (world, _directory, nodes) = started().await;
         let addresses: Vec<SocketAddr> = nodes.nodes.iter().map(|node| node.gateway).collect();
         let mut ending = Box::pin(nodes.end());
-        assert!(futures_util::FutureExt::now_or_never(&mut ending).is_none(), "there is something to wait for");
+        assert!(
+            futures_util::FutureExt::now_or_never(&mut ending).is_none(),
+            "there is something to wait for"
+        );
         drop(ending);
         let closed = async {
             for address in addresses {
@@ -490,7 +792,9 @@ mod tests {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), closed).await.expect("the listener is closed");
+        tokio::time::timeout(Duration::from_secs(60), closed)
+            .await
+            .expect("the listener is closed");
     }
 
     #[test]
@@ -498,14 +802,45 @@ mod tests {
         let mut out = Vec::new();
         let mut err = Vec::new();
         let parent = tempfile::tempdir().expect("a folder");
-        let context = CliContext { environment: Arc::new([("TMPDIR".into(), parent.path().display().to_string())].into()), ..context() };
-        let args = Args { wish: None, rate: 100, no_traffic: false, lasts: Some(Duration::from_millis(300)) };
-        let exit = demo(&args, &context, &mut Terminal { out: &mut out, err: &mut err }).unwrap_or_else(|failure| panic!("{failure}"));
+        let context = CliContext {
+            environment: Arc::new([("TMPDIR".into(), parent.path().display().to_string())].into()),
+            ..context()
+        };
+        let args = Args {
+            wish: None,
+            rate: 100,
+            no_traffic: false,
+            lasts: Some(Duration::from_millis(300)),
+        };
+        let exit = demo(
+            &args,
+            &context,
+            &mut Terminal {
+                out: &mut out,
+                err: &mut err,
+            },
+        )
+        .unwrap_or_else(|failure| panic!("{failure}"));
         let text = String::from_utf8(out).expect("text");
         assert_eq!((exit, err.len()), (Exit::Ok, 0));
         let last = text.lines().last().expect("a last line");
-        assert!(last.starts_with("ended; requests of the demo: ") && last.contains(" × 2xx"), "{text}");
-        assert!(text.contains(&format!("{}/shoal-demo-", parent.path().display())), "{text}");
-        assert_eq!(context.world.disk().list(parent.path()).expect("it is there").len(), 0, "the demo's folder is removed");
+        assert!(
+            last.starts_with("ended; requests of the demo: ") && last.contains(" × 2xx"),
+            "{text}"
+        );
+        assert!(
+            text.contains(&format!("{}/shoal-demo-", parent.path().display())),
+            "{text}"
+        );
+        assert_eq!(
+            context
+                .world
+                .disk()
+                .list(parent.path())
+                .expect("it is there")
+                .len(),
+            0,
+            "the demo's folder is removed"
+        );
     }
 }

@@ -18,8 +18,8 @@ use ::config::{MAIN_DOCUMENT, OsSource, pack_document};
 use api::{
     Page,
     documents::{
-        ChangeReport, ConfigConflicts, Directory, DocumentFile, DocumentFiles, ListedDocument, ListedRevision, ObjectsDiff, ObjectsDraft,
-        RevisionWithFiles, RollbackTarget,
+        ChangeReport, ConfigConflicts, Directory, DocumentFile, DocumentFiles, ListedDocument,
+        ListedRevision, ObjectsDiff, ObjectsDraft, RevisionWithFiles, RollbackTarget,
     },
 };
 use guards::Guards;
@@ -157,16 +157,32 @@ impl DraftArgs {
     }
 
     /// Reads the document to send from the disk, and returns its name and its files.
-    fn pack(&self, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(String, DocumentFiles), CliError> {
+    fn pack(
+        &self,
+        context: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(String, DocumentFiles), CliError> {
         let stem = self.file.file_stem().unwrap_or_default().to_string_lossy();
-        let name = self.name.as_deref().unwrap_or(if stem == "shoal" { MAIN_DOCUMENT } else { &stem });
-        ::config::check_document_name(name).map_err(|why| CliError::usage(why, "give the document another name with --name"))?;
-        let packed = pack_document(&self.file, &OsSource::new((*context.environment).clone())).or_else(|problems| {
-            problems.iter().try_for_each(|problem| write!(terminal.err, "{problem}"))?;
-            Err(CliError::problems(&problems))
-        })?;
+        let name = self.name.as_deref().unwrap_or(if stem == "shoal" {
+            MAIN_DOCUMENT
+        } else {
+            &stem
+        });
+        ::config::check_document_name(name)
+            .map_err(|why| CliError::usage(why, "give the document another name with --name"))?;
+        let packed = pack_document(&self.file, &OsSource::new((*context.environment).clone()))
+            .or_else(|problems| {
+                problems
+                    .iter()
+                    .try_for_each(|problem| write!(terminal.err, "{problem}"))?;
+                Err(CliError::problems(&problems))
+            })?;
         if !packed.skipped.is_empty() {
-            writeln!(terminal.err, "left out, because each node has them in its own file: {}", packed.skipped.join(", "))?;
+            writeln!(
+                terminal.err,
+                "left out, because each node has them in its own file: {}",
+                packed.skipped.join(", ")
+            )?;
         }
         Ok((name.into(), DocumentFiles::encode(&packed.content)))
     }
@@ -181,13 +197,31 @@ impl ApplyArgs {
         context: &CliContext,
         terminal: &mut Terminal<'_>,
     ) -> Result<Exit, CliError> {
-        let guards = Guards { expected: Some(expected), stops_if_harmful: self.stop_if_harmful, skipped: &self.change.skip };
-        self.change.make(Change { target, now: self.now, accepts_refusals: self.accept_refusals }, guards, context, terminal)
+        let guards = Guards {
+            expected: Some(expected),
+            stops_if_harmful: self.stop_if_harmful,
+            skipped: &self.change.skip,
+        };
+        self.change.make(
+            Change {
+                target,
+                now: self.now,
+                accepts_refusals: self.accept_refusals,
+            },
+            guards,
+            context,
+            terminal,
+        )
     }
 }
 
 impl ReadArgs {
-    fn show(&self, json: &Value, text: impl FnOnce() -> String, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    fn show(
+        &self,
+        json: &Value,
+        text: impl FnOnce() -> String,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Exit, CliError> {
         match self.output {
             OutputFormat::Json => writeln!(terminal.out, "{json:#}")?,
             OutputFormat::Text => write!(terminal.out, "{}", text())?,
@@ -199,7 +233,11 @@ impl ReadArgs {
 impl ChangeArgs {
     fn query(&self, now: bool) -> String {
         let mut query = format!("?now={now}&allow_open={}", self.allow_open);
-        let texts = self.message.iter().map(|message| ("message", message)).chain(self.skip.iter().map(|node| ("skip", node)));
+        let texts = self
+            .message
+            .iter()
+            .map(|message| ("message", message))
+            .chain(self.skip.iter().map(|node| ("skip", node)));
         for (name, text) in texts {
             query += &format!("&{name}={}", percent_encoded(text));
         }
@@ -207,12 +245,30 @@ impl ChangeArgs {
     }
 
     /// Shows the dry run of a configuration change and then applies it, unless somebody else has changed the document in between.
-    fn make(&self, change: Change, guards: Guards<'_>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-        let Change { target, now, accepts_refusals } = change;
+    fn make(
+        &self,
+        change: Change,
+        guards: Guards<'_>,
+        context: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Exit, CliError> {
+        let Change {
+            target,
+            now,
+            accepts_refusals,
+        } = change;
         // A node of an earlier release does not know the parameter.
-        let query = self.query(now) + if accepts_refusals { "&accept_refusals" } else { "" };
+        let query = self.query(now)
+            + if accepts_refusals {
+                "&accept_refusals"
+            } else {
+                ""
+            };
         let is_text = self.node.output == OutputFormat::Text;
-        let dry_run = format!("{query}&dry_run=1&impact={}", is_text && !now || guards.stops_if_harmful);
+        let dry_run = format!(
+            "{query}&dry_run=1&impact={}",
+            is_text && !now || guards.stops_if_harmful
+        );
         let draft = target.send(&dry_run, None, &self.node.admin, context, terminal)?;
         if is_text {
             write!(terminal.out, "{}", text::draft(&draft))?;
@@ -226,19 +282,40 @@ impl ChangeArgs {
                 return Ok(Exit::Ok);
             }
             let is_refused = !self.allow_open && !draft.diff.opened.is_empty();
-            write!(terminal.out, "{}", if now || is_refused { String::new() } else { text::plan(&draft) })?;
+            write!(
+                terminal.out,
+                "{}",
+                if now || is_refused {
+                    String::new()
+                } else {
+                    text::plan(&draft)
+                }
+            )?;
             terminal.out.flush()?;
         }
         let report = match target.send(&query, Some(&draft), &self.node.admin, context, terminal) {
             // Another pipeline may have applied the same since the dry run.
-            Err(error) if ["E9044", "E9057"].contains(&error.code) && matches!(target, Target::Document(..) | Target::Directory(_)) => {
-                let again = target.send(&format!("{query}&dry_run=1"), None, &self.node.admin, context, terminal);
+            Err(error)
+                if ["E9044", "E9057"].contains(&error.code)
+                    && matches!(target, Target::Document(..) | Target::Directory(_)) =>
+            {
+                let again = target.send(
+                    &format!("{query}&dry_run=1"),
+                    None,
+                    &self.node.admin,
+                    context,
+                    terminal,
+                );
                 again.ok().filter(|again| again.same).ok_or(error)?
             }
             report => report?,
         };
         self.show(&target, &report, || text::report(&report), terminal)?;
-        Ok(if report.conflict().is_some() { Exit::Failed } else { Exit::Ok })
+        Ok(if report.conflict().is_some() {
+            Exit::Failed
+        } else {
+            Exit::Ok
+        })
     }
 
     fn show(
@@ -249,9 +326,8 @@ impl ChangeArgs {
         terminal: &mut Terminal<'_>,
     ) -> Result<(), CliError> {
         match (target, self.node.output) {
-            (Target::Directory(_), OutputFormat::Json) => {
-                directory::by_document(report).try_for_each(|one| writeln!(terminal.out, "{:#}", json!(one)))?
-            }
+            (Target::Directory(_), OutputFormat::Json) => directory::by_document(report)
+                .try_for_each(|one| writeln!(terminal.out, "{:#}", json!(one)))?,
             _ => _ = self.node.show(&report.json, text, terminal)?,
         }
         Ok(())
@@ -286,10 +362,24 @@ impl Target {
         let (method, path, body) = match self {
             Self::Document(name, files) => (Method::PUT, document_path(name), Some(json!(files))),
             Self::Removal(name) => (Method::DELETE, document_path(name), None),
-            Self::Rollback(name, to) => (Method::POST, document_path(name) + "/rollback", Some(json!(to))),
-            Self::Directory(all) => (Method::POST, directory::PATH.into(), Some(json!(directory::expecting(all, after)))),
+            Self::Rollback(name, to) => (
+                Method::POST,
+                document_path(name) + "/rollback",
+                Some(json!(to)),
+            ),
+            Self::Directory(all) => (
+                Method::POST,
+                directory::PATH.into(),
+                Some(json!(directory::expecting(all, after))),
+            ),
         };
-        let sent = admin.send_change((method, &(path + query)), after.map(precondition), body.as_ref(), context, terminal);
+        let sent = admin.send_change(
+            (method, &(path + query)),
+            after.map(precondition),
+            body.as_ref(),
+            context,
+            terminal,
+        );
         admin.received(if matches!(self, Self::Directory(_)) {
             sent.map_err(directory::of_earlier_release)
         } else {
@@ -305,100 +395,230 @@ fn precondition(draft: &ChangeReport) -> (HeaderName, String) {
     }
 }
 
-pub(super) fn diff(args: &DiffArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn diff(
+    args: &DiffArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let is_same = match objects_in(&args.draft.file, context)? {
         None if args.draft.is_directory(context) => directory::diff(args, context, terminal)?,
         Some(objects) => diff_objects(objects, args, context, terminal)?,
         None => diff_document(args, context, terminal)?,
     };
-    Ok(if args.exit_code && !is_same { Exit::Failed } else { Exit::Ok })
+    Ok(if args.exit_code && !is_same {
+        Exit::Failed
+    } else {
+        Exit::Ok
+    })
 }
 
 /// Prints how a document's file differs from what is served. Returns whether there is no difference.
-fn diff_document(args: &DiffArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<bool, CliError> {
+fn diff_document(
+    args: &DiffArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<bool, CliError> {
     let admin = &args.node.admin;
     let (name, content) = args.draft.pack(context, terminal)?;
     let path = format!("{}/diff?impact={}", document_path(&name), args.impact);
-    let draft =
-        admin.received::<ChangeReport>(admin.send_change((Method::POST, &path), None, Some(&json!(content)), context, terminal)?)?;
-    args.node.show(&draft.json, || text::draft(&draft), terminal)?;
+    let draft = admin.received::<ChangeReport>(admin.send_change(
+        (Method::POST, &path),
+        None,
+        Some(&json!(content)),
+        context,
+        terminal,
+    )?)?;
+    args.node
+        .show(&draft.json, || text::draft(&draft), terminal)?;
     Ok(draft.same)
 }
 
 /// Prints what the Kubernetes objects would change. Returns whether there is no difference.
-fn diff_objects(objects: Vec<Value>, args: &DiffArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<bool, CliError> {
+fn diff_objects(
+    objects: Vec<Value>,
+    args: &DiffArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<bool, CliError> {
     let admin = &args.node.admin;
-    let body = json!(ObjectsDraft { objects, impact: args.impact });
-    let diff =
-        admin.received::<ObjectsDiff>(admin.send_change((Method::POST, "/v1/objects/diff"), None, Some(&body), context, terminal)?)?;
-    args.node.show(&diff.json, || text::objects(&diff), terminal)?;
+    let body = json!(ObjectsDraft {
+        objects,
+        impact: args.impact
+    });
+    let diff = admin.received::<ObjectsDiff>(admin.send_change(
+        (Method::POST, "/v1/objects/diff"),
+        None,
+        Some(&body),
+        context,
+        terminal,
+    )?)?;
+    args.node
+        .show(&diff.json, || text::objects(&diff), terminal)?;
     Ok(diff.same)
 }
 
 /// Reads the Kubernetes objects of a file, or returns `None` if it has none. The data of Secrets is removed, so that it is never sent.
 fn objects_in(file: &Path, context: &CliContext) -> Result<Option<Vec<Value>>, CliError> {
     let is_yaml = file.extension().is_none_or(|ending| ending != "toml");
-    let text =
-        is_yaml.then(|| context.world.disk().read(file).ok()).flatten().map(|content| String::from_utf8_lossy(&content).into_owned());
-    let failed = |error: translate::ConvertError| CliError::usage(format!("{}: {}", file.display(), error.message), error.help);
-    let Some(documents) = text.as_deref().and_then(super::convert::read_objects).transpose().map_err(failed)? else { return Ok(None) };
+    let text = is_yaml
+        .then(|| context.world.disk().read(file).ok())
+        .flatten()
+        .map(|content| String::from_utf8_lossy(&content).into_owned());
+    let failed = |error: translate::ConvertError| {
+        CliError::usage(format!("{}: {}", file.display(), error.message), error.help)
+    };
+    let Some(documents) = text
+        .as_deref()
+        .and_then(super::convert::read_objects)
+        .transpose()
+        .map_err(failed)?
+    else {
+        return Ok(None);
+    };
     let sent = |(kind, object): (ObjectKind, &Value)| {
         let metadata = &object["metadata"];
-        let mut sent = if kind == ObjectKind::Secret { json!({}) } else { object.clone() };
+        let mut sent = if kind == ObjectKind::Secret {
+            json!({})
+        } else {
+            object.clone()
+        };
         let annotations = metadata["annotations"].as_object().into_iter().flatten();
-        let annotations =
-            annotations.filter(|(key, _)| kind != ObjectKind::Secret && !key.starts_with("kubectl.")).map(|(a, b)| (a.clone(), b.clone()));
+        let annotations = annotations
+            .filter(|(key, _)| kind != ObjectKind::Secret && !key.starts_with("kubectl."))
+            .map(|(a, b)| (a.clone(), b.clone()));
         sent["kind"] = kind.name().into();
-        sent["metadata"] = json!({ "namespace": metadata["namespace"], "name": metadata["name"], "labels": metadata["labels"], "annotations": annotations.collect::<Value>() });
+        sent["metadata"] = json!({
+            "namespace": metadata["namespace"],
+            "name": metadata["name"],
+            "labels": metadata["labels"],
+            "annotations": annotations.collect::<Value>(),
+        });
         sent
     };
     Ok(Some(objects_of(&documents).into_iter().map(sent).collect()))
 }
 
-pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn apply(
+    args: &ApplyArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     if args.draft.is_directory(context) {
         return directory::apply(args, context, terminal);
     }
     let (name, content) = args.draft.pack(context, terminal)?;
-    let expected = args.expect.iter().map(|revision| (Arc::from(&*name), revision.clone())).collect();
-    args.make(Target::Document(name, content), &expected, context, terminal)
+    let expected = args
+        .expect
+        .iter()
+        .map(|revision| (Arc::from(&*name), revision.clone()))
+        .collect();
+    args.make(
+        Target::Document(name, content),
+        &expected,
+        context,
+        terminal,
+    )
 }
 
-pub(super) fn remove(args: &RemoveArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let change = Change { target: Target::Removal(args.name.clone()), now: args.now, accepts_refusals: false };
-    args.change.make(change, Guards::default(), context, terminal)
+pub(super) fn remove(
+    args: &RemoveArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let change = Change {
+        target: Target::Removal(args.name.clone()),
+        now: args.now,
+        accepts_refusals: false,
+    };
+    args.change
+        .make(change, Guards::default(), context, terminal)
 }
 
-pub(super) fn rollback(args: &RollbackArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let target = Target::Rollback(args.name.clone(), RollbackTarget { revision: args.revision.clone() });
-    args.change.make(Change { target, now: true, accepts_refusals: false }, Guards::default(), context, terminal)
+pub(super) fn rollback(
+    args: &RollbackArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let target = Target::Rollback(
+        args.name.clone(),
+        RollbackTarget {
+            revision: args.revision.clone(),
+        },
+    );
+    args.change.make(
+        Change {
+            target,
+            now: true,
+            accepts_refusals: false,
+        },
+        Guards::default(),
+        context,
+        terminal,
+    )
 }
 
-pub(super) fn history(args: &HistoryArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn history(
+    args: &HistoryArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let path = args.name.as_deref().map_or("/v1".into(), document_path);
     // `-o json` prints the items without their page.
-    let page = args.node.admin.fetch::<Page<Value>>(&format!("{path}/revisions?limit={}", args.count), context)?.content;
-    let revisions = args.node.admin.received::<Vec<ListedRevision>>(page.items.into())?;
-    args.node.show(&revisions.json, || text::history(&revisions), terminal)?;
+    let page = args
+        .node
+        .admin
+        .fetch::<Page<Value>>(&format!("{path}/revisions?limit={}", args.count), context)?
+        .content;
+    let revisions = args
+        .node
+        .admin
+        .received::<Vec<ListedRevision>>(page.items.into())?;
+    args.node
+        .show(&revisions.json, || text::history(&revisions), terminal)?;
     if page.next.is_some() {
-        writeln!(terminal.err, "{}", super::table::cut_note("revisions", args.count.into(), ""))?;
+        writeln!(
+            terminal.err,
+            "{}",
+            super::table::cut_note("revisions", args.count.into(), "")
+        )?;
     }
     Ok(Exit::Ok)
 }
 
-pub(super) fn list(args: &ReadArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn list(
+    args: &ReadArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let documents = args.admin.fetch_all::<ListedDocument>(DOCUMENTS, context)?;
     args.show(&documents.json, || text::documents(&documents), terminal)
 }
 
-pub(super) fn conflicts(args: &ReadArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let page = args.admin.fetch::<ConfigConflicts>("/v1/config/conflicts", context)?;
+pub(super) fn conflicts(
+    args: &ReadArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let page = args
+        .admin
+        .fetch::<ConfigConflicts>("/v1/config/conflicts", context)?;
     args.show(&page.json, || text::conflicts(&page), terminal)
 }
 
-pub(super) fn get(args: &GetArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let revision = args.revision.as_ref().map(|revision| format!("/revisions/{}", percent_encoded(revision))).unwrap_or_default();
-    let document = args.node.admin.fetch::<RevisionWithFiles>(&(document_path(&args.name) + &revision), context)?;
+pub(super) fn get(
+    args: &GetArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let revision = args
+        .revision
+        .as_ref()
+        .map(|revision| format!("/revisions/{}", percent_encoded(revision)))
+        .unwrap_or_default();
+    let document = args
+        .node
+        .admin
+        .fetch::<RevisionWithFiles>(&(document_path(&args.name) + &revision), context)?;
     if document.summary.removed == Some(true) {
         writeln!(terminal.err, "this revision has removed the document")?;
     }
@@ -414,7 +634,10 @@ pub(super) fn get(args: &GetArgs, context: &CliContext, terminal: &mut Terminal<
     let main = document.main.as_deref().unwrap_or_default();
     let count = document.files.as_ref().map_or(0, |files| files.len());
     if count > 1 && args.node.output == OutputFormat::Text {
-        writeln!(terminal.err, "this is {main}, one of {count} files; --to DIR writes all")?;
+        writeln!(
+            terminal.err,
+            "this is {main}, one of {count} files; --to DIR writes all"
+        )?;
     }
     let main_text = || match document.files.as_ref().and_then(|files| files.get(main)) {
         Some(DocumentFile::Text(text)) => text.clone(),

@@ -31,19 +31,33 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: &Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let (args, what, lasts) = match verb {
         Verb::Kill(args) => (args, "kill", None),
         Verb::Stall { args, lasts } => (args, "stall", Some(format!("{}ms", lasts.as_millis()))),
         Verb::Release(args) => (args, "release", None),
     };
-    let order = DrillRequest { actor: args.id.clone(), action: what.into(), lasts };
-    let ordered = args.admin.submit::<DrillReport>(Method::POST, "/v1/drills", &order, context)?;
+    let order = DrillRequest {
+        actor: args.id.clone(),
+        action: what.into(),
+        lasts,
+    };
+    let ordered = args
+        .admin
+        .submit::<DrillReport>(Method::POST, "/v1/drills", &order, context)?;
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", ordered.json)?,
         OutputFormat::Text => {
             let id = &ordered.actor;
-            writeln!(terminal.out, "{what} ordered for {id}, life {}; `shoal actors why {id}` shows the result", ordered.incarnation)?;
+            writeln!(
+                terminal.out,
+                "{what} ordered for {id}, life {}; `shoal actors why {id}` shows the result",
+                ordered.incarnation
+            )?;
         }
     }
     Ok(Exit::Ok)

@@ -64,10 +64,22 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn events(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let since = args.since.map_or(String::new(), |since| format!("&since={}ms", since.as_millis()));
-    let count = args.count.unwrap_or(if args.since.is_some() { COUNT_MAX } else { COUNT });
-    let page = args.admin.fetch::<ClusterEvents>(&args.path(&format!("limit={count}{since}")), context)?;
+pub(super) fn events(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let since = args.since.map_or(String::new(), |since| {
+        format!("&since={}ms", since.as_millis())
+    });
+    let count = args.count.unwrap_or(if args.since.is_some() {
+        COUNT_MAX
+    } else {
+        COUNT
+    });
+    let page = args
+        .admin
+        .fetch::<ClusterEvents>(&args.path(&format!("limit={count}{since}")), context)?;
     let mut items = received_items::<ClusterEvent>(&args.admin, &page.json)?;
     items.reverse();
 
@@ -78,31 +90,48 @@ pub(super) fn events(args: &Args, context: &CliContext, terminal: &mut Terminal<
             }
         }
         OutputFormat::Json => writeln!(terminal.out, "{:#}", json_of_items(&items))?,
-        OutputFormat::Text if items.is_empty() && !args.follow => writeln!(terminal.out, "no such event is remembered")?,
+        OutputFormat::Text if items.is_empty() && !args.follow => {
+            writeln!(terminal.out, "no such event is remembered")?
+        }
         OutputFormat::Text => write!(terminal.out, "{}", table(&page))?,
     }
     if page.more {
-        writeln!(terminal.err, "{}", cut_note("events", items.len(), "--kind and --node"))?;
+        writeln!(
+            terminal.err,
+            "{}",
+            cut_note("events", items.len(), "--kind and --node")
+        )?;
     }
     report_silent(&page.silent, terminal)?;
     for note in notes(&page) {
         writeln!(terminal.err, "{note}")?;
     }
 
-    if args.follow { args.follow(&page, context, terminal) } else { Ok(Exit::Ok) }
+    if args.follow {
+        args.follow(&page, context, terminal)
+    } else {
+        Ok(Exit::Ok)
+    }
 }
 
 impl Args {
     fn path(&self, range: &str) -> String {
         let mut path = format!("/v1/cluster/events?{range}");
         for (name, value) in [("kind", &self.kind), ("node", &self.node)] {
-            path += &value.as_ref().map_or(String::new(), |value| format!("&{name}={}", percent_encoded(value)));
+            path += &value.as_ref().map_or(String::new(), |value| {
+                format!("&{name}={}", percent_encoded(value))
+            });
         }
         path
     }
 
     /// Keeps printing the events that have come since the page `first` was printed.
-    fn follow(&self, first: &ClusterEvents, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    fn follow(
+        &self,
+        first: &ClusterEvents,
+        context: &CliContext,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Exit, CliError> {
         let mut shown = ShownEvents::default();
         for item in &first.items {
             shown.add(item);
@@ -111,11 +140,23 @@ impl Args {
         let mut begun = Some(first.now_ms.saturating_sub(SETTLED_MS));
         loop {
             terminal.out.flush()?;
-            let page = self.admin.fetch::<ClusterEvents>(&self.path(FOLLOWED), context)?;
-            if page.more && page.items.last().is_some_and(|oldest| shown.is_new(oldest)) && begun.is_none() {
-                writeln!(terminal.err, "events come faster than they are fetched, and some are left out; --kind and --node select")?;
+            let page = self
+                .admin
+                .fetch::<ClusterEvents>(&self.path(FOLLOWED), context)?;
+            if page.more
+                && page.items.last().is_some_and(|oldest| shown.is_new(oldest))
+                && begun.is_none()
+            {
+                writeln!(
+                    terminal.err,
+                    "events come faster than they are fetched, and some are left out; \
+                     --kind and --node select"
+                )?;
             }
-            for item in received_items::<ClusterEvent>(&self.admin, &page.json)?.iter().rev() {
+            for item in received_items::<ClusterEvent>(&self.admin, &page.json)?
+                .iter()
+                .rev()
+            {
                 let at = item.facts.ts_ms;
                 let is_new = at + SETTLED_MS <= page.now_ms && shown.add(item);
                 if is_new && begun.is_none_or(|begun| at >= begun) {
@@ -159,13 +200,18 @@ impl ShownEvents {
             }
         }
         while self.order.len() > SHOWN_MAX {
-            self.order.pop_front().inspect(|oldest| _ = self.ids.remove(oldest));
+            self.order
+                .pop_front()
+                .inspect(|oldest| _ = self.ids.remove(oldest));
         }
         is_new
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the command has nothing else to do"
+)]
 fn pause() {
     sleep(REFRESH_INTERVAL);
 }
@@ -176,7 +222,14 @@ fn table(page: &ClusterEvents) -> String {
     // The day matters only if there are several.
     let is_one_day = items.first().map(day) == items.last().map(day);
     let head = ["time", "seen by", "kind", "what happened"].map(String::from);
-    let rows: Vec<[String; 4]> = std::iter::once(head).chain(items.iter().rev().map(|item| cells(item, members, is_one_day))).collect();
+    let rows: Vec<[String; 4]> = std::iter::once(head)
+        .chain(
+            items
+                .iter()
+                .rev()
+                .map(|item| cells(item, members, is_one_day)),
+        )
+        .collect();
     aligned(&rows)
 }
 
@@ -188,7 +241,10 @@ fn day(item: &ClusterEvent) -> &str {
 fn cells(item: &ClusterEvent, members: usize, is_one_day: bool) -> [String; 4] {
     let facts = &item.facts;
     let time = printable(&facts.ts).replace('T', " ");
-    let time = time.get(if is_one_day { 11..23 } else { 0..23 }).unwrap_or(&time).to_string();
+    let time = time
+        .get(if is_one_day { 11..23 } else { 0..23 })
+        .unwrap_or(&time)
+        .to_string();
 
     let mut nodes: Vec<String> = item.nodes.iter().map(|node| printable(node)).collect();
     nodes.sort();
@@ -198,31 +254,67 @@ fn cells(item: &ClusterEvent, members: usize, is_one_day: bool) -> [String; 4] {
         some => format!("{some} nodes"),
     };
 
-    let refused = facts.refused.map_or(String::new(), |refused| format!(": {refused} refused"));
-    [time, nodes, printable(&facts.kind), printable(&facts.text) + &refused]
+    let refused = facts
+        .refused
+        .map_or(String::new(), |refused| format!(": {refused} refused"));
+    [
+        time,
+        nodes,
+        printable(&facts.kind),
+        printable(&facts.text) + &refused,
+    ]
 }
 
 /// Returns the notes below the events: on clocks that differ, and on events that were dropped.
 fn notes(page: &ClusterEvents) -> Vec<String> {
     let mut notes = Vec::new();
-    let wrong = page.clocks.iter().filter(|clock| clock.ahead_ms.unsigned_abs() >= NOTABLE_MS);
+    let wrong = page
+        .clocks
+        .iter()
+        .filter(|clock| clock.ahead_ms.unsigned_abs() >= NOTABLE_MS);
     let wrong = wrong.map(|clock| {
-        let side = if clock.ahead_ms > 0 { "ahead" } else { "behind" };
-        format!("{} is {:.1} s {side}", printable(&clock.name), clock.ahead_ms.unsigned_abs() as f64 / 1_000.0)
+        let side = if clock.ahead_ms > 0 {
+            "ahead"
+        } else {
+            "behind"
+        };
+        format!(
+            "{} is {:.1} s {side}",
+            printable(&clock.name),
+            clock.ahead_ms.unsigned_abs() as f64 / 1_000.0
+        )
     });
     let wrong: Vec<String> = wrong.collect();
     if !wrong.is_empty() {
-        notes.push(format!("clocks differ, and times are corrected: {}", some_of(&wrong)));
+        notes.push(format!(
+            "clocks differ, and times are corrected: {}",
+            some_of(&wrong)
+        ));
     }
 
     if page.clocks.len() > 1 {
-        let error = page.clocks.iter().map(|clock| clock.error_ms).max().unwrap_or_default();
-        notes.push(format!("times are by the clock of {}, and those of other nodes are right to within {error} ms", printable(&page.by)));
+        let error = page
+            .clocks
+            .iter()
+            .map(|clock| clock.error_ms)
+            .max()
+            .unwrap_or_default();
+        notes.push(format!(
+            "times are by the clock of {}, and those of other nodes are right to within {error} ms",
+            printable(&page.by)
+        ));
     }
 
-    let forgotten: Vec<String> = page.forgotten.iter().map(|(kind, until)| format!("{kind} until {}", printable(until))).collect();
+    let forgotten: Vec<String> = page
+        .forgotten
+        .iter()
+        .map(|(kind, until)| format!("{kind} until {}", printable(until)))
+        .collect();
     if !forgotten.is_empty() {
-        notes.push(format!("older events were dropped for lack of space: {}", forgotten.join(", ")));
+        notes.push(format!(
+            "older events were dropped for lack of space: {}",
+            forgotten.join(", ")
+        ));
     }
     notes
 }
@@ -230,7 +322,11 @@ fn notes(page: &ClusterEvents) -> Vec<String> {
 fn some_of(names: &[String]) -> String {
     let more = names.len().saturating_sub(NAMES_MAX);
     let named = names[..names.len() - more].join(", ");
-    if more > 0 { format!("{named} and {more} more") } else { named }
+    if more > 0 {
+        format!("{named} and {more} more")
+    } else {
+        named
+    }
 }
 
 #[cfg(test)]
@@ -245,14 +341,35 @@ mod tests {
 
     fn item(ts: &str, nodes: &[&str], text: &str) -> ClusterEvent {
         let ids: Vec<String> = nodes.iter().map(|node| format!("{node}/{ts}")).collect();
-        read(json!({ "ts": ts, "ids": ids, "nodes": nodes, "kind": "member", "text": text, "refused": null }))
+        read(json!({
+            "ts": ts,
+            "ids": ids,
+            "nodes": nodes,
+            "kind": "member",
+            "text": text,
+            "refused": null,
+        }))
     }
 
     #[test]
     fn events_are_a_table_in_the_order_of_time() {
-        let limit = json!({ "ts": "2026-01-02T03:05:00.000Z", "nodes": ["a", "b"], "kind": "limit", "text": "limit x refuses no more", "refused": 12 });
-        let gone = item("2026-01-02T03:04:05.678Z", &["a", "b", "c"], "member d is gone\u{1b}[2J");
-        let table_of = |newest_first: Value| table(&read(json!({ "items": newest_first, "clocks": [{}, {}, {}] })));
+        let limit = json!({
+            "ts": "2026-01-02T03:05:00.000Z",
+            "nodes": ["a", "b"],
+            "kind": "limit",
+            "text": "limit x refuses no more",
+            "refused": 12,
+        });
+        let gone = item(
+            "2026-01-02T03:04:05.678Z",
+            &["a", "b", "c"],
+            "member d is gone\u{1b}[2J",
+        );
+        let table_of = |newest_first: Value| {
+            table(&read(
+                json!({ "items": newest_first, "clocks": [{}, {}, {}] }),
+            ))
+        };
         let expected = "\
 time          seen by  kind    what happened
 03:04:05.678  all 3    member  member d is gone\\u{1b}[2J
@@ -280,7 +397,12 @@ time          seen by  kind    what happened
             "older events were dropped for lack of space: endpoint until 2026-01-02T03:04:05.678Z",
         ];
         assert_eq!(notes(&read(page)), expected);
-        assert!(notes(&read(json!({ "by": "a", "clocks": [{ "name": "a" }], "forgotten": {} }))).is_empty());
+        assert!(
+            notes(&read(
+                json!({ "by": "a", "clocks": [{ "name": "a" }], "forgotten": {} })
+            ))
+            .is_empty()
+        );
     }
 
     #[test]

@@ -54,14 +54,23 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn explain(args: Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn explain(
+    args: Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let question = args.question(context)?;
     let explanation = match &args.on {
         Some(file) => {
             let content = on_file(file, &question, context, terminal)?;
-            Received { json: json!(content), content }
+            Received {
+                json: json!(content),
+                content,
+            }
         }
-        None => args.admin.submit(Method::POST, "/v1/explain", &question, context)?,
+        None => args
+            .admin
+            .submit(Method::POST, "/v1/explain", &question, context)?,
     };
     match args.output {
         OutputFormat::Text => write!(terminal.out, "{}", explanation.content)?,
@@ -74,9 +83,12 @@ impl Args {
     fn question(&self, context: &CliContext) -> Result<ExplainRequest, CliError> {
         let mut headers = BTreeMap::new();
         for written in &self.headers {
-            let (name, value) = written
-                .split_once(':')
-                .ok_or_else(|| CliError::usage(format!("`{written}` is not a header"), "write it as -H 'Name: value'"))?;
+            let (name, value) = written.split_once(':').ok_or_else(|| {
+                CliError::usage(
+                    format!("`{written}` is not a header"),
+                    "write it as -H 'Name: value'",
+                )
+            })?;
             let (name, value) = (name.trim().to_ascii_lowercase(), value.trim().to_string());
             match headers.entry(name) {
                 Entry::Vacant(vacant) => {
@@ -87,7 +99,10 @@ impl Args {
         }
         if let Some(file) = &self.bearer {
             let token = read_token(file, context)?;
-            headers.insert("authorization".to_string(), HeaderValues::One(format!("Bearer {token}")));
+            headers.insert(
+                "authorization".to_string(),
+                HeaderValues::One(format!("Bearer {token}")),
+            );
         }
         Ok(ExplainRequest {
             method: self.method.clone(),
@@ -95,19 +110,36 @@ impl Args {
             headers,
             client_ip: self.client_ip,
             listener: self.listener.clone(),
-            certificate: self.cert.as_ref().map(|file| read_certificate(file, context)).transpose()?,
-            body: self.body.as_ref().map(|file| read_body(file, context)).transpose()?,
+            certificate: self
+                .cert
+                .as_ref()
+                .map(|file| read_certificate(file, context))
+                .transpose()?,
+            body: self
+                .body
+                .as_ref()
+                .map(|file| read_body(file, context))
+                .transpose()?,
         })
     }
 }
 
-fn on_file(file: &Path, question: &ExplainRequest, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Explanation, CliError> {
+fn on_file(
+    file: &Path,
+    question: &ExplainRequest,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Explanation, CliError> {
     let loaded = context.load(file);
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         write!(terminal.err, "{problem}")?;
     }
-    let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
-    DryRun::new(context.world.clone(), gateway)?.explain(question).map_err(invalid_request)
+    let Some(gateway) = loaded.gateway else {
+        return Err(CliError::problems(&loaded.problems));
+    };
+    DryRun::new(context.world.clone(), gateway)?
+        .explain(question)
+        .map_err(invalid_request)
 }
 
 fn invalid_request(why: String) -> CliError {
@@ -118,16 +150,28 @@ fn invalid_request(why: String) -> CliError {
 fn read_input(file: &Path, max: u64, context: &CliContext) -> Result<Vec<u8>, CliError> {
     let read = if file == Path::new("-") {
         let mut content = Vec::new();
-        io::stdin().take(max).read_to_end(&mut content).map(|_| content)
+        io::stdin()
+            .take(max)
+            .read_to_end(&mut content)
+            .map(|_| content)
     } else {
         context.world.disk().read(file)
     };
-    read.map_err(|error| CliError::usage(format!("`{}` cannot be read: {error}", file.display()), "name a file, or - for standard input"))
+    read.map_err(|error| {
+        CliError::usage(
+            format!("`{}` cannot be read: {error}", file.display()),
+            "name a file, or - for standard input",
+        )
+    })
 }
 
 fn read_body(file: &Path, context: &CliContext) -> Result<String, CliError> {
-    String::from_utf8(read_input(file, config::WHOLE_BODY_MAX + 1, context)?)
-        .map_err(|_| CliError::usage(format!("`{}` is not UTF-8 text", file.display()), "pass the body as uncompressed text"))
+    String::from_utf8(read_input(file, config::WHOLE_BODY_MAX + 1, context)?).map_err(|_| {
+        CliError::usage(
+            format!("`{}` is not UTF-8 text", file.display()),
+            "pass the body as uncompressed text",
+        )
+    })
 }
 
 /// Returns the first certificate of a file, and nothing else of it.
@@ -135,9 +179,18 @@ fn read_certificate(file: &Path, context: &CliContext) -> Result<String, CliErro
     const END: &str = "-----END CERTIFICATE-----";
     let text = read_input(file, TOKEN_FILE_MAX, context)?;
     let text = String::from_utf8_lossy(&text);
-    let first = text.find("-----BEGIN CERTIFICATE-----").and_then(|begin| text[begin..].split_once(END));
-    let missing = || CliError::usage(format!("`{}` has no certificate", file.display()), "name a file in PEM");
-    first.map(|(content, _)| format!("{content}{END}\n")).ok_or_else(missing)
+    let first = text
+        .find("-----BEGIN CERTIFICATE-----")
+        .and_then(|begin| text[begin..].split_once(END));
+    let missing = || {
+        CliError::usage(
+            format!("`{}` has no certificate", file.display()),
+            "name a file in PEM",
+        )
+    };
+    first
+        .map(|(content, _)| format!("{content}{END}\n"))
+        .ok_or_else(missing)
 }
 
 /// Reads a token, with or without `Bearer ` before it. The longest one that is accepted has 16 KiB.
@@ -145,10 +198,16 @@ fn read_token(file: &Path, context: &CliContext) -> Result<String, CliError> {
     let text = read_input(file, TOKEN_FILE_MAX, context)?;
     let text = String::from_utf8_lossy(&text);
     let token = config::strip_bom(&text).trim();
-    let token = token.get(..7).filter(|scheme| scheme.eq_ignore_ascii_case("bearer ")).map_or(token, |_| token[7..].trim());
+    let token = token
+        .get(..7)
+        .filter(|scheme| scheme.eq_ignore_ascii_case("bearer "))
+        .map_or(token, |_| token[7..].trim());
     if token.is_empty() || token.contains(char::is_whitespace) {
         let message = format!("`{}` has no token, or more than one", file.display());
-        return Err(CliError::usage(message, "write the token alone, as in eyJ….eyJ….signature"));
+        return Err(CliError::usage(
+            message,
+            "write the token alone, as in eyJ….eyJ….signature",
+        ));
     }
     Ok(token.to_string())
 }

@@ -36,35 +36,86 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn health(args: &Args, surroundings: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn health(
+    args: &Args,
+    surroundings: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let (address, path) = match &args.url {
         None => {
-            let admin = args.admin.clone().unwrap_or_else(|| super::local_node::admin_address(surroundings));
-            (HostAddress { tls: admin.tls || args.ca.is_some(), ..admin }, if args.live { "/livez" } else { "/readyz" }.to_string())
+            let admin = args
+                .admin
+                .clone()
+                .unwrap_or_else(|| super::local_node::admin_address(surroundings));
+            (
+                HostAddress {
+                    tls: admin.tls || args.ca.is_some(),
+                    ..admin
+                },
+                if args.live { "/livez" } else { "/readyz" }.to_string(),
+            )
         }
         Some(url) => parse_url(url).map_err(|message| CliError::usage(message, URL_HELP))?,
     };
     let request = || Request::get(&path).body(Full::new(Bytes::new()));
-    let request = || request().map_err(|error| CliError::usage(format!("this is not a URL: {error}"), URL_HELP));
+    let request = || {
+        request().map_err(|error| CliError::usage(format!("this is not a URL: {error}"), URL_HELP))
+    };
     let world = &*surroundings.world;
     let local = address.is_local() && args.ca.is_none();
-    let trust = if local { CertificateTrust::Local } else { CertificateTrust::Authorities(args.ca.as_deref()) };
-    let mut answer = block_on(admin_client::send_request(world, &address, trust, request()?, args.within))?;
+    let trust = if local {
+        CertificateTrust::Local
+    } else {
+        CertificateTrust::Authorities(args.ca.as_deref())
+    };
+    let mut answer = block_on(admin_client::send_request(
+        world,
+        &address,
+        trust,
+        request()?,
+        args.within,
+    ))?;
     // A listener that expects TLS closes a connection with plain HTTP.
-    if args.url.is_none() && local && !address.tls && matches!(answer, Err(admin_client::SendFailure::Other(_))) {
-        let secure = HostAddress { tls: true, ..address.clone() };
-        answer = block_on(admin_client::send_request(world, &secure, trust, request()?, args.within))?.or(answer);
+    if args.url.is_none()
+        && local
+        && !address.tls
+        && matches!(answer, Err(admin_client::SendFailure::Other(_)))
+    {
+        let secure = HostAddress {
+            tls: true,
+            ..address.clone()
+        };
+        answer = block_on(admin_client::send_request(
+            world,
+            &secure,
+            trust,
+            request()?,
+            args.within,
+        ))?
+        .or(answer);
     }
     // Health checks have only two results: 0 and [`Exit::Failed`].
-    let answer = answer.map_err(|failure| CliError { exit: Exit::Failed, ..CliError::from(failure) })?;
+    let answer = answer.map_err(|failure| CliError {
+        exit: Exit::Failed,
+        ..CliError::from(failure)
+    })?;
     if answer.status.is_success() {
         let state = if args.live { "alive" } else { "ready" };
         match args.output {
-            OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "state": state, "status": answer.status.as_u16() }))?,
+            OutputFormat::Json => writeln!(
+                terminal.out,
+                "{:#}",
+                json!({ "state": state, "status": answer.status.as_u16() })
+            )?,
             OutputFormat::Text => writeln!(terminal.out, "{state}")?,
         }
         return Ok(Exit::Ok);
     }
     let message = format!("{address}{path} answered {}", answer.status);
-    Err(CliError { exit: Exit::Failed, code: error::NOT_READY, message, help: None })
+    Err(CliError {
+        exit: Exit::Failed,
+        code: error::NOT_READY,
+        message,
+        help: None,
+    })
 }

@@ -5,14 +5,63 @@ use clap::{Command, CommandFactory, builder::StyledStr};
 use std::fmt::Write as _;
 
 const GROUPS: &[(&str, &[&str])] = &[
-    ("First steps", &["demo", "proxy", "check", "run", "status", "console", "help"]),
-    ("Write a configuration", &["convert", "routes", "explain", "reload", "config"]),
-    ("Change the configuration of a cluster", &["diff", "apply", "history", "rollback"]),
-    ("Find a fault", &["requests", "traffic", "upstreams", "events", "error", "health", "actors"]),
-    ("Manage traffic", &["limits", "cache", "queues", "bans", "certificates", "mirror"]),
-    ("Decide who may call", &["keys", "clients", "users", "auth", "usage", "versions"]),
-    ("Run a cluster", &["cluster", "members", "join", "drain", "leave", "force-leave", "force-ready", "keyring", "kubernetes"]),
-    ("Administer a node", &["admin", "login", "backup", "restore"]),
+    (
+        "First steps",
+        &["demo", "proxy", "check", "run", "status", "console", "help"],
+    ),
+    (
+        "Write a configuration",
+        &["convert", "routes", "explain", "reload", "config"],
+    ),
+    (
+        "Change the configuration of a cluster",
+        &["diff", "apply", "history", "rollback"],
+    ),
+    (
+        "Find a fault",
+        &[
+            "requests",
+            "traffic",
+            "upstreams",
+            "events",
+            "error",
+            "health",
+            "actors",
+        ],
+    ),
+    (
+        "Manage traffic",
+        &[
+            "limits",
+            "cache",
+            "queues",
+            "bans",
+            "certificates",
+            "mirror",
+        ],
+    ),
+    (
+        "Decide who may call",
+        &["keys", "clients", "users", "auth", "usage", "versions"],
+    ),
+    (
+        "Run a cluster",
+        &[
+            "cluster",
+            "members",
+            "join",
+            "drain",
+            "leave",
+            "force-leave",
+            "force-ready",
+            "keyring",
+            "kubernetes",
+        ],
+    ),
+    (
+        "Administer a node",
+        &["admin", "login", "backup", "restore"],
+    ),
     ("Rehearse failures", &["sim", "drill"]),
     ("Other", &["completions", "man", "version"]),
 ];
@@ -35,7 +84,10 @@ pub fn grouped_command() -> Command {
     for (title, names) in GROUPS {
         let _ = writeln!(template, "\n{heading}{title}{heading:#}");
         for name in *names {
-            let about = command.find_subcommand(name).and_then(Command::get_about).expect("a group has commands with a summary");
+            let about = command
+                .find_subcommand(name)
+                .and_then(Command::get_about)
+                .expect("a group has commands with a summary");
             let _ = writeln!(template, "  {literal}{name:<14}{literal:#}{about}");
         }
     }
@@ -46,11 +98,17 @@ pub fn grouped_command() -> Command {
 
 pub(super) fn help(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
     let words = args.command.iter().map(String::as_str);
-    let asked = grouped_command().try_get_matches_from(["shoal"].into_iter().chain(words).chain(["--help"]));
+    let asked = grouped_command()
+        .try_get_matches_from(["shoal"].into_iter().chain(words).chain(["--help"]));
     match asked {
         // clap returns the help as an error.
         Err(help) if !help.use_stderr() => write!(terminal.out, "{help}")?,
-        _ => return Err(CliError::usage(format!("there is no command `{}`", args.command.join(" ")), "`shoal help` lists all")),
+        _ => {
+            return Err(CliError::usage(
+                format!("there is no command `{}`", args.command.join(" ")),
+                "`shoal help` lists all",
+            ));
+        }
     }
     Ok(Exit::Ok)
 }
@@ -62,13 +120,26 @@ mod tests {
     #[test]
     fn every_command_is_in_one_group_and_on_one_line() {
         let mut command = grouped_command();
-        let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
-        let mut all: Vec<&str> = command.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
+        let mut grouped: Vec<&str> = GROUPS
+            .iter()
+            .flat_map(|(_, names)| *names)
+            .copied()
+            .collect();
+        let mut all: Vec<&str> = command
+            .get_subcommands()
+            .filter(|verb| !verb.is_hide_set())
+            .map(Command::get_name)
+            .collect();
         grouped.sort_unstable();
         all.sort_unstable();
         assert_eq!(grouped, all);
         let text = command.render_help().to_string();
-        assert_eq!(text.lines().filter(|line| line.chars().count() > 80).collect::<Vec<_>>(), [""; 0]);
+        assert_eq!(
+            text.lines()
+                .filter(|line| line.chars().count() > 80)
+                .collect::<Vec<_>>(),
+            [""; 0]
+        );
     }
 
     #[test]

@@ -146,7 +146,11 @@ enum KeyringEntryState {
     Removed,
 }
 
-pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match verb {
         Verb::New { file, output } => {
             let keyring = Keyring::new([random_key()?, random_key()?, random_key()?]);
@@ -156,7 +160,8 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "file": file }))?,
                 OutputFormat::Text => writeln!(
                     terminal.out,
-                    "created the keyring {file}: copy it to every node and name it in [cluster], as secrets = {{ file = … }}"
+                    "created the keyring {file}: copy it to every node and name it in [cluster], \
+                     as secrets = {{ file = … }}"
                 )?,
             }
         }
@@ -168,28 +173,61 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
         Verb::Add { purpose, given, at } => {
             let (place, mut keyring) = open(&at, context, terminal)?;
             let id = add(purpose.into(), &given, &mut keyring, &place, context)?;
-            print_step(purpose.into(), id, KeyringEntryState::Held, at.output, terminal)?;
+            print_step(
+                purpose.into(),
+                id,
+                KeyringEntryState::Held,
+                at.output,
+                terminal,
+            )?;
         }
         Verb::Use { purpose, id, at } => {
             let (place, mut keyring) = open(&at, context, terminal)?;
             let id = id.parse()?;
             keyring.activate(purpose.into(), id)?;
             place.save(&keyring, context)?;
-            print_step(purpose.into(), id, KeyringEntryState::InUse, at.output, terminal)?;
+            print_step(
+                purpose.into(),
+                id,
+                KeyringEntryState::InUse,
+                at.output,
+                terminal,
+            )?;
         }
-        Verb::Remove { purpose, id, guard, at } => {
+        Verb::Remove {
+            purpose,
+            id,
+            guard,
+            at,
+        } => {
             let (place, mut keyring) = open(&at, context, terminal)?;
             let id = id.parse()?;
             keyring.remove(purpose.into(), id)?;
             guard.check((purpose.into(), id), &place, context, terminal)?;
             place.save(&keyring, context)?;
-            print_step(purpose.into(), id, KeyringEntryState::Removed, at.output, terminal)?;
+            print_step(
+                purpose.into(),
+                id,
+                KeyringEntryState::Removed,
+                at.output,
+                terminal,
+            )?;
         }
-        Verb::Rotate { purpose, everywhere, guard, given, at } => {
+        Verb::Rotate {
+            purpose,
+            everywhere,
+            guard,
+            given,
+            at,
+        } => {
             let purpose = purpose.into();
             let (place, mut keyring) = open(&at, context, terminal)?;
             // `--key` only makes sense for the first step.
-            let step = if given.key.is_some() { RotationStep::Add } else { keyring.next_step(purpose, &[]) };
+            let step = if given.key.is_some() {
+                RotationStep::Add
+            } else {
+                keyring.next_step(purpose, &[])
+            };
             match step {
                 RotationStep::Add => {
                     let id = add(purpose, &given, &mut keyring, &place, context)?;
@@ -206,25 +244,55 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
                     place.save(&keyring, context)?;
                     print_step(purpose, id, KeyringEntryState::Removed, at.output, terminal)?;
                 }
-                RotationStep::Use(id) => return Err(not_yet(format!("the next step is to use {purpose} key {id}"), "every node has it")),
-                RotationStep::Remove(id) => {
-                    return Err(not_yet(format!("the next step is to remove {purpose} key {id}"), "no node uses it any more"));
+                RotationStep::Use(id) => {
+                    return Err(not_yet(
+                        format!("the next step is to use {purpose} key {id}"),
+                        "every node has it",
+                    ));
                 }
-                RotationStep::Wait { .. } => unreachable!("this command does not wait for other nodes"),
+                RotationStep::Remove(id) => {
+                    return Err(not_yet(
+                        format!("the next step is to remove {purpose} key {id}"),
+                        "no node uses it any more",
+                    ));
+                }
+                RotationStep::Wait { .. } => {
+                    unreachable!("this command does not wait for other nodes")
+                }
             }
         }
     }
     Ok(Exit::Ok)
 }
 
-fn export(config: Option<&PathBuf>, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+fn export(
+    config: Option<&PathBuf>,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), CliError> {
     let here = ConfiguredNode::with_authority(config, context, terminal)?;
     let store = here.memory(context)?;
-    let keyring = store.keyring().ok_or_else(|| refused(format!("the node in {} has stored no keyring", here.directory.display())))?;
-    let secret = if here.node.cluster.as_ref().is_some_and(|cluster| cluster.authority.is_some()) {
-        let authority = valid_authorities(store.region_authority(&here.node.region), keyring.lock_outs()).pop();
+    let keyring = store.keyring().ok_or_else(|| {
+        refused(format!(
+            "the node in {} has stored no keyring",
+            here.directory.display()
+        ))
+    })?;
+    let secret = if here
+        .node
+        .cluster
+        .as_ref()
+        .is_some_and(|cluster| cluster.authority.is_some())
+    {
+        let authority = valid_authorities(
+            store.region_authority(&here.node.region),
+            keyring.lock_outs(),
+        )
+        .pop();
         RegionSecret {
-            authority: authority.ok_or_else(|| refused("this node does not have the region's new CA; use another".into()))?,
+            authority: authority.ok_or_else(|| {
+                refused("this node does not have the region's new CA; use another".into())
+            })?,
             keyring,
         }
         .reveal()
@@ -253,12 +321,24 @@ fn add(
     Ok(id)
 }
 
-fn list(keyring: &Keyring, output: OutputFormat, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+fn list(
+    keyring: &Keyring,
+    output: OutputFormat,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), CliError> {
     let mut entries = Vec::new();
     for &purpose in KeyPurpose::VARIANTS {
         for id in keyring.ids(purpose) {
-            let state = if id == keyring.active_key_id(purpose) { KeyringEntryState::InUse } else { KeyringEntryState::Held };
-            entries.push(KeyringEntry { purpose: purpose.as_str(), id: id.to_string(), state });
+            let state = if id == keyring.active_key_id(purpose) {
+                KeyringEntryState::InUse
+            } else {
+                KeyringEntryState::Held
+            };
+            entries.push(KeyringEntry {
+                purpose: purpose.as_str(),
+                id: id.to_string(),
+                state,
+            });
         }
     }
 
@@ -266,7 +346,11 @@ fn list(keyring: &Keyring, output: OutputFormat, terminal: &mut Terminal<'_>) ->
         return Ok(writeln!(terminal.out, "{:#}", json!(entries))?);
     }
     for KeyringEntry { purpose, id, state } in entries {
-        let used = if state == KeyringEntryState::InUse { "in use" } else { "held" };
+        let used = if state == KeyringEntryState::InUse {
+            "in use"
+        } else {
+            "held"
+        };
         writeln!(terminal.out, "{purpose:<8}{id}  {used}")?;
     }
     Ok(())
@@ -281,9 +365,24 @@ fn print_step(
     terminal: &mut Terminal<'_>,
 ) -> Result<(), CliError> {
     let printed = match state {
-        _ if output == OutputFormat::Json => format!("{:#}", json!(KeyringEntry { purpose: purpose.as_str(), id: id.to_string(), state })),
-        KeyringEntryState::Held => format!("added {purpose} key {id}; once every node has it: shoal keyring use {purpose} {id}"),
-        KeyringEntryState::InUse => format!("{purpose} key {id} is in use; once every node uses it, the old one can be removed"),
+        _ if output == OutputFormat::Json => format!(
+            "{:#}",
+            json!(KeyringEntry {
+                purpose: purpose.as_str(),
+                id: id.to_string(),
+                state
+            })
+        ),
+        KeyringEntryState::Held => {
+            format!(
+                "added {purpose} key {id}; once every node has it: shoal keyring use {purpose} {id}"
+            )
+        }
+        KeyringEntryState::InUse => {
+            format!(
+                "{purpose} key {id} is in use; once every node uses it, the old one can be removed"
+            )
+        }
         KeyringEntryState::Removed => format!("{purpose} key {id} is removed"),
     };
     Ok(writeln!(terminal.out, "{printed}")?)
@@ -303,7 +402,11 @@ impl KeyringStore {
     }
 }
 
-fn open(at: &KeyringArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(KeyringStore, Keyring), CliError> {
+fn open(
+    at: &KeyringArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<(KeyringStore, Keyring), CliError> {
     if let Some(file) = &at.file {
         let keyring = text(file, context)?.parse()?;
         return Ok((KeyringStore::File(file.clone()), keyring));
@@ -312,15 +415,20 @@ fn open(at: &KeyringArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> 
     let memory = here.memory(context)?;
     let Some(keyring) = memory.keyring() else {
         let message = format!("the node in {} has no keyring", here.directory.display());
-        return Err(CliError { help: Some("it gets one when it creates or joins a cluster".to_string()), ..refused(message) });
+        return Err(CliError {
+            help: Some("it gets one when it creates or joins a cluster".to_string()),
+            ..refused(message)
+        });
     };
     Ok((KeyringStore::Memory(memory, here.directory), keyring))
 }
 
 fn text(file: &Path, context: &CliContext) -> Result<String, CliError> {
     let content = context.world.disk().read(file);
-    let content = content.map_err(|error| refused(format!("{} cannot be read: {error}", file.display())))?;
-    let text = String::from_utf8(content).map_err(|_| refused(format!("{} is not text", file.display())))?;
+    let content =
+        content.map_err(|error| refused(format!("{} cannot be read: {error}", file.display())))?;
+    let text = String::from_utf8(content)
+        .map_err(|_| refused(format!("{} is not text", file.display())))?;
     Ok(strip_bom(&text).to_string())
 }
 
@@ -332,16 +440,27 @@ fn new_file(file: &Path, content: &str, context: &CliContext) -> Result<(), CliE
 }
 
 fn write(file: &Path, content: &str, context: &CliContext) -> Result<(), CliError> {
-    let written = context.world.disk().replace_secret(file, content.as_bytes());
+    let written = context
+        .world
+        .disk()
+        .replace_secret(file, content.as_bytes());
     written.map_err(|error| refused(format!("{} cannot be written: {error}", file.display())))
 }
 
 fn refused(message: String) -> CliError {
-    CliError { exit: Exit::Failed, code: error::KEYRING, message, help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::KEYRING,
+        message,
+        help: None,
+    }
 }
 
 fn not_yet(message: String, once: &str) -> CliError {
-    CliError { help: Some(format!("once {once}, confirm it with --everywhere")), ..refused(message) }
+    CliError {
+        help: Some(format!("once {once}, confirm it with --everywhere")),
+        ..refused(message)
+    }
 }
 
 impl From<KeyringError> for CliError {

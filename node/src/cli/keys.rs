@@ -21,7 +21,10 @@ use api::{
     List,
     clients::{
         ChangedClient, ClientChange, ClientReport, NewClient, RecordConflict,
-        keys::{ApiKeyChange, ApiKeyReport, ApiKeyRotation, ApiKeyVerdict, ChangedApiKey, CreatedApiKey, NewApiKey, ShownApiKey},
+        keys::{
+            ApiKeyChange, ApiKeyReport, ApiKeyRotation, ApiKeyVerdict, ChangedApiKey,
+            CreatedApiKey, NewApiKey, ShownApiKey,
+        },
     },
 };
 use http::Method;
@@ -227,7 +230,10 @@ pub(super) struct ClientProfileArgs {
 }
 
 fn attribute(written: &str) -> Result<(String, String), &'static str> {
-    written.split_once('=').map(|(name, value)| (name.into(), value.into())).ok_or("write it as in email=ann@example.com")
+    written
+        .split_once('=')
+        .map(|(name, value)| (name.into(), value.into()))
+        .ok_or("write it as in email=ann@example.com")
 }
 
 /// The values of an option that may be repeated; `None` if it was not given.
@@ -292,74 +298,163 @@ impl ClientProfileArgs {
     }
 
     fn given_attributes(&self) -> Option<BTreeMap<String, Option<String>>> {
-        let attributes = self.attributes.iter().map(|(name, value)| (name.clone(), Some(value.clone())));
+        let attributes = self
+            .attributes
+            .iter()
+            .map(|(name, value)| (name.clone(), Some(value.clone())));
         (!self.attributes.is_empty()).then(|| attributes.collect())
     }
 }
 
-pub(super) fn keys(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn keys(
+    verb: &Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let at = |id: &str| format!("/v1/apikeys/{}", percent_encoded(id));
     match verb {
-        Verb::Create { client, env, terms, admin, output } => {
+        Verb::Create {
+            client,
+            env,
+            terms,
+            admin,
+            output,
+        } => {
             let order = terms.new_key(client, env.clone());
-            let made = admin.submit::<CreatedApiKey>(Method::POST, "/v1/apikeys?wait=cluster", &order, context)?;
+            let made = admin.submit::<CreatedApiKey>(
+                Method::POST,
+                "/v1/apikeys?wait=cluster",
+                &order,
+                context,
+            )?;
             print_secret(&made, *output, terminal)?;
             warn(&made.notes, terminal)?;
         }
-        Verb::List { client, admin, output } => {
-            let of = client.as_ref().map(|client| format!("&client={}", percent_encoded(client))).unwrap_or_default();
-            let all = admin.fetch_all::<ApiKeyReport>(&format!("/v1/apikeys?limit=500{of}"), context)?;
-            let all = sorted(all, |key| (key.client.clone(), key.made.clone(), key.id.clone()));
+        Verb::List {
+            client,
+            admin,
+            output,
+        } => {
+            let of = client
+                .as_ref()
+                .map(|client| format!("&client={}", percent_encoded(client)))
+                .unwrap_or_default();
+            let all =
+                admin.fetch_all::<ApiKeyReport>(&format!("/v1/apikeys?limit=500{of}"), context)?;
+            let all = sorted(all, |key| {
+                (key.client.clone(), key.made.clone(), key.id.clone())
+            });
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", all.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", keys_table(&all))?,
             }
         }
-        Verb::Show { id, admin, output: _ } => {
+        Verb::Show {
+            id,
+            admin,
+            output: _,
+        } => {
             let mut shown = admin.fetch::<ApiKeyReport>(&at(id), context)?.json;
             let (all, not_heard) = pages_of_all_members::<ApiKeyReport>(admin, &at(id), context)?;
             // Dates in this format sort as text.
-            let last_used = all.into_iter().flat_map(|key| [key.last_used, key.last_used_here]).flatten().max();
+            let last_used = all
+                .into_iter()
+                .flat_map(|key| [key.last_used, key.last_used_here])
+                .flatten()
+                .max();
             if let Value::Object(members) = &mut shown {
                 members.insert("last_used".into(), last_used.into());
             }
             writeln!(terminal.out, "{shown:#}")?;
             not_heard.map_or(Ok(()), |line| writeln!(terminal.err, "{line}"))?;
         }
-        Verb::Change { id, terms, switch, missing, admin, output } => {
+        Verb::Change {
+            id,
+            terms,
+            switch,
+            missing,
+            admin,
+            output,
+        } => {
             let path = format!("{}?wait=cluster", at(id));
-            let changed = admin.submit::<ChangedApiKey>(Method::PATCH, &path, &terms.change(switch), context)?;
+            let changed = admin.submit::<ChangedApiKey>(
+                Method::PATCH,
+                &path,
+                &terms.change(switch),
+                context,
+            )?;
             print_change("changed", &changed, &changed.notes, *output, terminal)?;
             warn(&changed.notes, terminal)?;
             if switch.disable {
                 return missing.exit_status(changed.notes.held_by.as_ref(), terminal);
             }
         }
-        Verb::Rotate { id, overlap, admin, output } => {
-            let order = ApiKeyRotation { overlap: overlap.clone() };
-            let made = admin.submit(Method::POST, &format!("{}/rotate?wait=cluster", at(id)), &order, context)?;
+        Verb::Rotate {
+            id,
+            overlap,
+            admin,
+            output,
+        } => {
+            let order = ApiKeyRotation {
+                overlap: overlap.clone(),
+            };
+            let made = admin.submit(
+                Method::POST,
+                &format!("{}/rotate?wait=cluster", at(id)),
+                &order,
+                context,
+            )?;
             print_secret(&made, *output, terminal)?;
         }
-        Verb::Revoke { id, missing, admin, output } => {
+        Verb::Revoke {
+            id,
+            missing,
+            admin,
+            output,
+        } => {
             // The text of an imported key does not contain its id.
-            let verify =
-                || admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &ShownApiKey { key: id.as_str().into() }, context);
-            let found = if actors::credentials::api_keys::ApiKeyId::parse(id).is_none() { verify()?.content.id } else { None };
+            let verify = || {
+                admin.submit::<ApiKeyVerdict>(
+                    Method::POST,
+                    "/v1/apikeys/verify",
+                    &ShownApiKey {
+                        key: id.as_str().into(),
+                    },
+                    context,
+                )
+            };
+            let found = if actors::credentials::api_keys::ApiKeyId::parse(id).is_none() {
+                verify()?.content.id
+            } else {
+                None
+            };
             let id = found.as_ref().unwrap_or(id);
-            let revoked = admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
+            let revoked =
+                admin.remove::<ChangedApiKey>(&format!("{}?wait=cluster", at(id)), context)?;
             print_change("revoked", &revoked, &revoked.notes, *output, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
         Verb::Verify { admin, output } => {
             let mut shown = String::new();
             io::stdin().take(KEY_MAX).read_to_string(&mut shown)?;
-            let shown = ShownApiKey { key: shown.trim().into() };
-            let verdict = admin.submit::<ApiKeyVerdict>(Method::POST, "/v1/apikeys/verify", &shown, context)?;
+            let shown = ShownApiKey {
+                key: shown.trim().into(),
+            };
+            let verdict = admin.submit::<ApiKeyVerdict>(
+                Method::POST,
+                "/v1/apikeys/verify",
+                &shown,
+                context,
+            )?;
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", verdict.json)?,
                 OutputFormat::Text => writeln!(terminal.out, "{}", verdict_text(&verdict))?,
             }
-            return Ok(if verdict.result == ApiKeyVerdict::GRANTED { Exit::Ok } else { Exit::Failed });
+            return Ok(if verdict.result == ApiKeyVerdict::GRANTED {
+                Exit::Ok
+            } else {
+                Exit::Failed
+            });
         }
         Verb::Import(args) => return import::import(args, context, terminal),
         Verb::Conflicts { admin, output } => {
@@ -375,23 +470,52 @@ pub(super) fn keys(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_
     Ok(Exit::Ok)
 }
 
-pub(super) fn clients(verb: &ClientVerb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn clients(
+    verb: &ClientVerb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let at = |name: &str| format!("/v1/clients/{}?wait=cluster", percent_encoded(name));
     match verb {
         ClientVerb::List { admin, output } => {
-            let all = sorted(admin.fetch_all::<ClientReport>("/v1/clients?limit=500", context)?, |client| client.name.clone());
+            let all = sorted(
+                admin.fetch_all::<ClientReport>("/v1/clients?limit=500", context)?,
+                |client| client.name.clone(),
+            );
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", all.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", clients_table(&all))?,
             }
         }
-        ClientVerb::Create { name, profile, admin, output } => {
-            let made = admin.submit::<ChangedClient>(Method::POST, "/v1/clients?wait=cluster", &profile.new_client(name), context)?;
+        ClientVerb::Create {
+            name,
+            profile,
+            admin,
+            output,
+        } => {
+            let made = admin.submit::<ChangedClient>(
+                Method::POST,
+                "/v1/clients?wait=cluster",
+                &profile.new_client(name),
+                context,
+            )?;
             print_change("made", &made, &made.notes, *output, terminal)?;
             warn(&made.notes, terminal)?;
         }
-        ClientVerb::Change { name, profile, switch, missing, admin, output } => {
-            let changed = admin.submit::<ChangedClient>(Method::PATCH, &at(name), &profile.change(switch), context)?;
+        ClientVerb::Change {
+            name,
+            profile,
+            switch,
+            missing,
+            admin,
+            output,
+        } => {
+            let changed = admin.submit::<ChangedClient>(
+                Method::PATCH,
+                &at(name),
+                &profile.change(switch),
+                context,
+            )?;
             print_change("changed", &changed, &changed.notes, *output, terminal)?;
             warn(&changed.notes, terminal)?;
             if switch.disable {
@@ -399,9 +523,20 @@ pub(super) fn clients(verb: &ClientVerb, context: &CliContext, terminal: &mut Te
             }
         }
         ClientVerb::Secret(args) => return secret::secret(args, context, terminal),
-        ClientVerb::Revoke { name, missing, admin, output } => {
+        ClientVerb::Revoke {
+            name,
+            missing,
+            admin,
+            output,
+        } => {
             let revoked = admin.remove::<ChangedClient>(&at(name), context)?;
-            print_change("revoked, with all of its keys,", &revoked, &revoked.notes, *output, terminal)?;
+            print_change(
+                "revoked, with all of its keys,",
+                &revoked,
+                &revoked.notes,
+                *output,
+                terminal,
+            )?;
             warn(&revoked.notes, terminal)?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
@@ -411,17 +546,24 @@ pub(super) fn clients(verb: &ClientVerb, context: &CliContext, terminal: &mut Te
 
 /// The id of a key that is given as `shl_live_ID_SECRET`, or the text itself.
 fn id_of(written: &str) -> Result<String, Infallible> {
-    let id = written.strip_prefix("shl_").and_then(|rest| rest.split('_').nth(1));
+    let id = written
+        .strip_prefix("shl_")
+        .and_then(|rest| rest.split('_').nth(1));
     Ok(id.unwrap_or(written).to_string())
 }
 
 /// Sorts a list from the admin API by `key`, and puts its raw JSON into the same order.
 pub(super) fn sorted<T, K: Ord>(list: Received<Vec<T>>, key: impl Fn(&T) -> K) -> Received<Vec<T>> {
-    let Value::Array(json) = list.json else { unreachable!("only an array is read as a list") };
+    let Value::Array(json) = list.json else {
+        unreachable!("only an array is read as a list")
+    };
     let mut items: Vec<(T, Value)> = list.content.into_iter().zip(json).collect();
     items.sort_by_key(|(item, _)| key(item));
     let (content, json) = items.into_iter().unzip();
-    Received { content, json: Value::Array(json) }
+    Received {
+        content,
+        json: Value::Array(json),
+    }
 }
 
 /// Fetches a path of the admin API from every member. Also returns a warning that names the members which did not reply.
@@ -430,35 +572,79 @@ fn pages_of_all_members<T: DeserializeOwned>(
     page: &str,
     context: &CliContext,
 ) -> Result<(Vec<T>, Option<String>), CliError> {
-    let here = || admin.fetch::<T>(page, context).map(|page| vec![page.content]);
+    let here = || {
+        admin
+            .fetch::<T>(page, context)
+            .map(|page| vec![page.content])
+    };
     let members = match admin.fetch_all::<ClusterMember>("/v1/members?limit=500", context) {
         Err(alone) if alone.code == error::known_code("E9030") => return Ok((here()?, None)),
         Err(refused) if refused.code == error::known_code("E9046") => {
-            return Ok((here()?, Some("this is the view of one node only: the token may not list the other members".into())));
+            return Ok((
+                here()?,
+                Some(
+                    "this is the view of one node only: the token may not list the other members"
+                        .into(),
+                ),
+            ));
         }
         members => members?,
     };
     let mut pages = Vec::new();
     let mut silent = Vec::new();
-    for ClusterMember { name, .. } in members.content.into_iter().filter(|member| member.seen != "left") {
-        match admin.fetch::<T>(&page.replacen("/v1/", &format!("/v1/members/{}/", percent_encoded(&name)), 1), context) {
+    for ClusterMember { name, .. } in members
+        .content
+        .into_iter()
+        .filter(|member| member.seen != "left")
+    {
+        match admin.fetch::<T>(
+            &page.replacen(
+                "/v1/",
+                &format!("/v1/members/{}/", percent_encoded(&name)),
+                1,
+            ),
+            context,
+        ) {
             Ok(page) => pages.push(page.content),
             Err(_) => silent.push(name),
         }
     }
-    Ok((pages, (!silent.is_empty()).then(|| format!("{} did not answer; the result may be incomplete", silent.join(", ")))))
+    Ok((
+        pages,
+        (!silent.is_empty()).then(|| {
+            format!(
+                "{} did not answer; the result may be incomplete",
+                silent.join(", ")
+            )
+        }),
+    ))
 }
 
 /// Merges the members' lists of conflicting writes to replicated records, the latest first and without duplicates.
-fn conflicts(admin: &AdminClient, pages: Vec<List<Value>>) -> Result<Received<Vec<RecordConflict>>, CliError> {
+fn conflicts(
+    admin: &AdminClient,
+    pages: Vec<List<Value>>,
+) -> Result<Received<Vec<RecordConflict>>, CliError> {
     let mut all: Vec<Received<RecordConflict>> = Vec::new();
     for item in pages.into_iter().flat_map(|page| page.items) {
         all.push(admin.received(item)?);
     }
-    all.sort_by_key(|conflict| Reverse((conflict.when.clone(), conflict.at.clone(), conflict.about.clone())));
+    all.sort_by_key(|conflict| {
+        Reverse((
+            conflict.when.clone(),
+            conflict.at.clone(),
+            conflict.about.clone(),
+        ))
+    });
     all.dedup_by(|one, other| one.json == other.json);
-    let (content, json) = all.into_iter().map(|conflict| (conflict.content, conflict.json)).unzip();
-    Ok(Received { content, json: Value::Array(json) })
+    let (content, json) = all
+        .into_iter()
+        .map(|conflict| (conflict.content, conflict.json))
+        .unzip();
+    Ok(Received {
+        content,
+        json: Value::Array(json),
+    })
 }
 
 #[cfg(test)]

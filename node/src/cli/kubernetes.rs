@@ -96,20 +96,34 @@ struct RegionArgs {
     #[arg(long, value_name = "URL")]
     server: Option<String>,
     /// File with the token of the service account.
-    #[arg(long, value_name = "FILE", default_value = "/var/run/secrets/kubernetes.io/serviceaccount/token")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        default_value = "/var/run/secrets/kubernetes.io/serviceaccount/token"
+    )]
     token_file: PathBuf,
     /// PEM file with the API server's CA certificate.
-    #[arg(long, value_name = "FILE", default_value = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt")]
+    #[arg(
+        long,
+        value_name = "FILE",
+        default_value = "/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"
+    )]
     ca_file: PathBuf,
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
 }
 
-pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match verb {
         Verb::Init(args) => {
             let secrets = SecretStore::open(&args.region, context)?;
-            args.add_region.iter().try_for_each(|region| check_region(region))?;
+            args.add_region
+                .iter()
+                .try_for_each(|region| check_region(region))?;
             let mut report = SecretReport::new(args.region.output, terminal.out);
             block_on(init(&args, &secrets, context, &mut report))??;
             report.finish()
@@ -117,7 +131,10 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
         Verb::JoinToken(args) => {
             if args.expires < EXPIRES_MIN {
                 return Err(CliError::usage(
-                    format!("a token that is valid for {} is too short-lived", format_duration(args.expires)),
+                    format!(
+                        "a token that is valid for {} is too short-lived",
+                        format_duration(args.expires)
+                    ),
                     format!("use at least {}", format_duration(EXPIRES_MIN)),
                 ));
             }
@@ -129,10 +146,21 @@ pub(super) fn perform(verb: Verb, context: &CliContext, terminal: &mut Terminal<
     }
 }
 
-async fn init(args: &InitArgs, secrets: &SecretStore, context: &CliContext, report: &mut SecretReport<'_>) -> Result<(), CliError> {
+async fn init(
+    args: &InitArgs,
+    secrets: &SecretStore,
+    context: &CliContext,
+    report: &mut SecretReport<'_>,
+) -> Result<(), CliError> {
     let own = &args.region.region;
-    let backup = args.restore.as_ref().map(|path| OpenedBackup::open(path, None, &args.sealed, &*context.world.disk())).transpose()?;
-    let restored = backup.map(|backup| backup.region_secret(&args.region.cluster, own)).transpose()?;
+    let backup = args
+        .restore
+        .as_ref()
+        .map(|path| OpenedBackup::open(path, None, &args.sealed, &*context.world.disk()))
+        .transpose()?;
+    let restored = backup
+        .map(|backup| backup.region_secret(&args.region.cluster, own))
+        .transpose()?;
     let mut root = None;
     for region in std::iter::once(own).chain(&args.add_region) {
         let name = args.region.region_secret(region);
@@ -141,33 +169,63 @@ async fn init(args: &InitArgs, secrets: &SecretStore, context: &CliContext, repo
             if let Some(restored) = restored.as_ref()
                 && region == own
             {
-                check_same_root(&args.region.cluster, &restored.authority, &present.authority)?;
+                check_same_root(
+                    &args.region.cluster,
+                    &restored.authority,
+                    &present.authority,
+                )?;
             }
-            report.add(&name, SecretAction::Kept, &format!("secret {name} is there"))?;
+            report.add(
+                &name,
+                SecretAction::Kept,
+                &format!("secret {name} is there"),
+            )?;
             continue;
         }
         if let Some(restored) = restored.as_ref()
             && region == own
         {
-            secrets.create(&name, &[("region", &restored.reveal())], report).await?;
+            secrets
+                .create(&name, &[("region", &restored.reveal())], report)
+                .await?;
             continue;
         }
         let root = match &root {
             Some(root) => root,
             None => {
                 let may_create = region == own && !args.existing;
-                root.insert(find_or_create_root(&args.region, &name, may_create, secrets, context, report).await?)
+                root.insert(
+                    find_or_create_root(&args.region, &name, may_create, secrets, context, report)
+                        .await?,
+                )
             }
         };
         let life = args.certificate_life.unwrap_or(NODE_LIFE);
-        let authority = root.authority.create_region_authority(&args.region.cluster, region, life, context.world.wall_time())?;
-        let text = RegionSecret { authority, keyring: root.keyring.clone() }.reveal();
+        let authority = root.authority.create_region_authority(
+            &args.region.cluster,
+            region,
+            life,
+            context.world.wall_time(),
+        )?;
+        let text = RegionSecret {
+            authority,
+            keyring: root.keyring.clone(),
+        }
+        .reveal();
         secrets.create(&name, &[("region", &text)], report).await?;
     }
     let name = format!("{}-admin", args.region.prefix);
     match secrets.read(&name).await? {
-        Some(_) => report.add(&name, SecretAction::Kept, &format!("secret {name} is there"))?,
-        None => secrets.create(&name, &[("token", &random_key()?.reveal())], report).await?,
+        Some(_) => report.add(
+            &name,
+            SecretAction::Kept,
+            &format!("secret {name} is there"),
+        )?,
+        None => {
+            secrets
+                .create(&name, &[("token", &random_key()?.reveal())], report)
+                .await?
+        }
     }
     Ok(())
 }
@@ -190,19 +248,31 @@ async fn find_or_create_root(
 ) -> Result<ClusterRoot, CliError> {
     let name = format!("{}-root", args.prefix);
     if let Some(found) = secrets.read(&name).await? {
-        let part = |key: &str| found.get(key).ok_or_else(|| unusable(&name, &format!("it has no key `{key}`")));
+        let part = |key: &str| {
+            found
+                .get(key)
+                .ok_or_else(|| unusable(&name, &format!("it has no key `{key}`")))
+        };
         let authority = RootAuthority::read(part("root.pem")?.reveal(), part("root.key")?.reveal());
-        let keyring = part("keyring")?.reveal().parse().map_err(|error| unusable(&name, &format!("{error}")))?;
-        return Ok(ClusterRoot { authority: authority.map_err(|error| unusable(&name, &error.to_string()))?, keyring });
+        let keyring = part("keyring")?
+            .reveal()
+            .parse()
+            .map_err(|error| unusable(&name, &format!("{error}")))?;
+        return Ok(ClusterRoot {
+            authority: authority.map_err(|error| unusable(&name, &error.to_string()))?,
+            keyring,
+        });
     }
     if !may_create {
         return Err(CliError {
             exit: Exit::Failed,
             code: error::KUBERNETES,
-            message: format!("there is neither a Secret {wanted} here nor {name}, with which it could be made"),
+            message: format!(
+                "there is neither a Secret {wanted} here nor {name}, with which it could be made"
+            ),
             help: Some(format!(
-                "where the cluster began, add the region (`--add-region`, or `regions` of the chart), and copy {wanted} from there to \
-                 namespace {}",
+                "where the cluster began, add the region (`--add-region`, or `regions` of the \
+                 chart), and copy {wanted} from there to namespace {}",
                 secrets.namespace
             )),
         });
@@ -210,7 +280,11 @@ async fn find_or_create_root(
     let authority = RootAuthority::create(&args.cluster, context.world.wall_time())?;
     let keyring = Keyring::new([random_key()?, random_key()?, random_key()?]);
     let certificate = Secret::new(authority.pem().to_string());
-    let parts = [("root.key", &authority.reveal_key()), ("root.pem", &certificate), ("keyring", &keyring.reveal())];
+    let parts = [
+        ("root.key", &authority.reveal_key()),
+        ("root.pem", &certificate),
+        ("keyring", &keyring.reveal()),
+    ];
     secrets.create(&name, &parts, report).await?;
     Ok(ClusterRoot { authority, keyring })
 }
@@ -221,22 +295,39 @@ async fn renew_join_token(
     context: &CliContext,
     report: &mut SecretReport<'_>,
 ) -> Result<(), CliError> {
-    let (cluster, region, wall) = (&args.region.cluster, &args.region.region, context.world.wall_time());
+    let (cluster, region, wall) = (
+        &args.region.cluster,
+        &args.region.region,
+        context.world.wall_time(),
+    );
     let source = args.region.region_secret(region);
     let Some(found) = secrets.read(&source).await? else {
-        return Err(unusable(&source, "it is missing; `shoal kubernetes init` makes it"));
+        return Err(unusable(
+            &source,
+            "it is missing; `shoal kubernetes init` makes it",
+        ));
     };
     let RegionSecret { authority, keyring } = read_region_secret(&found, &source, cluster, region)?;
     let authority = CertificateSigner::open(cluster, &authority)?.hash();
 
     let name = format!("{}-join", args.region.prefix);
     let held = secrets.read(&name).await?;
-    let token = held.as_ref().and_then(|held| held.get("token")?.reveal().parse::<JoinToken>().ok());
-    let valid_until = token.as_ref().and_then(|token| Some(token.verify(&keyring, authority, wall).ok()?.expires));
-    let left = valid_until.and_then(|expires| expires.duration_since(wall).ok()).unwrap_or_default();
+    let token = held
+        .as_ref()
+        .and_then(|held| held.get("token")?.reveal().parse::<JoinToken>().ok());
+    let valid_until = token
+        .as_ref()
+        .and_then(|token| Some(token.verify(&keyring, authority, wall).ok()?.expires));
+    let left = valid_until
+        .and_then(|expires| expires.duration_since(wall).ok())
+        .unwrap_or_default();
     if left > args.expires / 2 {
         let left = format_duration(Duration::from_secs(left.as_secs()));
-        report.add(&name, SecretAction::Kept, &format!("the token in secret {name} is valid for another {left}"))?;
+        report.add(
+            &name,
+            SecretAction::Kept,
+            &format!("the token in secret {name} is valid for another {left}"),
+        )?;
         return Ok(());
     }
     let grant = JoinGrant {
@@ -260,9 +351,19 @@ impl RegionArgs {
     }
 }
 
-fn read_region_secret(found: &SecretParts, name: &str, cluster: &str, region: &str) -> Result<RegionSecret, CliError> {
-    let text = found.get("region").ok_or_else(|| unusable(name, "it has no key `region`"))?;
-    let read = text.reveal().parse().and_then(|secret: RegionSecret| secret.for_region(cluster, &region.into()));
+fn read_region_secret(
+    found: &SecretParts,
+    name: &str,
+    cluster: &str,
+    region: &str,
+) -> Result<RegionSecret, CliError> {
+    let text = found
+        .get("region")
+        .ok_or_else(|| unusable(name, "it has no key `region`"))?;
+    let read = text
+        .reveal()
+        .parse()
+        .and_then(|secret: RegionSecret| secret.for_region(cluster, &region.into()));
     read.map_err(|error| unusable(name, &error.to_string()))
 }
 
@@ -271,7 +372,9 @@ fn unusable(name: &str, why: &str) -> CliError {
         exit: Exit::Failed,
         code: error::KUBERNETES,
         message: format!("secret {name} cannot be used: {why}"),
-        help: Some("nothing was changed; fix the Secret, or delete it if no node uses it".to_string()),
+        help: Some(
+            "nothing was changed; fix the Secret, or delete it if no node uses it".to_string(),
+        ),
     }
 }
 
@@ -298,12 +401,19 @@ enum SecretAction {
 
 impl<'a> SecretReport<'a> {
     fn new(output: OutputFormat, out: &'a mut (dyn Write + Send)) -> Self {
-        Self { output, out, secrets: Vec::new() }
+        Self {
+            output,
+            out,
+            secrets: Vec::new(),
+        }
     }
 
     fn add(&mut self, name: &str, action: SecretAction, line: &str) -> io::Result<()> {
         match self.output {
-            OutputFormat::Json => self.secrets.push(HandledSecret { name: name.into(), action }),
+            OutputFormat::Json => self.secrets.push(HandledSecret {
+                name: name.into(),
+                action,
+            }),
             OutputFormat::Text => writeln!(self.out, "{line}")?,
         }
         Ok(())
@@ -333,28 +443,54 @@ impl SecretStore {
         for (what, name) in [("cluster", &args.cluster), ("prefix", &args.prefix)] {
             if !is_dns_label(name) {
                 let help = "use up to 63 lower-case letters, digits and `-`";
-                return Err(CliError::usage(format!("`{name}` is not a valid {what}"), help));
+                return Err(CliError::usage(
+                    format!("`{name}` is not a valid {what}"),
+                    help,
+                ));
             }
         }
         let outside = |what: &str, flag: &str| {
-            CliError::usage(format!("this is not a Kubernetes pod: {what}"), format!("run it as a job of the Helm chart, or use {flag}"))
+            CliError::usage(
+                format!("this is not a Kubernetes pod: {what}"),
+                format!("run it as a job of the Helm chart, or use {flag}"),
+            )
         };
         let in_cluster = || Some(ApiServer::of_pod(&context.environment)?.url.to_string());
-        let url = args.server.clone().or_else(in_cluster).ok_or_else(|| outside("KUBERNETES_SERVICE_HOST is not set", "--server"))?;
+        let url = args
+            .server
+            .clone()
+            .or_else(in_cluster)
+            .ok_or_else(|| outside("KUBERNETES_SERVICE_HOST is not set", "--server"))?;
         let namespace = match &args.namespace {
             Some(namespace) => namespace.clone(),
             None => {
                 let file = PathBuf::from(SERVICE_ACCOUNT).join("namespace");
                 let content = context.world.disk().read(&file);
-                let content = content.map_err(|error| outside(&format!("{} cannot be read: {error}", file.display()), "--namespace"))?;
+                let content = content.map_err(|error| {
+                    outside(
+                        &format!("{} cannot be read: {error}", file.display()),
+                        "--namespace",
+                    )
+                })?;
                 String::from_utf8_lossy(&content).trim().to_string()
             }
         };
         if !is_dns_label(&namespace) {
-            return Err(CliError::usage(format!("`{namespace}` is not a valid namespace"), "name one with --namespace"));
+            return Err(CliError::usage(
+                format!("`{namespace}` is not a valid namespace"),
+                "name one with --namespace",
+            ));
         }
-        let server = ApiServer { url: url.into(), token: args.token_file.clone(), ca: args.ca_file.clone() };
-        Ok(Self { api: KubernetesApi::new(context.world.clone(), server), namespace, cluster: args.cluster.clone() })
+        let server = ApiServer {
+            url: url.into(),
+            token: args.token_file.clone(),
+            ca: args.ca_file.clone(),
+        };
+        Ok(Self {
+            api: KubernetesApi::new(context.world.clone(), server),
+            namespace,
+            cluster: args.cluster.clone(),
+        })
     }
 
     fn collection(&self) -> String {
@@ -375,26 +511,62 @@ impl SecretStore {
         Ok(Some(decoded.collect()))
     }
 
-    async fn create(&self, name: &str, parts: &[(&str, &Secret)], report: &mut SecretReport<'_>) -> Result<(), CliError> {
-        let created = self.api.create(&self.collection(), &self.object(name, parts)).await;
+    async fn create(
+        &self,
+        name: &str,
+        parts: &[(&str, &Secret)],
+        report: &mut SecretReport<'_>,
+    ) -> Result<(), CliError> {
+        let created = self
+            .api
+            .create(&self.collection(), &self.object(name, parts))
+            .await;
         created.map_err(|error| self.failed("created", name, &error))?;
-        report.add(name, SecretAction::Created, &format!("created secret {name}"))?;
+        report.add(
+            name,
+            SecretAction::Created,
+            &format!("created secret {name}"),
+        )?;
         Ok(())
     }
 
-    async fn replace(&self, name: &str, parts: &[(&str, &Secret)], report: &mut SecretReport<'_>) -> Result<(), CliError> {
-        let replaced = self.api.replace(&format!("{}/{name}", self.collection()), &self.object(name, parts)).await;
+    async fn replace(
+        &self,
+        name: &str,
+        parts: &[(&str, &Secret)],
+        report: &mut SecretReport<'_>,
+    ) -> Result<(), CliError> {
+        let replaced = self
+            .api
+            .replace(
+                &format!("{}/{name}", self.collection()),
+                &self.object(name, parts),
+            )
+            .await;
         replaced.map_err(|error| self.failed("replaced", name, &error))?;
-        report.add(name, SecretAction::Replaced, &format!("replaced secret {name}"))?;
+        report.add(
+            name,
+            SecretAction::Replaced,
+            &format!("replaced secret {name}"),
+        )?;
         Ok(())
     }
 
     fn object(&self, name: &str, parts: &[(&str, &Secret)]) -> Value {
-        let data: BTreeMap<&str, String> = parts.iter().map(|(key, value)| (*key, BASE64.encode(value.reveal()))).collect();
+        let data: BTreeMap<&str, String> = parts
+            .iter()
+            .map(|(key, value)| (*key, BASE64.encode(value.reveal())))
+            .collect();
         json!({
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": { "name": name, "labels": { "app.kubernetes.io/name": "shoal", "app.kubernetes.io/part-of": self.cluster } },
+            "metadata": {
+                "name": name,
+                "labels": {
+                    "app.kubernetes.io/name": "shoal",
+                    "app.kubernetes.io/part-of": self.cluster,
+                },
+            },
             "type": "Opaque",
             "data": data,
         })
@@ -413,7 +585,10 @@ impl SecretStore {
         CliError {
             exit: Exit::Failed,
             code: error::KUBERNETES,
-            message: format!("secret {name} in namespace {} cannot be {verb}: {error}", self.namespace),
+            message: format!(
+                "secret {name} in namespace {} cannot be {verb}: {error}",
+                self.namespace
+            ),
             help: help.map(String::from),
         }
     }

@@ -10,8 +10,8 @@ use super::{
 use api::{
     ByMember, List, Page,
     limits::{
-        LimitKeyAccount, LimitKeyReset, LimitKeyStatus, LimitKeyToReset, LimitLease, LimitReport, LimitRequests, LimitTotals,
-        RefusedLimitKey,
+        LimitKeyAccount, LimitKeyReset, LimitKeyStatus, LimitKeyToReset, LimitLease, LimitReport,
+        LimitRequests, LimitTotals, RefusedLimitKey,
     },
 };
 use data_plane::membership::member_api::NO_SUCH_PATH;
@@ -87,31 +87,64 @@ enum MemberLimits {
 
 impl MemberLimits {
     fn page(&self) -> Option<&Page<LimitReport>> {
-        if let Self::Page(page) = self { Some(page) } else { None }
+        if let Self::Page(page) = self {
+            Some(page)
+        } else {
+            None
+        }
     }
 }
 
 const ALL_LIMITS: &str = "/v1/limits?limit=500";
 
-pub(super) fn limits(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn limits(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match &args.verb {
-        Some(Verb::Status { limit, key, admin, output }) => {
-            let keys: String = key.iter().map(|value| format!("&key={}", percent_encoded(value))).collect();
-            let status = admin.fetch::<LimitKeyStatus>(&format!("/ratelimit/status?limit={}{keys}", percent_encoded(limit)), context)?;
+        Some(Verb::Status {
+            limit,
+            key,
+            admin,
+            output,
+        }) => {
+            let keys: String = key
+                .iter()
+                .map(|value| format!("&key={}", percent_encoded(value)))
+                .collect();
+            let status = admin.fetch::<LimitKeyStatus>(
+                &format!("/ratelimit/status?limit={}{keys}", percent_encoded(limit)),
+                context,
+            )?;
             match (output, status.concurrent) {
                 (OutputFormat::Json, _) => writeln!(terminal.out, "{:#}", status.json)?,
-                (OutputFormat::Text, Some(slots)) => write!(terminal.out, "{}", slots_text(&status, slots))?,
+                (OutputFormat::Text, Some(slots)) => {
+                    write!(terminal.out, "{}", slots_text(&status, slots))?
+                }
                 (OutputFormat::Text, None) => write!(terminal.out, "{}", usage_text(&status))?,
             }
         }
-        Some(Verb::Top { limit, admin, output }) => {
-            let top = admin.fetch::<List<RefusedLimitKey>>(&format!("/v1/limits/{}/keys", percent_encoded(limit)), context)?;
+        Some(Verb::Top {
+            limit,
+            admin,
+            output,
+        }) => {
+            let top = admin.fetch::<List<RefusedLimitKey>>(
+                &format!("/v1/limits/{}/keys", percent_encoded(limit)),
+                context,
+            )?;
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", top.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", refused_text(&top.items))?,
             }
         }
-        Some(Verb::Reset { limit, key, admin, output }) => return reset(limit, key, admin, *output, context, terminal),
+        Some(Verb::Reset {
+            limit,
+            key,
+            admin,
+            output,
+        }) => return reset(limit, key, admin, *output, context, terminal),
         Some(Verb::Predict { admin, output }) => {
             let all = admin.fetch_all::<LimitReport>(ALL_LIMITS, context)?;
             match output {
@@ -133,20 +166,39 @@ fn reset(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let path = format!("/v1/limits/{}/reset", percent_encoded(limit));
-    let done = admin.submit::<LimitKeyReset>(Method::POST, &path, &LimitKeyToReset { key: key.to_vec() }, context)?;
+    let done = admin.submit::<LimitKeyReset>(
+        Method::POST,
+        &path,
+        &LimitKeyToReset { key: key.to_vec() },
+        context,
+    )?;
     if output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", done.json)?;
     }
     if !done.reset {
-        writeln!(terminal.err, "the store that counts {limit} does not answer, so the key is not reset there")?;
+        writeln!(
+            terminal.err,
+            "the store that counts {limit} does not answer, so the key is not reset there"
+        )?;
         return Ok(Exit::Failed);
     }
 
     for node in &done.unheard {
-        writeln!(terminal.err, "{node} did not confirm; it resets the key once it is reachable again")?;
+        writeln!(
+            terminal.err,
+            "{node} did not confirm; it resets the key once it is reachable again"
+        )?;
     }
     if output == OutputFormat::Text {
-        writeln!(terminal.out, "limit {limit} was reset for {}", if key.is_empty() { "all".into() } else { key.join(" ") })?;
+        writeln!(
+            terminal.out,
+            "limit {limit} was reset for {}",
+            if key.is_empty() {
+                "all".into()
+            } else {
+                key.join(" ")
+            }
+        )?;
     }
     Ok(Exit::Ok)
 }
@@ -154,8 +206,11 @@ fn reset(
 fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     let admin = &args.admin;
     if args.output == OutputFormat::Json {
-        let all =
-            if args.cluster { json!(limits_by_member(admin, context)?) } else { admin.fetch_all::<LimitReport>(ALL_LIMITS, context)?.json };
+        let all = if args.cluster {
+            json!(limits_by_member(admin, context)?)
+        } else {
+            admin.fetch_all::<LimitReport>(ALL_LIMITS, context)?.json
+        };
         writeln!(terminal.out, "{all:#}")?;
         return Ok(());
     }
@@ -176,19 +231,41 @@ fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Resul
 }
 
 /// All limits of all members, in the form of one page of `/v1/cluster/limits`.
-fn limits_by_member(admin: &AdminClient, context: &CliContext) -> Result<ByMember<MemberLimits>, CliError> {
+fn limits_by_member(
+    admin: &AdminClient,
+    context: &CliContext,
+) -> Result<ByMember<MemberLimits>, CliError> {
     // A cursor is a name, and sorts like it. Members may have different limits, so the one that is furthest behind decides.
-    let cursor = |page: &ByMember<MemberLimits>| page.members.values().filter_map(|answer| answer.page()?.next.clone()).min();
+    let cursor = |page: &ByMember<MemberLimits>| {
+        page.members
+            .values()
+            .filter_map(|answer| answer.page()?.next.clone())
+            .min()
+    };
     let mut all: ByMember<MemberLimits> = admin.fetch("/v1/cluster/limits", context)?.content;
     let mut next = cursor(&all);
     while let Some(after) = next {
-        let page: ByMember<MemberLimits> = admin.fetch(&format!("/v1/cluster/limits?limit=500&cursor={after}"), context)?.content;
+        let page: ByMember<MemberLimits> = admin
+            .fetch(
+                &format!("/v1/cluster/limits?limit=500&cursor={after}"),
+                context,
+            )?
+            .content;
         next = cursor(&page).filter(|next| *next > after);
 
         for (member, further) in page.members {
-            let (Some(MemberLimits::Page(known)), MemberLimits::Page(further)) = (all.members.get_mut(&member), further) else { continue };
+            let (Some(MemberLimits::Page(known)), MemberLimits::Page(further)) =
+                (all.members.get_mut(&member), further)
+            else {
+                continue;
+            };
             let last = known.items.last().map(|limit| limit.name.clone());
-            known.items.extend(further.items.into_iter().filter(|limit| Some(&limit.name) > last.as_ref()));
+            known.items.extend(
+                further
+                    .items
+                    .into_iter()
+                    .filter(|limit| Some(&limit.name) > last.as_ref()),
+            );
             known.next = further.next;
         }
         for member in page.silent {
@@ -201,22 +278,41 @@ fn limits_by_member(admin: &AdminClient, context: &CliContext) -> Result<ByMembe
 }
 
 /// The counters of all members. Earlier releases have them only in their whole lists, which cost far more.
-fn totals_by_member(admin: &AdminClient, context: &CliContext) -> Result<ByMember<LimitTotals>, CliError> {
+fn totals_by_member(
+    admin: &AdminClient,
+    context: &CliContext,
+) -> Result<ByMember<LimitTotals>, CliError> {
     let short = admin.fetch::<ByMember<LimitTotals>>("/v1/cluster/limit-totals", context);
-    if let Some(short) = short.ok().filter(|short| short.silent.iter().all(|member| member.why != NO_SUCH_PATH)) {
+    if let Some(short) = short
+        .ok()
+        .filter(|short| short.silent.iter().all(|member| member.why != NO_SUCH_PATH))
+    {
         return Ok(short.content);
     }
     let ByMember { members, silent } = limits_by_member(admin, context)?;
-    let totals =
-        |LimitReport { name, requests: it, .. }: &LimitReport| (name.clone(), [it.granted, it.refused, it.shadow_refused, it.overflowed]);
-    let members = members.into_iter().filter_map(|(member, limits)| Some((member, limits.page()?.items.iter().map(totals).collect())));
-    Ok(ByMember { members: members.collect(), silent })
+    let totals = |LimitReport {
+                      name, requests: it, ..
+                  }: &LimitReport| {
+        (
+            name.clone(),
+            [it.granted, it.refused, it.shadow_refused, it.overflowed],
+        )
+    };
+    let members = members.into_iter().filter_map(|(member, limits)| {
+        Some((member, limits.page()?.items.iter().map(totals).collect()))
+    });
+    Ok(ByMember {
+        members: members.collect(),
+        silent,
+    })
 }
 
 /// The requests that each limit granted and refused on all nodes, by limit.
 fn sums_of_members(by_member: &ByMember<LimitTotals>) -> BTreeMap<&str, LimitRequests> {
     let mut sums = BTreeMap::<&str, LimitRequests>::new();
-    for (name, [granted, refused, shadow_refused, overflowed]) in by_member.members.values().flatten() {
+    for (name, [granted, refused, shadow_refused, overflowed]) in
+        by_member.members.values().flatten()
+    {
         let sum = sums.entry(name).or_default();
         sum.granted += granted;
         sum.refused += refused;
@@ -227,11 +323,23 @@ fn sums_of_members(by_member: &ByMember<LimitTotals>) -> BTreeMap<&str, LimitReq
 }
 
 fn counters_text(limits: &[LimitReport]) -> String {
-    let heads = ["limit", "allows", "burst", "counted by", "mode", "granted", "refused"];
+    let heads = [
+        "limit",
+        "allows",
+        "burst",
+        "counted by",
+        "mode",
+        "granted",
+        "refused",
+    ];
     let row = |limit: &LimitReport| {
         let requests = &limit.requests;
         let refused = requests.refused + requests.shadow_refused;
-        let by = match (&*limit.backend, &*limit.scope, limit.strict.as_ref().map(|strict| &*strict.within)) {
+        let by = match (
+            &*limit.backend,
+            &*limit.scope,
+            limit.strict.as_ref().map(|strict| &*strict.within),
+        ) {
             ("redis", ..) => "redis",
             (.., Some("region")) => "one of a region",
             (.., Some(_)) => "one of all",
@@ -241,65 +349,152 @@ fn counters_text(limits: &[LimitReport]) -> String {
         let (allows, burst) = match (&limit.quota, limit.concurrent) {
             (Some(quota), _) => (quota.clone(), "-".into()),
             (None, Some(slots)) => (format!("{slots} at once"), "-".into()),
-            (None, None) => (limit.rate.as_deref().unwrap_or("-").into(), burst_text(limit.burst)),
+            (None, None) => (
+                limit.rate.as_deref().unwrap_or("-").into(),
+                burst_text(limit.burst),
+            ),
         };
-        [limit.name.clone(), allows, burst, by.to_string(), limit.mode.clone(), requests.granted.to_string(), refused.to_string()]
+        [
+            limit.name.clone(),
+            allows,
+            burst,
+            by.to_string(),
+            limit.mode.clone(),
+            requests.granted.to_string(),
+            refused.to_string(),
+        ]
     };
     table(heads, limits.iter().map(row))
 }
 
 /// Formats the burst of a limit, or `-` for a limit with a fixed verdict, which has none.
 fn burst_text(burst: u64) -> String {
-    if burst == 0 { "-".into() } else { burst.to_string() }
+    if burst == 0 {
+        "-".into()
+    } else {
+        burst.to_string()
+    }
 }
 
 fn refused_text(callers: &[RefusedLimitKey]) -> String {
     if callers.is_empty() {
         return "no request was refused in the last minutes\n".into();
     }
-    let row = |RefusedLimitKey { key, refused, at_least }: &RefusedLimitKey| {
-        [key.join(" "), if refused == at_least { refused.to_string() } else { format!("{at_least} to {refused}") }]
+    let row = |RefusedLimitKey {
+                   key,
+                   refused,
+                   at_least,
+               }: &RefusedLimitKey| {
+        [
+            key.join(" "),
+            if refused == at_least {
+                refused.to_string()
+            } else {
+                format!("{at_least} to {refused}")
+            },
+        ]
     };
     table(["key", "refused"], callers.iter().map(row))
 }
 
 fn predicted(limits: &[LimitReport]) -> String {
-    let heads = ["limit", "one key gets", "regions apart", "for minutes", "all nodes apart", "at once"];
+    let heads = [
+        "limit",
+        "one key gets",
+        "regions apart",
+        "for minutes",
+        "all nodes apart",
+        "at once",
+    ];
     let row = |limit: &LimitReport| {
         let worst = limit.at_worst.clone();
-        [limit.name.clone(), worst.connected, worst.regions_apart, worst.regions_lost, worst.nodes_apart, burst_text(worst.burst)]
+        [
+            limit.name.clone(),
+            worst.connected,
+            worst.regions_apart,
+            worst.regions_lost,
+            worst.nodes_apart,
+            burst_text(worst.burst),
+        ]
     };
     let mut out = table(heads, limits.iter().map(row));
     if let Some(worst) = limits.first().map(|limit| &limit.at_worst) {
-        writeln!(out, "nodes: {}, regions: {}", worst.nodes, worst.regions).expect("writing to a string cannot fail");
+        writeln!(out, "nodes: {}, regions: {}", worst.nodes, worst.regions)
+            .expect("writing to a string cannot fail");
     }
     out
 }
 
-fn table<const COLUMNS: usize>(heads: [&str; COLUMNS], rows: impl Iterator<Item = [String; COLUMNS]>) -> String {
-    let rows: Vec<_> = std::iter::once(heads.map(str::to_string)).chain(rows).collect();
+fn table<const COLUMNS: usize>(
+    heads: [&str; COLUMNS],
+    rows: impl Iterator<Item = [String; COLUMNS]>,
+) -> String {
+    let rows: Vec<_> = std::iter::once(heads.map(str::to_string))
+        .chain(rows)
+        .collect();
     aligned(&rows)
 }
 
 fn usage_text(status: &LimitKeyStatus) -> String {
     let mut out = String::new();
-    let mut line = |topic: &str, text: String| writeln!(out, "{topic:<9}{text}").expect("writing to a string cannot fail");
+    let mut line = |topic: &str, text: String| {
+        writeln!(out, "{topic:<9}{text}").expect("writing to a string cannot fail")
+    };
     let quota = status.quota.as_ref().and_then(Option::as_deref);
-    let allows = quota.map_or_else(|| format!("{} burst {}", status.rate.as_deref().unwrap_or("-"), status.burst), str::to_string);
-    line("limit", format!("{}  {allows}  {}", status.limit, status.key.join(" ")));
-    if let Some(shown) = status.shown_as.as_ref().filter(|shown| **shown != status.key) {
+    let allows = quota.map_or_else(
+        || {
+            format!(
+                "{} burst {}",
+                status.rate.as_deref().unwrap_or("-"),
+                status.burst
+            )
+        },
+        str::to_string,
+    );
+    line(
+        "limit",
+        format!("{}  {allows}  {}", status.limit, status.key.join(" ")),
+    );
+    if let Some(shown) = status
+        .shown_as
+        .as_ref()
+        .filter(|shown| **shown != status.key)
+    {
         line("shown as", shown.join(" "));
     }
 
     let here = &status.here;
     let lease = match here.lease.clone().flatten() {
-        Some(LimitLease { rate: Some(rate), .. }) => format!(", may admit {rate:.1}/s"),
-        Some(LimitLease { portion: Some(part), .. }) => format!(", may admit {:.0} % of what it is asked for", f64::from(part) * 100.0),
-        _ if quota.is_some() => format!(", fully refilled in {}", seconds_text(status.reset_s.unwrap_or_default())),
+        Some(LimitLease {
+            rate: Some(rate), ..
+        }) => format!(", may admit {rate:.1}/s"),
+        Some(LimitLease {
+            portion: Some(part),
+            ..
+        }) => format!(
+            ", may admit {:.0} % of what it is asked for",
+            f64::from(part) * 100.0
+        ),
+        _ if quota.is_some() => format!(
+            ", fully refilled in {}",
+            seconds_text(status.reset_s.unwrap_or_default())
+        ),
         _ => String::new(),
     };
-    let asked = here.asked.flatten().map(|asked| format!(" of {asked}")).unwrap_or_default();
-    line("here", format!("{}: admitted {}{asked}, {} left{lease}", here.node, here.admitted.unwrap_or_default(), status.remaining));
+    let asked = here
+        .asked
+        .flatten()
+        .map(|asked| format!(" of {asked}"))
+        .unwrap_or_default();
+    line(
+        "here",
+        format!(
+            "{}: admitted {}{asked}, {} left{lease}",
+            here.node,
+            here.admitted.unwrap_or_default(),
+            status.remaining
+        ),
+    );
 
     let Some(cluster) = &status.cluster else {
         let counts = if status.backend.as_deref() == Some("redis") {
@@ -312,33 +507,76 @@ fn usage_text(status: &LimitKeyStatus) -> String {
     };
     let owner = cluster.owner.as_deref().unwrap_or("-");
     if let Some(why) = &cluster.unknown {
-        line("cluster", format!("unknown: {owner} owns the key, and {why}"));
+        line(
+            "cluster",
+            format!("unknown: {owner} owns the key, and {why}"),
+        );
         return out;
     }
     let admitted = cluster.admitted.unwrap_or_default();
     if quota.is_some() {
-        line("cluster", format!("admitted {admitted} at {}; counted by {owner}", nodes_text(cluster)));
+        line(
+            "cluster",
+            format!(
+                "admitted {admitted} at {}; counted by {owner}",
+                nodes_text(cluster)
+            ),
+        );
         return out;
     }
 
-    let since = cluster.since_s.map(|since| format!(" in {}", seconds_text(since))).unwrap_or_default();
-    line("cluster", format!("admitted {admitted}{since}, at most {} more; owned by {owner}", cluster.may_exceed_by.unwrap_or_default()));
+    let since = cluster
+        .since_s
+        .map(|since| format!(" in {}", seconds_text(since)))
+        .unwrap_or_default();
+    line(
+        "cluster",
+        format!(
+            "admitted {admitted}{since}, at most {} more; owned by {owner}",
+            cluster.may_exceed_by.unwrap_or_default()
+        ),
+    );
     if cluster.partitioned == Some(true) {
-        line("", "a region cannot be reached: this one admits only its share".into());
+        line(
+            "",
+            "a region cannot be reached: this one admits only its share".into(),
+        );
     }
     for region in cluster.regions.iter().flatten() {
-        line("", format!("{}: admitted {}, reported {} ago", region.region, region.admitted, format_duration(region.age_ms)));
+        line(
+            "",
+            format!(
+                "{}: admitted {}, reported {} ago",
+                region.region,
+                region.admitted,
+                format_duration(region.age_ms)
+            ),
+        );
     }
     out
 }
 
 /// Formats the usage of one key of a concurrency limit.
 fn slots_text(status: &LimitKeyStatus, slots: u64) -> String {
-    let of_all = status.cluster.as_ref().map_or_else(|| "each node counts for itself".to_string(), slots_in_cluster);
-    let limit = format!("{}  {slots} at once  {}", status.limit, status.key.join(" "));
+    let of_all = status.cluster.as_ref().map_or_else(
+        || "each node counts for itself".to_string(),
+        slots_in_cluster,
+    );
+    let limit = format!(
+        "{}  {slots} at once  {}",
+        status.limit,
+        status.key.join(" ")
+    );
     let here = &status.here;
-    let (in_flight, share) = (here.in_flight.unwrap_or_default(), here.share.unwrap_or_default());
-    format!("limit    {limit}\nhere     {}: {in_flight} in flight, may have {share}\ncluster  {of_all}\n", here.node)
+    let (in_flight, share) = (
+        here.in_flight.unwrap_or_default(),
+        here.share.unwrap_or_default(),
+    );
+    format!(
+        "limit    {limit}\nhere     {}: {in_flight} in flight, may have {share}\n\
+         cluster  {of_all}\n",
+        here.node
+    )
 }
 
 fn slots_in_cluster(account: &LimitKeyAccount) -> String {
@@ -346,8 +584,16 @@ fn slots_in_cluster(account: &LimitKeyAccount) -> String {
     if let Some(why) = &account.unknown {
         return format!("unknown: {owner} owns the key, and {why}");
     }
-    let divided = if account.divided == Some(true) { ", which divides the slots among the nodes" } else { "" };
-    format!("{} in flight at {}; owned by {owner}{divided}", account.in_flight.unwrap_or_default(), nodes_text(account))
+    let divided = if account.divided == Some(true) {
+        ", which divides the slots among the nodes"
+    } else {
+        ""
+    };
+    format!(
+        "{} in flight at {}; owned by {owner}{divided}",
+        account.in_flight.unwrap_or_default(),
+        nodes_text(account)
+    )
 }
 
 fn nodes_text(account: &LimitKeyAccount) -> String {
@@ -367,12 +613,21 @@ mod tests {
 
     #[test]
     fn the_usage_of_a_key_is_shown_with_its_uncertainty() {
-        let usage_text = |status: &Value| usage_text(&LimitKeyStatus::deserialize(status).expect("a status"));
+        let usage_text =
+            |status: &Value| usage_text(&LimitKeyStatus::deserialize(status).expect("a status"));
         let mut status = json!({
-            "limit": "partner", "key": ["192.0.2.1"], "rate": "100/s", "burst": 20, "remaining": 3,
+            "limit": "partner",
+            "key": ["192.0.2.1"],
+            "rate": "100/s",
+            "burst": 20,
+            "remaining": 3,
             "here": { "node": "eu-1", "admitted": 37, "asked": 90, "lease": { "rate": 20.0 } },
             "cluster": {
-                "owner": "eu-2", "admitted": 61, "may_exceed_by": 12, "since_s": 4.0, "partitioned": true,
+                "owner": "eu-2",
+                "admitted": 61,
+                "may_exceed_by": 12,
+                "since_s": 4.0,
+                "partitioned": true,
                 "regions": [{ "region": "us", "admitted": 24, "age_ms": 90 }],
             },
         });
@@ -380,18 +635,25 @@ mod tests {
             usage_text(&status),
             "limit    partner  100/s burst 20  192.0.2.1\n\
              here     eu-1: admitted 37 of 90, 3 left, may admit 20.0/s\n\
-             cluster  admitted 61 in 4s, at most 12 more; owned by eu-2\n         \
-             a region cannot be reached: this one admits only its share\n         \
-             us: admitted 24, reported 90ms ago\n"
+             cluster  admitted 61 in 4s, at most 12 more; owned by eu-2\n         a region cannot \
+             be reached: this one admits only its share\n         us: admitted 24, \
+             reported 90ms ago\n"
         );
         let callers = json!([
             { "key": ["192.0.2.1", "#01020304"], "refused": 12, "at_least": 12 },
             { "key": ["192.0.2.2", "-"], "refused": 9, "at_least": 7 },
         ]);
         let top = refused_text(&Vec::deserialize(callers).expect("keys"));
-        assert_eq!(top, "key                  refused\n192.0.2.1 #01020304  12\n192.0.2.2 -          7 to 9\n");
+        assert_eq!(
+            top,
+            "key                  refused\n192.0.2.1 #01020304  12\n192.0.2.2 -          7 to 9\n"
+        );
         let monthly = json!({
-            "limit": "partner", "key": ["acme"], "quota": "1000/month", "remaining": 900, "reset_s": 7200.0,
+            "limit": "partner",
+            "key": ["acme"],
+            "quota": "1000/month",
+            "remaining": 900,
+            "reset_s": 7200.0,
             "here": { "node": "eu-1", "admitted": 37, "asked": null, "lease": null },
             "cluster": { "owner": "eu-2", "admitted": 100, "nodes": 2 },
         });
@@ -402,7 +664,10 @@ mod tests {
              cluster  admitted 100 at 2 nodes; counted by eu-2\n"
         );
         status["cluster"] = json!({ "owner": "eu-2", "unknown": "it does not answer" });
-        assert!(usage_text(&status).ends_with("cluster  unknown: eu-2 owns the key, and it does not answer\n"));
+        assert!(
+            usage_text(&status)
+                .ends_with("cluster  unknown: eu-2 owns the key, and it does not answer\n")
+        );
         status["cluster"] = Value::Null;
         assert!(usage_text(&status).ends_with("cluster  each node counts for itself\n"));
     }

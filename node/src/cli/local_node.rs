@@ -19,33 +19,59 @@ pub(super) fn admin_address(context: &CliContext) -> HostAddress {
 }
 
 fn plain_address(address: SocketAddr) -> HostAddress {
-    HostAddress { tls: false, host: address.ip().to_string(), port: address.port() }
+    HostAddress {
+        tls: false,
+        host: address.ip().to_string(),
+        port: address.port(),
+    }
 }
 
 fn configured_address(context: &CliContext) -> Option<HostAddress> {
-    let file = context.file(None).ok().filter(|file| file == Path::new(FILE) || context.is_installed(file))?;
+    let file = context
+        .file(None)
+        .ok()
+        .filter(|file| file == Path::new(FILE) || context.is_installed(file))?;
     let warn = |error: &io::Error| {
-        log::write_line(format_args!("warning: {} cannot be read, so {DEFAULT_ADDRESS} is asked: {error}", file.display()))
+        log::write_line(format_args!(
+            "warning: {} cannot be read, so {DEFAULT_ADDRESS} is asked: {error}",
+            file.display()
+        ))
     };
     let text = String::from_utf8(context.world.disk().read(&file).inspect_err(warn).ok()?).ok()?;
     let files = context.files(&file);
     // The table alone is quick to read, and is found although the rest has mistakes, which is when an operator asks the node.
-    let alone = admin_table(&text).and_then(|table| files.load_text_without_secrets(&*context.world, &table).gateway);
+    let alone = admin_table(&text).and_then(|table| {
+        files
+            .load_text_without_secrets(&*context.world, &table)
+            .gateway
+    });
     let may_be_elsewhere = || text.contains("admin") || text.contains("include");
-    let gateway = alone.or_else(|| may_be_elsewhere().then(|| files.load_without_secrets(&*context.world).gateway)?)?;
+    let gateway = alone.or_else(|| {
+        may_be_elsewhere().then(|| files.load_without_secrets(&*context.world).gateway)?
+    })?;
     let address = on_loopback(gateway.admin.bind.filter(|address| address.port() != 0)?);
-    address.ip().is_loopback().then(|| HostAddress { tls: gateway.admin.tls.is_some(), ..plain_address(address) })
+    address.ip().is_loopback().then(|| HostAddress {
+        tls: gateway.admin.tls.is_some(),
+        ..plain_address(address)
+    })
 }
 
 /// The lines of `[admin]` and of the tables inside it. `None` if there are none.
 fn admin_table(text: &str) -> Option<String> {
     let mut is_inside = false;
-    let lines = text.trim_start_matches('\u{feff}').split_inclusive('\n').filter(|line| {
-        if let Some(header) = line.trim_start().strip_prefix('[') {
-            is_inside = header.trim_start_matches(['[', ' ']).split([']', '.', ' ']).next() == Some("admin");
-        }
-        is_inside
-    });
+    let lines = text
+        .trim_start_matches('\u{feff}')
+        .split_inclusive('\n')
+        .filter(|line| {
+            if let Some(header) = line.trim_start().strip_prefix('[') {
+                is_inside = header
+                    .trim_start_matches(['[', ' '])
+                    .split([']', '.', ' '])
+                    .next()
+                    == Some("admin");
+            }
+            is_inside
+        });
     Some(lines.collect::<String>()).filter(|table| !table.is_empty())
 }
 
@@ -60,21 +86,29 @@ fn on_loopback(mut address: SocketAddr) -> SocketAddr {
 }
 
 fn token_name(address: SocketAddr) -> String {
-    format!("admin-{}-{}.token", on_loopback(address).ip(), address.port())
+    format!(
+        "admin-{}-{}.token",
+        on_loopback(address).ip(),
+        address.port()
+    )
 }
 
 /// Whether this process writes its token where commands look for that of the installed node.
 pub(super) fn has_token_directory_of_unit(context: &CliContext) -> bool {
-    token_paths(DEFAULT_ADDRESS, context).next().is_some_and(|path| path.starts_with(installation::TOKEN_DIRECTORY))
+    token_paths(DEFAULT_ADDRESS, context)
+        .next()
+        .is_some_and(|path| path.starts_with(installation::TOKEN_DIRECTORY))
 }
 
 /// Returns the possible paths of the token file for an admin address, the preferred one first.
 fn token_paths(address: SocketAddr, context: &CliContext) -> impl Iterator<Item = PathBuf> {
     let name = token_name(address);
-    config::TOKEN_DIRECTORIES.into_iter().filter_map(move |(variable, directory)| {
-        let base = Path::new(context.environment.get(variable)?);
-        base.is_absolute().then(|| base.join(directory).join(&name))
-    })
+    config::TOKEN_DIRECTORIES
+        .into_iter()
+        .filter_map(move |(variable, directory)| {
+            let base = Path::new(context.environment.get(variable)?);
+            base.is_absolute().then(|| base.join(directory).join(&name))
+        })
 }
 
 /// Returns the files in which a node of this user, or the installed one, may have left the token for this address.
@@ -85,7 +119,12 @@ fn token_files(address: &HostAddress, context: &CliContext) -> Vec<PathBuf> {
         Err(_) => vec![Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()],
     };
     let addresses = ips.into_iter().map(|ip| SocketAddr::new(ip, address.port));
-    addresses.flat_map(|it| token_paths(it, context).chain([Path::new(installation::TOKEN_DIRECTORY).join(token_name(it))])).collect()
+    addresses
+        .flat_map(|it| {
+            token_paths(it, context)
+                .chain([Path::new(installation::TOKEN_DIRECTORY).join(token_name(it))])
+        })
+        .collect()
 }
 
 /// Reads the admin token that a local node has left for this address.
@@ -93,22 +132,45 @@ pub(super) fn read_token(address: &HostAddress, context: &CliContext) -> Option<
     let disk = context.world.disk();
     let paths = token_files(address, context).into_iter();
     // A node that was killed has left its file, perhaps in the other place.
-    let (_, newest) = paths.filter_map(|path| Some((disk.stamp(&path).ok()?.modified, path))).max()?;
-    Some(String::from_utf8(disk.read(&newest).ok()?).ok()?.trim().to_string())
+    let (_, newest) = paths
+        .filter_map(|path| Some((disk.stamp(&path).ok()?.modified, path)))
+        .max()?;
+    Some(
+        String::from_utf8(disk.read(&newest).ok()?)
+            .ok()?
+            .trim()
+            .to_string(),
+    )
 }
 
 /// What to do about a token that is missing or refused, for a command that was given none.
 pub(super) fn token_help(address: &HostAddress, context: &CliContext) -> String {
-    let is_denied = |file: &PathBuf| context.world.disk().read(file).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);
+    let is_denied = |file: &PathBuf| {
+        context
+            .world
+            .disk()
+            .read(file)
+            .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    };
     if let Some(file) = token_files(address, context).into_iter().rfind(is_denied) {
-        return format!("{} may not be read: run the command with sudo, or give a token by --token or SHOAL_TOKEN", file.display());
+        return format!(
+            "{} may not be read: run the command with sudo, or give a token by --token or \
+             SHOAL_TOKEN",
+            file.display()
+        );
     }
     let why = match read_token(address, context) {
         Some(_) => "the token file for this address is out of date",
-        None if address.is_local() => "there is no token file for this address in $XDG_RUNTIME_DIR/shoal or ~/.local/state/shoal",
+        None if address.is_local() => {
+            "there is no token file for this address in $XDG_RUNTIME_DIR/shoal or \
+             ~/.local/state/shoal"
+        }
         None => "only a node on this machine leaves its token for commands",
     };
-    format!("give the token of `[admin]`, or the one in the node's log, by --token or SHOAL_TOKEN: {why}")
+    format!(
+        "give the token of `[admin]`, or the one in the node's log, by --token or SHOAL_TOKEN: \
+         {why}"
+    )
 }
 
 /// Removes the token files that killed nodes have left for this admin address.
@@ -128,7 +190,11 @@ pub(super) struct TokenFile<'c> {
 
 impl<'c> TokenFile<'c> {
     /// Writes the token to the first of its possible paths that is writable. The error is that of the last path.
-    pub(super) fn write(address: SocketAddr, token: &str, context: &'c CliContext) -> Result<Self, String> {
+    pub(super) fn write(
+        address: SocketAddr,
+        token: &str,
+        context: &'c CliContext,
+    ) -> Result<Self, String> {
         let disk = context.world.disk();
         let content = format!("{token}\n");
         let write = |path: &Path| -> io::Result<()> {
@@ -139,7 +205,13 @@ impl<'c> TokenFile<'c> {
         let mut why = "neither XDG_RUNTIME_DIR nor HOME is set".to_string();
         for path in token_paths(address, context) {
             match write(&path) {
-                Ok(()) => return Ok(Self { path, content, context }),
+                Ok(()) => {
+                    return Ok(Self {
+                        path,
+                        content,
+                        context,
+                    });
+                }
                 Err(error) => why = format!("{} cannot be written: {error}", path.display()),
             }
         }
@@ -151,7 +223,10 @@ impl Drop for TokenFile<'_> {
     fn drop(&mut self) {
         let disk = self.context.world.disk();
         // The next node may have taken over the address already. A file that stays has a token that nothing accepts.
-        if disk.read(&self.path).is_ok_and(|content| content == self.content.as_bytes()) {
+        if disk
+            .read(&self.path)
+            .is_ok_and(|content| content == self.content.as_bytes())
+        {
             let _ = disk.remove(&self.path);
         }
     }
@@ -163,9 +238,12 @@ mod tests {
 
     #[test]
     fn the_admin_table_is_found_in_a_file_with_mistakes() {
-        let text =
-            "\u{feff}[ admin ] # here\r\nbind = \"127.0.0.1:1\"\r\n[[route]]\nmtach = \"\n[administrator]\na = 1\n[[admin.tokens]]\nb = 2";
-        assert_eq!(admin_table(text).as_deref(), Some("[ admin ] # here\r\nbind = \"127.0.0.1:1\"\r\n[[admin.tokens]]\nb = 2"));
+        let text = "\u{feff}[ admin ] # here\r\nbind = \"127.0.0.1:1\"\r\n[[route]]\nmtach = \"\n\
+                    [administrator]\na = 1\n[[admin.tokens]]\nb = 2";
+        assert_eq!(
+            admin_table(text).as_deref(),
+            Some("[ admin ] # here\r\nbind = \"127.0.0.1:1\"\r\n[[admin.tokens]]\nb = 2")
+        );
         assert_eq!(admin_table("[listen.admin]\n"), None);
     }
 }

@@ -13,7 +13,11 @@ pub(super) struct Args {
     output: Option<PathBuf>,
 }
 
-pub(super) fn man(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn man(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let mut command = Cli::command();
     // Gives subcommands their full names, such as `shoal keys create`.
     command.build();
@@ -23,12 +27,16 @@ pub(super) fn man(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>
     };
     for (name, text) in pages(command)? {
         let file = directory.join(name);
-        context.world.disk().replace(&file, &text).map_err(|failure| CliError {
-            exit: Exit::Failed,
-            code: error::OUTPUT,
-            message: format!("{} cannot be written: {failure}", file.display()),
-            help: Some("name a directory that exists and may be written to".into()),
-        })?;
+        context
+            .world
+            .disk()
+            .replace(&file, &text)
+            .map_err(|failure| CliError {
+                exit: Exit::Failed,
+                code: error::OUTPUT,
+                message: format!("{} cannot be written: {failure}", file.display()),
+                help: Some("name a directory that exists and may be written to".into()),
+            })?;
     }
     Ok(Exit::Ok)
 }

@@ -13,7 +13,8 @@ use api::queues::NodeQueues;
 use api::{
     configuration::{ConfigDescription, NodeDescription},
     members::{
-        ClusterMember, ForceReadyReport, ForgottenMembers, GoneMembers, JoinReport, JoinRequest, LeaveReport, LeaveRequest, MemberViews,
+        ClusterMember, ForceReadyReport, ForgottenMembers, GoneMembers, JoinReport, JoinRequest,
+        LeaveReport, LeaveRequest, MemberViews,
     },
 };
 use http::Method;
@@ -103,17 +104,26 @@ pub(super) struct ForceLeaveArgs {
 }
 
 fn seed(text: &str) -> Result<SeedAddress, String> {
-    SeedAddress::parse(text).ok_or_else(|| "write host:port, dns:name:port or srv:_name._tcp.domain".into())
+    SeedAddress::parse(text)
+        .ok_or_else(|| "write host:port, dns:name:port or srv:_name._tcp.domain".into())
 }
 
-pub(super) fn members(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn members(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     loop {
         let shown = match args.views {
             true => views_text(args, context)?,
             false => members_text(args, context)?,
         };
         // With --watch, each table replaces the previous one on the screen.
-        let clear = if args.watch && args.output == OutputFormat::Text { "\x1b[H\x1b[2J" } else { "" };
+        let clear = if args.watch && args.output == OutputFormat::Text {
+            "\x1b[H\x1b[2J"
+        } else {
+            ""
+        };
         write!(terminal.out, "{clear}{shown}")?;
         terminal.out.flush()?;
         if !args.watch {
@@ -132,8 +142,15 @@ fn now() -> Instant {
 }
 
 fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
-    let is_wanted = |member: &Received<ClusterMember>| args.region.as_ref().is_none_or(|region| member.region == *region);
-    let members: Received<Vec<ClusterMember>> = fetch_members(&args.admin, context)?.into_items().filter(is_wanted).collect();
+    let is_wanted = |member: &Received<ClusterMember>| {
+        args.region
+            .as_ref()
+            .is_none_or(|region| member.region == *region)
+    };
+    let members: Received<Vec<ClusterMember>> = fetch_members(&args.admin, context)?
+        .into_items()
+        .filter(is_wanted)
+        .collect();
     if let (Some(region), true) = (&args.region, members.is_empty()) {
         return Err(CliError {
             exit: Exit::Failed,
@@ -146,24 +163,45 @@ fn members_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
         OutputFormat::Json => format!("{:#}\n", members.json),
         OutputFormat::Text => {
             // An older release does not have the page, and has nothing to add.
-            let conflicts = args.admin.fetch("/v1/config/conflicts", context).map(|page| page.content).unwrap_or_default();
+            let conflicts = args
+                .admin
+                .fetch("/v1/config/conflicts", context)
+                .map(|page| page.content)
+                .unwrap_or_default();
             table(&members) + &super::documents::member_notes(&conflicts)
         }
     })
 }
 
 /// Fetches the members of the cluster. A node without a cluster is returned as the only member.
-pub(super) fn fetch_members(admin: &AdminClient, context: &CliContext) -> Result<Received<Vec<ClusterMember>>, CliError> {
+pub(super) fn fetch_members(
+    admin: &AdminClient,
+    context: &CliContext,
+) -> Result<Received<Vec<ClusterMember>>, CliError> {
     match admin.fetch_all("/v1/members?limit=500", context) {
-        Err(alone) if alone.code == error::known_code("E9030") => Ok(Received::from_iter([lone_node(admin, context)?])),
+        Err(alone) if alone.code == error::known_code("E9030") => {
+            Ok(Received::from_iter([lone_node(admin, context)?]))
+        }
         members => members,
     }
 }
 
 /// A node without a cluster, in the form of a member. Its JSON has only the fields that such a node has.
-fn lone_node(admin: &AdminClient, context: &CliContext) -> Result<Received<ClusterMember>, CliError> {
-    let ConfigDescription { revision, node: NodeDescription { name, region, zone, .. }, .. } = admin.fetch("/v1/config", context)?.content;
-    let is_draining = admin.get_text("/readyz", context)?.lines().any(|reason| reason == "draining");
+fn lone_node(
+    admin: &AdminClient,
+    context: &CliContext,
+) -> Result<Received<ClusterMember>, CliError> {
+    let ConfigDescription {
+        revision,
+        node: NodeDescription {
+            name, region, zone, ..
+        },
+        ..
+    } = admin.fetch("/v1/config", context)?.content;
+    let is_draining = admin
+        .get_text("/readyz", context)?
+        .lines()
+        .any(|reason| reason == "draining");
     let state = if is_draining { "draining" } else { "serving" };
     let json = json!({
         "name": name,
@@ -201,7 +239,12 @@ fn views_text(args: &Args, context: &CliContext) -> Result<String, CliError> {
 }
 
 /// Prints the result of a command: the node's reply for JSON output, or else `line`.
-fn print_result(output: OutputFormat, reply: &Value, line: &str, terminal: &mut Terminal<'_>) -> io::Result<()> {
+fn print_result(
+    output: OutputFormat,
+    reply: &Value,
+    line: &str,
+    terminal: &mut Terminal<'_>,
+) -> io::Result<()> {
     match output {
         OutputFormat::Json => writeln!(terminal.out, "{reply:#}"),
         OutputFormat::Text => writeln!(terminal.out, "{line}"),
@@ -216,30 +259,73 @@ fn print_notes(output: OutputFormat, lines: &str, terminal: &mut Terminal<'_>) -
     }
 }
 
-pub(super) fn join(args: &JoinArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let request = JoinRequest { address: args.seed.to_string() };
-    let answer = args.admin.submit::<JoinReport>(Method::POST, "/v1/members/join", &request, context)?;
-    let line = format!("connecting to {}; `shoal members` shows the members it finds", args.seed);
+pub(super) fn join(
+    args: &JoinArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let request = JoinRequest {
+        address: args.seed.to_string(),
+    };
+    let answer =
+        args.admin
+            .submit::<JoinReport>(Method::POST, "/v1/members/join", &request, context)?;
+    let line = format!(
+        "connecting to {}; `shoal members` shows the members it finds",
+        args.seed
+    );
     print_result(args.output, &answer.json, &line, terminal)?;
     Ok(Exit::Ok)
 }
 
-pub(super) fn force_ready(args: &ForceReadyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let answer = args.admin.submit::<ForceReadyReport>(Method::POST, "/v1/force-ready", &serde_json::json!({}), context)?;
+pub(super) fn force_ready(
+    args: &ForceReadyArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let answer = args.admin.submit::<ForceReadyReport>(
+        Method::POST,
+        "/v1/force-ready",
+        &serde_json::json!({}),
+        context,
+    )?;
     let name = &answer.name;
     let (line, exit) = match (answer.overridden, answer.obstacles.is_empty()) {
-        (true, _) => (format!("{name} no longer waits for its cluster, and may lack API keys and revocations"), Exit::Ok),
+        (true, _) => (
+            format!(
+                "{name} no longer waits for its cluster, and may lack API keys and revocations"
+            ),
+            Exit::Ok,
+        ),
         (false, true) => (format!("{name} is ready already"), Exit::Ok),
-        (false, false) => (format!("{name} cannot be made ready: {}; `shoal status` says why", answer.obstacles.join(", ")), Exit::Failed),
+        (false, false) => (
+            format!(
+                "{name} cannot be made ready: {}; `shoal status` says why",
+                answer.obstacles.join(", ")
+            ),
+            Exit::Failed,
+        ),
     };
     print_result(args.output, &answer.json, &line, terminal)?;
     Ok(exit)
 }
 
-pub(super) fn leave(args: &LeaveArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn leave(
+    args: &LeaveArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let backlog = backlog_now(&args.admin, context);
-    let answer = args.admin.submit::<LeaveReport>(Method::POST, "/v1/leave", &LeaveRequest { wait: false }, context)?;
-    let line = format!("{} is leaving; it finishes the requests in flight first", answer.name);
+    let answer = args.admin.submit::<LeaveReport>(
+        Method::POST,
+        "/v1/leave",
+        &LeaveRequest { wait: false },
+        context,
+    )?;
+    let line = format!(
+        "{} is leaving; it finishes the requests in flight first",
+        answer.name
+    );
     print_result(args.output, &answer.json, &line, terminal)?;
     print_notes(args.output, &backlog, terminal)?;
     Ok(Exit::Ok)
@@ -248,18 +334,34 @@ pub(super) fn leave(args: &LeaveArgs, context: &CliContext, terminal: &mut Termi
 /// Describes the queued messages that a node has on its disk before it leaves.
 fn backlog_now(admin: &AdminClient, context: &CliContext) -> String {
     match admin.fetch::<NodeQueues>("/v1/queues", context) {
-        Ok(page) => {
-            backlog_lines(&page.items, |_, counts| Some(format!("it has {counts}; what it does not deliver stays in its state_dir")))
-        }
-        Err(error) => format!("whether it has messages in queues is not known: {}\n", error.message),
+        Ok(page) => backlog_lines(&page.items, |_, counts| {
+            Some(format!(
+                "it has {counts}; what it does not deliver stays in its state_dir"
+            ))
+        }),
+        Err(error) => format!(
+            "whether it has messages in queues is not known: {}\n",
+            error.message
+        ),
     }
 }
 
-pub(super) fn drain(args: &DrainArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn drain(
+    args: &DrainArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let backlog = backlog_now(&args.admin, context);
-    let answer = args.admin.submit::<LeaveReport>(Method::POST, "/v1/leave", &LeaveRequest { wait: true }, context)?;
+    let answer = args.admin.submit::<LeaveReport>(
+        Method::POST,
+        "/v1/leave",
+        &LeaveRequest { wait: true },
+        context,
+    )?;
     let name = &answer.name;
-    let line = format!("{name} is draining: it is not ready any more, and ends after the requests in flight");
+    let line = format!(
+        "{name} is draining: it is not ready any more, and ends after the requests in flight"
+    );
     print_result(args.output, &answer.json, &line, terminal)?;
     print_notes(args.output, &backlog, terminal)?;
     if !args.wait {
@@ -275,63 +377,134 @@ pub(super) fn drain(args: &DrainArgs, context: &CliContext, terminal: &mut Termi
         // A short silence does not mean that the node has ended. But its machine may have been shut down together with it.
         let left = match looked {
             Err(SendFailure::ConnectionRefused(_)) => true,
-            Err(SendFailure::Other(CliError { exit: Exit::Unreachable, .. })) => {
+            Err(SendFailure::Other(CliError {
+                exit: Exit::Unreachable,
+                ..
+            })) => {
                 let silent_for = silent.get_or_insert_with(now).elapsed();
                 silent_for >= GONE_AFTER && began.elapsed() >= within
             }
             answered => {
                 silent = None;
                 if let Ok(page) = answered {
-                    left_behind = backlog_lines(&page.items, |report, counts| match report.is_final {
-                        true => Some(format!("{counts} stay in its state_dir; only a node with that directory delivers them")),
-                        false => Some(format!("it had {counts} when it last answered; its log says what is left")),
-                    });
+                    left_behind =
+                        backlog_lines(&page.items, |report, counts| match report.is_final {
+                            true => Some(format!(
+                                "{counts} stay in its state_dir; only a node with that directory \
+                                 delivers them"
+                            )),
+                            false => Some(format!(
+                                "it had {counts} when it last answered; its log says what is left"
+                            )),
+                        });
                 }
                 false
             }
         };
         if left {
             let after = format_duration(began.elapsed().as_millis() as u64);
-            print_notes(args.output, &format!("{name} has left after {after}\n{left_behind}"), terminal)?;
+            print_notes(
+                args.output,
+                &format!("{name} has left after {after}\n{left_behind}"),
+                terminal,
+            )?;
             return Ok(Exit::Ok);
         }
-        pause(if left_behind.is_empty() { REFRESH_INTERVAL } else { BACKLOG_INTERVAL });
+        pause(if left_behind.is_empty() {
+            REFRESH_INTERVAL
+        } else {
+            BACKLOG_INTERVAL
+        });
     }
     Err(CliError {
         exit: Exit::TimedOut,
         code: error::STILL_THERE,
         message: match silent {
             Some(_) => format!("{name} cannot be reached any more; it may or may not have ended"),
-            None => format!("{name} is still running after {}", format_duration(args.timeout.as_millis() as u64)),
+            None => format!(
+                "{name} is still running after {}",
+                format_duration(args.timeout.as_millis() as u64)
+            ),
         },
-        help: silent.is_none().then(|| "requests in flight may take as long as `[node] drain.bound`".into()),
+        help: silent
+            .is_none()
+            .then(|| "requests in flight may take as long as `[node] drain.bound`".into()),
     })
 }
 
-pub(super) fn force_leave(args: &ForceLeaveArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let request = GoneMembers { name: args.name.clone(), region: args.region.clone() };
-    let answer = args.admin.submit::<ForgottenMembers>(Method::POST, "/v1/members/forget", &request, context)?;
+pub(super) fn force_leave(
+    args: &ForceLeaveArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let request = GoneMembers {
+        name: args.name.clone(),
+        region: args.region.clone(),
+    };
+    let answer = args.admin.submit::<ForgottenMembers>(
+        Method::POST,
+        "/v1/members/forget",
+        &request,
+        context,
+    )?;
     let gone = &answer.forgotten;
-    let names = if gone.is_empty() { "none".into() } else { gone.join(", ") };
-    print_result(args.output, &answer.json, &format!("forgotten: {names}; a member that comes back joins as usual"), terminal)?;
+    let names = if gone.is_empty() {
+        "none".into()
+    } else {
+        gone.join(", ")
+    };
+    print_result(
+        args.output,
+        &answer.json,
+        &format!("forgotten: {names}; a member that comes back joins as usual"),
+        terminal,
+    )?;
 
     let is_meant = |node: &str| gone.iter().chain(&args.name).any(|name| name == node);
-    let lines = backlog_lines(&args.admin.fetch::<NodeQueues>("/v1/queues", context)?.stranded, |report, counts| {
-        is_meant(&report.node).then(|| format!("{} had {counts} when it last reported; `shoal queues` still shows them", report.node))
-    });
+    let lines = backlog_lines(
+        &args
+            .admin
+            .fetch::<NodeQueues>("/v1/queues", context)?
+            .stranded,
+        |report, counts| {
+            is_meant(&report.node).then(|| {
+                format!(
+                    "{} had {counts} when it last reported; `shoal queues` still shows them",
+                    report.node
+                )
+            })
+        },
+    );
     print_notes(args.output, &lines, terminal)?;
     Ok(Exit::Ok)
 }
 
-const HEADS: [&str; 9] = ["member", "region", "zone", "state", "seen", "config", "round trip", "clock", "address"];
+const HEADS: [&str; 9] = [
+    "member",
+    "region",
+    "zone",
+    "state",
+    "seen",
+    "config",
+    "round trip",
+    "clock",
+    "address",
+];
 
 fn table(members: &[ClusterMember]) -> String {
     let mut rows = vec![HEADS.map(str::to_string)];
     rows.extend(members.iter().map(row));
     let mut out = aligned(&rows);
-    let differ: Vec<&str> = members.iter().filter(|member| member.configuration_differs).map(|member| member.name.as_str()).collect();
+    let differ: Vec<&str> = members
+        .iter()
+        .filter(|member| member.configuration_differs)
+        .map(|member| member.name.as_str())
+        .collect();
     if !differ.is_empty() {
-        out += &format!("these members have another configuration: {}\n", differ.join(", "));
+        out += &format!(
+            "these members have another configuration: {}\n",
+            differ.join(", ")
+        );
     }
     out
 }
@@ -343,8 +516,12 @@ fn row(member: &ClusterMember) -> [String; HEADS.len()] {
         Some(gone) => format!("{} for {}", member.seen, format_duration(gone)),
         None => member.seen.clone(),
     };
-    let round_trip = link.and_then(|link| link.round_trip_ms).map_or("-".into(), |millis| format!("{millis:.1}ms"));
-    let clock = link.and_then(|link| link.clock_offset_ms).map_or("-".into(), |millis| format!("{millis:+.1}ms"));
+    let round_trip = link
+        .and_then(|link| link.round_trip_ms)
+        .map_or("-".into(), |millis| format!("{millis:.1}ms"));
+    let clock = link
+        .and_then(|link| link.clock_offset_ms)
+        .map_or("-".into(), |millis| format!("{millis:+.1}ms"));
     [
         format!("{}{mark}", member.name),
         member.region.clone(),
@@ -367,7 +544,12 @@ fn matrix(views: &MemberViews) -> String {
     for view in &views.views {
         let mut row = vec![view.by.clone()];
         row.extend(views.members.iter().map(|member| {
-            let mark = match view.sees.as_ref().and_then(|sees| sees.get(member)).map(String::as_str) {
+            let mark = match view
+                .sees
+                .as_ref()
+                .and_then(|sees| sees.get(member))
+                .map(String::as_str)
+            {
                 Some("alive") => "yes",
                 Some("gone") => "no",
                 Some("left") => "left",
@@ -375,12 +557,22 @@ fn matrix(views: &MemberViews) -> String {
             };
             mark.to_string()
         }));
-        let why = view.why.as_ref().map_or(String::new(), |why| format!(" ({why})"));
-        row.push(format!("{}{why}", view.told_by.as_deref().unwrap_or("none")));
+        let why = view
+            .why
+            .as_ref()
+            .map_or(String::new(), |why| format!(" ({why})"));
+        row.push(format!(
+            "{}{why}",
+            view.told_by.as_deref().unwrap_or("none")
+        ));
         rows.push(row);
     }
     let mut out = aligned(&rows);
-    let disagree: Vec<String> = views.disagree.iter().map(|pair| format!("{} does not see {}", pair.by, pair.not)).collect();
+    let disagree: Vec<String> = views
+        .disagree
+        .iter()
+        .map(|pair| format!("{} does not see {}", pair.by, pair.not))
+        .collect();
     if !disagree.is_empty() {
         out += &format!("views disagree: {}\n", disagree.join(", "));
     }
@@ -395,12 +587,29 @@ mod tests {
     fn members_are_a_table() {
         let members = [
             json!({
-                "name": "eu-1", "region": "eu", "zone": "eu-1a", "state": "serving", "seen": "alive", "gone_for_ms": null, "self": true,
-                "configuration": "a1f3c9d2e5", "configuration_differs": false, "address": "10.0.0.1:7900", "link": null,
+                "name": "eu-1",
+                "region": "eu",
+                "zone": "eu-1a",
+                "state": "serving",
+                "seen": "alive",
+                "gone_for_ms": null,
+                "self": true,
+                "configuration": "a1f3c9d2e5",
+                "configuration_differs": false,
+                "address": "10.0.0.1:7900",
+                "link": null,
             }),
             json!({
-                "name": "us-1", "region": "us", "zone": "us-1a", "state": "draining", "seen": "gone", "gone_for_ms": 12_000, "self": false,
-                "configuration": "b2", "configuration_differs": true, "address": "10.1.0.1:7900",
+                "name": "us-1",
+                "region": "us",
+                "zone": "us-1a",
+                "state": "draining",
+                "seen": "gone",
+                "gone_for_ms": 12_000,
+                "self": false,
+                "configuration": "b2",
+                "configuration_differs": true,
+                "address": "10.1.0.1:7900",
                 "link": { "round_trip_ms": 81.25, "clock_offset_ms": -3.1 },
             }),
         ];
@@ -410,7 +619,10 @@ eu-1*   eu      eu-1a  serving   alive         a1f3c9d2e5  -           -       1
 us-1    us      us-1a  draining  gone for 12s  b2          81.2ms      -3.1ms  10.1.0.1:7900
 these members have another configuration: us-1
 ";
-        assert_eq!(table(&members.map(|member| serde_json::from_value(member).expect("a member"))), expected);
+        assert_eq!(
+            table(&members.map(|member| serde_json::from_value(member).expect("a member"))),
+            expected
+        );
     }
 
     #[test]
@@ -418,8 +630,16 @@ these members have another configuration: us-1
         let views = json!({
             "members": ["a", "b", "c"],
             "views": [
-                { "by": "a", "told_by": "itself", "sees": { "a": "alive", "b": "alive", "c": "gone" } },
-                { "by": "b", "told_by": "itself", "sees": { "a": "alive", "b": "alive", "c": "alive" } },
+                {
+                    "by": "a",
+                    "told_by": "itself",
+                    "sees": { "a": "alive", "b": "alive", "c": "gone" },
+                },
+                {
+                    "by": "b",
+                    "told_by": "itself",
+                    "sees": { "a": "alive", "b": "alive", "c": "alive" },
+                },
                 { "by": "c", "told_by": null, "sees": null, "why": "it does not answer in time" },
             ],
             "disagree": [{ "by": "a", "not": "c" }],
@@ -431,6 +651,9 @@ b     yes  yes  yes  itself
 c     ?    ?    ?    none (it does not answer in time)
 views disagree: a does not see c
 ";
-        assert_eq!(matrix(&serde_json::from_value(views).expect("views")), expected);
+        assert_eq!(
+            matrix(&serde_json::from_value(views).expect("views")),
+            expected
+        );
     }
 }

@@ -22,20 +22,37 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn mirror(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let query = args.route.as_ref().map(|route| format!("?route={}", percent_encoded(route))).unwrap_or_default();
-    let page = args.admin.fetch::<ClusterMirrors>(&format!("/v1/cluster/mirrors{query}"), context)?;
+pub(super) fn mirror(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let query = args
+        .route
+        .as_ref()
+        .map(|route| format!("?route={}", percent_encoded(route)))
+        .unwrap_or_default();
+    let page = args
+        .admin
+        .fetch::<ClusterMirrors>(&format!("/v1/cluster/mirrors{query}"), context)?;
     let mirrors = &page.items;
     match (args.output, &args.route) {
         (OutputFormat::Json, _) => writeln!(terminal.out, "{:#}", page.json)?,
-        (_, None) if mirrors.is_empty() => {
-            writeln!(terminal.out, "no route has a mirror; `mirror = \"SERVICE\"` in a [[route]] gives it one")?
-        }
-        (_, Some(route)) if mirrors.is_empty() => {
-            writeln!(terminal.out, "route `{route}` has no mirror; `shoal mirror` lists the routes that have one")?
-        }
+        (_, None) if mirrors.is_empty() => writeln!(
+            terminal.out,
+            "no route has a mirror; `mirror = \"SERVICE\"` in a [[route]] gives it one"
+        )?,
+        (_, Some(route)) if mirrors.is_empty() => writeln!(
+            terminal.out,
+            "route `{route}` has no mirror; `shoal mirror` lists the routes that have one"
+        )?,
         (_, None) => write!(terminal.out, "{}", copies_text(mirrors))?,
-        (_, Some(_)) => write!(terminal.out, "{}{}", copies_text(mirrors), mirrors.iter().map(differences_text).collect::<String>())?,
+        (_, Some(_)) => write!(
+            terminal.out,
+            "{}{}",
+            copies_text(mirrors),
+            mirrors.iter().map(differences_text).collect::<String>()
+        )?,
     }
     report_silent(&page.silent, terminal)?;
     Ok(Exit::Ok)
@@ -43,11 +60,28 @@ pub(super) fn mirror(args: &Args, context: &CliContext, terminal: &mut Terminal<
 
 fn copies_text(mirrors: &[MirrorReport]) -> String {
     let words = CopyResult::VARIANTS;
-    let mut rows: Vec<Vec<String>> =
-        vec![["route", "mirror", "share", "for"].into_iter().chain(words.iter().copied()).map(|it| it.replace('_', " ")).collect()];
+    let mut rows: Vec<Vec<String>> = vec![
+        ["route", "mirror", "share", "for"]
+            .into_iter()
+            .chain(words.iter().copied())
+            .map(|it| it.replace('_', " "))
+            .collect(),
+    ];
     for it in mirrors {
-        let counts = words.iter().map(|&word| it.copies.get(word).copied().unwrap_or_default().to_string());
-        rows.push([it.route.clone(), it.service.clone(), it.share.clone(), age(it.since_s)].into_iter().chain(counts).collect());
+        let counts = words
+            .iter()
+            .map(|&word| it.copies.get(word).copied().unwrap_or_default().to_string());
+        rows.push(
+            [
+                it.route.clone(),
+                it.service.clone(),
+                it.share.clone(),
+                age(it.since_s),
+            ]
+            .into_iter()
+            .chain(counts)
+            .collect(),
+        );
     }
     aligned(&rows)
 }
@@ -57,13 +91,23 @@ fn differences_text(mirror: &MirrorReport) -> String {
     let service = &mirror.service;
     let compared = mirror.copies.get("compared").copied().unwrap_or_default();
     let mut text = match (mirror.compare, compared) {
-        (false, _) => return format!("\nThe answers of {service} are not compared; `compare = true` does that.\n"),
+        (false, _) => {
+            return format!(
+                "\nThe answers of {service} are not compared; `compare = true` does that.\n"
+            );
+        }
         (_, 0) => return format!("\nNo answer of {service} has been compared yet.\n"),
-        _ if real.is_empty() => format!("\n{service} shows no difference{}.\n", if noise.is_empty() { "" } else { " but noise" }),
+        _ if real.is_empty() => format!(
+            "\n{service} shows no difference{}.\n",
+            if noise.is_empty() { "" } else { " but noise" }
+        ),
         _ => format!("\n{service} answers differently:\n{}", table(&real)),
     };
     if !noise.is_empty() {
-        text += &format!("\nNoise, which also differs between two answers of the present service:\n{}", table(&noise));
+        text += &format!(
+            "\nNoise, which also differs between two answers of the present service:\n{}",
+            table(&noise)
+        );
     }
     if mirror.left_out > 0 {
         text += &format!("\n{} rarer differences are left out.\n", mirror.left_out);
@@ -75,15 +119,48 @@ fn table(differences: &[&DifferenceReport]) -> String {
     let row = |it: &&DifferenceReport| {
         let mut clients = Vec::from_iter(&it.clients);
         clients.sort_by_key(|(_, count)| Reverse(**count));
-        let clients: Vec<_> = clients.iter().map(|(name, count)| format!("{name} {count}")).collect();
-        let difference = format!("{}{}", it.difference, if it.checked == 0 && !it.is_noise { " (may be noise)" } else { "" });
-        let path = if it.path.is_empty() { "(whole answer)" } else { &it.path };
+        let clients: Vec<_> = clients
+            .iter()
+            .map(|(name, count)| format!("{name} {count}"))
+            .collect();
+        let difference = format!(
+            "{}{}",
+            it.difference,
+            if it.checked == 0 && !it.is_noise {
+                " (may be noise)"
+            } else {
+                ""
+            }
+        );
+        let path = if it.path.is_empty() {
+            "(whole answer)"
+        } else {
+            &it.path
+        };
         let requests = it.requests.to_string();
         let last = format!("{} ago", age(it.last_s));
-        [&it.operation, path, &difference, &requests, &last, &clients.join(", ")].map(|cell: &str| or_dash(escaped(cell)))
+        [
+            &it.operation,
+            path,
+            &difference,
+            &requests,
+            &last,
+            &clients.join(", "),
+        ]
+        .map(|cell: &str| or_dash(escaped(cell)))
     };
-    let heads = ["operation", "field", "difference", "requests", "last", "clients"].map(String::from);
-    aligned(&Vec::from_iter([heads].into_iter().chain(differences.iter().map(row))))
+    let heads = [
+        "operation",
+        "field",
+        "difference",
+        "requests",
+        "last",
+        "clients",
+    ]
+    .map(String::from);
+    aligned(&Vec::from_iter(
+        [heads].into_iter().chain(differences.iter().map(row)),
+    ))
 }
 
 fn age(seconds: u64) -> String {

@@ -9,10 +9,16 @@ use std::io::{self, BufRead, IsTerminal, Read};
 const LENGTH_MAX: u64 = 4_096;
 
 /// Asks for a new password, on a terminal twice.
-pub(super) fn read_new_password(name: &str, terminal: &mut Terminal<'_>) -> Result<String, CliError> {
+pub(super) fn read_new_password(
+    name: &str,
+    terminal: &mut Terminal<'_>,
+) -> Result<String, CliError> {
     let password = read_password(name, terminal)?;
     if io::stdin().is_terminal() && read_hidden("Again: ", terminal)? != password {
-        return Err(CliError::usage("the passwords differ", "nothing was changed; try again"));
+        return Err(CliError::usage(
+            "the passwords differ",
+            "nothing was changed; try again",
+        ));
     }
     Ok(password)
 }
@@ -22,7 +28,10 @@ pub(super) fn read_password(name: &str, terminal: &mut Terminal<'_>) -> Result<S
         return read_hidden(&format!("Password of {name}: "), terminal);
     }
     let mut text = String::new();
-    io::stdin().take(LENGTH_MAX).read_to_string(&mut text).map_err(|error| unreadable(&error))?;
+    io::stdin()
+        .take(LENGTH_MAX)
+        .read_to_string(&mut text)
+        .map_err(|error| unreadable(&error))?;
     Ok(without_line_end(text))
 }
 
@@ -39,11 +48,16 @@ fn read_hidden(prompt: &str, terminal: &mut Terminal<'_>) -> Result<String, CliE
 }
 
 fn unreadable(error: &io::Error) -> CliError {
-    CliError::usage(format!("the password cannot be read: {error}"), "type it, or send it to standard input")
+    CliError::usage(
+        format!("the password cannot be read: {error}"),
+        "type it, or send it to standard input",
+    )
 }
 
 fn without_line_end(mut text: String) -> String {
-    let line = text.strip_suffix('\n').map(|line| line.strip_suffix('\r').unwrap_or(line).len());
+    let line = text
+        .strip_suffix('\n')
+        .map(|line| line.strip_suffix('\r').unwrap_or(line).len());
     text.truncate(line.unwrap_or(text.len()));
     text
 }
@@ -76,7 +90,14 @@ mod tests {
 
     #[test]
     fn only_the_end_of_the_line_is_left_out() {
-        for (text, expected) in [("a b \n", "a b "), ("a\r\n", "a"), ("a\n\n", "a\n"), ("a", "a"), ("", ""), ("a\r", "a\r")] {
+        for (text, expected) in [
+            ("a b \n", "a b "),
+            ("a\r\n", "a"),
+            ("a\n\n", "a\n"),
+            ("a", "a"),
+            ("", ""),
+            ("a\r", "a\r"),
+        ] {
             assert_eq!(without_line_end(text.into()), expected);
         }
     }

@@ -16,18 +16,37 @@ pub(super) struct Args {
     transparent: bool,
 }
 
-pub(super) fn proxy(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn proxy(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let (listen, target) = (listen(&args.listen)?, target(&args.target)?);
     if args.listen.starts_with(':') {
         let port = listen.port();
-        writeln!(terminal.err, "`:{port}` accepts connections from this machine only; use 0.0.0.0:{port} for all")?;
+        writeln!(
+            terminal.err,
+            "`:{port}` accepts connections from this machine only; use 0.0.0.0:{port} for all"
+        )?;
     }
-    let loaded = load_text(Path::new("shoal proxy"), &text(listen, &target, args.transparent), &OsSource::default());
+    let loaded = load_text(
+        Path::new("shoal proxy"),
+        &text(listen, &target, args.transparent),
+        &OsSource::default(),
+    );
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         write!(terminal.err, "{problem}")?;
     }
-    let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
-    serve::serve(gateway, None, crate::lifecycle::startup::StartOptions::default(), context, terminal)
+    let Some(gateway) = loaded.gateway else {
+        return Err(CliError::problems(&loaded.problems));
+    };
+    serve::serve(
+        gateway,
+        None,
+        crate::lifecycle::startup::StartOptions::default(),
+        context,
+        terminal,
+    )
 }
 
 fn listen(text: &str) -> Result<SocketAddr, CliError> {
@@ -35,7 +54,12 @@ fn listen(text: &str) -> Result<SocketAddr, CliError> {
         Some(port) => format!("127.0.0.1:{port}"),
         None => text.replacen("localhost:", "127.0.0.1:", 1),
     };
-    whole.parse().map_err(|_| CliError::usage(format!("`{text}` is not an address to listen on"), "write it as 127.0.0.1:8080 or :8080"))
+    whole.parse().map_err(|_| {
+        CliError::usage(
+            format!("`{text}` is not an address to listen on"),
+            "write it as 127.0.0.1:8080 or :8080",
+        )
+    })
 }
 
 /// Converts the target of `shoal proxy` into an endpoint as a configuration file has it.
@@ -45,10 +69,16 @@ fn target(text: &str) -> Result<String, CliError> {
         None => (false, text.to_string()),
     };
     let address: HostAddress = rest.parse().map_err(|_| {
-        let help = format!("write it as http://127.0.0.1:3000; routes that rewrite paths are written in {FILE}");
+        let help = format!(
+            "write it as http://127.0.0.1:3000; routes that rewrite paths are written in {FILE}"
+        );
         CliError::usage(format!("`{text}` is not a target"), help)
     })?;
-    Ok(if h2c { format!("h2c://{}", address.authority()) } else { address.to_string() })
+    Ok(if h2c {
+        format!("h2c://{}", address.authority())
+    } else {
+        address.to_string()
+    })
 }
 
 /// Returns the configuration that `shoal proxy` serves. Bodies have no size limit.
@@ -81,7 +111,11 @@ mod tests {
     #[track_caller]
     fn check(listen_at: &str, to: &str, expected: &str) {
         let read = listen(listen_at).and_then(|listen| {
-            let loaded = load_text(Path::new("shoal proxy"), &text(listen, &target(to)?, true), &OsSource::default());
+            let loaded = load_text(
+                Path::new("shoal proxy"),
+                &text(listen, &target(to)?, true),
+                &OsSource::default(),
+            );
             assert!(loaded.problems.is_empty(), "{:?}", loaded.problems);
             let gateway = loaded.gateway.expect("a gateway without problems");
             let endpoint = &gateway.services[0].endpoints[0];
@@ -98,13 +132,37 @@ mod tests {
 
     #[test]
     fn addresses_may_be_written_short() {
-        check(":8080", "http://127.0.0.1:3000", "127.0.0.1:8080 -> 127.0.0.1:3000 tls=false Auto");
-        check("0.0.0.0:8080", ":3000", "0.0.0.0:8080 -> 127.0.0.1:3000 tls=false Auto");
-        check("localhost:1", "localhost:3000", "127.0.0.1:1 -> localhost:3000 tls=false Auto");
-        check("[::1]:1", "https://shop.example", "[::1]:1 -> shop.example:443 tls=true Auto");
-        check(":1", "h2c://127.0.0.1:3000", "127.0.0.1:1 -> 127.0.0.1:3000 tls=false H2");
+        check(
+            ":8080",
+            "http://127.0.0.1:3000",
+            "127.0.0.1:8080 -> 127.0.0.1:3000 tls=false Auto",
+        );
+        check(
+            "0.0.0.0:8080",
+            ":3000",
+            "0.0.0.0:8080 -> 127.0.0.1:3000 tls=false Auto",
+        );
+        check(
+            "localhost:1",
+            "localhost:3000",
+            "127.0.0.1:1 -> localhost:3000 tls=false Auto",
+        );
+        check(
+            "[::1]:1",
+            "https://shop.example",
+            "[::1]:1 -> shop.example:443 tls=true Auto",
+        );
+        check(
+            ":1",
+            "h2c://127.0.0.1:3000",
+            "127.0.0.1:1 -> 127.0.0.1:3000 tls=false H2",
+        );
         check("8080", ":1", "`8080` is not an address to listen on");
-        check(":1", "http://a.example/path", "`http://a.example/path` is not a target");
+        check(
+            ":1",
+            "http://a.example/path",
+            "`http://a.example/path` is not a target",
+        );
         check(":1", "a.example", "`a.example` is not a target");
     }
 }

@@ -7,7 +7,10 @@ use super::{
     table::{aligned, escaped, size},
 };
 use crate::{admin::watch::rounded, lifecycle::problem_counts::count};
-use api::queues::{AbsentNode, Books, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget, QueueOrderReport, QueueReport};
+use api::queues::{
+    AbsentNode, Books, ChosenMessages, ClusterQueues, MemberQueueResult, MoveTarget,
+    QueueOrderReport, QueueReport,
+};
 use serde_json::json;
 use std::{collections::BTreeSet, fmt::Write as _, time::Duration};
 
@@ -85,40 +88,92 @@ struct LetterArgs {
 
 impl LetterArgs {
     fn chosen(&self) -> ChosenMessages {
-        ChosenMessages { id: self.id.clone(), all: self.all }
+        ChosenMessages {
+            id: self.id.clone(),
+            all: self.all,
+        }
     }
 }
 
-pub(super) fn queues(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let Some(verb) = &args.verb else { return list(args, context, terminal) };
+pub(super) fn queues(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let Some(verb) = &args.verb else {
+        return list(args, context, terminal);
+    };
     let (of, page, done, body) = match verb {
         Verb::Pause(of) => (of, "pause", "paused", Some(json!({}))),
         Verb::Resume(of) => (of, "resume", "resumed", Some(json!({}))),
         Verb::Dead(of) => (of, "dead", "", None),
-        Verb::Replay(letters) => (&letters.of, "replay", "replayed", Some(json!(letters.chosen()))),
-        Verb::Discard(letters) => (&letters.of, "discard", "discarded", Some(json!(letters.chosen()))),
-        Verb::Remove(letters) => (&letters.of, "remove", "removed", Some(json!(letters.chosen()))),
-        Verb::Move(MoveArgs { of, to }) => (of, "move", "moved", Some(json!(MoveTarget { to: to.clone() }))),
-        Verb::Forget(ForgetArgs { of, node }) => (of, "forget", "forgotten", Some(json!(AbsentNode { node: node.clone() }))),
+        Verb::Replay(letters) => (
+            &letters.of,
+            "replay",
+            "replayed",
+            Some(json!(letters.chosen())),
+        ),
+        Verb::Discard(letters) => (
+            &letters.of,
+            "discard",
+            "discarded",
+            Some(json!(letters.chosen())),
+        ),
+        Verb::Remove(letters) => (
+            &letters.of,
+            "remove",
+            "removed",
+            Some(json!(letters.chosen())),
+        ),
+        Verb::Move(MoveArgs { of, to }) => (
+            of,
+            "move",
+            "moved",
+            Some(json!(MoveTarget { to: to.clone() })),
+        ),
+        Verb::Forget(ForgetArgs { of, node }) => (
+            of,
+            "forget",
+            "forgotten",
+            Some(json!(AbsentNode { node: node.clone() })),
+        ),
     };
 
     let path = format!("/v1/queues/{}/{page}", percent_encoded(&of.queue));
     let mut shown = 0;
     let show_progress = || {
         // The order itself says what is wrong with the node.
-        let Ok(queues) = of.admin.fetch::<ClusterQueues>("/v1/cluster/queues", context) else { return };
-        let count = queues.items.iter().filter(|report| report.queue == of.queue).filter_map(|report| report.progress).sum();
+        let Ok(queues) = of
+            .admin
+            .fetch::<ClusterQueues>("/v1/cluster/queues", context)
+        else {
+            return;
+        };
+        let count = queues
+            .items
+            .iter()
+            .filter(|report| report.queue == of.queue)
+            .filter_map(|report| report.progress)
+            .sum();
         if count > shown {
             shown = count;
             let _ = writeln!(terminal.err, "{done} {count} so far");
         }
     };
     let report = match &body {
-        Some(body) => of.admin.received::<QueueOrderReport>(of.admin.post_slow(&path, body, context, show_progress)?)?,
+        Some(body) => of.admin.received::<QueueOrderReport>(of.admin.post_slow(
+            &path,
+            body,
+            context,
+            show_progress,
+        )?)?,
         None => of.admin.fetch(&path, context)?,
     };
 
-    let (nodes, failed): (Vec<_>, Vec<_>) = report.nodes.iter().partition(|node| node.result.error.is_none());
+    let (nodes, failed): (Vec<_>, Vec<_>) = report
+        .nodes
+        .iter()
+        .partition(|node| node.result.error.is_none());
     let on_node = |node: &&MemberQueueResult| match node.result.count {
         Some(count) => format!("{count} on {}", escaped(&node.name)),
         None => format!("on {}", escaped(&node.name)),
@@ -127,20 +182,46 @@ pub(super) fn queues(args: &Args, context: &CliContext, terminal: &mut Terminal<
         OutputFormat::Json => writeln!(terminal.out, "{:#}", report.json)?,
         OutputFormat::Text if nodes.is_empty() => {}
         OutputFormat::Text if body.is_none() => write!(terminal.out, "{}", dead_text(&nodes))?,
-        OutputFormat::Text => writeln!(terminal.out, "{done} {}", nodes.iter().map(on_node).collect::<Vec<_>>().join(", "))?,
+        OutputFormat::Text => writeln!(
+            terminal.out,
+            "{done} {}",
+            nodes.iter().map(on_node).collect::<Vec<_>>().join(", ")
+        )?,
     }
     report_silent(&report.silent, terminal)?;
     for MemberQueueResult { name, result } in &failed {
-        let after = result.count.filter(|count| *count > 0).map_or(String::new(), |count| format!(" after it has {done} {count}"));
-        writeln!(terminal.err, "error on {}{after}: {}", escaped(name), escaped(result.error.as_deref().unwrap_or_default()))?;
+        let after = result
+            .count
+            .filter(|count| *count > 0)
+            .map_or(String::new(), |count| {
+                format!(" after it has {done} {count}")
+            });
+        writeln!(
+            terminal.err,
+            "error on {}{after}: {}",
+            escaped(name),
+            escaped(result.error.as_deref().unwrap_or_default())
+        )?;
     }
 
-    let has_id = matches!(verb, Verb::Replay(letters) | Verb::Discard(letters) | Verb::Remove(letters) if letters.id.is_some());
-    let is_missing = has_id && failed.is_empty() && nodes.iter().all(|node| node.result.count == Some(0));
+    let has_id = matches!(
+        verb,
+        Verb::Replay(letters) | Verb::Discard(letters) | Verb::Remove(letters)
+            if letters.id.is_some()
+    );
+    let is_missing =
+        has_id && failed.is_empty() && nodes.iter().all(|node| node.result.count == Some(0));
     if is_missing && matches!(verb, Verb::Remove(_)) {
-        writeln!(terminal.err, "no waiting message has this id: it may have been delivered, or be a dead letter")?;
+        writeln!(
+            terminal.err,
+            "no waiting message has this id: it may have been delivered, or be a dead letter"
+        )?;
     } else if is_missing {
-        writeln!(terminal.err, "no dead letter has this id; `shoal queues dead {}` lists them", of.queue)?;
+        writeln!(
+            terminal.err,
+            "no dead letter has this id; `shoal queues dead {}` lists them",
+            of.queue
+        )?;
     }
     Ok(match report.silent.is_empty() {
         false => Exit::TimedOut,
@@ -150,21 +231,35 @@ pub(super) fn queues(args: &Args, context: &CliContext, terminal: &mut Terminal<
 }
 
 /// Formats a line for each queue and node with waiting messages or dead letters on disk. `line` builds it from a phrase with the counts.
-pub(super) fn backlog_lines(reports: &[QueueReport], mut line: impl FnMut(&QueueReport, String) -> Option<String>) -> String {
+pub(super) fn backlog_lines(
+    reports: &[QueueReport],
+    mut line: impl FnMut(&QueueReport, String) -> Option<String>,
+) -> String {
     let of_report = |report: &QueueReport| {
-        let (waiting, dead) = report.waiting.zip(report.dead).filter(|(waiting, dead)| waiting + dead > 0 && !report.is_in_broker)?;
+        let (waiting, dead) = report
+            .waiting
+            .zip(report.dead)
+            .filter(|(waiting, dead)| waiting + dead > 0 && !report.is_in_broker)?;
         let waiting = count(waiting as usize, "waiting message");
         let dead = count(dead as usize, "dead letter");
-        line(report, format!("{waiting} and {dead} of queue {}", report.queue)).map(|line| line + "\n")
+        line(
+            report,
+            format!("{waiting} and {dead} of queue {}", report.queue),
+        )
+        .map(|line| line + "\n")
     };
     reports.iter().filter_map(of_report).collect()
 }
 
 fn list(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let page = args.admin.fetch::<ClusterQueues>("/v1/cluster/queues", context)?;
+    let page = args
+        .admin
+        .fetch::<ClusterQueues>("/v1/cluster/queues", context)?;
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", page.json)?,
-        OutputFormat::Text if page.items.is_empty() => writeln!(terminal.out, "there is no queue; [queue.NAME] makes one")?,
+        OutputFormat::Text if page.items.is_empty() => {
+            writeln!(terminal.out, "there is no queue; [queue.NAME] makes one")?
+        }
         OutputFormat::Text => write!(terminal.out, "{}", queues_text(&page.items))?,
     }
     report_silent(&page.silent, terminal)?;
@@ -176,8 +271,12 @@ fn queues_text(reports: &[QueueReport]) -> String {
     let span = |millis: u64| rounded(Duration::from_millis(millis));
     let row = |it: &QueueReport| {
         let or_dash = |text: Option<String>| text.unwrap_or("-".into());
-        let [waiting, dead] = [it.waiting, it.dead].map(|count| or_dash(count.map(|count| count.to_string())));
-        let used = or_dash(it.used.map(|used| format!("{} of {}", size(used), or_dash(it.size.map(size)))));
+        let [waiting, dead] =
+            [it.waiting, it.dead].map(|count| or_dash(count.map(|count| count.to_string())));
+        let used = or_dash(
+            it.used
+                .map(|used| format!("{} of {}", size(used), or_dash(it.size.map(size)))),
+        );
         [
             it.queue.clone(),
             it.node.clone(),
@@ -190,12 +289,30 @@ fn queues_text(reports: &[QueueReport]) -> String {
             or_dash(it.books.map(|books| books.lost.to_string())),
         ]
     };
-    let mut rows = vec![["queue", "node", "state", "waiting", "in flight", "oldest", "dead", "used", "lost"].map(String::from)];
+    let mut rows = vec![
+        [
+            "queue",
+            "node",
+            "state",
+            "waiting",
+            "in flight",
+            "oldest",
+            "dead",
+            "used",
+            "lost",
+        ]
+        .map(String::from),
+    ];
     let mut errors = String::new();
     for nodes in reports.chunk_by(|a, b| a.queue == b.queue) {
         // Each node reports all that a broker has.
         let sum = |count: fn(&QueueReport) -> Option<u64>| {
-            let of = |is_in_broker| nodes.iter().filter(move |it| it.is_in_broker == is_in_broker).filter_map(count);
+            let of = |is_in_broker| {
+                nodes
+                    .iter()
+                    .filter(move |it| it.is_in_broker == is_in_broker)
+                    .filter_map(count)
+            };
             of(false).chain(of(true).max()).reduce(|a, b| a + b)
         };
         let lost = sum(|it| it.books.map(|books| books.lost));
@@ -209,7 +326,10 @@ fn queues_text(reports: &[QueueReport]) -> String {
                 oldest_ms: nodes.iter().filter_map(|it| it.oldest_ms).max(),
                 used: sum(|it| it.used),
                 size: nodes.iter().map(|it| it.size).sum(),
-                books: lost.map(|lost| Books { lost, ..Books::default() }),
+                books: lost.map(|lost| Books {
+                    lost,
+                    ..Books::default()
+                }),
                 ..QueueReport::default()
             })
         }));
@@ -218,21 +338,33 @@ fn queues_text(reports: &[QueueReport]) -> String {
         let has_some = |it: &&QueueReport| it.waiting > Some(0) || it.dead > Some(0);
         let states: BTreeSet<_> = nodes.iter().filter(has_some).map(|it| &*it.state).collect();
         let advice = states.into_iter().filter_map(|state| match state {
-            "paused" => Some(format!("{queue} is paused and has messages; `shoal queues resume {queue}` delivers them")),
-            "unconfigured" => {
-                Some(format!("nothing delivers what {queue} has left behind; `shoal queues move {queue} --to QUEUE` moves it"))
-            }
-            "stranded" => {
-                Some(format!("{queue} has messages on a node that is down; start one with its state_dir, or `shoal queues forget`"))
-            }
+            "paused" => Some(format!(
+                "{queue} is paused and has messages; `shoal queues resume {queue}` delivers them"
+            )),
+            "unconfigured" => Some(format!(
+                "nothing delivers what {queue} has left behind; \
+                 `shoal queues move {queue} --to QUEUE` moves it"
+            )),
+            "stranded" => Some(format!(
+                "{queue} has messages on a node that is down; start one with its state_dir, \
+                 or `shoal queues forget`"
+            )),
             _ => None,
         });
         for advice in advice {
             let _ = writeln!(errors, "warning: {advice}");
         }
-        let with_error = nodes.iter().filter_map(|it| Some((it.last_error_ago_ms?, it, it.last_error.as_ref()?)));
+        let with_error = nodes
+            .iter()
+            .filter_map(|it| Some((it.last_error_ago_ms?, it, it.last_error.as_ref()?)));
         if let Some((ago, report, error)) = with_error.min_by_key(|(ago, ..)| *ago) {
-            let _ = writeln!(errors, "last error of {}, {} ago on {}: {error}", report.queue, span(ago), report.node);
+            let _ = writeln!(
+                errors,
+                "last error of {}, {} ago on {}: {error}",
+                report.queue,
+                span(ago),
+                report.node
+            );
         }
     }
     aligned(&rows) + &errors
@@ -243,7 +375,10 @@ fn dead_text(nodes: &[&MemberQueueResult]) -> String {
     let mut more = 0;
     for MemberQueueResult { name, result } in nodes {
         let letters = result.dead.as_deref().unwrap_or_default();
-        more += result.count.unwrap_or_default().saturating_sub(letters.len() as u64);
+        more += result
+            .count
+            .unwrap_or_default()
+            .saturating_sub(letters.len() as u64);
         for letter in letters {
             let request = format!("{} {}", letter.method, letter.path);
             let request_id = letter.request_id.as_deref().unwrap_or_default();

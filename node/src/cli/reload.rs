@@ -15,9 +15,17 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn reload(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let options = ReloadOptions { allow_empty: Some(args.allow_empty) };
-    let done = args.admin.submit::<ReloadReport>(Method::POST, "/v1/reload", &options, context)?;
+pub(super) fn reload(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let options = ReloadOptions {
+        allow_empty: Some(args.allow_empty),
+    };
+    let done = args
+        .admin
+        .submit::<ReloadReport>(Method::POST, "/v1/reload", &options, context)?;
     if done.revision.is_empty() {
         return Err(args.admin.version_mismatch("no revision"));
     }
@@ -26,7 +34,11 @@ pub(super) fn reload(args: &Args, context: &CliContext, terminal: &mut Terminal<
         return Ok(Exit::Ok);
     }
 
-    let changed = if done.changed == "nothing" { "nothing has changed" } else { &done.changed };
+    let changed = if done.changed == "nothing" {
+        "nothing has changed"
+    } else {
+        &done.changed
+    };
     writeln!(terminal.out, "revision {}: {changed}", done.revision)?;
     if let Some(warning) = &done.warning {
         writeln!(terminal.out, "warning: {warning}")?;

@@ -65,14 +65,29 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn requests(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn requests(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let page = args.admin.fetch::<ClusterRequests>(&args.path(), context)?;
     let items = received_items::<RecentRequest>(&args.admin, &page.json)?;
     for member in &page.silent {
-        writeln!(terminal.err, "{} does not answer: {}", printable(&member.name), printable(&member.why))?;
+        writeln!(
+            terminal.err,
+            "{} does not answer: {}",
+            printable(&member.name),
+            printable(&member.why)
+        )?;
     }
-    let cut = page.found.more.then(|| cut_note("requests", items.len(), "--route, --status and others"));
-    let report_cut = |terminal: &mut Terminal<'_>| cut.iter().try_for_each(|note| writeln!(terminal.err, "{note}"));
+    let cut = page
+        .found
+        .more
+        .then(|| cut_note("requests", items.len(), "--route, --status and others"));
+    let report_cut = |terminal: &mut Terminal<'_>| {
+        cut.iter()
+            .try_for_each(|note| writeln!(terminal.err, "{note}"))
+    };
     if let Some(id) = &args.id {
         if items.is_empty() {
             return Err(not_found(id, &page.found));
@@ -80,7 +95,10 @@ pub(super) fn requests(args: &Args, context: &CliContext, terminal: &mut Termina
         match args.output {
             OutputFormat::Json => writeln!(terminal.out, "{:#}", json_of_items(&items))?,
             // A trace has a request for each time that it passed through a gateway.
-            OutputFormat::Text => items.iter().rev().try_for_each(|record| write!(terminal.out, "{}", tell(record)))?,
+            OutputFormat::Text => items
+                .iter()
+                .rev()
+                .try_for_each(|record| write!(terminal.out, "{}", tell(record)))?,
         }
         report_cut(terminal)?;
         return Ok(Exit::Ok);
@@ -90,7 +108,9 @@ pub(super) fn requests(args: &Args, context: &CliContext, terminal: &mut Termina
     }
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", json_of_items(&items))?,
-        OutputFormat::Text if items.is_empty() => writeln!(terminal.out, "no such request is remembered")?,
+        OutputFormat::Text if items.is_empty() => {
+            writeln!(terminal.out, "no such request is remembered")?
+        }
         OutputFormat::Text => write!(terminal.out, "{}", table(&page.found.items))?,
     }
     report_cut(terminal)?;
@@ -113,7 +133,10 @@ impl Args {
             ("listener", &self.listener),
             ("provider", &self.provider),
         ];
-        for (name, value) in filters.into_iter().filter_map(|(name, value)| Some((name, value.as_ref()?))) {
+        for (name, value) in filters
+            .into_iter()
+            .filter_map(|(name, value)| Some((name, value.as_ref()?)))
+        {
             path += &format!("&{name}={}", percent_encoded(value));
         }
         path
@@ -128,7 +151,8 @@ fn follow(
     terminal: &mut Terminal<'_>,
 ) -> Result<Exit, CliError> {
     let (mut shown, mut order) = (HashSet::new(), VecDeque::new());
-    let key_of = |record: &RecentRequest| format!("{} {} {}", record.node, record.request_id, record.ts);
+    let key_of =
+        |record: &RecentRequest| format!("{} {} {}", record.node, record.request_id, record.ts);
     loop {
         for record in items.iter().rev() {
             let key = key_of(record);
@@ -150,35 +174,59 @@ fn follow(
         pause();
         let page = args.admin.fetch::<ClusterRequests>(&args.path(), context)?;
         items = received_items(&args.admin, &page.json)?;
-        if page.found.more && items.last().is_some_and(|oldest| !shown.contains(&key_of(oldest))) {
-            writeln!(terminal.err, "more than {} requests have come at once, and older ones are left out; -n shows more", args.count)?;
+        if page.found.more
+            && items
+                .last()
+                .is_some_and(|oldest| !shown.contains(&key_of(oldest)))
+        {
+            writeln!(
+                terminal.err,
+                "more than {} requests have come at once, and older ones are left out; \
+                 -n shows more",
+                args.count
+            )?;
         }
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "the command has nothing else to do")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the command has nothing else to do"
+)]
 fn pause() {
     sleep(REFRESH_INTERVAL);
 }
 
 fn not_found(id: &str, page: &FoundRequests) -> CliError {
     let help = match (&page.oldest, &page.forgotten[..]) {
-        (None, _) => "no node remembers any request: `[telemetry.requests] memory` may be 0".to_string(),
-        (Some(_), []) => {
-            "nodes remember requests that failed, were refused or slow, and a share of all others since their start".to_string()
+        (None, _) => {
+            "no node remembers any request: `[telemetry.requests] memory` may be 0".to_string()
         }
+        (Some(_), []) => "nodes remember requests that failed, were refused or slow, \
+                          and a share of all others since their start"
+            .to_string(),
         (Some(oldest), forgotten) => format!(
-            "the oldest request that a node remembers is of {oldest}, and older ones ({}) had to make room; the access log may have it, and \
-             `[telemetry.requests] memory` is for more",
+            "the oldest request that a node remembers is of {oldest}, and older ones ({}) had to \
+             make room; the access log may have it, and `[telemetry.requests] memory` is for more",
             forgotten.join(", ")
         ),
     };
-    CliError { exit: Exit::Failed, code: error::NO_REQUEST, message: format!("no node remembers a request `{id}`"), help: Some(help) }
+    CliError {
+        exit: Exit::Failed,
+        code: error::NO_REQUEST,
+        message: format!("no node remembers a request `{id}`"),
+        help: Some(help),
+    }
 }
 
 fn table(items: &[RecentRequest]) -> String {
-    let head = ["time", "node", "status", "request", "route", "reason", "took", "id"].map(String::from);
-    let rows: Vec<[String; 8]> = std::iter::once(head).chain(items.iter().map(cells)).collect();
+    let head = [
+        "time", "node", "status", "request", "route", "reason", "took", "id",
+    ]
+    .map(String::from);
+    let rows: Vec<[String; 8]> = std::iter::once(head)
+        .chain(items.iter().map(cells))
+        .collect();
     aligned(&rows)
 }
 
@@ -187,7 +235,11 @@ fn cells(record: &RecentRequest) -> [String; 8] {
     [
         time.get(11..23).unwrap_or(&time).to_string(),
         printable(&record.node),
-        if record.status == 0 { "-".into() } else { record.status.to_string() },
+        if record.status == 0 {
+            "-".into()
+        } else {
+            record.status.to_string()
+        },
         shortened(&request_line(record), 60),
         or_dash(printable(record.route.as_deref().unwrap_or_default())),
         or_dash(reason(record)),
@@ -199,12 +251,19 @@ fn cells(record: &RecentRequest) -> [String; 8] {
 /// Says briefly what went wrong with a request: shoal's error code, the outcome of the last failed upstream attempt, or both. Without
 /// either, it returns `slow` for a slow request.
 fn reason(record: &RecentRequest) -> String {
-    let failed = record.attempts.iter().rfind(|attempt| attempt.outcome != "answered");
+    let failed = record
+        .attempts
+        .iter()
+        .rfind(|attempt| attempt.outcome != "answered");
     match (&record.error_code, failed) {
         (Some(code), Some(attempt)) => format!("{code} {}", printable(&attempt.outcome)),
         (Some(code), None) => code.clone(),
         (None, Some(attempt)) => printable(&attempt.outcome),
-        (None, None) => printable(record.cause.as_deref().unwrap_or(if record.kind == "slow" { "slow" } else { "" })),
+        (None, None) => printable(record.cause.as_deref().unwrap_or(if record.kind == "slow" {
+            "slow"
+        } else {
+            ""
+        })),
     }
 }
 

@@ -1,6 +1,9 @@
 //! `shoal routes`: the routes of a configuration file, with their operations and the gRPC methods that they expose by JSON transcoding.
 
-use super::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error, table::aligned};
+use super::{
+    CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, error,
+    table::aligned,
+};
 use crate::DryRun;
 use ::config::{Route, RouteAction, RouteId, RouteOperation};
 use api::configuration::RouteDescription;
@@ -29,7 +32,11 @@ pub(super) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn routes(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let path = context.file(args.file.as_ref())?;
     let mut loaded = context.load(&path);
     if loaded.gateway.is_none() {
@@ -37,27 +44,35 @@ pub(super) fn routes(args: &Args, context: &CliContext, terminal: &mut Terminal<
         if loaded.gateway.is_some() {
             writeln!(
                 terminal.err,
-                "some secrets, variables or files are not available, and count as placeholders: `shoal check` names them"
+                "some secrets, variables or files are not available, and count as placeholders: \
+                 `shoal check` names them"
             )?;
         }
     }
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         write!(terminal.err, "{problem}")?;
     }
-    let Some(gateway) = loaded.gateway else { return Err(CliError::problems(&loaded.problems)) };
+    let Some(gateway) = loaded.gateway else {
+        return Err(CliError::problems(&loaded.problems));
+    };
     if gateway.config.source == ::config::ConfigOrigin::Cluster {
         writeln!(
             terminal.err,
-            "the routes of this node are in the documents of its cluster: `shoal config list`, `shoal config get NAME`"
+            "the routes of this node are in the documents of its cluster: `shoal config list`, \
+             `shoal config get NAME`"
         )?;
     }
     let mut of_objects = Vec::new();
     if gateway.objects.is_some() && args.openapi.is_none() {
-        match args.admin.fetch_all::<RouteDescription>("/v1/routes?search=k8s.&limit=500", context) {
+        match args
+            .admin
+            .fetch_all::<RouteDescription>("/v1/routes?search=k8s.&limit=500", context)
+        {
             Ok(listed) => of_objects.extend(listed.iter().flat_map(of_object)),
             Err(error) => writeln!(
                 terminal.err,
-                "routes from Kubernetes objects are missing, because only a running node knows them: {}",
+                "routes from Kubernetes objects are missing, because only a running node knows \
+                 them: {}",
                 error.message
             )?,
         }
@@ -81,23 +96,42 @@ fn text(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> String {
     let mut rows = vec![["route", "match", "to"].map(str::to_string)];
     for live in &snapshot.routes {
         let route = &live.route;
-        rows.push([route.id.to_string(), route.matcher.match_text.to_string(), target(route)]);
+        rows.push([
+            route.id.to_string(),
+            route.matcher.match_text.to_string(),
+            target(route),
+        ]);
         for (id, operation) in operations(route) {
             let described = operation.described();
-            let by_type = described.checked_by_type().map(|media_type| format!("{media_type} only by its type"));
-            let gaps: Vec<_> = described.unchecked.iter().map(|gap| format!("unchecked: {gap}")).chain(by_type).collect();
-            rows.push([id.to_string(), format!("  {} {}", described.method, operation.path()), gaps.join("; ")]);
+            let by_type = described
+                .checked_by_type()
+                .map(|media_type| format!("{media_type} only by its type"));
+            let gaps: Vec<_> = described
+                .unchecked
+                .iter()
+                .map(|gap| format!("unchecked: {gap}"))
+                .chain(by_type)
+                .collect();
+            rows.push([
+                id.to_string(),
+                format!("  {} {}", described.method, operation.path()),
+                gaps.join("; "),
+            ]);
         }
         for (name, inner) in body_operations(route) {
             rows.push([inner.id.to_string(), format!("  {name}"), target(inner)]);
         }
         for path in services(snapshot, route).flat_map(paths) {
-            rows.push([String::new(), format!("  {} {}", path.http_method, path.path), path.method]);
+            rows.push([
+                String::new(),
+                format!("  {} {}", path.http_method, path.path),
+                path.method,
+            ]);
         }
     }
     for route in of_objects {
-        let [id, matcher, to, object] =
-            [&route.id, &route.matcher, &route.to, &route.object].map(|text| text.replace(char::is_control, " "));
+        let [id, matcher, to, object] = [&route.id, &route.matcher, &route.to, &route.object]
+            .map(|text| text.replace(char::is_control, " "));
         rows.push([id, matcher, format!("{to} ({object})")]);
     }
     aligned(&rows)
@@ -117,8 +151,15 @@ struct ObjectRouteLine {
 
 /// Returns a line for each match of a route that comes from a Kubernetes object, and none for other routes.
 fn of_object(route: &RouteDescription) -> Vec<ObjectRouteLine> {
-    let Some(object) = &route.object else { return Vec::new() };
-    let services = route.split.iter().flatten().map(|share| share.service.as_str()).chain(route.service.as_deref());
+    let Some(object) = &route.object else {
+        return Vec::new();
+    };
+    let services = route
+        .split
+        .iter()
+        .flatten()
+        .map(|share| share.service.as_str())
+        .chain(route.service.as_deref());
     let to = match (&route.closed, &route.redirect, &route.respond) {
         (Some(why), ..) => format!("closed: {why}"),
         (_, Some(redirect), _) => format!("redirect {}", redirect.status),
@@ -133,12 +174,20 @@ fn of_object(route: &RouteDescription) -> Vec<ObjectRouteLine> {
         operations: [],
         object: object.clone(),
     };
-    route.matches.as_deref().unwrap_or(std::slice::from_ref(&route.matcher)).iter().map(line).collect()
+    route
+        .matches
+        .as_deref()
+        .unwrap_or(std::slice::from_ref(&route.matcher))
+        .iter()
+        .map(line)
+        .collect()
 }
 
 fn json(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> Value {
     let paths = |service: &Arc<LiveService>| {
-        let paths = paths(service).into_iter().map(|path| json!({ "method": path.http_method, "path": path.path, "calls": path.method }));
+        let paths = paths(service).into_iter().map(
+            |path| json!({ "method": path.http_method, "path": path.path, "calls": path.method }),
+        );
         paths.collect::<Vec<_>>()
     };
     let route = |route: &Route| {
@@ -147,36 +196,77 @@ fn json(snapshot: &Snapshot, of_objects: &[ObjectRouteLine]) -> Value {
             let described = operation.described();
             let method = described.method.as_str();
             let by_type = described.checked_by_type().collect::<Vec<_>>();
-            json!({ "id": id, "method": method, "path": operation.path(), "unchecked": described.unchecked, "type_only": by_type })
+            json!({
+                "id": id,
+                "method": method,
+                "path": operation.path(),
+                "unchecked": described.unchecked,
+                "type_only": by_type,
+            })
         });
-        let of_bodies = body_operations(route).map(|(name, inner)| json!({ "id": inner.id, "name": name, "to": target(inner) }));
+        let of_bodies = body_operations(route)
+            .map(|(name, inner)| json!({ "id": inner.id, "name": name, "to": target(inner) }));
         let operations: Vec<_> = operations.chain(of_bodies).collect();
-        json!({ "id": route.id, "match": route.matcher.match_text, "to": target(route), "grpc": calls, "operations": operations })
+        json!({
+            "id": route.id,
+            "match": route.matcher.match_text,
+            "to": target(route),
+            "grpc": calls,
+            "operations": operations,
+        })
     };
-    snapshot.routes.iter().map(|live| route(&live.route)).chain(of_objects.iter().map(|line| json!(line))).collect()
+    snapshot
+        .routes
+        .iter()
+        .map(|live| route(&live.route))
+        .chain(of_objects.iter().map(|line| json!(line)))
+        .collect()
 }
 
 fn body_operations(route: &Route) -> impl Iterator<Item = (&str, &Route)> {
-    route.operation_routes().iter().filter_map(|inner| Some((&*inner.body_operation()?.name, &**inner)))
+    route
+        .operation_routes()
+        .iter()
+        .filter_map(|inner| Some((&*inner.body_operation()?.name, &**inner)))
 }
 
 fn operations(route: &Route) -> impl Iterator<Item = (&RouteId, &RouteOperation)> {
-    route.inner_routes().filter_map(|inner| Some((&inner.id, inner.operation.as_deref()?)))
+    route
+        .inner_routes()
+        .filter_map(|inner| Some((&inner.id, inner.operation.as_deref()?)))
 }
 
 fn target(route: &Route) -> String {
-    let sides = route.sides().map(|service| service.name.as_str()).collect::<Vec<_>>().join(", ");
+    let sides = route
+        .sides()
+        .map(|service| service.name.as_str())
+        .collect::<Vec<_>>()
+        .join(", ");
     if let Some(enqueue) = &route.enqueue {
-        let then = enqueue.queue.deliver.as_ref().map_or(String::new(), |deliver| format!(", then {}", deliver.service));
+        let then = enqueue
+            .queue
+            .deliver
+            .as_ref()
+            .map_or(String::new(), |deliver| {
+                format!(", then {}", deliver.service)
+            });
         return match &route.action {
-            RouteAction::Forward(_) if enqueue.is_on_request => format!("{sides} or queue {}", enqueue.queue.name),
+            RouteAction::Forward(_) if enqueue.is_on_request => {
+                format!("{sides} or queue {}", enqueue.queue.name)
+            }
             RouteAction::Forward(_) => format!("queue {}{then}", enqueue.queue.name),
-            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files | RouteAction::Account(_) => {
+            RouteAction::Redirect(_)
+            | RouteAction::Respond(_)
+            | RouteAction::Files
+            | RouteAction::Account(_) => {
                 format!("status of requests in queue {}", enqueue.queue.name)
             }
         };
     }
-    let files = route.files.as_ref().map(|files| format!("files {}", files.directory.display()));
+    let files = route
+        .files
+        .as_ref()
+        .map(|files| format!("files {}", files.directory.display()));
     let action = match &route.action {
         RouteAction::Forward(_) => sides,
         RouteAction::Redirect(redirect) => format!("redirect {}", redirect.status),
@@ -184,13 +274,22 @@ fn target(route: &Route) -> String {
         RouteAction::Account(_) => "account".into(),
         RouteAction::Files => return files.unwrap_or_default(),
     };
-    let action = route.fallbacks().iter().fold(action, |action, fallback| format!("{action}, else {}", fallback.service.name));
-    let action = route.mirrors().iter().fold(action, |action, mirror| format!("{action}; {} copied to {}", mirror.share, mirror.service));
+    let action = route.fallbacks().iter().fold(action, |action, fallback| {
+        format!("{action}, else {}", fallback.service.name)
+    });
+    let action = route.mirrors().iter().fold(action, |action, mirror| {
+        format!("{action}; {} copied to {}", mirror.share, mirror.service)
+    });
     files.map_or(action.clone(), |files| format!("{files}, then {action}"))
 }
 
-fn services<'s>(snapshot: &'s Snapshot, route: &'s Route) -> impl Iterator<Item = &'s Arc<LiveService>> {
-    route.sides().filter_map(|service| snapshot.service(&service.name))
+fn services<'s>(
+    snapshot: &'s Snapshot,
+    route: &'s Route,
+) -> impl Iterator<Item = &'s Arc<LiveService>> {
+    route
+        .sides()
+        .filter_map(|service| snapshot.service(&service.name))
 }
 
 fn transcoder(service: &LiveService) -> Option<Arc<Transcoder>> {
@@ -198,15 +297,37 @@ fn transcoder(service: &LiveService) -> Option<Arc<Transcoder>> {
 }
 
 fn paths(service: &Arc<LiveService>) -> Vec<MethodPath> {
-    transcoder(service).map(|transcoder| transcoder.paths()).unwrap_or_default()
+    transcoder(service)
+        .map(|transcoder| transcoder.paths())
+        .unwrap_or_default()
 }
 
 fn openapi(snapshot: &Snapshot, name: &str) -> Result<Value, CliError> {
-    let failed =
-        |message: String, help: &str| CliError { exit: Exit::Failed, code: error::NO_SERVICE, message, help: Some(help.to_string()) };
-    let service = snapshot.services.iter().find(|live| live.service.name.as_str() == name);
-    let service = service.ok_or_else(|| failed(format!("there is no service `{name}`"), "shoal routes shows all"))?;
+    let failed = |message: String, help: &str| CliError {
+        exit: Exit::Failed,
+        code: error::NO_SERVICE,
+        message,
+        help: Some(help.to_string()),
+    };
+    let service = snapshot
+        .services
+        .iter()
+        .find(|live| live.service.name.as_str() == name);
+    let service = service.ok_or_else(|| {
+        failed(
+            format!("there is no service `{name}`"),
+            "shoal routes shows all",
+        )
+    })?;
     let transcoder = transcoder(service);
-    let help = "write `grpc` into the service; with `reflection`, its methods are known once a node with a state_dir has asked it";
-    Ok(transcoder.ok_or_else(|| failed(format!("no methods of the service `{name}` are known"), help))?.openapi(name))
+    let help = "write `grpc` into the service; with `reflection`, its methods are known once a \
+                node with a state_dir has asked it";
+    Ok(transcoder
+        .ok_or_else(|| {
+            failed(
+                format!("no methods of the service `{name}` are known"),
+                help,
+            )
+        })?
+        .openapi(name))
 }

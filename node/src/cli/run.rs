@@ -1,7 +1,9 @@
 //! `shoal run`: starts a node from a configuration file, or from the last good configuration if the file has errors.
 
 use super::{CliContext, CliError, Exit, Terminal, error, serve::serve};
-use crate::lifecycle::{reload::ConfigFiles, saved_configuration::load_saved_configuration, startup::StartOptions};
+use crate::lifecycle::{
+    reload::ConfigFiles, saved_configuration::load_saved_configuration, startup::StartOptions,
+};
 use ::config::{GatewayConfig, Secret};
 use data_plane::outbound::http_client::ProxySettings;
 use std::path::PathBuf;
@@ -16,14 +18,23 @@ pub(super) struct Args {
     #[arg(long, value_name = "DIR", env = "SHOAL_STATE_DIR")]
     pub(super) state_dir: Option<PathBuf>,
     /// A token from `shoal cluster token`, for a node that is not a member yet. It takes precedence over the token in the file.
-    #[arg(long, value_name = "TOKEN", env = "SHOAL_JOIN_TOKEN", hide_env_values = true)]
+    #[arg(
+        long,
+        value_name = "TOKEN",
+        env = "SHOAL_JOIN_TOKEN",
+        hide_env_values = true
+    )]
     join_token: Option<String>,
     /// Run a cluster without certificates, so that nodes are not authenticated. Only for clusters on loopback.
     #[arg(long)]
     insecure_dev: bool,
 }
 
-pub(super) fn run(args: Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn run(
+    args: Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     super::signals::survive_hangup()?;
     let mut failure = match start_from_files(&args, context, terminal) {
         Ok(ended) => return ended,
@@ -31,7 +42,10 @@ pub(super) fn run(args: Args, context: &CliContext, terminal: &mut Terminal<'_>)
     };
     if context.key_vault.return_to_served() {
         write!(terminal.err, "{failure}")?;
-        writeln!(terminal.err, "falling back to the Key Vault values that were last in use")?;
+        writeln!(
+            terminal.err,
+            "falling back to the Key Vault values that were last in use"
+        )?;
         failure = match start_from_files(&args, context, terminal) {
             Ok(ended) => return ended,
             Err(failure) => failure,
@@ -43,11 +57,20 @@ pub(super) fn run(args: Args, context: &CliContext, terminal: &mut Terminal<'_>)
 
 /// Runs the node from its configuration files. The outer error comes before anything is bound or opened, so that the node can still fall
 /// back on its saved configuration.
-fn start_from_files(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Result<Exit, CliError>, CliError> {
+fn start_from_files(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Result<Exit, CliError>, CliError> {
     let (files, gateway) = from_files(args, context, terminal)?;
     match start(args, files, gateway, context, terminal) {
         // These are found before anything is bound or opened.
-        Err(failure) if [error::TLS, error::AUTH, error::DEFINITIONS, error::PANIC].contains(&failure.code) => Err(failure),
+        Err(failure)
+            if [error::TLS, error::AUTH, error::DEFINITIONS, error::PANIC]
+                .contains(&failure.code) =>
+        {
+            Err(failure)
+        }
         ended => Ok(ended),
     }
 }
@@ -79,14 +102,20 @@ fn start(
 /// Returns the warning to print if the node is started with `--insecure-dev`, which turns off authentication between nodes.
 fn insecure_dev_warning(args: &Args, gateway: &GatewayConfig) -> Option<&'static str> {
     args.insecure_dev.then_some(match &gateway.cluster {
-        Some(cluster) if cluster.is_loopback_only() => "any process on this machine can act as any node of the cluster",
+        Some(cluster) if cluster.is_loopback_only() => {
+            "any process on this machine can act as any node of the cluster"
+        }
         // The start fails with the reason.
         Some(_) => "it works only on loopback",
         None => "it has no effect without [cluster]",
     })
 }
 
-fn from_files(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<(ConfigFiles, GatewayConfig), CliError> {
+fn from_files(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<(ConfigFiles, GatewayConfig), CliError> {
     let files = context.files(&context.file(args.config.as_ref())?);
     let loaded = files.load(&*context.world);
     for problem in &loaded.problems {
@@ -105,20 +134,38 @@ fn from_saved_state(
     context: &CliContext,
     terminal: &mut Terminal<'_>,
 ) -> Result<(ConfigFiles, GatewayConfig), CliError> {
-    let Some(directory) = &args.state_dir else { return Err(failure) };
+    let Some(directory) = &args.state_dir else {
+        return Err(failure);
+    };
     context.world.disk().keep_owner_of(directory);
     context.key_vault.use_copies_in(directory);
-    let Some((main, loaded)) = load_saved_configuration(&context.world.disk(), directory, &context.environment) else {
+    let Some((main, loaded)) =
+        load_saved_configuration(&context.world.disk(), directory, &context.environment)
+    else {
         match ::cluster::store::NodeStore::open_shared(context.world.disk(), Some(directory)) {
-            Ok(_) => writeln!(terminal.err, "there is no earlier configuration in {}", directory.display())?,
-            Err(error) => writeln!(terminal.err, "no earlier configuration can be served: {error}")?,
+            Ok(_) => writeln!(
+                terminal.err,
+                "there is no earlier configuration in {}",
+                directory.display()
+            )?,
+            Err(error) => writeln!(
+                terminal.err,
+                "no earlier configuration can be served: {error}"
+            )?,
         }
         return Err(failure);
     };
     let path = args.config.clone().unwrap_or(main);
     let Some(gateway) = loaded.gateway else {
-        loaded.problems.iter().try_for_each(|problem| write!(terminal.err, "{problem}"))?;
-        writeln!(terminal.err, "the earlier configuration in {} cannot be served either", directory.display())?;
+        loaded
+            .problems
+            .iter()
+            .try_for_each(|problem| write!(terminal.err, "{problem}"))?;
+        writeln!(
+            terminal.err,
+            "the earlier configuration in {} cannot be served either",
+            directory.display()
+        )?;
         return Err(failure);
     };
     write!(terminal.err, "{failure}")?;
@@ -139,10 +186,22 @@ mod tests {
     #[test]
     fn insecure_dev_prints_a_warning() {
         let table = [
-            ("--insecure-dev", "[cluster]\nname = \"shop\"\nbind = \"127.0.0.1:7900\"\n", Some("any process")),
-            ("--insecure-dev", "[cluster]\nname = \"shop\"\nbind = \"192.0.2.7:7900\"\n", Some("loopback")),
+            (
+                "--insecure-dev",
+                "[cluster]\nname = \"shop\"\nbind = \"127.0.0.1:7900\"\n",
+                Some("any process"),
+            ),
+            (
+                "--insecure-dev",
+                "[cluster]\nname = \"shop\"\nbind = \"192.0.2.7:7900\"\n",
+                Some("loopback"),
+            ),
             ("--insecure-dev", "", Some("without [cluster]")),
-            ("--config=x.toml", "[cluster]\nname = \"shop\"\nbind = \"127.0.0.1:7900\"\n", None),
+            (
+                "--config=x.toml",
+                "[cluster]\nname = \"shop\"\nbind = \"127.0.0.1:7900\"\n",
+                None,
+            ),
         ];
         for (argument, text, expected) in table {
             #[derive(clap::Parser)]
@@ -150,13 +209,24 @@ mod tests {
                 #[command(flatten)]
                 args: Args,
             }
-            let args = <Command as clap::Parser>::try_parse_from(["run", argument]).expect("arguments that are understood").args;
+            let args = <Command as clap::Parser>::try_parse_from(["run", argument])
+                .expect("arguments that are understood")
+                .args;
             let text = format!(
-                "[node]\nname = \"a\"\nregion = \"eu\"\nstate_dir = \"state\"\n[listen.main]\nbind = \"127.0.0.1:8080\"\n{text}[[route]]\nmatch = \"/\"\nrespond = {{ body = \"\" }}\n"
+                "[node]\nname = \"a\"\nregion = \"eu\"\nstate_dir = \"state\"\n[listen.main]\n\
+                 bind = \"127.0.0.1:8080\"\n{text}[[route]]\nmatch = \"/\"\n\
+                 respond = {{ body = \"\" }}\n"
             );
-            let gateway = ::config::load_text("x.toml".as_ref(), &text, &::config::OsSource::new([])).gateway.expect("a good file");
+            let gateway =
+                ::config::load_text("x.toml".as_ref(), &text, &::config::OsSource::new([]))
+                    .gateway
+                    .expect("a good file");
             let warning = insecure_dev_warning(&args, &gateway);
-            assert!(warning.map_or(expected.is_none(), |said| expected.is_some_and(|part| said.contains(part))), "{text}: {warning:?}");
+            assert!(
+                warning.map_or(expected.is_none(), |said| expected
+                    .is_some_and(|part| said.contains(part))),
+                "{text}: {warning:?}"
+            );
         }
     }
 }

@@ -44,11 +44,21 @@ pub(super) fn serve(
 ) -> Result<Exit, CliError> {
     check_sockets(&gateway, context)?;
     let runtime = Threads::start(gateway.node.workers).map_err(|error| CliError {
-        help: Some("each worker takes a thread and four open files: lower `[node] workers`, or raise the limits of the process".into()),
+        help: Some(
+            "each worker takes a thread and four open files: lower `[node] workers`, \
+             or raise the limits of the process"
+                .into(),
+        ),
         ..setup_failed(&error)
     })?;
-    let given = StartOptions { workers: runtime.workers(), ..given };
-    let terminal = &mut Terminal { out: terminal.out, err: &mut TimestampWriter(terminal.err) };
+    let given = StartOptions {
+        workers: runtime.workers(),
+        ..given
+    };
+    let terminal = &mut Terminal {
+        out: terminal.out,
+        err: &mut TimestampWriter(terminal.err),
+    };
     let served = runtime.block_on(async {
         let mut signals = Signals::new()?;
         let running = start_with_options(context.world.clone(), gateway, given).await?;
@@ -59,22 +69,35 @@ pub(super) fn serve(
         }
         // The unit's directory is in memory, so it may also have a configured token.
         let token = running.admin_token().reveal().to_string();
-        let token_address = if banner.token.is_some() || has_token_directory_of_unit(context) { running.admin_address() } else { None };
+        let token_address = if banner.token.is_some() || has_token_directory_of_unit(context) {
+            running.admin_address()
+        } else {
+            None
+        };
         let token_file = token_address.map(|address| TokenFile::write(address, &token, context));
         if matches!(token_file, Some(Ok(_))) && systemd::writes_to_journal(context) {
             banner.token = None;
         }
         banner.token_place = token_file.as_ref().map(|written| match written {
-            Ok(file) if banner.token.is_none() => format!("commands find its token in {}", file.path.display()),
+            Ok(file) if banner.token.is_none() => {
+                format!("commands find its token in {}", file.path.display())
+            }
             Ok(file) => format!("commands of this user find it in {}", file.path.display()),
             Err(why) => format!("commands need it in SHOAL_TOKEN: {why}"),
         });
         write!(terminal.err, "{banner}")?;
-        context.sockets.addresses().try_for_each(|address| writeln!(terminal.err, "the socket {address} is inherited"))?;
+        context
+            .sockets
+            .addresses()
+            .try_for_each(|address| writeln!(terminal.err, "the socket {address} is inherited"))?;
         if let Err(error) = systemd::report_started(context) {
-            writeln!(terminal.err, "warning: systemd cannot be told that the node has started: {error}")?;
+            writeln!(
+                terminal.err,
+                "warning: systemd cannot be told that the node has started: {error}"
+            )?;
         }
-        let (leaving, by) = serve_until_shutdown(&running, files.as_ref(), &mut signals, terminal.err).await;
+        let (leaving, by) =
+            serve_until_shutdown(&running, files.as_ref(), &mut signals, terminal.err).await;
         leave(running, leaving, by, &mut signals, terminal.err).await
     });
     // A task that is stuck in a write to a blocked terminal must not keep the process alive.
@@ -83,10 +106,21 @@ pub(super) fn serve(
 }
 
 fn check_sockets(gateway: &GatewayConfig, context: &CliContext) -> Result<(), CliError> {
-    let of_listeners = gateway.listeners.iter().flat_map(|listener| listener.bind.iter().copied());
-    let configured: Vec<_> = of_listeners.chain(gateway.admin.bind).chain(gateway.cluster.as_ref().map(|cluster| cluster.bind)).collect();
+    let of_listeners = gateway
+        .listeners
+        .iter()
+        .flat_map(|listener| listener.bind.iter().copied());
+    let configured: Vec<_> = of_listeners
+        .chain(gateway.admin.bind)
+        .chain(gateway.cluster.as_ref().map(|cluster| cluster.bind))
+        .collect();
     match context.sockets.find_unfit(&configured) {
-        Some(unfit) => Err(CliError { exit: Exit::Failed, code: error::BIND, message: unfit.message, help: Some(unfit.help) }),
+        Some(unfit) => Err(CliError {
+            exit: Exit::Failed,
+            code: error::BIND,
+            message: unfit.message,
+            help: Some(unfit.help),
+        }),
         None => Ok(()),
     }
 }
@@ -133,9 +167,16 @@ async fn serve_until_shutdown(
     }
 }
 
-fn report_reload(reloaded: &ReloadOutcome, path: &impl fmt::Display, serving: &str, err: &mut (dyn Write + Send)) -> io::Result<()> {
+fn report_reload(
+    reloaded: &ReloadOutcome,
+    path: &impl fmt::Display,
+    serving: &str,
+    err: &mut (dyn Write + Send),
+) -> io::Result<()> {
     if let ReloadOutcome::Rejected { problems, .. } = reloaded {
-        problems.iter().try_for_each(|problem| write!(err, "{problem}"))?;
+        problems
+            .iter()
+            .try_for_each(|problem| write!(err, "{problem}"))?;
     }
     writeln!(err, "{}", reloaded.summary(path, serving))
 }
@@ -164,7 +205,11 @@ async fn leave(
         cut_off = running.drain(wait, bound) => {
             let _ = match cut_off {
                 0 => writeln!(err, "left"),
-                cut_off => writeln!(err, "left; {} had to be cut off", count(cut_off, "connection")),
+                cut_off => writeln!(
+                    err,
+                    "left; {} had to be cut off",
+                    count(cut_off, "connection")
+                ),
             };
         }
         _ = hurried => {
@@ -183,26 +228,61 @@ mod tests {
     fn a_reload_is_reported_in_one_line() {
         let line = |reloaded: &ReloadOutcome| {
             let mut err = Vec::new();
-            report_reload(reloaded, &"shop.toml", "a1f3c9", &mut err).expect("a vector takes everything");
+            report_reload(reloaded, &"shop.toml", "a1f3c9", &mut err)
+                .expect("a vector takes everything");
             String::from_utf8(err).expect("text")
         };
-        let applied = ReloadOutcome::Applied { revision: Revision("b2".into()), diff: Box::default() };
-        assert_eq!(line(&applied), "reloaded shop.toml (b2): nothing in the files has changed; certificates and secrets were read again\n");
         let applied = ReloadOutcome::Applied {
             revision: Revision("b2".into()),
-            diff: Box::new(ConfigDiff { admin: true, later: vec!["[admin]"], ..ConfigDiff::default() }),
+            diff: Box::default(),
         };
-        assert_eq!(line(&applied), "reloaded shop.toml (b2): admin; at the next start: [admin]\n");
+        assert_eq!(
+            line(&applied),
+            "reloaded shop.toml (b2): nothing in the files has changed; certificates and secrets \
+             were read again\n"
+        );
+        let applied = ReloadOutcome::Applied {
+            revision: Revision("b2".into()),
+            diff: Box::new(ConfigDiff {
+                admin: true,
+                later: vec!["[admin]"],
+                ..ConfigDiff::default()
+            }),
+        };
+        assert_eq!(
+            line(&applied),
+            "reloaded shop.toml (b2): admin; at the next start: [admin]\n"
+        );
         let kept = Some("[admin]: the certificate has expired".to_string());
-        let applied =
-            ReloadOutcome::Applied { revision: Revision("b2".into()), diff: Box::new(ConfigDiff { kept, ..ConfigDiff::default() }) };
-        let expected =
-            "nothing in the files has changed; certificates and secrets were read again; as it was: [admin]: the certificate has expired";
-        assert_eq!(line(&applied), format!("reloaded shop.toml (b2): {expected}\n"));
+        let applied = ReloadOutcome::Applied {
+            revision: Revision("b2".into()),
+            diff: Box::new(ConfigDiff {
+                kept,
+                ..ConfigDiff::default()
+            }),
+        };
+        let expected = "nothing in the files has changed; certificates and secrets were read \
+                        again; as it was: [admin]: the certificate has expired";
+        assert_eq!(
+            line(&applied),
+            format!("reloaded shop.toml (b2): {expected}\n")
+        );
         let error = Some("[listen.main]: 127.0.0.1:1 is taken".to_string());
-        let rejected = ReloadOutcome::Rejected { problems: Vec::new(), error };
-        assert_eq!(line(&rejected), "not reloaded: [listen.main]: 127.0.0.1:1 is taken; still serving revision a1f3c9\n");
-        let rejected = ReloadOutcome::Rejected { problems: Vec::new(), error: None };
-        assert_eq!(line(&rejected), "not reloaded: 0 errors, 0 warnings; still serving revision a1f3c9\n");
+        let rejected = ReloadOutcome::Rejected {
+            problems: Vec::new(),
+            error,
+        };
+        assert_eq!(
+            line(&rejected),
+            "not reloaded: [listen.main]: 127.0.0.1:1 is taken; still serving revision a1f3c9\n"
+        );
+        let rejected = ReloadOutcome::Rejected {
+            problems: Vec::new(),
+            error: None,
+        };
+        assert_eq!(
+            line(&rejected),
+            "not reloaded: 0 errors, 0 warnings; still serving revision a1f3c9\n"
+        );
     }
 }

@@ -38,9 +38,18 @@ impl Signals {
 /// Keeps SIGHUP from ending a node that still reads its configuration. The handler stays installed, and a node that has started reads its
 /// files once more.
 pub(super) fn survive_hangup() -> Result<(), CliError> {
-    super::block_on(async { signal(SignalKind::hangup()).map(drop).map_err(|error| setup_failed(&error)) })?
+    super::block_on(async {
+        signal(SignalKind::hangup())
+            .map(drop)
+            .map_err(|error| setup_failed(&error))
+    })?
 }
 
 pub(super) fn setup_failed(error: &io::Error) -> CliError {
-    CliError { exit: Exit::Failed, code: error::SIGNALS, message: format!("the process cannot be set up: {error}"), help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::SIGNALS,
+        message: format!("the process cannot be set up: {error}"),
+        help: None,
+    }
 }

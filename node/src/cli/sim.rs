@@ -11,20 +11,43 @@ const SIMULATOR: &str = "shoal-sim";
 #[command(disable_help_flag = true)]
 pub(super) struct Args {
     /// A scenario and its options, such as `partition -c shoal.toml --seed 7`; `--help` lists them.
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "SCENE")]
+    #[arg(
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "SCENE"
+    )]
     arguments: Vec<OsString>,
 }
 
 pub(super) fn sim(args: &Args, context: &CliContext) -> Result<Exit, CliError> {
-    let beside = std::env::current_exe().ok().and_then(|program| Some(program.parent()?.join(SIMULATOR)));
+    let beside = std::env::current_exe()
+        .ok()
+        .and_then(|program| Some(program.parent()?.join(SIMULATOR)));
     let simulator = beside.unwrap_or_else(|| PathBuf::from(SIMULATOR));
-    let arguments = if args.arguments.is_empty() { vec!["--help".into()] } else { args.arguments.clone() };
+    let arguments = if args.arguments.is_empty() {
+        vec!["--help".into()]
+    } else {
+        args.arguments.clone()
+    };
     // `exec` returns only if it fails.
-    let error = Command::new(&simulator).args(arguments).env_clear().envs(&*context.environment).exec();
+    let error = Command::new(&simulator)
+        .args(arguments)
+        .env_clear()
+        .envs(&*context.environment)
+        .exec();
     let message = match error.kind() {
-        io::ErrorKind::NotFound => format!("there is no simulator: {} does not exist", simulator.display()),
+        io::ErrorKind::NotFound => format!(
+            "there is no simulator: {} does not exist",
+            simulator.display()
+        ),
         _ => format!("{} cannot be started: {error}", simulator.display()),
     };
-    let help = "`cargo install --locked --git ADDRESS shoal-simulations` installs it; ADDRESS is the repository of shoal";
-    Err(CliError { exit: Exit::Failed, code: error::NO_SIMULATOR, message, help: Some(help.into()) })
+    let help = "`cargo install --locked --git ADDRESS shoal-simulations` installs it; \
+                ADDRESS is the repository of shoal";
+    Err(CliError {
+        exit: Exit::Failed,
+        code: error::NO_SIMULATOR,
+        message,
+        help: Some(help.into()),
+    })
 }

@@ -1,8 +1,8 @@
 //! `shoal traffic`: requests per second, latencies and errors by route, of the whole cluster.
 
 use super::{
-    CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, cluster_pages::report_silent, duration, pause,
-    table::aligned,
+    CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient,
+    cluster_pages::report_silent, duration, pause, table::aligned,
 };
 use api::{
     ByMember,
@@ -35,8 +35,15 @@ struct RouteTraffic {
     durations: Vec<u64>,
 }
 
-pub(super) fn traffic(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let look = || args.admin.fetch::<ByMember<NodeTraffic>>("/v1/cluster/traffic", context);
+pub(super) fn traffic(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let look = || {
+        args.admin
+            .fetch::<ByMember<NodeTraffic>>("/v1/cluster/traffic", context)
+    };
     let mut before = look()?;
     loop {
         pause(args.span);
@@ -44,9 +51,16 @@ pub(super) fn traffic(args: &Args, context: &CliContext, terminal: &mut Terminal
         report_silent(&now.silent, terminal)?;
         let (routes, bounds) = between(&before, &now);
         match args.output {
-            OutputFormat::Json => {
-                writeln!(terminal.out, "{:#}", Value::Array(routes.iter().map(|(route, of)| route_json(route, of, &bounds)).collect()))?
-            }
+            OutputFormat::Json => writeln!(
+                terminal.out,
+                "{:#}",
+                Value::Array(
+                    routes
+                        .iter()
+                        .map(|(route, of)| route_json(route, of, &bounds))
+                        .collect()
+                )
+            )?,
             OutputFormat::Text => {
                 // With --watch, each table replaces the previous one on the screen.
                 let clear = if args.watch { "\x1b[H\x1b[2J" } else { "" };
@@ -63,28 +77,54 @@ pub(super) fn traffic(args: &Args, context: &CliContext, terminal: &mut Terminal
 
 /// Returns the traffic between two samples by route, and the limits of the duration buckets in milliseconds. Nodes that did not answer both
 /// times, or have restarted meanwhile, are left out.
-fn between(before: &ByMember<NodeTraffic>, now: &ByMember<NodeTraffic>) -> (BTreeMap<String, RouteTraffic>, Vec<f64>) {
+fn between(
+    before: &ByMember<NodeTraffic>,
+    now: &ByMember<NodeTraffic>,
+) -> (BTreeMap<String, RouteTraffic>, Vec<f64>) {
     let mut routes = BTreeMap::<String, RouteTraffic>::new();
     let mut bounds = Vec::new();
     for (member, page) in &now.members {
-        let Some(earlier) = before.members.get(member).filter(|earlier| earlier.at_ms < page.at_ms) else { continue };
+        let Some(earlier) = before
+            .members
+            .get(member)
+            .filter(|earlier| earlier.at_ms < page.at_ms)
+        else {
+            continue;
+        };
         let seconds = (page.at_ms - earlier.at_ms) as f64 / 1e3;
         bounds = page.bounds_ms.iter().map(|bound| *bound as f64).collect();
 
-        let earlier: BTreeMap<_, _> = earlier.routes.iter().map(|known| (&known.route, known)).collect();
+        let earlier: BTreeMap<_, _> = earlier
+            .routes
+            .iter()
+            .map(|known| (&known.route, known))
+            .collect();
         for route in &page.routes {
             let known = earlier.get(&route.route);
-            let responses = growth(&known.map_or([0; 3], |known| outcomes(known)), &outcomes(route));
-            let durations = growth(known.map_or(&[], |known| &known.durations), &route.durations);
+            let responses = growth(
+                &known.map_or([0; 3], |known| outcomes(known)),
+                &outcomes(route),
+            );
+            let durations = growth(
+                known.map_or(&[], |known| &known.durations),
+                &route.durations,
+            );
             let all = responses[0];
             if all == 0 {
                 continue;
             }
 
-            let total = routes.entry(route.route.as_deref().unwrap_or("(no route)").to_string()).or_default();
+            let total = routes
+                .entry(route.route.as_deref().unwrap_or("(no route)").to_string())
+                .or_default();
             total.per_second += all as f64 / seconds;
             total.durations.resize(durations.len(), 0);
-            for (sum, more) in total.responses.iter_mut().zip(responses).chain(total.durations.iter_mut().zip(durations)) {
+            for (sum, more) in total
+                .responses
+                .iter_mut()
+                .zip(responses)
+                .chain(total.durations.iter_mut().zip(durations))
+            {
                 *sum += more;
             }
         }
@@ -95,19 +135,29 @@ fn between(before: &ByMember<NodeTraffic>, now: &ByMember<NodeTraffic>) -> (BTre
 /// A node of an earlier release has only the classes of statuses.
 fn outcomes(route: &RouteResponses) -> [u64; 3] {
     let class = |index: usize| route.responses.get(index).copied().unwrap_or_default();
-    [route.responses.iter().sum(), route.refused.unwrap_or(class(3)), route.failed.unwrap_or(class(4))]
+    [
+        route.responses.iter().sum(),
+        route.refused.unwrap_or(class(3)),
+        route.failed.unwrap_or(class(4)),
+    ]
 }
 
 /// By how much each counter has grown.
 fn growth(before: &[u64], now: &[u64]) -> Vec<u64> {
-    now.iter().enumerate().map(|(index, count)| count.saturating_sub(before.get(index).copied().unwrap_or_default())).collect()
+    now.iter()
+        .enumerate()
+        .map(|(index, count)| count.saturating_sub(before.get(index).copied().unwrap_or_default()))
+        .collect()
 }
 
 impl RouteTraffic {
     /// Returns a quantile of the response times in milliseconds, as the upper limit of its bucket. `None` beyond the last limit.
     fn quantile(&self, share: f64, bounds: &[f64]) -> Option<f64> {
         let all = *self.durations.last()?;
-        let bucket = self.durations.iter().position(|up_to| *up_to as f64 >= share * all as f64)?;
+        let bucket = self
+            .durations
+            .iter()
+            .position(|up_to| *up_to as f64 >= share * all as f64)?;
         bounds.get(bucket).copied()
     }
 
@@ -137,7 +187,8 @@ fn table(routes: &BTreeMap<String, RouteTraffic>, bounds: &[f64]) -> String {
         (Some(bound), _) => format!("≤ {bound}ms"),
         (None, last) => format!("> {}ms", last.copied().unwrap_or_default()),
     };
-    let mut rows = vec![["route", "per second", "p50", "p99", "refused", "failed"].map(String::from)];
+    let mut rows =
+        vec![["route", "per second", "p50", "p99", "refused", "failed"].map(String::from)];
     rows.extend(sorted.iter().map(|(route, of)| {
         [
             route.to_string(),
@@ -156,22 +207,33 @@ mod tests {
     use super::*;
 
     fn page(at: u64, answers: [u64; 5], durations: [u64; 3]) -> Value {
-        json!({ "at_ms": at, "bounds_ms": [1, 10], "routes": [{ "route": "shop", "responses": answers, "durations": durations }] })
+        json!({
+            "at_ms": at,
+            "bounds_ms": [1, 10],
+            "routes": [{ "route": "shop", "responses": answers, "durations": durations }],
+        })
     }
 
     #[test]
     fn the_rate_is_that_of_all_nodes_that_answered_twice() {
-        let before = json!({ "members": { "a": page(1_000, [0, 100, 0, 0, 0], [100, 100, 100]), "b": page(1_000, [0; 5], [0; 3]) } });
+        let before = json!({
+            "members": {
+                "a": page(1_000, [0, 100, 0, 0, 0], [100, 100, 100]),
+                "b": page(1_000, [0; 5], [0; 3]),
+            },
+        });
         let now = json!({ "members": {
             "a": page(3_000, [0, 190, 0, 0, 10], [190, 199, 200]),
             "b": page(3_000, [0, 100, 0, 0, 0], [0, 100, 100]),
             "c": page(3_000, [0, 9_000, 0, 0, 0], [0, 0, 9_000]),
         } });
-        let [before, now] = [before, now].map(|page| serde_json::from_value(page).expect("traffic"));
+        let [before, now] =
+            [before, now].map(|page| serde_json::from_value(page).expect("traffic"));
         let (routes, bounds) = between(&before, &now);
         assert_eq!(
             table(&routes, &bounds),
-            "route  per second  p50     p99     refused  failed\nshop   100.0       ≤ 10ms  ≤ 10ms  0.0%     5.0%\n"
+            "route  per second  p50     p99     refused  failed\n\
+             shop   100.0       ≤ 10ms  ≤ 10ms  0.0%     5.0%\n"
         );
         assert_eq!(table(&BTreeMap::new(), &[]), "no requests\n");
     }

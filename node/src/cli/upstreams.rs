@@ -43,13 +43,20 @@ enum Verb {
     Undrain(EndpointArgs),
 }
 
-pub(super) fn upstreams(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn upstreams(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     match &args.verb {
         None => {}
         Some(Verb::Drain(args)) => return drain::drain(args, context, terminal),
         Some(Verb::Undrain(args)) => return drain::undrain(args, context, terminal),
     }
-    let of_cluster = || args.admin.fetch::<ClusterUpstreams>("/v1/cluster/upstreams", context);
+    let of_cluster = || {
+        args.admin
+            .fetch::<ClusterUpstreams>("/v1/cluster/upstreams", context)
+    };
     if args.cluster && args.output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", of_cluster()?.json)?;
         return Ok(Exit::Ok);
@@ -57,16 +64,29 @@ pub(super) fn upstreams(args: &Args, context: &CliContext, terminal: &mut Termin
 
     let mut services: Received<Vec<UpstreamReport>> = args.admin.fetch("/v1/upstreams", context)?;
     if let Some(name) = &args.service {
-        let names: Vec<&str> = services.iter().map(|service| service.service.as_str()).collect();
+        let names: Vec<&str> = services
+            .iter()
+            .map(|service| service.service.as_str())
+            .collect();
         if !names.contains(&name.as_str()) {
             return Err(CliError {
                 exit: Exit::Failed,
                 code: error::NO_SERVICE,
                 message: format!("there is no service `{name}`"),
-                help: Some(format!("there is {}", if names.is_empty() { "none".to_string() } else { names.join(", ") })),
+                help: Some(format!(
+                    "there is {}",
+                    if names.is_empty() {
+                        "none".to_string()
+                    } else {
+                        names.join(", ")
+                    }
+                )),
             });
         }
-        services = services.into_items().filter(|service| service.service == *name).collect();
+        services = services
+            .into_items()
+            .filter(|service| service.service == *name)
+            .collect();
     }
 
     match args.output {
@@ -91,53 +111,101 @@ fn differences(services: &[UpstreamReport], page: &ClusterUpstreams) -> String {
             let own = verdict(endpoint);
             let mut others: BTreeMap<String, Vec<&str>> = BTreeMap::new();
             for (member, theirs) in &page.members {
-                let theirs = theirs.iter().find(|theirs| theirs.service == service.service);
+                let theirs = theirs
+                    .iter()
+                    .find(|theirs| theirs.service == service.service);
                 let theirs = theirs.and_then(|theirs| theirs.endpoint(&endpoint.endpoint));
                 // A node that has not used an endpoint yet has no judgement of its own.
-                let Some(theirs) = theirs.map(verdict).filter(|theirs| *theirs != own && theirs != "not checked") else { continue };
+                let Some(theirs) = theirs
+                    .map(verdict)
+                    .filter(|theirs| *theirs != own && theirs != "not checked")
+                else {
+                    continue;
+                };
                 others.entry(theirs).or_default().push(member);
             }
             for (verdict, members) in others {
-                notes += &format!("{}: {} is {verdict} at {}\n", service.service, endpoint.endpoint, members.join(", "));
+                notes += &format!(
+                    "{}: {} is {verdict} at {}\n",
+                    service.service,
+                    endpoint.endpoint,
+                    members.join(", ")
+                );
             }
         }
     }
     notes
 }
 
-const HEADS: [&str; 9] = ["service", "endpoint", "verdict", "for", "in flight", "latency", "level", "slow start", "why"];
+const HEADS: [&str; 9] = [
+    "service",
+    "endpoint",
+    "verdict",
+    "for",
+    "in flight",
+    "latency",
+    "level",
+    "slow start",
+    "why",
+];
 
 fn table(services: &[UpstreamReport]) -> String {
     let mut rows = vec![HEADS.map(str::to_string)];
     let mut notes = String::new();
     for service in services {
         let name = &service.service;
-        rows.extend(service.endpoints.iter().map(|endpoint| row(service, endpoint)));
+        rows.extend(
+            service
+                .endpoints
+                .iter()
+                .map(|endpoint| row(service, endpoint)),
+        );
         for known in service.names.iter().filter(|known| known.state != "fresh") {
-            let why = known.why.as_ref().map_or(String::new(), |why| format!(": {why}"));
-            let span = known.for_ms.map_or(String::new(), |millis| format!(" for {}", format_duration(millis)));
-            notes += &format!("{name}: the addresses of {} are {}{span}{why}\n", known.name, known.state);
+            let why = known
+                .why
+                .as_ref()
+                .map_or(String::new(), |why| format!(": {why}"));
+            let span = known.for_ms.map_or(String::new(), |millis| {
+                format!(" for {}", format_duration(millis))
+            });
+            notes += &format!(
+                "{name}: the addresses of {} are {}{span}{why}\n",
+                known.name, known.state
+            );
         }
         if let Some(UpstreamCredentialsReport::Token(token)) = &service.credentials
             && let Some(error) = &token.last_error
         {
-            let left =
-                token.ends_in_ms.map_or("there is none".to_string(), |left| format!("the last one ends in {}", format_duration(left)));
-            notes += &format!("{name}: no new token from {}: {}; {left}\n", token.token_server, error.what);
+            let left = token
+                .ends_in_ms
+                .map_or("there is none".to_string(), |left| {
+                    format!("the last one ends in {}", format_duration(left))
+                });
+            notes += &format!(
+                "{name}: no new token from {}: {}; {left}\n",
+                token.token_server, error.what
+            );
         }
         if let Some(text) = &service.overload.text {
             notes += &format!("{text}\n");
         }
         for level in service.levels.iter().filter(|level| level.panic) {
-            notes += &format!("{name}: too few endpoints of level {} are healthy, so health is ignored there\n", level.level);
+            notes += &format!(
+                "{name}: too few endpoints of level {} are healthy, so health is ignored there\n",
+                level.level
+            );
         }
     }
     aligned(&rows) + &notes
 }
 
 fn row(service: &UpstreamReport, endpoint: &UpstreamEndpoint) -> [String; HEADS.len()] {
-    let level = service.levels.iter().find(|level| Some(level.level) == endpoint.level);
-    let starts_slowly = endpoint.slow_start_percent < 100.0 && endpoint.verdict.as_deref() == Some("healthy");
+    let level = service
+        .levels
+        .iter()
+        .find(|level| Some(level.level) == endpoint.level);
+    let starts_slowly =
+        endpoint.slow_start_percent < 100.0 && endpoint.verdict.as_deref() == Some("healthy");
     [
         service.service.clone(),
         endpoint.endpoint.clone(),
@@ -145,8 +213,14 @@ fn row(service: &UpstreamReport, endpoint: &UpstreamEndpoint) -> [String; HEADS.
         endpoint.for_ms.map_or("-".to_string(), format_duration),
         endpoint.active_requests.to_string(),
         format!("{:.1}ms", endpoint.latency_ms),
-        level.map_or("-".to_string(), |level| format!("{} ({}%)", level.level, level.share_percent)),
-        if starts_slowly { format!("{}%", endpoint.slow_start_percent) } else { "-".to_string() },
+        level.map_or("-".to_string(), |level| {
+            format!("{} ({}%)", level.level, level.share_percent)
+        }),
+        if starts_slowly {
+            format!("{}%", endpoint.slow_start_percent)
+        } else {
+            "-".to_string()
+        },
         reasons(endpoint),
     ]
 }
@@ -164,10 +238,17 @@ fn verdict(endpoint: &UpstreamEndpoint) -> String {
 fn reasons(endpoint: &UpstreamEndpoint) -> String {
     let connect = endpoint.connect_error.as_ref();
     // `connect_error` has the reason of the same failure, so it is shown only once.
-    let last = endpoint.last_error.as_ref().filter(|last| connect.is_none() || last.what != "not connected");
+    let last = endpoint
+        .last_error
+        .as_ref()
+        .filter(|last| connect.is_none() || last.what != "not connected");
 
     let mut reasons = Vec::from_iter(endpoint.why.clone());
-    for (label, error) in [("not connected: ", connect), ("", last), ("probe: ", endpoint.last_probe_error.as_ref())] {
+    for (label, error) in [
+        ("not connected: ", connect),
+        ("", last),
+        ("probe: ", endpoint.last_probe_error.as_ref()),
+    ] {
         if let Some(UpstreamFailure { what, age_ms }) = error {
             reasons.push(format!("{label}{what} {} ago", format_duration(*age_ms)));
         }
@@ -186,14 +267,26 @@ mod tests {
     #[test]
     fn what_other_nodes_see_differently_is_a_line_each() {
         let service = |verdicts: [&str; 2]| {
-            let endpoint = |(number, verdict)| json!({ "endpoint": format!("10.0.0.{number}:80"), "verdict": verdict, "checked": true });
-            json!({ "service": "shop", "endpoints": verdicts.into_iter().enumerate().map(endpoint).collect::<Vec<_>>() })
+            let endpoint = |(number, verdict)| {
+                json!({
+                    "endpoint": format!("10.0.0.{number}:80"),
+                    "verdict": verdict,
+                    "checked": true,
+                })
+            };
+            json!({
+                "service": "shop",
+                "endpoints": verdicts.into_iter().enumerate().map(endpoint).collect::<Vec<_>>(),
+            })
         };
         let own = service(["healthy", "healthy"]);
         let other = service(["healthy", "ejected"]);
         let page = json!({ "members": { "a": [own.clone()], "b": [other.clone()], "c": [other] } });
         assert_eq!(
-            differences(&[from_value(own).expect("a service")], &from_value(page).expect("a page")),
+            differences(
+                &[from_value(own).expect("a service")],
+                &from_value(page).expect("a page")
+            ),
             "shop: 10.0.0.1:80 is ejected at b, c\n"
         );
     }
@@ -204,10 +297,16 @@ mod tests {
             "service": "shop",
             "names": [
                 { "name": "a.test", "state": "fresh", "for_ms": null, "why": null },
-                { "name": "b.test", "state": "stale", "for_ms": 12_000, "why": "no DNS server answered in time" },
+                {
+                    "name": "b.test",
+                    "state": "stale",
+                    "for_ms": 12_000,
+                    "why": "no DNS server answered in time",
+                },
             ],
             "credentials": {
-                "token_server": "https://login.test/token", "ends_in_ms": 300_000,
+                "token_server": "https://login.test/token",
+                "ends_in_ms": 300_000,
                 "last_error": { "what": "it answers with status 503", "age_ms": 700 },
             },
             "levels": [
@@ -216,23 +315,47 @@ mod tests {
             ],
             "endpoints": [
                 {
-                    "endpoint": "10.0.0.1:80", "verdict": "healthy", "active_requests": 3, "latency_ms": 1.25, "level": 1,
-                    "slow_start_percent": 55.0, "for_ms": 12_000,
+                    "endpoint": "10.0.0.1:80",
+                    "verdict": "healthy",
+                    "active_requests": 3,
+                    "latency_ms": 1.25,
+                    "level": 1,
+                    "slow_start_percent": 55.0,
+                    "for_ms": 12_000,
                 },
                 {
-                    "endpoint": "10.0.0.2:80", "verdict": "ejected", "why": "consecutive_5xx", "active_requests": 0, "latency_ms": 80,
-                    "level": 2, "slow_start_percent": 100.0, "for_ms": 700, "tried_in_ms": 4_300,
+                    "endpoint": "10.0.0.2:80",
+                    "verdict": "ejected",
+                    "why": "consecutive_5xx",
+                    "active_requests": 0,
+                    "latency_ms": 80,
+                    "level": 2,
+                    "slow_start_percent": 100.0,
+                    "for_ms": 700,
+                    "tried_in_ms": 4_300,
                     "last_error": { "what": "answered 500", "age_ms": 700 },
                     "last_probe_error": { "what": "not answered in time", "age_ms": 65_000 },
                 },
                 {
-                    "endpoint": "10.0.0.3:80", "verdict": "healthy", "checked": true, "active_requests": 0, "latency_ms": 0, "level": 1,
+                    "endpoint": "10.0.0.3:80",
+                    "verdict": "healthy",
+                    "checked": true,
+                    "active_requests": 0,
+                    "latency_ms": 0,
+                    "level": 1,
                     "last_error": { "what": "not connected", "age_ms": 800 },
-                    "connect_error": { "what": "connection refused", "age_ms": 800 }, "slow_start_percent": 100.0,
+                    "connect_error": { "what": "connection refused", "age_ms": 800 },
+                    "slow_start_percent": 100.0,
                 },
                 {
-                    "endpoint": "10.0.0.4:80", "verdict": "healthy", "checked": false, "active_requests": 0, "latency_ms": 0, "level": 1,
-                    "connect_error": null, "slow_start_percent": 100.0,
+                    "endpoint": "10.0.0.4:80",
+                    "verdict": "healthy",
+                    "checked": false,
+                    "active_requests": 0,
+                    "latency_ms": 0,
+                    "level": 1,
+                    "connect_error": null,
+                    "slow_start_percent": 100.0,
                 },
             ],
         });

@@ -76,9 +76,18 @@ impl Args {
     fn path(&self) -> String {
         let by = (!self.by.is_empty()).then(|| self.by.join(","));
         let mut words = by.iter().flat_map(|by| by.split(','));
-        let is_by_time = words.any(|word| word.trim().to_ascii_lowercase().parse().is_ok_and(Dimension::is_time));
-        let is_ranked = self.order.is_some() || self.output == UsageFormat::Text && !self.all && !is_by_time;
-        let top = self.top.or(is_ranked.then_some(TOP)).map(|top| top.to_string());
+        let is_by_time = words.any(|word| {
+            word.trim()
+                .to_ascii_lowercase()
+                .parse()
+                .is_ok_and(Dimension::is_time)
+        });
+        let is_ranked =
+            self.order.is_some() || self.output == UsageFormat::Text && !self.all && !is_by_time;
+        let top = self
+            .top
+            .or(is_ranked.then_some(TOP))
+            .map(|top| top.to_string());
         let limit = top.is_none().then(|| PAGE_ROWS.to_string());
         let given = [
             ("client", &self.client),
@@ -91,12 +100,18 @@ impl Args {
             ("top", &top),
             ("limit", &limit),
         ];
-        let pairs = given.into_iter().filter_map(|(name, value)| Some(format!("{name}={}", percent_encoded(value.as_ref()?))));
+        let pairs = given.into_iter().filter_map(|(name, value)| {
+            Some(format!("{name}={}", percent_encoded(value.as_ref()?)))
+        });
         format!("/v1/usage?{}", pairs.collect::<Vec<_>>().join("&"))
     }
 }
 
-pub(super) fn usage(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn usage(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let path = args.path();
     let mut report: UsageTable = args.admin.fetch(&path, context)?.content;
     let columns = columns(&report);
@@ -109,8 +124,15 @@ pub(super) fn usage(args: &Args, context: &CliContext, terminal: &mut Terminal<'
             terminal.out.write_all(&csv_rows(&report.items, &columns))?;
             report.items.clear();
         }
-        let Some(cursor) = report.next.take() else { break };
-        add_page(&mut report, args.admin.fetch(&format!("{path}&cursor={cursor}"), context)?.content);
+        let Some(cursor) = report.next.take() else {
+            break;
+        };
+        add_page(
+            &mut report,
+            args.admin
+                .fetch(&format!("{path}&cursor={cursor}"), context)?
+                .content,
+        );
     }
 
     match args.output {
@@ -125,7 +147,11 @@ pub(super) fn usage(args: &Args, context: &CliContext, terminal: &mut Terminal<'
 
     let is_accepted = |gap: &UsageGap| args.accept_kills && gap.kind == "unfinished";
     let is_whole = report.missing.iter().all(is_accepted) && report.silent.is_empty();
-    Ok(if args.strict && !is_whole { Exit::Failed } else { Exit::Ok })
+    Ok(if args.strict && !is_whole {
+        Exit::Failed
+    } else {
+        Exit::Ok
+    })
 }
 
 fn add_page(report: &mut UsageTable, mut page: UsageTable) {
@@ -140,30 +166,56 @@ fn add_page(report: &mut UsageTable, mut page: UsageTable) {
 
 fn table(report: &UsageTable, columns: &[TableColumn]) -> String {
     let minute = |time: &str| time.replace('T', " ").chars().take(16).collect::<String>();
-    let heading = format!("from {} to {} UTC\n", minute(&report.since), minute(&report.until));
+    let heading = format!(
+        "from {} to {} UTC\n",
+        minute(&report.since),
+        minute(&report.until)
+    );
     let items = &report.items;
     if items.is_empty() {
         return heading + "nothing was counted\n";
     }
 
-    let mut rows = vec![columns.iter().map(|column| column.heading().replace('_', " ")).collect::<Vec<_>>()];
-    rows.extend(items.iter().map(|row| columns.iter().map(|column| column.cell(row)).collect()));
-    let all_rows = report.total.as_ref().map_or(items.len() as u64, |total| total.rows);
+    let mut rows = vec![
+        columns
+            .iter()
+            .map(|column| column.heading().replace('_', " "))
+            .collect::<Vec<_>>(),
+    ];
+    rows.extend(
+        items
+            .iter()
+            .map(|row| columns.iter().map(|column| column.cell(row)).collect()),
+    );
+    let all_rows = report
+        .total
+        .as_ref()
+        .map_or(items.len() as u64, |total| total.rows);
     if all_rows > 1 {
-        let mut total: Vec<String> = columns.iter().map(|column| total_cell(report, *column)).collect();
+        let mut total: Vec<String> = columns
+            .iter()
+            .map(|column| total_cell(report, *column))
+            .collect();
         total[0] = "(total)".into();
         rows.push(total);
     }
 
-    let cut = (all_rows > items.len() as u64).then(|| format!("the total is of all {all_rows} rows; --top or --all shows more\n"));
+    let cut = (all_rows > items.len() as u64)
+        .then(|| format!("the total is of all {all_rows} rows; --top or --all shows more\n"));
     heading + &aligned(&rows) + &cut.unwrap_or_default()
 }
 
 fn total_cell(report: &UsageTable, column: TableColumn) -> String {
-    let TableColumn::Count(column) = column else { return String::new() };
+    let TableColumn::Count(column) = column else {
+        return String::new();
+    };
     let sum = match &report.total {
         Some(total) => count(&total.counts, column),
-        None => report.items.iter().map(|row| count(&row.counts, column)).fold(0, u64::saturating_add),
+        None => report
+            .items
+            .iter()
+            .map(|row| count(&row.counts, column))
+            .fold(0, u64::saturating_add),
     };
     sum.to_string()
 }

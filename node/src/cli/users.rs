@@ -124,15 +124,31 @@ impl UserTermsArgs {
 
 /// The values of an option that are not empty; `None` if it was not given.
 fn given_words(entries: &[String]) -> Option<Vec<String>> {
-    (!entries.is_empty()).then(|| entries.iter().filter(|entry| !entry.is_empty()).cloned().collect())
+    (!entries.is_empty()).then(|| {
+        entries
+            .iter()
+            .filter(|entry| !entry.is_empty())
+            .cloned()
+            .collect()
+    })
 }
 
-pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn perform(
+    verb: &Verb,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let at = |name: &str| format!("/v1/users/{}?wait=cluster", percent_encoded(name));
-    let change_user =
-        |admin: &AdminClient, name: &str, change: UserChange| admin.submit::<ChangedUser>(Method::PATCH, &at(name), &change, context);
+    let change_user = |admin: &AdminClient, name: &str, change: UserChange| {
+        admin.submit::<ChangedUser>(Method::PATCH, &at(name), &change, context)
+    };
     match verb {
-        Verb::Create { name, terms, admin, output } => {
+        Verb::Create {
+            name,
+            terms,
+            admin,
+            output,
+        } => {
             let order = NewUser {
                 name: name.clone(),
                 password: read_new_password(name, terminal)?,
@@ -141,47 +157,115 @@ pub(super) fn perform(verb: &Verb, context: &CliContext, terminal: &mut Terminal
                 admin_roles: given_words(&terms.admin_roles),
                 disabled: None,
             };
-            let made = admin.submit::<ChangedUser>(Method::POST, "/v1/users?wait=cluster", &order, context)?;
+            let made = admin.submit::<ChangedUser>(
+                Method::POST,
+                "/v1/users?wait=cluster",
+                &order,
+                context,
+            )?;
             print_change("made", &made, &made.notes, *output, terminal)?;
         }
         Verb::List { admin, output } => {
-            let all = sorted(admin.fetch_all::<UserReport>("/v1/users?limit=500", context)?, |user| user.name.clone());
+            let all = sorted(
+                admin.fetch_all::<UserReport>("/v1/users?limit=500", context)?,
+                |user| user.name.clone(),
+            );
             match output {
                 OutputFormat::Json => writeln!(terminal.out, "{:#}", all.json)?,
                 OutputFormat::Text => write!(terminal.out, "{}", table(&all))?,
             }
         }
-        Verb::Passwd { name, missing, admin, output } => {
+        Verb::Passwd {
+            name,
+            missing,
+            admin,
+            output,
+        } => {
             let password = Some(read_new_password(name, terminal)?);
-            let changed = change_user(admin, name, UserChange { password, ..UserChange::default() })?;
+            let changed = change_user(
+                admin,
+                name,
+                UserChange {
+                    password,
+                    ..UserChange::default()
+                },
+            )?;
             print_change("changed", &changed, &changed.notes, *output, terminal)?;
             return missing.exit_status(changed.notes.held_by.as_ref(), terminal);
         }
-        Verb::Change { name, terms, admin, output } => {
+        Verb::Change {
+            name,
+            terms,
+            admin,
+            output,
+        } => {
             let changed = change_user(admin, name, terms.change())?;
             print_change("changed", &changed, &changed.notes, *output, terminal)?;
         }
-        Verb::Disable { name, missing, admin, output } => {
-            let changed = change_user(admin, name, UserChange { disabled: Some(true), ..UserChange::default() })?;
+        Verb::Disable {
+            name,
+            missing,
+            admin,
+            output,
+        } => {
+            let changed = change_user(
+                admin,
+                name,
+                UserChange {
+                    disabled: Some(true),
+                    ..UserChange::default()
+                },
+            )?;
             print_change("disabled", &changed, &changed.notes, *output, terminal)?;
             return missing.exit_status(changed.notes.held_by.as_ref(), terminal);
         }
-        Verb::Enable { name, admin, output } => {
-            let changed = change_user(admin, name, UserChange { disabled: Some(false), ..UserChange::default() })?;
+        Verb::Enable {
+            name,
+            admin,
+            output,
+        } => {
+            let changed = change_user(
+                admin,
+                name,
+                UserChange {
+                    disabled: Some(false),
+                    ..UserChange::default()
+                },
+            )?;
             print_change("enabled", &changed, &changed.notes, *output, terminal)?;
         }
-        Verb::Delete { name, missing, admin, output } => {
+        Verb::Delete {
+            name,
+            missing,
+            admin,
+            output,
+        } => {
             let revoked = admin.remove::<ChangedClient>(&at(name), context)?;
-            print_change("deleted, with all keys and tokens,", &revoked, &revoked.notes, *output, terminal)?;
+            print_change(
+                "deleted, with all keys and tokens,",
+                &revoked,
+                &revoked.notes,
+                *output,
+                terminal,
+            )?;
             return missing.exit_status(revoked.notes.held_by.as_ref(), terminal);
         }
     }
     Ok(Exit::Ok)
 }
 
-pub(super) fn login(args: &LoginArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn login(
+    args: &LoginArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let password = read_password(&args.name, terminal)?;
-    let made = args.node.received(args.node.post_as(&args.name, &password, "/v1/login?wait=cluster", context)?)?;
+    let made = args.node.received(args.node.post_as(
+        &args.name,
+        &password,
+        "/v1/login?wait=cluster",
+        context,
+    )?)?;
     print_secret(&made, args.output, terminal)?;
     Ok(Exit::Ok)
 }
@@ -198,8 +282,20 @@ fn table(users: &[UserReport]) -> String {
             day(&user.password_set),
         ]
     };
-    let head = ["user", "state", "scopes", "roles", "admin roles", "password set"].map(String::from);
-    aligned(&std::iter::once(head).chain(users.iter().map(row)).collect::<Vec<_>>())
+    let head = [
+        "user",
+        "state",
+        "scopes",
+        "roles",
+        "admin roles",
+        "password set",
+    ]
+    .map(String::from);
+    aligned(
+        &std::iter::once(head)
+            .chain(users.iter().map(row))
+            .collect::<Vec<_>>(),
+    )
 }
 
 #[cfg(test)]
@@ -209,14 +305,25 @@ mod tests {
 
     #[test]
     fn only_given_options_change_a_user() {
-        let terms = UserTermsArgs { scopes: vec!["read".into(), "write".into()], roles: Vec::new(), admin_roles: vec![String::new()] };
-        assert_eq!(json!(terms.change()), json!({ "scopes": ["read", "write"], "admin_roles": [] }));
+        let terms = UserTermsArgs {
+            scopes: vec!["read".into(), "write".into()],
+            roles: Vec::new(),
+            admin_roles: vec![String::new()],
+        };
+        assert_eq!(
+            json!(terms.change()),
+            json!({ "scopes": ["read", "write"], "admin_roles": [] })
+        );
     }
 
     #[test]
     fn users_are_a_table() {
         let user = json!({
-            "name": "ana", "state": "active", "scopes": ["read", "write"], "roles": [], "admin_roles": ["viewer"],
+            "name": "ana",
+            "state": "active",
+            "scopes": ["read", "write"],
+            "roles": [],
+            "admin_roles": ["viewer"],
             "password_set": "2026-12-17T21:45:00.000Z",
         });
         assert_eq!(

@@ -15,7 +15,11 @@ pub(super) fn version(args: &Args, terminal: &mut Terminal<'_>) -> Result<Exit, 
     let (os, arch) = (std::env::consts::OS, std::env::consts::ARCH);
     match args.output {
         OutputFormat::Text => writeln!(terminal.out, "shoal {VERSION} ({os}, {arch})")?,
-        OutputFormat::Json => writeln!(terminal.out, "{}", json!({ "version": VERSION, "os": os, "arch": arch }))?,
+        OutputFormat::Json => writeln!(
+            terminal.out,
+            "{}",
+            json!({ "version": VERSION, "os": os, "arch": arch })
+        )?,
     }
     Ok(Exit::Ok)
 }

@@ -64,37 +64,70 @@ impl Documents {
             Ok(_) => "applied",
             Err(error @ (ChangeError::TakenBack(_) | ChangeError::UnexpectedRefusals(_))) => {
                 let subject = request.subject();
-                self.log("taken_back", &subject, format!("a change of {subject} by {} was rolled back: {error}", request.author));
+                self.log(
+                    "taken_back",
+                    &subject,
+                    format!(
+                        "a change of {subject} by {} was rolled back: {error}",
+                        request.author
+                    ),
+                );
                 "taken_back"
             }
             Err(_) => "refused",
         };
-        self.node.telemetry.metrics.counter(&CONFIG_CHANGES, &[result]).add(1);
+        self.node
+            .telemetry
+            .metrics
+            .counter(&CONFIG_CHANGES, &[result])
+            .add(1);
         changed
     }
 
-    async fn draft_offloaded(self: &Arc<Self>, request: &Arc<ChangeRequest>) -> Result<Draft, ChangeError> {
+    async fn draft_offloaded(
+        self: &Arc<Self>,
+        request: &Arc<ChangeRequest>,
+    ) -> Result<Draft, ChangeError> {
         let request = request.clone();
         self.offload(move |it| it.draft(&request)).await
     }
 
-    async fn dry_run(self: &Arc<Self>, request: &Arc<ChangeRequest>) -> Result<ChangeReport, ChangeError> {
+    async fn dry_run(
+        self: &Arc<Self>,
+        request: &Arc<ChangeRequest>,
+    ) -> Result<ChangeReport, ChangeError> {
         let draft = self.draft_offloaded(request).await?;
         let mut report = draft.report(request);
         report.left_behind = Some(self.left_behind(&draft.diff.abandoned_queues, true).await);
         report.against_files = Some(request.replaces_files);
-        report.stages = Some(self.gateway().config.trial.iter().map(ToString::to_string).collect());
+        report.stages = Some(
+            self.gateway()
+                .config
+                .trial
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
+        );
         if draft.is_same {
             report.members = Some(holding(&self.survey().await));
         } else if let Some(why) = &draft.unjudged
             && request.impact
         {
             let text = format!("The impact is not judged: {why}.\n");
-            report.impact = Some(Some(DraftImpact { text, missing: Some(Vec::new()), judged: Some(false), ..DraftImpact::default() }));
+            report.impact = Some(Some(DraftImpact {
+                text,
+                missing: Some(Vec::new()),
+                judged: Some(false),
+                ..DraftImpact::default()
+            }));
         } else if request.impact {
             let survey = self.survey().await;
             report.members = Some(holding(&survey));
-            report.impact = Some(Some(self.impact(&survey.present, draft.change.lead().id).await.shown(&survey)));
+            report.impact = Some(Some(
+                self.impact(&survey.present, draft.change.lead().id)
+                    .await
+                    .shown(&survey),
+            ));
         }
         let before = draft.base.contents.clone();
         let after = request.clone();
@@ -110,12 +143,16 @@ impl Documents {
         let deadline = self.world.now() + RECORDS_WAIT;
         while self.node.records.is_incomplete() {
             if self.world.now() >= deadline {
-                return Err(ChangeError::NotWritten(RecordWriteError::NotCaughtUp.to_string()));
+                return Err(ChangeError::NotWritten(
+                    RecordWriteError::NotCaughtUp.to_string(),
+                ));
             }
             tokio::time::sleep(RECORDS_WAIT / 100).await;
         }
         if request.is_served_already {
-            return Ok(self.report_of_same(request, &self.draft_offloaded(request).await?).await);
+            return Ok(self
+                .report_of_same(request, &self.draft_offloaded(request).await?)
+                .await);
         }
         let claim = self.claim(request).await?;
         let draft = self.draft_offloaded(request).await?;
@@ -132,7 +169,9 @@ impl Documents {
             if !request.without_trial && !draft.is_same {
                 trial.run(&survey).await?;
             }
-            trial.during(self.commit(request, &draft, &survey, (claim, stored))).await
+            trial
+                .during(self.commit(request, &draft, &survey, (claim, stored)))
+                .await
         };
         let committed = tried.await;
         let (draft, silent) = match committed {
@@ -141,16 +180,27 @@ impl Documents {
                 trial.take_back().await;
                 // Another operator may have stored the same text meanwhile.
                 let is_overtaken = matches!(error, ChangeError::Concurrent(_));
-                let again = if is_overtaken { self.draft_offloaded(&request.expecting(|_| Expectation::Any)).await.ok() } else { None };
-                return Ok(self.report_of_same(request, &again.filter(|again| again.is_same).ok_or(error)?).await);
+                let again = if is_overtaken {
+                    self.draft_offloaded(&request.expecting(|_| Expectation::Any))
+                        .await
+                        .ok()
+                } else {
+                    None
+                };
+                return Ok(self
+                    .report_of_same(request, &again.filter(|again| again.is_same).ok_or(error)?)
+                    .await);
             }
         };
-        survey.present.retain(|member| !silent.iter().any(|(name, _)| *name == member.name));
+        survey
+            .present
+            .retain(|member| !silent.iter().any(|(name, _)| *name == member.name));
         survey.away.extend(silent);
         let mut report = draft.report_of_stored(request);
         report.trial = Some(trial.passed_stages());
         report.impact = Some(trial.impact(&survey));
-        self.add_uptake(&mut report, &draft.change, survey, skipped).await;
+        self.add_uptake(&mut report, &draft.change, survey, skipped)
+            .await;
         report.left_behind = Some(self.left_behind(&draft.diff.abandoned_queues, true).await);
         Ok(report)
     }
@@ -162,21 +212,36 @@ impl Documents {
             let ended = self.change_ended.notified();
             {
                 let mut changing = lock(&self.changing);
-                let mut taken =
-                    request.edits.iter().filter_map(|(name, edit)| Some((name, *changing.get(name)? == edit.content))).peekable();
+                let mut taken = request
+                    .edits
+                    .iter()
+                    .filter_map(|(name, edit)| Some((name, *changing.get(name)? == edit.content)))
+                    .peekable();
                 if taken.peek().is_none() {
-                    changing.extend(request.edits.iter().map(|(name, edit)| (name.clone(), edit.content.clone())));
+                    changing.extend(
+                        request
+                            .edits
+                            .iter()
+                            .map(|(name, edit)| (name.clone(), edit.content.clone())),
+                    );
                     return Ok(Claim(self.clone(), request.clone()));
                 }
-                if let Some((name, _)) = taken.find(|(_, is_same)| !is_same || request.is_rollback) {
-                    return Err(ChangeError::Concurrent(format!("another change of `{name}` is under way at this node")));
+                if let Some((name, _)) = taken.find(|(_, is_same)| !is_same || request.is_rollback)
+                {
+                    return Err(ChangeError::Concurrent(format!(
+                        "another change of `{name}` is under way at this node"
+                    )));
                 }
             }
             ended.await;
         }
     }
 
-    async fn report_of_same(self: &Arc<Self>, request: &ChangeRequest, draft: &Draft) -> ChangeReport {
+    async fn report_of_same(
+        self: &Arc<Self>,
+        request: &ChangeRequest,
+        draft: &Draft,
+    ) -> ChangeReport {
         let mut report = draft.report(request);
         report.members = Some(holding(&self.survey().await));
         report
@@ -193,23 +258,56 @@ impl Documents {
     ) -> Result<(Draft, Vec<MemberNote>), ChangeError> {
         let _turn = self.commit_turn.lock().await;
         // Other documents may have changed meanwhile, and the change has to fit them. Its own must not have.
-        let again = request.expecting(|document| Expectation::Revision(tried.change.of(document).and_then(|head| head.revision.parent)));
-        let is_current = self.offload(|it| it.composer.current(it.world.now()).id).await == tried.base.id;
+        let again = request.expecting(|document| {
+            Expectation::Revision(
+                tried
+                    .change
+                    .of(document)
+                    .and_then(|head| head.revision.parent),
+            )
+        });
+        let is_current = self
+            .offload(|it| it.composer.current(it.world.now()).id)
+            .await
+            == tried.base.id;
         let draft = match is_current {
             true => tried.clone(),
-            false => self.draft_offloaded(&again).await.map_err(|error| self.overtaken(error))?,
+            false => self
+                .draft_offloaded(&again)
+                .await
+                .map_err(|error| self.overtaken(error))?,
         };
         if !draft.is_needed() {
-            return Err(ChangeError::Concurrent("the same change was applied first".into()));
+            return Err(ChangeError::Concurrent(
+                "the same change was applied first".into(),
+            ));
         }
         // A route that is new with this change may have lost its provider during the trial.
-        let protected: BTreeSet<&Arc<str>> = draft.change.heads().iter().flat_map(|head| &head.revision.protected).collect();
-        let unprotected = tried.change.heads().iter().flat_map(|head| &head.revision.protected).filter(|id| !protected.contains(id));
-        let opened: Vec<Arc<str>> = draft.diff.opened.iter().chain(unprotected).cloned().collect();
+        let protected: BTreeSet<&Arc<str>> = draft
+            .change
+            .heads()
+            .iter()
+            .flat_map(|head| &head.revision.protected)
+            .collect();
+        let unprotected = tried
+            .change
+            .heads()
+            .iter()
+            .flat_map(|head| &head.revision.protected)
+            .filter(|id| !protected.contains(id));
+        let opened: Vec<Arc<str>> = draft
+            .diff
+            .opened
+            .iter()
+            .chain(unprotected)
+            .cloned()
+            .collect();
         if !opened.is_empty() && !request.allow_open {
             return Err(ChangeError::Opens(opened));
         }
-        let silent = self.prepare_everywhere(request, &draft.change, survey).await?;
+        let silent = self
+            .prepare_everywhere(request, &draft.change, survey)
+            .await?;
         let documents = self.clone();
         let change = draft.change.clone();
         let storing = tokio::spawn(async move {
@@ -218,13 +316,25 @@ impl Documents {
             documents.offload(move |_| stored(&change)).await;
             Ok(())
         });
-        storing.await.unwrap_or_else(|_| Err(ChangeError::NotWritten("the node ends".into()))).map(|()| (draft, silent))
+        storing
+            .await
+            .unwrap_or_else(|_| Err(ChangeError::NotWritten("the node ends".into())))
+            .map(|()| (draft, silent))
     }
 
     fn overtaken(&self, error: ChangeError) -> ChangeError {
-        let ChangeError::Outdated(document) = &error else { return error };
-        let latest = self.library.with_heads(|heads| heads.of(document).max_by_key(|head| head.order()).cloned());
-        latest.map_or(error, |latest| ChangeError::Concurrent(format!("another change was applied first: {}", describe(&latest))))
+        let ChangeError::Outdated(document) = &error else {
+            return error;
+        };
+        let latest = self
+            .library
+            .with_heads(|heads| heads.of(document).max_by_key(|head| head.order()).cloned());
+        latest.map_or(error, |latest| {
+            ChangeError::Concurrent(format!(
+                "another change was applied first: {}",
+                describe(&latest)
+            ))
+        })
     }
 
     async fn prepare_everywhere(
@@ -236,18 +346,30 @@ impl Documents {
         let head = change.lead();
         let mut refusals = Vec::new();
         let mut silent = Vec::new();
-        for (member, result) in self.run_everywhere(&survey.present, Task::Prepare, head.id).await {
+        for (member, result) in self
+            .run_everywhere(&survey.present, Task::Prepare, head.id)
+            .await
+        {
             match result {
                 Ok(_) => {}
-                Err(error @ CallError::Silent(_)) if request.is_rollback => silent.push((member, error.sentence())),
+                Err(error @ CallError::Silent(_)) if request.is_rollback => {
+                    silent.push((member, error.sentence()))
+                }
                 Err(error) => refusals.push((member, error.sentence())),
             }
         }
         if !refusals.is_empty() {
             return Err(ChangeError::Members(refusals));
         }
-        let has_accepted = |member: &Participant| member.status.follows && silent.iter().all(|(name, _)| *name != member.name);
-        if change.heads().iter().any(|head| head.revision.content.is_some()) && !survey.present.iter().any(has_accepted) {
+        let has_accepted = |member: &Participant| {
+            member.status.follows && silent.iter().all(|(name, _)| *name != member.name)
+        };
+        if change
+            .heads()
+            .iter()
+            .any(|head| head.revision.content.is_some())
+            && !survey.present.iter().any(has_accepted)
+        {
             self.prepare_at_one(&survey.skipped, head).await?;
         }
         Ok(silent)
@@ -255,16 +377,32 @@ impl Documents {
 
     /// Has one member confirm that it can load a configuration change. This is required even if the operator skips members, so that a
     /// document which no member can serve is never stored.
-    async fn prepare_at_one(self: &Arc<Self>, members: &[Participant], head: &Head) -> Result<(), ChangeError> {
+    async fn prepare_at_one(
+        self: &Arc<Self>,
+        members: &[Participant],
+        head: &Head,
+    ) -> Result<(), ChangeError> {
         let mut refusals = Vec::new();
         for member in members.iter().filter(|member| member.status.follows) {
-            let Err(error) = self.run_task(&member.name, Task::Prepare, head.id).await else { return Ok(()) };
-            refusals.push((member.name.clone(), format!("{}; one member has to accept a change, whichever are skipped", error.sentence())));
+            let Err(error) = self.run_task(&member.name, Task::Prepare, head.id).await else {
+                return Ok(());
+            };
+            refusals.push((
+                member.name.clone(),
+                format!(
+                    "{}; one member has to accept a change, whichever are skipped",
+                    error.sentence()
+                ),
+            ));
             if error.is_fatal() {
                 break;
             }
         }
-        if refusals.is_empty() { Ok(()) } else { Err(ChangeError::Members(refusals)) }
+        if refusals.is_empty() {
+            Ok(())
+        } else {
+            Err(ChangeError::Members(refusals))
+        }
     }
 
     /// Stores a configuration change at this node. Its contents (blobs) reach the disk before the replicated records that refer to them,
@@ -275,26 +413,52 @@ impl Documents {
         match timeout(DISK_TIMEOUT, self.store()).await {
             Ok(Ok(())) => {}
             Ok(Err(StoreError::NoStateDir)) => {
-                return Err(ChangeError::NotWritten("this node has no `state_dir` in [node], so it could not store the change".into()));
+                return Err(ChangeError::NotWritten(
+                    "this node has no `state_dir` in [node], so it could not store the change"
+                        .into(),
+                ));
             }
-            Ok(Err(error)) => return Err(ChangeError::NotWritten(format!("{error}; another node can take the change"))),
+            Ok(Err(error)) => {
+                return Err(ChangeError::NotWritten(format!(
+                    "{error}; another node can take the change"
+                )));
+            }
             Err(_) => {
-                return Err(ChangeError::NotWritten("the disk of this node does not respond; another node can take the change".into()));
+                return Err(ChangeError::NotWritten(
+                    "the disk of this node does not respond; another node can take the change"
+                        .into(),
+                ));
             }
         }
-        self.write_records(change.heads()).await.map_err(|error| ChangeError::NotWritten(error.to_string()))?;
+        self.write_records(change.heads())
+            .await
+            .map_err(|error| ChangeError::NotWritten(error.to_string()))?;
         let ids: Vec<_> = change.heads().iter().map(|head| head.id).collect();
         self.offload(move |it| it.library.admit(&ids)).await;
         self.serving.work_available.notify_one();
-        let others = if change.heads().len() > 1 { format!("; one change of {} documents", change.heads().len()) } else { String::new() };
-        self.log("applied", id.short(), format!("applied: {}{others}", describe(change.lead())));
+        let others = if change.heads().len() > 1 {
+            format!("; one change of {} documents", change.heads().len())
+        } else {
+            String::new()
+        };
+        self.log(
+            "applied",
+            id.short(),
+            format!("applied: {}{others}", describe(change.lead())),
+        );
         Ok(())
     }
 
     pub(super) async fn write_records(&self, heads: &[Arc<Head>]) -> Result<(), RecordWriteError> {
         let records = self.node.records.clone();
-        let edits = heads.iter().map(|head| head.record().edit(head.revision.author.clone())).collect();
-        let written = offload_in_order(&*self.world, WorkQueue::RecordStore, move || records.write(edits)).await?;
+        let edits = heads
+            .iter()
+            .map(|head| head.record().edit(head.revision.author.clone()))
+            .collect();
+        let written = offload_in_order(&*self.world, WorkQueue::RecordStore, move || {
+            records.write(edits)
+        })
+        .await?;
         if let Some(cluster_node) = &self.node.cluster_node {
             cluster_node.send_records(&written);
         }
@@ -303,13 +467,28 @@ impl Documents {
 
     /// Adds to the report of a configuration change which members serve it, and what has become of it if another one was made at the same
     /// time.
-    async fn add_uptake(self: &Arc<Self>, report: &mut ChangeReport, change: &Change, survey: Survey, skipped: Vec<MemberNote>) {
+    async fn add_uptake(
+        self: &Arc<Self>,
+        report: &mut ChangeReport,
+        change: &Change,
+        survey: Survey,
+        skipped: Vec<MemberNote>,
+    ) {
         let head = change.lead();
         let begun = self.world.now();
         let wait = |name: Arc<str>| async move {
             loop {
-                let uptake = self.call(&name, Call::Await { change: head.record() }).await;
-                if !matches!(uptake, Ok(Uptake::NotYet)) || self.world.now().saturating_duration_since(begun) >= UPTAKE_WAIT {
+                let uptake = self
+                    .call(
+                        &name,
+                        Call::Await {
+                            change: head.record(),
+                        },
+                    )
+                    .await;
+                if !matches!(uptake, Ok(Uptake::NotYet))
+                    || self.world.now().saturating_duration_since(begun) >= UPTAKE_WAIT
+                {
                     return (name, uptake);
                 }
             }
@@ -318,8 +497,15 @@ impl Documents {
         let mut serving = Vec::new();
         let mut with_files = Vec::new();
         let mut missing = [survey.away, skipped].concat();
-        let empty: BTreeSet<Arc<str>> = survey.present.iter().filter(|it| it.status.serves_nothing).map(|it| it.name.clone()).collect();
-        for (name, uptake) in join_all(survey.present.into_iter().map(|member| wait(member.name))).await {
+        let empty: BTreeSet<Arc<str>> = survey
+            .present
+            .iter()
+            .filter(|it| it.status.serves_nothing)
+            .map(|it| it.name.clone())
+            .collect();
+        for (name, uptake) in
+            join_all(survey.present.into_iter().map(|member| wait(member.name))).await
+        {
             match uptake {
                 Ok(Uptake::Serves) => serving.push(name),
                 Ok(Uptake::ServesFiles) => with_files.push(name),
@@ -327,8 +513,13 @@ impl Documents {
                     is_overtaken = true;
                     missing.push((name, why));
                 }
-                Ok(Uptake::Holds(why)) => missing.push((name.clone(), format!("it {}", hold_sentence(empty.contains(&name), &why)))),
-                Ok(Uptake::NotYet) => missing.push((name, "it does not serve the change yet".into())),
+                Ok(Uptake::Holds(why)) => missing.push((
+                    name.clone(),
+                    format!("it {}", hold_sentence(empty.contains(&name), &why)),
+                )),
+                Ok(Uptake::NotYet) => {
+                    missing.push((name, "it does not serve the change yet".into()))
+                }
                 Err(error) => missing.push((name, error.sentence())),
             }
         }
@@ -344,10 +535,19 @@ impl Documents {
         let waited_until = self.world.now() + UPTAKE_WAIT;
         report.conflict = Some(loop {
             let change = change.clone();
-            let first = move |it: &Self| change.heads().iter().find_map(|head| it.conflict_of(&head.revision.document, head.id));
+            let first = move |it: &Self| {
+                change
+                    .heads()
+                    .iter()
+                    .find_map(|head| it.conflict_of(&head.revision.document, head.id))
+            };
             let conflict = self.offload(first).await;
             let left = waited_until.saturating_duration_since(self.world.now());
-            if conflict.is_some() || !is_overtaken || left.is_zero() || !matches!(timeout(left, attempts.changed()).await, Ok(Ok(()))) {
+            if conflict.is_some()
+                || !is_overtaken
+                || left.is_zero()
+                || !matches!(timeout(left, attempts.changed()).await, Ok(Ok(())))
+            {
                 break conflict;
             }
         });
@@ -357,19 +557,36 @@ impl Documents {
 /// Lists the members that do not serve all of the stored configuration. A dry run compares a proposed change with the stored configuration,
 /// not with what these members serve.
 fn holding(survey: &Survey) -> Vec<MemberDocuments> {
-    survey.present.iter().filter(|member| member.status.hold.is_some()).map(member_report).collect()
+    survey
+        .present
+        .iter()
+        .filter(|member| member.status.hold.is_some())
+        .map(member_report)
+        .collect()
 }
 
 /// Takes the members that the operator skips out of a configuration change, and returns them. Fails for a member whose release is too old,
 /// unless it is skipped or this is a rollback.
 fn leave_out(survey: &mut Survey, request: &ChangeRequest) -> Result<Vec<MemberNote>, ChangeError> {
     let is_skipped = |name: &str| request.skip.iter().any(|skipped| skipped == name);
-    let older = survey.older.iter().map(|name| (name.clone(), CallError::OlderRelease.sentence()));
-    let (mut skipped, stopping): (Vec<MemberNote>, Vec<MemberNote>) = older.partition(|(name, _)| request.is_rollback || is_skipped(name));
+    let older = survey
+        .older
+        .iter()
+        .map(|name| (name.clone(), CallError::OlderRelease.sentence()));
+    let (mut skipped, stopping): (Vec<MemberNote>, Vec<MemberNote>) =
+        older.partition(|(name, _)| request.is_rollback || is_skipped(name));
     if !stopping.is_empty() {
         return Err(ChangeError::Members(stopping));
     }
-    survey.skipped = survey.present.extract_if(.., |member| is_skipped(&member.name)).collect();
-    skipped.extend(survey.skipped.iter().map(|member| (member.name.clone(), "it was skipped".into())));
+    survey.skipped = survey
+        .present
+        .extract_if(.., |member| is_skipped(&member.name))
+        .collect();
+    skipped.extend(
+        survey
+            .skipped
+            .iter()
+            .map(|member| (member.name.clone(), "it was skipped".into())),
+    );
     Ok(skipped)
 }

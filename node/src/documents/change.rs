@@ -49,9 +49,18 @@ pub(crate) struct DocumentEdit {
 
 impl ChangeRequest {
     /// Adds an edit of a configuration document to the change request, and records that document as the one that the operator has named.
-    pub(crate) fn of(mut self, document: &str, content: Option<Arc<DocumentContent>>, expected: Expectation) -> Self {
-        self.edits.insert(document.into(), DocumentEdit { content, expected });
-        Self { named: Some(document.into()), ..self }
+    pub(crate) fn of(
+        mut self,
+        document: &str,
+        content: Option<Arc<DocumentContent>>,
+        expected: Expectation,
+    ) -> Self {
+        self.edits
+            .insert(document.into(), DocumentEdit { content, expected });
+        Self {
+            named: Some(document.into()),
+            ..self
+        }
     }
 
     /// Lists the names of the changed documents, for use in a sentence.
@@ -110,22 +119,35 @@ impl From<Unusable> for ChangeError {
 impl fmt::Display for ChangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Invalid(problems) | Self::InUse(problems) => f.write_str(&Unusable::Problems(problems.clone()).summary()),
+            Self::Invalid(problems) | Self::InUse(problems) => {
+                f.write_str(&Unusable::Problems(problems.clone()).summary())
+            }
             Self::Opens(routes) => {
                 let routes = some_of(routes.iter().map(ToString::to_string).collect(), ", ");
-                write!(f, "requests that need credentials or an allowed network now would be open to every caller: {routes}")
+                write!(
+                    f,
+                    "requests that need credentials or an allowed network now would be open to \
+                     every caller: {routes}"
+                )
             }
             Self::Confined(why) | Self::Concurrent(why) | Self::NotWritten(why) => f.write_str(why),
-            Self::LeavesNoRoute => {
-                f.write_str("no document would have a route; if that is intended, use `shoal config remove` or `shoal apply`")
+            Self::LeavesNoRoute => f.write_str(
+                "no document would have a route; if that is intended, use `shoal config remove` or \
+                 `shoal apply`",
+            ),
+            Self::Outdated(document) => {
+                write!(f, "the document `{document}` has changed since it was read")
             }
-            Self::Outdated(document) => write!(f, "the document `{document}` has changed since it was read"),
             Self::TakenBack((member, why)) | Self::UnexpectedRefusals((member, why)) => {
                 write!(f, "the trial on {member} has failed: {why}")
             }
-            Self::Members(refusals) => {
-                f.write_str(&some_of(refusals.iter().map(|(member, why)| format!("{member}: {why}")).collect(), "; "))
-            }
+            Self::Members(refusals) => f.write_str(&some_of(
+                refusals
+                    .iter()
+                    .map(|(member, why)| format!("{member}: {why}"))
+                    .collect(),
+                "; ",
+            )),
         }
     }
 }

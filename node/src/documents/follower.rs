@@ -35,7 +35,14 @@ impl BackgroundTask for Follower {
         // Side by side, so that a peer or a disk that hangs does not keep a trial from ending.
         Box::pin(async move {
             let it = &self.0;
-            tokio::join!(it.follow_records(), it.keep_serving(), it.keep_stored(), it.keep_tidy(), it.free_after_changes()).0
+            tokio::join!(
+                it.follow_records(),
+                it.keep_serving(),
+                it.keep_stored(),
+                it.keep_tidy(),
+                it.free_after_changes()
+            )
+            .0
         })
     }
 
@@ -83,22 +90,39 @@ impl Documents {
 
     /// Returns the replicated records of configuration changes that this node has not yet added to its library of documents.
     pub(super) fn pending_changes(&self) -> Vec<ChangeRecord> {
-        self.node.records.unfollowed_changes(|it| self.library.with_heads(|heads| heads.has(&it.document, &it.node, it.stamp)))
+        self.node.records.unfollowed_changes(|it| {
+            self.library
+                .with_heads(|heads| heads.has(&it.document, &it.node, it.stamp))
+        })
     }
 
     /// Fetches the contents of configuration changes from peers, and adds the changes to the node's document store. `pending` has the
     /// latest first.
     async fn fetch_changes(self: &Arc<Self>, pending: &[ChangeRecord]) {
         let ids: Vec<BlobId> = pending.iter().map(|change| change.revision).collect();
-        let latest = self.library.with_heads(|heads| heads.latest().map(|latest| latest.revision.stamp));
-        for change in pending.iter().take(LISTS_TRIED).filter(|change| Some(change.stamp) >= latest) {
-            if self.fetch_revisions(&[change.revision], true, &change.node).await.is_ok() {
+        let latest = self
+            .library
+            .with_heads(|heads| heads.latest().map(|latest| latest.revision.stamp));
+        for change in pending
+            .iter()
+            .take(LISTS_TRIED)
+            .filter(|change| Some(change.stamp) >= latest)
+        {
+            if self
+                .fetch_revisions(&[change.revision], true, &change.node)
+                .await
+                .is_ok()
+            {
                 break;
             }
         }
         // What is missing is asked for again.
         let _ = self.fetch_revisions(&ids, false, &pending[0].node).await;
-        if !self.offload(move |it| it.library.admit(&ids)).await.is_empty() {
+        if !self
+            .offload(move |it| it.library.admit(&ids))
+            .await
+            .is_empty()
+        {
             self.serving.work_available.notify_one();
         }
     }
@@ -107,8 +131,22 @@ impl Documents {
         loop {
             self.refresh().await;
             let woken = self.serving.work_available.notified();
-            match self.serving.deadline().into_iter().chain(self.library.guard(|guard| guard.deadline())).min() {
-                Some(deadline) => _ = timeout(deadline.saturating_duration_since(self.world.now()).max(FETCH_AGAIN_MIN), woken).await,
+            match self
+                .serving
+                .deadline()
+                .into_iter()
+                .chain(self.library.guard(|guard| guard.deadline()))
+                .min()
+            {
+                Some(deadline) => {
+                    _ = timeout(
+                        deadline
+                            .saturating_duration_since(self.world.now())
+                            .max(FETCH_AGAIN_MIN),
+                        woken,
+                    )
+                    .await
+                }
                 None => woken.await,
             }
             self.library.guard(|guard| guard.advance(self.world.now()));
@@ -133,8 +171,16 @@ impl Documents {
         let before = self.library.trouble();
         let write = move || library.write();
         let stored = offload_in_order(&*self.world, WorkQueue::Documents, write).await;
-        if let Some(error) = stored.as_ref().err().filter(|error| before.as_ref() != Some(error) && **error != StoreError::NoStateDir) {
-            self.log("not_stored", &*self.name, format!("{error}; changes of other nodes are served, and this node takes none"));
+        if let Some(error) = stored
+            .as_ref()
+            .err()
+            .filter(|error| before.as_ref() != Some(error) && **error != StoreError::NoStateDir)
+        {
+            self.log(
+                "not_stored",
+                &*self.name,
+                format!("{error}; changes of other nodes are served, and this node takes none"),
+            );
         }
         stored
     }
@@ -154,7 +200,11 @@ impl Documents {
         loop {
             // A new node fetches the history as soon as it has its first change.
             if self.library.with_heads(|heads| heads.latest().is_none()) {
-                let _ = timeout(TIDY_INTERVAL, attempts.wait_for(|()| self.library.generation() > 0)).await;
+                let _ = timeout(
+                    TIDY_INTERVAL,
+                    attempts.wait_for(|()| self.library.generation() > 0),
+                )
+                .await;
             }
             self.composer.forget_assembled();
             self.jobs.forget_unclaimed(self.world.now());
@@ -178,7 +228,12 @@ impl Documents {
             // An error is logged, and the next write tries again.
             let _ = self.store().await;
             if self.library.with_heads(|heads| heads.latest().is_some()) {
-                sleep(if self.node.records.catching_up().is_some() { FETCH_AGAIN_MAX } else { TIDY_INTERVAL }).await;
+                sleep(if self.node.records.catching_up().is_some() {
+                    FETCH_AGAIN_MAX
+                } else {
+                    TIDY_INTERVAL
+                })
+                .await;
             }
         }
     }
@@ -186,10 +241,20 @@ impl Documents {
     /// Rewrites the replicated records that announce the configuration changes made through this node, if those records are missing because
     /// the file that stores them was lost.
     async fn announce_own_changes(self: &Arc<Self>) {
-        let own = self.library.with_heads(|heads| heads.iter().filter(|head| head.revision.node == self.name).cloned().collect::<Vec<_>>());
+        let own = self.library.with_heads(|heads| {
+            heads
+                .iter()
+                .filter(|head| head.revision.node == self.name)
+                .cloned()
+                .collect::<Vec<_>>()
+        });
         for head in own {
             let record = head.record();
-            if self.node.records.with_document_records(|records| records.get(&record.id()).is_none_or(|held| held.stamp < record.stamp)) {
+            if self.node.records.with_document_records(|records| {
+                records
+                    .get(&record.id())
+                    .is_none_or(|held| held.stamp < record.stamp)
+            }) {
                 // If this fails, it is tried again in the next round.
                 let _ = self.write_records(&[head]).await;
             }

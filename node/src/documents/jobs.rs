@@ -36,12 +36,19 @@ struct Job {
 }
 
 impl Jobs {
-    pub(super) fn start(&self, id: u64, now: Instant, work: impl Future<Output = JobResult> + Send + 'static) -> Result<(), String> {
+    pub(super) fn start(
+        &self,
+        id: u64,
+        now: Instant,
+        work: impl Future<Output = JobResult> + Send + 'static,
+    ) -> Result<(), String> {
         let mut jobs = lock(&self.0);
         if jobs.contains_key(&id) {
             return Ok(());
         }
-        jobs.retain(|_, job| !job.is_answered || now.saturating_duration_since(job.asked) < ANSWERED_KEPT);
+        jobs.retain(|_, job| {
+            !job.is_answered || now.saturating_duration_since(job.asked) < ANSWERED_KEPT
+        });
         if jobs.len() >= JOBS_MAX {
             jobs.retain(|_, job| !job.is_answered);
         }
@@ -49,7 +56,14 @@ impl Jobs {
             return Err(format!("it is already checking {JOBS_MAX} drafts"));
         }
         let (sender, result) = watch::channel(None);
-        jobs.insert(id, Job { result, asked: now, is_answered: false });
+        jobs.insert(
+            id,
+            Job {
+                result,
+                asked: now,
+                is_answered: false,
+            },
+        );
         tokio::spawn(async move { sender.send_replace(Some(work.await)) });
         Ok(())
     }
@@ -60,9 +74,17 @@ impl Jobs {
             job.asked = now;
             job.result.clone()
         });
-        let Some(mut result) = job else { return Some(Err(RESTARTED.into())) };
-        let ended = tokio::time::timeout(CALL_WAIT, result.wait_for(Option::is_some)).await.ok()?.ok().and_then(|ended| ended.clone());
-        lock(&self.0).entry(id).and_modify(|job| job.is_answered = true);
+        let Some(mut result) = job else {
+            return Some(Err(RESTARTED.into()));
+        };
+        let ended = tokio::time::timeout(CALL_WAIT, result.wait_for(Option::is_some))
+            .await
+            .ok()?
+            .ok()
+            .and_then(|ended| ended.clone());
+        lock(&self.0)
+            .entry(id)
+            .and_modify(|job| job.is_answered = true);
         ended.or_else(|| Some(Err(PANICKED.into())))
     }
 
@@ -82,7 +104,10 @@ mod tests {
         let (jobs, now) = (Jobs::default(), RealWorld::new().now());
         for id in 0..2 * JOBS_MAX as u64 {
             for result in ["first", "second"] {
-                assert_eq!(jobs.start(id, now, async move { Ok(result.into()) }), Ok(()));
+                assert_eq!(
+                    jobs.start(id, now, async move { Ok(result.into()) }),
+                    Ok(())
+                );
                 assert_eq!(jobs.result(id, now).await, Some(Ok("first".into())));
             }
         }

@@ -11,29 +11,51 @@ use std::sync::Arc;
 impl Documents {
     /// Describes the messages that would be left in these queues, in a sentence for each that may have some. `is_for_cluster` counts the
     /// disks of all members, not only this node's.
-    pub(crate) async fn left_behind(&self, queues: &[Arc<QueueConfig>], is_for_cluster: bool) -> Vec<String> {
+    pub(crate) async fn left_behind(
+        &self,
+        queues: &[Arc<QueueConfig>],
+        is_for_cluster: bool,
+    ) -> Vec<String> {
         let mut sentences = Vec::new();
         for config in queues {
             let name = &config.name;
             let queue = self.node.queues.get_or_add(&config.name);
             let (counts, place) = match config.store {
-                QueueStore::Disk { .. } => (self.count_on_disks(name, is_for_cluster).await, "on disk"),
+                QueueStore::Disk { .. } => {
+                    (self.count_on_disks(name, is_for_cluster).await, "on disk")
+                }
                 QueueStore::Redis { .. } => {
-                    let counts = RedisQueue { store: &self.node.outbound.redis_queues, queue: &queue, world: &*self.world }.counts().await;
-                    (counts.map_or((0, 0, false), |(waiting, dead)| (waiting, dead, true)), "in Redis")
+                    let counts = RedisQueue {
+                        store: &self.node.outbound.redis_queues,
+                        queue: &queue,
+                        world: &*self.world,
+                    }
+                    .counts()
+                    .await;
+                    (
+                        counts.map_or((0, 0, false), |(waiting, dead)| (waiting, dead, true)),
+                        "in Redis",
+                    )
                 }
                 QueueStore::Amqp(_) | QueueStore::Servicebus(_) => {
-                    sentences
-                        .extend(config.deliver.as_ref().map(|_| format!("what queue `{name}` has in its broker stays there, undelivered")));
+                    sentences.extend(config.deliver.as_ref().map(|_| {
+                        format!("what queue `{name}` has in its broker stays there, undelivered")
+                    }));
                     continue;
                 }
             };
             let (waiting, dead, is_whole) = counts;
             let way = format!("`shoal queues move {name} --to QUEUE` moves them");
-            let rest = if is_whole { "" } else { ", and perhaps more that cannot be counted now" };
+            let rest = if is_whole {
+                ""
+            } else {
+                ", and perhaps more that cannot be counted now"
+            };
             if waiting + dead > 0 || !is_whole {
-                sentences
-                    .push(format!("queue `{name}` leaves {waiting} waiting messages and {dead} dead letters behind {place}{rest}; {way}"));
+                sentences.push(format!(
+                    "queue `{name}` leaves {waiting} waiting messages and {dead} dead letters \
+                     behind {place}{rest}; {way}"
+                ));
             }
         }
         sentences
@@ -46,10 +68,25 @@ impl Documents {
         if let Some(cluster) = &self.node.cluster_node
             && is_for_cluster
         {
-            let answers = [cluster.command_queue(&order).await, cluster.gone_members(self.world.now())];
+            let answers = [
+                cluster.command_queue(&order).await,
+                cluster.gone_members(self.world.now()),
+            ];
             pages.extend(answers.into_iter().flatten().map(|answer| answer.page));
         }
-        let sum = |name: &str| pages.iter().flatten().filter_map(|page| page[name].as_u64()).sum();
-        (sum("waiting"), sum("dead"), pages.iter().all(|page| page.as_ref().is_ok_and(|page| page["error"].is_null())))
+        let sum = |name: &str| {
+            pages
+                .iter()
+                .flatten()
+                .filter_map(|page| page[name].as_u64())
+                .sum()
+        };
+        (
+            sum("waiting"),
+            sum("dead"),
+            pages
+                .iter()
+                .all(|page| page.as_ref().is_ok_and(|page| page["error"].is_null())),
+        )
     }
 }

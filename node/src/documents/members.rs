@@ -79,7 +79,9 @@ impl CallError {
         match self {
             Self::Silent(why) => format!("it has stopped answering ({why})"),
             Self::Refused(why) => why.clone(),
-            Self::OlderRelease => "its release has no documents, so it would go on with its own file".into(),
+            Self::OlderRelease => {
+                "its release has no documents, so it would go on with its own file".into()
+            }
         }
     }
 }
@@ -93,22 +95,52 @@ pub(super) struct Impact {
 
 impl Impact {
     pub(super) fn shown(&self, survey: &Survey) -> DraftImpact {
-        let failed = self.failures.iter().map(|(name, error)| (name.clone(), error.sentence()));
-        let older = survey.older.iter().map(|name| (name.clone(), "its release keeps no sample".to_string()));
-        let missing: Vec<MemberNote> = failed.chain(older).chain(survey.away.iter().cloned()).collect();
-        DraftImpact { text: self.report.text(), report: self.report.clone(), missing: Some(shown_notes(&missing)), judged: None }
+        let failed = self
+            .failures
+            .iter()
+            .map(|(name, error)| (name.clone(), error.sentence()));
+        let older = survey
+            .older
+            .iter()
+            .map(|name| (name.clone(), "its release keeps no sample".to_string()));
+        let missing: Vec<MemberNote> = failed
+            .chain(older)
+            .chain(survey.away.iter().cloned())
+            .collect();
+        DraftImpact {
+            text: self.report.text(),
+            report: self.report.clone(),
+            missing: Some(shown_notes(&missing)),
+            judged: None,
+        }
     }
 }
 
 pub(super) fn shown_notes(notes: &[MemberNote]) -> Vec<SilentMember> {
-    notes.iter().map(|(name, why)| SilentMember { name: name.to_string(), why: why.clone() }).collect()
+    notes
+        .iter()
+        .map(|(name, why)| SilentMember {
+            name: name.to_string(),
+            why: why.clone(),
+        })
+        .collect()
 }
 
 impl Documents {
     /// Returns the other members of the cluster that have not left.
     pub(super) fn other_members(&self) -> Vec<OtherMember> {
-        let Some(view) = self.node.cluster_node.as_ref().map(|node| node.operator_view()) else { return Vec::new() };
-        let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
+        let Some(view) = self
+            .node
+            .cluster_node
+            .as_ref()
+            .map(|node| node.operator_view())
+        else {
+            return Vec::new();
+        };
+        let others = view
+            .members
+            .values()
+            .filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         others
             .map(|it| OtherMember {
                 name: it.name.clone(),
@@ -122,39 +154,78 @@ impl Documents {
     /// Waits up to `GOSSIP_WAIT` until gossip lists `member`. A node that has just joined may be called by a member that it cannot ask yet.
     pub(super) async fn wait_until_known(&self, member: &str) {
         let ends = self.world.now() + GOSSIP_WAIT;
-        let is_known = || *member == *self.name || self.other_members().iter().any(|other| other.is_alive && *other.name == *member);
+        let is_known = || {
+            *member == *self.name
+                || self
+                    .other_members()
+                    .iter()
+                    .any(|other| other.is_alive && *other.name == *member)
+        };
         while !is_known() && self.world.now() < ends {
             tokio::time::sleep(GOSSIP_WAIT / 50).await;
         }
     }
 
-    pub(super) async fn ask(&self, member: &str, page: &str, query: &str, within: Duration) -> Result<Bytes, CallError> {
-        let cluster_node = self.node.cluster_node.as_ref().ok_or(CallError::Silent("this node is in no cluster".into()))?;
-        cluster_node.document_page(member, page, query, within).await.map_err(|failure| match failure {
-            DocumentApiError::Unknown => CallError::OlderRelease,
-            DocumentApiError::Unreachable(why) => CallError::Silent(why),
-        })
+    pub(super) async fn ask(
+        &self,
+        member: &str,
+        page: &str,
+        query: &str,
+        within: Duration,
+    ) -> Result<Bytes, CallError> {
+        let cluster_node = self
+            .node
+            .cluster_node
+            .as_ref()
+            .ok_or(CallError::Silent("this node is in no cluster".into()))?;
+        cluster_node
+            .document_page(member, page, query, within)
+            .await
+            .map_err(|failure| match failure {
+                DocumentApiError::Unknown => CallError::OlderRelease,
+                DocumentApiError::Unreachable(why) => CallError::Silent(why),
+            })
     }
 
-    pub(super) async fn call<T: DeserializeOwned>(self: &Arc<Self>, member: &str, call: Call) -> Result<T, CallError> {
+    pub(super) async fn call<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        member: &str,
+        call: Call,
+    ) -> Result<T, CallError> {
         let unreadable = |_| CallError::Refused("its answer cannot be read by this release".into());
         let reply = match *member == *self.name {
             true => self.answer(call).await,
-            false => {
-                serde_json::from_slice(&self.ask(member, CALL_PAGE, &json!(call).to_string(), CALL_TIMEOUT).await?).map_err(unreadable)?
-            }
+            false => serde_json::from_slice(
+                &self
+                    .ask(member, CALL_PAGE, &json!(call).to_string(), CALL_TIMEOUT)
+                    .await?,
+            )
+            .map_err(unreadable)?,
         };
         serde_json::from_value(reply.map_err(CallError::Refused)?).map_err(unreadable)
     }
 
     /// Has a member evaluate, try or prepare a configuration revision that this node has, and waits for the result.
-    pub(super) async fn run_task(self: &Arc<Self>, member: &str, task: Task, revision: BlobId) -> Result<Value, CallError> {
+    pub(super) async fn run_task(
+        self: &Arc<Self>,
+        member: &str,
+        task: Task,
+        revision: BlobId,
+    ) -> Result<Value, CallError> {
         let job = self.world.random_u64();
         let begun = self.world.now();
-        let mut call = Call::Start { job, task, revision, from: self.name.clone() };
+        let mut call = Call::Start {
+            job,
+            task,
+            revision,
+            from: self.name.clone(),
+        };
         let mut progress = None;
         while self.world.now() < progress.unwrap_or(begun).min(begun + TRANSFER_MAX) + JOB_TIMEOUT {
-            let mut reply: Value = match self.call(member, std::mem::replace(&mut call, Call::Continue { job })).await {
+            let mut reply: Value = match self
+                .call(member, std::mem::replace(&mut call, Call::Continue { job }))
+                .await
+            {
                 // The transfer itself may have delayed the call.
                 Err(CallError::Silent(_)) if self.may_still_answer(member, progress) => {
                     tokio::time::sleep(super::jobs::CALL_WAIT).await;
@@ -168,10 +239,14 @@ impl Documents {
             if reply["transferring"] == true {
                 let now = self.world.now();
                 progress = Some(now);
-                self.offload(move |it| it.library.touch(revision, now)).await;
+                self.offload(move |it| it.library.touch(revision, now))
+                    .await;
             }
         }
-        Err(CallError::Refused(format!("it has not loaded the change in {} s", JOB_TIMEOUT.as_secs())))
+        Err(CallError::Refused(format!(
+            "it has not loaded the change in {} s",
+            JOB_TIMEOUT.as_secs()
+        )))
     }
 
     /// Runs a task for a proposed configuration at all members. Loading the configuration may crash a node, so the first member does it
@@ -186,7 +261,9 @@ impl Documents {
             let name = member.name.clone();
             async move { (name.clone(), self.run_task(&name, task, revision).await) }
         };
-        let Some((first, others)) = members.split_first() else { return Vec::new() };
+        let Some((first, others)) = members.split_first() else {
+            return Vec::new();
+        };
         let mut results = vec![run(first).await];
         if !matches!(&results[0].1, Err(error) if error.is_fatal()) {
             results.extend(join_all(others.iter().map(run).collect::<Vec<_>>()).await);
@@ -194,14 +271,24 @@ impl Documents {
         results
     }
 
-    pub(super) async fn impact(self: &Arc<Self>, members: &[Participant], revision: BlobId) -> Impact {
+    pub(super) async fn impact(
+        self: &Arc<Self>,
+        members: &[Participant],
+        revision: BlobId,
+    ) -> Impact {
         let mut impact = Impact::default();
         for (name, result) in self.run_everywhere(members, Task::Impact, revision).await {
             match result {
                 Ok(report) => {
                     let report: ImpactReport = serde_json::from_value(report).unwrap_or_default();
-                    let is_earlier = members.iter().any(|member| member.name == name && !member.status.knows_sets);
-                    impact.report.merge(if is_earlier { report.of_earlier_release() } else { report });
+                    let is_earlier = members
+                        .iter()
+                        .any(|member| member.name == name && !member.status.knows_sets);
+                    impact.report.merge(if is_earlier {
+                        report.of_earlier_release()
+                    } else {
+                        report
+                    });
                 }
                 Err(error) => impact.failures.push((name, error)),
             }
@@ -212,7 +299,12 @@ impl Documents {
     /// Whether the members that serve lack as many changes as this node. The only node that had their contents may be lost.
     pub(crate) async fn is_as_current_as_others(self: &Arc<Self>) -> bool {
         let survey = self.survey().await;
-        let fewest = survey.present.iter().filter(|member| member.status.is_ready).map(|member| member.status.fetching).min();
+        let fewest = survey
+            .present
+            .iter()
+            .filter(|member| member.status.is_ready)
+            .map(|member| member.status.fetching)
+            .min();
         fewest.is_some_and(|fewest| fewest >= self.pending_changes().len())
     }
 
@@ -221,21 +313,62 @@ impl Documents {
     pub(super) async fn survey(self: &Arc<Self>) -> Survey {
         let region = self.gateway().node.region.clone();
         let ask = |member: OtherMember| async move {
-            let status = if member.is_alive { self.call(&member.name, Call::Status).await } else { Err(CallError::Silent(String::new())) };
+            let status = if member.is_alive {
+                self.call(&member.name, Call::Status).await
+            } else {
+                Err(CallError::Silent(String::new()))
+            };
             (member, status)
         };
         let mut survey = Survey::default();
-        for (OtherMember { name, region, is_alive, .. }, status) in join_all(self.other_members().into_iter().map(ask)).await {
+        for (
+            OtherMember {
+                name,
+                region,
+                is_alive,
+                ..
+            },
+            status,
+        ) in join_all(self.other_members().into_iter().map(ask)).await
+        {
             match status {
-                Ok(status) => survey.present.push(Participant { name, region, status }),
+                Ok(status) => survey.present.push(Participant {
+                    name,
+                    region,
+                    status,
+                }),
                 Err(CallError::OlderRelease) => survey.older.push(name),
-                Err(error) => survey.away.push((name, if is_alive { error.sentence() } else { "it is gone".into() })),
+                Err(error) => survey.away.push((
+                    name,
+                    if is_alive {
+                        error.sentence()
+                    } else {
+                        "it is gone".into()
+                    },
+                )),
             }
         }
-        survey.present.sort_by_key(|Participant { status, region: its, .. }| {
-            (!status.follows, status.hold.is_some(), !status.is_ready, !status.knows_sets, status.connections == 0, *its != region)
+        survey.present.sort_by_key(
+            |Participant {
+                 status,
+                 region: its,
+                 ..
+             }| {
+                (
+                    !status.follows,
+                    status.hold.is_some(),
+                    !status.is_ready,
+                    !status.knows_sets,
+                    status.connections == 0,
+                    *its != region,
+                )
+            },
+        );
+        survey.present.push(Participant {
+            name: self.name.clone(),
+            region,
+            status: self.member_status(),
         });
-        survey.present.push(Participant { name: self.name.clone(), region, status: self.member_status() });
         survey
     }
 }

@@ -107,14 +107,20 @@ pub(crate) struct OwnReload<'d> {
 
 impl Hold {
     fn unusable(version: &Version, why: String, now: Instant) -> Self {
-        Self { why, retry_at: now + RETRY_INTERVAL, cause: HoldCause::Unusable(version.id) }
+        Self {
+            why,
+            retry_at: now + RETRY_INTERVAL,
+            cause: HoldCause::Unusable(version.id),
+        }
     }
 
     fn allows(&self, wanted: &Version, now: Instant) -> bool {
         now >= self.retry_at
             || match &self.cause {
                 HoldCause::Unusable(list) => *list != wanted.id,
-                HoldCause::Crashes { suspects, .. } => suspects.iter().any(|(name, content)| wanted.contents.get(name) != content.as_ref()),
+                HoldCause::Crashes { suspects, .. } => suspects
+                    .iter()
+                    .any(|(name, content)| wanted.contents.get(name) != content.as_ref()),
             }
     }
 
@@ -123,7 +129,13 @@ impl Hold {
     }
 
     fn reads_current(&self) -> bool {
-        !matches!(self.cause, HoldCause::Crashes { reads_current: false, .. })
+        !matches!(
+            self.cause,
+            HoldCause::Crashes {
+                reads_current: false,
+                ..
+            }
+        )
     }
 }
 
@@ -135,7 +147,18 @@ impl Serving {
     /// Returns when [`Documents::refresh`] is next due: when a trial expires, or a configuration that could not be served is tried again.
     pub(super) fn deadline(&self) -> Option<Instant> {
         let state = self.state();
-        state.trials.values().map(|(_, until)| *until).chain(state.hold.as_ref().map(|hold| hold.retry_at).or(state.retry_held_at)).min()
+        state
+            .trials
+            .values()
+            .map(|(_, until)| *until)
+            .chain(
+                state
+                    .hold
+                    .as_ref()
+                    .map(|hold| hold.retry_at)
+                    .or(state.retry_held_at),
+            )
+            .min()
     }
 }
 
@@ -162,7 +185,10 @@ impl Documents {
         let snapshot = self.node.snapshot.load_full();
         let served = self.serving.state().served.clone();
         if let Some(served) = served {
-            snapshot.purge_scopes.set_confinements(self.offload(move |it| it.composer.confinements(&served)).await);
+            snapshot.purge_scopes.set_confinements(
+                self.offload(move |it| it.composer.confinements(&served))
+                    .await,
+            );
         }
     }
 
@@ -172,31 +198,61 @@ impl Documents {
         let now = self.world.now();
         let drafts: Vec<Change> = {
             let mut state = self.serving.state();
-            let is_stored =
-                |head: &Head| self.library.with_heads(|heads| heads.has(&head.revision.document, &head.revision.node, head.revision.stamp));
-            state.trials.retain(|_, (change, until)| *until > now && !is_stored(change.lead()));
-            let ServingState { trials, watches, .. } = &mut *state;
+            let is_stored = |head: &Head| {
+                self.library.with_heads(|heads| {
+                    heads.has(
+                        &head.revision.document,
+                        &head.revision.node,
+                        head.revision.stamp,
+                    )
+                })
+            };
+            state
+                .trials
+                .retain(|_, (change, until)| *until > now && !is_stored(change.lead()));
+            let ServingState {
+                trials, watches, ..
+            } = &mut *state;
             watches.retain(|id, _| trials.contains_key(id));
-            state.trials.values().map(|(change, _)| change.clone()).collect()
+            state
+                .trials
+                .values()
+                .map(|(change, _)| change.clone())
+                .collect()
         };
-        self.offload(move |it| (it.composer.current(now), it.composer.with_drafts(&drafts, now))).await
+        self.offload(move |it| {
+            (
+                it.composer.current(now),
+                it.composer.with_drafts(&drafts, now),
+            )
+        })
+        .await
     }
 
     async fn switch_to(self: &Arc<Self>, current: &Version, mut wanted: Arc<Version>) {
         let now = self.world.now();
         let (served, hold, is_retry_due) = {
             let mut state = self.serving.state();
-            (state.served.clone(), state.hold.clone(), state.retry_held_at.take_if(|at| *at <= now).is_some())
+            (
+                state.served.clone(),
+                state.hold.clone(),
+                state.retry_held_at.take_if(|at| *at <= now).is_some(),
+            )
         };
         if wanted.merged.heads.latest().is_none() {
             // The first change of a cluster has failed its trial. Otherwise the node has lost its changes, and keeps what it serves.
-            if served.as_ref().is_none_or(|served| served.merged.heads.latest().is_none()) {
+            if served
+                .as_ref()
+                .is_none_or(|served| served.merged.heads.latest().is_none())
+            {
                 self.serving.state().hold = None;
                 return;
             }
             wanted = self.composer.earlier(Default::default(), now);
         }
-        let is_same = served.as_ref().is_some_and(|served| served.contents == wanted.contents);
+        let is_same = served
+            .as_ref()
+            .is_some_and(|served| served.contents == wanted.contents);
         if !is_same && hold.as_ref().is_some_and(|hold| !hold.allows(&wanted, now)) {
             return;
         }
@@ -205,7 +261,14 @@ impl Documents {
         if !is_same {
             let id = wanted.id;
             self.serving.state().guarded = None;
-            self.note(|guard| if is_trial { guard.suspend() } else { guard.before_loading(id) }).await;
+            self.note(|guard| {
+                if is_trial {
+                    guard.suspend()
+                } else {
+                    guard.before_loading(id)
+                }
+            })
+            .await;
             match self.load(&wanted, is_trial, false).await {
                 Ok(changed) => diff = changed,
                 Err(why) => return self.hold(&wanted, why).await,
@@ -224,17 +287,25 @@ impl Documents {
     fn plan_retry(&self, took: Duration) {
         let mut state = self.serving.state();
         let next = self.world.now() + RETRY_INTERVAL.max(took * RETRY_FACTOR);
-        state.retry_held_at = (!self.gateway().held.is_empty()).then(|| state.retry_held_at.unwrap_or(next));
+        state.retry_held_at =
+            (!self.gateway().held.is_empty()).then(|| state.retry_held_at.unwrap_or(next));
     }
 
     /// Assembles and serves a version of the configuration, and returns what has changed. `None` for a retry in which the same documents
     /// still cannot be served.
-    async fn load(self: &Arc<Self>, version: &Arc<Version>, is_trial: bool, is_retry: bool) -> Result<Option<ConfigDiff>, String> {
+    async fn load(
+        self: &Arc<Self>,
+        version: &Arc<Version>,
+        is_trial: bool,
+        is_retry: bool,
+    ) -> Result<Option<ConfigDiff>, String> {
         let host = self.host()?;
         let mut unprepared = Unprepared::default();
         loop {
-            let gateway =
-                self.assemble_served(&version.contents, &unprepared, Arc::default()).await.map_err(|unusable| unusable.summary())?;
+            let gateway = self
+                .assemble_served(&version.contents, &unprepared, Arc::default())
+                .await
+                .map_err(|unusable| unusable.summary())?;
             if is_retry && gateway.held.documents == self.gateway().held.documents {
                 return Ok(None);
             }
@@ -255,7 +326,13 @@ impl Documents {
         let contents = contents.clone();
         let unprepared = unprepared.clone();
         let now = self.world.now();
-        let assemble = move |it: &Self| it.composer.assemble_once(&contents, unprepared.fallbacks(&it.gateway(), &changed), now);
+        let assemble = move |it: &Self| {
+            it.composer.assemble_once(
+                &contents,
+                unprepared.fallbacks(&it.gateway(), &changed),
+                now,
+            )
+        };
         Ok(self.offload(assemble).await?.gateway)
     }
 
@@ -269,7 +346,13 @@ impl Documents {
             state.served = exists.then_some(version);
             let guarded = (exists && !is_trial).then_some(id);
             if std::mem::replace(&mut state.guarded, guarded) != guarded || !exists {
-                self.library.guard(|guard| if guarded.is_some() { guard.serves(id, now) } else { guard.suspend() });
+                self.library.guard(|guard| {
+                    if guarded.is_some() {
+                        guard.serves(id, now)
+                    } else {
+                        guard.suspend()
+                    }
+                });
             }
             state.hold.take()
         };
@@ -279,13 +362,24 @@ impl Documents {
         }
         self.publish_readiness();
         if held.is_some() {
-            self.log("resumed", &*self.name, format!("{} serves the configuration of the cluster again", self.name));
+            self.log(
+                "resumed",
+                &*self.name,
+                format!(
+                    "{} serves the configuration of the cluster again",
+                    self.name
+                ),
+            );
         }
     }
 
     async fn hold(self: &Arc<Self>, wanted: &Version, why: String) {
         self.composer.forget_assembled();
-        let before = self.serving.state().hold.replace(Hold::unusable(wanted, why.clone(), self.world.now()));
+        let before = self.serving.state().hold.replace(Hold::unusable(
+            wanted,
+            why.clone(),
+            self.world.now(),
+        ));
         if before.is_none_or(|before| before.why != why) {
             self.log_hold(&why);
         }
@@ -293,8 +387,16 @@ impl Documents {
     }
 
     pub(super) fn log_hold(&self, why: &str) {
-        let serves = if self.serving.state().served.is_some() { "keeps its last configuration" } else { "has no configuration" };
-        self.log("held", &*self.name, format!("{} {serves}: {why}", self.name));
+        let serves = if self.serving.state().served.is_some() {
+            "keeps its last configuration"
+        } else {
+            "has no configuration"
+        };
+        self.log(
+            "held",
+            &*self.name,
+            format!("{} {serves}: {why}", self.name),
+        );
     }
 
     /// Updates the state that detects crash loops caused by a configuration, and writes it to the disk. It waits at most `DISK_WAIT`, so
@@ -323,23 +425,36 @@ impl Documents {
 
     pub(super) fn publish_readiness(&self) {
         let snapshot = self.node.snapshot.load();
-        let serves_nothing = self.serving.state().served.is_none() || snapshot.closed.are_all(snapshot.gateway.without_objects());
-        self.node.status.set_awaits_configuration(self.is_source() && serves_nothing);
+        let serves_nothing = self.serving.state().served.is_none()
+            || snapshot.closed.are_all(snapshot.gateway.without_objects());
+        self.node
+            .status
+            .set_awaits_configuration(self.is_source() && serves_nothing);
     }
 
     /// Waits until the node has processed all configuration changes that its replicated records announce.
     pub(crate) async fn until_current(&self) {
         let has_seen = |seen: &Version| {
-            self.node
-                .records
-                .with_document_records(|records| records.values().all(|it| seen.merged.list.knows(&it.document, &it.node, it.stamp)))
+            self.node.records.with_document_records(|records| {
+                records
+                    .values()
+                    .all(|it| seen.merged.list.knows(&it.document, &it.node, it.stamp))
+            })
         };
-        self.until(|| self.serving.state().seen.clone().is_some_and(|seen| has_seen(&seen))).await;
+        self.until(|| {
+            self.serving
+                .state()
+                .seen
+                .clone()
+                .is_some_and(|seen| has_seen(&seen))
+        })
+        .await;
     }
 
     /// Returns once the node has something to serve.
     pub(crate) async fn until_configured(&self) {
-        self.until(|| !self.node.status.awaits_configuration()).await;
+        self.until(|| !self.node.status.awaits_configuration())
+            .await;
     }
 
     async fn until(&self, holds: impl Fn() -> bool) {
@@ -348,39 +463,86 @@ impl Documents {
         while !holds() && attempts.changed().await.is_ok() {}
     }
 
-    fn log_served(&self, before: Option<&Version>, now: &Version, diff: &ConfigDiff, is_trial: bool) {
-        let before = before.map(|before| before.merged.list.clone()).unwrap_or_default();
-        let changed: Vec<BlobId> = now.merged.list.differing(&before).filter_map(|(_, [served, _])| Some(served?.revision)).collect();
+    fn log_served(
+        &self,
+        before: Option<&Version>,
+        now: &Version,
+        diff: &ConfigDiff,
+        is_trial: bool,
+    ) {
+        let before = before
+            .map(|before| before.merged.list.clone())
+            .unwrap_or_default();
+        let changed: Vec<BlobId> = now
+            .merged
+            .list
+            .differing(&before)
+            .filter_map(|(_, [served, _])| Some(served?.revision))
+            .collect();
         let what = match changed.first().and_then(|id| self.library.head(*id)) {
             Some(head) if changed.len() == 1 => describe(&head),
             Some(head) if head.revision.set.is_some() && changed.len() < now.contents.len() => {
-                format!("{} documents, among them {}", changed.len(), describe(&head))
+                format!(
+                    "{} documents, among them {}",
+                    changed.len(),
+                    describe(&head)
+                )
             }
             _ => format!("{} documents", now.contents.len()),
         };
-        let (kind, verb) = if is_trial { ("on_trial", "on trial") } else { ("served", "served") };
-        self.log(kind, now.id.short(), format!("{verb} ({}): {what}; {diff}", self.gateway().revision));
+        let (kind, verb) = if is_trial {
+            ("on_trial", "on trial")
+        } else {
+            ("served", "served")
+        };
+        self.log(
+            kind,
+            now.id.short(),
+            format!("{verb} ({}): {what}; {diff}", self.gateway().revision),
+        );
     }
 
     /// Begins a reload of the node's local configuration file, and adds the cluster's configuration documents if the file asks for them. If
     /// the latest documents cannot be served with the new file, the node keeps the documents that it is serving.
-    pub(crate) async fn begin_reload(self: &Arc<Self>, own: GatewayConfig) -> Result<OwnReload<'_>, Unusable> {
+    pub(crate) async fn begin_reload(
+        self: &Arc<Self>,
+        own: GatewayConfig,
+    ) -> Result<OwnReload<'_>, Unusable> {
         let turn = self.serving.turn.lock().await;
         let own = Arc::new(own);
         self.composer.forget_assembled();
         let served = self.gateway();
         // The admin API keeps the providers' names from its start, and with documents the same name would mean one of `main`.
         if own.config.source != served.config.source && self.has_operator_rules {
-            return Err(Unusable::Other("with [[admin.operators]], a change of `source` in [config] needs a restart".into()));
+            return Err(Unusable::Other(
+                "with [[admin.operators]], a change of `source` in [config] needs a restart".into(),
+            ));
         }
-        let mut reload = OwnReload { gateway: own.clone(), own, version: None, unprepared: Unprepared::default(), _turn: turn };
+        let mut reload = OwnReload {
+            gateway: own.clone(),
+            own,
+            version: None,
+            unprepared: Unprepared::default(),
+            _turn: turn,
+        };
         if reload.own.config.source == ConfigOrigin::File {
             return Ok(reload);
         }
-        let version = if self.is_source() { self.serving.state().served.clone() } else { Some(self.wanted().await.0) };
+        let version = if self.is_source() {
+            self.serving.state().served.clone()
+        } else {
+            Some(self.wanted().await.0)
+        };
         reload.version = version.filter(|version| !version.merged.list.is_empty());
         let mut assembled = self.add_documents(&mut reload).await;
-        if assembled.is_err() && self.serving.state().hold.as_ref().is_some_and(|hold| !hold.is_after_crashes()) {
+        if assembled.is_err()
+            && self
+                .serving
+                .state()
+                .hold
+                .as_ref()
+                .is_some_and(|hold| !hold.is_after_crashes())
+        {
             // The new file may be made for the change that this node holds back.
             reload.version = Some(self.wanted().await.0);
             assembled = self.add_documents(&mut reload).await;
@@ -390,24 +552,46 @@ impl Documents {
 
     /// After a reload has failed on a configuration document, assembles the configuration again without the failed part. Returns whether
     /// there is a new configuration to try.
-    pub(crate) async fn retry_reload(self: &Arc<Self>, reload: &mut OwnReload<'_>, error: &StartError) -> bool {
+    pub(crate) async fn retry_reload(
+        self: &Arc<Self>,
+        reload: &mut OwnReload<'_>,
+        error: &StartError,
+    ) -> bool {
         reload.unprepared.note(error, &[]) && self.add_documents(reload).await.is_ok()
     }
 
     /// Combines the cluster's configuration documents with the reloaded local file. A document whose secret has gone is kept. If the new
     /// file would make a document's routes refuse requests, that is an error of the file.
     async fn add_documents(self: &Arc<Self>, reload: &mut OwnReload<'_>) -> Result<(), Unusable> {
-        let Some(version) = reload.version.clone() else { return Ok(()) };
+        let Some(version) = reload.version.clone() else {
+            return Ok(());
+        };
         let own = reload.own.clone();
         let unprepared = reload.unprepared.clone();
         let assemble = move |it: &Self| {
             let served = it.gateway();
-            let gateway = it.composer.assemble(&own, &version.contents, Some(unprepared.fallbacks(&served, &[])))?.gateway;
-            let is_newly_closed = |name: &str| gateway.held.is(name, HeldState::Closed) && !served.held.is(name, HeldState::Closed);
-            match gateway.held.documents.iter().find(|(name, _)| is_newly_closed(name)) {
-                Some((_, held)) => {
-                    Err(it.composer.assemble(&own, &version.contents, None).err().unwrap_or(Unusable::Other(held.why.clone())))
-                }
+            let gateway = it
+                .composer
+                .assemble(
+                    &own,
+                    &version.contents,
+                    Some(unprepared.fallbacks(&served, &[])),
+                )?
+                .gateway;
+            let is_newly_closed = |name: &str| {
+                gateway.held.is(name, HeldState::Closed) && !served.held.is(name, HeldState::Closed)
+            };
+            match gateway
+                .held
+                .documents
+                .iter()
+                .find(|(name, _)| is_newly_closed(name))
+            {
+                Some((_, held)) => Err(it
+                    .composer
+                    .assemble(&own, &version.contents, None)
+                    .err()
+                    .unwrap_or(Unusable::Other(held.why.clone()))),
                 None => Ok(gateway),
             }
         };

@@ -28,24 +28,52 @@ impl PartKind {
     }
 
     /// Reads the route, service or limit that is defined at `place` from its configuration document, as JSON.
-    pub(crate) fn spec(self, name: &str, place: &SourceLocation, content: &DocumentContent) -> Option<Value> {
+    pub(crate) fn spec(
+        self,
+        name: &str,
+        place: &SourceLocation,
+        content: &DocumentContent,
+    ) -> Option<Value> {
         #[derive(serde::Deserialize)]
         struct Routes {
             route: Vec<toml::Spanned<toml::Table>>,
         }
-        let text = strip_bom(std::str::from_utf8(content.files.get(place.file_in_document()?)?).ok()?);
+        let text =
+            strip_bom(std::str::from_utf8(content.files.get(place.file_in_document()?)?).ok()?);
         if self != Self::Route {
-            return Some(json!(toml::from_str::<toml::Table>(text).ok()?.get(self.word())?.get(name)?));
+            return Some(json!(
+                toml::from_str::<toml::Table>(text)
+                    .ok()?
+                    .get(self.word())?
+                    .get(name)?
+            ));
         }
-        let line: usize = text.split_inclusive('\n').take(place.line.saturating_sub(1) as usize).map(str::len).sum();
-        let offset = line + text[line..].chars().take(place.column.saturating_sub(1) as usize).map(char::len_utf8).sum::<usize>();
+        let line: usize = text
+            .split_inclusive('\n')
+            .take(place.line.saturating_sub(1) as usize)
+            .map(str::len)
+            .sum();
+        let offset = line
+            + text[line..]
+                .chars()
+                .take(place.column.saturating_sub(1) as usize)
+                .map(char::len_utf8)
+                .sum::<usize>();
         let routes = toml::from_str::<Routes>(text).ok()?.route;
-        routes.into_iter().rev().find(|route| route.span().start <= offset).map(|route| json!(route.into_inner()))
+        routes
+            .into_iter()
+            .rev()
+            .find(|route| route.span().start <= offset)
+            .map(|route| json!(route.into_inner()))
     }
 
     /// Builds a configuration document with only this route, service or limit. `Err` says why `spec` is not valid as TOML; its keys are
     /// checked with the other documents.
-    pub(crate) fn content(self, name: &str, mut spec: Map<String, Value>) -> Result<DocumentContent, String> {
+    pub(crate) fn content(
+        self,
+        name: &str,
+        mut spec: Map<String, Value>,
+    ) -> Result<DocumentContent, String> {
         for value in spec.values_mut() {
             remove_nulls(value);
         }
@@ -60,9 +88,14 @@ impl PartKind {
             }
             Self::Service | Self::Limit => json!({ self.word(): { name: spec } }),
         };
-        let text = toml::to_string(&file).map_err(|error| format!("`spec` has a value that no configuration file can have: {error}"))?;
+        let text = toml::to_string(&file).map_err(|error| {
+            format!("`spec` has a value that no configuration file can have: {error}")
+        })?;
         let main: Arc<str> = format!("{}.toml", self.word()).into();
-        Ok(DocumentContent { files: [(main.clone(), text.into_bytes().into())].into(), main })
+        Ok(DocumentContent {
+            files: [(main.clone(), text.into_bytes().into())].into(),
+            main,
+        })
     }
 }
 
@@ -88,15 +121,34 @@ impl Documents {
     pub(crate) fn part(&self, kind: PartKind, name: &str) -> Option<ServedConfigPart> {
         let gateway = self.gateway();
         let (described, place) = match kind {
-            PartKind::Route => gateway.routes.get(name).map(|route| (route.describe(), &route.place))?,
-            PartKind::Service => gateway.services.iter().find(|it| it.name.as_str() == name).map(|it| (json!(it), &it.place))?,
-            PartKind::Limit => gateway.limits.iter().find(|it| it.name.as_str() == name).map(|it| (json!(it), &it.place))?,
+            PartKind::Route => gateway
+                .routes
+                .get(name)
+                .map(|route| (route.describe(), &route.place))?,
+            PartKind::Service => gateway
+                .services
+                .iter()
+                .find(|it| it.name.as_str() == name)
+                .map(|it| (json!(it), &it.place))?,
+            PartKind::Limit => gateway
+                .limits
+                .iter()
+                .find(|it| it.name.as_str() == name)
+                .map(|it| (json!(it), &it.place))?,
         };
-        let Value::Object(description) = described else { return None };
+        let Value::Object(description) = described else {
+            return None;
+        };
 
         let served = self.serving.state().served.clone();
-        let content = place.document().and_then(|document| self.library.content(*served?.contents.get(document)?));
+        let content = place
+            .document()
+            .and_then(|document| self.library.content(*served?.contents.get(document)?));
         let spec = content.and_then(|content| kind.spec(name, place, &content));
-        Some(ServedConfigPart { document: place.document().map(String::from), spec, description })
+        Some(ServedConfigPart {
+            document: place.document().map(String::from),
+            spec,
+            description,
+        })
     }
 }

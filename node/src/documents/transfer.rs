@@ -55,7 +55,9 @@ pub(super) fn blobs_page(library: &Library, query: &str, reply_max: usize) -> Op
     let mut reply = BytesMut::new();
     for id in ids.split(',').take(ASKED_MAX) {
         let (id, from) = (BlobId::parse(id)?, std::mem::take(&mut offset));
-        let Some(blob) = library.blob(id) else { continue };
+        let Some(blob) = library.blob(id) else {
+            continue;
+        };
         let rest = blob.get(from..)?;
         let piece = &rest[..rest.len().min(reply_max - reply.len())];
         reply.put_slice(&id.0);
@@ -72,16 +74,33 @@ pub(super) fn blobs_page(library: &Library, query: &str, reply_max: usize) -> Op
 fn next_piece(reply: &mut Bytes) -> Option<Piece> {
     let mut id = BlobId([0; 32]);
     reply.try_copy_to_slice(&mut id.0).ok()?;
-    let (length, taken) = (reply.try_get_u32().ok()? as usize, reply.try_get_u32().ok()? as usize);
-    (length <= BLOB_MAX && taken <= length.min(reply.len())).then(|| Piece { id, length, bytes: reply.split_to(taken) })
+    let (length, taken) = (
+        reply.try_get_u32().ok()? as usize,
+        reply.try_get_u32().ok()? as usize,
+    );
+    (length <= BLOB_MAX && taken <= length.min(reply.len())).then(|| Piece {
+        id,
+        length,
+        bytes: reply.split_to(taken),
+    })
 }
 
 impl Documents {
     /// Fetches the missing blobs of these configuration revisions from other members, from `author` first.
-    pub(super) async fn fetch_revisions(self: &Arc<Self>, revisions: &[BlobId], with_list: bool, author: &str) -> Result<(), String> {
+    pub(super) async fn fetch_revisions(
+        self: &Arc<Self>,
+        revisions: &[BlobId],
+        with_list: bool,
+        author: &str,
+    ) -> Result<(), String> {
         for _ in 0..=LEVELS {
             let revisions = revisions.to_vec();
-            let missing = move |it: &Self| revisions.iter().flat_map(|id| it.library.missing(*id, with_list)).collect::<Vec<_>>();
+            let missing = move |it: &Self| {
+                revisions
+                    .iter()
+                    .flat_map(|id| it.library.missing(*id, with_list))
+                    .collect::<Vec<_>>()
+            };
             let missing = self.offload(missing).await;
             if missing.is_empty() {
                 return Ok(());
@@ -95,8 +114,13 @@ impl Documents {
 
     /// Fetches blobs of configuration data from other members, from `author` first. Returns how many have arrived.
     pub(super) async fn fetch_blobs(self: &Arc<Self>, ids: &[BlobId], author: &str) -> usize {
-        let mut sources: Vec<OtherMember> = self.other_members().into_iter().filter(|it| it.is_alive).collect();
-        let first = usize::try_from(self.world.random_u64() % sources.len().max(1) as u64).unwrap_or_default();
+        let mut sources: Vec<OtherMember> = self
+            .other_members()
+            .into_iter()
+            .filter(|it| it.is_alive)
+            .collect();
+        let first = usize::try_from(self.world.random_u64() % sources.len().max(1) as u64)
+            .unwrap_or_default();
         sources.rotate_left(first);
         sources.sort_by_key(|source| *source.name != *author);
         let mut missing = ids.to_vec();
@@ -123,9 +147,23 @@ impl Documents {
                 continue;
             }
             let offset = lock(&self.partial_blobs).length(first);
-            let query = format!("{offset}:{}", ids.iter().map(BlobId::to_string).collect::<Vec<_>>().join(","));
+            let query = format!(
+                "{offset}:{}",
+                ids.iter()
+                    .map(BlobId::to_string)
+                    .collect::<Vec<_>>()
+                    .join(",")
+            );
             let asked = self.world.now();
-            let mut reply = match self.ask(&member.name, &pace.path(BLOBS_PAGE, member.protocol), &query, REPLY_TIMEOUT).await {
+            let mut reply = match self
+                .ask(
+                    &member.name,
+                    &pace.path(BLOBS_PAGE, member.protocol),
+                    &query,
+                    REPLY_TIMEOUT,
+                )
+                .await
+            {
                 Ok(reply) => reply,
                 Err(CallError::Silent(_)) if self.may_still_answer(&member.name, last_reply) => {
                     pace.failed();
@@ -141,9 +179,16 @@ impl Documents {
             while !reply.is_empty() {
                 let piece = next_piece(&mut reply)?;
                 ids = &ids[ids.iter().position(|id| *id == piece.id)?..];
-                let whole = lock(&self.partial_blobs).add(&piece, if piece.id == first { offset } else { 0 }, now);
+                let whole = lock(&self.partial_blobs).add(
+                    &piece,
+                    if piece.id == first { offset } else { 0 },
+                    now,
+                );
                 if let Some(blob) = whole {
-                    self.offload(move |it| it.library.add(blob, now)).await.ok().filter(|added| *added == piece.id)?;
+                    self.offload(move |it| it.library.add(blob, now))
+                        .await
+                        .ok()
+                        .filter(|added| *added == piece.id)?;
                     ids = &ids[1..];
                 } else if piece.bytes.is_empty() {
                     return None;
@@ -159,11 +204,16 @@ impl Documents {
     /// Whether a member is worth another request after one has failed: it is alive, and a transfer has recently made progress.
     pub(super) fn may_still_answer(&self, member: &str, progress: Option<Instant>) -> bool {
         progress.is_some_and(|at| self.world.now() < at + STALLED_AFTER)
-            && self.other_members().iter().any(|other| other.is_alive && *other.name == *member)
+            && self
+                .other_members()
+                .iter()
+                .any(|other| other.is_alive && *other.name == *member)
     }
 
     /// Whether this node is in the middle of a long transfer that makes progress.
     pub(super) fn is_transferring(&self) -> bool {
-        lock(&self.partial_blobs).last_progress().is_some_and(|at| self.world.now() < at + STALLED_AFTER)
+        lock(&self.partial_blobs)
+            .last_progress()
+            .is_some_and(|at| self.world.now() < at + STALLED_AFTER)
     }
 }

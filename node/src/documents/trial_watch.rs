@@ -37,17 +37,54 @@ impl TrialWatch {
     /// Blocks.
     pub(super) fn begin(served: &Snapshot, draft: &GatewayConfig, upstreams: &Upstreams) -> Self {
         let diff = config::diff(served.gateway.without_objects(), draft);
-        let changed_services: BTreeSet<&str> = diff.services.changed.iter().map(|name| &**name).collect();
-        let leads_to_changed = |route: &Route| route.services().iter().any(|it| changed_services.contains(it.name.as_str()));
+        let changed_services: BTreeSet<&str> =
+            diff.services.changed.iter().map(|name| &**name).collect();
+        let leads_to_changed = |route: &Route| {
+            route
+                .services()
+                .iter()
+                .any(|it| changed_services.contains(it.name.as_str()))
+        };
         let changed = diff.affected_routes(draft);
-        let used = served.gateway.routes.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).collect();
-        let watched = used_services(draft, changed.iter().copied()).into_keys().cloned().collect();
-        let services = changed.iter().flat_map(|route| route.services()).map(|service| service.name.clone()).collect();
+        let used = served
+            .gateway
+            .routes
+            .iter()
+            .flat_map(|route| route.services())
+            .map(|service| service.name.clone())
+            .collect();
+        let watched = used_services(draft, changed.iter().copied())
+            .into_keys()
+            .cloned()
+            .collect();
+        let services = changed
+            .iter()
+            .flat_map(|route| route.services())
+            .map(|service| service.name.clone())
+            .collect();
         let changed_routes = changed.iter().map(|route| route.id.to_string()).collect();
-        let delivering = draft.queues.iter().filter(|queue| leads_to_changed(&queue.route)).map(|queue| queue.config.name.to_string());
-        let changed_queues = diff.queues.added.iter().chain(&diff.queues.changed).map(ToString::to_string).chain(delivering).collect();
+        let delivering = draft
+            .queues
+            .iter()
+            .filter(|queue| leads_to_changed(&queue.route))
+            .map(|queue| queue.config.name.to_string());
+        let changed_queues = diff
+            .queues
+            .added
+            .iter()
+            .chain(&diff.queues.changed)
+            .map(ToString::to_string)
+            .chain(delivering)
+            .collect();
         let endpoints = EndpointWatch::begin(served, upstreams, &used, watched);
-        Self { endpoints, served: served.gateway.clone(), used, changed_routes, changed_queues, services }
+        Self {
+            endpoints,
+            served: served.gateway.clone(),
+            used,
+            changed_routes,
+            changed_queues,
+            services,
+        }
     }
 
     /// Whether the proposed configuration changes this message queue. A canary trial judges only such queues: each node has its own
@@ -64,7 +101,11 @@ impl TrialWatch {
     /// Returns the ids of the routes that the configuration in the canary trial changes. Empty if there are none, or more than
     /// `CHANGED_ROUTES_MAX`.
     pub(super) fn changed_routes(&self) -> BTreeSet<String> {
-        if self.changed_routes.len() > CHANGED_ROUTES_MAX { BTreeSet::new() } else { self.changed_routes.clone() }
+        if self.changed_routes.len() > CHANGED_ROUTES_MAX {
+            BTreeSet::new()
+        } else {
+            self.changed_routes.clone()
+        }
     }
 
     pub(super) fn waiting(&self, draft: &Snapshot) -> Vec<WaitingEndpoint> {
@@ -74,22 +115,48 @@ impl TrialWatch {
     /// Returns, by route, how many 5xx responses may belong to requests that began before a change's canary trial. Failures are counted by
     /// service, so each route is credited with all failures of its services, and with those of any service whose routes are no longer
     /// known.
-    pub(super) fn earlier_failures(&self, draft: &Snapshot, answers: &AnswerCounts) -> BTreeMap<String, u64> {
+    pub(super) fn earlier_failures(
+        &self,
+        draft: &Snapshot,
+        answers: &AnswerCounts,
+    ) -> BTreeMap<String, u64> {
         let failures = self.endpoints.earlier_failures(draft);
         if failures.is_empty() {
             return BTreeMap::new();
         }
-        let of_any: u64 = failures.iter().filter(|(service, _)| !self.used.contains(*service)).map(|(_, count)| count).sum();
+        let of_any: u64 = failures
+            .iter()
+            .filter(|(service, _)| !self.used.contains(*service))
+            .map(|(_, count)| count)
+            .sum();
         let of_route = |id: &str| {
             if let Some(service) = id.strip_prefix(SERVICE_PREFIX) {
-                return failures.get(&ServiceName::new(service)).copied().unwrap_or_default();
+                return failures
+                    .get(&ServiceName::new(service))
+                    .copied()
+                    .unwrap_or_default();
             }
-            let route = self.served.routes.get(id).or_else(|| self.served.routes.get(without_version(id)));
-            let names: BTreeSet<&ServiceName> = route.into_iter().flat_map(|route| route.services()).map(|it| &it.name).collect();
-            of_any + names.into_iter().filter_map(|name| failures.get(name)).sum::<u64>()
+            let route = self
+                .served
+                .routes
+                .get(id)
+                .or_else(|| self.served.routes.get(without_version(id)));
+            let names: BTreeSet<&ServiceName> = route
+                .into_iter()
+                .flat_map(|route| route.services())
+                .map(|it| &it.name)
+                .collect();
+            of_any
+                + names
+                    .into_iter()
+                    .filter_map(|name| failures.get(name))
+                    .sum::<u64>()
         };
         let failing = answers.iter().filter(|(_, answers)| answers.failed > 0);
-        failing.map(|(id, _)| (id.clone(), of_route(id))).filter(|(_, count)| *count > 0).collect()
+        failing
+            .map(|(id, _)| (id.clone(), of_route(id)))
+            .filter(|(_, count)| *count > 0)
+            .collect()
     }
 }
 

@@ -51,8 +51,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_hunks_are_those_that_the_library_writes(old in "([a-e]\r?\n){0,30}f?", new in "([a-e]\r?\n){0,30}f?") {
-            let expected = similar::TextDiff::from_lines(&old, &new).unified_diff().context_radius(CONTEXT).to_string();
+        fn the_hunks_are_those_that_the_library_writes(
+            old in "([a-e]\r?\n){0,30}f?",
+            new in "([a-e]\r?\n){0,30}f?",
+        ) {
+            let expected = similar::TextDiff::from_lines(&old, &new)
+                .unified_diff()
+                .context_radius(CONTEXT)
+                .to_string();
             prop_assert_eq!(hunks(&old, &new), expected);
         }
     }

@@ -50,7 +50,13 @@ struct ErrorClass {
 }
 
 const CLASSES: [ErrorClass; 5] = [
-    ErrorClass { name: "5xx", statuses: &[500..=599], count: |it| it.failed, counts_on_new_routes: true, is_refusal: false },
+    ErrorClass {
+        name: "5xx",
+        statuses: &[500..=599],
+        count: |it| it.failed,
+        counts_on_new_routes: true,
+        is_refusal: false,
+    },
     ErrorClass {
         name: "401 or 403",
         statuses: &[401..=401, 403..=403],
@@ -58,8 +64,20 @@ const CLASSES: [ErrorClass; 5] = [
         counts_on_new_routes: false,
         is_refusal: true,
     },
-    ErrorClass { name: "404", statuses: &[404..=404], count: |it| it.not_found, counts_on_new_routes: false, is_refusal: false },
-    ErrorClass { name: "429", statuses: &[429..=429], count: |it| it.limited, counts_on_new_routes: false, is_refusal: true },
+    ErrorClass {
+        name: "404",
+        statuses: &[404..=404],
+        count: |it| it.not_found,
+        counts_on_new_routes: false,
+        is_refusal: false,
+    },
+    ErrorClass {
+        name: "429",
+        statuses: &[429..=429],
+        count: |it| it.limited,
+        counts_on_new_routes: false,
+        is_refusal: true,
+    },
     ErrorClass {
         name: "400 or another 4xx",
         statuses: &[400..=400, 402..=402, 405..=428, 430..=498],
@@ -91,12 +109,20 @@ pub(super) struct Evidence {
 impl Evidence {
     /// Adds a member's response counts from the canary trial. `earlier_failures` says how many 5xx responses of a route may belong to
     /// requests that began before the trial.
-    pub(super) fn add_tried(&mut self, before: &AnswerCounts, now: &AnswerCounts, earlier_failures: impl Fn(&str) -> u64) {
+    pub(super) fn add_tried(
+        &mut self,
+        before: &AnswerCounts,
+        now: &AnswerCounts,
+        earlier_failures: impl Fn(&str) -> u64,
+    ) {
         let mut tried = AnswerCounts::new();
         add_growth(&mut tried, before, now);
         for (route, answers) in &mut tried {
             let earlier = earlier_failures(route).min(answers.failed);
-            (answers.failed, answers.total) = (answers.failed - earlier, answers.total.saturating_sub(earlier));
+            (answers.failed, answers.total) = (
+                answers.failed - earlier,
+                answers.total.saturating_sub(earlier),
+            );
         }
         add_growth(&mut self.tried, &AnswerCounts::new(), &tried);
     }
@@ -112,11 +138,19 @@ impl Evidence {
     }
 
     pub(super) fn requests(&self) -> u64 {
-        self.tried.iter().filter(|(id, _)| !id.starts_with(SERVICE_PREFIX)).map(|(_, answers)| answers.total).sum()
+        self.tried
+            .iter()
+            .filter(|(id, _)| !id.starts_with(SERVICE_PREFIX))
+            .map(|(_, answers)| answers.total)
+            .sum()
     }
 
     pub(super) fn refusals(&self) -> u64 {
-        CLASSES.iter().filter(|class| class.is_refusal).map(|class| Share::of(&self.tried, None, class).0).sum()
+        CLASSES
+            .iter()
+            .filter(|class| class.is_refusal)
+            .map(|class| Share::of(&self.tried, None, class).0)
+            .sum()
     }
 }
 
@@ -126,10 +160,16 @@ struct Share(u64, u64);
 
 impl Share {
     fn of(counts: &AnswerCounts, route: Option<&str>, class: &ErrorClass) -> Self {
-        let add = |sum: Self, answers: &RouteAnswers| Self(sum.0 + (class.count)(answers), sum.1 + answers.total);
+        let add = |sum: Self, answers: &RouteAnswers| {
+            Self(sum.0 + (class.count)(answers), sum.1 + answers.total)
+        };
         match route {
             Some(route) => counts.get(route).into_iter().fold(Self(0, 0), add),
-            None => counts.iter().filter(|(id, _)| !id.contains(':')).map(|(_, answers)| answers).fold(Self(0, 0), add),
+            None => counts
+                .iter()
+                .filter(|(id, _)| !id.contains(':'))
+                .map(|(_, answers)| answers)
+                .fold(Self(0, 0), add),
         }
     }
 
@@ -140,8 +180,13 @@ impl Share {
     /// Whether this error rate clearly exceeds the baseline `usual` plus the predicted rise `foretold`, by a two-proportion test. If
     /// `usual` has no error, none is expected, however few its requests were.
     fn exceeds(self, usual: Self, foretold: f64) -> bool {
-        let usual = if usual.0 == 0 { Self(0, usual.1.max(1_000)) } else { usual };
-        let expected = (usual.ratio() + foretold + foretold.min(1.0 - foretold) * FORETOLD_MARGIN).min(1.0);
+        let usual = if usual.0 == 0 {
+            Self(0, usual.1.max(1_000))
+        } else {
+            usual
+        };
+        let expected =
+            (usual.ratio() + foretold + foretold.min(1.0 - foretold) * FORETOLD_MARGIN).min(1.0);
         let ours = self.1 as f64;
         let theirs = usual.1 as f64;
         let pooled = (self.0 as f64 + expected * theirs) / (ours + theirs);
@@ -165,69 +210,138 @@ pub(super) fn rise(
     accepts_refusals: bool,
     forecast: impl Fn(Option<&str>, &RangeInclusive<u16>) -> Forecast,
 ) -> Option<ErrorRise> {
-    let routes = evidence.tried.keys().filter(|route| !route.is_empty()).map(|route| Some(route.as_str()));
+    let routes = evidence
+        .tried
+        .keys()
+        .filter(|route| !route.is_empty())
+        .map(|route| Some(route.as_str()));
     routes.chain([None]).find_map(|route| {
         let queue = route.and_then(|id| id.strip_prefix(QUEUE_PREFIX));
         let service = route.and_then(|id| id.strip_prefix(SERVICE_PREFIX));
         // A message that is refused becomes a dead letter.
-        CLASSES.iter().filter(|class| !(accepts_refusals && class.is_refusal && queue.is_none())).find_map(|class| {
-            let tried = Some(Share::of(&evidence.tried, route, class)).filter(|tried| tried.0 >= ERRORS_MIN)?;
-            let forecasts = || class.statuses.iter().map(|statuses| forecast(route, statuses));
-            let usual = |route| [&evidence.others, &evidence.earlier].map(|counts| Share::of(counts, route, class));
-            let mut usual = match usual(route) {
-                // Also in a new queue, a message that is refused becomes a dead letter.
-                known if queue.is_some() || service.is_some() => known.to_vec(),
-                [Share(_, 0), Share(_, 0)] if !class.counts_on_new_routes && !forecasts().any(|it| it.is_doubted) => return None,
-                [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
-                known => known.to_vec(),
-            };
-            usual.sort_by_key(|share| share.1 == 0);
-            let compared = 1 + usize::from(usual[1].1 > 0);
-            let share_of = |route| class.statuses.iter().map(|statuses| forecast(route, statuses).share).sum::<f64>().min(1.0);
-            let mut foretold = share_of(route);
-            if route.is_none() {
-                // The routes may share the requests of the trial otherwise than those of the sample.
-                let by_route = evidence.tried.iter().map(|(id, answers)| answers.total as f64 * share_of(Some(id)));
-                foretold = foretold.max(by_route.sum::<f64>() / tried.1 as f64).min(1.0);
-            }
-            usual[..compared].iter().all(|usual| tried.exceeds(*usual, foretold)).then(|| {
-                let of = match (queue, route) {
-                    (Some(queue), _) => format!(" to deliveries of queue `{queue}`"),
-                    _ if service.is_some() => format!(" of service `{}` before its fallback", service.unwrap_or_default()),
-                    (None, Some(route)) => format!(" of route `{route}`"),
-                    (None, None) => String::new(),
+        CLASSES
+            .iter()
+            .filter(|class| !(accepts_refusals && class.is_refusal && queue.is_none()))
+            .find_map(|class| {
+                let tried = Some(Share::of(&evidence.tried, route, class))
+                    .filter(|tried| tried.0 >= ERRORS_MIN)?;
+                let forecasts = || {
+                    class
+                        .statuses
+                        .iter()
+                        .map(|statuses| forecast(route, statuses))
                 };
-                let usual = 100.0 * usual[0].ratio();
-                let is_refusal = class.is_refusal && queue.is_none();
-                let hint = if is_refusal { "; the impact has not foretold these refusals" } else { "" };
-                let hint = if queue.is_some() { "; `shoal queues replay` sends the dead letters of this trial again" } else { hint };
-                let description =
-                    format!("{} of {} answers{of} were {}, against {usual:.1} % without the change{hint}", tried.0, tried.1, class.name);
-                ErrorRise { description, is_refusal }
+                let usual = |route| {
+                    [&evidence.others, &evidence.earlier]
+                        .map(|counts| Share::of(counts, route, class))
+                };
+                let mut usual = match usual(route) {
+                    // Also in a new queue, a message that is refused becomes a dead letter.
+                    known if queue.is_some() || service.is_some() => known.to_vec(),
+                    [Share(_, 0), Share(_, 0)]
+                        if !class.counts_on_new_routes && !forecasts().any(|it| it.is_doubted) =>
+                    {
+                        return None;
+                    }
+                    [Share(_, 0), Share(_, 0)] => usual(None).to_vec(),
+                    known => known.to_vec(),
+                };
+                usual.sort_by_key(|share| share.1 == 0);
+                let compared = 1 + usize::from(usual[1].1 > 0);
+                let share_of = |route| {
+                    class
+                        .statuses
+                        .iter()
+                        .map(|statuses| forecast(route, statuses).share)
+                        .sum::<f64>()
+                        .min(1.0)
+                };
+                let mut foretold = share_of(route);
+                if route.is_none() {
+                    // The routes may share the requests of the trial otherwise than those of the sample.
+                    let by_route = evidence
+                        .tried
+                        .iter()
+                        .map(|(id, answers)| answers.total as f64 * share_of(Some(id)));
+                    foretold = foretold
+                        .max(by_route.sum::<f64>() / tried.1 as f64)
+                        .min(1.0);
+                }
+                usual[..compared]
+                    .iter()
+                    .all(|usual| tried.exceeds(*usual, foretold))
+                    .then(|| {
+                        let of = match (queue, route) {
+                            (Some(queue), _) => format!(" to deliveries of queue `{queue}`"),
+                            _ if service.is_some() => {
+                                format!(
+                                    " of service `{}` before its fallback",
+                                    service.unwrap_or_default()
+                                )
+                            }
+                            (None, Some(route)) => format!(" of route `{route}`"),
+                            (None, None) => String::new(),
+                        };
+                        let usual = 100.0 * usual[0].ratio();
+                        let is_refusal = class.is_refusal && queue.is_none();
+                        let hint = if is_refusal {
+                            "; the impact has not foretold these refusals"
+                        } else {
+                            ""
+                        };
+                        let hint = if queue.is_some() {
+                            "; `shoal queues replay` sends the dead letters of this trial again"
+                        } else {
+                            hint
+                        };
+                        let description = format!(
+                            "{} of {} answers{of} were {}, against {usual:.1} % without the \
+                             change{hint}",
+                            tried.0, tried.1, class.name
+                        );
+                        ErrorRise {
+                            description,
+                            is_refusal,
+                        }
+                    })
             })
-        })
     })
 }
 
 /// Describes an endpoint that has left clearly more requests unanswered for `waited` than is usual for its service, if there is one. `then`
 /// has the endpoints' counts from `waited` ago. Any response since then is taken to answer an earlier request, so that unanswered requests
 /// are never overcounted.
-pub(super) fn hang(then: &[WaitingEndpoint], now: &[WaitingEndpoint], waited: Duration) -> Option<String> {
-    let bucket = REQUEST_BOUNDS.partition_point(|bound| u128::from(*bound) <= waited.as_nanos()).checked_sub(1)?;
+pub(super) fn hang(
+    then: &[WaitingEndpoint],
+    now: &[WaitingEndpoint],
+    waited: Duration,
+) -> Option<String> {
+    let bucket = REQUEST_BOUNDS
+        .partition_point(|bound| u128::from(*bound) <= waited.as_nanos())
+        .checked_sub(1)?;
     now.iter().find_map(|now| {
-        let then = then.iter().find(|then| (&then.service, &then.endpoint) == (&now.service, &now.endpoint))?;
-        let unanswered = Share(then.sent.saturating_sub(now.ended + now.in_flight_before), then.sent);
+        let then = then
+            .iter()
+            .find(|then| (&then.service, &then.endpoint) == (&now.service, &now.endpoint))?;
+        let unanswered = Share(
+            then.sent.saturating_sub(now.ended + now.in_flight_before),
+            then.sent,
+        );
         let all = now.usual[REQUEST_BOUNDS.len()];
         let usual = Share(all.saturating_sub(now.usual[bucket]), all);
         // Callers that wait for each answer send few requests to an endpoint that hangs, and so does the balancer.
         let by_chance = ((usual.0 + 1) as f64 / (usual.1 + 2) as f64).powf(unanswered.0 as f64);
-        let is_silent = now.is_new && now.ended == 0 && unanswered.0 >= 2 && by_chance <= BY_CHANCE_MAX;
+        let is_silent =
+            now.is_new && now.ended == 0 && unanswered.0 >= 2 && by_chance <= BY_CHANCE_MAX;
         (is_silent || unanswered.exceeds(usual, 0.0)).then(|| {
             let Share(unanswered, sent) = unanswered;
             let usual = 100.0 * usual.ratio();
             let to = format!("{} of service `{}`", now.endpoint, now.service);
             let waited = waited.as_secs_f64();
-            format!("{unanswered} of {sent} requests to {to} had no answer after {waited:.1} s, against {usual:.1} % without the change")
+            format!(
+                "{unanswered} of {sent} requests to {to} had no answer after {waited:.1} s, \
+                 against {usual:.1} % without the change"
+            )
         })
     })
 }
@@ -242,55 +356,165 @@ mod tests {
     fn judged(tried: &[Row], earlier: &[Row], others: &[Row], foretold: f64) -> Option<String> {
         let counts = |rows: &[Row]| -> AnswerCounts {
             rows.iter()
-                .map(|&(route, total, failed, refused)| (route.into(), RouteAnswers { total, failed, refused, ..RouteAnswers::default() }))
+                .map(|&(route, total, failed, refused)| {
+                    (
+                        route.into(),
+                        RouteAnswers {
+                            total,
+                            failed,
+                            refused,
+                            ..RouteAnswers::default()
+                        },
+                    )
+                })
                 .collect()
         };
-        rise(&Evidence { tried: counts(tried), earlier: counts(earlier), others: counts(others) }, false, |_, statuses| Forecast {
-            share: if statuses.contains(&401) { 0.0 } else { foretold },
-            is_doubted: false,
-        })
+        rise(
+            &Evidence {
+                tried: counts(tried),
+                earlier: counts(earlier),
+                others: counts(others),
+            },
+            false,
+            |_, statuses| Forecast {
+                share: if statuses.contains(&401) {
+                    0.0
+                } else {
+                    foretold
+                },
+                is_doubted: false,
+            },
+        )
         .map(|found| found.description)
     }
 
     #[test]
     fn a_small_route_that_breaks_is_found_beside_a_large_one() {
         let usual = [("large", 100_000, 500, 0), ("small", 60, 0, 0)];
-        let why = judged(&[("large", 30_000, 150, 0), ("small", 20, 20, 0)], &usual, &usual, 0.0);
-        assert_eq!(why.as_deref(), Some("20 of 20 answers of route `small` were 5xx, against 0.0 % without the change"));
-        assert!(judged(&[("a", 31, 0, 15)], &[("a", 10, 0, 0)], &[("a", 15, 0, 0)], 0.0).is_some(), "also beside few requests");
-        assert!(judged(&[("new", 8, 8, 0)], &[], &[], 0.0).is_some(), "also the first route of a single node");
+        let why = judged(
+            &[("large", 30_000, 150, 0), ("small", 20, 20, 0)],
+            &usual,
+            &usual,
+            0.0,
+        );
+        assert_eq!(
+            why.as_deref(),
+            Some("20 of 20 answers of route `small` were 5xx, against 0.0 % without the change")
+        );
+        assert!(
+            judged(
+                &[("a", 31, 0, 15)],
+                &[("a", 10, 0, 0)],
+                &[("a", 15, 0, 0)],
+                0.0
+            )
+            .is_some(),
+            "also beside few requests"
+        );
+        assert!(
+            judged(&[("new", 8, 8, 0)], &[], &[], 0.0).is_some(),
+            "also the first route of a single node"
+        );
     }
 
     #[test]
     fn errors_that_the_change_does_not_cause_or_that_were_foretold_do_not_count() {
         let calm = [("a", 1_000, 0, 0)];
         let failing = [("a", 1_000, 300, 0)];
-        assert_eq!(judged(&failing, &calm, &failing, 0.0), None, "the service fails for all nodes");
-        assert_eq!(judged(&failing, &failing, &calm, 0.0), None, "it has failed for this node before");
+        assert_eq!(
+            judged(&failing, &calm, &failing, 0.0),
+            None,
+            "the service fails for all nodes"
+        );
+        assert_eq!(
+            judged(&failing, &failing, &calm, 0.0),
+            None,
+            "it has failed for this node before"
+        );
         assert_eq!(judged(&[("a", 1_000, 0, 250)], &calm, &calm, 0.2), None);
-        assert!(judged(&[("a", 1_000, 0, 900)], &calm, &calm, 0.2).is_some(), "far more than foretold");
-        assert!(judged(&[("a", 1_000, 0, 1_000)], &calm, &calm, 0.7).is_some(), "all, where most were foretold");
-        assert_eq!(judged(&[("a", 4, 4, 0)], &calm, &calm, 0.0), None, "too few");
-        assert_eq!(judged(&[("a", 1_000, 62, 0)], &[("a", 900, 45, 0)], &[("a", 3_000, 150, 0)], 0.0), None, "chance");
+        assert!(
+            judged(&[("a", 1_000, 0, 900)], &calm, &calm, 0.2).is_some(),
+            "far more than foretold"
+        );
+        assert!(
+            judged(&[("a", 1_000, 0, 1_000)], &calm, &calm, 0.7).is_some(),
+            "all, where most were foretold"
+        );
+        assert_eq!(
+            judged(&[("a", 4, 4, 0)], &calm, &calm, 0.0),
+            None,
+            "too few"
+        );
+        assert_eq!(
+            judged(
+                &[("a", 1_000, 62, 0)],
+                &[("a", 900, 45, 0)],
+                &[("a", 3_000, 150, 0)],
+                0.0
+            ),
+            None,
+            "chance"
+        );
     }
 
     #[test]
     fn refusals_that_could_not_be_judged_count_also_on_a_new_route_unless_they_are_accepted() {
-        let counts = |id: &str, total, refused| (id.to_string(), RouteAnswers { total, refused, ..RouteAnswers::default() });
+        let counts = |id: &str, total, refused| {
+            (
+                id.to_string(),
+                RouteAnswers {
+                    total,
+                    refused,
+                    ..RouteAnswers::default()
+                },
+            )
+        };
         let tried = [counts("large", 100_000, 0), counts("new", 50, 50)].into();
-        let evidence = Evidence { tried, earlier: [counts("large", 100_000, 0)].into(), others: AnswerCounts::new() };
-        let rises = |accepts, is_doubted| rise(&evidence, accepts, |_, _| Forecast { share: 0.0, is_doubted }).is_some();
-        assert_eq!([rises(false, true), rises(true, true), rises(false, false)], [true, false, false]);
+        let evidence = Evidence {
+            tried,
+            earlier: [counts("large", 100_000, 0)].into(),
+            others: AnswerCounts::new(),
+        };
+        let rises = |accepts, is_doubted| {
+            rise(&evidence, accepts, |_, _| Forecast {
+                share: 0.0,
+                is_doubted,
+            })
+            .is_some()
+        };
+        assert_eq!(
+            [rises(false, true), rises(true, true), rises(false, false)],
+            [true, false, false]
+        );
     }
 
     #[test]
     fn foretold_refusals_do_not_count_if_their_route_has_become_busier() {
-        let counts = |id: &str, total, refused| (id.to_string(), RouteAnswers { total, refused, ..RouteAnswers::default() });
+        let counts = |id: &str, total, refused| {
+            (
+                id.to_string(),
+                RouteAnswers {
+                    total,
+                    refused,
+                    ..RouteAnswers::default()
+                },
+            )
+        };
         let tried = [counts("closed", 480, 480), counts("other", 70, 0)].into();
-        let evidence = Evidence { tried, earlier: [counts("other", 1_000, 0)].into(), others: AnswerCounts::new() };
+        let evidence = Evidence {
+            tried,
+            earlier: [counts("other", 1_000, 0)].into(),
+            others: AnswerCounts::new(),
+        };
         let forecast = |route: Option<&str>, statuses: &RangeInclusive<u16>| match route {
-            Some("closed") if statuses.contains(&403) => Forecast { share: 1.0, is_doubted: false },
-            None if statuses.contains(&403) => Forecast { share: 0.1, is_doubted: false },
+            Some("closed") if statuses.contains(&403) => Forecast {
+                share: 1.0,
+                is_doubted: false,
+            },
+            None if statuses.contains(&403) => Forecast {
+                share: 0.1,
+                is_doubted: false,
+            },
             _ => Forecast::default(),
         };
         assert_eq!(rise(&evidence, false, forecast), None);
@@ -298,29 +522,77 @@ mod tests {
 
     #[test]
     fn failures_of_requests_from_before_the_trial_do_not_count() {
-        let counts = |total, failed| AnswerCounts::from([("a".into(), RouteAnswers { total, failed, ..RouteAnswers::default() })]);
+        let counts = |total, failed| {
+            AnswerCounts::from([(
+                "a".into(),
+                RouteAnswers {
+                    total,
+                    failed,
+                    ..RouteAnswers::default()
+                },
+            )])
+        };
         let judged = |earlier_failures| {
             let mut evidence = Evidence::default();
             evidence.add_tried(&counts(1_000, 0), &counts(1_160, 80), |_| earlier_failures);
             evidence.add_earlier(&counts(1_000, 0), &AnswerCounts::new());
-            (rise(&evidence, false, |_, _| Forecast::default()).is_some(), evidence.requests())
+            (
+                rise(&evidence, false, |_, _| Forecast::default()).is_some(),
+                evidence.requests(),
+            )
         };
-        assert_eq!([0, 20, 80, 500].map(judged), [(true, 160), (true, 140), (false, 80), (false, 80)]);
+        assert_eq!(
+            [0, 20, 80, 500].map(judged),
+            [(true, 160), (true, 140), (false, 80), (false, 80)]
+        );
     }
 
     #[test]
     fn requests_that_hang_count_unless_the_service_is_known_to_be_slow() {
         // `usual` has the earlier answers that were quick, and those that took more than ten seconds.
         let hangs = |sent_then, ended, in_flight_before, usual: (u64, u64)| {
-            let usual = std::array::from_fn(|bucket| if bucket < REQUEST_BOUNDS.len() { usual.0 } else { usual.0 + usual.1 });
+            let usual = std::array::from_fn(|bucket| {
+                if bucket < REQUEST_BOUNDS.len() {
+                    usual.0
+                } else {
+                    usual.0 + usual.1
+                }
+            });
             let is_new = in_flight_before == 0;
-            let now = WaitingEndpoint { sent: 2 * sent_then, ended, in_flight_before, is_new, usual, ..WaitingEndpoint::default() };
-            hang(&[WaitingEndpoint { sent: sent_then, ended: 0, ..now.clone() }], &[now], Duration::from_secs(5)).is_some()
+            let now = WaitingEndpoint {
+                sent: 2 * sent_then,
+                ended,
+                in_flight_before,
+                is_new,
+                usual,
+                ..WaitingEndpoint::default()
+            };
+            hang(
+                &[WaitingEndpoint {
+                    sent: sent_then,
+                    ended: 0,
+                    ..now.clone()
+                }],
+                &[now],
+                Duration::from_secs(5),
+            )
+            .is_some()
         };
-        assert!(hangs(40, 0, 0, (1_000, 0)) && hangs(40, 0, 0, (0, 0)) && hangs(40, 20, 3, (1_000, 0)));
-        assert!(hangs(2, 0, 0, (1_000, 0)), "two callers that wait for each answer");
-        assert!(!hangs(1, 0, 0, (1_000, 0)) && !hangs(2, 0, 0, (0, 0)), "too few");
-        assert!(!hangs(40, 48, 0, (1_000, 0)), "four seconds are slow, and no more");
+        assert!(
+            hangs(40, 0, 0, (1_000, 0)) && hangs(40, 0, 0, (0, 0)) && hangs(40, 20, 3, (1_000, 0))
+        );
+        assert!(
+            hangs(2, 0, 0, (1_000, 0)),
+            "two callers that wait for each answer"
+        );
+        assert!(
+            !hangs(1, 0, 0, (1_000, 0)) && !hangs(2, 0, 0, (0, 0)),
+            "too few"
+        );
+        assert!(
+            !hangs(40, 48, 0, (1_000, 0)),
+            "four seconds are slow, and no more"
+        );
         assert!(!hangs(40, 0, 0, (10, 990)), "long polls");
         assert!(!hangs(40, 5, 240, (1_000, 0)), "as many were open before");
     }

@@ -13,15 +13,17 @@ use config::StartupSettings;
 use data_plane::{
     cache::ResponseCache,
     live::{
-        acme::Acme, bans::Bans, current_snapshot::CurrentSnapshot, listeners::Listeners, snapshot::Snapshot, status::NodeStatus,
-        supervision::Supervision,
+        acme::Acme, bans::Bans, current_snapshot::CurrentSnapshot, listeners::Listeners,
+        snapshot::Snapshot, status::NodeStatus, supervision::Supervision,
     },
     membership::{cluster_node::ClusterNode, limit_usage::LimitUsage, quotas::QuotaTask},
     outbound::Outbound,
     protocol::tls::TicketKeys,
     queues::Queues,
     records::{ReplicatedRecords, passwords::Logins},
-    request::{ListenerPaths, answer::token_service::TokenService, environment::RequestEnvironment},
+    request::{
+        ListenerPaths, answer::token_service::TokenService, environment::RequestEnvironment,
+    },
     telemetry::Telemetry,
     usage::{Usage, UsageEnvironment, UsageSettings},
     world::workers::WorkerSet,
@@ -67,12 +69,21 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
     let startup_settings = StartupSettings::new(&first.gateway);
     let state_dir = first.gateway.node.state_dir.clone();
     let is_state_temporary = is_state_temporary(&variables);
-    let queues = Arc::new(Queues::new(world.clone(), telemetry.clone(), state_dir.as_deref()));
+    let queues = Arc::new(Queues::new(
+        world.clone(),
+        telemetry.clone(),
+        state_dir.as_deref(),
+    ));
     let snapshot = Arc::new(CurrentSnapshot::new(first));
     let listeners = Arc::<Listeners>::default();
     let logins = Arc::<Logins>::default();
     let status = Arc::new(NodeStatus::new(records.clone(), limiter.clone()));
-    let supervision = Supervision::new(snapshot.clone(), outbound.clone(), &limiter, cluster_node.clone().map(|member| member as _));
+    let supervision = Supervision::new(
+        snapshot.clone(),
+        outbound.clone(),
+        &limiter,
+        cluster_node.clone().map(|member| member as _),
+    );
     let environment = DocumentEnvironment {
         records: records.clone(),
         cluster_node: cluster_node.clone(),
@@ -109,8 +120,11 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
         store: node_store.clone(),
         cluster_node: cluster_node.clone(),
     });
-    let limit_usage =
-        Arc::new(LimitUsage { limiter: limiter.clone(), supervision: supervision.clone(), cluster_node: cluster_node.clone() });
+    let limit_usage = Arc::new(LimitUsage {
+        limiter: limiter.clone(),
+        supervision: supervision.clone(),
+        cluster_node: cluster_node.clone(),
+    });
     let usage = usage(&snapshot, &telemetry, &records, &outbound, &cluster_node);
     let token_service = TokenService {
         world: world.clone(),
@@ -150,7 +164,13 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
             redis_queues: outbound.redis_queues.clone(),
             redis_responses: outbound.redis_responses.clone(),
             cluster_node: cluster_node.clone(),
-            pages: ListenerPaths::new(token_service, outbound.clone(), limit_usage.clone(), usage.clone(), refresh_metrics),
+            pages: ListenerPaths::new(
+                token_service,
+                outbound.clone(),
+                limit_usage.clone(),
+                usage.clone(),
+                refresh_metrics,
+            ),
         };
         Node {
             world,
@@ -184,7 +204,9 @@ pub(super) fn assemble(opened: OpenedParts, first: Arc<Snapshot>) -> Arc<Node> {
 }
 
 pub(super) fn is_state_temporary(variables: &HashMap<String, String>) -> bool {
-    variables.get("SHOAL_STATE_IS_TEMPORARY").is_some_and(|value| value == "true")
+    variables
+        .get("SHOAL_STATE_IS_TEMPORARY")
+        .is_some_and(|value| value == "true")
 }
 
 fn usage(
@@ -204,7 +226,10 @@ fn usage(
         node: node.name,
         settings: Box::new(move || {
             let telemetry = &snapshot.load().gateway.telemetry;
-            UsageSettings { size_max: telemetry.usage_size.0, is_on: telemetry.usage }
+            UsageSettings {
+                size_max: telemetry.usage_size.0,
+                is_on: telemetry.usage,
+            }
         }),
     };
     Usage::new(environment, node.state_dir.as_deref())

@@ -28,11 +28,19 @@ const LAST_WORD: Duration = Duration::from_millis(300);
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(5);
 
 fn backlog_of(node: &Node, is_counted: impl Fn(&QueueStatus) -> bool) -> NodeBacklog {
-    let queues = node.requests.queues.all().into_iter().map(|queue| (queue.name.to_string(), queue.status().clone()));
-    let queues = queues.filter(|(_, status)| status.waiting + status.dead > 0 && is_counted(status));
+    let queues = node
+        .requests
+        .queues
+        .all()
+        .into_iter()
+        .map(|queue| (queue.name.to_string(), queue.status().clone()));
+    let queues =
+        queues.filter(|(_, status)| status.waiting + status.dead > 0 && is_counted(status));
     NodeBacklog {
         node: node.records.origin.to_string(),
-        queues: queues.map(|(name, status)| (name, (status.waiting, status.dead))).collect(),
+        queues: queues
+            .map(|(name, status)| (name, (status.waiting, status.dead)))
+            .collect(),
     }
 }
 
@@ -43,7 +51,9 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
         sleep(PUBLISH_INTERVAL).await;
         let queues = node.requests.queues.all();
         // Its last word has to stay until the files are read, and after it has left.
-        let is_unsure = |queue: &Arc<Queue>| queue.has_files() && !queue.status().is_open || queue.status().is_stopped;
+        let is_unsure = |queue: &Arc<Queue>| {
+            queue.has_files() && !queue.status().is_open || queue.status().is_stopped
+        };
         if node.records.catching_up().is_some() || queues.iter().any(is_unsure) {
             continue;
         }
@@ -51,19 +61,38 @@ pub(super) async fn keep_publishing(node: Arc<Node>) {
         let name = &node.records.origin;
         if is_first {
             for (queue, (waiting, dead)) in node.records.backlog_of(name).queues {
-                if node.requests.queues.get(&queue).is_none_or(|queue| queue.status().is_new) {
+                if node
+                    .requests
+                    .queues
+                    .get(&queue)
+                    .is_none_or(|queue| queue.status().is_new)
+                {
                     let text = format!(
-                        "queue {queue}: {name} had {} messages when it last reported, and now has a different state_dir",
+                        "queue {queue}: {name} had {} messages when it last reported, \
+                         and now has a different state_dir",
                         waiting + dead
                     );
-                    node.telemetry.events.log("node", Event::new(EventKind::Node, "backlog_gone", &queue, text, wall));
+                    node.telemetry.events.log(
+                        "node",
+                        Event::new(EventKind::Node, "backlog_gone", &queue, text, wall),
+                    );
                 }
             }
         }
         is_first = false;
-        let is_passing = |status: &QueueStatus| status.delivery.oldest.is_some_and(|oldest| oldest + PUBLISH_INTERVAL > wall);
+        let is_passing = |status: &QueueStatus| {
+            status
+                .delivery
+                .oldest
+                .is_some_and(|oldest| oldest + PUBLISH_INTERVAL > wall)
+        };
         // The records log a disk that fails.
-        let _ = cluster.publish_backlog(&node.records, backlog_of(&node, |status| status.dead > 0 || !is_passing(status))).await;
+        let _ = cluster
+            .publish_backlog(
+                &node.records,
+                backlog_of(&node, |status| status.dead > 0 || !is_passing(status)),
+            )
+            .await;
     }
     std::future::pending().await
 }
@@ -73,7 +102,10 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
     let had_backlog = !backlog_of(node, |_| true).queues.is_empty();
     let can_deliver = |queue: &Arc<Queue>| {
         let status = queue.status();
-        let is_in_time = status.delivery.idle_until.is_none_or(|time| time < deadline);
+        let is_in_time = status
+            .delivery
+            .idle_until
+            .is_none_or(|time| time < deadline);
         // Other nodes deliver what a broker has.
         status.broker.is_none()
             && status.waiting > 0
@@ -88,25 +120,44 @@ pub(super) async fn deliver_until(node: &Node, deadline: Instant) {
         queue.status().is_stopped = true;
     }
     let deadline = deadline.max(node.world.now() + LAST_DELIVERIES);
-    let is_busy = |queue: &Arc<Queue>| Some(queue.status().delivery).is_some_and(|it| it.in_flight > 0 || it.is_recording);
+    let is_busy = |queue: &Arc<Queue>| {
+        Some(queue.status().delivery).is_some_and(|it| it.in_flight > 0 || it.is_recording)
+    };
     while queues.iter().any(is_busy) && node.world.now() < deadline {
         sleep(POLL_INTERVAL).await;
     }
     let name = node.snapshot.load().gateway.node.name.clone();
-    for (queue, status) in queues.iter().map(|queue| (queue, queue.status().clone())).filter(|(_, status)| status.waiting + status.dead > 0)
+    for (queue, status) in queues
+        .iter()
+        .map(|queue| (queue, queue.status().clone()))
+        .filter(|(_, status)| status.waiting + status.dead > 0)
     {
         let waiting = count(status.waiting as usize, "message");
         let dead = count(status.dead as usize, "dead letter");
         let text = format!(
-            "{waiting} and {dead} of queue {} stay in the state_dir of {name}; only a node with that directory has them",
+            "{waiting} and {dead} of queue {} stay in the state_dir of {name}; only a node with \
+             that directory has them",
             queue.name
         );
-        node.telemetry.events.log("leaving", Event::new(EventKind::Node, "backlog", &*name, text, node.world.wall_time()));
+        node.telemetry.events.log(
+            "leaving",
+            Event::new(
+                EventKind::Node,
+                "backlog",
+                &*name,
+                text,
+                node.world.wall_time(),
+            ),
+        );
     }
     if let Some(cluster) = &node.cluster_node
         && queues.iter().all(|queue| queue.status().is_open)
     {
-        let _ = timeout(LAST_WORD, cluster.publish_backlog(&node.records, backlog_of(node, |_| true))).await;
+        let _ = timeout(
+            LAST_WORD,
+            cluster.publish_backlog(&node.records, backlog_of(node, |_| true)),
+        )
+        .await;
     }
     if had_backlog {
         sleep(LAST_WORD).await;

@@ -21,8 +21,13 @@ const LATE: Duration = Duration::from_secs(3);
 pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
     let lacks_records = node.records.is_incomplete();
     let begun = node.world.now();
-    let is_new = node.status.awaits_configuration() && node.cluster_node.as_ref().is_some_and(|cluster| cluster.expects_peers());
-    let is_behind = lacks_records || node.documents.is_source() && (is_new || node.records.catching_up().is_some());
+    let is_new = node.status.awaits_configuration()
+        && node
+            .cluster_node
+            .as_ref()
+            .is_some_and(|cluster| cluster.expects_peers());
+    let is_behind = lacks_records
+        || node.documents.is_source() && (is_new || node.records.catching_up().is_some());
     node.status.set_behind(is_behind);
     let first = node.snapshot.load().gateway.revision.clone();
     let node = node.clone();
@@ -47,8 +52,14 @@ pub(super) fn begin(node: &Arc<Node>) -> impl Future<Output = ()> + use<> {
 
 async fn wait_for_documents(node: &Node, is_new: bool) {
     node.documents.until_configured().await;
-    while timeout(DOCUMENTS_WAIT, node.documents.until_current()).await.is_err() {
-        let is_overridden = node.cluster_node.as_ref().is_some_and(|cluster| cluster.is_wait_overridden());
+    while timeout(DOCUMENTS_WAIT, node.documents.until_current())
+        .await
+        .is_err()
+    {
+        let is_overridden = node
+            .cluster_node
+            .as_ref()
+            .is_some_and(|cluster| cluster.is_wait_overridden());
         if !is_new || is_overridden || node.documents.is_as_current_as_others().await {
             return;
         }

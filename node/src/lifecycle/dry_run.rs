@@ -6,7 +6,9 @@ use crate::{
     lifecycle::rollout::{Preparation, Rollout},
 };
 use actors::{
-    credentials::{api_keys::ApiKeyRegistry, login_throttle::LoginThrottle, token_verifier::KeyFault},
+    credentials::{
+        api_keys::ApiKeyRegistry, login_throttle::LoginThrottle, token_verifier::KeyFault,
+    },
     limiter::{self, Limiter},
 };
 use cluster::World;
@@ -67,7 +69,11 @@ struct ScratchState {
 impl ScratchState {
     fn new(world: Arc<dyn World>, gateway: &GatewayConfig) -> Self {
         Self {
-            limiter: Limiter::new(limiter::LimiterOptions { capacity: LIMIT_KEYS, seed: [0; 16], epoch: world.now() }),
+            limiter: Limiter::new(limiter::LimiterOptions {
+                capacity: LIMIT_KEYS,
+                seed: [0; 16],
+                epoch: world.now(),
+            }),
             pods: PodWatches::new(world.clone()),
             world,
             metrics: Arc::new(Metrics::new(gateway.telemetry.max_series)),
@@ -78,8 +84,26 @@ impl ScratchState {
     }
 
     fn prepare(&self, gateway: &Arc<GatewayConfig>) -> Preparation {
-        let Self { world, limiter, metrics, upstreams, roots, keys, pods } = self;
-        let shared = SharedState { upstreams, limiter, metrics, roots, world, keys, pods, now: world.now(), previous: None };
+        let Self {
+            world,
+            limiter,
+            metrics,
+            upstreams,
+            roots,
+            keys,
+            pods,
+        } = self;
+        let shared = SharedState {
+            upstreams,
+            limiter,
+            metrics,
+            roots,
+            world,
+            keys,
+            pods,
+            now: world.now(),
+            previous: None,
+        };
         Preparation::new(gateway, &shared, &[])
     }
 }
@@ -92,46 +116,110 @@ pub fn check_files(world: Arc<dyn World>, gateway: GatewayConfig) -> FileReport 
     let prepared = scratch.prepare(&gateway);
     let mut warnings = expiring_certificates(&gateway, &prepared, wall);
     warnings.extend(prepared.snapshot.iter().flat_map(password_file_warnings));
-    warnings.extend(prepared.snapshot.iter().flat_map(|snapshot| keys_of_wrong_size(snapshot, wall)));
+    warnings.extend(
+        prepared
+            .snapshot
+            .iter()
+            .flat_map(|snapshot| keys_of_wrong_size(snapshot, wall)),
+    );
     warnings.extend(prepared.snapshot.iter().flat_map(unmapped_paths));
     warnings.extend(memory_without_effect(&gateway, &*world));
     let mut problems = prepared.into_problems();
-    if let Some(Err(error)) = gateway.redis.as_ref().map(|settings| redis::check_files(settings, &scratch.roots, &*world)) {
-        problems.push(StartProblem { place: None, error: StartError::Tls { part: "[redis]".to_string(), error } });
+    if let Some(Err(error)) = gateway
+        .redis
+        .as_ref()
+        .map(|settings| redis::check_files(settings, &scratch.roots, &*world))
+    {
+        problems.push(StartProblem {
+            place: None,
+            error: StartError::Tls {
+                part: "[redis]".to_string(),
+                error,
+            },
+        });
     }
-    let with_own_authorities = gateway.acme.as_ref().filter(|settings| settings.ca.is_some());
-    if let Some(Err(error)) = with_own_authorities.map(|settings| acme::load_tls(settings, &scratch.roots, &*world)) {
-        problems.push(StartProblem { place: None, error: StartError::Tls { part: "[acme]".to_string(), error } });
+    let with_own_authorities = gateway
+        .acme
+        .as_ref()
+        .filter(|settings| settings.ca.is_some());
+    if let Some(Err(error)) =
+        with_own_authorities.map(|settings| acme::load_tls(settings, &scratch.roots, &*world))
+    {
+        problems.push(StartProblem {
+            place: None,
+            error: StartError::Tls {
+                part: "[acme]".to_string(),
+                error,
+            },
+        });
     }
     for queue in gateway.queues.iter().map(|queue| &queue.config) {
-        if let Some(Err(error)) = queue.store.amqp().map(|settings| amqp::check_files(settings, &scratch.roots, &*world)) {
-            let error = StartError::Tls { part: format!("[queue.{}]", queue.name), error };
-            problems.push(StartProblem { place: Some(queue.place.clone()), error });
+        if let Some(Err(error)) = queue
+            .store
+            .amqp()
+            .map(|settings| amqp::check_files(settings, &scratch.roots, &*world))
+        {
+            let error = StartError::Tls {
+                part: format!("[queue.{}]", queue.name),
+                error,
+            };
+            problems.push(StartProblem {
+                place: Some(queue.place.clone()),
+                error,
+            });
         }
     }
     FileReport { warnings, problems }
 }
 
 /// Returns warnings for certificates that expire soon. Those that could not be loaded are reported as problems elsewhere.
-fn expiring_certificates(gateway: &GatewayConfig, prepared: &Preparation, wall: SystemTime) -> Vec<ConfigProblem> {
+fn expiring_certificates(
+    gateway: &GatewayConfig,
+    prepared: &Preparation,
+    wall: SystemTime,
+) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     let mut check = |part: &str, place: &SourceLocation, tls: &ServerTls| {
         for (file, not_after) in tls.not_after() {
-            if let Some(left) = not_after.duration_since(wall).ok().filter(|left| *left < EXPIRY_WARNING) {
+            if let Some(left) = not_after
+                .duration_since(wall)
+                .ok()
+                .filter(|left| *left < EXPIRY_WARNING)
+            {
                 let days = left.as_secs() / 86_400;
-                let when = if days == 1 { "1 day".to_string() } else { format!("{days} days") };
-                let message = format!("the certificate {} of {part} expires in {when}", file.display());
+                let when = if days == 1 {
+                    "1 day".to_string()
+                } else {
+                    format!("{days} days")
+                };
+                let message = format!(
+                    "the certificate {} of {part} expires in {when}",
+                    file.display()
+                );
                 found.push(ConfigProblem::expiring_certificate(place.clone(), message));
             }
         }
     };
-    for ListenerSettings { listener, tls, .. } in prepared.listeners.iter().flatten().map(|settings| &**settings) {
+    for ListenerSettings { listener, tls, .. } in prepared
+        .listeners
+        .iter()
+        .flatten()
+        .map(|settings| &**settings)
+    {
         if let Some(tls) = tls {
             check(&format!("[listen.{}]", listener.name), &listener.place, tls);
         }
     }
     if let (Ok(Some(tls)), Some((file, _))) = (&prepared.admin_tls, gateway.sources.first()) {
-        check("[admin]", &SourceLocation { file: Arc::new(file.clone()), line: 1, column: 1 }, tls);
+        check(
+            "[admin]",
+            &SourceLocation {
+                file: Arc::new(file.clone()),
+                line: 1,
+                column: 1,
+            },
+            tls,
+        );
     }
     found
 }
@@ -141,16 +229,26 @@ fn memory_without_effect(gateway: &GatewayConfig, world: &dyn World) -> Option<C
         return None;
     }
     let (file, _) = gateway.sources.first()?;
-    Some(ConfigProblem::memory_not_measured(SourceLocation { file: Arc::new(file.clone()), line: 1, column: 1 }))
+    Some(ConfigProblem::memory_not_measured(SourceLocation {
+        file: Arc::new(file.clone()),
+        line: 1,
+        column: 1,
+    }))
 }
 
 fn password_file_warnings(snapshot: &Snapshot) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     for provider in &snapshot.providers {
-        if let (AuthMethod::Basic { file, .. }, LiveAuthMethod::Basic(passwords)) = (&provider.provider.method, &provider.method) {
+        if let (AuthMethod::Basic { file, .. }, LiveAuthMethod::Basic(passwords)) =
+            (&provider.provider.method, &provider.method)
+        {
             let file = Arc::new(file.clone());
             found.extend(passwords.warnings().iter().map(|warning| {
-                let place = SourceLocation { file: file.clone(), line: warning.line, column: 1 };
+                let place = SourceLocation {
+                    file: file.clone(),
+                    line: warning.line,
+                    column: 1,
+                };
                 ConfigProblem::password_file(place, warning.message.clone(), warning.help)
             }));
         }
@@ -161,21 +259,39 @@ fn password_file_warnings(snapshot: &Snapshot) -> Vec<ConfigProblem> {
 fn keys_of_wrong_size(snapshot: &Snapshot, wall: SystemTime) -> Vec<ConfigProblem> {
     let mut found = Vec::new();
     for live in &snapshot.providers {
-        let LiveAuthMethod::Token(issuer) = &live.method else { continue };
-        let keys = issuer.status(wall).unused_keys.into_iter().filter(|key| matches!(key.why, KeyFault::Size(_)));
-        found.extend(keys.map(|key| ConfigProblem::key_size(live.provider.place.clone(), format!("[auth.{}]: {key}", live.provider.name))));
+        let LiveAuthMethod::Token(issuer) = &live.method else {
+            continue;
+        };
+        let keys = issuer
+            .status(wall)
+            .unused_keys
+            .into_iter()
+            .filter(|key| matches!(key.why, KeyFault::Size(_)));
+        found.extend(keys.map(|key| {
+            ConfigProblem::key_size(
+                live.provider.place.clone(),
+                format!("[auth.{}]: {key}", live.provider.name),
+            )
+        }));
     }
     found
 }
 
 fn unmapped_paths(snapshot: &Snapshot) -> Vec<ConfigProblem> {
-    const HELP: &str = "correct the option `google.api.http`; until then, callers reach the method by POST /package.Service/Method";
+    const HELP: &str = "correct the option `google.api.http`; until then, callers reach the method \
+                        by POST /package.Service/Method";
     let mut found = Vec::new();
     for live in snapshot.services.iter() {
-        let Some(transcoder) = live.methods.as_ref().and_then(GrpcMethods::transcoder) else { continue };
+        let Some(transcoder) = live.methods.as_ref().and_then(GrpcMethods::transcoder) else {
+            continue;
+        };
         found.extend(transcoder.unmapped_paths().iter().map(|path| {
             let place = path.place.as_ref().unwrap_or(&live.service.place);
-            ConfigProblem::unmapped_path(place.clone(), format!("[service.{}] grpc: {}", live.service.name, path.message), HELP)
+            ConfigProblem::unmapped_path(
+                place.clone(),
+                format!("[service.{}] grpc: {}", live.service.name, path.message),
+                HELP,
+            )
         }));
     }
     found
@@ -186,10 +302,17 @@ impl DryRun {
     /// bound.
     pub fn new(world: Arc<dyn World>, gateway: GatewayConfig) -> Result<Self, StartError> {
         let scratch = ScratchState::new(world, &gateway);
-        let rollout = scratch.prepare(&Arc::new(gateway)).into_rollout()?.require_admin_tls()?;
+        let rollout = scratch
+            .prepare(&Arc::new(gateway))
+            .into_rollout()?
+            .require_admin_tls()?;
         let ScratchState { world, limiter, .. } = scratch;
         rollout.snapshot.activate_limits(&limiter, &*world);
-        Ok(Self { world, limiter, rollout })
+        Ok(Self {
+            world,
+            limiter,
+            rollout,
+        })
     }
 
     pub(crate) fn snapshot(&self) -> &Snapshot {
@@ -200,7 +323,12 @@ impl DryRun {
     pub fn explain(&self, question: &ExplainRequest) -> Result<Explanation, String> {
         let ports = |settings: &Arc<ListenerSettings>| ListenerPorts {
             settings: settings.clone(),
-            ports: settings.listener.bind.iter().map(|address| address.port()).collect(),
+            ports: settings
+                .listener
+                .bind
+                .iter()
+                .map(|address| address.port())
+                .collect(),
         };
         ExplainContext {
             world: &*self.world,

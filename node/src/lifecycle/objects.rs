@@ -12,7 +12,10 @@ const RETRY_WAIT: Duration = Duration::from_secs(2);
 
 /// At the node's start, loads the Kubernetes objects and binds all listeners. It binds them last, so that no connection is accepted before
 /// the routes from those objects are in place.
-pub(super) async fn serve_first(objects: &Arc<Objects>, switch: &ConfigurationSwitch) -> Result<(), StartError> {
+pub(super) async fn serve_first(
+    objects: &Arc<Objects>,
+    switch: &ConfigurationSwitch,
+) -> Result<(), StartError> {
     objects.load_first().await;
     objects.catch_up(switch.base()).await;
     let served = switch.serve_objects(true).await?;
@@ -29,7 +32,9 @@ pub(super) async fn follow(objects: Arc<Objects>, switch: Weak<ConfigurationSwit
                 Ok(served) => objects.finish(served).await,
                 Err(error) => {
                     if std::mem::replace(&mut failure, error.to_string()) != failure {
-                        log::write_line(format_args!("kubernetes: changes of objects are not served: {error}"));
+                        log::write_line(format_args!(
+                            "kubernetes: changes of objects are not served: {error}"
+                        ));
                     }
                     Some(switch.node.world.now() + RETRY_WAIT)
                 }

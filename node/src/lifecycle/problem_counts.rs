@@ -11,18 +11,33 @@ pub(crate) struct ProblemCounts {
 
 impl ProblemCounts {
     pub(crate) fn of(problems: &[ConfigProblem]) -> Self {
-        let errors = problems.iter().filter(|problem| problem.severity == Severity::Error).count();
-        Self { errors, warnings: problems.len() - errors }
+        let errors = problems
+            .iter()
+            .filter(|problem| problem.severity == Severity::Error)
+            .count();
+        Self {
+            errors,
+            warnings: problems.len() - errors,
+        }
     }
 }
 
 impl fmt::Display for ProblemCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, {}", count(self.errors, "error"), count(self.warnings, "warning"))
+        write!(
+            f,
+            "{}, {}",
+            count(self.errors, "error"),
+            count(self.warnings, "warning")
+        )
     }
 }
 
 /// Formats a number with its noun: `1 route`, `2 routes`.
 pub(crate) fn count(number: usize, what: &str) -> String {
-    if number == 1 { format!("1 {what}") } else { format!("{number} {what}s") }
+    if number == 1 {
+        format!("1 {what}")
+    } else {
+        format!("{number} {what}s")
+    }
 }

@@ -47,9 +47,15 @@ type FileStamps = BTreeMap<PathBuf, Option<FileStamp>>;
 /// The result of one reload of the configuration files.
 pub enum ReloadOutcome {
     /// The revision is served now.
-    Applied { revision: config::Revision, diff: Box<config::ConfigDiff> },
+    Applied {
+        revision: config::Revision,
+        diff: Box<config::ConfigDiff>,
+    },
     /// The previous revision is still served.
-    Rejected { problems: Vec<config::ConfigProblem>, error: Option<String> },
+    Rejected {
+        problems: Vec<config::ConfigProblem>,
+        error: Option<String>,
+    },
 }
 
 /// The files of a configuration, and how to read them.
@@ -63,17 +69,36 @@ pub struct ConfigFiles {
 impl ConfigFiles {
     /// Reads and parses the configuration file with all files that it refers to. Blocks.
     pub fn load(&self, world: &dyn World) -> LoadResult {
-        config::load(&self.path, &DiskSource { disk: world.disk(), environment: self.environment.clone() })
+        config::load(
+            &self.path,
+            &DiskSource {
+                disk: world.disk(),
+                environment: self.environment.clone(),
+            },
+        )
     }
 
     /// As [`ConfigFiles::load`], but does not need the variables, secrets and certificates that the files refer to.
     pub fn load_without_secrets(&self, world: &dyn World) -> LoadResult {
-        config::load(&self.path, &SourceWithoutSecrets(DiskSource { disk: world.disk(), environment: self.environment.clone() }))
+        config::load(
+            &self.path,
+            &SourceWithoutSecrets(DiskSource {
+                disk: world.disk(),
+                environment: self.environment.clone(),
+            }),
+        )
     }
 
     /// As [`ConfigFiles::load_without_secrets`], with `text` in place of the main file.
     pub fn load_text_without_secrets(&self, world: &dyn World, text: &str) -> LoadResult {
-        config::load_text(&self.path, text, &SourceWithoutSecrets(DiskSource { disk: world.disk(), environment: self.environment.clone() }))
+        config::load_text(
+            &self.path,
+            text,
+            &SourceWithoutSecrets(DiskSource {
+                disk: world.disk(),
+                environment: self.environment.clone(),
+            }),
+        )
     }
 
     /// Reads only which node the files describe. Blocks.
@@ -82,12 +107,28 @@ impl ConfigFiles {
         world: &dyn World,
         with_authority: bool,
     ) -> Result<config::NodeIdentity, Vec<config::ConfigProblem>> {
-        config::node_identity(&self.path, with_authority, &DiskSource { disk: world.disk(), environment: self.environment.clone() })
+        config::node_identity(
+            &self.path,
+            with_authority,
+            &DiskSource {
+                disk: world.disk(),
+                environment: self.environment.clone(),
+            },
+        )
     }
 
     /// Reads the file as an OpenAPI document, and returns a starter configuration for it. Blocks.
-    pub(crate) fn convert_openapi(&self, world: &dyn World) -> Result<String, Box<config::ConfigProblem>> {
-        translate::convert_openapi(&self.path.to_string_lossy(), &DiskSource { disk: world.disk(), environment: self.environment.clone() })
+    pub(crate) fn convert_openapi(
+        &self,
+        world: &dyn World,
+    ) -> Result<String, Box<config::ConfigProblem>> {
+        translate::convert_openapi(
+            &self.path.to_string_lossy(),
+            &DiskSource {
+                disk: world.disk(),
+                environment: self.environment.clone(),
+            },
+        )
     }
 
     /// Converts `text` as an nginx configuration, whose includes are resolved relative to this file. Blocks.
@@ -97,7 +138,15 @@ impl ConfigFiles {
         text: &str,
         ignore: &[String],
     ) -> Result<translate::Conversion, translate::ConvertError> {
-        translate::convert_nginx(&self.path, text, &DiskSource { disk: world.disk(), environment: self.environment.clone() }, ignore)
+        translate::convert_nginx(
+            &self.path,
+            text,
+            &DiskSource {
+                disk: world.disk(),
+                environment: self.environment.clone(),
+            },
+            ignore,
+        )
     }
 
     /// As [`ConfigFiles::load`], without blocking the caller's thread.
@@ -109,7 +158,11 @@ impl ConfigFiles {
 
     /// As [`ConfigFiles::load_offloaded`], but reads again if a file has changed meanwhile, so that a partly deployed configuration is not
     /// used. Also returns the metadata of `watched` and of all files that were read, as they were when they were read.
-    async fn load_consistent(&self, world: &Arc<dyn World>, watched: &[PathBuf]) -> (LoadResult, FileStamps) {
+    async fn load_consistent(
+        &self,
+        world: &Arc<dyn World>,
+        watched: &[PathBuf],
+    ) -> (LoadResult, FileStamps) {
         let mut before = stamps(world, watched).await;
         let mut loaded = self.load_offloaded(world).await;
         for _ in 0..REREADS_MAX {
@@ -126,36 +179,66 @@ impl ConfigFiles {
     }
 
     /// Applies a configuration if it has no errors. Also returns the files to watch from now on.
-    async fn apply(running: &RunningNode, loaded: LoadResult, allow_empty: bool) -> (ReloadOutcome, Vec<PathBuf>) {
+    async fn apply(
+        running: &RunningNode,
+        loaded: LoadResult,
+        allow_empty: bool,
+    ) -> (ReloadOutcome, Vec<PathBuf>) {
         // The folders of `include` patterns are watched for new files.
         let files = [&loaded.files[..], &loaded.directories].concat();
         let Some(gateway) = loaded.gateway else {
             running.count_rejected_revision();
-            return (ReloadOutcome::Rejected { problems: loaded.problems, error: None }, watched(running, files));
+            return (
+                ReloadOutcome::Rejected {
+                    problems: loaded.problems,
+                    error: None,
+                },
+                watched(running, files),
+            );
         };
         let mut reload = match running.node.documents.begin_reload(gateway).await {
             Ok(reload) => reload,
             Err(unusable) => {
                 running.count_rejected_revision();
                 let outcome = match unusable {
-                    Unusable::Problems(problems) => ReloadOutcome::Rejected { problems, error: None },
-                    Unusable::Other(why) => ReloadOutcome::Rejected { problems: loaded.problems, error: Some(why) },
+                    Unusable::Problems(problems) => ReloadOutcome::Rejected {
+                        problems,
+                        error: None,
+                    },
+                    Unusable::Other(why) => ReloadOutcome::Rejected {
+                        problems: loaded.problems,
+                        error: Some(why),
+                    },
                 };
                 return (outcome, watched(running, files));
             }
         };
         let gateway = reload.gateway.clone();
         // The routes and listeners of objects are added later, and stay as long as the file asks for them.
-        let served = if gateway.kubernetes.is_some() { running.switch.base() } else { running.gateway() };
+        let served = if gateway.kubernetes.is_some() {
+            running.switch.base()
+        } else {
+            running.gateway()
+        };
         if let Some(error) = missing_section(&served, &gateway)
             && !allow_empty
         {
             running.count_rejected_revision();
-            return (ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error) }, watched(running, files));
+            return (
+                ReloadOutcome::Rejected {
+                    problems: loaded.problems,
+                    error: Some(error),
+                },
+                watched(running, files),
+            );
         }
         let mut applied = running.switch.apply(gateway).await;
         while let Err(error) = &applied
-            && running.node.documents.retry_reload(&mut reload, error).await
+            && running
+                .node
+                .documents
+                .retry_reload(&mut reload, error)
+                .await
         {
             applied = running.switch.apply(reload.gateway.clone()).await;
         }
@@ -163,23 +246,36 @@ impl ConfigFiles {
             Ok(diff) => {
                 let revision = reload.gateway.revision.clone();
                 running.node.documents.finish_reload(reload);
-                ReloadOutcome::Applied { revision, diff: Box::new(diff) }
+                ReloadOutcome::Applied {
+                    revision,
+                    diff: Box::new(diff),
+                }
             }
             Err(error) => {
                 if matches!(error, StartError::InDocument { .. }) {
                     running.count_rejected_revision();
                 }
-                ReloadOutcome::Rejected { problems: loaded.problems, error: Some(error.to_string()) }
+                ReloadOutcome::Rejected {
+                    problems: loaded.problems,
+                    error: Some(error.to_string()),
+                }
             }
         };
         (outcome, watched(running, files))
     }
 
     /// Reloads on each request and whenever a file has changed, for as long as the node runs. Calls `report` after each reload.
-    pub async fn watch(&self, running: &RunningNode, mut requests: mpsc::Receiver<ReloadRequest>, mut report: impl FnMut(ReloadOutcome)) {
+    pub async fn watch(
+        &self,
+        running: &RunningNode,
+        mut requests: mpsc::Receiver<ReloadRequest>,
+        mut report: impl FnMut(ReloadOutcome),
+    ) {
         let world = running.world().clone();
         // A file may have changed since the start has read it.
-        let (loaded, before) = self.load_consistent(&world, &watched(running, Vec::new())).await;
+        let (loaded, before) = self
+            .load_consistent(&world, &watched(running, Vec::new()))
+            .await;
         let (outcome, mut watched) = Self::apply(running, loaded, false).await;
         let mut seen = stamps_as_read(&world, &watched, before).await;
         match &outcome {
@@ -196,7 +292,12 @@ impl ConfigFiles {
                 () = tokio::time::sleep(CHECK_INTERVAL) => None,
             };
             // A change of documents may have named other secrets. They are read once more, because they may have changed since.
-            if running.gateway().files.iter().any(|file| watched.binary_search(file).is_err()) {
+            if running
+                .gateway()
+                .files
+                .iter()
+                .any(|file| watched.binary_search(file).is_err())
+            {
                 watched = self::watched(running, watched);
             }
             if let Some(key_vault) = running.node.outbound.key_vault.clone()
@@ -233,19 +334,31 @@ impl ReloadOutcome {
     pub(crate) fn summary(&self, path: &impl fmt::Display, serving: &str) -> String {
         match self {
             Self::Applied { revision, diff } => {
-                let later = if diff.later.is_empty() { String::new() } else { format!("; at the next start: {}", diff.later.join(", ")) };
-                let kept = diff.kept.as_ref().map_or(String::new(), |why| format!("; as it was: {why}"));
+                let later = if diff.later.is_empty() {
+                    String::new()
+                } else {
+                    format!("; at the next start: {}", diff.later.join(", "))
+                };
+                let kept = diff
+                    .kept
+                    .as_ref()
+                    .map_or(String::new(), |why| format!("; as it was: {why}"));
                 // A certificate or a secret may have changed although the files have not.
                 let changed = if diff.is_empty() {
-                    "nothing in the files has changed; certificates and secrets were read again".into()
+                    "nothing in the files has changed; certificates and secrets were read again"
+                        .into()
                 } else {
                     diff.to_string()
                 };
-                let opened = diff.warning().map_or(String::new(), |text| format!("; warning: {text}"));
+                let opened = diff
+                    .warning()
+                    .map_or(String::new(), |text| format!("; warning: {text}"));
                 format!("reloaded {path} ({revision}): {changed}{opened}{later}{kept}")
             }
             Self::Rejected { problems, error } => {
-                let why = error.clone().unwrap_or_else(|| ProblemCounts::of(problems).to_string());
+                let why = error
+                    .clone()
+                    .unwrap_or_else(|| ProblemCounts::of(problems).to_string());
                 format!("not reloaded: {why}; still serving revision {serving}")
             }
         }
@@ -258,7 +371,11 @@ impl ReloadOutcome {
         let event = self.event(path, by, running);
         match self {
             Self::Applied { .. } => telemetry.problems.clear(ProblemKind::ReloadRefused, name),
-            Self::Rejected { .. } => telemetry.problems.raise(ProblemKind::ReloadRefused, name, &event.text, None),
+            Self::Rejected { .. } => {
+                telemetry
+                    .problems
+                    .raise(ProblemKind::ReloadRefused, name, &event.text, None)
+            }
         }
         telemetry.events.add(event);
     }
@@ -272,13 +389,22 @@ impl ReloadOutcome {
             // Nodes that have got the same files report the same event.
             Self::Applied { .. } => ("reloaded", gateway.shared_revision().0.to_string()),
             Self::Rejected { problems, error } => {
-                if let Some(first) = problems.iter().find(|problem| problem.is_error() && error.is_none()) {
+                if let Some(first) = problems
+                    .iter()
+                    .find(|problem| problem.is_error() && error.is_none())
+                {
                     text += &format!(": {} {} {}", first.place, first.code, first.message);
                 }
                 ("not_reloaded", path.to_string())
             }
         };
-        Event::new(EventKind::Config, what, about, text, running.world().wall_time())
+        Event::new(
+            EventKind::Config,
+            what,
+            about,
+            text,
+            running.world().wall_time(),
+        )
     }
 
     fn result(&self) -> ReloadResult {
@@ -290,10 +416,21 @@ impl ReloadOutcome {
                 kept: diff.kept.clone(),
                 warning: diff.warning(),
             }),
-            Self::Rejected { error: Some(error), .. } => Err(error.clone()),
-            Self::Rejected { problems, error: None } => {
-                let errors = problems.iter().filter(|problem| problem.severity == config::Severity::Error);
-                let errors: Vec<String> = errors.map(|problem| format!("{} {} {}", problem.place, problem.code, problem.message)).collect();
+            Self::Rejected {
+                error: Some(error), ..
+            } => Err(error.clone()),
+            Self::Rejected {
+                problems,
+                error: None,
+            } => {
+                let errors = problems
+                    .iter()
+                    .filter(|problem| problem.severity == config::Severity::Error);
+                let errors: Vec<String> = errors
+                    .map(|problem| {
+                        format!("{} {} {}", problem.place, problem.code, problem.message)
+                    })
+                    .collect();
                 Err(errors.join("; "))
             }
         }
@@ -302,12 +439,23 @@ impl ReloadOutcome {
 
 /// Returns an error if the new configuration has no listener or no route while the current one has some: it is probably incomplete.
 fn missing_section(current: &config::GatewayConfig, new: &config::GatewayConfig) -> Option<String> {
-    let parts = [("listener", current.listeners.len(), new.listeners.len()), ("route", current.routes.len(), new.routes.len())];
-    let (part, served, _) = parts.into_iter().find(|(_, served, new)| *served > 0 && *new == 0)?;
+    let parts = [
+        ("listener", current.listeners.len(), new.listeners.len()),
+        ("route", current.routes.len(), new.routes.len()),
+    ];
+    let (part, served, _) = parts
+        .into_iter()
+        .find(|(_, served, new)| *served > 0 && *new == 0)?;
     if part == "route" && new.config.source == config::ConfigOrigin::Cluster {
-        return Some(format!("the documents of the cluster have no route, and {served} are served now; `shoal apply` them first"));
+        return Some(format!(
+            "the documents of the cluster have no route, and {served} are served now; \
+             `shoal apply` them first"
+        ));
     }
-    Some(format!("it has no {part}, and {served} are served now; if that is intended, use `shoal reload --allow-empty`"))
+    Some(format!(
+        "it has no {part}, and {served} are served now; if that is intended, use \
+         `shoal reload --allow-empty`"
+    ))
 }
 
 /// Returns once the files have stayed the same for [`SETTLE_INTERVAL`], or after [`SETTLE_CHECKS_MAX`] of these intervals.
@@ -334,7 +482,11 @@ fn watched(running: &RunningNode, files: Vec<PathBuf>) -> Vec<PathBuf> {
 
 /// Returns the metadata (times, size, inode) of the watched files. It prefers that from when they were read (`before`), so that later
 /// changes are noticed at the next check.
-async fn stamps_as_read(world: &Arc<dyn World>, watched: &[PathBuf], before: FileStamps) -> FileStamps {
+async fn stamps_as_read(
+    world: &Arc<dyn World>,
+    watched: &[PathBuf],
+    before: FileStamps,
+) -> FileStamps {
     let mut seen = stamps(world, watched).await;
     seen.extend(before);
     seen.retain(|file, _| watched.binary_search(file).is_ok());
@@ -420,7 +572,8 @@ mod tests {
         time::{Instant, SystemTime},
     };
 
-    const MAIN: &str = "include = [\"a.toml\", \"b.toml\"]\n[admin]\nenabled = false\n[telemetry]\naccess_log = { to = \"off\" }\n";
+    const MAIN: &str = "include = [\"a.toml\", \"b.toml\"]\n[admin]\nenabled = false\n[telemetry]\n\
+                        access_log = { to = \"off\" }\n";
 
     /// A world with two included files. Both are replaced right after certain reads of the first one.
     struct DeployingWorld {
@@ -457,7 +610,11 @@ mod tests {
             self.real.connect(address)
         }
 
-        fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
+        fn lookup<'a>(
+            &'a self,
+            servers: &'a [SocketAddr],
+            question: &'a DnsQuery,
+        ) -> BoxFuture<'a, DnsResponse> {
             self.real.lookup(servers, question)
         }
 
@@ -474,11 +631,17 @@ mod tests {
     impl Disk for DeployedDisk {
         fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
             let mut revision = self.revision.lock().expect("no test panics in here");
-            let name = path.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
+            let name = path
+                .file_stem()
+                .and_then(|name| name.to_str())
+                .unwrap_or_default();
             if name == "main" {
                 return Ok(MAIN.into());
             }
-            let route = format!("[[route]]\nid = \"{name}\"\nmatch = \"/{name}\"\nrespond = {{ body = \"{revision}\" }}\n");
+            let route = format!(
+                "[[route]]\nid = \"{name}\"\nmatch = \"/{name}\"\n\
+                 respond = {{ body = \"{revision}\" }}\n"
+            );
             if name == "a" {
                 let mut reads = self.reads.lock().expect("no test panics in here");
                 *reads += 1;
@@ -509,18 +672,35 @@ mod tests {
 
         fn stamp(&self, _: &Path) -> io::Result<FileStamp> {
             let revision = *self.revision.lock().expect("no test panics in here");
-            Ok(FileStamp { modified: Duration::ZERO, changed: Duration::ZERO, length: 0, identity: revision })
+            Ok(FileStamp {
+                modified: Duration::ZERO,
+                changed: Duration::ZERO,
+                length: 0,
+                identity: revision,
+            })
         }
     }
 
     /// Loads the configuration during a deployment. `expected` has the revisions from which the two routes must have been read.
     async fn check(deploys: fn(u64) -> bool, expected: [&str; 2]) {
-        let disk = Arc::new(DeployedDisk { reads: Mutex::default(), deploys, revision: Mutex::new(1) });
-        let world: Arc<dyn World> = Arc::new(DeployingWorld { real: RealWorld::new(), disk });
-        let files = ConfigFiles { path: "main.toml".into(), environment: Arc::default() };
+        let disk = Arc::new(DeployedDisk {
+            reads: Mutex::default(),
+            deploys,
+            revision: Mutex::new(1),
+        });
+        let world: Arc<dyn World> = Arc::new(DeployingWorld {
+            real: RealWorld::new(),
+            disk,
+        });
+        let files = ConfigFiles {
+            path: "main.toml".into(),
+            environment: Arc::default(),
+        };
         let watched = ["main.toml", "a.toml", "b.toml"].map(PathBuf::from);
         let (loaded, _) = files.load_consistent(&world, &watched).await;
-        let gateway = loaded.gateway.unwrap_or_else(|| panic!("{:?}", loaded.problems));
+        let gateway = loaded
+            .gateway
+            .unwrap_or_else(|| panic!("{:?}", loaded.problems));
         let bodies: Vec<String> = gateway
             .routes
             .iter()

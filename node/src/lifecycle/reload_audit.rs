@@ -30,17 +30,39 @@ pub(super) fn reload_trigger(request: Option<&ReloadRequest>) -> &'static str {
 
 /// Records a reload: what triggered it, which revision was served `before`, and the result. A file change that leaves the revision as it
 /// was, such as a renewed certificate, gets no entry.
-pub(super) async fn record_reload(node: &Arc<Node>, by: &'static str, before: &Revision, outcome: &ReloadOutcome) {
+pub(super) async fn record_reload(
+    node: &Arc<Node>,
+    by: &'static str,
+    before: &Revision,
+    outcome: &ReloadOutcome,
+) {
     let (changed, status) = match outcome {
         ReloadOutcome::Applied { revision, .. } if revision == before && by == FILES => return,
-        ReloadOutcome::Applied { revision, .. } => (AuditChanges::one("revision", &*before.0, &*revision.0), APPLIED),
+        ReloadOutcome::Applied { revision, .. } => (
+            AuditChanges::one("revision", &*before.0, &*revision.0),
+            APPLIED,
+        ),
         ReloadOutcome::Rejected { problems, error } => {
             let mut errors = problems.iter().filter(|problem| problem.is_error());
-            let first = || errors.next().map(|problem| format!("{}  {} {}", problem.place, problem.code, problem.message));
-            (AuditChanges::refused(&error.clone().or_else(first).unwrap_or_default()), REFUSED)
+            let first = || {
+                errors.next().map(|problem| {
+                    format!("{}  {} {}", problem.place, problem.code, problem.message)
+                })
+            };
+            (
+                AuditChanges::refused(&error.clone().or_else(first).unwrap_or_default()),
+                REFUSED,
+            )
         }
     };
-    let event = AuditEvent { who: by.into(), from: None, what: "reload".into(), made: None, changed: Some(changed), status };
+    let event = AuditEvent {
+        who: by.into(),
+        from: None,
+        what: "reload".into(),
+        made: None,
+        changed: Some(changed),
+        status,
+    };
     let on = node.clone();
     offload(&*node.world, move || on.record_audit(event)).await;
 }

@@ -47,14 +47,28 @@ pub(crate) struct Rollout {
 impl Preparation {
     /// Prepares each part of a configuration, and blocks on files. TLS whose files have not changed is taken over from the `previous`
     /// listeners, with its sessions.
-    pub(crate) fn new(gateway: &Arc<GatewayConfig>, shared: &SharedState<'_>, previous: &[Arc<ListenerSettings>]) -> Self {
+    pub(crate) fn new(
+        gateway: &Arc<GatewayConfig>,
+        shared: &SharedState<'_>,
+        previous: &[Arc<ListenerSettings>],
+    ) -> Self {
         let disk = shared.world.disk();
         let wall = shared.world.wall_time();
-        let read = |path: &Path| gateway.carried.read(path).unwrap_or_else(|| disk.read(path));
+        let read = |path: &Path| {
+            gateway
+                .carried
+                .read(path)
+                .unwrap_or_else(|| disk.read(path))
+        };
         let prepare = || Self {
             snapshot: Snapshot::prepare(gateway.clone(), shared, &read, wall),
             listeners: listener_settings(&gateway.listeners, previous, &read, wall),
-            admin_tls: gateway.admin.tls.as_ref().map(|tls| server_tls("[admin]", tls, (true, false), None, &read, wall)).transpose(),
+            admin_tls: gateway
+                .admin
+                .tls
+                .as_ref()
+                .map(|tls| server_tls("[admin]", tls, (true, false), None, &read, wall))
+                .transpose(),
         };
         // Services, providers and certificates report their own panics, with their names. This is for all the rest.
         prepare_part("the configuration", || Ok(prepare())).unwrap_or_else(|error| Self {
@@ -69,15 +83,33 @@ impl Preparation {
     pub(crate) fn into_problems(self) -> Vec<StartProblem> {
         let services = self.snapshot.err().into_iter().flatten();
         let listeners = self.listeners.into_iter().filter_map(Result::err);
-        let admin = self.admin_tls.err().map(|error| StartProblem { place: None, error });
+        let admin = self
+            .admin_tls
+            .err()
+            .map(|error| StartProblem { place: None, error });
         services.chain(listeners).chain(admin).collect()
     }
 
     /// Returns the prepared configuration, ready to go live, or the first error from preparing its snapshot or listeners.
     pub(crate) fn into_rollout(self) -> Result<Rollout, StartError> {
-        let snapshot = self.snapshot.map_err(|problems| problems.into_iter().next().expect("a snapshot fails for a reason").error)?;
-        let listeners = self.listeners.into_iter().collect::<Result<_, _>>().map_err(|problem| problem.error)?;
-        Ok(Rollout { snapshot: Arc::new(snapshot), listeners, admin_tls: self.admin_tls, sockets: Vec::new() })
+        let snapshot = self.snapshot.map_err(|problems| {
+            problems
+                .into_iter()
+                .next()
+                .expect("a snapshot fails for a reason")
+                .error
+        })?;
+        let listeners = self
+            .listeners
+            .into_iter()
+            .collect::<Result<_, _>>()
+            .map_err(|problem| problem.error)?;
+        Ok(Rollout {
+            snapshot: Arc::new(snapshot),
+            listeners,
+            admin_tls: self.admin_tls,
+            sockets: Vec::new(),
+        })
     }
 }
 
@@ -89,7 +121,11 @@ impl Rollout {
     }
 
     /// Opens the sockets that the node does not have yet. They accept nothing before [`Rollout::commit`].
-    pub(crate) async fn bind(&mut self, world: &dyn World, held: &HeldAddresses) -> Result<(), StartError> {
+    pub(crate) async fn bind(
+        &mut self,
+        world: &dyn World,
+        held: &HeldAddresses,
+    ) -> Result<(), StartError> {
         self.sockets = listeners::bind_new(world, &self.listeners, held).await?;
         Ok(())
     }
@@ -105,9 +141,15 @@ impl Rollout {
         if let Ok(tls) = self.admin_tls {
             node.listeners.admin_tls.store(tls);
         }
-        node.telemetry.metrics.set_series_max(gateway.telemetry.max_series);
-        node.telemetry.access_log.send_to(&gateway.telemetry.access_log.to);
-        node.telemetry.access_log.set_exported(self.snapshot.reporting.otlp.sends_logs());
+        node.telemetry
+            .metrics
+            .set_series_max(gateway.telemetry.max_series);
+        node.telemetry
+            .access_log
+            .send_to(&gateway.telemetry.access_log.to);
+        node.telemetry
+            .access_log
+            .set_exported(self.snapshot.reporting.otlp.sends_logs());
         node.outbound.upstreams.name_servers.set(&gateway.node.dns);
         node.outbound.upstreams.name_servers.guard.follow(&gateway);
         node.outbound.configure_redis(&gateway);
@@ -123,17 +165,32 @@ impl Rollout {
         let replaced = node.snapshot.replace(self.snapshot);
         node.outbound.pods.retain(&gateway);
         rescale_buckets(node, false).await;
-        for tls in self.listeners.iter().filter_map(|settings| settings.tls.as_deref()) {
+        for tls in self
+            .listeners
+            .iter()
+            .filter_map(|settings| settings.tls.as_deref())
+        {
             tls.show_issued(&node.acme.issued);
         }
         if gateway.acme.is_some() || replaced.gateway.acme.is_some() {
             let acme = node.acme.clone();
             offload(&*node.world, move || acme.load()).await;
         }
-        listeners::replace_listeners(node, &self.listeners, self.sockets, gateway.node.drain_bound);
+        listeners::replace_listeners(
+            node,
+            &self.listeners,
+            self.sockets,
+            gateway.node.drain_bound,
+        );
         let admin_tls = node.listeners.admin_tls.load_full();
-        let certificates = self.listeners.iter().filter_map(|settings| settings.tls.as_deref()).chain(admin_tls.as_deref());
-        node.telemetry.stats.set_revision(&gateway.revision, certificates);
+        let certificates = self
+            .listeners
+            .iter()
+            .filter_map(|settings| settings.tls.as_deref())
+            .chain(admin_tls.as_deref());
+        node.telemetry
+            .stats
+            .set_revision(&gateway.revision, certificates);
         // With thousands of services and routes this takes too long for a thread that serves, and so does freeing the old ones.
         let node = node.clone();
         let world = node.world.clone();
@@ -150,7 +207,10 @@ impl Rollout {
 async fn rescale_buckets(node: &Node, slower: bool) {
     let limiter = node.limiter.clone();
     let world = node.world.clone();
-    offload(&*node.world, move || limiter.rescale_buckets(slower, || world.now())).await;
+    offload(&*node.world, move || {
+        limiter.rescale_buckets(slower, || world.now())
+    })
+    .await;
 }
 
 /// Derives the limiter's seed from the Redis settings: nodes without a cluster that share a Redis have to hash the keys of limits alike.
@@ -169,26 +229,53 @@ fn listener_settings(
     let mut all: Vec<Result<Arc<ListenerSettings>, StartProblem>> = Vec::new();
     for listener in listeners {
         let ListenerConfig { http1, http2, .. } = **listener;
-        let before = previous.iter().find(|settings| settings.listener.name == listener.name);
+        let before = previous
+            .iter()
+            .find(|settings| settings.listener.name == listener.name);
         // The files of a Gateway never change under their paths, and there may be thousands.
-        if let Some(same) = before.filter(|it| Arc::ptr_eq(&it.listener, listener) && listener.gateway_port.is_some()) {
+        if let Some(same) = before
+            .filter(|it| Arc::ptr_eq(&it.listener, listener) && listener.gateway_port.is_some())
+        {
             all.push(Ok(same.clone()));
             continue;
         }
-        let fingerprint = listener.tls.as_ref().map_or(0, |tls| fingerprint(tls, http1, http2, read));
+        let fingerprint = listener
+            .tls
+            .as_ref()
+            .map_or(0, |tls| fingerprint(tls, http1, http2, read));
         let same = |settings: &&Arc<ListenerSettings>| settings.tls_fingerprint == fingerprint;
-        let known = all.iter().flatten().chain(previous).find(same).and_then(|settings| settings.tls.clone());
+        let known = all
+            .iter()
+            .flatten()
+            .chain(previous)
+            .find(same)
+            .and_then(|settings| settings.tls.clone());
         let tls = match (&listener.tls, known) {
             (None, _) => Ok(None),
             (Some(_), Some(known)) => Ok(Some(known)),
             (Some(tls), None) => {
                 let before = before.and_then(|settings| settings.tls.as_deref());
-                server_tls(&format!("[listen.{}] tls", listener.name), tls, (http1, http2), before, read, wall).map(Some)
+                server_tls(
+                    &format!("[listen.{}] tls", listener.name),
+                    tls,
+                    (http1, http2),
+                    before,
+                    read,
+                    wall,
+                )
+                .map(Some)
             }
         };
         all.push(match tls {
-            Ok(tls) => Ok(Arc::new(ListenerSettings { listener: listener.clone(), tls, tls_fingerprint: fingerprint })),
-            Err(error) => Err(StartProblem { place: Some(listener.place.clone()), error }),
+            Ok(tls) => Ok(Arc::new(ListenerSettings {
+                listener: listener.clone(),
+                tls,
+                tls_fingerprint: fingerprint,
+            })),
+            Err(error) => Err(StartProblem {
+                place: Some(listener.place.clone()),
+                error,
+            }),
         });
     }
     all
@@ -198,7 +285,12 @@ fn listener_settings(
 fn fingerprint(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>) -> u64 {
     let mut hash = FnvHasher::default();
     hash.write(format!("{tls:?} {http1} {http2}").as_bytes());
-    let files = tls.certificates.iter().flat_map(|files| [&files.cert, &files.key]).chain(&tls.client_ca).chain(&tls.client_crl);
+    let files = tls
+        .certificates
+        .iter()
+        .flat_map(|files| [&files.cert, &files.key])
+        .chain(&tls.client_ca)
+        .chain(&tls.client_crl);
     for file in files {
         // A file that cannot be read is reported when the certificate is loaded.
         hash.write(&read(file).unwrap_or_default());
@@ -216,6 +308,9 @@ fn server_tls(
 ) -> Result<Arc<ServerTls>, StartError> {
     prepare_part(part, || {
         let loaded = ServerTls::load_beside(previous, tls, versions, read, wall);
-        loaded.map(Arc::new).map_err(|error| StartError::Tls { part: part.to_string(), error })
+        loaded.map(Arc::new).map_err(|error| StartError::Tls {
+            part: part.to_string(),
+            error,
+        })
     })
 }

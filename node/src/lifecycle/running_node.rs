@@ -7,7 +7,10 @@ use actors::runtime::root_watchdog::RootWatchdog;
 use cluster::{World, lock};
 use config::{ConfigDiff, GatewayConfig, ListenerName, Secret};
 use data_plane::{
-    live::{drain::ShutdownMode, failed_handshakes::FailedHandshake, reload_request::ReloadRequest, start_error::StartError},
+    live::{
+        drain::ShutdownMode, failed_handshakes::FailedHandshake, reload_request::ReloadRequest,
+        start_error::StartError,
+    },
     records::clients::format_date,
 };
 use std::{net::SocketAddr, sync::Arc};
@@ -27,7 +30,11 @@ impl RunningNode {
     /// The address of each listener, in the order of names.
     pub fn addresses(&self) -> Vec<(ListenerName, SocketAddr)> {
         let listeners = self.node.listeners.lock();
-        listeners.values().map(|live| live.borrow().clone()).map(|live| (live.name.clone(), live.address)).collect()
+        listeners
+            .values()
+            .map(|live| live.borrow().clone())
+            .map(|live| (live.name.clone(), live.address))
+            .collect()
     }
 
     /// The cluster's name, the address at which other nodes reach this one, and the address that is bound for them.
@@ -62,7 +69,11 @@ impl RunningNode {
     /// Returns when an operator has requested on the admin API that the node ends. The caller should then drain it.
     pub async fn shutdown_requested(&self) -> ShutdownMode {
         let mut requested = self.node.shutdown_requested.subscribe();
-        let mode = requested.wait_for(Option::is_some).await.ok().and_then(|mode| *mode);
+        let mode = requested
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|mode| *mode);
         mode.expect("the node holds the sender, and is held by this")
     }
 
@@ -75,11 +86,17 @@ impl RunningNode {
     pub fn timeline(&self) -> String {
         let mut lines = Vec::new();
         for (_, event) in self.node.telemetry.events.all() {
-            lines.push(format!("{} {}: {}\n", format_date(event.at), event.kind.name(), event.text));
+            lines.push(format!(
+                "{} {}: {}\n",
+                format_date(event.at),
+                event.kind.name(),
+                event.text
+            ));
         }
         for listener in self.node.listeners.lock().values() {
             let listener = listener.borrow();
-            for FailedHandshake { at, caller, reason } in lock(&listener.failed_handshakes).recent() {
+            for FailedHandshake { at, caller, reason } in lock(&listener.failed_handshakes).recent()
+            {
                 lines.push(format!(
                     "{} listener {}: the TLS handshake with {caller} has failed: {reason}\n",
                     format_date(*at),

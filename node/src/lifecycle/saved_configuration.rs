@@ -31,7 +31,15 @@ impl SavedConfiguration {
     /// Collects the texts of a configuration's files. `None` for a configuration that was not read from files.
     pub(crate) fn from_gateway(gateway: &GatewayConfig) -> Option<Self> {
         let (main, _) = gateway.sources.first()?;
-        Some(Self { main: main.clone(), texts: gateway.sources.iter().chain(&gateway.body_files).cloned().collect() })
+        Some(Self {
+            main: main.clone(),
+            texts: gateway
+                .sources
+                .iter()
+                .chain(&gateway.body_files)
+                .cloned()
+                .collect(),
+        })
     }
 
     pub(crate) fn read(store: &NodeStore) -> Option<Self> {
@@ -43,20 +51,41 @@ impl SavedConfiguration {
     }
 
     /// Loads and checks the saved configuration, with the secrets and certificates that there are now.
-    pub(crate) fn load(self, disk: Arc<dyn Disk>, environment: Arc<HashMap<String, String>>) -> LoadResult {
+    pub(crate) fn load(
+        self,
+        disk: Arc<dyn Disk>,
+        environment: Arc<HashMap<String, String>>,
+    ) -> LoadResult {
         let main = self.main.clone();
-        config::load(&main, &SavedSource { saved: self, disk, environment })
+        config::load(
+            &main,
+            &SavedSource {
+                saved: self,
+                disk,
+                environment,
+            },
+        )
     }
 }
 
 /// Saves the served configuration to the node's store. An error is written to standard error.
-pub(crate) async fn save(world: &dyn World, store: Option<&Arc<NodeStore>>, gateway: &GatewayConfig) {
-    let (Some(store), Some(saved)) = (store.cloned(), SavedConfiguration::from_gateway(gateway)) else { return };
+pub(crate) async fn save(
+    world: &dyn World,
+    store: Option<&Arc<NodeStore>>,
+    gateway: &GatewayConfig,
+) {
+    let (Some(store), Some(saved)) = (store.cloned(), SavedConfiguration::from_gateway(gateway))
+    else {
+        return;
+    };
     // A configuration without `state_dir` has a warning of its own.
     if let Err(error) = offload(world, move || store.keep_configuration(&saved.to_json())).await
         && error != StoreError::NoStateDir
     {
-        log::write_line(format_args!("disk: {error}; the configuration is served, and could not be restored if its files were lost"));
+        log::write_line(format_args!(
+            "disk: {error}; the configuration is served, and could not be restored if its files \
+             were lost"
+        ));
     }
 }
 
@@ -68,21 +97,44 @@ pub fn load_saved_configuration(
 ) -> Option<(PathBuf, LoadResult)> {
     let store = NodeStore::open_shared(disk.clone(), Some(directory)).ok()?;
     let saved = SavedConfiguration::read(&store)?;
-    Some((saved.main.clone(), saved.load(disk.clone(), environment.clone())))
+    Some((
+        saved.main.clone(),
+        saved.load(disk.clone(), environment.clone()),
+    ))
 }
 
 /// Returns a reader of the node's local configuration file, for combining it with the cluster's configuration documents. It has the texts
 /// that are being served, so that errors in the file on disk block no change.
-pub(crate) fn own_source(disk: Arc<dyn Disk>, environment: Arc<HashMap<String, String>>) -> OwnSource {
+pub(crate) fn own_source(
+    disk: Arc<dyn Disk>,
+    environment: Arc<HashMap<String, String>>,
+) -> OwnSource {
     Box::new(move |gateway| {
         let saved = SavedConfiguration::from_gateway(gateway)?;
-        Some((saved.main.clone(), Box::new(SavedSource { saved, disk: disk.clone(), environment: environment.clone() })))
+        Some((
+            saved.main.clone(),
+            Box::new(SavedSource {
+                saved,
+                disk: disk.clone(),
+                environment: environment.clone(),
+            }),
+        ))
     })
 }
 
 /// Returns a source that reads the node's files and environment variables, without a saved configuration.
-pub(crate) fn node_source(disk: Arc<dyn Disk>, environment: Arc<HashMap<String, String>>) -> Box<dyn ConfigSource + Send + Sync> {
-    Box::new(SavedSource { saved: SavedConfiguration { main: PathBuf::new(), texts: BTreeMap::new() }, disk, environment })
+pub(crate) fn node_source(
+    disk: Arc<dyn Disk>,
+    environment: Arc<HashMap<String, String>>,
+) -> Box<dyn ConfigSource + Send + Sync> {
+    Box::new(SavedSource {
+        saved: SavedConfiguration {
+            main: PathBuf::new(),
+            texts: BTreeMap::new(),
+        },
+        disk,
+        environment,
+    })
 }
 
 /// Reads the configuration's files from `saved`, and all other files from the disk.
@@ -105,7 +157,13 @@ impl ConfigSource for SavedSource {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self.saved.texts.keys().filter(|path| path.parent() == Some(directory)).cloned().collect())
+        Ok(self
+            .saved
+            .texts
+            .keys()
+            .filter(|path| path.parent() == Some(directory))
+            .cloned()
+            .collect())
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -121,28 +179,50 @@ mod tests {
     fn a_saved_configuration_is_read_when_its_files_are_broken() {
         let directory = tempfile::tempdir().expect("a folder");
         let world = data_plane::world::RealWorld::new();
-        let write =
-            |name: &str, text: &str| world.disk().replace(&directory.path().join(name), text.as_bytes()).expect("the disk takes it");
+        let write = |name: &str, text: &str| {
+            world
+                .disk()
+                .replace(&directory.path().join(name), text.as_bytes())
+                .expect("the disk takes it")
+        };
         write(
             "shoal.toml",
-            "include = [\"routes.d/*.toml\"]\n[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\ntoken = { file = \"token\" }\n",
+            "include = [\"routes.d/*.toml\"]\n[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\n\
+             token = { file = \"token\" }\n",
         );
         std::fs::create_dir(directory.path().join("routes.d")).expect("a folder");
-        write("routes.d/a.toml", "[[route]]\nmatch = \"/a\"\nrespond = { status = 204 }\n");
+        write(
+            "routes.d/a.toml",
+            "[[route]]\nmatch = \"/a\"\nrespond = { status = 204 }\n",
+        );
         write("token", "0123456789abcdef0123456789abcdef");
-        let files = crate::lifecycle::reload::ConfigFiles { path: directory.path().join("shoal.toml"), environment: Arc::default() };
+        let files = crate::lifecycle::reload::ConfigFiles {
+            path: directory.path().join("shoal.toml"),
+            environment: Arc::default(),
+        };
         let gateway = files.load(&world).gateway.expect("it is good");
         let saved = SavedConfiguration::from_gateway(&gateway).expect("it was read from files");
-        assert!(!String::from_utf8_lossy(&saved.to_json()).contains("0123456789abcdef"), "secrets are not saved");
+        assert!(
+            !String::from_utf8_lossy(&saved.to_json()).contains("0123456789abcdef"),
+            "secrets are not saved"
+        );
 
-        let saved: SavedConfiguration = serde_json::from_slice(&saved.to_json()).expect("it is JSON");
+        let saved: SavedConfiguration =
+            serde_json::from_slice(&saved.to_json()).expect("it is JSON");
         for name in ["shoal.toml", "routes.d/a.toml"] {
             write(name, "this is not a configuration");
         }
-        let again = saved.clone().load(world.disk(), Arc::default()).gateway.expect("it was good");
+        let again = saved
+            .clone()
+            .load(world.disk(), Arc::default())
+            .gateway
+            .expect("it was good");
         assert_eq!((again.revision, again.routes.len()), (gateway.revision, 1));
 
         std::fs::remove_file(directory.path().join("token")).expect("it is there");
-        assert!(saved.load(world.disk(), Arc::default()).gateway.is_none(), "what it refers to has to be there");
+        assert!(
+            saved.load(world.disk(), Arc::default()).gateway.is_none(),
+            "what it refers to has to be there"
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! Shuts a node down: drains its listeners, leaves its cluster, and saves or sends any pending data.
 
-use crate::lifecycle::{backlog, problem_counts::count, rollout::serve_late_callers, running_node::RunningNode};
+use crate::lifecycle::{
+    backlog, problem_counts::count, rollout::serve_late_callers, running_node::RunningNode,
+};
 use actors::runtime::inspect::Drill;
 use cluster::offload;
 use config::format_duration;
@@ -33,9 +35,18 @@ impl RunningNode {
     /// What [`RunningNode::drain`] is going to do, for the log.
     pub(crate) fn drain_plan(&self, wait: Duration, bound: Duration) -> String {
         let open = count(self.connection_count(), "connection");
-        let first =
-            if wait.is_zero() { String::new() } else { format!("accepting connections for another {}, then ", format_duration(wait)) };
-        format!("{first}up to {} for requests in flight; {open} open", format_duration(bound))
+        let first = if wait.is_zero() {
+            String::new()
+        } else {
+            format!(
+                "accepting connections for another {}, then ",
+                format_duration(wait)
+            )
+        };
+        format!(
+            "{first}up to {} for requests in flight; {open} open",
+            format_duration(bound)
+        )
     }
 
     /// Shuts the node down gracefully. It announces the shutdown for `wait`, so that load balancers notice, and then gives requests in
@@ -46,7 +57,13 @@ impl RunningNode {
         let node = &self.node;
         let name = node.snapshot.load().gateway.node.name.clone();
         let text = format!("{name} leaves: {}", self.drain_plan(wait, bound));
-        node.telemetry.events.add(Event::new(EventKind::Node, "leaves", &*name, text, node.world.wall_time()));
+        node.telemetry.events.add(Event::new(
+            EventKind::Node,
+            "leaves",
+            &*name,
+            text,
+            node.world.wall_time(),
+        ));
         node.advance_drain(DrainStage::Announced);
         let announced = node.world.now();
         while node.world.now() - announced < wait && node.listeners.connections.total() > 0 {
@@ -58,8 +75,14 @@ impl RunningNode {
         self.finish_requests(bound).await;
         backlog::deliver_until(node, closed + bound).await;
         let cut_off = node.listeners.connections.total();
-        let left = || (closed + bound + LAST_STEPS_MAX - STORE_TIMEOUT).saturating_duration_since(node.world.now());
-        let _ = timeout(left(), async { tokio::join!(biased; node.quotas.save_all(), node.usage.finish()) }).await;
+        let left = || {
+            (closed + bound + LAST_STEPS_MAX - STORE_TIMEOUT)
+                .saturating_duration_since(node.world.now())
+        };
+        let _ = timeout(left(), async {
+            tokio::join!(biased; node.quotas.save_all(), node.usage.finish())
+        })
+        .await;
         if let Some(cluster_node) = &node.cluster_node {
             let _ = timeout(left(), cluster_node.leave()).await;
         }
@@ -70,7 +93,12 @@ impl RunningNode {
             let _ = timeout(left(), node.usage.store_last()).await;
         }
         // Before the tasks end, because one of them may be sending at this moment.
-        let exporters = async { tokio::join!(self.tasks.span_exporter.finish(), self.tasks.log_exporter.finish()) };
+        let exporters = async {
+            tokio::join!(
+                self.tasks.span_exporter.finish(),
+                self.tasks.log_exporter.finish()
+            )
+        };
         let _ = timeout(EXPORT_TIMEOUT.min(left()), exporters).await;
         // An actor that a drill has stalled could not stop.
         for slot in node.supervision.tree().slots() {
@@ -79,7 +107,11 @@ impl RunningNode {
         let _ = timeout(left(), self.root_watchdog.stop()).await;
         self.tasks.stop().await;
         node.requests.log_unread_counts(true);
-        let _ = timeout(LOG_FLUSH_TIMEOUT.min(left()), self.tasks.log_exporter.finish()).await;
+        let _ = timeout(
+            LOG_FLUSH_TIMEOUT.min(left()),
+            self.tasks.log_exporter.finish(),
+        )
+        .await;
         let last_lines = async {
             let _ = node.telemetry.access_log.flush(&*node.world).await;
         };
@@ -95,7 +127,10 @@ impl RunningNode {
             }
         };
         // Standard output or the disk may be blocked for ever.
-        let _ = timeout(STORE_TIMEOUT, async { tokio::join!(biased; last_lines, end_of_run) }).await;
+        let _ = timeout(STORE_TIMEOUT, async {
+            tokio::join!(biased; last_lines, end_of_run)
+        })
+        .await;
         cut_off
     }
 
@@ -109,23 +144,52 @@ impl RunningNode {
         }
         let began = self.node.world.now();
         let earlier = serve_late_callers(&self.node);
-        let late = || listeners.lock().values().map(|live| live.borrow().open_connections.load(SeqCst)).sum::<usize>();
-        self.wait_while(bound, || earlier.iter().any(|live| live.open_connections.load(SeqCst) > 0)).await;
+        let late = || {
+            listeners
+                .lock()
+                .values()
+                .map(|live| live.borrow().open_connections.load(SeqCst))
+                .sum::<usize>()
+        };
+        self.wait_while(bound, || {
+            earlier
+                .iter()
+                .any(|live| live.open_connections.load(SeqCst) > 0)
+        })
+        .await;
         self.node.advance_drain(DrainStage::Closed);
-        self.wait_while(LATE_REQUESTS.min(bound), || self.is_accepting() || late() > 0).await;
+        self.wait_while(LATE_REQUESTS.min(bound), || {
+            self.is_accepting() || late() > 0
+        })
+        .await;
         // What is left now are the connections of listeners that a reload has removed.
-        let of_earlier = || earlier.iter().map(|live| live.open_connections.load(SeqCst)).sum::<usize>();
+        let of_earlier = || {
+            earlier
+                .iter()
+                .map(|live| live.open_connections.load(SeqCst))
+                .sum::<usize>()
+        };
         let left = bound.saturating_sub(self.node.world.now() - began);
-        self.wait_while(left, || listeners.connections.total() > of_earlier() + late()).await;
+        self.wait_while(left, || {
+            listeners.connections.total() > of_earlier() + late()
+        })
+        .await;
     }
 
     /// Waits until no listener accepts and no connection is open, or for `bound`.
     async fn wait_until_idle(&self, bound: Duration) {
-        self.wait_while(bound, || self.is_accepting() || self.node.listeners.connections.total() > 0).await;
+        self.wait_while(bound, || {
+            self.is_accepting() || self.node.listeners.connections.total() > 0
+        })
+        .await;
     }
 
     fn is_accepting(&self) -> bool {
-        self.node.listeners.lock().values().any(|live| live.borrow().is_accepting.load(SeqCst))
+        self.node
+            .listeners
+            .lock()
+            .values()
+            .any(|live| live.borrow().is_accepting.load(SeqCst))
     }
 
     async fn wait_while(&self, bound: Duration, condition: impl Fn() -> bool) {

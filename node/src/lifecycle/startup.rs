@@ -82,15 +82,26 @@ pub struct StartOptions {
 }
 
 /// Starts a node. When this returns, every address is bound and answers.
-pub async fn start(world: Arc<dyn World>, gateway: GatewayConfig) -> Result<RunningNode, StartError> {
+pub async fn start(
+    world: Arc<dyn World>,
+    gateway: GatewayConfig,
+) -> Result<RunningNode, StartError> {
     start_with_options(world, gateway, StartOptions::default()).await
 }
 
 /// Starts a node like [`start`], with options that are not part of a configuration.
-pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, options: StartOptions) -> Result<RunningNode, StartError> {
+pub async fn start_with_options(
+    world: Arc<dyn World>,
+    gateway: GatewayConfig,
+    options: StartOptions,
+) -> Result<RunningNode, StartError> {
     let gateway = Arc::new(gateway);
     let metrics = Arc::new(Metrics::new(gateway.telemetry.max_series));
-    let limiter = Arc::new(Limiter::new(limiter::LimiterOptions { capacity: LIMIT_KEYS, seed: random_seed(&*world), epoch: world.now() }));
+    let limiter = Arc::new(Limiter::new(limiter::LimiterOptions {
+        capacity: LIMIT_KEYS,
+        seed: random_seed(&*world),
+        epoch: world.now(),
+    }));
     let events = Arc::<EventLog>::default();
     let outbound = Arc::new(Outbound {
         world: world.clone(),
@@ -106,18 +117,32 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let keys = Arc::new(ApiKeyRegistry::default());
     outbound.pods.begin(&gateway).await;
     let shared = SharedState::new(&outbound, &limiter, &metrics, &keys);
-    let prepare = |gateway: &Arc<GatewayConfig>| Preparation::new(gateway, &shared, &[]).into_rollout()?.require_admin_tls();
+    let prepare = |gateway: &Arc<GatewayConfig>| {
+        Preparation::new(gateway, &shared, &[])
+            .into_rollout()?
+            .require_admin_tls()
+    };
     let mut rollout = prepare(&gateway)?;
     rollout.bind(&*world, &HeldAddresses::default()).await?;
-    let admin_token = gateway.admin.token.clone().unwrap_or_else(|| random_token(&*world));
+    let admin_token = gateway
+        .admin
+        .token
+        .clone()
+        .unwrap_or_else(|| random_token(&*world));
     let admin_socket = match gateway.admin.bind {
         Some(address) => Some(rollout::bind(&*world, "[admin]".to_string(), address).await?),
         None => None,
     };
 
     let node_store = open_node_store(&world, &gateway).await?;
-    let library = Library::open(DocumentStore::new(world.disk(), gateway.node.state_dir.as_deref()), world.now());
-    let composer = Arc::new(Composer::new(library, saved_configuration::own_source(world.disk(), options.environment.clone())));
+    let library = Library::open(
+        DocumentStore::new(world.disk(), gateway.node.state_dir.as_deref()),
+        world.now(),
+    );
+    let composer = Arc::new(Composer::new(
+        library,
+        saved_configuration::own_source(world.disk(), options.environment.clone()),
+    ));
     // Only now, because the addresses and the folder are known to be this node's: a start that fails at those is no crash.
     let (with_documents, serving) = composer.first(&gateway, &*world, prepare);
     if let Some(with_documents) = with_documents {
@@ -138,15 +163,46 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
         extra_answer_time: options.extra_answer_time,
     };
     outbound.configure_redis(&gateway);
-    let cache = Arc::new(ResponseCache::new(&world, &gateway.cache, &metrics, gateway.cluster.is_some()));
-    let cluster_node = ClusterNode::open(&world, &gateway, &join, node_store.as_ref(), &limiter, &keys, &cache).await;
+    let cache = Arc::new(ResponseCache::new(
+        &world,
+        &gateway.cache,
+        &metrics,
+        gateway.cluster.is_some(),
+    ));
+    let cluster_node = ClusterNode::open(
+        &world,
+        &gateway,
+        &join,
+        node_store.as_ref(),
+        &limiter,
+        &keys,
+        &cache,
+    )
+    .await;
     let cluster_node = cluster_node.map_err(|error| StartError::Cluster(Box::new(error)))?;
-    let records = Arc::new(open_records(&world, &gateway, node_store.clone(), cluster_node.is_none(), keys).await);
+    let records = Arc::new(
+        open_records(
+            &world,
+            &gateway,
+            node_store.clone(),
+            cluster_node.is_none(),
+            keys,
+        )
+        .await,
+    );
     require_readable(records.last_error(), &gateway)?;
     if let Some(cluster_node) = &cluster_node {
         cluster_node.begin_catching_up(&records, &gateway).await;
     }
-    let telemetry = Arc::new(Telemetry::new(metrics, events, gateway.node.workers.unwrap_or(cluster::per_worker::WORKER_SLOTS), &*world));
+    let telemetry = Arc::new(Telemetry::new(
+        metrics,
+        events,
+        gateway
+            .node
+            .workers
+            .unwrap_or(cluster::per_worker::WORKER_SLOTS),
+        &*world,
+    ));
     let node = assemble(
         OpenedParts {
             telemetry,
@@ -163,7 +219,13 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
         },
         rollout.snapshot.clone(),
     );
-    let console = Console::new(world.clone(), &gateway.node.name, &gateway.node.region, gateway.admin.tls.is_some(), options.demo);
+    let console = Console::new(
+        world.clone(),
+        &gateway.node.name,
+        &gateway.node.region,
+        gateway.admin.tls.is_some(),
+        options.demo,
+    );
     let backend = Arc::new(NodeBackend::new(node.clone(), console));
     restore_quotas(&node, &rollout.snapshot).await;
     if let Some(directory) = &node.state_dir {
@@ -177,9 +239,16 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
 
     let admin = admin_socket.as_ref().map(|socket| socket.address());
     let admin_tls_settings = gateway.admin.tls.clone();
-    let switch = Arc::new(ConfigurationSwitch { node: node.clone(), admin, admin_tls_settings, turn: Default::default() });
+    let switch = Arc::new(ConfigurationSwitch {
+        node: node.clone(),
+        admin,
+        admin_tls_settings,
+        turn: Default::default(),
+    });
     let mut tasks = NodeTasks::new(&node, &switch);
-    node.documents.start(Arc::<ConfigurationSwitch>::downgrade(&switch)).await;
+    node.documents
+        .start(Arc::<ConfigurationSwitch>::downgrade(&switch))
+        .await;
     if let Some(objects) = &node.objects {
         for watch in objects.watches() {
             tasks.add(watch);
@@ -188,7 +257,9 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
             tasks.stop().await;
             return Err(error);
         }
-        node.cluster_node.as_ref().inspect(|cluster| cluster.reconsider_catching_up(&node.records, &node.snapshot.load().gateway));
+        node.cluster_node.as_ref().inspect(|cluster| {
+            cluster.reconsider_catching_up(&node.records, &node.snapshot.load().gateway)
+        });
     }
     // Operators find the queues as soon as the node answers them.
     for queue in gateway.queues.iter() {
@@ -202,28 +273,57 @@ pub async fn start_with_options(world: Arc<dyn World>, gateway: GatewayConfig, o
     let root_watchdog = tasks.start_actors(&backend);
     tasks.add(catch_up::begin(&node));
     node.status.set_started();
-    let text = format!("{} has started: shoal {}, revision {}", gateway.node.name, env!("CARGO_PKG_VERSION"), gateway.revision);
-    node.telemetry.events.add(Event::new(EventKind::Node, "started", &*gateway.node.name, text, world.wall_time()));
-    Ok(RunningNode { node, _backend: backend, switch, admin_token, tasks, root_watchdog })
+    let text = format!(
+        "{} has started: shoal {}, revision {}",
+        gateway.node.name,
+        env!("CARGO_PKG_VERSION"),
+        gateway.revision
+    );
+    node.telemetry.events.add(Event::new(
+        EventKind::Node,
+        "started",
+        &*gateway.node.name,
+        text,
+        world.wall_time(),
+    ));
+    Ok(RunningNode {
+        node,
+        _backend: backend,
+        switch,
+        admin_token,
+        tasks,
+        root_watchdog,
+    })
 }
 
 /// Opens the store of what the node remembers across restarts. `None` for a node that has neither a `state_dir` nor a cluster.
-async fn open_node_store(world: &Arc<dyn World>, gateway: &GatewayConfig) -> Result<Option<Arc<NodeStore>>, StartError> {
+async fn open_node_store(
+    world: &Arc<dyn World>,
+    gateway: &GatewayConfig,
+) -> Result<Option<Arc<NodeStore>>, StartError> {
     if gateway.node.state_dir.is_none() && gateway.cluster.is_none() {
         return Ok(None);
     }
     let disk = world.disk();
     let directory = gateway.node.state_dir.clone();
-    let opened = offload(&**world, move || NodeStore::open(disk, directory.as_deref())).await;
+    let opened = offload(&**world, move || {
+        NodeStore::open(disk, directory.as_deref())
+    })
+    .await;
     let store = opened.map_err(StartError::Memory)?;
     require_readable(store.trouble(), gateway)?;
     Ok(Some(Arc::new(store)))
 }
 
 /// Refuses to start a node that needs its state and may not read it: it would take itself for new, and refuse valid keys.
-fn require_readable(trouble: Option<StoreError>, gateway: &GatewayConfig) -> Result<(), StartError> {
+fn require_readable(
+    trouble: Option<StoreError>,
+    gateway: &GatewayConfig,
+) -> Result<(), StartError> {
     match trouble {
-        Some(error @ StoreError::NotReadable { .. }) if gateway.cluster.is_some() || needs_records(gateway) => {
+        Some(error @ StoreError::NotReadable { .. })
+            if gateway.cluster.is_some() || needs_records(gateway) =>
+        {
             Err(StartError::Memory(error))
         }
         _ => Ok(()),
@@ -262,7 +362,9 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
             None => fresh,
         };
         node.limiter.set_quota_seed(seed);
-        node.cache.secret.rcu(|secret| secret.with_cookies_from(&seed));
+        node.cache
+            .secret
+            .rcu(|secret| secret.with_cookies_from(&seed));
     }
     node.quotas.resume(&first.gateway.node.name);
 }
@@ -270,12 +372,20 @@ async fn restore_quotas(node: &Node, first: &Snapshot) {
 /// Records on disk that the node is running, and logs an event if its previous run did not end cleanly. It is called once the start can no
 /// longer fail.
 async fn record_run(node: &Node, name: &str) {
-    let Some(store) = node.node_store.clone() else { return };
+    let Some(store) = node.node_store.clone() else {
+        return;
+    };
     let wall = node.world.wall_time();
     if let Some(began) = offload(&*node.world, move || store.begin_run(wall)).await {
         let causes = "it was killed, crashed, lost power or could not write to its disk";
-        let text = format!("the last run of {name}, which began at {}, ended uncleanly: {causes}", format_date(began));
-        node.telemetry.events.log("node", Event::new(EventKind::Node, "ended_uncleanly", name, text, wall));
+        let text = format!(
+            "the last run of {name}, which began at {}, ended uncleanly: {causes}",
+            format_date(began)
+        );
+        node.telemetry.events.log(
+            "node",
+            Event::new(EventKind::Node, "ended_uncleanly", name, text, wall),
+        );
     }
 }
 

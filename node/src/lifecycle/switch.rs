@@ -29,13 +29,20 @@ pub(crate) struct ConfigurationSwitch {
 }
 
 impl ConfigurationSwitch {
-    pub(crate) async fn apply(&self, gateway: Arc<GatewayConfig>) -> Result<ConfigDiff, StartError> {
+    pub(crate) async fn apply(
+        &self,
+        gateway: Arc<GatewayConfig>,
+    ) -> Result<ConfigDiff, StartError> {
         // The node's own file may be read again during a trial.
         let is_trial = self.node.snapshot.load().is_on_trial();
         self.switch_to(gateway, is_trial).await
     }
 
-    async fn switch_to(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> Result<ConfigDiff, StartError> {
+    async fn switch_to(
+        &self,
+        gateway: Arc<GatewayConfig>,
+        is_trial: bool,
+    ) -> Result<ConfigDiff, StartError> {
         let _one_at_a_time = self.turn.lock().await;
         let applied = self.apply_in_turn(gateway, is_trial).await;
         let stats = &self.node.telemetry.stats.node;
@@ -49,7 +56,11 @@ impl ConfigurationSwitch {
         applied
     }
 
-    async fn apply_in_turn(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> Result<ConfigDiff, StartError> {
+    async fn apply_in_turn(
+        &self,
+        gateway: Arc<GatewayConfig>,
+        is_trial: bool,
+    ) -> Result<ConfigDiff, StartError> {
         let node = &self.node;
         let previous = self.base();
         let next = gateway.clone();
@@ -59,9 +70,15 @@ impl ConfigurationSwitch {
         let rollout = self.bound(&gateway).await?;
         diff.kept = rollout.admin_tls.as_ref().err().map(ToString::to_string);
         if is_trial {
-            rollout.snapshot.begin_trial(&node.snapshot.load(), node.world.random_u64());
+            rollout
+                .snapshot
+                .begin_trial(&node.snapshot.load(), node.world.random_u64());
         }
-        let trial = if is_trial { Some(self.trial_bans(&gateway).await) } else { None };
+        let trial = if is_trial {
+            Some(self.trial_bans(&gateway).await)
+        } else {
+            None
+        };
         rollout.snapshot.reporting.bans.trial.store(trial);
         node.requests.bans.set_on_trial(is_trial);
         rollout.commit(node).await;
@@ -69,7 +86,10 @@ impl ConfigurationSwitch {
             objects.wake();
         }
         if !is_trial {
-            diff.left_behind = node.documents.left_behind(&diff.abandoned_queues, false).await;
+            diff.left_behind = node
+                .documents
+                .left_behind(&diff.abandoned_queues, false)
+                .await;
         }
         saved_configuration::save(&*node.world, node.node_store.as_ref(), &gateway).await;
         Ok(diff)
@@ -80,7 +100,12 @@ impl ConfigurationSwitch {
         let [served, draft] = [self.base(), draft.clone()];
         offload(&*self.node.world, move || {
             let earlier = node.snapshot.load().reporting.bans.trial.load_full();
-            Arc::new(TrialBans::new(earlier.as_deref(), [&served, &draft], node.requests.bans.clone(), &*node.world))
+            Arc::new(TrialBans::new(
+                earlier.as_deref(),
+                [&served, &draft],
+                node.requests.bans.clone(),
+                &*node.world,
+            ))
         })
         .await
     }
@@ -91,17 +116,27 @@ impl ConfigurationSwitch {
     }
 
     /// Makes the node serve its base configuration extended by the current Kubernetes objects, and returns the combined configuration.
-    pub(crate) async fn serve_objects(&self, is_first: bool) -> Result<Arc<GatewayConfig>, StartError> {
+    pub(crate) async fn serve_objects(
+        &self,
+        is_first: bool,
+    ) -> Result<Arc<GatewayConfig>, StartError> {
         let _one_at_a_time = self.turn.lock().await;
         let base = self.base();
-        if is_first || !Arc::ptr_eq(&self.with_objects(&base).await, &self.node.snapshot.load_full().gateway) {
+        if is_first
+            || !Arc::ptr_eq(
+                &self.with_objects(&base).await,
+                &self.node.snapshot.load_full().gateway,
+            )
+        {
             self.bound(&base).await?.commit(&self.node).await;
         }
         Ok(self.node.snapshot.load().gateway.clone())
     }
 
     async fn with_objects(&self, base: &Arc<GatewayConfig>) -> Arc<GatewayConfig> {
-        let Some(objects) = self.node.objects.clone() else { return base.clone() };
+        let Some(objects) = self.node.objects.clone() else {
+            return base.clone();
+        };
         let base = base.clone();
         offload(&*self.node.world, move || objects.translate(&base)).await
     }
@@ -113,37 +148,63 @@ impl ConfigurationSwitch {
         let mut attempts = 0;
         loop {
             let attempt = async {
-                let mut rollout = self.prepared(self.with_objects(base).await, |rollout| rollout).await?;
+                let mut rollout = self
+                    .prepared(self.with_objects(base).await, |rollout| rollout)
+                    .await?;
                 if self.admin_tls_settings != base.admin.tls {
                     // Renewed certificates are taken over. All other changes of [admin] need a restart.
                     rollout.admin_tls = Ok(node.listeners.admin_tls.load_full());
                 }
-                rollout.bind(&*node.world, &HeldAddresses::of(node, self.admin)).await.map(|()| rollout)
+                rollout
+                    .bind(&*node.world, &HeldAddresses::of(node, self.admin))
+                    .await
+                    .map(|()| rollout)
             };
             let (error, objects) = match (attempt.await, node.objects.clone()) {
                 (Err(error), Some(objects)) if attempts < ATTEMPTS_MAX => (error, objects),
                 (result, _) => return result,
             };
             let is_first = attempts == 0;
-            offload(&*node.world, move || if objects.recover(&error, is_first) { Ok(()) } else { Err(error) }).await?;
+            offload(&*node.world, move || {
+                if objects.recover(&error, is_first) {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            })
+            .await?;
             attempts += 1;
         }
     }
 
     /// Prepares a rollout and calls `then` on another thread: building or freeing thousands of routes takes too long for one that serves
     /// requests.
-    async fn prepared<T: Send + 'static>(&self, gateway: Arc<GatewayConfig>, then: fn(Rollout) -> T) -> Result<T, StartError> {
+    async fn prepared<T: Send + 'static>(
+        &self,
+        gateway: Arc<GatewayConfig>,
+        then: fn(Rollout) -> T,
+    ) -> Result<T, StartError> {
         let node = self.node.clone();
         offload(&*self.node.world, move || {
             let previous = node.snapshot.load_full();
-            Preparation::new(&gateway, &node.shared_state(&previous), &node.listeners.settings()).into_rollout().map(then)
+            Preparation::new(
+                &gateway,
+                &node.shared_state(&previous),
+                &node.listeners.settings(),
+            )
+            .into_rollout()
+            .map(then)
         })
         .await
     }
 }
 
 impl ConfigurationHost for ConfigurationSwitch {
-    fn serve(&self, gateway: Arc<GatewayConfig>, is_trial: bool) -> BoxFuture<'_, Result<ConfigDiff, StartError>> {
+    fn serve(
+        &self,
+        gateway: Arc<GatewayConfig>,
+        is_trial: bool,
+    ) -> BoxFuture<'_, Result<ConfigDiff, StartError>> {
         Box::pin(self.switch_to(gateway, is_trial))
     }
 
@@ -153,6 +214,8 @@ impl ConfigurationHost for ConfigurationSwitch {
 
     fn impact(&self, gateway: Arc<GatewayConfig>) -> BoxFuture<'_, Result<ImpactReport, String>> {
         let node = self.node.clone();
-        Box::pin(offload(&*self.node.world, move || impact::judge(&node, gateway)))
+        Box::pin(offload(&*self.node.world, move || {
+            impact::judge(&node, gateway)
+        }))
     }
 }

@@ -19,7 +19,10 @@ use actors::{
 };
 use cluster::BoxFuture;
 use data_plane::{
-    live::{auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter, pressure::watch::PressureWatch, supervision::log_unsupervised},
+    live::{
+        auth::IssuerKeysTask, cache_sweep, otlp_exporter::OtlpExporter,
+        pressure::watch::PressureWatch, supervision::log_unsupervised,
+    },
     membership::{ban_task::BanTask, cluster_node::MemberEnvironment, load_task::LoadTask},
     records::RecordWriter,
     request::{environment::RequestEnvironment, send::delivery},
@@ -49,10 +52,14 @@ struct NodeDuty<F> {
     begin: F,
 }
 
-impl<F: Fn(Arc<Node>) -> R + Send + Sync + 'static, R: Future<Output = ()> + Send + 'static> BackgroundTask for NodeDuty<F> {
+impl<F: Fn(Arc<Node>) -> R + Send + Sync + 'static, R: Future<Output = ()> + Send + 'static>
+    BackgroundTask for NodeDuty<F>
+{
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
-            let Some(node) = self.node.upgrade() else { return pending().await };
+            let Some(node) = self.node.upgrade() else {
+                return pending().await;
+            };
             (self.begin)(node).await;
             "it has ended, and should run for as long as the node does".into()
         })
@@ -69,17 +76,30 @@ struct Duties<'a> {
 }
 
 impl Duties<'_> {
-    fn add<R>(&self, name: &str, begin: impl Fn(Arc<Node>) -> R + Send + Sync + 'static) -> Result<(), AddChildError>
+    fn add<R>(
+        &self,
+        name: &str,
+        begin: impl Fn(Arc<Node>) -> R + Send + Sync + 'static,
+    ) -> Result<(), AddChildError>
     where
         R: Future<Output = ()> + Send + 'static,
     {
-        self.branch.add(background_task::child(self.branch, name, "duty", Arc::new(NodeDuty { node: Arc::downgrade(self.node), begin })))
+        self.branch.add(background_task::child(
+            self.branch,
+            name,
+            "duty",
+            Arc::new(NodeDuty {
+                node: Arc::downgrade(self.node),
+                begin,
+            }),
+        ))
     }
 }
 
 impl NodeTasks {
     pub(super) fn new(node: &Node, switch: &Arc<ConfigurationSwitch>) -> Self {
-        let exporter = |signal| OtlpExporter::new(signal, &node.telemetry, &node.snapshot, &node.outbound);
+        let exporter =
+            |signal| OtlpExporter::new(signal, &node.telemetry, &node.snapshot, &node.outbound);
         Self {
             unsupervised: Vec::new(),
             switch: Arc::downgrade(switch),
@@ -100,20 +120,50 @@ impl NodeTasks {
         }
     }
 
-    fn add_duties(&self, duties: &Duties<'_>, queues: Arc<SupervisorHandle>) -> Result<(), AddChildError> {
+    fn add_duties(
+        &self,
+        duties: &Duties<'_>,
+        queues: Arc<SupervisorHandle>,
+    ) -> Result<(), AddChildError> {
         let spans = self.span_exporter.clone();
         let logs = self.log_exporter.clone();
-        duties.add("access-log", async |node| node.telemetry.access_log.run(&*node.world, report_access_log_error).await)?;
+        duties.add("access-log", async |node| {
+            node.telemetry
+                .access_log
+                .run(&*node.world, report_access_log_error)
+                .await
+        })?;
         duties.add("acme", |node| node.acme.clone().run())?;
         duties.add("backlog", backlog::keep_publishing)?;
         duties.add("bans", |node| {
-            let Node { world, snapshot, telemetry, cluster_node, requests, .. } = &*node;
+            let Node {
+                world,
+                snapshot,
+                telemetry,
+                cluster_node,
+                requests,
+                ..
+            } = &*node;
             let bans = requests.bans.clone();
             let cluster_node = cluster_node.clone();
             let state_dir = node.state_dir.clone();
-            BanTask { world: world.clone(), snapshot: snapshot.clone(), bans, telemetry: telemetry.clone(), cluster_node, state_dir }.run()
+            BanTask {
+                world: world.clone(),
+                snapshot: snapshot.clone(),
+                bans,
+                telemetry: telemetry.clone(),
+                cluster_node,
+                state_dir,
+            }
+            .run()
         })?;
-        duties.add("cache-sweep", |node| cache_sweep::run(node.world.clone(), node.snapshot.clone(), node.cache.clone()))?;
+        duties.add("cache-sweep", |node| {
+            cache_sweep::run(
+                node.world.clone(),
+                node.snapshot.clone(),
+                node.cache.clone(),
+            )
+        })?;
         duties.add("events", |node| {
             watch::run(Arc::new(WatchedParts {
                 world: node.world.clone(),
@@ -125,12 +175,16 @@ impl NodeTasks {
             }))
         })?;
         if let Some(key_vault) = duties.node.outbound.key_vault.clone() {
-            duties.add("key-vault", move |node| key_vault.clone().follow(node.world.clone()))?;
+            duties.add("key-vault", move |node| {
+                key_vault.clone().follow(node.world.clone())
+            })?;
         }
         duties.add("log-export", move |_| logs.clone().run())?;
         if let Some(objects) = duties.node.objects.clone() {
             let switch = self.switch.clone();
-            duties.add("objects", move |_| objects::follow(objects.clone(), switch.clone()))?;
+            duties.add("objects", move |_| {
+                objects::follow(objects.clone(), switch.clone())
+            })?;
         }
         duties.add("pressure", |node| {
             let watch = PressureWatch {
@@ -146,31 +200,57 @@ impl NodeTasks {
             watch.run()
         })?;
         duties.add("problems", crate::admin::problems::keep_looking)?;
-        duties.add("queues", move |node| delivery::add_actors(node.requests.clone(), node.outbound.clone(), queues.clone()))?;
+        duties.add("queues", move |node| {
+            delivery::add_actors(node.requests.clone(), node.outbound.clone(), queues.clone())
+        })?;
         duties.add("redis", |node| node.outbound.clone().maintain_redis())?;
-        duties.add("request-sample", async |node| node.telemetry.request_sample.run(&*node.world).await)?;
+        duties.add("request-sample", async |node| {
+            node.telemetry.request_sample.run(&*node.world).await
+        })?;
         duties.add("resting", |node| node.supervision.clone().wake_used())?;
         duties.add("span-export", move |_| spans.clone().run())?;
-        duties.add("ticks", async |node| node.outbound.upstreams.count_ticks().await)?;
-        duties
-            .add("unread-requests", async |node| node.telemetry.stats.unread_requests.run(|| node.requests.log_unread_counts(false)).await)
+        duties.add("ticks", async |node| {
+            node.outbound.upstreams.count_ticks().await
+        })?;
+        duties.add("unread-requests", async |node| {
+            node.telemetry
+                .stats
+                .unread_requests
+                .run(|| node.requests.log_unread_counts(false))
+                .await
+        })
     }
 
     /// Adds the supervised tasks to the tree, and starts all of its actors.
     pub(super) fn start_actors(&self, backend: &Arc<NodeBackend>) -> RootWatchdog {
         let node = &backend.node;
-        let Node { supervision, snapshot, outbound, records, cluster_node, .. } = &**node;
+        let Node {
+            supervision,
+            snapshot,
+            outbound,
+            records,
+            cluster_node,
+            ..
+        } = &**node;
         log_unsupervised(&supervision.add_branch("queues", |queues| {
-            log_unsupervised(&supervision.add_branch("node", |branch| self.add_duties(&Duties { node, branch }, queues.clone())));
+            log_unsupervised(&supervision.add_branch("node", |branch| {
+                self.add_duties(&Duties { node, branch }, queues.clone())
+            }));
             Ok(())
         }));
         let member = cluster_node.clone().map(|member| member as _);
-        let issuers = IssuerKeysTask { snapshot: snapshot.clone(), outbound: outbound.clone(), member };
+        let issuers = IssuerKeysTask {
+            snapshot: snapshot.clone(),
+            outbound: outbound.clone(),
+            member,
+        };
         log_unsupervised(&supervision.add_task("quotas", node.quotas.clone()));
         log_unsupervised(&supervision.add_task("usage", node.usage.clone()));
         log_unsupervised(&supervision.add_task("issuers", Arc::new(issuers)));
         log_unsupervised(&supervision.add_task("archive", Arc::new(RecordWriter(records.clone()))));
-        log_unsupervised(&supervision.add_task("documents", Arc::new(Follower(node.documents.clone()))));
+        log_unsupervised(
+            &supervision.add_task("documents", Arc::new(Follower(node.documents.clone()))),
+        );
         let load = Arc::<Mutex<RegionLoad>>::default();
         let task = LoadTask {
             world: outbound.world.clone(),
@@ -198,7 +278,10 @@ impl NodeTasks {
                 admin_api: Arc::<NodeBackend>::downgrade(backend),
                 document_api: Arc::<Documents>::downgrade(&node.documents),
             };
-            log_unsupervised(&supervision.add_branch("cluster", |branch| cluster_node.start(environment, branch)));
+            log_unsupervised(
+                &supervision
+                    .add_branch("cluster", |branch| cluster_node.start(environment, branch)),
+            );
         }
         supervision.start()
     }
@@ -206,5 +289,7 @@ impl NodeTasks {
 
 /// Reports a failed write of the access log on standard error, because the access log cannot report its own errors.
 fn report_access_log_error(error: &io::Error) {
-    log::write_line(format_args!("access log: {error}; lines are dropped and counted until it can be written again"));
+    log::write_line(format_args!(
+        "access log: {error}; lines are dropped and counted until it can be written again"
+    ));
 }

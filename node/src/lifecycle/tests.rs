@@ -14,7 +14,10 @@ use config::ConfigSource;
 use data_plane::{
     live::listeners::LiveListener,
     protocol::incoming_body::IncomingBody,
-    request::{AdmittedRequest, Arrival, RequestContext, ResolvedAction, admit, connection::ConnectionContext},
+    request::{
+        AdmittedRequest, Arrival, RequestContext, ResolvedAction, admit,
+        connection::ConnectionContext,
+    },
 };
 use futures_util::FutureExt as _;
 use rcgen::{CertificateParams, KeyPair};
@@ -49,10 +52,15 @@ async fn compare(configurations: u64, requests: u64) {
     let world = OfflineWorld::new();
     let mut random = SeededRandom(1);
     let mut outcomes = OutcomeCounts::default();
-    let running = start(world.clone(), configuration(&mut random, &world)).await.expect("a node that starts");
+    let running = start(world.clone(), configuration(&mut random, &world))
+        .await
+        .expect("a node that starts");
     for _ in 0..configurations {
         let gateway = configuration(&mut random, &world);
-        running.apply(gateway).await.expect("a revision that can be served");
+        running
+            .apply(gateway)
+            .await
+            .expect("a revision that can be served");
         for _ in 0..requests {
             world.pass(Duration::from_millis(random.below(100)));
             let request = random_request(&mut random);
@@ -60,9 +68,17 @@ async fn compare(configurations: u64, requests: u64) {
         }
     }
     // The test would prove nothing if all requests had the same outcome.
-    let rejections = "E4000 E4001 E4030 E4031 E4040 E4050 E4130 E4140 E4210 E4290 E4291 E4310 E5010";
-    for kind in "forward sticky chance redirect respond health over not shadow".split(' ').chain(rejections.split(' ')) {
-        assert!(outcomes.0.get(kind) >= Some(&10), "too few requests met {kind}: {:?}", outcomes.0);
+    let rejections =
+        "E4000 E4001 E4030 E4031 E4040 E4050 E4130 E4140 E4210 E4290 E4291 E4310 E5010";
+    for kind in "forward sticky chance redirect respond health over not shadow"
+        .split(' ')
+        .chain(rejections.split(' '))
+    {
+        assert!(
+            outcomes.0.get(kind) >= Some(&10),
+            "too few requests met {kind}: {:?}",
+            outcomes.0
+        );
     }
 }
 
@@ -78,39 +94,99 @@ impl OutcomeCounts {
 
 /// Explains a request first, and then decides it.
 #[track_caller]
-fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, random: &mut SeededRandom, outcomes: &mut OutcomeCounts) {
+fn check(
+    running: &RunningNode,
+    world: &OfflineWorld,
+    request: &ExplainRequest,
+    random: &mut SeededRandom,
+    outcomes: &mut OutcomeCounts,
+) {
     let node = &running.node;
     world.chance.store(random.next(), Relaxed);
     let explanation = explain(node, request).expect("a question that can be answered");
 
     let parsed = request.parse().expect("a request");
     let listener = listener(running, &explanation.listener);
-    let address = SocketAddr::new(request.client_ip.expect("every test request has an address"), 40_000);
-    let caller = ConnectionContext::for_test(&node.requests, &listener, address, parsed.server_name.as_deref());
+    let address = SocketAddr::new(
+        request
+            .client_ip
+            .expect("every test request has an address"),
+        40_000,
+    );
+    let caller = ConnectionContext::for_test(
+        &node.requests,
+        &listener,
+        address,
+        parsed.server_name.as_deref(),
+    );
     let mut parts = parsed.parts.clone();
     let uri = parsed.parts.uri.clone();
     let snapshot = node.snapshot.load_full();
     let mut request_context = RequestContext::new(&caller, &parts, None);
     let mut kept = None;
-    let arrival = Arrival { uri: &uri, declared_length: parsed.declared, connection: caller.info(), snapshot: &snapshot };
-    let decision = admit(&mut parts, &mut IncomingBody::Empty, &arrival, &mut kept, &mut *request_context).now_or_never();
+    let arrival = Arrival {
+        uri: &uri,
+        declared_length: parsed.declared,
+        connection: caller.info(),
+        snapshot: &snapshot,
+    };
+    let decision = admit(
+        &mut parts,
+        &mut IncomingBody::Empty,
+        &arrival,
+        &mut kept,
+        &mut *request_context,
+    )
+    .now_or_never();
 
     let (chosen, path) = match &decision {
-        Some(Ok(AdmittedRequest { action: ResolvedAction::Forward(target), .. })) => {
-            (Some(target.to.service.service.name.to_string()), Some(target.path.to_string()))
-        }
+        Some(Ok(AdmittedRequest {
+            action: ResolvedAction::Forward(target),
+            ..
+        })) => (
+            Some(target.to.service.service.name.to_string()),
+            Some(target.path.to_string()),
+        ),
         _ => (None, None),
     };
-    let route = request_context.report.route.as_ref().map(|live| live.route.id.to_string());
+    let route = request_context
+        .report
+        .route
+        .as_ref()
+        .map(|live| live.route.id.to_string());
     let verdict = verdict(decision);
     let about = || format!("{request:?}\n{explanation}");
     assert_eq!(explanation.verdict, verdict, "{}", about());
-    assert_eq!(explanation.route.as_ref().map(|taken| taken.id.clone()), route, "{}", about());
-    assert_eq!(explanation.service.as_ref().map(|chosen| chosen.name.clone()), chosen, "{}", about());
-    assert_eq!(explanation.service.as_ref().map(|chosen| chosen.path.clone()), path, "{}", about());
+    assert_eq!(
+        explanation.route.as_ref().map(|taken| taken.id.clone()),
+        route,
+        "{}",
+        about()
+    );
+    assert_eq!(
+        explanation
+            .service
+            .as_ref()
+            .map(|chosen| chosen.name.clone()),
+        chosen,
+        "{}",
+        about()
+    );
+    assert_eq!(
+        explanation
+            .service
+            .as_ref()
+            .map(|chosen| chosen.path.clone()),
+        path,
+        "{}",
+        about()
+    );
     if explanation.understood.is_some() {
         assert_eq!(
-            explanation.understood.as_ref().map(|understood| understood.client_ip),
+            explanation
+                .understood
+                .as_ref()
+                .map(|understood| understood.client_ip),
             Some(request_context.report.client_ip),
             "{}",
             about()
@@ -119,18 +195,40 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
 
     match (&explanation.verdict, &explanation.service) {
         (ExplainVerdict::Reject { code, .. }, _) => outcomes.count(code),
-        (ExplainVerdict::Forward, Some(ChosenService { by: ServiceChoiceReason::Sticky, .. })) => outcomes.count("sticky"),
-        (ExplainVerdict::Forward, Some(ChosenService { by: ServiceChoiceReason::Chance, .. })) => outcomes.count("chance"),
+        (
+            ExplainVerdict::Forward,
+            Some(ChosenService {
+                by: ServiceChoiceReason::Sticky,
+                ..
+            }),
+        ) => outcomes.count("sticky"),
+        (
+            ExplainVerdict::Forward,
+            Some(ChosenService {
+                by: ServiceChoiceReason::Chance,
+                ..
+            }),
+        ) => outcomes.count("chance"),
         (ExplainVerdict::Forward, _) => outcomes.count("forward"),
         (ExplainVerdict::Redirect { .. }, _) => outcomes.count("redirect"),
-        (ExplainVerdict::Respond { .. } | ExplainVerdict::Files | ExplainVerdict::Account, _) => outcomes.count("respond"),
+        (ExplainVerdict::Respond { .. } | ExplainVerdict::Files | ExplainVerdict::Account, _) => {
+            outcomes.count("respond")
+        }
         (ExplainVerdict::Health, _) => outcomes.count("health"),
         (ExplainVerdict::AwaitsIdentity, _) => outcomes.count("awaits identity"),
     }
     for other in &explanation.others {
-        outcomes.count(if other.how == OtherRouteReason::Over { "over" } else { "not" });
+        outcomes.count(if other.how == OtherRouteReason::Over {
+            "over"
+        } else {
+            "not"
+        });
     }
-    if explanation.limits.iter().any(|limit| limit.answer == ExplainedLimitResult::ShadowRefusal) {
+    if explanation
+        .limits
+        .iter()
+        .any(|limit| limit.answer == ExplainedLimitResult::ShadowRefusal)
+    {
         outcomes.count("shadow");
     }
     request_context.head_ready(http::StatusCode::OK);
@@ -139,15 +237,19 @@ fn check(running: &RunningNode, world: &OfflineWorld, request: &ExplainRequest, 
 fn listener(running: &RunningNode, name: &str) -> Arc<LiveListener> {
     let listeners = running.node.listeners.lock();
     let mut live = listeners.values().map(|serves| serves.borrow().clone());
-    live.find(|live| live.name.as_str() == name).expect("the listener that was explained")
+    live.find(|live| live.name.as_str() == name)
+        .expect("the listener that was explained")
 }
 
 #[tokio::test]
 async fn an_explanation_takes_nothing_from_limits() {
     let world = OfflineWorld::new();
-    let text = "version = 1\n[listen.main]\nbind = \"127.0.0.1:80\"\n[admin]\nenabled = false\n[[route]]\nmatch = \"/**\"\n\
+    let text = "version = 1\n[listen.main]\nbind = \"127.0.0.1:80\"\n[admin]\nenabled = false\n\
+                [[route]]\nmatch = \"/**\"\n\
                 respond = { status = 204 }\nlimit = \"1/h per client_ip\"\n";
-    let running = start(world.clone(), load(text, &world).expect("a configuration")).await.expect("a node that starts");
+    let running = start(world.clone(), load(text, &world).expect("a configuration"))
+        .await
+        .expect("a node that starts");
     let request = ExplainRequest {
         certificate: None,
         body: None,
@@ -190,11 +292,19 @@ impl SeededRandom {
     }
 }
 
-const METHODS: &[&str] = &["GET", "GET", "GET", "POST", "POST", "PUT", "HEAD", "OPTIONS", "PURGE"];
+const METHODS: &[&str] = &[
+    "GET", "GET", "GET", "POST", "POST", "PUT", "HEAD", "OPTIONS", "PURGE",
+];
 const HOSTS: &[&str] = &["a.test", "b.a.test", "c.b.a.test", "other.test"];
 const SEGMENTS: &[&str] = &["a", "b", "c", "v1"];
 const VALUES: &[&str] = &["1", "2", "3"];
-const ADDRESSES: &[&str] = &["192.0.2.1", "192.0.2.2", "198.51.100.7", "2001:db8::1", "10.0.0.1"];
+const ADDRESSES: &[&str] = &[
+    "192.0.2.1",
+    "192.0.2.2",
+    "198.51.100.7",
+    "2001:db8::1",
+    "10.0.0.1",
+];
 
 /// Returns a random configuration that is valid. Invalid ones are discarded.
 fn configuration(random: &mut SeededRandom, world: &OfflineWorld) -> config::GatewayConfig {
@@ -209,15 +319,20 @@ fn load(text: &str, world: &OfflineWorld) -> Option<config::GatewayConfig> {
     let loaded = config::load_text(Path::new("test.toml"), text, world);
     for problem in loaded.problems.iter().filter(|problem| problem.is_error()) {
         // Only errors are allowed that depend on a combination of random choices.
-        assert!(matches!(problem.code, "E2041" | "E2024"), "{problem}\n{text}");
+        assert!(
+            matches!(problem.code, "E2041" | "E2024"),
+            "{problem}\n{text}"
+        );
     }
     loaded.gateway
 }
 
 fn random_configuration(random: &mut SeededRandom) -> String {
     let mut text = String::from(
-        "version = 1\n[node]\ntrusted_proxies = [\"10.0.0.0/8\"]\n[admin]\nenabled = false\n[telemetry]\naccess_log = { to = \"off\" }\n\
-         [listen.plain]\nbind = \"127.0.0.1:80\"\nserve = [\"health\"]\nbounds = { head_size = \"8KiB\", uri_size = \"128B\" }\n\
+        "version = 1\n[node]\ntrusted_proxies = [\"10.0.0.0/8\"]\n[admin]\nenabled = false\n\
+         [telemetry]\naccess_log = { to = \"off\" }\n\
+         [listen.plain]\nbind = \"127.0.0.1:80\"\nserve = [\"health\"]\n\
+         bounds = { head_size = \"8KiB\", uri_size = \"128B\" }\n\
          [listen.secure]\nbind = \"127.0.0.1:443\"\ntls = { cert = \"a.pem\", key = \"a.key\" }\n\
          [service.s0]\nendpoints = [\"http://127.0.0.1:1\", \"http://127.0.0.1:2\"]\n\
          [service.s1]\nendpoints = [\"http://127.0.0.1:3\"]\nbalance = { hash = \"client_ip\" }\n\
@@ -226,7 +341,10 @@ fn random_configuration(random: &mut SeededRandom) -> String {
     if random.once_in(4) {
         let redirect = random.of(&["\"https\"", "{ port = 8443 }"]);
         let rule = random.of(&["drop", "keep", "reject"]);
-        text = text.replace("serve =", &format!("redirect = {redirect}\nunderscores_in_headers = \"{rule}\"\nserve ="));
+        text = text.replace(
+            "serve =",
+            &format!("redirect = {redirect}\nunderscores_in_headers = \"{rule}\"\nserve ="),
+        );
     }
     for number in 0..3 {
         let rate = 1 + random.below(3);
@@ -235,7 +353,8 @@ fn random_configuration(random: &mut SeededRandom) -> String {
         let mode = random.of(&["enforce", "enforce", "shadow"]);
         let missing = random.of(&["share", "skip", "refuse"]);
         text += &format!(
-            "[limit.l{number}]\nrate = \"{rate}/s\"\nburst = {burst}\nkey = \"{key}\"\nmode = \"{mode}\"\nmissing = \"{missing}\"\n"
+            "[limit.l{number}]\nrate = \"{rate}/s\"\nburst = {burst}\nkey = \"{key}\"\n\
+             mode = \"{mode}\"\nmissing = \"{missing}\"\n"
         );
     }
     for _ in 0..1 + random.below(12) {
@@ -244,19 +363,32 @@ fn random_configuration(random: &mut SeededRandom) -> String {
     if random.once_in(2) {
         let limit = random.of(&["l0", "l1", "l2"]);
         text += &format!(
-            "[[route]]\nid = \"rest\"\nmatch = \"/**\"\npriority = -1\nlimit = [\"{limit}\"]\nservice = \"s1\"\nwebsocket = false\n"
+            "[[route]]\nid = \"rest\"\nmatch = \"/**\"\npriority = -1\nlimit = [\"{limit}\"]\n\
+             service = \"s1\"\nwebsocket = false\n"
         );
     }
     text
 }
 
 fn random_route(random: &mut SeededRandom) -> String {
-    let methods = if random.once_in(2) { format!("{} ", random.of(&["GET", "POST", "GET,HEAD", "PUT,PURGE"])) } else { String::new() };
-    let host = if random.once_in(2) { random.of(&["a.test", "*.a.test", "*.test", "b.a.test"]) } else { "" };
+    let methods = if random.once_in(2) {
+        format!("{} ", random.of(&["GET", "POST", "GET,HEAD", "PUT,PURGE"]))
+    } else {
+        String::new()
+    };
+    let host = if random.once_in(2) {
+        random.of(&["a.test", "*.a.test", "*.test", "b.a.test"])
+    } else {
+        ""
+    };
     let mut path = String::new();
     for index in 0..random.below(3) {
         path += "/";
-        path += &if random.once_in(3) { format!("{{p{index}}}") } else { random.of(SEGMENTS).to_string() };
+        path += &if random.once_in(3) {
+            format!("{{p{index}}}")
+        } else {
+            random.of(SEGMENTS).to_string()
+        };
     }
     match random.below(4) {
         0 => path += "/**",
@@ -284,7 +416,10 @@ fn random_route(random: &mut SeededRandom) -> String {
         add(format!("priority = {}", random.below(1_000)));
     }
     if random.once_in(8) {
-        add(format!("listen = [\"{}\"]", random.of(&["plain", "secure"])));
+        add(format!(
+            "listen = [\"{}\"]",
+            random.of(&["plain", "secure"])
+        ));
     }
     if random.once_in(3) {
         let limit = random.of(&[
@@ -312,22 +447,40 @@ fn random_route(random: &mut SeededRandom) -> String {
     }
     let captures = path.contains("{rest=**}");
     match random.below(6) {
-        0 => add(format!("respond = {{ status = {}, body = \"x\" }}", random.of(&["200", "410", "418"]))),
+        0 => add(format!(
+            "respond = {{ status = {}, body = \"x\" }}",
+            random.of(&["200", "410", "418"])
+        )),
         1 => add("redirect = { scheme = \"https\", port = 8443, status = 308 }".into()),
-        2 if captures => add("redirect = { path = \"/moved/{rest}\", status = 301, query = \"drop\" }".into()),
+        2 if captures => {
+            add("redirect = { path = \"/moved/{rest}\", status = 301, query = \"drop\" }".into())
+        }
         3 | 4 => {
-            add("split = [{ service = \"s0\", weight = 3 }, { service = \"s1\", weight = 2 }, { service = \"s2\", weight = 1 }]".into());
+            add(
+                "split = [{ service = \"s0\", weight = 3 }, { service = \"s1\", weight = 2 }, \
+                 { service = \"s2\", weight = 1 }]"
+                    .into(),
+            );
             if random.once_in(2) {
-                add(format!("sticky = \"{}\"", random.of(&["client_ip", "header:x-a", "cookie:c"])));
+                add(format!(
+                    "sticky = \"{}\"",
+                    random.of(&["client_ip", "header:x-a", "cookie:c"])
+                ));
             }
         }
         _ => {
             add("service = \"s0\"".into());
             match random.below(4) {
-                0 if captures => add("request = { path = \"/in/{rest}\", query = { set = { a = \"b\" }, remove = [\"q\"] } }".into()),
+                0 if captures => add(
+                    "request = { path = \"/in/{rest}\", query = { set = { a = \"b\" }, \
+                     remove = [\"q\"] } }"
+                        .into(),
+                ),
                 1 => add("max_body = \"1KiB\"".into()),
                 2 => add("websocket = false".into()),
-                3 => add("request = { query = { set = { a = \"{client_ip} {host}\", q = \"{client}\" } } }".into()),
+                3 => add("request = { query = { set = { a = \"{client_ip} {host}\", \
+                          q = \"{client}\" } } }"
+                    .into()),
                 _ => {}
             }
         }
@@ -338,9 +491,16 @@ fn random_route(random: &mut SeededRandom) -> String {
 fn random_request(random: &mut SeededRandom) -> ExplainRequest {
     let mut path = String::new();
     for _ in 0..random.below(4) {
-        let strange = ["%61", "..", ".", "", "a%2Fb", "a;b", "..;", "%zz", "%c3%a4", "%00", "a%5cb", "readyz", "%252F", "%e9"];
+        let strange = [
+            "%61", "..", ".", "", "a%2Fb", "a;b", "..;", "%zz", "%c3%a4", "%00", "a%5cb", "readyz",
+            "%252F", "%e9",
+        ];
         path += "/";
-        path += if random.once_in(16) { random.of(&strange) } else { random.of(SEGMENTS) };
+        path += if random.once_in(16) {
+            random.of(&strange)
+        } else {
+            random.of(SEGMENTS)
+        };
     }
     match random.below(24) {
         0 => path = "/readyz".into(),
@@ -363,8 +523,21 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
         }
     }
     match random.below(16) {
-        0 => add("host", random.of(&["A.test:80", "b.a.test.", "other.test", "c.b.a.test", "a b", "a.test:x"])),
-        1 => add("transfer-encoding", random.of(&["chunked", "gzip, chunked"])),
+        0 => add(
+            "host",
+            random.of(&[
+                "A.test:80",
+                "b.a.test.",
+                "other.test",
+                "c.b.a.test",
+                "a b",
+                "a.test:x",
+            ]),
+        ),
+        1 => add(
+            "transfer-encoding",
+            random.of(&["chunked", "gzip, chunked"]),
+        ),
         2 => add("content-length", random.of(&["1", "1025", "1048577", "x"])),
         3 => {
             add("connection", "upgrade");
@@ -372,12 +545,18 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
         }
         4 if random.once_in(8) => add("x_a", "1"),
         5 => add("connection", random.of(&["x-a", "host", "close"])),
-        6 => add("x-forwarded-for", random.of(&["192.0.2.1, 10.0.0.2", "nobody", "2001:db8::2"])),
+        6 => add(
+            "x-forwarded-for",
+            random.of(&["192.0.2.1, 10.0.0.2", "nobody", "2001:db8::2"]),
+        ),
         7 => add("x-forwarded-proto", "https"),
         8 if random.once_in(4) => add("x-large", &"x".repeat(9_000)),
         9 => {
             add("origin", "https://page.test");
-            add("access-control-request-method", random.of(&["GET", "POST", "PUT"]));
+            add(
+                "access-control-request-method",
+                random.of(&["GET", "POST", "PUT"]),
+            );
         }
         _ => {}
     }
@@ -387,7 +566,12 @@ fn random_request(random: &mut SeededRandom) -> ExplainRequest {
     ExplainRequest {
         certificate: None,
         body: None,
-        method: if random.once_in(64) { random.of(&["TRACE", "CONNECT"]) } else { random.of(METHODS) }.into(),
+        method: if random.once_in(64) {
+            random.of(&["TRACE", "CONNECT"])
+        } else {
+            random.of(METHODS)
+        }
+        .into(),
         url: format!("{scheme}://{}{path}", random.of(HOSTS)),
         headers,
         client_ip: Some(random.of(ADDRESSES).parse().expect("an address")),
@@ -404,7 +588,10 @@ struct OfflineWorld {
 }
 
 impl OfflineWorld {
-    #[expect(clippy::disallowed_methods, reason = "an instant to count from; nothing depends on which")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "an instant to count from; nothing depends on which"
+    )]
     fn new() -> Arc<Self> {
         let key = KeyPair::generate().expect("a key");
         let names = vec!["a.test".to_string(), "*.a.test".to_string()];
@@ -413,7 +600,10 @@ impl OfflineWorld {
         certificate.not_after = rcgen::date_time_ymd(2100, 1, 1);
         let certificate = certificate.self_signed(&key).expect("a certificate");
         let files = [("a.pem", certificate.pem()), ("a.key", key.serialize_pem())];
-        let files = files.into_iter().map(|(name, text)| (PathBuf::from(name), text.into_bytes())).collect();
+        let files = files
+            .into_iter()
+            .map(|(name, text)| (PathBuf::from(name), text.into_bytes()))
+            .collect();
         Arc::new(Self {
             began: Instant::now(),
             passed: AtomicU64::new(0),
@@ -446,12 +636,20 @@ impl World for OfflineWorld {
 
     /// Port 504 never answers, and all others refuse.
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        Box::pin(
-            async move { if address.port() == 504 { std::future::pending().await } else { Err(io::ErrorKind::ConnectionRefused.into()) } },
-        )
+        Box::pin(async move {
+            if address.port() == 504 {
+                std::future::pending().await
+            } else {
+                Err(io::ErrorKind::ConnectionRefused.into())
+            }
+        })
     }
 
-    fn lookup<'a>(&'a self, _: &'a [SocketAddr], _: &'a dns::DnsQuery) -> BoxFuture<'a, dns::DnsResponse> {
+    fn lookup<'a>(
+        &'a self,
+        _: &'a [SocketAddr],
+        _: &'a dns::DnsQuery,
+    ) -> BoxFuture<'a, dns::DnsResponse> {
         Box::pin(async { dns::DnsResponse::NotFound(dns::DnsNotFound::NoName) })
     }
 
@@ -499,7 +697,12 @@ struct InMemoryDisk(Mutex<HashMap<PathBuf, Vec<u8>>>);
 
 impl Disk for InMemoryDisk {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        self.0.lock().expect("no test panics with the files").get(path).cloned().ok_or(io::ErrorKind::NotFound.into())
+        self.0
+            .lock()
+            .expect("no test panics with the files")
+            .get(path)
+            .cloned()
+            .ok_or(io::ErrorKind::NotFound.into())
     }
 
     fn replace(&self, _: &Path, _: &[u8]) -> io::Result<()> {
@@ -524,6 +727,11 @@ impl Disk for InMemoryDisk {
 
     fn stamp(&self, path: &Path) -> io::Result<FileStamp> {
         let length = self.read(path)?.len() as u64;
-        Ok(FileStamp { modified: Duration::ZERO, changed: Duration::ZERO, length, identity: 0 })
+        Ok(FileStamp {
+            modified: Duration::ZERO,
+            changed: Duration::ZERO,
+            length,
+            identity: 0,
+        })
     }
 }

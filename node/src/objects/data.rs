@@ -34,32 +34,56 @@ struct Failure {
 
 impl Fetcher {
     pub(super) fn new(api: Arc<KubernetesApi>) -> Self {
-        Self { api, failed: Mutex::default() }
+        Self {
+            api,
+            failed: Mutex::default(),
+        }
     }
 
     /// Fetches the wanted Secrets and ConfigMaps. One that cannot be fetched keeps its known content.
-    pub(super) async fn fetch(&self, mut wanted: Vec<(ObjectKey, Arc<str>)>, world: &Arc<dyn World>) -> Vec<Change> {
+    pub(super) async fn fetch(
+        &self,
+        mut wanted: Vec<(ObjectKey, Arc<str>)>,
+        world: &Arc<dyn World>,
+    ) -> Vec<Change> {
         {
             let now = world.now();
             let mut failed = lock(&self.failed);
             failed.retain(|key, _| wanted.iter().any(|(other, _)| other == key));
-            wanted.retain(|(key, _)| failed.get(key).is_none_or(|failure| failure.retry_at <= now));
+            wanted.retain(|(key, _)| {
+                failed
+                    .get(key)
+                    .is_none_or(|failure| failure.retry_at <= now)
+            });
         }
-        let lanes = wanted.chunks(wanted.len().div_ceil(LANES).max(1)).map(|lane| self.fetch_in_turn(lane, world));
+        let lanes = wanted
+            .chunks(wanted.len().div_ceil(LANES).max(1))
+            .map(|lane| self.fetch_in_turn(lane, world));
         join_all(lanes).await.into_iter().flatten().collect()
     }
 
-    async fn fetch_in_turn(&self, wanted: &[(ObjectKey, Arc<str>)], world: &Arc<dyn World>) -> Vec<Change> {
+    async fn fetch_in_turn(
+        &self,
+        wanted: &[(ObjectKey, Arc<str>)],
+        world: &Arc<dyn World>,
+    ) -> Vec<Change> {
         let mut session = ApiSession::new(self.api.clone());
         let mut fetched = Vec::new();
         let mut is_away = false;
         for (key, version) in wanted {
             // An API server that is away would otherwise take its timeout for each.
-            let answer = if is_away { None } else { Some(session.get(&key.path()).await) };
+            let answer = if is_away {
+                None
+            } else {
+                Some(session.get(&key.path()).await)
+            };
             match answer {
                 Some(Ok(object)) => {
                     let (kind, version) = (key.kind, version.clone());
-                    fetched.push(Change::Data(key.clone(), offload(&**world, move || read(kind, &object, version)).await));
+                    fetched.push(Change::Data(
+                        key.clone(),
+                        offload(&**world, move || read(kind, &object, version)).await,
+                    ));
                     lock(&self.failed).remove(key);
                 }
                 Some(Err(error)) if error.is_not_found() => {
@@ -69,12 +93,20 @@ impl Fetcher {
                 failed => {
                     let error = failed.and_then(Result::err);
                     is_away = !error.as_ref().is_some_and(ApiError::is_forbidden);
-                    let earlier =
-                        lock(&self.failed).insert(key.clone(), Failure { retry_at: world.now() + RETRY_WAIT, is_forbidden: !is_away });
+                    let earlier = lock(&self.failed).insert(
+                        key.clone(),
+                        Failure {
+                            retry_at: world.now() + RETRY_WAIT,
+                            is_forbidden: !is_away,
+                        },
+                    );
                     if let Some(error) = error
                         && earlier.is_none()
                     {
-                        log::write_line(format_args!("kubernetes: {key} cannot be read, so its last known version stays in use: {error}"));
+                        log::write_line(format_args!(
+                            "kubernetes: {key} cannot be read, so its last known version stays in \
+                             use: {error}"
+                        ));
                     }
                 }
             }
@@ -83,12 +115,19 @@ impl Fetcher {
     }
 
     pub(super) fn next_attempt(&self) -> Option<Instant> {
-        lock(&self.failed).values().map(|failure| failure.retry_at).min()
+        lock(&self.failed)
+            .values()
+            .map(|failure| failure.retry_at)
+            .min()
     }
 
     /// Returns the Secrets and ConfigMaps for which the API server has given neither the content nor a refusal.
     pub(super) fn unanswered(&self) -> Vec<ObjectKey> {
-        lock(&self.failed).iter().filter(|(_, failure)| !failure.is_forbidden).map(|(key, _)| key.clone()).collect()
+        lock(&self.failed)
+            .iter()
+            .filter(|(_, failure)| !failure.is_forbidden)
+            .map(|(key, _)| key.clone())
+            .collect()
     }
 }
 
@@ -96,16 +135,37 @@ impl Fetcher {
 fn read(kind: ObjectKind, object: &Value, version: Arc<str>) -> ObjectData {
     let mut files = BTreeMap::<String, Arc<[u8]>>::new();
     for (field, is_encoded) in [("data", kind == ObjectKind::Secret), ("binaryData", true)] {
-        for (key, text) in object[field].as_object().into_iter().flatten().filter_map(|(key, text)| Some((key, text.as_str()?))) {
-            let content = if is_encoded { STANDARD.decode(text).ok() } else { Some(text.as_bytes().to_vec()) };
+        for (key, text) in object[field]
+            .as_object()
+            .into_iter()
+            .flatten()
+            .filter_map(|(key, text)| Some((key, text.as_str()?)))
+        {
+            let content = if is_encoded {
+                STANDARD.decode(text).ok()
+            } else {
+                Some(text.as_bytes().to_vec())
+            };
             files.extend(content.map(|content| (key.clone(), content.into())));
         }
     }
     let read = |path: &std::path::Path| {
         let content = path.to_str().and_then(|key| files.get(key));
-        content.map(|content| content.to_vec()).ok_or_else(|| std::io::Error::other("there is no such key"))
+        content
+            .map(|content| content.to_vec())
+            .ok_or_else(|| std::io::Error::other("there is no such key"))
     };
-    let pair_problem = tls::check_key_pair("tls.crt".as_ref(), "tls.key".as_ref(), &read).err().map(|error| error.to_string());
-    let authorities_problem = tls::check_authorities("ca.crt".as_ref(), &read).err().map(|error| error.to_string());
-    ObjectData { version, files, pair_problem, authorities_problem, ..ObjectData::default() }
+    let pair_problem = tls::check_key_pair("tls.crt".as_ref(), "tls.key".as_ref(), &read)
+        .err()
+        .map(|error| error.to_string());
+    let authorities_problem = tls::check_authorities("ca.crt".as_ref(), &read)
+        .err()
+        .map(|error| error.to_string());
+    ObjectData {
+        version,
+        files,
+        pair_problem,
+        authorities_problem,
+        ..ObjectData::default()
+    }
 }

@@ -5,7 +5,10 @@ use actors::{
     service::pods::{EndpointSlice, ServicePods},
 };
 use cluster::World;
-use config::{AuthProvider, CarriedFiles, ConfigSource, Endpoint, EndpointTls, KubernetesServicePort, ServiceConfig, catch_panic};
+use config::{
+    AuthProvider, CarriedFiles, ConfigSource, Endpoint, EndpointTls, KubernetesServicePort,
+    ServiceConfig, catch_panic,
+};
 use data_plane::{
     live::{auth::LiveAuthMethod, snapshot::SharedState},
     outbound::{kubernetes::PodWatches, upstream::Upstreams},
@@ -28,8 +31,17 @@ pub(crate) struct NodeObjectHost {
 }
 
 impl NodeObjectHost {
-    pub(crate) fn new(world: Arc<dyn World>, source: Box<dyn ConfigSource + Send + Sync>, has_secrets: bool) -> Self {
-        Self { world, source, roots: SystemRoots::default(), has_secrets }
+    pub(crate) fn new(
+        world: Arc<dyn World>,
+        source: Box<dyn ConfigSource + Send + Sync>,
+        has_secrets: bool,
+    ) -> Self {
+        Self {
+            world,
+            source,
+            roots: SystemRoots::default(),
+            has_secrets,
+        }
     }
 }
 
@@ -40,7 +52,12 @@ impl ObjectHost for NodeObjectHost {
 
     /// Checks that services and authentication providers can be prepared. As for a proposed configuration, this does not affect the running
     /// node.
-    fn try_prepare(&self, services: &[Arc<ServiceConfig>], providers: &[Arc<AuthProvider>], files: &CarriedFiles) -> Result<(), String> {
+    fn try_prepare(
+        &self,
+        services: &[Arc<ServiceConfig>],
+        providers: &[Arc<AuthProvider>],
+        files: &CarriedFiles,
+    ) -> Result<(), String> {
         if !self.has_secrets {
             return Ok(());
         }
@@ -48,13 +65,21 @@ impl ObjectHost for NodeObjectHost {
         let disk = self.world.disk();
         let wall = self.world.wall_time();
         let read = |path: &Path| files.read(path).unwrap_or_else(|| disk.read(path));
-        for service in services.iter().filter(|service| service.tls != EndpointTls::default()) {
-            UpstreamTls::load(&service.tls, service.protocol, &self.roots, &read, wall).map_err(|error| error.to_string())?;
+        for service in services
+            .iter()
+            .filter(|service| service.tls != EndpointTls::default())
+        {
+            UpstreamTls::load(&service.tls, service.protocol, &self.roots, &read, wall)
+                .map_err(|error| error.to_string())?;
         }
         for provider in providers {
             let shared = SharedState {
                 upstreams: &Upstreams::default(),
-                limiter: &Limiter::new(LimiterOptions { capacity: 1, seed: [0; 16], epoch: world.now() }),
+                limiter: &Limiter::new(LimiterOptions {
+                    capacity: 1,
+                    seed: [0; 16],
+                    epoch: world.now(),
+                }),
                 metrics: &Arc::new(Metrics::new(0)),
                 roots: &self.roots,
                 world,
@@ -63,7 +88,10 @@ impl ObjectHost for NodeObjectHost {
                 now: world.now(),
                 previous: None,
             };
-            catch_panic(|| LiveAuthMethod::prepare(provider, None, &shared, None, &read, wall).map_err(|error| error.to_string()))??;
+            catch_panic(|| {
+                LiveAuthMethod::prepare(provider, None, &shared, None, &read, wall)
+                    .map_err(|error| error.to_string())
+            })??;
         }
         Ok(())
     }
@@ -75,13 +103,31 @@ impl ObjectHost for NodeObjectHost {
     fn endpoints(&self, service: &Value, slices: &[Value], port: u16) -> Vec<Endpoint> {
         let mut pods = ServicePods::default();
         pods.set_service(Some(service));
-        pods.set_slices(slices.iter().filter_map(|slice| EndpointSlice::read(slice).ok()));
-        let found = pods.find_up_to(PODS_MAX, &KubernetesServicePort::Number(port), config::AddressFamily::Auto, &Default::default());
+        pods.set_slices(
+            slices
+                .iter()
+                .filter_map(|slice| EndpointSlice::read(slice).ok()),
+        );
+        let found = pods.find_up_to(
+            PODS_MAX,
+            &KubernetesServicePort::Number(port),
+            config::AddressFamily::Auto,
+            &Default::default(),
+        );
         let endpoint = |pod: actors::service::pods::FoundPod| Endpoint {
             zone: pod.zone,
             drain: pod.is_ending,
-            ..Endpoint::new(false, pod.address.ip().to_string().into(), pod.address.port())
+            ..Endpoint::new(
+                false,
+                pod.address.ip().to_string().into(),
+                pod.address.port(),
+            )
         };
-        found.unwrap_or_default().pods.into_iter().map(endpoint).collect()
+        found
+            .unwrap_or_default()
+            .pods
+            .into_iter()
+            .map(endpoint)
+            .collect()
     }
 }

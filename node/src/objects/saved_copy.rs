@@ -38,7 +38,12 @@ struct Progress {
 
 impl SavedCopy {
     pub(super) fn new(world: Arc<dyn World>, directory: Option<&Path>) -> Self {
-        Self { world, path: directory.map(|directory| directory.join(FILE)), progress: Mutex::default(), has_next: Notify::new() }
+        Self {
+            world,
+            path: directory.map(|directory| directory.join(FILE)),
+            progress: Mutex::default(),
+            has_next: Notify::new(),
+        }
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -50,7 +55,10 @@ impl SavedCopy {
         let path = self.path.as_ref()?;
         let store = ObjectStore::of_copy(&log::saved_copy(path, self.world.disk().read(path))?);
         if store.is_none() {
-            log::write_line(format_args!("kubernetes: {FILE} is damaged, or from a later release; the node waits for its API server"));
+            log::write_line(format_args!(
+                "kubernetes: {FILE} is damaged, or from a later release; the node waits for its \
+                 API server"
+            ));
         }
         store
     }
@@ -74,16 +82,24 @@ impl SavedCopy {
     pub(super) async fn run(&self) {
         loop {
             self.has_next.notified().await;
-            let Some((path, content)) = self.path.clone().zip(self.progress().next.take()) else { continue };
+            let Some((path, content)) = self.path.clone().zip(self.progress().next.take()) else {
+                continue;
+            };
             let disk = self.world.disk();
             let begun = self.world.now();
-            let written = offload(&*self.world, move || disk.replace_secret(&path, &content())).await;
+            let written =
+                offload(&*self.world, move || disk.replace_secret(&path, &content())).await;
             let mut progress = self.progress();
-            progress.not_before = progress.not_before.max(Some(begun + self.world.now().saturating_duration_since(begun) * PAUSE_FACTOR));
+            progress.not_before = progress.not_before.max(Some(
+                begun + self.world.now().saturating_duration_since(begun) * PAUSE_FACTOR,
+            ));
             if let Err(error) = &written
                 && !progress.is_failing
             {
-                log::write_line(format_args!("kubernetes: {FILE} cannot be written, so a restart needs the API server: {error}"));
+                log::write_line(format_args!(
+                    "kubernetes: {FILE} cannot be written, so a restart needs the API server: \
+                     {error}"
+                ));
             }
             progress.is_failing = written.is_err();
             if written.is_err() {

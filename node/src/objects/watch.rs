@@ -5,7 +5,10 @@ use cluster::{World, backoff::backoff, lock};
 use data_plane::{
     outbound::{
         http_client::HttpClientError,
-        kubernetes::{ApiError, ApiSession, Collection, KubernetesApi, ListPage, SILENCE_MAX, STABLE, WatchEvent, may_resume},
+        kubernetes::{
+            ApiError, ApiSession, Collection, KubernetesApi, ListPage, SILENCE_MAX, STABLE,
+            WatchEvent, may_resume,
+        },
     },
     telemetry::events::{Event, EventKind, EventLog},
 };
@@ -89,8 +92,20 @@ pub(super) enum WatchState {
 
 impl Inbox {
     pub(super) fn new(watches: usize) -> Self {
-        let watches = vec![WatchStatus { is_listed: false, state: WatchState::Starting }; watches];
-        Self { content: Mutex::new(InboxContent { changes: Vec::new(), watches }), changed: Notify::new() }
+        let watches = vec![
+            WatchStatus {
+                is_listed: false,
+                state: WatchState::Starting
+            };
+            watches
+        ];
+        Self {
+            content: Mutex::new(InboxContent {
+                changes: Vec::new(),
+                watches,
+            }),
+            changed: Notify::new(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, InboxContent> {
@@ -106,7 +121,10 @@ impl Inbox {
     pub(super) fn take(&self) -> ChangeBatch {
         let mut content = self.lock();
         let are_all_listed = content.watches.iter().all(|watch| watch.is_listed);
-        ChangeBatch { changes: std::mem::take(&mut content.changes), are_all_listed }
+        ChangeBatch {
+            changes: std::mem::take(&mut content.changes),
+            are_all_listed,
+        }
     }
 
     pub(super) fn are_all_listed(&self) -> bool {
@@ -119,22 +137,45 @@ impl Inbox {
 
     /// Returns the indexes of the Kubernetes watches that are in this state.
     pub(super) fn watches_in(&self, state: WatchState) -> Vec<usize> {
-        self.lock().watches.iter().enumerate().filter(|(_, watch)| watch.state == state).map(|(position, _)| position).collect()
+        self.lock()
+            .watches
+            .iter()
+            .enumerate()
+            .filter(|(_, watch)| watch.state == state)
+            .map(|(position, _)| position)
+            .collect()
     }
 
     /// Whether the inbox holds a list from the API server that has not been taken yet.
     pub(super) fn has_list(&self) -> bool {
-        self.lock().changes.iter().any(|change| matches!(change, Change::List(..)))
+        self.lock()
+            .changes
+            .iter()
+            .any(|change| matches!(change, Change::List(..)))
     }
 
     fn set_state(&self, position: usize, state: WatchState) -> WatchTransition {
         let mut content = self.lock();
-        let any_fails = |content: &InboxContent| content.watches.iter().any(|watch| watch.state == WatchState::Failing);
+        let any_fails = |content: &InboxContent| {
+            content
+                .watches
+                .iter()
+                .any(|watch| watch.state == WatchState::Failing)
+        };
         let failed = any_fails(&content);
-        let WatchStatus { is_listed, state: earlier } = content.watches[position];
-        content.watches[position] = WatchStatus { is_listed: is_listed || state != WatchState::Failing, state };
+        let WatchStatus {
+            is_listed,
+            state: earlier,
+        } = content.watches[position];
+        content.watches[position] = WatchStatus {
+            is_listed: is_listed || state != WatchState::Failing,
+            state,
+        };
         self.wake();
-        WatchTransition { earlier, has_turned: failed != any_fails(&content) }
+        WatchTransition {
+            earlier,
+            has_turned: failed != any_fails(&content),
+        }
     }
 
     pub(super) fn wake(&self) {
@@ -165,20 +206,35 @@ impl Watch {
             let begun = self.world.now();
             let Err(error) = self.follow().await;
             let now = self.world.now();
-            failures = if now.saturating_duration_since(begun) >= STABLE { 1 } else { failures + 1 };
+            failures = if now.saturating_duration_since(begun) >= STABLE {
+                1
+            } else {
+                failures + 1
+            };
             let state = self.state_after(&error, now.saturating_duration_since(started));
             if let Some(state) = state {
                 self.enter(state, Some(&error));
             }
-            let longest = if state == Some(WatchState::Undefined) { DEFINITION_WAIT } else { RETRY_WAIT_MAX };
-            sleep(backoff(failures, self.world.random_u64(), RETRY_WAIT_MIN, longest)).await;
+            let longest = if state == Some(WatchState::Undefined) {
+                DEFINITION_WAIT
+            } else {
+                RETRY_WAIT_MAX
+            };
+            sleep(backoff(
+                failures,
+                self.world.random_u64(),
+                RETRY_WAIT_MIN,
+                longest,
+            ))
+            .await;
         }
     }
 
     /// Returns the state of a Kubernetes watch after an error. `None` if its resource version is too old, so that it only has to list the
     /// objects again.
     fn state_after(&self, error: &ApiError, age: Duration) -> Option<WatchState> {
-        let may_be_absent = self.kind.is_custom() && (!self.kind.is_core_of_gateway_api() || age >= DEFINITION_DOUBT);
+        let may_be_absent = self.kind.is_custom()
+            && (!self.kind.is_core_of_gateway_api() || age >= DEFINITION_DOUBT);
         if error.is_not_found() && may_be_absent {
             Some(WatchState::Undefined)
         } else if error.is_forbidden() && !self.namespace.is_empty() {
@@ -191,22 +247,43 @@ impl Watch {
     fn enter(&self, state: WatchState, error: Option<&ApiError>) {
         let kind = self.kind.name();
         if matches!(state, WatchState::Undefined | WatchState::Forbidden) {
-            self.inbox.push(Change::Unknown(self.kind, self.namespace.clone()));
+            self.inbox
+                .push(Change::Unknown(self.kind, self.namespace.clone()));
         }
-        let WatchTransition { earlier, has_turned } = self.inbox.set_state(self.position, state);
-        let help = if error.is_some_and(ApiError::is_forbidden) { "; the Helm chart grants the required permissions" } else { "" };
+        let WatchTransition {
+            earlier,
+            has_turned,
+        } = self.inbox.set_state(self.position, state);
+        let help = if error.is_some_and(ApiError::is_forbidden) {
+            "; the Helm chart grants the required permissions"
+        } else {
+            ""
+        };
         let error = error.map(ToString::to_string).unwrap_or_default();
         match state {
             WatchState::Failing if has_turned => {
-                self.log("api_away", format!("{kind} cannot be watched, and the objects that are known stay in use: {error}{help}"));
+                self.log(
+                    "api_away",
+                    format!(
+                        "{kind} cannot be watched, and the objects that are known stay in use: \
+                         {error}{help}"
+                    ),
+                );
             }
             WatchState::Undefined if earlier != state => {
-                self.log("no_definition", format!("the API server does not know {kind}; it is looked for every minute"));
+                self.log(
+                    "no_definition",
+                    format!("the API server does not know {kind}; it is looked for every minute"),
+                );
             }
             WatchState::Forbidden if earlier != state => {
                 self.log(
                     "forbidden",
-                    format!("{kind} cannot be watched in {}; other namespaces are served: {error}{help}", self.namespace),
+                    format!(
+                        "{kind} cannot be watched in {}; other namespaces are served: \
+                         {error}{help}",
+                        self.namespace
+                    ),
                 );
             }
             _ => {}
@@ -217,7 +294,16 @@ impl Watch {
     }
 
     fn log(&self, what: &'static str, text: String) {
-        self.events.log("kubernetes", Event::new(EventKind::Config, what, "kubernetes", text, self.world.wall_time()));
+        self.events.log(
+            "kubernetes",
+            Event::new(
+                EventKind::Config,
+                what,
+                "kubernetes",
+                text,
+                self.world.wall_time(),
+            ),
+        );
     }
 
     /// Lists the Kubernetes objects of this kind, and then watches them until that fails.
@@ -225,12 +311,19 @@ impl Watch {
         let mut version = self.list().await?;
         loop {
             let begun = self.world.now();
-            let mut events = self.api.watch(&self.collection(), &version, WATCH_DURATION).await?;
+            let mut events = self
+                .api
+                .watch(&self.collection(), &version, WATCH_DURATION)
+                .await?;
             self.enter(WatchState::Watching, None);
             while let Some(event) = events.next(SILENCE_MAX).await? {
                 match event {
-                    WatchEvent::Present(object) => self.inbox.push(Change::Put(Object::read(self.kind, &object))),
-                    WatchEvent::Deleted(object) => self.inbox.push(Change::Remove(ObjectKey::of(self.kind, &object))),
+                    WatchEvent::Present(object) => self
+                        .inbox
+                        .push(Change::Put(Object::read(self.kind, &object))),
+                    WatchEvent::Deleted(object) => self
+                        .inbox
+                        .push(Change::Remove(ObjectKey::of(self.kind, &object))),
                     WatchEvent::Bookmark => {}
                 }
             }
@@ -247,7 +340,11 @@ impl Watch {
     }
 
     fn collection(&self) -> Collection {
-        Collection { path: self.kind.path(&self.namespace), selector: None, only_metadata: self.kind.has_data() }
+        Collection {
+            path: self.kind.path(&self.namespace),
+            selector: None,
+            only_metadata: self.kind.has_data(),
+        }
     }
 
     /// Puts a list of all Kubernetes objects of this kind into the inbox, and returns its resource version.
@@ -258,16 +355,27 @@ impl Watch {
         let mut next = None;
         let mut limit = PAGE;
         for _ in 0..PAGES_MAX {
-            let page = match session.list(&collection.page_target(limit, next.as_deref()), collection.only_metadata).await {
+            let page = match session
+                .list(
+                    &collection.page_target(limit, next.as_deref()),
+                    collection.only_metadata,
+                )
+                .await
+            {
                 Err(ApiError::Http(HttpClientError::BodyTooLong)) if limit > 1 => {
                     limit /= 4;
                     continue;
                 }
                 page => ListPage::read(page?)?,
             };
-            objects.extend(page.items.iter().map(|object| Object::read(self.kind, object)));
+            objects.extend(
+                page.items
+                    .iter()
+                    .map(|object| Object::read(self.kind, object)),
+            );
             if page.next.is_none() {
-                self.inbox.push(Change::List(self.kind, self.namespace.clone(), objects));
+                self.inbox
+                    .push(Change::List(self.kind, self.namespace.clone(), objects));
                 return Ok(page.version);
             }
             next = page.next;

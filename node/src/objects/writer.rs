@@ -21,7 +21,9 @@ use std::{
     time::{Duration, Instant},
 };
 use tokio::sync::Semaphore;
-use translate::objects::{ObjectKey, ObjectKind, ObjectStore, Write, WriteMethod, WritePlan, WriteResult};
+use translate::objects::{
+    ObjectKey, ObjectKind, ObjectStore, Write, WriteMethod, WritePlan, WriteResult,
+};
 
 /// The limit on concurrent writes to the API server, each on a connection that is kept open.
 const LANES: usize = 8;
@@ -58,7 +60,14 @@ impl Writer {
         cluster_node: Option<Arc<ClusterNode>>,
         telemetry: Arc<Telemetry>,
     ) -> Self {
-        Self { api, inbox, cluster_node, telemetry, queue: Mutex::default(), waiting: Semaphore::new(0) }
+        Self {
+            api,
+            inbox,
+            cluster_node,
+            telemetry,
+            queue: Mutex::default(),
+            waiting: Semaphore::new(0),
+        }
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -66,16 +75,33 @@ impl Writer {
     }
 
     /// Queues the due writes to the Kubernetes API server, and returns when the next one is due. The end of a write wakes the node anyway.
-    pub(super) fn plan(&self, plan: &mut WritePlan, objects: (&ObjectStore, &str), world: &dyn World) -> Option<Instant> {
+    pub(super) fn plan(
+        &self,
+        plan: &mut WritePlan,
+        objects: (&ObjectStore, &str),
+        world: &dyn World,
+    ) -> Option<Instant> {
         let busy = self.queue().keys.clone();
         if busy.len() > WAITING_MAX / 2 || self.inbox.has_list() {
             return None;
         }
-        let view = self.cluster_node.as_ref().map(|cluster_node| cluster_node.view());
-        let rank = |key: &ObjectKey| (!busy.contains(key)).then(|| view.as_ref().map_or(0, |view| rank(view, key)));
-        let (writes, next) = plan.due(objects, &rank, (world.now(), world.wall_time()), WAITING_MAX - busy.len());
+        let view = self
+            .cluster_node
+            .as_ref()
+            .map(|cluster_node| cluster_node.view());
+        let rank = |key: &ObjectKey| {
+            (!busy.contains(key)).then(|| view.as_ref().map_or(0, |view| rank(view, key)))
+        };
+        let (writes, next) = plan.due(
+            objects,
+            &rank,
+            (world.now(), world.wall_time()),
+            WAITING_MAX - busy.len(),
+        );
         let mut queue = self.queue();
-        queue.keys.extend(writes.iter().map(|write| write.key.clone()));
+        queue
+            .keys
+            .extend(writes.iter().map(|write| write.key.clone()));
         self.waiting.add_permits(writes.len());
         queue.writes.extend(writes);
         // A node that has left changes the ranks.
@@ -95,28 +121,46 @@ impl Writer {
         let mut session = ApiSession::new(self.api.clone());
         while let Ok(permit) = self.waiting.acquire().await {
             permit.forget();
-            let Some(write) = self.queue().writes.pop_front() else { continue };
+            let Some(write) = self.queue().writes.pop_front() else {
+                continue;
+            };
             let method = match write.method {
                 WriteMethod::Create => Method::POST,
                 WriteMethod::Patch => Method::PATCH,
                 WriteMethod::Delete => Method::DELETE,
             };
             let (result, word) = match session.send(method, &write.path, &write.body).await {
-                Ok(object) => (WriteResult::Done(object["metadata"]["resourceVersion"].as_str().unwrap_or_default().into()), "done"),
+                Ok(object) => (
+                    WriteResult::Done(
+                        object["metadata"]["resourceVersion"]
+                            .as_str()
+                            .unwrap_or_default()
+                            .into(),
+                    ),
+                    "done",
+                ),
                 // A namespace that is being deleted takes no Event.
                 Err(error)
-                    if error.is_conflict() || error.is_not_found() || error.is_forbidden() && write.key.kind == ObjectKind::Event =>
+                    if error.is_conflict()
+                        || error.is_not_found()
+                        || error.is_forbidden() && write.key.kind == ObjectKind::Event =>
                 {
                     (WriteResult::Outdated, "outdated")
                 }
                 Err(error) => {
                     if self.queue().failure_log.admit(world.now()).is_some() {
-                        log::write_line(format_args!("kubernetes: {} cannot be written, and is tried again: {error}", write.key));
+                        log::write_line(format_args!(
+                            "kubernetes: {} cannot be written, and is tried again: {error}",
+                            write.key
+                        ));
                     }
                     (WriteResult::Failed, "failed")
                 }
             };
-            self.telemetry.metrics.counter(&KUBERNETES_WRITES, &[word]).add(1);
+            self.telemetry
+                .metrics
+                .counter(&KUBERNETES_WRITES, &[word])
+                .add(1);
             self.queue().keys.remove(&write.key);
             self.inbox.push(Change::Written(write, result));
         }
@@ -125,8 +169,26 @@ impl Writer {
 
 /// Returns how many serving members of this region come before this node for writing a Kubernetes object's status, by rendezvous hashing.
 fn rank(view: &ClusterView, key: &ObjectKey) -> u32 {
-    let score = |name: &str| stable_hash(&[name.as_bytes(), key.namespace.as_bytes(), b"/", key.name.as_bytes()]);
-    let serving = || view.alive().filter(|member| member.info.region == view.region && member.info.state == MemberState::Serving);
-    let own = if serving().any(|member| member.name == view.me) { score(&view.me) } else { 0 };
-    serving().filter(|member| score(&member.name) > own).count().min(RANK_MAX) as u32
+    let score = |name: &str| {
+        stable_hash(&[
+            name.as_bytes(),
+            key.namespace.as_bytes(),
+            b"/",
+            key.name.as_bytes(),
+        ])
+    };
+    let serving = || {
+        view.alive().filter(|member| {
+            member.info.region == view.region && member.info.state == MemberState::Serving
+        })
+    };
+    let own = if serving().any(|member| member.name == view.me) {
+        score(&view.me)
+    } else {
+        0
+    };
+    serving()
+        .filter(|member| score(&member.name) > own)
+        .count()
+        .min(RANK_MAX) as u32
 }

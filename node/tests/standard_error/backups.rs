@@ -5,8 +5,10 @@ use std::{fs, process::Command};
 use tempfile::TempDir;
 
 /// The commands do not get the variable of the admin token.
-const NODE: &str = "[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\nbind = \"127.0.0.1:0\"\ntoken = { env = \"TOKEN\" }\n\
-                    [auth.keys]\ntype = \"api_key\"\n[[route]]\nmatch = \"/\"\nrespond = { status = 204 }\n";
+const NODE: &str = "[listen.main]\nbind = \"127.0.0.1:0\"\n[admin]\nbind = \"127.0.0.1:0\"\n\
+                    token = { env = \"TOKEN\" }\n\
+                    [auth.keys]\ntype = \"api_key\"\n[[route]]\nmatch = \"/\"\n\
+                    respond = { status = 204 }\n";
 const BACKUP: &str = "backup -c a.toml --to kept --keep 1";
 
 struct Machine {
@@ -16,16 +18,31 @@ struct Machine {
 
 impl Machine {
     fn start(folder: TempDir) -> Self {
-        Self { node: Node::start(Command::new(SHOAL), &folder, "a", NODE), folder }
+        Self {
+            node: Node::start(Command::new(SHOAL), &folder, "a", NODE),
+            folder,
+        }
     }
 
     /// Returns whether the command has succeeded, and what it has printed.
     fn shoal(&self, line: &str) -> (bool, String) {
         let admin = self.node.address_after("admin   http://").to_string();
-        let variables = [("SHOAL_ADMIN", &*admin), ("SHOAL_TOKEN", TOKEN), ("SHOAL_BACKUP_PASSPHRASE", "seven quiet herons")];
-        let done =
-            Command::new(SHOAL).args(line.split(' ')).current_dir(&self.folder).env_clear().envs(variables).output().expect("it runs");
-        (done.status.success(), String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into())
+        let variables = [
+            ("SHOAL_ADMIN", &*admin),
+            ("SHOAL_TOKEN", TOKEN),
+            ("SHOAL_BACKUP_PASSPHRASE", "seven quiet herons"),
+        ];
+        let done = Command::new(SHOAL)
+            .args(line.split(' '))
+            .current_dir(&self.folder)
+            .env_clear()
+            .envs(variables)
+            .output()
+            .expect("it runs");
+        (
+            done.status.success(),
+            String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).into(),
+        )
     }
 
     #[track_caller]
@@ -38,7 +55,11 @@ impl Machine {
     /// Each call of `shoal status` takes a second.
     #[track_caller]
     fn until_status(&self, part: &str) {
-        assert!((0..20).any(|_| self.shoal("status").1.contains(part)), "{}", self.shoal("status").1);
+        assert!(
+            (0..20).any(|_| self.shoal("status").1.contains(part)),
+            "{}",
+            self.shoal("status").1
+        );
     }
 }
 
@@ -48,16 +69,30 @@ fn a_state_that_has_lost_its_keys_replaces_no_backup_until_the_loss_is_accepted(
     fs::create_dir(machine.folder.path().join("kept")).expect("a folder");
     machine.does("keys create acme");
     machine.does("backup -c a.toml --to single");
-    let good = machine.does(BACKUP).lines().next().expect("its file").to_string();
+    let good = machine
+        .does(BACKUP)
+        .lines()
+        .next()
+        .expect("its file")
+        .to_string();
 
     drop(machine.node);
     fs::remove_dir_all(machine.folder.path().join("a")).expect("the state");
     let machine = Machine::start(machine.folder);
     for line in [BACKUP, BACKUP, "backup -c a.toml --to single"] {
         let (is_done, said) = machine.shoal(line);
-        assert!(!is_done && said.contains("lacks 2 of the clients"), "{said}");
+        assert!(
+            !is_done && said.contains("lacks 2 of the clients"),
+            "{said}"
+        );
     }
-    assert_eq!(fs::read_dir(machine.folder.path().join("kept")).expect("a folder").count(), 2, "the good one, and one set aside");
+    assert_eq!(
+        fs::read_dir(machine.folder.path().join("kept"))
+            .expect("a folder")
+            .count(),
+        2,
+        "the good one, and one set aside"
+    );
     assert!(machine.does("restore kept --check -o json").contains(&good));
     machine.until_status(&good);
 
@@ -95,5 +130,10 @@ fn a_node_that_has_lost_only_its_records_says_so_and_gets_no_backup_under_anothe
     let machine = Machine::start(machine.folder);
     machine.until_status("has lost all clients");
     fs::write(path.join("b.toml"), "[node]\nname = 'b'\nstate_dir = 'a'\n").expect("a file");
-    assert!(machine.shoal("backup -c b.toml --to kept").1.contains("lacks 2 of the clients"));
+    assert!(
+        machine
+            .shoal("backup -c b.toml --to kept")
+            .1
+            .contains("lacks 2 of the clients")
+    );
 }

@@ -23,10 +23,19 @@ pub(crate) struct Node {
 
 impl Node {
     /// `command` runs `shoal`, and gets its arguments.
-    pub(crate) fn start(mut command: Command, folder: &tempfile::TempDir, name: &str, text: &str) -> Self {
+    pub(crate) fn start(
+        mut command: Command,
+        folder: &tempfile::TempDir,
+        name: &str,
+        text: &str,
+    ) -> Self {
         let file = folder.path().join(format!("{name}.toml"));
         let log = "[telemetry]\naccess_log = { to = \"off\" }\n";
-        fs::write(&file, format!("[node]\nname = \"{name}\"\nworkers = 1\nstate_dir = \"{name}\"\n{log}{text}")).expect("a folder");
+        fs::write(
+            &file,
+            format!("[node]\nname = \"{name}\"\nworkers = 1\nstate_dir = \"{name}\"\n{log}{text}"),
+        )
+        .expect("a folder");
         command
             .args(["run", "-c"])
             .arg(&file)
@@ -35,11 +44,22 @@ impl Node {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
-        let mut process = command.spawn().expect("the program has been built for this test");
+        let mut process = command
+            .spawn()
+            .expect("the program has been built for this test");
         let output = BufReader::new(process.stderr.take().expect("it is a pipe"));
         let (sender, lines) = channel();
-        thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
-        let mut node = Self { process, lines, log: Vec::new() };
+        thread::spawn(move || {
+            output
+                .lines()
+                .map_while(Result::ok)
+                .try_for_each(|line| sender.send(line))
+        });
+        let mut node = Self {
+            process,
+            lines,
+            log: Vec::new(),
+        };
         // The last line that a node logs at its start.
         node.wait_for("  serves");
         node
@@ -50,7 +70,10 @@ impl Node {
         let deadline = Instant::now() + WAIT_MAX;
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            let line = self.lines.recv_timeout(left).unwrap_or_else(|_| panic!("`{part}` is not in {:#?}", self.log));
+            let line = self
+                .lines
+                .recv_timeout(left)
+                .unwrap_or_else(|_| panic!("`{part}` is not in {:#?}", self.log));
             self.log.push(line.clone());
             if line.contains(part) {
                 return line;
@@ -60,7 +83,14 @@ impl Node {
 
     /// Returns the address that follows a text in the lines so far.
     pub(crate) fn address_after(&self, text: &str) -> SocketAddr {
-        let found = self.log.iter().find_map(|line| line.split_once(text)?.1.split_whitespace().next()?.parse().ok());
+        let found = self.log.iter().find_map(|line| {
+            line.split_once(text)?
+                .1
+                .split_whitespace()
+                .next()?
+                .parse()
+                .ok()
+        });
         found.unwrap_or_else(|| panic!("no address after `{text}`: {:#?}", self.log))
     }
 }

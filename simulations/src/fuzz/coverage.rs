@@ -44,7 +44,11 @@ impl CoverageMap {
 }
 
 pub(super) fn reset() {
-    counters::each(|part| part.chunks_mut(CHUNK).filter(|chunk| !is_zero(chunk)).for_each(|chunk| chunk.fill(0)));
+    counters::each(|part| {
+        part.chunks_mut(CHUNK)
+            .filter(|chunk| !is_zero(chunk))
+            .for_each(|chunk| chunk.fill(0))
+    });
 }
 
 const CHUNK: usize = 256;
@@ -97,7 +101,10 @@ mod counters {
     #[unsafe(no_mangle)]
     unsafe extern "C" fn __sanitizer_cov_8bit_counters_init(start: *mut u8, stop: *mut u8) {
         let length = stop.addr() - start.addr();
-        let known = STARTS.iter().take(COUNT.load(Relaxed)).any(|known| known.load(Relaxed) == start);
+        let known = STARTS
+            .iter()
+            .take(COUNT.load(Relaxed))
+            .any(|known| known.load(Relaxed) == start);
         if length == 0 || known {
             return;
         }
@@ -109,9 +116,15 @@ mod counters {
     }
 
     pub(super) fn each(mut look: impl FnMut(&mut [u8])) {
-        for (start, length) in STARTS.iter().zip(&LENGTHS).take(COUNT.load(Relaxed).min(PARTS)) {
+        for (start, length) in STARTS
+            .iter()
+            .zip(&LENGTHS)
+            .take(COUNT.load(Relaxed).min(PARTS))
+        {
             // SAFETY: the compiler guarantees that the range is valid. Other threads only wait, and a lost increment does no harm.
-            look(unsafe { std::slice::from_raw_parts_mut(start.load(Relaxed), length.load(Relaxed)) });
+            look(unsafe {
+                std::slice::from_raw_parts_mut(start.load(Relaxed), length.load(Relaxed))
+            });
         }
     }
 }

@@ -25,7 +25,8 @@ struct MemoryCount {
 
 thread_local! {
     // Const and without a destructor, so that it can be read at any time in the life of the thread.
-    static COUNT: MemoryCount = const { MemoryCount { on: Cell::new(false), held: Cell::new(0), most: Cell::new(0) } };
+    static COUNT: MemoryCount =
+        const { MemoryCount { on: Cell::new(false), held: Cell::new(0), most: Cell::new(0) } };
 }
 
 /// Runs `work` and counts the memory that it holds, starting at zero.
@@ -36,7 +37,10 @@ pub(crate) fn with_memory_count<T>(work: impl FnOnce() -> T) -> T {
 
 /// Peak memory in bytes since the last call.
 pub(crate) fn take_peak() -> usize {
-    COUNT.with(|count| count.most.replace(0)).max(0).cast_unsigned()
+    COUNT
+        .with(|count| count.most.replace(0))
+        .max(0)
+        .cast_unsigned()
 }
 
 struct MeteringGuard;
@@ -124,7 +128,9 @@ mod tests {
     #[test]
     fn a_panic_ends_the_measurement() {
         take_peak();
-        let _ = std::panic::catch_unwind(|| with_memory_count(|| std::panic::resume_unwind(Box::new(()))));
+        let _ = std::panic::catch_unwind(|| {
+            with_memory_count(|| std::panic::resume_unwind(Box::new(())))
+        });
         let before = take_peak();
         drop(Vec::<u8>::with_capacity(50_000));
         assert!(before < 1_000 && take_peak() == 0);

@@ -73,7 +73,9 @@ impl Mutator<'_> {
     }
 
     fn structured(&mut self, structure: InputStructure, input: &mut Vec<u8>) {
-        let Some(mut parts) = structure.split(input) else { return self.bytes(input) };
+        let Some(mut parts) = structure.split(input) else {
+            return self.bytes(input);
+        };
         if parts.is_empty() {
             return self.bytes(input);
         }
@@ -87,21 +89,31 @@ impl Mutator<'_> {
             }
             3 if structure.is_list() => {
                 let copied = parts[at..self.until(at, parts.len())].to_vec();
-                let room = self.length_max / (copied.iter().map(|part| part.body.len() + 4).sum::<usize>());
+                let room = self.length_max
+                    / (copied.iter().map(|part| part.body.len() + 4).sum::<usize>());
                 parts.splice(at..at, vec![copied; self.times().min(room)].concat());
             }
             // Parts without a body may take more memory when decoded than they take in the input.
             4 if structure.is_list() => {
                 let mut hollow = parts[at..self.until(at, parts.len())].to_vec();
-                hollow.iter_mut().for_each(|part| part.body.truncate(self.below(3)));
+                hollow
+                    .iter_mut()
+                    .for_each(|part| part.body.truncate(self.below(3)));
                 let times = self.times().min(self.length_max / (4 * hollow.len()));
                 parts.splice(at..at, vec![hollow; times].concat());
             }
             5 if !self.others.is_empty() => {
                 let other = self.below(self.others.len());
-                if let Some(theirs) = structure.split(&self.others[other]).filter(|theirs| !theirs.is_empty()) {
+                if let Some(theirs) = structure
+                    .split(&self.others[other])
+                    .filter(|theirs| !theirs.is_empty())
+                {
                     let part: InputPart = theirs[self.below(theirs.len())].clone();
-                    if structure.is_list() { parts.insert(at, part) } else { parts[at] = part }
+                    if structure.is_list() {
+                        parts.insert(at, part)
+                    } else {
+                        parts[at] = part
+                    }
                 }
             }
             _ => {
@@ -124,7 +136,10 @@ impl Mutator<'_> {
         match self.below(18) {
             0 if at < length => input[at] ^= 1 << self.below(8),
             1 if at < length => input[at] = self.rng.draw() as u8,
-            2 if at < length => input[at] = input[at].wrapping_add((self.rng.between(0..=32) as u8).wrapping_sub(16)),
+            2 if at < length => {
+                input[at] =
+                    input[at].wrapping_add((self.rng.between(0..=32) as u8).wrapping_sub(16))
+            }
             3 => self.put_number(input, at),
             4 => self.put_varint(input, at),
             5 => drop(input.drain(at..at + run)),
@@ -153,12 +168,18 @@ impl Mutator<'_> {
             }
             11 if !self.dictionary.is_empty() => {
                 let word = self.dictionary[self.below(self.dictionary.len())];
-                let until = if self.rng.one_in(2) { at } else { (at + word.len()).min(length) };
+                let until = if self.rng.one_in(2) {
+                    at
+                } else {
+                    (at + word.len()).min(length)
+                };
                 input.splice(at..until, word.iter().copied());
             }
             12 => self.put_figure(input, at),
             13 => {
-                let random = (0..self.rng.between(1..=8)).map(|_| self.rng.draw() as u8).collect::<Vec<u8>>();
+                let random = (0..self.rng.between(1..=8))
+                    .map(|_| self.rng.draw() as u8)
+                    .collect::<Vec<u8>>();
                 input.splice(at..at, random);
             }
             14 => {
@@ -171,11 +192,20 @@ impl Mutator<'_> {
                 input.splice(to..to, piece);
             }
             16 => {
-                let tail = [&b"\xff\xfe"[..], b"\xc3\x28", b"\xf0\x9f\x98\x80", "\u{202e}".as_bytes(), b"\r\n", b"\x1b[31m"];
+                let tail = [
+                    &b"\xff\xfe"[..],
+                    b"\xc3\x28",
+                    b"\xf0\x9f\x98\x80",
+                    "\u{202e}".as_bytes(),
+                    b"\r\n",
+                    b"\x1b[31m",
+                ];
                 input.splice(at..at, tail[self.below(tail.len())].iter().copied());
             }
             17 if !self.dictionary.is_empty() => {
-                let words: Vec<&[u8]> = (0..self.rng.between(1..=3)).map(|_| self.dictionary[self.below(self.dictionary.len())]).collect();
+                let words: Vec<&[u8]> = (0..self.rng.between(1..=3))
+                    .map(|_| self.dictionary[self.below(self.dictionary.len())])
+                    .collect();
                 let phrase = words.concat();
                 let room = self.length_max.saturating_sub(length) / phrase.len().max(1);
                 let times = self.times().min(room);
@@ -195,7 +225,11 @@ impl Mutator<'_> {
             _ => EDGES[self.below(EDGES.len())].wrapping_sub(self.rng.between(0..=2)),
         };
         let width = 1 << self.below(4);
-        let bytes = if self.rng.one_in(2) { number.to_le_bytes()[..width].to_vec() } else { number.to_be_bytes()[8 - width..].to_vec() };
+        let bytes = if self.rng.one_in(2) {
+            number.to_le_bytes()[..width].to_vec()
+        } else {
+            number.to_be_bytes()[8 - width..].to_vec()
+        };
         for (byte, new) in input[at..].iter_mut().zip(bytes) {
             *byte = new;
         }
@@ -203,7 +237,10 @@ impl Mutator<'_> {
 
     /// Replaces a varint by another one.
     fn put_varint(&mut self, input: &mut Vec<u8>, at: usize) {
-        let until = input[at..].iter().position(|byte| byte & 0x80 == 0).map_or(input.len(), |last| at + last + 1);
+        let until = input[at..]
+            .iter()
+            .position(|byte| byte & 0x80 == 0)
+            .map_or(input.len(), |last| at + last + 1);
         let number = match self.below(2) {
             0 => EDGES[self.below(EDGES.len())],
             _ => (input.len() - until) as u64 + self.rng.between(0..=2),
@@ -215,9 +252,21 @@ impl Mutator<'_> {
 
     /// Replaces a decimal number by another one.
     fn put_figure(&mut self, input: &mut Vec<u8>, at: usize) {
-        let Some(from) = input[at..].iter().position(u8::is_ascii_digit).map(|from| at + from) else { return };
-        let until = input[from..].iter().position(|byte| !byte.is_ascii_digit()).map_or(input.len(), |length| from + length);
-        input.splice(from..until, FIGURES[self.below(FIGURES.len())].iter().copied());
+        let Some(from) = input[at..]
+            .iter()
+            .position(u8::is_ascii_digit)
+            .map(|from| at + from)
+        else {
+            return;
+        };
+        let until = input[from..]
+            .iter()
+            .position(|byte| !byte.is_ascii_digit())
+            .map_or(input.len(), |length| from + length);
+        input.splice(
+            from..until,
+            FIGURES[self.below(FIGURES.len())].iter().copied(),
+        );
     }
 
     /// The end of a run of one to three parts.

@@ -4,7 +4,11 @@
 const TRIES: usize = 4_000;
 
 /// `breaks` returns the broken check, if any. Returns the smallest input found, with its message.
-pub(super) fn of(mut input: Vec<u8>, mut why: String, mut breaks: impl FnMut(&[u8]) -> Option<String>) -> (String, Vec<u8>) {
+pub(super) fn of(
+    mut input: Vec<u8>,
+    mut why: String,
+    mut breaks: impl FnMut(&[u8]) -> Option<String>,
+) -> (String, Vec<u8>) {
     let what = kind(&why);
     let mut tries = 0;
     let mut size = input.len().div_ceil(2);
@@ -43,8 +47,19 @@ pub(super) fn of(mut input: Vec<u8>, mut why: String, mut breaks: impl FnMut(&[u
 
 /// Identifies a finding: the location of a panic, or the text of a broken check without its numbers.
 fn kind(why: &str) -> String {
-    let place = if why.starts_with("it panics at ") { why.split(": ").next().unwrap_or(why) } else { "" };
-    if place.is_empty() { why.chars().filter(|c| !c.is_ascii_digit()).take(40).collect() } else { place.to_owned() }
+    let place = if why.starts_with("it panics at ") {
+        why.split(": ").next().unwrap_or(why)
+    } else {
+        ""
+    };
+    if place.is_empty() {
+        why.chars()
+            .filter(|c| !c.is_ascii_digit())
+            .take(40)
+            .collect()
+    } else {
+        place.to_owned()
+    }
 }
 
 #[cfg(test)]
@@ -53,9 +68,15 @@ mod tests {
 
     #[test]
     fn irrelevant_bytes_are_removed() {
-        let breaks = |input: &[u8]| (input.contains(&7) && input.contains(&9)).then(|| format!("it holds {} bytes", input.len()));
+        let breaks = |input: &[u8]| {
+            (input.contains(&7) && input.contains(&9))
+                .then(|| format!("it holds {} bytes", input.len()))
+        };
         let input: Vec<u8> = (0..=255).collect();
-        assert_eq!(of(input, "it holds 256 bytes".to_owned(), breaks), ("it holds 2 bytes".to_owned(), vec![7, 9]));
+        assert_eq!(
+            of(input, "it holds 256 bytes".to_owned(), breaks),
+            ("it holds 2 bytes".to_owned(), vec![7, 9])
+        );
     }
 
     #[test]
@@ -65,6 +86,9 @@ mod tests {
             _ => Some(format!("it panics at a.rs:1:1: {}", input.len())),
         };
         let (why, input) = of(vec![1; 64], "it panics at a.rs:1:1: 64".to_owned(), breaks);
-        assert_eq!((why.as_str(), input), ("it panics at a.rs:1:1: 4", vec![0; 4]));
+        assert_eq!(
+            (why.as_str(), input),
+            ("it panics at a.rs:1:1: 4", vec![0; 4])
+        );
     }
 }

@@ -47,14 +47,27 @@ impl InputStructure {
     }
 
     pub(super) fn split(self, input: &[u8]) -> Option<Vec<InputPart>> {
-        let part = |head: &[u8], body: &[u8]| InputPart { head: head.to_vec(), body: body.to_vec() };
+        let part = |head: &[u8], body: &[u8]| InputPart {
+            head: head.to_vec(),
+            body: body.to_vec(),
+        };
         match self {
             Self::Plain => None,
             Self::Fields => fields(input, Vec::new()),
             Self::Tagged => fields(input.get(1..)?, input[..1].to_vec()),
             Self::Framed => fields(input.get(4..)?, input[..4].to_vec()),
-            Self::Split(at) => Some(input.split(|byte| *byte == at).map(|word| part(&[], word)).collect()),
-            Self::Pieces => Some(split_pieces(input).into_iter().map(|piece| part(&[], piece)).collect()),
+            Self::Split(at) => Some(
+                input
+                    .split(|byte| *byte == at)
+                    .map(|word| part(&[], word))
+                    .collect(),
+            ),
+            Self::Pieces => Some(
+                split_pieces(input)
+                    .into_iter()
+                    .map(|piece| part(&[], piece))
+                    .collect(),
+            ),
             Self::Messages => Some(
                 split_pieces(input)
                     .into_iter()
@@ -68,7 +81,10 @@ impl InputStructure {
                 let (head, operations) = split_delta(input)?;
                 Some(vec![part(&[], &head), part(&[], &operations)])
             }
-            Self::Delta => Some(vec![part(&[], &cluster::gossip::fuzzing::operations(input)?)]),
+            Self::Delta => Some(vec![part(
+                &[],
+                &cluster::gossip::fuzzing::operations(input)?,
+            )]),
         }
     }
 
@@ -86,8 +102,16 @@ impl InputStructure {
                 }
                 input
             }
-            Self::Split(at) => parts.iter().map(|part| &part.body[..]).collect::<Vec<&[u8]>>().join(&at),
-            Self::Pieces | Self::Messages => join_pieces(parts.iter().map(|part| [&part.head[..], &part.body[..]].concat())),
+            Self::Split(at) => parts
+                .iter()
+                .map(|part| &part.body[..])
+                .collect::<Vec<&[u8]>>()
+                .join(&at),
+            Self::Pieces | Self::Messages => join_pieces(
+                parts
+                    .iter()
+                    .map(|part| [&part.head[..], &part.body[..]].concat()),
+            ),
             Self::Message => match parts {
                 [head, operations] => [&head.body[..], &blocks(&operations.body)[..]].concat(),
                 _ => Vec::new(),
@@ -101,7 +125,10 @@ impl InputStructure {
 fn fields(mut rest: &[u8], before: Vec<u8>) -> Option<Vec<InputPart>> {
     let mut parts = Vec::new();
     if !before.is_empty() {
-        parts.push(InputPart { head: Vec::new(), body: before });
+        parts.push(InputPart {
+            head: Vec::new(),
+            body: before,
+        });
     }
     while !rest.is_empty() {
         let (tag, after) = varint(rest)?;
@@ -119,7 +146,10 @@ fn fields(mut rest: &[u8], before: Vec<u8>) -> Option<Vec<InputPart>> {
             }
             _ => return None,
         };
-        parts.push(InputPart { head, body: body.to_vec() });
+        parts.push(InputPart {
+            head,
+            body: body.to_vec(),
+        });
         rest = after;
     }
     Some(parts)
@@ -139,7 +169,8 @@ fn varint(mut bytes: &[u8]) -> Option<(u64, &[u8])> {
 pub(super) fn split_pieces(mut rest: &[u8]) -> Vec<&[u8]> {
     let mut split_pieces = Vec::new();
     while let Some((length, after)) = rest.split_first_chunk() {
-        let (piece, after) = after.split_at(usize::from(u16::from_le_bytes(*length)).min(after.len()));
+        let (piece, after) =
+            after.split_at(usize::from(u16::from_le_bytes(*length)).min(after.len()));
         split_pieces.push(piece);
         rest = after;
     }
@@ -165,7 +196,13 @@ mod tests {
     #[test]
     fn split_inputs_are_joined_unchanged() {
         let inputs: [(InputStructure, &[u8], usize); 9] = [
-            (InputStructure::Fields, &[0x0a, 1, b'a', 0x10, 0x96, 1, 0x51, 1, 2, 3, 4, 5, 6, 7, 8, 0x5d, 1, 2, 3, 4], 4),
+            (
+                InputStructure::Fields,
+                &[
+                    0x0a, 1, b'a', 0x10, 0x96, 1, 0x51, 1, 2, 3, 4, 5, 6, 7, 8, 0x5d, 1, 2, 3, 4,
+                ],
+                4,
+            ),
             (InputStructure::Fields, &[], 0),
             (InputStructure::Tagged, &[9, 0x0a, 0], 2),
             (InputStructure::Framed, &[1, 0, 1, 0, 0x0a, 1, b'a'], 2),
@@ -173,11 +210,21 @@ mod tests {
             (InputStructure::Pieces, &[1, 0, 7, 0, 0, 2, 0, 8, 9], 3),
             (InputStructure::Messages, &[3, 0, 1, 2, 3], 1),
             (InputStructure::Delta, &[2, 2, 0, 1, 2, 0], 1),
-            (InputStructure::Message, &[1, 1, 9, 9, 9, 9, 0, 0, 2, 2, 0, 1, 2, 0], 2),
+            (
+                InputStructure::Message,
+                &[1, 1, 9, 9, 9, 9, 0, 0, 2, 2, 0, 1, 2, 0],
+                2,
+            ),
         ];
         for (structure, input, count) in inputs {
-            let parts = structure.split(input).unwrap_or_else(|| panic!("{structure:?} of {input:?}"));
-            assert_eq!((parts.len(), structure.join(&parts)), (count, input.to_vec()), "{structure:?}");
+            let parts = structure
+                .split(input)
+                .unwrap_or_else(|| panic!("{structure:?} of {input:?}"));
+            assert_eq!(
+                (parts.len(), structure.join(&parts)),
+                (count, input.to_vec()),
+                "{structure:?}"
+            );
         }
     }
 
@@ -190,7 +237,10 @@ mod tests {
             (InputStructure::Framed, &[1]),
             (InputStructure::Delta, &[7]),
         ] {
-            assert!(structure.split(input).is_none(), "{structure:?} of {input:?}");
+            assert!(
+                structure.split(input).is_none(),
+                "{structure:?} of {input:?}"
+            );
         }
     }
 }

@@ -78,7 +78,9 @@ impl TargetName {
     }
 
     pub(super) fn target(self) -> &'static FuzzTarget {
-        ALL.iter().find(|target| self.is(target)).expect("a name is one of a target")
+        ALL.iter()
+            .find(|target| self.is(target))
+            .expect("a name is one of a target")
     }
 }
 
@@ -96,7 +98,11 @@ impl FromStr for TargetName {
 
 /// Returns an error if a check failed.
 fn ensure(is_met: bool, promise: &str) -> Result<(), String> {
-    if is_met { Ok(()) } else { Err(format!("broken: {promise}")) }
+    if is_met {
+        Ok(())
+    } else {
+        Err(format!("broken: {promise}"))
+    }
 }
 
 /// Whether the text fits into one log line.
@@ -126,7 +132,11 @@ mod tests {
             let refused: Vec<String> = run_on_new_thread(1, || {
                 let mut target_run = fuzz::TargetRun::new(target);
                 let seeds = target_run.reader.seeds.clone();
-                assert!(!seeds.is_empty() && seeds.iter().all(|seed| seed.len() <= target.length_max), "{}", target.name);
+                assert!(
+                    !seeds.is_empty() && seeds.iter().all(|seed| seed.len() <= target.length_max),
+                    "{}",
+                    target.name
+                );
                 seeds
                     .iter()
                     .map(|seed| target_run.read(seed))

@@ -26,7 +26,11 @@ struct TokenTimes(Vec<u64>);
 
 impl IdealBuckets {
     pub(super) fn new(rate: Rate, burst: u64, callers: usize) -> Self {
-        Self { rate: rate.per_second(), burst: burst as f64, levels: vec![(burst as f64, Duration::ZERO); callers] }
+        Self {
+            rate: rate.per_second(),
+            burst: burst as f64,
+            levels: vec![(burst as f64, Duration::ZERO); callers],
+        }
     }
 
     /// Changes rate and burst. Each bucket stays as full as it was, in proportion.
@@ -45,7 +49,10 @@ impl IdealBuckets {
         if granted {
             *level -= 1.0;
         }
-        (granted, Duration::from_secs_f64((self.burst - *level) / self.rate))
+        (
+            granted,
+            Duration::from_secs_f64((self.burst - *level) / self.rate),
+        )
     }
 }
 
@@ -95,11 +102,20 @@ impl AdmissionLog {
         if to < from + span {
             return (f64::NAN, f64::NAN);
         }
-        let (mut first, mut next) = (self.admitted.before(from), self.admitted.before(from + span));
+        let (mut first, mut next) = (
+            self.admitted.before(from),
+            self.admitted.before(from + span),
+        );
         let (mut least, mut most) = (next - first, next - first);
         for end in from + span + 1..=to {
-            next += tokens[next..].iter().take_while(|token| **token < end).count();
-            first += tokens[first..].iter().take_while(|token| **token < end - span).count();
+            next += tokens[next..]
+                .iter()
+                .take_while(|token| **token < end)
+                .count();
+            first += tokens[first..]
+                .iter()
+                .take_while(|token| **token < end - span)
+                .count();
             least = least.min(next - first);
             most = most.max(next - first);
         }

@@ -2,7 +2,10 @@
 //!
 //! Each mistake is behind a switch that the variable `SHOAL_PLANTED` turns on, so that one build serves for all of them.
 
-#![expect(clippy::disallowed_methods, reason = "this edits source files, and runs no node")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "this edits source files, and runs no node"
+)]
 
 use super::{Mistake, all_mistakes};
 use crate::SimError;
@@ -19,10 +22,15 @@ fn planted(mistake: &str) -> bool {
 /// Copies the clone in the current directory to `copy`, and plants the mistakes there.
 pub(crate) fn plant(copy: &Path) -> Result<(), SimError> {
     if !Path::new("simulations/mistakes.toml").exists() {
-        return Err(SimError::Broken("this is not the top level of a clone of shoal; run the command there".to_owned()));
+        return Err(SimError::Broken(
+            "this is not the top level of a clone of shoal; run the command there".to_owned(),
+        ));
     }
     if copy.exists() {
-        return Err(SimError::Broken(format!("{} exists; name a new folder for the copy", copy.display())));
+        return Err(SimError::Broken(format!(
+            "{} exists; name a new folder for the copy",
+            copy.display()
+        )));
     }
 
     copy_source(copy)?;
@@ -30,9 +38,20 @@ pub(crate) fn plant(copy: &Path) -> Result<(), SimError> {
 }
 
 fn copy_source(copy: &Path) -> io::Result<()> {
-    let listed = Command::new("git").args(["ls-files", "--cached", "--others", "--exclude-standard", "-z"]).output()?;
+    let listed = Command::new("git")
+        .args([
+            "ls-files",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+            "-z",
+        ])
+        .output()?;
     if !listed.status.success() {
-        return Err(io::Error::other(format!("git ls-files: {}", String::from_utf8_lossy(&listed.stderr).trim())));
+        return Err(io::Error::other(format!(
+            "git ls-files: {}",
+            String::from_utf8_lossy(&listed.stderr).trim()
+        )));
     }
 
     for name in String::from_utf8_lossy(&listed.stdout).split('\0') {
@@ -50,7 +69,9 @@ fn copy_source(copy: &Path) -> io::Result<()> {
 
 fn plant_all(copy: &Path, mistakes: &[Mistake]) -> Result<(), SimError> {
     for mistake in mistakes {
-        let faulty = mistake.faulty.replace("PLANTED", &format!("planted({:?})", mistake.name));
+        let faulty = mistake
+            .faulty
+            .replace("PLANTED", &format!("planted({:?})", mistake.name));
         replace_once(&copy.join(&mistake.file), &mistake.correct, &faulty)?;
     }
 
@@ -60,14 +81,21 @@ fn plant_all(copy: &Path, mistakes: &[Mistake]) -> Result<(), SimError> {
         fs::write(&file, fs::read_to_string(&file)? + SWITCH)?;
     }
 
-    replace_once(&copy.join("simulations/src/mistakes.rs"), "IS_PLANTED: bool = false", "IS_PLANTED: bool = true")
+    replace_once(
+        &copy.join("simulations/src/mistakes.rs"),
+        "IS_PLANTED: bool = false",
+        "IS_PLANTED: bool = true",
+    )
 }
 
 fn replace_once(file: &Path, old: &str, new: &str) -> Result<(), SimError> {
     let text = fs::read_to_string(file)?;
     let count = text.matches(old).count();
     if count != 1 {
-        return Err(SimError::Broken(format!("{} has `{old}` {count} times, not once; update simulations/mistakes.toml", file.display())));
+        return Err(SimError::Broken(format!(
+            "{} has `{old}` {count} times, not once; update simulations/mistakes.toml",
+            file.display()
+        )));
     }
 
     Ok(fs::write(file, text.replace(old, new))?)

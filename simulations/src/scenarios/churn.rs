@@ -36,6 +36,16 @@ fn run_plan(seed: u64, plan: Plan, trace: &Trace) -> (String, Vec<Violation>) {
     let mut run = ChurnRun::new(seed, plan, trace);
     let played = episodes::play(&mut run);
     let mut ledger = run.ledger();
-    ledger.failures.extend(played.err().map(|error| error.to_string()));
-    (format!("{}; {:?}, {:?}", ledger.summary(), plan.episode, plan.joining), promises::violations(&ledger))
+    ledger
+        .failures
+        .extend(played.err().map(|error| error.to_string()));
+    (
+        format!(
+            "{}; {:?}, {:?}",
+            ledger.summary(),
+            plan.episode,
+            plan.joining
+        ),
+        promises::violations(&ledger),
+    )
 }

@@ -68,7 +68,13 @@ const CLOCK: u64 = 10_000_000;
 
 /// The address under which the other nodes know a node: it looks like another process on the same machine.
 pub(super) fn loopback(number: usize) -> IpAddr {
-    Ipv4Addr::new(127, 0, 1, u8::try_from(number + 1).expect("there are few nodes")).into()
+    Ipv4Addr::new(
+        127,
+        0,
+        1,
+        u8::try_from(number + 1).expect("there are few nodes"),
+    )
+    .into()
 }
 
 /// When a node read its file again, and the revision that it serves since then; `None` if it refused the file.
@@ -187,28 +193,68 @@ impl NodeHost {
             sleep(self.starts).await;
         }
         let ahead = lock(&self.clock).between(0..=2 * CLOCK);
-        let of_all = if let NodeOperator::Usage(operator) = &self.operator { operator.clock_ahead().as_micros() as i64 } else { 0 };
-        self.world.set_clock(of_all + ahead.cast_signed() - CLOCK.cast_signed());
-        let files = ConfigFiles { path: self.file.clone(), environment: Arc::clone(&self.environment) };
+        let of_all = if let NodeOperator::Usage(operator) = &self.operator {
+            operator.clock_ahead().as_micros() as i64
+        } else {
+            0
+        };
+        self.world
+            .set_clock(of_all + ahead.cast_signed() - CLOCK.cast_signed());
+        let files = ConfigFiles {
+            path: self.file.clone(),
+            environment: Arc::clone(&self.environment),
+        };
         let loaded = files.load(&self.world);
         let is_sound = loaded.gateway.is_some();
-        let last = || load_saved_configuration(&self.world.disk(), Path::new(STATE), &self.environment)?.1.gateway;
+        let last = || {
+            load_saved_configuration(&self.world.disk(), Path::new(STATE), &self.environment)?
+                .1
+                .gateway
+        };
         let gateway = loaded.gateway.or_else(last);
-        let gateway =
-            gateway.ok_or_else(|| format!("the file of a node has mistakes, and it remembers no other: {:?}", loaded.problems))?;
-        self.starts().push(NodeStart { at: shim::elapsed(), is_sound, serves: gateway.revision.clone() });
-        let given = StartOptions { insecure_dev: true, environment: Arc::clone(&self.environment), ..StartOptions::default() };
+        let gateway = gateway.ok_or_else(|| {
+            format!(
+                "the file of a node has mistakes, and it remembers no other: {:?}",
+                loaded.problems
+            )
+        })?;
+        self.starts().push(NodeStart {
+            at: shim::elapsed(),
+            is_sound,
+            serves: gateway.revision.clone(),
+        });
+        let given = StartOptions {
+            insecure_dev: true,
+            environment: Arc::clone(&self.environment),
+            ..StartOptions::default()
+        };
         let running = start_with_options(Arc::new(self.world.clone()), gateway, given).await?;
         self.up.store(true, Relaxed);
-        let admin = running.admin_address().ok_or("this gateway has an admin listener")?;
+        let admin = running
+            .admin_address()
+            .ok_or("this gateway has an admin listener")?;
         let (ask, asked) = mpsc::channel(1);
         running.set_reload_sender(ask);
         let work = async {
             match &self.operator {
-                NodeOperator::Members(operator) => operator.work(restarts, admin, running.admin_token().reveal(), &self.stop).await,
-                NodeOperator::Documents(operator) => operator.work(&running, admin, &self.stop).await,
-                NodeOperator::Usage(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
-                NodeOperator::Cache(operator) => operator.work(admin, running.admin_token().reveal(), &self.stop).await,
+                NodeOperator::Members(operator) => {
+                    operator
+                        .work(restarts, admin, running.admin_token().reveal(), &self.stop)
+                        .await
+                }
+                NodeOperator::Documents(operator) => {
+                    operator.work(&running, admin, &self.stop).await
+                }
+                NodeOperator::Usage(operator) => {
+                    operator
+                        .work(admin, running.admin_token().reveal(), &self.stop)
+                        .await
+                }
+                NodeOperator::Cache(operator) => {
+                    operator
+                        .work(admin, running.admin_token().reveal(), &self.stop)
+                        .await
+                }
                 NodeOperator::Remote => {
                     self.stop.notified().await;
                     Ok(())
@@ -245,7 +291,10 @@ impl NodeHost {
 
 /// This percentage of a rate, but at least one.
 pub(super) fn scale_rate(rate: Rate, percent: u64) -> Rate {
-    Rate { count: (rate.count * percent / 100).max(1), ..rate }
+    Rate {
+        count: (rate.count * percent / 100).max(1),
+        ..rate
+    }
 }
 
 /// The file with this percentage of the rates of its named limits.
@@ -254,8 +303,16 @@ fn with_scaled_rates(text: &str, percent: u64) -> String {
     if percent == 100 {
         return text.to_owned();
     }
-    for (_, limit) in table.get_mut("limit").and_then(Value::as_table_mut).into_iter().flatten() {
-        let rate = limit.get("rate").and_then(Value::as_str).and_then(|rate| Rate::parse(rate).ok());
+    for (_, limit) in table
+        .get_mut("limit")
+        .and_then(Value::as_table_mut)
+        .into_iter()
+        .flatten()
+    {
+        let rate = limit
+            .get("rate")
+            .and_then(Value::as_str)
+            .and_then(|rate| Rate::parse(rate).ok());
         if let (Some(rate), Some(limit)) = (rate, limit.as_table_mut()) {
             limit.insert("rate".into(), scale_rate(rate, percent).to_string().into());
         }
@@ -307,21 +364,39 @@ impl SimCluster {
         trace: &Trace,
         history: &History,
     ) -> Self {
-        let ClusterSetup { seed, mut names, mut moved, environment, drain_options, .. } = setup;
+        let ClusterSetup {
+            seed,
+            mut names,
+            mut moved,
+            environment,
+            drain_options,
+            ..
+        } = setup;
         for names in [&mut names, &mut moved] {
-            names.insert(SEEDS.to_owned(), plan.seeds.iter().map(|seed| loopback(*seed)).collect());
+            names.insert(
+                SEEDS.to_owned(),
+                plan.seeds.iter().map(|seed| loopback(*seed)).collect(),
+            );
         }
-        let neighbours: BTreeMap<IpAddr, IpAddr> =
-            (0..plan.nodes.len()).map(|number| (loopback(number), sim.lookup(plan.nodes[number]))).collect();
+        let neighbours: BTreeMap<IpAddr, IpAddr> = (0..plan.nodes.len())
+            .map(|number| (loopback(number), sim.lookup(plan.nodes[number])))
+            .collect();
         let environment = Arc::new(environment);
         let machine = |(number, name): (usize, &&'static str)| {
             let place = plan.places[number];
-            let replacements = setup.replacements.get(place.region).cloned().unwrap_or_default();
+            let replacements = setup
+                .replacements
+                .get(place.region)
+                .cloned()
+                .unwrap_or_default();
             let world = SimWorld::new(name, seed, usize::MAX, names.clone(), trace.clone())
                 .with_neighbours(neighbours.clone())
                 .with_replacements(replacements);
             for (path, content) in (setup.files)(number) {
-                world.disk().replace(&path, &content).expect("writing to the simulated disk cannot fail");
+                world
+                    .disk()
+                    .replace(&path, &content)
+                    .expect("writing to the simulated disk cannot fail");
             }
             NodeHost {
                 number,
@@ -346,8 +421,17 @@ impl SimCluster {
             sim.host(plan.nodes[machine.number], move || host.clone().run());
         }
         latencies.set_all(plan, sim);
-        let text = |machine: &NodeHost| machine.world.disk().read(&machine.file).expect("every node has a file");
-        let written = machines.iter().map(|machine| String::from_utf8_lossy(&text(machine)).into_owned()).collect();
+        let text = |machine: &NodeHost| {
+            machine
+                .world
+                .disk()
+                .read(&machine.file)
+                .expect("every node has a file")
+        };
+        let written = machines
+            .iter()
+            .map(|machine| String::from_utf8_lossy(&text(machine)).into_owned())
+            .collect();
         Self {
             plan: Arc::clone(plan),
             latencies,
@@ -369,10 +453,17 @@ impl SimCluster {
         let due = plan.apply(&mut self.active, &self.latencies, sim, &self.trace);
         for (kind, over) in &due {
             match kind {
-                FaultKind::Clock { node, ahead } => self.machines[*node].world.set_clock(if *over { 0 } else { ahead * 1_000_000 }),
-                FaultKind::Disk { node, disk_fault } => self.machines[*node].world.set_disk_fault(*disk_fault, !over),
+                FaultKind::Clock { node, ahead } => self.machines[*node]
+                    .world
+                    .set_clock(if *over { 0 } else { ahead * 1_000_000 }),
+                FaultKind::Disk { node, disk_fault } => self.machines[*node]
+                    .world
+                    .set_disk_fault(*disk_fault, !over),
                 FaultKind::Edit { sound } if !over => self.edit(*sound),
-                FaultKind::Move if !over => self.machines.iter().for_each(|machine| machine.world.rename(self.moved.clone())),
+                FaultKind::Move if !over => self
+                    .machines
+                    .iter()
+                    .for_each(|machine| machine.world.rename(self.moved.clone())),
                 FaultKind::Amend { percent } => {
                     self.percent = if *over { 100 } else { *percent };
                     self.edit(true);
@@ -384,12 +475,23 @@ impl SimCluster {
         for node in &ended {
             let machine = &self.machines[*node];
             machine.up.store(false, Relaxed);
-            let is_restart = due.iter().any(|(kind, _)| matches!(kind, FaultKind::Restart { node: restarted } if restarted == node));
+            let is_restart = due.iter().any(|(kind, _)| {
+                matches!(
+                    kind,
+                    FaultKind::Restart { node: restarted } if restarted == node
+                )
+            });
             if is_restart {
                 machine.stop.notify_one();
                 continue;
             }
-            let power = due.iter().any(|(kind, _)| **kind == FaultKind::Crash { node: *node, power: true });
+            let power = due.iter().any(|(kind, _)| {
+                **kind
+                    == FaultKind::Crash {
+                        node: *node,
+                        power: true,
+                    }
+            });
             self.kill(sim, *node, power);
         }
         for node in back {
@@ -403,7 +505,9 @@ impl SimCluster {
         let machine = &self.machines[node];
         machine.up.store(false, Relaxed);
         // turmoil drops the node's tasks, which may still write. A killed process does not, so the disk is restored afterwards.
-        let left = machine.world.surviving_files(power.then_some(&mut self.power));
+        let left = machine
+            .world
+            .surviving_files(power.then_some(&mut self.power));
         sim.crash(self.plan.nodes[node]);
         machine.world.restore_disk(left);
     }
@@ -412,7 +516,11 @@ impl SimCluster {
     pub(super) fn empty_disk(&self, node: usize) {
         let machine = &self.machines[node];
         machine.world.restore_disk(Default::default());
-        machine.world.disk().replace(&machine.file, self.written[node].as_bytes()).expect("writing to the simulated disk cannot fail");
+        machine
+            .world
+            .disk()
+            .replace(&machine.file, self.written[node].as_bytes())
+            .expect("writing to the simulated disk cannot fail");
     }
 
     /// Replaces the file of every node, as a deployment does.
@@ -420,15 +528,25 @@ impl SimCluster {
         self.edits += 1;
         let mistake = if sound { "" } else { "[[route]\nmatch = " };
         for (machine, written) in self.machines.iter().zip(&self.written) {
-            let text = format!("{}\n# edit {}\n{mistake}\n", with_scaled_rates(written, self.percent), self.edits);
-            machine.world.disk().replace(&machine.file, text.as_bytes()).expect("writing to the simulated disk cannot fail");
+            let text = format!(
+                "{}\n# edit {}\n{mistake}\n",
+                with_scaled_rates(written, self.percent),
+                self.edits
+            );
+            machine
+                .world
+                .disk()
+                .replace(&machine.file, text.as_bytes())
+                .expect("writing to the simulated disk cannot fail");
         }
     }
 
     /// Tells all nodes to drain.
     pub(super) fn end(&self) {
         self.trace.line("network", "the nodes are told to drain");
-        self.machines.iter().for_each(|machine| machine.stop.notify_one());
+        self.machines
+            .iter()
+            .for_each(|machine| machine.stop.notify_one());
     }
 
     /// Number of drains that have ended.

@@ -24,7 +24,8 @@ use crate::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{
-    Request, Response, StatusCode, body::Incoming, client::conn::http1::SendRequest, header, server::conn::http1, service::service_fn,
+    Request, Response, StatusCode, body::Incoming, client::conn::http1::SendRequest, header,
+    server::conn::http1, service::service_fn,
 };
 use hyper_util::rt::TokioIo;
 use std::{
@@ -56,12 +57,20 @@ const RETURNED_WITHIN: Duration = Duration::from_secs(10);
 /// When the callers start. The next constants say when the tenant `flood` moves (to one node, to another, and back to all), when the node
 /// is killed and restarted, and when the run ends.
 const BEGINS: Duration = Duration::from_secs(5);
-const MOVES: [Duration; 3] = [Duration::from_secs(8), Duration::from_secs(11), Duration::from_secs(14)];
+const MOVES: [Duration; 3] = [
+    Duration::from_secs(8),
+    Duration::from_secs(11),
+    Duration::from_secs(14),
+];
 const KILLED: Duration = Duration::from_secs(15);
 const BACK: Duration = Duration::from_secs(22);
 const ENDS: Duration = Duration::from_secs(28);
 
-const DRAIN_OPTIONS: DrainOptions = DrainOptions { wait: Duration::ZERO, bound: Duration::from_millis(200), access_log: None };
+const DRAIN_OPTIONS: DrainOptions = DrainOptions {
+    wait: Duration::ZERO,
+    bound: Duration::from_millis(200),
+    access_log: None,
+};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Tenant {
@@ -96,7 +105,10 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let mut rng = SeededRng::of(seed, "concurrent");
     let killed = rng.between(0..=4) as usize;
     let plan = Arc::new(plan(rng.between(3..=5) as usize, killed));
-    let latencies = Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (TICK, 2 * TICK) };
+    let latencies = Latencies {
+        near: (Duration::from_millis(1), Duration::from_millis(2)),
+        far: (TICK, 2 * TICK),
+    };
     let mut sim = turmoil::Builder::new()
         .epoch(std::time::SystemTime::UNIX_EPOCH + shim::EPOCH)
         .simulation_duration(2 * ENDS)
@@ -111,7 +123,11 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         let counts = Arc::clone(&counts);
         sim.host(*host, move || serve(Arc::clone(&counts)));
     }
-    let endpoints: Vec<IpAddr> = plan.endpoints.iter().map(|host| sim.lookup(*host)).collect();
+    let endpoints: Vec<IpAddr> = plan
+        .endpoints
+        .iter()
+        .map(|host| sim.lookup(*host))
+        .collect();
     let (findings, register) = (Arc::default(), Arc::default());
     let setup = ClusterSetup {
         seed,
@@ -122,7 +138,12 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         environment: HashMap::new(),
         drain_options: DRAIN_OPTIONS,
         operator: &|node| ClusterOperator::new((seed, node), &plan, &findings, &register, trace),
-        files: &|node| vec![(PathBuf::from(FILE), file(&plan, node, &endpoints).into_bytes())],
+        files: &|node| {
+            vec![(
+                PathBuf::from(FILE),
+                file(&plan, node, &endpoints).into_bytes(),
+            )]
+        },
     };
     let mut sim_cluster = SimCluster::build(&mut sim, &plan, latencies, setup, trace, history);
     let nodes = NODES.map(|name| SocketAddr::new(sim.lookup(name), NODE_PORT));
@@ -135,34 +156,65 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         shim::advance_to(sim.elapsed());
         if sim.elapsed() >= BEGINS + Duration::from_secs(1) {
             let in_flight = counts.flood_in_flight.load(Relaxed);
-            let max = if sim.elapsed() < BACK { &mut found.flood_max } else { &mut found.restart_max };
+            let max = if sim.elapsed() < BACK {
+                &mut found.flood_max
+            } else {
+                &mut found.restart_max
+            };
             *max = in_flight.max(*max);
             flood.push(in_flight);
         }
         if counts.holder_moved.load(Relaxed) == PLACES {
-            found.returned_after.get_or_insert(sim.elapsed().saturating_sub(KILLED));
+            found
+                .returned_after
+                .get_or_insert(sim.elapsed().saturating_sub(KILLED));
         }
         if !matches!(stepped, Ok(false)) {
             break stepped;
         }
     };
     for quarter in flood.chunks(50) {
-        trace.line("endpoint", format_args!("flood has {:?} to {:?} in flight", quarter.iter().min(), quarter.iter().max()));
+        trace.line(
+            "endpoint",
+            format_args!(
+                "flood has {:?} to {:?} in flight",
+                quarter.iter().min(),
+                quarter.iter().max()
+            ),
+        );
     }
     found.flood_mean = flood.iter().sum::<u64>() as f64 / flood.len().max(1) as f64;
-    (found.modest_served, found.modest_refused) = (counts.modest_served.load(Relaxed), counts.modest_refused.load(Relaxed));
+    (found.modest_served, found.modest_refused) = (
+        counts.modest_served.load(Relaxed),
+        counts.modest_refused.load(Relaxed),
+    );
     let mut violations = found.violations();
-    violations
-        .extend(ended.err().map(|error| Violation::new(114, "nodes with a limit on requests at once keep running", error.to_string())));
+    violations.extend(ended.err().map(|error| {
+        Violation::new(
+            114,
+            "nodes with a limit on requests at once keep running",
+            error.to_string(),
+        )
+    }));
     (found.summary(), violations)
 }
 
 impl PlaceFindings {
     fn summary(&self) -> String {
-        let Self { flood_max, restart_max, flood_mean, returned_after, modest_served, modest_refused } = self;
-        let returned = returned_after.map_or("never".to_owned(), |after| format!("after {after:.1?}"));
+        let Self {
+            flood_max,
+            restart_max,
+            flood_mean,
+            returned_after,
+            modest_served,
+            modest_refused,
+        } = self;
+        let returned =
+            returned_after.map_or("never".to_owned(), |after| format!("after {after:.1?}"));
         format!(
-            "200: at most {flood_max} at once, {restart_max} after the restart, {flood_mean:.1} on average; places back {returned}; below the limit {modest_served} served, {modest_refused} refused"
+            "200: at most {flood_max} at once, {restart_max} after the restart, {flood_mean:.1} on \
+             average; places back {returned}; below the limit {modest_served} served, \
+             {modest_refused} refused"
         )
     }
 
@@ -170,16 +222,26 @@ impl PlaceFindings {
         let promises = [
             (
                 110,
-                "after its first second, a key has at most the limit in flight, and one more for each further node",
+                "after its first second, a key has at most the limit in flight, and one more for \
+                 each further node",
                 self.flood_max <= AT_ONCE_MAX && self.restart_max <= RESTART_MAX,
             ),
-            (111, "a key that asks for more gets four fifths of its limit", self.flood_mean >= 0.8 * PLACES as f64),
+            (
+                111,
+                "a key that asks for more gets four fifths of its limit",
+                self.flood_mean >= 0.8 * PLACES as f64,
+            ),
             (
                 112,
                 "the places of a killed node return within ten seconds",
-                self.returned_after.is_some_and(|after| after <= RETURNED_WITHIN),
+                self.returned_after
+                    .is_some_and(|after| after <= RETURNED_WITHIN),
             ),
-            (113, "a caller below its limit is not refused at any node", self.modest_served > 0 && self.modest_refused == 0),
+            (
+                113,
+                "a caller below its limit is not refused at any node",
+                self.modest_served > 0 && self.modest_refused == 0,
+            ),
         ];
         promises
             .into_iter()
@@ -190,18 +252,54 @@ impl PlaceFindings {
 }
 
 fn plan(in_first_region: usize, killed: usize) -> ClusterPlan {
-    let place = |node| NodePlace { region: usize::from(node >= in_first_region), zone: 1, starts: Duration::ZERO };
+    let place = |node| NodePlace {
+        region: usize::from(node >= in_first_region),
+        zone: 1,
+        starts: Duration::ZERO,
+    };
     let regions = if in_first_region < NODES.len() { 2 } else { 1 };
-    let (places, endpoints) = ((0..NODES.len()).map(place).collect(), ENDPOINTS[..regions].to_vec());
-    let faults = vec![Fault { kind: FaultKind::Crash { node: killed, power: false }, begins: KILLED, ends: BACK }];
-    ClusterPlan { nodes: NODES.to_vec(), places, endpoints, seeds: vec![0], faults, ..ClusterPlan::default() }
+    let (places, endpoints) = (
+        (0..NODES.len()).map(place).collect(),
+        ENDPOINTS[..regions].to_vec(),
+    );
+    let faults = vec![Fault {
+        kind: FaultKind::Crash {
+            node: killed,
+            power: false,
+        },
+        begins: KILLED,
+        ends: BACK,
+    }];
+    ClusterPlan {
+        nodes: NODES.to_vec(),
+        places,
+        endpoints,
+        seeds: vec![0],
+        faults,
+        ..ClusterPlan::default()
+    }
 }
 
-async fn call(nodes: [SocketAddr; 5], killed: usize, mut rng: SeededRng, counts: Arc<LiveCounts>) -> turmoil::Result {
+async fn call(
+    nodes: [SocketAddr; 5],
+    killed: usize,
+    mut rng: SeededRng,
+    counts: Arc<LiveCounts>,
+) -> turmoil::Result {
     sleep(BEGINS).await;
-    for (tenant, callers) in [(Tenant::Flood, 3 * PLACES), (Tenant::Holder, PLACES), (Tenant::Modest, 2)] {
+    for (tenant, callers) in [
+        (Tenant::Flood, 3 * PLACES),
+        (Tenant::Holder, PLACES),
+        (Tenant::Modest, 2),
+    ] {
         for number in 0..callers as usize {
-            let caller = TenantCaller { tenant, nodes, killed, connections: Default::default(), counts: Arc::clone(&counts) };
+            let caller = TenantCaller {
+                tenant,
+                nodes,
+                killed,
+                connections: Default::default(),
+                counts: Arc::clone(&counts),
+            };
             tokio::spawn(caller.run(number, SeededRng::of(rng.draw(), "caller")));
         }
     }
@@ -223,7 +321,9 @@ impl TenantCaller {
         for turn in number.. {
             let now = shim::elapsed();
             let (node, lasts) = match self.tenant {
-                Tenant::Flood if (MOVES[0]..MOVES[2]).contains(&now) => (usize::from(now >= MOVES[1]), rng.millis(200..=600)),
+                Tenant::Flood if (MOVES[0]..MOVES[2]).contains(&now) => {
+                    (usize::from(now >= MOVES[1]), rng.millis(200..=600))
+                }
                 Tenant::Flood => (number, rng.millis(200..=600)),
                 Tenant::Holder if now < KILLED => (self.killed, KILLED - now + TICK * 20),
                 Tenant::Holder => (self.killed + 1, ENDS),
@@ -231,8 +331,12 @@ impl TenantCaller {
             };
             let status = self.ask(node % NODES.len(), lasts).await;
             match (self.tenant, status) {
-                (Tenant::Modest, Some(StatusCode::OK)) => _ = self.counts.modest_served.fetch_add(1, Relaxed),
-                (Tenant::Modest, Some(StatusCode::TOO_MANY_REQUESTS)) => _ = self.counts.modest_refused.fetch_add(1, Relaxed),
+                (Tenant::Modest, Some(StatusCode::OK)) => {
+                    _ = self.counts.modest_served.fetch_add(1, Relaxed)
+                }
+                (Tenant::Modest, Some(StatusCode::TOO_MANY_REQUESTS)) => {
+                    _ = self.counts.modest_refused.fetch_add(1, Relaxed)
+                }
                 (_, Some(StatusCode::OK)) => {}
                 _ => sleep(rng.millis(50..=150)).await,
             }
@@ -251,12 +355,23 @@ impl TenantCaller {
                 None => connect(self.nodes[node]).await.ok()?,
             };
             connection.ready().await.ok()?;
-            let outcome = exchange(&mut connection, request.body(Full::default()).expect("the parts of the request are valid")).await;
-            let RequestOutcome::Whole { status, .. } = outcome else { return None };
+            let outcome = exchange(
+                &mut connection,
+                request
+                    .body(Full::default())
+                    .expect("the parts of the request are valid"),
+            )
+            .await;
+            let RequestOutcome::Whole { status, .. } = outcome else {
+                return None;
+            };
             self.connections[node] = Some(connection);
             Some(status)
         };
-        timeout(lasts + Duration::from_millis(300), asking).await.ok().flatten()
+        timeout(lasts + Duration::from_millis(300), asking)
+            .await
+            .ok()
+            .flatten()
     }
 }
 
@@ -271,11 +386,25 @@ async fn serve(counts: Arc<LiveCounts>) -> turmoil::Result {
     }
 }
 
-async fn answer(request: Request<Incoming>, counts: Arc<LiveCounts>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let text = |name: &str| request.headers().get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+async fn answer(
+    request: Request<Incoming>,
+    counts: Arc<LiveCounts>,
+) -> Result<Response<Full<Bytes>>, Infallible> {
+    let text = |name: &str| {
+        request
+            .headers()
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    };
     let is_from = |tenant: Tenant| text("x-tenant") == format!("{tenant:?}");
-    let (lasts, flood) = (Duration::from_millis(text("x-lasts").parse().unwrap_or_default()), u64::from(is_from(Tenant::Flood)));
-    counts.holder_moved.fetch_add((is_from(Tenant::Holder) && lasts == ENDS).into(), Relaxed);
+    let (lasts, flood) = (
+        Duration::from_millis(text("x-lasts").parse().unwrap_or_default()),
+        u64::from(is_from(Tenant::Flood)),
+    );
+    counts
+        .holder_moved
+        .fetch_add((is_from(Tenant::Holder) && lasts == ENDS).into(), Relaxed);
     counts.flood_in_flight.fetch_add(flood, Relaxed);
     let work = tokio::spawn(async move {
         sleep(lasts).await;
@@ -326,13 +455,50 @@ mod tests {
         };
         for (found, expected) in [
             (sound, None),
-            (PlaceFindings { flood_max: 15, ..sound }, Some(110)),
-            (PlaceFindings { restart_max: 16, ..sound }, Some(110)),
-            (PlaceFindings { flood_mean: 7.9, ..sound }, Some(111)),
-            (PlaceFindings { returned_after: None, ..sound }, Some(112)),
-            (PlaceFindings { modest_refused: 1, ..sound }, Some(113)),
+            (
+                PlaceFindings {
+                    flood_max: 15,
+                    ..sound
+                },
+                Some(110),
+            ),
+            (
+                PlaceFindings {
+                    restart_max: 16,
+                    ..sound
+                },
+                Some(110),
+            ),
+            (
+                PlaceFindings {
+                    flood_mean: 7.9,
+                    ..sound
+                },
+                Some(111),
+            ),
+            (
+                PlaceFindings {
+                    returned_after: None,
+                    ..sound
+                },
+                Some(112),
+            ),
+            (
+                PlaceFindings {
+                    modest_refused: 1,
+                    ..sound
+                },
+                Some(113),
+            ),
         ] {
-            assert_eq!(found.violations().iter().map(|violation| violation.number).collect::<Vec<_>>(), Vec::from_iter(expected));
+            assert_eq!(
+                found
+                    .violations()
+                    .iter()
+                    .map(|violation| violation.number)
+                    .collect::<Vec<_>>(),
+                Vec::from_iter(expected)
+            );
         }
     }
 }

@@ -73,10 +73,19 @@ const PATIENCE: Duration = Duration::from_secs(240);
 
 const LOG: &str = "/var/log/shoal/access.log";
 
-const DRAIN_OPTIONS: DrainOptions = DrainOptions { wait: Duration::from_millis(500), bound: Duration::from_secs(4), access_log: Some(LOG) };
+const DRAIN_OPTIONS: DrainOptions = DrainOptions {
+    wait: Duration::from_millis(500),
+    bound: Duration::from_secs(4),
+    access_log: Some(LOG),
+};
 
 /// Runs the scenario and checks its own invariants.
-pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
+pub(super) fn run(
+    seed: u64,
+    without: &[usize],
+    trace: &Trace,
+    history: &History,
+) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
     let mut rng = SeededRng::of(seed, "cuts");
     let mut plan = draw::draw(&mut SeededRng::of(seed, "plan"));
     trace.planned(plan.faults.len());
@@ -121,7 +130,14 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
         files: &|node| vec![(PathBuf::from(FILE), file(&plan, node).into_bytes())],
     };
     let near = (Duration::from_millis(1), PROMISES.latency_max);
-    let mut sim_cluster = SimCluster::build(&mut sim, &plan, Latencies { near, far: near }, setup, trace, history);
+    let mut sim_cluster = SimCluster::build(
+        &mut sim,
+        &plan,
+        Latencies { near, far: near },
+        setup,
+        trace,
+        history,
+    );
 
     let stop_callers = Arc::new(AtomicBool::new(false));
     let callers: Vec<CutsCaller> = (0..)
@@ -167,23 +183,36 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
         }
     }
     if let Err(error) = history.count_threads() {
-        trace.line("network", format_args!("the threads cannot be counted: {error}"));
+        trace.line(
+            "network",
+            format_args!("the threads cannot be counted: {error}"),
+        );
     }
     let findings = lock(&findings);
-    let mut violations = CutsRecords { record: &history.record(), findings: &findings, plan: &plan }.violations();
+    let mut violations = CutsRecords {
+        record: &history.record(),
+        findings: &findings,
+        plan: &plan,
+    }
+    .violations();
     violations.extend(findings.violations(&plan.nodes));
     violations.extend(lock(&register).violations(&plan.nodes));
-    (LinkFaults::none(), GatewayPromises { nodes: count, ..PROMISES }, violations)
+    (
+        LinkFaults::none(),
+        GatewayPromises {
+            nodes: count,
+            ..PROMISES
+        },
+        violations,
+    )
 }
 
 /// The configuration file of a node.
 fn file(plan: &ClusterPlan, node: usize) -> String {
     let place = plan.places[node];
-    let endpoints = plan
-        .endpoints
-        .iter()
-        .zip(1..)
-        .map(|(host, region)| format!("{{ url = \"http://{host}.internal:{ENDPOINT_PORT}\", region = \"r{region}\" }}"));
+    let endpoints = plan.endpoints.iter().zip(1..).map(|(host, region)| {
+        format!("{{ url = \"http://{host}.internal:{ENDPOINT_PORT}\", region = \"r{region}\" }}")
+    });
     format!(
         r#"
         [node]

@@ -11,7 +11,10 @@ use super::cluster::{
     SETTLED_WITHIN,
     plan::{ClusterPlan, Fault, FaultKind, NodePlace},
 };
-use crate::{faults::remove_indexes, history::History, invariants::Violation, rng::SeededRng, shim, trace::Trace};
+use crate::{
+    faults::remove_indexes, history::History, invariants::Violation, rng::SeededRng, shim,
+    trace::Trace,
+};
 use ledger::{Action, Change, Content, DEAD_ENDPOINT, LIVE_ENDPOINT, Ledger};
 use run::DocumentRun;
 use std::{sync::Arc, time::Duration};
@@ -35,23 +38,49 @@ const RANDOM_CHANGES: usize = 20;
 
 /// Pairs of conflicting changes. The two changes of one pair are made on opposite sides of the partition.
 const CLASHES: [[(&str, Action); 2]; 4] = [
-    [("shop", Action::Remove), ("orders", Action::Put(Content::Forward))],
-    [("main", Action::Put(Content::Nothing)), ("orders", Action::Put(Content::Answer))],
-    [("carts", Action::Put(Content::Contested)), ("orders", Action::Put(Content::Contested))],
-    [("orders", Action::Put(Content::Answer)), ("orders", Action::Put(Content::Forward))],
+    [
+        ("shop", Action::Remove),
+        ("orders", Action::Put(Content::Forward)),
+    ],
+    [
+        ("main", Action::Put(Content::Nothing)),
+        ("orders", Action::Put(Content::Answer)),
+    ],
+    [
+        ("carts", Action::Put(Content::Contested)),
+        ("orders", Action::Put(Content::Contested)),
+    ],
+    [
+        ("orders", Action::Put(Content::Answer)),
+        ("orders", Action::Put(Content::Forward)),
+    ],
 ];
 
 /// Returns a summary and the broken invariants.
-pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History) -> (String, Vec<Violation>) {
+pub(super) fn run(
+    seed: u64,
+    without: &[usize],
+    trace: &Trace,
+    history: &History,
+) -> (String, Vec<Violation>) {
     let mut rng = SeededRng::of(seed, "documents");
     let mut plan = draw_nodes(&mut rng);
     let cut = draw_cut(&mut rng, &plan);
     let changes = draw_changes(&mut rng, &plan, cut.begins);
-    plan.faults = [vec![cut], draw_kills(&mut rng, &plan, &changes), draw_other_faults(&mut rng, &plan)].concat();
+    plan.faults = [
+        vec![cut],
+        draw_kills(&mut rng, &plan, &changes),
+        draw_other_faults(&mut rng, &plan),
+    ]
+    .concat();
     plan.faults.sort_by_key(|fault| fault.begins);
     let healed = plan.end().max(LAST_CHANGE + Duration::from_secs(3));
     plan.nodes.push(NEWCOMER);
-    plan.places.push(NodePlace { region: rng.below(2), zone: 1, starts: healed });
+    plan.places.push(NodePlace {
+        region: rng.below(2),
+        zone: 1,
+        starts: healed,
+    });
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);
     let plan = Arc::new(plan);
@@ -59,7 +88,13 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     run.ledger.lock().changes = changes;
     let ended = play(&mut run, healed + SETTLED_WITHIN);
     let ledger = run.ledger.lock();
-    (summary(&ledger), ended.map_or_else(|violation| vec![violation], |()| promises::violations(&ledger, &plan)))
+    (
+        summary(&ledger),
+        ended.map_or_else(
+            |violation| vec![violation],
+            |()| promises::violations(&ledger, &plan),
+        ),
+    )
 }
 
 fn play(run: &mut DocumentRun, until: Duration) -> Result<(), Violation> {
@@ -76,14 +111,22 @@ fn summary(ledger: &Ledger) -> String {
         count(|change| change.revision().is_some()),
         count(Change::is_refused),
         count(|change| change.sent.is_some() && change.answer.is_none()),
-        ledger.reports.values().next().map_or(0, |report| report.conflicts.len()),
+        ledger
+            .reports
+            .values()
+            .next()
+            .map_or(0, |report| report.conflicts.len()),
     )
 }
 
 fn draw_nodes(rng: &mut SeededRng) -> ClusterPlan {
     let count = 3 + rng.below(3);
     let in_first_region = 1 + rng.below(count - 1);
-    let places = (0..count).map(|node| NodePlace { region: usize::from(node >= in_first_region), zone: 1, starts: Duration::ZERO });
+    let places = (0..count).map(|node| NodePlace {
+        region: usize::from(node >= in_first_region),
+        zone: 1,
+        starts: Duration::ZERO,
+    });
     ClusterPlan {
         nodes: NODES[..count].to_vec(),
         places: places.collect(),
@@ -94,20 +137,45 @@ fn draw_nodes(rng: &mut SeededRng) -> ClusterPlan {
 }
 
 fn draw_cut(rng: &mut SeededRng, plan: &ClusterPlan) -> Fault {
-    let (kind, begins) = (FaultKind::cut("between the regions", &plan.hosts_of(0), &plan.hosts_of(1), false), rng.millis(6_000..=9_000));
-    Fault { kind, begins, ends: begins + rng.millis(9_000..=18_000) }
+    let (kind, begins) = (
+        FaultKind::cut(
+            "between the regions",
+            &plan.hosts_of(0),
+            &plan.hosts_of(1),
+            false,
+        ),
+        rng.millis(6_000..=9_000),
+    );
+    Fault {
+        kind,
+        begins,
+        ends: begins + rng.millis(9_000..=18_000),
+    }
 }
 
 fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan, cut: Duration) -> Vec<Change> {
     let mut changes = vec![
         Change::new(FIRST_CHANGE, 0, "main", Action::Put(Content::Provider)),
-        Change::new(FIRST_CHANGE + Duration::from_millis(500), 0, "shop", Action::Put(Content::Service(LIVE_ENDPOINT))),
+        Change::new(
+            FIRST_CHANGE + Duration::from_millis(500),
+            0,
+            "shop",
+            Action::Put(Content::Service(LIVE_ENDPOINT)),
+        ),
     ];
     let (clash, swap) = (CLASHES[rng.below(CLASHES.len())], rng.below(2));
     for region in 0..2 {
         let nodes: Vec<usize> = plan.nodes_of(region).collect();
-        for (document, action) in [clash[region ^ swap], (OF_REGIONS[region], Action::Put(Content::Nothing))] {
-            changes.push(Change::new(cut + rng.millis(100..=4_000), nodes[rng.below(nodes.len())], document, action));
+        for (document, action) in [
+            clash[region ^ swap],
+            (OF_REGIONS[region], Action::Put(Content::Nothing)),
+        ] {
+            changes.push(Change::new(
+                cut + rng.millis(100..=4_000),
+                nodes[rng.below(nodes.len())],
+                document,
+                action,
+            ));
         }
     }
     // Most runs have no `allow_open`, because one such change excuses every open route after it.
@@ -115,24 +183,44 @@ fn draw_changes(rng: &mut SeededRng, plan: &ClusterPlan, cut: Duration) -> Vec<C
     // Any later change of a document ends its conflict, so half of the runs leave the pair alone.
     let spared = if rng.one_in(2) { &clash[..] } else { &[] };
     for _ in 0..RANDOM_CHANGES {
-        let due = cut + rng.millis(0..=(LAST_CHANGE - cut).as_secs() * 1_000 + 1_000) - Duration::from_secs(1);
+        let due = cut + rng.millis(0..=(LAST_CHANGE - cut).as_secs() * 1_000 + 1_000)
+            - Duration::from_secs(1);
         let (document, action) = draw_action(rng, spared);
         let with_trial = rng.one_in(3) || action == Action::Put(Content::Service(DEAD_ENDPOINT));
         let allow_open = may_open && rng.one_in(2);
-        changes.push(Change { with_trial, allow_open, ..Change::new(due, rng.below(plan.nodes.len()), document, action) });
+        changes.push(Change {
+            with_trial,
+            allow_open,
+            ..Change::new(due, rng.below(plan.nodes.len()), document, action)
+        });
     }
     changes
 }
 
 fn draw_action(rng: &mut SeededRng, spared: &[(&str, Action)]) -> (&'static str, Action) {
-    const ROUTES: &[Content] = &[Content::Answer, Content::Forward, Content::Forward, Content::Contested, Content::Open];
+    const ROUTES: &[Content] = &[
+        Content::Answer,
+        Content::Forward,
+        Content::Forward,
+        Content::Contested,
+        Content::Open,
+    ];
     const DOCUMENTS: [(&str, &[Content]); 4] = [
         ("main", &[Content::Provider, Content::Nothing]),
-        ("shop", &[Content::Service(LIVE_ENDPOINT), Content::Service(DEAD_ENDPOINT)]),
+        (
+            "shop",
+            &[
+                Content::Service(LIVE_ENDPOINT),
+                Content::Service(DEAD_ENDPOINT),
+            ],
+        ),
         ("orders", ROUTES),
         ("carts", ROUTES),
     ];
-    let documents: Vec<_> = DOCUMENTS.into_iter().filter(|(name, _)| spared.iter().all(|(other, _)| other != name)).collect();
+    let documents: Vec<_> = DOCUMENTS
+        .into_iter()
+        .filter(|(name, _)| spared.iter().all(|(other, _)| other != name))
+        .collect();
     let (document, contents) = documents[rng.below(documents.len())];
     let action = match rng.below(10) {
         0 | 1 => Action::Remove,
@@ -149,18 +237,40 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
     if rng.one_in(3) {
         let begins = rng.millis(15_000..=26_000);
         for node in 0..plan.nodes.len() {
-            kills.push(Fault { kind: FaultKind::Crash { node, power: true }, begins, ends: begins + rng.millis(500..=2_000) });
+            kills.push(Fault {
+                kind: FaultKind::Crash { node, power: true },
+                begins,
+                ends: begins + rng.millis(500..=2_000),
+            });
         }
     }
     for _ in 0..rng.between(1..=3) {
         // During a change or soon after it, at its node or at another one.
         let change = &changes[changes.len() - 1 - rng.below(RANDOM_CHANGES)];
-        let node = if rng.one_in(3) { rng.below(plan.nodes.len()) } else { change.node };
+        let node = if rng.one_in(3) {
+            rng.below(plan.nodes.len())
+        } else {
+            change.node
+        };
         let begins = change.due + rng.millis(0..=if change.with_trial { 1_500 } else { 300 });
-        let kind = if rng.one_in(5) { FaultKind::Restart { node } } else { FaultKind::Crash { node, power: rng.one_in(2) } };
+        let kind = if rng.one_in(5) {
+            FaultKind::Restart { node }
+        } else {
+            FaultKind::Crash {
+                node,
+                power: rng.one_in(2),
+            }
+        };
         let ends = begins + rng.millis(1_200..=3_000);
-        let earlier: Vec<&Fault> = kills.iter().filter(|kill| kill.kind.ends_process() == Some(node)).collect();
-        if earlier.len() < 2 && earlier.iter().all(|kill| kill.ends + 10 * TICK < begins || ends + 10 * TICK < kill.begins) {
+        let earlier: Vec<&Fault> = kills
+            .iter()
+            .filter(|kill| kill.kind.ends_process() == Some(node))
+            .collect();
+        if earlier.len() < 2
+            && earlier
+                .iter()
+                .all(|kill| kill.ends + 10 * TICK < begins || ends + 10 * TICK < kill.begins)
+        {
             kills.push(Fault { kind, begins, ends });
         }
     }
@@ -171,15 +281,29 @@ fn draw_kills(rng: &mut SeededRng, plan: &ClusterPlan, changes: &[Change]) -> Ve
 fn draw_other_faults(rng: &mut SeededRng, plan: &ClusterPlan) -> Vec<Fault> {
     let mut faults = Vec::new();
     for _ in 0..rng.between(0..=2) {
-        let kind = FaultKind::Clock { node: rng.below(plan.nodes.len()), ahead: rng.between(0..=7_200).cast_signed() - 3_600 };
+        let kind = FaultKind::Clock {
+            node: rng.below(plan.nodes.len()),
+            ahead: rng.between(0..=7_200).cast_signed() - 3_600,
+        };
         let begins = rng.millis(5_000..=15_000);
-        faults.push(Fault { kind, begins, ends: begins + rng.millis(3_000..=15_000) });
+        faults.push(Fault {
+            kind,
+            begins,
+            ends: begins + rng.millis(3_000..=15_000),
+        });
     }
     if rng.one_in(2) {
         let mut others = plan.nodes.clone();
         let alone = others.remove(rng.below(others.len()));
-        let (kind, begins) = (FaultKind::cut("around one node", &[alone], &others, rng.one_in(3)), rng.millis(14_000..=24_000));
-        faults.push(Fault { kind, begins, ends: begins + rng.millis(2_000..=6_000) });
+        let (kind, begins) = (
+            FaultKind::cut("around one node", &[alone], &others, rng.one_in(3)),
+            rng.millis(14_000..=24_000),
+        );
+        faults.push(Fault {
+            kind,
+            begins,
+            ends: begins + rng.millis(2_000..=6_000),
+        });
     }
     faults
 }

@@ -22,7 +22,12 @@ pub(super) struct DrainOptions {
 }
 
 /// Drains the node, and records what is left.
-pub(super) async fn drain_node(running: RunningNode, world: &SimWorld, drain_options: &DrainOptions, history: &History) -> turmoil::Result {
+pub(super) async fn drain_node(
+    running: RunningNode,
+    world: &SimWorld,
+    drain_options: &DrainOptions,
+    history: &History,
+) -> turmoil::Result {
     let began = shim::elapsed();
     running.drain(drain_options.wait, drain_options.bound).await;
     let drained_in = shim::elapsed() - began;
@@ -34,9 +39,13 @@ pub(super) async fn drain_node(running: RunningNode, world: &SimWorld, drain_opt
         tasks: Handle::current().metrics().num_alive_tasks(),
         drained_in,
     };
-    let log = drain_options.access_log.map_or(Ok(Vec::new()), |log| world.disk().read(Path::new(log)))?;
+    let log = drain_options
+        .access_log
+        .map_or(Ok(Vec::new()), |log| world.disk().read(Path::new(log)))?;
     let mut record = history.record();
-    record.logged.extend(String::from_utf8_lossy(&log).lines().filter_map(logged));
+    record
+        .logged
+        .extend(String::from_utf8_lossy(&log).lines().filter_map(logged));
     record.left.push(left);
     Ok(())
 }
@@ -44,7 +53,10 @@ pub(super) async fn drain_node(running: RunningNode, world: &SimWorld, drain_opt
 /// Request and status of a line of the access log.
 fn logged(line: &str) -> Option<(Id, StatusCode)> {
     let after = |key: &str| line.split_once(key).map(|(_, rest)| rest);
-    let id = after(r#""x-request":""#)?.split('"').next().and_then(Id::parse)?;
+    let id = after(r#""x-request":""#)?
+        .split('"')
+        .next()
+        .and_then(Id::parse)?;
     let status = after(r#""status":"#)?.split([',', '}']).next()?;
     Some((id, StatusCode::from_bytes(status.as_bytes()).ok()?))
 }

@@ -20,7 +20,12 @@ use std::{fmt::Display, ops::RangeInclusive, time::Duration};
 pub(super) fn run(seed: u64, size: Option<ClusterSize>, trace: &Trace) -> Vec<Violation> {
     let mut table = MeasurementTable::new(seed, trace);
     if let Some(ClusterSize { nodes, regions }) = size {
-        table.overload(&format!("{nodes} nodes, {regions} regions"), nodes.into(), regions.into(), RELIABLE);
+        table.overload(
+            &format!("{nodes} nodes, {regions} regions"),
+            nodes.into(),
+            regions.into(),
+            RELIABLE,
+        );
         table.few_tokens_per_node(nodes.into(), regions.into());
         return table.violations;
     }
@@ -69,7 +74,12 @@ pub(super) fn run_weeks(seed: u64, trace: &Trace) -> Vec<Violation> {
 }
 
 fn unreliable() -> LimitNetworkOptions {
-    LimitNetworkOptions { lost: 100, duplicated: 20, delayed: (20, 200), ..RELIABLE }
+    LimitNetworkOptions {
+        lost: 100,
+        duplicated: 20,
+        delayed: (20, 200),
+        ..RELIABLE
+    }
 }
 
 /// Decisions of real processes, written by `bench/cluster.py record`.
@@ -82,7 +92,10 @@ struct MeasurementTable<'a> {
 }
 
 fn per_second(count: u64) -> Rate {
-    Rate { count, per: Duration::from_secs(1) }
+    Rate {
+        count,
+        per: Duration::from_secs(1),
+    }
 }
 
 fn seconds(seconds: f64) -> Duration {
@@ -96,8 +109,15 @@ fn evenly(total: f64, nodes: usize) -> RequestRate {
 
 impl<'a> MeasurementTable<'a> {
     fn new(seed: u64, trace: &'a Trace) -> Self {
-        let table = Self { seed, trace, violations: Vec::new() };
-        table.line(format_args!("{:56} {:28} {:>14} {:>8}", "what happens", "what is measured", "promised", "measured"));
+        let table = Self {
+            seed,
+            trace,
+            violations: Vec::new(),
+        };
+        table.line(format_args!(
+            "{:56} {:28} {:>14} {:>8}",
+            "what happens", "what is measured", "promised", "measured"
+        ));
         table
     }
 }
@@ -113,14 +133,21 @@ impl MeasurementTable<'_> {
         let measured = measured + 0.0;
         let line = format!("{what:56} {measure:28} {promise:>14} {measured:>8.3}");
         if !promised.contains(&measured) {
-            self.violations.push(Violation::new(30, "a limit of a cluster keeps what its page promises", line.clone()));
+            self.violations.push(Violation::new(
+                30,
+                "a limit of a cluster keeps what its page promises",
+                line.clone(),
+            ));
         }
         self.line(line);
     }
 
     /// A cluster with a limit of 1,000 per second and a burst of 100.
     fn cluster(&self, nodes: usize, regions: usize, network: LimitNetworkOptions) -> LimitCluster {
-        LimitCluster::new(LimitClusterSetup { network, ..LimitClusterSetup::new(self.seed, nodes, regions) })
+        LimitCluster::new(LimitClusterSetup {
+            network,
+            ..LimitClusterSetup::new(self.seed, nodes, regions)
+        })
     }
 
     fn overload(&mut self, what: &str, nodes: usize, regions: usize, network: LimitNetworkOptions) {
@@ -142,14 +169,26 @@ impl MeasurementTable<'_> {
         self.row(what, "the least of any second", 0.9..=1.05, least / rate);
         let (least, most) = cluster.log.windows(10.0, 5.0, 25.0);
         self.row(what, "any ten seconds", 0.99..=1.01, most / 10.0 / rate);
-        self.row(what, "the least of any ten", 0.99..=1.01, least / 10.0 / rate);
-        self.row(what, "KB/s a node", 0.0..=1.0, cluster.log.bytes as f64 / nodes as f64 / 25.0 / 1_000.0);
+        self.row(
+            what,
+            "the least of any ten",
+            0.99..=1.01,
+            least / 10.0 / rate,
+        );
+        self.row(
+            what,
+            "KB/s a node",
+            0.0..=1.0,
+            cluster.log.bytes as f64 / nodes as f64 / 25.0 / 1_000.0,
+        );
     }
 
     /// With about one token per second for each node, leases are portions of the requests instead of rates.
     fn few_tokens_per_node(&mut self, nodes: usize, regions: usize) {
-        let mut cluster =
-            LimitCluster::new(LimitClusterSetup { rate: per_second(100), ..LimitClusterSetup::new(self.seed, nodes, regions) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate: per_second(100),
+            ..LimitClusterSetup::new(self.seed, nodes, regions)
+        });
         cluster.run(seconds(35.0), &evenly(400.0, nodes));
         let (least, most) = cluster.log.windows(10.0, 5.0, 35.0);
         let what = &format!("four times 100 a second, {nodes} nodes, {regions} regions");
@@ -171,24 +210,36 @@ impl MeasurementTable<'_> {
     /// A caller far below the limit that uses one node after the other, for longer than an empty bucket takes to fill.
     fn one_node_after_the_other(&mut self) {
         for (rate, burst, asked, seconds_played) in [(10, 100, 6.0, 60.0), (100, 100, 60.0, 30.0)] {
-            let mut cluster =
-                LimitCluster::new(LimitClusterSetup { rate: per_second(rate), burst, ..LimitClusterSetup::new(self.seed, 5, 2) });
+            let mut cluster = LimitCluster::new(LimitClusterSetup {
+                rate: per_second(rate),
+                burst,
+                ..LimitClusterSetup::new(self.seed, 5, 2)
+            });
             let mut node = 0;
             while cluster.now < seconds(seconds_played) {
                 cluster.run(cluster.now + seconds(1.0 / asked), &evenly(0.0, 5));
                 cluster.ask(node % 5);
                 node += 1;
             }
-            let admitted = cluster.log.admitted(0.0, seconds_played) / cluster.log.ideal(0.0, seconds_played);
-            self.row(&format!("{asked} a second of {rate}, at one node after the other"), "of what one bucket admits", 1.0..=1.0, admitted);
+            let admitted =
+                cluster.log.admitted(0.0, seconds_played) / cluster.log.ideal(0.0, seconds_played);
+            self.row(
+                &format!("{asked} a second of {rate}, at one node after the other"),
+                "of what one bucket admits",
+                1.0..=1.0,
+                admitted,
+            );
         }
     }
 
     /// 30 requests at each of five nodes at the same instant, repeatedly.
     fn simultaneous_requests(&mut self) {
         for every in [1, 3] {
-            let mut cluster =
-                LimitCluster::new(LimitClusterSetup { rate: per_second(10), burst: 10, ..LimitClusterSetup::new(self.seed, 5, 2) });
+            let mut cluster = LimitCluster::new(LimitClusterSetup {
+                rate: per_second(10),
+                burst: 10,
+                ..LimitClusterSetup::new(self.seed, 5, 2)
+            });
             for volley in 0..20 {
                 cluster.run(seconds(f64::from(volley * every)), &evenly(0.0, 5));
                 for asked in 0..150 {
@@ -198,14 +249,26 @@ impl MeasurementTable<'_> {
             let until = f64::from(20 * every);
             cluster.run(seconds(until), &evenly(0.0, 5));
             let admitted = cluster.log.admitted(5.0, until) / (10.0 * (until - 5.0));
-            self.row(&format!("150 at once at five nodes, every {every} s"), "of the rate", 0.5..=1.25, admitted);
+            self.row(
+                &format!("150 at once at five nodes, every {every} s"),
+                "of the rate",
+                0.5..=1.25,
+                admitted,
+            );
         }
     }
 
     /// One caller at random nodes, with at least a second between two requests, so that nodes have told each other of the last one.
     fn sequential(&mut self, nodes: usize, regions: usize) {
-        let rate = Rate { count: 5, per: Duration::from_secs(60) };
-        let mut cluster = LimitCluster::new(LimitClusterSetup { rate, burst: 5, ..LimitClusterSetup::new(self.seed, nodes, regions) });
+        let rate = Rate {
+            count: 5,
+            per: Duration::from_secs(60),
+        };
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate,
+            burst: 5,
+            ..LimitClusterSetup::new(self.seed, nodes, regions)
+        });
         let mut rng = SeededRng::of(self.seed, "caller");
         let mut wrong = 0;
         let mut next = Duration::ZERO;
@@ -230,10 +293,21 @@ impl MeasurementTable<'_> {
 
     /// Repeats recorded requests at the same nodes and times. The decisions have to be the same.
     fn recorded(&mut self) {
-        let rate = Rate { count: 20, per: Duration::from_secs(60) };
-        let loopback = LimitNetworkOptions { near: (100, 1_500), far: (100, 1_500), ..RELIABLE };
-        let mut cluster =
-            LimitCluster::new(LimitClusterSetup { rate, burst: 5, network: loopback, ..LimitClusterSetup::new(self.seed, 5, 2) });
+        let rate = Rate {
+            count: 20,
+            per: Duration::from_secs(60),
+        };
+        let loopback = LimitNetworkOptions {
+            near: (100, 1_500),
+            far: (100, 1_500),
+            ..RELIABLE
+        };
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate,
+            burst: 5,
+            network: loopback,
+            ..LimitClusterSetup::new(self.seed, 5, 2)
+        });
         let no_requests = evenly(0.0, 5);
         let mut requests = 0;
         let mut wrong = 0;
@@ -242,14 +316,24 @@ impl MeasurementTable<'_> {
             let millis = words.next();
             let name = words.next().unwrap_or_default();
             let status = words.next();
-            let millis: u64 = millis.and_then(|millis| millis.parse().ok()).expect("a line begins with a time");
-            let node = ["eu-1", "us-1", "eu-2", "us-2", "eu-3"].iter().position(|known| *known == name).expect("it is one of the five");
+            let millis: u64 = millis
+                .and_then(|millis| millis.parse().ok())
+                .expect("a line begins with a time");
+            let node = ["eu-1", "us-1", "eu-2", "us-2", "eu-3"]
+                .iter()
+                .position(|known| *known == name)
+                .expect("it is one of the five");
             // The first request must not come before the first millisecond has passed.
             cluster.run(Duration::from_millis(millis + 1), &no_requests);
             requests += 1;
             wrong += u32::from(cluster.ask(node) != (status == Some("200")));
         }
-        self.row(&format!("{requests} requests that real processes decided"), "decided otherwise", 0.0..=0.0, f64::from(wrong));
+        self.row(
+            &format!("{requests} requests that real processes decided"),
+            "decided otherwise",
+            0.0..=0.0,
+            f64::from(wrong),
+        );
     }
 
     fn cut(&mut self) {
@@ -262,8 +346,18 @@ impl MeasurementTable<'_> {
         cluster.heal();
         cluster.run(seconds(50.0), &load);
         let what = "one region of three cut off, demand as before";
-        self.row(what, "while it is", 0.97..=1.03, cluster.log.admitted(15.0, 35.0) / 20_000.0);
-        self.row(what, "the least second after it", 0.9..=1.1, cluster.log.windows(1.0, 35.0, 45.0).0 / 1_000.0);
+        self.row(
+            what,
+            "while it is",
+            0.97..=1.03,
+            cluster.log.admitted(15.0, 35.0) / 20_000.0,
+        );
+        self.row(
+            what,
+            "the least second after it",
+            0.9..=1.1,
+            cluster.log.windows(1.0, 35.0, 45.0).0 / 1_000.0,
+        );
     }
 
     /// The same demand as in `bench/cluster.py cut`.
@@ -275,8 +369,18 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(45.0), &load);
         let (least, most) = cluster.log.windows(1.0, 15.0, 45.0);
         let what = "two regions of five nodes cut from each other";
-        self.row(what, "any second while they are", 0.95..=1.05, most / 1_000.0);
-        self.row(what, "the least second while they are", 0.95..=1.05, least / 1_000.0);
+        self.row(
+            what,
+            "any second while they are",
+            0.95..=1.05,
+            most / 1_000.0,
+        );
+        self.row(
+            what,
+            "the least second while they are",
+            0.95..=1.05,
+            least / 1_000.0,
+        );
     }
 
     /// All connections hang for 0.7 s, repeatedly.
@@ -291,36 +395,71 @@ impl MeasurementTable<'_> {
         let what = format!("links hang for 0.7 s of every 5 s, 5 nodes, {regions} regions");
         let (least, most) = cluster.log.windows(1.0, 10.0, 40.0);
         self.row(&what, "any second", 0.95..=1.05, most / 1_000.0);
-        self.row(&what, "the least of any second", 0.95..=1.05, least / 1_000.0);
+        self.row(
+            &what,
+            "the least of any second",
+            0.95..=1.05,
+            least / 1_000.0,
+        );
     }
 
     /// The worst case: one region uses the whole rate when all regions are cut off, and then all want it.
     fn isolated(&mut self, regions: usize) {
         let mut cluster = self.cluster(30, regions, RELIABLE);
-        let one: RequestRate = Box::new(move |node, _| if node % regions == 0 { 400.0 } else { 0.0 });
+        let one: RequestRate =
+            Box::new(move |node, _| if node % regions == 0 { 400.0 } else { 0.0 });
         let all = evenly(5_000.0, 30);
         cluster.run(seconds(10.0), &one);
-        (0..regions).flat_map(|one| (0..one).map(move |other| (one, other))).for_each(|(one, other)| cluster.cut(one, other));
+        (0..regions)
+            .flat_map(|one| (0..one).map(move |other| (one, other)))
+            .for_each(|(one, other)| cluster.cut(one, other));
         cluster.run(seconds(12.0), &one);
         cluster.run(seconds(30.0), &all);
         cluster.heal();
         cluster.run(seconds(45.0), &all);
         let what = format!("all {regions} regions cut off, demand moves everywhere");
         let most = 2.0 - 1.0 / regions as f64;
-        self.row(&what, "while they are", 1.0..=(most * 100.0).ceil() / 100.0, cluster.log.admitted(15.0, 30.0) / 15_000.0);
-        self.row(&what, "the least second after it", 0.9..=2.0, cluster.log.windows(1.0, 30.0, 45.0).0 / 1_000.0);
-        self.row(&what, "from a second after it on", 0.95..=1.05, cluster.log.admitted(31.0, 41.0) / 10_000.0);
+        self.row(
+            &what,
+            "while they are",
+            1.0..=(most * 100.0).ceil() / 100.0,
+            cluster.log.admitted(15.0, 30.0) / 15_000.0,
+        );
+        self.row(
+            &what,
+            "the least second after it",
+            0.9..=2.0,
+            cluster.log.windows(1.0, 30.0, 45.0).0 / 1_000.0,
+        );
+        self.row(
+            &what,
+            "from a second after it on",
+            0.95..=1.05,
+            cluster.log.admitted(31.0, 41.0) / 10_000.0,
+        );
     }
 
     /// The key is new when all regions are cut off, so no region knows the demand of the others.
     fn new_key_while_cut(&mut self) {
         let mut cluster = self.cluster(30, 3, RELIABLE);
         cluster.run(seconds(10.0), &evenly(0.0, 30));
-        (0..3).flat_map(|one| (0..one).map(move |other| (one, other))).for_each(|(one, other)| cluster.cut(one, other));
+        (0..3)
+            .flat_map(|one| (0..one).map(move |other| (one, other)))
+            .for_each(|(one, other)| cluster.cut(one, other));
         cluster.run(seconds(40.0), &evenly(5_000.0, 30));
         let what = "all 3 regions cut off, and a new key for all of them";
-        self.row(what, "until members have noticed", 1.0..=3.05, cluster.log.admitted(11.0, 16.0) / 5_000.0);
-        self.row(what, "from a second after that on", 0.95..=1.05, cluster.log.admitted(17.0, 40.0) / 23_000.0);
+        self.row(
+            what,
+            "until members have noticed",
+            1.0..=3.05,
+            cluster.log.admitted(11.0, 16.0) / 5_000.0,
+        );
+        self.row(
+            what,
+            "from a second after that on",
+            0.95..=1.05,
+            cluster.log.admitted(17.0, 40.0) / 23_000.0,
+        );
     }
 
     /// The owners of all regions and three other nodes die, which the others notice after two seconds.
@@ -328,7 +467,9 @@ impl MeasurementTable<'_> {
         let mut cluster = self.cluster(30, 3, RELIABLE);
         let load = evenly(3_000.0, 30);
         cluster.run(seconds(10.0), &load);
-        let mut dead: Vec<usize> = (0..3).filter_map(|region| cluster.owner_of(region)).collect();
+        let mut dead: Vec<usize> = (0..3)
+            .filter_map(|region| cluster.owner_of(region))
+            .collect();
         for other in [3, 10, 20] {
             if !dead.contains(&other) {
                 dead.push(other);
@@ -343,26 +484,79 @@ impl MeasurementTable<'_> {
         cluster.update_visibility();
         cluster.run(seconds(35.0), &load);
         let what = "the owners and three more of 30 nodes die";
-        self.row(what, "the least second of it", 0.6..=1.0, cluster.log.windows(1.0, 10.0, 16.0).0 / 1_000.0);
-        self.row(what, "from five seconds on", 0.97..=1.03, cluster.log.admitted(15.0, 25.0) / 10_000.0);
+        self.row(
+            what,
+            "the least second of it",
+            0.6..=1.0,
+            cluster.log.windows(1.0, 10.0, 16.0).0 / 1_000.0,
+        );
+        self.row(
+            what,
+            "from five seconds on",
+            0.97..=1.03,
+            cluster.log.admitted(15.0, 25.0) / 10_000.0,
+        );
         // Each of the six nodes starts with a full burst.
-        self.row("they come back", "the most of any second", 0.9..=1.7, cluster.log.windows(1.0, 25.0, 35.0).1 / 1_000.0);
-        self.row("they come back", "from three seconds after it on", 0.95..=1.05, cluster.log.admitted(28.0, 35.0) / 7_000.0);
+        self.row(
+            "they come back",
+            "the most of any second",
+            0.9..=1.7,
+            cluster.log.windows(1.0, 25.0, 35.0).1 / 1_000.0,
+        );
+        self.row(
+            "they come back",
+            "from three seconds after it on",
+            0.95..=1.05,
+            cluster.log.admitted(28.0, 35.0) / 7_000.0,
+        );
     }
 
     fn two_owners(&mut self) {
         let mut cluster = self.cluster(12, 1, RELIABLE);
         let load = evenly(3_000.0, 12);
         cluster.run(seconds(10.0), &load);
-        (0..12).for_each(|node| cluster.set_visible(node, if node < 6 { (0..6).collect() } else { (6..12).collect() }));
+        (0..12).for_each(|node| {
+            cluster.set_visible(
+                node,
+                if node < 6 {
+                    (0..6).collect()
+                } else {
+                    (6..12).collect()
+                },
+            )
+        });
         cluster.run(seconds(25.0), &load);
-        self.row("two halves of a region, each with its owner", "while it is so", 0.95..=1.5, cluster.log.admitted(10.0, 25.0) / 15_000.0);
-        (0..12).for_each(|node| cluster.set_visible(node, if node < 8 { (0..8).collect() } else { (8..12).collect() }));
+        self.row(
+            "two halves of a region, each with its owner",
+            "while it is so",
+            0.95..=1.5,
+            cluster.log.admitted(10.0, 25.0) / 15_000.0,
+        );
+        (0..12).for_each(|node| {
+            cluster.set_visible(
+                node,
+                if node < 8 {
+                    (0..8).collect()
+                } else {
+                    (8..12).collect()
+                },
+            )
+        });
         cluster.run(seconds(40.0), &load);
-        self.row("two thirds and a third of a region", "while it is so", 0.95..=1.5, cluster.log.admitted(26.0, 40.0) / 14_000.0);
+        self.row(
+            "two thirds and a third of a region",
+            "while it is so",
+            0.95..=1.5,
+            cluster.log.admitted(26.0, 40.0) / 14_000.0,
+        );
         cluster.update_visibility();
         cluster.run(seconds(50.0), &load);
-        self.row("one owner again", "ten seconds after it", 0.9..=1.05, cluster.log.admitted(40.0, 50.0) / 10_000.0);
+        self.row(
+            "one owner again",
+            "ten seconds after it",
+            0.9..=1.05,
+            cluster.log.admitted(40.0, 50.0) / 10_000.0,
+        );
     }
 
     fn changed_rate(&mut self) {
@@ -373,12 +567,25 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(25.0), &load);
         cluster.change_rate(per_second(2_000), 200);
         cluster.run(seconds(40.0), &load);
-        self.row("the rate is halved", "from a second after it on", 0.98..=1.02, cluster.log.admitted(11.0, 25.0) / 7_000.0);
-        self.row("and made four times as much", "from a second after it on", 0.98..=1.02, cluster.log.admitted(26.0, 40.0) / 28_000.0);
+        self.row(
+            "the rate is halved",
+            "from a second after it on",
+            0.98..=1.02,
+            cluster.log.admitted(11.0, 25.0) / 7_000.0,
+        );
+        self.row(
+            "and made four times as much",
+            "from a second after it on",
+            0.98..=1.02,
+            cluster.log.admitted(26.0, 40.0) / 28_000.0,
+        );
     }
     /// Two of three regions cannot reach each other, or only in one direction. The third relays their messages.
     fn cut_in_part(&mut self) {
-        for (what, one_way) in [("two of three regions cannot reach each other", false), ("one cannot reach another one", true)] {
+        for (what, one_way) in [
+            ("two of three regions cannot reach each other", false),
+            ("one cannot reach another one", true),
+        ] {
             let mut cluster = self.cluster(30, 3, RELIABLE);
             let load = evenly(3_000.0, 30);
             cluster.run(seconds(10.0), &load);
@@ -396,13 +603,22 @@ impl MeasurementTable<'_> {
         cluster.run(seconds(10.0), &load);
         cluster.cut_one_way(0, 1);
         cluster.run(seconds(30.0), &load);
-        self.row("one of two regions does not hear the other", "while it is so", 0.75..=1.5, cluster.log.admitted(10.0, 30.0) / 20_000.0);
+        self.row(
+            "one of two regions does not hear the other",
+            "while it is so",
+            0.75..=1.5,
+            cluster.log.admitted(10.0, 30.0) / 20_000.0,
+        );
     }
 
     /// The share of a dead region is reserved for some time and then goes to the others.
     fn dead_region(&mut self) {
         let rate = per_second(200);
-        let mut cluster = LimitCluster::new(LimitClusterSetup { rate, burst: 20, ..LimitClusterSetup::new(self.seed, 9, 3) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate,
+            burst: 20,
+            ..LimitClusterSetup::new(self.seed, 9, 3)
+        });
         let load = evenly(600.0, 9);
         cluster.run(seconds(10.0), &load);
         (0..9).step_by(3).for_each(|node| cluster.kill(node));
@@ -410,13 +626,26 @@ impl MeasurementTable<'_> {
         cluster.cut(0, 2);
         cluster.run(seconds(240.0), &load);
         let what = "a region of three dies";
-        self.row(what, "in the first minute", 0.64..=0.72, cluster.log.admitted(12.0, 60.0) / 9_600.0);
-        self.row(what, "in the fourth", 0.97..=1.03, cluster.log.admitted(200.0, 240.0) / 8_000.0);
+        self.row(
+            what,
+            "in the first minute",
+            0.64..=0.72,
+            cluster.log.admitted(12.0, 60.0) / 9_600.0,
+        );
+        self.row(
+            what,
+            "in the fourth",
+            0.97..=1.03,
+            cluster.log.admitted(200.0, 240.0) / 8_000.0,
+        );
     }
 
     /// Half of the requests are refused for another reason after the limit has granted them, and give their tokens back.
     fn refused_elsewhere(&mut self) {
-        let mut cluster = LimitCluster::new(LimitClusterSetup { refused_elsewhere: 500, ..LimitClusterSetup::new(self.seed, 30, 3) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            refused_elsewhere: 500,
+            ..LimitClusterSetup::new(self.seed, 30, 3)
+        });
         cluster.run(seconds(25.0), &evenly(4_000.0, 30));
         let (least, most) = cluster.log.windows(10.0, 5.0, 25.0);
         let what = "every second request gives its token back";
@@ -426,15 +655,26 @@ impl MeasurementTable<'_> {
 
     /// Like `refused_elsewhere`, but with a single node, where the tokens return to the node's own bucket.
     fn refused_elsewhere_alone(&mut self) {
-        let mut cluster = LimitCluster::new(LimitClusterSetup { refused_elsewhere: 500, ..LimitClusterSetup::new(self.seed, 1, 1) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            refused_elsewhere: 500,
+            ..LimitClusterSetup::new(self.seed, 1, 1)
+        });
         cluster.run(seconds(25.0), &evenly(4_000.0, 1));
         let (_, most) = cluster.log.windows(10.0, 5.0, 25.0);
-        self.row("every second request gives its token back, one node", "any ten seconds", 0.98..=1.01, most / 10_000.0);
+        self.row(
+            "every second request gives its token back, one node",
+            "any ten seconds",
+            0.98..=1.01,
+            most / 10_000.0,
+        );
     }
 
     /// Refused callers retry up to five times, so that there are several times as many requests as callers want.
     fn retrying_callers(&mut self) {
-        let mut cluster = LimitCluster::new(LimitClusterSetup { retries: 5, ..LimitClusterSetup::new(self.seed, 30, 3) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            retries: 5,
+            ..LimitClusterSetup::new(self.seed, 30, 3)
+        });
         cluster.run(seconds(10.0), &evenly(800.0, 30));
         cluster.run(seconds(25.0), &evenly(2_000.0, 30));
         cluster.run(seconds(40.0), &evenly(800.0, 30));
@@ -443,12 +683,20 @@ impl MeasurementTable<'_> {
         self.row(what, "any ten seconds", 0.98..=1.02, most / 10_000.0);
         self.row(what, "the least of any ten", 0.98..=1.02, least / 10_000.0);
         let admitted = cluster.log.admitted(28.0, 40.0) / cluster.log.ideal(28.0, 40.0);
-        self.row("and less than the rate again", "of what one bucket admits", 0.97..=1.02, admitted);
+        self.row(
+            "and less than the rate again",
+            "of what one bucket admits",
+            0.97..=1.02,
+            admitted,
+        );
     }
 
     /// Redis counts the limit, fails, and comes back with its data.
     fn redis_store(&mut self) {
-        let mut cluster = LimitCluster::new(LimitClusterSetup { backend: LimitBackend::Redis, ..LimitClusterSetup::new(self.seed, 30, 3) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            backend: LimitBackend::Redis,
+            ..LimitClusterSetup::new(self.seed, 30, 3)
+        });
         let load = evenly(3_000.0, 30);
         cluster.run(seconds(15.0), &load);
         cluster.store_answers = false;
@@ -456,31 +704,77 @@ impl MeasurementTable<'_> {
         cluster.store_answers = true;
         cluster.run(seconds(45.0), &load);
         let what = "a Redis counts";
-        self.row(what, "any second", 0.99..=1.01, cluster.log.windows(1.0, 1.0, 15.0).1 / 1_000.0);
-        self.row("it is lost", "the most of any second", 0.9..=2.0, cluster.log.windows(1.0, 15.0, 30.0).1 / 1_000.0);
-        self.row("it is lost", "from five seconds on", 0.98..=1.02, cluster.log.admitted(20.0, 30.0) / 10_000.0);
-        self.row("and is back", "the most of any second", 0.9..=1.2, cluster.log.windows(1.0, 30.0, 45.0).1 / 1_000.0);
+        self.row(
+            what,
+            "any second",
+            0.99..=1.01,
+            cluster.log.windows(1.0, 1.0, 15.0).1 / 1_000.0,
+        );
+        self.row(
+            "it is lost",
+            "the most of any second",
+            0.9..=2.0,
+            cluster.log.windows(1.0, 15.0, 30.0).1 / 1_000.0,
+        );
+        self.row(
+            "it is lost",
+            "from five seconds on",
+            0.98..=1.02,
+            cluster.log.admitted(20.0, 30.0) / 10_000.0,
+        );
+        self.row(
+            "and is back",
+            "the most of any second",
+            0.9..=1.2,
+            cluster.log.windows(1.0, 30.0, 45.0).1 / 1_000.0,
+        );
     }
 
     /// Each caller has its own bucket and sends twice its rate, spread over all nodes.
     fn many_callers(&mut self) {
         let callers = 300;
         let rate = per_second(10);
-        let mut cluster = LimitCluster::new(LimitClusterSetup { callers, rate, burst: 10, ..LimitClusterSetup::new(self.seed, 10, 2) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            callers,
+            rate,
+            burst: 10,
+            ..LimitClusterSetup::new(self.seed, 10, 2)
+        });
         cluster.run(seconds(15.0), &evenly(20.0 * callers as f64, 10));
         let what = "300 callers at 10 nodes, each at twice its rate";
-        self.row(what, "of what one bucket admits", 0.95..=1.05, cluster.log.admitted(3.0, 15.0) / cluster.log.ideal(3.0, 15.0));
-        self.row(what, "KB/s a node and caller", 0.0..=1.0, cluster.log.bytes as f64 / 10.0 / callers as f64 / 15.0 / 1_000.0);
+        self.row(
+            what,
+            "of what one bucket admits",
+            0.95..=1.05,
+            cluster.log.admitted(3.0, 15.0) / cluster.log.ideal(3.0, 15.0),
+        );
+        self.row(
+            what,
+            "KB/s a node and caller",
+            0.0..=1.0,
+            cluster.log.bytes as f64 / 10.0 / callers as f64 / 15.0 / 1_000.0,
+        );
     }
 
     /// Every ten seconds each node gets two requests, all in the same millisecond, so that no node knows what the others admit.
     fn strict(&mut self, network: LimitNetworkOptions, least: f64) {
-        let strict = Some(StrictMode { within: StrictScope::Cluster, wait: Duration::from_millis(300) });
+        let strict = Some(StrictMode {
+            within: StrictScope::Cluster,
+            wait: Duration::from_millis(300),
+        });
         let lost = network.lost / 10;
-        let rate = Rate { count: 60, per: Duration::from_secs(60) };
+        let rate = Rate {
+            count: 60,
+            per: Duration::from_secs(60),
+        };
         let nodes = 30;
-        let mut cluster =
-            LimitCluster::new(LimitClusterSetup { rate, burst: 10, network, strict, ..LimitClusterSetup::new(self.seed, nodes, 3) });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate,
+            burst: 10,
+            network,
+            strict,
+            ..LimitClusterSetup::new(self.seed, nodes, 3)
+        });
         for round in 0..15 {
             cluster.run(seconds(10.0 * f64::from(round)), &evenly(0.0, nodes));
             for asked in 0..2 * nodes {
@@ -495,46 +789,92 @@ impl MeasurementTable<'_> {
 
     /// A limit of ten per second whose owner is in another region than most callers.
     fn strict_steady(&mut self, asked: f64) {
-        let strict = Some(StrictMode { within: StrictScope::Cluster, wait: Duration::from_millis(300) });
-        let mut cluster =
-            LimitCluster::new(LimitClusterSetup { rate: per_second(10), burst: 10, strict, ..LimitClusterSetup::new(self.seed, 3, 3) });
+        let strict = Some(StrictMode {
+            within: StrictScope::Cluster,
+            wait: Duration::from_millis(300),
+        });
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate: per_second(10),
+            burst: 10,
+            strict,
+            ..LimitClusterSetup::new(self.seed, 3, 3)
+        });
         cluster.run(seconds(60.0), &evenly(asked, 3));
         cluster.run(seconds(61.0), &evenly(0.0, 3));
         let admitted = cluster.log.admitted(0.0, 61.0) / cluster.log.ideal(0.0, 61.0);
-        self.row(&format!("strict, 10 a second, asked for {asked}"), "of what one bucket admits", 0.98..=1.01, admitted);
+        self.row(
+            &format!("strict, 10 a second, asked for {asked}"),
+            "of what one bucket admits",
+            0.98..=1.01,
+            admitted,
+        );
     }
 
     /// All nodes share the quota of a day. After a partition each side continues with what was left.
     fn quotas(&mut self) {
         let cluster = |quota, network| {
-            LimitCluster::new(LimitClusterSetup { quota: Some(quota), network, ..LimitClusterSetup::new(self.seed, 30, 3) })
+            LimitCluster::new(LimitClusterSetup {
+                quota: Some(quota),
+                network,
+                ..LimitClusterSetup::new(self.seed, 30, 3)
+            })
         };
         let mut rows = Vec::new();
         for (network, lost, most) in [(RELIABLE, 0, 1.1), (unreliable(), 10, 1.2)] {
             let mut cluster = cluster(5_000, network);
             cluster.run(seconds(20.0), &evenly(500.0, 30));
             let what = format!("5,000 a day, 500 a second at 30 nodes, {lost} % lost");
-            rows.push((what, "of the quota", 1.0..=most, cluster.log.admitted(0.0, 20.0) / 5_000.0));
+            rows.push((
+                what,
+                "of the quota",
+                1.0..=most,
+                cluster.log.admitted(0.0, 20.0) / 5_000.0,
+            ));
         }
         let mut roaming = cluster(50, RELIABLE);
         for turn in 0..100 {
             roaming.run(roaming.now + seconds(0.4), &evenly(0.0, 30));
             roaming.ask(turn % 30);
         }
-        rows.push(("50 a day, at one node after the other".into(), "of the quota", 1.0..=1.0, roaming.log.admitted(0.0, 41.0) / 50.0));
+        rows.push((
+            "50 a day, at one node after the other".into(),
+            "of the quota",
+            1.0..=1.0,
+            roaming.log.admitted(0.0, 41.0) / 50.0,
+        ));
         let mut cluster = cluster(5_000, RELIABLE);
         let load = evenly(500.0, 30);
         cluster.run(seconds(5.0), &load);
-        [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(one, other)| cluster.cut(one, other));
+        [(0, 1), (0, 2), (1, 2)]
+            .into_iter()
+            .for_each(|(one, other)| cluster.cut(one, other));
         cluster.run(seconds(30.0), &load);
         cluster.heal();
         cluster.run(seconds(40.0), &load);
         let what = "all 3 regions cut off with half of a quota left";
-        rows.push((what.into(), "of the quota", 1.0..=2.3, cluster.log.admitted(0.0, 40.0) / 5_000.0));
-        rows.push((what.into(), "after it", 0.0..=0.0, cluster.log.admitted(32.0, 40.0)));
+        rows.push((
+            what.into(),
+            "of the quota",
+            1.0..=2.3,
+            cluster.log.admitted(0.0, 40.0) / 5_000.0,
+        ));
+        rows.push((
+            what.into(),
+            "after it",
+            0.0..=0.0,
+            cluster.log.admitted(32.0, 40.0),
+        ));
         (0..30).for_each(|node| cluster.restart_with_quotas(node));
         cluster.run(seconds(50.0), &load);
-        rows.push(("all nodes are restarted once it is used up".into(), "after it", 0.0..=0.0, cluster.log.admitted(40.0, 50.0)));
-        rows.into_iter().for_each(|(what, measure, promised, measured)| self.row(&what, measure, promised, measured));
+        rows.push((
+            "all nodes are restarted once it is used up".into(),
+            "after it",
+            0.0..=0.0,
+            cluster.log.admitted(40.0, 50.0),
+        ));
+        rows.into_iter()
+            .for_each(|(what, measure, promised, measured)| {
+                self.row(&what, measure, promised, measured)
+            });
     }
 }

@@ -16,8 +16,8 @@ use cluster::{
     lock,
     peer_authenticator::{InsecureAuthenticator, PeerIdentity},
     peers::{
-        AskReply, AskRequest, DialTarget, EnrolReply, EnrolRequest, Frame, LinkEndReason, LinkRefusal, LocalPeer, PeerHandler, PeerInfo,
-        PeerOptions, Peers, Reason, Refusal, Ring,
+        AskReply, AskRequest, DialTarget, EnrolReply, EnrolRequest, Frame, LinkEndReason,
+        LinkRefusal, LocalPeer, PeerHandler, PeerInfo, PeerOptions, Peers, Reason, Refusal, Ring,
     },
 };
 use std::{
@@ -44,8 +44,14 @@ impl EventLog {
 
 impl PeerHandler for EventLog {
     fn on_frame(&self, from: &PeerInfo, frame: Frame) {
-        let Frame::Gossip { ring, bytes } = frame else { return };
-        self.note(format!("{} says {} to the {ring:?}", from.node, String::from_utf8_lossy(&bytes)));
+        let Frame::Gossip { ring, bytes } = frame else {
+            return;
+        };
+        self.note(format!(
+            "{} says {} to the {ring:?}",
+            from.node,
+            String::from_utf8_lossy(&bytes)
+        ));
     }
 
     fn on_link_up(&self, peer: &PeerInfo) {
@@ -70,11 +76,27 @@ impl PeerHandler for EventLog {
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply> {
         let body = format!("{} asked for {}", from.node, ask.path);
-        Box::pin(async move { AskReply { status: 200, content_type: "text/plain".into(), body: body.into() } })
+        Box::pin(async move {
+            AskReply {
+                status: 200,
+                content_type: "text/plain".into(),
+                body: body.into(),
+            }
+        })
     }
 
-    fn enrol(&self, _: Option<&PeerIdentity>, _: EnrolRequest) -> BoxFuture<'_, Result<EnrolReply, Refusal>> {
-        Box::pin(async { Err(Refusal { reason: Reason::Unable.into(), side: None, message: "this node issues no certificates".into() }) })
+    fn enrol(
+        &self,
+        _: Option<&PeerIdentity>,
+        _: EnrolRequest,
+    ) -> BoxFuture<'_, Result<EnrolReply, Refusal>> {
+        Box::pin(async {
+            Err(Refusal {
+                reason: Reason::Unable.into(),
+                side: None,
+                message: "this node issues no certificates".into(),
+            })
+        })
     }
 }
 
@@ -102,9 +124,18 @@ fn run(seed: u64, until: Duration) -> LinkRun {
         .tcp_capacity(1_024)
         .rng_seed(rng.draw());
     let mut sim = builder.build();
-    let addresses: Vec<SocketAddr> = NODES.iter().map(|name| SocketAddr::new(sim.lookup(*name), PORT)).collect();
-    let targets: Vec<DialTarget> =
-        NODES.iter().zip(&addresses).map(|(name, address)| DialTarget { name: (*name).into(), address: *address }).collect();
+    let addresses: Vec<SocketAddr> = NODES
+        .iter()
+        .map(|name| SocketAddr::new(sim.lookup(*name), PORT))
+        .collect();
+    let targets: Vec<DialTarget> = NODES
+        .iter()
+        .zip(&addresses)
+        .map(|(name, address)| DialTarget {
+            name: (*name).into(),
+            address: *address,
+        })
+        .collect();
 
     let mut nodes = Vec::new();
     for (name, address) in NODES.into_iter().zip(addresses) {
@@ -122,7 +153,13 @@ fn run(seed: u64, until: Duration) -> LinkRun {
             build: "0".into(),
         };
         let trust = Arc::new(InsecureAuthenticator::new(name, Some("eu".into())));
-        let peers = Peers::new(Arc::new(world.clone()), trust, me, Arc::clone(&events) as Arc<dyn PeerHandler>, PeerOptions::default());
+        let peers = Peers::new(
+            Arc::new(world.clone()),
+            trust,
+            me,
+            Arc::clone(&events) as Arc<dyn PeerHandler>,
+            PeerOptions::default(),
+        );
         peers.set_targets(targets.clone());
         let answers = Arc::new(Mutex::new(Vec::new()));
         nodes.push((peers.clone(), events, Arc::clone(&answers)));
@@ -136,11 +173,27 @@ fn run(seed: u64, until: Duration) -> LinkRun {
                 let listener = world.listen(SocketAddr::from(([0, 0, 0, 0], PORT))).await?;
                 let talk = async {
                     sleep(Duration::from_secs(2)).await;
-                    for target in all_targets.iter().filter(|target| *target.name != *peers.me().node) {
+                    for target in all_targets
+                        .iter()
+                        .filter(|target| *target.name != *peers.me().node)
+                    {
                         let bytes = Bytes::from(format!("hello {}", target.name));
-                        assert!(peers.send_to_address(target.address, Frame::Gossip { ring: Ring::Region, bytes }), "there is a link");
-                        let ask =
-                            AskRequest { to: target.name.to_string(), path: "/v1/members".into(), query: String::new(), hops_left: 1 };
+                        assert!(
+                            peers.send_to_address(
+                                target.address,
+                                Frame::Gossip {
+                                    ring: Ring::Region,
+                                    bytes
+                                }
+                            ),
+                            "there is a link"
+                        );
+                        let ask = AskRequest {
+                            to: target.name.to_string(),
+                            path: "/v1/members".into(),
+                            query: String::new(),
+                            hops_left: 1,
+                        };
                         let reply = peers.ask(&target.name, ask).await.expect("it answers");
                         lock(&answers).push(String::from_utf8_lossy(&reply.body).into_owned());
                     }
@@ -168,14 +221,23 @@ fn run(seed: u64, until: Duration) -> LinkRun {
         let views = peers.links();
         let dialed = views.iter().map(|link| {
             let pair = (node.to_owned(), link.peer.node.to_string());
-            if link.dialed_by_us { pair } else { (pair.1, pair.0) }
+            if link.dialed_by_us {
+                pair
+            } else {
+                (pair.1, pair.0)
+            }
         });
         let ways = views.iter().filter_map(|link| link.round_trip).collect();
         links.push((dialed.collect(), ways));
         answers.extend(lock(&asked).clone());
     }
     drop(sim);
-    LinkRun { trace: trace.take(), events, links, answers }
+    LinkRun {
+        trace: trace.take(),
+        events,
+        links,
+        answers,
+    }
 }
 
 #[test]
@@ -184,16 +246,41 @@ fn nodes_that_dial_each_other_have_one_working_link_per_pair() {
     for ((node, events), (dialed, ways)) in NODES.into_iter().zip(&run.events).zip(&run.links) {
         let others: Vec<&str> = NODES.into_iter().filter(|other| *other != node).collect();
         for other in &others {
-            assert!(events.contains(&format!("{other} says hello {node} to the Region")), "{node}: {events:?}");
-            assert_eq!(events.iter().filter(|event| **event == format!("{other} linked")).count(), 1, "{node}: {events:?}");
+            assert!(
+                events.contains(&format!("{other} says hello {node} to the Region")),
+                "{node}: {events:?}"
+            );
+            assert_eq!(
+                events
+                    .iter()
+                    .filter(|event| **event == format!("{other} linked"))
+                    .count(),
+                1,
+                "{node}: {events:?}"
+            );
         }
-        assert!(!events.iter().any(|event| event.contains("lost") || event.contains("refused")), "{node}: {events:?}");
+        assert!(
+            !events
+                .iter()
+                .any(|event| event.contains("lost") || event.contains("refused")),
+            "{node}: {events:?}"
+        );
         // The node with the smaller name dials first.
-        let pairs = others
-            .iter()
-            .map(|other| if *other < node { (other.to_string(), node.to_owned()) } else { (node.to_owned(), other.to_string()) });
+        let pairs = others.iter().map(|other| {
+            if *other < node {
+                (other.to_string(), node.to_owned())
+            } else {
+                (node.to_owned(), other.to_string())
+            }
+        });
         assert_eq!(*dialed, pairs.collect::<BTreeSet<_>>());
-        assert!(ways.len() == 2 && ways.iter().all(|way| *way >= Duration::from_millis(2) && *way <= 2 * LATENCY_MAX), "{ways:?}");
+        assert!(
+            ways.len() == 2
+                && ways
+                    .iter()
+                    .all(|way| *way >= Duration::from_millis(2) && *way <= 2 * LATENCY_MAX),
+            "{ways:?}"
+        );
     }
     assert_eq!(run.answers.len(), 6);
     assert_eq!(run.answers[0], "a asked for /v1/members");
@@ -204,7 +291,11 @@ fn the_seed_determines_every_byte_between_peers() {
     let trace = |seed| {
         let whole = crate::run_on_new_thread(seed, move || run(seed, Duration::from_secs(3))).trace;
         // The order in which a stopped host drops its connections does not depend on the code under test.
-        whole.split("   3000.000").next().unwrap_or_default().to_owned()
+        whole
+            .split("   3000.000")
+            .next()
+            .unwrap_or_default()
+            .to_owned()
     };
     let one = trace(1);
     let again = trace(1);

@@ -16,7 +16,10 @@ use crate::{
     world::{HostNames, SimWorld},
 };
 use cluster::{
-    gossip::{Gossip, GossipEndReason, GossipIdentity, GossipRejections, GossipSender, GossipTraffic, Membership},
+    gossip::{
+        Gossip, GossipEndReason, GossipIdentity, GossipRejections, GossipSender, GossipTraffic,
+        Membership,
+    },
     lock,
     member::{MemberInfo, MemberState},
     topology,
@@ -67,11 +70,22 @@ impl ClusterSize {
     }
 }
 
-pub(crate) const DEFAULT_SIZE: ClusterSize = ClusterSize { nodes: 24, regions: 3 };
+pub(crate) const DEFAULT_SIZE: ClusterSize = ClusterSize {
+    nodes: 24,
+    regions: 3,
+};
 
 /// Runs the scenario on its own clock. Returns a summary and the broken invariants.
-pub(super) fn run(seed: u64, size: ClusterSize, trace: &Trace, history: &History) -> (String, Vec<Violation>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+pub(super) fn run(
+    seed: u64,
+    size: ClusterSize,
+    trace: &Trace,
+    history: &History,
+) -> (String, Vec<Violation>) {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     let runtime = runtime.expect("a runtime without sockets can always be built");
     let mut cluster = GossipCluster::new(seed, size, trace.clone());
     runtime.block_on(cluster.run());
@@ -79,7 +93,12 @@ pub(super) fn run(seed: u64, size: ClusterSize, trace: &Trace, history: &History
     if let Some(panic) = history.record().panics.first() {
         violations.push(Violation::new(9, "nothing panics", panic.clone()));
     }
-    let summary = format!("{} nodes in {} regions, {} restarts of gossip by itself", size.nodes, size.regions, cluster.ended.total());
+    let summary = format!(
+        "{} nodes in {} regions, {} restarts of gossip by itself",
+        size.nodes,
+        size.regions,
+        cluster.ended.total()
+    );
     (summary, violations)
 }
 
@@ -141,22 +160,43 @@ impl GossipEndCounts {
 
 impl GossipCluster {
     fn new(seed: u64, size: ClusterSize, trace: Trace) -> Self {
-        let options = GossipNetworkOptions { lost_one_in: 50, near: 200..=2_000, far: 30_000..=60_000 };
+        let options = GossipNetworkOptions {
+            lost_one_in: 50,
+            near: 200..=2_000,
+            far: 30_000..=60_000,
+        };
         let slot = |number: u16| {
             let region = number % u16::from(size.regions);
             let place = number / u16::from(size.regions);
             let [_, region] = region.to_be_bytes();
             let [high, low] = place.to_be_bytes();
             let address = SocketAddr::from(([10, region, high, low], 7400));
-            let sender = GossipSender { node: format!("r{region}-node-{place:03}").into(), region: format!("r{region}").into(), address };
-            MemberSlot { sender, zone: format!("z{}", place % 3).into(), process: None, before: GossipTraffic::default() }
+            let sender = GossipSender {
+                node: format!("r{region}-node-{place:03}").into(),
+                region: format!("r{region}").into(),
+                address,
+            };
+            MemberSlot {
+                sender,
+                zone: format!("z{}", place % 3).into(),
+                process: None,
+                before: GossipTraffic::default(),
+            }
         };
         Self {
             size,
-            world: Arc::new(SimWorld::new("node", seed, usize::MAX, HostNames::new(), trace.clone())),
+            world: Arc::new(SimWorld::new(
+                "node",
+                seed,
+                usize::MAX,
+                HostNames::new(),
+                trace.clone(),
+            )),
             net: GossipNetwork::new(seed, options),
             rng: SeededRng::of(seed, "membership"),
-            slots: (0..size.nodes + u16::from(size.regions)).map(slot).collect(),
+            slots: (0..size.nodes + u16::from(size.regions))
+                .map(slot)
+                .collect(),
             seed: None,
             starting: true,
             started: None,
@@ -168,7 +208,10 @@ impl GossipCluster {
         }
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the clock of the simulation")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the clock of the simulation"
+    )]
     async fn run(&mut self) {
         self.started = Some(Instant::now());
         let net = self.net.clone();
@@ -183,7 +226,8 @@ impl GossipCluster {
         shuffle(&mut self.rng, &mut order);
         for number in order {
             self.start(number);
-            self.advance(Duration::from_secs(3) / u32::from(self.size.nodes)).await;
+            self.advance(Duration::from_secs(3) / u32::from(self.size.nodes))
+                .await;
         }
         (self.seed, self.starting) = (None, false);
         self.end("all start", phase, CONVERGED_WITHIN, &[]).await;
@@ -195,7 +239,10 @@ impl GossipCluster {
         for (round, with_goodbye) in [(1, true), (2, true), (3, false)] {
             let phase = self.begin_phase();
             self.restart_all(with_goodbye).await;
-            let what = format!("rolling restart {round}{}", if with_goodbye { "" } else { ", no goodbye" });
+            let what = format!(
+                "rolling restart {round}{}",
+                if with_goodbye { "" } else { ", no goodbye" }
+            );
             self.end(&what, phase, CONVERGED_WITHIN, &[]).await;
         }
 
@@ -203,17 +250,29 @@ impl GossipCluster {
             let phase = self.begin_phase();
             let dead = self.representatives(region);
             dead.iter().for_each(|number| self.kill(*number));
-            self.end(&format!("representatives of r{region} die"), phase, CONVERGED_WITHIN, &[]).await;
+            self.end(
+                &format!("representatives of r{region} die"),
+                phase,
+                CONVERGED_WITHIN,
+                &[],
+            )
+            .await;
             let phase = self.begin_phase();
             dead.iter().for_each(|number| self.start(*number));
-            self.end("they come back", phase, CONVERGED_WITHIN, &[]).await;
+            self.end("they come back", phase, CONVERGED_WITHIN, &[])
+                .await;
         }
 
         if self.size.regions > 1 {
             let phase = self.begin_phase();
-            let regions: Vec<Arc<str>> = (0..self.size.regions).map(|region| format!("r{region}").into()).collect();
-            regions[1..].iter().for_each(|other| self.net.cut(&regions[0], other));
-            self.end("r0 is cut off", phase, CONVERGED_WITHIN, &regions[..1]).await;
+            let regions: Vec<Arc<str>> = (0..self.size.regions)
+                .map(|region| format!("r{region}").into())
+                .collect();
+            regions[1..]
+                .iter()
+                .for_each(|other| self.net.cut(&regions[0], other));
+            self.end("r0 is cut off", phase, CONVERGED_WITHIN, &regions[..1])
+                .await;
             self.advance(Duration::from_secs(20)).await;
             let phase = self.begin_phase();
             self.net.heal();
@@ -222,18 +281,34 @@ impl GossipCluster {
 
         let phase = self.begin_phase();
         self.start_new_members();
-        self.end("new ones join", phase, CONVERGED_WITHIN, &[]).await;
+        self.end("new ones join", phase, CONVERGED_WITHIN, &[])
+            .await;
 
         self.advance(Duration::from_secs(10)).await;
         self.check_views();
-        self.slots.iter().filter_map(|slot| slot.process.as_ref()).for_each(|process| self.refused += process.gossip.rejections());
+        self.slots
+            .iter()
+            .filter_map(|slot| slot.process.as_ref())
+            .for_each(|process| self.refused += process.gossip.rejections());
         let refused = self.refused;
-        self.write_line(&format!("refused {refused:?}, without a link {}, ended {:?}", self.net.without_link(), self.ended.all()));
+        self.write_line(&format!(
+            "refused {refused:?}, without a link {}, ended {:?}",
+            self.net.without_link(),
+            self.ended.all()
+        ));
         if refused.unreadable + refused.oversized + refused.forged + refused.crowded_out > 0 {
-            self.violations.push(Violation::new(103, "among honest members nothing is refused", format!("{refused:?}")));
+            self.violations.push(Violation::new(
+                103,
+                "among honest members nothing is refused",
+                format!("{refused:?}"),
+            ));
         }
         if self.ended.total() > 0 {
-            self.violations.push(Violation::new(104, "gossip does not end by itself", format!("{:?}", self.ended.all())));
+            self.violations.push(Violation::new(
+                104,
+                "gossip does not end by itself",
+                format!("{:?}", self.ended.all()),
+            ));
         }
         delivery.abort();
     }
@@ -243,7 +318,10 @@ impl GossipCluster {
     }
 
     /// Lets simulated time pass.
-    #[expect(clippy::disallowed_methods, reason = "this is the clock of the simulation")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the clock of the simulation"
+    )]
     async fn advance(&mut self, time: Duration) {
         sleep(time).await;
         let since = *self.links_announced_at.get_or_insert_with(Instant::now);
@@ -257,14 +335,27 @@ impl GossipCluster {
 
     fn start(&mut self, number: usize) {
         // At the beginning all dial the same member, later a random running one.
-        let living: Vec<SocketAddr> = self.slots.iter().filter(|slot| slot.process.is_some()).map(|slot| slot.sender.address).collect();
+        let living: Vec<SocketAddr> = self
+            .slots
+            .iter()
+            .filter(|slot| slot.process.is_some())
+            .map(|slot| slot.sender.address)
+            .collect();
         let remembered = self.rng.draw() as usize % living.len().max(1);
         let seed = self.seed.or_else(|| living.get(remembered).copied());
-        self.seed = self.seed.or(Some(self.slots[number].sender.address)).filter(|_| self.starting);
+        self.seed = self
+            .seed
+            .or(Some(self.slots[number].sender.address))
+            .filter(|_| self.starting);
 
         let slot = &mut self.slots[number];
-        let GossipSender { node, region, address } = slot.sender.clone();
-        let generation = u64::try_from(shim::wall().as_millis()).expect("the simulated date fits into 64 bits");
+        let GossipSender {
+            node,
+            region,
+            address,
+        } = slot.sender.clone();
+        let generation =
+            u64::try_from(shim::wall().as_millis()).expect("the simulated date fits into 64 bits");
         let member_info = MemberInfo {
             region,
             zone: Arc::clone(&slot.zone),
@@ -277,8 +368,17 @@ impl GossipCluster {
             forget_after: cluster::member::REMEMBERED_FOR,
             health: BTreeMap::new(),
         };
-        let me = GossipIdentity { cluster: "sim".into(), node, generation };
-        let gossip = Arc::new(Gossip::new(Arc::clone(&self.world) as _, self.net.transport(slot.sender.clone()), me, member_info.clone()));
+        let me = GossipIdentity {
+            cluster: "sim".into(),
+            node,
+            generation,
+        };
+        let gossip = Arc::new(Gossip::new(
+            Arc::clone(&self.world) as _,
+            self.net.transport(slot.sender.clone()),
+            me,
+            member_info.clone(),
+        ));
         self.net.add_member(&slot.sender, Arc::clone(&gossip), seed);
         let runs = Arc::clone(&gossip);
         let endings = self.ended.clone();
@@ -286,7 +386,9 @@ impl GossipCluster {
             loop {
                 let ended = runs.run().await;
                 endings.count(&ended);
-                if let GossipEndReason::Superseded { generation, .. } | GossipEndReason::Forgotten { generation } = ended {
+                if let GossipEndReason::Superseded { generation, .. }
+                | GossipEndReason::Forgotten { generation } = ended
+                {
                     runs.raise_generation(generation + 1);
                 }
                 sleep(Duration::from_millis(100)).await;
@@ -295,9 +397,16 @@ impl GossipCluster {
         let serves = Arc::clone(&gossip);
         tokio::spawn(async move {
             sleep(Duration::from_millis(500)).await;
-            serves.publish(MemberInfo { state: MemberState::Serving, ..member_info });
+            serves.publish(MemberInfo {
+                state: MemberState::Serving,
+                ..member_info
+            });
         });
-        slot.process = Some(GossipProcess { generation, gossip, task });
+        slot.process = Some(GossipProcess {
+            generation,
+            gossip,
+            task,
+        });
     }
 
     fn kill(&mut self, number: usize) {
@@ -324,9 +433,15 @@ impl GossipCluster {
         let stride = STRIDE.min(RESTARTED_WITHIN / in_a_region);
         let mut acts: Vec<(Duration, usize, Act)> = Vec::new();
         for number in 0..usize::from(self.size.nodes) {
-            let place = u32::try_from(number / usize::from(self.size.regions)).expect("few members");
+            let place =
+                u32::try_from(number / usize::from(self.size.regions)).expect("few members");
             let at = stride * place + self.rng.millis(0..=300);
-            let killed = at + if with_goodbye { GOODBYE } else { Duration::ZERO };
+            let killed = at
+                + if with_goodbye {
+                    GOODBYE
+                } else {
+                    Duration::ZERO
+                };
             if with_goodbye {
                 acts.push((at, number, Act::Goodbye));
             }
@@ -339,7 +454,12 @@ impl GossipCluster {
             self.advance(at - now).await;
             now = at;
             match act {
-                Act::Goodbye => self.slots[number].process.as_ref().expect("only this function stops members").gossip.leave(),
+                Act::Goodbye => self.slots[number]
+                    .process
+                    .as_ref()
+                    .expect("only this function stops members")
+                    .gossip
+                    .leave(),
                 Act::Kill => self.kill(number),
                 Act::Start => self.start(number),
             }
@@ -351,8 +471,12 @@ impl GossipCluster {
         for region in 0..self.size.regions {
             let beyond = (region + 1) % self.size.regions;
             let representatives = self.representatives(beyond);
-            let of_beyond = |number: &usize| *self.slots[*number].sender.region == format!("r{beyond}");
-            let known = (0..usize::from(self.size.nodes)).rev().filter(of_beyond).find(|number| !representatives.contains(number));
+            let of_beyond =
+                |number: &usize| *self.slots[*number].sender.region == format!("r{beyond}");
+            let known = (0..usize::from(self.size.nodes))
+                .rev()
+                .filter(of_beyond)
+                .find(|number| !representatives.contains(number));
             let known = known.map(|number| self.slots[number].sender.address);
             self.seed = known;
             self.start(usize::from(self.size.nodes) + usize::from(region));
@@ -362,23 +486,51 @@ impl GossipCluster {
     /// The representatives of a region, as its first running member sees them.
     fn representatives(&self, region: u8) -> Vec<usize> {
         let region = format!("r{region}");
-        let slot = self.slots.iter().find(|slot| *slot.sender.region == *region && slot.process.is_some());
-        let view = slot.and_then(|slot| slot.process.as_ref()).expect("a member of the region is running").gossip.view();
+        let slot = self
+            .slots
+            .iter()
+            .find(|slot| *slot.sender.region == *region && slot.process.is_some());
+        let view = slot
+            .and_then(|slot| slot.process.as_ref())
+            .expect("a member of the region is running")
+            .gossip
+            .view();
         let names = topology::representatives(&view, &region);
         // Leaves out one member if all represent the region, so that one is left to observe it.
-        let living = self.slots.iter().filter(|slot| *slot.sender.region == *region && slot.process.is_some()).count();
-        let numbers = names.iter().filter_map(|name| self.slots.iter().position(|slot| slot.sender.node == *name));
+        let living = self
+            .slots
+            .iter()
+            .filter(|slot| *slot.sender.region == *region && slot.process.is_some())
+            .count();
+        let numbers = names
+            .iter()
+            .filter_map(|name| self.slots.iter().position(|slot| slot.sender.node == *name));
         numbers.take(living - 1).collect()
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is the clock of the simulation")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the clock of the simulation"
+    )]
     fn begin_phase(&self) -> (Instant, Vec<u64>) {
-        (Instant::now(), self.slots.iter().map(MemberSlot::sent).collect())
+        (
+            Instant::now(),
+            self.slots.iter().map(MemberSlot::sent).collect(),
+        )
     }
 
     /// Waits until all members have the correct view, and writes the line of the phase.
-    #[expect(clippy::disallowed_methods, reason = "this is the clock of the simulation")]
-    async fn end(&mut self, what: &str, (began, sent): (Instant, Vec<u64>), within: Duration, apart: &[Arc<str>]) {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the clock of the simulation"
+    )]
+    async fn end(
+        &mut self,
+        what: &str,
+        (began, sent): (Instant, Vec<u64>),
+        within: Duration,
+        apart: &[Arc<str>],
+    ) {
         let happened = Instant::now();
         let mut wrong_view = self.wrong_view(apart);
         while wrong_view.is_some() && happened.elapsed() < PATIENCE {
@@ -391,8 +543,14 @@ impl GossipCluster {
             self.advance(QUIET - began.elapsed()).await;
         }
         let lasted = began.elapsed();
-        let rate = |(slot, before): (&MemberSlot, &u64)| ((slot.sent() - before) as f64 / lasted.as_secs_f64()) as u64;
-        let started = self.slots.iter().zip(&sent).filter(|(slot, _)| slot.process.is_some() || slot.sent() > 0);
+        let rate = |(slot, before): (&MemberSlot, &u64)| {
+            ((slot.sent() - before) as f64 / lasted.as_secs_f64()) as u64
+        };
+        let started = self
+            .slots
+            .iter()
+            .zip(&sent)
+            .filter(|(slot, _)| slot.process.is_some() || slot.sent() > 0);
         let mut rates: Vec<u64> = started.map(rate).collect();
         rates.sort_unstable();
         let mean = rates.iter().sum::<u64>() / rates.len() as u64;
@@ -400,16 +558,28 @@ impl GossipCluster {
         let most = rates[rates.len() - 1];
         let lasted = lasted.as_secs_f64();
         let took = converged.as_secs_f64();
-        self.write_line(&format!("{what:<28} {lasted:>9.1} {mean:>10} {p99:>10} {most:>10} {took:>11.2}"));
+        self.write_line(&format!(
+            "{what:<28} {lasted:>9.1} {mean:>10} {p99:>10} {most:>10} {took:>11.2}"
+        ));
         if let Some(wrong_view) = &wrong_view {
             self.write_line(&format!("still, {wrong_view}"));
         }
-        if let Some(wrong_view) = wrong_view.or_else(|| (converged > within).then(|| format!("it took {took:.2} s"))) {
-            self.violations.push(Violation::new(101, "everybody soon sees who is there", format!("{what}: {wrong_view}")));
+        if let Some(wrong_view) =
+            wrong_view.or_else(|| (converged > within).then(|| format!("it took {took:.2} s")))
+        {
+            self.violations.push(Violation::new(
+                101,
+                "everybody soon sees who is there",
+                format!("{what}: {wrong_view}"),
+            ));
         }
         if most > BYTES_PER_SECOND {
             let evidence = format!("{what}: {most} B/s");
-            self.violations.push(Violation::new(102, "a node sends at most 30 KB/s", evidence));
+            self.violations.push(Violation::new(
+                102,
+                "a node sends at most 30 KB/s",
+                evidence,
+            ));
         }
     }
 
@@ -417,23 +587,35 @@ impl GossipCluster {
     fn wrong_view(&self, apart: &[Arc<str>]) -> Option<String> {
         let side = |slot: &MemberSlot| apart.contains(&slot.sender.region);
         for slot in &self.slots {
-            let Some(process) = &slot.process else { continue };
+            let Some(process) = &slot.process else {
+                continue;
+            };
             let view = process.gossip.view();
             let mut expected = 0;
             for other in self.slots.iter().filter(|other| side(other) == side(slot)) {
-                let Some(alive) = &other.process else { continue };
+                let Some(alive) = &other.process else {
+                    continue;
+                };
                 expected += 1;
                 let seen = view.members.get(&other.sender.node);
                 let right = |member: &&cluster::member::Member| {
-                    member.is_alive() && member.generation == alive.generation && member.info.state == MemberState::Serving
+                    member.is_alive()
+                        && member.generation == alive.generation
+                        && member.info.state == MemberState::Serving
                 };
                 if seen.filter(right).is_none() {
-                    return Some(format!("{} sees {} as {seen:?}", slot.sender.node, other.sender.node));
+                    return Some(format!(
+                        "{} sees {} as {seen:?}",
+                        slot.sender.node, other.sender.node
+                    ));
                 }
             }
             let alive = view.alive().count();
             if alive != expected {
-                return Some(format!("{} sees {alive} members alive where there are {expected}", slot.sender.node));
+                return Some(format!(
+                    "{} sees {alive} members alive where there are {expected}",
+                    slot.sender.node
+                ));
             }
         }
         None
@@ -444,29 +626,54 @@ impl GossipCluster {
         let mut unsound = Vec::new();
         let mut longest = 0;
         for slot in &self.slots {
-            let Some(process) = &slot.process else { continue };
+            let Some(process) = &slot.process else {
+                continue;
+            };
             let view = process.gossip.view();
             let matrix = VisibilityMatrix::of(&view);
             if !matrix.agrees() || matrix.rows.values().any(Option::is_none) {
                 unsound.push(Arc::clone(&slot.sender.node));
             }
-            longest = longest.max(view.rows.values().map(|row| row.text().len()).max().unwrap_or(0));
-            let regions = view.regions.values().filter(|region| region.reachable && !region.representatives.is_empty()).count();
+            longest = longest.max(
+                view.rows
+                    .values()
+                    .map(|row| row.text().len())
+                    .max()
+                    .unwrap_or(0),
+            );
+            let regions = view
+                .regions
+                .values()
+                .filter(|region| region.reachable && !region.representatives.is_empty())
+                .count();
             if regions != usize::from(self.size.regions) {
                 unsound.push(format!("{} ({regions} regions)", slot.sender.node).into());
             }
         }
         self.write_line(&format!("longest row {longest} B"));
         if !unsound.is_empty() {
-            let evidence = format!("{} of {} draw another picture, {} first", unsound.len(), self.size.nodes, unsound[0]);
-            self.violations.push(Violation::new(105, "in the end every matrix says that all see all", evidence));
+            let evidence = format!(
+                "{} of {} draw another picture, {} first",
+                unsound.len(),
+                self.size.nodes,
+                unsound[0]
+            );
+            self.violations.push(Violation::new(
+                105,
+                "in the end every matrix says that all see all",
+                evidence,
+            ));
         }
     }
 }
 
 impl MemberSlot {
     fn sent(&self) -> u64 {
-        self.before.sent_bytes + self.process.as_ref().map_or(0, |process| process.gossip.traffic().sent_bytes)
+        self.before.sent_bytes
+            + self
+                .process
+                .as_ref()
+                .map_or(0, |process| process.gossip.traffic().sent_bytes)
     }
 }
 

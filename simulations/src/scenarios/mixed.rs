@@ -28,7 +28,9 @@ use super::{
     },
     drain_node::DrainOptions,
 };
-use crate::{history::History, invariants::Violation, rng::SeededRng, shim, trace::Trace, world::HostNames};
+use crate::{
+    history::History, invariants::Violation, rng::SeededRng, shim, trace::Trace, world::HostNames,
+};
 use calls::Place;
 pub(crate) use coverage::Coverage;
 use ledger::{Ledger, SharedLedger};
@@ -50,7 +52,12 @@ const NODES: [&str; 4] = ["a", "b", "c", "d"];
 const TICK: Duration = Duration::from_millis(10);
 
 /// Returns a summary and the broken invariants.
-pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History) -> (String, Vec<Violation>) {
+pub(super) fn run(
+    seed: u64,
+    without: &[usize],
+    trace: &Trace,
+    history: &History,
+) -> (String, Vec<Violation>) {
     let plan = Rc::new(Plan::draw(seed, without, trace));
     for line in plan.describe().lines() {
         trace.line(crate::trace::PLAN, line);
@@ -70,8 +77,16 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
 }
 
 /// Runs the simulation of a plan. Fails if a node cannot start, or the cluster cannot be set up.
-fn play(seed: u64, plan: &Rc<Plan>, ledger: &SharedLedger, history: &History) -> Result<(), String> {
-    let latencies = Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (TICK, 2 * TICK) };
+fn play(
+    seed: u64,
+    plan: &Rc<Plan>,
+    ledger: &SharedLedger,
+    history: &History,
+) -> Result<(), String> {
+    let latencies = Latencies {
+        near: (Duration::from_millis(1), Duration::from_millis(2)),
+        far: (TICK, 2 * TICK),
+    };
     let mut sim = new_simulation(seed, TICK, latencies);
     // In this order, which gives them the addresses that the features name.
     let for_store = ledger.clone();
@@ -79,11 +94,24 @@ fn play(seed: u64, plan: &Rc<Plan>, ledger: &SharedLedger, history: &History) ->
     sim.lookup("office");
     let for_street = ledger.clone();
     let habits = plan.habits.clone();
-    sim.host("street", move || caller::keep_calling(for_street.clone(), SeededRng::of(seed, "street"), Place::Street, habits.clone()));
+    sim.host("street", move || {
+        caller::keep_calling(
+            for_street.clone(),
+            SeededRng::of(seed, "street"),
+            Place::Street,
+            habits.clone(),
+        )
+    });
     let cluster_plan = Arc::new(ClusterPlan {
         nodes: NODES.to_vec(),
         // None starts by itself.
-        places: [0, 0, 1, 0].map(|region| NodePlace { region, zone: 1, starts: ledger::NEVER }).to_vec(),
+        places: [0, 0, 1, 0]
+            .map(|region| NodePlace {
+                region,
+                zone: 1,
+                starts: ledger::NEVER,
+            })
+            .to_vec(),
         endpoints: vec!["store", "street"],
         ..ClusterPlan::default()
     });
@@ -94,7 +122,11 @@ fn play(seed: u64, plan: &Rc<Plan>, ledger: &SharedLedger, history: &History) ->
         moved: HostNames::new(),
         replacements: Vec::new(),
         environment: texts::environment(),
-        drain_options: DrainOptions { wait: Duration::ZERO, bound: Duration::from_secs(1), access_log: None },
+        drain_options: DrainOptions {
+            wait: Duration::ZERO,
+            bound: Duration::from_secs(1),
+            access_log: None,
+        },
         operator: &|_| NodeOperator::Remote,
         files: &|_| vec![(texts::FILE.into(), Vec::new())],
     };
@@ -111,7 +143,12 @@ fn play(seed: u64, plan: &Rc<Plan>, ledger: &SharedLedger, history: &History) ->
         members: BTreeSet::new(),
         running: BTreeSet::new(),
     };
-    let callers = caller::keep_calling(ledger.clone(), SeededRng::of(seed, "office"), Place::Office, plan.habits.clone());
+    let callers = caller::keep_calling(
+        ledger.clone(),
+        SeededRng::of(seed, "office"),
+        Place::Office,
+        plan.habits.clone(),
+    );
     sim.client("office", async move {
         tokio::task::spawn_local(callers);
         Operator::new(machines, seed).work().await
@@ -137,15 +174,33 @@ fn judge(ledger: &Ledger) -> (String, Vec<Violation>) {
     for finding in promises::findings(ledger) {
         match known::known_as(&finding) {
             Some(failure) => _ = known.insert(failure.what),
-            None => _ = new.entry((finding.promise, finding.symptom)).or_insert(finding),
+            None => {
+                _ = new
+                    .entry((finding.promise, finding.symptom))
+                    .or_insert(finding)
+            }
         }
     }
     coverage::write(ledger, &known);
     let violation = |finding: Finding| {
         let (number, sentence) = finding.promise.invariant();
         let involved = finding.involved.into_iter().collect::<Vec<_>>().join(" ");
-        Violation::new(number, sentence, format!("{}: at {:?}, {}; with {involved}", finding.symptom, finding.at, finding.evidence))
+        Violation::new(
+            number,
+            sentence,
+            format!(
+                "{}: at {:?}, {}; with {involved}",
+                finding.symptom, finding.at, finding.evidence
+            ),
+        )
     };
     let served = ledger.calls.iter().filter(|call| call.is_served()).count();
-    (format!("served: {served} of {}, known failures: {}", ledger.calls.len(), known.len()), new.into_values().map(violation).collect())
+    (
+        format!(
+            "served: {served} of {}, known failures: {}",
+            ledger.calls.len(),
+            known.len()
+        ),
+        new.into_values().map(violation).collect(),
+    )
 }

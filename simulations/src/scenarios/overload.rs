@@ -9,7 +9,10 @@ use super::{
         plan::{ClusterPlan, Fault, FaultKind, Latencies, NodePlace},
     },
     drain_node::DrainOptions,
-    spike::{CALLERS_NETWORK, IN_TIME_FACTOR, SETTLING, ServicePlaces, SpikeCallers, SpikeFigures, SpikeRoute, SpikeTimes, WORK},
+    spike::{
+        CALLERS_NETWORK, IN_TIME_FACTOR, SETTLING, ServicePlaces, SpikeCallers, SpikeFigures,
+        SpikeRoute, SpikeTimes, WORK,
+    },
     trial::RegionEndpoints,
 };
 use crate::{
@@ -33,8 +36,13 @@ use std::{
 use tokio::time::sleep;
 
 /// The number of nodes and the fault of the seeds 1 to 5, 6 to 10, and so on.
-const CASES: [(usize, Option<SpikeFault>); 5] =
-    [(1, None), (10, None), (10, Some(SpikeFault::Cut)), (10, Some(SpikeFault::DeciderLoss)), (10, Some(SpikeFault::Start))];
+const CASES: [(usize, Option<SpikeFault>); 5] = [
+    (1, None),
+    (10, None),
+    (10, Some(SpikeFault::Cut)),
+    (10, Some(SpikeFault::DeciderLoss)),
+    (10, Some(SpikeFault::Start)),
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum SpikeFault {
@@ -68,7 +76,11 @@ const POLLED_OFTEN_MAX: usize = 20;
 /// The time limit of a run, after which it counts as hung.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-const DRAIN_OPTIONS: DrainOptions = DrainOptions { wait: Duration::ZERO, bound: Duration::from_secs(4), access_log: None };
+const DRAIN_OPTIONS: DrainOptions = DrainOptions {
+    wait: Duration::ZERO,
+    bound: Duration::from_secs(4),
+    access_log: None,
+};
 
 /// Callers do not use the common record, so only the invariants about drains, panics and threads apply.
 const PROMISES: GatewayPromises = GatewayPromises {
@@ -112,7 +124,12 @@ pub(super) fn run(
         .rng_seed(rng.draw())
         .build();
     let stay = vec![(ENDPOINT_PORT, false)];
-    let endpoints = RegionEndpoints { stay, leave: Vec::new(), moved: Arc::default(), places: ServicePlaces::default() };
+    let endpoints = RegionEndpoints {
+        stay,
+        leave: Vec::new(),
+        moved: Arc::default(),
+        places: ServicePlaces::default(),
+    };
     sim.host(SERVICE, move || endpoints.clone().serve());
     let findings = Arc::<Mutex<ClusterFindings>>::default();
     let register = Arc::default();
@@ -128,14 +145,29 @@ pub(super) fn run(
         files: &|node| vec![(PathBuf::from(FILE), file(&plan, node).into_bytes())],
     };
     let near = (Duration::from_millis(1), PROMISES.latency_max);
-    let mut sim_cluster = SimCluster::build(&mut sim, cluster, Latencies { near, far: near }, setup, trace, history);
+    let mut sim_cluster = SimCluster::build(
+        &mut sim,
+        cluster,
+        Latencies { near, far: near },
+        setup,
+        trace,
+        history,
+    );
 
     let asked = Arc::default();
     let callers = SpikeCallers {
         service: 0,
-        routes: vec![route("/browse", Importance::Normal), route("/checkout", Importance::Critical)],
+        routes: vec![
+            route("/browse", Importance::Normal),
+            route("/checkout", Importance::Critical),
+        ],
         count: plan.callers,
-        nodes: cluster.nodes.iter().zip(&sim_cluster.machines).map(|(name, host)| (sim.lookup(*name), Arc::clone(&host.up))).collect(),
+        nodes: cluster
+            .nodes
+            .iter()
+            .zip(&sim_cluster.machines)
+            .map(|(name, host)| (sim.lookup(*name), Arc::clone(&host.up)))
+            .collect(),
         times,
         in_time: IN_TIME_FACTOR * WORK,
         asked: Arc::clone(&asked),
@@ -156,7 +188,10 @@ pub(super) fn run(
         // Which node is the oldest depends on the clocks of the nodes, so the plan cannot name it.
         if kill_at.take_if(|at| *at <= sim.elapsed()).is_some() {
             let node = decider(cluster, &lock(&findings));
-            trace.line("network", format_args!("crash of {}, which decides", cluster.nodes[node]));
+            trace.line(
+                "network",
+                format_args!("crash of {}, which decides", cluster.nodes[node]),
+            );
             sim_cluster.machines[node].up.store(false, Relaxed);
             sim.crash(cluster.nodes[node]);
         }
@@ -170,48 +205,126 @@ pub(super) fn run(
         shim::advance_to(sim.elapsed());
     }
     if let Err(error) = history.count_threads() {
-        trace.line("network", format_args!("the threads cannot be counted: {error}"));
+        trace.line(
+            "network",
+            format_args!("the threads cannot be counted: {error}"),
+        );
     }
     let figures = SpikeFigures::of(&lock(&asked), &times, times.ends - JUDGED);
-    let violations = if fault.is_some() { figures.violations_with_fault(SERVICE) } else { figures.violations(SERVICE) };
+    let violations = if fault.is_some() {
+        figures.violations_with_fault(SERVICE)
+    } else {
+        figures.violations(SERVICE)
+    };
     let fault = fault.map_or_else(String::new, |fault| format!(" with {fault:?}"));
-    let summary = format!("to {} callers at {} nodes{fault}: {figures}", plan.callers, cluster.nodes.len());
-    (LinkFaults::none(), GatewayPromises { nodes: survivors, ..PROMISES }, violations, summary)
+    let summary = format!(
+        "to {} callers at {} nodes{fault}: {figures}",
+        plan.callers,
+        cluster.nodes.len()
+    );
+    (
+        LinkFaults::none(),
+        GatewayPromises {
+            nodes: survivors,
+            ..PROMISES
+        },
+        violations,
+        summary,
+    )
 }
 
 fn draw(nodes: usize, fault: Option<SpikeFault>, rng: &mut SeededRng) -> OverloadPlan {
     let is_start = fault == Some(SpikeFault::Start);
-    let (first, begins) = if is_start { (Duration::ZERO, Duration::ZERO) } else { (FIRST_REQUEST, FIRST_REQUEST + BEFORE) };
-    let place = |_| NodePlace { region: 0, zone: 1, starts: if is_start { rng.millis(0..=1_000) } else { Duration::ZERO } };
+    let (first, begins) = if is_start {
+        (Duration::ZERO, Duration::ZERO)
+    } else {
+        (FIRST_REQUEST, FIRST_REQUEST + BEFORE)
+    };
+    let place = |_| NodePlace {
+        region: 0,
+        zone: 1,
+        starts: if is_start {
+            rng.millis(0..=1_000)
+        } else {
+            Duration::ZERO
+        },
+    };
     let mut cluster = ClusterPlan {
         // turmoil needs static names. The process runs one scenario, so the leak is bounded.
-        nodes: (1..=nodes).map(|number| &*format!("n{number}").leak()).collect(),
+        nodes: (1..=nodes)
+            .map(|number| &*format!("n{number}").leak())
+            .collect(),
         places: (0..nodes).map(place).collect(),
         endpoints: vec![SERVICE],
         seeds: vec![0],
         is_long: nodes > POLLED_OFTEN_MAX,
         ..ClusterPlan::default()
     };
-    let fault_at = if is_start { cluster.started() } else { begins + rng.millis(0..=3_000) };
-    let ends = JUDGED + if fault.is_some() { fault_at + FAULT_SETTLING } else { begins + SETTLING };
+    let fault_at = if is_start {
+        cluster.started()
+    } else {
+        begins + rng.millis(0..=3_000)
+    };
+    let ends = JUDGED
+        + if fault.is_some() {
+            fault_at + FAULT_SETTLING
+        } else {
+            begins + SETTLING
+        };
     if fault == Some(SpikeFault::Cut) {
         let (one, two) = cluster.nodes.split_at(1 + rng.below(nodes - 1));
-        let kind = FaultKind::cut(&format!("between {} and {} nodes", one.len(), two.len()), one, two, false);
-        cluster.faults.push(Fault { kind, begins: fault_at, ends });
+        let kind = FaultKind::cut(
+            &format!("between {} and {} nodes", one.len(), two.len()),
+            one,
+            two,
+            false,
+        );
+        cluster.faults.push(Fault {
+            kind,
+            begins: fault_at,
+            ends,
+        });
     }
     let callers = if rng.one_in(2) { 1 } else { 1_000 };
-    OverloadPlan { cluster: Arc::new(cluster), fault, fault_at, times: SpikeTimes { first, begins, ends, last: ends + AFTER }, callers }
+    OverloadPlan {
+        cluster: Arc::new(cluster),
+        fault,
+        fault_at,
+        times: SpikeTimes {
+            first,
+            begins,
+            ends,
+            last: ends + AFTER,
+        },
+        callers,
+    }
 }
 
 /// Returns the node that makes the region's overload decisions: the oldest member in the latest poll.
 fn decider(plan: &ClusterPlan, findings: &ClusterFindings) -> usize {
-    let members = findings.polls.last().into_iter().flat_map(|poll| &poll.members);
-    members.min_by_key(|(node, seen)| (seen.generation, plan.nodes[**node])).map_or(0, |(node, _)| *node)
+    let members = findings
+        .polls
+        .last()
+        .into_iter()
+        .flat_map(|poll| &poll.members);
+    members
+        .min_by_key(|(node, seen)| (seen.generation, plan.nodes[**node]))
+        .map_or(0, |(node, _)| *node)
 }
 
 fn route(path: &str, importance: Importance) -> SpikeRoute {
-    let headers = HeaderMap::from_iter([(header::HOST, header::HeaderValue::from_static("shop.example"))]);
-    SpikeRoute { importance, port: NODE_PORT, method: Method::GET, target: path.to_owned(), headers, named_by: Vec::new() }
+    let headers = HeaderMap::from_iter([(
+        header::HOST,
+        header::HeaderValue::from_static("shop.example"),
+    )]);
+    SpikeRoute {
+        importance,
+        port: NODE_PORT,
+        method: Method::GET,
+        target: path.to_owned(),
+        headers,
+        named_by: Vec::new(),
+    }
 }
 
 /// The configuration file of a node.
@@ -251,6 +364,10 @@ fn file(plan: &OverloadPlan, node: usize) -> String {
         "#,
         name = plan.cluster.nodes[node],
         address = loopback(node),
-        overload = if plan.fault == Some(SpikeFault::Start) { r#"{ latency = "150ms" }"# } else { "true" },
+        overload = if plan.fault == Some(SpikeFault::Start) {
+            r#"{ latency = "150ms" }"#
+        } else {
+            "true"
+        },
     )
 }

@@ -24,7 +24,10 @@ use crate::{
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, StatusCode, client::conn::http1::SendRequest, header};
-use std::{cell::RefCell, collections::HashMap, net::SocketAddr, path::PathBuf, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell, collections::HashMap, net::SocketAddr, path::PathBuf, rc::Rc, sync::Arc,
+    time::Duration,
+};
 use tokio::time::sleep;
 
 const NODES: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -47,7 +50,11 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(9);
 /// The time within which a restarted node must be ready: the five seconds that the manual states, plus time for the caller to notice.
 const READY_WITHIN: Duration = Duration::from_millis(5_300);
 
-const DRAIN_OPTIONS: DrainOptions = DrainOptions { wait: Duration::ZERO, bound: Duration::from_millis(200), access_log: None };
+const DRAIN_OPTIONS: DrainOptions = DrainOptions {
+    wait: Duration::ZERO,
+    bound: Duration::from_millis(200),
+    access_log: None,
+};
 
 /// What the tenant of one round has seen.
 #[derive(Clone, Copy, Debug)]
@@ -59,13 +66,21 @@ struct RoundOutcome {
 }
 
 /// Returns a summary and the broken invariants.
-pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History) -> (String, Vec<Violation>) {
+pub(super) fn run(
+    seed: u64,
+    without: &[usize],
+    trace: &Trace,
+    history: &History,
+) -> (String, Vec<Violation>) {
     let mut rng = SeededRng::of(seed, "quotas");
     let (mut plan, last_starts) = draw(&mut rng);
     trace.planned(plan.faults.len());
     remove_indexes(&mut plan.faults, without);
     let plan = Arc::new(plan);
-    let latencies = Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (TICK, 2 * TICK) };
+    let latencies = Latencies {
+        near: (Duration::from_millis(1), Duration::from_millis(2)),
+        far: (TICK, 2 * TICK),
+    };
     let mut sim = turmoil::Builder::new()
         .epoch(std::time::SystemTime::UNIX_EPOCH + shim::EPOCH)
         .simulation_duration(FIRST_ROUND + 5 * ROUND_INTERVAL)
@@ -75,7 +90,9 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
         .tcp_capacity(1_024)
         .rng_seed(rng.draw())
         .build();
-    plan.endpoints.iter().for_each(|host| sim.host(*host, || async { Ok(()) }));
+    plan.endpoints
+        .iter()
+        .for_each(|host| sim.host(*host, || async { Ok(()) }));
     let (findings, register) = (Arc::default(), Arc::default());
     let setup = ClusterSetup {
         seed,
@@ -91,7 +108,10 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     let mut sim_cluster = SimCluster::build(&mut sim, &plan, latencies, setup, trace, history);
     let outcomes = Rc::new(RefCell::new(Vec::new()));
     let nodes = NODES.map(|name| SocketAddr::new(sim.lookup(name), NODE_PORT));
-    sim.client("caller", call(nodes, last_starts, Rc::clone(&outcomes), trace.clone()));
+    sim.client(
+        "caller",
+        call(nodes, last_starts, Rc::clone(&outcomes), trace.clone()),
+    );
     let ended = loop {
         sim_cluster.advance(&mut sim);
         let stepped = sim.step();
@@ -102,21 +122,50 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     };
     let outcomes = outcomes.take();
     let mut violations = violations(&outcomes);
-    violations.extend(ended.err().map(|error| Violation::new(52, "nodes that are ready answer every request", error.to_string())));
-    let served: Vec<String> = outcomes.iter().map(|outcome| outcome.served.to_string()).collect();
-    (format!("200: {} of {LEFT} that were left", served.join(", ")), violations)
+    violations.extend(ended.err().map(|error| {
+        Violation::new(
+            52,
+            "nodes that are ready answer every request",
+            error.to_string(),
+        )
+    }));
+    let served: Vec<String> = outcomes
+        .iter()
+        .map(|outcome| outcome.served.to_string())
+        .collect();
+    (
+        format!("200: {} of {LEFT} that were left", served.join(", ")),
+        violations,
+    )
 }
 
 fn violations(outcomes: &[RoundOutcome]) -> Vec<Violation> {
     let check = |number, sentence, holds: fn(&RoundOutcome) -> bool| {
-        let RoundOutcome { restarted, ready_after, served } = outcomes.iter().find(|outcome| !holds(outcome))?;
-        let evidence = format!("{restarted} nodes were restarted, were ready after {ready_after:?} and served {served} of {LEFT}");
+        let RoundOutcome {
+            restarted,
+            ready_after,
+            served,
+        } = outcomes.iter().find(|outcome| !holds(outcome))?;
+        let evidence = format!(
+            "{restarted} nodes were restarted, were ready after {ready_after:?} and served \
+             {served} of {LEFT}"
+        );
         Some(Violation::new(number, sentence, evidence))
     };
     let checked = [
-        check(49, "after a restart, ready nodes admit at most an eighth more than is left of a quota", |it| it.served <= LEFT + LEFT / 8),
-        check(50, "after a restart, nodes admit all that is left of a quota", |it| it.served >= LEFT),
-        check(51, "a restarted node is ready within five seconds", |it| it.ready_after <= READY_WITHIN),
+        check(
+            49,
+            "after a restart, ready nodes admit at most an eighth more than is left of a quota",
+            |it| it.served <= LEFT + LEFT / 8,
+        ),
+        check(
+            50,
+            "after a restart, nodes admit all that is left of a quota",
+            |it| it.served >= LEFT,
+        ),
+        check(51, "a restarted node is ready within five seconds", |it| {
+            it.ready_after <= READY_WITHIN
+        }),
     ];
     checked.into_iter().flatten().collect()
 }
@@ -124,16 +173,40 @@ fn violations(outcomes: &[RoundOutcome]) -> Vec<Violation> {
 /// Returns the plan, and for each round when its last node starts.
 fn draw(rng: &mut SeededRng) -> (ClusterPlan, [Duration; 3]) {
     let in_first_region = rng.between(3..=5) as usize;
-    let place = |node| NodePlace { region: usize::from(node >= in_first_region), zone: 1, starts: Duration::ZERO };
+    let place = |node| NodePlace {
+        region: usize::from(node >= in_first_region),
+        zone: 1,
+        starts: Duration::ZERO,
+    };
     let regions = if in_first_region < NODES.len() { 2 } else { 1 };
-    let (places, endpoints) = ((0..NODES.len()).map(place).collect(), ENDPOINTS[..regions].to_vec());
-    let mut plan = ClusterPlan { nodes: NODES.to_vec(), places, endpoints, seeds: vec![0], ..ClusterPlan::default() };
+    let (places, endpoints) = (
+        (0..NODES.len()).map(place).collect(),
+        ENDPOINTS[..regions].to_vec(),
+    );
+    let mut plan = ClusterPlan {
+        nodes: NODES.to_vec(),
+        places,
+        endpoints,
+        seeds: vec![0],
+        ..ClusterPlan::default()
+    };
     let mut begins = FIRST_ROUND;
     let last_starts = ROUNDS.map(|restarted| {
         let first = rng.between(0..=4) as usize;
         for node in (first..first + restarted).map(|node| node % NODES.len()) {
-            let kind = if rng.one_in(2) { FaultKind::Restart { node } } else { FaultKind::Crash { node, power: rng.one_in(2) } };
-            plan.faults.push(Fault { kind, begins, ends: begins + rng.millis(1_200..=2_000) });
+            let kind = if rng.one_in(2) {
+                FaultKind::Restart { node }
+            } else {
+                FaultKind::Crash {
+                    node,
+                    power: rng.one_in(2),
+                }
+            };
+            plan.faults.push(Fault {
+                kind,
+                begins,
+                ends: begins + rng.millis(1_200..=2_000),
+            });
         }
         begins += ROUND_INTERVAL;
         plan.end()
@@ -172,7 +245,11 @@ async fn call(
                 break;
             }
         }
-        let outcome = RoundOutcome { restarted, ready_after, served };
+        let outcome = RoundOutcome {
+            restarted,
+            ready_after,
+            served,
+        };
         trace.line("caller", format_args!("{outcome:?}"));
         outcomes.borrow_mut().push(outcome);
     }
@@ -194,12 +271,34 @@ async fn connect_when_ready(nodes: [SocketAddr; 5]) -> Vec<SendRequest<Full<Byte
 }
 
 /// Sends a request as a tenant. Returns true for status 200, false for 429, and an error for anything else.
-async fn is_served(connection: &mut SendRequest<Full<Bytes>>, path: &str, tenant: usize) -> Result<bool, String> {
-    connection.ready().await.map_err(|error| error.to_string())?;
-    let request = Request::get(path).header(header::HOST, "shop.example").header("x-tenant", tenant);
-    match exchange(connection, request.body(Full::default()).expect("the parts of the request are valid")).await {
-        RequestOutcome::Whole { status: StatusCode::OK, .. } => Ok(true),
-        RequestOutcome::Whole { status: StatusCode::TOO_MANY_REQUESTS, .. } => Ok(false),
+async fn is_served(
+    connection: &mut SendRequest<Full<Bytes>>,
+    path: &str,
+    tenant: usize,
+) -> Result<bool, String> {
+    connection
+        .ready()
+        .await
+        .map_err(|error| error.to_string())?;
+    let request = Request::get(path)
+        .header(header::HOST, "shop.example")
+        .header("x-tenant", tenant);
+    match exchange(
+        connection,
+        request
+            .body(Full::default())
+            .expect("the parts of the request are valid"),
+    )
+    .await
+    {
+        RequestOutcome::Whole {
+            status: StatusCode::OK,
+            ..
+        } => Ok(true),
+        RequestOutcome::Whole {
+            status: StatusCode::TOO_MANY_REQUESTS,
+            ..
+        } => Ok(false),
         other => Err(format!("{path} was answered {other:?}")),
     }
 }
@@ -232,9 +331,25 @@ mod tests {
 
     #[test]
     fn a_round_just_beyond_a_bound_breaks_its_invariant() {
-        for (served, millis, expected) in [(80, 0, None), (90, 5_300, None), (91, 0, Some(49)), (79, 0, Some(50)), (80, 5_301, Some(51))] {
-            let broken = violations(&[RoundOutcome { restarted: 1, ready_after: Duration::from_millis(millis), served }]);
-            assert_eq!(broken.iter().map(|violation| violation.number).collect::<Vec<_>>(), Vec::from_iter(expected));
+        for (served, millis, expected) in [
+            (80, 0, None),
+            (90, 5_300, None),
+            (91, 0, Some(49)),
+            (79, 0, Some(50)),
+            (80, 5_301, Some(51)),
+        ] {
+            let broken = violations(&[RoundOutcome {
+                restarted: 1,
+                ready_after: Duration::from_millis(millis),
+                served,
+            }]);
+            assert_eq!(
+                broken
+                    .iter()
+                    .map(|violation| violation.number)
+                    .collect::<Vec<_>>(),
+                Vec::from_iter(expected)
+            );
         }
     }
 }

@@ -39,7 +39,11 @@ const PROMISES: GatewayPromises = GatewayPromises {
 
 const LOG: &str = "/var/log/shoal/access.log";
 
-const DRAIN_OPTIONS: DrainOptions = DrainOptions { wait: Duration::from_millis(500), bound: Duration::from_secs(4), access_log: Some(LOG) };
+const DRAIN_OPTIONS: DrainOptions = DrainOptions {
+    wait: Duration::from_millis(500),
+    bound: Duration::from_secs(4),
+    access_log: Some(LOG),
+};
 
 const NODE_PORT: u16 = 8080;
 const SERVICE_PORT: u16 = 9000;
@@ -51,7 +55,12 @@ const FAULTS_BEGIN_WITHIN: Duration = Duration::from_secs(3);
 const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Runs the scenario. It has no invariants besides those of every run.
-pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
+pub(super) fn run(
+    seed: u64,
+    without: &[usize],
+    trace: &Trace,
+    history: &History,
+) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
     let mut rng = SeededRng::of(seed, "smoke");
     let mut faults = LinkFaults::draw(&mut SeededRng::of(seed, "faults"), FAULTS_BEGIN_WITHIN);
     trace.planned(faults.len());
@@ -82,11 +91,16 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     let stop = Arc::new(Notify::new());
     {
         let (stop, history) = (Arc::clone(&stop), history.clone());
-        sim.host("node", move || node(world.clone(), Arc::clone(&stop), history.clone()));
+        sim.host("node", move || {
+            node(world.clone(), Arc::clone(&stop), history.clone())
+        });
     }
 
     // The last requests of all callers are in progress when the node is told to drain.
-    let (together, calm) = (Arc::new(Barrier::new(callers as usize)), faults.end() + 2 * PROMISES.latency_max);
+    let (together, calm) = (
+        Arc::new(Barrier::new(callers as usize)),
+        faults.end() + 2 * PROMISES.latency_max,
+    );
     let node = SocketAddr::new(sim.lookup("node"), NODE_PORT);
     sim.client("caller", {
         let history = history.clone();
@@ -124,14 +138,23 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
         }
     }
     if let Err(error) = history.count_threads() {
-        trace.line("network", format_args!("the threads cannot be counted: {error}"));
+        trace.line(
+            "network",
+            format_args!("the threads cannot be counted: {error}"),
+        );
     }
     (faults, PROMISES, Vec::new())
 }
 
 /// The configuration of the node.
 fn gateway(world: &SimWorld) -> GatewayConfig {
-    let GatewayPromises { rate_per_second, burst, deadline, attempts, .. } = PROMISES;
+    let GatewayPromises {
+        rate_per_second,
+        burst,
+        deadline,
+        attempts,
+        ..
+    } = PROMISES;
     let text = format!(
         r#"
         [node]
@@ -178,7 +201,11 @@ fn gateway(world: &SimWorld) -> GatewayConfig {
         log = LOG,
     );
     let loaded = config::load_text(Path::new("/etc/shoal.toml"), &text, world);
-    assert!(loaded.problems.is_empty(), "the gateway of this scenario has no mistakes: {:?}", loaded.problems);
+    assert!(
+        loaded.problems.is_empty(),
+        "the gateway of this scenario has no mistakes: {:?}",
+        loaded.problems
+    );
     loaded.gateway.expect("a gateway without problems exists")
 }
 

@@ -49,7 +49,12 @@ pub(crate) struct SpikeTimes {
 impl SpikeTimes {
     /// Requests per second for one service.
     fn rate(&self, at: Duration) -> f64 {
-        CAPACITY * if (self.begins..self.ends).contains(&at) { 3.0 } else { 0.5 }
+        CAPACITY
+            * if (self.begins..self.ends).contains(&at) {
+                3.0
+            } else {
+                0.5
+            }
     }
 }
 
@@ -71,7 +76,12 @@ impl ServicePlaces {
     /// Reserves the service's next free slot, and returns the time at which the request's work will be done.
     fn take(&self, service: &[u8], now: Duration) -> Duration {
         let mut services = lock(&self.0);
-        let free_at = services.entry(service.to_vec()).or_default().iter_mut().min().expect("a service has places");
+        let free_at = services
+            .entry(service.to_vec())
+            .or_default()
+            .iter_mut()
+            .min()
+            .expect("a service has places");
         *free_at = now.max(*free_at) + WORK;
         *free_at
     }
@@ -84,8 +94,13 @@ mod tests {
     #[test]
     fn requests_beyond_the_places_of_a_service_wait_and_delay_no_other_service() {
         let places = ServicePlaces::default();
-        let done: Vec<Duration> = (0..=2 * PLACES).map(|_| places.take(b"a", Duration::ZERO)).collect();
-        assert_eq!([done[PLACES - 1], done[PLACES], done[2 * PLACES]], [WORK, 2 * WORK, 3 * WORK]);
+        let done: Vec<Duration> = (0..=2 * PLACES)
+            .map(|_| places.take(b"a", Duration::ZERO))
+            .collect();
+        assert_eq!(
+            [done[PLACES - 1], done[PLACES], done[2 * PLACES]],
+            [WORK, 2 * WORK, 3 * WORK]
+        );
         assert_eq!(places.take(b"b", Duration::ZERO), WORK);
     }
 }

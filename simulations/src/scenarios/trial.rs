@@ -65,9 +65,12 @@ const EXAMPLE: &str = include_str!("../../two-regions.toml");
 
 /// Returns the example configuration, with host names for its endpoints and any extra settings that the scene needs.
 fn example(scene: &Scene) -> String {
-    let named = EXAMPLE.replace("127.0.0.1:9000", "eu.shop.internal:9000").replace("127.0.0.1:9001", "us.shop.internal:9000");
+    let named = EXAMPLE
+        .replace("127.0.0.1:9000", "eu.shop.internal:9000")
+        .replace("127.0.0.1:9001", "us.shop.internal:9000");
     if scene.name == "spike" {
-        let checkout = "\n[[route]]\nmatch = \"POST /checkout\"\nservice = \"shop\"\nimportance = \"critical\"\n";
+        let checkout = "\n[[route]]\nmatch = \"POST /checkout\"\nservice = \"shop\"\n\
+                        importance = \"critical\"\n";
         return named.replace("[service.shop]\n", "[service.shop]\noverload = true\n") + checkout;
     }
     if scene.name == "bans" {
@@ -84,11 +87,17 @@ fn example(scene: &Scene) -> String {
 /// Most regions of a configuration.
 pub(crate) const REGIONS_MAX: usize = 5;
 
-const DRAIN_OPTIONS: DrainOptions = DrainOptions { wait: Duration::from_millis(500), bound: Duration::from_secs(4), access_log: None };
+const DRAIN_OPTIONS: DrainOptions = DrainOptions {
+    wait: Duration::from_millis(500),
+    bound: Duration::from_secs(4),
+    access_log: None,
+};
 
 /// Latency inside a region and between regions.
-const LATENCIES: Latencies =
-    Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (Duration::from_millis(40), Duration::from_millis(45)) };
+const LATENCIES: Latencies = Latencies {
+    near: (Duration::from_millis(1), Duration::from_millis(2)),
+    far: (Duration::from_millis(40), Duration::from_millis(45)),
+};
 
 /// How long the run continues after the last fault.
 const AFTERWARDS: Duration = Duration::from_secs(25);
@@ -123,29 +132,50 @@ impl TrialOptions {
         };
         let lacks = match scene.name {
             "store" if sim_config.gateway.redis.is_none() => Some("has no [redis]"),
-            "invented-keys" if demand::flows(&sim_config).0.iter().all(|flow| flow.named_by.is_empty()) => {
+            "invented-keys"
+                if demand::flows(&sim_config)
+                    .0
+                    .iter()
+                    .all(|flow| flow.named_by.is_empty()) =>
+            {
                 Some("has no route whose limits all count by a header")
             }
             "bans" if !sim_config.bans.iter().any(|rule| guessers::is_played(rule)) => {
                 Some("has no [ban.NAME] by address with a threshold of up to 1,000")
             }
-            "moved-endpoints" if sim_config.ports().1.is_empty() => Some("calls no endpoint by a name"),
-            "spike" if spiked_services::choose(&sim_config, &demand::flows(&sim_config).0).is_empty() => {
+            "moved-endpoints" if sim_config.ports().1.is_empty() => {
+                Some("calls no endpoint by a name")
+            }
+            "spike"
+                if spiked_services::choose(&sim_config, &demand::flows(&sim_config).0)
+                    .is_empty() =>
+            {
                 Some("has no route that sends its requests to one service")
             }
             _ => None,
         };
         if let Some(lacks) = lacks {
-            return Err(format!("the file {lacks}, which is what `{}` is about", scene.name));
+            return Err(format!(
+                "the file {lacks}, which is what `{}` is about",
+                scene.name
+            ));
         }
         if scene.name == "bans" {
             sim_config.play_bans()?;
         }
         let regions = sim_config.regions.len();
         if regions > REGIONS_MAX {
-            return Err(format!("the file names {regions} regions, and up to {REGIONS_MAX} can be played"));
+            return Err(format!(
+                "the file names {regions} regions, and up to {REGIONS_MAX} can be played"
+            ));
         }
-        Ok(Self { scene, sim_config, nodes, without, file: file.map(Path::to_owned) })
+        Ok(Self {
+            scene,
+            sim_config,
+            nodes,
+            without,
+            file: file.map(Path::to_owned),
+        })
     }
 }
 
@@ -190,18 +220,30 @@ fn host(name: String) -> &'static str {
 /// The region's name if it is valid in the name of a node, otherwise a numbered one.
 fn label(number: usize, region: &str) -> String {
     let letters = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
-    if region.chars().all(letters) && region.len() <= 20 { region.to_owned() } else { format!("region{}", number + 1) }
+    if region.chars().all(letters) && region.len() <= 20 {
+        region.to_owned()
+    } else {
+        format!("region{}", number + 1)
+    }
 }
 
 fn plan(sim_config: &SimConfig, nodes: usize) -> ClusterPlan {
     let store = sim_config.gateway.redis.is_some().then_some("store");
-    let mut plan = ClusterPlan { seeds: vec![0], store, ..ClusterPlan::default() };
+    let mut plan = ClusterPlan {
+        seeds: vec![0],
+        store,
+        ..ClusterPlan::default()
+    };
     for (region, name) in sim_config.regions.iter().enumerate() {
         let name = label(region, name);
         plan.endpoints.push(host(format!("{name}-endpoints")));
         for number in 1..=nodes {
             plan.nodes.push(host(format!("{name}-{number}")));
-            plan.places.push(NodePlace { region, zone: 1, starts: Duration::ZERO });
+            plan.places.push(NodePlace {
+                region,
+                zone: 1,
+                starts: Duration::ZERO,
+            });
         }
     }
     plan
@@ -214,7 +256,13 @@ pub(super) fn run(
     trace: &Trace,
     history: &History,
 ) -> (LinkFaults, GatewayPromises, Vec<Violation>, TrialRun) {
-    let TrialOptions { scene, mut sim_config, nodes, without, file } = options;
+    let TrialOptions {
+        scene,
+        mut sim_config,
+        nodes,
+        without,
+        file,
+    } = options;
     let mut script = TrialScript {
         regions: sim_config.regions.clone(),
         plan: plan(&sim_config, nodes),
@@ -255,24 +303,41 @@ pub(super) fn run(
         .rng_seed(SeededRng::of(seed, "trial").draw());
     if script.spike.is_some() {
         // The way from callers to nodes counts towards being in time.
-        builder.min_message_latency(LATENCIES.near.0).max_message_latency(LATENCIES.near.1);
+        builder
+            .min_message_latency(LATENCIES.near.0)
+            .max_message_latency(LATENCIES.near.1);
     }
     let mut sim = builder.build();
     let (stay, leave) = sim_config.ports();
     let moved = Arc::new(AtomicBool::new(false));
     let places = ServicePlaces::default();
     for host in &plan.endpoints {
-        let endpoints = RegionEndpoints { stay: stay.clone(), leave: leave.clone(), moved: Arc::clone(&moved), places: places.clone() };
+        let endpoints = RegionEndpoints {
+            stay: stay.clone(),
+            leave: leave.clone(),
+            moved: Arc::clone(&moved),
+            places: places.clone(),
+        };
         sim.host(*host, move || endpoints.clone().serve());
     }
-    let hosts: Vec<IpAddr> = plan.endpoints.iter().map(|host| sim.lookup(*host)).collect();
+    let hosts: Vec<IpAddr> = plan
+        .endpoints
+        .iter()
+        .map(|host| sim.lookup(*host))
+        .collect();
     let stored = store::StoreDecisions::default();
     let store = plan.store.map(|host| {
         let stored = Arc::clone(&stored);
         sim.host(host, move || store::serve(Arc::clone(&stored)));
         sim.lookup(host)
     });
-    let named = |moved| sim_config.names(moved).into_iter().map(|(name, ip)| (name, vec![ip])).collect();
+    let named = |moved| {
+        sim_config
+            .names(moved)
+            .into_iter()
+            .map(|(name, ip)| (name, vec![ip]))
+            .collect()
+    };
     let findings = Arc::new(Mutex::new(ClusterFindings::default()));
     let register = Arc::new(Mutex::new(KeyRegister::default()));
     let setup = ClusterSetup {
@@ -280,7 +345,9 @@ pub(super) fn run(
         file: sim_config.path().to_owned(),
         names: named(false),
         moved: named(true),
-        replacements: (0..plan.regions()).map(|region| sim_config.replacements(region, &hosts, store)).collect(),
+        replacements: (0..plan.regions())
+            .map(|region| sim_config.replacements(region, &hosts, store))
+            .collect(),
         environment: sim_config.environment.clone(),
         drain_options: DRAIN_OPTIONS,
         operator: &|node| ClusterOperator::new((seed, node), &plan, &findings, &register, trace),
@@ -291,38 +358,66 @@ pub(super) fn run(
     let asked = Arc::new(Mutex::new(Vec::new()));
     let over = Arc::new(AtomicBool::new(false));
     let nodes: Vec<TrialNode> = (0..plan.nodes.len())
-        .map(|number| TrialNode { number, address: sim.lookup(plan.nodes[number]), up: Arc::clone(&sim_cluster.machines[number].up) })
+        .map(|number| TrialNode {
+            number,
+            address: sim.lookup(plan.nodes[number]),
+            up: Arc::clone(&sim_cluster.machines[number].up),
+        })
         .collect();
     let mut callers = Vec::new();
     for region in (0..plan.regions()).filter(|_| script.spike.is_none()) {
         for (flow, what) in flows.iter().enumerate() {
-            callers.extend((0..CALLERS).map(|number| TrialCaller {
-                script: Arc::clone(&script),
-                flow,
-                flows: Arc::clone(&flows),
-                region,
-                nodes: plan.nodes_of(region).map(|node| nodes[node].clone()).collect(),
-                rate: what.rate / plan.regions() as f64 / f64::from(CALLERS),
-                rng: SeededRng::of(seed, &format!("caller {region}/{flow}/{number}")),
-                asked: Arc::clone(&asked),
-                trace: trace.clone(),
+            callers.extend((0..CALLERS).map(|number| {
+                TrialCaller {
+                    script: Arc::clone(&script),
+                    flow,
+                    flows: Arc::clone(&flows),
+                    region,
+                    nodes: plan
+                        .nodes_of(region)
+                        .map(|node| nodes[node].clone())
+                        .collect(),
+                    rate: what.rate / plan.regions() as f64 / f64::from(CALLERS),
+                    rng: SeededRng::of(seed, &format!("caller {region}/{flow}/{number}")),
+                    asked: Arc::clone(&asked),
+                    trace: trace.clone(),
+                }
             }));
         }
     }
-    let spike_callers = spiked.iter().enumerate().map(|(service, spiked)| SpikeCallers {
-        service,
-        routes: spiked.routes(&flows),
-        count: spiked_services::CALLERS,
-        nodes: plan.nodes_of(0).map(|node| (nodes[node].address, Arc::clone(&nodes[node].up))).collect(),
-        times: spiked_services::TIMES,
-        in_time: spiked.in_time,
-        asked: Arc::clone(&spiked.asked),
-        trace: trace.clone(),
-    });
+    let spike_callers = spiked
+        .iter()
+        .enumerate()
+        .map(|(service, spiked)| SpikeCallers {
+            service,
+            routes: spiked.routes(&flows),
+            count: spiked_services::CALLERS,
+            nodes: plan
+                .nodes_of(0)
+                .map(|node| (nodes[node].address, Arc::clone(&nodes[node].up)))
+                .collect(),
+            times: spiked_services::TIMES,
+            in_time: spiked.in_time,
+            asked: Arc::clone(&spiked.asked),
+            trace: trace.clone(),
+        });
     let spike_callers: Vec<SpikeCallers> = spike_callers.collect();
-    let port = sim_config.gateway.listeners.first().map_or(0, |listener| listener.bind[0].port());
-    let addresses = |region| plan.nodes_of(region).map(|node| SocketAddr::new(nodes[node].address, port)).collect();
-    let regions: Vec<_> = sim_config.regions.iter().enumerate().map(|(region, name)| (&**name, addresses(region))).collect();
+    let port = sim_config
+        .gateway
+        .listeners
+        .first()
+        .map_or(0, |listener| listener.bind[0].port());
+    let addresses = |region| {
+        plan.nodes_of(region)
+            .map(|node| SocketAddr::new(nodes[node].address, port))
+            .collect()
+    };
+    let regions: Vec<_> = sim_config
+        .regions
+        .iter()
+        .enumerate()
+        .map(|(region, name)| (&**name, addresses(region)))
+        .collect();
     let guessers = guessers::for_rules(&sim_config.gateway.bans, &regions);
     let enough = Arc::clone(&over);
     let guessing = guessers.clone();
@@ -350,9 +445,21 @@ pub(super) fn run(
         // Connections that these clients leave open need their host's runtime until they end.
         match by {
             ExtraClientKind::InvalidClient => {
-                let listeners = sim_config.gateway.listeners.iter().flat_map(|listener| &listener.bind).map(SocketAddr::port).collect();
-                let invalid_client =
-                    InvalidClient { nodes: addresses, listeners, from, to, rng: SeededRng::of(seed, "stranger"), trace: trace.clone() };
+                let listeners = sim_config
+                    .gateway
+                    .listeners
+                    .iter()
+                    .flat_map(|listener| &listener.bind)
+                    .map(SocketAddr::port)
+                    .collect();
+                let invalid_client = InvalidClient {
+                    nodes: addresses,
+                    listeners,
+                    from,
+                    to,
+                    rng: SeededRng::of(seed, "stranger"),
+                    trace: trace.clone(),
+                };
                 sim.client("stranger", async move {
                     invalid_client.send_invalid_bytes().await;
                     sleep(2 * patience).await;
@@ -360,8 +467,13 @@ pub(super) fn run(
                 });
             }
             ExtraClientKind::NewKeyClient => {
-                let new_key_client =
-                    NewKeyClient { nodes: addresses, flows: Arc::clone(&flows), from, to, rng: SeededRng::of(seed, "inventor") };
+                let new_key_client = NewKeyClient {
+                    nodes: addresses,
+                    flows: Arc::clone(&flows),
+                    from,
+                    to,
+                    rng: SeededRng::of(seed, "inventor"),
+                };
                 sim.client("inventor", async move {
                     new_key_client.ask().await;
                     sleep(2 * patience).await;
@@ -371,13 +483,20 @@ pub(super) fn run(
         }
     }
 
-    let restarts = plan.faults.iter().filter(|fault| matches!(fault.kind, FaultKind::Restart { .. })).count();
+    let restarts = plan
+        .faults
+        .iter()
+        .filter(|fault| matches!(fault.kind, FaultKind::Restart { .. }))
+        .count();
     let expected = plan.nodes.len() + restarts;
     let mut is_draining = false;
     let mut broke_off = None;
     while sim.elapsed() < patience && sim_cluster.left() < expected {
         sim_cluster.advance(&mut sim);
-        let left = plan.faults.iter().any(|fault| fault.kind == FaultKind::Move && fault.ends <= sim.elapsed());
+        let left = plan
+            .faults
+            .iter()
+            .any(|fault| fault.kind == FaultKind::Move && fault.ends <= sim.elapsed());
         moved.store(left, Relaxed);
         if let Err(error) = sim.step() {
             trace.line("network", format_args!("the simulation ends: {error}"));
@@ -392,19 +511,42 @@ pub(super) fn run(
         }
     }
     if let Err(error) = history.count_threads() {
-        trace.line("network", format_args!("the threads cannot be counted: {error}"));
+        trace.line(
+            "network",
+            format_args!("the threads cannot be counted: {error}"),
+        );
     }
-    let reads = sim_cluster.machines.iter().map(|machine| machine.reads().clone()).collect();
-    let starts = sim_cluster.machines.iter().map(|machine| machine.starts().clone()).collect();
+    let reads = sim_cluster
+        .machines
+        .iter()
+        .map(|machine| machine.reads().clone())
+        .collect();
+    let starts = sim_cluster
+        .machines
+        .iter()
+        .map(|machine| machine.starts().clone())
+        .collect();
     let lasted = sim.elapsed();
-    let near: Vec<IpAddr> = plan.nodes_of(0).map(|node| sim.lookup(plan.nodes[node])).collect();
+    let near: Vec<IpAddr> = plan
+        .nodes_of(0)
+        .map(|node| sim.lookup(plan.nodes[node]))
+        .collect();
     drop(sim);
     let asked = std::mem::take(&mut *lock(&asked));
     let findings = std::mem::take(&mut *lock(&findings));
     let stored = std::mem::take(&mut *lock(&stored));
     // Nodes in other regions may not get the reply of the store in time.
-    let stored = stored.into_iter().filter(|(_, from)| near.contains(from)).map(|(at, _)| at).collect();
-    let left_within = history.record().left.iter().map(|left| left.drained_in).collect();
+    let stored = stored
+        .into_iter()
+        .filter(|(_, from)| near.contains(from))
+        .map(|(at, _)| at)
+        .collect();
+    let left_within = history
+        .record()
+        .left
+        .iter()
+        .map(|left| left.drained_in)
+        .collect();
     let run = TrialRun {
         script,
         sim_config,
@@ -427,11 +569,24 @@ pub(super) fn run(
     violations.extend(guessers::violations(&run.guessers));
     violations.extend(run.findings.violations(&plan.nodes));
     violations.extend(lock(&register).violations(&plan.nodes));
-    (LinkFaults::none(), GatewayPromises { nodes: expected, ..PROMISES }, violations, run)
+    (
+        LinkFaults::none(),
+        GatewayPromises {
+            nodes: expected,
+            ..PROMISES
+        },
+        violations,
+        run,
+    )
 }
 
 /// Writes the report for people.
-pub(super) fn describe(scene: &Scene, seed: u64, run: &TrialRun, violations: &[Violation]) -> TrialReport {
+pub(super) fn describe(
+    scene: &Scene,
+    seed: u64,
+    run: &TrialRun,
+    violations: &[Violation],
+) -> TrialReport {
     TrialReport {
         summary: summary::describe(scene, seed, run, violations),
         picture: picture::draw(scene, seed, run),

@@ -72,10 +72,19 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 const LOG: &str = "/var/log/shoal/access.log";
 
-const DRAIN_OPTIONS: DrainOptions = DrainOptions { wait: Duration::from_millis(500), bound: Duration::from_secs(4), access_log: Some(LOG) };
+const DRAIN_OPTIONS: DrainOptions = DrainOptions {
+    wait: Duration::from_millis(500),
+    bound: Duration::from_secs(4),
+    access_log: Some(LOG),
+};
 
 /// Runs the scenario and checks its own invariants.
-pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
+pub(super) fn run(
+    seed: u64,
+    without: &[usize],
+    trace: &Trace,
+    history: &History,
+) -> (LinkFaults, GatewayPromises, Vec<Violation>) {
     let mut rng = SeededRng::of(seed, "upstreams");
     let mut plan = UpstreamsPlan::draw(&mut SeededRng::of(seed, "plan"));
     trace.planned(plan.faults().len());
@@ -109,11 +118,20 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
     let stop = Arc::new(Notify::new());
     let findings = Arc::new(Mutex::new(UpstreamsFindings::default()));
     {
-        let operator = UpstreamsOperator::new(open, plan.drills(), Arc::clone(&findings), trace.clone());
+        let operator =
+            UpstreamsOperator::new(open, plan.drills(), Arc::clone(&findings), trace.clone());
         let stop = Arc::clone(&stop);
         let history = history.clone();
         let probes = plan.probes;
-        sim.host("node", move || node(world.clone(), probes, operator.clone(), Arc::clone(&stop), history.clone()));
+        sim.host("node", move || {
+            node(
+                world.clone(),
+                probes,
+                operator.clone(),
+                Arc::clone(&stop),
+                history.clone(),
+            )
+        });
     }
 
     let node = SocketAddr::new(sim.lookup("node"), NODE_PORT);
@@ -123,7 +141,10 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
         let stop_callers = Arc::clone(&stop_callers);
         async move {
             for number in 0..callers {
-                tokio::spawn(UpstreamsCaller::new(seed, number, node, history.clone()).ask(Arc::clone(&stop_callers)));
+                tokio::spawn(
+                    UpstreamsCaller::new(seed, number, node, history.clone())
+                        .ask(Arc::clone(&stop_callers)),
+                );
             }
             // Connections that callers leave open need this host's runtime until they end.
             sleep(2 * PATIENCE).await;
@@ -154,10 +175,18 @@ pub(super) fn run(seed: u64, without: &[usize], trace: &Trace, history: &History
         }
     }
     if let Err(error) = history.count_threads() {
-        trace.line("network", format_args!("the threads cannot be counted: {error}"));
+        trace.line(
+            "network",
+            format_args!("the threads cannot be counted: {error}"),
+        );
     }
     let findings = lock(&findings);
-    let violations = UpstreamsRecords { record: &history.record(), findings: &findings, plan: &plan }.violations();
+    let violations = UpstreamsRecords {
+        record: &history.record(),
+        findings: &findings,
+        plan: &plan,
+    }
+    .violations();
     (LinkFaults::none(), PROMISES, violations)
 }
 
@@ -167,12 +196,16 @@ fn gateway(world: &SimWorld, probes: bool) -> GatewayConfig {
         let every = PROBE_EVERY.as_millis();
         let within = PROBE_WITHIN.as_millis();
         format!(
-            "[service.{SERVICE}.health]\npath = \"/health\"\ninterval = \"{every}ms\"\ntimeout = \"{within}ms\"\nunhealthy = {PROBES_FAIL}\nhealthy = 2"
+            "[service.{SERVICE}.health]\npath = \"/health\"\ninterval = \"{every}ms\"\n\
+             timeout = \"{within}ms\"\nunhealthy = {PROBES_FAIL}\nhealthy = 2"
         )
     } else {
         String::new()
     };
-    let endpoints: Vec<String> = ENDPOINTS.iter().map(|host| format!("\"http://{host}.internal:{ENDPOINT_PORT}\"")).collect();
+    let endpoints: Vec<String> = ENDPOINTS
+        .iter()
+        .map(|host| format!("\"http://{host}.internal:{ENDPOINT_PORT}\""))
+        .collect();
     let text = format!(
         r#"
         [node]
@@ -222,14 +255,28 @@ fn gateway(world: &SimWorld, probes: bool) -> GatewayConfig {
         log = LOG,
     );
     let loaded = config::load_text(Path::new("/etc/shoal.toml"), &text, world);
-    assert!(loaded.gateway.is_some(), "the gateway of this scenario has no mistakes: {:?}", loaded.problems);
+    assert!(
+        loaded.gateway.is_some(),
+        "the gateway of this scenario has no mistakes: {:?}",
+        loaded.problems
+    );
     loaded.gateway.expect("a gateway without mistakes exists")
 }
 
 /// Starts the node, runs the operator until `stop`, and drains the node.
-async fn node(world: SimWorld, probes: bool, operator: UpstreamsOperator, stop: Arc<Notify>, history: History) -> turmoil::Result {
+async fn node(
+    world: SimWorld,
+    probes: bool,
+    operator: UpstreamsOperator,
+    stop: Arc<Notify>,
+    history: History,
+) -> turmoil::Result {
     let running = start(Arc::new(world.clone()), gateway(&world, probes)).await?;
-    let admin = running.admin_address().ok_or("this gateway has an admin listener")?;
-    operator.work(admin, running.admin_token().reveal(), &stop).await?;
+    let admin = running
+        .admin_address()
+        .ok_or("this gateway has an admin listener")?;
+    operator
+        .work(admin, running.admin_token().reveal(), &stop)
+        .await?;
     drain_node::drain_node(running, &world, &DRAIN_OPTIONS, &history).await
 }

@@ -25,13 +25,19 @@ pub(super) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let played = play(&mut run, &mut rng, seed);
     let ledger = run.ledger.lock();
     let mut violations = promises::violations(&ledger);
-    violations.extend(played.err().map(|why| Violation::new(175, "nodes start, stop and make reports in time", why)));
+    violations.extend(
+        played
+            .err()
+            .map(|why| Violation::new(175, "nodes start, stop and make reports in time", why)),
+    );
     (promises::summary(&ledger), violations)
 }
 
 fn play(run: &mut UsageRun, rng: &mut SeededRng, seed: u64) -> Result<(), String> {
     let mut running: Vec<usize> = (0..NEWCOMER).collect();
-    run.wait_until("all nodes serve", SETTLED_WITHIN, |ledger| running.iter().all(|node| ledger.is_serving[*node]))?;
+    run.wait_until("all nodes serve", SETTLED_WITHIN, |ledger| {
+        running.iter().all(|node| ledger.is_serving[*node])
+    })?;
     run.wait(rng.millis(500..=2_000))?;
 
     run.cut(true);

@@ -89,14 +89,19 @@ enum FileChange {
 
 impl StoredFile {
     fn change(&mut self, change: FileChange) {
-        let unsynced = self.unsynced.get_or_insert_with(|| Unsynced { durable: self.content.clone(), changes: Vec::new() });
+        let unsynced = self.unsynced.get_or_insert_with(|| Unsynced {
+            durable: self.content.clone(),
+            changes: Vec::new(),
+        });
         change.apply(&mut self.content);
         unsynced.changes.push(change);
     }
 
     /// Each unsynced write is kept, lost, or kept in part.
     fn lose_power(&mut self, rng: &mut SeededRng) {
-        let Some(Unsynced { durable, changes }) = self.unsynced.take() else { return };
+        let Some(Unsynced { durable, changes }) = self.unsynced.take() else {
+            return;
+        };
         self.content = durable;
         for change in changes {
             match (rng.between(0..=2), change) {
@@ -129,7 +134,14 @@ impl FileChange {
 
 impl MemoryDisk {
     pub(super) fn new(host: &'static str, trace: Trace) -> Self {
-        Self { host, trace, files: Arc::default(), faults: Arc::default(), fatal: OnceLock::new(), at_crash: Mutex::default() }
+        Self {
+            host,
+            trace,
+            files: Arc::default(),
+            faults: Arc::default(),
+            fatal: OnceLock::new(),
+            at_crash: Mutex::default(),
+        }
     }
 
     pub(super) fn crash_on_read(&self, path: &Path) {
@@ -159,19 +171,28 @@ impl MemoryDisk {
     }
 
     pub(super) fn surviving_files(&self, power: Option<&mut SeededRng>) -> DiskFiles {
-        let mut files = self.at_crash().clone().unwrap_or_else(|| self.files().clone());
+        let mut files = self
+            .at_crash()
+            .clone()
+            .unwrap_or_else(|| self.files().clone());
         for file in files.by_path.values_mut() {
             file.open = false;
         }
         if let Some(rng) = power {
-            files.by_path.values_mut().for_each(|file| file.lose_power(rng));
+            files
+                .by_path
+                .values_mut()
+                .for_each(|file| file.lose_power(rng));
         }
         files
     }
 
     /// Changes a file behind the back of a process that has it open.
     pub(super) fn overwrite(&self, path: &Path, content: &[u8]) {
-        self.files().by_path.entry(path.into()).and_modify(|file| (file.content, file.unsynced) = (content.to_vec(), None));
+        self.files()
+            .by_path
+            .entry(path.into())
+            .and_modify(|file| (file.content, file.unsynced) = (content.to_vec(), None));
         self.trace(path, "overwritten with", content);
     }
 
@@ -185,7 +206,10 @@ impl MemoryDisk {
     }
 
     fn trace(&self, path: &Path, done: &str, content: &[u8]) {
-        self.trace.line(self.host, format_args!("{} {done} {}", path.display(), Hashed(content)));
+        self.trace.line(
+            self.host,
+            format_args!("{} {done} {}", path.display(), Hashed(content)),
+        );
     }
 }
 
@@ -202,17 +226,30 @@ impl DiskFiles {
 
     fn put(&mut self, path: &Path, content: &[u8]) {
         self.made += 1;
-        let file = StoredFile { content: content.to_vec(), unsynced: None, modified: shim::wall(), identity: self.made, open: false };
+        let file = StoredFile {
+            content: content.to_vec(),
+            unsynced: None,
+            modified: shim::wall(),
+            identity: self.made,
+            open: false,
+        };
         self.by_path.insert(path.to_owned(), file);
     }
 }
 
 fn check_space(faults: &DiskFaults, path: &Path) -> io::Result<()> {
-    if faults.full.load(Relaxed) && path.starts_with(STATE) { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
+    if faults.full.load(Relaxed) && path.starts_with(STATE) {
+        Err(io::ErrorKind::StorageFull.into())
+    } else {
+        Ok(())
+    }
 }
 
 fn not_found(path: &Path) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", path.display()))
+    io::Error::new(
+        io::ErrorKind::NotFound,
+        format!("{} does not exist", path.display()),
+    )
 }
 
 impl Disk for MemoryDisk {
@@ -257,11 +294,24 @@ impl Disk for MemoryDisk {
         let trace = self.trace.clone();
         let files = Arc::clone(&self.files);
         let faults = Arc::clone(&self.faults);
-        Ok(Box::new(MemoryFile { host, trace, files, faults, path: path.to_owned(), identity, is_ours: AtomicBool::new(true) }))
+        Ok(Box::new(MemoryFile {
+            host,
+            trace,
+            files,
+            faults,
+            path: path.to_owned(),
+            identity,
+            is_ours: AtomicBool::new(true),
+        }))
     }
 
     fn open_to_serve(&self, path: &Path) -> io::Result<(Box<dyn DiskFile>, FileStamp)> {
-        if self.files().by_path.keys().any(|other| other != path && other.starts_with(path)) {
+        if self
+            .files()
+            .by_path
+            .keys()
+            .any(|other| other != path && other.starts_with(path))
+        {
             return Err(io::ErrorKind::IsADirectory.into());
         }
         let stamp = self.stamp(path)?;
@@ -269,13 +319,23 @@ impl Disk for MemoryDisk {
         let trace = self.trace.clone();
         let files = Arc::clone(&self.files);
         let faults = Arc::clone(&self.faults);
-        let file =
-            MemoryFile { host, trace, files, faults, path: path.to_owned(), identity: stamp.identity, is_ours: AtomicBool::new(false) };
+        let file = MemoryFile {
+            host,
+            trace,
+            files,
+            faults,
+            path: path.to_owned(),
+            identity: stamp.identity,
+            is_ours: AtomicBool::new(false),
+        };
         Ok((Box::new(file), stamp))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        self.files().by_path.remove(path).ok_or_else(|| not_found(path))?;
+        self.files()
+            .by_path
+            .remove(path)
+            .ok_or_else(|| not_found(path))?;
         self.trace(path, "removed", b"");
         Ok(())
     }
@@ -299,7 +359,12 @@ impl Disk for MemoryDisk {
         if !files.by_path.keys().any(|path| path.starts_with(folder)) {
             return Err(not_found(folder));
         }
-        Ok(files.by_path.keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+        Ok(files
+            .by_path
+            .keys()
+            .filter(|path| path.parent() == Some(folder))
+            .cloned()
+            .collect())
     }
 
     fn stamp(&self, path: &Path) -> io::Result<FileStamp> {
@@ -327,7 +392,10 @@ struct MemoryFile {
 impl MemoryFile {
     fn with<T>(&self, act: impl FnOnce(&mut StoredFile) -> io::Result<T>) -> io::Result<T> {
         let mut files = lock(&self.files);
-        let file = files.by_path.get_mut(&self.path).filter(|file| file.identity == self.identity);
+        let file = files
+            .by_path
+            .get_mut(&self.path)
+            .filter(|file| file.identity == self.identity);
         act(file.ok_or_else(|| not_found(&self.path))?)
     }
 }
@@ -335,7 +403,10 @@ impl MemoryFile {
 /// A range of bytes as indexes.
 fn span(offset: u64, length: usize) -> io::Result<std::ops::Range<usize>> {
     let begin = usize::try_from(offset).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    Ok(begin..begin.checked_add(length).ok_or(io::ErrorKind::FileTooLarge)?)
+    Ok(begin
+        ..begin
+            .checked_add(length)
+            .ok_or(io::ErrorKind::FileTooLarge)?)
 }
 
 impl DiskFile for MemoryFile {
@@ -380,7 +451,10 @@ impl DiskFile for MemoryFile {
                 file.unsynced = None;
             }
             file.modified = shim::wall();
-            self.trace.line(self.host, format_args!("{} synced {}", self.path.display(), Hashed(&file.content)));
+            self.trace.line(
+                self.host,
+                format_args!("{} synced {}", self.path.display(), Hashed(&file.content)),
+            );
             Ok(())
         })
     }
@@ -394,7 +468,13 @@ impl DiskFile for MemoryFile {
 
     fn lock(&self) -> io::Result<bool> {
         let mut files = lock(&self.files);
-        let Some(file) = files.by_path.get_mut(&self.path).filter(|file| file.identity == self.identity) else { return Ok(false) };
+        let Some(file) = files
+            .by_path
+            .get_mut(&self.path)
+            .filter(|file| file.identity == self.identity)
+        else {
+            return Ok(false);
+        };
         if std::mem::replace(&mut file.open, true) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
@@ -418,11 +498,14 @@ mod tests {
     fn a_replaced_file_has_another_identity_and_an_appended_one_does_not() {
         let disk = MemoryDisk::new("host", Trace::default());
         let path = Path::new("/etc/shoal.toml");
-        disk.replace(path, b"one").expect("writing to the simulated disk cannot fail");
+        disk.replace(path, b"one")
+            .expect("writing to the simulated disk cannot fail");
         let first = disk.stamp(path).expect("the file was written");
-        disk.append(path, b" two").expect("writing to the simulated disk cannot fail");
+        disk.append(path, b" two")
+            .expect("writing to the simulated disk cannot fail");
         let appended = disk.stamp(path).expect("the file was written");
-        disk.replace(path, b"one two").expect("writing to the simulated disk cannot fail");
+        disk.replace(path, b"one two")
+            .expect("writing to the simulated disk cannot fail");
         let replaced = disk.stamp(path).expect("the file was written");
 
         assert_eq!(disk.read(path).expect("the file was written"), b"one two");
@@ -435,46 +518,79 @@ mod tests {
     fn a_folder_lists_its_own_files_by_name() {
         let disk = MemoryDisk::new("host", Trace::default());
         for path in ["/a/z", "/a/b", "/a/deeper/c", "/d"] {
-            disk.replace(Path::new(path), b"").expect("writing to the simulated disk cannot fail");
+            disk.replace(Path::new(path), b"")
+                .expect("writing to the simulated disk cannot fail");
         }
-        assert_eq!(disk.list(Path::new("/a")).expect("the folder has files"), [Path::new("/a/b"), Path::new("/a/z")]);
-        assert_eq!(disk.list(Path::new("/e")).expect_err("there is no such folder").kind(), io::ErrorKind::NotFound);
+        assert_eq!(
+            disk.list(Path::new("/a")).expect("the folder has files"),
+            [Path::new("/a/b"), Path::new("/a/z")]
+        );
+        assert_eq!(
+            disk.list(Path::new("/e"))
+                .expect_err("there is no such folder")
+                .kind(),
+            io::ErrorKind::NotFound
+        );
     }
 
     #[test]
     fn a_power_cut_keeps_synced_writes_and_may_lose_others() {
         let disk = MemoryDisk::new("host", Trace::default());
         let path = Path::new("/var/lib/shoal/node.redb");
-        let file = disk.open(path).expect("opening a file on the simulated disk cannot fail");
+        let file = disk
+            .open(path)
+            .expect("opening a file on the simulated disk cannot fail");
         let old = [1; 4 * SECTOR];
         let new = [2; 4 * SECTOR];
-        file.write_at(0, &old).expect("writing to the simulated disk cannot fail");
+        file.write_at(0, &old)
+            .expect("writing to the simulated disk cannot fail");
         file.sync().expect("syncing the simulated disk cannot fail");
-        file.write_at(0, &new).expect("writing to the simulated disk cannot fail");
+        file.write_at(0, &new)
+            .expect("writing to the simulated disk cannot fail");
         let after = |seed| {
             let files = disk.surviving_files(Some(&mut SeededRng::of(seed, "power")));
-            files.by_path.get(path).map(|file| file.content.iter().filter(|byte| **byte == 2).count() / SECTOR).expect("it is there")
+            files
+                .by_path
+                .get(path)
+                .map(|file| file.content.iter().filter(|byte| **byte == 2).count() / SECTOR)
+                .expect("it is there")
         };
         let found: std::collections::BTreeSet<usize> = (0..60).map(after).collect();
         assert_eq!(found, std::collections::BTreeSet::from([0, 1, 2, 3, 4]));
         disk.restore(disk.surviving_files(None));
-        assert_eq!(disk.read(path).expect("it is there"), new, "a process that is killed leaves what it wrote");
+        assert_eq!(
+            disk.read(path).expect("it is there"),
+            new,
+            "a process that is killed leaves what it wrote"
+        );
     }
 
     #[test]
     fn a_file_is_opened_once_at_a_time_and_keeps_its_content() {
         let disk = MemoryDisk::new("host", Trace::default());
         let path = Path::new("/var/lib/shoal/node.redb");
-        let file = disk.open(path).expect("opening a file on the simulated disk cannot fail");
-        assert_eq!(disk.open(path).err().map(|error| error.kind()), Some(io::ErrorKind::WouldBlock));
-        file.write_at(2, b"abc").expect("writing to the simulated disk cannot fail");
+        let file = disk
+            .open(path)
+            .expect("opening a file on the simulated disk cannot fail");
+        assert_eq!(
+            disk.open(path).err().map(|error| error.kind()),
+            Some(io::ErrorKind::WouldBlock)
+        );
+        file.write_at(2, b"abc")
+            .expect("writing to the simulated disk cannot fail");
         file.sync().expect("syncing the simulated disk cannot fail");
-        file.resize(4).expect("resizing a file on the simulated disk cannot fail");
+        file.resize(4)
+            .expect("resizing a file on the simulated disk cannot fail");
         drop(file);
         let file = disk.open(path).expect("the file is closed");
         let mut read = [1; 4];
         file.read_at(0, &mut read).expect("it has four bytes");
         assert_eq!((&read, file.length().expect("it is there")), (b"\0\0ab", 4));
-        assert_eq!(file.read_at(1, &mut read).expect_err("it is too short").kind(), io::ErrorKind::UnexpectedEof);
+        assert_eq!(
+            file.read_at(1, &mut read)
+                .expect_err("it is too short")
+                .kind(),
+            io::ErrorKind::UnexpectedEof
+        );
     }
 }

@@ -32,7 +32,11 @@ impl Pacing {
 
     /// Counts a write to a line that carries `bandwidth` bytes per second.
     pub(super) fn charge(&mut self, written: usize, bandwidth: u32, now: Duration) {
-        self.busy_until = self.busy_until.max(now) + Duration::from_secs(written as u64) / bandwidth;
-        self.pause = self.busy_until.checked_sub(now + AHEAD_MAX).map(|time| Box::pin(sleep(time)));
+        self.busy_until =
+            self.busy_until.max(now) + Duration::from_secs(written as u64) / bandwidth;
+        self.pause = self
+            .busy_until
+            .checked_sub(now + AHEAD_MAX)
+            .map(|time| Box::pin(sleep(time)));
     }
 }

@@ -25,11 +25,20 @@ pub(super) struct SimStream {
 
 impl SimStream {
     pub(super) fn new(stream: TcpStream, number: u64, host_state: Arc<HostState>) -> Self {
-        Self { stream, number, pacing: Pacing::default(), host_state }
+        Self {
+            stream,
+            number,
+            pacing: Pacing::default(),
+            host_state,
+        }
     }
 
     fn trace_bytes(&self, verb: &str, bytes: &[u8]) {
-        if self.stream.local_addr().is_ok_and(|own| own.port() == TLS_PORT) {
+        if self
+            .stream
+            .local_addr()
+            .is_ok_and(|own| own.port() == TLS_PORT)
+        {
             self.trace(format_args!("{verb} {}", bytes.len()));
         } else {
             self.trace(format_args!("{verb} {}", Hashed(bytes)));
@@ -37,12 +46,17 @@ impl SimStream {
     }
 
     fn trace(&self, event: impl Display) {
-        self.host_state.trace(format_args!("#{} {event}", self.number));
+        self.host_state
+            .trace(format_args!("#{} {event}", self.number));
     }
 }
 
 impl AsyncRead for SimStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let room = buffer.remaining();
         let result = ready!(Pin::new(&mut self.stream).poll_read(cx, buffer));
@@ -60,12 +74,22 @@ impl AsyncRead for SimStream {
 }
 
 impl AsyncWrite for SimStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         if self.host_state.disk.has_crashed() {
             return Poll::Pending;
         }
-        let bandwidth = lock(&self.host_state.bandwidths).get(&self.stream.peer_addr()?.ip()).copied();
-        let room = if bandwidth.is_some() { ready!(self.pacing.poll_room(cx)) } else { usize::MAX };
+        let bandwidth = lock(&self.host_state.bandwidths)
+            .get(&self.stream.peer_addr()?.ip())
+            .copied();
+        let room = if bandwidth.is_some() {
+            ready!(self.pacing.poll_room(cx))
+        } else {
+            usize::MAX
+        };
         let bytes = &bytes[..bytes.len().min(self.host_state.write_max).min(room)];
         let result = ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         if let (Some(bandwidth), Ok(written)) = (bandwidth, &result) {

@@ -21,11 +21,23 @@ pub(super) struct NodeRunner {
 
 impl NodeRunner {
     pub(super) fn new() -> Self {
-        let build = || Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
-        Self { runtime: (!clock::is_paused()).then(build), host: None }
+        let build = || {
+            Builder::new_multi_thread()
+                .worker_threads(1)
+                .enable_all()
+                .build()
+                .expect("a runtime")
+        };
+        Self {
+            runtime: (!clock::is_paused()).then(build),
+            host: None,
+        }
     }
 
-    pub(super) fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
+    pub(super) fn spawn<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+    ) -> JoinHandle<T> {
         match &self.runtime {
             Some(runtime) => runtime.spawn(task),
             None => tokio::spawn(task),
@@ -34,7 +46,11 @@ impl NodeRunner {
 
     /// Finds the node in memory by an address at which it listens, because a test may have wrapped its world in another.
     pub(super) fn find_host(&mut self, address: SocketAddr) {
-        self.host = Network::of_test().map(|network| network.host_at(address).expect("a node on a paused clock listens in memory"));
+        self.host = Network::of_test().map(|network| {
+            network
+                .host_at(address)
+                .expect("a node on a paused clock listens in memory")
+        });
     }
 
     /// Ends the node and reserves its `addresses`. Its peers keep connecting to them, so no other test may get them.
@@ -43,7 +59,9 @@ impl NodeRunner {
             host.kill();
         }
         if let Some(runtime) = self.runtime.take() {
-            tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE)).await.expect("a runtime ends");
+            tokio::task::spawn_blocking(move || runtime.shutdown_timeout(PATIENCE))
+                .await
+                .expect("a runtime ends");
         }
         for address in addresses {
             // This fails only if another test has been given the port in this very moment.

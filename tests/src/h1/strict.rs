@@ -16,20 +16,34 @@ pub fn request_faults(head: &Head) -> Vec<String> {
             if method.is_empty() || !method.bytes().all(is_token) {
                 fault(format!("the method {method:?}"));
             }
-            if !(target.starts_with('/') && is_target(target) || (*method, *target) == ("OPTIONS", "*")) {
+            if !(target.starts_with('/') && is_target(target)
+                || (*method, *target) == ("OPTIONS", "*"))
+            {
                 fault(format!("the target {target:?}"));
             }
         }
         _ => fault(format!("the request line {:?}", head.start)),
     }
     match head.fields.all("host").as_slice() {
-        [host] if !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte)) => {}
+        [host]
+            if !host.is_empty()
+                && host
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte)) => {}
         hosts => fault(format!("the hosts {hosts:?}")),
     }
     if let Err(what) = head.framing() {
         fault(what);
     }
-    for name in ["keep-alive", "proxy-connection", "proxy-authorization", "proxy-authenticate", "http2-settings", "trailer", "expect"] {
+    for name in [
+        "keep-alive",
+        "proxy-connection",
+        "proxy-authorization",
+        "proxy-authenticate",
+        "http2-settings",
+        "trailer",
+        "expect",
+    ] {
         if head.fields.has(name) {
             fault(format!("{name}, which is not an endpoint's business"));
         }
@@ -42,7 +56,9 @@ pub fn request_faults(head: &Head) -> Vec<String> {
     let upgrade = head.fields.all("upgrade");
     match (head.fields.all("connection").as_slice(), upgrade.as_slice()) {
         ([], []) | (["upgrade"], ["websocket"]) => {}
-        (connection, upgrade) => fault(format!("connection {connection:?} and upgrade {upgrade:?}")),
+        (connection, upgrade) => {
+            fault(format!("connection {connection:?} and upgrade {upgrade:?}"))
+        }
     }
     for (name, _) in &head.fields.0 {
         if name.contains('_') {
@@ -58,7 +74,9 @@ fn is_target(target: &str) -> bool {
     let query = target.find('?').unwrap_or(target.len());
     bytes.iter().enumerate().all(|(at, byte)| match byte {
         b'%' if at > query => true,
-        b'%' => bytes.get(at + 1..at + 3).is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)),
+        b'%' => bytes
+            .get(at + 1..at + 3)
+            .is_some_and(|digits| digits.iter().all(u8::is_ascii_hexdigit)),
         byte => byte.is_ascii_alphanumeric() || b"/-._~!$&'()*+,;=:@?".contains(byte),
     })
 }
@@ -69,20 +87,34 @@ mod tests {
 
     fn check(request: &str, expected: usize) {
         let head = Head::parse(request.replace('\n', "\r\n").as_bytes()).expect("a head");
-        assert_eq!(request_faults(&head).len(), expected, "{request:?}: {:?}", request_faults(&head));
+        assert_eq!(
+            request_faults(&head).len(),
+            expected,
+            "{request:?}: {:?}",
+            request_faults(&head)
+        );
     }
 
     #[test]
     fn a_fault_is_found_once() {
         check("GET /a?b=c HTTP/1.1\nhost: x\n\n", 0);
-        check("POST / HTTP/1.1\nhost: x:80\ntransfer-encoding: chunked\n\n", 0);
-        check("GET / HTTP/1.1\nhost: x\nconnection: upgrade\nupgrade: websocket\n\n", 0);
+        check(
+            "POST / HTTP/1.1\nhost: x:80\ntransfer-encoding: chunked\n\n",
+            0,
+        );
+        check(
+            "GET / HTTP/1.1\nhost: x\nconnection: upgrade\nupgrade: websocket\n\n",
+            0,
+        );
         check("GET / HTTP/1.0\nhost: x\n\n", 1);
         check("GET http://x/ HTTP/1.1\nhost: x\n\n", 1);
         check("GET /%zz HTTP/1.1\nhost: x\n\n", 1);
         check("GET / HTTP/1.1\n\n", 1);
         check("GET / HTTP/1.1\nhost: x\nhost: x\n\n", 1);
-        check("GET / HTTP/1.1\nhost: x\ncontent-length: 1\ntransfer-encoding: chunked\n\n", 1);
+        check(
+            "GET / HTTP/1.1\nhost: x\ncontent-length: 1\ntransfer-encoding: chunked\n\n",
+            1,
+        );
         check("GET / HTTP/1.1\nhost: x\nconnection: keep-alive\n\n", 1);
         check("GET / HTTP/1.1\nhost: x\nte: gzip\n\n", 1);
         check("GET / HTTP/1.1\nhost: x\na_b: c\n\n", 1);

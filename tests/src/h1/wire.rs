@@ -21,7 +21,12 @@ pub struct Wire {
 
 impl Wire {
     pub fn new(io: Box<dyn Io>) -> Self {
-        Self { io, buffer: Vec::new(), taken: 0, gulp: 64 * 1024 }
+        Self {
+            io,
+            buffer: Vec::new(),
+            taken: 0,
+            gulp: 64 * 1024,
+        }
     }
 
     pub async fn send(&mut self, bytes: impl AsRef<[u8]>) -> io::Result<()> {
@@ -46,11 +51,19 @@ impl Wire {
     /// The bytes of the next head with its empty line; `None` at the end of the connection.
     pub async fn head(&mut self) -> io::Result<Option<Vec<u8>>> {
         loop {
-            if let Some(end) = self.buffer.windows(4).position(|window| window == b"\r\n\r\n") {
+            if let Some(end) = self
+                .buffer
+                .windows(4)
+                .position(|window| window == b"\r\n\r\n")
+            {
                 return Ok(Some(self.buffer.drain(..end + 4).collect()));
             }
             if self.fill().await? == 0 {
-                return if self.buffer.is_empty() { Ok(None) } else { Err(io::ErrorKind::UnexpectedEof.into()) };
+                return if self.buffer.is_empty() {
+                    Ok(None)
+                } else {
+                    Err(io::ErrorKind::UnexpectedEof.into())
+                };
             }
         }
     }
@@ -64,7 +77,10 @@ impl Wire {
                 Step::Again => {}
                 Step::NeedMore => {
                     if self.fill().await? == 0 {
-                        return decoder.ends_with_the_connection().then_some(None).ok_or(io::ErrorKind::UnexpectedEof.into());
+                        return decoder
+                            .ends_with_the_connection()
+                            .then_some(None)
+                            .ok_or(io::ErrorKind::UnexpectedEof.into());
                     }
                 }
             }

@@ -42,9 +42,20 @@ pub(super) struct PodRunner {
 impl PodRunner {
     pub(super) fn new(machine: Arc<Machine>, pod: &Value, address: Ipv4Addr) -> Self {
         let id = text(&pod["metadata"]["uid"]);
-        let containers = |kind: &str| pod["spec"][kind].as_array().into_iter().flatten().map(Container::new).collect();
+        let containers = |kind: &str| {
+            pod["spec"][kind]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .map(Container::new)
+                .collect()
+        };
         Self {
-            key: format!("{}/{}", text(&pod["metadata"]["namespace"]), text(&pod["metadata"]["name"])),
+            key: format!(
+                "{}/{}",
+                text(&pod["metadata"]["namespace"]),
+                text(&pod["metadata"]["name"])
+            ),
             volumes: Volumes::new(machine.folder.join(&id)),
             account: None,
             first: containers("initContainers"),
@@ -62,9 +73,13 @@ impl PodRunner {
         self.prepare_account(&seen).await;
         while seen.changed().await.is_ok() {
             let objects = seen.borrow_and_update().clone();
-            let Some(pod) = self.find(&objects) else { return };
+            let Some(pod) = self.find(&objects) else {
+                return;
+            };
             if !pod["metadata"]["deletionTimestamp"].is_null() {
-                let grace = pod["metadata"]["deletionGracePeriodSeconds"].as_u64().expect("a time");
+                let grace = pod["metadata"]["deletionGracePeriodSeconds"]
+                    .as_u64()
+                    .expect("a time");
                 return self.end(Duration::from_secs(grace), seen).await;
             }
             let phase = self.advance(pod, &objects).await;
@@ -77,13 +92,25 @@ impl PodRunner {
 
     /// Finds this pod among the API objects. `None` if it was deleted without waiting for its termination.
     fn find<'o>(&self, objects: &'o Objects) -> Option<&'o Value> {
-        objects.0.get("pods")?.get(&self.key).filter(|pod| pod["metadata"]["uid"] == *self.id)
+        objects
+            .0
+            .get("pods")?
+            .get(&self.key)
+            .filter(|pod| pod["metadata"]["uid"] == *self.id)
     }
 
     async fn prepare_account(&mut self, seen: &Seen) {
         let objects = seen.borrow().clone();
-        let Some(pod) = self.find(&objects).filter(|pod| pod["spec"]["automountServiceAccountToken"] != false) else { return };
-        let (namespace, account) = (text(&pod["metadata"]["namespace"]), text(&pod["spec"]["serviceAccountName"]));
+        let Some(pod) = self
+            .find(&objects)
+            .filter(|pod| pod["spec"]["automountServiceAccountToken"] != false)
+        else {
+            return;
+        };
+        let (namespace, account) = (
+            text(&pod["metadata"]["namespace"]),
+            text(&pod["spec"]["serviceAccountName"]),
+        );
         let token = self.machine.cluster.token_file(&namespace, &account).await;
         let folder = self.machine.folder.join(format!("{}.account", self.id));
         fs::create_dir(&folder).expect("a folder");
@@ -118,12 +145,19 @@ impl PodRunner {
         for container in &mut containers {
             if container.is_running() {
                 self.probe(container).await;
-            } else if !container.has_begun() || policy == "Always" || (policy == "OnFailure" && container.exit != Some(0)) {
+            } else if !container.has_begun()
+                || policy == "Always"
+                || (policy == "OnFailure" && container.exit != Some(0))
+            {
                 self.start(container, pod, objects);
             }
         }
         self.containers = containers;
-        let exits: Option<Vec<i32>> = self.containers.iter().map(|container| container.exit).collect();
+        let exits: Option<Vec<i32>> = self
+            .containers
+            .iter()
+            .map(|container| container.exit)
+            .collect();
         match exits {
             Some(exits) if policy != "Always" => {
                 if exits.iter().all(|exit| *exit == 0) {
@@ -140,8 +174,18 @@ impl PodRunner {
         // Otherwise something is missing, and it is tried again.
         if let Ok(variables) = environment(&container.spec, pod, self.address, objects) {
             let file = format!("{}.{}.log", self.key.replace('/', "."), container.name());
-            let log = File::options().create(true).append(true).open(self.machine.folder.join(file)).expect("a file");
-            container.start(&self.machine, &self.volumes, variables, self.account.as_deref(), log);
+            let log = File::options()
+                .create(true)
+                .append(true)
+                .open(self.machine.folder.join(file))
+                .expect("a file");
+            container.start(
+                &self.machine,
+                &self.volumes,
+                variables,
+                self.account.as_deref(),
+                log,
+            );
         }
     }
 
@@ -154,14 +198,31 @@ impl PodRunner {
 
     /// Whether a probe passes now, or there is none.
     async fn passes(&self, container: &Container, probe: &str) -> bool {
-        let Some(get) = container.spec[probe].get("httpGet") else { return true };
+        let Some(get) = container.spec[probe].get("httpGet") else {
+            return true;
+        };
         let ports = container.spec["ports"].as_array().into_iter().flatten();
-        let named = || ports.clone().find(|port| port["name"] == get["port"]).expect("a port of the container")["containerPort"].as_u64();
+        let named = || {
+            ports
+                .clone()
+                .find(|port| port["name"] == get["port"])
+                .expect("a port of the container")["containerPort"]
+                .as_u64()
+        };
         let port = get["port"].as_u64().or_else(named).expect("a number");
         let address = SocketAddr::new(self.address, port as u16);
         let asked = async {
-            let request = format!("GET {} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n", text(&get["path"]));
-            Some(Caller::try_connect(address).await?.ask(request).await.status)
+            let request = format!(
+                "GET {} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n",
+                text(&get["path"])
+            );
+            Some(
+                Caller::try_connect(address)
+                    .await?
+                    .ask(request)
+                    .await
+                    .status,
+            )
         };
         timeout(Duration::from_secs(1), asked).await.ok().flatten() == Some(200)
     }
@@ -171,32 +232,55 @@ impl PodRunner {
         let deadline = Instant::now() + grace;
         self.containers.iter().for_each(Container::terminate);
         while self.containers.iter_mut().any(Container::is_running) && Instant::now() < deadline {
-            if seen.changed().await.is_err() || self.find(&seen.borrow_and_update().clone()).is_none() {
+            if seen.changed().await.is_err()
+                || self.find(&seen.borrow_and_update().clone()).is_none()
+            {
                 return;
             }
         }
         // This kills what still runs.
         self.containers.clear();
         let removal = json!({ "gracePeriodSeconds": 0, "preconditions": { "uid": self.id } });
-        self.machine.cluster.try_send("DELETE", &self.path(""), &removal.to_string()).await;
+        self.machine
+            .cluster
+            .try_send("DELETE", &self.path(""), &removal.to_string())
+            .await;
     }
 
     async fn report(&mut self, phase: &str) {
         let initialized = self.first.iter().all(|container| container.exit == Some(0));
         let ready = phase == "Running" && self.containers.iter().all(|container| container.ready);
-        let condition = |kind: &str, holds: bool| json!({ "type": kind, "status": if holds { "True" } else { "False" } });
-        let statuses = |containers: &[Container]| containers.iter().map(Container::status).collect::<Vec<_>>();
+        let condition = |kind: &str, holds: bool| {
+            json!({
+                "type": kind,
+                "status": if holds { "True" } else { "False" },
+            })
+        };
+        let statuses =
+            |containers: &[Container]| containers.iter().map(Container::status).collect::<Vec<_>>();
         let status = json!({
             "phase": phase,
             "hostIP": "127.0.0.1",
             "podIP": self.told,
             "podIPs": [{ "ip": self.told }],
-            "conditions": [condition("Initialized", initialized), condition("ContainersReady", ready), condition("Ready", ready)],
+            "conditions": [
+                condition("Initialized", initialized),
+                condition("ContainersReady", ready),
+                condition("Ready", ready),
+            ],
             "initContainerStatuses": statuses(&self.first),
             "containerStatuses": statuses(&self.containers),
         });
         if status != self.status {
-            let answer = self.machine.cluster.try_send("PATCH", &self.path("/status"), &json!({ "status": status }).to_string()).await;
+            let answer = self
+                .machine
+                .cluster
+                .try_send(
+                    "PATCH",
+                    &self.path("/status"),
+                    &json!({ "status": status }).to_string(),
+                )
+                .await;
             if answer.is_some_and(|answer| answer.status == 200) {
                 self.status = status;
             }

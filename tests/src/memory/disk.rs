@@ -72,7 +72,11 @@ impl Disk for HostDisk {
 
 impl HostFile {
     fn with<T>(&self, work: impl FnOnce(&dyn DiskFile) -> io::Result<T>) -> io::Result<T> {
-        work(lock(&self.0).as_deref().ok_or_else(|| io::Error::other("the node has been killed"))?)
+        work(
+            lock(&self.0)
+                .as_deref()
+                .ok_or_else(|| io::Error::other("the node has been killed"))?,
+        )
     }
 }
 

@@ -21,7 +21,10 @@ pub(super) trait Close: Send + Sync + 'static {
 
 impl Host {
     pub(super) fn of_node() -> Arc<Self> {
-        Arc::new(Self { is_node: true, ..Self::default() })
+        Arc::new(Self {
+            is_node: true,
+            ..Self::default()
+        })
     }
 
     pub(super) fn open<T: Close>(&self, resource: T) -> Arc<T> {

@@ -78,7 +78,11 @@ impl Network {
         address
     }
 
-    pub(crate) fn listen(&self, host: &Arc<Host>, address: SocketAddr) -> io::Result<MemoryListener> {
+    pub(crate) fn listen(
+        &self,
+        host: &Arc<Host>,
+        address: SocketAddr,
+    ) -> io::Result<MemoryListener> {
         if !address.ip().is_loopback() && !address.ip().is_unspecified() {
             return Err(io::ErrorKind::AddrNotAvailable.into());
         }
@@ -86,13 +90,20 @@ impl Network {
         if self.port_at(address).is_some() {
             return Err(io::ErrorKind::AddrInUse.into());
         }
-        let port = host.open(Port { address, host: host.clone(), backlog: Mutex::default() });
+        let port = host.open(Port {
+            address,
+            host: host.clone(),
+            backlog: Mutex::default(),
+        });
         lock(&self.0).ports.push(Arc::downgrade(&port));
         Ok(MemoryListener(port))
     }
 
     pub(crate) async fn connect(&self, host: &Host, address: SocketAddr) -> io::Result<Pipe> {
-        while self.port_at(address).is_some_and(|port| lock(&port.backlog).drops_syn) {
+        while self
+            .port_at(address)
+            .is_some_and(|port| lock(&port.backlog).drops_syn)
+        {
             sleep(SYN_INTERVAL).await;
         }
         host.stop_if_killed().await;
@@ -101,7 +112,11 @@ impl Network {
             clock::begin_step();
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
-        let ip = if address.is_ipv4() { IpAddr::from(Ipv4Addr::LOCALHOST) } else { address.ip() };
+        let ip = if address.is_ipv4() {
+            IpAddr::from(Ipv4Addr::LOCALHOST)
+        } else {
+            address.ip()
+        };
         let from = self.with_port(SocketAddr::new(ip, 0));
         let (near, far) = Pipe::pair((host, from), (&port.host, address));
         let mut backlog = lock(&port.backlog);
@@ -120,9 +135,16 @@ impl Network {
     fn port_at(&self, address: SocketAddr) -> Option<Arc<Port>> {
         let overlaps = |bound: SocketAddr| {
             let is_wildcard = bound.ip().is_unspecified() || address.ip().is_unspecified();
-            bound == address || (is_wildcard && bound.port() == address.port() && bound.is_ipv4() == address.is_ipv4())
+            bound == address
+                || (is_wildcard
+                    && bound.port() == address.port()
+                    && bound.is_ipv4() == address.is_ipv4())
         };
-        lock(&self.0).ports.iter().filter_map(Weak::upgrade).find(|port| overlaps(port.address) && !lock(&port.backlog).is_closed)
+        lock(&self.0)
+            .ports
+            .iter()
+            .filter_map(Weak::upgrade)
+            .find(|port| overlaps(port.address) && !lock(&port.backlog).is_closed)
     }
 
     /// Lets time pass for a write of the test's own clients and endpoints. A paused clock jumps only when all tasks wait, so traffic that
@@ -143,7 +165,10 @@ impl Network {
 
 impl Close for Port {
     fn close(&self) {
-        *lock(&self.backlog) = Backlog { is_closed: true, ..Backlog::default() };
+        *lock(&self.backlog) = Backlog {
+            is_closed: true,
+            ..Backlog::default()
+        };
     }
 }
 
@@ -151,13 +176,17 @@ impl MemoryListener {
     pub(crate) fn poll_pipe(&self, cx: &Context<'_>) -> Poll<(Pipe, SocketAddr)> {
         let mut backlog = lock(&self.0.backlog);
         backlog.acceptor = Some(cx.waker().clone());
-        backlog.connections.pop_front().map_or(Poll::Pending, Poll::Ready)
+        backlog
+            .connections
+            .pop_front()
+            .map_or(Poll::Pending, Poll::Ready)
     }
 }
 
 impl Listener for MemoryListener {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(BoxStream, SocketAddr)>> {
-        self.poll_pipe(cx).map(|(pipe, from)| Ok((Box::new(pipe) as BoxStream, from)))
+        self.poll_pipe(cx)
+            .map(|(pipe, from)| Ok((Box::new(pipe) as BoxStream, from)))
     }
 
     fn stop_listening(&self) {

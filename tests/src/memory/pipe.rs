@@ -54,7 +54,10 @@ struct Direction {
 
 impl Direction {
     fn written_now(&self) -> usize {
-        self.latest.map_or(0, |(at, bytes)| if at == Instant::now() { bytes } else { 0 })
+        self.latest.map_or(
+            0,
+            |(at, bytes)| if at == Instant::now() { bytes } else { 0 },
+        )
     }
 }
 
@@ -67,11 +70,30 @@ fn wake(waiting: &mut Option<Waker>) {
 impl Pipe {
     /// Connects two hosts, each with its address, and returns their ends in the same order.
     pub(super) fn pair(near: (&Host, SocketAddr), far: (&Host, SocketAddr)) -> (Self, Self) {
-        let [there, back] = [(); 2].map(|()| Arc::new(Mutex::new(Direction { capacity: CAPACITY, ..Direction::default() })));
+        let [there, back] = [(); 2].map(|()| {
+            Arc::new(Mutex::new(Direction {
+                capacity: CAPACITY,
+                ..Direction::default()
+            }))
+        });
         let arrival = || (near.0.is_node && far.0.is_node).then(|| Box::pin(sleep(LATENCY)));
         (
-            Self { socket: near.0.open(Socket { incoming: back.clone(), outgoing: there.clone() }), local: near.1, arrival: arrival() },
-            Self { socket: far.0.open(Socket { incoming: there, outgoing: back }), local: far.1, arrival: arrival() },
+            Self {
+                socket: near.0.open(Socket {
+                    incoming: back.clone(),
+                    outgoing: there.clone(),
+                }),
+                local: near.1,
+                arrival: arrival(),
+            },
+            Self {
+                socket: far.0.open(Socket {
+                    incoming: there,
+                    outgoing: back,
+                }),
+                local: far.1,
+                arrival: arrival(),
+            },
         )
     }
 
@@ -108,7 +130,11 @@ impl Drop for Pipe {
 }
 
 impl AsyncRead for Pipe {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let budget = ready!(poll_proceed(cx));
         let this = self.get_mut();
         let mut incoming = lock(&this.socket.incoming);
@@ -140,11 +166,19 @@ impl AsyncRead for Pipe {
 }
 
 impl AsyncWrite for Pipe {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(bytes)])
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, pieces: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        pieces: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let budget = ready!(poll_proceed(cx));
         let mut outgoing = lock(&self.socket.outgoing);
         if outgoing.is_reset || outgoing.is_finished {
@@ -158,7 +192,9 @@ impl AsyncWrite for Pipe {
         budget.made_progress();
         for piece in pieces {
             let room = outgoing.capacity - outgoing.unread.len();
-            outgoing.unread.extend_from_slice(&piece[..piece.len().min(room)]);
+            outgoing
+                .unread
+                .extend_from_slice(&piece[..piece.len().min(room)]);
         }
         // The first write to a closed socket succeeds, and is answered by a reset.
         outgoing.is_reset = outgoing.is_closed;

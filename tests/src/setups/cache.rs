@@ -16,11 +16,23 @@ pub async fn counter() -> Origin {
         let number = count.fetch_add(1, SeqCst) + 1;
         Box::pin(async move {
             let asked = exchange.request.fields.clone();
-            let fields: String = asked.all("say").iter().map(|line| format!("{line}\r\n")).collect();
+            let fields: String = asked
+                .all("say")
+                .iter()
+                .map(|line| format!("{line}\r\n"))
+                .collect();
             let status = asked.get("status").unwrap_or("200");
-            let pad = asked.get("pad").map_or(0, |pad| pad.parse().expect("a number"));
-            let body = if status == "304" { String::new() } else { format!("{number}{}", ".".repeat(pad)) };
-            exchange.answer(&format!("{status} Said"), &fields, body).await
+            let pad = asked
+                .get("pad")
+                .map_or(0, |pad| pad.parse().expect("a number"));
+            let body = if status == "304" {
+                String::new()
+            } else {
+                format!("{number}{}", ".".repeat(pad))
+            };
+            exchange
+                .answer(&format!("{status} Said"), &fields, body)
+                .await
         })
     })
     .await
@@ -29,7 +41,9 @@ pub async fn counter() -> Origin {
 pub async fn send(address: SocketAddr, line: &str, fields: &[&str]) -> Answer {
     let mut caller = Caller::connect(address).await;
     caller.send(request(line, fields, "")).await;
-    caller.answer_to(line.split(' ').next().expect("a method")).await
+    caller
+        .answer_to(line.split(' ').next().expect("a method"))
+        .await
 }
 
 /// The body of the response to a GET, which says which fetch it is of.

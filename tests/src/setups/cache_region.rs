@@ -10,11 +10,18 @@ use serde_json::Value;
 
 /// A busy machine may need longer than the usual wait.
 pub fn text(origin: &Origin, cache: &str) -> String {
-    format!("{}{}[cache]\nwait = \"1s\"\n{cache}\n", listener(""), in_front_of(&origin.url(), "cache = true"))
+    format!(
+        "{}{}[cache]\nwait = \"1s\"\n{cache}\n",
+        listener(""),
+        in_front_of(&origin.url(), "cache = true")
+    )
 }
 
 pub async fn region(cluster: &Cluster, text: &str, is_ready: impl Fn(&Value) -> bool) -> [Node; 3] {
-    let (_seats, nodes) = together(["a", "b", "c"].map(|name| cluster.enrolled(name, "eu").with(text).with_long_waits())).await;
+    let (_seats, nodes) = together(
+        ["a", "b", "c"].map(|name| cluster.enrolled(name, "eu").with(text).with_long_waits()),
+    )
+    .await;
     for node in &nodes {
         node.until_page("/v1/cache", &is_ready).await;
     }
@@ -33,7 +40,11 @@ pub async fn share_responses(nodes: &[Node; 3], origin: &Origin) {
         let path = format!("/{number}");
         let first = body(nodes[number % 3].main(), &path, fields).await;
         for node in nodes {
-            assert!(body(node.main(), &path, fields).await == first, "{} has another response for {path}", node.name);
+            assert!(
+                body(node.main(), &path, fields).await == first,
+                "{} has another response for {path}",
+                node.name
+            );
         }
     }
     assert_eq!(origin.count(), 12);

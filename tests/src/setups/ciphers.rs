@@ -4,5 +4,8 @@ use crate::{certificates::Authority, listener};
 
 pub fn text(authority: &Authority, keys: &str) -> String {
     let files = authority.issue("shop", &["shop.test"]);
-    listener(&format!("tls = {{ cert = {:?}, key = {:?}, {keys} }}", files.cert, files.key))
+    listener(&format!(
+        "tls = {{ cert = {:?}, key = {:?}, {keys} }}",
+        files.cert, files.key
+    ))
 }

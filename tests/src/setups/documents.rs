@@ -1,7 +1,10 @@
 //! The set-up of the tests in `documents`.
 
 pub fn own_file(config: &str) -> String {
-    format!("[listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"health\"]\n[config]\nsource = \"cluster\"\n{config}\n")
+    format!(
+        "[listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"health\"]\n[config]\n\
+         source = \"cluster\"\n{config}\n"
+    )
 }
 
 pub fn saying(path: &str, body: &str) -> String {
@@ -9,5 +12,8 @@ pub fn saying(path: &str, body: &str) -> String {
 }
 
 pub fn forwarding(endpoint: &str) -> String {
-    format!("[service.shop]\nendpoints = [\"{endpoint}\"]\n[[route]]\nid = \"shop\"\nmatch = \"/shop/**\"\nservice = \"shop\"\n")
+    format!(
+        "[service.shop]\nendpoints = [\"{endpoint}\"]\n[[route]]\nid = \"shop\"\n\
+         match = \"/shop/**\"\nservice = \"shop\"\n"
+    )
 }

@@ -7,11 +7,17 @@ use tokio::sync::Semaphore;
 
 pub fn without_admin(endpoints: &[String], keys: &str) -> String {
     let endpoints = endpoints.join(", ");
-    format!("[service.up]\nendpoints = [{endpoints}]\n{keys}\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nservice = \"up\"\n")
+    format!(
+        "[service.up]\nendpoints = [{endpoints}]\n{keys}\n[[route]]\nid = \"all\"\n\
+         match = \"/**\"\nservice = \"up\"\n"
+    )
 }
 
 pub fn urls(origins: &[Origin]) -> Vec<String> {
-    origins.iter().map(|origin| format!("\"{}\"", origin.url())).collect()
+    origins
+        .iter()
+        .map(|origin| format!("\"{}\"", origin.url()))
+        .collect()
 }
 
 pub async fn reaching_through(listener: SocketAddr, origin: &Origin) -> usize {
@@ -45,7 +51,12 @@ pub async fn three() -> [Origin; 3] {
 pub const IN_TURN: &str = "balance = \"round_robin\"\nslow_start = { window = \"0s\" }";
 
 pub async fn order_at(node: &Node, origin: &Origin, what: &str, body: Value) -> Value {
-    let answer = node.post(&format!("/v1/upstreams/up/endpoints/{}/{what}", origin.address), body).await;
+    let answer = node
+        .post(
+            &format!("/v1/upstreams/up/endpoints/{}/{what}", origin.address),
+            body,
+        )
+        .await;
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.json()
 }

@@ -5,10 +5,14 @@ use serde_json::Value;
 /// A log that is off, and traces to this address.
 pub fn traces_to(endpoint: &str, keys: &str) -> String {
     format!(
-        "[telemetry]\naccess_log = {{ to = \"off\", headers = [\"accept-encoding\"] }}\n[telemetry.otlp]\nendpoint = \"{endpoint}\"\n{keys}\n"
+        "[telemetry]\naccess_log = {{ to = \"off\", headers = [\"accept-encoding\"] }}\n\
+         [telemetry.otlp]\nendpoint = \"{endpoint}\"\n{keys}\n"
     )
 }
 
 pub fn of<'a>(spans: &'a [Value], from: &str, name: &str) -> Vec<&'a Value> {
-    spans.iter().filter(|span| span["from"] == from && span["name"] == name).collect()
+    spans
+        .iter()
+        .filter(|span| span["from"] == from && span["name"] == name)
+        .collect()
 }

@@ -7,5 +7,8 @@ pub async fn call(gateway: &Gateway, line: &str, fields: &[&str]) -> Answer {
 }
 
 pub fn provider(protocol: &str, url: &str) -> String {
-    format!("[auth.policy]\ntype = \"external\"\nprotocol = \"{protocol}\"\nurl = \"{url}\"\ntimeout = \"10s\"\n")
+    format!(
+        "[auth.policy]\ntype = \"external\"\nprotocol = \"{protocol}\"\nurl = \"{url}\"\n\
+         timeout = \"10s\"\n"
+    )
 }

@@ -3,5 +3,9 @@
 use crate::Origin;
 
 pub fn targets(origin: &Origin) -> String {
-    origin.requests().iter().map(|request| &request.target[1..]).collect()
+    origin
+        .requests()
+        .iter()
+        .map(|request| &request.target[1..])
+        .collect()
 }

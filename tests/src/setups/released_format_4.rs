@@ -31,14 +31,25 @@ impl Stored {
     pub async fn new() -> Self {
         let billing = Origin::ok().await;
         let issuer = issuer().await;
-        let endpoints =
-            [Origin::saying("200 OK", "25792").await, Origin::saying("200 OK", "25793").await, Origin::saying("200 OK", "25794").await];
-        let mut data = ReleasedData::of_format(4).with_stand_in(BILLING_PORT, billing.address).with_stand_in(ISSUER_PORT, issuer.address);
+        let endpoints = [
+            Origin::saying("200 OK", "25792").await,
+            Origin::saying("200 OK", "25793").await,
+            Origin::saying("200 OK", "25794").await,
+        ];
+        let mut data = ReleasedData::of_format(4)
+            .with_stand_in(BILLING_PORT, billing.address)
+            .with_stand_in(ISSUER_PORT, issuer.address);
         for (port, endpoint) in ENDPOINT_PORTS.into_iter().zip(&endpoints) {
             data = data.with_stand_in(port, endpoint.address);
         }
         let expected = serde_json::from_str(&data.text("expected.json")).expect("JSON");
-        Self { data, expected, billing, issuer, endpoints }
+        Self {
+            data,
+            expected,
+            billing,
+            issuer,
+            endpoints,
+        }
     }
 
     /// A backup has no books of queues.
@@ -47,42 +58,93 @@ impl Stored {
         self.check_usage(node).await;
         self.check_sessions(node).await;
         for (port, cookie) in self.expected["sticky"].as_object().expect("cookies") {
-            let answer = call(node.main(), "GET /carts", &[&format!("cookie: {}", text(cookie))], "").await;
-            assert_eq!((&answer.text(), answer.fields.get("set-cookie")), (port, None));
+            let answer = call(
+                node.main(),
+                "GET /carts",
+                &[&format!("cookie: {}", text(cookie))],
+                "",
+            )
+            .await;
+            assert_eq!(
+                (&answer.text(), answer.fields.get("set-cookie")),
+                (port, None)
+            );
         }
         let condition = format!("if-none-match: {}", text(&self.expected["etag"]));
-        assert_eq!(call(node.main(), "GET /page.txt", &[&condition], "").await.status, 304);
+        assert_eq!(
+            call(node.main(), "GET /page.txt", &[&condition], "")
+                .await
+                .status,
+            304
+        );
         self.check_queues(node, has_books).await;
     }
 
     pub async fn check_usage(&self, node: &Gateway) {
         let usage = command_json(node, "usage --month 2025-06 --by client,day").await;
-        assert!(has_all_of(&usage["items"], &self.expected["usage"]["items"]), "{usage}");
+        assert!(
+            has_all_of(&usage["items"], &self.expected["usage"]["items"]),
+            "{usage}"
+        );
         for gap in list(&self.expected["usage"]["missing"]) {
-            assert!(list(&usage["missing"]).iter().any(|said| has_all_of(said, gap)), "{gap} is not in {usage}");
+            assert!(
+                list(&usage["missing"])
+                    .iter()
+                    .any(|said| has_all_of(said, gap)),
+                "{gap} is not in {usage}"
+            );
         }
         let keys = command_json(node, "keys list").await;
         assert!(has_all_of(&keys, &self.expected["keys"]), "{keys}");
     }
 
     pub async fn check_sessions(&self, node: &Gateway) {
-        let visit =
-            async |user: &str| call(node.main(), "GET /app/", &[&format!("cookie: {}", text(&self.expected["sessions"][user]))], "").await;
-        let last_request = || self.endpoints[0].requests().pop().expect("a request").fields;
+        let visit = async |user: &str| {
+            call(
+                node.main(),
+                "GET /app/",
+                &[&format!(
+                    "cookie: {}",
+                    text(&self.expected["sessions"][user])
+                )],
+                "",
+            )
+            .await
+        };
+        let last_request = || {
+            self.endpoints[0]
+                .requests()
+                .pop()
+                .expect("a request")
+                .fields
+        };
         for user in ["ann", "large", "later"] {
             assert_eq!(visit(user).await.status, 200, "{user}");
             let fields = last_request();
-            assert_eq!(fields.get("x-email"), Some(&*format!("{user}@released.test")));
-            assert!(fields.get("authorization").is_some_and(|token| token.starts_with(&format!("Bearer access-{user}"))), "{user}");
+            assert_eq!(
+                fields.get("x-email"),
+                Some(&*format!("{user}@released.test"))
+            );
+            assert!(
+                fields
+                    .get("authorization")
+                    .is_some_and(|token| token.starts_with(&format!("Bearer access-{user}"))),
+                "{user}"
+            );
         }
         for user in ["own-logout", "by-operator", "by-issuer"] {
             assert_eq!(visit(user).await.status, 401, "{user}");
         }
         eventually("a refreshed session", async || {
-            visit("due").await.status == 200 && last_request().get("authorization") == Some("Bearer renewed")
+            visit("due").await.status == 200
+                && last_request().get("authorization") == Some("Bearer renewed")
         })
         .await;
-        self.issuer.until("the stored refresh token", |request| request.text().contains("refresh_token=refresh-due")).await;
+        self.issuer
+            .until("the stored refresh token", |request| {
+                request.text().contains("refresh_token=refresh-due")
+            })
+            .await;
     }
 
     pub async fn check_queues(&self, node: &Gateway, has_books: bool) {
@@ -91,7 +153,9 @@ impl Stored {
                 row.as_object_mut().expect("an object").remove("books");
             }
             eventually(&row.to_string(), async || {
-                list(&admin(node, "/v1/cluster/queues").await["items"]).iter().any(|said| has_all_of(said, &row))
+                list(&admin(node, "/v1/cluster/queues").await["items"])
+                    .iter()
+                    .any(|said| has_all_of(said, &row))
             })
             .await;
         }
@@ -99,26 +163,60 @@ impl Stored {
         let mut undelivered = Vec::new();
         for message in list(&self.expected["messages"]) {
             if message["kind"] != "done" {
-                undelivered.push(json!([message["id"], message["path"], text(&message["body"]).replace(",\"price\":4", "")]).to_string());
+                undelivered.push(
+                    json!([
+                        message["id"],
+                        message["path"],
+                        text(&message["body"]).replace(",\"price\":4", "")
+                    ])
+                    .to_string(),
+                );
             }
             if message["kind"] == "left" {
                 continue;
             }
             let caller = format!("x-api-key: {}", text(&self.expected["key"]));
-            let key = message["key"].as_str().map(|key| format!("idempotency-key: {key}"));
+            let key = message["key"]
+                .as_str()
+                .map(|key| format!("idempotency-key: {key}"));
             let fields = key.as_deref().map_or(Vec::new(), |key| vec![&*caller, key]);
-            let again = call(node.main(), &format!("POST {}", text(&message["path"])), &fields, text(&message["body"])).await;
-            assert_eq!((&again.json()["id"], again.fields.get("idempotent-replayed")), (&message["id"], Some("true")));
+            let again = call(
+                node.main(),
+                &format!("POST {}", text(&message["path"])),
+                &fields,
+                text(&message["body"]),
+            )
+            .await;
+            assert_eq!(
+                (&again.json()["id"], again.fields.get("idempotent-replayed")),
+                (&message["id"], Some("true"))
+            );
         }
 
-        for order in ["move left --to orders", "replay orders --all", "resume orders"] {
+        for order in [
+            "move left --to orders",
+            "replay orders --all",
+            "resume orders",
+        ] {
             // 7 says that the other member has not answered.
             ReleasedData::command(node, &format!("queues {order}"), &[0, 7]).await;
         }
-        until("the messages", || self.billing.requests().iter().filter(|request| request.complete).count() >= undelivered.len()).await;
+        until("the messages", || {
+            self.billing
+                .requests()
+                .iter()
+                .filter(|request| request.complete)
+                .count()
+                >= undelivered.len()
+        })
+        .await;
         let requests = self.billing.requests();
-        let mut arrived: Vec<String> =
-            requests.iter().map(|it| json!([it.fields.get("x-shoal-message-id"), it.target, it.text()]).to_string()).collect();
+        let mut arrived: Vec<String> = requests
+            .iter()
+            .map(|it| {
+                json!([it.fields.get("x-shoal-message-id"), it.target, it.text()]).to_string()
+            })
+            .collect();
         arrived.sort();
         undelivered.sort();
         assert_eq!(arrived, undelivered);
@@ -135,18 +233,31 @@ pub fn list(value: &Value) -> &Vec<Value> {
 
 pub async fn call(address: SocketAddr, line: &str, fields: &[&str], body: &str) -> Answer {
     let length = format!("content-length: {}", body.len());
-    let own = if body.is_empty() { Vec::new() } else { vec![&*length, "content-type: application/json"] };
-    ask(address, request(line, &[&own, fields].concat(), body).replace("shop.test", HOST)).await
+    let own = if body.is_empty() {
+        Vec::new()
+    } else {
+        vec![&*length, "content-type: application/json"]
+    };
+    ask(
+        address,
+        request(line, &[&own, fields].concat(), body).replace("shop.test", HOST),
+    )
+    .await
 }
 
 pub async fn admin(node: &Gateway, path: &str) -> Value {
-    let head = format!("GET {path} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n\r\n", node.admin(), node.admin_token());
+    let head = format!(
+        "GET {path} HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n\r\n",
+        node.admin(),
+        node.admin_token()
+    );
     ask(node.admin(), head).await.json()
 }
 
 pub async fn command_json(node: &Gateway, line: &str) -> Value {
     // A report of usage that has gaps ends with 1.
-    serde_json::from_str(&ReleasedData::command(node, &format!("{line} -o json"), &[0, 1, 7]).await).expect("JSON")
+    serde_json::from_str(&ReleasedData::command(node, &format!("{line} -o json"), &[0, 1, 7]).await)
+        .expect("JSON")
 }
 
 /// An issuer that renews every token.
@@ -156,13 +267,28 @@ pub async fn issuer() -> Origin {
             exchange.body().await?;
             let url = |page: &str| format!("http://127.0.0.1:{ISSUER_PORT}{page}");
             let answer = match &*exchange.request.target {
-                "/token" => json!({ "token_type": "Bearer", "access_token": "renewed", "expires_in": 7200 }),
-                "/keys" => json!({ "keys": [crate::tokens::SigningKey::new("2").published(json!({}))] }),
+                "/token" => json!({
+                    "token_type": "Bearer",
+                    "access_token": "renewed",
+                    "expires_in": 7200,
+                }),
+                "/keys" => json!({
+                    "keys": [crate::tokens::SigningKey::new("2").published(json!({}))],
+                }),
                 _ => json!({
-                    "issuer": url(""), "authorization_endpoint": url("/authorize"), "token_endpoint": url("/token"), "jwks_uri": url("/keys"),
+                    "issuer": url(""),
+                    "authorization_endpoint": url("/authorize"),
+                    "token_endpoint": url("/token"),
+                    "jwks_uri": url("/keys"),
                 }),
             };
-            exchange.answer("200 OK", "content-type: application/json\r\n", answer.to_string()).await
+            exchange
+                .answer(
+                    "200 OK",
+                    "content-type: application/json\r\n",
+                    answer.to_string(),
+                )
+                .await
         })
     })
     .await

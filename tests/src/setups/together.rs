@@ -24,15 +24,26 @@ pub fn route(pattern: &str, keys: &str) -> String {
 
 pub async fn send(node: &Node, line: &str, fields: &[&str], body: &str) -> Answer {
     let length = format!("content-length: {}", body.len());
-    ask(node.main(), request(line, &[fields, &[&length]].concat(), body)).await
+    ask(
+        node.main(),
+        request(line, &[fields, &[&length]].concat(), body),
+    )
+    .await
 }
 
 /// The header with a new API key.
 pub async fn key(node: &Node, order: Value) -> String {
-    format!("x-api-key: {}", node.post("/apikeys", order).await.json()["key"].as_str().expect("a key"))
+    format!(
+        "x-api-key: {}",
+        node.post("/apikeys", order).await.json()["key"]
+            .as_str()
+            .expect("a key")
+    )
 }
 
 pub fn write(folder: &Path, name: &str, content: impl AsRef<[u8]>) {
     let path = folder.join(name);
-    fs::create_dir_all(path.parent().expect("a folder")).and_then(|()| fs::write(path, content)).expect("it can be written");
+    fs::create_dir_all(path.parent().expect("a folder"))
+        .and_then(|()| fs::write(path, content))
+        .expect("it can be written");
 }

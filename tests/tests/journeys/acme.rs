@@ -21,34 +21,61 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 async fn an_authority_that_asks_to_wait_is_left_alone_after_a_restart_and_on_request() {
     let authority = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let asked = Arc::new(AtomicUsize::new(0));
-    let acme = format!("[acme]\ndirectory = \"http://{}/\"\naccept_terms = true\n", authority.local_addr().expect("it is bound"));
+    let acme = format!(
+        "[acme]\ndirectory = \"http://{}/\"\naccept_terms = true\n",
+        authority.local_addr().expect("it is bound")
+    );
     let counted = asked.clone();
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = authority.accept().await {
             let _ = stream.read(&mut [0; 4_096]).await;
             counted.fetch_add(1, SeqCst);
-            let body = r#"{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many\nof them"}"#;
-            let head = format!("HTTP/1.1 429 No\r\nretry-after: 172800\r\ncontent-length: {}\r\n\r\n", body.len());
+            let body =
+                r#"{"type":"urn:ietf:params:acme:error:rateLimited","detail":"too many\nof them"}"#;
+            let head = format!(
+                "HTTP/1.1 429 No\r\nretry-after: 172800\r\ncontent-length: {}\r\n\r\n",
+                body.len()
+            );
             let _ = stream.write_all((head + body).as_bytes()).await;
         }
     });
     let folder = tempfile::tempdir().expect("a folder");
-    let text = alone(folder.path()) + &listeners("127.0.0.1:0", &format!("acme = {API:?}")) + &acme + GUARDED;
+    let text = alone(folder.path())
+        + &listeners("127.0.0.1:0", &format!("acme = {API:?}"))
+        + &acme
+        + GUARDED;
     let gateway = Gateway::start(&text).await;
     let before = until_failed(&gateway, 0).await;
-    assert_eq!(before["acme"]["last_error"], "the CA says `rateLimited`: too many of them");
-    assert!(Authority::new().try_call(gateway.main(), API, None).await.is_err());
+    assert_eq!(
+        before["acme"]["last_error"],
+        "the CA says `rateLimited`: too many of them"
+    );
+    assert!(
+        Authority::new()
+            .try_call(gateway.main(), API, None)
+            .await
+            .is_err()
+    );
     gateway.drain(Duration::ZERO, Duration::ZERO).await;
 
     let gateway = Gateway::start(&text).await;
     let requested = admin(&gateway, &format!("POST /v1/certificates/{API}/renew")).await;
-    assert_eq!((requested.status, &requested.json()["acme"], asked.load(SeqCst)), (202, &before["acme"], 1));
+    assert_eq!(
+        (
+            requested.status,
+            &requested.json()["acme"],
+            asked.load(SeqCst)
+        ),
+        (202, &before["acme"], 1)
+    );
 }
 
 #[test]
 fn the_check_names_what_an_order_needs() {
     let acme = "[acme]\ndirectory = \"https://ca.test/directory\"\naccept_terms = true\n";
-    let whole = alone(Path::new("/var/lib/shoal")) + &listeners("127.0.0.1:80", "acme = [\"a.test\"]") + acme;
+    let whole = alone(Path::new("/var/lib/shoal"))
+        + &listeners("127.0.0.1:80", "acme = [\"a.test\"]")
+        + acme;
     assert!(read(&whole).is_ok());
     for (written, instead, expected) in [
         (acme, "", "there is no [acme]"),
@@ -62,8 +89,16 @@ fn the_check_names_what_an_order_needs() {
         ("a.test", "bücher.test", "xn--"),
         ("a.test", "https://a.test", "not a host name"),
         ("[\"a.test\"]", "[]", "TLS needs a certificate"),
-        ("accept_terms", "contact = \"ops\"\naccept_terms", "not an e-mail address"),
-        ("token =", "tls = { acme = \"a.test\" }\ntoken =", "not for [admin]"),
+        (
+            "accept_terms",
+            "contact = \"ops\"\naccept_terms",
+            "not an e-mail address",
+        ),
+        (
+            "token =",
+            "tls = { acme = \"a.test\" }\ntoken =",
+            "not for [admin]",
+        ),
     ] {
         let problems = read(&whole.replace(written, instead)).expect_err(expected);
         assert!(problems.contains(expected), "{problems}");

@@ -7,14 +7,21 @@ fn the_check_says_why_a_suite_cannot_be_had() {
     let authority = Authority::new();
     for (ciphers, expected) in [
         ("HIGH:!aNULL", "a rule or a group"),
-        ("ECDHE-RSA-AES128-GCM-SHA256:DHE-RSA-AES128-GCM-SHA256", "only with ECDHE"),
+        (
+            "ECDHE-RSA-AES128-GCM-SHA256:DHE-RSA-AES128-GCM-SHA256",
+            "only with ECDHE",
+        ),
         ("TLS_RSA_WITH_AES_128_GCM_SHA256", "no forward secrecy"),
         ("ECDHE-RSA-AES128-SHA256", "only with AES-GCM"),
-        ("ECDHE-RSA-AES129-GCM-SHA256", "not a cipher suite that shoal knows"),
+        (
+            "ECDHE-RSA-AES129-GCM-SHA256",
+            "not a cipher suite that shoal knows",
+        ),
         ("TLS_AES_128_GCM_SHA256", "min = \"1.3\""),
         ("", "ciphers"),
     ] {
-        let problems = read(&text(&authority, &format!("ciphers = {ciphers:?}"))).expect_err(expected);
+        let problems =
+            read(&text(&authority, &format!("ciphers = {ciphers:?}"))).expect_err(expected);
         assert!(problems.contains(expected), "{problems}");
     }
 }

@@ -9,19 +9,30 @@ use shoal_tests::{
 };
 use std::net::SocketAddr;
 
-const PROBED: &str = "balance = \"round_robin\"\nslow_start = { window = \"0s\" }\nlocality = { hysteresis = \"100ms\" }\n\
-                      health = { kind = \"tcp\", interval = \"200ms\", timeout = \"200ms\", unhealthy = 2, healthy = 2 }";
+const PROBED: &str = "balance = \"round_robin\"\nslow_start = { window = \"0s\" }\n\
+                      locality = { hysteresis = \"100ms\" }\n\
+                      health = { kind = \"tcp\", interval = \"200ms\", timeout = \"200ms\", \
+                      unhealthy = 2, healthy = 2 }";
 
 /// One service, with an endpoint in each of three regions.
 fn serving(seat: Seat, places: &[(&str, SocketAddr)]) -> Seat {
-    let endpoints: Vec<String> =
-        places.iter().map(|(region, address)| format!("{{ url = \"http://{address}\", region = \"{region}\" }}")).collect();
+    let endpoints: Vec<String> = places
+        .iter()
+        .map(|(region, address)| format!("{{ url = \"http://{address}\", region = \"{region}\" }}"))
+        .collect();
     let endpoints = endpoints.join(", ");
-    seat.with(&format!("[service.up]\nendpoints = [{endpoints}]\n{PROBED}\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nservice = \"up\"\n"))
+    seat.with(&format!(
+        "[service.up]\nendpoints = [{endpoints}]\n{PROBED}\n[[route]]\nid = \"all\"\n\
+         match = \"/**\"\nservice = \"up\"\n"
+    ))
 }
 
 fn address(origin: &Origin) -> SocketAddr {
-    origin.url().trim_start_matches("http://").parse().expect("a URL of an address")
+    origin
+        .url()
+        .trim_start_matches("http://")
+        .parse()
+        .expect("a URL of an address")
 }
 
 /// Waits until the levels of the service are so: `DOUBTED HEALTHY SHARE` of each.
@@ -31,11 +42,16 @@ async fn until_levels(node: &Node, expected: &[(bool, u64, u64)]) {
         levels
             .map(|level| {
                 let healthy = u64::from(level["healthy_weight"].as_f64().unwrap_or_default() > 0.0);
-                (level["doubted"] == true, healthy, level["share_percent"].as_u64().unwrap_or_default())
+                (
+                    level["doubted"] == true,
+                    healthy,
+                    level["share_percent"].as_u64().unwrap_or_default(),
+                )
             })
             .collect()
     };
-    node.until_page("/v1/upstreams", |page| levels(page) == expected).await;
+    node.until_page("/v1/upstreams", |page| levels(page) == expected)
+        .await;
 }
 
 /// Whether each of the origins gets any of twenty requests, all of which are answered.
@@ -57,16 +73,27 @@ async fn another_region_is_chosen_by_what_regions_say_and_never_against_what_was
     let ap = Origin::at(flaky).await;
     let cluster = Cluster::new();
     // The region `eu` has its own endpoint down. The one of `us` answers `eu`, and does not answer the nodes of `us`.
-    let a = serving(cluster.enrolled("a", "eu"), &[("eu", own), ("us", address(&us)), ("ap", flaky)]);
+    let a = serving(
+        cluster.enrolled("a", "eu"),
+        &[("eu", own), ("us", address(&us)), ("ap", flaky)],
+    );
     let b = serving(cluster.enrolled("b", "us"), &[("us", doubtful)]);
     let (_seats, [a, b]) = together([a, b]).await;
     until_levels(&a, &[(false, 0, 0), (false, 1, 100), (true, 1, 0)]).await;
-    assert_eq!(asked(&a, [&us, &ap]).await, [false, true], "`us` says that it is unwell");
+    assert_eq!(
+        asked(&a, [&us, &ap]).await,
+        [false, true],
+        "`us` says that it is unwell"
+    );
 
     // What this node has seen itself counts more than the report of `us`.
     drop(ap);
     until_levels(&a, &[(false, 0, 0), (false, 0, 0), (true, 1, 100)]).await;
-    assert_eq!(asked(&a, [&us, &us]).await, [true, true], "no other endpoint answers");
+    assert_eq!(
+        asked(&a, [&us, &us]).await,
+        [true, true],
+        "no other endpoint answers"
+    );
 
     let ap = Origin::at(flaky).await;
     until_levels(&a, &[(false, 0, 0), (false, 1, 100), (true, 1, 0)]).await;

@@ -20,7 +20,12 @@ async fn a_node_serves_without_anywhere_to_remember() {
     let founder = cluster.founder("a", "eu");
     let token = cluster.token(&founder, "eu", HOUR);
     let a = founder.start().await;
-    let nowhere = cluster.seat("b", "eu").remembers_in(None).with_token(token).with(&in_front_of(&origin.url(), "")).joins(&a);
+    let nowhere = cluster
+        .seat("b", "eu")
+        .remembers_in(None)
+        .with_token(token)
+        .with(&in_front_of(&origin.url(), ""))
+        .joins(&a);
     let b = nowhere.start().await;
     serves(&b).await;
     all_see_all(&[&a, &b]).await;
@@ -39,7 +44,11 @@ async fn a_folder_that_cannot_be_written_keeps_no_node_from_serving() {
     let seat = cluster.seat("b", "eu");
     let blocked = seat.state_dir().join("file");
     fs::write(&blocked, "not a folder").expect("a file");
-    let seat = seat.remembers_in(Some(blocked.join("state"))).with_token(token).with(&in_front_of(&origin.url(), "")).joins(&a);
+    let seat = seat
+        .remembers_in(Some(blocked.join("state")))
+        .with_token(token)
+        .with(&in_front_of(&origin.url(), ""))
+        .joins(&a);
     let b = seat.start().await;
     serves(&b).await;
     all_see_all(&[&a, &b]).await;
@@ -50,27 +59,50 @@ async fn a_folder_that_cannot_be_written_keeps_no_node_from_serving() {
 async fn what_is_remembered_and_damaged_is_left_as_it_is_and_the_node_joins_anew() {
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
-    let ([founder, seat], [a, b]) = together([cluster.founder("a", "eu"), cluster.enrolled("b", "eu")]).await;
+    let ([founder, seat], [a, b]) =
+        together([cluster.founder("a", "eu"), cluster.enrolled("b", "eu")]).await;
     b.kill().await;
     let file = seat.state_dir().join("node.redb");
     let sound = fs::read(&file).expect("it remembers");
     let half = sound[..sound.len() / 2].to_vec();
-    let noise: Vec<u8> = sound.iter().enumerate().map(|(at, byte)| if at % 7 == 0 { !byte } else { *byte }).collect();
+    let noise: Vec<u8> = sound
+        .iter()
+        .enumerate()
+        .map(|(at, byte)| if at % 7 == 0 { !byte } else { *byte })
+        .collect();
     for damaged in [&b"noise"[..], &noise, &vec![0; sound.len()], &half] {
         fs::write(&file, damaged).expect("a file");
-        let error = cluster.seat("b", "eu").try_start().await.err().map(|error| error.to_string());
-        assert!(error.as_ref().is_some_and(|error| error.contains("shoal cluster token")), "{error:?}");
+        let error = cluster
+            .seat("b", "eu")
+            .try_start()
+            .await
+            .err()
+            .map(|error| error.to_string());
+        assert!(
+            error
+                .as_ref()
+                .is_some_and(|error| error.contains("shoal cluster token")),
+            "{error:?}"
+        );
         assert_eq!(fs::read(&file).expect("it is there"), damaged);
     }
     a.until_sees(&[("a", "alive"), ("b", "gone")]).await;
     let token = cluster.token(&founder, "eu", HOUR);
-    let again = cluster.seat("b", "eu").with_token(token).with(&in_front_of(&origin.url(), "")).joins(&a);
+    let again = cluster
+        .seat("b", "eu")
+        .with_token(token)
+        .with(&in_front_of(&origin.url(), ""))
+        .joins(&a);
     let b = again.start().await;
     serves(&b).await;
     all_see_all(&[&a, &b]).await;
     assert_eq!(b.metric("shoal_cluster_memory_trouble").await, 1.0);
     b.kill().await;
-    assert_eq!(fs::read(&file).expect("it is there"), half, "the damaged file stays");
+    assert_eq!(
+        fs::read(&file).expect("it is there"),
+        half,
+        "the damaged file stays"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -78,8 +110,16 @@ async fn two_nodes_do_not_remember_in_one_folder() {
     let cluster = Cluster::new();
     let seat = cluster.enrolled("a", "eu");
     let a = seat.start().await;
-    let error = seat.try_start().await.err().expect("it does not start").to_string();
-    assert!(error.contains("node.lock") || error.contains("another"), "{error}");
+    let error = seat
+        .try_start()
+        .await
+        .err()
+        .expect("it does not start")
+        .to_string();
+    assert!(
+        error.contains("node.lock") || error.contains("another"),
+        "{error}"
+    );
     a.kill().await;
     seat.start().await;
 }

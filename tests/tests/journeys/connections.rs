@@ -1,20 +1,27 @@
 //! Limits on the number and the lifetime of connections.
 
-use shoal_tests::{Caller, Gateway, Origin, certificates::Authority, get, http2::H2Caller, in_front_of, listener, request, wait::until};
+use shoal_tests::{
+    Caller, Gateway, Origin, certificates::Authority, get, http2::H2Caller, in_front_of, listener,
+    request, wait::until,
+};
 use std::{sync::Arc, time::Duration};
 use tokio::sync::Notify;
 
 #[tokio::test]
 async fn a_listener_takes_no_more_connections_than_it_may() {
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&(listener("max_connections = 3") + &in_front_of(&origin.url(), ""))).await;
+    let gateway =
+        Gateway::start(&(listener("max_connections = 3") + &in_front_of(&origin.url(), ""))).await;
     full_at_three(&gateway).await;
 }
 
 #[tokio::test]
 async fn a_node_takes_no_more_connections_than_it_may() {
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&("[node]\nmax_connections = 3\n".to_string() + &in_front_of(&origin.url(), ""))).await;
+    let gateway = Gateway::start(
+        &("[node]\nmax_connections = 3\n".to_string() + &in_front_of(&origin.url(), "")),
+    )
+    .await;
     full_at_three(&gateway).await;
 }
 
@@ -28,7 +35,11 @@ async fn full_at_three(gateway: &Gateway) {
     let mut fourth = Caller::connect(gateway.main()).await;
     assert_eq!(fourth.end().await, b"", "one too many is closed at once");
     for caller in &mut callers {
-        assert_eq!(caller.get("/").await.status, 200, "those before it are not touched");
+        assert_eq!(
+            caller.get("/").await.status,
+            200,
+            "those before it are not touched"
+        );
     }
     callers.pop();
     until("room", || gateway.connections() == 2).await;
@@ -42,7 +53,12 @@ async fn one_address_takes_no_more_connections_than_it_may() {
         + &listener("proxy_protocol = [\"127.0.0.0/8\"]")
         + &in_front_of(&origin.url(), "");
     let gateway = Gateway::start(&text).await;
-    let from = |address: &str| format!("PROXY TCP4 {address} 10.0.0.1 1000 80\r\n{}", request("GET /", &[], ""));
+    let from = |address: &str| {
+        format!(
+            "PROXY TCP4 {address} 10.0.0.1 1000 80\r\n{}",
+            request("GET /", &[], "")
+        )
+    };
     let mut callers = Vec::new();
     for address in ["192.0.2.1", "192.0.2.1", "192.0.2.2"] {
         let mut caller = Caller::connect(gateway.main()).await;
@@ -54,7 +70,14 @@ async fn one_address_takes_no_more_connections_than_it_may() {
     assert_eq!(third.end().await, b"");
     callers.remove(0);
     until("room", || gateway.connections() == 2).await;
-    assert_eq!(Caller::connect(gateway.main()).await.ask(from("192.0.2.1")).await.status, 200);
+    assert_eq!(
+        Caller::connect(gateway.main())
+            .await
+            .ask(from("192.0.2.1"))
+            .await
+            .status,
+        200
+    );
 }
 
 #[tokio::test]
@@ -64,7 +87,12 @@ async fn a_caller_with_a_network_of_addresses_takes_no_more_than_one_with_a_sing
         + &listener("proxy_protocol = [\"127.0.0.0/8\"]")
         + &in_front_of(&origin.url(), "");
     let gateway = Gateway::start(&text).await;
-    let from = |address: &str| format!("PROXY TCP6 {address} 2001:db8::1 1000 80\r\n{}", request("GET /", &[], ""));
+    let from = |address: &str| {
+        format!(
+            "PROXY TCP6 {address} 2001:db8::1 1000 80\r\n{}",
+            request("GET /", &[], "")
+        )
+    };
     let mut callers = Vec::new();
     for address in ["2001:db8:0:1::1", "2001:db8:0:1::2", "2001:db8:0:2::1"] {
         let mut caller = Caller::connect(gateway.main()).await;
@@ -79,7 +107,11 @@ async fn a_caller_with_a_network_of_addresses_takes_no_more_than_one_with_a_sing
 #[tokio::test]
 async fn loopback_is_not_counted_by_address() {
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&("[node]\nmax_connections_per_address = 1\n".to_string() + &in_front_of(&origin.url(), ""))).await;
+    let gateway = Gateway::start(
+        &("[node]\nmax_connections_per_address = 1\n".to_string()
+            + &in_front_of(&origin.url(), "")),
+    )
+    .await;
     let mut callers = Vec::new();
     for _ in 0..5 {
         let mut caller = Caller::connect(gateway.main()).await;
@@ -91,11 +123,17 @@ async fn loopback_is_not_counted_by_address() {
 #[tokio::test]
 async fn a_connection_is_closed_politely_after_its_last_request() {
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&(listener("bounds = { requests_per_connection = 3 }") + &in_front_of(&origin.url(), ""))).await;
+    let gateway = Gateway::start(
+        &(listener("bounds = { requests_per_connection = 3 }") + &in_front_of(&origin.url(), "")),
+    )
+    .await;
     let mut caller = Caller::connect(gateway.main()).await;
     for count in 1..=3 {
         let answer = caller.get("/").await;
-        assert_eq!((answer.status, answer.fields.has("connection")), (200, count == 3));
+        assert_eq!(
+            (answer.status, answer.fields.has("connection")),
+            (200, count == 3)
+        );
     }
     assert_eq!(caller.end().await, b"");
 
@@ -111,8 +149,13 @@ async fn a_caller_that_says_close_is_taken_at_its_word() {
     let origin = Origin::ok().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
-    let answer = caller.ask(request("GET /", &["connection: close"], "")).await;
-    assert_eq!((answer.status, answer.fields.get("connection")), (200, Some("close")));
+    let answer = caller
+        .ask(request("GET /", &["connection: close"], ""))
+        .await;
+    assert_eq!(
+        (answer.status, answer.fields.get("connection")),
+        (200, Some("close"))
+    );
     assert_eq!(caller.end().await, b"");
 }
 
@@ -127,7 +170,10 @@ async fn a_listener_speaks_only_what_it_is_told_to() {
     assert!(said.is_empty() || said.starts_with("HTTP/1.1 4"), "{said}");
 
     let h2 = Gateway::start(&(listener("http = [\"h2\"]") + &in_front_of(&origin.url(), ""))).await;
-    assert_eq!(H2Caller::connect(h2.main()).await.get("/").await.status, 200);
+    assert_eq!(
+        H2Caller::connect(h2.main()).await.get("/").await.status,
+        200
+    );
     let mut caller = Caller::connect(h2.main()).await;
     caller.send(request("GET /", &[], "")).await;
     let said = String::from_utf8_lossy(&caller.end().await).into_owned();
@@ -138,7 +184,8 @@ async fn a_listener_speaks_only_what_it_is_told_to() {
 #[tokio::test]
 async fn a_listener_may_have_several_addresses() {
     let origin = Origin::ok().await;
-    let text = "[listen.main]\nbind = [\"127.0.0.1:0\", \"[::1]:0\"]\n".to_string() + &in_front_of(&origin.url(), "");
+    let text = "[listen.main]\nbind = [\"127.0.0.1:0\", \"[::1]:0\"]\n".to_string()
+        + &in_front_of(&origin.url(), "");
     let gateway = Gateway::start(&text).await;
     let addresses = gateway.running().addresses();
     assert_eq!(addresses.len(), 2, "{addresses:?}");
@@ -162,9 +209,17 @@ async fn a_caller_that_closes_its_sending_side_gets_its_answer() {
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     for body in ["", "hello"] {
         let mut caller = Caller::connect(gateway.main()).await;
-        caller.send(request("POST /", &[&format!("content-length: {}", body.len())], body)).await;
+        caller
+            .send(request(
+                "POST /",
+                &[&format!("content-length: {}", body.len())],
+                body,
+            ))
+            .await;
         caller.wire.finish().await.expect("the connection stands");
-        origin.until("the request", |request| request.complete).await;
+        origin
+            .until("the request", |request| request.complete)
+            .await;
         asked.notify_one();
         assert_eq!(caller.answer().await.text(), "late");
         assert_eq!(caller.end().await, b"");
@@ -176,7 +231,9 @@ async fn requests_that_come_while_one_is_answered_are_answered_in_their_order() 
     let origin = Origin::echo().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
-    let all: String = (0..40).map(|number| request("POST /", &["content-length: 2"], &format!("{number:02}"))).collect();
+    let all: String = (0..40)
+        .map(|number| request("POST /", &["content-length: 2"], &format!("{number:02}")))
+        .collect();
     for piece in all.as_bytes().chunks(333) {
         caller.send(piece).await;
     }
@@ -191,29 +248,49 @@ async fn a_connection_that_was_idle_for_long_goes_on_as_before() {
     let origin = Origin::echo().await;
     let authority = Authority::new();
     let text = format!(
-        "[listen.main]\nbind = \"127.0.0.1:0\"\nbounds = {{ requests_per_connection = 4 }}\n[listen.tls]\nbind = \"127.0.0.1:0\"\ntls = {}\n",
+        "[listen.main]\nbind = \"127.0.0.1:0\"\nbounds = {{ requests_per_connection = 4 }}\n\
+         [listen.tls]\nbind = \"127.0.0.1:0\"\ntls = {}\n",
         authority.issue("shop", &["shop.test"]).toml()
     );
     let gateway = Gateway::start(&(text + &in_front_of(&origin.url(), ""))).await;
     let mut callers = [
         Caller::connect(gateway.main()).await,
-        authority.try_call(gateway.listener("tls"), "shop.test", None).await.expect("a connection"),
+        authority
+            .try_call(gateway.listener("tls"), "shop.test", None)
+            .await
+            .expect("a connection"),
     ];
     let idle = || tokio::time::sleep(Duration::from_millis(1500));
     for caller in &mut callers {
-        assert_eq!(caller.ask(request("POST /", &["content-length: 5"], "first")).await.text(), "first");
+        assert_eq!(
+            caller
+                .ask(request("POST /", &["content-length: 5"], "first"))
+                .await
+                .text(),
+            "first"
+        );
     }
     idle().await;
     for caller in &mut callers {
-        caller.send(request("POST /", &["content-length: 6"], "second") + "POST / HT").await;
+        caller
+            .send(request("POST /", &["content-length: 6"], "second") + "POST / HT")
+            .await;
         assert_eq!(caller.answer().await.text(), "second");
-        caller.send("TP/1.1\r\nhost: shop.test\r\ncontent-length: 5\r\n\r\nthird").await;
+        caller
+            .send("TP/1.1\r\nhost: shop.test\r\ncontent-length: 5\r\n\r\nthird")
+            .await;
         assert_eq!(caller.answer().await.text(), "third");
     }
     idle().await;
     let [plain, encrypted] = &mut callers;
-    let last = plain.ask(request("POST /", &["content-length: 4"], "last")).await;
-    assert_eq!((last.text().as_str(), last.fields.get("connection")), ("last", Some("close")), "requests are counted over all of it");
+    let last = plain
+        .ask(request("POST /", &["content-length: 4"], "last"))
+        .await;
+    assert_eq!(
+        (last.text().as_str(), last.fields.get("connection")),
+        ("last", Some("close")),
+        "requests are counted over all of it"
+    );
     gateway.drain(Duration::ZERO, Duration::from_secs(5)).await;
     assert_eq!(encrypted.end().await, b"", "a drain ends it");
 }

@@ -12,7 +12,10 @@ async fn a_limit_by_a_map_leaves_out_the_networks_of_geo() {
         server { location / { limit_req zone=outside; proxy_pass http://app; } }";
     let converted = convert(&[("nginx.conf", file)], &[]).await;
     assert!(
-        converted.status == 0 && converted.text.contains("when  = '((cidr(\"10.0.0.0/8\").containsIP(client_ip)"),
+        converted.status == 0
+            && converted
+                .text
+                .contains("when  = '((cidr(\"10.0.0.0/8\").containsIP(client_ip)"),
         "{}",
         converted.text
     );
@@ -26,7 +29,12 @@ async fn a_header_that_refusals_lose_on_the_way_to_a_named_location_gets_a_comme
         location @app { add_header X-App shop; proxy_pass http://app; } }";
     let converted = convert(&[("nginx.conf", file)], &[]).await;
     let has_comment = |id| converted.route(id).contains("`add_header` (nginx.conf:1)");
-    assert_eq!(["guarded", "open"].map(has_comment), [true, false], "{}", converted.text);
+    assert_eq!(
+        ["guarded", "open"].map(has_comment),
+        [true, false],
+        "{}",
+        converted.text
+    );
 }
 
 #[tokio::test]
@@ -34,25 +42,54 @@ async fn a_rewritten_prefix_that_an_if_divides_stays_open() {
     let file = "server { location /shop { if ($http_x_beta != 1) { set $stage plain; } proxy_set_header X-Stage $stage;
         rewrite ^/shop(.*) /v1/$1 break; proxy_pass http://app; } }";
     let converted = convert(&[("nginx.conf", file)], &[]).await;
-    assert!(converted.status == 0 && !converted.text.contains("This route is closed"), "{}", converted.text);
+    assert!(
+        converted.status == 0 && !converted.text.contains("This route is closed"),
+        "{}",
+        converted.text
+    );
 }
 
 #[tokio::test]
 async fn includes_are_read_from_a_copy_of_the_folder_or_from_what_nginx_prints() {
-    let main = "events {}\r\nhttp {\r\n  include mime.types;\r\n  include /etc/nginx/conf.d/*.conf;\r\n}\r\n";
+    let main = "events {}\r\n\
+                http {\r\n  include mime.types;\r\n  include /etc/nginx/conf.d/*.conf;\r\n}\r\n";
     let site = "server {\n  location /a/ {\n    include parts/a;\n  }\n}\n";
     let part = "deny 10.0.0.0/8;\nproxy_pass http://a:1;\n";
-    let files = [("nginx.conf", &*format!("\u{feff}{main}")), ("conf.d/site.conf", site), ("conf.d/old.conf~", "{"), ("parts/a", part)];
+    let files = [
+        ("nginx.conf", &*format!("\u{feff}{main}")),
+        ("conf.d/site.conf", site),
+        ("conf.d/old.conf~", "{"),
+        ("parts/a", part),
+    ];
     let from_disk = convert(&files, &[]).await;
-    let sections = [("nginx.conf", main), ("conf.d/site.conf", site), ("parts/a", part)];
-    let printed: String = sections.iter().map(|(name, text)| format!("# configuration file /etc/nginx/{name}:\n{text}\n")).collect();
-    let printed = format!("nginx: the configuration file /etc/nginx/nginx.conf syntax is ok\n{printed}");
+    let sections = [
+        ("nginx.conf", main),
+        ("conf.d/site.conf", site),
+        ("parts/a", part),
+    ];
+    let printed: String = sections
+        .iter()
+        .map(|(name, text)| format!("# configuration file /etc/nginx/{name}:\n{text}\n"))
+        .collect();
+    let printed =
+        format!("nginx: the configuration file /etc/nginx/nginx.conf syntax is ok\n{printed}");
     let from_dump = convert(&[("nginx.conf", &printed)], &[]).await;
-    assert_eq!((from_disk.status, &from_disk.text), (0, &from_dump.text), "{}", from_disk.said);
-    assert!(
-        from_disk.route("a").contains("# conf.d/site.conf:2: location /a/\n") && from_disk.route("a").contains("deny = [\"10.0.0.0/8\"]")
+    assert_eq!(
+        (from_disk.status, &from_disk.text),
+        (0, &from_dump.text),
+        "{}",
+        from_disk.said
     );
-    assert!(from_disk.said.ends_with("4 converted, 3 needless, 0 different, 0 lost, 0 ignored, 0 closing; 0 of 3 routes are closed\n"));
+    assert!(
+        from_disk
+            .route("a")
+            .contains("# conf.d/site.conf:2: location /a/\n")
+            && from_disk.route("a").contains("deny = [\"10.0.0.0/8\"]")
+    );
+    assert!(from_disk.said.ends_with(
+        "4 converted, 3 needless, 0 different, 0 lost, 0 ignored, 0 closing; 0 of 3 routes are \
+         closed\n"
+    ));
 }
 
 #[tokio::test]
@@ -71,7 +108,10 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
         server { server_name c.test; if ($request_body ~ evil) { rewrite ^ /refused last; } location / { return 200; } }";
     let converted = convert(&[("site.conf", text)], &[]).await;
     assert!(
-        converted.status == 1 && converted.said.contains("closed: `include` (site.conf:4): `auth.conf` is missing"),
+        converted.status == 1
+            && converted
+                .said
+                .contains("closed: `include` (site.conf:4): `auth.conf` is missing"),
         "{}",
         converted.said
     );
@@ -88,9 +128,19 @@ async fn what_is_unknown_or_missing_closes_its_block_and_no_other_unless_it_is_i
     ] {
         assert!(converted.is_closed(id), "{id}");
     }
-    assert!(!converted.is_closed("b-test-open") && converted.route("b-test-if").contains("\n# respond = { status = 200 }\n"));
+    assert!(
+        !converted.is_closed("b-test-open")
+            && converted
+                .route("b-test-if")
+                .contains("\n# respond = { status = 200 }\n")
+    );
     let ignoring = convert(&[("site.conf", text)], &["--ignore", "geoip_country"]).await;
-    assert!(!ignoring.is_closed("a-test-root") && ignoring.route("a-test-root").contains("# ignored: `geoip_country` (site.conf:1)"));
+    assert!(
+        !ignoring.is_closed("a-test-root")
+            && ignoring
+                .route("a-test-root")
+                .contains("# ignored: `geoip_country` (site.conf:1)")
+    );
 }
 
 #[tokio::test]
@@ -101,9 +151,23 @@ async fn variables_of_templates_stay_variables_and_no_secret_is_printed() {
         location /c/ { secure_link_secret hush5; if ($arg_a = hush6) { return 403; } proxy_pass http://ann:hush7@c:1; } # hush8
     }";
     let converted = convert(&[("default.conf.template", text)], &[]).await;
-    assert!(!converted.text.contains("hush") && !converted.said.contains("hush"), "{}{}", converted.text, converted.said);
-    for part in ["\"0.0.0.0:${PORT}\"", "\"http://${APP_HOST}:3000\"", "{ env = \"X_API_KEY\" }", "{ env = \"X_API_KEY_2\" }"] {
-        assert!(converted.text.contains(part), "{part} in {}", converted.text);
+    assert!(
+        !converted.text.contains("hush") && !converted.said.contains("hush"),
+        "{}{}",
+        converted.text,
+        converted.said
+    );
+    for part in [
+        "\"0.0.0.0:${PORT}\"",
+        "\"http://${APP_HOST}:3000\"",
+        "{ env = \"X_API_KEY\" }",
+        "{ env = \"X_API_KEY_2\" }",
+    ] {
+        assert!(
+            converted.text.contains(part),
+            "{part} in {}",
+            converted.text
+        );
     }
 }
 
@@ -120,23 +184,51 @@ async fn a_route_is_closed_if_its_guards_would_believe_other_senders_than_in_ngi
                  location = /ask {{ internal; proxy_set_header X-Forwarded-Host {told}; proxy_pass http://auth; }} }}"
         )
     };
-    let from = |network: &str, more: &str| format!("set_real_ip_from {network}; real_ip_header X-Forwarded-For; {more}");
+    let from = |network: &str, more: &str| {
+        format!("set_real_ip_from {network}; real_ip_header X-Forwarded-For; {more}")
+    };
     for (trusted, told, closed) in [
         (String::new(), "$host", [false, false, false, false]),
         (String::new(), "$server_name", [false, true, false, false]),
-        (from("10.0.0.0/8", ""), "$host", [false, false, false, false]),
+        (
+            from("10.0.0.0/8", ""),
+            "$host",
+            [false, false, false, false],
+        ),
         (from("0.0.0.0/0", ""), "$host", [true, true, true, false]),
-        (from("0.0.0.0/0", "real_ip_recursive on;"), "$host", [false, true, false, false]),
+        (
+            from("0.0.0.0/0", "real_ip_recursive on;"),
+            "$host",
+            [false, true, false, false],
+        ),
     ] {
         let converted = convert(&[("nginx.conf", &file(&trusted, told))], &[]).await;
-        assert_eq!(["office", "asked", "limited", "open"].map(|id| converted.is_closed(id)), closed, "{}", converted.text);
-        assert!(converted.text.contains("\"client_ip\"") && !converted.text.contains("header:x-forwarded"), "{}", converted.text);
-        assert_eq!(converted.route("open").contains("x-forwarded-host = \"{host}\""), !trusted.is_empty(), "{}", converted.text);
+        assert_eq!(
+            ["office", "asked", "limited", "open"].map(|id| converted.is_closed(id)),
+            closed,
+            "{}",
+            converted.text
+        );
+        assert!(
+            converted.text.contains("\"client_ip\"")
+                && !converted.text.contains("header:x-forwarded"),
+            "{}",
+            converted.text
+        );
+        assert_eq!(
+            converted
+                .route("open")
+                .contains("x-forwarded-host = \"{host}\""),
+            !trusted.is_empty(),
+            "{}",
+            converted.text
+        );
     }
 }
 
 #[tokio::test]
-async fn a_setting_stays_with_its_location_and_a_route_that_is_too_wide_offers_nothing_for_reopening() {
+async fn a_setting_stays_with_its_location_and_a_route_that_is_too_wide_offers_nothing_for_reopening()
+ {
     let file = "upstream pool { ip_hash; server a:80; server b:80; }
         server { root /www;
             location / { expires 1y; try_files $uri @app; }
@@ -150,16 +242,32 @@ async fn a_setting_stays_with_its_location_and_a_route_that_is_too_wide_offers_n
     let converted = convert(&[("nginx.conf", file)], &[]).await;
     let text = &converted.text;
     assert!(
-        converted.route("root").contains("headers = { cache-control = \"max-age=31536000\" }") && !text.contains("on_success"),
+        converted
+            .route("root")
+            .contains("headers = { cache-control = \"max-age=31536000\" }")
+            && !text.contains("on_success"),
         "{text}"
     );
     assert!(
-        converted.route("uploads").contains("content-type = \"application/octet-stream\"") && converted.is_closed("pictures"),
+        converted
+            .route("uploads")
+            .contains("content-type = \"application/octet-stream\"")
+            && converted.is_closed("pictures"),
         "{text}"
     );
-    assert!(converted.said.contains("X-Accel-Redirect") && text.contains("bound = 100"), "{text}");
-    assert!(converted.route("second").contains("compress = true\n") && converted.route("second").contains("service = \"first\""), "{text}");
-    assert!(converted.is_closed("api-public") && !converted.route("api-public").contains("# service"), "{text}");
+    assert!(
+        converted.said.contains("X-Accel-Redirect") && text.contains("bound = 100"),
+        "{text}"
+    );
+    assert!(
+        converted.route("second").contains("compress = true\n")
+            && converted.route("second").contains("service = \"first\""),
+        "{text}"
+    );
+    assert!(
+        converted.is_closed("api-public") && !converted.route("api-public").contains("# service"),
+        "{text}"
+    );
 }
 
 #[tokio::test]
@@ -173,9 +281,22 @@ async fn a_secret_in_a_map_or_an_if_closes_its_route_or_becomes_a_variable() {
             location = /d { if ($http_x_forwarded_for ~ ^10) { return 403; } proxy_pass http://app; }
             location = /e { if ($http_user_agent = '') { return 444; } proxy_pass http://app; } }";
     let converted = convert(&[("nginx.conf", file)], &[]).await;
-    assert_eq!(["a", "b", "c", "d", "e"].map(|id| converted.is_closed(id)), [true, false, true, true, false], "{}", converted.text);
-    assert!(converted.route("b").contains("{ env = \"X_TENANT\" }"), "{}", converted.text);
-    assert!(!converted.text.contains("hunter2") && !converted.text.contains("k7Qw"), "{}", converted.text);
+    assert_eq!(
+        ["a", "b", "c", "d", "e"].map(|id| converted.is_closed(id)),
+        [true, false, true, true, false],
+        "{}",
+        converted.text
+    );
+    assert!(
+        converted.route("b").contains("{ env = \"X_TENANT\" }"),
+        "{}",
+        converted.text
+    );
+    assert!(
+        !converted.text.contains("hunter2") && !converted.text.contains("k7Qw"),
+        "{}",
+        converted.text
+    );
 }
 
 #[tokio::test]
@@ -183,23 +304,55 @@ async fn a_broken_or_endless_file_is_refused_with_its_place() {
     for (text, said) in [
         ("server {\n  listen 80\n}", "n.conf:3: a `;` is missing"),
         ("server { }\ninclude n.conf;", "nested more than 32 deep"),
-        ("http { include /no/such/folder/*.conf; }", "`/no/such/folder/*.conf` is missing"),
-        (&format!("server {{ }} #{}", "x".repeat(17 << 20)), "more than 16 MiB"),
+        (
+            "http { include /no/such/folder/*.conf; }",
+            "`/no/such/folder/*.conf` is missing",
+        ),
+        (
+            &format!("server {{ }} #{}", "x".repeat(17 << 20)),
+            "more than 16 MiB",
+        ),
     ] {
         let converted = convert(&[("n.conf", text)], &[]).await;
-        assert!(converted.status == 1 && converted.text.is_empty() && converted.said.contains(said), "{}", converted.said);
+        assert!(
+            converted.status == 1 && converted.text.is_empty() && converted.said.contains(said),
+            "{}",
+            converted.said
+        );
     }
 }
 
 #[tokio::test]
 async fn an_include_takes_classes_and_wildcards_in_directories() {
     let location = |name: &str| format!("location /{name} {{ return 204; }}");
-    let files = [("a/1.conf", "one"), ("b/2.conf", "two"), ("b/x.conf", "letter"), (".c/3.conf", "hidden"), ("d/4.conf", "excluded")];
+    let files = [
+        ("a/1.conf", "one"),
+        ("b/2.conf", "two"),
+        ("b/x.conf", "letter"),
+        (".c/3.conf", "hidden"),
+        ("d/4.conf", "excluded"),
+    ];
     let files = files.map(|(path, name)| (format!("sites/{path}"), location(name)));
-    let main = ("nginx.conf", "server { listen 8080; include sites/[!d]*/[[:digit:]].con[e-g]; }");
-    let converted = convert(&[main].into_iter().chain(files.iter().map(|(path, text)| (&**path, &**text))).collect::<Vec<_>>(), &[]).await;
-    let found = ["one", "two", "letter", "hidden", "excluded"].map(|name| converted.text.contains(&format!("/{name}*")));
-    assert_eq!((converted.status, found), (0, [true, true, false, false, false]), "{}", converted.text);
+    let main = (
+        "nginx.conf",
+        "server { listen 8080; include sites/[!d]*/[[:digit:]].con[e-g]; }",
+    );
+    let converted = convert(
+        &[main]
+            .into_iter()
+            .chain(files.iter().map(|(path, text)| (&**path, &**text)))
+            .collect::<Vec<_>>(),
+        &[],
+    )
+    .await;
+    let found = ["one", "two", "letter", "hidden", "excluded"]
+        .map(|name| converted.text.contains(&format!("/{name}*")));
+    assert_eq!(
+        (converted.status, found),
+        (0, [true, true, false, false, false]),
+        "{}",
+        converted.text
+    );
 }
 
 #[tokio::test]
@@ -207,14 +360,27 @@ async fn an_if_of_a_server_multiplies_only_the_locations_that_read_its_result() 
     let text = "server { listen 8080; set $kind a; if ($http_x_b) { set $kind b; } if ($request_method = POST) { set $kind c; }
         location /plain { return 204; } location /reading { return 200 $kind; } location /passing { rewrite ^ /reading last; } }";
     let converted = convert(&[("nginx.conf", text)], &[]).await;
-    let counts = ["/plain*", "/reading*", "/passing*"].map(|path| converted.text.matches(path).count());
-    assert_eq!((converted.status, counts), (0, [1, 3, 3]), "{}", converted.text);
+    let counts =
+        ["/plain*", "/reading*", "/passing*"].map(|path| converted.text.matches(path).count());
+    assert_eq!(
+        (converted.status, counts),
+        (0, [1, 3, 3]),
+        "{}",
+        converted.text
+    );
 }
 
 #[tokio::test]
 async fn a_file_of_which_nothing_can_be_served_becomes_a_closed_one() {
-    for text in ["events {} http {}", "server { listen 8080; set_real_ip_from proxy.internal; return 204; }"] {
+    for text in [
+        "events {} http {}",
+        "server { listen 8080; set_real_ip_from proxy.internal; return 204; }",
+    ] {
         let converted = convert(&[("nginx.conf", text)], &[]).await;
-        assert!(converted.status == 1 && converted.is_closed("closed"), "{}", converted.text);
+        assert!(
+            converted.status == 1 && converted.is_closed("closed"),
+            "{}",
+            converted.text
+        );
     }
 }

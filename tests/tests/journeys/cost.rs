@@ -12,10 +12,19 @@ fn mistakes_in_a_cost_are_named() {
         ("{ json = [] }", "not 0"),
         ("{ header = 'a', limit = 'token' }", "did you mean `tokens`"),
         ("{ header = 'a', min = 2000 }", "no request could ever pass"),
-        ("{ header = 'a', min = 20, max = 10 }", "`max` is below `min`"),
+        (
+            "{ header = 'a', min = 20, max = 10 }",
+            "`max` is below `min`",
+        ),
         ("{ header = 'a', max = 10, missing = 11 }", "lies outside"),
     ] {
-        let text = format!("{}{LIMITS}", in_front_of("http://127.0.0.1:1", &format!("limit = 'tokens'\ncost = {cost}")));
+        let text = format!(
+            "{}{LIMITS}",
+            in_front_of(
+                "http://127.0.0.1:1",
+                &format!("limit = 'tokens'\ncost = {cost}")
+            )
+        );
         let error = read(&text).map(drop).expect_err("it is refused");
         assert!(error.contains(told), "{cost}: {error}");
     }

@@ -11,7 +11,8 @@ use shoal_tests::{
 use std::net::IpAddr;
 
 /// Issues tokens, and asks for them.
-const TEXT: &str = "[listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"auth\"]\n[auth.own]\ntype = \"jwt\"\nissuer = \"cluster\"\n\
+const TEXT: &str = "[listen.main]\nbind = \"127.0.0.1:0\"\nserve = [\"auth\"]\n[auth.own]\n\
+                    type = \"jwt\"\nissuer = \"cluster\"\n\
                     [[route]]\nmatch = \"/**\"\nrespond = { body = \"ok\" }\n";
 
 /// Where the nodes of each region listen for their peers.
@@ -23,25 +24,44 @@ async fn two_regions(cluster: &Cluster, link: &RegionLink) -> [Node; 3] {
     let [a, b, c] = cluster.three().map(|seat| seat.with(TEXT));
     let a = a.start_on(link.world(US)).await;
     let b = b.joins(&a).start_on(link.world(US)).await;
-    let c = c.joins(&a).with_keys(&format!("bind = \"{US}:0\"")).start_on(link.world(EU)).await;
+    let c = c
+        .joins(&a)
+        .with_keys(&format!("bind = \"{US}:0\""))
+        .start_on(link.world(EU))
+        .await;
     [a, b, c]
 }
 
 /// Makes a client's secret.
 async fn secret(node: &Node) -> String {
-    let made = node.post("/v1/clients/acme/secret?wait=cluster", json!({})).await;
-    made.json()["key"].as_str().unwrap_or_else(|| panic!("no secret in {}", made.text())).to_string()
+    let made = node
+        .post("/v1/clients/acme/secret?wait=cluster", json!({}))
+        .await;
+    made.json()["key"]
+        .as_str()
+        .unwrap_or_else(|| panic!("no secret in {}", made.text()))
+        .to_string()
 }
 
 async fn send(node: &Node, path: &str, secret: &str, form: &str) -> Answer {
     let body = format!("client_id=acme&client_secret={secret}&{form}");
-    let fields = ["content-type: application/x-www-form-urlencoded", &format!("content-length: {}", body.len())];
-    ask(node.main(), request(&format!("POST {path}"), &fields, &body)).await
+    let fields = [
+        "content-type: application/x-www-form-urlencoded",
+        &format!("content-length: {}", body.len()),
+    ];
+    ask(
+        node.main(),
+        request(&format!("POST {path}"), &fields, &body),
+    )
+    .await
 }
 
 async fn token(node: &Node, secret: &str) -> String {
     let granted = send(node, "/auth", secret, "grant_type=client_credentials").await;
-    granted.json()["access_token"].as_str().unwrap_or_else(|| panic!("{} issues none: {}", node.name, granted.text())).to_string()
+    granted.json()["access_token"]
+        .as_str()
+        .unwrap_or_else(|| panic!("{} issues none: {}", node.name, granted.text()))
+        .to_string()
 }
 
 async fn revoke(node: &Node, secret: &str, token: &str) {
@@ -50,7 +70,12 @@ async fn revoke(node: &Node, secret: &str, token: &str) {
 }
 
 async fn show(node: &Node, token: &str) -> u16 {
-    ask(node.main(), request("GET /", &[&format!("authorization: Bearer {token}")], "")).await.status
+    ask(
+        node.main(),
+        request("GET /", &[&format!("authorization: Bearer {token}")], ""),
+    )
+    .await
+    .status
 }
 
 /// Asserts what these nodes answer to a token.
@@ -63,7 +88,10 @@ async fn answer(nodes: &[&Node], token: &str, status: u16) {
 /// Waits until these nodes answer so.
 async fn until_answer(nodes: &[&Node], token: &str, status: u16) {
     for node in nodes {
-        eventually(&format!("{status} at {}", node.name), async || show(node, token).await == status).await;
+        eventually(&format!("{status} at {}", node.name), async || {
+            show(node, token).await == status
+        })
+        .await;
     }
 }
 
@@ -96,7 +124,8 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
     }
 
     link.cut();
-    c.until_metric("shoal_cluster_links{state=\"up\"}", |links| links == 0.0).await;
+    c.until_metric("shoal_cluster_links{state=\"up\"}", |links| links == 0.0)
+        .await;
     let of_eu = token(&b, &secret).await;
     let of_us = token(&c, &secret).await;
     answer(&eu, &of_eu, 200).await;
@@ -111,7 +140,12 @@ async fn regions_that_are_cut_apart_both_issue_tokens_and_agree_afterwards() {
     until_answer(&eu, &of_eu, 401).await;
 
     link.heal();
-    for (token, status) in [(&before[0], 401), (&of_eu, 401), (&before[1], 200), (&of_us, 200)] {
+    for (token, status) in [
+        (&before[0], 401),
+        (&of_eu, 401),
+        (&before[1], 200),
+        (&of_us, 200),
+    ] {
         until_answer(&all, token, status).await;
     }
 }
@@ -123,7 +157,13 @@ async fn regions_that_have_never_met_accept_each_others_tokens_once_they_do() {
     let link = RegionLink::new();
     link.cut();
     let [a, b, c] = two_regions(&cluster, &link).await;
-    assert_eq!(send(&c, "/auth", "any", "grant_type=client_credentials").await.status, 503, "it waits for the other region");
+    assert_eq!(
+        send(&c, "/auth", "any", "grant_type=client_credentials")
+            .await
+            .status,
+        503,
+        "it waits for the other region"
+    );
     c.post("/v1/force-ready", json!({})).await;
     c.until_ready().await;
     let of_eu = token(&a, &secret(&a).await).await;

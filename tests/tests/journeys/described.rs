@@ -46,29 +46,56 @@ impl Chance {
     }
 
     fn word(&mut self) -> String {
-        if self.one_in(20) { "x".repeat(5_000) } else { WORDS[self.below(WORDS.len())].into() }
+        if self.one_in(20) {
+            "x".repeat(5_000)
+        } else {
+            WORDS[self.below(WORDS.len())].into()
+        }
     }
 
     /// Something that a schema allows, or now and then something else.
     fn value(&mut self, schema: &Value, document: &Value) -> Value {
         if self.one_in(10) {
-            let others = [json!(null), json!(-1), json!(1e300), json!(true), json!([[[]]]), json!({ "a": {} }), json!(self.word())];
+            let others = [
+                json!(null),
+                json!(-1),
+                json!(1e300),
+                json!(true),
+                json!([[[]]]),
+                json!({ "a": {} }),
+                json!(self.word()),
+            ];
             return others[self.below(others.len())].clone();
         }
-        if let Some(name) = schema["$ref"].as_str().and_then(|path| path.strip_prefix("#/components/schemas/")) {
+        if let Some(name) = schema["$ref"]
+            .as_str()
+            .and_then(|path| path.strip_prefix("#/components/schemas/"))
+        {
             return self.value(&document["components"]["schemas"][name], document);
         }
-        match (schema["type"].as_str(), schema["enum"].as_array(), &schema["example"]) {
+        match (
+            schema["type"].as_str(),
+            schema["enum"].as_array(),
+            &schema["example"],
+        ) {
             (_, Some(known), _) => known[self.below(known.len())].clone(),
             (_, _, example) if !example.is_null() && !self.one_in(3) => example.clone(),
             (Some("integer"), ..) => json!(self.below(600)),
             (Some("boolean"), ..) => json!(self.one_in(2)),
-            (Some("array"), ..) => (0..self.below(4)).map(|_| self.value(&schema["items"], document)).collect(),
+            (Some("array"), ..) => (0..self.below(4))
+                .map(|_| self.value(&schema["items"], document))
+                .collect(),
             (Some("object"), ..) => {
                 let mut object = Map::new();
                 for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
-                    let required = schema["required"].as_array().is_some_and(|names| names.contains(&json!(name)));
-                    if if required { !self.one_in(20) } else { self.one_in(3) } {
+                    let required = schema["required"]
+                        .as_array()
+                        .is_some_and(|names| names.contains(&json!(name)));
+                    if if required {
+                        !self.one_in(20)
+                    } else {
+                        self.one_in(3)
+                    } {
                         object.insert(name.clone(), self.value(inner, document));
                     }
                 }
@@ -90,24 +117,39 @@ fn encoded(text: &str) -> String {
 }
 
 fn plain(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), String::from)
+    value
+        .as_str()
+        .map_or_else(|| value.to_string(), String::from)
 }
 
 #[tokio::test(start_paused = true)]
 async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
     let (cluster, origin) = (Cluster::new(), Origin::ok().await);
-    let rest = format!("[auth.partner]\ntype = \"api_key\"\n{}", in_front_of(&origin.url(), "limit = [\"5/s per client_ip\"]"));
+    let rest = format!(
+        "[auth.partner]\ntype = \"api_key\"\n{}",
+        in_front_of(&origin.url(), "limit = [\"5/s per client_ip\"]")
+    );
     let node = cluster.founder("a", "eu").with(&rest).start().await;
     let document = node.get("/v1/openapi.json").await.json();
-    let read: OpenAPI = serde_json::from_value(document.clone()).expect("it is a document of OpenAPI 3.0");
+    let read: OpenAPI =
+        serde_json::from_value(document.clone()).expect("it is a document of OpenAPI 3.0");
     let operations: Vec<(&str, &str, &Value)> = document["paths"]
         .as_object()
         .expect("pages")
         .iter()
-        .flat_map(|(page, asks)| asks.as_object().expect("methods").iter().map(move |(method, ask)| (&**page, &**method, ask)))
+        .flat_map(|(page, asks)| {
+            asks.as_object()
+                .expect("methods")
+                .iter()
+                .map(move |(method, ask)| (&**page, &**method, ask))
+        })
         .filter(|(.., ask)| !LEFT_OUT.contains(&ask["operationId"].as_str().expect("a name")))
         .collect();
-    assert!(read.operations().count() == operations.len() + LEFT_OUT.len() && operations.len() > 40, "{}", operations.len());
+    assert!(
+        read.operations().count() == operations.len() + LEFT_OUT.len() && operations.len() > 40,
+        "{}",
+        operations.len()
+    );
 
     let (mut chance, mut good) = (Chance(1), 0);
     let questions = input_size(400, QUESTIONS);
@@ -117,24 +159,50 @@ async fn everything_that_the_document_of_the_admin_api_allows_has_an_answer() {
         for parameter in ask["parameters"].as_array().expect("a list") {
             let name = parameter["name"].as_str().expect("a name");
             match parameter["in"].as_str() {
-                Some("path") => target = target.replace(&format!("{{{name}}}"), &encoded(&chance.word())),
+                Some("path") => {
+                    target = target.replace(&format!("{{{name}}}"), &encoded(&chance.word()))
+                }
                 Some("query") if chance.one_in(3) => {
-                    write!(query, "&{name}={}", encoded(&plain(&chance.value(&parameter["schema"], &document)))).expect("it is a string");
+                    write!(
+                        query,
+                        "&{name}={}",
+                        encoded(&plain(&chance.value(&parameter["schema"], &document)))
+                    )
+                    .expect("it is a string");
                 }
                 _ => {}
             }
         }
         let schema = &ask["requestBody"]["content"]["application/json"]["schema"];
-        let body = if schema.is_null() { String::new() } else { chance.value(schema, &document).to_string() };
-        let line = format!("{} {target}?{}", method.to_uppercase(), query.trim_start_matches('&'));
+        let body = if schema.is_null() {
+            String::new()
+        } else {
+            chance.value(schema, &document).to_string()
+        };
+        let line = format!(
+            "{} {target}?{}",
+            method.to_uppercase(),
+            query.trim_start_matches('&')
+        );
         let answer = node.call(&line, &body).await;
         let (status, said) = (answer.status, answer.text());
         assert!(status < 500, "{line} {body}: {status} {said}");
-        assert!(status >= 400 || !ask["responses"][status.to_string()].is_null(), "{line} {body}: {status} is not described");
+        assert!(
+            status >= 400 || !ask["responses"][status.to_string()].is_null(),
+            "{line} {body}: {status} is not described"
+        );
         if status >= 400 && !said.is_empty() {
-            assert!(answer.json()["code"].as_str().is_some_and(|code| code.starts_with('E')), "{line} {body}: {said}");
+            assert!(
+                answer.json()["code"]
+                    .as_str()
+                    .is_some_and(|code| code.starts_with('E')),
+                "{line} {body}: {said}"
+            );
         }
         good += usize::from(status < 300);
     }
-    assert!(good > questions / 5, "{good} were answered well: the others say little");
+    assert!(
+        good > questions / 5,
+        "{good} were answered well: the others say little"
+    );
 }

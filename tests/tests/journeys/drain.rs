@@ -28,8 +28,14 @@ async fn held(go: Arc<Notify>) -> Origin {
 async fn a_node_without_connections_leaves_at_once() {
     let gateway = Gateway::start(&in_front_of("http://127.0.0.1:9", "")).await;
     let address = gateway.main();
-    assert_eq!(within("the node", gateway.drain(Duration::ZERO, LONG)).await, 0);
-    assert!(Caller::try_connect(address).await.is_none(), "the listener is closed");
+    assert_eq!(
+        within("the node", gateway.drain(Duration::ZERO, LONG)).await,
+        0
+    );
+    assert!(
+        Caller::try_connect(address).await.is_none(),
+        "the listener is closed"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -47,7 +53,10 @@ async fn a_request_in_flight_is_answered() {
     assert!(!left.is_finished(), "it waits for them");
     go.notify_waiters();
     let answer = caller.answer().await;
-    assert_eq!((answer.status, answer.fields.get("connection")), (200, Some("close")));
+    assert_eq!(
+        (answer.status, answer.fields.get("connection")),
+        (200, Some("close"))
+    );
     assert_eq!(asking.await.expect("an answer"), 200);
     assert_eq!(within("the node", left).await.expect("it leaves"), 0);
 }
@@ -64,11 +73,18 @@ async fn new_callers_are_served_for_as_long_as_a_stream_holds_the_node() {
     assert_eq!(idle.end().await, b"", "the wait is over");
     for _ in 0..3 {
         let answer = get(address, "/").await;
-        assert_eq!((answer.status, answer.fields.get("connection")), (200, Some("close")));
+        assert_eq!(
+            (answer.status, answer.fields.get("connection")),
+            (200, Some("close"))
+        );
     }
     let mut late = websocket::open_at(address, "/chat").await;
     drop(stream);
-    assert_eq!(within("the node", left).await.expect("it leaves"), 1, "a late stream does not get the whole bound");
+    assert_eq!(
+        within("the node", left).await.expect("it leaves"),
+        1,
+        "a late stream does not get the whole bound"
+    );
     late.end().await;
 }
 
@@ -82,7 +98,12 @@ async fn idle_connections_end_and_do_not_hold_the_node() {
     assert_eq!(h2.get("/").await.status, 200);
     let mut fresh = Caller::connect(gateway.main()).await;
     until("all three", || gateway.connections() == 3).await;
-    assert_eq!(within("the node", leave(&gateway, Duration::ZERO, LONG)).await.expect("it leaves"), 0);
+    assert_eq!(
+        within("the node", leave(&gateway, Duration::ZERO, LONG))
+            .await
+            .expect("it leaves"),
+        0
+    );
     assert_eq!(h1.end().await, b"");
     fresh.end().await;
     h2.end().await;
@@ -91,12 +112,17 @@ async fn idle_connections_end_and_do_not_hold_the_node() {
 #[tokio::test(start_paused = true)]
 async fn an_announced_node_still_serves_and_says_that_it_leaves() {
     let origin = Origin::ok().await;
-    let gateway = Arc::new(Gateway::start(&(listener("serve = [\"health\"]") + &in_front_of(&origin.url(), ""))).await);
+    let gateway = Arc::new(
+        Gateway::start(&(listener("serve = [\"health\"]") + &in_front_of(&origin.url(), ""))).await,
+    );
     let address = gateway.main();
     let mut before = Caller::connect(address).await;
     assert_eq!(before.get("/readyz").await.status, 200);
     let mut framed = Framed::connect(address).await;
-    framed.send(&Frame::request(1, "GET", "/", false)).await.expect("the gateway reads");
+    framed
+        .send(&Frame::request(1, "GET", "/", false))
+        .await
+        .expect("the gateway reads");
     framed.next_of(h2::DATA).await;
 
     let left = leave(&gateway, Duration::from_secs(2), LONG);
@@ -104,12 +130,27 @@ async fn an_announced_node_still_serves_and_says_that_it_leaves() {
     assert_eq!(framed.next_of(h2::GOAWAY).await.reason(), 0);
     drop(framed);
     let answer = before.get("/readyz").await;
-    assert_eq!((answer.status, answer.fields.get("connection")), (503, Some("close")), "load balancers are told");
+    assert_eq!(
+        (answer.status, answer.fields.get("connection")),
+        (503, Some("close")),
+        "load balancers are told"
+    );
     let newcomer = get(address, "/").await;
-    assert_eq!((newcomer.status, newcomer.fields.get("connection")), (200, Some("close")));
-    assert_eq!(get(address, "/livez").await.status, 200, "a node that leaves is not sick");
+    assert_eq!(
+        (newcomer.status, newcomer.fields.get("connection")),
+        (200, Some("close"))
+    );
+    assert_eq!(
+        get(address, "/livez").await.status,
+        200,
+        "a node that leaves is not sick"
+    );
     for _ in 0..5 {
-        assert_eq!(H2Caller::connect(address).await.get("/").await.status, 200, "newcomers of HTTP/2 are served as well");
+        assert_eq!(
+            H2Caller::connect(address).await.get("/").await.status,
+            200,
+            "newcomers of HTTP/2 are served as well"
+        );
     }
     assert_eq!(within("the node", left).await.expect("it leaves"), 0);
     assert!(Caller::try_connect(address).await.is_none());
@@ -121,7 +162,10 @@ async fn a_newcomer_of_http_2_that_takes_its_time_is_served_once() {
     let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
     let address = gateway.main();
     let mut first = Framed::connect(address).await;
-    first.send(&Frame::request(1, "GET", "/", false)).await.expect("the gateway reads");
+    first
+        .send(&Frame::request(1, "GET", "/", false))
+        .await
+        .expect("the gateway reads");
     first.next_of(h2::DATA).await;
     let left = leave(&gateway, Duration::from_secs(2), LONG);
     first.next_of(h2::GOAWAY).await;
@@ -130,10 +174,20 @@ async fn a_newcomer_of_http_2_that_takes_its_time_is_served_once() {
     // It asks only once it has seen the settings, as many libraries do; a goodbye before that would send it away for nothing.
     let mut newcomer = Framed::connect(address).await;
     newcomer.next_of(h2::SETTINGS).await;
-    newcomer.send(&Frame::new(h2::SETTINGS, h2::ACK, 0, [])).await.expect("the gateway reads");
-    let early = tokio::time::timeout(Duration::from_millis(100), newcomer.next_of(h2::GOAWAY)).await;
-    assert!(early.is_err(), "it is sent away before it has asked for anything");
-    newcomer.send(&Frame::request(1, "GET", "/", false)).await.expect("the gateway reads");
+    newcomer
+        .send(&Frame::new(h2::SETTINGS, h2::ACK, 0, []))
+        .await
+        .expect("the gateway reads");
+    let early =
+        tokio::time::timeout(Duration::from_millis(100), newcomer.next_of(h2::GOAWAY)).await;
+    assert!(
+        early.is_err(),
+        "it is sent away before it has asked for anything"
+    );
+    newcomer
+        .send(&Frame::request(1, "GET", "/", false))
+        .await
+        .expect("the gateway reads");
     newcomer.next_of(h2::DATA).await;
     newcomer.next_of(h2::GOAWAY).await;
     drop(newcomer);
@@ -147,7 +201,12 @@ async fn what_takes_longer_than_the_bound_is_cut_off_and_counted() {
     let mut caller = Caller::connect(gateway.main()).await;
     caller.send(request("GET /", &[], "")).await;
     origin.until("the request", |_| true).await;
-    let cut_off = within("the node", leave(&gateway, Duration::ZERO, Duration::from_millis(300))).await.expect("it leaves");
+    let cut_off = within(
+        "the node",
+        leave(&gateway, Duration::ZERO, Duration::from_millis(300)),
+    )
+    .await
+    .expect("it leaves");
     assert_eq!(cut_off, 1);
     caller.end().await;
 }
@@ -181,6 +240,11 @@ async fn a_listener_that_is_closed_just_after_it_was_announced_ends_all_the_same
         let gateway = Arc::new(Gateway::start(&in_front_of(&origin.url(), "")).await);
         let mut idle = Caller::connect(gateway.main()).await;
         assert_eq!(idle.get("/").await.status, 200);
-        assert_eq!(within("the node", leave(&gateway, Duration::ZERO, LONG)).await.expect("it leaves"), 0);
+        assert_eq!(
+            within("the node", leave(&gateway, Duration::ZERO, LONG))
+                .await
+                .expect("it leaves"),
+            0
+        );
     }
 }

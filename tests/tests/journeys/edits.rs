@@ -3,20 +3,49 @@
 use shoal_tests::{Gateway, Origin, ask, get, request};
 
 fn route(matched: &str, keys: &str, origin: &Origin) -> String {
-    format!("[service.up]\nendpoints = [\"{}\"]\n[[route]]\nid = \"one\"\nmatch = \"{matched}\"\nservice = \"up\"\n{keys}\n", origin.url())
+    format!(
+        "[service.up]\nendpoints = [\"{}\"]\n[[route]]\nid = \"one\"\nmatch = \"{matched}\"\n\
+         service = \"up\"\n{keys}\n",
+        origin.url()
+    )
 }
 
 #[tokio::test]
 async fn headers_may_say_what_is_known_of_a_request() {
     let origin = Origin::ok().await;
-    let keys = "request = { set = { x-user = \"{id}\", x-rest = \"/{rest}\", x-who = \"{client_ip} {host} {route}\", x-id = \"{request_id}\", \
-        x-json = \"{\\\"a\\\": {}}\", x-client = \"{client}\", x-secret = { env = \"NO\", default = \"{id}\" } }, add = { x-none = \"{client}\" } }\n\
-        response = { set = { x-user = \"user {id}\", x-client = \"{client}\" } }";
+    let keys = "request = { set = { x-user = \"{id}\", x-rest = \"/{rest}\", x-who = \"{client_ip} \
+                {host} {route}\", x-id = \"{request_id}\", x-json = \"{\\\"a\\\": {}}\", x-client \
+                = \"{client}\", x-secret = { env = \"NO\", default = \"{id}\" } }, \
+                add = { x-none = \"{client}\" } }\n\
+                response = { set = { x-user = \"user {id}\", x-client = \"{client}\" } }";
     let gateway = Gateway::start(&route("/users/{id}/{rest=**}", keys, &origin)).await;
-    let answer = ask(gateway.main(), request("GET /users/a%0a%42/b%20c/d", &["x-user: root", "x-client: root"], "")).await;
+    let answer = ask(
+        gateway.main(),
+        request(
+            "GET /users/a%0a%42/b%20c/d",
+            &["x-user: root", "x-client: root"],
+            "",
+        ),
+    )
+    .await;
     answer.refuses(400, "E4001");
-    let answer = ask(gateway.main(), request("GET /users/a%c3%a9%42/b%20c/d", &["x-user: root", "x-client: root"], "")).await;
-    assert_eq!((answer.status, answer.fields.get("x-user"), answer.fields.get("x-client")), (200, Some("user a%C3%A9B"), None));
+    let answer = ask(
+        gateway.main(),
+        request(
+            "GET /users/a%c3%a9%42/b%20c/d",
+            &["x-user: root", "x-client: root"],
+            "",
+        ),
+    )
+    .await;
+    assert_eq!(
+        (
+            answer.status,
+            answer.fields.get("x-user"),
+            answer.fields.get("x-client")
+        ),
+        (200, Some("user a%C3%A9B"), None)
+    );
     let seen = origin.request();
     for (name, expected) in [
         ("x-user", Some("a%C3%A9B")),
@@ -44,17 +73,40 @@ async fn a_value_in_a_query_stays_one_parameter() {
         let origin = Origin::ok().await;
         let keys = "request = { query = { set = { user = \"{id}\", client = \"{client}\" } } }";
         let gateway = Gateway::start(&route("/{id}", keys, &origin)).await;
-        let sent = if sent.contains('?') { format!("{sent}&client=root") } else { sent.to_string() };
+        let sent = if sent.contains('?') {
+            format!("{sent}&client=root")
+        } else {
+            sent.to_string()
+        };
         assert_eq!(get(gateway.main(), &sent).await.status, 200, "{sent}");
-        assert_eq!(origin.request().target.split_once('?').map(|(_, query)| query), Some(expected), "{sent}");
+        assert_eq!(
+            origin
+                .request()
+                .target
+                .split_once('?')
+                .map(|(_, query)| query),
+            Some(expected),
+            "{sent}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_rest_that_is_not_there_leaves_no_slash() {
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&route("/rpc/{rest=**}", "request = { path = \"/v2/{rest}\" }", &origin)).await;
-    for (sent, expected) in [("/rpc", "/v2"), ("/rpc/", "/v2/"), ("/rpc/a", "/v2/a"), ("/rpc/a/", "/v2/a/"), ("/rpc?a=b", "/v2?a=b")] {
+    let gateway = Gateway::start(&route(
+        "/rpc/{rest=**}",
+        "request = { path = \"/v2/{rest}\" }",
+        &origin,
+    ))
+    .await;
+    for (sent, expected) in [
+        ("/rpc", "/v2"),
+        ("/rpc/", "/v2/"),
+        ("/rpc/a", "/v2/a"),
+        ("/rpc/a/", "/v2/a/"),
+        ("/rpc?a=b", "/v2?a=b"),
+    ] {
         let before = origin.count();
         assert_eq!(get(gateway.main(), sent).await.status, 200, "{sent}");
         assert_eq!(origin.requests()[before].target, expected);
@@ -64,15 +116,27 @@ async fn a_rest_that_is_not_there_leaves_no_slash() {
 #[tokio::test]
 async fn a_route_has_the_last_word_on_what_the_gateway_writes() {
     let origin = Origin::ok().await;
-    let keys = "request = { remove = [\"x-forwarded-for\", \"traceparent\"], set = { x-forwarded-proto = \"https\", x-request-id = \"mine\" } }\n\
-        response = { remove = [\"ratelimit-policy\"], set = { x-request-id = \"yours\" } }\nlimit = \"9/h per route\"";
+    let keys = "request = { remove = [\"x-forwarded-for\", \"traceparent\"], set = { \
+                x-forwarded-proto = \"https\", x-request-id = \"mine\" } }\n\
+                response = { remove = [\"ratelimit-policy\"], set = { x-request-id = \"yours\" } \
+                }\nlimit = \"9/h per route\"";
     let gateway = Gateway::start(&route("/**", keys, &origin)).await;
     let answer = get(gateway.main(), "/").await;
     assert_eq!(
-        (answer.fields.get("x-request-id"), answer.fields.has("ratelimit-policy"), answer.fields.has("ratelimit")),
+        (
+            answer.fields.get("x-request-id"),
+            answer.fields.has("ratelimit-policy"),
+            answer.fields.has("ratelimit")
+        ),
         (Some("yours"), false, true)
     );
     let seen = origin.request();
-    let told = ["x-forwarded-for", "traceparent", "x-forwarded-proto", "x-request-id"].map(|name| seen.fields.get(name));
+    let told = [
+        "x-forwarded-for",
+        "traceparent",
+        "x-forwarded-proto",
+        "x-request-id",
+    ]
+    .map(|name| seen.fields.get(name));
     assert_eq!(told, [None, None, Some("https"), Some("mine")]);
 }

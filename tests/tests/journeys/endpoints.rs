@@ -24,19 +24,32 @@ use tokio::{
 async fn an_endpoint_that_does_not_listen_is_502() {
     let gateway = Gateway::start(&in_front_of(&format!("http://{}", unused_address()), "")).await;
     get(gateway.main(), "/").await.refuses(502, "E5020");
-    ask(gateway.main(), request("POST /", &["content-length: 5"], "hello")).await.refuses(502, "E5020");
+    ask(
+        gateway.main(),
+        request("POST /", &["content-length: 5"], "hello"),
+    )
+    .await
+    .refuses(502, "E5020");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_name_without_an_address_is_502() {
-    let gateway = Gateway::start(&in_front_of("http://nowhere.invalid:80", "deadlines = { connect = \"2s\" }")).await;
+    let gateway = Gateway::start(&in_front_of(
+        "http://nowhere.invalid:80",
+        "deadlines = { connect = \"2s\" }",
+    ))
+    .await;
     get(gateway.main(), "/").await.refuses(502, "E5020");
 }
 
 #[tokio::test]
 async fn a_name_is_resolved() {
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&in_front_of(&format!("http://localhost:{}", origin.address.port()), "")).await;
+    let gateway = Gateway::start(&in_front_of(
+        &format!("http://localhost:{}", origin.address.port()),
+        "",
+    ))
+    .await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 }
 
@@ -71,21 +84,39 @@ async fn an_answer_that_is_none_is_502() {
         let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
         get(gateway.main(), "/").await.refuses(502, "E5021");
         let mut caller = H2Caller::connect(gateway.main()).await;
-        let post = http2::request(http::Method::POST, "/").body(http2::full("x")).expect("a request");
+        let post = http2::request(http::Method::POST, "/")
+            .body(http2::full("x"))
+            .expect("a request");
         assert_eq!(caller.send(post).await.status, 502, "{said:?}");
     }
 }
 
 #[tokio::test]
 async fn an_answer_with_two_lengths_is_not_passed_on_with_both() {
-    for fields in ["transfer-encoding: chunked\r\ncontent-length: 3", "content-length: 3\r\ntransfer-encoding: chunked"] {
+    for fields in [
+        "transfer-encoding: chunked\r\ncontent-length: 3",
+        "content-length: 3\r\ntransfer-encoding: chunked",
+    ] {
         let origin = Origin::start(move |exchange| {
-            Box::pin(async move { exchange.say(format!("HTTP/1.1 200 OK\r\n{fields}\r\n\r\n5\r\nhello\r\n0\r\n\r\n")).await })
+            Box::pin(async move {
+                exchange
+                    .say(format!(
+                        "HTTP/1.1 200 OK\r\n{fields}\r\n\r\n5\r\nhello\r\n0\r\n\r\n"
+                    ))
+                    .await
+            })
         })
         .await;
         let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
         get(gateway.main(), "/").await.refuses(502, "E5021");
-        assert_eq!(H2Caller::connect(gateway.main()).await.get("/").await.status, 502);
+        assert_eq!(
+            H2Caller::connect(gateway.main())
+                .await
+                .get("/")
+                .await
+                .status,
+            502
+        );
     }
 }
 
@@ -95,7 +126,12 @@ async fn a_response_in_an_unknown_encoding_is_502() {
         let origin = Origin::start(move |exchange| {
             Box::pin(async move {
                 exchange.hang_up();
-                exchange.say(format!("HTTP/1.1 200 OK\r\ntransfer-encoding: {encoding}\r\n\r\n5\r\nhello\r\n0\r\n\r\n")).await
+                exchange
+                    .say(format!(
+                        "HTTP/1.1 200 OK\r\ntransfer-encoding: {encoding}\r\n\r\n5\r\nhello\r\n\
+                         0\r\n\r\n"
+                    ))
+                    .await
             })
         })
         .await;
@@ -111,7 +147,9 @@ async fn an_answer_whose_head_has_no_end_is_502() {
             exchange.hang_up();
             exchange.say("HTTP/1.1 200 OK\r\n").await?;
             for _ in 0..1_000 {
-                exchange.say(format!("x-a: {}\r\n", "b".repeat(1_000))).await?;
+                exchange
+                    .say(format!("x-a: {}\r\n", "b".repeat(1_000)))
+                    .await?;
             }
             Ok(())
         })
@@ -123,11 +161,19 @@ async fn an_answer_whose_head_has_no_end_is_502() {
 
 #[tokio::test]
 async fn an_answer_in_bad_chunks_breaks_off() {
-    for body in ["5\r\nhelloXX0\r\n\r\n", "g\r\nhello\r\n0\r\n\r\n", "-1\r\n\r\n"] {
+    for body in [
+        "5\r\nhelloXX0\r\n\r\n",
+        "g\r\nhello\r\n0\r\n\r\n",
+        "-1\r\n\r\n",
+    ] {
         let origin = Origin::start(move |exchange| {
             Box::pin(async move {
                 exchange.hang_up();
-                exchange.say(format!("HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n{body}")).await
+                exchange
+                    .say(format!(
+                        "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nok\r\n{body}"
+                    ))
+                    .await
             })
         })
         .await;
@@ -136,11 +182,16 @@ async fn an_answer_in_bad_chunks_breaks_off() {
         caller.send(request("GET /", &[], "")).await;
         let head = within("an answer", caller.wire.head()).await;
         // A caller that saw no byte of an answer might ask again.
-        let raw = head.expect("the connection still stands").expect("what came before the fault is passed on");
+        let raw = head
+            .expect("the connection still stands")
+            .expect("what came before the fault is passed on");
         let head = shoal_tests::h1::Head::parse(&raw).expect("a head");
         let mut decoder = shoal_tests::h1::Decoder::new(shoal_tests::h1::Framing::Chunked);
         let whole = within("the end of the answer", caller.wire.body(&mut decoder)).await;
-        assert!(head.start.contains(" 502 ") || whole.is_err(), "{body:?}: {whole:?}");
+        assert!(
+            head.start.contains(" 502 ") || whole.is_err(),
+            "{body:?}: {whole:?}"
+        );
     }
 }
 
@@ -148,7 +199,12 @@ async fn an_answer_in_bad_chunks_breaks_off() {
 async fn what_follows_an_answer_is_not_taken_for_the_next() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
-            exchange.say("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nokHTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nevil").await
+            exchange
+                .say(
+                    "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nokHTTP/1.1 200 OK\r\n\
+                     content-length: 4\r\n\r\nevil",
+                )
+                .await
         })
     })
     .await;
@@ -167,15 +223,25 @@ async fn an_endpoint_that_answers_before_it_is_asked_is_not_believed() {
     let serving = tokio::spawn(async move {
         let mut kept = Vec::new();
         while let Ok((mut stream, _)) = listener.accept().await {
-            let _ = stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nevil").await;
+            let _ = stream
+                .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nevil")
+                .await;
             kept.push(stream);
         }
     });
-    let gateway = Gateway::start(&in_front_of(&format!("http://{address}"), "deadlines = { first_byte = \"500ms\" }")).await;
+    let gateway = Gateway::start(&in_front_of(
+        &format!("http://{address}"),
+        "deadlines = { first_byte = \"500ms\" }",
+    ))
+    .await;
     // It may be too early to tell; what counts is that nothing hangs and nothing is mixed up.
     for _ in 0..3 {
         let answer = get(gateway.main(), "/").await;
-        assert!(matches!(answer.status, 200 | 502 | 504), "{}", answer.status);
+        assert!(
+            matches!(answer.status, 200 | 502 | 504),
+            "{}",
+            answer.status
+        );
     }
     serving.abort();
 }
@@ -184,7 +250,9 @@ async fn an_endpoint_that_answers_before_it_is_asked_is_not_believed() {
 async fn informational_answers_are_not_the_answer() {
     let origin = Origin::start(|exchange| {
         Box::pin(async move {
-            exchange.say("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n").await?;
+            exchange
+                .say("HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n")
+                .await?;
             exchange.answer("200 OK", "", "ok").await
         })
     })
@@ -199,7 +267,8 @@ async fn informational_answers_are_not_the_answer() {
 async fn a_pool_that_is_full_is_503_and_says_when_to_come_back() {
     let origin = Origin::start(|exchange| Box::pin(exchange.silence())).await;
     let text = format!(
-        "[service.up]\nendpoints = [\"{}\"]\npool = {{ max_connections = 2, max_idle = 2 }}\ndeadlines = {{ connect = \"200ms\" }}\n\
+        "[service.up]\nendpoints = [\"{}\"]\npool = {{ max_connections = 2, max_idle = 2 }}\n\
+         deadlines = {{ connect = \"200ms\" }}\n\
          [[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
@@ -227,7 +296,8 @@ async fn a_request_waits_for_a_connection_that_is_about_to_be_free() {
     })
     .await;
     let text = format!(
-        "[service.up]\nendpoints = [\"{}\"]\npool = {{ max_connections = 1, max_idle = 1 }}\ndeadlines = {{ connect = \"5s\" }}\n\
+        "[service.up]\nendpoints = [\"{}\"]\npool = {{ max_connections = 1, max_idle = 1 }}\n\
+         deadlines = {{ connect = \"5s\" }}\n\
          [[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
@@ -237,7 +307,12 @@ async fn a_request_waits_for_a_connection_that_is_about_to_be_free() {
     for _ in 0..8 {
         asking.spawn(async move { get(address, "/").await.status });
     }
-    assert!(takes_ms(240, asking.join_all()).await.into_iter().all(|status| status == 200));
+    assert!(
+        takes_ms(240, asking.join_all())
+            .await
+            .into_iter()
+            .all(|status| status == 200)
+    );
     assert_eq!(origin.connections(), 1);
 }
 
@@ -251,7 +326,8 @@ async fn a_pool_keeps_no_more_idle_connections_than_it_may() {
     })
     .await;
     let text = format!(
-        "[service.up]\nendpoints = [\"{}\"]\npool = {{ max_idle = 2 }}\n[[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
+        "[service.up]\nendpoints = [\"{}\"]\npool = {{ max_idle = 2 }}\n[[route]]\n\
+         match = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
     let gateway = Gateway::start(&text).await;
@@ -260,7 +336,13 @@ async fn a_pool_keeps_no_more_idle_connections_than_it_may() {
     for _ in 0..10 {
         asking.spawn(async move { get(address, "/").await.status });
     }
-    assert!(asking.join_all().await.into_iter().all(|status| status == 200));
+    assert!(
+        asking
+            .join_all()
+            .await
+            .into_iter()
+            .all(|status| status == 200)
+    );
     until("the others to be closed", || origin.open() <= 2).await;
 }
 
@@ -268,7 +350,8 @@ async fn a_pool_keeps_no_more_idle_connections_than_it_may() {
 async fn idle_connections_to_an_endpoint_are_closed_in_time() {
     let origin = Origin::ok().await;
     let text = format!(
-        "[service.up]\nendpoints = [\"{}\"]\npool = {{ idle = \"1s\" }}\n[[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
+        "[service.up]\nendpoints = [\"{}\"]\npool = {{ idle = \"1s\" }}\n[[route]]\n\
+         match = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
     let gateway = Gateway::start(&text).await;
@@ -284,7 +367,8 @@ async fn one_endpoint_that_hangs_does_not_slow_the_others() {
     let text = listener("")
         + &format!(
             "[service.hanging]\nendpoints = [\"{}\"]\n[service.good]\nendpoints = [\"{}\"]\n\
-             [[route]]\nmatch = \"/hang\"\nservice = \"hanging\"\n[[route]]\nmatch = \"/good\"\nservice = \"good\"\n",
+             [[route]]\nmatch = \"/hang\"\nservice = \"hanging\"\n[[route]]\nmatch = \"/good\"\n\
+             service = \"good\"\n",
             hanging.url(),
             good.url()
         );
@@ -304,7 +388,8 @@ async fn one_endpoint_that_hangs_does_not_slow_the_others() {
 async fn a_connection_to_an_endpoint_is_replaced_when_it_is_too_old() {
     let origin = Origin::ok().await;
     let text = format!(
-        "[service.up]\nendpoints = [\"{}\"]\npool = {{ age_max = \"1s\" }}\n[[route]]\nmatch = \"/**\"\nservice = \"up\"\n",
+        "[service.up]\nendpoints = [\"{}\"]\npool = {{ age_max = \"1s\" }}\n[[route]]\n\
+         match = \"/**\"\nservice = \"up\"\n",
         origin.url()
     );
     let gateway = Gateway::start(&text).await;
@@ -330,7 +415,9 @@ async fn a_connection_that_ended_while_idle_is_not_used_for_a_post() {
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
     for count in 1..=20 {
-        let answer = caller.ask(request("POST /", &["content-length: 5"], "hello")).await;
+        let answer = caller
+            .ask(request("POST /", &["content-length: 5"], "hello"))
+            .await;
         assert_eq!(answer.status, 200, "post {count}");
         // Its end is on the wire now, before the next request.
         until("the connection to end", || origin.open() == 0).await;
@@ -362,7 +449,9 @@ async fn bytes_that_an_endpoint_sends_unasked_are_no_response() {
                 together.wait().await;
                 exchange.answer("200 OK", "", "early").await?;
                 told.acquire().await.expect("it is never closed").forget();
-                exchange.say("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nEVIL").await?;
+                exchange
+                    .say("HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nEVIL")
+                    .await?;
                 said.fetch_add(1, SeqCst);
                 Ok(())
             })
@@ -379,9 +468,16 @@ async fn bytes_that_an_endpoint_sends_unasked_are_no_response() {
         assert_eq!(answer.text(), "early");
     }
     told.add_permits(MANY);
-    until("every idle connection to hold an answer", || said.load(SeqCst) == MANY).await;
+    until("every idle connection to hold an answer", || {
+        said.load(SeqCst) == MANY
+    })
+    .await;
     for _ in 0..5 {
-        let answer = ask(gateway.main(), request("POST /", &["content-length: 5"], "hello")).await;
+        let answer = ask(
+            gateway.main(),
+            request("POST /", &["content-length: 5"], "hello"),
+        )
+        .await;
         assert_eq!((answer.status, answer.text().as_str()), (200, "yours"));
     }
 }

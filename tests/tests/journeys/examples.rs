@@ -24,19 +24,33 @@ fn copied() -> (Authority, PathBuf) {
     }
     fs::copy(folder().join("orders.proto"), copy.join("orders.proto")).expect("a copy");
     fs::create_dir(copy.join("bodies")).expect("a folder");
-    for name in ["bodies/order.json", "bodies/order.xml.j2", "bodies/orders.yaml"] {
+    for name in [
+        "bodies/order.json",
+        "bodies/order.xml.j2",
+        "bodies/orders.yaml",
+    ] {
         fs::copy(folder().join(name), copy.join(name)).expect("a copy");
     }
     for file in texts(&folder()) {
-        fs::copy(&file, copy.join(file.file_name().expect("a file has a name"))).expect("a copy");
+        fs::copy(
+            &file,
+            copy.join(file.file_name().expect("a file has a name")),
+        )
+        .expect("a copy");
     }
     (authority, copy)
 }
 
 fn texts(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
-    let mut texts: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
-    texts.retain(|path| path.extension().is_some_and(|extension| extension == "toml"));
+    let entries =
+        fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let mut texts: Vec<PathBuf> = entries
+        .map(|entry| entry.expect("an entry").path())
+        .collect();
+    texts.retain(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "toml")
+    });
     texts.sort();
     texts
 }
@@ -51,7 +65,12 @@ fn every_example_is_without_a_problem() {
         // The first file that anybody writes listens everywhere and need not say that it does so in the clear.
         let shortest = text.ends_with("minimal.toml");
         let counts = |problem: &&config::ConfigProblem| problem.is_error() || !shortest;
-        let problems: String = loaded.problems.iter().filter(counts).map(config::ConfigProblem::render).collect();
+        let problems: String = loaded
+            .problems
+            .iter()
+            .filter(counts)
+            .map(config::ConfigProblem::render)
+            .collect();
         assert!(problems.is_empty(), "{problems}");
         assert!(loaded.gateway.is_some(), "{}", text.display());
     }
@@ -73,11 +92,17 @@ async fn what_the_rewrites_say_is_what_the_endpoint_sees() {
     assert_eq!(caller.get("/v2/users/7?debug=1").await.status, 200);
     let seen = users.request();
     assert_eq!(seen.target, "/internal/user/7?source=gateway");
-    assert_eq!(seen.fields.get("host"), Some(users.address.to_string().as_str()));
+    assert_eq!(
+        seen.fields.get("host"),
+        Some(users.address.to_string().as_str())
+    );
     assert_eq!(caller.get("/files/a/b").await.status, 200);
     assert_eq!(files.request().target, "/a/b");
     let moved = caller.get("/old/users/7?x=1").await;
-    assert_eq!((moved.status, moved.fields.get("location")), (301, Some("http://shop.test/v2/users/7?x=1")));
+    assert_eq!(
+        (moved.status, moved.fields.get("location")),
+        (301, Some("http://shop.test/v2/users/7?x=1"))
+    );
 }
 
 #[tokio::test]
@@ -86,7 +111,11 @@ async fn one_node_serves_both_of_its_listeners() {
     let shop = Origin::ok().await;
     let mut text = moved(
         "one-node.toml",
-        &[("127.0.0.1:8080", "127.0.0.1:0"), ("127.0.0.1:8443", "127.0.0.1:0"), ("127.0.0.1:9000", &shop.address.to_string())],
+        &[
+            ("127.0.0.1:8080", "127.0.0.1:0"),
+            ("127.0.0.1:8443", "127.0.0.1:0"),
+            ("127.0.0.1:9000", &shop.address.to_string()),
+        ],
     );
     for file in ["certs/gateway.pem", "certs/gateway.key"] {
         text = text.replace(file, &copy.join(file).display().to_string());
@@ -96,9 +125,23 @@ async fn one_node_serves_both_of_its_listeners() {
     let mut plain = Caller::connect(gateway.listener("plain")).await;
     assert_eq!(plain.ask(ask("/anything")).await.status, 200);
     let to_tls = plain.ask(ask("/account/x")).await;
-    assert_eq!((to_tls.status, to_tls.fields.get("location")), (308, Some("https://shop.example.com:8443/account/x")));
-    let mut secure = authority.call(gateway.listener("secure"), "shop.example.com").await;
+    assert_eq!(
+        (to_tls.status, to_tls.fields.get("location")),
+        (308, Some("https://shop.example.com:8443/account/x"))
+    );
+    let mut secure = authority
+        .call(gateway.listener("secure"), "shop.example.com")
+        .await;
     let account = secure.ask(ask("/account/x")).await;
-    assert_eq!((account.status, account.fields.get("strict-transport-security")), (200, Some("max-age=31536000")));
-    assert_eq!(secure.ask(ask("/robots.txt")).await.text(), "User-agent: *\nDisallow: /account/\n");
+    assert_eq!(
+        (
+            account.status,
+            account.fields.get("strict-transport-security")
+        ),
+        (200, Some("max-age=31536000"))
+    );
+    assert_eq!(
+        secure.ask(ask("/robots.txt")).await.text(),
+        "User-agent: *\nDisallow: /account/\n"
+    );
 }

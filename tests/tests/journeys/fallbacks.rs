@@ -1,27 +1,56 @@
 //! Failover to other services, and operations that a body names.
 
-use shoal_tests::{Answer, Gateway, Origin, ask, clock::takes_ms, gateway::read, in_front_of, request, setups::fallbacks::answering};
+use shoal_tests::{
+    Answer, Gateway, Origin, ask, clock::takes_ms, gateway::read, in_front_of, request,
+    setups::fallbacks::answering,
+};
 
 async fn post(gateway: &Gateway, fields: &[&str], body: &str) -> Answer {
     let length = format!("content-length: {}", body.len());
-    ask(gateway.main(), request("POST /chat", &[fields, &[&length]].concat(), body)).await
+    ask(
+        gateway.main(),
+        request("POST /chat", &[fields, &[&length]].concat(), body),
+    )
+    .await
 }
 
 const JSON: &str = "content-type: application/json";
 
 fn with_second(first: &str, second: &Origin, route: &str) -> String {
-    format!("[service.second]\nendpoints = ['{}']\n{}", second.url(), in_front_of(first, route))
+    format!(
+        "[service.second]\nendpoints = ['{}']\n{}",
+        second.url(),
+        in_front_of(first, route)
+    )
 }
 
 #[tokio::test(start_paused = true)]
 async fn only_a_429_or_5xx_goes_on_with_its_whole_body_and_takes_its_limit_once() {
     let body = "x".repeat(300_000);
-    for (status, goes_on) in [("429 Slow", true), ("500 Failed", true), ("529 Overloaded", true), ("400 Bad", false), ("401 Who", false)] {
+    for (status, goes_on) in [
+        ("429 Slow", true),
+        ("500 Failed", true),
+        ("529 Overloaded", true),
+        ("400 Bad", false),
+        ("401 Who", false),
+    ] {
         let (first, second) = (answering(status, "").await, Origin::echo().await);
-        let gateway = Gateway::start(&with_second(&first.url(), &second, "fallback = 'second'\nlimit = '1/h per client_ip'")).await;
+        let gateway = Gateway::start(&with_second(
+            &first.url(),
+            &second,
+            "fallback = 'second'\nlimit = '1/h per client_ip'",
+        ))
+        .await;
         let answer = post(&gateway, &[], &body).await;
-        assert_eq!((answer.status == 200, second.count()), (goes_on, usize::from(goes_on)), "{status}");
-        assert_eq!(answer.text().len(), if goes_on { body.len() } else { "first".len() });
+        assert_eq!(
+            (answer.status == 200, second.count()),
+            (goes_on, usize::from(goes_on)),
+            "{status}"
+        );
+        assert_eq!(
+            answer.text().len(),
+            if goes_on { body.len() } else { "first".len() }
+        );
     }
 }
 
@@ -31,29 +60,46 @@ async fn a_service_that_asks_for_a_pause_gets_it_and_the_last_one_is_always_aske
     let (first, second) = (pausing().await, pausing().await);
     let gateway = Gateway::start(&with_second(&first.url(), &second, "fallback = 'second'")).await;
     for _ in 0..3 {
-        assert_eq!(post(&gateway, &[], "a").await.fields.get("retry-after"), Some("3600"));
+        assert_eq!(
+            post(&gateway, &[], "a").await.fields.get("retry-after"),
+            Some("3600")
+        );
     }
     assert_eq!((first.count(), second.count()), (1, 3));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_timeout_goes_on_only_where_the_fallback_asks_for_it() {
-    for (fallback, status) in [("'second'", 504), ("{ service = 'second', after_timeout = true }", 200)] {
-        let (first, second) = (Origin::start(|exchange| Box::pin(exchange.silence())).await, Origin::ok().await);
+    for (fallback, status) in [
+        ("'second'", 504),
+        ("{ service = 'second', after_timeout = true }", 200),
+    ] {
+        let (first, second) = (
+            Origin::start(|exchange| Box::pin(exchange.silence())).await,
+            Origin::ok().await,
+        );
         let text = format!(
-            "[service.first]\nendpoints = ['{}']\ndeadlines.first_byte = '100ms'\n[service.second]\nendpoints = ['{}']\n\
+            "[service.first]\nendpoints = ['{}']\ndeadlines.first_byte = '100ms'\n\
+             [service.second]\nendpoints = ['{}']\n\
              [[route]]\nmatch = '/**'\nservice = 'first'\nfallback = {fallback}",
             first.url(),
             second.url()
         );
-        assert_eq!(takes_ms(100, post(&Gateway::start(&text).await, &[], "a")).await.status, status);
+        assert_eq!(
+            takes_ms(100, post(&Gateway::start(&text).await, &[], "a"))
+                .await
+                .status,
+            status
+        );
     }
 }
 
 #[tokio::test]
 async fn a_body_that_could_name_another_operation_reaches_no_service() {
     let (first, second) = (Origin::ok().await, Origin::ok().await);
-    let route = "operations_by = 'body:model'\noperations = { '*' = {}, large = { service = 'second', limit = '1/h per client_ip' } }";
+    let route = "operations_by = 'body:model'\n\
+                 operations = { '*' = {}, large = { service = 'second', limit = '1/h per \
+                 client_ip' } }";
     let gateway = Gateway::start(&with_second(&first.url(), &second, route)).await;
     let large = r#"{"model":"large"}"#;
     for (fields, body, code) in [
@@ -62,13 +108,26 @@ async fn a_body_that_could_name_another_operation_reaches_no_service() {
         (&[JSON], r#"{"model":"Large "}"#, "E4005"),
         (&[JSON], r#"[{"model":"large"}]"#, "E4005"),
         (&["content-type: text/plain"], large, "E4152"),
-        (&["content-type: application/json; charset=utf-16"], large, "E4152"),
+        (
+            &["content-type: application/json; charset=utf-16"],
+            large,
+            "E4152",
+        ),
         (&[JSON, "content-encoding: gzip"], large, "E4152"),
     ] {
-        assert_eq!(post(&gateway, fields, body).await.json()["error"]["code"], code, "{fields:?} {body}");
+        assert_eq!(
+            post(&gateway, fields, body).await.json()["error"]["code"],
+            code,
+            "{fields:?} {body}"
+        );
     }
     assert_eq!(first.count() + second.count(), 0);
-    for (body, status) in [(large, 200), (large, 429), (r#"{"model":"invented"}"#, 200), ("{}", 200)] {
+    for (body, status) in [
+        (large, 200),
+        (large, 429),
+        (r#"{"model":"invented"}"#, 200),
+        ("{}", 200),
+    ] {
         assert_eq!(post(&gateway, &[JSON], body).await.status, status, "{body}");
     }
     assert_eq!((first.count(), second.count()), (2, 1));
@@ -77,20 +136,50 @@ async fn a_body_that_could_name_another_operation_reaches_no_service() {
 #[test]
 fn what_cannot_work_or_would_pass_a_secret_on_is_refused_with_the_reason() {
     for (route, said) in [
-        ("fallback = 'second'\nrequest.set.api-key = { env = 'TOKEN' }", "would get the `api-key`"),
-        ("fallback = 'second'\nrequest.json.set.key = { env = 'TOKEN' }", "would get the `key`"),
-        ("operations_by = 'body:model'\noperations.a.service = 'second'\nrequest.set.x-key = { env = 'TOKEN' }", "would get the `x-key`"),
-        ("operations_by = 'body:model'\noperations.a = {}\nrequest.json.rename.engine = 'model'", "put another value there"),
+        (
+            "fallback = 'second'\nrequest.set.api-key = { env = 'TOKEN' }",
+            "would get the `api-key`",
+        ),
+        (
+            "fallback = 'second'\nrequest.json.set.key = { env = 'TOKEN' }",
+            "would get the `key`",
+        ),
+        (
+            "operations_by = 'body:model'\noperations.a.service = 'second'\n\
+             request.set.x-key = { env = 'TOKEN' }",
+            "would get the `x-key`",
+        ),
+        (
+            "operations_by = 'body:model'\noperations.a = {}\nrequest.json.rename.engine = 'model'",
+            "put another value there",
+        ),
         ("fallback = 'third'", "third"),
-        ("fallback = 'second'\nmcp = true", "no other service knows a session"),
+        (
+            "fallback = 'second'\nmcp = true",
+            "no other service knows a session",
+        ),
         ("mcp = true\ncache = true", "cache"),
-        ("operations_by = 'model'\noperations.a = {}", "names no field"),
+        (
+            "operations_by = 'model'\noperations.a = {}",
+            "names no field",
+        ),
         ("operations_by = 'body:model'", "there is no operation"),
-        ("operations_by = 'body:model'\noperations = { a = {}, A = {} }", "named twice"),
-        ("operations_by = 'body:model'\noperations.a.auth = 'none'", "is needed before the body"),
+        (
+            "operations_by = 'body:model'\noperations = { a = {}, A = {} }",
+            "named twice",
+        ),
+        (
+            "operations_by = 'body:model'\noperations.a.auth = 'none'",
+            "is needed before the body",
+        ),
     ] {
-        let text = format!("[service.second]\nendpoints = ['http://127.0.0.1:2']\n{}", in_front_of("http://127.0.0.1:1", route));
-        let error = read(&text).err().unwrap_or_else(|| panic!("{route} is accepted"));
+        let text = format!(
+            "[service.second]\nendpoints = ['http://127.0.0.1:2']\n{}",
+            in_front_of("http://127.0.0.1:1", route)
+        );
+        let error = read(&text)
+            .err()
+            .unwrap_or_else(|| panic!("{route} is accepted"));
         assert!(error.contains(said), "{route}: {error}");
     }
 }

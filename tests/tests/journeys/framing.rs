@@ -31,7 +31,11 @@ async fn check(sent: &str, fate: Fate) {
         }
         Fate::Forwarded(body) => {
             assert_eq!(answer.status, 200, "{sent:?}: {}", answer.text());
-            assert_eq!(first.map(|request| request.text()).as_deref(), Some(body), "{sent:?}");
+            assert_eq!(
+                first.map(|request| request.text()).as_deref(),
+                Some(body),
+                "{sent:?}"
+            );
             assert_eq!(seen.len(), 1, "{sent:?}: {seen:?}");
         }
         Fate::RefusedOrOneOf(body) => {
@@ -39,7 +43,11 @@ async fn check(sent: &str, fate: Fate) {
                 400 => assert_eq!(seen.len(), 0, "{sent:?}: {seen:?}"),
                 status => {
                     assert_eq!(status, 200, "{sent:?}");
-                    assert_eq!(first.map(|request| request.text()).as_deref(), Some(body), "{sent:?}");
+                    assert_eq!(
+                        first.map(|request| request.text()).as_deref(),
+                        Some(body),
+                        "{sent:?}"
+                    );
                 }
             }
             let rest = caller.end().await;
@@ -59,30 +67,103 @@ const NEXT: &str = "GET /smuggled HTTP/1.1\r\nhost: shop.test\r\n\r\n";
 #[tokio::test]
 async fn two_lengths_never_make_two_requests() {
     let chunked_then_next = format!("0\r\n\r\n{NEXT}");
-    check(&post("content-length: 5\r\ntransfer-encoding: chunked", &chunked_then_next), Fate::RefusedOrOneOf("")).await;
-    check(&post("transfer-encoding: chunked\r\ncontent-length: 5", &chunked_then_next), Fate::RefusedOrOneOf("")).await;
-    check(&post("content-length: 5\r\ncontent-length: 6", &format!("hello{NEXT}")), Fate::Refused(400)).await;
-    check(&post("content-length: 5, 6", &format!("hello{NEXT}")), Fate::Refused(400)).await;
+    check(
+        &post(
+            "content-length: 5\r\ntransfer-encoding: chunked",
+            &chunked_then_next,
+        ),
+        Fate::RefusedOrOneOf(""),
+    )
+    .await;
+    check(
+        &post(
+            "transfer-encoding: chunked\r\ncontent-length: 5",
+            &chunked_then_next,
+        ),
+        Fate::RefusedOrOneOf(""),
+    )
+    .await;
+    check(
+        &post(
+            "content-length: 5\r\ncontent-length: 6",
+            &format!("hello{NEXT}"),
+        ),
+        Fate::Refused(400),
+    )
+    .await;
+    check(
+        &post("content-length: 5, 6", &format!("hello{NEXT}")),
+        Fate::Refused(400),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn a_length_is_digits() {
-    for length in ["+5", "-5", "5 5", "0x5", "5a", "", "18446744073709551616", "５"] {
-        check(&post(&format!("content-length: {length}"), "hello"), Fate::Refused(400)).await;
+    for length in [
+        "+5",
+        "-5",
+        "5 5",
+        "0x5",
+        "5a",
+        "",
+        "18446744073709551616",
+        "５",
+    ] {
+        check(
+            &post(&format!("content-length: {length}"), "hello"),
+            Fate::Refused(400),
+        )
+        .await;
     }
 }
 
 #[tokio::test]
 async fn chunked_is_the_only_encoding() {
-    for encoding in
-        ["gzip, chunked", "chunked, chunked", "chunked, gzip", "gzip", "identity", "xchunked", "chunked;q=1", "\"chunked\"", "chun ked", ""]
-    {
-        check(&post(&format!("transfer-encoding: {encoding}"), "0\r\n\r\n"), Fate::Refused(400)).await;
+    for encoding in [
+        "gzip, chunked",
+        "chunked, chunked",
+        "chunked, gzip",
+        "gzip",
+        "identity",
+        "xchunked",
+        "chunked;q=1",
+        "\"chunked\"",
+        "chun ked",
+        "",
+    ] {
+        check(
+            &post(&format!("transfer-encoding: {encoding}"), "0\r\n\r\n"),
+            Fate::Refused(400),
+        )
+        .await;
     }
-    check(&post("transfer-encoding: chunked\r\ntransfer-encoding: chunked", "0\r\n\r\n"), Fate::Refused(400)).await;
-    check(&post("transfer-encoding: gzip\r\ntransfer-encoding: chunked", "0\r\n\r\n"), Fate::Refused(400)).await;
-    check(&post("transfer-encoding: CHUNKED", "5\r\nhello\r\n0\r\n\r\n"), Fate::Forwarded("hello")).await;
-    check("POST / HTTP/1.0\r\nhost: shop.test\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n", Fate::Refused(400)).await;
+    check(
+        &post(
+            "transfer-encoding: chunked\r\ntransfer-encoding: chunked",
+            "0\r\n\r\n",
+        ),
+        Fate::Refused(400),
+    )
+    .await;
+    check(
+        &post(
+            "transfer-encoding: gzip\r\ntransfer-encoding: chunked",
+            "0\r\n\r\n",
+        ),
+        Fate::Refused(400),
+    )
+    .await;
+    check(
+        &post("transfer-encoding: CHUNKED", "5\r\nhello\r\n0\r\n\r\n"),
+        Fate::Forwarded("hello"),
+    )
+    .await;
+    check(
+        "POST / HTTP/1.0\r\nhost: shop.test\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\n",
+        Fate::Refused(400),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -117,17 +198,33 @@ async fn chunks_are_read_by_the_letter() {
         let origin = Origin::ok().await;
         let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
         let mut caller = Caller::connect(gateway.main()).await;
-        caller.send(post("transfer-encoding: chunked", body) + NEXT).await;
+        caller
+            .send(post("transfer-encoding: chunked", body) + NEXT)
+            .await;
         let said = String::from_utf8_lossy(&caller.end().await).into_owned();
         // The head has gone on its way before the body was seen to be bad; it must not be completed, nor followed by another.
         assert!(!said.contains(" 200 "), "{body:?}: {said}");
-        assert!(origin.requests().iter().all(|request| !request.complete && request.target == "/"), "{body:?}: {:?}", origin.requests());
+        assert!(
+            origin
+                .requests()
+                .iter()
+                .all(|request| !request.complete && request.target == "/"),
+            "{body:?}: {:?}",
+            origin.requests()
+        );
     }
 }
 
 #[tokio::test]
 async fn extensions_of_chunks_are_dropped() {
-    check(&post("transfer-encoding: chunked", "5;name=value\r\nhello\r\n0;last\r\n\r\n"), Fate::Forwarded("hello")).await;
+    check(
+        &post(
+            "transfer-encoding: chunked",
+            "5;name=value\r\nhello\r\n0;last\r\n\r\n",
+        ),
+        Fate::Forwarded("hello"),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -201,10 +298,24 @@ async fn a_host_is_a_name_or_an_address() {
         "a\u{e9}",
         "%61",
     ] {
-        check(&format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"), Fate::Refused(400)).await;
+        check(
+            &format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"),
+            Fate::Refused(400),
+        )
+        .await;
     }
-    for host in ["shop.test", "SHOP.test.:80", "127.0.0.1:8080", "[::1]:8080", "a_b.test"] {
-        check(&format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"), Fate::Forwarded("")).await;
+    for host in [
+        "shop.test",
+        "SHOP.test.:80",
+        "127.0.0.1:8080",
+        "[::1]:8080",
+        "a_b.test",
+    ] {
+        check(
+            &format!("GET / HTTP/1.1\r\nhost: {host}\r\n\r\n"),
+            Fate::Forwarded(""),
+        )
+        .await;
     }
 }
 
@@ -213,16 +324,25 @@ async fn a_target_with_the_same_host_is_taken() {
     let origin = Origin::ok().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
     let mut caller = Caller::connect(gateway.main()).await;
-    let answer = caller.ask("GET http://SHOP.test/a?b HTTP/1.1\r\nhost: shop.test\r\n\r\n").await;
+    let answer = caller
+        .ask("GET http://SHOP.test/a?b HTTP/1.1\r\nhost: shop.test\r\n\r\n")
+        .await;
     assert_eq!(answer.status, 200);
     let seen = origin.request();
-    assert_eq!((seen.target.as_str(), seen.fields.get("host")), ("/a?b", Some("shop.test")));
+    assert_eq!(
+        (seen.target.as_str(), seen.fields.get("host")),
+        ("/a?b", Some("shop.test"))
+    );
 }
 
 #[tokio::test]
 async fn a_line_that_ends_with_lf_alone_never_reaches_an_endpoint_as_such() {
     // hyper reads it as a line end, so that it is written as one; that is harmless. So would be a refusal.
-    check("POST / HTTP/1.1\nhost: shop.test\ncontent-length: 5\n\nhello", Fate::Forwarded("hello")).await;
+    check(
+        "POST / HTTP/1.1\nhost: shop.test\ncontent-length: 5\n\nhello",
+        Fate::Forwarded("hello"),
+    )
+    .await;
 }
 
 #[tokio::test]
@@ -232,7 +352,12 @@ async fn a_fragment_does_not_reach_an_endpoint() {
     let mut caller = Caller::connect(gateway.main()).await;
     let answer = caller.get("/a#b").await;
     assert!(matches!(answer.status, 200 | 400), "{}", answer.status);
-    assert!(origin.requests().iter().all(|request| request.target == "/a"));
+    assert!(
+        origin
+            .requests()
+            .iter()
+            .all(|request| request.target == "/a")
+    );
 }
 
 #[tokio::test]
@@ -248,7 +373,10 @@ async fn what_is_no_http_is_answered_and_ended() {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(noise).await;
         let said = String::from_utf8_lossy(&caller.end().await).into_owned();
-        assert!(said.is_empty() || said.starts_with("HTTP/1.1 4"), "{noise:?}: {said}");
+        assert!(
+            said.is_empty() || said.starts_with("HTTP/1.1 4"),
+            "{noise:?}: {said}"
+        );
     }
     assert_eq!(origin.count(), 0);
 }

@@ -7,12 +7,26 @@ async fn a_mistake_in_a_proto_file_is_shown_with_its_line() {
     let folder = tempfile::tempdir().expect("a folder");
     let file = folder.path().join("shoal.toml");
     let proto = folder.path().join("orders.proto");
-    std::fs::write(&proto, "syntax = \"proto3\";\nmessage Order {\n  strin id = 1;\n}\n").expect("a file");
-    let service = "[service.up]\nendpoints = [\"http://127.0.0.1:1\"]\ngrpc = { proto = \"orders.proto\" }\n";
-    std::fs::write(&file, whole(&format!("{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n"))).expect("a file");
+    std::fs::write(
+        &proto,
+        "syntax = \"proto3\";\nmessage Order {\n  strin id = 1;\n}\n",
+    )
+    .expect("a file");
+    let service =
+        "[service.up]\nendpoints = [\"http://127.0.0.1:1\"]\ngrpc = { proto = \"orders.proto\" }\n";
+    std::fs::write(
+        &file,
+        whole(&format!(
+            "{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n"
+        )),
+    )
+    .expect("a file");
     let output = shoal(&["check", &file.display().to_string()], &[], "").await;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    let expected = format!("{}:3:3  E6029 [service.up] grpc: name 'strin' is not defined", proto.display());
+    let expected = format!(
+        "{}:3:3  E6029 [service.up] grpc: name 'strin' is not defined",
+        proto.display()
+    );
     assert!(text.lines().any(|line| line == expected), "{text}");
 }
 
@@ -29,7 +43,10 @@ async fn a_reload_brings_new_methods() {
         std::fs::write(&proto, text).expect("a file");
     };
     write("/v1/order");
-    let service = format!("[service.up]\nendpoints = [\"http://{}\"]\ngrpc = {{ proto = {proto:?} }}\n", unused_address());
+    let service = format!(
+        "[service.up]\nendpoints = [\"http://{}\"]\ngrpc = {{ proto = {proto:?} }}\n",
+        unused_address()
+    );
     let text = format!("{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n");
     let gateway = Gateway::start(&text).await;
     // Known methods are called, and no endpoint is there to answer.
@@ -40,7 +57,10 @@ async fn a_reload_brings_new_methods() {
     get(gateway.main(), "/v1/order").await.refuses(404, "E4042");
     get(gateway.main(), "/v2/order").await.refuses(502, "E5020");
     std::fs::write(&proto, "message {").expect("a file");
-    let refused = gateway.reload(&text).await.expect_err("a message has a name");
+    let refused = gateway
+        .reload(&text)
+        .await
+        .expect_err("a message has a name");
     assert!(refused.contains("expected an identifier"), "{refused}");
     get(gateway.main(), "/v2/order").await.refuses(502, "E5020");
 }

@@ -16,12 +16,19 @@ use shoal_tests::{
 };
 
 async fn before(listener: &TcpListener) -> Gateway {
-    let address = listener.local_addr().expect("a bound listener has an address");
+    let address = listener
+        .local_addr()
+        .expect("a bound listener has an address");
     Gateway::start(&in_front_of(&format!("h2c://{address}"), "")).await
 }
 
 fn ok(stream: u32) -> Frame {
-    Frame::new(h2::HEADERS, h2::END_HEADERS, stream, block(&[(":status", "200")]))
+    Frame::new(
+        h2::HEADERS,
+        h2::END_HEADERS,
+        stream,
+        block(&[(":status", "200")]),
+    )
 }
 
 /// Answers the next request with its body.
@@ -33,8 +40,14 @@ async fn echo(endpoint: &mut Framed) {
             body.extend(frame.payload);
         }
         if matches!(frame.kind, h2::DATA | h2::HEADERS) && frame.flags & h2::END_STREAM != 0 {
-            endpoint.send(&ok(frame.stream)).await.expect("the gateway reads");
-            endpoint.send(&Frame::new(h2::DATA, h2::END_STREAM, frame.stream, body)).await.expect("the gateway reads");
+            endpoint
+                .send(&ok(frame.stream))
+                .await
+                .expect("the gateway reads");
+            endpoint
+                .send(&Frame::new(h2::DATA, h2::END_STREAM, frame.stream, body))
+                .await
+                .expect("the gateway reads");
             return;
         }
     }
@@ -49,14 +62,27 @@ async fn what_an_endpoint_has_not_looked_at_is_sent_again_on_another_connection(
         let gateway = before(&listener).await;
         let mut caller = Caller::connect(gateway.main()).await;
         for method in ["POST", "GET"] {
-            caller.send(request(&format!("{method} /"), &["content-length: 5", "connection: keep-alive"], "hello")).await;
+            caller
+                .send(request(
+                    &format!("{method} /"),
+                    &["content-length: 5", "connection: keep-alive"],
+                    "hello",
+                ))
+                .await;
             let mut first = Framed::accept(&listener).await;
             let head = first.next_of(h2::HEADERS).await;
-            first.send(&refuse(head.stream)).await.expect("the gateway reads");
+            first
+                .send(&refuse(head.stream))
+                .await
+                .expect("the gateway reads");
             let mut second = Framed::accept(&listener).await;
             echo(&mut second).await;
             let answer = caller.answer().await;
-            assert_eq!((answer.status, answer.text().as_str()), (200, "hello"), "{method}");
+            assert_eq!(
+                (answer.status, answer.text().as_str()),
+                (200, "hello"),
+                "{method}"
+            );
             // The connection that served is told to go as well, so that the next request begins anew.
             second.send(&goodbye(0)).await.expect("the gateway reads");
         }
@@ -68,11 +94,16 @@ async fn what_an_endpoint_may_have_looked_at_is_not_sent_again() {
     let listener = listen();
     let gateway = before(&listener).await;
     let mut caller = Caller::connect(gateway.main()).await;
-    caller.send(request("POST /", &["content-length: 5"], "hello")).await;
+    caller
+        .send(request("POST /", &["content-length: 5"], "hello"))
+        .await;
     let mut endpoint = Framed::accept(&listener).await;
     let head = endpoint.next_of(h2::HEADERS).await;
     let goodbye = [head.stream.to_be_bytes(), [0; 4]].concat();
-    endpoint.send(&Frame::new(h2::GOAWAY, 0, 0, goodbye)).await.expect("the gateway reads");
+    endpoint
+        .send(&Frame::new(h2::GOAWAY, 0, 0, goodbye))
+        .await
+        .expect("the gateway reads");
     drop(endpoint);
     assert_eq!(caller.answer().await.status, 502);
 }
@@ -87,7 +118,10 @@ async fn callers_that_do_not_read_leave_the_streams_of_others_alone() {
     let gateway = before(&listener).await;
     let mut callers = Framed::connect_with(gateway.main(), &[(4, 0)]).await;
     for number in 0..SLEEPERS {
-        callers.send(&Frame::request(2 * number + 1, "GET", "/prices", false)).await.expect("the gateway reads");
+        callers
+            .send(&Frame::request(2 * number + 1, "GET", "/prices", false))
+            .await
+            .expect("the gateway reads");
     }
     let mut endpoint = Framed::accept(&listener).await;
     let mut streams = Vec::new();
@@ -98,11 +132,18 @@ async fn callers_that_do_not_read_leave_the_streams_of_others_alone() {
     }
     for stream in streams {
         let frame = Frame::new(h2::DATA, 0, stream, MESSAGE).bytes();
-        endpoint.send_bytes(frame.repeat(WINDOW / MESSAGE.len())).await.expect("the gateway reads");
+        endpoint
+            .send_bytes(frame.repeat(WINDOW / MESSAGE.len()))
+            .await
+            .expect("the gateway reads");
     }
     // An error about those frames would come before this answer.
     let mut awake = H2Caller::connect(gateway.main()).await;
-    let news = awake.send(http2::request(Method::POST, "/news").body(http2::full("any?")).expect("a request"));
+    let news = awake.send(
+        http2::request(Method::POST, "/news")
+            .body(http2::full("any?"))
+            .expect("a request"),
+    );
     let (reply, ()) = tokio::join!(news, echo(&mut endpoint));
     assert_eq!(reply.text(), "any?");
 }
@@ -112,12 +153,23 @@ async fn an_endpoint_that_is_silent_for_long_is_not_pinged() {
     let listener = listen();
     let gateway = before(&listener).await;
     let mut caller = H2Caller::connect(gateway.main()).await;
-    let call = async { caller.try_send(http2::request(Method::GET, "/").body(http2::nothing()).expect("a request")).await };
+    let call = async {
+        caller
+            .try_send(
+                http2::request(Method::GET, "/")
+                    .body(http2::nothing())
+                    .expect("a request"),
+            )
+            .await
+    };
     let mut endpoint = None;
     let (answer, ()) = tokio::join!(call, async {
         let mut framed = Framed::accept(&listener).await;
         let head = framed.next_of(h2::HEADERS).await;
-        framed.send(&ok(head.stream)).await.expect("the gateway reads");
+        framed
+            .send(&ok(head.stream))
+            .await
+            .expect("the gateway reads");
         endpoint = Some(framed);
     });
     let mut endpoint = endpoint.expect("it was asked");
@@ -145,21 +197,30 @@ async fn an_endpoint_may_send_more_ahead_where_a_stream_takes_all_of_it() {
         let mut room = 256 * 1024_usize;
         loop {
             while room >= 16 * 1024 {
-                endpoint.send(&Frame::new(h2::DATA, 0, stream, vec![b'x'; 16 * 1024])).await.expect("the gateway reads");
+                endpoint
+                    .send(&Frame::new(h2::DATA, 0, stream, vec![b'x'; 16 * 1024]))
+                    .await
+                    .expect("the gateway reads");
                 room -= 16 * 1024;
             }
             let frame = endpoint.next().await.expect("the connection stays");
             match frame.kind {
                 h2::WINDOW_UPDATE if frame.stream == stream => {
-                    room += u32::from_be_bytes(frame.payload.try_into().expect("four bytes")) as usize;
+                    room +=
+                        u32::from_be_bytes(frame.payload.try_into().expect("four bytes")) as usize;
                 }
-                h2::SETTINGS if frame.flags & h2::ACK == 0 && !frame.payload.is_empty() => return frame.payload,
+                h2::SETTINGS if frame.flags & h2::ACK == 0 && !frame.payload.is_empty() => {
+                    return frame.payload;
+                }
                 _ => {}
             }
         }
     };
     let settings = within("a larger window", wider).await;
-    assert_eq!(settings, [&[0, 4][..], &(512 * 1024_u32).to_be_bytes()].concat());
+    assert_eq!(
+        settings,
+        [&[0, 4][..], &(512 * 1024_u32).to_be_bytes()].concat()
+    );
     reading.abort();
 }
 
@@ -170,9 +231,15 @@ async fn an_endpoint_that_sends_empty_frames_within_a_response_or_with_each_lose
     let serve = async |mut endpoint: Framed| {
         while let Some(frame) = endpoint.next().await {
             if frame.kind == h2::HEADERS {
-                let data = |flags, text: &str| Frame::new(h2::DATA, flags, frame.stream, text.as_bytes().to_vec());
+                let data = |flags, text: &str| {
+                    Frame::new(h2::DATA, flags, frame.stream, text.as_bytes().to_vec())
+                };
                 let empty = vec![data(0, ""); if frame.stream == 1 { 500 } else { 1 }];
-                for part in [ok(frame.stream)].into_iter().chain(empty).chain([data(h2::END_STREAM, "whole")]) {
+                for part in [ok(frame.stream)]
+                    .into_iter()
+                    .chain(empty)
+                    .chain([data(h2::END_STREAM, "whole")])
+                {
                     endpoint.send(&part).await.expect("the gateway reads");
                 }
             }

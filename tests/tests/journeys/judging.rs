@@ -63,7 +63,11 @@ impl Moody {
 
     /// Requests that are no probes.
     fn count(&self) -> usize {
-        self.origin.requests().iter().filter(|request| request.target != "/healthz").count()
+        self.origin
+            .requests()
+            .iter()
+            .filter(|request| request.target != "/healthz")
+            .count()
     }
 
     fn name(&self) -> String {
@@ -86,32 +90,61 @@ async fn answer(exchange: &mut Exchange, mood: u8) -> std::io::Result<()> {
     }
     if is(Mood::BreaksOff) {
         exchange.hang_up();
-        return exchange.say("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nhalf").await;
+        return exchange
+            .say("HTTP/1.1 200 OK\r\ncontent-length: 100\r\n\r\nhalf")
+            .await;
     }
     if is(Mood::HangsUp) {
         exchange.hang_up();
         return Ok(());
     }
-    exchange.answer("200 OK", "", if probe && !is(Mood::SaysOtherwise) { "all is fine" } else { "ok" }).await
+    exchange
+        .answer(
+            "200 OK",
+            "",
+            if probe && !is(Mood::SaysOtherwise) {
+                "all is fine"
+            } else {
+                "ok"
+            },
+        )
+        .await
 }
 
 /// A service with these endpoints and `keys`, and one route that takes everything to it.
 fn service(endpoints: &[String], keys: &str) -> String {
-    let endpoints: Vec<String> = endpoints.iter().map(|endpoint| format!("\"http://{endpoint}\"")).collect();
-    let service = format!("[service.up]\nendpoints = [{}]\n{keys}\n", endpoints.join(", "));
+    let endpoints: Vec<String> = endpoints
+        .iter()
+        .map(|endpoint| format!("\"http://{endpoint}\""))
+        .collect();
+    let service = format!(
+        "[service.up]\nendpoints = [{}]\n{keys}\n",
+        endpoints.join(", ")
+    );
     format!("{ADMIN}{service}[[route]]\nmatch = \"/**\"\nservice = \"up\"\n")
 }
 
 async fn admin(gateway: &Gateway, line: &str, body: &str) -> Answer {
     let address = gateway.admin();
-    let fields = format!("host: {address}\r\n{TOKEN}\r\ncontent-type: application/json\r\ncontent-length: {}", body.len());
-    ask(address, format!("{line} HTTP/1.1\r\n{fields}\r\n\r\n{body}")).await
+    let fields = format!(
+        "host: {address}\r\n{TOKEN}\r\ncontent-type: application/json\r\ncontent-length: {}",
+        body.len()
+    );
+    ask(
+        address,
+        format!("{line} HTTP/1.1\r\n{fields}\r\n\r\n{body}"),
+    )
+    .await
 }
 
 /// What the node shows of an endpoint.
 async fn shown(gateway: &Gateway, endpoint: &str) -> Value {
     let services = admin(gateway, "GET /v1/upstreams", "").await.json();
-    let found = services[0]["endpoints"].as_array().and_then(|all| all.iter().find(|shown| shown["endpoint"] == endpoint).cloned());
+    let found = services[0]["endpoints"].as_array().and_then(|all| {
+        all.iter()
+            .find(|shown| shown["endpoint"] == endpoint)
+            .cloned()
+    });
     found.unwrap_or_else(|| panic!("{endpoint} is not shown in {services}"))
 }
 
@@ -123,7 +156,10 @@ async fn until_verdict(gateway: &Gateway, endpoint: &str, verdict: &str) -> Valu
         seen = shown(gateway, endpoint).await;
         (seen["verdict"] == verdict).then_some(())
     });
-    assert!(found.await.is_some(), "{endpoint} never became {verdict}: {seen}");
+    assert!(
+        found.await.is_some(),
+        "{endpoint} never became {verdict}: {seen}"
+    );
     seen
 }
 
@@ -144,23 +180,43 @@ async fn an_endpoint_that_fails_is_left_soon_and_comes_back_gradually() {
         (Mood::Stalls, "consecutive_local_origin_failure"),
     ] {
         let endpoints = three().await;
-        let keys = "balance = \"round_robin\"\noutlier = { base_ejection_time = \"200s\" }\ndeadlines = { first_byte = \"1s\" }\n\
-                    slow_start = { window = \"300s\" }\nretry = { backoff_min = \"0ms\", backoff_max = \"1ms\" }";
+        let keys = "balance = \"round_robin\"\noutlier = { base_ejection_time = \"200s\" }\n\
+                    deadlines = { first_byte = \"1s\" }\n\
+                    slow_start = { window = \"300s\" }\n\
+                    retry = { backoff_min = \"0ms\", backoff_max = \"1ms\" }";
         let (machine, gateway) = Machine::start(&service(&names(&endpoints), keys)).await;
         let bad = &endpoints[1];
         bad.becomes(mood);
         for _ in 0..60 {
             assert_eq!(get(gateway.main(), "/").await.status, 200, "{mood:?}");
         }
-        assert!((1..=10).contains(&bad.count()), "{mood:?}: asked {} times", bad.count());
+        assert!(
+            (1..=10).contains(&bad.count()),
+            "{mood:?}: asked {} times",
+            bad.count()
+        );
         let shown = shown(&gateway, &bad.name()).await;
-        assert_eq!((&shown["verdict"], &shown["why"]), (&json!("ejected"), &json!(why)), "{mood:?}: {shown}");
-        assert!(shown["tried_in_ms"].as_u64().is_some_and(|wait| wait <= 220_000), "{shown}");
+        assert_eq!(
+            (&shown["verdict"], &shown["why"]),
+            (&json!("ejected"), &json!(why)),
+            "{mood:?}: {shown}"
+        );
+        assert!(
+            shown["tried_in_ms"]
+                .as_u64()
+                .is_some_and(|wait| wait <= 220_000),
+            "{shown}"
+        );
 
         bad.becomes(Mood::Well);
         machine.skip(Duration::from_secs(220));
         let shown = until_verdict(&gateway, &bad.name(), "healthy").await;
-        assert!(shown["slow_start_percent"].as_f64().is_some_and(|share| share < 50.0), "{mood:?}: {shown}");
+        assert!(
+            shown["slow_start_percent"]
+                .as_f64()
+                .is_some_and(|share| share < 50.0),
+            "{mood:?}: {shown}"
+        );
     }
 }
 
@@ -176,10 +232,17 @@ async fn an_endpoint_that_breaks_off_its_answers_is_left_too() {
         caller.send(request("GET /", &[], "")).await;
         let (_, mut decoder) = caller.begin().await;
         // There is no retry once the head has been passed on.
-        broken += usize::from(within("the answer's end", caller.wire.body(&mut decoder)).await.is_err());
+        broken += usize::from(
+            within("the answer's end", caller.wire.body(&mut decoder))
+                .await
+                .is_err(),
+        );
     }
     assert!((1..=6).contains(&broken), "{broken} answers broke off");
-    assert_eq!(shown(&gateway, &endpoints[0].name()).await["verdict"], "ejected");
+    assert_eq!(
+        shown(&gateway, &endpoints[0].name()).await["verdict"],
+        "ejected"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -190,7 +253,8 @@ async fn an_endpoint_that_refuses_is_left_even_if_it_is_one_of_many() {
         names.push(unused_address().to_string());
     }
     // Ejections outlast the test, also on a busy machine.
-    let keys = "balance = \"round_robin\"\nretry = { max = 3, budget_min = 100 }\noutlier = { base_ejection_time = \"300s\" }";
+    let keys = "balance = \"round_robin\"\nretry = { max = 3, budget_min = 100 }\n\
+                outlier = { base_ejection_time = \"300s\" }";
     let gateway = Gateway::start(&service(&names, keys)).await;
     for _ in 0..40 {
         assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -207,19 +271,37 @@ async fn the_last_endpoint_is_never_left() {
     alone[0].becomes(Mood::Errs);
     let gateway = Gateway::start(&service(&names(&alone), "")).await;
     for _ in 0..20 {
-        assert_eq!(get(gateway.main(), "/").await.status, 500, "what it says is passed on");
+        assert_eq!(
+            get(gateway.main(), "/").await.status,
+            500,
+            "what it says is passed on"
+        );
     }
     assert_eq!(alone[0].count(), 20);
-    assert_eq!(shown(&gateway, &alone[0].name()).await["verdict"], "healthy");
+    assert_eq!(
+        shown(&gateway, &alone[0].name()).await["verdict"],
+        "healthy"
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn when_all_are_dead_callers_are_told_so() {
-    let dead = [unused_address(), unused_address(), unused_address()].map(|address| address.to_string());
-    let gateway = Gateway::start(&service(&dead, "health = { kind = \"tcp\", interval = \"200ms\", timeout = \"200ms\" }")).await;
+    let dead =
+        [unused_address(), unused_address(), unused_address()].map(|address| address.to_string());
+    let gateway = Gateway::start(&service(
+        &dead,
+        "health = { kind = \"tcp\", interval = \"200ms\", timeout = \"200ms\" }",
+    ))
+    .await;
     let stalled = three().await;
-    stalled.iter().for_each(|endpoint| endpoint.becomes(Mood::Stalls));
-    let slow = Gateway::start(&service(&names(&stalled), "deadlines = { first_byte = \"100ms\" }")).await;
+    stalled
+        .iter()
+        .for_each(|endpoint| endpoint.becomes(Mood::Stalls));
+    let slow = Gateway::start(&service(
+        &names(&stalled),
+        "deadlines = { first_byte = \"100ms\" }",
+    ))
+    .await;
     for _ in 0..20 {
         get(gateway.main(), "/").await.refuses(502, "E5020");
         get(slow.main(), "/").await.refuses(504, "E5040");
@@ -233,7 +315,10 @@ async fn an_endpoint_that_fails_its_probes_is_left_before_a_request_meets_it() {
     for mood in [Mood::FailsProbes, Mood::SaysOtherwise] {
         let endpoints = three().await;
         endpoints[2].becomes(mood);
-        let keys = format!("balance = \"round_robin\"\nhealth = {{ path = \"/healthz\", body = \"is fine\", {PROBED} }}");
+        let keys = format!(
+            "balance = \"round_robin\"\n\
+             health = {{ path = \"/healthz\", body = \"is fine\", {PROBED} }}"
+        );
         let gateway = Gateway::start(&service(&names(&endpoints), &keys)).await;
         let shown = until_verdict(&gateway, &endpoints[2].name(), "unhealthy").await;
         assert_eq!(shown["why"], "probes");
@@ -244,11 +329,25 @@ async fn an_endpoint_that_fails_its_probes_is_left_before_a_request_meets_it() {
         }
         assert_eq!(endpoints[2].count(), before, "{mood:?}");
         let question = json!({ "method": "GET", "url": format!("http://{}/", gateway.main()) });
-        let explained = admin(&gateway, "POST /v1/explain", &question.to_string()).await.json();
-        assert_eq!(explained["service"]["left_out"][0]["endpoint"], endpoints[2].name(), "{explained}");
+        let explained = admin(&gateway, "POST /v1/explain", &question.to_string())
+            .await
+            .json();
+        assert_eq!(
+            explained["service"]["left_out"][0]["endpoint"],
+            endpoints[2].name(),
+            "{explained}"
+        );
         let metrics = admin(&gateway, "GET /metrics", "").await.text();
-        assert!(metrics.contains("shoal_upstream_endpoints{service=\"up\",region=\"local\",state=\"unhealthy\"} 1"), "{metrics}");
-        assert!(metrics.contains("shoal_upstream_probes_total{service=\"up\",result=\"failed\"}"), "{metrics}");
+        assert!(
+            metrics.contains(
+                "shoal_upstream_endpoints{service=\"up\",region=\"local\",state=\"unhealthy\"} 1"
+            ),
+            "{metrics}"
+        );
+        assert!(
+            metrics.contains("shoal_upstream_probes_total{service=\"up\",result=\"failed\"}"),
+            "{metrics}"
+        );
 
         endpoints[2].becomes(Mood::Well);
         until_verdict(&gateway, &endpoints[2].name(), "healthy").await;
@@ -262,7 +361,12 @@ async fn a_probe_may_only_want_a_connection() {
     let keys = format!("health = {{ kind = \"tcp\", {PROBED} }}");
     let gateway = Gateway::start(&service(&[well[0].name(), dead.clone()], &keys)).await;
     let shown = until_verdict(&gateway, &dead, "unhealthy").await;
-    assert!(shown["last_probe_error"]["what"].as_str().is_some_and(|said| said.contains("not connected")), "{shown}");
+    assert!(
+        shown["last_probe_error"]["what"]
+            .as_str()
+            .is_some_and(|said| said.contains("not connected")),
+        "{shown}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -270,18 +374,31 @@ async fn a_probe_may_ask_for_a_service_of_grpc() {
     let serving = Arc::new(AtomicBool::new(true));
     let grpc = health_v1(serving.clone()).await;
     let other = health_v1(Arc::new(AtomicBool::new(true))).await;
-    let keys = |name: &str| format!("protocol = \"h2\"\nhealth = {{ kind = \"grpc\", grpc_service = \"{name}\", {PROBED} }}");
+    let keys = |name: &str| {
+        format!(
+            "protocol = \"h2\"\nhealth = {{ kind = \"grpc\", grpc_service = \"{name}\", {PROBED} }}"
+        )
+    };
     let names = [grpc.to_string(), other.to_string()];
     let gateway = Gateway::start(&service(&names, &keys("shop.Stock"))).await;
     serving.store(false, SeqCst);
     let shown_now = until_verdict(&gateway, &names[0], "unhealthy").await;
-    assert_eq!(shown_now["last_probe_error"]["what"], "the endpoint says that it is not serving");
+    assert_eq!(
+        shown_now["last_probe_error"]["what"],
+        "the endpoint says that it is not serving"
+    );
     serving.store(true, SeqCst);
     until_verdict(&gateway, &names[0], "healthy").await;
     // Another name, of which the endpoint knows nothing.
-    gateway.reload(&service(&names, &keys("shop.Other"))).await.expect("a sound text");
+    gateway
+        .reload(&service(&names, &keys("shop.Other")))
+        .await
+        .expect("a sound text");
     let shown_now = until_verdict(&gateway, &names[0], "unhealthy").await;
-    assert_eq!(shown_now["last_probe_error"]["what"], "the endpoint does not know the service that was asked for");
+    assert_eq!(
+        shown_now["last_probe_error"]["what"],
+        "the endpoint does not know the service that was asked for"
+    );
 }
 
 /// `grpc.health.v1` with one service, `shop.Stock`.
@@ -291,7 +408,9 @@ async fn health_v1(serving: Arc<AtomicBool>) -> std::net::SocketAddr {
     use hyper::body::Incoming;
     use hyper_util::rt::{TokioExecutor, TokioIo};
     let listener = shoal_tests::ports::listen();
-    let address = listener.local_addr().expect("a bound listener has an address");
+    let address = listener
+        .local_addr()
+        .expect("a bound listener has an address");
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let serving = serving.clone();
@@ -301,14 +420,31 @@ async fn health_v1(serving: Arc<AtomicBool>) -> std::net::SocketAddr {
                     let asked = request.into_body().collect().await?.to_bytes();
                     let mut trailers = http::HeaderMap::new();
                     let known = asked.get(7..) == Some(b"shop.Stock");
-                    trailers.insert("grpc-status", http::HeaderValue::from(if known { 0u16 } else { 5 }));
-                    let message = Bytes::from(vec![0, 0, 0, 0, 2, 8, if serving.load(SeqCst) { 1 } else { 2 }]);
-                    let body = Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers))));
-                    let response = http::Response::builder().header("content-type", "application/grpc").body(body);
+                    trailers.insert(
+                        "grpc-status",
+                        http::HeaderValue::from(if known { 0u16 } else { 5 }),
+                    );
+                    let message = Bytes::from(vec![
+                        0,
+                        0,
+                        0,
+                        0,
+                        2,
+                        8,
+                        if serving.load(SeqCst) { 1 } else { 2 },
+                    ]);
+                    let body =
+                        Full::new(message).with_trailers(std::future::ready(Some(Ok(trailers))));
+                    let response = http::Response::builder()
+                        .header("content-type", "application/grpc")
+                        .body(body);
                     Ok::<_, hyper::Error>(response.expect("a response"))
                 }
             });
-            tokio::spawn(hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), answer));
+            tokio::spawn(
+                hyper::server::conn::http2::Builder::new(TokioExecutor::new())
+                    .serve_connection(TokioIo::new(stream), answer),
+            );
         }
     });
     address
@@ -319,7 +455,10 @@ async fn what_is_too_much_is_503_at_once() {
     for (keys, code) in [
         ("breaker = { max_requests = 2 }", "E5031"),
         ("breaker = { max_requests_per_endpoint = 2 }", "E5031"),
-        ("breaker = { max_waiting = 0 }\npool = { max_connections = 2, max_idle = 2 }", "E5032"),
+        (
+            "breaker = { max_waiting = 0 }\npool = { max_connections = 2, max_idle = 2 }",
+            "E5032",
+        ),
     ] {
         let stalled = [Moody::new().await];
         stalled[0].becomes(Mood::Stalls);
@@ -337,7 +476,10 @@ async fn what_is_too_much_is_503_at_once() {
         // A request that ends makes room.
         callers.pop();
         stalled[0].becomes(Mood::Well);
-        eventually(&format!("room with {keys}"), async || get(gateway.main(), "/").await.status == 200).await;
+        eventually(&format!("room with {keys}"), async || {
+            get(gateway.main(), "/").await.status == 200
+        })
+        .await;
     }
 }
 
@@ -346,8 +488,10 @@ async fn an_endpoint_that_drains_gets_nothing_new() {
     let endpoints = [Moody::new().await, Moody::new().await];
     let text = |drain: bool| {
         let [first, second] = [&endpoints[0], &endpoints[1]].map(Moody::name);
-        let endpoints = format!("{{ url = \"http://{first}\", drain = {drain} }}, \"http://{second}\"");
-        service(&[], "balance = \"round_robin\"").replace("endpoints = []", &format!("endpoints = [{endpoints}]"))
+        let endpoints =
+            format!("{{ url = \"http://{first}\", drain = {drain} }}, \"http://{second}\"");
+        service(&[], "balance = \"round_robin\"")
+            .replace("endpoints = []", &format!("endpoints = [{endpoints}]"))
     };
     let gateway = Gateway::start(&text(false)).await;
     let begin = async || {
@@ -361,7 +505,10 @@ async fn an_endpoint_that_drains_gets_nothing_new() {
     let before = endpoints[0].count();
     assert_eq!(begin().await, before);
     let shown_now = shown(&gateway, &endpoints[0].name()).await;
-    assert_eq!((&shown_now["verdict"], &shown_now["why"]), (&json!("draining"), &json!("drain")));
+    assert_eq!(
+        (&shown_now["verdict"], &shown_now["why"]),
+        (&json!("draining"), &json!("drain"))
+    );
     gateway.reload(&text(false)).await.expect("a sound text");
     assert!(begin().await > before);
 }
@@ -389,7 +536,8 @@ async fn of_five_endpoints_two_may_fail_in_any_way_and_callers_do_not_notice() {
     for _ in 0..5 {
         endpoints.push(Moody::new().await);
     }
-    let keys = "outlier = { base_ejection_time = \"500ms\", max_ejection_time = \"1s\" }\ndeadlines = { first_byte = \"300ms\" }";
+    let keys = "outlier = { base_ejection_time = \"500ms\", max_ejection_time = \"1s\" }\n\
+                deadlines = { first_byte = \"300ms\" }";
     let gateway = Gateway::start(&service(&names(&endpoints), keys)).await;
     assert_eq!(load(&gateway, 400).await, 0);
     for (at, mood) in [(0, Mood::Stalls), (1, Mood::Errs)] {
@@ -404,8 +552,14 @@ async fn of_five_endpoints_two_may_fail_in_any_way_and_callers_do_not_notice() {
     assert_eq!(load(&gateway, 800).await, 0);
     endpoints[2].becomes(Mood::Stalls);
     let failed = load(&gateway, 800).await;
-    assert!(failed <= 2, "{failed} of 800 failed: both attempts met one that is not well");
+    assert!(
+        failed <= 2,
+        "{failed} of 800 failed: both attempts met one that is not well"
+    );
     // Both are tried again now and then, and a request may be the one that tries the two.
     let failed = load(&gateway, 400).await;
-    assert!(failed <= 1, "{failed} of 400 failed: both attempts met one that is not well");
+    assert!(
+        failed <= 1,
+        "{failed} of 400 failed: both attempts met one that is not well"
+    );
 }

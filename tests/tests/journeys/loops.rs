@@ -4,9 +4,16 @@ use shoal_tests::{Gateway, Origin, ask, get, in_front_of, ports::unused_address,
 
 #[tokio::test]
 async fn a_request_that_comes_back_to_its_route_is_refused() {
-    for more in ["", "request = { path = \"/deeper/x\" }", "retry = { max = 3 }"] {
+    for more in [
+        "",
+        "request = { path = \"/deeper/x\" }",
+        "retry = { max = 3 }",
+    ] {
         let here = unused_address();
-        let text = format!("[listen.main]\nbind = \"{here}\"\n{}", in_front_of(&format!("http://{here}"), more));
+        let text = format!(
+            "[listen.main]\nbind = \"{here}\"\n{}",
+            in_front_of(&format!("http://{here}"), more)
+        );
         let _gateway = Gateway::start(&text).await;
         let answer = get(here, "/a").await;
         // The second time that the request came by, it was refused, and had an id of its own.
@@ -25,7 +32,8 @@ async fn a_request_may_pass_the_node_again_by_another_route_or_listener() {
         + &service("again", &format!("http://{here}"))
         + &service("beside", &format!("http://{side}"))
         + &service("up", &origin.url())
-        + "[[route]]\nmatch = \"/outer/**\"\nservice = \"again\"\nrequest = { strip_prefix = \"/outer\" }\n"
+        + "[[route]]\nmatch = \"/outer/**\"\nservice = \"again\"\n\
+           request = { strip_prefix = \"/outer\" }\n"
         + "[[route]]\nmatch = \"/inner\"\nservice = \"up\"\n"
         + "[[route]]\nmatch = \"/both\"\nlisten = [\"main\"]\nservice = \"beside\"\n"
         + "[[route]]\nmatch = \"/both\"\nlisten = [\"side\"]\nservice = \"up\"\n";
@@ -40,11 +48,25 @@ async fn a_request_may_pass_the_node_again_by_another_route_or_listener() {
 async fn what_other_gateways_have_written_is_passed_on() {
     let origin = Origin::ok().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "")).await;
-    assert_eq!(ask(gateway.main(), request("GET /", &["cdn-loop: example-cdn; a=\"b, c\", other"], "")).await.status, 200);
+    assert_eq!(
+        ask(
+            gateway.main(),
+            request("GET /", &["cdn-loop: example-cdn; a=\"b, c\", other"], "")
+        )
+        .await
+        .status,
+        200
+    );
     let seen = origin.request();
     let marks = seen.fields.all("cdn-loop");
-    assert!(matches!(marks[..], ["example-cdn; a=\"b, c\", other", ours] if ours.starts_with("shoal-")), "{marks:?}");
-    assert!(!seen.fields.has("via"), "nginx does not compress answers to requests with one");
+    assert!(
+        matches!(marks[..], ["example-cdn; a=\"b, c\", other", ours] if ours.starts_with("shoal-")),
+        "{marks:?}"
+    );
+    assert!(
+        !seen.fields.has("via"),
+        "nginx does not compress answers to requests with one"
+    );
 }
 
 #[tokio::test]
@@ -52,6 +74,14 @@ async fn an_endpoint_is_told_of_the_gateway_where_that_is_asked_for() {
     let origin = Origin::ok().await;
     let text = in_front_of(&origin.url(), "").replace("[[route]]", "via = true\n[[route]]");
     let gateway = Gateway::start(&text).await;
-    assert_eq!(ask(gateway.main(), request("GET /", &["via: 1.0 front"], "")).await.status, 200);
-    assert_eq!(origin.request().fields.all("via"), ["1.0 front", "1.1 shoal"]);
+    assert_eq!(
+        ask(gateway.main(), request("GET /", &["via: 1.0 front"], ""))
+            .await
+            .status,
+        200
+    );
+    assert_eq!(
+        origin.request().fields.all("via"),
+        ["1.0 front", "1.1 shoal"]
+    );
 }

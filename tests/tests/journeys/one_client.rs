@@ -14,44 +14,92 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 fn asking_listener(authority: &Authority, keys: &str) -> String {
     let Files { cert, key } = authority.issue("gateway", &["shop.test"]);
     format!(
-        "[listen.partners]\nbind = '127.0.0.1:0'\ntls = {{ cert = {cert:?}, key = {key:?}, client_ca = {:?}{keys} }}\n",
+        "[listen.partners]\nbind = '127.0.0.1:0'\n\
+         tls = {{ cert = {cert:?}, key = {key:?}, client_ca = {:?}{keys} }}\n",
         authority.file()
     )
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on_all_nodes() {
-    let (issuer, authority, cluster, origin) = (Issuer::start().await, Authority::new(), Cluster::new(), Origin::ok().await);
+    let (issuer, authority, cluster, origin) = (
+        Issuer::start().await,
+        Authority::new(),
+        Cluster::new(),
+        Origin::ok().await,
+    );
     let text = [
         "[listen.main]\nbind = '127.0.0.1:0'\n".into(),
         asking_listener(&authority, "") + &service(&origin),
         issuer.provider("tokens", "clients = 'records'")
             + &issuer.provider("apart", "clients = 'separate'")
             + &issuer.provider("loose", ""),
-        "[auth.keys]\ntype = 'api_key'\n[auth.certificates]\ntype = 'mtls'\nclient_name = 'dns'\nclients = 'records'\n".into(),
-        route("/", "auth = ['keys', 'tokens', 'certificates']\nservice = 'up'\nrequest.set.x-tier = '{client.tier}'"),
-        route("/apart", "auth = 'apart'\nservice = 'up'") + &route("/loose", "auth = 'loose'\nservice = 'up'"),
+        "[auth.keys]\ntype = 'api_key'\n[auth.certificates]\ntype = 'mtls'\nclient_name = 'dns'\n\
+         clients = 'records'\n"
+            .into(),
+        route(
+            "/",
+            "auth = ['keys', 'tokens', 'certificates']\nservice = 'up'\n\
+             request.set.x-tier = '{client.tier}'",
+        ),
+        route("/apart", "auth = 'apart'\nservice = 'up'")
+            + &route("/loose", "auth = 'loose'\nservice = 'up'"),
     ];
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&text.concat()))).await;
     issuer.grant("token", json!({}));
     assert_eq!(with_token(&nodes[1], "GET /", "token").await.status, 200);
-    let made = nodes[0].post("/v1/apikeys?wait=cluster", json!({ "client": "acme" })).await.json();
-    let (key, certificate) = (format!("x-api-key: {}", made["key"].as_str().expect("a key")), authority.issue("acme", &["acme"]));
+    let made = nodes[0]
+        .post("/v1/apikeys?wait=cluster", json!({ "client": "acme" }))
+        .await
+        .json();
+    let (key, certificate) = (
+        format!("x-api-key: {}", made["key"].as_str().expect("a key")),
+        authority.issue("acme", &["acme"]),
+    );
     let statuses = async |node: &Node| {
-        let (_, address) = node.running().addresses().into_iter().find(|(name, _)| name.as_str() == "partners").expect("a listener");
-        let mut caller = authority.try_call(address, "shop.test", Some(&certificate)).await.expect("a handshake");
-        [send(node, "GET /", &[&key], "").await, with_token(node, "GET /", "token").await, caller.get("/").await].map(|it| it.status)
+        let (_, address) = node
+            .running()
+            .addresses()
+            .into_iter()
+            .find(|(name, _)| name.as_str() == "partners")
+            .expect("a listener");
+        let mut caller = authority
+            .try_call(address, "shop.test", Some(&certificate))
+            .await
+            .expect("a handshake");
+        [
+            send(node, "GET /", &[&key], "").await,
+            with_token(node, "GET /", "token").await,
+            caller.get("/").await,
+        ]
+        .map(|it| it.status)
     };
-    for (method, change, status) in
-        [("PATCH", r#"{"disabled":true}"#, 401), ("PATCH", r#"{"disabled":false,"attributes":{"tier":"gold"}}"#, 200), ("DELETE", "", 401)]
-    {
-        let changed = nodes[0].call(&format!("{method} /v1/clients/acme?wait=cluster"), change).await;
-        assert!(changed.text().contains("at the providers loose;"), "{}", changed.text());
+    for (method, change, status) in [
+        ("PATCH", r#"{"disabled":true}"#, 401),
+        (
+            "PATCH",
+            r#"{"disabled":false,"attributes":{"tier":"gold"}}"#,
+            200,
+        ),
+        ("DELETE", "", 401),
+    ] {
+        let changed = nodes[0]
+            .call(&format!("{method} /v1/clients/acme?wait=cluster"), change)
+            .await;
+        assert!(
+            changed.text().contains("at the providers loose;"),
+            "{}",
+            changed.text()
+        );
         for node in &nodes {
             assert_eq!(statuses(node).await, [status; 3], "{method} {change}");
         }
     }
-    assert!(origin.requests()[1..].iter().all(|got| got.fields.get("x-tier") == Some("gold")));
+    assert!(
+        origin.requests()[1..]
+            .iter()
+            .all(|got| got.fields.get("x-tier") == Some("gold"))
+    );
     for (line, client) in [("GET /apart", "apart:acme"), ("GET /loose", "acme")] {
         assert_eq!(with_token(&nodes[0], line, "token").await.status, 200);
         assert_eq!(origin.last().fields.get("x-shoal-client"), Some(client));
@@ -61,30 +109,53 @@ async fn one_record_governs_the_key_the_token_and_the_certificate_of_a_client_on
 #[tokio::test(start_paused = true)]
 async fn a_new_revocation_list_reaches_open_connections_and_resumed_sessions() {
     let authority = Authority::new();
-    let listener = asking_listener(&authority, &format!(", client_crl = {:?}", authority.revoke(&[], 2100)));
-    let text = listener + "[admin]\nbind = '127.0.0.1:0'\nmetrics = 'open'\n" + &route("/", "respond.body = ''");
+    let listener = asking_listener(
+        &authority,
+        &format!(", client_crl = {:?}", authority.revoke(&[], 2100)),
+    );
+    let text = listener
+        + "[admin]\nbind = '127.0.0.1:0'\nmetrics = 'open'\n"
+        + &route("/", "respond.body = ''");
     let gateway = Gateway::start(&text).await;
     let address = gateway.listener("partners");
     let mut callers = Vec::new();
     for (name, serial) in [("lost", 7), ("kept", 8)] {
         let connector = authority.connector(&[], Some(&authority.issue_numbered(name, serial)));
-        let mut caller = Caller::over(Box::new(tls(connector.clone(), address, "shop.test").await.expect("a handshake")), address);
+        let mut caller = Caller::over(
+            Box::new(
+                tls(connector.clone(), address, "shop.test")
+                    .await
+                    .expect("a handshake"),
+            ),
+            address,
+        );
         assert_eq!(caller.get("/").await.status, 200);
         callers.push((connector, caller));
     }
     authority.revoke(&[7], 2021);
-    gateway.reload(&text).await.expect("an outdated list is used");
+    gateway
+        .reload(&text)
+        .await
+        .expect("an outdated list is used");
     for ((connector, mut open), status) in callers.into_iter().zip([401, 200]) {
         assert_eq!(open.get("/").await.status, status);
         let again = async {
             let mut stream = tls(connector, address, "shop.test").await?;
-            stream.write_all(shoal_tests::request("GET /", &[], "").as_bytes()).await?;
+            stream
+                .write_all(shoal_tests::request("GET /", &[], "").as_bytes())
+                .await?;
             stream.read_u8().await
         };
         assert_eq!(again.await.is_ok(), status == 200);
     }
     eventually("it is a problem", async || {
-        ask(gateway.admin(), "GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n").await.text().contains("revocations_outdated")
+        ask(
+            gateway.admin(),
+            "GET /metrics HTTP/1.1\r\nhost: localhost\r\n\r\n",
+        )
+        .await
+        .text()
+        .contains("revocations_outdated")
     })
     .await;
 }
@@ -95,37 +166,97 @@ async fn an_account_has_only_its_own_keys_within_its_bounds() {
     let account = "account = { expires = '90d', scopes = 'orders', plan = 'free' }";
     let text = [
         issuer.provider("a", "") + &other.provider("b", "") + "[auth.keys]\ntype = 'api_key'\n",
-        route("/a/**", &format!("auth = 'a'\n{account}")) + &route("/b/**", &format!("auth = 'b'\n{account}")),
-        route("/", "auth = 'keys'\nscopes = 'orders'\nlimit = '2/h per client'\nrespond.body = ''"),
+        route("/a/**", &format!("auth = 'a'\n{account}"))
+            + &route("/b/**", &format!("auth = 'b'\n{account}")),
+        route(
+            "/",
+            "auth = 'keys'\nscopes = 'orders'\nlimit = '2/h per client'\nrespond.body = ''",
+        ),
     ];
     let (node, _cluster) = node(&text.concat()).await;
     for (issuer, token) in [(&issuer, "acme"), (&issuer, "bob"), (&other, "acme")] {
         issuer.grant(token, json!({}));
     }
-    let of_operator = node.post("/v1/apikeys", json!({ "client": "acme" })).await.json();
-    let own = async |line: &str, field: &str, body: &str| send(&node, line, &["authorization: Bearer acme", field], body).await;
+    let of_operator = node
+        .post("/v1/apikeys", json!({ "client": "acme" }))
+        .await
+        .json();
+    let own = async |line: &str, field: &str, body: &str| {
+        send(&node, line, &["authorization: Bearer acme", field], body).await
+    };
     let any = "accept: */*";
     let mut key = own("POST /a/keys", any, r#"{"name":"<i>ci"}"#).await.json();
     let text = |value: &serde_json::Value| value.as_str().expect("text").to_string();
-    for (base, token, id) in [("a", "bob", &key["id"]), ("b", "acme", &key["id"]), ("a", "acme", &of_operator["id"])] {
+    for (base, token, id) in [
+        ("a", "bob", &key["id"]),
+        ("b", "acme", &key["id"]),
+        ("a", "acme", &of_operator["id"]),
+    ] {
         for verb in ["rotate", "revoke"] {
-            with_token(&node, &format!("POST /{base}/keys/{}/{verb}", text(id)), token).await.refuses(404, "E4048");
+            with_token(
+                &node,
+                &format!("POST /{base}/keys/{}/{verb}", text(id)),
+                token,
+            )
+            .await
+            .refuses(404, "E4048");
         }
-        assert!(!with_token(&node, &format!("GET /{base}"), token).await.text().contains(&text(id)));
+        assert!(
+            !with_token(&node, &format!("GET /{base}"), token)
+                .await
+                .text()
+                .contains(&text(id))
+        );
     }
-    own("POST /a/keys", "origin: https://other.test", "").await.refuses(403, "E4300");
-    own("POST /a/keys", any, r#"{"scopes":["admin"]}"#).await.refuses(400, "E4007");
-    assert_eq!([own("POST /a/keys", any, "").await.status, own("POST /a/keys", any, "").await.status], [201, 409]);
-    assert!(own("GET /a", "accept: text/html", "").await.text().contains("&lt;i&gt;ci"));
+    own("POST /a/keys", "origin: https://other.test", "")
+        .await
+        .refuses(403, "E4300");
+    own("POST /a/keys", any, r#"{"scopes":["admin"]}"#)
+        .await
+        .refuses(400, "E4007");
+    assert_eq!(
+        [
+            own("POST /a/keys", any, "").await.status,
+            own("POST /a/keys", any, "").await.status
+        ],
+        [201, 409]
+    );
+    assert!(
+        own("GET /a", "accept: text/html", "")
+            .await
+            .text()
+            .contains("&lt;i&gt;ci")
+    );
 
     for number in 0..18 {
-        let used = send(&node, "GET /", &[&format!("x-api-key: {}", text(&key["key"]))], "").await;
+        let used = send(
+            &node,
+            "GET /",
+            &[&format!("x-api-key: {}", text(&key["key"]))],
+            "",
+        )
+        .await;
         assert_eq!(used.status, if number < 2 { 200 } else { 429 });
-        key = own(&format!("POST /a/keys/{}/rotate", text(&key["id"])), any, "").await.json();
+        key = own(
+            &format!("POST /a/keys/{}/rotate", text(&key["id"])),
+            any,
+            "",
+        )
+        .await
+        .json();
     }
-    own(&format!("POST /a/keys/{}/rotate", text(&key["id"])), any, "").await.refuses(409, "E4090");
+    own(
+        &format!("POST /a/keys/{}/rotate", text(&key["id"])),
+        any,
+        "",
+    )
+    .await
+    .refuses(409, "E4090");
     let overview = own("GET /a", any, "").await.json();
-    assert!(overview["plan"] == "free" && overview["limits"][0]["limit"] == 2, "{overview}");
+    assert!(
+        overview["plan"] == "free" && overview["limits"][0]["limit"] == 2,
+        "{overview}"
+    );
     let client = text(&overview["client"]);
     assert!(node.get("/v1/audit").await.text().contains(&client));
     node.call(&format!("DELETE /v1/clients/{client}"), "").await;

@@ -9,11 +9,23 @@ use shoal_tests::{
 
 #[tokio::test]
 async fn opa_gets_its_own_token_and_not_the_callers() {
-    let (opa, origin) = (Origin::saying("200 OK", r#"{"result": true}"#).await, Origin::ok().await);
-    let provider = provider("opa", &format!("{}/v1/data/shop/allow", opa.url())) + "token = { env = \"TOKEN\" }\n";
+    let (opa, origin) = (
+        Origin::saying("200 OK", r#"{"result": true}"#).await,
+        Origin::ok().await,
+    );
+    let provider = provider("opa", &format!("{}/v1/data/shop/allow", opa.url()))
+        + "token = { env = \"TOKEN\" }\n";
     let gateway = Gateway::start(&(provider + &in_front_of(&origin.url(), ""))).await;
-    assert_eq!(call(&gateway, "GET /", &["authorization: Bearer theirs"]).await.status, 200);
-    assert_eq!(opa.request().fields.all("authorization"), [format!("Bearer {TOKEN}")]);
+    assert_eq!(
+        call(&gateway, "GET /", &["authorization: Bearer theirs"])
+            .await
+            .status,
+        200
+    );
+    assert_eq!(
+        opa.request().fields.all("authorization"),
+        [format!("Bearer {TOKEN}")]
+    );
 }
 
 #[tokio::test]
@@ -30,13 +42,29 @@ async fn a_service_for_envoy_is_asked_with_the_callers_method_host_and_path() {
     })
     .await;
     let origin = Origin::ok().await;
-    let gateway = Gateway::start(&(provider("envoy_http", &format!("{}/check/", service.url())) + &in_front_of(&origin.url(), ""))).await;
-    let post = ask(gateway.main(), request("POST /a/../users/7?force=1", &["content-length: 2"], "{}")).await;
+    let gateway = Gateway::start(
+        &(provider("envoy_http", &format!("{}/check/", service.url()))
+            + &in_front_of(&origin.url(), "")),
+    )
+    .await;
+    let post = ask(
+        gateway.main(),
+        request("POST /a/../users/7?force=1", &["content-length: 2"], "{}"),
+    )
+    .await;
     let asked = service.request();
-    assert_eq!((post.status, asked.method.as_str(), asked.target.as_str()), (403, "POST", "/check/users/7?force=1"));
-    assert_eq!((asked.fields.get("host"), asked.fields.get("content-length")), (Some("shop.test"), Some("0")));
+    assert_eq!(
+        (post.status, asked.method.as_str(), asked.target.as_str()),
+        (403, "POST", "/check/users/7?force=1")
+    );
+    assert_eq!(
+        (asked.fields.get("host"), asked.fields.get("content-length")),
+        (Some("shop.test"), Some("0"))
+    );
     assert_eq!(post.fields.get("x-reason"), Some("read only"));
-    call(&gateway, "PUT /users/7", &["content-length: 0"]).await.refuses(503, "E5037");
+    call(&gateway, "PUT /users/7", &["content-length: 0"])
+        .await
+        .refuses(503, "E5037");
     assert_eq!(origin.count(), 0, "only 200 accepts");
     assert_eq!(get(gateway.main(), "/users/7").await.text(), "ok");
 }

@@ -18,16 +18,32 @@ const STATUS: &str = "/ratelimit/status?limit=few&key=127.0.0.1";
 async fn a_quota_says_what_is_left_of_it_and_when_it_is_there_again() {
     let origin = Origin::ok().await;
     let limit = "[limit.daily]\nquota = \"2/day\"\n";
-    let gateway = Gateway::start(&(limit.to_string() + &in_front_of(&origin.url(), "limit = \"daily\""))).await;
+    let gateway =
+        Gateway::start(&(limit.to_string() + &in_front_of(&origin.url(), "limit = \"daily\"")))
+            .await;
     for left in [1, 0] {
         let answer = get(gateway.main(), "/").await;
-        assert_eq!((answer.status, answer.fields.get("ratelimit-policy")), (200, Some(&*format!("\"daily\";q=2;w={DAY}"))));
-        let state = answer.fields.get("ratelimit").expect("it says what is left");
-        assert!(state.starts_with(&format!("\"daily\";r={left};t=")), "{state}");
+        assert_eq!(
+            (answer.status, answer.fields.get("ratelimit-policy")),
+            (200, Some(&*format!("\"daily\";q=2;w={DAY}")))
+        );
+        let state = answer
+            .fields
+            .get("ratelimit")
+            .expect("it says what is left");
+        assert!(
+            state.starts_with(&format!("\"daily\";r={left};t=")),
+            "{state}"
+        );
     }
     let refused = get(gateway.main(), "/").await;
     refused.refuses(429, "E4290");
-    let wait: u64 = refused.fields.get("retry-after").expect("it says when").parse().expect("seconds");
+    let wait: u64 = refused
+        .fields
+        .get("retry-after")
+        .expect("it says when")
+        .parse()
+        .expect("seconds");
     assert!((1..=DAY).contains(&wait), "{wait}");
     assert_eq!(origin.count(), 2);
 }
@@ -37,7 +53,8 @@ async fn a_node_that_is_started_again_goes_on_counting() {
     let origin = Origin::ok().await;
     let folder = tempfile::tempdir().expect("a folder");
     let text = format!(
-        "[node]\nstate_dir = {:?}\n[limit.monthly]\nquota = \"3/month\"\ntime_zone = \"Europe/Berlin\"\n{}",
+        "[node]\nstate_dir = {:?}\n[limit.monthly]\nquota = \"3/month\"\n\
+         time_zone = \"Europe/Berlin\"\n{}",
         folder.path(),
         in_front_of(&origin.url(), "limit = \"monthly\"")
     );
@@ -58,30 +75,51 @@ async fn a_node_that_is_started_again_goes_on_counting() {
 async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start() {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
-    let limits = "[limit.few]\nquota = \"4/day\"\n[limit.hourly]\nrate = \"1000/h\"\nburst = 1000\n";
-    let rest = format!("{}\n{limits}", in_front_of(&origin.url(), "limit = [\"few\", \"hourly\"]"));
+    let limits =
+        "[limit.few]\nquota = \"4/day\"\n[limit.hourly]\nrate = \"1000/h\"\nburst = 1000\n";
+    let rest = format!(
+        "{}\n{limits}",
+        in_front_of(&origin.url(), "limit = [\"few\", \"hourly\"]")
+    );
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     for turn in 1..=4 {
         assert_eq!(get(nodes[turn % 3].main(), "/").await.status, 200);
         for node in &nodes {
-            node.until_page(STATUS, |page| page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 4 - turn).await;
+            node.until_page(STATUS, |page| {
+                page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 4 - turn
+            })
+            .await;
         }
     }
     for node in &nodes {
-        eventually("word that nothing is left", async || get(node.main(), "/").await.status == 429).await;
+        eventually("word that nothing is left", async || {
+            get(node.main(), "/").await.status == 429
+        })
+        .await;
     }
     assert_eq!(origin.count(), 4);
 
     let key = json!({ "key": ["127.0.0.1"] });
-    assert_eq!(nodes[2].post("/v1/limits/few/reset", key.clone()).await.status, 200);
+    assert_eq!(
+        nodes[2]
+            .post("/v1/limits/few/reset", key.clone())
+            .await
+            .status,
+        200
+    );
     for node in &nodes {
         node.until_page(STATUS, |page| page["remaining"] == 4).await;
     }
     assert_eq!(get(nodes[0].main(), "/").await.status, 200);
-    for (limit, key, status, code) in
-        [("many", key, 404, "E9024"), ("few", json!({ "key": "127.0.0.1" }), 422, "E9015"), ("few", json!({ "key": ["x"] }), 422, "E9015")]
-    {
-        nodes[0].post(&format!("/v1/limits/{limit}/reset"), key).await.refuses(status, code);
+    for (limit, key, status, code) in [
+        ("many", key, 404, "E9024"),
+        ("few", json!({ "key": "127.0.0.1" }), 422, "E9015"),
+        ("few", json!({ "key": ["x"] }), 422, "E9015"),
+    ] {
+        nodes[0]
+            .post(&format!("/v1/limits/{limit}/reset"), key)
+            .await
+            .refuses(status, code);
     }
 }
 
@@ -89,21 +127,32 @@ async fn a_quota_is_one_for_all_nodes_until_an_operator_gives_a_key_a_new_start(
 async fn used_up() -> (Cluster, [Seat; 3], [Node; 3], Origin) {
     let cluster = Cluster::new();
     let origin = Origin::ok().await;
-    let rest = format!("{}\n[limit.few]\nquota = \"6/month\"\n", in_front_of(&origin.url(), "limit = \"few\""));
+    let rest = format!(
+        "{}\n[limit.few]\nquota = \"6/month\"\n",
+        in_front_of(&origin.url(), "limit = \"few\"")
+    );
     let (mut seats, nodes) = together(cluster.three().map(|seat| seat.with(&rest))).await;
     // Each start is at another address: where the others are is said anew.
     seats.iter_mut().for_each(|seat| seat.keys.clear());
     for turn in 1..=6 {
         assert_eq!(get(nodes[turn % 3].main(), "/").await.status, 200);
         for node in &nodes {
-            node.until_page(STATUS, |page| page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 6 - turn).await;
+            node.until_page(STATUS, |page| {
+                page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 6 - turn
+            })
+            .await;
         }
     }
     (cluster, seats, nodes, origin)
 }
 
 async fn leave(node: Node) {
-    assert_eq!(node.post("/v1/leave", json!({ "wait": false })).await.status, 202);
+    assert_eq!(
+        node.post("/v1/leave", json!({ "wait": false }))
+            .await
+            .status,
+        202
+    );
     node.drained(Duration::ZERO, Duration::from_secs(5)).await;
 }
 
@@ -149,7 +198,8 @@ async fn a_node_that_is_cut_off_is_ready_after_a_while_and_knows_what_all_nodes_
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_quota_that_is_used_up_stays_so_when_one_disk_is_lost_and_when_all_are_and_one_backup_is_left() {
+async fn a_quota_that_is_used_up_stays_so_when_one_disk_is_lost_and_when_all_are_and_one_backup_is_left()
+ {
     let (cluster, seats, [a, b, c], origin) = used_up().await;
     let disk = RealWorld::new().disk();
     leave(b).await;
@@ -165,7 +215,10 @@ async fn a_quota_that_is_used_up_stays_so_when_one_disk_is_lost_and_when_all_are
     for node in [a, b, c] {
         node.kill().await;
     }
-    backup.for_node("b", "a").restore(&disk, folders[0].path()).expect("there is nothing yet");
+    backup
+        .for_node("b", "a")
+        .restore(&disk, folders[0].path())
+        .expect("there is nothing yet");
     let (_, nodes) = together([0, 1, 2].map(|at| anew(at, &folders[at]))).await;
     admit_nothing(&nodes, &origin).await;
 }

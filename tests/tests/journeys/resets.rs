@@ -17,13 +17,21 @@ use std::{
 };
 
 async fn reset(node: &Node) {
-    let done = node.post("/v1/limits/few/reset", json!({ "key": ["127.0.0.1"] })).await;
-    assert_eq!((done.status, done.json()), (200, json!({ "reset": true, "unheard": [] })));
+    let done = node
+        .post("/v1/limits/few/reset", json!({ "key": ["127.0.0.1"] }))
+        .await;
+    assert_eq!(
+        (done.status, done.json()),
+        (200, json!({ "reset": true, "unheard": [] }))
+    );
 }
 
 async fn until_refused(nodes: &[Node]) {
     for node in nodes {
-        eventually("a refusal", async || get(node.main(), "/").await.status == 429).await;
+        eventually("a refusal", async || {
+            get(node.main(), "/").await.status == 429
+        })
+        .await;
     }
 }
 
@@ -37,13 +45,21 @@ async fn a_rate_is_forgiven_on_all_nodes() {
     let before = origin.count();
     reset(&nodes[1]).await;
     for node in &nodes {
-        assert_eq!(node.get(STATUS).await.json()["remaining"], 3, "{}", node.name);
+        assert_eq!(
+            node.get(STATUS).await.json()["remaining"],
+            3,
+            "{}",
+            node.name
+        );
     }
     for _ in 0..3 {
         assert_eq!(get(nodes[2].main(), "/").await.status, 200);
     }
     until_refused(&nodes).await;
-    assert!(origin.count() <= before + 6, "two nodes may have admitted something before they heard of it");
+    assert!(
+        origin.count() <= before + 6,
+        "two nodes may have admitted something before they heard of it"
+    );
 }
 
 /// A caller that asks all nodes all the time, and how often each of them has admitted it.
@@ -70,11 +86,17 @@ impl Caller {
             })
         };
         let asking = nodes.iter().zip(&admitted).map(ask).collect();
-        Self { ends, admitted, asking }
+        Self {
+            ends,
+            admitted,
+            asking,
+        }
     }
 
     fn admitted(&self) -> [usize; 3] {
-        self.admitted.each_ref().map(|admitted| admitted.load(SeqCst))
+        self.admitted
+            .each_ref()
+            .map(|admitted| admitted.load(SeqCst))
     }
 
     async fn end(self) {
@@ -97,7 +119,12 @@ async fn a_caller_that_goes_on_asking_is_admitted_again_by_all_nodes_after_each_
             let before = caller.admitted();
             reset(&nodes[round % 3]).await;
             until(&format!("{limit}: what the reset gives"), || {
-                let more: Vec<usize> = caller.admitted().iter().zip(before).map(|(now, before)| now - before).collect();
+                let more: Vec<usize> = caller
+                    .admitted()
+                    .iter()
+                    .zip(before)
+                    .map(|(now, before)| now - before)
+                    .collect();
                 more.iter().all(|more| *more > 0) && more.iter().sum::<usize>() >= 55
             })
             .await;
@@ -112,11 +139,17 @@ async fn a_quota_that_was_reset_does_not_come_back_with_a_node_that_was_away_or_
     for turn in 1..=6 {
         assert_eq!(get(nodes[turn % 3].main(), "/").await.status, 200);
         for node in &nodes {
-            node.until_page(STATUS, |page| page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 6 - turn).await;
+            node.until_page(STATUS, |page| {
+                page["cluster"]["admitted"] == json!(turn) && page["remaining"] == 6 - turn
+            })
+            .await;
         }
     }
     let [a, b, c] = nodes;
-    assert_eq!(c.post("/v1/leave", json!({ "wait": false })).await.status, 202);
+    assert_eq!(
+        c.post("/v1/leave", json!({ "wait": false })).await.status,
+        202
+    );
     c.drained(Duration::ZERO, Duration::from_secs(5)).await;
     reset(&a).await;
 
@@ -128,7 +161,8 @@ async fn a_quota_that_was_reset_does_not_come_back_with_a_node_that_was_away_or_
     for (left, node) in [(5, &c), (4, &a), (3, &b)] {
         assert_eq!(get(node.main(), "/").await.status, 200, "{}", node.name);
         for node in [&a, &b, &c] {
-            node.until_page(STATUS, |page| page["remaining"] == left).await;
+            node.until_page(STATUS, |page| page["remaining"] == left)
+                .await;
         }
     }
     assert_eq!(origin.count(), 9);

@@ -9,7 +9,13 @@ fn route(id: &str, keys: &str) -> String {
 
 /// Each case: a request line, the host, a header, and the id of the route that takes it; `-` where none does.
 async fn check(routes: &[(&str, &str)], cases: &[(&str, &str, &str, &str)]) {
-    let gateway = Gateway::start(&routes.iter().map(|(id, keys)| route(id, keys)).collect::<String>()).await;
+    let gateway = Gateway::start(
+        &routes
+            .iter()
+            .map(|(id, keys)| route(id, keys))
+            .collect::<String>(),
+    )
+    .await;
     for (line, host, field, expected) in cases {
         let mut request = format!("{line} HTTP/1.1\r\nhost: {host}\r\n");
         if !field.is_empty() {
@@ -18,7 +24,11 @@ async fn check(routes: &[(&str, &str)], cases: &[(&str, &str, &str, &str)]) {
         let answer = ask(gateway.main(), request + "\r\n").await;
         match *expected {
             "-" => answer.refuses(404, "E4040"),
-            expected => assert_eq!((answer.status, answer.text().as_str()), (200, expected), "{line} at {host} with {field:?}"),
+            expected => assert_eq!(
+                (answer.status, answer.text().as_str()),
+                (200, expected),
+                "{line} at {host} with {field:?}"
+            ),
         }
     }
 }
@@ -52,9 +62,18 @@ async fn the_most_specific_route_takes_the_request_wherever_it_stands() {
             ("wild", "match = \"*.example.com/**\""),
             ("wilder", "match = \"*.shop.example.com/**\""),
             ("host", "match = \"shop.example.com/**\""),
-            ("header", "match = \"/v1/{name}\"\nheaders = { x-preview = \"yes\" }"),
-            ("query", "match = \"/v1/{name}\"\nquery = { debug = { present = true } }"),
-            ("regex", "match = \"/v1/{name}\"\npath_regex = \"/v1/[0-9]+\""),
+            (
+                "header",
+                "match = \"/v1/{name}\"\nheaders = { x-preview = \"yes\" }",
+            ),
+            (
+                "query",
+                "match = \"/v1/{name}\"\nquery = { debug = { present = true } }",
+            ),
+            (
+                "regex",
+                "match = \"/v1/{name}\"\npath_regex = \"/v1/[0-9]+\"",
+            ),
         ],
         &[
             ("GET /x", "a", "", "any"),
@@ -84,10 +103,20 @@ async fn the_most_specific_route_takes_the_request_wherever_it_stands() {
 async fn priority_decides_between_equals() {
     check(
         &[
-            ("low", "match = \"/p\"\nheaders = { a = \"1\" }\npriority = 1"),
-            ("high", "match = \"/p\"\nheaders = { b = { present = true } }\npriority = 2"),
+            (
+                "low",
+                "match = \"/p\"\nheaders = { a = \"1\" }\npriority = 1",
+            ),
+            (
+                "high",
+                "match = \"/p\"\nheaders = { b = { present = true } }\npriority = 2",
+            ),
         ],
-        &[("GET /p", "a", "a: 1\r\nb: 1", "high"), ("GET /p", "a", "a: 1", "low"), ("GET /p", "a", "", "-")],
+        &[
+            ("GET /p", "a", "a: 1\r\nb: 1", "high"),
+            ("GET /p", "a", "a: 1", "low"),
+            ("GET /p", "a", "", "-"),
+        ],
     )
     .await;
 }
@@ -97,8 +126,14 @@ async fn predicates_are_exact_regular_present_or_absent() {
     check(
         &[
             ("exact", "match = \"/exact\"\nheaders = { x-a = \"b\" }"),
-            ("regex", "match = \"/regex\"\nheaders = { x-a = { regex = \"b+\" } }"),
-            ("absent", "match = \"/absent\"\nheaders = { x-a = { present = false } }"),
+            (
+                "regex",
+                "match = \"/regex\"\nheaders = { x-a = { regex = \"b+\" } }",
+            ),
+            (
+                "absent",
+                "match = \"/absent\"\nheaders = { x-a = { present = false } }",
+            ),
             ("query", "match = \"/query\"\nquery = { a = \"b c\" }"),
         ],
         &[
@@ -118,12 +153,16 @@ async fn predicates_are_exact_regular_present_or_absent() {
 
 #[tokio::test]
 async fn a_route_of_one_listener_is_not_served_on_another() {
-    let text = "[listen.main]\nbind = \"127.0.0.1:0\"\n[listen.side]\nbind = \"127.0.0.1:0\"\n".to_string()
+    let text = "[listen.main]\nbind = \"127.0.0.1:0\"\n[listen.side]\nbind = \"127.0.0.1:0\"\n"
+        .to_string()
         + &route("everywhere", "match = \"/e\"")
         + &route("aside", "match = \"/a\"\nlisten = [\"side\"]");
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/e").await.text(), "everywhere");
-    assert_eq!(get(gateway.listener("side"), "/e").await.text(), "everywhere");
+    assert_eq!(
+        get(gateway.listener("side"), "/e").await.text(),
+        "everywhere"
+    );
     assert_eq!(get(gateway.listener("side"), "/a").await.text(), "aside");
     get(gateway.main(), "/a").await.refuses(404, "E4040");
 }
@@ -135,7 +174,11 @@ async fn a_refusal_says_which_request_it_was_about() {
     answer.refuses(404, "E4040");
     let problem = answer.json();
     assert_eq!(problem["type"], "/errors/E4040");
-    assert_eq!(problem["trace_id"].as_str().map(str::len), Some(32), "{problem}");
+    assert_eq!(
+        problem["trace_id"].as_str().map(str::len),
+        Some(32),
+        "{problem}"
+    );
     assert_eq!(answer.fields.get("cache-control"), Some("no-store"));
 }
 
@@ -152,64 +195,141 @@ async fn a_refusal_of_head_has_a_length_and_no_body() {
 
 #[tokio::test]
 async fn a_fixed_answer_is_given_as_it_is_written() {
-    let text = "[[route]]\nmatch = \"/robots.txt\"\nrespond = { status = 203, body = \"Disallow: /\\n\", content_type = \"text/plain\" }\n\
-        [[route]]\nmatch = \"/empty\"\nrespond = { status = 204 }\n\
-        [[route]]\nmatch = \"/gone\"\nrespond = { status = 410, body = \"gone\" }\n\
-        response = { set = { x-reason = \"age\" } }\n";
+    let text = "[[route]]\nmatch = \"/robots.txt\"\n\
+                respond = { status = 203, body = \"Disallow: /\\n\", content_type = \"text/plain\" \
+                }\n\
+                [[route]]\nmatch = \"/empty\"\nrespond = { status = 204 }\n\
+                [[route]]\nmatch = \"/gone\"\nrespond = { status = 410, body = \"gone\" }\n\
+                response = { set = { x-reason = \"age\" } }\n";
     let gateway = Gateway::start(text).await;
     let mut caller = Caller::connect(gateway.main()).await;
     let robots = caller.get("/robots.txt").await;
-    assert_eq!((robots.status, robots.text().as_str()), (203, "Disallow: /\n"));
+    assert_eq!(
+        (robots.status, robots.text().as_str()),
+        (203, "Disallow: /\n")
+    );
     assert_eq!(robots.fields.get("content-type"), Some("text/plain"));
     let head = caller.ask(request("HEAD /robots.txt", &[], "")).await;
-    assert_eq!((head.status, head.fields.get("content-length")), (203, Some("12")));
+    assert_eq!(
+        (head.status, head.fields.get("content-length")),
+        (203, Some("12"))
+    );
     let empty = caller.get("/empty").await;
-    assert_eq!((empty.status, empty.fields.has("content-length"), empty.fields.has("content-type")), (204, false, false));
+    assert_eq!(
+        (
+            empty.status,
+            empty.fields.has("content-length"),
+            empty.fields.has("content-type")
+        ),
+        (204, false, false)
+    );
     let gone = caller.get("/gone").await;
-    assert_eq!((gone.status, gone.fields.get("x-reason")), (410, Some("age")));
+    assert_eq!(
+        (gone.status, gone.fields.get("x-reason")),
+        (410, Some("age"))
+    );
 }
 
 #[tokio::test]
 async fn a_redirect_changes_what_it_names_and_keeps_the_rest() {
     for (redirect, path, status, location) in [
-        ("scheme = \"https\"", "/a/b?c=d", 308, "https://shop.test/a/b?c=d"),
-        ("scheme = \"https\", port = 8443, status = 301", "/a", 301, "https://shop.test:8443/a"),
-        ("host = \"www.test\", query = \"drop\"", "/a?b", 308, "http://www.test/a"),
-        ("path = \"/v2/{rest}\", status = 302", "/a/b?c", 302, "http://shop.test/v2/a/b?c"),
-        ("to = \"https://www.test/new/{rest}\", status = 307", "/a%20b", 307, "https://www.test/new/a%20b"),
-        ("port = 8080, status = 303", "/", 303, "http://shop.test:8080/"),
+        (
+            "scheme = \"https\"",
+            "/a/b?c=d",
+            308,
+            "https://shop.test/a/b?c=d",
+        ),
+        (
+            "scheme = \"https\", port = 8443, status = 301",
+            "/a",
+            301,
+            "https://shop.test:8443/a",
+        ),
+        (
+            "host = \"www.test\", query = \"drop\"",
+            "/a?b",
+            308,
+            "http://www.test/a",
+        ),
+        (
+            "path = \"/v2/{rest}\", status = 302",
+            "/a/b?c",
+            302,
+            "http://shop.test/v2/a/b?c",
+        ),
+        (
+            "to = \"https://www.test/new/{rest}\", status = 307",
+            "/a%20b",
+            307,
+            "https://www.test/new/a%20b",
+        ),
+        (
+            "port = 8080, status = 303",
+            "/",
+            303,
+            "http://shop.test:8080/",
+        ),
     ] {
-        let gateway = Gateway::start(&format!("[[route]]\nmatch = \"/{{rest=**}}\"\nredirect = {{ {redirect} }}\n")).await;
+        let gateway = Gateway::start(&format!(
+            "[[route]]\nmatch = \"/{{rest=**}}\"\nredirect = {{ {redirect} }}\n"
+        ))
+        .await;
         let answer = get(gateway.main(), path).await;
-        assert_eq!((answer.status, answer.fields.get("location")), (status, Some(location)), "{redirect} of {path}");
+        assert_eq!(
+            (answer.status, answer.fields.get("location")),
+            (status, Some(location)),
+            "{redirect} of {path}"
+        );
         assert_eq!(answer.fields.get("content-length"), Some("0"));
     }
 }
 
 #[tokio::test]
 async fn a_redirect_keeps_the_port_that_was_asked_for() {
-    let gateway = Gateway::start("[[route]]\nmatch = \"/old/{name}\"\nredirect = { path = \"/new/{name}\" }\n").await;
-    let answer = ask(gateway.main(), "GET /old/x HTTP/1.1\r\nhost: shop.test:8080\r\n\r\n").await;
-    assert_eq!(answer.fields.get("location"), Some("http://shop.test:8080/new/x"));
+    let gateway = Gateway::start(
+        "[[route]]\nmatch = \"/old/{name}\"\nredirect = { path = \"/new/{name}\" }\n",
+    )
+    .await;
+    let answer = ask(
+        gateway.main(),
+        "GET /old/x HTTP/1.1\r\nhost: shop.test:8080\r\n\r\n",
+    )
+    .await;
+    assert_eq!(
+        answer.fields.get("location"),
+        Some("http://shop.test:8080/new/x")
+    );
 }
 
 #[tokio::test]
 async fn a_redirect_of_a_caller_that_names_no_host_stays_where_it_is() {
-    let gateway = Gateway::start("[[route]]\nmatch = \"/old\"\nredirect = { path = \"/new\" }\n").await;
+    let gateway =
+        Gateway::start("[[route]]\nmatch = \"/old\"\nredirect = { path = \"/new\" }\n").await;
     let mut caller = Caller::connect(gateway.main()).await;
     let answer = caller.ask("GET /old HTTP/1.0\r\n\r\n").await;
-    let location = answer.fields.get("location").expect("a redirect has a location");
-    assert!(!location.contains("///") && location.ends_with("/new"), "{location}");
+    let location = answer
+        .fields
+        .get("location")
+        .expect("a redirect has a location");
+    assert!(
+        !location.contains("///") && location.ends_with("/new"),
+        "{location}"
+    );
 }
 
 #[tokio::test]
 async fn a_split_follows_its_weights_and_a_sticky_caller_stays() {
-    let (old, new) = (Origin::saying("200 OK", "old").await, Origin::saying("200 OK", "new").await);
+    let (old, new) = (
+        Origin::saying("200 OK", "old").await,
+        Origin::saying("200 OK", "new").await,
+    );
     let text = format!(
         "[service.old]\nendpoints = [\"{}\"]\n[service.new]\nendpoints = [\"{}\"]\n\
-         [[route]]\nmatch = \"/even/**\"\nsplit = [{{ service = \"old\", weight = 1 }}, {{ service = \"new\", weight = 1 }}]\n\
+         [[route]]\nmatch = \"/even/**\"\n\
+         split = [{{ service = \"old\", weight = 1 }}, {{ service = \"new\", weight = 1 }}]\n\
          sticky = \"cookie:session\"\n\
-         [[route]]\nmatch = \"/none/**\"\nsplit = [{{ service = \"old\", weight = 1 }}, {{ service = \"new\", weight = 0 }}]\n",
+         [[route]]\nmatch = \"/none/**\"\n\
+         split = [{{ service = \"old\", weight = 1 }}, {{ service = \"new\", weight = 0 }}]\n",
         old.url(),
         new.url()
     );
@@ -221,7 +341,10 @@ async fn a_split_follows_its_weights_and_a_sticky_caller_stays() {
         assert_eq!(caller.get("/none/x").await.text(), "old");
     }
     // Each has one half; that one of them gets less than 10 of 60 happens once in a hundred million runs.
-    assert!(seen.len() == 2 && seen.values().all(|count| *count >= 10), "{seen:?}");
+    assert!(
+        seen.len() == 2 && seen.values().all(|count| *count >= 10),
+        "{seen:?}"
+    );
 
     let mut chosen = std::collections::BTreeMap::<String, usize>::new();
     for session in 0..20 {
@@ -229,7 +352,11 @@ async fn a_split_follows_its_weights_and_a_sticky_caller_stays() {
         let ask = request("GET /even/x", &[&cookie], "");
         let first = caller.ask(&ask).await.text();
         for _ in 0..4 {
-            assert_eq!(caller.ask(&ask).await.text(), first, "session {session} stays");
+            assert_eq!(
+                caller.ask(&ask).await.text(),
+                first,
+                "session {session} stays"
+            );
         }
         *chosen.entry(first).or_default() += 1;
     }
@@ -244,13 +371,22 @@ async fn a_route_admits_only_its_networks() {
         ("allow = [\"10.0.0.0/8\"]", "192.0.2.1", false),
         ("deny = [\"192.0.2.0/24\"]", "192.0.2.1", false),
         ("deny = [\"192.0.2.0/24\"]", "10.1.2.3", true),
-        ("allow = [\"10.0.0.0/8\"]\ndeny = [\"10.9.0.0/16\"]", "10.9.0.1", false),
+        (
+            "allow = [\"10.0.0.0/8\"]\ndeny = [\"10.9.0.0/16\"]",
+            "10.9.0.1",
+            false,
+        ),
         ("allow = [\"2001:db8::/32\"]", "2001:db8::7", true),
         ("allow = [\"10.0.0.0/8\"]", "::ffff:10.1.2.3", true),
     ] {
         let origin = Origin::ok().await;
-        let gateway = Gateway::start(&(trusting.to_string() + &in_front_of(&origin.url(), keys))).await;
-        let answer = ask(gateway.main(), request("GET /", &[&format!("x-forwarded-for: {from}")], "")).await;
+        let gateway =
+            Gateway::start(&(trusting.to_string() + &in_front_of(&origin.url(), keys))).await;
+        let answer = ask(
+            gateway.main(),
+            request("GET /", &[&format!("x-forwarded-for: {from}")], ""),
+        )
+        .await;
         if allowed {
             assert_eq!(answer.status, 200, "{keys} from {from}");
         } else {
@@ -264,8 +400,14 @@ async fn a_route_admits_only_its_networks() {
 async fn a_caller_cannot_pretend_to_come_from_an_allowed_network() {
     let origin = Origin::ok().await;
     let gateway = Gateway::start(&in_front_of(&origin.url(), "allow = [\"10.0.0.0/8\"]")).await;
-    for field in ["x-forwarded-for: 10.0.0.1", "forwarded: for=10.0.0.1", "x-real-ip: 10.0.0.1"] {
-        ask(gateway.main(), request("GET /", &[field], "")).await.refuses(403, "E4030");
+    for field in [
+        "x-forwarded-for: 10.0.0.1",
+        "forwarded: for=10.0.0.1",
+        "x-real-ip: 10.0.0.1",
+    ] {
+        ask(gateway.main(), request("GET /", &[field], ""))
+            .await
+            .refuses(403, "E4030");
     }
 }
 
@@ -273,15 +415,33 @@ async fn a_caller_cannot_pretend_to_come_from_an_allowed_network() {
 async fn a_route_for_get_takes_head_unless_another_route_names_it() {
     let route = |id: &str, matched: &str| {
         format!(
-            "[[route]]\nid = \"{id}\"\nmatch = \"{matched}\"\nrespond = {{ status = 200 }}\nresponse = {{ set = {{ x-route = \"{id}\" }} }}\n"
+            "[[route]]\nid = \"{id}\"\nmatch = \"{matched}\"\nrespond = {{ status = 200 }}\n\
+             response = {{ set = {{ x-route = \"{id}\" }} }}\n"
         )
     };
-    let text = [route("one", "GET /one"), route("any", "/**"), route("two", "GET /two"), route("head", "HEAD /two")].concat();
+    let text = [
+        route("one", "GET /one"),
+        route("any", "/**"),
+        route("two", "GET /two"),
+        route("head", "HEAD /two"),
+    ]
+    .concat();
     let gateway = Gateway::start(&text).await;
-    for (line, id) in [("HEAD /one", "one"), ("GET /two", "two"), ("HEAD /two", "head"), ("POST /one", "any")] {
+    for (line, id) in [
+        ("HEAD /one", "one"),
+        ("GET /two", "two"),
+        ("HEAD /two", "head"),
+        ("POST /one", "any"),
+    ] {
         let mut caller = Caller::connect(gateway.main()).await;
         caller.send(request(line, &[], "")).await;
-        let answer = caller.answer_to(line.split(' ').next().unwrap_or_default()).await;
-        assert_eq!((answer.status, answer.fields.get("x-route")), (200, Some(id)), "{line}");
+        let answer = caller
+            .answer_to(line.split(' ').next().unwrap_or_default())
+            .await;
+        assert_eq!(
+            (answer.status, answer.fields.get("x-route")),
+            (200, Some(id)),
+            "{line}"
+        );
     }
 }

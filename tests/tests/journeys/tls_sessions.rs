@@ -11,8 +11,15 @@ use shoal_tests::{
 use tokio_rustls::TlsConnector;
 
 async fn resumes(caller: &TlsConnector, node: &Node, listener: &str) -> bool {
-    let (_, address) = node.running().addresses().into_iter().find(|(name, _)| name.as_str() == listener).expect("a listener");
-    let stream = tls(caller.clone(), address, "shop.test").await.expect("a handshake");
+    let (_, address) = node
+        .running()
+        .addresses()
+        .into_iter()
+        .find(|(name, _)| name.as_str() == listener)
+        .expect("a listener");
+    let stream = tls(caller.clone(), address, "shop.test")
+        .await
+        .expect("a handshake");
     let is_resumed = stream.get_ref().1.handshake_kind() == Some(rustls::HandshakeKind::Resumed);
     // Tickets follow the handshake.
     Caller::over(Box::new(stream), address).get("/").await;
@@ -23,10 +30,20 @@ async fn resumes(caller: &TlsConnector, node: &Node, listener: &str) -> bool {
 async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_locked_out() {
     let (authority, cluster) = (Authority::new(), Cluster::new());
     let Files { cert, key } = authority.issue("gateway", &["shop.test"]);
-    let listener =
-        |name: &str, keys: &str| format!("[listen.{name}]\nbind = '127.0.0.1:0'\ntls = {{ cert = {cert:?}, key = {key:?}{keys} }}\n");
+    let listener = |name: &str, keys: &str| {
+        format!(
+            "[listen.{name}]\nbind = '127.0.0.1:0'\n\
+             tls = {{ cert = {cert:?}, key = {key:?}{keys} }}\n"
+        )
+    };
     let usual = listener("one", "") + &listener("two", "");
-    let asking = listener("one", &format!(", client_ca = {:?}, client_auth = 'optional'", authority.file())) + &listener("two", "");
+    let asking = listener(
+        "one",
+        &format!(
+            ", client_ca = {:?}, client_auth = 'optional'",
+            authority.file()
+        ),
+    ) + &listener("two", "");
     let seats = [
         cluster.founder("a", "eu").with(&usual),
         cluster.enrolled("b", "eu").with(&usual),
@@ -41,17 +58,34 @@ async fn a_session_resumes_at_the_same_listener_of_its_region_until_a_node_is_lo
     };
     for version in [&TLS13, &TLS12] {
         for node in [&b, &c] {
-            eventually("the peer has the key", async || resumes(&with_session(version, "two").await, node, "two").await).await;
+            eventually("the peer has the key", async || {
+                resumes(&with_session(version, "two").await, node, "two").await
+            })
+            .await;
         }
         for (node, listener) in [(&a, "two"), (&b, "two"), (&c, "one"), (&d, "one")] {
-            assert!(!resumes(&with_session(version, "one").await, node, listener).await, "{version:?} {listener}");
+            assert!(
+                !resumes(&with_session(version, "one").await, node, listener).await,
+                "{version:?} {listener}"
+            );
         }
     }
 
-    let earlier = [with_session(&TLS13, "two").await, with_session(&TLS13, "two").await];
-    let locked = a.post("/v1/cluster/lock-out", json!({ "name": "c", "confirm": true })).await;
+    let earlier = [
+        with_session(&TLS13, "two").await,
+        with_session(&TLS13, "two").await,
+    ];
+    let locked = a
+        .post(
+            "/v1/cluster/lock-out",
+            json!({ "name": "c", "confirm": true }),
+        )
+        .await;
     assert_eq!(locked.status, 200, "{}", locked.text());
     assert!(!resumes(&earlier[0], &a, "two").await && !resumes(&earlier[1], &b, "two").await);
-    eventually("the peer has the new key", async || resumes(&with_session(&TLS13, "two").await, &b, "two").await).await;
+    eventually("the peer has the new key", async || {
+        resumes(&with_session(&TLS13, "two").await, &b, "two").await
+    })
+    .await;
     assert!(!resumes(&with_session(&TLS13, "two").await, &c, "two").await);
 }

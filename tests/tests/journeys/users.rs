@@ -20,7 +20,8 @@ struct Printed {
 
 impl Operated {
     async fn new() -> Self {
-        let keys = "[auth.partner]\ntype = \"api_key\"\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nrespond = {}\n";
+        let keys = "[auth.partner]\ntype = \"api_key\"\n[[route]]\nid = \"all\"\nmatch = \"/**\"\n\
+                    respond = {}\n";
         Self(Gateway::start(&format!("{ADMIN}{}{keys}", listener(""))).await)
     }
 
@@ -28,9 +29,17 @@ impl Operated {
     async fn shoal(&self, line: &str, input: &str) -> Printed {
         let (address, token) = (self.0.admin().to_string(), self.0.admin_token());
         let environment = [("SHOAL_ADMIN", &*address), ("SHOAL_TOKEN", &*token)];
-        let Output { status, stdout, stderr } = peers::shoal(&line.split(' ').collect::<Vec<_>>(), &environment, input).await;
+        let Output {
+            status,
+            stdout,
+            stderr,
+        } = peers::shoal(&line.split(' ').collect::<Vec<_>>(), &environment, input).await;
         let text = |bytes| String::from_utf8(bytes).expect("text");
-        Printed { exit: status.code().expect("it has ended"), out: text(stdout), err: text(stderr) }
+        Printed {
+            exit: status.code().expect("it has ended"),
+            out: text(stdout),
+            err: text(stderr),
+        }
     }
 
     /// Like [`Self::shoal`], for a command that has to succeed. Returns standard output without the end of the line.
@@ -42,8 +51,16 @@ impl Operated {
 
     async fn order(&self, line: &str, authorization: &str, body: Value) -> Answer {
         let (address, body) = (self.0.admin(), body.to_string());
-        let head = format!("{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: {authorization}\r\ncontent-length: {}\r\n", body.len());
-        ask(address, format!("{head}content-type: application/json\r\n\r\n{body}")).await
+        let head = format!(
+            "{line} HTTP/1.1\r\nhost: {address}\r\nauthorization: {authorization}\r\n\
+             content-length: {}\r\n",
+            body.len()
+        );
+        ask(
+            address,
+            format!("{head}content-type: application/json\r\n\r\n{body}"),
+        )
+        .await
     }
 }
 
@@ -54,78 +71,174 @@ fn basic(text: &str) -> String {
 #[tokio::test]
 async fn a_user_signs_in_to_the_admin_api_until_disabled() {
     let node = Operated::new().await;
-    let made = node.shoal("users create ana --scope read --admin-role viewer", "correct: horse\n").await;
+    let made = node
+        .shoal(
+            "users create ana --scope read --admin-role viewer",
+            "correct: horse\n",
+        )
+        .await;
     assert_eq!(made.exit, 0, "{}", made.err);
     let ana = basic("ana:correct: horse");
     for _ in 0..2 {
-        assert_eq!(node.order("GET /metrics", &ana, Value::Null).await.status, 200);
+        assert_eq!(
+            node.order("GET /metrics", &ana, Value::Null).await.status,
+            200
+        );
     }
-    let refused = node.order("POST /v1/apikeys", &ana, json!({ "client": "acme" })).await;
+    let refused = node
+        .order("POST /v1/apikeys", &ana, json!({ "client": "acme" }))
+        .await;
     refused.refuses(403, "E9046");
-    assert!(refused.text().contains("`ana` does not have"), "{}", refused.text());
+    assert!(
+        refused.text().contains("`ana` does not have"),
+        "{}",
+        refused.text()
+    );
     for wrong in ["ana:correct: hors", "eve:correct: horse", "ana"] {
-        let refused = node.order("GET /v1/config", &basic(wrong), Value::Null).await;
+        let refused = node
+            .order("GET /v1/config", &basic(wrong), Value::Null)
+            .await;
         refused.refuses(401, "E9050");
-        assert_eq!(refused.fields.get("www-authenticate"), Some("Basic realm=\"shoal admin\", charset=\"UTF-8\""));
+        assert_eq!(
+            refused.fields.get("www-authenticate"),
+            Some("Basic realm=\"shoal admin\", charset=\"UTF-8\"")
+        );
     }
 
-    let token = format!("Bearer {}", node.succeed("login ana", "correct: horse").await);
-    assert!(token.starts_with("Bearer shl_admin_") && !token.contains('\n'), "only the token is printed");
-    assert_eq!(node.order("GET /v1/config", &token, Value::Null).await.status, 200);
-    node.order("POST /v1/login", &token, json!({})).await.refuses(401, "E9050");
+    let token = format!(
+        "Bearer {}",
+        node.succeed("login ana", "correct: horse").await
+    );
+    assert!(
+        token.starts_with("Bearer shl_admin_") && !token.contains('\n'),
+        "only the token is printed"
+    );
+    assert_eq!(
+        node.order("GET /v1/config", &token, Value::Null)
+            .await
+            .status,
+        200
+    );
+    node.order("POST /v1/login", &token, json!({}))
+        .await
+        .refuses(401, "E9050");
     let wrong = node.shoal("login ana", "wrong").await;
     assert_eq!((wrong.exit, &*wrong.out), (5, ""), "{}", wrong.err);
 
-    node.succeed("users change ana --admin-role client-admin", "").await;
-    node.order("GET /v1/config", &token, Value::Null).await.refuses(403, "E9046");
-    node.succeed("users change ana --admin-role viewer", "").await;
-    assert_eq!(node.order("GET /v1/config", &token, Value::Null).await.status, 200);
+    node.succeed("users change ana --admin-role client-admin", "")
+        .await;
+    node.order("GET /v1/config", &token, Value::Null)
+        .await
+        .refuses(403, "E9046");
+    node.succeed("users change ana --admin-role viewer", "")
+        .await;
+    assert_eq!(
+        node.order("GET /v1/config", &token, Value::Null)
+            .await
+            .status,
+        200
+    );
     node.succeed("users disable ana", "").await;
-    node.order("GET /v1/config", &token, Value::Null).await.refuses(401, "E9005");
-    node.order("GET /v1/config", &ana, Value::Null).await.refuses(401, "E9050");
+    node.order("GET /v1/config", &token, Value::Null)
+        .await
+        .refuses(401, "E9005");
+    node.order("GET /v1/config", &ana, Value::Null)
+        .await
+        .refuses(401, "E9050");
     node.succeed("users enable ana", "").await;
     node.succeed("users passwd ana", "battery staple\n").await;
-    node.order("GET /v1/config", &token, Value::Null).await.refuses(401, "E9005");
-    assert_eq!(node.order("GET /v1/config", &basic("ana:battery staple"), Value::Null).await.status, 200);
+    node.order("GET /v1/config", &token, Value::Null)
+        .await
+        .refuses(401, "E9005");
+    assert_eq!(
+        node.order("GET /v1/config", &basic("ana:battery staple"), Value::Null)
+            .await
+            .status,
+        200
+    );
 
     let list = node.succeed("users list", "").await;
-    assert!(list.lines().last().is_some_and(|line| line.starts_with("ana   active  read    -      viewer")), "{list}");
+    assert!(
+        list.lines()
+            .last()
+            .is_some_and(|line| line.starts_with("ana   active  read    -      viewer")),
+        "{list}"
+    );
     node.succeed("users delete ana", "").await;
     assert_eq!(node.succeed("users list -o json", "").await, "[]");
     let log = node.succeed("admin audit -o json", "").await;
     let log: Value = serde_json::from_str(&log).expect("JSON");
-    let by_ana: Vec<&Value> = log["items"].as_array().expect("a list").iter().filter(|entry| entry["who"] == "ana").collect();
-    assert_eq!(by_ana.iter().map(|entry| &entry["what"]).collect::<Vec<_>>(), ["POST /v1/login"]);
+    let by_ana: Vec<&Value> = log["items"]
+        .as_array()
+        .expect("a list")
+        .iter()
+        .filter(|entry| entry["who"] == "ana")
+        .collect();
+    assert_eq!(
+        by_ana
+            .iter()
+            .map(|entry| &entry["what"])
+            .collect::<Vec<_>>(),
+        ["POST /v1/login"]
+    );
     assert!(!log.to_string().contains("argon2"));
 }
 
 #[tokio::test]
 async fn after_wrong_passwords_the_right_one_has_to_wait() {
     let node = Operated::new().await;
-    let made = node.shoal("users create ana --admin-role metrics", "correct horse").await;
+    let made = node
+        .shoal("users create ana --admin-role metrics", "correct horse")
+        .await;
     assert_eq!(made.exit, 0, "{}", made.err);
     for _ in 0..5 {
-        node.order("GET /metrics", &basic("ana:guess"), Value::Null).await.refuses(401, "E9050");
+        node.order("GET /metrics", &basic("ana:guess"), Value::Null)
+            .await
+            .refuses(401, "E9050");
     }
-    let refused = node.order("GET /metrics", &basic("ana:correct horse"), Value::Null).await;
+    let refused = node
+        .order("GET /metrics", &basic("ana:correct horse"), Value::Null)
+        .await;
     refused.refuses(429, "E9051");
     assert!(refused.fields.get("retry-after").is_some());
     let login = node.shoal("login ana", "correct horse").await;
-    assert!(login.exit == 5 && login.err.contains("try again in"), "{}", login.err);
-    assert_eq!(node.order("GET /livez", &basic("ana:guess"), Value::Null).await.status, 200, "health needs no password");
+    assert!(
+        login.exit == 5 && login.err.contains("try again in"),
+        "{}",
+        login.err
+    );
+    assert_eq!(
+        node.order("GET /livez", &basic("ana:guess"), Value::Null)
+            .await
+            .status,
+        200,
+        "health needs no password"
+    );
 }
 
 #[tokio::test]
 async fn a_mistake_with_a_user_is_explained() {
     let node = Operated::new().await;
     for (line, input, expected) in [
-        ("users create ana", "short", "a password has at least 8 characters"),
-        ("users create ana --admin-role boss", "correct horse", "a role in the admin API is viewer, operator"),
+        (
+            "users create ana",
+            "short",
+            "a password has at least 8 characters",
+        ),
+        (
+            "users create ana --admin-role boss",
+            "correct horse",
+            "a role in the admin API is viewer, operator",
+        ),
         ("users create admin", "correct horse", "`admin` is reserved"),
         ("users disable ana", "", "no user is called `ana`"),
     ] {
         let refused = node.shoal(line, input).await;
-        assert!(refused.exit != 0 && refused.out.is_empty() && refused.err.contains(expected), "{line}: {}", refused.err);
+        assert!(
+            refused.exit != 0 && refused.out.is_empty() && refused.err.contains(expected),
+            "{line}: {}",
+            refused.err
+        );
         assert!(!refused.err.contains("correct horse"), "{}", refused.err);
     }
 }
@@ -134,29 +247,68 @@ async fn a_mistake_with_a_user_is_explained() {
 async fn a_client_gets_a_secret_that_no_route_accepts() {
     let node = Operated::new().await;
     let first = node.shoal("clients secret acme --scope read", "").await;
-    assert!(first.exit == 0 && first.out.starts_with("shl_secret_") && first.out.lines().count() == 1, "{}{}", first.out, first.err);
+    assert!(
+        first.exit == 0 && first.out.starts_with("shl_secret_") && first.out.lines().count() == 1,
+        "{}{}",
+        first.out,
+        first.err
+    );
     let second = node.shoal("clients secret acme", "").await;
-    assert!(second.out != first.out && second.err.contains("stays valid until"), "{}", second.err);
-    let asked = format!("GET / HTTP/1.1\r\nhost: a\r\nx-api-key: {}\r\n\r\n", first.out.trim_end());
+    assert!(
+        second.out != first.out && second.err.contains("stays valid until"),
+        "{}",
+        second.err
+    );
+    let asked = format!(
+        "GET / HTTP/1.1\r\nhost: a\r\nx-api-key: {}\r\n\r\n",
+        first.out.trim_end()
+    );
     ask(node.0.main(), asked).await.refuses(401, "E4011");
     let list = node.succeed("keys list acme", "").await;
-    assert_eq!(list.lines().filter(|line| line.contains(" read ") && line.ends_with("secret")).count(), 2, "{list}");
+    assert_eq!(
+        list.lines()
+            .filter(|line| line.contains(" read ") && line.ends_with("secret"))
+            .count(),
+        2,
+        "{list}"
+    );
     let id = second.out.split('_').nth(2).expect("an id").to_string();
-    assert_eq!(node.succeed(&format!("keys revoke {id}"), "").await.split(' ').next(), Some("revoked"));
+    assert_eq!(
+        node.succeed(&format!("keys revoke {id}"), "")
+            .await
+            .split(' ')
+            .next(),
+        Some("revoked")
+    );
 
-    let (folder, pair) = (tempfile::tempdir().expect("a folder"), KeyPair::generate().expect("a key"));
+    let (folder, pair) = (
+        tempfile::tempdir().expect("a folder"),
+        KeyPair::generate().expect("a key"),
+    );
     let file = folder.path().join("key.pem");
-    let store = format!("clients secret acme --scope write --public-key {}", file.display());
+    let store = format!(
+        "clients secret acme --scope write --public-key {}",
+        file.display()
+    );
     fs::write(&file, pair.serialize_pem()).expect("a file");
     let refused = node.shoal(&store, "").await;
-    assert!(refused.exit != 0 && refused.err.contains("private key"), "{}", refused.err);
+    assert!(
+        refused.exit != 0 && refused.err.contains("private key"),
+        "{}",
+        refused.err
+    );
     fs::write(&file, pair.public_key_pem()).expect("a file");
     assert!(node.succeed(&store, "").await.starts_with("stored EC "));
     let keys = async || {
-        let clients: Value = serde_json::from_str(&node.succeed("clients list -o json", "").await).expect("JSON");
+        let clients: Value =
+            serde_json::from_str(&node.succeed("clients list -o json", "").await).expect("JSON");
         json!([clients[0]["public_keys"], clients[0]["public_key_scopes"]])
     };
-    assert_eq!(keys().await, json!([[{ "id": null, "type": "EC" }], ["write"]]));
-    node.succeed("clients secret acme --no-public-key", "").await;
+    assert_eq!(
+        keys().await,
+        json!([[{ "id": null, "type": "EC" }], ["write"]])
+    );
+    node.succeed("clients secret acme --no-public-key", "")
+        .await;
     assert_eq!(keys().await, json!([[], []]));
 }

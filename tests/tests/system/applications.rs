@@ -15,7 +15,17 @@ async fn check(application: &str) {
     let programs = beside_build("").display().to_string();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/applications/try.py");
     // The script gives up before `run` does, so that it ends its servers and prints their logs.
-    let arguments = ["-B", script, "--shoal", &shoal, "--programs", &programs, "--seconds", "180", application];
+    let arguments = [
+        "-B",
+        script,
+        "--shoal",
+        &shoal,
+        "--programs",
+        &programs,
+        "--seconds",
+        "180",
+        application,
+    ];
     take_turn().await;
     let output = run("python3", &arguments).await;
     if output.status.code() == Some(MISSING) {

@@ -20,20 +20,41 @@ async fn a_failed_node_is_reported_and_can_come_back() {
 async fn a_member_that_is_gone_is_told_as_such_and_since_when() {
     let origin = Origin::ok().await;
     let cluster = Cluster::new();
-    let seats = cluster.three().map(|seat| seat.with(&in_front_of(&origin.url(), "")));
+    let seats = cluster
+        .three()
+        .map(|seat| seat.with(&in_front_of(&origin.url(), "")));
     let (_seats, [a, b, c]) = together(seats).await;
     c.kill().await;
     for node in [&a, &b] {
-        node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")]).await;
+        node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")])
+            .await;
         let refusal = node.get("/v1/members/c/config").await;
         refusal.refuses(504, "E9032");
-        assert!(refusal.text().contains("not seen for"), "{}", refusal.text());
+        assert!(
+            refusal.text().contains("not seen for"),
+            "{}",
+            refusal.text()
+        );
         let member = node.get("/v1/members/c").await.json();
-        assert!(member["gone_for_ms"].is_u64() && member["link"].is_null(), "{member:#}");
-        assert_eq!(node.metric("shoal_cluster_members{seen=\"gone\"}").await, 1.0);
+        assert!(
+            member["gone_for_ms"].is_u64() && member["link"].is_null(),
+            "{member:#}"
+        );
+        assert_eq!(
+            node.metric("shoal_cluster_members{seen=\"gone\"}").await,
+            1.0
+        );
         assert_eq!(get(node.main(), "/").await.status, 200);
-        let views = node.until_page("/v1/views", |views| views["regions"]["us"]["reachable"] == false).await;
-        assert_eq!(views["disagree"], json!([]), "nodes that are gone are not counted as disagreeing: {views:#}");
+        let views = node
+            .until_page("/v1/views", |views| {
+                views["regions"]["us"]["reachable"] == false
+            })
+            .await;
+        assert_eq!(
+            views["disagree"],
+            json!([]),
+            "nodes that are gone are not counted as disagreeing: {views:#}"
+        );
     }
 }
 
@@ -42,7 +63,8 @@ async fn a_frozen_node_is_gone_and_is_back_when_it_goes_on() {
     let (_seats, [a, b, c]) = together(cluster.three()).await;
     let thaw = b.freeze().await;
     for node in [&a, &c] {
-        node.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "alive")]).await;
+        node.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "alive")])
+            .await;
     }
     a.get("/v1/members/b/config").await.refuses(504, "E9032");
     drop(thaw);
@@ -52,15 +74,29 @@ async fn a_frozen_node_is_gone_and_is_back_when_it_goes_on() {
 async fn a_dead_member_is_forgotten_on_demand_and_comes_back_as_a_new_life() {
     let cluster = Cluster::new();
     let ([_, b_seat, c_seat], [a, b, c]) = together(cluster.three()).await;
-    let before = a.get("/v1/members/c").await.json()["generation"].as_u64().expect("a number");
-    a.post("/v1/members/forget", json!({ "name": "c" })).await.refuses(409, "E9033");
-    a.post("/v1/members/forget", json!({ "region": "eu" })).await.refuses(409, "E9033");
+    let before = a.get("/v1/members/c").await.json()["generation"]
+        .as_u64()
+        .expect("a number");
+    a.post("/v1/members/forget", json!({ "name": "c" }))
+        .await
+        .refuses(409, "E9033");
+    a.post("/v1/members/forget", json!({ "region": "eu" }))
+        .await
+        .refuses(409, "E9033");
     c.kill().await;
     for node in [&a, &b] {
-        node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")]).await;
+        node.until_sees(&[("a", "alive"), ("b", "alive"), ("c", "gone")])
+            .await;
     }
-    let forgotten = a.post("/v1/members/forget", json!({ "region": "us" })).await;
-    assert_eq!((forgotten.status, &forgotten.json()["forgotten"]), (202, &json!(["c"])), "{}", forgotten.text());
+    let forgotten = a
+        .post("/v1/members/forget", json!({ "region": "us" }))
+        .await;
+    assert_eq!(
+        (forgotten.status, &forgotten.json()["forgotten"]),
+        (202, &json!(["c"])),
+        "{}",
+        forgotten.text()
+    );
     for node in [&a, &b] {
         node.until_sees(&[("a", "alive"), ("b", "alive")]).await;
         node.get("/v1/members/c/config").await.refuses(404, "E9031");
@@ -68,15 +104,22 @@ async fn a_dead_member_is_forgotten_on_demand_and_comes_back_as_a_new_life() {
     let c = c_seat.start().await;
     all_see_all(&[&a, &b, &c]).await;
     for node in [&a, &b, &c] {
-        let generation = node.get("/v1/members/c").await.json()["generation"].as_u64().expect("a number");
+        let generation = node.get("/v1/members/c").await.json()["generation"]
+            .as_u64()
+            .expect("a number");
         assert!(generation > before, "{generation} and {before}");
     }
     b.kill().await;
     for node in [&a, &c] {
-        node.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "alive")]).await;
+        node.until_sees(&[("a", "alive"), ("b", "gone"), ("c", "alive")])
+            .await;
     }
     let forgotten = c.post("/v1/members/forget", json!({ "name": "b" })).await;
-    assert_eq!((forgotten.status, &forgotten.json()["forgotten"]), (202, &json!(["b"])), "by one of another region");
+    assert_eq!(
+        (forgotten.status, &forgotten.json()["forgotten"]),
+        (202, &json!(["b"])),
+        "by one of another region"
+    );
     for node in [&a, &c] {
         node.until_sees(&[("a", "alive"), ("c", "alive")]).await;
     }

@@ -8,7 +8,8 @@ use shoal_tests::{
 
 #[tokio::test]
 async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_request() {
-    let limit = "rate = \"9/h\"\nburst = 9\nstrict = \"cluster\"\npartitioned = \"deny\"\nwait = \"500ms\"";
+    let limit =
+        "rate = \"9/h\"\nburst = 9\nstrict = \"cluster\"\npartitioned = \"deny\"\nwait = \"500ms\"";
     let (_cluster, _seats, nodes, origin) = limited(limit).await;
     assert_eq!(get(nodes[0].main(), "/").await.status, 200);
     let mut frozen = None;
@@ -20,9 +21,15 @@ async fn while_the_owner_does_not_answer_a_strict_limit_with_deny_admits_no_requ
     }
     let frozen = frozen.expect("one node has counted it");
     let thaw = frozen.freeze().await;
-    let other = nodes.iter().find(|node| node.main() != frozen.main()).expect("there are three");
+    let other = nodes
+        .iter()
+        .find(|node| node.main() != frozen.main())
+        .expect("there are three");
     get(other.main(), "/").await.refuses(429, "E4290");
     assert_eq!(origin.count(), 1);
-    eventually("another owner", async || get(other.main(), "/").await.status == 200).await;
+    eventually("another owner", async || {
+        get(other.main(), "/").await.status == 200
+    })
+    .await;
     drop(thaw);
 }

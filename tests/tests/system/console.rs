@@ -21,8 +21,14 @@ const MARKUP: &str = "<script>marked=1</script><img/src=x/onerror=marked=1>";
 async fn link_as(token: &str, gateway: &Gateway) -> String {
     // A link expires, and the browser's turn may be minutes away.
     take_turn().await;
-    let made = admin_as(token, gateway, "POST /v1/session/codes", json!({})).await.json();
-    format!("http://{}{}", gateway.admin(), made["path"].as_str().expect("a path"))
+    let made = admin_as(token, gateway, "POST /v1/session/codes", json!({}))
+        .await
+        .json();
+    format!(
+        "http://{}{}",
+        gateway.admin(),
+        made["path"].as_str().expect("a path")
+    )
 }
 
 #[tokio::test]
@@ -31,7 +37,8 @@ async fn an_operator_cuts_the_regions_of_the_demo_apart_and_heals_them() {
     let seen = browse(&["demo", &link]).await;
     assert_eq!(
         seen,
-        "nothing to find for axe at first\nus 0 of 1 reachable\nnothing to find for axe in the cut\nus-1 is said to be missing: 1\n\
+        "nothing to find for axe at first\nus 0 of 1 reachable\n\
+         nothing to find for axe in the cut\nus-1 is said to be missing: 1\n\
          search refused it\nwaiting: at least 0\nus-1 is said to be missing: 1\n\
          nothing to find for axe signed out\naddress: without the code\n"
     );
@@ -43,7 +50,8 @@ async fn an_operator_overloads_a_service_of_the_demo_and_sees_its_critical_route
     let seen = browse(&["spike", &link]).await;
     assert_eq!(
         seen,
-        "checkout is served, and browse mostly refused\nnothing to find for axe in a spike\nshop has recovered\naddress: without the code\n"
+        "checkout is served, and browse mostly refused\nnothing to find for axe in a spike\n\
+         shop has recovered\naddress: without the code\n"
     );
 }
 
@@ -102,7 +110,10 @@ async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
         ["#/certificates", "Certificates"],
         ["#/configuration", "Configuration"],
         ["#/actors", "Actors of eu-1"],
-        ["#/actors/us-1/root%2Fservices%2Fshop", "Actor root/services/shop"],
+        [
+            "#/actors/us-1/root%2Fservices%2Fshop",
+            "Actor root/services/shop",
+        ],
         ["#/cache", "Cache"],
         ["#/queues", "Queues"],
         ["#/bans", "Bans"],
@@ -116,28 +127,87 @@ async fn axe_finds_nothing_on_any_page_and_a_phone_reaches_all_of_it() {
 #[tokio::test]
 async fn what_callers_and_operators_chose_stays_text() {
     let key = SigningKey::new("a");
-    let (issuer, origin) = (Issuer::start(&[&key]).await, Origin::saying("400 Bad Request", MARKUP).await);
-    let route = format!("[[route]]\nid = 'all'\nmatch = 'GET /**'\nscopes = '{MARKUP}'\nrespond = {{ status = 503 }}\n");
-    let main = format!("[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'\n{route}{}", issuer.url(), shop(&origin));
+    let (issuer, origin) = (
+        Issuer::start(&[&key]).await,
+        Origin::saying("400 Bad Request", MARKUP).await,
+    );
+    let route = format!(
+        "[[route]]\nid = 'all'\nmatch = 'GET /**'\nscopes = '{MARKUP}'\n\
+         respond = {{ status = 503 }}\n"
+    );
+    let main = format!(
+        "[auth.staff]\ntype = 'jwt'\nissuer = '{}'\naudiences = 'shop'\n{route}{}",
+        issuer.url(),
+        shop(&origin)
+    );
     let (gateway, _folder) = serving(&main, MARKUP).await;
     let token = key.sign(&issuer.claims(json!({ "azp": MARKUP, "scope": MARKUP })));
-    let failed = ask(gateway.main(), request("GET /", &[&format!("authorization: Bearer {token}")], "")).await;
-    assert_eq!((failed.status, ask(gateway.main(), request("POST /", &["content-length: 0"], "")).await.status), (503, 202));
-    admin(&gateway, "POST /v1/clients", json!({ "name": "acme", "note": MARKUP })).await;
-    let made = admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme", "name": MARKUP })).await;
-    admin(&gateway, "POST /v1/bans", json!({ "client": MARKUP, "reason": MARKUP })).await;
+    let failed = ask(
+        gateway.main(),
+        request("GET /", &[&format!("authorization: Bearer {token}")], ""),
+    )
+    .await;
+    assert_eq!(
+        (
+            failed.status,
+            ask(
+                gateway.main(),
+                request("POST /", &["content-length: 0"], "")
+            )
+            .await
+            .status
+        ),
+        (503, 202)
+    );
+    admin(
+        &gateway,
+        "POST /v1/clients",
+        json!({ "name": "acme", "note": MARKUP }),
+    )
+    .await;
+    let made = admin(
+        &gateway,
+        "POST /v1/apikeys",
+        json!({ "client": "acme", "name": MARKUP }),
+    )
+    .await;
+    admin(
+        &gateway,
+        "POST /v1/bans",
+        json!({ "client": MARKUP, "reason": MARKUP }),
+    )
+    .await;
     let revision = admin(&gateway, "GET /v1/documents/main", json!({})).await["revision"].take();
     let named = [
-        format!("#/requests/{}", failed.fields.get("x-request-id").expect("an id")),
+        format!(
+            "#/requests/{}",
+            failed.fields.get("x-request-id").expect("an id")
+        ),
         format!("#/keys/{}", made["id"].as_str().expect("an id")),
-        format!("#/configuration/main/{}", revision.as_str().expect("a hash")),
+        format!(
+            "#/configuration/main/{}",
+            revision.as_str().expect("a hash")
+        ),
         format!("#/clients/{}", encoded(MARKUP)),
         format!("#/routes/{}", encoded(MARKUP)),
     ];
-    let lists = ["#/", "#/requests", "#/routes", "#/routes/all", "#/clients", "#/clients/acme", "#/configuration", "#/configuration/main"];
+    let lists = [
+        "#/",
+        "#/requests",
+        "#/routes",
+        "#/routes/all",
+        "#/clients",
+        "#/clients/acme",
+        "#/configuration",
+        "#/configuration/main",
+    ];
     let link = link_as(&gateway.admin_token(), &gateway).await;
-    let arguments =
-        [&["text", &link, MARKUP, "#/queues/q", "#/bans", "#/audit"][..], &lists, &named.each_ref().map(String::as_str)].concat();
+    let arguments = [
+        &["text", &link, MARKUP, "#/queues/q", "#/bans", "#/audit"][..],
+        &lists,
+        &named.each_ref().map(String::as_str),
+    ]
+    .concat();
     let seen = open_pages(&arguments).await;
     assert_eq!(seen, "marked: no\n");
 }
@@ -145,7 +215,10 @@ async fn what_callers_and_operators_chose_stays_text() {
 #[tokio::test]
 async fn the_certificate_of_a_listener_is_listed() {
     let authority = Authority::new();
-    let tls = listener(&format!("tls = {}", authority.issue("shop", &["shop.example"]).toml()));
+    let tls = listener(&format!(
+        "tls = {}",
+        authority.issue("shop", &["shop.example"]).toml()
+    ));
     let gateway = Gateway::start(&format!("{tls}[admin]\nbind = '127.0.0.1:0'\n")).await;
     let link = link_as(&gateway.admin_token(), &gateway).await;
     let seen = open_pages(&["text", &link, "shop.example", "#/certificates"]).await;
@@ -157,7 +230,11 @@ async fn the_overview_stops_naming_a_member_once_it_answers_again() {
     let (gateway, _folder) = serving("[[route]]\nmatch = '/'\nrespond = {}\n", "first").await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
     // Without counts, the console asks for them again anyway.
-    let has_counts = async || admin(&gateway, "GET /v1/usage?since=90d&by=day", json!({})).await["items"].get(0).cloned();
+    let has_counts = async || {
+        admin(&gateway, "GET /v1/usage?since=90d&by=day", json!({})).await["items"]
+            .get(0)
+            .cloned()
+    };
     eventually_some("the request to be counted", has_counts).await;
     let link = link_as(&gateway.admin_token(), &gateway).await;
     let seen = open_pages(&["away", &link]).await;
@@ -169,23 +246,38 @@ async fn what_a_role_may_not_do_is_not_offered() {
     let origin = Origin::ok().await;
     let (gateway, _folder) = serving(&shop(&origin), "").await;
     admin(&gateway, "POST /v1/apikeys", json!({ "client": "acme" })).await;
-    let pages = [["#/clients/acme", "Client acme"], ["#/configuration/main", "main"], ["#/actors/a/root", "Actor"], ["#/cache", "Cache"]];
-    let menu = "Overview, Requests, Routes, Services, Limits, Clients, Certificates, Configuration, Actors, Cache, Queues, Bans";
+    let pages = [
+        ["#/clients/acme", "Client acme"],
+        ["#/configuration/main", "main"],
+        ["#/actors/a/root", "Actor"],
+        ["#/cache", "Cache"],
+    ];
+    let menu = "Overview, Requests, Routes, Services, Limits, Clients, Certificates, \
+                Configuration, Actors, Cache, Queues, Bans";
     let cases = [
         (
             json!({ "roles": ["operator", "config-admin"], "documents": ["orders*"] }),
             pages.as_flattened(),
-            format!("{menu}\nClient acme: Save as CSV\nmain:\nActor: Kill, Stall, Release\nCache: Purge everything, Purge, Purge…\n"),
+            format!(
+                "{menu}\nClient acme: Save as CSV\nmain:\nActor: Kill, Stall, Release\n\
+                 Cache: Purge everything, Purge, Purge…\n"
+            ),
         ),
         (
             json!({ "roles": ["config-admin"] }),
             pages.as_flattened(),
-            format!("{menu}\nClient acme: Save as CSV\nmain: Remove, Review the change\nActor:\nCache:\n"),
+            format!(
+                "{menu}\nClient acme: Save as CSV\nmain: Remove, Review the change\nActor:\n\
+                 Cache:\n"
+            ),
         ),
         (
             json!({ "roles": ["client-admin"] }),
             &["#/clients/acme", "Client acme", "#/routes", "Access denied"],
-            "Clients\nClient acme: Create a key, Change, Revoke the client, Change, Rotate, Revoke, Save as CSV\nAccess denied:\n".into(),
+            "Clients\n\
+             Client acme: Create a key, Change, Revoke the client, Change, Rotate, Revoke, \
+             Save as CSV\nAccess denied:\n"
+                .into(),
         ),
     ];
     for (mut terms, pages, expected) in cases {
@@ -201,36 +293,71 @@ async fn what_a_role_may_not_do_is_not_offered() {
 async fn a_replay_and_a_purge_say_what_they_hit_and_are_audited_under_the_operators_name() {
     let origin = Origin::saying("400 Bad Request", "no").await;
     let (gateway, _folder) = serving(&shop(&origin), "").await;
-    assert_eq!(ask(gateway.main(), request("POST /7", &["content-length: 0"], "")).await.status, 202);
-    let made = admin(&gateway, "POST /v1/tokens", json!({ "name": "ana", "roles": ["operator"] })).await;
+    assert_eq!(
+        ask(
+            gateway.main(),
+            request("POST /7", &["content-length: 0"], "")
+        )
+        .await
+        .status,
+        202
+    );
+    let made = admin(
+        &gateway,
+        "POST /v1/tokens",
+        json!({ "name": "ana", "roles": ["operator"] }),
+    )
+    .await;
     let link = link_as(made["key"].as_str().expect("a token"), &gateway).await;
     let seen = open_pages(&["replay", &link, "q", "news"]).await;
     assert_eq!(
         seen,
-        "All dead letters, 1 now and any that come before you confirm, will be put at the end of the queue, and sent to the endpoint again.\n\
+        "All dead letters, 1 now and any that come before you confirm, will be put at the end of \
+         the queue, and sent to the endpoint again.\n\
          Done on 1 node: 1 message.\n\
-         All nodes remove the 0 responses of the route news. The next requests for them go to the endpoints.\nPurged on a.\n"
+         All nodes remove the 0 responses of the route news. The next requests for them go to the \
+         endpoints.\nPurged on a.\n"
     );
     until("the message is sent again", || origin.count() == 2).await;
     let audit = admin(&gateway, "GET /v1/audit?limit=2", json!({})).await;
-    let entries: Value = audit["items"].as_array().expect("entries").iter().map(|entry| json!([entry["who"], entry["what"]])).collect();
-    assert_eq!(entries, json!([["ana", "POST /v1/cache/purge"], ["ana", "POST /v1/queues/q/replay"]]));
+    let entries: Value = audit["items"]
+        .as_array()
+        .expect("entries")
+        .iter()
+        .map(|entry| json!([entry["who"], entry["what"]]))
+        .collect();
+    assert_eq!(
+        entries,
+        json!([
+            ["ana", "POST /v1/cache/purge"],
+            ["ana", "POST /v1/queues/q/replay"]
+        ])
+    );
 }
 
 #[tokio::test]
 async fn an_edit_outlasts_other_pages_and_is_reviewed_against_a_change_that_came_first() {
-    let (gateway, _folder) = serving("[[route]]\r\nmatch = '/'\r\nrespond = { body = 'a' }\r\n", "").await;
+    let (gateway, _folder) = serving(
+        "[[route]]\r\nmatch = '/'\r\nrespond = { body = 'a' }\r\n",
+        "",
+    )
+    .await;
     let link = link_as(&gateway.admin_token(), &gateway).await;
     let seen = open_pages(&["overtaken", &link, "main"]).await;
-    assert_eq!(seen, "-# theirs\n+# mine\n\"\\r\\n# mine\\r\\n\"\n", "the lines end as before");
+    assert_eq!(
+        seen, "-# theirs\n+# mine\n\"\\r\\n# mine\\r\\n\"\n",
+        "the lines end as before"
+    );
 }
 
 #[tokio::test]
 async fn each_problem_links_to_a_page_with_its_graph_and_its_failing_requests() {
     let (origin, dead) = (Origin::saying("500 Broken", "").await, unused_address());
     let main = format!(
-        "[auth.gate]\ntype = 'external'\nurl = 'http://{dead}'\n[service.shop]\nendpoints = ['{}']\nhealth = {{ path = '/', interval = '1h' }}\n\
-         [[route]]\nid = 'cart'\nmatch = '/cart'\nservice = 'shop'\nauth = 'none'\n[[route]]\nid = 'staff'\nmatch = '/staff'\nrespond = {{}}\n",
+        "[auth.gate]\ntype = 'external'\nurl = 'http://{dead}'\n[service.shop]\n\
+         endpoints = ['{}']\nhealth = {{ path = '/', interval = '1h' }}\n\
+         [[route]]\nid = 'cart'\nmatch = '/cart'\nservice = 'shop'\nauth = 'none'\n[[route]]\n\
+         id = 'staff'\nmatch = '/staff'\nrespond = {{}}\n",
         origin.url()
     );
     let (gateway, _folder) = serving(&main, "").await;
@@ -242,7 +369,18 @@ async fn each_problem_links_to_a_page_with_its_graph_and_its_failing_requests() 
             tokio::time::sleep(Duration::from_millis(30)).await;
         }
     };
-    let arguments = ["incident", &link, "shop", "Service shop", "cart", "Route cart", "gate", "Provider gate", "main", "Listener main"];
+    let arguments = [
+        "incident",
+        &link,
+        "shop",
+        "Service shop",
+        "cart",
+        "Route cart",
+        "gate",
+        "Provider gate",
+        "main",
+        "Listener main",
+    ];
     let seen = tokio::select! {
         seen = open_pages(&arguments) => seen,
         () = callers => unreachable!("they do not end"),

@@ -36,7 +36,9 @@ async fn leave_under_load(first: Gateway, next: Gateway, workers: usize) {
                     caller = Caller::connect(next_address).await;
                     moved.fetch_add(1, SeqCst);
                 }
-                let answer = caller.ask(request("POST /", &["content-length: 5"], "hello")).await;
+                let answer = caller
+                    .ask(request("POST /", &["content-length: 5"], "hello"))
+                    .await;
                 assert_eq!(answer.status, 200, "caller {number}");
                 answered.fetch_add(1, SeqCst);
                 told = answer.fields.get("connection") == Some("close");
@@ -44,7 +46,9 @@ async fn leave_under_load(first: Gateway, next: Gateway, workers: usize) {
         });
     }
     until("traffic", || answered.load(SeqCst) > 100).await;
-    let cut_off = within("the node", leave(&first, Duration::from_millis(500), LONG)).await.expect("it leaves");
+    let cut_off = within("the node", leave(&first, Duration::from_millis(500), LONG))
+        .await
+        .expect("it leaves");
     let after = answered.load(SeqCst);
     until("traffic elsewhere", || answered.load(SeqCst) > after + 100).await;
     over.store(true, SeqCst);
@@ -82,7 +86,10 @@ async fn no_caller_that_heeds_goaway_notices_a_drain() {
                 }
                 match caller.post("/", "hello").await {
                     Some(reply) => {
-                        assert_eq!((reply.status.as_u16(), reply.text().as_str()), (200, "hello"));
+                        assert_eq!(
+                            (reply.status.as_u16(), reply.text().as_str()),
+                            (200, "hello")
+                        );
                         answered.fetch_add(1, SeqCst);
                     }
                     None => caller = H2Caller::connect(next_address).await,
@@ -91,13 +98,19 @@ async fn no_caller_that_heeds_goaway_notices_a_drain() {
         });
     }
     until("traffic", || answered.load(SeqCst) > 100).await;
-    let cut_off = within("the node", leave(&first, Duration::from_millis(300), LONG)).await.expect("it leaves");
+    let cut_off = within("the node", leave(&first, Duration::from_millis(300), LONG))
+        .await
+        .expect("it leaves");
     let after = answered.load(SeqCst);
     until("traffic elsewhere", || answered.load(SeqCst) > after + 100).await;
     over.store(true, SeqCst);
     asking.join_all().await;
     assert_eq!(cut_off, 0);
-    assert_eq!(origin.count(), answered.load(SeqCst), "whatever was not answered was not looked at either");
+    assert_eq!(
+        origin.count(),
+        answered.load(SeqCst),
+        "whatever was not answered was not looked at either"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -115,7 +128,9 @@ async fn a_connection_that_was_let_in_is_answered() {
         asking.spawn(async move {
             // One connection for each request, until the listener is closed.
             while let Some(mut caller) = Caller::try_connect(address).await {
-                let answer = caller.ask(request("POST /", &["content-length: 5"], "hello")).await;
+                let answer = caller
+                    .ask(request("POST /", &["content-length: 5"], "hello"))
+                    .await;
                 assert_eq!(answer.status, 200);
                 answered.fetch_add(1, SeqCst);
             }
@@ -123,7 +138,12 @@ async fn a_connection_that_was_let_in_is_answered() {
         });
     }
     until("traffic", || answered.load(SeqCst) > 100).await;
-    assert_eq!(within("the node", leave(&first, Duration::from_millis(100), LONG)).await.expect("it leaves"), 0);
+    assert_eq!(
+        within("the node", leave(&first, Duration::from_millis(100), LONG))
+            .await
+            .expect("it leaves"),
+        0
+    );
     asking.join_all().await;
     assert_eq!(closed.load(SeqCst), 4);
 }

@@ -21,16 +21,44 @@ async fn provider() -> Origin {
     Origin::start(|exchange| {
         Box::pin(async move {
             let asked: Value = serde_json::from_slice(&exchange.body().await?).expect("JSON");
-            let usage = json!({ "prompt_tokens": tokens(&asked) - 2, "completion_tokens": 2, "total_tokens": tokens(&asked) });
+            let usage = json!({
+                "prompt_tokens": tokens(&asked) - 2,
+                "completion_tokens": 2,
+                "total_tokens": tokens(&asked),
+            });
             if asked["stream"] != true {
-                let body = json!({ "choices": [{ "message": { "content": "one two" } }], "usage": usage });
-                return exchange.answer("200 OK", "content-type: application/json\r\n", body.to_string()).await;
+                let body = json!({
+                    "choices": [{ "message": { "content": "one two" } }],
+                    "usage": usage,
+                });
+                return exchange
+                    .answer(
+                        "200 OK",
+                        "content-type: application/json\r\n",
+                        body.to_string(),
+                    )
+                    .await;
             }
-            exchange.say("HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n").await?;
+            exchange
+                .say(
+                    "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\n\
+                     transfer-encoding: chunked\r\n\r\n",
+                )
+                .await?;
             for text in ["one", " two"] {
-                exchange.chunk(format!("data: {}\n\n", json!({ "choices": [{ "delta": { "content": text } }] }))).await?;
+                exchange
+                    .chunk(format!(
+                        "data: {}\n\n",
+                        json!({ "choices": [{ "delta": { "content": text } }] })
+                    ))
+                    .await?;
             }
-            exchange.chunk(format!("data: {}\n\ndata: [DONE]\n\n", json!({ "choices": [], "usage": usage }))).await?;
+            exchange
+                .chunk(format!(
+                    "data: {}\n\ndata: [DONE]\n\n",
+                    json!({ "choices": [], "usage": usage })
+                ))
+                .await?;
             exchange.say("0\r\n\r\n").await
         })
     })
@@ -40,35 +68,99 @@ async fn provider() -> Origin {
 /// Both official clients call three nodes with the guide's configuration.
 async fn complete_beside(first: &str) {
     let second = provider().await;
-    let guide = recipe("models.md", "operations_by").replace("127.0.0.1:8080", "127.0.0.1:0").replace("http://127.0.0.1:8001", first);
-    let guide = guide.replace("http://127.0.0.1:8002", &second.url()).replace("FIRST_KEY", "TOKEN").replace("SECOND_KEY", "SCRAPER");
+    let guide = recipe("models.md", "operations_by")
+        .replace("127.0.0.1:8080", "127.0.0.1:0")
+        .replace("http://127.0.0.1:8001", first);
+    let guide = guide
+        .replace("http://127.0.0.1:8002", &second.url())
+        .replace("FIRST_KEY", "TOKEN")
+        .replace("SECOND_KEY", "SCRAPER");
     let cluster = Cluster::new();
-    let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&guide[guide.find("[listen").expect("a listener")..]))).await;
-    let urls = nodes.each_ref().map(|node| format!("http://{}/v1", node.main()));
-    for (name, script) in [("python", "completions.py"), ("javascript", "completions.js")] {
-        let made = nodes[0].post("/v1/apikeys", json!({ "client": name, "scopes": ["large"] })).await.json();
+    let (_seats, nodes) = together(
+        cluster
+            .three()
+            .map(|seat| seat.with(&guide[guide.find("[listen").expect("a listener")..])),
+    )
+    .await;
+    let urls = nodes
+        .each_ref()
+        .map(|node| format!("http://{}/v1", node.main()));
+    for (name, script) in [
+        ("python", "completions.py"),
+        ("javascript", "completions.js"),
+    ] {
+        let made = nodes[0]
+            .post(
+                "/v1/apikeys",
+                json!({ "client": name, "scopes": ["large"] }),
+            )
+            .await
+            .json();
         for node in &nodes {
-            node.until_page(&format!("/v1/apikeys/{}", made["id"].as_str().expect("an id")), |key| key["client"] == name).await;
+            node.until_page(
+                &format!("/v1/apikeys/{}", made["id"].as_str().expect("an id")),
+                |key| key["client"] == name,
+            )
+            .await;
         }
         let key = made["key"].as_str().expect("a key");
-        let said = model_clients::client(script, &[key, name, "300", &urls[0], &urls[1], &urls[2]]).await;
-        assert_eq!(said, "300 whole\nno such operation: the body names no model or operation that is served at this address (E4046)\n");
+        let said =
+            model_clients::client(script, &[key, name, "300", &urls[0], &urls[1], &urls[2]]).await;
+        assert_eq!(
+            said,
+            "300 whole\n\
+             no such operation: the body names no model or operation that is served at this \
+             address (E4046)\n"
+        );
     }
     let mut billed = BTreeMap::<(String, String), u64>::new();
     for got in second.requests() {
-        assert_eq!(got.fields.get("authorization"), Some(&*format!("Bearer {SCRAPER}")));
-        assert!(!got.raw_head.contains(TOKEN) && !got.raw_head.contains("shl_"), "{}", got.raw_head);
+        assert_eq!(
+            got.fields.get("authorization"),
+            Some(&*format!("Bearer {SCRAPER}"))
+        );
+        assert!(
+            !got.raw_head.contains(TOKEN) && !got.raw_head.contains("shl_"),
+            "{}",
+            got.raw_head
+        );
         let asked: Value = serde_json::from_slice(&got.body).expect("JSON");
-        let route = if asked["model"] == "large-2026" { "chat:large" } else { "chat:small" };
-        *billed.entry((asked["messages"][0]["content"].as_str().expect("a name").into(), route.into())).or_default() += tokens(&asked);
+        let route = if asked["model"] == "large-2026" {
+            "chat:large"
+        } else {
+            "chat:small"
+        };
+        *billed
+            .entry((
+                asked["messages"][0]["content"]
+                    .as_str()
+                    .expect("a name")
+                    .into(),
+                route.into(),
+            ))
+            .or_default() += tokens(&asked);
     }
     assert_eq!(billed.len(), 4);
     let counted = |page: &Value| -> BTreeMap<_, _> {
         let text = |row: &Value, key: &str| row[key].as_str().unwrap_or_default().to_owned();
-        let rows = page["items"].as_array().into_iter().flatten().filter(|row| row["route"] != "chat");
-        rows.map(|row| ((text(row, "client"), text(row, "route")), row["cost"].as_u64().unwrap_or_default())).collect()
+        let rows = page["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|row| row["route"] != "chat");
+        rows.map(|row| {
+            (
+                (text(row, "client"), text(row, "route")),
+                row["cost"].as_u64().unwrap_or_default(),
+            )
+        })
+        .collect()
     };
-    nodes[1].until_page("/v1/usage?since=9d&by=client,route", |page| counted(page) == billed).await;
+    nodes[1]
+        .until_page("/v1/usage?since=9d&by=client,route", |page| {
+            counted(page) == billed
+        })
+        .await;
 }
 
 #[tokio::test]
@@ -76,7 +168,10 @@ async fn no_call_of_the_official_clients_fails_while_the_first_provider_is_throt
     let first = answering("429 Too Many Requests", "").await;
     complete_beside(&first.url()).await;
     for got in first.requests() {
-        assert_eq!(["api-key", "authorization"].map(|name| got.fields.get(name)), [Some(TOKEN), None]);
+        assert_eq!(
+            ["api-key", "authorization"].map(|name| got.fields.get(name)),
+            [Some(TOKEN), None]
+        );
         assert!(!got.text().contains("large-2026"));
     }
 }

@@ -27,9 +27,18 @@ const CALLERS: usize = 16;
 
 /// The ids of the keys that an issuer publishes.
 async fn key_set(authority: &Authority, issuer: &Issuer<'_>) -> Vec<String> {
-    let answer = authority.call(issuer.address, "127.0.0.1").await.ask(request("GET /jwks", &[], "")).await;
-    let keys = answer.json()["keys"].as_array().expect("a key set has keys").clone();
-    keys.iter().map(|key| key["kid"].as_str().expect("each has an id").to_string()).collect()
+    let answer = authority
+        .call(issuer.address, "127.0.0.1")
+        .await
+        .ask(request("GET /jwks", &[], ""))
+        .await;
+    let keys = answer.json()["keys"]
+        .as_array()
+        .expect("a key set has keys")
+        .clone();
+    keys.iter()
+        .map(|key| key["kid"].as_str().expect("each has an id").to_string())
+        .collect()
 }
 
 /// Says whether a mistake is one of the programs that the other tests talk to, or one of shoal.
@@ -47,13 +56,22 @@ async fn the_issuer_and_oauth2_proxy_do_what_the_other_tests_need() {
     assert_eq!(get(proxy.address, "/oauth2/auth").await.status, 401);
     let sign_in = get(proxy.address, "/oauth2/sign_in?rd=/orders").await;
     assert_eq!(sign_in.status, 302);
-    assert!(sign_in.fields.get("location").is_some_and(|to| to.starts_with(&format!("{}/auth?", issuer.url()))), "{sign_in:?}");
+    assert!(
+        sign_in
+            .fields
+            .get("location")
+            .is_some_and(|to| to.starts_with(&format!("{}/auth?", issuer.url()))),
+        "{sign_in:?}"
+    );
 }
 
 /// The configuration of a node that accepts tokens of this issuer.
 fn accepting(authority: &Authority, issuer: &Issuer<'_>, origin: &Origin) -> String {
-    let provider =
-        format!("[auth.staff]\ntype = \"jwt\"\nissuer = \"{}\"\naudiences = \"{AUDIENCE}\"\nca = {:?}\n", issuer.url(), authority.file());
+    let provider = format!(
+        "[auth.staff]\ntype = \"jwt\"\nissuer = \"{}\"\naudiences = \"{AUDIENCE}\"\nca = {:?}\n",
+        issuer.url(),
+        authority.file()
+    );
     format!("{}\n{provider}", in_front_of(&origin.url(), ""))
 }
 
@@ -79,7 +97,11 @@ struct Load {
 
 impl Load {
     async fn begin(gateway: SocketAddr, tokens: Vec<String>) -> Self {
-        let mut load = Self { tokens: watch::Sender::new(tokens), shown: Arc::default(), callers: JoinSet::new() };
+        let mut load = Self {
+            tokens: watch::Sender::new(tokens),
+            shown: Arc::default(),
+            callers: JoinSet::new(),
+        };
         for number in 0..CALLERS {
             let (mut tokens, shown) = (load.tokens.subscribe(), load.shown.clone());
             load.callers.spawn(async move {
@@ -109,7 +131,10 @@ impl Load {
     async fn show(&self, more: Vec<String>) {
         self.tokens.send_modify(|tokens| tokens.extend(more));
         let count = self.tokens.borrow().len();
-        until("each caller to show each token", || self.shown.iter().all(|shown| shown.load(SeqCst) == count)).await;
+        until("each caller to show each token", || {
+            self.shown.iter().all(|shown| shown.load(SeqCst) == count)
+        })
+        .await;
     }
 
     /// Returns the answers other than 200.
@@ -133,14 +158,22 @@ async fn no_caller_is_refused_when_the_issuer_changes_its_keys_or_is_gone() {
     }
     // Once for each key, and once more for a token that came while the keys were on their way.
     let fetches = issuer.fetches().await;
-    assert!((3..=5).contains(&fetches), "the keys were fetched {fetches} times");
+    assert!(
+        (3..=5).contains(&fetches),
+        "the keys were fetched {fetches} times"
+    );
 
     let unseen = tokens(&issuer, 2).await;
     issuer.end().await;
     load.show(unseen).await;
 
     let refused = load.end().await;
-    assert!(refused.is_empty(), "{} requests were refused, the first with {}", refused.len(), refused[0]);
+    assert!(
+        refused.is_empty(),
+        "{} requests were refused, the first with {}",
+        refused.len(),
+        refused[0]
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -150,14 +183,28 @@ async fn a_cluster_asks_the_issuer_for_a_new_key_once() {
     let text = accepting(&authority, &issuer, &origin);
     let (_seats, nodes) = together(cluster.three().map(|seat| seat.with(&text))).await;
     let status = async |token: &str| {
-        let answers: JoinSet<_> = nodes.iter().map(|node| ask(node.main(), showing(token))).collect();
-        answers.join_all().await.into_iter().map(|answer| answer.status).collect::<Vec<_>>()
+        let answers: JoinSet<_> = nodes
+            .iter()
+            .map(|node| ask(node.main(), showing(token)))
+            .collect();
+        answers
+            .join_all()
+            .await
+            .into_iter()
+            .map(|answer| answer.status)
+            .collect::<Vec<_>>()
     };
     assert_eq!(status(&issuer.token(AUDIENCE).await).await, [200; 3]);
 
     let (before, began) = (issuer.fetches().await, Instant::now());
     issuer.rotate().await;
     assert_eq!(status(&issuer.token(AUDIENCE).await).await, [200; 3]);
-    let (fetches, seconds) = (issuer.fetches().await - before, began.elapsed().as_secs() as usize);
-    assert!((1..=1 + seconds).contains(&fetches), "{fetches} fetches in {seconds} s");
+    let (fetches, seconds) = (
+        issuer.fetches().await - before,
+        began.elapsed().as_secs() as usize,
+    );
+    assert!(
+        (1..=1 + seconds).contains(&fetches),
+        "{fetches} fetches in {seconds} s"
+    );
 }

@@ -10,28 +10,63 @@ use shoal_tests::{
 
 async fn stock(arguments: &[&str]) -> (Peer, String) {
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/frameworks/fastapi_stock.py");
-    let (peer, port) = serve(&beside_build("frameworks/bin/python").display().to_string(), &[&["-B", script], arguments].concat()).await;
+    let (peer, port) = serve(
+        &beside_build("frameworks/bin/python").display().to_string(),
+        &[&["-B", script], arguments].concat(),
+    )
+    .await;
     (peer, format!("http://127.0.0.1:{port}"))
 }
 
 #[tokio::test]
-async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field_is_named_by_all_nodes_together() {
-    let (present, same, changed) = (stock(&[]).await, stock(&[]).await, stock(&["changed"]).await);
-    for (next, expected) in [(&same.1, &[][..]), (&changed.1, &["offers[].price.tax: other value"])] {
+async fn two_instances_of_a_real_server_differ_only_by_noise_and_a_changed_field_is_named_by_all_nodes_together()
+ {
+    let (present, same, changed) = (
+        stock(&[]).await,
+        stock(&[]).await,
+        stock(&["changed"]).await,
+    );
+    for (next, expected) in [
+        (&same.1, &[][..]),
+        (&changed.1, &["offers[].price.tax: other value"]),
+    ] {
         let cluster = Cluster::new();
-        let text = mirrored(&present.1, next, "mirror = { service = 'next', compare = true }");
+        let text = mirrored(
+            &present.1,
+            next,
+            "mirror = { service = 'next', compare = true }",
+        );
         let a = cluster.founder("a", "eu").with(&text).start().await;
-        let b = cluster.enrolled("b", "eu").with(&text).joins(&a).start().await;
+        let b = cluster
+            .enrolled("b", "eu")
+            .with(&text)
+            .joins(&a)
+            .start()
+            .await;
         all_see_all(&[&a, &b]).await;
         for item in 0..20 {
             let node = [&a, &b][item % 2];
             let coding = ["accept-encoding: gzip", "accept-encoding: identity"][item / 10];
-            assert_eq!(ask(node.main(), request(&format!("GET /stock/{item}"), &[coding], "")).await.status, 200);
+            assert_eq!(
+                ask(
+                    node.main(),
+                    request(&format!("GET /stock/{item}"), &[coding], "")
+                )
+                .await
+                .status,
+                200
+            );
         }
         let report = report(&b, "compared", 20, is_checked).await;
         assert_eq!(differences(&report, false), expected, "{report}");
-        let noise: Vec<_> = differences(&report, true).into_iter().filter(|it| !it.starts_with("second")).collect();
-        assert_eq!(noise, ["offers[].quote: other value", "served_at: other value"]);
+        let noise: Vec<_> = differences(&report, true)
+            .into_iter()
+            .filter(|it| !it.starts_with("second"))
+            .collect();
+        assert_eq!(
+            noise,
+            ["offers[].quote: other value", "served_at: other value"]
+        );
         assert_eq!(report["differences"][0]["requests"], 20);
     }
 }

@@ -12,7 +12,13 @@ const NAME: &str = "orders.test";
 
 /// A service whose one endpoint is [`NAME`] at the origin's port.
 fn named(servers: &str, origin: &Origin) -> String {
-    format!("{servers}{}", in_front_of(&format!("http://{NAME}:{}", origin.address.port()), "deadlines = { connect = \"5s\" }"))
+    format!(
+        "{servers}{}",
+        in_front_of(
+            &format!("http://{NAME}:{}", origin.address.port()),
+            "deadlines = { connect = \"5s\" }"
+        )
+    )
 }
 
 #[tokio::test]
@@ -50,7 +56,10 @@ async fn an_answer_that_is_too_long_for_a_datagram_is_fetched_over_tcp() {
 async fn silence_about_one_family_does_not_hide_the_other() {
     let origin = Origin::ok().await;
     let names = NameServer::start().await;
-    names.set(NAME, Says::NothingOnIpv6(Box::new(Says::addresses(30, &["127.0.0.1"]))));
+    names.set(
+        NAME,
+        Says::NothingOnIpv6(Box::new(Says::addresses(30, &["127.0.0.1"]))),
+    );
     let text = named(&names.keys(), &origin).replace("5s", "1s");
     let gateway = Gateway::start(&text).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
@@ -75,7 +84,11 @@ async fn a_server_that_is_down_leaves_it_to_the_next() {
     let origin = Origin::ok().await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(30, &["127.0.0.1"]));
-    let servers = format!("[node]\ndns = [\"{}\", \"{}\"]\n\n", unused_address(), names.address);
+    let servers = format!(
+        "[node]\ndns = [\"{}\", \"{}\"]\n\n",
+        unused_address(),
+        names.address
+    );
     let gateway = Gateway::start(&named(&servers, &origin)).await;
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 }
@@ -88,7 +101,10 @@ async fn a_reload_may_name_other_servers() {
     after.set(NAME, Says::addresses(30, &["127.0.0.1"]));
     let gateway = Gateway::start(&named(&before.keys(), &origin)).await;
     get(gateway.main(), "/").await.refuses(502, "E5020");
-    gateway.reload(&named(&after.keys(), &origin)).await.expect("the text is good");
+    gateway
+        .reload(&named(&after.keys(), &origin))
+        .await
+        .expect("the text is good");
     assert_eq!(get(gateway.main(), "/").await.status, 200);
 }
 
@@ -97,6 +113,11 @@ async fn a_name_with_an_address_of_each_family_is_reached_by_the_one_that_answer
     let origin = only_at("::1").await;
     let names = NameServer::start().await;
     names.set(NAME, Says::addresses(30, &["127.0.0.1", "::1"]));
-    let gateway = watched(&names.keys(), &format!("http://{NAME}:{}", origin.address.port()), "pool = { max_idle = 0 }").await;
+    let gateway = watched(
+        &names.keys(),
+        &format!("http://{NAME}:{}", origin.address.port()),
+        "pool = { max_idle = 0 }",
+    )
+    .await;
     assert_eq!(reached(&gateway).await, (1, true));
 }

@@ -19,17 +19,30 @@ async fn the_manuals_policy_decides_about_callers_with_a_token() {
         .replace("https://login.example.com", &issuer.url())
         // A busy machine may need longer than the default.
         .replace("protocol =", "timeout = \"10s\"\nprotocol =");
-    let gateway = Gateway::start(&format!("{written}[service.shop]\nendpoints = [\"{}\"]\n", origin.url())).await;
+    let gateway = Gateway::start(&format!(
+        "{written}[service.shop]\nendpoints = [\"{}\"]\n",
+        origin.url()
+    ))
+    .await;
     for (line, role, status) in [
         ("GET /orders", "guest", 200),
         ("DELETE /orders/7", "guest", 403),
         ("DELETE /%6frders/7", "clerk", 200),
         ("DELETE /users/7", "clerk", 403),
     ] {
-        let token = format!("authorization: Bearer {}", key.sign(&issuer.claims(json!({ "roles": [role] }))));
-        assert_eq!(call(&gateway, line, &[&token]).await.status, status, "{line} as {role}");
+        let token = format!(
+            "authorization: Bearer {}",
+            key.sign(&issuer.claims(json!({ "roles": [role] })))
+        );
+        assert_eq!(
+            call(&gateway, line, &[&token]).await.status,
+            status,
+            "{line} as {role}"
+        );
     }
-    call(&gateway, "GET /orders", &[]).await.refuses(401, "E4010");
+    call(&gateway, "GET /orders", &[])
+        .await
+        .refuses(401, "E4010");
     assert_eq!(origin.count(), 2);
 }
 
@@ -54,9 +67,21 @@ async fn only_a_result_of_opa_that_is_true_lets_a_caller_pass() {
     "#;
     let opa = Opa::start(POLICY).await;
     let origin = Origin::ok().await;
-    let text = |rule: &str| provider("opa", &format!("http://{}/v1/data/shop/{rule}", opa.address)) + &in_front_of(&origin.url(), "");
+    let text = |rule: &str| {
+        provider(
+            "opa",
+            &format!("http://{}/v1/data/shop/{rule}", opa.address),
+        ) + &in_front_of(&origin.url(), "")
+    };
     let gateway = Gateway::start(&text("no")).await;
-    for (rule, status) in [("no", 403), ("undefined", 403), ("without_verdict", 403), ("text", 503), ("names", 503), ("conflict", 503)] {
+    for (rule, status) in [
+        ("no", 403),
+        ("undefined", 403),
+        ("without_verdict", 403),
+        ("text", 503),
+        ("names", 503),
+        ("conflict", 503),
+    ] {
         gateway.reload(&text(rule)).await.expect("it is good");
         assert_eq!(get(gateway.main(), "/").await.status, status, "{rule}");
     }
@@ -64,10 +89,28 @@ async fn only_a_result_of_opa_that_is_true_lets_a_caller_pass() {
 
     gateway.reload(&text("told")).await.expect("it is good");
     let refused = get(gateway.main(), "/?user=bob").await;
-    assert_eq!((refused.status, refused.text().as_str()), (402, "pay first"));
-    let passed = call(&gateway, "GET /a?user=ann+lee", &["x-user: root", "cookie: a=1"]).await;
-    assert_eq!((passed.status, passed.fields.get("x-checked")), (200, Some("yes")));
+    assert_eq!(
+        (refused.status, refused.text().as_str()),
+        (402, "pay first")
+    );
+    let passed = call(
+        &gateway,
+        "GET /a?user=ann+lee",
+        &["x-user: root", "cookie: a=1"],
+    )
+    .await;
+    assert_eq!(
+        (passed.status, passed.fields.get("x-checked")),
+        (200, Some("yes"))
+    );
     let heard = origin.request().fields;
-    assert_eq!((heard.all("x-user"), heard.get("x-asked"), heard.get("cookie")), (vec!["ann"], Some("/a?user=ann+lee"), None));
+    assert_eq!(
+        (
+            heard.all("x-user"),
+            heard.get("x-asked"),
+            heard.get("cookie")
+        ),
+        (vec!["ann"], Some("/a?user=ann+lee"), None)
+    );
     assert_eq!(heard.get("x-route"), Some("all"));
 }

@@ -10,7 +10,13 @@ async fn the_tutorial_prints_what_it_shows() {
     assert_eq!(failed, ["wait $SERVICE", "shoal status"], "{printed}");
     let mut rest = printed.as_str();
     for shown in blocks("tutorial.md", "text") {
-        rest = rest.split_once(shown.trim_end()).unwrap_or_else(|| panic!("no `{shown}` in {printed}")).1;
+        rest = rest
+            .split_once(shown.trim_end())
+            .unwrap_or_else(|| panic!("no `{shown}` in {printed}"))
+            .1;
     }
-    assert!(rest.contains("\ntwo ") && !printed.contains("the shell has ended"), "{printed}");
+    assert!(
+        rest.contains("\ntwo ") && !printed.contains("the shell has ended"),
+        "{printed}"
+    );
 }

@@ -8,39 +8,66 @@ use shoal_tests::{
 };
 use std::{fs, net::SocketAddr, time::Duration};
 
-const ROUTES: &str = "[auth.keys]\ntype = 'api_key'\n[limit.many]\nrate = '10000/s'\nkey = 'client'\n\
+const ROUTES: &str = "[auth.keys]\ntype = 'api_key'\n[limit.many]\nrate = '10000/s'\n\
+                      key = 'client'\n\
                       [[route]]\nmatch = '/'\nlimit = 'many'\nrespond = { status = 204 }\n";
 
 async fn shoal(node: &ProcessNode, line: &str) -> (i32, String) {
-    node.ask(&Release::current(), &line.split(' ').collect::<Vec<_>>()).await
+    node.ask(&Release::current(), &line.split(' ').collect::<Vec<_>>())
+        .await
 }
 
 async fn says(node: &ProcessNode, line: &str, code: i32, part: &str) {
     let (ended, said) = shoal(node, line).await;
-    assert!(ended == code && said.contains(part), "{line}: {ended}: {said}");
+    assert!(
+        ended == code && said.contains(part),
+        "{line}: {ended}: {said}"
+    );
 }
 
 async fn until_says(node: &ProcessNode, line: &str, part: &str) {
-    let found = look_for(Duration::from_secs(60), async || shoal(node, line).await.1.contains(part).then_some(())).await;
+    let found = look_for(Duration::from_secs(60), async || {
+        shoal(node, line).await.1.contains(part).then_some(())
+    })
+    .await;
     assert!(found.is_some(), "{line}: {}", shoal(node, line).await.1);
 }
 
 async fn status_of(key: &str, node: SocketAddr) -> u16 {
-    ask(node, request("GET /", &[&format!("x-api-key: {key}")], "")).await.status
+    ask(node, request("GET /", &[&format!("x-api-key: {key}")], ""))
+        .await
+        .status
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_request() {
     let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let [mut a, mut b, mut c, mut copy] =
-        [(201, "a"), (202, "b"), (203, "c"), (204, "copy")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
+    let [mut a, mut b, mut c, mut copy] = [(201, "a"), (202, "b"), (203, "c"), (204, "copy")]
+        .map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
     a.run(&current, &["cluster", "init"]).await;
     a.start(&current, None).await;
-    b.start(&current, Some(&a.run(&current, &["cluster", "token"]).await)).await;
-    c.start(&current, Some(&a.run(&current, &["cluster", "token", "--signer"]).await)).await;
+    b.start(
+        &current,
+        Some(&a.run(&current, &["cluster", "token"]).await),
+    )
+    .await;
+    c.start(
+        &current,
+        Some(&a.run(&current, &["cluster", "token", "--signer"]).await),
+    )
+    .await;
     until_says(&b, "status", "3 nodes").await;
-    let make = async |client| a.order("POST /apikeys?wait=cluster", &format!(r#"{{"client":"{client}"}}"#)).await.json()["key"].take();
-    let [busy, idle] = [make("busy").await, make("idle").await].map(|key| key.as_str().expect("a key").to_string());
+    let make = async |client| {
+        a.order(
+            "POST /apikeys?wait=cluster",
+            &format!(r#"{{"client":"{client}"}}"#),
+        )
+        .await
+        .json()["key"]
+            .take()
+    };
+    let [busy, idle] = [make("busy").await, make("idle").await]
+        .map(|key| key.as_str().expect("a key").to_string());
     let (nodes, key) = ([a.main(), b.main()], busy.clone());
     let load = tokio::spawn(async move {
         for node in nodes.into_iter().cycle() {
@@ -52,50 +79,114 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
     says(&b, "cluster rotate hash", 1, "quotas are refilled").await;
     says(&b, "cluster rotate hash --yes", 0, "is complete").await;
     says(&c, "cluster rotate token --yes", 0, "is complete").await;
-    fs::write(folder.path().join("keys.csv"), "key,client\na-key-of-another-gateway,old\n").expect("a file");
+    fs::write(
+        folder.path().join("keys.csv"),
+        "key,client\na-key-of-another-gateway,old\n",
+    )
+    .expect("a file");
     says(&a, "keys import keys.csv --source old", 0, "1 new").await;
     says(&a, "cluster rotate pepper --yes", 0, "--drop-credentials 3").await;
     says(&a, "keys import keys.csv --source old", 0, "").await;
-    assert_eq!(a.order("GET /v1/apikeys?client=old", "").await.json()["items"].as_array().map(Vec::len), Some(1), "it keeps its id");
+    assert_eq!(
+        a.order("GET /v1/apikeys?client=old", "").await.json()["items"]
+            .as_array()
+            .map(Vec::len),
+        Some(1),
+        "it keeps its id"
+    );
 
     let stolen_token = c.run(&current, &["cluster", "token"]).await;
     says(&c, "cluster lock-out c --yes", 1, "another member").await;
     says(&b, "cluster lock-out d --yes", 1, "--no-signer").await;
     says(&b, "cluster lock-out c --yes", 1, "--root-key").await;
-    says(&b, "cluster lock-out c --yes --root-key a/cluster-root.key", 0, "c is locked out at b, a").await;
+    says(
+        &b,
+        "cluster lock-out c --yes --root-key a/cluster-root.key",
+        0,
+        "c is locked out at b, a",
+    )
+    .await;
     says(&a, "cluster lock-out c --yes", 0, "c is locked out at a, b").await;
     eventually("c is not ready", async || !is_ready(c.main()).await).await;
 
     copy.launch(&current, Some(&stolen_token));
-    until("the refusal of the token", || copy.logged().contains("does not let this node in")).await;
+    until("the refusal of the token", || {
+        copy.logged().contains("does not let this node in")
+    })
+    .await;
     copy.kill().await;
     // A restore signs a certificate for the new name with the stolen CA.
-    let [backup, passphrase] = ["backup", "passphrase"].map(|name| folder.path().join(name).display().to_string());
+    let [backup, passphrase] =
+        ["backup", "passphrase"].map(|name| folder.path().join(name).display().to_string());
     fs::write(&passphrase, "seven quiet herons").expect("a file");
-    c.run(&current, &["backup", "--to", &backup, "--passphrase-file", &passphrase]).await;
+    c.run(
+        &current,
+        &["backup", "--to", &backup, "--passphrase-file", &passphrase],
+    )
+    .await;
     fs::remove_dir_all(copy.folder()).expect("its state");
     copy = ProcessNode::new(folder.path(), 204, "copy", ROUTES);
-    copy.run(&current, &["restore", &backup, "--passphrase-file", &passphrase]).await;
+    copy.run(
+        &current,
+        &["restore", &backup, "--passphrase-file", &passphrase],
+    )
+    .await;
     c.kill().await;
     copy.launch(&current, None);
-    until("the refusal of the copy", || copy.logged().contains("our certificate is locked out")).await;
+    until("the refusal of the copy", || {
+        copy.logged().contains("our certificate is locked out")
+    })
+    .await;
     until_says(&a, "status", "all is well: 2 nodes").await;
 
     until_says(&b, "cluster rotate pepper", "need the old pepper: 1\n").await;
     says(&b, "cluster rotate pepper --yes", 1, "idle").await;
-    says(&b, "keyring rotate pepper --everywhere -c b/shoal.toml", 1, "idle").await;
-    says(&b, "cluster rotate pepper --yes --drop-credentials 2", 1, "not 2").await;
-    says(&b, "cluster rotate pepper --yes --drop-credentials 1", 0, "is complete").await;
+    says(
+        &b,
+        "keyring rotate pepper --everywhere -c b/shoal.toml",
+        1,
+        "idle",
+    )
+    .await;
+    says(
+        &b,
+        "cluster rotate pepper --yes --drop-credentials 2",
+        1,
+        "not 2",
+    )
+    .await;
+    says(
+        &b,
+        "cluster rotate pepper --yes --drop-credentials 1",
+        0,
+        "is complete",
+    )
+    .await;
     load.abort();
-    assert!(load.await.is_err_and(|ended| ended.is_cancelled()), "a request has failed");
+    assert!(
+        load.await.is_err_and(|ended| ended.is_cancelled()),
+        "a request has failed"
+    );
 
     b.stop().await;
     says(&a, "cluster rotate hash --yes", 1, "b has not confirmed").await;
     a.kill().await;
     a.start(&current, None).await;
-    assert_eq!([status_of(&busy, a.main()).await, status_of(&idle, a.main()).await], [204, 401]);
+    assert_eq!(
+        [
+            status_of(&busy, a.main()).await,
+            status_of(&idle, a.main()).await
+        ],
+        [204, 401]
+    );
     assert_eq!(status_of("a-key-of-another-gateway", a.main()).await, 204);
-    says(&a, "keys revoke a-key-of-another-gateway --accept-missing", 0, "revoked").await;
+    says(
+        &a,
+        "keys revoke a-key-of-another-gateway --accept-missing",
+        0,
+        "revoked",
+    )
+    .await;
     assert_eq!(status_of("a-key-of-another-gateway", a.main()).await, 401);
     says(&a, "cluster rotate token --yes", 1, "b has not confirmed").await;
     says(&a, "cluster lock-out c", 7, "not confirmed by b").await;
@@ -104,29 +195,47 @@ async fn all_secrets_are_rotated_and_a_signer_is_locked_out_without_a_failed_req
 #[tokio::test(flavor = "multi_thread")]
 async fn beside_a_node_of_a_release_without_them_both_commands_refuse() {
     let (current, folder) = (Release::current(), tempfile::tempdir().expect("a folder"));
-    let [mut new, mut old] = [(211, "new"), (212, "old")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
+    let [mut new, mut old] = [(211, "new"), (212, "old")]
+        .map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
     new.run(&current, &["cluster", "init"]).await;
     new.start(&current, None).await;
-    old.start(&Release::before_documents(), Some(&new.run(&current, &["cluster", "token"]).await)).await;
+    old.start(
+        &Release::before_documents(),
+        Some(&new.run(&current, &["cluster", "token"]).await),
+    )
+    .await;
     until_says(&new, "status", "2 nodes").await;
-    for line in ["cluster rotate token --yes", "cluster lock-out other --no-signer --yes"] {
+    for line in [
+        "cluster rotate token --yes",
+        "cluster lock-out other --no-signer --yes",
+    ] {
         says(&new, line, 1, "the release of old is too old").await;
         says(&old, line, 1, "is too old for this command").await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rotations_and_lock_outs() {
+async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rotations_and_lock_outs()
+ {
     let folder = tempfile::tempdir().expect("a folder");
-    let [mut new, mut old, mut third] =
-        [(71, "new"), (72, "old"), (73, "third")].map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
+    let [mut new, mut old, mut third] = [(71, "new"), (72, "old"), (73, "third")]
+        .map(|(at, name)| ProcessNode::new(folder.path(), at, name, ROUTES));
     let current = Release::current();
     let previous = Release::previous();
 
     new.run(&current, &["cluster", "init"]).await;
     new.start(&current, None).await;
-    old.start(&previous, Some(&new.run(&current, &["cluster", "token"]).await)).await;
-    third.start(&previous, Some(&new.run(&current, &["cluster", "token"]).await)).await;
+    old.start(
+        &previous,
+        Some(&new.run(&current, &["cluster", "token"]).await),
+    )
+    .await;
+    third
+        .start(
+            &previous,
+            Some(&new.run(&current, &["cluster", "token"]).await),
+        )
+        .await;
     for node in [&new, &old] {
         until_says(node, "status", "3 nodes").await;
     }
@@ -134,6 +243,12 @@ async fn members_of_this_release_and_of_the_previous_one_follow_each_others_rota
     says(&new, "cluster rotate hash --yes", 0, "is complete").await;
     says(&old, "cluster rotate token --yes", 0, "is complete").await;
 
-    says(&new, "cluster lock-out third --yes", 0, "third is locked out at new, old").await;
+    says(
+        &new,
+        "cluster lock-out third --yes",
+        0,
+        "third is locked out at new, old",
+    )
+    .await;
     eventually("third is not ready", async || !is_ready(third.main()).await).await;
 }

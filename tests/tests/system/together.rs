@@ -10,5 +10,11 @@ use shoal_tests::peers::Peer;
 async fn processor(keys: &str) -> (Peer, String) {
     let (peer, port, _) = python_processor().await;
     let service = format!("[service.mask]\nendpoints = ['h2c://127.0.0.1:{port}']\n");
-    (peer, format!("{service}[processor.mask]\nservice = 'mask'\nprotocol = 'ext_proc'\ntimeout = '1m'\n{keys}\n"))
+    (
+        peer,
+        format!(
+            "{service}[processor.mask]\nservice = 'mask'\nprotocol = 'ext_proc'\ntimeout = '1m'\n\
+             {keys}\n"
+        ),
+    )
 }

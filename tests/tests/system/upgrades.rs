@@ -20,7 +20,9 @@ const LIMIT: u64 = 30;
 const QUOTA: u64 = 30;
 
 fn routes(endpoint: &str) -> String {
-    let route = |path: &str, limit: &str| format!("[[route]]\nmatch = \"{path}\"\nservice = \"up\"\n{limit}\n");
+    let route = |path: &str, limit: &str| {
+        format!("[[route]]\nmatch = \"{path}\"\nservice = \"up\"\n{limit}\n")
+    };
     format!(
         "[auth.partner]\ntype = \"api_key\"\n[service.up]\nendpoints = [\"{endpoint}\"]\n\
          [limit.hourly]\nrate = \"{LIMIT}/h\"\nburst = {LIMIT}\nkey = \"client\"\n\
@@ -32,7 +34,11 @@ fn routes(endpoint: &str) -> String {
 }
 
 async fn call(address: SocketAddr, path: &str, key: &str) -> Answer {
-    ask(address, request(&format!("GET {path}"), &[&format!("x-api-key: {key}")], "")).await
+    ask(
+        address,
+        request(&format!("GET {path}"), &[&format!("x-api-key: {key}")], ""),
+    )
+    .await
 }
 
 /// Looks which nodes are ready, as a load balancer does, and sends callers to no others.
@@ -51,7 +57,11 @@ impl Balancer {
     }
 
     fn ready(&self) -> Vec<SocketAddr> {
-        self.nodes.iter().filter(|(_, ready)| ready.load(Relaxed)).map(|(address, _)| *address).collect()
+        self.nodes
+            .iter()
+            .filter(|(_, ready)| ready.load(Relaxed))
+            .map(|(address, _)| *address)
+            .collect()
     }
 
     async fn look(self: Arc<Self>) {
@@ -71,10 +81,14 @@ impl Balancer {
             let address = ready[sent % ready.len()];
             let mut caller = Caller::connect(address).await;
             for _ in 0..10 {
-                let answer = caller.ask(request("GET /free", &[&format!("x-api-key: {key}")], "")).await;
+                let answer = caller
+                    .ask(request("GET /free", &[&format!("x-api-key: {key}")], ""))
+                    .await;
                 assert_eq!(answer.status, 200, "{address}: {}", answer.text());
                 sent += 1;
-                if answer.fields.get("connection") == Some("close") || !self.ready().contains(&address) {
+                if answer.fields.get("connection") == Some("close")
+                    || !self.ready().contains(&address)
+                {
                     break;
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -88,7 +102,11 @@ impl Balancer {
         while self.goes_on() {
             for address in self.ready() {
                 let answer = call(address, "/limited", &key).await;
-                assert!([200, 429].contains(&answer.status), "{address}: {}", answer.text());
+                assert!(
+                    [200, 429].contains(&answer.status),
+                    "{address}: {}",
+                    answer.text()
+                );
                 if answer.status == 200 {
                     self.admitted.fetch_add(1, Relaxed);
                     self.refused_in_a_row.store(0, Relaxed);
@@ -103,7 +121,12 @@ impl Balancer {
 
 /// Makes a key, and returns its id with it.
 async fn make(node: &ProcessNode, client: &str) -> (String, String) {
-    let made = node.order("POST /apikeys?wait=cluster", &json!({ "client": client }).to_string()).await;
+    let made = node
+        .order(
+            "POST /apikeys?wait=cluster",
+            &json!({ "client": client }).to_string(),
+        )
+        .await;
     assert_eq!(made.status, 201, "{}: {}", node.name, made.text());
     let made = made.json();
     let word = |name: &str| made[name].as_str().expect("a word").to_string();
@@ -112,17 +135,26 @@ async fn make(node: &ProcessNode, client: &str) -> (String, String) {
 
 async fn until_answered(nodes: &[ProcessNode], key: &str, status: u16) {
     for node in nodes {
-        eventually(&format!("{status} of {}", node.name), async || call(node.main(), "/free", key).await.status == status).await;
+        eventually(&format!("{status} of {}", node.name), async || {
+            call(node.main(), "/free", key).await.status == status
+        })
+        .await;
     }
 }
 
 /// Waits until all nodes know what was used of the quota.
 async fn until_counted(nodes: &[ProcessNode], used: u64) {
     for node in nodes {
-        eventually(&format!("a quota of which {used} are used, on {}", node.name), async || {
-            let page = node.order("GET /ratelimit/status?limit=monthly&key=acme", "").await.json();
-            page["cluster"]["admitted"] == used && page["remaining"] == QUOTA - used
-        })
+        eventually(
+            &format!("a quota of which {used} are used, on {}", node.name),
+            async || {
+                let page = node
+                    .order("GET /ratelimit/status?limit=monthly&key=acme", "")
+                    .await
+                    .json();
+                page["cluster"]["admitted"] == used && page["remaining"] == QUOTA - used
+            },
+        )
         .await;
     }
 }
@@ -133,7 +165,8 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     let origin = Origin::ok().await;
     let folder = tempfile::tempdir().expect("a folder");
     let rest = routes(&origin.url());
-    let mut nodes = [(1, "a"), (2, "b"), (3, "c")].map(|(number, name)| ProcessNode::new(folder.path(), number, name, &rest));
+    let mut nodes = [(1, "a"), (2, "b"), (3, "c")]
+        .map(|(number, name)| ProcessNode::new(folder.path(), number, name, &rest));
     nodes[0].run(&previous, &["cluster", "init"]).await;
     nodes[0].start(&previous, None).await;
     for joining in 1..3 {
@@ -148,7 +181,10 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     }
     until_counted(&nodes, used).await;
 
-    let addresses = nodes.iter().map(|node| (node.main(), AtomicBool::new(true))).collect();
+    let addresses = nodes
+        .iter()
+        .map(|node| (node.main(), AtomicBool::new(true)))
+        .collect();
     let balancer = Arc::new(Balancer {
         nodes: addresses,
         is_over: AtomicBool::new(false),
@@ -157,21 +193,34 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     });
     let looking = tokio::spawn(balancer.clone().look());
     let insisting = tokio::spawn(balancer.clone().insist(key.clone()));
-    let sending: Vec<_> = (0..3).map(|_| tokio::spawn(balancer.clone().send(key.clone()))).collect();
+    let sending: Vec<_> = (0..3)
+        .map(|_| tokio::spawn(balancer.clone().send(key.clone())))
+        .collect();
     // Twice by each node. A request that comes while the nodes compare what they have counted may be refused early.
-    until("a limit that is used up", || balancer.refused_in_a_row.load(Relaxed) >= 6).await;
+    until("a limit that is used up", || {
+        balancer.refused_in_a_row.load(Relaxed) >= 6
+    })
+    .await;
     let first = balancer.admitted.load(Relaxed);
-    assert!((LIMIT * 8 / 10..=LIMIT * 12 / 10).contains(&first), "a limit of {LIMIT} has admitted {first}");
+    assert!(
+        (LIMIT * 8 / 10..=LIMIT * 12 / 10).contains(&first),
+        "a limit of {LIMIT} has admitted {first}"
+    );
 
     for upgraded in 0..3 {
         nodes[upgraded].stop().await;
         nodes[upgraded].start(&current, None).await;
         until_counted(&nodes, used).await;
         // Made by one release and revoked by the other, as long as there are two.
-        for (by, other) in [(upgraded, (upgraded + 1) % 3), ((upgraded + 1) % 3, upgraded)] {
+        for (by, other) in [
+            (upgraded, (upgraded + 1) % 3),
+            ((upgraded + 1) % 3, upgraded),
+        ] {
             let (id, made) = make(&nodes[by], "guest").await;
             until_answered(&nodes, &made, 200).await;
-            let revoked = nodes[other].order(&format!("DELETE /v1/apikeys/{id}?wait=cluster"), "").await;
+            let revoked = nodes[other]
+                .order(&format!("DELETE /v1/apikeys/{id}?wait=cluster"), "")
+                .await;
             assert_eq!(revoked.status, 200, "{}", revoked.text());
             until_answered(&nodes, &made, 401).await;
         }
@@ -191,7 +240,10 @@ async fn a_cluster_is_upgraded_node_by_node_and_callers_notice_nothing() {
     let admitted = balancer.admitted.load(Relaxed);
     assert!(
         admitted < 2 * LIMIT,
-        "a limit of {LIMIT} has admitted {admitted}: a node that starts may admit some until it hears the others"
+        "a limit of {LIMIT} has admitted {admitted}: a node that starts may admit some until it \
+         hears the others"
     );
-    call(nodes[0].main(), "/limited", &key).await.refuses(429, "E4290");
+    call(nodes[0].main(), "/limited", &key)
+        .await
+        .refuses(429, "E4290");
 }

@@ -15,11 +15,17 @@ const REQUESTS: usize = 50;
 #[tokio::test]
 async fn workers_share_a_pool_within_its_bound_and_each_caller_gets_its_own_answers() {
     let release = Release::current();
-    let (folder, h1, h2) = (tempfile::tempdir().expect("a folder"), Origin::echo().await, H2Origin::start().await);
+    let (folder, h1, h2) = (
+        tempfile::tempdir().expect("a folder"),
+        Origin::echo().await,
+        H2Origin::start().await,
+    );
     let text = format!(
-        "[service.h1]\nendpoints = [\"{}\"]\npool.max_connections = 2\ndeadlines.connect = \"20s\"\n\
+        "[service.h1]\nendpoints = [\"{}\"]\npool.max_connections = 2\n\
+         deadlines.connect = \"20s\"\n\
          [service.h2]\nendpoints = [\"http://{}\"]\nprotocol = \"h2\"\n\
-         [[route]]\nmatch = \"/h1\"\nservice = \"h1\"\n[[route]]\nmatch = \"/h2\"\nservice = \"h2\"\n",
+         [[route]]\nmatch = \"/h1\"\nservice = \"h1\"\n[[route]]\nmatch = \"/h2\"\n\
+         service = \"h2\"\n",
         h1.url(),
         h2.address
     );
@@ -30,12 +36,25 @@ async fn workers_share_a_pool_within_its_bound_and_each_caller_gets_its_own_answ
     let main = node.main();
     let call = async |caller: usize| {
         let (mut plain, mut streams) = (Caller::connect(main).await, H2Caller::connect(main).await);
-        for (number, path) in ["/h1", "/h2"].into_iter().cycle().take(REQUESTS).enumerate() {
+        for (number, path) in ["/h1", "/h2"]
+            .into_iter()
+            .cycle()
+            .take(REQUESTS)
+            .enumerate()
+        {
             let body = format!("{caller} {number}");
             let length = format!("content-length: {}", body.len());
-            let answer = plain.ask(request(&format!("POST {path}"), &[&length], &body)).await;
+            let answer = plain
+                .ask(request(&format!("POST {path}"), &[&length], &body))
+                .await;
             assert_eq!((answer.status, answer.text()), (200, body.clone()));
-            let reply = streams.send(http2::request(Method::POST, path).body(http2::full(body.clone())).expect("a request")).await;
+            let reply = streams
+                .send(
+                    http2::request(Method::POST, path)
+                        .body(http2::full(body.clone()))
+                        .expect("a request"),
+                )
+                .await;
             assert_eq!(reply.text(), body);
         }
     };

@@ -3,7 +3,10 @@
 //!
 //! Exceptions stand in the table beside the rule, with their reason.
 
-#![expect(clippy::disallowed_methods, reason = "reading the tree is what this test is for")]
+#![expect(
+    clippy::disallowed_methods,
+    reason = "reading the tree is what this test is for"
+)]
 
 #[path = "tidy/builds.rs"]
 mod builds;
@@ -33,25 +36,70 @@ struct Row {
 }
 
 /// The crates for waiting, chance and I/O.
-const RUNTIME: &[&str] =
-    &["tokio", "ractor", "hyper", "hyper-util", "tonic", "chitchat", "rand", "redis", "rustls", "tokio-rustls", "turmoil", "libc"];
+const RUNTIME: &[&str] = &[
+    "tokio",
+    "ractor",
+    "hyper",
+    "hyper-util",
+    "tonic",
+    "chitchat",
+    "rand",
+    "redis",
+    "rustls",
+    "tokio-rustls",
+    "turmoil",
+    "libc",
+];
 
 const CRATES: &[Row] = &[
-    Row { folder: "proto", ours: &[], never: &["hyper", "ractor", "chitchat", "turmoil"] },
-    Row { folder: "config", ours: &[], never: RUNTIME },
-    Row { folder: "config/translate", ours: &["config"], never: RUNTIME },
+    Row {
+        folder: "proto",
+        ours: &[],
+        never: &["hyper", "ractor", "chitchat", "turmoil"],
+    },
+    Row {
+        folder: "config",
+        ours: &[],
+        never: RUNTIME,
+    },
+    Row {
+        folder: "config/translate",
+        ours: &["config"],
+        never: RUNTIME,
+    },
     Row {
         folder: "cluster",
         ours: &["config", "proto"],
         // hyper-util only for its adapter between tokio's streams and those that tonic wants.
-        never: &["ractor", "hyper", "rustls", "tokio-rustls", "turmoil", "libc"],
+        never: &[
+            "ractor",
+            "hyper",
+            "rustls",
+            "tokio-rustls",
+            "turmoil",
+            "libc",
+        ],
     },
     Row {
         folder: "actors",
         ours: &["config", "cluster"],
-        never: &["hyper", "hyper-util", "tonic", "chitchat", "rustls", "tokio-rustls", "socket2", "turmoil", "libc"],
+        never: &[
+            "hyper",
+            "hyper-util",
+            "tonic",
+            "chitchat",
+            "rustls",
+            "tokio-rustls",
+            "socket2",
+            "turmoil",
+            "libc",
+        ],
     },
-    Row { folder: "node/api", ours: &["config"], never: RUNTIME },
+    Row {
+        folder: "node/api",
+        ours: &["config"],
+        never: RUNTIME,
+    },
     Row {
         folder: "node/data_plane",
         ours: &["config", "cluster", "actors", "proto", "api"],
@@ -59,21 +107,51 @@ const CRATES: &[Row] = &[
     },
     Row {
         folder: "node",
-        ours: &["config", "translate", "cluster", "actors", "api", "data_plane"],
+        ours: &[
+            "config",
+            "translate",
+            "cluster",
+            "actors",
+            "api",
+            "data_plane",
+        ],
         never: &["chitchat", "turmoil", "libc"],
     },
     Row {
         folder: "simulations",
-        ours: &["config", "translate", "cluster", "actors", "proto", "data_plane", "node"],
+        ours: &[
+            "config",
+            "translate",
+            "cluster",
+            "actors",
+            "proto",
+            "data_plane",
+            "node",
+        ],
         never: &["socket2", "chitchat"],
     },
-    Row { folder: "tests", ours: &["config", "cluster", "data_plane", "node", "proto"], never: &["ractor", "chitchat", "turmoil", "libc"] },
-    Row { folder: "tests/tidy", ours: &[], never: &[] },
+    Row {
+        folder: "tests",
+        ours: &["config", "cluster", "data_plane", "node", "proto"],
+        never: &["ractor", "chitchat", "turmoil", "libc"],
+    },
+    Row {
+        folder: "tests/tidy",
+        ours: &[],
+        never: &[],
+    },
 ];
 
 /// The crates whose files must not wait, and the names of files in them that may.
 const PURE: &[&str] = &["config/", "cluster/", "actors/"];
-const SHELLS: &[&str] = &["gossip.rs", "peers.rs", "store.rs", "redis.rs", "actor.rs", "world.rs"];
+const SHELLS: &[&str] = &[
+    "gossip.rs",
+    "peers.rs",
+    "store.rs",
+    "redis.rs",
+    "actor.rs",
+    "world.rs",
+];
 /// Further files that may wait, in folders of decision modules.
 const SHELL_PARTS: &[&str] = &[
     "actors/tests/actor/",
@@ -101,29 +179,73 @@ const LINES_MAX: usize = 1_100;
 const LONG: &[&str] = &[];
 
 /// Module names that say nothing about their content.
-const EMPTY_NAMES: &[&str] =
-    &["core", "common", "types", "type", "util", "utils", "model", "models", "shared", "manager", "helper", "helpers", "misc"];
+const EMPTY_NAMES: &[&str] = &[
+    "core", "common", "types", "type", "util", "utils", "model", "models", "shared", "manager",
+    "helper", "helpers", "misc",
+];
 
 /// The files that may write status codes. All others pass on or compare what an endpoint or `rejection.rs` decided.
 const STATUS_CODES: &[(&str, &str)] = &[
-    ("node/data_plane/src/request/rejection", "the one list of what shoal answers by itself"),
+    (
+        "node/data_plane/src/request/rejection",
+        "the one list of what shoal answers by itself",
+    ),
     (
         "node/data_plane/src/membership/cluster_node/peer_handler.rs",
         "a peer is told that a member is not reached, in the words of the admin API",
     ),
-    ("node/data_plane/src/request/transform.rs", "fixed answers have the status that the operator wrote"),
-    ("node/data_plane/src/request/answer/redirect.rs", "redirects have the status that the operator wrote"),
-    ("node/data_plane/src/request/answer/token_service/oauth_error.rs", "clients of OAuth are answered as its standard says"),
-    ("node/data_plane/src/live/auth/external.rs", "has the statuses for refusals of an external service that chooses none"),
-    ("node/data_plane/src/request/features/cors.rs", "a browser that asks whether it may is answered 204"),
-    ("node/data_plane/src/request/answer/enqueue.rs", "a request that is stored is answered 202"),
-    ("node/data_plane/src/request/answer/account.rs", "a new key is answered 201"),
-    ("node/data_plane/src/request/features/cache/respond.rs", "a stored response answers conditions and ranges"),
-    ("node/data_plane/src/request/answer/files.rs", "a file answers conditions and ranges"),
-    ("node/data_plane/src/protocol/transcoding/status.rs", "the codes of gRPC have statuses that its authors chose"),
-    ("node/data_plane/src/protocol/incoming_body.rs", "a caller of HTTP/2 that waits for leave to send its body is told to go on"),
-    ("node/data_plane/src/request/answer/listener_paths.rs", "answers health probes on a listener that serves them"),
-    ("node/src/admin", "an API of its own, with answers of its own"),
+    (
+        "node/data_plane/src/request/transform.rs",
+        "fixed answers have the status that the operator wrote",
+    ),
+    (
+        "node/data_plane/src/request/answer/redirect.rs",
+        "redirects have the status that the operator wrote",
+    ),
+    (
+        "node/data_plane/src/request/answer/token_service/oauth_error.rs",
+        "clients of OAuth are answered as its standard says",
+    ),
+    (
+        "node/data_plane/src/live/auth/external.rs",
+        "has the statuses for refusals of an external service that chooses none",
+    ),
+    (
+        "node/data_plane/src/request/features/cors.rs",
+        "a browser that asks whether it may is answered 204",
+    ),
+    (
+        "node/data_plane/src/request/answer/enqueue.rs",
+        "a request that is stored is answered 202",
+    ),
+    (
+        "node/data_plane/src/request/answer/account.rs",
+        "a new key is answered 201",
+    ),
+    (
+        "node/data_plane/src/request/features/cache/respond.rs",
+        "a stored response answers conditions and ranges",
+    ),
+    (
+        "node/data_plane/src/request/answer/files.rs",
+        "a file answers conditions and ranges",
+    ),
+    (
+        "node/data_plane/src/protocol/transcoding/status.rs",
+        "the codes of gRPC have statuses that its authors chose",
+    ),
+    (
+        "node/data_plane/src/protocol/incoming_body.rs",
+        "a caller of HTTP/2 that waits for leave to send its body is told to go on",
+    ),
+    (
+        "node/data_plane/src/request/answer/listener_paths.rs",
+        "answers health probes on a listener that serves them",
+    ),
+    (
+        "node/src/admin",
+        "an API of its own, with answers of its own",
+    ),
     ("tests/", "compares what came back"),
     ("simulations/", "compares what came back"),
 ];
@@ -162,19 +284,32 @@ const TOP_LEVEL: &[&str] = &[
 ];
 
 /// Folders of machines that the project was built on; written apart so that this file passes its own rule.
-const MACHINE_PATHS: &[&str] = &[concat!("/wo", "rk/"), concat!("/ro", "ot/"), concat!("/fa", "rm/")];
+const MACHINE_PATHS: &[&str] = &[
+    concat!("/wo", "rk/"),
+    concat!("/ro", "ot/"),
+    concat!("/fa", "rm/"),
+];
 
 #[test]
 fn each_crate_imports_only_what_its_row_allows() {
     let mut found = Vec::new();
     for row in CRATES {
         for (name, package) in imports(row.folder) {
-            let ours = CRATES.iter().find(|other| package == package_of(other.folder));
+            let ours = CRATES
+                .iter()
+                .find(|other| package == package_of(other.folder));
             match ours.and_then(|other| other.folder.rsplit('/').next()) {
-                Some(other) if !row.ours.contains(&other) => found.push(format!("{} imports {other}", row.folder)),
-                Some(other) if name != other => found.push(format!("{} calls {package} `{name}`, not `{other}`", row.folder)),
+                Some(other) if !row.ours.contains(&other) => {
+                    found.push(format!("{} imports {other}", row.folder))
+                }
+                Some(other) if name != other => found.push(format!(
+                    "{} calls {package} `{name}`, not `{other}`",
+                    row.folder
+                )),
                 Some(_) => {}
-                None if row.never.contains(&package.as_str()) => found.push(format!("{} imports {package}", row.folder)),
+                None if row.never.contains(&package.as_str()) => {
+                    found.push(format!("{} imports {package}", row.folder))
+                }
                 None => {}
             }
         }
@@ -185,8 +320,12 @@ fn each_crate_imports_only_what_its_row_allows() {
 #[test]
 fn every_member_has_a_row_and_every_row_is_a_member() {
     let workspace = manifest("Cargo.toml");
-    let members: BTreeSet<&str> =
-        workspace["workspace"]["members"].as_array().expect("the workspace lists its members").iter().filter_map(|m| m.as_str()).collect();
+    let members: BTreeSet<&str> = workspace["workspace"]["members"]
+        .as_array()
+        .expect("the workspace lists its members")
+        .iter()
+        .filter_map(|m| m.as_str())
+        .collect();
     assert_eq!(members, CRATES.iter().map(|row| row.folder).collect());
 }
 
@@ -194,7 +333,9 @@ fn every_member_has_a_row_and_every_row_is_a_member() {
 fn only_named_shells_wait() {
     let mut found = Vec::new();
     for file in rust().filter(|file| PURE.iter().any(|pure| file.path.starts_with(pure))) {
-        if SHELLS.contains(&file.name()) || SHELL_PARTS.iter().any(|part| file.path.starts_with(part)) {
+        if SHELLS.contains(&file.name())
+            || SHELL_PARTS.iter().any(|part| file.path.starts_with(part))
+        {
             continue;
         }
         for (number, line) in numbered(&code(&file.text)) {
@@ -204,7 +345,13 @@ fn only_named_shells_wait() {
             }
         }
     }
-    none(found, &format!("a decision module takes the time as an argument and never waits; these files may: {}", SHELLS.join(", ")));
+    none(
+        found,
+        &format!(
+            "a decision module takes the time as an argument and never waits; these files may: {}",
+            SHELLS.join(", ")
+        ),
+    );
 }
 
 #[test]
@@ -220,8 +367,17 @@ fn a_long_file_is_on_the_list() {
             }
         }
     }
-    found.extend(LONG.iter().filter(|path| !long.contains(**path)).map(|path| format!("{path} is on the list and is not long")));
-    none(found, &format!("past {LINES_MAX} lines there is a noun hiding: find it, or list the file with a reason"));
+    found.extend(
+        LONG.iter()
+            .filter(|path| !long.contains(**path))
+            .map(|path| format!("{path} is on the list and is not long")),
+    );
+    none(
+        found,
+        &format!(
+            "past {LINES_MAX} lines there is a noun hiding: find it, or list the file with a reason"
+        ),
+    );
 }
 
 #[test]
@@ -229,7 +385,11 @@ fn nothing_has_an_empty_name() {
     let mut found = Vec::new();
     for file in rust() {
         let parts = file.path.trim_end_matches(".rs").split('/');
-        found.extend(parts.filter(|part| EMPTY_NAMES.contains(part)).map(|part| format!("{} is called `{part}`", file.path)));
+        found.extend(
+            parts
+                .filter(|part| EMPTY_NAMES.contains(part))
+                .map(|part| format!("{} is called `{part}`", file.path)),
+        );
         for (number, line) in numbered(&code(&file.text)) {
             let mut before = "";
             for word in words(line) {
@@ -237,7 +397,11 @@ fn nothing_has_an_empty_name() {
                     found.push(format!("{}:{number} declares `mod {word}`", file.path));
                 }
                 let declares = ["struct", "enum", "trait", "type"].contains(&before);
-                if declares && ["Manager", "Helper", "Util", "Utils"].iter().any(|tail| word.ends_with(tail)) {
+                if declares
+                    && ["Manager", "Helper", "Util", "Utils"]
+                        .iter()
+                        .any(|tail| word.ends_with(tail))
+                {
                     found.push(format!("{}:{number} declares `{word}`", file.path));
                 }
                 before = word;
@@ -256,7 +420,12 @@ fn nothing_has_an_empty_name() {
 #[test]
 fn only_the_rejections_know_status_codes() {
     let mut found = Vec::new();
-    let may = |file: &File| file.name() == "tests.rs" || STATUS_CODES.iter().any(|(allowed, _)| file.path.starts_with(allowed));
+    let may = |file: &File| {
+        file.name() == "tests.rs"
+            || STATUS_CODES
+                .iter()
+                .any(|(allowed, _)| file.path.starts_with(allowed))
+    };
     for file in rust().filter(|file| !may(file)) {
         for (number, line) in numbered(before_tests(&code(&file.text))) {
             if writes_a_status(line) {
@@ -273,14 +442,19 @@ fn every_planted_mistake_still_fits_the_source() {
     let table = manifest("simulations/mistakes.toml");
     let mut found = Vec::new();
     for mistake in table["mistake"].as_array().expect("a list of mistakes") {
-        let [name, file, correct] = ["name", "file", "correct"].map(|key| mistake[key].as_str().expect("a string"));
+        let [name, file, correct] =
+            ["name", "file", "correct"].map(|key| mistake[key].as_str().expect("a string"));
         let source = fs::read_to_string(root().join(file)).unwrap_or_default();
         let count = source.matches(correct).count();
         if count != 1 {
             found.push(format!("{name}: {file} has `{correct}` {count} times"));
         }
     }
-    none(found, "the correct code of an entry in simulations/mistakes.toml has to stand once in its file; update the entry");
+    none(
+        found,
+        "the correct code of an entry in simulations/mistakes.toml has to stand once in its file; \
+         update the entry",
+    );
 }
 
 #[test]
@@ -291,7 +465,11 @@ fn a_lifted_lint_says_why() {
         for (at, attribute) in attributes(&code) {
             let lifts = words(attribute).any(|word| word == "allow" || word == "expect");
             if lifts && !words(attribute).any(|word| word == "reason") {
-                found.push(format!("{}:{} #[{attribute}]", file.path, code[..at].matches('\n').count() + 1));
+                found.push(format!(
+                    "{}:{} #[{attribute}]",
+                    file.path,
+                    code[..at].matches('\n').count() + 1
+                ));
             }
         }
     }
@@ -300,9 +478,15 @@ fn a_lifted_lint_says_why() {
 
 #[test]
 fn the_top_level_is_fixed() {
-    let tops: BTreeSet<String> = tree().iter().filter_map(|path| path.split('/').next()).map(String::from).collect();
+    let tops: BTreeSet<String> = tree()
+        .iter()
+        .filter_map(|path| path.split('/').next())
+        .map(String::from)
+        .collect();
     none(
-        tops.into_iter().filter(|top| !TOP_LEVEL.contains(&top.as_str())).collect(),
+        tops.into_iter()
+            .filter(|top| !TOP_LEVEL.contains(&top.as_str()))
+            .collect(),
         "the top level holds the seven crates and the text beside them",
     );
 }
@@ -313,7 +497,10 @@ fn no_path_of_a_machine_is_written_down() {
     for file in texts() {
         for (number, line) in numbered(&file.text) {
             found.extend(
-                MACHINE_PATHS.iter().filter(|path| says_path(line, path)).map(|path| format!("{}:{number} says {path}", file.path)),
+                MACHINE_PATHS
+                    .iter()
+                    .filter(|path| says_path(line, path))
+                    .map(|path| format!("{}:{number} says {path}", file.path)),
             );
         }
     }
@@ -322,12 +509,21 @@ fn no_path_of_a_machine_is_written_down() {
 
 #[test]
 fn comments_and_literals_are_not_code() {
-    let check = |text: &str, expected: &str| assert_eq!(code(text).split_whitespace().collect::<Vec<_>>().join(" "), expected, "{text}");
+    let check = |text: &str, expected: &str| {
+        assert_eq!(
+            code(text).split_whitespace().collect::<Vec<_>>().join(" "),
+            expected,
+            "{text}"
+        )
+    };
     check("a // b", "a");
     check("a /* b /* c */ d */ e", "a e");
     check(r#"f("http://x // y", g)"#, r#"f("", g)"#);
     check(r#"f("\"", async)"#, r#"f("", async)"#);
-    check(r###"f(r#"tokio " "#, b"x", br"y") z"###, r###"f("", "", "") z"###);
+    check(
+        r###"f(r#"tokio " "#, b"x", br"y") z"###,
+        r###"f("", "", "") z"###,
+    );
     check(r"x('\'') 'a: y('/')", "x('') 'a: y('')");
     check("fn f<'a>(x: &'a str) // z", "fn f<'a>(x: &'a str)");
 }
@@ -339,7 +535,10 @@ fn comparing_a_status_is_not_writing_one() {
     check("StatusCode::from_u16(404)", true);
     check("StatusCode::from_u16(written)", false);
     check("if status == StatusCode::OK {", false);
-    check("if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {", false);
+    check(
+        "if response.status() != http::StatusCode::SWITCHING_PROTOCOLS {",
+        false,
+    );
     check("Response::builder().status(404)", true);
     check("trip.status(404)", true);
     check("response.status()", false);
@@ -361,7 +560,10 @@ fn none(found: Vec<String>, rule: &str) {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this crate is tests/tidy of the workspace")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .ancestors()
+        .nth(2)
+        .expect("this crate is tests/tidy of the workspace")
 }
 
 fn read(path: &str) -> String {
@@ -370,39 +572,70 @@ fn read(path: &str) -> String {
 
 /// Every file of the repository with forward slashes: git's own list, or what lies there where this is no clone.
 fn tree() -> BTreeSet<String> {
-    let git = Command::new("git").args(["ls-files", "--cached", "--others", "--exclude-standard", "-z"]).current_dir(root()).output();
+    let git = Command::new("git")
+        .args([
+            "ls-files",
+            "--cached",
+            "--others",
+            "--exclude-standard",
+            "-z",
+        ])
+        .current_dir(root())
+        .output();
     let mut paths = BTreeSet::new();
     match git {
         Ok(listed) if listed.status.success() && !listed.stdout.is_empty() => {
-            paths.extend(String::from_utf8_lossy(&listed.stdout).split('\0').filter(|path| !path.is_empty()).map(String::from));
+            paths.extend(
+                String::from_utf8_lossy(&listed.stdout)
+                    .split('\0')
+                    .filter(|path| !path.is_empty())
+                    .map(String::from),
+            );
             paths.retain(|path| root().join(path).is_file());
         }
         _ => walk(root(), &mut paths),
     }
-    assert!(paths.contains("Cargo.toml"), "{} is not a shoal workspace", root().display());
+    assert!(
+        paths.contains("Cargo.toml"),
+        "{} is not a shoal workspace",
+        root().display()
+    );
     paths
 }
 
 fn walk(folder: &Path, paths: &mut BTreeSet<String>) {
-    let entries = fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let entries =
+        fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     for entry in entries.map(|entry| entry.expect("a folder can be read to its end").path()) {
-        let name = entry.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let name = entry
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy()
+            .into_owned();
         if entry.is_dir() {
             if name != ".git" && name != "target" {
                 walk(&entry, paths);
             }
         } else {
-            let below: PathBuf = entry.strip_prefix(root()).expect("the walk stays below the root").into();
+            let below: PathBuf = entry
+                .strip_prefix(root())
+                .expect("the walk stays below the root")
+                .into();
             paths.insert(below.to_string_lossy().replace('\\', "/"));
         }
     }
 }
 
 fn texts() -> impl Iterator<Item = File> {
-    tree().into_iter().filter(|path| path != "Cargo.lock").filter_map(|path| {
-        let text = fs::read(root().join(&path)).ok().and_then(|bytes| String::from_utf8(bytes).ok())?;
-        Some(File { path, text })
-    })
+    tree()
+        .into_iter()
+        .filter(|path| path != "Cargo.lock")
+        .filter_map(|path| {
+            let text = fs::read(root().join(&path))
+                .ok()
+                .and_then(|bytes| String::from_utf8(bytes).ok())?;
+            Some(File { path, text })
+        })
 }
 
 fn rust() -> impl Iterator<Item = File> {
@@ -410,19 +643,27 @@ fn rust() -> impl Iterator<Item = File> {
 }
 
 fn numbered(text: &str) -> impl Iterator<Item = (usize, &str)> {
-    text.lines().enumerate().map(|(index, line)| (index + 1, line))
+    text.lines()
+        .enumerate()
+        .map(|(index, line)| (index + 1, line))
 }
 
 fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|c: char| !(c.is_alphanumeric() || c == '_')).filter(|word| !word.is_empty())
+    text.split(|c: char| !(c.is_alphanumeric() || c == '_'))
+        .filter(|word| !word.is_empty())
 }
 
 fn manifest(path: &str) -> toml::Table {
-    read(path).parse().unwrap_or_else(|error| panic!("{path}: {error}"))
+    read(path)
+        .parse()
+        .unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
 fn package_of(folder: &str) -> String {
-    manifest(&format!("{folder}/Cargo.toml"))["package"]["name"].as_str().expect("a package has a name").into()
+    manifest(&format!("{folder}/Cargo.toml"))["package"]["name"]
+        .as_str()
+        .expect("a package has a name")
+        .into()
 }
 
 /// Every dependency of a crate, of whatever kind and for whatever target: the name it uses, and the package behind it.
@@ -430,14 +671,30 @@ fn imports(folder: &str) -> BTreeMap<String, String> {
     const KINDS: [&str; 3] = ["dependencies", "dev-dependencies", "build-dependencies"];
     let manifest = manifest(&format!("{folder}/Cargo.toml"));
     let workspace = self::manifest("Cargo.toml");
-    let targets = manifest.get("target").and_then(|targets| targets.as_table());
-    let tables = targets.into_iter().flat_map(|targets| targets.values().filter_map(|target| target.as_table())).chain([&manifest]);
+    let targets = manifest
+        .get("target")
+        .and_then(|targets| targets.as_table());
+    let tables = targets
+        .into_iter()
+        .flat_map(|targets| targets.values().filter_map(|target| target.as_table()))
+        .chain([&manifest]);
     let mut imports = BTreeMap::new();
     for table in tables {
-        for (name, asked) in KINDS.iter().filter_map(|kind| table.get(*kind)?.as_table()).flatten() {
+        for (name, asked) in KINDS
+            .iter()
+            .filter_map(|kind| table.get(*kind)?.as_table())
+            .flatten()
+        {
             let inherited = asked.get("workspace").is_some();
-            let source = if inherited { &workspace["workspace"]["dependencies"][name.as_str()] } else { asked };
-            let package = source.get("package").and_then(|package| package.as_str()).unwrap_or(name);
+            let source = if inherited {
+                &workspace["workspace"]["dependencies"][name.as_str()]
+            } else {
+                asked
+            };
+            let package = source
+                .get("package")
+                .and_then(|package| package.as_str())
+                .unwrap_or(name);
             imports.insert(name.clone(), package.to_string());
         }
     }
@@ -496,11 +753,19 @@ fn block_comment(text: &str) -> usize {
 }
 
 fn raw_string(text: &str) -> Option<usize> {
-    let hashes = text.strip_prefix('r')?.bytes().take_while(|byte| *byte == b'#').count();
+    let hashes = text
+        .strip_prefix('r')?
+        .bytes()
+        .take_while(|byte| *byte == b'#')
+        .count();
     let inside = 2 + hashes;
     text[1 + hashes..].starts_with('"').then_some(())?;
     let end = format!("\"{}", "#".repeat(hashes));
-    Some(text[inside..].find(&end).map_or(text.len(), |at| inside + at + end.len()))
+    Some(
+        text[inside..]
+            .find(&end)
+            .map_or(text.len(), |at| inside + at + end.len()),
+    )
 }
 
 /// The length of a quoted literal with its quotes, escapes taken into account.
@@ -540,13 +805,20 @@ fn writes_a_status(line: &str) -> bool {
         let after = after.strip_prefix("from_u16(").unwrap_or(after);
         !compares && after.starts_with(|c: char| c.is_ascii_uppercase() || c.is_ascii_digit())
     });
-    named || line.split(".status(").skip(1).any(|after| after.starts_with(|c: char| c.is_ascii_digit()))
+    named
+        || line
+            .split(".status(")
+            .skip(1)
+            .any(|after| after.starts_with(|c: char| c.is_ascii_digit()))
 }
 
 /// The insides of every `#[…]` and `#![…]`, with where each begins.
 fn attributes(code: &str) -> impl Iterator<Item = (usize, &str)> {
     code.match_indices('#').filter_map(|(at, _)| {
-        let after = code[at + 1..].strip_prefix('!').unwrap_or(&code[at + 1..]).strip_prefix('[')?;
+        let after = code[at + 1..]
+            .strip_prefix('!')
+            .unwrap_or(&code[at + 1..])
+            .strip_prefix('[')?;
         let mut depth = 1;
         let end = after.find(|c| {
             depth += i32::from(c == '[') - i32::from(c == ']');
@@ -557,5 +829,6 @@ fn attributes(code: &str) -> impl Iterator<Item = (usize, &str)> {
 }
 
 fn says_path(line: &str, path: &str) -> bool {
-    line.match_indices(path).any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric() || "._-}".contains(c)))
+    line.match_indices(path)
+        .any(|(at, _)| !line[..at].ends_with(|c: char| c.is_alphanumeric() || "._-}".contains(c)))
 }

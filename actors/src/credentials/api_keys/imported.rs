@@ -7,7 +7,10 @@
 //!
 //! After its first verification, an imported key is looked up by a shorter hash: see [`KeyShortcuts`].
 
-use super::{ApiKey, ApiKeyId, ApiKeyRegistry, Pepper, proof_content, shard_and_tag, short_hash::ShortHash, strip_bearer};
+use super::{
+    ApiKey, ApiKeyId, ApiKeyRegistry, Pepper, proof_content, shard_and_tag, short_hash::ShortHash,
+    strip_bearer,
+};
 use crate::credentials::record_content::ApiKeyProof;
 use aws_lc_rs::{constant_time::verify_slices_are_equal, digest, hmac};
 use cluster::{keyring::KeyId, replica::RecordId};
@@ -35,13 +38,32 @@ impl ImportedApiKey {
     fn new(pepper: &Pepper, sha256: &[u8]) -> Option<Self> {
         let signed = hmac::sign(&pepper.key, &signed_text(sha256));
         let hash: [u8; 32] = signed.as_ref().try_into().ok()?;
-        Some(Self { id: id_of_hash(&hash), pepper: pepper.id, hash })
+        Some(Self {
+            id: id_of_hash(&hash),
+            pepper: pepper.id,
+            hash,
+        })
     }
 
     /// Returns what the imported API key's replicated record stores to verify the key: its hash, owner and source.
-    pub fn to_proof(&self, source: Arc<str>, client: Arc<str>, owner: RecordId, wall: SystemTime) -> ApiKeyProof {
-        let proof = proof_content((self.pepper, &self.hash), client, owner, IMPORTED_ENV.into(), unix_millis(wall));
-        ApiKeyProof { source: Some(source), ..proof }
+    pub fn to_proof(
+        &self,
+        source: Arc<str>,
+        client: Arc<str>,
+        owner: RecordId,
+        wall: SystemTime,
+    ) -> ApiKeyProof {
+        let proof = proof_content(
+            (self.pepper, &self.hash),
+            client,
+            owner,
+            IMPORTED_ENV.into(),
+            unix_millis(wall),
+        );
+        ApiKeyProof {
+            source: Some(source),
+            ..proof
+        }
     }
 }
 
@@ -57,13 +79,18 @@ fn id_of_hash(hash: &[u8; 32]) -> ApiKeyId {
 impl ApiKey {
     /// For an imported key that has moved to another pepper, returns the id that a first import would give it now.
     pub fn alias(&self) -> Option<ApiKeyId> {
-        self.is_imported.then(|| id_of_hash(&self.hash)).filter(|alias| *alias != self.id)
+        self.is_imported
+            .then(|| id_of_hash(&self.hash))
+            .filter(|alias| *alias != self.id)
     }
 }
 
 impl ApiKeyRegistry {
     pub(super) fn update_alias(&self, before: Option<&ApiKey>, after: Option<&ApiKey>) {
-        let (old, new) = (before.and_then(ApiKey::alias), after.and_then(|key| Some((key.alias()?, key.id))));
+        let (old, new) = (
+            before.and_then(ApiKey::alias),
+            after.and_then(|key| Some((key.alias()?, key.id))),
+        );
         if old.is_some() || new.is_some() {
             let mut aliases = self.aliases.write().unwrap_or_else(PoisonError::into_inner);
             // Requests may still see the key as it was, so an alias goes only with its key.
@@ -78,7 +105,12 @@ impl ApiKeyRegistry {
     fn imported_with(&self, pepper: &Pepper, sha256: &[u8]) -> Option<ImportedApiKey> {
         let mut imported = ImportedApiKey::new(pepper, sha256)?;
         if self.get(imported.id).is_none() {
-            imported.id = *self.aliases.read().unwrap_or_else(PoisonError::into_inner).get(&imported.id).unwrap_or(&imported.id);
+            imported.id = *self
+                .aliases
+                .read()
+                .unwrap_or_else(PoisonError::into_inner)
+                .get(&imported.id)
+                .unwrap_or(&imported.id);
         }
         Some(imported)
     }
@@ -86,9 +118,17 @@ impl ApiKeyRegistry {
     /// Returns the id and HMAC that the imported API key with this SHA-256 has under each pepper (cluster secret), the active pepper first.
     /// Empty while the node has no pepper.
     pub fn imported_key(&self, sha256: &[u8; 32]) -> Vec<ImportedApiKey> {
-        let mut all: Vec<_> = self.peppers.load().iter().filter_map(|pepper| self.imported_with(pepper, sha256)).collect();
+        let mut all: Vec<_> = self
+            .peppers
+            .load()
+            .iter()
+            .filter_map(|pepper| self.imported_with(pepper, sha256))
+            .collect();
         // A key that can move keeps its id, so that an operator's commands still reach it.
-        let held = all.iter().filter_map(|imported| self.get(imported.id)).min_by_key(|key| key.terms.retires.is_some());
+        let held = all
+            .iter()
+            .filter_map(|imported| self.get(imported.id))
+            .min_by_key(|key| key.terms.retires.is_some());
         if let Some(held) = held.filter(|key| !key.ended && self.moves_imported.load(Relaxed)) {
             all[0].id = held.id;
         }
@@ -100,7 +140,8 @@ impl ApiKeyRegistry {
     ///
     /// [`contains_api_key`]: super::contains_api_key
     pub fn contains_imported_key(&self, value: &[u8]) -> bool {
-        self.prove_imported(strip_bearer(value).unwrap_or(value), 0).is_some()
+        self.prove_imported(strip_bearer(value).unwrap_or(value), 0)
+            .is_some()
     }
 
     /// Verifies the text `shown` and returns the imported API key that it matches, even an expired or revoked one.
@@ -117,21 +158,35 @@ impl ApiKeyRegistry {
         let peppers = self.peppers.load();
         let with_pepper = |pepper: &Pepper| {
             let imported = self.imported_with(pepper, sha256.as_ref())?;
-            let key = self.get(imported.id).filter(|key| key.is_imported && key.pepper == pepper.id)?;
-            verify_slices_are_equal(&key.hash, &imported.hash).is_ok().then_some(key)
+            let key = self
+                .get(imported.id)
+                .filter(|key| key.is_imported && key.pepper == pepper.id)?;
+            verify_slices_are_equal(&key.hash, &imported.hash)
+                .is_ok()
+                .then_some(key)
         };
         // The active pepper is tried again at the end, because the key may move to it meanwhile.
-        let mut found = peppers.iter().chain(peppers.iter().take(usize::from(peppers.len() > 1))).filter_map(with_pepper);
+        let mut found = peppers
+            .iter()
+            .chain(peppers.iter().take(usize::from(peppers.len() > 1)))
+            .filter_map(with_pepper);
         let first = found.next()?;
-        let key =
-            if first.check_valid_at(now).is_ok() { first } else { found.find(|key| key.check_valid_at(now).is_ok()).unwrap_or(first) };
+        let key = if first.check_valid_at(now).is_ok() {
+            first
+        } else {
+            found
+                .find(|key| key.check_valid_at(now).is_ok())
+                .unwrap_or(first)
+        };
         self.note_move(&key, &signed_text(sha256.as_ref()));
         if let Some(short) = short {
             if !self.remember_proof(&key, short) {
                 return None;
             }
             if let Some(pepper) = peppers.first() {
-                self.shortcuts.get_or_init(|| KeyShortcuts::new(&pepper.key)).add(shown, shard_and_tag(key.id.bytes()));
+                self.shortcuts
+                    .get_or_init(|| KeyShortcuts::new(&pepper.key))
+                    .add(shown, shard_and_tag(key.id.bytes()));
             }
         }
         Some(key)
@@ -142,7 +197,10 @@ impl ApiKeyRegistry {
     fn recognise_imported(&self, shown: &[u8], short: u64) -> Option<Arc<ApiKey>> {
         let (shard, tag) = self.shortcuts.get()?.find(shown)?;
         let shard = self.shards.get()?.load(shard)?;
-        shard.iter().find(|(known, key)| *known == tag && key.is_imported && key.is_proven_by(short)).map(|(_, key)| key.clone())
+        shard
+            .iter()
+            .find(|(known, key)| *known == tag && key.is_imported && key.is_proven_by(short))
+            .map(|(_, key)| key.clone())
     }
 }
 
@@ -169,7 +227,12 @@ const CHECK_SHIFT: u32 = 46;
 impl KeyShortcuts {
     fn new(pepper: &hmac::Key) -> Self {
         let own = hmac::Key::new(hmac::HMAC_SHA256, hmac::sign(pepper, b"shortcuts").as_ref());
-        Self { hash: ShortHash::new(&own), places: (0..SHORTCUTS / WAYS).map(|_| array::from_fn(|_| AtomicU64::new(0))).collect() }
+        Self {
+            hash: ShortHash::new(&own),
+            places: (0..SHORTCUTS / WAYS)
+                .map(|_| array::from_fn(|_| AtomicU64::new(0)))
+                .collect(),
+        }
     }
 
     fn line(&self, hash: u64) -> &[AtomicU64; WAYS] {
@@ -183,15 +246,30 @@ impl KeyShortcuts {
             .iter()
             .map(|place| place.load(Relaxed))
             .find(|place| *place != 0 && place >> CHECK_SHIFT == hash >> CHECK_SHIFT)?;
-        Some(((found >> SHARD_SHIFT) as usize % super::SHARDS, found as u32))
+        Some((
+            (found >> SHARD_SHIFT) as usize % super::SHARDS,
+            found as u32,
+        ))
     }
 
     fn add(&self, text: &[u8], (shard, tag): (usize, u32)) {
-        let Some(hash) = self.hash.hash_of(text) else { return };
+        let Some(hash) = self.hash.hash_of(text) else {
+            return;
+        };
         let line = self.line(hash);
-        let is_ours =
-            |place: &&AtomicU64| matches!(place.load(Relaxed), known if known == 0 || known >> CHECK_SHIFT == hash >> CHECK_SHIFT);
-        let place = line.iter().find(is_ours).unwrap_or(&line[(hash >> SHARD_SHIFT) as usize % WAYS]);
-        place.store(hash >> CHECK_SHIFT << CHECK_SHIFT | (shard as u64) << SHARD_SHIFT | u64::from(tag), Relaxed);
+        let is_ours = |place: &&AtomicU64| {
+            matches!(
+                place.load(Relaxed),
+                known if known == 0 || known >> CHECK_SHIFT == hash >> CHECK_SHIFT
+            )
+        };
+        let place = line
+            .iter()
+            .find(is_ours)
+            .unwrap_or(&line[(hash >> SHARD_SHIFT) as usize % WAYS]);
+        place.store(
+            hash >> CHECK_SHIFT << CHECK_SHIFT | (shard as u64) << SHARD_SHIFT | u64::from(tag),
+            Relaxed,
+        );
     }
 }

@@ -40,24 +40,35 @@ pub struct MovedHash {
 impl ApiKey {
     /// Whether the key is valid, or may be enabled again.
     fn is_of_use(&self, wall: SystemTime) -> bool {
-        !self.ended && !matches!(self.check_valid(wall), Err(KeyRefusal::Revoked | KeyRefusal::Expired))
+        !self.ended
+            && !matches!(
+                self.check_valid(wall),
+                Err(KeyRefusal::Revoked | KeyRefusal::Expired)
+            )
     }
 }
 
 impl ApiKeyRegistry {
     /// The number of valid keys that cannot be verified, because the cluster secret (pepper) that hashed them is not in the keyring.
     pub fn count_unverifiable(&self, wall: SystemTime) -> usize {
-        self.all().filter(|key| key.check_valid(wall).is_ok() && !self.can_verify(key)).count()
+        self.all()
+            .filter(|key| key.check_valid(wall).is_ok() && !self.can_verify(key))
+            .count()
     }
 
     /// Whether the node holds the pepper (a secret of the cluster) with which this API key was hashed.
     pub fn can_verify(&self, key: &ApiKey) -> bool {
-        self.peppers.load().iter().any(|pepper| pepper.id == key.pepper)
+        self.peppers
+            .load()
+            .iter()
+            .any(|pepper| pepper.id == key.pepper)
     }
 
     /// Returns the keys of use that were hashed with one of these peppers.
     pub fn keys_needing(&self, peppers: &[KeyId], wall: SystemTime) -> Vec<Arc<ApiKey>> {
-        self.all().filter(|key| peppers.contains(&key.pepper) && key.is_of_use(wall)).collect()
+        self.all()
+            .filter(|key| peppers.contains(&key.pepper) && key.is_of_use(wall))
+            .collect()
     }
 
     /// Loads the peppers from the keyring. New keys use the active one; existing keys may use any of them.
@@ -70,15 +81,30 @@ impl ApiKeyRegistry {
         let used = keyring.active_key_id(KeyPurpose::Pepper);
         let others = keyring.ids(KeyPurpose::Pepper).filter(|id| *id != used);
         let pepper = |id| {
-            let key = hmac::Key::new(hmac::HMAC_SHA256, keyring.get(KeyPurpose::Pepper, id)?.bits());
-            Some(Pepper { id, key, is_old: keyring.old_ids(KeyPurpose::Pepper).any(|old| old == id) })
+            let key = hmac::Key::new(
+                hmac::HMAC_SHA256,
+                keyring.get(KeyPurpose::Pepper, id)?.bits(),
+            );
+            Some(Pepper {
+                id,
+                key,
+                is_old: keyring.old_ids(KeyPurpose::Pepper).any(|old| old == id),
+            })
         };
-        let mut peppers: Vec<Pepper> = std::iter::once(used).chain(others).filter_map(pepper).collect();
-        peppers.extend(kept.iter().map(|key| Pepper { id: key.id(), key: hmac::Key::new(hmac::HMAC_SHA256, key.bits()), is_old: true }));
+        let mut peppers: Vec<Pepper> = std::iter::once(used)
+            .chain(others)
+            .filter_map(pepper)
+            .collect();
+        peppers.extend(kept.iter().map(|key| Pepper {
+            id: key.id(),
+            key: hmac::Key::new(hmac::HMAC_SHA256, key.bits()),
+            is_old: true,
+        }));
         if let Some(pepper) = peppers.first() {
             self.short.get_or_init(|| ShortHash::new(&pepper.key));
         }
-        self.moves_imported.store(keyring.changed_at(KeyPurpose::Pepper).is_some(), Relaxed);
+        self.moves_imported
+            .store(keyring.changed_at(KeyPurpose::Pepper).is_some(), Relaxed);
         self.peppers.store(Arc::new(peppers));
         for key in self.all().filter(|key| key.pepper != used) {
             key.remember_proof(0);
@@ -90,20 +116,35 @@ impl ApiKeyRegistry {
     pub(super) fn note_move(&self, key: &ApiKey, signed: &[u8]) {
         if let [active, others @ ..] = &self.peppers.load()[..]
             && (!key.is_imported || self.moves_imported.load(Relaxed))
-            && others.iter().any(|pepper| pepper.is_old && pepper.id == key.pepper)
+            && others
+                .iter()
+                .any(|pepper| pepper.is_old && pepper.id == key.pepper)
         {
-            lock(&self.moved).insert(key.id, MovedHash { from: key.hash, pepper: active.id, to: hmac::sign(&active.key, signed) });
+            lock(&self.moved).insert(
+                key.id,
+                MovedHash {
+                    from: key.hash,
+                    pepper: active.id,
+                    to: hmac::sign(&active.key, signed),
+                },
+            );
         }
     }
 
     /// Takes up to `count` of the moves that have not been written to the keys' records.
     pub fn take_moves(&self, count: usize) -> Vec<(ApiKeyId, MovedHash)> {
         let mut moved = lock(&self.moved);
-        std::iter::from_fn(|| moved.pop_first()).filter(|(_, it)| Some(it.pepper) == self.active_pepper()).take(count).collect()
+        std::iter::from_fn(|| moved.pop_first())
+            .filter(|(_, it)| Some(it.pepper) == self.active_pepper())
+            .take(count)
+            .collect()
     }
 
     pub(crate) fn has_pepper(&self, id: Option<KeyId>) -> bool {
-        self.peppers.load().iter().any(|pepper| Some(pepper.id) == id)
+        self.peppers
+            .load()
+            .iter()
+            .any(|pepper| Some(pepper.id) == id)
     }
 
     /// Encrypts `secret` so that only nodes of the cluster can read it. Returns the id of the pepper (cluster secret) used and the
@@ -111,7 +152,10 @@ impl ApiKeyRegistry {
     pub fn seal(&self, secret: &[u8]) -> Option<(KeyId, Vec<u8>)> {
         let pepper = self.peppers.load().first().cloned()?;
         let mut sealed = secret.to_vec();
-        let nonce = pepper.sealing_key()?.seal_in_place_append_tag(Aad::empty(), &mut sealed).ok()?;
+        let nonce = pepper
+            .sealing_key()?
+            .seal_in_place_append_tag(Aad::empty(), &mut sealed)
+            .ok()?;
         Some((pepper.id, [&nonce.as_ref()[..], &sealed].concat()))
     }
 
@@ -120,7 +164,11 @@ impl ApiKeyRegistry {
         let pepper = peppers.iter().find(|known| known.id == pepper)?;
         let (nonce, content) = sealed.split_at_mut_checked(NONCE_LEN)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).ok()?;
-        pepper.sealing_key()?.open_in_place(nonce, Aad::empty(), content).ok().map(|secret| secret.to_vec())
+        pepper
+            .sealing_key()?
+            .open_in_place(nonce, Aad::empty(), content)
+            .ok()
+            .map(|secret| secret.to_vec())
     }
 
     pub(crate) fn active_pepper(&self) -> Option<KeyId> {
@@ -130,13 +178,24 @@ impl ApiKeyRegistry {
     /// Derives a key for `purpose` from a pepper (a secret of the cluster). `purpose` has to begin with a word that no other use of the
     /// pepper begins with.
     pub(crate) fn derive(&self, pepper: KeyId, purpose: &[u8]) -> Option<hmac::Tag> {
-        Some(hmac::sign(&self.peppers.load().iter().find(|known| known.id == pepper)?.key, purpose))
+        Some(hmac::sign(
+            &self
+                .peppers
+                .load()
+                .iter()
+                .find(|known| known.id == pepper)?
+                .key,
+            purpose,
+        ))
     }
 
     /// A keyed hash of a text, by which it can be recognised without being stored. It is the same on all nodes of a cluster.
     pub fn keyed_hash(&self, text: &[u8]) -> Option<u128> {
         let pepper = self.peppers.load().first().cloned()?;
         let signed = hmac::sign(&pepper.key, &[b"mark ", text].concat());
-        signed.as_ref().first_chunk().map(|bits| u128::from_be_bytes(*bits))
+        signed
+            .as_ref()
+            .first_chunk()
+            .map(|bits| u128::from_be_bytes(*bits))
     }
 }

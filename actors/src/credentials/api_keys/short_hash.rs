@@ -21,9 +21,17 @@ impl ShortHash {
     pub(super) fn new(pepper: &hmac::Key) -> Self {
         let number = |of: &str| {
             let bits = hmac::sign(pepper, format!("short {of}").as_bytes());
-            bits.as_ref().iter().take(size_of::<u128>()).fold(0, |number, byte| number << 8 | u128::from(*byte))
+            bits.as_ref()
+                .iter()
+                .take(size_of::<u128>())
+                .fold(0, |number, byte| number << 8 | u128::from(*byte))
         };
-        Self { sum: number("sum"), length: number("length"), last: number("last"), words: array::from_fn(|at| number(&at.to_string())) }
+        Self {
+            sum: number("sum"),
+            length: number("length"),
+            last: number("last"),
+            words: array::from_fn(|at| number(&at.to_string())),
+        }
     }
 
     /// Returns the fast 64-bit keyed hash of an API key's text, or `None` if `text` is shorter than 8 bytes or longer than any key.
@@ -34,8 +42,13 @@ impl ShortHash {
         // The last 8 bytes are hashed as one more word. They overlap with the word before, so no byte is left out.
         let last = text.last_chunk()?;
         let words = text.as_chunks().0.iter().zip(&self.words);
-        let begin = self.sum.wrapping_add(times(self.length, text.len() as u64)).wrapping_add(times(self.last, u64::from_le_bytes(*last)));
-        let sum = words.fold(begin, |sum, (word, number)| sum.wrapping_add(times(*number, u64::from_le_bytes(*word))));
+        let begin = self
+            .sum
+            .wrapping_add(times(self.length, text.len() as u64))
+            .wrapping_add(times(self.last, u64::from_le_bytes(*last)));
+        let sum = words.fold(begin, |sum, (word, number)| {
+            sum.wrapping_add(times(*number, u64::from_le_bytes(*word)))
+        });
         Some((sum >> 64) as u64)
     }
 }
@@ -55,14 +68,27 @@ mod tests {
 
     #[test]
     fn texts_that_cannot_be_keys_have_no_hash() {
-        for (length, has_one) in [(0, false), (7, false), (8, true), (LENGTH_MAX, true), (LENGTH_MAX + 1, false)] {
-            assert_eq!(short(1).hash_of(&vec![b'a'; length]).is_some(), has_one, "{length} bytes");
+        for (length, has_one) in [
+            (0, false),
+            (7, false),
+            (8, true),
+            (LENGTH_MAX, true),
+            (LENGTH_MAX + 1, false),
+        ] {
+            assert_eq!(
+                short(1).hash_of(&vec![b'a'; length]).is_some(),
+                has_one,
+                "{length} bytes"
+            );
         }
     }
 
     proptest! {
         #[test]
-        fn every_changed_bit_changes_the_hash(text in prop::collection::vec(any::<u8>(), 8..LENGTH_MAX), more: u8) {
+        fn every_changed_bit_changes_the_hash(
+            text in prop::collection::vec(any::<u8>(), 8..LENGTH_MAX),
+            more: u8,
+        ) {
             let ours = short(1);
             let hash = ours.hash_of(&text);
             prop_assert_ne!(hash, short(2).hash_of(&text));

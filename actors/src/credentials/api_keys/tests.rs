@@ -23,14 +23,32 @@ pub(crate) struct ApiKeyFixture {
 
 impl ApiKeyFixture {
     pub(crate) fn new() -> Self {
-        let node = Self { replica: Replica::default(), keys: ApiKeyRegistry::default() };
+        let node = Self {
+            replica: Replica::default(),
+            keys: ApiKeyRegistry::default(),
+        };
         node.keys.set_peppers(&keyring(2));
         node
     }
 
-    pub(crate) fn write(&mut self, id: RecordId, kind: RecordKind, groups: Vec<(u32, bytes::Bytes)>, end: bool) {
-        let edit = RecordEdit { id, kind, author: "ops".into(), groups, end };
-        let record = self.replica.prepare_edit(edit, &"a".into(), wall(0)).expect("it may be written");
+    pub(crate) fn write(
+        &mut self,
+        id: RecordId,
+        kind: RecordKind,
+        groups: Vec<(u32, bytes::Bytes)>,
+        end: bool,
+    ) {
+        let edit = RecordEdit {
+            id,
+            kind,
+            author: "ops".into(),
+            groups,
+            end,
+        };
+        let record = self
+            .replica
+            .prepare_edit(edit, &"a".into(), wall(0))
+            .expect("it may be written");
         let merged = self.replica.merge(record, wall(0)).expect("its own record");
         self.keys.apply_records([&merged.record]);
     }
@@ -38,15 +56,32 @@ impl ApiKeyFixture {
     /// Makes a key, and its client if there is none yet.
     fn make(&mut self, number: u8, client: &str, terms: &ApiKeyTerms) -> Secret {
         if self.replica.get(client_record_id(client, 0)).is_none() {
-            self.client(ClientProfile { name: client.into(), ..ClientProfile::default() }, false);
+            self.client(
+                ClientProfile {
+                    name: client.into(),
+                    ..ClientProfile::default()
+                },
+                false,
+            );
         }
         self.make_alone(number, client, terms)
     }
 
     fn make_alone(&mut self, number: u8, client: &str, terms: &ApiKeyTerms) -> Secret {
-        let made = self.keys.generate("live", ApiKeyId::new(number.into()), &[number; 32]).expect("there is a pepper");
-        let proof = made.to_proof(client.into(), client_record_id(client, 0), "live".into(), wall(0));
-        let groups = vec![(API_KEY_PROOF_GROUP, record_content::to_json(&proof)), (API_KEY_TERMS_GROUP, record_content::to_json(terms))];
+        let made = self
+            .keys
+            .generate("live", ApiKeyId::new(number.into()), &[number; 32])
+            .expect("there is a pepper");
+        let proof = made.to_proof(
+            client.into(),
+            client_record_id(client, 0),
+            "live".into(),
+            wall(0),
+        );
+        let groups = vec![
+            (API_KEY_PROOF_GROUP, record_content::to_json(&proof)),
+            (API_KEY_TERMS_GROUP, record_content::to_json(terms)),
+        ];
         self.write(made.id.record_id(), RecordKind::API_KEY, groups, false);
         made.secret
     }
@@ -54,23 +89,48 @@ impl ApiKeyFixture {
     /// Imports an API key of another gateway, hashed with the active pepper (cluster secret).
     fn import(&mut self, text: &str, client: &str, terms: &ApiKeyTerms) -> ApiKeyId {
         if self.replica.get(client_record_id(client, 0)).is_none() {
-            self.client(ClientProfile { name: client.into(), ..ClientProfile::default() }, false);
+            self.client(
+                ClientProfile {
+                    name: client.into(),
+                    ..ClientProfile::default()
+                },
+                false,
+            );
         }
         let sha256 = digest::digest(&digest::SHA256, text.as_bytes());
-        let imported = self.keys.imported_key(sha256.as_ref().try_into().expect("32 bytes")).swap_remove(0);
-        let proof = imported.to_proof("kong".into(), client.into(), client_record_id(client, 0), wall(0));
-        let groups = vec![(API_KEY_PROOF_GROUP, record_content::to_json(&proof)), (API_KEY_TERMS_GROUP, record_content::to_json(terms))];
+        let imported = self
+            .keys
+            .imported_key(sha256.as_ref().try_into().expect("32 bytes"))
+            .swap_remove(0);
+        let proof = imported.to_proof(
+            "kong".into(),
+            client.into(),
+            client_record_id(client, 0),
+            wall(0),
+        );
+        let groups = vec![
+            (API_KEY_PROOF_GROUP, record_content::to_json(&proof)),
+            (API_KEY_TERMS_GROUP, record_content::to_json(terms)),
+        ];
         self.write(imported.id.record_id(), RecordKind::API_KEY, groups, false);
         imported.id
     }
 
     pub(crate) fn client(&mut self, profile: ClientProfile, end: bool) {
         let id = client_record_id(&profile.name, 0);
-        self.write(id, RecordKind::CLIENT, vec![(CLIENT_PROFILE_GROUP, record_content::to_json(&profile))], end);
+        self.write(
+            id,
+            RecordKind::CLIENT,
+            vec![(CLIENT_PROFILE_GROUP, record_content::to_json(&profile))],
+            end,
+        );
     }
 
     fn authenticate(&self, secret: &Secret, at: u64) -> Result<String, KeyRefusal> {
-        self.keys.authenticate(secret.reveal().as_bytes(), wall(at)).map(|key| key.client.name.to_string()).map_err(KeyRefusal::from)
+        self.keys
+            .authenticate(secret.reveal().as_bytes(), wall(at))
+            .map(|key| key.client.name.to_string())
+            .map_err(KeyRefusal::from)
     }
 }
 
@@ -78,7 +138,10 @@ impl ApiKeyFixture {
 fn keys_of_a_deleted_client_stay_revoked_forever() {
     let mut node = ApiKeyFixture::new();
     let secret = node.make(1, "acme", &ApiKeyTerms::default());
-    let profile = ClientProfile { name: "acme".into(), ..ClientProfile::default() };
+    let profile = ClientProfile {
+        name: "acme".into(),
+        ..ClientProfile::default()
+    };
     node.client(profile.clone(), false);
     assert_eq!(node.authenticate(&secret, 0), Ok("acme".into()));
     node.client(profile, true);
@@ -89,21 +152,42 @@ fn keys_of_a_deleted_client_stay_revoked_forever() {
         node.keys = ApiKeyRegistry::default();
         node.keys.set_peppers(&keyring(2));
         node.keys.apply_records(node.replica.iter());
-        assert_eq!(node.authenticate(&secret, later), Err(KeyRefusal::Revoked), "after {days} days");
+        assert_eq!(
+            node.authenticate(&secret, later),
+            Err(KeyRefusal::Revoked),
+            "after {days} days"
+        );
     }
 }
 
 #[test]
 fn a_valid_key_identifies_its_client() {
     let mut node = ApiKeyFixture::new();
-    let terms = ApiKeyTerms { expires: Some(unix_millis(wall(60))), ..ApiKeyTerms::default() };
-    let (acme, other) = (node.make(1, "acme", &terms), node.make(2, "other", &ApiKeyTerms::default()));
-    assert_eq!((node.authenticate(&acme, 1), node.authenticate(&other, 1)), (Ok("acme".into()), Ok("other".into())));
+    let terms = ApiKeyTerms {
+        expires: Some(unix_millis(wall(60))),
+        ..ApiKeyTerms::default()
+    };
+    let (acme, other) = (
+        node.make(1, "acme", &terms),
+        node.make(2, "other", &ApiKeyTerms::default()),
+    );
+    assert_eq!(
+        (node.authenticate(&acme, 1), node.authenticate(&other, 1)),
+        (Ok("acme".into()), Ok("other".into()))
+    );
     assert_eq!(node.authenticate(&acme, 60), Err(KeyRefusal::Expired));
     let id = ApiKeyId::new(1);
-    assert_eq!(node.keys.get(id).and_then(|key| key.last_used()), Some(wall(0) - Duration::from_secs(20)), "to the minute");
+    assert_eq!(
+        node.keys.get(id).and_then(|key| key.last_used()),
+        Some(wall(0) - Duration::from_secs(20)),
+        "to the minute"
+    );
     // A well-formed key with the right id and another secret.
-    let forged = node.keys.generate("live", id, &[9; 32]).expect("there is a pepper").secret;
+    let forged = node
+        .keys
+        .generate("live", id, &[9; 32])
+        .expect("there is a pepper")
+        .secret;
     assert_eq!(node.authenticate(&forged, 1), Err(KeyRefusal::Unknown));
 }
 
@@ -111,7 +195,11 @@ fn a_valid_key_identifies_its_client() {
 fn a_recognised_key_still_has_to_be_complete() {
     let mut node = ApiKeyFixture::new();
     let key = node.make(1, "acme", &ApiKeyTerms::default());
-    assert_eq!(node.authenticate(&key, 1), Ok("acme".into()), "and is recognised from now on");
+    assert_eq!(
+        node.authenticate(&key, 1),
+        Ok("acme".into()),
+        "and is recognised from now on"
+    );
     let right = key.reveal();
     for wrong in [
         right.replace("live", "test"),
@@ -120,7 +208,11 @@ fn a_recognised_key_still_has_to_be_complete() {
         format!("{right}x"),
         right[1..].into(),
     ] {
-        assert_eq!(node.authenticate(&Secret::new(wrong.as_str()), 1), Err(KeyRefusal::Unknown), "{wrong}");
+        assert_eq!(
+            node.authenticate(&Secret::new(wrong.as_str()), 1),
+            Err(KeyRefusal::Unknown),
+            "{wrong}"
+        );
     }
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
 }
@@ -129,9 +221,18 @@ fn a_recognised_key_still_has_to_be_complete() {
 fn only_the_complete_key_is_told_that_it_was_revoked() {
     let mut node = ApiKeyFixture::new();
     let key = node.make(1, "acme", &ApiKeyTerms::default());
-    node.write(ApiKeyId::new(1).record_id(), RecordKind::API_KEY, Vec::new(), true);
+    node.write(
+        ApiKeyId::new(1).record_id(),
+        RecordKind::API_KEY,
+        Vec::new(),
+        true,
+    );
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Revoked));
-    let forged = node.keys.generate("live", ApiKeyId::new(1), &[9; 32]).expect("there is a pepper").secret;
+    let forged = node
+        .keys
+        .generate("live", ApiKeyId::new(1), &[9; 32])
+        .expect("there is a pepper")
+        .secret;
     assert_eq!(node.authenticate(&forged, 1), Err(KeyRefusal::Unknown));
 }
 
@@ -139,12 +240,23 @@ fn only_the_complete_key_is_told_that_it_was_revoked() {
 fn changes_of_a_client_apply_to_its_keys() {
     let mut node = ApiKeyFixture::new();
     let key = node.make(1, "acme", &ApiKeyTerms::default());
-    let profile = |disabled| ClientProfile { name: "acme".into(), plan: Some("gold".into()), disabled, ..ClientProfile::default() };
+    let profile = |disabled| ClientProfile {
+        name: "acme".into(),
+        plan: Some("gold".into()),
+        disabled,
+        ..ClientProfile::default()
+    };
     node.client(profile(true), false);
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Disabled));
     node.client(profile(false), false);
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
-    assert_eq!(node.keys.get(ApiKeyId::new(1)).and_then(|key| key.identity().plan()).as_deref(), Some("gold"));
+    assert_eq!(
+        node.keys
+            .get(ApiKeyId::new(1))
+            .and_then(|key| key.identity().plan())
+            .as_deref(),
+        Some("gold")
+    );
     node.client(profile(false), true);
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Revoked));
 }
@@ -153,19 +265,43 @@ fn changes_of_a_client_apply_to_its_keys() {
 fn a_key_is_refused_until_the_record_of_its_client_arrives() {
     let mut node = ApiKeyFixture::new();
     let key = node.make_alone(1, "acme", &ApiKeyTerms::default());
-    assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Unknown), "its client may have been revoked");
+    assert_eq!(
+        node.authenticate(&key, 1),
+        Err(KeyRefusal::Unknown),
+        "its client may have been revoked"
+    );
     assert!(node.keys.is_client_missing(client_record_id("acme", 0)));
-    node.client(ClientProfile { name: "acme".into(), ..ClientProfile::default() }, false);
-    assert_eq!((node.authenticate(&key, 1), node.keys.is_client_missing(client_record_id("acme", 0))), (Ok("acme".into()), false));
+    node.client(
+        ClientProfile {
+            name: "acme".into(),
+            ..ClientProfile::default()
+        },
+        false,
+    );
+    assert_eq!(
+        (
+            node.authenticate(&key, 1),
+            node.keys.is_client_missing(client_record_id("acme", 0))
+        ),
+        (Ok("acme".into()), false)
+    );
 }
 
 #[test]
 fn a_new_client_of_the_same_name_does_not_inherit_keys() {
     let mut node = ApiKeyFixture::new();
     let key = node.make(1, "acme", &ApiKeyTerms::default());
-    let profile = ClientProfile { name: "acme".into(), ..ClientProfile::default() };
+    let profile = ClientProfile {
+        name: "acme".into(),
+        ..ClientProfile::default()
+    };
     node.client(profile.clone(), true);
-    node.write(client_record_id("acme", 1), RecordKind::CLIENT, vec![(CLIENT_PROFILE_GROUP, record_content::to_json(&profile))], false);
+    node.write(
+        client_record_id("acme", 1),
+        RecordKind::CLIENT,
+        vec![(CLIENT_PROFILE_GROUP, record_content::to_json(&profile))],
+        false,
+    );
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Revoked));
 }
 
@@ -174,15 +310,34 @@ fn a_key_is_valid_as_long_as_its_own_pepper_is_held() {
     let mut node = ApiKeyFixture::new();
     let key = node.make(1, "acme", &ApiKeyTerms::default());
     let mut rotated = keyring(2);
-    let next = rotated.add(KeyPurpose::Pepper, SecretKey::new([7; 32])).expect("there is room");
-    rotated.activate(KeyPurpose::Pepper, next).expect("it is held");
+    let next = rotated
+        .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
+        .expect("there is room");
+    rotated
+        .activate(KeyPurpose::Pepper, next)
+        .expect("it is held");
     node.keys.set_peppers(&rotated);
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
     assert_eq!(node.keys.count_unverifiable(wall(1)), 0);
     node.keys.set_peppers(&keyring(7));
-    assert_eq!((node.authenticate(&key, 1), node.keys.count_unverifiable(wall(1))), (Err(KeyRefusal::Unknown), 1));
-    node.write(ApiKeyId::new(1).record_id(), RecordKind::API_KEY, Vec::new(), true);
-    assert_eq!(node.keys.count_unverifiable(wall(1)), 0, "a revoked key is not counted");
+    assert_eq!(
+        (
+            node.authenticate(&key, 1),
+            node.keys.count_unverifiable(wall(1))
+        ),
+        (Err(KeyRefusal::Unknown), 1)
+    );
+    node.write(
+        ApiKeyId::new(1).record_id(),
+        RecordKind::API_KEY,
+        Vec::new(),
+        true,
+    );
+    assert_eq!(
+        node.keys.count_unverifiable(wall(1)),
+        0,
+        "a revoked key is not counted"
+    );
 }
 
 #[test]
@@ -197,14 +352,31 @@ fn a_key_allows_what_its_terms_say() {
     node.make(1, "acme", &terms);
     let key = node.keys.get(ApiKeyId::new(1)).expect("it was made");
     let check = |from: &str, method: http::Method, scopes: &[&str]| {
-        let scopes = RequiredValues { values: scopes.iter().map(|scope| Arc::from(*scope)).collect(), any: false, is_whole: false };
-        let rules = AccessRules { scopes, ..AccessRules::default() };
-        key.check_access(from.parse().expect("an address"), &method).and_then(|()| key.identity().check_access(&rules))
+        let scopes = RequiredValues {
+            values: scopes.iter().map(|scope| Arc::from(*scope)).collect(),
+            any: false,
+            is_whole: false,
+        };
+        let rules = AccessRules {
+            scopes,
+            ..AccessRules::default()
+        };
+        key.check_access(from.parse().expect("an address"), &method)
+            .and_then(|()| key.identity().check_access(&rules))
     };
     assert_eq!(check("10.1.2.3", http::Method::GET, &["read"]), Ok(()));
-    assert_eq!(check("10.1.2.3", http::Method::GET, &["read", "admin"]), Err(AccessDenial::Scope));
-    assert_eq!(check("10.1.2.3", http::Method::POST, &[]), Err(AccessDenial::Method));
-    assert_eq!(check("192.0.2.1", http::Method::GET, &[]), Err(AccessDenial::Network));
+    assert_eq!(
+        check("10.1.2.3", http::Method::GET, &["read", "admin"]),
+        Err(AccessDenial::Scope)
+    );
+    assert_eq!(
+        check("10.1.2.3", http::Method::POST, &[]),
+        Err(AccessDenial::Method)
+    );
+    assert_eq!(
+        check("192.0.2.1", http::Method::GET, &[]),
+        Err(AccessDenial::Network)
+    );
 }
 
 #[test]
@@ -219,25 +391,56 @@ fn debug_output_contains_no_hash() {
 fn an_imported_key_is_any_text_and_identifies_its_client() {
     let mut node = ApiKeyFixture::new();
     let long = "long ".repeat(100);
-    let texts = ["short", "IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo", "shl_live_7KqXw2TnB4sP_of_another_cluster", &long];
+    let texts = [
+        "short",
+        "IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo",
+        "shl_live_7KqXw2TnB4sP_of_another_cluster",
+        &long,
+    ];
     for (number, text) in texts.iter().enumerate() {
-        assert_eq!(node.authenticate(&Secret::new(*text), 1), Err(KeyRefusal::Unknown), "{text}");
+        assert_eq!(
+            node.authenticate(&Secret::new(*text), 1),
+            Err(KeyRefusal::Unknown),
+            "{text}"
+        );
         node.import(text, &format!("client-{number}"), &ApiKeyTerms::default());
     }
     // The second time, the key is recognised.
     for (number, text) in texts.iter().enumerate().chain(texts.iter().enumerate()) {
-        assert_eq!(node.authenticate(&Secret::new(*text), 1), Ok(format!("client-{number}")), "{text}");
-        assert_eq!(node.authenticate(&Secret::new(format!("{text}x")), 1), Err(KeyRefusal::Unknown), "{text}");
-        assert!(node.keys.authenticate_operator(text.as_bytes(), wall(1)).is_err());
+        assert_eq!(
+            node.authenticate(&Secret::new(*text), 1),
+            Ok(format!("client-{number}")),
+            "{text}"
+        );
+        assert_eq!(
+            node.authenticate(&Secret::new(format!("{text}x")), 1),
+            Err(KeyRefusal::Unknown),
+            "{text}"
+        );
+        assert!(
+            node.keys
+                .authenticate_operator(text.as_bytes(), wall(1))
+                .is_err()
+        );
     }
 }
 
 #[test]
 fn a_recognised_imported_key_is_refused_as_soon_as_it_is_disabled_or_revoked() {
-    let (mut node, key) = (ApiKeyFixture::new(), Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"));
+    let (mut node, key) = (
+        ApiKeyFixture::new(),
+        Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"),
+    );
     let id = node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
-    node.import(key.reveal(), "acme", &ApiKeyTerms { disabled: true, ..ApiKeyTerms::default() });
+    node.import(
+        key.reveal(),
+        "acme",
+        &ApiKeyTerms {
+            disabled: true,
+            ..ApiKeyTerms::default()
+        },
+    );
     assert_eq!(node.authenticate(&key, 1), Err(KeyRefusal::Disabled));
     node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
@@ -247,23 +450,49 @@ fn a_recognised_imported_key_is_refused_as_soon_as_it_is_disabled_or_revoked() {
 
 #[test]
 fn an_imported_key_stays_valid_while_the_pepper_is_replaced() {
-    let (mut node, key) = (ApiKeyFixture::new(), Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"));
+    let (mut node, key) = (
+        ApiKeyFixture::new(),
+        Secret::new("IL1deIyHyQA40WpeLeA1bIUXuvTwlGjo"),
+    );
     node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     let mut rotated = keyring(2);
-    let next = rotated.add(KeyPurpose::Pepper, SecretKey::new([7; 32])).expect("there is room");
-    rotated.activate(KeyPurpose::Pepper, next).expect("it is held");
+    let next = rotated
+        .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
+        .expect("there is room");
+    rotated
+        .activate(KeyPurpose::Pepper, next)
+        .expect("it is held");
     node.keys.set_peppers(&rotated);
     assert_eq!(node.authenticate(&key, 1), Ok("acme".into()));
     // The next import makes a record with the new pepper and ends the old one. Nodes that still use the old pepper accept the key, too.
     let new = node.import(key.reveal(), "acme", &ApiKeyTerms::default());
     node.keys.set_peppers(&keyring(2));
-    node.import(key.reveal(), "acme", &ApiKeyTerms { retires: Some(unix_millis(wall(0))), ..ApiKeyTerms::default() });
+    node.import(
+        key.reveal(),
+        "acme",
+        &ApiKeyTerms {
+            retires: Some(unix_millis(wall(0))),
+            ..ApiKeyTerms::default()
+        },
+    );
     node.keys.set_peppers(&{
         let mut added = keyring(2);
-        added.add(KeyPurpose::Pepper, SecretKey::new([7; 32])).expect("there is room");
+        added
+            .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
+            .expect("there is room");
         added
     });
-    assert_eq!(node.keys.authenticate(key.reveal().as_bytes(), wall(1)).map(|key| key.id).ok(), Some(new));
+    assert_eq!(
+        node.keys
+            .authenticate(key.reveal().as_bytes(), wall(1))
+            .map(|key| key.id)
+            .ok(),
+        Some(new)
+    );
     node.keys.set_peppers(&keyring(7));
-    assert_eq!(node.authenticate(&key, 1), Ok("acme".into()), "without the old pepper");
+    assert_eq!(
+        node.authenticate(&key, 1),
+        Ok("acme".into()),
+        "without the old pepper"
+    );
 }

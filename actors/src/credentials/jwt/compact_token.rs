@@ -35,7 +35,9 @@ impl<'t> CompactToken<'t> {
         let (signed, signature) = text.rsplit_once('.').ok_or(NOT_COMPACT)?;
         let (header, payload) = signed.split_once('.').ok_or(NOT_COMPACT)?;
         if payload.contains('.') {
-            return Err(TokenRefusal::Malformed("it has more than three parts; encrypted tokens are not accepted"));
+            return Err(TokenRefusal::Malformed(
+                "it has more than three parts; encrypted tokens are not accepted",
+            ));
         }
         let header = object(header, "its header is not a valid JSON object")?;
         for (name, why) in NOT_SUPPORTED {
@@ -44,13 +46,18 @@ impl<'t> CompactToken<'t> {
             }
         }
         let algorithm = match header.get("alg") {
-            Some(Value::String(name)) => algorithm(name).ok_or_else(|| TokenRefusal::Algorithm(name.chars().take(32).collect()))?,
+            Some(Value::String(name)) => algorithm(name)
+                .ok_or_else(|| TokenRefusal::Algorithm(name.chars().take(32).collect()))?,
             _ => return Err(TokenRefusal::Malformed("it names no algorithm")),
         };
         let key_id = match header.get("kid") {
             None | Some(Value::Null) => None,
             Some(Value::String(id)) if id.len() <= KEY_ID_MAX => Some(id.clone()),
-            Some(_) => return Err(TokenRefusal::Malformed("its key id is too long, or not a string")),
+            Some(_) => {
+                return Err(TokenRefusal::Malformed(
+                    "its key id is too long, or not a string",
+                ));
+            }
         };
         // Checked here, too, because the signature is not part of what is signed: a second spelling of it would be a second token.
         if signature.is_empty() || BASE64.decode(signature).is_err() {
@@ -63,23 +70,37 @@ impl<'t> CompactToken<'t> {
             _ => "its payload is not a valid JSON object",
         };
         let claims = Claims::new(object(payload, why)?);
-        Ok(Self { algorithm, key_id, signed, signature, claims })
+        Ok(Self {
+            algorithm,
+            key_id,
+            signed,
+            signature,
+            claims,
+        })
     }
 }
 
-const NOT_COMPACT: TokenRefusal = TokenRefusal::Malformed("it does not have the three parts of a signed token");
+const NOT_COMPACT: TokenRefusal =
+    TokenRefusal::Malformed("it does not have the three parts of a signed token");
 
 /// Members of a header that change what the token means. Ignoring them would accept what the issuer did not sign. `jku`, `x5u`, `x5c` and `jwk`
 /// name keys that the token brings itself, and are never used.
 const NOT_SUPPORTED: [(&str, &str); 3] = [
-    ("crit", "its header has critical extensions, and none is supported"),
+    (
+        "crit",
+        "its header has critical extensions, and none is supported",
+    ),
     ("b64", "its payload is not encoded"),
     ("enc", "it is encrypted"),
 ];
 
 /// Decodes a token's header or payload: a JSON object in canonical base64url without padding.
 fn object(part: &str, why: &'static str) -> Result<Map<String, Value>, TokenRefusal> {
-    BASE64.decode(part).ok().and_then(|text| parse_object(&text)).ok_or(TokenRefusal::Malformed(why))
+    BASE64
+        .decode(part)
+        .ok()
+        .and_then(|text| parse_object(&text))
+        .ok_or(TokenRefusal::Malformed(why))
 }
 
 /// Parses the `alg` of a token or key. Names are compared exactly, so `None` and `nOnE` are refused like `none`.

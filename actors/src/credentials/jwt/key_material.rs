@@ -31,30 +31,60 @@ pub enum KeyFault {
 
 impl KeyFault {
     pub(super) fn other(member: &'static str, value: &str) -> Self {
-        Self::Other { member, value: value.escape_debug().take(40).collect() }
+        Self::Other {
+            member,
+            value: value.escape_debug().take(40).collect(),
+        }
     }
 }
 
 pub(super) fn read(jwk: &Value) -> Result<DecodingKey, KeyFault> {
-    let bytes = |name: &'static str| jwk[name].as_str().and_then(decode_base64).ok_or(KeyFault::Unreadable(name));
-    let number = |name| bytes(name).map(|bytes| bytes.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
+    let bytes = |name: &'static str| {
+        jwk[name]
+            .as_str()
+            .and_then(decode_base64)
+            .ok_or(KeyFault::Unreadable(name))
+    };
+    let number = |name| {
+        bytes(name).map(|bytes| {
+            bytes
+                .into_iter()
+                .skip_while(|byte| *byte == 0)
+                .collect::<Vec<u8>>()
+        })
+    };
     let coordinate = |name, length: usize| {
         let number = number(name)?;
-        let zeros = length.checked_sub(number.len()).ok_or(KeyFault::Unreadable(name))?;
+        let zeros = length
+            .checked_sub(number.len())
+            .ok_or(KeyFault::Unreadable(name))?;
         Ok(URL_SAFE_NO_PAD.encode([vec![0; zeros], number].concat()))
     };
     let point = |length| {
-        DecodingKey::from_ec_components(&coordinate("x", length)?, &coordinate("y", length)?).map_err(|_| KeyFault::Unreadable("x"))
+        DecodingKey::from_ec_components(&coordinate("x", length)?, &coordinate("y", length)?)
+            .map_err(|_| KeyFault::Unreadable("x"))
     };
-    match (jwk["kty"].as_str().ok_or(KeyFault::Unreadable("kty"))?, jwk["crv"].as_str().unwrap_or_default()) {
+    match (
+        jwk["kty"].as_str().ok_or(KeyFault::Unreadable("kty"))?,
+        jwk["crv"].as_str().unwrap_or_default(),
+    ) {
         ("RSA", _) => {
             let modulus = number("n")?;
-            check_size(modulus.len() * 8 - modulus.first().map_or(0, |first| first.leading_zeros() as usize))?;
-            Ok(DecodingKey::from_rsa_raw_components(&modulus, &number("e")?))
+            check_size(
+                modulus.len() * 8
+                    - modulus
+                        .first()
+                        .map_or(0, |first| first.leading_zeros() as usize),
+            )?;
+            Ok(DecodingKey::from_rsa_raw_components(
+                &modulus,
+                &number("e")?,
+            ))
         }
         ("EC", "P-256") => point(32),
         ("EC", "P-384") => point(48),
-        ("OKP", "Ed25519") => DecodingKey::from_ed_components(&URL_SAFE_NO_PAD.encode(bytes("x")?)).map_err(|_| KeyFault::Unreadable("x")),
+        ("OKP", "Ed25519") => DecodingKey::from_ed_components(&URL_SAFE_NO_PAD.encode(bytes("x")?))
+            .map_err(|_| KeyFault::Unreadable("x")),
         ("EC" | "OKP", curve) => Err(KeyFault::other("crv", curve)),
         ("oct", _) => Err(KeyFault::SharedSecret),
         (kind, _) => Err(KeyFault::other("kty", kind)),
@@ -67,18 +97,27 @@ pub(super) fn check_der(key: &DecodingKey) -> Result<(), KeyFault> {
         return Ok(());
     }
     let der = key.try_get_as_bytes().ok();
-    let bits = der.and_then(|der| aws_lc_rs::signature::RsaParameters::public_modulus_len(der).ok());
+    let bits =
+        der.and_then(|der| aws_lc_rs::signature::RsaParameters::public_modulus_len(der).ok());
     bits.map_or(Ok(()), |bits| check_size(bits as usize))
 }
 
 /// Checks the size of an RSA key, rounded up to whole bytes because a product of two primes of 1024 bits may have 2047.
 fn check_size(bits: usize) -> Result<(), KeyFault> {
-    if RSA_BITS.contains(&bits.next_multiple_of(8)) { Ok(()) } else { Err(KeyFault::Size(bits)) }
+    if RSA_BITS.contains(&bits.next_multiple_of(8)) {
+        Ok(())
+    } else {
+        Err(KeyFault::Size(bits))
+    }
 }
 
 /// Reads base64 or base64url, with or without padding and line breaks.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let digits = text.trim_end().trim_end_matches('=').chars().filter(|c| !c.is_ascii_whitespace());
+    let digits = text
+        .trim_end()
+        .trim_end_matches('=')
+        .chars()
+        .filter(|c| !c.is_ascii_whitespace());
     let digits: String = digits
         .map(|c| {
             if c == '+' {
@@ -96,11 +135,24 @@ pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
 impl fmt::Display for KeyFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Size(bits) => write!(f, "it has {bits} bits, and RSA keys need {} to {}", RSA_BITS.start(), RSA_BITS.end()),
-            Self::Other { member: "use", value } => write!(f, "its `use` is `{value}`, not `sig`"),
-            Self::Other { member, value } => write!(f, "its `{member}` is `{value}`, with which shoal verifies no signatures"),
+            Self::Size(bits) => write!(
+                f,
+                "it has {bits} bits, and RSA keys need {} to {}",
+                RSA_BITS.start(),
+                RSA_BITS.end()
+            ),
+            Self::Other {
+                member: "use",
+                value,
+            } => write!(f, "its `use` is `{value}`, not `sig`"),
+            Self::Other { member, value } => write!(
+                f,
+                "its `{member}` is `{value}`, with which shoal verifies no signatures"
+            ),
             Self::NoVerifying => f.write_str("its `key_ops` lack `verify`"),
-            Self::SharedSecret => f.write_str("it is a shared secret; give that as `secret`, with secret_encoding = \"base64\""),
+            Self::SharedSecret => f.write_str(
+                "it is a shared secret; give that as `secret`, with secret_encoding = \"base64\"",
+            ),
             Self::Unreadable(member) => write!(f, "its `{member}` is missing or cannot be read"),
             Self::TooMany(max) => write!(f, "only the first {max} keys of a set are"),
         }

@@ -37,18 +37,37 @@ impl KeySet {
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
         let members = parse_object(text).ok_or("it is not JSON")?;
-        let entries = members.get("keys").and_then(Value::as_array).ok_or("it has no list `keys`")?;
+        let entries = members
+            .get("keys")
+            .and_then(Value::as_array)
+            .ok_or("it has no list `keys`")?;
         let mut set = Self::default();
         // Unused keys are bounded, too.
         for (index, entry) in entries.iter().take(2 * KEYS_MAX).enumerate() {
-            match if index < KEYS_MAX { VerifyingKey::of_jwk(entry) } else { Err(KeyFault::TooMany(KEYS_MAX)) } {
+            match if index < KEYS_MAX {
+                VerifyingKey::of_jwk(entry)
+            } else {
+                Err(KeyFault::TooMany(KEYS_MAX))
+            } {
                 Ok(key) => set.keys.push(key),
-                Err(why) => set.unused.push(UnusedKey { id: entry["kid"].as_str().map(str::to_string), why }),
+                Err(why) => set.unused.push(UnusedKey {
+                    id: entry["kid"].as_str().map(str::to_string),
+                    why,
+                }),
             }
         }
         // A key of the wrong size costs its own tokens, and not the whole configuration.
-        if set.keys.is_empty() && !set.unused.iter().any(|key| matches!(key.why, KeyFault::Size(_))) {
-            let first = set.unused.first().map(|key| format!(": {key}")).unwrap_or_default();
+        if set.keys.is_empty()
+            && !set
+                .unused
+                .iter()
+                .any(|key| matches!(key.why, KeyFault::Size(_)))
+        {
+            let first = set
+                .unused
+                .first()
+                .map(|key| format!(": {key}"))
+                .unwrap_or_default();
             return Err(format!("it has no key that verifies signatures{first}"));
         }
         Ok(set)
@@ -56,17 +75,26 @@ impl KeySet {
 
     /// Reads a public key or a certificate in PEM.
     pub fn from_pem(pem: &[u8]) -> Result<Self, String> {
-        let key = DecodingKey::from_rsa_pem(pem).or_else(|_| DecodingKey::from_ec_pem(pem)).or_else(|_| DecodingKey::from_ed_pem(pem));
+        let key = DecodingKey::from_rsa_pem(pem)
+            .or_else(|_| DecodingKey::from_ec_pem(pem))
+            .or_else(|_| DecodingKey::from_ed_pem(pem));
         let key = key.map_err(|_| "it is not a PEM public key")?;
         Ok(match key_material::check_der(&key) {
             Ok(()) => Self::of_one(key),
-            Err(why) => Self { keys: Vec::new(), unused: vec![UnusedKey { id: None, why }] },
+            Err(why) => Self {
+                keys: Vec::new(),
+                unused: vec![UnusedKey { id: None, why }],
+            },
         })
     }
 
     /// Reads a key set, or a public key or certificate in PEM.
     pub fn parse_any(text: &[u8]) -> Result<Self, String> {
-        if text.trim_ascii_start().starts_with(b"-----") { Self::from_pem(text) } else { Self::parse(text) }
+        if text.trim_ascii_start().starts_with(b"-----") {
+            Self::from_pem(text)
+        } else {
+            Self::parse(text)
+        }
     }
 
     pub fn from_secret(secret: &Secret) -> Result<Self, &'static str> {
@@ -75,15 +103,28 @@ impl KeySet {
 
     pub fn from_base64_secret(secret: &Secret) -> Result<Self, &'static str> {
         let bytes = key_material::decode_base64(secret.reveal());
-        Self::from_secret_bytes(&bytes.ok_or("`secret` is not base64; remove `secret_encoding` if the issuer signs with the text itself")?)
+        Self::from_secret_bytes(&bytes.ok_or(
+            "`secret` is not base64; remove `secret_encoding` if the issuer signs with the text \
+             itself",
+        )?)
     }
 
     fn from_secret_bytes(secret: &[u8]) -> Result<Self, &'static str> {
-        DecodingKey::from_secret(secret).map(Self::of_one).map_err(|_| "the secret is empty")
+        DecodingKey::from_secret(secret)
+            .map(Self::of_one)
+            .map_err(|_| "the secret is empty")
     }
 
     fn of_one(key: DecodingKey) -> Self {
-        Self { keys: vec![VerifyingKey { id: None, algorithm: None, issuer: None, key }], unused: Vec::new() }
+        Self {
+            keys: vec![VerifyingKey {
+                id: None,
+                algorithm: None,
+                issuer: None,
+                key,
+            }],
+            unused: Vec::new(),
+        }
     }
 
     pub fn keys(&self) -> &[VerifyingKey] {
@@ -97,22 +138,34 @@ impl KeySet {
     /// Finds a key that was rejected as unusable and may have signed the token. Keys are matched by key id. If the token or the key has no
     /// id, a key matches if it was rejected for its size.
     pub fn unused_key(&self, id: Option<&str>) -> Option<&UnusedKey> {
-        self.unused.iter().find(|key| match (key.id.as_deref(), id) {
-            (Some(known), Some(id)) => known == id,
-            _ => matches!(key.why, KeyFault::Size(_)),
-        })
+        self.unused
+            .iter()
+            .find(|key| match (key.id.as_deref(), id) {
+                (Some(known), Some(id)) => known == id,
+                _ => matches!(key.why, KeyFault::Size(_)),
+            })
     }
 
     /// Returns the keys that may have signed a token: those that fit its algorithm and its key id. Ids are compared only if both the token
     /// and the key have one.
-    pub fn candidates<'k>(&'k self, id: Option<&str>, algorithm: TokenAlgorithm) -> impl Iterator<Item = &'k VerifyingKey> {
-        let is_named = move |key: &&VerifyingKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
-        self.keys.iter().filter(is_named).filter(move |key| key.is_for(algorithm))
+    pub fn candidates<'k>(
+        &'k self,
+        id: Option<&str>,
+        algorithm: TokenAlgorithm,
+    ) -> impl Iterator<Item = &'k VerifyingKey> {
+        let is_named =
+            move |key: &&VerifyingKey| id.is_none() || key.id.is_none() || key.id.as_deref() == id;
+        self.keys
+            .iter()
+            .filter(is_named)
+            .filter(move |key| key.is_for(algorithm))
     }
 
     /// Whether the set has a key with this key id, or a key without an id, which may be the one that is meant.
     pub fn knows(&self, id: &str) -> bool {
-        self.keys.iter().any(|key| key.id.as_deref().is_none_or(|known| known == id))
+        self.keys
+            .iter()
+            .any(|key| key.id.as_deref().is_none_or(|known| known == id))
     }
 }
 
@@ -122,21 +175,38 @@ impl VerifyingKey {
         if let Some(purpose) = text("use").filter(|purpose| !purpose.eq_ignore_ascii_case("sig")) {
             return Err(KeyFault::other("use", purpose));
         }
-        if entry["key_ops"].as_array().is_some_and(|ops| !ops.iter().any(|op| op == "verify")) {
+        if entry["key_ops"]
+            .as_array()
+            .is_some_and(|ops| !ops.iter().any(|op| op == "verify"))
+        {
             return Err(KeyFault::NoVerifying);
         }
-        let only = text("alg").map(|name| algorithm(name).ok_or_else(|| KeyFault::other("alg", name))).transpose()?;
+        let only = text("alg")
+            .map(|name| algorithm(name).ok_or_else(|| KeyFault::other("alg", name)))
+            .transpose()?;
         let key = key_material::read(entry)?;
-        Ok(Self { id: text("kid").map(str::to_string), algorithm: only, issuer: text("issuer").map(str::to_string), key })
+        Ok(Self {
+            id: text("kid").map(str::to_string),
+            algorithm: only,
+            issuer: text("issuer").map(str::to_string),
+            key,
+        })
     }
 
     fn is_for(&self, wanted: TokenAlgorithm) -> bool {
-        self.algorithm.is_none_or(|only| only == wanted) && self.key.family() == signature_algorithm(wanted).family()
+        self.algorithm.is_none_or(|only| only == wanted)
+            && self.key.family() == signature_algorithm(wanted).family()
     }
 
     pub fn verify(&self, signed: &str, signature: &str, wanted: TokenAlgorithm) -> bool {
         self.is_for(wanted)
-            && jsonwebtoken::crypto::verify(signature, signed.as_bytes(), &self.key, signature_algorithm(wanted)).is_ok_and(|valid| valid)
+            && jsonwebtoken::crypto::verify(
+                signature,
+                signed.as_bytes(),
+                &self.key,
+                signature_algorithm(wanted),
+            )
+            .is_ok_and(|valid| valid)
     }
 
     /// The type of the key, as operators are shown it.
@@ -153,7 +223,12 @@ impl VerifyingKey {
 impl std::fmt::Display for UnusedKey {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.id {
-            Some(id) => write!(f, "the key `{}` is not used: {}", id.escape_debug(), self.why),
+            Some(id) => write!(
+                f,
+                "the key `{}` is not used: {}",
+                id.escape_debug(),
+                self.why
+            ),
             None => write!(f, "a key without an id is not used: {}", self.why),
         }
     }

@@ -84,25 +84,55 @@ impl TokenRefusal {
 impl fmt::Display for TokenRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Inactive => f.write_str("the issuer says that the token is not active, or does not let `client_id` ask about it"),
-            Self::Malformed(why) | Self::NotBearer(why) => write!(f, "the token is not valid: {why}"),
-            Self::Algorithm(name) => write!(f, "the token is signed with {name}, which is not among `algorithms`"),
-            Self::UnknownKey(Some(id)) => write!(f, "the issuer has no key `{}` for the token's algorithm", id.escape_debug()),
-            Self::UnknownKey(None) => f.write_str("the issuer has no key for the token's algorithm"),
+            Self::Inactive => f.write_str(
+                "the issuer says that the token is not active, or does not let `client_id` ask \
+                 about it",
+            ),
+            Self::Malformed(why) | Self::NotBearer(why) => {
+                write!(f, "the token is not valid: {why}")
+            }
+            Self::Algorithm(name) => write!(
+                f,
+                "the token is signed with {name}, which is not among `algorithms`"
+            ),
+            Self::UnknownKey(Some(id)) => write!(
+                f,
+                "the issuer has no key `{}` for the token's algorithm",
+                id.escape_debug()
+            ),
+            Self::UnknownKey(None) => {
+                f.write_str("the issuer has no key for the token's algorithm")
+            }
             Self::UnusedKey(key) => write!(f, "{key}"),
             Self::NoAudience(claim) => {
-                write!(f, "the token has no valid claim `{claim}`; `audience_claim` names the one that says who it is for")
+                write!(
+                    f,
+                    "the token has no valid claim `{claim}`; `audience_claim` names the one that \
+                     says who it is for"
+                )
             }
-            Self::ForGraph => {
-                f.write_str("the token is for Microsoft Graph, which alone can verify it; its client has to ask for a scope of your API")
-            }
+            Self::ForGraph => f.write_str(
+                "the token is for Microsoft Graph, which alone can verify it; its client has to \
+                 ask for a scope of your API",
+            ),
             Self::Signature => f.write_str("the signature is not the issuer's"),
             Self::Missing(claim) => write!(f, "the token has no valid claim `{claim}`"),
             Self::Issuer(issuer) => write!(f, "the token was issued by `{issuer}`"),
             Self::Tenant(tenant) => write!(f, "the tenant `{tenant}` is not among `tenants`"),
-            Self::Audience(audience) => write!(f, "the token is for the audience `{audience}`, which is not among `audiences`"),
-            Self::Expired { seconds_ago } => write!(f, "the token expired {} ago", duration_text(*seconds_ago)),
-            Self::NotYetValid { in_seconds } => write!(f, "the token is valid in {} and not before", duration_text(*in_seconds)),
+            Self::Audience(audience) => write!(
+                f,
+                "the token is for the audience `{audience}`, which is not among `audiences`"
+            ),
+            Self::Expired { seconds_ago } => {
+                write!(f, "the token expired {} ago", duration_text(*seconds_ago))
+            }
+            Self::NotYetValid { in_seconds } => {
+                write!(
+                    f,
+                    "the token is valid in {} and not before",
+                    duration_text(*in_seconds)
+                )
+            }
             Self::Revoked => f.write_str("the token or its client was revoked or disabled"),
             Self::NoKeys => f.write_str("the issuer's keys have not arrived yet"),
         }

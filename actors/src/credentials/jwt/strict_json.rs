@@ -26,7 +26,13 @@ struct Strict {
 
 impl Strict {
     fn inner<E: Error>(self) -> Result<Self, E> {
-        if self.depth == DEPTH_MAX { Err(E::custom("too deep")) } else { Ok(Self { depth: self.depth + 1 }) }
+        if self.depth == DEPTH_MAX {
+            Err(E::custom("too deep"))
+        } else {
+            Ok(Self {
+                depth: self.depth + 1,
+            })
+        }
     }
 }
 
@@ -58,7 +64,9 @@ impl<'de> Visitor<'de> for Strict {
     }
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Value, E> {
-        Number::from_f64(value).map(Value::Number).ok_or_else(|| E::custom("no number"))
+        Number::from_f64(value)
+            .map(Value::Number)
+            .ok_or_else(|| E::custom("no number"))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Value, E> {
@@ -97,11 +105,28 @@ mod tests {
 
     #[test]
     fn only_one_reading_is_accepted() {
-        assert_eq!(parse_object(br#"{"a":[1,-2,1.5,null,true,{"b":"c"}]}"#).expect("JSON").len(), 1);
-        for text in [r#"{"a":1,"a":2}"#, r#"{"a":{"b":1,"b":1}}"#, r#"{"a":1,"\u0061":2}"#, "[]", "1", "{} {}", "{", ""] {
+        assert_eq!(
+            parse_object(br#"{"a":[1,-2,1.5,null,true,{"b":"c"}]}"#)
+                .expect("JSON")
+                .len(),
+            1
+        );
+        for text in [
+            r#"{"a":1,"a":2}"#,
+            r#"{"a":{"b":1,"b":1}}"#,
+            r#"{"a":1,"\u0061":2}"#,
+            "[]",
+            "1",
+            "{} {}",
+            "{",
+            "",
+        ] {
             assert_eq!(parse_object(text.as_bytes()), None, "{text}");
         }
         let nested = |depth| format!("{{\"a\":{}1{}}}", "[".repeat(depth), "]".repeat(depth));
-        assert!(parse_object(nested(15).as_bytes()).is_some() && parse_object(nested(16).as_bytes()).is_none());
+        assert!(
+            parse_object(nested(15).as_bytes()).is_some()
+                && parse_object(nested(16).as_bytes()).is_none()
+        );
     }
 }

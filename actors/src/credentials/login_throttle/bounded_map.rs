@@ -15,16 +15,28 @@ pub(super) struct BoundedMap<V> {
 impl<V> BoundedMap<V> {
     /// Creates an empty map for at most `capacity` entries, which has to be a multiple of 16.
     pub(super) const fn new(capacity: usize) -> Self {
-        Self { groups: Vec::new(), count: capacity / GROUP }
+        Self {
+            groups: Vec::new(),
+            count: capacity / GROUP,
+        }
     }
 
     pub(super) fn get(&self, key: u64) -> Option<&V> {
-        self.groups.get(self.group(key))?.iter().find(|(other, _)| *other == key).map(|(_, value)| value)
+        self.groups
+            .get(self.group(key))?
+            .iter()
+            .find(|(other, _)| *other == key)
+            .map(|(_, value)| value)
     }
 
     /// Returns the value of `key`, and inserts the result of `new` if the key is absent. If the key's group of entries is full, the entry
     /// with the lowest `worth` is evicted and passed to `new`.
-    pub(super) fn get_or_insert<W: Ord>(&mut self, key: u64, worth: impl Fn(&V) -> W, new: impl FnOnce(Option<&V>) -> V) -> &mut V {
+    pub(super) fn get_or_insert<W: Ord>(
+        &mut self,
+        key: u64,
+        worth: impl Fn(&V) -> W,
+        new: impl FnOnce(Option<&V>) -> V,
+    ) -> &mut V {
         if self.groups.is_empty() {
             self.groups.resize_with(self.count, Vec::new);
         }
@@ -37,7 +49,9 @@ impl<V> BoundedMap<V> {
                 group.len() - 1
             }
             None => {
-                let least = (0..GROUP).min_by_key(|at| worth(&group[*at].1)).expect("a group is not empty");
+                let least = (0..GROUP)
+                    .min_by_key(|at| worth(&group[*at].1))
+                    .expect("a group is not empty");
                 group[least] = (key, new(Some(&group[least].1)));
                 least
             }
@@ -47,7 +61,11 @@ impl<V> BoundedMap<V> {
 
     pub(super) fn get_mut(&mut self, key: u64) -> Option<&mut V> {
         let group = self.group(key);
-        self.groups.get_mut(group)?.iter_mut().find(|(other, _)| *other == key).map(|(_, value)| value)
+        self.groups
+            .get_mut(group)?
+            .iter_mut()
+            .find(|(other, _)| *other == key)
+            .map(|(_, value)| value)
     }
 
     pub(super) fn clear(&mut self) {

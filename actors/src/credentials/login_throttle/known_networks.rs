@@ -35,14 +35,29 @@ impl Default for KnownNetworks {
 
 impl KnownNetworks {
     pub(super) fn contains(&self, key: LoginKey, now: Instant) -> bool {
-        let is_known = |known: &SignIn| known.caller == key.caller && now.saturating_duration_since(known.last) < KNOWN_FOR;
-        self.0.get(key.name).is_some_and(|name| name.networks.iter().any(is_known))
+        let is_known = |known: &SignIn| {
+            known.caller == key.caller && now.saturating_duration_since(known.last) < KNOWN_FOR
+        };
+        self.0
+            .get(key.name)
+            .is_some_and(|name| name.networks.iter().any(is_known))
     }
 
     pub(super) fn insert(&mut self, key: LoginKey, now: Instant) {
-        let name = self.0.get_or_insert(key.name, |name| name.last, |_| NameSignIns { last: now, networks: Vec::new() });
+        let name = self.0.get_or_insert(
+            key.name,
+            |name| name.last,
+            |_| NameSignIns {
+                last: now,
+                networks: Vec::new(),
+            },
+        );
         name.last = now;
-        if let Some(known) = name.networks.iter_mut().find(|known| known.caller == key.caller) {
+        if let Some(known) = name
+            .networks
+            .iter_mut()
+            .find(|known| known.caller == key.caller)
+        {
             known.last = now;
             return;
         }
@@ -51,7 +66,10 @@ impl KnownNetworks {
         {
             name.networks.swap_remove(oldest);
         }
-        name.networks.push(SignIn { caller: key.caller, last: now });
+        name.networks.push(SignIn {
+            caller: key.caller,
+            last: now,
+        });
     }
 
     #[cfg(test)]

@@ -31,23 +31,45 @@ struct Lot {
 
 impl Turns {
     pub(super) fn new(now: Instant) -> Self {
-        Self { round_ends: now + ROUND, turn: None, next: None }
+        Self {
+            round_ends: now + ROUND,
+            turn: None,
+            next: None,
+        }
     }
 
     /// Checks whether this caller is the one that may try to log in to a throttled account in the current time slot (round). The error is
     /// the time left in the round. `wrong` is the number of the caller's failed logins.
-    pub(super) fn ask(&mut self, caller: u64, wrong: u32, hasher: &RandomState, now: Instant) -> Result<(), Duration> {
+    pub(super) fn ask(
+        &mut self,
+        caller: u64,
+        wrong: u32,
+        hasher: &RandomState,
+        now: Instant,
+    ) -> Result<(), Duration> {
         if now >= self.round_ends {
             let next = self.next.take();
-            let winner = if now < self.round_ends + ROUND { next } else { None };
-            self.round_ends = if winner.is_some() { self.round_ends + ROUND } else { now + ROUND };
+            let winner = if now < self.round_ends + ROUND {
+                next
+            } else {
+                None
+            };
+            self.round_ends = if winner.is_some() {
+                self.round_ends + ROUND
+            } else {
+                now + ROUND
+            };
             // If no caller had to wait in the last round, the first one of this round has its turn at once.
             self.turn = Some(winner.map_or(caller, |lot| lot.caller));
         }
         if self.turn == Some(caller) {
             return Ok(());
         }
-        let lot = Lot { wrong, number: hasher.hash_one((caller, self.round_ends)), caller };
+        let lot = Lot {
+            wrong,
+            number: hasher.hash_one((caller, self.round_ends)),
+            caller,
+        };
         self.next = Some(self.next.map_or(lot, |best| best.min(lot)));
         Err(self.round_ends.saturating_duration_since(now))
     }

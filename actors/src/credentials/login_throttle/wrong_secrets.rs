@@ -23,22 +23,37 @@ pub(super) struct WrongCount<T> {
 
 impl<T: Default> WrongCount<T> {
     fn new(count: u32, now: Instant) -> Self {
-        Self { count, last: now, more: T::default() }
+        Self {
+            count,
+            last: now,
+            more: T::default(),
+        }
     }
 }
 
 impl<T: Default> WrongSecrets<T> {
     pub(super) const fn new(capacity: usize, start_max: u32) -> Self {
-        Self { entries: BoundedMap::new(capacity), start_max }
+        Self {
+            entries: BoundedMap::new(capacity),
+            start_max,
+        }
     }
 
     pub(super) fn get(&mut self, key: u64, now: Instant) -> Option<&mut WrongCount<T>> {
-        self.entries.get_mut(key).filter(|entry| !is_forgotten(entry.last, now))
+        self.entries
+            .get_mut(key)
+            .filter(|entry| !is_forgotten(entry.last, now))
     }
 
     /// Counts a login attempt with a wrong password or secret under the hash `key`.
     pub(super) fn count(&mut self, key: u64, now: Instant) -> &mut WrongCount<T> {
-        let remembered = |entry: &WrongCount<T>| if is_forgotten(entry.last, now) { 0 } else { entry.count };
+        let remembered = |entry: &WrongCount<T>| {
+            if is_forgotten(entry.last, now) {
+                0
+            } else {
+                entry.count
+            }
+        };
         let start_max = self.start_max;
         let entry = self.entries.get_or_insert(
             key,

@@ -56,13 +56,26 @@ pub enum CallbackStep {
 
 impl Browser {
     pub fn new(secret: &str) -> Self {
-        Self { id: secret.chars().take(22).collect(), logins: 0, last: 0 }
+        Self {
+            id: secret.chars().take(22).collect(),
+            logins: 0,
+            last: 0,
+        }
     }
 
     pub fn parse(cookie: &[u8]) -> Option<Self> {
         let mut parts = str::from_utf8(cookie).ok()?.split('.');
-        let id = parts.next().filter(|id| id.len() == 22 && id.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it)))?;
-        Some(Self { id: id.into(), logins: parts.next()?.parse().ok()?, last: parts.next()?.parse().ok()? })
+        let id = parts.next().filter(|id| {
+            id.len() == 22
+                && id
+                    .bytes()
+                    .all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+        })?;
+        Some(Self {
+            id: id.into(),
+            logins: parts.next()?.parse().ok()?,
+            last: parts.next()?.parse().ok()?,
+        })
     }
 
     /// Returns a prefix of the browser's id, which distinguishes this login cookie from those of other tabs.
@@ -80,8 +93,16 @@ impl Browser {
     }
 
     pub fn after_login(&self, now: u64) -> Self {
-        let before = if now.abs_diff(self.last) <= LOOP_PAUSE { self.logins } else { 0 };
-        Self { id: self.id.clone(), logins: before.saturating_add(1), last: now }
+        let before = if now.abs_diff(self.last) <= LOOP_PAUSE {
+            self.logins
+        } else {
+            0
+        };
+        Self {
+            id: self.id.clone(),
+            logins: before.saturating_add(1),
+            last: now,
+        }
     }
 
     pub fn without_logins(&self) -> Self {
@@ -97,9 +118,26 @@ impl fmt::Display for Browser {
 
 impl PendingLogin {
     /// Starts a login that returns to `to`. If `to` is too long, its query is dropped, and then its path.
-    pub fn new(to: &str, verifier: String, (browser, replaces): (&Browser, Option<u64>), is_second: bool, now: u64) -> Self {
-        let to = [to, to.split('?').next().unwrap_or_default()].into_iter().find(|to| to.len() <= RETURN_MAX).unwrap_or("/");
-        Self { to: to.into(), verifier, browser: browser.id.clone(), began: now, replaces, is_second, document: None }
+    pub fn new(
+        to: &str,
+        verifier: String,
+        (browser, replaces): (&Browser, Option<u64>),
+        is_second: bool,
+        now: u64,
+    ) -> Self {
+        let to = [to, to.split('?').next().unwrap_or_default()]
+            .into_iter()
+            .find(|to| to.len() <= RETURN_MAX)
+            .unwrap_or("/");
+        Self {
+            to: to.into(),
+            verifier,
+            browser: browser.id.clone(),
+            began: now,
+            replaces,
+            is_second,
+            document: None,
+        }
     }
 
     /// Returns the PKCE code challenge (RFC 7636, section 4.2).
@@ -108,18 +146,34 @@ impl PendingLogin {
     }
 
     pub fn nonce(&self) -> String {
-        BASE64URL.encode(&digest::digest(&digest::SHA256, format!("nonce {}", self.verifier).as_bytes()).as_ref()[..16])
+        BASE64URL.encode(
+            &digest::digest(
+                &digest::SHA256,
+                format!("nonce {}", self.verifier).as_bytes(),
+            )
+            .as_ref()[..16],
+        )
     }
 
     /// Decides how to handle the issuer's callback. `session` is the id of the browser's current session, if it has not ended.
-    pub fn at_callback(&self, browsers: &[Browser], session: Option<u64>, now: u64) -> CallbackStep {
-        let is_same = |browser: &Browser| constant_time::verify_slices_are_equal(browser.id.as_bytes(), self.browser.as_bytes()).is_ok();
+    pub fn at_callback(
+        &self,
+        browsers: &[Browser],
+        session: Option<u64>,
+        now: u64,
+    ) -> CallbackStep {
+        let is_same = |browser: &Browser| {
+            constant_time::verify_slices_are_equal(browser.id.as_bytes(), self.browser.as_bytes())
+                .is_ok()
+        };
         if session.is_some() && session != self.replaces {
             CallbackStep::Return
         } else if now.saturating_sub(self.began) > PENDING_MAX {
             CallbackStep::BeginAgain("the login was begun more than an hour ago")
         } else if !browsers.iter().any(is_same) {
-            CallbackStep::BeginAgain("the browser has not sent back the cookie of its login; it may block cookies")
+            CallbackStep::BeginAgain(
+                "the browser has not sent back the cookie of its login; it may block cookies",
+            )
         } else {
             CallbackStep::Exchange
         }

@@ -14,8 +14,19 @@ pub struct SessionSeal<'a> {
 }
 
 impl<'a> SessionSeal<'a> {
-    pub fn new(keys: &'a ApiKeyRegistry, purpose: &str, (provider, policy): (&str, &LoginPolicy), host: &str) -> Self {
-        Self { keys, binding: format!("login {purpose} {provider} {host} {:?} {:?}", policy.issuer, policy.client.client_id) }
+    pub fn new(
+        keys: &'a ApiKeyRegistry,
+        purpose: &str,
+        (provider, policy): (&str, &LoginPolicy),
+        host: &str,
+    ) -> Self {
+        Self {
+            keys,
+            binding: format!(
+                "login {purpose} {provider} {host} {:?} {:?}",
+                policy.issuer, policy.client.client_id
+            ),
+        }
     }
 
     /// Encrypts session or login data with `number` in the nonce; `None` while the node has no pepper (cluster secret). The same content
@@ -23,9 +34,18 @@ impl<'a> SessionSeal<'a> {
     /// to be reused.
     pub fn close(&self, number: u64, content: &impl Serialize) -> Option<String> {
         let pepper = self.keys.active_pepper()?;
-        let head: [u8; NONCE_LEN] = [&pepper.to_bytes()[..], &number.to_be_bytes()].concat().try_into().ok()?;
+        let head: [u8; NONCE_LEN] = [&pepper.to_bytes()[..], &number.to_be_bytes()]
+            .concat()
+            .try_into()
+            .ok()?;
         let mut sealed = serde_json::to_vec(content).ok()?;
-        self.key(pepper)?.seal_in_place_append_tag(Nonce::assume_unique_for_key(head), Aad::empty(), &mut sealed).ok()?;
+        self.key(pepper)?
+            .seal_in_place_append_tag(
+                Nonce::assume_unique_for_key(head),
+                Aad::empty(),
+                &mut sealed,
+            )
+            .ok()?;
         Some(BASE64URL.encode([&head[..], &sealed].concat()))
     }
 
@@ -34,24 +54,41 @@ impl<'a> SessionSeal<'a> {
         let mut bytes = BASE64URL.decode(text).ok()?;
         let (head, sealed) = bytes.split_first_chunk_mut::<NONCE_LEN>()?;
         let pepper = KeyId::from_bytes(*head.first_chunk()?);
-        let content = self.key(pepper)?.open_in_place(Nonce::assume_unique_for_key(*head), Aad::empty(), sealed).ok()?;
-        Some((serde_json::from_slice(content).ok()?, self.keys.active_pepper() == Some(pepper)))
+        let content = self
+            .key(pepper)?
+            .open_in_place(Nonce::assume_unique_for_key(*head), Aad::empty(), sealed)
+            .ok()?;
+        Some((
+            serde_json::from_slice(content).ok()?,
+            self.keys.active_pepper() == Some(pepper),
+        ))
     }
 
     /// Whether `text` begins like session or login data that was encrypted with a cluster secret in `keys`, for any provider and host.
     pub fn is_of(keys: &ApiKeyRegistry, text: &[u8]) -> bool {
-        let head = text.get(..NONCE_LEN / 3 * 4).and_then(|head| BASE64URL.decode(head).ok());
-        head.and_then(|head| keys.derive(KeyId::from_bytes(*head.first_chunk()?), b"login")).is_some()
+        let head = text
+            .get(..NONCE_LEN / 3 * 4)
+            .and_then(|head| BASE64URL.decode(head).ok());
+        head.and_then(|head| keys.derive(KeyId::from_bytes(*head.first_chunk()?), b"login"))
+            .is_some()
     }
 
     /// Derives a login secret of 43 characters from the random bits in `chance` and a secret of the cluster, so that it cannot be predicted
     /// outside the cluster even if `chance` is known.
     pub fn secret(&self, chance: [u64; 2]) -> Option<String> {
-        let bits = self.keys.derive(self.keys.active_pepper()?, format!("login secret {chance:?}").as_bytes())?;
+        let bits = self.keys.derive(
+            self.keys.active_pepper()?,
+            format!("login secret {chance:?}").as_bytes(),
+        )?;
         Some(BASE64URL.encode(bits))
     }
 
     fn key(&self, pepper: KeyId) -> Option<LessSafeKey> {
-        UnboundKey::new(&AES_256_GCM_SIV, self.keys.derive(pepper, self.binding.as_bytes())?.as_ref()).ok().map(LessSafeKey::new)
+        UnboundKey::new(
+            &AES_256_GCM_SIV,
+            self.keys.derive(pepper, self.binding.as_bytes())?.as_ref(),
+        )
+        .ok()
+        .map(LessSafeKey::new)
     }
 }

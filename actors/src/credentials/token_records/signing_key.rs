@@ -73,15 +73,22 @@ pub(crate) struct Signer(KeyPair);
 
 impl SigningKeyContent {
     /// Generates an RSA signing key. `seal` encrypts the private key and returns the id of the pepper that it has used.
-    pub(crate) fn generate(seal: impl FnOnce(&[u8]) -> Option<(KeyId, Vec<u8>)>, wall: SystemTime) -> Option<Self> {
+    pub(crate) fn generate(
+        seal: impl FnOnce(&[u8]) -> Option<(KeyId, Vec<u8>)>,
+        wall: SystemTime,
+    ) -> Option<Self> {
         let pair = KeyPair::generate(KeySize::Rsa2048).ok()?;
         let private = pair.as_der().ok()?;
         let (pepper, sealed) = seal(private.as_ref())?;
         let public = pair.public_key();
         Some(Self {
             made: unix_millis(wall),
-            n: BASE64URL.encode(public.modulus().big_endian_without_leading_zero()).into(),
-            e: BASE64URL.encode(public.exponent().big_endian_without_leading_zero()).into(),
+            n: BASE64URL
+                .encode(public.modulus().big_endian_without_leading_zero())
+                .into(),
+            e: BASE64URL
+                .encode(public.exponent().big_endian_without_leading_zero())
+                .into(),
             pepper: pepper.to_string().into(),
             sealed: BASE64.encode(sealed).into(),
             rest: BTreeMap::new(),
@@ -91,7 +98,11 @@ impl SigningKeyContent {
 
 impl SigningKey {
     pub(crate) fn new(id: RecordId, content: SigningKeyContent) -> Self {
-        Self { id, content, signer: OnceLock::new() }
+        Self {
+            id,
+            content,
+            signer: OnceLock::new(),
+        }
     }
 
     fn age(&self, wall: SystemTime) -> Duration {
@@ -104,15 +115,27 @@ impl SigningKey {
 
     pub(crate) fn to_jwk(&self) -> Value {
         let SigningKeyContent { n, e, .. } = &self.content;
-        json!({ "kty": "RSA", "use": "sig", "alg": "RS256", "kid": self.id.to_string(), "n": n, "e": e })
+        json!({
+            "kty": "RSA",
+            "use": "sig",
+            "alg": "RS256",
+            "kid": self.id.to_string(),
+            "n": n,
+            "e": e,
+        })
     }
 
     /// Returns the private key, decrypting it on first use. `None` if it cannot be decrypted.
-    pub(crate) fn signer(&self, unseal: impl FnOnce(KeyId, Vec<u8>) -> Option<Vec<u8>>) -> Option<&Arc<Signer>> {
+    pub(crate) fn signer(
+        &self,
+        unseal: impl FnOnce(KeyId, Vec<u8>) -> Option<Vec<u8>>,
+    ) -> Option<&Arc<Signer>> {
         if self.signer.get().is_none() {
             let sealed = BASE64.decode(self.content.sealed.as_bytes()).ok()?;
             let private = unseal(self.content.pepper.parse().ok()?, sealed)?;
-            let _ = self.signer.set(Arc::new(Signer(KeyPair::from_pkcs8(&private).ok()?)));
+            let _ = self
+                .signer
+                .set(Arc::new(Signer(KeyPair::from_pkcs8(&private).ok()?)));
         }
         self.signer.get()
     }
@@ -121,20 +144,44 @@ impl SigningKey {
 impl Signer {
     pub(crate) fn sign(&self, text: &[u8]) -> Option<Vec<u8>> {
         let mut signature = vec![0; self.0.public_modulus_len()];
-        self.0.sign(&RSA_PKCS1_SHA256, &SystemRandom::new(), text, &mut signature).ok()?;
+        self.0
+            .sign(
+                &RSA_PKCS1_SHA256,
+                &SystemRandom::new(),
+                text,
+                &mut signature,
+            )
+            .ok()?;
         Some(signature)
     }
 }
 
 /// Chooses the key that signs JWTs: the newest one that has been published for `PUBLISHED_FOR`, or else the oldest one, so that all nodes
 /// of a new cluster choose the same.
-pub(crate) fn choose_key(keys: &[Arc<SigningKey>], wall: SystemTime, can_use: impl Fn(&SigningKey) -> bool) -> Option<&Arc<SigningKey>> {
-    let usable = || keys.iter().filter(|key| key.age(wall) < VERIFIES_FOR - DAY && can_use(key));
-    usable().find(|key| key.age(wall) >= PUBLISHED_FOR).or_else(|| usable().next_back())
+pub(crate) fn choose_key(
+    keys: &[Arc<SigningKey>],
+    wall: SystemTime,
+    can_use: impl Fn(&SigningKey) -> bool,
+) -> Option<&Arc<SigningKey>> {
+    let usable = || {
+        keys.iter()
+            .filter(|key| key.age(wall) < VERIFIES_FOR - DAY && can_use(key))
+    };
+    usable()
+        .find(|key| key.age(wall) >= PUBLISHED_FOR)
+        .or_else(|| usable().next_back())
 }
 
-pub(crate) fn key_demand(keys: &[Arc<SigningKey>], wall: SystemTime, can_use: impl Fn(&SigningKey) -> bool) -> KeyDemand {
-    match keys.iter().find(|key| can_use(key)).map(|newest| newest.age(wall)) {
+pub(crate) fn key_demand(
+    keys: &[Arc<SigningKey>],
+    wall: SystemTime,
+    can_use: impl Fn(&SigningKey) -> bool,
+) -> KeyDemand {
+    match keys
+        .iter()
+        .find(|key| can_use(key))
+        .map(|newest| newest.age(wall))
+    {
         Some(age) if age < REPLACED_AFTER => KeyDemand::None,
         Some(age) if age < OVERDUE_AFTER => KeyDemand::Due,
         _ => KeyDemand::Now,

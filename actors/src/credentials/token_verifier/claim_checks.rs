@@ -22,17 +22,26 @@ pub(super) struct TokenLifetime {
 
 impl TokenLifetime {
     pub(super) fn of(claims: &Claims, is_exp_optional: bool) -> Result<Self, TokenRefusal> {
-        let expires = seconds(claims, "exp")?.or(is_exp_optional.then_some(u64::MAX)).ok_or(TokenRefusal::Missing("exp"))?;
-        Ok(Self { not_before: seconds(claims, "nbf")?.unwrap_or(0), expires })
+        let expires = seconds(claims, "exp")?
+            .or(is_exp_optional.then_some(u64::MAX))
+            .ok_or(TokenRefusal::Missing("exp"))?;
+        Ok(Self {
+            not_before: seconds(claims, "nbf")?.unwrap_or(0),
+            expires,
+        })
     }
 
     /// Refuses a token that has expired or is not valid yet. `now` and `leeway` are in seconds.
     pub(super) fn check(self, now: u64, leeway: u64) -> Result<(), TokenRefusal> {
         if self.expires.saturating_add(leeway) <= now {
-            return Err(TokenRefusal::Expired { seconds_ago: now - self.expires });
+            return Err(TokenRefusal::Expired {
+                seconds_ago: now - self.expires,
+            });
         }
         if self.not_before > now.saturating_add(leeway) {
-            return Err(TokenRefusal::NotYetValid { in_seconds: self.not_before - now });
+            return Err(TokenRefusal::NotYetValid {
+                in_seconds: self.not_before - now,
+            });
         }
         Ok(())
     }
@@ -42,7 +51,10 @@ impl TokenLifetime {
 fn seconds(claims: &Claims, name: &'static str) -> Result<Option<u64>, TokenRefusal> {
     match claims.get(name) {
         None => Ok(None),
-        Some(Value::Number(number)) => match number.as_u64().or_else(|| number.as_f64().filter(|at| *at >= 0.0).map(|at| at as u64)) {
+        Some(Value::Number(number)) => match number
+            .as_u64()
+            .or_else(|| number.as_f64().filter(|at| *at >= 0.0).map(|at| at as u64))
+        {
             Some(seconds) => Ok(Some(seconds)),
             None => Err(TokenRefusal::Malformed("a date in it is negative")),
         },
@@ -51,7 +63,11 @@ fn seconds(claims: &Claims, name: &'static str) -> Result<Option<u64>, TokenRefu
 }
 
 /// Checks the issuer and audience of a token that `key` has signed, and returns the token's lifetime.
-pub(super) fn check_claims(policy: &TokenPolicy, key: &VerifyingKey, claims: &Claims) -> Result<TokenLifetime, TokenRefusal> {
+pub(super) fn check_claims(
+    policy: &TokenPolicy,
+    key: &VerifyingKey,
+    claims: &Claims,
+) -> Result<TokenLifetime, TokenRefusal> {
     let lifetime = TokenLifetime::of(claims, policy.is_exp_optional)?;
     check_issuer(policy, Some(key), claims)?;
     check_audience(policy, claims)?;
@@ -61,7 +77,10 @@ pub(super) fn check_claims(policy: &TokenPolicy, key: &VerifyingKey, claims: &Cl
 /// Returns the refusal for an unverified token that has the wrong issuer or audience. That explains more than a signature error, and no new
 /// key changes it.
 pub(super) fn meant_for_another(policy: &TokenPolicy, claims: &Claims) -> Option<TokenRefusal> {
-    let is_for_graph = claims.get("aud").and_then(Value::as_str).is_some_and(|audience| GRAPH.contains(&audience.trim_end_matches('/')));
+    let is_for_graph = claims
+        .get("aud")
+        .and_then(Value::as_str)
+        .is_some_and(|audience| GRAPH.contains(&audience.trim_end_matches('/')));
     match check_issuer(policy, None, claims) {
         // Graph's tokens are always of version 1, whose issuer a provider of type `jwt` may not name.
         _ if is_for_graph => Some(TokenRefusal::ForGraph),
@@ -70,7 +89,11 @@ pub(super) fn meant_for_another(policy: &TokenPolicy, claims: &Claims) -> Option
     }
 }
 
-pub(super) fn check_issuer(policy: &TokenPolicy, key: Option<&VerifyingKey>, claims: &Claims) -> Result<(), TokenRefusal> {
+pub(super) fn check_issuer(
+    policy: &TokenPolicy,
+    key: Option<&VerifyingKey>,
+    claims: &Claims,
+) -> Result<(), TokenRefusal> {
     match &policy.issuer {
         TokenIssuer::Any => {}
         TokenIssuer::Exact(issuer) => {
@@ -85,7 +108,11 @@ pub(super) fn check_issuer(policy: &TokenPolicy, key: Option<&VerifyingKey>, cla
 }
 
 /// Checks the issuer and tenant of an Entra ID token. The application's settings select token version 1 or 2, so both are accepted.
-fn check_entra(policy: &EntraPolicy, key: Option<&VerifyingKey>, claims: &Claims) -> Result<(), TokenRefusal> {
+fn check_entra(
+    policy: &EntraPolicy,
+    key: Option<&VerifyingKey>,
+    claims: &Claims,
+) -> Result<(), TokenRefusal> {
     let tenant = text(claims, "tid")?.to_ascii_lowercase();
     let issuer = text(claims, "iss")?;
     let v1 = format!("https://{}/{tenant}/", policy.cloud.v1_issuer());
@@ -99,7 +126,11 @@ fn check_entra(policy: &EntraPolicy, key: Option<&VerifyingKey>, claims: &Claims
     {
         return Err(TokenRefusal::Issuer(shown(issuer)));
     }
-    if policy.accepts(&tenant) { Ok(()) } else { Err(TokenRefusal::Tenant(shown(&tenant))) }
+    if policy.accepts(&tenant) {
+        Ok(())
+    } else {
+        Err(TokenRefusal::Tenant(shown(&tenant)))
+    }
 }
 
 pub(super) fn check_audience(policy: &TokenPolicy, claims: &Claims) -> Result<(), TokenRefusal> {
@@ -113,19 +144,34 @@ pub(super) fn check_audience(policy: &TokenPolicy, claims: &Claims) -> Result<()
         _ => return Err(TokenRefusal::NoAudience(name.to_string())),
     };
     let is_entra = matches!(policy.issuer, TokenIssuer::Entra(_));
-    let accepts =
-        |named: &str| policy.audiences.iter().any(|audience| **audience == *named || is_entra && is_same_application(audience, named));
-    if named.iter().any(|named| accepts(named)) { Ok(()) } else { Err(TokenRefusal::Audience(shown(&named.join(", ")))) }
+    let accepts = |named: &str| {
+        policy.audiences.iter().any(|audience| {
+            **audience == *named || is_entra && is_same_application(audience, named)
+        })
+    };
+    if named.iter().any(|named| accepts(named)) {
+        Ok(())
+    } else {
+        Err(TokenRefusal::Audience(shown(&named.join(", "))))
+    }
 }
 
 /// Whether two audiences name the same Entra ID application. Version 1 tokens write `api://ID` or `ID`, version 2 always `ID`.
 fn is_same_application(one: &str, other: &str) -> bool {
-    let id = |audience: &str| audience.strip_prefix("api://").unwrap_or(audience).to_ascii_lowercase();
+    let id = |audience: &str| {
+        audience
+            .strip_prefix("api://")
+            .unwrap_or(audience)
+            .to_ascii_lowercase()
+    };
     id(one) == id(other) && id(one).len() == 36 && !id(one).contains('/')
 }
 
 fn text<'c>(claims: &'c Claims, name: &'static str) -> Result<&'c str, TokenRefusal> {
-    claims.get(name).and_then(Value::as_str).ok_or(TokenRefusal::Missing(name))
+    claims
+        .get(name)
+        .and_then(Value::as_str)
+        .ok_or(TokenRefusal::Missing(name))
 }
 
 /// Shortens a value from a token to 200 characters, without control characters, for use in error messages.

@@ -16,26 +16,45 @@ const KIND_MEMBERS: [&str; 3] = ["token_type", "token_use", "typ"];
 
 /// Refuses what cannot be this issuer's token, so that the issuer does not see other credentials.
 pub fn check_before_asking(policy: &TokenPolicy, token: &[u8]) -> Result<(), TokenRefusal> {
-    if !(1..=TOKEN_MAX).contains(&token.len()) || !token.iter().all(u8::is_ascii_graphic) || contains_api_key(token) {
-        return Err(TokenRefusal::Malformed("it has not the form of an access token"));
+    if !(1..=TOKEN_MAX).contains(&token.len())
+        || !token.iter().all(u8::is_ascii_graphic)
+        || contains_api_key(token)
+    {
+        return Err(TokenRefusal::Malformed(
+            "it has not the form of an access token",
+        ));
     }
     unverified_claims(token).map_or(Ok(()), |claims| check_issuer(policy, None, &claims))
 }
 
 /// Reads the claims of a token that has the form of a JWT. Nothing may be allowed because of them.
 pub fn unverified_claims(token: &[u8]) -> Option<Claims> {
-    let payload = str::from_utf8(token).ok()?.split('.').nth(1)?.trim_end_matches('=');
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok().map(Claims::new)
+    let payload = str::from_utf8(token)
+        .ok()?
+        .split('.')
+        .nth(1)?
+        .trim_end_matches('=');
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?)
+        .ok()
+        .map(Claims::new)
 }
 
 /// Returns the time until `exp`, or `longest` if that is less.
 pub fn time_left(claims: &Claims, longest: Duration, wall: SystemTime) -> Duration {
-    let Some(expires) = claims.get("exp").and_then(Value::as_f64) else { return longest };
-    Duration::from_secs(expires as u64).saturating_sub(unix_time(wall)).min(longest)
+    let Some(expires) = claims.get("exp").and_then(Value::as_f64) else {
+        return longest;
+    };
+    Duration::from_secs(expires as u64)
+        .saturating_sub(unix_time(wall))
+        .min(longest)
 }
 
 /// Builds the caller's identity from the members of an answer that says `active`. All other members are optional.
-pub fn identify(policy: &TokenPolicy, claims: Claims, wall: SystemTime) -> Result<Identity, TokenRefusal> {
+pub fn identify(
+    policy: &TokenPolicy,
+    claims: Claims,
+    wall: SystemTime,
+) -> Result<Identity, TokenRefusal> {
     if claims.get("iss").is_some() {
         check_issuer(policy, None, &claims)?;
     }
@@ -47,15 +66,34 @@ pub fn identify(policy: &TokenPolicy, claims: Claims, wall: SystemTime) -> Resul
 
 /// Refresh tokens and ID tokens are active, too. Where the issuer names no kind, only `aud` tells an access token from them.
 fn check_kind(policy: &TokenPolicy, claims: &Claims) -> Result<(), TokenRefusal> {
-    let kinds: Vec<_> = KIND_MEMBERS.iter().filter_map(|name| claims.text(name)).map(|kind| kind.to_ascii_lowercase()).collect();
-    let is_access = |kind: &String| ["bearer", "access", "jwt"].iter().any(|word| kind.contains(word));
-    let checks_aud = !policy.audiences.is_empty() && policy.claims.audience.as_deref().is_none_or(|name| name == "aud");
+    let kinds: Vec<_> = KIND_MEMBERS
+        .iter()
+        .filter_map(|name| claims.text(name))
+        .map(|kind| kind.to_ascii_lowercase())
+        .collect();
+    let is_access = |kind: &String| {
+        ["bearer", "access", "jwt"]
+            .iter()
+            .any(|word| kind.contains(word))
+    };
+    let checks_aud = !policy.audiences.is_empty()
+        && policy
+            .claims
+            .audience
+            .as_deref()
+            .is_none_or(|name| name == "aud");
     if claims.get("cnf").is_some() {
-        Err(TokenRefusal::NotBearer("it is bound to a key or a certificate (`cnf`), which shoal does not check"))
+        Err(TokenRefusal::NotBearer(
+            "it is bound to a key or a certificate (`cnf`), which shoal does not check",
+        ))
     } else if !kinds.iter().all(is_access) {
-        Err(TokenRefusal::NotBearer("the issuer says that it is no access token"))
+        Err(TokenRefusal::NotBearer(
+            "the issuer says that it is no access token",
+        ))
     } else if kinds.is_empty() && !checks_aud {
-        Err(TokenRefusal::NotBearer("it may be a refresh token: the issuer names no `token_type`, and `aud` is not checked"))
+        Err(TokenRefusal::NotBearer(
+            "it may be a refresh token: the issuer names no `token_type`, and `aud` is not checked",
+        ))
     } else {
         Ok(())
     }

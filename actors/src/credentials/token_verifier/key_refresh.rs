@@ -59,7 +59,14 @@ pub enum UnknownKey {
 
 impl KeyRefresh {
     pub fn new(now: Instant) -> Self {
-        Self { attempted: None, fetched: None, next: now, failures: 0, not_found: BTreeMap::new(), is_wanted: false }
+        Self {
+            attempted: None,
+            fetched: None,
+            next: now,
+            failures: 0,
+            not_found: BTreeMap::new(),
+            is_wanted: false,
+        }
     }
 
     /// Notes that the issuer's keys were restored from an earlier run, which fetched them at `fetched`. They are still fetched again at
@@ -70,7 +77,11 @@ impl KeyRefresh {
 
     /// Decides whether a token whose key id is not in the key set waits for a fetch, and requests the fetch if so.
     pub fn unknown_key(&mut self, id: &str, now: Instant) -> UnknownKey {
-        if self.not_found.get(id).is_some_and(|since| now.saturating_duration_since(*since) < NOT_FOUND) {
+        if self
+            .not_found
+            .get(id)
+            .is_some_and(|since| now.saturating_duration_since(*since) < NOT_FOUND)
+        {
             return UnknownKey::NotFound;
         }
         self.is_wanted = true;
@@ -94,15 +105,27 @@ impl KeyRefresh {
 
     /// Records a successful fetch of the issuer's keys, which are valid for `lifetime`. `missing` are key ids that tokens waited for and
     /// that the issuer did not send.
-    pub fn succeeded(&mut self, lifetime: Option<Duration>, missing: impl IntoIterator<Item = String>, now: Instant) {
-        let lifetime = lifetime.unwrap_or(LIFETIME_DEFAULT).clamp(LIFETIME_MIN, LIFETIME_MAX);
+    pub fn succeeded(
+        &mut self,
+        lifetime: Option<Duration>,
+        missing: impl IntoIterator<Item = String>,
+        now: Instant,
+    ) {
+        let lifetime = lifetime
+            .unwrap_or(LIFETIME_DEFAULT)
+            .clamp(LIFETIME_MIN, LIFETIME_MAX);
         self.fetched = Some(now);
         self.failures = 0;
         self.next = now + lifetime.mul_f64(0.8);
-        self.not_found.retain(|_, since| now.saturating_duration_since(*since) < NOT_FOUND);
+        self.not_found
+            .retain(|_, since| now.saturating_duration_since(*since) < NOT_FOUND);
         for id in missing {
             if self.not_found.len() >= NOT_FOUND_MAX
-                && let Some(oldest) = self.not_found.iter().min_by_key(|(_, since)| **since).map(|(id, _)| id.clone())
+                && let Some(oldest) = self
+                    .not_found
+                    .iter()
+                    .min_by_key(|(_, since)| **since)
+                    .map(|(id, _)| id.clone())
             {
                 self.not_found.remove(&oldest);
             }
@@ -122,7 +145,8 @@ impl KeyRefresh {
 
     /// Whether the keys are too old to verify tokens.
     pub fn is_stale(&self, now: Instant) -> bool {
-        self.fetched.is_some_and(|fetched| now.saturating_duration_since(fetched) > STALE_MAX)
+        self.fetched
+            .is_some_and(|fetched| now.saturating_duration_since(fetched) > STALE_MAX)
     }
 
     pub fn fetched(&self) -> Option<Instant> {
@@ -146,7 +170,11 @@ mod tests {
         refresh.succeeded(Some(Duration::from_secs(10 * 60)), [], begin);
         assert_eq!(refresh.due(), begin + Duration::from_secs(8 * 60));
         refresh.succeeded(Some(SECOND), [], begin);
-        assert_eq!(refresh.due(), begin + Duration::from_secs(4 * 60), "an issuer that forbids caching is not asked all the time");
+        assert_eq!(
+            refresh.due(),
+            begin + Duration::from_secs(4 * 60),
+            "an issuer that forbids caching is not asked all the time"
+        );
     }
 
     #[test]
@@ -161,8 +189,14 @@ mod tests {
         refresh.started(begin + SECOND);
         refresh.succeeded(None, ["c".to_string()], begin + SECOND);
         assert!(refresh.due() > begin + Duration::from_secs(10 * 60));
-        assert_eq!(refresh.unknown_key("c", begin + 30 * SECOND), UnknownKey::NotFound);
-        assert_eq!(refresh.unknown_key("c", begin + 31 * SECOND), UnknownKey::Wait);
+        assert_eq!(
+            refresh.unknown_key("c", begin + 30 * SECOND),
+            UnknownKey::NotFound
+        );
+        assert_eq!(
+            refresh.unknown_key("c", begin + 31 * SECOND),
+            UnknownKey::Wait
+        );
     }
 
     #[test]
@@ -178,6 +212,8 @@ mod tests {
             waits.push((refresh.due() - begin).as_secs());
         }
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60]);
-        assert!(!refresh.is_stale(begin + STALE_MAX) && refresh.is_stale(begin + STALE_MAX + SECOND));
+        assert!(
+            !refresh.is_stale(begin + STALE_MAX) && refresh.is_stale(begin + STALE_MAX + SECOND)
+        );
     }
 }

@@ -42,19 +42,28 @@ fn encode(text: &str) -> String {
 fn sign(header: &str, payload: &str) -> String {
     let signed = format!("{}.{}", encode(header), encode(payload));
     let key = EncodingKey::from_secret(SECRET.as_bytes()).expect("a key");
-    let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &key, Algorithm::HS256).expect("a signature");
+    let signature =
+        jsonwebtoken::crypto::sign(signed.as_bytes(), &key, Algorithm::HS256).expect("a signature");
     format!("{signed}.{signature}")
 }
 
 const HEADER: &str = r#"{"alg":"HS256"}"#;
 
 fn payload(changes: &Value) -> String {
-    let mut claims =
-        json!({ "iss": "https://issuer.example", "aud": ["other", "shop"], "exp": NOW + 300, "sub": "ann", "scope": "read write" });
+    let mut claims = json!({
+        "iss": "https://issuer.example",
+        "aud": ["other", "shop"],
+        "exp": NOW + 300,
+        "sub": "ann",
+        "scope": "read write",
+    });
     for (name, value) in changes.as_object().expect("an object") {
         claims[name] = value.clone();
     }
-    claims.as_object_mut().expect("an object").retain(|_, value| !value.is_null());
+    claims
+        .as_object_mut()
+        .expect("an object")
+        .retain(|_, value| !value.is_null());
     claims.to_string()
 }
 
@@ -62,10 +71,24 @@ fn payload(changes: &Value) -> String {
 fn a_good_token_names_its_caller() {
     let verifier = verifier();
     let token = sign(HEADER, &payload(&json!({ "azp": "web" })));
-    let identity = verifier.verify(token.as_bytes(), wall(NOW)).expect("a good token");
-    assert_eq!((&*identity.client.name, identity.credential.id()), ("web", "ann"));
-    assert_eq!(identity.scopes.iter().map(|scope| &**scope).collect::<Vec<_>>(), ["read", "write"]);
-    let again = verifier.verify(token.as_bytes(), wall(NOW)).expect("a good token");
+    let identity = verifier
+        .verify(token.as_bytes(), wall(NOW))
+        .expect("a good token");
+    assert_eq!(
+        (&*identity.client.name, identity.credential.id()),
+        ("web", "ann")
+    );
+    assert_eq!(
+        identity
+            .scopes
+            .iter()
+            .map(|scope| &**scope)
+            .collect::<Vec<_>>(),
+        ["read", "write"]
+    );
+    let again = verifier
+        .verify(token.as_bytes(), wall(NOW))
+        .expect("a good token");
     assert!(Arc::ptr_eq(&identity, &again), "a token is verified once");
 }
 
@@ -74,8 +97,14 @@ fn a_remembered_token_ends_when_it_says() {
     let verifier = verifier();
     let token = sign(HEADER, &payload(&json!({})));
     assert!(verifier.verify(token.as_bytes(), wall(NOW + 359)).is_ok());
-    assert_eq!(verifier.verify(token.as_bytes(), wall(NOW + 360)).err(), Some(TokenRefusal::Expired { seconds_ago: 60 }));
-    assert_eq!(TokenRefusal::Expired { seconds_ago: 200 }.to_string(), "the token expired 3 minutes ago");
+    assert_eq!(
+        verifier.verify(token.as_bytes(), wall(NOW + 360)).err(),
+        Some(TokenRefusal::Expired { seconds_ago: 60 })
+    );
+    assert_eq!(
+        TokenRefusal::Expired { seconds_ago: 200 }.to_string(),
+        "the token expired 3 minutes ago"
+    );
 }
 
 #[test]
@@ -83,10 +112,19 @@ fn new_keys_forget_the_tokens_of_the_old_ones() {
     let verifier = verifier();
     let token = sign(HEADER, &payload(&json!({})));
     assert!(verifier.verify(token.as_bytes(), wall(NOW)).is_ok());
-    verifier.set_keys(b"other", KeySet::from_secret(&Secret::new("another secret")).expect("a key"));
-    assert_eq!(verifier.verify(token.as_bytes(), wall(NOW)).err(), Some(TokenRefusal::Signature));
+    verifier.set_keys(
+        b"other",
+        KeySet::from_secret(&Secret::new("another secret")).expect("a key"),
+    );
+    assert_eq!(
+        verifier.verify(token.as_bytes(), wall(NOW)).err(),
+        Some(TokenRefusal::Signature)
+    );
     verifier.clear_keys();
-    assert_eq!(verifier.verify(token.as_bytes(), wall(NOW)).err(), Some(TokenRefusal::NoKeys));
+    assert_eq!(
+        verifier.verify(token.as_bytes(), wall(NOW)).err(),
+        Some(TokenRefusal::NoKeys)
+    );
 }
 
 #[test]
@@ -94,7 +132,9 @@ fn claims_that_do_not_fit_are_named() {
     let verifier = verifier();
     let check = |changes: Value, expected: &str| {
         let token = sign(HEADER, &payload(&changes));
-        let refusal = verifier.verify(token.as_bytes(), wall(NOW)).expect_err("a token that is refused");
+        let refusal = verifier
+            .verify(token.as_bytes(), wall(NOW))
+            .expect_err("a token that is refused");
         assert_eq!(refusal.as_str(), expected, "{changes}");
     };
     check(json!({ "exp": null }), "claim_missing");
@@ -110,7 +150,9 @@ fn claims_that_do_not_fit_are_named() {
 fn what_could_mean_something_else_is_refused() {
     let verifier = verifier();
     let check = |token: &str, expected: &str| {
-        let refusal = verifier.verify(token.as_bytes(), wall(NOW)).expect_err(token);
+        let refusal = verifier
+            .verify(token.as_bytes(), wall(NOW))
+            .expect_err(token);
         assert_eq!(refusal.as_str(), expected, "{token}");
     };
     let good = payload(&json!({}));
@@ -127,9 +169,15 @@ fn what_could_mean_something_else_is_refused() {
     check(&sign(r#"{"alg":"none"}"#, &good), "algorithm");
     check(&sign(r#"{"alg":"hs256"}"#, &good), "algorithm");
     check(&sign(r#"{"alg":"RS256"}"#, &good), "algorithm");
-    check(&sign(HEADER, &good.replace('{', r#"{"sub":"bob","#)), "malformed");
+    check(
+        &sign(HEADER, &good.replace('{', r#"{"sub":"bob","#)),
+        "malformed",
+    );
     let token = sign(HEADER, &good);
-    check(&format!("{}.", token.rsplit_once('.').expect("three parts").0), "malformed");
+    check(
+        &format!("{}.", token.rsplit_once('.').expect("three parts").0),
+        "malformed",
+    );
     check(&format!("{token}="), "malformed");
     check(&format!("{token}.x"), "malformed");
     check(&token.replace('.', " "), "malformed");
@@ -143,26 +191,42 @@ fn what_could_mean_something_else_is_refused() {
 #[test]
 fn keys_that_a_token_brings_itself_are_ignored() {
     let verifier = verifier();
-    let header =
-        r#"{"alg":"HS256","jku":"https://evil.example/keys","jwk":{"kty":"oct","k":"eA"},"x5u":"https://evil.example","x5c":["eA"]}"#;
-    assert!(verifier.verify(sign(header, &payload(&json!({}))).as_bytes(), wall(NOW)).is_ok());
+    let header = r#"{"alg":"HS256","jku":"https://evil.example/keys","jwk":{"kty":"oct","k":"eA"},"x5u":"https://evil.example","x5c":["eA"]}"#;
+    assert!(
+        verifier
+            .verify(sign(header, &payload(&json!({}))).as_bytes(), wall(NOW))
+            .is_ok()
+    );
 }
 
 #[test]
 fn a_key_set_has_only_what_verifies_signatures() {
-    let set = json!({ "keys": [
-        { "kty": "EC", "crv": "P-256", "kid": "a", "use": "sig", "alg": "ES256",
-          "x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU", "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0" },
-        { "kty": "RSA", "use": "enc", "kid": "b", "n": "AQAB", "e": "AQAB" },
-        { "kty": "oct", "k": "c2VjcmV0" },
-        { "kty": "new", "kid": "d" },
-    ] });
+    let set = json!({
+        "keys": [
+            {
+                "kty": "EC",
+                "crv": "P-256",
+                "kid": "a",
+                "use": "sig",
+                "alg": "ES256",
+                "x": "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU",
+                "y": "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0",
+            },
+            { "kty": "RSA", "use": "enc", "kid": "b", "n": "AQAB", "e": "AQAB" },
+            { "kty": "oct", "k": "c2VjcmV0" },
+            { "kty": "new", "kid": "d" },
+        ],
+    });
     let set = KeySet::parse(set.to_string().as_bytes()).expect("a key set");
     assert_eq!((set.keys().len(), set.unused().len()), (1, 3));
     assert!(set.knows("a") && !set.knows("b"));
     assert_eq!(set.candidates(Some("a"), TokenAlgorithm::Es256).count(), 1);
     // The key is for another algorithm.
-    assert_eq!(set.candidates(Some("a"), TokenAlgorithm::Es384).count() + set.candidates(Some("a"), TokenAlgorithm::Rs256).count(), 0);
+    assert_eq!(
+        set.candidates(Some("a"), TokenAlgorithm::Es384).count()
+            + set.candidates(Some("a"), TokenAlgorithm::Rs256).count(),
+        0
+    );
     for text in ["<html>", "{}", r#"{"keys":[]}"#] {
         assert!(KeySet::parse(text.as_bytes()).is_err(), "{text}");
     }
@@ -171,22 +235,52 @@ fn a_key_set_has_only_what_verifies_signatures() {
 #[test]
 fn zip_and_cty_only_explain_a_payload_that_cannot_be_read() {
     let verifier = verifier();
-    for (header, why) in
-        [(r#"{"alg":"HS256","zip":"DEF"}"#, "it is compressed"), (r#"{"alg":"HS256","cty":"JWT"}"#, "it contains another token")]
-    {
-        assert!(verifier.verify(sign(header, &payload(&json!({}))).as_bytes(), wall(NOW)).is_ok(), "{header}");
-        assert_eq!(verifier.verify(sign(header, "a.b.c").as_bytes(), wall(NOW)).err(), Some(TokenRefusal::Malformed(why)));
+    for (header, why) in [
+        (r#"{"alg":"HS256","zip":"DEF"}"#, "it is compressed"),
+        (
+            r#"{"alg":"HS256","cty":"JWT"}"#,
+            "it contains another token",
+        ),
+    ] {
+        assert!(
+            verifier
+                .verify(sign(header, &payload(&json!({}))).as_bytes(), wall(NOW))
+                .is_ok(),
+            "{header}"
+        );
+        assert_eq!(
+            verifier
+                .verify(sign(header, "a.b.c").as_bytes(), wall(NOW))
+                .err(),
+            Some(TokenRefusal::Malformed(why))
+        );
     }
 }
 
 #[test]
 fn a_token_for_another_service_is_not_blamed_on_its_signature() {
     let verifier = verifier();
-    verifier.set_keys(b"other", KeySet::from_secret(&Secret::new("another secret")).expect("a key"));
-    let refusal = |changes: Value| verifier.verify(sign(HEADER, &payload(&changes)).as_bytes(), wall(NOW)).expect_err("it is not signed");
-    assert_eq!(refusal(json!({ "aud": "00000003-0000-0000-c000-000000000000" })), TokenRefusal::ForGraph);
-    assert_eq!(refusal(json!({ "aud": "books" })), TokenRefusal::Audience("books".into()));
-    assert_eq!(refusal(json!({ "iss": "other" })), TokenRefusal::Issuer("other".into()));
+    verifier.set_keys(
+        b"other",
+        KeySet::from_secret(&Secret::new("another secret")).expect("a key"),
+    );
+    let refusal = |changes: Value| {
+        verifier
+            .verify(sign(HEADER, &payload(&changes)).as_bytes(), wall(NOW))
+            .expect_err("it is not signed")
+    };
+    assert_eq!(
+        refusal(json!({ "aud": "00000003-0000-0000-c000-000000000000" })),
+        TokenRefusal::ForGraph
+    );
+    assert_eq!(
+        refusal(json!({ "aud": "books" })),
+        TokenRefusal::Audience("books".into())
+    );
+    assert_eq!(
+        refusal(json!({ "iss": "other" })),
+        TokenRefusal::Issuer("other".into())
+    );
     assert_eq!(refusal(json!({ "exp": 1 })), TokenRefusal::Signature);
 }
 
@@ -195,13 +289,27 @@ fn a_secret_of_bytes_is_read_from_any_base64() {
     use base64::{Engine, engine::general_purpose::*};
     let secret = [0xfb_u8; 64];
     let signed = format!("{}.{}", encode(HEADER), encode(&payload(&json!({}))));
-    let signature = jsonwebtoken::crypto::sign(signed.as_bytes(), &EncodingKey::from_secret(&secret).expect("a key"), Algorithm::HS256);
+    let signature = jsonwebtoken::crypto::sign(
+        signed.as_bytes(),
+        &EncodingKey::from_secret(&secret).expect("a key"),
+        Algorithm::HS256,
+    );
     let token = format!("{signed}.{}", signature.expect("a signature"));
     let plain = STANDARD.encode(secret);
-    for text in [format!("{}\r\n{}", &plain[..64], &plain[64..]), URL_SAFE_NO_PAD.encode(secret), plain] {
+    for text in [
+        format!("{}\r\n{}", &plain[..64], &plain[64..]),
+        URL_SAFE_NO_PAD.encode(secret),
+        plain,
+    ] {
         let verifier = verifier();
-        verifier.set_keys(b"bytes", KeySet::from_base64_secret(&Secret::new(text.as_str())).expect("a key"));
-        assert!(verifier.verify(token.as_bytes(), wall(NOW)).is_ok(), "{text}");
+        verifier.set_keys(
+            b"bytes",
+            KeySet::from_base64_secret(&Secret::new(text.as_str())).expect("a key"),
+        );
+        assert!(
+            verifier.verify(token.as_bytes(), wall(NOW)).is_ok(),
+            "{text}"
+        );
     }
     assert!(KeySet::from_base64_secret(&Secret::new("not base64!")).is_err());
 }
@@ -215,14 +323,35 @@ fn every_spelling_of_a_modulus_is_the_same_key() {
     use base64::{Engine, engine::general_purpose::*};
     let pair = KeyPair::generate(KeySize::Rsa2048).expect("a key");
     let mut signature = [0; 256];
-    pair.sign(&RSA_PKCS1_SHA256, &aws_lc_rs::rand::SystemRandom::new(), b"signed", &mut signature).expect("a signature");
-    let modulus = pair.public_key().modulus().big_endian_without_leading_zero().to_vec();
+    pair.sign(
+        &RSA_PKCS1_SHA256,
+        &aws_lc_rs::rand::SystemRandom::new(),
+        b"signed",
+        &mut signature,
+    )
+    .expect("a signature");
+    let modulus = pair
+        .public_key()
+        .modulus()
+        .big_endian_without_leading_zero()
+        .to_vec();
     let with_zero = [&[0], &modulus[..]].concat();
-    for n in [URL_SAFE_NO_PAD.encode(&modulus), URL_SAFE_NO_PAD.encode(&with_zero), URL_SAFE.encode(&modulus), STANDARD.encode(&with_zero)]
-    {
+    for n in [
+        URL_SAFE_NO_PAD.encode(&modulus),
+        URL_SAFE_NO_PAD.encode(&with_zero),
+        URL_SAFE.encode(&modulus),
+        STANDARD.encode(&with_zero),
+    ] {
         let set = json!({ "keys": [{ "kty": "RSA", "use": "SIG", "n": n, "e": "AAEAAQ==" }] });
         let set = KeySet::parse(set.to_string().as_bytes()).expect("a key set");
-        assert!(set.keys()[0].verify("signed", &URL_SAFE_NO_PAD.encode(signature), TokenAlgorithm::Rs256), "{n}");
+        assert!(
+            set.keys()[0].verify(
+                "signed",
+                &URL_SAFE_NO_PAD.encode(signature),
+                TokenAlgorithm::Rs256
+            ),
+            "{n}"
+        );
     }
 }
 
@@ -235,7 +364,12 @@ fn a_key_that_is_not_used_says_why() {
         { "kty": "RSA", "kid": "bare", "x5c": ["eA"] },
     ] });
     let set = KeySet::parse(set.to_string().as_bytes()).expect("a key set");
-    for (id, why) in [("small", "it has 1024 bits"), ("enc", "its `use` is `enc`"), ("curve", "`P-521`"), ("bare", "its `n` is missing")] {
+    for (id, why) in [
+        ("small", "it has 1024 bits"),
+        ("enc", "its `use` is `enc`"),
+        ("curve", "`P-521`"),
+        ("bare", "its `n` is missing"),
+    ] {
         let said = set.unused_key(Some(id)).expect(id).to_string();
         assert!(said.contains(id) && said.contains(why), "{said}");
     }

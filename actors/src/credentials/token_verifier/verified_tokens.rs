@@ -47,20 +47,31 @@ enum TokenText {
 
 impl TokenText {
     fn of(token: &[u8]) -> Self {
-        if token.len() <= TEXT_MAX { Self::Whole(token.into()) } else { Self::Hash(digest::digest(&digest::SHA256, token)) }
+        if token.len() <= TEXT_MAX {
+            Self::Whole(token.into())
+        } else {
+            Self::Hash(digest::digest(&digest::SHA256, token))
+        }
     }
 
     fn is(&self, token: &[u8]) -> bool {
         match self {
             Self::Whole(text) => **text == *token,
-            Self::Hash(hash) => token.len() > TEXT_MAX && digest::digest(&digest::SHA256, token).as_ref() == hash.as_ref(),
+            Self::Hash(hash) => {
+                token.len() > TEXT_MAX
+                    && digest::digest(&digest::SHA256, token).as_ref() == hash.as_ref()
+            }
         }
     }
 }
 
 impl Default for VerifiedTokens {
     fn default() -> Self {
-        Self { shards: Shards::new(SHARDS), weight: AtomicUsize::new(0), next: AtomicUsize::new(0) }
+        Self {
+            shards: Shards::new(SHARDS),
+            weight: AtomicUsize::new(0),
+            next: AtomicUsize::new(0),
+        }
     }
 }
 
@@ -75,12 +86,25 @@ impl VerifiedTokens {
     }
 
     /// Caches a verified token, evicting others if a limit is reached. `now` is in seconds since 1970.
-    pub(super) fn insert(&self, token: &[u8], lifetime: TokenLifetime, identity: Arc<Identity>, now: u64) {
+    pub(super) fn insert(
+        &self,
+        token: &[u8],
+        lifetime: TokenLifetime,
+        identity: Arc<Identity>,
+        now: u64,
+    ) {
         let weight = token.len().min(TEXT_MAX) + CLAIMS_WEIGHT * token.len();
         let (shard, tag) = shard_and_tag(token);
-        let verified = Arc::new(VerifiedToken { text: TokenText::of(token), weight, lifetime, identity });
+        let verified = Arc::new(VerifiedToken {
+            text: TokenText::of(token),
+            weight,
+            lifetime,
+            identity,
+        });
         self.change(shard, |tokens| {
-            tokens.retain(|(known, verified)| verified.lifetime.expires > now && !(*known == tag && verified.text.is(token)));
+            tokens.retain(|(known, verified)| {
+                verified.lifetime.expires > now && !(*known == tag && verified.text.is(token))
+            });
             if tokens.len() == SHARD_MAX {
                 tokens.remove(0);
             }
@@ -128,20 +152,33 @@ mod tests {
     use crate::credentials::{claims::Claims, token_verifier::tests::identity};
 
     fn lifetime(expires: u64) -> TokenLifetime {
-        TokenLifetime { not_before: 0, expires }
+        TokenLifetime {
+            not_before: 0,
+            expires,
+        }
     }
 
     #[test]
     fn a_token_is_found_by_its_whole_text() {
         let tokens = VerifiedTokens::default();
-        let long = [vec![b'a'; TEXT_MAX + 1], b"the same signature at the end".to_vec()].concat();
-        let other = [vec![b'b'; TEXT_MAX + 1], b"the same signature at the end".to_vec()].concat();
+        let long = [
+            vec![b'a'; TEXT_MAX + 1],
+            b"the same signature at the end".to_vec(),
+        ]
+        .concat();
+        let other = [
+            vec![b'b'; TEXT_MAX + 1],
+            b"the same signature at the end".to_vec(),
+        ]
+        .concat();
         for token in [&b"short.token.of-some-signature"[..], &long] {
             assert!(tokens.get(token).is_none());
             tokens.insert(token, lifetime(9), identity(Claims::default()), 0);
             assert!(tokens.get(token).is_some());
         }
-        assert!(tokens.get(&other).is_none() && tokens.get(b"other.token.of-some-signature").is_none());
+        assert!(
+            tokens.get(&other).is_none() && tokens.get(b"other.token.of-some-signature").is_none()
+        );
     }
 
     #[test]
@@ -149,8 +186,15 @@ mod tests {
         let tokens = VerifiedTokens::default();
         let identity = identity(Claims::default());
         for number in 0..6_000_u64 {
-            let token =
-                [&[b'a'; 3_000][..], format!("{:032x}", u128::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c)).as_bytes()].concat();
+            let token = [
+                &[b'a'; 3_000][..],
+                format!(
+                    "{:032x}",
+                    u128::from(number).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c)
+                )
+                .as_bytes(),
+            ]
+            .concat();
             tokens.insert(&token, lifetime(u64::MAX), identity.clone(), 0);
         }
         assert!(tokens.weight.load(Relaxed) <= WEIGHT_MAX);

@@ -44,7 +44,11 @@ impl ReportedKey {
             grant: SlotGrant::default(),
             granted_at: now,
             // Only the requests in flight are new to the owner.
-            sample: SlotSample { held: 0, admitted: sample.admitted.wrapping_sub(sample.held), ..sample },
+            sample: SlotSample {
+                held: 0,
+                admitted: sample.admitted.wrapping_sub(sample.held),
+                ..sample
+            },
             windows: Default::default(),
             window_ends: now + WINDOW,
             reported: SlotReport::default(),
@@ -80,29 +84,55 @@ impl ReportedKey {
         let SlotSample { limit, held, .. } = sample;
         let admitted = sample.admitted.wrapping_sub(before.admitted);
         if now >= self.window_ends {
-            (self.windows, self.window_ends) = ([WindowCounts::default(), self.windows[0]], now + WINDOW);
+            (self.windows, self.window_ends) =
+                ([WindowCounts::default(), self.windows[0]], now + WINDOW);
         }
         let [current, previous] = &mut self.windows;
-        current.wanted_max = current.wanted_max.max(held.saturating_add(refused).max(admitted.min(1)));
-        current.ended = current.ended.saturating_add(before.held.wrapping_add(admitted).wrapping_sub(held));
+        current.wanted_max = current
+            .wanted_max
+            .max(held.saturating_add(refused).max(admitted.min(1)));
+        current.ended = current
+            .ended
+            .saturating_add(before.held.wrapping_add(admitted).wrapping_sub(held));
         // As many requests as have ended lately may end before other nodes learn of them.
         let lasting = held.saturating_sub(current.ended.saturating_add(previous.ended));
         let wanted = current.wanted_max.max(previous.wanted_max);
-        let state = SlotReport { limit, held, lasting, wanted, admitted: 0, refused: 0, grant: self.grant };
+        let state = SlotReport {
+            limit,
+            held,
+            lasting,
+            wanted,
+            admitted: 0,
+            refused: 0,
+            grant: self.grant,
+        };
 
-        let is_news = wanted > 0 || self.reported.wanted > 0 || self.grant.is_divided || self.reported.grant.is_divided;
+        let is_news = wanted > 0
+            || self.reported.wanted > 0
+            || self.grant.is_divided
+            || self.reported.grant.is_divided;
         // Half of the interval, because idle keys are looked at only once in each.
-        let is_repeated = self.reported_at.is_none_or(|at| now >= at + REPEAT_INTERVAL / 2);
-        (is_news && (is_repeated || state != self.reported || admitted > 0 || refused > 0)).then(|| {
-            (self.reported, self.reported_at) = (state, Some(now));
-            SlotReport { admitted, refused, ..state }
-        })
+        let is_repeated = self
+            .reported_at
+            .is_none_or(|at| now >= at + REPEAT_INTERVAL / 2);
+        (is_news && (is_repeated || state != self.reported || admitted > 0 || refused > 0)).then(
+            || {
+                (self.reported, self.reported_at) = (state, Some(now));
+                SlotReport {
+                    admitted,
+                    refused,
+                    ..state
+                }
+            },
+        )
     }
 
     /// Whether the usage report for this concurrency limit key will change without new requests, because its recent demand has yet to
     /// expire.
     pub(super) fn is_changing(&self) -> bool {
-        self.windows.iter().any(|window| window.ended > 0 || window.wanted_max > self.sample.held)
+        self.windows
+            .iter()
+            .any(|window| window.ended > 0 || window.wanted_max > self.sample.held)
     }
 
     pub(super) fn is_idle(&self) -> bool {

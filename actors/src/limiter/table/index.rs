@@ -49,8 +49,16 @@ struct SlotLayout {
 impl SlotLayout {
     fn new(cells_max: u32) -> Self {
         let id_bits = u32::BITS - cells_max.leading_zeros();
-        let slots = if id_bits + TAG_BITS_MIN <= u64::BITS / 3 { 3 } else { 2 };
-        Self { slots, slot_bits: u64::BITS / slots, id_bits }
+        let slots = if id_bits + TAG_BITS_MIN <= u64::BITS / 3 {
+            3
+        } else {
+            2
+        };
+        Self {
+            slots,
+            slot_bits: u64::BITS / slots,
+            id_bits,
+        }
     }
 
     fn slot(self, hash: u64, id: u32) -> u64 {
@@ -91,7 +99,13 @@ impl CellIndex {
         let layout = SlotLayout::new(cells_max);
         let words_max = (cells_max as usize * 8).div_ceil(layout.slots as usize * 7);
         let last = (words_max / WORDS_MIN).max(1).ilog2();
-        let index = Self { current: AtomicU32::new(0), layout, levels: array::from_fn(|_| OnceLock::new()), last, words_max };
+        let index = Self {
+            current: AtomicU32::new(0),
+            layout,
+            levels: array::from_fn(|_| OnceLock::new()),
+            last,
+            words_max,
+        };
         index.levels[0].get_or_init(|| index.words_of(0));
         index
     }
@@ -106,8 +120,16 @@ impl CellIndex {
     }
 
     #[inline]
-    fn find_among<const SLOTS: u32, T>(&self, hash: u64, mut visit: impl FnMut(u32) -> Option<T>) -> Option<T> {
-        let layout = SlotLayout { slots: SLOTS, slot_bits: u64::BITS / SLOTS, ..self.layout };
+    fn find_among<const SLOTS: u32, T>(
+        &self,
+        hash: u64,
+        mut visit: impl FnMut(u32) -> Option<T>,
+    ) -> Option<T> {
+        let layout = SlotLayout {
+            slots: SLOTS,
+            slot_bits: u64::BITS / SLOTS,
+            ..self.layout
+        };
         let tag = layout.tag(hash);
         let words = self.words();
         let mut at = home(words.len(), hash);
@@ -130,7 +152,13 @@ impl CellIndex {
 
     /// Adds the token bucket `id` to the hash index. `keys` is the number of keys, and `all` lists all assigned buckets in case the index
     /// has to grow. Both include the new one.
-    pub(super) fn insert<I: Iterator<Item = (u64, u32)>>(&self, hash: u64, id: u32, keys: u32, all: impl FnOnce() -> I) {
+    pub(super) fn insert<I: Iterator<Item = (u64, u32)>>(
+        &self,
+        hash: u64,
+        id: u32,
+        keys: u32,
+        all: impl FnOnce() -> I,
+    ) {
         let words = self.words();
         let level = self.current.load(Relaxed);
         if level == self.last || keys as usize * 8 <= words.len() * self.layout.slots as usize * 7 {
@@ -153,7 +181,12 @@ impl CellIndex {
         let words = self.words();
         let slot = self.layout.slot(hash, id);
         let (mut hole, mut hole_at) = probe_sequence(words.len(), hash)
-            .find_map(|at| self.layout.slots_of(words[at].load(Relaxed)).find(|(_, held)| *held == slot).map(|(slot_at, _)| (at, slot_at)))
+            .find_map(|at| {
+                self.layout
+                    .slots_of(words[at].load(Relaxed))
+                    .find(|(_, held)| *held == slot)
+                    .map(|(slot_at, _)| (at, slot_at))
+            })
             .expect("a cell that belongs to a key is in the index");
         loop {
             let word = words[hole].load(Relaxed);
@@ -168,7 +201,12 @@ impl CellIndex {
 
     /// Finds the next index entry after the word `hole` that can move back into it, because its probe sequence starts at `hole` or before.
     /// A word with an empty slot has displaced nothing, so the search ends at the first one.
-    fn find_displaced(&self, words: &[AtomicU64], hole: usize, hash_of: impl Fn(u32) -> u64) -> Option<(usize, u32, u64)> {
+    fn find_displaced(
+        &self,
+        words: &[AtomicU64],
+        hole: usize,
+        hash_of: impl Fn(u32) -> u64,
+    ) -> Option<(usize, u32, u64)> {
         let full = |word| self.layout.slots_of(word).all(|(_, slot)| slot != 0);
         if !full(words[hole].load(Relaxed)) {
             return None;
@@ -191,24 +229,40 @@ impl CellIndex {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.levels.iter().filter_map(OnceLock::get).map(|words| size_of_val(&**words)).sum()
+        self.levels
+            .iter()
+            .filter_map(OnceLock::get)
+            .map(|words| size_of_val(&**words))
+            .sum()
     }
 
     fn words(&self) -> &[AtomicU64] {
-        self.levels[self.current.load(Acquire) as usize].get().expect("a level is filled before it is the current one")
+        self.levels[self.current.load(Acquire) as usize]
+            .get()
+            .expect("a level is filled before it is the current one")
     }
 
     fn words_of(&self, level: u32) -> Box<[AtomicU64]> {
-        (0..self.words_max.div_ceil(1 << (self.last - level))).map(|_| AtomicU64::new(0)).collect()
+        (0..self.words_max.div_ceil(1 << (self.last - level)))
+            .map(|_| AtomicU64::new(0))
+            .collect()
     }
 
     fn insert_slot(&self, words: &[AtomicU64], hash: u64, id: u32) {
         let (at, slot_at) = probe_sequence(words.len(), hash)
-            .find_map(|at| self.layout.slots_of(words[at].load(Relaxed)).find(|(_, slot)| *slot == 0).map(|(slot_at, _)| (at, slot_at)))
+            .find_map(|at| {
+                self.layout
+                    .slots_of(words[at].load(Relaxed))
+                    .find(|(_, slot)| *slot == 0)
+                    .map(|(slot_at, _)| (at, slot_at))
+            })
             .expect("an eighth of the slots is empty");
         let word = words[at].load(Relaxed);
         // Release: a thread that reads the slot sees the cell as it was assigned.
-        words[at].store(self.layout.set(word, slot_at, self.layout.slot(hash, id)), Release);
+        words[at].store(
+            self.layout.set(word, slot_at, self.layout.slot(hash, id)),
+            Release,
+        );
     }
 }
 
@@ -233,7 +287,15 @@ mod tests {
     /// Returns a hash that maps to one of a few positions near both ends of the index, so that long probe sequences form, wrap around and
     /// are interrupted.
     fn hash(value: u64) -> u64 {
-        let home = [0, 1, 2, 1 << 25, u64::MAX >> 38, (u64::MAX >> 38) - 1, 1 << 24][value as usize % 7];
+        let home = [
+            0,
+            1,
+            2,
+            1 << 25,
+            u64::MAX >> 38,
+            (u64::MAX >> 38) - 1,
+            1 << 24,
+        ][value as usize % 7];
         home << 32 | value
     }
 
@@ -248,7 +310,9 @@ mod tests {
                     let id = cells.len() as u32;
                     cells.push(hash_added);
                     expected.insert(hash_added, id);
-                    index.insert(hash_added, id, expected.len() as u32, || expected.iter().map(|(hash, id)| (*hash, *id)));
+                    index.insert(hash_added, id, expected.len() as u32, || {
+                        expected.iter().map(|(hash, id)| (*hash, *id))
+                    });
                 }
                 (false, Some(id)) => {
                     index.remove(hash_added, id, |id| cells[id as usize]);
@@ -257,7 +321,9 @@ mod tests {
                 _ => {}
             }
             for value in 0..40 {
-                let found = index.find(hash(value), |id| (cells[id as usize] == hash(value)).then_some(id));
+                let found = index.find(hash(value), |id| {
+                    (cells[id as usize] == hash(value)).then_some(id)
+                });
                 prop_assert_eq!(found, expected.get(&hash(value)).copied());
             }
         }
@@ -266,12 +332,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_holds_exactly_what_was_inserted_and_not_removed(steps in prop::collection::vec((any::<bool>(), 0..40u64), 1..300)) {
+        fn it_holds_exactly_what_was_inserted_and_not_removed(
+            steps in prop::collection::vec((any::<bool>(), 0..40u64), 1..300),
+        ) {
             check(64, steps)?;
         }
 
         #[test]
-        fn the_same_holds_with_two_slots_in_a_word(steps in prop::collection::vec((any::<bool>(), 0..40u64), 1..300)) {
+        fn the_same_holds_with_two_slots_in_a_word(
+            steps in prop::collection::vec((any::<bool>(), 0..40u64), 1..300),
+        ) {
             check(1 << 20, steps)?;
         }
     }
@@ -280,10 +350,19 @@ mod tests {
     fn every_level_is_twice_the_one_before_and_the_last_holds_every_cell() {
         for cells_max in [1, 7, 40, 1_000, 16_375, 16_384, 1 << 22] {
             let index = CellIndex::new(cells_max);
-            let words: Vec<_> = (0..=index.last).map(|level| index.words_of(level).len()).collect();
+            let words: Vec<_> = (0..=index.last)
+                .map(|level| index.words_of(level).len())
+                .collect();
             assert!(words[0] <= 2 * WORDS_MIN, "{words:?}");
-            assert!(words.windows(2).all(|pair| pair[1] <= 2 * pair[0] && pair[1] >= 2 * pair[0] - 1), "{words:?}");
-            assert!(words[words.len() - 1] * index.layout.slots as usize * 7 >= cells_max as usize * 8);
+            assert!(
+                words
+                    .windows(2)
+                    .all(|pair| pair[1] <= 2 * pair[0] && pair[1] >= 2 * pair[0] - 1),
+                "{words:?}"
+            );
+            assert!(
+                words[words.len() - 1] * index.layout.slots as usize * 7 >= cells_max as usize * 8
+            );
             assert!(words.len() <= LEVELS);
         }
     }

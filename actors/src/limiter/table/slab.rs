@@ -19,22 +19,34 @@ pub(super) struct Slab {
 /// Returns the slab segment that holds the token bucket `id`, the bucket's position there, and the segment's length.
 fn locate(id: u32) -> (usize, usize, usize) {
     let first = 1 << (FIRST_BITS + STEPS_BITS);
-    let bits = if id < first { FIRST_BITS } else { id.ilog2() - STEPS_BITS };
+    let bits = if id < first {
+        FIRST_BITS
+    } else {
+        id.ilog2() - STEPS_BITS
+    };
     let doublings = bits - FIRST_BITS;
     let segment = (doublings << STEPS_BITS) + (id >> bits);
-    (segment as usize, (id & ((1 << bits) - 1)) as usize, 1 << bits)
+    (
+        segment as usize,
+        (id & ((1 << bits) - 1)) as usize,
+        1 << bits,
+    )
 }
 
 impl Slab {
     pub(super) fn new(cells_max: u32) -> Self {
         let (last, ..) = locate(cells_max.max(1) - 1);
-        Self { segments: (0..=last).map(|_| OnceLock::new()).collect() }
+        Self {
+            segments: (0..=last).map(|_| OnceLock::new()).collect(),
+        }
     }
 
     /// Returns the token bucket with this id. `grow_to` must have been called for `id`.
     pub(super) fn cell(&self, id: u32) -> &BucketCell {
         let (segment, offset, _) = locate(id);
-        let cells = self.segments[segment].get().expect("an id is handed out after its segment is allocated");
+        let cells = self.segments[segment]
+            .get()
+            .expect("an id is handed out after its segment is allocated");
         &cells[offset]
     }
 
@@ -44,7 +56,11 @@ impl Slab {
     }
 
     pub(super) fn cells(&self) -> usize {
-        self.segments.iter().filter_map(OnceLock::get).map(|segment| segment.len()).sum()
+        self.segments
+            .iter()
+            .filter_map(OnceLock::get)
+            .map(|segment| segment.len())
+            .sum()
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -62,8 +78,15 @@ mod tests {
         for id in 0..200_000 {
             let (segment, offset, len) = locate(id);
             assert_eq!((segment, offset), next, "cell {id}");
-            assert!(len <= 16 || len as u32 <= id / 8 + 1, "cell {id} is in a segment of {len}");
-            next = if offset + 1 == len { (segment + 1, 0) } else { (segment, offset + 1) };
+            assert!(
+                len <= 16 || len as u32 <= id / 8 + 1,
+                "cell {id} is in a segment of {len}"
+            );
+            next = if offset + 1 == len {
+                (segment + 1, 0)
+            } else {
+                (segment, offset + 1)
+            };
         }
     }
 }

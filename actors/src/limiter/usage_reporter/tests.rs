@@ -16,38 +16,70 @@ struct Scene {
 }
 
 fn per_second(count: u64) -> Rate {
-    Rate { count, per: Duration::from_secs(1) }
+    Rate {
+        count,
+        per: Duration::from_secs(1),
+    }
 }
 
 impl Scene {
     /// Sets up the test with a rate limit key whose usage all nodes have been asked to report.
     fn new() -> Self {
         let scene = Self::calm();
-        scene.limiter.apply_level_hint(scene.limit_key(), 50.0, scene.now);
+        scene
+            .limiter
+            .apply_level_hint(scene.limit_key(), 50.0, scene.now);
         scene
     }
 
     /// Sets up the test with a rate limit that four nodes share, and a key that has had no requests.
     fn calm() -> Self {
         let now = Instant::now();
-        let limiter = Limiter::new(LimiterOptions { capacity: 64, seed: [1; 16], epoch: now });
-        let policy = limiter.policy(&Limit { scope: LimitScope::Cluster, ..Limit::new("a".into(), per_second(100), 50) });
+        let limiter = Limiter::new(LimiterOptions {
+            capacity: 64,
+            seed: [1; 16],
+            epoch: now,
+        });
+        let policy = limiter.policy(&Limit {
+            scope: LimitScope::Cluster,
+            ..Limit::new("a".into(), per_second(100), 50)
+        });
         let key = policy.key_hasher().finish();
-        limiter.counting_nodes.store(4, std::sync::atomic::Ordering::Relaxed);
+        limiter
+            .counting_nodes
+            .store(4, std::sync::atomic::Ordering::Relaxed);
         let reporter = UsageReporter::new(&limiter, key.upper_bits(6));
-        Self { now, limiter, policy, key, reporter, granted: 0 }
+        Self {
+            now,
+            limiter,
+            policy,
+            key,
+            reporter,
+            granted: 0,
+        }
     }
 
     /// Sends `requests` requests and returns how many are granted.
     fn send_requests(&self, requests: u32) -> u32 {
-        let take = LimitCheck { policy: &self.policy, key: self.key, cost: 1 };
-        (0..requests).filter(|_| self.limiter.admit(&[take], self.now).is_granted()).count() as u32
+        let take = LimitCheck {
+            policy: &self.policy,
+            key: self.key,
+            cost: 1,
+        };
+        (0..requests)
+            .filter(|_| self.limiter.admit(&[take], self.now).is_granted())
+            .count() as u32
     }
 
     fn run_for(&mut self, millis: u64) -> Vec<UsageReport> {
         self.now += Duration::from_millis(millis);
         self.reporter
-            .collect_reports(&self.limiter, self.limiter.report_queues.drain(self.key.upper_bits(6)), 0.25, self.now)
+            .collect_reports(
+                &self.limiter,
+                self.limiter.report_queues.drain(self.key.upper_bits(6)),
+                0.25,
+                self.now,
+            )
             .into_iter()
             .map(|said| said.report)
             .collect()
@@ -59,17 +91,35 @@ impl Scene {
 
     fn receive_grant(&mut self, grant: LeaseGrant) {
         self.granted += 1;
-        let stamp = ItemStamp { sender: 1, incarnation: 1, number: self.granted };
-        self.reporter.apply_grant(&self.limiter, self.limit_key(), stamp, grant, 0.0, self.now);
+        let stamp = ItemStamp {
+            sender: 1,
+            incarnation: 1,
+            number: self.granted,
+        };
+        self.reporter
+            .apply_grant(&self.limiter, self.limit_key(), stamp, grant, 0.0, self.now);
     }
 }
 
 fn level(level: f32, seen: u32) -> LeaseGrant {
-    LeaseGrant { level, confirmed: seen, lease: Lease { rate: 20.0, portion: 0.0 }, is_binding: false }
+    LeaseGrant {
+        level,
+        confirmed: seen,
+        lease: Lease {
+            rate: 20.0,
+            portion: 0.0,
+        },
+        is_binding: false,
+    }
 }
 
 fn lease(rate: f32, portion: f32, seen: u32) -> LeaseGrant {
-    LeaseGrant { level: 0.0, confirmed: seen, lease: Lease { rate, portion }, is_binding: true }
+    LeaseGrant {
+        level: 0.0,
+        confirmed: seen,
+        lease: Lease { rate, portion },
+        is_binding: true,
+    }
 }
 
 #[test]
@@ -78,28 +128,56 @@ fn the_first_request_for_a_key_is_reported_at_once_and_an_idle_key_never() {
     assert_eq!(scene.run_for(0), []);
     assert_eq!(scene.send_requests(3), 3);
     let first = scene.run_for(0);
-    assert_eq!(first.iter().map(|report| (report.admitted, report.confirmed, report.tokens_left)).collect::<Vec<_>>(), [(3, 0, 47.0)]);
+    assert_eq!(
+        first
+            .iter()
+            .map(|report| (report.admitted, report.confirmed, report.tokens_left))
+            .collect::<Vec<_>>(),
+        [(3, 0, 47.0)]
+    );
     scene.receive_grant(level(47.0, 3));
     let told: Vec<UsageReport> = (0..800).flat_map(|_| scene.run_for(10)).collect();
-    assert!(told.len() < 4, "{} reports of a key without requests", told.len());
+    assert!(
+        told.len() < 4,
+        "{} reports of a key without requests",
+        told.len()
+    );
     assert_eq!(scene.reporter.due(), None, "it is not watched any more");
 }
 
 #[test]
 fn a_caller_that_stays_over_a_small_limit_is_reported_only_while_its_requests_come_often() {
     let mut scene = Scene::calm();
-    let rate = Rate { count: 1, per: Duration::from_secs(600) };
-    scene.policy = scene.limiter.policy(&Limit { scope: LimitScope::Cluster, ..Limit::new("b".into(), rate, 1) });
+    let rate = Rate {
+        count: 1,
+        per: Duration::from_secs(600),
+    };
+    scene.policy = scene.limiter.policy(&Limit {
+        scope: LimitScope::Cluster,
+        ..Limit::new("b".into(), rate, 1)
+    });
     scene.key = scene.policy.key_hasher().finish();
     scene.reporter = UsageReporter::new(&scene.limiter, scene.key.upper_bits(6));
     let mut reports_after_request = |millis: u64| {
         scene.send_requests(1);
-        let step = |_| scene.run_for(10).iter().map(|report| scene.receive_grant(level(0.0, report.admitted))).count();
+        let step = |_| {
+            scene
+                .run_for(10)
+                .iter()
+                .map(|report| scene.receive_grant(level(0.0, report.admitted)))
+                .count()
+        };
         (0..millis / 10).map(step).sum::<usize>()
     };
-    assert!(reports_after_request(10_000) > 0, "the token that was used is reported");
+    assert!(
+        reports_after_request(10_000) > 0,
+        "the token that was used is reported"
+    );
     assert_eq!([10_000, 2_000, 500].map(&mut reports_after_request), [0; 3]);
-    assert!(reports_after_request(100) > 0, "two requests within a second are a demand");
+    assert!(
+        reports_after_request(100) > 0,
+        "two requests within a second are a demand"
+    );
 }
 
 #[test]
@@ -111,7 +189,14 @@ fn a_small_part_of_a_limit_is_not_reported() {
         assert_eq!((scene.run_for(100), scene.send_requests(1)), (vec![], 1));
     }
     scene.send_requests(6);
-    assert_eq!(scene.run_for(0).iter().map(|report| report.admitted).collect::<Vec<_>>(), [112]);
+    assert_eq!(
+        scene
+            .run_for(0)
+            .iter()
+            .map(|report| report.admitted)
+            .collect::<Vec<_>>(),
+        [112]
+    );
 }
 
 #[test]
@@ -178,12 +263,30 @@ fn an_older_grant_is_ignored() {
     scene.send_requests(1);
     scene.run_for(0);
     scene.receive_grant(lease(0.0, 0.0, 1));
-    let early = ItemStamp { sender: 1, incarnation: 1, number: 0 };
-    scene.reporter.apply_grant(&scene.limiter, scene.limit_key(), early, lease(1_000.0, 0.0, 1), 0.0, scene.now);
+    let early = ItemStamp {
+        sender: 1,
+        incarnation: 1,
+        number: 0,
+    };
+    scene.reporter.apply_grant(
+        &scene.limiter,
+        scene.limit_key(),
+        early,
+        lease(1_000.0, 0.0, 1),
+        0.0,
+        scene.now,
+    );
     scene.run_for(100);
     assert_eq!(scene.send_requests(10), 0);
     // The stamps of different owners cannot be compared.
-    scene.reporter.apply_grant(&scene.limiter, scene.limit_key(), ItemStamp { sender: 2, ..early }, level(50.0, 1), 0.0, scene.now);
+    scene.reporter.apply_grant(
+        &scene.limiter,
+        scene.limit_key(),
+        ItemStamp { sender: 2, ..early },
+        level(50.0, 1),
+        0.0,
+        scene.now,
+    );
     assert_eq!(scene.send_requests(10), 10);
 }
 
@@ -209,7 +312,10 @@ fn a_node_whose_owner_stops_answering_keeps_to_its_last_lease() {
     assert_eq!(scene.send_requests(20), 10, "by request");
     scene.run_for(1_100);
     let granted = play(&mut scene);
-    assert!((18..=23).contains(&granted), "{granted} in two seconds, by time");
+    assert!(
+        (18..=23).contains(&granted),
+        "{granted} in two seconds, by time"
+    );
 }
 
 #[test]
@@ -242,10 +348,33 @@ fn a_lease_that_ends_leaves_no_more_than_the_owners_level() {
     let mut scene = Scene::new();
     scene.send_requests(50);
     scene.run_for(0);
-    scene.receive_grant(LeaseGrant { level: -40.0, ..lease(0.0, 0.1, 50) });
-    scene.reporter.keys.get_mut(&scene.key).expect("it is watched").demand = DemandEstimate::new();
-    let told = scene.reporter.keys[&scene.key].last_report.map(|(at, report)| (at, UsageReport { demand: 0.0, ..report }));
-    scene.reporter.keys.get_mut(&scene.key).expect("it is watched").last_report = told;
+    scene.receive_grant(LeaseGrant {
+        level: -40.0,
+        ..lease(0.0, 0.1, 50)
+    });
+    scene
+        .reporter
+        .keys
+        .get_mut(&scene.key)
+        .expect("it is watched")
+        .demand = DemandEstimate::new();
+    let told = scene.reporter.keys[&scene.key]
+        .last_report
+        .map(|(at, report)| {
+            (
+                at,
+                UsageReport {
+                    demand: 0.0,
+                    ..report
+                },
+            )
+        });
+    scene
+        .reporter
+        .keys
+        .get_mut(&scene.key)
+        .expect("it is watched")
+        .last_report = told;
     scene.run_for(600);
     assert_eq!(scene.reporter.due(), None);
     // Forty tokens were owed, and sixty have been regained since.
@@ -256,31 +385,74 @@ fn a_lease_that_ends_leaves_no_more_than_the_owners_level() {
 #[test]
 fn a_request_under_several_limits_earns_lease_tokens_too() {
     let mut scene = Scene::new();
-    let wide = scene.limiter.policy(&Limit::new("b".into(), per_second(1_000), 1_000));
+    let wide = scene
+        .limiter
+        .policy(&Limit::new("b".into(), per_second(1_000), 1_000));
     let takes = [
-        LimitCheck { policy: &scene.policy, key: scene.key, cost: 1 },
-        LimitCheck { policy: &wide, key: wide.key_hasher().finish(), cost: 1 },
+        LimitCheck {
+            policy: &scene.policy,
+            key: scene.key,
+            cost: 1,
+        },
+        LimitCheck {
+            policy: &wide,
+            key: wide.key_hasher().finish(),
+            cost: 1,
+        },
     ];
-    let send_requests = |scene: &Scene| (0..40).filter(|_| scene.limiter.admit(&takes, scene.now).is_granted()).count();
+    let send_requests = |scene: &Scene| {
+        (0..40)
+            .filter(|_| scene.limiter.admit(&takes, scene.now).is_granted())
+            .count()
+    };
     assert_eq!(send_requests(&scene), 40);
-    scene.reporter.collect_reports(&scene.limiter, scene.limiter.report_queues.drain(scene.key.upper_bits(6)), 0.25, scene.now);
-    let stamp = ItemStamp { sender: 1, incarnation: 1, number: 1 };
-    scene.reporter.apply_grant(&scene.limiter, scene.limit_key(), stamp, lease(0.0, 0.25, 40), 0.0, scene.now);
+    scene.reporter.collect_reports(
+        &scene.limiter,
+        scene.limiter.report_queues.drain(scene.key.upper_bits(6)),
+        0.25,
+        scene.now,
+    );
+    let stamp = ItemStamp {
+        sender: 1,
+        incarnation: 1,
+        number: 1,
+    };
+    scene.reporter.apply_grant(
+        &scene.limiter,
+        scene.limit_key(),
+        stamp,
+        lease(0.0, 0.25, 40),
+        0.0,
+        scene.now,
+    );
     scene.now += Duration::from_secs(1);
     let granted = send_requests(&scene);
-    assert!((9..=11).contains(&granted), "{granted} of 40, of which every fourth may pass");
+    assert!(
+        (9..=11).contains(&granted),
+        "{granted} of 40, of which every fourth may pass"
+    );
 }
 
 #[test]
 fn a_limit_that_comes_back_has_its_new_terms() {
     let scene = Scene::new();
-    let limited =
-        |count| scene.limiter.policy(&Limit { scope: LimitScope::Cluster, ..Limit::new("back".into(), per_second(count), count) });
+    let limited = |count| {
+        scene.limiter.policy(&Limit {
+            scope: LimitScope::Cluster,
+            ..Limit::new("back".into(), per_second(count), count)
+        })
+    };
     let id = |policy: &LimitPolicy| scene.limiter.limit_key(policy, scene.key).limit;
     let before = id(&limited(2));
     let policy = limited(40);
     assert_eq!(id(&policy), before);
-    assert_eq!(scene.limiter.configured_terms(before).map(|terms| terms.burst), Some(40.0));
+    assert_eq!(
+        scene
+            .limiter
+            .configured_terms(before)
+            .map(|terms| terms.burst),
+        Some(40.0)
+    );
 }
 
 #[test]
@@ -316,7 +488,11 @@ fn a_key_is_orphaned_for_ten_seconds_if_its_owner_falls_silent_at_the_beginning(
             }
             if [1, 20, 95, 105].contains(&step) {
                 let expected = is_early && (20..=95).contains(&step);
-                assert_eq!(scene.reporter.is_orphaned(scene.limit_key(), scene.now), expected, "{step}");
+                assert_eq!(
+                    scene.reporter.is_orphaned(scene.limit_key(), scene.now),
+                    expected,
+                    "{step}"
+                );
             }
         }
     }

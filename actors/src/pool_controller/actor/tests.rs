@@ -86,12 +86,18 @@ struct PoolActorFixture {
 impl PoolActorFixture {
     fn new(script: PoolScript, epoch: Instant) -> Self {
         let connections = Arc::new(ScriptedPool(Mutex::new(script)));
-        Self { actor: PoolActor::new(connections.clone(), epoch), connections }
+        Self {
+            actor: PoolActor::new(connections.clone(), epoch),
+            connections,
+        }
     }
 
     /// Has the actor observe the pool at `now`, with room for `room` tasks. Returns what it did.
     fn observe_at(&mut self, now: Instant, room: usize) -> Vec<&'static str> {
-        self.actor.handle(PoolCommand::ConnectionsChanged, &mut ActorContext::new(now, &|| 0, room));
+        self.actor.handle(
+            PoolCommand::ConnectionsChanged,
+            &mut ActorContext::new(now, &|| 0, room),
+        );
         self.connections.take_done()
     }
 }
@@ -99,7 +105,13 @@ impl PoolActorFixture {
 #[test]
 fn warm_connections_are_opened_at_once() {
     let epoch = epoch();
-    let mut fixture = PoolActorFixture::new(PoolScript { warm: 2, ..PoolScript::default() }, epoch);
+    let mut fixture = PoolActorFixture::new(
+        PoolScript {
+            warm: 2,
+            ..PoolScript::default()
+        },
+        epoch,
+    );
     assert_eq!(fixture.actor.deadline(), Some(epoch));
     assert_eq!(fixture.observe_at(epoch, 8), ["open", "open"]);
 }
@@ -107,21 +119,49 @@ fn warm_connections_are_opened_at_once() {
 #[test]
 fn old_connections_are_replaced_at_once() {
     let epoch = epoch();
-    let seen = PoolObservation { open: 2, idle: 2, streams: 1, ..PoolObservation::default() };
-    let mut fixture = PoolActorFixture::new(PoolScript { warm: 2, seen, ..PoolScript::default() }, epoch);
+    let seen = PoolObservation {
+        open: 2,
+        idle: 2,
+        streams: 1,
+        ..PoolObservation::default()
+    };
+    let mut fixture = PoolActorFixture::new(
+        PoolScript {
+            warm: 2,
+            seen,
+            ..PoolScript::default()
+        },
+        epoch,
+    );
     assert_eq!(fixture.observe_at(epoch, 8), ["reap"]);
     fixture.connections.script().old = 2;
-    assert_eq!(fixture.observe_at(epoch + OBSERVE_INTERVAL, 8), ["reap", "open", "open"]);
-    assert_eq!(fixture.observe_at(epoch + OBSERVE_INTERVAL, 8), Vec::<&str>::new(), "two are being opened");
+    assert_eq!(
+        fixture.observe_at(epoch + OBSERVE_INTERVAL, 8),
+        ["reap", "open", "open"]
+    );
+    assert_eq!(
+        fixture.observe_at(epoch + OBSERVE_INTERVAL, 8),
+        Vec::<&str>::new(),
+        "two are being opened"
+    );
 }
 
 #[test]
 fn connections_beyond_the_task_limit_are_opened_later() {
     let epoch = epoch();
-    let mut fixture = PoolActorFixture::new(PoolScript { warm: 1, ..PoolScript::default() }, epoch);
+    let mut fixture = PoolActorFixture::new(
+        PoolScript {
+            warm: 1,
+            ..PoolScript::default()
+        },
+        epoch,
+    );
     fixture.observe_at(epoch, 0);
     assert_eq!(fixture.actor.inspect(epoch)["open_failures"], 1);
-    assert_eq!(fixture.observe_at(epoch + Duration::from_secs(60), 8), ["open"]);
+    assert_eq!(
+        fixture.observe_at(epoch + Duration::from_secs(60), 8),
+        ["open"]
+    );
 }
 
 #[test]
@@ -130,19 +170,39 @@ fn the_drain_time_of_a_removed_endpoint_survives_a_restart() {
     let mut fixture = PoolActorFixture::new(
         PoolScript {
             retired_at: Some(retired_at),
-            seen: PoolObservation { open: 1, ..PoolObservation::default() },
+            seen: PoolObservation {
+                open: 1,
+                ..PoolObservation::default()
+            },
             ..PoolScript::default()
         },
         retired_at,
     );
-    assert!(fixture.observe_at(retired_at + OBSERVE_INTERVAL, 8).contains(&"reap"));
+    assert!(
+        fixture
+            .observe_at(retired_at + OBSERVE_INTERVAL, 8)
+            .contains(&"reap")
+    );
     // The drain time does not start again when the actor is restarted.
     let connections = fixture.connections;
-    let mut next = PoolActorFixture { actor: PoolActor::new(connections.clone(), retired_at + 29 * OBSERVE_INTERVAL), connections };
-    assert!(!next.observe_at(retired_at + 29 * OBSERVE_INTERVAL, 8).contains(&"close all"));
-    assert!(next.observe_at(retired_at + 30 * OBSERVE_INTERVAL, 8).contains(&"close all"));
+    let mut next = PoolActorFixture {
+        actor: PoolActor::new(connections.clone(), retired_at + 29 * OBSERVE_INTERVAL),
+        connections,
+    };
+    assert!(
+        !next
+            .observe_at(retired_at + 29 * OBSERVE_INTERVAL, 8)
+            .contains(&"close all")
+    );
+    assert!(
+        next.observe_at(retired_at + 30 * OBSERVE_INTERVAL, 8)
+            .contains(&"close all")
+    );
     next.connections.script().seen.open = 0;
-    assert_eq!(next.observe_at(retired_at + 31 * OBSERVE_INTERVAL, 8), ["gone"]);
+    assert_eq!(
+        next.observe_at(retired_at + 31 * OBSERVE_INTERVAL, 8),
+        ["gone"]
+    );
     assert_eq!(next.actor.deadline(), None);
     next.connections.script().retired_at = None;
     next.observe_at(retired_at + 32 * OBSERVE_INTERVAL, 8);
@@ -151,9 +211,20 @@ fn the_drain_time_of_a_removed_endpoint_survives_a_restart() {
 
 #[test]
 fn dead_connections_are_not_counted_again_after_a_restart() {
-    let seen = PoolObservation { open: 10, idle: 10, lost: 100, ..PoolObservation::default() };
+    let seen = PoolObservation {
+        open: 10,
+        idle: 10,
+        lost: 100,
+        ..PoolObservation::default()
+    };
     let epoch = epoch();
-    let mut fixture = PoolActorFixture::new(PoolScript { seen, ..PoolScript::default() }, epoch);
+    let mut fixture = PoolActorFixture::new(
+        PoolScript {
+            seen,
+            ..PoolScript::default()
+        },
+        epoch,
+    );
     fixture.observe_at(epoch, 8);
     assert_eq!(fixture.actor.inspect(epoch)["lost"], 0);
 }

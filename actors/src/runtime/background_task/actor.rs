@@ -10,9 +10,16 @@ use serde_json::{Value, json};
 use std::{sync::Arc, time::Instant};
 
 /// Creates the actor of a background task, to be added to the supervisor `above`. Operators can filter actors by `kind`.
-pub fn child(above: &SupervisorHandle, name: &str, kind: &'static str, task: Arc<dyn BackgroundTask>) -> Child {
+pub fn child(
+    above: &SupervisorHandle,
+    name: &str,
+    kind: &'static str,
+    task: Arc<dyn BackgroundTask>,
+) -> Child {
     let mailbox = Mailbox::new(above.id().child(name), kind);
-    Child::actor(&mailbox, move |context| BackgroundTaskActor::new(Arc::clone(&task), context))
+    Child::actor(&mailbox, move |context| {
+        BackgroundTaskActor::new(Arc::clone(&task), context)
+    })
 }
 
 /// The task has ended, for this reason.
@@ -32,8 +39,13 @@ struct BackgroundTaskActor {
 impl BackgroundTaskActor {
     fn new(task: Arc<dyn BackgroundTask>, context: &mut ActorContext<'_, TaskEnded>) -> Self {
         let running = Arc::clone(&task).run();
-        context.spawn(Box::pin(async move { TaskEnded(running.await) })).expect("a new actor has no other tasks");
-        Self { task, since: context.now() }
+        context
+            .spawn(Box::pin(async move { TaskEnded(running.await) }))
+            .expect("a new actor has no other tasks");
+        Self {
+            task,
+            since: context.now(),
+        }
     }
 }
 
@@ -49,7 +61,10 @@ impl ActorLogic for BackgroundTaskActor {
     fn inspect(&self, now: Instant) -> Value {
         let mut state = self.task.inspect(now);
         if let Some(fields) = state.as_object_mut() {
-            fields.insert("performed_for_ms".into(), json!(now.saturating_duration_since(self.since).as_millis() as u64));
+            fields.insert(
+                "performed_for_ms".into(),
+                json!(now.saturating_duration_since(self.since).as_millis() as u64),
+            );
         }
         state
     }

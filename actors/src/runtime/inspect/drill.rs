@@ -59,7 +59,10 @@ impl DrillState {
 
     pub(super) fn clear(&self) {
         let mut ordered = self.locked();
-        *ordered = OrderedDrills { orders: ordered.orders, ..OrderedDrills::default() };
+        *ordered = OrderedDrills {
+            orders: ordered.orders,
+            ..OrderedDrills::default()
+        };
     }
 
     pub(super) fn is_kill_ordered(&self) -> bool {
@@ -73,7 +76,10 @@ impl DrillState {
         if ordered.kill || ordered.stall.is_some_and(is_over) {
             ordered.stall = None;
         }
-        ordered.stall.map(|until| ActiveStall { until, order: ordered.orders })
+        ordered.stall.map(|until| ActiveStall {
+            until,
+            order: ordered.orders,
+        })
     }
 
     /// Whether an operator has ordered another drill (an injected fault) since `stall` began. If not, `waker` is woken by the next one.

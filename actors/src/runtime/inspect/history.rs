@@ -53,7 +53,10 @@ pub(crate) struct ActorHistory {
 
 impl ExitReason {
     pub(crate) fn panicked(text: &str, during: &'static str) -> Self {
-        Self::Panicked { text: truncate(text), during }
+        Self::Panicked {
+            text: truncate(text),
+            during,
+        }
     }
 
     pub(crate) fn failure(reason: &str) -> Self {
@@ -99,13 +102,19 @@ impl ActorHistory {
         }
         // Most actors have only one.
         self.incarnations.reserve_exact(1);
-        self.incarnations.push_back(ActorIncarnation { number: incarnation, started: now, ended: None });
+        self.incarnations.push_back(ActorIncarnation {
+            number: incarnation,
+            started: now,
+            ended: None,
+        });
     }
 
     /// Records how an incarnation ended. Only the first reason counts, because it is recorded closest to the cause.
     pub(crate) fn end(&mut self, incarnation: u64, exit: ExitReason, now: Instant) -> bool {
         match self.incarnations.back_mut() {
-            Some(last_incarnation) if last_incarnation.number == incarnation && last_incarnation.ended.is_none() => {
+            Some(last_incarnation)
+                if last_incarnation.number == incarnation && last_incarnation.ended.is_none() =>
+            {
                 last_incarnation.ended = Some((now, exit));
                 true
             }
@@ -123,7 +132,10 @@ impl ActorHistory {
 }
 
 fn truncate(text: &str) -> String {
-    let end = (0..=TEXT_MAX.min(text.len())).rev().find(|at| text.is_char_boundary(*at)).unwrap_or(0);
+    let end = (0..=TEXT_MAX.min(text.len()))
+        .rev()
+        .find(|at| text.is_char_boundary(*at))
+        .unwrap_or(0);
     text[..end].to_string()
 }
 
@@ -140,7 +152,10 @@ mod tests {
             history.begin(incarnation, now);
             assert!(history.end(incarnation, ExitReason::Stopped, now));
         }
-        let kept: Vec<u64> = history.incarnations().map(|last_incarnation| last_incarnation.number).collect();
+        let kept: Vec<u64> = history
+            .incarnations()
+            .map(|last_incarnation| last_incarnation.number)
+            .collect();
         assert_eq!(kept, (25..=40).collect::<Vec<_>>());
     }
 
@@ -149,16 +164,30 @@ mod tests {
         let now = Instant::now();
         let mut history = ActorHistory::default();
         history.begin(1, now);
-        assert!(history.end(1, ExitReason::panicked("index out of bounds", "probed"), now));
+        assert!(history.end(
+            1,
+            ExitReason::panicked("index out of bounds", "probed"),
+            now
+        ));
         assert!(!history.end(1, ExitReason::Killed(SUPERVISOR_ENDED), now));
-        assert!(history.last().is_some_and(|last_incarnation| matches!(last_incarnation.ended, Some((_, ExitReason::Panicked { .. })))));
+        assert!(history.last().is_some_and(|last_incarnation| matches!(
+            last_incarnation.ended,
+            Some((_, ExitReason::Panicked { .. }))
+        )));
     }
 
     #[test]
     fn a_long_text_is_truncated_between_two_characters() {
-        let ExitReason::Panicked { text, .. } = ExitReason::panicked(&"ä".repeat(1000), "start") else { unreachable!() };
+        let ExitReason::Panicked { text, .. } = ExitReason::panicked(&"ä".repeat(1000), "start")
+        else {
+            unreachable!()
+        };
         assert_eq!(text.chars().count(), TEXT_MAX / 2);
-        let ExitReason::Panicked { text, .. } = ExitReason::panicked(&format!("x{}", "ä".repeat(1000)), "start") else { unreachable!() };
+        let ExitReason::Panicked { text, .. } =
+            ExitReason::panicked(&format!("x{}", "ä".repeat(1000)), "start")
+        else {
+            unreachable!()
+        };
         assert_eq!(text.len(), TEXT_MAX - 1);
     }
 }

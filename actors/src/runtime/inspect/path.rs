@@ -41,7 +41,11 @@ impl ActorPath {
 
     /// Takes a path as an operator types it: the leading `root/` may be missing.
     pub fn from_operator_input(path: &str) -> Self {
-        if path == "root" || path.starts_with("root/") { Self::from_text(path) } else { Self(format!("root/{path}").into()) }
+        if path == "root" || path.starts_with("root/") {
+            Self::from_text(path)
+        } else {
+            Self(format!("root/{path}").into())
+        }
     }
 
     pub fn as_str(&self) -> &str {
@@ -59,7 +63,10 @@ impl ActorPath {
 
     /// Whether `other` is this actor or is below it.
     pub fn covers(&self, other: &Self) -> bool {
-        other.0.strip_prefix(&*self.0).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        other
+            .0
+            .strip_prefix(&*self.0)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 }
 
@@ -96,23 +103,44 @@ mod tests {
     fn paths_below_an_actor_directly_follow_it() {
         let root = ActorPath::root();
         let shop = root.child("shop");
-        let mut ids = [root.child("shop-2"), shop.child("pool:[::1]:80"), root.child("shop"), root.clone()];
+        let mut ids = [
+            root.child("shop-2"),
+            shop.child("pool:[::1]:80"),
+            root.child("shop"),
+            root.clone(),
+        ];
         ids.sort();
-        assert_eq!(ids.map(|id| id.to_string()), ["root", "root/shop", "root/shop/pool:[::1]:80", "root/shop-2"]);
+        assert_eq!(
+            ids.map(|id| id.to_string()),
+            [
+                "root",
+                "root/shop",
+                "root/shop/pool:[::1]:80",
+                "root/shop-2"
+            ]
+        );
         assert!(shop.covers(&shop.child("x")) && shop.covers(&shop));
         assert!(!shop.covers(&root.child("shop-2")) && !shop.covers(&root));
     }
 
     #[test]
     fn operators_may_leave_out_the_root() {
-        for (written, meant) in [("root", "root"), ("root/limits", "root/limits"), ("limits", "root/limits"), ("rooted", "root/rooted")] {
+        for (written, meant) in [
+            ("root", "root"),
+            ("root/limits", "root/limits"),
+            ("limits", "root/limits"),
+            ("rooted", "root/rooted"),
+        ] {
             assert_eq!(ActorPath::from_operator_input(written).as_str(), meant);
         }
     }
 
     proptest! {
         #[test]
-        fn different_names_make_different_paths_of_one_segment(a in "[a%/ :\\n]{0,4}", b in "[a%/ :\\n]{0,4}") {
+        fn different_names_make_different_paths_of_one_segment(
+            a in "[a%/ :\\n]{0,4}",
+            b in "[a%/ :\\n]{0,4}",
+        ) {
             let root = ActorPath::root();
             prop_assert_eq!(a == b, root.child(&a) == root.child(&b));
             prop_assert_eq!(root.child(&a).depth(), 1);

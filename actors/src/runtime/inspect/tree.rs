@@ -49,14 +49,26 @@ impl ActorTree {
 
     pub fn find(&self, id: &ActorPath) -> Option<TreeEntry> {
         let slots = self.locked();
-        let present = slots.present.get(id).map(|slot| TreeEntry::Present(Arc::clone(slot)));
-        present.or_else(|| slots.removed.iter().find(|slot| slot.id() == id).map(|slot| TreeEntry::Removed(Arc::clone(slot))))
+        let present = slots
+            .present
+            .get(id)
+            .map(|slot| TreeEntry::Present(Arc::clone(slot)));
+        present.or_else(|| {
+            slots
+                .removed
+                .iter()
+                .find(|slot| slot.id() == id)
+                .map(|slot| TreeEntry::Removed(Arc::clone(slot)))
+        })
     }
 
     /// Number of restarts by the kind of actor and by how the previous incarnation ended. Includes removed actors.
     pub fn restarts(&self) -> Vec<(&'static str, &'static str, u64)> {
         let restarts = lock(&self.restarts);
-        restarts.iter().map(|((kind, reason), count)| (*kind, *reason, *count)).collect()
+        restarts
+            .iter()
+            .map(|((kind, reason), count)| (*kind, *reason, *count))
+            .collect()
     }
 
     pub(crate) fn count_restart(&self, kind: &'static str, reason: &'static str) {
@@ -69,7 +81,10 @@ impl ActorTree {
         let before = match slots.present.insert(slot.id().clone(), Arc::clone(slot)) {
             Some(before) => Some(before),
             None => {
-                let at = slots.removed.iter().position(|removed| removed.id() == slot.id());
+                let at = slots
+                    .removed
+                    .iter()
+                    .position(|removed| removed.id() == slot.id());
                 at.and_then(|at| slots.removed.remove(at))
             }
         };
@@ -82,10 +97,17 @@ impl ActorTree {
     pub(crate) fn remove(&self, slot: &Arc<ActorSlot>) {
         let mut slots = self.locked();
         let TreeSlots { present, removed } = &mut *slots;
-        if !present.get(slot.id()).is_some_and(|present| Arc::ptr_eq(present, slot)) {
+        if !present
+            .get(slot.id())
+            .is_some_and(|present| Arc::ptr_eq(present, slot))
+        {
             return;
         }
-        let subtree: Vec<_> = present.range(slot.id().clone()..).map(|(id, _)| id.clone()).take_while(|id| slot.id().covers(id)).collect();
+        let subtree: Vec<_> = present
+            .range(slot.id().clone()..)
+            .map(|(id, _)| id.clone())
+            .take_while(|id| slot.id().covers(id))
+            .collect();
         let is_remembered = !slot.record().is_going_to_rest;
         for id in &subtree {
             let entry = present.remove(id);
@@ -118,7 +140,10 @@ mod tests {
     use std::time::Instant;
 
     fn ids(tree: &ActorTree) -> Vec<String> {
-        tree.statuses().into_iter().map(|status| status.id.to_string()).collect()
+        tree.statuses()
+            .into_iter()
+            .map(|status| status.id.to_string())
+            .collect()
     }
 
     #[test]
@@ -126,13 +151,22 @@ mod tests {
         let tree = ActorTree::new();
         let root = ActorPath::root();
         let shop = Arc::new(ActorSlot::new(root.child("shop"), "supervisor"));
-        for id in [root.clone(), shop.id().child("pool:a"), shop.id().child("pool:b"), root.child("shop-2"), root.child("a")] {
+        for id in [
+            root.clone(),
+            shop.id().child("pool:a"),
+            shop.id().child("pool:b"),
+            root.child("shop-2"),
+            root.child("a"),
+        ] {
             tree.insert(&Arc::new(ActorSlot::new(id, "pool")));
         }
         tree.insert(&shop);
         tree.remove(&shop);
         assert_eq!(ids(&tree), ["root", "root/a", "root/shop-2"]);
-        assert!(matches!(tree.find(&shop.id().child("pool:b")), Some(TreeEntry::Removed(_))));
+        assert!(matches!(
+            tree.find(&shop.id().child("pool:b")),
+            Some(TreeEntry::Removed(_))
+        ));
         assert!(tree.find(&root.child("unknown")).is_none());
     }
 
@@ -144,14 +178,25 @@ mod tests {
         let first = Arc::new(ActorSlot::new(id.clone(), "service"));
         tree.insert(&first);
         let (incarnation, _) = first.begin_incarnation(now).expect("the slot is free");
-        first.end_incarnation(incarnation, ExitReason::panicked("out of cheese", "reload"), now);
+        first.end_incarnation(
+            incarnation,
+            ExitReason::panicked("out of cheese", "reload"),
+            now,
+        );
         tree.remove(&first);
 
         let second = Arc::new(ActorSlot::new(id.clone(), "service"));
         tree.insert(&second);
         assert_eq!(second.incarnations(), first.incarnations());
-        assert_eq!(second.begin_incarnation(now).map(|(incarnation, _)| incarnation), Ok(2));
-        assert!(matches!(tree.find(&id), Some(TreeEntry::Present(slot)) if Arc::ptr_eq(&slot, &second)));
+        assert_eq!(
+            second
+                .begin_incarnation(now)
+                .map(|(incarnation, _)| incarnation),
+            Ok(2)
+        );
+        assert!(
+            matches!(tree.find(&id), Some(TreeEntry::Present(slot)) if Arc::ptr_eq(&slot, &second))
+        );
 
         tree.remove(&first);
         assert_eq!(ids(&tree), ["root/shop"]);
@@ -161,7 +206,10 @@ mod tests {
     fn the_oldest_removed_actors_are_forgotten_first() {
         let tree = ActorTree::new();
         for number in 0..REMOVED_MAX + 10 {
-            let slot = Arc::new(ActorSlot::new(ActorPath::root().child(&format!("{number}")), "pool"));
+            let slot = Arc::new(ActorSlot::new(
+                ActorPath::root().child(&format!("{number}")),
+                "pool",
+            ));
             tree.insert(&slot);
             tree.remove(&slot);
         }

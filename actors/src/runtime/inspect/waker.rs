@@ -25,7 +25,9 @@ impl ActorWaker {
         if state.is_woken {
             return;
         }
-        let Some(callback) = state.callback.clone() else { return };
+        let Some(callback) = state.callback.clone() else {
+            return;
+        };
         state.is_woken = true;
         // Released first, because the callback may take other locks.
         drop(state);
@@ -38,7 +40,10 @@ impl ActorWaker {
     }
 
     pub(crate) fn connect(&self, callback: WakeCallback) {
-        *self.locked() = WakerState { is_woken: false, callback: Some(callback) };
+        *self.locked() = WakerState {
+            is_woken: false,
+            callback: Some(callback),
+        };
     }
 
     pub(crate) fn disconnect(&self) {

@@ -87,12 +87,23 @@ pub(crate) struct RunningActor<O> {
 }
 
 impl<O: HostedActor> ActorRunner<O> {
-    pub(crate) fn new(slot: Arc<ActorSlot>, environment: ActorEnvironment, make: HostedActorFactory<O>) -> Self {
-        Self { slot, environment, make }
+    pub(crate) fn new(
+        slot: Arc<ActorSlot>,
+        environment: ActorEnvironment,
+        make: HostedActorFactory<O>,
+    ) -> Self {
+        Self {
+            slot,
+            environment,
+            make,
+        }
     }
 
     /// Starts the actor, linked to its supervisor `above` if there is one.
-    pub(crate) async fn spawn(self, above: Option<ActorCell>) -> Result<(ActorCell, tokio::task::JoinHandle<()>), SpawnErr> {
+    pub(crate) async fn spawn(
+        self,
+        above: Option<ActorCell>,
+    ) -> Result<(ActorCell, tokio::task::JoinHandle<()>), SpawnErr> {
         let (actor, ended) = match above {
             Some(above) => Actor::spawn_linked(None, self, (), above).await?,
             None => Actor::spawn(None, self, ()).await?,
@@ -108,7 +119,10 @@ impl<O: HostedActor> ActorRunner<O> {
         incarnation: &mut RunningActor<O>,
         ended: Option<ActorCell>,
     ) -> Result<(), ActorProcessingErr> {
-        let exit = match AssertUnwindSafe(self.work(incarnation, ended)).catch_unwind().await {
+        let exit = match AssertUnwindSafe(self.work(incarnation, ended))
+            .catch_unwind()
+            .await
+        {
             Ok(None) => return Ok(()),
             Ok(Some(exit)) => exit,
             Err(panic) => ExitReason::panicked(panic_text(&*panic), self.slot.current_activity()),
@@ -116,7 +130,8 @@ impl<O: HostedActor> ActorRunner<O> {
         incarnation.hosted.clean_up().await;
         incarnation.timer.abort_all();
         let failed = exit.is_failure().then(|| exit.to_string());
-        self.slot.end_incarnation(incarnation.number, exit, self.environment.world.now());
+        self.slot
+            .end_incarnation(incarnation.number, exit, self.environment.world.now());
         match failed {
             Some(reason) => Err(reason.into()),
             None => {
@@ -126,23 +141,31 @@ impl<O: HostedActor> ActorRunner<O> {
         }
     }
 
-    async fn work(&self, incarnation: &mut RunningActor<O>, ended: Option<ActorCell>) -> Option<ExitReason> {
+    async fn work(
+        &self,
+        incarnation: &mut RunningActor<O>,
+        ended: Option<ActorCell>,
+    ) -> Option<ExitReason> {
         if let Some(child) = ended {
-            incarnation.hosted.child_ended(&child, self.environment.world.now());
+            incarnation
+                .hosted
+                .child_ended(&child, self.environment.world.now());
         }
         for _ in 0..STEPS_MAX {
             if self.wait_for_stall().await {
                 continue;
             }
             if self.slot.is_kill_ordered() {
-                self.slot.set_busy_without_message("kill", self.environment.world.now());
+                self.slot
+                    .set_busy_without_message("kill", self.environment.world.now());
                 // Ends the actor like a panic, but without the output of the panic hook.
                 std::panic::resume_unwind(Box::new("killed by a drill"));
             }
             let now = self.environment.world.now();
             if self.slot.is_inspection_requested() {
                 self.slot.set_busy_without_message("inspect", now);
-                self.slot.publish_inspection(incarnation.hosted.inspect(now), now);
+                self.slot
+                    .publish_inspection(incarnation.hosted.inspect(now), now);
                 self.slot.set_idle();
             }
             if self.slot.is_stop_requested() && !incarnation.is_stopping {
@@ -177,10 +200,18 @@ impl<O: HostedActor> ActorRunner<O> {
                 self.slot.set_busy_without_message("stall", now);
                 was_stalled = true;
             }
-            let other_orders = poll_fn(|cx| if self.slot.has_drill_changed(stall, cx.waker()) { Poll::Ready(()) } else { Poll::Pending });
+            let other_orders = poll_fn(|cx| {
+                if self.slot.has_drill_changed(stall, cx.waker()) {
+                    Poll::Ready(())
+                } else {
+                    Poll::Pending
+                }
+            });
             match stall.until {
                 // In both cases the loop checks what has changed.
-                Some(until) => drop(tokio::time::timeout(until.saturating_duration_since(now), other_orders).await),
+                Some(until) => drop(
+                    tokio::time::timeout(until.saturating_duration_since(now), other_orders).await,
+                ),
                 None => other_orders.await,
             }
         }
@@ -190,9 +221,14 @@ impl<O: HostedActor> ActorRunner<O> {
     /// do, and it is set again.
     fn set_timer(&self, incarnation: &mut RunningActor<O>) {
         let now = self.environment.world.now();
-        let Some(deadline) = incarnation.hosted.deadline() else { return };
+        let Some(deadline) = incarnation.hosted.deadline() else {
+            return;
+        };
         let deadline = deadline.max(now + EXPIRED_DEADLINE_DELAY);
-        if incarnation.timer_set_for.is_some_and(|timer_set_for| timer_set_for > now && timer_set_for <= deadline) {
+        if incarnation
+            .timer_set_for
+            .is_some_and(|timer_set_for| timer_set_for > now && timer_set_for <= deadline)
+        {
             return;
         }
         incarnation.timer.abort_all();
@@ -211,11 +247,20 @@ impl<O: HostedActor> Actor for ActorRunner<O> {
     type State = RunningActor<O>;
     type Arguments = ();
 
-    async fn pre_start(&self, myself: ActorRef<WakeMessage>, (): ()) -> Result<RunningActor<O>, ActorProcessingErr> {
+    async fn pre_start(
+        &self,
+        myself: ActorRef<WakeMessage>,
+        (): (),
+    ) -> Result<RunningActor<O>, ActorProcessingErr> {
         let now = self.environment.world.now();
-        let (number, previous_exit) = self.slot.begin_incarnation(now).map_err(|_| "the previous incarnation has not ended")?;
+        let (number, previous_exit) = self
+            .slot
+            .begin_incarnation(now)
+            .map_err(|_| "the previous incarnation has not ended")?;
         if let Some(previous_exit) = previous_exit {
-            self.environment.tree.count_restart(self.slot.kind(), previous_exit.name());
+            self.environment
+                .tree
+                .count_restart(self.slot.kind(), previous_exit.name());
         }
         let cell = myself.get_cell();
         let hosted = match std::panic::catch_unwind(AssertUnwindSafe(|| (self.make)(cell, now))) {
@@ -235,7 +280,15 @@ impl<O: HostedActor> Actor for ActorRunner<O> {
         self.slot.waker.wake();
         let slot = Arc::clone(&self.slot);
         let world = Arc::clone(&self.environment.world);
-        Ok(RunningActor { slot, number, hosted, world, timer: JoinSet::new(), timer_set_for: None, is_stopping: false })
+        Ok(RunningActor {
+            slot,
+            number,
+            hosted,
+            world,
+            timer: JoinSet::new(),
+            timer_set_for: None,
+            is_stopping: false,
+        })
     }
 
     async fn handle(
@@ -255,7 +308,8 @@ impl<O: HostedActor> Actor for ActorRunner<O> {
         incarnation: &mut RunningActor<O>,
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorTerminated(child, ..) | SupervisionEvent::ActorFailed(child, _) => {
+            SupervisionEvent::ActorTerminated(child, ..)
+            | SupervisionEvent::ActorFailed(child, _) => {
                 self.run(&myself, incarnation, Some(child)).await
             }
             _ => Ok(()),
@@ -296,32 +350,54 @@ impl<B: ActorLogic> MailboxActor<B> {
         now: Instant,
         make: &(dyn Fn(&mut ActorContext<'_, B::Message>) -> B + Send + Sync),
     ) -> Self {
-        let results = Arc::new(TaskResults { slot: Arc::clone(mailbox.slot()), arrived: Mutex::default() });
+        let results = Arc::new(TaskResults {
+            slot: Arc::clone(mailbox.slot()),
+            arrived: Mutex::default(),
+        });
         let random_u64 = || world.random_u64();
         let mut context = ActorContext::new(now, &random_u64, B::TASKS_MAX);
         let logic = make(&mut context);
         let tasks = context.take_tasks();
         let world = Arc::clone(&world);
-        let mut actor = Self { logic, mailbox, world, running: JoinSet::new(), results, tasks: 0, expired: None, is_stopping: false };
+        let mut actor = Self {
+            logic,
+            mailbox,
+            world,
+            running: JoinSet::new(),
+            results,
+            tasks: 0,
+            expired: None,
+            is_stopping: false,
+        };
         actor.start_tasks(tasks);
         actor
     }
 
     fn handle(&mut self, message: B::Message, now: Instant) -> StepResult {
-        let step = self.run(message.kind(), now, |logic, context| logic.handle(message, context));
+        let step = self.run(message.kind(), now, |logic, context| {
+            logic.handle(message, context)
+        });
         self.mailbox.slot().stats.handled.fetch_add(1, Relaxed);
         step
     }
 
     /// Runs `call` on the actor's logic with a new context, starts the tasks that it has spawned, and returns whether it has ended the
     /// actor.
-    fn run(&mut self, activity: &'static str, now: Instant, call: impl FnOnce(&mut B, &mut ActorContext<'_, B::Message>)) -> StepResult {
+    fn run(
+        &mut self,
+        activity: &'static str,
+        now: Instant,
+        call: impl FnOnce(&mut B, &mut ActorContext<'_, B::Message>),
+    ) -> StepResult {
         self.mailbox.slot().set_busy(activity, now);
         let world = Arc::clone(&self.world);
         let random_u64 = || world.random_u64();
         let mut context = ActorContext::new(now, &random_u64, B::TASKS_MAX - self.tasks);
         call(&mut self.logic, &mut context);
-        let ended = context.failure().map(ExitReason::failure).or_else(|| context.is_finished().then_some(ExitReason::Finished));
+        let ended = context
+            .failure()
+            .map(ExitReason::failure)
+            .or_else(|| context.is_finished().then_some(ExitReason::Finished));
         let tasks = context.take_tasks();
         self.start_tasks(tasks);
         self.mailbox.slot().set_idle();
@@ -334,7 +410,10 @@ impl<B: ActorLogic> MailboxActor<B> {
         for task in tasks {
             let results = Arc::clone(&self.results);
             self.running.spawn(async move {
-                let result = AssertUnwindSafe(task).catch_unwind().await.map_err(|panic| panic_text(&*panic).to_string());
+                let result = AssertUnwindSafe(task)
+                    .catch_unwind()
+                    .await
+                    .map_err(|panic| panic_text(&*panic).to_string());
                 lock(&results.arrived).push_back(result);
                 results.slot.waker.wake();
             });
@@ -343,8 +422,14 @@ impl<B: ActorLogic> MailboxActor<B> {
 
     /// Whether the deadline has passed. One that stays in the past counts only once per [`EXPIRED_DEADLINE_DELAY`].
     fn is_due(&self, now: Instant) -> bool {
-        let paused = self.expired.is_none_or(|expired| expired + EXPIRED_DEADLINE_DELAY <= now);
-        paused && self.logic.deadline().is_some_and(|deadline| deadline <= now)
+        let paused = self
+            .expired
+            .is_none_or(|expired| expired + EXPIRED_DEADLINE_DELAY <= now);
+        paused
+            && self
+                .logic
+                .deadline()
+                .is_some_and(|deadline| deadline <= now)
     }
 }
 
@@ -370,7 +455,9 @@ impl<B: ActorLogic> HostedActor for MailboxActor<B> {
             self.expired = Some(now);
             return self.run("deadline", now, |logic, context| logic.expire(context));
         }
-        let Some(message) = self.mailbox.take() else { return StepResult::Idle };
+        let Some(message) = self.mailbox.take() else {
+            return StepResult::Idle;
+        };
         self.handle(message, now)
     }
 

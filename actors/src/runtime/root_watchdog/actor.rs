@@ -7,7 +7,9 @@
 use crate::runtime::{
     inspect::ActorSlot,
     logic::actor::ActorEnvironment,
-    supervisor::{Child, Supervisor, SupervisorEffect, SupervisorHandle, SupervisorOutcome, SupervisorPolicy},
+    supervisor::{
+        Child, Supervisor, SupervisorEffect, SupervisorHandle, SupervisorOutcome, SupervisorPolicy,
+    },
 };
 use ractor::ActorCell;
 use std::{
@@ -39,8 +41,19 @@ impl RootWatchdog {
             down_max: DOWN_MAX,
             ..SupervisorPolicy::default()
         });
-        supervisor.add(child.spec(), environment.world.now()).expect("a new supervisor has room for its first child");
-        let task = tokio::spawn(WatchdogTask { supervisor, child, environment, stopping, alive: None }.run());
+        supervisor
+            .add(child.spec(), environment.world.now())
+            .expect("a new supervisor has room for its first child");
+        let task = tokio::spawn(
+            WatchdogTask {
+                supervisor,
+                child,
+                environment,
+                stopping,
+                alive: None,
+            }
+            .run(),
+        );
         Self { stop, task }
     }
 
@@ -99,8 +112,17 @@ impl WatchdogTask {
             match event {
                 WatchdogEvent::Ended => {
                     self.alive = None;
-                    let failed = self.child.slot().force_end(now).is_none_or(|exit| exit.is_failure());
-                    self.supervisor.exited(self.child.id(), failed, self.environment.world.random_u64(), now);
+                    let failed = self
+                        .child
+                        .slot()
+                        .force_end(now)
+                        .is_none_or(|exit| exit.is_failure());
+                    self.supervisor.exited(
+                        self.child.id(),
+                        failed,
+                        self.environment.world.random_u64(),
+                        now,
+                    );
                 }
                 WatchdogEvent::Stop => {
                     is_stopping = true;
@@ -127,7 +149,9 @@ impl WatchdogTask {
                             root.cell.kill();
                         }
                     }
-                    SupervisorEffect::StateChanged { state, until, .. } => self.child.slot().set_state(state, until),
+                    SupervisorEffect::StateChanged { state, until, .. } => {
+                        self.child.slot().set_state(state, until)
+                    }
                     SupervisorEffect::Forget(_) => {}
                     SupervisorEffect::Ended(outcome) => return Some(outcome),
                 }
@@ -139,11 +163,17 @@ impl WatchdogTask {
         let now = self.environment.world.now();
         let chance = self.environment.world.random_u64();
         if self.child.slot().is_occupied() {
-            return self.supervisor.start_postponed(self.child.id(), chance, now);
+            return self
+                .supervisor
+                .start_postponed(self.child.id(), chance, now);
         }
         match self.child.spawn(&self.environment, None).await {
             Ok((cell, ended)) => {
-                self.alive = Some(RunningRoot { cell, slot: Arc::clone(self.child.slot()), ended });
+                self.alive = Some(RunningRoot {
+                    cell,
+                    slot: Arc::clone(self.child.slot()),
+                    ended,
+                });
                 self.supervisor.started(self.child.id(), now);
             }
             Err(_) => {
@@ -154,8 +184,13 @@ impl WatchdogTask {
     }
 
     async fn next(&mut self, is_stopping: bool) -> WatchdogEvent {
-        let deadline = self.supervisor.deadline().map(|deadline| self.until(deadline));
-        let Self { alive, stopping, .. } = self;
+        let deadline = self
+            .supervisor
+            .deadline()
+            .map(|deadline| self.until(deadline));
+        let Self {
+            alive, stopping, ..
+        } = self;
         let ended = async {
             match alive {
                 // An error means that the root's task was aborted, so it has ended, too.

@@ -5,7 +5,8 @@
 //! deadlines of the [`Supervisor`].
 
 use super::{
-    ChildRemoval, RestartPolicy, Supervisor, SupervisorEffect, SupervisorHandle, SupervisorOutcome, SupervisorPolicy, handle::ListedChild,
+    ChildRemoval, RestartPolicy, Supervisor, SupervisorEffect, SupervisorHandle, SupervisorOutcome,
+    SupervisorPolicy, handle::ListedChild,
 };
 use crate::runtime::{
     inspect::{ActorPath, ActorSlot, ExitReason, SUPERVISOR_ENDED},
@@ -39,7 +40,11 @@ pub(crate) type SpawnResult = Result<(ActorCell, JoinHandle<()>), SpawnErr>;
 
 /// Starts a child, each time that it has to be started.
 trait ChildSpawner: Send + Sync {
-    fn spawn(&self, environment: ActorEnvironment, above: Option<ActorCell>) -> BoxFuture<'_, SpawnResult>;
+    fn spawn(
+        &self,
+        environment: ActorEnvironment,
+        above: Option<ActorCell>,
+    ) -> BoxFuture<'_, SpawnResult>;
 
     /// Closes the child for good, because it will not be started again.
     fn close(&self);
@@ -61,8 +66,16 @@ impl Child {
         make: impl Fn(&mut ActorContext<'_, B::Message>) -> B + Send + Sync + 'static,
     ) -> Self {
         let slot = Arc::clone(mailbox.slot());
-        let spawn = ActorSpawner::<B> { mailbox: Arc::clone(mailbox), make: Arc::new(make) };
-        Self { slot, spawn: Arc::new(spawn), restart: RestartPolicy::Permanent, stop_within: STOP_WITHIN }
+        let spawn = ActorSpawner::<B> {
+            mailbox: Arc::clone(mailbox),
+            make: Arc::new(make),
+        };
+        Self {
+            slot,
+            spawn: Arc::new(spawn),
+            restart: RestartPolicy::Permanent,
+            stop_within: STOP_WITHIN,
+        }
     }
 
     /// A supervisor with the children in its list.
@@ -83,12 +96,17 @@ impl Child {
         self.spawn.close();
     }
 
-    pub(crate) async fn spawn(&self, environment: &ActorEnvironment, above: Option<ActorCell>) -> SpawnResult {
+    pub(crate) async fn spawn(
+        &self,
+        environment: &ActorEnvironment,
+        above: Option<ActorCell>,
+    ) -> SpawnResult {
         self.spawn.spawn(environment.clone(), above).await
     }
 }
 
-type ActorLogicFactory<B> = Arc<dyn Fn(&mut ActorContext<'_, <B as ActorLogic>::Message>) -> B + Send + Sync>;
+type ActorLogicFactory<B> =
+    Arc<dyn Fn(&mut ActorContext<'_, <B as ActorLogic>::Message>) -> B + Send + Sync>;
 
 struct ActorSpawner<B: ActorLogic> {
     mailbox: Arc<Mailbox<B::Message>>,
@@ -96,10 +114,26 @@ struct ActorSpawner<B: ActorLogic> {
 }
 
 impl<B: ActorLogic> ChildSpawner for ActorSpawner<B> {
-    fn spawn(&self, environment: ActorEnvironment, above: Option<ActorCell>) -> BoxFuture<'_, SpawnResult> {
-        let (mailbox, make, world) = (Arc::clone(&self.mailbox), Arc::clone(&self.make), Arc::clone(&environment.world));
-        let hosted = move |_, now| MailboxActor::new(Arc::clone(&mailbox), Arc::clone(&world), now, &*make);
-        Box::pin(ActorRunner::new(Arc::clone(self.mailbox.slot()), environment, Box::new(hosted)).spawn(above))
+    fn spawn(
+        &self,
+        environment: ActorEnvironment,
+        above: Option<ActorCell>,
+    ) -> BoxFuture<'_, SpawnResult> {
+        let (mailbox, make, world) = (
+            Arc::clone(&self.mailbox),
+            Arc::clone(&self.make),
+            Arc::clone(&environment.world),
+        );
+        let hosted =
+            move |_, now| MailboxActor::new(Arc::clone(&mailbox), Arc::clone(&world), now, &*make);
+        Box::pin(
+            ActorRunner::new(
+                Arc::clone(self.mailbox.slot()),
+                environment,
+                Box::new(hosted),
+            )
+            .spawn(above),
+        )
     }
 
     fn close(&self) {
@@ -110,10 +144,17 @@ impl<B: ActorLogic> ChildSpawner for ActorSpawner<B> {
 struct SupervisorSpawner(Arc<SupervisorHandle>);
 
 impl ChildSpawner for SupervisorSpawner {
-    fn spawn(&self, environment: ActorEnvironment, above: Option<ActorCell>) -> BoxFuture<'_, SpawnResult> {
+    fn spawn(
+        &self,
+        environment: ActorEnvironment,
+        above: Option<ActorCell>,
+    ) -> BoxFuture<'_, SpawnResult> {
         let (handle, below) = (Arc::clone(&self.0), environment.clone());
-        let hosted = move |myself, _| SupervisorActor::new(Arc::clone(&handle), below.clone(), myself);
-        Box::pin(ActorRunner::new(Arc::clone(self.0.slot()), environment, Box::new(hosted)).spawn(above))
+        let hosted =
+            move |myself, _| SupervisorActor::new(Arc::clone(&handle), below.clone(), myself);
+        Box::pin(
+            ActorRunner::new(Arc::clone(self.0.slot()), environment, Box::new(hosted)).spawn(above),
+        )
     }
 
     fn close(&self) {
@@ -138,7 +179,11 @@ struct SupervisorActor {
 }
 
 impl SupervisorActor {
-    fn new(handle: Arc<SupervisorHandle>, environment: ActorEnvironment, myself: ActorCell) -> Self {
+    fn new(
+        handle: Arc<SupervisorHandle>,
+        environment: ActorEnvironment,
+        myself: ActorCell,
+    ) -> Self {
         let supervisor = Supervisor::new(handle.policy());
         Self {
             handle,
@@ -155,13 +200,24 @@ impl SupervisorActor {
 
     /// Adds and removes children so that they match the list in the supervisor's handle.
     fn apply_list(&mut self, now: Instant) {
-        let Some((changes, list)) = self.handle.changes_since(self.applied_changes) else { return };
+        let Some((changes, list)) = self.handle.changes_since(self.applied_changes) else {
+            return;
+        };
         self.applied_changes = Some(changes);
-        let numbers: HashMap<&ActorPath, u64> = list.iter().map(|listed| (listed.child.id(), listed.number)).collect();
-        let unwanted: Vec<ActorPath> =
-            self.known.iter().filter(|(id, known)| numbers.get(id) != Some(&known.number)).map(|(id, _)| id.clone()).collect();
+        let numbers: HashMap<&ActorPath, u64> = list
+            .iter()
+            .map(|listed| (listed.child.id(), listed.number))
+            .collect();
+        let unwanted: Vec<ActorPath> = self
+            .known
+            .iter()
+            .filter(|(id, known)| numbers.get(id) != Some(&known.number))
+            .map(|(id, _)| id.clone())
+            .collect();
         for id in unwanted {
-            let Some(listed) = self.known.remove(&id) else { continue };
+            let Some(listed) = self.known.remove(&id) else {
+                continue;
+            };
             match self.supervisor.remove(&id, now) {
                 ChildRemoval::Stopping => drop(self.leaving.insert(id, listed)),
                 ChildRemoval::Done | ChildRemoval::Unknown => self.forget(&listed),
@@ -210,7 +266,8 @@ impl SupervisorActor {
                     }
                     SupervisorEffect::Forget(id) => self.remove_ended_child(&id),
                     SupervisorEffect::StateChanged { id, state, until } => {
-                        if let Some(listed) = self.leaving.get(&id).or_else(|| self.known.get(&id)) {
+                        if let Some(listed) = self.leaving.get(&id).or_else(|| self.known.get(&id))
+                        {
                             listed.child.slot().set_state(state, until);
                         }
                     }
@@ -230,10 +287,14 @@ impl SupervisorActor {
         if child.slot().is_occupied() {
             return self.supervisor.start_postponed(&id, chance, now);
         }
-        match child.spawn(&self.environment, Some(self.myself.clone())).await {
+        match child
+            .spawn(&self.environment, Some(self.myself.clone()))
+            .await
+        {
             Ok((cell, _)) => {
                 self.by_cell.insert(cell.get_id(), id.clone());
-                self.running.insert(id.clone(), (cell, Arc::clone(child.slot())));
+                self.running
+                    .insert(id.clone(), (cell, Arc::clone(child.slot())));
                 self.supervisor.started(&id, now);
             }
             // The child is not linked yet, so no event reports its end. The reason is in its history.
@@ -264,24 +325,35 @@ impl HostedActor for SupervisorActor {
     async fn step(&mut self, now: Instant) -> StepResult {
         self.handle.slot().set_busy("supervise", now);
         self.apply_list(now);
-        if self.supervisor.deadline().is_some_and(|deadline| deadline <= now) {
+        if self
+            .supervisor
+            .deadline()
+            .is_some_and(|deadline| deadline <= now)
+        {
             self.supervisor.expire(now);
         }
         let left = self.perform().await;
         self.handle.slot().set_idle();
         match left {
             Some(SupervisorOutcome::Stopped { .. }) => StepResult::Ended(ExitReason::Stopped),
-            Some(SupervisorOutcome::Escalated(reason)) => StepResult::Ended(ExitReason::escalated(&reason)),
+            Some(SupervisorOutcome::Escalated(reason)) => {
+                StepResult::Ended(ExitReason::escalated(&reason))
+            }
             None => StepResult::Idle,
         }
     }
 
     fn child_ended(&mut self, child: &ActorCell, now: Instant) {
-        let Some(id) = self.by_cell.remove(&child.get_id()) else { return };
-        let Some((_, slot)) = self.running.remove(&id) else { return };
+        let Some(id) = self.by_cell.remove(&child.get_id()) else {
+            return;
+        };
+        let Some((_, slot)) = self.running.remove(&id) else {
+            return;
+        };
         // An actor that was killed has not recorded its end itself.
         let failed = slot.force_end(now).is_none_or(|exit| exit.is_failure());
-        self.supervisor.exited(&id, failed, self.environment.world.random_u64(), now);
+        self.supervisor
+            .exited(&id, failed, self.environment.world.random_u64(), now);
     }
 
     fn deadline(&self) -> Option<Instant> {
@@ -289,12 +361,18 @@ impl HostedActor for SupervisorActor {
     }
 
     fn inspect(&self, now: Instant) -> Value {
-        let SupervisorPolicy { strategy, restarts_max, window, .. } = self.handle.policy();
+        let SupervisorPolicy {
+            strategy,
+            restarts_max,
+            window,
+            ..
+        } = self.handle.policy();
         let children: Vec<Value> = self
             .supervisor
             .children()
             .map(|(id, state, until)| {
-                let again_in_ms = until.map(|until| until.saturating_duration_since(now).as_millis() as u64);
+                let again_in_ms =
+                    until.map(|until| until.saturating_duration_since(now).as_millis() as u64);
                 json!({ "id": id.as_str(), "state": state.as_str(), "again_in_ms": again_in_ms })
             })
             .collect();

@@ -49,12 +49,16 @@ impl ChildRecord {
     }
 
     pub(super) fn is_alive(&self) -> bool {
-        matches!(self.state, ChildState::Starting | ChildState::Running { .. } | ChildState::Stopping { .. })
+        matches!(
+            self.state,
+            ChildState::Starting | ChildState::Running { .. } | ChildState::Stopping { .. }
+        )
     }
 
     /// Whether this child no longer delays the start of later children: it runs, has ended, or was removed.
     pub(super) fn is_ready(&self) -> bool {
-        self.removed.is_some() || matches!(self.state, ChildState::Running { .. } | ChildState::Ended)
+        self.removed.is_some()
+            || matches!(self.state, ChildState::Running { .. } | ChildState::Ended)
     }
 
     pub(super) fn is_backing_off(&self) -> bool {

@@ -48,8 +48,16 @@ pub enum AddChildError {
 
 impl SupervisorHandle {
     pub fn new(id: ActorPath, policy: SupervisorPolicy) -> Arc<Self> {
-        let list = ChildList { children: Vec::new(), changes: 0, closed: false };
-        Arc::new(Self { slot: Arc::new(ActorSlot::new(id, "supervisor")), policy, list: Mutex::new(list) })
+        let list = ChildList {
+            children: Vec::new(),
+            changes: 0,
+            closed: false,
+        };
+        Arc::new(Self {
+            slot: Arc::new(ActorSlot::new(id, "supervisor")),
+            policy,
+            list: Mutex::new(list),
+        })
     }
 
     pub fn id(&self) -> &ActorPath {
@@ -74,11 +82,17 @@ impl SupervisorHandle {
             if !self.id().covers(child.id()) || child.id().depth() != self.id().depth() + 1 {
                 return Err(AddChildError::Misplaced);
             }
-            if list.children.iter().any(|listed| listed.child.id() == child.id()) {
+            if list
+                .children
+                .iter()
+                .any(|listed| listed.child.id() == child.id())
+            {
                 return Err(AddChildError::Exists);
             }
             if list.children.len() >= self.policy.children_max {
-                return Err(AddChildError::Full { max: self.policy.children_max });
+                return Err(AddChildError::Full {
+                    max: self.policy.children_max,
+                });
             }
             list.changes += 1;
             let number = list.changes;
@@ -99,7 +113,11 @@ impl SupervisorHandle {
 
     /// Returns the paths of the children, in the order in which they start.
     pub fn children(&self) -> Vec<ActorPath> {
-        self.locked().children.iter().map(|listed| listed.child.id().clone()).collect()
+        self.locked()
+            .children
+            .iter()
+            .map(|listed| listed.child.id().clone())
+            .collect()
     }
 
     /// Removes a child that has ended for good, so that a restarted supervisor does not start it again.
@@ -152,7 +170,11 @@ impl Child {
     }
 
     pub(crate) fn spec(&self) -> ChildSpec {
-        ChildSpec { id: self.id().clone(), restart: self.restart, stop_within: self.stop_within }
+        ChildSpec {
+            id: self.id().clone(),
+            restart: self.restart,
+            stop_within: self.stop_within,
+        }
     }
 }
 
@@ -160,8 +182,13 @@ impl fmt::Display for AddChildError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Exists => f.write_str("there is an actor of that name"),
-            Self::Full { max } => write!(f, "there are {max} actors, which is as many as one supervisor takes"),
-            Self::Misplaced => f.write_str("an actor can only be added directly below its supervisor"),
+            Self::Full { max } => write!(
+                f,
+                "there are {max} actors, which is as many as one supervisor takes"
+            ),
+            Self::Misplaced => {
+                f.write_str("an actor can only be added directly below its supervisor")
+            }
             Self::SupervisorStopping => f.write_str("the supervisor is stopping"),
         }
     }

@@ -1,7 +1,10 @@
 #![expect(clippy::disallowed_methods, reason = "an instant to count from")]
 
 use super::*;
-use proptest::{collection::vec, prop_assert, prop_assert_eq, prop_oneof, proptest, sample::select, strategy::Strategy as Generator};
+use proptest::{
+    collection::vec, prop_assert, prop_assert_eq, prop_oneof, proptest, sample::select,
+    strategy::Strategy as Generator,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use {RestartPolicy::*, RestartStrategy::*};
 
@@ -14,7 +17,11 @@ fn name(id: &ActorPath) -> &str {
 }
 
 fn spec(name: &str, restart: RestartPolicy) -> ChildSpec {
-    ChildSpec { id: id(name), restart, stop_within: Duration::from_secs(1) }
+    ChildSpec {
+        id: id(name),
+        restart,
+        stop_within: Duration::from_secs(1),
+    }
 }
 
 /// A clock, and children that do what the supervisor wants unless a test sets them to misbehave.
@@ -47,7 +54,10 @@ impl SupervisorSimulation {
     }
 
     fn with(strategy: RestartStrategy, children: &str) -> Self {
-        let mut simulation = Self::new(SupervisorPolicy { strategy, ..SupervisorPolicy::default() });
+        let mut simulation = Self::new(SupervisorPolicy {
+            strategy,
+            ..SupervisorPolicy::default()
+        });
         for child in children.split(' ') {
             simulation.add(child, Permanent);
         }
@@ -55,7 +65,9 @@ impl SupervisorSimulation {
     }
 
     fn add(&mut self, name: &str, restart: RestartPolicy) {
-        self.supervisor.add(spec(name, restart), self.now).expect("there is room and the id is free");
+        self.supervisor
+            .add(spec(name, restart), self.now)
+            .expect("there is room and the id is free");
         self.perform();
     }
 
@@ -97,15 +109,25 @@ impl SupervisorSimulation {
                 }
             }
             SupervisorEffect::Forget(id) => {
-                assert!(!self.alive.contains(&id), "{id} is forgotten while it lives");
+                assert!(
+                    !self.alive.contains(&id),
+                    "{id} is forgotten while it lives"
+                );
                 self.log.push(format!("~{}", name(&id)));
             }
-            SupervisorEffect::StateChanged { id, state, until } => drop(self.shown.insert(id, (state, until))),
+            SupervisorEffect::StateChanged { id, state, until } => {
+                drop(self.shown.insert(id, (state, until)))
+            }
             SupervisorEffect::Ended(SupervisorOutcome::Stopped { abandoned }) => {
-                let without = abandoned.iter().map(|id| format!(" without {}", name(id))).collect::<String>();
+                let without = abandoned
+                    .iter()
+                    .map(|id| format!(" without {}", name(id)))
+                    .collect::<String>();
                 self.log.push(format!("left{without}"));
             }
-            SupervisorEffect::Ended(SupervisorOutcome::Escalated(_)) => self.log.push("gave up".into()),
+            SupervisorEffect::Ended(SupervisorOutcome::Escalated(_)) => {
+                self.log.push("gave up".into())
+            }
         }
     }
 
@@ -116,7 +138,11 @@ impl SupervisorSimulation {
 
     fn wait(&mut self, span: Duration) {
         let until = self.now + span;
-        while let Some(deadline) = self.supervisor.deadline().filter(|deadline| *deadline <= until) {
+        while let Some(deadline) = self
+            .supervisor
+            .deadline()
+            .filter(|deadline| *deadline <= until)
+        {
             self.now = self.now.max(deadline);
             self.supervisor.expire(self.now);
             self.perform();
@@ -146,8 +172,12 @@ impl SupervisorSimulation {
         } else if let Some(id) = marked("-") {
             self.supervisor.remove(&id, self.now);
         } else {
-            let millis = action.strip_suffix("ms").and_then(|number| number.parse().ok());
-            self.wait(Duration::from_millis(millis.expect("anything else is a span in milliseconds")));
+            let millis = action
+                .strip_suffix("ms")
+                .and_then(|number| number.parse().ok());
+            self.wait(Duration::from_millis(
+                millis.expect("anything else is a span in milliseconds"),
+            ));
         }
         self.perform();
     }
@@ -164,13 +194,20 @@ fn check(strategy: RestartStrategy, children: &str, actions: &str, expected: &st
     for action in actions.split(' ') {
         simulation.run_action(action);
     }
-    assert_eq!(simulation.log.join(" "), expected, "{strategy:?} of {children}: {actions}");
+    assert_eq!(
+        simulation.log.join(" "),
+        expected,
+        "{strategy:?} of {children}: {actions}"
+    );
 }
 
 #[test]
 fn children_start_in_their_order_and_stop_in_reverse() {
     for strategy in [OneForOne, OneForAll, RestForOne] {
-        assert_eq!(SupervisorSimulation::with(strategy, "a b c").log.join(" "), "+a +b +c");
+        assert_eq!(
+            SupervisorSimulation::with(strategy, "a b c").log.join(" "),
+            "+a +b +c"
+        );
         check(strategy, "a b c", "leave", "-c -b -a left");
     }
 }
@@ -210,13 +247,21 @@ fn a_child_is_restarted_according_to_its_policy() {
         simulation.log.clear();
         simulation.run_action("x!");
         simulation.run_action("100ms");
-        assert_eq!(simulation.log.join(" "), failed, "{restart:?} after a failure");
+        assert_eq!(
+            simulation.log.join(" "),
+            failed,
+            "{restart:?} after a failure"
+        );
         let mut simulation = SupervisorSimulation::new(SupervisorPolicy::default());
         simulation.add("x", restart);
         simulation.log.clear();
         simulation.run_action("x.");
         simulation.run_action("100ms");
-        assert_eq!(simulation.log.join(" "), ended, "{restart:?} after a good end");
+        assert_eq!(
+            simulation.log.join(" "),
+            ended,
+            "{restart:?} after a good end"
+        );
         assert_eq!(simulation.state("x"), after, "{restart:?}");
     }
 }
@@ -230,15 +275,25 @@ fn a_child_that_keeps_failing_is_put_down() {
     let mut waits = Vec::new();
     let mut at = start;
     while simulation.state("a") == ActorState::BackingOff {
-        let until = simulation.supervisor.deadline().expect("it is to be started again");
+        let until = simulation
+            .supervisor
+            .deadline()
+            .expect("it is to be started again");
         waits.push((until - at).as_millis());
         at = until;
         simulation.wait(until - simulation.now);
     }
     assert_eq!(waits, [10; 5], "chance 0 gives the shortest wait");
     assert_eq!(simulation.state("a"), ActorState::Down);
-    assert_eq!(simulation.shown[&id("a")].1, Some(simulation.now + Duration::from_secs(30)));
-    assert_eq!(simulation.state("b"), ActorState::Running, "the other child is not affected");
+    assert_eq!(
+        simulation.shown[&id("a")].1,
+        Some(simulation.now + Duration::from_secs(30))
+    );
+    assert_eq!(
+        simulation.state("b"),
+        ActorState::Running,
+        "the other child is not affected"
+    );
 
     // It fails again when it is restarted, and is down at once.
     simulation.run_action("30000ms");
@@ -254,9 +309,17 @@ fn a_child_that_keeps_failing_is_put_down() {
 #[test]
 fn chance_spreads_the_waits_over_the_whole_span() {
     let now = Instant::now();
-    for (failures, chance, expected) in [(1, 0, 10), (1, u64::MAX, 20), (2, u64::MAX, 40), (3, u64::MAX, 80), (5, u64::MAX, 320)] {
+    for (failures, chance, expected) in [
+        (1, 0, 10),
+        (1, u64::MAX, 20),
+        (2, u64::MAX, 40),
+        (3, u64::MAX, 80),
+        (5, u64::MAX, 320),
+    ] {
         let mut supervisor = Supervisor::new(SupervisorPolicy::default());
-        supervisor.add(spec("a", Permanent), now).expect("there is room");
+        supervisor
+            .add(spec("a", Permanent), now)
+            .expect("there is room");
         supervisor.started(&id("a"), now);
         for _ in 1..failures {
             supervisor.exited(&id("a"), true, 0, now);
@@ -265,7 +328,11 @@ fn chance_spreads_the_waits_over_the_whole_span() {
         }
         supervisor.exited(&id("a"), true, chance, now);
         let wait = supervisor.deadline().expect("it is to be started again") - now;
-        assert_eq!(wait.as_millis(), expected, "failure {failures}, chance {chance:x}");
+        assert_eq!(
+            wait.as_millis(),
+            expected,
+            "failure {failures}, chance {chance:x}"
+        );
     }
 }
 
@@ -288,7 +355,11 @@ fn check_escalation(children: usize, failing: usize, gives_up: bool) {
         simulation.run_action(&format!("{name}!"));
     }
     simulation.run_action("1000ms");
-    assert_eq!(simulation.log.last().is_some_and(|last| last == "gave up"), gives_up, "{failing} of {children}");
+    assert_eq!(
+        simulation.log.last().is_some_and(|last| last == "gave up"),
+        gives_up,
+        "{failing} of {children}"
+    );
     assert_eq!(simulation.alive.is_empty(), gives_up);
 }
 
@@ -317,8 +388,18 @@ fn stopping_takes_a_bounded_time_whatever_the_children_do() {
     check(OneForOne, "a b c", "#b leave 1000ms", "-c -b xb -a left");
     check(OneForOne, "a b", "##b leave 4900ms", "-b xb");
     check(OneForOne, "a b", "##b leave 5000ms", "-b xb xa");
-    check(OneForOne, "a b", "##b leave 6000ms", "-b xb xa left without b");
-    check(OneForOne, "a b c d e f g", "#a #b #c #d #e #f #g leave 6000ms", "-g xg -f xf -e xe -d xd -c xc xb xa left");
+    check(
+        OneForOne,
+        "a b",
+        "##b leave 6000ms",
+        "-b xb xa left without b",
+    );
+    check(
+        OneForOne,
+        "a b c d e f g",
+        "#a #b #c #d #e #f #g leave 6000ms",
+        "-g xg -f xf -e xe -d xd -c xc xb xa left",
+    );
     check(OneForOne, "a b", "b! leave 1000ms", "-a left");
 }
 
@@ -336,22 +417,46 @@ fn a_replacement_starts_after_the_old_child_has_ended() {
     check(OneForOne, "a b", "#a -a +a -a a. 100ms", "-a ~a");
     check(OneForOne, "a b", "#a -a +a -a +a 1000ms", "-a xa ~a +a");
     let mut simulation = SupervisorSimulation::with(OneForOne, "a");
-    assert_eq!(simulation.supervisor.add(spec("a", Permanent), simulation.now), Err(AddChildError::Exists));
+    assert_eq!(
+        simulation
+            .supervisor
+            .add(spec("a", Permanent), simulation.now),
+        Err(AddChildError::Exists)
+    );
     simulation.run_action("leave");
-    assert_eq!(simulation.supervisor.add(spec("b", Permanent), simulation.now), Err(AddChildError::SupervisorStopping));
-    let mut simulation = SupervisorSimulation::new(SupervisorPolicy { children_max: 1, ..SupervisorPolicy::default() });
+    assert_eq!(
+        simulation
+            .supervisor
+            .add(spec("b", Permanent), simulation.now),
+        Err(AddChildError::SupervisorStopping)
+    );
+    let mut simulation = SupervisorSimulation::new(SupervisorPolicy {
+        children_max: 1,
+        ..SupervisorPolicy::default()
+    });
     simulation.add("a", Permanent);
-    assert_eq!(simulation.supervisor.add(spec("b", Permanent), simulation.now), Err(AddChildError::Full { max: 1 }));
+    assert_eq!(
+        simulation
+            .supervisor
+            .add(spec("b", Permanent), simulation.now),
+        Err(AddChildError::Full { max: 1 })
+    );
 }
 
 #[test]
 fn a_postponed_start_is_no_failure() {
     let now = Instant::now();
     let mut supervisor = Supervisor::new(SupervisorPolicy::default());
-    supervisor.add(spec("a", Permanent), now).expect("there is room");
+    supervisor
+        .add(spec("a", Permanent), now)
+        .expect("there is room");
     for round in 1..100u32 {
         supervisor.start_postponed(&id("a"), 0, now);
-        assert_eq!(supervisor.children().next().map(|(_, state, _)| state), Some(ActorState::BackingOff), "round {round}");
+        assert_eq!(
+            supervisor.children().next().map(|(_, state, _)| state),
+            Some(ActorState::BackingOff),
+            "round {round}"
+        );
         supervisor.expire(now + Duration::from_secs(1));
     }
 }
@@ -371,7 +476,8 @@ enum SimulatedAction {
 fn actions() -> impl Generator<Value = Vec<SimulatedAction>> {
     let child = 0..8u8;
     let action = prop_oneof![
-        3 => (child.clone(), 0..3u8).prop_map(|(child, restart)| SimulatedAction::Add(child, restart)),
+        3 => (child.clone(), 0..3u8)
+            .prop_map(|(child, restart)| SimulatedAction::Add(child, restart)),
         1 => child.clone().prop_map(SimulatedAction::Remove),
         4 => child.clone().prop_map(SimulatedAction::Fail),
         1 => child.clone().prop_map(SimulatedAction::End),
@@ -387,15 +493,25 @@ proptest! {
     /// For any sequence of actions, a child never runs twice at the same time (checked by the simulation). Once nothing
     /// fails any more, all permanent children run, unless the supervisor gave up.
     #[test]
-    fn no_child_is_lost_and_none_runs_twice(actions in actions(), strategy in select(&[OneForOne, OneForAll, RestForOne])) {
-        let mut simulation = SupervisorSimulation::new(SupervisorPolicy { strategy, ..SupervisorPolicy::default() });
+    fn no_child_is_lost_and_none_runs_twice(
+        actions in actions(),
+        strategy in select(&[OneForOne, OneForAll, RestForOne]),
+    ) {
+        let mut simulation = SupervisorSimulation::new(SupervisorPolicy {
+            strategy,
+            ..SupervisorPolicy::default()
+        });
         let mut wanted: BTreeMap<ActorPath, RestartPolicy> = BTreeMap::new();
         for action in actions {
             let child = |number: u8| id(&format!("c{number}"));
             match action {
                 SimulatedAction::Add(number, restart) => {
                     let restart = [Permanent, Transient, Temporary][restart as usize];
-                    let spec = ChildSpec { id: child(number), restart, stop_within: Duration::from_secs(1) };
+                    let spec = ChildSpec {
+                        id: child(number),
+                        restart,
+                        stop_within: Duration::from_secs(1),
+                    };
                     if simulation.supervisor.add(spec, simulation.now).is_ok() {
                         wanted.insert(child(number), restart);
                     }
@@ -404,11 +520,17 @@ proptest! {
                     simulation.supervisor.remove(&child(number), simulation.now);
                     wanted.remove(&child(number));
                 }
-                SimulatedAction::Fail(number) if simulation.alive.contains(&child(number)) => simulation.end(&child(number), true),
-                SimulatedAction::End(number) if simulation.alive.contains(&child(number)) => simulation.end(&child(number), false),
+                SimulatedAction::Fail(number) if simulation.alive.contains(&child(number)) => {
+                    simulation.end(&child(number), true)
+                }
+                SimulatedAction::End(number) if simulation.alive.contains(&child(number)) => {
+                    simulation.end(&child(number), false)
+                }
                 SimulatedAction::Fail(_) | SimulatedAction::End(_) => {}
                 SimulatedAction::Stick(number) => drop(simulation.stuck.insert(child(number))),
-                SimulatedAction::Break(number) => drop(simulation.failing_to_start.insert(child(number))),
+                SimulatedAction::Break(number) => {
+                    drop(simulation.failing_to_start.insert(child(number)))
+                }
                 SimulatedAction::Mend(number) => {
                     simulation.stuck.remove(&child(number));
                     simulation.failing_to_start.remove(&child(number));
@@ -425,9 +547,16 @@ proptest! {
             prop_assert!(simulation.alive.is_empty());
         } else {
             for (id, restart) in &wanted {
-                prop_assert!(*restart != Permanent || simulation.alive.contains(id), "{id} is lost: {:?}", simulation.log);
+                prop_assert!(
+                    *restart != Permanent || simulation.alive.contains(id),
+                    "{id} is lost: {:?}",
+                    simulation.log
+                );
             }
-            prop_assert!(simulation.alive.iter().all(|id| wanted.contains_key(id)), "a removed child still runs");
+            prop_assert!(
+                simulation.alive.iter().all(|id| wanted.contains_key(id)),
+                "a removed child still runs"
+            );
             simulation.supervisor.shut_down(simulation.now);
             simulation.perform();
             simulation.wait(Duration::from_secs(10));

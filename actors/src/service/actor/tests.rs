@@ -1,11 +1,14 @@
 use super::*;
 use crate::service::{
-    Balancer, BalancerTarget, Breaker, EndpointFailure, EndpointRank, EndpointState, LevelShares, Prober, ServiceEndpoint, VerdictReason,
+    Balancer, BalancerTarget, Breaker, EndpointFailure, EndpointRank, EndpointState, LevelShares,
+    Prober, ServiceEndpoint, VerdictReason,
     breaker::tests::{breaker, outlier},
     endpoint_state::tests::epoch,
 };
 use cluster::BoxFuture;
-use config::{BalancePolicy, HealthPolicy, Locality, OsSource, ProbeKind, Ratio, SlowStart, SpreadPolicy};
+use config::{
+    BalancePolicy, HealthPolicy, Locality, OsSource, ProbeKind, Ratio, SlowStart, SpreadPolicy,
+};
 use futures_util::FutureExt;
 use std::{
     path::Path,
@@ -25,7 +28,12 @@ struct ScriptedProber {
 impl Prober for ScriptedProber {
     fn probe(&self, _: &HealthPolicy) -> BoxFuture<'static, Result<(), ProbeError>> {
         self.asked.fetch_add(1, Relaxed);
-        let answer = self.answers.lock().expect("no thread panics while it holds the lock").pop().unwrap_or(Ok(()));
+        let answer = self
+            .answers
+            .lock()
+            .expect("no thread panics while it holds the lock")
+            .pop()
+            .unwrap_or(Ok(()));
         Box::pin(std::future::ready(answer))
     }
 }
@@ -43,8 +51,17 @@ fn health() -> HealthPolicy {
 }
 
 fn spread() -> SpreadPolicy {
-    let slow_start = SlowStart { window: Duration::from_secs(30), weight_min: Ratio(0.1) };
-    SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, ignores_zones: false, spill: 1.4, hysteresis: Duration::from_secs(30) }
+    let slow_start = SlowStart {
+        window: Duration::from_secs(30),
+        weight_min: Ratio(0.1),
+    };
+    SpreadPolicy {
+        panic_threshold: Ratio(0.5),
+        slow_start,
+        ignores_zones: false,
+        spill: 1.4,
+        hysteresis: Duration::from_secs(30),
+    }
 }
 
 /// A service whose first `near` endpoints are nearer than the others, and its actor.
@@ -72,11 +89,19 @@ impl ServiceEnvironment for EnvironmentWithoutNames {
         None
     }
 
-    fn next_pods(&self, service: &KubernetesService, _: Option<Arc<ServicePods>>) -> BoxFuture<'static, Option<Arc<ServicePods>>> {
+    fn next_pods(
+        &self,
+        service: &KubernetesService,
+        _: Option<Arc<ServicePods>>,
+    ) -> BoxFuture<'static, Option<Arc<ServicePods>>> {
         panic!("no endpoint is a pod of {service}")
     }
 
-    fn publish(&self, _: Arc<ServiceConfig>, endpoints: Arc<[LocatedEndpoint]>) -> BoxFuture<'static, ()> {
+    fn publish(
+        &self,
+        _: Arc<ServiceConfig>,
+        endpoints: Arc<[LocatedEndpoint]>,
+    ) -> BoxFuture<'static, ()> {
         panic!("addresses do not change: {endpoints:?}")
     }
 
@@ -91,10 +116,19 @@ impl ServiceEnvironment for EnvironmentWithoutNames {
 
 /// A service from a configuration text, with fixed policies.
 fn written(endpoints: &[String], health: Option<HealthPolicy>) -> Arc<ServiceConfig> {
-    let text = format!("[service.up]\nendpoints = {endpoints:?}\n[[route]]\nid = \"all\"\nmatch = \"/**\"\nservice = \"up\"\n");
+    let text = format!(
+        "[service.up]\nendpoints = {endpoints:?}\n[[route]]\nid = \"all\"\nmatch = \"/**\"\n\
+         service = \"up\"\n"
+    );
     let loaded = config::load_text(Path::new("test.toml"), &text, &OsSource::default());
     let service = ServiceConfig::clone(&loaded.gateway.expect("a good text").services[0]);
-    Arc::new(ServiceConfig { health, outlier: Some(outlier()), breaker: breaker(), spread: spread(), ..service })
+    Arc::new(ServiceConfig {
+        health,
+        outlier: Some(outlier()),
+        breaker: breaker(),
+        spread: spread(),
+        ..service
+    })
 }
 
 fn roster(
@@ -104,7 +138,11 @@ fn roster(
     health: Option<HealthPolicy>,
     now: Instant,
 ) -> EndpointSet {
-    let rank = |at: usize| EndpointRank { priority: u16::from(at >= near), locality: Locality::Zone, is_region_degraded: false };
+    let rank = |at: usize| EndpointRank {
+        priority: u16::from(at >= near),
+        locality: Locality::Zone,
+        is_region_degraded: false,
+    };
     let target = |(at, load): (usize, &Arc<EndpointState>)| BalancerTarget {
         weight: 1,
         id: at as u64,
@@ -112,14 +150,23 @@ fn roster(
         drain: false,
         load: load.clone(),
     };
-    let balancer = Balancer::new(&BalancePolicy::PeakEwma, &spread(), loads.iter().enumerate().map(target).collect(), now);
-    let watched = |(at, (load, prober)): (usize, (&Arc<EndpointState>, &Arc<ScriptedProber>))| ServiceEndpoint {
-        endpoint: name(at),
-        drain: false,
-        load: load.clone(),
-        prober: prober.clone(),
+    let balancer = Balancer::new(
+        &BalancePolicy::PeakEwma,
+        &spread(),
+        loads.iter().enumerate().map(target).collect(),
+        now,
+    );
+    let watched = |(at, (load, prober)): (usize, (&Arc<EndpointState>, &Arc<ScriptedProber>))| {
+        ServiceEndpoint {
+            endpoint: name(at),
+            drain: false,
+            load: load.clone(),
+            prober: prober.clone(),
+        }
     };
-    let endpoints: Vec<String> = (0..loads.len()).map(|at| format!("http://{}", name(at))).collect();
+    let endpoints: Vec<String> = (0..loads.len())
+        .map(|at| format!("http://{}", name(at)))
+        .collect();
     let service = written(&endpoints, health);
     EndpointSet {
         located: EndpointList::new(&service, now).endpoints().clone(),
@@ -133,11 +180,25 @@ impl ServiceActorFixture {
     fn new(endpoints: usize, near: usize) -> Self {
         let now = epoch();
         let made = Arc::new(Breaker::new(&breaker(), Some(&outlier())));
-        let loads: Vec<_> = (0..endpoints).map(|_| Arc::new(EndpointState::with_breaker(made.clone(), now))).collect();
-        let probers: Vec<_> = (0..endpoints).map(|_| Arc::new(ScriptedProber::default())).collect();
+        let loads: Vec<_> = (0..endpoints)
+            .map(|_| Arc::new(EndpointState::with_breaker(made.clone(), now)))
+            .collect();
+        let probers: Vec<_> = (0..endpoints)
+            .map(|_| Arc::new(ScriptedProber::default()))
+            .collect();
         let watch = ServiceState::new(made, roster(&loads, &probers, near, Some(health()), now));
-        let life = ServiceActor::new(watch.clone(), Arc::new(EnvironmentWithoutNames(1)), &ActorContext::new(now, &|| 0, 64));
-        Self { watch, probers, loads, life, now }
+        let life = ServiceActor::new(
+            watch.clone(),
+            Arc::new(EnvironmentWithoutNames(1)),
+            &ActorContext::new(now, &|| 0, 64),
+        );
+        Self {
+            watch,
+            probers,
+            loads,
+            life,
+            now,
+        }
     }
 
     /// Lets time pass, and runs the actor whenever it is due.
@@ -149,7 +210,8 @@ impl ServiceActorFixture {
             self.life.expire(&mut turn);
             for task in turn.take_tasks() {
                 let order = task.now_or_never().expect("a script answers at once");
-                self.life.handle(order, &mut ActorContext::new(self.now, &|| 0, 64));
+                self.life
+                    .handle(order, &mut ActorContext::new(self.now, &|| 0, 64));
             }
         }
         self.now = until;
@@ -157,16 +219,29 @@ impl ServiceActorFixture {
 
     /// Replaces the actor by a new one, as after a kill.
     fn kill(&mut self) {
-        self.life = ServiceActor::new(self.watch.clone(), Arc::new(EnvironmentWithoutNames(1)), &ActorContext::new(self.now, &|| 0, 64));
+        self.life = ServiceActor::new(
+            self.watch.clone(),
+            Arc::new(EnvironmentWithoutNames(1)),
+            &ActorContext::new(self.now, &|| 0, 64),
+        );
     }
 
     fn fails(&self, at: usize, times: usize) {
-        let mut answers = self.probers[at].answers.lock().expect("no thread panics while it holds the lock");
+        let mut answers = self.probers[at]
+            .answers
+            .lock()
+            .expect("no thread panics while it holds the lock");
         answers.extend(std::iter::repeat_n(Err(ProbeError::Timeout), times));
     }
 
     fn verdicts(&self) -> String {
-        self.watch.report(self.now).endpoints.iter().map(|judged| judged.verdict.as_str()).collect::<Vec<_>>().join(" ")
+        self.watch
+            .report(self.now)
+            .endpoints
+            .iter()
+            .map(|judged| judged.verdict.as_str())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     fn shares(&self) -> LevelShares {
@@ -179,50 +254,89 @@ fn an_endpoint_that_fails_its_probes_is_out_until_it_passes_them() {
     let mut fixture = ServiceActorFixture::new(3, 3);
     fixture.fails(1, 3);
     fixture.pass(9);
-    assert_eq!(fixture.verdicts(), "healthy healthy healthy", "two failures are not enough");
+    assert_eq!(
+        fixture.verdicts(),
+        "healthy healthy healthy",
+        "two failures are not enough"
+    );
     fixture.pass(5);
     assert_eq!(fixture.verdicts(), "healthy unhealthy healthy");
     let judged = fixture.watch.report(fixture.now).endpoints[1].clone();
     assert_eq!(
         (judged.why, judged.last_probe_error.map(|error| error.what)),
-        (Some(VerdictReason::Probes), Some("not answered in time".into()))
+        (
+            Some(VerdictReason::Probes),
+            Some("not answered in time".into())
+        )
     );
     fixture.pass(10);
     assert_eq!(fixture.verdicts(), "healthy healthy healthy");
-    let grown = fixture.watch.endpoint_set().balancer.slow_start_factor(1, fixture.now);
+    let grown = fixture
+        .watch
+        .endpoint_set()
+        .balancer
+        .slow_start_factor(1, fixture.now);
     assert!((0.1..0.5).contains(&grown), "slow start: {grown}");
     let counted = fixture.watch.counters();
-    assert_eq!((counted.probes_failed, counted.probes_passed > 10), (3, true));
+    assert_eq!(
+        (counted.probes_failed, counted.probes_passed > 10),
+        (3, true)
+    );
 }
 
 #[test]
 fn a_service_without_probes_rests_until_requests_come_and_not_while_an_endpoint_is_out() {
     let mut fixture = ServiceActorFixture::new(3, 1);
-    fixture.watch.set_endpoints(roster(&fixture.loads, &fixture.probers, 1, None, fixture.now), fixture.now);
+    fixture.watch.set_endpoints(
+        roster(&fixture.loads, &fixture.probers, 1, None, fixture.now),
+        fixture.now,
+    );
     fixture.kill();
-    let pause = |fixture: &ServiceActorFixture| fixture.life.deadline().expect("it is always due again") - fixture.now;
+    let pause = |fixture: &ServiceActorFixture| {
+        fixture.life.deadline().expect("it is always due again") - fixture.now
+    };
     fixture.pass(6);
     assert!(pause(&fixture) > RESTING_INTERVAL / 2);
     for _ in 0..5 {
-        fixture.loads[0].force_admit(fixture.now).record_failure(EndpointFailure::Timeout, fixture.now);
+        fixture.loads[0]
+            .force_admit(fixture.now)
+            .record_failure(EndpointFailure::Timeout, fixture.now);
     }
-    fixture.life.handle(ServiceCommand::EndpointsChanged, &mut ActorContext::new(fixture.now, &|| 0, 64));
+    fixture.life.handle(
+        ServiceCommand::EndpointsChanged,
+        &mut ActorContext::new(fixture.now, &|| 0, 64),
+    );
     fixture.pass(8);
     assert!(pause(&fixture) <= CHECK_INTERVAL);
-    assert_eq!(fixture.watch.counters().ejections.iter().map(|(_, count)| count).sum::<u64>(), 1);
+    assert_eq!(
+        fixture
+            .watch
+            .counters()
+            .ejections
+            .iter()
+            .map(|(_, count)| count)
+            .sum::<u64>(),
+        1
+    );
 }
 
 #[test]
 fn nodes_share_the_work_of_probing() {
     let asked = |nodes| {
         let mut fixture = ServiceActorFixture::new(1, 1);
-        fixture.life =
-            ServiceActor::new(fixture.watch.clone(), Arc::new(EnvironmentWithoutNames(nodes)), &ActorContext::new(fixture.now, &|| 0, 64));
+        fixture.life = ServiceActor::new(
+            fixture.watch.clone(),
+            Arc::new(EnvironmentWithoutNames(nodes)),
+            &ActorContext::new(fixture.now, &|| 0, 64),
+        );
         fixture.pass(300);
         fixture.probers[0].asked.load(Relaxed)
     };
     let [alone, of_three, of_many] = [1, 3, 500].map(asked);
-    assert!(alone.abs_diff(3 * of_three) <= 6 && alone.abs_diff(10 * of_many) <= 20, "{alone} {of_three} {of_many}");
+    assert!(
+        alone.abs_diff(3 * of_three) <= 6 && alone.abs_diff(10 * of_many) <= 20,
+        "{alone} {of_three} {of_many}"
+    );
 }
 
 #[test]
@@ -230,13 +344,22 @@ fn ejections_by_requests_are_noticed_and_counted() {
     let mut fixture = ServiceActorFixture::new(3, 1);
     assert_eq!(format!("{:?}", fixture.shares()), "100");
     for _ in 0..5 {
-        fixture.loads[0].force_admit(fixture.now).record_failure(EndpointFailure::Timeout, fixture.now);
+        fixture.loads[0]
+            .force_admit(fixture.now)
+            .record_failure(EndpointFailure::Timeout, fixture.now);
     }
     fixture.pass(1);
     assert_eq!(fixture.verdicts(), "ejected healthy healthy");
-    assert_eq!(format!("{:?}", fixture.shares()), "0 100", "the farther level gets everything");
+    assert_eq!(
+        format!("{:?}", fixture.shares()),
+        "0 100",
+        "the farther level gets everything"
+    );
     let counted = fixture.watch.counters().ejections;
-    assert!(counted.contains(&(VerdictReason::ConsecutiveLocalOriginFailure, 1)), "{counted:?}");
+    assert!(
+        counted.contains(&(VerdictReason::ConsecutiveLocalOriginFailure, 1)),
+        "{counted:?}"
+    );
 }
 
 #[test]
@@ -249,12 +372,22 @@ fn a_restarted_actor_changes_nothing() {
     fixture.pass(10);
     assert_eq!(fixture.verdicts(), "unhealthy healthy healthy healthy");
     let before = fixture.shares();
-    assert_eq!(format!("{before:?}"), "0 100", "the nearer level has to wait");
+    assert_eq!(
+        format!("{before:?}"),
+        "0 100",
+        "the nearer level has to wait"
+    );
     for _ in 0..3 {
         fixture.kill();
-        assert_eq!((fixture.verdicts().as_str(), fixture.shares()), ("unhealthy healthy healthy healthy", before));
+        assert_eq!(
+            (fixture.verdicts().as_str(), fixture.shares()),
+            ("unhealthy healthy healthy healthy", before)
+        );
         fixture.pass(1);
-        assert_eq!((fixture.verdicts().as_str(), fixture.shares()), ("unhealthy healthy healthy healthy", before));
+        assert_eq!(
+            (fixture.verdicts().as_str(), fixture.shares()),
+            ("unhealthy healthy healthy healthy", before)
+        );
     }
     fixture.pass(35);
     assert_eq!(format!("{:?}", fixture.shares()), "70 30");
@@ -265,12 +398,17 @@ fn requests_eject_endpoints_without_the_actor() {
     let mut fixture = ServiceActorFixture::new(3, 3);
     // The actor does not run while an endpoint fails, comes back and fails again.
     for _ in 0..5 {
-        fixture.loads[2].force_admit(fixture.now).record_failure(EndpointFailure::Reset, fixture.now);
+        fixture.loads[2]
+            .force_admit(fixture.now)
+            .record_failure(EndpointFailure::Reset, fixture.now);
     }
     assert_eq!(fixture.verdicts(), "healthy healthy ejected");
     fixture.now += Duration::from_secs(6);
     assert_eq!(fixture.verdicts(), "healthy healthy half_open");
-    fixture.loads[2].admit(fixture.now).expect("it may be tried").record_failure(EndpointFailure::Reset, fixture.now);
+    fixture.loads[2]
+        .admit(fixture.now)
+        .expect("it may be tried")
+        .record_failure(EndpointFailure::Reset, fixture.now);
     assert_eq!(fixture.verdicts(), "healthy healthy ejected");
     fixture.kill();
     assert_eq!(fixture.verdicts(), "healthy healthy ejected");
@@ -280,18 +418,50 @@ fn requests_eject_endpoints_without_the_actor() {
 fn removed_endpoints_are_not_probed_and_take_no_place() {
     let mut fixture = ServiceActorFixture::new(3, 3);
     for _ in 0..5 {
-        fixture.loads[2].force_admit(fixture.now).record_failure(EndpointFailure::Reset, fixture.now);
+        fixture.loads[2]
+            .force_admit(fixture.now)
+            .record_failure(EndpointFailure::Reset, fixture.now);
     }
     assert_eq!(fixture.watch.breaker().endpoints_out(), 1);
-    fixture.watch.set_endpoints(roster(&fixture.loads[..2], &fixture.probers[..2], 2, Some(health()), fixture.now), fixture.now);
+    fixture.watch.set_endpoints(
+        roster(
+            &fixture.loads[..2],
+            &fixture.probers[..2],
+            2,
+            Some(health()),
+            fixture.now,
+        ),
+        fixture.now,
+    );
     assert_eq!(fixture.watch.breaker().endpoints_out(), 0);
-    fixture.life.handle(ServiceCommand::EndpointsChanged, &mut ActorContext::new(fixture.now, &|| 0, 64));
+    fixture.life.handle(
+        ServiceCommand::EndpointsChanged,
+        &mut ActorContext::new(fixture.now, &|| 0, 64),
+    );
     let asked = fixture.probers[2].asked.load(Relaxed);
     fixture.pass(20);
-    assert_eq!((fixture.probers[2].asked.load(Relaxed), fixture.verdicts().as_str()), (asked, "healthy healthy"));
+    assert_eq!(
+        (
+            fixture.probers[2].asked.load(Relaxed),
+            fixture.verdicts().as_str()
+        ),
+        (asked, "healthy healthy")
+    );
     // When it comes back, its state is as before.
-    fixture.watch.set_endpoints(roster(&fixture.loads, &fixture.probers, 3, Some(health()), fixture.now), fixture.now);
-    fixture.life.handle(ServiceCommand::EndpointsChanged, &mut ActorContext::new(fixture.now, &|| 0, 64));
+    fixture.watch.set_endpoints(
+        roster(
+            &fixture.loads,
+            &fixture.probers,
+            3,
+            Some(health()),
+            fixture.now,
+        ),
+        fixture.now,
+    );
+    fixture.life.handle(
+        ServiceCommand::EndpointsChanged,
+        &mut ActorContext::new(fixture.now, &|| 0, 64),
+    );
     assert_eq!(fixture.watch.breaker().endpoints_out(), 1);
     fixture.pass(20);
     assert!(fixture.probers[2].asked.load(Relaxed) > asked);
@@ -303,17 +473,33 @@ fn endpoints_become_healthy_when_probes_are_turned_off() {
     fixture.fails(0, 3);
     fixture.pass(15);
     assert_eq!(fixture.verdicts(), "unhealthy healthy");
-    fixture.watch.set_endpoints(roster(&fixture.loads, &fixture.probers, 2, None, fixture.now), fixture.now);
-    fixture.life.handle(ServiceCommand::EndpointsChanged, &mut ActorContext::new(fixture.now, &|| 0, 64));
+    fixture.watch.set_endpoints(
+        roster(&fixture.loads, &fixture.probers, 2, None, fixture.now),
+        fixture.now,
+    );
+    fixture.life.handle(
+        ServiceCommand::EndpointsChanged,
+        &mut ActorContext::new(fixture.now, &|| 0, 64),
+    );
     assert_eq!(fixture.verdicts(), "healthy healthy");
-    assert_eq!(fixture.watch.report(fixture.now).endpoints[0].last_probe_error, None);
+    assert_eq!(
+        fixture.watch.report(fixture.now).endpoints[0].last_probe_error,
+        None
+    );
 }
 
 #[test]
 fn outcomes_for_removed_endpoints_change_nothing() {
     let mut fixture = ServiceActorFixture::new(2, 2);
-    let probed = ProbeResult { endpoint: "10.0.0.9:80".into(), number: 1, outcome: Err(ProbeError::Timeout) };
-    fixture.life.handle(ServiceCommand::Probed(probed), &mut ActorContext::new(fixture.now, &|| 0, 64));
+    let probed = ProbeResult {
+        endpoint: "10.0.0.9:80".into(),
+        number: 1,
+        outcome: Err(ProbeError::Timeout),
+    };
+    fixture.life.handle(
+        ServiceCommand::Probed(probed),
+        &mut ActorContext::new(fixture.now, &|| 0, 64),
+    );
     assert_eq!(fixture.watch.counters().probes_failed, 0);
 }
 
@@ -322,8 +508,17 @@ fn an_inspection_contains_every_endpoint_and_its_next_probe() {
     let mut fixture = ServiceActorFixture::new(2, 1);
     fixture.pass(1);
     let shown = fixture.life.inspect(fixture.now);
-    assert_eq!(shown["endpoints"]["endpoints"].as_array().map(Vec::len), Some(2), "{shown}");
-    assert!(shown["probes"][0]["next_in_ms"].as_u64().is_some_and(|wait| wait <= 5_500), "{shown}");
+    assert_eq!(
+        shown["endpoints"]["endpoints"].as_array().map(Vec::len),
+        Some(2),
+        "{shown}"
+    );
+    assert!(
+        shown["probes"][0]["next_in_ms"]
+            .as_u64()
+            .is_some_and(|wait| wait <= 5_500),
+        "{shown}"
+    );
     assert_eq!(shown["levels"], "100");
 }
 
@@ -331,14 +526,21 @@ mod drained;
 mod named;
 
 #[test]
-fn a_node_of_a_large_cluster_finds_a_reported_failure_as_soon_as_a_single_node_and_believes_only_its_own_probes() {
+fn a_node_of_a_large_cluster_finds_a_reported_failure_as_soon_as_a_single_node_and_believes_only_its_own_probes()
+ {
     let mut fixture = ServiceActorFixture::new(2, 2);
-    fixture.life =
-        ServiceActor::new(fixture.watch.clone(), Arc::new(EnvironmentWithoutNames(10)), &ActorContext::new(fixture.now, &|| 0, 64));
+    fixture.life = ServiceActor::new(
+        fixture.watch.clone(),
+        Arc::new(EnvironmentWithoutNames(10)),
+        &ActorContext::new(fixture.now, &|| 0, 64),
+    );
     fixture.pass(6);
     fixture.fails(0, 3);
     fixture.watch.request_probe(name(0));
     fixture.watch.request_probe(name(1));
     fixture.pass(11);
-    assert_eq!((&*fixture.verdicts(), fixture.probers[1].asked.load(Relaxed)), ("unhealthy healthy", 2));
+    assert_eq!(
+        (&*fixture.verdicts(), fixture.probers[1].asked.load(Relaxed)),
+        ("unhealthy healthy", 2)
+    );
 }

@@ -1,7 +1,8 @@
 //! One failover level (endpoints of the same priority and distance), and the load balancing methods that pick one of its endpoints.
 
 use super::{
-    BalancerTarget, EndpointRank, LevelCapacity, PickRandom, TriedEndpoints, mix, round_robin::round_robin_order, slow_start::SlowStartRamp,
+    BalancerTarget, EndpointRank, LevelCapacity, PickRandom, TriedEndpoints, mix,
+    round_robin::round_robin_order, slow_start::SlowStartRamp,
 };
 use crate::service::endpoint_state::EndpointState;
 use config::BalancePolicy;
@@ -45,8 +46,13 @@ pub(super) struct Candidate {
 enum PickMethod {
     PeakEwma,
     LeastRequests,
-    RoundRobin { order: Box<[u32]>, next: RoundRobinCounter },
-    Hash { bound: f64 },
+    RoundRobin {
+        order: Box<[u32]>,
+        next: RoundRobinCounter,
+    },
+    Hash {
+        bound: f64,
+    },
 }
 
 /// The position in the round-robin order. Every pick writes it, so it has a cache line of its own.
@@ -115,7 +121,11 @@ impl Candidate {
 
 impl EndpointLevel {
     /// Creates a failover level from `targets`: endpoints with their indexes in the service's list. All have a weight above 0.
-    pub(super) fn new(balance: &BalancePolicy, rank: EndpointRank, targets: Vec<(usize, BalancerTarget)>) -> Self {
+    pub(super) fn new(
+        balance: &BalancePolicy,
+        rank: EndpointRank,
+        targets: Vec<(usize, BalancerTarget)>,
+    ) -> Self {
         let weights: Vec<u32> = targets.iter().map(|(_, target)| target.weight).collect();
         let sum: u64 = weights.iter().copied().map(u64::from).sum();
         let candidates = targets
@@ -130,15 +140,31 @@ impl EndpointLevel {
             })
             .collect();
         let equal = weights.windows(2).all(|pair| pair[0] == pair[1]);
-        let sums = if equal { Box::default() } else { running_sums(&weights) };
+        let sums = if equal {
+            Box::default()
+        } else {
+            running_sums(&weights)
+        };
         let method = match balance {
             BalancePolicy::PeakEwma => PickMethod::PeakEwma,
             BalancePolicy::LeastRequests => PickMethod::LeastRequests,
-            BalancePolicy::RoundRobin => PickMethod::RoundRobin { order: round_robin_order(&weights), next: RoundRobinCounter::default() },
-            BalancePolicy::Hash { bound, .. } => PickMethod::Hash { bound: bound.max(1.0) },
-            BalancePolicy::Cookie { .. } => PickMethod::Hash { bound: f64::INFINITY },
+            BalancePolicy::RoundRobin => PickMethod::RoundRobin {
+                order: round_robin_order(&weights),
+                next: RoundRobinCounter::default(),
+            },
+            BalancePolicy::Hash { bound, .. } => PickMethod::Hash {
+                bound: bound.max(1.0),
+            },
+            BalancePolicy::Cookie { .. } => PickMethod::Hash {
+                bound: f64::INFINITY,
+            },
         };
-        Self { rank, candidates, sums, method }
+        Self {
+            rank,
+            candidates,
+            sums,
+            method,
+        }
     }
 
     /// The endpoint if there is only one.
@@ -150,23 +176,37 @@ impl EndpointLevel {
     }
 
     pub(super) fn candidate(&self, endpoint: usize) -> Option<&Candidate> {
-        self.candidates.iter().find(|candidate| candidate.endpoint == endpoint)
+        self.candidates
+            .iter()
+            .find(|candidate| candidate.endpoint == endpoint)
     }
 
     /// Returns the index of the endpoint with this id in the service's list, and whether it is usable and not yet tried by the request.
     pub(super) fn by_id(&self, id: u64, context: &PickContext<'_>) -> Option<(usize, bool)> {
-        let found = self.candidates.iter().find(|candidate| candidate.hash == mix(id))?;
+        let found = self
+            .candidates
+            .iter()
+            .find(|candidate| candidate.hash == mix(id))?;
         Some((found.endpoint, found.meets(PickPreference::Fresh, context)))
     }
 
     pub(super) fn capacity(&self, now: Instant) -> LevelCapacity {
-        let mut capacity = LevelCapacity { rank: self.rank, total: 0, staying: 0, healthy: 0 };
+        let mut capacity = LevelCapacity {
+            rank: self.rank,
+            total: 0,
+            staying: 0,
+            healthy: 0,
+        };
         for candidate in &self.candidates {
             let weight = u64::from(candidate.weight);
             capacity.total += weight;
             if !candidate.is_draining() {
                 capacity.staying += weight;
-                capacity.healthy += if candidate.load.is_serving(now) { weight } else { 0 };
+                capacity.healthy += if candidate.load.is_serving(now) {
+                    weight
+                } else {
+                    0
+                };
             }
         }
         capacity
@@ -183,12 +223,18 @@ impl EndpointLevel {
     ) -> Option<usize> {
         let picked = match &self.method {
             PickMethod::PeakEwma => {
-                self.better_of_two(preference, context, random, |candidate, share| candidate.load.cost(share, context.now))
+                self.better_of_two(preference, context, random, |candidate, share| {
+                    candidate.load.cost(share, context.now)
+                })
             }
             PickMethod::LeastRequests => {
-                self.better_of_two(preference, context, random, |candidate, share| f64::from(candidate.load.in_flight()) / share)
+                self.better_of_two(preference, context, random, |candidate, share| {
+                    f64::from(candidate.load.in_flight()) / share
+                })
             }
-            PickMethod::RoundRobin { order, next } => self.next_in_turn(preference, context, random, order, || next_index(next)),
+            PickMethod::RoundRobin { order, next } => {
+                self.next_in_turn(preference, context, random, order, || next_index(next))
+            }
             PickMethod::Hash { bound } => self.by_hash(preference, context, *bound),
         };
         picked.map(|candidate| candidate.endpoint)
@@ -205,18 +251,31 @@ impl EndpointLevel {
         cost: impl Fn(&Candidate, f64) -> f64,
     ) -> Option<&Candidate> {
         let fits = |at: usize| self.candidates[at].meets(preference, context);
-        let slow_start_factor = |at: usize| context.ramp.factor(&self.candidates[at].load, context.now);
-        let first = self.draw(random, |at, random| fits(at) && random.grants(slow_start_factor(at)), fits)?;
+        let slow_start_factor =
+            |at: usize| context.ramp.factor(&self.candidates[at].load, context.now);
+        let first = self.draw(
+            random,
+            |at, random| fits(at) && random.grants(slow_start_factor(at)),
+            fits,
+        )?;
         let other = |at: usize| at != first && fits(at);
         // If the first endpoint fails, one in slow start is accepted without that reduction.
         let accepts_slow_start = self.candidates[first].load.is_failing();
-        let second = self.draw(random, |at, _| other(at), other).filter(|at| accepts_slow_start || random.grants(slow_start_factor(*at)));
+        let second = self
+            .draw(random, |at, _| other(at), other)
+            .filter(|at| accepts_slow_start || random.grants(slow_start_factor(*at)));
         let first = &self.candidates[first];
         let is_better = |second: &&Candidate| {
-            cost(second, second.effective_share(context)) < cost(first, first.effective_share(context))
+            cost(second, second.effective_share(context))
+                < cost(first, first.effective_share(context))
                 && !second.load.refuses_more_than(&first.load)
         };
-        Some(second.map(|at| &self.candidates[at]).filter(is_better).unwrap_or(first))
+        Some(
+            second
+                .map(|at| &self.candidates[at])
+                .filter(is_better)
+                .unwrap_or(first),
+        )
     }
 
     /// Draws endpoints at random by weight until `wanted` accepts one. After `DRAWS` attempts, it takes the next one in the list that
@@ -240,7 +299,9 @@ impl EndpointLevel {
                 return Some(drawn);
             }
         }
-        (drawn..self.candidates.len()).chain(0..drawn).find(|at| fits(*at))
+        (drawn..self.candidates.len())
+            .chain(0..drawn)
+            .find(|at| fits(*at))
     }
 
     /// Picks the next endpoint of the round-robin order. If it does not match, the following one takes the turn and the
@@ -261,7 +322,12 @@ impl EndpointLevel {
                     return Some(candidate);
                 }
                 growing = growing.or(Some(candidate));
-            } else if step == 0 && !self.candidates.iter().any(|candidate| candidate.meets(preference, context)) {
+            } else if step == 0
+                && !self
+                    .candidates
+                    .iter()
+                    .any(|candidate| candidate.meets(preference, context))
+            {
                 // Nothing matches, so searching a whole round would be useless. A round may be long.
                 return None;
             }
@@ -272,21 +338,34 @@ impl EndpointLevel {
     /// The first endpoint in the key's own order (rendezvous hashing) that is not above its limit: `bound` times its
     /// share of all requests in flight, including this one, rounded up. A removed endpoint moves only its own keys.
     /// During slow start an endpoint has fewer keys.
-    fn by_hash(&self, preference: PickPreference, context: &PickContext<'_>, bound: f64) -> Option<&Candidate> {
+    fn by_hash(
+        &self,
+        preference: PickPreference,
+        context: &PickContext<'_>,
+        bound: f64,
+    ) -> Option<&Candidate> {
         let preferred = self.first_by_hash(preference, context, |_| true)?;
         // The limit is at least one request, so an idle endpoint can be taken without adding up the others.
         if preferred.load.in_flight() == 0 {
             return Some(preferred);
         }
-        let none_usable = !self.candidates.iter().any(|candidate| candidate.is_usable(context));
+        let none_usable = !self
+            .candidates
+            .iter()
+            .any(|candidate| candidate.is_usable(context));
         let mut in_flight = 1.0;
         let mut shares = 0.0;
-        for candidate in self.candidates.iter().filter(|candidate| none_usable || candidate.is_usable(context)) {
+        for candidate in self
+            .candidates
+            .iter()
+            .filter(|candidate| none_usable || candidate.is_usable(context))
+        {
             in_flight += f64::from(candidate.load.in_flight());
             shares += candidate.effective_share(context);
         }
         self.first_by_hash(preference, context, |candidate| {
-            f64::from(candidate.load.in_flight()) < (bound * in_flight * candidate.effective_share(context) / shares).ceil()
+            f64::from(candidate.load.in_flight())
+                < (bound * in_flight * candidate.effective_share(context) / shares).ceil()
         })
     }
 
@@ -296,11 +375,23 @@ impl EndpointLevel {
         context: &PickContext<'_>,
         below_bound: impl Fn(&Candidate) -> bool,
     ) -> Option<&Candidate> {
-        let equal_shares =
-            self.sums.is_empty() && self.candidates.iter().all(|candidate| context.ramp.factor(&candidate.load, context.now) == 1.0);
-        let rank = |candidate: &Candidate| (below_bound(candidate), score(candidate, context, equal_shares));
+        let equal_shares = self.sums.is_empty()
+            && self
+                .candidates
+                .iter()
+                .all(|candidate| context.ramp.factor(&candidate.load, context.now) == 1.0);
+        let rank = |candidate: &Candidate| {
+            (
+                below_bound(candidate),
+                score(candidate, context, equal_shares),
+            )
+        };
         let mut best: Option<(&Candidate, (bool, f64))> = None;
-        for candidate in self.candidates.iter().filter(|candidate| candidate.meets(preference, context)) {
+        for candidate in self
+            .candidates
+            .iter()
+            .filter(|candidate| candidate.meets(preference, context))
+        {
             let rank = rank(candidate);
             if best.is_none_or(|(_, best)| rank > best) {
                 best = Some((candidate, rank));
@@ -314,7 +405,11 @@ impl EndpointLevel {
 /// its share of all keys. If all shares are equal they do not change the order and are left out.
 fn score(candidate: &Candidate, context: &PickContext<'_>, equal_shares: bool) -> f64 {
     let uniform = ((mix(candidate.hash ^ context.key) >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
-    if equal_shares { uniform } else { -candidate.effective_share(context) / uniform.ln() }
+    if equal_shares {
+        uniform
+    } else {
+        -candidate.effective_share(context) / uniform.ln()
+    }
 }
 
 fn running_sums(weights: &[u32]) -> Box<[u64]> {

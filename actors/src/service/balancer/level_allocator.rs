@@ -55,7 +55,11 @@ impl LevelCapacity {
     /// Returns the share of all traffic that the failover level can carry: the healthy share of its weight times `spill`, at most 1.
     /// Draining endpoints carry nothing, although they do not count as unhealthy.
     fn carries(&self, spill: f64) -> f64 {
-        if self.total == 0 { 0.0 } else { (self.healthy as f64 / self.total as f64 * spill).min(1.0) }
+        if self.total == 0 {
+            0.0
+        } else {
+            (self.healthy as f64 / self.total as f64 * spill).min(1.0)
+        }
     }
 
     fn panics(&self, threshold: f64) -> bool {
@@ -70,11 +74,17 @@ impl LevelAllowance {
             self.pending_rise = None;
             return;
         }
-        let pending_rise = self.pending_rise.get_or_insert(PendingRise { since: now, lowest: carries });
+        let pending_rise = self.pending_rise.get_or_insert(PendingRise {
+            since: now,
+            lowest: carries,
+        });
         pending_rise.lowest = pending_rise.lowest.min(carries);
         if now.saturating_duration_since(pending_rise.since) >= policy.hysteresis {
             self.allowed = pending_rise.lowest;
-            self.pending_rise = (carries > self.allowed).then_some(PendingRise { since: now, lowest: carries });
+            self.pending_rise = (carries > self.allowed).then_some(PendingRise {
+                since: now,
+                lowest: carries,
+            });
         }
     }
 }
@@ -83,15 +93,28 @@ impl LevelAllocator {
     /// Creates a traffic allocator without earlier state, in which every failover level may at once get as much as its healthy endpoints
     /// can carry.
     pub fn new(policy: SpreadPolicy, capacities: &[LevelCapacity]) -> Self {
-        let mut levels = Self { policy, allowances: Vec::new(), shares: LevelShares::default() };
-        levels.allowances = capacities.iter().take(LEVELS_MAX).map(|capacity| levels.new_level(*capacity)).collect();
+        let mut levels = Self {
+            policy,
+            allowances: Vec::new(),
+            shares: LevelShares::default(),
+        };
+        levels.allowances = capacities
+            .iter()
+            .take(LEVELS_MAX)
+            .map(|capacity| levels.new_level(*capacity))
+            .collect();
         levels.shares = levels.calculate_shares();
         levels
     }
 
     /// Creates an allocator that continues from the traffic shares that a previous instance has published. A failover level that got less
     /// than it can carry was waiting for its share to rise, and starts that wait again.
-    pub fn resume(policy: SpreadPolicy, capacities: &[LevelCapacity], published: LevelShares, now: Instant) -> Self {
+    pub fn resume(
+        policy: SpreadPolicy,
+        capacities: &[LevelCapacity],
+        published: LevelShares,
+        now: Instant,
+    ) -> Self {
         let mut levels = Self::new(policy, capacities);
         let fresh = levels.shares;
         for (at, allowance) in levels.allowances.iter_mut().enumerate() {
@@ -110,8 +133,11 @@ impl LevelAllocator {
     pub fn observe(&mut self, capacities: &[LevelCapacity], now: Instant) -> Option<LevelShares> {
         let mut before = std::mem::take(&mut self.allowances);
         for capacity in capacities.iter().take(LEVELS_MAX) {
-            let existing = before.iter().position(|allowance| allowance.capacity.rank == capacity.rank);
-            let mut allowance = existing.map_or_else(|| self.new_level(*capacity), |at| before.swap_remove(at));
+            let existing = before
+                .iter()
+                .position(|allowance| allowance.capacity.rank == capacity.rank);
+            let mut allowance =
+                existing.map_or_else(|| self.new_level(*capacity), |at| before.swap_remove(at));
             allowance.capacity = *capacity;
             allowance.observe(capacity.carries(self.policy.spill), &self.policy, now);
             self.allowances.push(allowance);
@@ -137,7 +163,11 @@ impl LevelAllocator {
     /// Gives more traffic to failover levels that have waited out the hysteresis. Returns the new shares if they differ.
     pub fn expire(&mut self, now: Instant) -> Option<LevelShares> {
         for allowance in &mut self.allowances {
-            allowance.observe(allowance.capacity.carries(self.policy.spill), &self.policy, now);
+            allowance.observe(
+                allowance.capacity.carries(self.policy.spill),
+                &self.policy,
+                now,
+            );
         }
         self.update_shares()
     }
@@ -147,7 +177,11 @@ impl LevelAllocator {
     }
 
     fn new_level(&self, capacity: LevelCapacity) -> LevelAllowance {
-        LevelAllowance { capacity, allowed: capacity.carries(self.policy.spill), pending_rise: None }
+        LevelAllowance {
+            capacity,
+            allowed: capacity.carries(self.policy.spill),
+            pending_rise: None,
+        }
     }
 
     fn update_shares(&mut self) -> Option<LevelShares> {
@@ -182,7 +216,10 @@ impl LevelAllocator {
             let upto = (sum * 100.0).round().clamp(0.0, 100.0) as u8;
             let percent = upto.saturating_sub(percents);
             percents = percents.max(upto);
-            (percent, is_overloaded && allowance.capacity.panics(self.policy.panic_threshold.0))
+            (
+                percent,
+                is_overloaded && allowance.capacity.panics(self.policy.panic_threshold.0),
+            )
         }))
     }
 
@@ -190,7 +227,11 @@ impl LevelAllocator {
     /// shares are scaled up to the whole. If nothing is healthy, they follow the weight that is not draining, and if everything is
     /// draining, the preferred level gets all.
     fn overcommit(&self, given: &mut [f64; LEVELS_MAX], carried: f64) {
-        let staying: u64 = self.allowances.iter().map(|allowance| allowance.capacity.staying).sum();
+        let staying: u64 = self
+            .allowances
+            .iter()
+            .map(|allowance| allowance.capacity.staying)
+            .sum();
         for (given, allowance) in given.iter_mut().zip(&self.allowances) {
             if carried > SHARE_MIN {
                 *given /= carried;
@@ -215,17 +256,33 @@ mod tests {
     const HYSTERESIS: Duration = Duration::from_secs(30);
 
     fn policy() -> SpreadPolicy {
-        let slow_start = SlowStart { window: Duration::from_secs(30), weight_min: Ratio(0.1) };
-        SpreadPolicy { panic_threshold: Ratio(0.5), slow_start, ignores_zones: false, spill: 1.4, hysteresis: HYSTERESIS }
+        let slow_start = SlowStart {
+            window: Duration::from_secs(30),
+            weight_min: Ratio(0.1),
+        };
+        SpreadPolicy {
+            panic_threshold: Ratio(0.5),
+            slow_start,
+            ignores_zones: false,
+            spill: 1.4,
+            hysteresis: HYSTERESIS,
+        }
     }
 
     /// `healthy/total`, or `healthy/staying/total` if some are draining.
     fn capacities(levels: &str) -> Vec<LevelCapacity> {
         let level = |(priority, level): (u16, &str)| {
-            let numbers: Vec<u64> = level.split('/').map(|number| number.parse().expect("a number")).collect();
+            let numbers: Vec<u64> = level
+                .split('/')
+                .map(|number| number.parse().expect("a number"))
+                .collect();
             let (healthy, total) = (numbers[0], numbers[numbers.len() - 1]);
             LevelCapacity {
-                rank: EndpointRank { priority, locality: Locality::Zone, is_region_degraded: false },
+                rank: EndpointRank {
+                    priority,
+                    locality: Locality::Zone,
+                    is_region_degraded: false,
+                },
                 healthy,
                 staying: numbers[numbers.len() - 2].max(if numbers.len() == 2 { total } else { 0 }),
                 total,
@@ -235,7 +292,14 @@ mod tests {
     }
 
     fn check(levels: &str, expected: &str) {
-        assert_eq!(format!("{:?}", LevelAllocator::new(policy(), &capacities(levels)).shares()), expected, "{levels}");
+        assert_eq!(
+            format!(
+                "{:?}",
+                LevelAllocator::new(policy(), &capacities(levels)).shares()
+            ),
+            expected,
+            "{levels}"
+        );
     }
 
     #[test]
@@ -270,8 +334,17 @@ mod tests {
 
     #[test]
     fn a_threshold_of_zero_never_panics() {
-        let calm = SpreadPolicy { panic_threshold: Ratio(0.0), ..policy() };
-        assert_eq!(format!("{:?}", LevelAllocator::new(calm, &capacities("0/3 1/9")).shares()), "0 100");
+        let calm = SpreadPolicy {
+            panic_threshold: Ratio(0.0),
+            ..policy()
+        };
+        assert_eq!(
+            format!(
+                "{:?}",
+                LevelAllocator::new(calm, &capacities("0/3 1/9")).shares()
+            ),
+            "0 100"
+        );
     }
 
     /// Applies steps of `at levels`, in seconds. Expected are the shares after each.
@@ -283,7 +356,8 @@ mod tests {
             .map(|step| {
                 let (at, step) = step.split_once(' ').expect("a step is a time and levels");
                 let now = epoch + Duration::from_secs(at.parse().expect("seconds"));
-                let levels = levels.get_or_insert_with(|| LevelAllocator::new(policy(), &capacities(step)));
+                let levels =
+                    levels.get_or_insert_with(|| LevelAllocator::new(policy(), &capacities(step)));
                 while levels.deadline().is_some_and(|due| due <= now) {
                     let due = levels.deadline().expect("there is one");
                     levels.expire(due);
@@ -297,22 +371,34 @@ mod tests {
 
     #[test]
     fn traffic_leaves_at_once_and_returns_after_a_while() {
-        follow("0 2/2 2/2, 1 0/2 2/2, 2 2/2 2/2, 31 2/2 2/2, 32 2/2 2/2", "100, 0 100, 0 100, 0 100, 100");
+        follow(
+            "0 2/2 2/2, 1 0/2 2/2, 2 2/2 2/2, 31 2/2 2/2, 32 2/2 2/2",
+            "100, 0 100, 0 100, 0 100, 100",
+        );
     }
 
     #[test]
     fn a_level_that_keeps_failing_gets_no_traffic() {
-        follow("0 0/2 2/2, 10 2/2 2/2, 35 0/2 2/2, 36 2/2 2/2, 60 2/2 2/2, 66 2/2 2/2", "0 100, 0 100, 0 100, 0 100, 0 100, 100");
+        follow(
+            "0 0/2 2/2, 10 2/2 2/2, 35 0/2 2/2, 36 2/2 2/2, 60 2/2 2/2, 66 2/2 2/2",
+            "0 100, 0 100, 0 100, 0 100, 0 100, 100",
+        );
     }
 
     #[test]
     fn a_level_gets_back_what_it_could_carry_throughout() {
-        follow("0 0/4 4/4, 1 2/4 4/4, 20 4/4 4/4, 31 4/4 4/4, 61 4/4 4/4", "0 100, 0 100, 0 100, 70 30, 100");
+        follow(
+            "0 0/4 4/4, 1 2/4 4/4, 20 4/4 4/4, 31 4/4 4/4, 61 4/4 4/4",
+            "0 100, 0 100, 0 100, 70 30, 100",
+        );
     }
 
     #[test]
     fn traffic_returns_at_once_if_no_other_level_can_carry_it() {
-        follow("0 0/2 2/2, 10 2/2 2/2, 11 2/2 0/2, 12 2/2 1/2", "0 100, 0 100, 100, 100");
+        follow(
+            "0 0/2 2/2, 10 2/2 2/2, 11 2/2 0/2, 12 2/2 1/2",
+            "0 100, 0 100, 100, 100",
+        );
     }
 
     #[test]
@@ -341,7 +427,11 @@ mod tests {
         let epoch = epoch();
         let far = capacities("9/9 2/2")[1];
         let mut levels = LevelAllocator::new(policy(), &[far]);
-        assert_eq!(levels.observe(&capacities("2/2 2/2"), epoch), None, "the nearest level has all traffic, as before");
+        assert_eq!(
+            levels.observe(&capacities("2/2 2/2"), epoch),
+            None,
+            "the nearest level has all traffic, as before"
+        );
         assert_eq!(levels.observe(&[far], epoch), None);
         assert_eq!(levels.deadline(), None);
     }
@@ -354,28 +444,66 @@ mod tests {
             let capacities: Vec<LevelCapacity> = (0..)
                 .zip(&levels)
                 .map(|(priority, (healthy, unhealthy, draining))| LevelCapacity {
-                    rank: EndpointRank { priority, locality: Locality::Region, is_region_degraded: false },
+                    rank: EndpointRank {
+                        priority,
+                        locality: Locality::Region,
+                        is_region_degraded: false,
+                    },
                     healthy: *healthy,
                     staying: healthy + unhealthy,
                     total: (healthy + unhealthy + draining).max(1),
                 })
                 .collect();
             let shares = LevelAllocator::new(policy(), &capacities).shares();
-            prop_assert_eq!((0..LEVELS_MAX).map(|level| u32::from(shares.percent(level))).sum::<u32>(), 100);
-            let healthy = capacities.iter().take(LEVELS_MAX).any(|capacity| capacity.healthy > 0);
+            prop_assert_eq!(
+                (0..LEVELS_MAX)
+                    .map(|level| u32::from(shares.percent(level)))
+                    .sum::<u32>(),
+                100
+            );
+            let healthy = capacities
+                .iter()
+                .take(LEVELS_MAX)
+                .any(|capacity| capacity.healthy > 0);
             for (level, capacity) in capacities.iter().take(LEVELS_MAX).enumerate() {
-                prop_assert!(!healthy || capacity.healthy > 0 || shares.percent(level) == 0, "{shares:?}");
-                prop_assert!(!shares.is_panicking(level) || 2 * capacity.healthy < capacity.staying, "{shares:?}");
+                prop_assert!(
+                    !healthy || capacity.healthy > 0 || shares.percent(level) == 0,
+                    "{shares:?}"
+                );
+                prop_assert!(
+                    !shares.is_panicking(level) || 2 * capacity.healthy < capacity.staying,
+                    "{shares:?}"
+                );
             }
         }
 
         /// While the far level can carry everything, the near one never gets more than it could carry throughout the
         /// last 30 seconds.
         #[test]
-        fn traffic_returns_no_faster_than_the_hysteresis(steps in prop::collection::vec((1..20u64, 0..=10u64), 1..80)) {
+        fn traffic_returns_no_faster_than_the_hysteresis(
+            steps in prop::collection::vec((1..20u64, 0..=10u64), 1..80),
+        ) {
             let epoch = epoch();
-            let near = |healthy| LevelCapacity { healthy, total: 10, staying: 10, rank: EndpointRank { priority: 0, locality: Locality::Zone, is_region_degraded: false } };
-            let far = LevelCapacity { healthy: 1, total: 1, staying: 1, rank: EndpointRank { priority: 1, locality: Locality::Zone, is_region_degraded: false } };
+            let near = |healthy| LevelCapacity {
+                healthy,
+                total: 10,
+                staying: 10,
+                rank: EndpointRank {
+                    priority: 0,
+                    locality: Locality::Zone,
+                    is_region_degraded: false,
+                },
+            };
+            let far = LevelCapacity {
+                healthy: 1,
+                total: 1,
+                staying: 1,
+                rank: EndpointRank {
+                    priority: 1,
+                    locality: Locality::Zone,
+                    is_region_degraded: false,
+                },
+            };
             let mut levels = LevelAllocator::new(policy(), &[near(0), far]);
             let mut history = vec![(epoch, 0)];
             let mut now = epoch;
@@ -386,10 +514,21 @@ mod tests {
                 }
                 levels.observe(&[near(healthy), far], now);
                 history.push((now, healthy));
-                let from = history.iter().rposition(|(at, _)| *at + HYSTERESIS <= now).unwrap_or(0);
-                let lowest = history[from..].iter().map(|(_, healthy)| *healthy).min().unwrap_or(0);
+                let from = history
+                    .iter()
+                    .rposition(|(at, _)| *at + HYSTERESIS <= now)
+                    .unwrap_or(0);
+                let lowest = history[from..]
+                    .iter()
+                    .map(|(_, healthy)| *healthy)
+                    .min()
+                    .unwrap_or(0);
                 let max = (near(lowest).carries(1.4) * 100.0).round() as u8;
-                prop_assert!(levels.shares().percent(0) <= max, "{:?} with {history:?}", levels.shares());
+                prop_assert!(
+                    levels.shares().percent(0) <= max,
+                    "{:?} with {history:?}",
+                    levels.shares()
+                );
             }
             // A level that stays healthy gets everything again in the end.
             levels.observe(&[near(10), far], now);

@@ -15,8 +15,14 @@ pub struct LevelShares(pub(super) u64);
 impl LevelShares {
     /// Packs each failover level's percentage of the traffic, and whether health is ignored in it. The percentages have to add up to 100.
     pub(super) fn new(levels: impl Iterator<Item = (u8, bool)>) -> Self {
-        let byte = |(percent, panics): (u8, bool)| u64::from(percent) | if panics { PANIC } else { 0 };
-        Self(levels.take(LEVELS_MAX).enumerate().fold(0, |word, (at, level)| word | byte(level) << (8 * at)))
+        let byte =
+            |(percent, panics): (u8, bool)| u64::from(percent) | if panics { PANIC } else { 0 };
+        Self(
+            levels
+                .take(LEVELS_MAX)
+                .enumerate()
+                .fold(0, |word, (at, level)| word | byte(level) << (8 * at)),
+        )
     }
 
     /// Returns the percentage of requests for which this failover level is tried first.
@@ -48,17 +54,29 @@ impl LevelShares {
     }
 
     fn byte(self, level: usize) -> u64 {
-        if level < LEVELS_MAX { self.0 >> (8 * level) & 0xff } else { 0 }
+        if level < LEVELS_MAX {
+            self.0 >> (8 * level) & 0xff
+        } else {
+            0
+        }
     }
 }
 
 /// Prints each failover level's percentage of the traffic, such as `70 30`, with `!` after a level in panic mode, where health is ignored.
 impl fmt::Debug for LevelShares {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let last = (0..LEVELS_MAX).rev().find(|level| self.byte(*level) != 0).unwrap_or(0);
+        let last = (0..LEVELS_MAX)
+            .rev()
+            .find(|level| self.byte(*level) != 0)
+            .unwrap_or(0);
         for level in 0..=last {
             let space = if level > 0 { " " } else { "" };
-            write!(f, "{space}{}{}", self.percent(level), if self.is_panicking(level) { "!" } else { "" })?;
+            write!(
+                f,
+                "{space}{}{}",
+                self.percent(level),
+                if self.is_panicking(level) { "!" } else { "" }
+            )?;
         }
         Ok(())
     }
@@ -72,8 +90,13 @@ mod tests {
     fn a_word_returns_what_was_stored() {
         let shares = LevelShares::new([(70, false), (0, true), (30, true)].into_iter());
         assert_eq!(format!("{shares:?}"), "70 0! 30!");
-        assert_eq!((shares.percent(2), shares.percent(3), shares.percent(64)), (30, 0, 0));
-        assert!(shares.any_panicking() && !LevelShares::new([(100, false)].into_iter()).any_panicking());
+        assert_eq!(
+            (shares.percent(2), shares.percent(3), shares.percent(64)),
+            (30, 0, 0)
+        );
+        assert!(
+            shares.any_panicking() && !LevelShares::new([(100, false)].into_iter()).any_panicking()
+        );
     }
 
     #[test]

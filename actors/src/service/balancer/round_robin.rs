@@ -13,7 +13,11 @@ pub(super) fn round_robin_order(weights: &[u32]) -> Box<[u32]> {
     let turns_max = TURNS_MAX.max(4 * weights.len() as u64);
     let turns = |weight: u32| {
         let weight = u64::from(weight) / common;
-        if sum <= turns_max { weight } else { (weight * turns_max / sum).max(1) }
+        if sum <= turns_max {
+            weight
+        } else {
+            (weight * turns_max / sum).max(1)
+        }
     };
     let mut order: Vec<(u64, u32)> = Vec::new();
     for (index, weight) in (0..).zip(weights) {
@@ -33,7 +37,10 @@ mod tests {
     use super::*;
 
     fn check(weights: &[u32], expected: &str) {
-        let order: String = round_robin_order(weights).iter().map(|index| char::from(b'a' + *index as u8)).collect();
+        let order: String = round_robin_order(weights)
+            .iter()
+            .map(|index| char::from(b'a' + *index as u8))
+            .collect();
         assert_eq!(order, expected, "{weights:?}");
     }
 

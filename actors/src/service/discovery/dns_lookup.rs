@@ -71,8 +71,16 @@ impl DnsLookup {
     /// Starts with the DNS records of a previous instance and repeats the query at once. Even without records the query counts as answered,
     /// so that the name's other addresses do not wait for it.
     pub(super) fn resume(records: &[DnsRecord], now: Instant) -> Self {
-        let state = if records.is_empty() { LookupState::Lacking } else { LookupState::Fresh };
-        Self { records: records.to_vec(), state, ..Self::new(now) }
+        let state = if records.is_empty() {
+            LookupState::Lacking
+        } else {
+            LookupState::Fresh
+        };
+        Self {
+            records: records.to_vec(),
+            state,
+            ..Self::new(now)
+        }
     }
 
     /// Returns the DNS records with which a restarted lookup can continue; `None` before the first response.
@@ -80,7 +88,13 @@ impl DnsLookup {
         (!self.is_unheard()).then_some(&self.records)
     }
 
-    pub(super) fn observe(&mut self, response: DnsResponse, policy: &DiscoveryPolicy, now: Instant, chance: u64) {
+    pub(super) fn observe(
+        &mut self,
+        response: DnsResponse,
+        policy: &DiscoveryPolicy,
+        now: Instant,
+        chance: u64,
+    ) {
         self.last_response = Some(now);
         let wait = match response {
             DnsResponse::Records { records, ttl } => {
@@ -123,7 +137,12 @@ impl DnsLookup {
                 true
             }
             LookupTimer::Answered(due) if due <= now => {
-                self.observe(DnsResponse::Failed("the resolver did not answer in time".into()), policy, now, chance);
+                self.observe(
+                    DnsResponse::Failed("the resolver did not answer in time".into()),
+                    policy,
+                    now,
+                    chance,
+                );
                 false
             }
             LookupTimer::Ask(_) | LookupTimer::Answered(_) => false,
@@ -132,13 +151,17 @@ impl DnsLookup {
 
     pub(super) fn deadline(&self, policy: &DiscoveryPolicy) -> Instant {
         let (LookupTimer::Ask(next) | LookupTimer::Answered(next)) = self.next;
-        self.drops_records_at(policy).map_or(next, |drops_at| drops_at.min(next))
+        self.drops_records_at(policy)
+            .map_or(next, |drops_at| drops_at.min(next))
     }
 
     /// Repeats the query earlier, but not more often than `ttl_min` allows.
     pub(super) fn ask_soon(&mut self, policy: &DiscoveryPolicy, now: Instant) {
         if let LookupTimer::Ask(due) = self.next {
-            let earliest = self.last_response.map_or(now, |last_response| last_response + policy.ttl_min).max(now);
+            let earliest = self
+                .last_response
+                .map_or(now, |last_response| last_response + policy.ttl_min)
+                .max(now);
             self.next = LookupTimer::Ask(due.min(earliest));
         }
     }
@@ -146,7 +169,12 @@ impl DnsLookup {
     /// Brings the next DNS query forward if a changed policy's `ttl_max` requires that.
     pub(super) fn clamp(&mut self, policy: &DiscoveryPolicy, now: Instant) {
         if let LookupTimer::Ask(due) = self.next {
-            self.next = LookupTimer::Ask(due.min(self.last_response.map_or(now, |last_response| last_response + policy.ttl_max)));
+            self.next = LookupTimer::Ask(
+                due.min(
+                    self.last_response
+                        .map_or(now, |last_response| last_response + policy.ttl_max),
+                ),
+            );
         }
     }
 
@@ -171,7 +199,13 @@ impl DnsLookup {
         self.problem.clone()
     }
 
-    fn record_problem(&mut self, reason: Arc<str>, policy: &DiscoveryPolicy, now: Instant, chance: u64) -> Duration {
+    fn record_problem(
+        &mut self,
+        reason: Arc<str>,
+        policy: &DiscoveryPolicy,
+        now: Instant,
+        chance: u64,
+    ) -> Duration {
         let since = self.problem.as_ref().map_or(now, |(since, _)| *since);
         self.problem = Some((since, reason));
         self.problems_in_row = self.problems_in_row.saturating_add(1);
@@ -179,7 +213,10 @@ impl DnsLookup {
     }
 
     fn drop_expired_records(&mut self, policy: &DiscoveryPolicy, now: Instant) {
-        if self.drops_records_at(policy).is_some_and(|drops_at| drops_at <= now) {
+        if self
+            .drops_records_at(policy)
+            .is_some_and(|drops_at| drops_at <= now)
+        {
             self.records.clear();
         }
     }

@@ -19,9 +19,17 @@ pub(super) struct SrvTarget {
 impl SrvTarget {
     pub(super) fn of(record: &DnsRecord) -> Option<Self> {
         match record {
-            DnsRecord::Srv { priority, weight, port, target } => {
-                Some(Self { priority: *priority, target: Arc::clone(target), port: *port, weight: *weight })
-            }
+            DnsRecord::Srv {
+                priority,
+                weight,
+                port,
+                target,
+            } => Some(Self {
+                priority: *priority,
+                target: Arc::clone(target),
+                port: *port,
+                weight: *weight,
+            }),
             DnsRecord::Address(_) => None,
         }
     }
@@ -29,15 +37,27 @@ impl SrvTarget {
 
 /// Keeps the records that match the type of the query, sorted. If none is left, the response counts as empty.
 pub(super) fn sanitize(kind: DnsRecordType, response: DnsResponse) -> DnsResponse {
-    let DnsResponse::Records { records, ttl } = response else { return response };
+    let DnsResponse::Records { records, ttl } = response else {
+        return response;
+    };
     let matches_query = |record: &DnsRecord| match (kind, record) {
         (DnsRecordType::A, DnsRecord::Address(ip)) => ip.is_ipv4() && !ip.is_unspecified(),
         (DnsRecordType::Aaaa, DnsRecord::Address(ip)) => ip.is_ipv6() && !ip.is_unspecified(),
-        (DnsRecordType::Srv, DnsRecord::Srv { port, target, .. }) => *port > 0 && !target.is_empty() && **target != *".",
+        (DnsRecordType::Srv, DnsRecord::Srv { port, target, .. }) => {
+            *port > 0 && !target.is_empty() && **target != *"."
+        }
         _ => false,
     };
-    let mut records: Vec<DnsRecord> = records.into_iter().take(RECORDS_MAX).filter(matches_query).collect();
+    let mut records: Vec<DnsRecord> = records
+        .into_iter()
+        .take(RECORDS_MAX)
+        .filter(matches_query)
+        .collect();
     records.sort();
     records.dedup();
-    if records.is_empty() { DnsResponse::NotFound(DnsNotFound::NoRecord) } else { DnsResponse::Records { records, ttl } }
+    if records.is_empty() {
+        DnsResponse::NotFound(DnsNotFound::NoRecord)
+    } else {
+        DnsResponse::Records { records, ttl }
+    }
 }

@@ -6,7 +6,13 @@ const NAME: &str = "orders.internal";
 
 fn policy() -> DiscoveryPolicy {
     let seconds = Duration::from_secs;
-    DiscoveryPolicy { srv: None, family: AddressFamily::Auto, ttl_min: seconds(1), ttl_max: seconds(60), stale: seconds(300) }
+    DiscoveryPolicy {
+        srv: None,
+        family: AddressFamily::Auto,
+        ttl_min: seconds(1),
+        ttl_max: seconds(60),
+        stale: seconds(300),
+    }
 }
 
 /// A name, a clock in seconds, and the addresses that result from the effects.
@@ -19,24 +25,42 @@ struct DiscoveryFixture {
 }
 
 fn question(name: &str, kind: DnsRecordType) -> DnsQuery {
-    DnsQuery { name: name.into(), kind }
+    DnsQuery {
+        name: name.into(),
+        kind,
+    }
 }
 
 impl DiscoveryFixture {
     fn new(wanted: DiscoveryMode, policy: DiscoveryPolicy) -> Self {
         let epoch = epoch();
         let discovery = Discovery::new(NAME.into(), wanted, policy, epoch);
-        let mut fixture = Self { epoch, discovery, queries: Vec::new(), changes: Vec::new(), used: BTreeMap::new() };
+        let mut fixture = Self {
+            epoch,
+            discovery,
+            queries: Vec::new(),
+            changes: Vec::new(),
+            used: BTreeMap::new(),
+        };
         fixture.wake(0.0);
         fixture
     }
 
     fn addresses(family: AddressFamily) -> Self {
-        Self::new(DiscoveryMode::Addresses { port: 80 }, DiscoveryPolicy { family, ..policy() })
+        Self::new(
+            DiscoveryMode::Addresses { port: 80 },
+            DiscoveryPolicy { family, ..policy() },
+        )
     }
 
     fn services() -> Self {
-        Self::new(DiscoveryMode::SrvRecords, DiscoveryPolicy { family: AddressFamily::Ipv4, ..policy() })
+        Self::new(
+            DiscoveryMode::SrvRecords,
+            DiscoveryPolicy {
+                family: AddressFamily::Ipv4,
+                ..policy()
+            },
+        )
     }
 
     fn at(&self, seconds: f64) -> Instant {
@@ -54,7 +78,8 @@ impl DiscoveryFixture {
 
     fn answer(&mut self, seconds: f64, name: &str, kind: DnsRecordType, answer: DnsResponse) {
         self.wake(seconds);
-        self.discovery.observe(&question(name, kind), answer, self.at(seconds), 0);
+        self.discovery
+            .observe(&question(name, kind), answer, self.at(seconds), 0);
         self.apply();
     }
 
@@ -67,20 +92,30 @@ impl DiscoveryFixture {
     fn apply(&mut self) {
         for effect in self.discovery.take_effects() {
             match effect {
-                DiscoveryEffect::Lookup(query) => self.queries.push(format!("{:?} {}", query.kind, query.name)),
+                DiscoveryEffect::Lookup(query) => self
+                    .queries
+                    .push(format!("{:?} {}", query.kind, query.name)),
                 DiscoveryEffect::Added(found) => {
                     self.changes.push(format!("+{}", found.address));
-                    assert!(self.used.insert(found.address, found).is_none(), "it was there already");
+                    assert!(
+                        self.used.insert(found.address, found).is_none(),
+                        "it was there already"
+                    );
                 }
                 DiscoveryEffect::Changed(found) => {
                     self.changes.push(format!("~{}", found.address));
-                    assert!(self.used.insert(found.address, found).is_some(), "it was not there");
+                    assert!(
+                        self.used.insert(found.address, found).is_some(),
+                        "it was not there"
+                    );
                 }
                 DiscoveryEffect::Removed(address) => {
                     self.changes.push(format!("-{address}"));
                     assert!(self.used.remove(&address).is_some(), "it was not there");
                 }
-                DiscoveryEffect::TooMany { found, used } => self.changes.push(format!("{used} of {found}")),
+                DiscoveryEffect::TooMany { found, used } => {
+                    self.changes.push(format!("{used} of {found}"))
+                }
             }
         }
         let used: Vec<&DiscoveredAddress> = self.used.values().collect();
@@ -95,7 +130,12 @@ impl DiscoveryFixture {
     }
 
     fn shown(&self) -> String {
-        self.discovery.found().iter().map(|found| found.address.to_string()).collect::<Vec<_>>().join(" ")
+        self.discovery
+            .found()
+            .iter()
+            .map(|found| found.address.to_string())
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
@@ -106,8 +146,14 @@ fn answer(text: &str, ttl: u64) -> DnsResponse {
         "none" => DnsResponse::NotFound(DnsNotFound::NoRecord),
         "fail" => DnsResponse::Failed("SERVFAIL".into()),
         _ => {
-            let records = text.split(' ').map(|ip| DnsRecord::Address(ip.parse().expect("an address"))).collect();
-            DnsResponse::Records { records, ttl: Duration::from_secs(ttl) }
+            let records = text
+                .split(' ')
+                .map(|ip| DnsRecord::Address(ip.parse().expect("an address")))
+                .collect();
+            DnsResponse::Records {
+                records,
+                ttl: Duration::from_secs(ttl),
+            }
         }
     }
 }
@@ -117,29 +163,54 @@ fn services(text: &str) -> DnsResponse {
     let record = |text: &str| {
         let parts: Vec<&str> = text.split(' ').collect();
         let number = |at: usize| parts[at].parse().expect("a number");
-        DnsRecord::Srv { priority: number(0), weight: number(1), port: number(2), target: parts[3].into() }
+        DnsRecord::Srv {
+            priority: number(0),
+            weight: number(1),
+            port: number(2),
+            target: parts[3].into(),
+        }
     };
-    DnsResponse::Records { records: text.split(", ").map(record).collect(), ttl: Duration::from_secs(30) }
+    DnsResponse::Records {
+        records: text.split(", ").map(record).collect(),
+        ttl: Duration::from_secs(30),
+    }
 }
 
 #[test]
 fn a_name_is_queried_once_for_each_ip_version() {
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Auto);
-    assert_eq!(fixture.queries, ["A orders.internal", "Aaaa orders.internal"]);
+    assert_eq!(
+        fixture.queries,
+        ["A orders.internal", "Aaaa orders.internal"]
+    );
     fixture.wake(1.0);
     assert_eq!(fixture.queries.len(), 2);
     assert_eq!(fixture.discovery.state(), DiscoveryState::Unknown);
-    assert_eq!(DiscoveryFixture::addresses(AddressFamily::Ipv4).queries, ["A orders.internal"]);
-    assert_eq!(DiscoveryFixture::addresses(AddressFamily::Ipv6).queries, ["Aaaa orders.internal"]);
+    assert_eq!(
+        DiscoveryFixture::addresses(AddressFamily::Ipv4).queries,
+        ["A orders.internal"]
+    );
+    assert_eq!(
+        DiscoveryFixture::addresses(AddressFamily::Ipv6).queries,
+        ["Aaaa orders.internal"]
+    );
 }
 
 #[test]
 fn a_response_is_valid_for_its_time_to_live_within_the_bounds() {
     let check = |ttl: u64, chance: u64, expected: f64| {
         let mut fixture = DiscoveryFixture::addresses(AddressFamily::Ipv4);
-        fixture.discovery.observe(&question(NAME, DnsRecordType::A), answer("10.0.0.1", ttl), fixture.at(5.0), chance);
+        fixture.discovery.observe(
+            &question(NAME, DnsRecordType::A),
+            answer("10.0.0.1", ttl),
+            fixture.at(5.0),
+            chance,
+        );
         let next = fixture.discovery.deadline().expect("it is asked again") - fixture.at(5.0);
-        assert!((next.as_secs_f64() - expected).abs() < 1e-3, "ttl {ttl}, chance {chance:x}: {next:?}");
+        assert!(
+            (next.as_secs_f64() - expected).abs() < 1e-3,
+            "ttl {ttl}, chance {chance:x}: {next:?}"
+        );
     };
     check(30, 0, 30.0);
     check(30, u64::MAX, 27.0);
@@ -171,7 +242,10 @@ fn the_last_addresses_are_used_while_queries_fail() {
         fixture.both(f64::from(hour) * 3_600.0, "fail", "fail");
         fixture.expect("");
     }
-    assert!(matches!(fixture.discovery.state(), DiscoveryState::Stale { why, .. } if &*why == "SERVFAIL"));
+    assert!(matches!(
+        fixture.discovery.state(),
+        DiscoveryState::Stale { why, .. } if &*why == "SERVFAIL"
+    ));
     fixture.both(200_000.0, "10.0.0.2", "none");
     fixture.expect("+10.0.0.2:80 -10.0.0.1:80");
     assert_eq!(fixture.discovery.state(), DiscoveryState::Fresh);
@@ -186,11 +260,16 @@ fn the_state_of_a_name_gives_the_most_relevant_problem() {
         }
         fixture.both(40.0, problem[0], problem[1]);
         let (since, why) = match fixture.discovery.state() {
-            DiscoveryState::Stale { since, why } | DiscoveryState::Empty { since, why } => (since, why),
+            DiscoveryState::Stale { since, why } | DiscoveryState::Empty { since, why } => {
+                (since, why)
+            }
             other => panic!("{known} {problem:?}: {other:?}"),
         };
         assert_eq!(&*why, expected, "{known} {problem:?}");
-        assert!(known.is_empty() || since == fixture.at(40.0), "{known} {problem:?}: the problem began at 40 s");
+        assert!(
+            known.is_empty() || since == fixture.at(40.0),
+            "{known} {problem:?}: the problem began at 40 s"
+        );
     };
     check("10.0.0.1", ["fail", "none"], "SERVFAIL");
     check("10.0.0.1", ["fail", "fail"], "SERVFAIL");
@@ -213,10 +292,16 @@ fn the_addresses_of_a_missing_name_are_removed_after_a_while() {
     fixture.both(200.0, "fail", "fail");
     fixture.wake(419.9);
     fixture.expect("");
-    assert!(matches!(fixture.discovery.state(), DiscoveryState::Stale { .. }));
+    assert!(matches!(
+        fixture.discovery.state(),
+        DiscoveryState::Stale { .. }
+    ));
     fixture.wake(420.0);
     fixture.expect("-10.0.0.1:80");
-    assert!(matches!(fixture.discovery.state(), DiscoveryState::Empty { since, .. } if since == fixture.at(420.0)));
+    assert!(matches!(
+        fixture.discovery.state(),
+        DiscoveryState::Empty { since, .. } if since == fixture.at(420.0)
+    ));
     fixture.both(500.0, "10.0.0.9", "none");
     fixture.expect("+10.0.0.9:80");
 }
@@ -236,7 +321,12 @@ fn a_host_is_one_endpoint_unless_both_ip_versions_are_configured() {
     check(AddressFamily::Auto, "127.0.0.1", "::1", "127.0.0.1:80");
     check(AddressFamily::Auto, "none", "::1", "[::1]:80");
     check(AddressFamily::Auto, "fail", "::1", "[::1]:80");
-    check(AddressFamily::Both, "127.0.0.2 127.0.0.1", "::2 ::1", "127.0.0.1:80 127.0.0.2:80 [::1]:80 [::2]:80");
+    check(
+        AddressFamily::Both,
+        "127.0.0.2 127.0.0.1",
+        "::2 ::1",
+        "127.0.0.1:80 127.0.0.2:80 [::1]:80 [::2]:80",
+    );
     check(AddressFamily::Both, "fail", "::1", "[::1]:80");
     check(AddressFamily::Ipv4, "127.0.0.1", "::1", "127.0.0.1:80");
     check(AddressFamily::Ipv6, "127.0.0.1", "::1", "[::1]:80");
@@ -248,23 +338,83 @@ fn one_address_of_each_ip_version_makes_one_endpoint_with_a_fallback() {
     let check = |family: AddressFamily, name: &str, a: &str, aaaa: &str, expected: &str| {
         let epoch = epoch();
         let policy = DiscoveryPolicy { family, ..policy() };
-        let mut discovery = Discovery::new(name.into(), DiscoveryMode::Addresses { port: 80 }, policy, epoch);
+        let mut discovery = Discovery::new(
+            name.into(),
+            DiscoveryMode::Addresses { port: 80 },
+            policy,
+            epoch,
+        );
         discovery.observe(&question(name, DnsRecordType::A), answer(a, 30), epoch, 0);
-        discovery.observe(&question(name, DnsRecordType::Aaaa), answer(aaaa, 30), epoch, 0);
-        let other = |found: &DiscoveredAddress| found.fallback_address.map_or(String::new(), |other| format!(" or {other}"));
-        let found: Vec<String> = discovery.found().iter().map(|found| format!("{}{}", found.address, other(found))).collect();
+        discovery.observe(
+            &question(name, DnsRecordType::Aaaa),
+            answer(aaaa, 30),
+            epoch,
+            0,
+        );
+        let other = |found: &DiscoveredAddress| {
+            found
+                .fallback_address
+                .map_or(String::new(), |other| format!(" or {other}"))
+        };
+        let found: Vec<String> = discovery
+            .found()
+            .iter()
+            .map(|found| format!("{}{}", found.address, other(found)))
+            .collect();
         assert_eq!(found.join(", "), expected, "{family:?} {name} {a} {aaaa}");
     };
-    check(AddressFamily::Auto, NAME, "10.0.0.1", "::1", "10.0.0.1:80 or [::1]:80");
+    check(
+        AddressFamily::Auto,
+        NAME,
+        "10.0.0.1",
+        "::1",
+        "10.0.0.1:80 or [::1]:80",
+    );
     check(AddressFamily::Auto, NAME, "10.0.0.1", "none", "10.0.0.1:80");
     check(AddressFamily::Auto, NAME, "none", "::1", "[::1]:80");
     // It is unknown which addresses belong together.
-    check(AddressFamily::Auto, NAME, "10.0.0.1 10.0.0.2", "::1 ::2", "10.0.0.1:80, 10.0.0.2:80");
-    check(AddressFamily::Both, NAME, "10.0.0.1", "::1", "10.0.0.1:80, [::1]:80");
-    check(AddressFamily::Both, "localhost", "127.0.0.1", "::1", "127.0.0.1:80 or [::1]:80");
-    check(AddressFamily::Both, "shop.LocalHost.", "127.0.0.1", "::1", "127.0.0.1:80 or [::1]:80");
-    check(AddressFamily::Ipv4, "localhost", "127.0.0.1", "::1", "127.0.0.1:80");
-    check(AddressFamily::Ipv6, "localhost", "127.0.0.1", "::1", "[::1]:80");
+    check(
+        AddressFamily::Auto,
+        NAME,
+        "10.0.0.1 10.0.0.2",
+        "::1 ::2",
+        "10.0.0.1:80, 10.0.0.2:80",
+    );
+    check(
+        AddressFamily::Both,
+        NAME,
+        "10.0.0.1",
+        "::1",
+        "10.0.0.1:80, [::1]:80",
+    );
+    check(
+        AddressFamily::Both,
+        "localhost",
+        "127.0.0.1",
+        "::1",
+        "127.0.0.1:80 or [::1]:80",
+    );
+    check(
+        AddressFamily::Both,
+        "shop.LocalHost.",
+        "127.0.0.1",
+        "::1",
+        "127.0.0.1:80 or [::1]:80",
+    );
+    check(
+        AddressFamily::Ipv4,
+        "localhost",
+        "127.0.0.1",
+        "::1",
+        "127.0.0.1:80",
+    );
+    check(
+        AddressFamily::Ipv6,
+        "localhost",
+        "127.0.0.1",
+        "::1",
+        "[::1]:80",
+    );
 }
 
 #[test]
@@ -304,15 +454,26 @@ fn a_query_without_a_response_fails_and_is_repeated() {
     assert_eq!(fixture.queries.len(), 1);
     fixture.wake(11.0);
     assert_eq!(fixture.queries.len(), 2);
-    assert!(matches!(fixture.discovery.state(), DiscoveryState::Empty { why, .. } if why.contains("in time")));
+    assert!(matches!(
+        fixture.discovery.state(),
+        DiscoveryState::Empty { why, .. } if why.contains("in time")
+    ));
 }
 
 #[test]
 fn a_response_without_usable_records_counts_as_empty() {
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Ipv4);
     fixture.answer(0.1, NAME, DnsRecordType::A, answer("0.0.0.0 ::1", 30));
-    assert!(matches!(fixture.discovery.state(), DiscoveryState::Empty { why, .. } if why.contains("no such record")));
-    fixture.answer(0.2, "other.internal", DnsRecordType::A, answer("10.0.0.1", 30));
+    assert!(matches!(
+        fixture.discovery.state(),
+        DiscoveryState::Empty { why, .. } if why.contains("no such record")
+    ));
+    fixture.answer(
+        0.2,
+        "other.internal",
+        DnsRecordType::A,
+        answer("10.0.0.1", 30),
+    );
     fixture.expect("");
 }
 
@@ -320,39 +481,94 @@ fn a_response_without_usable_records_counts_as_empty() {
 fn srv_records_set_ports_priorities_and_weights() {
     let mut fixture = DiscoveryFixture::services();
     assert_eq!(fixture.queries, ["Srv orders.internal"]);
-    fixture.answer(0.1, NAME, DnsRecordType::Srv, services("1 5 81 b, 0 10 80 a, 0 30 8080 a"));
+    fixture.answer(
+        0.1,
+        NAME,
+        DnsRecordType::Srv,
+        services("1 5 81 b, 0 10 80 a, 0 30 8080 a"),
+    );
     fixture.wake(0.1);
     assert_eq!(fixture.queries[1..], ["A a", "A b"]);
     fixture.answer(0.2, "b", DnsRecordType::A, answer("10.0.0.2", 30));
     fixture.expect("");
     fixture.answer(0.3, "a", DnsRecordType::A, answer("10.0.0.1", 30));
     fixture.expect("+10.0.0.1:80 +10.0.0.1:8080 +10.0.0.2:81");
-    let found: Vec<String> =
-        fixture.discovery.found().iter().map(|f| format!("{} {} {} {}", f.address, f.host, f.priority, f.weight)).collect();
-    assert_eq!(found, ["10.0.0.1:80 a 0 10", "10.0.0.1:8080 a 0 30", "10.0.0.2:81 b 1 5"]);
+    let found: Vec<String> = fixture
+        .discovery
+        .found()
+        .iter()
+        .map(|f| format!("{} {} {} {}", f.address, f.host, f.priority, f.weight))
+        .collect();
+    assert_eq!(
+        found,
+        [
+            "10.0.0.1:80 a 0 10",
+            "10.0.0.1:8080 a 0 30",
+            "10.0.0.2:81 b 1 5"
+        ]
+    );
 
-    fixture.answer(30.5, NAME, DnsRecordType::Srv, services("0 10 80 a, 0 0 8080 a"));
+    fixture.answer(
+        30.5,
+        NAME,
+        DnsRecordType::Srv,
+        services("0 10 80 a, 0 0 8080 a"),
+    );
     fixture.expect("~10.0.0.1:80 ~10.0.0.1:8080 -10.0.0.2:81");
-    assert_eq!(fixture.discovery.found().iter().map(|found| found.weight).collect::<Vec<_>>(), [1_000, 1]);
-    fixture.answer(60.6, NAME, DnsRecordType::Srv, services("0 0 80 a, 0 0 8080 a"));
-    assert_eq!(fixture.discovery.found().iter().map(|found| found.weight).collect::<Vec<_>>(), [1, 1]);
+    assert_eq!(
+        fixture
+            .discovery
+            .found()
+            .iter()
+            .map(|found| found.weight)
+            .collect::<Vec<_>>(),
+        [1_000, 1]
+    );
+    fixture.answer(
+        60.6,
+        NAME,
+        DnsRecordType::Srv,
+        services("0 0 80 a, 0 0 8080 a"),
+    );
+    assert_eq!(
+        fixture
+            .discovery
+            .found()
+            .iter()
+            .map(|found| found.weight)
+            .collect::<Vec<_>>(),
+        [1, 1]
+    );
 }
 
 #[test]
 fn a_failing_target_keeps_its_addresses_and_a_removed_one_loses_them() {
     let mut fixture = DiscoveryFixture::services();
-    fixture.answer(0.1, NAME, DnsRecordType::Srv, services("0 1 80 a, 0 1 80 b"));
+    fixture.answer(
+        0.1,
+        NAME,
+        DnsRecordType::Srv,
+        services("0 1 80 a, 0 1 80 b"),
+    );
     fixture.answer(0.2, "a", DnsRecordType::A, answer("10.0.0.1", 30));
     fixture.answer(0.2, "b", DnsRecordType::A, answer("10.0.0.2", 30));
     fixture.expect("+10.0.0.1:80 +10.0.0.2:80");
     fixture.answer(31.0, "a", DnsRecordType::A, answer("fail", 0));
     fixture.answer(31.0, NAME, DnsRecordType::Srv, answer("fail", 0));
     fixture.expect("");
-    assert!(matches!(fixture.discovery.state(), DiscoveryState::Stale { .. }));
+    assert!(matches!(
+        fixture.discovery.state(),
+        DiscoveryState::Stale { .. }
+    ));
     fixture.answer(40.0, NAME, DnsRecordType::Srv, services("0 1 80 a"));
     fixture.expect("-10.0.0.2:80");
     // A new target waits for its own addresses.
-    fixture.answer(71.0, NAME, DnsRecordType::Srv, services("0 1 80 a, 0 1 80 c"));
+    fixture.answer(
+        71.0,
+        NAME,
+        DnsRecordType::Srv,
+        services("0 1 80 a, 0 1 80 c"),
+    );
     fixture.expect("");
     fixture.answer(72.0, "c", DnsRecordType::A, answer("10.0.0.3", 30));
     fixture.expect("+10.0.0.3:80");
@@ -364,10 +580,20 @@ fn old_targets_are_used_until_a_new_one_has_an_address() {
     fixture.answer(0.1, NAME, DnsRecordType::Srv, services("0 1 80 a"));
     fixture.answer(0.2, "a", DnsRecordType::A, answer("10.0.0.1", 30));
     fixture.expect("+10.0.0.1:80");
-    fixture.answer(31.0, NAME, DnsRecordType::Srv, services("0 1 80 b, 0 1 80 c"));
+    fixture.answer(
+        31.0,
+        NAME,
+        DnsRecordType::Srv,
+        services("0 1 80 b, 0 1 80 c"),
+    );
     fixture.expect("");
     fixture.answer(31.1, "b", DnsRecordType::A, answer("fail", 0));
-    fixture.answer(31.1, "c", DnsRecordType::A, DnsResponse::NotFound(DnsNotFound::NoName));
+    fixture.answer(
+        31.1,
+        "c",
+        DnsRecordType::A,
+        DnsResponse::NotFound(DnsNotFound::NoName),
+    );
     fixture.expect("");
     fixture.answer(41.2, "c", DnsRecordType::A, answer("10.0.0.3", 30));
     fixture.expect("+10.0.0.3:80 -10.0.0.1:80");
@@ -381,7 +607,12 @@ fn the_targets_of_a_missing_service_are_removed_after_a_while() {
     fixture.expect("+10.0.0.1:80");
     fixture.answer(30.0, NAME, DnsRecordType::Srv, services("0 0 0 ."));
     for minute in 1..6 {
-        fixture.answer(30.0 + f64::from(minute) * 59.0, "a", DnsRecordType::A, answer("10.0.0.1", 3_600));
+        fixture.answer(
+            30.0 + f64::from(minute) * 59.0,
+            "a",
+            DnsRecordType::A,
+            answer("10.0.0.1", 3_600),
+        );
     }
     fixture.expect("");
     fixture.wake(330.0);
@@ -390,7 +621,12 @@ fn the_targets_of_a_missing_service_are_removed_after_a_while() {
 
 #[test]
 fn with_too_many_addresses_those_in_use_stay_and_one_warning_is_given() {
-    let many = |range: std::ops::Range<u16>| range.map(|at| format!("10.0.{}.{}", at >> 8, at & 255)).collect::<Vec<_>>().join(" ");
+    let many = |range: std::ops::Range<u16>| {
+        range
+            .map(|at| format!("10.0.{}.{}", at >> 8, at & 255))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Ipv4);
     fixture.answer(0.1, NAME, DnsRecordType::A, answer(&many(300..400), 30));
     assert_eq!(fixture.changes.len(), 100);
@@ -439,14 +675,24 @@ fn a_reload_with_another_policy_keeps_known_addresses() {
     let mut fixture = DiscoveryFixture::addresses(AddressFamily::Auto);
     fixture.both(0.1, "10.0.0.1", "::1");
     fixture.expect("+10.0.0.1:80");
-    let both = DiscoveryPolicy { family: AddressFamily::Both, ttl_max: Duration::from_secs(5), ..policy() };
+    let both = DiscoveryPolicy {
+        family: AddressFamily::Both,
+        ttl_max: Duration::from_secs(5),
+        ..policy()
+    };
     let now = fixture.at(1.0);
     fixture.discovery.reconfigure(both, now);
     fixture.apply();
     fixture.expect("~10.0.0.1:80 +[::1]:80");
     assert_eq!(fixture.discovery.deadline(), Some(fixture.at(5.1)));
     let now = fixture.at(2.0);
-    fixture.discovery.reconfigure(DiscoveryPolicy { family: AddressFamily::Ipv6, ..policy() }, now);
+    fixture.discovery.reconfigure(
+        DiscoveryPolicy {
+            family: AddressFamily::Ipv6,
+            ..policy()
+        },
+        now,
+    );
     fixture.apply();
     fixture.expect("-10.0.0.1:80");
 }
@@ -465,7 +711,11 @@ fn outcome(what: std::ops::Range<u8>) -> impl Strategy<Value = (DnsRecordType, D
             1 => DnsResponse::NotFound(DnsNotFound::NoName),
             2 => DnsResponse::NotFound(DnsNotFound::NoRecord),
             _ => DnsResponse::Records {
-                records: last.into_iter().map(address).map(DnsRecord::Address).collect(),
+                records: last
+                    .into_iter()
+                    .map(address)
+                    .map(DnsRecord::Address)
+                    .collect(),
                 ttl: Duration::from_millis(ttl >> 40),
             },
         };
@@ -474,14 +724,22 @@ fn outcome(what: std::ops::Range<u8>) -> impl Strategy<Value = (DnsRecordType, D
 }
 
 fn family() -> impl Strategy<Value = AddressFamily> {
-    prop_oneof![Just(AddressFamily::Auto), Just(AddressFamily::Ipv4), Just(AddressFamily::Ipv6), Just(AddressFamily::Both)]
+    prop_oneof![
+        Just(AddressFamily::Auto),
+        Just(AddressFamily::Ipv4),
+        Just(AddressFamily::Ipv6),
+        Just(AddressFamily::Both)
+    ]
 }
 
 proptest! {
     /// For any responses, queries are repeated within the bounds, and the effects match the addresses found
     /// ([`DiscoveryFixture::apply`]).
     #[test]
-    fn the_bounds_hold_for_any_responses(family in family(), steps in prop::collection::vec((outcome(0..6), 0..40_000u64, any::<u64>()), 1..60)) {
+    fn the_bounds_hold_for_any_responses(
+        family in family(),
+        steps in prop::collection::vec((outcome(0..6), 0..40_000u64, any::<u64>()), 1..60),
+    ) {
         let mut fixture = DiscoveryFixture::addresses(family);
         let mut queries: BTreeMap<DnsRecordType, Instant> = BTreeMap::new();
         let mut now = fixture.epoch;
@@ -495,7 +753,10 @@ proptest! {
                         && let Some(answered) = queries.remove(&query.kind)
                     {
                         let waited = now - answered;
-                        prop_assert!(waited >= policy().ttl_min && waited <= policy().ttl_max, "asked after {waited:?}");
+                        prop_assert!(
+                            waited >= policy().ttl_min && waited <= policy().ttl_max,
+                            "asked after {waited:?}"
+                        );
                     }
                 }
                 fixture.apply();
@@ -503,30 +764,60 @@ proptest! {
                 queries.retain(|_, answered| now - *answered < Duration::from_secs(10));
             }
             now = until;
-            fixture.discovery.observe(&question(NAME, kind), answer, now, chance);
+            fixture
+                .discovery
+                .observe(&question(NAME, kind), answer, now, chance);
             queries.insert(kind, now);
             fixture.apply();
-            prop_assert!(fixture.discovery.deadline().is_some_and(|due| due >= now), "there is always another query, in the future");
-            prop_assert!(fixture.discovery.found().windows(2).all(|pair| pair[0].address < pair[1].address));
+            prop_assert!(
+                fixture.discovery.deadline().is_some_and(|due| due >= now),
+                "there is always another query, in the future"
+            );
+            prop_assert!(
+                fixture
+                    .discovery
+                    .found()
+                    .windows(2)
+                    .all(|pair| pair[0].address < pair[1].address)
+            );
         }
     }
 
     #[test]
-    fn failures_never_empty_a_known_set(family in family(), known in outcome(3..4), steps in prop::collection::vec((any::<bool>(), 0..4_000_000u64, any::<u64>()), 1..40)) {
+    fn failures_never_empty_a_known_set(
+        family in family(),
+        known in outcome(3..4),
+        steps in prop::collection::vec((any::<bool>(), 0..4_000_000u64, any::<u64>()), 1..40),
+    ) {
         let mut fixture = DiscoveryFixture::addresses(family);
         let (kind, answer) = known;
         for answered in [DnsRecordType::A, DnsRecordType::Aaaa] {
-            let answer = if answered == kind { answer.clone() } else { DnsResponse::Failed("SERVFAIL".into()) };
-            fixture.discovery.observe(&question(NAME, answered), answer, fixture.at(0.0), 0);
+            let answer = if answered == kind {
+                answer.clone()
+            } else {
+                DnsResponse::Failed("SERVFAIL".into())
+            };
+            fixture
+                .discovery
+                .observe(&question(NAME, answered), answer, fixture.at(0.0), 0);
         }
         fixture.apply();
         let before = fixture.shown();
         let mut now = fixture.at(2.0);
         for (v4, step, chance) in steps {
             now += Duration::from_millis(step);
-            let kind = if v4 { DnsRecordType::A } else { DnsRecordType::Aaaa };
+            let kind = if v4 {
+                DnsRecordType::A
+            } else {
+                DnsRecordType::Aaaa
+            };
             fixture.discovery.expire(now, chance);
-            fixture.discovery.observe(&question(NAME, kind), DnsResponse::Failed("SERVFAIL".into()), now, chance);
+            fixture.discovery.observe(
+                &question(NAME, kind),
+                DnsResponse::Failed("SERVFAIL".into()),
+                now,
+                chance,
+            );
             fixture.apply();
             prop_assert_eq!(&fixture.shown(), &before);
         }

@@ -54,13 +54,21 @@ impl PodSource {
 
     /// Updates the endpoints from a Service's pods. Returns the number of pods if it has just exceeded the limit.
     pub(super) fn observe(&mut self, pods: Arc<ServicePods>, now: Instant) -> Option<usize> {
-        let used = self.endpoints.iter().filter_map(|located| located.address).collect();
+        let used = self
+            .endpoints
+            .iter()
+            .filter_map(|located| located.address)
+            .collect();
         let found = pods.find(&self.written.port, self.family, &used);
         self.known = Some(pods);
         let FoundPods { pods, all } = match found {
             Ok(found) => found,
             Err(why) => {
-                let since = if self.endpoints.is_empty() { self.empty.0 } else { now };
+                let since = if self.endpoints.is_empty() {
+                    self.empty.0
+                } else {
+                    now
+                };
                 self.empty = (since, why);
                 FoundPods::default()
             }
@@ -72,18 +80,34 @@ impl PodSource {
     }
 
     pub(super) fn state(&self) -> DiscoveryState {
-        let Some(known) = &self.known else { return DiscoveryState::Unknown };
+        let Some(known) = &self.known else {
+            return DiscoveryState::Unknown;
+        };
         match (known.trouble().cloned(), &self.empty) {
-            (Some((since, why)), _) if !self.endpoints.is_empty() => DiscoveryState::Stale { since, why },
+            (Some((since, why)), _) if !self.endpoints.is_empty() => {
+                DiscoveryState::Stale { since, why }
+            }
             (None, _) if !self.endpoints.is_empty() => DiscoveryState::Fresh,
             (Some((since, why)), _) => DiscoveryState::Empty { since, why },
-            (None, (since, why)) => DiscoveryState::Empty { since: *since, why: Arc::clone(why) },
+            (None, (since, why)) => DiscoveryState::Empty {
+                since: *since,
+                why: Arc::clone(why),
+            },
         }
     }
 
     /// Converts a pod to an endpoint. Its host is the Service's DNS name, which is what certificates of pods have.
     fn endpoint(&self, pod: FoundPod) -> LocatedEndpoint {
-        let PodEndpoints { service, tls, weight, region, zone, priority, drain, .. } = &self.written;
+        let PodEndpoints {
+            service,
+            tls,
+            weight,
+            region,
+            zone,
+            priority,
+            drain,
+            ..
+        } = &self.written;
         let endpoint = Endpoint {
             weight: *weight,
             region: region.clone(),
@@ -92,6 +116,10 @@ impl PodSource {
             drain: *drain || pod.is_ending,
             ..Endpoint::new(*tls, format!("{service}.svc").into(), pod.address.port())
         };
-        LocatedEndpoint { endpoint, address: Some(pod.address), fallback_address: None }
+        LocatedEndpoint {
+            endpoint,
+            address: Some(pod.address),
+            fallback_address: None,
+        }
     }
 }

@@ -39,7 +39,10 @@ impl ErrorWindow {
             total if u64::from(total) == COUNT_MAX => (started, total / 2, self.failed() / 2),
             total => (started, total, self.failed()),
         };
-        let (total, failures) = (u64::from(total + 1), u64::from(failures + u32::from(failed)));
+        let (total, failures) = (
+            u64::from(total + 1),
+            u64::from(failures + u32::from(failed)),
+        );
         Self(u64::from(started) << (2 * COUNT_BITS) | total << COUNT_BITS | failures)
     }
 }
@@ -55,7 +58,10 @@ mod tests {
             .split(' ')
             .map(|event| {
                 let failed = event.ends_with('!');
-                let at = event.trim_end_matches(['!', '.']).parse().expect("milliseconds");
+                let at = event
+                    .trim_end_matches(['!', '.'])
+                    .parse()
+                    .expect("milliseconds");
                 window = window.with_outcome(failed, at, length);
                 format!("{}/{}", window.failed(), window.total())
             })
@@ -76,7 +82,9 @@ mod tests {
 
     #[test]
     fn full_counts_keep_their_share() {
-        let full = (0..=COUNT_MAX).fold(ErrorWindow::default(), |window, at| window.with_outcome(at % 4 == 0, 1, 10_000));
+        let full = (0..=COUNT_MAX).fold(ErrorWindow::default(), |window, at| {
+            window.with_outcome(at % 4 == 0, 1, 10_000)
+        });
         assert!(full.total() > 500_000 && full.total() < 600_000);
         assert!((f64::from(full.failed()) / f64::from(full.total()) - 0.25).abs() < 0.001);
     }

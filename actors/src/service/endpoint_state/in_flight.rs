@@ -49,7 +49,8 @@ impl InFlightRequest {
         load.cold.refusals.count(status >= 400);
         // At least one nanosecond, because zero means that the latency is unknown.
         // By way of 64 bits, because a conversion of 128 is a call of a function.
-        let latency = (now.saturating_duration_since(self.started_at).as_nanos() as u64 as f32).max(1.0);
+        let latency =
+            (now.saturating_duration_since(self.started_at).as_nanos() as u64 as f32).max(1.0);
         if self.is_trial() {
             self.record_trial_success(latency, now);
         } else {
@@ -71,7 +72,8 @@ impl InFlightRequest {
         let load = &*self.load;
         let stamp = load.stamp(now);
         let counter = match failure {
-            EndpointFailure::Status(502..=504) | EndpointFailure::Grpc(GrpcFailure::Unavailable) => &load.cold.gateway_failures,
+            EndpointFailure::Status(502..=504)
+            | EndpointFailure::Grpc(GrpcFailure::Unavailable) => &load.cold.gateway_failures,
             EndpointFailure::Status(_) | EndpointFailure::Grpc(_) => &load.cold.server_errors,
             EndpointFailure::Connect => &load.cold.connects,
             EndpointFailure::Timeout => &load.cold.timeouts,
@@ -84,28 +86,64 @@ impl InFlightRequest {
             load.revoke_for_error_ratio();
         }
         let ended_run = revoked.unwrap_or(0);
-        load.hot.failed.store(u64::from(stamp) << 32 | u64::from(PackedFailure::of(failure).0), Relaxed);
+        load.hot.failed.store(
+            u64::from(stamp) << 32 | u64::from(PackedFailure::of(failure).0),
+            Relaxed,
+        );
         // The age of a stream that ends with a status is no time that anything has waited for.
         let is_stream = revoked.is_some() && matches!(failure, EndpointFailure::Grpc(_));
-        let waited = if is_stream { Duration::ZERO } else { now.saturating_duration_since(self.started_at) };
+        let waited = if is_stream {
+            Duration::ZERO
+        } else {
+            now.saturating_duration_since(self.started_at)
+        };
         load.observe_measured(waited.as_nanos() as f32, now);
         let latency = waited.max(FAILURE_MIN).as_nanos() as f32;
-        load.observe(|average| latency.max(2.0 * average.at(stamp)).min(latency.max(FAILURE_MAX.as_nanos() as f32)), now);
+        load.observe(
+            |average| {
+                latency
+                    .max(2.0 * average.at(stamp))
+                    .min(latency.max(FAILURE_MAX.as_nanos() as f32))
+            },
+            now,
+        );
 
         let breaker = &load.hot.breaker;
         if let Some(round) = self.take_trial_round() {
-            let length = |out, times| breaker.out_duration_millis(out == OutOfRotation::Open, times, load.chance(now));
-            if load.change(EjectionBound::None, |state| state.failed(round, stamp, length)).is_some() {
+            let length = |out, times| {
+                breaker.out_duration_millis(out == OutOfRotation::Open, times, load.chance(now))
+            };
+            if load
+                .change(EjectionBound::None, |state| {
+                    state.failed(round, stamp, length)
+                })
+                .is_some()
+            {
                 load.mark_changed(now);
             }
             return;
         }
-        let next = |run: u64| FailureRun(if run == 0 { ended_run } else { run }).with_failure(failure);
+        let next =
+            |run: u64| FailureRun(if run == 0 { ended_run } else { run }).with_failure(failure);
         // Cannot fail: the closure always returns a value. The result is the previous run.
-        let before = load.hot.run.fetch_update(Relaxed, Relaxed, |run| Some(next(run).0)).unwrap_or_default();
+        let before = load
+            .hot
+            .run
+            .fetch_update(Relaxed, Relaxed, |run| Some(next(run).0))
+            .unwrap_or_default();
         if let Some(reached) = breaker.reached_threshold(next(before)) {
-            let bound = if reached.unreachable { EjectionBound::None } else { EjectionBound::Share };
-            load.take_out(OutOfRotation::Ejected, reached.why, bound, load.chance(now), now);
+            let bound = if reached.unreachable {
+                EjectionBound::None
+            } else {
+                EjectionBound::Share
+            };
+            load.take_out(
+                OutOfRotation::Ejected,
+                reached.why,
+                bound,
+                load.chance(now),
+                now,
+            );
         }
         load.count_for_error_ratio(true, now);
     }
@@ -141,7 +179,9 @@ impl InFlightRequest {
         match self.take_trial_round() {
             Some(round) => {
                 let half_open = load.hot.breaker.half_open_max();
-                let after = load.change(EjectionBound::None, |state| state.passed(round, half_open, stamp));
+                let after = load.change(EjectionBound::None, |state| {
+                    state.passed(round, half_open, stamp)
+                });
                 if after.is_some_and(|state| state.phase(stamp) == RotationPhase::In) {
                     load.forget_failures(latency, now);
                 }
@@ -168,7 +208,8 @@ impl Drop for InFlightRequest {
         self.load.hot.in_flight.fetch_sub(1, Relaxed);
         // Without the current time, the round's own time is used. The state ignores it if another round has begun.
         if let Some(round) = self.take_trial_round() {
-            self.load.change(EjectionBound::None, |state| state.abandoned(round, round));
+            self.load
+                .change(EjectionBound::None, |state| state.abandoned(round, round));
         }
     }
 }

@@ -19,7 +19,10 @@ pub(super) struct LatencyAverage {
 
 impl LatencyAverage {
     pub(super) fn unpack(word: u64) -> Self {
-        Self { nanos: f32::from_bits((word >> 32) as u32), stamp: word as u32 }
+        Self {
+            nanos: f32::from_bits((word >> 32) as u32),
+            stamp: word as u32,
+        }
     }
 
     pub(super) fn pack(self) -> u64 {
@@ -39,7 +42,9 @@ impl LatencyAverage {
 
     /// Returns the decayed weight of the earlier latency samples at the timestamp `stamp`: 1 if `stamp` is older than the last sample.
     fn weight(self, stamp: u32) -> f32 {
-        self.passed(stamp).map_or(1.0, |passed| (-(passed as f32) / DECAY.as_millis() as f32).exp())
+        self.passed(stamp).map_or(1.0, |passed| {
+            (-(passed as f32) / DECAY.as_millis() as f32).exp()
+        })
     }
 
     pub(super) fn at(self, stamp: u32) -> f32 {
@@ -48,8 +53,16 @@ impl LatencyAverage {
 
     pub(super) fn observe(self, sample: f32, stamp: u32) -> Self {
         let weight = self.weight(stamp);
-        let nanos = if sample > self.nanos { sample } else { self.nanos * weight + sample * (1.0 - weight) };
-        let stamp = if self.passed(stamp).is_some() { stamp } else { self.stamp };
+        let nanos = if sample > self.nanos {
+            sample
+        } else {
+            self.nanos * weight + sample * (1.0 - weight)
+        };
+        let stamp = if self.passed(stamp).is_some() {
+            stamp
+        } else {
+            self.stamp
+        };
         Self { nanos, stamp }
     }
 }

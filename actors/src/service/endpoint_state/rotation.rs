@@ -77,7 +77,10 @@ const WHY: BitField = BitField { shift: 24, bits: 4 };
 const WITHDRAWN: BitField = BitField { shift: 28, bits: 1 };
 /// The bits that hold when the endpoint's time out of rotation ends or, if it is in rotation, when it came back. In milliseconds since the
 /// epoch.
-const STAMP: BitField = BitField { shift: 32, bits: 32 };
+const STAMP: BitField = BitField {
+    shift: 32,
+    bits: 32,
+};
 
 const NOT_FREE: u64 = DRAINING.mask() | UNHEALTHY.mask() | OUT.mask();
 
@@ -90,7 +93,8 @@ impl RotationState {
     /// Whether the endpoint counts against the maximum number of endpoints out of rotation. Draining and removed endpoints do not, because
     /// that maximum is calculated without them.
     pub(super) fn is_counted(self) -> bool {
-        self.0 & (UNHEALTHY.mask() | OUT.mask()) != 0 && self.0 & (DRAINING.mask() | WITHDRAWN.mask() | RETIRED.mask()) == 0
+        self.0 & (UNHEALTHY.mask() | OUT.mask()) != 0
+            && self.0 & (DRAINING.mask() | WITHDRAWN.mask() | RETIRED.mask()) == 0
     }
 
     pub(super) fn has(self, flag: RotationFlag) -> bool {
@@ -103,7 +107,11 @@ impl RotationState {
             1 => OutOfRotation::Ejected,
             _ => OutOfRotation::Open,
         };
-        if (1..=OUT_MAX).contains(&self.stamp().wrapping_sub(now)) { RotationPhase::Out(out) } else { RotationPhase::HalfOpen(out) }
+        if (1..=OUT_MAX).contains(&self.stamp().wrapping_sub(now)) {
+            RotationPhase::Out(out)
+        } else {
+            RotationPhase::HalfOpen(out)
+        }
     }
 
     /// Whether the balancer prefers the endpoint: it is in rotation, or half-open with room for another of its `half_open` trial requests.
@@ -114,7 +122,9 @@ impl RotationState {
     /// Whether the endpoint is neither draining, unhealthy nor out of rotation. A half-open one counts, even without room for a trial
     /// request.
     pub(super) fn is_serving(self, now: u32) -> bool {
-        !self.has(RotationFlag::Draining) && !self.has(RotationFlag::Unhealthy) && !matches!(self.phase(now), RotationPhase::Out(_))
+        !self.has(RotationFlag::Draining)
+            && !self.has(RotationFlag::Unhealthy)
+            && !matches!(self.phase(now), RotationPhase::Out(_))
     }
 
     pub(super) fn why(self) -> Option<VerdictReason> {
@@ -163,7 +173,8 @@ impl RotationState {
 
     /// Returns the state with one more trial request admitted; `None` unless the endpoint is half-open and has room for one.
     pub(super) fn with_trial(self, now: u32, half_open: u32) -> Option<Self> {
-        let room = matches!(self.phase(now), RotationPhase::HalfOpen(_)) && self.has_room(half_open);
+        let room =
+            matches!(self.phase(now), RotationPhase::HalfOpen(_)) && self.has_room(half_open);
         room.then(|| Self(ADMITTED.put(self.0, u64::from(ADMITTED.of(self.0)) + 1)))
     }
 
@@ -177,21 +188,34 @@ impl RotationState {
     /// Counts a successful trial request to a half-open endpoint in `round`. The last one needed puts the endpoint back into rotation.
     pub(super) fn passed(self, round: u32, half_open: u32, now: u32) -> Option<Self> {
         let passed = PASSED.of(self.0) + 1;
-        let next = if passed >= half_open { self.restored(now)? } else { Self(PASSED.put(self.0, u64::from(passed))) };
+        let next = if passed >= half_open {
+            self.restored(now)?
+        } else {
+            Self(PASSED.put(self.0, u64::from(passed)))
+        };
         self.is_round(round, now).then_some(next)
     }
 
     /// Counts a failed trial request to a half-open endpoint in `round`, which takes the endpoint out of rotation again.
-    pub(super) fn failed(self, round: u32, now: u32, length: impl Fn(OutOfRotation, u32) -> u32) -> Option<Self> {
-        let RotationPhase::HalfOpen(out) = self.phase(now) else { return None };
+    pub(super) fn failed(
+        self,
+        round: u32,
+        now: u32,
+        length: impl Fn(OutOfRotation, u32) -> u32,
+    ) -> Option<Self> {
+        let RotationPhase::HalfOpen(out) = self.phase(now) else {
+            return None;
+        };
         let times = (TIMES.of(self.0) + 1).min(TIMES_MAX as u32);
-        self.is_round(round, now).then(|| self.out_until(now, times, length(out, times)))
+        self.is_round(round, now)
+            .then(|| self.out_until(now, times, length(out, times)))
     }
 
     /// Frees the slot of a trial request to a half-open endpoint that ended without an outcome.
     pub(super) fn abandoned(self, round: u32, now: u32) -> Option<Self> {
         let admitted = ADMITTED.of(self.0).checked_sub(1)?;
-        self.is_round(round, now).then(|| Self(ADMITTED.put(self.0, u64::from(admitted))))
+        self.is_round(round, now)
+            .then(|| Self(ADMITTED.put(self.0, u64::from(admitted))))
     }
 
     fn is_round(self, round: u32, now: u32) -> bool {
@@ -200,7 +224,8 @@ impl RotationState {
 
     /// Ends an ejection early: the endpoint is half-open from now on.
     pub(super) fn half_opened(self, now: u32) -> Option<Self> {
-        (self.phase(now) == RotationPhase::Out(OutOfRotation::Ejected)).then(|| self.with_stamp(now))
+        (self.phase(now) == RotationPhase::Out(OutOfRotation::Ejected))
+            .then(|| self.with_stamp(now))
     }
 
     pub(super) fn restored(self, now: u32) -> Option<Self> {
@@ -243,7 +268,13 @@ mod tests {
                 let now: u32 = at.parse().expect("milliseconds");
                 let length = |times: u32| times * 100;
                 let next = match what {
-                    "e" => state.taken_out(OutOfRotation::Ejected, VerdictReason::Consecutive5xx, now, 1_000, length),
+                    "e" => state.taken_out(
+                        OutOfRotation::Ejected,
+                        VerdictReason::Consecutive5xx,
+                        now,
+                        1_000,
+                        length,
+                    ),
                     "t" => state.with_trial(now, HALF_OPEN),
                     "p" => state.passed(state.stamp(), HALF_OPEN, now),
                     "late" => state.passed(state.stamp() - 1, HALF_OPEN, now),
@@ -253,7 +284,9 @@ mod tests {
                     "look" => Some(state),
                     other => panic!("{other}"),
                 };
-                let Some(next) = next else { return "-".to_string() };
+                let Some(next) = next else {
+                    return "-".to_string();
+                };
                 state = next;
                 match state.phase(now) {
                     RotationPhase::In => "in".to_string(),
@@ -267,24 +300,39 @@ mod tests {
 
     #[test]
     fn an_endpoint_becomes_half_open_by_time_alone() {
-        check("0 e, 99 look, 99 t, 100 look, 100 t, 101 t, 101 t", "out 100, out 100, -, half 0, half 1, half 2, -");
+        check(
+            "0 e, 99 look, 99 t, 100 look, 100 t, 101 t, 101 t",
+            "out 100, out 100, -, half 0, half 1, half 2, -",
+        );
     }
 
     #[test]
     fn all_tests_of_a_round_must_succeed() {
-        check("0 e, 100 t, 100 t, 110 p, 110 look, 120 p", "out 100, half 1, half 2, half 2, half 2, in");
-        check("0 e, 100 t, 100 t, 110 p, 120 f, 321 look", "out 100, half 1, half 2, half 2, out 320, half 0");
+        check(
+            "0 e, 100 t, 100 t, 110 p, 110 look, 120 p",
+            "out 100, half 1, half 2, half 2, half 2, in",
+        );
+        check(
+            "0 e, 100 t, 100 t, 110 p, 120 f, 321 look",
+            "out 100, half 1, half 2, half 2, out 320, half 0",
+        );
     }
 
     #[test]
     fn late_outcomes_change_nothing() {
-        check("0 e, 50 p, 50 f, 100 t, 110 late", "out 100, -, -, half 1, -");
+        check(
+            "0 e, 50 p, 50 f, 100 t, 110 late",
+            "out 100, -, -, half 1, -",
+        );
         check("0 e, 10 e, 100 e", "out 100, -, -");
     }
 
     #[test]
     fn the_place_of_an_abandoned_test_is_free_again() {
-        check("0 e, 100 t, 100 t, 110 g, 110 t, 110 t", "out 100, half 1, half 2, half 1, half 2, -");
+        check(
+            "0 e, 100 t, 100 t, 110 g, 110 t, 110 t",
+            "out 100, half 1, half 2, half 1, half 2, -",
+        );
         check("0 e, 100 g", "out 100, -");
     }
 
@@ -294,37 +342,71 @@ mod tests {
             "0 e, 100 t, 100 f, 300 t, 300 f, 600 t, 600 t, 600 p, 600 p",
             "out 100, half 1, out 300, half 1, out 600, half 1, half 2, half 2, in",
         );
-        check("0 e, 100 t, 100 t, 100 p, 100 p, 200 e", "out 100, half 1, half 2, half 2, in, out 400");
-        check("0 e, 100 t, 100 t, 100 p, 100 p, 1100 e", "out 100, half 1, half 2, half 2, in, out 1200");
+        check(
+            "0 e, 100 t, 100 t, 100 p, 100 p, 200 e",
+            "out 100, half 1, half 2, half 2, in, out 400",
+        );
+        check(
+            "0 e, 100 t, 100 t, 100 p, 100 p, 1100 e",
+            "out 100, half 1, half 2, half 2, in, out 1200",
+        );
     }
 
     #[test]
     fn an_ejection_that_ends_early_leads_to_a_test() {
-        check("0 e, 10 r, 10 look, 10 t, 11 r", "out 100, half 0, half 0, half 1, -");
+        check(
+            "0 e, 10 r, 10 look, 10 t, 11 r",
+            "out 100, half 0, half 0, half 1, -",
+        );
     }
 
     #[test]
     fn a_time_that_wraps_around_keeps_no_endpoint_out() {
         let out = RotationState::default()
-            .taken_out(OutOfRotation::Open, VerdictReason::ErrorRatio, u32::MAX - 10, 1, |_| 100)
+            .taken_out(
+                OutOfRotation::Open,
+                VerdictReason::ErrorRatio,
+                u32::MAX - 10,
+                1,
+                |_| 100,
+            )
             .expect("it was in");
         assert_eq!(out.phase(u32::MAX), RotationPhase::Out(OutOfRotation::Open));
         assert_eq!(out.phase(80), RotationPhase::Out(OutOfRotation::Open));
         assert_eq!(out.phase(90), RotationPhase::HalfOpen(OutOfRotation::Open));
         // A month later, when the difference exceeds half the range.
-        assert_eq!(out.phase(90 + (1 << 31) + 1), RotationPhase::HalfOpen(OutOfRotation::Open));
+        assert_eq!(
+            out.phase(90 + (1 << 31) + 1),
+            RotationPhase::HalfOpen(OutOfRotation::Open)
+        );
     }
 
     #[test]
     fn flags_and_ejections_are_independent() {
-        let out = RotationState::default().taken_out(OutOfRotation::Ejected, VerdictReason::SuccessRate, 0, 1, |_| 10).expect("it was in");
-        let both = out.flagged(RotationFlag::Unhealthy, true).expect("it was not raised");
+        let out = RotationState::default()
+            .taken_out(
+                OutOfRotation::Ejected,
+                VerdictReason::SuccessRate,
+                0,
+                1,
+                |_| 10,
+            )
+            .expect("it was in");
+        let both = out
+            .flagged(RotationFlag::Unhealthy, true)
+            .expect("it was not raised");
         assert_eq!(both.flagged(RotationFlag::Unhealthy, true), None);
         assert!(!both.is_eligible(20, HALF_OPEN) && out.is_eligible(20, HALF_OPEN));
         let back = both.restored(20).expect("it was out");
         assert!(!back.is_free() && back.has(RotationFlag::Unhealthy));
-        assert!(back.flagged(RotationFlag::Unhealthy, false).expect("it was raised").is_free());
-        let retired = out.flagged(RotationFlag::Retired, true).expect("it was a member");
+        assert!(
+            back.flagged(RotationFlag::Unhealthy, false)
+                .expect("it was raised")
+                .is_free()
+        );
+        let retired = out
+            .flagged(RotationFlag::Retired, true)
+            .expect("it was a member");
         assert!(out.is_counted() && !retired.is_counted());
     }
 }

@@ -34,10 +34,18 @@ impl EndpointState {
     pub fn unchanged_for(&self, now: Instant) -> Option<Duration> {
         let (state, stamp) = (self.rotation(), self.stamp(now));
         let since = self.hot.since.load(Relaxed);
-        if let (EndpointVerdict::HalfOpen, RotationPhase::HalfOpen(_)) = (self.verdict(now), state.phase(stamp)) {
-            return Some(Duration::from_millis(u64::from(stamp.wrapping_sub(state.stamp()))));
+        if let (EndpointVerdict::HalfOpen, RotationPhase::HalfOpen(_)) =
+            (self.verdict(now), state.phase(stamp))
+        {
+            return Some(Duration::from_millis(u64::from(
+                stamp.wrapping_sub(state.stamp()),
+            )));
         }
-        (since > 0).then(|| Duration::from_millis(u64::from(self.since_units(now).saturating_sub(since)) << SINCE_SHIFT))
+        (since > 0).then(|| {
+            Duration::from_millis(
+                u64::from(self.since_units(now).saturating_sub(since)) << SINCE_SHIFT,
+            )
+        })
     }
 
     /// How long the endpoint has been in rotation since it was last out or was added, to within 64 ms. `None` if it is
@@ -45,7 +53,11 @@ impl EndpointState {
     pub fn in_rotation_for(&self, now: Instant) -> Option<Duration> {
         let since = self.hot.since.load(Relaxed);
         let in_since = since > 0 && self.rotation().is_free();
-        in_since.then(|| Duration::from_millis(u64::from(self.since_units(now).saturating_sub(since)) << SINCE_SHIFT))
+        in_since.then(|| {
+            Duration::from_millis(
+                u64::from(self.since_units(now).saturating_sub(since)) << SINCE_SHIFT,
+            )
+        })
     }
 
     /// Whether probes consider the endpoint healthy.
@@ -72,21 +84,27 @@ impl EndpointState {
     pub fn out_for(&self, now: Instant) -> Option<Duration> {
         let (state, stamp) = (self.rotation(), self.stamp(now));
         match state.phase(stamp) {
-            RotationPhase::Out(_) => Some(Duration::from_millis(u64::from(state.stamp().wrapping_sub(stamp)))),
+            RotationPhase::Out(_) => Some(Duration::from_millis(u64::from(
+                state.stamp().wrapping_sub(stamp),
+            ))),
             _ => None,
         }
     }
 
     /// Ejections in a row.
     pub fn consecutive_ejections(&self, now: Instant) -> u32 {
-        self.rotation().times(self.stamp(now), self.hot.breaker.forget_after_millis())
+        self.rotation()
+            .times(self.stamp(now), self.hot.breaker.forget_after_millis())
     }
 
     /// The last failure and its age. The age is wrong after 49 days.
     pub fn last_failure(&self, now: Instant) -> Option<(EndpointFailure, Duration)> {
         let word = self.hot.failed.load(Relaxed);
         let failure = PackedFailure(word as u32).failure()?;
-        Some((failure, Duration::from_millis(u64::from(self.stamp(now).wrapping_sub((word >> 32) as u32)))))
+        Some((
+            failure,
+            Duration::from_millis(u64::from(self.stamp(now).wrapping_sub((word >> 32) as u32))),
+        ))
     }
 
     /// Whether the last request failed.

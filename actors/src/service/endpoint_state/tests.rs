@@ -7,7 +7,10 @@ use config::Ratio;
 use proptest::prelude::*;
 
 pub(crate) fn epoch() -> Instant {
-    #[expect(clippy::disallowed_methods, reason = "an Instant has no other beginning")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "an Instant has no other beginning"
+    )]
     Instant::now()
 }
 
@@ -20,14 +23,25 @@ fn check(events: &str, expected: &str) {
         .split(", ")
         .map(|event| {
             let (at, latency) = event.split_once(' ').expect("an event is two numbers");
-            let at = epoch + Duration::from_millis(1_000_000 + at.parse::<u64>().expect("milliseconds"));
+            let at =
+                epoch + Duration::from_millis(1_000_000 + at.parse::<u64>().expect("milliseconds"));
             let failed = latency.ends_with('!');
             let latency = latency.trim_end_matches('!');
             if latency != "-" {
-                let flight = load.force_admit(at - Duration::from_millis(latency.parse().expect("milliseconds")));
-                if failed { flight.record_failure(EndpointFailure::Reset, at) } else { flight.record_response(200, at) }
+                let flight = load.force_admit(
+                    at - Duration::from_millis(latency.parse().expect("milliseconds")),
+                );
+                if failed {
+                    flight.record_failure(EndpointFailure::Reset, at)
+                } else {
+                    flight.record_response(200, at)
+                }
             }
-            load.latency(at).as_secs_f64().mul_add(1_000.0, 0.5).floor().to_string()
+            load.latency(at)
+                .as_secs_f64()
+                .mul_add(1_000.0, 0.5)
+                .floor()
+                .to_string()
         })
         .collect();
     assert_eq!(averages.join(" "), expected, "{events}");
@@ -37,16 +51,24 @@ fn check(events: &str, expected: &str) {
 #[test]
 fn a_request_that_is_given_up_can_only_raise_the_latency() {
     let epoch = epoch();
-    let (load, at) = (Arc::new(EndpointState::new(epoch)), |millis| epoch + Duration::from_millis(millis));
+    let (load, at) = (Arc::new(EndpointState::new(epoch)), |millis| {
+        epoch + Duration::from_millis(millis)
+    });
     load.force_admit(at(0)).record_abandoned(at(200));
     load.force_admit(at(199)).record_abandoned(at(200));
     assert_eq!(load.latency(at(200)), Duration::from_millis(200));
-    assert_eq!((load.request_counts().outcomes(), load.is_failing()), (0, false));
+    assert_eq!(
+        (load.request_counts().outcomes(), load.is_failing()),
+        (0, false)
+    );
 }
 
 #[test]
 fn a_higher_latency_counts_at_once_and_lower_ones_slowly() {
-    check("0 10, 0 100, 0 10, 1000 10, 11000 10, 60000 10", "10 100 100 91 40 10");
+    check(
+        "0 10, 0 100, 0 10, 1000 10, 11000 10, 60000 10",
+        "10 100 100 91 40 10",
+    );
 }
 
 #[test]
@@ -58,7 +80,10 @@ fn the_average_falls_without_requests() {
 fn each_failure_in_a_row_doubles_the_average() {
     check("0 20, 0 0!, 0 1!, 0 0!", "20 40 80 160");
     check("0 1, 0 0!, 0 0!, 60000 1", "1 10 20 1");
-    check("0 3000!, 0 0!, 0 0!, 0 30000!, 0 0!", "3000 6000 10000 30000 30000");
+    check(
+        "0 3000!, 0 0!, 0 0!, 0 30000!, 0 0!",
+        "3000 6000 10000 30000 30000",
+    );
 }
 
 #[test]
@@ -92,19 +117,29 @@ fn a_second_after_a_failure_one_request_tests_the_endpoint() {
     let start = epoch();
     let at = |millis| start + Duration::from_millis(millis);
     let load = Arc::new(EndpointState::new(start));
-    load.force_admit(at(0)).record_failure(EndpointFailure::Reset, at(500));
+    load.force_admit(at(0))
+        .record_failure(EndpointFailure::Reset, at(500));
     assert!(load.cost(1.0, at(1_499)) > 0.0, "it is too soon");
     assert_eq!(load.cost(1.0, at(1_500)), 0.0);
     let flight = load.force_admit(at(1_500));
-    assert!(flight.is_trial() && load.cost(1.0, at(1_500)) > 0.0, "one is enough");
+    assert!(
+        flight.is_trial() && load.cost(1.0, at(1_500)) > 0.0,
+        "one is enough"
+    );
     flight.record_response(200, at(1_502));
-    assert_eq!((load.latency(at(1_502)), load.is_failing()), (Duration::from_millis(2), false));
+    assert_eq!(
+        (load.latency(at(1_502)), load.is_failing()),
+        (Duration::from_millis(2), false)
+    );
     assert!(!load.force_admit(at(3_000)).is_trial());
 }
 
 #[test]
 fn a_load_has_its_cache_lines_to_itself_and_requests_write_one() {
-    assert_eq!((size_of::<EndpointState>(), align_of::<EndpointState>()), (192, 64));
+    assert_eq!(
+        (size_of::<EndpointState>(), align_of::<EndpointState>()),
+        (192, 64)
+    );
     assert_eq!((size_of::<HotFields>(), size_of::<ColdFields>()), (64, 128));
 }
 
@@ -118,11 +153,20 @@ struct LoadFixture {
 impl LoadFixture {
     fn new(policy: config::BreakerPolicy) -> Self {
         let start = epoch();
-        let policy_of_outliers = config::OutlierPolicy { max_ejection_time_jitter: Ratio(0.0), ..outlier() };
+        let policy_of_outliers = config::OutlierPolicy {
+            max_ejection_time_jitter: Ratio(0.0),
+            ..outlier()
+        };
         let breaker = Arc::new(Breaker::new(&policy, Some(&policy_of_outliers)));
         breaker.set_endpoints(5, Ratio(0.5));
-        let loads = (0..5).map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&breaker), start))).collect();
-        Self { loads, breaker, start }
+        let loads = (0..5)
+            .map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&breaker), start)))
+            .collect();
+        Self {
+            loads,
+            breaker,
+            start,
+        }
     }
 
     fn at(&self, millis: u64) -> Instant {
@@ -152,7 +196,13 @@ impl LoadFixture {
 
     /// Sends as many requests as may test a half-open endpoint, all with the same outcome.
     fn send_tests(&self, endpoint: usize, well: bool, millis: u64) {
-        let flights: Vec<InFlightRequest> = (0..3).map(|_| self.loads[endpoint].admit(self.at(millis)).expect("it is half-open")).collect();
+        let flights: Vec<InFlightRequest> = (0..3)
+            .map(|_| {
+                self.loads[endpoint]
+                    .admit(self.at(millis))
+                    .expect("it is half-open")
+            })
+            .collect();
         for flight in flights {
             if well {
                 flight.record_response(200, self.at(millis))
@@ -180,16 +230,40 @@ fn a_run_of_failures_ejects_an_endpoint_until_a_test_succeeds() {
     let service = LoadFixture::new(breaker());
     let load = &service.loads[0];
     service.send(0, "5555.5555", 100);
-    assert_eq!(service.verdict(0, 100), EndpointVerdict::Healthy, "a success starts the count again");
+    assert_eq!(
+        service.verdict(0, 100),
+        EndpointVerdict::Healthy,
+        "a success starts the count again"
+    );
     service.send(0, "5", 100);
-    assert_eq!((service.verdict(0, 100), load.verdict_reason()), (EndpointVerdict::Ejected, Some(VerdictReason::Consecutive5xx)));
+    assert_eq!(
+        (service.verdict(0, 100), load.verdict_reason()),
+        (
+            EndpointVerdict::Ejected,
+            Some(VerdictReason::Consecutive5xx)
+        )
+    );
     assert!(!load.is_eligible(service.at(5_099)) && load.is_eligible(service.at(5_100)));
     assert_eq!(service.verdict(0, 5_100), EndpointVerdict::HalfOpen);
     assert_eq!(load.cost(1.0, service.at(5_100)), 0.0, "a test is wanted");
     service.send_tests(0, true, 5_200);
-    assert_eq!((service.verdict(0, 5_200), load.verdict_reason(), service.breaker.endpoints_out()), (EndpointVerdict::Healthy, None, 0));
-    assert!(load.latency(service.at(5_200)) < Duration::from_millis(1), "the latency of failures is forgotten");
-    assert_eq!(load.in_rotation_for(service.at(6_300)).map(|time| time.as_secs()), Some(1));
+    assert_eq!(
+        (
+            service.verdict(0, 5_200),
+            load.verdict_reason(),
+            service.breaker.endpoints_out()
+        ),
+        (EndpointVerdict::Healthy, None, 0)
+    );
+    assert!(
+        load.latency(service.at(5_200)) < Duration::from_millis(1),
+        "the latency of failures is forgotten"
+    );
+    assert_eq!(
+        load.in_rotation_for(service.at(6_300))
+            .map(|time| time.as_secs()),
+        Some(1)
+    );
     assert_eq!(service.loads[1].in_rotation_for(service.at(6_300)), None);
 }
 
@@ -199,10 +273,16 @@ fn each_failed_test_prolongs_the_ejection() {
     service.send(0, "ttttt", 0);
     let mut now = 0;
     for times in 1..=70 {
-        let out = service.loads[0].out_for(service.at(now)).expect("it is out").as_millis() as u64;
+        let out = service.loads[0]
+            .out_for(service.at(now))
+            .expect("it is out")
+            .as_millis() as u64;
         assert_eq!(out, (5_000 * times).min(300_000), "time {times}");
         now += out;
-        service.loads[0].admit(service.at(now)).expect("it is half-open").record_failure(EndpointFailure::Timeout, service.at(now));
+        service.loads[0]
+            .admit(service.at(now))
+            .expect("it is half-open")
+            .record_failure(EndpointFailure::Timeout, service.at(now));
     }
 }
 
@@ -211,24 +291,51 @@ fn repeated_ejections_are_longer_until_they_are_forgotten() {
     let service = LoadFixture::new(breaker());
     let ejected_at = |millis: u64| {
         service.send(0, "rrrrr", millis);
-        let out = service.loads[0].out_for(service.at(millis)).expect("it is out").as_millis() as u64;
+        let out = service.loads[0]
+            .out_for(service.at(millis))
+            .expect("it is out")
+            .as_millis() as u64;
         service.send_tests(0, true, millis + out);
         out
     };
-    assert_eq!([ejected_at(0), ejected_at(6_000), ejected_at(17_000), ejected_at(33_000)], [5_000, 10_000, 15_000, 20_000]);
+    assert_eq!(
+        [
+            ejected_at(0),
+            ejected_at(6_000),
+            ejected_at(17_000),
+            ejected_at(33_000)
+        ],
+        [5_000, 10_000, 15_000, 20_000]
+    );
     // It came back at 53 s. Every ten seconds from then on remove one ejection from the count.
     assert_eq!(ejected_at(53_000 + 40_000), 5_000);
 }
 
 #[test]
 fn a_test_that_a_reload_shortens_ends_with_the_next_success() {
-    let service = LoadFixture::new(config::BreakerPolicy { half_open: 6, ..breaker() });
+    let service = LoadFixture::new(config::BreakerPolicy {
+        half_open: 6,
+        ..breaker()
+    });
     service.send(0, "55555", 0);
     service.send_tests(0, true, 5_200);
-    assert_eq!(service.verdict(0, 5_300), EndpointVerdict::HalfOpen, "three of six have passed");
-    service.breaker.reconfigure(&config::BreakerPolicy { half_open: 2, ..breaker() }, Some(&outlier()));
+    assert_eq!(
+        service.verdict(0, 5_300),
+        EndpointVerdict::HalfOpen,
+        "three of six have passed"
+    );
+    service.breaker.reconfigure(
+        &config::BreakerPolicy {
+            half_open: 2,
+            ..breaker()
+        },
+        Some(&outlier()),
+    );
     assert!(service.loads[0].is_eligible(service.at(5_400)));
-    service.loads[0].admit(service.at(5_400)).expect("one more test is allowed").record_response(200, service.at(5_400));
+    service.loads[0]
+        .admit(service.at(5_400))
+        .expect("one more test is allowed")
+        .record_response(200, service.at(5_400));
     assert_eq!(service.verdict(0, 5_400), EndpointVerdict::Healthy);
 }
 
@@ -236,7 +343,9 @@ fn a_test_that_a_reload_shortens_ends_with_the_next_success() {
 fn earlier_requests_do_not_count_for_a_test() {
     let service = LoadFixture::new(breaker());
     let load = &service.loads[0];
-    let early: Vec<InFlightRequest> = (0..12).map(|_| load.admit(service.at(0)).expect("it is in")).collect();
+    let early: Vec<InFlightRequest> = (0..12)
+        .map(|_| load.admit(service.at(0)).expect("it is in"))
+        .collect();
     service.send(0, "ttttt", 100);
     let trial = load.admit(service.at(5_100)).expect("it is half-open");
     for (at, flight) in early.iter().enumerate() {
@@ -258,8 +367,13 @@ fn a_half_open_endpoint_counts_for_its_level() {
     service.send(0, "ttttt", 0);
     let (before, now) = (service.at(4_999), service.at(5_000));
     assert!(!load.is_serving(before) && load.is_serving(now));
-    let flights: Vec<InFlightRequest> = (0..3).map(|_| load.admit(now).expect("it is half-open")).collect();
-    assert!(!load.is_eligible(now) && load.is_serving(now), "all places for tests are taken, and the endpoint still counts");
+    let flights: Vec<InFlightRequest> = (0..3)
+        .map(|_| load.admit(now).expect("it is half-open"))
+        .collect();
+    assert!(
+        !load.is_eligible(now) && load.is_serving(now),
+        "all places for tests are taken, and the endpoint still counts"
+    );
     for flight in flights {
         flight.record_failure(EndpointFailure::Timeout, now);
     }
@@ -272,7 +386,9 @@ fn a_test_whose_caller_leaves_releases_its_place() {
     let load = &service.loads[0];
     service.send(0, "ttttt", 0);
     let now = service.at(5_000);
-    let flights: Vec<InFlightRequest> = (0..3).map(|_| load.admit(now).expect("it is half-open")).collect();
+    let flights: Vec<InFlightRequest> = (0..3)
+        .map(|_| load.admit(now).expect("it is half-open"))
+        .collect();
     assert_eq!(load.admit(now).map(drop), Err(BreakerRefusal::HalfOpen));
     assert!(!load.is_eligible(now));
     drop(flights);
@@ -287,8 +403,17 @@ fn no_more_than_half_are_out_and_never_the_last_one() {
     for endpoint in 0..5 {
         service.send(endpoint, "5555555", 0);
     }
-    assert_eq!((service.breaker.endpoints_out(), service.breaker.endpoints_out_max()), (2, 2));
-    assert_eq!((service.verdict(1, 0), service.verdict(2, 0)), (EndpointVerdict::Ejected, EndpointVerdict::Healthy));
+    assert_eq!(
+        (
+            service.breaker.endpoints_out(),
+            service.breaker.endpoints_out_max()
+        ),
+        (2, 2)
+    );
+    assert_eq!(
+        (service.verdict(1, 0), service.verdict(2, 0)),
+        (EndpointVerdict::Ejected, EndpointVerdict::Healthy)
+    );
     // When a place becomes free, the next endpoint that fails takes it.
     service.send_tests(0, true, 5_000);
     service.send(3, "5", 5_000);
@@ -305,7 +430,13 @@ fn an_endpoint_that_cannot_be_connected_to_is_out_even_if_it_is_the_last() {
         service.send(endpoint, "ccccc", 0);
     }
     assert_eq!(service.breaker.endpoints_out(), 5);
-    assert!(service.loads.iter().all(|load| load.admit(service.at(1)).is_ok()), "without a better endpoint it still gets requests");
+    assert!(
+        service
+            .loads
+            .iter()
+            .all(|load| load.admit(service.at(1)).is_ok()),
+        "without a better endpoint it still gets requests"
+    );
 }
 
 #[test]
@@ -315,14 +446,26 @@ fn unhealthy_endpoints_take_places_and_keep_what_happened_to_them() {
     service.loads[1].set_draining(true, service.at(0));
     service.loads[3].set_healthy(false, service.at(0));
     service.send(2, "55555", 0);
-    assert_eq!((service.breaker.endpoints_out(), service.verdict(2, 0)), (2, EndpointVerdict::Healthy));
     assert_eq!(
-        (service.loads[0].verdict_reason(), service.loads[1].verdict_reason()),
-        (Some(VerdictReason::Probes), Some(VerdictReason::DrainByHand))
+        (service.breaker.endpoints_out(), service.verdict(2, 0)),
+        (2, EndpointVerdict::Healthy)
+    );
+    assert_eq!(
+        (
+            service.loads[0].verdict_reason(),
+            service.loads[1].verdict_reason()
+        ),
+        (
+            Some(VerdictReason::Probes),
+            Some(VerdictReason::DrainByHand)
+        )
     );
     service.send(0, "55555", 0);
     service.loads[0].set_healthy(true, service.at(1_000));
-    assert_eq!((service.verdict(0, 1_000), service.breaker.endpoints_out()), (EndpointVerdict::Ejected, 2));
+    assert_eq!(
+        (service.verdict(0, 1_000), service.breaker.endpoints_out()),
+        (EndpointVerdict::Ejected, 2)
+    );
     service.loads[1].set_draining(false, service.at(1_000));
     assert_eq!(
         (service.verdict(1, 1_000), service.breaker.endpoints_out()),
@@ -340,7 +483,11 @@ fn removed_endpoints_take_no_place() {
     assert_eq!(service.breaker.endpoints_out(), 1);
     service.loads[0].restore(service.at(1));
     service.send(0, "55555", 1);
-    assert_eq!(service.breaker.endpoints_out(), 1, "failures after its removal take no place either");
+    assert_eq!(
+        service.breaker.endpoints_out(),
+        1,
+        "failures after its removal take no place either"
+    );
     service.loads[0].mark_new(service.at(2));
     assert_eq!(service.breaker.endpoints_out(), 2);
     let LoadFixture { loads, breaker, .. } = service;
@@ -357,33 +504,64 @@ fn a_breaker_opens_by_its_error_ratio_and_admits_nothing() {
         open: Duration::from_secs(1),
         open_max: Duration::from_secs(4),
     };
-    let service = LoadFixture::new(config::BreakerPolicy { errors: Some(errors), ..breaker() });
+    let service = LoadFixture::new(config::BreakerPolicy {
+        errors: Some(errors),
+        ..breaker()
+    });
     let load = &service.loads[0];
     service.send(0, ".5.5.5.5.", 0);
-    assert_eq!(service.verdict(0, 0), EndpointVerdict::Healthy, "ten requests are needed to judge");
+    assert_eq!(
+        service.verdict(0, 0),
+        EndpointVerdict::Healthy,
+        "ten requests are needed to judge"
+    );
     service.send(0, "5", 0);
-    assert_eq!((service.verdict(0, 0), load.verdict_reason()), (EndpointVerdict::Open, Some(VerdictReason::ErrorRatio)));
-    assert_eq!(load.admit(service.at(0)).map(drop), Err(BreakerRefusal::Open));
+    assert_eq!(
+        (service.verdict(0, 0), load.verdict_reason()),
+        (EndpointVerdict::Open, Some(VerdictReason::ErrorRatio))
+    );
+    assert_eq!(
+        load.admit(service.at(0)).map(drop),
+        Err(BreakerRefusal::Open)
+    );
     let mut now = 0;
     for least in [1_000, 2_000, 4_000, 4_000] {
-        let out = load.out_for(service.at(now)).expect("it is open").as_millis() as u64;
+        let out = load
+            .out_for(service.at(now))
+            .expect("it is open")
+            .as_millis() as u64;
         assert!((least..=least * 11 / 10).contains(&out), "{out}");
         now += out;
-        load.admit(service.at(now)).expect("it is half-open").record_response(500, service.at(now));
+        load.admit(service.at(now))
+            .expect("it is half-open")
+            .record_response(500, service.at(now));
     }
     now += 4_400;
     service.send_tests(0, true, now);
     assert_eq!(service.verdict(0, now), EndpointVerdict::Healthy);
     service.send(0, "5555", now);
-    assert_eq!(service.verdict(0, now), EndpointVerdict::Healthy, "the window began anew");
+    assert_eq!(
+        service.verdict(0, now),
+        EndpointVerdict::Healthy,
+        "the window began anew"
+    );
 }
 
 #[test]
 fn an_endpoint_has_a_maximum_of_requests_in_flight() {
-    let service = LoadFixture::new(config::BreakerPolicy { max_requests_per_endpoint: Some(2), ..breaker() });
+    let service = LoadFixture::new(config::BreakerPolicy {
+        max_requests_per_endpoint: Some(2),
+        ..breaker()
+    });
     let load = &service.loads[0];
-    let flights = [load.admit(service.at(0)).expect("there is room"), load.admit(service.at(0)).expect("there is room")];
-    assert_eq!(load.admit(service.at(0)).map(drop), Err(BreakerRefusal::EndpointFull));
+    let flights = [
+        load.admit(service.at(0)).expect("there is room"),
+        load.admit(service.at(0)).expect("there is room"),
+    ];
+    assert_eq!(
+        load.admit(service.at(0)).map(drop),
+        Err(BreakerRefusal::EndpointFull)
+    );
     assert_eq!((load.in_flight(), load.picks()), (2, 2));
     drop(flights);
     assert!(load.admit(service.at(0)).is_ok());
@@ -401,8 +579,14 @@ fn outcomes_are_counted_by_kind() {
         counts_by_kind.timeouts,
         counts_by_kind.resets,
     ];
-    assert_eq!((counts_by_kind.picks, counts_by_kind.successes, counts), (12, 7, [1; 5]));
-    assert_eq!(service.loads[0].last_failure(service.at(2_000)), Some((EndpointFailure::Reset, Duration::from_secs(2))));
+    assert_eq!(
+        (counts_by_kind.picks, counts_by_kind.successes, counts),
+        (12, 7, [1; 5])
+    );
+    assert_eq!(
+        service.loads[0].last_failure(service.at(2_000)),
+        Some((EndpointFailure::Reset, Duration::from_secs(2)))
+    );
     assert_eq!(service.loads[1].last_failure(service.at(2_000)), None);
 }
 
@@ -413,9 +597,18 @@ fn a_half_open_endpoint_admits_exactly_its_number_of_tests() {
         service.send(0, "ttttt", 0);
         let (load, now) = (&service.loads[0], service.at(5_000));
         let admitted: usize = std::thread::scope(|scope| {
-            let ask = || scope.spawn(|| (0..20).filter_map(|_| load.admit(now).ok()).collect::<Vec<InFlightRequest>>());
+            let ask = || {
+                scope.spawn(|| {
+                    (0..20)
+                        .filter_map(|_| load.admit(now).ok())
+                        .collect::<Vec<InFlightRequest>>()
+                })
+            };
             let askers: Vec<_> = (0..4).map(|_| ask()).collect();
-            let flights: Vec<Vec<InFlightRequest>> = askers.into_iter().map(|asker| asker.join().expect("no thread panics")).collect();
+            let flights: Vec<Vec<InFlightRequest>> = askers
+                .into_iter()
+                .map(|asker| asker.join().expect("no thread panics"))
+                .collect();
             flights.iter().map(Vec::len).sum()
         });
         assert_eq!(admitted, 3);
@@ -438,7 +631,11 @@ fn places_stay_correct_under_concurrent_ejections() {
             });
         }
     });
-    let out = service.loads.iter().filter(|load| load.verdict(service.at(0)) != EndpointVerdict::Healthy).count();
+    let out = service
+        .loads
+        .iter()
+        .filter(|load| load.verdict(service.at(0)) != EndpointVerdict::Healthy)
+        .count();
     assert_eq!(service.breaker.endpoints_out() as usize, out);
     for load in &service.loads {
         load.restore(service.at(0));
@@ -453,23 +650,44 @@ proptest! {
         share in 0..=100u32,
         min_healthy in 0..4u32,
         panic in 0..=100u32,
-        events in prop::collection::vec((0..8usize, "[.5gtr]{1,6}", 0..4_000u64, any::<bool>()), 1..120),
+        events in prop::collection::vec(
+            (0..8usize, "[.5gtr]{1,6}", 0..4_000u64, any::<bool>()),
+            1..120,
+        ),
     ) {
         let start = epoch();
-        let policy = config::OutlierPolicy { max_ejection_percent: Ratio(f64::from(share) / 100.0), min_healthy, ..outlier() };
+        let policy = config::OutlierPolicy {
+            max_ejection_percent: Ratio(f64::from(share) / 100.0),
+            min_healthy,
+            ..outlier()
+        };
         let shared = Arc::new(Breaker::new(&breaker(), Some(&policy)));
         shared.set_endpoints(endpoints, Ratio(f64::from(panic) / 100.0));
-        let loads: Vec<_> = (0..endpoints).map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&shared), start))).collect();
-        let service = LoadFixture { loads, breaker: shared, start };
+        let loads: Vec<_> = (0..endpoints)
+            .map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&shared), start)))
+            .collect();
+        let service = LoadFixture {
+            loads,
+            breaker: shared,
+            start,
+        };
         let mut now = 0;
         for (endpoint, outcomes, step, asks) in events {
             now += step;
             let endpoint = endpoint % endpoints;
             if asks && let Ok(flight) = service.loads[endpoint].admit(service.at(now)) {
-                if outcomes.starts_with('.') { flight.record_response(200, service.at(now)) } else { flight.record_failure(EndpointFailure::Reset, service.at(now)) }
+                if outcomes.starts_with('.') {
+                    flight.record_response(200, service.at(now))
+                } else {
+                    flight.record_failure(EndpointFailure::Reset, service.at(now))
+                }
             }
             service.send(endpoint, &outcomes, now);
-            let out = service.loads.iter().filter(|load| load.verdict(service.at(now)) != EndpointVerdict::Healthy).count();
+            let out = service
+                .loads
+                .iter()
+                .filter(|load| load.verdict(service.at(now)) != EndpointVerdict::Healthy)
+                .count();
             prop_assert_eq!(out, service.breaker.endpoints_out() as usize);
             prop_assert!(out * 100 <= endpoints * share as usize);
             prop_assert!(out == 0 || endpoints - out >= min_healthy as usize);
@@ -484,13 +702,24 @@ fn replies_that_break_off_after_their_head_are_failures() {
     let service = LoadFixture::new(breaker());
     let (load, now) = (&service.loads[0], service.at(0));
     for broken in 1..=5 {
-        assert_eq!(service.verdict(0, 0), EndpointVerdict::Healthy, "after {} of them", broken - 1);
+        assert_eq!(
+            service.verdict(0, 0),
+            EndpointVerdict::Healthy,
+            "after {} of them",
+            broken - 1
+        );
         let flight = load.force_admit(now);
         flight.record_response(200, now);
         flight.record_failure(EndpointFailure::Reset, now);
     }
     assert_eq!(service.verdict(0, 0), EndpointVerdict::Ejected);
-    assert_eq!((load.request_counts().successes, load.request_counts().resets), (0, 5));
+    assert_eq!(
+        (
+            load.request_counts().successes,
+            load.request_counts().resets
+        ),
+        (0, 5)
+    );
     // A complete reply in between ends the run.
     for at in 0..9 {
         let flight = service.loads[1].force_admit(now);
@@ -505,14 +734,27 @@ fn replies_that_break_off_after_their_head_are_failures() {
 #[test]
 fn operators_see_the_time_that_requests_took_without_the_penalty_for_failures() {
     let epoch = epoch();
-    let (load, at) = (Arc::new(EndpointState::new(epoch)), |millis| epoch + Duration::from_millis(millis));
+    let (load, at) = (Arc::new(EndpointState::new(epoch)), |millis| {
+        epoch + Duration::from_millis(millis)
+    });
     for turn in 0..20 {
-        load.force_admit(at(turn * 10)).record_response(500, at(turn * 10 + 2));
+        load.force_admit(at(turn * 10))
+            .record_response(500, at(turn * 10 + 2));
     }
     assert!(load.latency(at(192)) > Duration::from_secs(9));
-    assert_eq!(load.measured_latency(at(192)).as_secs_f64().mul_add(1e3, 0.5) as u64, 2);
+    assert_eq!(
+        load.measured_latency(at(192))
+            .as_secs_f64()
+            .mul_add(1e3, 0.5) as u64,
+        2
+    );
     for turn in 1..200 {
-        load.force_admit(at(turn * 1_000)).record_response(200, at(turn * 1_000 + 3));
+        load.force_admit(at(turn * 1_000))
+            .record_response(200, at(turn * 1_000 + 3));
     }
-    assert_eq!(load.measured_latency(at(199_003)), load.latency(at(199_003)), "the penalty has passed");
+    assert_eq!(
+        load.measured_latency(at(199_003)),
+        load.latency(at(199_003)),
+        "the penalty has passed"
+    );
 }

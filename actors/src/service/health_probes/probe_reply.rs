@@ -39,7 +39,14 @@ impl ProbeReply<'_> {
         const SERVING: u32 = 1;
         match (kind, self) {
             (ProbeKind::Tcp, _) => Ok(()),
-            (ProbeKind::Http { statuses, body: wanted, .. }, ProbeReply::Http { status, body }) => {
+            (
+                ProbeKind::Http {
+                    statuses,
+                    body: wanted,
+                    ..
+                },
+                ProbeReply::Http { status, body },
+            ) => {
                 if !statuses.iter().any(|range| range.contains(status)) {
                     return Err(ProbeError::Status(status));
                 }
@@ -48,10 +55,22 @@ impl ProbeReply<'_> {
                     _ => Ok(()),
                 }
             }
-            (ProbeKind::Grpc { .. }, ProbeReply::Grpc { status: 0, serving: SERVING }) => Ok(()),
-            (ProbeKind::Grpc { .. }, ProbeReply::Grpc { status: 0, serving }) => Err(ProbeError::NotServing(serving)),
-            (ProbeKind::Grpc { .. }, ProbeReply::Grpc { status, .. }) => Err(ProbeError::Grpc(status)),
-            (ProbeKind::Http { .. } | ProbeKind::Grpc { .. }, _) => Err(ProbeError::Broken("the answer is of another kind".to_string())),
+            (
+                ProbeKind::Grpc { .. },
+                ProbeReply::Grpc {
+                    status: 0,
+                    serving: SERVING,
+                },
+            ) => Ok(()),
+            (ProbeKind::Grpc { .. }, ProbeReply::Grpc { status: 0, serving }) => {
+                Err(ProbeError::NotServing(serving))
+            }
+            (ProbeKind::Grpc { .. }, ProbeReply::Grpc { status, .. }) => {
+                Err(ProbeError::Grpc(status))
+            }
+            (ProbeKind::Http { .. } | ProbeKind::Grpc { .. }, _) => Err(ProbeError::Broken(
+                "the answer is of another kind".to_string(),
+            )),
         }
     }
 }
@@ -66,14 +85,21 @@ impl fmt::Display for ProbeError {
             Self::Connect(reason) => write!(f, "not connected: {reason}"),
             Self::Timeout => f.write_str("not answered in time"),
             Self::Broken(reason) => write!(f, "broken off: {reason}"),
-            Self::Status(status) => write!(f, "answered {status}, which is not among the statuses that pass"),
+            Self::Status(status) => write!(
+                f,
+                "answered {status}, which is not among the statuses that pass"
+            ),
             Self::Body => f.write_str("the body does not contain the expected text"),
             // These two mean that the probe asks for something that the endpoint does not have.
             Self::Grpc(12) => f.write_str("the endpoint does not implement grpc.health.v1"),
-            Self::Grpc(5) | Self::NotServing(3) => f.write_str("the endpoint does not know the service that was asked for"),
+            Self::Grpc(5) | Self::NotServing(3) => {
+                f.write_str("the endpoint does not know the service that was asked for")
+            }
             Self::Grpc(status) => write!(f, "the call ended with status {status}"),
             Self::NotServing(2) => f.write_str("the endpoint says that it is not serving"),
-            Self::NotServing(status) => write!(f, "the endpoint says that its serving status is {status}"),
+            Self::NotServing(status) => {
+                write!(f, "the endpoint says that its serving status is {status}")
+            }
         }
     }
 }
@@ -89,36 +115,135 @@ mod tests {
     }
 
     fn http(statuses: &[(u16, u16)], body: Option<&str>) -> ProbeKind {
-        let statuses = statuses.iter().map(|(first, last)| StatusRange { first: *first, last: *last }).collect();
-        ProbeKind::Http { path: "/".into(), host: None, statuses, body: body.map(Into::into) }
+        let statuses = statuses
+            .iter()
+            .map(|(first, last)| StatusRange {
+                first: *first,
+                last: *last,
+            })
+            .collect();
+        ProbeKind::Http {
+            path: "/".into(),
+            host: None,
+            statuses,
+            body: body.map(Into::into),
+        }
     }
 
     #[test]
     fn a_response_passes_by_its_status_and_its_body() {
         let plain = http(&[(200, 299), (404, 404)], None);
-        check(&plain, ProbeReply::Http { status: 200, body: b"" }, Ok(()));
-        check(&plain, ProbeReply::Http { status: 299, body: b"" }, Ok(()));
-        check(&plain, ProbeReply::Http { status: 404, body: b"" }, Ok(()));
-        check(&plain, ProbeReply::Http { status: 300, body: b"" }, Err(ProbeError::Status(300)));
+        check(
+            &plain,
+            ProbeReply::Http {
+                status: 200,
+                body: b"",
+            },
+            Ok(()),
+        );
+        check(
+            &plain,
+            ProbeReply::Http {
+                status: 299,
+                body: b"",
+            },
+            Ok(()),
+        );
+        check(
+            &plain,
+            ProbeReply::Http {
+                status: 404,
+                body: b"",
+            },
+            Ok(()),
+        );
+        check(
+            &plain,
+            ProbeReply::Http {
+                status: 300,
+                body: b"",
+            },
+            Err(ProbeError::Status(300)),
+        );
         let fine = http(&[(200, 299)], Some("fine"));
-        check(&fine, ProbeReply::Http { status: 200, body: b"all is fine." }, Ok(()));
-        check(&fine, ProbeReply::Http { status: 200, body: b"fin" }, Err(ProbeError::Body));
-        check(&fine, ProbeReply::Http { status: 503, body: b"fine" }, Err(ProbeError::Status(503)));
+        check(
+            &fine,
+            ProbeReply::Http {
+                status: 200,
+                body: b"all is fine.",
+            },
+            Ok(()),
+        );
+        check(
+            &fine,
+            ProbeReply::Http {
+                status: 200,
+                body: b"fin",
+            },
+            Err(ProbeError::Body),
+        );
+        check(
+            &fine,
+            ProbeReply::Http {
+                status: 503,
+                body: b"fine",
+            },
+            Err(ProbeError::Status(503)),
+        );
     }
 
     #[test]
     fn a_grpc_reply_passes_by_its_serving_status() {
         let grpc = ProbeKind::Grpc { service: "".into() };
-        check(&grpc, ProbeReply::Grpc { status: 0, serving: 1 }, Ok(()));
-        check(&grpc, ProbeReply::Grpc { status: 0, serving: 2 }, Err(ProbeError::NotServing(2)));
-        check(&grpc, ProbeReply::Grpc { status: 0, serving: 0 }, Err(ProbeError::NotServing(0)));
-        check(&grpc, ProbeReply::Grpc { status: 12, serving: 1 }, Err(ProbeError::Grpc(12)));
-        assert!(ProbeReply::Http { status: 200, body: b"" }.check(&grpc).is_err());
+        check(
+            &grpc,
+            ProbeReply::Grpc {
+                status: 0,
+                serving: 1,
+            },
+            Ok(()),
+        );
+        check(
+            &grpc,
+            ProbeReply::Grpc {
+                status: 0,
+                serving: 2,
+            },
+            Err(ProbeError::NotServing(2)),
+        );
+        check(
+            &grpc,
+            ProbeReply::Grpc {
+                status: 0,
+                serving: 0,
+            },
+            Err(ProbeError::NotServing(0)),
+        );
+        check(
+            &grpc,
+            ProbeReply::Grpc {
+                status: 12,
+                serving: 1,
+            },
+            Err(ProbeError::Grpc(12)),
+        );
+        assert!(
+            ProbeReply::Http {
+                status: 200,
+                body: b""
+            }
+            .check(&grpc)
+            .is_err()
+        );
     }
 
     #[test]
     fn a_tcp_probe_needs_only_a_connection() {
         check(&ProbeKind::Tcp, ProbeReply::Connected, Ok(()));
-        assert!(ProbeReply::Connected.check(&http(&[(200, 299)], None)).is_err());
+        assert!(
+            ProbeReply::Connected
+                .check(&http(&[(200, 299)], None))
+                .is_err()
+        );
     }
 }

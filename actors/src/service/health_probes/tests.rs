@@ -22,7 +22,12 @@ fn probe(health: &mut EndpointHealth, passed: bool) -> Option<HealthChange> {
     let now = health.deadline().expect("there is always a next probe");
     health.expire(now);
     let probe = health.take_due_probe().expect("it is due");
-    health.observe(probe.number, passed.then_some(()).ok_or(ProbeError::Timeout), EVEN, now)
+    health.observe(
+        probe.number,
+        passed.then_some(()).ok_or(ProbeError::Timeout),
+        EVEN,
+        now,
+    )
 }
 
 /// `.` is a probe that passes and `x` one that fails. Expected is the verdict after each: `+` for healthy, `-` for
@@ -97,7 +102,10 @@ fn more_nodes_probe_less_often_unless_a_probe_contradicts_the_verdict() {
     assert_eq!(wait(&mut health, true), 15);
     health.set_nodes(500);
     assert_eq!(wait(&mut health, true), 50);
-    assert_eq!([false, false, false, false, true, true, true].map(|passed| wait(&mut health, passed)), [5, 5, 50, 50, 5, 50, 50]);
+    assert_eq!(
+        [false, false, false, false, true, true, true].map(|passed| wait(&mut health, passed)),
+        [5, 5, 50, 50, 5, 50, 50]
+    );
     health.set_nodes(0);
     assert_eq!(wait(&mut health, true), 5);
 }
@@ -112,7 +120,10 @@ fn a_probe_is_sent_once_and_its_outcome_counts_once() {
     assert_eq!(health.take_due_probe(), None);
     health.observe(first.number, Err(ProbeError::Timeout), EVEN, start);
     for _ in 0..5 {
-        assert_eq!(health.observe(first.number, Err(ProbeError::Timeout), EVEN, start), None);
+        assert_eq!(
+            health.observe(first.number, Err(ProbeError::Timeout), EVEN, start),
+            None
+        );
     }
     assert_eq!(health.deadline(), Some(start + Duration::from_secs(5)));
 }
@@ -120,17 +131,35 @@ fn a_probe_is_sent_once_and_its_outcome_counts_once() {
 #[test]
 fn a_lost_probe_does_not_count() {
     let start = epoch();
-    let mut health = EndpointHealth::new(HealthPolicy { unhealthy: 1, ..policy() }, true, 0, start);
+    let mut health = EndpointHealth::new(
+        HealthPolicy {
+            unhealthy: 1,
+            ..policy()
+        },
+        true,
+        0,
+        start,
+    );
     health.expire(start);
     let lost = health.take_due_probe().expect("it is due");
     let later = start + Duration::from_secs(30);
     health.expire(later);
     let again = health.take_due_probe().expect("it is sent again");
     assert!(health.is_healthy());
-    assert_eq!(health.observe(lost.number, Err(ProbeError::Timeout), EVEN, later), None, "outcomes of earlier probes are ignored");
-    assert_eq!(health.observe(again.number, Err(ProbeError::Timeout), EVEN, later), Some(HealthChange::BecameUnhealthy));
     assert_eq!(
-        (health.since(), health.last_error(later).map(|error| error.what.to_string())),
+        health.observe(lost.number, Err(ProbeError::Timeout), EVEN, later),
+        None,
+        "outcomes of earlier probes are ignored"
+    );
+    assert_eq!(
+        health.observe(again.number, Err(ProbeError::Timeout), EVEN, later),
+        Some(HealthChange::BecameUnhealthy)
+    );
+    assert_eq!(
+        (
+            health.since(),
+            health.last_error(later).map(|error| error.what.to_string())
+        ),
         (later, Some("not answered in time".into()))
     );
 }
@@ -140,14 +169,24 @@ fn a_new_policy_keeps_the_verdict() {
     let start = epoch();
     let mut health = EndpointHealth::new(policy(), false, EVEN, start);
     probe(&mut health, true);
-    health.reconfigure(HealthPolicy { healthy: 1, ..policy() }, 0, start);
+    health.reconfigure(
+        HealthPolicy {
+            healthy: 1,
+            ..policy()
+        },
+        0,
+        start,
+    );
     assert!(!health.is_healthy());
     assert_eq!(probe(&mut health, true), Some(HealthChange::BecameHealthy));
 }
 
 proptest! {
     #[test]
-    fn intervals_stay_within_their_jitter(chances in prop::collection::vec(any::<u64>(), 1..40), nodes in 0..20u32) {
+    fn intervals_stay_within_their_jitter(
+        chances in prop::collection::vec(any::<u64>(), 1..40),
+        nodes in 0..20u32,
+    ) {
         let mut health = EndpointHealth::new(policy(), true, chances[0], epoch());
         health.set_nodes(nodes);
         let stretched = 5.0 * f64::from(nodes.clamp(1, 10));
@@ -162,7 +201,9 @@ proptest! {
     }
 
     #[test]
-    fn a_verdict_changes_only_after_enough_contradicting_probes_in_a_row(outcomes in prop::collection::vec(any::<bool>(), 1..200)) {
+    fn a_verdict_changes_only_after_enough_contradicting_probes_in_a_row(
+        outcomes in prop::collection::vec(any::<bool>(), 1..200),
+    ) {
         let mut health = EndpointHealth::new(policy(), true, EVEN, epoch());
         let mut run = 0;
         for passed in outcomes {
@@ -170,7 +211,9 @@ proptest! {
             run = if passed == before { 0 } else { run + 1 };
             let enough = run >= if before { 3 } else { needed };
             prop_assert_eq!(probe(&mut health, passed).is_some(), enough);
-            if enough { run = 0 }
+            if enough {
+                run = 0
+            }
         }
     }
 }

@@ -18,14 +18,25 @@ impl OutlierFixture {
         let start = epoch();
         let shared = Arc::new(Breaker::new(&breaker(), Some(policy)));
         shared.set_endpoints(endpoints, Ratio(0.0));
-        let loads: Vec<_> = (0..endpoints).map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&shared), start))).collect();
+        let loads: Vec<_> = (0..endpoints)
+            .map(|_| Arc::new(EndpointState::with_breaker(Arc::clone(&shared), start)))
+            .collect();
         let mut detector = OutlierDetector::new(Some(policy), Arc::clone(&shared), start);
         detector.set_endpoints(Self::named(&loads), start);
-        Self { detector, loads, breaker: shared, start }
+        Self {
+            detector,
+            loads,
+            breaker: shared,
+            start,
+        }
     }
 
     fn named(loads: &[Arc<EndpointState>]) -> Vec<(Arc<str>, Arc<EndpointState>)> {
-        loads.iter().enumerate().map(|(at, load)| (Arc::from(format!("e{at}")), Arc::clone(load))).collect()
+        loads
+            .iter()
+            .enumerate()
+            .map(|(at, load)| (Arc::from(format!("e{at}")), Arc::clone(load)))
+            .collect()
     }
 
     fn at(&self, seconds: u64) -> Instant {
@@ -37,17 +48,26 @@ impl OutlierFixture {
         for request in 0..requests {
             let fails = u64::from(request + 1) * u64::from(failures) / u64::from(requests)
                 > u64::from(request) * u64::from(failures) / u64::from(requests);
-            self.loads[endpoint].force_admit(now).record_response(if fails { 500 } else { 200 }, now);
+            self.loads[endpoint]
+                .force_admit(now)
+                .record_response(if fails { 500 } else { 200 }, now);
         }
     }
 
     fn out(&self, now: Instant) -> Vec<usize> {
-        (0..self.loads.len()).filter(|at| self.loads[*at].verdict(now) == EndpointVerdict::Ejected).collect()
+        (0..self.loads.len())
+            .filter(|at| self.loads[*at].verdict(now) == EndpointVerdict::Ejected)
+            .collect()
     }
 }
 
 fn statistical() -> OutlierPolicy {
-    OutlierPolicy { consecutive_5xx: 0, consecutive_gateway_failure: 0, consecutive_local_origin_failure: 0, ..outlier() }
+    OutlierPolicy {
+        consecutive_5xx: 0,
+        consecutive_gateway_failure: 0,
+        consecutive_local_origin_failure: 0,
+        ..outlier()
+    }
 }
 
 /// `failures` among a hundred requests of each endpoint. Expected are the endpoints ejected at the end of the interval.
@@ -57,7 +77,11 @@ fn check(policy: &OutlierPolicy, failures: &[u32], expected: &[usize]) {
     for (at, failures) in failures.iter().enumerate() {
         service.send(at, 100, *failures, service.at(1));
     }
-    assert_eq!(service.detector.expire(0, service.at(9)), 0, "the interval is not over");
+    assert_eq!(
+        service.detector.expire(0, service.at(9)),
+        0,
+        "the interval is not over"
+    );
     assert_eq!(service.detector.deadline(), Some(service.at(10)));
     assert_eq!(service.detector.expire(0, service.at(10)), expected.len());
     assert_eq!(service.out(service.at(10)), expected, "{failures:?}");
@@ -68,8 +92,22 @@ fn an_endpoint_far_below_the_mean_is_ejected() {
     check(&statistical(), &[0, 0, 0, 0, 0, 60, 0, 0], &[5]);
     check(&statistical(), &[20, 22, 18, 20, 21, 80, 20, 20], &[5]);
     check(&statistical(), &[50, 50, 50, 50, 50, 50], &[]);
-    check(&OutlierPolicy { success_rate_stdev_factor: 0, ..statistical() }, &[0, 0, 0, 0, 0, 60, 0, 0], &[]);
-    check(&OutlierPolicy { success_rate_stdev_factor: 1_000, ..statistical() }, &[0, 0, 0, 45, 50], &[3, 4]);
+    check(
+        &OutlierPolicy {
+            success_rate_stdev_factor: 0,
+            ..statistical()
+        },
+        &[0, 0, 0, 0, 0, 60, 0, 0],
+        &[],
+    );
+    check(
+        &OutlierPolicy {
+            success_rate_stdev_factor: 1_000,
+            ..statistical()
+        },
+        &[0, 0, 0, 45, 50],
+        &[3, 4],
+    );
 }
 
 #[test]
@@ -82,12 +120,23 @@ fn an_endpoint_slightly_below_the_mean_is_no_outlier() {
 #[test]
 fn too_few_requests_or_endpoints_decide_nothing() {
     check(&statistical(), &[0, 0, 0, 60], &[]);
-    check(&OutlierPolicy { success_rate_request_volume: 101, ..statistical() }, &[0, 0, 0, 0, 0, 60, 0, 0], &[]);
+    check(
+        &OutlierPolicy {
+            success_rate_request_volume: 101,
+            ..statistical()
+        },
+        &[0, 0, 0, 0, 0, 60, 0, 0],
+        &[],
+    );
 }
 
 #[test]
 fn a_large_share_of_failures_ejects_if_configured() {
-    let policy = OutlierPolicy { failure_percentage_threshold: Some(Ratio(0.85)), success_rate_stdev_factor: 0, ..statistical() };
+    let policy = OutlierPolicy {
+        failure_percentage_threshold: Some(Ratio(0.85)),
+        success_rate_stdev_factor: 0,
+        ..statistical()
+    };
     check(&policy, &[84, 85, 100, 0, 0, 0], &[1, 2]);
     check(&policy, &[84, 85, 100, 0], &[]);
 }
@@ -115,7 +164,13 @@ fn an_interval_counts_only_its_own_requests() {
         service.send(at, 100, if at == 0 { 60 } else { 0 }, service.at(11));
     }
     service.detector.expire(0, service.at(20));
-    assert_eq!((service.out(service.at(20)), service.loads[0].verdict_reason()), (vec![0], Some(VerdictReason::SuccessRate)));
+    assert_eq!(
+        (
+            service.out(service.at(20)),
+            service.loads[0].verdict_reason()
+        ),
+        (vec![0], Some(VerdictReason::SuccessRate))
+    );
 }
 
 #[test]
@@ -123,10 +178,21 @@ fn ejected_endpoints_are_not_compared() {
     let mut service = OutlierFixture::new(&statistical(), 9);
     service.loads[0].eject(VerdictReason::SuccessRate, 0, service.at(1));
     for at in 0..9 {
-        service.send(at, 100, [100, 40].get(at).copied().unwrap_or(0), service.at(1));
+        service.send(
+            at,
+            100,
+            [100, 40].get(at).copied().unwrap_or(0),
+            service.at(1),
+        );
     }
     service.detector.expire(0, service.at(10));
-    assert_eq!((service.loads[1].verdict_reason(), service.breaker.endpoints_out()), (Some(VerdictReason::SuccessRate), 2));
+    assert_eq!(
+        (
+            service.loads[1].verdict_reason(),
+            service.breaker.endpoints_out()
+        ),
+        (Some(VerdictReason::SuccessRate), 2)
+    );
 }
 
 #[test]
@@ -142,25 +208,55 @@ fn passed_probes_end_an_ejection_and_a_test_follows() {
         let now = service.at(seconds);
         service.detector.record_probe("e0", passed, 2, now)
     };
-    assert_eq!([(true, 1), (false, 2), (true, 3)].map(|(passed, at)| probed(&mut service, passed, at)), [false; 3]);
+    assert_eq!(
+        [(true, 1), (false, 2), (true, 3)].map(|(passed, at)| probed(&mut service, passed, at)),
+        [false; 3]
+    );
     assert!(probed(&mut service, true, 4));
-    assert_eq!(service.loads[0].verdict(service.at(4)), EndpointVerdict::HalfOpen);
+    assert_eq!(
+        service.loads[0].verdict(service.at(4)),
+        EndpointVerdict::HalfOpen
+    );
     // Its test fails. After the second ejection in a row twice as many probes have to pass.
-    service.loads[0].admit(service.at(4)).expect("it is half-open").record_response(500, service.at(4));
-    assert_eq!([5, 6, 7].map(|at| probed(&mut service, true, at)), [false; 3]);
+    service.loads[0]
+        .admit(service.at(4))
+        .expect("it is half-open")
+        .record_response(500, service.at(4));
+    assert_eq!(
+        [5, 6, 7].map(|at| probed(&mut service, true, at)),
+        [false; 3]
+    );
     assert!(probed(&mut service, true, 8));
-    assert!(!service.detector.record_probe("e1", true, 1, service.at(8)), "the endpoint is not ejected");
-    assert!(!service.detector.record_probe("unknown", true, 1, service.at(8)));
+    assert!(
+        !service.detector.record_probe("e1", true, 1, service.at(8)),
+        "the endpoint is not ejected"
+    );
+    assert!(
+        !service
+            .detector
+            .record_probe("unknown", true, 1, service.at(8))
+    );
 }
 
 #[test]
 fn probes_end_no_ejection_if_the_policy_forbids_it() {
-    let mut service = OutlierFixture::new(&OutlierPolicy { successful_active_health_check_uneject_host: false, ..outlier() }, 6);
+    let mut service = OutlierFixture::new(
+        &OutlierPolicy {
+            successful_active_health_check_uneject_host: false,
+            ..outlier()
+        },
+        6,
+    );
     for _ in 0..5 {
-        service.loads[0].force_admit(service.at(0)).record_response(500, service.at(0));
+        service.loads[0]
+            .force_admit(service.at(0))
+            .record_response(500, service.at(0));
     }
     assert!(!service.detector.record_probe("e0", true, 1, service.at(1)));
-    assert_eq!(service.loads[0].verdict(service.at(1)), EndpointVerdict::Ejected);
+    assert_eq!(
+        service.loads[0].verdict(service.at(1)),
+        EndpointVerdict::Ejected
+    );
 }
 
 #[test]
@@ -178,14 +274,24 @@ fn the_maximum_holds_when_endpoints_are_removed() {
     service.breaker.set_endpoints(4, Ratio(0.0));
     let (now, left) = (service.at(3), OutlierFixture::named(&service.loads[..4]));
     service.detector.set_endpoints(left, now);
-    assert_eq!(service.out(now), [1, 2], "the one whose ejection would end first is restored");
+    assert_eq!(
+        service.out(now),
+        [1, 2],
+        "the one whose ejection would end first is restored"
+    );
 }
 
 #[test]
 fn nothing_is_compared_without_a_policy() {
     let start = epoch();
     let mut detector = OutlierDetector::new(None, Arc::new(Breaker::unlimited()), start);
-    assert_eq!((detector.deadline(), detector.expire(0, start + Duration::from_secs(100))), (None, 0));
+    assert_eq!(
+        (
+            detector.deadline(),
+            detector.expire(0, start + Duration::from_secs(100))
+        ),
+        (None, 0)
+    );
 }
 
 proptest! {
@@ -195,7 +301,10 @@ proptest! {
         order in any::<prop::sample::Index>(),
         chance: u64,
     ) {
-        let policy = OutlierPolicy { failure_percentage_threshold: Some(Ratio(0.7)), ..statistical() };
+        let policy = OutlierPolicy {
+            failure_percentage_threshold: Some(Ratio(0.7)),
+            ..statistical()
+        };
         let ejected = |shift: usize, chance: u64| {
             let mut service = OutlierFixture::new(&policy, failures.len());
             let mut listed = OutlierFixture::named(&service.loads);

@@ -47,7 +47,10 @@ pub enum InvalidSlice {
 
 impl EndpointSlice {
     pub fn read(slice: &Value) -> Result<Self, InvalidSlice> {
-        let name: Arc<str> = slice["metadata"]["name"].as_str().ok_or(InvalidSlice::Unknown)?.into();
+        let name: Arc<str> = slice["metadata"]["name"]
+            .as_str()
+            .ok_or(InvalidSlice::Unknown)?
+            .into();
         let family = match slice["addressType"].as_str() {
             Some("IPv4") => SliceFamily::Ipv4,
             Some("IPv6") => SliceFamily::Ipv6,
@@ -55,14 +58,21 @@ impl EndpointSlice {
             _ => return Err(InvalidSlice::Unknown),
         };
         let port = |port: &Value| {
-            let number = port["port"].as_u64().and_then(|number| u16::try_from(number).ok()).filter(|number| *number > 0)?;
+            let number = port["port"]
+                .as_u64()
+                .and_then(|number| u16::try_from(number).ok())
+                .filter(|number| *number > 0)?;
             is_tcp(port).then(|| (port["name"].as_str().unwrap_or_default().into(), number))
         };
         Ok(Self {
             name,
             family,
             ports: entries(&slice["ports"]).iter().filter_map(port).collect(),
-            pods: entries(&slice["endpoints"]).iter().take(PODS_MAX).filter_map(|endpoint| SlicePod::read(endpoint, family)).collect(),
+            pods: entries(&slice["endpoints"])
+                .iter()
+                .take(PODS_MAX)
+                .filter_map(|endpoint| SlicePod::read(endpoint, family))
+                .collect(),
         })
     }
 
@@ -73,7 +83,10 @@ impl EndpointSlice {
             zone: pod.zone.clone(),
             is_ending: pod.is_ending,
         };
-        self.pods.iter().filter_map(move |pod| Some((pod, port?))).map(found)
+        self.pods
+            .iter()
+            .filter_map(move |pod| Some((pod, port?)))
+            .map(found)
     }
 }
 
@@ -89,17 +102,33 @@ impl SlicePod {
             return None;
         }
         // Several addresses would all lead to the same pod.
-        let ip: IpAddr = entries(&endpoint["addresses"]).first()?.as_str()?.parse().ok()?;
+        let ip: IpAddr = entries(&endpoint["addresses"])
+            .first()?
+            .as_str()?
+            .parse()
+            .ok()?;
         let is_usable = ip.is_ipv4() == (family == SliceFamily::Ipv4) && !ip.is_unspecified();
-        is_usable.then(|| Self { ip, zone: endpoint["zone"].as_str().filter(|zone| !zone.is_empty()).map(Arc::from), is_ending })
+        is_usable.then(|| Self {
+            ip,
+            zone: endpoint["zone"]
+                .as_str()
+                .filter(|zone| !zone.is_empty())
+                .map(Arc::from),
+            is_ending,
+        })
     }
 }
 
 impl fmt::Display for InvalidSlice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::HostNames(name) => write!(f, "the EndpointSlice {name} has host names instead of addresses"),
-            Self::Unknown => f.write_str("an EndpointSlice has no name, or addresses of an unknown type"),
+            Self::HostNames(name) => write!(
+                f,
+                "the EndpointSlice {name} has host names instead of addresses"
+            ),
+            Self::Unknown => {
+                f.write_str("an EndpointSlice has no name, or addresses of an unknown type")
+            }
         }
     }
 }

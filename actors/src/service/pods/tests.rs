@@ -36,9 +36,15 @@ fn written(name: &str, family: &str, ports: &str, pods: &str) -> Value {
 
 /// A Service with the ports 80 (`http`) and 9000 (`admin`).
 pub(crate) fn service() -> Value {
-    json!({ "spec": { "ports": [
-        { "name": "dns", "port": 80, "protocol": "UDP" }, { "name": "http", "port": 80, "protocol": "TCP" }, { "name": "admin", "port": 9000 }
-    ] } })
+    json!({
+        "spec": {
+            "ports": [
+                { "name": "dns", "port": 80, "protocol": "UDP" },
+                { "name": "http", "port": 80, "protocol": "TCP" },
+                { "name": "admin", "port": 9000 },
+            ],
+        },
+    })
 }
 
 pub(crate) fn pods(slices: impl IntoIterator<Item = EndpointSlice>) -> ServicePods {
@@ -63,39 +69,78 @@ const HTTP: KubernetesServicePort = KubernetesServicePort::Number(80);
 fn ready_pods_get_requests_and_those_that_end_only_if_there_is_no_other() {
     let check = |written: &str, expected: &str| {
         let pods = pods([slice("a", "IPv4", "http=8080", written)]);
-        assert_eq!(shown(&pods, &HTTP, AddressFamily::Auto), expected, "{written}");
+        assert_eq!(
+            shown(&pods, &HTTP, AddressFamily::Auto),
+            expected,
+            "{written}"
+        );
     };
-    check("10.0.0.2/ready 10.0.0.1/ready", "10.0.0.1:8080 10.0.0.2:8080");
+    check(
+        "10.0.0.2/ready 10.0.0.1/ready",
+        "10.0.0.1:8080 10.0.0.2:8080",
+    );
     check("10.0.0.1/silent", "10.0.0.1:8080");
-    check("10.0.0.1/ending 10.0.0.2/ready", "-10.0.0.1:8080 10.0.0.2:8080");
-    check("10.0.0.1/failing 10.0.0.2/starting 10.0.0.3/ready", "10.0.0.3:8080");
-    check("10.0.0.1/failing 10.0.0.2/starting", "no pod of the Service is ready");
+    check(
+        "10.0.0.1/ending 10.0.0.2/ready",
+        "-10.0.0.1:8080 10.0.0.2:8080",
+    );
+    check(
+        "10.0.0.1/failing 10.0.0.2/starting 10.0.0.3/ready",
+        "10.0.0.3:8080",
+    );
+    check(
+        "10.0.0.1/failing 10.0.0.2/starting",
+        "no pod of the Service is ready",
+    );
     check("", "no pod of the Service is ready");
-    check("0.0.0.0/ready fd00::1/ready x/ready", "no pod of the Service is ready");
+    check(
+        "0.0.0.0/ready fd00::1/ready x/ready",
+        "no pod of the Service is ready",
+    );
 }
 
 #[test]
 fn slices_are_joined_and_a_pod_in_two_of_them_counts_once() {
     let one = || slice("a", "IPv4", "http=8080", "10.0.0.1/ready 10.0.0.2/ready");
-    let joined = pods([one(), slice("b", "IPv4", "http=8081", "10.0.0.3/ready"), slice("c", "IPv4", "http=8080", "10.0.0.2/ending")]);
-    assert_eq!(shown(&joined, &HTTP, AddressFamily::Auto), "10.0.0.1:8080 -10.0.0.2:8080 10.0.0.3:8081");
+    let joined = pods([
+        one(),
+        slice("b", "IPv4", "http=8081", "10.0.0.3/ready"),
+        slice("c", "IPv4", "http=8080", "10.0.0.2/ending"),
+    ]);
+    assert_eq!(
+        shown(&joined, &HTTP, AddressFamily::Auto),
+        "10.0.0.1:8080 -10.0.0.2:8080 10.0.0.3:8081"
+    );
     let mut changed = joined;
     changed.set_slice(slice("a", "IPv4", "http=8080", "10.0.0.9/ready"));
     changed.remove_slice("c");
-    assert_eq!(shown(&changed, &HTTP, AddressFamily::Auto), "10.0.0.3:8081 10.0.0.9:8080");
+    assert_eq!(
+        shown(&changed, &HTTP, AddressFamily::Auto),
+        "10.0.0.3:8081 10.0.0.9:8080"
+    );
     changed.set_slices([]);
-    assert_eq!(shown(&changed, &HTTP, AddressFamily::Auto), "no pod of the Service is ready", "an empty list removes the endpoints");
+    assert_eq!(
+        shown(&changed, &HTTP, AddressFamily::Auto),
+        "no pod of the Service is ready",
+        "an empty list removes the endpoints"
+    );
 }
 
 #[test]
 fn one_ip_version_is_used_unless_both_are_wanted() {
-    let both = pods([slice("a", "IPv6", "http=8080", "fd00::1/ready"), slice("b", "IPv4", "http=8080", "10.0.0.1/ready")]);
+    let both = pods([
+        slice("a", "IPv6", "http=8080", "fd00::1/ready"),
+        slice("b", "IPv4", "http=8080", "10.0.0.1/ready"),
+    ]);
     let check = |family, expected: &str| assert_eq!(shown(&both, &HTTP, family), expected);
     check(AddressFamily::Auto, "10.0.0.1:8080");
     check(AddressFamily::Ipv4, "10.0.0.1:8080");
     check(AddressFamily::Ipv6, "[fd00::1]:8080");
     check(AddressFamily::Both, "10.0.0.1:8080 [fd00::1]:8080");
-    let six = pods([slice("a", "IPv6", "http=8080", "fd00::1/ready"), slice("b", "IPv4", "http=8080", "")]);
+    let six = pods([
+        slice("a", "IPv6", "http=8080", "fd00::1/ready"),
+        slice("b", "IPv4", "http=8080", ""),
+    ]);
     assert_eq!(shown(&six, &HTTP, AddressFamily::Auto), "[fd00::1]:8080");
     let names = EndpointSlice::read(&written("names", "FQDN", "http=8080", "pod.example/ready"));
     assert_eq!(names, Err(InvalidSlice::HostNames("names".into())));
@@ -105,12 +150,20 @@ fn one_ip_version_is_used_unless_both_are_wanted() {
 fn a_port_is_the_number_or_the_name_that_the_service_has_for_it() {
     let pods = pods([slice("a", "IPv4", "http=8080 admin=9", "10.0.0.1/ready")]);
     let named = |name: &str| KubernetesServicePort::Name(name.into());
-    let check = |port: KubernetesServicePort, expected: &str| assert_eq!(shown(&pods, &port, AddressFamily::Auto), expected);
+    let check = |port: KubernetesServicePort, expected: &str| {
+        assert_eq!(shown(&pods, &port, AddressFamily::Auto), expected)
+    };
     check(KubernetesServicePort::Number(80), "10.0.0.1:8080");
     check(KubernetesServicePort::Number(9000), "10.0.0.1:9");
     check(named("admin"), "10.0.0.1:9");
-    check(KubernetesServicePort::Number(8080), "the Service has no port 8080, but 80 (http), 9000 (admin)");
-    check(named("dns"), "the Service has no port dns, but 80 (http), 9000 (admin)");
+    check(
+        KubernetesServicePort::Number(8080),
+        "the Service has no port 8080, but 80 (http), 9000 (admin)",
+    );
+    check(
+        named("dns"),
+        "the Service has no port dns, but 80 (http), 9000 (admin)",
+    );
 }
 
 #[test]
@@ -122,7 +175,10 @@ fn the_service_is_read_again_when_its_slices_have_other_ports() {
     let mut gone = ServicePods::default();
     gone.set_service(None);
     assert!(!gone.is_service_outdated());
-    assert_eq!(shown(&gone, &HTTP, AddressFamily::Auto), "there is no such Service");
+    assert_eq!(
+        shown(&gone, &HTTP, AddressFamily::Auto),
+        "there is no such Service"
+    );
 }
 
 #[test]
@@ -137,9 +193,26 @@ fn trouble_changes_no_endpoint_and_keeps_its_beginning() {
 
 #[test]
 fn of_too_many_pods_those_in_use_stay() {
-    let many = |third: u8| (0..=255u8).map(|last| format!("10.0.{third}.{last}/ready")).collect::<Vec<_>>().join(" ");
-    let pods = pods([slice("a", "IPv4", "http=80", &many(1)), slice("b", "IPv4", "http=80", &many(2))]);
+    let many = |third: u8| {
+        (0..=255u8)
+            .map(|last| format!("10.0.{third}.{last}/ready"))
+            .collect::<Vec<_>>()
+            .join(" ")
+    };
+    let pods = pods([
+        slice("a", "IPv4", "http=80", &many(1)),
+        slice("b", "IPv4", "http=80", &many(2)),
+    ]);
     let last: SocketAddr = "10.0.2.255:80".parse().expect("an address");
-    let found = pods.find(&HTTP, AddressFamily::Auto, &HashSet::from([last])).expect("pods");
-    assert_eq!((found.pods.len(), found.all, found.pods.last().map(|pod| pod.address)), (ADDRESSES_MAX, 512, Some(last)));
+    let found = pods
+        .find(&HTTP, AddressFamily::Auto, &HashSet::from([last]))
+        .expect("pods");
+    assert_eq!(
+        (
+            found.pods.len(),
+            found.all,
+            found.pods.last().map(|pod| pod.address)
+        ),
+        (ADDRESSES_MAX, 512, Some(last))
+    );
 }

@@ -10,20 +10,44 @@ pub(super) type Unit = Vec<Arc<Head>>;
 /// Groups document revisions into units that are served whole. Returns the units that may be served, the earliest first, and those that
 /// would leave a change set served in part, each with the reason. `heads` has at most one change for each document, and `sets` has all sets
 /// that these name.
-pub(super) fn of(heads: Vec<Arc<Head>>, sets: &BTreeMap<BlobId, ChangeSet>, list: &DocumentList) -> (Vec<Unit>, Vec<(Unit, String)>) {
-    let positions: BTreeMap<&str, usize> = heads.iter().enumerate().map(|(at, head)| (&*head.revision.document, at)).collect();
+pub(super) fn of(
+    heads: Vec<Arc<Head>>,
+    sets: &BTreeMap<BlobId, ChangeSet>,
+    list: &DocumentList,
+) -> (Vec<Unit>, Vec<(Unit, String)>) {
+    let positions: BTreeMap<&str, usize> = heads
+        .iter()
+        .enumerate()
+        .map(|(at, head)| (&*head.revision.document, at))
+        .collect();
     // For each head, the number of its unit.
     let mut numbers: Vec<usize> = (0..heads.len()).collect();
-    let mut reasons: Vec<Option<String>> = heads.iter().map(|head| breaks_served_set(head, list)).collect();
+    let mut reasons: Vec<Option<String>> = heads
+        .iter()
+        .map(|head| breaks_served_set(head, list))
+        .collect();
     for (id, set) in sets {
-        let Some(first) = heads.iter().position(|head| head.revision.set == Some(*id)) else { continue };
+        let Some(first) = heads.iter().position(|head| head.revision.set == Some(*id)) else {
+            continue;
+        };
         let mut joined = vec![false; heads.len()];
         for (document, content) in &set.documents {
-            let is_served = list.version(document).is_some_and(|it| it.set == Some(*id) || it.content == *content);
+            let is_served = list
+                .version(document)
+                .is_some_and(|it| it.set == Some(*id) || it.content == *content);
             match positions.get(&**document) {
-                Some(at) if set.is_followed_by(&heads[*at]) || heads[*at].revision.content == *content => joined[numbers[*at]] = true,
+                Some(at)
+                    if set.is_followed_by(&heads[*at])
+                        || heads[*at].revision.content == *content =>
+                {
+                    joined[numbers[*at]] = true
+                }
                 None if is_served => {}
-                _ => reasons[first] = Some(format!("it is one change with `{document}`, which was changed by another")),
+                _ => {
+                    reasons[first] = Some(format!(
+                        "it is one change with `{document}`, which was changed by another"
+                    ))
+                }
             }
         }
         let number = numbers[first];
@@ -47,7 +71,11 @@ pub(super) fn of(heads: Vec<Arc<Head>>, sets: &BTreeMap<BlobId, ChangeSet>, list
             None => waiting.push(unit),
         }
     }
-    waiting.sort_by(|a, b| a.last().map(|head| head.order()).cmp(&b.last().map(|head| head.order())));
+    waiting.sort_by(|a, b| {
+        a.last()
+            .map(|head| head.order())
+            .cmp(&b.last().map(|head| head.order()))
+    });
     (waiting, refused)
 }
 
@@ -55,7 +83,19 @@ pub(super) fn of(heads: Vec<Arc<Head>>, sets: &BTreeMap<BlobId, ChangeSet>, list
 /// served revision of such a change, and its author did not know that revision.
 fn breaks_served_set(head: &Head, list: &DocumentList) -> Option<String> {
     let revision = &head.revision;
-    let served = list.version(&revision.document).filter(|served| served.set.is_some() && served.content != revision.content)?;
-    let knew = revision.node == served.node || revision.knew.get(&served.node).is_some_and(|known| *known >= served.stamp);
-    (!knew).then(|| format!("`{}` is served as {}, which is one change with other documents", revision.document, served.revision.short()))
+    let served = list
+        .version(&revision.document)
+        .filter(|served| served.set.is_some() && served.content != revision.content)?;
+    let knew = revision.node == served.node
+        || revision
+            .knew
+            .get(&served.node)
+            .is_some_and(|known| *known >= served.stamp);
+    (!knew).then(|| {
+        format!(
+            "`{}` is served as {}, which is one change with other documents",
+            revision.document,
+            served.revision.short()
+        )
+    })
 }

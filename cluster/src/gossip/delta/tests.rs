@@ -2,7 +2,11 @@ use super::{super::chitchat_format::put_id, *};
 use proptest::prelude::*;
 
 fn id(name: &str) -> IncarnationId {
-    IncarnationId { name: name.into(), incarnation: 7, address: ([10, 0, 0, 1], 7400).into() }
+    IncarnationId {
+        name: name.into(),
+        incarnation: 7,
+        address: ([10, 0, 0, 1], 7400).into(),
+    }
 }
 
 /// The operations that a member's chitchat would write, one for each word: `@name` a member, `key=value#version` a
@@ -47,7 +51,12 @@ fn compressed(raw: &[u8]) -> Vec<u8> {
 fn check(words: &str, left: Option<&str>, left_out: u64) {
     for blocks in [compressed(&raw(words)), pack(&raw(words))] {
         let validated = validate(&blocks, |id| &*id.name != "me");
-        let expected = left.map(|left| ValidatedDelta { blocks: pack(&raw(left)), left_out }).ok_or(MalformedDelta);
+        let expected = left
+            .map(|left| ValidatedDelta {
+                blocks: pack(&raw(left)),
+                left_out,
+            })
+            .ok_or(MalformedDelta);
         assert_eq!(validated, expected, "{words}");
     }
 }
@@ -68,7 +77,11 @@ fn a_change_that_would_break_chitchat_or_that_is_too_long_is_left_out() {
     check("@a f=x#1 ä=x#2 s=j#3", Some("@a f=x#1 s=j#3"), 1);
     check("@a =x#1 s=j#3", Some("@a s=j#3"), 1);
     check("@a k=ü#1 s=j#3", Some("@a s=j#3"), 1);
-    let long = format!("@a {}=x#1 s={}#2 l=0#3", "k".repeat(KEY_MAX + 1), "v".repeat(VALUE_MAX + 1));
+    let long = format!(
+        "@a {}=x#1 s={}#2 l=0#3",
+        "k".repeat(KEY_MAX + 1),
+        "v".repeat(VALUE_MAX + 1)
+    );
     check(&long, Some("@a l=0#3"), 2);
     let longest = format!("@a {}={}#1", "k".repeat(KEY_MAX), "v".repeat(VALUE_MAX));
     check(&longest, Some(&longest), 0);
@@ -85,10 +98,17 @@ fn there_are_no_more_blocks_than_chitchat_would_write() {
     let cut = |block: &[u8], blocks: usize| [&block.repeat(blocks)[..], &[END]].concat();
     for nothing in [&[COMPRESSED, 0, 0][..], &[PLAIN, 0, 0]] {
         assert!(validate(&cut(nothing, BLOCKS_MAX), |_| true).is_ok());
-        assert_eq!(validate(&cut(nothing, BLOCKS_MAX + 1), |_| true), Err(MalformedDelta));
+        assert_eq!(
+            validate(&cut(nothing, BLOCKS_MAX + 1), |_| true),
+            Err(MalformedDelta)
+        );
     }
     // Blocks contain 16 KiB each, so the largest accepted delta stays within the number of blocks.
-    let change = raw(&format!("{}={}#1", "k".repeat(KEY_MAX), "v".repeat(VALUE_MAX)));
+    let change = raw(&format!(
+        "{}={}#1",
+        "k".repeat(KEY_MAX),
+        "v".repeat(VALUE_MAX)
+    ));
     assert!(16_384 * (BLOCKS_MAX - 1) > RAW_MAX + change.len());
 }
 
@@ -139,24 +159,54 @@ fn a_delta_that_is_too_long_is_read_up_to_the_bound() {
 
 #[test]
 fn malformed_blocks_are_rejected() {
-    for blocks in [&b""[..], &[1], &[3, 0, 0, 0], &[2, 5, 0, 1, 0], &[1, 4, 0, 1, 2, 3, 4, 0], &[0, 0], &[2, 1, 0, 9, 0]] {
-        assert_eq!(validate(blocks, |_| true), Err(MalformedDelta), "{blocks:?}");
+    for blocks in [
+        &b""[..],
+        &[1],
+        &[3, 0, 0, 0],
+        &[2, 5, 0, 1, 0],
+        &[1, 4, 0, 1, 2, 3, 4, 0],
+        &[0, 0],
+        &[2, 1, 0, 9, 0],
+    ] {
+        assert_eq!(
+            validate(blocks, |_| true),
+            Err(MalformedDelta),
+            "{blocks:?}"
+        );
     }
-    assert_eq!(validate(EMPTY_DELTA, |_| true), Ok(ValidatedDelta { blocks: EMPTY_DELTA.to_vec(), left_out: 0 }));
+    assert_eq!(
+        validate(EMPTY_DELTA, |_| true),
+        Ok(ValidatedDelta {
+            blocks: EMPTY_DELTA.to_vec(),
+            left_out: 0
+        })
+    );
 }
 
 proptest! {
     #[test]
-    fn validation_never_panics_and_its_result_is_valid(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn validation_never_panics_and_its_result_is_valid(
+        bytes in proptest::collection::vec(any::<u8>(), 0..200),
+    ) {
         for blocks in [bytes.clone(), pack(&bytes), compressed(&bytes)] {
             if let Ok(validated) = validate(&blocks, |_| true) {
-                prop_assert_eq!(validate(&validated.blocks, |_| true), Ok(ValidatedDelta { left_out: 0, ..validated }));
+                prop_assert_eq!(
+                    validate(&validated.blocks, |_| true),
+                    Ok(ValidatedDelta {
+                        left_out: 0,
+                        ..validated
+                    })
+                );
             }
         }
     }
 
     #[test]
-    fn a_cut_or_changed_delta_never_panics(cut in 0usize..400, at in 0usize..400, to in any::<u8>()) {
+    fn a_cut_or_changed_delta_never_panics(
+        cut in 0usize..400,
+        at in 0usize..400,
+        to in any::<u8>(),
+    ) {
         let mut blocks = pack(&raw("@a f=eu#1 s=j#2 m/b=xyz#3 @b #9 @c f=us#1 s=s#7"));
         let at = at % blocks.len();
         blocks[at] = to;

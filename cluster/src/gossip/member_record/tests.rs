@@ -4,7 +4,13 @@ use proptest::prelude::*;
 /// Builds a member record from the words of `text`: incarnation, version, heartbeat, `a` (alive) or `g` (gone), and the state.
 fn record(text: &str) -> MemberRecord {
     let mut words = text.split(' ');
-    let mut number = || words.next().expect("a case has five words").parse().expect("the first three are numbers");
+    let mut number = || {
+        words
+            .next()
+            .expect("a case has five words")
+            .parse()
+            .expect("the first three are numbers")
+    };
     let (incarnation, version, heartbeat) = (number(), number(), number());
     let gone = words.next() == Some("g");
     let info = MemberInfo {
@@ -19,7 +25,13 @@ fn record(text: &str) -> MemberRecord {
         forget_after: REMEMBERED_FOR,
         health: BTreeMap::new(),
     };
-    MemberRecord { incarnation, version, heartbeat, gone, info: Arc::new(info) }
+    MemberRecord {
+        incarnation,
+        version,
+        heartbeat,
+        gone,
+        info: Arc::new(info),
+    }
 }
 
 fn check(one: &str, other: &str, merged: &str) {
@@ -54,7 +66,10 @@ fn a_heartbeat_or_a_load_alone_is_not_worth_a_message() {
     assert!(known.covers(&later));
     assert!(!known.covers(&record("1 6 200 a d")));
     assert!(!known.covers(&record("1 5 200 g s")));
-    assert!(known.covers(&record("1 5 99 g s")), "what is known is newer");
+    assert!(
+        known.covers(&record("1 5 99 g s")),
+        "what is known is newer"
+    );
     assert!(!known.covers(&record("2 1 1 a s")));
 }
 
@@ -71,7 +86,14 @@ fn empty_and_invalid_texts_are_published_in_a_valid_form() {
     let info = Arc::make_mut(&mut odd.info);
     (info.zone, info.build, info.configuration) = ("".into(), "a b\nc".into(), "".into());
     let read = MemberRecord::read(&odd.text()).expect("it is made fit");
-    assert_eq!((&*read.info.zone, &*read.info.build, &*read.info.configuration), ("", "a_b_c", ""));
+    assert_eq!(
+        (
+            &*read.info.zone,
+            &*read.info.build,
+            &*read.info.configuration
+        ),
+        ("", "a_b_c", "")
+    );
 }
 
 #[test]
@@ -101,10 +123,16 @@ fn malformed_records_are_rejected() {
 
 proptest! {
     #[test]
-    fn merging_does_not_depend_on_the_order(records in proptest::collection::vec((1u64..3, 1u64..4, 1u64..4, any::<bool>()), 1..6)) {
+    fn merging_does_not_depend_on_the_order(
+        records in proptest::collection::vec((1u64..3, 1u64..4, 1u64..4, any::<bool>()), 1..6),
+    ) {
         // Within one incarnation, all records of the same version have the same member info.
         let of = |(incarnation, version, heartbeat, gone): (u64, u64, u64, bool)| {
-            record(&format!("{incarnation} {version} {heartbeat} {} {}", if gone { 'g' } else { 'a' }, ["j", "s", "d"][version as usize - 1]))
+            record(&format!(
+                "{incarnation} {version} {heartbeat} {} {}",
+                if gone { 'g' } else { 'a' },
+                ["j", "s", "d"][version as usize - 1]
+            ))
         };
         let merge = |records: &mut dyn Iterator<Item = MemberRecord>| {
             let first = records.next().expect("there is one");

@@ -30,7 +30,11 @@ fn a_member_exists_once_its_region_and_state_are_published() {
         (&["f=eu z1 1-2 0.1.0 more", "s=s"], false),
         (&["f=eu z1 1-2 0.1.0", "s=serving"], false),
     ] {
-        assert_eq!(published(words).member_info(here()).is_some(), there, "{words:?}");
+        assert_eq!(
+            published(words).member_info(here()).is_some(),
+            there,
+            "{words:?}"
+        );
     }
 }
 
@@ -46,19 +50,37 @@ fn published_text_is_parsed_to_the_same_value() {
         configuration: "c0ffee".into(),
         load: 42,
         forget_after: REMEMBERED_FOR,
-        health: BTreeMap::from([("shop".into(), ServiceHealth { usable: 2, total: 3 })]),
+        health: BTreeMap::from([(
+            "shop".into(),
+            ServiceHealth {
+                usable: 2,
+                total: 3,
+            },
+        )]),
     };
     let base = format!("f={}", StaticInfo::text(&info));
     let words = [&base[..], "s=d", "c=c0ffee", "l=42", "h/shop=2/3"];
     assert_eq!(published(&words).member_info(here()), Some(info));
-    let note = RegionNote { representatives: ["a".into(), "b".into()].into(), heard_regions: BTreeSet::new() };
+    let note = RegionNote {
+        representatives: ["a".into(), "b".into()].into(),
+        heard_regions: BTreeSet::new(),
+    };
     assert_eq!(RegionNote::read(&note.text()), Some(note));
 }
 
 #[test]
 fn an_invalid_key_does_not_affect_the_others() {
-    let published =
-        published(&["f=eu z1 1-2 0.1.0", "s=s", "l=101", "h/shop=3/2", "h/cart=1/2", "m/x=nonsense", "v=nonsense", "q/us=1/2", "x/a=-1"]);
+    let published = published(&[
+        "f=eu z1 1-2 0.1.0",
+        "s=s",
+        "l=101",
+        "h/shop=3/2",
+        "h/cart=1/2",
+        "m/x=nonsense",
+        "v=nonsense",
+        "q/us=1/2",
+        "x/a=-1",
+    ]);
     assert!(published.member_info(here()).is_some());
     assert_eq!(published.health.len(), 1);
     assert_eq!(published.unreadable, 6);
@@ -72,8 +94,24 @@ fn unknown_keys_are_ignored() {
 
 #[test]
 fn deleted_keys_have_no_value() {
-    let published = published(&["h/shop=1/2", "h/shop!", "w=1", "w!", "x/a=5", "x/a!", "h/cart=1/2", "h/cart=nonsense"]);
-    assert_eq!((published.health.len(), published.forgotten.len(), published.is_representative), (0, 0, false));
+    let published = published(&[
+        "h/shop=1/2",
+        "h/shop!",
+        "w=1",
+        "w!",
+        "x/a=5",
+        "x/a!",
+        "h/cart=1/2",
+        "h/cart=nonsense",
+    ]);
+    assert_eq!(
+        (
+            published.health.len(),
+            published.forgotten.len(),
+            published.is_representative
+        ),
+        (0, 0, false)
+    );
 }
 
 #[test]
@@ -85,21 +123,45 @@ fn no_list_grows_without_bound() {
         published.update(&format!("X/n{number}"), Some("1"));
         published.update(&format!("r/n{number}"), Some("- -"));
         published.update(&format!("q/n{number}/s"), Some("1/1"));
-        published.update(&format!("m/n{number}"), Some("a 5 64 a s 7 10.0.0.1:7400 1-2 eu z1 0.1.0 c0ffee"));
+        published.update(
+            &format!("m/n{number}"),
+            Some("a 5 64 a s 7 10.0.0.1:7400 1-2 eu z1 0.1.0 c0ffee"),
+        );
     }
     assert_eq!(published.health.len(), SERVICES_MAX);
-    assert_eq!((published.forgotten.len(), published.forgotten_regions.len()), (FORGOTTEN_MAX, FORGOTTEN_MAX));
-    assert_eq!((published.notes.len(), published.region_health.len()), (REGIONS_MAX, REGIONS_MAX));
+    assert_eq!(
+        (published.forgotten.len(), published.forgotten_regions.len()),
+        (FORGOTTEN_MAX, FORGOTTEN_MAX)
+    );
+    assert_eq!(
+        (published.notes.len(), published.region_health.len()),
+        (REGIONS_MAX, REGIONS_MAX)
+    );
     assert_eq!(published.records.len(), RECORDS_MAX);
     published.update("n", Some(&["a"; 10].join(",")));
     assert_eq!(published.heard_regions.len(), 1);
-    published.update("n", Some(&(0..100).map(|number| format!("r{number}")).collect::<Vec<_>>().join(",")));
-    assert_eq!(published.heard_regions.len(), 1, "a list that is too long is not read");
+    published.update(
+        "n",
+        Some(
+            &(0..100)
+                .map(|number| format!("r{number}"))
+                .collect::<Vec<_>>()
+                .join(","),
+        ),
+    );
+    assert_eq!(
+        published.heard_regions.len(),
+        1,
+        "a list that is too long is not read"
+    );
 }
 
 proptest! {
     #[test]
-    fn no_key_or_value_causes_a_panic(key in "[fsclvwne]|[hxXmrq]/[ -~]{0,20}", value in proptest::option::of("[ -~]{0,60}")) {
+    fn no_key_or_value_causes_a_panic(
+        key in "[fsclvwne]|[hxXmrq]/[ -~]{0,20}",
+        value in proptest::option::of("[ -~]{0,60}"),
+    ) {
         PublishedState::default().update(&key, value.as_deref());
     }
 }

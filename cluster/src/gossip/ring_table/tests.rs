@@ -1,7 +1,11 @@
 use super::*;
 
 fn id(incarnation: u64) -> IncarnationId {
-    IncarnationId { name: "a".into(), incarnation, address: ([10, 0, 0, 1], 7400).into() }
+    IncarnationId {
+        name: "a".into(),
+        incarnation,
+        address: ([10, 0, 0, 1], 7400).into(),
+    }
 }
 
 /// Updates a table with one member.
@@ -13,13 +17,26 @@ struct Scene {
 impl Scene {
     #[expect(clippy::disallowed_methods, reason = "any instant does")]
     fn new() -> Self {
-        Self { table: RingTable::default(), began: Instant::now() }
+        Self {
+            table: RingTable::default(),
+            began: Instant::now(),
+        }
     }
 
     fn look(&mut self, at: u64, live: bool, heartbeat: u64) -> bool {
         let now = self.began + Duration::from_millis(at);
         self.table.begin_update(now);
-        self.table.update(id(1), ChitchatStatus { live, heartbeat, version: 0, collected: 0 }, std::iter::empty(), now);
+        self.table.update(
+            id(1),
+            ChitchatStatus {
+                live,
+                heartbeat,
+                version: 0,
+                collected: 0,
+            },
+            std::iter::empty(),
+            now,
+        );
         self.table.finish_update();
         self.table.get(&id(1)).is_some_and(|status| status.live)
     }
@@ -68,15 +85,40 @@ fn only_changed_keys_are_read_unless_the_state_was_reset() {
     let mut table = RingTable::default();
     let now = Scene::new().began;
     let mut see = |version, collected, keys: &[(&str, Option<&str>, u64)]| {
-        table.update(id(1), ChitchatStatus { live: true, heartbeat: 1, version, collected }, keys.iter().copied(), now);
+        table.update(
+            id(1),
+            ChitchatStatus {
+                live: true,
+                heartbeat: 1,
+                version,
+                collected,
+            },
+            keys.iter().copied(),
+            now,
+        );
         table.finish_update();
         let published = &table.get(&id(1)).expect("it has been seen").published;
         (published.load, published.health.len(), table.take_changed())
     };
-    assert_eq!(see(2, 0, &[("l", Some("5"), 1), ("h/a", Some("1/1"), 2)]), (5, 1, true));
-    assert_eq!(see(2, 0, &[("l", Some("9"), 1)]), (5, 1, false), "no version, no news");
-    assert_eq!(see(3, 0, &[("l", Some("9"), 1), ("h/a", None, 3)]), (5, 0, true), "an old version is not read again");
-    assert_eq!(see(4, 3, &[("l", Some("7"), 4)]), (7, 0, true), "tombstones are gone, and with them what they stood for");
+    assert_eq!(
+        see(2, 0, &[("l", Some("5"), 1), ("h/a", Some("1/1"), 2)]),
+        (5, 1, true)
+    );
+    assert_eq!(
+        see(2, 0, &[("l", Some("9"), 1)]),
+        (5, 1, false),
+        "no version, no news"
+    );
+    assert_eq!(
+        see(3, 0, &[("l", Some("9"), 1), ("h/a", None, 3)]),
+        (5, 0, true),
+        "an old version is not read again"
+    );
+    assert_eq!(
+        see(4, 3, &[("l", Some("7"), 4)]),
+        (7, 0, true),
+        "tombstones are gone, and with them what they stood for"
+    );
     assert_eq!(see(1, 3, &[("h/b", Some("1/1"), 1)]), (0, 1, true));
 }
 
@@ -84,10 +126,29 @@ fn only_changed_keys_are_read_unless_the_state_was_reset() {
 fn an_incarnation_with_too_many_keys_is_marked() {
     let mut table = RingTable::default();
     let now = Scene::new().began;
-    let keys: Vec<String> = (0..KEYS_MAX + 1).map(|number| format!("z/{number}")).collect();
-    let keys = keys.iter().zip(1..).map(|(key, version)| (&**key, Some("x"), version));
-    table.update(id(1), ChitchatStatus { live: true, heartbeat: 1, version: KEYS_MAX as u64 + 1, collected: 0 }, keys, now);
-    assert!(table.get(&id(1)).is_some_and(|status| status.has_too_many_keys));
+    let keys: Vec<String> = (0..KEYS_MAX + 1)
+        .map(|number| format!("z/{number}"))
+        .collect();
+    let keys = keys
+        .iter()
+        .zip(1..)
+        .map(|(key, version)| (&**key, Some("x"), version));
+    table.update(
+        id(1),
+        ChitchatStatus {
+            live: true,
+            heartbeat: 1,
+            version: KEYS_MAX as u64 + 1,
+            collected: 0,
+        },
+        keys,
+        now,
+    );
+    assert!(
+        table
+            .get(&id(1))
+            .is_some_and(|status| status.has_too_many_keys)
+    );
 }
 
 #[test]
@@ -96,7 +157,17 @@ fn an_incarnation_is_superseded_by_a_newer_one_with_static_info() {
     let now = Scene::new().began;
     let mut see = |incarnation, keys: &[(&str, Option<&str>, u64)]| {
         let version = keys.len() as u64;
-        table.update(id(incarnation), ChitchatStatus { live: true, heartbeat: 1, version, collected: 0 }, keys.iter().copied(), now);
+        table.update(
+            id(incarnation),
+            ChitchatStatus {
+                live: true,
+                heartbeat: 1,
+                version,
+                collected: 0,
+            },
+            keys.iter().copied(),
+            now,
+        );
         table.is_superseded(&id(1))
     };
     assert!(!see(1, &[("f", Some("eu z 1-1 1"), 1)]));

@@ -25,13 +25,26 @@ const NAMED_AFTERWARDS: Duration = Duration::from_secs(15 * 60);
 pub(super) fn due(ours: &BTreeMap<Arc<str>, OwnRegionMember>, now: Instant) -> BTreeSet<Arc<str>> {
     let silent_since = |known: &OwnRegionMember| known.member.gone_since();
     let gone: Vec<Instant> = ours.values().filter_map(silent_since).collect();
-    let in_contact = ours.values().filter(|known| known.member.is_alive() && known.member.source == MemberSource::Direct).count();
+    let in_contact = ours
+        .values()
+        .filter(|known| known.member.is_alive() && known.member.source == MemberSource::Direct)
+        .count();
     let is_due = |known: &OwnRegionMember| {
-        let Some(since) = silent_since(known).filter(|since| now >= *since + known.member.info.forget_after) else { return false };
-        let together = gone.iter().filter(|other| since.max(**other).duration_since(since.min(**other)) < TOGETHER).count();
+        let Some(since) =
+            silent_since(known).filter(|since| now >= *since + known.member.info.forget_after)
+        else {
+            return false;
+        };
+        let together = gone
+            .iter()
+            .filter(|other| since.max(**other).duration_since(since.min(**other)) < TOGETHER)
+            .count();
         in_contact > together
     };
-    ours.iter().filter(|(_, known)| is_due(known)).map(|(name, _)| Arc::clone(name)).collect()
+    ours.iter()
+        .filter(|(_, known)| is_due(known))
+        .map(|(name, _)| Arc::clone(name))
+        .collect()
 }
 
 /// The members that were removed from the member list after being unresponsive for their `forget_after` time. They stay removed while peers
@@ -47,10 +60,13 @@ impl EarlyForgotten {
     /// Stops tracking members that were removed for being unresponsive, if they are alive again or gossip can no longer mention them.
     pub(super) fn update(&mut self, region: &RingTable, now: Instant) {
         let is_back = |name: &Arc<str>| region.incarnations_of(name).any(|(_, status)| status.live);
-        self.0.retain(|name, (_, at)| now < *at + NAMED_AFTERWARDS && !is_back(name));
+        self.0
+            .retain(|name, (_, at)| now < *at + NAMED_AFTERWARDS && !is_back(name));
     }
 
     pub(super) fn contains(&self, id: &IncarnationId) -> bool {
-        self.0.get(&id.name).is_some_and(|(incarnation, _)| id.incarnation <= *incarnation)
+        self.0
+            .get(&id.name)
+            .is_some_and(|(incarnation, _)| id.incarnation <= *incarnation)
     }
 }

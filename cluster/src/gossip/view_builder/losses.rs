@@ -22,11 +22,21 @@ pub(super) struct Losses {
 impl Losses {
     /// Takes the live members, this node included, each with the time of its last heartbeat, and the gone ones, each with the time at which
     /// it was declared gone.
-    pub(super) fn update(&mut self, alive: &BTreeMap<Arc<str>, Instant>, gone: &BTreeMap<Arc<str>, Instant>) {
+    pub(super) fn update(
+        &mut self,
+        alive: &BTreeMap<Arc<str>, Instant>,
+        gone: &BTreeMap<Arc<str>, Instant>,
+    ) {
         self.counted.retain(|name| gone.contains_key(name));
         let members = alive.len() + self.counted.len();
-        let heard_after = |lost: Instant| alive.values().filter(|heard| **heard >= lost + LATE_HEARTBEATS).count();
-        self.counted.retain(|name| 2 * heard_after(gone[name]) <= members);
+        let heard_after = |lost: Instant| {
+            alive
+                .values()
+                .filter(|heard| **heard >= lost + LATE_HEARTBEATS)
+                .count()
+        };
+        self.counted
+            .retain(|name| 2 * heard_after(gone[name]) <= members);
         self.counted.extend(alive.keys().cloned());
     }
 
@@ -54,18 +64,31 @@ mod tests {
             gone.extend(alive.keys().map(|name| (name.clone(), before)));
             let heard = |letter: char| {
                 let name: Arc<str> = letter.to_lowercase().to_string().into();
-                (name.clone(), if letter.is_lowercase() { now } else { alive[&name] })
+                (
+                    name.clone(),
+                    if letter.is_lowercase() {
+                        now
+                    } else {
+                        alive[&name]
+                    },
+                )
             };
             alive = step.chars().map(heard).collect();
             gone.retain(|name, _| !alive.contains_key(name));
             losses.update(&alive, &gone);
         }
-        gone.keys().filter(|name| losses.counts(name)).map(|name| &**name).collect()
+        gone.keys()
+            .filter(|name| losses.counts(name))
+            .map(|name| &**name)
+            .collect()
     }
 
     #[test]
     fn members_that_a_majority_has_lost_never_count_again() {
-        assert_eq!(counted_after(&["abcde", "abc", "abcfg", "abc", "abchi", "abc", "ab"]), "");
+        assert_eq!(
+            counted_after(&["abcde", "abc", "abcfg", "abc", "abchi", "abc", "ab"]),
+            ""
+        );
         assert_eq!(counted_after(&["abcde", "abc", "a"]), "bc");
     }
 

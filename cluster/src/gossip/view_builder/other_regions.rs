@@ -53,19 +53,43 @@ impl OtherRegions {
         let passes_on = builder.world_id.is_some();
         let own = &builder.info.region;
         // A replaced representative still publishes, but is not relied upon.
-        let relied_on = |name: &Arc<str>| builder.view.regions.get(own).is_some_and(|region| region.representatives.contains(name));
+        let relied_on = |name: &Arc<str>| {
+            builder
+                .view
+                .regions
+                .get(own)
+                .is_some_and(|region| region.representatives.contains(name))
+        };
         let mut represented = BTreeSet::new();
-        for (id, status) in builder.world.iter().filter(|(id, status)| status.is_present() && id.name != builder.me) {
-            let Some(base) = &status.published.static_info else { continue };
-            heard.hears.entry(Arc::clone(&base.region)).or_default().extend(status.published.heard_regions.iter().cloned());
+        for (id, status) in builder
+            .world
+            .iter()
+            .filter(|(id, status)| status.is_present() && id.name != builder.me)
+        {
+            let Some(base) = &status.published.static_info else {
+                continue;
+            };
+            heard
+                .hears
+                .entry(Arc::clone(&base.region))
+                .or_default()
+                .extend(status.published.heard_regions.iter().cloned());
             if base.region != *own {
-                heard.representatives.entry(Arc::clone(&base.region)).or_default().insert(Arc::clone(&id.name));
+                heard
+                    .representatives
+                    .entry(Arc::clone(&base.region))
+                    .or_default()
+                    .insert(Arc::clone(&id.name));
                 represented.extend(status.published.is_representative.then_some(&base.region));
                 continue;
             }
             if builder.is_in_region(&id.name) {
                 if status.published.is_representative && passes_on && relied_on(&id.name) {
-                    merge(&mut heard.own_region_records, &status.published.records, |record| record.info.region == *own);
+                    merge(
+                        &mut heard.own_region_records,
+                        &status.published.records,
+                        |record| record.info.region == *own,
+                    );
                 }
                 continue;
             }
@@ -73,18 +97,34 @@ impl OtherRegions {
                 continue;
             }
             let itself = MemberRecord::from_published(id, status);
-            let reports =
-                status.published.records.iter().filter(|(_, record)| record.info.region == *own && status.published.is_representative);
+            let reports = status.published.records.iter().filter(|(_, record)| {
+                record.info.region == *own && status.published.is_representative
+            });
             for (name, record) in reports.chain(itself.as_ref().map(|record| (&id.name, record))) {
                 put(&mut heard.neighbours, name, record, &id.name);
             }
         }
-        heard.partitioned_records = heard.neighbours.iter().map(|(name, (record, _))| (Arc::clone(name), record.clone())).collect();
-        heard.neighbours.retain(|name, _| !builder.is_in_region(name));
+        heard.partitioned_records = heard
+            .neighbours
+            .iter()
+            .map(|(name, (record, _))| (Arc::clone(name), record.clone()))
+            .collect();
+        heard
+            .neighbours
+            .retain(|name, _| !builder.is_in_region(name));
         heard.heard = heard.representatives.keys().cloned().collect();
-        heard.hears.entry(Arc::clone(own)).or_default().extend(heard.representatives.keys().cloned());
-        let present = builder.region.iter().filter(|(_, status)| status.is_present());
-        heard.noticed = present.flat_map(|(_, status)| status.published.heard_regions.iter().cloned()).collect();
+        heard
+            .hears
+            .entry(Arc::clone(own))
+            .or_default()
+            .extend(heard.representatives.keys().cloned());
+        let present = builder
+            .region
+            .iter()
+            .filter(|(_, status)| status.is_present());
+        heard.noticed = present
+            .flat_map(|(_, status)| status.published.heard_regions.iter().cloned())
+            .collect();
         let passing = Self::passing(builder, now);
         for (id, status) in passing.iter().filter(|(_, status)| status.is_present()) {
             if passes_on && relied_on(&id.name) {
@@ -94,20 +134,36 @@ impl OtherRegions {
                 if region != own && !note.representatives.is_empty() {
                     heard.heard.insert(Arc::clone(region));
                 }
-                heard.hears.entry(Arc::clone(region)).or_default().extend(note.heard_regions.iter().cloned());
+                heard
+                    .hears
+                    .entry(Arc::clone(region))
+                    .or_default()
+                    .extend(note.heard_regions.iter().cloned());
             }
         }
 
         let mut by_way_of = merge_records(&passing, |record| record.info.region != *own);
         // Direct information about a region is better than what is passed on, above all about records that no longer
         // exist.
-        let mut known = builder.view.regions.keys().filter(|region| *region != own).peekable();
-        heard.settled = builder.role.is_settled(now) || known.peek().is_some() && known.all(|region| represented.contains(region));
+        let mut known = builder
+            .view
+            .regions
+            .keys()
+            .filter(|region| *region != own)
+            .peekable();
+        heard.settled = builder.role.is_settled(now)
+            || known.peek().is_some() && known.all(|region| represented.contains(region));
         if heard.settled {
-            by_way_of.retain(|_, (record, _): &mut (MemberRecord, Arc<str>)| !heard.representatives.contains_key(&record.info.region));
+            by_way_of.retain(|_, (record, _): &mut (MemberRecord, Arc<str>)| {
+                !heard.representatives.contains_key(&record.info.region)
+            });
         }
         if builder.resumes(now) {
-            let reachable = builder.view.regions.iter().filter(|(name, region)| region.reachable && *name != own);
+            let reachable = builder
+                .view
+                .regions
+                .iter()
+                .filter(|(name, region)| region.reachable && *name != own);
             heard.resumed = reachable.map(|(name, _)| Arc::clone(name)).collect();
         }
         heard.records = Self::direct(builder, now);
@@ -117,17 +173,25 @@ impl OtherRegions {
         heard.to_pass_on.clear();
         if passes_on {
             let ours = heard.records.iter().chain(&heard.neighbours);
-            heard.to_pass_on.extend(ours.map(|(name, (record, _))| (Arc::clone(name), record.clone())));
+            heard
+                .to_pass_on
+                .extend(ours.map(|(name, (record, _))| (Arc::clone(name), record.clone())));
         }
         let reachable_through_others = |region: &Arc<str>| {
-            heard.heard.contains(region) && !heard.representatives.contains_key(region) && !Self::just_lost(builder, region, now)
+            heard.heard.contains(region)
+                && !heard.representatives.contains_key(region)
+                && !Self::just_lost(builder, region, now)
         };
-        heard.to_pass_on.retain(|_, record| !reachable_through_others(&record.info.region));
+        heard
+            .to_pass_on
+            .retain(|_, record| !reachable_through_others(&record.info.region));
         // Only now are records about this region added that others pass on into it: if this node passed them on again,
         // they would circulate for ever.
         for (id, status) in passing.iter().filter(|(_, status)| status.is_present()) {
             let of_ours =
-                status.published.records.iter().filter(|(name, record)| record.info.region == *own && !builder.is_in_region(name));
+                status.published.records.iter().filter(|(name, record)| {
+                    record.info.region == *own && !builder.is_in_region(name)
+                });
             for (name, record) in of_ours {
                 put(&mut heard.neighbours, name, record, &id.name);
             }
@@ -138,34 +202,65 @@ impl OtherRegions {
 
     /// Whether a member of the region fell silent in cross-region gossip so recently that others may not have noticed.
     fn just_lost(builder: &ViewBuilder, region: &Arc<str>, now: Instant) -> bool {
-        let lost = |status: &IncarnationStatus| !status.is_present() && status.quiet_for(now).max(status.over_for(now)) < NOTICED_WITHIN;
-        builder
-            .world
-            .iter()
-            .any(|(_, status)| status.published.static_info.as_ref().is_some_and(|base| base.region == *region) && lost(status))
+        let lost = |status: &IncarnationStatus| {
+            !status.is_present() && status.quiet_for(now).max(status.over_for(now)) < NOTICED_WITHIN
+        };
+        builder.world.iter().any(|(_, status)| {
+            status
+                .published
+                .static_info
+                .as_ref()
+                .is_some_and(|base| base.region == *region)
+                && lost(status)
+        })
     }
 
     /// Returns the other members that relay membership records into this region by gossip.
-    fn passing(builder: &ViewBuilder, now: Instant) -> Vec<(&super::IncarnationId, &IncarnationStatus)> {
+    fn passing(
+        builder: &ViewBuilder,
+        now: Instant,
+    ) -> Vec<(&super::IncarnationId, &IncarnationStatus)> {
         let own = &builder.info.region;
         publishing(&builder.region, now)
             .into_iter()
-            .filter(|(id, status)| id.name != builder.me && status.published.static_info.as_ref().is_some_and(|base| base.region == *own))
+            .filter(|(id, status)| {
+                id.name != builder.me
+                    && status
+                        .published
+                        .static_info
+                        .as_ref()
+                        .is_some_and(|base| base.region == *own)
+            })
             .collect()
     }
 
     /// Returns the membership records that the representatives of other regions publish about their own regions in cross-region gossip.
     fn direct(builder: &ViewBuilder, now: Instant) -> BTreeMap<Arc<str>, (MemberRecord, Arc<str>)> {
-        let mut by_region: BTreeMap<&Arc<str>, Vec<(&super::IncarnationId, &IncarnationStatus)>> = BTreeMap::new();
-        let all = builder.world.iter().filter(|(id, status)| status.published.is_representative && !builder.world.is_superseded(id));
+        let mut by_region: BTreeMap<&Arc<str>, Vec<(&super::IncarnationId, &IncarnationStatus)>> =
+            BTreeMap::new();
+        let all = builder.world.iter().filter(|(id, status)| {
+            status.published.is_representative && !builder.world.is_superseded(id)
+        });
         for (id, status) in all {
-            if let Some(base) = status.published.static_info.as_ref().filter(|base| base.region != builder.info.region) {
-                by_region.entry(&base.region).or_default().push((id, status));
+            if let Some(base) = status
+                .published
+                .static_info
+                .as_ref()
+                .filter(|base| base.region != builder.info.region)
+            {
+                by_region
+                    .entry(&base.region)
+                    .or_default()
+                    .push((id, status));
             }
         }
         let mut records = BTreeMap::new();
         for (region, representatives) in by_region {
-            for (name, (record, by)) in merge_records(&select_used(representatives, now), |record| record.info.region == *region) {
+            for (name, (record, by)) in
+                merge_records(&select_used(representatives, now), |record| {
+                    record.info.region == *region
+                })
+            {
                 put(&mut records, &name, &record, &by);
             }
         }
@@ -183,17 +278,33 @@ impl OtherRegions {
         for region in representatives.keys() {
             let representatives = topology::representatives(&builder.view, region);
             let mut reports = representatives.iter().filter_map(|name| {
-                let present = builder.world.incarnations_of(name).rev().find(|(_, status)| status.is_present());
-                present.map(|(_, status)| &status.published.health).filter(|health| !health.is_empty()).cloned()
+                let present = builder
+                    .world
+                    .incarnations_of(name)
+                    .rev()
+                    .find(|(_, status)| status.is_present());
+                present
+                    .map(|(_, status)| &status.published.health)
+                    .filter(|health| !health.is_empty())
+                    .cloned()
             });
             summaries.extend(reports.next().map(|health| (Arc::clone(region), health)));
         }
         let ours = topology::representatives(&builder.view, &builder.info.region);
-        let others: BTreeSet<&Arc<str>> = passing.iter().flat_map(|(_, status)| status.published.region_health.keys()).collect();
-        for region in others.into_iter().filter(|region| !representatives.contains_key(*region) && **region != builder.info.region) {
+        let others: BTreeSet<&Arc<str>> = passing
+            .iter()
+            .flat_map(|(_, status)| status.published.region_health.keys())
+            .collect();
+        for region in others.into_iter().filter(|region| {
+            !representatives.contains_key(*region) && **region != builder.info.region
+        }) {
             let mut reports = ours.iter().filter_map(|name| {
-                let present = passing.iter().find(|(id, status)| id.name == *name && status.is_present());
-                present.and_then(|(_, status)| status.published.region_health.get(region)).cloned()
+                let present = passing
+                    .iter()
+                    .find(|(id, status)| id.name == *name && status.is_present());
+                present
+                    .and_then(|(_, status)| status.published.region_health.get(region))
+                    .cloned()
             });
             summaries.extend(reports.next().map(|health| (Arc::clone(region), health)));
         }
@@ -235,7 +346,13 @@ impl OtherRegions {
 }
 
 fn publishing(table: &RingTable, now: Instant) -> Vec<(&super::IncarnationId, &IncarnationStatus)> {
-    select_used(table.iter().filter(|(id, status)| status.published.is_representative && !table.is_superseded(id)).collect(), now)
+    select_used(
+        table
+            .iter()
+            .filter(|(id, status)| status.published.is_representative && !table.is_superseded(id))
+            .collect(),
+        now,
+    )
 }
 
 /// Selects the members whose gossiped membership records are used: live ones, and dead ones for [`ECHO_FOR`] after they fell silent. If no
@@ -245,7 +362,9 @@ fn select_used<'a>(
     now: Instant,
 ) -> Vec<(&'a super::IncarnationId, &'a IncarnationStatus)> {
     if publishing.iter().any(|(_, status)| status.is_present()) {
-        publishing.retain(|(_, status)| status.is_present() || status.quiet_for(now).max(status.over_for(now)) < ECHO_FOR);
+        publishing.retain(|(_, status)| {
+            status.is_present() || status.quiet_for(now).max(status.over_for(now)) < ECHO_FOR
+        });
     }
     publishing
 }
@@ -259,14 +378,25 @@ fn merge_records(
 ) -> BTreeMap<Arc<str>, (MemberRecord, Arc<str>)> {
     let (mut words, mut echoes) = (BTreeMap::new(), BTreeMap::new());
     for (id, status) in representatives {
-        let into = if status.is_present() { &mut words } else { &mut echoes };
-        let records = status.published.records.iter().filter(|(_, record)| about(record));
+        let into = if status.is_present() {
+            &mut words
+        } else {
+            &mut echoes
+        };
+        let records = status
+            .published
+            .records
+            .iter()
+            .filter(|(_, record)| about(record));
         for (name, record) in records {
             put(into, name, record, &id.name);
         }
     }
     for (name, (mut echo, by)) in echoes {
-        if words.get(&name).is_some_and(|(word, _)| word.incarnation == echo.incarnation) {
+        if words
+            .get(&name)
+            .is_some_and(|(word, _)| word.incarnation == echo.incarnation)
+        {
             (echo.heartbeat, echo.gone) = (0, false);
         }
         put(&mut words, &name, &echo, &by);
@@ -274,7 +404,11 @@ fn merge_records(
     words
 }
 
-fn merge(into: &mut BTreeMap<Arc<str>, MemberRecord>, records: &BTreeMap<Arc<str>, MemberRecord>, about: impl Fn(&MemberRecord) -> bool) {
+fn merge(
+    into: &mut BTreeMap<Arc<str>, MemberRecord>,
+    records: &BTreeMap<Arc<str>, MemberRecord>,
+    about: impl Fn(&MemberRecord) -> bool,
+) {
     for (name, record) in records.iter().filter(|(_, record)| about(record)) {
         match into.get_mut(name) {
             Some(known) => _ = known.merge(record),
@@ -283,7 +417,12 @@ fn merge(into: &mut BTreeMap<Arc<str>, MemberRecord>, records: &BTreeMap<Arc<str
     }
 }
 
-fn put(into: &mut BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>, name: &Arc<str>, record: &MemberRecord, by: &Arc<str>) {
+fn put(
+    into: &mut BTreeMap<Arc<str>, (MemberRecord, Arc<str>)>,
+    name: &Arc<str>,
+    record: &MemberRecord,
+    by: &Arc<str>,
+) {
     match into.get_mut(name) {
         Some((known, whose)) => {
             if known.merge(record) {

@@ -69,7 +69,9 @@ impl RepresentativeRole {
     /// Returns the rank with which this node gossips for its region, given its current position among the region's representatives. A
     /// replaced representative keeps its rank until the next one has taken over, as long as it would wait before it leaves.
     pub(super) fn speaks_as(&mut self, place: Option<usize>, now: Instant) -> Option<usize> {
-        if self.entered.is_some() && (place.is_some() || lasts(self.unelected_since, UNELECTED_FOR, now)) {
+        if self.entered.is_some()
+            && (place.is_some() || lasts(self.unelected_since, UNELECTED_FOR, now))
+        {
             self.place = place;
         }
         place.or(self.place)
@@ -77,28 +79,48 @@ impl RepresentativeRole {
 
     /// Whether the node should be in the cross-region gossip group. `elected` says that it represents its region, `bridges` that it has a
     /// peer link into an unknown region, which counts after `patience`.
-    pub(super) fn decide(&mut self, elected: bool, bridges: bool, patience: Duration, now: Instant) -> bool {
+    pub(super) fn decide(
+        &mut self,
+        elected: bool,
+        bridges: bool,
+        patience: Duration,
+        now: Instant,
+    ) -> bool {
         if elected {
             (self.elected_since, self.unelected_since) = (self.elected_since.or(Some(now)), None);
         } else {
             (self.elected_since, self.unelected_since) = (None, self.unelected_since.or(Some(now)));
         }
-        self.bridges_since = if bridges { self.bridges_since.or(Some(now)) } else { None };
+        self.bridges_since = if bridges {
+            self.bridges_since.or(Some(now))
+        } else {
+            None
+        };
         if lasts(self.bridges_since, patience, now) {
             self.bridged = Some(now);
         }
-        let bridges = self.bridged.is_some_and(|bridged| now < bridged + BRIDGES_FOR);
+        let bridges = self
+            .bridged
+            .is_some_and(|bridged| now < bridged + BRIDGES_FOR);
         if self.entered.is_none() {
             return bridges || lasts(self.elected_since, ELECTED_FOR, now);
         }
         let leaves = lasts(self.unelected_since, UNELECTED_FOR, now) && !bridges;
-        self.leaving = if leaves { self.leaving.or(Some(now)) } else { None };
+        self.leaving = if leaves {
+            self.leaving.or(Some(now))
+        } else {
+            None
+        };
         !lasts(self.leaving, GOODBYE_FOR, now)
     }
 
     /// Whether the decision to be in the cross-region gossip group may change with time alone, without new input.
     pub(super) fn is_undecided(&self) -> bool {
-        let elections = if self.entered.is_some() { self.unelected_since } else { self.elected_since };
+        let elections = if self.entered.is_some() {
+            self.unelected_since
+        } else {
+            self.elected_since
+        };
         self.bridges_since.is_some() || elections.is_some()
     }
 }
@@ -108,7 +130,9 @@ impl RepresentativeRole {
 /// However many there are, about one joins at once, and few others join before they hear of it.
 pub(super) fn bridge_delay(name: &str, members: usize) -> Duration {
     let members = u32::try_from(members).unwrap_or(u32::MAX);
-    let steps = members.checked_next_power_of_two().map_or(u32::BITS, u32::ilog2);
+    let steps = members
+        .checked_next_power_of_two()
+        .map_or(u32::BITS, u32::ilog2);
     let halvings = stable_hash(&[name.as_bytes()]).leading_zeros().min(steps);
     TURN_STEP.saturating_mul(members).min(TURN_MOST) * (steps - halvings) / steps.max(1)
 }
@@ -157,14 +181,27 @@ mod tests {
 
     #[test]
     fn of_many_nodes_with_the_same_link_few_enter_at_once() {
-        assert_eq!(bridge_delay("a", 1), Duration::ZERO, "there is no other member");
+        assert_eq!(
+            bridge_delay("a", 1),
+            Duration::ZERO,
+            "there is no other member"
+        );
         for members in [2, 3, 10, 30, 100, 300, 1_000] {
-            let mut turns: Vec<Duration> = (0..members).map(|number| bridge_delay(&format!("n-{number:03}"), members)).collect();
+            let mut turns: Vec<Duration> = (0..members)
+                .map(|number| bridge_delay(&format!("n-{number:03}"), members))
+                .collect();
             turns.sort();
             let soon = turns[0] + Duration::from_secs(1);
             let early = turns.iter().filter(|turn| **turn < soon).count();
-            assert!(turns[0] <= Duration::from_secs(1), "{members}: the first waits for {:?}", turns[0]);
-            assert!(members < 10 || early <= 12, "{members}: {early} within a second");
+            assert!(
+                turns[0] <= Duration::from_secs(1),
+                "{members}: the first waits for {:?}",
+                turns[0]
+            );
+            assert!(
+                members < 10 || early <= 12,
+                "{members}: {early} within a second"
+            );
             assert!(turns[members - 1] <= TURN_MOST);
         }
         assert!(bridge_delay("a", usize::MAX) <= TURN_MOST);

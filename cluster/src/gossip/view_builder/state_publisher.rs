@@ -1,8 +1,8 @@
 //! Determines the key-value pairs that this node publishes in each gossip group, and which of them have changed.
 
 use super::{
-    MemberInfo, MemberRecord, OtherRegions, RecordRelay, RegionNote, ServiceHealth, StaticInfo, ViewBuilder, early_forgetting, list,
-    service, summary_text, to_token,
+    MemberInfo, MemberRecord, OtherRegions, RecordRelay, RegionNote, ServiceHealth, StaticInfo,
+    ViewBuilder, early_forgetting, list, service, summary_text, to_token,
 };
 use crate::{
     health,
@@ -71,28 +71,51 @@ impl StatePublisher {
 
     /// Returns the gossip key changes after which exactly the `wanted` keys are published.
     fn replace_keys(&mut self, wanted: BTreeMap<String, String>) -> Vec<GossipKeyChange> {
-        let gone = self.written.keys().filter(|key| !wanted.contains_key(*key)).cloned().map(GossipKeyChange::Delete);
+        let gone = self
+            .written
+            .keys()
+            .filter(|key| !wanted.contains_key(*key))
+            .cloned()
+            .map(GossipKeyChange::Delete);
         let mut writes: Vec<GossipKeyChange> = gone.collect();
-        let changed = wanted.iter().filter(|(key, value)| self.written.get(*key) != Some(value));
+        let changed = wanted
+            .iter()
+            .filter(|(key, value)| self.written.get(*key) != Some(value));
         writes.extend(changed.map(|(key, value)| GossipKeyChange::Set(key.clone(), value.clone())));
         self.written = wanted;
         writes
     }
 
     fn relayed(&self, wanted: &mut BTreeMap<String, String>) {
-        wanted.extend(self.relay.written().map(|(name, record)| (format!("m/{name}"), record.text())));
+        wanted.extend(
+            self.relay
+                .written()
+                .map(|(name, record)| (format!("m/{name}"), record.text())),
+        );
     }
 
     /// Limits how often the gossip keys under `prefix` change: returns `keys`, or the published ones if it is too early for a change.
-    fn paced(&mut self, keys: BTreeMap<String, String>, prefix: &str, members: usize, now: Instant) -> BTreeMap<String, String> {
-        let published = || self.written.range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
+    fn paced(
+        &mut self,
+        keys: BTreeMap<String, String>,
+        prefix: &str,
+        members: usize,
+        now: Instant,
+    ) -> BTreeMap<String, String> {
+        let published = || {
+            self.written
+                .range(prefix.to_owned()..)
+                .take_while(|(key, _)| key.starts_with(prefix))
+        };
         if published().eq(keys.iter()) {
             return keys;
         }
         let pace = (PACE * u32::try_from(members).unwrap_or(u32::MAX)).max(PACE_LEAST);
         if self.paced_at.is_some_and(|at| now < at + pace) {
             self.waits = true;
-            return published().map(|(key, value)| (key.clone(), value.clone())).collect();
+            return published()
+                .map(|(key, value)| (key.clone(), value.clone()))
+                .collect();
         }
         self.paced_at = Some(now);
         keys
@@ -101,7 +124,13 @@ impl StatePublisher {
 
 impl DebouncedText {
     /// Returns the value to publish: the current `text` once it is stable or has waited for `ROW_WAIT`, and otherwise the `published` one.
-    fn next_text(&mut self, published: Option<&String>, text: String, members: usize, now: Instant) -> Option<String> {
+    fn next_text(
+        &mut self,
+        published: Option<&String>,
+        text: String,
+        members: usize,
+        now: Instant,
+    ) -> Option<String> {
         if published == Some(&text) {
             *self = Self::default();
             return Some(text);
@@ -110,8 +139,11 @@ impl DebouncedText {
             (self.text, self.steady_since) = (text, Some(now));
         }
         let differs_since = *self.differs_since.get_or_insert(now);
-        let steady = (ROW_STEADY * u32::try_from(members).unwrap_or(u32::MAX)).clamp(ROW_STEADY_LEAST, ROW_STEADY_MOST);
-        if self.steady_since.is_some_and(|since| now >= since + steady) || now >= differs_since + ROW_WAIT {
+        let steady = (ROW_STEADY * u32::try_from(members).unwrap_or(u32::MAX))
+            .clamp(ROW_STEADY_LEAST, ROW_STEADY_MOST);
+        if self.steady_since.is_some_and(|since| now >= since + steady)
+            || now >= differs_since + ROW_WAIT
+        {
             return Some(self.text.clone());
         }
         published.cloned()
@@ -127,12 +159,25 @@ impl ViewBuilder {
         now: Instant,
     ) -> (Vec<GossipKeyChange>, Vec<GossipKeyChange>) {
         (self.region_publisher.waits, self.world_publisher.waits) = (false, false);
-        let region = if self.region_id.is_some() { self.region_key_changes(rank, other_regions, now) } else { Vec::new() };
-        let world = if self.world_id.is_some() { self.world_key_changes(rank, other_regions, now) } else { Vec::new() };
+        let region = if self.region_id.is_some() {
+            self.region_key_changes(rank, other_regions, now)
+        } else {
+            Vec::new()
+        };
+        let world = if self.world_id.is_some() {
+            self.world_key_changes(rank, other_regions, now)
+        } else {
+            Vec::new()
+        };
         (region, world)
     }
 
-    fn region_key_changes(&mut self, rank: Option<usize>, other_regions: &OtherRegions, now: Instant) -> Vec<GossipKeyChange> {
+    fn region_key_changes(
+        &mut self,
+        rank: Option<usize>,
+        other_regions: &OtherRegions,
+        now: Instant,
+    ) -> Vec<GossipKeyChange> {
         let mut wanted = about(&self.info);
         if self.info.forget_after < REMEMBERED_FOR {
             wanted.insert("g".to_owned(), self.info.forget_after.as_secs().to_string());
@@ -144,19 +189,28 @@ impl ViewBuilder {
         let members = self.ours.len();
         let publisher = &mut self.region_publisher;
         wanted.extend(publisher.paced(summaries("h/", &self.info.health), "h/", members, now));
-        let load = publisher.written.get("l").and_then(|load| load.parse::<u8>().ok());
+        let load = publisher
+            .written
+            .get("l")
+            .and_then(|load| load.parse::<u8>().ok());
         if let Some(load) = load.filter(|load| load.abs_diff(self.info.load) < LOAD_STEP) {
             wanted.insert("l".to_owned(), load.to_string());
         }
         let row = self.view.rows[&self.me].text();
-        if let Some(row) = publisher.row.next_text(publisher.written.get("v"), row, members, now) {
+        if let Some(row) = publisher
+            .row
+            .next_text(publisher.written.get("v"), row, members, now)
+        {
             publisher.waits |= row != self.view.rows[&self.me].text();
             wanted.insert("v".to_owned(), row);
         } else {
             publisher.waits = true;
         }
         if self.world_id.is_some() {
-            wanted.insert("n".to_owned(), list(&other_regions.representatives.keys().cloned().collect()));
+            wanted.insert(
+                "n".to_owned(),
+                list(&other_regions.representatives.keys().cloned().collect()),
+            );
         }
         let settled = self.role.is_settled(now);
         publisher.waits |= rank.is_some() && !settled;
@@ -166,12 +220,27 @@ impl ViewBuilder {
             let mut known = other_regions.to_pass_on.clone();
             // The last known members of an unreachable region are passed on, so that a node that starts now knows which
             // addresses to dial.
-            let lost = self.others.iter().filter(|(_, other)| !other_regions.has_reports_of(&other.record.info.region));
+            let lost = self
+                .others
+                .iter()
+                .filter(|(_, other)| !other_regions.has_reports_of(&other.record.info.region));
             known.extend(lost.map(|(name, other)| (Arc::clone(name), other.record.clone())));
-            known.retain(|name, _| self.others.contains_key(name) || other_regions.neighbours.contains_key(name));
-            publisher.relay.step(&known, &other_regions.passed_on, &BTreeMap::new(), rank, now);
+            known.retain(|name, _| {
+                self.others.contains_key(name) || other_regions.neighbours.contains_key(name)
+            });
+            publisher.relay.step(
+                &known,
+                &other_regions.passed_on,
+                &BTreeMap::new(),
+                rank,
+                now,
+            );
             for (region, view) in &self.view.regions {
-                let representatives = other_regions.representatives.get(region).cloned().unwrap_or_default();
+                let representatives = other_regions
+                    .representatives
+                    .get(region)
+                    .cloned()
+                    .unwrap_or_default();
                 let note = RegionNote {
                     representatives: representatives.into_iter().take(SPEAKERS_MAX).collect(),
                     heard_regions: view.reachable_regions.clone(),
@@ -179,7 +248,11 @@ impl ViewBuilder {
                 wanted.insert(format!("r/{region}"), note.text());
             }
             if rank == 0 {
-                let others = self.view.regions.iter().filter(|(name, _)| **name != self.info.region);
+                let others = self
+                    .view
+                    .regions
+                    .iter()
+                    .filter(|(name, _)| **name != self.info.region);
                 for (name, region) in others {
                     let prefix = format!("q/{name}/");
                     wanted.extend(summaries(&prefix, &region.health));
@@ -194,8 +267,16 @@ impl ViewBuilder {
         self.region_publisher.replace_keys(wanted)
     }
 
-    fn world_key_changes(&mut self, rank: Option<usize>, other_regions: &OtherRegions, now: Instant) -> Vec<GossipKeyChange> {
-        let mut wanted = about(&MemberInfo { load: 0, ..self.info.clone() });
+    fn world_key_changes(
+        &mut self,
+        rank: Option<usize>,
+        other_regions: &OtherRegions,
+        now: Instant,
+    ) -> Vec<GossipKeyChange> {
+        let mut wanted = about(&MemberInfo {
+            load: 0,
+            ..self.info.clone()
+        });
         if self.role.is_leaving() {
             wanted.insert("e".to_owned(), "1".to_owned());
         }
@@ -204,9 +285,16 @@ impl ViewBuilder {
         forgets(self, &mut wanted, false);
         if let Some(rank) = rank {
             // Otherwise the next representative would report a member again that the first has just forgotten.
-            let soon_forgotten = if rank == 0 { BTreeSet::new() } else { early_forgetting::due(&self.ours, now + FORGOTTEN_WITHIN) };
+            let soon_forgotten = if rank == 0 {
+                BTreeSet::new()
+            } else {
+                early_forgetting::due(&self.ours, now + FORGOTTEN_WITHIN)
+            };
             // Members that are only known through other regions are reported by the nodes that hear them.
-            let reported = self.ours.iter().filter(|(name, _)| !soon_forgotten.contains(*name));
+            let reported = self
+                .ours
+                .iter()
+                .filter(|(name, _)| !soon_forgotten.contains(*name));
             let ours = reported.filter(|(_, ours)| match ours.member.liveness {
                 // The last member of a region remembers one gone member for longer than a day. Other regions do not
                 // need to know it.
@@ -214,13 +302,26 @@ impl ViewBuilder {
                 MemberLiveness::Alive => ours.member.source == MemberSource::Direct,
                 MemberLiveness::Left => true,
             });
-            let known: BTreeMap<Arc<str>, MemberRecord> = ours.map(|(name, ours)| (Arc::clone(name), record(ours))).collect();
+            let known: BTreeMap<Arc<str>, MemberRecord> = ours
+                .map(|(name, ours)| (Arc::clone(name), record(ours)))
+                .collect();
             let members = self.ours.len();
-            let alive = self.view.of_region(&self.info.region).filter(|member| member.is_alive());
+            let alive = self
+                .view
+                .of_region(&self.info.region)
+                .filter(|member| member.is_alive());
             let health = health::region_health(alive.map(|member| &member.info.health));
-            self.world_publisher.relay.step(&known, &other_regions.own_region_records, &other_regions.partitioned_records, rank, now);
+            self.world_publisher.relay.step(
+                &known,
+                &other_regions.own_region_records,
+                &other_regions.partitioned_records,
+                rank,
+                now,
+            );
             if rank == 0 {
-                let summaries = self.world_publisher.paced(summaries("h/", &health), "h/", members, now);
+                let summaries =
+                    self.world_publisher
+                        .paced(summaries("h/", &health), "h/", members, now);
                 wanted.extend(summaries);
             }
             wanted.insert("w".to_owned(), "1".to_owned());
@@ -240,7 +341,12 @@ fn about(info: &MemberInfo) -> BTreeMap<String, String> {
 }
 
 fn summaries(prefix: &str, health: &BTreeMap<Arc<str>, ServiceHealth>) -> BTreeMap<String, String> {
-    let published = health.iter().filter_map(|(name, summary)| Some((format!("{prefix}{}", service(name)?), summary_text(*summary))));
+    let published = health.iter().filter_map(|(name, summary)| {
+        Some((
+            format!("{prefix}{}", service(name)?),
+            summary_text(*summary),
+        ))
+    });
     published.collect()
 }
 
@@ -248,15 +354,35 @@ fn summaries(prefix: &str, health: &BTreeMap<Arc<str>, ServiceHealth>) -> BTreeM
 /// node publishes only the removals requested on itself (`ours_only`); the region's representatives publish all.
 fn forgets(builder: &ViewBuilder, wanted: &mut BTreeMap<String, String>, ours_only: bool) {
     let is_published = |held: &super::super::forced_leaves::ForgottenEntry| held.ours || !ours_only;
-    let members = builder.forgotten.members().filter(|(_, held)| is_published(held));
+    let members = builder
+        .forgotten
+        .members()
+        .filter(|(_, held)| is_published(held));
     wanted.extend(members.map(|(name, held)| (format!("x/{name}"), held.generation.to_string())));
-    let regions = builder.forgotten.regions().filter(|(_, held)| is_published(held));
+    let regions = builder
+        .forgotten
+        .regions()
+        .filter(|(_, held)| is_published(held));
     wanted.extend(regions.map(|(name, held)| (format!("X/{name}"), held.generation.to_string())));
 }
 
 fn record(ours: &super::OwnRegionMember) -> MemberRecord {
-    let super::OwnRegionMember { member, incarnation, version, heartbeat } = ours;
-    let info = MemberInfo { health: BTreeMap::new(), ..(*member.info).clone() };
+    let super::OwnRegionMember {
+        member,
+        incarnation,
+        version,
+        heartbeat,
+    } = ours;
+    let info = MemberInfo {
+        health: BTreeMap::new(),
+        ..(*member.info).clone()
+    };
     let gone = matches!(member.liveness, MemberLiveness::Gone { .. });
-    MemberRecord { incarnation: *incarnation, version: *version, heartbeat: *heartbeat, gone, info: Arc::new(info) }
+    MemberRecord {
+        incarnation: *incarnation,
+        version: *version,
+        heartbeat: *heartbeat,
+        gone,
+        info: Arc::new(info),
+    }
 }

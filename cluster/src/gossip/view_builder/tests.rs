@@ -53,7 +53,12 @@ impl Scene {
         let mut builder = ViewBuilder::new("me".into(), 1, info("eu"));
         let now = Instant::now();
         builder.enters_region(id("me", 1), now);
-        Self { builder, now: now + RESUMES_FOR, region: BTreeMap::new(), world: BTreeMap::new() }
+        Self {
+            builder,
+            now: now + RESUMES_FOR,
+            region: BTreeMap::new(),
+            world: BTreeMap::new(),
+        }
     }
 
     /// Adds a member to the region ring, or changes its keys.
@@ -77,7 +82,12 @@ impl Scene {
     fn step(&mut self, seconds: f64) -> GossipActions {
         self.now += Duration::from_secs_f64(seconds);
         // Live members send heartbeats.
-        for fed in self.region.values_mut().chain(self.world.values_mut()).filter(|fed| fed.live) {
+        for fed in self
+            .region
+            .values_mut()
+            .chain(self.world.values_mut())
+            .filter(|fed| fed.live)
+        {
             fed.heartbeat += 1;
         }
         feed(&mut self.builder.region, &self.region, self.now);
@@ -93,7 +103,11 @@ impl Scene {
     /// the name.
     fn seen(&self) -> String {
         let one = |member: &Member| {
-            let generation = if member.generation == 1 { String::new() } else { member.generation.to_string() };
+            let generation = if member.generation == 1 {
+                String::new()
+            } else {
+                member.generation.to_string()
+            };
             let sign = match member.liveness {
                 MemberLiveness::Alive => '+',
                 MemberLiveness::Gone { .. } => '-',
@@ -101,24 +115,58 @@ impl Scene {
             };
             format!("{}{generation}{sign}", member.name)
         };
-        self.builder.view().members.values().map(one).collect::<Vec<_>>().join(" ")
+        self.builder
+            .view()
+            .members
+            .values()
+            .map(one)
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 }
 
-fn tell(ring: &mut BTreeMap<IncarnationId, Fed>, id: IncarnationId, region: &str, more: &[(&str, &str)]) {
-    let fed = ring.entry(id).or_insert_with(|| Fed { live: true, heartbeat: 1, keys: BTreeMap::new(), version: 0 });
+fn tell(
+    ring: &mut BTreeMap<IncarnationId, Fed>,
+    id: IncarnationId,
+    region: &str,
+    more: &[(&str, &str)],
+) {
+    let fed = ring.entry(id).or_insert_with(|| Fed {
+        live: true,
+        heartbeat: 1,
+        keys: BTreeMap::new(),
+        version: 0,
+    });
     let base = format!("{region} z 1-1 1");
-    let first: &[(&str, &str)] = if fed.version == 0 { &[("f", &base), ("s", "s")] } else { &[] };
+    let first: &[(&str, &str)] = if fed.version == 0 {
+        &[("f", &base), ("s", "s")]
+    } else {
+        &[]
+    };
     for (key, value) in first.iter().chain(more) {
         fed.version += 1;
-        fed.keys.insert((*key).to_owned(), ((!value.is_empty()).then(|| (*value).to_owned()), fed.version));
+        fed.keys.insert(
+            (*key).to_owned(),
+            (
+                (!value.is_empty()).then(|| (*value).to_owned()),
+                fed.version,
+            ),
+        );
     }
 }
 
 fn feed(table: &mut RingTable, ring: &BTreeMap<IncarnationId, Fed>, now: Instant) {
     for (id, fed) in ring {
-        let standing = ring_table::ChitchatStatus { live: fed.live, heartbeat: fed.heartbeat, version: fed.version, collected: 0 };
-        let keys = fed.keys.iter().map(|(key, (value, version))| (&**key, value.as_deref(), *version));
+        let standing = ring_table::ChitchatStatus {
+            live: fed.live,
+            heartbeat: fed.heartbeat,
+            version: fed.version,
+            collected: 0,
+        };
+        let keys = fed
+            .keys
+            .iter()
+            .map(|(key, (value, version))| (&**key, value.as_deref(), *version));
         table.update(id.clone(), standing, keys, now);
     }
     table.finish_update();
@@ -127,7 +175,13 @@ fn feed(table: &mut RingTable, ring: &BTreeMap<IncarnationId, Fed>, now: Instant
 /// A member record as a representative publishes it.
 fn record_of(name: &str, region: &str, what: &str) -> (String, String) {
     let id = id(name, 1);
-    (format!("m/{name}"), format!("{:x} 1 1 {what} {} 1-1 {region} z 1 c", id.incarnation, id.address))
+    (
+        format!("m/{name}"),
+        format!(
+            "{:x} 1 1 {what} {} 1-1 {region} z 1 c",
+            id.incarnation, id.address
+        ),
+    )
 }
 
 fn published<'a>(writes: &'a [GossipKeyChange], key: &str) -> Option<&'a str> {
@@ -164,7 +218,11 @@ fn a_silent_member_is_gone_and_one_that_announced_it_has_left() {
     assert_eq!(scene.seen(), "a- b! c! me+");
     scene.silent("c");
     scene.step(LEFT_FOR.as_secs_f64() + 1.0);
-    assert_eq!(scene.seen(), "a- me+", "members that have left disappear after a while");
+    assert_eq!(
+        scene.seen(),
+        "a- me+",
+        "members that have left disappear after a while"
+    );
 }
 
 #[test]
@@ -219,7 +277,10 @@ fn the_newer_generation_counts_and_the_older_is_muted() {
     scene.member("a", 2, &[]);
     let step = scene.step(1.0);
     assert_eq!(scene.seen(), "a2+ me+");
-    assert!(step.to_mute.is_some_and(|to_mute| to_mute.region.contains(&id("a", 1))));
+    assert!(
+        step.to_mute
+            .is_some_and(|to_mute| to_mute.region.contains(&id("a", 1)))
+    );
 }
 
 #[test]
@@ -232,15 +293,35 @@ fn a_member_that_chitchat_has_dropped_stays_gone_until_it_is_forgotten() {
     scene.region.clear();
     scene.step(600.0);
     assert_eq!(scene.seen(), "a- me+");
-    assert!(!scene.builder.forget(&ForgetScope::Member("unknown".into()), scene.now));
-    assert!(!scene.builder.forget(&ForgetScope::Member("me".into()), scene.now));
-    assert!(scene.builder.forget(&ForgetScope::Member("a".into()), scene.now));
+    assert!(
+        !scene
+            .builder
+            .forget(&ForgetScope::Member("unknown".into()), scene.now)
+    );
+    assert!(
+        !scene
+            .builder
+            .forget(&ForgetScope::Member("me".into()), scene.now)
+    );
+    assert!(
+        scene
+            .builder
+            .forget(&ForgetScope::Member("a".into()), scene.now)
+    );
     let step = scene.step(0.1);
     assert_eq!(scene.seen(), "me+");
-    assert_eq!(published(&step.region, "x/a"), Some("1"), "the others are told");
+    assert_eq!(
+        published(&step.region, "x/a"),
+        Some("1"),
+        "the others are told"
+    );
     scene.member("a", 1, &[]);
     scene.step(1.0);
-    assert_eq!(scene.seen(), "me+", "it does not come back with the same generation");
+    assert_eq!(
+        scene.seen(),
+        "me+",
+        "it does not come back with the same generation"
+    );
     scene.member("a", 2, &[]);
     scene.step(1.0);
     assert_eq!(scene.seen(), "a2+ me+");
@@ -260,7 +341,11 @@ fn a_dead_member_is_forgotten_after_the_time_that_it_has_asked_for() {
     assert_eq!(scene.seen(), "b+ me+");
     scene.silent("b");
     scene.step(1.0);
-    assert_eq!(scene.seen(), "b- me+", "it stays forgotten while others still name it");
+    assert_eq!(
+        scene.seen(),
+        "b- me+",
+        "it stays forgotten while others still name it"
+    );
     for fed in scene.region.values_mut() {
         fed.live = true;
     }
@@ -274,7 +359,11 @@ fn a_dead_member_is_forgotten_after_the_time_that_it_has_asked_for() {
 
 #[test]
 fn members_that_may_be_behind_a_cut_are_not_forgotten_early() {
-    for (lost, remembered) in [(&["a"][..], false), (&["a", "b"], true), (&["a", "b", "c"], true)] {
+    for (lost, remembered) in [
+        (&["a"][..], false),
+        (&["a", "b"], true),
+        (&["a", "b", "c"], true),
+    ] {
         let mut scene = Scene::new();
         for name in ["a", "b", "c"] {
             scene.member(name, 1, &[("g", "60")]);
@@ -285,7 +374,12 @@ fn members_that_may_be_behind_a_cut_are_not_forgotten_early() {
         }
         scene.step(0.0);
         scene.step(3_600.0);
-        assert_eq!(scene.seen().contains("a-"), remembered, "{lost:?}: {}", scene.seen());
+        assert_eq!(
+            scene.seen().contains("a-"),
+            remembered,
+            "{lost:?}: {}",
+            scene.seen()
+        );
     }
 }
 
@@ -315,18 +409,30 @@ fn a_request_to_forget_a_member_is_followed() {
     scene.member("b", 1, &[("x/a", "3")]);
     let step = scene.step(1.0);
     assert_eq!(scene.seen(), "b+ me+");
-    assert!(step.to_mute.is_some_and(|to_mute| to_mute.region.contains(&id("a", 3))));
+    assert!(
+        step.to_mute
+            .is_some_and(|to_mute| to_mute.region.contains(&id("a", 3)))
+    );
 }
 
 #[test]
 fn a_forgotten_or_superseded_node_detects_the_conflict() {
     let mut scene = Scene::new();
     scene.member("b", 1, &[("x/me", "1")]);
-    assert_eq!(scene.step(0.0).conflict, Some(IdentityConflict::Forgotten { generation: 1 }));
+    assert_eq!(
+        scene.step(0.0).conflict,
+        Some(IdentityConflict::Forgotten { generation: 1 })
+    );
     scene.member("b", 1, &[("x/me", "")]);
     assert_eq!(scene.step(1.0).conflict, None);
     scene.member("me", 4, &[]);
-    assert_eq!(scene.step(1.0).conflict, Some(IdentityConflict::Superseded { generation: 4, alive: true }));
+    assert_eq!(
+        scene.step(1.0).conflict,
+        Some(IdentityConflict::Superseded {
+            generation: 4,
+            alive: true
+        })
+    );
 }
 
 #[test]
@@ -337,7 +443,13 @@ fn an_older_or_dead_namesake_is_no_reason_to_stop_at_once() {
     scene.member("me", 4, &[]);
     scene.silent("me");
     assert_eq!(scene.step(1.0).conflict, None);
-    assert_eq!(scene.step(NAMED_FOR.as_secs_f64()).conflict, Some(IdentityConflict::Superseded { generation: 4, alive: false }));
+    assert_eq!(
+        scene.step(NAMED_FOR.as_secs_f64()).conflict,
+        Some(IdentityConflict::Superseded {
+            generation: 4,
+            alive: false
+        })
+    );
 }
 
 #[test]
@@ -348,9 +460,22 @@ fn a_region_without_a_reachable_representative_is_gone() {
     let u1 = record_of("u1", "us", "a s 0");
     let u2 = record_of("u2", "us", "g s 0");
     let wrong = record_of("x", "ap", "a s 0");
-    scene.representative("u1", "us", &[("w", "1"), (&u1.0, &u1.1), (&u2.0, &u2.1), (&wrong.0, &wrong.1)]);
+    scene.representative(
+        "u1",
+        "us",
+        &[
+            ("w", "1"),
+            (&u1.0, &u1.1),
+            (&u2.0, &u2.1),
+            (&wrong.0, &wrong.1),
+        ],
+    );
     scene.step(1.0);
-    assert_eq!(scene.seen(), "me+ u1+ u2-", "its records about a third region are ignored");
+    assert_eq!(
+        scene.seen(),
+        "me+ u1+ u2-",
+        "its records about a third region are ignored"
+    );
     assert!(scene.builder.view().regions["us"].reachable);
     scene.silent("u1");
     scene.step(1.0);
@@ -359,7 +484,11 @@ fn a_region_without_a_reachable_representative_is_gone() {
     scene.world.clear();
     scene.step(600.0);
     assert_eq!(scene.seen(), "me+ u1- u2-", "there is no other information");
-    assert!(scene.builder.forget(&ForgetScope::Region("us".into()), scene.now));
+    assert!(
+        scene
+            .builder
+            .forget(&ForgetScope::Region("us".into()), scene.now)
+    );
     scene.step(0.1);
     assert_eq!(scene.seen(), "me+");
 }
@@ -381,13 +510,21 @@ fn one_member_of_an_unreachable_region_is_remembered_until_forgotten() {
     assert_eq!(scene.seen(), "me+ u1-", "two days later");
     scene.representative("u2", "us", &[("w", "1"), (&u2.0, &u2.1), (&u1.0, "")]);
     scene.step(1.0);
-    assert_eq!(scene.seen(), "me+ u2+", "a representative that is back knows which members are not");
+    assert_eq!(
+        scene.seen(),
+        "me+ u2+",
+        "a representative that is back knows which members are not"
+    );
     scene.silent("u2");
     scene.step(1.0);
     scene.world.clear();
     scene.step(REMEMBERED_FOR.as_secs_f64());
     assert_eq!(scene.seen(), "me+ u2-");
-    assert!(scene.builder.forget(&ForgetScope::Region("us".into()), scene.now));
+    assert!(
+        scene
+            .builder
+            .forget(&ForgetScope::Region("us".into()), scene.now)
+    );
     scene.step(0.1);
     assert_eq!(scene.seen(), "me+");
 }
@@ -421,15 +558,40 @@ fn other_members_rely_on_the_representatives_of_their_region() {
     }
     scene.step(0.0);
     let representatives = scene.builder.view().regions["eu"].representatives.clone();
-    assert!(!representatives.contains(&"me".into()), "another name has to be chosen for this test");
+    assert!(
+        !representatives.contains(&"me".into()),
+        "another name has to be chosen for this test"
+    );
     let u1 = record_of("u1", "us", "a s 0");
     let own = record_of("a", "eu", "g s 0");
-    scene.member(&representatives[0], 1, &[("w", "1"), ("r/us", "u1 eu"), (&u1.0, &u1.1), (&own.0, &own.1), ("q/us/shop", "1/2")]);
+    scene.member(
+        &representatives[0],
+        1,
+        &[
+            ("w", "1"),
+            ("r/us", "u1 eu"),
+            (&u1.0, &u1.1),
+            (&own.0, &own.1),
+            ("q/us/shop", "1/2"),
+        ],
+    );
     scene.step(1.0);
     assert!(scene.seen().ends_with(" u1+"), "{}", scene.seen());
-    assert!(!scene.seen().contains('-'), "every node hears its own region directly");
+    assert!(
+        !scene.seen().contains('-'),
+        "every node hears its own region directly"
+    );
     let region = &scene.builder.view().regions["us"];
-    assert_eq!((region.reachable, region.health["shop"]), (true, ServiceHealth { usable: 1, total: 2 }));
+    assert_eq!(
+        (region.reachable, region.health["shop"]),
+        (
+            true,
+            ServiceHealth {
+                usable: 1,
+                total: 2
+            }
+        )
+    );
     scene.member(&representatives[0], 1, &[("r/us", "- -")]);
     scene.step(1.0);
     assert!(scene.seen().ends_with(" u1-"), "{}", scene.seen());
@@ -443,7 +605,11 @@ fn the_first_representative_publishes_its_records_in_both_rings() {
     let mut world = BTreeMap::new();
     let mut region = BTreeMap::new();
     let u1 = record_of("u1", "us", "a s 0");
-    scene.representative("u1", "us", &[("w", "1"), ("n", "eu"), ("h/shop", "3/4"), (&u1.0, &u1.1)]);
+    scene.representative(
+        "u1",
+        "us",
+        &[("w", "1"), ("n", "eu"), ("h/shop", "3/4"), (&u1.0, &u1.1)],
+    );
     for _ in 0..40 {
         let step = scene.step(0.25);
         for (writes, published) in [(step.world, &mut world), (step.region, &mut region)] {
@@ -463,7 +629,10 @@ fn the_first_representative_publishes_its_records_in_both_rings() {
         assert!(region.contains_key(key), "{key} of {region:?}");
     }
     assert_eq!(region["r/us"], "u1 eu");
-    assert!(!region.contains_key("m/a"), "the region hears its own members itself");
+    assert!(
+        !region.contains_key("m/a"),
+        "the region hears its own members itself"
+    );
 }
 
 #[test]
@@ -476,7 +645,9 @@ fn a_link_into_an_unknown_region_makes_a_node_enter_the_world_ring() {
     scene.builder.linked([("a".into(), "eu".into())].into());
     scene.step(5.0);
     assert!(scene.builder.world_id.is_none());
-    scene.builder.linked([("a".into(), "eu".into()), ("u1".into(), "us".into())].into());
+    scene
+        .builder
+        .linked([("a".into(), "eu".into()), ("u1".into(), "us".into())].into());
     assert!(!scene.step(0.1).in_world, "another one may come first");
     assert!(scene.step(7.0).in_world);
     assert!(scene.step(60.0).in_world, "it is still not heard");
@@ -484,7 +655,11 @@ fn a_link_into_an_unknown_region_makes_a_node_enter_the_world_ring() {
     assert!(scene.step(1.0).in_world);
     assert!(scene.step(BRIDGES_FOR.as_secs_f64() - 5.0).in_world);
     let step = scene.step(10.0);
-    assert_eq!(published(&step.world, "e"), Some("1"), "it says goodbye to the ring");
+    assert_eq!(
+        published(&step.world, "e"),
+        Some("1"),
+        "it says goodbye to the ring"
+    );
     assert!(!scene.step(GOODBYE_FOR.as_secs_f64()).in_world);
 }
 
@@ -495,7 +670,9 @@ fn a_node_does_not_enter_for_a_region_that_another_member_hears() {
         scene.member(name, 1, &[]);
     }
     scene.step(0.0);
-    scene.builder.linked([("a".into(), "eu".into()), ("u1".into(), "us".into())].into());
+    scene
+        .builder
+        .linked([("a".into(), "eu".into()), ("u1".into(), "us".into())].into());
     scene.member("b", 1, &[("n", "us")]);
     assert!(!scene.step(0.1).in_world);
     assert!(!scene.step(9.0).in_world, "b is in touch with us");
@@ -510,7 +687,10 @@ fn a_new_node_listens_to_its_region_before_it_enters_the_world_ring() {
         let mut scene = Scene::new();
         let started = scene.now;
         scene.builder.enters_region(id("me", 1), started);
-        let peers = [("u1".into(), "us".into()), ("a".into(), if own { "eu" } else { "us" }.into())];
+        let peers = [
+            ("u1".into(), "us".into()),
+            ("a".into(), if own { "eu" } else { "us" }.into()),
+        ];
         scene.builder.linked(peers.into());
         assert!(!scene.step(waits).in_world, "own {own}");
         assert!(scene.step(2.0).in_world, "own {own}");
@@ -552,7 +732,10 @@ fn nothing_is_done_where_nothing_has_changed() {
             fed.heartbeat += 5;
         }
         let step = scene.step(0.25);
-        assert!(!step.changed && step.region.is_empty() && step.world.is_empty(), "{step:?}");
+        assert!(
+            !step.changed && step.region.is_empty() && step.world.is_empty(),
+            "{step:?}"
+        );
     }
     assert_eq!(scene.builder.view().version, version);
 }

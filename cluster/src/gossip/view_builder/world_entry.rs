@@ -21,9 +21,19 @@ impl ViewBuilder {
     /// Notes that a member of `region` tries to reach this node in the cross-region gossip group, which it is not in. Returns whether the
     /// cluster view needs an update because of that.
     pub(in crate::gossip) fn record_contact(&mut self, region: &Arc<str>) -> bool {
-        let linked = || self.linked.iter().flat_map(BTreeMap::values).any(|linked| linked == region);
-        let news =
-            !self.contacting_regions.contains(region) && !self.view.regions.get(region).is_some_and(|region| region.reachable) && linked();
+        let linked = || {
+            self.linked
+                .iter()
+                .flat_map(BTreeMap::values)
+                .any(|linked| linked == region)
+        };
+        let news = !self.contacting_regions.contains(region)
+            && !self
+                .view
+                .regions
+                .get(region)
+                .is_some_and(|region| region.reachable)
+            && linked();
         if news {
             self.contacting_regions.insert(Arc::clone(region));
             self.needs_update = true;
@@ -33,18 +43,31 @@ impl ViewBuilder {
 
     /// Returns whether this node should be in the cross-region gossip group, and its rank among the members that represent its region
     /// there.
-    pub(super) fn decide_role(&mut self, other_regions: &OtherRegions, now: Instant) -> (bool, Option<usize>) {
+    pub(super) fn decide_role(
+        &mut self,
+        other_regions: &OtherRegions,
+        now: Instant,
+    ) -> (bool, Option<usize>) {
         let rank = self.rank();
         let contacting_regions = std::mem::take(&mut self.contacting_regions);
-        let was_contacted = contacting_regions.iter().any(|region| !other_regions.is_noticed(region));
+        let was_contacted = contacting_regions
+            .iter()
+            .any(|region| !other_regions.is_noticed(region));
         let listening_time = self.listening_time(now);
         let patience = if was_contacted {
             Duration::ZERO
         } else {
-            BRIDGE_LEAST + representative_role::bridge_delay(&self.me, self.ours.len()) + listening_time
+            BRIDGE_LEAST
+                + representative_role::bridge_delay(&self.me, self.ours.len())
+                + listening_time
         };
         let bridges = was_contacted || self.is_bridge(other_regions);
-        let in_world = self.role.decide(rank.is_some() && listening_time.is_zero(), bridges, patience, now);
+        let in_world = self.role.decide(
+            rank.is_some() && listening_time.is_zero(),
+            bridges,
+            patience,
+            now,
+        );
         (in_world, self.role.speaks_as(rank, now))
     }
 
@@ -54,12 +77,21 @@ impl ViewBuilder {
         if self.info.state == MemberState::Left {
             return self.world_id.is_some().then_some(0);
         }
-        self.view.regions.get(&self.info.region)?.representatives.iter().position(|name| *name == self.me)
+        self.view
+            .regions
+            .get(&self.info.region)?
+            .representatives
+            .iter()
+            .position(|name| *name == self.me)
     }
 
     /// Whether this node has a peer link into a region from which no member of its own region receives gossip.
     fn is_bridge(&self, other_regions: &OtherRegions) -> bool {
-        let mut regions = self.linked.iter().flat_map(BTreeMap::values).filter(|region| **region != self.info.region);
+        let mut regions = self
+            .linked
+            .iter()
+            .flat_map(BTreeMap::values)
+            .filter(|region| **region != self.info.region);
         regions.any(|region| !other_regions.is_noticed(region))
     }
 
@@ -67,11 +99,17 @@ impl ViewBuilder {
     /// just started may know too few members to determine the representatives. Without connected peers in its region there is nothing to
     /// wait for.
     fn listening_time(&self, now: Instant) -> Duration {
-        let accompanied = self.linked.iter().flat_map(BTreeMap::values).any(|region| *region == self.info.region);
+        let accompanied = self
+            .linked
+            .iter()
+            .flat_map(BTreeMap::values)
+            .any(|region| *region == self.info.region);
         if !accompanied {
             return Duration::ZERO;
         }
         let listened = self.entered.map(|entered| entered + LISTENS_FOR);
-        listened.map_or(Duration::ZERO, |listened| listened.saturating_duration_since(now))
+        listened.map_or(Duration::ZERO, |listened| {
+            listened.saturating_duration_since(now)
+        })
     }
 }

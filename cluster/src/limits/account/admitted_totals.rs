@@ -43,18 +43,34 @@ struct OwnerTotal {
 impl AdmittedTotals {
     /// Adds the rate limit tokens in a node's usage report to this region's total. `charged` is what the key's account has charged for the
     /// report, and `open` how long the totals have been counted.
-    pub(super) fn add_report(&mut self, stamp: ItemStamp, report: &UsageReport, charged: f64, open: Duration, terms: RateTerms) {
-        let ItemStamp { sender, incarnation, .. } = stamp;
+    pub(super) fn add_report(
+        &mut self,
+        stamp: ItemStamp,
+        report: &UsageReport,
+        charged: f64,
+        open: Duration,
+        terms: RateTerms,
+    ) {
+        let ItemStamp {
+            sender,
+            incarnation,
+            ..
+        } = stamp;
         self.own_region += match self.nodes.get(&sender) {
             Some((known, before)) if *known == incarnation => {
                 let more = report.admitted.wrapping_sub(*before);
                 // If the counter went down, it started again.
-                f64::from(if more < u32::MAX / 2 { more } else { report.admitted })
+                f64::from(if more < u32::MAX / 2 {
+                    more
+                } else {
+                    report.admitted
+                })
             }
             // The node was restarted.
             Some(_) => report.admitted.into(),
             None => {
-                self.missed_max += (f64::from(report.admitted) - charged).clamp(0.0, terms.rate * open.as_secs_f64());
+                self.missed_max += (f64::from(report.admitted) - charged)
+                    .clamp(0.0, terms.rate * open.as_secs_f64());
                 charged
             }
         };
@@ -68,11 +84,24 @@ impl AdmittedTotals {
     }
 
     /// Adds the admitted rate limit tokens that the key's owner node in another region reports.
-    pub(super) fn add_region_report(&mut self, region: u32, stamp: ItemStamp, report: &RegionReport, open: Duration, terms: RateTerms) {
-        let ItemStamp { sender, incarnation, .. } = stamp;
+    pub(super) fn add_region_report(
+        &mut self,
+        region: u32,
+        stamp: ItemStamp,
+        report: &RegionReport,
+        open: Duration,
+        terms: RateTerms,
+    ) {
+        let ItemStamp {
+            sender,
+            incarnation,
+            ..
+        } = stamp;
         let (admitted, age) = (report.admitted, Duration::from_millis(report.age.into()));
         let more = match self.owners.get(&(region, sender)) {
-            Some(known) if known.incarnation == incarnation && known.age <= age => admitted - known.admitted,
+            Some(known) if known.incarnation == incarnation && known.age <= age => {
+                admitted - known.admitted
+            }
             // The owner has opened a new account.
             Some(_) => admitted,
             None if age <= open + NEW_ACCOUNT_AGE => admitted,
@@ -83,7 +112,14 @@ impl AdmittedTotals {
         };
         let before = self.regions.get(&region).copied().unwrap_or_default();
         self.regions.insert(region, (before + more).max(0.0));
-        self.owners.insert((region, sender), OwnerTotal { incarnation, admitted, age });
+        self.owners.insert(
+            (region, sender),
+            OwnerTotal {
+                incarnation,
+                admitted,
+                age,
+            },
+        );
     }
 
     /// Updates the number of lost nodes, and raises the bound on unreported rate limit tokens (`missed_max`) for nodes that have started in

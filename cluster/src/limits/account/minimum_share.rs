@@ -23,7 +23,11 @@ pub(super) struct MinimumShare {
 impl MinimumShare {
     /// Creates a tracker of the region's smallest recent share of a rate limit, which is zero at first.
     pub(super) fn new(now: Instant) -> Self {
-        Self { before: 0.0, lately: f64::INFINITY, since: now }
+        Self {
+            before: 0.0,
+            lately: f64::INFINITY,
+            since: now,
+        }
     }
 
     /// Records the region's share of the rate limit at a time when all regions are reachable.

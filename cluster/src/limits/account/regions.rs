@@ -62,7 +62,13 @@ pub(super) struct SentRegionReport {
 impl Account {
     /// Charges this key's rate limit account for the tokens that another region reports as admitted. Late and repeated reports change
     /// nothing.
-    pub fn apply_region_report(&mut self, region: u32, stamp: ItemStamp, report: RegionReport, now: Instant) {
+    pub fn apply_region_report(
+        &mut self,
+        region: u32,
+        stamp: ItemStamp,
+        report: RegionReport,
+        now: Instant,
+    ) {
         let id = (region, stamp.sender);
         let known = self.regions.get(&id);
         if known.is_some_and(|known| stamp.is_stale(known.stamp)) {
@@ -73,20 +79,34 @@ impl Account {
         let young = now < self.opened_at + NEW_ACCOUNT_AGE;
         let (predicted, charged) = match known {
             // The difference may be negative, because the owner corrects its predictions.
-            Some(RegionUsage { admitted: Some(before), predicted, age: known, .. }) if *known <= age => {
-                (*predicted, (report.admitted - before).max(-self.terms.rate))
-            }
+            Some(RegionUsage {
+                admitted: Some(before),
+                predicted,
+                age: known,
+                ..
+            }) if *known <= age => (*predicted, (report.admitted - before).max(-self.terms.rate)),
             // The owner has closed its account and opened a new one.
-            Some(RegionUsage { admitted: Some(_), predicted, .. }) => (*predicted, report.admitted),
+            Some(RegionUsage {
+                admitted: Some(_),
+                predicted,
+                ..
+            }) => (*predicted, report.admitted),
             // What the region admitted while it was unreachable is forgiven.
             Some(RegionUsage { admitted: None, .. }) => (0.0, 0.0),
             // The account is old, but its owner is new here. Its level says more than its sum, which may have been
             // charged under another owner.
-            None if age >= NEW_ACCOUNT_AGE => (0.0, (self.level - f64::from(report.level)).clamp(0.0, report.admitted)),
+            None if age >= NEW_ACCOUNT_AGE => (
+                0.0,
+                (self.level - f64::from(report.level)).clamp(0.0, report.admitted),
+            ),
             // The account is younger than this one, so nothing of it has been charged, except in advance through the
             // report of a third region.
             None if age < now.saturating_duration_since(self.opened_at) => {
-                let heard = if young { self.charged_in_advance.min(report.admitted) } else { 0.0 };
+                let heard = if young {
+                    self.charged_in_advance.min(report.admitted)
+                } else {
+                    0.0
+                };
                 self.charged_in_advance -= heard;
                 (0.0, report.admitted - heard)
             }
@@ -105,7 +125,8 @@ impl Account {
         let (admitted, demand) = (Some(report.admitted), f64::from(report.demand));
         if self.totals_since.is_some() {
             let open = self.totals_age(now);
-            self.admitted_totals.add_region_report(region, stamp, &report, open, self.terms);
+            self.admitted_totals
+                .add_region_report(region, stamp, &report, open, self.terms);
         }
         if demand > 0.0 {
             // Without this the account would be closed, and opened again by the next report.
@@ -113,18 +134,35 @@ impl Account {
         }
         self.regions.insert(
             id,
-            RegionUsage { stamp, admitted, age, demand, predicted: 0.0, last_report_at: now, silent_since: now, was_unreachable: false },
+            RegionUsage {
+                stamp,
+                admitted,
+                age,
+                demand,
+                predicted: 0.0,
+                last_report_at: now,
+                silent_since: now,
+                was_unreachable: false,
+            },
         );
     }
 
     /// Returns the cluster state in `context` with its unreachable regions adjusted for this rate limit key. A region that becomes
     /// reachable again counts as unreachable until it has reported the key or has had time to. A region that falls silent counts as
     /// unreachable before the rest of the cluster has noticed.
-    pub(super) fn context_for_key(&mut self, context: &AccountContext, now: Instant) -> AccountContext {
-        self.unreachable_regions.retain(|_, (_, seen)| now < *seen + REPORT_TIMEOUT);
+    pub(super) fn context_for_key(
+        &mut self,
+        context: &AccountContext,
+        now: Instant,
+    ) -> AccountContext {
+        self.unreachable_regions
+            .retain(|_, (_, seen)| now < *seen + REPORT_TIMEOUT);
         // A region that reports is reachable, even if gossip does not know it yet.
-        let has_reported =
-            |region: &u32| self.regions.iter().any(|((id, _), known)| id == region && now < known.last_report_at + REGION_TIMEOUT);
+        let has_reported = |region: &u32| {
+            self.regions
+                .iter()
+                .any(|((id, _), known)| id == region && now < known.last_report_at + REGION_TIMEOUT)
+        };
         let unreachable: Vec<_> = context
             .unreachable_regions
             .iter()
@@ -132,35 +170,60 @@ impl Account {
             .map(|(region, since)| (*region, (*since, now)))
             .collect();
         self.unreachable_regions.extend(unreachable);
-        let mut unreachable: BTreeMap<u32, Instant> =
-            self.unreachable_regions.iter().map(|(region, (since, _))| (*region, *since)).collect();
+        let mut unreachable: BTreeMap<u32, Instant> = self
+            .unreachable_regions
+            .iter()
+            .map(|(region, (since, _))| (*region, *since))
+            .collect();
         for (region, heard) in self.newest() {
             let quiet = now.saturating_duration_since(heard);
-            let has_demand = self.regions.iter().any(|((id, _), known)| *id == region && known.demand > 0.0 && !known.was_unreachable);
+            let has_demand = self.regions.iter().any(|((id, _), known)| {
+                *id == region && known.demand > 0.0 && !known.was_unreachable
+            });
             if has_demand && (REGION_TIMEOUT..REGION_IDLE).contains(&quiet) {
                 unreachable.entry(region).or_insert(heard);
             }
         }
         // Dead regions are left out, so that the reachable ones share one bucket again.
-        let regions =
-            context.regions - unreachable.values().filter(|since| self.share_left(**since, now) < DEAD).count().min(context.regions - 1);
+        let regions = context.regions
+            - unreachable
+                .values()
+                .filter(|since| self.share_left(**since, now) < DEAD)
+                .count()
+                .min(context.regions - 1);
         unreachable.retain(|_, since| self.share_left(*since, now) >= DEAD);
-        let reachable_share = if self.terms.partitioned == PartitionPolicy::Keep { context.kept_share } else { context.reachable_share };
-        AccountContext { unreachable_regions: unreachable, regions, reachable_share, ..context.clone() }
+        let reachable_share = if self.terms.partitioned == PartitionPolicy::Keep {
+            context.kept_share
+        } else {
+            context.reachable_share
+        };
+        AccountContext {
+            unreachable_regions: unreachable,
+            regions,
+            reachable_share,
+            ..context.clone()
+        }
     }
 
     /// Returns, for each other region, since when it has been silent about this rate limit key: the latest `silent_since` of its nodes that
     /// have reported the key.
     fn newest(&self) -> BTreeMap<u32, Instant> {
-        self.regions.iter().fold(BTreeMap::new(), |mut newest, ((id, _), region)| {
-            let heard = newest.entry(*id).or_insert(region.silent_since);
-            *heard = region.silent_since.max(*heard);
-            newest
-        })
+        self.regions
+            .iter()
+            .fold(BTreeMap::new(), |mut newest, ((id, _), region)| {
+                let heard = newest.entry(*id).or_insert(region.silent_since);
+                *heard = region.silent_since.max(*heard);
+                newest
+            })
     }
 
     /// Returns this region's report on the usage and demand of a rate limit key, if one is due to be sent to other regions.
-    pub(super) fn next_region_report(&mut self, demand: f64, context: &AccountContext, now: Instant) -> Option<RegionReport> {
+    pub(super) fn next_region_report(
+        &mut self,
+        demand: f64,
+        context: &AccountContext,
+        now: Instant,
+    ) -> Option<RegionReport> {
         if context.regions < 2 {
             return None;
         }
@@ -171,7 +234,8 @@ impl Account {
             Some(last) => {
                 let since = now.saturating_duration_since(last.at);
                 let moved = (admitted - last.admitted).abs();
-                let differs = moved > 0.002 * self.terms.rate || (demand - last.demand).abs() > 0.05 * last.demand;
+                let differs = moved > 0.002 * self.terms.rate
+                    || (demand - last.demand).abs() > 0.05 * last.demand;
                 let rose = demand > 1.25 * last.demand || demand == 0.0 && last.demand > 0.0;
                 let spent = moved > 0.0 && self.is_small(context.live_nodes);
                 let alive = demand > 0.0 || last.idle_reports < IDLE_REPORTS_MIN;
@@ -183,11 +247,29 @@ impl Account {
         if !due {
             return None;
         }
-        let idle_reports = self.last_region_report.as_ref().map_or(0, |last| last.idle_reports);
-        let idle_reports = if demand > 0.0 { 0 } else { idle_reports.saturating_add(1) };
-        self.last_region_report = Some(SentRegionReport { at: now, admitted, demand, idle_reports });
-        let age = u32::try_from(now.saturating_duration_since(self.opened_at).as_millis()).unwrap_or(u32::MAX);
-        Some(RegionReport { admitted, demand: demand as f32, level: self.level as f32, age })
+        let idle_reports = self
+            .last_region_report
+            .as_ref()
+            .map_or(0, |last| last.idle_reports);
+        let idle_reports = if demand > 0.0 {
+            0
+        } else {
+            idle_reports.saturating_add(1)
+        };
+        self.last_region_report = Some(SentRegionReport {
+            at: now,
+            admitted,
+            demand,
+            idle_reports,
+        });
+        let age = u32::try_from(now.saturating_duration_since(self.opened_at).as_millis())
+            .unwrap_or(u32::MAX);
+        Some(RegionReport {
+            admitted,
+            demand: demand as f32,
+            level: self.level as f32,
+            age,
+        })
     }
 
     /// Clears the demand for this rate limit key of regions that are dead or have no requests, and removes old entries.
@@ -208,7 +290,9 @@ impl Account {
                 }
             } else if now >= region.silent_since + REGION_TIMEOUT {
                 // Another node owns the key in that region by now, or there are no requests for it.
-                let succeeded = newest.get(id).is_some_and(|newest| now < *newest + REGION_TIMEOUT);
+                let succeeded = newest
+                    .get(id)
+                    .is_some_and(|newest| now < *newest + REGION_TIMEOUT);
                 if succeeded || region.was_unreachable || now >= region.silent_since + REGION_IDLE {
                     region.demand = 0.0;
                 }
@@ -216,6 +300,9 @@ impl Account {
         }
         // The last owner's numbers are kept as long as the account: the region may send no report for hours.
         let newest = self.newest();
-        self.regions.retain(|(id, _), region| now < region.silent_since + SHARE_HELD_FOR || newest.get(id) == Some(&region.silent_since));
+        self.regions.retain(|(id, _), region| {
+            now < region.silent_since + SHARE_HELD_FOR
+                || newest.get(id) == Some(&region.silent_since)
+        });
     }
 }

@@ -36,27 +36,66 @@ impl Scene {
         let held = BTreeMap::new();
         let region_reports = Vec::new();
         let hints = Vec::new();
-        Self { start, now: start, account: Account::new(terms, start), context, number: 0, reported, held, region_reports, hints }
+        Self {
+            start,
+            now: start,
+            account: Account::new(terms, start),
+            context,
+            number: 0,
+            reported,
+            held,
+            region_reports,
+            hints,
+        }
     }
 
     fn report_node(&mut self, node: u32, admitted: u32, demand: f32) {
         self.number += 1;
-        let stamp = ItemStamp { sender: node, incarnation: 1, number: self.number };
+        let stamp = ItemStamp {
+            sender: node,
+            incarnation: 1,
+            number: self.number,
+        };
         let before = self.reported.insert(node, admitted).unwrap_or_default();
         let left = self.account.level() as f32 - admitted.saturating_sub(before) as f32;
-        let held = self.held.get(&node).filter(|grant| grant.is_binding).map_or(0.0, |grant| grant.lease.rate);
+        let held = self
+            .held
+            .get(&node)
+            .filter(|grant| grant.is_binding)
+            .map_or(0.0, |grant| grant.lease.rate);
         self.account.apply_report(
             stamp,
-            UsageReport { admitted, demand, tokens_left: left, lease_rate: held, confirmed: 0, refused: false },
+            UsageReport {
+                admitted,
+                demand,
+                tokens_left: left,
+                lease_rate: held,
+                confirmed: 0,
+                refused: false,
+            },
             self.now,
         );
     }
 
     fn report_region(&mut self, region: u32, admitted: f64, demand: f32) {
         self.number += 1;
-        let stamp = ItemStamp { sender: 100 + region, incarnation: 1, number: self.number };
+        let stamp = ItemStamp {
+            sender: 100 + region,
+            incarnation: 1,
+            number: self.number,
+        };
         let level = self.account.level() as f32;
-        self.account.apply_region_report(region, stamp, RegionReport { admitted, demand, level, age: 0 }, self.now);
+        self.account.apply_region_report(
+            region,
+            stamp,
+            RegionReport {
+                admitted,
+                demand,
+                level,
+                age: 0,
+            },
+            self.now,
+        );
     }
 
     fn step(&mut self, millis: u64) {
@@ -69,7 +108,11 @@ impl Scene {
 
     /// Tokens per second that all leases in force allow together.
     fn total_lease_rate(&self) -> f32 {
-        self.held.values().filter(|grant| grant.is_binding).map(|grant| grant.lease.rate).sum()
+        self.held
+            .values()
+            .filter(|grant| grant.is_binding)
+            .map(|grant| grant.lease.rate)
+            .sum()
     }
 
     fn level(&self) -> f64 {
@@ -83,10 +126,28 @@ fn repeated_and_late_reports_are_charged_once() {
     scene.report_node(1, 10, 5.0);
     scene.report_node(2, 5, 5.0);
     assert_eq!(scene.level(), 35.0);
-    let late = ItemStamp { sender: 1, incarnation: 1, number: 1 };
-    let report = UsageReport { admitted: 10, demand: 5.0, tokens_left: 0.0, lease_rate: 0.0, confirmed: 0, refused: false };
+    let late = ItemStamp {
+        sender: 1,
+        incarnation: 1,
+        number: 1,
+    };
+    let report = UsageReport {
+        admitted: 10,
+        demand: 5.0,
+        tokens_left: 0.0,
+        lease_rate: 0.0,
+        confirmed: 0,
+        refused: false,
+    };
     scene.account.apply_report(late, report, scene.now);
-    scene.account.apply_report(ItemStamp { number: 0, ..late }, UsageReport { admitted: 7, ..report }, scene.now);
+    scene.account.apply_report(
+        ItemStamp { number: 0, ..late },
+        UsageReport {
+            admitted: 7,
+            ..report
+        },
+        scene.now,
+    );
     assert_eq!(scene.level(), 35.0);
     scene.report_node(1, 13, 5.0);
     assert_eq!(scene.level(), 32.0);
@@ -97,22 +158,51 @@ fn usage_known_through_a_third_region_is_charged_once() {
     let mut scene = Scene::new(RateTerms::new(0.001, 10.0), 3);
     let mut report_region = |region, admitted, after| {
         scene.number += 1;
-        let stamp = ItemStamp { sender: 100 + region, incarnation: 1, number: scene.number };
-        let report = RegionReport { admitted, demand: 0.0, level: 9.0, age: 0 };
-        scene.account.apply_region_report(region, stamp, report, scene.start + Duration::from_millis(after));
+        let stamp = ItemStamp {
+            sender: 100 + region,
+            incarnation: 1,
+            number: scene.number,
+        };
+        let report = RegionReport {
+            admitted,
+            demand: 0.0,
+            level: 9.0,
+            age: 0,
+        };
+        scene.account.apply_region_report(
+            region,
+            stamp,
+            report,
+            scene.start + Duration::from_millis(after),
+        );
         scene.account.level().round()
     };
     // One token was admitted in region 2, and region 1 has already reported a level that includes it.
     assert_eq!(
-        [report_region(1, 0.0, 0), report_region(2, 1.0, 3), report_region(2, 1.0, 500), report_region(2, 2.0, 600)],
+        [
+            report_region(1, 0.0, 0),
+            report_region(2, 1.0, 3),
+            report_region(2, 1.0, 500),
+            report_region(2, 2.0, 600)
+        ],
         [9.0, 9.0, 9.0, 8.0]
     );
 }
 
 #[test]
 fn counters_may_wrap_around_and_start_again() {
-    let mut scene = Scene::new(RateTerms { burst: 1e6, ..TERMS }, 1);
-    let stamp = |incarnation, number| ItemStamp { sender: 1, incarnation, number };
+    let mut scene = Scene::new(
+        RateTerms {
+            burst: 1e6,
+            ..TERMS
+        },
+        1,
+    );
+    let stamp = |incarnation, number| ItemStamp {
+        sender: 1,
+        incarnation,
+        number,
+    };
     let report = |admitted, confirmed, owed: f32| UsageReport {
         admitted,
         demand: 5.0,
@@ -122,26 +212,59 @@ fn counters_may_wrap_around_and_start_again() {
         refused: false,
     };
     // Another owner has confirmed all but two before.
-    scene.account.apply_report(stamp(1, 1), report(u32::MAX - 1, u32::MAX - 3, 2.0), scene.now);
+    scene.account.apply_report(
+        stamp(1, 1),
+        report(u32::MAX - 1, u32::MAX - 3, 2.0),
+        scene.now,
+    );
     assert_eq!(scene.level(), 1e6 - 2.0);
-    scene.account.apply_report(stamp(1, 2), report(3, u32::MAX - 1, 7.0), scene.now);
+    scene
+        .account
+        .apply_report(stamp(1, 2), report(3, u32::MAX - 1, 7.0), scene.now);
     assert_eq!(scene.level(), 1e6 - 7.0, "five more");
-    scene.account.apply_report(stamp(2, 1), report(4, 0, 4.0), scene.now);
-    assert_eq!(scene.level(), 1e6 - 11.0, "the node was restarted and has admitted four since");
-    scene.account.apply_report(stamp(2, 2), report(54, 53, 1.0), scene.now);
-    assert_eq!(scene.level(), 1e6 - 12.0, "it kept fifty to itself, and has got all but one back");
+    scene
+        .account
+        .apply_report(stamp(2, 1), report(4, 0, 4.0), scene.now);
+    assert_eq!(
+        scene.level(),
+        1e6 - 11.0,
+        "the node was restarted and has admitted four since"
+    );
+    scene
+        .account
+        .apply_report(stamp(2, 2), report(54, 53, 1.0), scene.now);
+    assert_eq!(
+        scene.level(),
+        1e6 - 12.0,
+        "it kept fifty to itself, and has got all but one back"
+    );
 }
 
 #[test]
 fn a_new_owner_takes_the_level_from_the_reports() {
     let mut scene = Scene::new(TERMS, 1);
-    let stamp = ItemStamp { sender: 1, incarnation: 1, number: 1 };
+    let stamp = ItemStamp {
+        sender: 1,
+        incarnation: 1,
+        number: 1,
+    };
     scene.account.apply_report(
         stamp,
-        UsageReport { admitted: 90, demand: 5.0, tokens_left: 7.0, lease_rate: 0.0, confirmed: 88, refused: false },
+        UsageReport {
+            admitted: 90,
+            demand: 5.0,
+            tokens_left: 7.0,
+            lease_rate: 0.0,
+            confirmed: 88,
+            refused: false,
+        },
         scene.now,
     );
-    assert_eq!(scene.level(), 7.0, "two of them are news, and the node has counted them");
+    assert_eq!(
+        scene.level(),
+        7.0,
+        "two of them are news, and the node has counted them"
+    );
 }
 
 #[test]
@@ -170,7 +293,11 @@ fn when_tokens_are_short_fair_leases_add_up_to_the_rate() {
     }
     assert!(scene.account.is_saturated());
     let rate = |node| scene.held[&node].lease.rate;
-    assert!((10.0..13.0).contains(&rate(3)), "a small demand is met: {}", rate(3));
+    assert!(
+        (10.0..13.0).contains(&rate(3)),
+        "a small demand is met: {}",
+        rate(3)
+    );
     assert!((rate(1) - rate(2)).abs() < 0.1 * rate(1));
     // All nodes together admitted exactly the rate, so the content of the bucket comes on top.
     let level = scene.account.level() as f32;
@@ -186,8 +313,16 @@ fn a_debt_is_recovered_with_at_most_half_of_the_rate() {
     let mut scene = Scene::new(TERMS, 1);
     scene.report_node(1, 1_000, 500.0);
     scene.step(20);
-    assert!((scene.account.level() + 50.0).abs() < 3.0, "no more than the burst is remembered: {}", scene.account.level());
-    assert!((50.0..=60.0).contains(&scene.total_lease_rate()), "{}", scene.total_lease_rate());
+    assert!(
+        (scene.account.level() + 50.0).abs() < 3.0,
+        "no more than the burst is remembered: {}",
+        scene.account.level()
+    );
+    assert!(
+        (50.0..=60.0).contains(&scene.total_lease_rate()),
+        "{}",
+        scene.total_lease_rate()
+    );
 }
 
 #[test]
@@ -199,8 +334,17 @@ fn for_small_limits_leases_are_a_portion_of_the_requests() {
         }
         scene.step(300);
     }
-    let portions: Vec<f32> = scene.held.values().map(|grant| grant.lease.portion).collect();
-    assert!(portions.iter().all(|portion| (0.02..=0.1).contains(portion)), "{portions:?}");
+    let portions: Vec<f32> = scene
+        .held
+        .values()
+        .map(|grant| grant.lease.portion)
+        .collect();
+    assert!(
+        portions
+            .iter()
+            .all(|portion| (0.02..=0.1).contains(portion)),
+        "{portions:?}"
+    );
 }
 
 #[test]
@@ -241,9 +385,20 @@ fn old_usage_of_a_region_is_not_charged_again_for_a_new_owner() {
         }
     }
     let before = scene.level();
-    let stranger = ItemStamp { sender: 7, incarnation: 1, number: 1 };
-    let report = RegionReport { admitted: 2_000.0, demand: 100.0, level: before as f32 - 3.0, age: 39_000 };
-    scene.account.apply_region_report(1, stranger, report, scene.now);
+    let stranger = ItemStamp {
+        sender: 7,
+        incarnation: 1,
+        number: 1,
+    };
+    let report = RegionReport {
+        admitted: 2_000.0,
+        demand: 100.0,
+        level: before as f32 - 3.0,
+        age: 39_000,
+    };
+    scene
+        .account
+        .apply_region_report(1, stranger, report, scene.now);
     assert_eq!(scene.level(), before - 3.0);
 }
 
@@ -263,7 +418,11 @@ fn an_unreachable_region_keeps_its_share_until_it_counts_as_dead() {
     assert_eq!(play(&mut scene, 3), 50.0);
     scene.context.unreachable_regions.insert(1, scene.now);
     assert_eq!(play(&mut scene, 59), 50.0);
-    assert_eq!(play(&mut scene, 31), 67.0, "of its half, half is given away");
+    assert_eq!(
+        play(&mut scene, 31),
+        67.0,
+        "of its half, half is given away"
+    );
     assert!(play(&mut scene, 300) > 97.0);
     scene.context.unreachable_regions.clear();
     assert_eq!(play(&mut scene, 2), 50.0);
@@ -327,7 +486,10 @@ fn the_usage_of_nodes_with_late_reports_is_predicted() {
         scene.total_lease_rate()
     );
     let more = scene.region_reports[scene.region_reports.len() - 1].admitted - region_reports;
-    assert!((60.0..=90.0).contains(&more), "{more} in 0.7 to 0.9 s of a hundred a second");
+    assert!(
+        (60.0..=90.0).contains(&more),
+        "{more} in 0.7 to 0.9 s of a hundred a second"
+    );
 }
 
 #[test]
@@ -337,7 +499,9 @@ fn an_account_without_reports_is_closed_once_its_bucket_is_full() {
     let mut steps = 0;
     let closed = loop {
         let output = scene.account.step(&scene.context, scene.now);
-        let Some(next) = output.next_step_at else { break scene.now };
+        let Some(next) = output.next_step_at else {
+            break scene.now;
+        };
         assert!(next > scene.now);
         scene.now = next;
         steps += 1;
@@ -367,14 +531,34 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
     // The reports determine the owner's state, so the account is rebuilt from them.
     let level = |heard: &[Option<(u32, u32)>; 2]| {
         let mut account = Account::new(terms, start);
-        for (node, (admitted, left)) in heard.iter().enumerate().filter_map(|(node, heard)| Some((node, (*heard)?))) {
-            let stamp = ItemStamp { sender: node as u32, incarnation: 1, number: 1 };
-            let report = UsageReport { admitted, demand: 1.0, tokens_left: left as f32, lease_rate: 0.0, confirmed: 0, refused: false };
+        for (node, (admitted, left)) in heard
+            .iter()
+            .enumerate()
+            .filter_map(|(node, heard)| Some((node, (*heard)?)))
+        {
+            let stamp = ItemStamp {
+                sender: node as u32,
+                incarnation: 1,
+                number: 1,
+            };
+            let report = UsageReport {
+                admitted,
+                demand: 1.0,
+                tokens_left: left as f32,
+                lease_rate: 0.0,
+                confirmed: 0,
+                refused: false,
+            };
             account.apply_report(stamp, report, start);
         }
         account.level().max(0.0).round() as u32
     };
-    let first = ModelState { nodes: [(0, tokens, [0; 2]); 2], reports: BTreeSet::new(), grants: BTreeSet::new(), owners: [[None; 2]; 2] };
+    let first = ModelState {
+        nodes: [(0, tokens, [0; 2]); 2],
+        reports: BTreeSet::new(),
+        grants: BTreeSet::new(),
+        owners: [[None; 2]; 2],
+    };
     let mut seen = HashSet::from([first.clone()]);
     let mut queue = VecDeque::from([first]);
     let mut most = 0;
@@ -387,7 +571,10 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
                 after.nodes[node] = (admitted + 1, left - 1, region_reports);
                 let total = after.nodes[0].0 + after.nodes[1].0;
                 let unknown = after.nodes[1 - node].0 - region_reports[1 - node];
-                assert!(total <= tokens + unknown, "more than the bucket and what it could not know: {after:?}");
+                assert!(
+                    total <= tokens + unknown,
+                    "more than the bucket and what it could not know: {after:?}"
+                );
                 most = most.max(total);
                 next.push(after);
             }
@@ -415,8 +602,15 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
             let mut after = state.clone();
             let (admitted, left, region_reports) = after.nodes[*node];
             let unseen = admitted - knew[*node];
-            let region_reports = [region_reports[0].max(knew[0]), region_reports[1].max(knew[1])];
-            after.nodes[*node] = (admitted, left.min(level.saturating_sub(unseen)), region_reports);
+            let region_reports = [
+                region_reports[0].max(knew[0]),
+                region_reports[1].max(knew[1]),
+            ];
+            after.nodes[*node] = (
+                admitted,
+                left.min(level.saturating_sub(unseen)),
+                region_reports,
+            );
             next.push(after);
         }
         for state in next {
@@ -433,7 +627,10 @@ fn explore(owners: usize, tokens: u32) -> (usize, u32) {
 fn nodes_exceed_the_bucket_only_by_usage_they_cannot_know() {
     let (states, most) = explore(1, 2);
     assert!(states > 100, "{states} states");
-    assert_eq!(most, 4, "each admits what it has before it has heard of the other, and never more");
+    assert_eq!(
+        most, 4,
+        "each admits what it has before it has heard of the other, and never more"
+    );
 }
 
 #[test]
@@ -449,13 +646,38 @@ fn totals_cover_the_time_since_opening_despite_restarts() {
     let start = scene.start;
     let region_report = |scene: &mut Scene, owner, incarnation, admitted, age: u32| {
         scene.number += 1;
-        let stamp = ItemStamp { sender: owner, incarnation, number: scene.number };
-        scene.account.apply_region_report(1, stamp, RegionReport { admitted, demand: 10.0, level: 50.0, age }, scene.now);
+        let stamp = ItemStamp {
+            sender: owner,
+            incarnation,
+            number: scene.number,
+        };
+        scene.account.apply_region_report(
+            1,
+            stamp,
+            RegionReport {
+                admitted,
+                demand: 10.0,
+                level: 50.0,
+                age,
+            },
+            scene.now,
+        );
     };
     let report = |scene: &mut Scene, incarnation, admitted, confirmed| {
         scene.number += 1;
-        let stamp = ItemStamp { sender: 1, incarnation, number: scene.number };
-        let report = UsageReport { admitted, demand: 10.0, tokens_left: 50.0, lease_rate: 0.0, confirmed, refused: false };
+        let stamp = ItemStamp {
+            sender: 1,
+            incarnation,
+            number: scene.number,
+        };
+        let report = UsageReport {
+            admitted,
+            demand: 10.0,
+            tokens_left: 50.0,
+            lease_rate: 0.0,
+            confirmed,
+            refused: false,
+        };
         scene.account.apply_report(stamp, report, scene.now);
     };
     let shown = |scene: &Scene| {
@@ -470,7 +692,11 @@ fn totals_cover_the_time_since_opening_despite_restarts() {
     scene.step(1_000);
     region_report(&mut scene, 101, 1, 1_963.0, 3_601_000);
     report(&mut scene, 1, 507, 507);
-    assert_eq!(shown(&scene), (7.0, 10.0), "also what another owner has charged");
+    assert_eq!(
+        shown(&scene),
+        (7.0, 10.0),
+        "also what another owner has charged"
+    );
     // Both are restarted, and admit tokens before they are heard.
     scene.step(3_000);
     region_report(&mut scene, 101, 2, 20.0, 1_000);
@@ -508,16 +734,32 @@ fn the_bound_of_unreported_usage_covers_unreachable_nodes() {
     let before = bound(&scene);
     scene.context.lost_nodes = 1;
     scene.step(20);
-    assert!(bound(&scene) >= before + TERMS.burst, "a node that is gone may have been started again");
-    scene.context = AccountContext { lost_nodes: 0, other_region_starts: 1, ..scene.context };
+    assert!(
+        bound(&scene) >= before + TERMS.burst,
+        "a node that is gone may have been started again"
+    );
+    scene.context = AccountContext {
+        lost_nodes: 0,
+        other_region_starts: 1,
+        ..scene.context
+    };
     scene.step(20);
-    assert!(bound(&scene) >= before + TERMS.burst, "what a node of another region admitted before it was heard is never told");
+    assert!(
+        bound(&scene) >= before + TERMS.burst,
+        "what a node of another region admitted before it was heard is never told"
+    );
 }
 
 #[test]
 fn after_a_restart_in_a_cut_only_a_limit_that_keeps_its_share_is_bound_by_missed_members() {
     for (partitioned, share) in [(PartitionPolicy::Keep, 0.5), (PartitionPolicy::Share, 1.0)] {
-        let mut scene = Scene::new(RateTerms { partitioned, ..TERMS }, 1);
+        let mut scene = Scene::new(
+            RateTerms {
+                partitioned,
+                ..TERMS
+            },
+            1,
+        );
         scene.context.share_beside_missed = Some(0.5);
         scene.report_node(1, 0, 1_000.0);
         scene.step(100);

@@ -38,11 +38,28 @@ struct LimitEnvelope {
 impl LimitMessageQueue {
     /// Queues the items of a limit message, such as usage reports. Returns how many were dropped for lack of room.
     pub(super) fn put(&mut self, message: LimitMessage) -> usize {
-        let LimitMessage { hops_left, from, to, incarnation, items } = message;
-        for reset in items.iter().filter(|item| matches!(item.body, ItemBody::KeyReset(_))) {
+        let LimitMessage {
+            hops_left,
+            from,
+            to,
+            incarnation,
+            items,
+        } = message;
+        for reset in items
+            .iter()
+            .filter(|item| matches!(item.body, ItemBody::KeyReset(_)))
+        {
             self.drop_rate_items(&from, &to, reset.header);
         }
-        let waiting = self.waiting.entry(LimitEnvelope { from, to, incarnation, hops_left }).or_default();
+        let waiting = self
+            .waiting
+            .entry(LimitEnvelope {
+                from,
+                to,
+                incarnation,
+                hops_left,
+            })
+            .or_default();
         let mut dropped = 0;
         for item in items {
             let distinct = match item.body {
@@ -56,7 +73,13 @@ impl LimitMessageQueue {
                 | ItemBody::RegionReport(..)
                 | ItemBody::KeyReset(_) => None,
             };
-            let item_key = (item.body.kind(), item.header.key, item.header.check, item.header.limit, distinct);
+            let item_key = (
+                item.body.kind(),
+                item.header.key,
+                item.header.check,
+                item.header.limit,
+                distinct,
+            );
             if let Some(older) = waiting.get_mut(&item_key) {
                 *older = item;
             } else if self.items < QUEUED_ITEMS_MAX {
@@ -73,21 +96,33 @@ impl LimitMessageQueue {
     /// Drops the queued items about a rate limit's key when the key is reset. Items do not leave in the order in which they came, and one
     /// that arrived after the reset would undo it.
     fn drop_rate_items(&mut self, from: &str, to: &str, reset: ItemHeader) {
-        for (_, items) in self.waiting.iter_mut().filter(|(envelope, _)| envelope.from == from && envelope.to == to) {
+        for (_, items) in self
+            .waiting
+            .iter_mut()
+            .filter(|(envelope, _)| envelope.from == from && envelope.to == to)
+        {
             let before = items.len();
             items.retain(|_, LimitItem { header, body }| {
                 let is_rate_item = matches!(
                     body,
-                    ItemBody::UsageReport(..) | ItemBody::LeaseGrant(_) | ItemBody::LevelHint(_) | ItemBody::RegionReport(..)
+                    ItemBody::UsageReport(..)
+                        | ItemBody::LeaseGrant(_)
+                        | ItemBody::LevelHint(_)
+                        | ItemBody::RegionReport(..)
                 );
-                !is_rate_item || (header.key, header.check, header.limit) != (reset.key, reset.check, reset.limit)
+                !is_rate_item
+                    || (header.key, header.check, header.limit)
+                        != (reset.key, reset.check, reset.limit)
             });
             self.items -= before - items.len();
         }
     }
 
     pub(super) fn take(&mut self) -> Option<Frame> {
-        let next = self.last.as_ref().and_then(|last| self.waiting.range((Excluded(last), Unbounded)).next());
+        let next = self
+            .last
+            .as_ref()
+            .and_then(|last| self.waiting.range((Excluded(last), Unbounded)).next());
         let envelope = next.or_else(|| self.waiting.first_key_value())?.0.clone();
         let mut items = self.waiting.remove(&envelope)?;
         let rest = items.keys().nth(ITEMS_MAX).copied();
@@ -96,8 +131,19 @@ impl LimitMessageQueue {
         }
         self.items -= items.len();
         self.last = Some(envelope.clone());
-        let LimitEnvelope { from, to, incarnation, hops_left } = envelope;
-        Some(Frame::Limits(LimitMessage { hops_left, from, to, incarnation, items: items.into_values().collect() }))
+        let LimitEnvelope {
+            from,
+            to,
+            incarnation,
+            hops_left,
+        } = envelope;
+        Some(Frame::Limits(LimitMessage {
+            hops_left,
+            from,
+            to,
+            incarnation,
+            items: items.into_values().collect(),
+        }))
     }
 
     pub(super) fn waits(&self) -> bool {
@@ -111,16 +157,34 @@ mod tests {
     use proto::{frame, limits::KeyReset};
 
     fn message(to: &str, keys: std::ops::Range<u64>, number: u32) -> LimitMessage {
-        let item = |key| LimitItem { header: ItemHeader { key, check: 0, limit: 1, number }, body: ItemBody::LevelHint(number as f32) };
-        LimitMessage { to: to.into(), items: keys.map(item).collect(), ..LimitMessage::default() }
+        let item = |key| LimitItem {
+            header: ItemHeader {
+                key,
+                check: 0,
+                limit: 1,
+                number,
+            },
+            body: ItemBody::LevelHint(number as f32),
+        };
+        LimitMessage {
+            to: to.into(),
+            items: keys.map(item).collect(),
+            ..LimitMessage::default()
+        }
     }
 
     fn taken(queue: &mut LimitMessageQueue) -> Vec<(String, usize, u32)> {
         std::iter::from_fn(|| queue.take())
             .map(|frame| {
-                let Frame::Limits(message) = &frame else { unreachable!("they are nothing else") };
+                let Frame::Limits(message) = &frame else {
+                    unreachable!("they are nothing else")
+                };
                 assert!(frame::decode(&frame.encode().expect("it fits")).is_ok());
-                (message.to.clone(), message.items.len(), message.items[0].header.number)
+                (
+                    message.to.clone(),
+                    message.items.len(),
+                    message.items[0].header.number,
+                )
             })
             .collect()
     }
@@ -131,7 +195,10 @@ mod tests {
         queue.put(message("", 0..3, 1));
         queue.put(message("b", 0..1, 1));
         queue.put(message("", 0..4, 2));
-        assert_eq!(taken(&mut queue), [(String::new(), 4, 2), ("b".into(), 1, 1)]);
+        assert_eq!(
+            taken(&mut queue),
+            [(String::new(), 4, 2), ("b".into(), 1, 1)]
+        );
         assert!(!queue.waits());
     }
 
@@ -143,22 +210,42 @@ mod tests {
         assert_eq!(queue.put(message("", 0..9, 2)), 0, "what waits is replaced");
         assert_eq!(queue.put(message("b", 0..9, 2)), 9);
         let frames = taken(&mut queue);
-        assert_eq!(frames.iter().map(|(_, items, _)| items).sum::<usize>(), QUEUED_ITEMS_MAX);
+        assert_eq!(
+            frames.iter().map(|(_, items, _)| items).sum::<usize>(),
+            QUEUED_ITEMS_MAX
+        );
         assert!(frames.len() > 1 && queue.items == 0);
     }
 
     #[test]
     fn nothing_from_before_a_reset_leaves_after_it() {
         let mut queue = LimitMessageQueue::default();
-        queue.put(LimitMessage { incarnation: 9, ..message("b", 1..3, 1) });
-        let header = ItemHeader { key: 1, check: 0, limit: 1, number: 2 };
-        let reset = LimitItem { header, body: ItemBody::KeyReset(KeyReset { stamp: 5 }) };
-        queue.put(LimitMessage { to: "b".into(), items: vec![reset], ..LimitMessage::default() });
+        queue.put(LimitMessage {
+            incarnation: 9,
+            ..message("b", 1..3, 1)
+        });
+        let header = ItemHeader {
+            key: 1,
+            check: 0,
+            limit: 1,
+            number: 2,
+        };
+        let reset = LimitItem {
+            header,
+            body: ItemBody::KeyReset(KeyReset { stamp: 5 }),
+        };
+        queue.put(LimitMessage {
+            to: "b".into(),
+            items: vec![reset],
+            ..LimitMessage::default()
+        });
         let sent = std::iter::from_fn(|| queue.take()).flat_map(|frame| match frame {
             Frame::Limits(message) => message.items,
             other => panic!("{other:?}"),
         });
-        let sent: Vec<_> = sent.map(|item| (item.header.key, matches!(item.body, ItemBody::KeyReset(_)))).collect();
+        let sent: Vec<_> = sent
+            .map(|item| (item.header.key, matches!(item.body, ItemBody::KeyReset(_))))
+            .collect();
         assert_eq!((sent, queue.items), (vec![(1, true), (2, false)], 0));
     }
 }

@@ -44,11 +44,19 @@ impl Net {
     }
 
     pub(super) fn host_ahead(&self, last: u8, ahead: Duration) -> Arc<Host> {
-        Arc::new(Host { net: self.clone(), ip: IpAddr::from([192, 0, 2, last]), ahead, chance: AtomicU64::new(last.into()) })
+        Arc::new(Host {
+            net: self.clone(),
+            ip: IpAddr::from([192, 0, 2, last]),
+            ahead,
+            chance: AtomicU64::new(last.into()),
+        })
     }
 
     pub(super) fn cut(&self, from: u8, to: u8) {
-        self.state().cuts.insert((IpAddr::from([192, 0, 2, from]), IpAddr::from([192, 0, 2, to])));
+        self.state().cuts.insert((
+            IpAddr::from([192, 0, 2, from]),
+            IpAddr::from([192, 0, 2, to]),
+        ));
     }
 
     pub(super) fn heal(&self) {
@@ -74,20 +82,30 @@ impl Host {
 }
 
 impl World for Host {
-    #[expect(clippy::disallowed_methods, reason = "this is the world's clock: tokio's, which the test turns")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is the world's clock: tokio's, which the test turns"
+    )]
     fn now(&self) -> Instant {
         tokio::time::Instant::now().into_std()
     }
 
     fn wall_time(&self) -> SystemTime {
         // All hosts use the same start time, which is enough to measure offsets.
-        thread_local!(static BEGAN: std::cell::OnceCell<Instant> = const { std::cell::OnceCell::new() });
+        thread_local!(
+            static BEGAN: std::cell::OnceCell<Instant> = const { std::cell::OnceCell::new() }
+        );
         let began = BEGAN.with(|began| *began.get_or_init(|| self.now()));
-        SystemTime::UNIX_EPOCH + Duration::from_secs(1_700_000_000) + self.ahead + (self.now() - began)
+        SystemTime::UNIX_EPOCH
+            + Duration::from_secs(1_700_000_000)
+            + self.ahead
+            + (self.now() - began)
     }
 
     fn random_u64(&self) -> u64 {
-        self.chance.fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed).wrapping_mul(0xbf58_476d_1ce4_e5b9)
+        self.chance
+            .fetch_add(0x9e37_79b9_7f4a_7c15, Relaxed)
+            .wrapping_mul(0xbf58_476d_1ce4_e5b9)
     }
 
     fn listen(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Box<dyn Listener>>> {
@@ -102,7 +120,8 @@ impl World for Host {
         Box::pin(async move {
             let cut = {
                 let state = self.net.state();
-                state.cuts.contains(&(self.ip, address.ip())) || state.cuts.contains(&(address.ip(), self.ip))
+                state.cuts.contains(&(self.ip, address.ip()))
+                    || state.cuts.contains(&(address.ip(), self.ip))
             };
             if cut {
                 std::future::pending::<()>().await;
@@ -111,9 +130,20 @@ impl World for Host {
             let mut state = self.net.state();
             state.ports += 1;
             let from = SocketAddr::new(self.ip, 40_000 + state.ports);
-            let tell = state.listening.get(&address).ok_or(io::ErrorKind::ConnectionRefused)?;
-            let wire = |stream, from, to| Box::new(Wire { stream, net: self.net.clone(), from, to }) as BoxStream;
-            tell.send((wire(far, address.ip(), self.ip), from)).map_err(|_| io::ErrorKind::ConnectionRefused)?;
+            let tell = state
+                .listening
+                .get(&address)
+                .ok_or(io::ErrorKind::ConnectionRefused)?;
+            let wire = |stream, from, to| {
+                Box::new(Wire {
+                    stream,
+                    net: self.net.clone(),
+                    from,
+                    to,
+                }) as BoxStream
+            };
+            tell.send((wire(far, address.ip(), self.ip), from))
+                .map_err(|_| io::ErrorKind::ConnectionRefused)?;
             Ok(wire(near, self.ip, address.ip()))
         })
     }
@@ -138,7 +168,9 @@ struct Bound {
 
 impl Listener for Bound {
     fn poll_accept(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<(BoxStream, SocketAddr)>> {
-        self.accepted.poll_recv(cx).map(|accepted| accepted.ok_or_else(|| io::ErrorKind::NotConnected.into()))
+        self.accepted
+            .poll_recv(cx)
+            .map(|accepted| accepted.ok_or_else(|| io::ErrorKind::NotConnected.into()))
     }
 
     fn address(&self) -> SocketAddr {
@@ -154,15 +186,27 @@ struct Wire {
 }
 
 impl AsyncRead for Wire {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
 impl AsyncWrite for Wire {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let lost = self.net.state().cuts.contains(&(self.from, self.to));
-        if lost { Poll::Ready(Ok(bytes.len())) } else { Pin::new(&mut self.stream).poll_write(cx, bytes) }
+        if lost {
+            Poll::Ready(Ok(bytes.len()))
+        } else {
+            Pin::new(&mut self.stream).poll_write(cx, bytes)
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -27,7 +27,14 @@ struct CopyOnWritePages {
 
 impl CopyOnWriteFile {
     pub(super) fn new(file: Box<dyn DiskFile>, length: u64) -> Self {
-        Self { file, over: Mutex::new(CopyOnWritePages { length, visible: length, pages: BTreeMap::new() }) }
+        Self {
+            file,
+            over: Mutex::new(CopyOnWritePages {
+                length,
+                visible: length,
+                pages: BTreeMap::new(),
+            }),
+        }
     }
 
     fn over(&self) -> MutexGuard<'_, CopyOnWritePages> {
@@ -36,10 +43,16 @@ impl CopyOnWriteFile {
 
     /// Reads from the file on disk. Bytes beyond the first `visible` read as zeros.
     fn read_visible(&self, visible: u64, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        let there = usize::try_from(visible.saturating_sub(offset)).unwrap_or(usize::MAX).min(out.len());
+        let there = usize::try_from(visible.saturating_sub(offset))
+            .unwrap_or(usize::MAX)
+            .min(out.len());
         let (there, beyond) = out.split_at_mut(there);
         beyond.fill(0);
-        if there.is_empty() { Ok(()) } else { self.file.read_at(offset, there) }
+        if there.is_empty() {
+            Ok(())
+        } else {
+            self.file.read_at(offset, there)
+        }
     }
 }
 
@@ -61,7 +74,10 @@ impl StorageBackend for CopyOnWriteFile {
 
     fn read(&self, offset: u64, mut out: &mut [u8]) -> io::Result<()> {
         let over = self.over();
-        if offset.checked_add(out.len() as u64).is_none_or(|end| end > over.length) {
+        if offset
+            .checked_add(out.len() as u64)
+            .is_none_or(|end| end > over.length)
+        {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         for (page, from, some) in pages(offset, out.len()) {
@@ -164,14 +180,19 @@ mod tests {
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let at = || 0..4 * PAGE;
-        let write = (at(), proptest::collection::vec(1..=u8::MAX, 0..2 * PAGE)).prop_map(|(at, bytes)| Step::Write(at, bytes));
+        let write = (at(), proptest::collection::vec(1..=u8::MAX, 0..2 * PAGE))
+            .prop_map(|(at, bytes)| Step::Write(at, bytes));
         proptest::collection::vec(prop_oneof![at().prop_map(Step::Resize), write], 0..12)
     }
 
     proptest! {
         #[test]
-        fn reads_return_what_was_written(first in proptest::collection::vec(1..=u8::MAX, 0..3 * PAGE), steps in steps()) {
-            let copy = CopyOnWriteFile::new(Box::new(Written(first.clone().into())), first.len() as u64);
+        fn reads_return_what_was_written(
+            first in proptest::collection::vec(1..=u8::MAX, 0..3 * PAGE),
+            steps in steps(),
+        ) {
+            let copy =
+                CopyOnWriteFile::new(Box::new(Written(first.clone().into())), first.len() as u64);
             let mut file = first;
             for step in steps {
                 match step {

@@ -38,14 +38,29 @@ struct Entry {
 impl Assembled {
     /// Indexes a configuration by document. Must be called right after its assembly. Returns `None` if it has errors.
     pub(super) fn of(outcome: &Outcome, cache: &DocumentCache) -> Option<Self> {
-        let LoadResult { gateway, problems, directories, .. } = &outcome.loaded;
+        let LoadResult {
+            gateway,
+            problems,
+            directories,
+            ..
+        } = &outcome.loaded;
         let gateway = gateway.clone()?;
         let entry = |document: &Document| {
             let checked = cache.last_used(&document.name)?;
             let part = checked.part.links(&gateway.listeners)?;
-            Some(Entry { links: part.links, hash: checked.hash, starts: [0; 3], sizes: part.sizes })
+            Some(Entry {
+                links: part.links,
+                hash: checked.hash,
+                starts: [0; 3],
+                sizes: part.sizes,
+            })
         };
-        let mut entries = gateway.carried.documents().iter().map(entry).collect::<Option<Vec<_>>>()?;
+        let mut entries = gateway
+            .carried
+            .documents()
+            .iter()
+            .map(entry)
+            .collect::<Option<Vec<_>>>()?;
         set_starts(&mut entries);
         let mut hashes: Vec<u64> = entries.iter().map(|entry| entry.hash).collect();
         hashes.sort_unstable();
@@ -85,7 +100,11 @@ impl Assembled {
     /// Whether a configuration document's routes have the same ids and methods in `self` and `other`. These are the only properties of its
     /// routes that other documents can affect.
     pub(super) fn has_routes_of(&self, other: &Self, document: &str) -> bool {
-        let [own, other] = [self, other].map(|it| it.routes_of(document).iter().map(|route| (&route.id, &route.matcher.methods)));
+        let [own, other] = [self, other].map(|it| {
+            it.routes_of(document)
+                .iter()
+                .map(|route| (&route.id, &route.matcher.methods))
+        });
         own.eq(other)
     }
 
@@ -94,11 +113,17 @@ impl Assembled {
     pub(super) fn shares_definitions_of(&self, other: &Self, document: &str) -> bool {
         let services = [self, other].map(|it| &it.gateway.services[it.range(document, SERVICES)]);
         let limits = [self, other].map(|it| &it.gateway.limits[it.range(document, LIMITS)]);
-        are_same(services[0].iter(), services[1].iter()) && are_same(limits[0].iter(), limits[1].iter())
+        are_same(services[0].iter(), services[1].iter())
+            && are_same(limits[0].iter(), limits[1].iter())
     }
 
     pub(super) fn shares_providers_of(&self, other: &Self) -> bool {
-        let [own, other] = [self, other].map(|it| it.gateway.providers.iter().filter(|provider| provider.place.document().is_some()));
+        let [own, other] = [self, other].map(|it| {
+            it.gateway
+                .providers
+                .iter()
+                .filter(|provider| provider.place.document().is_some())
+        });
         are_same(own, other)
     }
 
@@ -106,26 +131,58 @@ impl Assembled {
     /// document.
     pub(super) fn replace(&mut self, documents: &Names, from: Self, carried: CarriedFiles) {
         let table = Arc::clone(&self.gateway.routes);
-        let (written, made) = table.as_slice().split_at(self.end(self.entries.len(), ROUTES));
+        let (written, made) = table
+            .as_slice()
+            .split_at(self.end(self.entries.len(), ROUTES));
         // A route has the number of the one that it replaces.
-        let replaced = documents.iter().flat_map(|name| self.routes_of(name)).chain(made);
-        let slots: HashMap<_, _> = replaced.map(|route| ((route.id.clone(), route.matcher.position()), route.index)).collect();
+        let replaced = documents
+            .iter()
+            .flat_map(|name| self.routes_of(name))
+            .chain(made);
+        let slots: HashMap<_, _> = replaced
+            .map(|route| ((route.id.clone(), route.matcher.position()), route.index))
+            .collect();
         let mut has_new_routes = false;
         let mut placed = |route: &Arc<Route>| {
-            let index = slots.get(&(route.id.clone(), route.matcher.position())).copied().unwrap_or(NO_SLOT);
+            let index = slots
+                .get(&(route.id.clone(), route.matcher.position()))
+                .copied()
+                .unwrap_or(NO_SLOT);
             has_new_routes |= index == NO_SLOT;
-            if route.index == index { Arc::clone(route) } else { Arc::new(Route { index, ..Route::clone(route) }) }
+            if route.index == index {
+                Arc::clone(route)
+            } else {
+                Arc::new(Route {
+                    index,
+                    ..Route::clone(route)
+                })
+            }
         };
 
         let mut routes = written.to_vec();
         // From the last to the first, so that the positions of those still to come stay valid.
         for name in documents.iter().rev() {
-            let [services, limits, own_routes] = [SERVICES, LIMITS, ROUTES].map(|kind| self.range(name, kind));
-            self.gateway.services.splice(services, from.gateway.services[from.range(name, SERVICES)].iter().cloned());
-            self.gateway.limits.splice(limits, from.gateway.limits[from.range(name, LIMITS)].iter().cloned());
+            let [services, limits, own_routes] =
+                [SERVICES, LIMITS, ROUTES].map(|kind| self.range(name, kind));
+            self.gateway.services.splice(
+                services,
+                from.gateway.services[from.range(name, SERVICES)]
+                    .iter()
+                    .cloned(),
+            );
+            self.gateway.limits.splice(
+                limits,
+                from.gateway.limits[from.range(name, LIMITS)]
+                    .iter()
+                    .cloned(),
+            );
             routes.splice(own_routes, from.routes_of(name).iter().map(&mut placed));
         }
-        routes.extend(from.gateway.routes.as_slice()[from.end(from.entries.len(), ROUTES)..].iter().map(&mut placed));
+        routes.extend(
+            from.gateway.routes.as_slice()[from.end(from.entries.len(), ROUTES)..]
+                .iter()
+                .map(&mut placed),
+        );
         if has_new_routes {
             assign_slots(routes.iter_mut());
         }
@@ -148,21 +205,43 @@ impl Assembled {
 
     fn replace_entry(&mut self, name: &Arc<str>, from: &Self) {
         let entry = from.entry(name);
-        let at = self.gateway.carried.position(name).map_or_else(|at| at..at, |at| at..at + 1);
+        let at = self
+            .gateway
+            .carried
+            .position(name)
+            .map_or_else(|at| at..at, |at| at..at + 1);
         for gone in self.entries.splice(at, entry.cloned()) {
-            self.hashes.remove(self.hashes.partition_point(|hash| *hash < gone.hash));
+            self.hashes
+                .remove(self.hashes.partition_point(|hash| *hash < gone.hash));
         }
         if let Some(entry) = entry {
-            self.hashes.insert(self.hashes.partition_point(|hash| *hash < entry.hash), entry.hash);
+            self.hashes.insert(
+                self.hashes.partition_point(|hash| *hash < entry.hash),
+                entry.hash,
+            );
         }
         self.gateway.inputs.0.remove(name);
-        self.gateway.inputs.0.extend(from.gateway.inputs.0.get(name).map(|inputs| (Arc::clone(name), inputs.clone())));
+        self.gateway.inputs.0.extend(
+            from.gateway
+                .inputs
+                .0
+                .get(name)
+                .map(|inputs| (Arc::clone(name), inputs.clone())),
+        );
         self.node_values.remove(name);
-        self.node_values.extend(from.node_values.get(name).map(|is_lacking| (Arc::clone(name), *is_lacking)));
+        self.node_values.extend(
+            from.node_values
+                .get(name)
+                .map(|is_lacking| (Arc::clone(name), *is_lacking)),
+        );
     }
 
     fn entry(&self, document: &str) -> Option<&Entry> {
-        self.gateway.carried.position(document).ok().map(|at| &self.entries[at])
+        self.gateway
+            .carried
+            .position(document)
+            .ok()
+            .map(|at| &self.entries[at])
     }
 
     /// Returns the range that a document's services, limits or routes (`kind`) have, or would have, in the configuration's list.
@@ -175,7 +254,9 @@ impl Assembled {
 
     /// Returns the index at which the services, limits or routes (`kind`) of the first `count` documents end.
     fn end(&self, count: usize, kind: usize) -> usize {
-        self.entries[..count].last().map_or(0, |entry| entry.starts[kind] + entry.sizes[kind])
+        self.entries[..count]
+            .last()
+            .map_or(0, |entry| entry.starts[kind] + entry.sizes[kind])
     }
 }
 
@@ -187,6 +268,9 @@ fn set_starts(entries: &mut [Entry]) {
     }
 }
 
-fn are_same<'a, T: 'a>(own: impl Iterator<Item = &'a Arc<T>>, other: impl Iterator<Item = &'a Arc<T>>) -> bool {
+fn are_same<'a, T: 'a>(
+    own: impl Iterator<Item = &'a Arc<T>>,
+    other: impl Iterator<Item = &'a Arc<T>>,
+) -> bool {
     own.map(Arc::as_ptr).eq(other.map(Arc::as_ptr))
 }

@@ -76,49 +76,80 @@ impl ApiParameter {
             gaps.push("a parameter describes the whole query".to_string());
             return None;
         }
-        let (Some(name), Ok(place)) = (written.text("name"), ParameterPlace::deserialize(&written.value["in"])) else {
-            gaps.push("a parameter lacks `name`, or is not `in` path, query, header or cookie".to_string());
+        let (Some(name), Ok(place)) = (
+            written.text("name"),
+            ParameterPlace::deserialize(&written.value["in"]),
+        ) else {
+            gaps.push(
+                "a parameter lacks `name`, or is not `in` path, query, header or cookie"
+                    .to_string(),
+            );
             return None;
         };
-        let name = if place == ParameterPlace::Header { name.to_ascii_lowercase() } else { name.to_string() };
+        let name = if place == ParameterPlace::Header {
+            name.to_ascii_lowercase()
+        } else {
+            name.to_string()
+        };
         // OpenAPI has these ignored.
-        if place == ParameterPlace::Header && matches!(&*name, "accept" | "content-type" | "authorization") {
+        if place == ParameterPlace::Header
+            && matches!(&*name, "accept" | "content-type" | "authorization")
+        {
             return None;
         }
         if place == ParameterPlace::Path && !path.has_parameter(&name) {
             gaps.push(format!("the path has no parameter `{name}`"));
             return None;
         }
-        let (style, schema) = match (written.get("content").members().next(), written.text("style")) {
+        let (style, schema) = match (
+            written.get("content").members().next(),
+            written.text("style"),
+        ) {
             (Some((media_type, content)), _) => {
-                let is_json = BodyFormat::of_media_type(&BodyFormat::media_type(media_type)) == Some(BodyFormat::Json);
+                let is_json = BodyFormat::of_media_type(&BodyFormat::media_type(media_type))
+                    == Some(BodyFormat::Json);
                 (
-                    if is_json { ParameterStyle::Json } else { ParameterStyle::Delimited(',') },
+                    if is_json {
+                        ParameterStyle::Json
+                    } else {
+                        ParameterStyle::Delimited(',')
+                    },
                     content.resolved().unwrap_or(content).get("schema"),
                 )
             }
             (None, Some("label")) => (ParameterStyle::Label, written.get("schema")),
             (None, Some("matrix")) => (ParameterStyle::Matrix, written.get("schema")),
             (None, Some("deepObject")) => (ParameterStyle::DeepObject, written.get("schema")),
-            (None, Some("spaceDelimited")) => (ParameterStyle::Delimited(' '), written.get("schema")),
-            (None, Some("pipeDelimited")) => (ParameterStyle::Delimited('|'), written.get("schema")),
+            (None, Some("spaceDelimited")) => {
+                (ParameterStyle::Delimited(' '), written.get("schema"))
+            }
+            (None, Some("pipeDelimited")) => {
+                (ParameterStyle::Delimited('|'), written.get("schema"))
+            }
             (None, _) => (ParameterStyle::Delimited(','), written.get("schema")),
         };
         let compiled = schemas.compile(schema, false, gaps);
-        let is_readable = matches!(style, ParameterStyle::Json | ParameterStyle::DeepObject) || compiled.shape.is_flat();
+        let is_readable = matches!(style, ParameterStyle::Json | ParameterStyle::DeepObject)
+            || compiled.shape.is_flat();
         if !is_readable {
-            gaps.push(format!("parameter `{name}` has objects or lists inside others, which its style cannot write"));
+            gaps.push(format!(
+                "parameter `{name}` has objects or lists inside others, which its style cannot \
+                 write"
+            ));
         }
-        let is_form = matches!(place, ParameterPlace::Query | ParameterPlace::Cookie) && style == ParameterStyle::Delimited(',');
+        let is_form = matches!(place, ParameterPlace::Query | ParameterPlace::Cookie)
+            && style == ParameterStyle::Delimited(',');
         let explodes = written.value["explode"].as_bool().unwrap_or(is_form);
         // The fields of such an object are parameters of their own, so nothing has its name.
-        let has_no_name = explodes && is_form && compiled.shape.other_fields.is_some() && !is_readable;
+        let has_no_name =
+            explodes && is_form && compiled.shape.other_fields.is_some() && !is_readable;
         let is_lenient = schemas.rules.is_lenient();
         Some(Self {
             name: name.into(),
             place,
             is_required: written.value["required"] == true && !has_no_name,
-            allows_empty: written.value["allowEmptyValue"] == true || is_lenient && written.value["required"] != true,
+            allows_empty: written.value["allowEmptyValue"] == true
+                || is_lenient && written.value["required"] != true,
             is_lenient,
             style,
             explodes,
@@ -136,26 +167,52 @@ impl ParameterPlace {
 
 impl ValueShape {
     /// Collects the types that a schema allows. `definition` returns the schema that a `$ref` names.
-    pub(super) fn of<'s>(schema: &'s Value, is_form: bool, definition: &impl Fn(&str) -> Option<&'s Value>) -> Self {
+    pub(super) fn of<'s>(
+        schema: &'s Value,
+        is_form: bool,
+        definition: &impl Fn(&str) -> Option<&'s Value>,
+    ) -> Self {
         let mut shape = Self::default();
-        let (depth, mut left) = if is_form { FORM_BOUNDS } else { PARAMETER_BOUNDS };
+        let (depth, mut left) = if is_form {
+            FORM_BOUNDS
+        } else {
+            PARAMETER_BOUNDS
+        };
         shape.add(schema, depth + 1, definition, &mut left);
         shape
     }
 
     /// Whether the schema allows a scalar, which a parameter writes as a single string, and not only lists or objects.
     pub fn may_be_scalar(&self) -> bool {
-        self.has_text || self.has_integer || self.has_number || self.has_boolean || (self.items.is_none() && self.other_fields.is_none())
+        self.has_text
+            || self.has_integer
+            || self.has_number
+            || self.has_boolean
+            || (self.items.is_none() && self.other_fields.is_none())
     }
 
     /// Whether an OpenAPI parameter of this shape can be written without brackets such as `a[b]=1`. A field may be a list, as a parameter
     /// that occurs several times.
     fn is_flat(&self) -> bool {
-        let has_plain_items = |shape: &Self| shape.items.as_ref().is_none_or(|items| items.may_be_scalar());
-        has_plain_items(self) && self.fields.values().all(|field| field.may_be_scalar() || field.items.is_some() && has_plain_items(field))
+        let has_plain_items = |shape: &Self| {
+            shape
+                .items
+                .as_ref()
+                .is_none_or(|items| items.may_be_scalar())
+        };
+        has_plain_items(self)
+            && self.fields.values().all(|field| {
+                field.may_be_scalar() || field.items.is_some() && has_plain_items(field)
+            })
     }
 
-    fn add<'s>(&mut self, schema: &'s Value, depth: usize, definition: &impl Fn(&str) -> Option<&'s Value>, left: &mut usize) {
+    fn add<'s>(
+        &mut self,
+        schema: &'s Value,
+        depth: usize,
+        definition: &impl Fn(&str) -> Option<&'s Value>,
+        left: &mut usize,
+    ) {
         let mut waiting = vec![schema];
         while let Some(schema) = waiting.pop()
             && *left > 0
@@ -163,23 +220,41 @@ impl ValueShape {
         {
             *left -= 1;
             let listed = |keyword: &str| schema[keyword].as_array().into_iter().flatten();
-            let types = listed("type").chain([&schema["type"]]).filter_map(Value::as_str);
+            let types = listed("type")
+                .chain([&schema["type"]])
+                .filter_map(Value::as_str);
             for name in types.chain(listed("enum").chain(schema.get("const")).map(type_of)) {
                 self.add_type(name);
             }
             for items in listed("prefixItems").chain(schema.get("items")) {
-                self.items.get_or_insert_default().add(items, depth - 1, definition, left);
+                self.items
+                    .get_or_insert_default()
+                    .add(items, depth - 1, definition, left);
             }
             for (name, field) in schema["properties"].as_object().into_iter().flatten() {
                 self.add_type("object");
-                self.fields.entry(name.clone()).or_default().add(field, depth - 1, definition, left);
+                self.fields.entry(name.clone()).or_default().add(
+                    field,
+                    depth - 1,
+                    definition,
+                    left,
+                );
             }
-            if let Some(others) = schema.get("additionalProperties").filter(|others| others.is_object()) {
-                self.other_fields.get_or_insert_default().add(others, depth - 1, definition, left);
+            if let Some(others) = schema
+                .get("additionalProperties")
+                .filter(|others| others.is_object())
+            {
+                self.other_fields
+                    .get_or_insert_default()
+                    .add(others, depth - 1, definition, left);
             }
             waiting.extend(schema["$ref"].as_str().and_then(definition));
             waiting.extend(["allOf", "anyOf", "oneOf"].into_iter().flat_map(listed));
-            waiting.extend(["if", "then", "else"].into_iter().filter_map(|keyword| schema.get(keyword)));
+            waiting.extend(
+                ["if", "then", "else"]
+                    .into_iter()
+                    .filter_map(|keyword| schema.get(keyword)),
+            );
         }
     }
 

@@ -29,7 +29,12 @@ impl ApiPath {
     pub(super) fn parse(text: &str, takes_several: impl Fn(&str) -> bool) -> Self {
         // Some documents tell operations apart by a query or a fragment.
         let path = text.split(['?', '#']).next().unwrap_or_default().trim();
-        let mut segments: Vec<_> = path.strip_prefix('/').unwrap_or(path).split('/').map(segment).collect();
+        let mut segments: Vec<_> = path
+            .strip_prefix('/')
+            .unwrap_or(path)
+            .split('/')
+            .map(segment)
+            .collect();
         if let Some(last) = segments.last_mut()
             && let ApiSegment::Template { texts, names } = last
             && let ([name], true) = (&names[..], texts.concat().is_empty())
@@ -37,7 +42,10 @@ impl ApiPath {
         {
             *last = ApiSegment::Rest(name.trim_end_matches('+').to_string());
         }
-        Self { text: text.into(), segments }
+        Self {
+            text: text.into(),
+            segments,
+        }
     }
 
     pub(super) fn has_parameter(&self, name: &str) -> bool {
@@ -54,10 +62,16 @@ impl ApiPath {
         for segment in &self.segments {
             let (head, tail) = first_segment(rest?);
             match segment {
-                ApiSegment::Rest(own) if own == name => return rest.map(|rest| decoded(rest).into_owned()),
+                ApiSegment::Rest(own) if own == name => {
+                    return rest.map(|rest| decoded(rest).into_owned());
+                }
                 ApiSegment::Template { texts, names } if names.iter().any(|own| own == name) => {
                     let head = decoded(head);
-                    return names.iter().zip(values(texts, &head)?).find(|(own, _)| *own == name).map(|(_, value)| value.to_string());
+                    return names
+                        .iter()
+                        .zip(values(texts, &head)?)
+                        .find(|(own, _)| *own == name)
+                        .map(|(_, value)| value.to_string());
                 }
                 _ => rest = tail,
             }
@@ -81,29 +95,50 @@ fn segment(written: &str) -> ApiSegment {
     let mut texts = Vec::new();
     let mut names = Vec::new();
     let mut rest = written;
-    while let Some((text, (name, after))) = rest.split_once('{').and_then(|(text, after)| Some((text, after.split_once('}')?))) {
+    while let Some((text, (name, after))) = rest
+        .split_once('{')
+        .and_then(|(text, after)| Some((text, after.split_once('}')?)))
+    {
         texts.push(decoded(text).into_owned());
         // Some frameworks leave their own notation in, as in `{id:int}`.
         let is_type = |kind: &str| matches!(kind, "path" | "str" | "int" | "float" | "uuid");
-        names.push(name.rsplit_once(':').filter(|(_, kind)| is_type(kind)).map_or(name, |(name, _)| name).to_string());
+        names.push(
+            name.rsplit_once(':')
+                .filter(|(_, kind)| is_type(kind))
+                .map_or(name, |(name, _)| name)
+                .to_string(),
+        );
         rest = after;
     }
     texts.push(decoded(rest).into_owned());
-    if names.is_empty() { ApiSegment::Literal(texts.concat()) } else { ApiSegment::Template { texts, names } }
+    if names.is_empty() {
+        ApiSegment::Literal(texts.concat())
+    } else {
+        ApiSegment::Template { texts, names }
+    }
 }
 
 fn decoded(text: &str) -> Cow<'_, str> {
-    if text.contains('%') { String::from_utf8_lossy(&percent::decode(text.as_bytes())).into_owned().into() } else { text.into() }
+    if text.contains('%') {
+        String::from_utf8_lossy(&percent::decode(text.as_bytes()))
+            .into_owned()
+            .into()
+    } else {
+        text.into()
+    }
 }
 
 fn first_segment(path: &str) -> (&str, Option<&str>) {
-    path.split_once('/').map_or((path, None), |(head, tail)| (head, Some(tail)))
+    path.split_once('/')
+        .map_or((path, None), |(head, tail)| (head, Some(tail)))
 }
 
 /// Returns the parameter values between the literal `texts`, if the segment matches. No value is empty, and the first is as long as it can
 /// be: `a.b.json` is `a.b` and `json`.
 fn values<'s>(texts: &[String], segment: &'s str) -> Option<Vec<&'s str>> {
-    let [first, between @ .., last] = texts else { return None };
+    let [first, between @ .., last] = texts else {
+        return None;
+    };
     let mut rest = segment.strip_prefix(&**first)?.strip_suffix(&**last)?;
     let mut found = Vec::with_capacity(between.len() + 1);
     for text in between.iter().rev() {
@@ -129,23 +164,39 @@ pub(super) struct PathTree {
 
 impl PathTree {
     /// Adds the operation with this index to the tree. The error is the index of an earlier operation for the same requests.
-    pub(super) fn insert(&mut self, path: &ApiPath, method: &Method, index: usize) -> Result<(), usize> {
+    pub(super) fn insert(
+        &mut self,
+        path: &ApiPath,
+        method: &Method,
+        index: usize,
+    ) -> Result<(), usize> {
         let mut node = self;
         for segment in &path.segments {
             node = match segment {
                 ApiSegment::Literal(literal) => node.literals.entry(literal.clone()).or_default(),
                 ApiSegment::Template { texts, .. } => {
-                    let position = node.templates.iter().position(|(known, _)| known == texts).unwrap_or_else(|| {
-                        let position = node.templates.partition_point(|(known, _)| known.concat().len() >= texts.concat().len());
-                        node.templates.insert(position, (texts.clone(), Self::default()));
-                        position
-                    });
+                    let position = node
+                        .templates
+                        .iter()
+                        .position(|(known, _)| known == texts)
+                        .unwrap_or_else(|| {
+                            let position = node.templates.partition_point(|(known, _)| {
+                                known.concat().len() >= texts.concat().len()
+                            });
+                            node.templates
+                                .insert(position, (texts.clone(), Self::default()));
+                            position
+                        });
                     &mut node.templates[position].1
                 }
                 ApiSegment::Rest(_) => break,
             };
         }
-        let operations = if matches!(path.segments.last(), Some(ApiSegment::Rest(_))) { &mut node.rests } else { &mut node.ends };
+        let operations = if matches!(path.segments.last(), Some(ApiSegment::Rest(_))) {
+            &mut node.rests
+        } else {
+            &mut node.ends
+        };
         if let Some((_, earlier)) = operations.iter().find(|(known, _)| known == method) {
             return Err(*earlier);
         }
@@ -156,8 +207,19 @@ impl PathTree {
     pub(super) fn find(&self, method: &Method, path: &str) -> Result<usize, Vec<Method>> {
         let mut others = Vec::new();
         let found = self.descend(path.strip_prefix('/'), &mut |operations| {
-            let with = |wanted: &Method| operations.iter().find(|(own, _)| own == wanted).map(|(_, index)| *index);
-            let found = with(method).or_else(|| if method == Method::HEAD { with(&Method::GET) } else { None });
+            let with = |wanted: &Method| {
+                operations
+                    .iter()
+                    .find(|(own, _)| own == wanted)
+                    .map(|(_, index)| *index)
+            };
+            let found = with(method).or_else(|| {
+                if method == Method::HEAD {
+                    with(&Method::GET)
+                } else {
+                    None
+                }
+            });
             if found.is_none() {
                 others.extend(operations.iter().map(|(own, _)| own.clone()));
             }
@@ -173,13 +235,34 @@ impl PathTree {
 
     /// Finds the operation for the rest of a path, and visits each node at most once. `path` is the string after the next slash, or `None`
     /// after the last segment.
-    fn descend(&self, path: Option<&str>, choose: &mut impl FnMut(&[(Method, usize)]) -> Option<usize>) -> Option<usize> {
-        let Some(path) = path else { return choose(&self.ends) };
+    fn descend(
+        &self,
+        path: Option<&str>,
+        choose: &mut impl FnMut(&[(Method, usize)]) -> Option<usize>,
+    ) -> Option<usize> {
+        let Some(path) = path else {
+            return choose(&self.ends);
+        };
         let (head, tail) = first_segment(path);
         let head = decoded(head);
-        let templates = self.templates.iter().filter(|(texts, _)| values(texts, &head).is_some()).map(|(_, node)| node);
-        let found = self.literals.get(&*head).into_iter().chain(templates).find_map(|node| node.descend(tail, choose));
-        found.or_else(|| if path.is_empty() { None } else { choose(&self.rests) })
+        let templates = self
+            .templates
+            .iter()
+            .filter(|(texts, _)| values(texts, &head).is_some())
+            .map(|(_, node)| node);
+        let found = self
+            .literals
+            .get(&*head)
+            .into_iter()
+            .chain(templates)
+            .find_map(|node| node.descend(tail, choose));
+        found.or_else(|| {
+            if path.is_empty() {
+                None
+            } else {
+                choose(&self.rests)
+            }
+        })
     }
 }
 
@@ -189,15 +272,29 @@ mod tests {
 
     #[test]
     fn the_most_specific_path_with_the_method_wins() {
-        let written =
-            ["GET /pets/{id}", "GET /pets/mine", "DELETE /pets/{id}", "GET /pets/{name}.{id}", "GET /f/{id+}", "GET /", "GET /ä:b"];
-        let operations =
-            written.map(|text| text.split_once(' ').expect("a method")).map(|(method, path)| (method, ApiPath::parse(path, |_| false)));
+        let written = [
+            "GET /pets/{id}",
+            "GET /pets/mine",
+            "DELETE /pets/{id}",
+            "GET /pets/{name}.{id}",
+            "GET /f/{id+}",
+            "GET /",
+            "GET /ä:b",
+        ];
+        let operations = written
+            .map(|text| text.split_once(' ').expect("a method"))
+            .map(|(method, path)| (method, ApiPath::parse(path, |_| false)));
         let mut tree = PathTree::default();
         for (index, (method, path)) in operations.iter().enumerate() {
-            assert_eq!(tree.insert(path, &method.parse().expect("a method"), index), Ok(()));
+            assert_eq!(
+                tree.insert(path, &method.parse().expect("a method"), index),
+                Ok(())
+            );
         }
-        assert_eq!(tree.insert(&ApiPath::parse("/pets/{other}", |_| false), &Method::GET, 9), Err(0));
+        assert_eq!(
+            tree.insert(&ApiPath::parse("/pets/{other}", |_| false), &Method::GET, 9),
+            Err(0)
+        );
         for (method, path, expected) in [
             ("GET", "/pets/a%20b", "0 a b"),
             ("HEAD", "/pets/mine", "1 "),
@@ -213,7 +310,13 @@ mod tests {
             ("GET", "/f/", "[]"),
         ] {
             let found = match tree.find(&method.parse().expect("a method"), path) {
-                Ok(index) => format!("{index} {}", operations[index].1.parameter(path, "id").unwrap_or_default()),
+                Ok(index) => format!(
+                    "{index} {}",
+                    operations[index]
+                        .1
+                        .parameter(path, "id")
+                        .unwrap_or_default()
+                ),
                 Err(others) => format!("{others:?}"),
             };
             assert_eq!(found, expected, "{method} {path}");

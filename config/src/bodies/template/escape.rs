@@ -68,9 +68,17 @@ pub(super) fn to_json(state: &State<'_, '_>, value: Value) -> Result<Value, Erro
     Ok(Value::from_object(JsonOfValue(json)))
 }
 
-pub(super) fn write_marked(out: &mut Output<'_>, state: &mut State<'_, '_>, value: &Value) -> Result<(), Error> {
+pub(super) fn write_marked(
+    out: &mut Output<'_>,
+    state: &mut State<'_, '_>,
+    value: &Value,
+) -> Result<(), Error> {
     if value.is_undefined() {
-        return STRICT.empty_state().format(value.clone()).map(drop).map_err(|_| ErrorKind::UndefinedError.into());
+        return STRICT
+            .empty_state()
+            .format(value.clone())
+            .map(drop)
+            .map_err(|_| ErrorKind::UndefinedError.into());
     }
     // What a macro has written has its marks.
     if value.is_safe() {
@@ -85,7 +93,12 @@ pub(super) fn write_marked(out: &mut Output<'_>, state: &mut State<'_, '_>, valu
     Ok(out.write_str(&marked)?)
 }
 
-fn write_json(value: &Value, depth: usize, state: &State<'_, '_>, out: &mut String) -> Result<(), Error> {
+fn write_json(
+    value: &Value,
+    depth: usize,
+    state: &State<'_, '_>,
+    out: &mut String,
+) -> Result<(), Error> {
     let before = out.len();
     match value.kind() {
         _ if depth > DEPTH_MAX => return Err(ErrorKind::BadSerialization.into()),
@@ -96,7 +109,11 @@ fn write_json(value: &Value, depth: usize, state: &State<'_, '_>, out: &mut Stri
         ValueKind::Number => match f64::try_from(value.clone())? {
             // A decimal of XML has no exponent.
             number if (1e-21..1.0).contains(&number.abs()) => write!(out, "{number}")?,
-            number => write!(out, "{}", serde_json::Number::from_f64(number).ok_or(ErrorKind::BadSerialization)?)?,
+            number => write!(
+                out,
+                "{}",
+                serde_json::Number::from_f64(number).ok_or(ErrorKind::BadSerialization)?
+            )?,
         },
         ValueKind::Map | ValueKind::Seq | ValueKind::Iterable => {
             let is_map = value.kind() == ValueKind::Map;
@@ -107,15 +124,30 @@ fn write_json(value: &Value, depth: usize, state: &State<'_, '_>, out: &mut Stri
                     write_json(&Value::from(entry.to_string()), depth, state, out)?;
                     out.push(':');
                 }
-                write_json(&if is_map { value.get_item(&entry)? } else { entry }, depth + 1, state, out)?;
+                write_json(
+                    &if is_map {
+                        value.get_item(&entry)?
+                    } else {
+                        entry
+                    },
+                    depth + 1,
+                    state,
+                    out,
+                )?;
             }
             out.push(if is_map { '}' } else { ']' });
             return state.consume_fuel(1);
         }
-        _ if value.downcast_object_ref::<JsonNumberText>().is_some() || value.downcast_object_ref::<JsonOfValue>().is_some() => {
+        _ if value.downcast_object_ref::<JsonNumberText>().is_some()
+            || value.downcast_object_ref::<JsonOfValue>().is_some() =>
+        {
             write!(out, "{value}")?;
         }
-        _ => out.push_str(&quoted(&value.as_str().map_or_else(|| Cow::Owned(value.to_string()), Cow::Borrowed))),
+        _ => out.push_str(&quoted(
+            &value
+                .as_str()
+                .map_or_else(|| Cow::Owned(value.to_string()), Cow::Borrowed),
+        )),
     }
     state.consume_fuel(((out.len() - before) / BYTES_PER_FUEL + 1) as u64)
 }
@@ -127,7 +159,12 @@ fn quoted(text: &str) -> String {
 /// Turns a template's intermediate output, in which control characters enclose each inserted value, into the final body. Each value is
 /// escaped for its position in the body.
 pub(super) fn resolve(marked: &str, format: BodyFormat) -> Result<String, TemplateFailure> {
-    let mut writer = BodyWriter { format, out: String::with_capacity(marked.len()), is_quoted: false, is_escaped: false };
+    let mut writer = BodyWriter {
+        format,
+        out: String::with_capacity(marked.len()),
+        is_quoted: false,
+        is_escaped: false,
+    };
     let mut pieces = marked.split(BEGIN);
     writer.literal(pieces.next().unwrap_or_default());
     for piece in pieces {
@@ -165,7 +202,11 @@ impl BodyWriter {
             }
             BodyFormat::Xml => {
                 let (begin, end) = (text.rfind("<![CDATA["), text.rfind("]]>"));
-                self.is_quoted = if begin == end { self.is_quoted } else { begin > end };
+                self.is_quoted = if begin == end {
+                    self.is_quoted
+                } else {
+                    begin > end
+                };
             }
         }
         self.out.push_str(text);
@@ -179,7 +220,9 @@ impl BodyWriter {
         }
         let text = match marked {
             "null" => String::new(),
-            _ if marked.starts_with('"') => serde_json::from_str(marked).map_err(|_| TemplateFailure::Malformed)?,
+            _ if marked.starts_with('"') => {
+                serde_json::from_str(marked).map_err(|_| TemplateFailure::Malformed)?
+            }
             _ => json.to_string(),
         };
         match self.format {
@@ -194,7 +237,8 @@ impl BodyWriter {
                 // CDATA has no escapes, so it ends before the value.
                 self.out.push_str(if self.is_quoted { "]]>" } else { "" });
                 text.chars().try_for_each(|c| push_xml(c, &mut self.out))?;
-                self.out.push_str(if self.is_quoted { "<![CDATA[" } else { "" });
+                self.out
+                    .push_str(if self.is_quoted { "<![CDATA[" } else { "" });
             }
         }
         Ok(())

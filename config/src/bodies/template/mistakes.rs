@@ -14,12 +14,17 @@ static TAGS: LazyLock<Regex> = LazyLock::new(|| {
     let text = r#""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'"#;
     let raw = r"\{%[-+]?\s*raw\s*[-+]?%\}.*?\{%[-+]?\s*endraw\s*[-+]?%\}";
     let nested = format!(r"\{{(?:{text}|[^{{}}]|\{{(?:{text}|[^{{}}])*\}})*\}}");
-    Regex::new(&format!(r"(?s)\{{#.*?#\}}|{raw}|(\{{\{{(?:{text}|{nested}|.)*?\}}\}}|\{{%(?:{text}|.)*?%\}})")).expect("it is a pattern")
+    Regex::new(&format!(
+        r"(?s)\{{#.*?#\}}|{raw}|(\{{\{{(?:{text}|{nested}|.)*?\}}\}}|\{{%(?:{text}|.)*?%\}})"
+    ))
+    .expect("it is a pattern")
 });
 
 /// Matches string literals, in order to skip them, and captures the names of filters and of tests.
-static FILTERS: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r#"(?s)"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|\|\s*(\w+)|\sis\s+(?:not\s+)?(\w+)"#).expect("it is a pattern"));
+static FILTERS: LazyLock<Regex> = LazyLock::new(|| {
+    Regex::new(r#"(?s)"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'|\|\s*(\w+)|\sis\s+(?:not\s+)?(\w+)"#)
+        .expect("it is a pattern")
+});
 
 /// Captures header names in `headers[…]` and the names of called methods, and skips other string literals.
 static LOOKUPS: LazyLock<Regex> = LazyLock::new(|| {
@@ -28,15 +33,32 @@ static LOOKUPS: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 pub(super) fn of_syntax(error: &minijinja::Error, source: &str) -> FileMistake {
-    let message = format!("the template is malformed: {}", error.detail().unwrap_or("its syntax is wrong"));
-    let line_start = || source.split_inclusive('\n').take(error.line().unwrap_or(1).saturating_sub(1)).map(str::len).sum();
-    let help = "write {{ body.name }} for a value, and close {% for %} and {% if %} by {% endfor %} and {% endif %}";
-    FileMistake::at_offset(source, error.range().map_or_else(line_start, |range| range.start), message, help)
+    let message = format!(
+        "the template is malformed: {}",
+        error.detail().unwrap_or("its syntax is wrong")
+    );
+    let line_start = || {
+        source
+            .split_inclusive('\n')
+            .take(error.line().unwrap_or(1).saturating_sub(1))
+            .map(str::len)
+            .sum()
+    };
+    let help = "write {{ body.name }} for a value, and close {% for %} and {% if %} by {% endfor \
+                %} and {% endif %}";
+    FileMistake::at_offset(
+        source,
+        error.range().map_or_else(line_start, |range| range.start),
+        message,
+        help,
+    )
 }
 
 /// Returns the tags of a template that contain code, such as `{{ … }}`, each with its byte offset.
 fn tags(source: &str) -> impl Iterator<Item = (usize, &str)> {
-    TAGS.captures_iter(source).filter_map(|found| found.get(1)).map(|tag| (tag.start(), tag.as_str()))
+    TAGS.captures_iter(source)
+        .filter_map(|found| found.get(1))
+        .map(|tag| (tag.start(), tag.as_str()))
 }
 
 /// Returns a mistake for each unknown variable or capture. `names` are the variables that the template does not define itself, with their
@@ -53,61 +75,121 @@ pub(super) fn unknown_names(
     let known = || {
         body.into_iter()
             .chain(VARIABLES)
-            .chain(RequestVariable::VARIANTS.iter().copied().filter(|name| !VARIABLES.contains(name)))
+            .chain(
+                RequestVariable::VARIANTS
+                    .iter()
+                    .copied()
+                    .filter(|name| !VARIABLES.contains(name)),
+            )
             .chain(status)
     };
     let mut unknown = BTreeSet::new();
     for name in names {
         let mut parts = name.split('.');
         let (first, second) = (parts.next().unwrap_or_default(), parts.next());
-        if !known().any(|known| known == first) && !environment.globals().any(|(global, _)| global == first) {
-            let near = closest_match(first, known()).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
-            let field = body.map(|body| format!("write {body}.{first} for a field of the body; ")).unwrap_or_default();
-            let help = format!("{field}known are {}", known().collect::<Vec<_>>().join(", "));
-            unknown.insert((first.to_string(), format!("the template has no `{first}`{near}"), help));
+        if !known().any(|known| known == first)
+            && !environment.globals().any(|(global, _)| global == first)
+        {
+            let near = closest_match(first, known())
+                .map(|near| format!("; did you mean `{near}`?"))
+                .unwrap_or_default();
+            let field = body
+                .map(|body| format!("write {body}.{first} for a field of the body; "))
+                .unwrap_or_default();
+            let help = format!(
+                "{field}known are {}",
+                known().collect::<Vec<_>>().join(", ")
+            );
+            unknown.insert((
+                first.to_string(),
+                format!("the template has no `{first}`{near}"),
+                help,
+            ));
         } else if let ("path", Some(capture), Some(path)) = (first, second, path)
             && !path.capture_names().any(|known| known == capture)
         {
             let help = format!("write {{{capture}}} as a segment of the match");
-            unknown.insert((format!("path.{capture}"), format!("the match has no capture `{capture}`"), help));
+            unknown.insert((
+                format!("path.{capture}"),
+                format!("the match has no capture `{capture}`"),
+                help,
+            ));
         }
     }
     let place = |name: &str| {
         let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '.';
-        let in_tag = |tag: &str| tag.match_indices(name).map(|(at, _)| at).find(|at| !tag[..*at].ends_with(is_word));
-        tags(source).find_map(|(start, tag)| Some(start + in_tag(tag)?)).unwrap_or_default()
+        let in_tag = |tag: &str| {
+            tag.match_indices(name)
+                .map(|(at, _)| at)
+                .find(|at| !tag[..*at].ends_with(is_word))
+        };
+        tags(source)
+            .find_map(|(start, tag)| Some(start + in_tag(tag)?))
+            .unwrap_or_default()
     };
-    unknown.into_iter().map(|(name, message, help)| FileMistake::at_offset(source, place(&name), message, help)).collect()
+    unknown
+        .into_iter()
+        .map(|(name, message, help)| FileMistake::at_offset(source, place(&name), message, help))
+        .collect()
 }
 
 pub(super) fn unknown_filters(source: &str, environment: &Environment<'_>) -> Vec<FileMistake> {
     let is_known = |kind: &str, name: &str| {
         let question = environment.compile_expression_owned(format!("name is {kind}"));
-        question.and_then(|question| question.eval(context!(name => name))).is_ok_and(|answer| answer.is_true())
+        question
+            .and_then(|question| question.eval(context!(name => name)))
+            .is_ok_and(|answer| answer.is_true())
     };
     let mut mistakes = Vec::new();
-    for (start, found) in tags(source).flat_map(|(start, tag)| FILTERS.captures_iter(tag).map(move |found| (start, found))) {
-        let named = [("filter", found.get(1)), ("test", found.get(2))].into_iter().filter_map(|(kind, name)| Some((kind, name?)));
+    for (start, found) in tags(source)
+        .flat_map(|(start, tag)| FILTERS.captures_iter(tag).map(move |found| (start, found)))
+    {
+        let named = [("filter", found.get(1)), ("test", found.get(2))]
+            .into_iter()
+            .filter_map(|(kind, name)| Some((kind, name?)));
         for (kind, name) in named.filter(|(kind, name)| !is_known(kind, name.as_str())) {
             let help = match name.as_str() {
-                "safe" => "remove it: every value is escaped, and lists and objects are written as JSON",
+                "safe" => {
+                    "remove it: every value is escaped, and lists and objects are written as JSON"
+                }
                 _ => "use one that MiniJinja has built in, such as default, upper, join or defined",
             };
-            mistakes.push(FileMistake::at_offset(source, start + name.start(), format!("there is no {kind} `{}`", name.as_str()), help));
+            mistakes.push(FileMistake::at_offset(
+                source,
+                start + name.start(),
+                format!("there is no {kind} `{}`", name.as_str()),
+                help,
+            ));
         }
     }
     mistakes
 }
 
 pub(super) fn methods_and_header_names(source: &str) -> impl Iterator<Item = FileMistake> {
-    tags(source).flat_map(|(start, tag)| LOOKUPS.captures_iter(tag).map(move |found| (start, found))).filter_map(|(start, found)| {
-        let name = found.get(1).filter(|name| name.as_str().contains(char::is_uppercase)).or(found.get(2))?;
-        let (message, help) = match (found.get(1), name.as_str()) {
-            (Some(_), name) => ("the names of headers are in lower case".to_string(), format!("write {}", name.to_lowercase())),
-            (None, name) => (format!("values have no methods such as `{name}`"), "use a filter, as in body | items".to_string()),
-        };
-        Some(FileMistake::at_offset(source, start + name.start(), message, help))
-    })
+    tags(source)
+        .flat_map(|(start, tag)| LOOKUPS.captures_iter(tag).map(move |found| (start, found)))
+        .filter_map(|(start, found)| {
+            let name = found
+                .get(1)
+                .filter(|name| name.as_str().contains(char::is_uppercase))
+                .or(found.get(2))?;
+            let (message, help) = match (found.get(1), name.as_str()) {
+                (Some(_), name) => (
+                    "the names of headers are in lower case".to_string(),
+                    format!("write {}", name.to_lowercase()),
+                ),
+                (None, name) => (
+                    format!("values have no methods such as `{name}`"),
+                    "use a filter, as in body | items".to_string(),
+                ),
+            };
+            Some(FileMistake::at_offset(
+                source,
+                start + name.start(),
+                message,
+                help,
+            ))
+        })
 }
 
 /// Returns a mistake if a template does not write valid JSON. Only a template without blocks is checked, because only that writes the same
@@ -119,7 +201,9 @@ pub(super) fn malformed_json(source: &str) -> Option<FileMistake> {
     // Spaces keep the columns. A number and a text each fit in most places, and only a text is a name.
     let with_values = |value: &str| {
         let text = TAGS.replace_all(source, |found: &regex::Captures<'_>| {
-            let is_name = source[found.get_match().end()..].trim_start().starts_with(':');
+            let is_name = source[found.get_match().end()..]
+                .trim_start()
+                .starts_with(':');
             let value = if found.get(1).is_none() {
                 ""
             } else if is_name {
@@ -134,5 +218,9 @@ pub(super) fn malformed_json(source: &str) -> Option<FileMistake> {
     let error = with_values("0")?;
     // Only a mistake that a number and a string both cause is one of the template.
     with_values("\"\"")?;
-    Some(FileMistake::of_json(&error, "the template does not write JSON", "correct the text around the values"))
+    Some(FileMistake::of_json(
+        &error,
+        "the template does not write JSON",
+        "correct the text around the values",
+    ))
 }

@@ -2,8 +2,8 @@
 
 use super::with_settings;
 use crate::{
-    BalancePolicy, BodyOperation, BodyOperations, JsonPath, JsonStep, OperationSelector, RequestRewrite, RequestVariable, Route,
-    RouteAction, RouteId, ValueTemplatePart,
+    BalancePolicy, BodyOperation, BodyOperations, JsonPath, JsonStep, OperationSelector,
+    RequestRewrite, RequestVariable, Route, RouteAction, RouteId, ValueTemplatePart,
     check::{
         ConfigDefinitions,
         route::{self, passed_secrets},
@@ -19,15 +19,25 @@ use std::sync::Arc;
 const OPERATIONS_MAX: usize = 1_000;
 const NAME_MAX: usize = 256;
 
-pub(in crate::check) fn add(route: &mut Route, table: &RouteTable, known: &mut ConfigDefinitions, r: &mut ConfigReader<'_>) {
+pub(in crate::check) fn add(
+    route: &mut Route,
+    table: &RouteTable,
+    known: &mut ConfigDefinitions,
+    r: &mut ConfigReader<'_>,
+) {
     let (key, at) = match &table.operations_by {
         Some(written) => ("operations_by", written.at),
         None if table.mcp.value => ("mcp", table.mcp.at),
         None => return,
     };
-    let by = table.operations_by.as_ref().map_or(OperationSelector::Tool, |written| selector(written, r));
+    let by = table
+        .operations_by
+        .as_ref()
+        .map_or(OperationSelector::Tool, |written| selector(written, r));
     if let Some((message, help)) = obstacle(route, table) {
-        r.problems.error(codes::CONTRADICTION, at, format!("`{key}` {message}")).help(help);
+        r.problems
+            .error(codes::CONTRADICTION, at, format!("`{key}` {message}"))
+            .help(help);
         return;
     }
     // The messages of a WebSocket would pass unread.
@@ -46,9 +56,13 @@ pub(in crate::check) fn add(route: &mut Route, table: &RouteTable, known: &mut C
         OperationSelector::Identity(_) => Vec::new(),
     };
     if !deciding.is_empty() && routes.iter().any(|route| moves_into(route, &deciding)) {
-        let message =
-            format!("`{key}` goes by `{}`, and `rename` or `unwrap` lets a caller put another value there", deciding.join("` and `"));
-        r.problems.error(codes::CONTRADICTION, at, message).help("remove that edit; `request.json.set` gives the field a fixed value");
+        let message = format!(
+            "`{key}` goes by `{}`, and `rename` or `unwrap` lets a caller put another value there",
+            deciding.join("` and `")
+        );
+        r.problems
+            .error(codes::CONTRADICTION, at, message)
+            .help("remove that edit; `request.json.set` gives the field a fixed value");
     }
     let mut rules = route.rules.as_deref().cloned().unwrap_or_default();
     rules.body_operations = Some(Box::new(BodyOperations { by, routes }));
@@ -58,12 +72,20 @@ pub(in crate::check) fn add(route: &mut Route, table: &RouteTable, known: &mut C
 /// Whether the route's JSON edits may move a value from the caller's request body into one of these top-level fields.
 fn moves_into(route: &Route, fields: &[&str]) -> bool {
     let is_deciding = |path: &JsonPath| match &path.0[..] {
-        [JsonStep::Name(_), JsonStep::Name(inner), ..] if !inner.eq_ignore_ascii_case("name") => false,
+        [JsonStep::Name(_), JsonStep::Name(inner), ..] if !inner.eq_ignore_ascii_case("name") => {
+            false
+        }
         [JsonStep::Name(name), ..] => fields.iter().any(|field| name.eq_ignore_ascii_case(field)),
         _ => false,
     };
-    let requests = route.fallbacks().iter().map(|fallback| &fallback.request).chain([&*route.request]);
-    requests.flat_map(RequestRewrite::json_edits).any(|edits| edits.unwrap.is_some() || edits.rename.iter().any(|(_, to)| is_deciding(to)))
+    let requests = route
+        .fallbacks()
+        .iter()
+        .map(|fallback| &fallback.request)
+        .chain([&*route.request]);
+    requests
+        .flat_map(RequestRewrite::json_edits)
+        .any(|edits| edits.unwrap.is_some() || edits.rename.iter().any(|(_, to)| is_deciding(to)))
 }
 
 /// Returns the route's request changes for an operation with another service. Reports a secret among them that this service would get.
@@ -75,29 +97,50 @@ fn request_for_other_service(
 ) -> RequestRewrite {
     // `with_settings` reports the mistakes of these edits.
     let reported = r.problems.count();
-    let own = settings.request.as_ref().and_then(|request| route::request(request, Some(&base.matcher.path), r)).unwrap_or_default();
+    let own = settings
+        .request
+        .as_ref()
+        .and_then(|request| route::request(request, Some(&base.matcher.path), r))
+        .unwrap_or_default();
     r.problems.truncate(reported);
     if let Some(secret) = passed_secrets::passed_secret(&base.request, &own) {
-        let message = format!("service `{}` would get the `{secret}` that `{}` sets for its own service", service.value, base.id);
+        let message = format!(
+            "service `{}` would get the `{secret}` that `{}` sets for its own service",
+            service.value, base.id
+        );
         let problem = r.problems.error(codes::CONTRADICTION, service.at, message);
-        problem.help("move it into `credentials` of that service, or set or remove it in `request` of the operation");
+        problem.help(
+            "move it into `credentials` of that service, or set or remove it in `request` of the \
+             operation",
+        );
     }
     base.request.kept_by(&own)
 }
 
 fn selector(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> OperationSelector {
     match written.split_once(':') {
-        Some(("body", name)) if !name.is_empty() && !name.contains(['.', '[', '*']) => OperationSelector::Field(name.into()),
+        Some(("body", name)) if !name.is_empty() && !name.contains(['.', '[', '*']) => {
+            OperationSelector::Field(name.into())
+        }
         Some(("claim", name)) if is_claim_name(name) => {
             r.header_names.read_claim(ClaimRead::Named(name.into()));
             OperationSelector::Identity(ValueTemplatePart::Claim(name.into()))
         }
-        None if &*written.value == "client" => OperationSelector::Identity(ValueTemplatePart::Variable(RequestVariable::Client)),
-        None if &*written.value == "plan" => OperationSelector::Identity(ValueTemplatePart::Variable(RequestVariable::Plan)),
+        None if &*written.value == "client" => {
+            OperationSelector::Identity(ValueTemplatePart::Variable(RequestVariable::Client))
+        }
+        None if &*written.value == "plan" => {
+            OperationSelector::Identity(ValueTemplatePart::Variable(RequestVariable::Plan))
+        }
         _ => {
-            let message = format!("`{}` names no field at the top of a body, and no value of the caller", written.value);
+            let message = format!(
+                "`{}` names no field at the top of a body, and no value of the caller",
+                written.value
+            );
             let problem = r.problems.error(codes::BAD_TEXT, written.at, message);
-            problem.help("write operations_by = \"body:model\", \"claim:NAME\", \"client\" or \"plan\"");
+            problem.help(
+                "write operations_by = \"body:model\", \"claim:NAME\", \"client\" or \"plan\"",
+            );
             OperationSelector::Field("".into())
         }
     }
@@ -105,38 +148,96 @@ fn selector(written: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> OperationS
 
 /// Returns why `operations_by` or `mcp` cannot be used on this route, as a message and a hint; `None` if it can.
 fn obstacle(route: &Route, table: &RouteTable) -> Option<(&'static str, &'static str)> {
-    let is_hashed = || route.services().iter().any(|service| matches!(service.balance, BalancePolicy::Hash { .. }));
+    let is_hashed = || {
+        route
+            .services()
+            .iter()
+            .any(|service| matches!(service.balance, BalancePolicy::Hash { .. }))
+    };
     Some(if table.operations_by.is_some() && table.mcp.value {
-        ("cannot be used together with `mcp`, where the tools are the operations", "remove one of them")
-    } else if !matches!(route.action, RouteAction::Forward(_)) || route.enqueue.is_some() || route.versions.is_some() {
-        ("is for a route with `service` or `split`", "remove `api`, `enqueue`, `redirect` and `respond`, and name a service")
+        (
+            "cannot be used together with `mcp`, where the tools are the operations",
+            "remove one of them",
+        )
+    } else if !matches!(route.action, RouteAction::Forward(_))
+        || route.enqueue.is_some()
+        || route.versions.is_some()
+    {
+        (
+            "is for a route with `service` or `split`",
+            "remove `api`, `enqueue`, `redirect` and `respond`, and name a service",
+        )
     } else if route.operations.is_some() {
-        ("cannot be used together with an OpenAPI document, which has operations of its own", "write openapi = \"none\" into the route")
+        (
+            "cannot be used together with an OpenAPI document, which has operations of its own",
+            "write openapi = \"none\" into the route",
+        )
     } else if table.operations_by.is_some() && table.operations.0.is_empty() {
-        ("would refuse all requests, because there is no operation", "add operations.NAME = {}, or operations.\"*\" = {} for all values")
+        (
+            "would refuse all requests, because there is no operation",
+            "add operations.NAME = {}, or operations.\"*\" = {} for all values",
+        )
     } else if table.mcp.value && route.cache.is_some() && table.meta.is_written("cache") {
-        ("cannot be used together with `cache`, because each response belongs to one session", "remove `cache`")
+        (
+            "cannot be used together with `cache`, because each response belongs to one session",
+            "remove `cache`",
+        )
     } else if table.mcp.value && is_hashed() {
-        ("keeps a session with its endpoint, and its service has `balance.hash`", "take `balance` out of the service")
+        (
+            "keeps a session with its endpoint, and its service has `balance.hash`",
+            "take `balance` out of the service",
+        )
     } else {
         return None;
     })
 }
 
-fn check_name(name: &Spanned<Arc<str>>, index: usize, by: &OperationSelector, table: &RouteTable, r: &mut ConfigReader<'_>) {
+fn check_name(
+    name: &Spanned<Arc<str>>,
+    index: usize,
+    by: &OperationSelector,
+    table: &RouteTable,
+    r: &mut ConfigReader<'_>,
+) {
     if index == OPERATIONS_MAX {
-        r.problems.error(codes::OUT_OF_RANGE, name.at, format!("a route has at most {OPERATIONS_MAX} such operations")).help("use \"*\"");
+        r.problems
+            .error(
+                codes::OUT_OF_RANGE,
+                name.at,
+                format!("a route has at most {OPERATIONS_MAX} such operations"),
+            )
+            .help("use \"*\"");
     }
-    if name.is_empty() || name.len() > NAME_MAX || name.contains(char::is_control) || name.trim() != &*name.value {
-        let problem = r.problems.error(codes::BAD_TEXT, name.at, "this is not an operation name");
-        problem.help(format!("write the value as callers send it, in at most {NAME_MAX} bytes"));
+    if name.is_empty()
+        || name.len() > NAME_MAX
+        || name.contains(char::is_control)
+        || name.trim() != &*name.value
+    {
+        let problem = r
+            .problems
+            .error(codes::BAD_TEXT, name.at, "this is not an operation name");
+        problem.help(format!(
+            "write the value as callers send it, in at most {NAME_MAX} bytes"
+        ));
     } else if name.contains('*') && name.len() > 1 {
-        r.problems.error(codes::BAD_TEXT, name.at, "`*` stands alone, for all other values").help("write each name in full");
+        r.problems
+            .error(
+                codes::BAD_TEXT,
+                name.at,
+                "`*` stands alone, for all other values",
+            )
+            .help("write each name in full");
     }
-    let earlier = table.operations.0[..index.min(OPERATIONS_MAX)].iter().find(|(earlier, _)| earlier.eq_ignore_ascii_case(name));
+    let earlier = table.operations.0[..index.min(OPERATIONS_MAX)]
+        .iter()
+        .find(|(earlier, _)| earlier.eq_ignore_ascii_case(name));
     if let (Some((earlier, _)), None) = (earlier, by.identity()) {
         r.problems
-            .error(codes::DUPLICATE_KEY, name.at, "this operation is named twice, in two cases")
+            .error(
+                codes::DUPLICATE_KEY,
+                name.at,
+                "this operation is named twice, in two cases",
+            )
             .help("join the two")
             .also(earlier.at);
     }
@@ -156,24 +257,42 @@ fn operation(
         ("max_body", settings.max_body.as_ref().map(|it| it.at)),
         ("websocket", settings.websocket.as_ref().map(|it| it.at)),
     ];
-    for (key, at) in too_late.into_iter().filter_map(|(key, at)| Some((key, at?))) {
+    for (key, at) in too_late
+        .into_iter()
+        .filter_map(|(key, at)| Some((key, at?)))
+    {
         let source = match by.identity() {
             Some(_) if key != "auth" => continue,
             Some(_) => "credential",
             None => "body",
         };
-        let message = format!("`{key}` is needed before the {source} says which operation a request is for");
-        r.problems.error(codes::CONTRADICTION, at, message).help("write it into the route");
+        let message =
+            format!("`{key}` is needed before the {source} says which operation a request is for");
+        r.problems
+            .error(codes::CONTRADICTION, at, message)
+            .help("write it into the route");
     }
     let mut rules = base.rules.as_deref().cloned().unwrap_or_default();
     let (access, networks) = (Arc::clone(&base.access), Arc::clone(&base.networks));
-    rules.body_operation =
-        Some(Box::new(BodyOperation { name: Arc::clone(&name.value), by: by.clone(), route: base.id.clone(), access, networks }));
-    let mut route = Route { id: RouteId::new(format!("{}:{}", base.id, name.value)), ..base.clone() };
+    rules.body_operation = Some(Box::new(BodyOperation {
+        name: Arc::clone(&name.value),
+        by: by.clone(),
+        route: base.id.clone(),
+        access,
+        networks,
+    }));
+    let mut route = Route {
+        id: RouteId::new(format!("{}:{}", base.id, name.value)),
+        ..base.clone()
+    };
     let overrides = route::Overrides::of(table, Some(settings));
     if let Some(own) = &settings.service {
         if table.mcp.value {
-            let problem = r.problems.error(codes::CONTRADICTION, own.at, "a tool has the service of its route, which knows the session");
+            let problem = r.problems.error(
+                codes::CONTRADICTION,
+                own.at,
+                "a tool has the service of its route, which knows the session",
+            );
             problem.help("give each MCP server a route of its own");
         }
         let service = known.services.resolve(own, codes::UNKNOWN_SERVICE, r)??;
@@ -186,7 +305,11 @@ fn operation(
     }
     route.rules = rules.unless_empty();
     let mut route = with_settings(route, settings, table, known, r)?;
-    let document = if overrides.has_openapi { None } else { super::service_document(&route) };
+    let document = if overrides.has_openapi {
+        None
+    } else {
+        super::service_document(&route)
+    };
     Arc::make_mut(route.rules.as_mut()?).service_document = document;
     Some(route)
 }

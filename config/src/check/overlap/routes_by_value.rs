@@ -43,30 +43,56 @@ impl<'m> RoutesByValue<'m> {
     }
 
     /// Returns the positions of the routes that may match the same request as `matcher`, in ascending order. May include false positives.
-    pub(super) fn not_excluded_by(&mut self, matcher: &'m RouteMatcher) -> Box<dyn Iterator<Item = usize>> {
+    pub(super) fn not_excluded_by(
+        &mut self,
+        matcher: &'m RouteMatcher,
+    ) -> Box<dyn Iterator<Item = usize>> {
         let left = |(field, value): (Field<'m>, &'m str)| {
             let routes = self.fields.get(&field)?;
-            Some((self.count - routes.exact.len() + routes.by_value.get(value).map_or(0, Vec::len), field, value))
+            Some((
+                self.count - routes.exact.len() + routes.by_value.get(value).map_or(0, Vec::len),
+                field,
+                value,
+            ))
         };
-        let best = exact_values(matcher).filter_map(left).min_by_key(|(left, ..)| *left).filter(|(left, ..)| 2 * left <= self.count);
-        let Some((routes, value)) = best.and_then(|(_, field, value)| Some((self.fields.get_mut(&field)?, value))) else {
+        let best = exact_values(matcher)
+            .filter_map(left)
+            .min_by_key(|(left, ..)| *left)
+            .filter(|(left, ..)| 2 * left <= self.count);
+        let Some((routes, value)) =
+            best.and_then(|(_, field, value)| Some((self.fields.get_mut(&field)?, value)))
+        else {
             return Box::new(0..self.count);
         };
-        routes.open.extend((routes.sorted..self.count).filter(|index| routes.exact.binary_search(index).is_err()));
+        routes.open.extend(
+            (routes.sorted..self.count).filter(|index| routes.exact.binary_search(index).is_err()),
+        );
         routes.sorted = self.count;
-        let mut found = [&routes.open[..], routes.by_value.get(value).map_or(&[], Vec::as_slice)].concat();
+        let mut found = [
+            &routes.open[..],
+            routes.by_value.get(value).map_or(&[], Vec::as_slice),
+        ]
+        .concat();
         found.sort();
         Box::new(found.into_iter())
     }
 }
 
 fn exact_values(matcher: &RouteMatcher) -> impl Iterator<Item = (Field<'_>, &str)> {
-    let headers = matcher.headers.iter().map(|(name, wanted)| (Field::Header(name.as_str()), wanted));
-    let query = matcher.query.iter().map(|(name, wanted)| (Field::Query(name), wanted));
-    headers.chain(query).filter_map(|(field, wanted)| match wanted {
-        ValueMatch::Exact(value) => Some((field, &**value)),
-        ValueMatch::Regex(_) | ValueMatch::Present | ValueMatch::Absent => None,
-    })
+    let headers = matcher
+        .headers
+        .iter()
+        .map(|(name, wanted)| (Field::Header(name.as_str()), wanted));
+    let query = matcher
+        .query
+        .iter()
+        .map(|(name, wanted)| (Field::Query(name), wanted));
+    headers
+        .chain(query)
+        .filter_map(|(field, wanted)| match wanted {
+            ValueMatch::Exact(value) => Some((field, &**value)),
+            ValueMatch::Regex(_) | ValueMatch::Present | ValueMatch::Absent => None,
+        })
 }
 
 #[cfg(test)]
@@ -82,10 +108,26 @@ mod tests {
             list: None,
             methods: Vec::new(),
             host: HostPattern::Any,
-            path: PathPattern { segments: Vec::new(), catch_all: None, rest_begins: None, groups: None },
+            path: PathPattern {
+                segments: Vec::new(),
+                catch_all: None,
+                rest_begins: None,
+                groups: None,
+            },
             ignores_case: false,
-            headers: headers.iter().map(|&(name, value)| (HeaderName::from_static(name), ValueMatch::Exact(value.into()))).collect(),
-            query: query.iter().map(|&(name, value)| (name.into(), ValueMatch::Exact(value.into()))).collect(),
+            headers: headers
+                .iter()
+                .map(|&(name, value)| {
+                    (
+                        HeaderName::from_static(name),
+                        ValueMatch::Exact(value.into()),
+                    )
+                })
+                .collect(),
+            query: query
+                .iter()
+                .map(|&(name, value)| (name.into(), ValueMatch::Exact(value.into())))
+                .collect(),
             path_regex: None,
             priority: None,
             listeners: Vec::new(),
@@ -109,6 +151,9 @@ mod tests {
             found.push(earlier.not_excluded_by(matcher).collect::<Vec<_>>());
             earlier.add(matcher);
         }
-        assert_eq!(found, [vec![], vec![], vec![], vec![0, 1, 2], vec![3], vec![1, 3]]);
+        assert_eq!(
+            found,
+            [vec![], vec![], vec![], vec![0, 1, 2], vec![3], vec![1, 3]]
+        );
     }
 }

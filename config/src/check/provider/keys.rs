@@ -29,27 +29,67 @@ pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut Conf
     ];
     #[rustfmt::skip]
     const INTROSPECTION: &[&str] = &[
-        "issuer", "url", "cache", "timeout", "audience_claim", "client_id", "client_secret", "secret_in", "client_certificate", "client_key",
-        "workload_identity",
+        "issuer", "url", "cache", "timeout", "audience_claim", "client_id", "client_secret",
+        "secret_in", "client_certificate", "client_key", "workload_identity",
     ];
     let (word, groups): (_, [&[&str]; 2]) = match kind {
-        ProviderKind::ApiKey => ("api_key", [&["header", "query", "cookie", "stale_ok", "forward"], &[]]),
+        ProviderKind::ApiKey => (
+            "api_key",
+            [&["header", "query", "cookie", "stale_ok", "forward"], &[]],
+        ),
         ProviderKind::Mtls => ("mtls", [&["client_name", "names", "clients"], &[]]),
-        ProviderKind::Jwt => {
-            ("jwt", [TOKEN, &["issuer", "jwks", "public_key", "secret", "secret_encoding", "algorithms", "audience_claim", "require_exp"]])
-        }
+        ProviderKind::Jwt => (
+            "jwt",
+            [
+                TOKEN,
+                &[
+                    "issuer",
+                    "jwks",
+                    "public_key",
+                    "secret",
+                    "secret_encoding",
+                    "algorithms",
+                    "audience_claim",
+                    "require_exp",
+                ],
+            ],
+        ),
         ProviderKind::Entra => ("entra", [TOKEN, &["jwks", "tenants", "cloud"]]),
         ProviderKind::Introspection => ("introspection", [TOKEN, INTROSPECTION]),
-        ProviderKind::Webhook => ("webhook", [&["sender", "secret", "secret_encoding", "tolerance", "header"], &[]]),
+        ProviderKind::Webhook => (
+            "webhook",
+            [
+                &["sender", "secret", "secret_encoding", "tolerance", "header"],
+                &[],
+            ],
+        ),
         ProviderKind::Oidc => {
-            let of_tokens = &["stale_ok", "leeway", "forward", "client_claim", "roles_claim", "plan_claim", "ca", "jwks", "tenants"];
+            let of_tokens = &[
+                "stale_ok",
+                "leeway",
+                "forward",
+                "client_claim",
+                "roles_claim",
+                "plan_claim",
+                "ca",
+                "jwks",
+                "tenants",
+            ];
             ("oidc", [login::KEYS, of_tokens])
         }
         ProviderKind::Basic => ("basic", [&["file", "realm"], &[]]),
         ProviderKind::External => (
             "external",
             [
-                &["url", "protocol", "timeout", "request_headers", "endpoint_headers", "token", "ca"],
+                &[
+                    "url",
+                    "protocol",
+                    "timeout",
+                    "request_headers",
+                    "endpoint_headers",
+                    "token",
+                    "ca",
+                ],
                 &["renamed_headers", "login", "login_for", "cache"],
             ],
         ),
@@ -67,11 +107,17 @@ pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut Conf
         ("jwks", at(&table.jwks)),
         ("public_key", at(&table.public_key)),
         ("secret", at(&table.secret)),
-        ("secret_encoding", with_default("secret_encoding", table.secret_encoding.at)),
+        (
+            "secret_encoding",
+            with_default("secret_encoding", table.secret_encoding.at),
+        ),
         ("audiences", at(&table.audiences)),
         ("algorithms", at(&table.algorithms)),
         ("leeway", with_default("leeway", table.leeway.at)),
-        ("require_exp", with_default("require_exp", table.require_exp.at)),
+        (
+            "require_exp",
+            with_default("require_exp", table.require_exp.at),
+        ),
         ("forward", with_default("forward", table.forward.at)),
         ("tenants", at(&table.tenants)),
         ("cloud", with_default("cloud", table.cloud.at)),
@@ -85,28 +131,49 @@ pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut Conf
         ("url", at(&table.url)),
         ("protocol", with_default("protocol", table.protocol.at)),
         ("timeout", with_default("timeout", table.timeout.at)),
-        ("request_headers", with_default("request_headers", table.request_headers.at)),
-        ("endpoint_headers", with_default("endpoint_headers", table.endpoint_headers.at)),
-        ("renamed_headers", with_default("renamed_headers", table.renamed_headers.at)),
+        (
+            "request_headers",
+            with_default("request_headers", table.request_headers.at),
+        ),
+        (
+            "endpoint_headers",
+            with_default("endpoint_headers", table.endpoint_headers.at),
+        ),
+        (
+            "renamed_headers",
+            with_default("renamed_headers", table.renamed_headers.at),
+        ),
         ("login", at(&table.login)),
         ("login_for", with_default("login_for", table.login_for.at)),
         ("token", at(&table.token)),
         ("sender", at(&table.sender)),
         ("tolerance", with_default("tolerance", table.tolerance.at)),
-        ("client_name", with_default("client_name", table.client_name.at)),
+        (
+            "client_name",
+            with_default("client_name", table.client_name.at),
+        ),
         ("names", at(&table.names)),
         ("client_id", at(&table.client_id)),
         ("client_secret", at(&table.client_secret)),
         ("client_certificate", at(&table.client_certificate)),
         ("client_key", at(&table.client_key)),
-        ("workload_identity", with_default("workload_identity", table.workload_identity.at)),
+        (
+            "workload_identity",
+            with_default("workload_identity", table.workload_identity.at),
+        ),
         ("discovery", at(&table.discovery)),
         ("id_token_hint", at(&table.id_token_hint)),
         ("logout_url", at(&table.logout_url)),
-        ("logout_parameters", with_default("logout_parameters", table.logout_parameters.at)),
+        (
+            "logout_parameters",
+            with_default("logout_parameters", table.logout_parameters.at),
+        ),
         ("after_logout", at(&table.after_logout)),
         ("scopes", with_default("scopes", table.scopes.at)),
-        ("parameters", with_default("parameters", table.parameters.at)),
+        (
+            "parameters",
+            with_default("parameters", table.parameters.at),
+        ),
         ("session", with_default("session", table.session.at)),
         ("path", with_default("path", table.path.at)),
         ("userinfo", at(&table.userinfo)),
@@ -122,7 +189,9 @@ pub(super) fn check_keys(table: &ProviderTable, kind: ProviderKind, r: &mut Conf
         {
             let message = format!("`{key}` has no meaning for a provider of type `{word}`");
             let keys = known().collect::<Vec<_>>().join(", ");
-            r.problems.error(codes::OTHER_PROVIDER_TYPE, at, message).help(format!("its keys are {keys}"));
+            r.problems
+                .error(codes::OTHER_PROVIDER_TYPE, at, message)
+                .help(format!("its keys are {keys}"));
         }
     }
 }

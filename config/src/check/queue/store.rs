@@ -19,17 +19,33 @@ struct Broker {
     address: Arc<str>,
 }
 
-pub(super) fn store(name: &str, table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<QueueStore> {
+pub(super) fn store(
+    name: &str,
+    table: &Spanned<QueueTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<QueueStore> {
     report_keys_of_other_types(table, r);
     match table.r#type.value {
         Disk if !r.has_state_dir => {
-            let problem = r.problems.error(codes::MISSING_KEY, table.at, "a queue on disk needs the node's `state_dir`");
-            problem.help("add `state_dir = \"/var/lib/shoal\"` to [node], on a disk that outlives the node");
+            let problem = r.problems.error(
+                codes::MISSING_KEY,
+                table.at,
+                "a queue on disk needs the node's `state_dir`",
+            );
+            problem.help(
+                "add `state_dir = \"/var/lib/shoal\"` to [node], on a disk that outlives the node",
+            );
             None
         }
-        Disk if table.deliver.is_none() => missing(table, "deliver", "deliver = { service = \"NAME\" }", r),
-        Disk => Some(QueueStore::Disk { size: table.size.value.0 }),
-        Redis => Some(QueueStore::Redis { length: table.length.get() }),
+        Disk if table.deliver.is_none() => {
+            missing(table, "deliver", "deliver = { service = \"NAME\" }", r)
+        }
+        Disk => Some(QueueStore::Disk {
+            size: table.size.value.0,
+        }),
+        Redis => Some(QueueStore::Redis {
+            length: table.length.get(),
+        }),
         Amqp => amqp(table, r).map(QueueStore::Amqp),
         Servicebus => service_bus(name, table, r).map(QueueStore::Servicebus),
     }
@@ -43,129 +59,307 @@ fn report_keys_of_other_types(table: &QueueTable, r: &mut ConfigReader<'_>) {
     let keys: [(&str, Option<Span>, &[QueueKind]); 11] = [
         ("size", written("size", table.size.at), &[Disk]),
         ("length", written("length", table.length.at), &[Redis]),
-        ("secret", written("secret", table.secret.at), &[Amqp, Servicebus, Redis]),
+        (
+            "secret",
+            written("secret", table.secret.at),
+            &[Amqp, Servicebus, Redis],
+        ),
         ("url", at(&table.url), &[Amqp, Servicebus]),
         ("tls", at(&table.tls), &[Amqp, Servicebus]),
         ("user", at(&table.user), &[Amqp]),
         ("password", at(&table.password), &[Amqp]),
         ("virtual_host", at(&table.virtual_host), &[Amqp]),
         ("credentials", at(&table.credentials), &[Servicebus]),
-        ("connection_string", at(&table.connection_string), &[Servicebus]),
+        (
+            "connection_string",
+            at(&table.connection_string),
+            &[Servicebus],
+        ),
         ("entity", at(&table.entity), &[Servicebus]),
     ];
-    for (key, at, kinds) in keys.into_iter().filter(|(.., kinds)| !kinds.contains(&table.r#type.value)) {
+    for (key, at, kinds) in keys
+        .into_iter()
+        .filter(|(.., kinds)| !kinds.contains(&table.r#type.value))
+    {
         let Some(at) = at else { continue };
-        let message = format!("`{key}` has no meaning for a queue of type `{}`", table.r#type.value.as_str());
-        r.problems.error(codes::EXCLUSIVE_KEYS, at, message).help(format!("remove it, or write type = \"{}\"", kinds[0].as_str()));
+        let message = format!(
+            "`{key}` has no meaning for a queue of type `{}`",
+            table.r#type.value.as_str()
+        );
+        r.problems
+            .error(codes::EXCLUSIVE_KEYS, at, message)
+            .help(format!(
+                "remove it, or write type = \"{}\"",
+                kinds[0].as_str()
+            ));
     }
 }
 
-fn missing<T>(table: &Spanned<QueueTable>, key: &str, example: &str, r: &mut ConfigReader<'_>) -> Option<T> {
+fn missing<T>(
+    table: &Spanned<QueueTable>,
+    key: &str,
+    example: &str,
+    r: &mut ConfigReader<'_>,
+) -> Option<T> {
     if !r.texts.is_damaged(table.at) {
-        let message = format!("`{key}` is missing: this queue of type `{}` needs it", table.r#type.value.as_str());
-        r.problems.error(codes::MISSING_KEY, table.at, message).help(format!("write {example}"));
+        let message = format!(
+            "`{key}` is missing: this queue of type `{}` needs it",
+            table.r#type.value.as_str()
+        );
+        r.problems
+            .error(codes::MISSING_KEY, table.at, message)
+            .help(format!("write {example}"));
     }
     None
 }
 
 fn amqp(table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<AmqpQueue>> {
-    let Some(url) = &table.url else { return missing(table, "url", "url = \"amqps://rabbit.internal/queues/orders\"", r) };
+    let Some(url) = &table.url else {
+        return missing(
+            table,
+            "url",
+            "url = \"amqps://rabbit.internal/queues/orders\"",
+            r,
+        );
+    };
     let mut broker = broker_of_url(url, r)?;
     match broker.address.split_once('/') {
         Some(("exchanges" | "exchange", _)) if table.deliver.is_some() => {
-            let problem = r.problems.error(codes::CONTRADICTION, url.at, "messages cannot be delivered from an exchange");
-            problem.help("end the URL with /queues/NAME, or remove `deliver` and add a second [queue.NAME] with it");
+            let problem = r.problems.error(
+                codes::CONTRADICTION,
+                url.at,
+                "messages cannot be delivered from an exchange",
+            );
+            problem.help(
+                "end the URL with /queues/NAME, or remove `deliver` and add a second [queue.NAME] \
+                 with it",
+            );
         }
         // RabbitMQ's addresses begin with a slash.
-        Some(("queues" | "exchanges" | "amq" | "queue" | "exchange", _)) => broker.address = format!("/{}", broker.address).into(),
+        Some(("queues" | "exchanges" | "amq" | "queue" | "exchange", _)) => {
+            broker.address = format!("/{}", broker.address).into()
+        }
         Some(_) => {}
         None => {
-            let message = format!("RabbitMQ may make a new queue for the address `{}`, also if it is mistyped", broker.address);
-            let help = format!("for RabbitMQ, end the URL with /queues/{}; other brokers take it as it is", broker.address);
-            r.problems.warning(codes::BARE_ADDRESS, url.at, message).help(help);
+            let message = format!(
+                "RabbitMQ may make a new queue for the address `{}`, also if it is mistyped",
+                broker.address
+            );
+            let help = format!(
+                "for RabbitMQ, end the URL with /queues/{}; other brokers take it as it is",
+                broker.address
+            );
+            r.problems
+                .warning(codes::BARE_ADDRESS, url.at, message)
+                .help(help);
         }
     }
     let sign_in = match (&table.user, &table.password) {
-        (Some(user), Some(password)) => AmqpSignIn::Password { user: Arc::clone(&user.text), password: password.value.clone() },
-        (Some(_), None) => return missing(table, "password", "password = { env = \"AMQP_PASSWORD\" }", r),
+        (Some(user), Some(password)) => AmqpSignIn::Password {
+            user: Arc::clone(&user.text),
+            password: password.value.clone(),
+        },
+        (Some(_), None) => {
+            return missing(
+                table,
+                "password",
+                "password = { env = \"AMQP_PASSWORD\" }",
+                r,
+            );
+        }
         (None, Some(_)) => return missing(table, "user", "user = \"gateway\"", r),
         (None, None) => AmqpSignIn::Anonymous,
     };
     queue_at(broker, sign_in, table, r)
 }
 
-fn service_bus(name: &str, table: &Spanned<QueueTable>, r: &mut ConfigReader<'_>) -> Option<Box<AmqpQueue>> {
+fn service_bus(
+    name: &str,
+    table: &Spanned<QueueTable>,
+    r: &mut ConfigReader<'_>,
+) -> Option<Box<AmqpQueue>> {
     if let Some(text) = &table.connection_string {
-        if let Some(at) = table.url.as_ref().map(|it| it.at).or(table.credentials.as_ref().map(|it| it.at)) {
-            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "`connection_string` replaces `url` and `credentials`");
+        if let Some(at) = table
+            .url
+            .as_ref()
+            .map(|it| it.at)
+            .or(table.credentials.as_ref().map(|it| it.at))
+        {
+            let problem = r.problems.error(
+                codes::EXCLUSIVE_KEYS,
+                at,
+                "`connection_string` replaces `url` and `credentials`",
+            );
             problem.help("remove one of them").also(text.at);
         }
         let entity = table.entity.as_ref().map(|entity| &*entity.value);
         return match read_connection_string(text.reveal(), entity, name) {
-            Ok((broker, sign_in)) => {
-                r.permit_address(&broker.host, broker.port, text.at).and_then(|()| queue_at(broker, sign_in, table, r))
-            }
+            Ok((broker, sign_in)) => r
+                .permit_address(&broker.host, broker.port, text.at)
+                .and_then(|()| queue_at(broker, sign_in, table, r)),
             Err(why) => {
-                let help = "it looks like Endpoint=sb://NAMESPACE.servicebus.windows.net/;SharedAccessKeyName=NAME;SharedAccessKey=KEY";
-                r.problems.error(codes::BAD_TEXT, text.at, format!("the connection string {why}")).help(help);
+                let help = "it looks like \
+                            Endpoint=sb://NAMESPACE.servicebus.windows.net/;SharedAccessKeyName=NAME;SharedAccessKey=KEY";
+                r.problems
+                    .error(
+                        codes::BAD_TEXT,
+                        text.at,
+                        format!("the connection string {why}"),
+                    )
+                    .help(help);
                 None
             }
         };
     }
-    let Some(url) = &table.url else { return missing(table, "url", "`url` and `credentials`, or `connection_string`", r) };
+    let Some(url) = &table.url else {
+        return missing(
+            table,
+            "url",
+            "`url` and `credentials`, or `connection_string`",
+            r,
+        );
+    };
     let broker = broker_of_url(url, r)?;
     if let Some(entity) = &table.entity {
-        r.problems.error(codes::EXCLUSIVE_KEYS, entity.at, "`url` ends with the entity").help("remove `entity`").also(url.at);
+        r.problems
+            .error(
+                codes::EXCLUSIVE_KEYS,
+                entity.at,
+                "`url` ends with the entity",
+            )
+            .help("remove `entity`")
+            .also(url.at);
     }
-    let example = "credentials = { type = \"azure_managed_identity\", resource = \"https://servicebus.azure.net\" }";
-    let Some(written) = &table.credentials else { return missing(table, "credentials", example, r) };
-    if let Some(kind) = written.r#type.as_ref().filter(|kind| matches!(kind.value, CredentialsKind::Basic | CredentialsKind::Header)) {
-        let message = format!("credentials of type `{}` are for HTTP, and give no token for Service Bus", kind.value.as_str());
-        r.problems.error(codes::EXCLUSIVE_KEYS, kind.at, message).help(format!("write {example}"));
+    let example = "credentials = { type = \"azure_managed_identity\", resource = \
+                   \"https://servicebus.azure.net\" }";
+    let Some(written) = &table.credentials else {
+        return missing(table, "credentials", example, r);
+    };
+    if let Some(kind) = written
+        .r#type
+        .as_ref()
+        .filter(|kind| matches!(kind.value, CredentialsKind::Basic | CredentialsKind::Header))
+    {
+        let message = format!(
+            "credentials of type `{}` are for HTTP, and give no token for Service Bus",
+            kind.value.as_str()
+        );
+        r.problems
+            .error(codes::EXCLUSIVE_KEYS, kind.at, message)
+            .help(format!("write {example}"));
         return None;
     }
-    queue_at(broker, AmqpSignIn::Token(Box::new(credentials::credentials(written, r)?)), table, r)
+    queue_at(
+        broker,
+        AmqpSignIn::Token(Box::new(credentials::credentials(written, r)?)),
+        table,
+        r,
+    )
 }
 
-fn queue_at(broker: Broker, sign_in: AmqpSignIn, table: &QueueTable, r: &mut ConfigReader<'_>) -> Option<Box<AmqpQueue>> {
-    let Broker { host, port, has_tls, address } = broker;
+fn queue_at(
+    broker: Broker,
+    sign_in: AmqpSignIn,
+    table: &QueueTable,
+    r: &mut ConfigReader<'_>,
+) -> Option<Box<AmqpQueue>> {
+    let Broker {
+        host,
+        port,
+        has_tls,
+        address,
+    } = broker;
     let tls = match &table.tls {
         Some(tls) if !has_tls => {
-            r.problems.warning(codes::NO_EFFECT, tls.at, "this broker is not reached over TLS").help("begin its `url` with amqps://");
+            r.problems
+                .warning(
+                    codes::NO_EFFECT,
+                    tls.at,
+                    "this broker is not reached over TLS",
+                )
+                .help("begin its `url` with amqps://");
             None
         }
         Some(tls) => Some(endpoint_tls(tls, tls.at, r)?),
         None => has_tls.then_some(EndpointTls::default()),
     };
-    let token_ca = table.credentials.iter().filter_map(|credentials| credentials.ca.as_ref());
-    let carried = r.carried.only(table.tls.iter().filter_map(|tls| tls.ca.as_ref()).chain(token_ca).map(|file| &file.value.0));
-    let virtual_host = table.virtual_host.as_ref().map(|name| Arc::clone(&name.value));
-    Some(Box::new(AmqpQueue { host, port, tls, address, virtual_host, sign_in, carried }))
+    let token_ca = table
+        .credentials
+        .iter()
+        .filter_map(|credentials| credentials.ca.as_ref());
+    let carried = r.carried.only(
+        table
+            .tls
+            .iter()
+            .filter_map(|tls| tls.ca.as_ref())
+            .chain(token_ca)
+            .map(|file| &file.value.0),
+    );
+    let virtual_host = table
+        .virtual_host
+        .as_ref()
+        .map(|name| Arc::clone(&name.value));
+    Some(Box::new(AmqpQueue {
+        host,
+        port,
+        tls,
+        address,
+        virtual_host,
+        sign_in,
+        carried,
+    }))
 }
 
 fn broker_of_url(url: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<Broker> {
     if url.contains('@') {
         r.texts.mark_secret(url.at);
-        r.problems.error(codes::BAD_ADDRESS, url.at, "a user and a password do not belong in `url`").help("write `user` and `password`");
+        r.problems
+            .error(
+                codes::BAD_ADDRESS,
+                url.at,
+                "a user and a password do not belong in `url`",
+            )
+            .help("write `user` and `password`");
         return None;
     }
-    let parsed = url.parse::<Uri>().ok().filter(|parsed| parsed.query().is_none());
-    let scheme = parsed.as_ref().and_then(Uri::scheme_str).unwrap_or_default().to_ascii_lowercase();
-    let broker = parsed.and_then(|parsed| broker_at(&parsed, scheme != "amqp", parsed.path().trim_matches('/')));
-    broker.iter().try_for_each(|broker| r.permit_address(&broker.host, broker.port, url.at))?;
+    let parsed = url
+        .parse::<Uri>()
+        .ok()
+        .filter(|parsed| parsed.query().is_none());
+    let scheme = parsed
+        .as_ref()
+        .and_then(Uri::scheme_str)
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    let broker = parsed
+        .and_then(|parsed| broker_at(&parsed, scheme != "amqp", parsed.path().trim_matches('/')));
+    broker
+        .iter()
+        .try_for_each(|broker| r.permit_address(&broker.host, broker.port, url.at))?;
     let why = match broker {
-        Some(broker) if matches!(&*scheme, "amqp" | "amqps" | "sb") && !broker.address.is_empty() => return Some(broker),
+        Some(broker)
+            if matches!(&*scheme, "amqp" | "amqps" | "sb") && !broker.address.is_empty() =>
+        {
+            return Some(broker);
+        }
         Some(broker) if broker.address.is_empty() => "names no queue",
         _ => "is not the address of an AMQP broker",
     };
-    let help = "write it as \"amqps://rabbit.internal/queues/orders\" or \"amqps://NAMESPACE.servicebus.windows.net/orders\"";
-    r.problems.error(codes::BAD_ADDRESS, url.at, format!("`{}` {why}", url.value)).help(help);
+    let help = "write it as \"amqps://rabbit.internal/queues/orders\" or \
+                \"amqps://NAMESPACE.servicebus.windows.net/orders\"";
+    r.problems
+        .error(codes::BAD_ADDRESS, url.at, format!("`{}` {why}", url.value))
+        .help(help);
     None
 }
 
 fn broker_at(url: &Uri, has_tls: bool, address: &str) -> Option<Broker> {
     let host = url.host()?.trim_matches(['[', ']']);
-    let has_port = url.authority()?.as_str().rsplit_once(':').is_some_and(|(_, after)| !after.ends_with(']'));
+    let has_port = url
+        .authority()?
+        .as_str()
+        .rsplit_once(':')
+        .is_some_and(|(_, after)| !after.ends_with(']'));
     let port = if has_port {
         url.port_u16()?
     } else if has_tls {
@@ -174,25 +368,61 @@ fn broker_at(url: &Uri, has_tls: bool, address: &str) -> Option<Broker> {
         5672
     };
     // RabbitMQ decodes the parts of an address itself.
-    let address = if address.contains('/') { address.into() } else { percent::decode_strictly(address)?.into() };
-    (!host.is_empty()).then(|| Broker { host: host.into(), port, has_tls, address })
+    let address = if address.contains('/') {
+        address.into()
+    } else {
+        percent::decode_strictly(address)?.into()
+    };
+    (!host.is_empty()).then(|| Broker {
+        host: host.into(),
+        port,
+        has_tls,
+        address,
+    })
 }
 
 /// Parses a Service Bus connection string. The error continues the sentence "the connection string …", and quotes nothing of the string.
-fn read_connection_string(text: &str, entity: Option<&str>, table: &str) -> Result<(Broker, AmqpSignIn), &'static str> {
+fn read_connection_string(
+    text: &str,
+    entity: Option<&str>,
+    table: &str,
+) -> Result<(Broker, AmqpSignIn), &'static str> {
     let value = |wanted: &str| {
         let mut pairs = text.split(';').filter_map(|pair| pair.split_once('='));
-        pairs.find(|(key, _)| key.trim().eq_ignore_ascii_case(wanted)).map(|(_, value)| value.trim()).filter(|value| !value.is_empty())
+        pairs
+            .find(|(key, _)| key.trim().eq_ignore_ascii_case(wanted))
+            .map(|(_, value)| value.trim())
+            .filter(|value| !value.is_empty())
     };
-    let endpoint = value("Endpoint").ok_or("has no `Endpoint`")?.parse::<Uri>().ok();
-    if entity.zip(value("EntityPath")).is_some_and(|(written, own)| !written.eq_ignore_ascii_case(own)) {
+    let endpoint = value("Endpoint")
+        .ok_or("has no `Endpoint`")?
+        .parse::<Uri>()
+        .ok();
+    if entity
+        .zip(value("EntityPath"))
+        .is_some_and(|(written, own)| !written.eq_ignore_ascii_case(own))
+    {
         return Err("has another `EntityPath` than `entity`");
     }
-    let has_tls = !value("UseDevelopmentEmulator").is_some_and(|value| value.eq_ignore_ascii_case("true"));
-    let broker = endpoint.and_then(|url| broker_at(&url, has_tls, value("EntityPath").or(entity).unwrap_or(table)));
-    let (name, key) =
-        value("SharedAccessKeyName").zip(value("SharedAccessKey")).ok_or("needs `SharedAccessKeyName` and `SharedAccessKey`")?;
-    Ok((broker.ok_or("has an `Endpoint` that is not an address")?, AmqpSignIn::SharedKey { name: name.into(), key: Secret::new(key) }))
+    let has_tls =
+        !value("UseDevelopmentEmulator").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+    let broker = endpoint.and_then(|url| {
+        broker_at(
+            &url,
+            has_tls,
+            value("EntityPath").or(entity).unwrap_or(table),
+        )
+    });
+    let (name, key) = value("SharedAccessKeyName")
+        .zip(value("SharedAccessKey"))
+        .ok_or("needs `SharedAccessKeyName` and `SharedAccessKey`")?;
+    Ok((
+        broker.ok_or("has an `Endpoint` that is not an address")?,
+        AmqpSignIn::SharedKey {
+            name: name.into(),
+            key: Secret::new(key),
+        },
+    ))
 }
 
 #[cfg(test)]
@@ -203,15 +433,43 @@ mod tests {
     fn a_connection_string_is_read_in_any_letter_case_and_order_and_with_spaces() {
         let read = |text: &str, entity| {
             read_connection_string(text, entity, "table").map(|(it, sign_in)| {
-                assert_eq!(sign_in, AmqpSignIn::SharedKey { name: "n".into(), key: Secret::new("k+/=") });
+                assert_eq!(
+                    sign_in,
+                    AmqpSignIn::SharedKey {
+                        name: "n".into(),
+                        key: Secret::new("k+/=")
+                    }
+                );
                 format!("{} {} {} {}", it.host, it.port, it.has_tls, it.address)
             })
         };
         let key = "SharedAccessKeyName=n;SharedAccessKey=k+/=";
-        assert_eq!(read(&format!("Endpoint=sb://a.example/;{key}"), None).as_deref(), Ok("a.example 5671 true table"));
-        assert_eq!(read(&format!("{key}; endpoint = sb://a ;ENTITYPATH=b/c;\r\n"), None).as_deref(), Ok("a 5671 true b/c"));
-        assert_eq!(read(&format!("Endpoint=sb://[::1]:9;{key};UseDevelopmentEmulator=True"), Some("e")).as_deref(), Ok("::1 9 false e"));
-        for text in [key, "Endpoint=sb://a", &format!("Endpoint=sb://a:x;{key}"), &format!("Endpoint=sb://a;{key};EntityPath=b")] {
+        assert_eq!(
+            read(&format!("Endpoint=sb://a.example/;{key}"), None).as_deref(),
+            Ok("a.example 5671 true table")
+        );
+        assert_eq!(
+            read(
+                &format!("{key}; endpoint = sb://a ;ENTITYPATH=b/c;\r\n"),
+                None
+            )
+            .as_deref(),
+            Ok("a 5671 true b/c")
+        );
+        assert_eq!(
+            read(
+                &format!("Endpoint=sb://[::1]:9;{key};UseDevelopmentEmulator=True"),
+                Some("e")
+            )
+            .as_deref(),
+            Ok("::1 9 false e")
+        );
+        for text in [
+            key,
+            "Endpoint=sb://a",
+            &format!("Endpoint=sb://a:x;{key}"),
+            &format!("Endpoint=sb://a;{key};EntityPath=b"),
+        ] {
             assert!(read(text, Some("e")).is_err(), "{text}");
         }
     }

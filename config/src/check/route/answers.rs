@@ -3,7 +3,10 @@
 use crate::{
     DirectResponse, PathPattern,
     check::{bodies, header_edits::header_edits},
-    file::{ConfigReader, RespondTable, RouteTable, defaults::DefaultsTable, unfilled::SentText, value::SpannedMap},
+    file::{
+        ConfigReader, RespondTable, RouteTable, defaults::DefaultsTable, unfilled::SentText,
+        value::SpannedMap,
+    },
     pattern::parse_path,
     problem::codes,
     routing_table::UnroutedAnswers,
@@ -11,84 +14,164 @@ use crate::{
 };
 use std::sync::Arc;
 
-pub(in crate::check) fn unrouted_answers(defaults: Option<&DefaultsTable>, r: &mut ConfigReader<'_>) -> UnroutedAnswers {
-    let Some(defaults) = defaults else { return UnroutedAnswers::default() };
+pub(in crate::check) fn unrouted_answers(
+    defaults: Option<&DefaultsTable>,
+    r: &mut ConfigReader<'_>,
+) -> UnroutedAnswers {
+    let Some(defaults) = defaults else {
+        return UnroutedAnswers::default();
+    };
     let response = &defaults.response;
     let headers = response.always.is_some_and(|always| always.value).then(|| {
         let none = SpannedMap(Vec::new());
         let no_names = Vec::new();
-        let [set, add] = [&response.set, &response.add].map(|values| values.as_ref().map_or(&none, |values| &values.value));
+        let [set, add] = [&response.set, &response.add]
+            .map(|values| values.as_ref().map_or(&none, |values| &values.value));
         let count = r.problems.count();
         let errors = r.problems.errors();
-        let edits = header_edits(set, add, response.remove.as_deref().unwrap_or(&no_names), parse_path("/**").ok().as_ref(), r);
+        let edits = header_edits(
+            set,
+            add,
+            response.remove.as_deref().unwrap_or(&no_names),
+            parse_path("/**").ok().as_ref(),
+            r,
+        );
         // The values may name captures, which only routes have. These have warned of what else looks like a placeholder.
         if r.problems.errors() == errors {
             r.problems.truncate(count);
         }
         edits
     });
-    UnroutedAnswers { errors: defaults.errors.as_ref().and_then(|errors| errors.0.clone()), headers }
+    UnroutedAnswers {
+        errors: defaults.errors.as_ref().and_then(|errors| errors.0.clone()),
+        headers,
+    }
 }
 
 pub(super) fn check(table: &RouteTable, r: &mut ConfigReader<'_>) {
     let has_service = table.service.is_some() || table.split.is_some() || table.api.is_some();
     let response = &table.response;
-    let of_endpoints = [("links", response.links.map(|it| it.at)), ("cookies", response.cookies.as_ref().map(|it| it.at))];
+    let of_endpoints = [
+        ("links", response.links.map(|it| it.at)),
+        ("cookies", response.cookies.as_ref().map(|it| it.at)),
+    ];
     if !has_service {
-        for (key, at) in of_endpoints.into_iter().filter_map(|(key, at)| Some((key, at?))) {
-            let message = format!("`{key}` changes responses of endpoints, and this route has no service");
-            r.problems.warning(codes::NO_EFFECT, at, message).help("remove it");
+        for (key, at) in of_endpoints
+            .into_iter()
+            .filter_map(|(key, at)| Some((key, at?)))
+        {
+            let message =
+                format!("`{key}` changes responses of endpoints, and this route has no service");
+            r.problems
+                .warning(codes::NO_EFFECT, at, message)
+                .help("remove it");
         }
     }
     if let Some(at) = table.request.method.as_ref().map(|it| it.at)
         && !has_service
         && table.enqueue.is_none()
     {
-        r.problems.warning(codes::NO_EFFECT, at, "`method` is for endpoints, and this route has no service").help("remove it");
+        r.problems
+            .warning(
+                codes::NO_EFFECT,
+                at,
+                "`method` is for endpoints, and this route has no service",
+            )
+            .help("remove it");
     }
     let Some(files) = &table.files else { return };
     if has_service && files.0.fallback.is_some() {
         let message = "both `fallback` and the service would get the requests without a file";
-        r.problems.error(codes::EXCLUSIVE_KEYS, files.at, message).help("remove one of them, or give the service a route of its own");
+        r.problems
+            .error(codes::EXCLUSIVE_KEYS, files.at, message)
+            .help("remove one of them, or give the service a route of its own");
     }
-    if let Some(at) = response.json.as_ref().map(|it| it.at).or(response.body.as_ref().map(|it| it.at))
+    if let Some(at) = response
+        .json
+        .as_ref()
+        .map(|it| it.at)
+        .or(response.body.as_ref().map(|it| it.at))
         && has_service
     {
-        let problem = r.problems.error(codes::EXCLUSIVE_KEYS, at, "a route with `files` cannot change the bodies of responses");
-        problem.help("give the files a route of their own").also(files.at);
+        let problem = r.problems.error(
+            codes::EXCLUSIVE_KEYS,
+            at,
+            "a route with `files` cannot change the bodies of responses",
+        );
+        problem
+            .help("give the files a route of their own")
+            .also(files.at);
     }
 }
 
-pub(super) fn respond(table: &Spanned<RespondTable>, path: Option<&PathPattern>, r: &mut ConfigReader<'_>) -> Option<DirectResponse> {
+pub(super) fn respond(
+    table: &Spanned<RespondTable>,
+    path: Option<&PathPattern>,
+    r: &mut ConfigReader<'_>,
+) -> Option<DirectResponse> {
     let status = table.status.value.0;
-    if matches!(status, 204 | 205 | 304) && (!table.body.is_empty() || table.file.is_some() || table.template.is_some()) {
-        let problem = r.problems.error(codes::CONTRADICTION, table.body.at, format!("a response with status {status} has no body"));
+    if matches!(status, 204 | 205 | 304)
+        && (!table.body.is_empty() || table.file.is_some() || table.template.is_some())
+    {
+        let problem = r.problems.error(
+            codes::CONTRADICTION,
+            table.body.at,
+            format!("a response with status {status} has no body"),
+        );
         problem.help("remove `body`, or choose another status");
     }
-    let mut response =
-        DirectResponse { status, body: Arc::clone(&table.body.value), content_type: table.content_type.value.0.clone(), template: None };
+    let mut response = DirectResponse {
+        status,
+        body: Arc::clone(&table.body.value),
+        content_type: table.content_type.value.0.clone(),
+        template: None,
+    };
     if let Some(file) = &table.template {
         if table.meta.is_written("body") || table.file.is_some() {
-            let problem = r.problems.error(codes::EXCLUSIVE_KEYS, file.at, "a response has one of `body`, `file` and `template`");
+            let problem = r.problems.error(
+                codes::EXCLUSIVE_KEYS,
+                file.at,
+                "a response has one of `body`, `file` and `template`",
+            );
             problem.help("remove the others");
         }
         if !table.meta.is_written("content_type") {
-            response.content_type =
-                http::HeaderValue::from_static(match file.written.rsplit('.').find(|ending| !["j2", "jinja", "jinja2"].contains(ending)) {
+            response.content_type = http::HeaderValue::from_static(
+                match file
+                    .written
+                    .rsplit('.')
+                    .find(|ending| !["j2", "jinja", "jinja2"].contains(ending))
+                {
                     Some("html") => "text/html; charset=utf-8",
                     Some("txt") => "text/plain; charset=utf-8",
                     Some("xml") => "application/xml",
                     _ => "application/json",
-                });
+                },
+            );
         }
-        let content_type = Spanned { value: response.content_type.clone(), at: table.content_type.at };
+        let content_type = Spanned {
+            value: response.content_type.clone(),
+            at: table.content_type.at,
+        };
         response.template = Some(Arc::new(bodies::own_response(file, content_type, path, r)?));
     }
     if let Some(file) = &table.file {
         if table.meta.is_written("body") {
-            r.problems.error(codes::EXCLUSIVE_KEYS, file.at, "a response has either `body` or `file`").help("remove one of them");
+            r.problems
+                .error(
+                    codes::EXCLUSIVE_KEYS,
+                    file.at,
+                    "a response has either `body` or `file`",
+                )
+                .help("remove one of them");
         } else if file.text.len() > crate::file::choice::PAGE_MAX {
-            r.problems.error(codes::OUT_OF_RANGE, file.at, "this file has more than 256 KiB").help("serve it from a route with `files`");
+            r.problems
+                .error(
+                    codes::OUT_OF_RANGE,
+                    file.at,
+                    "this file has more than 256 KiB",
+                )
+                .help("serve it from a route with `files`");
         }
         response.body = Arc::clone(&file.text);
         if let Some(by_ending) = file.content_type
@@ -103,6 +186,10 @@ pub(super) fn respond(table: &Spanned<RespondTable>, path: Option<&PathPattern>,
         is_file: table.file.is_some(),
         path,
     };
-    text.warn_of_placeholders(&[], "write `template` in place of it: a Jinja file with values such as {{ client }}", r);
+    text.warn_of_placeholders(
+        &[],
+        "write `template` in place of it: a Jinja file with values such as {{ client }}",
+        r,
+    );
     Some(response)
 }

@@ -1,7 +1,8 @@
 //! Checks `cost` against the limits and the action of its route.
 
 use crate::{
-    COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, Limit, ReportedCost,
+    COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, Limit,
+    ReportedCost,
     check::limit::check_cost,
     file::{
         ConfigReader, RouteTable,
@@ -24,7 +25,10 @@ type WrittenLimit = (Arc<str>, Arc<Limit>);
 
 /// Pairs the `limits` that were resolved from `entries` with their texts: an inline limit with its entry, and any other with its name and
 /// with each `PREFIX*` that matches it. The two lists differ in length if an entry is such a pattern.
-pub(in crate::check) fn written_limits(entries: &[Spanned<Arc<str>>], limits: &[Arc<Limit>]) -> Vec<WrittenLimit> {
+pub(in crate::check) fn written_limits(
+    entries: &[Spanned<Arc<str>>],
+    limits: &[Arc<Limit>],
+) -> Vec<WrittenLimit> {
     let mut inline_entries = entries.iter().filter(|entry| is_inline_limit(entry));
     let mut written = Vec::new();
     for limit in limits {
@@ -39,7 +43,10 @@ pub(in crate::check) fn written_limits(entries: &[Spanned<Arc<str>>], limits: &[
 
         written.push((limit.name.clone().into(), limit.clone()));
         for entry in entries {
-            if entry.strip_suffix('*').is_some_and(|prefix| name.starts_with(prefix)) {
+            if entry
+                .strip_suffix('*')
+                .is_some_and(|prefix| name.starts_with(prefix))
+            {
                 written.push((entry.value.clone(), limit.clone()));
             }
         }
@@ -48,7 +55,11 @@ pub(in crate::check) fn written_limits(entries: &[Spanned<Arc<str>>], limits: &[
 }
 
 /// Checks `cost` of a route, and returns its fixed and its reported cost. `limits` is `None` if the route's limits have errors.
-pub(super) fn of_route(table: &RouteTable, limits: Option<&[Arc<Limit>]>, r: &mut ConfigReader<'_>) -> CheckedCost {
+pub(super) fn of_route(
+    table: &RouteTable,
+    limits: Option<&[Arc<Limit>]>,
+    r: &mut ConfigReader<'_>,
+) -> CheckedCost {
     let all = limits.unwrap_or_default();
     let cost = match &table.cost.value {
         CostChoice::Fixed(cost) => {
@@ -58,8 +69,11 @@ pub(super) fn of_route(table: &RouteTable, limits: Option<&[Arc<Limit>]>, r: &mu
         CostChoice::Reported(cost) => cost,
     };
     if table.service.is_none() && table.split.is_none() && table.api.is_none() {
-        let message = "this `cost` is read from responses of endpoints, and the route has no service";
-        r.problems.warning(codes::NO_EFFECT, table.cost.at, message).help("write a number, or remove it");
+        let message =
+            "this `cost` is read from responses of endpoints, and the route has no service";
+        r.problems
+            .warning(codes::NO_EFFECT, table.cost.at, message)
+            .help("write a number, or remove it");
     }
     let written = written_limits(&table.limit.0, all);
     // A default also applies to routes that have turned their limits off.
@@ -97,11 +111,20 @@ fn reported(
     let max: u64 = table.max.get();
     if min > max {
         r.problems
-            .error(codes::CONTRADICTION, table.max.at, format!("`max` is below `min`, which is {min}"))
+            .error(
+                codes::CONTRADICTION,
+                table.max.at,
+                format!("`max` is below `min`, which is {min}"),
+            )
             .help("raise it, or lower `min`");
-    } else if let Some(missing) = table.missing.filter(|missing| !(min..=max).contains(&missing.get())) {
+    } else if let Some(missing) = table
+        .missing
+        .filter(|missing| !(min..=max).contains(&missing.get()))
+    {
         let message = format!("`missing` lies outside `min` and `max`, which are {min} and {max}");
-        r.problems.error(codes::CONTRADICTION, missing.at, message).help("write a number between them");
+        r.problems
+            .error(codes::CONTRADICTION, missing.at, message)
+            .help("write a number between them");
     }
     let names = table.limit.as_ref().map(|names| &names.0);
     if checks_names {
@@ -110,29 +133,54 @@ fn reported(
         }
     }
     let mut counting: Vec<Arc<Limit>> = Vec::new();
-    for (text, limit) in written.iter().filter(|(_, limit)| limit.concurrent.is_none()) {
-        if names.is_none_or(|names| names.iter().any(|name| name.value == *text)) && counting.iter().all(|it| it.name != limit.name) {
+    for (text, limit) in written
+        .iter()
+        .filter(|(_, limit)| limit.concurrent.is_none())
+    {
+        if names.is_none_or(|names| names.iter().any(|name| name.value == *text))
+            && counting.iter().all(|it| it.name != limit.name)
+        {
             counting.push(limit.clone());
         }
     }
     check_cost(min, table.min.at, &counting, r);
     let limits = counting.iter().map(|limit| limit.name.clone()).collect();
     let missing = table.missing.map(|missing| missing.get());
-    Some(Arc::new(ReportedCost { source: source(table, at, r)?, limits, min, max, missing }))
+    Some(Arc::new(ReportedCost {
+        source: source(table, at, r)?,
+        limits,
+        min,
+        max,
+        missing,
+    }))
 }
 
 fn check_name(name: &Spanned<Arc<str>>, written: &[WrittenLimit], r: &mut ConfigReader<'_>) {
     // A pattern is valid if any of its limits can count a cost.
-    match written.iter().filter(|(text, _)| *text == name.value).min_by_key(|(_, limit)| limit.concurrent.is_some()) {
+    match written
+        .iter()
+        .filter(|(text, _)| *text == name.value)
+        .min_by_key(|(_, limit)| limit.concurrent.is_some())
+    {
         Some((_, limit)) if limit.concurrent.is_some() => {
-            let message = format!("limit `{}` counts requests in flight, and no cost", limit.name);
-            r.problems.error(codes::CONTRADICTION, name.at, message).help("name a limit with a `rate` or a `quota`");
+            let message = format!(
+                "limit `{}` counts requests in flight, and no cost",
+                limit.name
+            );
+            r.problems
+                .error(codes::CONTRADICTION, name.at, message)
+                .help("name a limit with a `rate` or a `quota`");
         }
         Some(_) => {}
         None => {
             let near = closest_match(name, written.iter().map(|(text, _)| &**text));
-            let near = near.map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
-            let message = format!("`{}` is not among the limits of the route{near}", name.value);
+            let near = near
+                .map(|near| format!("; did you mean `{near}`?"))
+                .unwrap_or_default();
+            let message = format!(
+                "`{}` is not among the limits of the route{near}",
+                name.value
+            );
             r.problems
                 .error(codes::UNKNOWN_LIMIT, name.at, message)
                 .help("name a limit that is defined, and that the route's `limit` includes");
@@ -141,33 +189,68 @@ fn check_name(name: &Spanned<Arc<str>>, written: &[WrittenLimit], r: &mut Config
 }
 
 fn source(table: &CostTable, at: Span, r: &mut ConfigReader<'_>) -> Option<CostSource> {
-    const ONE: &str = "write one of tokens = \"openai\", json = \"usage.units\", header = \"x-cost\" and trailer = \"x-cost\"";
+    const ONE: &str = "write one of tokens = \"openai\", json = \"usage.units\", \
+                       header = \"x-cost\" and trailer = \"x-cost\"";
     let (source, count, at) = match (&table.tokens, &table.json, &table.header, &table.trailer) {
         (Some(api), None, None, None) => return Some(CostSource::Json(api.fields())),
         (None, Some(terms), None, None) => {
             for path in terms.0.iter().flat_map(|term| &term.value.0) {
                 check_path(path, r);
             }
-            let paths: Vec<Vec<_>> = terms.0.iter().map(|term| term.value.0.iter().map(|path| path.value.clone()).collect()).collect();
+            let paths: Vec<Vec<_>> = terms
+                .0
+                .iter()
+                .map(|term| term.value.0.iter().map(|path| path.value.clone()).collect())
+                .collect();
             let count = paths.iter().map(Vec::len).sum();
-            (CostSource::Json(CostFields { terms: paths, signs: Vec::new(), api: None }), count, terms.at)
+            (
+                CostSource::Json(CostFields {
+                    terms: paths,
+                    signs: Vec::new(),
+                    api: None,
+                }),
+                count,
+                terms.at,
+            )
         }
-        (None, None, Some(names), None) => (CostSource::Headers(header_names(names, r)), names.0.len(), names.at),
-        (None, None, None, Some(names)) => (CostSource::Trailers(header_names(names, r)), names.0.len(), names.at),
+        (None, None, Some(names), None) => (
+            CostSource::Headers(header_names(names, r)),
+            names.0.len(),
+            names.at,
+        ),
+        (None, None, None, Some(names)) => (
+            CostSource::Trailers(header_names(names, r)),
+            names.0.len(),
+            names.at,
+        ),
         (None, None, None, None) => {
             if table.meta.is_valid() {
-                r.problems.error(codes::MISSING_KEY, at, "this `cost` does not say where responses report it").help(ONE);
+                r.problems
+                    .error(
+                        codes::MISSING_KEY,
+                        at,
+                        "this `cost` does not say where responses report it",
+                    )
+                    .help(ONE);
             }
             return None;
         }
         _ => {
-            r.problems.error(codes::EXCLUSIVE_KEYS, at, "a `cost` is read from one of `tokens`, `json`, `header` and `trailer`").help(ONE);
+            r.problems
+                .error(
+                    codes::EXCLUSIVE_KEYS,
+                    at,
+                    "a `cost` is read from one of `tokens`, `json`, `header` and `trailer`",
+                )
+                .help(ONE);
             return None;
         }
     };
     if !(1..=COST_PATHS_MAX).contains(&count) && table.meta.is_valid() {
         let message = format!("a cost is read from 1 to {COST_PATHS_MAX} locations, not {count}");
-        r.problems.error(codes::OUT_OF_RANGE, at, message).help("name the locations whose numbers make up the cost");
+        r.problems
+            .error(codes::OUT_OF_RANGE, at, message)
+            .help("name the locations whose numbers make up the cost");
     }
     Some(source)
 }
@@ -178,13 +261,24 @@ fn check_path(path: &Spanned<JsonPath>, r: &mut ConfigReader<'_>) {
         r.problems
             .error(codes::BAD_JSON_PATH, path.at, message)
             .help("list the locations, as in [[\"usage.units\", \"result.usage.units\"]]");
-    } else if path.0.iter().any(|step| matches!(step, JsonStep::Name(name) if name.len() > COST_PATH_NAME_MAX)) {
-        let message = format!("a name in the path of a cost has at most {COST_PATH_NAME_MAX} bytes");
-        r.problems.error(codes::BAD_JSON_PATH, path.at, message).help("write `*` in its place");
+    } else if path
+        .0
+        .iter()
+        .any(|step| matches!(step, JsonStep::Name(name) if name.len() > COST_PATH_NAME_MAX))
+    {
+        let message =
+            format!("a name in the path of a cost has at most {COST_PATH_NAME_MAX} bytes");
+        r.problems
+            .error(codes::BAD_JSON_PATH, path.at, message)
+            .help("write `*` in its place");
     }
 }
 
 fn header_names(names: &OneOrMany<Arc<str>>, r: &mut ConfigReader<'_>) -> Vec<HeaderName> {
-    let parse = |name: &Spanned<Arc<str>>| r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some);
+    let parse = |name: &Spanned<Arc<str>>| {
+        r.header_names
+            .parse(name)
+            .map_or_else(|error| error.report(name.at, name, r), Some)
+    };
     names.0.iter().filter_map(parse).collect()
 }

@@ -21,11 +21,24 @@ pub(super) fn of_route(
 ) -> Vec<Mirror> {
     let written = &route.mirror.0;
     if let Some(excess) = written.get(MIRRORS_MAX) {
-        r.problems.error(codes::OUT_OF_RANGE, excess.at, format!("a route has at most {MIRRORS_MAX} mirrors")).help("remove some");
+        r.problems
+            .error(
+                codes::OUT_OF_RANGE,
+                excess.at,
+                format!("a route has at most {MIRRORS_MAX} mirrors"),
+            )
+            .help("remove some");
     }
-    if !written.is_empty() && route.service.is_none() && route.split.is_none() && route.api.is_none() {
-        let message = "`mirror` copies the requests that a service answers, and this route has none";
-        r.problems.error(codes::CONTRADICTION, route.mirror.at, message).help("write it together with `service`, `split` or `api`");
+    if !written.is_empty()
+        && route.service.is_none()
+        && route.split.is_none()
+        && route.api.is_none()
+    {
+        let message =
+            "`mirror` copies the requests that a service answers, and this route has none";
+        r.problems
+            .error(codes::CONTRADICTION, route.mirror.at, message)
+            .help("write it together with `service`, `split` or `api`");
     }
     let mut mirrors = Vec::<Mirror>::new();
     for table in written.iter().map(|choice| &*choice.0) {
@@ -34,11 +47,24 @@ pub(super) fn of_route(
         let needed = r.closing.needed.clone();
         drop(known.services.resolve(name, codes::UNKNOWN_SERVICE, r));
         r.closing.needed = needed;
-        if mirrors.iter().any(|earlier| *earlier.service.as_str() == *name.value) {
-            r.problems.error(codes::DUPLICATE_NAME, name.at, format!("service `{}` is a mirror twice", name.value)).help("join the two");
-        } else if route.api.is_none() && matches!(services, [only] if *only.name.as_str() == *name.value) {
+        if mirrors
+            .iter()
+            .any(|earlier| *earlier.service.as_str() == *name.value)
+        {
+            r.problems
+                .error(
+                    codes::DUPLICATE_NAME,
+                    name.at,
+                    format!("service `{}` is a mirror twice", name.value),
+                )
+                .help("join the two");
+        } else if route.api.is_none()
+            && matches!(services, [only] if *only.name.as_str() == *name.value)
+        {
             let message = format!("service `{}` gets these requests already", name.value);
-            r.problems.error(codes::CONTRADICTION, name.at, message).help("name another service, or remove `mirror`");
+            r.problems
+                .error(codes::CONTRADICTION, name.at, message)
+                .help("name another service, or remove `mirror`");
         }
         mirrors.push(mirror(ServiceName::new(&*name.value), table, r));
     }
@@ -47,20 +73,46 @@ pub(super) fn of_route(
 
 fn mirror(service: ServiceName, table: &MirrorTable, r: &mut ConfigReader<'_>) -> Mirror {
     for method in table.methods.0.iter().filter(|method| !is_method(method)) {
-        let problem = r.problems.error(codes::BAD_TEXT, method.at, format!("`{}` is not a method", method.value));
+        let problem = r.problems.error(
+            codes::BAD_TEXT,
+            method.at,
+            format!("`{}` is not a method", method.value),
+        );
         problem.help("write each in capitals, as in methods = [\"GET\", \"POST\"]");
     }
     if table.methods.0.is_empty() && table.meta.has_valid(&["methods"]) {
-        r.problems.error(codes::EMPTY, table.methods.at, "this mirror takes no method").help("write share = \"0%\" to pause it");
+        r.problems
+            .error(
+                codes::EMPTY,
+                table.methods.at,
+                "this mirror takes no method",
+            )
+            .help("write share = \"0%\" to pause it");
     }
     if !table.compare.value && !table.ignore.0.is_empty() {
-        r.problems.warning(codes::NO_EFFECT, table.ignore.at, "`ignore` has no effect without `compare`").help("add compare = true");
+        r.problems
+            .warning(
+                codes::NO_EFFECT,
+                table.ignore.at,
+                "`ignore` has no effect without `compare`",
+            )
+            .help("add compare = true");
     }
     Mirror {
         service,
         share: table.share.value,
-        methods: table.methods.0.iter().map(|method| Arc::clone(&method.value)).collect(),
+        methods: table
+            .methods
+            .0
+            .iter()
+            .map(|method| Arc::clone(&method.value))
+            .collect(),
         compare: table.compare.value,
-        ignore: table.ignore.0.iter().map(|path| path.value.clone()).collect(),
+        ignore: table
+            .ignore
+            .0
+            .iter()
+            .map(|path| path.value.clone())
+            .collect(),
     }
 }

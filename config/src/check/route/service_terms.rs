@@ -19,33 +19,61 @@ pub(in crate::check) struct Overrides<'t> {
 }
 
 impl<'t> Overrides<'t> {
-    pub(in crate::check) fn of(route: &'t RouteTable, operation: Option<&'t OperationTable>) -> Self {
+    pub(in crate::check) fn of(
+        route: &'t RouteTable,
+        operation: Option<&'t OperationTable>,
+    ) -> Self {
         Self {
-            deadlines: operation.and_then(|own| own.deadlines.as_ref()).or(route.deadlines.as_ref()),
-            retry: operation.and_then(|own| own.retry.as_ref()).or(route.retry.as_ref()),
+            deadlines: operation
+                .and_then(|own| own.deadlines.as_ref())
+                .or(route.deadlines.as_ref()),
+            retry: operation
+                .and_then(|own| own.retry.as_ref())
+                .or(route.retry.as_ref()),
             has_openapi: route.openapi.is_some(),
         }
     }
 
     /// Returns the deadlines and retries at `service`. Its document depends on the path that it gets, and is added later.
-    pub(in crate::check) fn at(self, service: &Arc<ServiceConfig>, r: &mut ConfigReader<'_>) -> ServiceTerms {
+    pub(in crate::check) fn at(
+        self,
+        service: &Arc<ServiceConfig>,
+        r: &mut ConfigReader<'_>,
+    ) -> ServiceTerms {
         // The mistakes of these keys are reported with the route's own service.
         let reported = r.problems.count();
-        let deadlines = self.deadlines.and_then(|written| super::deadlines(written, &[service], r)).map(Box::new);
-        let mut retry = self.retry.and_then(|written| super::retry(written, &[service], r)).map(Box::new);
+        let deadlines = self
+            .deadlines
+            .and_then(|written| super::deadlines(written, &[service], r))
+            .map(Box::new);
+        let mut retry = self
+            .retry
+            .and_then(|written| super::retry(written, &[service], r))
+            .map(Box::new);
         r.problems.truncate(reported);
         if let Some(retry) = &mut retry {
             retry.backoff_max = retry.backoff_max.max(retry.backoff_min);
         }
-        ServiceTerms { deadlines, retry, document: None }
+        ServiceTerms {
+            deadlines,
+            retry,
+            document: None,
+        }
     }
 
     /// Gives the fallbacks of a route their terms. The route's `request` has to be complete.
     pub(in crate::check) fn complete_fallbacks(self, route: &mut Route, r: &mut ConfigReader<'_>) {
         let mut fallbacks = route.fallbacks().to_vec();
         for fallback in &mut fallbacks {
-            let document = if self.has_openapi { None } else { operations::service_document(&route.for_fallback(fallback)) };
-            fallback.terms = ServiceTerms { document, ..self.at(&fallback.service, r) };
+            let document = if self.has_openapi {
+                None
+            } else {
+                operations::service_document(&route.for_fallback(fallback))
+            };
+            fallback.terms = ServiceTerms {
+                document,
+                ..self.at(&fallback.service, r)
+            };
         }
         if let Some(rules) = &mut route.rules
             && !fallbacks.is_empty()

@@ -15,5 +15,9 @@ pub(super) struct Unset {
 pub(super) static UNSET: LazyLock<Unset> = LazyLock::new(Unset::default);
 
 pub(super) fn shared_if_equal<T: PartialEq>(value: T, shared: &Arc<T>) -> Arc<T> {
-    if value == **shared { Arc::clone(shared) } else { Arc::new(value) }
+    if value == **shared {
+        Arc::clone(shared)
+    } else {
+        Arc::new(value)
+    }
 }

@@ -54,7 +54,9 @@ impl ConfigValue for CostChoice {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         match node.value {
             DeValue::Integer(_) => FixedCost::read(node, r).map(|cost| Self::Fixed(cost.get())),
-            DeValue::Table(_) => CostTable::read(node, r).map(|table| Self::Reported(Box::new(table))),
+            DeValue::Table(_) => {
+                CostTable::read(node, r).map(|table| Self::Reported(Box::new(table)))
+            }
             _ => r.wrong_type(node, &Self::schema()),
         }
     }

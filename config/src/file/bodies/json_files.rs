@@ -29,7 +29,11 @@ impl JsonFiles {
         let path = r.resolve_public(written, at)?;
         let content = r.read_if_available(&path, at)?;
         let first = parse(&path, &content, at, r)?;
-        let mut waiting: Vec<_> = first.references.iter().map(|name| beside(&main, name)).collect();
+        let mut waiting: Vec<_> = first
+            .references
+            .iter()
+            .map(|name| beside(&main, name))
+            .collect();
         let mut files = BTreeMap::from([(main.clone(), Ok(first))]);
         while let Some(name) = waiting.pop() {
             if files.contains_key(&name) {
@@ -37,7 +41,9 @@ impl JsonFiles {
             }
             if files.len() == FILES_MAX {
                 let message = format!("`{written}` refers to more than {FILES_MAX} files");
-                r.problems.error(codes::OUT_OF_RANGE, at, message).help("bundle them into one");
+                r.problems
+                    .error(codes::OUT_OF_RANGE, at, message)
+                    .help("bundle them into one");
                 return None;
             }
             let travelling = r.relative_public_paths.len();
@@ -53,19 +59,42 @@ impl JsonFiles {
                     Err(io_error_text(&error))
                 }
             };
-            waiting.extend(file.iter().flat_map(|file| &file.references).map(|next| beside(&name, next)));
+            waiting.extend(
+                file.iter()
+                    .flat_map(|file| &file.references)
+                    .map(|next| beside(&name, next)),
+            );
             files.insert(name, file);
         }
-        let parts: Vec<_> = files.iter().map(|(name, file)| format!("{name:?} {:?}", file.as_ref().ok().map(|it| it.hash))).collect();
-        let hash = hash(parts.iter().map(String::as_bytes).chain([written.as_bytes()]));
+        let parts: Vec<_> = files
+            .iter()
+            .map(|(name, file)| format!("{name:?} {:?}", file.as_ref().ok().map(|it| it.hash)))
+            .collect();
+        let hash = hash(
+            parts
+                .iter()
+                .map(String::as_bytes)
+                .chain([written.as_bytes()]),
+        );
         Some(Self { main, files, hash })
     }
 }
 
-fn parse(path: &Path, content: &[u8], at: Span, r: &mut ConfigReader<'_>) -> Option<Arc<ParsedFile>> {
+fn parse(
+    path: &Path,
+    content: &[u8],
+    at: Span,
+    r: &mut ConfigReader<'_>,
+) -> Option<Arc<ParsedFile>> {
     if content.len() > FILE_SIZE_MAX {
-        let message = format!("`{}` has more than {} MiB", path.display(), FILE_SIZE_MAX >> 20);
-        r.problems.error(codes::OUT_OF_RANGE, at, message).help("leave out what is not served");
+        let message = format!(
+            "`{}` has more than {} MiB",
+            path.display(),
+            FILE_SIZE_MAX >> 20
+        );
+        r.problems
+            .error(codes::OUT_OF_RANGE, at, message)
+            .help("leave out what is not served");
         return None;
     }
     let hash = hash([content]);
@@ -73,8 +102,19 @@ fn parse(path: &Path, content: &[u8], at: Span, r: &mut ConfigReader<'_>) -> Opt
         return Some(Arc::clone(known));
     }
     let text = r.utf8(path, content, at)?;
-    let value = parse_text(text).map_err(|mistake| r.problems.error_in_file(codes::BAD_SCHEMA, at, path, text, mistake)).ok()?;
+    let value = parse_text(text)
+        .map_err(|mistake| {
+            r.problems
+                .error_in_file(codes::BAD_SCHEMA, at, path, text, mistake)
+        })
+        .ok()?;
     let mut references = BTreeSet::new();
     collect_references(&value, &mut references);
-    Some(Arc::clone(r.compiled.parsed.entry(hash).or_insert(Arc::new(ParsedFile { value, hash, references }))))
+    Some(Arc::clone(r.compiled.parsed.entry(hash).or_insert(
+        Arc::new(ParsedFile {
+            value,
+            hash,
+            references,
+        }),
+    )))
 }

@@ -1,7 +1,8 @@
 //! The keys `validate` and `openapi`, whose files are compiled while they are read.
 
 use crate::{
-    ApiDocument, BodySchema, BodyValidation, DocumentRules, FormatRules, LimitMode, OpenApiUse, Strictness,
+    ApiDocument, BodySchema, BodyValidation, DocumentRules, FormatRules, LimitMode, OpenApiUse,
+    Strictness,
     bodies::{hash_with, json_files::JsonFiles},
     file::{
         reader::{ConfigReader, ConfigValue, SharedStr, TomlNode},
@@ -71,19 +72,28 @@ impl ConfigValue for NamedFiles {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let written = r.text(node, &Self::schema())?;
-        Some(Self(written.into(), Arc::new(JsonFiles::read(written, node.at, r)?)))
+        Some(Self(
+            written.into(),
+            Arc::new(JsonFiles::read(written, node.at, r)?),
+        ))
     }
 }
 
 /// Reads `formats`, the strictness of JSON Schema `format` checks: one keyword for all formats, or a table by format.
 impl ConfigValue for FormatRules {
     fn schema() -> ValueSchema {
-        ValueSchema::Any(vec![Strictness::schema(), ValueSchema::Map(Box::new(Strictness::schema()))])
+        ValueSchema::Any(vec![
+            Strictness::schema(),
+            ValueSchema::Map(Box::new(Strictness::schema())),
+        ])
     }
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         if !node.value.is_table() {
-            return Strictness::read(node, r).map(|default| Self { default, ..Self::default() });
+            return Strictness::read(node, r).map(|default| Self {
+                default,
+                ..Self::default()
+            });
         }
         let mut rules = Self::default();
         let known = BodySchema::formats();
@@ -93,9 +103,16 @@ impl ConfigValue for FormatRules {
             } else if known.iter().any(|format| **format == *name.value) {
                 rules.single.insert(name.value, strictness.value);
             } else {
-                let near = closest_match(&name, known.iter().map(String::as_str)).map(|near| format!("; did you mean `{near}`?"));
-                let message = format!("no format `{}` is checked{}", name.value, near.unwrap_or_default());
-                r.problems.error(codes::UNKNOWN_KEY, name.at, message).help(format!("write default, or one of {}", known.join(", ")));
+                let near = closest_match(&name, known.iter().map(String::as_str))
+                    .map(|near| format!("; did you mean `{near}`?"));
+                let message = format!(
+                    "no format `{}` is checked{}",
+                    name.value,
+                    near.unwrap_or_default()
+                );
+                r.problems
+                    .error(codes::UNKNOWN_KEY, name.at, message)
+                    .help(format!("write default, or one of {}", known.join(", ")));
             }
         }
         Some(rules)
@@ -110,24 +127,48 @@ impl ConfigValue for BodyValidation {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let (NamedFiles(file, files), at, mode, formats) = if node.value.is_table() {
-            let ValidateTable { schema, mode, formats, meta } = ValidateTable::read(node, r)?;
+            let ValidateTable {
+                schema,
+                mode,
+                formats,
+                meta,
+            } = ValidateTable::read(node, r)?;
             if !meta.is_valid() {
                 return None;
             }
             let schema = schema?;
             (schema.value, schema.at, mode.value, formats.value)
         } else {
-            (NamedFiles::read(node, r)?, node.at, LimitMode::Enforce, FormatRules::default())
+            (
+                NamedFiles::read(node, r)?,
+                node.at,
+                LimitMode::Enforce,
+                FormatRules::default(),
+            )
         };
         let hash = hash_with(files.hash, &formats);
-        let schema = r.compiled.schemas.get(&hash).cloned().map_or_else(|| BodySchema::of_files(&files, &formats).map(Arc::new), Ok);
+        let schema = r
+            .compiled
+            .schemas
+            .get(&hash)
+            .cloned()
+            .map_or_else(|| BodySchema::of_files(&files, &formats).map(Arc::new), Ok);
         let report = |why| {
-            let problem = r.problems.error(codes::BAD_SCHEMA, at, format!("`{file}` is not a usable JSON Schema: {why}"));
+            let problem = r.problems.error(
+                codes::BAD_SCHEMA,
+                at,
+                format!("`{file}` is not a usable JSON Schema: {why}"),
+            );
             problem.help("correct it; `$schema` names its draft if that is not 2020-12");
         };
         let schema = schema.map_err(report).ok()?;
         r.compiled.schemas.insert(hash, Arc::clone(&schema));
-        Some(Self { file, hash: format!("{hash:016x}").into(), mode, schema })
+        Some(Self {
+            file,
+            hash: format!("{hash:016x}").into(),
+            mode,
+            schema,
+        })
     }
 }
 
@@ -144,26 +185,65 @@ pub fn compile_document(
         return Some(Arc::clone(known));
     }
     let report = |(message, help)| _ = r.problems.error(codes::BAD_SCHEMA, at, message).help(help);
-    let document = Arc::new(ApiDocument::of_files(written, files, rules).map_err(report).ok()?);
-    let gaps = document.operations.iter().filter(|operation| !operation.unchecked.is_empty());
-    let gaps = gaps.map(|it| format!("{} {} is not checked whole: {}", it.method, it.path.text, it.unchecked.join("; ")));
+    let document = Arc::new(
+        ApiDocument::of_files(written, files, rules)
+            .map_err(report)
+            .ok()?,
+    );
+    let gaps = document
+        .operations
+        .iter()
+        .filter(|operation| !operation.unchecked.is_empty());
+    let gaps = gaps.map(|it| {
+        format!(
+            "{} {} is not checked whole: {}",
+            it.method,
+            it.path.text,
+            it.unchecked.join("; ")
+        )
+    });
     let gaps: Vec<String> = document.skipped.iter().cloned().chain(gaps).collect();
     for gap in gaps.iter().take(WARNINGS_MAX) {
-        r.problems.warning(codes::UNCHECKED_OPERATION, at, gap).help("correct the document, or have the service check this itself");
+        r.problems
+            .warning(codes::UNCHECKED_OPERATION, at, gap)
+            .help("correct the document, or have the service check this itself");
     }
     if gaps.len() > WARNINGS_MAX {
-        let message = format!("{} more operations are not checked whole", gaps.len() - WARNINGS_MAX);
-        r.problems.warning(codes::UNCHECKED_OPERATION, at, message).help("`shoal routes` shows all");
+        let message = format!(
+            "{} more operations are not checked whole",
+            gaps.len() - WARNINGS_MAX
+        );
+        r.problems
+            .warning(codes::UNCHECKED_OPERATION, at, message)
+            .help("`shoal routes` shows all");
     }
-    let mut others = document.operations.iter().filter_map(|operation| Some((operation, operation.checked_by_type().next()?)));
+    let mut others = document
+        .operations
+        .iter()
+        .filter_map(|operation| Some((operation, operation.checked_by_type().next()?)));
     if let Some((first, media_type)) = others.next() {
-        let more = Some(others.count()).filter(|more| *more > 0).map(|more| format!(" and {more} more")).unwrap_or_default();
-        let message = format!("bodies that are not JSON are checked for their type alone: {media_type} of {}{more}", first.name);
-        let help = match document.operations.iter().flat_map(|operation| &operation.bodies).any(|body| body.needs_thorough) {
-            true => format!("write openapi = {{ file = {written:?}, thorough = true }} to have forms validated"),
+        let more = Some(others.count())
+            .filter(|more| *more > 0)
+            .map(|more| format!(" and {more} more"))
+            .unwrap_or_default();
+        let message = format!(
+            "bodies that are not JSON are checked for their type alone: {media_type} of {}{more}",
+            first.name
+        );
+        let help = match document
+            .operations
+            .iter()
+            .flat_map(|operation| &operation.bodies)
+            .any(|body| body.needs_thorough)
+        {
+            true => format!(
+                "write openapi = {{ file = {written:?}, thorough = true }} to have forms validated"
+            ),
             false => "have the service check their content".to_string(),
         };
-        r.problems.warning(codes::UNCHECKED_BODIES, at, message).help(help);
+        r.problems
+            .warning(codes::UNCHECKED_BODIES, at, message)
+            .help(help);
     }
     r.compiled.documents.insert(hash, Arc::clone(&document));
     Some(document)
@@ -182,17 +262,45 @@ impl ConfigValue for OpenApiChoice {
         let (NamedFiles(written, files), at, rules, mode, base_path) = match node.value {
             DeValue::String(text) if text == "none" => return Some(Self(None)),
             DeValue::Table(_) => {
-                let OpenApiTable { file, mode, base_path, thorough, formats, multi_segment, meta } = OpenApiTable::read(node, r)?;
+                let OpenApiTable {
+                    file,
+                    mode,
+                    base_path,
+                    thorough,
+                    formats,
+                    multi_segment,
+                    meta,
+                } = OpenApiTable::read(node, r)?;
                 if !meta.is_valid() {
                     return None;
                 }
                 let file = file?;
                 let multi_segment = multi_segment.0.iter().map(|it| it.value.clone()).collect();
-                let rules = DocumentRules { thorough: thorough.value, formats: formats.value, multi_segment };
-                (file.value, file.at, rules, mode.value, base_path.map(|it| it.value))
+                let rules = DocumentRules {
+                    thorough: thorough.value,
+                    formats: formats.value,
+                    multi_segment,
+                };
+                (
+                    file.value,
+                    file.at,
+                    rules,
+                    mode.value,
+                    base_path.map(|it| it.value),
+                )
             }
-            _ => (NamedFiles::read(node, r)?, node.at, DocumentRules::default(), LimitMode::Enforce, None),
+            _ => (
+                NamedFiles::read(node, r)?,
+                node.at,
+                DocumentRules::default(),
+                LimitMode::Enforce,
+                None,
+            ),
         };
-        Some(Self(Some(OpenApiUse { document: compile_document(&written, &files, &rules, at, r)?, mode, base_path })))
+        Some(Self(Some(OpenApiUse {
+            document: compile_document(&written, &files, &rules, at, r)?,
+            mode,
+            base_path,
+        })))
     }
 }

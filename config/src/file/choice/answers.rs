@@ -91,9 +91,14 @@ impl ConfigValue for CookiesChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let table = CookiesTable::read(node, r)?;
-        if let Some(same_site) = table.same_site.filter(|it| it.0 == "None" && !table.secure.value) {
+        if let Some(same_site) = table
+            .same_site
+            .filter(|it| it.0 == "None" && !table.secure.value)
+        {
             let message = "browsers refuse a cookie with `SameSite=None` unless it is `Secure`";
-            r.problems.error(codes::CONTRADICTION, same_site.at, message).help("add secure = true");
+            r.problems
+                .error(codes::CONTRADICTION, same_site.at, message)
+                .help("add secure = true");
         }
         Some(Self(Arc::new(CookieFlags {
             secure: table.secure.value,
@@ -141,18 +146,30 @@ impl ConfigValue for ServedDirectory {
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let written = r.text(node, &Self::schema())?;
         if written.is_empty() {
-            r.problems.error(codes::EMPTY, node.at, "the directory of `files` is empty").help("write its path, such as \"public\"");
+            r.problems
+                .error(codes::EMPTY, node.at, "the directory of `files` is empty")
+                .help("write its path, such as \"public\"");
             return None;
         }
         let path = r.node_path(written, node.at)?;
         // Only a warning, because a deployment may bring the directory later.
-        let why = match r.has_external_values().then(|| r.source().read(&path).map_err(|error| error.kind())) {
+        let why = match r
+            .has_external_values()
+            .then(|| r.source().read(&path).map_err(|error| error.kind()))
+        {
             Some(Ok(_)) => "is a file, not a directory",
             Some(Err(ErrorKind::NotFound)) => "does not exist",
             _ => return Some(Self(path)),
         };
-        let problem = r.problems.warning(codes::NO_EFFECT, node.at, format!("`{}` {why}, so no file is served", path.display()));
-        problem.help("name the directory that has the files; for one file, add request = { path = \"/NAME\" }");
+        let problem = r.problems.warning(
+            codes::NO_EFFECT,
+            node.at,
+            format!("`{}` {why}, so no file is served", path.display()),
+        );
+        problem.help(
+            "name the directory that has the files; for one file, add request = { path = \"/NAME\" \
+             }",
+        );
         Some(Self(path))
     }
 }
@@ -168,19 +185,40 @@ impl ConfigValue for FilesChoice {
 
     fn read(node: TomlNode<'_>, r: &mut ConfigReader<'_>) -> Option<Self> {
         let files = match node.value {
-            DeValue::String(_) => {
-                FileDirectory { directory: ServedDirectory::read(node, r)?.0, index: Some("index.html".into()), ..FileDirectory::default() }
-            }
+            DeValue::String(_) => FileDirectory {
+                directory: ServedDirectory::read(node, r)?.0,
+                index: Some("index.html".into()),
+                ..FileDirectory::default()
+            },
             DeValue::Table(_) => {
                 let table = FilesTable::read(node, r)?;
-                let index = Some(&table.index).filter(|index| !index.is_empty()).and_then(|index| file_below(index, r));
-                let fallback = table.fallback.as_ref().and_then(|fallback| file_below(fallback, r));
-                for ending in table.endings.0.iter().filter(|ending| !ending.starts_with('.') || ending.contains('/')) {
+                let index = Some(&table.index)
+                    .filter(|index| !index.is_empty())
+                    .and_then(|index| file_below(index, r));
+                let fallback = table
+                    .fallback
+                    .as_ref()
+                    .and_then(|fallback| file_below(fallback, r));
+                for ending in table
+                    .endings
+                    .0
+                    .iter()
+                    .filter(|ending| !ending.starts_with('.') || ending.contains('/'))
+                {
                     r.problems
-                        .error(codes::BAD_PATH, ending.at, format!("`{}` is not a file extension", ending.value))
+                        .error(
+                            codes::BAD_PATH,
+                            ending.at,
+                            format!("`{}` is not a file extension", ending.value),
+                        )
                         .help("write it as in \".html\"");
                 }
-                let endings = table.endings.0.iter().map(|ending| Arc::clone(ending)).collect();
+                let endings = table
+                    .endings
+                    .0
+                    .iter()
+                    .map(|ending| Arc::clone(ending))
+                    .collect();
                 let fallback_for_all = table.fallback_for.0;
                 let precompressed = table.precompressed.value;
                 let refuses_other_methods = table.other_methods.0;
@@ -192,7 +230,12 @@ impl ConfigValue for FilesChoice {
                     endings,
                     precompressed,
                     refuses_other_methods,
-                    headers: table.headers.0.iter().filter_map(|(name, value)| Some((file_header(name, r)?, value.0.clone()))).collect(),
+                    headers: table
+                        .headers
+                        .0
+                        .iter()
+                        .filter_map(|(name, value)| Some((file_header(name, r)?, value.0.clone())))
+                        .collect(),
                 }
             }
             _ => return r.wrong_type(node, &Self::schema()),
@@ -202,9 +245,25 @@ impl ConfigValue for FilesChoice {
 }
 
 fn file_header(name: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<HeaderName> {
-    let header = r.header_names.parse(name).map_or_else(|error| error.report(name.at, name, r), Some)?;
-    if ["content-length", "content-range", "content-encoding", "transfer-encoding", "connection", "etag"].contains(&header.as_str()) {
-        let problem = r.problems.error(codes::FORBIDDEN_HEADER, name.at, format!("the header `{header}` cannot be changed"));
+    let header = r
+        .header_names
+        .parse(name)
+        .map_or_else(|error| error.report(name.at, name, r), Some)?;
+    if [
+        "content-length",
+        "content-range",
+        "content-encoding",
+        "transfer-encoding",
+        "connection",
+        "etag",
+    ]
+    .contains(&header.as_str())
+    {
+        let problem = r.problems.error(
+            codes::FORBIDDEN_HEADER,
+            name.at,
+            format!("the header `{header}` cannot be changed"),
+        );
         problem.help("leave it out: shoal writes it itself");
     }
     Some(header)
@@ -214,9 +273,19 @@ fn file_header(name: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<He
 /// with a dot.
 fn file_below(written: &Spanned<SharedStr>, r: &mut ConfigReader<'_>) -> Option<Arc<str>> {
     let path = written.strip_prefix('/').unwrap_or(written);
-    if path.split('/').any(|name| name.is_empty() || name.starts_with('.')) {
-        let problem = r.problems.error(codes::BAD_PATH, written.at, format!("`{}` is not a file that is served", written.value));
-        problem.help("write a file within the directory whose name does not begin with a dot, such as \"index.html\"");
+    if path
+        .split('/')
+        .any(|name| name.is_empty() || name.starts_with('.'))
+    {
+        let problem = r.problems.error(
+            codes::BAD_PATH,
+            written.at,
+            format!("`{}` is not a file that is served", written.value),
+        );
+        problem.help(
+            "write a file within the directory whose name does not begin with a dot, \
+             such as \"index.html\"",
+        );
         return None;
     }
     Some(path.into())
@@ -253,7 +322,10 @@ impl ConfigValue for PageFile {
         let path = r.resolve_public(written, node.at)?;
         // Without content, an error was reported, or the check has none of the node's files.
         let content = r.read_if_available(&path, node.at).unwrap_or_default();
-        Some(Self { text: strip_bom(r.utf8(&path, &content, node.at)?).into(), content_type: content_type_of(written) })
+        Some(Self {
+            text: strip_bom(r.utf8(&path, &content, node.at)?).into(),
+            content_type: content_type_of(written),
+        })
     }
 }
 
@@ -271,13 +343,23 @@ impl ConfigValue for ErrorsChoice {
         let mut pages = Vec::new();
         for (key, table) in &written.0 {
             let selector = selector(key, r);
-            if matches!(selector, Some(ErrorSelector::Code(_) | ErrorSelector::UnknownCode(_))) && table.endpoint.value {
-                let problem = r.problems.error(codes::CONTRADICTION, table.endpoint.at, "responses of endpoints have no code of shoal");
+            if matches!(
+                selector,
+                Some(ErrorSelector::Code(_) | ErrorSelector::UnknownCode(_))
+            ) && table.endpoint.value
+            {
+                let problem = r.problems.error(
+                    codes::CONTRADICTION,
+                    table.endpoint.at,
+                    "responses of endpoints have no code of shoal",
+                );
                 problem.help("write a status as the key, such as 502");
             }
             pages.extend(selector.zip(page(table, table.at, r)));
         }
-        Some(Self((!pages.is_empty()).then(|| Arc::new(ErrorPages(pages)))))
+        Some(Self(
+            (!pages.is_empty()).then(|| Arc::new(ErrorPages(pages))),
+        ))
     }
 }
 
@@ -290,7 +372,11 @@ fn selector(key: &Spanned<Arc<str>>, r: &mut ConfigReader<'_>) -> Option<ErrorSe
             Err(_) => ErrorSelector::UnknownCode(Arc::clone(key)),
         },
         _ => {
-            let problem = r.problems.error(codes::BAD_STATUS, key.at, format!("`{}` names no error", key.value));
+            let problem = r.problems.error(
+                codes::BAD_STATUS,
+                key.at,
+                format!("`{}` names no error", key.value),
+            );
             problem.help("write a status from 400 to 599, 4xx, 5xx, or a code such as E4290");
             return None;
         }
@@ -302,18 +388,44 @@ fn page(table: &ErrorPageTable, at: Span, r: &mut ConfigReader<'_>) -> Option<Er
         (Some(body), None) => (&body.value, None),
         (None, Some(file)) => (&file.text, file.content_type),
         _ if table.meta.is_valid() => {
-            r.problems.error(codes::EXCLUSIVE_KEYS, at, "an error has either `body` or `file`").help("write { file = \"404.html\" }");
+            r.problems
+                .error(
+                    codes::EXCLUSIVE_KEYS,
+                    at,
+                    "an error has either `body` or `file`",
+                )
+                .help("write { file = \"404.html\" }");
             return None;
         }
         _ => return None,
     };
-    let text = SentText { text: body, at: table.body.as_ref().map_or(at, |body| body.at), is_file: table.file.is_some(), path: None };
-    text.warn_of_placeholders(&["status", "code", "title", "request_id"], "known are {status}, {code}, {title} and {request_id}", r);
+    let text = SentText {
+        text: body,
+        at: table.body.as_ref().map_or(at, |body| body.at),
+        is_file: table.file.is_some(),
+        path: None,
+    };
+    text.warn_of_placeholders(
+        &["status", "code", "title", "request_id"],
+        "known are {status}, {code}, {title} and {request_id}",
+        r,
+    );
     if body.len() > PAGE_MAX {
-        let problem = r.problems.error(codes::OUT_OF_RANGE, at, "the body of an error may have 256 KiB, and this one has more");
+        let problem = r.problems.error(
+            codes::OUT_OF_RANGE,
+            at,
+            "the body of an error may have 256 KiB, and this one has more",
+        );
         problem.help("serve its images and styles from a route with `files`");
     }
     let by_ending = || HeaderValue::from_static(by_ending.unwrap_or("text/plain; charset=utf-8"));
-    let content_type = table.content_type.as_ref().map_or_else(by_ending, |written| written.0.clone());
-    Some(ErrorPage { body: Arc::clone(body), content_type, is_for_endpoints: table.endpoint.value })
+    let content_type = table
+        .content_type
+        .as_ref()
+        .map_or_else(by_ending, |written| written.0.clone());
+    Some(ErrorPage {
+        body: Arc::clone(body),
+        content_type,
+        is_for_endpoints: table.endpoint.value,
+    })
 }

@@ -1,8 +1,9 @@
 //! A route's alternatives for handling a request: operations that the request body or the caller selects, and failover services.
 
 use crate::{
-    AccessRules, BodyTemplate, Deadlines, ForwardAction, NetworkRules, PathRewrite, PathTemplatePart, RequestRewrite, RetryPolicy, Route,
-    RouteAction, RouteDocument, RouteId, RouteRules, ServiceConfig, ValueTemplatePart,
+    AccessRules, BodyTemplate, Deadlines, ForwardAction, NetworkRules, PathRewrite,
+    PathTemplatePart, RequestRewrite, RetryPolicy, Route, RouteAction, RouteDocument, RouteId,
+    RouteRules, ServiceConfig, ValueTemplatePart,
 };
 use std::sync::Arc;
 
@@ -32,14 +33,19 @@ pub(crate) struct ServiceTerms {
 impl Fallback {
     /// Whether a response with this status from the service before it leads to this fallback.
     pub fn follows(&self, status: u16) -> bool {
-        self.statuses.as_ref().map_or(matches!(status, 429 | 500..600), |statuses| statuses.contains(&status))
+        self.statuses
+            .as_ref()
+            .map_or(matches!(status, 429 | 500..600), |statuses| {
+                statuses.contains(&status)
+            })
     }
 }
 
 impl PartialEq for Fallback {
     /// Compares fallbacks with their services by name. As in a route, a change within the service does not count.
     fn eq(&self, other: &Self) -> bool {
-        (&self.service.name, &self.request, self.after_timeout) == (&other.service.name, &other.request, other.after_timeout)
+        (&self.service.name, &self.request, self.after_timeout)
+            == (&other.service.name, &other.request, other.after_timeout)
             && (&self.statuses, &self.terms) == (&other.statuses, &other.terms)
     }
 }
@@ -63,7 +69,11 @@ pub enum OperationSelector {
 
 impl OperationSelector {
     pub fn identity(&self) -> Option<&ValueTemplatePart> {
-        if let Self::Identity(value) = self { Some(value) } else { None }
+        if let Self::Identity(value) = self {
+            Some(value)
+        } else {
+            None
+        }
     }
 }
 
@@ -71,7 +81,11 @@ impl PartialEq for BodyOperations {
     fn eq(&self, other: &Self) -> bool {
         self.by == other.by
             && self.routes.len() == other.routes.len()
-            && self.routes.iter().zip(&other.routes).all(|(own, other)| own.eq_ignoring_place(other))
+            && self
+                .routes
+                .iter()
+                .zip(&other.routes)
+                .all(|(own, other)| own.eq_ignoring_place(other))
     }
 }
 
@@ -89,7 +103,9 @@ pub struct BodyOperation {
 
 impl BodyOperations {
     pub fn names(&self) -> impl Iterator<Item = &str> {
-        self.routes.iter().filter_map(|route| Some(&*route.body_operation()?.name))
+        self.routes
+            .iter()
+            .filter_map(|route| Some(&*route.body_operation()?.name))
     }
 
     /// Whether a value that is not listed is refused.
@@ -100,14 +116,26 @@ impl BodyOperations {
     /// Returns the position in `routes` of the operation that `value` selects. A missing or unknown value
     /// selects the catch-all operation `*`, if there is one.
     pub fn position(&self, value: Option<&str>) -> Option<usize> {
-        self.names().position(|name| Some(name) == value).or_else(|| self.names().position(|name| name == OTHER_OPERATIONS))
+        self.names()
+            .position(|name| Some(name) == value)
+            .or_else(|| self.names().position(|name| name == OTHER_OPERATIONS))
     }
 }
 
 impl RequestRewrite {
     pub fn identity_in_path(&self) -> impl Iterator<Item = &ValueTemplatePart> {
-        let parts = if let Some(PathRewrite::To(template)) = &self.path { &template.0[..] } else { &[] };
-        parts.iter().filter_map(|part| if let PathTemplatePart::Identity(value) = part { Some(value) } else { None })
+        let parts = if let Some(PathRewrite::To(template)) = &self.path {
+            &template.0[..]
+        } else {
+            &[]
+        };
+        parts.iter().filter_map(|part| {
+            if let PathTemplatePart::Identity(value) = part {
+                Some(value)
+            } else {
+                None
+            }
+        })
     }
 }
 
@@ -126,21 +154,35 @@ impl Route {
 
     /// What chooses among this route's operations, or has chosen this operation.
     pub fn operation_selector(&self) -> Option<&OperationSelector> {
-        self.body_operations().map(|all| &all.by).or_else(|| Some(&self.body_operation()?.by))
+        self.body_operations()
+            .map(|all| &all.by)
+            .or_else(|| Some(&self.body_operation()?.by))
     }
 
     pub fn is_selected_by_body(&self) -> bool {
-        self.operation_selector().is_some_and(|by| by.identity().is_none())
+        self.operation_selector()
+            .is_some_and(|by| by.identity().is_none())
     }
 
     /// Returns the values of the caller's identity that choose the operation, or the path at the route's service or a fallback.
     pub fn choosing_values(&self) -> impl Iterator<Item = &ValueTemplatePart> {
-        let requests = self.fallbacks().iter().map(|fallback| &fallback.request).chain([&*self.request]);
-        requests.flat_map(RequestRewrite::identity_in_path).chain(self.operation_selector().and_then(OperationSelector::identity))
+        let requests = self
+            .fallbacks()
+            .iter()
+            .map(|fallback| &fallback.request)
+            .chain([&*self.request]);
+        requests.flat_map(RequestRewrite::identity_in_path).chain(
+            self.operation_selector()
+                .and_then(OperationSelector::identity),
+        )
     }
 
     pub fn response_template(&self) -> Option<&BodyTemplate> {
-        if let RouteAction::Respond(response) = &self.action { response.template.as_deref() } else { None }
+        if let RouteAction::Respond(response) = &self.action {
+            response.template.as_deref()
+        } else {
+            None
+        }
     }
 
     /// Whether the route is for MCP. Also true for the route of a single tool.
@@ -151,8 +193,13 @@ impl Route {
     /// Returns the routes for this route's operations, from an OpenAPI document or `operations_by` or `mcp`. A route has at most one of the two
     /// kinds.
     pub fn operation_routes(&self) -> &[Arc<Self>] {
-        let of_document = self.operations.as_ref().map(|operations| &operations.routes[..]);
-        of_document.or_else(|| Some(&self.body_operations()?.routes)).unwrap_or_default()
+        let of_document = self
+            .operations
+            .as_ref()
+            .map(|operations| &operations.routes[..]);
+        of_document
+            .or_else(|| Some(&self.body_operations()?.routes))
+            .unwrap_or_default()
     }
 
     /// Returns the OpenAPI document of a fallback's or an operation's own service. It validates requests, and chooses no settings.
@@ -163,19 +210,44 @@ impl Route {
     /// Returns a copy of the route that sends requests to the failover service `fallback`.
     pub fn for_fallback(&self, fallback: &Fallback) -> Self {
         let mut route = self.with_service(&fallback.service, fallback.terms.clone());
-        route.request = Arc::new(self.request.kept_by(&fallback.request).then(fallback.request.clone()));
+        route.request = Arc::new(
+            self.request
+                .kept_by(&fallback.request)
+                .then(fallback.request.clone()),
+        );
         let rules = route.rules.as_deref().cloned().unwrap_or_default();
-        route.rules = RouteRules { fallbacks: Vec::new(), mirrors: Vec::new(), ..rules }.unless_empty();
+        route.rules = RouteRules {
+            fallbacks: Vec::new(),
+            mirrors: Vec::new(),
+            ..rules
+        }
+        .unless_empty();
         route
     }
 
     /// Returns a copy of the route with another service, and without versions and operations. Versions, fallbacks and operations with a
     /// service are all made from it, so none has a setting of the route's own service.
-    pub(crate) fn with_service(&self, service: &Arc<ServiceConfig>, ServiceTerms { deadlines, retry, document }: ServiceTerms) -> Self {
+    pub(crate) fn with_service(
+        &self,
+        service: &Arc<ServiceConfig>,
+        ServiceTerms {
+            deadlines,
+            retry,
+            document,
+        }: ServiceTerms,
+    ) -> Self {
         let rules = self.rules.as_deref().cloned().unwrap_or_default();
         Self {
-            action: RouteAction::Forward(ForwardAction { split: vec![(Arc::clone(service), 1)], sticky: None }),
-            rules: RouteRules { body_operations: None, service_document: document, ..rules }.unless_empty(),
+            action: RouteAction::Forward(ForwardAction {
+                split: vec![(Arc::clone(service), 1)],
+                sticky: None,
+            }),
+            rules: RouteRules {
+                body_operations: None,
+                service_document: document,
+                ..rules
+            }
+            .unless_empty(),
             deadlines,
             retry,
             versions: None,

@@ -29,8 +29,15 @@ pub struct FileDirectory {
     pub headers: Vec<(http::HeaderName, http::HeaderValue)>,
 }
 
-fn header_map<S: Serializer>(headers: &[(http::HeaderName, http::HeaderValue)], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_map(headers.iter().map(|(name, value)| (name.as_str(), String::from_utf8_lossy(value.as_bytes()))))
+fn header_map<S: Serializer>(
+    headers: &[(http::HeaderName, http::HeaderValue)],
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(
+        headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), String::from_utf8_lossy(value.as_bytes()))),
+    )
 }
 
 /// The attributes that are added to the cookies which upstream endpoints set.
@@ -72,8 +79,13 @@ pub struct ErrorPage {
 impl ErrorPages {
     /// Returns the most specific custom error page for an error that shoal itself generates.
     pub fn for_own(&self, status: u16, code: ErrorCode) -> Option<&ErrorPage> {
-        let by_code = self.0.iter().find(|(selector, _)| *selector == ErrorSelector::Code(code));
-        by_code.map(|(_, page)| page).or_else(|| self.for_status(status).next())
+        let by_code = self
+            .0
+            .iter()
+            .find(|(selector, _)| *selector == ErrorSelector::Code(code));
+        by_code
+            .map(|(_, page)| page)
+            .or_else(|| self.for_status(status).next())
     }
 
     /// Returns the most specific custom error page that replaces the body of an endpoint's response with this status.
@@ -82,8 +94,18 @@ impl ErrorPages {
     }
 
     fn for_status(&self, status: u16) -> impl Iterator<Item = &ErrorPage> {
-        let find = |wanted| self.0.iter().find(|(selector, _)| *selector == wanted).map(|(_, page)| page);
-        [ErrorSelector::Status(status), ErrorSelector::Class(status / 100)].into_iter().filter_map(find)
+        let find = |wanted| {
+            self.0
+                .iter()
+                .find(|(selector, _)| *selector == wanted)
+                .map(|(_, page)| page)
+        };
+        [
+            ErrorSelector::Status(status),
+            ErrorSelector::Class(status / 100),
+        ]
+        .into_iter()
+        .filter_map(find)
     }
 
     /// Returns the custom error pages, each with its key in the configuration: an error code, a status, or a class such as `5xx`.
@@ -100,11 +122,27 @@ impl ErrorPages {
 /// Serializes custom error pages with only a hash of each body, because bodies may be long and belong to every route.
 impl Serialize for ErrorPages {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let described = self.iter().map(|(key, ErrorPage { body, content_type, is_for_endpoints })| {
-            let hash = Revision::from_texts(std::iter::once(&**body));
-            let content_type = String::from_utf8_lossy(content_type.as_bytes());
-            (key, json!({ "hash": hash, "content_type": content_type, "endpoint": is_for_endpoints }))
-        });
+        let described = self.iter().map(
+            |(
+                key,
+                ErrorPage {
+                    body,
+                    content_type,
+                    is_for_endpoints,
+                },
+            )| {
+                let hash = Revision::from_texts(std::iter::once(&**body));
+                let content_type = String::from_utf8_lossy(content_type.as_bytes());
+                (
+                    key,
+                    json!({
+                        "hash": hash,
+                        "content_type": content_type,
+                        "endpoint": is_for_endpoints,
+                    }),
+                )
+            },
+        );
         described.collect::<Map<_, _>>().serialize(serializer)
     }
 }

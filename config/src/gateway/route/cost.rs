@@ -73,12 +73,19 @@ impl ModelApi {
     pub fn fields(self) -> CostFields {
         use ModelSign::{Background, BatchResult, Id, Status, Step, Text, Total};
         // Tokens of the prompt cache are not part of Anthropic's `input_tokens`, as they are in the other APIs.
-        const KINDS: [&str; 4] = ["input_tokens", "cache_creation_input_tokens", "cache_read_input_tokens", "output_tokens"];
+        const KINDS: [&str; 4] = [
+            "input_tokens",
+            "cache_creation_input_tokens",
+            "cache_read_input_tokens",
+            "output_tokens",
+        ];
         let of_kinds = |start: &str| KINDS.map(|kind| format!("{start}.{kind}")).join(" ");
         let (terms, own): (Vec<String>, Vec<(ModelSign, String)>) = match self {
             Self::OpenAi => (Vec::new(), Vec::new()),
             Self::Anthropic => (
-                KINDS.map(|kind| format!("usage.{kind} message.usage.{kind}")).into(),
+                KINDS
+                    .map(|kind| format!("usage.{kind} message.usage.{kind}"))
+                    .into(),
                 vec![
                     (Step, of_kinds("usage.iterations[]")),
                     (BatchResult, of_kinds("result.message.usage")),
@@ -89,51 +96,101 @@ impl ModelApi {
                 vec!["usageMetadata.totalTokenCount [].usageMetadata.totalTokenCount".into()],
                 vec![
                     (Total, "interaction.usage.total_tokens".into()),
-                    (Text, "candidates[].content.parts[].text [].candidates[].content.parts[].text delta.text delta.content.text".into()),
+                    (
+                        Text,
+                        "candidates[].content.parts[].text [].candidates[].content.parts[].text \
+                         delta.text delta.content.text"
+                            .into(),
+                    ),
                     (Id, "interaction.id".into()),
                     (Status, "interaction.status".into()),
                 ],
             ),
             Self::Ollama => (
                 vec!["prompt_eval_count".into(), "eval_count".into()],
-                vec![(Text, "response thinking message.content message.thinking".into())],
+                vec![(
+                    Text,
+                    "response thinking message.content message.thinking".into(),
+                )],
             ),
         };
         // All makers also answer in the form of OpenAI.
         let common = [
             (Total, "usage.total_tokens response.usage.total_tokens"),
-            (Text, "delta choices[].text choices[].delta.content choices[].delta.reasoning_content choices[].delta.reasoning"),
+            (
+                Text,
+                "delta choices[].text choices[].delta.content choices[].delta.reasoning_content \
+                 choices[].delta.reasoning",
+            ),
             (Text, "choices[].delta.tool_calls[].function.arguments"),
             (Id, "id response.id"),
             (Background, "background response.background object"),
             (Status, "status response.status"),
         ];
         let paths = |all: &str| -> Vec<JsonPath> {
-            all.split(' ').map(|path| parse_json_path(path).unwrap_or_else(|_| unreachable!("{path} is a path"))).collect()
+            all.split(' ')
+                .map(|path| {
+                    parse_json_path(path).unwrap_or_else(|_| unreachable!("{path} is a path"))
+                })
+                .collect()
         };
         let signs = own.iter().map(|(sign, all)| (*sign, &**all)).chain(common);
-        let signs = signs.flat_map(|(sign, all)| paths(all).into_iter().map(move |path| (sign, path))).collect();
-        CostFields { terms: terms.iter().map(|term| paths(term)).collect(), signs, api: Some(self) }
+        let signs = signs
+            .flat_map(|(sign, all)| paths(all).into_iter().map(move |path| (sign, path)))
+            .collect();
+        CostFields {
+            terms: terms.iter().map(|term| paths(term)).collect(),
+            signs,
+            api: Some(self),
+        }
     }
 }
 
 impl ReportedCost {
     pub(crate) fn describe(&self) -> Value {
-        let Self { source, limits, min, max, missing } = self;
+        let Self {
+            source,
+            limits,
+            min,
+            max,
+            missing,
+        } = self;
         let limits: Vec<_> = limits.iter().map(LimitName::as_str).collect();
-        json!({ "from": source.to_string(), "limit": limits, "min": min, "max": max, "missing": missing })
+        json!({
+            "from": source.to_string(),
+            "limit": limits,
+            "min": min,
+            "max": max,
+            "missing": missing,
+        })
     }
 }
 
 impl fmt::Display for CostSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let sum = |names: &[HeaderName]| names.iter().map(HeaderName::as_str).collect::<Vec<_>>().join(" + ");
-        let term = |paths: &Vec<JsonPath>| paths.iter().map(JsonPath::to_string).collect::<Vec<_>>().join(" or ");
+        let sum = |names: &[HeaderName]| {
+            names
+                .iter()
+                .map(HeaderName::as_str)
+                .collect::<Vec<_>>()
+                .join(" + ")
+        };
+        let term = |paths: &Vec<JsonPath>| {
+            paths
+                .iter()
+                .map(JsonPath::to_string)
+                .collect::<Vec<_>>()
+                .join(" or ")
+        };
         match self {
             Self::Headers(names) => write!(f, "header {}", sum(names)),
             Self::Trailers(names) => write!(f, "trailer {}", sum(names)),
             Self::Json(CostFields { api: Some(api), .. }) => write!(f, "tokens of {api}"),
-            Self::Json(CostFields { terms, .. }) => write!(f, "field {}", terms.iter().map(term).collect::<Vec<_>>().join(" + ")),
+            Self::Json(CostFields { terms, .. }) => write!(
+                f,
+                "field {}",
+                terms.iter().map(term).collect::<Vec<_>>().join(" + ")
+            ),
         }
     }
 }

@@ -62,24 +62,53 @@ impl Route {
     /// Returns the destinations of the route, without those of its versions and operations.
     pub fn own_destinations(&self) -> impl Iterator<Item = Destination<'_>> {
         fn of_service(way: Way, service: &Arc<ServiceConfig>) -> Destination<'_> {
-            Destination { way, name: &service.name, service: Some(service) }
+            Destination {
+                way,
+                name: &service.name,
+                service: Some(service),
+            }
         }
         let split = match &self.action {
             RouteAction::Forward(forward) => &forward.split[..],
-            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files | RouteAction::Account(_) => &[],
+            RouteAction::Redirect(_)
+            | RouteAction::Respond(_)
+            | RouteAction::Files
+            | RouteAction::Account(_) => &[],
         };
-        let shares = split.iter().map(|(service, weight)| of_service(Way::Share(*weight), service));
-        let fallbacks = self.fallbacks().iter().map(|fallback| of_service(Way::Fallback, &fallback.service));
-        let mirrors = self.mirrors().iter().map(|mirror| (Way::Mirror, &mirror.service));
-        let error_page = self.object_rules().and_then(|rules| Some((Way::ErrorPage, &rules.error_service.as_ref()?.service)));
-        shares.chain(fallbacks).chain(mirrors.chain(error_page).map(|(way, name)| Destination { way, name, service: None }))
+        let shares = split
+            .iter()
+            .map(|(service, weight)| of_service(Way::Share(*weight), service));
+        let fallbacks = self
+            .fallbacks()
+            .iter()
+            .map(|fallback| of_service(Way::Fallback, &fallback.service));
+        let mirrors = self
+            .mirrors()
+            .iter()
+            .map(|mirror| (Way::Mirror, &mirror.service));
+        let error_page = self
+            .object_rules()
+            .and_then(|rules| Some((Way::ErrorPage, &rules.error_service.as_ref()?.service)));
+        shares
+            .chain(fallbacks)
+            .chain(mirrors.chain(error_page).map(|(way, name)| Destination {
+                way,
+                name,
+                service: None,
+            }))
     }
 
     /// Returns the destinations of the route, of its versions and of their operations, each once.
     pub fn destinations(&self) -> Vec<Destination<'_>> {
         let mut all: Vec<Destination<'_>> = Vec::new();
-        for destination in self.own_destinations().chain(self.inner_routes().flat_map(|inner| inner.own_destinations())) {
-            if all.iter().all(|known| (known.way, known.name) != (destination.way, destination.name)) {
+        for destination in self.own_destinations().chain(
+            self.inner_routes()
+                .flat_map(|inner| inner.own_destinations()),
+        ) {
+            if all
+                .iter()
+                .all(|known| (known.way, known.name) != (destination.way, destination.name))
+            {
                 all.push(destination);
             }
         }
@@ -88,13 +117,20 @@ impl Route {
 
     /// Returns the route's service, or the sides of its split.
     pub fn sides(&self) -> impl Iterator<Item = &Arc<ServiceConfig>> {
-        self.own_destinations().filter(|it| it.weight().is_some()).filter_map(Destination::answering)
+        self.own_destinations()
+            .filter(|it| it.weight().is_some())
+            .filter_map(Destination::answering)
     }
 
     /// Returns the services that answer the route's requests.
     pub fn services(&self) -> Vec<&Arc<ServiceConfig>> {
         let mut services: Vec<&Arc<ServiceConfig>> = Vec::new();
-        for service in self.destinations().into_iter().filter(|it| it.weight() != Some(0)).filter_map(Destination::answering) {
+        for service in self
+            .destinations()
+            .into_iter()
+            .filter(|it| it.weight() != Some(0))
+            .filter_map(Destination::answering)
+        {
             if services.iter().all(|known| known.name != service.name) {
                 services.push(service);
             }
@@ -105,26 +141,52 @@ impl Route {
     /// Whether the requests of `other` may reach an endpoint that answers those of this route, or the same files.
     pub fn shares_endpoints_with(&self, other: &Self) -> bool {
         let overlap = |a: &ServiceConfig, b: &ServiceConfig| {
-            a.endpoints.iter().any(|one| b.endpoints.iter().any(|other| (&one.host, one.port) == (&other.host, other.port)))
-                || a.pods.iter().any(|one| b.pods.iter().any(|other| one.service == other.service))
+            a.endpoints.iter().any(|one| {
+                b.endpoints
+                    .iter()
+                    .any(|other| (&one.host, one.port) == (&other.host, other.port))
+            }) || a
+                .pods
+                .iter()
+                .any(|one| b.pods.iter().any(|other| one.service == other.service))
                 || a.discovery.srv.is_some() && a.discovery.srv == b.discovery.srv
         };
         let others = other.destinations();
         let is_reached = |own: &Arc<ServiceConfig>| {
-            others.iter().any(|to| to.gets_request() && (*to.name == own.name || to.service.is_some_and(|other| overlap(own, other))))
+            others.iter().any(|to| {
+                to.gets_request()
+                    && (*to.name == own.name || to.service.is_some_and(|other| overlap(own, other)))
+            })
         };
         let is_nested = |(a, b): (&Arc<FileDirectory>, &Arc<FileDirectory>)| {
             a.directory.starts_with(&b.directory) || b.directory.starts_with(&a.directory)
         };
-        self.files.as_ref().zip(other.files.as_ref()).is_some_and(is_nested)
-            || self.destinations().into_iter().filter_map(Destination::answering).any(is_reached)
+        self.files
+            .as_ref()
+            .zip(other.files.as_ref())
+            .is_some_and(is_nested)
+            || self
+                .destinations()
+                .into_iter()
+                .filter_map(Destination::answering)
+                .any(is_reached)
     }
 
     /// Returns the definitions of the services among [`Self::own_destinations`], so that newer ones can take their place.
     pub(crate) fn own_services_mut(&mut self) -> impl Iterator<Item = &mut Arc<ServiceConfig>> {
-        let split = if let RouteAction::Forward(forward) = &mut self.action { &mut forward.split[..] } else { &mut [] };
-        let fallbacks =
-            self.rules.iter_mut().filter(|rules| !rules.fallbacks.is_empty()).flat_map(|rules| &mut Arc::make_mut(rules).fallbacks);
-        split.iter_mut().map(|(service, _)| service).chain(fallbacks.map(|fallback| &mut fallback.service))
+        let split = if let RouteAction::Forward(forward) = &mut self.action {
+            &mut forward.split[..]
+        } else {
+            &mut []
+        };
+        let fallbacks = self
+            .rules
+            .iter_mut()
+            .filter(|rules| !rules.fallbacks.is_empty())
+            .flat_map(|rules| &mut Arc::make_mut(rules).fallbacks);
+        split
+            .iter_mut()
+            .map(|(service, _)| service)
+            .chain(fallbacks.map(|fallback| &mut fallback.service))
     }
 }

@@ -1,6 +1,9 @@
 //! Settings that few routes use, such as conditions, additional services that see the route's requests, and turning off the access log.
 
-use crate::{BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, RouteDocument, ValueTemplate, ValueTemplatePart};
+use crate::{
+    BodyOperation, BodyOperations, Expression, Fallback, HeaderEdits, Mirror, RouteDocument,
+    ValueTemplate, ValueTemplatePart,
+};
 use regex::{Regex, RegexBuilder};
 use std::sync::Arc;
 
@@ -95,20 +98,36 @@ impl RedirectEdit {
     pub(crate) fn new(from: &str, to: &str, parse: impl Fn(&str) -> Option<ValueTemplate>) -> Self {
         let literal = |text: &str| ValueTemplate([ValueTemplatePart::Literal(text.into())].into());
         let template = |text| parse(text).unwrap_or_else(|| literal(text));
-        Self { from: template(from), regex: Self::regex(from), to: template(to) }
+        Self {
+            from: template(from),
+            regex: Self::regex(from),
+            to: template(to),
+        }
     }
 
     /// Compiles `~EXPRESSION`, or `~*EXPRESSION`, which ignores case.
     pub fn regex(from: &str) -> Option<Regex> {
         let pattern = from.strip_prefix("~*").or(from.strip_prefix('~'))?;
-        RegexBuilder::new(pattern).case_insensitive(from.starts_with("~*")).size_limit(1 << 20).build().ok()
+        RegexBuilder::new(pattern)
+            .case_insensitive(from.starts_with("~*"))
+            .size_limit(1 << 20)
+            .build()
+            .ok()
     }
 
     /// Returns the changed URL, or `None` if `from` does not match it.
-    pub fn apply(&self, url: &str, render: impl Fn(&ValueTemplate) -> Option<String>) -> Option<String> {
-        let Some(regex) = &self.regex else { return Some(render(&self.to)? + url.strip_prefix(&render(&self.from)?)?) };
+    pub fn apply(
+        &self,
+        url: &str,
+        render: impl Fn(&ValueTemplate) -> Option<String>,
+    ) -> Option<String> {
+        let Some(regex) = &self.regex else {
+            return Some(render(&self.to)? + url.strip_prefix(&render(&self.from)?)?);
+        };
         // A group's number has one digit, also before a letter.
-        let to = (1..=9).fold(render(&self.to)?, |to, group| to.replace(&format!("${group}"), &format!("${{{group}}}")));
+        let to = (1..=9).fold(render(&self.to)?, |to, group| {
+            to.replace(&format!("${group}"), &format!("${{{group}}}"))
+        });
         let mut edited = String::new();
         regex.captures(url)?.expand(&to, &mut edited);
         Some(edited)

@@ -1,7 +1,10 @@
 //! The timeouts and listener settings that apply to a `transparent` route, which passes requests on as sent, with relaxed limits.
 
 use super::Route;
-use crate::{AuthMethod, Deadlines, ListenerBounds, ListenerConfig, QueryEncoding, ServiceConfig, UnderscoreRule};
+use crate::{
+    AuthMethod, Deadlines, ListenerBounds, ListenerConfig, QueryEncoding, ServiceConfig,
+    UnderscoreRule,
+};
 use std::time::Duration;
 
 /// The default of each timeout that `transparent` changes.
@@ -25,8 +28,16 @@ impl Route {
     #[inline]
     pub(crate) fn in_effect(&self, mut deadlines: Deadlines) -> Deadlines {
         if self.transparent {
-            deadlines.first_byte = if deadlines.is_first_byte_written { deadlines.first_byte } else { TRANSPARENT_TIMEOUT };
-            deadlines.idle = if deadlines.is_idle_written { deadlines.idle } else { TRANSPARENT_TIMEOUT };
+            deadlines.first_byte = if deadlines.is_first_byte_written {
+                deadlines.first_byte
+            } else {
+                TRANSPARENT_TIMEOUT
+            };
+            deadlines.idle = if deadlines.is_idle_written {
+                deadlines.idle
+            } else {
+                TRANSPARENT_TIMEOUT
+            };
         }
         deadlines
     }
@@ -37,15 +48,27 @@ impl Route {
     }
 
     pub fn bounds_at<'l>(&self, listener: &'l ListenerConfig) -> &'l ListenerBounds {
-        if self.transparent { &listener.transparent.bounds } else { &listener.bounds }
+        if self.transparent {
+            &listener.transparent.bounds
+        } else {
+            &listener.bounds
+        }
     }
 
     pub fn underscores_at(&self, listener: &ListenerConfig) -> UnderscoreRule {
-        if self.transparent { listener.transparent.underscores } else { listener.underscores_in_headers }
+        if self.transparent {
+            listener.transparent.underscores
+        } else {
+            listener.underscores_in_headers
+        }
     }
 
     /// Whether an external authorisation service or a processor is shown the path, and may decide by it.
     pub fn has_path_judged(&self) -> bool {
-        !self.processors().is_empty() || self.providers.iter().any(|provider| matches!(provider.method, AuthMethod::External(_)))
+        !self.processors().is_empty()
+            || self
+                .providers
+                .iter()
+                .any(|provider| matches!(provider.method, AuthMethod::External(_)))
     }
 }

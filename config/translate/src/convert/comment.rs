@@ -10,7 +10,11 @@ pub(super) enum Comment {
     /// Says where the routes below it come from.
     Heading(String),
     /// Says how the result deviates from the directive, plugin or field at `origin`.
-    Deviates { kind: Deviation, origin: String, how: String },
+    Deviates {
+        kind: Deviation,
+        origin: String,
+        how: String,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::Display)]
@@ -25,8 +29,16 @@ impl Comment {
     /// Returns what differs or is lost, for a warning about a Kubernetes object.
     pub(super) fn difference(&self) -> Option<String> {
         match self {
-            Self::Deviates { kind: Deviation::Differs | Deviation::Lost, origin, how } => Some(format!("{origin}: {how}")),
-            Self::Deviates { kind: Deviation::Ignored, .. } | Self::Heading(_) => None,
+            Self::Deviates {
+                kind: Deviation::Differs | Deviation::Lost,
+                origin,
+                how,
+            } => Some(format!("{origin}: {how}")),
+            Self::Deviates {
+                kind: Deviation::Ignored,
+                ..
+            }
+            | Self::Heading(_) => None,
         }
     }
 }
@@ -47,16 +59,25 @@ pub(super) fn closed_line(reason: &str) -> String {
 
 /// Returns the lines of a table's comments. The first table that has a deviation gets it in full, which `said` records; later tables name
 /// only its directive.
-pub(super) fn without_repetitions<'c>(comments: &'c [Comment], said: &mut BTreeSet<&'c Comment>) -> Vec<String> {
+pub(super) fn without_repetitions<'c>(
+    comments: &'c [Comment],
+    said: &mut BTreeSet<&'c Comment>,
+) -> Vec<String> {
     let mut lines = Vec::new();
     let mut repeated: BTreeMap<Deviation, BTreeSet<&str>> = BTreeMap::new();
     for (index, comment) in comments.iter().enumerate() {
         match comment {
             _ if comments[..index].contains(comment) => {}
-            Comment::Deviates { kind, origin, .. } if !said.insert(comment) => _ = repeated.entry(*kind).or_default().insert(origin),
+            Comment::Deviates { kind, origin, .. } if !said.insert(comment) => {
+                _ = repeated.entry(*kind).or_default().insert(origin)
+            }
             _ => lines.push(comment.to_string()),
         }
     }
-    lines.extend(repeated.into_iter().map(|(kind, origins)| format!("{kind} as above: {}", Vec::from_iter(origins).join(", "))));
+    lines.extend(
+        repeated.into_iter().map(|(kind, origins)| {
+            format!("{kind} as above: {}", Vec::from_iter(origins).join(", "))
+        }),
+    );
     lines
 }

@@ -26,17 +26,27 @@ pub(crate) fn of_nginx(pattern: &str, ignores_case: bool) -> PathExpression {
 
 /// Returns the paths of an nginx regular expression that only lists literal strings, such as `^/(a|b)/`.
 pub(super) fn listed_paths(pattern: &str) -> Option<Vec<Paths>> {
-    let mut rest = Some(pattern).filter(|it| it.len() <= LENGTH_MAX && !it.contains([BEGIN, END, ANY]))?;
+    let mut rest =
+        Some(pattern).filter(|it| it.len() <= LENGTH_MAX && !it.contains([BEGIN, END, ANY]))?;
     let texts = listed_texts(&mut rest)?;
     if !rest.is_empty() {
         return None;
     }
     let paths = |text: &String| {
         let text = text.strip_prefix(BEGIN)?;
-        let open = text.trim_end_matches(END).strip_suffix(ANY).or(Some(text).filter(|text| !text.ends_with(END)));
+        let open = text
+            .trim_end_matches(END)
+            .strip_suffix(ANY)
+            .or(Some(text).filter(|text| !text.ends_with(END)));
         let path = open.unwrap_or(text.trim_end_matches(END));
-        let encoded = Some(encode(path)).filter(|it| it.starts_with('/') && is_plain(it) && !path.contains([BEGIN, END, ANY]))?;
-        Some(if open.is_some() { Paths::Prefix(encoded) } else { Paths::Exact(encoded) })
+        let encoded = Some(encode(path)).filter(|it| {
+            it.starts_with('/') && is_plain(it) && !path.contains([BEGIN, END, ANY])
+        })?;
+        Some(if open.is_some() {
+            Paths::Prefix(encoded)
+        } else {
+            Paths::Exact(encoded)
+        })
     };
     texts.iter().map(paths).collect()
 }
@@ -56,7 +66,11 @@ fn listed_texts(rest: &mut &str) -> Option<Vec<String>> {
     let mut texts = vec![String::new()];
     while let Some(next) = rest.chars().next().filter(|next| *next != ')') {
         *rest = &rest[next.len_utf8()..];
-        let mut take = |start: &str| rest.strip_prefix(start).map(|after| *rest = after).is_some();
+        let mut take = |start: &str| {
+            rest.strip_prefix(start)
+                .map(|after| *rest = after)
+                .is_some()
+        };
         let mut pieces = match next {
             '|' => {
                 all.extend(std::mem::replace(&mut texts, vec![String::new()]));
@@ -83,7 +97,10 @@ fn listed_texts(rest: &mut &str) -> Option<Vec<String>> {
             *rest = after;
             pieces.push(String::new());
         }
-        texts = texts.iter().flat_map(|text| pieces.iter().map(move |piece| format!("{text}{piece}"))).collect();
+        texts = texts
+            .iter()
+            .flat_map(|text| pieces.iter().map(move |piece| format!("{text}{piece}")))
+            .collect();
         if all.len() + texts.len() > LISTED_MAX {
             return None;
         }
@@ -94,15 +111,29 @@ fn listed_texts(rest: &mut &str) -> Option<Vec<String>> {
 /// Translates a regular expression of Kong, which matches the start of the encoded path. With `strips`, the remainder of the path becomes
 /// the capture `rest`.
 pub(super) fn of_kong(pattern: &str, strips: bool) -> PathExpression {
-    translate(&format!("^{}", pattern.trim_start_matches('^')), false, if strips { "/?(?<rest>.*)" } else { ANY_END }, false)
+    translate(
+        &format!("^{}", pattern.trim_start_matches('^')),
+        false,
+        if strips { "/?(?<rest>.*)" } else { ANY_END },
+        false,
+    )
 }
 
 /// Translates a PCRE pattern into one that matches a whole path. `end` is added unless the expression reaches the end of the path itself.
 fn translate(pattern: &str, ignores_case: bool, end: &str, is_decoded: bool) -> PathExpression {
-    let mut reader = Reader { rest: pattern.strip_prefix('^').unwrap_or(pattern), is_decoded, is_exact: true, ..Reader::default() };
+    let mut reader = Reader {
+        rest: pattern.strip_prefix('^').unwrap_or(pattern),
+        is_decoded,
+        is_exact: true,
+        ..Reader::default()
+    };
     let is_read = pattern.len() <= LENGTH_MAX && reader.read().is_some();
     let is_anchored = pattern.starts_with('^') && !reader.has_alternatives && is_read;
-    let start = if is_anchored && !ignores_case && reader.start.starts_with('/') { reader.start } else { "/".into() };
+    let start = if is_anchored && !ignores_case && reader.start.starts_with('/') {
+        reader.start
+    } else {
+        "/".into()
+    };
     let mut regex = if ignores_case { "(?i)" } else { "" }.to_string();
     if !is_anchored {
         // Groups have to take the first place that fits.
@@ -110,15 +141,26 @@ fn translate(pattern: &str, ignores_case: bool, end: &str, is_decoded: bool) -> 
     }
     let text = reader.text;
     regex += &match text.strip_suffix('$') {
-        _ if reader.has_alternatives => format!("(?:{}{text}){end}", if pattern.starts_with('^') { "^" } else { "" }),
+        _ if reader.has_alternatives => format!(
+            "(?:{}{text}){end}",
+            if pattern.starts_with('^') { "^" } else { "" }
+        ),
         Some(text) if reader.ends_with_anchor && end == ANY_END => text.into(),
         _ if end == ANY_END && text.ends_with(">.*)") => text,
         _ => text + end,
     };
     if is_read && Regex::new(&regex).is_ok() {
-        return PathExpression { paths: Paths::Regex { start, regex }, captures: reader.captures, is_exact: reader.is_exact };
+        return PathExpression {
+            paths: Paths::Regex { start, regex },
+            captures: reader.captures,
+            is_exact: reader.is_exact,
+        };
     }
-    PathExpression { paths: Paths::prefix(&start), captures: BTreeMap::new(), is_exact: false }
+    PathExpression {
+        paths: Paths::prefix(&start),
+        captures: BTreeMap::new(),
+        is_exact: false,
+    }
 }
 
 #[derive(Default)]
@@ -147,7 +189,9 @@ impl Reader<'_> {
             self.ends_with_anchor = next == '$';
             match next {
                 '\\' => match self.next()? {
-                    class @ ('d' | 'D' | 'w' | 'W' | 's' | 'S') => self.class(&format!("\\{class}"))?,
+                    class @ ('d' | 'D' | 'w' | 'W' | 's' | 'S') => {
+                        self.class(&format!("\\{class}"))?
+                    }
                     'b' => self.other("\\b"),
                     'z' | 'Z' => self.other("$"),
                     unknown if unknown.is_ascii_alphanumeric() => self.anything(),
@@ -188,7 +232,10 @@ impl Reader<'_> {
     }
 
     fn take(&mut self, start: &str) -> bool {
-        self.rest.strip_prefix(start).map(|rest| self.rest = rest).is_some()
+        self.rest
+            .strip_prefix(start)
+            .map(|rest| self.rest = rest)
+            .is_some()
     }
 
     fn other(&mut self, text: &str) {
@@ -202,13 +249,21 @@ impl Reader<'_> {
     }
 
     fn literal(&mut self, literal: char) {
-        let encoded = if self.is_decoded { encode(&literal.to_string()) } else { literal.to_string() };
+        let encoded = if self.is_decoded {
+            encode(&literal.to_string())
+        } else {
+            literal.to_string()
+        };
         let is_repeated = self.rest.starts_with(['*', '+', '?', '{']);
         self.start_has_ended |= is_repeated;
         if !self.start_has_ended {
             self.start += &encoded;
         }
-        self.text += &if is_repeated && encoded.len() > 1 { format!("(?:{encoded})") } else { escape(&encoded) };
+        self.text += &if is_repeated && encoded.len() > 1 {
+            format!("(?:{encoded})")
+        } else {
+            escape(&encoded)
+        };
     }
 
     fn repetition(&mut self, text: &str) {
@@ -218,7 +273,10 @@ impl Reader<'_> {
     }
 
     fn open_group(&mut self) -> Option<()> {
-        if ["?=", "?!", "?<=", "?<!"].iter().any(|start| self.take(start)) {
+        if ["?=", "?!", "?<=", "?<!"]
+            .iter()
+            .any(|start| self.take(start))
+        {
             self.is_exact = false;
             self.start_has_ended = true;
             self.open.push(Some(self.text.len()));
@@ -238,7 +296,8 @@ impl Reader<'_> {
         if self.take("?<") || self.take("?P<") {
             let (name, rest) = self.rest.split_once('>')?;
             self.rest = rest;
-            self.captures.insert(name.to_ascii_lowercase(), capture.clone());
+            self.captures
+                .insert(name.to_ascii_lowercase(), capture.clone());
         }
         self.other(&format!("(?<{capture}>"));
         self.captures.insert(self.groups.to_string(), capture);
@@ -261,7 +320,11 @@ impl Reader<'_> {
                     letter if letter.is_ascii_alphanumeric() => class.extend(['\\', letter]),
                     literal => class += &regex::escape(&literal.to_string()),
                 },
-                '-' if class.ends_with('-') || ["\\w", "\\d", "\\s"].iter().any(|end| class.ends_with(end)) => class += "\\-",
+                '-' if class.ends_with('-')
+                    || ["\\w", "\\d", "\\s"].iter().any(|end| class.ends_with(end)) =>
+                {
+                    class += "\\-"
+                }
                 special @ ('[' | ']' | '&' | '~') => class.extend(['\\', special]),
                 other => class.push(other),
             }
@@ -270,12 +333,22 @@ impl Reader<'_> {
 
     /// Translates a character class so that it also matches percent-encoded characters, which take three characters in the path.
     fn class(&mut self, class: &str) -> Option<()> {
-        let regex = Regex::new(&format!("(?-u){class}")).or_else(|_| Regex::new(class)).ok()?;
+        let regex = Regex::new(&format!("(?-u){class}"))
+            .or_else(|_| Regex::new(class))
+            .ok()?;
         let takes = |it: char| regex.is_match(&it.to_string());
-        let mut escapes: Vec<String> = ENCODED.chars().filter(|it| takes(*it)).map(|it| encode(&it.to_string())).collect();
+        let mut escapes: Vec<String> = ENCODED
+            .chars()
+            .filter(|it| takes(*it))
+            .map(|it| encode(&it.to_string()))
+            .collect();
         escapes.extend(takes('ä').then(|| "%[89A-F].".into()));
         let takes_all = escapes.len() > ENCODED.len();
-        if !self.is_decoded || escapes.is_empty() || takes_all && self.rest.starts_with(['*', '+']) && "0123456789ABCDEF".chars().all(takes)
+        if !self.is_decoded
+            || escapes.is_empty()
+            || takes_all
+                && self.rest.starts_with(['*', '+'])
+                && "0123456789ABCDEF".chars().all(takes)
         {
             self.other(class);
         } else if takes_all {
@@ -294,14 +367,24 @@ mod tests {
     #[test]
     fn an_expression_that_lists_texts_needs_no_path_regex() {
         for (pattern, expected) in [
-            ("^(/_matrix|/_synapse/client)", "/_matrix{rest} /_synapse/client{rest}"),
-            (r"^/a(/|$)|^/b\.txt$|^/cs?/.*$", "/a/{rest} /a /b.txt /cs/{rest} /c/{rest}"),
+            (
+                "^(/_matrix|/_synapse/client)",
+                "/_matrix{rest} /_synapse/client{rest}",
+            ),
+            (
+                r"^/a(/|$)|^/b\.txt$|^/cs?/.*$",
+                "/a/{rest} /a /b.txt /cs/{rest} /c/{rest}",
+            ),
             ("^/a|/b", ""),
             ("^/a.b", ""),
             ("^/a/.*/b", ""),
             ("^/(?i)a", ""),
         ] {
-            let found: Vec<String> = listed_paths(pattern).unwrap_or_default().iter().map(Paths::template).collect();
+            let found: Vec<String> = listed_paths(pattern)
+                .unwrap_or_default()
+                .iter()
+                .map(Paths::template)
+                .collect();
             assert_eq!(found.join(" "), expected, "{pattern}");
         }
     }
@@ -319,8 +402,18 @@ mod tests {
             (r"^/x/[a\s]$", r"/x/ /x/(?:%20|[[a\s]&&[^%]])"),
             (r"^/a/(?>b)", "wider / /(?<rest>.*)"),
         ] {
-            let PathExpression { paths, is_exact, .. } = of_nginx(pattern, false);
-            assert_eq!(format!("{}{} {}", if is_exact { "" } else { "wider " }, paths.start(), paths.regex()), expected);
+            let PathExpression {
+                paths, is_exact, ..
+            } = of_nginx(pattern, false);
+            assert_eq!(
+                format!(
+                    "{}{} {}",
+                    if is_exact { "" } else { "wider " },
+                    paths.start(),
+                    paths.regex()
+                ),
+                expected
+            );
         }
     }
 }

@@ -22,21 +22,30 @@ use std::{
 
 const ALWAYS_DIFFERENT: [&str; 4] = [
     "differs: the listeners of Kong are not in its file; add one with `tls` for https",
-    "differs: a path that is stripped takes whole segments only, unless another route would get the rest; GET also takes HEAD",
-    "differs: endpoints get paths as they were sent, and one with escapes, `;`, `//` or dot segments gets 400 if it could be read as one of another route",
-    "differs: errors have other bodies, and endpoints get no `X-Forwarded-Port`, `-Path` or `-Prefix`",
+    "differs: a path that is stripped takes whole segments only, unless another route would get \
+     the rest; GET also takes HEAD",
+    "differs: endpoints get paths as they were sent, and one with escapes, `;`, `//` or dot \
+     segments gets 400 if it could be read as one of another route",
+    "differs: errors have other bodies, and endpoints get no `X-Forwarded-Port`, \
+     `-Path` or `-Prefix`",
 ];
 
 /// Whether a YAML document is a Kong configuration in the format of decK.
 pub fn is_kong(document: &Value) -> bool {
-    let has_service =
-        || document["services"].as_array().is_some_and(|all| all.iter().any(|it| it["url"].is_string() || it["host"].is_string()));
+    let has_service = || {
+        document["services"].as_array().is_some_and(|all| {
+            all.iter()
+                .any(|it| it["url"].is_string() || it["host"].is_string())
+        })
+    };
     !document["_format_version"].is_null() || has_service()
 }
 
 /// Replaces decK's `${{ env "NAME" }}` with `$NAME`. decK substitutes these variables before it parses the file as YAML.
 pub fn with_plain_variables(text: &str) -> String {
-    static DECK: LazyLock<Regex> = LazyLock::new(|| Regex::new(r#"\$\{\{\s*env\s+"(\w+)"[^}\n]*\}\}(\w?)"#).expect("it is valid"));
+    static DECK: LazyLock<Regex> = LazyLock::new(|| {
+        Regex::new(r#"\$\{\{\s*env\s+"(\w+)"[^}\n]*\}\}(\w?)"#).expect("it is valid")
+    });
     let plain = |found: &Captures<'_>| match &found[2] {
         "" => format!("${}", &found[1]),
         next => format!("${{{}}}{next}", &found[1]),
@@ -46,27 +55,59 @@ pub fn with_plain_variables(text: &str) -> String {
 
 /// Converts the YAML documents of a decK file called `name`. Unsupported plugins and fields that are listed in `ignore` do not make their
 /// routes answer 503.
-pub fn convert_kong(name: &str, documents: &[Value], ignore: &[String]) -> Result<Conversion, ConvertError> {
+pub fn convert_kong(
+    name: &str,
+    documents: &[Value],
+    ignore: &[String],
+) -> Result<Conversion, ConvertError> {
     let mut ledger = Ledger::new(ignore);
     let entities = Entities::read(documents, &mut ledger);
     if entities.routes.is_empty() {
         let help = "for consumers and their keys, use `shoal keys import`";
-        return Err(ConvertError { code: codes::EMPTY, message: "it has no routes".into(), help });
+        return Err(ConvertError {
+            code: codes::EMPTY,
+            message: "it has no routes".into(),
+            help,
+        });
     }
     let mut output = Output::default();
-    output.head.push(format!("Converted from {name} by `shoal convert`."));
+    output
+        .head
+        .push(format!("Converted from {name} by `shoal convert`."));
     output.head.extend(ALWAYS_DIFFERENT.map(String::from));
-    output.head.extend(ledger.take_comments().iter().map(ToString::to_string));
-    output.define("listen", "http", vec![("bind", "0.0.0.0:8000".into()), ("tls", "none".into())]);
-    let mut converter = Converter { entities: &entities, ledger, output, needs_keys: false, needs_state: false, known: BTreeMap::new() };
+    output
+        .head
+        .extend(ledger.take_comments().iter().map(ToString::to_string));
+    output.define(
+        "listen",
+        "http",
+        vec![("bind", "0.0.0.0:8000".into()), ("tls", "none".into())],
+    );
+    let mut converter = Converter {
+        entities: &entities,
+        ledger,
+        output,
+        needs_keys: false,
+        needs_state: false,
+        known: BTreeMap::new(),
+    };
     let rules = converter.rules();
-    let Converter { mut output, mut ledger, needs_keys, needs_state, .. } = converter;
+    let Converter {
+        mut output,
+        mut ledger,
+        needs_keys,
+        needs_state,
+        ..
+    } = converter;
     output.add_routes(order::routes(&rules, &[String::new()])?);
     if needs_keys || needs_state {
         output.add("node", vec![("state_dir", "/var/lib/shoal".into())]);
     }
     if needs_keys {
-        let import = format!("once the node runs, import the consumers: shoal keys import {name} --source kong --prune");
+        let import = format!(
+            "once the node runs, import the consumers: shoal keys import {name} --source kong \
+             --prune"
+        );
         ledger.note(&import);
         output.head.insert(1, import);
     }
@@ -92,14 +133,25 @@ const NAMED_MAX: usize = 8;
 impl Converter<'_> {
     /// Generates authentication providers or limits by calling `make`, only once for each `identity`, and returns their names. Their
     /// comments go to the top of the converted configuration.
-    fn shared(&mut self, identity: String, make: impl FnOnce(&mut Self) -> Vec<String>) -> Vec<String> {
+    fn shared(
+        &mut self,
+        identity: String,
+        make: impl FnOnce(&mut Self) -> Vec<String>,
+    ) -> Vec<String> {
         if !self.known.contains_key(&identity) {
             let (comments, reasons) = (self.ledger.take_comments(), self.ledger.take_reasons());
             let names = make(self);
             let said: BTreeSet<String> = self.output.head.iter().cloned().collect();
             let made = self.ledger.replace_comments(comments);
-            self.output.head.extend(made.iter().map(ToString::to_string).filter(|line| !said.contains(line)));
-            self.known.insert(identity.clone(), (names, std::mem::replace(&mut self.ledger.reasons, reasons)));
+            self.output.head.extend(
+                made.iter()
+                    .map(ToString::to_string)
+                    .filter(|line| !said.contains(line)),
+            );
+            self.known.insert(
+                identity.clone(),
+                (names, std::mem::replace(&mut self.ledger.reasons, reasons)),
+            );
         }
         let (names, reasons) = &self.known[&identity];
         self.ledger.reasons.extend(reasons.iter().cloned());

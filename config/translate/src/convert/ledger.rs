@@ -52,8 +52,19 @@ pub struct ConversionCounts {
 
 impl fmt::Display for ConversionCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { converted, needless, different, lost, ignored, closing } = self;
-        write!(f, "{converted} converted, {needless} needless, {different} different, {lost} lost, {ignored} ignored, {closing} closing")
+        let Self {
+            converted,
+            needless,
+            different,
+            lost,
+            ignored,
+            closing,
+        } = self;
+        write!(
+            f,
+            "{converted} converted, {needless} needless, {different} different, {lost} lost, \
+             {ignored} ignored, {closing} closing"
+        )
     }
 }
 
@@ -78,11 +89,17 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn new(ignore: &[String]) -> Self {
-        Self { ignore: ignore.to_vec(), ..Self::default() }
+        Self {
+            ignore: ignore.to_vec(),
+            ..Self::default()
+        }
     }
 
     pub(super) fn keeping_secrets() -> Self {
-        Self { keeps_secrets: true, ..Self::default() }
+        Self {
+            keeps_secrets: true,
+            ..Self::default()
+        }
     }
 
     pub(super) fn needless(&mut self, origin: &Origin) {
@@ -129,16 +146,30 @@ impl Ledger {
             return text(value);
         }
         if value.contains('{') && !value.starts_with("{vault") {
-            self.close(origin, &format!("the value of `{name}` may contain a secret in addition to its variables; write it by hand"));
+            self.close(
+                origin,
+                &format!(
+                    "the value of `{name}` may contain a secret in addition to its variables; \
+                     write it by hand"
+                ),
+            );
         }
         let mut variable = variable_name(name);
         let known = self.secrets.entry(variable.clone()).or_default();
-        let index = known.iter().position(|known| known == value).unwrap_or(known.len());
+        let index = known
+            .iter()
+            .position(|known| known == value)
+            .unwrap_or(known.len());
         known.extend((index == known.len()).then(|| value.into()));
         if index > 0 {
             variable += &format!("_{}", index + 1);
         }
-        self.differs(origin, &format!("the value of `{name}` may be a secret, so it comes from the variable {variable}"));
+        self.differs(
+            origin,
+            &format!(
+                "the value of `{name}` may be a secret, so it comes from the variable {variable}"
+            ),
+        );
         json!({ "env": variable })
     }
 
@@ -178,8 +209,13 @@ impl Ledger {
     }
 
     fn comment(&mut self, kind: Deviation, origin: &Origin, how: &str) {
-        let comment = Comment::Deviates { kind, origin: origin.to_string(), how: how.into() };
+        let comment = Comment::Deviates {
+            kind,
+            origin: origin.to_string(),
+            how: how.into(),
+        };
         self.note(&comment.to_string());
-        self.comments.extend((!self.comments.contains(&comment)).then_some(comment));
+        self.comments
+            .extend((!self.comments.contains(&comment)).then_some(comment));
     }
 }

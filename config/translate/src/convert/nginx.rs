@@ -52,13 +52,21 @@ use std::{
 use syntax::Directive;
 
 const ALWAYS_DIFFERENT: [&str; 7] = [
-    "differs: endpoints get `X-Forwarded-For`, `-Proto` and `-Host` from shoal, no such header from a caller, and `Host` with its port",
-    "differs: a path with escapes, `;`, `//` or dot segments gets 400 if an endpoint could read it as one of another route, unless its own route refuses it first; with `%2F` or `;` it also gets 400 from redirects and files",
-    "differs: a path that loses only its start keeps its spelling, where nginx sends the normal form; in other changed paths and in redirects it is in normal form",
-    "differs: over TLS, a `Host` that is neither the server name nor on the certificate gets 421; shoal adds `CDN-Loop`, `RateLimit` and `Cache-Status`",
-    "differs: errors have other bodies, a path without a route gets 404 for any method, and `Upgrade` passes on every route",
-    "differs: shoal adds a `Cache-Control` of its own to errors, to HTML files, and to responses behind a login",
-    "differs: responses are not buffered, and a request with a body over 64 KiB is not repeated once it was sent; an endpoint's `Server` and `X-Accel-*` reach callers",
+    "differs: endpoints get `X-Forwarded-For`, `-Proto` and `-Host` from shoal, no such header \
+     from a caller, and `Host` with its port",
+    "differs: a path with escapes, `;`, `//` or dot segments gets 400 if an endpoint could read it \
+     as one of another route, unless its own route refuses it first; with `%2F` or `;` it also \
+     gets 400 from redirects and files",
+    "differs: a path that loses only its start keeps its spelling, where nginx sends the normal \
+     form; in other changed paths and in redirects it is in normal form",
+    "differs: over TLS, a `Host` that is neither the server name nor on the certificate gets 421; \
+     shoal adds `CDN-Loop`, `RateLimit` and `Cache-Status`",
+    "differs: errors have other bodies, a path without a route gets 404 for any method, \
+     and `Upgrade` passes on every route",
+    "differs: shoal adds a `Cache-Control` of its own to errors, to HTML files, and to responses \
+     behind a login",
+    "differs: responses are not buffered, and a request with a body over 64 KiB is not repeated \
+     once it was sent; an endpoint's `Server` and `X-Accel-*` reach callers",
 ];
 
 /// Whether `text` looks like an nginx configuration: it has a block that only nginx has.
@@ -72,10 +80,17 @@ pub fn is_nginx(text: &str) -> bool {
 
 /// Converts an nginx configuration. `text` is the content of the file `path`, or the output of `nginx -T`. Unsupported directives that are
 /// listed in `ignore` do not make their routes answer 503.
-pub fn convert_nginx(path: &Path, text: &str, source: &dyn ConfigSource, ignore: &[String]) -> Result<Conversion, ConvertError> {
+pub fn convert_nginx(
+    path: &Path,
+    text: &str,
+    source: &dyn ConfigSource,
+    ignore: &[String],
+) -> Result<Conversion, ConvertError> {
     let mut main = includes::read(path, text, source)?;
     // A file of `conf.d` or `snippets` is only the inside of a block.
-    let has = |directives: &[Directive], name: &str| directives.iter().any(|directive| directive.name() == name);
+    let has = |directives: &[Directive], name: &str| {
+        directives.iter().any(|directive| directive.name() == name)
+    };
     if has(&main, "location") && !has(&main, "server") {
         main = within("server", main);
     }
@@ -84,33 +99,84 @@ pub fn convert_nginx(path: &Path, text: &str, source: &dyn ConfigSource, ignore:
     }
     let mut ledger = Ledger::new(ignore);
     let main = Scope::new(Block::read(&main, 'm', &mut ledger));
-    let http = main.enter(Block::read(main.one("http").map_or(&[], |http| &http.block), 'h', &mut ledger));
+    let http = main.enter(Block::read(
+        main.one("http").map_or(&[], |http| &http.block),
+        'h',
+        &mut ledger,
+    ));
     let is_empty = http.own().all("server").is_empty();
-    if is_empty && let Some(missing) = http.blocks().find_map(|block| block.missing_include.as_ref()) {
+    if is_empty
+        && let Some(missing) = http
+            .blocks()
+            .find_map(|block| block.missing_include.as_ref())
+    {
         let message = format!("it has no `server` for HTTP; {missing}");
-        return Err(ConvertError { code: codes::EMPTY, message, help: "convert the output of `nginx -T`, which has all included files" });
+        return Err(ConvertError {
+            code: codes::EMPTY,
+            message,
+            help: "convert the output of `nginx -T`, which has all included files",
+        });
     }
 
     let mut output = Output::default();
-    output.head.push(format!("Converted from {} by `shoal convert`.", path.file_name().unwrap_or_default().display()));
+    output.head.push(format!(
+        "Converted from {} by `shoal convert`.",
+        path.file_name().unwrap_or_default().display()
+    ));
     output.head.extend(ALWAYS_DIFFERENT.map(String::from));
-    output.head.extend(ledger.take_comments().iter().map(ToString::to_string));
+    output
+        .head
+        .extend(ledger.take_comments().iter().map(ToString::to_string));
     if is_empty {
-        return Ok(output.all_closed("it has no `server` for HTTP; the output of `nginx -T` has all included files", ledger));
+        return Ok(output.all_closed(
+            "it has no `server` for HTTP; the output of `nginx -T` has all included files",
+            ledger,
+        ));
     }
     let upstream = |it: &&'_ Directive| it.arg(0).to_ascii_lowercase();
-    let upstreams =
-        http.own().all("upstream").iter().map(|it| (upstream(it), (*it, Rc::new(Block::read(&it.block, 'u', &mut ledger))))).collect();
-    let maps = http.own().all("map").iter().chain(http.own().all("geo")).map(|map| (maps::variable_of(map), *map)).collect();
+    let upstreams = http
+        .own()
+        .all("upstream")
+        .iter()
+        .map(|it| {
+            (
+                upstream(it),
+                (*it, Rc::new(Block::read(&it.block, 'u', &mut ledger))),
+            )
+        })
+        .collect();
+    let maps = http
+        .own()
+        .all("map")
+        .iter()
+        .chain(http.own().all("geo"))
+        .map(|map| (maps::variable_of(map), *map))
+        .collect();
     let inside = main.one("http").map_or(&[][..], |http| &http.block);
-    let mut converter = Converter { output, upstreams, maps, ..Converter::new(http, inside, source, ledger) };
+    let mut converter = Converter {
+        output,
+        upstreams,
+        maps,
+        ..Converter::new(http, inside, source, ledger)
+    };
     converter.servers();
     Ok(converter.output.finish(converter.ledger))
 }
 
 fn within(name: &str, block: Vec<Directive>) -> Vec<Directive> {
-    let place = block.first().map(|first| first.origin.place.clone()).unwrap_or_default();
-    vec![Directive { origin: Origin { serial: 0, name: name.into(), place }, args: Vec::new(), block }]
+    let place = block
+        .first()
+        .map(|first| first.origin.place.clone())
+        .unwrap_or_default();
+    vec![Directive {
+        origin: Origin {
+            serial: 0,
+            name: name.into(),
+            place,
+        },
+        args: Vec::new(),
+        block,
+    }]
 }
 
 struct Converter<'a> {
@@ -143,7 +209,12 @@ struct Converter<'a> {
 
 impl<'a> Converter<'a> {
     /// Creates a converter for an `http` block. `inside` has all directives within that block.
-    fn new(http: Scope<'a>, inside: &[Directive], source: &'a dyn ConfigSource, ledger: Ledger) -> Self {
+    fn new(
+        http: Scope<'a>,
+        inside: &[Directive],
+        source: &'a dyn ConfigSource,
+        ledger: Ledger,
+    ) -> Self {
         Self {
             ledger,
             output: Output::default(),

@@ -37,7 +37,9 @@ pub(super) struct Rule {
 impl Rule {
     /// Whether the rule matches every request for its paths, whatever the host, method, headers and query.
     fn is_whole(&self) -> bool {
-        self.hosts.is_empty() && self.methods.is_empty() && !CONDITIONS.iter().any(|key| self.table.has(key))
+        self.hosts.is_empty()
+            && self.methods.is_empty()
+            && !CONDITIONS.iter().any(|key| self.table.has(key))
     }
 }
 
@@ -67,45 +69,79 @@ struct Place<'a> {
 
 impl<'a> Place<'a> {
     fn specificity(&self) -> (usize, usize, bool) {
-        let host = if self.host.is_empty() || self.host.starts_with('*') { self.host.len() } else { usize::MAX };
-        let path = if self.reach == Reach::Exact { usize::MAX } else { 2 * self.path.len() + usize::from(self.reach == Reach::Begins) };
+        let host = if self.host.is_empty() || self.host.starts_with('*') {
+            self.host.len()
+        } else {
+            usize::MAX
+        };
+        let path = if self.reach == Reach::Exact {
+            usize::MAX
+        } else {
+            2 * self.path.len() + usize::from(self.reach == Reach::Begins)
+        };
         (host, path, !self.methods.is_empty())
     }
 
     /// Returns the shortest path that this entry matches: `/a/**` also matches `/a`.
     fn shortest_path(&self) -> &str {
-        if self.reach == Reach::Directory { self.path.strip_suffix('/').unwrap_or(&self.path) } else { &self.path }
+        if self.reach == Reach::Directory {
+            self.path.strip_suffix('/').unwrap_or(&self.path)
+        } else {
+            &self.path
+        }
     }
 
     /// Returns the match for the requests that both entries match, if there are any.
     fn intersection(&self, other: &Self) -> Option<Self> {
-        let has_host =
-            |wide: &str, narrow: &str| wide.is_empty() || wide == narrow || wide.strip_prefix('*').is_some_and(|end| narrow.ends_with(end));
+        let has_host = |wide: &str, narrow: &str| {
+            wide.is_empty()
+                || wide == narrow
+                || wide
+                    .strip_prefix('*')
+                    .is_some_and(|end| narrow.ends_with(end))
+        };
         let has_path = |wide: &Self, narrow: &Self| match wide.reach {
             Reach::Exact => narrow.reach == Reach::Exact && narrow.path == wide.path,
             Reach::Begins => narrow.shortest_path().starts_with(&wide.path),
-            Reach::Directory => narrow.path.starts_with(&wide.path) || narrow.reach == Reach::Exact && narrow.path == wide.shortest_path(),
+            Reach::Directory => {
+                narrow.path.starts_with(&wide.path)
+                    || narrow.reach == Reach::Exact && narrow.path == wide.shortest_path()
+            }
         };
         let both = [(self, other), (other, self)];
         let (_, by_path) = both.iter().find(|(wide, narrow)| has_path(wide, narrow))?;
-        let (_, by_host) = both.iter().find(|(wide, narrow)| has_host(wide.host, narrow.host))?;
+        let (_, by_host) = both
+            .iter()
+            .find(|(wide, narrow)| has_host(wide.host, narrow.host))?;
         // A route for GET also takes HEAD.
-        let head = (self.methods.contains(&"HEAD") && other.methods.contains(&"GET")).then_some("HEAD");
+        let head =
+            (self.methods.contains(&"HEAD") && other.methods.contains(&"GET")).then_some("HEAD");
         let mut methods = self.common_methods(other).or(head.map(|_| Vec::new()))?;
         methods.extend(head.filter(|head| !methods.contains(head)));
-        Some(Self { host: by_host.host, path: by_path.path.clone(), reach: by_path.reach, methods })
+        Some(Self {
+            host: by_host.host,
+            path: by_path.path.clone(),
+            reach: by_path.reach,
+            methods,
+        })
     }
 
     fn common_methods(&self, other: &Self) -> Option<Vec<&'a str>> {
         if self.methods.is_empty() || other.methods.is_empty() {
             return Some([&self.methods[..], &other.methods[..]].concat());
         }
-        let common: Vec<&str> = self.methods.iter().copied().filter(|method| other.methods.contains(method)).collect();
+        let common: Vec<&str> = self
+            .methods
+            .iter()
+            .copied()
+            .filter(|method| other.methods.contains(method))
+            .collect();
         (!common.is_empty()).then_some(common)
     }
 
     fn ties_with(&self, other: &Self) -> bool {
-        (&self.path, self.host, self.specificity()) == (&other.path, other.host, other.specificity())
+        (&self.path, self.host, self.specificity())
+            == (&other.path, other.host, other.specificity())
             && self.common_methods(other).is_some()
     }
 }
@@ -134,30 +170,57 @@ fn counts(conditions: &Conditions) -> [usize; 2] {
 pub(super) fn routes(rules: &[Rule], hosts: &[String]) -> Result<Vec<Table>, ConvertError> {
     let too_many = |what: String| ConvertError::too_large(what, "split the configuration");
     if rules.len() > RULES_MAX {
-        return Err(too_many(format!("more than {RULES_MAX} routes compete for the same requests")));
+        return Err(too_many(format!(
+            "more than {RULES_MAX} routes compete for the same requests"
+        )));
     }
     let rules = reachable(rules);
     let mut exact_paths: BTreeMap<&str, usize> = BTreeMap::new();
-    for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.is_whole() && matches!(rule.paths, Paths::Exact(_))) {
+    for (index, rule) in rules
+        .iter()
+        .enumerate()
+        .filter(|(_, rule)| rule.is_whole() && matches!(rule.paths, Paths::Exact(_)))
+    {
         exact_paths.entry(rule.paths.start()).or_insert(index);
     }
     let mut later: Vec<Placed<'_>> = Vec::new();
     let mut count: usize = 0;
     for (index, rule) in rules.iter().enumerate().rev() {
-        let siblings = rules[..index].iter().rev().take_while(|other| other.position == rule.position);
-        let siblings = siblings.filter(|other| other.paths == rule.paths && !CONDITIONS.iter().any(|key| other.table.has(key)));
-        let taken_methods: Vec<&str> = siblings.flat_map(|other| &other.methods).map(String::as_str).collect();
-        let placed = place(rule, |path| exact_paths.get(path).is_some_and(|taker| *taker < index), &taken_methods, &later);
-        let mut tied: Vec<usize> = (0..later.len()).filter(|at| later[*at].ties_with(&placed.places)).collect();
+        let siblings = rules[..index]
+            .iter()
+            .rev()
+            .take_while(|other| other.position == rule.position);
+        let siblings = siblings.filter(|other| {
+            other.paths == rule.paths && !CONDITIONS.iter().any(|key| other.table.has(key))
+        });
+        let taken_methods: Vec<&str> = siblings
+            .flat_map(|other| &other.methods)
+            .map(String::as_str)
+            .collect();
+        let placed = place(
+            rule,
+            |path| exact_paths.get(path).is_some_and(|taker| *taker < index),
+            &taken_methods,
+            &later,
+        );
+        let mut tied: Vec<usize> = (0..later.len())
+            .filter(|at| later[*at].ties_with(&placed.places))
+            .collect();
         for conditions in copies(&placed, &tied, &mut later) {
-            let copy = Placed { conditions, places: placed.places.clone(), ..placed };
+            let copy = Placed {
+                conditions,
+                places: placed.places.clone(),
+                ..placed
+            };
             count += copy.places.len() * hosts.len();
             later.push(copy.ranked(tied.iter().map(|at| &later[*at])));
             // A request that repeats a parameter fits several copies.
             tied.push(later.len() - 1);
         }
         if count > PLACES_MAX || later.len() > RULES_MAX {
-            return Err(too_many(format!("the routes would need more than {PLACES_MAX} matches")));
+            return Err(too_many(format!(
+                "the routes would need more than {PLACES_MAX} matches"
+            )));
         }
     }
     later.reverse();
@@ -173,7 +236,9 @@ fn reachable(rules: &[Rule]) -> Vec<&Rule> {
     for rule in rules {
         let start = rule.paths.start();
         let is_exact = matches!(rule.paths, Paths::Exact(_));
-        if (1..=start.len()).any(|end| start.get(..end).is_some_and(|it| prefixes.contains(it))) || is_exact && exact.contains(start) {
+        if (1..=start.len()).any(|end| start.get(..end).is_some_and(|it| prefixes.contains(it)))
+            || is_exact && exact.contains(start)
+        {
             continue;
         }
         found.push(rule);
@@ -186,34 +251,92 @@ fn reachable(rules: &[Rule]) -> Vec<&Rule> {
 
 /// Chooses the `match` entries of the route for a converted routing rule. `is_taken` says whether an earlier rule gets all requests for a
 /// path. `taken_methods` are the methods for which earlier rules get all of this rule's requests.
-fn place<'a>(rule: &'a Rule, is_taken: impl Fn(&str) -> bool, taken_methods: &[&str], later: &[Placed<'a>]) -> Placed<'a> {
+fn place<'a>(
+    rule: &'a Rule,
+    is_taken: impl Fn(&str) -> bool,
+    taken_methods: &[&str],
+    later: &[Placed<'a>],
+) -> Placed<'a> {
     let start = rule.paths.start();
     let (path, reach) = match &rule.paths {
         _ if !is_plain(start) => {
             let directories = start.match_indices('/').map(|(at, _)| &start[..=at]);
-            (directories.take_while(|directory| is_plain(directory)).last().unwrap_or("/").into(), Reach::Directory)
+            (
+                directories
+                    .take_while(|directory| is_plain(directory))
+                    .last()
+                    .unwrap_or("/")
+                    .into(),
+                Reach::Directory,
+            )
         }
         Paths::Exact(_) => (start.into(), Reach::Exact),
         Paths::Directory(_) => (format!("{start}/"), Reach::Directory),
-        _ if start == "/" || start.strip_suffix('/').is_some_and(is_taken) => (start.into(), Reach::Directory),
+        _ if start == "/" || start.strip_suffix('/').is_some_and(is_taken) => {
+            (start.into(), Reach::Directory)
+        }
         _ => (start.to_string(), Reach::Begins),
     };
-    let hosts: Vec<&str> = if rule.hosts.is_empty() { vec![""] } else { rule.hosts.iter().map(String::as_str).collect() };
+    let hosts: Vec<&str> = if rule.hosts.is_empty() {
+        vec![""]
+    } else {
+        rule.hosts.iter().map(String::as_str).collect()
+    };
     let methods: Vec<&str> = rule.methods.iter().map(String::as_str).collect();
-    let own: Vec<Place<'_>> = hosts.iter().map(|host| Place { host, path: path.clone(), reach, methods: methods.clone() }).collect();
+    let own: Vec<Place<'_>> = hosts
+        .iter()
+        .map(|host| Place {
+            host,
+            path: path.clone(),
+            reach,
+            methods: methods.clone(),
+        })
+        .collect();
 
     let mut places: BTreeSet<Place<'_>> = own.iter().cloned().collect();
-    for theirs in later.iter().filter(|other| rule.paths.may_overlap(&other.rule.paths)).flat_map(|other| &other.places) {
+    for theirs in later
+        .iter()
+        .filter(|other| rule.paths.may_overlap(&other.rule.paths))
+        .flat_map(|other| &other.places)
+    {
         if theirs.path.starts_with(start) || start.starts_with(&theirs.path) {
-            places.extend(own.iter().filter(|own| theirs.specificity() > own.specificity()).filter_map(|own| own.intersection(theirs)));
+            places.extend(
+                own.iter()
+                    .filter(|own| theirs.specificity() > own.specificity())
+                    .filter_map(|own| own.intersection(theirs)),
+            );
         }
     }
-    places.retain(|place| place.methods.is_empty() || own.contains(place) || !place.methods.iter().all(|it| taken_methods.contains(it)));
+    places.retain(|place| {
+        place.methods.is_empty()
+            || own.contains(place)
+            || !place.methods.iter().all(|it| taken_methods.contains(it))
+    });
     let has_group = matches!(&rule.paths, Paths::Regex { regex, .. } if regex.contains("(?<rest>"));
-    let can_capture = is_plain(start) && !has_group && places.iter().all(|place| place.path == path && place.reach != Reach::Exact);
-    let has_regex = !is_plain(start) || matches!(rule.paths, Paths::Regex { .. }) || !can_capture && uses(&rule.table.keys, "rest");
-    let conditions = CONDITIONS.map(|key| rule.table.get(key).and_then(Value::as_object).cloned().unwrap_or_default());
-    Placed { rule, places, conditions, has_regex, can_capture, priority: 0, wins_wrongly: false }
+    let can_capture = is_plain(start)
+        && !has_group
+        && places
+            .iter()
+            .all(|place| place.path == path && place.reach != Reach::Exact);
+    let has_regex = !is_plain(start)
+        || matches!(rule.paths, Paths::Regex { .. })
+        || !can_capture && uses(&rule.table.keys, "rest");
+    let conditions = CONDITIONS.map(|key| {
+        rule.table
+            .get(key)
+            .and_then(Value::as_object)
+            .cloned()
+            .unwrap_or_default()
+    });
+    Placed {
+        rule,
+        places,
+        conditions,
+        has_regex,
+        can_capture,
+        priority: 0,
+        wins_wrongly: false,
+    }
 }
 
 /// Returns the sets of header and query conditions for which a converted routing rule needs a route: its own, and its own combined with
@@ -222,14 +345,18 @@ fn copies(placed: &Placed<'_>, tied: &[usize], later: &mut [Placed<'_>]) -> Vec<
     let mut all = vec![placed.conditions.clone()];
     for at in tied {
         let other = &mut later[*at];
-        if counts(&other.conditions) <= counts(&placed.conditions) || !placed.rule.paths.may_overlap(&other.rule.paths) {
+        if counts(&other.conditions) <= counts(&placed.conditions)
+            || !placed.rule.paths.may_overlap(&other.rule.paths)
+        {
             continue;
         }
         let mut joined = other.conditions.clone();
         let mut clashes = Vec::new();
         for (joined, own) in joined.iter_mut().zip(&placed.conditions) {
             for (name, value) in own {
-                let its = joined.insert(name.clone(), value.clone()).filter(|its| its != value);
+                let its = joined
+                    .insert(name.clone(), value.clone())
+                    .filter(|its| its != value);
                 clashes.extend(its.map(|its| !its.is_string() || !value.is_string()));
             }
         }
@@ -242,16 +369,26 @@ fn copies(placed: &Placed<'_>, tied: &[usize], later: &mut [Placed<'_>]) -> Vec<
 
 impl Placed<'_> {
     fn ties_with(&self, places: &BTreeSet<Place<'_>>) -> bool {
-        self.places.iter().any(|own| places.iter().any(|other| own.ties_with(other)))
+        self.places
+            .iter()
+            .any(|own| places.iter().any(|other| own.ties_with(other)))
     }
 
     /// Gives this converted routing rule the `path_regex` and priority that it needs to win against the later rules that share one of its
     /// `match` entries.
     fn ranked<'o>(mut self, tied: impl Iterator<Item = &'o Placed<'o>>) -> Self {
-        let mut tied: Vec<_> = tied.filter(|other| counts(&other.conditions) == counts(&self.conditions)).collect();
-        self.has_regex |= tied.iter().any(|other| other.has_regex && self.rule.paths.may_overlap(&other.rule.paths));
+        let mut tied: Vec<_> = tied
+            .filter(|other| counts(&other.conditions) == counts(&self.conditions))
+            .collect();
+        self.has_regex |= tied
+            .iter()
+            .any(|other| other.has_regex && self.rule.paths.may_overlap(&other.rule.paths));
         tied.retain(|other| other.has_regex == self.has_regex);
-        self.priority = tied.iter().map(|other| other.priority + 1).max().unwrap_or(0);
+        self.priority = tied
+            .iter()
+            .map(|other| other.priority + 1)
+            .max()
+            .unwrap_or(0);
         self
     }
 
@@ -264,16 +401,24 @@ impl Placed<'_> {
             // The same for all paths, so that such routes can be joined.
             Paths::Exact(path) if is_plain(path) => "/(?<rest>.*)".into(),
             Paths::Regex { start, regex } if needs_rest && !regex.contains("(?<rest>") => {
-                let rest = regex.strip_prefix(&escape(start)).filter(|rest| !rest.starts_with(['*', '+', '?', '{']));
+                let rest = regex
+                    .strip_prefix(&escape(start))
+                    .filter(|rest| !rest.starts_with(['*', '+', '?', '{']));
                 match rest {
                     Some(rest) => format!("{}(?<rest>{rest})", escape(start)),
-                    None if start == "/" && regex.starts_with(".*\\.") => format!("/(?<rest>{regex})"),
+                    None if start == "/" && regex.starts_with(".*\\.") => {
+                        format!("/(?<rest>{regex})")
+                    }
                     None => return None,
                 }
             }
             paths => paths.regex(),
         };
-        let regex = if needs_rest { regex } else { regex.replace("(?<rest>.*)", ".*") };
+        let regex = if needs_rest {
+            regex
+        } else {
+            regex.replace("(?<rest>.*)", ".*")
+        };
         let mut pieces = regex.split("(?<");
         let mut written = pieces.next().unwrap_or_default().to_string();
         for piece in pieces {
@@ -288,20 +433,34 @@ impl Placed<'_> {
     fn table(&self) -> Table {
         let mut table = self.rule.table.clone();
         table.keys.retain(|(key, _)| !CONDITIONS.contains(key));
-        let conditions = CONDITIONS.into_iter().zip(&self.conditions).filter(|(_, values)| !values.is_empty());
-        let mut matching: Keys = conditions.map(|(key, values)| (key, values.clone().into())).collect();
+        let conditions = CONDITIONS
+            .into_iter()
+            .zip(&self.conditions)
+            .filter(|(_, values)| !values.is_empty());
+        let mut matching: Keys = conditions
+            .map(|(key, values)| (key, values.clone().into()))
+            .collect();
         if self.has_regex {
             let regex = self.path_regex().unwrap_or_else(|| {
-                table.closed.push("it needs the rest of the path, which no group of its `path_regex` has".into());
+                table.closed.push(
+                    "it needs the rest of the path, which no group of its `path_regex` has".into(),
+                );
                 self.rule.paths.regex()
             });
             matching.push(("path_regex", regex.into()));
         }
         matching.extend((self.priority > 0).then(|| ("priority", json!(self.priority))));
-        let at = table.keys.iter().take_while(|(key, _)| *key == "listen").count();
+        let at = table
+            .keys
+            .iter()
+            .take_while(|(key, _)| *key == "listen")
+            .count();
         table.keys.splice(at..at, matching);
         if self.wins_wrongly {
-            table.closed.push("by its headers it would take requests that the original gives to another route".into());
+            table.closed.push(
+                "by its headers it would take requests that the original gives to another route"
+                    .into(),
+            );
         }
         table
     }
@@ -309,7 +468,8 @@ impl Placed<'_> {
 
 fn uses(keys: &Keys, capture: &str) -> bool {
     let placeholder = format!("{{{capture}}}");
-    keys.iter().any(|(_, value)| value.to_string().contains(&placeholder))
+    keys.iter()
+        .any(|(_, value)| value.to_string().contains(&placeholder))
 }
 
 /// Turns routing rules, whose `match` entries have been chosen, into TOML route tables. Rules with the same id that differ only in their
@@ -322,7 +482,11 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
         let captures = placed.can_capture && uses(&table.keys, "rest");
         let mut matches = Vec::new();
         for place in &placed.places {
-            let methods = if place.methods.is_empty() { String::new() } else { place.methods.join(",") + " " };
+            let methods = if place.methods.is_empty() {
+                String::new()
+            } else {
+                place.methods.join(",") + " "
+            };
             let end = match (place.reach, captures) {
                 (Reach::Exact, _) => "",
                 (Reach::Begins, false) => "*",
@@ -335,11 +499,18 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
                 matches.push(text(&format!("{methods}{host}{}{end}", place.path)));
             }
         }
-        let index = *indices.entry((&placed.rule.id, json!([table.keys, table.closed]).to_string())).or_insert(merged.len());
+        let index = *indices
+            .entry((
+                &placed.rule.id,
+                json!([table.keys, table.closed]).to_string(),
+            ))
+            .or_insert(merged.len());
         if let Some((_, all, first)) = merged.get_mut(index) {
             matches.retain(|new| !all.contains(new));
             all.extend(matches);
-            table.comments.retain(|comment| !first.comments.contains(comment));
+            table
+                .comments
+                .retain(|comment| !first.comments.contains(comment));
             first.comments.extend(table.comments);
         } else {
             merged.push((&placed.rule.id, matches, table));
@@ -348,8 +519,15 @@ fn tables(placed: &[Placed<'_>], hosts: &[String]) -> Vec<Table> {
     let mut tables = Vec::new();
     for (id, matches, table) in merged {
         for chunk in matches.chunks(MATCHES_MAX) {
-            let keys = [vec![("id", json!(id)), ("match", one_or_many(chunk.to_vec()))], table.keys.clone()].concat();
-            tables.push(Table { keys, ..table.clone() });
+            let keys = [
+                vec![("id", json!(id)), ("match", one_or_many(chunk.to_vec()))],
+                table.keys.clone(),
+            ]
+            .concat();
+            tables.push(Table {
+                keys,
+                ..table.clone()
+            });
         }
     }
     tables

@@ -20,16 +20,32 @@ impl Paths {
     /// groups.
     pub(super) fn common(&self, other: &Self) -> Common {
         let some = |paths: &Self| Common::Some(paths.clone());
-        let (short, long) = if self.start().len() > other.start().len() { (other, self) } else { (self, other) };
+        let (short, long) = if self.start().len() > other.start().len() {
+            (other, self)
+        } else {
+            (self, other)
+        };
         match (self, other) {
             _ if !self.may_overlap(other) => Common::None,
-            (Self::Exact(path), rest) | (rest, Self::Exact(path)) if rest.contains(path) => Common::Some(Self::Exact(path.clone())),
+            (Self::Exact(path), rest) | (rest, Self::Exact(path)) if rest.contains(path) => {
+                Common::Some(Self::Exact(path.clone()))
+            }
             (Self::Exact(_), _) | (_, Self::Exact(_)) => Common::None,
-            (Self::Prefix(start), rest) | (rest, Self::Prefix(start)) if rest.start().starts_with(start) => some(rest),
+            (Self::Prefix(start), rest) | (rest, Self::Prefix(start))
+                if rest.start().starts_with(start) =>
+            {
+                some(rest)
+            }
             _ if matches!(short, Self::Prefix(_)) => some(long),
             _ if self.has_path(other, true) == Some(false) => Common::None,
-            (Self::Prefix(start), Self::Regex { regex, .. }) | (Self::Regex { regex, .. }, Self::Prefix(start)) if is_plain(start) => {
-                Common::Some(Self::Regex { start: start.clone(), regex: regex.clone() })
+            (Self::Prefix(start), Self::Regex { regex, .. })
+            | (Self::Regex { regex, .. }, Self::Prefix(start))
+                if is_plain(start) =>
+            {
+                Common::Some(Self::Regex {
+                    start: start.clone(),
+                    regex: regex.clone(),
+                })
             }
             _ if other.is_within(self) => some(other),
             _ if self.is_within(other) => some(self),
@@ -43,7 +59,10 @@ impl Paths {
             (Self::Exact(path), _) => other.contains(path),
             (Self::Prefix(start), _) if !start.starts_with(other.start()) => false,
             (_, Self::Prefix(start)) if self.start().starts_with(start) => true,
-            _ => self == other || self.may_overlap(other) && self.has_path(other, false) == Some(false),
+            _ => {
+                self == other
+                    || self.may_overlap(other) && self.has_path(other, false) == Some(false)
+            }
         }
     }
 
@@ -56,10 +75,18 @@ impl Paths {
     fn has_path(&self, other: &Self, is_in_other: bool) -> Option<bool> {
         let automaton = |paths: &Self| {
             // The cache must never be cleared, because that would renumber the states.
-            let config = DFA::config().cache_capacity(8 << 20).skip_cache_capacity_check(true).minimum_cache_clear_count(Some(0));
-            let dfa = DFA::builder().configure(config).build(&format!("^(?:{})$", paths.regex())).ok()?;
+            let config = DFA::config()
+                .cache_capacity(8 << 20)
+                .skip_cache_capacity_check(true)
+                .minimum_cache_clear_count(Some(0));
+            let dfa = DFA::builder()
+                .configure(config)
+                .build(&format!("^(?:{})$", paths.regex()))
+                .ok()?;
             let mut cache = dfa.create_cache();
-            let first = dfa.start_state_forward(&mut cache, &Input::new("").anchored(Anchored::Yes)).ok()?;
+            let first = dfa
+                .start_state_forward(&mut cache, &Input::new("").anchored(Anchored::Yes))
+                .ok()?;
             Some((dfa, cache, first))
         };
         let (own, mut own_cache, own_first) = automaton(self)?;
@@ -70,21 +97,39 @@ impl Paths {
         let mut open = vec![(own_first, its_first, 0, true)];
         let mut seen = HashSet::new();
         while let Some((own_state, its_state, length, fits)) = open.pop() {
-            if length >= starts[0].len() && own.next_eoi_state(&mut own_cache, own_state).ok()?.is_match() {
-                let is_in = fits && length >= starts[1].len() && its.next_eoi_state(&mut its_cache, its_state).ok()?.is_match();
+            if length >= starts[0].len()
+                && own
+                    .next_eoi_state(&mut own_cache, own_state)
+                    .ok()?
+                    .is_match()
+            {
+                let is_in = fits
+                    && length >= starts[1].len()
+                    && its
+                        .next_eoi_state(&mut its_cache, its_state)
+                        .ok()?
+                        .is_match();
                 if is_in == is_in_other {
                     return Some(true);
                 }
             }
-            let goes_on = |start: &[u8], byte: u8| start.get(length).is_none_or(|wanted| *wanted == byte);
+            let goes_on =
+                |start: &[u8], byte: u8| start.get(length).is_none_or(|wanted| *wanted == byte);
             // All other bytes are percent-encoded in paths.
-            for byte in (b'!'..=b'~').filter(|byte| !matches!(byte, b'?' | b'#') && goes_on(starts[0], *byte)) {
+            for byte in (b'!'..=b'~')
+                .filter(|byte| !matches!(byte, b'?' | b'#') && goes_on(starts[0], *byte))
+            {
                 let own_next = own.next_state(&mut own_cache, own_state, byte).ok()?;
                 let its_next = its.next_state(&mut its_cache, its_state, byte).ok()?;
                 if own_next.is_quit() || its_next.is_quit() || seen.len() > STATES_MAX {
                     return None;
                 }
-                let next = (own_next, its_next, longest.min(length + 1), fits && goes_on(starts[1], byte));
+                let next = (
+                    own_next,
+                    its_next,
+                    longest.min(length + 1),
+                    fits && goes_on(starts[1], byte),
+                );
                 let is_lost = own_next.is_dead() || is_in_other && (its_next.is_dead() || !next.3);
                 open.extend((!is_lost && seen.insert(next)).then_some(next));
             }
@@ -100,7 +145,12 @@ mod tests {
 
     #[test]
     fn common_paths_are_one_of_both_sets_or_an_expression_below_a_prefix() {
-        let paths = |text: &str| text.strip_prefix('~').map_or_else(|| Paths::prefix(text), |pattern| of_nginx(pattern, false).paths);
+        let paths = |text: &str| {
+            text.strip_prefix('~').map_or_else(
+                || Paths::prefix(text),
+                |pattern| of_nginx(pattern, false).paths,
+            )
+        };
         for (a, b, expected) in [
             ("/a", "/ab", "/ab /ab(?<rest>.*)"),
             ("/a/", r"~\.js$", r"/a/ .*\.js"),

@@ -30,13 +30,24 @@ impl Paths {
 
     pub(super) fn start(&self) -> &str {
         match self {
-            Self::Exact(start) | Self::Directory(start) | Self::Prefix(start) | Self::Regex { start, .. } => start,
+            Self::Exact(start)
+            | Self::Directory(start)
+            | Self::Prefix(start)
+            | Self::Regex { start, .. } => start,
         }
     }
 
     /// Returns this set of request paths as a template, with `{rest}` for the part that varies.
     pub(super) fn template(&self) -> String {
-        format!("{}{}", self.start(), if matches!(self, Self::Exact(_)) { "" } else { "{rest}" })
+        format!(
+            "{}{}",
+            self.start(),
+            if matches!(self, Self::Exact(_)) {
+                ""
+            } else {
+                "{rest}"
+            }
+        )
     }
 
     /// Returns a regular expression for `path_regex` that matches these paths.
@@ -54,13 +65,18 @@ impl Paths {
             Self::Exact(own) => own == path,
             _ if !path.starts_with(self.start()) => false,
             Self::Prefix(_) => true,
-            _ => Regex::new(&format!("^(?:{})$", self.regex())).is_ok_and(|regex| regex.is_match(path)),
+            _ => Regex::new(&format!("^(?:{})$", self.regex()))
+                .is_ok_and(|regex| regex.is_match(path)),
         }
     }
 
     /// Whether the two sets may share a path. False only if they certainly do not.
     pub(super) fn may_overlap(&self, other: &Self) -> bool {
-        let (short, long) = if self.start().len() <= other.start().len() { (self, other) } else { (other, self) };
+        let (short, long) = if self.start().len() <= other.start().len() {
+            (self, other)
+        } else {
+            (other, self)
+        };
         match (short, long.start().strip_prefix(short.start())) {
             (_, None) => false,
             (_, Some("")) => true,
@@ -74,26 +90,40 @@ impl Paths {
     pub(super) fn replace_start(&self, new: &str) -> Keys {
         let old = self.start();
         let stripped =
-            if new.starts_with('/') || matches!(self, Self::Directory(_)) && new.is_empty() { old.strip_suffix(new) } else { None };
+            if new.starts_with('/') || matches!(self, Self::Directory(_)) && new.is_empty() {
+                old.strip_suffix(new)
+            } else {
+                None
+            };
         match (self, stripped) {
             _ if old == new => Keys::new(),
             (Self::Exact(_), _) => vec![("request.path", json!(with_slash(new)))],
             (_, Some(prefix)) if is_plain(prefix) => vec![("request.strip_prefix", json!(prefix))],
             (Self::Directory(_), _) => vec![("request.path", json!(format!("{new}/{{rest}}")))],
-            _ => vec![("request.path", json!(format!("{}{{rest}}", with_slash(new))))],
+            _ => vec![(
+                "request.path",
+                json!(format!("{}{{rest}}", with_slash(new))),
+            )],
         }
     }
 }
 
 pub(super) fn with_slash(path: &str) -> String {
-    if path.starts_with('/') { path.into() } else { format!("/{path}") }
+    if path.starts_with('/') {
+        path.into()
+    } else {
+        format!("/{path}")
+    }
 }
 
 /// Whether `path` can be written literally in a route's `match`.
 pub(super) fn is_plain(path: &str) -> bool {
-    path.chars().all(|it| it.is_ascii_alphanumeric() || "/-._~@:+,=%".contains(it))
+    path.chars()
+        .all(|it| it.is_ascii_alphanumeric() || "/-._~@:+,=%".contains(it))
         && !path.contains("//")
-        && !path.split('/').any(|segment| matches!(segment, "." | "..") || segment.starts_with(':'))
+        && !path
+            .split('/')
+            .any(|segment| matches!(segment, "." | "..") || segment.starts_with(':'))
 }
 
 /// A decoded path in the form in which routes see it.
@@ -107,5 +137,13 @@ pub(crate) fn encode(path: &str) -> String {
 
 /// Escapes `text` for a regular expression, with fewer backslashes than `regex::escape` writes.
 pub(crate) fn escape(text: &str) -> String {
-    text.chars().flat_map(|it| r"\.+*?()|[]{}^$".contains(it).then_some('\\').into_iter().chain([it])).collect()
+    text.chars()
+        .flat_map(|it| {
+            r"\.+*?()|[]{}^$"
+                .contains(it)
+                .then_some('\\')
+                .into_iter()
+                .chain([it])
+        })
+        .collect()
 }

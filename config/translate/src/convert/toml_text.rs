@@ -10,7 +10,15 @@ const LINE_MAX: usize = 150;
 const REASONS_MAX: usize = 8;
 
 /// The route keys that say which requests a route matches. A route that cannot be converted safely, and so answers 503, keeps them.
-pub(super) const MATCHING: [&str; 7] = ["id", "match", "listen", "headers", "query", "path_regex", "priority"];
+pub(super) const MATCHING: [&str; 7] = [
+    "id",
+    "match",
+    "listen",
+    "headers",
+    "query",
+    "path_regex",
+    "priority",
+];
 
 pub(crate) type Keys = Vec<(&'static str, Value)>;
 
@@ -26,7 +34,10 @@ pub(super) struct Table {
 
 impl Table {
     pub(super) fn get(&self, key: &str) -> Option<&Value> {
-        self.keys.iter().find(|(own, _)| *own == key).map(|(_, value)| value)
+        self.keys
+            .iter()
+            .find(|(own, _)| *own == key)
+            .map(|(_, value)| value)
     }
 
     pub(super) fn has(&self, key: &str) -> bool {
@@ -42,7 +53,10 @@ impl Table {
         if self.closed.len() > REASONS_MAX {
             write_comment(
                 text,
-                &closed_line(&format!("for {} more reasons, which the command has listed", self.closed.len() - REASONS_MAX)),
+                &closed_line(&format!(
+                    "for {} more reasons, which the command has listed",
+                    self.closed.len() - REASONS_MAX
+                )),
             );
         }
         text.push_str(&self.header);
@@ -50,7 +64,11 @@ impl Table {
         if self.closed.is_empty() {
             return write_keys(text, &self.keys, "");
         }
-        let (matching, intended): (Keys, Keys) = self.keys.iter().cloned().partition(|(key, _)| MATCHING.contains(key));
+        let (matching, intended): (Keys, Keys) = self
+            .keys
+            .iter()
+            .cloned()
+            .partition(|(key, _)| MATCHING.contains(key));
         write_keys(text, &[matching, instead.clone()].concat(), "");
         write_keys(text, &intended, "# ");
     }
@@ -58,13 +76,21 @@ impl Table {
 
 pub(crate) fn write_comment(text: &mut String, comment: &str) {
     text.push_str("# ");
-    text.extend(comment.chars().map(|it| if it.is_control() { ' ' } else { it }));
+    text.extend(
+        comment
+            .chars()
+            .map(|it| if it.is_control() { ' ' } else { it }),
+    );
     text.push('\n');
 }
 
 /// Converts a string in which `${NAME}` stands for an environment variable into a configuration value.
 pub(super) fn text(text: &str) -> Value {
-    match text.strip_prefix("${").and_then(|rest| rest.strip_suffix('}')).filter(|name| !name.contains('}')) {
+    match text
+        .strip_prefix("${")
+        .and_then(|rest| rest.strip_suffix('}'))
+        .filter(|name| !name.contains('}'))
+    {
         Some(name) => json!({ "env": name }),
         None if text.contains("${") => json!({ "expand": text }),
         None => text.into(),
@@ -73,7 +99,11 @@ pub(super) fn text(text: &str) -> Value {
 
 /// Returns the only entry of `values` by itself, and any other number of entries as an array.
 pub(crate) fn one_or_many(mut values: Vec<Value>) -> Value {
-    if values.len() == 1 { values.remove(0) } else { values.into() }
+    if values.len() == 1 {
+        values.remove(0)
+    } else {
+        values.into()
+    }
 }
 
 fn write_keys(text: &mut String, keys: &Keys, margin: &str) {
@@ -83,16 +113,28 @@ fn write_keys(text: &mut String, keys: &Keys, margin: &str) {
         let is_long = key.len() + whole.len() > LINE_MAX;
         match value {
             Value::Object(members) if is_long && members.len() > 1 => {
-                lines.extend(members.iter().map(|(name, value)| (format!("{key}.{}", written_key(name)), written(value))));
+                lines.extend(
+                    members.iter().map(|(name, value)| {
+                        (format!("{key}.{}", written_key(name)), written(value))
+                    }),
+                );
             }
             Value::Array(items) if is_long => {
-                let items: String = items.iter().map(|item| format!("{margin}  {},\n", written(item))).collect();
+                let items: String = items
+                    .iter()
+                    .map(|item| format!("{margin}  {},\n", written(item)))
+                    .collect();
                 lines.push((key.to_string(), format!("[\n{items}{margin}]")));
             }
             _ => lines.push((key.to_string(), whole)),
         }
     }
-    let width = lines.iter().map(|(key, _)| key.len()).filter(|length| *length <= 20).max().unwrap_or(0);
+    let width = lines
+        .iter()
+        .map(|(key, _)| key.len())
+        .filter(|length| *length <= 20)
+        .max()
+        .unwrap_or(0);
     for (key, value) in lines {
         text.push_str(&format!("{margin}{key:width$} = {value}\n"));
     }
@@ -100,11 +142,22 @@ fn write_keys(text: &mut String, keys: &Keys, margin: &str) {
 
 pub(crate) fn written(value: &Value) -> String {
     match value {
-        Value::String(it) if it.contains(['\\', '"']) && !it.contains(|it: char| it == '\'' || it.is_control()) => format!("'{it}'"),
-        Value::Array(items) => format!("[{}]", items.iter().map(written).collect::<Vec<_>>().join(", ")),
+        Value::String(it)
+            if it.contains(['\\', '"'])
+                && !it.contains(|it: char| it == '\'' || it.is_control()) =>
+        {
+            format!("'{it}'")
+        }
+        Value::Array(items) => format!(
+            "[{}]",
+            items.iter().map(written).collect::<Vec<_>>().join(", ")
+        ),
         Value::Object(members) if members.is_empty() => "{}".into(),
         Value::Object(members) => {
-            let members: Vec<_> = members.iter().map(|(name, value)| format!("{} = {}", written_key(name), written(value))).collect();
+            let members: Vec<_> = members
+                .iter()
+                .map(|(name, value)| format!("{} = {}", written_key(name), written(value)))
+                .collect();
             format!("{{ {} }}", members.join(", "))
         }
         // TOML has the escapes of JSON, and needs one more.
@@ -119,18 +172,42 @@ pub(crate) fn quoted(text: &str) -> String {
 
 /// Returns strings as a TOML array.
 pub(crate) fn quoted_list<T: AsRef<str>>(texts: impl IntoIterator<Item = T>) -> String {
-    written(&texts.into_iter().map(|text| Value::from(text.as_ref())).collect())
+    written(
+        &texts
+            .into_iter()
+            .map(|text| Value::from(text.as_ref()))
+            .collect(),
+    )
 }
 
 pub(crate) fn written_key(name: &str) -> String {
-    let is_bare = !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '_'));
-    if is_bare { name.into() } else { written(&name.into()) }
+    let is_bare = !name.is_empty()
+        && name
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || matches!(it, '-' | '_'));
+    if is_bare {
+        name.into()
+    } else {
+        written(&name.into())
+    }
 }
 
 pub(crate) fn duration(milliseconds: u64) -> Value {
-    let units = [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
-    let fits = |(_, unit): &(&str, u64)| milliseconds.is_multiple_of(*unit) && milliseconds != *unit || *unit == 1;
-    let (name, unit) = if milliseconds == 1_000 { ("s", 1_000) } else { units.into_iter().find(fits).unwrap_or(("ms", 1)) };
+    let units = [
+        ("d", 86_400_000),
+        ("h", 3_600_000),
+        ("m", 60_000),
+        ("s", 1_000),
+        ("ms", 1),
+    ];
+    let fits = |(_, unit): &(&str, u64)| {
+        milliseconds.is_multiple_of(*unit) && milliseconds != *unit || *unit == 1
+    };
+    let (name, unit) = if milliseconds == 1_000 {
+        ("s", 1_000)
+    } else {
+        units.into_iter().find(fits).unwrap_or(("ms", 1))
+    };
     format!("{}{name}", milliseconds / unit).into()
 }
 

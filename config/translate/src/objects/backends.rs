@@ -39,14 +39,31 @@ pub(super) struct ServiceVariant {
 }
 
 impl Backend {
-    pub(super) fn find(service: ObjectKey, port: Option<Port>, cx: &Context<'_>) -> Result<Self, Problem> {
+    pub(super) fn find(
+        service: ObjectKey,
+        port: Option<Port>,
+        cx: &Context<'_>,
+    ) -> Result<Self, Problem> {
         let missing = |message| Problem::new(Reason::BackendNotFound, message);
-        let Service { spec, annotations, .. } = cx.get(&service).ok_or_else(|| missing(format!("there is no {service}")))?;
-        let external_name = (spec.r#type == "ExternalName").then(|| spec.external_name.trim_end_matches('.').to_string());
+        let Service {
+            spec, annotations, ..
+        } = cx
+            .get(&service)
+            .ok_or_else(|| missing(format!("there is no {service}")))?;
+        let external_name = (spec.r#type == "ExternalName")
+            .then(|| spec.external_name.trim_end_matches('.').to_string());
         if let Some(name) = &external_name {
-            let allowed = cx.inputs.settings.allowances.check_shared(&service.document(), SharedKind::Host, name);
-            allowed
-                .map_err(|refusal| Problem::new(Reason::RefNotPermitted, format!("{service} is of type ExternalName, and {refusal}")))?;
+            let allowed = cx.inputs.settings.allowances.check_shared(
+                &service.document(),
+                SharedKind::Host,
+                name,
+            );
+            allowed.map_err(|refusal| {
+                Problem::new(
+                    Reason::RefNotPermitted,
+                    format!("{service} is of type ExternalName, and {refusal}"),
+                )
+            })?;
         }
         let port = port.ok_or_else(|| missing(format!("no port of {service} is named")))?;
         let is_wanted = |own: &&ServicePort| {
@@ -60,24 +77,37 @@ impl Backend {
         let is_assumed = spec.r#type == super::report::ASSUMED;
         let own = match (spec.ports.iter().find(is_wanted), &port) {
             (Some(own), _) => own.clone(),
-            (None, Port::Number(port)) if external_name.is_some() || is_assumed => ServicePort { port: *port, ..ServicePort::default() },
-            (None, Port::Name(_)) if is_assumed => ServicePort { port: 80, ..ServicePort::default() },
+            (None, Port::Number(port)) if external_name.is_some() || is_assumed => ServicePort {
+                port: *port,
+                ..ServicePort::default()
+            },
+            (None, Port::Name(_)) if is_assumed => ServicePort {
+                port: 80,
+                ..ServicePort::default()
+            },
             (None, _) => return Err(missing(format!("{service} has no port {port} for TCP"))),
         };
-        let settings = annotations.get(SETTINGS_ANNOTATION).map(|name| Settings::read(&service, name, cx));
+        let settings = annotations
+            .get(SETTINGS_ANNOTATION)
+            .map(|name| Settings::read(&service, name, cx));
         Ok(Self {
             port: own.port,
             port_name: own.name,
             speaks_h2: matches!(&*own.app_protocol, "kubernetes.io/h2c" | "h2c" | "grpc"),
             external_name,
-            settings: settings.transpose().map_err(|why| Problem::new(Reason::InvalidSettings, why.to_string()))?.unwrap_or_default(),
+            settings: settings
+                .transpose()
+                .map_err(|why| Problem::new(Reason::InvalidSettings, why.to_string()))?
+                .unwrap_or_default(),
             service,
         })
     }
 
     /// Returns the backend for the first port of a Kubernetes Service.
     pub(super) fn first_of(service: ObjectKey, cx: &Context<'_>) -> Result<Self, Problem> {
-        let first = cx.get::<Service>(&service).and_then(|found| Some(found.spec.ports.first()?.port));
+        let first = cx
+            .get::<Service>(&service)
+            .and_then(|found| Some(found.spec.ports.first()?.port));
         Self::find(service, Some(Port::Number(first.unwrap_or(80))), cx)
     }
 
@@ -98,7 +128,10 @@ impl Backend {
             Some(name) => Table::default().with("endpoints", [format!("{scheme}://{name}:{port}")]),
             None => {
                 let name = format!("{}.{}", service.name, service.namespace);
-                Table::default().with("discovery", json!({ "kind": "kubernetes", "name": name, "port": port, "scheme": scheme }))
+                Table::default().with(
+                    "discovery",
+                    json!({ "kind": "kubernetes", "name": name, "port": port, "scheme": scheme }),
+                )
             }
         };
         if variant.is_tls {
@@ -112,12 +145,29 @@ impl Backend {
         self.settings.define_in(part);
         let suffix = match (scheme, variant.label.as_str()) {
             ("http", "") => port.to_string(),
-            (_, "") => format!("{port}-{scheme}{}", if variant.is_tls && variant.is_h2 { "-h2" } else { "" }),
+            (_, "") => format!(
+                "{port}-{scheme}{}",
+                if variant.is_tls && variant.is_h2 {
+                    "-h2"
+                } else {
+                    ""
+                }
+            ),
             ("http", "ingress") => format!("{port}-ingress"),
-            (_, label) => format!("{port}-{:016x}", stable_hash(&format!("{scheme} {} {label}", variant.is_h2))),
+            (_, label) => format!(
+                "{port}-{:016x}",
+                stable_hash(&format!("{scheme} {} {label}", variant.is_h2))
+            ),
         };
         let name = service.part_name(&suffix);
-        part.services.insert(name.clone(), ServiceDraft { of: service.clone(), table, check: variant.check.clone() });
+        part.services.insert(
+            name.clone(),
+            ServiceDraft {
+                of: service.clone(),
+                table,
+                check: variant.check.clone(),
+            },
+        );
         name
     }
 }

@@ -12,7 +12,9 @@ use super::{
     problem::{Problem, Reason},
     specs::{Reference, Unreadable, gateway::GrantSpec},
 };
-use config::{CertificateFiles, ObjectSettings, documents::ObjectFiles, shared_definitions::SharedDefinitions};
+use config::{
+    CertificateFiles, ObjectSettings, documents::ObjectFiles, shared_definitions::SharedDefinitions,
+};
 use serde::de::DeserializeOwned;
 use std::{cell::RefCell, collections::HashMap, path::PathBuf, sync::Arc};
 
@@ -65,7 +67,10 @@ impl Inputs<'_> {
             Dependency::Object(key) => self.store.stamp(key),
             Dependency::All(kind, namespace) => self.store.collection_stamp(*kind, namespace),
             Dependency::Unknown(kind, namespace) => self.store.is_unknown(*kind, namespace).into(),
-            Dependency::HasPods(port) => pods_of(self.store, self.host, &port.0, port.1).iter().any(|pod| !pod.drain).into(),
+            Dependency::HasPods(port) => pods_of(self.store, self.host, &port.0, port.1)
+                .iter()
+                .any(|pod| !pod.drain)
+                .into(),
             Dependency::GatewayServices => self.store.gateway_services_stamp(),
             Dependency::Parent(key) => self.parents.get(key).map_or(0, |parent| parent.stamp),
             Dependency::Host(host) => self.hosts.facts.get(&**host).map_or(0, super::fingerprint),
@@ -75,7 +80,9 @@ impl Inputs<'_> {
     }
 
     pub(super) fn are_unchanged(&self, dependencies: &Dependencies) -> bool {
-        dependencies.iter().all(|(dependency, stamp)| self.stamp(dependency) == *stamp)
+        dependencies
+            .iter()
+            .all(|(dependency, stamp)| self.stamp(dependency) == *stamp)
     }
 }
 
@@ -90,15 +97,26 @@ pub(super) struct Context<'a> {
 
 impl<'a> Context<'a> {
     pub(super) fn new(inputs: Inputs<'a>, earlier: Vec<BuiltPart>) -> Self {
-        Self { inputs, seen: RefCell::default(), earlier: RefCell::new(earlier), notes: RefCell::default() }
+        Self {
+            inputs,
+            seen: RefCell::default(),
+            earlier: RefCell::new(earlier),
+            notes: RefCell::default(),
+        }
     }
 
     pub(super) fn finish(self) -> (Dependencies, Vec<Problem>) {
         let mut seen = self.seen.into_inner();
         seen.sort();
         seen.dedup();
-        let stamps: Vec<u64> = seen.iter().map(|dependency| self.inputs.stamp(dependency)).collect();
-        (seen.into_iter().zip(stamps).collect(), self.notes.into_inner())
+        let stamps: Vec<u64> = seen
+            .iter()
+            .map(|dependency| self.inputs.stamp(dependency))
+            .collect();
+        (
+            seen.into_iter().zip(stamps).collect(),
+            self.notes.into_inner(),
+        )
     }
 
     pub(super) fn depend_on(&self, dependency: Dependency) {
@@ -120,7 +138,9 @@ impl<'a> Context<'a> {
     fn body(&self, key: &ObjectKey) -> Option<&'a Body> {
         let found = self.inputs.store.get(key);
         // The store's key saves the memory of another.
-        self.depend_on(Dependency::Object(found.map_or(key, |object| object.key()).clone()));
+        self.depend_on(Dependency::Object(
+            found.map_or(key, |object| object.key()).clone(),
+        ));
         found.map(|object| &*object.body)
     }
 
@@ -130,7 +150,8 @@ impl<'a> Context<'a> {
 
     /// Returns a Kubernetes object that could be parsed. An unreadable one counts as missing, and an Event says so.
     pub(super) fn readable<T>(&self, read: Result<T, Unreadable>) -> Option<T> {
-        read.map_err(|why| self.note(Reason::Unreadable, why.to_string())).ok()
+        read.map_err(|why| self.note(Reason::Unreadable, why.to_string()))
+            .ok()
     }
 
     fn holds(&self, dependency: Dependency) -> bool {
@@ -157,7 +178,9 @@ impl<'a> Context<'a> {
 
     pub(super) fn parent(&self, key: &ObjectKey) -> Option<&'a Parent> {
         let found = self.inputs.parents.get_key_value(key);
-        self.depend_on(Dependency::Parent(found.map_or(key, |(key, _)| key).clone()));
+        self.depend_on(Dependency::Parent(
+            found.map_or(key, |(key, _)| key).clone(),
+        ));
         found.map(|(_, parent)| parent)
     }
 
@@ -167,7 +190,10 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn host_has_path(&self, host: &str, path: &str) -> bool {
-        self.holds(Dependency::HostPath(Box::new((host.to_string(), path.to_string()))))
+        self.holds(Dependency::HostPath(Box::new((
+            host.to_string(),
+            path.to_string(),
+        ))))
     }
 
     pub(super) fn shared(&self) -> Result<&'a SharedDefinitions, SharedUnavailable> {
@@ -183,48 +209,103 @@ impl<'a> Context<'a> {
         }
         if self.body(key).is_none() {
             let is_forbidden = self.is_unknown(key.kind, &key.namespace);
-            return Err(if is_forbidden { DataError::Forbidden(key.clone()) } else { DataError::NotFound(key.clone()) });
+            return Err(if is_forbidden {
+                DataError::Forbidden(key.clone())
+            } else {
+                DataError::NotFound(key.clone())
+            });
         }
-        self.inputs.store.data(key).ok_or_else(|| DataError::NotLoaded(key.clone()))
+        self.inputs
+            .store
+            .data(key)
+            .ok_or_else(|| DataError::NotLoaded(key.clone()))
     }
 
     /// Adds one key of a Secret or ConfigMap to `files`, and returns its path.
-    pub(super) fn file(&self, owner: &ObjectKey, key: &str, files: &mut ObjectFiles) -> Result<PathBuf, DataError> {
+    pub(super) fn file(
+        &self,
+        owner: &ObjectKey,
+        key: &str,
+        files: &mut ObjectFiles,
+    ) -> Result<PathBuf, DataError> {
         let (path, content) =
-            self.data(owner)?.file(owner, key).ok_or_else(|| DataError::MissingKey { owner: owner.clone(), key: key.into() })?;
+            self.data(owner)?
+                .file(owner, key)
+                .ok_or_else(|| DataError::MissingKey {
+                    owner: owner.clone(),
+                    key: key.into(),
+                })?;
         files.insert(path.clone(), content);
         Ok(path)
     }
 
-    pub(super) fn certificate(&self, secret: &ObjectKey, files: &mut ObjectFiles) -> Result<CertificateFiles, DataError> {
+    pub(super) fn certificate(
+        &self,
+        secret: &ObjectKey,
+        files: &mut ObjectFiles,
+    ) -> Result<CertificateFiles, DataError> {
         let data = self.data(secret)?;
         if let Some(why) = &data.pair_problem {
-            return Err(DataError::InvalidCertificate { secret: secret.clone(), why: why.clone() });
+            return Err(DataError::InvalidCertificate {
+                secret: secret.clone(),
+                why: why.clone(),
+            });
         }
         if let Some(why) = &data.renewal_problem {
-            self.note(Reason::BrokenRenewal, format!("the earlier certificate of {secret} stays in use: {why}"));
+            self.note(
+                Reason::BrokenRenewal,
+                format!("the earlier certificate of {secret} stays in use: {why}"),
+            );
         }
-        Ok(CertificateFiles { cert: self.file(secret, "tls.crt", files)?, key: self.file(secret, "tls.key", files)? })
+        Ok(CertificateFiles {
+            cert: self.file(secret, "tls.crt", files)?,
+            key: self.file(secret, "tls.key", files)?,
+        })
     }
 
     /// The host names of a Secret's certificate. `None` if they are not known.
     pub(super) fn certificate_names(&self, secret: &ObjectKey) -> Option<Vec<String>> {
-        let data = self.data(secret).ok().filter(|data| !data.is_assumed && data.pair_problem.is_none())?;
-        Some(self.inputs.host.certificate_names(data.files.get("tls.crt")?, data.files.get("tls.key")?))
+        let data = self
+            .data(secret)
+            .ok()
+            .filter(|data| !data.is_assumed && data.pair_problem.is_none())?;
+        Some(
+            self.inputs
+                .host
+                .certificate_names(data.files.get("tls.crt")?, data.files.get("tls.key")?),
+        )
     }
 
     /// Joins the CA certificates of these Secrets or ConfigMaps in one file, and returns its path.
-    pub(super) fn authorities(&self, owners: &[ObjectKey], files: &mut ObjectFiles) -> Result<PathBuf, DataError> {
+    pub(super) fn authorities(
+        &self,
+        owners: &[ObjectKey],
+        files: &mut ObjectFiles,
+    ) -> Result<PathBuf, DataError> {
         let mut each = ObjectFiles::new();
         for owner in owners {
             if let Some(why) = &self.data(owner)?.authorities_problem {
-                return Err(DataError::InvalidAuthorities { owner: owner.clone(), why: why.clone() });
+                return Err(DataError::InvalidAuthorities {
+                    owner: owner.clone(),
+                    why: why.clone(),
+                });
             }
             self.file(owner, "ca.crt", &mut each)?;
         }
         let first = each.keys().next().ok_or(DataError::NoAuthorities)?;
-        let path = if each.len() == 1 { first.clone() } else { first.with_file_name(format!("{:016x}.crt", super::fingerprint(&each))) };
-        files.insert(path.clone(), each.values().map(|content| &**content).collect::<Vec<_>>().join(&b'\n').into());
+        let path = if each.len() == 1 {
+            first.clone()
+        } else {
+            first.with_file_name(format!("{:016x}.crt", super::fingerprint(&each)))
+        };
+        files.insert(
+            path.clone(),
+            each.values()
+                .map(|content| &**content)
+                .collect::<Vec<_>>()
+                .join(&b'\n')
+                .into(),
+        );
         Ok(path)
     }
 
@@ -239,25 +320,55 @@ impl<'a> Context<'a> {
     ) -> Result<ObjectKey, Problem> {
         let Reference { group, name, .. } = written;
         let kind = written.kind.as_deref().unwrap_or(kinds[0].name());
-        let Some(kind) = kinds.iter().find(|known| group.is_empty() && known.name() == kind) else {
-            let known = kinds.iter().map(|kind| kind.name()).collect::<Vec<_>>().join(" or a ");
-            return Err(Problem::new(wrong_kind, format!("`{name}` is of kind `{kind}` in the group `{group}`, and has to be a {known}")));
+        let Some(kind) = kinds
+            .iter()
+            .find(|known| group.is_empty() && known.name() == kind)
+        else {
+            let known = kinds
+                .iter()
+                .map(|kind| kind.name())
+                .collect::<Vec<_>>()
+                .join(" or a ");
+            return Err(Problem::new(
+                wrong_kind,
+                format!(
+                    "`{name}` is of kind `{kind}` in the group `{group}`, and has to be a {known}"
+                ),
+            ));
         };
-        let to = ObjectKey::new(*kind, written.namespace.as_deref().unwrap_or(&from.namespace), name);
+        let to = ObjectKey::new(
+            *kind,
+            written.namespace.as_deref().unwrap_or(&from.namespace),
+            name,
+        );
         let is_from = |it: &Reference| {
-            it.group == GATEWAY_GROUP && it.kind.as_deref() == Some(from.kind.name()) && it.namespace.as_deref() == Some(&*from.namespace)
+            it.group == GATEWAY_GROUP
+                && it.kind.as_deref() == Some(from.kind.name())
+                && it.namespace.as_deref() == Some(&*from.namespace)
         };
-        let is_to =
-            |it: &Reference| it.group.is_empty() && it.kind.as_deref() == Some(kind.name()) && (it.name.is_empty() || it.name == *name);
+        let is_to = |it: &Reference| {
+            it.group.is_empty()
+                && it.kind.as_deref() == Some(kind.name())
+                && (it.name.is_empty() || it.name == *name)
+        };
         let grants = |grant: &&Arc<Body>| {
-            self.readable(grant.spec::<GrantSpec>()).is_some_and(|spec| spec.from.iter().any(is_from) && spec.to.iter().any(is_to))
+            self.readable(grant.spec::<GrantSpec>())
+                .is_some_and(|spec| spec.from.iter().any(is_from) && spec.to.iter().any(is_to))
         };
         if to.namespace == from.namespace
-            || !to.namespace.is_empty() && self.all(ObjectKind::ReferenceGrant, &to.namespace).iter().any(grants)
+            || !to.namespace.is_empty()
+                && self
+                    .all(ObjectKind::ReferenceGrant, &to.namespace)
+                    .iter()
+                    .any(grants)
         {
             return Ok(to);
         }
-        let message = format!("{to} needs a ReferenceGrant in its namespace, from {} in `{}`", from.kind.name(), from.namespace);
+        let message = format!(
+            "{to} needs a ReferenceGrant in its namespace, from {} in `{}`",
+            from.kind.name(),
+            from.namespace
+        );
         Err(Problem::new(Reason::RefNotPermitted, message))
     }
 }

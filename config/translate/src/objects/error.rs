@@ -16,7 +16,10 @@ use std::{num::ParseIntError, str::Utf8Error, sync::Arc};
 /// Why the data of a Secret or ConfigMap cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DataError {
-    #[error("{0} cannot be read: its namespace is not among `secret_namespaces` of shoal's configuration")]
+    #[error(
+        "{0} cannot be read: its namespace is not among `secret_namespaces` of shoal's \
+         configuration"
+    )]
     NamespaceNotListed(ObjectKey),
     #[error("{0} cannot be read: shoal has no Role in its namespace")]
     Forbidden(ObjectKey),
@@ -51,11 +54,18 @@ pub(super) enum SettingsError {
     #[error("`{}` of {map} is not UTF-8 text", FILE)]
     NotUtf8 { map: ObjectKey, source: Utf8Error },
     #[error("{map}, line {line}: {}", .source.message())]
-    Syntax { map: ObjectKey, line: usize, source: Box<toml::de::Error> },
+    Syntax {
+        map: ObjectKey,
+        line: usize,
+        source: Box<toml::de::Error>,
+    },
     #[error("`{}` of {map} has {count} keys, and needs from 1 to 1,000", FILE)]
     KeyCount { map: ObjectKey, count: usize },
     #[error("{}{source}", origin_prefix(.origin))]
-    Entry { origin: Option<Origin>, source: Box<EntryError> },
+    Entry {
+        origin: Option<Origin>,
+        source: Box<EntryError>,
+    },
     #[error("`{key}` is locked by the settings of the Gateway")]
     Locked { key: String },
     #[error("`transparent` would change `{key}`, which is locked by the settings of the Gateway")]
@@ -68,7 +78,11 @@ pub(super) enum SettingsError {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum EntryError {
     #[error("`{key}` is not a key for the settings of a {}; {}", .user.name(), key_help(.key, .known))]
-    UnknownKey { key: String, user: ObjectKind, known: &'static [&'static str] },
+    UnknownKey {
+        key: String,
+        user: ObjectKind,
+        known: &'static [&'static str],
+    },
     #[error("another ConfigMap of the rule has `{key}`, too")]
     DuplicateKey { key: String },
     #[error("`locked` is a list of keys, as in [\"auth\", \"allow\"]")]
@@ -81,7 +95,10 @@ pub(super) enum EntryError {
     ExpectedNames { key: String },
     #[error("`envoy` and `backend` are for the limits of the node")]
     NodeOnlyLimit,
-    #[error("the keys and tokens of the cluster need a provider of the node, which `providers` of [[config.allow]] shares")]
+    #[error(
+        "the keys and tokens of the cluster need a provider of the node, which `providers` of \
+         [[config.allow]] shares"
+    )]
     NodeOnlyProvider,
     #[error("{0}")]
     NotShared(NotAllowed),
@@ -95,7 +112,10 @@ pub(super) enum EntryError {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UrlError {
     #[error("`{url}` is not a URL")]
-    Syntax { url: String, source: http::uri::InvalidUri },
+    Syntax {
+        url: String,
+        source: http::uri::InvalidUri,
+    },
     #[error("`{url}` is not a URL")]
     NoHost { url: String },
     #[error("{0} (with the chart: `objects.allow`)")]
@@ -155,7 +175,9 @@ pub(super) enum RuleError {
     FilterOnBackend { filter: String },
     #[error("the filter {filter} is not supported on one of several backends")]
     FilterOnSplit { filter: String },
-    #[error("`{modifier}` cannot change the path of this match; ReplacePrefixMatch needs a PathPrefix")]
+    #[error(
+        "`{modifier}` cannot change the path of this match; ReplacePrefixMatch needs a PathPrefix"
+    )]
     PathModifier { modifier: String },
     #[error("`{written}` is not a duration")]
     InvalidDuration { written: String },
@@ -189,7 +211,9 @@ pub(super) enum MatchError {
     /// The nginx converter has refused the snippets.
     #[error("{why}")]
     Snippet { why: String },
-    #[error("the path `{path}` is not a valid regular expression, or has a lookahead or lookbehind")]
+    #[error(
+        "the path `{path}` is not a valid regular expression, or has a lookahead or lookbehind"
+    )]
     Regex { path: String },
 }
 
@@ -198,9 +222,18 @@ pub(super) enum MatchError {
 pub(super) enum AnnotationError {
     #[error("the annotation `{domain}/{name}` may restrict access, and shoal does not know it")]
     UnknownRestriction { domain: String, name: String },
-    #[error("`{annotation}` names the Secret `{written}` of another namespace; copy it to `{namespace}`")]
-    ForeignSecret { annotation: String, written: String, namespace: Arc<str> },
-    #[error("`auth-tls-secret` is not supported: a listener of shoal has one `client_ca` for all hosts. A Gateway can have its own")]
+    #[error(
+        "`{annotation}` names the Secret `{written}` of another namespace; copy it to `{namespace}`"
+    )]
+    ForeignSecret {
+        annotation: String,
+        written: String,
+        namespace: Arc<str>,
+    },
+    #[error(
+        "`auth-tls-secret` is not supported: a listener of shoal has one `client_ca` for all \
+         hosts. A Gateway can have its own"
+    )]
     ClientCertificates,
     #[error("`{annotation}` is empty; give it networks, or take it away")]
     EmptyNetworks { annotation: &'static str },
@@ -208,23 +241,34 @@ pub(super) enum AnnotationError {
     NoNetwork { annotation: &'static str },
     #[error("a `source-range` has something that is not a network")]
     InvalidNetwork,
-    #[error("shoal knows `auth-type: basic` with an `auth-secret` whose key `auth` is an htpasswd file, and no other form")]
+    #[error(
+        "shoal knows `auth-type: basic` with an `auth-secret` whose key `auth` is an htpasswd \
+         file, and no other form"
+    )]
     AuthType,
-    #[error("a route cannot ask for this and for the `auth` of [defaults]; `enable-global-auth: false` does without that")]
+    #[error(
+        "a route cannot ask for this and for the `auth` of [defaults]; `enable-global-auth: false` \
+         does without that"
+    )]
     GlobalAuthConflict,
     #[error("`auth-method` is not supported: shoal asks by GET")]
     AuthMethod,
     #[error("`{annotation}` has `${name}`, which shoal cannot fill in there")]
     UnknownVariable { annotation: String, name: String },
-    #[error("`auth-snippet` may change what the service decides: shoal cannot send it such a `{name}`")]
+    #[error(
+        "`auth-snippet` may change what the service decides: shoal cannot send it such a `{name}`"
+    )]
     AuthHeader { name: String },
     #[error("`rewrite-target`: `{target}` has a variable other than `$1` to `$9`")]
     RewriteVariable { target: String },
-    #[error("`rewrite-target` has a query; write that as `request.query.set` into `{}`", SETTINGS_ANNOTATION)]
+    #[error(
+        "`rewrite-target` has a query; write that as `request.query.set` into `{}`",
+        SETTINGS_ANNOTATION
+    )]
     RewriteQuery,
     #[error(
-        "`ssl-passthrough` is not supported: shoal ends TLS itself, and the pods may rely on seeing the caller's. If they do not, \
-         take it away and keep `backend-protocol: HTTPS`"
+        "`ssl-passthrough` is not supported: shoal ends TLS itself, and the pods may rely on \
+         seeing the caller's. If they do not, take it away and keep `backend-protocol: HTTPS`"
     )]
     SslPassthrough,
     #[error("`backend-protocol` is {protocol}, and shoal speaks HTTP, HTTPS, GRPC and GRPCS")]
@@ -232,16 +276,24 @@ pub(super) enum AnnotationError {
     #[error("`proxy-ssl-verify` needs `proxy-ssl-secret` and `proxy-ssl-name`")]
     IncompleteVerification,
     #[error(
-        "the certificates of the pods would not be verified; add `proxy-ssl-verify`, `proxy-ssl-secret` and `proxy-ssl-name`, \
-         or set `ingressController.unverifiedTls` of the chart (`unverified_tls` in [kubernetes.ingress])"
+        "the certificates of the pods would not be verified; add `proxy-ssl-verify`, \
+         `proxy-ssl-secret` and `proxy-ssl-name`, or set `ingressController.unverifiedTls` of the \
+         chart (`unverified_tls` in [kubernetes.ingress])"
     )]
     UnverifiedTls,
     #[error("both an annotation and a snippet have networks to {key}; keep one of them")]
     SnippetConflict { key: &'static str },
-    #[error("both the annotations and `{}` say `{key}`; keep one of them", SETTINGS_ANNOTATION)]
+    #[error(
+        "both the annotations and `{}` say `{key}`; keep one of them",
+        SETTINGS_ANNOTATION
+    )]
     SettingsConflict { key: &'static str },
     #[error("`{annotation}` is a number, and not `{written}`")]
-    InvalidNumber { annotation: &'static str, written: String, source: ParseIntError },
+    InvalidNumber {
+        annotation: &'static str,
+        written: String,
+        source: ParseIntError,
+    },
     #[error("`auth-url`: {0}")]
     AuthUrl(#[source] UrlError),
     /// The nginx converter has refused `auth-snippet`.
@@ -256,7 +308,10 @@ pub(super) enum AnnotationError {
 }
 
 fn origin_prefix(origin: &Option<Origin>) -> String {
-    origin.as_ref().map(|origin| format!("{origin}: ")).unwrap_or_default()
+    origin
+        .as_ref()
+        .map(|origin| format!("{origin}: "))
+        .unwrap_or_default()
 }
 
 fn key_help(key: &str, known: &[&str]) -> String {
@@ -268,7 +323,12 @@ fn key_help(key: &str, known: &[&str]) -> String {
 
 fn first_problem(problems: &[ConfigProblem]) -> String {
     match problems.first() {
-        Some(ConfigProblem { code, message, help: Some(help), .. }) => format!("{code} {message}; {help}"),
+        Some(ConfigProblem {
+            code,
+            message,
+            help: Some(help),
+            ..
+        }) => format!("{code} {message}; {help}"),
         Some(ConfigProblem { code, message, .. }) => format!("{code} {message}"),
         None => String::new(),
     }

@@ -66,12 +66,20 @@ struct HostName<'h> {
 
 impl HostName<'_> {
     fn id(&self, start: impl std::fmt::Display) -> String {
-        if self.position == 0 { start.to_string() } else { format!("{start}-alias{}", self.position) }
+        if self.position == 0 {
+            start.to_string()
+        } else {
+            format!("{start}-alias{}", self.position)
+        }
     }
 }
 
 /// Translates an Ingress into configuration fragments. Returns `None` if it is unreadable or of another class.
-pub(super) fn translate(body: &Body, settings: &IngressSettings, cx: &Context<'_>) -> Option<Outcome> {
+pub(super) fn translate(
+    body: &Body,
+    settings: &IngressSettings,
+    cx: &Context<'_>,
+) -> Option<Outcome> {
     let ingress: Ingress = cx.readable(body.read())?;
     if !hosts::is_of_class(&ingress, settings) {
         return None;
@@ -84,24 +92,58 @@ pub(super) fn translate(body: &Body, settings: &IngressSettings, cx: &Context<'_
     }
     let paths = IngressPath::all_of(&ingress);
     let behaviour = Behaviour::read(key, &annotations, settings, cx).map_err(Arc::new);
-    let outcome = Outcome { has_own_guards: annotations.may_restrict(), ..Outcome::default() };
-    let mut translation = IngressTranslation { key, ingress: &ingress, paths: &paths, settings, behaviour: &behaviour, outcome, cx };
+    let outcome = Outcome {
+        has_own_guards: annotations.may_restrict(),
+        ..Outcome::default()
+    };
+    let mut translation = IngressTranslation {
+        key,
+        ingress: &ingress,
+        paths: &paths,
+        settings,
+        behaviour: &behaviour,
+        outcome,
+        cx,
+    };
     let mut unused_aliases = annotations.aliases();
     for alias in annotations.written_aliases() {
         if !unused_aliases.contains(&alias) {
-            cx.note(Reason::NoEffect, format!("the alias `{alias}` has no effect: write names in full, or with `*.` in front"));
+            cx.note(
+                Reason::NoEffect,
+                format!(
+                    "the alias `{alias}` has no effect: write names in full, or with `*.` in front"
+                ),
+            );
         } else if alias.starts_with('*') {
-            cx.note(Reason::Differs, format!("the `*` of the alias `{alias}` stands for one label, and in nginx for several"));
+            cx.note(
+                Reason::Differs,
+                format!(
+                    "the `*` of the alias `{alias}` stands for one label, and in nginx for several"
+                ),
+            );
         }
     }
     for (number, host) in hosts::hosts_of(&ingress).iter().enumerate() {
-        let Some(facts) = cx.host_facts(host) else { continue };
+        let Some(facts) = cx.host_facts(host) else {
+            continue;
+        };
         if let Some((_, owner)) = facts.refused.iter().find(|(refused, _)| refused == key) {
-            cx.note(Reason::HostTaken, format!("the host `{host}` is not served: it belongs to {}", owner_text(owner)));
+            cx.note(
+                Reason::HostTaken,
+                format!(
+                    "the host `{host}` is not served: it belongs to {}",
+                    owner_text(owner)
+                ),
+            );
             continue;
         }
         for (position, name) in facts.names(host).enumerate() {
-            let name = HostName { host, facts, name, position };
+            let name = HostName {
+                host,
+                facts,
+                name,
+                position,
+            };
             translation.add_paths(name);
             translation.add_host(number, name);
             unused_aliases.retain(|alias| alias != name.name);
@@ -111,12 +153,19 @@ pub(super) fn translate(body: &Body, settings: &IngressSettings, cx: &Context<'_
         }
     }
     for alias in unused_aliases {
-        cx.note(Reason::NoEffect, format!("the alias `{alias}` has no effect: it is a name of another host or namespace"));
+        cx.note(
+            Reason::NoEffect,
+            format!("the alias `{alias}` has no effect: it is a name of another host or namespace"),
+        );
     }
     Some(translation.outcome)
 }
 
-fn find_backend(ingress: &ObjectKey, backend: &IngressBackend, cx: &Context<'_>) -> Result<Backend, BackendError> {
+fn find_backend(
+    ingress: &ObjectKey,
+    backend: &IngressBackend,
+    cx: &Context<'_>,
+) -> Result<Backend, BackendError> {
     let written = backend.service.as_ref().ok_or(BackendError::NotService)?;
     let service = ObjectKey::new(ObjectKind::Service, &ingress.namespace, &written.name);
     Backend::find(service, written.port.port(), cx).map_err(BackendError::Unresolved)
@@ -124,16 +173,34 @@ fn find_backend(ingress: &ObjectKey, backend: &IngressBackend, cx: &Context<'_>)
 
 impl IngressTranslation<'_, '_> {
     fn route(&self, id: &str, keys: &Table) -> RouteDraft {
-        let listeners: Value = self.settings.listeners.iter().map(|name| name.as_str()).collect();
-        let mut table = Table::default().with("id", self.key.part_name(id)).with("listen", listeners);
+        let listeners: Value = self
+            .settings
+            .listeners
+            .iter()
+            .map(|name| name.as_str())
+            .collect();
+        let mut table = Table::default()
+            .with("id", self.key.part_name(id))
+            .with("listen", listeners);
         table.overlay(keys);
-        RouteDraft { table, extras: RouteExtras { is_of_ingress: true, ..RouteExtras::default() } }
+        RouteDraft {
+            table,
+            extras: RouteExtras {
+                is_of_ingress: true,
+                ..RouteExtras::default()
+            },
+        }
     }
 
     /// Returns a route that only redirects, and so needs no authentication.
     fn redirect(&self, id: &str, keys: &Table, redirect: Value) -> RouteDraft {
         let mut route = self.route(id, keys);
-        route.table = route.table.with("auth", "none").with("redirect", redirect).with("semicolon", "keep").with("encoded_slash", "keep");
+        route.table = route
+            .table
+            .with("auth", "none")
+            .with("redirect", redirect)
+            .with("semicolon", "keep")
+            .with("encoded_slash", "keep");
         route
     }
 
@@ -146,30 +213,65 @@ impl IngressTranslation<'_, '_> {
                 Err(why) => closure = Some(why),
             }
         }
-        let is_left =
-            |path: &IngressPath| path.host == name.host && (facts.converted.is_none() || closure.is_some() || path.is_challenge());
-        for (position, path) in self.paths.iter().enumerate().filter(|(_, path)| is_left(path)) {
+        let is_left = |path: &IngressPath| {
+            path.host == name.host
+                && (facts.converted.is_none() || closure.is_some() || path.is_challenge())
+        };
+        for (position, path) in self
+            .paths
+            .iter()
+            .enumerate()
+            .filter(|(_, path)| is_left(path))
+        {
             let mut found = PathMatch::of(path, name.name, facts.is_regex, self.cx);
             let first = facts.first.as_ref().unwrap_or(self.key);
             let lists = match closure {
                 _ if path.is_challenge() => None,
                 Some(why) => Some(Err(why.clone())),
-                None => facts.snippets.rules_of_path(first, (self.key, self.ingress), (path, name.name)),
+                None => {
+                    facts
+                        .snippets
+                        .rules_of_path(first, (self.key, self.ingress), (path, name.name))
+                }
             };
             let lists = lists.transpose().unwrap_or_else(|why| {
                 found.problem = Some(why);
                 None
             });
             let Some(lists) = lists else {
-                self.add_placement(&Placement { id: name.id(position), name, path: Some(path), found, rule: None, is_whole: true });
+                self.add_placement(&Placement {
+                    id: name.id(position),
+                    name,
+                    path: Some(path),
+                    found,
+                    rule: None,
+                    is_whole: true,
+                });
                 continue;
             };
-            let rules: Vec<_> = lists.iter().flat_map(|list| list.rules.iter().map(|rule| (rule, list.is_tls))).collect();
+            let rules: Vec<_> = lists
+                .iter()
+                .flat_map(|list| list.rules.iter().map(|rule| (rule, list.is_tls)))
+                .collect();
             for (number, (rule, is_tls)) in rules.iter().enumerate() {
                 let is_last = number + 1 == rules.len();
-                let id = if is_last { name.id(position) } else { format!("{}-rule{number}", name.id(position)) };
-                let Some(found) = self.with_conditions(found.narrowed(rule, is_last), *is_tls) else { continue };
-                self.add_placement(&Placement { id, name, path: Some(path), found, rule: Some(rule), is_whole: rules.len() == 1 });
+                let id = if is_last {
+                    name.id(position)
+                } else {
+                    format!("{}-rule{number}", name.id(position))
+                };
+                let Some(found) = self.with_conditions(found.narrowed(rule, is_last), *is_tls)
+                else {
+                    continue;
+                };
+                self.add_placement(&Placement {
+                    id,
+                    name,
+                    path: Some(path),
+                    found,
+                    rule: Some(rule),
+                    is_whole: rules.len() == 1,
+                });
             }
         }
     }
@@ -177,32 +279,80 @@ impl IngressTranslation<'_, '_> {
     /// Adds routes for the rules converted from a host's nginx snippets that lead to a path of this Ingress. The first Ingress of the host
     /// also gets the rules that lead to no path.
     fn add_converted(&mut self, name: HostName<'_>, converted: &ConvertedHost, lists: &[RuleList]) {
-        let rules: Vec<_> = lists.iter().flat_map(|list| list.rules.iter().map(|rule| (rule, list.is_tls))).collect();
-        let host_number = hosts::hosts_of(self.ingress).iter().position(|host| host == name.host).unwrap_or_default();
-        let mut unreached: Vec<_> = converted.paths.iter().filter(|(key, _)| key == self.key).map(|(_, position)| *position).collect();
+        let rules: Vec<_> = lists
+            .iter()
+            .flat_map(|list| list.rules.iter().map(|rule| (rule, list.is_tls)))
+            .collect();
+        let host_number = hosts::hosts_of(self.ingress)
+            .iter()
+            .position(|host| host == name.host)
+            .unwrap_or_default();
+        let mut unreached: Vec<_> = converted
+            .paths
+            .iter()
+            .filter(|(key, _)| key == self.key)
+            .map(|(_, position)| *position)
+            .collect();
         for (number, (rule, is_tls)) in rules.iter().enumerate().rev() {
             let (path, id) = match rule.location.map(|location| &converted.paths[location]) {
                 Some((key, position)) if key == self.key => {
                     // The last rule of a path is for most of its requests.
                     let is_last = unreached.extract_if(.., |other| other == position).count() > 0;
-                    (self.paths.get(*position), if is_last { name.id(position) } else { format!("{}-rule{number}", name.id(position)) })
+                    (
+                        self.paths.get(*position),
+                        if is_last {
+                            name.id(position)
+                        } else {
+                            format!("{}-rule{number}", name.id(position))
+                        },
+                    )
                 }
-                None if name.facts.first.as_ref() == Some(self.key) => (None, name.id(format_args!("host{host_number}-rule{number}"))),
+                None if name.facts.first.as_ref() == Some(self.key) => (
+                    None,
+                    name.id(format_args!("host{host_number}-rule{number}")),
+                ),
                 _ => continue,
             };
-            let Some(found) = self.with_conditions(PathMatch::of_rule(name.name, rule, rules.len() - number), *is_tls) else { continue };
-            self.add_placement(&Placement { id, name, path, found, rule: Some(rule), is_whole: false });
+            let Some(found) = self.with_conditions(
+                PathMatch::of_rule(name.name, rule, rules.len() - number),
+                *is_tls,
+            ) else {
+                continue;
+            };
+            self.add_placement(&Placement {
+                id,
+                name,
+                path,
+                found,
+                rule: Some(rule),
+                is_whole: false,
+            });
         }
-        for path in unreached.into_iter().filter_map(|position| self.paths.get(position)).filter(|path| !path.is_fallback()) {
-            self.cx
-                .note(Reason::NeverMatches, format!("`{}{}` gets no requests: another path or a snippet takes them", path.host, path.path));
+        for path in unreached
+            .into_iter()
+            .filter_map(|position| self.paths.get(position))
+            .filter(|path| !path.is_fallback())
+        {
+            self.cx.note(
+                Reason::NeverMatches,
+                format!(
+                    "`{}{}` gets no requests: another path or a snippet takes them",
+                    path.host, path.path
+                ),
+            );
         }
     }
 
     /// If `is_tls` is set, restricts the match to the listeners with or without TLS, and returns `None` if there are no such listeners.
     fn with_conditions(&self, mut found: PathMatch, is_tls: Option<bool>) -> Option<PathMatch> {
-        let Some(is_tls) = is_tls else { return Some(found) };
-        let listeners = self.settings.listeners.iter().filter(|name| self.cx.inputs.hosts.tls_listeners.contains(name) == is_tls);
+        let Some(is_tls) = is_tls else {
+            return Some(found);
+        };
+        let listeners = self
+            .settings
+            .listeners
+            .iter()
+            .filter(|name| self.cx.inputs.hosts.tls_listeners.contains(name) == is_tls);
         let names: Vec<&str> = listeners.map(|name| name.as_str()).collect();
         found.keys.set("listen", names.clone());
         (!names.is_empty()).then_some(found)
@@ -214,7 +364,12 @@ impl IngressTranslation<'_, '_> {
         let id = name.id(format_args!("host{number}"));
         let of_host = |path: &str| Table::default().with("match", format!("{}{path}", name.name));
         let mut routes = Vec::new();
-        if let Some(root) = self.behaviour.as_ref().ok().and_then(|behaviour| behaviour.app_root.as_ref()) {
+        if let Some(root) = self
+            .behaviour
+            .as_ref()
+            .ok()
+            .and_then(|behaviour| behaviour.app_root.as_ref())
+        {
             routes.push(self.redirect(
                 &format!("{id}-root"),
                 &of_host("/").with("priority", 1),
@@ -222,15 +377,25 @@ impl IngressTranslation<'_, '_> {
             ));
         }
         if name.facts.first.as_ref() == Some(self.key) {
-            let has_all_paths = self.paths.iter().any(|path| path.host == name.host && path.takes_all());
+            let has_all_paths = self
+                .paths
+                .iter()
+                .any(|path| path.host == name.host && path.takes_all());
             if !name.host.is_empty() && !has_all_paths {
-                routes.push(self.route(&id, &of_host("/**").with("priority", LAST_PRIORITY)).refusing(RouteRefusal::NoRoute));
+                routes.push(
+                    self.route(&id, &of_host("/**").with("priority", LAST_PRIORITY))
+                        .refusing(RouteRefusal::NoRoute),
+                );
             }
             if let Some(from) = name.facts.redirected.as_ref()
                 && name.position == 0
             {
                 let keys = Table::default().with("match", format!("{from}/**"));
-                routes.push(self.redirect(&format!("{id}-www"), &keys, json!({ "host": name.host })));
+                routes.push(self.redirect(
+                    &format!("{id}-www"),
+                    &keys,
+                    json!({ "host": name.host }),
+                ));
             }
         }
         for route in routes {

@@ -56,16 +56,26 @@ impl Body {
             ObjectKind::GatewayClass => self.spec::<gateway::ClassSpec>().map(drop),
             ObjectKind::Gateway => self.spec::<gateway::GatewaySpec>().map(drop),
             ObjectKind::ListenerSet => self.spec::<gateway::ListenerSetSpec>().map(drop),
-            ObjectKind::HttpRoute | ObjectKind::GrpcRoute => self.spec::<route::RouteSpec>().map(drop),
+            ObjectKind::HttpRoute | ObjectKind::GrpcRoute => {
+                self.spec::<route::RouteSpec>().map(drop)
+            }
             ObjectKind::ReferenceGrant => self.spec::<gateway::GrantSpec>().map(drop),
             ObjectKind::BackendTlsPolicy => self.spec::<gateway::PolicySpec>().map(drop),
-            ObjectKind::EndpointSlice | ObjectKind::Secret | ObjectKind::ConfigMap | ObjectKind::Event => Ok(()),
+            ObjectKind::EndpointSlice
+            | ObjectKind::Secret
+            | ObjectKind::ConfigMap
+            | ObjectKind::Event => Ok(()),
         }
     }
 
     /// Returns the sort key by which Kubernetes objects win a tie: the oldest first, then by namespace and name.
     pub(super) fn age(&self) -> (i64, &str, &str, ObjectKind) {
-        (self.created, &self.key.namespace, &self.key.name, self.key.kind)
+        (
+            self.created,
+            &self.key.namespace,
+            &self.key.name,
+            self.key.kind,
+        )
     }
 }
 
@@ -75,43 +85,76 @@ impl Object {
     pub fn read(kind: ObjectKind, object: &Value) -> Self {
         let metadata = &object["metadata"];
         let spec = &object["spec"];
-        let only =
-            |value: &Value, keys: &[&str]| members(value).filter(|(key, _)| keys.contains(&key.as_str())).map(owned).collect::<Value>();
+        let only = |value: &Value, keys: &[&str]| {
+            members(value)
+                .filter(|(key, _)| keys.contains(&key.as_str()))
+                .map(owned)
+                .collect::<Value>()
+        };
         let kept = match kind {
             ObjectKind::Secret | ObjectKind::ConfigMap | ObjectKind::Event => Value::Null,
             ObjectKind::Namespace => json!({ "labels": metadata["labels"] }),
             ObjectKind::Service => {
                 let mut kept = json!({
-                    "spec": only(spec, &["type", "ports", "externalName", "clusterIP", "externalIPs"]),
+                    "spec": only(
+                        spec,
+                        &["type", "ports", "externalName", "clusterIP", "externalIPs"],
+                    ),
                     "annotations": only(&metadata["annotations"], &[SETTINGS_ANNOTATION]),
                     "addresses": object["status"]["loadBalancer"]["ingress"],
                 });
                 if metadata["labels"][CLASS_LABEL].is_string() {
-                    (kept["spec"], kept["labels"], kept["annotations"]) =
-                        (spec.clone(), metadata["labels"].clone(), metadata["annotations"].clone());
+                    (kept["spec"], kept["labels"], kept["annotations"]) = (
+                        spec.clone(),
+                        metadata["labels"].clone(),
+                        metadata["annotations"].clone(),
+                    );
                 }
                 kept
             }
             ObjectKind::EndpointSlice => {
-                let endpoints: Value =
-                    items(&object["endpoints"]).iter().map(|it| only(it, &["addresses", "conditions", "zone"])).collect();
+                let endpoints: Value = items(&object["endpoints"])
+                    .iter()
+                    .map(|it| only(it, &["addresses", "conditions", "zone"]))
+                    .collect();
                 let service = &metadata["labels"]["kubernetes.io/service-name"];
-                json!({ "service": service, "addressType": object["addressType"], "ports": object["ports"], "endpoints": endpoints })
+                json!({
+                    "service": service,
+                    "addressType": object["addressType"],
+                    "ports": object["ports"],
+                    "endpoints": endpoints,
+                })
             }
             ObjectKind::Ingress => {
-                let annotations = members(&metadata["annotations"]).filter(|(key, _)| !key.starts_with("kubectl.kubernetes.io/"));
-                json!({ "spec": spec, "annotations": annotations.map(owned).collect::<Map<_, _>>() })
+                let annotations = members(&metadata["annotations"])
+                    .filter(|(key, _)| !key.starts_with("kubectl.kubernetes.io/"));
+                json!({
+                    "spec": spec,
+                    "annotations": annotations.map(owned).collect::<Map<_, _>>(),
+                })
             }
             _ => json!({ "spec": spec }),
         };
-        let created = text(&metadata["creationTimestamp"]).parse().map_or(i64::MAX, jiff::Timestamp::as_second);
+        let created = text(&metadata["creationTimestamp"])
+            .parse()
+            .map_or(i64::MAX, jiff::Timestamp::as_second);
         let uid = text(&metadata["uid"]).into();
         let generation = metadata["generation"].as_u64().unwrap_or_default();
         let has_status = kind.is_custom() || kind == ObjectKind::Ingress;
         Self {
-            body: Arc::new(Body { key: ObjectKey::of(kind, object), uid, generation, created, json: kept.to_string().into() }),
+            body: Arc::new(Body {
+                key: ObjectKey::of(kind, object),
+                uid,
+                generation,
+                created,
+                json: kept.to_string().into(),
+            }),
             version: text(&metadata["resourceVersion"]).into(),
-            status: if has_status { object["status"].to_string().into() } else { Arc::default() },
+            status: if has_status {
+                object["status"].to_string().into()
+            } else {
+                Arc::default()
+            },
         }
     }
 
@@ -153,11 +196,17 @@ impl ObjectData {
     /// and key that have worked are kept.
     pub(super) fn following(mut self, earlier: Option<&Self>) -> Self {
         self.files_version = Arc::clone(&self.version);
-        let Some(earlier) = earlier.filter(|earlier| !earlier.is_assumed) else { return self };
+        let Some(earlier) = earlier.filter(|earlier| !earlier.is_assumed) else {
+            return self;
+        };
         if earlier.pair_problem.is_none() && self.pair_problem.is_some() {
             self.renewal_problem = self.pair_problem.take();
             self.files.extend(
-                earlier.files.iter().filter(|(key, _)| ["tls.crt", "tls.key"].contains(&key.as_str())).map(|(a, b)| (a.clone(), b.clone())),
+                earlier
+                    .files
+                    .iter()
+                    .filter(|(key, _)| ["tls.crt", "tls.key"].contains(&key.as_str()))
+                    .map(|(a, b)| (a.clone(), b.clone())),
             );
         }
         if self.files == earlier.files {
@@ -167,7 +216,14 @@ impl ObjectData {
     }
 
     pub(super) fn file(&self, owner: &ObjectKey, key: &str) -> Option<(PathBuf, Arc<[u8]>)> {
-        let content = self.files.get(key).cloned().or_else(|| self.is_assumed.then(Arc::default))?;
-        Some((format!("/{}/{}/{key}", owner.document(), self.files_version).into(), content))
+        let content = self
+            .files
+            .get(key)
+            .cloned()
+            .or_else(|| self.is_assumed.then(Arc::default))?;
+        Some((
+            format!("/{}/{}/{key}", owner.document(), self.files_version).into(),
+            content,
+        ))
     }
 }

@@ -59,7 +59,15 @@ impl Claim {
             ClaimKind::Listener => "listener",
             ClaimKind::Alias => "alias",
         };
-        format!("{} {kind} {}", self.scope, if self.host.is_empty() { "*" } else { &self.host })
+        format!(
+            "{} {kind} {}",
+            self.scope,
+            if self.host.is_empty() {
+                "*"
+            } else {
+                &self.host
+            }
+        )
     }
 }
 
@@ -70,26 +78,55 @@ impl HostOwners {
         let mut ranked = Vec::with_capacity(claims.len());
         for claim in claims {
             let key = claim.record_key();
-            let record = records.iter().position(|record| record.0.get(&key) == Some(&claim.namespace));
+            let record = records
+                .iter()
+                .position(|record| record.0.get(&key) == Some(&claim.namespace));
             let is_late = matches!(claim.kind, ClaimKind::Alias | ClaimKind::Challenge);
             // Of two recorded hosts, the one below a wildcard was there first, or it would not have been granted.
-            let narrowness = record.map(|_| Reverse((claim.host.matches('.').count(), !claim.host.starts_with('*'))));
-            let rank = (!claim.namespace.is_empty(), is_late, record.unwrap_or(records.len()), narrowness);
+            let narrowness = record.map(|_| {
+                Reverse((
+                    claim.host.matches('.').count(),
+                    !claim.host.starts_with('*'),
+                ))
+            });
+            let rank = (
+                !claim.namespace.is_empty(),
+                is_late,
+                record.unwrap_or(records.len()),
+                narrowness,
+            );
             ranked.push((rank, *claim, key, record.is_some()));
         }
         ranked.sort_by_key(|(rank, ..)| *rank);
         let mut owners = HashMap::<(&str, &str), &Arc<str>>::new();
         let mut decided = Self::default();
         for (_, claim, key, is_recorded) in ranked {
-            let Claim { scope, host, namespace, kind } = claim;
-            let wildcards = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]));
-            let mut owner = std::iter::once(host.clone()).chain(wildcards).find_map(|host| owners.get(&(&**scope, &*host)).copied());
+            let Claim {
+                scope,
+                host,
+                namespace,
+                kind,
+            } = claim;
+            let wildcards = host
+                .match_indices('.')
+                .map(|(at, _)| format!("*{}", &host[at..]));
+            let mut owner = std::iter::once(host.clone())
+                .chain(wildcards)
+                .find_map(|host| owners.get(&(&**scope, &*host)).copied());
             if *kind == ClaimKind::Listener && host.starts_with('*') && !is_recorded {
-                let below = owners.iter().filter(|((own, other), _)| *own == &**scope && covers(host, other));
-                owner = below.map(|(_, owner)| *owner).filter(|owner| *owner != namespace).min().or(owner);
+                let below = owners
+                    .iter()
+                    .filter(|((own, other), _)| *own == &**scope && covers(host, other));
+                owner = below
+                    .map(|(_, owner)| *owner)
+                    .filter(|owner| *owner != namespace)
+                    .min()
+                    .or(owner);
             }
             match owner {
-                Some(owner) if owner != namespace => _ = decided.refused.insert(claim.clone(), Arc::clone(owner)),
+                Some(owner) if owner != namespace => {
+                    _ = decided.refused.insert(claim.clone(), Arc::clone(owner))
+                }
                 _ if *kind == ClaimKind::Challenge => {}
                 _ => {
                     owners.insert((scope, host), namespace);
@@ -110,29 +147,58 @@ impl HostOwners {
 
 /// Names the owner of a host, to complete the sentence "it belongs to …".
 pub(super) fn owner_text(namespace: &str) -> String {
-    if namespace.is_empty() { "shoal's own configuration".into() } else { format!("the namespace `{namespace}`") }
+    if namespace.is_empty() {
+        "shoal's own configuration".into()
+    } else {
+        format!("the namespace `{namespace}`")
+    }
 }
 
 impl OwnerRecord {
     pub(super) fn read(store: &ObjectStore, key: &ObjectKey) -> Self {
         let content = store.data(key).and_then(|data| data.files.get(RECORD_KEY));
-        let text = content.and_then(|content| str::from_utf8(content).ok()).unwrap_or_default();
-        Self(text.lines().filter_map(|line| line.trim().rsplit_once(' ')).map(|(claim, owner)| (claim.into(), owner.into())).collect())
+        let text = content
+            .and_then(|content| str::from_utf8(content).ok())
+            .unwrap_or_default();
+        Self(
+            text.lines()
+                .filter_map(|line| line.trim().rsplit_once(' '))
+                .map(|(claim, owner)| (claim.into(), owner.into()))
+                .collect(),
+        )
     }
 
     /// Returns, as JSON, the ConfigMap that records which namespace owns each host according to `parts`. `Ok(None)` if the existing
     /// ConfigMap is up to date, or if its content is not known.
-    pub(super) fn wish(parts: [&Self; 2], store: &ObjectStore, key: &ObjectKey) -> Result<Option<Arc<str>>, RecordTooLarge> {
+    pub(super) fn wish(
+        parts: [&Self; 2],
+        store: &ObjectStore,
+        key: &ObjectKey,
+    ) -> Result<Option<Arc<str>>, RecordTooLarge> {
         let all = Self(parts.iter().flat_map(|part| part.0.clone()).collect());
-        if store.is_unknown(key.kind, &key.namespace) || store.unfetched_version(key).is_some() || all == Self::read(store, key) {
+        if store.is_unknown(key.kind, &key.namespace)
+            || store.unfetched_version(key).is_some()
+            || all == Self::read(store, key)
+        {
             return Ok(None);
         }
-        let text: String = all.0.iter().map(|(claim, owner)| format!("{claim} {owner}\n")).collect();
+        let text: String = all
+            .0
+            .iter()
+            .map(|(claim, owner)| format!("{claim} {owner}\n"))
+            .collect();
         if text.len() > RECORD_SIZE_MAX {
             return Err(RecordTooLarge);
         }
         let version = store.data(key).map(|data| &data.version);
-        Ok(Some(json!({ "metadata": { "name": key.name, "resourceVersion": version }, "data": { RECORD_KEY: text } }).to_string().into()))
+        Ok(Some(
+            json!({
+                "metadata": { "name": key.name, "resourceVersion": version },
+                "data": { RECORD_KEY: text },
+            })
+            .to_string()
+            .into(),
+        ))
     }
 }
 

@@ -11,7 +11,10 @@ pub(super) struct Problem {
 
 impl Problem {
     pub(super) fn new(reason: Reason, message: impl Into<String>) -> Self {
-        Self { reason, message: message.into() }
+        Self {
+            reason,
+            message: message.into(),
+        }
     }
 }
 
@@ -85,7 +88,11 @@ impl Reason {
 
     pub(super) fn consequence(self) -> Consequence {
         match self {
-            Self::BrokenRenewal | Self::Needs | Self::RequestsTaken | Self::SameAsNginx | Self::TakesRequests => Consequence::None,
+            Self::BrokenRenewal
+            | Self::Needs
+            | Self::RequestsTaken
+            | Self::SameAsNginx
+            | Self::TakesRequests => Consequence::None,
             Self::Differs | Self::NoEffect => Consequence::Difference,
             _ => Consequence::Fault,
         }

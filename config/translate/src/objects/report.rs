@@ -51,7 +51,15 @@ pub struct ObjectReport {
 }
 
 pub fn is_kubernetes(document: &Value) -> bool {
-    let is_served = |kind| matches!(kind, ObjectKind::Ingress | ObjectKind::HttpRoute | ObjectKind::GrpcRoute | ObjectKind::Gateway);
+    let is_served = |kind| {
+        matches!(
+            kind,
+            ObjectKind::Ingress
+                | ObjectKind::HttpRoute
+                | ObjectKind::GrpcRoute
+                | ObjectKind::Gateway
+        )
+    };
     objects_of(std::slice::from_ref(document))
         .into_iter()
         .any(|(kind, object)| is_served(kind) || config_map::is_of_ingress_nginx(kind, object))
@@ -61,14 +69,31 @@ pub fn is_kubernetes(document: &Value) -> bool {
 pub fn objects_of(documents: &[Value]) -> Vec<(ObjectKind, &Value)> {
     let all = documents.iter().flat_map(|document| {
         let listed_kind = text(&document["kind"]).strip_suffix("List");
-        let objects = if listed_kind.is_some() { items(&document["items"]) } else { std::slice::from_ref(document) };
-        objects.iter().map(move |object| (text_or(&object["kind"], listed_kind.unwrap_or_default()), object))
+        let objects = if listed_kind.is_some() {
+            items(&document["items"])
+        } else {
+            std::slice::from_ref(document)
+        };
+        objects.iter().map(move |object| {
+            (
+                text_or(&object["kind"], listed_kind.unwrap_or_default()),
+                object,
+            )
+        })
     });
     // Istio has a Gateway of its own.
     let is_own = |kind: &ObjectKind, object: &Value| {
-        !kind.is_custom() || text_or(&object["apiVersion"], super::GATEWAY_GROUP).starts_with(super::GATEWAY_GROUP)
+        !kind.is_custom()
+            || text_or(&object["apiVersion"], super::GATEWAY_GROUP)
+                .starts_with(super::GATEWAY_GROUP)
     };
-    all.filter_map(|(kind, object)| Some((ObjectKind::named(kind).filter(|kind| is_own(kind, object))?, object))).collect()
+    all.filter_map(|(kind, object)| {
+        Some((
+            ObjectKind::named(kind).filter(|kind| is_own(kind, object))?,
+            object,
+        ))
+    })
+    .collect()
 }
 
 impl ObjectStore {
@@ -82,28 +107,53 @@ impl ObjectStore {
         let version: Arc<str> = format!("draft-{}", self.clock()).into();
         new.version = Arc::clone(&version);
         self.put(new);
-        let data = if kind == ObjectKind::ConfigMap { &object["data"] } else { &Value::Null };
+        let data = if kind == ObjectKind::ConfigMap {
+            &object["data"]
+        } else {
+            &Value::Null
+        };
         let files = members(data).map(|(key, value)| (key.clone(), text(value).as_bytes().into()));
         if kind.has_data() {
             self.put_data(
                 &key,
-                ObjectData { version, files: files.collect(), is_assumed: kind == ObjectKind::Secret, ..ObjectData::default() },
+                ObjectData {
+                    version,
+                    files: files.collect(),
+                    is_assumed: kind == ObjectKind::Secret,
+                    ..ObjectData::default()
+                },
             );
         }
     }
 }
 
-pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant) -> Result<ObjectReport, ConvertError> {
+pub fn convert_objects(
+    documents: &[Value],
+    host: &dyn ObjectHost,
+    now: Instant,
+) -> Result<ObjectReport, ConvertError> {
     let mut store = store_of(documents)?;
-    let found = objects_of(documents).into_iter().find(|(kind, object)| config_map::is_of_ingress_nginx(*kind, object));
+    let found = objects_of(documents)
+        .into_iter()
+        .find(|(kind, object)| config_map::is_of_ingress_nginx(*kind, object));
     let mut global = found.map(|(_, object)| config_map::convert(object));
     let load = |more: &str| {
-        let loaded = config::load_text(Path::new("shoal.toml"), &format!("{OWN_FILE}{more}"), &WithoutExternalValues(None));
-        loaded.gateway.map(Arc::new).ok_or_else(|| config::ConfigProblem::summary(&loaded.problems))
+        let loaded = config::load_text(
+            Path::new("shoal.toml"),
+            &format!("{OWN_FILE}{more}"),
+            &WithoutExternalValues(None),
+        );
+        loaded
+            .gateway
+            .map(Arc::new)
+            .ok_or_else(|| config::ConfigProblem::summary(&loaded.problems))
     };
     let base = load(global.as_ref().map_or("", |global| &global.config)).unwrap_or_else(|why| {
         if let Some(global) = &mut global {
-            global.problems.push(Problem::new(Reason::Invalid, format!("shoal would refuse the `config` for it: {why}")));
+            global.problems.push(Problem::new(
+                Reason::Invalid,
+                format!("shoal would refuse the `config` for it: {why}"),
+            ));
         }
         load("").expect("the file is valid")
     });
@@ -112,11 +162,32 @@ pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant)
     // What is assumed lets a translation go on, and find more that is missing.
     for _ in 0..4 {
         translator.translate(&store, (&base, true), host, now);
-        let named = translator.dependencies().filter_map(|it| if let Dependency::Object(key) = it { Some(key) } else { None });
-        let missing: BTreeSet<ObjectKey> = named.filter(|key| store.get(key).is_none()).cloned().collect();
-        for ObjectKey { kind, namespace, name } in missing.iter().filter(|key| matches!(key.kind, ObjectKind::Service | ObjectKind::Secret))
+        let named = translator.dependencies().filter_map(|it| {
+            if let Dependency::Object(key) = it {
+                Some(key)
+            } else {
+                None
+            }
+        });
+        let missing: BTreeSet<ObjectKey> = named
+            .filter(|key| store.get(key).is_none())
+            .cloned()
+            .collect();
+        for ObjectKey {
+            kind,
+            namespace,
+            name,
+        } in missing
+            .iter()
+            .filter(|key| matches!(key.kind, ObjectKind::Service | ObjectKind::Secret))
         {
-            store.put_draft(*kind, &json!({ "metadata": { "namespace": namespace, "name": name }, "spec": { "type": ASSUMED } }));
+            store.put_draft(
+                *kind,
+                &json!({
+                    "metadata": { "namespace": namespace, "name": name },
+                    "spec": { "type": ASSUMED },
+                }),
+            );
         }
     }
     translator.translate(&store, (&base, true), host, now);
@@ -126,15 +197,34 @@ pub fn convert_objects(documents: &[Value], host: &dyn ObjectHost, now: Instant)
 fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
     let mut store = ObjectStore::default();
     let objects = objects_of(documents);
-    let keys: BTreeSet<ObjectKey> = objects.iter().map(|(kind, object)| ObjectKey::of(*kind, object)).collect();
-    for (kind, object) in objects.into_iter().filter(|(kind, _)| *kind != ObjectKind::GatewayClass) {
+    let keys: BTreeSet<ObjectKey> = objects
+        .iter()
+        .map(|(kind, object)| ObjectKey::of(*kind, object))
+        .collect();
+    for (kind, object) in objects
+        .into_iter()
+        .filter(|(kind, _)| *kind != ObjectKind::GatewayClass)
+    {
         let (mut object, key) = (object.clone(), ObjectKey::of(kind, object));
         let is_name = |name: &str| {
             name.len() <= 253
-                && name.split('.').all(|label| label.bytes().all(|it| it.is_ascii_alphanumeric() || it == b'-') && !label.is_empty())
+                && name.split('.').all(|label| {
+                    label
+                        .bytes()
+                        .all(|it| it.is_ascii_alphanumeric() || it == b'-')
+                        && !label.is_empty()
+                })
         };
-        let has_spec = matches!(kind, ObjectKind::Ingress | ObjectKind::Gateway | ObjectKind::HttpRoute | ObjectKind::GrpcRoute);
-        if has_spec && (!is_name(&key.name) || !is_name(&key.namespace) || !object["spec"].is_object()) {
+        let has_spec = matches!(
+            kind,
+            ObjectKind::Ingress
+                | ObjectKind::Gateway
+                | ObjectKind::HttpRoute
+                | ObjectKind::GrpcRoute
+        );
+        if has_spec
+            && (!is_name(&key.name) || !is_name(&key.namespace) || !object["spec"].is_object())
+        {
             return Err(ConvertError::syntax(
                 format!("{key} lacks a valid name or a `spec`"),
                 "`kubectl apply --dry-run=server` checks it",
@@ -145,26 +235,49 @@ fn store_of(documents: &[Value]) -> Result<ObjectStore, ConvertError> {
             ObjectKind::Gateway => object["spec"]["gatewayClassName"] = "shoal".into(),
             _ => {}
         }
-        let parents = object.pointer_mut("/spec/parentRefs").and_then(Value::as_array_mut);
-        for parent in parents.into_iter().flatten().filter(|parent| text_or(&parent["kind"], "Gateway") == "Gateway" && parent.is_object())
+        let parents = object
+            .pointer_mut("/spec/parentRefs")
+            .and_then(Value::as_array_mut);
+        for parent in parents
+            .into_iter()
+            .flatten()
+            .filter(|parent| text_or(&parent["kind"], "Gateway") == "Gateway" && parent.is_object())
         {
-            let gateway = ObjectKey::new(ObjectKind::Gateway, text_or(&parent["namespace"], &key.namespace), text(&parent["name"]));
+            let gateway = ObjectKey::new(
+                ObjectKind::Gateway,
+                text_or(&parent["namespace"], &key.namespace),
+                text(&parent["name"]),
+            );
             if !keys.contains(&gateway) {
                 *parent = json!({ "namespace": gateway.namespace, "name": gateway.name });
-                let listener =
-                    json!({ "name": "any", "port": 80, "protocol": "HTTP", "allowedRoutes": { "namespaces": { "from": "All" } } });
+                let listener = json!({
+                    "name": "any",
+                    "port": 80,
+                    "protocol": "HTTP",
+                    "allowedRoutes": { "namespaces": { "from": "All" } },
+                });
                 store.put_draft(
                     ObjectKind::Gateway,
-                    &json!({ "metadata": parent, "spec": { "gatewayClassName": "shoal", "listeners": [listener] } }),
+                    &json!({
+                        "metadata": parent,
+                        "spec": { "gatewayClassName": "shoal", "listeners": [listener] },
+                    }),
                 );
             }
         }
         Object::read(kind, &object).body.check().map_err(|why| {
-            ConvertError::syntax(why.to_string(), "a number or `true` as a string needs quotes; `kubectl apply --dry-run=server` checks it")
+            ConvertError::syntax(
+                why.to_string(),
+                "a number or `true` as a string needs quotes; `kubectl apply --dry-run=server` \
+                 checks it",
+            )
         })?;
         store.put_draft(kind, &object);
     }
-    store.put_draft(ObjectKind::GatewayClass, &json!({ "metadata": { "name": "shoal" }, "spec": { "controllerName": "shoal/shoal" } }));
+    store.put_draft(
+        ObjectKind::GatewayClass,
+        &json!({ "metadata": { "name": "shoal" }, "spec": { "controllerName": "shoal/shoal" } }),
+    );
     Ok(store)
 }
 
@@ -173,28 +286,47 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
     for (key, problem) in translator.problems() {
         said.entry(key).or_default().push(problem);
     }
-    let mut report = ObjectReport { text: String::new(), lines: Vec::new(), all: 0, working: 0, is_same: true };
+    let mut report = ObjectReport {
+        text: String::new(),
+        lines: Vec::new(),
+        all: 0,
+        working: 0,
+        is_same: true,
+    };
     write_comment(
         &mut report.text,
-        "What shoal would make of these objects. It reads them from Kubernetes, so this is not a file for a node.",
+        "What shoal would make of these objects. It reads them from Kubernetes, so this is not a \
+         file for a node.",
     );
     if let Some(global) = global {
         report.add(&global.key, &global.problems);
         if !global.config.is_empty() {
-            report.text.push_str(&format!("# For the chart's `config`:\n{}", global.config));
+            report
+                .text
+                .push_str(&format!("# For the chart's `config`:\n{}", global.config));
         }
     }
     for object in &translator.objects {
         let key = &object.body.key;
         let parts = object.outcome.iter().flat_map(|outcome| &outcome.parts);
         let mut notes = said.remove(key).unwrap_or_default();
-        if parts.clone().flat_map(|part| &part.services).any(|service| service.config.tls.check == Some(CertificateCheck::Unverified)) {
-            let message = "`ingressController.unverifiedTls` of the chart (unverified_tls = true in [kubernetes.ingress]), because the certificates of its pods are not verified";
+        if parts
+            .clone()
+            .flat_map(|part| &part.services)
+            .any(|service| service.config.tls.check == Some(CertificateCheck::Unverified))
+        {
+            let message = "`ingressController.unverifiedTls` of the chart (unverified_tls = true \
+                           in [kubernetes.ingress]), because the certificates of its pods are not \
+                           verified";
             notes.push(Problem::new(Reason::Needs, message));
         }
         report.all += 1;
         report.working += usize::from(report.add(key, &notes));
-        report.text.extend(parts.flat_map(|part| &part.rest).map(|rest| rest.text.replace("\n[", "\n\n[") + "\n"));
+        report.text.extend(
+            parts
+                .flat_map(|part| &part.rest)
+                .map(|rest| rest.text.replace("\n[", "\n\n[") + "\n"),
+        );
     }
     for (key, notes) in said {
         report.add(&key, &notes);
@@ -205,17 +337,25 @@ fn report(translator: &Translator, global: Option<config_map::GlobalSettings>) -
 impl ObjectReport {
     /// Adds the verdict on a Kubernetes object and its problems to the report, and returns whether the object works.
     fn add(&mut self, key: &ObjectKey, notes: &[Problem]) -> bool {
-        let worst = notes.iter().map(|note| note.reason.consequence()).max().unwrap_or(Consequence::None);
+        let worst = notes
+            .iter()
+            .map(|note| note.reason.consequence())
+            .max()
+            .unwrap_or(Consequence::None);
         let verdict = match worst {
-            Consequence::None if notes.iter().any(|note| note.reason == Reason::Needs) => "works once you set what it needs",
+            Consequence::None if notes.iter().any(|note| note.reason == Reason::Needs) => {
+                "works once you set what it needs"
+            }
             Consequence::None => "works",
             Consequence::Difference => "is served, with differences",
             Consequence::Fault => "does not work as it is",
         };
         self.text.push('\n');
-        for line in
-            [format!("{key}: {verdict}")].into_iter().chain(notes.iter().map(|note| format!("  {}: {}", note.reason.name(), note.message)))
-        {
+        for line in [format!("{key}: {verdict}")].into_iter().chain(
+            notes
+                .iter()
+                .map(|note| format!("  {}: {}", note.reason.name(), note.message)),
+        ) {
             write_comment(&mut self.text, &line);
             self.lines.push(line);
         }

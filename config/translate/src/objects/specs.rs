@@ -111,7 +111,11 @@ impl std::fmt::Display for Port {
 impl Reference {
     /// Returns the reference without a namespace, for uses that may not leave the namespace of the referring object.
     pub(super) fn local(&self) -> Self {
-        Self { namespace: None, kind: Some(self.kind.clone().unwrap_or_default()), ..self.clone() }
+        Self {
+            namespace: None,
+            kind: Some(self.kind.clone().unwrap_or_default()),
+            ..self.clone()
+        }
     }
 }
 
@@ -124,9 +128,15 @@ impl ServicePort {
     }
 }
 
-pub(super) fn read<T: DeserializeOwned>(object: &ObjectKey, mut value: Value) -> Result<T, Unreadable> {
+pub(super) fn read<T: DeserializeOwned>(
+    object: &ObjectKey,
+    mut value: Value,
+) -> Result<T, Unreadable> {
     remove_nulls(&mut value);
-    serde_json::from_value(value).map_err(|source| Unreadable { object: object.clone(), source })
+    serde_json::from_value(value).map_err(|source| Unreadable {
+        object: object.clone(),
+        source,
+    })
 }
 
 fn remove_nulls(value: &mut Value) {

@@ -4,12 +4,20 @@ use super::{items, members, problem::Problem, shortened, text};
 use serde_json::{Map, Value, json};
 
 pub(super) fn condition(kind: &str, holds: bool, reason: &str, message: &str) -> Value {
-    json!({ "type": kind, "status": if holds { "True" } else { "False" }, "reason": reason, "message": shortened(message, 4_096) })
+    json!({
+        "type": kind,
+        "status": if holds { "True" } else { "False" },
+        "reason": reason,
+        "message": shortened(message, 4_096),
+    })
 }
 
 /// Returns a Kubernetes status condition of type `kind` that is true unless there is a problem.
 pub(super) fn holds_unless(kind: &str, problem: Option<&Problem>) -> Value {
-    problem.map_or_else(|| condition(kind, true, kind, ""), |problem| condition(kind, false, problem.reason.name(), &problem.message))
+    problem.map_or_else(
+        || condition(kind, true, kind, ""),
+        |problem| condition(kind, false, problem.reason.name(), &problem.message),
+    )
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,7 +41,10 @@ impl Writer<'_> {
     /// present ones. Entries and conditions of other controllers keep their positions.
     pub(super) fn merge(&self, wanted: &Value, present: &Value) -> (Value, Difference) {
         let merged = self.fields(wanted, present);
-        let present: Value = members(wanted).map(|(key, _)| (key.clone(), present[key].clone())).collect::<Map<_, _>>().into();
+        let present: Value = members(wanted)
+            .map(|(key, _)| (key.clone(), present[key].clone()))
+            .collect::<Map<_, _>>()
+            .into();
         let differs = |ignored: &[&str]| essence(&merged, ignored) != essence(&present, ignored);
         let difference = match differs(&["lastTransitionTime"]) {
             false => Difference::None,
@@ -49,7 +60,10 @@ impl Writer<'_> {
             let present = items(&present[key]);
             let value = match key.as_str() {
                 "conditions" => self.conditions(wanted, present),
-                "listeners" => wanted.iter().map(|it| self.fields(it, find(present, "name", it))).collect(),
+                "listeners" => wanted
+                    .iter()
+                    .map(|it| self.fields(it, find(present, "name", it)))
+                    .collect(),
                 "parents" => self.entries(wanted, present, "parentRef"),
                 "ancestors" => self.entries(wanted, present, "ancestorRef"),
                 _ => own.clone(),
@@ -77,18 +91,30 @@ impl Writer<'_> {
         let own = wanted.iter().map(|wanted| {
             let mut condition = wanted.clone();
             let before = find(present, "type", wanted);
-            let since = if before["status"] == wanted["status"] { before["lastTransitionTime"].as_str() } else { None };
+            let since = if before["status"] == wanted["status"] {
+                before["lastTransitionTime"].as_str()
+            } else {
+                None
+            };
             condition["lastTransitionTime"] = since.unwrap_or(self.now).into();
             condition["observedGeneration"] = self.generation.into();
             condition
         });
         // The types of others have their domain in front.
-        own.chain(present.iter().filter(|condition| text(&condition["type"]).contains('/')).cloned()).collect()
+        own.chain(
+            present
+                .iter()
+                .filter(|condition| text(&condition["type"]).contains('/'))
+                .cloned(),
+        )
+        .collect()
     }
 }
 
 fn find<'v>(all: &'v [Value], key: &str, like: &Value) -> &'v Value {
-    all.iter().find(|other| other[key] == like[key]).unwrap_or(&Value::Null)
+    all.iter()
+        .find(|other| other[key] == like[key])
+        .unwrap_or(&Value::Null)
 }
 
 /// Returns `value` without the `ignored` keys and without empty values, which an API server may leave out.
@@ -96,10 +122,16 @@ fn essence(value: &Value, ignored: &[&str]) -> Value {
     match value {
         Value::Array(all) => all.iter().map(|item| essence(item, ignored)).collect(),
         Value::Object(all) => {
-            let kept =
-                all.iter().filter(|(key, _)| !ignored.contains(&key.as_str())).map(|(key, value)| (key.clone(), essence(value, ignored)));
-            let is_empty = |value: &Value| value.is_null() || *value == json!([]) || *value == json!({}) || *value == "";
-            kept.filter(|(_, value)| !is_empty(value)).collect::<Map<_, _>>().into()
+            let kept = all
+                .iter()
+                .filter(|(key, _)| !ignored.contains(&key.as_str()))
+                .map(|(key, value)| (key.clone(), essence(value, ignored)));
+            let is_empty = |value: &Value| {
+                value.is_null() || *value == json!([]) || *value == json!({}) || *value == ""
+            };
+            kept.filter(|(_, value)| !is_empty(value))
+                .collect::<Map<_, _>>()
+                .into()
         }
         other => other.clone(),
     }

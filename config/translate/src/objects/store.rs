@@ -47,14 +47,25 @@ const FORMAT: u32 = 1;
 impl ObjectStore {
     /// Adds or replaces a Kubernetes object. If only its status has changed, its change stamp stays the same.
     pub fn put(&mut self, mut object: Object) {
-        if let Some((known, _)) = self.objects.get_mut(object.key()).filter(|(known, _)| known.body == object.body) {
+        if let Some((known, _)) = self
+            .objects
+            .get_mut(object.key())
+            .filter(|(known, _)| known.body == object.body)
+        {
             object.body = Arc::clone(&known.body);
             *known = object;
             return;
         }
         let key = object.key().clone();
         // A Secret that was made anew has nothing of the old one.
-        let data = if self.get(&key).is_some_and(|known| known.body.uid == object.body.uid) { self.data.get(&key).cloned() } else { None };
+        let data = if self
+            .get(&key)
+            .is_some_and(|known| known.body.uid == object.body.uid)
+        {
+            self.data.get(&key).cloned()
+        } else {
+            None
+        };
         self.remove(&key);
         self.data.extend(data.map(|data| (key.clone(), data)));
         self.index(&object.body, true);
@@ -69,7 +80,12 @@ impl ObjectStore {
     }
 
     pub fn retain(&mut self, is_kept: impl Fn(&ObjectKey) -> bool) {
-        let others: Vec<ObjectKey> = self.objects.keys().filter(|key| !is_kept(key)).cloned().collect();
+        let others: Vec<ObjectKey> = self
+            .objects
+            .keys()
+            .filter(|key| !is_kept(key))
+            .cloned()
+            .collect();
         for key in &others {
             self.remove(key);
         }
@@ -79,7 +95,11 @@ impl ObjectStore {
     pub fn replace(&mut self, kind: ObjectKind, namespace: &str, listed: Vec<Object>) {
         self.clock += u64::from(self.unknown.remove(&(kind, namespace.into())));
         let present: HashSet<&ObjectKey> = listed.iter().map(Object::key).collect();
-        let gone: Vec<ObjectKey> = self.all(kind, namespace).map(|body| body.key.clone()).filter(|key| !present.contains(key)).collect();
+        let gone: Vec<ObjectKey> = self
+            .all(kind, namespace)
+            .map(|body| body.key.clone())
+            .filter(|key| !present.contains(key))
+            .collect();
         for key in &gone {
             self.remove(key);
         }
@@ -94,13 +114,18 @@ impl ObjectStore {
     }
 
     pub(super) fn is_unknown(&self, kind: ObjectKind, namespace: &str) -> bool {
-        self.unknown.iter().any(|(own_kind, own)| *own_kind == kind && (own.is_empty() || **own == *namespace))
+        self.unknown
+            .iter()
+            .any(|(own_kind, own)| *own_kind == kind && (own.is_empty() || **own == *namespace))
     }
 
     /// Returns false if the API server has refused to list GatewayClasses, Gateways or HTTPRoutes. Otherwise an object of these kinds that
     /// is not in the store does not exist.
     pub(super) fn knows_gateway_api(&self) -> bool {
-        !self.unknown.iter().any(|(kind, _)| kind.is_core_of_gateway_api())
+        !self
+            .unknown
+            .iter()
+            .any(|(kind, _)| kind.is_core_of_gateway_api())
     }
 
     /// Whether the store has the data of a Secret or ConfigMap, even if it is from an older version.
@@ -127,13 +152,25 @@ impl ObjectStore {
             self.collections.remove(&place);
         }
         if key.kind == ObjectKind::EndpointSlice {
-            let name = body.read::<EndpointSlice>().unwrap_or_default().service.into();
-            let service = ObjectKey { kind: ObjectKind::Service, name, ..key.clone() };
+            let name = body
+                .read::<EndpointSlice>()
+                .unwrap_or_default()
+                .service
+                .into();
+            let service = ObjectKey {
+                kind: ObjectKind::Service,
+                name,
+                ..key.clone()
+            };
             if change(self.slices.entry(service.clone()).or_default()) {
                 self.slices.remove(&service);
             }
         }
-        if key.kind == ObjectKind::Service && body.read::<Service>().is_ok_and(|service| service.labels.contains_key(CLASS_LABEL)) {
+        if key.kind == ObjectKind::Service
+            && body
+                .read::<Service>()
+                .is_ok_and(|service| service.labels.contains_key(CLASS_LABEL))
+        {
             let (services, stamp) = &mut self.gateway_services;
             *stamp = clock;
             if is_present {
@@ -146,7 +183,9 @@ impl ObjectStore {
 
     /// Stores the fetched data of a Secret or ConfigMap.
     pub fn put_data(&mut self, key: &ObjectKey, data: ObjectData) {
-        let Some((_, stamp)) = self.objects.get_mut(key) else { return };
+        let Some((_, stamp)) = self.objects.get_mut(key) else {
+            return;
+        };
         self.clock += 1;
         *stamp = self.clock;
         let data = data.following(self.data.get(key).map(|earlier| &**earlier));
@@ -156,7 +195,10 @@ impl ObjectStore {
     /// Returns the `resourceVersion` of a Secret or ConfigMap if the data of that version has yet to be fetched.
     pub fn unfetched_version(&self, key: &ObjectKey) -> Option<&Arc<str>> {
         let version = &self.get(key)?.version;
-        self.data.get(key).is_none_or(|data| data.version != *version).then_some(version)
+        self.data
+            .get(key)
+            .is_none_or(|data| data.version != *version)
+            .then_some(version)
     }
 
     pub(super) fn retain_data(&mut self, is_named: impl Fn(&ObjectKey) -> bool) {
@@ -178,24 +220,55 @@ impl ObjectStore {
     }
 
     /// Returns the Kubernetes objects of a kind in a namespace, or in all namespaces if it is empty.
-    pub(super) fn all(&self, kind: ObjectKind, namespace: &str) -> impl Iterator<Item = &Arc<Body>> {
+    pub(super) fn all(
+        &self,
+        kind: ObjectKind,
+        namespace: &str,
+    ) -> impl Iterator<Item = &Arc<Body>> {
         let first: Arc<str> = namespace.into();
-        let is_wanted = move |(own_kind, own): &(ObjectKind, Arc<str>)| *own_kind == kind && (namespace.is_empty() || **own == *namespace);
-        let collections = self.collections.range((kind, first)..).take_while(move |(place, _)| is_wanted(place));
-        collections.flat_map(move |((_, namespace), collection)| self.bodies(kind, namespace, collection))
+        let is_wanted = move |(own_kind, own): &(ObjectKind, Arc<str>)| {
+            *own_kind == kind && (namespace.is_empty() || **own == *namespace)
+        };
+        let collections = self
+            .collections
+            .range((kind, first)..)
+            .take_while(move |(place, _)| is_wanted(place));
+        collections
+            .flat_map(move |((_, namespace), collection)| self.bodies(kind, namespace, collection))
     }
 
-    fn bodies<'s>(&'s self, kind: ObjectKind, namespace: &'s Arc<str>, collection: &'s Collection) -> impl Iterator<Item = &'s Arc<Body>> {
-        let key = move |name: &Arc<str>| ObjectKey { kind, namespace: Arc::clone(namespace), name: Arc::clone(name) };
-        collection.names.iter().filter_map(move |name| Some(&self.get(&key(name))?.body))
+    fn bodies<'s>(
+        &'s self,
+        kind: ObjectKind,
+        namespace: &'s Arc<str>,
+        collection: &'s Collection,
+    ) -> impl Iterator<Item = &'s Arc<Body>> {
+        let key = move |name: &Arc<str>| ObjectKey {
+            kind,
+            namespace: Arc::clone(namespace),
+            name: Arc::clone(name),
+        };
+        collection
+            .names
+            .iter()
+            .filter_map(move |name| Some(&self.get(&key(name))?.body))
     }
 
-    pub(super) fn slices_of<'s>(&'s self, service: &'s ObjectKey) -> impl Iterator<Item = &'s Arc<Body>> {
-        self.slices.get(service).into_iter().flat_map(|slices| self.bodies(ObjectKind::EndpointSlice, &service.namespace, slices))
+    pub(super) fn slices_of<'s>(
+        &'s self,
+        service: &'s ObjectKey,
+    ) -> impl Iterator<Item = &'s Arc<Body>> {
+        self.slices
+            .get(service)
+            .into_iter()
+            .flat_map(|slices| self.bodies(ObjectKind::EndpointSlice, &service.namespace, slices))
     }
 
     pub(super) fn gateway_services(&self) -> impl Iterator<Item = &Arc<Body>> {
-        self.gateway_services.0.iter().filter_map(|key| Some(&self.get(key)?.body))
+        self.gateway_services
+            .0
+            .iter()
+            .filter_map(|key| Some(&self.get(key)?.body))
     }
 
     /// Returns the store's change counter as of the last change to a Kubernetes object, or 0 if the object does not exist.
@@ -209,11 +282,16 @@ impl ObjectStore {
         if namespace.is_empty() {
             return self.kind_stamps.get(&kind).copied().unwrap_or_default();
         }
-        self.collections.get(&(kind, Arc::clone(namespace))).map_or(0, |collection| collection.stamp)
+        self.collections
+            .get(&(kind, Arc::clone(namespace)))
+            .map_or(0, |collection| collection.stamp)
     }
 
     pub(super) fn pods_stamp(&self, service: &ObjectKey) -> (u64, u64) {
-        (self.stamp(service), self.slices.get(service).map_or(0, |slices| slices.stamp))
+        (
+            self.stamp(service),
+            self.slices.get(service).map_or(0, |slices| slices.stamp),
+        )
     }
 
     pub(super) fn gateway_services_stamp(&self) -> u64 {
@@ -223,10 +301,25 @@ impl ObjectStore {
     /// Returns a closure that serializes the store, which takes long and no longer needs the store. The copy includes the Secrets that
     /// objects name.
     pub fn copy(&self) -> impl FnOnce() -> Vec<u8> + Send + use<> {
-        let is_kept = |object: &&Object| !object.key().kind.has_data() || self.data.contains_key(object.key());
-        let without_status = |object: &Object| Object { status: Arc::default(), ..object.clone() };
-        let objects = self.objects.values().map(|(object, _)| object).filter(is_kept).map(without_status).collect();
-        let saved = SavedObjects { format: FORMAT, objects, data: self.data.clone().into_iter().collect() };
+        let is_kept = |object: &&Object| {
+            !object.key().kind.has_data() || self.data.contains_key(object.key())
+        };
+        let without_status = |object: &Object| Object {
+            status: Arc::default(),
+            ..object.clone()
+        };
+        let objects = self
+            .objects
+            .values()
+            .map(|(object, _)| object)
+            .filter(is_kept)
+            .map(without_status)
+            .collect();
+        let saved = SavedObjects {
+            format: FORMAT,
+            objects,
+            data: self.data.clone().into_iter().collect(),
+        };
         move || {
             let mut copy = Vec::with_capacity(saved.objects.iter().map(Object::size_in_copy).sum());
             serde_json::to_writer(&mut copy, &saved).expect("texts and bytes are JSON");
@@ -236,7 +329,9 @@ impl ObjectStore {
 
     /// Restores a store from a saved copy. Returns `None` if the copy is damaged or from a later release.
     pub fn of_copy(copy: &[u8]) -> Option<Self> {
-        let saved = serde_json::from_slice::<SavedObjects>(copy).ok().filter(|saved| saved.format == FORMAT)?;
+        let saved = serde_json::from_slice::<SavedObjects>(copy)
+            .ok()
+            .filter(|saved| saved.format == FORMAT)?;
         let mut store = Self::default();
         for object in saved.objects {
             store.put(object);

@@ -50,7 +50,11 @@ const MERGED: [&str; 3] = ["request", "response", "deadlines"];
 impl Table {
     /// Sets a key of the table. `key` may be a dotted path.
     pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
-        self.put(Entry { path: key.split('.').map(String::from).collect(), value: value.into(), origin: None });
+        self.put(Entry {
+            path: key.split('.').map(String::from).collect(),
+            value: value.into(),
+            origin: None,
+        });
     }
 
     pub(super) fn with(mut self, key: &str, value: impl Into<Value>) -> Self {
@@ -60,29 +64,57 @@ impl Table {
 
     /// Sets the key `name` in `table`. The name comes from a Kubernetes object, so it is not split at dots.
     pub(super) fn set_in(&mut self, table: &str, name: &str, value: impl Into<Value>) {
-        self.put(Entry { path: table.split('.').chain([name]).map(String::from).collect(), value: value.into(), origin: None });
+        self.put(Entry {
+            path: table.split('.').chain([name]).map(String::from).collect(),
+            value: value.into(),
+            origin: None,
+        });
     }
 
     /// Writes a header edit into `table`, with a literal value in which braces are not placeholders.
     pub(super) fn set_header(&mut self, table: &str, name: &str, text: &str) {
-        self.set_in(table, &name.to_ascii_lowercase(), if text.contains('{') { json!({ "text": text }) } else { text.into() });
+        self.set_in(
+            table,
+            &name.to_ascii_lowercase(),
+            if text.contains('{') {
+                json!({ "text": text })
+            } else {
+                text.into()
+            },
+        );
     }
 
     /// Adds an entry, replacing one with the same key. `remove` and `require` lists are joined instead, because both lists may protect a
     /// route.
     pub(super) fn put(&mut self, mut entry: Entry) {
-        let grows = entry.path.last().is_some_and(|key| key == "remove") || entry.path == ["require"];
-        if let Some(earlier) = self.entries.iter().find(|earlier| grows && earlier.path == entry.path) {
-            let list = |value: &Value| value.as_array().cloned().unwrap_or_else(|| vec![value.clone()]);
+        let grows =
+            entry.path.last().is_some_and(|key| key == "remove") || entry.path == ["require"];
+        if let Some(earlier) = self
+            .entries
+            .iter()
+            .find(|earlier| grows && earlier.path == entry.path)
+        {
+            let list = |value: &Value| {
+                value
+                    .as_array()
+                    .cloned()
+                    .unwrap_or_else(|| vec![value.clone()])
+            };
             entry.value = [list(&earlier.value), list(&entry.value)].concat().into();
         }
-        self.entries.retain(|other| !other.path.starts_with(&entry.path) && !entry.path.starts_with(&other.path));
+        self.entries.retain(|other| {
+            !other.path.starts_with(&entry.path) && !entry.path.starts_with(&other.path)
+        });
         self.entries.push(entry);
     }
 
     /// Overrides the keys of this table with those of `other`.
     pub(super) fn overlay(&mut self, other: &Self) {
-        self.entries.retain(|own| MERGED.contains(&own.path[0].as_str()) || own.path[0] == "require" || !other.has(&own.path[0]));
+        self.entries.retain(|own| {
+            MERGED.contains(&own.path[0].as_str())
+                || own.path[0] == "require"
+                || !other.has(&own.path[0])
+        });
         for entry in &other.entries {
             self.put(entry.clone());
         }
@@ -91,7 +123,14 @@ impl Table {
     /// Whether the table has `key` or a key below it. `key` may be a dotted path.
     pub(super) fn has(&self, key: &str) -> bool {
         let length = key.split('.').count();
-        self.entries.iter().any(|entry| entry.path.iter().take(length).map(String::as_str).eq(key.split('.')))
+        self.entries.iter().any(|entry| {
+            entry
+                .path
+                .iter()
+                .take(length)
+                .map(String::as_str)
+                .eq(key.split('.'))
+        })
     }
 
     pub(super) fn get(&self, key: &str) -> Option<&Entry> {
@@ -99,12 +138,24 @@ impl Table {
     }
 
     pub(super) fn only(&self, keys: &[&str]) -> Self {
-        Self { entries: self.entries.iter().filter(|entry| keys.contains(&entry.path[0].as_str())).cloned().collect() }
+        Self {
+            entries: self
+                .entries
+                .iter()
+                .filter(|entry| keys.contains(&entry.path[0].as_str()))
+                .cloned()
+                .collect(),
+        }
     }
 
     /// Removes the given top-level keys from this table, and returns them as a new table.
     pub(super) fn take(&mut self, keys: &[&str]) -> Self {
-        Self { entries: self.entries.extract_if(.., |entry| keys.contains(&entry.path[0].as_str())).collect() }
+        Self {
+            entries: self
+                .entries
+                .extract_if(.., |entry| keys.contains(&entry.path[0].as_str()))
+                .collect(),
+        }
     }
 
     /// Records `origin`, such as an annotation, as the source of all configuration values in this table that have none yet.
@@ -116,14 +167,23 @@ impl Table {
 
     /// Returns where the first value of this configuration table comes from, such as an annotation, if that is recorded for all its values.
     pub(super) fn origin(&self) -> Option<&Origin> {
-        self.entries.iter().map(|entry| entry.origin.as_ref()).collect::<Option<Vec<_>>>()?.first().copied()
+        self.entries
+            .iter()
+            .map(|entry| entry.origin.as_ref())
+            .collect::<Option<Vec<_>>>()?
+            .first()
+            .copied()
     }
 
     /// Appends the table as TOML, for `shoal convert`.
     pub(super) fn write(&self, header: &str, text: &mut String) {
         text.push_str(&format!("{header}\n"));
         for Entry { path, value, .. } in &self.entries {
-            let key = path.iter().map(|key| written_key(key)).collect::<Vec<_>>().join(".");
+            let key = path
+                .iter()
+                .map(|key| written_key(key))
+                .collect::<Vec<_>>()
+                .join(".");
             text.push_str(&format!("{key} = {}\n", written(value)));
         }
     }

@@ -15,7 +15,10 @@ use super::{
     tenants::Selection,
     tls_policy::PolicyUse,
 };
-use config::{CertificateFiles, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, Route, documents::ObjectFiles};
+use config::{
+    CertificateFiles, GatewayConfig, HeldState, HostPattern, MAIN_DOCUMENT, Route,
+    documents::ObjectFiles,
+};
 use serde::Serialize;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -41,7 +44,10 @@ pub(super) struct Outcome {
 
 impl Outcome {
     pub(super) fn routes(&self) -> impl Iterator<Item = &Route> {
-        self.parts.iter().flat_map(|part| &part.routes).map(|route| &**route)
+        self.parts
+            .iter()
+            .flat_map(|part| &part.routes)
+            .map(|route| &**route)
     }
 }
 
@@ -125,10 +131,16 @@ impl Translator {
             return Arc::clone(merged);
         }
         self.clock = Some(store.clock());
-        if let Some(key) = super::host_owners_key(settings).filter(|key| store.stamp(key) != self.record.1) {
+        if let Some(key) =
+            super::host_owners_key(settings).filter(|key| store.stamp(key) != self.record.1)
+        {
             self.record = (OwnerRecord::read(store, &key), store.stamp(&key));
         }
-        let stamp = (store.collection_stamp(ObjectKind::Ingress, &Arc::default()), self.shared_stamp, self.record.1);
+        let stamp = (
+            store.collection_stamp(ObjectKind::Ingress, &Arc::default()),
+            self.shared_stamp,
+            self.record.1,
+        );
         if settings.ingress.is_some() && self.hosts_stamp.replace(stamp) != Some(stamp) {
             self.hosts.update(store, settings, base, &self.record.0);
         }
@@ -136,7 +148,8 @@ impl Translator {
             store,
             host,
             settings,
-            shared: (is_configured && !base.held.is(MAIN_DOCUMENT, HeldState::Closed)).then_some(&*own.shared),
+            shared: (is_configured && !base.held.is(MAIN_DOCUMENT, HeldState::Closed))
+                .then_some(&*own.shared),
             any_shared: &own.shared,
             shared_stamp: self.shared_stamp,
             parents: &HashMap::new(),
@@ -145,7 +158,10 @@ impl Translator {
         };
         // Routes are attached to listeners, and a team's listener is refused for the hosts of others' routes. That takes a second round.
         for _ in 0..2 {
-            let are_current = self.gateway_inputs.as_ref().is_some_and(|seen| inputs.are_unchanged(seen));
+            let are_current = self
+                .gateway_inputs
+                .as_ref()
+                .is_some_and(|seen| inputs.are_unchanged(seen));
             if !are_current && let Some(gateway) = &settings.gateway {
                 let cx = Context::new(inputs, std::mem::take(&mut self.gateways.parts));
                 self.ports.now = Some(now);
@@ -153,12 +169,25 @@ impl Translator {
                 self.gateway_inputs = Some(cx.finish().0);
                 has_changed = true;
             }
-            has_changed |= update_objects(&mut self.objects, Inputs { parents: &self.gateways.parents, ..inputs });
+            has_changed |= update_objects(
+                &mut self.objects,
+                Inputs {
+                    parents: &self.gateways.parents,
+                    ..inputs
+                },
+            );
             if settings.shared_hosts {
                 break;
             }
-            let owners = decide_owners(&self.gateways, &self.objects, [&self.record.0, &self.owners.granted]);
-            let refused = self.gateways.claims.iter().filter_map(|(_, claim)| Some((claim.clone(), Arc::clone(owners.rival(claim)?))));
+            let owners = decide_owners(
+                &self.gateways,
+                &self.objects,
+                [&self.record.0, &self.owners.granted],
+            );
+            let refused =
+                self.gateways.claims.iter().filter_map(|(_, claim)| {
+                    Some((claim.clone(), Arc::clone(owners.rival(claim)?)))
+                });
             let taken: TakenHosts = refused.collect();
             has_changed |= owners != self.owners;
             self.owners = owners;
@@ -174,17 +203,29 @@ impl Translator {
         {
             return Arc::clone(merged);
         }
-        let merged = Arc::new(self.merger.merge(base, &mut self.gateways, &mut self.objects, (&pods, &self.owners)));
+        let merged = Arc::new(self.merger.merge(
+            base,
+            &mut self.gateways,
+            &mut self.objects,
+            (&pods, &self.owners),
+        ));
         Arc::clone(self.merged.insert(merged))
     }
 
     /// Stores the base configuration. Returns whether it differs from the previous one.
     fn take_base(&mut self, base: &Arc<GatewayConfig>, is_configured: bool) -> bool {
         let before = self.base.replace((Arc::clone(base), is_configured));
-        if before.as_ref().is_some_and(|(known, was_configured)| Arc::ptr_eq(known, base) && *was_configured == is_configured) {
+        if before.as_ref().is_some_and(|(known, was_configured)| {
+            Arc::ptr_eq(known, base) && *was_configured == is_configured
+        }) {
             return false;
         }
-        let settings = |gateway: &GatewayConfig| gateway.objects.as_ref().map(|objects| Arc::clone(&objects.settings));
+        let settings = |gateway: &GatewayConfig| {
+            gateway
+                .objects
+                .as_ref()
+                .map(|objects| Arc::clone(&objects.settings))
+        };
         if before.is_some_and(|(known, _)| settings(&known) != settings(base)) {
             self.forget();
         }
@@ -195,8 +236,24 @@ impl Translator {
     /// Drops the cached translations, so that all Kubernetes objects are translated and checked again. To be called after the node has
     /// failed to prepare a configuration that passed those checks.
     pub fn forget(&mut self) {
-        let Self { base, shared_stamp, ports, is_report, owners, hosts, .. } = std::mem::take(self);
-        *self = Self { base, shared_stamp, ports, is_report, owners, hosts: hosts.only_owners(), ..Self::default() };
+        let Self {
+            base,
+            shared_stamp,
+            ports,
+            is_report,
+            owners,
+            hosts,
+            ..
+        } = std::mem::take(self);
+        *self = Self {
+            base,
+            shared_stamp,
+            ports,
+            is_report,
+            owners,
+            hosts: hosts.only_owners(),
+            ..Self::default()
+        };
     }
 
     /// Stops Gateways from using a port of the pods. Returns false if the port was already avoided.
@@ -207,24 +264,44 @@ impl Translator {
 
     /// Returns everything that translations have looked up, whether it exists or not.
     pub(super) fn dependencies(&self) -> impl Iterator<Item = &Dependency> {
-        let seen = self.objects.iter().map(|it| &it.seen).chain(&self.gateway_inputs);
+        let seen = self
+            .objects
+            .iter()
+            .map(|it| &it.seen)
+            .chain(&self.gateway_inputs);
         seen.flatten().map(|(dependency, _)| dependency)
     }
 
     /// Returns the Secrets and ConfigMaps that Kubernetes objects name and whose current version the store lacks. Drops the stored data
     /// that no object names.
     pub fn unfetched(&self, store: &mut ObjectStore) -> Vec<ObjectKey> {
-        let of_data =
-            self.dependencies().filter_map(|it| if let Dependency::Object(key) = it { key.kind.has_data().then_some(key) } else { None });
-        let record = self.base.as_ref().and_then(|(base, _)| super::host_owners_key(&base.objects.as_ref()?.settings));
+        let of_data = self.dependencies().filter_map(|it| {
+            if let Dependency::Object(key) = it {
+                key.kind.has_data().then_some(key)
+            } else {
+                None
+            }
+        });
+        let record = self
+            .base
+            .as_ref()
+            .and_then(|(base, _)| super::host_owners_key(&base.objects.as_ref()?.settings));
         let named: BTreeSet<&ObjectKey> = of_data.chain(&record).collect();
         store.retain_data(|key| named.contains(key));
-        named.into_iter().filter(|key| store.unfetched_version(key).is_some()).cloned().collect()
+        named
+            .into_iter()
+            .filter(|key| store.unfetched_version(key).is_some())
+            .cloned()
+            .collect()
     }
 
     pub fn counts(&self) -> ObjectCounts {
         let mut counts = ObjectCounts::new();
-        for (object, outcome) in self.objects.iter().filter_map(|it| Some((it, it.outcome.as_ref()?))) {
+        for (object, outcome) in self
+            .objects
+            .iter()
+            .filter_map(|it| Some((it, it.outcome.as_ref()?)))
+        {
             if outcome.status.as_deref() != Some(NO_PARENTS) {
                 let (all, faulty) = counts.entry(object.body.key.kind.name()).or_default();
                 *all += 1;
@@ -250,25 +327,51 @@ impl Translator {
     }
 
     pub(super) fn problems(&self) -> Vec<(ObjectKey, Problem)> {
-        self.own_problems().into_iter().chain(self.merged.iter().flat_map(|merged| takings::find(merged))).collect()
+        self.own_problems()
+            .into_iter()
+            .chain(self.merged.iter().flat_map(|merged| takings::find(merged)))
+            .collect()
     }
 
     /// Returns the problems found in each Kubernetes object, except those about overlapping routes, where one route matches requests meant
     /// for another.
     fn own_problems(&self) -> Vec<(ObjectKey, Problem)> {
-        let of_objects = self.objects.iter().flat_map(|it| it.all_notes().map(|note| (it.body.key.clone(), note.clone())));
+        let of_objects = self.objects.iter().flat_map(|it| {
+            it.all_notes()
+                .map(|note| (it.body.key.clone(), note.clone()))
+        });
         let mut parents: Vec<_> = self.gateways.parents.iter().collect();
         parents.sort_by_key(|(key, _)| *key);
-        let of_parents = parents.into_iter().flat_map(|(key, parent)| parent.problems().into_iter().map(move |it| (key.clone(), it)));
-        let own_port = Problem::new(Reason::OwnPort, "an endpoint gets no requests: it is a port of shoal's own pods");
-        let of_services = self.merger.services_at_own_ports().into_iter().map(|key| (key.clone(), own_port.clone()));
-        of_objects.chain(of_parents).chain(self.gateways.notes.iter().cloned()).chain(of_services).collect()
+        let of_parents = parents.into_iter().flat_map(|(key, parent)| {
+            parent
+                .problems()
+                .into_iter()
+                .map(move |it| (key.clone(), it))
+        });
+        let own_port = Problem::new(
+            Reason::OwnPort,
+            "an endpoint gets no requests: it is a port of shoal's own pods",
+        );
+        let of_services = self
+            .merger
+            .services_at_own_ports()
+            .into_iter()
+            .map(|key| (key.clone(), own_port.clone()));
+        of_objects
+            .chain(of_parents)
+            .chain(self.gateways.notes.iter().cloned())
+            .chain(of_services)
+            .collect()
     }
 }
 
 impl From<(ObjectKey, Problem)> for ObjectNote {
     fn from((key, problem): (ObjectKey, Problem)) -> Self {
-        Self { object: key.to_string(), reason: problem.reason.name(), message: problem.message }
+        Self {
+            object: key.to_string(),
+            reason: problem.reason.name(),
+            message: problem.message,
+        }
     }
 }
 
@@ -279,13 +382,33 @@ fn is_fault(note: &Problem) -> bool {
 }
 
 /// Decides which Kubernetes namespace owns each host name at the Gateways.
-fn decide_owners(gateways: &Gateways, objects: &[Translated], records: [&OwnerRecord; 2]) -> HostOwners {
-    let mut claims: Vec<(&Body, &Claim)> = gateways.claims.iter().map(|(set, claim)| (&**set, claim)).collect();
+fn decide_owners(
+    gateways: &Gateways,
+    objects: &[Translated],
+    records: [&OwnerRecord; 2],
+) -> HostOwners {
+    let mut claims: Vec<(&Body, &Claim)> = gateways
+        .claims
+        .iter()
+        .map(|(set, claim)| (&**set, claim))
+        .collect();
     for object in objects {
-        claims.extend(object.outcome.iter().flat_map(|outcome| &outcome.claims).map(|(_, claim)| (&*object.body, claim)));
+        claims.extend(
+            object
+                .outcome
+                .iter()
+                .flat_map(|outcome| &outcome.claims)
+                .map(|(_, claim)| (&*object.body, claim)),
+        );
     }
     claims.sort_by(|a, b| a.0.age().cmp(&b.0.age()));
-    HostOwners::decide(&claims.into_iter().map(|(_, claim)| claim).collect::<Vec<_>>(), records)
+    HostOwners::decide(
+        &claims
+            .into_iter()
+            .map(|(_, claim)| claim)
+            .collect::<Vec<_>>(),
+        records,
+    )
 }
 
 impl Translated {
@@ -298,40 +421,67 @@ impl Translated {
 fn update_objects(objects: &mut Vec<Translated>, inputs: Inputs<'_>) -> bool {
     let gateway = inputs.settings.gateway.as_ref();
     let ingress = inputs.settings.ingress.as_ref();
-    let kinds = gateway.iter().flat_map(|_| [ObjectKind::HttpRoute, ObjectKind::GrpcRoute]).chain(ingress.map(|_| ObjectKind::Ingress));
+    let kinds = gateway
+        .iter()
+        .flat_map(|_| [ObjectKind::HttpRoute, ObjectKind::GrpcRoute])
+        .chain(ingress.map(|_| ObjectKind::Ingress));
     let mut bodies: Vec<&Arc<Body>> = kinds.flat_map(|kind| inputs.store.all(kind, "")).collect();
     bodies.sort_by(|a, b| a.age().cmp(&b.age()));
-    let controller = gateway.map(|gateway| gateway.controller()).unwrap_or_default();
+    let controller = gateway
+        .map(|gateway| gateway.controller())
+        .unwrap_or_default();
     let mut has_changed = objects.len() != bodies.len();
-    let mut earlier = std::mem::replace(objects, Vec::with_capacity(bodies.len())).into_iter().peekable();
+    let mut earlier = std::mem::replace(objects, Vec::with_capacity(bodies.len()))
+        .into_iter()
+        .peekable();
     for body in bodies {
-        while earlier.next_if(|gone| !Arc::ptr_eq(&gone.body, body) && gone.body.age() < body.age()).is_some() {
+        while earlier
+            .next_if(|gone| !Arc::ptr_eq(&gone.body, body) && gone.body.age() < body.age())
+            .is_some()
+        {
             has_changed = true;
         }
         let known = earlier.next_if(|known| known.body.key == body.key);
-        if known.as_ref().is_some_and(|known| Arc::ptr_eq(&known.body, body) && inputs.are_unchanged(&known.seen)) {
+        if known.as_ref().is_some_and(|known| {
+            Arc::ptr_eq(&known.body, body) && inputs.are_unchanged(&known.seen)
+        }) {
             objects.extend(known);
             continue;
         }
         let before = known.and_then(|known| known.outcome);
-        let was_served = before.as_ref().is_some_and(|outcome| !outcome.parts.is_empty());
-        let cx = Context::new(inputs, before.map(|outcome| outcome.parts).unwrap_or_default());
+        let was_served = before
+            .as_ref()
+            .is_some_and(|outcome| !outcome.parts.is_empty());
+        let cx = Context::new(
+            inputs,
+            before.map(|outcome| outcome.parts).unwrap_or_default(),
+        );
         let mut outcome = match ingress {
-            Some(settings) if body.key.kind == ObjectKind::Ingress => ingress::translate(body, settings, &cx),
+            Some(settings) if body.key.kind == ObjectKind::Ingress => {
+                ingress::translate(body, settings, &cx)
+            }
             _ => Some(routes::translate(body, &controller, &cx)),
         };
         if let Some(outcome) = &mut outcome {
             outcome.parts.shrink_to_fit();
             outcome.attached.shrink_to_fit();
             // Most routes have the same status as their neighbour, and so share its text.
-            let neighbour = objects.last().and_then(|it| it.outcome.as_ref()?.status.clone());
+            let neighbour = objects
+                .last()
+                .and_then(|it| it.outcome.as_ref()?.status.clone());
             if neighbour == outcome.status {
                 outcome.status = neighbour;
             }
         }
         has_changed |= was_served || outcome.is_some();
         let (seen, notes) = cx.finish();
-        objects.push(Translated { body: Arc::clone(body), seen, outcome, notes, selection: Selection::All });
+        objects.push(Translated {
+            body: Arc::clone(body),
+            seen,
+            outcome,
+            notes,
+            selection: Selection::All,
+        });
     }
     has_changed | earlier.next().is_some()
 }

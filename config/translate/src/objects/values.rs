@@ -20,7 +20,11 @@ pub(super) struct Values<'t> {
 
 /// Returns all numbers in these tables as strings.
 pub(super) fn numbers_of(tables: &[PlacedTable<'_>]) -> BTreeSet<String> {
-    let mut open: Vec<&Value> = tables.iter().flat_map(|(.., table)| &table.entries).map(|entry| &entry.value).collect();
+    let mut open: Vec<&Value> = tables
+        .iter()
+        .flat_map(|(.., table)| &table.entries)
+        .map(|entry| &entry.value)
+        .collect();
     let mut numbers = BTreeSet::new();
     while let Some(value) = open.pop() {
         match value {
@@ -35,7 +39,10 @@ pub(super) fn numbers_of(tables: &[PlacedTable<'_>]) -> BTreeSet<String> {
 
 impl<'t> Values<'t> {
     pub(super) fn new(numbers: &'t BTreeSet<String>) -> Self {
-        Self { numbers, origins: Vec::new() }
+        Self {
+            numbers,
+            origins: Vec::new(),
+        }
     }
 
     pub(super) fn root(&mut self, tables: &[PlacedTable<'t>]) -> DeTable<'t> {
@@ -44,9 +51,19 @@ impl<'t> Values<'t> {
         for (kind, name, table) in tables {
             let origin = table.origin();
             let mut keys = DeTable::new();
-            for Entry { path, value, origin } in &table.entries {
+            for Entry {
+                path,
+                value,
+                origin,
+            } in &table.entries
+            {
                 let value = self.value(value, origin.as_ref());
-                self.insert(&mut keys, &path.iter().map(String::as_str).collect::<Vec<_>>(), value, origin.as_ref());
+                self.insert(
+                    &mut keys,
+                    &path.iter().map(String::as_str).collect::<Vec<_>>(),
+                    value,
+                    origin.as_ref(),
+                );
             }
             let keys = self.spanned(DeValue::Table(keys), origin);
             match name {
@@ -60,13 +77,29 @@ impl<'t> Values<'t> {
     }
 
     /// Inserts `value` at `path`, creating the tables that lead to it.
-    fn insert(&mut self, mut table: &mut DeTable<'t>, path: &[&'t str], value: Spanned<DeValue<'t>>, origin: Option<&Origin>) {
-        let Some((last, outer)) = path.split_last() else { return };
+    fn insert(
+        &mut self,
+        mut table: &mut DeTable<'t>,
+        path: &[&'t str],
+        value: Spanned<DeValue<'t>>,
+        origin: Option<&Origin>,
+    ) {
+        let Some((last, outer)) = path.split_last() else {
+            return;
+        };
         for key in outer {
-            if !table.get(*key).is_some_and(|inner| inner.get_ref().is_table()) {
-                table.insert(self.spanned((*key).into(), origin), self.spanned(DeValue::Table(DeTable::new()), origin));
+            if !table
+                .get(*key)
+                .is_some_and(|inner| inner.get_ref().is_table())
+            {
+                table.insert(
+                    self.spanned((*key).into(), origin),
+                    self.spanned(DeValue::Table(DeTable::new()), origin),
+                );
             }
-            let Some(DeValue::Table(inner)) = table.get_mut(*key).map(Spanned::get_mut) else { unreachable!("it is a table by now") };
+            let Some(DeValue::Table(inner)) = table.get_mut(*key).map(Spanned::get_mut) else {
+                unreachable!("it is a table by now")
+            };
             table = inner;
         }
         table.insert(self.spanned((*last).into(), origin), value);
@@ -78,8 +111,12 @@ impl<'t> Values<'t> {
             Value::Bool(value) => DeValue::Boolean(*value),
             Value::String(text) => DeValue::String(text.into()),
             Value::Number(number) => {
-                let text = self.numbers.get(&number.to_string()).expect("all numbers were collected");
-                DeValue::parse(text).map_or_else(|_| DeValue::String(text.into()), Spanned::into_inner)
+                let text = self
+                    .numbers
+                    .get(&number.to_string())
+                    .expect("all numbers were collected");
+                DeValue::parse(text)
+                    .map_or_else(|_| DeValue::String(text.into()), Spanned::into_inner)
             }
             Value::Array(items) => {
                 let mut array = DeArray::new();

@@ -24,17 +24,33 @@ use std::{
 impl Translator {
     /// Returns the statuses, Services and Events that should exist in Kubernetes, as JSON.
     pub fn wishes(&self, store: &ObjectStore, host: &dyn ObjectHost) -> Vec<(ObjectKey, Arc<str>)> {
-        let Some(own) = self.base.as_ref().and_then(|(base, _)| base.objects.as_ref()) else { return Vec::new() };
+        let Some(own) = self
+            .base
+            .as_ref()
+            .and_then(|(base, _)| base.objects.as_ref())
+        else {
+            return Vec::new();
+        };
         // An API server that has just started may not serve a kind yet. Nothing is deleted or emptied for that.
         let knows_gateway_api = store.knows_gateway_api();
-        let mut wishes = if knows_gateway_api { self.gateways.wishes.clone() } else { Vec::new() };
+        let mut wishes = if knows_gateway_api {
+            self.gateways.wishes.clone()
+        } else {
+            Vec::new()
+        };
         let mut attached = HashMap::<(&ObjectKey, usize), u32>::new();
         let mut policies = BTreeMap::<&ObjectKey, BTreeMap<&ObjectKey, bool>>::new();
         let of_ingress = ingress_status(&own.settings, store);
         let mut of_objects = Vec::with_capacity(self.objects.len());
-        for (object, outcome) in self.objects.iter().filter_map(|it| Some((it, it.outcome.as_ref()?))) {
+        for (object, outcome) in self
+            .objects
+            .iter()
+            .filter_map(|it| Some((it, it.outcome.as_ref()?)))
+        {
             let status = match (&outcome.status, &object.selection) {
-                (Some(status), Selection::Refused(problem)) => Some(routes::refused_status(status, problem).into()),
+                (Some(status), Selection::Refused(problem)) => {
+                    Some(routes::refused_status(status, problem).into())
+                }
                 (Some(status), _) => Some(Arc::clone(status)),
                 (None, _) if object.body.key.kind == ObjectKind::Ingress => of_ingress.clone(),
                 (None, _) => None,
@@ -45,13 +61,23 @@ impl Translator {
                     *attached.entry((parent, *position)).or_default() += 1;
                 }
             }
-            for PolicyUse { policy, gateway, is_conflicted } in &outcome.policies {
-                *policies.entry(policy).or_default().entry(gateway).or_insert(true) &= is_conflicted;
+            for PolicyUse {
+                policy,
+                gateway,
+                is_conflicted,
+            } in &outcome.policies
+            {
+                *policies
+                    .entry(policy)
+                    .or_default()
+                    .entry(gateway)
+                    .or_insert(true) &= is_conflicted;
             }
         }
         if knows_gateway_api {
             for (key, parent) in &self.gateways.parents {
-                let status = parent.status(|position| attached.get(&(key, position)).copied().unwrap_or_default());
+                let status = parent
+                    .status(|position| attached.get(&(key, position)).copied().unwrap_or_default());
                 wishes.push((key.clone(), status.to_string().into()));
             }
         }
@@ -59,28 +85,55 @@ impl Translator {
             let parents = &self.gateways.parents;
             let hosts = &self.hosts;
             let settings = &*own.settings;
-            let inputs =
-                Inputs { store, host, settings, shared: None, any_shared: &own.shared, shared_stamp: 0, parents, hosts, is_report: false };
+            let inputs = Inputs {
+                store,
+                host,
+                settings,
+                shared: None,
+                any_shared: &own.shared,
+                shared_stamp: 0,
+                parents,
+                hosts,
+                is_report: false,
+            };
             let cx = Context::new(inputs, Vec::new());
             for policy in store.all(ObjectKind::BackendTlsPolicy, "") {
-                let status = tls_policy::status(policy, &policies.remove(&policy.key).unwrap_or_default(), &gateway.controller(), &cx);
+                let status = tls_policy::status(
+                    policy,
+                    &policies.remove(&policy.key).unwrap_or_default(),
+                    &gateway.controller(),
+                    &cx,
+                );
                 wishes.push((policy.key.clone(), status.to_string().into()));
             }
         }
-        wishes.extend(of_objects.into_iter().filter(|(key, _)| knows_gateway_api || key.kind == ObjectKind::Ingress));
+        wishes.extend(
+            of_objects
+                .into_iter()
+                .filter(|(key, _)| knows_gateway_api || key.kind == ObjectKind::Ingress),
+        );
         if knows_gateway_api && let Some(key) = super::host_owners_key(&own.settings) {
-            match OwnerRecord::wish([&self.hosts.owners.granted, &self.owners.granted], store, &key) {
+            match OwnerRecord::wish(
+                [&self.hosts.owners.granted, &self.owners.granted],
+                store,
+                &key,
+            ) {
                 Ok(wish) => wishes.extend(wish.map(|wish| (key, wish))),
                 Err(RecordTooLarge) => {
                     let problem = Problem::new(
                         Reason::NoResources,
-                        "it is full, so new pods give further hosts to the oldest objects that name them",
+                        "it is full, so new pods give further hosts to the oldest objects that \
+                         name them",
                     );
                     wishes.extend(store.get(&key).map(|record| event(&record.body, &problem)));
                 }
             }
         }
-        wishes.extend(self.problems().iter().filter_map(|(key, problem)| Some(event(&store.get(key)?.body, problem))));
+        wishes.extend(
+            self.problems()
+                .iter()
+                .filter_map(|(key, problem)| Some(event(&store.get(key)?.body, problem))),
+        );
         wishes
     }
 }
@@ -89,14 +142,32 @@ impl Translator {
 /// the hosts from DNS.
 fn ingress_status(settings: &ObjectSettings, store: &ObjectStore) -> Option<Arc<str>> {
     let published = settings.ingress.as_ref()?.published.as_ref()?;
-    let service = store.get(&ObjectKey::new(ObjectKind::Service, &published.namespace, &published.name))?.body.read::<Service>().ok()?;
-    let addresses: Vec<Value> = addresses_of(&service).map(|(kind, address)| json!({ kind: address })).collect();
-    (!addresses.is_empty()).then(|| json!({ "loadBalancer": { "ingress": addresses } }).to_string().into())
+    let service = store
+        .get(&ObjectKey::new(
+            ObjectKind::Service,
+            &published.namespace,
+            &published.name,
+        ))?
+        .body
+        .read::<Service>()
+        .ok()?;
+    let addresses: Vec<Value> = addresses_of(&service)
+        .map(|(kind, address)| json!({ kind: address }))
+        .collect();
+    (!addresses.is_empty()).then(|| {
+        json!({ "loadBalancer": { "ingress": addresses } })
+            .to_string()
+            .into()
+    })
 }
 
 /// Builds the Kubernetes Event for a problem. Its name derives from its content, so it exists once however many pods write it.
 fn event(about: &Body, Problem { reason, message }: &Problem) -> (ObjectKey, Arc<str>) {
-    let ObjectKey { kind, namespace, name } = &about.key;
+    let ObjectKey {
+        kind,
+        namespace,
+        name,
+    } = &about.key;
     let own_name = format!(
         "{}.{:016x}",
         shortened(name, 200).trim_end_matches(['-', '.']),
@@ -104,12 +175,21 @@ fn event(about: &Body, Problem { reason, message }: &Problem) -> (ObjectKey, Arc
     );
     let event = json!({
         "metadata": { "name": own_name },
-        "involvedObject": { "apiVersion": kind.api_version(), "kind": kind.name(), "namespace": namespace, "name": name, "uid": about.uid },
+        "involvedObject": {
+            "apiVersion": kind.api_version(),
+            "kind": kind.name(),
+            "namespace": namespace,
+            "name": name,
+            "uid": about.uid,
+        },
         "type": "Warning",
         "reason": reason.name(),
         "message": shortened(message, 1_024),
         "source": { "component": "shoal" },
         "count": 1,
     });
-    (ObjectKey::new(ObjectKind::Event, namespace, &own_name), event.to_string().into())
+    (
+        ObjectKey::new(ObjectKind::Event, namespace, &own_name),
+        event.to_string().into(),
+    )
 }

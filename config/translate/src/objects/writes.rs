@@ -43,7 +43,10 @@ pub struct Write {
 impl Write {
     /// Returns the `resourceVersion` of the Kubernetes object that this write replaces. It is an empty string if the object does not exist.
     fn replaces(&self) -> Option<&str> {
-        self.body["metadata"]["resourceVersion"].as_str().or(self.body["preconditions"]["resourceVersion"].as_str()).or(Some(""))
+        self.body["metadata"]["resourceVersion"]
+            .as_str()
+            .or(self.body["preconditions"]["resourceVersion"].as_str())
+            .or(Some(""))
     }
 }
 
@@ -78,17 +81,37 @@ struct Progress {
 
 impl WritePlan {
     pub fn set_wishes(&mut self, wishes: Vec<(ObjectKey, Arc<str>)>) {
-        let mut earlier: Vec<_> = std::mem::take(&mut self.wishes).into_iter().map(|(_, progress)| Some(progress)).collect();
-        let positions = std::mem::replace(&mut self.positions, HashMap::with_capacity(wishes.len()));
+        let mut earlier: Vec<_> = std::mem::take(&mut self.wishes)
+            .into_iter()
+            .map(|(_, progress)| Some(progress))
+            .collect();
+        let positions =
+            std::mem::replace(&mut self.positions, HashMap::with_capacity(wishes.len()));
         self.wishes.reserve_exact(wishes.len());
         for (key, wish) in wishes {
             if self.positions.contains_key(&key) {
                 continue;
             }
-            let progress = match positions.get(&key).and_then(|position| earlier[*position].take()) {
+            let progress = match positions
+                .get(&key)
+                .and_then(|position| earlier[*position].take())
+            {
                 Some(known) if Arc::ptr_eq(&known.wish, &wish) || known.wish == wish => known,
-                Some(known) => Progress { wish, compared: None, written: None, attempts: 0, ..known },
-                None => Progress { wish, compared: None, written: None, wrong: None, attempts: 0, written_at: None },
+                Some(known) => Progress {
+                    wish,
+                    compared: None,
+                    written: None,
+                    attempts: 0,
+                    ..known
+                },
+                None => Progress {
+                    wish,
+                    compared: None,
+                    written: None,
+                    wrong: None,
+                    attempts: 0,
+                    written_at: None,
+                },
             };
             self.positions.insert(key.clone(), self.wishes.len());
             self.wishes.push((key, progress));
@@ -104,7 +127,10 @@ impl WritePlan {
         (now, wall): (Instant, SystemTime),
         max: usize,
     ) -> (Vec<Write>, Option<Instant>) {
-        let time = jiff::Timestamp::try_from(wall).unwrap_or_default().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+        let time = jiff::Timestamp::try_from(wall)
+            .unwrap_or_default()
+            .strftime("%Y-%m-%dT%H:%M:%SZ")
+            .to_string();
         let mut writes = Vec::new();
         let mut next = None::<Instant>;
         for (key, progress) in &mut self.wishes {
@@ -112,30 +138,63 @@ impl WritePlan {
             let version = present.map_or("", |object| &object.version);
             let mut write = None;
             if progress.compared.as_deref() != Some(version) {
-                let is_own_write = !version.is_empty() && progress.written.as_deref() == Some(version);
-                write = if is_own_write { None } else { compare(key, &progress.wish, present, (controller, &time)) };
-                progress.compared = Some(present.map(|object| Arc::clone(&object.version)).unwrap_or_default());
+                let is_own_write =
+                    !version.is_empty() && progress.written.as_deref() == Some(version);
+                write = if is_own_write {
+                    None
+                } else {
+                    compare(key, &progress.wish, present, (controller, &time))
+                };
+                progress.compared = Some(
+                    present
+                        .map(|object| Arc::clone(&object.version))
+                        .unwrap_or_default(),
+                );
                 let since = progress.wrong.take().map_or(now, |(since, _)| since);
                 progress.wrong = write.as_ref().map(|(_, difference)| (since, *difference));
             }
-            let Some((since, difference)) = progress.wrong else { continue };
-            let Some(rank) = rank(key).filter(|rank| difference == Difference::Meaning || *rank == 0) else { continue };
-            let least = if matches!(key.kind, ObjectKind::Gateway | ObjectKind::ListenerSet) { GATEWAY_PAUSE } else { Duration::ZERO };
-            let pause =
-                if progress.attempts == 0 { least } else { (RETRY_MIN * (1 << (progress.attempts - 1).min(8))).clamp(least, RETRY_MAX) };
-            let due = (since + TAKEOVER * rank).max(progress.written_at.map_or(since, |at| at + pause));
+            let Some((since, difference)) = progress.wrong else {
+                continue;
+            };
+            let Some(rank) =
+                rank(key).filter(|rank| difference == Difference::Meaning || *rank == 0)
+            else {
+                continue;
+            };
+            let least = if matches!(key.kind, ObjectKind::Gateway | ObjectKind::ListenerSet) {
+                GATEWAY_PAUSE
+            } else {
+                Duration::ZERO
+            };
+            let pause = if progress.attempts == 0 {
+                least
+            } else {
+                (RETRY_MIN * (1 << (progress.attempts - 1).min(8))).clamp(least, RETRY_MAX)
+            };
+            let due =
+                (since + TAKEOVER * rank).max(progress.written_at.map_or(since, |at| at + pause));
             if due > now || writes.len() == max {
                 next = Some(next.map_or(due, |next| next.min(due)));
                 continue;
             }
             (progress.attempts, progress.written_at) = (progress.attempts + 1, Some(now));
-            writes.extend(write.or_else(|| compare(key, &progress.wish, present, (controller, &time))).map(|(write, _)| write));
+            writes.extend(
+                write
+                    .or_else(|| compare(key, &progress.wish, present, (controller, &time)))
+                    .map(|(write, _)| write),
+            );
         }
         (writes, next)
     }
 
     pub fn finish(&mut self, write: &Write, result: WriteResult) {
-        let Some((_, progress)) = self.positions.get(&write.key).map(|position| &mut self.wishes[*position]) else { return };
+        let Some((_, progress)) = self
+            .positions
+            .get(&write.key)
+            .map(|position| &mut self.wishes[*position])
+        else {
+            return;
+        };
         // The wish has changed while the write was on its way.
         if progress.wish != write.wish {
             return;
@@ -143,7 +202,8 @@ impl WritePlan {
         match result {
             // What the watch shows next is compared again.
             WriteResult::Done(version) => {
-                let is_outdated = progress.compared.as_deref() != write.replaces() && progress.compared.as_ref() != Some(&version);
+                let is_outdated = progress.compared.as_deref() != write.replaces()
+                    && progress.compared.as_ref() != Some(&version);
                 if !is_outdated {
                     progress.wrong = None;
                 }
@@ -160,9 +220,20 @@ impl WritePlan {
 }
 
 /// Compares a Kubernetes object with its desired state `text`, and returns the write that corrects it. `None` if none is needed.
-fn compare(key: &ObjectKey, text: &Arc<str>, present: Option<&Object>, (controller, now): (&str, &str)) -> Option<(Write, Difference)> {
+fn compare(
+    key: &ObjectKey,
+    text: &Arc<str>,
+    present: Option<&Object>,
+    (controller, now): (&str, &str),
+) -> Option<(Write, Difference)> {
     let mut wish: Value = serde_json::from_str(text).ok()?;
-    let write = |method, path, body| Write { key: key.clone(), method, path, body, wish: Arc::clone(text) };
+    let write = |method, path, body| Write {
+        key: key.clone(),
+        method,
+        path,
+        body,
+        wish: Arc::clone(text),
+    };
     let write = match (key.kind, present) {
         (ObjectKind::Event, _) => {
             (wish["firstTimestamp"], wish["lastTimestamp"]) = (now.into(), now.into());
@@ -173,9 +244,11 @@ fn compare(key: &ObjectKey, text: &Arc<str>, present: Option<&Object>, (controll
             wish["metadata"]["name"] = (*key.name).into();
             write(WriteMethod::Create, key.kind.path(&key.namespace), wish)
         }
-        (ObjectKind::Service, Some(present)) if wish.is_null() => {
-            write(WriteMethod::Delete, key.path(), json!({ "preconditions": { "resourceVersion": present.version } }))
-        }
+        (ObjectKind::Service, Some(present)) if wish.is_null() => write(
+            WriteMethod::Delete,
+            key.path(),
+            json!({ "preconditions": { "resourceVersion": present.version } }),
+        ),
         (ObjectKind::Service, Some(present)) => {
             let mut patch = service_patch(&wish, &present.body.value())?;
             patch["metadata"]["resourceVersion"] = (*present.version).into();
@@ -185,15 +258,31 @@ fn compare(key: &ObjectKey, text: &Arc<str>, present: Option<&Object>, (controll
             write(WriteMethod::Create, key.kind.path(&key.namespace), wish)
         }
         // The wish was made from one version, and must not replace a later one.
-        (ObjectKind::ConfigMap, Some(present)) if wish["metadata"]["resourceVersion"] != *present.version => return None,
+        (ObjectKind::ConfigMap, Some(present))
+            if wish["metadata"]["resourceVersion"] != *present.version =>
+        {
+            return None;
+        }
         (ObjectKind::ConfigMap, Some(_)) => write(WriteMethod::Patch, key.path(), wish),
         (_, None) => return None,
         (_, Some(present)) => {
-            let writer = Writer { controller, generation: present.body.generation, now };
-            let (status, difference) = writer.merge(&wish, &serde_json::from_str(&present.status).unwrap_or_default());
-            let body = json!({ "metadata": { "resourceVersion": present.version }, "status": status });
-            return (difference != Difference::None)
-                .then(|| (write(WriteMethod::Patch, format!("{}/status", key.path()), body), difference));
+            let writer = Writer {
+                controller,
+                generation: present.body.generation,
+                now,
+            };
+            let (status, difference) = writer.merge(
+                &wish,
+                &serde_json::from_str(&present.status).unwrap_or_default(),
+            );
+            let body =
+                json!({ "metadata": { "resourceVersion": present.version }, "status": status });
+            return (difference != Difference::None).then(|| {
+                (
+                    write(WriteMethod::Patch, format!("{}/status", key.path()), body),
+                    difference,
+                )
+            });
         }
     };
     Some((write, Difference::Meaning))

@@ -22,7 +22,13 @@ struct Files {
 
 impl Files {
     fn new(files: &[(&str, &str)]) -> Self {
-        Self { files: files.iter().map(|&(path, content)| (path.into(), content.into())).collect(), env: BTreeMap::new() }
+        Self {
+            files: files
+                .iter()
+                .map(|&(path, content)| (path.into(), content.into()))
+                .collect(),
+            env: BTreeMap::new(),
+        }
     }
 
     fn env(mut self, name: &str, value: &str) -> Self {
@@ -37,7 +43,12 @@ impl Files {
 
 impl ConfigSource for Files {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        Ok(self.files.get(path).ok_or(io::ErrorKind::NotFound)?.clone().into_bytes())
+        Ok(self
+            .files
+            .get(path)
+            .ok_or(io::ErrorKind::NotFound)?
+            .clone()
+            .into_bytes())
     }
 
     fn real_path(&self, path: &Path) -> io::Result<PathBuf> {
@@ -56,5 +67,14 @@ impl ConfigSource for Files {
 /// Loads `text` as a configuration file, and panics if it has errors.
 fn gateway(text: &str) -> GatewayConfig {
     let loaded = Files::new(&[("shoal.toml", text)]).load("shoal.toml");
-    loaded.gateway.unwrap_or_else(|| panic!("{}", loaded.problems.iter().map(ConfigProblem::render).collect::<String>()))
+    loaded.gateway.unwrap_or_else(|| {
+        panic!(
+            "{}",
+            loaded
+                .problems
+                .iter()
+                .map(ConfigProblem::render)
+                .collect::<String>()
+        )
+    })
 }

@@ -8,11 +8,14 @@ mod writes;
 
 use crate::Files;
 use config::{
-    AuthProvider, CarriedFiles, ConfigSource, Endpoint, GatewayConfig, Route, RouteAction, RouteRefusal, RoutingRequest, ServiceConfig,
+    AuthProvider, CarriedFiles, ConfigSource, Endpoint, GatewayConfig, Route, RouteAction,
+    RouteRefusal, RoutingRequest, ServiceConfig,
 };
 use http::{HeaderMap, Method};
 use serde_json::{Value, json};
-use shoal_translate::objects::{Object, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator};
+use shoal_translate::objects::{
+    Object, ObjectData, ObjectHost, ObjectKey, ObjectKind, ObjectStore, Translator,
+};
 use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 const OWN: &str = r#"
@@ -40,19 +43,33 @@ impl ObjectHost for Host {
         &self.0
     }
 
-    fn try_prepare(&self, _: &[Arc<ServiceConfig>], _: &[Arc<AuthProvider>], _: &CarriedFiles) -> Result<(), String> {
+    fn try_prepare(
+        &self,
+        _: &[Arc<ServiceConfig>],
+        _: &[Arc<AuthProvider>],
+        _: &CarriedFiles,
+    ) -> Result<(), String> {
         Ok(())
     }
 
     /// Returns the host names of a test certificate, which is just a list of names separated by whitespace.
     fn certificate_names(&self, certificate: &[u8], _: &[u8]) -> Vec<String> {
-        String::from_utf8_lossy(certificate).split_whitespace().map(String::from).collect()
+        String::from_utf8_lossy(certificate)
+            .split_whitespace()
+            .map(String::from)
+            .collect()
     }
 
     fn endpoints(&self, _: &Value, slices: &[Value], port: u16) -> Vec<Endpoint> {
         let first = |slice: &Value| {
-            let port = slice["ports"][0]["port"].as_u64().map_or(port, |own| own as u16);
-            Some(Endpoint::new(false, slice["endpoints"][0]["addresses"][0].as_str()?.into(), port))
+            let port = slice["ports"][0]["port"]
+                .as_u64()
+                .map_or(port, |own| own as u16);
+            Some(Endpoint::new(
+                false,
+                slice["endpoints"][0]["addresses"][0].as_str()?.into(),
+                port,
+            ))
         };
         slices.iter().filter_map(first).collect()
     }
@@ -78,12 +95,23 @@ impl Site {
     #[expect(clippy::disallowed_methods, reason = "any moment will do")]
     fn with(own: &str) -> Self {
         let (top, tables) = own.split_at(own.find("\n[").unwrap_or(own.len()));
-        let text = format!("{OWN}[kubernetes]\nserver = \"http://127.0.0.1:8001\"\ntoken = \"/token\"\n{top}\n{tables}");
-        let files = Files::new(&[("shoal.toml", &text), ("/token", "t"), ("/etc/shoal/users", "admin:x")]);
+        let text = format!(
+            "{OWN}[kubernetes]\nserver = \"http://127.0.0.1:8001\"\ntoken = \"/token\"\n{top}\n\
+             {tables}"
+        );
+        let files = Files::new(&[
+            ("shoal.toml", &text),
+            ("/token", "t"),
+            ("/etc/shoal/users", "admin:x"),
+        ]);
         let files = files.env("TOKEN", "0123456789abcdef0123456789abcdef");
         let loaded = files.load("shoal.toml");
         let mut site = Self {
-            base: Arc::new(loaded.gateway.unwrap_or_else(|| panic!("{:?}", loaded.problems))),
+            base: Arc::new(
+                loaded
+                    .gateway
+                    .unwrap_or_else(|| panic!("{:?}", loaded.problems)),
+            ),
             host: Host(files),
             store: ObjectStore::default(),
             translator: Translator::default(),
@@ -95,7 +123,11 @@ impl Site {
         for namespace in ["shop", "blog"] {
             site.put(json!({ "kind": "Namespace", "metadata": { "name": namespace } }));
             for name in ["web", "api"] {
-                site.put(json!({ "kind": "Service", "metadata": { "namespace": namespace, "name": name }, "spec": { "ports": [{ "port": 80 }] } }));
+                site.put(json!({
+                    "kind": "Service",
+                    "metadata": { "namespace": namespace, "name": name },
+                    "spec": { "ports": [{ "port": 80 }] },
+                }));
             }
         }
         site
@@ -103,24 +135,48 @@ impl Site {
 
     fn apply(&mut self, yaml: &str) {
         for document in yaml.split("\n---\n") {
-            self.put(serde_saphyr::from_str(document).unwrap_or_else(|error| panic!("{error}\n{document}")));
+            self.put(
+                serde_saphyr::from_str(document)
+                    .unwrap_or_else(|error| panic!("{error}\n{document}")),
+            );
         }
     }
 
     /// Creates or replaces a Kubernetes object. Each call advances the creation time for new objects by one second.
     fn put(&mut self, mut object: Value) {
-        let kind = ObjectKind::named(object["kind"].as_str().expect("a kind")).expect("a known kind");
+        let kind =
+            ObjectKind::named(object["kind"].as_str().expect("a kind")).expect("a known kind");
         let key = ObjectKey::of(kind, &object);
         self.version += 1;
-        let now = json!(jiff::Timestamp::from_second(self.version as i64).expect("a time").to_string());
-        object["metadata"]["creationTimestamp"] =
-            self.objects.get(&key).map_or(now, |known| known["metadata"]["creationTimestamp"].clone());
+        let now = json!(
+            jiff::Timestamp::from_second(self.version as i64)
+                .expect("a time")
+                .to_string()
+        );
+        object["metadata"]["creationTimestamp"] = self
+            .objects
+            .get(&key)
+            .map_or(now, |known| known["metadata"]["creationTimestamp"].clone());
         object["metadata"]["resourceVersion"] = self.version.to_string().into();
         self.store.put(Object::read(kind, &object));
         if kind.has_data() {
             let keys = object["data"].as_object().into_iter().flatten();
-            let files = keys.map(|(name, text)| (name.clone(), text.as_str().expect("a text").as_bytes().into())).collect();
-            self.store.put_data(&key, ObjectData { version: self.version.to_string().into(), files, ..ObjectData::default() });
+            let files = keys
+                .map(|(name, text)| {
+                    (
+                        name.clone(),
+                        text.as_str().expect("a text").as_bytes().into(),
+                    )
+                })
+                .collect();
+            self.store.put_data(
+                &key,
+                ObjectData {
+                    version: self.version.to_string().into(),
+                    files,
+                    ..ObjectData::default()
+                },
+            );
         }
         self.objects.insert(key, object);
     }
@@ -128,9 +184,19 @@ impl Site {
     /// Gives a Service a ready pod.
     fn add_pod(&mut self, service: &str) {
         let (namespace, name) = service.split_once('/').expect("a namespace");
-        let metadata = json!({ "namespace": namespace, "name": name, "labels": { "kubernetes.io/service-name": name } });
+        let metadata = json!({
+            "namespace": namespace,
+            "name": name,
+            "labels": { "kubernetes.io/service-name": name },
+        });
         let endpoints = json!([{ "addresses": ["10.1.0.1"] }]);
-        self.put(json!({ "kind": "EndpointSlice", "metadata": metadata, "addressType": "IPv4", "ports": [{ "port": 80 }], "endpoints": endpoints }));
+        self.put(json!({
+            "kind": "EndpointSlice",
+            "metadata": metadata,
+            "addressType": "IPv4",
+            "ports": [{ "port": 80 }],
+            "endpoints": endpoints,
+        }));
     }
 
     fn delete(&mut self, object: &str) {
@@ -141,19 +207,25 @@ impl Site {
     /// Creates the ConfigMap `name`, given as `NAMESPACE/NAME`, with the shoal settings in `text`.
     fn settings(&mut self, name: &str, text: &str) {
         let (namespace, name) = name.split_once('/').expect("a namespace");
-        self.put(json!({ "kind": "ConfigMap", "metadata": { "namespace": namespace, "name": name }, "data": { "shoal.toml": text } }));
+        self.put(json!({
+            "kind": "ConfigMap",
+            "metadata": { "namespace": namespace, "name": name },
+            "data": { "shoal.toml": text },
+        }));
     }
 
     /// Translates the objects, creates the Gateways' Services and the ConfigMap of host owners, and returns the resulting configuration.
     fn served(&mut self) -> Arc<GatewayConfig> {
-        self.translator.translate(&self.store, (&self.base, true), &self.host, self.now);
+        self.translator
+            .translate(&self.store, (&self.base, true), &self.host, self.now);
         for (key, wish) in self.translator.wishes(&self.store, &self.host) {
             if key.kind == ObjectKind::Service && !self.objects.contains_key(&key) {
                 let mut service: Value = serde_json::from_str(&wish).expect("JSON");
                 service["kind"] = "Service".into();
                 service["metadata"]["name"] = (*key.name).into();
                 service["metadata"]["namespace"] = (*key.namespace).into();
-                service["status"] = json!({ "loadBalancer": { "ingress": [{ "ip": "192.0.2.1" }] } });
+                service["status"] =
+                    json!({ "loadBalancer": { "ingress": [{ "ip": "192.0.2.1" }] } });
                 self.put(service);
             } else if key.kind == ObjectKind::ConfigMap {
                 let mut record: Value = serde_json::from_str(&wish).expect("JSON");
@@ -162,7 +234,8 @@ impl Site {
                 self.put(record);
             }
         }
-        self.translator.translate(&self.store, (&self.base, true), &self.host, self.now)
+        self.translator
+            .translate(&self.store, (&self.base, true), &self.host, self.now)
     }
 
     /// Returns the route that matches a GET request for `target`, written `host/path`. The request goes to the Gateway or, with the prefix
@@ -170,7 +243,11 @@ impl Site {
     fn route(&mut self, target: &str) -> Option<Arc<Route>> {
         let served = self.served();
         let (scheme, rest) = target.split_once("://").unwrap_or(("", target));
-        let listener = if scheme.is_empty() { served.listeners.last() } else { served.listeners.first() };
+        let listener = if scheme.is_empty() {
+            served.listeners.last()
+        } else {
+            served.listeners.first()
+        };
         let (host, path) = rest.split_at(rest.find('/').expect("a path"));
         let request = RoutingRequest {
             listener: &listener.expect("a listener").name,
@@ -187,12 +264,24 @@ impl Site {
 
     /// Returns the Service that gets a request for `target`, as `namespace/name`, or else a status code, `redirect` or `respond`.
     fn answer(&mut self, target: &str) -> String {
-        let Some(route) = self.route(target) else { return "404".into() };
-        match (route.object_rules().and_then(|rules| rules.refusal.as_ref()), &route.action) {
+        let Some(route) = self.route(target) else {
+            return "404".into();
+        };
+        match (
+            route
+                .object_rules()
+                .and_then(|rules| rules.refusal.as_ref()),
+            &route.action,
+        ) {
             (Some(RouteRefusal::NoRoute), _) => "404".into(),
             (Some(RouteRefusal::InvalidRule(_)), _) => "500".into(),
             (Some(RouteRefusal::InvalidIngress(_)), _) => "503".into(),
-            (None, RouteAction::Forward(forward)) => forward.split[0].0.place.object().expect("an object").replace("Service ", ""),
+            (None, RouteAction::Forward(forward)) => forward.split[0]
+                .0
+                .place
+                .object()
+                .expect("an object")
+                .replace("Service ", ""),
             (None, RouteAction::Redirect(_)) => "redirect".into(),
             (None, _) => "respond".into(),
         }
@@ -201,30 +290,54 @@ impl Site {
     #[track_caller]
     fn check(&mut self, cases: &[(&str, &str)]) {
         for (target, expected) in cases {
-            assert_eq!(self.answer(target), *expected, "{target}: {:#?}", self.translator.notes());
+            assert_eq!(
+                self.answer(target),
+                *expected,
+                "{target}: {:#?}",
+                self.translator.notes()
+            );
         }
     }
 
     /// The status that an object should have.
     fn status(&mut self, object: &str) -> Value {
         self.served();
-        let wish = self.translator.wishes(&self.store, &self.host).into_iter().find(|(own, _)| *own == key(object));
-        wish.map_or(Value::Null, |(_, wish)| serde_json::from_str(&wish).expect("JSON"))
+        let wish = self
+            .translator
+            .wishes(&self.store, &self.host)
+            .into_iter()
+            .find(|(own, _)| *own == key(object));
+        wish.map_or(Value::Null, |(_, wish)| {
+            serde_json::from_str(&wish).expect("JSON")
+        })
     }
 
     /// A condition of a route at its first parent, as `STATUS REASON: MESSAGE`.
     fn condition(&mut self, route: &str, kind: &str) -> String {
         let status = self.status(route);
-        let found = status["parents"][0]["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == kind);
-        let text = |key: &str| found.and_then(|condition| condition[key].as_str()).unwrap_or_default();
+        let found = status["parents"][0]["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|condition| condition["type"] == kind);
+        let text = |key: &str| {
+            found
+                .and_then(|condition| condition[key].as_str())
+                .unwrap_or_default()
+        };
         format!("{} {}: {}", text("status"), text("reason"), text("message"))
     }
 
     /// Returns the messages of an object's Kubernetes Events, one per line.
     fn events(&mut self, object: &str) -> String {
         self.served();
-        let own = self.translator.notes().into_iter().filter(|note| note.object == object);
-        own.map(|note| format!("{}: {}\n", note.reason, note.message)).collect()
+        let own = self
+            .translator
+            .notes()
+            .into_iter()
+            .filter(|note| note.object == object);
+        own.map(|note| format!("{}: {}\n", note.reason, note.message))
+            .collect()
     }
 }
 
@@ -232,7 +345,11 @@ impl Site {
 fn key(object: &str) -> ObjectKey {
     let (kind, name) = object.split_once(' ').expect("a kind");
     let (namespace, name) = name.split_once('/').unwrap_or(("", name));
-    ObjectKey::new(ObjectKind::named(kind).expect("a known kind"), namespace, name)
+    ObjectKey::new(
+        ObjectKind::named(kind).expect("a known kind"),
+        namespace,
+        name,
+    )
 }
 
 /// An HTTPRoute at the Gateway. `rules` is a list in YAML.
@@ -240,7 +357,8 @@ fn http_route(name: &str, host: &str, rules: &str) -> String {
     let (namespace, name) = name.split_once('/').expect("a namespace");
     format!(
         "kind: HTTPRoute\nmetadata: {{namespace: {namespace}, name: {name}}}\n\
-         spec: {{parentRefs: [{{namespace: edge, name: main}}], hostnames: ['{host}'], rules: {rules}}}"
+         spec: {{parentRefs: [{{namespace: edge, name: main}}], hostnames: ['{host}'], rules: \
+         {rules}}}"
     )
 }
 

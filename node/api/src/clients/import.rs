@@ -37,12 +37,24 @@ pub struct KeyToImport {
     /// The client's name in the system that the key is imported from, if it differs. Used only if the import creates the client.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub client_note: Option<String>,
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub scopes: Option<Option<Vec<String>>>,
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub plan: Option<Option<String>>,
     /// When the key expires, in milliseconds since 1970.
-    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[serde(
+        default,
+        deserialize_with = "present",
+        skip_serializing_if = "Option::is_none"
+    )]
     pub expires: Option<Option<u64>>,
     /// The networks that the imported API key may be used from. An empty list removes only network restrictions that an import has set.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -86,7 +98,20 @@ pub struct ImportedKeyReport {
 }
 
 /// What an import does to an API key.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize, JsonSchema, IntoStaticStr)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    Default,
+    Serialize,
+    Deserialize,
+    JsonSchema,
+    IntoStaticStr,
+)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "KeyImportOutcome")]
 #[strum(serialize_all = "snake_case")]
@@ -149,8 +174,12 @@ mod tests {
 
     #[test]
     fn words_of_a_later_release_are_read() {
-        let report = json!({ "outcome": "moved", "writes": true, "client": { "state": "archived" } });
+        let report =
+            json!({ "outcome": "moved", "writes": true, "client": { "state": "archived" } });
         let report: ImportedKeyReport = serde_json::from_value(report).expect("a report");
-        assert_eq!((report.outcome, report.client.map(|client| client.state)), (KeyOutcome::Unknown, Some(ClientState::New)));
+        assert_eq!(
+            (report.outcome, report.client.map(|client| client.state)),
+            (KeyOutcome::Unknown, Some(ClientState::New))
+        );
     }
 }

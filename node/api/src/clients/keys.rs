@@ -197,7 +197,17 @@ pub struct ApiKeyVerdict {
 impl NewApiKey {
     /// Returns the new API key's settings as a change to be applied to a key that has none.
     pub fn into_change(self) -> ApiKeyChange {
-        let Self { client: _, env: _, name, scopes, plan, networks, methods, expires_in, disabled } = self;
+        let Self {
+            client: _,
+            env: _,
+            name,
+            scopes,
+            plan,
+            networks,
+            methods,
+            expires_in,
+            disabled,
+        } = self;
         ApiKeyChange {
             name: name.map(Some),
             scopes: scopes.map(Some),
@@ -212,8 +222,25 @@ impl NewApiKey {
 
 impl NewClientSecret {
     pub fn into_change(self) -> ApiKeyChange {
-        let Self { name, scopes, plan, networks, methods, expires_in, disabled, overlap: _ } = self;
-        ApiKeyChange { name, scopes, plan, networks, methods, expires_in, disabled }
+        let Self {
+            name,
+            scopes,
+            plan,
+            networks,
+            methods,
+            expires_in,
+            disabled,
+            overlap: _,
+        } = self;
+        ApiKeyChange {
+            name,
+            scopes,
+            plan,
+            networks,
+            methods,
+            expires_in,
+            disabled,
+        }
     }
 }
 

@@ -84,7 +84,11 @@ impl ChangeReport {
 
     /// Returns the configuration document's revision before the change, unless that revision removed the document.
     pub fn served_revision(&self) -> Option<&str> {
-        if self.exists { self.previous.as_deref() } else { None }
+        if self.exists {
+            self.previous.as_deref()
+        } else {
+            None
+        }
     }
 }
 
@@ -108,7 +112,11 @@ pub struct DocumentOutcome {
 
 impl DocumentOutcome {
     pub fn served_revision(&self) -> Option<&str> {
-        if self.exists { self.previous.as_deref() } else { None }
+        if self.exists {
+            self.previous.as_deref()
+        } else {
+            None
+        }
     }
 }
 
@@ -232,8 +240,18 @@ impl ChangedNames {
 }
 
 impl From<ResourceChanges> for ChangedNames {
-    fn from(ResourceChanges { added, removed, changed }: ResourceChanges) -> Self {
-        Self { added, removed, changed }
+    fn from(
+        ResourceChanges {
+            added,
+            removed,
+            changed,
+        }: ResourceChanges,
+    ) -> Self {
+        Self {
+            added,
+            removed,
+            changed,
+        }
     }
 }
 
@@ -302,7 +320,11 @@ mod tests {
 
     #[test]
     fn changes_have_the_json_of_the_difference_that_they_are_made_of() {
-        let some = || ResourceChanges { added: vec!["a".into()], removed: vec!["b".into()], changed: vec!["c".into()] };
+        let some = || ResourceChanges {
+            added: vec!["a".into()],
+            removed: vec!["b".into()],
+            changed: vec!["c".into()],
+        };
         let filled = ConfigDiff {
             routes: some(),
             queues: some(),

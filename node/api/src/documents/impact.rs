@@ -133,6 +133,11 @@ pub struct StatusForecast {
 
 /// Returns the schema of a list of pairs, written as arrays because OpenAPI 3.0 has no tuples.
 fn pairs_schema(generator: &mut SchemaGenerator) -> Schema {
-    let part = json_schema!({ "oneOf": [generator.subschema_for::<NewStatuses>(), generator.subschema_for::<u64>()] });
-    json_schema!({ "type": "array", "items": { "type": "array", "minItems": 2, "maxItems": 2, "items": part } })
+    let part = json_schema!({
+        "oneOf": [generator.subschema_for::<NewStatuses>(), generator.subschema_for::<u64>()],
+    });
+    json_schema!({
+        "type": "array",
+        "items": { "type": "array", "minItems": 2, "maxItems": 2, "items": part },
+    })
 }

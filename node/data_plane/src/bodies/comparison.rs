@@ -75,7 +75,11 @@ impl DifferenceKind {
         match self {
             Self::Status(present, other) => format!("status {present} -> {other}"),
             Self::CallStatus(present, other) => {
-                format!("gRPC status {} -> {}", code_name(present).to_uppercase(), code_name(other).to_uppercase())
+                format!(
+                    "gRPC status {} -> {}",
+                    code_name(present).to_uppercase(),
+                    code_name(other).to_uppercase()
+                )
             }
             Self::ContentType => "other content type".into(),
             Self::Value => "other value".into(),
@@ -90,41 +94,97 @@ impl DifferenceKind {
 impl Answer {
     /// Whether the response is small and uncompressed, so that a worker thread may parse it itself.
     pub(crate) fn is_quick(&self) -> bool {
-        self.body.as_ref().is_none_or(|body| body.len() <= 8 << 10 && !self.head.is_packed())
+        self.body
+            .as_ref()
+            .is_none_or(|body| body.len() <= 8 << 10 && !self.head.is_packed())
     }
 
     /// Prepares the response for comparison: decompresses its body, parses it if it is JSON, and removes the fields of `ignored`.
     pub(crate) fn read(&self, ignored: &[JsonPath]) -> ReadAnswer {
-        let body = self.body.clone().zip(self.head.coding).and_then(|(body, coding)| coding.unpack(body, BODY_MAX).ok());
+        let body = self
+            .body
+            .clone()
+            .zip(self.head.coding)
+            .and_then(|(body, coding)| coding.unpack(body, BODY_MAX).ok());
         let json = |body: &Bytes| {
-            let text = str::from_utf8(body).ok().filter(|text| count_values(text).is_ok_and(|values| values <= VALUES_MAX))?;
-            let edits = JsonEdits { remove: ignored.to_vec(), ..JsonEdits::default() };
+            let text = str::from_utf8(body)
+                .ok()
+                .filter(|text| count_values(text).is_ok_and(|values| values <= VALUES_MAX))?;
+            let edits = JsonEdits {
+                remove: ignored.to_vec(),
+                ..JsonEdits::default()
+            };
             let size_max = BODY_MAX;
-            let text = json_edit::apply(&edits, &[], text, EditRules { is_protobuf: false, is_error: false, size_max }).ok()?;
+            let text = json_edit::apply(
+                &edits,
+                &[],
+                text,
+                EditRules {
+                    is_protobuf: false,
+                    is_error: false,
+                    size_max,
+                },
+            )
+            .ok()?;
             serde_json::from_str(config::strip_bom(&text)).ok()
         };
-        let json = if self.head.format == Some(BodyFormat::Json) { body.as_ref().and_then(json) } else { None };
-        let content = json.map(Content::Json).or(body.map(Content::Bytes)).unwrap_or(Content::Unknown);
-        ReadAnswer { status: self.status, call_status: self.call_status, media_type: self.head.media_type.clone(), content }
+        let json = if self.head.format == Some(BodyFormat::Json) {
+            body.as_ref().and_then(json)
+        } else {
+            None
+        };
+        let content = json
+            .map(Content::Json)
+            .or(body.map(Content::Bytes))
+            .unwrap_or(Content::Unknown);
+        ReadAnswer {
+            status: self.status,
+            call_status: self.call_status,
+            media_type: self.head.media_type.clone(),
+            content,
+        }
     }
 }
 
 impl ReadAnswer {
     pub(crate) fn json(&self) -> Option<&Value> {
-        if let Content::Json(value) = &self.content { Some(value) } else { None }
+        if let Content::Json(value) = &self.content {
+            Some(value)
+        } else {
+            None
+        }
     }
 
     /// Returns the differences between two responses, or `None` if they cannot be compared. Names for which `is_shown` is false become `*`.
-    pub(crate) fn differences(&self, other: &Self, is_shown: &dyn Fn(&str) -> bool) -> Option<BTreeSet<Difference>> {
-        let mut walk = Walk { path: Vec::new(), found: BTreeSet::new(), is_shown };
-        if let Some((own, other)) = self.call_status.zip(other.call_status).filter(|(own, other)| own != other) {
+    pub(crate) fn differences(
+        &self,
+        other: &Self,
+        is_shown: &dyn Fn(&str) -> bool,
+    ) -> Option<BTreeSet<Difference>> {
+        let mut walk = Walk {
+            path: Vec::new(),
+            found: BTreeSet::new(),
+            is_shown,
+        };
+        if let Some((own, other)) = self
+            .call_status
+            .zip(other.call_status)
+            .filter(|(own, other)| own != other)
+        {
             walk.note(DifferenceKind::CallStatus(own, other));
             return Some(walk.found);
         }
         match (&self.content, &other.content) {
             // These depend on entity tags, which two services need not share.
-            _ if [self.status, other.status].iter().any(|status| matches!(status, 206 | 304)) => return None,
-            _ if self.status != other.status => walk.note(DifferenceKind::Status(self.status, other.status)),
+            _ if [self.status, other.status]
+                .iter()
+                .any(|status| matches!(status, 206 | 304)) =>
+            {
+                return None;
+            }
+            _ if self.status != other.status => {
+                walk.note(DifferenceKind::Status(self.status, other.status))
+            }
             _ if self.media_type != other.media_type => walk.note(DifferenceKind::ContentType),
             (Content::Unknown, _) | (_, Content::Unknown) => return None,
             (Content::Json(own), Content::Json(other)) => walk.compare(own, other),
@@ -148,14 +208,20 @@ impl Walk<'_> {
                 JsonStep::Name(name) if !(self.is_shown)(name) => JsonStep::AnyName,
                 step => step.clone(),
             };
-            self.found.insert(Difference { path: self.path.iter().take(STEPS_MAX).map(shown).collect(), kind });
+            self.found.insert(Difference {
+                path: self.path.iter().take(STEPS_MAX).map(shown).collect(),
+                kind,
+            });
         }
     }
 
     fn compare(&mut self, own: &Value, other: &Value) {
         match (own, other) {
             (Value::Object(own), Value::Object(other)) => {
-                for name in own.keys().chain(other.keys().filter(|name| !own.contains_key(*name))) {
+                for name in own
+                    .keys()
+                    .chain(other.keys().filter(|name| !own.contains_key(*name)))
+                {
                     self.path.push(JsonStep::Name(name.as_str().into()));
                     match (own.get(name), other.get(name)) {
                         (Some(own), Some(other)) => self.compare(own, other),
@@ -166,7 +232,9 @@ impl Walk<'_> {
                 }
             }
             // After an item that one list lacks, all others would differ.
-            (Value::Array(own), Value::Array(other)) if own.len() != other.len() => self.note(DifferenceKind::Length),
+            (Value::Array(own), Value::Array(other)) if own.len() != other.len() => {
+                self.note(DifferenceKind::Length)
+            }
             (Value::Array(own), Value::Array(other)) => {
                 self.path.push(JsonStep::Each);
                 for (own, other) in own.iter().zip(other) {
@@ -174,8 +242,11 @@ impl Walk<'_> {
                 }
                 self.path.pop();
             }
-            (Value::Number(own), Value::Number(other)) if own.is_f64() != other.is_f64() && own.as_f64() == other.as_f64() => {}
-            _ if std::mem::discriminant(own) != std::mem::discriminant(other) => self.note(DifferenceKind::Type),
+            (Value::Number(own), Value::Number(other))
+                if own.is_f64() != other.is_f64() && own.as_f64() == other.as_f64() => {}
+            _ if std::mem::discriminant(own) != std::mem::discriminant(other) => {
+                self.note(DifferenceKind::Type)
+            }
             _ if own != other => self.note(DifferenceKind::Value),
             _ => {}
         }

@@ -34,22 +34,45 @@ impl ContentHead {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         let only = |name: HeaderName, absent: &'static str| {
             let mut lines = headers.get_all(name).into_iter();
-            let Some(first) = lines.next() else { return Some(absent) };
-            if lines.all(|other| other == first) { first.to_str().ok() } else { None }
+            let Some(first) = lines.next() else {
+                return Some(absent);
+            };
+            if lines.all(|other| other == first) {
+                first.to_str().ok()
+            } else {
+                None
+            }
         };
-        let coding = only(header::CONTENT_ENCODING, "").and_then(|name| MessageCoding::named(name.trim_start_matches("x-").as_bytes()));
-        Self { coding, ..Self::of_type(only(header::CONTENT_TYPE, "application/octet-stream").unwrap_or_default()) }
+        let coding = only(header::CONTENT_ENCODING, "")
+            .and_then(|name| MessageCoding::named(name.trim_start_matches("x-").as_bytes()));
+        Self {
+            coding,
+            ..Self::of_type(
+                only(header::CONTENT_TYPE, "application/octet-stream").unwrap_or_default(),
+            )
+        }
     }
 
     /// Describes an uncompressed body with this `Content-Type`.
     pub(crate) fn of_type(content_type: &str) -> Self {
         // Some programs take the last of a list.
-        let media_type =
-            if content_type.contains(',') && !content_type.contains('"') { String::new() } else { BodyFormat::media_type(content_type) };
-        let parameters = content_type.split(';').skip(1).filter_map(|parameter| parameter.split_once('='));
-        let mut charsets =
-            parameters.filter(|(name, _)| name.trim().eq_ignore_ascii_case("charset")).map(|(_, it)| it.trim().trim_matches('"'));
-        let has_usable_charset = charsets.all(|charset| CHARSETS.iter().any(|known| charset.eq_ignore_ascii_case(known)));
+        let media_type = if content_type.contains(',') && !content_type.contains('"') {
+            String::new()
+        } else {
+            BodyFormat::media_type(content_type)
+        };
+        let parameters = content_type
+            .split(';')
+            .skip(1)
+            .filter_map(|parameter| parameter.split_once('='));
+        let mut charsets = parameters
+            .filter(|(name, _)| name.trim().eq_ignore_ascii_case("charset"))
+            .map(|(_, it)| it.trim().trim_matches('"'));
+        let has_usable_charset = charsets.all(|charset| {
+            CHARSETS
+                .iter()
+                .any(|known| charset.eq_ignore_ascii_case(known))
+        });
         let boundary = super::form::parameter(content_type, "boundary").map(String::from);
         Self {
             format: BodyFormat::of_media_type(&media_type),
@@ -70,8 +93,16 @@ impl ContentHead {
 }
 
 /// Updates a message's headers for a new, uncompressed body. `length` is `None` where it is not known, as for HEAD.
-pub(crate) fn describe(headers: &mut HeaderMap, length: Option<usize>, content_type: Option<HeaderValue>) {
-    for name in OF_ORIGINAL_BYTES.iter().chain(&[header::CONTENT_ENCODING, header::TRANSFER_ENCODING, header::TRAILER]) {
+pub(crate) fn describe(
+    headers: &mut HeaderMap,
+    length: Option<usize>,
+    content_type: Option<HeaderValue>,
+) {
+    for name in OF_ORIGINAL_BYTES.iter().chain(&[
+        header::CONTENT_ENCODING,
+        header::TRANSFER_ENCODING,
+        header::TRAILER,
+    ]) {
         headers.remove(name);
     }
     if let Some(length) = length {

@@ -29,8 +29,17 @@ pub(crate) struct BodyCopy {
 
 impl BodyCopy {
     /// Starts a copy of a body. `receiver` is called once, unless the copy is dropped before the end of the body.
-    pub(crate) fn new(size_max: usize, budget: &MemoryBudget, receiver: impl FnOnce(Copied) + Send + Sync + 'static) -> Self {
-        Self { bytes: Vec::new(), size_max, memory: budget.reserve(0), receiver: Some(Box::new(receiver)) }
+    pub(crate) fn new(
+        size_max: usize,
+        budget: &MemoryBudget,
+        receiver: impl FnOnce(Copied) + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            bytes: Vec::new(),
+            size_max,
+            memory: budget.reserve(0),
+            receiver: Some(Box::new(receiver)),
+        }
     }
 
     fn add(&mut self, data: &[u8]) -> Result<(), CopyFailure> {
@@ -40,7 +49,11 @@ impl BodyCopy {
         }
         if length > self.bytes.capacity() {
             let room = (2 * self.bytes.len()).clamp(length, self.size_max);
-            if !self.memory.as_mut().is_some_and(|memory| memory.grow_to(room, length)) {
+            if !self
+                .memory
+                .as_mut()
+                .is_some_and(|memory| memory.grow_to(room, length))
+            {
                 return Err(CopyFailure::NoMemory);
             }
             self.bytes.reserve_exact(room - self.bytes.len());

@@ -85,26 +85,42 @@ impl CostBasis {
             Self::Capped => "the route's `max`: the response reported more",
             Self::Partial => "the response was cut short before its last count",
             Self::Missing => "the response reported none",
-            Self::Invalid => "the reported cost is negative or not a number, or the response cannot be decompressed",
-            Self::Minimum => "the route's `min`: the request failed, no endpoint worked on it, or another request pays for its tokens",
+            Self::Invalid => {
+                "the reported cost is negative or not a number, or the response cannot be \
+                 decompressed"
+            }
+            Self::Minimum => {
+                "the route's `min`: the request failed, no endpoint worked on it, \
+                 or another request pays for its tokens"
+            }
         }
     }
 }
 
 impl CostMeter {
     pub(crate) fn new(settings: Arc<ReportedCost>) -> Self {
-        Self { settings, status: None, reported: Reported::default(), body: None, is_complete: false }
+        Self {
+            settings,
+            status: None,
+            reported: Reported::default(),
+            body: None,
+            is_complete: false,
+        }
     }
 
     /// Reads the cost from a response head. Returns whether the body has to be read, too.
     pub(crate) fn read_head(&mut self, status: StatusCode, headers: &HeaderMap) -> bool {
         self.status = Some(status);
         match &self.settings.source {
-            CostSource::Headers(names) => (self.reported, self.is_complete) = (Reported::in_fields(names, headers), true),
+            CostSource::Headers(names) => {
+                (self.reported, self.is_complete) = (Reported::in_fields(names, headers), true)
+            }
             // A call of gRPC without a message has its trailers in the head.
             CostSource::Trailers(names) => self.reported = Reported::in_fields(names, headers),
             CostSource::Json(_) => {
-                self.body = ContentHead::of(headers).coding.and_then(|it| Unpacker::new(it, EventReader::new(self.settings.clone())));
+                self.body = ContentHead::of(headers)
+                    .coding
+                    .and_then(|it| Unpacker::new(it, EventReader::new(self.settings.clone())));
                 self.reported.has_invalid = self.body.is_none();
             }
         }
@@ -132,33 +148,76 @@ impl CostMeter {
 
     /// Computes what the request costs. For a background job of an LLM API, also returns what other nodes have to know: the job's id, and
     /// the tokens charged for it.
-    pub(crate) fn charge(&self, end: RequestEnd, charged: &ChargedWork) -> (Charge, Option<(u64, u64)>) {
+    pub(crate) fn charge(
+        &self,
+        end: RequestEnd,
+        charged: &ChargedWork,
+    ) -> (Charge, Option<(u64, u64)>) {
         let reported = self.body.as_ref().map_or(self.reported, Unpacker::reported);
-        let Reported { sum, uncounted_tokens, stored, .. } = reported;
+        let Reported {
+            sum,
+            uncounted_tokens,
+            stored,
+            ..
+        } = reported;
         let charge = self.charge_of_own(reported, end);
-        let least = Charge { cost: self.settings.min, basis: CostBasis::Minimum };
+        let least = Charge {
+            cost: self.settings.min,
+            basis: CostBasis::Minimum,
+        };
         // The results of a batch do not name it.
-        let id = if stored.is_background { stored.id.or(end.read_path) } else { stored.id };
+        let id = if stored.is_background {
+            stored.id.or(end.read_path)
+        } else {
+            stored.id
+        };
         let Some(id) = id else { return (charge, None) };
         if charge.basis == CostBasis::Minimum {
             return (charge, None);
         }
         if !(stored.is_background || stored.is_unfinished || charged.knows(id)) {
-            return (if end.read_path.is_some() { least } else { charge }, None);
+            return (
+                if end.read_path.is_some() {
+                    least
+                } else {
+                    charge
+                },
+                None,
+            );
         }
-        let has_tokens = sum.is_some() || end.read_path.is_none() && (uncounted_tokens > 0 || !self.is_complete);
+        let has_tokens =
+            sum.is_some() || end.read_path.is_none() && (uncounted_tokens > 0 || !self.is_complete);
         let tokens = if has_tokens { charge.cost } else { 0 };
         match charged.raise(id, tokens) {
             Some(before) if before >= tokens => (least, None),
             None if tokens == 0 => (least, Some((id, 0))),
-            before => (Charge { cost: (tokens - before.unwrap_or(0)).max(least.cost), ..charge }, Some((id, tokens))),
+            before => (
+                Charge {
+                    cost: (tokens - before.unwrap_or(0)).max(least.cost),
+                    ..charge
+                },
+                Some((id, tokens)),
+            ),
         }
     }
 
     /// Computes a request's cost from its response alone, ignoring what other requests were charged for the same background job.
-    fn charge_of_own(&self, Reported { sum, has_invalid, uncounted_tokens, .. }: Reported, end: RequestEnd) -> Charge {
-        let ReportedCost { min, max, missing, .. } = *self.settings;
-        let is_served = self.status.map_or(end.is_abandoned, |status| status.as_u16() < 300);
+    fn charge_of_own(
+        &self,
+        Reported {
+            sum,
+            has_invalid,
+            uncounted_tokens,
+            ..
+        }: Reported,
+        end: RequestEnd,
+    ) -> Charge {
+        let ReportedCost {
+            min, max, missing, ..
+        } = *self.settings;
+        let is_served = self
+            .status
+            .map_or(end.is_abandoned, |status| status.as_u16() < 300);
         let (cost, basis) = match sum {
             Some(sum) if sum > max => (max, CostBasis::Capped),
             // A stream may also end properly with an event that reports an error in the place of its last count.
@@ -168,7 +227,11 @@ impl CostMeter {
             _ => {
                 // Without text, a complete response of a model's API is one that has no tokens, such as that to an upload.
                 let has_prompt = self.has_model() && (uncounted_tokens > 0 || !self.is_complete);
-                let unknown = missing.unwrap_or(if has_prompt { end.bytes_in.div_ceil(BYTES_PER_TOKEN) } else { min });
+                let unknown = missing.unwrap_or(if has_prompt {
+                    end.bytes_in.div_ceil(BYTES_PER_TOKEN)
+                } else {
+                    min
+                });
                 let basis = match has_invalid {
                     true => CostBasis::Invalid,
                     false if self.is_complete => CostBasis::Missing,
@@ -177,7 +240,10 @@ impl CostMeter {
                 (unknown.max(sum.unwrap_or(0)) + uncounted_tokens, basis)
             }
         };
-        Charge { cost: cost.clamp(min, max), basis }
+        Charge {
+            cost: cost.clamp(min, max),
+            basis,
+        }
     }
 
     fn has_model(&self) -> bool {
@@ -188,7 +254,10 @@ impl CostMeter {
 impl Reported {
     fn in_fields(names: &[HeaderName], fields: &HeaderMap) -> Self {
         let mut reported = Self::default();
-        for value in names.iter().filter_map(|name| fields.get_all(name).iter().next_back()) {
+        for value in names
+            .iter()
+            .filter_map(|name| fields.get_all(name).iter().next_back())
+        {
             match parse_cost(value.as_bytes()) {
                 Some(cost) => reported.sum = Some(reported.sum.unwrap_or(0).saturating_add(cost)),
                 None => reported.has_invalid = true,
@@ -201,7 +270,9 @@ impl Reported {
 /// Parses a cost as a non-negative decimal number, rounded up. A number beyond the range becomes `u64::MAX`.
 fn parse_cost(text: &[u8]) -> Option<u64> {
     // Rust would also take `inf` and `NaN`.
-    let text = str::from_utf8(text.trim_ascii()).ok().filter(|text| text.starts_with(|first: char| first.is_ascii_digit()))?;
+    let text = str::from_utf8(text.trim_ascii())
+        .ok()
+        .filter(|text| text.starts_with(|first: char| first.is_ascii_digit()))?;
     text.parse::<f64>().ok().map(|number| number.ceil() as u64)
 }
 

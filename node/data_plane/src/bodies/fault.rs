@@ -50,19 +50,34 @@ impl Violation {
         if let Some((end, _)) = pointer.char_indices().nth(POINTER_MAX) {
             pointer.replace_range(end.., "…");
         }
-        Self { part: part.to_string(), pointer, detail: detail.into() }
+        Self {
+            part: part.to_string(),
+            pointer,
+            detail: detail.into(),
+        }
     }
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}{}{}: {}", self.part, if self.pointer.is_empty() { "" } else { " " }, self.pointer, self.detail)
+        write!(
+            f,
+            "{}{}{}: {}",
+            self.part,
+            if self.pointer.is_empty() { "" } else { " " },
+            self.pointer,
+            self.detail
+        )
     }
 }
 
 impl From<JsonError> for BodyFault {
     fn from(error: JsonError) -> Self {
-        if error == JsonError::TooLarge { Self::TooLarge } else { Self::Json(error) }
+        if error == JsonError::TooLarge {
+            Self::TooLarge
+        } else {
+            Self::Json(error)
+        }
     }
 }
 
@@ -80,27 +95,60 @@ impl fmt::Display for BodyFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::MediaType(wanted) => write!(f, "the Content-Type has to be {wanted}"),
-            Self::Coding => f.write_str("the Content-Encoding has to be one of gzip, deflate, br and zstd, or none"),
-            Self::Damaged => f.write_str("the body cannot be decompressed with its Content-Encoding"),
+            Self::Coding => f.write_str(
+                "the Content-Encoding has to be one of gzip, deflate, br and zstd, or none",
+            ),
+            Self::Damaged => {
+                f.write_str("the body cannot be decompressed with its Content-Encoding")
+            }
             Self::Partial => f.write_str("the body is only a part"),
-            Self::TooLarge => f.write_str("the body is larger than this address accepts (`max_body`), also when decompressed or changed"),
-            Self::TooManyValues => write!(f, "the body has more than {} values", super::work::VALUES_MAX),
-            Self::Json(JsonError::Malformed(at)) => write!(f, "the body is not JSON in UTF-8, from byte {at} on"),
-            Self::Json(JsonError::Duplicate(at)) => write!(f, "an object of the body has the name at byte {at} twice"),
-            Self::Json(JsonError::TooDeep) => write!(f, "the body is nested more than {DEPTH_MAX} deep"),
-            Self::Json(JsonError::Missing | JsonError::TooLarge) => f.write_str("the body lacks the field that is unwrapped"),
+            Self::TooLarge => f.write_str(
+                "the body is larger than this address accepts (`max_body`), also when decompressed \
+                 or changed",
+            ),
+            Self::TooManyValues => write!(
+                f,
+                "the body has more than {} values",
+                super::work::VALUES_MAX
+            ),
+            Self::Json(JsonError::Malformed(at)) => {
+                write!(f, "the body is not JSON in UTF-8, from byte {at} on")
+            }
+            Self::Json(JsonError::Duplicate(at)) => {
+                write!(f, "an object of the body has the name at byte {at} twice")
+            }
+            Self::Json(JsonError::TooDeep) => {
+                write!(f, "the body is nested more than {DEPTH_MAX} deep")
+            }
+            Self::Json(JsonError::Missing | JsonError::TooLarge) => {
+                f.write_str("the body lacks the field that is unwrapped")
+            }
             Self::Form => f.write_str("the form is not UTF-8, or its parts are malformed"),
             Self::Invalid(violations) => match &violations[..] {
                 [first, _, ..] => write!(f, "{first}; and {} more", violations.len() - 1),
                 all => all.iter().try_for_each(|only| write!(f, "{only}")),
             },
-            Self::Template(TemplateFailure::Values { what, .. }) => write!(f, "the body cannot be rewritten: {what}"),
-            Self::Template(TemplateFailure::OutOfFuel) => f.write_str("the body takes too much work to be rewritten"),
-            Self::Template(TemplateFailure::Character) => f.write_str("a string has a control character, which XML cannot carry"),
-            Self::Template(TemplateFailure::Malformed) => f.write_str("the template of this address has written a malformed body"),
-            Self::NoSpace => f.write_str("the gateway has no space to buffer this upload; try again later"),
-            Self::BeyondSpace => f.write_str("the body is larger than the gateway can buffer (`upload_space`)"),
-            Self::NoMemory => f.write_str("the gateway's memory for bodies is full; try again later"),
+            Self::Template(TemplateFailure::Values { what, .. }) => {
+                write!(f, "the body cannot be rewritten: {what}")
+            }
+            Self::Template(TemplateFailure::OutOfFuel) => {
+                f.write_str("the body takes too much work to be rewritten")
+            }
+            Self::Template(TemplateFailure::Character) => {
+                f.write_str("a string has a control character, which XML cannot carry")
+            }
+            Self::Template(TemplateFailure::Malformed) => {
+                f.write_str("the template of this address has written a malformed body")
+            }
+            Self::NoSpace => {
+                f.write_str("the gateway has no space to buffer this upload; try again later")
+            }
+            Self::BeyondSpace => {
+                f.write_str("the body is larger than the gateway can buffer (`upload_space`)")
+            }
+            Self::NoMemory => {
+                f.write_str("the gateway's memory for bodies is full; try again later")
+            }
         }
     }
 }

@@ -32,8 +32,18 @@ type Steps<'p> = &'p [JsonStep];
 type OpenPaths<'p> = SmallVec<[Steps<'p>; 8]>;
 
 /// Applies edits to a JSON body. `values` has the JSON for each path of `set`; `None` removes the field.
-pub(crate) fn apply<'t>(edits: &JsonEdits, values: &[Option<String>], text: &'t str, rules: EditRules) -> Edited<'t> {
-    let mut text = match edits.unwrap.as_ref().map(|path| rules.find(text, &path.0)).transpose()? {
+pub(crate) fn apply<'t>(
+    edits: &JsonEdits,
+    values: &[Option<String>],
+    text: &'t str,
+    rules: EditRules,
+) -> Edited<'t> {
+    let mut text = match edits
+        .unwrap
+        .as_ref()
+        .map(|path| rules.find(text, &path.0))
+        .transpose()?
+    {
         Some(Some(value)) if !(rules.is_error && value == "null") => Cow::Borrowed(value),
         Some(None) if !rules.is_error => return Err(JsonError::Missing),
         _ => Cow::Borrowed(text),
@@ -62,19 +72,39 @@ pub(crate) fn apply<'t>(edits: &JsonEdits, values: &[Option<String>], text: &'t 
     }
     match &edits.wrap {
         Some(path) if rules.is_error => rules.find(&text, &path.0[..0]).map(drop).map(|()| text),
-        Some(path) => Ok(Cow::Owned(nested(&path.0, rules.find(&text, &[])?.unwrap_or_default()))),
+        Some(path) => Ok(Cow::Owned(nested(
+            &path.0,
+            rules.find(&text, &[])?.unwrap_or_default(),
+        ))),
         None => Ok(text),
     }
 }
 
 /// Whether the `remove` or `set` edits remove or overwrite the JSON field at the path `names`, or a field that contains it. With
 /// `with_keep`, a field that the `keep` edit drops counts as well.
-pub(crate) fn hides(edits: &JsonEdits, names: &[JsonStep], with_keep: bool, rules: EditRules) -> bool {
-    let paths = edits.remove.iter().chain(edits.set.iter().map(|(path, _)| path)).map(|path| &path.0[..]).collect::<OpenPaths<'_>>();
+pub(crate) fn hides(
+    edits: &JsonEdits,
+    names: &[JsonStep],
+    with_keep: bool,
+    rules: EditRules,
+) -> bool {
+    let paths = edits
+        .remove
+        .iter()
+        .chain(edits.set.iter().map(|(path, _)| path))
+        .map(|path| &path.0[..])
+        .collect::<OpenPaths<'_>>();
     let changes = |paths: &[Steps<'_>], keeps| {
-        !matches!(rules.pass(&nested(names, "0"), &|editor| editor.filter(paths, keeps)), Ok(Cow::Borrowed(_)))
+        !matches!(
+            rules.pass(&nested(names, "0"), &|editor| editor.filter(paths, keeps)),
+            Ok(Cow::Borrowed(_))
+        )
     };
-    changes(&paths, false) || edits.keep.as_ref().is_some_and(|keep| with_keep && changes(&steps_of(keep), true))
+    changes(&paths, false)
+        || edits
+            .keep
+            .as_ref()
+            .is_some_and(|keep| with_keep && changes(&steps_of(keep), true))
 }
 
 fn steps_of(paths: &[JsonPath]) -> OpenPaths<'_> {
@@ -83,22 +113,41 @@ fn steps_of(paths: &[JsonPath]) -> OpenPaths<'_> {
 
 /// Wraps a JSON value in one object for each name: `a`, `b` and `1` give `{"a":{"b":1}}`.
 fn nested(names: Steps<'_>, value: &str) -> String {
-    let mut text: String = names.iter().map(|name| format!("{{{}:", quoted(name))).collect();
+    let mut text: String = names
+        .iter()
+        .map(|name| format!("{{{}:", quoted(name)))
+        .collect();
     text.push_str(value);
     text.extend(names.iter().map(|_| '}'));
     text
 }
 
 fn quoted(step: &JsonStep) -> String {
-    serde_json::json!(if let JsonStep::Name(name) = step { &**name } else { "" }).to_string()
+    serde_json::json!(if let JsonStep::Name(name) = step {
+        &**name
+    } else {
+        ""
+    })
+    .to_string()
 }
 
 impl EditRules {
-    fn pass<'t>(self, text: &'t str, edit: &dyn Fn(&mut Editor<'_>) -> Result<(), JsonError>) -> Edited<'t> {
-        let mut editor = Editor { scanner: JsonScanner::new(text), rules: self, out: None, copied: 0 };
+    fn pass<'t>(
+        self,
+        text: &'t str,
+        edit: &dyn Fn(&mut Editor<'_>) -> Result<(), JsonError>,
+    ) -> Edited<'t> {
+        let mut editor = Editor {
+            scanner: JsonScanner::new(text),
+            rules: self,
+            out: None,
+            copied: 0,
+        };
         edit(&mut editor)?;
         editor.scanner.end()?;
-        Ok(editor.out.map_or(Cow::Borrowed(text), |out| Cow::Owned(out + &text[editor.copied..])))
+        Ok(editor.out.map_or(Cow::Borrowed(text), |out| {
+            Cow::Owned(out + &text[editor.copied..])
+        }))
     }
 
     /// Returns the JSON text of the value at the path `names`, or `None` if `text` has none there.
@@ -108,10 +157,18 @@ impl EditRules {
         scanner.end().map(|()| found.map(|value| &text[value]))
     }
 
-    fn find_in(self, scanner: &mut JsonScanner<'_>, names: Steps<'_>) -> Result<Option<Range<usize>>, JsonError> {
+    fn find_in(
+        self,
+        scanner: &mut JsonScanner<'_>,
+        names: Steps<'_>,
+    ) -> Result<Option<Range<usize>>, JsonError> {
         let (first, rest) = match names.split_first() {
             Some(split) if scanner.peek() == b'{' => split,
-            _ => return scanner.skip().map(|value| names.is_empty().then_some(value)),
+            _ => {
+                return scanner
+                    .skip()
+                    .map(|value| names.is_empty().then_some(value));
+            }
         };
         let (mut object, mut found, mut is_seen) = (scanner.open()?, None, false);
         while let Some(member) = scanner.next(&mut object)? {
@@ -127,14 +184,20 @@ impl EditRules {
 
     #[inline]
     fn is_same(self, name: &str, step: &JsonStep) -> bool {
-        if let (JsonStep::Name(wanted), false) = (step, self.is_protobuf) { name == &**wanted } else { self.is_alike(name, step) }
+        if let (JsonStep::Name(wanted), false) = (step, self.is_protobuf) {
+            name == &**wanted
+        } else {
+            self.is_alike(name, step)
+        }
     }
 
     /// Whether an endpoint could take a field name for `step`. Go and ASP.NET read names in any letter case, Go also with `ſ` for `s`, and
     /// programs in C up to the first NUL.
     #[inline]
     fn is_alike(self, name: &str, step: &JsonStep) -> bool {
-        let JsonStep::Name(wanted) = step else { return true };
+        let JsonStep::Name(wanted) = step else {
+            return true;
+        };
         if !self.is_protobuf && name.bytes().all(|byte| matches!(byte, 1..128)) {
             return name.eq_ignore_ascii_case(wanted);
         }
@@ -142,15 +205,27 @@ impl EditRules {
     }
 
     fn folded(self, name: &str) -> impl Iterator<Item = char> {
-        let significant = name.chars().take_while(|c| *c != '\0').filter(move |c| !(self.is_protobuf && *c == '_'));
+        let significant = name
+            .chars()
+            .take_while(|c| *c != '\0')
+            .filter(move |c| !(self.is_protobuf && *c == '_'));
         significant
-            .map(|c| Some(c.to_uppercase()).filter(|upper| upper.len() == 1).and_then(|mut upper| upper.next()).unwrap_or(c))
+            .map(|c| {
+                Some(c.to_uppercase())
+                    .filter(|upper| upper.len() == 1)
+                    .and_then(|mut upper| upper.next())
+                    .unwrap_or(c)
+            })
             .filter_map(|c| c.to_lowercase().next())
     }
 }
 
 fn once(is_seen: &mut bool, member: &Entry) -> Result<(), JsonError> {
-    if std::mem::replace(is_seen, true) { Err(JsonError::Duplicate(member.name.start)) } else { Ok(()) }
+    if std::mem::replace(is_seen, true) {
+        Err(JsonError::Duplicate(member.name.start))
+    } else {
+        Ok(())
+    }
 }
 
 struct Editor<'t> {
@@ -167,11 +242,17 @@ impl Editor<'_> {
     /// Replaces a range of the input. Ranges must be passed in ascending order.
     fn replace(&mut self, range: Range<usize>, with: &str) -> Result<(), JsonError> {
         let text = self.scanner.text;
-        let out = self.out.get_or_insert_with(|| String::with_capacity(text.len() + with.len()));
+        let out = self
+            .out
+            .get_or_insert_with(|| String::with_capacity(text.len() + with.len()));
         out.push_str(&text[self.copied..range.start]);
         out.push_str(with);
         self.copied = range.end;
-        if out.len() > self.rules.size_max { Err(JsonError::TooLarge) } else { Ok(()) }
+        if out.len() > self.rules.size_max {
+            Err(JsonError::TooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     fn replace_value(&mut self, with: &str) -> Result<(), JsonError> {
@@ -187,7 +268,11 @@ impl Editor<'_> {
     /// Keeps an entry of an object or list, and removes the comma before it if it is the first that stays.
     #[inline]
     fn keep_entry(&mut self, entry: &Entry, has_kept: &mut bool) -> Result<(), JsonError> {
-        if std::mem::replace(has_kept, true) || entry.separator.is_empty() { Ok(()) } else { self.replace(entry.separator.clone(), "") }
+        if std::mem::replace(has_kept, true) || entry.separator.is_empty() {
+            Ok(())
+        } else {
+            self.replace(entry.separator.clone(), "")
+        }
     }
 
     /// Whether the next JSON value is a string, a number or a boolean.
@@ -196,7 +281,11 @@ impl Editor<'_> {
     }
 
     fn keep_top(&mut self, paths: &[Steps<'_>]) -> Result<(), JsonError> {
-        if self.is_at_scalar() { self.replace_value("null") } else { self.filter(paths, true) }
+        if self.is_at_scalar() {
+            self.replace_value("null")
+        } else {
+            self.filter(paths, true)
+        }
     }
 
     /// Removes the JSON fields at these paths or, if `keeps` is true, all other fields.
@@ -237,31 +326,50 @@ impl Editor<'_> {
             inner.clear();
             for (steps, is_seen) in &mut open {
                 let step = &steps[0];
-                if !(if keeps { self.rules.is_same(&name, step) } else { self.rules.is_alike(&name, step) }) {
+                if !(if keeps {
+                    self.rules.is_same(&name, step)
+                } else {
+                    self.rules.is_alike(&name, step)
+                }) {
                     continue;
                 }
                 if matches!(step, JsonStep::Name(wanted) if **wanted == *name) {
                     once(is_seen, &member)?;
                 }
-                let rest = if *step == JsonStep::AnyDepth { *steps } else { &steps[1..] };
+                let rest = if *step == JsonStep::AnyDepth {
+                    *steps
+                } else {
+                    &steps[1..]
+                };
                 is_named |= rest.is_empty();
                 if !rest.is_empty() && !inner.iter().any(|known| std::ptr::eq(*known, rest)) {
                     inner.push(rest);
                 }
             }
-            if if keeps { !is_named && (inner.is_empty() || self.is_at_scalar()) } else { is_named } {
+            if if keeps {
+                !is_named && (inner.is_empty() || self.is_at_scalar())
+            } else {
+                is_named
+            } {
                 self.drop_entry(&member)?;
                 continue;
             }
             self.keep_entry(&member, &mut has_kept)?;
-            if is_named || inner.is_empty() { self.scanner.skip().map(drop) } else { self.filter(&inner, keeps) }?;
+            if is_named || inner.is_empty() {
+                self.scanner.skip().map(drop)
+            } else {
+                self.filter(&inner, keeps)
+            }?;
         }
         Ok(())
     }
 
     /// Calls `leaf` for each JSON object at the path `steps`, descending into all items of the arrays on the way.
     fn visit(&mut self, steps: Steps<'_>, leaf: Leaf<'_>) -> Result<(), JsonError> {
-        let names = &steps[steps.iter().take_while(|step| **step == JsonStep::Each).count()..];
+        let names = &steps[steps
+            .iter()
+            .take_while(|step| **step == JsonStep::Each)
+            .count()..];
         let is_list = match self.scanner.peek() {
             b'{' if names.is_empty() => return leaf(self),
             first @ (b'{' | b'[') => first == b'[',
@@ -282,12 +390,17 @@ impl Editor<'_> {
 
     /// Sets the field at the path `names` to `value`, in the JSON object at the scanner's position.
     fn set(&mut self, names: Steps<'_>, value: &str) -> Result<(), JsonError> {
-        let (first, rest) = names.split_first().expect("a path of `set` ends with a name");
+        let (first, rest) = names
+            .split_first()
+            .expect("a path of `set` ends with a name");
         let (mut object, mut has_kept, mut is_seen) = (self.scanner.open()?, false, false);
         let mut end = self.scanner.at;
         while let Some(member) = self.scanner.next(&mut object)? {
             let name = self.scanner.name(&member)?;
-            let (is_alike, is_same) = (self.rules.is_alike(&name, first), self.rules.is_same(&name, first));
+            let (is_alike, is_same) = (
+                self.rules.is_alike(&name, first),
+                self.rules.is_same(&name, first),
+            );
             if is_same {
                 once(&mut is_seen, &member)?;
             }
@@ -307,19 +420,35 @@ impl Editor<'_> {
         if is_seen {
             Ok(())
         } else {
-            self.replace(end..end, &format!("{}{}:{}", if has_kept { "," } else { "" }, quoted(first), nested(rest, value)))
+            self.replace(
+                end..end,
+                &format!(
+                    "{}{}:{}",
+                    if has_kept { "," } else { "" },
+                    quoted(first),
+                    nested(rest, value)
+                ),
+            )
         }
     }
 
     fn rename(&mut self, from: &JsonPath, to: &JsonPath) -> Result<(), JsonError> {
         match (from.0.split_last(), to.0.split_last()) {
-            (Some((from, parent)), Some((to, same))) if parent == same => self.visit(parent, &|editor| editor.rename_member(from, to)),
-            _ => self.visit(from.split_at_names().0, &|editor| editor.move_field(from.split_at_names().1, to.split_at_names().1)),
+            (Some((from, parent)), Some((to, same))) if parent == same => {
+                self.visit(parent, &|editor| editor.rename_member(from, to))
+            }
+            _ => self.visit(from.split_at_names().0, &|editor| {
+                editor.move_field(from.split_at_names().1, to.split_at_names().1)
+            }),
         }
     }
 
     fn rename_member(&mut self, from: &JsonStep, to: &JsonStep) -> Result<(), JsonError> {
-        if self.rules.find_in(&mut self.scanner.clone(), std::slice::from_ref(from))?.is_none() {
+        if self
+            .rules
+            .find_in(&mut self.scanner.clone(), std::slice::from_ref(from))?
+            .is_none()
+        {
             return self.scanner.skip().map(drop);
         }
         let (mut object, mut has_kept) = (self.scanner.open()?, false);
@@ -342,9 +471,16 @@ impl Editor<'_> {
     fn move_field(&mut self, from: Steps<'_>, to: Steps<'_>) -> Result<(), JsonError> {
         let place = self.scanner.skip()?;
         let object = &self.scanner.text[place.clone()];
-        let Some(value) = self.rules.find(object, from)? else { return Ok(()) };
-        let without = self.rules.pass(object, &|editor| editor.filter(&[from], false))?;
-        self.replace(place, &self.rules.pass(&without, &|editor| editor.set(to, value))?)
+        let Some(value) = self.rules.find(object, from)? else {
+            return Ok(());
+        };
+        let without = self
+            .rules
+            .pass(object, &|editor| editor.filter(&[from], false))?;
+        self.replace(
+            place,
+            &self.rules.pass(&without, &|editor| editor.set(to, value))?,
+        )
     }
 }
 

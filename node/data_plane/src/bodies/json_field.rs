@@ -8,7 +8,12 @@ pub(crate) fn text(body: &[u8], path: &str) -> Option<String> {
     let mut scanner = JsonScanner::new(str::from_utf8(body).ok()?);
     for name in path.split('.') {
         let mut object = (scanner.peek() == b'{').then(|| scanner.open())?.ok()?;
-        while scanner.next(&mut object).ok()?.and_then(|member| scanner.name(&member).ok())? != name {
+        while scanner
+            .next(&mut object)
+            .ok()?
+            .and_then(|member| scanner.name(&member).ok())?
+            != name
+        {
             scanner.skip().ok()?;
         }
     }
@@ -27,10 +32,25 @@ mod tests {
 
     #[test]
     fn only_a_text_or_a_number_at_the_path_is_found() {
-        let body =
-            "\u{feff} {\"a\": {\"id\": 1}, \"i\\u0064\" : \"é\\n\", \"b\": {\"c\": 12345678901234567890123, \"d\": null}, \"e\": [1]}";
-        let found = ["id", "b.c", "b.d", "b", "e.0", "c", "a.id.x"].map(|path| text(body.as_bytes(), path));
-        assert_eq!(found, [Some("é\n".into()), Some("12345678901234567890123".into()), None, None, None, None, None]);
-        assert_eq!([&b"id=1"[..], b"{\"id\":", b"\xff", b""].map(|body| text(body, "id")), [None, None, None, None]);
+        let body = "\u{feff} {\"a\": {\"id\": 1}, \"i\\u0064\" : \"é\\n\", \"b\": {\"c\": \
+                    12345678901234567890123, \"d\": null}, \"e\": [1]}";
+        let found =
+            ["id", "b.c", "b.d", "b", "e.0", "c", "a.id.x"].map(|path| text(body.as_bytes(), path));
+        assert_eq!(
+            found,
+            [
+                Some("é\n".into()),
+                Some("12345678901234567890123".into()),
+                None,
+                None,
+                None,
+                None,
+                None
+            ]
+        );
+        assert_eq!(
+            [&b"id=1"[..], b"{\"id\":", b"\xff", b""].map(|body| text(body, "id")),
+            [None, None, None, None]
+        );
     }
 }

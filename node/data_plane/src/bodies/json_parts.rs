@@ -26,7 +26,10 @@ pub(super) fn parts(json: &str, opening: char) -> Option<Vec<&str>> {
 /// Returns the JSON text of the member `name` of an object. `parts` has the texts of the object's names and values, alternating. Of two
 /// with the same name, the last counts.
 pub(super) fn member<'j>(parts: &[&'j str], name: &str) -> Option<&'j str> {
-    parts.chunks_exact(2).rfind(|pair| serde_json::from_str::<String>(pair[0]).is_ok_and(|own| own == name)).map(|pair| pair[1])
+    parts
+        .chunks_exact(2)
+        .rfind(|pair| serde_json::from_str::<String>(pair[0]).is_ok_and(|own| own == name))
+        .map(|pair| pair[1])
 }
 
 /// Returns `json` with another text in the place of `part`, which is a slice of it.

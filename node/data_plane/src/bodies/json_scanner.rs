@@ -42,7 +42,11 @@ pub(super) struct Entry {
 impl<'t> JsonScanner<'t> {
     /// Creates a scanner at the first value, after any byte order mark and whitespace.
     pub(super) fn new(text: &'t str) -> Self {
-        let mut scanner = Self { text, at: text.len() - config::strip_bom(text).len(), depth: 0 };
+        let mut scanner = Self {
+            text,
+            at: text.len() - config::strip_bom(text).len(),
+            depth: 0,
+        };
         scanner.peek();
         scanner
     }
@@ -80,7 +84,11 @@ impl<'t> JsonScanner<'t> {
     /// Checks that only whitespace remains.
     pub(super) fn end(&mut self) -> Result<(), JsonError> {
         self.peek();
-        if self.at == self.text.len() { Ok(()) } else { self.malformed() }
+        if self.at == self.text.len() {
+            Ok(())
+        } else {
+            self.malformed()
+        }
     }
 
     /// Enters an object or a list. The scanner must be at `{` or `[`.
@@ -91,7 +99,10 @@ impl<'t> JsonScanner<'t> {
         }
         let close = if self.byte() == b'{' { b'}' } else { b']' };
         (self.at, self.depth) = (self.at + 1, self.depth + 1);
-        Ok(Container { close, is_first: true })
+        Ok(Container {
+            close,
+            is_first: true,
+        })
     }
 
     /// Returns the next entry of a container, or `None` at its end. The previous entry's value must have been consumed.
@@ -107,7 +118,11 @@ impl<'t> JsonScanner<'t> {
         } else {
             self.expect(b',')?;
         }
-        let mut entry = Entry { separator: before..self.at, name: self.at..self.at, has_escapes: false };
+        let mut entry = Entry {
+            separator: before..self.at,
+            name: self.at..self.at,
+            has_escapes: false,
+        };
         if container.close == b'}' {
             if self.byte() != b'"' {
                 return self.malformed();
@@ -123,9 +138,13 @@ impl<'t> JsonScanner<'t> {
     #[inline]
     pub(super) fn name(&self, member: &Entry) -> Result<Cow<'t, str>, JsonError> {
         if !member.has_escapes {
-            return Ok(Cow::Borrowed(&self.text[member.name.start + 1..member.name.end - 1]));
+            return Ok(Cow::Borrowed(
+                &self.text[member.name.start + 1..member.name.end - 1],
+            ));
         }
-        serde_json::from_str(&self.text[member.name.clone()]).map(Cow::Owned).map_err(|_| JsonError::Malformed(member.name.start))
+        serde_json::from_str(&self.text[member.name.clone()])
+            .map(Cow::Owned)
+            .map_err(|_| JsonError::Malformed(member.name.start))
     }
 
     /// Skips a value, and returns its byte range.
@@ -177,7 +196,10 @@ impl<'t> JsonScanner<'t> {
 
     #[inline]
     fn digits(&mut self) -> Result<(), JsonError> {
-        let count = self.text.as_bytes()[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+        let count = self.text.as_bytes()[self.at..]
+            .iter()
+            .take_while(|byte| byte.is_ascii_digit())
+            .count();
         self.at += count;
         if count == 0 { self.malformed() } else { Ok(()) }
     }
@@ -194,8 +216,14 @@ impl<'t> JsonScanner<'t> {
                     self.at += 1;
                     return Ok(has_escapes);
                 }
-                [b'\\', b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't', ..] => 2,
-                [b'\\', b'u', a, b, c, d, ..] if [a, b, c, d].iter().all(u8::is_ascii_hexdigit) => 6,
+                [
+                    b'\\',
+                    b'"' | b'\\' | b'/' | b'b' | b'f' | b'n' | b'r' | b't',
+                    ..,
+                ] => 2,
+                [b'\\', b'u', a, b, c, d, ..] if [a, b, c, d].iter().all(u8::is_ascii_hexdigit) => {
+                    6
+                }
                 _ => return self.malformed(),
             };
             has_escapes = true;
@@ -237,13 +265,23 @@ fn plain_length(bytes: &[u8]) -> usize {
     // The lowest byte below `bound` gets its top bit set. Bytes after it may be wrong, and are not looked at.
     let below = |word: u64, bound: u8| word.wrapping_sub(ONES * u64::from(bound)) & !word;
     let (words, rest) = bytes.as_chunks::<8>();
-    for (index, word) in words.iter().map(|word| u64::from_le_bytes(*word)).enumerate() {
-        let found = below(word, b' ') | below(word ^ (ONES * u64::from(b'"')), 1) | below(word ^ (ONES * u64::from(b'\\')), 1);
+    for (index, word) in words
+        .iter()
+        .map(|word| u64::from_le_bytes(*word))
+        .enumerate()
+    {
+        let found = below(word, b' ')
+            | below(word ^ (ONES * u64::from(b'"')), 1)
+            | below(word ^ (ONES * u64::from(b'\\')), 1);
         if found & (ONES << 7) != 0 {
             return index * 8 + (found & (ONES << 7)).trailing_zeros() as usize / 8;
         }
     }
-    words.len() * 8 + rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' ')).count()
+    words.len() * 8
+        + rest
+            .iter()
+            .take_while(|byte| !matches!(byte, b'"' | b'\\' | ..b' '))
+            .count()
 }
 
 #[cfg(test)]
@@ -253,23 +291,45 @@ mod tests {
 
     #[test]
     fn a_name_may_occur_once_in_each_object() {
-        assert_eq!(count_values("\u{feff} {\"a\":{\"a\":1},\"b\":[{\"a\":null},{\"a\":\"\"}],\"A\":0}\r\n"), Ok(9));
-        assert_eq!(count_values(r#"[{"a":1,"b":{},"\u0061":2}]"#), Err(JsonError::Duplicate(15)));
-        assert_eq!(count_values(r#"{"a\ud800":1}"#), Err(JsonError::Malformed(1)));
+        assert_eq!(
+            count_values(
+                "\u{feff} {\"a\":{\"a\":1},\"b\":[{\"a\":null},{\"a\":\"\"}],\"A\":0}\r\n"
+            ),
+            Ok(9)
+        );
+        assert_eq!(
+            count_values(r#"[{"a":1,"b":{},"\u0061":2}]"#),
+            Err(JsonError::Duplicate(15))
+        );
+        assert_eq!(
+            count_values(r#"{"a\ud800":1}"#),
+            Err(JsonError::Malformed(1))
+        );
     }
 
     #[test]
     fn depth_is_bounded() {
-        assert_eq!(count_values(&("[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX))), Ok(DEPTH_MAX));
-        assert_eq!(count_values(&"[".repeat(1_000_000)), Err(JsonError::TooDeep));
+        assert_eq!(
+            count_values(&("[".repeat(DEPTH_MAX) + &"]".repeat(DEPTH_MAX))),
+            Ok(DEPTH_MAX)
+        );
+        assert_eq!(
+            count_values(&"[".repeat(1_000_000)),
+            Err(JsonError::TooDeep)
+        );
     }
 
     proptest! {
         #[test]
-        fn it_takes_what_serde_takes(text in r#"(\[|\]|\{"a":|\}|,|,"b":| |-?[01]{1,2}(\.[05]?)?([eE][+-]?1?)?|true|nul|null|"[aä\\"n\t]{0,12}"|"\\u00[4g]1"){1,6}"#) {
+        fn it_takes_what_serde_takes(
+            text in r#"(\[|\]|\{"a":|\}|,|,"b":| |-?[01]{1,2}(\.[05]?)?([eE][+-]?1?)?|true|nul|null|"[aä\\"n\t]{0,12}"|"\\u00[4g]1"){1,6}"#,
+        ) {
             let mut scanner = JsonScanner::new(&text);
             let is_taken = scanner.skip().and_then(|_| scanner.end()).is_ok();
-            prop_assert_eq!(is_taken, serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok());
+            prop_assert_eq!(
+                is_taken,
+                serde_json::from_str::<serde::de::IgnoredAny>(&text).is_ok()
+            );
         }
     }
 }

@@ -41,7 +41,10 @@ struct HeldBody {
 
 impl MemoryBudget {
     pub(crate) fn of(total: usize) -> Self {
-        Self { used: Arc::default(), total }
+        Self {
+            used: Arc::default(),
+            total,
+        }
     }
 
     pub(crate) fn reserve(&self, size: usize) -> Option<ReservedMemory> {
@@ -50,7 +53,10 @@ impl MemoryBudget {
 
     /// Reserves `size` bytes for a body of `length` bytes, or for the work on it. `None` if there is not enough memory.
     pub(crate) fn reserve_for_body(&self, size: usize, length: usize) -> Option<ReservedMemory> {
-        let mut memory = ReservedMemory { size: 0, budget: self.clone() };
+        let mut memory = ReservedMemory {
+            size: 0,
+            budget: self.clone(),
+        };
         memory.grow_to(size, length).then_some(memory)
     }
 
@@ -64,15 +70,28 @@ impl ReservedMemory {
     pub(crate) fn grow_to(&mut self, size: usize, length: usize) -> bool {
         let total = self.budget.total;
         let more = size.saturating_sub(self.size);
-        let max = if length > SMALL_MAX { total / 4 * 3 } else { total };
-        let is_free =
-            more == 0 || self.budget.used.fetch_update(Relaxed, Relaxed, |used| Some(used + more).filter(|used| *used <= max)).is_ok();
+        let max = if length > SMALL_MAX {
+            total / 4 * 3
+        } else {
+            total
+        };
+        let is_free = more == 0
+            || self
+                .budget
+                .used
+                .fetch_update(Relaxed, Relaxed, |used| {
+                    Some(used + more).filter(|used| *used <= max)
+                })
+                .is_ok();
         self.size += if is_free { more } else { 0 };
         is_free
     }
 
     pub(crate) fn hold(self, bytes: Vec<u8>) -> Bytes {
-        Bytes::from_owner(HeldBody { bytes, _memory: self })
+        Bytes::from_owner(HeldBody {
+            bytes,
+            _memory: self,
+        })
     }
 }
 
@@ -104,8 +123,15 @@ mod tests {
     #[test]
     fn large_bodies_leave_room_for_small_ones_until_their_last_byte_is_sent() {
         let memory = MemoryBudget::default();
-        let rest = memory.reserve_for_body(TOTAL_MAX / 4 * 3, 1 << 20).expect("there is room").hold(vec![0; 2]).slice(1..);
-        assert!(memory.reserve_for_body(1, 1 << 20).is_none() && memory.reserve_for_body(SMALL_MAX, SMALL_MAX).is_some());
+        let rest = memory
+            .reserve_for_body(TOTAL_MAX / 4 * 3, 1 << 20)
+            .expect("there is room")
+            .hold(vec![0; 2])
+            .slice(1..);
+        assert!(
+            memory.reserve_for_body(1, 1 << 20).is_none()
+                && memory.reserve_for_body(SMALL_MAX, SMALL_MAX).is_some()
+        );
         drop(rest);
         assert_eq!(memory.used(), 0);
     }

@@ -33,7 +33,8 @@ impl UnclearBody {
             Self::Batch => "the body is a list; send each call in a request of its own",
             Self::NameTwice => "the body has a name twice, or in two cases",
             Self::OtherCase => {
-                "the field that names the operation, or its value, differs from the right one only in case, by spaces or by underscores"
+                "the field that names the operation, or its value, differs from the right one only \
+                 in case, by spaces or by underscores"
             }
             Self::NoText => "the field that names the operation is not a string",
             Self::TooManyNames => "an object of the body has more than 10,000 names",
@@ -55,12 +56,31 @@ pub(crate) struct McpMessage {
 
 /// Returns the value of a top-level field of a JSON body. `None` if the body is empty or lacks it.
 pub(crate) fn field(body: &[u8], name: &str) -> Result<Option<String>, UnclearBody> {
-    Ok(read(body, Wanted { text: name, within: None })?.text)
+    Ok(read(
+        body,
+        Wanted {
+            text: name,
+            within: None,
+        },
+    )?
+    .text)
 }
 
 pub(crate) fn mcp_message(body: &[u8]) -> Result<McpMessage, UnclearBody> {
-    let Found { text: method, within } = read(body, Wanted { text: "method", within: Some(("params", "name")) })?;
-    if method.as_deref().is_some_and(|method| has_lookalike(method, ["tools/call", "tools/list"].into_iter())) {
+    let Found {
+        text: method,
+        within,
+    } = read(
+        body,
+        Wanted {
+            text: "method",
+            within: Some(("params", "name")),
+        },
+    )?;
+    if method
+        .as_deref()
+        .is_some_and(|method| has_lookalike(method, ["tools/call", "tools/list"].into_iter()))
+    {
         return Err(UnclearBody::OtherCase);
     }
     // Only for a call does it matter how `params` can be read.
@@ -86,13 +106,16 @@ pub(crate) fn is_same_name(one: &str, other: &str) -> bool {
 
 /// Whether `is_wanted` holds for a name at the top of a JSON body.
 pub(crate) fn has_member(body: &[u8], is_wanted: impl Fn(&str) -> bool) -> bool {
-    serde_json::from_slice::<HashMap<String, IgnoredAny>>(body).is_ok_and(|members| members.keys().any(|name| is_wanted(name)))
+    serde_json::from_slice::<HashMap<String, IgnoredAny>>(body)
+        .is_ok_and(|members| members.keys().any(|name| is_wanted(name)))
 }
 
 /// Trims a string and folds its case, to find names that an endpoint could take for the same. As in Go's JSON decoder, the long s counts as
 /// `s` and the kelvin sign as `k`.
 fn folded(text: &str) -> String {
-    text.trim_matches(|it: char| it.is_whitespace() || it.is_control()).to_uppercase().to_lowercase()
+    text.trim_matches(|it: char| it.is_whitespace() || it.is_control())
+        .to_uppercase()
+        .to_lowercase()
 }
 
 fn read(body: &[u8], wanted: Wanted<'_>) -> Result<Found, UnclearBody> {
@@ -102,7 +125,9 @@ fn read(body: &[u8], wanted: Wanted<'_>) -> Result<Found, UnclearBody> {
         _ => {}
     }
     let mut json = serde_json::Deserializer::from_slice(body);
-    let found = json.deserialize_map(wanted).and_then(|found| json.end().map(|()| found));
+    let found = json
+        .deserialize_map(wanted)
+        .and_then(|found| json.end().map(|()| found));
     found.unwrap_or(Err(UnclearBody::NotJson))
 }
 
@@ -129,7 +154,9 @@ impl<'de> Visitor<'de> for Wanted<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Self::Value, A::Error> {
         let (mut found, mut fault, mut seen) = (Found::default(), None, HashSet::new());
         while let Some(name) = members.next_key::<String>()? {
-            let mut wanted = [self.text].into_iter().chain(self.within.map(|(object, _)| object));
+            let mut wanted = [self.text]
+                .into_iter()
+                .chain(self.within.map(|(object, _)| object));
             if seen.len() == NAMES_MAX {
                 fault = fault.or(Some(UnclearBody::TooManyNames));
             } else if !seen.insert(folded(&name)) {
@@ -180,7 +207,10 @@ macro_rules! passes_over {
         fn visit_f64<E>(self, _: f64) -> Result<Self::Value, E> {
             Ok($other)
         }
-        fn visit_seq<A: serde::de::SeqAccess<'de>>(self, items: A) -> Result<Self::Value, A::Error> {
+        fn visit_seq<A: serde::de::SeqAccess<'de>>(
+            self,
+            items: A,
+        ) -> Result<Self::Value, A::Error> {
             IgnoredAny.visit_seq(items).map(|_| $other)
         }
     };
@@ -235,7 +265,10 @@ mod tests {
     #[test]
     fn a_field_is_read_only_from_a_body_that_every_server_reads_alike() {
         for (body, expected) in [
-            (r#"{"messages":[{"model":"x"}], "mod\u0065l":"large"}"#, Ok(Some("large"))),
+            (
+                r#"{"messages":[{"model":"x"}], "mod\u0065l":"large"}"#,
+                Ok(Some("large")),
+            ),
             (r#"{"a":{"b":1,"b":2}}"#, Ok(None)),
             ("", Ok(None)),
             (r#"{"model":"small","model":"large"}"#, Err(NameTwice)),
@@ -247,22 +280,45 @@ mod tests {
             (r#"{"model":"small"}{"model":"large"}"#, Err(NotJson)),
             ("model=large", Err(NotJson)),
         ] {
-            assert_eq!(field(body.as_bytes(), "model"), expected.map(|it| it.map(String::from)), "{body}");
+            assert_eq!(
+                field(body.as_bytes(), "model"),
+                expected.map(|it| it.map(String::from)),
+                "{body}"
+            );
         }
     }
 
     #[test]
     fn a_call_of_a_tool_names_it_once() {
         for (body, expected) in [
-            (r#"{"params":{"arguments":{"name":"b"},"name":"a"},"method":"tools/call"}"#, Ok(Some("a"))),
-            (r#"{"method":"prompts/get","params":{"name":"a"}}"#, Ok(None)),
+            (
+                r#"{"params":{"arguments":{"name":"b"},"name":"a"},"method":"tools/call"}"#,
+                Ok(Some("a")),
+            ),
+            (
+                r#"{"method":"prompts/get","params":{"name":"a"}}"#,
+                Ok(None),
+            ),
             (r#"{"id":1,"result":{}}"#, Ok(None)),
-            (r#"{"method":"tools/call","params":{"name":"a","Name":"b"}}"#, Err(NameTwice)),
-            (r#"{"method":"tools/call","params":{"name":"a"},"param\u017f":{"name":"b"}}"#, Err(NameTwice)),
+            (
+                r#"{"method":"tools/call","params":{"name":"a","Name":"b"}}"#,
+                Err(NameTwice),
+            ),
+            (
+                r#"{"method":"tools/call","params":{"name":"a"},"param\u017f":{"name":"b"}}"#,
+                Err(NameTwice),
+            ),
             (r#"{"method":"tools/call","params":["b"]}"#, Err(NoTool)),
-            (r#"{"method":"Tools/Call","params":{"name":"b"}}"#, Err(OtherCase)),
+            (
+                r#"{"method":"Tools/Call","params":{"name":"b"}}"#,
+                Err(OtherCase),
+            ),
         ] {
-            assert_eq!(mcp_message(body.as_bytes()).map(|it| it.tool), expected.map(|it| it.map(String::from)), "{body}");
+            assert_eq!(
+                mcp_message(body.as_bytes()).map(|it| it.tool),
+                expected.map(|it| it.map(String::from)),
+                "{body}"
+            );
         }
     }
 }

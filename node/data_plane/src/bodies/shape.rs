@@ -16,7 +16,8 @@ const PARTS_MAX: usize = 1_000;
 
 /// Whether bodies of this content type can be validated against a schema: JSON, URL-encoded forms and multipart forms.
 pub(crate) fn has_shape(head: &ContentHead) -> bool {
-    matches!(head.format, Some(BodyFormat::Json | BodyFormat::Form)) || head.media_type == MULTIPART_FORM
+    matches!(head.format, Some(BodyFormat::Json | BodyFormat::Form))
+        || head.media_type == MULTIPART_FORM
 }
 
 /// Returns the structure of a JSON or form body, for later checks against a schema. `None` if it cannot be determined.
@@ -25,7 +26,10 @@ pub(crate) fn of(body: Bytes, head: &ContentHead, salt: u64) -> Option<BodyShape
     let shape = match head.format {
         _ if body.is_empty() => return Some(BodyShape::Empty),
         Some(BodyFormat::Json) => {
-            let Some(text) = str::from_utf8(&body).ok().filter(|text| count_values(text).is_ok()) else {
+            let Some(text) = str::from_utf8(&body)
+                .ok()
+                .filter(|text| count_values(text).is_ok())
+            else {
                 return Some(BodyShape::Malformed);
             };
             of_json(&serde_json::from_str(config::strip_bom(text)).ok()?, salt)
@@ -40,19 +44,33 @@ pub fn of_json(value: &Value, salt: u64) -> Shape {
     match value {
         Value::Null => Shape::Null,
         Value::Bool(_) => Shape::Boolean,
-        Value::Number(number) if number.as_f64().is_some_and(|number| number.fract() != 0.0) => Shape::Fraction,
+        Value::Number(number) if number.as_f64().is_some_and(|number| number.fract() != 0.0) => {
+            Shape::Fraction
+        }
         Value::Number(_) => Shape::Integer,
         Value::String(_) => Shape::Text,
         Value::Array(items) => Shape::List(in_order(items.iter().map(|item| of_json(item, salt)))),
-        Value::Object(fields) => Shape::Object(in_order(fields.iter().map(|(name, it)| (FieldHash::of(name, salt), of_json(it, salt))))),
+        Value::Object(fields) => Shape::Object(in_order(
+            fields
+                .iter()
+                .map(|(name, it)| (FieldHash::of(name, salt), of_json(it, salt))),
+        )),
     }
 }
 
 /// Returns the structure of a form body: its hashed field names, without values. `None` if that is ambiguous, because an empty field may
 /// count as absent, and a name may be a path to a nested field.
 fn of_form(fields: &form::FormFields, salt: u64) -> Option<Shape> {
-    let is_plain = fields.iter().all(|(name, value)| !value.is_empty() && !name.contains(['[', '.']));
-    is_plain.then(|| Shape::Object(in_order(fields.iter().map(|(name, _)| (FieldHash::of(name, salt), Shape::Any)))))
+    let is_plain = fields
+        .iter()
+        .all(|(name, value)| !value.is_empty() && !name.contains(['[', '.']));
+    is_plain.then(|| {
+        Shape::Object(in_order(
+            fields
+                .iter()
+                .map(|(name, _)| (FieldHash::of(name, salt), Shape::Any)),
+        ))
+    })
 }
 
 fn in_order<T: Ord>(parts: impl Iterator<Item = T>) -> Box<[T]> {

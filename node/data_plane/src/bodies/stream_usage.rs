@@ -15,12 +15,21 @@ pub(crate) fn asking_for_usage(body: &[u8]) -> Option<String> {
     let json = str::from_utf8(body).ok()?;
     let members = parts(config::strip_bom(json), '{')?;
     // Some servers take `1` or `"true"`, too.
-    let stream = member(&members, "stream").filter(|value| !matches!(*value, "false" | "null" | "0"))?;
+    let stream =
+        member(&members, "stream").filter(|value| !matches!(*value, "false" | "null" | "0"))?;
     let asking = format!("{{\"{INCLUDE}\":true");
     let Some(options) = member(&members, OPTIONS) else {
-        return Some(replaced(json, stream, &format!("{stream},\"{OPTIONS}\":{asking}}}")));
+        return Some(replaced(
+            json,
+            stream,
+            &format!("{stream},\"{OPTIONS}\":{asking}}}"),
+        ));
     };
-    let given = if options == "null" { Vec::new() } else { parts(options, '{')? };
+    let given = if options == "null" {
+        Vec::new()
+    } else {
+        parts(options, '{')?
+    };
     Some(match member(&given, INCLUDE) {
         Some("true") => return None,
         Some(other) => replaced(json, other, "true"),
@@ -71,8 +80,14 @@ impl UsageFilter {
 fn is_only_usage(line: &[u8]) -> Option<bool> {
     memmem::find(line, b"_tokens")?;
     let event = parts(str::from_utf8(line.strip_prefix(b"data:")?).ok()?, '{')?;
-    let has_choice = member(&event, "choices").and_then(|choices| parts(choices, '[')).is_some_and(|choices| !choices.is_empty());
-    Some(member(&event, "usage")?.starts_with('{') && !has_choice && member(&event, "error").is_none())
+    let has_choice = member(&event, "choices")
+        .and_then(|choices| parts(choices, '['))
+        .is_some_and(|choices| !choices.is_empty());
+    Some(
+        member(&event, "usage")?.starts_with('{')
+            && !has_choice
+            && member(&event, "error").is_none(),
+    )
 }
 
 #[cfg(test)]
@@ -82,29 +97,66 @@ mod tests {
     #[test]
     fn only_a_stream_that_does_not_ask_for_usage_is_changed() {
         let asking = |members: &str| asking_for_usage(format!("{{{members}}}").as_bytes());
-        for members in ["", r#""stream":false"#, r#""a":{"stream":true}"#, r#""stream":true,"stream_options":{"include_usage":true}"#, "["]
-        {
+        for members in [
+            "",
+            r#""stream":false"#,
+            r#""a":{"stream":true}"#,
+            r#""stream":true,"stream_options":{"include_usage":true}"#,
+            "[",
+        ] {
             assert_eq!(asking(members), None, "{members}");
         }
-        for options in ["", r#","stream_options":null"#, r#","stream_options":{ }"#, r#","stream_options":{"include_usage":false}"#] {
+        for options in [
+            "",
+            r#","stream_options":null"#,
+            r#","stream_options":{ }"#,
+            r#","stream_options":{"include_usage":false}"#,
+        ] {
             let changed = asking(&format!(r#""n": 1e400, "stream":true{options}"#));
-            assert_eq!(changed.as_deref(), Some(r#"{"n": 1e400, "stream":true,"stream_options":{"include_usage":true}}"#));
+            assert_eq!(
+                changed.as_deref(),
+                Some(r#"{"n": 1e400, "stream":true,"stream_options":{"include_usage":true}}"#)
+            );
         }
         let with_other = asking(r#""stream_options":{"a":1},"stream":1"#);
-        assert_eq!(with_other.as_deref(), Some(r#"{"stream_options":{"include_usage":true,"a":1},"stream":1}"#));
+        assert_eq!(
+            with_other.as_deref(),
+            Some(r#"{"stream_options":{"include_usage":true,"a":1},"stream":1}"#)
+        );
     }
 
     #[test]
     fn only_the_event_with_the_usage_is_removed_wherever_the_stream_is_cut() {
         let long = format!(r#"{{"choices":["{}"]}}"#, "a".repeat(2 * LINE_MAX));
         let usage = r#"{"choices": [], "usage": {"total_tokens": 8}}"#;
-        let events = [r#"{"choices":[],"usage":null}"#, &long, r#"{"choices":[{}],"usage":{"total_tokens":1}}"#, usage, "[DONE]"];
-        for (end, size) in [("\n\n", 1), ("\r\n\r\n", 1), ("\n\n", 7), ("\r\n\r\n", usize::MAX)] {
+        let events = [
+            r#"{"choices":[],"usage":null}"#,
+            &long,
+            r#"{"choices":[{}],"usage":{"total_tokens":1}}"#,
+            usage,
+            "[DONE]",
+        ];
+        for (end, size) in [
+            ("\n\n", 1),
+            ("\r\n\r\n", 1),
+            ("\n\n", 7),
+            ("\r\n\r\n", usize::MAX),
+        ] {
             let stream = events.map(|event| format!("data: {event}")).join(end);
             let mut filter = UsageFilter::default();
-            let mut passed: Vec<u8> = stream.as_bytes().chunks(size).flat_map(|piece| filter.pass(piece, false)).collect();
+            let mut passed: Vec<u8> = stream
+                .as_bytes()
+                .chunks(size)
+                .flat_map(|piece| filter.pass(piece, false))
+                .collect();
             passed.extend(filter.pass(&[], true));
-            assert!(passed == stream.replace(&format!("data: {usage}{end}"), "").as_bytes(), "{end:?} {size}");
+            assert!(
+                passed
+                    == stream
+                        .replace(&format!("data: {usage}{end}"), "")
+                        .as_bytes(),
+                "{end:?} {size}"
+            );
         }
     }
 }

@@ -24,12 +24,18 @@ fn value(scanner: &mut JsonScanner<'_>) -> Result<Value, JsonError> {
                 members.push((Value::from(&*scanner.name(&entry)?), value(scanner)?));
             }
         }
-        return Ok(if first == b'[' { Value::from(items) } else { Value::from_pairs(members) });
+        return Ok(if first == b'[' {
+            Value::from(items)
+        } else {
+            Value::from_pairs(members)
+        });
     }
     let place = scanner.skip()?;
     let text = &scanner.text[place.clone()];
     Ok(match first {
-        b'"' => Value::from(serde_json::from_str::<String>(text).map_err(|_| JsonError::Malformed(place.start))?),
+        b'"' => Value::from(
+            serde_json::from_str::<String>(text).map_err(|_| JsonError::Malformed(place.start))?,
+        ),
         b't' | b'f' => Value::from(first == b't'),
         b'n' => Value::from(()),
         _ => number(text),
@@ -37,19 +43,47 @@ fn value(scanner: &mut JsonScanner<'_>) -> Result<Value, JsonError> {
 }
 
 fn number(text: &str) -> Value {
-    let digits = text.split(['e', 'E']).next().unwrap_or_default().trim_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
-    let is_exact = |number: &f64| number.is_finite() && (digits <= EXACT_DIGITS_MAX || number.to_string() == text);
-    let fraction = || if text.contains(['.', 'e', 'E']) { text.parse().ok().filter(is_exact).map(Value::from) } else { None };
-    let whole = text.parse::<i64>().map(Value::from).or_else(|_| text.parse::<i128>().map(Value::from));
-    whole.ok().or_else(fraction).unwrap_or_else(|| Value::from_object(JsonNumberText(text.into())))
+    let digits = text
+        .split(['e', 'E'])
+        .next()
+        .unwrap_or_default()
+        .trim_matches(['-', '0', '.'])
+        .bytes()
+        .filter(u8::is_ascii_digit)
+        .count();
+    let is_exact = |number: &f64| {
+        number.is_finite() && (digits <= EXACT_DIGITS_MAX || number.to_string() == text)
+    };
+    let fraction = || {
+        if text.contains(['.', 'e', 'E']) {
+            text.parse().ok().filter(is_exact).map(Value::from)
+        } else {
+            None
+        }
+    };
+    let whole = text
+        .parse::<i64>()
+        .map(Value::from)
+        .or_else(|_| text.parse::<i128>().map(Value::from));
+    whole
+        .ok()
+        .or_else(fraction)
+        .unwrap_or_else(|| Value::from_object(JsonNumberText(text.into())))
 }
 
 /// The fields of a form or a query. A name that occurs several times or ends in `[]` is a list. `None` if a part is not UTF-8.
 pub(crate) fn of_form(text: &str) -> Option<Value> {
     let (mut fields, mut positions) = (Vec::<(String, bool, Vec<Value>)>::new(), HashMap::new());
-    for pair in text.trim_end_matches(['\r', '\n']).split('&').filter(|pair| !pair.is_empty()) {
+    for pair in text
+        .trim_end_matches(['\r', '\n'])
+        .split('&')
+        .filter(|pair| !pair.is_empty())
+    {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let (name, value) = (String::from_utf8(unescape(name)).ok()?, String::from_utf8(unescape(value)).ok()?);
+        let (name, value) = (
+            String::from_utf8(unescape(name)).ok()?,
+            String::from_utf8(unescape(value)).ok()?,
+        );
         let bare = name.strip_suffix("[]").unwrap_or(&name);
         let position = *positions.entry(bare.to_string()).or_insert_with(|| {
             fields.push((bare.to_string(), bare != name, Vec::new()));
@@ -58,7 +92,14 @@ pub(crate) fn of_form(text: &str) -> Option<Value> {
         fields[position].2.push(Value::from(value));
     }
     let field = |(name, is_list, mut values): (String, bool, Vec<Value>)| {
-        (name, if is_list || values.len() > 1 { Value::from(values) } else { values.remove(0) })
+        (
+            name,
+            if is_list || values.len() > 1 {
+                Value::from(values)
+            } else {
+                values.remove(0)
+            },
+        )
     };
     Some(Value::from_pairs(fields.into_iter().map(field)))
 }

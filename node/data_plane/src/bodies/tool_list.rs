@@ -5,10 +5,14 @@ use super::json_parts::{member, parts};
 
 /// Removes the tools that `is_shown` refuses from an MCP response, and makes its `cacheScope` private. `None` if it cannot be parsed.
 pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<String> {
-    let Some(result) = member(&parts(json, '{')?, "result").and_then(|result| parts(result, '{')) else { return Some(json.into()) };
+    let Some(result) = member(&parts(json, '{')?, "result").and_then(|result| parts(result, '{'))
+    else {
+        return Some(json.into());
+    };
     let mut replacements = Vec::new();
     if let Some(list) = member(&result, "tools") {
-        let name = |tool: &str| serde_json::from_str::<String>(member(&parts(tool, '{')?, "name")?).ok();
+        let name =
+            |tool: &str| serde_json::from_str::<String>(member(&parts(tool, '{')?, "name")?).ok();
         let mut tools = parts(list, '[')?;
         tools.retain(|tool| name(tool).is_some_and(|name| is_shown(&name)));
         replacements.push((list, format!("[{}]", tools.join(","))));
@@ -18,7 +22,11 @@ pub(crate) fn filtered(json: &str, is_shown: impl Fn(&str) -> bool) -> Option<St
     }
 
     // The later part is replaced first, so that the earlier one keeps its position.
-    if replacements.first().zip(replacements.last()).is_some_and(|(first, last)| first.0.as_ptr() < last.0.as_ptr()) {
+    if replacements
+        .first()
+        .zip(replacements.last())
+        .is_some_and(|(first, last)| first.0.as_ptr() < last.0.as_ptr())
+    {
         replacements.reverse();
     }
     let mut message = json.to_owned();
@@ -36,8 +44,11 @@ mod tests {
     #[test]
     fn the_tools_that_stay_keep_their_bytes() {
         let open = r#"{"name":"open","z":123456789012345678901234567890,"a":"\ud83d"}"#;
-        let listed = format!(r#"{{"result":{{"tools":[{{"name":"closed"}}, {open}],"cacheScope":"public"}},"id":1}}"#);
-        let expected = format!(r#"{{"result":{{"tools":[{open}],"cacheScope":"private"}},"id":1}}"#);
+        let listed = format!(
+            r#"{{"result":{{"tools":[{{"name":"closed"}}, {open}],"cacheScope":"public"}},"id":1}}"#
+        );
+        let expected =
+            format!(r#"{{"result":{{"tools":[{open}],"cacheScope":"private"}},"id":1}}"#);
         assert_eq!(filtered(&listed, |name| name == "open"), Some(expected));
     }
 }

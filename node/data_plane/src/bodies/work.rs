@@ -15,8 +15,8 @@ use super::{
 use crate::protocol::transcoding::FrameError;
 use bytes::Bytes;
 use config::{
-    ApiForm, ApiOperation, BodyFormat, BodySchema, BodyStep, BodyTemplate, LimitMode, MULTIPART_FORM, Route, TemplateFailure,
-    WHOLE_BODY_MAX,
+    ApiForm, ApiOperation, BodyFormat, BodySchema, BodyStep, BodyTemplate, LimitMode,
+    MULTIPART_FORM, Route, TemplateFailure, WHOLE_BODY_MAX,
 };
 use http::HeaderValue;
 use minijinja::Value;
@@ -114,7 +114,11 @@ struct Content {
 
 impl BodyRules {
     pub(crate) fn steps(&self) -> &[BodyStep] {
-        if let BodySide::Request { .. } = self.side { &self.route.request.body } else { &self.route.response.body }
+        if let BodySide::Request { .. } = self.side {
+            &self.route.request.body
+        } else {
+            &self.route.response.body
+        }
     }
 
     /// Returns the largest accepted body size in bytes, both compressed and decompressed.
@@ -128,10 +132,25 @@ impl BodyRules {
 
     /// Returns the validations of a request body, each with its mode: those before its transformations, or with `are_after` those after.
     fn checks(&self, are_after: bool) -> impl Iterator<Item = (Check<'_>, LimitMode)> {
-        let schema = if are_after { None } else { self.route.validate.as_ref().map(|it| (Check::Schema(&it.schema), it.mode)) };
-        let operation = self.route.operation.as_ref().filter(|it| are_after == (it.document.is_of_service && !self.steps().is_empty()));
-        let operation = operation.map(|it| (Check::Operation(it.described()), it.document.used.mode));
-        operation.into_iter().chain(schema).filter(|_| matches!(self.side, BodySide::Request { .. }) && !self.is_checked)
+        let schema = if are_after {
+            None
+        } else {
+            self.route
+                .validate
+                .as_ref()
+                .map(|it| (Check::Schema(&it.schema), it.mode))
+        };
+        let operation = self
+            .route
+            .operation
+            .as_ref()
+            .filter(|it| are_after == (it.document.is_of_service && !self.steps().is_empty()));
+        let operation =
+            operation.map(|it| (Check::Operation(it.described()), it.document.used.mode));
+        operation
+            .into_iter()
+            .chain(schema)
+            .filter(|_| matches!(self.side, BodySide::Request { .. }) && !self.is_checked)
     }
 
     pub(crate) fn has_checks(&self) -> bool {
@@ -140,7 +159,11 @@ impl BodyRules {
 
     /// Decides from the message's headers whether its body is streamed, buffered or refused, assuming that the body is not empty.
     pub(crate) fn reading(&self) -> BodyReading {
-        if let Some(Err(fault)) = self.steps().first().map(|step| self.can_read(step, &self.head)) {
+        if let Some(Err(fault)) = self
+            .steps()
+            .first()
+            .map(|step| self.can_read(step, &self.head))
+        {
             return BodyReading::Refuse(fault);
         }
         let mut is_read = !self.steps().is_empty();
@@ -152,26 +175,48 @@ impl BodyRules {
                 Err(fault) => shadow = shadow.or(Some(fault)),
             }
         }
-        if is_read { BodyReading::Whole } else { BodyReading::Stream(shadow) }
+        if is_read {
+            BodyReading::Whole
+        } else {
+            BodyReading::Stream(shadow)
+        }
     }
 
     /// Returns the enforced schemas that the request body has to fit as it is sent, or with `are_after` after its transformations.
     pub(crate) fn enforced_schemas(&self, are_after: bool) -> Vec<Arc<BodySchema>> {
         let of = |(check, _): (Check<'_>, _)| match check {
             // A template may give it another type.
-            Check::Operation(operation) if are_after => operation.bodies.iter().filter_map(|body| body.schema.clone()).collect(),
-            check => Vec::from_iter(check.schema(&self.head).ok().flatten().map(|(schema, _)| schema.clone())),
+            Check::Operation(operation) if are_after => operation
+                .bodies
+                .iter()
+                .filter_map(|body| body.schema.clone())
+                .collect(),
+            check => Vec::from_iter(
+                check
+                    .schema(&self.head)
+                    .ok()
+                    .flatten()
+                    .map(|(schema, _)| schema.clone()),
+            ),
         };
-        self.checks(are_after).filter(|(_, mode)| *mode == LimitMode::Enforce).flat_map(of).collect()
+        self.checks(are_after)
+            .filter(|(_, mode)| *mode == LimitMode::Enforce)
+            .flat_map(of)
+            .collect()
     }
 
     fn can_read(&self, step: &BodyStep, head: &ContentHead) -> Result<(), BodyFault> {
         // The fields of a JSON Patch are in its values, where no edit finds them.
-        let is_patch = head.media_type == "application/json-patch+json" && matches!(self.side, BodySide::Request { .. });
+        let is_patch = head.media_type == "application/json-patch+json"
+            && matches!(self.side, BodySide::Request { .. });
         match step {
-            BodyStep::Json(_) if !head.is(BodyFormat::Json) || is_patch => Err(BodyFault::MediaType(JSON.into())),
+            BodyStep::Json(_) if !head.is(BodyFormat::Json) || is_patch => {
+                Err(BodyFault::MediaType(JSON.into()))
+            }
             BodyStep::Template(_) if !head.is(BodyFormat::Json) && !head.is(BodyFormat::Form) => {
-                Err(BodyFault::MediaType("application/json or application/x-www-form-urlencoded, in UTF-8".into()))
+                Err(BodyFault::MediaType(
+                    "application/json or application/x-www-form-urlencoded, in UTF-8".into(),
+                ))
             }
             _ => head.coding.map(drop).ok_or(BodyFault::Coding),
         }
@@ -185,16 +230,34 @@ impl<'r> Check<'r> {
             Self::Schema(schema) => Some((schema, None)),
             Self::Operation(operation) if operation.bodies.is_empty() => None,
             Self::Operation(operation) => {
-                let listed = || operation.bodies.iter().map(|body| &*body.media_type).collect::<Vec<_>>().join(" or ");
-                let body = if head.media_type.is_empty() { None } else { operation.body(&head.media_type) };
+                let listed = || {
+                    operation
+                        .bodies
+                        .iter()
+                        .map(|body| &*body.media_type)
+                        .collect::<Vec<_>>()
+                        .join(" or ")
+                };
+                let body = if head.media_type.is_empty() {
+                    None
+                } else {
+                    operation.body(&head.media_type)
+                };
                 let body = body.ok_or_else(|| BodyFault::MediaType(listed()))?;
-                let schema = if head.format == Some(BodyFormat::Json) || body.form.is_some() { body.schema.as_ref() } else { None };
+                let schema = if head.format == Some(BodyFormat::Json) || body.form.is_some() {
+                    body.schema.as_ref()
+                } else {
+                    None
+                };
                 schema.map(|schema| (schema, body.form.as_ref()))
             }
         };
         match schema {
             Some((_, None)) if !head.is(BodyFormat::Json) => Err(BodyFault::MediaType(JSON.into())),
-            Some(_) if !head.has_usable_charset => Err(BodyFault::MediaType(format!("{} in UTF-8", head.media_type))),
+            Some(_) if !head.has_usable_charset => Err(BodyFault::MediaType(format!(
+                "{} in UTF-8",
+                head.media_type
+            ))),
             Some(_) if head.coding.is_none() => Err(BodyFault::Coding),
             schema => Ok(schema),
         }
@@ -205,10 +268,13 @@ impl BodyWork {
     /// Validates and transforms a small, uncompressed body on the current thread. `None` if the work needs another thread, because the body
     /// is large or compressed, or a template exceeds its execution budget.
     pub(crate) fn run_quickly(&self) -> Option<Result<WorkedBody, BodyFault>> {
-        let is_small = self.body.len() <= QUICK_SIZE_MAX && (self.body.is_empty() || !self.rules.head.is_packed());
+        let is_small = self.body.len() <= QUICK_SIZE_MAX
+            && (self.body.is_empty() || !self.rules.head.is_packed());
         is_small
             .then(|| self.run_with(&[QUICK_FUEL]))
-            .filter(|worked| !matches!(worked, Err(BodyFault::Template(TemplateFailure::OutOfFuel))))
+            .filter(|worked| {
+                !matches!(worked, Err(BodyFault::Template(TemplateFailure::OutOfFuel)))
+            })
     }
 
     pub(crate) fn run(&self) -> Result<WorkedBody, BodyFault> {
@@ -216,25 +282,55 @@ impl BodyWork {
     }
 
     fn run_with(&self, fuel: &[u64]) -> Result<WorkedBody, BodyFault> {
-        let mut worked = WorkedBody { body: None, content_type: None, shadow: None };
-        let only_observes = self.rules.steps().is_empty() && self.rules.checks(false).all(|(_, mode)| mode == LimitMode::Shadow);
+        let mut worked = WorkedBody {
+            body: None,
+            content_type: None,
+            shadow: None,
+        };
+        let only_observes = self.rules.steps().is_empty()
+            && self
+                .rules
+                .checks(false)
+                .all(|(_, mode)| mode == LimitMode::Shadow);
         let mut content = match self.unpacked() {
-            Err(fault) if only_observes => return Ok(WorkedBody { shadow: Some(fault), ..worked }),
+            Err(fault) if only_observes => {
+                return Ok(WorkedBody {
+                    shadow: Some(fault),
+                    ..worked
+                });
+            }
             content => content?,
         };
         self.check_all(false, &mut content, &mut worked)?;
         let mut set_values = &self.set_values[..];
         for step in self.rules.steps() {
-            let values = set_values.split_off(..if let BodyStep::Json(edits) = step { edits.set.len() } else { 0 }).unwrap_or_default();
+            let values = set_values
+                .split_off(
+                    ..if let BodyStep::Json(edits) = step {
+                        edits.set.len()
+                    } else {
+                        0
+                    },
+                )
+                .unwrap_or_default();
             if let Some((bytes, content_type)) = self.change(step, values, fuel, &mut content)? {
-                let head = content_type.as_ref().map_or(content.head, |it| ContentHead::of_type(it.to_str().unwrap_or_default()));
-                content = Content { bytes, head, values: None };
+                let head = content_type.as_ref().map_or(content.head, |it| {
+                    ContentHead::of_type(it.to_str().unwrap_or_default())
+                });
+                content = Content {
+                    bytes,
+                    head,
+                    values: None,
+                };
                 worked.content_type = content_type.or(worked.content_type);
             }
         }
         self.check_all(true, &mut content, &mut worked)?;
         let is_same = content.bytes.as_ptr_range() == self.body.as_ptr_range();
-        Ok(WorkedBody { body: (!is_same && !only_observes).then_some(content.bytes), ..worked })
+        Ok(WorkedBody {
+            body: (!is_same && !only_observes).then_some(content.bytes),
+            ..worked
+        })
     }
 
     fn unpacked(&self) -> Result<Content, BodyFault> {
@@ -242,18 +338,34 @@ impl BodyWork {
         let head = &self.rules.head;
         let max = self.rules.size_max();
         if head.is_packed() && !bytes.is_empty() {
-            let room = self.memory.reserve_for_body(max, max).ok_or(BodyFault::NoMemory)?;
+            let room = self
+                .memory
+                .reserve_for_body(max, max)
+                .ok_or(BodyFault::NoMemory)?;
             let unpacked = head.coding.ok_or(BodyFault::Coding)?.unpack(bytes, max);
-            let unpacked =
-                unpacked.map_err(|error| if error == FrameError::TooLarge { BodyFault::TooLarge } else { BodyFault::Damaged })?;
+            let unpacked = unpacked.map_err(|error| {
+                if error == FrameError::TooLarge {
+                    BodyFault::TooLarge
+                } else {
+                    BodyFault::Damaged
+                }
+            })?;
             drop(room);
             bytes = self.hold(unpacked.into())?;
         }
-        Ok(Content { bytes, head: head.clone(), values: None })
+        Ok(Content {
+            bytes,
+            head: head.clone(),
+            values: None,
+        })
     }
 
     fn hold(&self, bytes: Vec<u8>) -> Result<Bytes, BodyFault> {
-        Ok(self.memory.reserve_for_body(bytes.capacity(), bytes.len()).ok_or(BodyFault::NoMemory)?.hold(bytes))
+        Ok(self
+            .memory
+            .reserve_for_body(bytes.capacity(), bytes.len())
+            .ok_or(BodyFault::NoMemory)?
+            .hold(bytes))
     }
 
     /// Reserves memory for the parsed JSON values of a body.
@@ -261,10 +373,20 @@ impl BodyWork {
         if values > VALUES_MAX {
             return Err(BodyFault::TooManyValues);
         }
-        self.memory.reserve_for_body(values * VALUE_SIZE + content.bytes.len(), content.bytes.len()).ok_or(BodyFault::NoMemory)
+        self.memory
+            .reserve_for_body(
+                values * VALUE_SIZE + content.bytes.len(),
+                content.bytes.len(),
+            )
+            .ok_or(BodyFault::NoMemory)
     }
 
-    fn check_all(&self, are_after: bool, content: &mut Content, worked: &mut WorkedBody) -> Result<(), BodyFault> {
+    fn check_all(
+        &self,
+        are_after: bool,
+        content: &mut Content,
+        worked: &mut WorkedBody,
+    ) -> Result<(), BodyFault> {
         for (check, mode) in self.rules.checks(are_after) {
             match self.check(check, content) {
                 Err(fault) if mode == LimitMode::Shadow => drop(worked.shadow.get_or_insert(fault)),
@@ -280,19 +402,41 @@ impl BodyWork {
                 Check::Schema(_) => self.rules.side == BodySide::Request { has_body: true },
                 Check::Operation(operation) => operation.is_body_required,
             };
-            return if is_required { Err(BodyFault::Invalid(vec![Violation::new("body", String::new(), "is required")])) } else { Ok(()) };
+            return if is_required {
+                Err(BodyFault::Invalid(vec![Violation::new(
+                    "body",
+                    String::new(),
+                    "is required",
+                )]))
+            } else {
+                Ok(())
+            };
         }
-        let Some((schema, form)) = check.schema(&content.head)? else { return Ok(()) };
+        let Some((schema, form)) = check.schema(&content.head)? else {
+            return Ok(());
+        };
         let values = match form {
             // Each value of a form comes with one of these.
-            Some(_) => content.bytes.iter().filter(|byte| b"&\n%[.,".contains(byte)).count(),
+            Some(_) => content
+                .bytes
+                .iter()
+                .filter(|byte| b"&\n%[.,".contains(byte))
+                .count(),
             None => content.count_values()?,
         };
         let _room = self.room_for(content, values)?;
-        let max = if values > ALL_VIOLATIONS_UP_TO { 1 } else { VIOLATIONS_MAX };
+        let max = if values > ALL_VIOLATIONS_UP_TO {
+            1
+        } else {
+            VIOLATIONS_MAX
+        };
         let found = match form {
             Some(form) if content.head.media_type == MULTIPART_FORM => {
-                let fields = content.head.boundary.as_ref().and_then(|boundary| form::of_multipart(&content.bytes, boundary));
+                let fields = content
+                    .head
+                    .boundary
+                    .as_ref()
+                    .and_then(|boundary| form::of_multipart(&content.bytes, boundary));
                 form::violations(&fields.ok_or(BodyFault::Form)?, form, schema, max)
             }
             Some(form) => form::violations(&form::of_urlencoded(&content.bytes), form, schema, max),
@@ -301,7 +445,12 @@ impl BodyWork {
         if found.is_empty() {
             Ok(())
         } else {
-            Err(BodyFault::Invalid(found.into_iter().map(|it| Violation::new("body", it.pointer, it.detail)).collect()))
+            Err(BodyFault::Invalid(
+                found
+                    .into_iter()
+                    .map(|it| Violation::new("body", it.pointer, it.detail))
+                    .collect(),
+            ))
         }
     }
 
@@ -314,7 +463,10 @@ impl BodyWork {
         content: &mut Content,
     ) -> Result<Option<(Bytes, Option<HeaderValue>)>, BodyFault> {
         let is_empty = content.bytes.is_empty();
-        let writes_alone = !matches!(step, BodyStep::Json(edits) if edits.set.is_empty() || edits.unwrap.is_some());
+        let writes_alone = !matches!(
+            step,
+            BodyStep::Json(edits) if edits.set.is_empty() || edits.unwrap.is_some()
+        );
         if is_empty && !(writes_alone && self.rules.side == BodySide::Request { has_body: true }) {
             return Ok(None);
         } else if !is_empty {
@@ -332,33 +484,69 @@ impl BodyWork {
                     is_error: self.rules.side == BodySide::Response { is_error: true },
                     size_max,
                 };
-                match json_edit::apply(edits, values, if is_empty { "{}" } else { content.text()? }, rules)? {
+                match json_edit::apply(
+                    edits,
+                    values,
+                    if is_empty { "{}" } else { content.text()? },
+                    rules,
+                )? {
                     Cow::Borrowed(_) if is_empty => return Ok(None),
                     Cow::Borrowed(same) if same.len() == content.bytes.len() => return Ok(None),
-                    Cow::Borrowed(part) => return Ok(Some((content.bytes.slice_ref(part.as_bytes()), None))),
-                    Cow::Owned(text) => (text, is_empty.then(|| HeaderValue::from_static("application/json"))),
+                    Cow::Borrowed(part) => {
+                        return Ok(Some((content.bytes.slice_ref(part.as_bytes()), None)));
+                    }
+                    Cow::Owned(text) => (
+                        text,
+                        is_empty.then(|| HeaderValue::from_static("application/json")),
+                    ),
                 }
             }
-            BodyStep::Template(template) => (self.render(template, fuel, content)?, Some(template.content_type.clone())),
+            BodyStep::Template(template) => (
+                self.render(template, fuel, content)?,
+                Some(template.content_type.clone()),
+            ),
         };
-        if text.len() > size_max { Err(BodyFault::TooLarge) } else { Ok(Some((self.hold(text.into_bytes())?, content_type))) }
+        if text.len() > size_max {
+            Err(BodyFault::TooLarge)
+        } else {
+            Ok(Some((self.hold(text.into_bytes())?, content_type)))
+        }
     }
 
-    fn render(&self, template: &BodyTemplate, fuel: &[u64], content: &mut Content) -> Result<String, BodyFault> {
+    fn render(
+        &self,
+        template: &BodyTemplate,
+        fuel: &[u64],
+        content: &mut Content,
+    ) -> Result<String, BodyFault> {
         let is_form = content.head.format == Some(BodyFormat::Form);
-        let values =
-            if is_form || content.bytes.is_empty() { memchr::memchr_iter(b'&', &content.bytes).count() } else { content.count_values()? };
+        let values = if is_form || content.bytes.is_empty() {
+            memchr::memchr_iter(b'&', &content.bytes).count()
+        } else {
+            content.count_values()?
+        };
         let _room = self.room_for(content, values)?;
         let body = match content.text() {
             Ok("") => Value::from(()),
-            text if is_form => text.ok().and_then(template_values::of_form).ok_or(BodyFault::Form)?,
+            text if is_form => text
+                .ok()
+                .and_then(template_values::of_form)
+                .ok_or(BodyFault::Form)?,
             text => template_values::of_json(text?)?,
         };
-        let variables = Value::from_pairs(self.variables.iter().cloned().chain([("body".to_string(), body)]));
+        let variables = Value::from_pairs(
+            self.variables
+                .iter()
+                .cloned()
+                .chain([("body".to_string(), body)]),
+        );
         for fuel in fuel {
             let _room = self
                 .memory
-                .reserve_for_body(*fuel as usize * 64, if *fuel > QUICK_FUEL { usize::MAX } else { 0 })
+                .reserve_for_body(
+                    *fuel as usize * 64,
+                    if *fuel > QUICK_FUEL { usize::MAX } else { 0 },
+                )
                 .ok_or(BodyFault::NoMemory)?;
             match render_checked(template, variables.clone(), *fuel) {
                 Err(TemplateFailure::OutOfFuel) => {}
@@ -370,14 +558,27 @@ impl BodyWork {
 }
 
 /// Renders a template that reads no body, within the budget of a worker thread.
-pub(crate) fn render_quickly(template: &BodyTemplate, variables: Value) -> Result<String, TemplateFailure> {
+pub(crate) fn render_quickly(
+    template: &BodyTemplate,
+    variables: Value,
+) -> Result<String, TemplateFailure> {
     render_checked(template, variables, QUICK_FUEL)
 }
 
-fn render_checked(template: &BodyTemplate, variables: Value, fuel: u64) -> Result<String, TemplateFailure> {
+fn render_checked(
+    template: &BodyTemplate,
+    variables: Value,
+    fuel: u64,
+) -> Result<String, TemplateFailure> {
     let text = template.render(variables, fuel)?;
-    let is_malformed = template.format == BodyFormat::Json && !text.trim().is_empty() && count_values(&text).is_err();
-    if is_malformed { Err(TemplateFailure::Malformed) } else { Ok(text) }
+    let is_malformed = template.format == BodyFormat::Json
+        && !text.trim().is_empty()
+        && count_values(&text).is_err();
+    if is_malformed {
+        Err(TemplateFailure::Malformed)
+    } else {
+        Ok(text)
+    }
 }
 
 impl Content {

@@ -37,19 +37,28 @@ struct Begun {
 
 impl ComingBody {
     pub(crate) fn new(length: Option<u64>) -> Self {
-        Self { length, state: Mutex::new(Some(Begun::default())) }
+        Self {
+            length,
+            state: Mutex::new(Some(Begun::default())),
+        }
     }
 
     pub(crate) fn push(&self, data: &Bytes) {
-        let Some(begun) = &mut *self.state() else { return };
-        begun.readers.retain(|reader| reader.send(BodyPiece::Data(data.clone())));
+        let Some(begun) = &mut *self.state() else {
+            return;
+        };
+        begun
+            .readers
+            .retain(|reader| reader.send(BodyPiece::Data(data.clone())));
         begun.pieces.push(data.clone());
     }
 
     /// Adds a waiting request as a reader of the body, and sends it the chunks received so far. Returns `false` if the upstream fetch has
     /// already taken over the readers.
     pub(crate) fn join(&self, reader: Box<dyn BodyReader>) -> bool {
-        let Some(begun) = &mut *self.state() else { return false };
+        let Some(begun) = &mut *self.state() else {
+            return false;
+        };
         for data in begun.pieces.iter() {
             let _ = reader.send(BodyPiece::Data(data.clone()));
         }

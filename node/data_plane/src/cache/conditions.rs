@@ -25,15 +25,26 @@ pub(crate) enum Selection {
 impl Conditions {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
         Self {
-            if_none_match: headers.get_all(header::IF_NONE_MATCH).iter().cloned().collect(),
+            if_none_match: headers
+                .get_all(header::IF_NONE_MATCH)
+                .iter()
+                .cloned()
+                .collect(),
             if_modified_since: headers.get(header::IF_MODIFIED_SINCE).cloned(),
-            range: headers.get(header::RANGE).filter(|range| is_of_bytes(range)).cloned(),
+            range: headers
+                .get(header::RANGE)
+                .filter(|range| is_of_bytes(range))
+                .cloned(),
             if_range: headers.get(header::IF_RANGE).cloned(),
         }
     }
 
     pub(crate) fn remove_from(headers: &mut HeaderMap) {
-        for name in [header::IF_NONE_MATCH, header::IF_MODIFIED_SINCE, header::IF_RANGE] {
+        for name in [
+            header::IF_NONE_MATCH,
+            header::IF_MODIFIED_SINCE,
+            header::IF_RANGE,
+        ] {
             headers.remove(name);
         }
         if headers.get(header::RANGE).is_some_and(is_of_bytes) {
@@ -50,7 +61,12 @@ impl Conditions {
     }
 
     /// Chooses what the caller gets: the whole response, a range, 304 or 416. `length` is the body's, or `None` if no range can be sent.
-    pub(crate) fn select(&self, status: StatusCode, headers: &HeaderMap, length: Option<usize>) -> Selection {
+    pub(crate) fn select(
+        &self,
+        status: StatusCode,
+        headers: &HeaderMap,
+        length: Option<usize>,
+    ) -> Selection {
         if status != StatusCode::OK {
             return Selection::Whole;
         }
@@ -58,28 +74,54 @@ impl Conditions {
             return Selection::NotModified;
         }
         let is_same = |held: &HeaderValue| {
-            !held.as_bytes().starts_with(b"W/") && [header::ETAG, header::LAST_MODIFIED].iter().any(|name| headers.get(name) == Some(held))
+            !held.as_bytes().starts_with(b"W/")
+                && [header::ETAG, header::LAST_MODIFIED]
+                    .iter()
+                    .any(|name| headers.get(name) == Some(held))
         };
-        let (Some(range), Some(length)) = (&self.range, length) else { return Selection::Whole };
+        let (Some(range), Some(length)) = (&self.range, length) else {
+            return Selection::Whole;
+        };
         if !self.if_range.as_ref().is_none_or(is_same) {
             return Selection::Whole;
         }
-        range.to_str().ok().and_then(|range| part(range, length)).unwrap_or(Selection::Whole)
+        range
+            .to_str()
+            .ok()
+            .and_then(|range| part(range, length))
+            .unwrap_or(Selection::Whole)
     }
 
     fn has_current_copy(&self, headers: &HeaderMap) -> bool {
         if !self.if_none_match.is_empty() {
             let own = headers.get(header::ETAG).map(|tag| opaque(tag.as_bytes()));
-            return self.if_none_match.iter().flat_map(|line| tags(line.as_bytes())).any(|held| held == b"*" || Some(opaque(held)) == own);
+            return self
+                .if_none_match
+                .iter()
+                .flat_map(|line| tags(line.as_bytes()))
+                .any(|held| held == b"*" || Some(opaque(held)) == own);
         }
-        let changed = || date(headers.get(header::LAST_MODIFIED).or(headers.get(header::DATE))?);
-        self.if_modified_since.as_ref().and_then(date).is_some_and(|held| changed().is_some_and(|changed| changed <= held))
+        let changed = || {
+            date(
+                headers
+                    .get(header::LAST_MODIFIED)
+                    .or(headers.get(header::DATE))?,
+            )
+        };
+        self.if_modified_since
+            .as_ref()
+            .and_then(date)
+            .is_some_and(|held| changed().is_some_and(|changed| changed <= held))
     }
 }
 
 /// Whether a `Range` header counts bytes. Some services count list entries in ranges, and answer each with a whole body.
 pub(crate) fn is_of_bytes(range: &HeaderValue) -> bool {
-    range.as_bytes().trim_ascii_start().get(..5).is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
+    range
+        .as_bytes()
+        .trim_ascii_start()
+        .get(..5)
+        .is_some_and(|unit| unit.eq_ignore_ascii_case(b"bytes"))
 }
 
 fn opaque(tag: &[u8]) -> &[u8] {
@@ -103,19 +145,33 @@ fn part(range: &str, length: usize) -> Option<Selection> {
     if !unit.eq_ignore_ascii_case("bytes") || length == 0 {
         return None;
     }
-    let number = |text: &str| (!text.is_empty() && text.bytes().all(|it| it.is_ascii_digit())).then(|| text.parse().unwrap_or(usize::MAX));
+    let number = |text: &str| {
+        (!text.is_empty() && text.bytes().all(|it| it.is_ascii_digit()))
+            .then(|| text.parse().unwrap_or(usize::MAX))
+    };
     let part = match (first, last) {
         ("", suffix) => length.saturating_sub(number(suffix)?)..length,
         (first, "") => number(first)?..length,
         (first, last) if number(first)? > number(last)? => return None,
         (first, last) => number(first)?..number(last)?.min(length - 1) + 1,
     };
-    Some(if part.is_empty() { Selection::Unsatisfiable } else { Selection::Part(part) })
+    Some(if part.is_empty() {
+        Selection::Unsatisfiable
+    } else {
+        Selection::Part(part)
+    })
 }
 
 /// The length of the whole body of which a 206 has a part.
 pub(crate) fn whole_length(headers: &HeaderMap) -> Option<usize> {
-    headers.get(header::CONTENT_RANGE)?.to_str().ok()?.rsplit_once('/')?.1.parse().ok()
+    headers
+        .get(header::CONTENT_RANGE)?
+        .to_str()
+        .ok()?
+        .rsplit_once('/')?
+        .1
+        .parse()
+        .ok()
 }
 
 #[cfg(test)]
@@ -131,8 +187,14 @@ mod tests {
             ("", Whole),
             ("if-none-match: \"x\", W/\"a,b\"", NotModified),
             ("if-none-match: *", NotModified),
-            ("if-none-match: \"a\" | if-modified-since: Fri, 02 Jan 2026 00:00:00 GMT", Whole),
-            ("if-modified-since: Thu, 01 Jan 2026 00:00:00 GMT", NotModified),
+            (
+                "if-none-match: \"a\" | if-modified-since: Fri, 02 Jan 2026 00:00:00 GMT",
+                Whole,
+            ),
+            (
+                "if-modified-since: Thu, 01 Jan 2026 00:00:00 GMT",
+                NotModified,
+            ),
             ("if-modified-since: Wed, 31 Dec 2025 00:00:00 GMT", Whole),
             ("range: bytes=2-4", Part(2..5)),
             ("range: bytes=2-99999999999999999999999", Part(2..10)),
@@ -148,8 +210,16 @@ mod tests {
             ("range: bytes=0-1 | if-none-match: \"a,b\"", NotModified),
         ] {
             let conditions = Conditions::of(&headers(lines));
-            assert_eq!(conditions.select(StatusCode::OK, &stored, Some(10)), expected, "{lines}");
-            assert_eq!(conditions.select(StatusCode::NOT_FOUND, &stored, Some(10)), Whole, "{lines}");
+            assert_eq!(
+                conditions.select(StatusCode::OK, &stored, Some(10)),
+                expected,
+                "{lines}"
+            );
+            assert_eq!(
+                conditions.select(StatusCode::NOT_FOUND, &stored, Some(10)),
+                Whole,
+                "{lines}"
+            );
         }
     }
 }

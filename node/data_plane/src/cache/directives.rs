@@ -52,11 +52,29 @@ pub(crate) struct Directive<'a> {
 
 impl ResponseDirectives {
     pub(crate) fn of(headers: &HeaderMap) -> Self {
-        let is_targeted = headers.contains_key(CDN_CACHE_CONTROL) && directives(headers, &CDN_CACHE_CONTROL).all(|it| it.is_structured());
-        let mut read = Self { is_targeted, ..Self::default() };
-        for directive in directives(headers, &if is_targeted { CDN_CACHE_CONTROL } else { header::CACHE_CONTROL }) {
+        let is_targeted = headers.contains_key(CDN_CACHE_CONTROL)
+            && directives(headers, &CDN_CACHE_CONTROL).all(|it| it.is_structured());
+        let mut read = Self {
+            is_targeted,
+            ..Self::default()
+        };
+        for directive in directives(
+            headers,
+            &if is_targeted {
+                CDN_CACHE_CONTROL
+            } else {
+                header::CACHE_CONTROL
+            },
+        ) {
             // Of several lifetimes the shortest counts, and one that cannot be read is 0.
-            let shortest = |known: Option<Duration>| Some(directive.seconds().unwrap_or_default().min(known.unwrap_or(Duration::MAX)));
+            let shortest = |known: Option<Duration>| {
+                Some(
+                    directive
+                        .seconds()
+                        .unwrap_or_default()
+                        .min(known.unwrap_or(Duration::MAX)),
+                )
+            };
             match &*directive.name {
                 b"no-store" => read.no_store = true,
                 // With the names of headers, these two could be followed for those alone. All of the response is the safe reading.
@@ -104,13 +122,21 @@ impl Directive<'_> {
     /// number for `max-age` and `s-maxage`. If not, the header is ignored.
     fn is_structured(&self) -> bool {
         let is_key = self.name.first().is_some_and(u8::is_ascii_lowercase)
-            && self.name.iter().all(|byte| byte.is_ascii_alphanumeric() || b"_-.*".contains(byte));
-        is_key && (!matches!(&*self.name, b"max-age" | b"s-maxage") || !self.is_quoted && self.seconds().is_some())
+            && self
+                .name
+                .iter()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"_-.*".contains(byte));
+        is_key
+            && (!matches!(&*self.name, b"max-age" | b"s-maxage")
+                || !self.is_quoted && self.seconds().is_some())
     }
 }
 
 /// Returns the directives in all lines of a header such as `Cache-Control`, with their names in lower case.
-pub(crate) fn directives<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Directive<'a>> + use<'a> {
+pub(crate) fn directives<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> impl Iterator<Item = Directive<'a>> + use<'a> {
     headers.get_all(name).into_iter().flat_map(|line| {
         let mut rest = line.as_bytes();
         std::iter::from_fn(move || take_directive(&mut rest))
@@ -125,10 +151,16 @@ fn take_directive<'a>(rest: &mut &'a [u8]) -> Option<Directive<'a>> {
         *rest = after;
         taken.trim_ascii()
     };
-    *rest = &rest[rest.iter().position(|byte| !is_separator(byte) && !byte.is_ascii_whitespace())?..];
+    *rest = &rest[rest
+        .iter()
+        .position(|byte| !is_separator(byte) && !byte.is_ascii_whitespace())?..];
     let whole = *rest;
     let name = take_until(rest, &|byte| is_separator(byte) || *byte == b'=');
-    let name = if name.iter().any(u8::is_ascii_uppercase) { Cow::Owned(name.to_ascii_lowercase()) } else { Cow::Borrowed(name) };
+    let name = if name.iter().any(u8::is_ascii_uppercase) {
+        Cow::Owned(name.to_ascii_lowercase())
+    } else {
+        Cow::Borrowed(name)
+    };
     let (mut value, mut is_quoted) = (None, false);
     if let Some(after) = rest.strip_prefix(b"=") {
         *rest = after;
@@ -137,7 +169,12 @@ fn take_directive<'a>(rest: &mut &'a [u8]) -> Option<Directive<'a>> {
         is_quoted = quoted.is_some();
         value = Some(quoted.map_or(Cow::Borrowed(plain), Cow::Owned));
     }
-    Some(Directive { name, value, is_quoted, text: whole[..whole.len() - rest.len()].trim_ascii() })
+    Some(Directive {
+        name,
+        value,
+        is_quoted,
+        text: whole[..whole.len() - rest.len()].trim_ascii(),
+    })
 }
 
 /// Removes a quoted string from the start of `text`, and returns its content.
@@ -155,13 +192,24 @@ pub(super) fn take_quoted(text: &mut &[u8]) -> Option<Vec<u8>> {
 }
 
 fn seconds(text: &[u8]) -> Option<Duration> {
-    let number = || text.iter().fold(0, |number: u64, digit| (number * 10 + u64::from(digit - b'0')).min(SECONDS_MAX));
+    let number = || {
+        text.iter().fold(0, |number: u64, digit| {
+            (number * 10 + u64::from(digit - b'0')).min(SECONDS_MAX)
+        })
+    };
     (!text.is_empty() && text.iter().all(u8::is_ascii_digit)).then(|| Duration::from_secs(number()))
 }
 
 /// Returns the first value of the `Age` header, if it is valid (RFC 9111, section 5.1).
 pub(crate) fn age(headers: &HeaderMap) -> Option<Duration> {
-    seconds(headers.get(header::AGE)?.as_bytes().split(|byte| *byte == b',').next()?.trim_ascii())
+    seconds(
+        headers
+            .get(header::AGE)?
+            .as_bytes()
+            .split(|byte| *byte == b',')
+            .next()?
+            .trim_ascii(),
+    )
 }
 
 /// Parses a date in any of HTTP's three formats, and in any letter case (RFC 9111, section 4.2).
@@ -171,9 +219,20 @@ pub(crate) fn date(value: &HeaderValue) -> Option<SystemTime> {
         let mut is_in_word = false;
         let capitalise = |letter: char| {
             let follows_letter = std::mem::replace(&mut is_in_word, letter.is_ascii_alphabetic());
-            if follows_letter { letter.to_ascii_lowercase() } else { letter.to_ascii_uppercase() }
+            if follows_letter {
+                letter.to_ascii_lowercase()
+            } else {
+                letter.to_ascii_uppercase()
+            }
         };
-        httpdate::parse_http_date(&text.chars().map(capitalise).collect::<String>().replace("Gmt", "GMT")).ok()
+        httpdate::parse_http_date(
+            &text
+                .chars()
+                .map(capitalise)
+                .collect::<String>()
+                .replace("Gmt", "GMT"),
+        )
+        .ok()
     })
 }
 
@@ -184,7 +243,14 @@ pub(super) mod tests {
     /// Headers from lines of `name: value`, separated by ` | `.
     pub(in crate::cache) fn headers(lines: &str) -> HeaderMap {
         let fields = lines.split(" | ").filter_map(|line| line.split_once(": "));
-        fields.map(|(name, value)| (name.parse().expect("a name"), value.parse().expect("a value"))).collect()
+        fields
+            .map(|(name, value)| {
+                (
+                    name.parse().expect("a name"),
+                    value.parse().expect("a value"),
+                )
+            })
+            .collect()
     }
 
     #[test]
@@ -193,30 +259,64 @@ pub(super) mod tests {
             ("cache-control: Max-Age=0060", Some(60)),
             ("cache-control: max-age=\"60\"", Some(60)),
             ("cache-control: x=\"a, max-age=9\", max-age=1", Some(1)),
-            ("cache-control: max-age=9 | cache-control: max-age=1", Some(1)),
-            ("cache-control: max-age=99999999999999999999999", Some(SECONDS_MAX)),
+            (
+                "cache-control: max-age=9 | cache-control: max-age=1",
+                Some(1),
+            ),
+            (
+                "cache-control: max-age=99999999999999999999999",
+                Some(SECONDS_MAX),
+            ),
             ("cache-control: max-age=-1", Some(0)),
             ("cache-control: max-age='9'", Some(0)),
             ("cache-control: public", None),
-            ("cache-control: max-age=1 | cdn-cache-control: other, max-age=9", Some(9)),
-            ("cache-control: max-age=1 | cdn-cache-control: max-age=\"9\"", Some(1)),
-            ("cache-control: max-age=1 | cdn-cache-control: max-age=9, &&", Some(1)),
+            (
+                "cache-control: max-age=1 | cdn-cache-control: other, max-age=9",
+                Some(9),
+            ),
+            (
+                "cache-control: max-age=1 | cdn-cache-control: max-age=\"9\"",
+                Some(1),
+            ),
+            (
+                "cache-control: max-age=1 | cdn-cache-control: max-age=9, &&",
+                Some(1),
+            ),
         ] {
-            assert_eq!(ResponseDirectives::of(&headers(lines)).max_age, expected.map(Duration::from_secs), "{lines}");
+            assert_eq!(
+                ResponseDirectives::of(&headers(lines)).max_age,
+                expected.map(Duration::from_secs),
+                "{lines}"
+            );
         }
     }
 
     #[test]
     fn private_is_found_however_it_is_written() {
-        for value in ["max-age=60; private", "PRIVATE", "private=\"set-cookie, x\"", "x=\"open, private", ",, private ,"] {
-            assert!(ResponseDirectives::of(&headers(&format!("cache-control: {value}"))).private, "{value}");
+        for value in [
+            "max-age=60; private",
+            "PRIVATE",
+            "private=\"set-cookie, x\"",
+            "x=\"open, private",
+            ",, private ,",
+        ] {
+            assert!(
+                ResponseDirectives::of(&headers(&format!("cache-control: {value}"))).private,
+                "{value}"
+            );
         }
     }
 
     #[test]
     fn a_date_may_have_any_letter_case_and_no_other_zone() {
         let read = |text| date(&HeaderValue::from_static(text));
-        assert!(read("THU, 18 aUG 2050 02:01:18 gMT").is_some_and(|it| Some(it) == read("Thursday, 18-Aug-50 02:01:18 GMT")));
-        assert_eq!([read("Thu, 18 Aug 2050 02:01:18 UTC"), read("0")], [None, None]);
+        assert!(
+            read("THU, 18 aUG 2050 02:01:18 gMT")
+                .is_some_and(|it| Some(it) == read("Thursday, 18-Aug-50 02:01:18 GMT"))
+        );
+        assert_eq!(
+            [read("Thu, 18 Aug 2050 02:01:18 UTC"), read("0")],
+            [None, None]
+        );
     }
 }

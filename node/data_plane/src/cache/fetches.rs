@@ -99,13 +99,20 @@ impl FetchFailure {
     /// How long this failure of an upstream fetch is remembered for its cache key. Each further failure restarts the time, and a stored
     /// response ends it.
     pub(crate) fn remembered_for(self) -> Duration {
-        Duration::from_secs(if matches!(self, Self::Unstorable(_)) { 120 } else { 2 })
+        Duration::from_secs(if matches!(self, Self::Unstorable(_)) {
+            120
+        } else {
+            2
+        })
     }
 }
 
 impl Default for Fetches {
     fn default() -> Self {
-        Self { running: Mutex::default(), failures: keyed_cache(1, REMEMBERED_MAX, REMEMBERED_MAX as u64, UnitWeighter) }
+        Self {
+            running: Mutex::default(),
+            failures: keyed_cache(1, REMEMBERED_MAX, REMEMBERED_MAX as u64, UnitWeighter),
+        }
     }
 }
 
@@ -118,8 +125,21 @@ impl Fetches {
             return Turn::Wait(AwaitedFetch(fetch.progress.subscribe()));
         }
         let progress = watch::Sender::default();
-        running.insert(key, RunningFetch { began: now, last_began: now, progress: progress.clone() });
-        Turn::Fetch(FetchLead { fetches: self.clone(), key, progress, began: now, is_spare: false })
+        running.insert(
+            key,
+            RunningFetch {
+                began: now,
+                last_began: now,
+                progress: progress.clone(),
+            },
+        );
+        Turn::Fetch(FetchLead {
+            fetches: self.clone(),
+            key,
+            progress,
+            began: now,
+            is_spare: false,
+        })
     }
 
     /// Starts an extra upstream fetch for a cache key whose fetch stalls, unless one began recently. The pauses between extra fetches
@@ -127,25 +147,47 @@ impl Fetches {
     pub(crate) fn help(self: &Arc<Self>, key: FetchKey, now: Instant) -> Option<FetchLead> {
         let mut running = self.running();
         let key = key.number();
-        let fetch = running.get_mut(&key).filter(|it| now >= it.last_began + STALLED_AFTER.max(it.last_began - it.began))?;
+        let fetch = running
+            .get_mut(&key)
+            .filter(|it| now >= it.last_began + STALLED_AFTER.max(it.last_began - it.began))?;
         fetch.last_began = now;
-        Some(FetchLead { fetches: self.clone(), key, progress: fetch.progress.clone(), began: now, is_spare: true })
+        Some(FetchLead {
+            fetches: self.clone(),
+            key,
+            progress: fetch.progress.clone(),
+            began: now,
+            is_spare: true,
+        })
     }
 
     /// Returns how the last upstream fetch for this cache key failed, if the failure is still remembered.
     pub(crate) fn last_failure(&self, key: FetchKey, now: Instant) -> Option<FetchFailure> {
-        self.failures.get(&key.number()).filter(|(_, until)| now < *until).map(|(failure, _)| failure)
+        self.failures
+            .get(&key.number())
+            .filter(|(_, until)| now < *until)
+            .map(|(failure, _)| failure)
     }
 
     /// Remembers how the upstream fetch for a cache key has ended, and tells the requests that wait for it.
-    pub(crate) fn end(&self, key: FetchKey, lead: Option<FetchLead>, failure: Option<FetchFailure>, now: Instant) {
+    pub(crate) fn end(
+        &self,
+        key: FetchKey,
+        lead: Option<FetchLead>,
+        failure: Option<FetchFailure>,
+        now: Instant,
+    ) {
         match failure {
-            Some(failure) => self.failures.insert(key.number(), (failure, now + failure.remembered_for())),
+            Some(failure) => self
+                .failures
+                .insert(key.number(), (failure, now + failure.remembered_for())),
             None => _ = self.failures.remove(&key.number()),
         }
-        if let Some(mut lead) = lead.filter(|lead| !lead.is_spare || matches!(failure, Some(FetchFailure::Unstorable(_)))) {
+        if let Some(mut lead) = lead
+            .filter(|lead| !lead.is_spare || matches!(failure, Some(FetchFailure::Unstorable(_))))
+        {
             lead.is_spare = false;
-            lead.progress.send_if_modified(|progress| (progress.failure = failure, false).1);
+            lead.progress
+                .send_if_modified(|progress| (progress.failure = failure, false).1);
         }
     }
 
@@ -159,12 +201,16 @@ impl FetchLead {
     /// stalls is not offered again and no further request gets stuck with it.
     pub(crate) fn offer(&mut self, offer: Offer) {
         self.is_spare = false;
-        self.progress.send_modify(|progress| progress.offer = Some(offer));
+        self.progress
+            .send_modify(|progress| progress.offer = Some(offer));
     }
 
     /// Notes that the request to the endpoint begins now. The time until now was spent waiting for the region's cache tier.
     pub(crate) fn begin_fetch(&self, now: Instant) {
-        self.fetches.running().entry(self.key).and_modify(|fetch| fetch.last_began = now.max(fetch.last_began));
+        self.fetches
+            .running()
+            .entry(self.key)
+            .and_modify(|fetch| fetch.last_began = now.max(fetch.last_began));
     }
 }
 
@@ -174,11 +220,15 @@ impl Drop for FetchLead {
             return;
         }
         let mut running = self.fetches.running();
-        if running.get(&self.key).is_some_and(|fetch| fetch.progress.same_channel(&self.progress)) {
+        if running
+            .get(&self.key)
+            .is_some_and(|fetch| fetch.progress.same_channel(&self.progress))
+        {
             running.remove(&self.key);
         }
         // After it has left the table, so that no request joins one that has ended.
-        self.progress.send_modify(|progress| progress.is_ended = true);
+        self.progress
+            .send_modify(|progress| progress.is_ended = true);
     }
 }
 
@@ -187,6 +237,9 @@ impl AwaitedFetch {
     pub(crate) async fn next(&mut self) -> FetchProgress {
         let is_over = self.0.changed().await.is_err();
         let progress = self.0.borrow_and_update().clone();
-        FetchProgress { is_ended: progress.is_ended || is_over, ..progress }
+        FetchProgress {
+            is_ended: progress.is_ended || is_over,
+            ..progress
+        }
     }
 }

@@ -24,7 +24,11 @@ pub struct KeyWriter(SipHasher13);
 
 impl CacheSecret {
     pub(crate) fn random(world: &dyn World) -> Self {
-        Self::derive([(); 4].map(|()| world.random_u64().to_le_bytes()).as_flattened())
+        Self::derive(
+            [(); 4]
+                .map(|()| world.random_u64().to_le_bytes())
+                .as_flattened(),
+        )
     }
 
     pub(crate) fn of_cluster(keyring: &Keyring) -> Self {
@@ -36,14 +40,21 @@ impl CacheSecret {
         let hash = hmac::sign(&key, b"shoal cache keys");
         let encryption = hmac::sign(&key, b"shoal cache encryption");
         let hash = std::array::from_fn(|at| hash.as_ref()[at]);
-        Self { hash, cookies: hash, encryption: std::array::from_fn(|at| encryption.as_ref()[at]) }
+        Self {
+            hash,
+            cookies: hash,
+            encryption: std::array::from_fn(|at| encryption.as_ref()[at]),
+        }
     }
 
     /// Returns this cache secret with the hash key for load balancer cookies derived from the persistent secret `stored`, for a node
     /// without a cluster. The cookies have to stay valid after a restart. Cache keys must not, because the node does not remember its
     /// purges.
     pub fn with_cookies_from(&self, stored: &[u8]) -> Self {
-        Self { cookies: Self::derive(stored).hash, ..*self }
+        Self {
+            cookies: Self::derive(stored).hash,
+            ..*self
+        }
     }
 
     pub fn cookie_writer(&self) -> KeyWriter {

@@ -33,7 +33,13 @@ impl LentBytes {
     }
 
     pub(crate) fn keep(&self, bytes: Box<[u8]>) -> KeptBytes {
-        KeptBytes(Arc::new(Keeper { bytes: Bytes::from_owner(Owner { bytes, lent: self.clone() }), lent: self.clone() }))
+        KeptBytes(Arc::new(Keeper {
+            bytes: Bytes::from_owner(Owner {
+                bytes,
+                lent: self.clone(),
+            }),
+            lent: self.clone(),
+        }))
     }
 
     /// Returns a copy of the bytes that counts as lent, that is, as in use outside the cache, until it is dropped.

@@ -25,7 +25,12 @@ pub(crate) enum ForwardReason {
 
 impl CacheOutcome {
     pub(crate) fn of(result: CacheResult) -> Self {
-        Self { result, not_stored: None, forward: None, ttl: None }
+        Self {
+            result,
+            not_stored: None,
+            forward: None,
+            ttl: None,
+        }
     }
 
     /// The fields `cache` and `not_stored` of the access log.
@@ -107,20 +112,35 @@ impl NotStored {
         match self {
             Self::Method => "only responses to GET are stored",
             Self::Request => "the request has a body, an upgrade, If-Match or If-Unmodified-Since",
-            Self::UnknownCaller => "no credential names the caller; write per = \"all\" if all callers get the same response",
+            Self::UnknownCaller => {
+                "no credential names the caller; write per = \"all\" if all callers get the same \
+                 response"
+            }
             Self::CutOff => "a region has been unreachable for longer than `[cache] stale_ok`",
-            Self::Credentials => "the request has a credential or a cookie, and the response does not say `public`; see `per`",
+            Self::Credentials => {
+                "the request has a credential or a cookie, and the response does not say `public`; \
+                 see `per`"
+            }
             Self::RequestNoStore => "the request says `no-store`",
             Self::NoStore => "the response says `no-store`",
-            Self::Private => "the response says `private`, and the route shares responses between callers",
+            Self::Private => {
+                "the response says `private`, and the route shares responses between callers"
+            }
             Self::SetCookie => "the response has Set-Cookie; `response.remove` can remove it",
-            Self::NoLifetime => "the response has no lifetime and nothing to validate it by; send `max-age`, or write `ttl`",
-            Self::Status => "a response with this status is stored only with `max-age` or `Expires`, or never",
+            Self::NoLifetime => {
+                "the response has no lifetime and nothing to validate it by; send `max-age`, \
+                 or write `ttl`"
+            }
+            Self::Status => {
+                "a response with this status is stored only with `max-age` or `Expires`, or never"
+            }
             Self::Partial => "the response is partial, or answers the caller's conditional request",
             Self::Vary => "the response varies by `*`, or by more than 32 headers",
             Self::Tags => "the response has more than 256 tags",
             Self::Stream => "the response is a stream of events, or has trailers",
-            Self::TooLarge => "the response is larger than `[cache] body_max`, or than a sixteenth of `memory`",
+            Self::TooLarge => {
+                "the response is larger than `[cache] body_max`, or than a sixteenth of `memory`"
+            }
             Self::NoMemory => "the cache's memory for running fetches is used up",
             Self::BrokenOff => "the body broke off",
             Self::Purged => "the response was purged while it was fetched",

@@ -54,14 +54,29 @@ struct Bucket {
 
 impl PurgeTimes {
     pub(super) fn new(start: Instant, random: u64) -> Self {
-        let table = |bits| TimeTable { bits, factor: random | 1, buckets: OnceLock::new(), all: 0.into(), latest: 0.into() };
-        Self { start, hard: table(HARD_BITS), soft: table(SOFT_BITS) }
+        let table = |bits| TimeTable {
+            bits,
+            factor: random | 1,
+            buckets: OnceLock::new(),
+            all: 0.into(),
+            latest: 0.into(),
+        };
+        Self {
+            start,
+            hard: table(HARD_BITS),
+            soft: table(SOFT_BITS),
+        }
     }
 
     /// Records that the cache purges happened at `now`. Only one thread at a time may call this.
     pub(super) fn record(&self, purges: &[Purge], now: Instant) {
         for purge in purges {
-            if purge.is_soft() { &self.soft } else { &self.hard }.record(Tag(purge.tag()), self.time(now));
+            if purge.is_soft() {
+                &self.soft
+            } else {
+                &self.hard
+            }
+            .record(Tag(purge.tag()), self.time(now));
         }
     }
 
@@ -74,18 +89,32 @@ impl PurgeTimes {
     /// When one of the cache tags was last purged softly (marked stale), unless that was before this time.
     #[inline]
     pub(super) fn softly_purged(&self, tags: &[Tag], since: Instant) -> Option<Instant> {
-        self.soft.last_since(tags, self.time(since)).map(|time| self.instant(time))
+        self.soft
+            .last_since(tags, self.time(since))
+            .map(|time| self.instant(time))
     }
 
     pub(super) fn last(&self, tags: &[Tag]) -> Instant {
-        self.hard.last_since(tags, 1).max(self.soft.last_since(tags, 1)).map_or(self.start, |time| self.instant(time))
+        self.hard
+            .last_since(tags, 1)
+            .max(self.soft.last_since(tags, 1))
+            .map_or(self.start, |time| self.instant(time))
     }
 
     pub(super) fn collisions(&self, now: Instant) -> f64 {
-        let Some(buckets) = self.hard.buckets.get() else { return 0.0 };
-        let since = self.time(now).saturating_sub(Duration::from_secs(60).as_micros() as u64).max(1);
+        let Some(buckets) = self.hard.buckets.get() else {
+            return 0.0;
+        };
+        let since = self
+            .time(now)
+            .saturating_sub(Duration::from_secs(60).as_micros() as u64)
+            .max(1);
         let sample = &buckets[..buckets.len() / 8];
-        let overrun = sample.iter().filter(|bucket| bucket.forgotten.load(SeqCst) >= since).count() as f64 / sample.len() as f64;
+        let overrun = sample
+            .iter()
+            .filter(|bucket| bucket.forgotten.load(SeqCst) >= since)
+            .count() as f64
+            / sample.len() as f64;
         1.0 - (1.0 - overrun).powi(USUAL_TAGS)
     }
 
@@ -107,14 +136,29 @@ impl TimeTable {
             return;
         }
         let (place, mark) = self.place(tag);
-        let bucket = &self.buckets.get_or_init(|| (0..1 << self.bits).map(|_| Bucket::default()).collect())[place];
-        let slot = bucket.slots.iter().find(|slot| slot.load(SeqCst) as u16 == mark).unwrap_or_else(|| {
-            let oldest = bucket.slots.iter().min_by_key(|slot| slot.load(SeqCst)).expect("a bucket has slots");
-            // Written first and read last, so that no reader misses the purge on its way.
-            bucket.forgotten.fetch_max(oldest.load(SeqCst) >> MARK_BITS, SeqCst);
-            oldest
-        });
-        slot.store(time.max(slot.load(SeqCst) >> MARK_BITS) << MARK_BITS | u64::from(mark), SeqCst);
+        let bucket = &self
+            .buckets
+            .get_or_init(|| (0..1 << self.bits).map(|_| Bucket::default()).collect())[place];
+        let slot = bucket
+            .slots
+            .iter()
+            .find(|slot| slot.load(SeqCst) as u16 == mark)
+            .unwrap_or_else(|| {
+                let oldest = bucket
+                    .slots
+                    .iter()
+                    .min_by_key(|slot| slot.load(SeqCst))
+                    .expect("a bucket has slots");
+                // Written first and read last, so that no reader misses the purge on its way.
+                bucket
+                    .forgotten
+                    .fetch_max(oldest.load(SeqCst) >> MARK_BITS, SeqCst);
+                oldest
+            });
+        slot.store(
+            time.max(slot.load(SeqCst) >> MARK_BITS) << MARK_BITS | u64::from(mark),
+            SeqCst,
+        );
     }
 
     /// The time of the last purge of any of the cache tags, unless it is before `since`.
@@ -125,11 +169,20 @@ impl TimeTable {
         }
         let of_tag = |buckets: &[Bucket], tag| {
             let (place, mark) = self.place(tag);
-            let own = buckets[place].slots.iter().map(|slot| slot.load(SeqCst)).find(|slot| *slot as u16 == mark);
+            let own = buckets[place]
+                .slots
+                .iter()
+                .map(|slot| slot.load(SeqCst))
+                .find(|slot| *slot as u16 == mark);
             (own.unwrap_or_default() >> MARK_BITS).max(buckets[place].forgotten.load(SeqCst))
         };
-        let of_tags = self.buckets.get().and_then(|buckets| tags.iter().map(|tag| of_tag(buckets, *tag)).max());
-        of_tags.max(Some(self.all.load(SeqCst))).filter(|time| *time >= since)
+        let of_tags = self
+            .buckets
+            .get()
+            .and_then(|buckets| tags.iter().map(|tag| of_tag(buckets, *tag)).max());
+        of_tags
+            .max(Some(self.all.load(SeqCst)))
+            .filter(|time| *time >= since)
     }
 
     /// Returns the index of a cache tag's bucket in the table of purge times, and the bits that identify the tag within the bucket.
@@ -158,7 +211,10 @@ mod tests {
         times.record(&[tags[1].purge(false)], start + SECOND);
         assert!(times.is_purged(&tags, start) && times.is_purged(&tags, start + SECOND));
         assert!(!times.is_purged(&tags, start + 2 * SECOND) && !times.is_purged(&tags[..1], start));
-        assert!(times.is_purged(&tags[..1], start - SECOND), "the node knows no purges from before its start");
+        assert!(
+            times.is_purged(&tags[..1], start - SECOND),
+            "the node knows no purges from before its start"
+        );
         times.record(&[Tag::ALL.purge(false)], start + 3 * SECOND);
         assert!(times.is_purged(&[], start + 2 * SECOND));
     }
@@ -168,7 +224,13 @@ mod tests {
         let (times, start) = table();
         let tags = [Tag::named("a")];
         times.record(&[tags[0].purge(true)], start + SECOND);
-        assert_eq!((times.is_purged(&tags, start), times.softly_purged(&tags, start)), (false, Some(start + SECOND)));
+        assert_eq!(
+            (
+                times.is_purged(&tags, start),
+                times.softly_purged(&tags, start)
+            ),
+            (false, Some(start + SECOND))
+        );
         assert_eq!(times.last(&tags), start + SECOND);
     }
 
@@ -178,14 +240,33 @@ mod tests {
         // Products alone would fill the buckets more evenly than hashes do.
         let mixed = |bits: u64| (bits ^ bits >> 29).wrapping_mul(0xd6e8_feb8_6659_fd93);
         let purged = |number: u64| Tag(mixed(mixed(mixed(number))) & !1);
-        let purge =
-            |numbers: std::ops::Range<u64>| times.record(&numbers.map(|it| purged(it).purge(false)).collect::<Vec<_>>(), start + SECOND);
+        let purge = |numbers: std::ops::Range<u64>| {
+            times.record(
+                &numbers
+                    .map(|it| purged(it).purge(false))
+                    .collect::<Vec<_>>(),
+                start + SECOND,
+            )
+        };
         let tags = |number| [0, 1, 2, 3].map(|part| Tag::named(format!("{number} {part}")));
-        let removed = || (0..10_000).filter(|number| times.is_purged(&tags(*number), start)).count() as f64 / 10_000.0;
+        let removed = || {
+            (0..10_000)
+                .filter(|number| times.is_purged(&tags(*number), start))
+                .count() as f64
+                / 10_000.0
+        };
         purge(1..200_000);
         assert!(removed() < 0.002, "{}", removed());
         purge(200_000..700_000);
-        assert!(removed() > 0.05 && (removed() - times.collisions(start + SECOND)).abs() < 0.05, "{}", removed());
-        assert!((1..700_000).step_by(7).all(|number| times.is_purged(&[purged(number)], start)));
+        assert!(
+            removed() > 0.05 && (removed() - times.collisions(start + SECOND)).abs() < 0.05,
+            "{}",
+            removed()
+        );
+        assert!(
+            (1..700_000)
+                .step_by(7)
+                .all(|number| times.is_purged(&[purged(number)], start))
+        );
     }
 }

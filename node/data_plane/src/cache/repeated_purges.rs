@@ -55,8 +55,12 @@ mod tests {
         let mut repeated = RepeatedPurges::default();
         let start = Instant::now();
         repeated.add(&[Tag::named("a")], start);
-        let steps = (0..1000).filter(|step| !repeated.take_due(start + FIRST_AFTER * *step).is_empty());
-        assert_eq!(steps.collect::<Vec<_>>(), [1, 2, 4, 8, 16, 32, 64, 128, 256]);
+        let steps =
+            (0..1000).filter(|step| !repeated.take_due(start + FIRST_AFTER * *step).is_empty());
+        assert_eq!(
+            steps.collect::<Vec<_>>(),
+            [1, 2, 4, 8, 16, 32, 64, 128, 256]
+        );
         assert!(repeated.is_empty());
     }
 }

@@ -44,7 +44,8 @@ const SMALL_BODY_MAX: usize = 16 << 10;
 /// How long the cache stays at a quarter of its size after the node was short of memory.
 const SHRUNK_FOR: Duration = Duration::from_secs(60);
 
-pub(crate) type KeyedCache<V, W> = quick_cache::sync::Cache<CacheKey, V, W, BuildHasherDefault<KeyHasher>>;
+pub(crate) type KeyedCache<V, W> =
+    quick_cache::sync::Cache<CacheKey, V, W, BuildHasherDefault<KeyHasher>>;
 
 pub struct Store {
     items: KeyedCache<Item, ItemWeight>,
@@ -83,10 +84,17 @@ pub(crate) struct Reservation {
 impl Store {
     pub(super) fn new(config: &CacheConfig) -> Self {
         let memory = config.memory_within(None);
-        let shards = 1 << (memory / 16 / config.body_max.0).clamp(1, SHARDS_MAX).ilog2();
+        let shards = 1
+            << (memory / 16 / config.body_max.0)
+                .clamp(1, SHARDS_MAX)
+                .ilog2();
         let store = Self {
             items: keyed_cache(shards, memory as usize / USUAL_ITEM, memory, ItemWeight),
-            sizing: Mutex::new(Sizing { config: config.clone(), node_bound: None, shrunk_until: None }),
+            sizing: Mutex::new(Sizing {
+                config: config.clone(),
+                node_bound: None,
+                shrunk_until: None,
+            }),
             memory: 0.into(),
             body_max: 0.into(),
             reserved: Arc::default(),
@@ -104,15 +112,23 @@ impl Store {
     pub(crate) fn set_node_memory(&self, bound: Option<u64>, is_short: bool, now: Instant) {
         self.resize(|sizing| {
             sizing.node_bound = bound;
-            sizing.shrunk_until = if is_short { Some(now + SHRUNK_FOR) } else { sizing.shrunk_until.filter(|until| now < *until) };
+            sizing.shrunk_until = if is_short {
+                Some(now + SHRUNK_FOR)
+            } else {
+                sizing.shrunk_until.filter(|until| now < *until)
+            };
         });
     }
 
     fn resize(&self, change: impl FnOnce(&mut Sizing)) {
         let mut sizing = lock(&self.sizing);
         change(&mut sizing);
-        let memory = sizing.config.memory_within(sizing.node_bound) as usize / if sizing.shrunk_until.is_some() { 4 } else { 1 };
-        self.body_max.store((sizing.config.body_max.0 as usize).min(memory / 16), Relaxed);
+        let memory = sizing.config.memory_within(sizing.node_bound) as usize
+            / if sizing.shrunk_until.is_some() { 4 } else { 1 };
+        self.body_max.store(
+            (sizing.config.body_max.0 as usize).min(memory / 16),
+            Relaxed,
+        );
         self.memory.store(memory, Relaxed);
         self.fit_items();
     }
@@ -169,7 +185,10 @@ impl Store {
 
     /// Stores a response, unless the stored one comes from a fetch that began later.
     pub(super) fn insert_response(&self, response: &Arc<StoredResponse>) {
-        if matches!(self.peek(response.variant), Some(Item::Response(known)) if known.began > response.began) {
+        if matches!(
+            self.peek(response.variant),
+            Some(Item::Response(known)) if known.began > response.began
+        ) {
             return;
         }
         self.insert(response.variant, Item::Response(response.clone()));
@@ -179,7 +198,10 @@ impl Store {
     }
 
     pub(crate) fn remove(&self, response: &Arc<StoredResponse>) {
-        self.items.remove_if(&response.variant, |item| matches!(item, Item::Response(known) if Arc::ptr_eq(known, response)));
+        self.items.remove_if(
+            &response.variant,
+            |item| matches!(item, Item::Response(known) if Arc::ptr_eq(known, response)),
+        );
     }
 
     /// Removes the responses that `is_kept` refuses, with their compressed bodies and `Varies` items. Holds no lock for long, so that
@@ -208,12 +230,19 @@ impl Store {
     }
 
     pub(crate) fn reserve(&self) -> Reservation {
-        Reservation { reserved: self.reserved.clone(), bytes: 0, max: self.memory() / 8 }
+        Reservation {
+            reserved: self.reserved.clone(),
+            bytes: 0,
+            max: self.memory() / 8,
+        }
     }
 
     /// All entries of the response cache, with the bytes that each takes.
     pub fn items(&self) -> impl Iterator<Item = (Item, u64)> {
-        self.items.iter().map(|(key, item)| (ItemWeight.weight(&key, &item), item)).map(|(bytes, item)| (item, bytes))
+        self.items
+            .iter()
+            .map(|(key, item)| (ItemWeight.weight(&key, &item), item))
+            .map(|(bytes, item)| (item, bytes))
     }
 }
 
@@ -222,7 +251,12 @@ impl Reservation {
     /// limit.
     pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
-        let has_room = self.reserved.fetch_update(Relaxed, Relaxed, |all| Some(all + more).filter(|all| *all <= self.max)).is_ok();
+        let has_room = self
+            .reserved
+            .fetch_update(Relaxed, Relaxed, |all| {
+                Some(all + more).filter(|all| *all <= self.max)
+            })
+            .is_ok();
         self.bytes += if has_room { more } else { 0 };
         has_room
     }
@@ -250,8 +284,17 @@ pub(crate) fn keyed_cache<V: Clone, W: Weighter<CacheKey, V> + Clone>(
     weighter: W,
 ) -> KeyedCache<V, W> {
     let mut options = OptionsBuilder::new();
-    options.shards(shards).estimated_items_capacity(items).weight_capacity(weight).hot_allocation(HOT_SHARE);
-    KeyedCache::with_options(options.build().expect("both sizes are set"), weighter, BuildHasherDefault::new(), DefaultLifecycle::default())
+    options
+        .shards(shards)
+        .estimated_items_capacity(items)
+        .weight_capacity(weight)
+        .hot_allocation(HOT_SHARE);
+    KeyedCache::with_options(
+        options.build().expect("both sizes are set"),
+        weighter,
+        BuildHasherDefault::new(),
+        DefaultLifecycle::default(),
+    )
 }
 
 #[derive(Clone)]
@@ -298,7 +341,13 @@ mod tests {
     fn store(memory: Option<usize>) -> Store {
         let memory = memory.map(|it| ByteSize(it as u64));
         let body_max = ByteSize(MIB as u64);
-        Store::new(&CacheConfig { memory, body_max, region: RegionTier::None, wait: Duration::ZERO, stale_ok: None })
+        Store::new(&CacheConfig {
+            memory,
+            body_max,
+            region: RegionTier::None,
+            wait: Duration::ZERO,
+            stale_ok: None,
+        })
     }
 
     #[test]
@@ -308,9 +357,21 @@ mod tests {
             let bytes = vec![0; size];
             let ask = |name: String, size| {
                 let key = KeyWriter::without_secret().add(name).finish();
-                store.get(key).is_some() || (store.insert(key, Item::Compressed(store.lent.keep(bytes[..size].into()), Tag::ALL)), false).1
+                store.get(key).is_some()
+                    || (
+                        store.insert(
+                            key,
+                            Item::Compressed(store.lent.keep(bytes[..size].into()), Tag::ALL),
+                        ),
+                        false,
+                    )
+                        .1
             };
-            let often = || (0..500).filter(|number| ask(format!("often {number}"), 1000)).count();
+            let often = || {
+                (0..500)
+                    .filter(|number| ask(format!("often {number}"), 1000))
+                    .count()
+            };
             assert_eq!([often(), often(), often()], [0, 500, 500]);
             for number in 0..count {
                 ask(format!("once {number}"), size);
@@ -328,10 +389,18 @@ mod tests {
             if store.may_keep(MIB) {
                 let body = store.lent.keep(vec![0; MIB].into());
                 held.push(bytes::Bytes::clone(&body));
-                store.insert(KeyWriter::without_secret().add(number.to_string()).finish(), Item::Compressed(body, Tag::ALL));
+                store.insert(
+                    KeyWriter::without_secret().add(number.to_string()).finish(),
+                    Item::Compressed(body, Tag::ALL),
+                );
             }
         }
-        assert!((12..=20).contains(&held.len()) && store.used() <= 20 * MIB, "{} bodies, {} bytes", held.len(), store.used());
+        assert!(
+            (12..=20).contains(&held.len()) && store.used() <= 20 * MIB,
+            "{} bodies, {} bytes",
+            held.len(),
+            store.used()
+        );
         assert!(store.may_keep(1000) && !store.may_keep(MIB));
         held.clear();
         assert!(store.may_keep(MIB) && store.lent.count() == 0);
@@ -341,10 +410,21 @@ mod tests {
     fn the_cache_gives_way_on_a_node_with_little_memory() {
         let store = store(None);
         let now = Instant::now();
-        let after = |is_short, later| (store.set_node_memory(Some(64 * MIB as u64), is_short, now + later), store.memory() / MIB).1;
+        let after = |is_short, later| {
+            (
+                store.set_node_memory(Some(64 * MIB as u64), is_short, now + later),
+                store.memory() / MIB,
+            )
+                .1
+        };
         assert_eq!(store.memory() / MIB, 256);
         assert_eq!(
-            [after(false, Duration::ZERO), after(true, Duration::ZERO), after(false, SHRUNK_FOR / 2), after(false, SHRUNK_FOR)],
+            [
+                after(false, Duration::ZERO),
+                after(true, Duration::ZERO),
+                after(false, SHRUNK_FOR / 2),
+                after(false, SHRUNK_FOR)
+            ],
             [16, 4, 4, 16]
         );
     }

@@ -53,22 +53,36 @@ pub(crate) struct StoredBody {
 impl StoredHead {
     /// Copies the headers except `Age` and `Content-Length`, which are set again for each response.
     pub(crate) fn new(headers: &HeaderMap) -> Self {
-        let kept = headers.iter().filter(|(name, _)| ![header::AGE, header::CONTENT_LENGTH].contains(name));
-        let pieces: Vec<&[u8]> = kept.flat_map(|(name, value)| [name.as_str().as_bytes(), b"\n", value.as_bytes(), b"\n"]).collect();
-        Self::parse(pieces.concat().into_boxed_slice().into()).expect("no name or value has a line feed")
+        let kept = headers
+            .iter()
+            .filter(|(name, _)| ![header::AGE, header::CONTENT_LENGTH].contains(name));
+        let pieces: Vec<&[u8]> = kept
+            .flat_map(|(name, value)| [name.as_str().as_bytes(), b"\n", value.as_bytes(), b"\n"])
+            .collect();
+        Self::parse(pieces.concat().into_boxed_slice().into())
+            .expect("no name or value has a line feed")
     }
 
     pub(super) fn parse(block: Bytes) -> Option<Self> {
         let mut lines = block.split(|byte| *byte == b'\n');
         let mut fields = Vec::new();
         while let (Some(name), Some(value)) = (lines.next(), lines.next()) {
-            fields.push((HeaderName::from_bytes(name).ok()?, HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?));
+            fields.push((
+                HeaderName::from_bytes(name).ok()?,
+                HeaderValue::from_maybe_shared(block.slice_ref(value)).ok()?,
+            ));
         }
-        Some(Self { fields: fields.into(), block })
+        Some(Self {
+            fields: fields.into(),
+            block,
+        })
     }
 
     pub(crate) fn get(&self, wanted: &HeaderName) -> Option<&HeaderValue> {
-        self.fields.iter().find(|(name, _)| name == wanted).map(|(_, value)| value)
+        self.fields
+            .iter()
+            .find(|(name, _)| name == wanted)
+            .map(|(_, value)| value)
     }
 
     pub(crate) fn to_headers(&self) -> HeaderMap {
@@ -82,8 +96,16 @@ impl StoredHead {
     /// Returns the stored headers updated by those of a 304 (RFC 9111, section 3.2), except those that describe the stored bytes.
     pub(crate) fn updated_by(&self, newer: &HeaderMap) -> HeaderMap {
         let mut headers = self.to_headers();
-        let newer =
-            || newer.iter().filter(|(name, _)| ![header::CONTENT_LENGTH, header::CONTENT_ENCODING, header::CONTENT_RANGE].contains(name));
+        let newer = || {
+            newer.iter().filter(|(name, _)| {
+                ![
+                    header::CONTENT_LENGTH,
+                    header::CONTENT_ENCODING,
+                    header::CONTENT_RANGE,
+                ]
+                .contains(name)
+            })
+        };
         for (name, _) in newer() {
             headers.remove(name);
         }
@@ -105,9 +127,24 @@ impl StoredResponse {
     pub(super) fn weight(&self) -> usize {
         let StoredHead { block, fields } = &self.head;
         // A name that is no standard one has an allocation and a count of references.
-        let names: usize = fields.iter().map(|(name, _)| name).chain(&*self.vary).map(|name| name.as_str().len() + 40).sum();
-        let parts = [size_of::<Self>() + 16, block.len(), size_of_val(&**fields), self.body.bytes.len(), size_of_val(&*self.tags)];
-        parts.into_iter().map(allocated).sum::<usize>() + names + size_of_val(&*self.vary) + 96 + KeptBytes::OVERHEAD
+        let names: usize = fields
+            .iter()
+            .map(|(name, _)| name)
+            .chain(&*self.vary)
+            .map(|name| name.as_str().len() + 40)
+            .sum();
+        let parts = [
+            size_of::<Self>() + 16,
+            block.len(),
+            size_of_val(&**fields),
+            self.body.bytes.len(),
+            size_of_val(&*self.tags),
+        ];
+        parts.into_iter().map(allocated).sum::<usize>()
+            + names
+            + size_of_val(&*self.vary)
+            + 96
+            + KeptBytes::OVERHEAD
     }
 }
 

@@ -49,7 +49,11 @@ impl Freshness {
     }
 }
 
-pub(crate) fn judge(status: StatusCode, headers: &HeaderMap, terms: &StoringTerms<'_>) -> Result<Freshness, NotStored> {
+pub(crate) fn judge(
+    status: StatusCode,
+    headers: &HeaderMap,
+    terms: &StoringTerms<'_>,
+) -> Result<Freshness, NotStored> {
     let (said, policy) = (ResponseDirectives::of(headers), terms.policy);
     let is_public = said.public || said.s_maxage.is_some();
     check_permitted(status, headers, &said)?;
@@ -61,14 +65,19 @@ pub(crate) fn judge(status: StatusCode, headers: &HeaderMap, terms: &StoringTerm
     }
     // The time on the way counts only if the response comes from another cache: an endpoint makes it just before it sends it.
     let mut initial_age = directives::age(headers).map_or(Duration::ZERO, |age| age + terms.delay);
-    let date = headers.get(header::DATE).and_then(directives::date).unwrap_or(terms.wall);
+    let date = headers
+        .get(header::DATE)
+        .and_then(directives::date)
+        .unwrap_or(terms.wall);
     let lifetime = if let Some(lifetime) = said.s_maxage.or(said.max_age) {
         lifetime
     } else if !said.is_targeted
         && let Some(expires) = headers.get(header::EXPIRES)
     {
         initial_age = initial_age.max(terms.wall.duration_since(date).unwrap_or_default());
-        directives::date(expires).and_then(|expires| expires.duration_since(date).ok()).unwrap_or_default()
+        directives::date(expires)
+            .and_then(|expires| expires.duration_since(date).ok())
+            .unwrap_or_default()
     } else if has_directive(headers, &header::PRAGMA, b"no-cache") {
         // It is not meant for responses, but an endpoint that sends it has not said nothing.
         Duration::ZERO
@@ -89,29 +98,58 @@ pub(crate) fn judge(status: StatusCode, headers: &HeaderMap, terms: &StoringTerm
     };
     let freshness = Freshness {
         initial_age,
-        lifetime: if said.no_cache { Duration::ZERO } else { lifetime },
+        lifetime: if said.no_cache {
+            Duration::ZERO
+        } else {
+            lifetime
+        },
         stale_while_revalidate: stale(said.stale_while_revalidate, policy.stale_while_revalidate),
         stale_if_error: stale(said.stale_if_error, policy.stale_if_error),
         must_revalidate,
         is_public: is_public && !said.private,
     };
-    let has_validator = headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
-    let is_usable = initial_age < freshness.lifetime + freshness.stale_while_revalidate.max(freshness.stale_if_error);
-    if is_usable || has_validator { Ok(freshness) } else { Err(NotStored::NoLifetime) }
+    let has_validator =
+        headers.contains_key(header::ETAG) || headers.contains_key(header::LAST_MODIFIED);
+    let is_usable = initial_age
+        < freshness.lifetime
+            + freshness
+                .stale_while_revalidate
+                .max(freshness.stale_if_error);
+    if is_usable || has_validator {
+        Ok(freshness)
+    } else {
+        Err(NotStored::NoLifetime)
+    }
 }
 
 fn route_ttl(policy: &CachePolicy, status: u16) -> Option<Duration> {
-    let by_default = if STORED_BY_DEFAULT.contains(&status) { policy.ttl } else { None };
+    let by_default = if STORED_BY_DEFAULT.contains(&status) {
+        policy.ttl
+    } else {
+        None
+    };
     policy.ttl_by_status.get(&status).copied().or(by_default)
 }
 
-fn check_permitted(status: StatusCode, headers: &HeaderMap, said: &ResponseDirectives) -> Result<(), NotStored> {
-    let is_events = |kind: &http::HeaderValue| kind.as_bytes().get(..17).is_some_and(|it| it.eq_ignore_ascii_case(b"text/event-stream"));
+fn check_permitted(
+    status: StatusCode,
+    headers: &HeaderMap,
+    said: &ResponseDirectives,
+) -> Result<(), NotStored> {
+    let is_events = |kind: &http::HeaderValue| {
+        kind.as_bytes()
+            .get(..17)
+            .is_some_and(|it| it.eq_ignore_ascii_case(b"text/event-stream"))
+    };
     if matches!(status.as_u16(), 206 | 304) {
         Err(NotStored::Partial)
-    } else if status.is_informational() || said.must_understand && status.canonical_reason().is_none() {
+    } else if status.is_informational()
+        || said.must_understand && status.canonical_reason().is_none()
+    {
         Err(NotStored::Status)
-    } else if said.no_store && !said.must_understand || has_directive(headers, &SURROGATE_CONTROL, b"no-store") && !said.is_targeted {
+    } else if said.no_store && !said.must_understand
+        || has_directive(headers, &SURROGATE_CONTROL, b"no-store") && !said.is_targeted
+    {
         Err(NotStored::NoStore)
     } else if NEVER_STORED.contains(&status.as_u16()) {
         Err(NotStored::Status)
@@ -129,7 +167,10 @@ fn has_directive(headers: &HeaderMap, name: &HeaderName, wanted: &[u8]) -> bool 
 }
 
 fn heuristic(headers: &HeaderMap, date: SystemTime) -> Duration {
-    let unchanged_for = headers.get(header::LAST_MODIFIED).and_then(directives::date).and_then(|changed| date.duration_since(changed).ok());
+    let unchanged_for = headers
+        .get(header::LAST_MODIFIED)
+        .and_then(directives::date)
+        .and_then(|changed| date.duration_since(changed).ok());
     (unchanged_for.unwrap_or_default() / 10).min(HEURISTIC_MAX)
 }
 
@@ -141,16 +182,34 @@ mod tests {
 
     const NOW: &str = "Thu, 01 Jan 2026 00:00:00 GMT";
 
-    fn judged(status: u16, lines: &str, policy: &CachePolicy, needs_public: bool) -> Result<Freshness, NotStored> {
+    fn judged(
+        status: u16,
+        lines: &str,
+        policy: &CachePolicy,
+        needs_public: bool,
+    ) -> Result<Freshness, NotStored> {
         let wall = httpdate::parse_http_date(NOW).expect("a date");
-        let terms = StoringTerms { policy, needs_public, delay: Duration::from_secs(2), wall };
-        judge(StatusCode::from_u16(status).expect("a status"), &headers(lines), &terms)
+        let terms = StoringTerms {
+            policy,
+            needs_public,
+            delay: Duration::from_secs(2),
+            wall,
+        };
+        judge(
+            StatusCode::from_u16(status).expect("a status"),
+            &headers(lines),
+            &terms,
+        )
     }
 
     /// The seconds for which a response stays fresh.
     fn fresh_for(status: u16, lines: &str, ttl: Option<u64>) -> Result<u64, NotStored> {
-        let policy = CachePolicy { ttl: ttl.map(Duration::from_secs), ..CachePolicy::default() };
-        judged(status, lines, &policy, false).map(|it| it.lifetime.saturating_sub(it.initial_age).as_secs())
+        let policy = CachePolicy {
+            ttl: ttl.map(Duration::from_secs),
+            ..CachePolicy::default()
+        };
+        judged(status, lines, &policy, false)
+            .map(|it| it.lifetime.saturating_sub(it.initial_age).as_secs())
     }
 
     #[test]
@@ -160,35 +219,84 @@ mod tests {
             (503, "cache-control: max-age=60", Ok(60)),
             (200, "cache-control: max-age=60, s-maxage=5", Ok(5)),
             (200, "cache-control: max-age=60 | age: 50, 1", Ok(8)),
-            (200, "cache-control: max-age=60 | date: Wed, 31 Dec 2025 00:00:00 GMT", Ok(60)),
+            (
+                200,
+                "cache-control: max-age=60 | date: Wed, 31 Dec 2025 00:00:00 GMT",
+                Ok(60),
+            ),
             (200, "expires: Thu, 01 Jan 2026 00:01:00 GMT", Ok(60)),
-            (200, "expires: Thu, 01 Jan 2026 01:01:00 GMT | date: Thu, 01 Jan 2026 01:00:00 GMT", Ok(60)),
+            (
+                200,
+                "expires: Thu, 01 Jan 2026 01:01:00 GMT | date: Thu, 01 Jan 2026 01:00:00 GMT",
+                Ok(60),
+            ),
             (200, "expires: 0", Err(NoLifetime)),
             (200, "pragma: no-cache", Err(NoLifetime)),
             (200, "surrogate-control: no-store", Err(NoStore)),
-            (200, "cache-control: no-store | cdn-cache-control: max-age=9", Ok(9)),
-            (200, "cache-control: max-age=60, no-cache | etag: \"1\"", Ok(0)),
+            (
+                200,
+                "cache-control: no-store | cdn-cache-control: max-age=9",
+                Ok(9),
+            ),
+            (
+                200,
+                "cache-control: max-age=60, no-cache | etag: \"1\"",
+                Ok(0),
+            ),
             (200, "cache-control: max-age=60, no-cache", Err(NoLifetime)),
             (200, "cache-control: max-age=60, no-store", Err(NoStore)),
-            (200, "cache-control: max-age=60, no-store, must-understand", Ok(60)),
-            (599, "cache-control: max-age=60, must-understand", Err(Status)),
+            (
+                200,
+                "cache-control: max-age=60, no-store, must-understand",
+                Ok(60),
+            ),
+            (
+                599,
+                "cache-control: max-age=60, must-understand",
+                Err(Status),
+            ),
             (200, "cache-control: max-age=60, private", Err(Private)),
-            (200, "cache-control: max-age=60, public | set-cookie: a=b", Err(SetCookie)),
-            (200, "cache-control: max-age=60 | content-type: text/event-stream", Err(Stream)),
+            (
+                200,
+                "cache-control: max-age=60, public | set-cookie: a=b",
+                Err(SetCookie),
+            ),
+            (
+                200,
+                "cache-control: max-age=60 | content-type: text/event-stream",
+                Err(Stream),
+            ),
             (206, "cache-control: max-age=60", Err(Partial)),
             (429, "cache-control: max-age=60", Err(Status)),
         ] {
             assert_eq!(fresh_for(status, lines, None), expected, "{status} {lines}");
-            assert_eq!(fresh_for(status, lines, Some(300)), expected, "{status} {lines}, with a ttl");
+            assert_eq!(
+                fresh_for(status, lines, Some(300)),
+                expected,
+                "{status} {lines}, with a ttl"
+            );
         }
     }
 
     #[test]
     fn a_status_can_have_a_ttl_of_its_own() {
-        let ttl_by_status = [(302, 5), (410, 2), (404, 0)].map(|(status, seconds)| (status, Duration::from_secs(seconds))).into();
-        let policy = CachePolicy { ttl: Some(Duration::from_secs(9)), ttl_by_status, ..CachePolicy::default() };
-        let lifetime = |status| judged(status, "", &policy, false).ok().map(|fresh| fresh.lifetime.as_secs());
-        assert_eq!([200, 302, 410, 404, 500].map(lifetime), [Some(9), Some(5), Some(2), None, None]);
+        let ttl_by_status = [(302, 5), (410, 2), (404, 0)]
+            .map(|(status, seconds)| (status, Duration::from_secs(seconds)))
+            .into();
+        let policy = CachePolicy {
+            ttl: Some(Duration::from_secs(9)),
+            ttl_by_status,
+            ..CachePolicy::default()
+        };
+        let lifetime = |status| {
+            judged(status, "", &policy, false)
+                .ok()
+                .map(|fresh| fresh.lifetime.as_secs())
+        };
+        assert_eq!(
+            [200, 302, 410, 404, 500].map(lifetime),
+            [Some(9), Some(5), Some(2), None, None]
+        );
     }
 
     #[test]
@@ -198,29 +306,60 @@ mod tests {
             [Ok(9), Ok(9), Err(Status), Err(Status), Err(Status)]
         );
         assert_eq!(fresh_for(200, "", None), Err(NoLifetime));
-        assert_eq!(fresh_for(200, "last-modified: Wed, 31 Dec 2025 23:59:00 GMT", None), Ok(6));
-        assert_eq!(fresh_for(200, "last-modified: Wed, 01 Jan 2020 00:00:00 GMT", None), Ok(60));
+        assert_eq!(
+            fresh_for(200, "last-modified: Wed, 31 Dec 2025 23:59:00 GMT", None),
+            Ok(6)
+        );
+        assert_eq!(
+            fresh_for(200, "last-modified: Wed, 01 Jan 2020 00:00:00 GMT", None),
+            Ok(60)
+        );
     }
 
     #[test]
     fn the_response_to_a_request_with_a_credential_has_to_say_that_it_is_for_all() {
-        let policy = CachePolicy { ttl: Some(Duration::from_secs(9)), ..CachePolicy::default() };
-        for (value, is_stored) in [("public", true), ("s-maxage=9", true), ("max-age=9", false), ("max-age=9, must-revalidate", false)] {
-            assert_eq!(judged(200, &format!("cache-control: {value}"), &policy, true).is_ok(), is_stored, "{value}");
+        let policy = CachePolicy {
+            ttl: Some(Duration::from_secs(9)),
+            ..CachePolicy::default()
+        };
+        for (value, is_stored) in [
+            ("public", true),
+            ("s-maxage=9", true),
+            ("max-age=9", false),
+            ("max-age=9, must-revalidate", false),
+        ] {
+            assert_eq!(
+                judged(200, &format!("cache-control: {value}"), &policy, true).is_ok(),
+                is_stored,
+                "{value}"
+            );
         }
     }
 
     #[test]
     fn a_private_response_is_stored_only_for_its_own_caller() {
-        for (per, is_stored) in [(CacheSharing::Caller, true), (CacheSharing::Client, false), (CacheSharing::All, false)] {
-            let policy = CachePolicy { per, ..CachePolicy::default() };
-            assert_eq!(judged(200, "cache-control: private, max-age=9", &policy, false).is_ok(), is_stored);
+        for (per, is_stored) in [
+            (CacheSharing::Caller, true),
+            (CacheSharing::Client, false),
+            (CacheSharing::All, false),
+        ] {
+            let policy = CachePolicy {
+                per,
+                ..CachePolicy::default()
+            };
+            assert_eq!(
+                judged(200, "cache-control: private, max-age=9", &policy, false).is_ok(),
+                is_stored
+            );
         }
     }
 
     #[test]
     fn the_route_allows_stale_responses_only_where_the_endpoint_does_not_say_otherwise() {
-        let policy = CachePolicy { stale_if_error: Duration::from_secs(9), ..CachePolicy::default() };
+        let policy = CachePolicy {
+            stale_if_error: Duration::from_secs(9),
+            ..CachePolicy::default()
+        };
         for (value, expected) in [
             ("max-age=1", 9),
             ("max-age=1, stale-if-error=5", 5),
@@ -228,7 +367,8 @@ mod tests {
             ("s-maxage=1, stale-if-error=5", 5),
             ("max-age=1, stale-if-error=5, must-revalidate", 0),
         ] {
-            let freshness = judged(200, &format!("cache-control: {value}"), &policy, false).expect("it is stored");
+            let freshness = judged(200, &format!("cache-control: {value}"), &policy, false)
+                .expect("it is stored");
             assert_eq!(freshness.stale_if_error.as_secs(), expected, "{value}");
         }
     }

@@ -14,8 +14,11 @@ const ENDPOINT_TAGS_MAX: usize = 256;
 pub(crate) const TAGS_MAX: usize = 8 * ENDPOINT_TAGS_MAX;
 
 /// The response headers that list cache tags: that of RFC 9875, and those that Fastly and Cloudflare read.
-const TAG_HEADERS: [HeaderName; 3] =
-    [HeaderName::from_static("cache-groups"), HeaderName::from_static("surrogate-key"), HeaderName::from_static("cache-tag")];
+const TAG_HEADERS: [HeaderName; 3] = [
+    HeaderName::from_static("cache-groups"),
+    HeaderName::from_static("surrogate-key"),
+    HeaderName::from_static("cache-tag"),
+];
 const INVALIDATION: HeaderName = HeaderName::from_static("cache-group-invalidation");
 
 /// A cache tag: the hash of a name, URL or route by which cached responses are purged. Its lowest bit is always 0, as it is when the tag is
@@ -44,7 +47,8 @@ impl Tag {
     /// Returns all forms of a named purge tag that a response gets: plain, and narrowed to its host, its configuration document, or both.
     pub(crate) fn forms(self, host: &str, document: Option<&str>) -> impl Iterator<Item = Self> {
         let documents = [None].into_iter().chain(document.map(Some));
-        documents.flat_map(move |document| [None, Some(host)].map(|host| self.within(host, document)))
+        documents
+            .flat_map(move |document| [None, Some(host)].map(|host| self.within(host, document)))
     }
 
     pub fn route(id: &str) -> Self {
@@ -60,7 +64,13 @@ impl Tag {
     /// the query.
     fn url(host: &str, path: &str, query: Option<&str>) -> Self {
         let is_exact = [u8::from(query.is_some())];
-        Self::of(&[b"url", host.as_bytes(), path.as_bytes(), &is_exact, query.unwrap_or_default().as_bytes()])
+        Self::of(&[
+            b"url",
+            host.as_bytes(),
+            path.as_bytes(),
+            &is_exact,
+            query.unwrap_or_default().as_bytes(),
+        ])
     }
 
     /// Returns the cache tags by which a response can be purged by its path or URL. `query` is `None` if the route changes it.
@@ -70,7 +80,15 @@ impl Tag {
         query: Option<&'a str>,
     ) -> impl Iterator<Item = Self> {
         let has_query = query != Some("");
-        hosts.chain([""]).flat_map(move |host| [Some(Self::path(host, path)), has_query.then(|| Self::url(host, path, query))]).flatten()
+        hosts
+            .chain([""])
+            .flat_map(move |host| {
+                [
+                    Some(Self::path(host, path)),
+                    has_query.then(|| Self::url(host, path, query)),
+                ]
+            })
+            .flatten()
     }
 
     /// Returns the tags to purge for a URL, or for a path on all hosts. A URL without a query stands for its path with any query.
@@ -87,7 +105,10 @@ impl Tag {
         let path = path.match_text();
         Ok(match &*request_target::escape_query(query) {
             "" => vec![Self::path(host, path)],
-            query => vec![Self::url(host, path, Some(query)), Self::url(host, path, None)],
+            query => vec![
+                Self::url(host, path, Some(query)),
+                Self::url(host, path, None),
+            ],
         })
     }
 
@@ -106,18 +127,30 @@ pub fn split_url(url: &str) -> Option<(Option<String>, &str)> {
         return Some((None, url));
     }
     let (_, rest) = url.split_once("://")?;
-    let (authority, path) = rest.find('/').map_or((rest, "/"), |slash| rest.split_at(slash));
+    let (authority, path) = rest
+        .find('/')
+        .map_or((rest, "/"), |slash| rest.split_at(slash));
     Some((Some(host_of(authority)?), path))
 }
 
 /// The host in normal form, without a port.
 pub(crate) fn host_of(authority: impl AsRef<[u8]>) -> Option<String> {
-    Some(Authority::try_from(authority.as_ref()).ok()?.host().trim_end_matches('.').to_ascii_lowercase())
+    Some(
+        Authority::try_from(authority.as_ref())
+            .ok()?
+            .host()
+            .trim_end_matches('.')
+            .to_ascii_lowercase(),
+    )
 }
 
 /// The cache tags that an endpoint gives its response. `None` if there are too many.
 pub(crate) fn of_response(headers: &HeaderMap) -> Option<Vec<Tag>> {
-    let tags: Vec<_> = TAG_HEADERS.iter().flat_map(|name| listed(headers, name)).take(ENDPOINT_TAGS_MAX + 1).collect();
+    let tags: Vec<_> = TAG_HEADERS
+        .iter()
+        .flat_map(|name| listed(headers, name))
+        .take(ENDPOINT_TAGS_MAX + 1)
+        .collect();
     (tags.len() <= ENDPOINT_TAGS_MAX).then_some(tags)
 }
 
@@ -129,7 +162,11 @@ pub(crate) fn invalidated_by(headers: &HeaderMap) -> impl Iterator<Item = Tag> {
 
 /// Returns the cache tags that a header names. Names are separated by commas or spaces, and may be quoted.
 fn listed<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = Tag> + use<'a> {
-    headers.get_all(name).into_iter().flat_map(|line| names(line.as_bytes())).map(Tag::named)
+    headers
+        .get_all(name)
+        .into_iter()
+        .flat_map(|line| names(line.as_bytes()))
+        .map(Tag::named)
 }
 
 fn names(mut line: &[u8]) -> impl Iterator<Item = Cow<'_, [u8]>> {
@@ -151,13 +188,20 @@ mod tests {
     #[test]
     fn tags_are_read_however_they_are_separated() {
         for line in ["a b c", "a,b, c", r#""a", "b";p=1,"c""#, " a ,, b\tc,"] {
-            assert_eq!(names(line.as_bytes()).collect::<Vec<_>>(), [&b"a"[..], b"b", b"c"], "{line}");
+            assert_eq!(
+                names(line.as_bytes()).collect::<Vec<_>>(),
+                [&b"a"[..], b"b", b"c"],
+                "{line}"
+            );
         }
     }
 
     #[test]
     fn a_tag_is_the_same_however_a_path_spells_it() {
-        assert_eq!(Tag::named("user:a%40b-caf%C3%A9"), Tag::named("user:a@b-café"));
+        assert_eq!(
+            Tag::named("user:a%40b-caf%C3%A9"),
+            Tag::named("user:a@b-café")
+        );
     }
 
     #[test]
@@ -166,7 +210,11 @@ mod tests {
             let purged = Tag::of_written_url(written).expect("a URL");
             Tag::of_request([host].into_iter(), "/a/b", query).any(|tag| purged.contains(&tag))
         };
-        assert!(purges("https://Shop.Test:8443/a//./b#top", "shop.test", Some("")));
+        assert!(purges(
+            "https://Shop.Test:8443/a//./b#top",
+            "shop.test",
+            Some("")
+        ));
         assert!(purges("/a/b", "shop.test", Some("page=2")));
         assert!(purges("/a/b?page=2", "shop.test", Some("page=2")));
         assert!(purges("/a/b?page=2", "shop.test", None));
@@ -174,6 +222,10 @@ mod tests {
         assert!(!purges("/a/b?page=2", "shop.test", Some("")));
         assert!(!purges("http://other.test/a/b", "shop.test", Some("")));
         assert!(!purges("/a", "shop.test", Some("")));
-        assert!(["shop.test/a", "/a/*", ""].iter().all(|written| Tag::of_written_url(written).is_err()));
+        assert!(
+            ["shop.test/a", "/a/*", ""]
+                .iter()
+                .all(|written| Tag::of_written_url(written).is_err())
+        );
     }
 }

@@ -49,7 +49,10 @@ pub(crate) enum TierAnswer {
 }
 
 pub(crate) trait TierLease: Send + Sync {
-    fn end(self: Box<Self>, result: Result<Arc<StoredResponse>, FetchFailure>) -> BoxFuture<'static, ()>;
+    fn end(
+        self: Box<Self>,
+        result: Result<Arc<StoredResponse>, FetchFailure>,
+    ) -> BoxFuture<'static, ()>;
 }
 
 pub(crate) enum SharedItem {
@@ -73,10 +76,19 @@ impl SharedItem {
     pub(crate) fn encode(&self) -> Bytes {
         let names = |names: &[HeaderName]| names.iter().map(ToString::to_string).collect();
         let message = match self {
-            Self::Varies(vary) => SharedResponse { vary: names(vary), ..SharedResponse::default() },
+            Self::Varies(vary) => SharedResponse {
+                vary: names(vary),
+                ..SharedResponse::default()
+            },
             Self::Response(response) => {
-                let Freshness { initial_age, lifetime, stale_while_revalidate, stale_if_error, must_revalidate, is_public } =
-                    response.freshness;
+                let Freshness {
+                    initial_age,
+                    lifetime,
+                    stale_while_revalidate,
+                    stale_if_error,
+                    must_revalidate,
+                    is_public,
+                } = response.freshness;
                 SharedResponse {
                     vary: names(&response.vary),
                     key: key_bytes(response.key),
@@ -105,7 +117,11 @@ impl SharedItem {
         if message.vary.len() > vary::NAMES_MAX || message.tags.len() > TAGS_MAX {
             return None;
         }
-        let vary = message.vary.iter().map(|name| name.parse().ok()).collect::<Option<_>>()?;
+        let vary = message
+            .vary
+            .iter()
+            .map(|name| name.parse().ok())
+            .collect::<Option<_>>()?;
         if message.status == 0 {
             return Some(Self::Varies(vary));
         }
@@ -120,7 +136,9 @@ impl SharedItem {
             body: cache.new_body(message.body[..].into()),
             tags: message.tags.into_iter().map(Tag).collect(),
             began,
-            received: began.checked_add(time(message.delay))?.min(cache.world.now()),
+            received: began
+                .checked_add(time(message.delay))?
+                .min(cache.world.now()),
             unpurged_for: 0.into(),
             freshness: Freshness {
                 initial_age: time(message.initial_age),
@@ -144,5 +162,8 @@ pub(crate) fn read_key(bytes: &[u8]) -> Option<CacheKey> {
 
 /// Converts a duration to microseconds, rounded up.
 pub(crate) fn micros(time: Duration) -> u64 {
-    time.as_nanos().div_ceil(1000).try_into().unwrap_or(u64::MAX)
+    time.as_nanos()
+        .div_ceil(1000)
+        .try_into()
+        .unwrap_or(u64::MAX)
 }

@@ -8,29 +8,58 @@ pub(super) const NAMES_MAX: usize = 32;
 
 /// Returns the sorted names of the headers that a response varies by. `None` for `Vary: *` or too many names.
 pub(crate) fn names(response: &HeaderMap) -> Option<Vec<HeaderName>> {
-    let listed =
-        response.get_all(header::VARY).into_iter().flat_map(|line| line.as_bytes().split(|byte| matches!(byte, b',' | b' ' | b'\t')));
-    let name = |text: &[u8]| if text == b"*" { None } else { HeaderName::from_bytes(text).ok() };
-    let mut names: Vec<HeaderName> = listed.filter(|text| !text.is_empty()).map(name).collect::<Option<_>>()?;
+    let listed = response.get_all(header::VARY).into_iter().flat_map(|line| {
+        line.as_bytes()
+            .split(|byte| matches!(byte, b',' | b' ' | b'\t'))
+    });
+    let name = |text: &[u8]| {
+        if text == b"*" {
+            None
+        } else {
+            HeaderName::from_bytes(text).ok()
+        }
+    };
+    let mut names: Vec<HeaderName> = listed
+        .filter(|text| !text.is_empty())
+        .map(name)
+        .collect::<Option<_>>()?;
     // Endpoints often forget this one.
-    names.extend(response.contains_key(header::CONTENT_ENCODING).then_some(header::ACCEPT_ENCODING));
+    names.extend(
+        response
+            .contains_key(header::CONTENT_ENCODING)
+            .then_some(header::ACCEPT_ENCODING),
+    );
     names.sort_unstable_by(|a, b| a.as_str().cmp(b.as_str()));
     names.dedup();
     (names.len() <= NAMES_MAX).then_some(names)
 }
 
 /// Returns the cache key of the variant that a request selects by its values of the `Vary` headers in `names`.
-pub(crate) fn variant(mut writer: KeyWriter, key: CacheKey, names: &[HeaderName], request: &HeaderMap) -> CacheKey {
+pub(crate) fn variant(
+    mut writer: KeyWriter,
+    key: CacheKey,
+    names: &[HeaderName],
+    request: &HeaderMap,
+) -> CacheKey {
     if names.is_empty() {
         return key;
     }
     writer.add(key.to_le_bytes());
     for name in names {
-        let lines = request.get_all(name).into_iter().map(|line| line.as_bytes());
+        let lines = request
+            .get_all(name)
+            .into_iter()
+            .map(|line| line.as_bytes());
         writer.add(name);
         if *name == header::ACCEPT_ENCODING || *name == header::ACCEPT_LANGUAGE {
             let entries = lines.flat_map(|line| line.split(|byte| *byte == b','));
-            let normal = |entry: &[u8]| entry.iter().filter(|byte| !byte.is_ascii_whitespace()).map(u8::to_ascii_lowercase).collect();
+            let normal = |entry: &[u8]| {
+                entry
+                    .iter()
+                    .filter(|byte| !byte.is_ascii_whitespace())
+                    .map(u8::to_ascii_lowercase)
+                    .collect()
+            };
             let mut entries: SmallVec<[SmallVec<[u8; 24]>; 8]> = entries.map(normal).collect();
             // Endpoints take the first of equally weighted languages, so their order stays.
             if *name == header::ACCEPT_ENCODING {
@@ -41,16 +70,24 @@ pub(crate) fn variant(mut writer: KeyWriter, key: CacheKey, names: &[HeaderName]
             // Spaces around commas mean nothing, except within quotes.
             writer.add_list(lines.flat_map(|line| {
                 let is_list = !line.contains(&b'"');
-                line.split(move |byte| is_list && *byte == b',').map(<[u8]>::trim_ascii)
+                line.split(move |byte| is_list && *byte == b',')
+                    .map(<[u8]>::trim_ascii)
             }));
         }
     }
     // An endpoint may read `X_Shop` as `X-Shop`, or the other way round.
     let letters = |name: &HeaderName| {
-        name.as_str().bytes().map(|it| if it.is_ascii_alphanumeric() { it } else { b'-' }).collect::<SmallVec<[u8; 32]>>()
+        name.as_str()
+            .bytes()
+            .map(|it| if it.is_ascii_alphanumeric() { it } else { b'-' })
+            .collect::<SmallVec<[u8; 32]>>()
     };
     for (other, value) in request {
-        if names.iter().any(|name| name != other && name.as_str().len() == other.as_str().len() && letters(name) == letters(other)) {
+        if names.iter().any(|name| {
+            name != other
+                && name.as_str().len() == other.as_str().len()
+                && letters(name) == letters(other)
+        }) {
             writer.add(other).add(value);
         }
     }
@@ -71,19 +108,39 @@ mod tests {
             ("vary: a", "a: ", "", false),
             ("vary: a, b", "a: 1", "b: 1", false),
             ("vary: a", "a: \"1, 2\"", "a: \"1,2\"", false),
-            ("vary: accept-language", "accept-language: de, EN; q=0.5", "accept-language: de,en;q=0.5", true),
-            ("vary: accept-language", "accept-language: de, en", "accept-language: en, de", false),
-            ("content-encoding: gzip", "accept-encoding: gzip, br", "accept-encoding: br,gzip", true),
+            (
+                "vary: accept-language",
+                "accept-language: de, EN; q=0.5",
+                "accept-language: de,en;q=0.5",
+                true,
+            ),
+            (
+                "vary: accept-language",
+                "accept-language: de, en",
+                "accept-language: en, de",
+                false,
+            ),
+            (
+                "content-encoding: gzip",
+                "accept-encoding: gzip, br",
+                "accept-encoding: br,gzip",
+                true,
+            ),
             ("content-encoding: gzip", "accept-encoding: gzip", "", false),
         ] {
             let names = names(&headers(response)).expect("names");
-            let [a, b] = [first, second].map(|lines| variant(KeyWriter::without_secret(), 1, &names, &headers(lines)));
+            let [a, b] = [first, second]
+                .map(|lines| variant(KeyWriter::without_secret(), 1, &names, &headers(lines)));
             assert_eq!(a == b, is_shared, "{response}: {first} and {second}");
         }
     }
 
     #[test]
     fn a_response_that_varies_by_everything_has_no_variants() {
-        assert!(["vary: *", "vary: a, *", "vary:  | vary: *"].iter().all(|lines| names(&headers(lines)).is_none()));
+        assert!(
+            ["vary: *", "vary: a, *", "vary:  | vary: *"]
+                .iter()
+                .all(|lines| names(&headers(lines)).is_none())
+        );
     }
 }

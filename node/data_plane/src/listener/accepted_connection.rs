@@ -75,7 +75,11 @@ impl AcceptedConnection {
             Err(refused) => live.metrics.count_refusal(refused),
             Ok(None) => {}
             Ok(Some((io, caller, h2))) => {
-                let ended = if h2 { Box::pin(h2::serve(io, caller.clone())).await } else { h1::serve(io, caller.clone()).await };
+                let ended = if h2 {
+                    Box::pin(h2::serve(io, caller.clone())).await
+                } else {
+                    h1::serve(io, caller.clone()).await
+                };
                 count_end(ended, &caller, h2);
             }
         }
@@ -91,9 +95,20 @@ impl AcceptedConnection {
             _ = &mut lost => Err(ConnectionRefusal::Overloaded),
             () = live.drain.wait_for(DrainStage::Aborted) => Err(ConnectionRefusal::Draining),
         };
-        let Ok(Some((io, caller, h2))) = prepared.map_err(|refused| live.metrics.count_refusal(refused)) else { return };
-        caller.requests.store(caller.settings.listener.bounds.requests_per_connection, Relaxed);
-        let mut serving = if h2 { h2::serve(io, caller.clone()).boxed() } else { h1::serve(io, caller.clone()).boxed() };
+        let Ok(Some((io, caller, h2))) =
+            prepared.map_err(|refused| live.metrics.count_refusal(refused))
+        else {
+            return;
+        };
+        caller.requests.store(
+            caller.settings.listener.bounds.requests_per_connection,
+            Relaxed,
+        );
+        let mut serving = if h2 {
+            h2::serve(io, caller.clone()).boxed()
+        } else {
+            h1::serve(io, caller.clone()).boxed()
+        };
         let ended = tokio::select! {
             biased;
             ended = &mut serving => ended,
@@ -109,41 +124,71 @@ impl AcceptedConnection {
 
     /// Sets up an accepted connection: reads any PROXY header, does any TLS handshake, and detects the HTTP version. Returns `None` if the
     /// caller closed the connection without sending a request.
-    async fn prepare(mut self, mut stream: BoxStream) -> Result<Option<(GuardedStream, Arc<ConnectionContext>, bool)>, ConnectionRefusal> {
+    async fn prepare(
+        mut self,
+        mut stream: BoxStream,
+    ) -> Result<Option<(GuardedStream, Arc<ConnectionContext>, bool)>, ConnectionRefusal> {
         let settings = self.settings.clone();
         let mut address = self.peer;
         let mut head = Vec::new();
         if !settings.listener.proxy_protocol.is_empty() {
             let from = &settings.listener.proxy_protocol;
             if !from.iter().any(|network| network.contains(&self.peer.ip())) {
-                self.count_failure(address, "the connection is from an address that may not send a PROXY header");
+                self.count_failure(
+                    address,
+                    "the connection is from an address that may not send a PROXY header",
+                );
                 return Err(ConnectionRefusal::ProxyHeader);
             }
-            let is_missing = || self.count_failure(self.peer, "the connection does not begin with a valid PROXY header");
-            let proxied = tokio::time::timeout(PROXY_WAIT, read_proxy_header(&mut stream, &mut head, is_missing));
-            address = proxied.await.map_err(|_elapsed| ConnectionRefusal::Slow)??.unwrap_or(self.peer);
+            let is_missing = || {
+                self.count_failure(
+                    self.peer,
+                    "the connection does not begin with a valid PROXY header",
+                )
+            };
+            let proxied = tokio::time::timeout(
+                PROXY_WAIT,
+                read_proxy_header(&mut stream, &mut head, is_missing),
+            );
+            address = proxied
+                .await
+                .map_err(|_elapsed| ConnectionRefusal::Slow)??
+                .unwrap_or(self.peer);
         }
-        if !address.ip().to_canonical().is_loopback() && !self.environment.is_trusted(address.ip()) {
+        if !address.ip().to_canonical().is_loopback() && !self.environment.is_trusted(address.ip())
+        {
             let limit = self.environment.connection_limits().per_address;
-            let counted = self.counted.count_address(address.ip(), limit, &*self.environment.world);
-            counted.inspect_err(|_| self.count_failure(address, "one address has too many connections"))?;
+            let counted = self
+                .counted
+                .count_address(address.ip(), limit, &*self.environment.world);
+            counted.inspect_err(|_| {
+                self.count_failure(address, "one address has too many connections")
+            })?;
         }
         let mut tls = None;
         let mut alpn_h2 = None;
         if let Some(server) = &settings.tls {
-            let rewound: BoxStream = Box::new(PrefixedStream::new(std::mem::take(&mut head), stream));
+            let rewound: BoxStream =
+                Box::new(PrefixedStream::new(std::mem::take(&mut head), stream));
             // Health checks of load balancers connect and close. Some callers that distrust the certificate close, too, but after their hello.
             let mut has_begun = false;
             let accepting = async {
                 let hello = LazyConfigAcceptor::new(Acceptor::default(), rewound).await?;
                 has_begun = true;
-                hello.into_stream(server.config_of(&settings.listener.name, &self.environment.tickets)).await
+                hello
+                    .into_stream(
+                        server.config_of(&settings.listener.name, &self.environment.tickets),
+                    )
+                    .await
             };
             let within = settings.listener.bounds.tls_handshake;
             let accepted = match tokio::time::timeout(within, Box::pin(accepting)).await {
                 Ok(Ok(accepted)) => accepted,
                 Ok(Err(error)) => {
-                    let has_left = matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset);
+                    let has_left = matches!(
+                        error.kind(),
+                        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+                    );
                     let reason = describe_caller_handshake_error(&error);
                     if has_begun || !has_left {
                         self.count_failure(address, &format!("the TLS handshake fails: {reason}"));
@@ -158,7 +203,10 @@ impl AcceptedConnection {
                     if has_begun {
                         self.count_failure(address, "the TLS handshake takes too long");
                     }
-                    self.keep_failed_handshake(address, "it took longer than `bounds.tls_handshake`".to_owned());
+                    self.keep_failed_handshake(
+                        address,
+                        "it took longer than `bounds.tls_handshake`".to_owned(),
+                    );
                     return Err(ConnectionRefusal::Slow);
                 }
             };
@@ -167,8 +215,13 @@ impl AcceptedConnection {
             tls = Some(TlsSession {
                 server: server.clone(),
                 server_name: session.server_name().map(Into::into),
-                certificate: session.peer_certificates().and_then(|chain| read_certificate(chain.first()?)).map(Box::new),
-                chain: session.peer_certificates().map(|chain| Box::new(server.verified_chain(chain, self.environment.world.wall_time()))),
+                certificate: session
+                    .peer_certificates()
+                    .and_then(|chain| read_certificate(chain.first()?))
+                    .map(Box::new),
+                chain: session.peer_certificates().map(|chain| {
+                    Box::new(server.verified_chain(chain, self.environment.world.wall_time()))
+                }),
                 version: match session.protocol_version() {
                     Some(rustls::ProtocolVersion::TLSv1_2) => "1.2",
                     _ => "1.3",
@@ -185,7 +238,8 @@ impl AcceptedConnection {
             (Some(true), _, true) => true,
             (Some(_), http1, _) => {
                 if !http1 {
-                    let reason = "the caller has not chosen HTTP/2 by ALPN, and the listener serves nothing else";
+                    let reason = "the caller has not chosen HTTP/2 by ALPN, and the listener \
+                                  serves nothing else";
                     self.count_failure(address, reason);
                     self.log_failed_handshake(address, reason);
                     self.keep_failed_handshake(address, reason.to_owned());
@@ -214,8 +268,14 @@ impl AcceptedConnection {
                 }
             }
         };
-        if PROXY_SIGNATURES.iter().any(|signature| io.peeked().starts_with(signature)) {
-            self.count_failure(address, "the connection begins with a PROXY header that the listener does not expect");
+        if PROXY_SIGNATURES
+            .iter()
+            .any(|signature| io.peeked().starts_with(signature))
+        {
+            self.count_failure(
+                address,
+                "the connection begins with a PROXY header that the listener does not expect",
+            );
         }
         let caller = Arc::new(ConnectionContext {
             environment: self.environment,
@@ -240,14 +300,22 @@ impl AcceptedConnection {
     }
 
     fn log_failed_handshake(&self, caller: SocketAddr, reason: &str) {
-        let may_log = lock(&self.listener.failed_handshakes).may_log(reason, self.environment.world.now());
+        let may_log =
+            lock(&self.listener.failed_handshakes).may_log(reason, self.environment.world.now());
         if may_log {
-            log::write_line(format_args!("listener {}: the TLS handshake with {caller} has failed: {reason}", self.listener.name));
+            log::write_line(format_args!(
+                "listener {}: the TLS handshake with {caller} has failed: {reason}",
+                self.listener.name
+            ));
         }
     }
 
     fn keep_failed_handshake(&self, caller: SocketAddr, reason: String) {
-        lock(&self.listener.failed_handshakes).keep(FailedHandshake { at: self.environment.world.wall_time(), caller, reason });
+        lock(&self.listener.failed_handshakes).keep(FailedHandshake {
+            at: self.environment.world.wall_time(),
+            caller,
+            reason,
+        });
     }
 }
 
@@ -257,8 +325,15 @@ fn count_end(ended: Result<(), ConnectionEnd>, caller: &ConnectionContext, h2: b
     if let Some(cause) = unreadable_cause(ended, &caller.timer)
         && h2
     {
-        failed_connection::count(&caller.environment, &caller.listener, caller.address.ip(), cause.reason);
-        caller.environment.log_unread(caller.address.ip(), cause, None);
+        failed_connection::count(
+            &caller.environment,
+            &caller.listener,
+            caller.address.ip(),
+            cause.reason,
+        );
+        caller
+            .environment
+            .log_unread(caller.address.ip(), cause, None);
     }
 }
 
@@ -266,12 +341,23 @@ fn count_end(ended: Result<(), ConnectionEnd>, caller: &ConnectionContext, h2: b
 fn unreadable_cause(ended: ConnectionEnd, timer: &ConnectionTimer) -> Option<UnreadableCause> {
     let (code, reason) = match ended {
         ConnectionEnd::Malformed => (ErrorCode::MalformedRequest, "what was sent is not HTTP/2"),
-        ConnectionEnd::HeadTooLarge => (ErrorCode::HeadTooLarge, "the head of a request is too large"),
+        ConnectionEnd::HeadTooLarge => (
+            ErrorCode::HeadTooLarge,
+            "the head of a request is too large",
+        ),
         ConnectionEnd::Flood => (ErrorCode::MalformedRequest, "too many control frames"),
-        ConnectionEnd::HeadTimeout if timer.is_in_head() => (ErrorCode::HeadTooSlow, "the head of a request took too long"),
+        ConnectionEnd::HeadTimeout if timer.is_in_head() => (
+            ErrorCode::HeadTooSlow,
+            "the head of a request took too long",
+        ),
         _ => return None,
     };
-    Some(UnreadableCause { status: None, code, reason, proto: "HTTP/2" })
+    Some(UnreadableCause {
+        status: None,
+        code,
+        reason,
+        proto: "HTTP/2",
+    })
 }
 
 async fn read_proxy_header(
@@ -282,7 +368,10 @@ async fn read_proxy_header(
     let mut decoder = ProxyHeaderDecoder::default();
     let mut buffer = [0_u8; 512];
     loop {
-        let read = stream.read(&mut buffer).await.map_err(|_| ConnectionRefusal::ProxyHeader)?;
+        let read = stream
+            .read(&mut buffer)
+            .await
+            .map_err(|_| ConnectionRefusal::ProxyHeader)?;
         if read == 0 {
             return Err(ConnectionRefusal::ProxyHeader);
         }

@@ -65,7 +65,10 @@ impl<C: DrivenConnection> DrivenConnection for &mut C {
 /// Polls a connection until it ends, with one timer for all of its timeouts.
 ///
 /// The timer is moved forward only when it fires, so that a busy connection never resets it.
-pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &ConnectionContext) -> Result<(), ConnectionEnd> {
+pub(super) async fn drive<C: DrivenConnection>(
+    mut connection: C,
+    caller: &ConnectionContext,
+) -> Result<(), ConnectionEnd> {
     let bounds = caller.settings.listener.bounds;
     let drain = &caller.listener.drain;
     let activity = &caller.timer;
@@ -77,7 +80,9 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
     let mut awaits_last_request = false;
     let mut stall = ResponseStall::default();
     let mut changed = pin!(drain.changed());
-    let mut timer = pin!(tokio::time::sleep(bounds.head_timeout.min(bounds.keep_alive)));
+    let mut timer = pin!(tokio::time::sleep(
+        bounds.head_timeout.min(bounds.keep_alive)
+    ));
     let node_pressure = &*caller.environment.pressure;
     let mut swept = pin!(node_pressure.swept());
     let mut sweep = node_pressure.load().sweep;
@@ -103,14 +108,17 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
                 if stage >= DrainStage::Aborted {
                     return Poll::Ready(Ok(()));
                 }
-                if C::ANNOUNCES_SHUTDOWN || (stage >= DrainStage::Closed && !activity.awaits_head()) {
+                if C::ANNOUNCES_SHUTDOWN || (stage >= DrainStage::Closed && !activity.awaits_head())
+                {
                     shutting_down = true;
                     connection.begin_shutdown();
                 } else if stage >= DrainStage::Closed {
                     // hyper would close the connection without reading a request that may have been sent already. Such a request is
                     // answered, and the response says that it is the last.
                     awaits_last_request = true;
-                    timer.as_mut().reset((activity.now() + FIRST_BYTE_WAIT).into());
+                    timer
+                        .as_mut()
+                        .reset((activity.now() + FIRST_BYTE_WAIT).into());
                 }
             }
             if let Poll::Ready(ended) = connection.poll(cx) {
@@ -121,14 +129,19 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
                 });
             }
             let pressure = node_pressure.load();
-            let is_buffering = || activity.is_cut_off() || activity.is_write_blocked() || (!C::IS_MULTIPLEXED && activity.is_in_head());
+            let is_buffering = || {
+                activity.is_cut_off()
+                    || activity.is_write_blocked()
+                    || (!C::IS_MULTIPLEXED && activity.is_in_head())
+            };
             if pressure.is_out_of_memory() && is_buffering() {
                 return cut_off();
             }
             if std::mem::replace(&mut sweep, pressure.sweep) != pressure.sweep {
                 swept.set(node_pressure.swept());
                 let _ = swept.as_mut().poll(cx);
-                if pressure.is_out_of_memory() && activity.has_unread_response(WAIT_WITHOUT_MEMORY) {
+                if pressure.is_out_of_memory() && activity.has_unread_response(WAIT_WITHOUT_MEMORY)
+                {
                     return cut_off();
                 }
                 let wait = activity.waits_for_caller(WAIT_UNDER_PRESSURE);
@@ -166,14 +179,18 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
                             connection.suspend();
                             poll_again = true;
                         }
-                        timer.as_mut().reset((activity.now() + CLOSE_TIMEOUT).into());
+                        timer
+                            .as_mut()
+                            .reset((activity.now() + CLOSE_TIMEOUT).into());
                     }
                     TimerCheck::Expired(ConnectionTimeout::Idle) if !shutting_down => {
                         shutting_down = true;
                         idle = true;
                         poll_again = true;
                         connection.begin_shutdown();
-                        timer.as_mut().reset((activity.now() + CLOSE_TIMEOUT).into());
+                        timer
+                            .as_mut()
+                            .reset((activity.now() + CLOSE_TIMEOUT).into());
                     }
                     TimerCheck::Expired(what) => {
                         if activity.expire(what) {
@@ -184,7 +201,10 @@ pub(super) async fn drive<C: DrivenConnection>(mut connection: C, caller: &Conne
                     }
                 }
             }
-            if !idle && let Some(sooner) = activity.earlier_deadline(&bounds, timer.deadline().into_std()) {
+            if !idle
+                && let Some(sooner) =
+                    activity.earlier_deadline(&bounds, timer.deadline().into_std())
+            {
                 timer.as_mut().reset(sooner.into());
                 // A timer has to be polled after it was reset, or it does not wake the task.
                 poll_again |= is_due(timer.as_mut(), &mut awaited, cx);

@@ -58,13 +58,29 @@ impl Handover {
 }
 
 /// Sends a body. Returns whether the connection can carry another request.
-pub(super) async fn send(direct: &mut DirectBody, io: &mut GuardedStream, caller: &ConnectionContext) -> Result<bool, ConnectionEnd> {
+pub(super) async fn send(
+    direct: &mut DirectBody,
+    io: &mut GuardedStream,
+    caller: &ConnectionContext,
+) -> Result<bool, ConnectionEnd> {
     direct.is_last |= caller.timer.is_shutdown_requested();
-    let stage = if direct.body.size_hint().exact().is_some() { Stage::File } else { Stage::Chunks };
+    let stage = if direct.body.size_hint().exact().is_some() {
+        Stage::File
+    } else {
+        Stage::Chunks
+    };
     if stage == Stage::File {
         io.allow_large_parts(true);
     }
-    let mut writer = BodyWriter { direct, io, caller, stage, unsent: Vec::new(), written: 0, retry: None };
+    let mut writer = BodyWriter {
+        direct,
+        io,
+        caller,
+        stage,
+        unsent: Vec::new(),
+        written: 0,
+        retry: None,
+    };
     drive(&mut writer, caller).await?;
     Ok(writer.stage == Stage::Sent && !writer.direct.is_last)
 }
@@ -94,7 +110,8 @@ impl DrivenConnection for BodyWriter<'_> {
     const IS_MULTIPLEXED: bool = false;
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>> {
-        self.poll_stages(cx).map(|sent| sent.or(Err(ConnectionEnd::Broken)))
+        self.poll_stages(cx)
+            .map(|sent| sent.or(Err(ConnectionEnd::Broken)))
     }
 
     fn begin_shutdown(&mut self) {
@@ -118,7 +135,9 @@ impl BodyWriter<'_> {
                     ready!(self.poll_unsent(cx))?;
                     self.stage = Stage::Sent;
                 }
-                Stage::Sent if self.direct.is_last => return Pin::new(&mut *self.io).poll_shutdown(cx),
+                Stage::Sent if self.direct.is_last => {
+                    return Pin::new(&mut *self.io).poll_shutdown(cx);
+                }
                 Stage::Sent => return Poll::Ready(Ok(())),
             }
         }
@@ -126,14 +145,23 @@ impl BodyWriter<'_> {
 
     /// Sends one part in each poll, so that other connections get their turn.
     fn poll_file(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let sent = self.direct.body.poll_send_file(cx, |cx, file, part| self.io.poll_send_file(cx, file, part))?;
+        let sent = self
+            .direct
+            .body
+            .poll_send_file(cx, |cx, file, part| self.io.poll_send_file(cx, file, part))?;
         if self.direct.body.is_end_stream() {
             self.io.allow_large_parts(false);
             self.stage = Stage::Sent;
             return Poll::Ready(Ok(()));
         }
-        let pause =
-            || Box::pin(tokio::time::sleep(self.caller.timer.write_stall(&self.caller.settings.listener.bounds) / TRIES_BEFORE_STALL));
+        let pause = || {
+            Box::pin(tokio::time::sleep(
+                self.caller
+                    .timer
+                    .write_stall(&self.caller.settings.listener.bounds)
+                    / TRIES_BEFORE_STALL,
+            ))
+        };
         if sent.is_ready() || has_fired(self.retry.get_or_insert_with(pause).as_mut(), cx) {
             self.retry = None;
             cx.waker().wake_by_ref();
@@ -144,9 +172,16 @@ impl BodyWriter<'_> {
     /// Encodes the frames that are ready. Trailers are dropped, as hyper drops those that the head has not announced.
     fn poll_chunks(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.stage == Stage::Chunks && self.unsent.len() < JOINED_MAX {
-            let frame = ready!(Pin::new(&mut self.direct.body).poll_frame(cx)).transpose().map_err(io::Error::other)?;
-            if let Some(data) = frame.as_ref().and_then(|frame| frame.data_ref()).filter(|data| !data.is_empty()) {
-                self.unsent.reserve(data.len() + "FFFFFFFF\r\n\r\n0\r\n\r\n".len());
+            let frame = ready!(Pin::new(&mut self.direct.body).poll_frame(cx))
+                .transpose()
+                .map_err(io::Error::other)?;
+            if let Some(data) = frame
+                .as_ref()
+                .and_then(|frame| frame.data_ref())
+                .filter(|data| !data.is_empty())
+            {
+                self.unsent
+                    .reserve(data.len() + "FFFFFFFF\r\n\r\n0\r\n\r\n".len());
                 write!(self.unsent, "{:X}\r\n", data.len())?;
                 self.unsent.extend_from_slice(data);
                 self.unsent.extend_from_slice(b"\r\n");

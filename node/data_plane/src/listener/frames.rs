@@ -11,7 +11,9 @@
 //! Neither of them allocates, and the bytes may be split anywhere.
 
 use crate::{
-    protocol::http2::frame_reader::{END_HEADERS, END_STREAM, FrameHeader, FrameReader, FrameType, STREAM},
+    protocol::http2::frame_reader::{
+        END_HEADERS, END_STREAM, FrameHeader, FrameReader, FrameType, STREAM,
+    },
     request::open_streams::OpenStreams,
 };
 use std::{
@@ -86,14 +88,21 @@ impl InboundFrames {
 
     /// Processes bytes read from an HTTP/2 caller, records which streams they open and end, and detects floods. Calls `now` at most once,
     /// and only for a control frame that counts towards the flood limit.
-    pub fn feed(&mut self, bytes: &[u8], streams: &mut OpenStreams, now: impl FnOnce() -> Instant) -> FrameVerdict {
+    pub fn feed(
+        &mut self,
+        bytes: &[u8],
+        streams: &mut OpenStreams,
+        now: impl FnOnce() -> Instant,
+    ) -> FrameVerdict {
         let now = LazyCell::new(now);
         let mut rest = bytes;
         self.read_trailers(rest, streams);
         while let Some((frame, behind)) = self.frames.next(rest) {
             rest = behind;
             match frame.kind {
-                FrameType::HEADERS if frame.stream > self.last_stream => streams.stream_opened(frame.stream),
+                FrameType::HEADERS if frame.stream > self.last_stream => {
+                    streams.stream_opened(frame.stream)
+                }
                 FrameType::HEADERS => {
                     self.trailers = Some((frame.stream, PseudoHeaderDetector::of(frame.flags)));
                     self.read_trailers(rest, streams);
@@ -115,7 +124,10 @@ impl InboundFrames {
 
     /// Permits control frames for this many DATA frames that we have sent, as counted by [`OutboundFrames::feed`].
     pub fn data_sent(&mut self, frames: u32) {
-        self.permitted = self.permitted.saturating_add(frames.saturating_mul(PERMITTED_PER_DATA)).min(PERMITTED_MAX);
+        self.permitted = self
+            .permitted
+            .saturating_add(frames.saturating_mul(PERMITTED_PER_DATA))
+            .min(PERMITTED_MAX);
     }
 
     /// The last stream that the caller has opened, which a GOAWAY has to name.
@@ -126,7 +138,9 @@ impl InboundFrames {
     /// Detects pseudo-header fields in trailers, which the codec drops although they make a request malformed (RFC 9113, section 8.1). Only
     /// the first field has to be checked: anywhere else the codec refuses them.
     fn read_trailers(&mut self, bytes: &[u8], streams: &mut OpenStreams) {
-        let Some((stream, start)) = &mut self.trailers else { return };
+        let Some((stream, start)) = &mut self.trailers else {
+            return;
+        };
         let payload = &bytes[..bytes.len().min(self.frames.payload_left())];
         if let Some(pseudo) = payload.iter().find_map(|byte| start.take(*byte)) {
             if pseudo {
@@ -138,7 +152,11 @@ impl InboundFrames {
         }
     }
 
-    fn observe(&mut self, frame: FrameHeader, now: &LazyCell<Instant, impl FnOnce() -> Instant>) -> Option<FloodKind> {
+    fn observe(
+        &mut self,
+        frame: FrameHeader,
+        now: &LazyCell<Instant, impl FnOnce() -> Instant>,
+    ) -> Option<FloodKind> {
         match frame.kind {
             FrameType::HEADERS if frame.stream > self.last_stream => {
                 self.last_stream = frame.stream;
@@ -167,7 +185,9 @@ impl InboundFrames {
     }
 
     fn count(&mut self, now: Instant) -> Option<FloodKind> {
-        let fresh = self.since.is_some_and(|since| now.saturating_duration_since(since) <= WINDOW);
+        let fresh = self
+            .since
+            .is_some_and(|since| now.saturating_duration_since(since) <= WINDOW);
         if !fresh || self.control_frames == 0 {
             self.since = Some(now);
             self.control_frames = 0;
@@ -194,14 +214,18 @@ impl OutboundFrames {
         while let Some((frame, behind)) = self.frames.next(rest) {
             rest = behind;
             match frame.kind {
-                FrameType::DATA | FrameType::HEADERS if frame.flags & END_STREAM != 0 => streams.stream_ended(frame.stream),
+                FrameType::DATA | FrameType::HEADERS if frame.flags & END_STREAM != 0 => {
+                    streams.stream_ended(frame.stream)
+                }
                 FrameType::RST_STREAM => streams.stream_reset(frame.stream),
                 FrameType::DATA | FrameType::HEADERS => streams.stream_progressed(frame.stream),
                 _ => {}
             }
             match frame.kind {
                 FrameType::DATA if frame.length > 0 => data += 1,
-                FrameType::HEADERS | FrameType::PUSH_PROMISE | FrameType::CONTINUATION => self.in_block = frame.flags & END_HEADERS == 0,
+                FrameType::HEADERS | FrameType::PUSH_PROMISE | FrameType::CONTINUATION => {
+                    self.in_block = frame.flags & END_HEADERS == 0
+                }
                 _ => {}
             }
         }
@@ -219,7 +243,25 @@ impl OutboundFrames {
 pub fn goaway_enhance_your_calm(last_stream: u32) -> [u8; 17] {
     const ENHANCE_YOUR_CALM: u8 = 0x0b;
     let [a, b, c, d] = (last_stream & STREAM).to_be_bytes();
-    [0, 0, 8, FrameType::GOAWAY.0, 0, 0, 0, 0, 0, a, b, c, d, 0, 0, 0, ENHANCE_YOUR_CALM]
+    [
+        0,
+        0,
+        8,
+        FrameType::GOAWAY.0,
+        0,
+        0,
+        0,
+        0,
+        0,
+        a,
+        b,
+        c,
+        d,
+        0,
+        0,
+        0,
+        ENHANCE_YOUR_CALM,
+    ]
 }
 
 /// Detects whether a header block begins with a pseudo-header field, as far as that is possible without the dynamic table (RFC 7541,
@@ -244,7 +286,10 @@ impl PseudoHeaderDetector {
         const PADDED: u8 = 0x8;
         const PRIORITY: u8 = 0x20;
         let before = u8::from(flags & PADDED != 0) + if flags & PRIORITY != 0 { 5 } else { 0 };
-        Self { before, name: HeaderBlockPart::Field }
+        Self {
+            before,
+            name: HeaderBlockPart::Field,
+        }
     }
 
     /// Processes the next byte of an HTTP/2 header block. Returns whether the block begins with a pseudo-header field, or `None` until that
@@ -263,7 +308,9 @@ impl PseudoHeaderDetector {
             HeaderBlockPart::Field if byte & 0x20 != 0 => return None,
             HeaderBlockPart::Field => byte & 0x0f,
             HeaderBlockPart::Length => {
-                self.name = HeaderBlockPart::Text { huffman: byte & 0x80 != 0 };
+                self.name = HeaderBlockPart::Text {
+                    huffman: byte & 0x80 != 0,
+                };
                 return None;
             }
             // The Huffman code of a colon is 1011100.
@@ -289,8 +336,15 @@ mod tests {
     const UNKNOWN: u8 = 0xfa;
 
     fn frame(kind: u8, flags: u8, stream: u32, payload: usize) -> Vec<u8> {
-        let [_, high, middle, low] = u32::try_from(payload).expect("a short payload").to_be_bytes();
-        [&[high, middle, low, kind, flags], &stream.to_be_bytes()[..], &vec![0xff; payload]].concat()
+        let [_, high, middle, low] = u32::try_from(payload)
+            .expect("a short payload")
+            .to_be_bytes();
+        [
+            &[high, middle, low, kind, flags],
+            &stream.to_be_bytes()[..],
+            &vec![0xff; payload],
+        ]
+        .concat()
     }
 
     fn preface() -> Vec<u8> {
@@ -306,26 +360,51 @@ mod tests {
     fn guard(max: u32) -> InboundFrames {
         let mut guard = InboundFrames::new(max);
         assert_eq!(
-            guard.feed(&preface(), &mut OpenStreams::default(), || unreachable!("the preface is no control frame")),
+            guard.feed(&preface(), &mut OpenStreams::default(), || unreachable!(
+                "the preface is no control frame"
+            )),
             FrameVerdict::Pass
         );
         guard
     }
 
     /// How many of a thousand repetitions pass before the connection has to close, or `None` if all do.
-    fn passed(guard: &mut InboundFrames, at: Instant, mut repeated: impl FnMut(u32) -> Vec<u8>) -> Option<u32> {
-        (0..1_000).find(|n| guard.feed(&repeated(*n), &mut OpenStreams::default(), || at) != FrameVerdict::Pass)
+    fn passed(
+        guard: &mut InboundFrames,
+        at: Instant,
+        mut repeated: impl FnMut(u32) -> Vec<u8>,
+    ) -> Option<u32> {
+        (0..1_000).find(|n| {
+            guard.feed(&repeated(*n), &mut OpenStreams::default(), || at) != FrameVerdict::Pass
+        })
     }
 
     #[test]
     fn control_frames_without_a_completed_stream_end_the_connection() {
-        for (kind, flags) in
-            [(FrameType::PING.0, 0), (SETTINGS, 0), (SETTINGS, 1), (PRIORITY, 0), (FrameType::WINDOW_UPDATE.0, 0), (UNKNOWN, 0)]
-        {
-            assert_eq!(passed(&mut guard(20), start(), |_| frame(kind, flags, 1, 8)), Some(20), "{kind}");
+        for (kind, flags) in [
+            (FrameType::PING.0, 0),
+            (SETTINGS, 0),
+            (SETTINGS, 1),
+            (PRIORITY, 0),
+            (FrameType::WINDOW_UPDATE.0, 0),
+            (UNKNOWN, 0),
+        ] {
+            assert_eq!(
+                passed(&mut guard(20), start(), |_| frame(kind, flags, 1, 8)),
+                Some(20),
+                "{kind}"
+            );
         }
-        for kind in [FrameType::DATA, FrameType::CONTINUATION, FrameType::RST_STREAM] {
-            assert_eq!(passed(&mut guard(20), start(), |_| frame(kind.0, 0, 1, 0)), Some(20), "{kind:?}");
+        for kind in [
+            FrameType::DATA,
+            FrameType::CONTINUATION,
+            FrameType::RST_STREAM,
+        ] {
+            assert_eq!(
+                passed(&mut guard(20), start(), |_| frame(kind.0, 0, 1, 0)),
+                Some(20),
+                "{kind:?}"
+            );
         }
     }
 
@@ -339,7 +418,10 @@ mod tests {
                 frame(FrameType::DATA.0, END_STREAM, 2 * n + 1, 0),
             ];
             let mut guard = guard(0);
-            assert_eq!(guard.feed(&request.concat(), &mut OpenStreams::default(), unread), FrameVerdict::Pass);
+            assert_eq!(
+                guard.feed(&request.concat(), &mut OpenStreams::default(), unread),
+                FrameVerdict::Pass
+            );
             assert_eq!(guard.last_stream(), 2 * n + 1);
         }
     }
@@ -352,14 +434,23 @@ mod tests {
             (END_STREAM, &[0x40, 5, b':', b'p'], true),
             (END_STREAM, &[0x00, 0x84, 0xb8, 0], true),
             (END_STREAM | 0x28, &[0, 1, 1, 1, 1, 1, 0x84], true),
-            (END_STREAM, &[0x40, 5, b'x', b'-', b's', b'u', b'm', 1, b'1'], false),
+            (
+                END_STREAM,
+                &[0x40, 5, b'x', b'-', b's', b'u', b'm', 1, b'1'],
+                false,
+            ),
             (END_STREAM, &[0x90], false),
             (END_STREAM, &[], false),
         ] {
             for size in [1, 3, 100] {
                 let mut trailers = frame(FrameType::HEADERS.0, flags | END_HEADERS, 1, block.len());
                 trailers.splice(HEADER.., block.iter().copied());
-                let bytes = [frame(FrameType::HEADERS.0, END_HEADERS, 1, 3), trailers, frame(FrameType::DATA.0, 0, 3, 0x84)].concat();
+                let bytes = [
+                    frame(FrameType::HEADERS.0, END_HEADERS, 1, 3),
+                    trailers,
+                    frame(FrameType::DATA.0, 0, 3, 0x84),
+                ]
+                .concat();
                 let mut guard = guard(5);
                 let mut streams = OpenStreams::default();
                 for piece in bytes.chunks(size) {
@@ -375,13 +466,18 @@ mod tests {
         let now = start();
         let ping = |_| frame(FrameType::PING.0, 0, 0, 8);
         let mut guard = guard(20);
-        let feed = |guard: &mut InboundFrames, times: usize, at| guard.feed(&ping(0).repeat(times), &mut OpenStreams::default(), || at);
+        let feed = |guard: &mut InboundFrames, times: usize, at| {
+            guard.feed(&ping(0).repeat(times), &mut OpenStreams::default(), || at)
+        };
         assert_eq!(feed(&mut guard, 20, now), FrameVerdict::Pass);
         guard.stream_completed();
         assert_eq!(feed(&mut guard, 20, now), FrameVerdict::Pass);
         let later = now + WINDOW + Duration::from_millis(1);
         assert_eq!(feed(&mut guard, 20, later), FrameVerdict::Pass);
-        assert_eq!(feed(&mut guard, 1, later + WINDOW), FrameVerdict::Close(FloodKind::ControlFrames));
+        assert_eq!(
+            feed(&mut guard, 1, later + WINDOW),
+            FrameVerdict::Close(FloodKind::ControlFrames)
+        );
     }
 
     #[test]
@@ -390,16 +486,27 @@ mod tests {
         for _ in 0..10_000 {
             guard.data_sent(1);
             assert_eq!(
-                guard.feed(&frame(FrameType::WINDOW_UPDATE.0, 0, 1, 4).repeat(8), &mut OpenStreams::default(), start),
+                guard.feed(
+                    &frame(FrameType::WINDOW_UPDATE.0, 0, 1, 4).repeat(8),
+                    &mut OpenStreams::default(),
+                    start
+                ),
                 FrameVerdict::Pass
             );
         }
         // Only frames that respond to data are permitted in addition.
-        assert_eq!(passed(&mut guard, start(), |_| frame(SETTINGS, 0, 0, 0)), Some(20));
+        assert_eq!(
+            passed(&mut guard, start(), |_| frame(SETTINGS, 0, 0, 0)),
+            Some(20)
+        );
         let mut idle = InboundFrames::new(20);
         idle.data_sent(u32::MAX);
         let verdict = idle.feed(
-            &[preface(), frame(FrameType::PING.0, 0, 0, 8).repeat(PERMITTED_MAX as usize + 21)].concat(),
+            &[
+                preface(),
+                frame(FrameType::PING.0, 0, 0, 8).repeat(PERMITTED_MAX as usize + 21),
+            ]
+            .concat(),
             &mut OpenStreams::default(),
             start,
         );
@@ -413,9 +520,20 @@ mod tests {
         let mut resets = 0;
         for n in 0..100_000 {
             let stream = 2 * n + 1;
-            assert_eq!(guard.feed(&frame(FrameType::HEADERS.0, 5, stream, 10), &mut OpenStreams::default(), || now), FrameVerdict::Pass);
+            assert_eq!(
+                guard.feed(
+                    &frame(FrameType::HEADERS.0, 5, stream, 10),
+                    &mut OpenStreams::default(),
+                    || now
+                ),
+                FrameVerdict::Pass
+            );
             if n % nth == 0 {
-                match guard.feed(&frame(FrameType::RST_STREAM.0, 0, stream, 4), &mut OpenStreams::default(), || now) {
+                match guard.feed(
+                    &frame(FrameType::RST_STREAM.0, 0, stream, 4),
+                    &mut OpenStreams::default(),
+                    || now,
+                ) {
                     FrameVerdict::Pass => resets += 1,
                     verdict => {
                         assert_eq!(verdict, FrameVerdict::Close(FloodKind::Resets));
@@ -439,7 +557,15 @@ mod tests {
     fn a_goaway_is_a_frame() {
         let goaway = goaway_enhance_your_calm(7);
         let (front, payload) = goaway.split_first_chunk::<HEADER>().expect("a whole frame");
-        assert_eq!(FrameHeader::read(front), FrameHeader { length: 8, kind: FrameType::GOAWAY, flags: 0, stream: 0 });
+        assert_eq!(
+            FrameHeader::read(front),
+            FrameHeader {
+                length: 8,
+                kind: FrameType::GOAWAY,
+                flags: 0,
+                stream: 0
+            }
+        );
         assert_eq!(payload, [0, 0, 0, 7, 0, 0, 0, 0x0b]);
         let mut outbound = OutboundFrames::default();
         assert_eq!(outbound.feed(&goaway, &mut OpenStreams::default()), 0);
@@ -465,25 +591,39 @@ mod tests {
     }
 
     fn any_frame() -> impl Strategy<Value = Vec<u8>> {
-        (0..12u8, any::<u8>(), 0..9u32, 0..30usize).prop_map(|(kind, flags, stream, payload)| frame(kind, flags, stream, payload))
+        (0..12u8, any::<u8>(), 0..9u32, 0..30usize)
+            .prop_map(|(kind, flags, stream, payload)| frame(kind, flags, stream, payload))
     }
 
     proptest! {
         #[test]
-        fn bytes_may_be_split_anywhere(frames in prop::collection::vec(any_frame(), 0..12), size in 1..40usize) {
+        fn bytes_may_be_split_anywhere(
+            frames in prop::collection::vec(any_frame(), 0..12),
+            size in 1..40usize,
+        ) {
             let bytes = [preface(), frames.concat()].concat();
             let now = start();
             let mut whole = InboundFrames::new(5);
             let mut cut = InboundFrames::new(5);
             let verdict = whole.feed(&bytes, &mut OpenStreams::default(), || now);
-            let other = bytes.chunks(size).map(|piece| cut.feed(piece, &mut OpenStreams::default(), || now)).find(|verdict| *verdict != FrameVerdict::Pass);
+            let other = bytes
+                .chunks(size)
+                .map(|piece| cut.feed(piece, &mut OpenStreams::default(), || now))
+                .find(|verdict| *verdict != FrameVerdict::Pass);
             prop_assert_eq!(other.unwrap_or(FrameVerdict::Pass), verdict);
             prop_assert_eq!(whole.last_stream(), cut.last_stream());
 
             let mut whole = OutboundFrames::default();
             let mut cut = OutboundFrames::default();
             let data = whole.feed(&frames.concat(), &mut OpenStreams::default());
-            prop_assert_eq!(frames.concat().chunks(size).map(|piece| cut.feed(piece, &mut OpenStreams::default())).sum::<u32>(), data);
+            prop_assert_eq!(
+                frames
+                    .concat()
+                    .chunks(size)
+                    .map(|piece| cut.feed(piece, &mut OpenStreams::default()))
+                    .sum::<u32>(),
+                data
+            );
             prop_assert_eq!(whole.at_boundary(), cut.at_boundary());
         }
 

@@ -6,7 +6,10 @@ mod http1;
 
 use self::http1::Http1Guard;
 use super::frames::{self, FrameVerdict, InboundFrames, OutboundFrames};
-use crate::{live::pressure::NodePressure, protocol::http2::GatheredWrites, request::connection_timer::ConnectionTimer};
+use crate::{
+    live::pressure::NodePressure, protocol::http2::GatheredWrites,
+    request::connection_timer::ConnectionTimer,
+};
 use cluster::BoxStream;
 use std::{
     future::Future,
@@ -77,17 +80,32 @@ impl FrameGuard {
 
 impl GuardedStream {
     pub(super) fn new(io: BoxStream, ahead: Vec<u8>, timer: Arc<ConnectionTimer>) -> Self {
-        Self { io, ahead, ahead_read: 0, timer, http1: Http1Guard::default(), frames: None, linger: None, memory: None }
+        Self {
+            io,
+            ahead,
+            ahead_read: 0,
+            timer,
+            http1: Http1Guard::default(),
+            frames: None,
+            linger: None,
+            memory: None,
+        }
     }
 
     pub(super) fn guard_memory(&mut self, pressure: Arc<NodePressure>) {
-        self.memory = Some(MemoryGuard { pressure, read: 0, completed: 0 });
+        self.memory = Some(MemoryGuard {
+            pressure,
+            read: 0,
+            completed: 0,
+        });
     }
 
     /// Counts bytes read. Fails for a large head or an upload while the node is out of memory, since refusing new requests does not stop
     /// those.
     fn count_read(&mut self, count: usize) -> io::Result<()> {
-        let Some(guard) = &mut self.memory else { return Ok(()) };
+        let Some(guard) = &mut self.memory else {
+            return Ok(());
+        };
         guard.read += count;
         if guard.read <= READ_WITHOUT_MEMORY_MAX {
             return Ok(());
@@ -103,8 +121,11 @@ impl GuardedStream {
     }
 
     pub(super) fn guard_frames(&mut self, control_frames: u32) {
-        self.frames =
-            Some(Box::new(FrameGuard { inbound: InboundFrames::new(control_frames), outbound: OutboundFrames::default(), completed: 0 }));
+        self.frames = Some(Box::new(FrameGuard {
+            inbound: InboundFrames::new(control_frames),
+            outbound: OutboundFrames::default(),
+            completed: 0,
+        }));
     }
 
     /// Makes the stream collect small writes, which leave only when the returned handle sends them.
@@ -160,14 +181,18 @@ impl GuardedStream {
             return Ok(());
         }
         let timer = &self.timer;
-        let Some(guard) = &mut self.frames else { return Ok(()) };
+        let Some(guard) = &mut self.frames else {
+            return Ok(());
+        };
         let completed = timer.completed_requests();
         if completed != guard.completed {
             guard.completed = completed;
             guard.inbound.stream_completed();
         }
         let newest = guard.inbound.last_stream();
-        let verdict = guard.inbound.feed(bytes, &mut timer.streams(), || timer.now());
+        let verdict = guard
+            .inbound
+            .feed(bytes, &mut timer.streams(), || timer.now());
         match verdict {
             FrameVerdict::Pass => {
                 // Only a new stream begins a request; a PING does not.
@@ -185,7 +210,9 @@ impl GuardedStream {
     /// Closing a socket with unread bytes resets the connection, and the reset may arrive before the response that is still on its way (RFC
     /// 9112, section 9.6).
     fn poll_linger(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let Some(linger) = &mut self.linger else { return Poll::Ready(()) };
+        let Some(linger) = &mut self.linger else {
+            return Poll::Ready(());
+        };
         let mut discarded = [0; DISCARD_BUFFER];
         loop {
             if linger.until.as_mut().poll(cx).is_ready() {
@@ -215,7 +242,11 @@ impl GuardedStream {
 }
 
 impl AsyncRead for GuardedStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.timer.is_expired() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
@@ -224,22 +255,34 @@ impl AsyncRead for GuardedStream {
         if this.frames.is_none() {
             ready!(this.poll_message(cx, buf))?;
             // A tunnel has buffers of a fixed size.
-            let count = if this.is_tunnel() { 0 } else { buf.filled().len() - before };
-            return Poll::Ready(this.count_read(count).inspect_err(|_| buf.set_filled(before)));
+            let count = if this.is_tunnel() {
+                0
+            } else {
+                buf.filled().len() - before
+            };
+            return Poll::Ready(
+                this.count_read(count)
+                    .inspect_err(|_| buf.set_filled(before)),
+            );
         }
         if this.ahead.is_empty() {
             ready!(Pin::new(&mut this.io).poll_read(cx, buf))?;
         } else {
             this.read_ahead(buf, this.ahead_len(buf));
         }
-        this.count_read(buf.filled().len() - before).inspect_err(|_| buf.set_filled(before))?;
+        this.count_read(buf.filled().len() - before)
+            .inspect_err(|_| buf.set_filled(before))?;
         let inspected = this.inspect(cx, &buf.filled()[before..]);
         Poll::Ready(inspected)
     }
 }
 
 impl AsyncWrite for GuardedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         if this.frames.is_none() && this.is_codec_response() {
             return Poll::Ready(Ok(buf.len()));
@@ -252,7 +295,11 @@ impl AsyncWrite for GuardedStream {
         written
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         if this.frames.is_none() && this.is_codec_response() {
             return Poll::Ready(Ok(bufs.iter().map(|buf| buf.len()).sum()));
@@ -295,7 +342,10 @@ impl AsyncWrite for GuardedStream {
             // HTTP/2 resets each stream that need not go on.
             if this.frames.is_none() && this.timer.may_still_receive() {
                 this.timer.set_ending();
-                this.linger = Some(Linger { until: Box::pin(tokio::time::sleep(LINGER)), left: LINGER_MAX });
+                this.linger = Some(Linger {
+                    until: Box::pin(tokio::time::sleep(LINGER)),
+                    left: LINGER_MAX,
+                });
             }
         }
         this.poll_linger(cx).map(Ok)
@@ -316,7 +366,11 @@ impl PrefixedStream {
 }
 
 impl AsyncRead for PrefixedStream {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let left = &this.head[this.read..];
         if left.is_empty() {
@@ -330,11 +384,19 @@ impl AsyncRead for PrefixedStream {
 }
 
 impl AsyncWrite for PrefixedStream {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().io).poll_write(cx, buf)
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().io).poll_write_vectored(cx, bufs)
     }
 

@@ -36,7 +36,10 @@ use std::{
 };
 use tokio::io::AsyncWriteExt as _;
 
-pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>) -> Result<(), ConnectionEnd> {
+pub(super) async fn serve(
+    mut io: GuardedStream,
+    caller: Arc<ConnectionContext>,
+) -> Result<(), ConnectionEnd> {
     caller.timer.allow_suspend();
     loop {
         // Boxed, so that this memory is used only while requests are served.
@@ -77,17 +80,31 @@ async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) 
     let service = service_fn(|request: Request<Incoming>| {
         let (mut parts, body) = request.into_parts();
         // Set before hyper reads on, so that it gets no bytes after this message.
-        caller.timer.set_body_length(body.size_hint().exact().map_or(BodyLength::Chunked, BodyLength::Known));
+        caller.timer.set_body_length(
+            body.size_hint()
+                .exact()
+                .map_or(BodyLength::Chunked, BodyLength::Known),
+        );
         if let Some(target) = caller.timer.take_sent_target() {
             parts.extensions.insert(RawTarget(target.into()));
         }
         async move { Ok::<_, Infallible>(answer(caller, &mut parts, body, handover, takes_files).await) }
     });
-    let connection = builder(caller).serve_connection(TokioIo::new(io), service).with_upgrades();
+    let connection = builder(caller)
+        .serve_connection(TokioIo::new(io), service)
+        .with_upgrades();
     let mut connection = DownstreamH1::of(connection, handover, &caller.timer);
     let ended = drive(&mut connection, caller).await;
-    let DownstreamH1 { connection, is_suspended, rejection, is_head_sent, .. } = connection;
-    let Some(parts) = connection.into_parts() else { return CodecEnd::Closed(ended) };
+    let DownstreamH1 {
+        connection,
+        is_suspended,
+        rejection,
+        is_head_sent,
+        ..
+    } = connection;
+    let Some(parts) = connection.into_parts() else {
+        return CodecEnd::Closed(ended);
+    };
     let mut io = parts.io.into_inner();
     if is_head_sent
         && ended.is_ok()
@@ -97,7 +114,9 @@ async fn serve_requests(mut io: GuardedStream, caller: &Arc<ConnectionContext>) 
         return CodecEnd::HeadSent(io, body);
     }
     let rejection = match (ended, rejection) {
-        (Err(ConnectionEnd::HeadTimeout), _) if caller.timer.is_in_head() => Some(Rejection::HeadTooSlow),
+        (Err(ConnectionEnd::HeadTimeout), _) if caller.timer.is_in_head() => {
+            Some(Rejection::HeadTooSlow)
+        }
         (_, rejection) => rejection.or_else(|| io.malformed().map(malformed)),
     };
     match rejection {
@@ -125,7 +144,9 @@ async fn answer(
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         caller.timer.set_body_length(BodyLength::Tunnel);
     } else if caller.timer.closes_after_response() {
-        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        response
+            .headers_mut()
+            .insert(header::CONNECTION, HeaderValue::from_static("close"));
     } else if response.body().is_streamed()
         && version == Version::HTTP_11
         && let Some(body) = request::ResponseBody::take_direct(&mut response, takes_files)
@@ -137,15 +158,28 @@ async fn answer(
 
 fn asks_to_close(request: &Parts) -> bool {
     let is_close = |option: &[u8]| option.trim_ascii().eq_ignore_ascii_case(b"close");
-    let has_close = |line: &HeaderValue| line != "keep-alive" && line.as_bytes().split(|byte| *byte == b',').any(is_close);
-    request.headers.contains_key(header::CONNECTION) && request.headers.get_all(header::CONNECTION).iter().any(has_close)
+    let has_close = |line: &HeaderValue| {
+        line != "keep-alive" && line.as_bytes().split(|byte| *byte == b',').any(is_close)
+    };
+    request.headers.contains_key(header::CONNECTION)
+        && request
+            .headers
+            .get_all(header::CONNECTION)
+            .iter()
+            .any(has_close)
 }
 
 fn builder(caller: &ConnectionContext) -> http1::Builder {
     let bounds = &caller.settings.listener.bounds;
     let mut builder = http1::Builder::new();
-    let [usual, largest] = [bounds.head_size.0, caller.head_size_max()].map(|size| usize::try_from(size).unwrap_or(usize::MAX));
-    builder.max_header_size(largest).max_buf_size(usual.saturating_mul(2).clamp(64 * 1024, 1024 * 1024).max(largest));
+    let [usual, largest] = [bounds.head_size.0, caller.head_size_max()]
+        .map(|size| usize::try_from(size).unwrap_or(usize::MAX));
+    builder.max_header_size(largest).max_buf_size(
+        usual
+            .saturating_mul(2)
+            .clamp(64 * 1024, 1024 * 1024)
+            .max(largest),
+    );
     // 100 is also hyper's default, and only the default keeps the table of fields on the stack.
     if bounds.head_count != 100 {
         builder.max_headers(bounds.head_count);
@@ -164,13 +198,22 @@ async fn refuse(mut io: GuardedStream, caller: &Arc<ConnectionContext>, why: Rej
         let response = request::reject_unread(caller, &request.into_parts().0, why.clone());
         async move { Ok::<_, Infallible>(response) }
     });
-    let connection = builder(caller).serve_connection(TokioIo::new(io), service).with_upgrades();
+    let connection = builder(caller)
+        .serve_connection(TokioIo::new(io), service)
+        .with_upgrades();
     // The caller of this function already knows why the connection ends.
-    let _ = drive(&mut DownstreamH1::of(connection, &Handover::default(), &caller.timer), caller).await;
+    let _ = drive(
+        &mut DownstreamH1::of(connection, &Handover::default(), &caller.timer),
+        caller,
+    )
+    .await;
 }
 
 /// Waits for the next request on an idle connection. Returns `None` once one has begun.
-async fn wait_for_request(io: &mut GuardedStream, caller: &ConnectionContext) -> Option<Result<(), ConnectionEnd>> {
+async fn wait_for_request(
+    io: &mut GuardedStream,
+    caller: &ConnectionContext,
+) -> Option<Result<(), ConnectionEnd>> {
     let until = caller.timer.idle_until(&caller.settings.listener.bounds);
     let ended = tokio::select! {
         biased;
@@ -203,15 +246,24 @@ struct DownstreamH1<'a, C> {
 
 impl<'a, C> DownstreamH1<'a, C> {
     fn of(connection: C, handover: &'a Handover, timer: &'a ConnectionTimer) -> Self {
-        Self { connection, handover, timer, is_head_sent: false, is_suspended: false, rejection: None }
+        Self {
+            connection,
+            handover,
+            timer,
+            is_head_sent: false,
+            is_suspended: false,
+            rejection: None,
+        }
     }
 }
 
-impl<S> DrivenConnection for DownstreamH1<'_, http1::UpgradeableConnection<TokioIo<GuardedStream>, S>>
+impl<S> DrivenConnection
+    for DownstreamH1<'_, http1::UpgradeableConnection<TokioIo<GuardedStream>, S>>
 where
     S: HttpService<Incoming, ResBody = request::ResponseBody> + Unpin,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
-    http1::UpgradeableConnection<TokioIo<GuardedStream>, S>: Future<Output = hyper::Result<()>> + Unpin,
+    http1::UpgradeableConnection<TokioIo<GuardedStream>, S>:
+        Future<Output = hyper::Result<()>> + Unpin,
 {
     const ANNOUNCES_SHUTDOWN: bool = false;
     const IS_MULTIPLEXED: bool = false;
@@ -226,7 +278,9 @@ where
             self.rejection = rejection(&error);
             match &self.rejection {
                 None => ConnectionEnd::Broken,
-                Some(Rejection::HeadTooLarge | Rejection::UriTooLong) => ConnectionEnd::HeadTooLarge,
+                Some(Rejection::HeadTooLarge | Rejection::UriTooLong) => {
+                    ConnectionEnd::HeadTooLarge
+                }
                 Some(_) => ConnectionEnd::Malformed,
             }
         })
@@ -258,16 +312,31 @@ fn rejection(error: &hyper::Error) -> Option<Rejection> {
     Some(match error.to_string().as_str() {
         "message head is too large" => Rejection::HeadTooLarge,
         "URI too long" => Rejection::UriTooLong,
-        "invalid URI" => Rejection::BadTarget("the target is neither a path nor a URI, or holds a control character"),
-        "invalid HTTP method parsed" => Rejection::BadRequest("the request does not begin with a method and a space"),
-        "invalid HTTP version parsed" => Rejection::BadRequest(
-            "the first line is not a method, a target and HTTP/1.1 with one space between them: in a target, a space is %20",
+        "invalid URI" => Rejection::BadTarget(
+            "the target is neither a path nor a URI, or holds a control character",
         ),
-        "invalid HTTP version parsed (found HTTP2 preface)" => Rejection::BadRequest("HTTP/2 is not enabled here"),
-        "invalid HTTP header parsed" => Rejection::BadRequest("a header field is not a name, a colon and a value on one line"),
-        "invalid content-length parsed" => Rejection::BadRequest("Content-Length is not one number"),
-        "invalid transfer-encoding parsed" => Rejection::BadRequest("Transfer-Encoding is not chunked"),
-        "unexpected transfer-encoding parsed" => Rejection::BadRequest("HTTP/1.0 has no Transfer-Encoding"),
+        "invalid HTTP method parsed" => {
+            Rejection::BadRequest("the request does not begin with a method and a space")
+        }
+        "invalid HTTP version parsed" => Rejection::BadRequest(
+            "the first line is not a method, a target and HTTP/1.1 with one space between them: \
+             in a target, a space is %20",
+        ),
+        "invalid HTTP version parsed (found HTTP2 preface)" => {
+            Rejection::BadRequest("HTTP/2 is not enabled here")
+        }
+        "invalid HTTP header parsed" => {
+            Rejection::BadRequest("a header field is not a name, a colon and a value on one line")
+        }
+        "invalid content-length parsed" => {
+            Rejection::BadRequest("Content-Length is not one number")
+        }
+        "invalid transfer-encoding parsed" => {
+            Rejection::BadRequest("Transfer-Encoding is not chunked")
+        }
+        "unexpected transfer-encoding parsed" => {
+            Rejection::BadRequest("HTTP/1.0 has no Transfer-Encoding")
+        }
         _ => Rejection::BadRequest("the head of the request is malformed"),
     })
 }

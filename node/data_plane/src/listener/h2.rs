@@ -7,11 +7,16 @@ use super::{
 use crate::{
     protocol::{
         head_checks::ExtendedConnect,
-        http2::{self, BodyReceiver, BodySender, FlowControlWindows, GatheredWrites, ReceivedBody, declared_length},
+        http2::{
+            self, BodyReceiver, BodySender, FlowControlWindows, GatheredWrites, ReceivedBody,
+            declared_length,
+        },
         incoming_body::{IncomingBody, InterimResponses, TrailerCheck as _},
     },
     request::{self, connection::ConnectionContext},
-    telemetry::{metrics::ConnectionEnd, request_id::X_REQUEST_ID, unreadable_requests::UnreadableCause},
+    telemetry::{
+        metrics::ConnectionEnd, request_id::X_REQUEST_ID, unreadable_requests::UnreadableCause,
+    },
 };
 use bytes::Bytes;
 use config::{ErrorCode, unix_seconds};
@@ -52,11 +57,15 @@ const LINGER_MAX: usize = 4 * 1024 * 1024;
 const REFUSED: UnreadableCause = UnreadableCause {
     status: None,
     code: ErrorCode::MalformedRequest,
-    reason: "the head of the request is malformed, or the connection has too many concurrent streams",
+    reason: "the head of the request is malformed, or the connection has too many concurrent \
+             streams",
     proto: "HTTP/2",
 };
 
-pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>) -> Result<(), ConnectionEnd> {
+pub(super) async fn serve(
+    mut io: GuardedStream,
+    caller: Arc<ConnectionContext>,
+) -> Result<(), ConnectionEnd> {
     let bounds = caller.settings.listener.bounds;
     io.guard_frames(bounds.h2_control_frames);
     let (io, writes) = io.gather_writes();
@@ -71,7 +80,11 @@ pub(super) async fn serve(mut io: GuardedStream, caller: Arc<ConnectionContext>)
     let connection = DownstreamH2 {
         state: DownstreamH2State::Handshaking(builder.handshake(io)),
         bodies: BodyReceiver::new(caller.environment.world.clone(), STREAM_WINDOW),
-        windows: FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, caller.environment.windows.clone()),
+        windows: FlowControlWindows::new(
+            STREAM_WINDOW,
+            CONNECTION_WINDOW,
+            caller.environment.windows.clone(),
+        ),
         writes,
         shutdown_requested: false,
         caller: caller.clone(),
@@ -101,12 +114,16 @@ impl DrivenConnection for DownstreamH2 {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionEnd>> {
         let ended = self.poll_streams(cx);
         for _ in 0..self.caller.timer.take_refused_streams() {
-            self.caller.environment.log_unread(self.caller.address.ip(), REFUSED, None);
+            self.caller
+                .environment
+                .log_unread(self.caller.address.ip(), REFUSED, None);
         }
         // Also after an error, for its GOAWAY.
         match self.writes.poll_send(cx) {
             Poll::Pending => self.caller.timer.write_blocked(),
-            Poll::Ready(Err(_)) if ended.is_pending() => return Poll::Ready(Err(ConnectionEnd::Broken)),
+            Poll::Ready(Err(_)) if ended.is_pending() => {
+                return Poll::Ready(Err(ConnectionEnd::Broken));
+            }
             Poll::Ready(_) => {}
         }
         ended.map_err(|error| match error {
@@ -133,10 +150,14 @@ impl DownstreamH2 {
             }
             self.state = DownstreamH2State::Serving(connection);
         }
-        let DownstreamH2State::Serving(connection) = &mut self.state else { return Poll::Pending };
+        let DownstreamH2State::Serving(connection) = &mut self.state else {
+            return Poll::Pending;
+        };
         loop {
             while let Poll::Ready(accepted) = connection.poll_accept(cx) {
-                let Some(accepted) = accepted else { return Poll::Ready(Ok(())) };
+                let Some(accepted) = accepted else {
+                    return Poll::Ready(Ok(()));
+                };
                 let (request, respond) = accepted?;
                 start_request(&self.caller, &self.bodies, request, respond);
             }
@@ -144,7 +165,10 @@ impl DownstreamH2 {
                 break;
             }
             // This fails while the caller has not acknowledged the last change. It is tried again when a stream next fills its window.
-            if connection.set_initial_window_size(self.windows.stream).is_ok() {
+            if connection
+                .set_initial_window_size(self.windows.stream)
+                .is_ok()
+            {
                 self.bodies.set_window(self.windows.stream);
             }
             // The new windows are sent by the next poll.
@@ -170,14 +194,27 @@ fn start_request(
         (IncomingBody::Empty, None)
     } else {
         let received = bodies.receive(stream, declared_length(&parts.headers));
-        let waits = parts.headers.get(header::EXPECT).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
+        let waits = parts
+            .headers
+            .get(header::EXPECT)
+            .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"100-continue"));
         let (rest, stream) = (received.second_reader(), respond.stream_id().as_u32());
         let expects = waits.then(|| interims.clone());
-        (IncomingBody::H2 { body: received, expects, stream, trailers: caller.timer.clone() }, Some(rest))
+        (
+            IncomingBody::H2 {
+                body: received,
+                expects,
+                stream,
+                trailers: caller.timer.clone(),
+            },
+            Some(rest),
+        )
     };
     let caller = caller.clone();
     // Boxed, because tokio copies a task's future several times, and this one has some KiB.
-    tokio::spawn(request::boxed(|| async move { answer(&caller, &mut parts, body, interims, &mut respond, rest).await }));
+    tokio::spawn(request::boxed(|| async move {
+        answer(&caller, &mut parts, body, interims, &mut respond, rest).await
+    }));
 }
 
 /// Serves the request of one HTTP/2 stream. An error resets that stream and does not affect the others.
@@ -224,22 +261,34 @@ async fn answer(
     let (mut head, body) = response.into_parts();
     http2::remove_connection_headers(&mut head.headers);
     if !head.headers.contains_key(header::DATE) {
-        head.headers.insert(header::DATE, date(caller.environment.world.wall_time()));
+        head.headers
+            .insert(header::DATE, date(caller.environment.world.wall_time()));
     }
     http2::keep_out_of_table(head.headers.get_mut(&X_REQUEST_ID));
     if body.is_end_stream() {
-        if respond.send_response(Response::from_parts(head, ()), true).is_err() {
+        if respond
+            .send_response(Response::from_parts(head, ()), true)
+            .is_err()
+        {
             return;
         }
     } else {
         if let Some(length) = body.size_hint().exact() {
-            head.headers.entry(header::CONTENT_LENGTH).or_insert_with(|| length.into());
+            head.headers
+                .entry(header::CONTENT_LENGTH)
+                .or_insert_with(|| length.into());
         }
-        let Ok(stream) = respond.send_response(Response::from_parts(head, ()), false) else { return };
+        let Ok(stream) = respond.send_response(Response::from_parts(head, ()), false) else {
+            return;
+        };
         let mut sender = BodySender::for_response(body, stream);
-        let is_sent = poll_fn(|cx| match sender.poll_send(cx, || caller.environment.pressure.load().is_out_of_memory()) {
-            Poll::Pending if sender.reset_if_waiting(|body| body.end_if_late(cx)) => Poll::Ready(false),
-            sent => sent.map(|sent| sent.is_ok()),
+        let is_sent = poll_fn(|cx| {
+            match sender.poll_send(cx, || caller.environment.pressure.load().is_out_of_memory()) {
+                Poll::Pending if sender.reset_if_waiting(|body| body.end_if_late(cx)) => {
+                    Poll::Ready(false)
+                }
+                sent => sent.map(|sent| sent.is_ok()),
+            }
         });
         if !is_sent.await {
             return;
@@ -267,13 +316,17 @@ async fn discard_rest(mut rest: ReceivedBody) {
 /// The `Date` field, formatted once a second on each thread.
 fn date(now: SystemTime) -> HeaderValue {
     thread_local! {
-        static WRITTEN: RefCell<(u64, HeaderValue)> = const { RefCell::new((u64::MAX, HeaderValue::from_static(""))) };
+        static WRITTEN: RefCell<(u64, HeaderValue)> =
+            const { RefCell::new((u64::MAX, HeaderValue::from_static(""))) };
     }
     let second = unix_seconds(now);
     WRITTEN.with_borrow_mut(|(at, value)| {
         if *at != second {
             let text = httpdate::fmt_http_date(UNIX_EPOCH + Duration::from_secs(second));
-            (*at, *value) = (second, HeaderValue::try_from(text).expect("a date is visible ASCII"));
+            (*at, *value) = (
+                second,
+                HeaderValue::try_from(text).expect("a date is visible ASCII"),
+            );
         }
         value.clone()
     })

@@ -94,7 +94,11 @@ struct ParsedProxyHeader {
 
 impl Default for ProxyHeaderDecoder {
     fn default() -> Self {
-        Self { kept: [0; LINE_MAX], length: 0, found: None }
+        Self {
+            kept: [0; LINE_MAX],
+            length: 0,
+            found: None,
+        }
     }
 }
 
@@ -103,7 +107,9 @@ impl ProxyHeaderDecoder {
     pub fn feed(&mut self, piece: &[u8]) -> ProxyHeaderProgress {
         let mut rest = piece;
         while self.found.is_none() {
-            let Some((byte, behind)) = rest.split_first() else { return ProxyHeaderProgress::NeedMore };
+            let Some((byte, behind)) = rest.split_first() else {
+                return ProxyHeaderProgress::NeedMore;
+            };
             rest = behind;
             self.kept[self.length] = *byte;
             self.length += 1;
@@ -117,7 +123,10 @@ impl ProxyHeaderDecoder {
                 found.skip -= rest.len();
                 ProxyHeaderProgress::NeedMore
             }
-            Some(found) => ProxyHeaderProgress::Done { header: found.header, consumed: piece.len() - rest.len() + found.skip },
+            Some(found) => ProxyHeaderProgress::Done {
+                header: found.header,
+                consumed: piece.len() - rest.len() + found.skip,
+            },
             None => ProxyHeaderProgress::NeedMore,
         }
     }
@@ -136,7 +145,10 @@ fn line(line: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
     match line {
         [text @ .., b'\r', b'\n'] => {
             let text = str::from_utf8(&text[LINE_BEGIN.len()..]).map_err(|_| ProxyError::Line)?;
-            Ok(Some(ParsedProxyHeader { header: line_addresses(text)?, skip: 0 }))
+            Ok(Some(ParsedProxyHeader {
+                header: line_addresses(text)?,
+                skip: 0,
+            }))
         }
         // Only LF may follow CR, and LF may stand nowhere else.
         [.., b'\r', _] | [.., b'\n'] => Err(ProxyError::Line),
@@ -163,19 +175,29 @@ fn line_addresses(text: &str) -> Result<Option<ProxyAddresses>, ProxyError> {
     let (source, destination) = address().zip(address()).ok_or(ProxyError::Line)?;
     let mut port = || {
         let word = words.next()?;
-        let well_formed = word == "0" || (word.bytes().all(|byte| byte.is_ascii_digit()) && !word.starts_with('0'));
-        if well_formed { word.parse::<u16>().ok() } else { None }
+        let well_formed = word == "0"
+            || (word.bytes().all(|byte| byte.is_ascii_digit()) && !word.starts_with('0'));
+        if well_formed {
+            word.parse::<u16>().ok()
+        } else {
+            None
+        }
     };
     let (source_port, destination_port) = port().zip(port()).ok_or(ProxyError::Line)?;
     match words.next() {
         Some(_) => Err(ProxyError::Line),
-        None => Ok(Some(ProxyAddresses { source: (source, source_port).into(), destination: (destination, destination_port).into() })),
+        None => Ok(Some(ProxyAddresses {
+            source: (source, source_port).into(),
+            destination: (destination, destination_port).into(),
+        })),
     }
 }
 
 fn binary(header: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
     check_prefix(header, SIGNATURE)?;
-    let Some((fixed, addresses)) = header.split_first_chunk::<FIXED>() else { return Ok(None) };
+    let Some((fixed, addresses)) = header.split_first_chunk::<FIXED>() else {
+        return Ok(None);
+    };
     let [.., command, family, high, low] = *fixed;
     let length = usize::from(u16::from_be_bytes([high, low]));
     let (kept, described) = match (command, family) {
@@ -196,26 +218,43 @@ fn binary(header: &[u8]) -> Result<Option<ParsedProxyHeader>, ProxyError> {
     if addresses.len() < kept {
         return Ok(None);
     }
-    Ok(Some(ParsedProxyHeader { header: binary_addresses(addresses), skip: length - kept }))
+    Ok(Some(ParsedProxyHeader {
+        header: binary_addresses(addresses),
+        skip: length - kept,
+    }))
 }
 
 fn binary_addresses(addresses: &[u8]) -> Option<ProxyAddresses> {
     let pair = |source: IpAddr, destination: IpAddr, ports: [u8; 4]| {
         let [from_high, from_low, to_high, to_low] = ports;
-        let (from, to) = (u16::from_be_bytes([from_high, from_low]), u16::from_be_bytes([to_high, to_low]));
-        ProxyAddresses { source: (source, from).into(), destination: (destination, to).into() }
+        let (from, to) = (
+            u16::from_be_bytes([from_high, from_low]),
+            u16::from_be_bytes([to_high, to_low]),
+        );
+        ProxyAddresses {
+            source: (source, from).into(),
+            destination: (destination, to).into(),
+        }
     };
     if let Ok(&[a, b, c, d, e, f, g, h, ref ports @ ..]) = <&[u8; 12]>::try_from(addresses) {
         return Some(pair([a, b, c, d].into(), [e, f, g, h].into(), *ports));
     }
     let (source, rest) = addresses.split_first_chunk::<16>()?;
     let (destination, ports) = rest.split_first_chunk::<16>()?;
-    Some(pair((*source).into(), (*destination).into(), ports.try_into().ok()?))
+    Some(pair(
+        (*source).into(),
+        (*destination).into(),
+        ports.try_into().ok()?,
+    ))
 }
 
 fn check_prefix(header: &[u8], with: &[u8]) -> Result<(), ProxyError> {
     let both = header.len().min(with.len());
-    if header[..both] == with[..both] { Ok(()) } else { Err(ProxyError::Missing) }
+    if header[..both] == with[..both] {
+        Ok(())
+    } else {
+        Err(ProxyError::Missing)
+    }
 }
 
 #[cfg(test)]
@@ -226,7 +265,12 @@ mod tests {
     /// Feeds `bytes` split at every position, and compares the result: `SOURCE DESTINATION CONSUMED`, or another text.
     fn check(bytes: &[u8], expected: &str) {
         for cut in 0..=bytes.len() {
-            assert_eq!(shown(feed_cut(bytes, cut)), expected, "{:?} cut at {cut}", bytes.escape_ascii().to_string());
+            assert_eq!(
+                shown(feed_cut(bytes, cut)),
+                expected,
+                "{:?} cut at {cut}",
+                bytes.escape_ascii().to_string()
+            );
         }
     }
 
@@ -235,7 +279,10 @@ mod tests {
         let mut decoder = ProxyHeaderDecoder::default();
         match decoder.feed(&bytes[..cut]) {
             ProxyHeaderProgress::NeedMore => match decoder.feed(&bytes[cut..]) {
-                ProxyHeaderProgress::Done { header, consumed } => ProxyHeaderProgress::Done { header, consumed: consumed + cut },
+                ProxyHeaderProgress::Done { header, consumed } => ProxyHeaderProgress::Done {
+                    header,
+                    consumed: consumed + cut,
+                },
                 other => other,
             },
             other => other,
@@ -245,17 +292,29 @@ mod tests {
     fn shown(progress: ProxyHeaderProgress) -> String {
         match progress {
             ProxyHeaderProgress::NeedMore => "more".to_string(),
-            ProxyHeaderProgress::Done { header: Some(ProxyAddresses { source, destination }), consumed } => {
+            ProxyHeaderProgress::Done {
+                header:
+                    Some(ProxyAddresses {
+                        source,
+                        destination,
+                    }),
+                consumed,
+            } => {
                 format!("{source} {destination} {consumed}")
             }
-            ProxyHeaderProgress::Done { header: None, consumed } => format!("- {consumed}"),
+            ProxyHeaderProgress::Done {
+                header: None,
+                consumed,
+            } => format!("- {consumed}"),
             ProxyHeaderProgress::Bad(error) => format!("{error:?}"),
         }
     }
 
     /// A header of version 2 with `payload` after the fixed part.
     fn binary(command: u8, family: u8, payload: &[u8]) -> Vec<u8> {
-        let length = u16::try_from(payload.len()).expect("a short payload").to_be_bytes();
+        let length = u16::try_from(payload.len())
+            .expect("a short payload")
+            .to_be_bytes();
         [SIGNATURE, &[command, family], &length, payload].concat()
     }
 
@@ -268,9 +327,18 @@ mod tests {
 
     #[test]
     fn a_line_of_version_1_is_parsed() {
-        check(b"PROXY TCP4 192.0.2.1 192.0.2.2 4711 443\r\nGET /", "192.0.2.1:4711 192.0.2.2:443 41");
-        check(b"PROXY TCP6 2001:db8::1 2001:db8::2 4711 443\r\n", "[2001:db8::1]:4711 [2001:db8::2]:443 45");
-        check(b"PROXY TCP4 0.0.0.0 255.255.255.255 0 65535\r\n", "0.0.0.0:0 255.255.255.255:65535 44");
+        check(
+            b"PROXY TCP4 192.0.2.1 192.0.2.2 4711 443\r\nGET /",
+            "192.0.2.1:4711 192.0.2.2:443 41",
+        );
+        check(
+            b"PROXY TCP6 2001:db8::1 2001:db8::2 4711 443\r\n",
+            "[2001:db8::1]:4711 [2001:db8::2]:443 45",
+        );
+        check(
+            b"PROXY TCP4 0.0.0.0 255.255.255.255 0 65535\r\n",
+            "0.0.0.0:0 255.255.255.255:65535 44",
+        );
         check(b"PROXY UNKNOWN\r\nGET /", "- 15");
         check(b"PROXY UNKNOWN ffff::1 whatever\r\n", "- 32");
         check(b"PROXY TCP4 192.0.2.1 192.0.2.2 4711 443\r", "more");
@@ -297,7 +365,8 @@ mod tests {
         ] {
             check(line, "Line");
         }
-        let filled = |length: usize| [b"PROXY UNKNOWN ", &*vec![b'x'; length - 16], b"\r\n"].concat();
+        let filled =
+            |length: usize| [b"PROXY UNKNOWN ", &*vec![b'x'; length - 16], b"\r\n"].concat();
         check(&filled(107), "- 107");
         check(&filled(108), "LineLength");
         check(b"GET / HTTP/1.1\r\n", "Missing");
@@ -307,9 +376,18 @@ mod tests {
 
     #[test]
     fn a_header_of_version_2_is_parsed() {
-        check(&[&binary(0x21, 0x11, IPV4)[..], b"GET /"].concat(), "192.0.2.1:4711 192.0.2.2:443 28");
-        check(&binary(0x21, 0x21, &ipv6()), "[2001:db8::1]:4711 [2001:db8::2]:443 52");
-        check(&binary(0x21, 0x11, &[IPV4, &[0x01, 0, 2, b'h', b'2']].concat()), "192.0.2.1:4711 192.0.2.2:443 33");
+        check(
+            &[&binary(0x21, 0x11, IPV4)[..], b"GET /"].concat(),
+            "192.0.2.1:4711 192.0.2.2:443 28",
+        );
+        check(
+            &binary(0x21, 0x21, &ipv6()),
+            "[2001:db8::1]:4711 [2001:db8::2]:443 52",
+        );
+        check(
+            &binary(0x21, 0x11, &[IPV4, &[0x01, 0, 2, b'h', b'2']].concat()),
+            "192.0.2.1:4711 192.0.2.2:443 33",
+        );
         check(&binary(0x21, 0x31, &[0; 216]), "- 232");
         check(&binary(0x21, 0x00, &[1, 2, 3]), "- 19");
         check(&binary(0x20, 0x11, IPV4), "- 28");
@@ -333,7 +411,10 @@ mod tests {
     #[test]
     fn extensions_are_skipped_up_to_4_kib() {
         let with = |extensions: usize| binary(0x21, 0x11, &[IPV4, &vec![0; extensions]].concat());
-        assert_eq!(shown(feed_cut(&with(4096), 20)), "192.0.2.1:4711 192.0.2.2:443 4124");
+        assert_eq!(
+            shown(feed_cut(&with(4096), 20)),
+            "192.0.2.1:4711 192.0.2.2:443 4124"
+        );
         assert_eq!(shown(feed_cut(&with(4097), 20)), "Length");
         assert_eq!(shown(feed_cut(&binary(0x20, 0, &[0; 4097]), 20)), "Length");
     }
@@ -344,23 +425,41 @@ mod tests {
         prop_oneof![
             noise(),
             noise().prop_map(|noise| [LINE_BEGIN, &noise].concat()),
-            "(TCP4|TCP6|UNKNOWN)( [0-9a-f.:]{1,12}){0,5}\r\n.{0,9}".prop_map(|line| [LINE_BEGIN, line.as_bytes()].concat()),
-            (0x1f..0x23u8, prop::sample::select(vec![0u8, 0x11, 0x12, 0x21, 0x31]), noise())
+            "(TCP4|TCP6|UNKNOWN)( [0-9a-f.:]{1,12}){0,5}\r\n.{0,9}".prop_map(|line| [
+                LINE_BEGIN,
+                line.as_bytes()
+            ]
+            .concat()),
+            (
+                0x1f..0x23u8,
+                prop::sample::select(vec![0u8, 0x11, 0x12, 0x21, 0x31]),
+                noise()
+            )
                 .prop_map(|(command, family, payload)| binary(command, family, &payload)),
         ]
     }
 
     proptest! {
         #[test]
-        fn bytes_may_be_split_anywhere(bytes in anything(), cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6)) {
+        fn bytes_may_be_split_anywhere(
+            bytes in anything(),
+            cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..6),
+        ) {
             let whole = ProxyHeaderDecoder::default().feed(&bytes);
             let mut cuts: Vec<usize> = cuts.iter().map(|cut| cut.index(bytes.len() + 1)).collect();
             cuts.push(bytes.len());
             cuts.sort_unstable();
-            let (mut decoder, mut from, mut answer) = (ProxyHeaderDecoder::default(), 0, ProxyHeaderProgress::NeedMore);
+            let (mut decoder, mut from, mut answer) = (
+                ProxyHeaderDecoder::default(),
+                0,
+                ProxyHeaderProgress::NeedMore,
+            );
             for cut in cuts {
                 answer = match decoder.feed(&bytes[from..cut]) {
-                    ProxyHeaderProgress::Done { header, consumed } => ProxyHeaderProgress::Done { header, consumed: consumed + from },
+                    ProxyHeaderProgress::Done { header, consumed } => ProxyHeaderProgress::Done {
+                        header,
+                        consumed: consumed + from,
+                    },
                     other => other,
                 };
                 from = cut;

@@ -2,7 +2,9 @@
 //!
 //! It changes the request line before hyper reads it, and nothing else. Nearly all lines need no change, and are read once.
 
-use crate::{protocol::message_splitter::MalformedMessage, request::connection_timer::ConnectionTimer};
+use crate::{
+    protocol::message_splitter::MalformedMessage, request::connection_timer::ConnectionTimer,
+};
 
 /// For each byte, whether the fast scan of a request line stops there: at the line feed, at bytes that have to be percent-encoded in the
 /// request target, and at `#`, which is refused there.
@@ -26,7 +28,12 @@ pub(super) struct RequestLineEscaper(Option<Box<PartialRequestLine>>);
 
 impl RequestLineEscaper {
     /// Returns these bytes with their request line escaped, or `None` if they need no change. `begins` says whether a message begins here.
-    pub(super) fn escape(&mut self, bytes: &[u8], begins: bool, timer: &ConnectionTimer) -> Result<Option<Vec<u8>>, MalformedMessage> {
+    pub(super) fn escape(
+        &mut self,
+        bytes: &[u8],
+        begins: bool,
+        timer: &ConnectionTimer,
+    ) -> Result<Option<Vec<u8>>, MalformedMessage> {
         if self.0.is_none() && (!begins || !needs_change(bytes)) {
             return Ok(None);
         }
@@ -49,9 +56,20 @@ fn needs_change(bytes: &[u8]) -> bool {
     }
     let ends_search = |byte: &u8| ENDS_SEARCH[usize::from(*byte)];
     // One branch for eight bytes.
-    let plain =
-        bytes.as_chunks::<8>().0.iter().take_while(|chunk| !chunk.iter().fold(false, |ends, byte| ends | ends_search(byte))).count();
-    bytes[8 * plain..].iter().find(|byte| ends_search(byte)).is_none_or(|byte| *byte != b'\n')
+    let plain = bytes
+        .as_chunks::<8>()
+        .0
+        .iter()
+        .take_while(|chunk| {
+            !chunk
+                .iter()
+                .fold(false, |ends, byte| ends | ends_search(byte))
+        })
+        .count();
+    bytes[8 * plain..]
+        .iter()
+        .find(|byte| ends_search(byte))
+        .is_none_or(|byte| *byte != b'\n')
 }
 
 /// A request line that needs escaping or arrives in pieces.
@@ -103,7 +121,11 @@ impl PartialRequestLine {
                             room
                         });
                         const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
-                        escaped.extend_from_slice(&[b'%', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+                        escaped.extend_from_slice(&[
+                            b'%',
+                            DIGITS[usize::from(byte >> 4)],
+                            DIGITS[usize::from(byte & 15)],
+                        ]);
                         continue;
                     }
                 }
@@ -127,12 +149,24 @@ mod tests {
         for piece in [1, 7, sent.len()] {
             let (mut line, mut read) = (PartialRequestLine::default(), Vec::new());
             let done = sent.chunks(piece).try_for_each(|bytes| {
-                let changed = if line.at == RequestLinePart::End { None } else { line.read(bytes)? };
+                let changed = if line.at == RequestLinePart::End {
+                    None
+                } else {
+                    line.read(bytes)?
+                };
                 read.extend(changed.unwrap_or_else(|| bytes.to_vec()));
                 Ok(())
             });
-            let found = done.map(|()| (String::from_utf8_lossy(&read).into_owned(), line.changed.then_some(line.target)));
-            assert_eq!(found, expected.map(|(read, original)| (read.to_owned(), original.map(<[u8]>::to_vec))));
+            let found = done.map(|()| {
+                (
+                    String::from_utf8_lossy(&read).into_owned(),
+                    line.changed.then_some(line.target),
+                )
+            });
+            assert_eq!(
+                found,
+                expected.map(|(read, original)| (read.to_owned(), original.map(<[u8]>::to_vec)))
+            );
         }
         let as_it_is = matches!(expected, Ok((_, None)));
         assert!(as_it_is || needs_change(sent));
@@ -142,24 +176,48 @@ mod tests {
     fn bytes_that_a_uri_may_not_have_are_escaped_in_the_target_only() {
         check(
             b"GET /?a={\"b\":1}&c<d HTTP/1.1\r\nx: \"<#>\"\r\n\r\n",
-            Ok(("GET /?a={%22b%22:1}&c%3Cd HTTP/1.1\r\nx: \"<#>\"\r\n\r\n", Some(b"/?a={\"b\":1}&c<d"))),
+            Ok((
+                "GET /?a={%22b%22:1}&c%3Cd HTTP/1.1\r\nx: \"<#>\"\r\n\r\n",
+                Some(b"/?a={\"b\":1}&c<d"),
+            )),
         );
-        check(b"\r\nGET /caf\xe9?\xc3\xa9>` HTTP/1.1\n\n", Ok(("\r\nGET /caf%E9?%C3%A9%3E%60 HTTP/1.1\n\n", Some(b"/caf\xe9?\xc3\xa9>`"))));
-        check(b"GET /?a=%zz[1]|{} HTTP/1.1\r\nx: \"<#>\"\r\n\r\n", Ok(("GET /?a=%zz[1]|{} HTTP/1.1\r\nx: \"<#>\"\r\n\r\n", None)));
-        check(b"G\"T / HTTP/1.1\r\n\r\n", Ok(("G\"T / HTTP/1.1\r\n\r\n", None)));
+        check(
+            b"\r\nGET /caf\xe9?\xc3\xa9>` HTTP/1.1\n\n",
+            Ok((
+                "\r\nGET /caf%E9?%C3%A9%3E%60 HTTP/1.1\n\n",
+                Some(b"/caf\xe9?\xc3\xa9>`"),
+            )),
+        );
+        check(
+            b"GET /?a=%zz[1]|{} HTTP/1.1\r\nx: \"<#>\"\r\n\r\n",
+            Ok(("GET /?a=%zz[1]|{} HTTP/1.1\r\nx: \"<#>\"\r\n\r\n", None)),
+        );
+        check(
+            b"G\"T / HTTP/1.1\r\n\r\n",
+            Ok(("G\"T / HTTP/1.1\r\n\r\n", None)),
+        );
     }
 
     #[test]
     fn a_fragment_is_refused() {
-        check(b"GET /a#b HTTP/1.1\r\n\r\n", Err(MalformedMessage::Fragment));
+        check(
+            b"GET /a#b HTTP/1.1\r\n\r\n",
+            Err(MalformedMessage::Fragment),
+        );
     }
 
     proptest! {
         #[test]
-        fn a_line_that_needs_no_change_would_not_be_changed(target in "[ -~é]{0,60}", field in "[ -~]{0,40}") {
+        fn a_line_that_needs_no_change_would_not_be_changed(
+            target in "[ -~é]{0,60}",
+            field in "[ -~]{0,40}",
+        ) {
             let sent = format!("GET /{target} HTTP/1.1\r\nx: {field}\r\n\r\n");
             if !needs_change(sent.as_bytes()) {
-                prop_assert_eq!(PartialRequestLine::default().read(sent.as_bytes()), Ok(None));
+                prop_assert_eq!(
+                    PartialRequestLine::default().read(sent.as_bytes()),
+                    Ok(None)
+                );
             }
         }
     }

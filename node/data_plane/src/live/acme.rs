@@ -17,7 +17,9 @@ use crate::{
     protocol::tls::{IssuedCertificate, IssuedCertificates},
     records::{
         RecordWriteError, ReplicatedRecords,
-        acme::{AcmeGroup as _, AuthorityPause, OrderAttempt, SealedKey, StoredCertificate, name_id},
+        acme::{
+            AcmeGroup as _, AuthorityPause, OrderAttempt, SealedKey, StoredCertificate, name_id,
+        },
     },
     telemetry::events::EventLog,
 };
@@ -101,41 +103,92 @@ impl Acme {
         let mut loaded = BTreeMap::<_, (StoredCertificate, Arc<IssuedCertificate>)>::new();
         let mut has_unreadable = false;
         if let Some(config) = self.config() {
-            let rank = |stored: &StoredCertificate, issued: &IssuedCertificate| (stored.directory == config.directory, issued.not_before);
-            for stored in self.records.acme_certificates().into_iter().filter(|stored| config.names.binary_search(&stored.host).is_ok()) {
-                let known = state.loaded.get(&stored.host).filter(|(known, _)| *known == stored).map(|(_, issued)| issued.clone());
-                let open = || IssuedCertificate::new(&stored.host, &stored.chain, self.records.unseal(&stored.key)?).ok().map(Arc::new);
+            let rank = |stored: &StoredCertificate, issued: &IssuedCertificate| {
+                (stored.directory == config.directory, issued.not_before)
+            };
+            for stored in self
+                .records
+                .acme_certificates()
+                .into_iter()
+                .filter(|stored| config.names.binary_search(&stored.host).is_ok())
+            {
+                let known = state
+                    .loaded
+                    .get(&stored.host)
+                    .filter(|(known, _)| *known == stored)
+                    .map(|(_, issued)| issued.clone());
+                let open = || {
+                    IssuedCertificate::new(
+                        &stored.host,
+                        &stored.chain,
+                        self.records.unseal(&stored.key)?,
+                    )
+                    .ok()
+                    .map(Arc::new)
+                };
                 let Some(issued) = known.or_else(open) else {
                     has_unreadable |= stored.directory == config.directory;
                     continue;
                 };
-                if loaded.get(&stored.host).is_none_or(|other| rank(&other.0, &other.1) < rank(&stored, &issued)) {
+                if loaded
+                    .get(&stored.host)
+                    .is_none_or(|other| rank(&other.0, &other.1) < rank(&stored, &issued))
+                {
                     loaded.insert(stored.host.clone(), (stored, issued));
                 }
             }
             // One that was shown stays if its successor cannot be read.
-            for (name, shown) in state.loaded.iter().filter(|(name, _)| config.names.binary_search(name).is_ok()) {
+            for (name, shown) in state
+                .loaded
+                .iter()
+                .filter(|(name, _)| config.names.binary_search(name).is_ok())
+            {
                 loaded.entry(name.clone()).or_insert_with(|| shown.clone());
             }
         }
-        self.issued.store(Arc::new(loaded.iter().map(|(name, (_, issued))| (name.clone(), issued.clone())).collect()));
-        state.advice.retain(|name, advice| loaded.get(name).is_some_and(|(_, issued)| issued.id.as_ref() == Some(&advice.id)));
+        self.issued.store(Arc::new(
+            loaded
+                .iter()
+                .map(|(name, (_, issued))| (name.clone(), issued.clone()))
+                .collect(),
+        ));
+        state.advice.retain(|name, advice| {
+            loaded
+                .get(name)
+                .is_some_and(|(_, issued)| issued.id.as_ref() == Some(&advice.id))
+        });
         (state.loaded, state.has_unreadable) = (loaded, has_unreadable);
     }
 
     pub fn statuses(&self) -> Vec<NameStatus> {
-        let (Some(config), now) = (self.config(), self.wall_seconds()) else { return Vec::new() };
+        let (Some(config), now) = (self.config(), self.wall_seconds()) else {
+            return Vec::new();
+        };
         let status = |name: &Arc<str>| {
             let attempt = self.latest_attempt(&config, name);
             let next = self.next_attempt(&config, name, &attempt);
             // The other side of a partition may have got the certificate that this attempt was for.
-            let is_wanted = attempt.is_requested || self.renewal_time(&config, name).is_none_or(|renewal| renewal <= now);
-            let attempt = if is_wanted { attempt } else { OrderAttempt::default() };
+            let is_wanted = attempt.is_requested
+                || self
+                    .renewal_time(&config, name)
+                    .is_none_or(|renewal| renewal <= now);
+            let attempt = if is_wanted {
+                attempt
+            } else {
+                OrderAttempt::default()
+            };
             let state = self.state();
-            let store_error = if next <= now { state.store_error.clone() } else { None };
+            let store_error = if next <= now {
+                state.store_error.clone()
+            } else {
+                None
+            };
             NameStatus {
                 name: name.clone(),
-                certificate: state.loaded.get(name).map(|(stored, issued)| (issued.not_after, stored.ordered_by.clone())),
+                certificate: state
+                    .loaded
+                    .get(name)
+                    .map(|(stored, issued)| (issued.not_after, stored.ordered_by.clone())),
                 next_attempt: time_of(next.max(now)),
                 ordering: (now < attempt.running_until).then_some(attempt.by),
                 failures: attempt.failures.max(store_error.is_some().into()),
@@ -148,9 +201,14 @@ impl Acme {
     /// Requests a new certificate for a host name as soon as the CA allows it. `None` if the node has no such name. Blocks.
     pub fn request_renewal(&self, name: &str) -> Option<Result<(), RecordWriteError>> {
         let name = &name.trim_end_matches('.').to_ascii_lowercase();
-        let config = self.config().filter(|config| config.names.iter().any(|known| **known == **name))?;
+        let config = self
+            .config()
+            .filter(|config| config.names.iter().any(|known| **known == **name))?;
         let requested = schedule::requested(&self.latest_attempt(&config, name));
-        let written = self.records.write(vec![self.records.acme_edit(name_id(&config.directory, name), vec![requested.encoded()])]);
+        let written = self.records.write(vec![
+            self.records
+                .acme_edit(name_id(&config.directory, name), vec![requested.encoded()]),
+        ]);
         if let (Ok(changed), Some(member)) = (&written, &self.member) {
             for record in changed {
                 member.send(record);
@@ -164,27 +222,53 @@ impl Acme {
     }
 
     /// Returns the ACME certificate in use for a host name and its encrypted private key, if the certificate is from the configured CA.
-    fn shown_from(&self, config: &AcmeConfig, name: &str) -> Option<(SealedKey, Arc<IssuedCertificate>)> {
+    fn shown_from(
+        &self,
+        config: &AcmeConfig,
+        name: &str,
+    ) -> Option<(SealedKey, Arc<IssuedCertificate>)> {
         let state = self.state();
-        let (stored, issued) = state.loaded.get(name).filter(|(stored, _)| stored.directory == config.directory)?;
+        let (stored, issued) = state
+            .loaded
+            .get(name)
+            .filter(|(stored, _)| stored.directory == config.directory)?;
         Some((stored.key.clone(), issued.clone()))
     }
 
     fn latest_attempt(&self, config: &AcmeConfig, name: &str) -> OrderAttempt {
-        self.records.acme_group(name_id(&config.directory, name)).unwrap_or_default()
+        self.records
+            .acme_group(name_id(&config.directory, name))
+            .unwrap_or_default()
     }
 
     /// Returns when a host name's ACME certificate is due for renewal. `None` if there is none from the configured CA whose stored private
     /// key this node could decrypt after a restart.
     fn renewal_time(&self, config: &AcmeConfig, name: &str) -> Option<u64> {
-        let (_, issued) = self.shown_from(config, name).filter(|(key, _)| self.records.unseal(key).is_some())?;
-        let advised = self.state().advice.get(name).and_then(|advice| advice.renewal);
-        Some(schedule::renewal_time(unix_seconds(issued.not_before), unix_seconds(issued.not_after), advised))
+        let (_, issued) = self
+            .shown_from(config, name)
+            .filter(|(key, _)| self.records.unseal(key).is_some())?;
+        let advised = self
+            .state()
+            .advice
+            .get(name)
+            .and_then(|advice| advice.renewal);
+        Some(schedule::renewal_time(
+            unix_seconds(issued.not_before),
+            unix_seconds(issued.not_after),
+            advised,
+        ))
     }
 
     fn next_attempt(&self, config: &AcmeConfig, name: &str, attempt: &OrderAttempt) -> u64 {
-        let pause = self.records.acme_group::<AuthorityPause>(name_id(&config.directory, name));
-        schedule::next_attempt(self.renewal_time(config, name), attempt, pause.map_or(0, |pause| pause.paused_until), settings_hash(config))
+        let pause = self
+            .records
+            .acme_group::<AuthorityPause>(name_id(&config.directory, name));
+        schedule::next_attempt(
+            self.renewal_time(config, name),
+            attempt,
+            pause.map_or(0, |pause| pause.paused_until),
+            settings_hash(config),
+        )
     }
 
     /// Writes an ACME record to the disk, sends it to the other members, and waits for them.
@@ -210,12 +294,25 @@ impl Acme {
 
 /// Hashes the ACME settings that may make a CA refuse an order.
 fn settings_hash(config: &AcmeConfig) -> u64 {
-    let external = config.external_account.as_ref().map(|external| (&external.id, external.key.reveal()));
+    let external = config
+        .external_account
+        .as_ref()
+        .map(|external| (&external.id, external.key.reveal()));
     let hash = digest::digest(
         &digest::SHA256,
-        serde_json::json!([config.contact, config.ca.as_deref().map(Path::to_string_lossy), external]).to_string().as_bytes(),
+        serde_json::json!([
+            config.contact,
+            config.ca.as_deref().map(Path::to_string_lossy),
+            external
+        ])
+        .to_string()
+        .as_bytes(),
     );
-    hash.as_ref().first_chunk().copied().map_or(0, u32::from_le_bytes).into()
+    hash.as_ref()
+        .first_chunk()
+        .copied()
+        .map_or(0, u32::from_le_bytes)
+        .into()
 }
 
 fn time_of(seconds: u64) -> SystemTime {

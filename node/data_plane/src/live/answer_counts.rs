@@ -27,6 +27,10 @@ pub fn answer_counts(snapshot: &Snapshot, telemetry: &Telemetry) -> AnswerCounts
 /// Whether `id` names a route or route version that is served. A route with API versions counts its responses under the ids of those
 /// versions, which have the form `ROUTE@VERSION`.
 fn is_served(routes: &RoutingTable, id: &str) -> bool {
-    let mut versions = id.match_indices('@').filter_map(|(at, _)| routes.get(&id[..at])?.versions.as_ref()).flat_map(|it| &it.routes);
-    routes.get(id).is_some_and(|route| route.versions.is_none()) || versions.any(|version| version.id.as_str() == id)
+    let mut versions = id
+        .match_indices('@')
+        .filter_map(|(at, _)| routes.get(&id[..at])?.versions.as_ref())
+        .flat_map(|it| &it.routes);
+    routes.get(id).is_some_and(|route| route.versions.is_none())
+        || versions.any(|version| version.id.as_str() == id)
 }

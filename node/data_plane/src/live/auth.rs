@@ -16,7 +16,10 @@ mod saved_keys;
 
 pub(crate) use client_certificate::read_certificate;
 pub use client_certificate::{NotPemCertificate, certificate_of_pem};
-pub(crate) use external::{ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers, refusal};
+pub(crate) use external::{
+    ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, RefusedResponse, edit_headers,
+    refusal,
+};
 pub(crate) use introspection::{IntrospectionRefusal, Introspector};
 pub use issuer::Issuer;
 pub use issuer_keys::IssuerKeysTask;
@@ -31,7 +34,9 @@ use crate::{
     protocol::tls::{ReadFile, TlsError, UpstreamTls},
 };
 use actors::credentials::webhook::WebhookVerifier;
-use config::{AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls, TokenPolicy};
+use config::{
+    AuthMethod, AuthProvider, CertificatePolicy, EndpointProtocol, EndpointTls, TokenPolicy,
+};
 use issuer::IssuerSetup;
 use std::{
     fmt, io,
@@ -56,9 +61,18 @@ pub enum LiveAuthMethod {
 #[derive(Debug)]
 pub enum AuthSetupError {
     Tls(TlsError),
-    Unreadable { file: PathBuf, error: io::Error },
-    Content { file: Option<PathBuf>, why: String },
-    Passwords { file: PathBuf, error: Box<PasswordFileError> },
+    Unreadable {
+        file: PathBuf,
+        error: io::Error,
+    },
+    Content {
+        file: Option<PathBuf>,
+        why: String,
+    },
+    Passwords {
+        file: PathBuf,
+        error: Box<PasswordFileError>,
+    },
 }
 
 impl LiveAuthMethod {
@@ -71,11 +85,19 @@ impl LiveAuthMethod {
     }
 
     pub fn introspector(&self) -> Option<&Arc<Introspector>> {
-        if let Self::Introspection(introspector) = self { Some(introspector) } else { None }
+        if let Self::Introspection(introspector) = self {
+            Some(introspector)
+        } else {
+            None
+        }
     }
 
     pub fn login(&self) -> Option<&Arc<LiveLogin>> {
-        if let Self::Login(login) = self { Some(login) } else { None }
+        if let Self::Login(login) = self {
+            Some(login)
+        } else {
+            None
+        }
     }
 
     /// Reads the files of a provider. Keys and verified credentials of the previous revision stay in use if nothing about them has changed.
@@ -87,12 +109,29 @@ impl LiveAuthMethod {
         read: ReadFile<'_>,
         wall: SystemTime,
     ) -> Result<Self, AuthSetupError> {
-        let unchanged = previous.filter(|previous| previous.provider.method == provider.method).map(|previous| &previous.method);
+        let unchanged = previous
+            .filter(|previous| previous.provider.method == provider.method)
+            .map(|previous| &previous.method);
         let issuer = |policy: &Arc<TokenPolicy>| {
             // Its keys are good whatever else has changed about the provider.
             let before = previous.and_then(|previous| previous.method.issuer());
-            let tls = || load_tls(policy.ca.clone(), EndpointProtocol::Auto, shared, read, wall);
-            let setup = IssuerSetup { before, records: shared.keys, state_dir, read, now: shared.now, wall };
+            let tls = || {
+                load_tls(
+                    policy.ca.clone(),
+                    EndpointProtocol::Auto,
+                    shared,
+                    read,
+                    wall,
+                )
+            };
+            let setup = IssuerSetup {
+                before,
+                records: shared.keys,
+                state_dir,
+                read,
+                now: shared.now,
+                wall,
+            };
             Issuer::prepare(&provider.name, policy, &setup, tls)
         };
         Ok(match &provider.method {
@@ -101,35 +140,70 @@ impl LiveAuthMethod {
             AuthMethod::Token(policy) => match provider.introspection() {
                 None => Self::Token(issuer(policy)?),
                 Some(asking) => {
-                    let proof = ClientProof::prepare(&asking.client, false, read).map_err(AuthSetupError::Tls)?;
-                    let tls = load_tls(policy.ca.clone(), EndpointProtocol::Auto, shared, read, wall)?;
+                    let proof = ClientProof::prepare(&asking.client, false, read)
+                        .map_err(AuthSetupError::Tls)?;
+                    let tls = load_tls(
+                        policy.ca.clone(),
+                        EndpointProtocol::Auto,
+                        shared,
+                        read,
+                        wall,
+                    )?;
                     let before = unchanged.and_then(Self::introspector);
-                    Self::Introspection(Arc::new(Introspector::new(&provider.name, (policy, asking), (proof, tls), before, shared)))
+                    Self::Introspection(Arc::new(Introspector::new(
+                        &provider.name,
+                        (policy, asking),
+                        (proof, tls),
+                        before,
+                        shared,
+                    )))
                 }
             },
             AuthMethod::Login(policy) => {
                 let before = previous.and_then(|previous| previous.method.login());
-                let proof = ClientProof::prepare(&policy.client, policy.is_entra(), read).map_err(AuthSetupError::Tls)?;
+                let proof = ClientProof::prepare(&policy.client, policy.is_entra(), read)
+                    .map_err(AuthSetupError::Tls)?;
                 match before.filter(|before| unchanged.is_some() && before.proof == proof) {
                     Some(before) => Self::Login(before.clone()),
-                    None => Self::Login(Arc::new(LiveLogin::new(policy.clone(), proof, issuer(&policy.tokens)?, before, shared))),
+                    None => Self::Login(Arc::new(LiveLogin::new(
+                        policy.clone(),
+                        proof,
+                        issuer(&policy.tokens)?,
+                        before,
+                        shared,
+                    ))),
                 }
             }
             AuthMethod::Basic { file, .. } => {
-                let before = if let Some(Self::Basic(passwords)) = unchanged { Some(passwords) } else { None };
-                let content = read(file).map_err(|error| AuthSetupError::Unreadable { file: file.clone(), error })?;
+                let before = if let Some(Self::Basic(passwords)) = unchanged {
+                    Some(passwords)
+                } else {
+                    None
+                };
+                let content = read(file).map_err(|error| AuthSetupError::Unreadable {
+                    file: file.clone(),
+                    error,
+                })?;
                 match before.filter(|before| before.was_read_from(&content)) {
                     Some(before) => Self::Basic(before.clone()),
                     None => {
-                        let parsed = PasswordFile::parse(&content, [shared.world.random_u64(), shared.world.random_u64()]);
-                        let parsed = parsed.map_err(|error| AuthSetupError::Passwords { file: file.clone(), error: Box::new(error) })?;
+                        let parsed = PasswordFile::parse(
+                            &content,
+                            [shared.world.random_u64(), shared.world.random_u64()],
+                        );
+                        let parsed = parsed.map_err(|error| AuthSetupError::Passwords {
+                            file: file.clone(),
+                            error: Box::new(error),
+                        })?;
                         Self::Basic(Arc::new(parsed))
                     }
                 }
             }
-            AuthMethod::Webhook(policy) => {
-                Self::Webhook(Arc::new(WebhookVerifier::new(provider.name.as_str(), provider.header.clone(), policy)))
-            }
+            AuthMethod::Webhook(policy) => Self::Webhook(Arc::new(WebhookVerifier::new(
+                provider.name.as_str(),
+                provider.header.clone(),
+                policy,
+            ))),
             AuthMethod::External(policy) => {
                 if let Some(Self::External(service)) = unchanged
                     && policy.ca.is_none()
@@ -137,7 +211,12 @@ impl LiveAuthMethod {
                     return Ok(Self::External(service.clone()));
                 }
                 let tls = |protocol| load_tls(policy.ca.clone(), protocol, shared, read, wall);
-                Self::External(Arc::new(ExternalAuth::prepare(&provider.name, policy, (shared.upstreams, shared.now), tls)?))
+                Self::External(Arc::new(ExternalAuth::prepare(
+                    &provider.name,
+                    policy,
+                    (shared.upstreams, shared.now),
+                    tls,
+                )?))
             }
         })
     }
@@ -150,7 +229,10 @@ fn load_tls(
     read: ReadFile<'_>,
     wall: SystemTime,
 ) -> Result<UpstreamTls, AuthSetupError> {
-    let tls = EndpointTls { ca, ..EndpointTls::default() };
+    let tls = EndpointTls {
+        ca,
+        ..EndpointTls::default()
+    };
     UpstreamTls::load(&tls, protocol, shared.roots, read, wall).map_err(AuthSetupError::Tls)
 }
 
@@ -158,10 +240,17 @@ impl fmt::Display for AuthSetupError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tls(error) => write!(f, "{error}"),
-            Self::Unreadable { file, error } => write!(f, "`{}` cannot be read: {error}", file.display()),
-            Self::Content { file: Some(file), why } => write!(f, "`{}` cannot be used: {why}", file.display()),
+            Self::Unreadable { file, error } => {
+                write!(f, "`{}` cannot be read: {error}", file.display())
+            }
+            Self::Content {
+                file: Some(file),
+                why,
+            } => write!(f, "`{}` cannot be used: {why}", file.display()),
             Self::Content { file: None, why } => f.write_str(why),
-            Self::Passwords { file, error } => write!(f, "`{}` cannot be used: {error}", file.display()),
+            Self::Passwords { file, error } => {
+                write!(f, "`{}` cannot be used: {error}", file.display())
+            }
         }
     }
 }

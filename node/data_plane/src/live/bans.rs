@@ -9,7 +9,10 @@ pub use trial::TrialBans;
 
 use arc_swap::ArcSwapOption;
 use cluster::{
-    bans::{Ban, BanKeeper, BanKey, BanMessage, BanSubject, BanTable, BanTime, Received, TEXT_MAX, address_subject, subject_network},
+    bans::{
+        Ban, BanKeeper, BanKey, BanMessage, BanSubject, BanTable, BanTime, Received, TEXT_MAX,
+        address_subject, subject_network,
+    },
     lock,
 };
 use config::{BanKeyKind, BanRule, ErrorCode, GatewayConfig, OPERATOR_BAN};
@@ -71,17 +74,30 @@ pub struct FoundBan {
 
 impl BanSettings {
     pub fn new(gateway: &GatewayConfig) -> Self {
-        Self { rules: gateway.bans.clone(), trusted_proxies: gateway.node.trusted_proxies.to_vec(), trial: ArcSwapOption::empty() }
+        Self {
+            rules: gateway.bans.clone(),
+            trusted_proxies: gateway.node.trusted_proxies.to_vec(),
+            trial: ArcSwapOption::empty(),
+        }
     }
 
     /// Pairs a stored ban with its rule. `None` if the ban is by a rule that this configuration does not have, or that now bans clients
     /// instead of addresses or vice versa.
     pub fn judge(&self, key: &BanKey, ban: &Ban, now: Instant) -> Option<FoundBan> {
         let is_own = |rule: &&Arc<BanRule>| {
-            key.rule.as_ref() == Some(&rule.name) && (rule.key == BanKeyKind::Client) == matches!(key.subject, BanSubject::Client(_))
+            key.rule.as_ref() == Some(&rule.name)
+                && (rule.key == BanKeyKind::Client) == matches!(key.subject, BanSubject::Client(_))
         };
-        let rule = if key.rule.is_some() { Some(self.rules.iter().find(is_own)?.clone()) } else { None };
-        Some(FoundBan { rule, subject: key.subject.clone(), left: ban.until.saturating_duration_since(now) })
+        let rule = if key.rule.is_some() {
+            Some(self.rules.iter().find(is_own)?.clone())
+        } else {
+            None
+        };
+        Some(FoundBan {
+            rule,
+            subject: key.subject.clone(),
+            left: ban.until.saturating_duration_since(now),
+        })
     }
 }
 
@@ -117,34 +133,73 @@ impl Bans {
     }
 
     /// Returns the longest-lasting ban that refuses the caller, or else a ban in shadow mode.
-    pub fn find(&self, settings: &BanSettings, caller: BanCaller<'_>, now: Instant) -> Option<FoundBan> {
-        let of_trial = self.is_on_trial.load(Relaxed).then(|| settings.trial.load().as_ref()?.own.find_own(settings, caller, now));
-        self.find_own(settings, caller, now).into_iter().chain(of_trial.flatten()).max_by_key(|found| (!found.is_shadow(), found.left))
+    pub fn find(
+        &self,
+        settings: &BanSettings,
+        caller: BanCaller<'_>,
+        now: Instant,
+    ) -> Option<FoundBan> {
+        let of_trial = self.is_on_trial.load(Relaxed).then(|| {
+            settings
+                .trial
+                .load()
+                .as_ref()?
+                .own
+                .find_own(settings, caller, now)
+        });
+        self.find_own(settings, caller, now)
+            .into_iter()
+            .chain(of_trial.flatten())
+            .max_by_key(|found| (!found.is_shadow(), found.left))
     }
 
-    fn find_own(&self, settings: &BanSettings, caller: BanCaller<'_>, now: Instant) -> Option<FoundBan> {
+    fn find_own(
+        &self,
+        settings: &BanSettings,
+        caller: BanCaller<'_>,
+        now: Instant,
+    ) -> Option<FoundBan> {
         let table = self.table();
-        let subjects = caller.is_address_judged.then(|| address_subject(caller.address)).into_iter();
+        let subjects = caller
+            .is_address_judged
+            .then(|| address_subject(caller.address))
+            .into_iter();
         let subjects = subjects.chain(caller.client.map(|name| BanSubject::Client(name.clone())));
         let applies = |found: &FoundBan| {
-            found.rule.as_ref().is_none_or(|rule| rule.applies_to(caller.address, caller.route))
-                && (matches!(found.subject, BanSubject::Client(_)) || !self.is_exempt(settings, caller.address))
+            found
+                .rule
+                .as_ref()
+                .is_none_or(|rule| rule.applies_to(caller.address, caller.route))
+                && (matches!(found.subject, BanSubject::Client(_))
+                    || !self.is_exempt(settings, caller.address))
         };
-        let found = subjects.flat_map(|subject| table.covering(subject, now)).filter_map(|(key, ban)| settings.judge(key, ban, now));
-        found.filter(applies).max_by_key(|found| (!found.is_shadow(), found.left))
+        let found = subjects
+            .flat_map(|subject| table.covering(subject, now))
+            .filter_map(|(key, ban)| settings.judge(key, ban, now));
+        found
+            .filter(applies)
+            .max_by_key(|found| (!found.is_shadow(), found.left))
     }
 
     /// Whether an address is exempt from bans, as trusted proxies and members are.
     fn is_exempt(&self, settings: &BanSettings, address: IpAddr) -> bool {
         let address = address.to_canonical();
-        settings.trusted_proxies.iter().any(|network| network.contains(&address)) || self.members.load().contains(&address)
+        settings
+            .trusted_proxies
+            .iter()
+            .any(|network| network.contains(&address))
+            || self.members.load().contains(&address)
     }
 
     /// Whether a ban of this address or network would refuse nobody, because all of it is exempt, as trusted proxies are.
     pub fn exempts_all_of(&self, settings: &BanSettings, subject: &BanSubject) -> bool {
         subject_network(subject).is_some_and(|banned| {
-            settings.trusted_proxies.iter().any(|network| network.contains(&banned))
-                || banned.prefix_len() == banned.max_prefix_len() && self.is_exempt(settings, banned.addr())
+            settings
+                .trusted_proxies
+                .iter()
+                .any(|network| network.contains(&banned))
+                || banned.prefix_len() == banned.max_prefix_len()
+                    && self.is_exempt(settings, banned.addr())
         })
     }
 
@@ -157,14 +212,28 @@ impl Bans {
         at: StruckAt<'_>,
         time: BanTime,
     ) {
-        for rule in settings.rules.iter().filter(|rule| rule.counts(status, code) && rule.applies_to(caller.address, caller.route)) {
+        for rule in settings.rules.iter().filter(|rule| {
+            rule.counts(status, code) && rule.applies_to(caller.address, caller.route)
+        }) {
             let subject = match (rule.key, caller.client) {
-                (BanKeyKind::ClientIp, _) if !self.is_exempt(settings, caller.address) => address_subject(caller.address),
-                (BanKeyKind::Client, Some(name)) if name.len() <= TEXT_MAX => BanSubject::Client(name.clone()),
+                (BanKeyKind::ClientIp, _) if !self.is_exempt(settings, caller.address) => {
+                    address_subject(caller.address)
+                }
+                (BanKeyKind::Client, Some(name)) if name.len() <= TEXT_MAX => {
+                    BanSubject::Client(name.clone())
+                }
                 _ => continue,
             };
-            let key = BanKey { subject, rule: Some(rule.name.clone()) };
-            match settings.trial.load().as_ref().filter(|trial| trial.has_caused(rule, at)) {
+            let key = BanKey {
+                subject,
+                rule: Some(rule.name.clone()),
+            };
+            match settings
+                .trial
+                .load()
+                .as_ref()
+                .filter(|trial| trial.has_caused(rule, at))
+            {
                 Some(trial) => trial.own.strike(rule, key, time),
                 None => self.strike(rule, key, time),
             }
@@ -186,8 +255,15 @@ impl Bans {
         self.change(|_, _| self.is_on_trial.store(is_on_trial, Relaxed));
     }
 
-    pub(crate) fn receive(&self, settings: &BanSettings, from: (&Arc<str>, bool), message: BanMessage, time: BanTime) -> Received {
-        let received = self.change(|keeper, table| keeper.receive(table, &settings.rules, from, message, time));
+    pub(crate) fn receive(
+        &self,
+        settings: &BanSettings,
+        from: (&Arc<str>, bool),
+        message: BanMessage,
+        time: BanTime,
+    ) -> Received {
+        let received = self
+            .change(|keeper, table| keeper.receive(table, &settings.rules, from, message, time));
         self.changed.notify_one();
         received
     }
@@ -200,7 +276,8 @@ impl Bans {
         if table.state() != before {
             self.unsaved.notify_one();
         }
-        self.is_used.store(!table.is_empty() || self.is_on_trial.load(Relaxed), Relaxed);
+        self.is_used
+            .store(!table.is_empty() || self.is_on_trial.load(Relaxed), Relaxed);
         result
     }
 

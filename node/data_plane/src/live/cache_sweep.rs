@@ -31,10 +31,14 @@ async fn sweep(world: Arc<dyn World>, snapshot: Arc<CurrentSnapshot>, cache: &Ar
         let current = snapshot.load_full();
         let cache = cache.clone();
         offload(&*world, move || {
-            let routes = current.served_routes().filter_map(|live| live.cache.as_ref());
+            let routes = current
+                .served_routes()
+                .filter_map(|live| live.cache.as_ref());
             let since: BTreeMap<_, _> = routes.map(|route| (route.tags[0], route.since)).collect();
             // A route that is unknown here has been removed, or belongs to another node of the region.
-            cache.sweep(|response| response.began >= *since.get(&response.tags[0]).unwrap_or(&changed));
+            cache.sweep(|response| {
+                response.began >= *since.get(&response.tags[0]).unwrap_or(&changed)
+            });
         })
         .await;
         tokio::time::sleep(PAUSE).await;

@@ -52,7 +52,8 @@ impl ConnectionCounts {
     /// Counts a panic if the thread is unwinding. To be called for a request that ends without a response.
     #[cold]
     pub(crate) fn count_if_panicking(&self) {
-        self.panics.fetch_add(std::thread::panicking().into(), Relaxed);
+        self.panics
+            .fetch_add(std::thread::panicking().into(), Relaxed);
     }
 
     pub fn panics(&self) -> u64 {
@@ -75,7 +76,11 @@ impl ConnectionCounts {
             return Err(ConnectionRefusal::ListenerFull);
         }
         listener.metrics.connections.add(1);
-        Ok(CountedConnection { counts: self.clone(), listener: listener.clone(), address: None })
+        Ok(CountedConnection {
+            counts: self.clone(),
+            listener: listener.clone(),
+            address: None,
+        })
     }
 
     pub fn total(&self) -> usize {
@@ -85,14 +90,25 @@ impl ConnectionCounts {
     /// Logs a connection that the limit per address has refused. Behind a load balancer that hides client addresses, this limit refuses all
     /// callers, and they see only a closed connection.
     fn log_full_address(&self, address: IpAddr, limit: usize, now: Instant) {
-        let Some(unlogged) = lock(&self.full_address_log).admit(now) else { return };
+        let Some(unlogged) = lock(&self.full_address_log).admit(now) else {
+            return;
+        };
 
         let address = address.to_canonical();
-        let network = if address.is_ipv6() { "the /64 network of " } else { "" };
-        let others = if unlogged > 0 { format!(" ({unlogged} more of any address since the last such line)") } else { String::new() };
+        let network = if address.is_ipv6() {
+            "the /64 network of "
+        } else {
+            ""
+        };
+        let others = if unlogged > 0 {
+            format!(" ({unlogged} more of any address since the last such line)")
+        } else {
+            String::new()
+        };
         log::write_line(format_args!(
-            "connections: {network}{address} has {limit} open, and a further one was refused{others}; raise max_connections_per_address \
-             of [node], or name the address in trusted_proxies if it is a proxy that sets X-Forwarded-For"
+            "connections: {network}{address} has {limit} open, and a further one was \
+             refused{others}; raise max_connections_per_address of [node], or name the address in \
+             trusted_proxies if it is a proxy that sets X-Forwarded-For"
         ));
     }
 
@@ -103,7 +119,12 @@ impl ConnectionCounts {
 
 impl CountedConnection {
     /// Also counts the connection for its address, or for the /64 network of an IPv6 address.
-    pub(crate) fn count_address(&mut self, address: IpAddr, limit: usize, world: &dyn World) -> Result<(), ConnectionRefusal> {
+    pub(crate) fn count_address(
+        &mut self,
+        address: IpAddr,
+        limit: usize,
+        world: &dyn World,
+    ) -> Result<(), ConnectionRefusal> {
         let key = address_key(address);
         let mut addresses = self.counts.addresses();
         let count = addresses.entry(key).or_insert(0);

@@ -56,20 +56,31 @@ impl Deref for RequestSnapshot {
 
     #[inline]
     fn deref(&self) -> &Self::Target {
-        let Self::Whole(snapshot) = self else { unreachable!("no step looks at the snapshot after the request has been sent or answered") };
+        let Self::Whole(snapshot) = self else {
+            unreachable!(
+                "no step looks at the snapshot after the request has been sent or answered"
+            )
+        };
         &snapshot.whole
     }
 }
 
 impl WorkerSnapshot {
     fn new(whole: Arc<Snapshot>) -> Self {
-        Self { reporting: Arc::new(WorkerReportSettings(whole.reporting.clone())), whole }
+        Self {
+            reporting: Arc::new(WorkerReportSettings(whole.reporting.clone())),
+            whole,
+        }
     }
 }
 
 impl CurrentSnapshot {
     pub fn new(first: Arc<Snapshot>) -> Self {
-        Self { snapshot: ArcSwap::new(first), for_requests: PerWorker::default(), changes: watch::Sender::new(()) }
+        Self {
+            snapshot: ArcSwap::new(first),
+            for_requests: PerWorker::default(),
+            changes: watch::Sender::new(()),
+        }
     }
 
     /// Returns the current configuration snapshot for brief use. Code that waits uses [`CurrentSnapshot::load_full`].
@@ -85,7 +96,9 @@ impl CurrentSnapshot {
     #[inline]
     pub(crate) fn load_for_request(&self) -> RequestSnapshot {
         let mut own = lock(self.for_requests.own());
-        RequestSnapshot::Whole(Arc::clone(own.get_or_insert_with(|| Arc::new(WorkerSnapshot::new(self.load_full())))))
+        RequestSnapshot::Whole(Arc::clone(
+            own.get_or_insert_with(|| Arc::new(WorkerSnapshot::new(self.load_full()))),
+        ))
     }
 
     /// Makes `next` the prepared configuration that new requests use, and returns the previous one.

@@ -63,7 +63,10 @@ pub struct WaitingEndpoint {
 
 impl Progress {
     fn of(state: &EndpointState) -> Self {
-        Self { counts: state.request_counts(), in_flight: state.in_flight().into() }
+        Self {
+            counts: state.request_counts(),
+            in_flight: state.in_flight().into(),
+        }
     }
 }
 
@@ -72,22 +75,56 @@ fn key(state: &Arc<EndpointState>) -> usize {
 }
 
 fn has_endpoint(snapshot: &Snapshot, service: &ServiceName, state: &Arc<EndpointState>) -> bool {
-    snapshot.service(service).is_some_and(|live| live.endpoints.load().upstreams.iter().any(|upstream| Arc::ptr_eq(&upstream.load, state)))
+    snapshot.service(service).is_some_and(|live| {
+        live.endpoints
+            .load()
+            .upstreams
+            .iter()
+            .any(|upstream| Arc::ptr_eq(&upstream.load, state))
+    })
 }
 
 impl EndpointWatch {
     /// Records the endpoints' counters. To be called right before a draft configuration is served. `used` has the services to which routes
     /// lead until then.
-    pub fn begin(served: &Snapshot, upstreams: &Upstreams, used: &BTreeSet<ServiceName>, services: BTreeSet<ServiceName>) -> Self {
-        let known = upstreams.states().into_iter().filter(|(_, state)| state.picks() > 0).map(|(service, state)| {
-            let before = Progress::of(&state);
-            let was_used = used.contains(&service) && has_endpoint(served, &service, &state);
-            (key(&state), KnownEndpoint { service, state, before, was_used, earlier_requests: before.in_flight })
-        });
+    pub fn begin(
+        served: &Snapshot,
+        upstreams: &Upstreams,
+        used: &BTreeSet<ServiceName>,
+        services: BTreeSet<ServiceName>,
+    ) -> Self {
+        let known = upstreams
+            .states()
+            .into_iter()
+            .filter(|(_, state)| state.picks() > 0)
+            .map(|(service, state)| {
+                let before = Progress::of(&state);
+                let was_used = used.contains(&service) && has_endpoint(served, &service, &state);
+                (
+                    key(&state),
+                    KnownEndpoint {
+                        service,
+                        state,
+                        before,
+                        was_used,
+                        earlier_requests: before.in_flight,
+                    },
+                )
+            });
         let durations = services.iter().filter_map(|name| served.service(name));
-        let durations =
-            durations.map(|live| (live.service.name.clone(), live.metrics.cells().request_duration.snapshot().cumulative)).collect();
-        Self { services, known: known.collect(), durations }
+        let durations = durations
+            .map(|live| {
+                (
+                    live.service.name.clone(),
+                    live.metrics.cells().request_duration.snapshot().cumulative,
+                )
+            })
+            .collect();
+        Self {
+            services,
+            known: known.collect(),
+            durations,
+        }
     }
 
     /// Counts the requests sent to endpoints since the call of `begin` as belonging to the previous configuration. To be called right after
@@ -109,11 +146,14 @@ impl EndpointWatch {
                 let before = known.map(|known| known.before).unwrap_or_default();
                 let sent = now.picks.saturating_sub(before.counts.picks);
                 let ended = now.outcomes().saturating_sub(before.counts.outcomes());
-                let ended = ended.saturating_sub(known.map_or(0, |known| late_failures(before.counts, now).min(known.earlier_requests)));
+                let ended = ended.saturating_sub(known.map_or(0, |known| {
+                    late_failures(before.counts, now).min(known.earlier_requests)
+                }));
                 let was_used = known.is_some_and(|known| known.was_used);
                 let in_flight_before = if was_used { before.in_flight } else { 0 };
                 // One that had requests then and has answered nothing since does not hang because of the draft.
-                let has_hung_before = in_flight_before > 0 && now.successes <= before.counts.successes;
+                let has_hung_before =
+                    in_flight_before > 0 && now.successes <= before.counts.successes;
                 if sent > ended && !has_hung_before {
                     waiting.push(WaitingEndpoint {
                         service: live.service.name.to_string(),
@@ -122,7 +162,11 @@ impl EndpointWatch {
                         ended,
                         in_flight_before,
                         is_new: !was_used,
-                        usual: self.durations.get(&live.service.name).copied().unwrap_or_default(),
+                        usual: self
+                            .durations
+                            .get(&live.service.name)
+                            .copied()
+                            .unwrap_or_default(),
                     });
                 }
             }
@@ -137,7 +181,9 @@ impl EndpointWatch {
         let mut failures = BTreeMap::new();
         for known in self.known.values() {
             let now = Progress::of(&known.state);
-            if now.counts.failures() == known.before.counts.failures() && known.earlier_requests == 0 {
+            if now.counts.failures() == known.before.counts.failures()
+                && known.earlier_requests == 0
+            {
                 continue;
             }
             let count = match has_endpoint(draft, &known.service, &known.state) {
@@ -162,6 +208,7 @@ fn late_failures(before: RequestCounts, now: RequestCounts) -> u64 {
 /// Counts the endpoint's requests that have ended without success between two readings of its counters, including those ended by a deadline
 /// that does not count as the endpoint's failure.
 fn unsuccessful(before: Progress, now: Progress) -> u64 {
-    let ended = (before.in_flight + now.counts.picks).saturating_sub(before.counts.picks + now.in_flight);
+    let ended =
+        (before.in_flight + now.counts.picks).saturating_sub(before.counts.picks + now.in_flight);
     ended.saturating_sub(now.counts.successes.saturating_sub(before.counts.successes))
 }

@@ -41,7 +41,11 @@ impl FailedHandshakes {
 
     /// Returns whether a failure with this reason is logged now.
     pub(crate) fn may_log(&mut self, reason: &str, now: Instant) -> bool {
-        if self.logged.iter().any(|(logged, throttle)| logged == reason && throttle.is_exhausted(now)) {
+        if self
+            .logged
+            .iter()
+            .any(|(logged, throttle)| logged == reason && throttle.is_exhausted(now))
+        {
             return false;
         }
 
@@ -69,8 +73,18 @@ mod tests {
     fn each_reason_is_logged_once_a_minute() {
         let mut failures = FailedHandshakes::default();
         let start = Instant::now();
-        for (reason, second, expected) in [("a", 0, true), ("a", 1, false), ("b", 2, true), ("a", 59, false), ("a", 60, true)] {
-            assert_eq!(failures.may_log(reason, start + Duration::from_secs(second)), expected, "{reason} at {second} s");
+        for (reason, second, expected) in [
+            ("a", 0, true),
+            ("a", 1, false),
+            ("b", 2, true),
+            ("a", 59, false),
+            ("a", 60, true),
+        ] {
+            assert_eq!(
+                failures.may_log(reason, start + Duration::from_secs(second)),
+                expected,
+                "{reason} at {second} s"
+            );
         }
     }
 
@@ -82,10 +96,17 @@ mod tests {
         for number in 0..1_000 {
             let reason = number.to_string();
             lines += usize::from(failures.may_log(&reason, now));
-            failures.keep(FailedHandshake { at: SystemTime::UNIX_EPOCH, caller: ([127, 0, 0, 1], 1).into(), reason });
+            failures.keep(FailedHandshake {
+                at: SystemTime::UNIX_EPOCH,
+                caller: ([127, 0, 0, 1], 1).into(),
+                reason,
+            });
         }
         assert_eq!(lines, FAILURES_MAX);
         assert_eq!(failures.recent().count(), FAILURES_MAX);
-        assert_eq!(failures.recent().last().map(|failure| &*failure.reason), Some("999"));
+        assert_eq!(
+            failures.recent().last().map(|failure| &*failure.reason),
+            Some("999")
+        );
     }
 }

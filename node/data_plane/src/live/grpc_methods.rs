@@ -9,7 +9,9 @@ use crate::{
     telemetry::log,
 };
 use cluster::Disk;
-use config::{GatewayConfig, GrpcTranscoding, ProtoSource, ServiceConfig, ServiceName, without_dots};
+use config::{
+    GatewayConfig, GrpcTranscoding, ProtoSource, ServiceConfig, ServiceName, without_dots,
+};
 use http::{HeaderMap, Method, uri::PathAndQuery};
 use std::{
     cell::RefCell,
@@ -50,10 +52,22 @@ impl GrpcMethods {
                 Some(document) => load_for_document(settings, document, gateway, disk, read),
                 None => Transcoder::load(settings, read),
             };
-            return loaded.map(|transcoder| Self::Defined { transcoder: Arc::new(transcoder), logged: Once::new() });
+            return loaded.map(|transcoder| Self::Defined {
+                transcoder: Arc::new(transcoder),
+                logged: Once::new(),
+            });
         }
-        let same = before.and_then(Self::reflected).filter(|methods| methods.fits(settings));
-        let prepare = || Arc::new(ReflectedMethods::prepare(settings, &service.name, gateway.node.state_dir.as_deref(), read));
+        let same = before
+            .and_then(Self::reflected)
+            .filter(|methods| methods.fits(settings));
+        let prepare = || {
+            Arc::new(ReflectedMethods::prepare(
+                settings,
+                &service.name,
+                gateway.node.state_dir.as_deref(),
+                read,
+            ))
+        };
         Ok(Self::Reflected(same.cloned().unwrap_or_else(prepare)))
     }
 
@@ -61,28 +75,45 @@ impl GrpcMethods {
     /// configuration goes live, and when the service's endpoints have changed.
     pub(crate) fn activate(&self, service: &ServiceName) {
         match self {
-            Self::Defined { transcoder, logged } => logged.call_once(|| log_unmapped_paths(service, transcoder)),
+            Self::Defined { transcoder, logged } => {
+                logged.call_once(|| log_unmapped_paths(service, transcoder))
+            }
             Self::Unknown => {}
             Self::Reflected(methods) => methods.ask_again(),
         }
     }
 
     pub fn reflected(&self) -> Option<&Arc<ReflectedMethods>> {
-        if let Self::Reflected(methods) = self { Some(methods) } else { None }
+        if let Self::Reflected(methods) = self {
+            Some(methods)
+        } else {
+            None
+        }
     }
 
     /// Describes for operators which gRPC method an HTTP request is transcoded to, or why there is none. `None` if the request is gRPC
     /// already, or the service has no source of method definitions.
-    pub fn explain_call(&self, method: &Method, headers: &HeaderMap, path: &PathAndQuery) -> Option<String> {
+    pub fn explain_call(
+        &self,
+        method: &Method,
+        headers: &HeaderMap,
+        path: &PathAndQuery,
+    ) -> Option<String> {
         if transcoding::is_grpc_content(headers) || matches!(self, Self::Unknown) {
             return None;
         }
-        let Some(transcoder) = self.transcoder() else { return Some("unknown: the service has not described its methods yet".to_string()) };
-        let by_connect = ConnectForm::of(method, headers, path.query().unwrap_or_default()).and_then(|_| transcoder.method(path.path()));
+        let Some(transcoder) = self.transcoder() else {
+            return Some("unknown: the service has not described its methods yet".to_string());
+        };
+        let by_connect = ConnectForm::of(method, headers, path.query().unwrap_or_default())
+            .and_then(|_| transcoder.method(path.path()));
         Some(
             by_connect
                 .map_or_else(|| transcoder.find(method, path), Ok)
-                .map_or_else(|why| format!("nothing: {why}"), |call| call.name().to_string()),
+                .map_or_else(
+                    |why| format!("nothing: {why}"),
+                    |call| call.name().to_string(),
+                ),
         )
     }
 
@@ -107,18 +138,39 @@ fn load_for_document(
     read: ReadFile<'_>,
 ) -> Result<Transcoder, DefinitionError> {
     let refusals = RefCell::new(Vec::new());
-    let read_from_disk = |path: &Path| match gateway.config.allowances.check_path(document, path, &|path| disk.real_path(path)) {
-        Ok(()) => read(path),
-        Err(refusal) => {
-            refusals.borrow_mut().push((path.file_name().unwrap_or_default().display().to_string(), refusal));
-            Err(io::ErrorKind::NotFound.into())
+    let read_from_disk =
+        |path: &Path| match gateway
+            .config
+            .allowances
+            .check_path(document, path, &|path| disk.real_path(path))
+        {
+            Ok(()) => read(path),
+            Err(refusal) => {
+                refusals.borrow_mut().push((
+                    path.file_name().unwrap_or_default().display().to_string(),
+                    refusal,
+                ));
+                Err(io::ErrorKind::NotFound.into())
+            }
+        };
+    // All files go through `read`, which notes them, so that a change of one prepares the service again.
+    let read_allowed = |path: &Path| {
+        if gateway.carried.covers(path) {
+            read(path)
+        } else {
+            read_from_disk(&without_dots(path))
         }
     };
-    // All files go through `read`, which notes them, so that a change of one prepares the service again.
-    let read_allowed = |path: &Path| if gateway.carried.covers(path) { read(path) } else { read_from_disk(&without_dots(path)) };
     Transcoder::load(settings, &read_allowed).map_err(|error| {
-        match refusals.take().into_iter().find(|(name, _)| error.message.contains(name)) {
-            Some((_, refusal)) => DefinitionError { message: format!("{}; {refusal}", error.message), ..error },
+        match refusals
+            .take()
+            .into_iter()
+            .find(|(name, _)| error.message.contains(name))
+        {
+            Some((_, refusal)) => DefinitionError {
+                message: format!("{}; {refusal}", error.message),
+                ..error
+            },
             None => error,
         }
     })
@@ -126,8 +178,13 @@ fn load_for_document(
 
 pub(crate) fn log_unmapped_paths(service: &ServiceName, transcoder: &Transcoder) {
     for DefinitionError { place, message } in transcoder.unmapped_paths() {
-        let place = place.as_ref().map(|place| format!(" ({place})")).unwrap_or_default();
-        log::write_line(format_args!("grpc: W4020 service {service}: {message}{place}"));
+        let place = place
+            .as_ref()
+            .map(|place| format!(" ({place})"))
+            .unwrap_or_default();
+        log::write_line(format_args!(
+            "grpc: W4020 service {service}: {message}{place}"
+        ));
     }
 }
 
@@ -140,28 +197,63 @@ mod tests {
 
     #[test]
     fn a_document_imports_only_the_nodes_files_that_are_allowed() {
-        let (directory, disk) = (tempfile::tempdir().expect("a folder"), RealWorld::new().disk());
+        let (directory, disk) = (
+            tempfile::tempdir().expect("a folder"),
+            RealWorld::new().disk(),
+        );
         let at = |name: &str| directory.path().join(name);
-        let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\nfiles = 'open'";
+        let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\n\
+                   files = 'open'";
         std::fs::create_dir(at("open")).expect("a folder");
-        for (name, text) in [("shoal.toml", own), ("open/b.proto", "syntax = 'proto3'; message B {}"), ("secret", "hunter2")] {
+        for (name, text) in [
+            ("shoal.toml", own),
+            ("open/b.proto", "syntax = 'proto3'; message B {}"),
+            ("secret", "hunter2"),
+        ] {
             disk.replace(&at(name), text.as_bytes()).expect("a file");
         }
         let importing = |import: &str| {
-            let main = format!("[service.a]\nendpoints = ['http://a']\ngrpc = {{ proto = 'a.proto', include = {:?} }}", at("open"));
-            let proto = format!("syntax = 'proto3'; import '{import}'; service A {{ rpc Get(B) returns (B); }}");
-            let files = [("a.toml", main), ("a.proto", proto)].map(|(name, text)| (name.into(), text.into_bytes().into())).into();
-            let document = Document { name: "a".into(), content: Arc::new(DocumentContent { main: "a.toml".into(), files }) };
-            let gateway = Assembler::default().assemble(&at("shoal.toml"), &OsSource::default(), &[document]).gateway.expect("no error");
+            let main = format!(
+                "[service.a]\nendpoints = ['http://a']\n\
+                 grpc = {{ proto = 'a.proto', include = {:?} }}",
+                at("open")
+            );
+            let proto = format!(
+                "syntax = 'proto3'; import '{import}'; service A {{ rpc Get(B) returns (B); }}"
+            );
+            let files = [("a.toml", main), ("a.proto", proto)]
+                .map(|(name, text)| (name.into(), text.into_bytes().into()))
+                .into();
+            let document = Document {
+                name: "a".into(),
+                content: Arc::new(DocumentContent {
+                    main: "a.toml".into(),
+                    files,
+                }),
+            };
+            let gateway = Assembler::default()
+                .assemble(&at("shoal.toml"), &OsSource::default(), &[document])
+                .gateway
+                .expect("no error");
             let settings = gateway.services[0].grpc.as_ref().expect("it is written");
-            let read = |path: &Path| gateway.carried.read(path).unwrap_or_else(|| disk.read(path));
-            load_for_document(settings, "a", &gateway, &*disk, &read).err().map(|error| error.message)
+            let read = |path: &Path| {
+                gateway
+                    .carried
+                    .read(path)
+                    .unwrap_or_else(|| disk.read(path))
+            };
+            load_for_document(settings, "a", &gateway, &*disk, &read)
+                .err()
+                .map(|error| error.message)
         };
         assert_eq!(importing("b.proto"), None);
         for path in [at("secret").display().to_string(), "../secret".to_string()] {
             let message = importing(&path).expect("an error");
             assert!(!message.contains("hunter2"), "{message}");
-            assert_eq!(Some(message.replace("secret", "absent")), importing(&path.replace("secret", "absent")));
+            assert_eq!(
+                Some(message.replace("secret", "absent")),
+                importing(&path.replace("secret", "absent"))
+            );
         }
     }
 }

@@ -4,14 +4,19 @@
 //! once a minute. The definitions are saved in the node's `state_dir`, so that a node can start while the endpoints are down.
 
 use crate::{
-    live::{current_snapshot::CurrentSnapshot, grpc_methods::log_unmapped_paths, snapshot::LiveService},
+    live::{
+        current_snapshot::CurrentSnapshot, grpc_methods::log_unmapped_paths, snapshot::LiveService,
+    },
     outbound::{
         http_client::{BodyLimit, HttpClientError, HttpTarget},
         upstream::Upstream,
     },
     protocol::{
         tls::ReadFile,
-        transcoding::{ANSWER_MAX, DefinitionError, MessageCoding, REFLECTION_PATHS, ReflectionDialogue, Transcoder},
+        transcoding::{
+            ANSWER_MAX, DefinitionError, MessageCoding, REFLECTION_PATHS, ReflectionDialogue,
+            Transcoder,
+        },
     },
     telemetry::log,
 };
@@ -71,19 +76,45 @@ struct ReflectionState {
 impl ReflectedMethods {
     /// Why the service has no known methods.
     pub fn failure(&self) -> Option<String> {
-        if self.transcoder.load().is_some() { None } else { self.state().error.clone() }
+        if self.transcoder.load().is_some() {
+            None
+        } else {
+            self.state().error.clone()
+        }
     }
 
     /// Starts with the reflected gRPC definitions that an earlier run has saved, if any. Blocks on that file.
-    pub(crate) fn prepare(settings: &GrpcTranscoding, service: &ServiceName, state_dir: Option<&Path>, read: ReadFile<'_>) -> Self {
+    pub(crate) fn prepare(
+        settings: &GrpcTranscoding,
+        service: &ServiceName,
+        state_dir: Option<&Path>,
+        read: ReadFile<'_>,
+    ) -> Self {
         let file = state_dir.map(|directory| directory.join(format!("grpc-{service}.binpb")));
-        let definitions = file.as_ref().and_then(|file| log::saved_copy(file, read(file))).unwrap_or_default();
+        let definitions = file
+            .as_ref()
+            .and_then(|file| log::saved_copy(file, read(file)))
+            .unwrap_or_default();
         // A damaged file is replaced once the service answers.
         let transcoder = Transcoder::from_descriptor_set(settings, &definitions);
-        let file_error = if definitions.is_empty() { None } else { transcoder.as_ref().err().map(|error| error.message.clone()) };
-        let state = ReflectionState { definitions, error: None, file_error };
+        let file_error = if definitions.is_empty() {
+            None
+        } else {
+            transcoder.as_ref().err().map(|error| error.message.clone())
+        };
+        let state = ReflectionState {
+            definitions,
+            error: None,
+            file_error,
+        };
         let transcoder = ArcSwapOption::new(transcoder.ok().map(Arc::new));
-        Self { settings: settings.clone(), file, transcoder, state: Mutex::new(state), wanted: Notify::new() }
+        Self {
+            settings: settings.clone(),
+            file,
+            transcoder,
+            state: Mutex::new(state),
+            wanted: Notify::new(),
+        }
     }
 
     pub(crate) fn fits(&self, settings: &GrpcTranscoding) -> bool {
@@ -108,8 +139,8 @@ impl ReflectedMethods {
         if self.state().definitions == definitions && self.transcoder.load().is_some() {
             return Ok(false);
         }
-        let transcoder =
-            Transcoder::from_descriptor_set(&self.settings, &definitions).map_err(|error| ReflectionError::Definitions(Box::new(error)))?;
+        let transcoder = Transcoder::from_descriptor_set(&self.settings, &definitions)
+            .map_err(|error| ReflectionError::Definitions(Box::new(error)))?;
         self.transcoder.store(Some(Arc::new(transcoder)));
         self.state().definitions = definitions;
         Ok(true)
@@ -129,7 +160,10 @@ impl BackgroundTask for ReflectionTask {
         Box::pin(async move {
             let file_error = self.methods.state().file_error.take();
             if let Some(why) = file_error {
-                log::write_line(format_args!("grpc: the saved methods of service {} are not used: {why}", self.service));
+                log::write_line(format_args!(
+                    "grpc: the saved methods of service {} are not used: {why}",
+                    self.service
+                ));
             }
             self.log_unmapped_paths();
             let mut retries = Backoff::new(RETRY_MIN, RETRY_MAX);
@@ -137,7 +171,10 @@ impl BackgroundTask for ReflectionTask {
                 let asked = self.ask().await;
                 let outcome = asked.and_then(|definitions| self.methods.adopt(definitions));
                 if matches!(outcome, Ok(true)) {
-                    log::write_line(format_args!("grpc: service {} has described its methods", self.service));
+                    log::write_line(format_args!(
+                        "grpc: service {} has described its methods",
+                        self.service
+                    ));
                     self.log_unmapped_paths();
                     self.keep(&*self.world).await;
                 }
@@ -154,7 +191,10 @@ impl BackgroundTask for ReflectionTask {
                         let before = self.methods.state().error.replace(why.clone());
                         // A reason is logged once, and not with each attempt.
                         if before.as_ref() != Some(&why) {
-                            log::write_line(format_args!("grpc: service {} has not described its methods: {why}", self.service));
+                            log::write_line(format_args!(
+                                "grpc: service {} has not described its methods: {why}",
+                                self.service
+                            ));
                         }
                         tokio::time::sleep(retries.next_delay()).await;
                     }
@@ -165,7 +205,11 @@ impl BackgroundTask for ReflectionTask {
 
     fn inspect(&self, _now: Instant) -> Value {
         let state = self.methods.state();
-        json!({ "known": self.methods.transcoder.load().is_some(), "bytes": state.definitions.len(), "last_error": state.error })
+        json!({
+            "known": self.methods.transcoder.load().is_some(),
+            "bytes": state.definitions.len(),
+            "last_error": state.error,
+        })
     }
 }
 
@@ -177,7 +221,12 @@ impl ReflectionTask {
     }
 
     async fn ask(&self) -> Result<Vec<u8>, ReflectionError> {
-        let live = self.snapshot.load().service(&self.service).cloned().ok_or(ReflectionError::NotConfigured)?;
+        let live = self
+            .snapshot
+            .load()
+            .service(&self.service)
+            .cloned()
+            .ok_or(ReflectionError::NotConfigured)?;
         let upstreams = live.endpoints.load().upstreams.clone();
         let mut last = ReflectionError::NoEndpoint;
         for upstream in upstreams.iter().take(ENDPOINTS_MAX) {
@@ -196,11 +245,16 @@ impl ReflectionTask {
     }
 
     async fn keep(&self, world: &dyn World) {
-        let Some(file) = self.methods.file.clone() else { return };
+        let Some(file) = self.methods.file.clone() else {
+            return;
+        };
         let disk = world.disk();
         let definitions = self.methods.state().definitions.clone();
         if let Err(error) = offload(world, move || disk.replace(&file, &definitions)).await {
-            log::write_line(format_args!("grpc: the methods of service {} are in use, but could not be saved: {error}", self.service));
+            log::write_line(format_args!(
+                "grpc: the methods of service {} are in use, but could not be saved: {error}",
+                self.service
+            ));
         }
     }
 }
@@ -226,37 +280,64 @@ enum ReflectionError {
     Definitions(Box<DefinitionError>),
 }
 
-async fn ask_endpoint(live: &LiveService, upstream: &Upstream, path: &'static str, world: &dyn World) -> Result<Vec<u8>, ReflectionError> {
+async fn ask_endpoint(
+    live: &LiveService,
+    upstream: &Upstream,
+    path: &'static str,
+    world: &dyn World,
+) -> Result<Vec<u8>, ReflectionError> {
     let tls = upstream.tls();
     let target = HttpTarget::direct(&upstream.target, tls.as_deref(), &upstream.target.authority);
-    let mut dialogue = ReflectionDialogue::new(live.service.grpc.as_ref().map_or(&[], |grpc| &grpc.services));
+    let mut dialogue = ReflectionDialogue::new(
+        live.service
+            .grpc
+            .as_ref()
+            .map_or(&[], |grpc| &grpc.services),
+    );
     let mut questions = Some(dialogue.begin());
     while let Some(messages) = questions {
         let request = request(live, path, messages, world.now());
-        let answer = target.send(world, request, TIMEOUT, BodyLimit::Whole(ANSWER_MAX)).await?;
+        let answer = target
+            .send(world, request, TIMEOUT, BodyLimit::Whole(ANSWER_MAX))
+            .await?;
         match answer.grpc_status() {
             Some(0) => {}
             Some(UNIMPLEMENTED) => return Err(ReflectionError::Unimplemented),
             Some(status) => return Err(ReflectionError::Status(status)),
             None => return Err(ReflectionError::NotGrpc),
         }
-        let coding = answer.headers.get("grpc-encoding").and_then(|name| MessageCoding::named(name.as_bytes()));
-        questions = dialogue.answered(&answer.body, coding).map_err(|why| ReflectionError::Answer { why })?;
+        let coding = answer
+            .headers
+            .get("grpc-encoding")
+            .and_then(|name| MessageCoding::named(name.as_bytes()));
+        questions = dialogue
+            .answered(&answer.body, coding)
+            .map_err(|why| ReflectionError::Answer { why })?;
     }
     Ok(dialogue.into_descriptor_set())
 }
 
-fn request(live: &LiveService, path: &'static str, messages: Bytes, now: Instant) -> Request<Full<Bytes>> {
+fn request(
+    live: &LiveService,
+    path: &'static str,
+    messages: Bytes,
+    now: Instant,
+) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(messages));
     *request.method_mut() = http::Method::POST;
     *request.uri_mut() = http::Uri::from_static(path);
     let headers = request.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
     headers.insert(header::TE, HeaderValue::from_static("trailers"));
     headers.insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
     if let Some(credentials) = &live.credentials {
         credentials.replace(headers);
-        credentials.tokens().map(|tokens| tokens.attach(headers, now));
+        credentials
+            .tokens()
+            .map(|tokens| tokens.attach(headers, now));
     }
     request
 }

@@ -23,7 +23,8 @@ use std::{
 use tokio::sync::watch;
 
 /// The listeners by name and configured address. The sender tells the accepting task which listener it serves.
-pub(crate) type ListenerMap = BTreeMap<(ListenerName, SocketAddr), watch::Sender<Arc<LiveListener>>>;
+pub(crate) type ListenerMap =
+    BTreeMap<(ListenerName, SocketAddr), watch::Sender<Arc<LiveListener>>>;
 
 /// All listeners of a node.
 #[derive(Default)]
@@ -61,7 +62,10 @@ impl Listeners {
     }
 
     pub fn settings(&self) -> Vec<Arc<ListenerSettings>> {
-        self.lock().values().map(|live| live.borrow().settings.load_full()).collect()
+        self.lock()
+            .values()
+            .map(|live| live.borrow().settings.load_full())
+            .collect()
     }
 
     /// Moves all listeners to a stage of the drain.

@@ -34,15 +34,25 @@ impl LoopMarks {
         hash.write(route.as_str().as_bytes());
         // A space occurs in no name, so that no two pairs of names give the same text.
         hash.write(b" ");
-        Self { seed: hash.finish(), first: OnceLock::new() }
+        Self {
+            seed: hash.finish(),
+            first: OnceLock::new(),
+        }
     }
 
     /// Whether a request on this listener carries this route's `CDN-Loop` value, which means that it is in a forwarding loop.
     pub(crate) fn are_in(&self, headers: &HeaderMap, listener: &ListenerName) -> bool {
         let own = self.of(listener);
-        let mut ids = headers.get_all(CDN_LOOP).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
+        let mut ids = headers
+            .get_all(CDN_LOOP)
+            .iter()
+            .flat_map(|line| line.as_bytes().split(|byte| *byte == b','));
         // Parameters may follow an id.
-        ids.any(|id| id.split(|byte| *byte == b';').next().is_some_and(|id| id.trim_ascii() == own.as_bytes()))
+        ids.any(|id| {
+            id.split(|byte| *byte == b';')
+                .next()
+                .is_some_and(|id| id.trim_ascii() == own.as_bytes())
+        })
     }
 
     /// Returns the `CDN-Loop` value that is added to this listener's forwarded requests, in addition to those of other proxies.
@@ -57,8 +67,13 @@ impl LoopMarks {
     fn new_mark(&self, listener: &ListenerName) -> Box<Mark> {
         let mut hash = FnvHasher::with_key(self.seed);
         hash.write(listener.as_str().as_bytes());
-        let value = HeaderValue::try_from(format!("shoal-{:016x}", finish_mixed(&hash))).expect("letters, digits and a hyphen are a value");
-        Box::new(Mark { listener: listener.clone(), value, next: OnceLock::new() })
+        let value = HeaderValue::try_from(format!("shoal-{:016x}", finish_mixed(&hash)))
+            .expect("letters, digits and a hyphen are a value");
+        Box::new(Mark {
+            listener: listener.clone(),
+            value,
+            next: OnceLock::new(),
+        })
     }
 }
 

@@ -56,10 +56,21 @@ pub struct OtlpExporter {
 }
 
 impl OtlpExporter {
-    pub fn new(signal: Signal, telemetry: &Telemetry, snapshot: &Arc<CurrentSnapshot>, outbound: &Arc<Outbound>) -> Arc<Self> {
+    pub fn new(
+        signal: Signal,
+        telemetry: &Telemetry,
+        snapshot: &Arc<CurrentSnapshot>,
+        outbound: &Arc<Outbound>,
+    ) -> Arc<Self> {
         let (queue, failed_transfers) = match signal {
-            Signal::Traces => (&telemetry.spans, &telemetry.stats.node.trace_transfers_failed),
-            Signal::Logs => (&telemetry.access_log.exported, &telemetry.stats.node.log_transfers_failed),
+            Signal::Traces => (
+                &telemetry.spans,
+                &telemetry.stats.node.trace_transfers_failed,
+            ),
+            Signal::Logs => (
+                &telemetry.access_log.exported,
+                &telemetry.stats.node.log_transfers_failed,
+            ),
         };
         Arc::new(Self {
             queue: queue.clone(),
@@ -101,15 +112,26 @@ impl OtlpExporter {
         let begun = self.outbound.world.now();
         for attempt in 1.. {
             // The next attempt is for the collector that the configuration names by then.
-            let Some(collector) = self.snapshot.load().reporting.otlp.collector(self.queue.signal).cloned() else {
+            let Some(collector) = self
+                .snapshot
+                .load()
+                .reporting
+                .otlp
+                .collector(self.queue.signal)
+                .cloned()
+            else {
                 return self.queue.dropped.add(batch.count);
             };
             let (why, after) = match transfer(&self.outbound, &collector, batch).await {
                 TransferResult::Taken => {
-                    self.problems.clear(ProblemKind::TelemetryLost, self.queue.signal.items());
+                    self.problems
+                        .clear(ProblemKind::TelemetryLost, self.queue.signal.items());
                     if self.failures().succeeded() {
-                        let text =
-                            format!("{} takes {} again: the collector is back", collector.config.endpoint, self.queue.signal.items());
+                        let text = format!(
+                            "{} takes {} again: the collector is back",
+                            collector.config.endpoint,
+                            self.queue.signal.items()
+                        );
                         self.tell(&collector, "collector_back", text);
                     }
                     return;
@@ -128,10 +150,15 @@ impl OtlpExporter {
             self.failed_transfers.add(1);
             self.report(&collector, FailureKind::Unavailable, &why);
             // A collector can only lengthen the pause: one that asks for none would be flooded.
-            let pause = backoff(attempt, world.random_u64(), BACKOFF_MIN, BACKOFF_MAX).max(after.unwrap_or_default().min(PAUSE_MAX));
+            let pause = backoff(attempt, world.random_u64(), BACKOFF_MIN, BACKOFF_MAX)
+                .max(after.unwrap_or_default().min(PAUSE_MAX));
             let was_ending = *self.is_ending.borrow();
             if !was_ending {
-                let _ = timeout(pause, self.is_ending.subscribe().wait_for(|is_ending| *is_ending)).await;
+                let _ = timeout(
+                    pause,
+                    self.is_ending.subscribe().wait_for(|is_ending| *is_ending),
+                )
+                .await;
             }
             if was_ending || world.now().saturating_duration_since(begun) >= GIVE_UP {
                 return self.queue.dropped.add(batch.count);
@@ -154,15 +181,31 @@ impl OtlpExporter {
             };
             let endpoint = &collector.config.endpoint;
             let items = self.queue.signal.items();
-            let text = format!("{endpoint} does not take all {items}: {why}; the collector {state}, and what is lost is counted");
+            let text = format!(
+                "{endpoint} does not take all {items}: {why}; the collector {state}, \
+                 and what is lost is counted"
+            );
             self.tell(collector, what, text);
         }
     }
 
     /// Writes a log line and adds a node event about the export of telemetry to this OTLP collector.
     fn tell(&self, collector: &Collector, what: &'static str, text: String) {
-        let about = format!("{} to {}", self.queue.signal.items(), collector.config.endpoint);
-        self.events.log("otlp", Event::new(EventKind::Node, what, about, text, self.outbound.world.wall_time()));
+        let about = format!(
+            "{} to {}",
+            self.queue.signal.items(),
+            collector.config.endpoint
+        );
+        self.events.log(
+            "otlp",
+            Event::new(
+                EventKind::Node,
+                what,
+                about,
+                text,
+                self.outbound.world.wall_time(),
+            ),
+        );
     }
 
     fn failures(&self) -> MutexGuard<'_, FailureLog> {
@@ -173,7 +216,9 @@ impl OtlpExporter {
 async fn transfer(outbound: &Outbound, collector: &Collector, batch: &Batch) -> TransferResult {
     let request = match collector.request(&batch.items) {
         Ok(request) => request,
-        Err(error) => return TransferResult::Refused(format!("the request cannot be written: {error}")),
+        Err(error) => {
+            return TransferResult::Refused(format!("the request cannot be written: {error}"));
+        }
     };
     let options = FetchOptions {
         protocol: http_version(collector.config.protocol),
@@ -183,5 +228,8 @@ async fn transfer(outbound: &Outbound, collector: &Collector, batch: &Batch) -> 
         within: collector.config.timeout,
         body: BodyLimit::Prefix(ANSWER_MAX),
     };
-    TransferResult::of(fetch(&*outbound.world, request, options).await, collector.config.protocol)
+    TransferResult::of(
+        fetch(&*outbound.world, request, options).await,
+        collector.config.protocol,
+    )
 }

@@ -81,7 +81,11 @@ impl Pressure {
     #[inline]
     fn from_word(word: u32) -> Self {
         let [memory, workers, low, high] = word.to_le_bytes();
-        Self { memory: PressureStep(memory), workers: PressureStep(workers), sweep: u16::from_le_bytes([low, high]) }
+        Self {
+            memory: PressureStep(memory),
+            workers: PressureStep(workers),
+            sweep: u16::from_le_bytes([low, high]),
+        }
     }
 
     fn to_word(self) -> u32 {
@@ -132,13 +136,18 @@ impl NodePressure {
 
     /// Wakes all open connections, so that each checks whether it holds memory for a stalled caller.
     fn sweep(&self) {
-        self.update(|pressure| Pressure { sweep: pressure.sweep.wrapping_add(1), ..pressure });
+        self.update(|pressure| Pressure {
+            sweep: pressure.sweep.wrapping_add(1),
+            ..pressure
+        });
         self.swept.notify_waiters();
     }
 
     fn update(&self, change: impl Fn(Pressure) -> Pressure) {
         // An error says that nothing has changed. Nothing is written then, because every worker has the word in its cache.
-        let _ = self.word.fetch_update(SeqCst, SeqCst, |word| Some(change(Pressure::from_word(word)).to_word()).filter(|new| *new != word));
+        let _ = self.word.fetch_update(SeqCst, SeqCst, |word| {
+            Some(change(Pressure::from_word(word)).to_word()).filter(|new| *new != word)
+        });
     }
 }
 
@@ -153,7 +162,11 @@ mod tests {
         let tenths = |step: PressureStep| {
             Importance::VARIANTS
                 .iter()
-                .map(|&importance| (0..10).filter(|random| step.refuses(importance, *random)).count())
+                .map(|&importance| {
+                    (0..10)
+                        .filter(|random| step.refuses(importance, *random))
+                        .count()
+                })
                 .collect::<Vec<_>>()
         };
         assert_eq!(tenths(PressureStep::NONE), [0, 0, 0, 0]);
@@ -168,11 +181,16 @@ mod tests {
     #[test]
     fn only_the_oldest_spare_connection_makes_room_and_only_if_there_is_none() {
         let pressure = NodePressure::default();
-        let mut places: Vec<_> = (0..SPARE_CONNECTIONS_MAX).map(|_| pressure.take_spare_slot()).collect();
+        let mut places: Vec<_> = (0..SPARE_CONNECTIONS_MAX)
+            .map(|_| pressure.take_spare_slot())
+            .collect();
         places.pop();
         places.push(pressure.take_spare_slot());
         assert_eq!(places[0].try_recv(), Err(TryRecvError::Empty));
         places.push(pressure.take_spare_slot());
-        assert_eq!((places[0].try_recv(), places[1].try_recv()), (Err(TryRecvError::Closed), Err(TryRecvError::Empty)));
+        assert_eq!(
+            (places[0].try_recv(), places[1].try_recv()),
+            (Err(TryRecvError::Closed), Err(TryRecvError::Empty))
+        );
     }
 }

@@ -43,7 +43,10 @@ pub struct Failures {
 impl ServiceOutcomes {
     /// Returns the outcomes for the next revision of the service. The change may have mended it, so no run goes on.
     pub(super) fn for_next_revision(&self) -> Self {
-        Self { before_fallback: self.before_fallback.clone(), ..Self::default() }
+        Self {
+            before_fallback: self.before_fallback.clone(),
+            ..Self::default()
+        }
     }
 
     pub fn before_fallback(&self) -> RouteAnswers {
@@ -64,7 +67,11 @@ impl ServiceOutcomes {
 impl FailureRun {
     pub(crate) fn add(&self, status: u16, now: Instant) {
         let mut last = lock(&self.last);
-        *last = Some(Failures { count: last.map_or(0, |last| last.count) + 1, status, at: now });
+        *last = Some(Failures {
+            count: last.map_or(0, |last| last.count) + 1,
+            status,
+            at: now,
+        });
         self.has_begun.store(true, Relaxed);
     }
 
@@ -77,6 +84,8 @@ impl FailureRun {
     }
 
     pub fn problem(&self, now: Instant) -> Option<Failures> {
-        lock(&self.last).filter(|last| last.count >= RUN_MIN && now.saturating_duration_since(last.at) < RUN_KEPT)
+        lock(&self.last).filter(|last| {
+            last.count >= RUN_MIN && now.saturating_duration_since(last.at) < RUN_KEPT
+        })
     }
 }

@@ -54,7 +54,9 @@ use crate::{
 use actors::{credentials::api_keys::ApiKeyRegistry, limiter::Limiter};
 use closed_routes::ClosedRoutes;
 use cluster::World;
-use config::{GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName};
+use config::{
+    GatewayConfig, QueueWithRoute, RecentRequestsConfig, Route, RoutingTable, ServiceName,
+};
 use fnv::FnvHasher;
 use purge_scopes::PurgeScopes;
 use services_by_name::ServicesByName;
@@ -129,9 +131,30 @@ pub struct SharedState<'a> {
 
 impl<'a> SharedState<'a> {
     /// Creates the shared state for a node's first snapshot, which has no previous one.
-    pub fn new(outbound: &'a Outbound, limiter: &'a Limiter, metrics: &'a Arc<Metrics>, keys: &'a Arc<ApiKeyRegistry>) -> Self {
-        let Outbound { world, upstreams, pods, system_roots: roots, .. } = outbound;
-        Self { upstreams, limiter, metrics, roots, world, keys, pods, now: world.now(), previous: None }
+    pub fn new(
+        outbound: &'a Outbound,
+        limiter: &'a Limiter,
+        metrics: &'a Arc<Metrics>,
+        keys: &'a Arc<ApiKeyRegistry>,
+    ) -> Self {
+        let Outbound {
+            world,
+            upstreams,
+            pods,
+            system_roots: roots,
+            ..
+        } = outbound;
+        Self {
+            upstreams,
+            limiter,
+            metrics,
+            roots,
+            world,
+            keys,
+            pods,
+            now: world.now(),
+            previous: None,
+        }
     }
 }
 
@@ -156,53 +179,98 @@ impl Snapshot {
         wall: SystemTime,
     ) -> Result<Self, Vec<StartProblem>> {
         // Services and providers also depend on these sections.
-        let previous = other.filter(|it| it.gateway.node == gateway.node && it.gateway.kubernetes == gateway.kubernetes);
+        let previous = other.filter(|it| {
+            it.gateway.node == gateway.node && it.gateway.kubernetes == gateway.kubernetes
+        });
         let mut services = Vec::with_capacity(gateway.services.len());
         let mut problems = Vec::new();
         // Whether a service may be new to routes that have not changed.
         let mut has_renewed = false;
-        for service in gateway.services.iter().chain(gateway.queues.iter().filter_map(|queue| queue.unserved.as_ref())) {
-            let in_same_place = previous.and_then(|it| it.services.get(services.len())).filter(|live| live.is_of(service));
-            let before = in_same_place.or_else(|| previous?.service(&service.name)).filter(|live| live.is_of(service));
-            let read = &|path: &Path| gateway.kept_file(&service.place, path).unwrap_or_else(|| read(path));
+        for service in gateway.services.iter().chain(
+            gateway
+                .queues
+                .iter()
+                .filter_map(|queue| queue.unserved.as_ref()),
+        ) {
+            let in_same_place = previous
+                .and_then(|it| it.services.get(services.len()))
+                .filter(|live| live.is_of(service));
+            let before = in_same_place
+                .or_else(|| previous?.service(&service.name))
+                .filter(|live| live.is_of(service));
+            let read = &|path: &Path| {
+                gateway
+                    .kept_file(&service.place, path)
+                    .unwrap_or_else(|| read(path))
+            };
             let prepare = || match before.filter(|live| live.files.are_unchanged(read)) {
                 Some(live) => Ok(live.clone()),
                 None => {
                     // Routes stay as they are when only the files of a service change, and those of objects also when their pods do.
-                    has_renewed |=
-                        before.is_some() || gateway.objects.is_some() && previous.is_some_and(|it| it.service(&service.name).is_some());
+                    has_renewed |= before.is_some()
+                        || gateway.objects.is_some()
+                            && previous.is_some_and(|it| it.service(&service.name).is_some());
                     LiveService::prepare(service, &gateway, shared, read, wall).map(Arc::new)
                 }
             };
             match prepare_part(format_args!("[service.{}]", service.name), prepare) {
                 Ok(live) => services.push(live),
                 Err(error) => {
-                    let place = if let StartError::Definitions { place: Some(place), .. } = &error { place } else { &service.place };
-                    problems.push(StartProblem { place: Some(place.clone()), error: error.at(&service.place) });
+                    let place = if let StartError::Definitions {
+                        place: Some(place), ..
+                    } = &error
+                    {
+                        place
+                    } else {
+                        &service.place
+                    };
+                    problems.push(StartProblem {
+                        place: Some(place.clone()),
+                        error: error.at(&service.place),
+                    });
                 }
             }
         }
         let mut providers = Vec::with_capacity(gateway.providers.len());
         for (index, provider) in (0..).zip(&gateway.providers) {
-            let read = &|path: &Path| gateway.kept_file(&provider.place, path).unwrap_or_else(|| read(path));
-            let prepare = || match previous.and_then(|it| it.providers.get(index as usize)).filter(|live| live.is_current(provider, read)) {
+            let read = &|path: &Path| {
+                gateway
+                    .kept_file(&provider.place, path)
+                    .unwrap_or_else(|| read(path))
+            };
+            let prepare = || match previous
+                .and_then(|it| it.providers.get(index as usize))
+                .filter(|live| live.is_current(provider, read))
+            {
                 Some(live) => Ok(live.clone()),
-                None => LiveProvider::prepare(index, provider, &gateway, shared, read, wall).map(Arc::new),
+                None => LiveProvider::prepare(index, provider, &gateway, shared, read, wall)
+                    .map(Arc::new),
             };
             match prepare_part(format_args!("[auth.{}]", provider.name), prepare) {
                 Ok(live) => providers.push(live),
-                Err(error) => problems.push(StartProblem { place: Some(provider.place.clone()), error: error.at(&provider.place) }),
+                Err(error) => problems.push(StartProblem {
+                    place: Some(provider.place.clone()),
+                    error: error.at(&provider.place),
+                }),
             }
         }
-        let otlp = OtlpSettings::prepare(&gateway, shared.roots, read, wall).unwrap_or_else(|error| {
-            let error = StartError::Tls { part: "[telemetry.otlp] tls".to_string(), error };
-            problems.push(StartProblem { place: None, error });
-            OtlpSettings::default()
-        });
+        let otlp =
+            OtlpSettings::prepare(&gateway, shared.roots, read, wall).unwrap_or_else(|error| {
+                let error = StartError::Tls {
+                    part: "[telemetry.otlp] tls".to_string(),
+                    error,
+                };
+                problems.push(StartProblem { place: None, error });
+                OtlpSettings::default()
+            });
         if !problems.is_empty() {
             return Err(problems);
         }
-        let services = ServicesByName::new(services, gateway.services.len(), previous.map(|it| &it.services_by_name));
+        let services = ServicesByName::new(
+            services,
+            gateway.services.len(),
+            previous.map(|it| &it.services_by_name),
+        );
         let setup = RouteSetup {
             services: &services,
             providers: route_providers(&providers),
@@ -212,51 +280,133 @@ impl Snapshot {
             places: &Default::default(),
         };
         // Each route knows of all providers, whose credentials it removes. Those of objects count only where they are named.
-        let of_all = |all: &[Arc<LiveProvider>]| all.iter().filter(|live| !live.is_of_object).map(Arc::as_ptr).collect::<Vec<_>>();
-        let previous = previous.filter(|it| of_all(it.route_providers()) == of_all(setup.providers));
-        let is_current = |live: &Arc<LiveProvider>| providers.get(live.index as usize).is_some_and(|current| Arc::ptr_eq(current, live));
-        let live = |route: &Arc<Route>| match previous.and_then(|it| it.original_of(route)).filter(|it| it.providers.iter().all(is_current))
+        let of_all = |all: &[Arc<LiveProvider>]| {
+            all.iter()
+                .filter(|live| !live.is_of_object)
+                .map(Arc::as_ptr)
+                .collect::<Vec<_>>()
+        };
+        let previous =
+            previous.filter(|it| of_all(it.route_providers()) == of_all(setup.providers));
+        let is_current = |live: &Arc<LiveProvider>| {
+            providers
+                .get(live.index as usize)
+                .is_some_and(|current| Arc::ptr_eq(current, live))
+        };
+        let live = |route: &Arc<Route>| match previous
+            .and_then(|it| it.original_of(route))
+            .filter(|it| it.providers.iter().all(is_current))
         {
-            Some(original) if !has_renewed && Arc::ptr_eq(&original.route, route) => original.clone(),
+            Some(original) if !has_renewed && Arc::ptr_eq(&original.route, route) => {
+                original.clone()
+            }
             Some(original) => LiveRoute::take_over(original, route, &services),
             None => Arc::new(LiveRoute::prepare(route, &setup)),
         };
-        let has_same_providers = |it: &Self| it.providers.iter().map(Arc::as_ptr).eq(providers.iter().map(Arc::as_ptr));
-        let has_current_seed = |it: &Self| it.limits().next().is_none_or(|live| live.policy.has_current_seed());
-        let unaffected = previous.filter(|it| !has_renewed && has_same_providers(it) && has_current_seed(it));
+        let has_same_providers = |it: &Self| {
+            it.providers
+                .iter()
+                .map(Arc::as_ptr)
+                .eq(providers.iter().map(Arc::as_ptr))
+        };
+        let has_current_seed = |it: &Self| {
+            it.limits()
+                .next()
+                .is_none_or(|live| live.policy.has_current_seed())
+        };
+        let unaffected =
+            previous.filter(|it| !has_renewed && has_same_providers(it) && has_current_seed(it));
         let (routes, others) = unchanged_routes::take_over(unaffected, &gateway.routes, live);
         // If no route had something, only those can have it that are not the same as before.
         let any = |had: fn(&Self) -> bool, has: fn(&LiveRoute) -> bool| {
-            let candidates = if unaffected.is_none_or(had) { &routes } else { &others };
-            candidates.iter().flat_map(LiveRoute::with_inner).any(|live| has(live))
+            let candidates = if unaffected.is_none_or(had) {
+                &routes
+            } else {
+                &others
+            };
+            candidates
+                .iter()
+                .flat_map(LiveRoute::with_inner)
+                .any(|live| has(live))
         };
-        let queue = |it: &QueueWithRoute| Arc::new(LiveQueue { config: it.config.clone(), route: LiveRoute::prepare(&it.route, &setup) });
+        let queue = |it: &QueueWithRoute| {
+            Arc::new(LiveQueue {
+                config: it.config.clone(),
+                route: LiveRoute::prepare(&it.route, &setup),
+            })
+        };
         let queues = gateway.queues.iter().map(queue).collect();
-        let processors = gateway.processors.iter().map(|it| Arc::new(LiveProcessor::prepare(it, &setup))).collect();
+        let processors = gateway
+            .processors
+            .iter()
+            .map(|it| Arc::new(LiveProcessor::prepare(it, &setup)))
+            .collect();
         let collector = gateway.telemetry.otlp.as_ref();
-        let log = access_log::AccessLogPolicy::new(&gateway.telemetry.access_log, &gateway.node, &gateway.revision, collector);
-        let has_added_header = |live: &LiveRoute| live.route.matcher.headers.iter().any(|(name, _)| added_names().contains(name));
+        let log = access_log::AccessLogPolicy::new(
+            &gateway.telemetry.access_log,
+            &gateway.node,
+            &gateway.revision,
+            collector,
+        );
+        let has_added_header = |live: &LiveRoute| {
+            live.route
+                .matcher
+                .headers
+                .iter()
+                .any(|(name, _)| added_names().contains(name))
+        };
         let routes_by_added_header = any(|it| it.routes_by_added_header, has_added_header);
-        let uses_cache = any(|it| it.uses_cache, |live| live.route.cache.is_some() || !live.route.purge.is_empty());
-        let exchanges_tokens = gateway.services.iter().any(|service| service.token_exchange().is_some());
+        let uses_cache = any(
+            |it| it.uses_cache,
+            |live| live.route.cache.is_some() || !live.route.purge.is_empty(),
+        );
+        let exchanges_tokens = gateway
+            .services
+            .iter()
+            .any(|service| service.token_exchange().is_some());
         let uses_mcp = any(|it| it.uses_mcp, |live| live.is_mcp);
-        let has_operations_at_fixed_path =
-            any(|it| it.has_operations_at_fixed_path, |live| !live.operations.is_empty() && live.route.matcher.path.catch_all.is_none());
-        let uses_limits = any(|it| it.uses_limits, |live| live.all_limits().next().is_some());
+        let has_operations_at_fixed_path = any(
+            |it| it.has_operations_at_fixed_path,
+            |live| !live.operations.is_empty() && live.route.matcher.path.catch_all.is_none(),
+        );
+        let uses_limits = any(
+            |it| it.uses_limits,
+            |live| live.all_limits().next().is_some(),
+        );
         let uses_files = any(|it| it.files.are_used(), |live| live.route.files.is_some());
         let is_any_transparent = any(|it| it.transparent.is_some(), |live| live.route.transparent);
-        let uses_bodies = any(|it| it.uses_bodies, |live| live.bodies.is_some() || live.fallback.is_some() || live.has_body_operations)
-            || gateway.processors.iter().any(|processor| processor.config.protocol == config::ProcessorProtocol::ExtProc);
-        let files = Arc::new(LiveFiles::prepare(&gateway, uses_files, shared.previous.map(|it| &*it.files), || shared.world.disk()));
+        let uses_bodies = any(
+            |it| it.uses_bodies,
+            |live| live.bodies.is_some() || live.fallback.is_some() || live.has_body_operations,
+        ) || gateway
+            .processors
+            .iter()
+            .any(|processor| processor.config.protocol == config::ProcessorProtocol::ExtProc);
+        let files = Arc::new(LiveFiles::prepare(
+            &gateway,
+            uses_files,
+            shared.previous.map(|it| &*it.files),
+            || shared.world.disk(),
+        ));
         let bans = BanSettings::new(&gateway);
         // Objects of Kubernetes may change during a trial.
-        bans.trial.store(shared.previous.and_then(|it| it.reporting.bans.trial.load_full()));
+        bans.trial.store(
+            shared
+                .previous
+                .and_then(|it| it.reporting.bans.trial.load_full()),
+        );
         Ok(Self {
             logins: LiveLogins::prepare(&gateway, route_providers(&providers)),
-            transparent: is_any_transparent.then(|| TransparentRoutes::of(&gateway)).flatten(),
+            transparent: is_any_transparent
+                .then(|| TransparentRoutes::of(&gateway))
+                .flatten(),
             envoy: EnvoyLimits::prepare(&gateway, shared.limiter),
             files,
-            purge_scopes: PurgeScopes::prepare(&gateway, uses_cache, shared.previous.map(|it| &it.purge_scopes)),
+            purge_scopes: PurgeScopes::prepare(
+                &gateway,
+                uses_cache,
+                shared.previous.map(|it| &it.purge_scopes),
+            ),
             closed: ClosedRoutes::prepare(&gateway, shared.previous.map(|it| &it.closed)),
             reporting: Arc::new(ReportSettings {
                 log,
@@ -267,7 +417,11 @@ impl Snapshot {
             }),
             routes_by_added_header,
             uses_cache,
-            cached_routes: if uses_cache { live_cache::digest_of_places(&gateway) } else { 0 },
+            cached_routes: if uses_cache {
+                live_cache::digest_of_places(&gateway)
+            } else {
+                0
+            },
             uses_bodies,
             uses_mcp,
             exchanges_tokens,
@@ -287,7 +441,14 @@ impl Snapshot {
     /// Finds the prepared route of which `copy`, a route of the next configuration, is a copy. `None` if there is none that can be reused.
     fn original_of(&self, copy: &Route) -> Option<&Arc<LiveRoute>> {
         let is_original = |live: &&Arc<LiveRoute>| live.route.is_copy_of(copy);
-        let by_id = || self.gateway.routes.with_id(copy.id.as_str()).iter().map(|route| self.live_route(route)).find(is_original);
+        let by_id = || {
+            self.gateway
+                .routes
+                .with_id(copy.id.as_str())
+                .iter()
+                .map(|route| self.live_route(route))
+                .find(is_original)
+        };
         // A limit that was prepared before the cluster agreed on its seed costs each request more.
         self.gateway
             .routes
@@ -295,7 +456,11 @@ impl Snapshot {
             .and_then(|position| self.routes.get(position))
             .filter(is_original)
             .or_else(by_id)
-            .filter(|live| live.with_inner().flat_map(|live| live.all_limits()).all(|it| it.policy.has_current_seed()))
+            .filter(|live| {
+                live.with_inner()
+                    .flat_map(|live| live.all_limits())
+                    .all(|it| it.policy.has_current_seed())
+            })
     }
 
     /// Makes the rate limiter use this configuration's limits when it answers other nodes, and starts the time windows of new quotas. To be
@@ -315,7 +480,9 @@ impl Snapshot {
         }
         for live in self.routes.iter().filter(|live| live.route.has_cache()) {
             let mut before = served.gateway.routes.with_id(live.route.id.as_str()).iter();
-            if !before.any(|before| before.is_copy_of(&live.route) || before.eq_ignoring_place(&live.route)) {
+            if !before.any(|before| {
+                before.is_copy_of(&live.route) || before.eq_ignoring_place(&live.route)
+            }) {
                 for cache in live.with_inner().flat_map(|live| &live.cache) {
                     cache.trial.store(random | 1, Relaxed);
                 }
@@ -326,8 +493,13 @@ impl Snapshot {
     /// Ends the trial run of a draft configuration: its bans become ordinary ones, and its cache keys are no longer randomised. To be
     /// called when all of the served configuration is stored in the cluster.
     pub fn end_trials(&self, world: &dyn World) {
-        let Some(bans) = self.reporting.bans.trial.swap(None) else { return };
-        bans.keep(cluster::bans::BanTime { now: world.now(), wall: world.wall_time() });
+        let Some(bans) = self.reporting.bans.trial.swap(None) else {
+            return;
+        };
+        bans.keep(cluster::bans::BanTime {
+            now: world.now(),
+            wall: world.wall_time(),
+        });
         for live in self.services.iter() {
             live.trial.store(0, Relaxed);
         }
@@ -343,7 +515,11 @@ impl Snapshot {
     /// Whether an address is that of a trusted proxy.
     #[inline]
     pub fn is_trusted(&self, address: IpAddr) -> bool {
-        self.gateway.node.trusted_proxies.iter().any(|network| network.contains(&address.to_canonical()))
+        self.gateway
+            .node
+            .trusted_proxies
+            .iter()
+            .any(|network| network.contains(&address.to_canonical()))
     }
 
     /// Returns the authentication providers that routes may use, that is, all except those only for operators of the admin API.
@@ -382,8 +558,12 @@ impl Snapshot {
     pub fn limits(&self) -> impl Iterator<Item = &LiveLimit> {
         let mut seen = HashSet::new();
         let with_limits = self.all_routes().take_while(|_| self.uses_limits);
-        let routes = with_limits.map(|live| &**live).chain(self.queues.iter().map(|queue| &queue.route));
-        let of_routes = routes.flat_map(LiveRoute::all_limits).filter(move |limited| seen.insert(limited.limit.name.clone()));
+        let routes = with_limits
+            .map(|live| &**live)
+            .chain(self.queues.iter().map(|queue| &queue.route));
+        let of_routes = routes
+            .flat_map(LiveRoute::all_limits)
+            .filter(move |limited| seen.insert(limited.limit.name.clone()));
         of_routes.chain(self.envoy.limits.iter().map(|limit| &limit.live))
     }
 
@@ -392,7 +572,9 @@ impl Snapshot {
     }
 
     pub fn processor(&self, name: &str) -> Option<&Arc<LiveProcessor>> {
-        self.processors.iter().find(|processor| *processor.config.name == *name)
+        self.processors
+            .iter()
+            .find(|processor| *processor.config.name == *name)
     }
 
     pub fn service(&self, name: &ServiceName) -> Option<&Arc<LiveService>> {
@@ -402,11 +584,16 @@ impl Snapshot {
 
 /// Returns the items that only `old` has and those that only `new` has, compared by pointer. The cost grows with the distance between the
 /// first and the last difference.
-pub fn differing<'a, T>(old: &'a [Arc<T>], new: &'a [Arc<T>]) -> (Vec<&'a Arc<T>>, Vec<&'a Arc<T>>) {
+pub fn differing<'a, T>(
+    old: &'a [Arc<T>],
+    new: &'a [Arc<T>],
+) -> (Vec<&'a Arc<T>>, Vec<&'a Arc<T>>) {
     let (old, new) = config::without_common_ends((old, new), Arc::ptr_eq);
     let only = |own: &'a [Arc<T>], other: &[Arc<T>]| {
         let other: HashSet<*const T> = other.iter().map(Arc::as_ptr).collect();
-        own.iter().filter(|it| !other.contains(&Arc::as_ptr(it))).collect()
+        own.iter()
+            .filter(|it| !other.contains(&Arc::as_ptr(it)))
+            .collect()
     };
     (only(old, new), only(new, old))
 }

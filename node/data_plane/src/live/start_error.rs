@@ -63,15 +63,26 @@ impl StartError {
     /// Attributes the error to the configuration document that contains this source location, if there is one.
     pub(crate) fn at(self, place: &SourceLocation) -> Self {
         match place.document() {
-            Some(document) => Self::InDocument { document: document.into(), error: Box::new(self) },
+            Some(document) => Self::InDocument {
+                document: document.into(),
+                error: Box::new(self),
+            },
             None => self,
         }
     }
 }
 
 /// Prepares one part of a configuration. A panic becomes the error of that part.
-pub fn prepare_part<T>(part: impl fmt::Display, prepare: impl FnOnce() -> Result<T, StartError>) -> Result<T, StartError> {
-    catch_panic(prepare).unwrap_or_else(|why| Err(StartError::Panic { part: part.to_string(), why }))
+pub fn prepare_part<T>(
+    part: impl fmt::Display,
+    prepare: impl FnOnce() -> Result<T, StartError>,
+) -> Result<T, StartError> {
+    catch_panic(prepare).unwrap_or_else(|why| {
+        Err(StartError::Panic {
+            part: part.to_string(),
+            why,
+        })
+    })
 }
 
 impl fmt::Display for StartError {
@@ -84,17 +95,48 @@ impl fmt::Display for StartError {
             Self::Auth { part, why } => write!(f, "{part}: {why}"),
             Self::Definitions { part, why, .. } => write!(f, "{part}: {why}"),
             Self::Panic { part, why } => {
-                write!(f, "{part}: shoal has failed while preparing this: {why}; undo the last change to it, and report this as a bug")
+                write!(
+                    f,
+                    "{part}: shoal has failed while preparing this: {why}; undo the last change to \
+                     it, and report this as a bug"
+                )
             }
-            Self::Bind { part, address, error } if error.kind() == io::ErrorKind::AddrInUse => {
-                write!(f, "{part}: {address} is in use by another process; stop it or bind elsewhere")
+            Self::Bind {
+                part,
+                address,
+                error,
+            } if error.kind() == io::ErrorKind::AddrInUse => {
+                write!(
+                    f,
+                    "{part}: {address} is in use by another process; stop it or bind elsewhere"
+                )
             }
-            Self::Bind { part, address, error } if error.kind() == io::ErrorKind::PermissionDenied => {
-                write!(f, "{part}: not permitted to bind {address}; ports below 1024 need CAP_NET_BIND_SERVICE")
+            Self::Bind {
+                part,
+                address,
+                error,
+            } if error.kind() == io::ErrorKind::PermissionDenied => {
+                write!(
+                    f,
+                    "{part}: not permitted to bind {address}; ports below 1024 need \
+                     CAP_NET_BIND_SERVICE"
+                )
             }
-            Self::Bind { part, address, error } => write!(f, "{part}: {address} cannot be bound: {error}"),
-            Self::AddressConflict { part, address, held } => {
-                write!(f, "{part}: {address} cannot be bound while this node listens on {held}; restart it, or take another port")
+            Self::Bind {
+                part,
+                address,
+                error,
+            } => write!(f, "{part}: {address} cannot be bound: {error}"),
+            Self::AddressConflict {
+                part,
+                address,
+                held,
+            } => {
+                write!(
+                    f,
+                    "{part}: {address} cannot be bound while this node listens on {held}; \
+                     restart it, or take another port"
+                )
             }
         }
     }

@@ -87,11 +87,24 @@ impl NodeStatus {
             (self.drain.is_announced(), "draining"),
             (self.is_refused(), "refused by the cluster"),
             (is_catching_up || is_behind, "catching up with other nodes"),
-            (is_catching_up && self.records.is_incomplete(), "no clients and API keys from the cluster yet"),
-            (awaits_configuration, "no configuration from the cluster yet"),
-            (self.awaits_objects.load(SeqCst), "no objects from Kubernetes yet"),
-            (self.limiter.is_awaiting_peer_quotas(), "waiting for the usage of quotas from other nodes"),
+            (
+                is_catching_up && self.records.is_incomplete(),
+                "no clients and API keys from the cluster yet",
+            ),
+            (
+                awaits_configuration,
+                "no configuration from the cluster yet",
+            ),
+            (
+                self.awaits_objects.load(SeqCst),
+                "no objects from Kubernetes yet",
+            ),
+            (
+                self.limiter.is_awaiting_peer_quotas(),
+                "waiting for the usage of quotas from other nodes",
+            ),
         ];
-        all.into_iter().filter_map(|(holds, phrase)| holds.then_some(phrase))
+        all.into_iter()
+            .filter_map(|(holds, phrase)| holds.then_some(phrase))
     }
 }

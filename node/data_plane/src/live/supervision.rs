@@ -13,7 +13,10 @@ mod resting;
 mod seldom_used;
 mod service_environment;
 
-use self::{pool_slot::PoolSlot, resting::UseWatch, seldom_used::RecentUse, service_environment::NodeServiceEnvironment};
+use self::{
+    pool_slot::PoolSlot, resting::UseWatch, seldom_used::RecentUse,
+    service_environment::NodeServiceEnvironment,
+};
 use crate::{
     live::{
         current_snapshot::CurrentSnapshot,
@@ -106,7 +109,10 @@ pub struct UnsupervisedActor {
 impl fmt::Display for UnsupervisedActor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { id, why } = self;
-        write!(f, "actors: {id} could not be started, and what it maintains is served without it: {why}")
+        write!(
+            f,
+            "actors: {id} could not be started, and what it maintains is served without it: {why}"
+        )
     }
 }
 
@@ -114,7 +120,14 @@ impl fmt::Display for UnsupervisedActor {
 pub fn log_unsupervised(failed: &[UnsupervisedActor]) {
     let more = failed.len().saturating_sub(1);
     if let Some(first) = failed.first() {
-        log::write_line(format_args!("{first}{}", if more > 0 { format!(" (and {more} others)") } else { String::new() }));
+        log::write_line(format_args!(
+            "{first}{}",
+            if more > 0 {
+                format!(" (and {more} others)")
+            } else {
+                String::new()
+            }
+        ));
     }
 }
 
@@ -126,21 +139,35 @@ impl Supervision {
         limiter: &Arc<Limiter>,
         cluster: Option<Arc<dyn ClusterHandle>>,
     ) -> Arc<Self> {
-        let within = |stop_within| SupervisorPolicy { stop_within, ..SupervisorPolicy::default() };
+        let within = |stop_within| SupervisorPolicy {
+            stop_within,
+            ..SupervisorPolicy::default()
+        };
         let root = SupervisorHandle::new(ActorPath::root(), within(STOP_ROOT));
         let limits = SupervisorHandle::new(root.id().child("limits"), within(STOP_GROUP));
-        let services =
-            SupervisorHandle::new(root.id().child("services"), SupervisorPolicy { children_max: SERVICES_MAX, ..within(STOP_GROUP) });
+        let services = SupervisorHandle::new(
+            root.id().child("services"),
+            SupervisorPolicy {
+                children_max: SERVICES_MAX,
+                ..within(STOP_GROUP)
+            },
+        );
         let add_shard = |shard| {
             let (child, shard) = limiter::child(&limits, limiter, shard, cluster.clone());
-            limits.add(child).expect("a new branch has room for the shards");
+            limits
+                .add(child)
+                .expect("a new branch has room for the shards");
             shard
         };
         let shards = (0..limiter::SHARDS).map(add_shard).collect();
         for branch in [&limits, &services] {
-            root.add(Child::supervisor(branch)).expect("a new branch has room for two others");
+            root.add(Child::supervisor(branch))
+                .expect("a new branch has room for two others");
         }
-        let environment = ActorEnvironment { world: outbound.world.clone(), tree: Arc::new(ActorTree::new()) };
+        let environment = ActorEnvironment {
+            world: outbound.world.clone(),
+            tree: Arc::new(ActorTree::new()),
+        };
         Arc::new(Self {
             environment,
             snapshot,
@@ -157,16 +184,41 @@ impl Supervision {
 
     /// Adds a task that runs for as long as the node does.
     pub fn add_task(&self, name: &str, task: Arc<impl BackgroundTask>) -> Vec<UnsupervisedActor> {
-        let added = self.root.add(background_task::child(&self.root, name, "duty", task));
-        added.err().map(|why| UnsupervisedActor { id: self.root.id().child(name), why }).into_iter().collect()
+        let added = self
+            .root
+            .add(background_task::child(&self.root, name, "duty", task));
+        added
+            .err()
+            .map(|why| UnsupervisedActor {
+                id: self.root.id().child(name),
+                why,
+            })
+            .into_iter()
+            .collect()
     }
 
     /// Adds a supervisor named `name` below the root of the supervision tree. `fill` adds its children.
-    pub fn add_branch(&self, name: &str, fill: impl FnOnce(&Arc<SupervisorHandle>) -> Result<(), AddChildError>) -> Vec<UnsupervisedActor> {
-        let branch =
-            SupervisorHandle::new(self.root.id().child(name), SupervisorPolicy { stop_within: STOP_GROUP, ..SupervisorPolicy::default() });
+    pub fn add_branch(
+        &self,
+        name: &str,
+        fill: impl FnOnce(&Arc<SupervisorHandle>) -> Result<(), AddChildError>,
+    ) -> Vec<UnsupervisedActor> {
+        let branch = SupervisorHandle::new(
+            self.root.id().child(name),
+            SupervisorPolicy {
+                stop_within: STOP_GROUP,
+                ..SupervisorPolicy::default()
+            },
+        );
         let added = fill(&branch).and_then(|()| self.root.add(Child::supervisor(&branch)));
-        added.err().map(|why| UnsupervisedActor { id: branch.id().clone(), why }).into_iter().collect()
+        added
+            .err()
+            .map(|why| UnsupervisedActor {
+                id: branch.id().clone(),
+                why,
+            })
+            .into_iter()
+            .collect()
     }
 
     pub fn start(&self) -> RootWatchdog {
@@ -191,7 +243,9 @@ impl Supervision {
             if current.is_some() {
                 continue;
             }
-            let Some(entry) = services.get_mut(&live.service.name) else { continue };
+            let Some(entry) = services.get_mut(&live.service.name) else {
+                continue;
+            };
             entry.is_configured = false;
             entry.applied = Weak::new();
             if let Some(actor) = entry.service_actor.take() {
@@ -209,8 +263,10 @@ impl Supervision {
             }
             self.update_pools(entry, &[], None, now, &mut failed);
         }
-        let incomplete =
-            services.iter().filter(|(_, entry)| entry.applied.strong_count() == 0).filter_map(|(name, _)| snapshot.service(name));
+        let incomplete = services
+            .iter()
+            .filter(|(_, entry)| entry.applied.strong_count() == 0)
+            .filter_map(|(name, _)| snapshot.service(name));
         for live in new.into_iter().chain(incomplete).collect::<Vec<_>>() {
             if services.contains_key(&live.service.name) || !resting::try_rest(live) {
                 self.update_service(&mut services, live, now, &mut failed);
@@ -232,10 +288,16 @@ impl Supervision {
     ) {
         let name = &live.service.name;
         if !services.contains_key(name) {
-            let policy = SupervisorPolicy { stop_within: STOP_SERVICE, ..SupervisorPolicy::default() };
+            let policy = SupervisorPolicy {
+                stop_within: STOP_SERVICE,
+                ..SupervisorPolicy::default()
+            };
             let branch = SupervisorHandle::new(self.services.id().child(name.as_str()), policy);
             if let Err(why) = self.services.add(Child::supervisor(&branch)) {
-                return failed.push(UnsupervisedActor { id: branch.id().clone(), why });
+                return failed.push(UnsupervisedActor {
+                    id: branch.id().clone(),
+                    why,
+                });
             }
             let actors = ServiceActors {
                 branch,
@@ -249,7 +311,9 @@ impl Supervision {
             };
             services.insert(name.clone(), actors);
         }
-        let entry = services.get_mut(name).expect("a service without an entry has just been given one");
+        let entry = services
+            .get_mut(name)
+            .expect("a service without an entry has just been given one");
         if entry.applied.as_ptr() == Arc::as_ptr(live) {
             return;
         }
@@ -262,20 +326,39 @@ impl Supervision {
             // Fails only if the supervisor has stopped, with the node.
             Some(actor) => drop(actor.send(service::ServiceCommand::EndpointsChanged)),
             None => {
-                let (child, actor) = service::child(&entry.branch, &live.state, NodeServiceEnvironment::new(self));
+                let (child, actor) = service::child(
+                    &entry.branch,
+                    &live.state,
+                    NodeServiceEnvironment::new(self),
+                );
                 match entry.branch.add(child) {
                     Ok(()) => entry.service_actor = Some(actor),
-                    Err(why) => failed.push(UnsupervisedActor { id: actor.id().clone(), why }),
+                    Err(why) => failed.push(UnsupervisedActor {
+                        id: actor.id().clone(),
+                        why,
+                    }),
                 }
             }
         }
         // What could not be added is tried again with the next revision.
-        entry.applied = if failed.len() == failed_before { Arc::downgrade(live) } else { Weak::new() };
+        entry.applied = if failed.len() == failed_before {
+            Arc::downgrade(live)
+        } else {
+            Weak::new()
+        };
     }
 
     /// Starts, replaces or removes the actor that renews the access token for the service's endpoints. An unchanged token keeps its actor.
-    fn update_tokens(&self, entry: &mut ServiceActors, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
-        let wanted = live.credentials.as_ref().and_then(ServiceCredentials::tokens);
+    fn update_tokens(
+        &self,
+        entry: &mut ServiceActors,
+        live: &LiveService,
+        failed: &mut Vec<UnsupervisedActor>,
+    ) {
+        let wanted = live
+            .credentials
+            .as_ref()
+            .and_then(ServiceCredentials::tokens);
         let is_same = match (&entry.tokens, wanted) {
             (Some((_, tokens)), Some(wanted)) => Arc::ptr_eq(tokens, wanted),
             (before, wanted) => before.is_none() && wanted.is_none(),
@@ -292,19 +375,38 @@ impl Supervision {
             service: live.service.name.clone(),
             tokens: tokens.clone(),
             world: self.outbound.world.clone(),
-            name_servers: self.outbound.upstreams.name_servers.for_part(ConnectingPart::Service(live.service.name.clone())),
+            name_servers: self
+                .outbound
+                .upstreams
+                .name_servers
+                .for_part(ConnectingPart::Service(live.service.name.clone())),
             proxy: self.outbound.proxy.clone(),
         };
-        match entry.branch.add(background_task::child(&entry.branch, "credentials", "duty", Arc::new(task))) {
+        match entry.branch.add(background_task::child(
+            &entry.branch,
+            "credentials",
+            "duty",
+            Arc::new(task),
+        )) {
             Ok(()) => entry.tokens = Some((id, tokens.clone())),
             Err(why) => failed.push(UnsupervisedActor { id, why }),
         }
     }
 
     /// Starts, replaces or removes the actor that fetches the service's methods by gRPC reflection. Unchanged settings keep their actor.
-    fn update_methods(&self, entry: &mut ServiceActors, live: &LiveService, failed: &mut Vec<UnsupervisedActor>) {
+    fn update_methods(
+        &self,
+        entry: &mut ServiceActors,
+        live: &LiveService,
+        failed: &mut Vec<UnsupervisedActor>,
+    ) {
         let wanted = live.methods.as_ref().and_then(GrpcMethods::reflected);
-        if entry.methods.as_ref().map(|(_, methods)| Arc::as_ptr(methods)) == wanted.map(Arc::as_ptr) {
+        if entry
+            .methods
+            .as_ref()
+            .map(|(_, methods)| Arc::as_ptr(methods))
+            == wanted.map(Arc::as_ptr)
+        {
             return;
         }
         if let Some((id, _)) = entry.methods.take() {
@@ -318,7 +420,12 @@ impl Supervision {
             snapshot: self.snapshot.clone(),
             world: self.environment.world.clone(),
         };
-        match entry.branch.add(background_task::child(&entry.branch, "methods", "duty", Arc::new(task))) {
+        match entry.branch.add(background_task::child(
+            &entry.branch,
+            "methods",
+            "duty",
+            Arc::new(task),
+        )) {
             Ok(()) => entry.methods = Some((id, methods.clone())),
             Err(why) => failed.push(UnsupervisedActor { id, why }),
         }
@@ -327,26 +434,47 @@ impl Supervision {
     /// Replaces the endpoints of a service with `located`, unless a reload has replaced `service` since they were looked up.
     ///
     /// The lock on the services keeps a reload from being applied at the same time.
-    fn publish(self: &Arc<Self>, service: &Arc<ServiceConfig>, located: Arc<[LocatedEndpoint]>) -> Vec<UnsupervisedActor> {
+    fn publish(
+        self: &Arc<Self>,
+        service: &Arc<ServiceConfig>,
+        located: Arc<[LocatedEndpoint]>,
+    ) -> Vec<UnsupervisedActor> {
         let now = self.environment.world.now();
         let mut failed = Vec::new();
         let mut services = self.lock_services();
         let snapshot = self.snapshot.load_full();
-        let live = snapshot.service(&service.name).filter(|live| Arc::ptr_eq(&live.service, service));
+        let live = snapshot
+            .service(&service.name)
+            .filter(|live| Arc::ptr_eq(&live.service, service));
         if let (Some(live), Some(entry)) = (live, services.get_mut(&service.name)) {
-            live.set_endpoints(located, &self.outbound.upstreams, &snapshot.gateway.node, now);
+            live.set_endpoints(
+                located,
+                &self.outbound.upstreams,
+                &snapshot.gateway.node,
+                now,
+            );
             self.update_endpoints(entry, live, Some(REMOVED_ENDPOINT_DRAIN), now, &mut failed);
         }
         failed
     }
 
     /// Applies an operator's drain command to one endpoint, and notifies the service's actor so that it updates load balancing.
-    pub fn drain(self: &Arc<Self>, live: &LiveService, endpoint: &str, command: DrainCommand) -> Result<DrainResult, DrainError> {
-        let drained = live.state.drain(endpoint, command, self.environment.world.now())?;
+    pub fn drain(
+        self: &Arc<Self>,
+        live: &LiveService,
+        endpoint: &str,
+        command: DrainCommand,
+    ) -> Result<DrainResult, DrainError> {
+        let drained = live
+            .state
+            .drain(endpoint, command, self.environment.world.now())?;
         self.wake([live.service.name.clone()]);
         if let Some(entry) = self.lock_services().get(&live.service.name) {
             // Fails only if the supervisor has stopped, with the node.
-            let _ = entry.service_actor.as_ref().map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
+            let _ = entry
+                .service_actor
+                .as_ref()
+                .map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
             if let Some(slot) = entry.pools.get(endpoint) {
                 slot.wake();
             }
@@ -360,13 +488,25 @@ impl Supervision {
         let mut failed = Vec::new();
         let mut services = self.lock_services();
         let snapshot = self.snapshot.load_full();
-        for live in snapshot.services.iter().filter(|live| names.contains(live.service.name.as_str())) {
+        for live in snapshot
+            .services
+            .iter()
+            .filter(|live| names.contains(live.service.name.as_str()))
+        {
             let located = live.endpoints.load().located.clone();
-            live.set_endpoints(located, &self.outbound.upstreams, &snapshot.gateway.node, now);
+            live.set_endpoints(
+                located,
+                &self.outbound.upstreams,
+                &snapshot.gateway.node,
+                now,
+            );
             if let Some(entry) = services.get_mut(&live.service.name) {
                 self.update_endpoints(entry, live, None, now, &mut failed);
                 // The actor decides the shares of priority levels. It is gone only if the node ends.
-                let _ = entry.service_actor.as_ref().map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
+                let _ = entry
+                    .service_actor
+                    .as_ref()
+                    .map(|actor| actor.send(service::ServiceCommand::EndpointsChanged));
             } else {
                 self.activate(live);
             }
@@ -398,7 +538,11 @@ impl Supervision {
             let pool = live.service.pool;
             // An endpoint without weight gets no requests, and needs no idle connections.
             let gets_requests = endpoints.balancer.level_of(at).is_some();
-            upstream.reconfigure(if gets_requests { pool } else { PoolPolicy { warm: 0, ..pool } });
+            upstream.reconfigure(if gets_requests {
+                pool
+            } else {
+                PoolPolicy { warm: 0, ..pool }
+            });
             upstream.reinstate();
         }
     }
@@ -423,14 +567,21 @@ impl Supervision {
                 Some(before) => {
                     // The way to connect has changed, for instance its TLS: the new connections get the actor's id.
                     entry.branch.remove(before.id());
-                    pool_slot::drain_detached(before.upstream().clone(), now, self.environment.world.clone());
+                    pool_slot::drain_detached(
+                        before.upstream().clone(),
+                        now,
+                        self.environment.world.clone(),
+                    );
                     PoolSlot::add(self, &entry.branch, &endpoint, upstream)
                 }
                 None => PoolSlot::add(self, &entry.branch, &endpoint, upstream),
             };
             match slot {
                 Ok(slot) => drop(entry.pools.insert(endpoint, slot)),
-                Err(why) => failed.push(UnsupervisedActor { id: pool_slot::pool_id(entry.branch.id(), &endpoint), why }),
+                Err(why) => failed.push(UnsupervisedActor {
+                    id: pool_slot::pool_id(entry.branch.id(), &endpoint),
+                    why,
+                }),
             }
         }
         for (endpoint, slot) in others {
@@ -445,7 +596,10 @@ impl Supervision {
     /// again.
     fn pool_closed(&self, id: &ActorPath) {
         let mut services = self.lock_services();
-        for entry in services.values_mut().filter(|entry| entry.branch.id().covers(id)) {
+        for entry in services
+            .values_mut()
+            .filter(|entry| entry.branch.id().covers(id))
+        {
             let branch = &entry.branch;
             entry.pools.retain(|_, slot| {
                 let over = slot.id() == id && slot.upstream().retired_at().is_some();

@@ -11,8 +11,9 @@ use ::cluster::{
 };
 use config::{Secret, unix_seconds};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, SanType,
+    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
+    DnType, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    NameConstraints, SanType,
 };
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, pem::PemObject};
 use std::{
@@ -88,17 +89,26 @@ impl RootAuthority {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?;
-        Ok(Self { pem: certificate.pem().into(), certificate: certificate.der().clone(), key })
+        Ok(Self {
+            pem: certificate.pem().into(),
+            certificate: certificate.der().clone(),
+            key,
+        })
     }
 
     /// Reads the cluster's root CA from its certificate and private key in PEM.
     pub fn read(pem: &str, key: &str) -> Result<Self, AuthorityError> {
         let certificate = first(pem).ok_or(AuthorityError::Unreadable("the root's certificate"))?;
-        let key = KeyPair::from_pem(key).map_err(|_| AuthorityError::Unreadable("the root's key"))?;
+        let key =
+            KeyPair::from_pem(key).map_err(|_| AuthorityError::Unreadable("the root's key"))?;
         if !belongs(&key, &certificate) {
             return Err(AuthorityError::KeyMismatch);
         }
-        Ok(Self { pem: pem.into(), certificate, key })
+        Ok(Self {
+            pem: pem.into(),
+            certificate,
+            key,
+        })
     }
 
     pub fn pem(&self) -> &Arc<str> {
@@ -138,10 +148,18 @@ impl RootAuthority {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.use_authority_key_identifier_extension = true;
         let own = GeneralSubtree::DnsName(format!("{region}.{cluster}"));
-        params.name_constraints = Some(NameConstraints { permitted_subtrees: vec![own], excluded_subtrees: Vec::new() });
+        params.name_constraints = Some(NameConstraints {
+            permitted_subtrees: vec![own],
+            excluded_subtrees: Vec::new(),
+        });
         let certificate = params.signed_by(&key, &issuer)?;
         let chain = format!("{}{}", certificate.pem(), self.pem);
-        Ok(RegionAuthority { region: region.into(), chain: chain.into(), key: Secret::new(key.serialize_pem()), life })
+        Ok(RegionAuthority {
+            region: region.into(),
+            chain: chain.into(),
+            key: Secret::new(key.serialize_pem()),
+            life,
+        })
     }
 }
 
@@ -149,16 +167,25 @@ impl CertificateSigner {
     pub fn open(cluster: &str, signer: &RegionAuthority) -> Result<Self, AuthorityError> {
         let unreadable = AuthorityError::Unreadable("the CA of the region");
         let chain: Vec<CertificateDer<'_>> =
-            CertificateDer::pem_slice_iter(signer.chain.as_bytes()).collect::<Result<_, _>>().map_err(|_| unreadable.clone())?;
-        let [own, root] = &chain[..] else { return Err(unreadable) };
-        let key = KeyPair::from_pem(signer.key.reveal()).map_err(|_| AuthorityError::Unreadable("the key of the region's CA"))?;
+            CertificateDer::pem_slice_iter(signer.chain.as_bytes())
+                .collect::<Result<_, _>>()
+                .map_err(|_| unreadable.clone())?;
+        let [own, root] = &chain[..] else {
+            return Err(unreadable);
+        };
+        let key = KeyPair::from_pem(signer.key.reveal())
+            .map_err(|_| AuthorityError::Unreadable("the key of the region's CA"))?;
         if !belongs(&key, own) {
             return Err(AuthorityError::KeyMismatch);
         }
         let (_, parsed) = X509Certificate::from_der(own).map_err(|_| unreadable.clone())?;
         let not_before = super::tls::from_unix_seconds(parsed.validity().not_before.timestamp());
         let not_after = super::tls::from_unix_seconds(parsed.validity().not_after.timestamp());
-        let root_pem = signer.chain.rfind("-----BEGIN").map(|at| Arc::from(&signer.chain[at..])).ok_or(unreadable)?;
+        let root_pem = signer
+            .chain
+            .rfind("-----BEGIN")
+            .map(|at| Arc::from(&signer.chain[at..]))
+            .ok_or(unreadable)?;
         Ok(Self {
             cluster: cluster.into(),
             region: signer.region.clone(),
@@ -183,7 +210,9 @@ impl CertificateSigner {
         let certificate = first(&self.chain)?;
         let (_, parsed) = X509Certificate::from_der(&certificate).ok()?;
         let name = parsed.subject().iter_common_name().next()?.as_str().ok()?;
-        name.strip_suffix(&*self.region)?.strip_suffix(' ').map(String::from)
+        name.strip_suffix(&*self.region)?
+            .strip_suffix(' ')
+            .map(String::from)
     }
 
     /// The root's certificate in PEM.
@@ -192,14 +221,23 @@ impl CertificateSigner {
     }
 
     /// Certifies the key of a request under the name `node`. Returns the new certificate and the chain to the root, in PEM.
-    pub fn sign(&self, request: &[u8], node: &str, wall: SystemTime) -> Result<Arc<str>, AuthorityError> {
+    pub fn sign(
+        &self,
+        request: &[u8],
+        node: &str,
+        wall: SystemTime,
+    ) -> Result<Arc<str>, AuthorityError> {
         // The clock of a machine that has just started may be wrong.
         if wall < self.not_before {
             return Err(AuthorityError::NotYetValid);
         }
-        let left = self.not_after.duration_since(wall).map_err(|_| AuthorityError::Expired)?;
+        let left = self
+            .not_after
+            .duration_since(wall)
+            .map_err(|_| AuthorityError::Expired)?;
         let mut request =
-            CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request)).map_err(|_| AuthorityError::Request)?;
+            CertificateSigningRequestParams::from_der(&CertificateSigningRequestDer::from(request))
+                .map_err(|_| AuthorityError::Request)?;
         let (cluster, region) = (&self.cluster, &self.region);
         let mut params = params(node, wall, self.life.min(left));
         params.subject_alt_names = vec![
@@ -207,7 +245,10 @@ impl CertificateSigner {
             SanType::URI(format!("spiffe://{cluster}/{region}/{node}").try_into()?),
         ];
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![
+            ExtendedKeyUsagePurpose::ServerAuth,
+            ExtendedKeyUsagePurpose::ClientAuth,
+        ];
         params.use_authority_key_identifier_extension = true;
         request.params = params;
         let certificate = request.signed_by(&self.issuer)?;
@@ -218,7 +259,11 @@ impl CertificateSigner {
     pub fn issue_first(&self, node: &str, wall: SystemTime) -> Result<Credentials, AuthorityError> {
         let request = SigningRequest::create(node)?;
         let chain = self.sign(&request.der, node, wall)?;
-        Ok(Credentials { chain, key: Secret::new(request.key.serialize_pem()), roots: self.root.clone() })
+        Ok(Credentials {
+            chain,
+            key: Secret::new(request.key.serialize_pem()),
+            roots: self.root.clone(),
+        })
     }
 }
 
@@ -253,7 +298,8 @@ fn named(name: &str) -> DistinguishedName {
 pub(super) fn whole_seconds(wall: SystemTime) -> OffsetDateTime {
     let seconds = unix_seconds(wall);
     let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
-    OffsetDateTime::from_unix_timestamp(seconds).unwrap_or_else(|_| rcgen::date_time_ymd(9999, 12, 31))
+    OffsetDateTime::from_unix_timestamp(seconds)
+        .unwrap_or_else(|_| rcgen::date_time_ymd(9999, 12, 31))
 }
 
 fn first(pem: &str) -> Option<CertificateDer<'static>> {
@@ -262,7 +308,8 @@ fn first(pem: &str) -> Option<CertificateDer<'static>> {
 
 fn belongs(key: &KeyPair, certificate: &[u8]) -> bool {
     use rcgen::PublicKeyData;
-    X509Certificate::from_der(certificate).is_ok_and(|(_, certificate)| certificate.public_key().raw == key.subject_public_key_info())
+    X509Certificate::from_der(certificate)
+        .is_ok_and(|(_, certificate)| certificate.public_key().raw == key.subject_public_key_info())
 }
 
 impl From<rcgen::Error> for AuthorityError {
@@ -277,8 +324,13 @@ impl fmt::Display for AuthorityError {
             Self::Unreadable(what) => write!(f, "{what} is not a certificate with its key"),
             Self::KeyMismatch => f.write_str("the CA's key does not belong to its certificate"),
             Self::NotYetValid => f.write_str("the region's CA is not valid yet; check the clock"),
-            Self::Expired => f.write_str("the region's CA has expired; `shoal cluster init --region` creates a new one from the root"),
-            Self::Request => f.write_str("the signing request is invalid, or is not signed by its own key"),
+            Self::Expired => f.write_str(
+                "the region's CA has expired; `shoal cluster init --region` creates a new one from \
+                 the root",
+            ),
+            Self::Request => {
+                f.write_str("the signing request is invalid, or is not signed by its own key")
+            }
             Self::Failed(why) => write!(f, "a certificate cannot be created: {why}"),
         }
     }

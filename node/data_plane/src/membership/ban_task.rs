@@ -38,7 +38,12 @@ pub struct BanTask {
 impl BanTask {
     pub async fn run(self) {
         match &self.state_dir {
-            Some(directory) => _ = tokio::join!(biased; self.spread(), self.bans.keep_saved(&*self.world, directory)),
+            Some(directory) => {
+                _ = tokio::join!(
+                    biased; self.spread(),
+                    self.bans.keep_saved(&*self.world, directory)
+                )
+            }
             None => self.spread().await,
         }
     }
@@ -50,7 +55,10 @@ impl BanTask {
             let mut revisions = self.snapshot.changes();
             let now = self.world.now();
             let rules = self.snapshot.load().gateway.bans.clone();
-            let is_behind = self.cluster_node.as_ref().is_some_and(|cluster_node| cluster_node.send_bans(&self.bans, !rules.is_empty()));
+            let is_behind = self
+                .cluster_node
+                .as_ref()
+                .is_some_and(|cluster_node| cluster_node.send_bans(&self.bans, !rules.is_empty()));
             if now >= report_at {
                 if let Some(cluster_node) = &self.cluster_node {
                     self.bans.set_members(cluster_node.member_addresses());
@@ -79,27 +87,56 @@ impl BanTask {
         let (first, count) = self.bans.change(|_, table| table.take_begun());
         let snapshot = self.snapshot.load();
         let event = |about: String, text: String| {
-            self.telemetry.events.log("ban", Event::new(EventKind::Limit, "banned", about, text, self.world.wall_time()));
+            self.telemetry.events.log(
+                "ban",
+                Event::new(
+                    EventKind::Limit,
+                    "banned",
+                    about,
+                    text,
+                    self.world.wall_time(),
+                ),
+            );
         };
-        for found in first.iter().filter_map(|(key, ban)| snapshot.reporting.bans.judge(key, ban, self.world.now())) {
+        for found in first
+            .iter()
+            .filter_map(|(key, ban)| snapshot.reporting.bans.judge(key, ban, self.world.now()))
+        {
             event(subject_text(&found.subject), begun_text(&found));
         }
         if count > first.len() as u64 {
-            event("others".into(), format!("{} further callers are banned", count - first.len() as u64));
+            event(
+                "others".into(),
+                format!("{} further callers are banned", count - first.len() as u64),
+            );
         }
     }
 }
 
 fn begun_text(found: &FoundBan) -> String {
-    let kind = if matches!(found.subject, BanSubject::Client(_)) { "client " } else { "" };
+    let kind = if matches!(found.subject, BanSubject::Client(_)) {
+        "client "
+    } else {
+        ""
+    };
     let subject = format!("{kind}{}", subject_text(&found.subject).escape_debug());
-    let Some(rule) = &found.rule else { return format!("{subject} is banned by an operator") };
+    let Some(rule) = &found.rule else {
+        return format!("{subject} is banned by an operator");
+    };
     let is_private = subject_network(&found.subject).is_some_and(|network| match network.addr() {
         IpAddr::V4(address) => address.is_private() || address.is_loopback(),
         IpAddr::V6(address) => address.is_unique_local() || address.is_unspecified(),
     });
-    let hint =
-        if is_private { "; if this private address is a proxy's, all its callers are affected: add it to `trusted_proxies`" } else { "" };
+    let hint = if is_private {
+        "; if this private address is a proxy's, all its callers are affected: add it to \
+         `trusted_proxies`"
+    } else {
+        ""
+    };
     let verb = if rule.is_shadow() { "would be" } else { "is" };
-    format!("{subject} {verb} banned for {} by the rule {}{hint}", format_duration(rule.duration), rule.name)
+    format!(
+        "{subject} {verb} banned for {} by the rule {}{hint}",
+        format_duration(rule.duration),
+        rule.name
+    )
 }

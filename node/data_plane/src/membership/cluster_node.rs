@@ -81,7 +81,8 @@ use super::{
 use crate::{
     cache::{ResponseCache, key::CacheSecret},
     live::{
-        bans::Bans, connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot, status::NodeStatus, supervision::Supervision,
+        bans::Bans, connection_counts::ConnectionCounts, current_snapshot::CurrentSnapshot,
+        status::NodeStatus, supervision::Supervision,
     },
     membership::member_api::{AdminApiForMembers, DocumentApi, DrainRequests, QueueCommands},
     outbound::Outbound,
@@ -268,7 +269,9 @@ impl ClusterNode {
         keys: &Arc<ApiKeyRegistry>,
         cache: &Arc<ResponseCache>,
     ) -> Result<Option<Arc<Self>>, ClusterStartError> {
-        let (Some(cluster_config), Some(store)) = (gateway.cluster.clone(), store.cloned()) else { return Ok(None) };
+        let (Some(cluster_config), Some(store)) = (gateway.cluster.clone(), store.cloned()) else {
+            return Ok(None);
+        };
         let node_config = gateway.node.clone();
         let (method, generation, stored_peers) = offload(&**world, {
             let world = world.clone();
@@ -280,8 +283,15 @@ impl ClusterNode {
                 let disk = world.disk();
                 let read = |path: &Path| disk.read(path);
                 let read: ReadFile<'_> = &read;
-                let method =
-                    JoinMethod::choose(&cluster_config, &node_config, options.insecure_dev, options.token.as_ref(), &store, read, &world);
+                let method = JoinMethod::choose(
+                    &cluster_config,
+                    &node_config,
+                    options.insecure_dev,
+                    options.token.as_ref(),
+                    &store,
+                    read,
+                    &world,
+                );
                 let method = method.map_err(ClusterStartError::JoinMethod)?;
                 store.peers_at_upgrade();
                 let generation = store.begin_generation(world.wall_time());
@@ -290,7 +300,13 @@ impl ClusterNode {
         })
         .await?;
         let listener =
-            world.listen(cluster_config.bind).await.map_err(|error| ClusterStartError::Bind { address: cluster_config.bind, error })?;
+            world
+                .listen(cluster_config.bind)
+                .await
+                .map_err(|error| ClusterStartError::Bind {
+                    address: cluster_config.bind,
+                    error,
+                })?;
         let bound = listener.address();
         let mut address = cluster_config.advertise;
         if address.port() == 0 {
@@ -300,32 +316,61 @@ impl ClusterNode {
         let authenticator = Arc::new(DeferredAuthenticator::default());
         let (certificate_source, keyring) = match method {
             JoinMethod::Insecure { keyring } => {
-                authenticator.set(Arc::new(InsecureAuthenticator::new(node_config.name.clone(), Some(node_config.region.clone()))));
+                authenticator.set(Arc::new(InsecureAuthenticator::new(
+                    node_config.name.clone(),
+                    Some(node_config.region.clone()),
+                )));
                 (CertificateSource::None, Some(keyring))
             }
-            JoinMethod::Certificate { tls, keyring, own, .. } => {
+            JoinMethod::Certificate {
+                tls, keyring, own, ..
+            } => {
                 let tls = Arc::new(tls);
                 authenticator.set(tls.clone());
-                (if own { CertificateSource::Cluster(tls) } else { CertificateSource::External(tls) }, Some(keyring))
+                (
+                    if own {
+                        CertificateSource::Cluster(tls)
+                    } else {
+                        CertificateSource::External(tls)
+                    },
+                    Some(keyring),
+                )
             }
             JoinMethod::Token(token) => (CertificateSource::Token(token), None),
         };
         let token = match certificate_source {
-            CertificateSource::Cluster(_) => options.token.as_ref().or(cluster_config.token.as_ref()),
+            CertificateSource::Cluster(_) => {
+                options.token.as_ref().or(cluster_config.token.as_ref())
+            }
             _ => None,
         };
         let spare_token = token.and_then(|token| token.reveal().parse::<JoinToken>().ok());
         // A token that this node has already joined with brings nothing new.
         let spare_token = spare_token.filter(|token| {
-            token.unverified_grant().region == node_config.region && store.join_token_number() != Some(token.unverified_grant().number)
+            token.unverified_grant().region == node_config.region
+                && store.join_token_number() != Some(token.unverified_grant().number)
         });
         if let Some(keyring) = &keyring {
             limiter.set_cluster_seed(keyring.limit_hash_seed());
             keys.set_peppers_and_keep(keyring, &store.removed_peppers());
-            cache.secret.store(Arc::new(CacheSecret::of_cluster(keyring)));
+            cache
+                .secret
+                .store(Arc::new(CacheSecret::of_cluster(keyring)));
         }
-        let me = local_node(&cluster_config, &node_config, generation, address, keyring.as_ref());
-        let info = member_info(&cluster_config, &node_config, address, gateway.shared_revision().0, MemberState::Joining);
+        let me = local_node(
+            &cluster_config,
+            &node_config,
+            generation,
+            address,
+            keyring.as_ref(),
+        );
+        let info = member_info(
+            &cluster_config,
+            &node_config,
+            address,
+            gateway.shared_revision().0,
+            MemberState::Joining,
+        );
         Ok(Some(Arc::new_cyclic(|cluster_node: &Weak<Self>| Self {
             peers: Peers::new(
                 world.clone(),
@@ -337,7 +382,11 @@ impl ClusterNode {
             gossip: Arc::new(Gossip::new(
                 world.clone(),
                 Arc::new(peer_handler::LinkGossipTransport(cluster_node.clone())),
-                gossip::GossipIdentity { cluster: cluster_config.name.clone(), node: node_config.name.clone(), generation },
+                gossip::GossipIdentity {
+                    cluster: cluster_config.name.clone(),
+                    node: node_config.name.clone(),
+                    generation,
+                },
                 info,
             )),
             limiter: limiter.clone(),
@@ -349,14 +398,28 @@ impl ClusterNode {
             expiry: expiry::ExpiryWatch::default(),
             keys: keys.clone(),
             cache: cache.clone(),
-            signing_keys: Arc::new(keyring.as_ref().map(SigningKeys::of_cluster).unwrap_or_default()).into(),
+            signing_keys: Arc::new(
+                keyring
+                    .as_ref()
+                    .map(SigningKeys::of_cluster)
+                    .unwrap_or_default(),
+            )
+            .into(),
             tier_peers: TierPeers::default(),
             extra_answer_time: options.extra_answer_time,
             is_state_temporary: options.is_state_temporary,
             has_purging_peers: AtomicBool::new(false),
             other_caches: Mutex::default(),
-            remote_decisions: RemoteDecisions::new(node_config.name.clone(), node_config.region.clone()),
-            slot_sync: Mutex::new(SlotSync::new(limiter, &node_config.name, stored_peers.len(), world.now())),
+            remote_decisions: RemoteDecisions::new(
+                node_config.name.clone(),
+                node_config.region.clone(),
+            ),
+            slot_sync: Mutex::new(SlotSync::new(
+                limiter,
+                &node_config.name,
+                stored_peers.len(),
+                world.now(),
+            )),
             known_at_start: (stored_peers.len(), world.now()),
             remembered: Mutex::new(RememberedPeers::new(stored_peers, world.now())),
             is_linked: AtomicBool::new(false),
@@ -389,19 +452,37 @@ impl ClusterNode {
     }
 
     /// Starts the background tasks, as children of `branch`.
-    pub fn start(self: &Arc<Self>, environment: MemberEnvironment, branch: &Arc<SupervisorHandle>) -> Result<(), AddChildError> {
-        environment.tickets.set_keyring(self.keyring().map_or(0, |keyring| keyring.history_digest()));
+    pub fn start(
+        self: &Arc<Self>,
+        environment: MemberEnvironment,
+        branch: &Arc<SupervisorHandle>,
+    ) -> Result<(), AddChildError> {
+        environment
+            .tickets
+            .set_keyring(self.keyring().map_or(0, |keyring| keyring.history_digest()));
         self.environment.get_or_init(|| environment);
         // A missing `state_dir` is reported by the check of the configuration.
-        if let Some(trouble) = self.store.trouble().filter(|trouble| *trouble != StoreError::NoStateDir) {
+        if let Some(trouble) = self
+            .store
+            .trouble()
+            .filter(|trouble| *trouble != StoreError::NoStateDir)
+        {
             self.log("memory", &trouble.to_string());
         }
         for damaged in self.store.damaged() {
-            self.log(&format!("memory {damaged}"), &format!("the stored {damaged} is damaged and is ignored"));
+            self.log(
+                &format!("memory {damaged}"),
+                &format!("the stored {damaged} is damaged and is ignored"),
+            );
         }
         self.report_missing_peppers();
         for &work in ClusterTask::VARIANTS {
-            branch.add(background_task::child(branch, work.name(), "duty", background_tasks::background_task(self, work)))?;
+            branch.add(background_task::child(
+                branch,
+                work.name(),
+                "duty",
+                background_tasks::background_task(self, work),
+            ))?;
         }
         Ok(())
     }
@@ -471,7 +552,11 @@ impl ClusterNode {
     fn log_as(&self, about: &str, gist: &str, line: &str) {
         let admitted = lock(&self.log_filter).admit(about, gist, self.world.now());
         let Some(suppressed) = admitted else { return };
-        let more = if suppressed > 0 { format!(" ({suppressed} earlier lines were suppressed)") } else { String::new() };
+        let more = if suppressed > 0 {
+            format!(" ({suppressed} earlier lines were suppressed)")
+        } else {
+            String::new()
+        };
         log::write_line(format_args!("cluster: {line}{more}"));
         let (kind, what) = match about {
             "certificate" => (EventKind::Certificate, "not_renewed"),
@@ -480,7 +565,13 @@ impl ClusterNode {
             // Members are reported one by one, and all else is for this node's log only.
             _ => return,
         };
-        self.add_event(Event::new(kind, what, &*self.node_config.name, line, self.world.wall_time()));
+        self.add_event(Event::new(
+            kind,
+            what,
+            &*self.node_config.name,
+            line,
+            self.world.wall_time(),
+        ));
     }
 
     /// Logs which members have come or gone, also as events.
@@ -488,7 +579,13 @@ impl ClusterNode {
         self.log("members", &report.line());
         let at = self.world.wall_time() - self.world.now().saturating_duration_since(report.at);
         for (about, text) in report.events() {
-            self.add_event(Event::new(EventKind::Member, report.what(), about, text, at));
+            self.add_event(Event::new(
+                EventKind::Member,
+                report.what(),
+                about,
+                text,
+                at,
+            ));
         }
     }
 
@@ -519,7 +616,9 @@ fn local_node(
         zone: node_config.announced_zone(),
         address,
         keyring_fingerprint: keyring.map(Keyring::fingerprint).unwrap_or_default(),
-        accepted_fingerprints: keyring.map(|keyring| keyring.fingerprints().collect()).unwrap_or_default(),
+        accepted_fingerprints: keyring
+            .map(|keyring| keyring.fingerprints().collect())
+            .unwrap_or_default(),
         build: BUILD.into(),
     }
 }
@@ -553,7 +652,10 @@ impl DeferredAuthenticator {
 }
 
 impl PeerAuthenticator for DeferredAuthenticator {
-    fn accept(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
+    fn accept(
+        &self,
+        stream: BoxStream,
+    ) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
         match self.0.get() {
             Some(authenticator) => authenticator.accept(stream),
             None => Box::pin(async { Err(not_enrolled_yet()) }),
@@ -571,5 +673,8 @@ impl PeerAuthenticator for DeferredAuthenticator {
 /// Returns the error for a peer connection while this node has no certificate yet. It does not count as a failed authentication, because
 /// the certificate is expected soon.
 fn not_enrolled_yet() -> io::Error {
-    io::Error::new(io::ErrorKind::NotConnected, "this node has no certificate yet")
+    io::Error::new(
+        io::ErrorKind::NotConnected,
+        "this node has no certificate yet",
+    )
 }

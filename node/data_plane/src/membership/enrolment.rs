@@ -11,7 +11,10 @@ mod wire;
 
 use super::{
     authority::{AuthorityError, CertificateSigner, SigningRequest},
-    tls::{CertificateNames, JoinAuthenticator, PeerAuthError, peer_certificate, valid_authorities, verify_chain},
+    tls::{
+        CertificateNames, JoinAuthenticator, PeerAuthError, peer_certificate, valid_authorities,
+        verify_chain,
+    },
 };
 use ::cluster::{
     BoxFuture, World,
@@ -119,12 +122,21 @@ impl EnrolmentServer {
         alive: impl Fn(&str) -> bool,
         wall: SystemTime,
     ) -> Result<EnrolmentGrant, EnrolRefusal> {
-        let CertificateRequest { node, region, signing_request, .. } = request;
+        let CertificateRequest {
+            node,
+            region,
+            signing_request,
+            ..
+        } = request;
         if signing_request.len() > REQUEST_MAX || !is_dns_name(node) {
             return Err(EnrolRefusal::Authority(AuthorityError::Request));
         }
         let held = || {
-            let lock_outs = self.store.keyring().map(|keyring| keyring.lock_outs().clone()).unwrap_or_default();
+            let lock_outs = self
+                .store
+                .keyring()
+                .map(|keyring| keyring.lock_outs().clone())
+                .unwrap_or_default();
             valid_authorities(self.store.region_authority(region), &lock_outs).pop()
         };
         let known = held().or_else(|| {
@@ -132,14 +144,21 @@ impl EnrolmentServer {
             let _ = self.store.reload();
             held()
         });
-        let signer = known.ok_or_else(|| EnrolRefusal::NoSigner { region: region.clone() })?;
+        let signer = known.ok_or_else(|| EnrolRefusal::NoSigner {
+            region: region.clone(),
+        })?;
         let keyring = self.store.keyring().ok_or(EnrolRefusal::NoKeyring)?;
         let authority = CertificateSigner::open(&self.cluster, &signer)?;
         let role = match &request.proof {
             EnrolmentProof::Token(token) => {
-                let grant = token.verify(&keyring, authority.hash(), wall).map_err(EnrolRefusal::Token)?;
+                let grant = token
+                    .verify(&keyring, authority.hash(), wall)
+                    .map_err(EnrolRefusal::Token)?;
                 if grant.region != *region {
-                    return Err(EnrolRefusal::OtherRegion { token: grant.region.clone(), node: region.clone() });
+                    return Err(EnrolRefusal::OtherRegion {
+                        token: grant.region.clone(),
+                        node: region.clone(),
+                    });
                 }
                 if keyring.lock_outs().names.contains(node) {
                     return Err(EnrolRefusal::LockedOut { node: node.clone() });
@@ -151,17 +170,31 @@ impl EnrolmentServer {
             }
             EnrolmentProof::Renewal { chain, signature } => {
                 self.check_renewal(request, chain, signature, authority.root(), wall)?;
-                let names = CertificateNames::Cluster { cluster: self.cluster.clone() };
-                let shown = peer_certificate(chain, authority.root(), &names).map_err(EnrolRefusal::Renewal)?;
+                let names = CertificateNames::Cluster {
+                    cluster: self.cluster.clone(),
+                };
+                let shown = peer_certificate(chain, authority.root(), &names)
+                    .map_err(EnrolRefusal::Renewal)?;
                 if !keyring.lock_outs().admits(&shown) {
                     return Err(EnrolRefusal::Renewal(PeerAuthError::LockedOut));
                 }
-                let was_signer = keyring.lock_outs().replacement_for(&shown).is_some_and(|replaced| replaced.signers.contains(&shown.id));
-                if was_signer { JoinRole::Signer } else { JoinRole::Member }
+                let was_signer = keyring
+                    .lock_outs()
+                    .replacement_for(&shown)
+                    .is_some_and(|replaced| replaced.signers.contains(&shown.id));
+                if was_signer {
+                    JoinRole::Signer
+                } else {
+                    JoinRole::Member
+                }
             }
         };
         let chain = authority.sign(signing_request, node, wall)?;
-        Ok(EnrolmentGrant { chain, keyring: keyring.reveal(), signer: (role == JoinRole::Signer).then_some(signer) })
+        Ok(EnrolmentGrant {
+            chain,
+            keyring: keyring.reveal(),
+            signer: (role == JoinRole::Signer).then_some(signer),
+        })
     }
 
     /// Checks that a renewal request was signed with the key of the node's current certificate, and that this certificate is valid and
@@ -177,11 +210,19 @@ impl EnrolmentServer {
         if chain.len() > CHAIN_MAX {
             return Err(EnrolRefusal::NotOwner);
         }
-        let names = CertificateNames::Cluster { cluster: self.cluster.clone() };
-        let (identity, certificate) = verify_chain(chain, root, &names, wall).map_err(EnrolRefusal::Renewal)?;
-        let (_, parsed) = X509Certificate::from_der(&certificate).map_err(|_| EnrolRefusal::NotOwner)?;
-        let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, &parsed.public_key().subject_public_key.data);
-        let named = identity.node == request.node && identity.region.as_ref() == Some(&request.region);
+        let names = CertificateNames::Cluster {
+            cluster: self.cluster.clone(),
+        };
+        let (identity, certificate) =
+            verify_chain(chain, root, &names, wall).map_err(EnrolRefusal::Renewal)?;
+        let (_, parsed) =
+            X509Certificate::from_der(&certificate).map_err(|_| EnrolRefusal::NotOwner)?;
+        let key = UnparsedPublicKey::new(
+            &ECDSA_P256_SHA256_ASN1,
+            &parsed.public_key().subject_public_key.data,
+        );
+        let named =
+            identity.node == request.node && identity.region.as_ref() == Some(&request.region);
         match key.verify(&request.signing_request, signature) {
             Ok(()) if named => Ok(()),
             _ => Err(EnrolRefusal::NotOwner),
@@ -189,12 +230,32 @@ impl EnrolmentServer {
     }
 
     /// Creates a join token for a region. The `number` identifies the token.
-    pub fn create_join_token(&self, region: &str, role: JoinRole, expires: SystemTime, number: u64) -> Result<JoinToken, EnrolRefusal> {
+    pub fn create_join_token(
+        &self,
+        region: &str,
+        role: JoinRole,
+        expires: SystemTime,
+        number: u64,
+    ) -> Result<JoinToken, EnrolRefusal> {
         let keyring = self.store.keyring().ok_or(EnrolRefusal::NoKeyring)?;
-        let any = self.store.region_authority(region).or_else(|| self.store.region_authorities().into_iter().next());
-        let signer = any.ok_or_else(|| EnrolRefusal::NoSigner { region: region.into() })?;
+        let any = self
+            .store
+            .region_authority(region)
+            .or_else(|| self.store.region_authorities().into_iter().next());
+        let signer = any.ok_or_else(|| EnrolRefusal::NoSigner {
+            region: region.into(),
+        })?;
         let authority = CertificateSigner::open(&self.cluster, &signer)?.hash();
-        Ok(JoinToken::issue(JoinGrant { number, authority, region: region.into(), role, expires }, &keyring))
+        Ok(JoinToken::issue(
+            JoinGrant {
+                number,
+                authority,
+                region: region.into(),
+                role,
+                expires,
+            },
+            &keyring,
+        ))
     }
 }
 
@@ -202,8 +263,14 @@ impl EnrolRefusal {
     /// Whether another member, or another attempt, would refuse as well.
     pub fn is_final(&self) -> bool {
         match self {
-            Self::Token(_) | Self::OtherRegion { .. } | Self::LockedOut { .. } | Self::NotOwner => true,
-            Self::NameTaken { .. } | Self::Renewal(_) | Self::NoSigner { .. } | Self::NoKeyring | Self::Authority(_) => false,
+            Self::Token(_) | Self::OtherRegion { .. } | Self::LockedOut { .. } | Self::NotOwner => {
+                true
+            }
+            Self::NameTaken { .. }
+            | Self::Renewal(_)
+            | Self::NoSigner { .. }
+            | Self::NoKeyring
+            | Self::Authority(_) => false,
         }
     }
 }
@@ -243,7 +310,11 @@ pub enum EnrolError {
 pub trait EnrolmentHosts: Send + Sync {
     fn seeds(&self) -> BoxFuture<'_, Vec<SocketAddr>>;
 
-    fn request<'a>(&'a self, seed: SocketAddr, request: &'a CertificateRequest) -> BoxFuture<'a, EnrolmentOutcome>;
+    fn request<'a>(
+        &'a self,
+        seed: SocketAddr,
+        request: &'a CertificateRequest,
+    ) -> BoxFuture<'a, EnrolmentOutcome>;
 
     /// Reports that a member has not granted a certificate, and that the node continues to ask.
     fn report_failure(&self, seed: SocketAddr, why: &str);
@@ -264,8 +335,17 @@ pub enum EnrolmentOutcome {
 
 impl EnrolmentClient {
     /// Requests a certificate with a join token.
-    pub fn with_token(cluster: &Arc<str>, node: &Arc<str>, token: JoinToken) -> Result<Self, EnrolError> {
-        Ok(Self::with_signing_request(token, SigningRequest::create(node)?, cluster, node))
+    pub fn with_token(
+        cluster: &Arc<str>,
+        node: &Arc<str>,
+        token: JoinToken,
+    ) -> Result<Self, EnrolError> {
+        Ok(Self::with_signing_request(
+            token,
+            SigningRequest::create(node)?,
+            cluster,
+            node,
+        ))
     }
 
     pub fn with_signing_request(
@@ -277,23 +357,56 @@ impl EnrolmentClient {
         let authority = token.unverified_grant().authority;
         // The caller has checked that the token is for the node's region.
         let region = token.unverified_grant().region.clone();
-        let request = CertificateRequest { node: node.clone(), region, signing_request: der, proof: EnrolmentProof::Token(token) };
-        Self { key, request, names: CertificateNames::Cluster { cluster: cluster.clone() }, authority }
+        let request = CertificateRequest {
+            node: node.clone(),
+            region,
+            signing_request: der,
+            proof: EnrolmentProof::Token(token),
+        };
+        Self {
+            key,
+            request,
+            names: CertificateNames::Cluster {
+                cluster: cluster.clone(),
+            },
+            authority,
+        }
     }
 
     /// Requests a renewal with the current certificate.
-    pub fn for_renewal(cluster: &Arc<str>, credentials: &Credentials, wall: SystemTime) -> Result<Self, EnrolError> {
-        let names = CertificateNames::Cluster { cluster: cluster.clone() };
+    pub fn for_renewal(
+        cluster: &Arc<str>,
+        credentials: &Credentials,
+        wall: SystemTime,
+    ) -> Result<Self, EnrolError> {
+        let names = CertificateNames::Cluster {
+            cluster: cluster.clone(),
+        };
         let (identity, _) = verify_chain(&credentials.chain, &credentials.roots, &names, wall)?;
         let SigningRequest { key, der } = SigningRequest::create(&identity.node)?;
         let old = KeyPair::from_pem(credentials.key.reveal()).map_err(AuthorityError::from)?;
         let signature = old.sign(&der).map_err(AuthorityError::from)?;
-        let root =
-            CertificateDer::from_pem_slice(credentials.roots.as_bytes()).map_err(|_| EnrolError::InvalidGrant("there is no root"))?;
-        let region = identity.region.ok_or(EnrolError::UntrustedPeer(PeerAuthError::Nameless))?;
-        let proof = EnrolmentProof::Renewal { chain: credentials.chain.clone(), signature };
-        let request = CertificateRequest { node: identity.node, region, signing_request: der, proof };
-        Ok(Self { key, request, names, authority: AuthorityHash::of(&root) })
+        let root = CertificateDer::from_pem_slice(credentials.roots.as_bytes())
+            .map_err(|_| EnrolError::InvalidGrant("there is no root"))?;
+        let region = identity
+            .region
+            .ok_or(EnrolError::UntrustedPeer(PeerAuthError::Nameless))?;
+        let proof = EnrolmentProof::Renewal {
+            chain: credentials.chain.clone(),
+            signature,
+        };
+        let request = CertificateRequest {
+            node: identity.node,
+            region,
+            signing_request: der,
+            proof,
+        };
+        Ok(Self {
+            key,
+            request,
+            names,
+            authority: AuthorityHash::of(&root),
+        })
     }
 
     pub fn request(&self) -> &CertificateRequest {
@@ -306,48 +419,84 @@ impl EnrolmentClient {
     }
 
     /// Checks that the reply certifies this node's key and name, and leads to the root that the node knows.
-    pub fn accept(&self, grant: EnrolmentGrant, wall: SystemTime) -> Result<EnrolledCredentials, EnrolError> {
-        let last = grant.chain.rfind("-----BEGIN").map(|at| Arc::<str>::from(&grant.chain[at..]));
+    pub fn accept(
+        &self,
+        grant: EnrolmentGrant,
+        wall: SystemTime,
+    ) -> Result<EnrolledCredentials, EnrolError> {
+        let last = grant
+            .chain
+            .rfind("-----BEGIN")
+            .map(|at| Arc::<str>::from(&grant.chain[at..]));
         let roots = last.ok_or(EnrolError::InvalidGrant("there is no certificate in it"))?;
-        let root = CertificateDer::from_pem_slice(roots.as_bytes()).map_err(|_| EnrolError::InvalidGrant("there is no root in it"))?;
+        let root = CertificateDer::from_pem_slice(roots.as_bytes())
+            .map_err(|_| EnrolError::InvalidGrant("there is no root in it"))?;
         if AuthorityHash::of(&root) != self.authority {
             return Err(EnrolError::UntrustedPeer(PeerAuthError::OtherAuthority));
         }
         let (identity, certificate) = verify_chain(&grant.chain, &roots, &self.names, wall)?;
-        if identity.node != self.request.node || identity.region.as_ref() != Some(&self.request.region) {
-            return Err(EnrolError::InvalidGrant("the certificate is for another node"));
+        if identity.node != self.request.node
+            || identity.region.as_ref() != Some(&self.request.region)
+        {
+            return Err(EnrolError::InvalidGrant(
+                "the certificate is for another node",
+            ));
         }
-        let (_, parsed) =
-            X509Certificate::from_der(&certificate).map_err(|_| EnrolError::InvalidGrant("the certificate cannot be parsed"))?;
+        let (_, parsed) = X509Certificate::from_der(&certificate)
+            .map_err(|_| EnrolError::InvalidGrant("the certificate cannot be parsed"))?;
         use rcgen::PublicKeyData;
         if parsed.public_key().raw != self.key.subject_public_key_info() {
-            return Err(EnrolError::InvalidGrant("the certificate is for another key"));
+            return Err(EnrolError::InvalidGrant(
+                "the certificate is for another key",
+            ));
         }
-        let keyring = grant.keyring.reveal().parse().map_err(EnrolError::Keyring)?;
-        let credentials = Credentials { chain: grant.chain, key: Secret::new(self.key.serialize_pem()), roots };
-        Ok(EnrolledCredentials { credentials, keyring, signer: grant.signer })
+        let keyring = grant
+            .keyring
+            .reveal()
+            .parse()
+            .map_err(EnrolError::Keyring)?;
+        let credentials = Credentials {
+            chain: grant.chain,
+            key: Secret::new(self.key.serialize_pem()),
+            roots,
+        };
+        Ok(EnrolledCredentials {
+            credentials,
+            keyring,
+            signer: grant.signer,
+        })
     }
 
     /// Asks one member after the other until one grants a certificate, or all have refused for good. If some do not respond, the refusals
     /// of the others count after `REFUSED_ROUNDS_MAX` rounds. The addresses are looked up again in every round, because nodes may start
     /// in any order.
-    pub async fn run(&self, world: &dyn World, hosts: &dyn EnrolmentHosts) -> Result<EnrolledCredentials, EnrolError> {
+    pub async fn run(
+        &self,
+        world: &dyn World,
+        hosts: &dyn EnrolmentHosts,
+    ) -> Result<EnrolledCredentials, EnrolError> {
         let (mut pauses, mut refused_rounds) = (Backoff::new(PAUSE_MIN, PAUSE_MAX), 0);
         loop {
             // A member that has missed a rotation of the keys refuses a new token that others accept, so one refusal is not final.
             let (mut refusals, mut may_change) = (Vec::new(), false);
             for seed in hosts.seeds().await {
                 match hosts.request(seed, &self.request).await {
-                    EnrolmentOutcome::Granted(grant) => match self.accept(*grant, world.wall_time()) {
-                        Ok(enrolled) => return Ok(enrolled),
-                        Err(error) => hosts.report_failure(seed, &error.to_string()),
-                    },
+                    EnrolmentOutcome::Granted(grant) => {
+                        match self.accept(*grant, world.wall_time()) {
+                            Ok(enrolled) => return Ok(enrolled),
+                            Err(error) => hosts.report_failure(seed, &error.to_string()),
+                        }
+                    }
                     EnrolmentOutcome::Refused { why, last: true } => {
                         refusals.push((seed, why));
                         continue;
                     }
-                    EnrolmentOutcome::Refused { why, last: false } => hosts.report_failure(seed, &why),
-                    EnrolmentOutcome::Failed(error) => hosts.report_failure(seed, &error.to_string()),
+                    EnrolmentOutcome::Refused { why, last: false } => {
+                        hosts.report_failure(seed, &why)
+                    }
+                    EnrolmentOutcome::Failed(error) => {
+                        hosts.report_failure(seed, &error.to_string())
+                    }
                 }
                 may_change = true;
             }
@@ -383,7 +532,10 @@ impl EnrolledCredentials {
     /// Stores the region's CA and the certificate. If that fails, the node uses them until it restarts.
     pub fn save_certificate(&self, store: &NodeStore) -> Result<(), ::cluster::store::StoreError> {
         // The CA comes first, because after a lock-out only the earlier certificate gets it again.
-        self.signer.as_ref().map_or(Ok(()), |signer| store.save_region_authority(signer)).and(store.keep_credentials(&self.credentials))
+        self.signer
+            .as_ref()
+            .map_or(Ok(()), |signer| store.save_region_authority(signer))
+            .and(store.keep_credentials(&self.credentials))
     }
 
     /// Also stores the keyring.
@@ -415,11 +567,22 @@ impl fmt::Display for EnrolRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Token(refusal) => write!(f, "{refusal}"),
-            Self::OtherRegion { token, node } => write!(f, "the join token is for region `{token}`, and the node is in region `{node}`"),
-            Self::NameTaken { node } => write!(f, "another node is called `{node}`; every node needs a name of its own"),
-            Self::LockedOut { node } => write!(f, "the name `{node}` is locked out for good; give the node another one"),
+            Self::OtherRegion { token, node } => write!(
+                f,
+                "the join token is for region `{token}`, and the node is in region `{node}`"
+            ),
+            Self::NameTaken { node } => write!(
+                f,
+                "another node is called `{node}`; every node needs a name of its own"
+            ),
+            Self::LockedOut { node } => write!(
+                f,
+                "the name `{node}` is locked out for good; give the node another one"
+            ),
             Self::Renewal(distrust) => write!(f, "{distrust}; it can no longer be renewed"),
-            Self::NotOwner => f.write_str("the certificate that is to be renewed belongs to another node"),
+            Self::NotOwner => {
+                f.write_str("the certificate that is to be renewed belongs to another node")
+            }
             Self::NoSigner { region } => write!(f, "no node here may sign for region `{region}`"),
             Self::NoKeyring => f.write_str("this cluster does not issue certificates"),
             Self::Authority(error) => write!(f, "{error}"),

@@ -21,7 +21,12 @@ pub enum JoinMethod {
     /// The node joins without authentication: `--insecure-dev`.
     Insecure { keyring: Keyring },
     /// The node joins with a certificate. `own` is whether a CA of the cluster has signed it.
-    Certificate { tls: TlsAuthenticator, credentials: Credentials, keyring: Keyring, own: bool },
+    Certificate {
+        tls: TlsAuthenticator,
+        credentials: Credentials,
+        keyring: Keyring,
+        own: bool,
+    },
     /// The node has no certificate yet, and requests one with this join token.
     Token(JoinToken),
 }
@@ -72,15 +77,22 @@ impl JoinMethod {
         world: &Arc<dyn World>,
     ) -> Result<Self, JoinMethodError> {
         if insecure_dev {
-            let exposed = [cluster.bind, cluster.advertise].into_iter().find(|address| !address.ip().is_loopback());
+            let exposed = [cluster.bind, cluster.advertise]
+                .into_iter()
+                .find(|address| !address.ip().is_loopback());
             return match exposed {
                 Some(address) => Err(JoinMethodError::InsecureAddress { address }),
-                None => Ok(Self::Insecure { keyring: insecure_keyring(&cluster.name) }),
+                None => Ok(Self::Insecure {
+                    keyring: insecure_keyring(&cluster.name),
+                }),
             };
         }
         if let Some(files) = &cluster.tls {
             let text = |file: &PathBuf| -> Result<String, JoinMethodError> {
-                let unreadable = |why: String| JoinMethodError::Unreadable { file: file.clone(), why: why.into() };
+                let unreadable = |why: String| JoinMethodError::Unreadable {
+                    file: file.clone(),
+                    why: why.into(),
+                };
                 let content = read(file).map_err(|error| unreadable(error.to_string()))?;
                 String::from_utf8(content).map_err(|_| unreadable("it is not PEM".to_string()))
             };
@@ -89,32 +101,63 @@ impl JoinMethod {
                 key: Secret::new(text(&files.identity.key)?),
                 roots: text(&files.ca)?.into(),
             };
-            let mut keyring =
-                cluster.secrets.as_ref().ok_or(JoinMethodError::NoKeyring)?.reveal().parse().map_err(JoinMethodError::Keyring)?;
+            let mut keyring = cluster
+                .secrets
+                .as_ref()
+                .ok_or(JoinMethodError::NoKeyring)?
+                .reveal()
+                .parse()
+                .map_err(JoinMethodError::Keyring)?;
             if store.keyring().is_some_and(|stored| stored.has_history()) {
                 keyring = store.keyring_at_start(&keyring);
                 store.hold_keyring(&keyring);
             }
-            return certified(CertificateNames::External, credentials, keyring, node, world);
+            return certified(
+                CertificateNames::External,
+                credentials,
+                keyring,
+                node,
+                world,
+            );
         }
-        let names = CertificateNames::Cluster { cluster: cluster.name.clone() };
+        let names = CertificateNames::Cluster {
+            cluster: cluster.name.clone(),
+        };
         if let Some(secret) = &cluster.authority {
-            let secret = secret.reveal().parse().and_then(|secret: RegionSecret| secret.for_region(&cluster.name, &node.region));
-            return with_region_secret(secret.map_err(JoinMethodError::RegionSecret)?, &cluster.name, node, store, world);
+            let secret = secret
+                .reveal()
+                .parse()
+                .and_then(|secret: RegionSecret| secret.for_region(&cluster.name, &node.region));
+            return with_region_secret(
+                secret.map_err(JoinMethodError::RegionSecret)?,
+                &cluster.name,
+                node,
+                store,
+                world,
+            );
         }
         let token = given.or(cluster.token.as_ref());
         let stored = store.credentials().map(|credentials| {
             let keyring = store.keyring().ok_or(JoinMethodError::NoKeyring)?;
             let method = certified(names.clone(), credentials, keyring.clone(), node, world);
-            let outdated = matches!(method, Err(JoinMethodError::Credentials(CredentialsError::Expired | CredentialsError::NotYetValid)));
+            let outdated = matches!(
+                method,
+                Err(JoinMethodError::Credentials(
+                    CredentialsError::Expired | CredentialsError::NotYetValid
+                ))
+            );
             // A node that can sign for its region creates a new certificate itself, however long it was off or however wrong its clock
             // was.
-            let Some(signer) = valid_authorities(store.region_authority(&node.region), keyring.lock_outs()).pop() else { return method };
+            let Some(signer) =
+                valid_authorities(store.region_authority(&node.region), keyring.lock_outs()).pop()
+            else {
+                return method;
+            };
             if !outdated {
                 return method;
             }
-            let own =
-                CertificateSigner::open(&cluster.name, &signer).and_then(|authority| authority.issue_first(&node.name, world.wall_time()));
+            let own = CertificateSigner::open(&cluster.name, &signer)
+                .and_then(|authority| authority.issue_first(&node.name, world.wall_time()));
             let own = own.map_err(JoinMethodError::Authority)?;
             // If it cannot be stored, the next start creates another one.
             let _ = store.keep_credentials(&own);
@@ -129,7 +172,10 @@ impl JoinMethod {
                 let token: JoinToken = token.reveal().parse().map_err(JoinMethodError::Token)?;
                 let region = &token.unverified_grant().region;
                 if *region != node.region {
-                    return Err(JoinMethodError::OtherRegion { token: region.clone(), configured: node.region.clone() });
+                    return Err(JoinMethodError::OtherRegion {
+                        token: region.clone(),
+                        configured: node.region.clone(),
+                    });
                 }
                 Ok(Self::Token(token))
             }
@@ -145,15 +191,22 @@ fn with_region_secret(
     store: &NodeStore,
     world: &Arc<dyn World>,
 ) -> Result<JoinMethod, JoinMethodError> {
-    let names = CertificateNames::Cluster { cluster: cluster.clone() };
-    let stored = store.credentials().filter(|stored| secret.authority.chain.ends_with(&*stored.roots));
+    let names = CertificateNames::Cluster {
+        cluster: cluster.clone(),
+    };
+    let stored = store
+        .credentials()
+        .filter(|stored| secret.authority.chain.ends_with(&*stored.roots));
     if stored.is_none() {
         // Any stored keyring is of another cluster.
         store.hold_keyring(&secret.keyring);
     }
     let keyring = store.keyring_at_start(&secret.keyring);
     store.hold_keyring(&keyring);
-    let held = store.region_authority(&node.region).into_iter().chain([secret.authority.clone()]);
+    let held = store
+        .region_authority(&node.region)
+        .into_iter()
+        .chain([secret.authority.clone()]);
     let valid = valid_authorities(held, keyring.lock_outs()).pop();
     let can_sign = valid.is_some();
     let authority = valid.unwrap_or(secret.authority);
@@ -162,10 +215,13 @@ fn with_region_secret(
 
     // A lock-out that this node has missed admits only the certificate that it had.
     let known = stored.filter(|stored| !can_sign || stored.chain.ends_with(&*authority.chain));
-    if let Some(method) = known.and_then(|known| certified(names.clone(), known, keyring.clone(), node, world).ok()) {
+    if let Some(method) =
+        known.and_then(|known| certified(names.clone(), known, keyring.clone(), node, world).ok())
+    {
         return Ok(method);
     }
-    let own = CertificateSigner::open(cluster, &authority).and_then(|signer| signer.issue_first(&node.name, world.wall_time()));
+    let own = CertificateSigner::open(cluster, &authority)
+        .and_then(|signer| signer.issue_first(&node.name, world.wall_time()));
     let own = own.map_err(JoinMethodError::Authority)?;
     let _ = store.keep_credentials(&own);
     certified(names, own, keyring, node, world)
@@ -179,24 +235,45 @@ fn certified(
     world: &Arc<dyn World>,
 ) -> Result<JoinMethod, JoinMethodError> {
     let own = names != CertificateNames::External;
-    let tls = TlsAuthenticator::new(world.clone(), names, &credentials).map_err(JoinMethodError::Credentials)?;
+    let tls = TlsAuthenticator::new(world.clone(), names, &credentials)
+        .map_err(JoinMethodError::Credentials)?;
     tls.set_lock_outs(keyring.lock_outs());
     let identity = tls.identity();
-    let named = |node: &str, region: &Option<Arc<str>>| region.as_ref().map_or(node.to_string(), |region| format!("{node}` in `{region}"));
-    if identity.node != node.name || identity.region.as_ref().is_some_and(|region| *region != node.region) {
-        let configured = named(&node.name, &identity.region.as_ref().map(|_| node.region.clone()));
+    let named = |node: &str, region: &Option<Arc<str>>| {
+        region
+            .as_ref()
+            .map_or(node.to_string(), |region| format!("{node}` in `{region}"))
+    };
+    if identity.node != node.name
+        || identity
+            .region
+            .as_ref()
+            .is_some_and(|region| *region != node.region)
+    {
+        let configured = named(
+            &node.name,
+            &identity.region.as_ref().map(|_| node.region.clone()),
+        );
         return Err(JoinMethodError::OtherNode {
             certificate: named(&identity.node, &identity.region).into(),
             configured: configured.into(),
         });
     }
-    Ok(JoinMethod::Certificate { tls, credentials, keyring, own })
+    Ok(JoinMethod::Certificate {
+        tls,
+        credentials,
+        keyring,
+        own,
+    })
 }
 
 /// Returns a keyring that only depends on the name of the cluster, because all nodes need the same one. It protects nothing.
 fn insecure_keyring(cluster: &str) -> Keyring {
     Keyring::new(["hash", "pepper", "token"].map(|purpose| {
-        let bits = digest::digest(&digest::SHA256, format!("insecure-dev {cluster} {purpose}").as_bytes());
+        let bits = digest::digest(
+            &digest::SHA256,
+            format!("insecure-dev {cluster} {purpose}").as_bytes(),
+        );
         SecretKey::new(bits.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }))
 }
@@ -206,28 +283,40 @@ impl fmt::Display for JoinMethodError {
         match self {
             Self::InsecureAddress { address } => write!(
                 f,
-                "--insecure-dev accepts any program that can reach {address}, and works on loopback only: bind there, or create \
-                 certificates with `shoal cluster init`"
+                "--insecure-dev accepts any program that can reach {address}, and works on \
+                 loopback only: bind there, or create certificates with `shoal cluster init`"
             ),
             Self::NoCredentials => f.write_str(
-                "the node has no certificate for its cluster: `shoal cluster init` creates a new cluster, `shoal cluster token` on \
-                 one of its nodes prints a token for --join-token, and [cluster] tls uses certificate files from elsewhere; to try \
-                 shoal on one machine, use --insecure-dev",
+                "the node has no certificate for its cluster: `shoal cluster init` creates a new \
+                 cluster, `shoal cluster token` on one of its nodes prints a token for \
+                 --join-token, and [cluster] tls uses certificate files from elsewhere; \
+                 to try shoal on one machine, use --insecure-dev",
             ),
-            Self::OtherNode { certificate, configured } => write!(
+            Self::OtherNode {
+                certificate,
+                configured,
+            } => write!(
                 f,
-                "the certificate is for node `{certificate}`, and this one is called `{configured}`; change [node] back, or join \
-                 again with a token"
+                "the certificate is for node `{certificate}`, and this one is called \
+                 `{configured}`; change [node] back, or join again with a token"
             ),
             Self::Unreadable { file, why } => write!(f, "{} cannot be read: {why}", file.display()),
             Self::Credentials(error) => write!(f, "{error}"),
             Self::RegionSecret(error) => write!(f, "[cluster] authority: {error}"),
-            Self::Authority(error) => write!(f, "this node cannot renew its certificate, which is not valid now: {error}"),
+            Self::Authority(error) => write!(
+                f,
+                "this node cannot renew its certificate, which is not valid now: {error}"
+            ),
             Self::Keyring(error) => write!(f, "[cluster] secrets: {error}"),
-            Self::NoKeyring => f.write_str("the node has a certificate and no keyring; it has to join again with a token"),
+            Self::NoKeyring => f.write_str(
+                "the node has a certificate and no keyring; it has to join again with a token",
+            ),
             Self::Token(error) => write!(f, "{error}"),
             Self::OtherRegion { token, configured } => {
-                write!(f, "the join token is for region `{token}`, and [node] region is `{configured}`")
+                write!(
+                    f,
+                    "the join token is for region `{token}`, and [node] region is `{configured}`"
+                )
             }
         }
     }

@@ -9,7 +9,9 @@ use crate::{
 };
 use actors::limiter::{KeyHash, Limiter};
 use api::limits::{LimitKeyAccount, LimitKeyInOtherRegion, LimitKeyInOwnRegion};
-use cluster::limits::{AccountStatus, KeyOwners, LimitKey, QuotaAccount, slot_account::SlotAccount};
+use cluster::limits::{
+    AccountStatus, KeyOwners, LimitKey, QuotaAccount, slot_account::SlotAccount,
+};
 use std::{
     sync::Arc,
     time::{Duration, Instant},
@@ -42,11 +44,22 @@ pub struct LimitUsage {
 impl LimitUsage {
     /// Returns the rate limit key as nodes identify it to each other, and the name of the node that owns it in this region. `None` without
     /// a cluster.
-    pub fn key_owner(&self, live: &LiveLimit, key: KeyHash, now: Instant) -> Option<(LimitKey, Arc<str>)> {
+    pub fn key_owner(
+        &self,
+        live: &LiveLimit,
+        key: KeyHash,
+        now: Instant,
+    ) -> Option<(LimitKey, Arc<str>)> {
         let part = self.cluster_node.as_ref()?;
         let subject = self.limiter.limit_key(&live.policy, key);
         if live.limit.concurrent.is_some() {
-            return Some((subject, part.slot_sync().other_owner(key).unwrap_or(part.node_name()).clone()));
+            return Some((
+                subject,
+                part.slot_sync()
+                    .other_owner(key)
+                    .unwrap_or(part.node_name())
+                    .clone(),
+            ));
         }
         let mut owners = KeyOwners::new(part.node_name().clone(), part.region().clone());
         owners.apply_view(&part.membership().view(), now);
@@ -55,9 +68,23 @@ impl LimitUsage {
 
     /// Adds the cluster-wide usage of a rate limit key, from the node that owns the key, to this node's own figures.
     pub async fn add_owner_usage(&self, usage: KeyUsageReport) -> ClusterKeyUsage {
-        let KeyUsageReport { is_quota, burst, remaining, owner } = usage;
-        let (Some((subject, owner)), Some(part)) = (owner, &self.cluster_node) else { return ClusterKeyUsage { remaining, account: None } };
-        let mut account = if owner == *part.node_name() { self.account(subject).await } else { ask_owner(part, &owner, subject).await };
+        let KeyUsageReport {
+            is_quota,
+            burst,
+            remaining,
+            owner,
+        } = usage;
+        let (Some((subject, owner)), Some(part)) = (owner, &self.cluster_node) else {
+            return ClusterKeyUsage {
+                remaining,
+                account: None,
+            };
+        };
+        let mut account = if owner == *part.node_name() {
+            self.account(subject).await
+        } else {
+            ask_owner(part, &owner, subject).await
+        };
         account.owner = Some(owner.to_string());
 
         // This node may not know what the others have admitted if it had no request with this key lately.
@@ -66,7 +93,10 @@ impl LimitUsage {
             (_, Some(held)) => Some(burst.saturating_sub(held)),
             _ => account.level.map(|level| level.max(0.0) as u64),
         };
-        ClusterKeyUsage { remaining: left.map_or(remaining, |left| left.min(remaining)), account: Some(account) }
+        ClusterKeyUsage {
+            remaining: left.map_or(remaining, |left| left.min(remaining)),
+            account: Some(account),
+        }
     }
 
     /// Returns the usage that this node has counted for a key that it owns, of a rate limit, a quota or a concurrency limit.
@@ -94,19 +124,26 @@ impl LimitUsage {
 }
 
 async fn ask_owner(part: &ClusterNode, owner: &str, subject: LimitKey) -> LimitKeyAccount {
-    let asked =
-        MemberApiRequest { member: owner.to_string(), path: format!("/v1/accounts/{}", format_limit_key(subject)), query: String::new() };
+    let asked = MemberApiRequest {
+        member: owner.to_string(),
+        path: format!("/v1/accounts/{}", format_limit_key(subject)),
+        query: String::new(),
+    };
     match part.request_member_page(&asked).await {
-        MemberApiReply::Page { status: 200, body, .. } => {
-            serde_json::from_slice(&body).unwrap_or_else(|error| unknown_account(format!("its answer cannot be read: {error}")))
-        }
+        MemberApiReply::Page {
+            status: 200, body, ..
+        } => serde_json::from_slice(&body)
+            .unwrap_or_else(|error| unknown_account(format!("its answer cannot be read: {error}"))),
         MemberApiReply::Page { status, .. } => unknown_account(format!("it answers {status}")),
         MemberApiReply::Unreachable { why, .. } => unknown_account(why),
     }
 }
 
 fn unknown_account(why: String) -> LimitKeyAccount {
-    LimitKeyAccount { unknown: Some(why), ..LimitKeyAccount::default() }
+    LimitKeyAccount {
+        unknown: Some(why),
+        ..LimitKeyAccount::default()
+    }
 }
 
 /// Converts the owning node's counts for a concurrency limit's key for the admin API. `account` is `None` for an idle key.
@@ -134,11 +171,15 @@ fn account_of_rate(status: &AccountStatus, region_names: &[Arc<str>]) -> LimitKe
         nodes: status.nodes,
         share: (status.share * 1e3).round() / 1e3,
     };
-    let other_regions = status.regions.values().zip(region_names).map(|((admitted, age), name)| LimitKeyInOtherRegion {
-        region: name.to_string(),
-        admitted: whole(*admitted),
-        age_ms: age.as_millis() as u64,
-    });
+    let other_regions = status
+        .regions
+        .values()
+        .zip(region_names)
+        .map(|((admitted, age), name)| LimitKeyInOtherRegion {
+            region: name.to_string(),
+            admitted: whole(*admitted),
+            age_ms: age.as_millis() as u64,
+        });
 
     LimitKeyAccount {
         admitted: Some(whole(status.admitted)),
@@ -160,9 +201,17 @@ fn format_limit_key(LimitKey { key, check, limit }: LimitKey) -> String {
 
 pub fn parse_limit_key(text: &str) -> Option<LimitKey> {
     let mut parts = text.split('-');
-    let mut number = || parts.next().filter(|part| part.len() <= 16).and_then(|part| u64::from_str_radix(part, 16).ok());
+    let mut number = || {
+        parts
+            .next()
+            .filter(|part| part.len() <= 16)
+            .and_then(|part| u64::from_str_radix(part, 16).ok())
+    };
     let (limit, key, check) = (number()?, number()?, u32::try_from(number()?).ok()?);
-    parts.next().is_none().then_some(LimitKey { key, check, limit })
+    parts
+        .next()
+        .is_none()
+        .then_some(LimitKey { key, check, limit })
 }
 
 /// Rounds a usage count of a rate limit key, which is a floating-point number, to an integer.
@@ -181,9 +230,21 @@ mod tests {
 
     #[test]
     fn a_formatted_limit_key_parses_to_the_same_key() {
-        let subject = LimitKey { key: u64::MAX, check: 7, limit: 0x0102 };
+        let subject = LimitKey {
+            key: u64::MAX,
+            check: 7,
+            limit: 0x0102,
+        };
         assert_eq!(parse_limit_key(&format_limit_key(subject)), Some(subject));
-        for text in ["", "1-2", "1-2-3-4", "1-2-100000000", "x-2-3", "1-2-", "00000000000000001-2-3"] {
+        for text in [
+            "",
+            "1-2",
+            "1-2-3-4",
+            "1-2-100000000",
+            "x-2-3",
+            "1-2-",
+            "00000000000000001-2-3",
+        ] {
             assert_eq!(parse_limit_key(text), None, "{text}");
         }
     }

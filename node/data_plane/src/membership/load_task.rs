@@ -44,13 +44,21 @@ impl BackgroundTask for LoadTask {
                     revisions.mark_unchanged();
                     self.follow(&mut followed);
                 }
-                self.tick(if followed.with_policy > 0 { self.cluster_node.as_deref() } else { None });
+                self.tick(if followed.with_policy > 0 {
+                    self.cluster_node.as_deref()
+                } else {
+                    None
+                });
             }
         })
     }
 
     fn inspect(&self, _now: Instant) -> Value {
-        let members = self.cluster_node.as_deref().map(ClusterNode::heard_in_region).unwrap_or_default();
+        let members = self
+            .cluster_node
+            .as_deref()
+            .map(ClusterNode::heard_in_region)
+            .unwrap_or_default();
         json!({ "decided_by": members.first(), "nodes": members.len().max(1) })
     }
 }
@@ -60,27 +68,44 @@ impl LoadTask {
         let snapshot = self.snapshot.load_full();
         let mut region = lock(&self.region);
         let (gone, new) = differing(&followed.all, &snapshot.services);
-        for live in gone.iter().filter(|live| snapshot.service(&live.service.name).is_none()) {
+        for live in gone
+            .iter()
+            .filter(|live| snapshot.service(&live.service.name).is_none())
+        {
             region.remove_service(&live.load);
         }
         for live in &new {
             region.set_service(&live.load, live.service.overload);
         }
-        let with_policy = |services: &[&Arc<LiveService>]| services.iter().filter(|live| live.service.overload.is_some()).count();
+        let with_policy = |services: &[&Arc<LiveService>]| {
+            services
+                .iter()
+                .filter(|live| live.service.overload.is_some())
+                .count()
+        };
         followed.with_policy = followed.with_policy + with_policy(&new) - with_policy(&gone);
         followed.all = snapshot.services.clone();
     }
 
     fn tick(&self, cluster_node: Option<&ClusterNode>) {
-        let heard = cluster_node.map(ClusterNode::heard_in_region).unwrap_or_default();
+        let heard = cluster_node
+            .map(ClusterNode::heard_in_region)
+            .unwrap_or_default();
         let is_other = |name: &&Arc<str>| cluster_node.is_some_and(|own| *name != own.node_name());
-        let members = RegionMembers { decider: heard.first().filter(is_other).cloned(), count: heard.len().max(1) as u32 };
+        let members = RegionMembers {
+            decider: heard.first().filter(is_other).cloned(),
+            count: heard.len().max(1) as u32,
+        };
         let now = self.world.now();
         let wall = self.world.wall_time();
         let outgoing = lock(&self.region).tick(&members, now, wall);
         match (cluster_node, outgoing) {
-            (Some(own), Outgoing::ToDecider(decider, message)) => own.send_load(&[decider], message),
-            (Some(own), Outgoing::ToRegion(message)) => own.send_load(heard.get(1..).unwrap_or_default(), message),
+            (Some(own), Outgoing::ToDecider(decider, message)) => {
+                own.send_load(&[decider], message)
+            }
+            (Some(own), Outgoing::ToRegion(message)) => {
+                own.send_load(heard.get(1..).unwrap_or_default(), message)
+            }
             (None, _) => {}
         }
     }

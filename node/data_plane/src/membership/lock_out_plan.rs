@@ -18,9 +18,18 @@ pub(super) struct LockOutPlan<'a> {
 }
 
 impl<'a> LockOutPlan<'a> {
-    pub(super) fn new(name: &str, before: &'a LockOuts, roles: impl Iterator<Item = &'a NodeRole>) -> Self {
+    pub(super) fn new(
+        name: &str,
+        before: &'a LockOuts,
+        roles: impl Iterator<Item = &'a NodeRole>,
+    ) -> Self {
         let (own, others) = roles.partition(|role| *role.certificate.node == *name);
-        Self { name: name.into(), before, own, others }
+        Self {
+            name: name.into(),
+            before,
+            own,
+            others,
+        }
     }
 
     pub(super) fn is_known(&self) -> bool {
@@ -29,30 +38,69 @@ impl<'a> LockOutPlan<'a> {
 
     /// Whether an earlier lock-out refuses the node.
     pub(super) fn is_done(&self) -> bool {
-        self.before.names.contains(&self.name) || !self.own.is_empty() && !self.own.iter().any(|role| self.before.admits(&role.certificate))
+        self.before.names.contains(&self.name)
+            || !self.own.is_empty()
+                && !self
+                    .own
+                    .iter()
+                    .any(|role| self.before.admits(&role.certificate))
     }
 
     /// Whether the node has joined under a name that an earlier lock-out has left free.
     pub(super) fn is_successor(&self) -> bool {
-        !self.own.is_empty() && !self.is_done() && self.before.regions.values().any(|replaced| replaced.locked_out == self.name)
+        !self.own.is_empty()
+            && !self.is_done()
+            && self
+                .before
+                .regions
+                .values()
+                .any(|replaced| replaced.locked_out == self.name)
     }
 
     /// Returns the regions that need a new CA, with those that the operator has named.
     pub(super) fn regions(&self, named: &[String]) -> BTreeSet<Arc<str>> {
-        let held = self.own.iter().flat_map(|role| &role.signed).filter(|(region, authority)| self.before.may_sign(region, authority));
-        let is_replaced = |region: &str| self.is_done() && self.before.regions.get(region).is_some_and(|it| it.locked_out == self.name);
+        let held = self
+            .own
+            .iter()
+            .flat_map(|role| &role.signed)
+            .filter(|(region, authority)| self.before.may_sign(region, authority));
+        let is_replaced = |region: &str| {
+            self.is_done()
+                && self
+                    .before
+                    .regions
+                    .get(region)
+                    .is_some_and(|it| it.locked_out == self.name)
+        };
         // The member that had a new CA may have lost it before any other got it.
-        let has_signer = |region| self.others.iter().filter_map(|role| role.signs.get(region)).any(|it| self.before.may_sign(region, it));
-        let lost = self.before.regions.keys().filter(|region| is_replaced(region) && !has_signer(*region));
-        let named = named.iter().filter(|region| !is_replaced(region)).map(|region| region.as_str().into());
-        held.map(|(region, _)| region).chain(lost).cloned().chain(named).collect()
+        let has_signer = |region| {
+            self.others
+                .iter()
+                .filter_map(|role| role.signs.get(region))
+                .any(|it| self.before.may_sign(region, it))
+        };
+        let lost = self
+            .before
+            .regions
+            .keys()
+            .filter(|region| is_replaced(region) && !has_signer(*region));
+        let named = named
+            .iter()
+            .filter(|region| !is_replaced(region))
+            .map(|region| region.as_str().into());
+        held.map(|(region, _)| region)
+            .chain(lost)
+            .cloned()
+            .chain(named)
+            .collect()
     }
 
     /// Returns the lock-outs with these new CAs.
     pub(super) fn lock_outs(&self, successors: &[(Arc<str>, AuthorityId)]) -> LockOuts {
         let mut next = self.before.clone();
         for (region, successor) in successors {
-            next.regions.insert(region.clone(), self.replacement(region, successor));
+            next.regions
+                .insert(region.clone(), self.replacement(region, successor));
         }
         // Otherwise the name stays free, because the next pod of a StatefulSet has it too.
         if self.own.is_empty() || self.own.iter().any(|role| next.admits(&role.certificate)) {
@@ -63,18 +111,35 @@ impl<'a> LockOutPlan<'a> {
 
     fn replacement(&self, region: &Arc<str>, successor: &AuthorityId) -> ReplacedAuthority {
         let earlier = self.before.regions.get(region);
-        let held = self.others.iter().filter_map(|role| role.signs.get(region)).map(|authority| authority.made);
-        let stolen = self.own.iter().filter_map(|role| role.signed.get(region)).map(|it| it.made.min(successor.made + BELIEVED_AHEAD));
-        let is_signer =
-            |role: &NodeRole| role.signs.contains_key(region) || earlier.is_some_and(|it| it.signers.contains(&role.certificate.id));
+        let held = self
+            .others
+            .iter()
+            .filter_map(|role| role.signs.get(region))
+            .map(|authority| authority.made);
+        let stolen = self
+            .own
+            .iter()
+            .filter_map(|role| role.signed.get(region))
+            .map(|it| it.made.min(successor.made + BELIEVED_AHEAD));
+        let is_signer = |role: &NodeRole| {
+            role.signs.contains_key(region)
+                || earlier.is_some_and(|it| it.signers.contains(&role.certificate.id))
+        };
         let certificates = |signs: bool| {
-            let here =
-                self.others.iter().filter(|role| role.certificate.region.as_ref() == Some(region) && self.before.admits(&role.certificate));
-            here.filter(|role| is_signer(role) == signs).map(|role| role.certificate.id.clone()).collect()
+            let here = self.others.iter().filter(|role| {
+                role.certificate.region.as_ref() == Some(region)
+                    && self.before.admits(&role.certificate)
+            });
+            here.filter(|role| is_signer(role) == signs)
+                .map(|role| role.certificate.id.clone())
+                .collect()
         };
         ReplacedAuthority {
             number: earlier.map_or(1, |earlier| earlier.number.saturating_add(1)),
-            until: held.chain(stolen).chain(earlier.map(|earlier| earlier.until)).fold(successor.made, u64::max),
+            until: held
+                .chain(stolen)
+                .chain(earlier.map(|earlier| earlier.until))
+                .fold(successor.made, u64::max),
             successor: successor.certificate.clone(),
             locked_out: self.name.clone(),
             members: certificates(false),

@@ -80,7 +80,12 @@ pub struct MemberAnswer {
 }
 
 pub trait AdminApiForMembers: Send + Sync {
-    fn page(self: Arc<Self>, path: String, query: String, request_id: RequestId) -> BoxFuture<'static, Response<Bytes>>;
+    fn page(
+        self: Arc<Self>,
+        path: String,
+        query: String,
+        request_id: RequestId,
+    ) -> BoxFuture<'static, Response<Bytes>>;
 }
 
 /// The internal API by which members pass on configuration documents and try out changes. `None` stands for an unknown path.

@@ -48,7 +48,9 @@ pub struct QuotaTask {
 impl BackgroundTask for QuotaTask {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         // Side by side, so that a disk that hangs does not keep windows from opening.
-        Box::pin(async move { tokio::join!(self.open_windows(), self.keep_saving(), self.ask_peers()).0 })
+        Box::pin(async move {
+            tokio::join!(self.open_windows(), self.keep_saving(), self.ask_peers()).0
+        })
     }
 
     fn inspect(&self, _now: Instant) -> Value {
@@ -60,11 +62,21 @@ impl QuotaTask {
     /// Restores the saved quota counts. If there are peers that may have counted more, the node is ready once it counts together with them,
     /// or after `PEER_TIMEOUT`.
     pub fn resume(&self, me: &str) {
-        let (Some(store), now) = (&self.store, self.world.now()) else { return };
-        for rows in store.quotas().iter().filter_map(|bytes| QuotaRow::read_all(bytes)) {
+        let (Some(store), now) = (&self.store, self.world.now()) else {
+            return;
+        };
+        for rows in store
+            .quotas()
+            .iter()
+            .filter_map(|bytes| QuotaRow::read_all(bytes))
+        {
             self.limiter.restore_quotas(me, &rows, now);
         }
-        if self.cluster_node.as_deref().is_some_and(ClusterNode::expects_peers) {
+        if self
+            .cluster_node
+            .as_deref()
+            .is_some_and(ClusterNode::expects_peers)
+        {
             self.limiter.await_peer_quotas();
         }
     }
@@ -76,7 +88,9 @@ impl QuotaTask {
 
     async fn open_windows(&self) -> String {
         loop {
-            let next = self.limiter.open_quota_windows(self.world.wall_time(), self.world.now());
+            let next = self
+                .limiter
+                .open_quota_windows(self.world.wall_time(), self.world.now());
             tokio::time::sleep(next.clamp(WINDOW_CHECK_MIN, WINDOW_CHECK_MAX)).await;
         }
     }
@@ -107,23 +121,36 @@ impl QuotaTask {
 
     /// Saves up to `rows_max` quota counts that have changed since they were saved.
     async fn save(&self, progress: &mut SaveProgress, rows_max: usize) {
-        let Some(store) = self.store.clone().filter(|store| store.is_persistent()) else { return };
+        let Some(store) = self.store.clone().filter(|store| store.is_persistent()) else {
+            return;
+        };
         let after = progress.last_shard;
         let (last_shard, saved) = offload(&*self.world, {
             let limiter = self.limiter.clone();
             move || {
                 limiter.save_quotas(after, rows_max, |changed| {
                     let last = changed.last().map_or(after, |(shard, _)| *shard);
-                    let rows = changed.into_iter().map(|(shard, rows)| (shard, QuotaRow::write_all(&rows)));
+                    let rows = changed
+                        .into_iter()
+                        .map(|(shard, rows)| (shard, QuotaRow::write_all(&rows)));
                     (last, store.keep_quotas(rows.collect()))
                 })
             }
         })
         .await;
         let last_error = saved.err();
-        if let Some(error) = last_error.as_ref().filter(|error| progress.last_error.as_ref() != Some(*error)) {
-            log::write_line(format_args!("disk: {error}; quotas are still counted, and their counts would be lost if the node ended"));
+        if let Some(error) = last_error
+            .as_ref()
+            .filter(|error| progress.last_error.as_ref() != Some(*error))
+        {
+            log::write_line(format_args!(
+                "disk: {error}; quotas are still counted, and their counts would be lost if the \
+                 node ended"
+            ));
         }
-        *progress = SaveProgress { last_shard, last_error };
+        *progress = SaveProgress {
+            last_shard,
+            last_error,
+        };
     }
 }

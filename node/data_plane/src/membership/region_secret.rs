@@ -54,11 +54,18 @@ impl RegionSecret {
     /// Returns this region secret (the region's CA and the cluster's keyring) if a node of this cluster and region can use it.
     pub fn for_region(self, cluster: &str, region: &Arc<str>) -> Result<Self, RegionSecretError> {
         if self.authority.region != *region {
-            return Err(RegionSecretError::OtherRegion { secret: self.authority.region, configured: region.clone() });
+            return Err(RegionSecretError::OtherRegion {
+                secret: self.authority.region,
+                configured: region.clone(),
+            });
         }
-        let signer = CertificateSigner::open(cluster, &self.authority).map_err(RegionSecretError::Authority)?;
+        let signer = CertificateSigner::open(cluster, &self.authority)
+            .map_err(RegionSecretError::Authority)?;
         match signer.names_cluster() {
-            Some(other) if other != cluster => Err(RegionSecretError::OtherCluster { secret: other.into(), configured: cluster.into() }),
+            Some(other) if other != cluster => Err(RegionSecretError::OtherCluster {
+                secret: other.into(),
+                configured: cluster.into(),
+            }),
             _ => Ok(self),
         }
     }
@@ -87,10 +94,12 @@ impl FromStr for RegionSecret {
             return Err(RegionSecretError::Malformed("it is too long"));
         }
         // The error of serde is not passed on, because it may quote the text.
-        let read: RegionSecretJson =
-            serde_json::from_str(text.trim()).map_err(|_| RegionSecretError::Malformed("it is not JSON of the expected form"))?;
+        let read: RegionSecretJson = serde_json::from_str(text.trim())
+            .map_err(|_| RegionSecretError::Malformed("it is not JSON of the expected form"))?;
         if read.version != 1 {
-            return Err(RegionSecretError::Malformed("it has an unsupported version"));
+            return Err(RegionSecretError::Malformed(
+                "it has an unsupported version",
+            ));
         }
         Ok(Self {
             authority: RegionAuthority {
@@ -99,8 +108,11 @@ impl FromStr for RegionSecret {
                 key: Secret::new(read.key),
                 life: Duration::from_secs(read.life_seconds),
             },
-            keyring: Keyring::from_parts(read.keyring.to_string().as_bytes(), read.keyring_history.as_deref().map(str::as_bytes))
-                .map_err(RegionSecretError::Keyring)?,
+            keyring: Keyring::from_parts(
+                read.keyring.to_string().as_bytes(),
+                read.keyring_history.as_deref().map(str::as_bytes),
+            )
+            .map_err(RegionSecretError::Keyring)?,
         })
     }
 }
@@ -108,14 +120,23 @@ impl FromStr for RegionSecret {
 impl fmt::Display for RegionSecretError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Malformed(why) => write!(f, "it is not the secret of a region: {why}; `shoal kubernetes init` makes one"),
+            Self::Malformed(why) => write!(
+                f,
+                "it is not the secret of a region: {why}; `shoal kubernetes init` makes one"
+            ),
             Self::Keyring(error) => write!(f, "its keyring cannot be used: {error}"),
             Self::Authority(error) => write!(f, "it cannot sign certificates: {error}"),
             Self::OtherCluster { secret, configured } => {
-                write!(f, "it is a secret of cluster `{secret}`, and [cluster] name is `{configured}`")
+                write!(
+                    f,
+                    "it is a secret of cluster `{secret}`, and [cluster] name is `{configured}`"
+                )
             }
             Self::OtherRegion { secret, configured } => {
-                write!(f, "it is the secret of region `{secret}`, and [node] region is `{configured}`")
+                write!(
+                    f,
+                    "it is the secret of region `{secret}`, and [node] region is `{configured}`"
+                )
             }
         }
     }
@@ -131,26 +152,58 @@ mod tests {
     #[test]
     fn a_secret_is_read_as_it_was_written() {
         let shop = TestCluster::new(&TestWorld::new());
-        let authority = shop.store("west").region_authority("west").expect("its own authority");
-        let written = RegionSecret { authority, keyring: keyring(1) }.reveal();
-        let read: RegionSecret = format!("{}\n", written.reveal()).parse().expect("what was written");
+        let authority = shop
+            .store("west")
+            .region_authority("west")
+            .expect("its own authority");
+        let written = RegionSecret {
+            authority,
+            keyring: keyring(1),
+        }
+        .reveal();
+        let read: RegionSecret = format!("{}\n", written.reveal())
+            .parse()
+            .expect("what was written");
         assert_eq!(read.reveal().reveal(), written.reveal());
         assert!(read.clone().for_region("shop", &"west".into()).is_ok());
-        let foreign = read.clone().for_region("mall", &"west".into()).expect_err("another cluster");
-        assert_eq!(foreign.to_string(), "it is a secret of cluster `shop`, and [cluster] name is `mall`");
-        let other = read.for_region("shop", &"east".into()).expect_err("another region");
-        assert_eq!(other.to_string(), "it is the secret of region `west`, and [node] region is `east`");
+        let foreign = read
+            .clone()
+            .for_region("mall", &"west".into())
+            .expect_err("another cluster");
+        assert_eq!(
+            foreign.to_string(),
+            "it is a secret of cluster `shop`, and [cluster] name is `mall`"
+        );
+        let other = read
+            .for_region("shop", &"east".into())
+            .expect_err("another region");
+        assert_eq!(
+            other.to_string(),
+            "it is the secret of region `west`, and [node] region is `east`"
+        );
     }
 
     #[test]
     fn anything_else_is_refused_without_being_quoted() {
         for (text, expected) in [
             ("", "it is not JSON of the expected form"),
-            ("-----BEGIN CERTIFICATE-----", "it is not JSON of the expected form"),
-            (r#"{"version":2,"region":"a","chain":"","key":"","life_seconds":1,"keyring":{}}"#, "it has an unsupported version"),
-            (r#"{"version":1,"region":"a","chain":"","key":"","life_seconds":1,"keyring":{}}"#, "its keyring cannot be used"),
+            (
+                "-----BEGIN CERTIFICATE-----",
+                "it is not JSON of the expected form",
+            ),
+            (
+                r#"{"version":2,"region":"a","chain":"","key":"","life_seconds":1,"keyring":{}}"#,
+                "it has an unsupported version",
+            ),
+            (
+                r#"{"version":1,"region":"a","chain":"","key":"","life_seconds":1,"keyring":{}}"#,
+                "its keyring cannot be used",
+            ),
         ] {
-            let error = text.parse::<RegionSecret>().expect_err("not a secret").to_string();
+            let error = text
+                .parse::<RegionSecret>()
+                .expect_err("not a secret")
+                .to_string();
             assert!(error.contains(expected), "{error}");
         }
     }

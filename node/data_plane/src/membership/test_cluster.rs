@@ -83,24 +83,36 @@ pub(super) struct TestCluster {
 
 impl TestCluster {
     pub(super) fn new(world: &Arc<TestWorld>) -> Self {
-        Self { world: world.clone(), root: RootAuthority::create("shop", world.wall_time()).expect("a root"), name: "shop".into() }
+        Self {
+            world: world.clone(),
+            root: RootAuthority::create("shop", world.wall_time()).expect("a root"),
+            name: "shop".into(),
+        }
     }
 
     pub(super) fn signer(&self, region: &str) -> RegionAuthority {
-        self.root.create_region_authority(&self.name, region, LIFE, self.world.wall_time()).expect("an authority")
+        self.root
+            .create_region_authority(&self.name, region, LIFE, self.world.wall_time())
+            .expect("an authority")
     }
 
     pub(super) fn credentials(&self, region: &str, node: &str) -> Credentials {
-        let authority = CertificateSigner::open(&self.name, &self.signer(region)).expect("its own authority");
-        authority.issue_first(node, self.world.wall_time()).expect("a certificate")
+        let authority =
+            CertificateSigner::open(&self.name, &self.signer(region)).expect("its own authority");
+        authority
+            .issue_first(node, self.world.wall_time())
+            .expect("a certificate")
     }
 
     pub(super) fn tls(&self, credentials: &Credentials) -> TlsAuthenticator {
-        TlsAuthenticator::new(self.world.clone(), self.names(), credentials).expect("good certificates")
+        TlsAuthenticator::new(self.world.clone(), self.names(), credentials)
+            .expect("good certificates")
     }
 
     pub(super) fn names(&self) -> CertificateNames {
-        CertificateNames::Cluster { cluster: self.name.clone() }
+        CertificateNames::Cluster {
+            cluster: self.name.clone(),
+        }
     }
 
     /// Returns a node's state store with the keyring and the CA of `region`, so that the node can enrol others there.
@@ -114,7 +126,10 @@ impl TestCluster {
 }
 
 pub(super) fn empty() -> Arc<NodeStore> {
-    Arc::new(NodeStore::open(RealWorld::new().disk(), None).expect("there is no file that could be in use"))
+    Arc::new(
+        NodeStore::open(RealWorld::new().disk(), None)
+            .expect("there is no file that could be in use"),
+    )
 }
 
 pub(super) fn keyring(seed: u8) -> Keyring {
@@ -122,14 +137,20 @@ pub(super) fn keyring(seed: u8) -> Keyring {
 }
 
 pub(super) fn identity(node: &str, region: Option<&str>) -> PeerIdentity {
-    PeerIdentity { node: node.into(), region: region.map(Arc::from) }
+    PeerIdentity {
+        node: node.into(),
+        region: region.map(Arc::from),
+    }
 }
 
 type AcceptResult = io::Result<(BoxStream, Option<PeerIdentity>)>;
 type ConnectResult = io::Result<(BoxStream, PeerIdentity)>;
 
 /// Connects one authenticator to the other.
-pub(super) async fn connect_both(caller: &dyn PeerAuthenticator, called: &dyn PeerAuthenticator) -> (ConnectResult, AcceptResult) {
+pub(super) async fn connect_both(
+    caller: &dyn PeerAuthenticator,
+    called: &dyn PeerAuthenticator,
+) -> (ConnectResult, AcceptResult) {
     let (near, far) = tokio::io::duplex(64 * 1024);
     tokio::join!(caller.connect(Box::new(near)), called.accept(Box::new(far)))
 }

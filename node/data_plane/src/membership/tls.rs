@@ -34,7 +34,10 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor,
     },
-    crypto::{CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature},
+    crypto::{
+        CryptoProvider, WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature,
+        verify_tls13_signature,
+    },
     server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
     time_provider::TimeProvider,
@@ -110,9 +113,18 @@ pub enum CredentialsError {
 }
 
 impl TlsAuthenticator {
-    pub fn new(world: Arc<dyn World>, names: CertificateNames, credentials: &Credentials) -> Result<Self, CredentialsError> {
+    pub fn new(
+        world: Arc<dyn World>,
+        names: CertificateNames,
+        credentials: &Credentials,
+    ) -> Result<Self, CredentialsError> {
         let live = TlsState::new(&world, &names, credentials)?;
-        Ok(Self { world, names, live: ArcSwap::from_pointee(live), lock_outs: Arc::default() })
+        Ok(Self {
+            world,
+            names,
+            live: ArcSwap::from_pointee(live),
+            lock_outs: Arc::default(),
+        })
     }
 
     /// Uses another certificate for new connections. On an error the old one stays in use.
@@ -147,7 +159,8 @@ impl TlsAuthenticator {
 
     pub fn is_locked_out(&self) -> bool {
         let live = self.live.load();
-        let is_told = lock(&live.refused_at).is_some_and(|at| self.world.now() < at + REFUSAL_LASTS);
+        let is_told =
+            lock(&live.refused_at).is_some_and(|at| self.world.now() < at + REFUSAL_LASTS);
         is_told || !self.lock_outs.load().admits(&live.certificate)
     }
 
@@ -157,16 +170,34 @@ impl TlsAuthenticator {
 }
 
 impl PeerAuthenticator for TlsAuthenticator {
-    fn accept(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
+    fn accept(
+        &self,
+        stream: BoxStream,
+    ) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
         Box::pin(with_handshake_timeout(async move {
             let own = self.live.load_full();
-            let check = PeerCheck { world: &self.world, names: &self.names, lock_outs: &self.lock_outs, own: Some(&own) };
-            let mut stream = TlsAcceptor::from(own.server.clone()).accept(stream).await.map_err(PeerAuthError::map_handshake_error)?;
-            let verified = stream.get_ref().1.peer_certificates().map(|chain| check.admit(chain)).transpose();
+            let check = PeerCheck {
+                world: &self.world,
+                names: &self.names,
+                lock_outs: &self.lock_outs,
+                own: Some(&own),
+            };
+            let mut stream = TlsAcceptor::from(own.server.clone())
+                .accept(stream)
+                .await
+                .map_err(PeerAuthError::map_handshake_error)?;
+            let verified = stream
+                .get_ref()
+                .1
+                .peer_certificates()
+                .map(|chain| check.admit(chain))
+                .transpose();
             send_verdict(&mut stream, &verified).await?;
             let peer = verified?;
             check.read_verdict(&mut stream, peer.is_some()).await?;
-            let Some(peer) = peer else { return Ok((Box::new(stream) as BoxStream, None)) };
+            let Some(peer) = peer else {
+                return Ok((Box::new(stream) as BoxStream, None));
+            };
             let (stream, identity) = check.watch(Box::new(stream), peer);
             Ok((stream, Some(identity)))
         }))
@@ -175,7 +206,12 @@ impl PeerAuthenticator for TlsAuthenticator {
     fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
         Box::pin(with_handshake_timeout(async move {
             let own = self.live.load_full();
-            let check = PeerCheck { world: &self.world, names: &self.names, lock_outs: &self.lock_outs, own: Some(&own) };
+            let check = PeerCheck {
+                world: &self.world,
+                names: &self.names,
+                lock_outs: &self.lock_outs,
+                own: Some(&own),
+            };
             check.connect(own.client.clone(), stream).await
         }))
     }
@@ -184,9 +220,16 @@ impl PeerAuthenticator for TlsAuthenticator {
 impl JoinAuthenticator {
     pub fn new(world: Arc<dyn World>, names: CertificateNames, authority: AuthorityHash) -> Self {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let verifier = Arc::new(RootHashVerifier { authority, algorithms: provider.signature_verification_algorithms });
+        let verifier = Arc::new(RootHashVerifier {
+            authority,
+            algorithms: provider.signature_verification_algorithms,
+        });
         let client = client(&world, provider, verifier).with_no_client_auth();
-        Self { world, names, client: Arc::new(with_peer_options(client)) }
+        Self {
+            world,
+            names,
+            client: Arc::new(with_peer_options(client)),
+        }
     }
 }
 
@@ -197,14 +240,23 @@ impl PeerAuthenticator for JoinAuthenticator {
 
     fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
         Box::pin(with_handshake_timeout(async move {
-            let check = PeerCheck { world: &self.world, names: &self.names, lock_outs: &Arc::default(), own: None };
+            let check = PeerCheck {
+                world: &self.world,
+                names: &self.names,
+                lock_outs: &Arc::default(),
+                own: None,
+            };
             check.connect(self.client.clone(), stream).await
         }))
     }
 }
 
-async fn with_handshake_timeout<T>(handshake: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    tokio::time::timeout(HANDSHAKE_MAX, handshake).await.unwrap_or_else(|_| Err(PeerAuthError::Slow.into()))
+async fn with_handshake_timeout<T>(
+    handshake: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::time::timeout(HANDSHAKE_MAX, handshake)
+        .await
+        .unwrap_or_else(|_| Err(PeerAuthError::Slow.into()))
 }
 
 /// The part of a handshake that follows the verification of the peer's chain.
@@ -216,10 +268,17 @@ struct PeerCheck<'a> {
 }
 
 impl PeerCheck<'_> {
-    async fn connect(&self, client: Arc<ClientConfig>, stream: BoxStream) -> io::Result<(BoxStream, PeerIdentity)> {
+    async fn connect(
+        &self,
+        client: Arc<ClientConfig>,
+        stream: BoxStream,
+    ) -> io::Result<(BoxStream, PeerIdentity)> {
         // rustls requires a name, which is not sent. The peer is identified by its certificate.
         let server_name = ServerName::try_from("peer").expect("it is a name");
-        let mut stream = TlsConnector::from(client).connect(server_name, stream).await.map_err(PeerAuthError::map_handshake_error)?;
+        let mut stream = TlsConnector::from(client)
+            .connect(server_name, stream)
+            .await
+            .map_err(PeerAuthError::map_handshake_error)?;
         let verified = self.admit(stream.get_ref().1.peer_certificates().unwrap_or_default());
         self.read_verdict(&mut stream, verified.is_ok()).await?;
         send_verdict(&mut stream, &verified).await?;
@@ -227,35 +286,70 @@ impl PeerCheck<'_> {
     }
 
     /// Returns the peer's certificate and its end.
-    fn admit(&self, chain: &[CertificateDer<'_>]) -> Result<(PeerCertificate, SystemTime), PeerAuthError> {
+    fn admit(
+        &self,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<(PeerCertificate, SystemTime), PeerAuthError> {
         let peer = chain::read(chain, self.own.map_or("", |own| &own.roots), self.names)?;
-        let ends = CertificateValidity::of(&chain[0]).ok_or(PeerAuthError::Nameless)?.not_after;
-        if self.lock_outs.load().admits(&peer) { Ok((peer, ends)) } else { Err(PeerAuthError::LockedOut) }
+        let ends = CertificateValidity::of(&chain[0])
+            .ok_or(PeerAuthError::Nameless)?
+            .not_after;
+        if self.lock_outs.load().admits(&peer) {
+            Ok((peer, ends))
+        } else {
+            Err(PeerAuthError::LockedOut)
+        }
     }
 
     /// Only a member is believed that this node is locked out.
-    async fn read_verdict(&self, stream: &mut (impl AsyncReadExt + Unpin), is_member: bool) -> io::Result<()> {
+    async fn read_verdict(
+        &self,
+        stream: &mut (impl AsyncReadExt + Unpin),
+        is_member: bool,
+    ) -> io::Result<()> {
         let verdict = read_verdict(stream).await;
         if let (Err(error), Some(own), true) = (&verdict, self.own, is_member)
-            && matches!(PeerAuthError::from_io_error(error), Some(PeerAuthError::Refused { why }) if why.ends_with(peer_auth_error::LOCKED_OUT))
+            && matches!(
+                PeerAuthError::from_io_error(error),
+                Some(PeerAuthError::Refused { why }) if why.ends_with(peer_auth_error::LOCKED_OUT)
+            )
         {
             *lock(&own.refused_at) = Some(self.world.now());
         }
         verdict
     }
 
-    fn watch(&self, stream: BoxStream, (peer, expires): (PeerCertificate, SystemTime)) -> (BoxStream, PeerIdentity) {
+    fn watch(
+        &self,
+        stream: BoxStream,
+        (peer, expires): (PeerCertificate, SystemTime),
+    ) -> (BoxStream, PeerIdentity) {
         let identity = identity_of(&peer);
-        (Box::new(ExpiringStream { stream, world: self.world.clone(), expires, peer, lock_outs: self.lock_outs.clone() }), identity)
+        (
+            Box::new(ExpiringStream {
+                stream,
+                world: self.world.clone(),
+                expires,
+                peer,
+                lock_outs: self.lock_outs.clone(),
+            }),
+            identity,
+        )
     }
 }
 
 fn identity_of(certificate: &PeerCertificate) -> PeerIdentity {
-    PeerIdentity { node: certificate.node.clone(), region: certificate.region.clone() }
+    PeerIdentity {
+        node: certificate.node.clone(),
+        region: certificate.region.clone(),
+    }
 }
 
 /// Sends whether this side accepts the other's certificate.
-pub async fn send_verdict<T>(stream: &mut (impl AsyncWriteExt + Unpin), verified: &Result<T, PeerAuthError>) -> io::Result<()> {
+pub async fn send_verdict<T>(
+    stream: &mut (impl AsyncWriteExt + Unpin),
+    verified: &Result<T, PeerAuthError>,
+) -> io::Result<()> {
     let line = match verified {
         Ok(_) => "ok\n".to_string(),
         Err(distrust) => format!("no {distrust}\n").replace("its certificate", "our certificate"),
@@ -268,7 +362,11 @@ pub async fn send_verdict<T>(stream: &mut (impl AsyncWriteExt + Unpin), verified
 pub async fn read_verdict(stream: &mut (impl AsyncReadExt + Unpin)) -> io::Result<()> {
     let mut line = Vec::new();
     loop {
-        match stream.read_u8().await.map_err(PeerAuthError::map_handshake_error)? {
+        match stream
+            .read_u8()
+            .await
+            .map_err(PeerAuthError::map_handshake_error)?
+        {
             b'\n' => break,
             _ if line.len() == VERDICT_MAX => return Err(PeerAuthError::NotAPeer.into()),
             byte => line.push(byte),
@@ -279,7 +377,10 @@ pub async fn read_verdict(stream: &mut (impl AsyncReadExt + Unpin)) -> io::Resul
         None if line == "ok" => Ok(()),
         // The reason is logged, and may come from any program.
         Some(("no", why)) => {
-            let why: String = why.chars().filter(|c| c.is_ascii_graphic() || *c == ' ').collect();
+            let why: String = why
+                .chars()
+                .filter(|c| c.is_ascii_graphic() || *c == ' ')
+                .collect();
             Err(PeerAuthError::Refused { why: why.into() }.into())
         }
         _ => Err(PeerAuthError::NotAPeer.into()),
@@ -287,16 +388,22 @@ pub async fn read_verdict(stream: &mut (impl AsyncReadExt + Unpin)) -> io::Resul
 }
 
 impl TlsState {
-    fn new(world: &Arc<dyn World>, names: &CertificateNames, credentials: &Credentials) -> Result<Self, CredentialsError> {
+    fn new(
+        world: &Arc<dyn World>,
+        names: &CertificateNames,
+        credentials: &Credentials,
+    ) -> Result<Self, CredentialsError> {
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let chain = certificates(&credentials.chain).ok_or(CredentialsError::Unreadable("the certificate"))?;
+        let chain = certificates(&credentials.chain)
+            .ok_or(CredentialsError::Unreadable("the certificate"))?;
         let key = PrivateKeyDer::from_pem_slice(credentials.key.reveal().as_bytes())
             .ok()
             .and_then(|key| provider.key_provider.load_private_key(key).ok())
             .ok_or(CredentialsError::Unreadable("the key"))?;
         let wall = world.wall_time();
         let chain = ordered_chain(&chain, &*key, wall);
-        let validity = CertificateValidity::of(&chain[0]).ok_or(CredentialsError::Unreadable("the certificate"))?;
+        let validity = CertificateValidity::of(&chain[0])
+            .ok_or(CredentialsError::Unreadable("the certificate"))?;
         if wall > validity.not_after {
             return Err(CredentialsError::Expired);
         }
@@ -304,17 +411,23 @@ impl TlsState {
             return Err(CredentialsError::NotYetValid);
         }
         let own = chain::read(&chain, &credentials.roots, names).map_err(CredentialsError::Name)?;
-        let issuer_ends = chain[1..].iter().filter_map(|it| Some(CertificateValidity::of(it)?.not_after)).min();
+        let issuer_ends = chain[1..]
+            .iter()
+            .filter_map(|it| Some(CertificateValidity::of(it)?.not_after))
+            .min();
         let certified = CertifiedKey::new(chain, key);
         match certified.keys_match() {
             Ok(()) | Err(rustls::Error::InconsistentKeys(rustls::InconsistentKeys::Unknown)) => {}
             Err(_) => return Err(CredentialsError::KeyMismatch),
         }
         let certificate = Arc::new(SingleCertAndKey::from(certified));
-        let roots = Arc::new(roots(&credentials.roots).ok_or(CredentialsError::Unreadable("the CA"))?);
-        let refused = |error: &dyn fmt::Display| CredentialsError::Refused(error.to_string().into());
+        let roots =
+            Arc::new(roots(&credentials.roots).ok_or(CredentialsError::Unreadable("the CA"))?);
+        let refused =
+            |error: &dyn fmt::Display| CredentialsError::Refused(error.to_string().into());
 
-        let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone()).allow_unauthenticated();
+        let callers = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+            .allow_unauthenticated();
         let mut server = ServerConfig::builder_with_details(provider.clone(), clock(world))
             .with_protocol_versions(&[&TLS13])
             .map_err(|error| refused(&error))?
@@ -324,7 +437,10 @@ impl TlsState {
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.send_tls13_tickets = 0;
 
-        let verifier = Arc::new(RootVerifier { roots, algorithms: provider.signature_verification_algorithms });
+        let verifier = Arc::new(RootVerifier {
+            roots,
+            algorithms: provider.signature_verification_algorithms,
+        });
         let client = client(world, provider, verifier).with_client_cert_resolver(certificate);
         Ok(Self {
             server: Arc::new(server),
@@ -372,7 +488,11 @@ impl fmt::Debug for TlsClock {
 
 impl TimeProvider for TlsClock {
     fn current_time(&self) -> Option<UnixTime> {
-        self.0.wall_time().duration_since(UNIX_EPOCH).ok().map(UnixTime::since_unix_epoch)
+        self.0
+            .wall_time()
+            .duration_since(UNIX_EPOCH)
+            .ok()
+            .map(UnixTime::since_unix_epoch)
     }
 }
 
@@ -453,7 +573,10 @@ impl ServerCertVerifier for RootHashVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let mut roots = RootCertStore::empty();
-        for certificate in between.iter().filter(|certificate| AuthorityHash::of(certificate) == self.authority) {
+        for certificate in between
+            .iter()
+            .filter(|certificate| AuthorityHash::of(certificate) == self.authority)
+        {
             roots.add(certificate.clone())?;
         }
         verify(certificate, between, &roots, now, &self.algorithms)
@@ -473,13 +596,16 @@ pub fn verify_chain(
     let roots = roots(trusted).ok_or(PeerAuthError::OtherAuthority)?;
     let now = UnixTime::since_unix_epoch(unix_time(wall));
     let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
-    verify(&chain[0], &chain[1..], &roots, now, &algorithms).map_err(|error| PeerAuthError::from_rustls(&error))?;
+    verify(&chain[0], &chain[1..], &roots, now, &algorithms)
+        .map_err(|error| PeerAuthError::from_rustls(&error))?;
     Ok((names.identity(&chain[0])?, chain[0].clone()))
 }
 
 /// Parses the certificates of a PEM string. Returns `None` if it is malformed or has none.
 fn certificates(pem: &str) -> Option<Vec<CertificateDer<'static>>> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(plain_pem(pem).as_bytes()).collect::<Result<_, _>>().ok()?;
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(plain_pem(pem).as_bytes())
+        .collect::<Result<_, _>>()
+        .ok()?;
     (!chain.is_empty()).then_some(chain)
 }
 
@@ -494,7 +620,12 @@ fn roots(pem: &str) -> Option<RootCertStore> {
 impl CertificateValidity {
     /// Whether no more than a tenth of the time is left, and no more than `notice`.
     pub fn is_ending(self, notice: Duration, wall: SystemTime) -> bool {
-        wall + notice.min(self.not_after.duration_since(self.not_before).unwrap_or_default() / 10) >= self.not_after
+        wall + notice.min(
+            self.not_after
+                .duration_since(self.not_before)
+                .unwrap_or_default()
+                / 10,
+        ) >= self.not_after
     }
 
     fn of(certificate: &[u8]) -> Option<Self> {
@@ -515,11 +646,22 @@ pub(super) fn from_unix_seconds(seconds: i64) -> SystemTime {
 impl fmt::Display for CredentialsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreadable(what) => write!(f, "{what} of this node is not PEM, or not of a kind that TLS can use"),
-            Self::KeyMismatch => f.write_str("the key of this node does not belong to its certificate"),
-            Self::Expired => f.write_str("the certificate of this node has expired; it needs a join token"),
-            Self::NotYetValid => f.write_str("the certificate of this node is not valid yet; check the clock"),
-            Self::Name(distrust) => write!(f, "the certificate of this node cannot be used: {distrust}"),
+            Self::Unreadable(what) => write!(
+                f,
+                "{what} of this node is not PEM, or not of a kind that TLS can use"
+            ),
+            Self::KeyMismatch => {
+                f.write_str("the key of this node does not belong to its certificate")
+            }
+            Self::Expired => {
+                f.write_str("the certificate of this node has expired; it needs a join token")
+            }
+            Self::NotYetValid => {
+                f.write_str("the certificate of this node is not valid yet; check the clock")
+            }
+            Self::Name(distrust) => {
+                write!(f, "the certificate of this node cannot be used: {distrust}")
+            }
             Self::Refused(why) => write!(f, "the certificate of this node cannot be used: {why}"),
         }
     }

@@ -29,7 +29,10 @@ impl AddedHeaders<'_> {
     /// Inserts the added headers, except `Host`, into a header map.
     pub fn insert_into(&self, headers: &mut HeaderMap) {
         if let Some((address, scheme)) = self.caller {
-            headers.insert(X_FORWARDED_FOR, HeaderValue::from_bytes(address).expect("an address is a value"));
+            headers.insert(
+                X_FORWARDED_FOR,
+                HeaderValue::from_bytes(address).expect("an address is a value"),
+            );
             headers.insert(X_FORWARDED_PROTO, HeaderValue::from_static(scheme.as_str()));
             if let Some(host) = self.host {
                 headers.insert(X_FORWARDED_HOST, host.clone());
@@ -66,7 +69,14 @@ fn write_line<const N: usize>(name: &[u8; N], value: &[u8], out: &mut Vec<u8>) {
 
 /// Returns the names of the headers that shoal adds to forwarded requests.
 pub(crate) fn added_names() -> [HeaderName; 6] {
-    [HOST, X_FORWARDED_FOR, X_FORWARDED_PROTO, X_FORWARDED_HOST, X_REQUEST_ID.clone(), CDN_LOOP]
+    [
+        HOST,
+        X_FORWARDED_FOR,
+        X_FORWARDED_PROTO,
+        X_FORWARDED_HOST,
+        X_REQUEST_ID.clone(),
+        CDN_LOOP,
+    ]
 }
 
 #[cfg(test)]
@@ -76,22 +86,45 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     fn lines(headers: &HeaderMap) -> String {
-        headers.iter().map(|(name, value)| format!("{name}: {}\r\n", value.to_str().expect("text"))).collect()
+        headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {}\r\n", value.to_str().expect("text")))
+            .collect()
     }
 
     #[test]
     fn an_endpoint_gets_the_same_headers_whenever_they_are_added() {
-        let (host, mark) = (HeaderValue::from_static("shop.example:8443"), HeaderValue::from_static("shoal-1"));
+        let (host, mark) = (
+            HeaderValue::from_static("shop.example:8443"),
+            HeaderValue::from_static("shoal-1"),
+        );
         let request_id = &RequestId::new(UNIX_EPOCH, [1, 2]);
-        for (peer, tls, host) in [("203.0.113.9", true, Some(&host)), ("2001:db8::1", false, None), ("::ffff:10.0.0.1", false, Some(&host))]
-        {
-            let facts = ConnectionFacts { peer: peer.parse().expect("an address"), proxied: None, tls };
+        for (peer, tls, host) in [
+            ("203.0.113.9", true, Some(&host)),
+            ("2001:db8::1", false, None),
+            ("::ffff:10.0.0.1", false, Some(&host)),
+        ] {
+            let facts = ConnectionFacts {
+                peer: peer.parse().expect("an address"),
+                proxied: None,
+                tls,
+            };
             let origin = RequestOrigin::determine(facts, &HeaderMap::new(), &[]);
             let address = address_text(origin.client_ip);
-            let added = AddedHeaders { host, caller: Some((address.as_bytes(), origin.scheme)), request_id, loop_mark: Some(&mark) };
-            let (mut early, mut late, mut written) = (HeaderMap::new(), HeaderMap::new(), Vec::new());
+            let added = AddedHeaders {
+                host,
+                caller: Some((address.as_bytes(), origin.scheme)),
+                request_id,
+                loop_mark: Some(&mark),
+            };
+            let (mut early, mut late, mut written) =
+                (HeaderMap::new(), HeaderMap::new(), Vec::new());
             origin.write_headers(&mut early, host);
-            AddedHeaders { caller: None, ..added }.insert_into(&mut early);
+            AddedHeaders {
+                caller: None,
+                ..added
+            }
+            .insert_into(&mut early);
             added.insert_into(&mut late);
             added.write_lines(&mut written);
             assert_eq!(lines(&late), lines(&early));

@@ -59,14 +59,38 @@ struct Ended {
 
 impl<'a> AmqpClient<'a> {
     /// Creates the AMQP client of a queue. Returns `None` for a queue of another type.
-    pub fn new(outbound: &'a Outbound, queue: &'a Arc<Queue>, config: &'a QueueConfig, node: &'a str) -> Option<Self> {
-        let (settings, is_service_bus) = (config.store.amqp()?, matches!(config.store, QueueStore::Servicebus(_)));
-        Some(Self { outbound, queue, settings, is_service_bus, wait: config.wait, node, tokens: token_keeper(settings, &*outbound.world) })
+    pub fn new(
+        outbound: &'a Outbound,
+        queue: &'a Arc<Queue>,
+        config: &'a QueueConfig,
+        node: &'a str,
+    ) -> Option<Self> {
+        let (settings, is_service_bus) = (
+            config.store.amqp()?,
+            matches!(config.store, QueueStore::Servicebus(_)),
+        );
+        Some(Self {
+            outbound,
+            queue,
+            settings,
+            is_service_bus,
+            wait: config.wait,
+            node,
+            tokens: token_keeper(settings, &*outbound.world),
+        })
     }
 
     pub(crate) async fn run(&self, receives: bool) -> Infallible {
-        let sending = self.keep_connected(|status| &mut status.cannot_send, || self.send_messages(), || self.refuse_messages());
-        let receiving = self.keep_connected(|status| &mut status.cannot_receive, || self.receive_messages(), pending);
+        let sending = self.keep_connected(
+            |status| &mut status.cannot_send,
+            || self.send_messages(),
+            || self.refuse_messages(),
+        );
+        let receiving = self.keep_connected(
+            |status| &mut status.cannot_receive,
+            || self.receive_messages(),
+            pending,
+        );
         tokio::select! {
             biased;
             never = self.fetch_tokens() => never,
@@ -81,12 +105,18 @@ impl<'a> AmqpClient<'a> {
         connect: impl Fn() -> C,
         while_down: impl Fn() -> W,
     ) -> Infallible {
-        let (mut retries, world) = (Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX), &self.outbound.world);
+        let (mut retries, world) = (
+            Backoff::new(RETRY_WAIT_MIN, RETRY_WAIT_MAX),
+            &self.outbound.world,
+        );
         loop {
             let Ended { attached, why } = connect().await;
             // Service Bus ends a link that has been idle for ten minutes.
             if !why.is_forced_detach {
-                self.queue.report(format!("broker {}:{}: {}", self.settings.host, self.settings.port, why.message));
+                self.queue.report(format!(
+                    "broker {}:{}: {}",
+                    self.settings.host, self.settings.port, why.message
+                ));
             }
             if attached.is_some_and(|since| world.now() - since >= STABLE_AFTER) {
                 retries.reset();
@@ -102,40 +132,93 @@ impl<'a> AmqpClient<'a> {
     }
 
     async fn fetch_tokens(&self) -> Infallible {
-        let Some(tokens) = &self.tokens else { return pending().await };
-        let (Outbound { world, system_roots, proxy, .. }, holder) = (self.outbound, format!("queue {}", self.queue.name));
-        let fetcher = TokenFetcher { holder: &holder, tokens, world: &**world, name_servers: &self.name_servers(), proxy };
-        fetcher.run(|| tokens.load_tls(system_roots, &|path| read_file(self.settings, &**world, path), world.wall_time())).await
+        let Some(tokens) = &self.tokens else {
+            return pending().await;
+        };
+        let (
+            Outbound {
+                world,
+                system_roots,
+                proxy,
+                ..
+            },
+            holder,
+        ) = (self.outbound, format!("queue {}", self.queue.name));
+        let fetcher = TokenFetcher {
+            holder: &holder,
+            tokens,
+            world: &**world,
+            name_servers: &self.name_servers(),
+            proxy,
+        };
+        fetcher
+            .run(|| {
+                tokens.load_tls(
+                    system_roots,
+                    &|path| read_file(self.settings, &**world, path),
+                    world.wall_time(),
+                )
+            })
+            .await
     }
 
     fn name_servers(&self) -> NameServers {
-        self.outbound.upstreams.name_servers.for_part(ConnectingPart::Queue(self.queue.name.clone()))
+        self.outbound
+            .upstreams
+            .name_servers
+            .for_part(ConnectingPart::Queue(self.queue.name.clone()))
     }
 }
 
 impl From<AmqpFailure> for Ended {
     fn from(why: AmqpFailure) -> Self {
-        Self { attached: None, why }
+        Self {
+            attached: None,
+            why,
+        }
     }
 }
 
 /// Checks that the TLS certificates and keys in an AMQP queue's settings can be loaded. Blocks.
-pub fn check_files(settings: &AmqpQueue, roots: &SystemRoots, world: &dyn World) -> Result<(), TlsError> {
+pub fn check_files(
+    settings: &AmqpQueue,
+    roots: &SystemRoots,
+    world: &dyn World,
+) -> Result<(), TlsError> {
     load_tls(settings, roots, world)?;
     let read: ReadFile<'_> = &|path| read_file(settings, world, path);
-    token_keeper(settings, world).map_or(Ok(()), |tokens| tokens.load_tls(roots, read, world.wall_time()).map(drop))
+    token_keeper(settings, world).map_or(Ok(()), |tokens| {
+        tokens.load_tls(roots, read, world.wall_time()).map(drop)
+    })
 }
 
 fn token_keeper(settings: &AmqpQueue, world: &dyn World) -> Option<Arc<TokenKeeper>> {
-    let AmqpSignIn::Token(credentials) = &settings.sign_in else { return None };
+    let AmqpSignIn::Token(credentials) = &settings.sign_in else {
+        return None;
+    };
     TokenKeeper::of(credentials, None, world.now())
 }
 
-fn load_tls(settings: &AmqpQueue, roots: &SystemRoots, world: &dyn World) -> Result<Option<UpstreamTls>, TlsError> {
-    let load = |tls| UpstreamTls::load(tls, EndpointProtocol::H1, roots, &|path| read_file(settings, world, path), world.wall_time());
+fn load_tls(
+    settings: &AmqpQueue,
+    roots: &SystemRoots,
+    world: &dyn World,
+) -> Result<Option<UpstreamTls>, TlsError> {
+    let load = |tls| {
+        UpstreamTls::load(
+            tls,
+            EndpointProtocol::H1,
+            roots,
+            &|path| read_file(settings, world, path),
+            world.wall_time(),
+        )
+    };
     settings.tls.as_ref().map(load).transpose()
 }
 
 fn read_file(settings: &AmqpQueue, world: &dyn World, path: &Path) -> std::io::Result<Vec<u8>> {
-    settings.carried.read(path).unwrap_or_else(|| world.disk().read(path))
+    settings
+        .carried
+        .read(path)
+        .unwrap_or_else(|| world.disk().read(path))
 }

@@ -83,16 +83,37 @@ struct JoinedCall<'a, T> {
 
 impl<T> Default for AnswerCache<T> {
     fn default() -> Self {
-        let table = |weight_max| Table { entries: HashMap::new(), order: BTreeMap::new(), weight: 0, weight_max };
-        Self { tables: RwLock::new(Tables { grants: table(GRANTS_MAX), refusals: table(REFUSALS_MAX) }), calls: Mutex::default() }
+        let table = |weight_max| Table {
+            entries: HashMap::new(),
+            order: BTreeMap::new(),
+            weight: 0,
+            weight_max,
+        };
+        Self {
+            tables: RwLock::new(Tables {
+                grants: table(GRANTS_MAX),
+                refusals: table(REFUSALS_MAX),
+            }),
+            calls: Mutex::default(),
+        }
     }
 }
 
 impl<T: Clone> AnswerCache<T> {
-    pub(crate) fn get(&self, key: &[u8], forgotten: &ForgottenAnswers, wall: SystemTime) -> Option<T> {
+    pub(crate) fn get(
+        &self,
+        key: &[u8],
+        forgotten: &ForgottenAnswers,
+        wall: SystemTime,
+    ) -> Option<T> {
         let tables = self.tables();
-        let (_, entry) = tables.grants.entries.get(key).or_else(|| tables.refusals.entries.get(key))?;
-        (entry.valid.contains(&wall) && !forgotten.has_since(entry.orders, &entry.names)).then(|| entry.answer.clone())
+        let (_, entry) = tables
+            .grants
+            .entries
+            .get(key)
+            .or_else(|| tables.refusals.entries.get(key))?;
+        (entry.valid.contains(&wall) && !forgotten.has_since(entry.orders, &entry.names))
+            .then(|| entry.answer.clone())
     }
 
     /// Whether the last answer for this key was a grant, even an outdated one.
@@ -113,7 +134,11 @@ impl<T: Clone> AnswerCache<T> {
         }
         let key: CallKey = (key.into(), forgotten.count());
         let call = Some(lock(&self.calls).entry(key.clone()).or_default().clone());
-        let joined = JoinedCall { cache: self, key, call };
+        let joined = JoinedCall {
+            cache: self,
+            key,
+            call,
+        };
         let mut own = Some(Box::pin(own));
         let ask = async {
             let asked = world.wall_time();
@@ -126,7 +151,13 @@ impl<T: Clone> AnswerCache<T> {
             self.keep(&joined.key, &answer, reuse, asked);
             (answer, is_private)
         };
-        let (answer, is_private) = joined.call.as_ref().expect("it is taken at the end").get_or_init(|| ask).await.clone();
+        let (answer, is_private) = joined
+            .call
+            .as_ref()
+            .expect("it is taken at the end")
+            .get_or_init(|| ask)
+            .await
+            .clone();
         drop(joined);
         match own {
             Some(own) if is_private => own.await.0,
@@ -143,8 +174,21 @@ impl<T: Clone> AnswerCache<T> {
             Reuse::Failure | Reuse::Private => return,
         };
         other.remove(key);
-        let (valid, weight) = (asked - CLOCK_SLACK..asked + ttl, ENTRY_WEIGHT + key.len() + weight);
-        table.insert(key, Entry { answer: answer.clone(), valid, orders: *orders, names, weight }, asked);
+        let (valid, weight) = (
+            asked - CLOCK_SLACK..asked + ttl,
+            ENTRY_WEIGHT + key.len() + weight,
+        );
+        table.insert(
+            key,
+            Entry {
+                answer: answer.clone(),
+                valid,
+                orders: *orders,
+                names,
+                weight,
+            },
+            asked,
+        );
     }
 
     fn tables(&self) -> RwLockReadGuard<'_, Tables<T>> {
@@ -157,7 +201,8 @@ impl<T> Table<T> {
         self.remove(key);
         self.weight += entry.weight;
         while let Some(oldest) = self.order.values().next().cloned()
-            && (self.weight > self.weight_max || self.entries[&oldest].1.valid.end + KNOWN_FOR < wall)
+            && (self.weight > self.weight_max
+                || self.entries[&oldest].1.valid.end + KNOWN_FOR < wall)
         {
             self.remove(&oldest);
         }
@@ -178,7 +223,10 @@ impl<T> Drop for JoinedCall<'_, T> {
     fn drop(&mut self) {
         let mut calls = lock(&self.cache.calls);
         self.call = None;
-        if calls.get(&self.key).is_some_and(|call| call.initialized() || Arc::strong_count(call) == 1) {
+        if calls
+            .get(&self.key)
+            .is_some_and(|call| call.initialized() || Arc::strong_count(call) == 1)
+        {
             calls.remove(&self.key);
         }
     }
@@ -192,11 +240,28 @@ mod tests {
     fn no_number_of_refusals_evicts_a_grant_or_takes_more_than_its_room() {
         let (cache, forgotten) = (AnswerCache::default(), ForgottenAnswers::default());
         let (ttl, wall) = (Duration::from_secs(30), SystemTime::UNIX_EPOCH + KNOWN_FOR);
-        cache.keep(&(Arc::from(*b"good"), 0), &true, Reuse::Grant { ttl, names: vec!["acme".into()], weight: 0 }, wall);
+        cache.keep(
+            &(Arc::from(*b"good"), 0),
+            &true,
+            Reuse::Grant {
+                ttl,
+                names: vec!["acme".into()],
+                weight: 0,
+            },
+            wall,
+        );
         for number in 0..20_000_u64 {
-            cache.keep(&(number.to_be_bytes().into(), 0), &false, Reuse::Refusal { ttl }, wall);
+            cache.keep(
+                &(number.to_be_bytes().into(), 0),
+                &false,
+                Reuse::Refusal { ttl },
+                wall,
+            );
         }
         assert!(cache.tables().refusals.entries.len() <= REFUSALS_MAX / ENTRY_WEIGHT);
-        assert_eq!([wall - ttl, wall, wall + ttl].map(|at| cache.get(b"good", &forgotten, at)), [None, Some(true), None]);
+        assert_eq!(
+            [wall - ttl, wall, wall + ttl].map(|at| cache.get(b"good", &forgotten, at)),
+            [None, Some(true), None]
+        );
     }
 }

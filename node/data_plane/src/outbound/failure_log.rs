@@ -28,7 +28,8 @@ impl FailureLog {
     /// Records a failed request to a server, and returns whether to log it. It is logged only if its kind differs from that of the outage
     /// being reported, and at most once per `QUIET` for each kind.
     pub(crate) fn failed(&mut self, kind: FailureKind, now: Instant) -> bool {
-        let is_due = self.reported != Some(kind) && self.throttles[kind as usize].admit(now).is_some();
+        let is_due =
+            self.reported != Some(kind) && self.throttles[kind as usize].admit(now).is_some();
         if is_due {
             self.reported = Some(kind);
         }
@@ -51,13 +52,19 @@ mod tests {
         let (mut log, now) = (FailureLog::default(), crate::world::RealWorld::new().now());
         assert!(log.failed(Unavailable, now) && !log.failed(Unavailable, now + QUIET * 10));
         assert!(log.succeeded() && !log.succeeded());
-        assert!(!log.failed(Unavailable, now + QUIET / 2) && !log.succeeded(), "a collector that fails now and then does not fill the log");
+        assert!(
+            !log.failed(Unavailable, now + QUIET / 2) && !log.succeeded(),
+            "a collector that fails now and then does not fill the log"
+        );
         assert!(log.failed(Unavailable, now + QUIET));
     }
 
     #[test]
     fn a_collector_that_refuses_items_is_still_reported_when_it_goes_away() {
         let (mut log, now) = (FailureLog::default(), crate::world::RealWorld::new().now());
-        assert_eq!([Refuses, Unavailable, Refuses, Unavailable].map(|kind| log.failed(kind, now)), [true, true, false, false]);
+        assert_eq!(
+            [Refuses, Unavailable, Refuses, Unavailable].map(|kind| log.failed(kind, now)),
+            [true, true, false, false]
+        );
     }
 }

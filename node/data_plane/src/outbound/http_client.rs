@@ -86,13 +86,20 @@ impl HttpResponse {
     /// Returns the status code of a gRPC call, from the trailers, or from the headers if the call failed at once.
     pub(crate) fn grpc_status(&self) -> Option<u32> {
         let status = |headers: &HeaderMap| headers.get("grpc-status")?.to_str().ok()?.parse().ok();
-        self.trailers.as_ref().and_then(status).or_else(|| status(&self.headers))
+        self.trailers
+            .as_ref()
+            .and_then(status)
+            .or_else(|| status(&self.headers))
     }
 }
 
 /// Returns what a message about an unexpected status adds if that status is a redirect.
 pub(crate) fn redirect_note(status: &StatusCode) -> &'static str {
-    if status.is_redirection() { "; redirects are not followed" } else { "" }
+    if status.is_redirection() {
+        "; redirects are not followed"
+    } else {
+        ""
+    }
 }
 
 /// Why an HTTP request that shoal sends on its own behalf has failed.
@@ -142,17 +149,31 @@ pub(crate) async fn fetch(
     options: FetchOptions<'_>,
 ) -> Result<HttpResponse, HttpClientError> {
     let (address, path) = parse_url(&request.uri().to_string()).map_err(HttpClientError::Url)?;
-    *request.uri_mut() = path.parse().map_err(|error: InvalidUri| HttpClientError::Request(error.into()))?;
-    let proxy = options.proxy.for_server(&address).map_err(|wrong| HttpClientError::Url(wrong.to_string()))?;
+    *request.uri_mut() = path
+        .parse()
+        .map_err(|error: InvalidUri| HttpClientError::Request(error.into()))?;
+    let proxy = options
+        .proxy
+        .for_server(&address)
+        .map_err(|wrong| HttpClientError::Url(wrong.to_string()))?;
     let tls = if address.tls {
-        let missing = || HttpClientError::Connect(ConnectError::Tls(io::Error::other("no trusted CAs were loaded")));
+        let missing = || {
+            HttpClientError::Connect(ConnectError::Tls(io::Error::other(
+                "no trusted CAs were loaded",
+            )))
+        };
         Some(options.tls.ok_or_else(missing)?)
     } else {
         None
     };
     let endpoint = address.endpoint(options.protocol, options.name_servers.clone());
-    let target = HttpTarget { proxy, ..HttpTarget::direct(&endpoint, tls, &endpoint.authority) };
-    target.send(world, request, options.within, options.body).await
+    let target = HttpTarget {
+        proxy,
+        ..HttpTarget::direct(&endpoint, tls, &endpoint.authority)
+    };
+    target
+        .send(world, request, options.within, options.body)
+        .await
 }
 
 impl<'a> HttpTarget<'a> {
@@ -160,8 +181,17 @@ impl<'a> HttpTarget<'a> {
     ///
     /// `authority` is the host that the request names. `tls` is set if the target speaks TLS; [`UpstreamTls::load`] also takes a custom CA
     /// and a client certificate.
-    pub fn direct(endpoint: &'a ConnectTarget, tls: Option<&'a UpstreamTls>, authority: &'a HeaderValue) -> Self {
-        Self { endpoint, tls, authority, proxy: None }
+    pub fn direct(
+        endpoint: &'a ConnectTarget,
+        tls: Option<&'a UpstreamTls>,
+        authority: &'a HeaderValue,
+    ) -> Self {
+        Self {
+            endpoint,
+            tls,
+            authority,
+            proxy: None,
+        }
     }
 
     /// Sends a request, whose URI has only a path and a query, and reads the response. `within` bounds all of it, name resolution included.
@@ -173,23 +203,39 @@ impl<'a> HttpTarget<'a> {
         limit: BodyLimit,
     ) -> Result<HttpResponse, HttpClientError> {
         let exchange = async {
-            let connection = self.connect(world, within).await.map_err(HttpClientError::Connect)?;
+            let connection = self
+                .connect(world, within)
+                .await
+                .map_err(HttpClientError::Connect)?;
             self.send_on(connection, request, limit).await
         };
-        tokio::time::timeout(within, exchange).await.unwrap_or(Err(HttpClientError::TimedOut))
+        tokio::time::timeout(within, exchange)
+            .await
+            .unwrap_or(Err(HttpClientError::TimedOut))
     }
 
     /// Opens the connection. This is the first step of [`HttpTarget::send`], for code that needs the result of connecting before it sends
     /// the request.
-    pub(crate) async fn connect(&self, world: &dyn World, within: Duration) -> Result<DialedConnection, ConnectError> {
+    pub(crate) async fn connect(
+        &self,
+        world: &dyn World,
+        within: Duration,
+    ) -> Result<DialedConnection, ConnectError> {
         let Some(proxy) = self.proxy else {
-            return self.endpoint.dial(world, self.tls, ConnectionPurpose::Requests, within).await;
+            return self
+                .endpoint
+                .dial(world, self.tls, ConnectionPurpose::Requests, within)
+                .await;
         };
         let dialed = async {
             let tunnel = proxy.tunnel(world, self.endpoint, within).await?;
-            self.endpoint.secure(tunnel, self.tls, ConnectionPurpose::Requests).await
+            self.endpoint
+                .secure(tunnel, self.tls, ConnectionPurpose::Requests)
+                .await
         };
-        tokio::time::timeout(within, dialed).await.unwrap_or(Err(ConnectError::TimedOut))
+        tokio::time::timeout(within, dialed)
+            .await
+            .unwrap_or(Err(ConnectError::TimedOut))
     }
 
     /// Sends a request on an open connection and reads the response: the second step of [`HttpTarget::send`]. It has no deadline of its
@@ -202,23 +248,53 @@ impl<'a> HttpTarget<'a> {
     ) -> Result<HttpResponse, HttpClientError> {
         let io = TokioIo::new(connection.stream);
         if connection.is_h2 {
-            *request.uri_mut() = self.absolute(request.uri()).map_err(HttpClientError::Request)?;
-            let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io).await.map_err(HttpClientError::Head)?;
+            *request.uri_mut() = self
+                .absolute(request.uri())
+                .map_err(HttpClientError::Request)?;
+            let (mut sender, connection) = http2::handshake(TokioExecutor::new(), io)
+                .await
+                .map_err(HttpClientError::Head)?;
             return drive(connection, async move {
-                read_response(sender.send_request(request).await.map_err(HttpClientError::Head)?, limit).await
+                read_response(
+                    sender
+                        .send_request(request)
+                        .await
+                        .map_err(HttpClientError::Head)?,
+                    limit,
+                )
+                .await
             })
             .await;
         }
-        request.headers_mut().insert(header::HOST, self.authority.clone());
+        request
+            .headers_mut()
+            .insert(header::HOST, self.authority.clone());
         let (mut sender, connection) = http1::handshake(io).await.map_err(HttpClientError::Head)?;
-        drive(connection, async move { read_response(sender.send_request(request).await.map_err(HttpClientError::Head)?, limit).await })
+        drive(connection, async move {
+            read_response(
+                sender
+                    .send_request(request)
+                    .await
+                    .map_err(HttpClientError::Head)?,
+                limit,
+            )
             .await
+        })
+        .await
     }
 
     fn absolute(&self, path: &Uri) -> Result<Uri, http::Error> {
-        let scheme = if self.endpoint.tls { Scheme::HTTPS } else { Scheme::HTTP };
+        let scheme = if self.endpoint.tls {
+            Scheme::HTTPS
+        } else {
+            Scheme::HTTP
+        };
         let path = path.path_and_query().map_or("/", |path| path.as_str());
-        Uri::builder().scheme(scheme).authority(self.authority.as_bytes()).path_and_query(path).build()
+        Uri::builder()
+            .scheme(scheme)
+            .authority(self.authority.as_bytes())
+            .path_and_query(path)
+            .build()
     }
 }
 
@@ -244,18 +320,32 @@ async fn drive(
 }
 
 /// Reads the body of a response.
-pub(crate) async fn read_response(response: Response<Incoming>, limit: BodyLimit) -> Result<HttpResponse, HttpClientError> {
+pub(crate) async fn read_response(
+    response: Response<Incoming>,
+    limit: BodyLimit,
+) -> Result<HttpResponse, HttpClientError> {
     let (head, mut incoming) = response.into_parts();
-    let mut response = HttpResponse { status: head.status, headers: head.headers, body: Vec::new(), trailers: None };
+    let mut response = HttpResponse {
+        status: head.status,
+        headers: head.headers,
+        body: Vec::new(),
+        trailers: None,
+    };
     loop {
         let room = match limit {
             BodyLimit::Prefix(max) if response.body.len() == max => break,
             BodyLimit::Prefix(max) | BodyLimit::Whole(max) => max - response.body.len(),
         };
-        let Some(frame) = incoming.frame().await else { break };
+        let Some(frame) = incoming.frame().await else {
+            break;
+        };
         match frame.map_err(HttpClientError::Body)?.into_data() {
-            Ok(data) if data.len() > room && matches!(limit, BodyLimit::Whole(_)) => return Err(HttpClientError::BodyTooLong),
-            Ok(data) => response.body.extend_from_slice(&data[..data.len().min(room)]),
+            Ok(data) if data.len() > room && matches!(limit, BodyLimit::Whole(_)) => {
+                return Err(HttpClientError::BodyTooLong);
+            }
+            Ok(data) => response
+                .body
+                .extend_from_slice(&data[..data.len().min(room)]),
             Err(frame) => response.trailers = frame.into_trailers().ok(),
         }
     }
@@ -272,40 +362,73 @@ mod tests {
     /// Sends a request to a server on loopback that writes `response` and keeps the connection open.
     async fn exchange(response: &str, limit: BodyLimit) -> Result<HttpResponse, HttpClientError> {
         let world = RealWorld::new();
-        let mut listener = world.listen(([127, 0, 0, 1], 0).into()).await.expect("a free port");
+        let mut listener = world
+            .listen(([127, 0, 0, 1], 0).into())
+            .await
+            .expect("a free port");
         let address: HostAddress = listener.address().to_string().parse().expect("an address");
         let endpoint = address.endpoint(EndpointProtocol::H1, NameServers::default());
         let target = HttpTarget::direct(&endpoint, None, &endpoint.authority);
         let server = async {
-            let (mut stream, _) = poll_fn(|cx| listener.poll_accept(cx)).await.expect("a connection");
+            let (mut stream, _) = poll_fn(|cx| listener.poll_accept(cx))
+                .await
+                .expect("a connection");
             assert!(stream.read(&mut [0; 1_024]).await.expect("a request") > 0);
-            stream.write_all(response.as_bytes()).await.expect("an open connection");
+            stream
+                .write_all(response.as_bytes())
+                .await
+                .expect("an open connection");
             stream
         };
         let request = Request::get("/").body(Full::default()).expect("a request");
-        tokio::join!(target.send(&world, request, Duration::from_secs(1), limit), server).0
+        tokio::join!(
+            target.send(&world, request, Duration::from_secs(1), limit),
+            server
+        )
+        .0
     }
 
     #[tokio::test]
     async fn a_longer_body_is_an_error_or_is_cut() {
         let response = "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhello";
-        for (limit, expected) in [(BodyLimit::Whole(5), "hello"), (BodyLimit::Prefix(9), "hello"), (BodyLimit::Prefix(4), "hell")] {
-            assert_eq!(exchange(response, limit).await.expect("a response").body, expected.as_bytes());
+        for (limit, expected) in [
+            (BodyLimit::Whole(5), "hello"),
+            (BodyLimit::Prefix(9), "hello"),
+            (BodyLimit::Prefix(4), "hell"),
+        ] {
+            assert_eq!(
+                exchange(response, limit).await.expect("a response").body,
+                expected.as_bytes()
+            );
         }
-        assert!(matches!(exchange(response, BodyLimit::Whole(4)).await, Err(HttpClientError::BodyTooLong)));
+        assert!(matches!(
+            exchange(response, BodyLimit::Whole(4)).await,
+            Err(HttpClientError::BodyTooLong)
+        ));
     }
 
     #[tokio::test]
     async fn a_redirect_is_not_followed() {
-        let response = exchange("HTTP/1.1 302 Found\r\nlocation: /other\r\ncontent-length: 0\r\n\r\n", BodyLimit::Whole(0)).await;
+        let response = exchange(
+            "HTTP/1.1 302 Found\r\nlocation: /other\r\ncontent-length: 0\r\n\r\n",
+            BodyLimit::Whole(0),
+        )
+        .await;
         assert_eq!(response.expect("a response").status, 302);
     }
 
     #[tokio::test]
     async fn an_error_names_the_step_that_failed() {
-        assert!(matches!(exchange("SSH-2.0\r\n\r\n", BodyLimit::Whole(9)).await, Err(HttpClientError::Head(_))));
         assert!(matches!(
-            exchange("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhell", BodyLimit::Whole(9)).await,
+            exchange("SSH-2.0\r\n\r\n", BodyLimit::Whole(9)).await,
+            Err(HttpClientError::Head(_))
+        ));
+        assert!(matches!(
+            exchange(
+                "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nhell",
+                BodyLimit::Whole(9)
+            )
+            .await,
             Err(HttpClientError::TimedOut)
         ));
     }

@@ -59,7 +59,12 @@ struct Asking {
 
 impl KeyVault {
     pub fn new(environment: Arc<HashMap<String, String>>) -> Self {
-        Self { world: RealWorld::new(), environment, secrets: Mutex::default(), asking: Mutex::default() }
+        Self {
+            world: RealWorld::new(),
+            environment,
+            secrets: Mutex::default(),
+            asking: Mutex::default(),
+        }
     }
 
     /// Sets the path of the node's configuration file, from which `[key_vault]` and `state_dir` are read.
@@ -91,7 +96,10 @@ impl KeyVault {
 
     /// Records which values of secrets are being served. To be called when a configuration with these files is served.
     pub fn mark_served(&self, files: &[PathBuf]) {
-        lock(&self.secrets).mark_served(files.iter().filter_map(|file| VaultSecret::of_path(file)), self.world.now());
+        lock(&self.secrets).mark_served(
+            files.iter().filter_map(|file| VaultSecret::of_path(file)),
+            self.world.now(),
+        );
     }
 
     /// After a failed start, reverts Key Vault secrets to the values that the last live configuration used. Returns whether any has
@@ -108,13 +116,20 @@ impl KeyVault {
         let mut asking = lock(&self.asking);
         let due = lock(&self.secrets).take_due(self.world.now());
         self.ask(&mut asking, &due);
-        let Some(directory) = asking.state_dir.clone() else { return lock(&self.secrets).mark_kept(self.world.now()) };
-        let Some(copies) = lock(&self.secrets).copies_to_keep(self.world.now()) else { return };
-        let error = kept_copies::write(&*self.world.disk(), &directory, copies).err().map(|error| error.to_string());
+        let Some(directory) = asking.state_dir.clone() else {
+            return lock(&self.secrets).mark_kept(self.world.now());
+        };
+        let Some(copies) = lock(&self.secrets).copies_to_keep(self.world.now()) else {
+            return;
+        };
+        let error = kept_copies::write(&*self.world.disk(), &directory, copies)
+            .err()
+            .map(|error| error.to_string());
         match &error {
             None => lock(&self.secrets).mark_kept(self.world.now()),
             Some(error) if asking.write_error.is_none() => log::write_line(format_args!(
-                "key vault: the copies in {} cannot be written: {error}; the node could not start while the vault is down",
+                "key vault: the copies in {} cannot be written: {error}; the node could not start \
+                 while the vault is down",
                 directory.display()
             )),
             Some(_) => {}
@@ -125,7 +140,9 @@ impl KeyVault {
     fn ask_with_retries(&self, asking: &mut Asking, secret: &VaultSecret) {
         for _ in 0..ATTEMPTS_MAX {
             self.ask(asking, std::slice::from_ref(secret));
-            let Some(wait) = lock(&self.secrets).wait_for_retry(secret, self.world.now()) else { return };
+            let Some(wait) = lock(&self.secrets).wait_for_retry(secret, self.world.now()) else {
+                return;
+            };
             // Without a thread for the pause, the next attempt finds the vault paused.
             let _ = run_apart(async move { tokio::time::sleep(wait).await });
         }
@@ -137,13 +154,26 @@ impl KeyVault {
             return;
         }
         self.read_settings(asking);
-        let refresh = asking.client.as_ref().map_or(REFRESH_DEFAULT, VaultClient::refresh);
+        let refresh = asking
+            .client
+            .as_ref()
+            .map_or(REFRESH_DEFAULT, VaultClient::refresh);
         for secret in wanted {
             let paused = lock(&self.secrets).pause_of(secret, self.world.now());
-            let answer = paused.map_or_else(|| VaultClient::get(asking.client.as_mut(), secret, &self.world), Err);
+            let answer = paused.map_or_else(
+                || VaultClient::get(asking.client.as_mut(), secret, &self.world),
+                Err,
+            );
             let now = self.world.now();
             let wall = self.world.wall_time();
-            if let Some(news) = lock(&self.secrets).record(secret, answer, refresh, now, wall, self.world.random_u64()) {
+            if let Some(news) = lock(&self.secrets).record(
+                secret,
+                answer,
+                refresh,
+                now,
+                wall,
+                self.world.random_u64(),
+            ) {
                 log::write_line(format_args!("key vault: {news}"));
             }
         }
@@ -151,10 +181,21 @@ impl KeyVault {
 
     fn read_settings(&self, asking: &mut Asking) {
         let source = OsSource::new((*self.environment).clone());
-        if let Some(access) = asking.own_file.as_deref().and_then(|file| key_vault_access(file, &source)) {
+        if let Some(access) = asking
+            .own_file
+            .as_deref()
+            .and_then(|file| key_vault_access(file, &source))
+        {
             asking.state_dir = asking.state_dir.take().or(access.state_dir.clone());
-            if asking.client.as_ref().is_none_or(|client| !client.has_settings(&access)) {
-                asking.client = Some(VaultClient::new(access, ProxySettings::from_environment(&self.environment)));
+            if asking
+                .client
+                .as_ref()
+                .is_none_or(|client| !client.has_settings(&access))
+            {
+                asking.client = Some(VaultClient::new(
+                    access,
+                    ProxySettings::from_environment(&self.environment),
+                ));
             }
         }
         if let Some(directory) = asking.state_dir.as_deref()
@@ -163,7 +204,10 @@ impl KeyVault {
             asking.has_read_copies = true;
             match kept_copies::read(&*self.world.disk(), directory) {
                 Ok(copies) => lock(&self.secrets).add_copies(copies, self.world.now()),
-                Err(error) => log::write_line(format_args!("key vault: the copies in {} cannot be read: {error}", directory.display())),
+                Err(error) => log::write_line(format_args!(
+                    "key vault: the copies in {} cannot be read: {error}",
+                    directory.display()
+                )),
             }
         }
     }
@@ -179,12 +223,22 @@ impl RemoteFiles for KeyVault {
                 self.ask_with_retries(&mut asking, &secret);
             }
         }
-        Some(lock(&self.secrets).value(&secret, self.world.now()).map(|value| value.reveal().into()).map_err(io::Error::from))
+        Some(
+            lock(&self.secrets)
+                .value(&secret, self.world.now())
+                .map(|value| value.reveal().into())
+                .map_err(io::Error::from),
+        )
     }
 
     fn stamp(&self, path: &Path) -> Option<io::Result<FileStamp>> {
         let changes = lock(&self.secrets).changes(&VaultSecret::of_path(path)?, self.world.now());
-        Some(Ok(FileStamp { modified: Duration::ZERO, changed: Duration::ZERO, length: 0, identity: changes }))
+        Some(Ok(FileStamp {
+            modified: Duration::ZERO,
+            changed: Duration::ZERO,
+            length: 0,
+            identity: changes,
+        }))
     }
 }
 

@@ -57,16 +57,31 @@ impl ApiServer {
     /// Returns the API server of the pod that has these variables.
     pub fn of_pod(environment: &HashMap<String, String>) -> Option<Self> {
         let variable = |name: &str| environment.get(name).filter(|value| !value.is_empty());
-        let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
-        let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
+        let (host, port) = (
+            variable("KUBERNETES_SERVICE_HOST")?,
+            variable("KUBERNETES_SERVICE_PORT")?,
+        );
+        let host = if host.contains(':') {
+            format!("[{host}]")
+        } else {
+            host.clone()
+        };
         let [token, ca] = ["token", "ca.crt"].map(|name| PathBuf::from(SERVICE_ACCOUNT).join(name));
-        Some(Self { url: format!("https://{host}:{port}").into(), token, ca })
+        Some(Self {
+            url: format!("https://{host}:{port}").into(),
+            token,
+            ca,
+        })
     }
 }
 
 impl From<&KubernetesConfig> for ApiServer {
     fn from(config: &KubernetesConfig) -> Self {
-        Self { url: config.server.clone(), token: config.token.clone(), ca: config.ca.clone() }
+        Self {
+            url: config.server.clone(),
+            token: config.token.clone(),
+            ca: config.ca.clone(),
+        }
     }
 }
 
@@ -114,22 +129,51 @@ impl KubernetesApi {
     }
 
     /// Opens a watch for the changes of a collection since `version`. The API server ends it after `duration`.
-    pub async fn watch(&self, collection: &Collection, version: &str, duration: Duration) -> Result<WatchStream, ApiError> {
+    pub async fn watch(
+        &self,
+        collection: &Collection,
+        version: &str,
+        duration: Duration,
+    ) -> Result<WatchStream, ApiError> {
         let connection = self.prepare().await?;
-        let mut request = connection.request(Method::GET, &collection.watch_target(version, duration), None)?;
+        let mut request = connection.request(
+            Method::GET,
+            &collection.watch_target(version, duration),
+            None,
+        )?;
         if collection.only_metadata {
-            request
-                .headers_mut()
-                .insert(header::ACCEPT, HeaderValue::from_static("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"));
+            request.headers_mut().insert(
+                header::ACCEPT,
+                HeaderValue::from_static(
+                    "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1",
+                ),
+            );
         }
-        let stream = connection.target().open_stream(&*self.world, request, TIMEOUT).await.map_err(ApiError::Http)?;
+        let stream = connection
+            .target()
+            .open_stream(&*self.world, request, TIMEOUT)
+            .await
+            .map_err(ApiError::Http)?;
         WatchStream::begin(stream, TIMEOUT).await
     }
 
-    async fn send(&self, method: Method, path: &str, object: Option<&Value>) -> Result<Value, ApiError> {
+    async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        object: Option<&Value>,
+    ) -> Result<Value, ApiError> {
         let connection = self.prepare().await?;
         let request = connection.request(method, path, object)?;
-        let sent = connection.target().send(&*self.world, request, TIMEOUT, BodyLimit::Whole(RESPONSE_MAX)).await;
+        let sent = connection
+            .target()
+            .send(
+                &*self.world,
+                request,
+                TIMEOUT,
+                BodyLimit::Whole(RESPONSE_MAX),
+            )
+            .await;
         answer(&sent.map_err(ApiError::Http)?)
     }
 
@@ -141,19 +185,42 @@ impl KubernetesApi {
         let is_tls = address.tls;
         let read = move || {
             let disk = world.disk();
-            let token = disk.read(&server.token).map_err(|why| ApiError::Unreadable { file: server.token.clone(), why })?;
-            let files = EndpointTls { ca: Some(server.ca.clone()), ..EndpointTls::default() };
-            let load =
-                || UpstreamTls::load(&files, EndpointProtocol::H1, &SystemRoots::default(), &|path| disk.read(path), world.wall_time());
+            let token = disk
+                .read(&server.token)
+                .map_err(|why| ApiError::Unreadable {
+                    file: server.token.clone(),
+                    why,
+                })?;
+            let files = EndpointTls {
+                ca: Some(server.ca.clone()),
+                ..EndpointTls::default()
+            };
+            let load = || {
+                UpstreamTls::load(
+                    &files,
+                    EndpointProtocol::H1,
+                    &SystemRoots::default(),
+                    &|path| disk.read(path),
+                    world.wall_time(),
+                )
+            };
             let tls = is_tls.then(load).transpose().map_err(ApiError::Tls)?;
-            let invalid = || ApiError::Unreadable { file: server.token.clone(), why: io::Error::other("it is not a token") };
+            let invalid = || ApiError::Unreadable {
+                file: server.token.clone(),
+                why: io::Error::other("it is not a token"),
+            };
             let token = std::str::from_utf8(&token).map_err(|_| invalid())?.trim();
-            let mut authorization = HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid())?;
+            let mut authorization =
+                HeaderValue::try_from(format!("Bearer {token}")).map_err(|_| invalid())?;
             authorization.set_sensitive(true);
             Ok((tls, authorization))
         };
         let (tls, authorization) = offload(&*self.world, read).await?;
-        Ok(ApiConnection { endpoint: address.endpoint(EndpointProtocol::H1, NameServers::default()), tls, authorization })
+        Ok(ApiConnection {
+            endpoint: address.endpoint(EndpointProtocol::H1, NameServers::default()),
+            tls,
+            authorization,
+        })
     }
 }
 
@@ -162,7 +229,10 @@ fn answer(response: &HttpResponse) -> Result<Value, ApiError> {
     if response.status.is_success() {
         return value.map_err(|error| ApiError::Invalid(error.to_string()));
     }
-    Err(ApiError::refused(response.status, &value.unwrap_or_default()))
+    Err(ApiError::refused(
+        response.status,
+        &value.unwrap_or_default(),
+    ))
 }
 
 /// The address, TLS settings and token for a request to the API server.
@@ -177,17 +247,37 @@ impl ApiConnection {
         HttpTarget::direct(&self.endpoint, self.tls.as_ref(), &self.endpoint.authority)
     }
 
-    fn request(&self, method: Method, path: &str, object: Option<&Value>) -> Result<Request<Full<Bytes>>, ApiError> {
-        let body = object.map(|object| serde_json::to_vec(object).expect("a JSON value can be written")).unwrap_or_default();
-        let kind = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+    fn request(
+        &self,
+        method: Method,
+        path: &str,
+        object: Option<&Value>,
+    ) -> Result<Request<Full<Bytes>>, ApiError> {
+        let body = object
+            .map(|object| serde_json::to_vec(object).expect("a JSON value can be written"))
+            .unwrap_or_default();
+        let kind = if method == Method::PATCH {
+            "application/merge-patch+json"
+        } else {
+            "application/json"
+        };
         let request = Request::builder()
             .method(method)
             .uri(path)
             .header(header::AUTHORIZATION, self.authorization.clone())
             .header(header::ACCEPT, "application/json")
-            .header(header::USER_AGENT, concat!("shoal/", env!("CARGO_PKG_VERSION")));
-        let request = if object.is_some() { request.header(header::CONTENT_TYPE, kind) } else { request };
-        request.body(Full::new(body.into())).map_err(|error| ApiError::Http(HttpClientError::Request(error)))
+            .header(
+                header::USER_AGENT,
+                concat!("shoal/", env!("CARGO_PKG_VERSION")),
+            );
+        let request = if object.is_some() {
+            request.header(header::CONTENT_TYPE, kind)
+        } else {
+            request
+        };
+        request
+            .body(Full::new(body.into()))
+            .map_err(|error| ApiError::Http(HttpClientError::Request(error)))
     }
 }
 
@@ -195,31 +285,41 @@ impl ApiError {
     /// Builds the error for a request that the API server has refused. `status_object` is the body of the response, an object of kind
     /// `Status`.
     fn refused(status: StatusCode, status_object: &Value) -> Self {
-        let message = status_object["message"].as_str().unwrap_or_default().chars().take(500).collect();
+        let message = status_object["message"]
+            .as_str()
+            .unwrap_or_default()
+            .chars()
+            .take(500)
+            .collect();
         Self::Refused { status, message }
     }
 
     pub fn is_not_found(&self) -> bool {
-        self.status().is_some_and(|status| status == StatusCode::NOT_FOUND)
+        self.status()
+            .is_some_and(|status| status == StatusCode::NOT_FOUND)
     }
 
     pub fn is_forbidden(&self) -> bool {
-        self.status().is_some_and(|status| status == StatusCode::FORBIDDEN)
+        self.status()
+            .is_some_and(|status| status == StatusCode::FORBIDDEN)
     }
 
     /// Whether the API server does not accept the token (401).
     pub fn is_unauthorized(&self) -> bool {
-        self.status().is_some_and(|status| status == StatusCode::UNAUTHORIZED)
+        self.status()
+            .is_some_and(|status| status == StatusCode::UNAUTHORIZED)
     }
 
     /// Whether the Kubernetes object exists already, or has changed meanwhile (409).
     pub fn is_conflict(&self) -> bool {
-        self.status().is_some_and(|status| status == StatusCode::CONFLICT)
+        self.status()
+            .is_some_and(|status| status == StatusCode::CONFLICT)
     }
 
     /// Whether the API server no longer knows the changes since a version (410). The collection then has to be listed again.
     pub fn is_too_old(&self) -> bool {
-        self.status().is_some_and(|status| status == StatusCode::GONE)
+        self.status()
+            .is_some_and(|status| status == StatusCode::GONE)
     }
 
     fn status(&self) -> Option<StatusCode> {
@@ -237,8 +337,16 @@ impl fmt::Display for ApiError {
             Self::Unreadable { file, why } => write!(f, "{} cannot be used: {why}", file.display()),
             Self::Tls(error) => write!(f, "{error}"),
             Self::Http(error) => write!(f, "{error}"),
-            Self::Refused { status, message, .. } if message.is_empty() => write!(f, "the API server answers {status}"),
-            Self::Refused { status, message, .. } => write!(f, "the API server answers {status}: {}", without_controls(message)),
+            Self::Refused {
+                status, message, ..
+            } if message.is_empty() => write!(f, "the API server answers {status}"),
+            Self::Refused {
+                status, message, ..
+            } => write!(
+                f,
+                "the API server answers {status}: {}",
+                without_controls(message)
+            ),
             Self::Invalid(why) => write!(f, "the API server's response is not valid: {why}"),
         }
     }
@@ -248,7 +356,15 @@ impl std::error::Error for ApiError {}
 
 /// Replaces control characters by spaces, because messages go to logs and terminals.
 fn without_controls(text: &str) -> String {
-    text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect()
+    text.chars()
+        .map(|character| {
+            if character.is_control() {
+                ' '
+            } else {
+                character
+            }
+        })
+        .collect()
 }
 
 #[cfg(test)]

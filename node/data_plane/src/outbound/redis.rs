@@ -145,16 +145,33 @@ impl RedisStore {
 
     /// Configures the Redis connection for queues. `wait` is the longest timeout of any queue. Without queues, the connection stays for the
     /// messages that earlier queues have left.
-    pub(crate) fn keep_for_queues(&self, settings: Option<&config::RedisConfig>, wait: Option<Duration>) {
-        let wait = wait.or(self.settings.load().as_ref().map(|before| before.wait)).unwrap_or(PROBE_INTERVAL);
-        self.configure(settings.map(|settings| config::RedisConfig { wait, ..settings.clone() }).as_ref());
+    pub(crate) fn keep_for_queues(
+        &self,
+        settings: Option<&config::RedisConfig>,
+        wait: Option<Duration>,
+    ) {
+        let wait = wait
+            .or(self.settings.load().as_ref().map(|before| before.wait))
+            .unwrap_or(PROBE_INTERVAL);
+        self.configure(
+            settings
+                .map(|settings| config::RedisConfig {
+                    wait,
+                    ..settings.clone()
+                })
+                .as_ref(),
+        );
     }
 
     /// Why a Redis that is configured cannot be used, or why its failover would not be followed.
     pub(crate) fn outage(&self) -> Option<Arc<String>> {
         self.settings.load().as_ref()?;
-        let Some(connection) = self.connection.load_full() else { return self.last_failure.load_full() };
-        self.sentinel_failure.load_full().or_else(|| connection.refused_write.load_full())
+        let Some(connection) = self.connection.load_full() else {
+            return self.last_failure.load_full();
+        };
+        self.sentinel_failure
+            .load_full()
+            .or_else(|| connection.refused_write.load_full())
     }
 
     pub fn is_connected(&self) -> bool {
@@ -172,24 +189,39 @@ impl RedisStore {
         self.run_take(charges, true).await;
     }
 
-    async fn run_take(&self, takes: &[LimitCheck<'_>], is_forced: bool) -> Option<Vec<RemoteVerdict>> {
+    async fn run_take(
+        &self,
+        takes: &[LimitCheck<'_>],
+        is_forced: bool,
+    ) -> Option<Vec<RemoteVerdict>> {
         let settings = self.settings.load_full()?;
         let connection = self.connection.load_full()?;
         let mut script = self.script.prepare_invoke();
         for LimitCheck { policy, key, cost } in takes {
             let interval = policy.interval().as_nanos() as f64 / 1e3;
             script.key(limit_key(&settings, policy.name().as_str(), *key));
-            let flags = u8::from(!policy.is_shadow()) + 2 * u8::from(policy.carries_debt()) + 4 * u8::from(is_forced);
-            script.arg(interval).arg(interval * policy.burst() as f64).arg(*cost).arg(flags);
+            let flags = u8::from(!policy.is_shadow())
+                + 2 * u8::from(policy.carries_debt())
+                + 4 * u8::from(is_forced);
+            script
+                .arg(interval)
+                .arg(interval * policy.burst() as f64)
+                .arg(*cost)
+                .arg(flags);
         }
         let before = connection.misses.load(Relaxed);
         let mut link = connection.link.clone();
         let reply = timeout(settings.wait, script.invoke_async::<Vec<i64>>(&mut link)).await;
         let answers = match reply {
-            Ok(Ok(reply)) => parse_reply(&reply, takes.len()).ok_or_else(|| UNEXPECTED_REPLY.to_string()),
+            Ok(Ok(reply)) => {
+                parse_reply(&reply, takes.len()).ok_or_else(|| UNEXPECTED_REPLY.to_string())
+            }
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) if !connection.is_one_too_many(before) => return None,
-            Err(_) => Err(format!("replies take longer than `wait`, which is {:?}", settings.wait)),
+            Err(_) => Err(format!(
+                "replies take longer than `wait`, which is {:?}",
+                settings.wait
+            )),
         };
         match answers {
             Ok(answers) => {
@@ -219,9 +251,19 @@ impl RedisStore {
 
     /// Refills the token bucket of one rate limit key. Returns whether Redis has done so.
     pub async fn reset_key(&self, limit: &str, key: KeyHash) -> bool {
-        let (Some(settings), Some(connection)) = (self.settings.load_full(), self.connection.load_full()) else { return false };
+        let (Some(settings), Some(connection)) =
+            (self.settings.load_full(), self.connection.load_full())
+        else {
+            return false;
+        };
         let name = limit_key(&settings, limit, key);
-        let reply = timeout(PROBE_TIMEOUT, redis::cmd("DEL").arg(name).query_async::<i64>(&mut connection.link.clone())).await;
+        let reply = timeout(
+            PROBE_TIMEOUT,
+            redis::cmd("DEL")
+                .arg(name)
+                .query_async::<i64>(&mut connection.link.clone()),
+        )
+        .await;
         reply.is_ok_and(|reply| reply.is_ok())
     }
 }
@@ -241,14 +283,24 @@ fn limit_key(settings: &config::RedisConfig, limit: &str, key: KeyHash) -> Strin
 fn redirect_target(to: &str, by: &RedisServer) -> Option<RedisServer> {
     let (host, port) = to.rsplit_once(':')?;
     let host = host.trim_matches(['[', ']']);
-    Some(RedisServer { host: if host.is_empty() { by.host.clone() } else { host.into() }, port: port.parse().ok()? })
+    Some(RedisServer {
+        host: if host.is_empty() {
+            by.host.clone()
+        } else {
+            host.into()
+        },
+        port: port.parse().ok()?,
+    })
 }
 
 impl RedisConnection {
     /// Counts a late Redis reply, and returns whether that makes `MISSES_MAX` in a row. `before` is the count at the time the request was
     /// sent, so that requests that were sent together count as one.
     fn is_one_too_many(&self, before: u32) -> bool {
-        self.misses.compare_exchange(before, before + 1, Relaxed, Relaxed).is_ok() && before + 1 == MISSES_MAX
+        self.misses
+            .compare_exchange(before, before + 1, Relaxed, Relaxed)
+            .is_ok()
+            && before + 1 == MISSES_MAX
     }
 }
 
@@ -256,7 +308,13 @@ impl RedisConnection {
 pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
     let mut hash = digest::Context::new(&digest::SHA256);
     hash.update(b"shoal limits ");
-    hash.update(settings.password.as_ref().map_or("", |password| password.reveal()).as_bytes());
+    hash.update(
+        settings
+            .password
+            .as_ref()
+            .map_or("", |password| password.reveal())
+            .as_bytes(),
+    );
     let digest = hash.finish();
     std::array::from_fn(|at| digest.as_ref()[at])
 }
@@ -264,19 +322,28 @@ pub fn limiter_seed(settings: &config::RedisConfig) -> [u8; 16] {
 /// Logs a change in a Redis server's state as one line on standard error, truncated and without control characters.
 fn log_change(server: &RedisServer, what: &str) {
     // Part of it may be a text from Redis.
-    let what: String = what.chars().take(MESSAGE_MAX).map(|char| if char.is_control() { ' ' } else { char }).collect();
+    let what: String = what
+        .chars()
+        .take(MESSAGE_MAX)
+        .map(|char| if char.is_control() { ' ' } else { char })
+        .collect();
     log::write_line(format_args!("redis {server}: {what}"));
 }
 
 /// Parses the reply of the rate limit script [`TAKE`] into a verdict for each of `count` keys. Returns `None` if it has another form.
 fn parse_reply(reply: &[i64], count: usize) -> Option<Vec<RemoteVerdict>> {
     let read = |pair: &[i64]| match *pair {
-        [granted @ (0 | 1), debt] if debt >= 0 => {
-            Some(RemoteVerdict { granted: granted == 1, time_to_full: Duration::from_micros(debt.unsigned_abs()) })
-        }
+        [granted @ (0 | 1), debt] if debt >= 0 => Some(RemoteVerdict {
+            granted: granted == 1,
+            time_to_full: Duration::from_micros(debt.unsigned_abs()),
+        }),
         _ => None,
     };
-    if reply.len() == 2 * count { reply.chunks(2).map(read).collect() } else { None }
+    if reply.len() == 2 * count {
+        reply.chunks(2).map(read).collect()
+    } else {
+        None
+    }
 }
 
 #[cfg(test)]
@@ -285,8 +352,17 @@ mod tests {
 
     #[test]
     fn a_redirection_is_read_as_redis_writes_it() {
-        let by = RedisServer { host: "10.0.0.1".into(), port: 6379 };
-        let check = |to, expected: Option<&str>| assert_eq!(redirect_target(to, &by).map(|to| to.to_string()).as_deref(), expected, "{to}");
+        let by = RedisServer {
+            host: "10.0.0.1".into(),
+            port: 6379,
+        };
+        let check = |to, expected: Option<&str>| {
+            assert_eq!(
+                redirect_target(to, &by).map(|to| to.to_string()).as_deref(),
+                expected,
+                "{to}"
+            )
+        };
         check("10.0.0.2:6380", Some("10.0.0.2:6380"));
         check("redis-2.internal:6379", Some("redis-2.internal:6379"));
         check("[::1]:6379", Some("[::1]:6379"));
@@ -298,10 +374,23 @@ mod tests {
 
     #[test]
     fn only_a_reply_of_the_expected_form_counts() {
-        let grants = RemoteVerdict { granted: true, time_to_full: Duration::from_millis(1) };
+        let grants = RemoteVerdict {
+            granted: true,
+            time_to_full: Duration::from_millis(1),
+        };
         for (reply, count, expected) in [
             (&[1, 1_000][..], 1, Some(vec![grants])),
-            (&[1, 1_000, 0, 0], 2, Some(vec![grants, RemoteVerdict { granted: false, time_to_full: Duration::ZERO }])),
+            (
+                &[1, 1_000, 0, 0],
+                2,
+                Some(vec![
+                    grants,
+                    RemoteVerdict {
+                        granted: false,
+                        time_to_full: Duration::ZERO,
+                    },
+                ]),
+            ),
             (&[1, 1_000], 2, None),
             (&[2, 1_000], 1, None),
             (&[1, -1], 1, None),

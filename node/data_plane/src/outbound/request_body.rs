@@ -207,7 +207,12 @@ struct Translation {
 }
 
 impl LimitedUpload {
-    pub(crate) fn new(incoming: IncomingBody, limits: UploadLimits, status: Arc<UploadStatus>, world: Arc<dyn World>) -> Self {
+    pub(crate) fn new(
+        incoming: IncomingBody,
+        limits: UploadLimits,
+        status: Arc<UploadStatus>,
+        world: Arc<dyn World>,
+    ) -> Self {
         Self {
             incoming,
             limits,
@@ -229,7 +234,11 @@ impl LimitedUpload {
 
     /// Makes the upload translate the request body into gRPC messages, each as soon as it has arrived.
     pub(crate) fn translate(&mut self, messages: RequestStream) {
-        self.translation = Some(Box::new(Translation { messages, trailers: None, batches: 0 }));
+        self.translation = Some(Box::new(Translation {
+            messages,
+            trailers: None,
+            batches: 0,
+        }));
     }
 
     /// Returns the part of the caller's body that has not been read.
@@ -241,14 +250,24 @@ impl LimitedUpload {
         self.limits.size_max = u64::MAX;
     }
 
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         if !self.unsent.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.unsent)))));
         }
-        if self.translation.is_some() { self.poll_translated(cx) } else { self.poll_incoming(cx) }
+        if self.translation.is_some() {
+            self.poll_translated(cx)
+        } else {
+            self.poll_incoming(cx)
+        }
     }
 
-    fn poll_translated(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+    fn poll_translated(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         while let Some(translation) = &mut self.translation {
             if translation.batches == BATCHES_MAX {
                 translation.batches = 0;
@@ -261,7 +280,12 @@ impl LimitedUpload {
                     return Poll::Ready(Some(Ok(Frame::data(messages))));
                 }
                 Ok(None) if translation.messages.has_ended() => {
-                    return Poll::Ready(translation.trailers.take().map(|fields| Ok(Frame::trailers(fields))));
+                    return Poll::Ready(
+                        translation
+                            .trailers
+                            .take()
+                            .map(|fields| Ok(Frame::trailers(fields))),
+                    );
                 }
                 Ok(None) => translation.batches = 0,
                 Err(why) => return Poll::Ready(Some(Err(self.refuse(why)))),
@@ -274,7 +298,10 @@ impl LimitedUpload {
         self.poll_incoming(cx)
     }
 
-    fn poll_incoming(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+    fn poll_incoming(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         let frame = match Pin::new(&mut self.incoming).poll_frame(cx) {
             Poll::Ready(frame) => frame,
             Poll::Pending => return self.poll_idle(cx),
@@ -289,7 +316,10 @@ impl LimitedUpload {
     /// Every frame of the body passes this function, and then its end (`None`), before it is sent to an endpoint or kept for another
     /// attempt. Filters over the byte stream belong here. One that changes the length also has to change [`Self::is_end_stream`] and
     /// [`Self::size_hint`].
-    fn filter(&mut self, frame: Result<Option<Frame<Bytes>>, UploadFailure>) -> Option<Result<Frame<Bytes>, UploadError>> {
+    fn filter(
+        &mut self,
+        frame: Result<Option<Frame<Bytes>>, UploadFailure>,
+    ) -> Option<Result<Frame<Bytes>, UploadError>> {
         let passed = match frame {
             Ok(Some(frame)) => Some(self.check_frame(frame)),
             Ok(None) => {
@@ -325,7 +355,9 @@ impl LimitedUpload {
             return SizeHint::default();
         }
         let hint = self.incoming.size_hint();
-        hint.exact().map_or(hint, |length| SizeHint::with_exact(length + self.unsent.len() as u64))
+        hint.exact().map_or(hint, |length| {
+            SizeHint::with_exact(length + self.unsent.len() as u64)
+        })
     }
 
     fn check_frame(&self, frame: Frame<Bytes>) -> Result<Frame<Bytes>, UploadError> {
@@ -338,7 +370,9 @@ impl LimitedUpload {
             }
             Err(frame) => frame,
         };
-        let Some(data) = frame.data_ref() else { return Ok(frame) };
+        let Some(data) = frame.data_ref() else {
+            return Ok(frame);
+        };
         let total = self.status.bytes.fetch_add(data.len() as u64, Relaxed) + data.len() as u64;
         if total > self.limits.size_max {
             return Err(self.status.fail(UploadFailure::TooLarge));
@@ -353,27 +387,37 @@ impl LimitedUpload {
         Ok(frame)
     }
 
-    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+    fn poll_idle(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         let idle = self.limits.idle;
         if self.waiting_since.is_none() {
             self.waiting_since = Some(self.world.now());
             self.status.is_waiting_for_caller.store(true, Relaxed);
             match &mut self.idle {
                 Some(sleep) => {
-                    let until = sleep.deadline().max(self.waiting_since.map_or(sleep.deadline(), |now| (now + idle).into()));
+                    let until = sleep.deadline().max(
+                        self.waiting_since
+                            .map_or(sleep.deadline(), |now| (now + idle).into()),
+                    );
                     sleep.as_mut().reset(until);
                 }
                 None => self.idle = Some(Box::pin(tokio::time::sleep(idle))),
             }
         }
-        let sleep = self.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep(idle)));
+        let sleep = self
+            .idle
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(idle)));
         loop {
             ready!(sleep.as_mut().poll(cx));
             if !self.status.may_pause() {
                 return Poll::Ready(Some(Err(self.status.fail(UploadFailure::TooSlow))));
             }
             // Checks again later: another attempt ends the permission to pause.
-            sleep.as_mut().reset((self.world.now() + idle.max(PAUSE_CHECK_INTERVAL)).into());
+            sleep
+                .as_mut()
+                .reset((self.world.now() + idle.max(PAUSE_CHECK_INTERVAL)).into());
         }
     }
 }
@@ -384,7 +428,9 @@ impl Translation {
         match frame.map(Frame::into_data) {
             Some(Ok(data)) => self.messages.push(data),
             end => {
-                self.trailers = end.and_then(Result::err).and_then(|frame| frame.into_trailers().ok());
+                self.trailers = end
+                    .and_then(Result::err)
+                    .and_then(|frame| frame.into_trailers().ok());
                 self.messages.end();
             }
         }
@@ -409,15 +455,33 @@ struct ReplayState {
 impl ReplayBuffer {
     pub(crate) fn new(limited: Box<LimitedUpload>) -> Arc<Self> {
         let length = limited.size_hint();
-        let state = ReplayState { rest: Some(limited), frames: VecDeque::new(), size: 0, lost: 0, trailers: None };
-        Arc::new(Self { length, state: Mutex::new(state) })
+        let state = ReplayState {
+            rest: Some(limited),
+            frames: VecDeque::new(),
+            size: 0,
+            lost: 0,
+            trailers: None,
+        };
+        Arc::new(Self {
+            length,
+            state: Mutex::new(state),
+        })
     }
 
     /// Creates a retry buffer for a request body that is already complete in memory. It is kept for retries whatever its length.
     pub(crate) fn whole(body: Bytes) -> Arc<Self> {
         let length = SizeHint::with_exact(body.len() as u64);
-        let state = ReplayState { rest: None, size: body.len(), frames: VecDeque::from([body]), lost: 0, trailers: None };
-        Arc::new(Self { length, state: Mutex::new(state) })
+        let state = ReplayState {
+            rest: None,
+            size: body.len(),
+            frames: VecDeque::from([body]),
+            lost: 0,
+            trailers: None,
+        };
+        Arc::new(Self {
+            length,
+            state: Mutex::new(state),
+        })
     }
 
     /// Takes the caller's body out again, before any attempt has read it.
@@ -430,7 +494,10 @@ impl ReplayBuffer {
         let mut state = self.lock();
         match &mut state.rest {
             Some(rest) => rest.show_to(watcher),
-            None => watcher.read(state.frames.front().cloned().map(Frame::data).as_ref(), true),
+            None => watcher.read(
+                state.frames.front().cloned().map(Frame::data).as_ref(),
+                true,
+            ),
         }
     }
 
@@ -445,7 +512,11 @@ impl ReplayBuffer {
 }
 
 impl ReplayState {
-    fn poll_frame(&mut self, next: &mut usize, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+    fn poll_frame(
+        &mut self,
+        next: &mut usize,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         if *next < self.lost {
             // Only an attempt that began although `is_complete` was false comes here.
             return Poll::Ready(Some(Err(UploadError(UploadFailure::Broken))));
@@ -491,7 +562,11 @@ impl ReplayState {
 impl UploadBody {
     /// The caller's body, unless there is none or it has been read.
     pub(crate) fn into_unread(self) -> Option<Box<LimitedUpload>> {
-        if let Self::Once(limited) = self { Some(limited) } else { None }
+        if let Self::Once(limited) = self {
+            Some(limited)
+        } else {
+            None
+        }
     }
 
     /// Puts back a piece of the request body that was read but could not be sent, so that the next read returns it again.
@@ -499,7 +574,9 @@ impl UploadBody {
         match self {
             Self::Empty => {}
             Self::Once(limited) => limited.unsent = piece,
-            Self::Replayable { next, .. } => *next = next.saturating_sub(usize::from(!piece.is_empty())),
+            Self::Replayable { next, .. } => {
+                *next = next.saturating_sub(usize::from(!piece.is_empty()))
+            }
         }
     }
 }
@@ -508,7 +585,10 @@ impl Body for UploadBody {
     type Data = Bytes;
     type Error = UploadError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, UploadError>>> {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
             Self::Once(limited) => limited.poll_frame(cx),
@@ -539,7 +619,13 @@ mod tests {
 
     #[test]
     fn kept_frames_do_not_keep_the_read_buffer_alive() {
-        let mut state = ReplayState { rest: None, frames: VecDeque::new(), size: 0, lost: 0, trailers: None };
+        let mut state = ReplayState {
+            rest: None,
+            frames: VecDeque::new(),
+            size: 0,
+            lost: 0,
+            trailers: None,
+        };
         let read_buffer = Bytes::from(vec![b'x'; 8 * 1024]);
         for _ in 0..100 {
             state.remember(&read_buffer.slice(..1));

@@ -27,10 +27,16 @@ use crate::{
 use actors::service::{Breaker, EndpointState, endpoint_list::LocatedEndpoint};
 use arc_swap::ArcSwap;
 use cluster::lock;
-use config::{Endpoint, EndpointProtocol, EndpointTls, PoolPolicy, ProxyProtocolVersion, ServiceConfig, ServiceName};
+use config::{
+    Endpoint, EndpointProtocol, EndpointTls, PoolPolicy, ProxyProtocolVersion, ServiceConfig,
+    ServiceName,
+};
 pub(crate) use connect::DialedConnection;
 pub use connect::{ConnectError, ConnectTarget, ConnectionPurpose};
-pub(crate) use h1::{ExchangeError, RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX, RequestHead, ResponseHeadError, Tunnel, UpstreamH1};
+pub(crate) use h1::{
+    ExchangeError, RESPONSE_FIELDS_MAX, RESPONSE_HEAD_MAX, RequestHead, ResponseHeadError, Tunnel,
+    UpstreamH1,
+};
 pub(crate) use h2::{UploadTask, UpstreamStream};
 pub(crate) use outage::OutageHistory;
 pub(crate) use pool::PooledConnection;
@@ -89,13 +95,24 @@ pub(crate) type UnhealthyRegions = BTreeMap<Arc<str>, BTreeSet<Arc<str>>>;
 impl Upstreams {
     /// Creates an empty set of upstreams. Outages of endpoints are added to `events`.
     pub fn new(events: Arc<EventLog>) -> Self {
-        Self { events, ..Self::default() }
+        Self {
+            events,
+            ..Self::default()
+        }
     }
 
     /// Whether the service is reported as unhealthy in this region. Its endpoints there then rank after those of other remote regions.
-    pub(crate) fn is_region_unhealthy(&self, service: &ServiceConfig, region: Option<&Arc<str>>) -> bool {
-        region
-            .is_some_and(|region| self.unhealthy_regions.load().get(service.name.as_str()).is_some_and(|regions| regions.contains(region)))
+    pub(crate) fn is_region_unhealthy(
+        &self,
+        service: &ServiceConfig,
+        region: Option<&Arc<str>>,
+    ) -> bool {
+        region.is_some_and(|region| {
+            self.unhealthy_regions
+                .load()
+                .get(service.name.as_str())
+                .is_some_and(|regions| regions.contains(region))
+        })
     }
 
     /// Returns the upstream of an endpoint, or creates one without connections.
@@ -131,11 +148,21 @@ impl Upstreams {
         if let Some(upstream) = known.get(&key).and_then(Weak::upgrade).filter(same) {
             return upstream;
         }
-        let mut target =
-            ConnectTarget::new(located, service.protocol, self.name_servers.for_part(ConnectingPart::Service(service.name.clone())));
+        let mut target = ConnectTarget::new(
+            located,
+            service.protocol,
+            self.name_servers
+                .for_part(ConnectingPart::Service(service.name.clone())),
+        );
         target.proxy_protocol = service.proxy_protocol;
         let load = Arc::new(EndpointState::with_breaker(breaker.clone(), now));
-        let upstream = Arc::new(Upstream::new(target, tls, (&service.name, service.pool), load, self));
+        let upstream = Arc::new(Upstream::new(
+            target,
+            tls,
+            (&service.name, service.pool),
+            load,
+            self,
+        ));
         known.insert(Box::new(key), Arc::downgrade(&upstream));
         upstream
     }
@@ -149,14 +176,29 @@ impl Upstreams {
         policy: PoolPolicy,
         now: Instant,
     ) -> Arc<Upstream> {
-        let apart = Self { tick: self.tick.clone(), windows: self.windows.clone(), ..Self::default() };
-        Arc::new(Upstream::new(target, tls.map(Arc::new), (&ServiceName::new(name), policy), Arc::new(EndpointState::new(now)), &apart))
+        let apart = Self {
+            tick: self.tick.clone(),
+            windows: self.windows.clone(),
+            ..Self::default()
+        };
+        Arc::new(Upstream::new(
+            target,
+            tls.map(Arc::new),
+            (&ServiceName::new(name), policy),
+            Arc::new(EndpointState::new(now)),
+            &apart,
+        ))
     }
 
     /// The state of every endpoint that a revision or a request still uses, with the name of its service.
     pub(crate) fn states(&self) -> Vec<(ServiceName, Arc<EndpointState>)> {
         let known = lock(&self.known);
-        known.iter().filter_map(|(key, upstream)| Some((key.service.clone(), upstream.upgrade()?.load.clone()))).collect()
+        known
+            .iter()
+            .filter_map(|(key, upstream)| {
+                Some((key.service.clone(), upstream.upgrade()?.load.clone()))
+            })
+            .collect()
     }
 
     /// Counts ticks for as long as the node runs. No actor does this, so that connections age even while actors restart.

@@ -53,20 +53,34 @@ impl ServiceCredentials {
     ) -> Result<Self, TlsError> {
         match credentials {
             UpstreamCredentials::Basic { user, password } => {
-                return Ok(Self::Fixed { name: header::AUTHORIZATION, value: basic_authorization(user, password.reveal()) });
+                return Ok(Self::Fixed {
+                    name: header::AUTHORIZATION,
+                    value: basic_authorization(user, password.reveal()),
+                });
             }
             UpstreamCredentials::Header { name, value } => {
-                let value = secret_value(value.reveal()).expect("the configuration has checked the value");
-                return Ok(Self::Fixed { name: name.clone(), value });
+                let value =
+                    secret_value(value.reveal()).expect("the configuration has checked the value");
+                return Ok(Self::Fixed {
+                    name: name.clone(),
+                    value,
+                });
             }
             UpstreamCredentials::Exchange(settings) => {
-                return Ok(Self::Exchange(Box::new(Exchanger::prepare(settings, before.and_then(Self::exchanger), roots, read, wall)?)));
+                return Ok(Self::Exchange(Box::new(Exchanger::prepare(
+                    settings,
+                    before.and_then(Self::exchanger),
+                    roots,
+                    read,
+                    wall,
+                )?)));
             }
             UpstreamCredentials::Oauth2(_)
             | UpstreamCredentials::AzureManagedIdentity(_)
             | UpstreamCredentials::AzureWorkloadIdentity(_) => {}
         }
-        let tokens = TokenKeeper::of(credentials, before.and_then(Self::tokens), now).expect("all other types have tokens");
+        let tokens = TokenKeeper::of(credentials, before.and_then(Self::tokens), now)
+            .expect("all other types have tokens");
         let tls = tokens.load_tls(roots, read, wall)?;
         Ok(Self::Token { tokens, tls })
     }
@@ -87,7 +101,11 @@ impl ServiceCredentials {
     }
 
     pub fn exchanger(&self) -> Option<&Exchanger> {
-        if let Self::Exchange(exchanger) = self { Some(exchanger) } else { None }
+        if let Self::Exchange(exchanger) = self {
+            Some(exchanger)
+        } else {
+            None
+        }
     }
 
     /// Replaces the caller's header by the service's fixed credentials, or removes `Authorization` if the service uses tokens. Must be
@@ -120,7 +138,9 @@ impl ServiceCredentials {
     /// Describes the credentials for operators, without any secret.
     pub fn describe(&self, now: Instant) -> UpstreamCredentialsReport {
         match self {
-            Self::Fixed { name, .. } => UpstreamCredentialsReport::Fixed { header: name.to_string() },
+            Self::Fixed { name, .. } => UpstreamCredentialsReport::Fixed {
+                header: name.to_string(),
+            },
             Self::Token { tokens, .. } => UpstreamCredentialsReport::Token(tokens.describe(now)),
             Self::Exchange(exchanger) => UpstreamCredentialsReport::Token(exchanger.describe(now)),
         }

@@ -58,8 +58,12 @@ impl Scheme {
     /// Parses a scheme that a proxy has forwarded. Some proxies send `wss` or `ws` for the handshake of a WebSocket.
     fn read(text: &str) -> Option<Self> {
         match text {
-            _ if text.eq_ignore_ascii_case("https") || text.eq_ignore_ascii_case("wss") => Some(Self::Https),
-            _ if text.eq_ignore_ascii_case("http") || text.eq_ignore_ascii_case("ws") => Some(Self::Http),
+            _ if text.eq_ignore_ascii_case("https") || text.eq_ignore_ascii_case("wss") => {
+                Some(Self::Https)
+            }
+            _ if text.eq_ignore_ascii_case("http") || text.eq_ignore_ascii_case("ws") => {
+                Some(Self::Http)
+            }
             _ => None,
         }
     }
@@ -95,8 +99,19 @@ impl RequestOrigin {
     /// Headers are read only if the peer is a trusted proxy.
     pub fn determine(connected: ConnectionFacts, headers: &HeaderMap, trusted: &[IpNet]) -> Self {
         let hop = connected.proxied.unwrap_or(connected.peer).to_canonical();
-        let scheme = if connected.tls { Scheme::Https } else { Scheme::Http };
-        let mut origin = Self { client_ip: hop, scheme, host: None, hop, hop_trusted: false, chain: ForwardedChain::None };
+        let scheme = if connected.tls {
+            Scheme::Https
+        } else {
+            Scheme::Http
+        };
+        let mut origin = Self {
+            client_ip: hop,
+            scheme,
+            host: None,
+            hop,
+            hop_trusted: false,
+            chain: ForwardedChain::None,
+        };
         if is_trusted(hop, trusted) {
             origin.hop_trusted = true;
             origin.read_headers(headers, trusted);
@@ -110,11 +125,19 @@ impl RequestOrigin {
         if headers.contains_key(X_FORWARDED_FOR) {
             self.chain = ForwardedChain::XForwardedFor(self.walk(addresses(headers), trusted));
         } else if let Some(elements) = forwarded::parse(headers) {
-            let believed = self.walk(elements.nearest_first().map(|element| element.address), trusted);
+            let believed = self.walk(
+                elements.nearest_first().map(|element| element.address),
+                trusted,
+            );
             self.chain = ForwardedChain::Forwarded(believed);
             // If the last address is a trusted proxy's, that proxy wrote the next element, although it may hide its caller's address there.
-            let written = elements.nearest_first().take(believed + usize::from(is_trusted(self.client_ip, trusted)));
-            if let Some(first) = written.filter(|element| **element != forwarded::ForwardedElement::default()).last() {
+            let written = elements
+                .nearest_first()
+                .take(believed + usize::from(is_trusted(self.client_ip, trusted)));
+            if let Some(first) = written
+                .filter(|element| **element != forwarded::ForwardedElement::default())
+                .last()
+            {
                 self.scheme = first.scheme.unwrap_or(self.scheme);
                 self.host = first.host.and_then(|host| HeaderValue::from_str(host).ok());
             }
@@ -123,7 +146,9 @@ impl RequestOrigin {
             self.scheme = scheme;
         }
         if let Some(value) = headers.get_all(X_FORWARDED_HOST).iter().next_back()
-            && value.to_str().is_ok_and(|text| request_target::parse_host(text).is_ok())
+            && value
+                .to_str()
+                .is_ok_and(|text| request_target::parse_host(text).is_ok())
         {
             self.host = Some(value.clone());
         }
@@ -133,12 +158,19 @@ impl RequestOrigin {
     #[inline(never)]
     pub fn read_named(&mut self, headers: &HeaderMap, names: &[HeaderName], trusted: &[IpNet]) {
         (self.client_ip, self.chain) = (self.hop, ForwardedChain::None);
-        let Some(name) = names.iter().find(|name| headers.contains_key(*name)) else { return };
+        let Some(name) = names.iter().find(|name| headers.contains_key(*name)) else {
+            return;
+        };
         if *name == X_FORWARDED_FOR {
             self.chain = ForwardedChain::XForwardedFor(self.walk(addresses(headers), trusted));
         } else if *name == FORWARDED {
-            let Some(elements) = forwarded::parse(headers) else { return };
-            self.chain = ForwardedChain::Forwarded(self.walk(elements.nearest_first().map(|element| element.address), trusted));
+            let Some(elements) = forwarded::parse(headers) else {
+                return;
+            };
+            self.chain = ForwardedChain::Forwarded(self.walk(
+                elements.nearest_first().map(|element| element.address),
+                trusted,
+            ));
         } else if self.walk(addresses_in(headers, name.clone()), trusted) > 0 {
             self.chain = ForwardedChain::Named;
         }
@@ -169,15 +201,30 @@ impl RequestOrigin {
     pub fn write_headers(&self, headers: &mut HeaderMap, host: Option<&HeaderValue>) {
         let chain = self.trusted_chain(headers);
         let has_forwarded = headers.contains_key(FORWARDED);
-        let rewrite_forwarded = has_forwarded && self.hop_trusted && forwarded::parse(headers).is_some();
+        let rewrite_forwarded =
+            has_forwarded && self.hop_trusted && forwarded::parse(headers).is_some();
 
-        headers.insert(X_FORWARDED_FOR, if chain.len() < 2 { list::<96>(&chain, self.hop) } else { list::<1024>(&chain, self.hop) });
+        headers.insert(
+            X_FORWARDED_FOR,
+            if chain.len() < 2 {
+                list::<96>(&chain, self.hop)
+            } else {
+                list::<1024>(&chain, self.hop)
+            },
+        );
         headers.insert(X_FORWARDED_PROTO, self.scheme.header_value());
         if self.hop_trusted && headers.contains_key(X_REAL_IP) {
             // A trusted proxy may pass on its caller's `X-Real-IP`. Its last line counts only if it sends no other header about its caller.
             let has_other_header = self.chain != ForwardedChain::None || has_forwarded;
-            let real_ip = if has_other_header { None } else { nearest(headers, &X_REAL_IP).and_then(address) };
-            headers.insert(X_REAL_IP, address_text(real_ip.unwrap_or(self.client_ip)).value());
+            let real_ip = if has_other_header {
+                None
+            } else {
+                nearest(headers, &X_REAL_IP).and_then(address)
+            };
+            headers.insert(
+                X_REAL_IP,
+                address_text(real_ip.unwrap_or(self.client_ip)).value(),
+            );
         }
         let host = self.host.as_ref().or(host);
         match host {
@@ -198,10 +245,17 @@ impl RequestOrigin {
             ForwardedChain::None => {}
             // Behind one proxy, the chain is the caller's address, which has been parsed already.
             ForwardedChain::Named | ForwardedChain::XForwardedFor(1) => chain.push(self.client_ip),
-            ForwardedChain::XForwardedFor(believed) => chain.extend(addresses(headers).take(believed).flatten()),
+            ForwardedChain::XForwardedFor(believed) => {
+                chain.extend(addresses(headers).take(believed).flatten())
+            }
             ForwardedChain::Forwarded(believed) => {
                 if let Some(elements) = forwarded::parse(headers) {
-                    chain.extend(elements.nearest_first().take(believed).filter_map(|element| element.address));
+                    chain.extend(
+                        elements
+                            .nearest_first()
+                            .take(believed)
+                            .filter_map(|element| element.address),
+                    );
                 }
             }
         }
@@ -262,8 +316,12 @@ fn addresses(headers: &HeaderMap) -> impl Iterator<Item = Option<IpAddr>> {
 
 fn addresses_in(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = Option<IpAddr>> {
     let values = headers.get_all(name).into_iter().rev();
-    let entries = values.flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii);
-    entries.filter(|entry| !entry.is_empty()).map(|entry| str::from_utf8(entry).ok().and_then(address))
+    let entries = values
+        .flat_map(|value| value.as_bytes().rsplit(|byte| *byte == b','))
+        .map(<[u8]>::trim_ascii);
+    entries
+        .filter(|entry| !entry.is_empty())
+        .map(|entry| str::from_utf8(entry).ok().and_then(address))
 }
 
 /// Parses an address as proxies write it: bare, in brackets, or with a port.
@@ -290,7 +348,10 @@ fn is_port(text: &str) -> bool {
 /// The value that the nearest proxy wrote: the last item of the last line.
 fn nearest<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Option<&'a str> {
     let line = headers.get_all(name).iter().next_back()?.to_str().ok()?;
-    let start = line.bytes().rposition(|byte| byte == b',').map_or(0, |comma| comma + 1);
+    let start = line
+        .bytes()
+        .rposition(|byte| byte == b',')
+        .map_or(0, |comma| comma + 1);
     Some(line[start..].trim_ascii())
 }
 
@@ -304,7 +365,11 @@ pub fn address_key(address: IpAddr) -> [u8; 17] {
     let mut key = [0; 17];
     // A NAT64 translator maps all IPv4 addresses into one IPv6 network (RFC 6052, section 2.1), so they are counted as IPv4.
     let translated = |address: IpAddr| match address {
-        IpAddr::V6(six) if six.octets().starts_with(&[0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0]) => {
+        IpAddr::V6(six)
+            if six
+                .octets()
+                .starts_with(&[0, 0x64, 0xff, 0x9b, 0, 0, 0, 0, 0, 0, 0, 0]) =>
+        {
             let [.., a, b, c, d] = six.octets();
             IpAddr::from([a, b, c, d])
         }

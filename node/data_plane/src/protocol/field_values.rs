@@ -13,8 +13,15 @@ pub fn seconds_rounded_up(duration: Duration) -> u64 {
 pub(crate) fn retry_after(headers: &HeaderMap, wall: Option<SystemTime>) -> Option<Duration> {
     let text = |name: HeaderName| Some(headers.get(name)?.to_str().ok()?.trim());
     let date = |name: HeaderName| httpdate::parse_http_date(text(name)?).ok();
-    let seconds = text(header::RETRY_AFTER)?.parse().ok().map(Duration::from_secs);
-    seconds.or_else(|| date(header::RETRY_AFTER)?.duration_since(date(header::DATE).or(wall)?).ok())
+    let seconds = text(header::RETRY_AFTER)?
+        .parse()
+        .ok()
+        .map(Duration::from_secs);
+    seconds.or_else(|| {
+        date(header::RETRY_AFTER)?
+            .duration_since(date(header::DATE).or(wall)?)
+            .ok()
+    })
 }
 
 /// Writes a name as a structured field's string (RFC 9651, section 3.3.3). Characters that are not allowed there become `?`.

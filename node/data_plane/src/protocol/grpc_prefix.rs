@@ -20,7 +20,10 @@ impl GrpcPrefix {
     /// Decodes the prefix at the start of `bytes`. `None` if there are fewer than five.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let [flags, length @ ..] = *bytes.first_chunk::<{ Self::SIZE }>()?;
-        Some(Self { flags, length: u32::from_be_bytes(length) as usize })
+        Some(Self {
+            flags,
+            length: u32::from_be_bytes(length) as usize,
+        })
     }
 
     /// Encodes the prefix. `None` if the length does not fit into four bytes.

@@ -21,7 +21,8 @@ mod upgrade;
 
 pub use underscores::is_reserved;
 pub(crate) use underscores::{
-    first_underscored, hyphened, remove_lookalikes, remove_service_headers, remove_underscored_duplicates, take_underscored,
+    first_underscored, hyphened, remove_lookalikes, remove_service_headers,
+    remove_underscored_duplicates, take_underscored,
 };
 pub(crate) use upgrade::{may_switch, offered_protocols};
 
@@ -153,7 +154,9 @@ impl CheckedHead {
     }
 
     pub fn host_bytes(&self) -> &[u8] {
-        self.authority.as_ref().map_or(&[], |value| &value.as_bytes()[..self.name_length])
+        self.authority
+            .as_ref()
+            .map_or(&[], |value| &value.as_bytes()[..self.name_length])
     }
 
     #[inline]
@@ -179,7 +182,11 @@ impl CheckedHead {
 }
 
 /// Checks the head of a request against all rules of this module.
-pub fn check_head(parts: &Parts, bounds: &ListenerBounds, underscores: UnderscoreRule) -> Result<CheckedHead, RequestHeadError> {
+pub fn check_head(
+    parts: &Parts,
+    bounds: &ListenerBounds,
+    underscores: UnderscoreRule,
+) -> Result<CheckedHead, RequestHeadError> {
     let extended = extended_connect(parts);
     match parts.method {
         Method::CONNECT if extended.is_none() => return Err(RequestHeadError::MethodConnect),
@@ -200,7 +207,9 @@ pub fn check_head(parts: &Parts, bounds: &ListenerBounds, underscores: Underscor
         if !field::is_plain(name) {
             match underscores {
                 _ if !field::is_token(name) => return Err(RequestHeadError::Name),
-                UnderscoreRule::Reject if name.contains('_') => return Err(RequestHeadError::Underscore),
+                UnderscoreRule::Reject if name.contains('_') => {
+                    return Err(RequestHeadError::Underscore);
+                }
                 _ => _ = found.fields.insert(FieldKind::Underscored),
             }
         }
@@ -217,8 +226,13 @@ pub fn check_head(parts: &Parts, bounds: &ListenerBounds, underscores: Underscor
 
 /// Removes from a request's trailers the fields that have a meaning only in a head, and those that only shoal may set.
 pub(crate) fn clean_trailers(trailers: &mut HeaderMap) {
-    let is_ordinary = |name: &str| field::is_token(name) && !name.contains('_') && FieldKind::of(name) == FieldKind::Ordinary;
-    let is_odd = |name: &&HeaderName| !is_ordinary(name.as_str()) || !field::is_plain(name.as_str()) && is_reserved(&hyphened(name));
+    let is_ordinary = |name: &str| {
+        field::is_token(name) && !name.contains('_') && FieldKind::of(name) == FieldKind::Ordinary
+    };
+    let is_odd = |name: &&HeaderName| {
+        !is_ordinary(name.as_str())
+            || !field::is_plain(name.as_str()) && is_reserved(&hyphened(name))
+    };
     let odd: Vec<HeaderName> = trailers.keys().filter(is_odd).cloned().collect();
     for name in odd.iter() {
         trailers.remove(name);
@@ -244,12 +258,17 @@ fn check_target(parts: &Parts, bounds: &ListenerBounds) -> Result<usize, Request
     };
     // An HTTP/2 request's `:path` lacks the origin. It is counted all the same, so that the limit is the same in both versions.
     let length = origin + path;
-    if length as u64 > bounds.uri_size.0 { Err(RequestHeadError::TargetLength) } else { Ok(length) }
+    if length as u64 > bounds.uri_size.0 {
+        Err(RequestHeadError::TargetLength)
+    } else {
+        Ok(length)
+    }
 }
 
 fn extended_connect(parts: &Parts) -> Option<Upgrade> {
     let ExtendedConnect(protocol) = parts.extensions.get()?;
-    (parts.method == Method::CONNECT && protocol.as_str() == "websocket").then_some(Upgrade::WebSocket)
+    (parts.method == Method::CONNECT && protocol.as_str() == "websocket")
+        .then_some(Upgrade::WebSocket)
 }
 
 fn is_padded(value: &[u8]) -> bool {
@@ -268,7 +287,12 @@ struct HeadScan<'a> {
 }
 
 impl<'a> HeadScan<'a> {
-    fn take(&mut self, field: FieldKind, value: &'a HeaderValue, h2: bool) -> Result<(), RequestHeadError> {
+    fn take(
+        &mut self,
+        field: FieldKind,
+        value: &'a HeaderValue,
+        h2: bool,
+    ) -> Result<(), RequestHeadError> {
         if h2 && field.is_connection_specific() {
             return Err(RequestHeadError::ConnectionSpecific);
         }
@@ -277,8 +301,12 @@ impl<'a> HeadScan<'a> {
             FieldKind::Host if repeated => return Err(RequestHeadError::HostRepeated),
             FieldKind::Host => self.host = Some(value),
             FieldKind::ContentLength if repeated => return Err(RequestHeadError::LengthRepeated),
-            FieldKind::ContentLength if !is_length(value.as_bytes()) => return Err(RequestHeadError::LengthInvalid),
-            FieldKind::TransferEncoding if repeated || !value.as_bytes().eq_ignore_ascii_case(b"chunked") => {
+            FieldKind::ContentLength if !is_length(value.as_bytes()) => {
+                return Err(RequestHeadError::LengthInvalid);
+            }
+            FieldKind::TransferEncoding
+                if repeated || !value.as_bytes().eq_ignore_ascii_case(b"chunked") =>
+            {
                 return Err(RequestHeadError::TransferEncoding);
             }
             FieldKind::Connection => {
@@ -288,18 +316,30 @@ impl<'a> HeadScan<'a> {
                     self.fields.insert(FieldKind::NamedByConnection);
                 }
             }
-            FieldKind::Upgrade => self.upgrade_websocket = !repeated && value.as_bytes().eq_ignore_ascii_case(b"websocket"),
+            FieldKind::Upgrade => {
+                self.upgrade_websocket =
+                    !repeated && value.as_bytes().eq_ignore_ascii_case(b"websocket")
+            }
             FieldKind::Cookie if repeated => {
                 self.fields.insert(FieldKind::SplitCookies);
             }
-            FieldKind::Te if h2 && value != "trailers" => return Err(RequestHeadError::ConnectionSpecific),
-            FieldKind::Te => self.trailers |= connection::tokens(value).any(|token| token.eq_ignore_ascii_case(b"trailers")),
+            FieldKind::Te if h2 && value != "trailers" => {
+                return Err(RequestHeadError::ConnectionSpecific);
+            }
+            FieldKind::Te => {
+                self.trailers |=
+                    connection::tokens(value).any(|token| token.eq_ignore_ascii_case(b"trailers"))
+            }
             _ => {}
         }
         Ok(())
     }
 
-    fn conclude(mut self, parts: &Parts, extended: Option<Upgrade>) -> Result<CheckedHead, RequestHeadError> {
+    fn conclude(
+        mut self,
+        parts: &Parts,
+        extended: Option<Upgrade>,
+    ) -> Result<CheckedHead, RequestHeadError> {
         if self.fields.contains(FieldKind::TransferEncoding) {
             if parts.version < Version::HTTP_11 {
                 return Err(RequestHeadError::TransferEncoding);
@@ -309,15 +349,29 @@ impl<'a> HeadScan<'a> {
             }
         }
         let wants_websocket = self.upgrade_websocket && self.upgrade_nominated;
-        let upgrade = (wants_websocket && parts.version == Version::HTTP_11 && parts.method == Method::GET).then_some(Upgrade::WebSocket);
-        if self.upgrade_nominated && upgrade.is_none() && parts.version == Version::HTTP_11 && offered_protocols(&parts.headers).is_some() {
+        let upgrade =
+            (wants_websocket && parts.version == Version::HTTP_11 && parts.method == Method::GET)
+                .then_some(Upgrade::WebSocket);
+        if self.upgrade_nominated
+            && upgrade.is_none()
+            && parts.version == Version::HTTP_11
+            && offered_protocols(&parts.headers).is_some()
+        {
             self.fields.insert(FieldKind::OtherUpgrade);
         }
-        let only_field = if parts.uri.authority().is_none() { self.host } else { None };
-        let (authority, name_length, port) = match only_field.and_then(|field| request_target::scan_normal_host(field.as_bytes())) {
-            Some((name_length, port)) => (only_field.cloned(), name_length, port),
-            None => authority(parts, self.host)?.map_or((None, 0, None), |(value, name_length, port)| (Some(value), name_length, port)),
+        let only_field = if parts.uri.authority().is_none() {
+            self.host
+        } else {
+            None
         };
+        let (authority, name_length, port) =
+            match only_field.and_then(|field| request_target::scan_normal_host(field.as_bytes())) {
+                Some((name_length, port)) => (only_field.cloned(), name_length, port),
+                None => authority(parts, self.host)?
+                    .map_or((None, 0, None), |(value, name_length, port)| {
+                        (Some(value), name_length, port)
+                    }),
+            };
         Ok(CheckedHead {
             authority,
             name_length,
@@ -330,56 +384,96 @@ impl<'a> HeadScan<'a> {
 }
 
 /// The host that a request asks for, the length of its name, and its port.
-fn authority(parts: &Parts, field: Option<&HeaderValue>) -> Result<Option<(HeaderValue, usize, Option<u16>)>, RequestHeadError> {
+fn authority(
+    parts: &Parts,
+    field: Option<&HeaderValue>,
+) -> Result<Option<(HeaderValue, usize, Option<u16>)>, RequestHeadError> {
     let targeted = parts.uri.authority().map(|authority| authority.as_str());
-    let written = field.map(|value| value.to_str().map_err(|_| RequestHeadError::Host(TargetError::HostName))).transpose()?;
+    let written = field
+        .map(|value| {
+            value
+                .to_str()
+                .map_err(|_| RequestHeadError::Host(TargetError::HostName))
+        })
+        .transpose()?;
     let Some(raw) = targeted.or(written) else {
-        return if parts.version >= Version::HTTP_11 { Err(RequestHeadError::HostMissing) } else { Ok(None) };
+        return if parts.version >= Version::HTTP_11 {
+            Err(RequestHeadError::HostMissing)
+        } else {
+            Ok(None)
+        };
     };
     // HTTP/1.1 requires `Host` also if the target is in absolute form (RFC 9112, section 3.2).
     if parts.version == Version::HTTP_11 && field.is_none() {
         return Err(RequestHeadError::HostMissing);
     }
     // HTTP/2 has the host in its target.
-    if let (None, Some((name_length, port))) = (field, request_target::scan_normal_host(raw.as_bytes())) {
-        return Ok(Some((HeaderValue::from_str(raw).expect("a host in normal form is ASCII"), name_length, port)));
+    if let (None, Some((name_length, port))) =
+        (field, request_target::scan_normal_host(raw.as_bytes()))
+    {
+        return Ok(Some((
+            HeaderValue::from_str(raw).expect("a host in normal form is ASCII"),
+            name_length,
+            port,
+        )));
     }
     let host = request_target::parse_host(raw)?;
     if let (Some(_), Some(written)) = (targeted, written)
         && written != raw
     {
-        let default = if parts.uri.scheme_str() == Some("https") { 443 } else { 80 };
+        let default = if parts.uri.scheme_str() == Some("https") {
+            443
+        } else {
+            80
+        };
         let other = request_target::parse_host(written)?;
-        if other.name != host.name || other.port.unwrap_or(default) != host.port.unwrap_or(default) {
+        if other.name != host.name || other.port.unwrap_or(default) != host.port.unwrap_or(default)
+        {
             return Err(RequestHeadError::HostDiffers);
         }
     }
 
     let name_length = host.name.len();
     let behind = raw.as_bytes().get(name_length);
-    let normal = host.name == raw[..name_length.min(raw.len())] && matches!((behind, host.port), (None, _) | (Some(b':'), Some(_)));
+    let normal = host.name == raw[..name_length.min(raw.len())]
+        && matches!((behind, host.port), (None, _) | (Some(b':'), Some(_)));
     let value = match (normal, field, host.port) {
         (true, Some(value), _) if written == Some(raw) => value.clone(),
-        (true, ..) => HeaderValue::from_str(raw).map_err(|_| RequestHeadError::Host(TargetError::HostName))?,
-        (false, _, None) => HeaderValue::from_str(&host.name).expect("a host in normal form is ASCII"),
-        (false, _, Some(port)) => HeaderValue::try_from(format!("{}:{port}", host.name)).expect("a host in normal form is ASCII"),
+        (true, ..) => {
+            HeaderValue::from_str(raw).map_err(|_| RequestHeadError::Host(TargetError::HostName))?
+        }
+        (false, _, None) => {
+            HeaderValue::from_str(&host.name).expect("a host in normal form is ASCII")
+        }
+        (false, _, Some(port)) => HeaderValue::try_from(format!("{}:{port}", host.name))
+            .expect("a host in normal form is ASCII"),
     };
     Ok(Some((value, name_length, host.port)))
 }
 
 fn is_length(value: &[u8]) -> bool {
-    !value.is_empty() && value.iter().all(u8::is_ascii_digit) && str::from_utf8(value).is_ok_and(|digits| digits.parse::<u64>().is_ok())
+    !value.is_empty()
+        && value.iter().all(u8::is_ascii_digit)
+        && str::from_utf8(value).is_ok_and(|digits| digits.parse::<u64>().is_ok())
 }
 
 /// Whether an external service may change this header: not those that frame a message or concern its connection, and not those that name the
 /// client.
 pub(crate) fn is_editable(name: &HeaderName) -> bool {
-    matches!(FieldKind::of(name.as_str()), FieldKind::Ordinary | FieldKind::Cookie | FieldKind::Origin)
+    matches!(
+        FieldKind::of(name.as_str()),
+        FieldKind::Ordinary | FieldKind::Cookie | FieldKind::Origin
+    )
 }
 
 /// Removes the headers that only shoal may set and, unless the peer is a `trusted` proxy, forwarded headers such as `X-Forwarded-For`. Must
 /// be called before any decision is based on a header. A header that carries API keys stays until the key has been checked.
-pub fn remove_untrusted_headers(headers: &mut HeaderMap, head: &CheckedHead, trusted: bool, shows_key: impl Fn(&HeaderName) -> bool) {
+pub fn remove_untrusted_headers(
+    headers: &mut HeaderMap,
+    head: &CheckedHead,
+    trusted: bool,
+    shows_key: impl Fn(&HeaderName) -> bool,
+) {
     let fields = &head.fields;
     if fields.contains(FieldKind::Identity) || (fields.contains(FieldKind::Origin) && !trusted) {
         remove_all(headers, |name| match FieldKind::of(name.as_str()) {
@@ -406,13 +500,20 @@ pub fn strip_request(headers: &mut HeaderMap, head: &CheckedHead) {
         headers.remove(TRAILER);
     }
     if fields.contains(FieldKind::SplitCookies) {
-        let crumbs: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
-        let cookie = HeaderValue::try_from(crumbs.join(&b"; "[..])).expect("values joined by a semicolon are a value");
+        let crumbs: Vec<&[u8]> = headers
+            .get_all(COOKIE)
+            .iter()
+            .map(HeaderValue::as_bytes)
+            .collect();
+        let cookie = HeaderValue::try_from(crumbs.join(&b"; "[..]))
+            .expect("values joined by a semicolon are a value");
         headers.insert(COOKIE, cookie);
     }
     // A header that carried an API key may be left.
     if fields.contains(FieldKind::Identity) {
-        remove_all(headers, |name| FieldKind::of(name.as_str()) == FieldKind::Identity);
+        remove_all(headers, |name| {
+            FieldKind::of(name.as_str()) == FieldKind::Identity
+        });
     }
 }
 
@@ -427,13 +528,20 @@ pub fn has_unambiguous_length<B>(response: &Response<B>) -> bool {
     }
     let headers = response.headers();
     // hyper reads a list of equal lengths as one length, and the caller might not.
-    if !headers.get_all(CONTENT_LENGTH).iter().all(|length| is_length(length.as_bytes())) {
+    if !headers
+        .get_all(CONTENT_LENGTH)
+        .iter()
+        .all(|length| is_length(length.as_bytes()))
+    {
         return false;
     }
     let mut encodings = headers.get_all(TRANSFER_ENCODING).iter();
     match (encodings.next(), encodings.next()) {
         (None, _) => true,
-        (Some(encoding), None) => encoding.as_bytes().eq_ignore_ascii_case(b"chunked") && !headers.contains_key(CONTENT_LENGTH),
+        (Some(encoding), None) => {
+            encoding.as_bytes().eq_ignore_ascii_case(b"chunked")
+                && !headers.contains_key(CONTENT_LENGTH)
+        }
         (Some(_), Some(_)) => false,
     }
 }
@@ -447,17 +555,29 @@ pub fn strip_response(headers: &mut HeaderMap) {
         fields.insert(FieldKind::of(name.as_str()));
     }
     if fields.has_hop_by_hop() {
-        if headers.get_all(CONNECTION).iter().any(|value| connection::parse_leniently(value).others) {
+        if headers
+            .get_all(CONNECTION)
+            .iter()
+            .any(|value| connection::parse_leniently(value).others)
+        {
             fields.insert(FieldKind::NamedByConnection);
         }
         strip_connection(headers, &fields, connection::may_nominate);
     }
 }
 
-fn strip_connection(headers: &mut HeaderMap, fields: &FieldSet, may_nominate: impl Fn(&[u8]) -> bool) {
+fn strip_connection(
+    headers: &mut HeaderMap,
+    fields: &FieldSet,
+    may_nominate: impl Fn(&[u8]) -> bool,
+) {
     if fields.contains(FieldKind::NamedByConnection) {
         let lines: Vec<HeaderValue> = headers.get_all(CONNECTION).iter().cloned().collect();
-        for token in lines.iter().flat_map(connection::tokens).filter(|token| may_nominate(token)) {
+        for token in lines
+            .iter()
+            .flat_map(connection::tokens)
+            .filter(|token| may_nominate(token))
+        {
             if let Ok(name) = HeaderName::from_bytes(token) {
                 headers.remove(name);
             }

@@ -12,7 +12,10 @@ thread_local! {
 
 /// An empty map with room for `count` names, in the memory that [`recycle`] has kept if there is any.
 pub(crate) fn with_capacity(count: usize) -> HeaderMap {
-    SPARE.take().filter(|spare| spare.capacity() >= count).unwrap_or_else(|| HeaderMap::with_capacity(count))
+    SPARE
+        .take()
+        .filter(|spare| spare.capacity() >= count)
+        .unwrap_or_else(|| HeaderMap::with_capacity(count))
 }
 
 /// Keeps the memory of a header map for the next one on this thread.

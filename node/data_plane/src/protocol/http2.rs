@@ -24,7 +24,12 @@ pub(crate) fn declared_length(headers: &HeaderMap) -> Option<u64> {
 
 /// Removes the fields that HTTP/2 forbids. Received messages have none left at this point, but the configuration may have added some.
 pub(crate) fn remove_connection_headers(headers: &mut HeaderMap) {
-    remove_all(headers, |name| matches!(name.as_str(), "connection" | "transfer-encoding" | "upgrade" | "keep-alive" | "proxy-connection"));
+    remove_all(headers, |name| {
+        matches!(
+            name.as_str(),
+            "connection" | "transfer-encoding" | "upgrade" | "keep-alive" | "proxy-connection"
+        )
+    });
 }
 
 /// Marks a value that never comes again, so that it takes no place in the compression table and evicts no other field.

@@ -48,22 +48,38 @@ impl Body for IncomingBody {
     type Data = Bytes;
     type Error = Box<dyn Error + Send + Sync>;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         match self.get_mut() {
             Self::Empty => Poll::Ready(None),
-            Self::Whole(body) => Poll::Ready((!body.is_empty()).then(|| Ok(Frame::data(std::mem::take(body))))),
-            Self::Own(pieces) => pieces.poll_recv(cx).map(|piece| piece.map(|piece| Ok(Frame::data(piece)))),
+            Self::Whole(body) => {
+                Poll::Ready((!body.is_empty()).then(|| Ok(Frame::data(std::mem::take(body)))))
+            }
+            Self::Own(pieces) => pieces
+                .poll_recv(cx)
+                .map(|piece| piece.map(|piece| Ok(Frame::data(piece)))),
             Self::Buffered(body) => Pin::new(body).poll_frame(cx),
             Self::H1(body) => Pin::new(body).poll_frame(cx).map_err(Into::into),
-            Self::H2 { body, expects, stream, trailers } => {
+            Self::H2 {
+                body,
+                expects,
+                stream,
+                trailers,
+            } => {
                 let frame = Pin::new(body).poll_frame(cx);
                 if frame.is_pending()
                     && let Some(interims) = expects.take()
                 {
                     interims.send(interim(StatusCode::CONTINUE));
                 }
-                if matches!(&frame, Poll::Ready(Some(Ok(frame))) if frame.is_trailers()) && trailers.is_malformed(*stream) {
-                    return Poll::Ready(Some(Err("its trailers have a pseudo-header field".into())));
+                if matches!(&frame, Poll::Ready(Some(Ok(frame))) if frame.is_trailers())
+                    && trailers.is_malformed(*stream)
+                {
+                    return Poll::Ready(Some(
+                        Err("its trailers have a pseudo-header field".into()),
+                    ));
                 }
                 frame.map_err(Into::into)
             }

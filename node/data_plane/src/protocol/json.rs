@@ -23,7 +23,10 @@ fn truncate(text: &[u8], max: usize) -> Option<&[u8]> {
         return None;
     }
     let continues = |at: usize| text[at] & 0b1100_0000 == 0b1000_0000;
-    let end = (max.saturating_sub(3)..=max).rev().find(|at| !continues(*at)).unwrap_or(max);
+    let end = (max.saturating_sub(3)..=max)
+        .rev()
+        .find(|at| !continues(*at))
+        .unwrap_or(max);
     Some(&text[..end])
 }
 
@@ -42,7 +45,11 @@ const PLAIN: [bool; 256] = {
 pub(crate) fn is_plain(text: &[u8]) -> bool {
     let (words, rest) = text.as_chunks();
     let is_plain = |word: &[u8; 8]| is_plain_word(u64::from_ne_bytes(*word));
-    words.iter().all(is_plain) && text.last_chunk().map_or_else(|| rest.iter().all(|byte| PLAIN[usize::from(*byte)]), is_plain)
+    words.iter().all(is_plain)
+        && text.last_chunk().map_or_else(
+            || rest.iter().all(|byte| PLAIN[usize::from(*byte)]),
+            is_plain,
+        )
 }
 
 /// Whether none of the eight bytes in `word` needs a JSON escape. Each part of the expression sets the high bit of the bytes of one kind,
@@ -50,13 +57,19 @@ pub(crate) fn is_plain(text: &[u8]) -> bool {
 fn is_plain_word(word: u64) -> bool {
     let each = |byte: u8| u64::from_ne_bytes([byte; 8]);
     let equal_to = |byte: u8| (word ^ each(byte)).wrapping_sub(each(1));
-    let (control, above_tilde) = (word.wrapping_sub(each(b' ')), word | word.wrapping_add(each(1)));
+    let (control, above_tilde) = (
+        word.wrapping_sub(each(b' ')),
+        word | word.wrapping_add(each(1)),
+    );
     (control | above_tilde | equal_to(b'"') | equal_to(b'\\')) & each(0x80) == 0
 }
 
 fn write_escaped(out: &mut Vec<u8>, mut text: &[u8]) {
     loop {
-        let plain = text.iter().position(|byte| !PLAIN[usize::from(*byte)]).unwrap_or(text.len());
+        let plain = text
+            .iter()
+            .position(|byte| !PLAIN[usize::from(*byte)])
+            .unwrap_or(text.len());
         let (start, rest) = text.split_at(plain);
         out.extend_from_slice(start);
         let Some(byte) = rest.first() else { return };
@@ -86,7 +99,11 @@ fn write_non_ascii(out: &mut Vec<u8>, text: &[u8]) {
     for chunk in text.utf8_chunks() {
         for character in chunk.valid().chars() {
             match character {
-                '\u{80}'..='\u{9f}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                '\u{80}'..='\u{9f}'
+                | '\u{200e}'
+                | '\u{200f}'
+                | '\u{2028}'..='\u{202e}'
+                | '\u{2066}'..='\u{2069}' => {
                     write_unicode_escape(out, u32::from(character));
                 }
                 _ => out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes()),
@@ -192,11 +209,17 @@ mod tests {
     proptest! {
         #[test]
         fn a_written_string_reads_as_the_same_text(text in ".{0,40}") {
-            prop_assert_eq!(serde_json::from_str::<String>(&written(text.as_bytes(), 1_000)).expect("JSON"), text);
+            prop_assert_eq!(
+                serde_json::from_str::<String>(&written(text.as_bytes(), 1_000)).expect("JSON"),
+                text
+            );
         }
 
         #[test]
-        fn any_bytes_become_a_valid_string(bytes in prop::collection::vec(any::<u8>(), 0..60), max in 0usize..80) {
+        fn any_bytes_become_a_valid_string(
+            bytes in prop::collection::vec(any::<u8>(), 0..60),
+            max in 0usize..80,
+        ) {
             let read: String = serde_json::from_str(&written(&bytes, max)).expect("JSON");
             if bytes.len() <= max {
                 prop_assert_eq!(read, String::from_utf8_lossy(&bytes));

@@ -61,7 +61,10 @@ impl MalformedMessage {
     pub(crate) fn as_str(&self) -> &'static str {
         match self {
             Self::Head => "the head ends in a way that cannot be read",
-            Self::Fragment => "the target contains `#`: leave out the fragment, or send it as %23 where it belongs to a value",
+            Self::Fragment => {
+                "the target contains `#`: leave out the fragment, or send it as %23 where it \
+                 belongs to a value"
+            }
             Self::ChunkSize => "a chunk does not begin with its size in hexadecimal and CR LF",
             Self::ChunkEnd => "a chunk does not end with CR LF",
             Self::Trailers => "a line after the last chunk does not end with CR LF",
@@ -108,7 +111,10 @@ impl MessageSplitter {
     pub(crate) fn take_message_bytes(&mut self, bytes: &[u8]) -> Result<usize, MalformedMessage> {
         match self {
             Self::Between => {
-                let blank = bytes.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
+                let blank = bytes
+                    .iter()
+                    .take_while(|byte| matches!(byte, b'\r' | b'\n'))
+                    .count();
                 if blank == bytes.len() {
                     return Ok(blank);
                 }
@@ -117,7 +123,9 @@ impl MessageSplitter {
             &mut Self::Head(before) => Ok(self.take_head_bytes(before, bytes)),
             Self::Complete => Err(MalformedMessage::Head),
             Self::Body(left) => {
-                let taken = usize::try_from(*left).unwrap_or(usize::MAX).min(bytes.len());
+                let taken = usize::try_from(*left)
+                    .unwrap_or(usize::MAX)
+                    .min(bytes.len());
                 *left -= taken as u64;
                 if *left == 0 {
                     *self = Self::Between;
@@ -137,7 +145,11 @@ impl MessageSplitter {
 
     fn take_head_bytes(&mut self, before: LineEnd, bytes: &[u8]) -> usize {
         let end = head_end(before, bytes);
-        *self = if end.is_some() { Self::Complete } else { Self::Head(line_end(before, bytes)) };
+        *self = if end.is_some() {
+            Self::Complete
+        } else {
+            Self::Head(line_end(before, bytes))
+        };
         end.unwrap_or(bytes.len())
     }
 }
@@ -159,10 +171,13 @@ fn head_end(before: LineEnd, bytes: &[u8]) -> Option<usize> {
         _ => {}
     }
     // Two searches through the whole head cost less than one for each of its lines.
-    static ENDS: LazyLock<[Finder<'static>; 2]> = LazyLock::new(|| [Finder::new(b"\n\r\n"), Finder::new(b"\n\n")]);
+    static ENDS: LazyLock<[Finder<'static>; 2]> =
+        LazyLock::new(|| [Finder::new(b"\n\r\n"), Finder::new(b"\n\n")]);
     let [crlf, lf] = &*ENDS;
     let end = crlf.find(bytes).map(|at| at + 3);
-    lf.find(&bytes[..end.unwrap_or(bytes.len())]).map(|at| at + 2).or(end)
+    lf.find(&bytes[..end.unwrap_or(bytes.len())])
+        .map(|at| at + 2)
+        .or(end)
 }
 
 /// The framing of a chunked body.
@@ -199,7 +214,9 @@ impl ChunkScanner {
         let mut at = 0;
         while at < bytes.len() {
             if self.at == ChunkPart::Data {
-                let taken = usize::try_from(self.left).unwrap_or(usize::MAX).min(bytes.len() - at);
+                let taken = usize::try_from(self.left)
+                    .unwrap_or(usize::MAX)
+                    .min(bytes.len() - at);
                 at += taken;
                 self.left -= taken as u64;
                 if self.left == 0 {
@@ -221,7 +238,11 @@ impl ChunkScanner {
         Ok(match (self.at, byte) {
             (ChunkPart::Begin | ChunkPart::Size, b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F') => {
                 let digit = char::from(byte).to_digit(16).map_or(0, u64::from);
-                self.left = self.left.checked_mul(16).ok_or(MalformedMessage::ChunkSize)? + digit;
+                self.left = self
+                    .left
+                    .checked_mul(16)
+                    .ok_or(MalformedMessage::ChunkSize)?
+                    + digit;
                 ChunkPart::Size
             }
             (ChunkPart::Size | ChunkPart::Space, b' ' | b'\t') => ChunkPart::Space,
@@ -230,17 +251,28 @@ impl ChunkScanner {
             (ChunkPart::Extension, byte) if byte != b'\n' => ChunkPart::Extension,
             (ChunkPart::SizeLf, b'\n') if self.left == 0 => ChunkPart::Trailer,
             (ChunkPart::SizeLf, b'\n') => ChunkPart::Data,
-            (ChunkPart::Begin | ChunkPart::Size | ChunkPart::Space | ChunkPart::Extension | ChunkPart::SizeLf, _) => {
+            (
+                ChunkPart::Begin
+                | ChunkPart::Size
+                | ChunkPart::Space
+                | ChunkPart::Extension
+                | ChunkPart::SizeLf,
+                _,
+            ) => {
                 return Err(MalformedMessage::ChunkSize);
             }
             (ChunkPart::DataCr, b'\r') => ChunkPart::DataLf,
             (ChunkPart::DataLf, b'\n') => ChunkPart::Begin,
-            (ChunkPart::Data | ChunkPart::DataCr | ChunkPart::DataLf, _) => return Err(MalformedMessage::ChunkEnd),
+            (ChunkPart::Data | ChunkPart::DataCr | ChunkPart::DataLf, _) => {
+                return Err(MalformedMessage::ChunkEnd);
+            }
             (ChunkPart::Trailer, b'\r') => ChunkPart::LastLf,
             (ChunkPart::Field, b'\r') => ChunkPart::FieldLf,
             (ChunkPart::FieldLf, b'\n') => ChunkPart::Trailer,
             (ChunkPart::Trailer | ChunkPart::Field, byte) if byte != b'\n' => ChunkPart::Field,
-            (ChunkPart::Trailer | ChunkPart::Field | ChunkPart::FieldLf | ChunkPart::LastLf, _) => return Err(MalformedMessage::Trailers),
+            (ChunkPart::Trailer | ChunkPart::Field | ChunkPart::FieldLf | ChunkPart::LastLf, _) => {
+                return Err(MalformedMessage::Trailers);
+            }
         })
     }
 }

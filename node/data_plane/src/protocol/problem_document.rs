@@ -111,7 +111,8 @@ mod tests {
         };
         assert_eq!(
             problem.to_json(),
-            "{\"type\":\"/errors/E4290\",\"title\":\"too many requests\",\"status\":429,\"code\":\"E4290\",\
+            "{\"type\":\"/errors/E4290\",\"title\":\"too many \
+             requests\",\"status\":429,\"code\":\"E4290\",\
              \"detail\":\"limit `partner` allows 100/s\",\"request_id\":\"0198c0de\",\
              \"trace_id\":\"4bf92f3577b34da6a3ce929d0e0e4736\",\"retry_after_s\":1,\"limits\":[\"a\",\"b\"],\"shadow\":false}\n"
         );

@@ -19,7 +19,10 @@ mod readings;
 
 pub(crate) use host::scan_normal_host;
 pub use host::{RequestHost, parse_host};
-pub use query::{RawTarget, edit_query, escape_query, filter_query, mask_parameters, query_values, with_raw_query};
+pub use query::{
+    RawTarget, edit_query, escape_query, filter_query, mask_parameters, query_values,
+    with_raw_query,
+};
 pub(crate) use query::{push_encoded, unescape};
 pub(crate) use readings::{PathReadings, StableStart, merge_slashes, normalise_leniently};
 
@@ -47,7 +50,14 @@ pub struct NormalPath<'a> {
 impl<'a> NormalPath<'a> {
     /// Wraps one of the ways in which an endpoint may interpret a path ([`PathReadings`]), so that it is matched unchanged.
     pub(crate) fn of_reading(reading: &'a str) -> Self {
-        Self { text: reading.into(), unescaped: None, encoded_slash: false, semicolon: false, double_slash: false, double_escape: false }
+        Self {
+            text: reading.into(),
+            unescaped: None,
+            encoded_slash: false,
+            semicolon: false,
+            double_slash: false,
+            double_escape: false,
+        }
     }
 
     /// Returns the form of the path that routes and rate limits are matched against, with needless escapes decoded.
@@ -63,7 +73,10 @@ impl<'a> NormalPath<'a> {
         }
         // Both texts have the same slashes, and the rest begins with one.
         let slashes = rest.bytes().filter(|byte| *byte == b'/').count();
-        self.text.rmatch_indices('/').nth(slashes - 1).map(|(at, _)| &self.text[at..])
+        self.text
+            .rmatch_indices('/')
+            .nth(slashes - 1)
+            .map(|(at, _)| &self.text[at..])
     }
 }
 
@@ -102,10 +115,15 @@ impl TargetError {
             Self::Relative => "the path does not begin with a slash",
             Self::Control => "the path contains a space or a control character",
             Self::Backslash => "the path contains a backslash",
-            Self::Encoding => "the path contains a dot, a slash or a control character in a form that UTF-8 does not allow",
+            Self::Encoding => {
+                "the path contains a dot, a slash or a control character in a form that UTF-8 does \
+                 not allow"
+            }
             Self::DoubleEncoding => "the path contains a reserved character that is escaped twice",
             Self::AboveRoot => "the path leaves the root",
-            Self::HiddenDots => "the path contains a dot segment next to a semicolon or an escaped slash",
+            Self::HiddenDots => {
+                "the path contains a dot segment next to a semicolon or an escaped slash"
+            }
             Self::Query => "the path contains a question mark",
             Self::Fragment => "the path contains a fragment",
             Self::Capture => "the path needs a capture that the route does not have",
@@ -168,7 +186,11 @@ pub fn render_template<'a>(
         match part {
             PathTemplatePart::Literal(text) => {
                 let meets = was_empty && path.ends_with('/');
-                path.push_str(if meets { text.strip_prefix('/').unwrap_or(text) } else { text });
+                path.push_str(if meets {
+                    text.strip_prefix('/').unwrap_or(text)
+                } else {
+                    text
+                });
             }
             PathTemplatePart::Identity(_) => return Err(TargetError::Capture),
             PathTemplatePart::Capture(name) => {
@@ -180,9 +202,17 @@ pub fn render_template<'a>(
     }
     match scan_normal(path.as_bytes()) {
         Some(_) => Ok(path),
-        None => Ok(normalise_path(&path, DotSegments::Refuse, if keep_slashes { RepeatedSlashes::Keep } else { RepeatedSlashes::Merge })?
-            .text
-            .into_owned()),
+        None => Ok(normalise_path(
+            &path,
+            DotSegments::Refuse,
+            if keep_slashes {
+                RepeatedSlashes::Keep
+            } else {
+                RepeatedSlashes::Merge
+            },
+        )?
+        .text
+        .into_owned()),
     }
 }
 
@@ -205,10 +235,29 @@ mod tests {
     /// `expected` is the normal form, followed by a space and the flags `S`, `;` and `2`, or the error.
     fn check(path: &str, expected: &str) {
         let found = match normalise(path) {
-            Ok(NormalPath { text, encoded_slash: false, semicolon: false, double_escape: false, .. }) => text.into_owned(),
-            Ok(NormalPath { text, encoded_slash, semicolon, double_escape, .. }) => {
+            Ok(NormalPath {
+                text,
+                encoded_slash: false,
+                semicolon: false,
+                double_escape: false,
+                ..
+            }) => text.into_owned(),
+            Ok(NormalPath {
+                text,
+                encoded_slash,
+                semicolon,
+                double_escape,
+                ..
+            }) => {
                 let flags = [(encoded_slash, "S"), (semicolon, ";"), (double_escape, "2")];
-                format!("{text} {}", flags.iter().filter(|(on, _)| *on).map(|(_, flag)| *flag).collect::<String>())
+                format!(
+                    "{text} {}",
+                    flags
+                        .iter()
+                        .filter(|(on, _)| *on)
+                        .map(|(_, flag)| *flag)
+                        .collect::<String>()
+                )
             }
             Err(error) => format!("{error:?}"),
         };
@@ -217,8 +266,21 @@ mod tests {
 
     #[test]
     fn a_plain_path_is_borrowed() {
-        for path in ["/", "/a", "/a/", "/a/b.c/.well-known/...", "/~x/a_b-c/@:!$&'()*+,=", "/a;v=1/b", "/.a", "/..a/b..", "/a/.;x"] {
-            let borrowed = matches!(normalise(path), Ok(NormalPath { text: Cow::Borrowed(text), .. }) if text == path);
+        for path in [
+            "/",
+            "/a",
+            "/a/",
+            "/a/b.c/.well-known/...",
+            "/~x/a_b-c/@:!$&'()*+,=",
+            "/a;v=1/b",
+            "/.a",
+            "/..a/b..",
+            "/a/.;x",
+        ] {
+            let borrowed = matches!(
+                normalise(path),
+                Ok(NormalPath { text: Cow::Borrowed(text), .. }) if text == path
+            );
             assert_eq!(borrowed, path != "/a/.;x", "{path}");
         }
     }
@@ -274,7 +336,11 @@ mod tests {
         ] {
             let normal = normalise(path).expect("a path");
             let slashes = normalise_keeping_slashes(path).expect("a path");
-            assert_eq!((&*normal.text, normal.double_slash, &*slashes.text), (merged, path.contains("//"), kept), "{path}");
+            assert_eq!(
+                (&*normal.text, normal.double_slash, &*slashes.text),
+                (merged, path.contains("//"), kept),
+                "{path}"
+            );
         }
     }
 
@@ -288,7 +354,10 @@ mod tests {
             ("/a%3Bb%24", "/a%3Bb$", None),
         ] {
             let path = normalise(path).expect("a path");
-            assert_eq!((path.match_text(), path.strip_prefix("/a:b/")), (matched, rest));
+            assert_eq!(
+                (path.match_text(), path.strip_prefix("/a:b/")),
+                (matched, rest)
+            );
         }
     }
 
@@ -352,10 +421,14 @@ mod tests {
     }
 
     fn template(text: &str) -> PathTemplate {
-        let parts = text.split_inclusive(['{', '}']).filter_map(|part| match part.strip_suffix('}') {
-            Some(name) => Some(PathTemplatePart::Capture(name.into())),
-            None => Some(part.trim_end_matches('{')).filter(|part| !part.is_empty()).map(|part| PathTemplatePart::Literal(part.into())),
-        });
+        let parts =
+            text.split_inclusive(['{', '}'])
+                .filter_map(|part| match part.strip_suffix('}') {
+                    Some(name) => Some(PathTemplatePart::Capture(name.into())),
+                    None => Some(part.trim_end_matches('{'))
+                        .filter(|part| !part.is_empty())
+                        .map(|part| PathTemplatePart::Literal(part.into())),
+                });
         PathTemplate(parts.collect())
     }
 
@@ -376,8 +449,14 @@ mod tests {
             ("/{x}", "a\r\nb", Err(TargetError::Control)),
             ("/{y}", "a", Err(TargetError::Capture)),
         ] {
-            let found = render_template(&template(text), false, |name| (name == "x").then_some(capture));
-            assert_eq!(found, expected.map(str::to_string), "{text} with {capture:?}");
+            let found = render_template(&template(text), false, |name| {
+                (name == "x").then_some(capture)
+            });
+            assert_eq!(
+                found,
+                expected.map(str::to_string),
+                "{text} with {capture:?}"
+            );
         }
     }
 
@@ -393,7 +472,11 @@ mod tests {
             ("/a", "", Some("/a")),
             ("/b", "/a", None),
         ] {
-            assert_eq!(strip_prefix(path, prefix), expected, "{path} without {prefix}");
+            assert_eq!(
+                strip_prefix(path, prefix),
+                expected,
+                "{path} without {prefix}"
+            );
         }
     }
 
@@ -406,7 +489,10 @@ mod tests {
             1 => Just(";".to_string()),
             2 => "%[0-9a-fA-F]{2}",
             1 => "%25[0-9a-fA-F]{2}",
-            1 => prop::sample::select(vec!["%2e", "%2F", "%5c", "%3b", "%c3%a9", "é", "|", "\"", "%"]).prop_map(String::from),
+            1 => prop::sample::select(vec![
+                "%2e", "%2F", "%5c", "%3b", "%c3%a9", "é", "|", "\"", "%",
+            ])
+            .prop_map(String::from),
             1 => any::<char>().prop_map(String::from),
         ];
         prop::collection::vec(piece, 0..24).prop_map(|pieces| format!("/{}", pieces.concat()))
@@ -419,7 +505,13 @@ mod tests {
                 let text = once.text.clone();
                 let twice = normalise(&text).expect("a normal form is not refused");
                 // Merged slashes are not visible any more.
-                prop_assert_eq!(NormalPath { double_slash: false, ..once }, twice);
+                prop_assert_eq!(
+                    NormalPath {
+                        double_slash: false,
+                        ..once
+                    },
+                    twice
+                );
             }
         }
 
@@ -428,9 +520,24 @@ mod tests {
             if let Ok(NormalPath { text, .. }) = normalise(&path) {
                 prop_assert!(text.starts_with('/'));
                 prop_assert!(!text.contains("//"));
-                prop_assert!(!text.split('/').any(|segment| segment == "." || segment == ".."));
-                prop_assert!(text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-._~!$&'()*+,;=:@%".contains(&byte)));
-                let foreign = path.bytes().filter(|byte| matches!(PATH_BYTES[*byte as usize], PathByte::Foreign | PathByte::Percent)).count();
+                prop_assert!(
+                    !text
+                        .split('/')
+                        .any(|segment| segment == "." || segment == "..")
+                );
+                prop_assert!(
+                    text.bytes().all(|byte| byte.is_ascii_alphanumeric()
+                        || b"/-._~!$&'()*+,;=:@%".contains(&byte))
+                );
+                let foreign = path
+                    .bytes()
+                    .filter(|byte| {
+                        matches!(
+                            PATH_BYTES[*byte as usize],
+                            PathByte::Foreign | PathByte::Percent
+                        )
+                    })
+                    .count();
                 prop_assert!(text.len() <= path.len() + 2 * foreign);
             }
         }
@@ -439,7 +546,10 @@ mod tests {
         fn the_scan_agrees_with_the_full_normalisation(path in any_path()) {
             if scan_normal(path.as_bytes()).is_some() {
                 let short = normalise(&path).expect("a plain path is not refused");
-                prop_assert_eq!(Ok(short), normalise_path(&path, DotSegments::Resolve, RepeatedSlashes::Merge));
+                prop_assert_eq!(
+                    Ok(short),
+                    normalise_path(&path, DotSegments::Resolve, RepeatedSlashes::Merge)
+                );
             }
         }
 

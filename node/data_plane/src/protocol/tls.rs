@@ -39,7 +39,10 @@ use config::{ClientAuth, ListenerName, ListenerTls, TlsVersion};
 use rustls::{
     ServerConfig, SupportedProtocolVersion,
     crypto::{CryptoProvider, aws_lc_rs},
-    server::{ServerSessionMemoryCache, VerifierBuilderError, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{
+        ServerSessionMemoryCache, VerifierBuilderError, WebPkiClientVerifier,
+        danger::ClientCertVerifier,
+    },
     version::{TLS12, TLS13},
 };
 use std::{
@@ -75,7 +78,13 @@ pub struct ServerTls {
 
 impl ServerTls {
     /// Loads a listener's TLS settings and every file that `tls` names. Certificates must be valid at the wall-clock time `wall`.
-    pub fn load(tls: &ListenerTls, http1: bool, http2: bool, read: ReadFile<'_>, wall: SystemTime) -> Result<Self, TlsError> {
+    pub fn load(
+        tls: &ListenerTls,
+        http1: bool,
+        http2: bool,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, TlsError> {
         Self::load_beside(None, tls, (http1, http2), read, wall)
     }
 
@@ -89,11 +98,27 @@ impl ServerTls {
     ) -> Result<Self, TlsError> {
         let mut provider = aws_lc_rs::default_provider();
         if !tls.ciphers.is_empty() {
-            let known = |code: u16| provider.cipher_suites.iter().find(|suite| u16::from(suite.suite()) == code).copied();
-            provider.cipher_suites = tls.ciphers.iter().filter_map(|suite| known(suite.code)).collect();
+            let known = |code: u16| {
+                provider
+                    .cipher_suites
+                    .iter()
+                    .find(|suite| u16::from(suite.suite()) == code)
+                    .copied()
+            };
+            provider.cipher_suites = tls
+                .ciphers
+                .iter()
+                .filter_map(|suite| known(suite.code))
+                .collect();
         }
         let provider = Arc::new(provider);
-        let certificates = Arc::new(ServerCertificates::load(tls, previous.map(|it| &*it.certificates), &provider, read, wall)?);
+        let certificates = Arc::new(ServerCertificates::load(
+            tls,
+            previous.map(|it| &*it.certificates),
+            &provider,
+            read,
+            wall,
+        )?);
         if tls.version_min == TlsVersion::Tls12 && !tls.ciphers.is_empty() {
             certificates.check_ciphers(&provider)?;
         }
@@ -101,7 +126,8 @@ impl ServerTls {
             TlsVersion::Tls12 => &[&TLS13, &TLS12],
             TlsVersion::Tls13 => &[&TLS13],
         };
-        let builder = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(versions)?;
+        let builder = ServerConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(versions)?;
         let mut rules = digest::Context::new(&digest::SHA256);
         let mut revocations = RevocationStatus::default();
         let client_verifier = client_verifier(tls, provider, read, &mut rules, &mut revocations)?;
@@ -110,7 +136,11 @@ impl ServerTls {
             None => builder.with_no_client_auth(),
         };
         let mut config = builder.with_cert_resolver(certificates.clone());
-        config.alpn_protocols = [(http2, H2), (http1, H1)].into_iter().filter(|(on, _)| *on).map(|(_, name)| name.to_vec()).collect();
+        config.alpn_protocols = [(http2, H2), (http1, H1)]
+            .into_iter()
+            .filter(|(on, _)| *on)
+            .map(|(_, name)| name.to_vec())
+            .collect();
         config.ignore_client_order = !tls.ciphers.is_empty();
         config.ticketer = aws_lc_rs::Ticketer::new()?;
         config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
@@ -125,15 +155,25 @@ impl ServerTls {
     }
 
     /// Returns the settings for a handshake at a listener, with tickets that open wherever `keys` are known.
-    pub(crate) fn config_of(&self, listener: &ListenerName, keys: &Arc<TicketKeys>) -> Arc<ServerConfig> {
+    pub(crate) fn config_of(
+        &self,
+        listener: &ListenerName,
+        keys: &Arc<TicketKeys>,
+    ) -> Arc<ServerConfig> {
         let new = || {
             let mut config = ServerConfig::clone(&self.config);
             let scope = [self.client_rules.as_ref(), listener.as_str().as_bytes()].concat();
-            config.ticketer = Arc::new(tickets::ScopedTickets { keys: keys.clone(), scope });
+            config.ticketer = Arc::new(tickets::ScopedTickets {
+                keys: keys.clone(),
+                scope,
+            });
             config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
             Arc::new(config)
         };
-        lock(&self.of_listeners).entry(listener.clone()).or_insert_with(new).clone()
+        lock(&self.of_listeners)
+            .entry(listener.clone())
+            .or_insert_with(new)
+            .clone()
     }
 
     /// Returns the settings for a handshake whose session resumes only here.
@@ -185,8 +225,23 @@ pub fn check_key_pair(certificate: &Path, key: &Path, read: ReadFile<'_>) -> Res
 
 /// The DNS names that a certificate is for, in lower case. Empty if it does not fit its key.
 pub fn certificate_names(certificate: &[u8], key: &[u8]) -> Vec<String> {
-    let read = |path: &Path| Ok(if path == Path::new("key") { key } else { certificate }.to_vec());
-    pem::identity_at("certificate".as_ref(), "key".as_ref(), &provider(), &read, None).map(|it| it.leaf.names).unwrap_or_default()
+    let read = |path: &Path| {
+        Ok(if path == Path::new("key") {
+            key
+        } else {
+            certificate
+        }
+        .to_vec())
+    };
+    pem::identity_at(
+        "certificate".as_ref(),
+        "key".as_ref(),
+        &provider(),
+        &read,
+        None,
+    )
+    .map(|it| it.leaf.names)
+    .unwrap_or_default()
 }
 
 pub fn check_authorities(file: &Path, read: ReadFile<'_>) -> Result<(), TlsError> {
@@ -195,7 +250,10 @@ pub fn check_authorities(file: &Path, read: ReadFile<'_>) -> Result<(), TlsError
 
 /// Parses a host as an IP address. Returns `None` for a DNS name.
 fn address(host: &str) -> Option<IpAddr> {
-    host.trim_start_matches('[').trim_end_matches(']').parse().ok()
+    host.trim_start_matches('[')
+        .trim_end_matches(']')
+        .parse()
+        .ok()
 }
 
 fn client_verifier(
@@ -212,24 +270,40 @@ fn client_verifier(
     let roots = Arc::new(pem::roots(file, read)?);
     rules.update(&[u8::from(tls.client_auth == ClientAuth::Required)]);
     for root in &roots.roots {
-        for part in [&root.subject, &root.subject_public_key_info].into_iter().chain(&root.name_constraints) {
+        for part in [&root.subject, &root.subject_public_key_info]
+            .into_iter()
+            .chain(&root.name_constraints)
+        {
             rules.update(part);
         }
     }
-    let lists = tls.client_crl.as_ref().map(|file| revocations::read_lists(file, &roots, read, status)).transpose()?.unwrap_or_default();
+    let lists = tls
+        .client_crl
+        .as_ref()
+        .map(|file| revocations::read_lists(file, &roots, read, status))
+        .transpose()?
+        .unwrap_or_default();
     for list in &lists {
         rules.update(list);
     }
-    status.ignored_in = (lists.is_empty() && read(file).is_ok_and(|pem| revocations::has_list(&pem))).then(|| file.to_owned());
+    status.ignored_in = (lists.is_empty()
+        && read(file).is_ok_and(|pem| revocations::has_list(&pem)))
+    .then(|| file.to_owned());
     let builder = WebPkiClientVerifier::builder_with_provider(roots, provider).with_crls(lists);
     let builder = match tls.client_auth {
         ClientAuth::Required => builder,
         ClientAuth::Optional | ClientAuth::None => builder.allow_unauthenticated(),
     };
-    let verifier = builder.build().map_err(|error| match (error, &tls.client_crl) {
-        (VerifierBuilderError::InvalidCrl(_), Some(file)) => TlsError::RevocationList { file: file.clone() },
-        _ => TlsError::NoCertificate { file: file.to_owned() },
-    })?;
+    let verifier = builder
+        .build()
+        .map_err(|error| match (error, &tls.client_crl) {
+            (VerifierBuilderError::InvalidCrl(_), Some(file)) => {
+                TlsError::RevocationList { file: file.clone() }
+            }
+            _ => TlsError::NoCertificate {
+                file: file.to_owned(),
+            },
+        })?;
     Ok(Some(verifier))
 }
 

@@ -26,7 +26,9 @@ mod url_fields;
 mod wire;
 
 pub(crate) use answer::{AnswerStream, BadAnswer, SingleMessage, StreamForm, WholeAnswer};
-pub(crate) use connect::{ConnectCall, ConnectForm, ConnectStream, code_name, connect_timeout, end_of_stream, error_json};
+pub(crate) use connect::{
+    ConnectCall, ConnectForm, ConnectStream, code_name, connect_timeout, end_of_stream, error_json,
+};
 pub(crate) use definitions::DefinitionError;
 pub(crate) use framing::FrameError;
 pub(crate) use message_coding::MessageCoding;
@@ -99,11 +101,21 @@ impl fmt::Display for CallRefusal {
         match self {
             Self::Path => f.write_str("no method has this path"),
             Self::Method(others) => {
-                write!(f, "this path has {}", others.iter().map(Method::as_str).collect::<Vec<_>>().join(", "))
+                write!(
+                    f,
+                    "this path has {}",
+                    others
+                        .iter()
+                        .map(Method::as_str)
+                        .collect::<Vec<_>>()
+                        .join(", ")
+                )
             }
             Self::Content(why) | Self::Coding(why) => f.write_str(why),
             Self::TooLarge => f.write_str("a message is larger than `message_max` allows"),
-            Self::TextTooLarge => f.write_str("a call in base64 may have up to 16 MiB; send it in the binary form"),
+            Self::TextTooLarge => {
+                f.write_str("a call in base64 may have up to 16 MiB; send it in the binary form")
+            }
             Self::MediaType(why) => f.write_str(why),
         }
     }
@@ -111,12 +123,18 @@ impl fmt::Display for CallRefusal {
 
 impl Transcoder {
     /// Reads the definitions of a service. Blocks on files.
-    pub(crate) fn load(settings: &GrpcTranscoding, read: ReadFile<'_>) -> Result<Self, DefinitionError> {
+    pub(crate) fn load(
+        settings: &GrpcTranscoding,
+        read: ReadFile<'_>,
+    ) -> Result<Self, DefinitionError> {
         without_panic(|| Self::new(settings, &Definitions::load(&settings.source, read)?))
     }
 
     /// Builds the transcoder from an encoded `FileDescriptorSet` that the service has sent.
-    pub(crate) fn from_descriptor_set(settings: &GrpcTranscoding, set: &[u8]) -> Result<Self, DefinitionError> {
+    pub(crate) fn from_descriptor_set(
+        settings: &GrpcTranscoding,
+        set: &[u8],
+    ) -> Result<Self, DefinitionError> {
         without_panic(|| Self::new(settings, &Definitions::decode(set)?))
     }
 
@@ -124,8 +142,14 @@ impl Transcoder {
         let mut table = MethodTable::default();
         let mut bindings = Vec::new();
         let mut unmapped = Vec::new();
-        for method in definitions.published(&settings.services)?.iter().flat_map(|service| service.methods()) {
-            let rules = HttpRule::of(&method).into_iter().map(|rule| Binding::new(&method, &rule?));
+        for method in definitions
+            .published(&settings.services)?
+            .iter()
+            .flat_map(|service| service.methods())
+        {
+            let rules = HttpRule::of(&method)
+                .into_iter()
+                .map(|rule| Binding::new(&method, &rule?));
             for bound in rules.chain([Binding::implicit(&method)]) {
                 match bound {
                     Ok((template, binding)) => {
@@ -134,23 +158,45 @@ impl Transcoder {
                         bindings.push(binding);
                     }
                     Err(why) => {
-                        let message = format!("a path of the method `{}` is not served: {why}", method.full_name());
-                        unmapped.push(DefinitionError { place: definitions.place(&method), message });
+                        let message = format!(
+                            "a path of the method `{}` is not served: {why}",
+                            method.full_name()
+                        );
+                        unmapped.push(DefinitionError {
+                            place: definitions.place(&method),
+                            message,
+                        });
                     }
                 }
             }
         }
-        let methods =
-            bindings.iter().filter(|binding| binding.is_implicit).map(|binding| (binding.pattern.clone(), binding.clone())).collect();
+        let methods = bindings
+            .iter()
+            .filter(|binding| binding.is_implicit)
+            .map(|binding| (binding.pattern.clone(), binding.clone()))
+            .collect();
         let message_max = message_max(settings);
         let write = WriteOptions {
             length_max: message_max.saturating_mul(JSON_GROWTH_MAX),
             print_defaults: settings.print_defaults,
             proto_names: settings.proto_names,
-            has_closed_enums: definitions.pool.all_enums().any(|values| editions::is_closed(&values)),
+            has_closed_enums: definitions
+                .pool
+                .all_enums()
+                .any(|values| editions::is_closed(&values)),
         };
-        let options = Options { write, unknown_fields: settings.unknown_fields, message_max };
-        Ok(Self { table, bindings, methods, unmapped, options: Arc::new(options) })
+        let options = Options {
+            write,
+            unknown_fields: settings.unknown_fields,
+            message_max,
+        };
+        Ok(Self {
+            table,
+            bindings,
+            methods,
+            unmapped,
+            options: Arc::new(options),
+        })
     }
 
     pub fn unmapped_paths(&self) -> &[DefinitionError] {
@@ -159,21 +205,40 @@ impl Transcoder {
 
     /// The method that gRPC and Connect call by this path.
     pub(crate) fn method(&self, path: &str) -> Option<GrpcCall> {
-        self.methods.get(path).map(|binding| self.call(binding, Vec::new()))
+        self.methods
+            .get(path)
+            .map(|binding| self.call(binding, Vec::new()))
     }
 
     fn call(&self, binding: &Arc<Binding>, captured: Vec<String>) -> GrpcCall {
-        GrpcCall { binding: binding.clone(), captured, route_parameters: Vec::new(), options: self.options.clone() }
+        GrpcCall {
+            binding: binding.clone(),
+            captured,
+            route_parameters: Vec::new(),
+            options: self.options.clone(),
+        }
     }
 
     /// Finds the gRPC method that an HTTP request maps to.
-    pub(crate) fn find(&self, method: &Method, target: &PathAndQuery) -> Result<GrpcCall, CallRefusal> {
-        let (binding, segments) = self.table.find(method, target.path()).map_err(|why| match why {
-            NotFound::Path => CallRefusal::Path,
-            NotFound::Method(others) => CallRefusal::Method(others),
-        })?;
-        let captured = binding.captures.iter().map(|(capture, _)| capture.value(&segments));
-        let captured = captured.collect::<Option<_>>().ok_or_else(|| CallRefusal::Content("the path is not UTF-8 text".to_string()))?;
+    pub(crate) fn find(
+        &self,
+        method: &Method,
+        target: &PathAndQuery,
+    ) -> Result<GrpcCall, CallRefusal> {
+        let (binding, segments) =
+            self.table
+                .find(method, target.path())
+                .map_err(|why| match why {
+                    NotFound::Path => CallRefusal::Path,
+                    NotFound::Method(others) => CallRefusal::Method(others),
+                })?;
+        let captured = binding
+            .captures
+            .iter()
+            .map(|(capture, _)| capture.value(&segments));
+        let captured = captured
+            .collect::<Option<_>>()
+            .ok_or_else(|| CallRefusal::Content("the path is not UTF-8 text".to_string()))?;
         Ok(self.call(binding, captured))
     }
 
@@ -186,22 +251,45 @@ impl Transcoder {
         target: &PathAndQuery,
         wanted: impl Fn(&[&str]) -> Option<Option<String>>,
     ) -> Result<Option<PathAndQuery>, CallRefusal> {
-        let Ok((binding, _)) = self.table.find(method, target.path()) else { return Ok(None) };
+        let Ok((binding, _)) = self.table.find(method, target.path()) else {
+            return Ok(None);
+        };
         let mut path = target.path().to_string();
         for (capture, _) in &binding.captures {
             let names: Vec<&str> = capture.field.split('.').collect();
-            let is_in_body = matches!(&binding.body, BoundBody::Field(field) if field.name() == names[0]);
-            let Some(value) = wanted(&names[usize::from(is_in_body)..]) else { continue };
+            let is_in_body =
+                matches!(&binding.body, BoundBody::Field(field) if field.name() == names[0]);
+            let Some(value) = wanted(&names[usize::from(is_in_body)..]) else {
+                continue;
+            };
             let has_value = |path: &String| {
                 let found = self.table.find(method, path);
-                found.is_ok_and(|(found, segments)| Arc::ptr_eq(found, binding) && capture.value(&segments) == value)
+                found.is_ok_and(|(found, segments)| {
+                    Arc::ptr_eq(found, binding) && capture.value(&segments) == value
+                })
             };
-            let replace = |value: &String| capture.replaced(&path, &self.table.find(method, &path).ok()?.1, value);
-            let unfit = || CallRefusal::Content(format!("the route sets `{}`, and has no value for it that fits this path", capture.field));
-            path = value.as_ref().and_then(replace).filter(has_value).ok_or_else(unfit)?;
+            let replace = |value: &String| {
+                capture.replaced(&path, &self.table.find(method, &path).ok()?.1, value)
+            };
+            let unfit = || {
+                CallRefusal::Content(format!(
+                    "the route sets `{}`, and has no value for it that fits this path",
+                    capture.field
+                ))
+            };
+            path = value
+                .as_ref()
+                .and_then(replace)
+                .filter(has_value)
+                .ok_or_else(unfit)?;
         }
-        let query = target.query().map(|query| format!("?{query}")).unwrap_or_default();
-        (path != target.path()).then(|| PathAndQuery::try_from(path + &query).map_err(|_| CallRefusal::Path)).transpose()
+        let query = target
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        (path != target.path())
+            .then(|| PathAndQuery::try_from(path + &query).map_err(|_| CallRefusal::Path))
+            .transpose()
     }
 }
 
@@ -211,8 +299,13 @@ pub(crate) fn message_max(settings: &GrpcTranscoding) -> usize {
 }
 
 /// Turns a panic in `prepare` into an error. The protobuf libraries panic on some invalid definitions, which may come from any endpoint.
-fn without_panic(prepare: impl FnOnce() -> Result<Transcoder, DefinitionError>) -> Result<Transcoder, DefinitionError> {
-    let failed = |why| DefinitionError { place: None, message: format!("reading the definitions ended in a panic: {why}") };
+fn without_panic(
+    prepare: impl FnOnce() -> Result<Transcoder, DefinitionError>,
+) -> Result<Transcoder, DefinitionError> {
+    let failed = |why| DefinitionError {
+        place: None,
+        message: format!("reading the definitions ended in a panic: {why}"),
+    };
     config::catch_panic(prepare).map_err(failed)?
 }
 
@@ -240,7 +333,10 @@ impl GrpcCall {
 
     /// Sets the query parameters that are ignored if the gRPC method has no such field.
     pub(crate) fn with_route_parameters(self, route_parameters: Vec<Arc<str>>) -> Self {
-        Self { route_parameters, ..self }
+        Self {
+            route_parameters,
+            ..self
+        }
     }
 
     /// The largest message, in bytes.
@@ -254,12 +350,25 @@ impl GrpcCall {
     }
 
     /// Translates the messages of a body one by one, for a method that [takes a stream](Self::takes_stream).
-    pub(crate) fn request_stream(&self, query: &str, content_type: Option<&HeaderValue>) -> Result<RequestStream, CallRefusal> {
-        Ok(RequestStream::of_call(self.clone(), self.url_fields(query)?, content_type))
+    pub(crate) fn request_stream(
+        &self,
+        query: &str,
+        content_type: Option<&HeaderValue>,
+    ) -> Result<RequestStream, CallRefusal> {
+        Ok(RequestStream::of_call(
+            self.clone(),
+            self.url_fields(query)?,
+            content_type,
+        ))
     }
 
     /// Translates the request's body and query into length-prefixed gRPC messages for the endpoint.
-    pub(crate) fn encode(&self, body: &[u8], query: &str, content_type: Option<&HeaderValue>) -> Result<Bytes, CallRefusal> {
+    pub(crate) fn encode(
+        &self,
+        body: &[u8],
+        query: &str,
+        content_type: Option<&HeaderValue>,
+    ) -> Result<Bytes, CallRefusal> {
         if self.takes_stream() {
             return self.request_stream(query, content_type)?.into_whole(body);
         }
@@ -279,7 +388,10 @@ impl GrpcCall {
         let binding = &self.binding;
         let message_max = self.options.message_max;
         let begin = framing::begin(to);
-        let mut target = Target { to: &mut *to, ignores_unknown: self.ignores_unknown() };
+        let mut target = Target {
+            to: &mut *to,
+            ignores_unknown: self.ignores_unknown(),
+        };
         let has_body = body.iter().any(|byte| !byte.is_ascii_whitespace());
         match (&binding.body, binding.is_request_raw()) {
             (BoundBody::None, _) => {}
@@ -290,7 +402,8 @@ impl GrpcCall {
                 wire::end_message(field, begin, to);
             }
             (BoundBody::Message, false) if has_body => {
-                json_reader::read_message(body, &binding.method.input(), &mut target).map_err(CallRefusal::Content)?;
+                json_reader::read_message(body, &binding.method.input(), &mut target)
+                    .map_err(CallRefusal::Content)?;
             }
             (BoundBody::Field(field), false) if has_body => {
                 json_reader::read_field(body, field, &mut target).map_err(CallRefusal::Content)?;
@@ -303,7 +416,11 @@ impl GrpcCall {
             _ => {}
         }
         to.extend_from_slice(&fields.encoded);
-        if framing::end(begin, message_max, to) { Ok(()) } else { Err(CallRefusal::TooLarge) }
+        if framing::end(begin, message_max, to) {
+            Ok(())
+        } else {
+            Err(CallRefusal::TooLarge)
+        }
     }
 
     fn ignores_unknown(&self) -> bool {
@@ -312,19 +429,29 @@ impl GrpcCall {
 
     /// Returns the format in which the caller gets a server-streaming response. `None` if the gRPC method returns a single message.
     pub(crate) fn stream_form(&self, headers: &HeaderMap) -> Option<StreamForm> {
-        let form = || if self.binding.is_response_raw() { StreamForm::Raw } else { StreamForm::accepted(headers) };
+        let form = || {
+            if self.binding.is_response_raw() {
+                StreamForm::Raw
+            } else {
+                StreamForm::accepted(headers)
+            }
+        };
         self.binding.method.is_server_streaming().then(form)
     }
 }
 
 /// Appends a body as it is, as a `google.api.HttpBody`.
 fn append_http_body(body: &[u8], content_type: Option<&HeaderValue>, to: &mut Vec<u8>) {
-    let kind = content_type.and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+    let kind = content_type
+        .and_then(|kind| kind.to_str().ok())
+        .unwrap_or_default();
     wire::write_bytes(HTTP_BODY_TYPE, kind.as_bytes(), to);
     wire::write_bytes(HTTP_BODY_DATA, body, to);
 }
 
 /// Whether a request is already a gRPC or gRPC-Web call.
 pub(crate) fn is_grpc_content(headers: &HeaderMap) -> bool {
-    headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }

@@ -36,13 +36,21 @@ pub(super) struct BooksFile {
 
 /// Reconciles the message counters of the last run with the records that the queue's files have now.
 pub(super) fn reconciled((books, before): Balance, found: [RecordCounts; 2]) -> Books {
-    let lacking =
-        |had: RecordCounts, has: RecordCounts| had.records.saturating_sub(has.records).min(had.waiting.saturating_sub(has.waiting));
+    let lacking = |had: RecordCounts, has: RecordCounts| {
+        had.records
+            .saturating_sub(has.records)
+            .min(had.waiting.saturating_sub(has.waiting))
+    };
     let lost = books.lost + lacking(before[0], found[0]) + lacking(before[1], found[1]);
     let undelivered = found[0].waiting + found[1].waiting + books.discarded + lost;
     // The last messages may have been stored after the last write of the books.
     let taken = (books.taken + lacking(found[0], before[0])).max(undelivered);
-    Books { taken, delivered: taken - undelivered, discarded: books.discarded, lost }
+    Books {
+        taken,
+        delivered: taken - undelivered,
+        discarded: books.discarded,
+        lost,
+    }
 }
 
 pub(super) fn directory_of(queues: &Path) -> PathBuf {
@@ -51,7 +59,11 @@ pub(super) fn directory_of(queues: &Path) -> PathBuf {
 
 impl BooksFile {
     pub(super) fn new(queues: &Path, name: &str) -> Self {
-        Self { path: directory_of(queues).join(name), file: None, written: Balance::default() }
+        Self {
+            path: directory_of(queues).join(name),
+            file: None,
+            written: Balance::default(),
+        }
     }
 
     /// Reads a queue's message counters from disk. Returns `None` if there are none yet.
@@ -65,16 +77,35 @@ impl BooksFile {
         }
         let mut rest = &bytes[..];
         let mut next = || rest.try_get_u64_le().unwrap_or_default();
-        let books = Books { taken: next(), delivered: next(), discarded: next(), lost: next() };
-        let balance = (books, [(); 2].map(|()| RecordCounts { records: next(), waiting: next() }));
+        let books = Books {
+            taken: next(),
+            delivered: next(),
+            discarded: next(),
+            lost: next(),
+        };
+        let balance = (
+            books,
+            [(); 2].map(|()| RecordCounts {
+                records: next(),
+                waiting: next(),
+            }),
+        );
         if !bytes.starts_with(&encode(balance)) {
-            return Err(io::Error::other(format!("{} is damaged", self.path.display())));
+            return Err(io::Error::other(format!(
+                "{} is damaged",
+                self.path.display()
+            )));
         }
         self.written = balance;
         Ok(Some(balance))
     }
 
-    pub(super) fn write(&mut self, disk: &dyn Disk, balance: Balance, is_synced: bool) -> io::Result<()> {
+    pub(super) fn write(
+        &mut self,
+        disk: &dyn Disk,
+        balance: Balance,
+        is_synced: bool,
+    ) -> io::Result<()> {
         if balance == self.written && !is_synced {
             return Ok(());
         }
@@ -98,7 +129,10 @@ impl BooksFile {
 fn encode((books, logs): Balance) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(LENGTH);
     let counts = logs.into_iter().flat_map(|log| [log.records, log.waiting]);
-    for number in [books.taken, books.delivered, books.discarded, books.lost].into_iter().chain(counts) {
+    for number in [books.taken, books.delivered, books.discarded, books.lost]
+        .into_iter()
+        .chain(counts)
+    {
         bytes.put_u64_le(number);
     }
     bytes.put_u32_le(crc32fast::hash(&bytes));
@@ -111,17 +145,43 @@ mod tests {
 
     #[test]
     fn only_records_that_are_missing_count_as_lost() {
-        let counts = |records, waiting| [RecordCounts { records, waiting }, RecordCounts::default()];
-        let before = (Books { taken: 10, delivered: 4, discarded: 0, lost: 0 }, counts(10, 6));
+        let counts =
+            |records, waiting| [RecordCounts { records, waiting }, RecordCounts::default()];
+        let before = (
+            Books {
+                taken: 10,
+                delivered: 4,
+                discarded: 0,
+                lost: 0,
+            },
+            counts(10, 6),
+        );
         for (found, [taken, delivered, lost], after) in [
             (counts(10, 6), [10, 4, 0], "an orderly stop"),
-            (counts(10, 3), [10, 7, 0], "a power cut after deliveries that the books lack"),
-            (counts(10, 8), [10, 2, 0], "a power cut after deliveries that the files lack"),
+            (
+                counts(10, 3),
+                [10, 7, 0],
+                "a power cut after deliveries that the books lack",
+            ),
+            (
+                counts(10, 8),
+                [10, 2, 0],
+                "a power cut after deliveries that the files lack",
+            ),
             (counts(12, 8), [12, 4, 0], "a kill after a write"),
             (counts(6, 6), [10, 4, 0], "the loss of delivered messages"),
             (counts(5, 2), [10, 4, 4], "the loss of both kinds"),
         ] {
-            assert_eq!(reconciled(before, found), Books { taken, delivered, discarded: 0, lost }, "{after}");
+            assert_eq!(
+                reconciled(before, found),
+                Books {
+                    taken,
+                    delivered,
+                    discarded: 0,
+                    lost
+                },
+                "{after}"
+            );
         }
     }
 }

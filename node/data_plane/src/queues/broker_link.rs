@@ -42,7 +42,12 @@ pub(crate) struct Inbox {
 impl Default for BrokerLink {
     fn default() -> Self {
         let (to_send, outgoing) = mpsc::channel(OUTGOING_MAX);
-        Self { to_send, outgoing: outgoing.into(), inbox: Mutex::default(), changed: Notify::new() }
+        Self {
+            to_send,
+            outgoing: outgoing.into(),
+            inbox: Mutex::default(),
+            changed: Notify::new(),
+        }
     }
 }
 
@@ -84,11 +89,21 @@ impl Inbox {
 
     /// Forgets all messages received from the broker. The broker redelivers those whose outcome it has not been told.
     pub(crate) fn give_all_back(&mut self) {
-        *self = Self { wanted: self.wanted, next: Position { file: self.next.file + 1, offset: 0 }, ..Self::default() };
+        *self = Self {
+            wanted: self.wanted,
+            next: Position {
+                file: self.next.file + 1,
+                offset: 0,
+            },
+            ..Self::default()
+        };
     }
 
     /// Returns the position of the first message received on the current broker connection. Earlier messages are back in the broker.
     pub(crate) fn first_held(&self) -> Position {
-        Position { file: self.next.file, offset: 0 }
+        Position {
+            file: self.next.file,
+            offset: 0,
+        }
     }
 }

@@ -32,7 +32,10 @@ pub struct QueueCommand {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DeadLetterCommand {
     List,
-    Take { id: Option<MessageId>, replays: bool },
+    Take {
+        id: Option<MessageId>,
+        replays: bool,
+    },
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -58,20 +61,28 @@ pub enum QueueAction {
 
 impl QueueCommand {
     pub fn new(queue: &str, action: QueueAction) -> Self {
-        Self { queue: queue.into(), action, id: None, job: None }
+        Self {
+            queue: queue.into(),
+            action,
+            id: None,
+            job: None,
+        }
     }
 
     pub fn message_id(&self) -> Option<MessageId> {
-        self.id.as_ref().map(|id| MessageId(u128::from_str_radix(id, 16).unwrap_or_default()))
+        self.id
+            .as_ref()
+            .map(|id| MessageId(u128::from_str_radix(id, 16).unwrap_or_default()))
     }
 
     /// Returns the command as an operation on dead letters, or `None` if it is not about them.
     pub fn for_dead_letters(&self) -> Option<DeadLetterCommand> {
         match self.action {
             QueueAction::ListDead => Some(DeadLetterCommand::List),
-            QueueAction::Replay | QueueAction::Discard => {
-                Some(DeadLetterCommand::Take { id: self.message_id(), replays: self.action == QueueAction::Replay })
-            }
+            QueueAction::Replay | QueueAction::Discard => Some(DeadLetterCommand::Take {
+                id: self.message_id(),
+                replays: self.action == QueueAction::Replay,
+            }),
             _ => None,
         }
     }
@@ -79,13 +90,25 @@ impl QueueCommand {
     /// Runs an operator's queue command, and returns the reply that cluster members exchange: a [`QueueOrderResult`], except for `Count`
     /// and `State`, which have fields of their own.
     pub(super) async fn carry_out(self, queue: Arc<Queue>) -> Value {
-        if matches!(self.action, QueueAction::Replay | QueueAction::Discard | QueueAction::Remove) {
+        if matches!(
+            self.action,
+            QueueAction::Replay | QueueAction::Discard | QueueAction::Remove
+        ) {
             let job = self.job;
             let own = queue.clone();
-            let result = queue.jobs.run(job, |count| async move { self.take(&own, &count).await.map_err(|error| error.to_string()) }).await;
+            let result = queue
+                .jobs
+                .run(job, |count| async move {
+                    self.take(&own, &count)
+                        .await
+                        .map_err(|error| error.to_string())
+                })
+                .await;
             return json!(result);
         }
-        self.answer(queue).await.unwrap_or_else(|error| json!(QueueOrderResult::failed(error)))
+        self.answer(queue)
+            .await
+            .unwrap_or_else(|error| json!(QueueOrderResult::failed(error)))
     }
 
     /// Replays or discards dead letters, or removes waiting messages, in chunks, so that new messages can be stored in between. Those that
@@ -97,7 +120,9 @@ impl QueueCommand {
         if !queue.has_files() {
             return Ok(());
         }
-        let end = queue.with_files(move |files| Ok(files.end(!removes))).await?;
+        let end = queue
+            .with_files(move |files| Ok(files.end(!removes)))
+            .await?;
         let mut from = Some(Position::default());
         while let Some(at) = from.filter(|at| *at < end) {
             let taking = move |files: &mut QueueFiles| match removes {
@@ -122,16 +147,31 @@ impl QueueCommand {
                 }
                 let states = queue.states();
                 let ticket = u128::from_str_radix(ticket, 16).unwrap_or_default();
-                return Ok(json!({ "has_ticket": states.get(ticket).is_some(), "outcome": id.and_then(|id| states.get(id.0)) }));
+                return Ok(json!({
+                    "has_ticket": states.get(ticket).is_some(),
+                    "outcome": id.and_then(|id| states.get(id.0)),
+                }));
             }
             QueueAction::Pause | QueueAction::Resume if !queue.has_files() => {
                 queue.status().is_paused = pauses;
                 Ok(json!({}))
             }
-            QueueAction::Pause | QueueAction::Resume => queue.with_files(move |files| files.set_paused(pauses)).await.map(|()| json!({})),
-            QueueAction::ListDead if queue.has_files() => list_dead(&queue).await.map(|result| json!(result)),
+            QueueAction::Pause | QueueAction::Resume => queue
+                .with_files(move |files| files.set_paused(pauses))
+                .await
+                .map(|()| json!({})),
+            QueueAction::ListDead if queue.has_files() => {
+                list_dead(&queue).await.map(|result| json!(result))
+            }
             QueueAction::Count if queue.has_files() => {
-                queue.with_files(|files| Ok(json!({ "waiting": files.waiting.counts.waiting, "dead": files.dead.counts.waiting }))).await
+                queue
+                    .with_files(|files| {
+                        Ok(json!({
+                            "waiting": files.waiting.counts.waiting,
+                            "dead": files.dead.counts.waiting,
+                        }))
+                    })
+                    .await
             }
             _ => Ok(json!({})),
         };
@@ -143,7 +183,11 @@ impl QueueCommand {
 pub(crate) fn describe_dead(letter: &Message) -> DeadLetter {
     DeadLetter {
         id: letter.envelope.id.to_string(),
-        request_id: letter.headers.get(&X_REQUEST_ID).and_then(|id| id.to_str().ok()).map(String::from),
+        request_id: letter
+            .headers
+            .get(&X_REQUEST_ID)
+            .and_then(|id| id.to_str().ok())
+            .map(String::from),
         stored_ms: unix_time(letter.envelope.stored).as_millis() as u64,
         method: letter.method.to_string(),
         path: letter.target.path().chars().take(200).collect(),
@@ -153,13 +197,24 @@ pub(crate) fn describe_dead(letter: &Message) -> DeadLetter {
 }
 
 async fn list_dead(queue: &Arc<Queue>) -> io::Result<QueueOrderResult> {
-    let (end, count) = queue.with_files(|files| Ok((files.dead.end(), files.dead.counts.waiting))).await?;
+    let (end, count) = queue
+        .with_files(|files| Ok((files.dead.end(), files.dead.counts.waiting)))
+        .await?;
     let mut from = Some(Position::default());
     let mut listed = Vec::new();
     while let Some(at) = from.filter(|at| *at < end && listed.len() < LISTED_MAX) {
         let (letters, next) = queue.with_files(move |files| files.look(true, at)).await?;
-        listed.extend(letters.iter().take(LISTED_MAX - listed.len()).map(|(_, letter)| describe_dead(letter)));
+        listed.extend(
+            letters
+                .iter()
+                .take(LISTED_MAX - listed.len())
+                .map(|(_, letter)| describe_dead(letter)),
+        );
         from = Some(next).filter(|next| *next > at);
     }
-    Ok(QueueOrderResult { count: Some(count), dead: Some(listed), ..QueueOrderResult::default() })
+    Ok(QueueOrderResult {
+        count: Some(count),
+        dead: Some(listed),
+        ..QueueOrderResult::default()
+    })
 }

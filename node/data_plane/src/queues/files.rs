@@ -136,18 +136,28 @@ impl QueueFiles {
                 recent.add(&envelope, file);
             }
         };
-        let (waiting, damage) = MessageLog::open(world.clone(), path("waiting"), &present, remember)?;
+        let (waiting, damage) =
+            MessageLog::open(world.clone(), path("waiting"), &present, remember)?;
         let (dead, more) = MessageLog::open(world.clone(), path("dead"), &present, |_, _| {})?;
         let mut restored = Vec::new();
         let restore = |_, record: &[u8]| restored.extend(StateRecord::try_from(record));
         let (mut states, _) = MessageLog::open(world.clone(), path("states"), &present, restore)?;
         states.is_synced = false;
-        let owner = present.contains(&path(OWNER)).then(|| disk.read(&path(OWNER))).transpose()?;
+        let owner = present
+            .contains(&path(OWNER))
+            .then(|| disk.read(&path(OWNER)))
+            .transpose()?;
         let mut trouble = [damage, more].concat();
         let mut books_file = BooksFile::new(directory, name);
-        let cause = trouble.first().cloned().unwrap_or_else(|| format!("a file in {} was deleted or emptied", directory.display()));
+        let cause = trouble
+            .first()
+            .cloned()
+            .unwrap_or_else(|| format!("a file in {} was deleted or emptied", directory.display()));
         let before = books_file.read(&*disk).unwrap_or_else(|error| {
-            trouble.push(format!("its message counts were reset, so it is unknown whether messages were lost: {error}"));
+            trouble.push(format!(
+                "its message counts were reset, so it is unknown whether messages were lost: \
+                 {error}"
+            ));
             None
         });
         let books = books::reconciled(before.unwrap_or_default(), [waiting.counts, dead.counts]);
@@ -188,16 +198,27 @@ impl QueueFiles {
     }
 
     /// Appends messages to the queue with one disk sync, and returns a result for each. `size` limits the total bytes of the queue's files.
-    pub(super) fn store(&mut self, messages: &[NewMessage], size: u64) -> Vec<Result<Stored, QueueRefusal>> {
+    pub(super) fn store(
+        &mut self,
+        messages: &[NewMessage],
+        size: u64,
+    ) -> Vec<Result<Stored, QueueRefusal>> {
         self.file_size = (size / 16).min(FILE_SIZE_MAX);
         let length = |message: &NewMessage| (RECORD_HEAD + message.encoded.len()) as u64;
         let needed = messages.iter().map(length).sum::<u64>();
-        self.delete_finished(if self.used() + needed > size { 0 } else { FILES_KEPT });
+        self.delete_finished(if self.used() + needed > size {
+            0
+        } else {
+            FILES_KEPT
+        });
         if self.used() + needed > size && self.waiting.bytes > size / 4 {
             self.copy_forward_if_few();
         }
         // A request counts as stored only while its file is there.
-        if messages.iter().any(|message| self.find_earlier(message).is_some()) {
+        if messages
+            .iter()
+            .any(|message| self.find_earlier(message).is_some())
+        {
             let checked = self.waiting.check();
             self.note("its files cannot be checked", checked);
             self.book_losses();
@@ -208,12 +229,17 @@ impl QueueFiles {
         // Each with whether it holds only if this write succeeds.
         let mut results = Vec::with_capacity(messages.len());
         for message in messages {
-            let Envelope { id, fingerprint, .. } = message.envelope;
+            let Envelope {
+                id, fingerprint, ..
+            } = message.envelope;
             results.push(match (self.find_earlier(message), in_batch.get(&id)) {
                 (Some(earlier), _) => (earlier, false),
-                (None, Some(earlier)) => {
-                    ((Some(*earlier) == fingerprint).then_some(Stored::Earlier(id)).ok_or(QueueRefusal::IdTaken), true)
-                }
+                (None, Some(earlier)) => (
+                    (Some(*earlier) == fingerprint)
+                        .then_some(Stored::Earlier(id))
+                        .ok_or(QueueRefusal::IdTaken),
+                    true,
+                ),
                 (None, None) if length(message) > room => (Err(QueueRefusal::Full), false),
                 (None, None) => {
                     room -= length(message);
@@ -223,9 +249,17 @@ impl QueueFiles {
                 }
             });
         }
-        let failure = if taken.is_empty() { None } else { self.append_waiting(&taken).err() };
+        let failure = if taken.is_empty() {
+            None
+        } else {
+            self.append_waiting(&taken).err()
+        };
         let refusal = failure.map(|failure| {
-            let refusal = if matches!(failure, AppendError::NotStored(_)) { QueueRefusal::Unavailable } else { QueueRefusal::Unconfirmed };
+            let refusal = if matches!(failure, AppendError::NotStored(_)) {
+                QueueRefusal::Unavailable
+            } else {
+                QueueRefusal::Unconfirmed
+            };
             self.note("messages cannot be stored", Err(failure.into()));
             // That may make room on a full disk.
             self.delete_finished(0);
@@ -245,15 +279,36 @@ impl QueueFiles {
     /// Detects a repeated request: returns the earlier message's id, or `IdTaken` if the requests differ. `None` if the id is not a recent
     /// one.
     fn find_earlier(&mut self, message: &NewMessage) -> Option<Result<Stored, QueueRefusal>> {
-        let Envelope { id, stored, fingerprint, .. } = message.envelope;
-        let fingerprints = [Some(fingerprint?), message.former.map(|former| former.fingerprint)];
-        let mut ids = [id].into_iter().chain(message.former.map(|former| former.id));
+        let Envelope {
+            id,
+            stored,
+            fingerprint,
+            ..
+        } = message.envelope;
+        let fingerprints = [
+            Some(fingerprint?),
+            message.former.map(|former| former.fingerprint),
+        ];
+        let mut ids = [id]
+            .into_iter()
+            .chain(message.former.map(|former| former.id));
         let (id, earlier) = ids.find_map(|id| Some((id, self.recent.find(id, stored)?)))?;
-        Some(fingerprints.contains(&Some(earlier)).then_some(Stored::Earlier(id)).ok_or(QueueRefusal::IdTaken))
+        Some(
+            fingerprints
+                .contains(&Some(earlier))
+                .then_some(Stored::Earlier(id))
+                .ok_or(QueueRefusal::IdTaken),
+        )
     }
 
     fn append_waiting(&mut self, messages: &[(Envelope, &[u8])]) -> Result<Position, AppendError> {
-        let first = self.waiting.append(&messages.iter().map(|(_, encoded)| *encoded).collect::<Vec<_>>(), self.file_size)?;
+        let first = self.waiting.append(
+            &messages
+                .iter()
+                .map(|(_, encoded)| *encoded)
+                .collect::<Vec<_>>(),
+            self.file_size,
+        )?;
         for (envelope, _) in messages.iter() {
             self.recent.add(envelope, first.file);
         }
@@ -261,7 +316,9 @@ impl QueueFiles {
     }
 
     fn copy_forward_if_few(&mut self) {
-        if self.waiting.waiting_bytes() <= (self.waiting.bytes / 8).min(COPIED_BYTES_MAX) && self.waiting.counts.waiting > 0 {
+        if self.waiting.waiting_bytes() <= (self.waiting.bytes / 8).min(COPIED_BYTES_MAX)
+            && self.waiting.counts.waiting > 0
+        {
             let copied = self.copy_forward();
             self.note("messages cannot be copied into a new file", copied);
         }
@@ -275,11 +332,22 @@ impl QueueFiles {
         let mut records = Vec::new();
         while from < end {
             let chunk = self.waiting.read(from)?;
-            records.extend(chunk.records.iter().map(|record| (record.at, record.attempts, record.message.to_vec())));
+            records.extend(
+                chunk
+                    .records
+                    .iter()
+                    .map(|record| (record.at, record.attempts, record.message.to_vec())),
+            );
             from = if chunk.next > from { chunk.next } else { end };
         }
         self.waiting.close_file();
-        let mut to = self.waiting.append(&records.iter().map(|(.., message)| &message[..]).collect::<Vec<_>>(), self.file_size)?;
+        let mut to = self.waiting.append(
+            &records
+                .iter()
+                .map(|(.., message)| &message[..])
+                .collect::<Vec<_>>(),
+            self.file_size,
+        )?;
         for (at, attempts, message) in records {
             self.moves.moved(at, to);
             if self.waiting.held.contains(&at) {
@@ -288,7 +356,10 @@ impl QueueFiles {
             if let Some(envelope) = Envelope::read(&mut &message[..]) {
                 self.recent.add(&envelope, to.file);
             }
-            let marked = self.waiting.finish(at).and(self.waiting.set_attempts(to, attempts));
+            let marked = self
+                .waiting
+                .finish(at)
+                .and(self.waiting.set_attempts(to, attempts));
             self.note("a message may be delivered twice", marked);
             to.offset += (RECORD_HEAD + message.len()) as u64;
         }
@@ -298,8 +369,13 @@ impl QueueFiles {
 
     pub(super) fn save_states(&mut self, records: &[StateRecord]) {
         if !records.is_empty() {
-            let appended = self.states.append(&records.iter().map(|record| &record[..]).collect::<Vec<_>>(), STATE_FILES.1);
-            let saved = appended.map_err(io::Error::from).and_then(|_| self.states.delete_oldest(STATE_FILES.0));
+            let appended = self.states.append(
+                &records.iter().map(|record| &record[..]).collect::<Vec<_>>(),
+                STATE_FILES.1,
+            );
+            let saved = appended
+                .map_err(io::Error::from)
+                .and_then(|_| self.states.delete_oldest(STATE_FILES.0));
             self.note("the states of requests cannot be saved", saved);
         }
     }
@@ -307,7 +383,9 @@ impl QueueFiles {
     pub(crate) fn record(&mut self, progress: &[(Position, Progress)]) {
         for (read_at, progress) in progress {
             // An operator may have taken it away meanwhile.
-            let Some(at) = self.still_held(*read_at) else { continue };
+            let Some(at) = self.still_held(*read_at) else {
+                continue;
+            };
             match progress {
                 Progress::FailedAttempts(count) => {
                     let written = self.waiting.set_attempts(at, *count);
@@ -316,8 +394,15 @@ impl QueueFiles {
                 }
                 Progress::Finished => self.books.delivered += 1,
                 Progress::Lost => {
-                    let cause = format!("{} is damaged or gone", self.waiting.path(at.file).display());
-                    self.waiting.losses.push(Loss { file: at.file, messages: 1, cause });
+                    let cause = format!(
+                        "{} is damaged or gone",
+                        self.waiting.path(at.file).display()
+                    );
+                    self.waiting.losses.push(Loss {
+                        file: at.file,
+                        messages: 1,
+                        cause,
+                    });
                 }
             }
             self.finish(*read_at);
@@ -331,7 +416,10 @@ impl QueueFiles {
 
     fn finish(&mut self, read_at: Position) {
         let written = self.waiting.finish(self.moves.finish(read_at));
-        self.note("the end of a message cannot be recorded, so it is delivered after a restart", written);
+        self.note(
+            "the end of a message cannot be recorded, so it is delivered after a restart",
+            written,
+        );
     }
 
     /// Reads the next waiting messages from position `from` on, and marks them as held for delivery.
@@ -341,8 +429,12 @@ impl QueueFiles {
             self.waiting.release_held()?;
         }
         let mut chunk = self.waiting.read(from)?;
-        chunk.records.retain(|record| !self.moves.is_copy(record.at));
-        self.waiting.held.extend(chunk.records.iter().map(|record| record.at));
+        chunk
+            .records
+            .retain(|record| !self.moves.is_copy(record.at));
+        self.waiting
+            .held
+            .extend(chunk.records.iter().map(|record| record.at));
         self.moves.read_up_to = chunk.next;
         Ok(chunk)
     }
@@ -373,12 +465,21 @@ impl QueueFiles {
     pub(super) fn upkeep(&mut self) -> io::Result<()> {
         let disk = self.world.disk();
         self.books_file.check(&*disk);
-        if disk.stamp(&self.path(LOCK)).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+        if disk
+            .stamp(&self.path(LOCK))
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
+        {
             self._lock = disk.open(&self.path(LOCK))?;
-            let marks = [(PAUSED, self.is_paused.then_some("")), (STREAM, self.has_stream.then_some("")), (OWNER, self.owner.as_deref())];
-            marks
-                .into_iter()
-                .try_for_each(|(ending, text)| text.map_or(Ok(()), |text| disk.replace(&self.path(ending), text.as_bytes())))?;
+            let marks = [
+                (PAUSED, self.is_paused.then_some("")),
+                (STREAM, self.has_stream.then_some("")),
+                (OWNER, self.owner.as_deref()),
+            ];
+            marks.into_iter().try_for_each(|(ending, text)| {
+                text.map_or(Ok(()), |text| {
+                    disk.replace(&self.path(ending), text.as_bytes())
+                })
+            })?;
         }
         self.waiting.check()?;
         self.dead.check()?;
@@ -387,7 +488,9 @@ impl QueueFiles {
             self.delete_finished(0);
             // The last first, because the end of a file is what can be freed.
             while let Some((at, failure)) = self.unburied.pop_last() {
-                let read = self.read_one(at).inspect_err(|_| _ = self.unburied.insert(at, failure.clone()))?;
+                let read = self
+                    .read_one(at)
+                    .inspect_err(|_| _ = self.unburied.insert(at, failure.clone()))?;
                 match read.as_ref().and_then(Message::decode) {
                     Some(message) => self.bury(at, Message { failure, ..message })?,
                     None => self.record(&[(at, Progress::Lost)]),
@@ -415,9 +518,15 @@ impl QueueFiles {
         for file in files {
             self.recent.forget_file(file);
         }
-        for Loss { messages, cause, .. } in of_waiting.into_iter().chain(of_dead) {
+        for Loss {
+            messages, cause, ..
+        } in of_waiting.into_iter().chain(of_dead)
+        {
             self.books.lost += messages;
-            self.untold_loss = Some((self.untold_loss.take().map_or(0, |(before, _)| before) + messages, cause));
+            self.untold_loss = Some((
+                self.untold_loss.take().map_or(0, |(before, _)| before) + messages,
+                cause,
+            ));
         }
         has_lost
     }
@@ -426,24 +535,36 @@ impl QueueFiles {
     pub(super) fn settle(&mut self) {
         self.states.losses.clear();
         let is_synced = self.book_losses() || self.waiting.has_spare() || self.dead.has_spare();
-        let written = self.books_file.write(&*self.world.disk(), (self.books, [self.waiting.counts, self.dead.counts]), is_synced);
+        let written = self.books_file.write(
+            &*self.world.disk(),
+            (self.books, [self.waiting.counts, self.dead.counts]),
+            is_synced,
+        );
         self.note("its message counts cannot be saved", written);
         let freed = self.waiting.free_spare().and(self.dead.free_spare());
         self.note("a file cannot be deleted", freed);
     }
 
     pub(super) fn set_paused(&mut self, is_paused: bool) -> io::Result<()> {
-        self.set_mark(PAUSED, self.is_paused, is_paused).map(|()| self.is_paused = is_paused)
+        self.set_mark(PAUSED, self.is_paused, is_paused)
+            .map(|()| self.is_paused = is_paused)
     }
 
     pub(crate) fn set_has_stream(&mut self, has_stream: bool) -> io::Result<()> {
-        self.set_mark(STREAM, self.has_stream, has_stream).map(|()| self.has_stream = has_stream)
+        self.set_mark(STREAM, self.has_stream, has_stream)
+            .map(|()| self.has_stream = has_stream)
     }
 
     fn set_mark(&self, ending: &str, before: bool, after: bool) -> io::Result<()> {
         match (before, after) {
-            (false, true) => cluster::replace_in_directory(&*self.world.disk(), &self.path(ending), b""),
-            (true, false) => self.world.disk().remove(&self.path(ending)).or_else(cluster::unless_missing),
+            (false, true) => {
+                cluster::replace_in_directory(&*self.world.disk(), &self.path(ending), b"")
+            }
+            (true, false) => self
+                .world
+                .disk()
+                .remove(&self.path(ending))
+                .or_else(cluster::unless_missing),
             _ => Ok(()),
         }
     }
@@ -451,16 +572,22 @@ impl QueueFiles {
     /// Makes a configuration document the queue's owner, unless another one has messages in it. Returns whether `document` owns the queue.
     pub(crate) fn claim(&mut self, document: &str) -> io::Result<bool> {
         let is_own = self.owner.as_deref() == Some(document);
-        if !is_own && (self.owner.is_none() || self.waiting.counts.waiting + self.dead.counts.waiting == 0) {
-            self.world.disk().replace(&self.path(OWNER), document.as_bytes())?;
+        if !is_own
+            && (self.owner.is_none() || self.waiting.counts.waiting + self.dead.counts.waiting == 0)
+        {
+            self.world
+                .disk()
+                .replace(&self.path(OWNER), document.as_bytes())?;
             self.owner = Some(document.into());
             return Ok(true);
         }
         if let Some(owner) = self.owner.as_ref()
             && !is_own
         {
-            self.trouble
-                .push(format!("it has messages of the document `{owner}`, so `{document}` can neither store nor deliver under this name"));
+            self.trouble.push(format!(
+                "it has messages of the document `{owner}`, so `{document}` can neither store nor \
+                 deliver under this name"
+            ));
         }
         Ok(is_own)
     }
@@ -474,12 +601,15 @@ impl QueueFiles {
     }
 
     fn note(&mut self, what: &str, result: io::Result<()>) {
-        self.trouble.extend(result.err().map(|error| format!("{what}: {error}")));
+        self.trouble
+            .extend(result.err().map(|error| format!("{what}: {error}")));
     }
 }
 
 impl From<AppendError> for io::Error {
-    fn from((AppendError::NotStored(error) | AppendError::Unconfirmed(error)): AppendError) -> Self {
+    fn from(
+        (AppendError::NotStored(error) | AppendError::Unconfirmed(error)): AppendError,
+    ) -> Self {
         error
     }
 }

@@ -51,14 +51,23 @@ impl Jobs {
 
     /// Starts `work` as a background job, unless a job already has this id. Without an id it waits for the job's end, and with one only
     /// briefly.
-    pub async fn run<F>(&self, id: Option<u64>, work: impl FnOnce(JobCount) -> F) -> QueueOrderResult
+    pub async fn run<F>(
+        &self,
+        id: Option<u64>,
+        work: impl FnOnce(JobCount) -> F,
+    ) -> QueueOrderResult
     where
         F: Future<Output = Result<(), String>> + Send + 'static,
     {
-        let known = self.jobs().iter().find(|job| id.is_some() && job.id == id).cloned();
+        let known = self
+            .jobs()
+            .iter()
+            .find(|job| id.is_some() && job.id == id)
+            .cloned();
         let mut job = known.unwrap_or_else(|| {
             let count = JobCount::default();
-            let (ended, error) = watch::channel(Some("shoal has failed; report this as a bug".to_string()));
+            let (ended, error) =
+                watch::channel(Some("shoal has failed; report this as a bug".to_string()));
             let working = work(count.clone());
             tokio::spawn(async move { ended.send_replace(working.await.err()) });
             let job = Job { id, count, error };
@@ -68,13 +77,28 @@ impl Jobs {
             job
         });
         let end = async { while job.error.changed().await.is_ok() {} };
-        let running = timeout(id.map_or(Duration::MAX, |_| ANSWER_WITHIN), end).await.is_err();
-        let error = if running { None } else { job.error.borrow().clone() };
-        QueueOrderResult { count: Some(job.count.get()), dead: None, error, running }
+        let running = timeout(id.map_or(Duration::MAX, |_| ANSWER_WITHIN), end)
+            .await
+            .is_err();
+        let error = if running {
+            None
+        } else {
+            job.error.borrow().clone()
+        };
+        QueueOrderResult {
+            count: Some(job.count.get()),
+            dead: None,
+            error,
+            running,
+        }
     }
 
     /// Returns how many messages the running jobs have handled, or `None` if no job runs.
     pub fn progress(&self) -> Option<u64> {
-        self.jobs().iter().filter(|job| job.error.has_changed().is_ok()).map(|job| job.count.get()).reduce(|sum, count| sum + count)
+        self.jobs()
+            .iter()
+            .filter(|job| job.error.has_changed().is_ok())
+            .map(|job| job.count.get())
+            .reduce(|sum, count| sum + count)
     }
 }

@@ -74,7 +74,13 @@ impl Envelope {
 
 impl Message {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let Envelope { id, stored, group, affinity, fingerprint } = self.envelope;
+        let Envelope {
+            id,
+            stored,
+            group,
+            affinity,
+            fingerprint,
+        } = self.envelope;
         let mut out = Vec::with_capacity(self.body.len() + 512);
         out.put_u128_le(id.0);
         out.put_u64_le(unix_time(stored).as_millis() as u64);
@@ -83,8 +89,16 @@ impl Message {
         }
         out.put_u32_le(fingerprint.map_or(0, NonZeroU32::get));
         let head = [&*self.failure, self.method.as_str(), self.target.as_str()].map(str::as_bytes);
-        let headers = self.headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
-        for text in head.into_iter().chain([self.raw_query.as_deref().unwrap_or_default()]).chain(headers).chain([&[][..]]) {
+        let headers = self
+            .headers
+            .iter()
+            .flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+        for text in head
+            .into_iter()
+            .chain([self.raw_query.as_deref().unwrap_or_default()])
+            .chain(headers)
+            .chain([&[][..]])
+        {
             out.put_u32_le(text.len() as u32);
             out.put_slice(text);
         }
@@ -105,8 +119,21 @@ impl Message {
         let raw_query = Some(encoded.slice_ref(text()?)).filter(|query| !query.is_empty());
         let mut headers = HeaderMap::new();
         while let name @ [_, ..] = text()? {
-            headers.try_append(HeaderName::from_bytes(name).ok()?, HeaderValue::from_bytes(text()?).ok()?).ok()?;
+            headers
+                .try_append(
+                    HeaderName::from_bytes(name).ok()?,
+                    HeaderValue::from_bytes(text()?).ok()?,
+                )
+                .ok()?;
         }
-        Some(Self { envelope, failure, method, target, raw_query, headers, body: encoded.slice_ref(rest) })
+        Some(Self {
+            envelope,
+            failure,
+            method,
+            target,
+            raw_query,
+            headers,
+            body: encoded.slice_ref(rest),
+        })
     }
 }

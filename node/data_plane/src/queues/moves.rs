@@ -13,7 +13,11 @@ pub(super) struct Moves {
 
 impl Moves {
     pub(super) fn moved(&mut self, from: Position, to: Position) {
-        if let Some(original) = self.originals.remove(&from).or((from < self.read_up_to).then_some(from)) {
+        if let Some(original) = self
+            .originals
+            .remove(&from)
+            .or((from < self.read_up_to).then_some(from))
+        {
             self.copies.insert(original, to);
             self.originals.insert(to, original);
         }
@@ -35,6 +39,9 @@ impl Moves {
 
     /// Forgets that compaction has moved a queued message which is now finished, and returns its current position.
     pub(super) fn finish(&mut self, read_at: Position) -> Position {
-        self.copies.remove(&read_at).inspect(|copy| _ = self.originals.remove(copy)).unwrap_or(read_at)
+        self.copies
+            .remove(&read_at)
+            .inspect(|copy| _ = self.originals.remove(copy))
+            .unwrap_or(read_at)
     }
 }

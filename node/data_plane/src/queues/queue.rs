@@ -142,14 +142,36 @@ impl QueueStatus {
 
     /// Returns the name of the configuration document that defines the queue, if it does not own the queue's files yet.
     pub fn claimant<'c>(&self, config: &'c QueueConfig) -> Option<&'c str> {
-        config.place.document().filter(|document| self.owner.as_deref() != Some(document))
+        config
+            .place
+            .document()
+            .filter(|document| self.owner.as_deref() != Some(document))
     }
 }
 
 impl Queue {
-    pub(super) fn new(name: Arc<str>, directory: Option<PathBuf>, world: Arc<dyn World>, telemetry: Arc<Telemetry>) -> Self {
-        let (files, pending, has_pending, changed, status, broker, states, jobs) = Default::default();
-        Self { name, world, telemetry, directory, files, pending, has_pending, changed, status, broker, states, jobs }
+    pub(super) fn new(
+        name: Arc<str>,
+        directory: Option<PathBuf>,
+        world: Arc<dyn World>,
+        telemetry: Arc<Telemetry>,
+    ) -> Self {
+        let (files, pending, has_pending, changed, status, broker, states, jobs) =
+            Default::default();
+        Self {
+            name,
+            world,
+            telemetry,
+            directory,
+            files,
+            pending,
+            has_pending,
+            changed,
+            status,
+            broker,
+            states,
+            jobs,
+        }
     }
 
     /// Whether the queue has a directory. A queue in a broker needs none, but uses it for its pause and the states of requests.
@@ -176,11 +198,23 @@ impl Queue {
     /// Sends a message to the queue's AMQP broker, and returns once the broker has confirmed it.
     pub(crate) async fn send(&self, message: BrokerMessage) -> Result<Stored, QueueRefusal> {
         let (reply, replied) = oneshot::channel();
-        let is_down = self.status().broker.is_some_and(|broker| broker.cannot_send);
-        if is_down || self.broker.to_send.try_send(Outgoing { message, reply }).is_err() {
+        let is_down = self
+            .status()
+            .broker
+            .is_some_and(|broker| broker.cannot_send);
+        if is_down
+            || self
+                .broker
+                .to_send
+                .try_send(Outgoing { message, reply })
+                .is_err()
+        {
             return Err(QueueRefusal::Unavailable);
         }
-        replied.await.unwrap_or(Err(QueueRefusal::Unconfirmed)).map(|()| Stored::Now)
+        replied
+            .await
+            .unwrap_or(Err(QueueRefusal::Unconfirmed))
+            .map(|()| Stored::Now)
     }
 
     pub fn status(&self) -> MutexGuard<'_, QueueStatus> {
@@ -194,12 +228,19 @@ impl Queue {
     /// Makes the configuration document that defines the queue the owner of its files. Returns `false` if they hold messages of another
     /// document.
     pub(crate) async fn claim(self: &Arc<Self>, config: &QueueConfig) -> io::Result<bool> {
-        let Some(document) = self.status().claimant(config).map(String::from) else { return Ok(true) };
+        let Some(document) = self.status().claimant(config).map(String::from) else {
+            return Ok(true);
+        };
         self.with_files(move |files| files.claim(&document)).await
     }
 
     /// Stores a message, and returns once it is on stable storage. `size` is the queue's size limit.
-    pub(crate) async fn store(&self, message: Message, former: Option<FormerKey>, size: u64) -> Result<Stored, QueueRefusal> {
+    pub(crate) async fn store(
+        &self,
+        message: Message,
+        former: Option<FormerKey>,
+        size: u64,
+    ) -> Result<Stored, QueueRefusal> {
         let (reply, replied) = oneshot::channel();
         let encoded = message.encode();
         if encoded.len() as u64 > size / 2 {
@@ -211,7 +252,14 @@ impl Queue {
                 return Err(QueueRefusal::Unavailable);
             }
             (pending.bytes, pending.size) = (pending.bytes + encoded.len(), size);
-            pending.messages.push((NewMessage { envelope: message.envelope, former, encoded }, reply));
+            pending.messages.push((
+                NewMessage {
+                    envelope: message.envelope,
+                    former,
+                    encoded,
+                },
+                reply,
+            ));
         }
         drop(message);
         self.has_pending.notify_one();
@@ -229,13 +277,24 @@ impl Queue {
                 let _ = self.with_files(QueueFiles::upkeep).await;
             }
             let Pending { messages, size, .. } = std::mem::take(&mut *self.pending());
-            let (messages, replies): (Vec<_>, Vec<_>) = messages.into_iter().filter(|(_, reply)| !reply.is_closed()).unzip();
+            let (messages, replies): (Vec<_>, Vec<_>) = messages
+                .into_iter()
+                .filter(|(_, reply)| !reply.is_closed())
+                .unzip();
             if messages.is_empty() && self.states().unsaved.is_empty() {
                 continue;
             }
+            let results = self
+                .with_files(move |files| {
+                    Ok(if messages.is_empty() {
+                        Vec::new()
+                    } else {
+                        files.store(&messages, size)
+                    })
+                })
+                .await;
             let results =
-                self.with_files(move |files| Ok(if messages.is_empty() { Vec::new() } else { files.store(&messages, size) })).await;
-            let results = results.unwrap_or_else(|_| vec![Err(QueueRefusal::Unavailable); replies.len()]);
+                results.unwrap_or_else(|_| vec![Err(QueueRefusal::Unavailable); replies.len()]);
             for (reply, result) in replies.into_iter().zip(results) {
                 let _ = reply.send(result);
             }
@@ -265,7 +324,10 @@ impl Queue {
         if let Some(files) = files {
             return Ok(files);
         }
-        let directory = self.directory.as_ref().ok_or_else(|| io::Error::other("`state_dir` takes effect at the next start"))?;
+        let directory = self
+            .directory
+            .as_ref()
+            .ok_or_else(|| io::Error::other("`state_dir` takes effect at the next start"))?;
         let files = files.insert(QueueFiles::open(self.world.clone(), directory, &self.name)?);
         for record in std::mem::take(&mut files.restored) {
             self.states().restore(record);
@@ -280,7 +342,10 @@ impl Queue {
         }
         let lost_at = self.status().lost_at;
         let now = self.world.now();
-        if let Some((messages, cause)) = files.untold_loss.take_if(|_| lost_at.is_none_or(|at| now - at >= UPKEEP_INTERVAL)) {
+        if let Some((messages, cause)) = files
+            .untold_loss
+            .take_if(|_| lost_at.is_none_or(|at| now - at >= UPKEEP_INTERVAL))
+        {
             self.report_loss(messages, &cause);
         }
         let mut status = self.status();
@@ -288,17 +353,35 @@ impl Queue {
         status.is_paused = files.is_paused;
         status.end = files.waiting.end();
         status.owner.clone_from(&files.owner);
-        (status.waiting, status.dead, status.used) = (files.waiting.counts.waiting, files.dead.counts.waiting, files.used());
-        (status.books, status.is_new, status.needs_upkeep) = (files.books, files.is_new, files.needs_upkeep());
-        (status.has_withdrawn, status.has_stream) = (!files.withdrawn.is_empty(), status.has_stream || files.has_stream);
+        (status.waiting, status.dead, status.used) = (
+            files.waiting.counts.waiting,
+            files.dead.counts.waiting,
+            files.used(),
+        );
+        (status.books, status.is_new, status.needs_upkeep) =
+            (files.books, files.is_new, files.needs_upkeep());
+        (status.has_withdrawn, status.has_stream) = (
+            !files.withdrawn.is_empty(),
+            status.has_stream || files.has_stream,
+        );
     }
 
     fn report_loss(&self, messages: u64, cause: &str) {
         let wall = self.world.wall_time();
-        let are = if messages == 1 { "message is" } else { "messages are" };
+        let are = if messages == 1 {
+            "message is"
+        } else {
+            "messages are"
+        };
         let text = format!("{messages} confirmed {are} lost: {cause}");
         self.count("damaged", messages as usize);
-        let event = Event::new(EventKind::Node, "messages_lost", &*self.name, format!("queue {}: {text}", self.name), wall);
+        let event = Event::new(
+            EventKind::Node,
+            "messages_lost",
+            &*self.name,
+            format!("queue {}: {text}", self.name),
+            wall,
+        );
         log::write_line(format_args!("{}", event.text));
         self.telemetry.events.add(event);
         let mut status = self.status();
@@ -308,7 +391,11 @@ impl Queue {
     /// Records `text` as the queue's last error, and logs it at most once per `LOG_INTERVAL`.
     pub(crate) fn report(&self, text: String) {
         // Part of it may be a text from a broker.
-        let text: String = text.replace(char::is_control, " ").chars().take(ERROR_LENGTH_MAX).collect();
+        let text: String = text
+            .replace(char::is_control, " ")
+            .chars()
+            .take(ERROR_LENGTH_MAX)
+            .collect();
         let mut status = self.status();
         if status.error_log.admit(self.world.now()).is_some() {
             log::write_line(format_args!("queue {}: {text}", self.name));
@@ -318,7 +405,10 @@ impl Queue {
 
     pub(crate) fn count(&self, result: &str, messages: usize) {
         if messages > 0 {
-            self.telemetry.metrics.counter(&QUEUE_MESSAGES, &[&self.name, result]).add(messages as u64);
+            self.telemetry
+                .metrics
+                .counter(&QUEUE_MESSAGES, &[&self.name, result])
+                .add(messages as u64);
         }
     }
 }

@@ -20,8 +20,14 @@ pub(super) struct RecentIds {
 
 impl RecentIds {
     pub(super) fn add(&mut self, envelope: &Envelope, file: u64) {
-        let Some(fingerprint) = envelope.fingerprint else { return };
-        if self.fingerprints.insert(envelope.id, (fingerprint, file)).is_none() {
+        let Some(fingerprint) = envelope.fingerprint else {
+            return;
+        };
+        if self
+            .fingerprints
+            .insert(envelope.id, (fingerprint, file))
+            .is_none()
+        {
             self.order.push_back((envelope.id, envelope.stored));
         }
         if self.order.len() > IDS_MAX {
@@ -31,16 +37,23 @@ impl RecentIds {
 
     /// Returns the fingerprint (request checksum) of a recently queued message with this id, if there is one.
     pub(super) fn find(&mut self, id: MessageId, wall: SystemTime) -> Option<NonZeroU32> {
-        while self.order.front().is_some_and(|(_, stored)| wall.duration_since(*stored).is_ok_and(|age| age > KEPT_FOR)) {
+        while self
+            .order
+            .front()
+            .is_some_and(|(_, stored)| wall.duration_since(*stored).is_ok_and(|age| age > KEPT_FOR))
+        {
             self.forget_oldest();
         }
-        self.fingerprints.get(&id).map(|(fingerprint, _)| *fingerprint)
+        self.fingerprints
+            .get(&id)
+            .map(|(fingerprint, _)| *fingerprint)
     }
 
     /// Forgets the message ids in one queue file, because a request whose message may be lost has to be stored again.
     pub(super) fn forget_file(&mut self, number: u64) {
         self.fingerprints.retain(|_, (_, file)| *file != number);
-        self.order.retain(|(id, _)| self.fingerprints.contains_key(id));
+        self.order
+            .retain(|(id, _)| self.fingerprints.contains_key(id));
     }
 
     fn forget_oldest(&mut self) {

@@ -112,7 +112,16 @@ struct Hold {
 
 impl Entry {
     fn new(at: Position, envelope: Envelope, length: usize) -> Self {
-        Self { at, envelope, failed_attempts: 0, postponed: 0, finished_before: 0, length, message: None, is_of_broker: false }
+        Self {
+            at,
+            envelope,
+            failed_attempts: 0,
+            postponed: 0,
+            finished_before: 0,
+            length,
+            message: None,
+            is_of_broker: false,
+        }
     }
 }
 
@@ -122,19 +131,36 @@ impl Schedule {
     }
 
     pub(crate) fn add(&mut self, record: &Record) {
-        let Some(envelope) = Envelope::read(&mut &record.message[..]) else { return };
+        let Some(envelope) = Envelope::read(&mut &record.message[..]) else {
+            return;
+        };
         // Copied, because a slice would keep its whole chunk.
-        let message = (self.kept_bytes + record.message.len() <= KEPT_BYTES_MAX).then(|| Bytes::copy_from_slice(&record.message));
-        self.insert(Entry { failed_attempts: record.attempts, message, ..Entry::new(record.at, envelope, record.message.len()) });
+        let message = (self.kept_bytes + record.message.len() <= KEPT_BYTES_MAX)
+            .then(|| Bytes::copy_from_slice(&record.message));
+        self.insert(Entry {
+            failed_attempts: record.attempts,
+            message,
+            ..Entry::new(record.at, envelope, record.message.len())
+        });
     }
 
     /// Returns how many more messages to request from the broker, which withholds them from other nodes while this one has them. `at_once`
     /// is the limit on concurrent deliveries.
     pub(crate) fn wanted_of_broker(&self, at_once: usize) -> usize {
-        let (ready_max, held_max) = if self.is_held() { (1, at_once + TRIALS_MAX) } else { (at_once.min(ASKED_MAX), at_once + HELD_MAX) };
+        let (ready_max, held_max) = if self.is_held() {
+            (1, at_once + TRIALS_MAX)
+        } else {
+            (at_once.min(ASKED_MAX), at_once + HELD_MAX)
+        };
         // The first message shows how large they are.
         let fitting =
-            HELD_BYTES_MAX.saturating_sub(self.kept_bytes).div_ceil(if self.largest == 0 { HELD_BYTES_MAX } else { self.largest });
+            HELD_BYTES_MAX
+                .saturating_sub(self.kept_bytes)
+                .div_ceil(if self.largest == 0 {
+                    HELD_BYTES_MAX
+                } else {
+                    self.largest
+                });
         let room = held_max.saturating_sub(self.stored.len()).min(fitting);
         ready_max.saturating_sub(self.ready.len()).min(room)
     }
@@ -142,25 +168,39 @@ impl Schedule {
     pub(crate) fn add_of_broker(&mut self, at: Position, message: &Message) {
         let encoded = Bytes::from(message.encode());
         self.largest = encoded.len().max(self.largest - self.largest / 16);
-        self.insert(Entry { message: Some(encoded.clone()), is_of_broker: true, ..Entry::new(at, message.envelope, encoded.len()) });
+        self.insert(Entry {
+            message: Some(encoded.clone()),
+            is_of_broker: true,
+            ..Entry::new(at, message.envelope, encoded.len())
+        });
     }
 
     /// Drops from the delivery schedule the messages that an operator has removed or moved to another queue.
     pub(crate) fn withdraw(&mut self, positions: Vec<Position>) {
-        self.withdrawn.extend(positions.into_iter().filter(|at| self.stored.contains_key(at)));
+        self.withdrawn.extend(
+            positions
+                .into_iter()
+                .filter(|at| self.stored.contains_key(at)),
+        );
         if self.withdrawn.is_empty() {
             return;
         }
         let withdrawn = &self.withdrawn;
         let mut behind = Vec::new();
         for group in self.groups.values_mut() {
-            let (gone, staying): (VecDeque<_>, _) = std::mem::take(group).into_iter().partition(|entry| withdrawn.contains(&entry.at));
+            let (gone, staying): (VecDeque<_>, _) = std::mem::take(group)
+                .into_iter()
+                .partition(|entry| withdrawn.contains(&entry.at));
             behind.extend(gone);
             *group = staying;
         }
-        let mut first: Vec<Entry> = withdrawn.iter().filter_map(|at| self.ready.remove(at)).collect();
-        let (gone, staying): (BTreeMap<_, _>, _) =
-            std::mem::take(&mut self.delayed).into_iter().partition(|((_, at), _)| withdrawn.contains(at));
+        let mut first: Vec<Entry> = withdrawn
+            .iter()
+            .filter_map(|at| self.ready.remove(at))
+            .collect();
+        let (gone, staying): (BTreeMap<_, _>, _) = std::mem::take(&mut self.delayed)
+            .into_iter()
+            .partition(|((_, at), _)| withdrawn.contains(at));
         first.extend(gone.into_values());
         self.delayed = staying;
         for group in first.iter().filter_map(|entry| entry.envelope.group) {
@@ -176,7 +216,9 @@ impl Schedule {
     /// Drops all messages from the schedule except those that are being delivered.
     pub(crate) fn forget_waiting(&mut self) {
         let behind: Vec<Entry> = self.groups.values_mut().flat_map(std::mem::take).collect();
-        let first = std::mem::take(&mut self.ready).into_values().chain(std::mem::take(&mut self.delayed).into_values());
+        let first = std::mem::take(&mut self.ready)
+            .into_values()
+            .chain(std::mem::take(&mut self.delayed).into_values());
         for entry in first {
             if let Some(group) = &entry.envelope.group {
                 self.groups.remove(group);
@@ -196,7 +238,8 @@ impl Schedule {
         match envelope.group.and_then(|group| self.groups.get_mut(&group)) {
             Some(behind) => behind.push_back(entry),
             None => {
-                self.groups.extend(envelope.group.map(|group| (group, VecDeque::new())));
+                self.groups
+                    .extend(envelope.group.map(|group| (group, VecDeque::new())));
                 self.ready.insert(entry.at, entry);
             }
         }
@@ -208,7 +251,10 @@ impl Schedule {
             let entry = due.remove();
             self.ready.insert(entry.at, entry);
         }
-        if self.hold.is_some_and(|hold| hold.until > now || self.taken != 0) {
+        if self
+            .hold
+            .is_some_and(|hold| hold.until > now || self.taken != 0)
+        {
             return None;
         }
         self.ready.values().next()
@@ -235,32 +281,66 @@ impl Schedule {
         entry.message.take_if(|_| !entry.is_of_broker);
         // A request that began before the hold says nothing about its end.
         let ended = self.hold.take_if(|hold| hold.until <= now);
-        let (due, progress) = match if self.withdrawn.remove(&entry.at) { Outcome::Gone } else { outcome } {
+        let (due, progress) = match if self.withdrawn.remove(&entry.at) {
+            Outcome::Gone
+        } else {
+            outcome
+        } {
             outcome @ (Outcome::Finished | Outcome::Lost | Outcome::Gone) => {
                 self.finished += u64::from(outcome == Outcome::Finished);
                 self.stored.remove(&entry.at);
                 if let Some(group) = entry.envelope.group {
                     self.release(group);
                 }
-                return (outcome != Outcome::Gone).then_some(if outcome == Outcome::Lost { Progress::Lost } else { Progress::Finished });
+                return (outcome != Outcome::Gone).then_some(if outcome == Outcome::Lost {
+                    Progress::Lost
+                } else {
+                    Progress::Finished
+                });
             }
             Outcome::Failed => {
-                (entry.failed_attempts, entry.postponed) = (entry.failed_attempts.saturating_add(1), 0);
+                (entry.failed_attempts, entry.postponed) =
+                    (entry.failed_attempts.saturating_add(1), 0);
                 let delay = backoff(entry.failed_attempts.into(), chance, first_retry, RETRY_MAX);
-                (now + delay, Some(Progress::FailedAttempts(entry.failed_attempts)))
+                (
+                    now + delay,
+                    Some(Progress::FailedAttempts(entry.failed_attempts)),
+                )
             }
             Outcome::Postponed(retry_after) => {
-                let before = self.hold.or(ended.map(|hold| Hold { trials: hold.trials + 1, ..hold }));
-                let (trials, only) = before.map_or((0, Some(entry.at)), |hold| (hold.trials, hold.only.filter(|only| *only == entry.at)));
-                let wait = retry_after.unwrap_or_else(|| backoff(trials, chance, HOLD_MIN, HOLD_MAX)).clamp(HOLD_MIN, RETRY_AFTER_MAX);
-                let is_alone = before.is_none() && retry_after.is_some() && entry.postponed > 0 && entry.finished_before < self.finished;
+                let before = self.hold.or(ended.map(|hold| Hold {
+                    trials: hold.trials + 1,
+                    ..hold
+                }));
+                let (trials, only) = before.map_or((0, Some(entry.at)), |hold| {
+                    (hold.trials, hold.only.filter(|only| *only == entry.at))
+                });
+                let wait = retry_after
+                    .unwrap_or_else(|| backoff(trials, chance, HOLD_MIN, HOLD_MAX))
+                    .clamp(HOLD_MIN, RETRY_AFTER_MAX);
+                let is_alone = before.is_none()
+                    && retry_after.is_some()
+                    && entry.postponed > 0
+                    && entry.finished_before < self.finished;
                 let asked_until = before.map_or(now, |hold| hold.asked_until).max(now + wait);
                 // One answer may be about its message alone, so all wait for `Retry-After` only when a second one is postponed.
-                let until = if only.is_some() && retry_after.is_some() { now + HOLD_MIN } else { asked_until };
-                self.hold = (!is_alone).then_some(Hold { until, trials, only, asked_until });
+                let until = if only.is_some() && retry_after.is_some() {
+                    now + HOLD_MIN
+                } else {
+                    asked_until
+                };
+                self.hold = (!is_alone).then_some(Hold {
+                    until,
+                    trials,
+                    only,
+                    asked_until,
+                });
                 (entry.postponed, entry.finished_before) = (entry.postponed + 1, self.finished);
                 // Later than the others, so that a message that alone is refused does not hold up the queue.
-                (asked_until + backoff(entry.postponed, chance, HOLD_MIN, HOLD_MAX), None)
+                (
+                    asked_until + backoff(entry.postponed, chance, HOLD_MIN, HOLD_MAX),
+                    None,
+                )
             }
         };
         self.kept_bytes += entry.message.as_ref().map_or(0, Bytes::len);
@@ -278,7 +358,11 @@ impl Schedule {
     /// Returns the future time at which a retry delay or a pause ends and a message can be delivered. `None` if no message waits only for
     /// that.
     pub(crate) fn next_time(&self, now: Instant) -> Option<Instant> {
-        let first = if self.ready.is_empty() { self.delayed.keys().next()?.0 } else { now };
+        let first = if self.ready.is_empty() {
+            self.delayed.keys().next()?.0
+        } else {
+            now
+        };
         Some(self.hold.map_or(first, |hold| hold.until.max(first))).filter(|time| *time > now)
     }
 

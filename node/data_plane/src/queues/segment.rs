@@ -43,15 +43,23 @@ pub(super) fn file_head(marker: Marker) -> Vec<u8> {
 /// Returns the candidates for a queue file's marker, the random bytes that begin each of its records. If the file header is damaged, either
 /// its marker or that of the first record may be right; a later match might be part of a message body. `Err` says that the file has a newer
 /// format.
-pub(super) fn markers_of(start: &[u8; FILE_HEAD + size_of::<Marker>()]) -> Result<Vec<Marker>, String> {
-    let [of_head, of_record] = [8, FILE_HEAD].map(|from| std::array::from_fn(|at| start[from + at]));
+pub(super) fn markers_of(
+    start: &[u8; FILE_HEAD + size_of::<Marker>()],
+) -> Result<Vec<Marker>, String> {
+    let [of_head, of_record] =
+        [8, FILE_HEAD].map(|from| std::array::from_fn(|at| start[from + at]));
     let head = &start[..FILE_HEAD];
     let version = u16::from_le_bytes([start[6], start[7]]);
     match file_head(of_head) == head {
         true => Ok(vec![of_head]),
-        false if head.starts_with(MAGIC) && version > VERSION => Err(format!("it has format {version}, which needs a later release")),
+        false if head.starts_with(MAGIC) && version > VERSION => Err(format!(
+            "it has format {version}, which needs a later release"
+        )),
         // Damage often leaves one byte many times, and a caller could have put that into a body.
-        false => Ok([of_head, of_record].into_iter().filter(|marker: &Marker| marker.iter().any(|byte| *byte != marker[0])).collect()),
+        false => Ok([of_head, of_record]
+            .into_iter()
+            .filter(|marker: &Marker| marker.iter().any(|byte| *byte != marker[0]))
+            .collect()),
     }
 }
 
@@ -66,18 +74,30 @@ pub(super) fn write_record(marker: Marker, message: &[u8], out: &mut Vec<u8>) {
 /// Parses the record or the damage at the start of `bytes`. `left` is the number of bytes from there to the end of the file.
 pub(super) fn find(marker: Marker, bytes: &[u8], left: u64) -> Found {
     let Some(head) = bytes.first_chunk::<RECORD_HEAD>() else {
-        return if left < RECORD_HEAD as u64 { Found::Damage(left as usize) } else { Found::Short(RECORD_HEAD) };
+        return if left < RECORD_HEAD as u64 {
+            Found::Damage(left as usize)
+        } else {
+            Found::Short(RECORD_HEAD)
+        };
     };
     let number = |at: usize| u32::from_le_bytes(std::array::from_fn(|index| head[at + index]));
     let end = RECORD_HEAD + number(8) as usize;
     if head.starts_with(&marker) && end > RECORD_HEAD && end as u64 <= left {
-        let Some(message) = bytes.get(RECORD_HEAD..end) else { return Found::Short(end) };
+        let Some(message) = bytes.get(RECORD_HEAD..end) else {
+            return Found::Short(end);
+        };
         if crc32fast::hash(message) == number(12) {
             let is_finished = head[STATE_AT as usize] == FINISHED;
             let attempts = head[ATTEMPTS_AT as usize];
-            return Found::Record { message: RECORD_HEAD..end, is_finished, attempts };
+            return Found::Record {
+                message: RECORD_HEAD..end,
+                is_finished,
+                attempts,
+            };
         }
     }
     // A marker may begin in the last bytes.
-    Found::Damage(1 + memchr::memmem::find(&bytes[1..], &marker).unwrap_or(bytes.len() - marker.len()))
+    Found::Damage(
+        1 + memchr::memmem::find(&bytes[1..], &marker).unwrap_or(bytes.len() - marker.len()),
+    )
 }

@@ -25,7 +25,12 @@ pub(crate) trait AcmeGroup: Serialize + DeserializeOwned {
     }
 
     fn encoded(&self) -> (u32, bytes::Bytes) {
-        (Self::NUMBER, serde_json::to_vec(self).expect("it has only texts and numbers").into())
+        (
+            Self::NUMBER,
+            serde_json::to_vec(self)
+                .expect("it has only texts and numbers")
+                .into(),
+        )
     }
 }
 
@@ -155,17 +160,29 @@ impl ReplicatedRecords {
     }
 
     pub(crate) fn acme_edit(&self, id: RecordId, groups: Vec<(u32, bytes::Bytes)>) -> RecordEdit {
-        RecordEdit { id, kind: RecordKind::ACME, author: self.origin.clone(), groups, end: false }
+        RecordEdit {
+            id,
+            kind: RecordKind::ACME,
+            author: self.origin.clone(),
+            groups,
+            end: false,
+        }
     }
 
     /// Encrypts a private key for storage. Returns `None` while the node has no pepper.
     pub(crate) fn seal(&self, key: &[u8]) -> Option<SealedKey> {
         let (pepper, sealed) = self.keys.seal(key)?;
-        Some(SealedKey { pepper: pepper.to_string(), sealed: STANDARD_NO_PAD.encode(sealed) })
+        Some(SealedKey {
+            pepper: pepper.to_string(),
+            sealed: STANDARD_NO_PAD.encode(sealed),
+        })
     }
 
     /// Decrypts a stored private key. Returns `None` if its pepper is not in the keyring.
     pub(crate) fn unseal(&self, key: &SealedKey) -> Option<Vec<u8>> {
-        self.keys.unseal(key.pepper.parse().ok()?, STANDARD_NO_PAD.decode(&key.sealed).ok()?)
+        self.keys.unseal(
+            key.pepper.parse().ok()?,
+            STANDARD_NO_PAD.decode(&key.sealed).ok()?,
+        )
     }
 }

@@ -77,7 +77,10 @@ impl AuditTail {
     }
 
     pub(crate) fn id(&self, node: &str) -> RecordId {
-        RecordId::of(RecordKind::AUDIT, format!("{node}/{}/{}", self.life, self.number).as_bytes())
+        RecordId::of(
+            RecordKind::AUDIT,
+            format!("{node}/{}/{}", self.life, self.number).as_bytes(),
+        )
     }
 }
 
@@ -87,18 +90,31 @@ fn hash(content: &[u8]) -> String {
 
 /// Returns this node's last audit log entry, from which the hash chain continues after a start.
 pub(crate) fn find_tail(replica: &Replica, node: &str, wall: SystemTime) -> AuditTail {
-    let own = replica.iter().filter(|record| record.kind == RecordKind::AUDIT);
+    let own = replica
+        .iter()
+        .filter(|record| record.kind == RecordKind::AUDIT);
     let own = own.filter_map(|record| {
-        let group = record.groups.get(&ENTRY).filter(|group| *group.origin == *node)?;
+        let group = record
+            .groups
+            .get(&ENTRY)
+            .filter(|group| *group.origin == *node)?;
         let entry: AuditEntry = from_json(Some(&group.content))?;
         Some((entry.life, entry.number, hash(&group.content)))
     });
     let (_, number, hash) = own.max().unwrap_or_default();
-    AuditTail { life: unix_millis(wall), number, hash }
+    AuditTail {
+        life: unix_millis(wall),
+        number,
+        hash,
+    }
 }
 
 /// Adds an entry to the audit log and to the access log. If the audit log is full, the access log still has it.
-pub fn record_event(records: &ReplicatedRecords, log: &AccessLog, event: AuditEvent) -> Vec<Record> {
+pub fn record_event(
+    records: &ReplicatedRecords,
+    log: &AccessLog,
+    event: AuditEvent,
+) -> Vec<Record> {
     let mut line = json!({
         "ts": format_date(records.wall()),
         "level": "info",
@@ -129,19 +145,41 @@ pub fn record_event(records: &ReplicatedRecords, log: &AccessLog, event: AuditEv
             status: event.status,
         };
         let content = to_json(&entry);
-        let next = AuditTail { life: last.life, number, hash: hash(&content) };
+        let next = AuditTail {
+            life: last.life,
+            number,
+            hash: hash(&content),
+        };
         let id = next.id(&records.origin);
-        (RecordEdit { id, kind: RecordKind::AUDIT, author: event.who, groups: vec![(ENTRY, content)], end: false }, next)
+        (
+            RecordEdit {
+                id,
+                kind: RecordKind::AUDIT,
+                author: event.who,
+                groups: vec![(ENTRY, content)],
+                end: false,
+            },
+            next,
+        )
     })
 }
 
 /// Returns up to `most` audit log entries of all nodes, the latest first, each with the cursor that a next page starts `after`. Also
 /// returns the names of nodes whose logs have changed or missing entries.
-pub fn page(records: &ReplicatedRecords, after: Option<&str>, most: usize) -> (Vec<(String, AuditLogEntry)>, Vec<String>) {
+pub fn page(
+    records: &ReplicatedRecords,
+    after: Option<&str>,
+    most: usize,
+) -> (Vec<(String, AuditLogEntry)>, Vec<String>) {
     records.with_replica(|replica| {
         let (mut lists, mut selected) = (BTreeMap::<Arc<str>, HashChain>::new(), BTreeMap::new());
-        for record in replica.iter().filter(|record| record.kind == RecordKind::AUDIT) {
-            let Some((node, entry, content)) = read_entry(&record) else { continue };
+        for record in replica
+            .iter()
+            .filter(|record| record.kind == RecordKind::AUDIT)
+        {
+            let Some((node, entry, content)) = read_entry(&record) else {
+                continue;
+            };
             let sort_key = sort_key(node, &entry);
             if after.is_none_or(|after| *sort_key > *after) {
                 selected.insert(sort_key, record.id);
@@ -150,25 +188,43 @@ pub fn page(records: &ReplicatedRecords, after: Option<&str>, most: usize) -> (V
             if selected.len() > most {
                 selected.pop_last();
             }
-            lists.entry(node.clone()).or_default().insert((entry.life, entry.number), HashLink::of(&entry, content));
+            lists
+                .entry(node.clone())
+                .or_default()
+                .insert((entry.life, entry.number), HashLink::of(&entry, content));
         }
         let entries = selected.into_iter().filter_map(|(sort_key, id)| {
             let record = replica.get(id)?;
             read_entry(&record).map(|(node, entry, _)| (sort_key, shown_entry(node, entry)))
         });
-        (entries.collect(), lists.iter().filter(|(_, list)| !is_unbroken(list)).map(|(node, _)| node.to_string()).collect())
+        (
+            entries.collect(),
+            lists
+                .iter()
+                .filter(|(_, list)| !is_unbroken(list))
+                .map(|(node, _)| node.to_string())
+                .collect(),
+        )
     })
 }
 
 /// Returns the audit log entry in a replicated record, the node that it was made on, and its stored form.
 fn read_entry(record: &Record) -> Option<(&Arc<str>, AuditEntry, &[u8])> {
     let group = record.groups.get(&ENTRY)?;
-    Some((&group.origin, from_json(Some(&group.content))?, &group.content))
+    Some((
+        &group.origin,
+        from_json(Some(&group.content))?,
+        &group.content,
+    ))
 }
 
 /// Returns a key by which audit log entries sort as text, the latest first.
 fn sort_key(node: &str, entry: &AuditEntry) -> String {
-    format!("{:016x}/{node}/{:016x}", u64::MAX - entry.when, u64::MAX - entry.number)
+    format!(
+        "{:016x}/{node}/{:016x}",
+        u64::MAX - entry.when,
+        u64::MAX - entry.number
+    )
 }
 
 fn shown_entry(node: &Arc<str>, entry: AuditEntry) -> AuditLogEntry {
@@ -200,7 +256,10 @@ impl HashLink {
     fn of(entry: &AuditEntry, content: &[u8]) -> Self {
         // A text that is not a hash matches no entry.
         let bits = |hash: &str| u128::from_str_radix(hash, 16).unwrap_or_default();
-        Self { own: bits(&hash(content)), before: (!entry.before.is_empty()).then(|| bits(&entry.before)) }
+        Self {
+            own: bits(&hash(content)),
+            before: (!entry.before.is_empty()).then(|| bits(&entry.before)),
+        }
     }
 }
 
@@ -209,11 +268,15 @@ impl HashLink {
 fn is_unbroken(list: &HashChain) -> bool {
     let known: HashSet<u128> = list.values().map(|link| link.own).collect();
     let mut before = None;
-    list.iter().all(|((life, number), link)| match before.replace((*life, *number, link.own)) {
-        None => true,
-        Some((same, last, own)) if same == *life => last + 1 == *number && link.before == Some(own),
-        Some(_) => link.before.is_none_or(|before| known.contains(&before)),
-    })
+    list.iter().all(
+        |((life, number), link)| match before.replace((*life, *number, link.own)) {
+            None => true,
+            Some((same, last, own)) if same == *life => {
+                last + 1 == *number && link.before == Some(own)
+            }
+            Some(_) => link.before.is_none_or(|before| known.contains(&before)),
+        },
+    )
 }
 
 #[cfg(test)]
@@ -227,11 +290,16 @@ mod tests {
     fn list(lives: &[Life]) -> HashChain {
         let mut list = HashChain::new();
         for (life, numbers, behind) in lives {
-            let mut before = behind.map(|entry| format!("{:032x}", list[&entry].own)).unwrap_or_default();
+            let mut before = behind
+                .map(|entry| format!("{:032x}", list[&entry].own))
+                .unwrap_or_default();
             for number in numbers.clone() {
                 let content = to_json(&entry(*life, number, before));
                 before = hash(&content);
-                list.insert((*life, number), HashLink::of(&from_json(Some(&content)).expect("an entry"), &content));
+                list.insert(
+                    (*life, number),
+                    HashLink::of(&from_json(Some(&content)).expect("an entry"), &content),
+                );
             }
         }
         list
@@ -239,7 +307,18 @@ mod tests {
 
     fn entry(life: u64, number: u64, before: String) -> AuditEntry {
         let (who, what) = ("a".into(), "POST /v1/leave".into());
-        AuditEntry { life, number, before, when: number, who, from: None, what, made: None, changed: None, status: 202 }
+        AuditEntry {
+            life,
+            number,
+            before,
+            when: number,
+            who,
+            from: None,
+            what,
+            made: None,
+            changed: None,
+            status: 202,
+        }
     }
 
     #[test]
@@ -251,18 +330,32 @@ mod tests {
         assert!(!is_unbroken(&incomplete));
         let before = format!("{:032x}", list[&(1, 5)].own);
         let same = entry(1, 6, before.clone());
-        assert_eq!(list.insert((1, 6), HashLink::of(&same, &to_json(&same))), Some(HashLink::of(&same, &to_json(&same))));
-        let changed = AuditEntry { status: 200, ..same };
+        assert_eq!(
+            list.insert((1, 6), HashLink::of(&same, &to_json(&same))),
+            Some(HashLink::of(&same, &to_json(&same)))
+        );
+        let changed = AuditEntry {
+            status: 200,
+            ..same
+        };
         list.insert((1, 6), HashLink::of(&changed, &to_json(&changed)));
         assert!(!is_unbroken(&list));
     }
 
     #[test]
     fn a_node_that_has_lost_its_disk_or_was_restored_overwrites_no_entry() {
-        let whole = list(&[(1, 1..4, None), (2, 4..6, Some((1, 3))), (3, 3..5, Some((1, 2))), (4, 1..3, None)]);
+        let whole = list(&[
+            (1, 1..4, None),
+            (2, 4..6, Some((1, 3))),
+            (3, 3..5, Some((1, 2))),
+            (4, 1..3, None),
+        ]);
         assert_eq!((whole.len(), is_unbroken(&whole)), (9, true));
         let mut incomplete = whole;
         incomplete.remove(&(1, 3));
-        assert!(!is_unbroken(&incomplete), "the first entry after the restart is linked to it");
+        assert!(
+            !is_unbroken(&incomplete),
+            "the first entry after the restart is linked to it"
+        );
     }
 }

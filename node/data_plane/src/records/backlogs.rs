@@ -37,18 +37,28 @@ impl NodeBacklog {
 impl ReplicatedRecords {
     /// Returns the backlogs of the nodes that have queued messages. Does not wait for other work on records.
     pub fn backlogs(&self) -> Vec<NodeBacklog> {
-        lock(&self.backlogs).values().filter(|it| !it.queues.is_empty()).cloned().collect()
+        lock(&self.backlogs)
+            .values()
+            .filter(|it| !it.queues.is_empty())
+            .cloned()
+            .collect()
     }
 
     pub fn backlog_of(&self, node: &str) -> NodeBacklog {
         self.backlogs()
             .into_iter()
             .find(|it| it.node == node)
-            .unwrap_or_else(|| NodeBacklog { node: node.into(), ..NodeBacklog::default() })
+            .unwrap_or_else(|| NodeBacklog {
+                node: node.into(),
+                ..NodeBacklog::default()
+            })
     }
 
     /// Stores a node's backlog, limited to the `QUEUES_MAX` queues with the most messages. Blocks.
-    pub(crate) fn write_backlog(&self, mut backlog: NodeBacklog) -> Result<Vec<Record>, RecordWriteError> {
+    pub(crate) fn write_backlog(
+        &self,
+        mut backlog: NodeBacklog,
+    ) -> Result<Vec<Record>, RecordWriteError> {
         let mut queues: Vec<_> = backlog.queues.into_iter().collect();
         queues.sort_by_key(|(_, (waiting, dead))| std::cmp::Reverse(waiting + dead));
         backlog.queues = queues.into_iter().take(QUEUES_MAX).collect();
@@ -58,6 +68,12 @@ impl ReplicatedRecords {
         let id = RecordId::of(RecordKind::BACKLOG, backlog.node.as_bytes());
         let content = serde_json::json!(backlog).to_string();
         let groups = vec![(GROUP, content.into())];
-        self.write(vec![RecordEdit { id, kind: RecordKind::BACKLOG, author: self.origin.clone(), groups, end: false }])
+        self.write(vec![RecordEdit {
+            id,
+            kind: RecordKind::BACKLOG,
+            author: self.origin.clone(),
+            groups,
+            end: false,
+        }])
     }
 }

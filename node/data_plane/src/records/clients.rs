@@ -28,10 +28,13 @@ pub use self::{
 use self::changes::{NOTE_MAX, list, name, reference, scope, text};
 use crate::records::{RecordWriteError, ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
-    api_keys::{ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id},
+    api_keys::{
+        ApiKeyId, CLIENT_NUMBERS_MAX, ENV_MAX, GeneratedApiKey, OPERATOR_ENV, client_record_id,
+    },
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP,
-        USER_TERMS_GROUP, UserPassword, UserTerms, from_json, to_json,
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
+        ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, UserTerms, from_json,
+        to_json,
     },
 };
 use api::clients::{
@@ -75,7 +78,8 @@ pub const PEER: &str = "peer";
 
 /// Returns the record of the client with this name. If all clients of that name were revoked, returns the most recent of them.
 pub fn find_client(replica: &Replica, name: &str) -> Option<Record> {
-    let numbered = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
+    let numbered =
+        (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
     let mut last = None;
     for record in numbered {
         let over = record.end.is_some();
@@ -158,10 +162,14 @@ pub fn make(
     let wall = records.wall();
     let client: Arc<str> = name("client", &command.client)?.into();
     let env = command.env.clone().unwrap_or_else(|| "live".into());
-    let plain = (1..=ENV_MAX).contains(&env.len()) && env.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
+    let plain = (1..=ENV_MAX).contains(&env.len())
+        && env
+            .bytes()
+            .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
     if !plain || env == OPERATOR_ENV {
         return Err(ChangeError::Invalid(format!(
-            "`env` is up to {ENV_MAX} lower-case letters and digits, as in \"live\" or \"test\", and not `{OPERATOR_ENV}`"
+            "`env` is up to {ENV_MAX} lower-case letters and digits, as in \"live\" or \"test\", \
+             and not `{OPERATOR_ENV}`"
         )));
     }
     let terms = changes::changed_terms(command.into_change(), ApiKeyTerms::default(), wall)?;
@@ -170,9 +178,18 @@ pub fn make(
         return Ok(before);
     }
     let (client_edit, owner) = client_for(records, &client, context)?;
-    let generated = records.keys.generate(&env, id, &records.chance()).ok_or_else(unready)?;
-    let proof = ApiKeyProof { wish, ..generated.to_proof(client, owner, env.into(), wall) };
-    let edits = client_edit.into_iter().chain([first(&generated, &proof, &terms, context.author)]).collect();
+    let generated = records
+        .keys
+        .generate(&env, id, &records.chance())
+        .ok_or_else(unready)?;
+    let proof = ApiKeyProof {
+        wish,
+        ..generated.to_proof(client, owner, env.into(), wall)
+    };
+    let edits = client_edit
+        .into_iter()
+        .chain([first(&generated, &proof, &terms, context.author)])
+        .collect();
     store_key(records, edits, &generated)
 }
 
@@ -183,9 +200,14 @@ fn new_key_id(
     command: &[u8],
     context: &ChangeContext<'_>,
 ) -> Result<(ApiKeyId, Option<Arc<str>>), ChangeError> {
-    let Some(idempotency_key) = context.idempotency_key else { return Ok((ApiKeyId::new(u128::from_be_bytes(records.chance())), None)) };
+    let Some(idempotency_key) = context.idempotency_key else {
+        return Ok((ApiKeyId::new(u128::from_be_bytes(records.chance())), None));
+    };
     // Different operators may use the same `Idempotency-Key`.
-    let hashes = records.keys.keyed_hash(format!("{} {idempotency_key}", context.author).as_bytes()).zip(records.keys.keyed_hash(command));
+    let hashes = records
+        .keys
+        .keyed_hash(format!("{} {idempotency_key}", context.author).as_bytes())
+        .zip(records.keys.keyed_hash(command));
     let (id, wish) = hashes.ok_or_else(unready)?;
     Ok((ApiKeyId::new(id), Some(format!("{wish:032x}").into())))
 }
@@ -197,7 +219,9 @@ fn made_before(
     id: ApiKeyId,
     wish: Option<&Arc<str>>,
 ) -> Result<Option<AppliedChange<CreatedApiKey>>, ChangeError> {
-    let Some(before) = records.with_replica(|replica| replica.get(id.record_id())) else { return Ok(None) };
+    let Some(before) = records.with_replica(|replica| replica.get(id.record_id())) else {
+        return Ok(None);
+    };
     let proof: Option<ApiKeyProof> = from_json(before.content(API_KEY_PROOF_GROUP));
     if wish.is_none() || proof.and_then(|proof| proof.wish).as_ref() != wish {
         return Err(ChangeError::IdempotencyKeyReused);
@@ -206,12 +230,28 @@ fn made_before(
 }
 
 fn unready() -> ChangeError {
-    ChangeError::Invalid("this node does not have the secrets of its cluster yet; wait until it has joined".into())
+    ChangeError::Invalid(
+        "this node does not have the secrets of its cluster yet; wait until it has joined".into(),
+    )
 }
 
-fn first(generated: &GeneratedApiKey, proof: &ApiKeyProof, terms: &ApiKeyTerms, author: &Arc<str>) -> RecordEdit {
-    let groups = vec![(API_KEY_PROOF_GROUP, to_json(proof)), (API_KEY_TERMS_GROUP, to_json(terms))];
-    RecordEdit { id: generated.id.record_id(), kind: RecordKind::API_KEY, author: author.clone(), groups, end: false }
+fn first(
+    generated: &GeneratedApiKey,
+    proof: &ApiKeyProof,
+    terms: &ApiKeyTerms,
+    author: &Arc<str>,
+) -> RecordEdit {
+    let groups = vec![
+        (API_KEY_PROOF_GROUP, to_json(proof)),
+        (API_KEY_TERMS_GROUP, to_json(terms)),
+    ];
+    RecordEdit {
+        id: generated.id.record_id(),
+        kind: RecordKind::API_KEY,
+        author: author.clone(),
+        groups,
+        end: false,
+    }
 }
 
 /// Writes edits of replicated records, and returns the new state of the record `of`, with what has changed in it for the audit log.
@@ -221,12 +261,24 @@ fn apply_edits<T: Serialize>(
     of: RecordId,
     describe: impl Fn(&Record) -> Option<T>,
 ) -> Result<AppliedChange<T>, ChangeError> {
-    let before = records.with_replica(|replica| replica.get(of)).as_ref().and_then(&describe);
+    let before = records
+        .with_replica(|replica| replica.get(of))
+        .as_ref()
+        .and_then(&describe);
     let changed = records.write(edits)?;
-    let record = changed.iter().find(|record| record.id == of).cloned().ok_or_else(unready)?;
+    let record = changed
+        .iter()
+        .find(|record| record.id == of)
+        .cloned()
+        .ok_or_else(unready)?;
     let reply = describe(&record).ok_or_else(unready)?;
     let changes = AuditChanges::between(&json!(before), &json!(reply), &AUDITED);
-    Ok(AppliedChange { record, reply, changed, changes })
+    Ok(AppliedChange {
+        record,
+        reply,
+        changed,
+        changes,
+    })
 }
 
 /// Writes the record edits that create an API key, and returns a result with the key's secret. The secret is never shown again.
@@ -235,27 +287,46 @@ fn store_key(
     edits: Vec<RecordEdit>,
     generated: &GeneratedApiKey,
 ) -> Result<AppliedChange<CreatedApiKey>, ChangeError> {
-    let mut done = apply_edits(records, edits, generated.id.record_id(), |record| created_key(records, record))?;
+    let mut done = apply_edits(records, edits, generated.id.record_id(), |record| {
+        created_key(records, record)
+    })?;
     done.reply.key = Some(generated.secret.reveal().to_string());
     Ok(done)
 }
 
 /// Builds the result of an admin command that was carried out before and changes nothing now. It succeeds again, so that a caller can
 /// repeat it until all nodes have the change.
-fn unchanged<T>(record: Record, describe: impl Fn(&Record) -> Option<T>) -> Result<AppliedChange<T>, ChangeError> {
-    Ok(AppliedChange { reply: describe(&record).ok_or_else(unready)?, record, changed: Vec::new(), changes: None })
+fn unchanged<T>(
+    record: Record,
+    describe: impl Fn(&Record) -> Option<T>,
+) -> Result<AppliedChange<T>, ChangeError> {
+    Ok(AppliedChange {
+        reply: describe(&record).ok_or_else(unready)?,
+        record,
+        changed: Vec::new(),
+        changes: None,
+    })
 }
 
 fn created_key(records: &ReplicatedRecords, record: &Record) -> Option<CreatedApiKey> {
-    Some(CreatedApiKey { api_key: key_report(records, record)?, ..CreatedApiKey::default() })
+    Some(CreatedApiKey {
+        api_key: key_report(records, record)?,
+        ..CreatedApiKey::default()
+    })
 }
 
 fn changed_key(records: &ReplicatedRecords, record: &Record) -> Option<ChangedApiKey> {
-    Some(ChangedApiKey { api_key: key_report(records, record)?, notes: RecordChangeNotes::default() })
+    Some(ChangedApiKey {
+        api_key: key_report(records, record)?,
+        notes: RecordChangeNotes::default(),
+    })
 }
 
 fn changed_client(record: &Record) -> Option<ChangedClient> {
-    Some(ChangedClient { client: client_report(record)?, notes: RecordChangeNotes::default() })
+    Some(ChangedClient {
+        client: client_report(record)?,
+        notes: RecordChangeNotes::default(),
+    })
 }
 
 /// Returns the id of the client with this name, and the edit that creates it if it does not exist.
@@ -266,16 +337,33 @@ fn client_for(
 ) -> Result<(Option<RecordEdit>, RecordId), ChangeError> {
     match records.with_replica(|replica| client_name_status(replica, name)) {
         ClientNameStatus::Taken(record) => Ok((None, record.id)),
-        ClientNameStatus::Free(id) if records.keys.is_client_missing(id) => Err(ChangeError::Invalid(format!(
-            "there are keys of a client `{name}` whose record is missing or still on its way; a new client of that name would make these \
-             keys valid again: wait a moment, or use another name"
-        ))),
-        ClientNameStatus::Free(id) => {
-            let profile = ClientProfile { name: name.clone(), ..ClientProfile::default() };
-            let groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile))];
-            Ok((Some(RecordEdit { id, kind: RecordKind::CLIENT, author: context.author.clone(), groups, end: false }), id))
+        ClientNameStatus::Free(id) if records.keys.is_client_missing(id) => {
+            Err(ChangeError::Invalid(format!(
+                "there are keys of a client `{name}` whose record is missing or still on its way; \
+                 a new client of that name would make these keys valid again: wait a moment, \
+                 or use another name"
+            )))
         }
-        ClientNameStatus::Exhausted => Err(ChangeError::Invalid(format!("`{name}` was revoked too often; use another name"))),
+        ClientNameStatus::Free(id) => {
+            let profile = ClientProfile {
+                name: name.clone(),
+                ..ClientProfile::default()
+            };
+            let groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile))];
+            Ok((
+                Some(RecordEdit {
+                    id,
+                    kind: RecordKind::CLIENT,
+                    author: context.author.clone(),
+                    groups,
+                    end: false,
+                }),
+                id,
+            ))
+        }
+        ClientNameStatus::Exhausted => Err(ChangeError::Invalid(format!(
+            "`{name}` was revoked too often; use another name"
+        ))),
     }
 }
 
@@ -300,7 +388,8 @@ fn client_name_status(replica: &Replica, name: &str) -> ClientNameStatus {
 
 /// Returns the record of the most recent client with this name, if that client was revoked.
 fn last_revoked(replica: &Replica, name: &str) -> Option<Record> {
-    let of_name = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
+    let of_name =
+        (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(name, number)));
     of_name.last().filter(|record| record.end.is_some())
 }
 
@@ -312,20 +401,41 @@ pub fn rotate(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<CreatedApiKey>, ChangeError> {
     let wall = records.wall();
-    let (new, wish) = new_key_id(records, format!("rotate {id} {}", overlap.as_millis()).as_bytes(), context)?;
+    let (new, wish) = new_key_id(
+        records,
+        format!("rotate {id} {}", overlap.as_millis()).as_bytes(),
+        context,
+    )?;
     if let Some(mut done) = made_before(records, new, wish.as_ref())? {
-        let old: Option<ApiKeyTerms> = find_key(records, id, false).and_then(|record| from_json(record.content(API_KEY_TERMS_GROUP)));
-        done.reply.replaces = Some(ReplacedApiKey { id: id.into(), expires: old.and_then(|old| old.expires_at()).map(format_date) });
+        let old: Option<ApiKeyTerms> = find_key(records, id, false)
+            .and_then(|record| from_json(record.content(API_KEY_TERMS_GROUP)));
+        done.reply.replaces = Some(ReplacedApiKey {
+            id: id.into(),
+            expires: old.and_then(|old| old.expires_at()).map(format_date),
+        });
         return Ok(done);
     }
     let before = key_record(records, id, context)?;
-    let (proof, terms): (Option<ApiKeyProof>, Option<ApiKeyTerms>) =
-        (from_json(before.content(API_KEY_PROOF_GROUP)), from_json(before.content(API_KEY_TERMS_GROUP)));
-    let (proof, terms) = proof.zip(terms).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
-    let generated = records.keys.generate(&proof.env, new, &records.chance()).ok_or_else(unready)?;
+    let (proof, terms): (Option<ApiKeyProof>, Option<ApiKeyTerms>) = (
+        from_json(before.content(API_KEY_PROOF_GROUP)),
+        from_json(before.content(API_KEY_TERMS_GROUP)),
+    );
+    let (proof, terms) = proof
+        .zip(terms)
+        .ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
+    let generated = records
+        .keys
+        .generate(&proof.env, new, &records.chance())
+        .ok_or_else(unready)?;
     let ends = unix_millis(wall + overlap);
-    let old = ApiKeyTerms { retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))), ..terms.clone() };
-    let terms = ApiKeyTerms { retires: None, ..terms };
+    let old = ApiKeyTerms {
+        retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))),
+        ..terms.clone()
+    };
+    let terms = ApiKeyTerms {
+        retires: None,
+        ..terms
+    };
     let retire = RecordEdit {
         id: before.id,
         kind: RecordKind::API_KEY,
@@ -334,9 +444,20 @@ pub fn rotate(
         end: false,
     };
     let owner = RecordId::parse(&proof.owner).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
-    let proof = ApiKeyProof { wish, is_secret: proof.is_secret, ..generated.to_proof(proof.client, owner, proof.env, wall) };
-    let mut done = store_key(records, vec![retire, first(&generated, &proof, &terms, context.author)], &generated)?;
-    done.reply.replaces = Some(ReplacedApiKey { id: id.into(), expires: old.expires_at().map(format_date) });
+    let proof = ApiKeyProof {
+        wish,
+        is_secret: proof.is_secret,
+        ..generated.to_proof(proof.client, owner, proof.env, wall)
+    };
+    let mut done = store_key(
+        records,
+        vec![retire, first(&generated, &proof, &terms, context.author)],
+        &generated,
+    )?;
+    done.reply.replaces = Some(ReplacedApiKey {
+        id: id.into(),
+        expires: old.expires_at().map(format_date),
+    });
     Ok(done)
 }
 
@@ -347,20 +468,41 @@ pub fn change_key(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     let before = key_record(records, id, context)?;
-    let terms = changes::changed_terms(change, from_json(before.content(API_KEY_TERMS_GROUP)).unwrap_or_default(), records.wall())?;
-    let edits = vec![edit_of(&before, (API_KEY_TERMS_GROUP, to_json(&terms)), context)];
-    apply_edits(records, edits, before.id, |record| changed_key(records, record))
+    let terms = changes::changed_terms(
+        change,
+        from_json(before.content(API_KEY_TERMS_GROUP)).unwrap_or_default(),
+        records.wall(),
+    )?;
+    let edits = vec![edit_of(
+        &before,
+        (API_KEY_TERMS_GROUP, to_json(&terms)),
+        context,
+    )];
+    apply_edits(records, edits, before.id, |record| {
+        changed_key(records, record)
+    })
 }
 
-pub fn revoke_key(records: &ReplicatedRecords, id: &str, context: &ChangeContext<'_>) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
+pub fn revoke_key(
+    records: &ReplicatedRecords,
+    id: &str,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     if let Some(over) = find_key(records, id, false).filter(|record| record.end.is_some()) {
         return unchanged(over, |record| changed_key(records, record));
     }
     let before = key_record(records, id, context)?;
     // A later import looks for the key under its alias, which is known only as long as the key's content is kept.
-    let alias = ApiKeyId::parse(id).and_then(|id| records.keys.get(id)?.alias()).map(|alias| alias.record_id());
-    let ends = [before.id].into_iter().chain(alias).map(|id| RecordEdit { id, ..end_of(&before, context) });
-    apply_edits(records, ends.collect(), before.id, |record| changed_key(records, record))
+    let alias = ApiKeyId::parse(id)
+        .and_then(|id| records.keys.get(id)?.alias())
+        .map(|alias| alias.record_id());
+    let ends = [before.id].into_iter().chain(alias).map(|id| RecordEdit {
+        id,
+        ..end_of(&before, context)
+    });
+    apply_edits(records, ends.collect(), before.id, |record| {
+        changed_key(records, record)
+    })
 }
 
 pub fn change_client(
@@ -370,8 +512,20 @@ pub fn change_client(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedClient>, ChangeError> {
     let before = client_record_of(records, name, context)?;
-    let profile = changes::changed_profile(change, from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default())?;
-    apply_edits(records, vec![edit_of(&before, (CLIENT_PROFILE_GROUP, to_json(&profile)), context)], before.id, changed_client)
+    let profile = changes::changed_profile(
+        change,
+        from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default(),
+    )?;
+    apply_edits(
+        records,
+        vec![edit_of(
+            &before,
+            (CLIENT_PROFILE_GROUP, to_json(&profile)),
+            context,
+        )],
+        before.id,
+        changed_client,
+    )
 }
 
 /// Creates a client without a key. Fails if the client exists.
@@ -383,8 +537,16 @@ pub fn create_client(
 ) -> Result<AppliedChange<ChangedClient>, ChangeError> {
     let name: Arc<str> = self::name("name", name)?.into();
     let (edit, _) = client_for(records, &name, context)?;
-    let Some(mut edit) = edit else { return Err(ChangeError::PreconditionFailed) };
-    let profile = changes::changed_profile(change, ClientProfile { name, ..ClientProfile::default() })?;
+    let Some(mut edit) = edit else {
+        return Err(ChangeError::PreconditionFailed);
+    };
+    let profile = changes::changed_profile(
+        change,
+        ClientProfile {
+            name,
+            ..ClientProfile::default()
+        },
+    )?;
     edit.groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile))];
     let id = edit.id;
     apply_edits(records, vec![edit], id, changed_client)
@@ -402,65 +564,112 @@ pub fn revoke_client(
     }
     let before = client_record_of(records, name, context)?;
     let owner = before.id.to_string();
-    let is_theirs = |key: &Record| from_json::<ApiKeyProof>(key.content(API_KEY_PROOF_GROUP)).is_some_and(|proof| *proof.owner == *owner);
+    let is_theirs = |key: &Record| {
+        from_json::<ApiKeyProof>(key.content(API_KEY_PROOF_GROUP))
+            .is_some_and(|proof| *proof.owner == *owner)
+    };
     let mut client = end_of(&before, context);
     if before.content(USER_PASSWORD_GROUP).is_some() {
-        client.groups.push((USER_PASSWORD_GROUP, to_json(&UserPassword::default())));
+        client
+            .groups
+            .push((USER_PASSWORD_GROUP, to_json(&UserPassword::default())));
     }
     let mut edits = vec![client];
     records.with_replica(|replica| {
-        let keys = replica.iter().filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
+        let keys = replica
+            .iter()
+            .filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
         edits.extend(keys.filter(is_theirs).map(|key| end_of(&key, context)));
     });
     apply_edits(records, edits, before.id, changed_client)
 }
 
 fn edit_of(record: &Record, group: (u32, Bytes), context: &ChangeContext<'_>) -> RecordEdit {
-    RecordEdit { id: record.id, kind: record.kind, author: context.author.clone(), groups: vec![group], end: false }
+    RecordEdit {
+        id: record.id,
+        kind: record.kind,
+        author: context.author.clone(),
+        groups: vec![group],
+        end: false,
+    }
 }
 
 fn end_of(record: &Record, context: &ChangeContext<'_>) -> RecordEdit {
-    RecordEdit { id: record.id, kind: record.kind, author: context.author.clone(), groups: Vec::new(), end: true }
+    RecordEdit {
+        id: record.id,
+        kind: record.kind,
+        author: context.author.clone(),
+        groups: Vec::new(),
+        end: true,
+    }
 }
 
 /// Returns the record of a client's API key for a command that changes it. Fails if the key is unknown or revoked, if the command's
 /// precondition fails, or if the operator may not change it.
-fn key_record(records: &ReplicatedRecords, id: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+fn key_record(
+    records: &ReplicatedRecords,
+    id: &str,
+    context: &ChangeContext<'_>,
+) -> Result<Record, ChangeError> {
     let record = record_of(records, id, false, context)?;
-    let secret = from_json(record.content(API_KEY_PROOF_GROUP)).filter(|proof: &ApiKeyProof| proof.is_secret);
-    let owner = secret.and_then(|proof| records.with_replica(|replica| replica.get(RecordId::parse(&proof.owner)?)));
+    let secret = from_json(record.content(API_KEY_PROOF_GROUP))
+        .filter(|proof: &ApiKeyProof| proof.is_secret);
+    let owner = secret.and_then(|proof| {
+        records.with_replica(|replica| replica.get(RecordId::parse(&proof.owner)?))
+    });
     owner.map_or(Ok(()), |owner| check_may_change(&owner, context))?;
     Ok(record)
 }
 
-fn record_of(records: &ReplicatedRecords, id: &str, operators: bool, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
-    let record = find_key(records, id, operators).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
+fn record_of(
+    records: &ReplicatedRecords,
+    id: &str,
+    operators: bool,
+    context: &ChangeContext<'_>,
+) -> Result<Record, ChangeError> {
+    let record =
+        find_key(records, id, operators).ok_or_else(|| ChangeError::NoApiKey(id.into()))?;
     current(record, id, context)
 }
 
 /// Returns the record of a client's key, or of an operator's token.
 pub fn find_key(records: &ReplicatedRecords, id: &str, operators: bool) -> Option<Record> {
     let found = records.with_replica(|replica| replica.get(ApiKeyId::parse(id)?.record_id()))?;
-    (found.kind == RecordKind::API_KEY && tokens::is_operators(&found) == operators).then_some(found)
+    (found.kind == RecordKind::API_KEY && tokens::is_operators(&found) == operators)
+        .then_some(found)
 }
 
-fn client_record_of(records: &ReplicatedRecords, name: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+fn client_record_of(
+    records: &ReplicatedRecords,
+    name: &str,
+    context: &ChangeContext<'_>,
+) -> Result<Record, ChangeError> {
     match records.with_replica(|replica| client_name_status(replica, name)) {
         ClientNameStatus::Taken(record) => {
             check_may_change(&record, context)?;
             current(record, name, context)
         }
-        ClientNameStatus::Free(_) | ClientNameStatus::Exhausted => Err(ChangeError::NoClient(name.into())),
+        ClientNameStatus::Free(_) | ClientNameStatus::Exhausted => {
+            Err(ChangeError::NoClient(name.into()))
+        }
     }
 }
 
 /// Refuses a non-admin's change to a user who is an operator: with another password or secret, that user's roles could be taken over.
 fn check_may_change(client: &Record, context: &ChangeContext<'_>) -> Result<(), ChangeError> {
     let terms: UserTerms = from_json(client.content(USER_TERMS_GROUP)).unwrap_or_default();
-    if terms.admin_roles.is_empty() || context.is_admin { Ok(()) } else { Err(ChangeError::NotAdmin(context.author.clone())) }
+    if terms.admin_roles.is_empty() || context.is_admin {
+        Ok(())
+    } else {
+        Err(ChangeError::NotAdmin(context.author.clone()))
+    }
 }
 
-fn current(record: Record, called: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+fn current(
+    record: Record,
+    called: &str,
+    context: &ChangeContext<'_>,
+) -> Result<Record, ChangeError> {
     if record.end.is_some() {
         return Err(ChangeError::Revoked(called.into()));
     }

@@ -1,7 +1,9 @@
 //! Ends browser login sessions and cached answers on all nodes, using the same kind of replicated record as a token revocation.
 
 use super::{RecordWriteError, ReplicatedRecords};
-use actors::credentials::{forgotten::ForgetCommand, record_content::to_json, session::SessionMark};
+use actors::credentials::{
+    forgotten::ForgetCommand, record_content::to_json, session::SessionMark,
+};
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind, RecordRefusal};
 use config::unix_time;
@@ -9,12 +11,25 @@ use std::sync::Arc;
 
 impl ReplicatedRecords {
     /// Tells all nodes to forget what issuers and authorisation services have said about the callers with these names. Blocks.
-    pub fn forget_answers(&self, names: &[&str], author: &Arc<str>) -> Result<Vec<Record>, RecordWriteError> {
+    pub fn forget_answers(
+        &self,
+        names: &[&str],
+        author: &Arc<str>,
+    ) -> Result<Vec<Record>, RecordWriteError> {
         let edit = |name: &&str| RecordEdit {
-            id: RecordId::of(RecordKind::REVOKED_TOKEN, format!("\0forget {name}").as_bytes()),
+            id: RecordId::of(
+                RecordKind::REVOKED_TOKEN,
+                format!("\0forget {name}").as_bytes(),
+            ),
             kind: RecordKind::REVOKED_TOKEN,
             author: author.clone(),
-            groups: vec![(1, to_json(&ForgetCommand { forget: name.to_string(), nonce: u32::from_le_bytes(self.chance()) }))],
+            groups: vec![(
+                1,
+                to_json(&ForgetCommand {
+                    forget: name.to_string(),
+                    nonce: u32::from_le_bytes(self.chance()),
+                }),
+            )],
             end: false,
         };
         self.write(names.iter().map(edit).collect())

@@ -95,7 +95,11 @@ impl Logins {
         password: &[u8],
         from: IpAddr,
     ) -> Result<PasswordUser, PasswordError> {
-        let context = PasswordContext { world: &*records.world, clients: &records.keys, throttle: &self.throttle };
+        let context = PasswordContext {
+            world: &*records.world,
+            clients: &records.keys,
+            throttle: &self.throttle,
+        };
         self.passwords.check(context, name, password, from).await
     }
 }
@@ -114,10 +118,24 @@ impl Default for PasswordChecks {
 }
 
 impl PasswordChecks {
-    async fn check(&self, context: PasswordContext<'_>, name: &str, password: &[u8], from: IpAddr) -> Result<PasswordUser, PasswordError> {
-        let PasswordContext { world, clients, throttle } = context;
+    async fn check(
+        &self,
+        context: PasswordContext<'_>,
+        name: &str,
+        password: &[u8],
+        from: IpAddr,
+    ) -> Result<PasswordUser, PasswordError> {
+        let PasswordContext {
+            world,
+            clients,
+            throttle,
+        } = context;
         let counted = format!("user:{name}");
-        let may_try = || throttle.check(&counted, from, world.now()).map_err(PasswordError::Throttled);
+        let may_try = || {
+            throttle
+                .check(&counted, from, world.now())
+                .map_err(PasswordError::Throttled)
+        };
         may_try()?;
         if let Some(user) = find_user(clients, name)
             && self.is_remembered(self.fingerprint(world, &user, password), world.now())
@@ -126,8 +144,17 @@ impl PasswordChecks {
             return Ok(user);
         }
 
-        let place = self.places.clone().try_acquire_owned().map_err(|_| PasswordError::Busy)?;
-        let core = self.cores.clone().acquire_owned().await.expect("it is never closed");
+        let place = self
+            .places
+            .clone()
+            .try_acquire_owned()
+            .map_err(|_| PasswordError::Busy)?;
+        let core = self
+            .cores
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("it is never closed");
         // Others of the same name may have been wrong while this one waited.
         may_try()?;
         let user = find_user(clients, name);
@@ -157,8 +184,14 @@ impl PasswordChecks {
     /// Returns the fingerprint under which a correct password is remembered. It includes the stored hash, so a change of password
     /// invalidates it.
     fn fingerprint(&self, world: &dyn World, user: &PasswordUser, password: &[u8]) -> u128 {
-        let mut hasher = *self.fingerprints.get_or_init(|| SipHasher24::new_with_keys(world.random_u64(), world.random_u64()));
-        for part in [user.client.name.as_bytes(), user.user.password_hash.reveal().as_bytes(), password] {
+        let mut hasher = *self
+            .fingerprints
+            .get_or_init(|| SipHasher24::new_with_keys(world.random_u64(), world.random_u64()));
+        for part in [
+            user.client.name.as_bytes(),
+            user.user.password_hash.reveal().as_bytes(),
+            password,
+        ] {
             hasher.write_usize(part.len());
             hasher.write(part);
         }
@@ -167,7 +200,9 @@ impl PasswordChecks {
 
     fn is_remembered(&self, fingerprint: u128, now: Instant) -> bool {
         let remembered = lock(&self.remembered);
-        remembered.get(&fingerprint).is_some_and(|hashed| is_fresh(*hashed, now))
+        remembered
+            .get(&fingerprint)
+            .is_some_and(|hashed| is_fresh(*hashed, now))
     }
 
     fn remember(&self, fingerprint: u128, now: Instant) {
@@ -185,8 +220,14 @@ impl PasswordChecks {
 impl PasswordUser {
     /// Returns the current state of this user. `None` if the user was disabled or got another password after the password check.
     pub fn refreshed(&self) -> Option<Self> {
-        let user = self.client.user().filter(|user| user.password_hash.reveal() == self.user.password_hash.reveal())?;
-        self.client.is_active().then(|| Self { user, ..self.clone() })
+        let user = self
+            .client
+            .user()
+            .filter(|user| user.password_hash.reveal() == self.user.password_hash.reveal())?;
+        self.client.is_active().then(|| Self {
+            user,
+            ..self.clone()
+        })
     }
 }
 
@@ -198,9 +239,17 @@ impl fmt::Debug for PasswordChecks {
 
 /// Returns the user with this name, if that user may sign in.
 fn find_user(clients: &ApiKeyRegistry, name: &str) -> Option<PasswordUser> {
-    let (record, client) = clients.client_named(name).filter(|(_, client)| client.is_active())?;
-    let user = client.user().filter(|user| is_usable(user.password_hash.reveal()))?;
-    Some(PasswordUser { client, record, user })
+    let (record, client) = clients
+        .client_named(name)
+        .filter(|(_, client)| client.is_active())?;
+    let user = client
+        .user()
+        .filter(|user| is_usable(user.password_hash.reveal()))?;
+    Some(PasswordUser {
+        client,
+        record,
+        user,
+    })
 }
 
 fn is_fresh(hashed: Instant, now: Instant) -> bool {

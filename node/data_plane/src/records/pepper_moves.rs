@@ -22,12 +22,26 @@ use std::{
 
 impl ReplicatedRecords {
     /// Gives keys their new hashes, and returns the changed records. Blocks.
-    pub(crate) fn move_keys(&self, moves: Vec<(ApiKeyId, MovedHash)>, rotated: SystemTime) -> Vec<Record> {
+    pub(crate) fn move_keys(
+        &self,
+        moves: Vec<(ApiKeyId, MovedHash)>,
+        rotated: SystemTime,
+    ) -> Vec<Record> {
         let moved = |(id, hash): (ApiKeyId, MovedHash)| {
             let record = self.with_replica(|replica| replica.get(id.record_id()))?;
-            let proof = from_json(record.content(API_KEY_PROOF_GROUP)).filter(|it: &ApiKeyProof| *it.hash == BASE64.encode(hash.from))?;
-            let proof = ApiKeyProof { pepper: hash.pepper.to_string().into(), hash: BASE64.encode(hash.to).into(), ..proof };
-            Some(with_content(record, API_KEY_PROOF_GROUP, to_json(&proof), rotated))
+            let proof = from_json(record.content(API_KEY_PROOF_GROUP))
+                .filter(|it: &ApiKeyProof| *it.hash == BASE64.encode(hash.from))?;
+            let proof = ApiKeyProof {
+                pepper: hash.pepper.to_string().into(),
+                hash: BASE64.encode(hash.to).into(),
+                ..proof
+            };
+            Some(with_content(
+                record,
+                API_KEY_PROOF_GROUP,
+                to_json(&proof),
+                rotated,
+            ))
         };
         self.merge_moved(&moves.into_iter().filter_map(moved).collect::<Vec<_>>())
     }
@@ -36,21 +50,36 @@ impl ReplicatedRecords {
     pub(crate) fn move_private_keys(&self, peppers: &[KeyId], rotated: SystemTime) -> Vec<Record> {
         let moved = |(record, group, key): (Record, u32, SealedKey)| {
             let mut content: Map<String, Value> = from_json(record.content(group))?;
-            content.append(serde_json::to_value(self.seal(&self.unseal(&key)?)?).ok()?.as_object_mut()?);
+            content.append(
+                serde_json::to_value(self.seal(&self.unseal(&key)?)?)
+                    .ok()?
+                    .as_object_mut()?,
+            );
             Some(with_content(record, group, to_json(&content), rotated))
         };
-        self.merge_moved(&self.private_keys_needing(peppers).into_iter().filter_map(moved).collect::<Vec<_>>())
+        self.merge_moved(
+            &self
+                .private_keys_needing(peppers)
+                .into_iter()
+                .filter_map(moved)
+                .collect::<Vec<_>>(),
+        )
     }
 
     fn merge_moved(&self, moved: &[Record]) -> Vec<Record> {
-        batches(moved, usize::MAX).iter().flat_map(|batch| self.merge_batch(batch).changed).collect()
+        batches(moved, usize::MAX)
+            .iter()
+            .flat_map(|batch| self.merge_batch(batch).changed)
+            .collect()
     }
 
     fn private_keys_needing(&self, peppers: &[KeyId]) -> Vec<(Record, u32, SealedKey)> {
         let mut found = Vec::new();
         for record in self.unended(&[RecordKind::SIGNING_KEY, RecordKind::ACME]) {
             for (number, group) in &record.groups {
-                let key = from_json(Some(&group.content)).filter(|key: &SealedKey| peppers.iter().any(|id| key.pepper == id.to_string()));
+                let key = from_json(Some(&group.content)).filter(|key: &SealedKey| {
+                    peppers.iter().any(|id| key.pepper == id.to_string())
+                });
                 found.extend(key.map(|key| (record.clone(), *number, key)));
             }
         }
@@ -59,7 +88,8 @@ impl ReplicatedRecords {
 
     /// Whether a record needs one of these peppers. Blocks.
     pub(crate) fn needs_any(&self, peppers: &[KeyId]) -> bool {
-        !self.keys.keys_needing(peppers, self.wall()).is_empty() || !self.private_keys_needing(peppers).is_empty()
+        !self.keys.keys_needing(peppers, self.wall()).is_empty()
+            || !self.private_keys_needing(peppers).is_empty()
     }
 
     pub(crate) fn has_unwritten(&self) -> bool {
@@ -67,18 +97,41 @@ impl ReplicatedRecords {
     }
 
     pub(crate) fn unended(&self, kinds: &[RecordKind]) -> Vec<Record> {
-        self.with_replica(|replica| replica.iter().filter(|record| kinds.contains(&record.kind) && record.end.is_none()).collect())
+        self.with_replica(|replica| {
+            replica
+                .iter()
+                .filter(|record| kinds.contains(&record.kind) && record.end.is_none())
+                .collect()
+        })
     }
 
     /// Ends these records of one kind, and returns them. Blocks.
-    pub(crate) fn end_all(&self, kind: RecordKind, ids: Vec<RecordId>, author: &Arc<str>) -> Result<Vec<Record>, RecordWriteError> {
-        self.write(ids.into_iter().map(|id| RecordEdit { id, kind, author: author.clone(), groups: Vec::new(), end: true }).collect())
+    pub(crate) fn end_all(
+        &self,
+        kind: RecordKind,
+        ids: Vec<RecordId>,
+        author: &Arc<str>,
+    ) -> Result<Vec<Record>, RecordWriteError> {
+        self.write(
+            ids.into_iter()
+                .map(|id| RecordEdit {
+                    id,
+                    kind,
+                    author: author.clone(),
+                    groups: Vec::new(),
+                    end: true,
+                })
+                .collect(),
+        )
     }
 }
 
 /// Nodes that move the same key get the same record, because it keeps its origin and author.
 fn with_content(mut record: Record, number: u32, content: Bytes, at: SystemTime) -> Record {
-    record.groups.entry(number).and_modify(|it| *it = it.followed_by(content, it.origin.clone(), it.author.clone(), at));
+    record
+        .groups
+        .entry(number)
+        .and_modify(|it| *it = it.followed_by(content, it.origin.clone(), it.author.clone(), at));
     record
 }
 

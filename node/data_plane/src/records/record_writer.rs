@@ -74,7 +74,10 @@ impl BackgroundTask for RecordWriter {
 }
 
 fn no_answer() -> StoreError {
-    StoreError::Disk { file: RECORDS_FILE.into(), error: "the disk does not respond".into() }
+    StoreError::Disk {
+        file: RECORDS_FILE.into(),
+        error: "the disk does not respond".into(),
+    }
 }
 
 /// The changes to replicated records that go to the disk in one write.
@@ -91,15 +94,33 @@ impl RecordState {
     fn next_batch(&mut self) -> WriteBatch {
         if !self.smaller.is_empty() {
             let some: Vec<RecordId> = self.smaller.iter().copied().take(WRITTEN_AT_ONCE).collect();
-            return WriteBatch { records: self.encode_records(&some), lost: VecDeque::new(), forgotten: VecDeque::new() };
+            return WriteBatch {
+                records: self.encode_records(&some),
+                lost: VecDeque::new(),
+                forgotten: VecDeque::new(),
+            };
         }
-        let some: Vec<RecordId> = self.unwritten.iter().copied().take(WRITTEN_AT_ONCE).collect();
-        WriteBatch { records: self.encode_records(&some), lost: take(&mut self.unwritten_lost), forgotten: take(&mut self.forgotten) }
+        let some: Vec<RecordId> = self
+            .unwritten
+            .iter()
+            .copied()
+            .take(WRITTEN_AT_ONCE)
+            .collect();
+        WriteBatch {
+            records: self.encode_records(&some),
+            lost: take(&mut self.unwritten_lost),
+            forgotten: take(&mut self.forgotten),
+        }
     }
 
     fn encode_records(&self, ids: &[RecordId]) -> BTreeMap<RecordId, Option<Bytes>> {
-        let mut records: BTreeMap<RecordId, Option<Bytes>> = ids.iter().map(|id| (*id, None)).collect();
-        records.extend(self.replica.encoded(ids.iter().copied()).map(|(id, written)| (id, Some(written))));
+        let mut records: BTreeMap<RecordId, Option<Bytes>> =
+            ids.iter().map(|id| (*id, None)).collect();
+        records.extend(
+            self.replica
+                .encoded(ids.iter().copied())
+                .map(|(id, written)| (id, Some(written))),
+        );
         records
     }
 
@@ -127,17 +148,31 @@ impl ReplicatedRecords {
     /// Stores some of the replicated records that are not on the disk yet. Returns whether there are more that the disk may take. Blocks.
     pub(super) fn write_batch(&self) -> bool {
         let _at_work = self.write_lock();
-        let WriteBatch { records, lost, mut forgotten } = self.state().next_batch();
+        let WriteBatch {
+            records,
+            lost,
+            mut forgotten,
+        } = self.state().next_batch();
         if records.is_empty() && lost.is_empty() && forgotten.is_empty() {
             return false;
         }
-        let stored = self.store.write(records.iter().map(|(id, written)| (*id, written.clone())), &lost);
+        let stored = self.store.write(
+            records.iter().map(|(id, written)| (*id, written.clone())),
+            &lost,
+        );
         let stored = stored.and_then(|()| self.store.forget(forgotten.make_contiguous()));
         let now = self.world.now();
         let mut state = self.state();
         // A backup uses the file for a moment, which is not reported as an error.
-        state.in_use = if matches!(stored, Err(StoreError::InUse { .. })) { state.in_use.or(Some(now)) } else { None };
-        if state.in_use.is_none_or(|since| now.saturating_duration_since(since) >= RETRY_INTERVAL) {
+        state.in_use = if matches!(stored, Err(StoreError::InUse { .. })) {
+            state.in_use.or(Some(now))
+        } else {
+            None
+        };
+        if state
+            .in_use
+            .is_none_or(|since| now.saturating_duration_since(since) >= RETRY_INTERVAL)
+        {
             self.set_error(stored.as_ref().err().cloned());
         }
         let taken = matches!(stored, Ok(()) | Err(StoreError::NoStateDir));
@@ -165,7 +200,11 @@ impl ReplicatedRecords {
 
     /// Returns an error while the disk hangs.
     pub fn check_disk(&self) -> Result<(), RecordWriteError> {
-        if self.hangs() { Err(RecordWriteError::Disk(no_answer())) } else { Ok(()) }
+        if self.hangs() {
+            Err(RecordWriteError::Disk(no_answer()))
+        } else {
+            Ok(())
+        }
     }
 
     pub fn hangs(&self) -> bool {
@@ -179,7 +218,8 @@ impl ReplicatedRecords {
             loop {
                 let mut tried = pin!(self.write_tried.notified());
                 tried.as_mut().enable();
-                if self.last_error().is_some() || self.audit_number_on_disk.load(Relaxed) >= latest {
+                if self.last_error().is_some() || self.audit_number_on_disk.load(Relaxed) >= latest
+                {
                     return;
                 }
                 tried.await;
@@ -194,22 +234,31 @@ impl ReplicatedRecords {
     pub(super) fn update_counts(&self, state: &RecordState) {
         self.unwritten.store(state.unwritten.len(), Relaxed);
         if !state.unwritten.contains(&state.audit_tail.id(&self.origin)) {
-            self.audit_number_on_disk.store(state.audit_tail.number(), Relaxed);
+            self.audit_number_on_disk
+                .store(state.audit_tail.number(), Relaxed);
         }
     }
 
     fn remove_expired(&self, is_clock_steady: bool) {
         let _at_work = self.write_lock();
         let mut state = self.state();
-        let (changed, forgotten) = state.replica.remove_expired(self.world.wall_time(), is_clock_steady);
+        let (changed, forgotten) = state
+            .replica
+            .remove_expired(self.world.wall_time(), is_clock_steady);
         // The next entry shows whether that made enough space.
-        self.is_audit_full.fetch_and(changed.iter().all(|(_, left)| left.is_some()), Relaxed);
+        self.is_audit_full
+            .fetch_and(changed.iter().all(|(_, left)| left.is_some()), Relaxed);
         let ids = || changed.iter().map(|(id, _)| *id);
         state.unwritten.extend(ids());
         state.smaller.extend(ids());
         state.add_dropped_edits(forgotten);
         // A record without groups stands for a key that was removed from the registry.
-        let empty = |(id, _): &(RecordId, _)| Record { id: *id, kind: RecordKind::API_KEY, groups: BTreeMap::new(), end: None };
+        let empty = |(id, _): &(RecordId, _)| Record {
+            id: *id,
+            kind: RecordKind::API_KEY,
+            groups: BTreeMap::new(),
+            end: None,
+        };
         self.publish(&state, &changed.iter().map(empty).collect::<Vec<_>>());
     }
 }

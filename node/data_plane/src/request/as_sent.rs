@@ -45,25 +45,50 @@ impl SentRequest {
         let mut headers = parts.headers.clone();
         head_checks::strip_request(&mut headers, &checked.head);
         remove_credentials(&mut headers, live, accepted_by, keys);
-        let replaced = if live.fallback.is_some() { parts.extensions.get().cloned() } else { parts.extensions.remove() };
-        Box::new(Self { headers: Some(headers), replaced: replaced.unwrap_or_default() })
+        let replaced = if live.fallback.is_some() {
+            parts.extensions.get().cloned()
+        } else {
+            parts.extensions.remove()
+        };
+        Box::new(Self {
+            headers: Some(headers),
+            replaced: replaced.unwrap_or_default(),
+        })
     }
 
     /// Copies the headers that the route or shoal writes from `changed`, the upstream headers, into the saved copy of the caller's request.
     #[cold]
     pub(super) fn take_written(&mut self, changed: &HeaderMap, live: &LiveRoute) {
         let edits = &live.route.request.headers;
-        let is_written = |name: &&HeaderName| config::is_identity_header(name.as_str()) || added_names().contains(name);
-        let written = edits.set.iter().chain(&edits.add).map(|(name, _)| name).chain(changed.keys().filter(is_written));
-        let Some(headers) = &mut self.headers else { return };
+        let is_written = |name: &&HeaderName| {
+            config::is_identity_header(name.as_str()) || added_names().contains(name)
+        };
+        let written = edits
+            .set
+            .iter()
+            .chain(&edits.add)
+            .map(|(name, _)| name)
+            .chain(changed.keys().filter(is_written));
+        let Some(headers) = &mut self.headers else {
+            return;
+        };
         for name in written {
             headers.remove(name);
-            headers.extend(changed.get_all(name).iter().map(|value| (name.clone(), value.clone())));
+            headers.extend(
+                changed
+                    .get_all(name)
+                    .iter()
+                    .map(|value| (name.clone(), value.clone())),
+            );
         }
     }
 
-    pub(super) fn headers<'r>(sent: Option<&'r Self>, request: &'r UpstreamRequest) -> &'r HeaderMap {
-        sent.and_then(|sent| sent.headers.as_ref()).unwrap_or(&request.headers)
+    pub(super) fn headers<'r>(
+        sent: Option<&'r Self>,
+        request: &'r UpstreamRequest,
+    ) -> &'r HeaderMap {
+        sent.and_then(|sent| sent.headers.as_ref())
+            .unwrap_or(&request.headers)
     }
 }
 
@@ -74,7 +99,10 @@ impl PreparedForward<'_> {
     }
 
     pub(super) fn sent_query<'r>(&'r self, checked: &'r CheckedRequest<'_>) -> &'r str {
-        self.sent.as_ref().and_then(|sent| sent.replaced.query.as_deref()).unwrap_or(&checked.query)
+        self.sent
+            .as_ref()
+            .and_then(|sent| sent.replaced.query.as_deref())
+            .unwrap_or(&checked.query)
     }
 
     /// Returns the body as the caller sent it, or `None` if the upstream request still has it unchanged.
@@ -84,16 +112,31 @@ impl PreparedForward<'_> {
 
     /// Saves the body as the caller sent it. Must be called before the body is changed; only the first call counts.
     pub(super) fn keep_sent_body(&mut self, body: &Bytes) {
-        self.sent.get_or_insert_default().replaced.body.get_or_insert_with(|| body.clone());
+        self.sent
+            .get_or_insert_default()
+            .replaced
+            .body
+            .get_or_insert_with(|| body.clone());
     }
 
     /// Restores the caller's `connect-*` and `Accept` headers, which are needed to translate the call to gRPC and which no endpoint gets.
     pub(super) fn restore_call_headers(&mut self) {
-        let Some(sent) = self.sent.as_ref().and_then(|sent| sent.headers.as_ref()) else { return };
-        let is_lost =
-            |name: &&HeaderName| (name.as_str().starts_with("connect-") || *name == "accept") && !self.request.headers.contains_key(*name);
-        let lost: Vec<_> =
-            sent.keys().filter(is_lost).flat_map(|name| sent.get_all(name).iter().map(|it| (name.clone(), it.clone()))).collect();
+        let Some(sent) = self.sent.as_ref().and_then(|sent| sent.headers.as_ref()) else {
+            return;
+        };
+        let is_lost = |name: &&HeaderName| {
+            (name.as_str().starts_with("connect-") || *name == "accept")
+                && !self.request.headers.contains_key(*name)
+        };
+        let lost: Vec<_> = sent
+            .keys()
+            .filter(is_lost)
+            .flat_map(|name| {
+                sent.get_all(name)
+                    .iter()
+                    .map(|it| (name.clone(), it.clone()))
+            })
+            .collect();
         self.request.headers.extend(lost);
     }
 

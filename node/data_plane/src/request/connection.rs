@@ -12,7 +12,10 @@ use crate::{
         head_checks::CheckedHead,
         tls::{ClientChain, ServerTls},
     },
-    request::{Rejection, connection_timer::ConnectionTimer, environment::RequestEnvironment, rejection::ResponseCut},
+    request::{
+        Rejection, connection_timer::ConnectionTimer, environment::RequestEnvironment,
+        rejection::ResponseCut,
+    },
 };
 use actors::{credentials::certificate::ShownCertificate, service::EndpointFailure};
 use std::{
@@ -70,7 +73,9 @@ impl ConnectionInfo<'_> {
     pub(crate) fn check_host(&self, head: &CheckedHead) -> Result<(), Rejection> {
         match self.tls {
             Some((_, Some(server_name))) if server_name.as_bytes() == head.host_bytes() => Ok(()),
-            Some((tls, server_name)) if !tls.covers_host(server_name, head.host()) => Err(Rejection::Misdirected),
+            Some((tls, server_name)) if !tls.covers_host(server_name, head.host()) => {
+                Err(Rejection::Misdirected)
+            }
             _ => Ok(()),
         }
     }
@@ -103,13 +108,27 @@ impl ConnectionContext {
     /// their limit; other routes apply the listener's normal limit later.
     pub(crate) fn head_size_max(&self) -> u64 {
         let listener = &self.settings.listener;
-        let has_transparent = self.environment.snapshot.load().transparent.as_ref().is_some_and(|routes| routes.are_at(&listener.name));
-        if has_transparent { listener.transparent.bounds.head_size.0 } else { listener.bounds.head_size.0 }
+        let has_transparent = self
+            .environment
+            .snapshot
+            .load()
+            .transparent
+            .as_ref()
+            .is_some_and(|routes| routes.are_at(&listener.name));
+        if has_transparent {
+            listener.transparent.bounds.head_size.0
+        } else {
+            listener.bounds.head_size.0
+        }
     }
 
     pub(crate) fn connection_facts(&self) -> ConnectionFacts {
         let proxied = (self.address != self.peer).then(|| self.address.ip());
-        ConnectionFacts { peer: self.peer.ip(), proxied, tls: self.tls.is_some() }
+        ConnectionFacts {
+            peer: self.peer.ip(),
+            proxied,
+            tls: self.tls.is_some(),
+        }
     }
 
     /// Returns a context without a connection, for the tests of `node`.
@@ -125,7 +144,10 @@ impl ConnectionContext {
         let counted = environment.connections.admit(
             listener,
             usize::MAX,
-            &crate::live::connection_counts::ConnectionCountLimits { total: usize::MAX, per_address: usize::MAX },
+            &crate::live::connection_counts::ConnectionCountLimits {
+                total: usize::MAX,
+                per_address: usize::MAX,
+            },
         );
         Arc::new(Self {
             environment: environment.clone(),
@@ -133,7 +155,9 @@ impl ConnectionContext {
             port: 8080,
             peer: address,
             address,
-            address_text: crate::protocol::caller_address::address_text(address.ip().to_canonical()),
+            address_text: crate::protocol::caller_address::address_text(
+                address.ip().to_canonical(),
+            ),
             tls: tls.map(|server| TlsSession {
                 server,
                 server_name: server_name.map(Into::into),
@@ -152,13 +176,22 @@ impl ConnectionContext {
 
     #[inline]
     pub fn info(&self) -> ConnectionInfo<'_> {
-        let tls = self.tls.as_ref().map(|tls| (&*tls.server, tls.server_name.as_deref()));
-        ConnectionInfo { listener: &self.settings.listener, port: self.port, facts: self.connection_facts(), tls }
+        let tls = self
+            .tls
+            .as_ref()
+            .map(|tls| (&*tls.server, tls.server_name.as_deref()));
+        ConnectionInfo {
+            listener: &self.settings.listener,
+            port: self.port,
+            facts: self.connection_facts(),
+            tls,
+        }
     }
 
     /// Counts a request. Returns true if it has to be the last one on the connection.
     pub(crate) fn count_request(&self) -> bool {
         let served = self.requests.fetch_add(1, Relaxed) + 1;
-        served >= self.settings.listener.bounds.requests_per_connection || self.listener.drain.is_announced()
+        served >= self.settings.listener.bounds.requests_per_connection
+            || self.listener.drain.is_announced()
     }
 }

@@ -257,7 +257,8 @@ impl ConnectionTimer {
 
     pub(crate) fn write_blocked(&self) {
         if self.write_blocked_since.load(Relaxed) == 0 {
-            self.write_blocked_since.store(self.nanos(self.world.now()).max(1), Relaxed);
+            self.write_blocked_since
+                .store(self.nanos(self.world.now()).max(1), Relaxed);
         }
     }
 
@@ -280,7 +281,8 @@ impl ConnectionTimer {
 
     /// The caller has closed its sending side. It may be waiting for its response, or be gone.
     pub(crate) fn set_half_closed(&self) {
-        self.half_closed.store(self.nanos(self.world.now()).max(1), Relaxed);
+        self.half_closed
+            .store(self.nanos(self.world.now()).max(1), Relaxed);
     }
 
     pub(crate) fn is_half_closed(&self) -> bool {
@@ -330,8 +332,13 @@ impl ConnectionTimer {
     /// that, or the response is complete and waits for the caller's HTTP/2 flow-control window. Other incomplete responses are not counted,
     /// because they may wait for an endpoint.
     fn has_stuck_response(&self, now: Instant, most: Duration) -> bool {
-        let released =
-            self.watched_responses().0.iter().filter_map(Weak::upgrade).filter(|answer| answer.release_if_stalled(now, most)).count();
+        let released = self
+            .watched_responses()
+            .0
+            .iter()
+            .filter_map(Weak::upgrade)
+            .filter(|answer| answer.release_if_stalled(now, most))
+            .count();
         released > 0 || self.streams().count_stalled(now, most) > self.active.load(Relaxed)
     }
 
@@ -371,7 +378,8 @@ impl ConnectionTimer {
 
     /// Whether the connection waits for its first request, or for the rest of a head that has begun.
     pub(crate) fn awaits_head(&self) -> bool {
-        self.active.load(Relaxed) == 0 && (self.in_head.load(Relaxed) || self.completed_requests() == 0)
+        self.active.load(Relaxed) == 0
+            && (self.in_head.load(Relaxed) || self.completed_requests() == 0)
     }
 
     /// Whether the caller has sent nothing yet.
@@ -396,7 +404,10 @@ impl ConnectionTimer {
 
     /// Overrides the listener's `write_stall` for the rest of the connection, because its responses share one socket.
     pub(crate) fn set_write_stall(&self, timeout: Duration) {
-        self.write_stall.store(u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+        self.write_stall.store(
+            u64::try_from(timeout.as_nanos()).unwrap_or(u64::MAX),
+            Relaxed,
+        );
     }
 
     pub(crate) fn write_stall(&self, bounds: &ListenerBounds) -> Duration {
@@ -441,9 +452,16 @@ impl ConnectionTimer {
             self.request_shutdown();
         }
         match self.next_deadline(bounds) {
-            None if self.is_stalled(now, bounds, stall) => TimerCheck::Expired(ConnectionTimeout::Write),
+            None if self.is_stalled(now, bounds, stall) => {
+                TimerCheck::Expired(ConnectionTimeout::Write)
+            }
             // Active and not blocked: check again after the shortest timeout.
-            None => TimerCheck::Until(now + bounds.head_timeout.min(bounds.write_stall).min(bounds.keep_alive)),
+            None => TimerCheck::Until(
+                now + bounds
+                    .head_timeout
+                    .min(bounds.write_stall)
+                    .min(bounds.keep_alive),
+            ),
             Some((then, what)) if then <= now => TimerCheck::Expired(what),
             Some((then, _)) => TimerCheck::Until(then),
         }
@@ -461,20 +479,34 @@ impl ConnectionTimer {
     }
 
     /// Returns the connection's next deadline if it is before `armed`, the one that its timer is set to.
-    pub(crate) fn earlier_deadline(&self, bounds: &ListenerBounds, armed: Instant) -> Option<Instant> {
-        self.next_deadline(bounds).map(|(then, _)| then).filter(|then| *then < armed)
+    pub(crate) fn earlier_deadline(
+        &self,
+        bounds: &ListenerBounds,
+        armed: Instant,
+    ) -> Option<Instant> {
+        self.next_deadline(bounds)
+            .map(|(then, _)| then)
+            .filter(|then| *then < armed)
     }
 
     fn next_deadline(&self, bounds: &ListenerBounds) -> Option<(Instant, ConnectionTimeout)> {
         let blocked = self.write_blocked_since.load(Relaxed);
         if blocked != 0 {
-            return Some((self.at(blocked) + self.write_stall(bounds), ConnectionTimeout::Write));
+            return Some((
+                self.at(blocked) + self.write_stall(bounds),
+                ConnectionTimeout::Write,
+            ));
         }
         if self.active.load(Relaxed) > 0 {
             let due = self.response_due.load(Relaxed);
             let half_closed = self.half_closed.load(Relaxed);
-            if half_closed != 0 && (due == 0 || self.at(half_closed) + bounds.half_closed < self.at(due)) {
-                return Some((self.at(half_closed) + bounds.half_closed, ConnectionTimeout::HalfClosed));
+            if half_closed != 0
+                && (due == 0 || self.at(half_closed) + bounds.half_closed < self.at(due))
+            {
+                return Some((
+                    self.at(half_closed) + bounds.half_closed,
+                    ConnectionTimeout::HalfClosed,
+                ));
             }
             return (due != 0).then(|| (self.at(due), ConnectionTimeout::Response));
         }

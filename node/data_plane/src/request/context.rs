@@ -72,7 +72,11 @@ pub struct RequestContext {
 }
 
 impl RequestContext {
-    pub fn new(connection: &Arc<ConnectionContext>, request: &Parts, interims: Option<Arc<InterimResponses>>) -> Box<Self> {
+    pub fn new(
+        connection: &Arc<ConnectionContext>,
+        request: &Parts,
+        interims: Option<Arc<InterimResponses>>,
+    ) -> Box<Self> {
         connection.timer.request_started();
         connection.listener.metrics.active_requests.add(1);
         let snapshot = connection.environment.snapshot.load_for_request();
@@ -131,8 +135,12 @@ impl RequestContext {
 
     /// Tells operators why a login has failed, or a session was not refreshed. Part of the text may be the issuer's or the caller's.
     pub(super) fn note_login(&mut self, why: String) {
-        self.report.rules.get_or_insert_default().login =
-            Some(why.chars().map(|it| if it.is_control() { ' ' } else { it }).take(500).collect());
+        self.report.rules.get_or_insert_default().login = Some(
+            why.chars()
+                .map(|it| if it.is_control() { ' ' } else { it })
+                .take(500)
+                .collect(),
+        );
     }
 
     pub(crate) fn trace(&self) -> &Trace {
@@ -150,17 +158,37 @@ impl RequestContext {
     }
 
     #[inline]
-    pub(super) fn for_forwarding(&mut self, prepared: &PreparedForward<'_>, checked: &CheckedRequest<'_>) -> ForwardContext<'_> {
-        if self.report.tracing.is_some() && forward::is_call(prepared.to.service(), &prepared.request, self.is_h1()) {
+    pub(super) fn for_forwarding(
+        &mut self,
+        prepared: &PreparedForward<'_>,
+        checked: &CheckedRequest<'_>,
+    ) -> ForwardContext<'_> {
+        if self.report.tracing.is_some()
+            && forward::is_call(prepared.to.service(), &prepared.request, self.is_h1())
+        {
             self.report.trace_call(&prepared.request.path);
         }
-        let Self { connection, report, attempts, interims, caller_tokens, .. } = self;
+        let Self {
+            connection,
+            report,
+            attempts,
+            interims,
+            caller_tokens,
+            ..
+        } = self;
         ForwardContext {
             world: &connection.environment.world,
             started: report.started,
-            added: (!prepared.to.route.names_added_header).then(|| added_headers(report, connection, checked)),
+            added: (!prepared.to.route.names_added_header)
+                .then(|| added_headers(report, connection, checked)),
             trace: report.told_trace(),
-            caller: Some(Caller { connection, version: report.version, method: &report.method, client_ip: &report.client_ip, report }),
+            caller: Some(Caller {
+                connection,
+                version: report.version,
+                method: &report.method,
+                client_ip: &report.client_ip,
+                report,
+            }),
             interims: interims.as_ref(),
             caller_tokens: caller_tokens.as_ref(),
             attempts,
@@ -172,29 +200,50 @@ impl RequestContext {
         let now = self.world().now();
         self.report.status = Some(status);
         self.report.time_to_head = now.saturating_duration_since(self.report.started);
-        self.environment().telemetry.stats.node.overhead.record(self.report.time_to_head.saturating_sub(self.attempts.waited(now)));
+        self.environment().telemetry.stats.node.overhead.record(
+            self.report
+                .time_to_head
+                .saturating_sub(self.attempts.waited(now)),
+        );
     }
 
     /// Copies what is kept of the request's head, so that a long response does not keep the buffer into which that was read.
     pub(crate) fn release_read_buffer(&mut self) {
         let report = &mut self.report;
         self.page_origin = None;
-        report.target = report.target.take().map(|target| target.as_str().parse().unwrap_or(target));
-        for value in report.logged.values_mut().chain(&mut report.authority).chain(report.request_id.given_mut()) {
+        report.target = report
+            .target
+            .take()
+            .map(|target| target.as_str().parse().unwrap_or(target));
+        for value in report
+            .logged
+            .values_mut()
+            .chain(&mut report.authority)
+            .chain(report.request_id.given_mut())
+        {
             *value = HeaderValue::from_bytes(value.as_bytes()).expect("it was a value");
         }
     }
 
     /// Whether the caller has more to send than is read before the response ends.
     pub(crate) fn has_unread_upload(&self) -> bool {
-        self.has_unread_body || self.attempts.upload.as_ref().is_some_and(|upload| !upload.is_complete())
+        self.has_unread_body
+            || self
+                .attempts
+                .upload
+                .as_ref()
+                .is_some_and(|upload| !upload.is_complete())
     }
 
     /// Ends the request when its response has ended, and records the error that broke the response off, if any.
     pub(crate) fn finish(mut self: Box<Self>, error: Option<&ResponseError>) {
         if let Some(error) = error {
             self.report.error_code = Some(rejection::response_error_code(error));
-            self.report.set_hint(hints::of_response_error(error, self.report.route_config(), &self.connection.settings.listener));
+            self.report.set_hint(hints::of_response_error(
+                error,
+                self.report.route_config(),
+                &self.connection.settings.listener,
+            ));
             self.attempts.break_off(error);
         }
         // Dropping `self` reports the request.
@@ -207,11 +256,17 @@ impl RequestContext {
         match self.connection.response_cut() {
             Some(cut) => {
                 self.report.error_code = Some(cut.code());
-                self.report.set_hint(hints::of_cut(cut, self.report.route_config(), &self.connection.settings.listener));
+                self.report.set_hint(hints::of_cut(
+                    cut,
+                    self.report.route_config(),
+                    &self.connection.settings.listener,
+                ));
                 // The endpoint is not the cause.
                 self.attempts.broken_off = Some(None);
             }
-            None if lacks_declared_bytes => _ = self.report.error_code.get_or_insert(ErrorCode::CallerGone),
+            None if lacks_declared_bytes => {
+                _ = self.report.error_code.get_or_insert(ErrorCode::CallerGone)
+            }
             None => {}
         }
     }
@@ -219,13 +274,26 @@ impl RequestContext {
 
 impl Drop for RequestContext {
     fn drop(&mut self) {
-        let Self { connection, snapshot, report, attempts, cost, write, .. } = self;
+        let Self {
+            connection,
+            snapshot,
+            report,
+            attempts,
+            cost,
+            write,
+            ..
+        } = self;
         let now = connection.environment.world.now();
         if let Some(write) = write {
             cache::abandon(write, attempts, &connection.environment);
         }
         if let Some(cost) = cost {
-            report.cost = Some(cost.settle(report.status.is_none(), attempts, &connection.environment, now));
+            report.cost = Some(cost.settle(
+                report.status.is_none(),
+                attempts,
+                &connection.environment,
+                now,
+            ));
         }
         // The response is over, so an upload that goes on may not pause any more.
         if let Some(upload) = &attempts.upload {
@@ -237,26 +305,58 @@ impl Drop for RequestContext {
             report.error_code = Some(ErrorCode::CallerGone);
             rejection::caller_gone_status()
         });
-        let failure = attempts.broken_off.flatten().filter(|failure| !connection.excuses(*failure));
+        let failure = attempts
+            .broken_off
+            .flatten()
+            .filter(|failure| !connection.excuses(*failure));
         // Does nothing if the attempt has ended already.
-        attempts.end(now, status.is_server_error() || attempts.broken_off.is_some(), failure);
+        attempts.end(
+            now,
+            status.is_server_error() || attempts.broken_off.is_some(),
+            failure,
+        );
         if report.rules.is_some() || attempts.fault.is_some() {
-            report.settle_hint(attempts.fault, status, &connection.environment.telemetry.stats.hints);
+            report.settle_hint(
+                attempts.fault,
+                status,
+                &connection.environment.telemetry.stats.hints,
+            );
         }
         let settings = snapshot.report_settings();
         let duration = now.saturating_duration_since(report.started);
-        report.submit(&EndedRequest { connection, settings, attempts, now, duration }, status);
+        report.submit(
+            &EndedRequest {
+                connection,
+                settings,
+                attempts,
+                now,
+                duration,
+            },
+            status,
+        );
         connection.timer.request_ended(now);
     }
 }
 
-fn added_headers<'a>(report: &'a RequestReport, connection: &'a ConnectionContext, checked: &CheckedRequest<'_>) -> AddedHeaders<'a> {
-    let scheme = if connection.tls.is_some() { Scheme::Https } else { Scheme::Http };
+fn added_headers<'a>(
+    report: &'a RequestReport,
+    connection: &'a ConnectionContext,
+    checked: &CheckedRequest<'_>,
+) -> AddedHeaders<'a> {
+    let scheme = if connection.tls.is_some() {
+        Scheme::Https
+    } else {
+        Scheme::Http
+    };
     AddedHeaders {
         host: report.authority.as_ref(),
-        caller: (!checked.is_origin_written).then_some((connection.address_text.as_bytes(), scheme)),
+        caller: (!checked.is_origin_written)
+            .then_some((connection.address_text.as_bytes(), scheme)),
         request_id: &report.request_id,
-        loop_mark: report.route.as_ref().map(|live| live.loop_marks.of(&connection.settings.listener.name)),
+        loop_mark: report
+            .route
+            .as_ref()
+            .map(|live| live.loop_marks.of(&connection.settings.listener.name)),
     }
 }
 
@@ -267,6 +367,8 @@ pub(crate) fn is_grpc(version: Version, method: &Method, headers: &HeaderMap) ->
 
 pub(crate) fn has_grpc_content(headers: &HeaderMap) -> bool {
     // `application/grpc-web` has the same prefix and is another protocol.
-    let kind = headers.get(header::CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
+    let kind = headers
+        .get(header::CONTENT_TYPE)
+        .and_then(|value| value.as_bytes().strip_prefix(b"application/grpc"));
     kind.is_some_and(|rest| matches!(rest.first(), None | Some(b'+' | b';' | b' ')))
 }

@@ -61,13 +61,21 @@ pub struct RequestEnvironment {
 impl RequestEnvironment {
     pub(crate) fn connection_limits(&self) -> ConnectionCountLimits {
         let node = &self.snapshot.load().gateway.node;
-        ConnectionCountLimits { total: node.max_connections, per_address: node.max_connections_per_address }
+        ConnectionCountLimits {
+            total: node.max_connections,
+            per_address: node.max_connections_per_address,
+        }
     }
 
     pub(crate) fn signing_keys(&self, queue: &QueueConfig) -> Arc<SigningKeys> {
         match &self.cluster_node {
             Some(cluster) if queue.secrets.is_empty() => cluster.signing_keys.load_full(),
-            _ => Arc::new(SigningKeys::new(queue.secrets.iter().map(|secret| secret.reveal().as_bytes()))),
+            _ => Arc::new(SigningKeys::new(
+                queue
+                    .secrets
+                    .iter()
+                    .map(|secret| secret.reveal().as_bytes()),
+            )),
         }
     }
 
@@ -76,11 +84,30 @@ impl RequestEnvironment {
     }
 
     /// Counts a request that was refused before it could be read, and logs it unless there were many like it.
-    pub(crate) fn log_unread(&self, client_ip: IpAddr, cause: UnreadableCause, request_id: Option<&str>) {
+    pub(crate) fn log_unread(
+        &self,
+        client_ip: IpAddr,
+        cause: UnreadableCause,
+        request_id: Option<&str>,
+    ) {
         let snapshot = self.snapshot.load();
-        if snapshot.reporting.log.wants_errors() && self.telemetry.stats.unread_requests.count(client_ip, cause, self.world.now()) {
-            let line = UnreadableLine { wall: self.world.wall_time(), request_id, client_ip: Some(client_ip), cause, count: 1 };
-            self.telemetry.access_log.write_unreadable(&snapshot.reporting.log, &line);
+        if snapshot.reporting.log.wants_errors()
+            && self
+                .telemetry
+                .stats
+                .unread_requests
+                .count(client_ip, cause, self.world.now())
+        {
+            let line = UnreadableLine {
+                wall: self.world.wall_time(),
+                request_id,
+                client_ip: Some(client_ip),
+                cause,
+                count: 1,
+            };
+            self.telemetry
+                .access_log
+                .write_unreadable(&snapshot.reporting.log, &line);
         }
     }
 
@@ -88,10 +115,21 @@ impl RequestEnvironment {
     /// every count.
     pub fn log_unread_counts(&self, all: bool) {
         let snapshot = self.snapshot.load();
-        for (client_ip, cause, count) in self.telemetry.stats.unread_requests.take(self.world.now(), all) {
+        for (client_ip, cause, count) in self
+            .telemetry
+            .stats
+            .unread_requests
+            .take(self.world.now(), all)
+        {
             self.telemetry.access_log.write_unreadable(
                 &snapshot.reporting.log,
-                &UnreadableLine { wall: self.world.wall_time(), request_id: None, client_ip, cause, count },
+                &UnreadableLine {
+                    wall: self.world.wall_time(),
+                    request_id: None,
+                    client_ip,
+                    cause,
+                    count,
+                },
             );
         }
     }
@@ -102,7 +140,11 @@ impl RequestEnvironment {
         match self.ask_tier(question).await {
             // The key has another owner now, which the other nodes ask as well.
             TierAnswer::Failed => {
-                self.ask_tier(TierQuestion { fetch_time: until.saturating_duration_since(self.world.now()), ..question }).await
+                self.ask_tier(TierQuestion {
+                    fetch_time: until.saturating_duration_since(self.world.now()),
+                    ..question
+                })
+                .await
             }
             answer => answer,
         }
@@ -113,15 +155,26 @@ impl RequestEnvironment {
         let answer = match (tier, &self.cluster_node) {
             (RegionTier::Peers, Some(cluster)) => cluster.ask_cache_owner(question).await,
             (RegionTier::Redis, Some(cluster)) => {
-                self.redis_responses.ask_for_response(question, cluster.region().clone(), self.cache.clone(), self.world.clone()).await
+                self.redis_responses
+                    .ask_for_response(
+                        question,
+                        cluster.region().clone(),
+                        self.cache.clone(),
+                        self.world.clone(),
+                    )
+                    .await
             }
             (RegionTier::None, _) | (_, None) => None,
         };
-        answer.inspect(|answer| self.cache.metrics.count_question(answer.as_str())).unwrap_or(TierAnswer::Nothing)
+        answer
+            .inspect(|answer| self.cache.metrics.count_question(answer.as_str()))
+            .unwrap_or(TierAnswer::Nothing)
     }
 
     /// Returns the longest time for which any region has been unreachable.
     pub fn region_silence(&self) -> Duration {
-        self.cluster_node.as_ref().map_or(Duration::ZERO, |cluster| cluster.region_silence())
+        self.cluster_node
+            .as_ref()
+            .map_or(Duration::ZERO, |cluster| cluster.region_silence())
     }
 }

@@ -13,14 +13,28 @@ use api::{outcomes::SubjectKind, requests::RecentRequest};
 use std::net::IpAddr;
 
 #[cold]
-pub(crate) fn count(environment: &RequestEnvironment, listener: &LiveListener, caller: IpAddr, cause: &str) {
-    let counter = listener.metrics.outcomes.get(&environment.telemetry.outcomes, SubjectKind::Listener, || listener.name.as_str());
+pub(crate) fn count(
+    environment: &RequestEnvironment,
+    listener: &LiveListener,
+    caller: IpAddr,
+    cause: &str,
+) {
+    let counter = listener.metrics.outcomes.get(
+        &environment.telemetry.outcomes,
+        SubjectKind::Listener,
+        || listener.name.as_str(),
+    );
     counter.count(Reason::new(Outcome::Refused, &|| cause.into()));
     remember(environment, listener, caller, cause);
 }
 
 #[cold]
-pub(super) fn remember(environment: &RequestEnvironment, listener: &LiveListener, caller: IpAddr, cause: &str) {
+pub(super) fn remember(
+    environment: &RequestEnvironment,
+    listener: &LiveListener,
+    caller: IpAddr,
+    cause: &str,
+) {
     let snapshot = environment.snapshot.load();
     if snapshot.reporting.requests.memory.0 == 0 {
         return;

@@ -36,20 +36,43 @@ pub(super) fn adapt_response(
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) {
-    if admitted.live_route.adapts_responses && (matches!(action, PreparedAction::Forward(_)) || context.report.cache.is_some()) {
+    if admitted.live_route.adapts_responses
+        && (matches!(action, PreparedAction::Forward(_)) || context.report.cache.is_some())
+    {
         adapt(response, action, admitted, context);
     }
 }
 
 #[inline(never)]
-fn adapt(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
+fn adapt(
+    response: &mut Response<ResponseBody>,
+    action: &PreparedAction<'_>,
+    admitted: &AdmittedRequest<'_>,
+    context: &RequestContext,
+) {
     let route = &admitted.live_route.route;
-    if let Some(edit) = route.object_rules().and_then(|rules| rules.redirect_edit.as_ref()) {
-        let values =
-            TemplateContext { route, checked: &admitted.checked, identity: admitted.identity.as_deref(), request_id: context.request_id() };
+    if let Some(edit) = route
+        .object_rules()
+        .and_then(|rules| rules.redirect_edit.as_ref())
+    {
+        let values = TemplateContext {
+            route,
+            checked: &admitted.checked,
+            identity: admitted.identity.as_deref(),
+            request_id: context.request_id(),
+        };
         // A path with two slashes in front would name another host.
-        let within_host = |url: String| if url.starts_with('/') { with_one_slash(&url) } else { url };
-        links::edit_redirects(response.headers_mut(), |url| edit.apply(url, |template| values.render(template)).map(within_host));
+        let within_host = |url: String| {
+            if url.starts_with('/') {
+                with_one_slash(&url)
+            } else {
+                url
+            }
+        };
+        links::edit_redirects(response.headers_mut(), |url| {
+            edit.apply(url, |template| values.render(template))
+                .map(within_host)
+        });
     }
     if let Some(links) = LinkMap::of(admitted) {
         links.rewrite(response.headers_mut());
@@ -61,7 +84,11 @@ fn adapt(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, adm
         set_cookie::add_flags(response.headers_mut(), flags);
     }
     // Callers of methods read the error from the body, also with JSON or Connect.
-    let is_call = context.is_grpc || matches!(&admitted.action, ResolvedAction::Forward(target) if target.to.service.methods.is_some());
+    let is_call = context.is_grpc
+        || matches!(
+            &admitted.action,
+            ResolvedAction::Forward(target) if target.to.service.methods.is_some()
+        );
     if let Some(pages) = &route.errors
         && !is_call
     {
@@ -71,9 +98,24 @@ fn adapt(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, adm
 
 /// Adds the route's rate limit headers to a response, applies the route's edits, and marks a personal response as private.
 #[inline(always)]
-pub(super) fn edit_response(response: &mut Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &RequestContext) {
-    let AdmittedRequest { checked, live_route: live, identity, limit_result, .. } = admitted;
-    let template = TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id: context.request_id() };
+pub(super) fn edit_response(
+    response: &mut Response<ResponseBody>,
+    admitted: &AdmittedRequest<'_>,
+    context: &RequestContext,
+) {
+    let AdmittedRequest {
+        checked,
+        live_route: live,
+        identity,
+        limit_result,
+        ..
+    } = admitted;
+    let template = TemplateContext {
+        route: &live.route,
+        checked,
+        identity: identity.as_deref(),
+        request_id: context.request_id(),
+    };
     limit_result.add_headers(response.headers_mut(), context.wall_time());
     // After everything that shoal writes, so that the route's edits win.
     transform::edit_response(response, &template, context.is_h1());
@@ -83,11 +125,22 @@ pub(super) fn edit_response(response: &mut Response<ResponseBody>, admitted: &Ad
 }
 
 /// Builds the response for a rejection, in the form that the caller expects.
-pub(super) fn rejection_response(rejection: Rejection, parts: &Parts, context: &mut RequestContext) -> Response<ResponseBody> {
+pub(super) fn rejection_response(
+    rejection: Rejection,
+    parts: &Parts,
+    context: &mut RequestContext,
+) -> Response<ResponseBody> {
     // A 404 would tell callers and their caches that the path does not exist.
-    let is_unconfigured = matches!(rejection, Rejection::NoRoute) && context.connection.environment.status.awaits_configuration();
-    let rejection = if is_unconfigured { Rejection::Unconfigured } else { rejection };
-    context.report.set_rejection(&rejection, &context.connection.settings.listener);
+    let is_unconfigured = matches!(rejection, Rejection::NoRoute)
+        && context.connection.environment.status.awaits_configuration();
+    let rejection = if is_unconfigured {
+        Rejection::Unconfigured
+    } else {
+        rejection
+    };
+    context
+        .report
+        .set_rejection(&rejection, &context.connection.settings.listener);
     context.is_guessing = identify::is_guessing(&rejection, &context.connection);
     let is_of_processor = matches!(rejection, Rejection::Processor(_));
     let mut response = match grpc_call::connect_form(parts, context.report.route.as_deref()) {
@@ -113,10 +166,18 @@ pub(super) fn rejection_response(rejection: Rejection, parts: &Parts, context: &
 #[inline(always)]
 pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut RequestContext) {
     if !context.service_edits.is_empty() {
-        auth::edit_headers(response.headers_mut(), std::mem::take(&mut context.service_edits));
+        auth::edit_headers(
+            response.headers_mut(),
+            std::mem::take(&mut context.service_edits),
+        );
     }
     if let Some(live) = &context.report.route {
-        cors::add_headers(live, context.page_origin.as_ref(), context.method(), response);
+        cors::add_headers(
+            live,
+            context.page_origin.as_ref(),
+            context.method(),
+            response,
+        );
         api_version::announce(&live.route.announcements, response.headers_mut());
     }
     if context.is_grpc {
@@ -132,8 +193,13 @@ pub(super) fn complete_head(response: &mut Response<ResponseBody>, context: &mut
 }
 
 /// Completes a response that shoal itself has made: adds the request id, and applies the route's header edits that have `always`.
-pub(super) fn own_answer(mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
-    response.headers_mut().insert(&X_REQUEST_ID, context.request_id().header());
+pub(super) fn own_answer(
+    mut response: Response<ResponseBody>,
+    context: &RequestContext,
+) -> Response<ResponseBody> {
+    response
+        .headers_mut()
+        .insert(&X_REQUEST_ID, context.request_id().header());
     error_pages::edit_headers(response.headers_mut(), context);
     response
 }

@@ -67,13 +67,16 @@ impl CheckedRequest<'_> {
     /// does.
     pub(crate) fn write_origin(&mut self, headers: &mut HeaderMap) {
         if !std::mem::replace(&mut self.is_origin_written, true) {
-            self.origin.write_headers(headers, self.head.authority.as_ref());
+            self.origin
+                .write_headers(headers, self.head.authority.as_ref());
         }
     }
 
     /// Whether the endpoint gets the path as the caller has spelled it, instead of its normalised form.
     pub fn sends_path_as_sent(&self) -> bool {
-        self.sent_path.as_ref().is_some_and(|sent| sent.text.is_some())
+        self.sent_path
+            .as_ref()
+            .is_some_and(|sent| sent.text.is_some())
     }
 
     /// Returns the parts of the request that `table` needs to find a route.
@@ -90,18 +93,31 @@ impl CheckedRequest<'_> {
             listener: &listener.name,
             method,
             // Making text of the host costs as much as finding the route.
-            host: if table.names_hosts() { self.head.host() } else { "" },
+            host: if table.names_hosts() {
+                self.head.host()
+            } else {
+                ""
+            },
             path: self.path.match_text(),
             query: &self.query,
             headers,
             https,
-            explicit_listener_only: listener.redirect.is_some() && !https || listener.gateway_port.is_some(),
+            explicit_listener_only: listener.redirect.is_some() && !https
+                || listener.gateway_port.is_some(),
         }
     }
 
     #[inline]
-    pub(crate) fn key_inputs<'k>(&'k self, headers: &'k HeaderMap, route: &'k Route, identity: Option<&'k Identity>) -> KeyInputs<'k> {
-        let exempt = self.evaluated.as_ref().map_or(&[][..], |evaluated| &evaluated.exempt);
+    pub(crate) fn key_inputs<'k>(
+        &'k self,
+        headers: &'k HeaderMap,
+        route: &'k Route,
+        identity: Option<&'k Identity>,
+    ) -> KeyInputs<'k> {
+        let exempt = self
+            .evaluated
+            .as_ref()
+            .map_or(&[][..], |evaluated| &evaluated.exempt);
         KeyInputs {
             client_ip: self.origin.client_ip,
             headers,
@@ -121,7 +137,12 @@ pub(super) fn check<'a>(
     arrival: &Arrival<'a, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<CheckedRequest<'a>, Rejection> {
-    let Arrival { uri, connection, snapshot, .. } = arrival;
+    let Arrival {
+        uri,
+        connection,
+        snapshot,
+        ..
+    } = arrival;
     let underscores = connection.listener.underscores_in_headers;
     let mut set_aside = None;
     let head = match head_checks::check_head(parts, &connection.listener.bounds, underscores) {
@@ -129,16 +150,33 @@ pub(super) fn check<'a>(
         Err(error) => transparency::check_head(error, parts, arrival, &mut set_aside)?,
     };
     let node = &snapshot.gateway.node;
-    let mut origin = RequestOrigin::determine(connection.facts, &parts.headers, &node.trusted_proxies);
+    let mut origin =
+        RequestOrigin::determine(connection.facts, &parts.headers, &node.trusted_proxies);
     if origin.is_from_trusted_proxy() && !node.client_ip_headers.is_empty() {
-        origin.read_named(&parts.headers, &node.client_ip_headers, &node.trusted_proxies);
+        origin.read_named(
+            &parts.headers,
+            &node.client_ip_headers,
+            &node.trusted_proxies,
+        );
     }
     // Routes, limits and balancers read headers, so untrusted ones are removed before anything is decided.
     if head.has_underscores() {
         transparency::take_underscored(&mut parts.headers, underscores, &mut set_aside);
     }
-    let shows_key = |name: &HeaderName| snapshot.gateway.without_objects().providers.iter().any(|provider| provider.header == name);
-    head_checks::remove_untrusted_headers(&mut parts.headers, &head, origin.is_from_trusted_proxy(), shows_key);
+    let shows_key = |name: &HeaderName| {
+        snapshot
+            .gateway
+            .without_objects()
+            .providers
+            .iter()
+            .any(|provider| provider.header == name)
+    };
+    head_checks::remove_untrusted_headers(
+        &mut parts.headers,
+        &head,
+        origin.is_from_trusted_proxy(),
+        shows_key,
+    );
     // `OPTIONS *` concerns everything that the host serves, and is routed like `/`.
     let is_whole_host = parts.method == Method::OPTIONS && uri.path() == "*";
     let path = match request_target::normalise(if is_whole_host { "/" } else { uri.path() }) {

@@ -45,13 +45,20 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-#[expect(async_fn_in_trait, reason = "each task knows the type of its hooks, and so whether their futures are `Send`")]
+#[expect(
+    async_fn_in_trait,
+    reason = "each task knows the type of its hooks, and so whether their futures are `Send`"
+)]
 pub trait AdmitHooks {
     /// Reports that the request head has been checked. Called again if the route keeps repeated slashes, and the path is therefore replaced
     /// by the form that has them.
     fn head_checked(&mut self, checked: &CheckedRequest<'_>);
 
-    fn find_route<'t>(&mut self, table: &'t RoutingTable, ask: &RoutingRequest<'_>) -> Option<&'t Arc<Route>>;
+    fn find_route<'t>(
+        &mut self,
+        table: &'t RoutingTable,
+        ask: &RoutingRequest<'_>,
+    ) -> Option<&'t Arc<Route>>;
 
     /// Reports the route that has matched. Called again for the route of the version that the request gets.
     fn route_found(&mut self, live: &Arc<LiveRoute>, headers: &HeaderMap);
@@ -66,7 +73,12 @@ pub trait AdmitHooks {
     /// Offers the request to the sample of recent traffic after routing, while the head still has its credentials. Called once, unless the
     /// request has ended before.
     #[inline(always)]
-    fn offer_to_sample<'r>(&mut self, _slot: SampleSlot, _request: impl FnOnce() -> RoutedRequest<'r>) {}
+    fn offer_to_sample<'r>(
+        &mut self,
+        _slot: SampleSlot,
+        _request: impl FnOnce() -> RoutedRequest<'r>,
+    ) {
+    }
 
     /// Returns a provider's recorded answer for a sampled request, whose credential is gone. With `None` the provider is asked.
     #[inline(always)]
@@ -83,12 +95,20 @@ pub trait AdmitHooks {
 
     /// Reads the whole request body, and leaves it in `body` for the next reader. `None` if the body is not available, as when a sampled
     /// request is replayed.
-    async fn whole_body(&mut self, _body: &mut IncomingBody, _live: &LiveRoute) -> Result<Option<Bytes>, Rejection> {
+    async fn whole_body(
+        &mut self,
+        _body: &mut IncomingBody,
+        _live: &LiveRoute,
+    ) -> Result<Option<Bytes>, Rejection> {
         Ok(None)
     }
 
     /// Runs CPU work whose time grows with the size of the body, so that an implementation can move it to another thread.
-    async fn work_on_body<T: Send + 'static>(&mut self, body: Bytes, work: impl FnOnce(&[u8]) -> T + Send + 'static) -> T {
+    async fn work_on_body<T: Send + 'static>(
+        &mut self,
+        body: Bytes,
+        work: impl FnOnce(&[u8]) -> T + Send + 'static,
+    ) -> T {
         work(&body)
     }
 
@@ -149,7 +169,13 @@ pub trait AdmitHooks {
     }
 
     /// Reports the result of one authentication provider.
-    fn provider_tried(&mut self, _provider: &LiveProvider, _result: &'static str, _why: Option<&CredentialRefusal>) {}
+    fn provider_tried(
+        &mut self,
+        _provider: &LiveProvider,
+        _result: &'static str,
+        _why: Option<&CredentialRefusal>,
+    ) {
+    }
 
     /// Reports the provider whose refusal of a credential the caller is told, unless a later one is reported or accepts the caller.
     fn credential_refused(&mut self, _provider: &LiveProvider, _why: Cow<'static, str>) {}
@@ -160,7 +186,13 @@ pub trait AdmitHooks {
     }
 
     /// Offers the token that a provider has accepted, for services that exchange it.
-    fn token_accepted(&mut self, _provider: &LiveProvider, _identity: &Arc<Identity>, _token: impl FnOnce() -> Option<Secret>) {}
+    fn token_accepted(
+        &mut self,
+        _provider: &LiveProvider,
+        _identity: &Arc<Identity>,
+        _token: impl FnOnce() -> Option<Secret>,
+    ) {
+    }
 
     /// Reports that an authentication provider cannot decide without waiting. `why` is the reason why a token is not accepted with the
     /// issuer's keys at hand.
@@ -187,7 +219,12 @@ pub trait AdmitHooks {
     }
 
     /// Reports the result of an expression: whether the condition holds or the value exists, or else why the expression has failed.
-    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>);
+    fn expression_evaluated(
+        &mut self,
+        expression: &Arc<Expression>,
+        role: ExpressionUse<'_>,
+        result: Result<bool, &str>,
+    );
 
     /// Returns the time at which the health and the pauses of services are read. With `None`, all services count as usable.
     fn time_for_health(&self) -> Option<Instant> {
@@ -205,10 +242,21 @@ pub trait AdmitHooks {
     }
 
     /// Decides whether a service with `overload` protection has capacity for the request. `caller` is a hash that identifies the caller.
-    fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict;
+    fn ask_service_load(
+        &mut self,
+        service: &LiveService,
+        importance: Importance,
+        caller: u64,
+    ) -> Verdict;
 
     /// Reports that a service has no room for the request. The request goes on unless `is_enforced`.
-    fn overload_refused(&mut self, _service: &Arc<LiveService>, _importance: Importance, _is_enforced: bool) {}
+    fn overload_refused(
+        &mut self,
+        _service: &Arc<LiveService>,
+        _importance: Importance,
+        _is_enforced: bool,
+    ) {
+    }
 
     /// Takes a slot of a concurrency limit.
     fn take_slot(&mut self, check: &LimitCheck<'_>) -> SlotVerdict;

@@ -30,7 +30,12 @@ struct OpenStream {
 impl OpenStreams {
     pub fn stream_opened(&mut self, number: u32) {
         if self.open.len() < OPEN_MAX {
-            self.open.push(OpenStream { number, has_progressed: true, has_response: false, stalled_since: None });
+            self.open.push(OpenStream {
+                number,
+                has_progressed: true,
+                has_response: false,
+                stalled_since: None,
+            });
         }
     }
 
@@ -44,7 +49,10 @@ impl OpenStreams {
 
     /// Called when we have reset a stream. If it had no response, the codec has refused the request: it was malformed, or one too many.
     pub fn stream_reset(&mut self, number: u32) {
-        let lacks_response = self.open.iter().any(|stream| stream.number == number && !stream.has_response);
+        let lacks_response = self
+            .open
+            .iter()
+            .any(|stream| stream.number == number && !stream.has_response);
         self.refused += usize::from(lacks_response && !self.is_malformed(number));
         self.stream_ended(number);
     }
@@ -103,7 +111,9 @@ mod tests {
         for number in [1, 3, 5] {
             streams.stream_opened(number);
         }
-        let stalled = |streams: &mut OpenStreams, second| streams.count_stalled(start + Duration::from_secs(second), most);
+        let stalled = |streams: &mut OpenStreams, second| {
+            streams.count_stalled(start + Duration::from_secs(second), most)
+        };
         assert_eq!(stalled(&mut streams, 0), 0);
         streams.stream_progressed(3);
         assert_eq!(stalled(&mut streams, 9), 0);

@@ -210,7 +210,8 @@ impl Rejection {
     pub fn detail(&self) -> Cow<'static, str> {
         let detail = match self {
             Self::Underscore(name) => {
-                let ways = "underscores_in_headers = \"keep\" of the listener passes it on, and \"drop\" leaves it out";
+                let ways = "underscores_in_headers = \"keep\" of the listener passes it on, \
+                            and \"drop\" leaves it out";
                 return format!("the header `{name}` has an underscore in its name; {ways}").into();
             }
             Self::BadRequest(what) | Self::BadTarget(what) => what,
@@ -223,7 +224,11 @@ impl Rejection {
             Self::NoRoute => "nothing is served at this address",
             Self::Version(why) => return why.detail(),
             Self::Overloaded { importance, .. } => {
-                return format!("not all requests of importance `{}` can be served now; try again later", importance.as_str()).into();
+                return format!(
+                    "not all requests of importance `{}` can be served now; try again later",
+                    importance.as_str()
+                )
+                .into();
             }
             Self::VersionEnded => "this version of the API is not served any more",
             Self::NetworkDenied => "requests from your network address are not allowed",
@@ -233,53 +238,90 @@ impl Rejection {
             },
             Self::External(_) | Self::Processor(_) => "your request was not accepted",
             Self::ExternalUnavailable | Self::ProcessorFailed => "try again later",
-            Self::Forbidden(AccessDenial::Role) => "the token lacks a role that this address requires",
-            Self::Forbidden(AccessDenial::Claim) => "the token lacks a claim that this address requires",
-            Self::Forbidden(AccessDenial::ClaimTooLong) => {
-                "you are in more groups than a token can list, and this address asks for groups; have the issuer send only those of the application"
+            Self::Forbidden(AccessDenial::Role) => {
+                "the token lacks a role that this address requires"
             }
-            Self::Forbidden(AccessDenial::Network) => "the API key may not be used from your network address",
+            Self::Forbidden(AccessDenial::Claim) => {
+                "the token lacks a claim that this address requires"
+            }
+            Self::Forbidden(AccessDenial::ClaimTooLong) => {
+                "you are in more groups than a token can list, and this address asks for groups; \
+                 have the issuer send only those of the application"
+            }
+            Self::Forbidden(AccessDenial::Network) => {
+                "the API key may not be used from your network address"
+            }
             Self::Forbidden(AccessDenial::Method) => "the API key may not be used with this method",
-            Self::Forbidden(AccessDenial::Scope) => "the credential lacks a scope that this address requires",
+            Self::Forbidden(AccessDenial::Scope) => {
+                "the credential lacks a scope that this address requires"
+            }
             Self::TokenForbidden(why, _) => return Self::Forbidden(*why).detail(),
             Self::Condition => "this address does not allow this request",
             Self::Stale => "try again later",
             Self::HeadTooSlow => "send the whole head at once",
             Self::BodyTooLarge => "the body is larger than this address accepts (`max_body`)",
-            Self::BodyTooSlow => "the body paused for too long, or came slower than this address accepts",
+            Self::BodyTooSlow => {
+                "the body paused for too long, or came slower than this address accepts"
+            }
             Self::CallerGone => "the body ended before it was complete",
-            Self::Limited(limited) if limited.is_concurrent => "try again when one of your other requests has ended",
+            Self::Limited(limited) if limited.is_concurrent => {
+                "try again when one of your other requests has ended"
+            }
             Self::Limited(_) | Self::NodeOverloaded(_) => "wait as long as Retry-After says",
             Self::LimitKey => "send the value that the limit counts by",
-            Self::LoginThrottled(_) => "no password for this name is checked before Retry-After has passed, not even the right one",
+            Self::LoginThrottled(_) => {
+                "no password for this name is checked before Retry-After has passed, \
+                 not even the right one"
+            }
             Self::Banned(_) => "requests of this caller are refused until Retry-After has passed",
             Self::Unreachable => "try again later",
             Self::BadGateway => "the service at this address sent no valid response",
-            Self::ResponseHeadTooLarge => "the service at this address has sent more or longer header fields than the gateway passes on",
-            Self::ConnectionsBusy | Self::ServiceFull | Self::WaitingFull | Self::BreakersOpen | Self::NoEndpoint | Self::NoCredentials => {
-                "try again later"
+            Self::ResponseHeadTooLarge => {
+                "the service at this address has sent more or longer header fields than the \
+                 gateway passes on"
             }
+            Self::ConnectionsBusy
+            | Self::ServiceFull
+            | Self::WaitingFull
+            | Self::BreakersOpen
+            | Self::NoEndpoint
+            | Self::NoCredentials => "try again later",
             Self::Unconfigured | Self::Closed => "try again later",
-            Self::InvalidRule | Self::InvalidIngress => "those who run this address have to correct its configuration",
+            Self::InvalidRule | Self::InvalidIngress => {
+                "those who run this address have to correct its configuration"
+            }
             Self::NotCached => "send the request without `only-if-cached`",
             Self::Range(_) => "ask for a range within the length that Content-Range gives",
-            Self::FirstByteTimeout | Self::DeadlinePassed => "the service at this address took too long to respond",
-            Self::Loop => "the service at this address leads back to the gateway, so the request would loop",
+            Self::FirstByteTimeout | Self::DeadlinePassed => {
+                "the service at this address took too long to respond"
+            }
+            Self::Loop => {
+                "the service at this address leads back to the gateway, so the request would loop"
+            }
             Self::UpgradeNotAllowed => "this address does not accept WebSockets",
-            Self::Call(CallRefusal::Path) => "the service at this address has no method with this path",
-            Self::NoOperation(allowed) if allowed.is_empty() => "the API at this address has no operation with this path",
+            Self::Call(CallRefusal::Path) => {
+                "the service at this address has no method with this path"
+            }
+            Self::NoOperation(allowed) if allowed.is_empty() => {
+                "the API at this address has no operation with this path"
+            }
             Self::Body(fault) => return fault.to_string().into(),
             Self::Operation(why) => why.detail(),
             Self::Value(why) => return why.to_string().into(),
-            Self::NotExchanged => "this address needs a token that its issuer exchanges for one of the service",
+            Self::NotExchanged => {
+                "this address needs a token that its issuer exchanges for one of the service"
+            }
             Self::Account(why) => why.detail(),
             Self::File(why) => why.detail(),
             Self::Login(why) => why.detail(),
             Self::Queue(why) => queue_refusal::detail(*why),
             Self::ResponseBody | Self::ResponseUnprocessed => {
-                "the service at this address has handled the request, and its response cannot be passed on"
+                "the service at this address has handled the request, and its response cannot be \
+                 passed on"
             }
-            Self::Call(CallRefusal::Method(_)) | Self::NoOperation(_) => "send the request with a method that Allow lists",
+            Self::Call(CallRefusal::Method(_)) | Self::NoOperation(_) => {
+                "send the request with a method that Allow lists"
+            }
             Self::Call(why) => return why.to_string().into(),
             Self::NoMethods => "try again later",
             Self::Answer(why) => why.as_str(),
@@ -291,9 +333,12 @@ impl Rejection {
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Limited(limited) => Some(limited.retry_after),
-            Self::LoginThrottled(wait) | Self::Banned(wait) | Self::NodeOverloaded(wait) | Self::Overloaded { retry_after: wait, .. } => {
-                Some(*wait)
-            }
+            Self::LoginThrottled(wait)
+            | Self::Banned(wait)
+            | Self::NodeOverloaded(wait)
+            | Self::Overloaded {
+                retry_after: wait, ..
+            } => Some(*wait),
             Self::Queue(_) if self.status().is_server_error() => Some(queue_refusal::RETRY_AFTER),
             _ => None,
         }
@@ -312,22 +357,30 @@ impl Rejection {
                 | Self::Call(CallRefusal::TooLarge | CallRefusal::TextTooLarge)
                 | Self::BodyTooSlow
                 | Self::CallerGone
-                | Self::Unidentified(AuthenticationRejection { why: Some(REVOKED_CERTIFICATE), .. })
+                | Self::Unidentified(AuthenticationRejection {
+                    why: Some(REVOKED_CERTIFICATE),
+                    ..
+                })
         )
     }
 
     /// If the caller is refused for want of a session: the `index` of the provider, and the reason.
     pub(crate) fn ended_session(&self) -> Option<(u32, SessionFault)> {
         match self {
-            Self::Unidentified(AuthenticationRejection { why: Some(CredentialRefusal::Session(provider, why)), .. }) => {
-                Some((*provider, *why))
-            }
+            Self::Unidentified(AuthenticationRejection {
+                why: Some(CredentialRefusal::Session(provider, why)),
+                ..
+            }) => Some((*provider, *why)),
             _ => None,
         }
     }
 
     /// Builds the response for the rejection: a problem document (RFC 9457), or a trailers-only response for gRPC callers.
-    pub(crate) fn into_response(self, context: &RequestContext, grpc: bool) -> Response<ResponseBody> {
+    pub(crate) fn into_response(
+        self,
+        context: &RequestContext,
+        grpc: bool,
+    ) -> Response<ResponseBody> {
         if let (Self::External(refused) | Self::Processor(refused), false) = (&self, grpc) {
             return Response::clone(refused).map(ResponseBody::whole);
         }
@@ -340,11 +393,18 @@ impl Rejection {
     }
 
     /// Adds the headers that say what the caller can do next, whatever the form of the error.
-    fn with_advice(&self, mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
+    fn with_advice(
+        &self,
+        mut response: Response<ResponseBody>,
+        context: &RequestContext,
+    ) -> Response<ResponseBody> {
         let headers = response.headers_mut();
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if let Some(wait) = self.retry_after() {
-            headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds_rounded_up(wait)));
+            headers.insert(
+                header::RETRY_AFTER,
+                HeaderValue::from(seconds_rounded_up(wait)),
+            );
         }
         match self {
             Self::Limited(limited) => {
@@ -378,15 +438,31 @@ impl Rejection {
                 headers.insert(header::WWW_AUTHENTICATE, challenge.clone());
             }
             Self::Range(length) => {
-                headers.insert(header::CONTENT_RANGE, format!("bytes */{length}").try_into().expect("a number is a value"));
+                headers.insert(
+                    header::CONTENT_RANGE,
+                    format!("bytes */{length}")
+                        .try_into()
+                        .expect("a number is a value"),
+                );
             }
-            Self::File(FileRefusal::Method) => _ = headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD")),
+            Self::File(FileRefusal::Method) => {
+                _ = headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"))
+            }
             Self::Method => {
-                headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"));
+                headers.insert(
+                    header::ALLOW,
+                    HeaderValue::from_static("GET, HEAD, POST, PUT, PATCH, DELETE, OPTIONS"),
+                );
             }
-            Self::Call(CallRefusal::Method(allowed)) | Self::NoOperation(allowed) if !allowed.is_empty() => {
+            Self::Call(CallRefusal::Method(allowed)) | Self::NoOperation(allowed)
+                if !allowed.is_empty() =>
+            {
                 let allowed: Vec<_> = allowed.iter().map(Method::as_str).collect();
-                headers.extend(HeaderValue::from_str(&allowed.join(", ")).ok().map(|allowed| (header::ALLOW, allowed)));
+                headers.extend(
+                    HeaderValue::from_str(&allowed.join(", "))
+                        .ok()
+                        .map(|allowed| (header::ALLOW, allowed)),
+                );
             }
             _ => {}
         }
@@ -399,27 +475,41 @@ impl Rejection {
     fn problem(&self, shape: &RejectionKind, context: &RequestContext) -> Response<ResponseBody> {
         // The quota problem type is IANA's; the others are documented by their code.
         let limited = matches!(self, Self::Limited(_));
-        let kind = if limited { ProblemType::Quota } else { ProblemType::Code };
+        let kind = if limited {
+            ProblemType::Quota
+        } else {
+            ProblemType::Code
+        };
         let (policies, errors): ([&str; 1], serde_json::Value);
         let extra: &[(&str, ProblemValue<'_>)] = match self {
             Self::Limited(limited) => {
                 policies = [limited.policy.as_str()];
                 &[
                     ("violated-policies", ProblemValue::Texts(&policies)),
-                    ("retry_after_s", ProblemValue::Number(seconds_rounded_up(limited.retry_after))),
+                    (
+                        "retry_after_s",
+                        ProblemValue::Number(seconds_rounded_up(limited.retry_after)),
+                    ),
                 ]
             }
-            Self::LoginThrottled(wait) | Self::Banned(wait) | Self::NodeOverloaded(wait) => {
-                &[("retry_after_s", ProblemValue::Number(seconds_rounded_up(*wait)))]
-            }
+            Self::LoginThrottled(wait) | Self::Banned(wait) | Self::NodeOverloaded(wait) => &[(
+                "retry_after_s",
+                ProblemValue::Number(seconds_rounded_up(*wait)),
+            )],
             _ if !self.violations().is_empty() => {
                 errors = serde_json::json!(self.violations());
                 &[("errors", ProblemValue::Json(&errors))]
             }
             _ => &[],
         };
-        let client = context.report.route.as_deref().and_then(|live| client_form::of(live, shape.title, &self.detail(), shape.code));
-        let with_client: Option<Vec<_>> = client.as_ref().map(|it| it.members().chain(extra.iter().copied()).collect());
+        let client = context
+            .report
+            .route
+            .as_deref()
+            .and_then(|live| client_form::of(live, shape.title, &self.detail(), shape.code));
+        let with_client: Option<Vec<_>> = client
+            .as_ref()
+            .map(|it| it.members().chain(extra.iter().copied()).collect());
         let extra = with_client.as_deref().unwrap_or(extra);
         let body = ProblemDocument {
             status: shape.status,
@@ -434,12 +524,18 @@ impl Rejection {
         .to_json();
         let head_only = context.method() == Method::HEAD;
         let length = body.len();
-        let mut response = Response::new(ResponseBody::whole(if head_only { Bytes::new() } else { body }));
+        let mut response = Response::new(ResponseBody::whole(if head_only {
+            Bytes::new()
+        } else {
+            body
+        }));
         *response.status_mut() = shape.status;
         let headers = response.headers_mut();
         // With the advice and the request id, the map would have to grow.
         headers.reserve(8);
-        let content_type = client.and_then(|it| it.content_type()).unwrap_or(problem_document::CONTENT_TYPE);
+        let content_type = client
+            .and_then(|it| it.content_type())
+            .unwrap_or(problem_document::CONTENT_TYPE);
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from(length));
         response

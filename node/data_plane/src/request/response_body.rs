@@ -100,7 +100,16 @@ impl StreamedBody {
         deadline: Option<Pin<Box<Sleep>>>,
         upload: Option<Arc<UploadStatus>>,
     ) -> Self {
-        Self { upstream_body, idle_max, idle: None, upload, uploaded: 0, has_progressed: false, deadline, failed: None }
+        Self {
+            upstream_body,
+            idle_max,
+            idle: None,
+            upload,
+            uploaded: 0,
+            has_progressed: false,
+            deadline,
+            failed: None,
+        }
     }
 
     fn is_ended(&self) -> bool {
@@ -108,12 +117,19 @@ impl StreamedBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.failed.is_none() { self.upstream_body.size_hint() } else { SizeHint::default() }
+        if self.failed.is_none() {
+            self.upstream_body.size_hint()
+        } else {
+            SizeHint::default()
+        }
     }
 
     /// Reports a failure one poll later, so that the frames before it are sent first: the codec discards what it has not written when an
     /// error comes, and a caller that sees no byte of a response may take the request to be safe to send again.
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         if let Some(error) = self.failed.take() {
             return Poll::Ready(Some(Err(*error)));
         }
@@ -138,14 +154,19 @@ impl StreamedBody {
         }
     }
 
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_next(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         // Checked before the frames, because an endpoint that always has one ready would never be late.
         if let Some(deadline) = &mut self.deadline
             && deadline.as_mut().poll(cx).is_ready()
         {
             return Poll::Ready(Some(Err(ResponseError::Deadline)));
         }
-        let Poll::Ready(frame) = Pin::new(&mut self.upstream_body).poll_frame(cx) else { return self.poll_idle(cx) };
+        let Poll::Ready(frame) = Pin::new(&mut self.upstream_body).poll_frame(cx) else {
+            return self.poll_idle(cx);
+        };
         self.has_progressed = true;
         if self.upstream_body.is_end_stream() {
             self.upstream_body.release();
@@ -153,11 +174,18 @@ impl StreamedBody {
         Poll::Ready(frame)
     }
 
-    fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
-        let idle = self.idle.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.idle_max)));
+    fn poll_idle(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+        let idle = self
+            .idle
+            .get_or_insert_with(|| Box::pin(tokio::time::sleep(self.idle_max)));
         // An endpoint that still receives the upload need not send anything.
         let uploaded = self.upload.as_ref().map_or(0, |upload| upload.bytes());
-        if std::mem::take(&mut self.has_progressed) | (std::mem::replace(&mut self.uploaded, uploaded) != uploaded) {
+        if std::mem::take(&mut self.has_progressed)
+            | (std::mem::replace(&mut self.uploaded, uploaded) != uploaded)
+        {
             let fresh = tokio::time::sleep(self.idle_max).deadline();
             idle.as_mut().reset(fresh);
         }
@@ -171,7 +199,11 @@ impl StreamedBody {
 
 impl ResponseBody {
     pub(crate) fn whole(body: Bytes) -> Self {
-        Self { source: ResponseSource::Whole((!body.is_empty()).then_some(body)), context: None, is_held: false }
+        Self {
+            source: ResponseSource::Whole((!body.is_empty()).then_some(body)),
+            context: None,
+            is_held: false,
+        }
     }
 
     /// Creates a body with one framed gRPC message, which is followed by the status `OK`.
@@ -187,23 +219,36 @@ impl ResponseBody {
             streamed.upstream_body.release();
             return Self::whole(Bytes::new());
         }
-        Self { source: ResponseSource::Streamed(streamed), context: None, is_held: false }
+        Self {
+            source: ResponseSource::Streamed(streamed),
+            context: None,
+            is_held: false,
+        }
     }
 
     /// Returns the body's bytes, if it is in memory and not empty.
     pub(crate) fn as_whole(&self) -> Option<&Bytes> {
-        if let ResponseSource::Whole(body) = &self.source { body.as_ref() } else { None }
+        if let ResponseSource::Whole(body) = &self.source {
+            body.as_ref()
+        } else {
+            None
+        }
     }
 
     pub(crate) fn compressed(mut self, compressor: Compressor) -> Self {
         match &mut self.source {
-            ResponseSource::Whole(body) => *body = body.take().map(|body| compressor.compress_whole(&body)),
+            ResponseSource::Whole(body) => {
+                *body = body.take().map(|body| compressor.compress_whole(&body))
+            }
             ResponseSource::Message(_) => {}
             ResponseSource::Streamed(StreamedBody { upstream_body, .. }) => {
                 let source = std::mem::replace(upstream_body, UpstreamBody::Ended);
-                *upstream_body = UpstreamBody::Compressed(Box::new(CompressedBody { source, compressor }));
+                *upstream_body =
+                    UpstreamBody::Compressed(Box::new(CompressedBody { source, compressor }));
             }
-            ResponseSource::Shared(_) | ResponseSource::Taken(_) => unreachable!("a body is shared or taken after its head is complete"),
+            ResponseSource::Shared(_) | ResponseSource::Taken(_) => {
+                unreachable!("a body is shared or taken after its head is complete")
+            }
         }
         self
     }
@@ -213,11 +258,22 @@ impl ResponseBody {
         let mut translation = Box::new(translation);
         match &mut self.source {
             ResponseSource::Streamed(streamed) => {
-                let body = Box::new(std::mem::replace(&mut streamed.upstream_body, UpstreamBody::Ended));
+                let body = Box::new(std::mem::replace(
+                    &mut streamed.upstream_body,
+                    UpstreamBody::Ended,
+                ));
                 streamed.upstream_body = UpstreamBody::Translated { body, translation };
             }
             // The call ended without a message and without a status.
-            _ => self.source = ResponseSource::Whole(translation.translate(None).ok().flatten().and_then(|frame| frame.into_data().ok())),
+            _ => {
+                self.source = ResponseSource::Whole(
+                    translation
+                        .translate(None)
+                        .ok()
+                        .flatten()
+                        .and_then(|frame| frame.into_data().ok()),
+                )
+            }
         }
         self
     }
@@ -231,20 +287,26 @@ impl ResponseBody {
                 *upstream_body = UpstreamBody::WithoutUsage { body, filter };
             }
             ResponseSource::Message(_) => {}
-            ResponseSource::Shared(_) | ResponseSource::Taken(_) => unreachable!("a body is shared or taken after its head is complete"),
+            ResponseSource::Shared(_) | ResponseSource::Taken(_) => {
+                unreachable!("a body is shared or taken after its head is complete")
+            }
         }
     }
 
     /// Shows `watcher` each piece of the body on its way to the caller.
     pub(super) fn show_to(&mut self, mut watcher: Box<dyn BodyWatcher>) {
         match &mut self.source {
-            ResponseSource::Whole(body) => watcher.read(body.clone().map(Frame::data).as_ref(), true),
+            ResponseSource::Whole(body) => {
+                watcher.read(body.clone().map(Frame::data).as_ref(), true)
+            }
             ResponseSource::Streamed(StreamedBody { upstream_body, .. }) => {
                 let body = Box::new(std::mem::replace(upstream_body, UpstreamBody::Ended));
                 *upstream_body = UpstreamBody::Watched { body, watcher };
             }
             ResponseSource::Message(_) => {}
-            ResponseSource::Shared(_) | ResponseSource::Taken(_) => unreachable!("a body is shared or taken after its head is complete"),
+            ResponseSource::Shared(_) | ResponseSource::Taken(_) => {
+                unreachable!("a body is shared or taken after its head is complete")
+            }
         }
     }
 
@@ -279,7 +341,10 @@ impl ResponseBody {
     #[inline(never)]
     fn end_with_logout(&mut self, context: &RequestContext) {
         if let ResponseSource::Streamed(StreamedBody { upstream_body, .. }) = &mut self.source
-            && let Some(logout) = logout_of(context.report.identity.as_deref(), &context.connection.environment)
+            && let Some(logout) = logout_of(
+                context.report.identity.as_deref(),
+                &context.connection.environment,
+            )
         {
             let body = Box::new(std::mem::replace(upstream_body, UpstreamBody::Ended));
             *upstream_body = UpstreamBody::OfSession { body, logout };
@@ -289,7 +354,8 @@ impl ResponseBody {
     /// Ends the request if its deadline has passed, and returns whether it has. Otherwise the task is woken at the deadline. This is for a
     /// body that is not polled while its data waits for the caller's HTTP/2 flow-control window.
     pub(crate) fn end_if_late(&mut self, cx: &mut Context<'_>) -> bool {
-        let is_late = self.context.is_some() && matches!(&self.source, ResponseSource::Shared(shared) if shared.is_late(cx));
+        let is_late = self.context.is_some()
+            && matches!(&self.source, ResponseSource::Shared(shared) if shared.is_late(cx));
         if is_late {
             self.release();
             self.finish(Some(&ResponseError::Deadline));
@@ -300,9 +366,10 @@ impl ResponseBody {
     /// Whether the body's length was declared. For a compressed body, that of the original counts.
     fn has_known_end(&self) -> bool {
         match &self.source {
-            ResponseSource::Streamed(StreamedBody { upstream_body: UpstreamBody::Compressed(body), .. }) => {
-                body.source.size_hint().exact().is_some()
-            }
+            ResponseSource::Streamed(StreamedBody {
+                upstream_body: UpstreamBody::Compressed(body),
+                ..
+            }) => body.source.size_hint().exact().is_some(),
             source => source.size_hint().exact().is_some(),
         }
     }
@@ -323,7 +390,10 @@ impl ResponseBody {
     }
 
     /// Every frame of a response passes this function on its way to the caller, and then its end (`None`), whatever the source.
-    fn record(&mut self, frame: Option<Result<Frame<Bytes>, ResponseError>>) -> Option<Result<Frame<Bytes>, ResponseError>> {
+    fn record(
+        &mut self,
+        frame: Option<Result<Frame<Bytes>, ResponseError>>,
+    ) -> Option<Result<Frame<Bytes>, ResponseError>> {
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(context) = &mut self.context {
@@ -361,7 +431,9 @@ impl ResponseSource {
     /// released, and the response need not be watched for a caller that stops reading.
     #[inline]
     fn take_if_arrived(&mut self) {
-        let Self::Streamed(StreamedBody { upstream_body, .. }) = self else { return };
+        let Self::Streamed(StreamedBody { upstream_body, .. }) = self else {
+            return;
+        };
         let arrived = match upstream_body {
             UpstreamBody::H1 { connection, .. } => connection.take_arrived_body(),
             UpstreamBody::H2 { body, .. } => body.take_arrived(),
@@ -379,10 +451,15 @@ impl ResponseSource {
         Frame::trailers(crate::protocol::transcoding::GrpcStatus::new(0, "").to_trailers())
     }
 
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         match self {
             Self::Whole(body) => Poll::Ready(body.take().map(|body| Ok(Frame::data(body)))),
-            Self::Message(message) => Poll::Ready(Some(Ok(message.take().map_or_else(|| self.end_call(), Frame::data)))),
+            Self::Message(message) => Poll::Ready(Some(Ok(message
+                .take()
+                .map_or_else(|| self.end_call(), Frame::data)))),
             Self::Streamed(streamed) => streamed.poll_frame(cx),
             Self::Shared(shared) => shared.poll_frame(cx),
             Self::Taken(_) => Poll::Pending,
@@ -401,7 +478,9 @@ impl ResponseSource {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(body) => SizeHint::with_exact(body.as_ref().map_or(0, |body| body.len() as u64)),
+            Self::Whole(body) => {
+                SizeHint::with_exact(body.as_ref().map_or(0, |body| body.len() as u64))
+            }
             Self::Message(_) | Self::Taken(None) => SizeHint::default(),
             Self::Taken(Some(length)) => SizeHint::with_exact(*length),
             Self::Streamed(streamed) => streamed.size_hint(),
@@ -414,7 +493,10 @@ impl Drop for ResponseBody {
     fn drop(&mut self) {
         self.release();
         if let Some(context) = &mut self.context {
-            context.note_cut(*context.method() != Method::HEAD && self.source.size_hint().exact().is_some_and(|left| left > 0));
+            context.note_cut(
+                *context.method() != Method::HEAD
+                    && self.source.size_hint().exact().is_some_and(|left| left > 0),
+            );
         }
     }
 }
@@ -423,7 +505,10 @@ impl Body for ResponseBody {
     type Data = Bytes;
     type Error = ResponseError;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         let body = self.get_mut();
         body.release();
         let frame = ready!(body.source.poll_frame(cx));
@@ -433,7 +518,11 @@ impl Body for ResponseBody {
     /// Whether the body has ended. The HTTP codecs call this several times for each response, so a body in memory is handled inline.
     #[inline]
     fn is_end_stream(&self) -> bool {
-        if let ResponseSource::Whole(body) = &self.source { body.is_none() } else { self.source.is_end_stream() }
+        if let ResponseSource::Whole(body) = &self.source {
+            body.is_none()
+        } else {
+            self.source.is_end_stream()
+        }
     }
 
     fn size_hint(&self) -> SizeHint {

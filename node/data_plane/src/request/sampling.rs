@@ -7,14 +7,23 @@
 use crate::{
     bodies::{content_head::ContentHead, copy::BodyCopy, shape},
     protocol::{
-        caller_address::{ConnectionFacts, Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO},
+        caller_address::{
+            ConnectionFacts, Scheme, X_FORWARDED_FOR, X_FORWARDED_HOST, X_FORWARDED_PROTO,
+        },
         request_target::{query_values, unescape},
     },
-    request::{Arrival, CheckedRequest, RequestContext, admit::identify, environment::RequestEnvironment},
-    telemetry::request_sample::{HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, SampleSlot, SampledRequest},
+    request::{
+        Arrival, CheckedRequest, RequestContext, admit::identify, environment::RequestEnvironment,
+    },
+    telemetry::request_sample::{
+        HIDDEN_PARAMETER, HiddenMatch, KeptHeaders, SampleSlot, SampledRequest,
+    },
 };
 use actors::credentials::api_keys::contains_api_key;
-use config::{AuthMethod, GatewayConfig, MismatchObserver, Route, RouteMismatch, RoutingRequest, RoutingTable, ValueMatch};
+use config::{
+    AuthMethod, GatewayConfig, MismatchObserver, Route, RouteMismatch, RoutingRequest,
+    RoutingTable, ValueMatch,
+};
 use http::{HeaderMap, HeaderName, Uri, header, request::Parts};
 use smallvec::SmallVec;
 use std::sync::{Arc, OnceLock};
@@ -44,40 +53,80 @@ pub(super) struct Sampled {
 /// Adds a request that was chosen at random to the node's sample of recent traffic.
 #[cold]
 #[inline(never)]
-pub(super) fn keep(context: &mut RequestContext, slot: SampleSlot, weight: u32, request: RoutedRequest<'_>) {
+pub(super) fn keep(
+    context: &mut RequestContext,
+    slot: SampleSlot,
+    weight: u32,
+    request: RoutedRequest<'_>,
+) {
     let is_wanted = request.arrival.snapshot.gateway.telemetry.requests.memory.0 > 0;
-    let kept = context.connection.environment.telemetry.request_sample.add(slot, is_wanted.then(|| copy(context, weight, request)));
-    let may_fit = request.arrival.declared_length.is_none_or(|length| (1..=shape::SIZE_MAX as u64).contains(&length));
-    let body = may_fit.then(|| ContentHead::of(&request.parts.headers)).filter(shape::has_shape);
+    let kept = context
+        .connection
+        .environment
+        .telemetry
+        .request_sample
+        .add(slot, is_wanted.then(|| copy(context, weight, request)));
+    let may_fit = request
+        .arrival
+        .declared_length
+        .is_none_or(|length| (1..=shape::SIZE_MAX as u64).contains(&length));
+    let body = may_fit
+        .then(|| ContentHead::of(&request.parts.headers))
+        .filter(shape::has_shape);
     context.sampled = kept.map(|request| Box::new(Sampled { request, body }));
 }
 
 impl Sampled {
     /// Returns a watcher that records the shape of the body in the sampled request. Only the first reader of a body gets one.
-    pub(super) fn shape_taker(&mut self, environment: &RequestEnvironment) -> Option<Box<BodyCopy>> {
+    pub(super) fn shape_taker(
+        &mut self,
+        environment: &RequestEnvironment,
+    ) -> Option<Box<BodyCopy>> {
         let head = self.body.take()?;
         let request = self.request.clone();
         let telemetry = environment.telemetry.clone();
-        Some(Box::new(BodyCopy::new(shape::SIZE_MAX, &environment.copies.memory, move |body| {
-            if let Some(shape) = body.ok().and_then(|body| shape::of(body, &head, request.chance)) {
-                telemetry.request_sample.add_shape(&request, shape);
-            }
-        })))
+        Some(Box::new(BodyCopy::new(
+            shape::SIZE_MAX,
+            &environment.copies.memory,
+            move |body| {
+                if let Some(shape) = body
+                    .ok()
+                    .and_then(|body| shape::of(body, &head, request.chance))
+                {
+                    telemetry.request_sample.add_shape(&request, shape);
+                }
+            },
+        )))
     }
 
     pub(super) fn note_refusal(&self, gateway: &GatewayConfig) {
-        self.request.refused_in.get_or_init(|| gateway.revision.clone());
+        self.request
+            .refused_in
+            .get_or_init(|| gateway.revision.clone());
     }
 }
 
 fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> SampledRequest {
-    let RoutedRequest { route, checked, parts, arrival } = request;
+    let RoutedRequest {
+        route,
+        checked,
+        parts,
+        arrival,
+    } = request;
     let gateway = &*arrival.snapshot.gateway;
     let headers = kept_headers(&parts.headers, checked, gateway);
     let mut connection = arrival.connection.facts;
-    if checked.origin.is_from_trusted_proxy() && [X_FORWARDED_FOR, X_FORWARDED_PROTO].iter().any(|name| headers.hides(name)) {
+    if checked.origin.is_from_trusted_proxy()
+        && [X_FORWARDED_FOR, X_FORWARDED_PROTO]
+            .iter()
+            .any(|name| headers.hides(name))
+    {
         // The caller cannot be found from the headers again.
-        connection = ConnectionFacts { peer: checked.origin.client_ip, proxied: None, tls: checked.origin.scheme == Scheme::Https };
+        connection = ConnectionFacts {
+            peer: checked.origin.client_ip,
+            proxied: None,
+            tls: checked.origin.scheme == Scheme::Https,
+        };
     }
     let mut sampled = SampledRequest {
         at: context.started(),
@@ -95,61 +144,109 @@ fn copy(context: &RequestContext, weight: u32, request: RoutedRequest<'_>) -> Sa
         hidden_matches: Vec::new(),
         answers: identify::answers_of_all_providers(parts, checked, route, context),
     };
-    let routing = checked.routing_request(&gateway.routes, arrival.connection.listener, &parts.method, &parts.headers);
+    let routing = checked.routing_request(
+        &gateway.routes,
+        arrival.connection.listener,
+        &parts.method,
+        &parts.headers,
+    );
     sampled.hidden_matches = hidden_matches(&sampled, &gateway.routes, &routing);
     sampled
 }
 
-fn kept_headers(headers: &HeaderMap, checked: &CheckedRequest<'_>, gateway: &GatewayConfig) -> KeptHeaders {
+fn kept_headers(
+    headers: &HeaderMap,
+    checked: &CheckedRequest<'_>,
+    gateway: &GatewayConfig,
+) -> KeptHeaders {
     // HTTP/2 has the host in its target. The marks in `CDN-Loop` mean nothing to another revision.
-    let host = checked.head.authority.as_ref().map(|authority| (&header::HOST, authority));
-    let others = headers.iter().filter(|(name, _)| *name != header::HOST && name.as_str() != "cdn-loop");
+    let host = checked
+        .head
+        .authority
+        .as_ref()
+        .map(|authority| (&header::HOST, authority));
+    let others = headers
+        .iter()
+        .filter(|(name, _)| *name != header::HOST && name.as_str() != "cdn-loop");
     let kept = host.into_iter().chain(others).map(|(name, value)| {
         let value = value.as_bytes();
-        let is_hidden = !value.is_empty() && (is_secret_header(name, gateway) || value.len() > VALUE_MAX || has_credential(value, gateway));
+        let is_hidden = !value.is_empty()
+            && (is_secret_header(name, gateway)
+                || value.len() > VALUE_MAX
+                || has_credential(value, gateway));
         (name, (!is_hidden).then_some(value))
     });
     // The route decides whether these pass. They may be credentials in another spelling.
-    let underscored = checked.set_aside.iter().flat_map(|aside| &aside.underscored).map(|(name, _)| (name, None));
+    let underscored = checked
+        .set_aside
+        .iter()
+        .flat_map(|aside| &aside.underscored)
+        .map(|(name, _)| (name, None));
     KeptHeaders::new(&kept.chain(underscored).collect::<SmallVec<[_; 16]>>())
 }
 
 fn is_secret_header(name: &HeaderName, gateway: &GatewayConfig) -> bool {
     // The headers of all providers are among these.
     let redact = &gateway.telemetry.access_log.redact;
-    let goes_to_service = |method: &AuthMethod| matches!(method, AuthMethod::External(policy) if policy.request_headers.contains(name));
+    let goes_to_service = |method: &AuthMethod| {
+        matches!(
+            method,
+            AuthMethod::External(policy) if policy.request_headers.contains(name)
+        )
+    };
     // shoal writes the caller's host and address into `Forwarded`, and the host into `X-Forwarded-Host`.
     let repeats_redacted = match name.as_str() {
-        "forwarded" => [header::HOST, X_FORWARDED_HOST, X_FORWARDED_FOR].iter().any(|name| redact.contains(name)),
+        "forwarded" => [header::HOST, X_FORWARDED_HOST, X_FORWARDED_FOR]
+            .iter()
+            .any(|name| redact.contains(name)),
         "x-forwarded-host" => redact.contains(&header::HOST),
         _ => false,
     };
     redact.contains(name)
         || name == header::PROXY_AUTHORIZATION
         || repeats_redacted
-        || (name != header::HOST && gateway.providers.iter().any(|provider| goes_to_service(&provider.method)))
+        || (name != header::HOST
+            && gateway
+                .providers
+                .iter()
+                .any(|provider| goes_to_service(&provider.method)))
 }
 
 /// Whether a value is an API key, or a URL with a credential in its query, as `Referer` may be.
 fn has_credential(value: &[u8], gateway: &GatewayConfig) -> bool {
     let query = memchr::memchr(b'?', value).map(|mark| String::from_utf8_lossy(&value[mark + 1..]));
-    contains_api_key(value) || query.is_some_and(|query| query.split('&').any(|pair| is_secret_parameter(pair, gateway)))
+    contains_api_key(value)
+        || query.is_some_and(|query| {
+            query
+                .split('&')
+                .any(|pair| is_secret_parameter(pair, gateway))
+        })
 }
 
 fn is_secret_parameter(pair: &str, gateway: &GatewayConfig) -> bool {
-    let Some((_, value)) = pair.split_once('=').filter(|(_, value)| !value.is_empty()) else { return false };
-    let mut names = gateway.providers.iter().filter_map(|provider| provider.query.as_ref());
-    names.any(|name| query_values(pair, name).next().is_some()) || contains_api_key(&unescape(value))
+    let Some((_, value)) = pair.split_once('=').filter(|(_, value)| !value.is_empty()) else {
+        return false;
+    };
+    let mut names = gateway
+        .providers
+        .iter()
+        .filter_map(|provider| provider.query.as_ref());
+    names.any(|name| query_values(pair, name).next().is_some())
+        || contains_api_key(&unescape(value))
 }
 
 fn kept_target(uri: &Uri, gateway: &GatewayConfig) -> Box<str> {
-    let Some(query) = uri.query() else { return uri.path().into() };
+    let Some(query) = uri.query() else {
+        return uri.path().into();
+    };
     let mut target = String::with_capacity(uri.path().len() + 1 + query.len());
     target.push_str(uri.path());
     for (index, pair) in query.split('&').enumerate() {
         target.push(if index == 0 { '?' } else { '&' });
         match pair.split_once('=') {
-            Some((name, _)) if is_secret_parameter(pair, gateway) => target.extend([name, "=", HIDDEN_PARAMETER]),
+            Some((name, _)) if is_secret_parameter(pair, gateway) => {
+                target.extend([name, "=", HIDDEN_PARAMETER])
+            }
             _ => target.push_str(pair),
         }
     }
@@ -159,14 +256,24 @@ fn kept_target(uri: &Uri, gateway: &GatewayConfig) -> Box<str> {
 
 /// Records whether a sampled request meets routes' match conditions on secret values, which the sample does not keep. The request can then
 /// be replayed against such a route while its conditions stay the same.
-fn hidden_matches(sampled: &SampledRequest, table: &RoutingTable, request: &RoutingRequest<'_>) -> Vec<HiddenMatch> {
+fn hidden_matches(
+    sampled: &SampledRequest,
+    table: &RoutingTable,
+    request: &RoutingRequest<'_>,
+) -> Vec<HiddenMatch> {
     let hides_parameter = !request.query.is_empty() && sampled.target.contains(HIDDEN_PARAMETER);
     if !hides_parameter && sampled.headers.iter().all(|(_, value)| value.is_some()) {
         return Vec::new();
     }
-    let mut found = HiddenMatches { sampled, matches: Vec::new() };
+    let mut found = HiddenMatches {
+        sampled,
+        matches: Vec::new(),
+    };
     let (winner, outranked) = table.find_with_alternatives(request, &mut found);
-    for route in winner.into_iter().chain(outranked.iter().map(|other| &other.route)) {
+    for route in winner
+        .into_iter()
+        .chain(outranked.iter().map(|other| &other.route))
+    {
         found.add(route, true);
     }
     found.matches
@@ -180,9 +287,16 @@ struct HiddenMatches<'a> {
 impl HiddenMatches<'_> {
     fn add(&mut self, route: &Route, is_met: bool) {
         let matcher = &route.matcher;
-        let conditions = (0..matcher.headers.len()).map(RouteMismatch::Header).chain((0..matcher.query.len()).map(RouteMismatch::Query));
-        if self.matches.len() < HIDDEN_MATCHES_MAX && { conditions }.any(|which| hidden_condition(self.sampled, route, which).is_some()) {
-            self.matches.push(HiddenMatch { conditions: HiddenMatch::fingerprint(matcher), is_met });
+        let conditions = (0..matcher.headers.len())
+            .map(RouteMismatch::Header)
+            .chain((0..matcher.query.len()).map(RouteMismatch::Query));
+        if self.matches.len() < HIDDEN_MATCHES_MAX && { conditions }
+            .any(|which| hidden_condition(self.sampled, route, which).is_some())
+        {
+            self.matches.push(HiddenMatch {
+                conditions: HiddenMatch::fingerprint(matcher),
+                is_met,
+            });
         }
     }
 }
@@ -205,8 +319,13 @@ impl MismatchObserver for HiddenMatches<'_> {
 }
 
 /// Names the header or query parameter that a route's match condition compares, if its value was left out of the sampled request.
-pub fn hidden_condition(sampled: &SampledRequest, route: &Route, condition: RouteMismatch) -> Option<String> {
-    let reads_value = |wanted: &ValueMatch| matches!(wanted, ValueMatch::Exact(_) | ValueMatch::Regex(_));
+pub fn hidden_condition(
+    sampled: &SampledRequest,
+    route: &Route,
+    condition: RouteMismatch,
+) -> Option<String> {
+    let reads_value =
+        |wanted: &ValueMatch| matches!(wanted, ValueMatch::Exact(_) | ValueMatch::Regex(_));
     match condition {
         RouteMismatch::Header(index) => {
             let (name, wanted) = &route.matcher.headers[index];
@@ -214,7 +333,8 @@ pub fn hidden_condition(sampled: &SampledRequest, route: &Route, condition: Rout
         }
         RouteMismatch::Query(index) => {
             let (name, wanted) = &route.matcher.query[index];
-            (reads_value(wanted) && hides_parameter(sampled, name)).then(|| format!("parameter `{name}`"))
+            (reads_value(wanted) && hides_parameter(sampled, name))
+                .then(|| format!("parameter `{name}`"))
         }
         _ => None,
     }

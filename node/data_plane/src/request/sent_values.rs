@@ -8,7 +8,9 @@ use crate::{
     protocol::request_target,
     request::{cookies::cookies, head::CheckedRequest},
 };
-use config::{AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart, is_named};
+use config::{
+    AuthMethod, AuthProvider, Input, InputForm, InputValue, SentValue, ValueTemplatePart, is_named,
+};
 use http::{HeaderMap, request::Parts};
 use std::sync::Arc;
 
@@ -26,22 +28,32 @@ struct SentText {
 
 impl SentValues {
     fn find(&self, name: &SentValue) -> Option<&SentText> {
-        self.0.iter().find(|(own, _)| own == name).map(|(_, sent)| sent)
+        self.0
+            .iter()
+            .find(|(own, _)| own == name)
+            .map(|(_, sent)| sent)
     }
 
     /// Returns the value of a header, cookie or query parameter for a template placeholder. One that is empty or not UTF-8 counts as
     /// missing.
     pub(super) fn get(&self, name: &SentValue) -> Option<&str> {
-        self.find(name)?.text.as_deref().filter(|text| !text.is_empty())
+        self.find(name)?
+            .text
+            .as_deref()
+            .filter(|text| !text.is_empty())
     }
 
     /// Returns the value of a header, cookie or query parameter for a CEL expression. A repeated one is ambiguous, because the endpoint may
     /// read any of its values.
     pub(super) fn input(&self, name: &SentValue) -> Option<InputValue<'_>> {
         Some(match self.find(name)? {
-            SentText { is_repeated: true, .. } => InputValue::Unclear(REPEATED),
+            SentText {
+                is_repeated: true, ..
+            } => InputValue::Unclear(REPEATED),
             SentText { text: None, .. } => InputValue::Unclear(NOT_UTF8),
-            SentText { text: Some(text), .. } => InputValue::Text(text.into()),
+            SentText {
+                text: Some(text), ..
+            } => InputValue::Text(text.into()),
         })
     }
 }
@@ -57,17 +69,25 @@ pub(super) fn keep(live: &LiveRoute, checked: &mut CheckedRequest<'_>, parts: &P
 
 #[cold]
 fn keep_named(names: &[SentValue], checked: &mut CheckedRequest<'_>, headers: &HeaderMap) {
-    let found = names.iter().filter_map(|name| Some((name.clone(), read(name, checked, headers)?)));
+    let found = names
+        .iter()
+        .filter_map(|name| Some((name.clone(), read(name, checked, headers)?)));
     checked.sent = Some(Box::new(SentValues(found.collect())));
 }
 
 fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> Option<SentText> {
     let (count, value) = match name {
         // HTTP/2 has it as `:authority`.
-        SentValue::Header(name) if &**name == "host" => (1, checked.head.authority.as_ref()?.as_bytes().to_vec()),
+        SentValue::Header(name) if &**name == "host" => {
+            (1, checked.head.authority.as_ref()?.as_bytes().to_vec())
+        }
         SentValue::Header(name) => {
             let all = headers.get_all(&**name);
-            let lines: Vec<_> = all.iter().map(|line| line.as_bytes()).filter(|line| !line.is_empty()).collect();
+            let lines: Vec<_> = all
+                .iter()
+                .map(|line| line.as_bytes())
+                .filter(|line| !line.is_empty())
+                .collect();
             // HTTP/2 may send each cookie in a line of its own.
             if &**name == "cookie" {
                 (all.iter().take(1).count(), lines.join(&b"; "[..]))
@@ -76,22 +96,35 @@ fn read(name: &SentValue, checked: &CheckedRequest<'_>, headers: &HeaderMap) -> 
             }
         }
         SentValue::Cookie(name) => count_and_first(cookies(headers, name).map(<[u8]>::to_vec)),
-        SentValue::Query(name) => count_and_first(request_target::query_values(&checked.query, name)),
+        SentValue::Query(name) => {
+            count_and_first(request_target::query_values(&checked.query, name))
+        }
     };
-    (count > 0).then(|| SentText { text: String::from_utf8(value).ok(), is_repeated: count > 1 })
+    (count > 0).then(|| SentText {
+        text: String::from_utf8(value).ok(),
+        is_repeated: count > 1,
+    })
 }
 
 /// Returns the number of values, and the first that is not empty.
 fn count_and_first(values: impl Iterator<Item = Vec<u8>>) -> (usize, Vec<u8>) {
-    values.fold((0, Vec::new()), |(count, first), value| (count + 1, if first.is_empty() { value } else { first }))
+    values.fold((0, Vec::new()), |(count, first), value| {
+        (count + 1, if first.is_empty() { value } else { first })
+    })
 }
 
 /// Whether only an external authorisation service may set this header. If the caller's value were copied, it would be trusted as if it came
 /// from that service.
 pub(super) fn is_of_service(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
-    let SentValue::Header(name) = sent else { return false };
-    let sets =
-        |method: &AuthMethod| matches!(method, AuthMethod::External(policy) if policy.endpoint_headers.iter().any(|own| own == &**name));
+    let SentValue::Header(name) = sent else {
+        return false;
+    };
+    let sets = |method: &AuthMethod| {
+        matches!(
+            method,
+            AuthMethod::External(policy) if policy.endpoint_headers.iter().any(|own| own == &**name)
+        )
+    };
     providers.iter().any(|provider| sets(&provider.method))
 }
 
@@ -100,8 +133,13 @@ pub(super) fn copies_credential(part: &ValueTemplatePart, providers: &[Arc<AuthP
     match part {
         ValueTemplatePart::Sent(sent) => is_credential(sent, providers),
         ValueTemplatePart::Computed(expression) => {
-            let mut values = expression.reads().iter().filter(|read| read.form != InputForm::Presence);
-            values.any(|read| matches!(&read.input, Input::Sent(sent) if is_credential(sent, providers)))
+            let mut values = expression
+                .reads()
+                .iter()
+                .filter(|read| read.form != InputForm::Presence);
+            values.any(
+                |read| matches!(&read.input, Input::Sent(sent) if is_credential(sent, providers)),
+            )
         }
         _ => false,
     }
@@ -111,13 +149,21 @@ fn is_credential(sent: &SentValue, providers: &[Arc<AuthProvider>]) -> bool {
     match sent {
         SentValue::Header(name) => {
             matches!(&**name, "authorization" | "cookie" | "x-api-key")
-                || providers.iter().any(|provider| !provider.is_webhook() && provider.header == **name)
+                || providers
+                    .iter()
+                    .any(|provider| !provider.is_webhook() && provider.header == **name)
         }
-        SentValue::Cookie(name) => {
-            providers.iter().any(|provider| provider.cookie.as_ref().is_some_and(|own| is_named(|| own.bytes(), name)))
-        }
-        SentValue::Query(name) => {
-            providers.iter().any(|provider| provider.query.as_ref().is_some_and(|own| is_named(|| own.bytes(), name)))
-        }
+        SentValue::Cookie(name) => providers.iter().any(|provider| {
+            provider
+                .cookie
+                .as_ref()
+                .is_some_and(|own| is_named(|| own.bytes(), name))
+        }),
+        SentValue::Query(name) => providers.iter().any(|provider| {
+            provider
+                .query
+                .as_ref()
+                .is_some_and(|own| is_named(|| own.bytes(), name))
+        }),
     }
 }

@@ -6,7 +6,10 @@ use crate::{
     telemetry::request_id::RequestId,
 };
 use actors::credentials::identity::Identity;
-use config::{HeaderEditValue, HeaderEdits, PathTemplate, PathTemplatePart, RequestVariable, Route, ValueTemplate, ValueTemplatePart};
+use config::{
+    HeaderEditValue, HeaderEdits, PathTemplate, PathTemplatePart, RequestVariable, Route,
+    ValueTemplate, ValueTemplatePart,
+};
 use http::{HeaderMap, HeaderValue};
 use std::borrow::Cow;
 
@@ -29,7 +32,10 @@ impl TemplateContext<'_> {
     fn header(&self, value: &HeaderEditValue) -> Option<HeaderValue> {
         match value {
             HeaderEditValue::Fixed(value) => Some(value.clone()),
-            HeaderEditValue::Template { template, sensitive } => {
+            HeaderEditValue::Template {
+                template,
+                sensitive,
+            } => {
                 let mut text = self.render(template)?;
                 // HTTP/2 forbids white space at the ends of a value, and callers can put it into parameters.
                 if text.trim_ascii().len() < text.len() {
@@ -39,8 +45,12 @@ impl TemplateContext<'_> {
                     text = text.trim_ascii().to_string();
                 }
                 let mut value = HeaderValue::try_from(text.into_bytes()).ok()?;
-                value
-                    .set_sensitive(*sensitive || template.0.iter().any(|part| sent_values::copies_credential(part, &self.route.providers)));
+                value.set_sensitive(
+                    *sensitive
+                        || template.0.iter().any(|part| {
+                            sent_values::copies_credential(part, &self.route.providers)
+                        }),
+                );
                 Some(value)
             }
         }
@@ -54,7 +64,9 @@ impl TemplateContext<'_> {
             ValueTemplatePart::Variable(RequestVariable::Key) => true,
             _ => part.is_of_identity(),
         });
-        of_caller.filter_map(|part| self.part(part)).any(|text| text.trim_ascii().len() < text.len())
+        of_caller
+            .filter_map(|part| self.part(part))
+            .any(|text| text.trim_ascii().len() < text.len())
     }
 
     /// Renders a template. `None` where a part of the template has no value.
@@ -72,7 +84,10 @@ impl TemplateContext<'_> {
         for part in &template.0 {
             let piece = self.part(part)?;
             match part {
-                ValueTemplatePart::Capture(_) | ValueTemplatePart::Variable(RequestVariable::Path) => push_capture(&mut text, &piece),
+                ValueTemplatePart::Capture(_)
+                | ValueTemplatePart::Variable(RequestVariable::Path) => {
+                    push_capture(&mut text, &piece)
+                }
                 _ => request_target::push_encoded(&mut text, &piece),
             }
         }
@@ -82,13 +97,31 @@ impl TemplateContext<'_> {
     pub(super) fn part<'p>(&'p self, part: &'p ValueTemplatePart) -> Option<Cow<'p, str>> {
         match part {
             ValueTemplatePart::Literal(literal) => Some(Cow::Borrowed(literal)),
-            ValueTemplatePart::Capture(name) => self.route.matcher.path.capture(&self.checked.path.text, name).map(Cow::Borrowed),
-            ValueTemplatePart::Claim(_) | ValueTemplatePart::Attribute(_) | ValueTemplatePart::Certificate(_) => {
+            ValueTemplatePart::Capture(name) => self
+                .route
+                .matcher
+                .path
+                .capture(&self.checked.path.text, name)
+                .map(Cow::Borrowed),
+            ValueTemplatePart::Claim(_)
+            | ValueTemplatePart::Attribute(_)
+            | ValueTemplatePart::Certificate(_) => {
                 caller_values::text(part, self.identity?, self.route)
             }
-            ValueTemplatePart::Sent(name) if sent_values::is_of_service(name, &self.route.providers) => None,
-            ValueTemplatePart::Sent(name) => self.checked.sent.as_ref()?.get(name).map(Cow::Borrowed),
-            ValueTemplatePart::Computed(expression) => self.checked.evaluated.as_ref()?.value(expression).map(Cow::Borrowed),
+            ValueTemplatePart::Sent(name)
+                if sent_values::is_of_service(name, &self.route.providers) =>
+            {
+                None
+            }
+            ValueTemplatePart::Sent(name) => {
+                self.checked.sent.as_ref()?.get(name).map(Cow::Borrowed)
+            }
+            ValueTemplatePart::Computed(expression) => self
+                .checked
+                .evaluated
+                .as_ref()?
+                .value(expression)
+                .map(Cow::Borrowed),
             ValueTemplatePart::Variable(variable) => self.variable(*variable),
         }
     }
@@ -96,22 +129,38 @@ impl TemplateContext<'_> {
     pub(super) fn variable(&self, variable: RequestVariable) -> Option<Cow<'_, str>> {
         Some(match variable {
             RequestVariable::Client | RequestVariable::ClientRef | RequestVariable::Plan => {
-                caller_values::text(&ValueTemplatePart::Variable(variable), self.identity?, self.route)?
+                caller_values::text(
+                    &ValueTemplatePart::Variable(variable),
+                    self.identity?,
+                    self.route,
+                )?
             }
             RequestVariable::ClientIp => Cow::Owned(self.checked.origin.client_ip.to_string()),
             RequestVariable::RequestId => Cow::Borrowed(self.request_id.as_str()),
-            RequestVariable::Host => Cow::Borrowed(Some(self.checked.head.host()).filter(|host| !host.is_empty())?),
+            RequestVariable::Host => {
+                Cow::Borrowed(Some(self.checked.head.host()).filter(|host| !host.is_empty())?)
+            }
             RequestVariable::Route => Cow::Borrowed(self.route.id.as_str()),
-            RequestVariable::Key => Cow::Borrowed(Some(self.identity?.credential.id()).filter(|id| !id.is_empty())?),
+            RequestVariable::Key => {
+                Cow::Borrowed(Some(self.identity?.credential.id()).filter(|id| !id.is_empty())?)
+            }
             RequestVariable::Scheme => Cow::Borrowed(self.checked.origin.scheme.as_str()),
             // The Service in front has the usual ports.
             RequestVariable::Port if self.route.matcher.is_of_ingress => {
-                Cow::Borrowed(if self.checked.origin.scheme == Scheme::Https { "443" } else { "80" })
+                Cow::Borrowed(if self.checked.origin.scheme == Scheme::Https {
+                    "443"
+                } else {
+                    "80"
+                })
             }
             RequestVariable::Port => Cow::Owned(self.checked.port.to_string()),
             RequestVariable::Path => Cow::Borrowed(&*self.checked.path.text),
-            RequestVariable::RequestUri if self.checked.query.is_empty() => Cow::Borrowed(&*self.checked.path.text),
-            RequestVariable::RequestUri => Cow::Owned(format!("{}?{}", self.checked.path.text, self.checked.query)),
+            RequestVariable::RequestUri if self.checked.query.is_empty() => {
+                Cow::Borrowed(&*self.checked.path.text)
+            }
+            RequestVariable::RequestUri => {
+                Cow::Owned(format!("{}?{}", self.checked.path.text, self.checked.query))
+            }
             RequestVariable::Cache => Cow::Borrowed(self.checked.cache_result?.as_str()),
         })
     }
@@ -119,7 +168,11 @@ impl TemplateContext<'_> {
 
 /// Applies header edits: removes, then sets, then adds. `render` returns `None` for a value that this request lacks.
 #[inline(always)]
-pub(super) fn edit_headers(headers: &mut HeaderMap, edits: &HeaderEdits, render: impl Fn(&HeaderEditValue) -> Option<HeaderValue>) {
+pub(super) fn edit_headers(
+    headers: &mut HeaderMap,
+    edits: &HeaderEdits,
+    render: impl Fn(&HeaderEditValue) -> Option<HeaderValue>,
+) {
     for name in &edits.remove {
         headers.remove(name);
     }
@@ -150,12 +203,23 @@ fn push_capture(query: &mut String, capture: &str) {
 }
 
 /// Fills a route's path template with captures of `path`, which the route has matched.
-pub(super) fn render_path(template: &PathTemplate, route: &Route, path: &str) -> Result<String, Rejection> {
-    let mut rendered = request_target::render_template(template, route.double_slash, |name| route.matcher.path.capture(path, name))
-        .map_err(|_| Rejection::BadTarget("the path cannot be written into the route's template"))?;
+pub(super) fn render_path(
+    template: &PathTemplate,
+    route: &Route,
+    path: &str,
+) -> Result<String, Rejection> {
+    let mut rendered = request_target::render_template(template, route.double_slash, |name| {
+        route.matcher.path.capture(path, name)
+    })
+    .map_err(|_| Rejection::BadTarget("the path cannot be written into the route's template"))?;
     // An empty capture at the end would leave the template's slash before it, which the caller did not send.
     let ends_in_capture = matches!(template.0.last(), Some(PathTemplatePart::Capture(_)));
-    if ends_in_capture && rendered.len() > 1 && rendered.ends_with('/') && !path.ends_with('/') && !route.matcher.is_of_ingress {
+    if ends_in_capture
+        && rendered.len() > 1
+        && rendered.ends_with('/')
+        && !path.ends_with('/')
+        && !route.matcher.is_of_ingress
+    {
         rendered.pop();
     }
     Ok(rendered)

@@ -82,14 +82,17 @@ struct LineScratch {
 }
 
 thread_local! {
-    static SCRATCH: RefCell<LineScratch> = const { RefCell::new(LineScratch { text: Vec::new(), home: None }) };
+    static SCRATCH: RefCell<LineScratch> =
+        const { RefCell::new(LineScratch { text: Vec::new(), home: None }) };
 }
 
 impl AccessLog {
     /// Creates the access log. `threads` is the number of threads that write at the same time; `dropped` counts dropped lines.
     pub(crate) fn new(threads: usize, dropped: Counter, exported: Arc<ExportQueue>) -> Self {
         Self {
-            buffers: (0..threads.clamp(1, WORKER_SLOTS)).map(|_| LineBuffer::default()).collect(),
+            buffers: (0..threads.clamp(1, WORKER_SLOTS))
+                .map(|_| LineBuffer::default())
+                .collect(),
             next: AtomicUsize::new(0),
             work_available: Notify::new(),
             failure: Mutex::default(),
@@ -119,7 +122,9 @@ impl AccessLog {
     /// Buffers a request's access log line. The calling code must have checked that the policy selects the request for logging.
     pub fn write(&self, policy: &AccessLogPolicy, line: &AccessLogLine<'_>) {
         SCRATCH.with_borrow_mut(|scratch| {
-            let home = *scratch.home.get_or_insert_with(|| self.next.fetch_add(1, Relaxed));
+            let home = *scratch
+                .home
+                .get_or_insert_with(|| self.next.fetch_add(1, Relaxed));
             if policy.writes_default_line {
                 scratch.text.clear();
                 policy.encode(line, &mut scratch.text);
@@ -135,7 +140,13 @@ impl AccessLog {
     }
 
     #[inline(never)]
-    fn write_other_forms(&self, policy: &AccessLogPolicy, line: &AccessLogLine<'_>, home: usize, text: &mut Vec<u8>) {
+    fn write_other_forms(
+        &self,
+        policy: &AccessLogPolicy,
+        line: &AccessLogLine<'_>,
+        home: usize,
+        text: &mut Vec<u8>,
+    ) {
         if let Some(format) = &policy.format {
             text.clear();
             format.encode(policy, Logged::Request(line), text);
@@ -206,7 +217,11 @@ impl AccessLog {
     /// Writes buffered lines until the future is dropped. Calls `on_error` for the first error after a success.
     pub async fn run(&self, world: &dyn World, on_error: impl Fn(&io::Error)) {
         // A task that was restarted may have taken the notice of lines that it has not written.
-        if self.buffers.iter().any(|buffer| !lock(&buffer.0).is_empty()) {
+        if self
+            .buffers
+            .iter()
+            .any(|buffer| !lock(&buffer.0).is_empty())
+        {
             self.work_available.notify_one();
         }
         loop {
@@ -214,7 +229,10 @@ impl AccessLog {
             // The timeout and enough lines are handled alike.
             let _ = tokio::time::timeout(FLUSH_INTERVAL, self.enough.notified()).await;
             let error = self.flush(world).await.err();
-            let before = std::mem::replace(&mut *lock(&self.failure), error.as_ref().map(io::Error::to_string));
+            let before = std::mem::replace(
+                &mut *lock(&self.failure),
+                error.as_ref().map(io::Error::to_string),
+            );
             if let (Some(error), None) = (&error, before) {
                 on_error(error);
             }
@@ -229,11 +247,20 @@ impl AccessLog {
     /// Writes all buffered lines now. A node does so at its end, and the caller limits the time. Lines that cannot be written are dropped
     /// and counted.
     pub async fn flush(&self, world: &dyn World) -> io::Result<()> {
-        let taken: Vec<Vec<u8>> = self.buffers.iter().map(LineBuffer::take).filter(|lines| !lines.is_empty()).collect();
+        let taken: Vec<Vec<u8>> = self
+            .buffers
+            .iter()
+            .map(LineBuffer::take)
+            .filter(|lines| !lines.is_empty())
+            .collect();
         if taken.is_empty() {
             return Ok(());
         }
-        let (disk, target, dropped) = (world.disk(), lock(&self.target).clone(), self.dropped.clone());
+        let (disk, target, dropped) = (
+            world.disk(),
+            lock(&self.target).clone(),
+            self.dropped.clone(),
+        );
         offload_in_order(world, WorkQueue::AccessLog, move || {
             let mut outcome = Ok(());
             for lines in taken {
@@ -260,7 +287,10 @@ impl LineBuffer {
 impl LogDestination {
     fn append(&self, disk: &dyn Disk, lines: &[u8]) -> io::Result<()> {
         match self {
-            Self::Nowhere => Err(io::Error::new(io::ErrorKind::NotFound, "the access log has no target")),
+            Self::Nowhere => Err(io::Error::new(
+                io::ErrorKind::NotFound,
+                "the access log has no target",
+            )),
             Self::File(path) => disk.append(path, lines),
             Self::Stdout => {
                 let mut stdout = io::stdout().lock();

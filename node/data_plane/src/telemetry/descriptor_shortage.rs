@@ -55,11 +55,18 @@ impl fmt::Display for ShortageScope {
         let (what, help) = match self {
             Self::Process { limit } => (
                 format!("all {limit} file descriptors of this process"),
-                "raise LimitNOFILE= of its systemd unit, or `ulimit -n` where it is started, or lower max_connections of [node]",
+                "raise LimitNOFILE= of its systemd unit, or `ulimit -n` where it is started, \
+                 or lower max_connections of [node]",
             ),
-            Self::Machine => ("all file descriptors of this machine".into(), "raise the sysctl fs.file-max"),
+            Self::Machine => (
+                "all file descriptors of this machine".into(),
+                "raise the sysctl fs.file-max",
+            ),
         };
-        write!(f, "connections: {what} are in use, and new connections wait until others end; {help}")
+        write!(
+            f,
+            "connections: {what} are in use, and new connections wait until others end; {help}"
+        )
     }
 }
 
@@ -72,8 +79,11 @@ mod tests {
     fn each_shortage_is_logged_once() {
         let shortage = DescriptorShortage::default();
         let start = Instant::now();
-        let logged =
-            [0, 50, 100, 9_000, 18_000, 28_000, 28_050, 60_000].map(|millis| shortage.begins(start + Duration::from_millis(millis)));
-        assert_eq!(logged, [true, false, false, false, false, true, false, true]);
+        let logged = [0, 50, 100, 9_000, 18_000, 28_000, 28_050, 60_000]
+            .map(|millis| shortage.begins(start + Duration::from_millis(millis)));
+        assert_eq!(
+            logged,
+            [true, false, false, false, false, true, false, true]
+        );
     }
 }

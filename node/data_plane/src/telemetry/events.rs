@@ -23,12 +23,35 @@ const BYTES_MAX: usize = 128 * 1024;
 const TEXT_MAX: usize = 500;
 
 /// The values of `what` after which a node may treat requests differently.
-const CHANGES: [&str; 9] = ["started", "reloaded", "applied", "served", "on_trial", "taken_back", "keyring_changed", "issued", "renewed"];
+const CHANGES: [&str; 9] = [
+    "started",
+    "reloaded",
+    "applied",
+    "served",
+    "on_trial",
+    "taken_back",
+    "keyring_changed",
+    "issued",
+    "renewed",
+];
 
 /// The bytes that an event takes in addition to its strings.
 const OVERHEAD: usize = size_of::<(u64, Event)>();
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, EnumCount, EnumString, IntoStaticStr, VariantArray, strum::VariantNames)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Debug,
+    EnumCount,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
+    strum::VariantNames,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum EventKind {
     Node,
@@ -84,8 +107,21 @@ impl EventKind {
 }
 
 impl Event {
-    pub fn new(kind: EventKind, what: &'static str, about: impl Into<String>, text: impl Into<String>, at: SystemTime) -> Self {
-        Self { kind, what, about: about.into(), text: text.into(), refused: None, at }
+    pub fn new(
+        kind: EventKind,
+        what: &'static str,
+        about: impl Into<String>,
+        text: impl Into<String>,
+        at: SystemTime,
+    ) -> Self {
+        Self {
+            kind,
+            what,
+            about: about.into(),
+            text: text.into(),
+            refused: None,
+            at,
+        }
     }
 
     fn bytes(&self) -> usize {
@@ -115,7 +151,9 @@ impl EventLog {
         part.bytes += event.bytes();
         part.events.push_back((id, event));
         while part.events.len() > EVENTS_MAX || part.bytes > BYTES_MAX {
-            let Some((_, oldest)) = part.events.pop_front() else { break };
+            let Some((_, oldest)) = part.events.pop_front() else {
+                break;
+            };
             part.bytes -= oldest.bytes();
             part.forgotten = part.forgotten.max(Some(oldest.at));
         }
@@ -123,21 +161,41 @@ impl EventLog {
 
     /// All events with their ids, by kind.
     pub fn all(&self) -> Vec<(u64, Event)> {
-        self.parts().by_kind.iter().flat_map(|part| part.events.iter().cloned()).collect()
+        self.parts()
+            .by_kind
+            .iter()
+            .flat_map(|part| part.events.iter().cloned())
+            .collect()
     }
 
     /// Returns the last start of the node, or change of its configuration or of a certificate, up to this time.
     pub fn last_change(&self, until: SystemTime) -> Option<Event> {
         let is_change = |event: &&Event| CHANGES.contains(&event.what) && event.at <= until;
         let parts = self.parts();
-        let last = |kind: EventKind| parts.by_kind[kind as usize].events.iter().rev().map(|(_, event)| event).find(is_change);
-        [EventKind::Node, EventKind::Certificate, EventKind::Config].into_iter().filter_map(last).max_by_key(|event| event.at).cloned()
+        let last = |kind: EventKind| {
+            parts.by_kind[kind as usize]
+                .events
+                .iter()
+                .rev()
+                .map(|(_, event)| event)
+                .find(is_change)
+        };
+        [EventKind::Node, EventKind::Certificate, EventKind::Config]
+            .into_iter()
+            .filter_map(last)
+            .max_by_key(|event| event.at)
+            .cloned()
     }
 
     /// Returns the kinds of which events were evicted, each with the time of the last evicted one.
     pub fn forgotten(&self) -> Vec<(EventKind, SystemTime)> {
         let parts = self.parts();
-        EventKind::VARIANTS.iter().copied().zip(&parts.by_kind).filter_map(|(kind, part)| Some((kind, part.forgotten?))).collect()
+        EventKind::VARIANTS
+            .iter()
+            .copied()
+            .zip(&parts.by_kind)
+            .filter_map(|(kind, part)| Some((kind, part.forgotten?)))
+            .collect()
     }
 
     fn parts(&self) -> MutexGuard<'_, Parts> {
@@ -152,7 +210,13 @@ mod tests {
     use std::time::UNIX_EPOCH;
 
     fn event(kind: EventKind, second: u64, text: &str) -> Event {
-        Event::new(kind, "happened", "x", text, UNIX_EPOCH + Duration::from_secs(second))
+        Event::new(
+            kind,
+            "happened",
+            "x",
+            text,
+            UNIX_EPOCH + Duration::from_secs(second),
+        )
     }
 
     #[test]
@@ -163,11 +227,31 @@ mod tests {
             log.add(event(EventKind::Endpoint, second, "ejected"));
         }
         let all = log.all();
-        assert_eq!(all.iter().filter(|(_, event)| event.kind == EventKind::Config).count(), 1);
-        assert_eq!(all.len(), 1 + log.parts().by_kind[EventKind::Endpoint as usize].events.len());
-        assert_eq!(all.last().map(|(_, event)| event.at), Some(UNIX_EPOCH + Duration::from_secs(4_999)));
-        let oldest = all.iter().find(|(_, event)| event.kind == EventKind::Endpoint).map(|(_, event)| event.at).expect("it has some");
-        assert_eq!(log.forgotten(), [(EventKind::Endpoint, oldest - Duration::from_secs(1))]);
+        assert_eq!(
+            all.iter()
+                .filter(|(_, event)| event.kind == EventKind::Config)
+                .count(),
+            1
+        );
+        assert_eq!(
+            all.len(),
+            1 + log.parts().by_kind[EventKind::Endpoint as usize]
+                .events
+                .len()
+        );
+        assert_eq!(
+            all.last().map(|(_, event)| event.at),
+            Some(UNIX_EPOCH + Duration::from_secs(4_999))
+        );
+        let oldest = all
+            .iter()
+            .find(|(_, event)| event.kind == EventKind::Endpoint)
+            .map(|(_, event)| event.at)
+            .expect("it has some");
+        assert_eq!(
+            log.forgotten(),
+            [(EventKind::Endpoint, oldest - Duration::from_secs(1))]
+        );
     }
 
     #[test]
@@ -178,10 +262,24 @@ mod tests {
             log.add(event(EventKind::Member, second, &"é".repeat(100_000)));
         }
         let parts = log.parts();
-        assert_eq!(parts.by_kind[EventKind::Node as usize].events.len(), EVENTS_MAX);
+        assert_eq!(
+            parts.by_kind[EventKind::Node as usize].events.len(),
+            EVENTS_MAX
+        );
         let long = &parts.by_kind[EventKind::Member as usize];
-        assert!(long.bytes <= BYTES_MAX && long.events.len() > 50, "{} in {}", long.events.len(), long.bytes);
-        assert_eq!(long.bytes, long.events.iter().map(|(_, event)| event.bytes()).sum::<usize>());
+        assert!(
+            long.bytes <= BYTES_MAX && long.events.len() > 50,
+            "{} in {}",
+            long.events.len(),
+            long.bytes
+        );
+        assert_eq!(
+            long.bytes,
+            long.events
+                .iter()
+                .map(|(_, event)| event.bytes())
+                .sum::<usize>()
+        );
     }
 
     #[test]

@@ -22,7 +22,11 @@ impl Hint {
     pub(crate) fn text_for_status(&self) -> Option<&str> {
         match self.topic {
             "path" => None,
-            "encoded_slash" | "semicolon" | "double_escape" | "websocket" | "underscores_refused" => self.text.split(": ").next(),
+            "encoded_slash"
+            | "semicolon"
+            | "double_escape"
+            | "websocket"
+            | "underscores_refused" => self.text.split(": ").next(),
             "uri_size" | "head_size" => self.text.split([':', '(']).next().map(str::trim_end),
             _ => Some(self.text.trim_end_matches(OR_TRANSPARENT)),
         }
@@ -32,7 +36,8 @@ impl Hint {
     /// endpoints have none.
     pub(crate) fn setting(&self) -> Option<&'static str> {
         Some(match self.topic {
-            "max_body" | "encoded_slash" | "semicolon" | "double_escape" | "websocket" | "upload_space" => self.topic,
+            "max_body" | "encoded_slash" | "semicolon" | "double_escape" | "websocket"
+            | "upload_space" => self.topic,
             "path" => "transparent",
             "underscores_refused" => "underscores_in_headers",
             "uri_size" => "bounds.uri_size",
@@ -58,13 +63,22 @@ pub(crate) struct HintLog {
 impl HintLog {
     pub(crate) fn write_once(&self, hint: &Hint, route: Option<&str>, request_id: &str) {
         if self.is_first(hint, route) {
-            let route = route.map(|route| format!("route {route}, ")).unwrap_or_default();
-            log::write_line(format_args!("hint: {} ({route}request {request_id}; logged once)", hint.text));
+            let route = route
+                .map(|route| format!("route {route}, "))
+                .unwrap_or_default();
+            log::write_line(format_args!(
+                "hint: {} ({route}request {request_id}; logged once)",
+                hint.text
+            ));
         }
     }
 
     fn is_first(&self, hint: &Hint, route: Option<&str>) -> bool {
         let mut logged = lock(&self.logged);
-        logged.len() < LOGGED_MAX && logged.insert(stable_hash(&[hint.topic.as_bytes(), route.unwrap_or_default().as_bytes()]))
+        logged.len() < LOGGED_MAX
+            && logged.insert(stable_hash(&[
+                hint.topic.as_bytes(),
+                route.unwrap_or_default().as_bytes(),
+            ]))
     }
 }

@@ -78,7 +78,10 @@ pub struct HistogramSnapshot {
 
 impl Histogram {
     pub fn new(bounds: &'static BucketBounds) -> Self {
-        Self { bounds, sums: Sums::default() }
+        Self {
+            bounds,
+            sums: Sums::default(),
+        }
     }
 
     pub fn record(&self, duration: Duration) {
@@ -109,7 +112,11 @@ impl Histogram {
             total += self.sums.get(bucket);
             total
         });
-        HistogramSnapshot { bounds: self.bounds, cumulative, sum: self.sums.get(SUM) }
+        HistogramSnapshot {
+            bounds: self.bounds,
+            cumulative,
+            sum: self.sums.get(SUM),
+        }
     }
 }
 
@@ -148,12 +155,16 @@ mod tests {
 
     #[test]
     fn bounds_are_ascending() {
-        assert!(REQUEST_BOUNDS.is_sorted_by(|a, b| a < b) && OVERHEAD_BOUNDS.is_sorted_by(|a, b| a < b));
+        assert!(
+            REQUEST_BOUNDS.is_sorted_by(|a, b| a < b) && OVERHEAD_BOUNDS.is_sorted_by(|a, b| a < b)
+        );
     }
 
     proptest! {
         #[test]
-        fn every_record_is_in_its_bucket(nanos in prop::collection::vec(0u64..20_000_000_000, 0..200)) {
+        fn every_record_is_in_its_bucket(
+            nanos in prop::collection::vec(0u64..20_000_000_000, 0..200),
+        ) {
             let histogram = Histogram::new(&REQUEST_BOUNDS);
             for nanos in &nanos {
                 histogram.record(Duration::from_nanos(*nanos));
@@ -162,7 +173,10 @@ mod tests {
             prop_assert_eq!(snapshot.count(), nanos.len() as u64);
             prop_assert_eq!(snapshot.sum, nanos.iter().sum::<u64>());
             for (index, bound) in REQUEST_BOUNDS.iter().enumerate() {
-                prop_assert_eq!(snapshot.cumulative[index], nanos.iter().filter(|n| *n <= bound).count() as u64);
+                prop_assert_eq!(
+                    snapshot.cumulative[index],
+                    nanos.iter().filter(|n| *n <= bound).count() as u64
+                );
             }
         }
     }

@@ -35,8 +35,15 @@ impl Write for TimestampWriter<'_> {
 
 /// Returns the content of a saved copy that the node can do without. Logs why it cannot be read, unless it is absent.
 pub fn saved_copy(file: &std::path::Path, content: io::Result<Vec<u8>>) -> Option<Vec<u8>> {
-    if let Some(error) = content.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
-        write_line(format_args!("disk: the copy in {} is not used, because it cannot be read: {error}", file.display()));
+    if let Some(error) = content
+        .as_ref()
+        .err()
+        .filter(|error| error.kind() != io::ErrorKind::NotFound)
+    {
+        write_line(format_args!(
+            "disk: the copy in {} is not used, because it cannot be read: {error}",
+            file.display()
+        ));
     }
     content.ok()
 }
@@ -48,11 +55,24 @@ mod tests {
     #[test]
     fn a_text_gets_one_timestamp() {
         let mut written = Vec::new();
-        writeln!(TimestampWriter(&mut written), "shoal\n  main  http://127.0.0.1:1").expect("a vector takes everything");
+        writeln!(
+            TimestampWriter(&mut written),
+            "shoal\n  main  http://127.0.0.1:1"
+        )
+        .expect("a vector takes everything");
         let text = String::from_utf8(written).expect("text");
         let (stamp, rest) = text.split_once(' ').expect("a stamp");
         assert_eq!(rest, "shoal\n  main  http://127.0.0.1:1\n");
-        let shape: String = stamp.chars().map(|character| if character.is_ascii_digit() { '0' } else { character }).collect();
+        let shape: String = stamp
+            .chars()
+            .map(|character| {
+                if character.is_ascii_digit() {
+                    '0'
+                } else {
+                    character
+                }
+            })
+            .collect();
         assert_eq!(shape, "0000-00-00T00:00:00.000Z");
     }
 }

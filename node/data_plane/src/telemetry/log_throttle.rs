@@ -48,17 +48,26 @@ mod tests {
     fn offer<const LINES_MAX: usize>(seconds: &[u64]) -> Vec<Option<u64>> {
         let mut throttle = LogThrottle::<60, LINES_MAX>::default();
         let start = Instant::now();
-        seconds.iter().map(|second| throttle.admit(start + Duration::from_secs(*second))).collect()
+        seconds
+            .iter()
+            .map(|second| throttle.admit(start + Duration::from_secs(*second)))
+            .collect()
     }
 
     #[test]
     fn one_line_a_minute_counts_the_others() {
-        assert_eq!(offer::<1>(&[0, 1, 59, 60, 61, 500, 900]), [Some(0), None, None, Some(2), None, Some(1), Some(0)]);
+        assert_eq!(
+            offer::<1>(&[0, 1, 59, 60, 61, 500, 900]),
+            [Some(0), None, None, Some(2), None, Some(1), Some(0)]
+        );
     }
 
     #[test]
     fn several_lines_share_the_interval_of_the_first() {
-        assert_eq!(offer::<2>(&[0, 50, 59, 60, 61, 119]), [Some(0), Some(0), None, Some(1), Some(0), None]);
+        assert_eq!(
+            offer::<2>(&[0, 50, 59, 60, 61, 119]),
+            [Some(0), Some(0), None, Some(1), Some(0), None]
+        );
     }
 
     #[test]

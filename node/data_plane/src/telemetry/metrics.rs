@@ -70,7 +70,9 @@ impl Metrics {
             to_check: Mutex::default(),
         };
         metrics.series.fetch_add(1, Relaxed);
-        metrics.family_series(&METRICS_SERIES_DROPPED).insert(Box::default(), MetricCell::Counter(metrics.dropped.clone()));
+        metrics
+            .family_series(&METRICS_SERIES_DROPPED)
+            .insert(Box::default(), MetricCell::Counter(metrics.dropped.clone()));
         metrics
     }
 
@@ -111,17 +113,28 @@ impl Metrics {
         let cells = self.family_series(family).cells_by_first(first);
         cells
             .into_iter()
-            .filter_map(|(values, cell)| if let MetricCell::Gauge(gauge) = cell { Some((values, gauge)) } else { None })
+            .filter_map(|(values, cell)| {
+                if let MetricCell::Gauge(gauge) = cell {
+                    Some((values, gauge))
+                } else {
+                    None
+                }
+            })
             .collect()
     }
 
     /// Returns the response counts by route and status, including those of routes beyond the maximum number of series.
     pub(crate) fn response_counts(&self) -> impl Iterator<Item = (Box<str>, u16, u64)> {
-        let used = self.family_series(&HTTP_RESPONSES).cells(|_, cell| matches!(cell, MetricCell::Counter(counter) if counter.get() > 0));
-        used.into_iter().filter_map(|(values, cell)| match (&*values, cell) {
-            ([route, status], MetricCell::Counter(counter)) => Some((route.clone(), status.parse().ok()?, counter.get())),
-            _ => None,
-        })
+        let used = self
+            .family_series(&HTTP_RESPONSES)
+            .cells(|_, cell| matches!(cell, MetricCell::Counter(counter) if counter.get() > 0));
+        used.into_iter()
+            .filter_map(|(values, cell)| match (&*values, cell) {
+                ([route, status], MetricCell::Counter(counter)) => {
+                    Some((route.clone(), status.parse().ok()?, counter.get()))
+                }
+                _ => None,
+            })
     }
 
     /// Sets one series to 1 and removes the others, for families whose information is in their labels.
@@ -134,17 +147,31 @@ impl Metrics {
     /// count, but into cells that are not shown. If an object returns, its series start at zero.
     pub fn remove_objects(&self, mut is_gone: impl FnMut(ConfigObject, &str) -> bool) {
         let to_check = std::mem::take(&mut *lock(&self.to_check));
-        let (gone, there): (BTreeSet<_>, _) =
-            to_check.into_iter().partition(|(object, name)| **name != *NO_ROUTE && is_gone(*object, name));
-        lock(&self.to_check).extend(there.into_iter().filter(|(object, _)| !matches!(object, ConfigObject::Route | ConfigObject::Service)));
-        for (series, (at, object)) in self.families.iter().flat_map(|series| series.family.names().map(move |label| (series, label))) {
-            let names: BTreeSet<&str> = gone.iter().filter(|(of, _)| *of == object).map(|(_, name)| &**name).collect();
+        let (gone, there): (BTreeSet<_>, _) = to_check
+            .into_iter()
+            .partition(|(object, name)| **name != *NO_ROUTE && is_gone(*object, name));
+        lock(&self.to_check).extend(
+            there.into_iter().filter(|(object, _)| {
+                !matches!(object, ConfigObject::Route | ConfigObject::Service)
+            }),
+        );
+        for (series, (at, object)) in self
+            .families
+            .iter()
+            .flat_map(|series| series.family.names().map(move |label| (series, label)))
+        {
+            let names: BTreeSet<&str> = gone
+                .iter()
+                .filter(|(of, _)| *of == object)
+                .map(|(_, name)| &**name)
+                .collect();
             let removed = if at == 0 || names.is_empty() {
                 names.iter().map(|name| series.remove_by_first(name)).sum()
             } else {
                 series.remove(|values| names.contains(&*values[at]))
             };
-            self.series.fetch_sub(removed * series.family.kind.weight(), Relaxed);
+            self.series
+                .fetch_sub(removed * series.family.kind.weight(), Relaxed);
         }
     }
 
@@ -154,13 +181,23 @@ impl Metrics {
     }
 
     /// Removes series of a family by their label values. They are created again when they are requested.
-    pub fn remove_series(&self, family: &'static MetricFamily, is_gone: impl Fn(&[Box<str>]) -> bool) {
-        self.series.fetch_sub(self.family_series(family).remove(is_gone) * family.kind.weight(), Relaxed);
+    pub fn remove_series(
+        &self,
+        family: &'static MetricFamily,
+        is_gone: impl Fn(&[Box<str>]) -> bool,
+    ) {
+        self.series.fetch_sub(
+            self.family_series(family).remove(is_gone) * family.kind.weight(),
+            Relaxed,
+        );
     }
 
     /// Returns how many lines `/metrics` lacks because their series are merged under `_other`.
     pub fn merged_lines(&self) -> usize {
-        self.families.iter().map(|series| series.merged() * series.family.kind.weight()).sum()
+        self.families
+            .iter()
+            .map(|series| series.merged() * series.family.kind.weight())
+            .sum()
     }
 
     /// Returns all metrics in the Prometheus text format, version 0.0.4. With many series that takes milliseconds, so it must not run on
@@ -170,7 +207,12 @@ impl Metrics {
     }
 
     fn cell(&self, family: &'static MetricFamily, values: &[&str]) -> MetricCell {
-        assert_eq!(values.len(), family.labels.len(), "{} has a value for each label", family.name);
+        assert_eq!(
+            values.len(),
+            family.labels.len(),
+            "{} has a value for each label",
+            family.name
+        );
         let weight = family.kind.weight();
         let mut is_new = false;
         let reserve = || {
@@ -180,7 +222,9 @@ impl Metrics {
             self.series.fetch_add(weight, Relaxed);
             true
         };
-        let cell = self.family_series(family).cell(values, reserve, &mut is_new);
+        let cell = self
+            .family_series(family)
+            .cell(values, reserve, &mut is_new);
         if is_new {
             for (at, object) in family.names() {
                 self.check_again(object, values[at]);
@@ -203,11 +247,18 @@ impl Metrics {
 
     fn reserve(&self, weight: usize) -> bool {
         let max = self.series_max.load(Relaxed);
-        self.series.fetch_update(Relaxed, Relaxed, |series| (series + weight <= max).then_some(series + weight)).is_ok()
+        self.series
+            .fetch_update(Relaxed, Relaxed, |series| {
+                (series + weight <= max).then_some(series + weight)
+            })
+            .is_ok()
     }
 
     fn family_series(&self, family: &'static MetricFamily) -> &FamilySeries {
-        self.families.iter().find(|series| series.family.name == family.name).expect("every family is in the table")
+        self.families
+            .iter()
+            .find(|series| series.family.name == family.name)
+            .expect("every family is in the table")
     }
 }
 
@@ -219,7 +270,13 @@ impl MetricFamily {
     /// The positions of the labels whose values name configuration objects.
     fn names(&self) -> impl Iterator<Item = (usize, ConfigObject)> {
         let labels = self.labels.iter().enumerate();
-        labels.filter_map(|(at, label)| if let LabelValues::Named(object) = label.values { Some((at, object)) } else { None })
+        labels.filter_map(|(at, label)| {
+            if let LabelValues::Named(object) = label.values {
+                Some((at, object))
+            } else {
+                None
+            }
+        })
     }
 }
 

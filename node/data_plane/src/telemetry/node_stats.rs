@@ -44,12 +44,20 @@ impl NodeStats {
     }
 
     /// Sets the metrics for the served revision and for the expiry of its certificates.
-    pub fn set_revision<'a>(&self, revision: &config::Revision, tls: impl Iterator<Item = &'a ServerTls>) {
+    pub fn set_revision<'a>(
+        &self,
+        revision: &config::Revision,
+        tls: impl Iterator<Item = &'a ServerTls>,
+    ) {
         self.node.set_config(env!("CARGO_PKG_VERSION"), &revision.0);
         // Files in different folders may have the same name: the metric has the one that ends first.
         let mut ends: BTreeMap<String, SystemTime> = BTreeMap::new();
         for (file, not_after) in tls.flat_map(ServerTls::not_after) {
-            let name = file.file_name().unwrap_or(file.as_os_str()).to_string_lossy().into_owned();
+            let name = file
+                .file_name()
+                .unwrap_or(file.as_os_str())
+                .to_string_lossy()
+                .into_owned();
             let first = ends.entry(name).or_insert(not_after);
             *first = not_after.min(*first);
         }

@@ -22,7 +22,9 @@ use crate::protocol::{
     tls::{ReadFile, SystemRoots, TlsError, UpstreamTls},
 };
 use bytes::Bytes;
-use config::{EndpointProtocol, GatewayConfig, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, unix_time};
+use config::{
+    EndpointProtocol, GatewayConfig, OtlpCollector, OtlpConfig, OtlpProtocol, Ratio, unix_time,
+};
 use http::{HeaderMap, HeaderValue, Method, Request, header};
 use http_body_util::Full;
 use protobuf::{AttributeValue, attribute, bytes, message, message_head};
@@ -88,17 +90,36 @@ pub(crate) struct Collector {
 
 impl OtlpSettings {
     /// Builds the OTLP settings of a revision. Reads TLS files, and therefore blocks.
-    pub(crate) fn prepare(gateway: &GatewayConfig, roots: &SystemRoots, read: ReadFile<'_>, wall: SystemTime) -> Result<Self, TlsError> {
-        let Some(config) = &gateway.telemetry.otlp else { return Ok(Self::default()) };
-        let resource = resource(gateway, config);
-        let prepare = |signal: Signal, collector: &OtlpCollector| -> Result<Arc<Collector>, TlsError> {
-            let tls = if collector.endpoint.starts_with("https:") {
-                Some(UpstreamTls::load(&collector.tls, http_version(collector.protocol), roots, read, wall)?)
-            } else {
-                None
-            };
-            Ok(Arc::new(Collector::new(signal, collector, tls, resource.clone())))
+    pub(crate) fn prepare(
+        gateway: &GatewayConfig,
+        roots: &SystemRoots,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Self, TlsError> {
+        let Some(config) = &gateway.telemetry.otlp else {
+            return Ok(Self::default());
         };
+        let resource = resource(gateway, config);
+        let prepare =
+            |signal: Signal, collector: &OtlpCollector| -> Result<Arc<Collector>, TlsError> {
+                let tls = if collector.endpoint.starts_with("https:") {
+                    Some(UpstreamTls::load(
+                        &collector.tls,
+                        http_version(collector.protocol),
+                        roots,
+                        read,
+                        wall,
+                    )?)
+                } else {
+                    None
+                };
+                Ok(Arc::new(Collector::new(
+                    signal,
+                    collector,
+                    tls,
+                    resource.clone(),
+                )))
+            };
         let redact = &gateway.telemetry.access_log.redact;
         let traces = match &config.traces {
             Some(collector) => Some(TraceSettings {
@@ -110,7 +131,11 @@ impl OtlpSettings {
             }),
             None => None,
         };
-        let logs = config.logs.as_ref().map(|collector| prepare(Signal::Logs, collector)).transpose()?;
+        let logs = config
+            .logs
+            .as_ref()
+            .map(|collector| prepare(Signal::Logs, collector))
+            .transpose()?;
         Ok(Self { traces, logs })
     }
 
@@ -127,25 +152,48 @@ impl OtlpSettings {
 }
 
 impl Collector {
-    fn new(signal: Signal, config: &OtlpCollector, tls: Option<UpstreamTls>, resource: Vec<u8>) -> Self {
+    fn new(
+        signal: Signal,
+        config: &OtlpCollector,
+        tls: Option<UpstreamTls>,
+        resource: Vec<u8>,
+    ) -> Self {
         let (url, kind) = match config.protocol {
             OtlpProtocol::HttpProtobuf => (config.endpoint.to_string(), "application/x-protobuf"),
-            OtlpProtocol::Grpc => (format!("{}{}", config.endpoint.trim_end_matches('/'), signal.grpc_path()), "application/grpc"),
+            OtlpProtocol::Grpc => (
+                format!(
+                    "{}{}",
+                    config.endpoint.trim_end_matches('/'),
+                    signal.grpc_path()
+                ),
+                "application/grpc",
+            ),
         };
         let mut headers = HeaderMap::new();
         for (name, value) in &config.headers {
-            let mut value = HeaderValue::from_str(value.reveal()).expect("the configuration has checked the value");
+            let mut value = HeaderValue::from_str(value.reveal())
+                .expect("the configuration has checked the value");
             value.set_sensitive(true);
             headers.insert(name, value);
         }
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
-        headers.insert(header::USER_AGENT, HeaderValue::from_static(concat!("shoal/", env!("CARGO_PKG_VERSION"))));
+        headers.insert(
+            header::USER_AGENT,
+            HeaderValue::from_static(concat!("shoal/", env!("CARGO_PKG_VERSION"))),
+        );
         if config.protocol == OtlpProtocol::Grpc {
             headers.insert(header::TE, HeaderValue::from_static("trailers"));
         }
         let mut scope = Vec::new();
         message(&mut scope, 1, |out| bytes(out, 1, b"shoal"));
-        Self { config: config.clone(), tls, url, headers, resource, scope }
+        Self {
+            config: config.clone(),
+            tls,
+            url,
+            headers,
+            resource,
+            scope,
+        }
     }
 
     /// An `ExportTraceServiceRequest` with these spans, or an `ExportLogsServiceRequest` with these log records.
@@ -155,10 +203,25 @@ impl Collector {
         let length = self.resource.len() + scope_head.len() + self.scope.len() + items.len();
         message_head(&mut resource_head, 1, length);
         if self.config.protocol == OtlpProtocol::Grpc {
-            head.extend_from_slice(&GrpcPrefix::plain(resource_head.len() + length).encode().expect("a batch is bounded"));
+            head.extend_from_slice(
+                &GrpcPrefix::plain(resource_head.len() + length)
+                    .encode()
+                    .expect("a batch is bounded"),
+            );
         }
-        let body = [&head, &resource_head, &self.resource, &scope_head, &self.scope, items].concat();
-        let mut request = Request::builder().method(Method::POST).uri(&self.url).body(Full::new(body.into()))?;
+        let body = [
+            &head,
+            &resource_head,
+            &self.resource,
+            &scope_head,
+            &self.scope,
+            items,
+        ]
+        .concat();
+        let mut request = Request::builder()
+            .method(Method::POST)
+            .uri(&self.url)
+            .body(Full::new(body.into()))?;
         *request.headers_mut() = self.headers.clone();
         Ok(request)
     }
@@ -174,9 +237,17 @@ pub(crate) fn http_version(protocol: OtlpProtocol) -> EndpointProtocol {
 /// Encodes the OTLP `Resource`, which identifies this node. Attributes that the operator has set take precedence.
 fn resource(gateway: &GatewayConfig, config: &OtlpConfig) -> Vec<u8> {
     let node = &gateway.node;
-    let own = [("service.version", env!("CARGO_PKG_VERSION")), ("service.instance.id", &node.name), ("shoal.region", &node.region)];
-    let is_missing = |(name, _): &(&str, &str)| !config.resource.iter().any(|(known, _)| **known == **name);
-    let set = config.resource.iter().map(|(name, value)| (&**name, &**value));
+    let own = [
+        ("service.version", env!("CARGO_PKG_VERSION")),
+        ("service.instance.id", &node.name),
+        ("shoal.region", &node.region),
+    ];
+    let is_missing =
+        |(name, _): &(&str, &str)| !config.resource.iter().any(|(known, _)| **known == **name);
+    let set = config
+        .resource
+        .iter()
+        .map(|(name, value)| (&**name, &**value));
     let mut out = Vec::new();
     message(&mut out, 1, |out| {
         for (name, value) in set.chain(own.into_iter().filter(is_missing)) {

@@ -70,7 +70,12 @@ pub(crate) struct CounterHandle(OnceLock<Arc<OutcomeCounter>>);
 
 impl CounterHandle {
     #[inline(always)]
-    pub(crate) fn get<'n>(&self, all: &Subjects, kind: SubjectKind, name: impl FnOnce() -> &'n str) -> &Arc<OutcomeCounter> {
+    pub(crate) fn get<'n>(
+        &self,
+        all: &Subjects,
+        kind: SubjectKind,
+        name: impl FnOnce() -> &'n str,
+    ) -> &Arc<OutcomeCounter> {
         self.0.get_or_init(|| all.counter(kind, name()))
     }
 }
@@ -89,7 +94,9 @@ pub struct Readings {
 impl Subjects {
     #[cold]
     fn counter(&self, kind: SubjectKind, name: &str) -> Arc<OutcomeCounter> {
-        let outer = name.rsplit_once([':', '@']).filter(|(outer, _)| kind == SubjectKind::Route && !outer.is_empty());
+        let outer = name
+            .rsplit_once([':', '@'])
+            .filter(|(outer, _)| kind == SubjectKind::Route && !outer.is_empty());
         let outer = outer.map(|(outer, _)| self.counter(kind, outer));
         let Counters { all, has_new } = &mut *lock(&self.counters);
         let new = || {
@@ -109,17 +116,23 @@ impl Subjects {
         histories.retain(|key, _| exists(key));
         let mut counters = lock(&self.counters);
         counters.has_new = false;
-        counters.all.retain(|key, counter| Arc::strong_count(counter) > 1 || exists(key));
+        counters
+            .all
+            .retain(|key, counter| Arc::strong_count(counter) > 1 || exists(key));
         let all = counters.all.clone();
         drop(counters);
         for (key, counter) in all.into_iter().filter(|(key, _)| exists(key)) {
-            histories.entry(key).or_insert_with(|| (counter, History::new(last_read)));
+            histories
+                .entry(key)
+                .or_insert_with(|| (counter, History::new(last_read)));
         }
     }
 
     /// Ends a lasting problem of the built-in paths, because a change may have removed the one that failed.
     pub fn reset_own_pages(&self, now: Instant) {
-        if let Some((counter, history)) = lock(&self.histories).get_mut(&(SubjectKind::Route, OWN_PAGES.into())) {
+        if let Some((counter, history)) =
+            lock(&self.histories).get_mut(&(SubjectKind::Route, OWN_PAGES.into()))
+        {
             counter.end_run();
             history.end_interruption(now);
         }
@@ -134,27 +147,59 @@ impl Subjects {
                 counter.begin_step();
             }
             if *kind == SubjectKind::Listener {
-                readings.silent.extend(history.unusual_silence(now).map(|time| (name.clone(), time)));
+                readings.silent.extend(
+                    history
+                        .unusual_silence(now)
+                        .map(|time| (name.clone(), time)),
+                );
             }
         }
         let mut at_failing_service = BTreeMap::new();
-        let is_mended =
-            |route: Arc<str>, since| histories.get(&(SubjectKind::Route, route)).is_none_or(|(_, it)| it.has_served_after(since));
-        for ((kind, name), (counter, history)) in histories.iter().filter(|(_, (_, history))| history.has_had_trouble()) {
+        let is_mended = |route: Arc<str>, since| {
+            histories
+                .get(&(SubjectKind::Route, route))
+                .is_none_or(|(_, it)| it.has_served_after(since))
+        };
+        for ((kind, name), (counter, history)) in histories
+            .iter()
+            .filter(|(_, (_, history))| history.has_had_trouble())
+        {
             if *kind == SubjectKind::Route
-                && let count @ 1.. = history.minutes(minute).filter(|(ago, _)| *ago < 5).map(|(_, counts)| counts.failed).sum()
+                && let count @ 1.. = history
+                    .minutes(minute)
+                    .filter(|(ago, _)| *ago < 5)
+                    .map(|(_, counts)| counts.failed)
+                    .sum()
             {
-                readings.lately_failed.push((name.clone(), count, verdict::commonest(&counter.reasons(Outcome::Failed, true)).into()));
+                readings.lately_failed.push((
+                    name.clone(),
+                    count,
+                    verdict::commonest(&counter.reasons(Outcome::Failed, true)).into(),
+                ));
             }
-            let Some(numbers) = history.numbers(counter.failed_in_a_row(), now) else { continue };
+            let Some(numbers) = history.numbers(counter.failed_in_a_row(), now) else {
+                continue;
+            };
             let last = history.last_request();
-            let can_be_replaced = matches!(kind, SubjectKind::Provider | SubjectKind::Service) && now >= last + REPLACED_AFTER;
-            if !(can_be_replaced && counter.last_route().is_none_or(|route| is_mended(route, last))) {
+            let can_be_replaced = matches!(kind, SubjectKind::Provider | SubjectKind::Service)
+                && now >= last + REPLACED_AFTER;
+            if !(can_be_replaced
+                && counter
+                    .last_route()
+                    .is_none_or(|route| is_mended(route, last)))
+            {
                 if *kind == SubjectKind::Service && verdict::is_outage(&numbers.interruption) {
-                    at_failing_service.extend(counter.last_route().map(|route| (route, numbers.interruption.usually_unserved)));
+                    at_failing_service.extend(
+                        counter
+                            .last_route()
+                            .map(|route| (route, numbers.interruption.usually_unserved)),
+                    );
                 }
                 let failure_reasons = counter.reasons(Outcome::Failed, true);
-                let refusal_reasons = counter.reasons(Outcome::Refused, numbers.refused_at_known_paths + numbers.interruption.unserved > 0);
+                let refusal_reasons = counter.reasons(
+                    Outcome::Refused,
+                    numbers.refused_at_known_paths + numbers.interruption.unserved > 0,
+                );
                 readings.troubled.push(SubjectOutcomes {
                     kind: *kind,
                     name: name.to_string(),
@@ -165,9 +210,14 @@ impl Subjects {
             }
         }
         // The callers that a route always refuses itself do not explain what its service now refuses.
-        for route in readings.troubled.iter_mut().filter(|it| it.kind == SubjectKind::Route) {
+        for route in readings
+            .troubled
+            .iter_mut()
+            .filter(|it| it.kind == SubjectKind::Route)
+        {
             if let Some(usual) = at_failing_service.get(&*route.name) {
-                route.interruption.usually_unserved = route.interruption.usually_unserved.min(*usual);
+                route.interruption.usually_unserved =
+                    route.interruption.usually_unserved.min(*usual);
             }
         }
         readings
@@ -176,23 +226,44 @@ impl Subjects {
     /// Returns the routes whose steady requests have ended while a listener refuses such paths, and how long ago.
     pub fn deserted_routes(&self, now: Instant) -> Vec<(Arc<str>, Duration)> {
         let histories = lock(&self.histories);
-        let listeners = histories.iter().take_while(|(key, _)| key.0 == SubjectKind::Listener);
-        let refused: Vec<_> = listeners.flat_map(|(_, (counter, _))| counter.last_refused_paths()).collect();
-        let routes =
-            histories.iter().filter(|(key, (counter, _))| key.0 == SubjectKind::Route && refused.iter().any(|path| counter.knows(*path)));
-        routes.filter_map(|((_, name), (_, history))| history.lost_callers(now).map(|time| (name.clone(), time))).collect()
+        let listeners = histories
+            .iter()
+            .take_while(|(key, _)| key.0 == SubjectKind::Listener);
+        let refused: Vec<_> = listeners
+            .flat_map(|(_, (counter, _))| counter.last_refused_paths())
+            .collect();
+        let routes = histories.iter().filter(|(key, (counter, _))| {
+            key.0 == SubjectKind::Route && refused.iter().any(|path| counter.knows(*path))
+        });
+        routes
+            .filter_map(|((_, name), (_, history))| {
+                history.lost_callers(now).map(|time| (name.clone(), time))
+            })
+            .collect()
     }
 
     /// Returns the last hour of a subject as of the last reading. That of a route includes its versions and operations.
     pub fn last_hour(&self, kind: SubjectKind, name: &str, minute: u64) -> Vec<OutcomeCounts> {
         let mut minutes = vec![OutcomeCounts::default(); MINUTES];
         let histories = lock(&self.histories);
-        for ((_, other), (_, history)) in histories.range((kind, name.into())..).take_while(|(key, _)| key.0 == kind) {
-            let Some(rest) = other.strip_prefix(name) else { break };
+        for ((_, other), (_, history)) in histories
+            .range((kind, name.into())..)
+            .take_while(|(key, _)| key.0 == kind)
+        {
+            let Some(rest) = other.strip_prefix(name) else {
+                break;
+            };
             if rest.is_empty() || kind == SubjectKind::Route && rest.starts_with([':', '@']) {
                 for (ago, counts) in history.minutes(minute) {
                     // The route's own counter has the successes already.
-                    minutes[MINUTES - 1 - ago] += if rest.is_empty() { counts } else { OutcomeCounts { served: 0, ..counts } };
+                    minutes[MINUTES - 1 - ago] += if rest.is_empty() {
+                        counts
+                    } else {
+                        OutcomeCounts {
+                            served: 0,
+                            ..counts
+                        }
+                    };
                 }
             }
         }
@@ -202,7 +273,14 @@ impl Subjects {
     /// Returns the totals of the routes that have refused or failed requests.
     pub fn unserved_by_route(&self) -> BTreeMap<Arc<str>, OutcomeCounts> {
         let counters = lock(&self.counters);
-        let routes = counters.all.iter().filter(|(key, _)| key.0 == SubjectKind::Route).map(|(key, it)| (&key.1, it.totals().counts));
-        routes.filter(|(_, counts)| counts.all() > counts.served).map(|(name, counts)| (name.clone(), counts)).collect()
+        let routes = counters
+            .all
+            .iter()
+            .filter(|(key, _)| key.0 == SubjectKind::Route)
+            .map(|(key, it)| (&key.1, it.totals().counts));
+        routes
+            .filter(|(_, counts)| counts.all() > counts.served)
+            .map(|(name, counts)| (name.clone(), counts))
+            .collect()
     }
 }

@@ -92,10 +92,12 @@ impl FoundProblems {
     pub fn add(&mut self, kind: ProblemKind, subject: impl Display, cause: impl Display) {
         let count = self.counts.entry(kind).or_default();
         if *count < SUBJECTS_MAX {
-            self.causes.entry((kind, one_line(subject))).or_insert_with(|| {
-                *count += 1;
-                one_line(cause)
-            });
+            self.causes
+                .entry((kind, one_line(subject)))
+                .or_insert_with(|| {
+                    *count += 1;
+                    one_line(cause)
+                });
         }
     }
 
@@ -111,13 +113,28 @@ impl FoundProblems {
 }
 
 pub fn counted_cause(requests: u64, reason: &str) -> String {
-    format!("{requests} {}: {reason}", if requests == 1 { "request" } else { "requests" })
+    format!(
+        "{requests} {}: {reason}",
+        if requests == 1 { "request" } else { "requests" }
+    )
 }
 
 impl ProblemList {
     /// Raises a problem, which lasts until it is cleared or until `until`.
-    pub fn raise(&self, kind: ProblemKind, subject: impl Display, cause: impl Display, until: Option<Instant>) {
-        lock(&self.raised).insert((kind, one_line(subject)), Raised { cause: one_line(cause), until });
+    pub fn raise(
+        &self,
+        kind: ProblemKind,
+        subject: impl Display,
+        cause: impl Display,
+        until: Option<Instant>,
+    ) {
+        lock(&self.raised).insert(
+            (kind, one_line(subject)),
+            Raised {
+                cause: one_line(cause),
+                until,
+            },
+        );
     }
 
     pub fn clear(&self, kind: ProblemKind, subject: impl Display) {
@@ -139,10 +156,16 @@ impl ProblemList {
         let mut before = std::mem::take(&mut *current);
         let mut changes = Vec::new();
         for (key, cause) in found.causes {
-            let mut lasting =
-                before.remove(&key).unwrap_or(Lasting { cause: String::new(), requests: None, since: now, is_announced: false });
+            let mut lasting = before.remove(&key).unwrap_or(Lasting {
+                cause: String::new(),
+                requests: None,
+                since: now,
+                is_announced: false,
+            });
             (lasting.cause, lasting.requests) = (cause, found.requests.remove(&key));
-            let KindFacts { severity, delay, .. } = key.0.facts();
+            let KindFacts {
+                severity, delay, ..
+            } = key.0.facts();
             let is_due = now.saturating_duration_since(lasting.since) >= delay.max(ANNOUNCED_AFTER);
             if severity == Severity::Problem && is_due && !lasting.is_announced {
                 lasting.is_announced = true;
@@ -158,7 +181,11 @@ impl ProblemList {
     /// Returns the problems as of the last update, in the order of their kinds.
     pub fn current(&self, now: Instant) -> Vec<CurrentProblem> {
         let current = lock(&self.current);
-        current.iter().map(|(key, lasting)| lasting.at(key, now)).filter(|problem| problem.lasts >= problem.kind.facts().delay).collect()
+        current
+            .iter()
+            .map(|(key, lasting)| lasting.at(key, now))
+            .filter(|problem| problem.lasts >= problem.kind.facts().delay)
+            .collect()
     }
 }
 
@@ -175,7 +202,11 @@ impl Lasting {
 }
 
 fn one_line(text: impl Display) -> String {
-    text.to_string().chars().map(|it| if it.is_control() { ' ' } else { it }).take(TEXT_MAX).collect()
+    text.to_string()
+        .chars()
+        .map(|it| if it.is_control() { ' ' } else { it })
+        .take(TEXT_MAX)
+        .collect()
 }
 
 #[cfg(test)]
@@ -202,10 +233,28 @@ mod tests {
             requests: None,
             lasts: Duration::from_secs(second),
         };
-        assert_eq!(list.update(found(ServiceDown, ["shop", "brief"]), at(0)), []);
-        assert_eq!(list.update(found(ServiceDown, ["shop"]), at(5)), [ProblemChange::Began(shop(5))]);
-        assert_eq!((list.update(found(ServiceDown, ["shop"]), at(10)), list.current(at(10))), (vec![], vec![shop(10)]));
-        assert_eq!((list.update(FoundProblems::default(), at(15)), list.current(at(15))), (vec![ProblemChange::Ended(shop(15))], vec![]));
+        assert_eq!(
+            list.update(found(ServiceDown, ["shop", "brief"]), at(0)),
+            []
+        );
+        assert_eq!(
+            list.update(found(ServiceDown, ["shop"]), at(5)),
+            [ProblemChange::Began(shop(5))]
+        );
+        assert_eq!(
+            (
+                list.update(found(ServiceDown, ["shop"]), at(10)),
+                list.current(at(10))
+            ),
+            (vec![], vec![shop(10)])
+        );
+        assert_eq!(
+            (
+                list.update(FoundProblems::default(), at(15)),
+                list.current(at(15))
+            ),
+            (vec![ProblemChange::Ended(shop(15))], vec![])
+        );
     }
 
     #[test]
@@ -214,11 +263,25 @@ mod tests {
         let subjects = |second| {
             let now = start + Duration::from_secs(second);
             list.update(FoundProblems::default(), now);
-            list.current(now).into_iter().map(|problem| problem.subject).collect::<Vec<_>>()
+            list.current(now)
+                .into_iter()
+                .map(|problem| problem.subject)
+                .collect::<Vec<_>>()
         };
         list.raise(ReloadRefused, "a", "", None);
-        list.raise(TelemetryLost, "traces", "", Some(start + Duration::from_secs(60)));
-        assert_eq!((subjects(59), subjects(60)), (vec!["a".to_string(), "traces".into()], vec!["a".to_string()]));
+        list.raise(
+            TelemetryLost,
+            "traces",
+            "",
+            Some(start + Duration::from_secs(60)),
+        );
+        assert_eq!(
+            (subjects(59), subjects(60)),
+            (
+                vec!["a".to_string(), "traces".into()],
+                vec!["a".to_string()]
+            )
+        );
         list.clear(ReloadRefused, "a");
         assert_eq!(subjects(61), [""; 0]);
     }
@@ -227,6 +290,9 @@ mod tests {
     fn what_also_happens_for_a_moment_is_shown_late_and_each_kind_is_bounded() {
         let (list, start) = (ProblemList::default(), Instant::now());
         list.update(found(ServiceEmpty, 0..1_000), start);
-        assert_eq!([4, 5].map(|second| list.current(start + Duration::from_secs(second)).len()), [0, SUBJECTS_MAX]);
+        assert_eq!(
+            [4, 5].map(|second| list.current(start + Duration::from_secs(second)).len()),
+            [0, SUBJECTS_MAX]
+        );
     }
 }

@@ -72,7 +72,11 @@ pub(crate) struct RequestOutcome {
 
 impl RequestKind {
     /// Returns why a request is kept in the list of recent requests, or `None` if it is not. `chance` is random.
-    pub(crate) fn of(outcome: &RequestOutcome, settings: &RecentRequestsConfig, chance: u64) -> Option<Self> {
+    pub(crate) fn of(
+        outcome: &RequestOutcome,
+        settings: &RecentRequestsConfig,
+        chance: u64,
+    ) -> Option<Self> {
         if settings.memory.0 == 0 {
             return None;
         }
@@ -82,7 +86,8 @@ impl RequestKind {
             _ if outcome.has_error || outcome.result == Outcome::Refused => Some(Self::Refused),
             _ if outcome.waited >= settings.slow => Some(Self::Slow),
             _ if outcome.is_retried => Some(Self::Retried),
-            _ => (((chance >> 32) as f64 / (1u64 << 32) as f64) < settings.share.0).then_some(Self::Sampled),
+            _ => (((chance >> 32) as f64 / (1u64 << 32) as f64) < settings.share.0)
+                .then_some(Self::Sampled),
         }
     }
 
@@ -114,7 +119,9 @@ impl RecentRequests {
     }
 
     pub(crate) fn add_connection(&self, record: impl FnOnce() -> RecentRequest) {
-        let Ok(mut connections) = self.connections.try_lock() else { return };
+        let Ok(mut connections) = self.connections.try_lock() else {
+            return;
+        };
         connections.truncate(CONNECTIONS_MAX - 1);
         connections.push_front(record());
     }
@@ -127,14 +134,20 @@ impl RecentRequests {
     pub fn all(&self) -> Vec<(RequestKind, Box<[u8]>)> {
         let of = |kind: RequestKind| {
             let part = lock(&self.parts[kind as usize]);
-            part.records.iter().map(|record| (kind, record.clone())).collect::<Vec<_>>()
+            part.records
+                .iter()
+                .map(|record| (kind, record.clone()))
+                .collect::<Vec<_>>()
         };
         RequestKind::VARIANTS.iter().copied().flat_map(of).collect()
     }
 
     /// Returns the kinds of recent requests of which older records were evicted to make room.
     pub fn forgotten(&self) -> impl Iterator<Item = RequestKind> {
-        RequestKind::VARIANTS.iter().copied().filter(|kind| lock(&self.parts[*kind as usize]).has_forgotten)
+        RequestKind::VARIANTS
+            .iter()
+            .copied()
+            .filter(|kind| lock(&self.parts[*kind as usize]).has_forgotten)
     }
 }
 
@@ -144,23 +157,98 @@ mod tests {
     use config::{ByteSize, Ratio};
 
     fn settings(memory: u64) -> RecentRequestsConfig {
-        RecentRequestsConfig { memory: ByteSize(memory), slow: Duration::from_secs(1), share: Ratio(0.5) }
+        RecentRequestsConfig {
+            memory: ByteSize(memory),
+            slow: Duration::from_secs(1),
+            share: Ratio(0.5),
+        }
     }
 
     #[test]
     fn failures_refusals_and_slow_requests_are_remembered_and_a_share_of_the_others() {
-        let good =
-            RequestOutcome { status: 200, has_error: false, result: Outcome::Served, is_retried: false, waited: Duration::from_millis(3) };
+        let good = RequestOutcome {
+            status: 200,
+            has_error: false,
+            result: Outcome::Served,
+            is_retried: false,
+            waited: Duration::from_millis(3),
+        };
         let kind = |outcome, chance| RequestKind::of(&outcome, &settings(1_000), chance);
-        assert_eq!(kind(RequestOutcome { status: 501, ..good }, u64::MAX), Some(RequestKind::Refused));
-        assert_eq!(kind(RequestOutcome { result: Outcome::Failed, ..good }, u64::MAX), Some(RequestKind::Failed));
-        assert_eq!(kind(RequestOutcome { status: 429, ..good }, u64::MAX), Some(RequestKind::Refused));
-        assert_eq!(kind(RequestOutcome { has_error: true, ..good }, u64::MAX), Some(RequestKind::Refused), "a gRPC call");
-        assert_eq!(kind(RequestOutcome { waited: Duration::from_secs(1), ..good }, u64::MAX), Some(RequestKind::Slow));
-        assert_eq!(kind(RequestOutcome { is_retried: true, ..good }, u64::MAX), Some(RequestKind::Retried));
+        assert_eq!(
+            kind(
+                RequestOutcome {
+                    status: 501,
+                    ..good
+                },
+                u64::MAX
+            ),
+            Some(RequestKind::Refused)
+        );
+        assert_eq!(
+            kind(
+                RequestOutcome {
+                    result: Outcome::Failed,
+                    ..good
+                },
+                u64::MAX
+            ),
+            Some(RequestKind::Failed)
+        );
+        assert_eq!(
+            kind(
+                RequestOutcome {
+                    status: 429,
+                    ..good
+                },
+                u64::MAX
+            ),
+            Some(RequestKind::Refused)
+        );
+        assert_eq!(
+            kind(
+                RequestOutcome {
+                    has_error: true,
+                    ..good
+                },
+                u64::MAX
+            ),
+            Some(RequestKind::Refused),
+            "a gRPC call"
+        );
+        assert_eq!(
+            kind(
+                RequestOutcome {
+                    waited: Duration::from_secs(1),
+                    ..good
+                },
+                u64::MAX
+            ),
+            Some(RequestKind::Slow)
+        );
+        assert_eq!(
+            kind(
+                RequestOutcome {
+                    is_retried: true,
+                    ..good
+                },
+                u64::MAX
+            ),
+            Some(RequestKind::Retried)
+        );
         assert_eq!(kind(good, 0), Some(RequestKind::Sampled));
         assert_eq!(kind(good, u64::MAX), None);
-        assert_eq!(RequestKind::of(&RequestOutcome { status: 502, ..good }, &settings(0), 0), None, "turned off");
+        assert_eq!(
+            RequestKind::of(
+                &RequestOutcome {
+                    status: 502,
+                    ..good
+                },
+                &settings(0),
+                0
+            ),
+            None,
+            "turned off"
+        );
     }
 
     #[test]
@@ -169,12 +257,19 @@ mod tests {
         let settings = settings(1_000);
         recent.add(RequestKind::Failed, b"the failure", &settings);
         for number in 0..1_000 {
-            recent.add(RequestKind::Refused, format!("refused {number}").as_bytes(), &settings);
+            recent.add(
+                RequestKind::Refused,
+                format!("refused {number}").as_bytes(),
+                &settings,
+            );
         }
         let all = recent.all();
         assert_eq!(&*all[0].1, b"the failure");
         assert_eq!(&*all.last().expect("the newest refusal").1, b"refused 999");
         assert!(all.iter().map(|(_, record)| record.len()).sum::<usize>() < 1_000);
-        assert_eq!(recent.forgotten().collect::<Vec<_>>(), [RequestKind::Refused]);
+        assert_eq!(
+            recent.forgotten().collect::<Vec<_>>(),
+            [RequestKind::Refused]
+        );
     }
 }

@@ -41,35 +41,69 @@ pub struct RefusalCount {
 
 impl RefusedCallers {
     /// Counts a limit's refusal of a caller. `caller` returns the parts of the limit's key, with secrets hidden.
-    pub(crate) fn count(&self, limit: &LimitName, caller: impl FnOnce() -> Vec<String>, now: Instant) {
-        let Ok(mut limits) = self.0.try_lock() else { return };
+    pub(crate) fn count(
+        &self,
+        limit: &LimitName,
+        caller: impl FnOnce() -> Vec<String>,
+        now: Instant,
+    ) {
+        let Ok(mut limits) = self.0.try_lock() else {
+            return;
+        };
         if !limits.contains_key(limit) && limits.len() >= LIMITS_MAX {
             limits.retain(|_, recent| now < recent.began + 2 * PERIOD);
             if limits.len() >= LIMITS_MAX {
                 return;
             }
         }
-        let recent = limits.entry(limit.clone()).or_insert_with(|| RecentRefusals {
-            began: now,
-            now: TopCallers::default(),
-            before: TopCallers::default(),
-        });
+        let recent = limits
+            .entry(limit.clone())
+            .or_insert_with(|| RecentRefusals {
+                began: now,
+                now: TopCallers::default(),
+                before: TopCallers::default(),
+            });
         recent.advance(now);
         recent.now.count(caller());
     }
 
     /// Returns the callers that were refused most often in the last one to two minutes.
-    pub fn top(&self, limit: &LimitName, count: usize, now: Instant) -> Vec<(Vec<String>, RefusalCount)> {
+    pub fn top(
+        &self,
+        limit: &LimitName,
+        count: usize,
+        now: Instant,
+    ) -> Vec<(Vec<String>, RefusalCount)> {
         let mut limits = lock(&self.0);
-        let Some(recent) = limits.get_mut(limit) else { return Vec::new() };
+        let Some(recent) = limits.get_mut(limit) else {
+            return Vec::new();
+        };
         recent.advance(now);
         let mut all: BTreeMap<&Vec<String>, RefusalCount> = BTreeMap::new();
-        for (caller, RefusalCount { refused, error_bound }) in recent.now.0.iter().chain(&recent.before.0) {
+        for (
+            caller,
+            RefusalCount {
+                refused,
+                error_bound,
+            },
+        ) in recent.now.0.iter().chain(&recent.before.0)
+        {
             let sum = all.entry(caller).or_default();
-            *sum = RefusalCount { refused: sum.refused + refused, error_bound: sum.error_bound + error_bound };
+            *sum = RefusalCount {
+                refused: sum.refused + refused,
+                error_bound: sum.error_bound + error_bound,
+            };
         }
-        let mut all: Vec<(Vec<String>, RefusalCount)> = all.into_iter().map(|(caller, count)| (caller.clone(), count)).collect();
-        all.sort_by(|(one, mine), (other, others)| others.refused.cmp(&mine.refused).then_with(|| one.cmp(other)));
+        let mut all: Vec<(Vec<String>, RefusalCount)> = all
+            .into_iter()
+            .map(|(caller, count)| (caller.clone(), count))
+            .collect();
+        all.sort_by(|(one, mine), (other, others)| {
+            others
+                .refused
+                .cmp(&mine.refused)
+                .then_with(|| one.cmp(other))
+        });
         all.truncate(count);
         all
     }
@@ -80,7 +114,11 @@ impl RecentRefusals {
         let passed = now.saturating_duration_since(self.began);
         if passed >= PERIOD {
             let ended = std::mem::take(&mut self.now);
-            self.before = if passed < 2 * PERIOD { ended } else { TopCallers::default() };
+            self.before = if passed < 2 * PERIOD {
+                ended
+            } else {
+                TopCallers::default()
+            };
             self.began = now;
         }
     }
@@ -94,12 +132,22 @@ impl TopCallers {
         }
         let mut error_bound = 0;
         if self.0.len() >= CALLERS_MAX
-            && let Some((least, count)) = self.0.iter().min_by_key(|(_, count)| count.refused).map(|(least, count)| (least.clone(), *count))
+            && let Some((least, count)) = self
+                .0
+                .iter()
+                .min_by_key(|(_, count)| count.refused)
+                .map(|(least, count)| (least.clone(), *count))
         {
             error_bound = count.refused;
             self.0.remove(&least);
         }
-        self.0.insert(caller, RefusalCount { refused: error_bound + 1, error_bound });
+        self.0.insert(
+            caller,
+            RefusalCount {
+                refused: error_bound + 1,
+                error_bound,
+            },
+        );
     }
 }
 
@@ -126,8 +174,23 @@ mod tests {
             }
         }
         let most = refused.top(&limit, 3, now);
-        assert_eq!(most.iter().map(|(caller, _)| caller.clone()).collect::<Vec<_>>(), [named(2), named(1), named(0)]);
-        for ((_, RefusalCount { refused, error_bound }), really) in most.into_iter().zip([15_000, 10_000, 5_000]) {
+        assert_eq!(
+            most.iter()
+                .map(|(caller, _)| caller.clone())
+                .collect::<Vec<_>>(),
+            [named(2), named(1), named(0)]
+        );
+        for (
+            (
+                _,
+                RefusalCount {
+                    refused,
+                    error_bound,
+                },
+            ),
+            really,
+        ) in most.into_iter().zip([15_000, 10_000, 5_000])
+        {
             assert!(
                 (refused - error_bound..=refused).contains(&really),
                 "{really} are counted as {refused}, {error_bound} of them other callers'"
@@ -145,7 +208,13 @@ mod tests {
         let at = |second| start + Duration::from_secs(second);
         refused.count(&limit, || named(1), at(0));
         refused.count(&limit, || named(2), at(70));
-        let callers = |second| refused.top(&limit, 9, at(second)).into_iter().map(|(caller, _)| caller).collect::<Vec<_>>();
+        let callers = |second| {
+            refused
+                .top(&limit, 9, at(second))
+                .into_iter()
+                .map(|(caller, _)| caller)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(callers(71), [named(1), named(2)]);
         assert_eq!(callers(131), [named(2)]);
         assert!(callers(400).is_empty());

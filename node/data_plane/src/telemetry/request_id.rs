@@ -39,8 +39,11 @@ impl RequestId {
     /// Returns the id in `X-Request-Id`, if the request has exactly one such header and its value is 1 to 128 visible ASCII characters.
     pub fn given(headers: &HeaderMap) -> Option<Self> {
         let mut given = headers.get_all(&X_REQUEST_ID).iter();
-        let (Some(id), None) = (given.next(), given.next()) else { return None };
-        let is_valid = (1..=EXTERNAL_ID_MAX).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic);
+        let (Some(id), None) = (given.next(), given.next()) else {
+            return None;
+        };
+        let is_valid = (1..=EXTERNAL_ID_MAX).contains(&id.len())
+            && id.as_bytes().iter().all(u8::is_ascii_graphic);
         is_valid.then(|| Self(RequestIdValue::External(id.clone())))
     }
 
@@ -50,16 +53,29 @@ impl RequestId {
         let high = millis << 16 | 0x7000 | chance[0] & 0x0fff;
         let low = chance[1] >> 2 | 1 << 63;
         let mut digits = [0; 32];
-        super::traces::write_hex(&mut digits, &(u128::from(high) << 64 | u128::from(low)).to_be_bytes());
+        super::traces::write_hex(
+            &mut digits,
+            &(u128::from(high) << 64 | u128::from(low)).to_be_bytes(),
+        );
         let mut text = [b'-'; 36];
-        for (to, from) in [(0..8, 0..8), (9..13, 8..12), (14..18, 12..16), (19..23, 16..20), (24..36, 20..32)] {
+        for (to, from) in [
+            (0..8, 0..8),
+            (9..13, 8..12),
+            (14..18, 12..16),
+            (19..23, 16..20),
+            (24..36, 20..32),
+        ] {
             text[to].copy_from_slice(&digits[from]);
         }
         Self(RequestIdValue::Created(UuidText(text)))
     }
 
     pub(crate) fn given_mut(&mut self) -> Option<&mut HeaderValue> {
-        if let RequestIdValue::External(given) = &mut self.0 { Some(given) } else { None }
+        if let RequestIdValue::External(given) = &mut self.0 {
+            Some(given)
+        } else {
+            None
+        }
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -75,7 +91,9 @@ impl RequestId {
 
     pub fn header(&self) -> HeaderValue {
         match &self.0 {
-            RequestIdValue::Created(UuidText(text)) => HeaderValue::from_bytes(text).expect("an id is ASCII"),
+            RequestIdValue::Created(UuidText(text)) => {
+                HeaderValue::from_bytes(text).expect("an id is ASCII")
+            }
             RequestIdValue::External(text) => text.clone(),
         }
     }
@@ -104,7 +122,15 @@ mod tests {
 
     /// Checks whether the ids that a proxy sends are used.
     fn check(given: &[&str], trusted: bool, is_used: bool) {
-        let headers = given.iter().map(|id| (X_REQUEST_ID.clone(), HeaderValue::from_str(id).expect("a value"))).collect();
+        let headers = given
+            .iter()
+            .map(|id| {
+                (
+                    X_REQUEST_ID.clone(),
+                    HeaderValue::from_str(id).expect("a value"),
+                )
+            })
+            .collect();
         let id = RequestId::of(&headers, trusted, WALL, [1, 2]);
         assert_eq!(given == [id.as_str()], is_used, "{given:?}");
         assert_eq!(id.header(), id.as_str());

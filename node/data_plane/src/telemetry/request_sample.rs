@@ -51,7 +51,11 @@ struct KeptRequests {
 impl Default for RequestSample {
     fn default() -> Self {
         let masks: Box<[AtomicU32]> = (0..SampleSlot::COUNT).map(|_| AtomicU32::new(0)).collect();
-        Self { route_masks: masks.try_into().expect("there is one for each slot"), node_mask: AtomicU32::new(0), kept: Mutex::default() }
+        Self {
+            route_masks: masks.try_into().expect("there is one for each slot"),
+            node_mask: AtomicU32::new(0),
+            kept: Mutex::default(),
+        }
     }
 }
 
@@ -61,28 +65,44 @@ impl RequestSample {
     #[inline(always)]
     pub(crate) fn draw(&self, slot: SampleSlot, chance: u32) -> Option<u32> {
         let mask = self.route_masks[slot.index()].load(Relaxed) | self.node_mask.load(Relaxed);
-        if chance & mask == 0 { Some(mask + 1) } else { None }
+        if chance & mask == 0 {
+            Some(mask + 1)
+        } else {
+            None
+        }
     }
 
     /// Adds a request to the traffic sample; to be called for each one that `draw` has chosen. `None` keeps nothing, but still counts
     /// towards lowering the sampling rates.
-    pub(crate) fn add(&self, slot: SampleSlot, request: Option<SampledRequest>) -> Option<Arc<SampledRequest>> {
+    pub(crate) fn add(
+        &self,
+        slot: SampleSlot,
+        request: Option<SampledRequest>,
+    ) -> Option<Arc<SampledRequest>> {
         let size = request.as_ref().map_or(0, SampledRequest::size);
         let request = request.map(Arc::new);
         let mut kept = self.lock();
         let level = kept.rates.charge(slot, 1 + (size / BYTES_PER_COST) as u32);
         self.route_masks[slot.index()].store(mask(level), Relaxed);
         self.node_mask.store(mask(kept.rates.node_level()), Relaxed);
-        kept.requests.extend(request.clone().map(|request| (request, size)));
+        kept.requests
+            .extend(request.clone().map(|request| (request, size)));
         kept.grow(size);
         request
     }
 
     /// Stores the shape of a sampled request's body, once the body has come.
     pub(crate) fn add_shape(&self, request: &Arc<SampledRequest>, shape: BodyShape) {
-        let more = if let BodyShape::Of(shape) = &shape { shape.size() * size_of::<(FieldHash, Shape)>() } else { 0 };
+        let more = if let BodyShape::Of(shape) = &shape {
+            shape.size() * size_of::<(FieldHash, Shape)>()
+        } else {
+            0
+        };
         let mut kept = self.lock();
-        if let Some((_, size)) = kept.requests.iter_mut().rfind(|(kept, _)| Arc::ptr_eq(kept, request))
+        if let Some((_, size)) = kept
+            .requests
+            .iter_mut()
+            .rfind(|(kept, _)| Arc::ptr_eq(kept, request))
             && request.shape.set(shape).is_ok()
         {
             *size += more;
@@ -92,7 +112,13 @@ impl RequestSample {
 
     /// Returns the sampled requests that are not too old, the oldest first.
     pub fn requests(&self, now: Instant) -> Vec<Arc<SampledRequest>> {
-        self.lock().requests.iter().map(|(request, _)| request).filter(|request| !is_too_old(request, now)).cloned().collect()
+        self.lock()
+            .requests
+            .iter()
+            .map(|(request, _)| request)
+            .filter(|request| !is_too_old(request, now))
+            .cloned()
+            .collect()
     }
 
     /// Each second, lets the sampling rates recover and removes old requests from the sample, until the future is dropped.
@@ -105,7 +131,8 @@ impl RequestSample {
 
     fn pass_second(&self, now: Instant) {
         let mut kept = self.lock();
-        kept.rates.pass_second(|slot, level| self.route_masks[slot.index()].store(mask(level), Relaxed));
+        kept.rates
+            .pass_second(|slot, level| self.route_masks[slot.index()].store(mask(level), Relaxed));
         self.node_mask.store(mask(kept.rates.node_level()), Relaxed);
         kept.forget_while(|_, oldest| is_too_old(oldest, now));
     }

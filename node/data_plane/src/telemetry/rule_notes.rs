@@ -73,19 +73,32 @@ impl RuleNotes {
     /// Returns where the condition is in the configuration. The log has only that, because the condition's text may have values that not
     /// all readers of the log should see.
     pub(crate) fn condition_place(&self) -> Option<String> {
-        self.condition.as_ref().map(|condition| short_place(&condition.place))
+        self.condition
+            .as_ref()
+            .map(|condition| short_place(&condition.place))
     }
 
     pub(crate) fn has_error(&self) -> bool {
         self.condition_error.is_some()
             || self.ban.is_some()
             || self.login.is_some()
-            || self.processors.iter().any(|(_, result)| *result != ProcessorResult::Passed)
+            || self
+                .processors
+                .iter()
+                .any(|(_, result)| *result != ProcessorResult::Passed)
     }
 
-    pub(crate) fn add_processor(&mut self, name: &Arc<str>, result: ProcessorResult, error: Option<String>) {
+    pub(crate) fn add_processor(
+        &mut self,
+        name: &Arc<str>,
+        result: ProcessorResult,
+        error: Option<String>,
+    ) {
         // A remark on a processor that has passed gives way to the first error.
-        let have_all_passed = self.processors.iter().all(|(_, result)| matches!(result, ProcessorResult::Passed));
+        let have_all_passed = self
+            .processors
+            .iter()
+            .all(|(_, result)| matches!(result, ProcessorResult::Passed));
         if let Some(error) = error
             && (have_all_passed || self.processor_error.is_none())
         {
@@ -96,18 +109,29 @@ impl RuleNotes {
 
     /// The first processor that has failed.
     pub(crate) fn failed_processor(&self) -> Option<&str> {
-        self.processors.iter().find(|(_, result)| *result == ProcessorResult::Failed).map(|(name, _)| &**name)
+        self.processors
+            .iter()
+            .find(|(_, result)| *result == ProcessorResult::Failed)
+            .map(|(name, _)| &**name)
     }
 
     /// Formats the processors' results for the log, such as `firewall=passed,tagger=failed`.
     pub(crate) fn processors(&self) -> Option<String> {
-        let all: Vec<_> = self.processors.iter().map(|(name, result)| format!("{name}={}", result.as_str())).collect();
+        let all: Vec<_> = self
+            .processors
+            .iter()
+            .map(|(name, result)| format!("{name}={}", result.as_str()))
+            .collect();
         (!all.is_empty()).then(|| all.join(","))
     }
 
     /// Formats the mirrors' results for the log, such as `orders-next=copied`.
     pub(crate) fn mirrors(&self) -> Option<String> {
-        let all: Vec<_> = self.mirrors.iter().map(|(name, result)| format!("{name}={result}")).collect();
+        let all: Vec<_> = self
+            .mirrors
+            .iter()
+            .map(|(name, result)| format!("{name}={result}"))
+            .collect();
         (!all.is_empty()).then(|| all.join(","))
     }
 
@@ -123,12 +147,23 @@ impl RuleNotes {
             ("mirrors", self.mirrors()),
             ("hint", self.hint.as_ref().map(|hint| hint.text.clone())),
         ];
-        all.into_iter().filter_map(|(name, value)| Some((name, value?)))
+        all.into_iter()
+            .filter_map(|(name, value)| Some((name, value?)))
     }
 }
 
 /// Formats a location in the configuration, such as `shop.toml:7`.
 pub(crate) fn short_place(place: &SourceLocation) -> String {
-    let in_file = || format!("{}:{}", place.file.file_name().unwrap_or(place.file.as_os_str()).to_string_lossy(), place.line);
+    let in_file = || {
+        format!(
+            "{}:{}",
+            place
+                .file
+                .file_name()
+                .unwrap_or(place.file.as_os_str())
+                .to_string_lossy(),
+            place.line
+        )
+    };
     place.object().unwrap_or_else(in_file)
 }

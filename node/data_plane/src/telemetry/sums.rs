@@ -30,7 +30,11 @@ impl<const N: usize> Sums<N> {
     pub(super) fn add(&self, index: usize, count: u64) {
         let common = &self.common.0[index];
         let before = common.load(Relaxed);
-        if self.by_worker.get().is_some() || common.compare_exchange(before, before.wrapping_add(count), Relaxed, Relaxed).is_err() {
+        if self.by_worker.get().is_some()
+            || common
+                .compare_exchange(before, before.wrapping_add(count), Relaxed, Relaxed)
+                .is_err()
+        {
             self.add_to_own(index, count);
         }
     }
@@ -41,7 +45,9 @@ impl<const N: usize> Sums<N> {
     }
 
     pub(super) fn get(&self, index: usize) -> u64 {
-        self.common.0[index].load(Relaxed).wrapping_add(self.of_workers(index))
+        self.common.0[index]
+            .load(Relaxed)
+            .wrapping_add(self.of_workers(index))
     }
 
     pub(super) fn set(&self, index: usize, total: u64) {
@@ -54,7 +60,11 @@ impl<const N: usize> Sums<N> {
     }
 
     fn of_workers(&self, index: usize) -> u64 {
-        self.by_worker.get().map_or(0, |rows| rows.all().map(|row| row.0[index].load(Relaxed)).fold(0, u64::wrapping_add))
+        self.by_worker.get().map_or(0, |rows| {
+            rows.all()
+                .map(|row| row.0[index].load(Relaxed))
+                .fold(0, u64::wrapping_add)
+        })
     }
 }
 

@@ -40,9 +40,23 @@ impl Trace {
     /// Continues the caller's trace, or begins one. The numbers are random: one for the span, and two for a trace that begins here.
     pub fn of(headers: &HeaderMap, span: u64, trace: [u64; 2]) -> Self {
         let (span_id, has_headers) = (SpanId::new(span), has_trace_headers(headers));
-        match if has_headers { caller_ids(headers) } else { None } {
-            Some((trace_id, parent_id)) => Self { trace_id, span_id, parent_id: Some(parent_id), has_headers },
-            None => Self { trace_id: TraceId::new(trace), span_id, parent_id: None, has_headers },
+        match if has_headers {
+            caller_ids(headers)
+        } else {
+            None
+        } {
+            Some((trace_id, parent_id)) => Self {
+                trace_id,
+                span_id,
+                parent_id: Some(parent_id),
+                has_headers,
+            },
+            None => Self {
+                trace_id: TraceId::new(trace),
+                span_id,
+                parent_id: None,
+                has_headers,
+            },
         }
     }
 
@@ -73,7 +87,12 @@ impl Trace {
 
 /// Whether a request has any trace header. Most have none, and one pass over the headers is quicker than a lookup for each name.
 fn has_trace_headers(headers: &HeaderMap) -> bool {
-    headers.keys().any(|name| matches!(name.as_str().as_bytes(), b"traceparent" | b"b3" | [b'x', b'-', b'b', b'3', ..]))
+    headers.keys().any(|name| {
+        matches!(
+            name.as_str().as_bytes(),
+            b"traceparent" | b"b3" | [b'x', b'-', b'b', b'3', ..]
+        )
+    })
 }
 
 /// Returns the value of a header. `None` if the header is missing or repeated.
@@ -192,14 +211,20 @@ impl<const N: usize> Deref for HexText<N> {
 /// that of `text` twice as much. Each request id is written with this, and `hex` writes only two digits at a time.
 pub(super) fn write_hex(text: &mut [u8], bytes: &[u8]) {
     const EACH: u64 = u64::from_ne_bytes([1; 8]);
-    for (digits, word) in text.as_chunks_mut::<8>().0.iter_mut().zip(bytes.as_chunks::<4>().0) {
+    for (digits, word) in text
+        .as_chunks_mut::<8>()
+        .0
+        .iter_mut()
+        .zip(bytes.as_chunks::<4>().0)
+    {
         // Moves each group of four bits into a byte of its own.
         let mut values = u64::from(u32::from_be_bytes(*word));
         values = (values | values << 16) & 0x0000_ffff_0000_ffff;
         values = (values | values << 8) & 0x00ff_00ff_00ff_00ff;
         values = (values | values << 4) & (15 * EACH);
         let letters = (values + 6 * EACH) >> 4 & EACH;
-        *digits = (values + u64::from(b'0') * EACH + u64::from(b'a' - b'0' - 10) * letters).to_be_bytes();
+        *digits =
+            (values + u64::from(b'0') * EACH + u64::from(b'a' - b'0' - 10) * letters).to_be_bytes();
     }
 }
 
@@ -242,13 +267,24 @@ mod tests {
 
     /// Returns the trace that is read from these headers, as `trace span`; `None` if the ids were created.
     fn trace_of(fields: &[(&'static str, &str)]) -> Option<String> {
-        let header = |(name, value): &(&'static str, &str)| (HeaderName::from_static(name), HeaderValue::from_str(value).expect("a value"));
+        let header = |(name, value): &(&'static str, &str)| {
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_str(value).expect("a value"),
+            )
+        };
         let trace = Trace::of(&fields.iter().map(header).collect(), 1, [2, 3]);
         assert_eq!(&*trace.span_id.text(), "0000000000000001");
         if trace.parent_id.is_none() {
-            assert_eq!(&*trace.trace_id.text(), "00000000000000020000000000000003", "{fields:?}");
+            assert_eq!(
+                &*trace.trace_id.text(),
+                "00000000000000020000000000000003",
+                "{fields:?}"
+            );
         }
-        trace.parent_id.map(|parent| format!("{} {}", &*trace.trace_id.text(), &*parent.text()))
+        trace
+            .parent_id
+            .map(|parent| format!("{} {}", &*trace.trace_id.text(), &*parent.text()))
     }
 
     const KNOWN: &str = "4bf92f3577b34da6a3ce929d0e0e4736 00f067aa0ba902b7";
@@ -261,14 +297,29 @@ mod tests {
             "01-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
             "cc-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01-what-the-future-holds",
         ] {
-            assert_eq!(trace_of(&[("traceparent", valid)]).as_deref(), Some(KNOWN), "{valid}");
+            assert_eq!(
+                trace_of(&[("traceparent", valid)]).as_deref(),
+                Some(KNOWN),
+                "{valid}"
+            );
         }
         for valid in ["", "-1", "-d-05e3ac9a4f6e3b90"] {
             let value = format!("4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7{valid}");
-            assert_eq!(trace_of(&[("b3", &value)]).as_deref(), Some(KNOWN), "{value}");
-            assert_eq!(trace_of(&[("traceparent", "nonsense"), ("b3", &value)]).as_deref(), Some(KNOWN), "{value}");
+            assert_eq!(
+                trace_of(&[("b3", &value)]).as_deref(),
+                Some(KNOWN),
+                "{value}"
+            );
+            assert_eq!(
+                trace_of(&[("traceparent", "nonsense"), ("b3", &value)]).as_deref(),
+                Some(KNOWN),
+                "{value}"
+            );
         }
-        let parts = [("x-b3-traceid", "4bf92f3577b34da6a3ce929d0e0e4736"), ("x-b3-spanid", "00f067aa0ba902b7")];
+        let parts = [
+            ("x-b3-traceid", "4bf92f3577b34da6a3ce929d0e0e4736"),
+            ("x-b3-spanid", "00f067aa0ba902b7"),
+        ];
         assert_eq!(trace_of(&parts).as_deref(), Some(KNOWN));
         assert_eq!(
             trace_of(&[("x-b3-traceid", "a3ce929d0e0e4736"), parts[1]]).as_deref(),
@@ -296,38 +347,61 @@ mod tests {
         ] {
             assert_eq!(trace_of(&[("traceparent", invalid)]), None, "{invalid}");
         }
-        for invalid in
-            ["", "0", "1", "4bf9-00f067aa0ba902b7", "4bf92f3577b34da6a3ce929d0e0e4736-", "4bf92f3577b34da6a3ce929d0e0e4736-00f0-1"]
-        {
+        for invalid in [
+            "",
+            "0",
+            "1",
+            "4bf9-00f067aa0ba902b7",
+            "4bf92f3577b34da6a3ce929d0e0e4736-",
+            "4bf92f3577b34da6a3ce929d0e0e4736-00f0-1",
+        ] {
             assert_eq!(trace_of(&[("b3", invalid)]), None, "{invalid}");
         }
         assert_eq!(trace_of(&[]), None);
         assert_eq!(trace_of(&[("x-b3-traceid", "a3ce929d0e0e4736")]), None);
-        let twice = ("traceparent", "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
+        let twice = (
+            "traceparent",
+            "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01",
+        );
         assert_eq!(trace_of(&[twice, twice]), None);
     }
 
     #[test]
     fn ids_are_never_zero() {
         let trace = Trace::of(&HeaderMap::new(), 0, [0, 0]);
-        assert_eq!((&*trace.trace_id.text(), &*trace.span_id.text()), ("00000000000000000000000000000001", "0000000000000001"));
+        assert_eq!(
+            (&*trace.trace_id.text(), &*trace.span_id.text()),
+            ("00000000000000000000000000000001", "0000000000000001")
+        );
     }
 
     #[test]
     fn a_share_of_all_requests_is_chosen_by_their_spans() {
         let chosen = |share: f64| {
             move |span: &u64| {
-                let trace = Trace::of(&HeaderMap::new(), span.wrapping_mul(0x2545_f491_4f6c_dd1d), [0, 0]);
+                let trace = Trace::of(
+                    &HeaderMap::new(),
+                    span.wrapping_mul(0x2545_f491_4f6c_dd1d),
+                    [0, 0],
+                );
                 (trace.chance() as f64 / u64::MAX as f64) < share
             }
         };
-        let (few, many) = ((1..=10_000).filter(chosen(0.01)).count(), (1..=10_000).filter(chosen(0.5)).count());
-        assert!((60..140).contains(&few) && (4_700..5_300).contains(&many), "{few} {many}");
+        let (few, many) = (
+            (1..=10_000).filter(chosen(0.01)).count(),
+            (1..=10_000).filter(chosen(0.5)).count(),
+        );
+        assert!(
+            (60..140).contains(&few) && (4_700..5_300).contains(&many),
+            "{few} {many}"
+        );
     }
 
     proptest! {
         #[test]
-        fn any_header_value_is_parsed_or_ignored(value in prop::collection::vec(any::<u8>(), 0..80)) {
+        fn any_header_value_is_parsed_or_ignored(
+            value in prop::collection::vec(any::<u8>(), 0..80),
+        ) {
             if let Some((trace, span)) = traceparent(&value) {
                 let text = format!("{}-{}", &*trace.text(), &*span.text());
                 prop_assert_eq!(text.as_bytes(), &value[3..52]);
@@ -339,7 +413,9 @@ mod tests {
             let mut value = *b"00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
             value[at] = with;
             if traceparent(&value).is_some() {
-                prop_assert!(with.is_ascii_digit() || (b'a'..=b'f').contains(&with) || with == b'-');
+                prop_assert!(
+                    with.is_ascii_digit() || (b'a'..=b'f').contains(&with) || with == b'-'
+                );
             }
         }
     }

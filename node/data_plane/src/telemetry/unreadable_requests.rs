@@ -57,7 +57,13 @@ impl UnreadableCounts {
             return false;
         }
         let has_room = self.0.len() < KINDS_MAX;
-        let kind = self.0.entry((has_room.then_some(address), cause)).or_insert(UnreadableCount { since: now, count: 0 });
+        let kind = self
+            .0
+            .entry((has_room.then_some(address), cause))
+            .or_insert(UnreadableCount {
+                since: now,
+                count: 0,
+            });
         kind.count += u64::from(!has_room);
         has_room
     }
@@ -101,7 +107,11 @@ impl UnreadableRequests {
     }
 
     /// Returns the counts of unparsable requests whose logging period is over, or all of them, and resets them.
-    pub(crate) fn take(&self, now: Instant, all: bool) -> Vec<(Option<IpAddr>, UnreadableCause, u64)> {
+    pub(crate) fn take(
+        &self,
+        now: Instant,
+        all: bool,
+    ) -> Vec<(Option<IpAddr>, UnreadableCause, u64)> {
         self.lock_counts().take(now, all)
     }
 

@@ -100,7 +100,12 @@ const OTHERS: usize = 1;
 
 impl UsageCounts {
     #[inline]
-    pub(crate) fn record(&self, client: Option<UsingClient<'_>>, route: Option<&RouteId>, used: &UsedRequest) {
+    pub(crate) fn record(
+        &self,
+        client: Option<UsingClient<'_>>,
+        route: Option<&RouteId>,
+        used: &UsedRequest,
+    ) {
         self.add(&mut lock(self.workers.own()), client, route, used);
     }
 
@@ -108,15 +113,33 @@ impl UsageCounts {
     /// address.
     pub(crate) fn record_named(&self, client: &str, route: &RouteId, used: &UsedRequest) {
         let mut table = lock(self.workers.own());
-        let name = table.names.get(client).cloned().unwrap_or_else(|| client.into());
+        let name = table
+            .names
+            .get(client)
+            .cloned()
+            .unwrap_or_else(|| client.into());
         if table.names.len() < PAIRS_MAX {
             table.names.insert(name.clone());
         }
-        self.add(&mut table, Some(UsingClient { name: &name, has_record: false }), Some(route), used);
+        self.add(
+            &mut table,
+            Some(UsingClient {
+                name: &name,
+                has_record: false,
+            }),
+            Some(route),
+            used,
+        );
     }
 
     /// Adds the bytes of a request that was counted before, such as those of a WebSocket.
-    pub(crate) fn record_bytes(&self, client: Option<UsingClient<'_>>, route: &RouteId, bytes_in: u64, bytes_out: u64) {
+    pub(crate) fn record_bytes(
+        &self,
+        client: Option<UsingClient<'_>>,
+        route: &RouteId,
+        bytes_in: u64,
+        bytes_out: u64,
+    ) {
         let mut table = lock(self.workers.own());
         let counts = self.insert(&mut table, key(client, Some(route)), client, Some(route));
         counts.bytes_in += bytes_in;
@@ -128,14 +151,23 @@ impl UsageCounts {
         self.workers.all().flat_map(|table| {
             // About as many will come again, and a large table that grows holds up its worker for milliseconds.
             let room = lock(table).pairs.len();
-            let next = WorkerTable { pairs: HashMap::with_capacity_and_hasher(room, Default::default()), names: HashSet::new() };
+            let next = WorkerTable {
+                pairs: HashMap::with_capacity_and_hasher(room, Default::default()),
+                names: HashSet::new(),
+            };
             let taken = std::mem::replace(&mut *lock(table), next);
             taken.pairs.into_values()
         })
     }
 
     #[inline(always)]
-    fn add(&self, table: &mut WorkerTable, client: Option<UsingClient<'_>>, route: Option<&RouteId>, used: &UsedRequest) {
+    fn add(
+        &self,
+        table: &mut WorkerTable,
+        client: Option<UsingClient<'_>>,
+        route: Option<&RouteId>,
+        used: &UsedRequest,
+    ) {
         let key = key(client, route);
         match table.pairs.get_mut(&key) {
             Some(counts) => counts.add(used),
@@ -151,15 +183,30 @@ impl UsageCounts {
         client: Option<UsingClient<'_>>,
         route: Option<&RouteId>,
     ) -> &'t mut PairCounts {
-        if table.pairs.len() == PAIRS_MAX / 2 || table.pairs.is_empty() && !self.has_counted.swap(true, Relaxed) {
+        if table.pairs.len() == PAIRS_MAX / 2
+            || table.pairs.is_empty() && !self.has_counted.swap(true, Relaxed)
+        {
             self.filling.notify_one();
         }
         let (key, client) = match client {
             None => (key, CountedClient::Anonymous),
-            Some(it) if table.pairs.len() >= if it.has_record { 2 * PAIRS_MAX } else { PAIRS_MAX } => {
+            Some(it)
+                if table.pairs.len()
+                    >= if it.has_record {
+                        2 * PAIRS_MAX
+                    } else {
+                        PAIRS_MAX
+                    } =>
+            {
                 ((OTHERS, key.1), CountedClient::Others)
             }
-            Some(UsingClient { name, has_record }) => (key, CountedClient::Named { name: name.clone(), has_record }),
+            Some(UsingClient { name, has_record }) => (
+                key,
+                CountedClient::Named {
+                    name: name.clone(),
+                    has_record,
+                },
+            ),
         };
         table.pairs.entry(key).or_insert_with(|| PairCounts {
             client,
@@ -176,13 +223,19 @@ impl UsageCounts {
 
 #[inline(always)]
 fn key(client: Option<UsingClient<'_>>, route: Option<&RouteId>) -> (usize, usize) {
-    (client.map_or(NO_NAME, |it| it.name.as_ptr().addr()), route.map_or(NO_NAME, |it| it.as_str().as_ptr().addr()))
+    (
+        client.map_or(NO_NAME, |it| it.name.as_ptr().addr()),
+        route.map_or(NO_NAME, |it| it.as_str().as_ptr().addr()),
+    )
 }
 
 impl<'a> UsingClient<'a> {
     #[inline(always)]
     pub(crate) fn of(identity: &'a Identity) -> Self {
-        Self { name: &identity.client.name, has_record: matches!(identity.credential, Credential::ApiKey(_)) }
+        Self {
+            name: &identity.client.name,
+            has_record: matches!(identity.credential, Credential::ApiKey(_)),
+        }
     }
 }
 
@@ -196,7 +249,10 @@ impl PairCounts {
         self.cost = self.cost.saturating_add(used.cost);
         self.latency_nanos = self.latency_nanos.saturating_add(nanos);
         // From the front, because most requests are quick.
-        let bucket = REQUEST_BOUNDS.iter().position(|bound| nanos <= *bound).unwrap_or(REQUEST_BOUNDS.len());
+        let bucket = REQUEST_BOUNDS
+            .iter()
+            .position(|bound| nanos <= *bound)
+            .unwrap_or(REQUEST_BOUNDS.len());
         self.latencies[bucket] = self.latencies[bucket].wrapping_add(1);
     }
 }
@@ -213,7 +269,9 @@ impl Hasher for AddressHasher {
     }
 
     fn write_usize(&mut self, address: usize) {
-        self.0 = (self.0 ^ address as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(26);
+        self.0 = (self.0 ^ address as u64)
+            .wrapping_mul(0x9e37_79b9_7f4a_7c15)
+            .rotate_left(26);
     }
 
     fn finish(&self) -> u64 {
@@ -230,17 +288,51 @@ mod tests {
         let counts = UsageCounts::default();
         let route = RouteId::from("orders");
         let acme = Arc::from("acme");
-        let used = UsedRequest { outcome: UsageOutcome::Served, bytes_in: 0, bytes_out: 0, cost: 2, latency: Duration::ZERO };
+        let used = UsedRequest {
+            outcome: UsageOutcome::Served,
+            bytes_in: 0,
+            bytes_out: 0,
+            cost: 2,
+            latency: Duration::ZERO,
+        };
         for number in 0..PAIRS_MAX + 10 {
             counts.record_named(&number.to_string(), &route, &used);
         }
         counts.record_named("0", &route, &used);
-        counts.record(Some(UsingClient { name: &acme, has_record: true }), Some(&route), &used);
+        counts.record(
+            Some(UsingClient {
+                name: &acme,
+                has_record: true,
+            }),
+            Some(&route),
+            &used,
+        );
         let taken: Vec<_> = counts.take().collect();
-        let cost_of = |client: CountedClient| taken.iter().filter(|pair| pair.client == client).map(|pair| pair.cost).collect::<Vec<_>>();
-        assert_eq!((taken.len(), cost_of(CountedClient::Others)), (PAIRS_MAX + 2, vec![20]));
-        assert_eq!(cost_of(CountedClient::Named { name: "0".into(), has_record: false }), [4]);
-        assert_eq!(cost_of(CountedClient::Named { name: acme, has_record: true }), [2]);
+        let cost_of = |client: CountedClient| {
+            taken
+                .iter()
+                .filter(|pair| pair.client == client)
+                .map(|pair| pair.cost)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            (taken.len(), cost_of(CountedClient::Others)),
+            (PAIRS_MAX + 2, vec![20])
+        );
+        assert_eq!(
+            cost_of(CountedClient::Named {
+                name: "0".into(),
+                has_record: false
+            }),
+            [4]
+        );
+        assert_eq!(
+            cost_of(CountedClient::Named {
+                name: acme,
+                has_record: true
+            }),
+            [2]
+        );
         assert_eq!(counts.take().count(), 0);
     }
 }

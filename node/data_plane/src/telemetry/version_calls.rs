@@ -41,7 +41,11 @@ impl VersionCalls {
         };
         let is_counted = callers.len() < CALLERS_MAX || callers.contains_key(&caller);
         let caller = if is_counted { caller } else { "".into() };
-        let calls = callers.entry(caller).or_insert(Calls { count: 0, first: now, last: now });
+        let calls = callers.entry(caller).or_insert(Calls {
+            count: 0,
+            first: now,
+            last: now,
+        });
         calls.count += 1;
         calls.last = now;
     }
@@ -49,7 +53,13 @@ impl VersionCalls {
     /// Takes the calls by API version and caller that have been counted since this function was last called.
     pub(crate) fn take(&self) -> Vec<(VersionName, Arc<str>, Calls)> {
         let versions = std::mem::take(&mut *self.versions()).into_iter();
-        versions.flat_map(|(version, callers)| callers.into_iter().map(move |(caller, calls)| (version.clone(), caller, calls))).collect()
+        versions
+            .flat_map(|(version, callers)| {
+                callers
+                    .into_iter()
+                    .map(move |(caller, calls)| (version.clone(), caller, calls))
+            })
+            .collect()
     }
 }
 
@@ -70,8 +80,26 @@ mod tests {
             calls.record(&version("v2"), number.to_string().into(), at(9));
         }
         let taken = calls.take();
-        assert_eq!(taken[0], (version("v1"), "acme".into(), Calls { count: 3, first: at(1), last: at(3) }));
-        let others: Vec<_> = taken.iter().filter(|(_, caller, _)| caller.is_empty()).map(|(_, _, calls)| calls.count).collect();
-        assert_eq!((taken.len(), others, calls.take().len()), (CALLERS_MAX + 2, vec![1], 0));
+        assert_eq!(
+            taken[0],
+            (
+                version("v1"),
+                "acme".into(),
+                Calls {
+                    count: 3,
+                    first: at(1),
+                    last: at(3)
+                }
+            )
+        );
+        let others: Vec<_> = taken
+            .iter()
+            .filter(|(_, caller, _)| caller.is_empty())
+            .map(|(_, _, calls)| calls.count)
+            .collect();
+        assert_eq!(
+            (taken.len(), others, calls.take().len()),
+            (CALLERS_MAX + 2, vec![1], 0)
+        );
     }
 }

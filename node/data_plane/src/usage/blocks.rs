@@ -75,14 +75,31 @@ pub(super) fn encode(unsorted: &[u8], version: FileVersion) -> Vec<u8> {
             rows::append(&mut block, key, numbers);
         },
     );
-    append_block(&mut out, BlockHead { completes: Some(version), ..head }, &block);
+    append_block(
+        &mut out,
+        BlockHead {
+            completes: Some(version),
+            ..head
+        },
+        &block,
+    );
     out
 }
 
 fn append_block(out: &mut Vec<u8>, head: BlockHead, rows: &[u8]) {
     let packed = pack(rows);
-    let head = BlockHead { size: packed.len() as u32, checksum: crc32fast::hash(&packed), ..head }.encode_to_vec();
-    out.extend((head.len() as u32).to_le_bytes().into_iter().chain(crc32fast::hash(&head).to_le_bytes()));
+    let head = BlockHead {
+        size: packed.len() as u32,
+        checksum: crc32fast::hash(&packed),
+        ..head
+    }
+    .encode_to_vec();
+    out.extend(
+        (head.len() as u32)
+            .to_le_bytes()
+            .into_iter()
+            .chain(crc32fast::hash(&head).to_le_bytes()),
+    );
     out.extend_from_slice(&head);
     out.extend_from_slice(&packed);
 }
@@ -126,18 +143,25 @@ impl FileContent<'_> {
     fn block_at(&self, offset: u64) -> Option<Block> {
         let prefix = u64::from_le_bytes(self.read(offset, 8).ok()?.try_into().ok()?);
         let (length, checksum) = (prefix as u32 as usize, (prefix >> 32) as u32);
-        let head =
-            Some(length).filter(|length| (1..=HEAD_SIZE_MAX).contains(length)).and_then(|length| self.read(offset + 8, length).ok())?;
+        let head = Some(length)
+            .filter(|length| (1..=HEAD_SIZE_MAX).contains(length))
+            .and_then(|length| self.read(offset + 8, length).ok())?;
         if crc32fast::hash(&head) != checksum {
             return None;
         }
         let head = BlockHead::decode(&*head).ok()?;
-        Some(Block { head, offset: offset + 8 + length as u64 }).filter(|block| block.end() <= self.length())
+        Some(Block {
+            head,
+            offset: offset + 8 + length as u64,
+        })
+        .filter(|block| block.end() <= self.length())
     }
 
     /// Reads the compressed rows of a block of a usage file. `None` if they are damaged.
     pub(super) fn packed_rows(&self, block: &Block) -> Option<Vec<u8>> {
-        self.read(block.offset, block.head.size as usize).ok().filter(|packed| crc32fast::hash(packed) == block.head.checksum)
+        self.read(block.offset, block.head.size as usize)
+            .ok()
+            .filter(|packed| crc32fast::hash(packed) == block.head.checksum)
     }
 }
 
@@ -153,6 +177,9 @@ impl Unpacker {
     pub(super) fn rows(&mut self, content: &FileContent<'_>, block: &Block) -> Option<&[u8]> {
         self.rows.clear();
         self.rows.reserve(ROWS_SIZE_MAX);
-        self.context.decompress_to_buffer(&content.packed_rows(block)?, &mut self.rows).ok().map(|_| &*self.rows)
+        self.context
+            .decompress_to_buffer(&content.packed_rows(block)?, &mut self.rows)
+            .ok()
+            .map(|_| &*self.rows)
     }
 }

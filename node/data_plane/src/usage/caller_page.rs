@@ -48,25 +48,61 @@ struct CallerDay {
 }
 
 impl Usage {
-    pub(crate) async fn caller_page(self: &Arc<Self>, client: &Arc<str>, month: &str) -> Result<Bytes, CallerPageError> {
+    pub(crate) async fn caller_page(
+        self: &Arc<Self>,
+        client: &Arc<str>,
+        month: &str,
+    ) -> Result<Bytes, CallerPageError> {
         let (by, month) = (Some("day".into()), Some(month.into()));
-        let written = QueryParameters { client: Some(client.to_string()), by, month, ..QueryParameters::default() };
-        let query = UsageQuery { may_lag: true, ..UsageQuery::new(&written, self.now()).map_err(|_| CallerPageError::Month)? };
-        let (pages, key, now) = (&self.caller_pages, (client.clone(), query.time.start), self.environment.world.now());
+        let written = QueryParameters {
+            client: Some(client.to_string()),
+            by,
+            month,
+            ..QueryParameters::default()
+        };
+        let query = UsageQuery {
+            may_lag: true,
+            ..UsageQuery::new(&written, self.now()).map_err(|_| CallerPageError::Month)?
+        };
+        let (pages, key, now) = (
+            &self.caller_pages,
+            (client.clone(), query.time.start),
+            self.environment.world.now(),
+        );
         let is_fresh = |made: &Instant| now.saturating_duration_since(*made) < FRESH;
-        let kept = || lock(&pages.kept).get(&key).filter(|(made, _)| is_fresh(made)).map(|(_, page)| page.clone());
+        let kept = || {
+            lock(&pages.kept)
+                .get(&key)
+                .filter(|(made, _)| is_fresh(made))
+                .map(|(_, page)| page.clone())
+        };
         if let Some(page) = kept() {
             return Ok(page);
         }
-        let _turn = timeout(TURN_TIMEOUT, pages.turn.lock()).await.map_err(|_| CallerPageError::Busy)?;
+        let _turn = timeout(TURN_TIMEOUT, pages.turn.lock())
+            .await
+            .map_err(|_| CallerPageError::Busy)?;
         if let Some(page) = kept() {
             return Ok(page);
         }
         let report = self.report(&query).await;
-        let total = std::array::from_fn(|column| report.rows.iter().fold(0_u64, |sum, row| sum.saturating_add(row.numbers[column])));
+        let total = std::array::from_fn(|column| {
+            report
+                .rows
+                .iter()
+                .fold(0_u64, |sum, row| sum.saturating_add(row.numbers[column]))
+        });
         let days = report.rows.iter().map(|row| {
-            let day = row.time.map(|time| time_text(time).chars().take("2026-11-24".len()).collect::<String>());
-            CallerDay { day, counts: named_counts(row.numbers) }
+            let day = row.time.map(|time| {
+                time_text(time)
+                    .chars()
+                    .take("2026-11-24".len())
+                    .collect::<String>()
+            });
+            CallerDay {
+                day,
+                counts: named_counts(row.numbers),
+            }
         });
         let page = json!({
             "client": client,

@@ -27,14 +27,24 @@ pub(super) type WantedFiles = BTreeMap<(u64, u64), (Arc<str>, u64)>;
 
 impl Usage {
     /// Offers other members the usage files that they may lack.
-    pub(super) async fn offer_files(self: &Arc<Self>, plan: &mut CopyPlan, is_leaving: bool) -> CopyState {
+    pub(super) async fn offer_files(
+        self: &Arc<Self>,
+        plan: &mut CopyPlan,
+        is_leaving: bool,
+    ) -> CopyState {
         let (me, mut members) = (&self.environment.node, self.members());
         for member in members.iter_mut().filter(|member| member.name == *me) {
             member.is_leaving |= is_leaving;
         }
         let held = self.with_state(|_, state| {
-            let intact = state.store.files.values().filter(|file| file.intact_version() > 0);
-            intact.map(|file| (file.name.clone(), file.version.number)).collect()
+            let intact = state
+                .store
+                .files
+                .values()
+                .filter(|file| file.intact_version() > 0);
+            intact
+                .map(|file| (file.name.clone(), file.version.number))
+                .collect()
         });
         let mut round = plan.begin(me, members, held.await, self.environment.world.now());
         self.send_offers(plan, &mut round).await;
@@ -43,7 +53,12 @@ impl Usage {
         if !spare.is_empty() {
             self.with_state(move |_, state| {
                 for (id, version) in spare {
-                    if state.store.files.get(&id).is_some_and(|file| !file.is_open && file.version.number == version) {
+                    if state
+                        .store
+                        .files
+                        .get(&id)
+                        .is_some_and(|file| !file.is_open && file.version.number == version)
+                    {
                         state.store.remove(id);
                     }
                 }
@@ -55,44 +70,78 @@ impl Usage {
 
     async fn send_offers(self: &Arc<Self>, plan: &mut CopyPlan, round: &mut OfferRound) {
         let offers = std::mem::take(&mut round.offers);
-        let parts: Vec<_> =
-            offers.iter().flat_map(|(member, files)| files.chunks(FILES_IN_OFFER).map(move |files| (member, files))).collect();
+        let parts: Vec<_> = offers
+            .iter()
+            .flat_map(|(member, files)| {
+                files
+                    .chunks(FILES_IN_OFFER)
+                    .map(move |files| (member, files))
+            })
+            .collect();
         let from = self.environment.node.to_string();
-        let questions =
-            parts.iter().map(|(member, files)| (Arc::clone(member), Question::Offer(Offer { from: from.clone(), files: files.to_vec() })));
+        let questions = parts.iter().map(|(member, files)| {
+            (
+                Arc::clone(member),
+                Question::Offer(Offer {
+                    from: from.clone(),
+                    files: files.to_vec(),
+                }),
+            )
+        });
         let (questions, mut at) = (questions.collect(), 0);
-        self.ask_each(questions, OFFER_TIMEOUT, |member, answer: Result<OfferReply, _>| {
-            match answer {
-                Ok(reply) => {
-                    for (file, version) in parts[at].1.iter().zip(reply.versions) {
-                        round.hear(file.id, version);
+        self.ask_each(
+            questions,
+            OFFER_TIMEOUT,
+            |member, answer: Result<OfferReply, _>| {
+                match answer {
+                    Ok(reply) => {
+                        for (file, version) in parts[at].1.iter().zip(reply.versions) {
+                            round.hear(file.id, version);
+                        }
                     }
+                    Err(AskFailure::Unknown) => plan.mark_unable(&member),
+                    Err(AskFailure::Unreachable(_)) => {}
                 }
-                Err(AskFailure::Unknown) => plan.mark_unable(&member),
-                Err(AskFailure::Unreachable(_)) => {}
-            }
-            at += 1;
-        })
+                at += 1;
+            },
+        )
         .await;
     }
 
     pub(super) async fn take_offer(self: &Arc<Self>, offer: Offer) -> OfferReply {
         self.with_state(move |usage, state| {
-            let (now, from, mut wanted) = (usage.now(), Arc::<str>::from(offer.from), lock(&usage.wanted));
+            let (now, from, mut wanted) = (
+                usage.now(),
+                Arc::<str>::from(offer.from),
+                lock(&usage.wanted),
+            );
             let versions = offer.files.iter().map(|offered| {
-                let held = state.store.files.get(&offered.id).map(|file| file.intact_version());
+                let held = state
+                    .store
+                    .files
+                    .get(&offered.id)
+                    .map(|file| file.intact_version());
                 if held.is_none() && !state.store.takes(offered.resolution(), offered.begins, now) {
                     return OfferReply::DECLINED;
                 }
-                let key = (offered.begins.saturating_add(offered.resolution().span()), offered.id);
-                if held.unwrap_or_default() < offered.version && wanted.get(&key).is_none_or(|(_, known)| *known <= offered.version) {
+                let key = (
+                    offered.begins.saturating_add(offered.resolution().span()),
+                    offered.id,
+                );
+                if held.unwrap_or_default() < offered.version
+                    && wanted
+                        .get(&key)
+                        .is_none_or(|(_, known)| *known <= offered.version)
+                {
                     wanted.insert(key, (from.clone(), offered.version));
                     _ = (wanted.len() > WANTED_MAX).then(|| wanted.pop_first());
                     usage.offered.notify_one();
                 }
                 held.unwrap_or_default()
             });
-            OfferReply { versions: versions.collect() }
+            OfferReply {
+                versions: versions.collect(),
+            }
         })
         .await
     }
@@ -101,12 +150,22 @@ impl Usage {
     /// for the copies of a lost node.
     pub(super) async fn keep_fetching(self: &Arc<Self>) {
         loop {
-            let next: Vec<_> = std::iter::from_fn(|| lock(&self.wanted).pop_last()).take(FETCHED_MAX).collect();
+            let next: Vec<_> = std::iter::from_fn(|| lock(&self.wanted).pop_last())
+                .take(FETCHED_MAX)
+                .collect();
             if next.is_empty() {
                 self.offered.notified().await;
             }
-            let fetched = join_all(next.iter().map(|((_, id), (from, _))| self.fetch_file(from, *id))).await;
-            for ((_, (silent, _)), _) in next.iter().zip(fetched).filter(|(_, fetched)| fetched.is_err()) {
+            let fetched = join_all(
+                next.iter()
+                    .map(|((_, id), (from, _))| self.fetch_file(from, *id)),
+            )
+            .await;
+            for ((_, (silent, _)), _) in next
+                .iter()
+                .zip(fetched)
+                .filter(|(_, fetched)| fetched.is_err())
+            {
                 lock(&self.wanted).retain(|_, (from, _)| from != silent);
             }
         }
@@ -115,12 +174,43 @@ impl Usage {
     /// Fetches a usage file from a member. If the file changes meanwhile, or the fetched versions do not continue the local copy, nothing
     /// is stored until the member offers it again.
     async fn fetch_file(self: &Arc<Self>, from: &str, id: u64) -> Result<(), AskFailure> {
-        let after = self.with_state(move |_, state| state.store.files.get(&id).map_or(0, |file| file.intact_version())).await;
-        let mut whole: Piece = self.ask_peer(from, Question::Fetch(Fetch { id, after, received: 0 })).await?;
-        let Some(name) = FileName::parse(&whole.name).filter(|name| name.id == id) else { return Ok(()) };
+        let after = self
+            .with_state(move |_, state| {
+                state
+                    .store
+                    .files
+                    .get(&id)
+                    .map_or(0, |file| file.intact_version())
+            })
+            .await;
+        let mut whole: Piece = self
+            .ask_peer(
+                from,
+                Question::Fetch(Fetch {
+                    id,
+                    after,
+                    received: 0,
+                }),
+            )
+            .await?;
+        let Some(name) = FileName::parse(&whole.name).filter(|name| name.id == id) else {
+            return Ok(());
+        };
         while !whole.is_last {
-            let piece: Piece = self.ask_peer(from, Question::Fetch(Fetch { id, after, received: whole.bytes.len() as u64 })).await?;
-            if piece.base != whole.base || piece.bytes.is_empty() || whole.bytes.len() > FILE_SIZE_MAX {
+            let piece: Piece = self
+                .ask_peer(
+                    from,
+                    Question::Fetch(Fetch {
+                        id,
+                        after,
+                        received: whole.bytes.len() as u64,
+                    }),
+                )
+                .await?;
+            if piece.base != whole.base
+                || piece.bytes.is_empty()
+                || whole.bytes.len() > FILE_SIZE_MAX
+            {
                 return Ok(());
             }
             whole.bytes.extend_from_slice(&piece.bytes);

@@ -75,19 +75,35 @@ struct OfferState {
 pub(super) fn keepers<'m>(name: &FileName, members: &'m [UsageMember]) -> Vec<&'m UsageMember> {
     let day = (name.begins / DAY).to_le_bytes();
     let mut ranked: Vec<_> = members.iter().collect();
-    ranked
-        .sort_by_cached_key(|member| (member.name != name.node, stable_hash(&[&day, name.node.as_bytes(), b"/", member.name.as_bytes()])));
+    ranked.sort_by_cached_key(|member| {
+        (
+            member.name != name.node,
+            stable_hash(&[&day, name.node.as_bytes(), b"/", member.name.as_bytes()]),
+        )
+    });
     let mut chosen: Vec<&UsageMember> = Vec::new();
     while chosen.len() < COPIES && !ranked.is_empty() {
-        let in_new_region = ranked.iter().position(|member| chosen.iter().all(|other| other.region != member.region));
+        let in_new_region = ranked
+            .iter()
+            .position(|member| chosen.iter().all(|other| other.region != member.region));
         chosen.push(ranked.remove(in_new_region.unwrap_or_default()));
     }
     chosen
 }
 
 impl CopyPlan {
-    pub(super) fn begin(&mut self, me: &str, mut members: Vec<UsageMember>, mut held: Vec<HeldFile>, now: Instant) -> OfferRound {
-        self.unable.retain(|name, generation| members.iter().any(|member| member.name == *name && member.generation == *generation));
+    pub(super) fn begin(
+        &mut self,
+        me: &str,
+        mut members: Vec<UsageMember>,
+        mut held: Vec<HeldFile>,
+        now: Instant,
+    ) -> OfferRound {
+        self.unable.retain(|name, generation| {
+            members
+                .iter()
+                .any(|member| member.name == *name && member.generation == *generation)
+        });
         members.retain(|member| !member.is_leaving && !self.unable.contains_key(&member.name));
         let (mut stable_since, checked) = self.since.unwrap_or((now, now));
         if members != self.members {
@@ -99,33 +115,62 @@ impl CopyPlan {
         }
         self.since = Some((stable_since, if is_due { now } else { checked }));
         // While members come and go, a spare copy saves fetching it again.
-        let removes = now - stable_since >= CHECK_INTERVAL && self.members.iter().any(|member| *member.name == *me);
+        let removes = now - stable_since >= CHECK_INTERVAL
+            && self.members.iter().any(|member| *member.name == *me);
         held.retain(|(name, version)| self.settled.get(&name.id) != Some(version));
         held.sort_by_key(|(name, _)| (std::cmp::Reverse(name.ends()), name.resolution));
         let mut round = OfferRound::default();
         for (name, version) in held {
             let keepers = keepers(&name, &self.members);
-            let offered = OfferedFile { id: name.id, resolution: name.resolution.into(), begins: name.begins, version };
+            let offered = OfferedFile {
+                id: name.id,
+                resolution: name.resolution.into(),
+                begins: name.begins,
+                version,
+            };
             let others = keepers.iter().filter(|member| *member.name != *me);
-            let lacking = others.map(|member| round.offers.entry(member.name.clone()).or_default().push(offered)).count();
+            let lacking = others
+                .map(|member| {
+                    round
+                        .offers
+                        .entry(member.name.clone())
+                        .or_default()
+                        .push(offered)
+                })
+                .count();
             round.files.insert(
                 name.id,
-                OfferState { version, lacking, behind: lacking, is_held_elsewhere: false, may_be_removed: removes && lacking == COPIES },
+                OfferState {
+                    version,
+                    lacking,
+                    behind: lacking,
+                    is_held_elsewhere: false,
+                    may_be_removed: removes && lacking == COPIES,
+                },
             );
         }
         round
     }
 
     pub(super) fn mark_unable(&mut self, name: &str) {
-        self.unable.extend(self.members.iter().filter(|member| *member.name == *name).map(|it| (it.name.clone(), it.generation)));
+        self.unable.extend(
+            self.members
+                .iter()
+                .filter(|member| *member.name == *name)
+                .map(|it| (it.name.clone(), it.generation)),
+        );
     }
 
     /// Ends a round of replication, and notes the fully copied usage files. Returns the ids and versions of those that this node need not
     /// keep.
     pub(super) fn end(&mut self, round: &OfferRound) -> Vec<(u64, u64)> {
         let settled = || round.files.iter().filter(|(_, state)| state.lacking == 0);
-        self.settled.extend(settled().map(|(id, state)| (*id, state.version)));
-        let mut spare: Vec<_> = settled().filter(|(_, state)| state.may_be_removed).map(|(id, state)| (*id, state.version)).collect();
+        self.settled
+            .extend(settled().map(|(id, state)| (*id, state.version)));
+        let mut spare: Vec<_> = settled()
+            .filter(|(_, state)| state.may_be_removed)
+            .map(|(id, state)| (*id, state.version))
+            .collect();
         spare.sort_unstable();
         spare
     }
@@ -134,7 +179,9 @@ impl CopyPlan {
 impl OfferRound {
     /// Records which version of a usage file a member says that it has.
     pub(super) fn hear(&mut self, id: u64, version: u64) {
-        let Some(state) = self.files.get_mut(&id) else { return };
+        let Some(state) = self.files.get_mut(&id) else {
+            return;
+        };
         state.lacking -= usize::from(version >= state.version && state.lacking > 0);
         state.behind -= usize::from(version >= state.version - 1 && state.behind > 0);
         state.is_held_elsewhere |= version >= state.version;
@@ -143,12 +190,23 @@ impl OfferRound {
 
     pub(super) fn copies(&self) -> CopyState {
         let of_file = |state: &OfferState| match state {
-            OfferState { lacking: 0, is_held_elsewhere: false, .. } => CopyState::NoKeeper,
+            OfferState {
+                lacking: 0,
+                is_held_elsewhere: false,
+                ..
+            } => CopyState::NoKeeper,
             OfferState { lacking: 0, .. } => CopyState::Complete,
-            OfferState { is_held_elsewhere: true, .. } => CopyState::TooFew,
+            OfferState {
+                is_held_elsewhere: true,
+                ..
+            } => CopyState::TooFew,
             _ => CopyState::Lacking,
         };
-        self.files.values().map(of_file).min().unwrap_or(CopyState::Complete)
+        self.files
+            .values()
+            .map(of_file)
+            .min()
+            .unwrap_or(CopyState::Complete)
     }
 
     pub(super) fn files_without_copies(&self) -> usize {

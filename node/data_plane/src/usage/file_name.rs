@@ -10,7 +10,20 @@ pub(super) const DAY: u64 = 24 * HOUR;
 /// The extension of usage files, which names their format. A release leaves files with another extension alone.
 const ENDING: &str = ".v1";
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, prost::Enumeration, EnumString, IntoStaticStr, VariantArray)]
+#[derive(
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Debug,
+    prost::Enumeration,
+    EnumString,
+    IntoStaticStr,
+    VariantArray,
+)]
 #[repr(i32)]
 #[strum(serialize_all = "snake_case")]
 pub(crate) enum Resolution {
@@ -70,9 +83,18 @@ impl FileName {
     pub(super) fn parse(text: &str) -> Option<Self> {
         let mut parts = text.strip_suffix(ENDING)?.splitn(4, '-');
         let resolution = parts.next()?.parse().ok()?;
-        let (begins, id) = (parts.next()?.parse().ok()?, u64::from_str_radix(parts.next()?, 16).ok()?);
+        let (begins, id) = (
+            parts.next()?.parse().ok()?,
+            u64::from_str_radix(parts.next()?, 16).ok()?,
+        );
         let node = parts.next().filter(|node| is_node_name(node))?.into();
-        Some(Self { id, resolution, begins, node }).filter(|name| name.begins < 1 << 37 && name.to_string() == text)
+        Some(Self {
+            id,
+            resolution,
+            begins,
+            node,
+        })
+        .filter(|name| name.begins < 1 << 37 && name.to_string() == text)
     }
 
     pub(super) fn ends(&self) -> u64 {
@@ -82,11 +104,21 @@ impl FileName {
 
 /// Whether a node's name is safe to use in a file name.
 pub(super) fn is_node_name(name: &str) -> bool {
-    (1..=63).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
+    (1..=63).contains(&name.len())
+        && name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
 }
 
 impl fmt::Display for FileName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{}-{:016x}-{}{ENDING}", self.resolution.as_str(), self.begins, self.id, self.node)
+        write!(
+            f,
+            "{}-{}-{:016x}-{}{ENDING}",
+            self.resolution.as_str(),
+            self.begins,
+            self.id,
+            self.node
+        )
     }
 }

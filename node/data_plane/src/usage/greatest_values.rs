@@ -31,15 +31,26 @@ pub(super) struct GreatestValues {
 
 impl GreatestValues {
     pub(super) fn new(path: Option<PathBuf>) -> Self {
-        Self { path, values: BTreeMap::new(), position: ChangePosition::default(), saved_change: 0, fetched: HashMap::new() }
+        Self {
+            path,
+            values: BTreeMap::new(),
+            position: ChangePosition::default(),
+            saved_change: 0,
+            fetched: HashMap::new(),
+        }
     }
 
     /// Loads the replicated map from disk. A damaged file counts as empty, because other members have the same values.
     pub(super) fn load(&mut self, world: &dyn World) {
         self.position.run = world.random_u64();
-        let stored = self.path.as_ref().and_then(|path| world.disk().read(path).ok()).unwrap_or_default();
-        if let Some((_, entries)) =
-            stored.split_first_chunk().filter(|(checksum, entries)| **checksum == crc32fast::hash(entries).to_le_bytes())
+        let stored = self
+            .path
+            .as_ref()
+            .and_then(|path| world.disk().read(path).ok())
+            .unwrap_or_default();
+        if let Some((_, entries)) = stored
+            .split_first_chunk()
+            .filter(|(checksum, entries)| **checksum == crc32fast::hash(entries).to_le_bytes())
         {
             self.add_entries(entries);
         }
@@ -52,7 +63,13 @@ impl GreatestValues {
             return;
         }
         let entries = encode(self.values.iter());
-        if cluster::replace_in_directory(&*world.disk(), path, &[&crc32fast::hash(&entries).to_le_bytes()[..], &entries].concat()).is_ok() {
+        if cluster::replace_in_directory(
+            &*world.disk(),
+            path,
+            &[&crc32fast::hash(&entries).to_le_bytes()[..], &entries].concat(),
+        )
+        .is_ok()
+        {
             self.saved_change = self.position.change;
         }
     }
@@ -74,13 +91,29 @@ impl GreatestValues {
     }
 
     pub(super) fn changes_after(&self, known: &ChangePosition) -> ChangedValues {
-        let after = if known.run == self.position.run { known.change } else { 0 };
-        let mut changed: Vec<_> = self.values.iter().filter(|(_, (_, change))| *change > after).collect();
+        let after = if known.run == self.position.run {
+            known.change
+        } else {
+            0
+        };
+        let mut changed: Vec<_> = self
+            .values
+            .iter()
+            .filter(|(_, (_, change))| *change > after)
+            .collect();
         changed.sort_unstable_by_key(|(_, (_, change))| *change);
         let left_out = changed.get(ANSWERED_MAX).map(|(_, (_, change))| *change);
-        let position = ChangePosition { change: left_out.map_or(self.position.change, |change| change - 1), ..self.position };
+        let position = ChangePosition {
+            change: left_out.map_or(self.position.change, |change| change - 1),
+            ..self.position
+        };
         let entries = encode(changed.into_iter().take(ANSWERED_MAX));
-        ChangedValues { entries, position, has_more: left_out.is_some(), ..ChangedValues::default() }
+        ChangedValues {
+            entries,
+            position,
+            has_more: left_out.is_some(),
+            ..ChangedValues::default()
+        }
     }
 
     pub(super) fn position_at(&self, member: &str) -> ChangePosition {
@@ -97,5 +130,7 @@ impl GreatestValues {
 }
 
 fn encode<'a>(values: impl Iterator<Item = (&'a [u8; 12], &'a (u32, u64))>) -> Vec<u8> {
-    values.flat_map(|(key, (value, _))| key.iter().copied().chain(value.to_le_bytes())).collect()
+    values
+        .flat_map(|(key, (value, _))| key.iter().copied().chain(value.to_le_bytes()))
+        .collect()
 }

@@ -33,7 +33,17 @@ pub(super) struct GroupSums {
 impl GroupSums {
     pub(super) fn new(table: u8, bound: usize) -> Self {
         let (width, bound) = (rows::number_count(table), bound.clamp(1, GROUPS_MAX));
-        Self { table, width, bound, keys: Vec::new(), starts: vec![0], sums: Vec::new(), next: 0, waiting: Vec::new(), ends_at: None }
+        Self {
+            table,
+            width,
+            bound,
+            keys: Vec::new(),
+            starts: vec![0],
+            sums: Vec::new(),
+            next: 0,
+            waiting: Vec::new(),
+            ends_at: None,
+        }
     }
 
     fn len(&self) -> usize {
@@ -47,10 +57,18 @@ impl GroupSums {
 
     #[inline]
     pub(super) fn add(&mut self, key: &[u8], numbers: &[u8]) {
-        let at = if self.next < self.len() && self.key(self.next) == key { Some(self.next) } else { self.place(key, numbers) };
+        let at = if self.next < self.len() && self.key(self.next) == key {
+            Some(self.next)
+        } else {
+            self.place(key, numbers)
+        };
         if let Some(at) = at {
             self.next = at + 1;
-            rows::add(self.table, &mut self.sums[at * self.width..][..self.width], numbers);
+            rows::add(
+                self.table,
+                &mut self.sums[at * self.width..][..self.width],
+                numbers,
+            );
         }
     }
 
@@ -74,9 +92,13 @@ impl GroupSums {
     /// Finds a usage row key by a binary search that first looks just after the key that was added last.
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
         let (mut low, mut high) = (0, self.len());
-        let mut guesses = [0, 2, 8, 64].into_iter().filter_map(|step| (self.next + step).checked_sub(1));
+        let mut guesses = [0, 2, 8, 64]
+            .into_iter()
+            .filter_map(|step| (self.next + step).checked_sub(1));
         while low < high {
-            let at = guesses.find(|at| (low..high).contains(at)).unwrap_or(low.midpoint(high));
+            let at = guesses
+                .find(|at| (low..high).contains(at))
+                .unwrap_or(low.midpoint(high));
             match self.key(at).cmp(key) {
                 Ordering::Less => low = at + 1,
                 Ordering::Equal => return Ok(at),
@@ -110,7 +132,13 @@ impl GroupSums {
         if self.waiting.is_empty() {
             return;
         }
-        let (mut merged, mut at) = (Self { ends_at: self.ends_at.take(), ..Self::new(self.table, self.bound) }, 0);
+        let (mut merged, mut at) = (
+            Self {
+                ends_at: self.ends_at.take(),
+                ..Self::new(self.table, self.bound)
+            },
+            0,
+        );
         let mut append = |key: &[u8], sums: &[u64]| {
             if let Some(to) = merged.push(key) {
                 merged.sums[to * self.width..].copy_from_slice(&sums[..self.width]);
@@ -136,7 +164,11 @@ impl GroupSums {
 
     pub(super) fn sorted(&mut self) -> impl Iterator<Item = (&[u8], &[u64])> {
         self.sort();
-        let all = self.sums.chunks(self.width).enumerate().map(|(at, sums)| (self.key(at), sums));
+        let all = self
+            .sums
+            .chunks(self.width)
+            .enumerate()
+            .map(|(at, sums)| (self.key(at), sums));
         all.take_while(|(key, _)| self.ends_at.as_deref().is_none_or(|end| *key <= end))
     }
 }
@@ -151,13 +183,27 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
 
         #[test]
-        fn the_first_keys_have_their_whole_sums_in_any_order(keys in prop::collection::vec(0..900_u16, 0..2_000), bound in 1..1_000_usize) {
-            let (mut sums, mut expected) = (GroupSums::new(rows::CLIENTS, bound), BTreeMap::<Vec<u8>, u64>::new());
-            for key in keys.into_iter().map(|key| format!("{key:060}").into_bytes()) {
+        fn the_first_keys_have_their_whole_sums_in_any_order(
+            keys in prop::collection::vec(0..900_u16, 0..2_000),
+            bound in 1..1_000_usize,
+        ) {
+            let (mut sums, mut expected) = (
+                GroupSums::new(rows::CLIENTS, bound),
+                BTreeMap::<Vec<u8>, u64>::new(),
+            );
+            for key in keys
+                .into_iter()
+                .map(|key| format!("{key:060}").into_bytes())
+            {
                 sums.add(&key, &[1]);
                 *expected.entry(key).or_default() += 1;
             }
-            let (found, is_cut): (Vec<_>, _) = (sums.sorted().map(|(key, sums)| (key.to_vec(), sums[0])).collect(), expected.len() > bound);
+            let (found, is_cut): (Vec<_>, _) = (
+                sums.sorted()
+                    .map(|(key, sums)| (key.to_vec(), sums[0]))
+                    .collect(),
+                expected.len() > bound,
+            );
             let last = if is_cut { found.last() } else { None };
             prop_assert_eq!(sums.ends_at.as_ref(), last.map(|(key, _)| key));
             prop_assert_eq!(found, expected.into_iter().take(bound).collect::<Vec<_>>());

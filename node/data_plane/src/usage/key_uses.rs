@@ -26,11 +26,20 @@ impl Usage {
             key_uses.add(*id.bytes(), minute)
         });
         if key_uses.values.len() > count + UNKNOWN_MAX {
-            key_uses.values.retain(|id, _| str::from_utf8(id).ok().and_then(ApiKeyId::parse).is_some_and(|id| keys.get(id).is_some()));
+            key_uses.values.retain(|id, _| {
+                str::from_utf8(id)
+                    .ok()
+                    .and_then(ApiKeyId::parse)
+                    .is_some_and(|id| keys.get(id).is_some())
+            });
         }
     }
 
-    pub(super) fn key_uses_after(&self, state: &mut UsageState, known: &ChangePosition) -> ChangedValues {
+    pub(super) fn key_uses_after(
+        &self,
+        state: &mut UsageState,
+        known: &ChangePosition,
+    ) -> ChangedValues {
         self.exchange_key_uses(state);
         state.key_uses.changes_after(known)
     }
@@ -39,7 +48,12 @@ impl Usage {
     pub(super) async fn fetch_key_uses(self: &Arc<Self>, member: &str) {
         for _ in 0..ANSWERS_MAX {
             let position = self.state.lock().await.key_uses.position_at(member);
-            let Ok(changes) = self.ask_peer::<ChangedValues>(member, Question::KeyUses(position)).await else { return };
+            let Ok(changes) = self
+                .ask_peer::<ChangedValues>(member, Question::KeyUses(position))
+                .await
+            else {
+                return;
+            };
             let member = member.into();
             let has_more = changes.has_more;
             self.with_state(move |usage, state| {

@@ -13,7 +13,9 @@ use strum::{EnumString, IntoStaticStr, VariantArray};
 const ROWS_MAX: usize = 10_000;
 const ROWS: usize = 500;
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, strum::VariantNames)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, strum::VariantNames,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum Dimension {
     Client,
@@ -26,7 +28,9 @@ pub enum Dimension {
 }
 
 /// The numeric columns of a usage row, in their order.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, strum::VariantNames)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, Debug, EnumString, IntoStaticStr, VariantArray, strum::VariantNames,
+)]
 #[strum(serialize_all = "snake_case")]
 pub enum Column {
     Requests,
@@ -95,11 +99,17 @@ impl Column {
 impl UsageQuery {
     /// Checks the parameters of a usage report. `Err` says what is wrong, and what would be right.
     pub fn new(written: &QueryParameters, now: u64) -> Result<Self, String> {
-        let default = if written.client.is_some() { "route" } else { "client" };
+        let default = if written.client.is_some() {
+            "route"
+        } else {
+            "client"
+        };
         let by = dimensions(written.by.as_deref().unwrap_or(default))?;
         let has_clients = written.client.is_some() || by.contains(&Dimension::Client);
         if has_clients && by.contains(&Dimension::Minute) {
-            return Err("minutes are counted by route alone: leave the client out, or ask by `hour`".into());
+            return Err(
+                "minutes are counted by route alone: leave the client out, or ask by `hour`".into(),
+            );
         }
         let asked = asked_time(written, &by, now)?;
         let fits = |resolution: Resolution| asked.start >= resolution.kept_since(now);
@@ -114,19 +124,34 @@ impl UsageQuery {
         };
         let (step, kept_since) = (resolution.step(), resolution.kept_since(now));
         let is_between_steps = |text: &Option<String>, time: u64| {
-            text.as_ref().is_some_and(|text| config::parse_duration(text).is_err()) && !time.is_multiple_of(step) && time < now
+            text.as_ref()
+                .is_some_and(|text| config::parse_duration(text).is_err())
+                && !time.is_multiple_of(step)
+                && time < now
         };
         let ranked_by = ranking(written)?;
         Ok(Self {
-            client: written.client.as_deref().map(|name| rows::stored_name(name).into()),
-            route: written.route.as_deref().map(|name| rows::stored_name(name).into()),
+            client: written
+                .client
+                .as_deref()
+                .map(|name| rows::stored_name(name).into()),
+            route: written
+                .route
+                .as_deref()
+                .map(|name| rows::stored_name(name).into()),
             by,
             resolution,
-            time: (asked.start - asked.start % step).max(kept_since)..asked.end.next_multiple_of(step).max(kept_since),
+            time: (asked.start - asked.start % step).max(kept_since)
+                ..asked.end.next_multiple_of(step).max(kept_since),
             expired_before: (!fits(resolution)).then_some(kept_since),
-            is_widened: is_between_steps(&written.since, asked.start) || is_between_steps(&written.until, asked.end),
+            is_widened: is_between_steps(&written.since, asked.start)
+                || is_between_steps(&written.until, asked.end),
             ranked_by,
-            rows: if ranked_by.is_some() { count("top", &written.top)? } else { count("limit", &written.limit)? },
+            rows: if ranked_by.is_some() {
+                count("top", &written.top)?
+            } else {
+                count("limit", &written.limit)?
+            },
             after: Vec::new(),
             may_lag: false,
         })
@@ -155,12 +180,23 @@ impl UsageQuery {
 
 /// Parses the `by` parameter. Returns the dimensions in the order of their declaration, which is that of the rows.
 fn dimensions(text: &str) -> Result<Vec<Dimension>, String> {
-    let words: Vec<String> = text.split(',').map(|word| word.trim().to_ascii_lowercase()).filter(|word| word != "none").collect();
+    let words: Vec<String> = text
+        .split(',')
+        .map(|word| word.trim().to_ascii_lowercase())
+        .filter(|word| word != "none")
+        .collect();
     if let Some(word) = words.iter().find(|word| word.parse::<Dimension>().is_err()) {
         let known = <Dimension as strum::VariantNames>::VARIANTS.join(", ");
-        return Err(format!("`by` does not know `{}`: write `none`, or one or more of {known}", word.chars().take(40).collect::<String>()));
+        return Err(format!(
+            "`by` does not know `{}`: write `none`, or one or more of {known}",
+            word.chars().take(40).collect::<String>()
+        ));
     }
-    let by: Vec<_> = Dimension::VARIANTS.iter().copied().filter(|known| words.iter().any(|word| word == known.as_str())).collect();
+    let by: Vec<_> = Dimension::VARIANTS
+        .iter()
+        .copied()
+        .filter(|known| words.iter().any(|word| word == known.as_str()))
+        .collect();
     if by.iter().filter(|dimension| dimension.is_time()).count() > 1 {
         return Err("`by` takes only one of minute, hour, day and month".into());
     }
@@ -177,11 +213,20 @@ fn asked_time(written: &QueryParameters, by: &[Dimension], now: u64) -> Result<R
             "last" => Some(month_of(now).start.saturating_sub(1)),
             _ => format!("{month}-01").parse().ok().and_then(seconds_of_date),
         };
-        return inside.map(month_of).ok_or_else(|| "`month` is `this`, `last`, or a month such as 2026-11".into());
+        return inside
+            .map(month_of)
+            .ok_or_else(|| "`month` is `this`, `last`, or a month such as 2026-11".into());
     }
     let time = |name: &str, text: &Option<String>| {
-        let wrong = || format!("`{name}` is a duration such as 7d, a day such as 2026-11-24, or a time such as 2026-11-24T06:00:00Z");
-        text.as_deref().map(|text| parse_time(text, now).ok_or_else(wrong)).transpose()
+        let wrong = || {
+            format!(
+                "`{name}` is a duration such as 7d, a day such as 2026-11-24, or a time such as \
+                 2026-11-24T06:00:00Z"
+            )
+        };
+        text.as_deref()
+            .map(|text| parse_time(text, now).ok_or_else(wrong))
+            .transpose()
     };
     let end = time("until", &written.until)?.unwrap_or(now + 1);
     let start = time("since", &written.since)?.unwrap_or_else(|| match () {
@@ -190,7 +235,11 @@ fn asked_time(written: &QueryParameters, by: &[Dimension], now: u64) -> Result<R
         () if by.contains(&Dimension::Month) => Resolution::Day.kept_since(now),
         () => month_of(end.saturating_sub(1)).start,
     });
-    if start < end { Ok(start..end) } else { Err("`since` has to be before `until`, which is now unless it is given".into()) }
+    if start < end {
+        Ok(start..end)
+    } else {
+        Err("`since` has to be before `until`, which is now unless it is given".into())
+    }
 }
 
 fn parse_time(text: &str, now: u64) -> Option<u64> {
@@ -206,11 +255,21 @@ fn parse_time(text: &str, now: u64) -> Option<u64> {
 }
 
 fn seconds_of_date(date: Date) -> Option<u64> {
-    u64::try_from(date.to_zoned_datetime(TimeZone::UTC).ok()?.timestamp().as_second()).ok()
+    u64::try_from(
+        date.to_zoned_datetime(TimeZone::UTC)
+            .ok()?
+            .timestamp()
+            .as_second(),
+    )
+    .ok()
 }
 
 pub(super) fn month_of(time: u64) -> Range<u64> {
-    let first = Timestamp::from_second(time as i64).unwrap_or_default().to_zoned_datetime(TimeZone::UTC).date().first_of_month();
+    let first = Timestamp::from_second(time as i64)
+        .unwrap_or_default()
+        .to_zoned_datetime(TimeZone::UTC)
+        .date()
+        .first_of_month();
     let start = seconds_of_date(first).unwrap_or_default();
     start..seconds_of_date(first.saturating_add(1.month())).unwrap_or(start)
 }
@@ -220,7 +279,12 @@ fn ranking(written: &QueryParameters) -> Result<Option<Column>, String> {
         (Some(_), _) if written.limit.is_some() => Err("`top` replaces `limit`".into()),
         (Some(_), order) => {
             let column = order.unwrap_or("requests").parse();
-            column.map(Some).map_err(|_| format!("`order` is one of {}", <Column as strum::VariantNames>::VARIANTS.join(", ")))
+            column.map(Some).map_err(|_| {
+                format!(
+                    "`order` is one of {}",
+                    <Column as strum::VariantNames>::VARIANTS.join(", ")
+                )
+            })
         }
         (None, Some(_)) => Err("`order` needs `top`: pages are in the order of their names".into()),
         (None, None) => Ok(None),
@@ -228,6 +292,9 @@ fn ranking(written: &QueryParameters) -> Result<Option<Column>, String> {
 }
 
 fn count(name: &str, text: &Option<String>) -> Result<usize, String> {
-    let count = text.as_ref().map_or(Some(ROWS), |text| text.parse().ok()).filter(|count| (1..=ROWS_MAX).contains(count));
+    let count = text
+        .as_ref()
+        .map_or(Some(ROWS), |text| text.parse().ok())
+        .filter(|count| (1..=ROWS_MAX).contains(count));
     count.ok_or_else(|| format!("`{name}` is a number from 1 to {ROWS_MAX}"))
 }

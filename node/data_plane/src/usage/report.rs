@@ -81,7 +81,12 @@ struct Reading {
 
 impl Usage {
     pub async fn report(self: &Arc<Self>, query: &UsageQuery) -> UsageReport {
-        let list = List { resolution: query.resolution.into(), from: query.time.start, until: query.time.end, may_lag: query.may_lag };
+        let list = List {
+            resolution: query.resolution.into(),
+            from: query.time.start,
+            until: query.time.end,
+            may_lag: query.may_lag,
+        };
         let mut reading = self.begin_reading(list, true).await;
         let mut report = UsageReport::default();
         if let Some(column) = query.ranked_by {
@@ -94,31 +99,54 @@ impl Usage {
                     *sum = sum.saturating_add(*more);
                 }
                 let rank = Reverse(numbers[column as usize]);
-                if best.len() < query.rows || best.peek().is_some_and(|(worst, _, _)| rank < *worst) {
+                if best.len() < query.rows || best.peek().is_some_and(|(worst, _, _)| rank < *worst)
+                {
                     best.push((rank, key.to_vec(), numbers.to_vec()));
                     _ = (best.len() > query.rows).then(|| best.pop());
                 }
             })
             .await;
-            report.rows = best.into_sorted_vec().iter().map(|(_, key, numbers)| row(key, numbers)).collect();
+            report.rows = best
+                .into_sorted_vec()
+                .iter()
+                .map(|(_, key, numbers)| row(key, numbers))
+                .collect();
             report.total = Some((count, total));
         } else {
             let mut sums = self.read_page(&mut reading, &query.scan()).await;
-            report.rows = sums.sorted().map(|(key, numbers)| row(key, numbers)).collect();
+            report.rows = sums
+                .sorted()
+                .map(|(key, numbers)| row(key, numbers))
+                .collect();
             report.next = sums.ends_at;
         }
         report.missing = reading.plan.missing;
-        report.missing.extend(query.expired_before.map(|before| MissingUsage::Expired { before }));
-        report.missing.extend(query.is_widened.then_some(MissingUsage::Widened { since: query.time.start }));
+        report.missing.extend(
+            query
+                .expired_before
+                .map(|before| MissingUsage::Expired { before }),
+        );
+        report
+            .missing
+            .extend(query.is_widened.then_some(MissingUsage::Widened {
+                since: query.time.start,
+            }));
         report.missing.sort();
         report.missing.dedup();
-        UsageReport { silent: reading.silent, ..report }
+        UsageReport {
+            silent: reading.silent,
+            ..report
+        }
     }
 
     /// Reports which callers have called which API version in all the days that are kept: at any node, or at this one.
     pub async fn versions(self: &Arc<Self>, is_for_cluster: bool) -> VersionReport {
-        let list =
-            List { resolution: Resolution::Day.into(), from: Resolution::Day.kept_since(self.now()), until: u64::MAX, may_lag: false };
+        let list = List {
+            resolution: Resolution::Day.into(),
+            from: Resolution::Day.kept_since(self.now()),
+            until: u64::MAX,
+            may_lag: false,
+        };
         let mut reading = self.begin_reading(list, is_for_cluster).await;
         if !is_for_cluster {
             for files in reading.plan.files.values_mut() {
@@ -126,24 +154,49 @@ impl Usage {
             }
         }
         let mut callers = Vec::<CallerCalls>::new();
-        self.read_all(&mut reading, Scan { table: VERSIONS.into(), ..Scan::default() }, |key, numbers| {
-            let (api, rest) = rows::split(key);
-            let [api, version, caller] = [api, rows::split(rest).0, rows::split(rest).1].map(text);
-            let calls = CallerCalls { api, version, caller, calls: numbers[0], last: numbers[1], first: rows::inverted(numbers[2]) };
-            let is_full = callers.len() >= CALLERS_MAX;
-            match callers
-                .last_mut()
-                .filter(|last| is_full && last.caller.is_empty() && (&last.api, &last.version) == (&calls.api, &calls.version))
-            {
-                Some(others) => {
-                    (others.calls, others.first, others.last) =
-                        (others.calls + calls.calls, others.first.min(calls.first), others.last.max(calls.last));
+        self.read_all(
+            &mut reading,
+            Scan {
+                table: VERSIONS.into(),
+                ..Scan::default()
+            },
+            |key, numbers| {
+                let (api, rest) = rows::split(key);
+                let [api, version, caller] =
+                    [api, rows::split(rest).0, rows::split(rest).1].map(text);
+                let calls = CallerCalls {
+                    api,
+                    version,
+                    caller,
+                    calls: numbers[0],
+                    last: numbers[1],
+                    first: rows::inverted(numbers[2]),
+                };
+                let is_full = callers.len() >= CALLERS_MAX;
+                match callers.last_mut().filter(|last| {
+                    is_full
+                        && last.caller.is_empty()
+                        && (&last.api, &last.version) == (&calls.api, &calls.version)
+                }) {
+                    Some(others) => {
+                        (others.calls, others.first, others.last) = (
+                            others.calls + calls.calls,
+                            others.first.min(calls.first),
+                            others.last.max(calls.last),
+                        );
+                    }
+                    None => callers.push(CallerCalls {
+                        caller: if is_full { String::new() } else { calls.caller },
+                        ..calls
+                    }),
                 }
-                None => callers.push(CallerCalls { caller: if is_full { String::new() } else { calls.caller }, ..calls }),
-            }
-        })
+            },
+        )
         .await;
-        VersionReport { callers, silent: reading.silent }
+        VersionReport {
+            callers,
+            silent: reading.silent,
+        }
     }
 
     /// Lists this node's usage files for the time span of a report.
@@ -153,8 +206,11 @@ impl Usage {
         }
         let resolution = list.resolution();
         let files = state.store.files.values();
-        let files =
-            files.filter(|file| file.name.resolution == resolution && file.name.ends() > list.from && file.name.begins < list.until);
+        let files = files.filter(|file| {
+            file.name.resolution == resolution
+                && file.name.ends() > list.from
+                && file.name.begins < list.until
+        });
         let files = files.map(|file| ListedFile {
             id: file.name.id,
             node: file.name.node.to_string(),
@@ -163,13 +219,20 @@ impl Usage {
             is_open: file.is_open,
             is_damaged: file.is_damaged,
         });
-        let doubts = state.catalog.history.doubts.iter().filter(|doubt| doubt.overlaps(list.from, list.until));
+        let doubts = state
+            .catalog
+            .history
+            .doubts
+            .iter()
+            .filter(|doubt| doubt.overlaps(list.from, list.until));
         ListReply {
             files: files.collect(),
             dropped_before: state.store.dropped_before[resolution as usize],
             unopened: state.store.unopened.clone(),
             now: Some(self.now()),
-            doubts: doubts.map(|doubt| serde_json::json!(doubt).to_string()).collect(),
+            doubts: doubts
+                .map(|doubt| serde_json::json!(doubt).to_string())
+                .collect(),
         }
     }
 
@@ -179,13 +242,34 @@ impl Usage {
         if let Some(peers) = self.environment.peers.as_ref()
             && is_for_cluster
         {
-            members.extend(peers.members().into_iter().map(|member| member.name).filter(|name| *name != self.environment.node));
-            silent.extend(peers.gone().into_iter().map(|(name, why)| (name, AskFailure::Unreachable(why))));
+            members.extend(
+                peers
+                    .members()
+                    .into_iter()
+                    .map(|member| member.name)
+                    .filter(|name| *name != self.environment.node),
+            );
+            silent.extend(
+                peers
+                    .gone()
+                    .into_iter()
+                    .map(|(name, why)| (name, AskFailure::Unreachable(why))),
+            );
         }
         // First, so that no file is known that the lists cannot have yet.
-        let known: Vec<_> = self.with_state(move |_, state| state.catalog.files_since(list.resolution(), list.from).collect()).await;
+        let known: Vec<_> = self
+            .with_state(move |_, state| {
+                state
+                    .catalog
+                    .files_since(list.resolution(), list.from)
+                    .collect()
+            })
+            .await;
         let mut lists = Vec::new();
-        let questions = members.into_iter().map(|member| (member, Question::List(list))).collect();
+        let questions = members
+            .into_iter()
+            .map(|member| (member, Question::List(list)))
+            .collect();
         self.ask_each(questions, LIST_TIMEOUT, |member, answer| match answer {
             Ok(files) => lists.push((member, files)),
             Err(why) => silent.push((member, why)),
@@ -197,8 +281,16 @@ impl Usage {
         Reading { plan, silent }
     }
 
-    async fn read_all(self: &Arc<Self>, reading: &mut Reading, scan: Scan, mut visit: impl FnMut(&[u8], &[u64])) {
-        let mut scan = Scan { groups_max: GROUPS_MAX as u32, ..scan };
+    async fn read_all(
+        self: &Arc<Self>,
+        reading: &mut Reading,
+        scan: Scan,
+        mut visit: impl FnMut(&[u8], &[u64]),
+    ) {
+        let mut scan = Scan {
+            groups_max: GROUPS_MAX as u32,
+            ..scan
+        };
         loop {
             let mut sums = self.read_page(reading, &scan).await;
             for (key, numbers) in sums.sorted() {
@@ -213,34 +305,61 @@ impl Usage {
 
     async fn read_page(self: &Arc<Self>, reading: &mut Reading, scan: &Scan) -> GroupSums {
         let Reading { plan, silent } = reading;
-        let parts = plan.files.iter().flat_map(|(member, files)| files.chunks(FILES_IN_SCAN).map(move |files| (member, files)));
-        let question = |files: &[ListedFile]| Question::Scan(Scan { files: files.iter().map(|file| file.id).collect(), ..scan.clone() });
-        let questions = parts.map(|(member, files)| (member.clone(), question(files))).collect();
+        let parts = plan.files.iter().flat_map(|(member, files)| {
+            files
+                .chunks(FILES_IN_SCAN)
+                .map(move |files| (member, files))
+        });
+        let question = |files: &[ListedFile]| {
+            Question::Scan(Scan {
+                files: files.iter().map(|file| file.id).collect(),
+                ..scan.clone()
+            })
+        };
+        let questions = parts
+            .map(|(member, files)| (member.clone(), question(files)))
+            .collect();
         let mut sums = GroupSums::new(scan.table as u8, scan.groups_max as usize);
-        self.ask_each(questions, SCAN_TIMEOUT, |member, answer: Result<ScanReply, _>| {
-            let unpack = |reply: ScanReply| Some((zstd::bulk::decompress(&reply.rows, PAGE_SIZE_MAX).ok()?, reply));
-            let unreadable = match answer.and_then(|reply| unpack(reply).ok_or(AskFailure::Unreachable("its sums cannot be read".into()))) {
-                Ok((unpacked, reply)) => {
-                    if let Some(key) = &reply.ends_at {
-                        sums.end_at(key);
+        self.ask_each(
+            questions,
+            SCAN_TIMEOUT,
+            |member, answer: Result<ScanReply, _>| {
+                let unpack = |reply: ScanReply| {
+                    Some((
+                        zstd::bulk::decompress(&reply.rows, PAGE_SIZE_MAX).ok()?,
+                        reply,
+                    ))
+                };
+                let unreadable = match answer.and_then(|reply| {
+                    unpack(reply).ok_or(AskFailure::Unreachable("its sums cannot be read".into()))
+                }) {
+                    Ok((unpacked, reply)) => {
+                        if let Some(key) = &reply.ends_at {
+                            sums.end_at(key);
+                        }
+                        for (key, numbers) in rows::each(&unpacked) {
+                            sums.add(key, numbers);
+                        }
+                        Some(reply.unreadable)
                     }
-                    for (key, numbers) in rows::each(&unpacked) {
-                        sums.add(key, numbers);
+                    Err(why) => {
+                        silent.push((member.clone(), why));
+                        None
                     }
-                    Some(reply.unreadable)
+                };
+                let files = plan.files.get(&member).into_iter().flatten();
+                let lost = files
+                    .filter(|file| unreadable.as_ref().is_none_or(|ids| ids.contains(&file.id)));
+                plan.missing
+                    .extend(lost.map(|file| MissingUsage::Unreadable {
+                        node: file.node.as_str().into(),
+                        begins: file.begins,
+                    }));
+                if unreadable.is_none() {
+                    plan.files.remove(&member);
                 }
-                Err(why) => {
-                    silent.push((member.clone(), why));
-                    None
-                }
-            };
-            let files = plan.files.get(&member).into_iter().flatten();
-            let lost = files.filter(|file| unreadable.as_ref().is_none_or(|ids| ids.contains(&file.id)));
-            plan.missing.extend(lost.map(|file| MissingUsage::Unreadable { node: file.node.as_str().into(), begins: file.begins }));
-            if unreadable.is_none() {
-                plan.files.remove(&member);
-            }
-        })
+            },
+        )
         .await;
         sums
     }
@@ -252,7 +371,10 @@ impl Usage {
         within: Duration,
         mut take: impl FnMut(Arc<str>, Result<T, AskFailure>),
     ) {
-        let asked: Vec<_> = questions.into_iter().map(|(member, question)| self.ask_within(member, question, within)).collect();
+        let asked: Vec<_> = questions
+            .into_iter()
+            .map(|(member, question)| self.ask_within(member, question, within))
+            .collect();
         let mut answers = stream::iter(asked).buffered(ASKED_MAX);
         while let Some((member, answer)) = answers.next().await {
             take(member, answer);
@@ -266,7 +388,14 @@ impl Usage {
         within: Duration,
     ) -> (Arc<str>, Result<T, AskFailure>) {
         let answer = timeout(within, self.ask(&member, question)).await;
-        (member, answer.unwrap_or_else(|_| Err(AskFailure::Unreachable("it does not respond in time".into()))))
+        (
+            member,
+            answer.unwrap_or_else(|_| {
+                Err(AskFailure::Unreachable(
+                    "it does not respond in time".into(),
+                ))
+            }),
+        )
     }
 }
 
@@ -276,7 +405,11 @@ fn row(key: &[u8], numbers: &[u64]) -> UsageRow {
     let (version, time) = rows::split(rest);
     let is_others = client == OTHERS.as_bytes();
     UsageRow {
-        client: if is_others { String::new() } else { text(client) },
+        client: if is_others {
+            String::new()
+        } else {
+            text(client)
+        },
         is_others,
         route: text(route),
         version: text(version),

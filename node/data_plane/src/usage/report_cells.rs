@@ -14,10 +14,20 @@ pub enum TableColumn {
 }
 
 pub fn columns(report: &UsageTable) -> Vec<TableColumn> {
-    let by = Dimension::VARIANTS.iter().copied().filter(|dimension| report.by.iter().any(|name| name == dimension.as_str()));
-    let mut columns: Vec<_> = by.map(TableColumn::By).chain(Column::VARIANTS.iter().copied().map(TableColumn::Count)).collect();
+    let by = Dimension::VARIANTS
+        .iter()
+        .copied()
+        .filter(|dimension| report.by.iter().any(|name| name == dimension.as_str()));
+    let mut columns: Vec<_> = by
+        .map(TableColumn::By)
+        .chain(Column::VARIANTS.iter().copied().map(TableColumn::Count))
+        .collect();
     if report.has_latency {
-        columns.extend([TableColumn::MeanLatency, TableColumn::P50Latency, TableColumn::P99Latency]);
+        columns.extend([
+            TableColumn::MeanLatency,
+            TableColumn::P50Latency,
+            TableColumn::P99Latency,
+        ]);
     }
     columns
 }
@@ -39,8 +49,19 @@ impl TableColumn {
             return name.to_string();
         }
 
-        let time = |length: usize| row.time.clone().flatten().unwrap_or_default().replace('T', " ").chars().take(length).collect();
-        let latency = |text: fn(&UsageLatency) -> String| row.latency_ms.as_ref().map(text).unwrap_or_default();
+        let time = |length: usize| {
+            row.time
+                .clone()
+                .flatten()
+                .unwrap_or_default()
+                .replace('T', " ")
+                .chars()
+                .take(length)
+                .collect()
+        };
+        let latency = |text: fn(&UsageLatency) -> String| {
+            row.latency_ms.as_ref().map(text).unwrap_or_default()
+        };
         match self {
             Self::By(Dimension::Month) => time("2026-11".len()),
             Self::By(Dimension::Day) => time("2026-11-24".len()),
@@ -86,7 +107,10 @@ fn percentile_text(bound: Option<u64>) -> String {
 }
 
 pub fn csv_heading(columns: &[TableColumn]) -> Vec<u8> {
-    csv_lines([columns.iter().map(|column| column.heading().to_string()).collect()])
+    csv_lines([columns
+        .iter()
+        .map(|column| column.heading().to_string())
+        .collect()])
 }
 
 pub fn csv_rows(items: &[UsageTableRow], columns: &[TableColumn]) -> Vec<u8> {
@@ -96,24 +120,38 @@ pub fn csv_rows(items: &[UsageTableRow], columns: &[TableColumn]) -> Vec<u8> {
 fn csv_lines(rows: impl IntoIterator<Item = Vec<String>>) -> Vec<u8> {
     let mut writer = csv::Writer::from_writer(Vec::new());
     for row in rows {
-        writer.write_record(row).expect("all rows have the same columns");
+        writer
+            .write_record(row)
+            .expect("all rows have the same columns");
     }
     writer.into_inner().expect("writing to memory cannot fail")
 }
 
 fn csv_cells(row: &UsageTableRow, columns: &[TableColumn]) -> Vec<String> {
-    columns.iter().map(|column| column.name(row).map_or_else(|| column.cell(row), |name| as_text(name.into()))).collect()
+    columns
+        .iter()
+        .map(|column| {
+            column
+                .name(row)
+                .map_or_else(|| column.cell(row), |name| as_text(name.into()))
+        })
+        .collect()
 }
 
 /// Escapes a name for CSV. A leading apostrophe keeps spreadsheets from reading it as a formula, a number, a date or a boolean, and
 /// distinguishes it from shoal's placeholder names. Some spreadsheets split even quoted cells at semicolons, so an apostrophe is also put
 /// after each semicolon.
 fn as_text(name: String) -> String {
-    const MONTHS: [&str; 12] = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"];
+    const MONTHS: [&str; 12] = [
+        "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec",
+    ];
     let lower = name.to_lowercase();
     let word = lower.trim_end_matches(|it: char| it.is_ascii_digit() || " -/.,".contains(it));
-    let is_date = word.len() < lower.len() && word.len() <= "september".len() && MONTHS.iter().any(|month| word.starts_with(month));
-    let is_plain = name.starts_with(char::is_alphabetic) && !is_date && !["true", "false"].contains(&&*lower);
+    let is_date = word.len() < lower.len()
+        && word.len() <= "september".len()
+        && MONTHS.iter().any(|month| word.starts_with(month));
+    let is_plain =
+        name.starts_with(char::is_alphabetic) && !is_date && !["true", "false"].contains(&&*lower);
     let name = name.replace(';', ";'");
     if is_plain { name } else { format!("'{name}") }
 }
@@ -127,7 +165,10 @@ mod tests {
         for name in ["acme", "Müller, \"Söhne\"", "a=1", "market", "orders-v2"] {
             assert_eq!(as_text(name.into()), name);
         }
-        for name in ["=1+1", "+49", "-2", "@SUM(A1)", " =1", "＝1", "007", "1e5", "1-2", "MARCH1", "sep-2", "TRUE", "(others)", "'a"] {
+        for name in [
+            "=1+1", "+49", "-2", "@SUM(A1)", " =1", "＝1", "007", "1e5", "1-2", "MARCH1", "sep-2",
+            "TRUE", "(others)", "'a",
+        ] {
             assert_eq!(as_text(name.into()), format!("'{name}"));
         }
         assert_eq!(as_text("a;=1".into()), "a;'=1");

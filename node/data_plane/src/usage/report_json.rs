@@ -18,33 +18,72 @@ pub fn usage_table(query: &UsageQuery, report: &UsageReport, next: Option<String
     UsageTable {
         since: time_text(query.time.start),
         until: time_text(query.time.end),
-        by: query.by.iter().map(|dimension| dimension.as_str().to_string()).collect(),
+        by: query
+            .by
+            .iter()
+            .map(|dimension| dimension.as_str().to_string())
+            .collect(),
         has_latency: query.has_latency(),
-        items: report.rows.iter().map(|row| table_row(row, &query.by)).collect(),
-        total: report.total.map(|(rows, numbers)| UsageTotal { rows, counts: named_counts(numbers) }),
-        missing: report.missing.iter().map(|missing| gap(missing, query.time.end)).collect(),
-        silent: report.silent.iter().map(|(name, why)| SilentMember { name: name.to_string(), why: why.to_string() }).collect(),
+        items: report
+            .rows
+            .iter()
+            .map(|row| table_row(row, &query.by))
+            .collect(),
+        total: report.total.map(|(rows, numbers)| UsageTotal {
+            rows,
+            counts: named_counts(numbers),
+        }),
+        missing: report
+            .missing
+            .iter()
+            .map(|missing| gap(missing, query.time.end))
+            .collect(),
+        silent: report
+            .silent
+            .iter()
+            .map(|(name, why)| SilentMember {
+                name: name.to_string(),
+                why: why.to_string(),
+            })
+            .collect(),
         next,
     }
 }
 
 /// Formats seconds since 1970 like all times of the admin API: `2026-11-24T06:46:01.000Z`.
 pub fn time_text(seconds: u64) -> String {
-    format!("{:.3}", jiff::Timestamp::from_second(seconds as i64).unwrap_or(jiff::Timestamp::MAX))
+    format!(
+        "{:.3}",
+        jiff::Timestamp::from_second(seconds as i64).unwrap_or(jiff::Timestamp::MAX)
+    )
 }
 
 /// Converts a row's numbers, which are in the order of `Column`, to named counts.
 pub(super) fn named_counts(numbers: [u64; CLIENT_NUMBERS]) -> UsageCounts {
     let [requests, refused, errors, bytes_in, bytes_out, cost] = numbers;
-    UsageCounts { requests, refused, errors, bytes_in, bytes_out, cost }
+    UsageCounts {
+        requests,
+        refused,
+        errors,
+        bytes_in,
+        bytes_out,
+        cost,
+    }
 }
 
 fn table_row(row: &UsageRow, by: &[Dimension]) -> UsageTableRow {
-    let name = |dimension, text: &str| by.contains(&dimension).then(|| (!text.is_empty()).then(|| text.to_string()));
+    let name = |dimension, text: &str| {
+        by.contains(&dimension)
+            .then(|| (!text.is_empty()).then(|| text.to_string()))
+    };
     let counts = named_counts(row.numbers);
     let latency_ms = row.latency.split_first().and_then(|(micros, buckets)| {
         let mean = micros.checked_div(counts.requests)? as f64 / 1e3;
-        Some(UsageLatency { mean, p50: percentile(buckets, 0.5), p99: percentile(buckets, 0.99) })
+        Some(UsageLatency {
+            mean,
+            p50: percentile(buckets, 0.5),
+            p99: percentile(buckets, 0.99),
+        })
     });
 
     UsageTableRow {
@@ -52,7 +91,10 @@ fn table_row(row: &UsageRow, by: &[Dimension]) -> UsageTableRow {
         others: row.is_others,
         route: name(Dimension::Route, &row.route),
         version: name(Dimension::Version, &row.version),
-        time: by.iter().any(|dimension| dimension.is_time()).then(|| row.time.map(time_text)),
+        time: by
+            .iter()
+            .any(|dimension| dimension.is_time())
+            .then(|| row.time.map(time_text)),
         counts,
         latency_ms,
     }
@@ -79,7 +121,12 @@ fn gap(missing: &MissingUsage, until: u64) -> UsageGap {
         MissingUsage::Unopened { node, .. } => ("unreadable", Some(&**node), &0),
         MissingUsage::Lost { begins } => ("lost", None, begins),
         MissingUsage::Early { begins } => ("clock", None, begins),
-        MissingUsage::Doubted(Doubt { from, until, node, cause }) => match cause {
+        MissingUsage::Doubted(Doubt {
+            from,
+            until,
+            node,
+            cause,
+        }) => match cause {
             DoubtCause::Restored(made) => ("restored", Some(&**node), made),
             DoubtCause::Unheard(..) => ("unheard", Some(&**node), until),
             DoubtCause::Clock => ("clock", Some(&**node), from),
@@ -91,33 +138,68 @@ fn gap(missing: &MissingUsage, until: u64) -> UsageGap {
         MissingUsage::Expired { .. } => format!("the time before {at} is older than what is kept"),
         MissingUsage::Widened { .. } => {
             format!(
-                "this covers {at} to {}, which is more than was asked for: finer counts are not kept",
+                "this covers {at} to {}, which is more than was asked for: finer counts are not \
+                 kept",
                 time_text(until).replace(".000", "")
             )
         }
         MissingUsage::Dropped { node, .. } => {
-            format!("{node} has removed what it had from before {at}: it ran out of space, or its clock was ahead")
+            format!(
+                "{node} has removed what it had from before {at}: it ran out of space, \
+                 or its clock was ahead"
+            )
         }
         MissingUsage::Unfinished { node, .. } => {
-            format!("what {node} counted after {at} is missing: up to 6 s if it was killed, and all if it is cut off")
+            format!(
+                "what {node} counted after {at} is missing: up to 6 s if it was killed, \
+                 and all if it is cut off"
+            )
         }
         MissingUsage::Unreadable { node, .. } => {
-            format!("what {node} counted in the day or hour from {at} cannot be read, or only in part")
+            format!(
+                "what {node} counted in the day or hour from {at} cannot be read, or only in part"
+            )
         }
-        MissingUsage::Unopened { node, why } => format!("{node} cannot read its directory `usage`: {why}"),
+        MissingUsage::Unopened { node, why } => {
+            format!("{node} cannot read its directory `usage`: {why}")
+        }
         MissingUsage::Lost { .. } => {
-            format!("counts of the day or hour from {at} are at no member that answers: their nodes are down or lost")
+            format!(
+                "counts of the day or hour from {at} are at no member that answers: \
+                 their nodes are down or lost"
+            )
         }
-        MissingUsage::Early { .. } => format!("there are counts for the time from {at}, so a node's clock is or was wrong"),
-        MissingUsage::Doubted(Doubt { from, node, cause, .. }) => match cause {
-            DoubtCause::Restored(_) if *from == 0 => format!("{node} was restored from a backup of {at} that has no usage"),
-            DoubtCause::Restored(_) => format!("{node} was restored from a backup of {at}, and no member has what was counted after that"),
-            DoubtCause::Unheard(..) => format!("{node} went down before a new node had copied its counts from before {at}"),
+        MissingUsage::Early { .. } => {
+            format!("there are counts for the time from {at}, so a node's clock is or was wrong")
+        }
+        MissingUsage::Doubted(Doubt {
+            from, node, cause, ..
+        }) => match cause {
+            DoubtCause::Restored(_) if *from == 0 => {
+                format!("{node} was restored from a backup of {at} that has no usage")
+            }
+            DoubtCause::Restored(_) => {
+                format!(
+                    "{node} was restored from a backup of {at}, and no member has what was counted \
+                     after that"
+                )
+            }
+            DoubtCause::Unheard(..) => {
+                format!("{node} went down before a new node had copied its counts from before {at}")
+            }
             DoubtCause::Clock => {
-                format!("the clocks of {node} and another member were far apart, so the day from {at} may have wrong counts")
+                format!(
+                    "the clocks of {node} and another member were far apart, so the day from {at} \
+                     may have wrong counts"
+                )
             }
             DoubtCause::Off => format!("usage was turned off at {node} on the day from {at}"),
         },
     };
-    UsageGap { kind: kind.into(), node: node.map(String::from), time: time_text(*time), text }
+    UsageGap {
+        kind: kind.into(),
+        node: node.map(String::from),
+        time: time_text(*time),
+        text,
+    }
 }

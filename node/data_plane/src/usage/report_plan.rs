@@ -59,28 +59,67 @@ pub(super) struct ReportPlan {
 
 /// Returns the reasons why a usage report may lack counts: known usage files that no member lists, the gaps and unreadable directories that
 /// members report, and clocks that are far apart.
-pub(super) fn doubts(asked: &List, lists: &[(Arc<str>, ListReply)], known: &[KnownFile], now: u64) -> Vec<MissingUsage> {
+pub(super) fn doubts(
+    asked: &List,
+    lists: &[(Arc<str>, ListReply)],
+    known: &[KnownFile],
+    now: u64,
+) -> Vec<MissingUsage> {
     let mut missing = Vec::new();
     let mut held = BTreeMap::<u64, u64>::new();
     for (node, list) in lists {
         for file in list.files.iter() {
-            held.insert(file.id, file.version.number.max(held.get(&file.id).copied().unwrap_or_default()));
+            held.insert(
+                file.id,
+                file.version
+                    .number
+                    .max(held.get(&file.id).copied().unwrap_or_default()),
+            );
         }
-        missing.extend(list.unopened.clone().map(|why| MissingUsage::Unopened { node: node.clone(), why }));
-        missing.extend(list.doubts.iter().filter_map(|doubt| serde_json::from_str(doubt).ok()).map(MissingUsage::Doubted));
-        let times = list.now.filter(|own| own.abs_diff(now) > CLOCKS_APART_MAX).into_iter().flat_map(|own| [own, now]);
-        let days = times.map(|time| Doubt::of_day(node, DoubtCause::Clock, time)).filter(|day| day.overlaps(asked.from, asked.until));
+        missing.extend(list.unopened.clone().map(|why| MissingUsage::Unopened {
+            node: node.clone(),
+            why,
+        }));
+        missing.extend(
+            list.doubts
+                .iter()
+                .filter_map(|doubt| serde_json::from_str(doubt).ok())
+                .map(MissingUsage::Doubted),
+        );
+        let times = list
+            .now
+            .filter(|own| own.abs_diff(now) > CLOCKS_APART_MAX)
+            .into_iter()
+            .flat_map(|own| [own, now]);
+        let days = times
+            .map(|time| Doubt::of_day(node, DoubtCause::Clock, time))
+            .filter(|day| day.overlaps(asked.from, asked.until));
         missing.extend(days.map(MissingUsage::Doubted));
     }
-    let dropped_before = lists.iter().map(|(_, list)| list.dropped_before).max().unwrap_or_default();
+    let dropped_before = lists
+        .iter()
+        .map(|(_, list)| list.dropped_before)
+        .max()
+        .unwrap_or_default();
     // The copies of a killed node's file may lack its last version.
-    let is_lost = |file: &&KnownFile| held.get(&file.id).is_none_or(|version| version + 1 < file.version);
-    let of_report = known.iter().filter(|file| (dropped_before..asked.until).contains(&file.begins));
-    missing.extend(of_report.filter(is_lost).map(|file| MissingUsage::Lost { begins: file.begins }));
-    if let Some(early) = known.iter().find(|file| file.begins > now + CLOCKS_APART_MAX)
+    let is_lost = |file: &&KnownFile| {
+        held.get(&file.id)
+            .is_none_or(|version| version + 1 < file.version)
+    };
+    let of_report = known
+        .iter()
+        .filter(|file| (dropped_before..asked.until).contains(&file.begins));
+    missing.extend(of_report.filter(is_lost).map(|file| MissingUsage::Lost {
+        begins: file.begins,
+    }));
+    if let Some(early) = known
+        .iter()
+        .find(|file| file.begins > now + CLOCKS_APART_MAX)
         && asked.until + asked.resolution().span() > now
     {
-        missing.push(MissingUsage::Early { begins: early.begins });
+        missing.push(MissingUsage::Early {
+            begins: early.begins,
+        });
     }
     missing
 }
@@ -92,23 +131,42 @@ pub(super) fn plan(asked: &List, lists: Vec<(Arc<str>, ListReply)>) -> ReportPla
     let mut copies = BTreeMap::<u64, Vec<(Arc<str>, ListedFile)>>::new();
     for (member, list) in lists {
         if list.dropped_before > asked.from {
-            plan.missing.push(MissingUsage::Dropped { node: member.clone(), before: list.dropped_before });
+            plan.missing.push(MissingUsage::Dropped {
+                node: member.clone(),
+                before: list.dropped_before,
+            });
         }
         for file in list.files {
-            copies.entry(file.id).or_default().push((member.clone(), file));
+            copies
+                .entry(file.id)
+                .or_default()
+                .push((member.clone(), file));
         }
     }
     for copies in copies.into_values() {
         let is_open = copies.iter().any(|(_, file)| file.is_open);
-        let load = |member: &Arc<str>| std::cmp::Reverse(plan.files.get(member).map_or(0, Vec::len));
+        let load =
+            |member: &Arc<str>| std::cmp::Reverse(plan.files.get(member).map_or(0, Vec::len));
         let newest = copies.iter().map(|(_, file)| file.version.number).max();
-        let best = copies.into_iter().max_by_key(|(member, file)| (!file.is_damaged, file.version.number, load(member)));
+        let best = copies
+            .into_iter()
+            .max_by_key(|(member, file)| (!file.is_damaged, file.version.number, load(member)));
         let Some((member, file)) = best else { continue };
         let node = || Arc::from(&*file.node);
         if Some(file.version.number) < newest {
-            plan.missing.push(MissingUsage::Unreadable { node: node(), begins: file.begins });
-        } else if !is_open && !file.is_damaged && !file.version.is_final && file.version.counted_until < asked.until {
-            plan.missing.push(MissingUsage::Unfinished { node: node(), after: file.version.counted_until });
+            plan.missing.push(MissingUsage::Unreadable {
+                node: node(),
+                begins: file.begins,
+            });
+        } else if !is_open
+            && !file.is_damaged
+            && !file.version.is_final
+            && file.version.counted_until < asked.until
+        {
+            plan.missing.push(MissingUsage::Unfinished {
+                node: node(),
+                after: file.version.counted_until,
+            });
         }
         plan.files.entry(member).or_default().push(file);
     }

@@ -45,7 +45,13 @@ pub(super) fn stored_name(name: &str) -> Cow<'_, str> {
         return name.into();
     }
     let mut stored = String::with_capacity(name.len().min(NAME_MAX));
-    for character in name.chars().map(|it| if it.is_control() { char::REPLACEMENT_CHARACTER } else { it }) {
+    for character in name.chars().map(|it| {
+        if it.is_control() {
+            char::REPLACEMENT_CHARACTER
+        } else {
+            it
+        }
+    }) {
         if stored.len() + character.len_utf8() > NAME_MAX {
             break;
         }
@@ -70,7 +76,10 @@ pub(super) fn split(texts: &[u8]) -> (&[u8], &[u8]) {
 }
 
 pub(super) fn append(out: &mut Vec<u8>, key: &[u8], numbers: &[u64]) {
-    let numbers = &numbers[..numbers.iter().rposition(|number| *number > 0).map_or(0, |last| last + 1)];
+    let numbers = &numbers[..numbers
+        .iter()
+        .rposition(|number| *number > 0)
+        .map_or(0, |last| last + 1)];
     append_encoded(out, key, &[]);
     let start = out.len();
     for number in numbers {
@@ -82,7 +91,11 @@ pub(super) fn append(out: &mut Vec<u8>, key: &[u8], numbers: &[u64]) {
 
 #[inline]
 fn put_number(number: u64, out: &mut Vec<u8>) {
-    if number < 0x80 { out.push(number as u8) } else { encode_varint(number, out) }
+    if number < 0x80 {
+        out.push(number as u8)
+    } else {
+        encode_varint(number, out)
+    }
 }
 
 pub(super) fn append_encoded(out: &mut Vec<u8>, key: &[u8], numbers: &[u8]) {
@@ -119,13 +132,23 @@ pub(super) fn add(table: u8, sums: &mut [u64], mut numbers: &[u8]) {
         if numbers.is_empty() {
             return;
         }
-        let Some(number) = take_number(&mut numbers) else { return };
-        *sum = if table == VERSIONS && at > 0 { number.max(*sum) } else { sum.saturating_add(number) };
+        let Some(number) = take_number(&mut numbers) else {
+            return;
+        };
+        *sum = if table == VERSIONS && at > 0 {
+            number.max(*sum)
+        } else {
+            sum.saturating_add(number)
+        };
     }
 }
 
 /// Sorts encoded usage rows by key, and visits each key once with the sums of its rows' numbers. `table` returns the table of a key.
-pub(super) fn sum_sorted(rows: &[u8], table: impl Fn(&[u8]) -> u8, mut visit: impl FnMut(&[u8], &[u64; ROUTE_NUMBERS])) {
+pub(super) fn sum_sorted(
+    rows: &[u8],
+    table: impl Fn(&[u8]) -> u8,
+    mut visit: impl FnMut(&[u8], &[u64; ROUTE_NUMBERS]),
+) {
     let (mut offsets, mut rest) = (Vec::new(), rows);
     while let (offset, Some(_)) = (rows.len() - rest.len(), take_row(&mut rest)) {
         offsets.push(offset as u32);

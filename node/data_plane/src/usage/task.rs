@@ -45,7 +45,12 @@ impl BackgroundTask for Usage {
         Box::pin(async move {
             let recorded = Notify::new();
             let sharing = async {
-                tokio::join!(biased; self.keep_offering(&recorded), self.keep_fetching(), self.keep_key_uses(), self.keep_catalog())
+                tokio::join!(
+                    biased; self.keep_offering(&recorded),
+                    self.keep_fetching(),
+                    self.keep_key_uses(),
+                    self.keep_catalog()
+                )
             };
             tokio::join!(biased; self.keep_recording(&recorded), sharing).0
         })
@@ -78,8 +83,13 @@ impl Usage {
                 copies = self.offer_files(&mut plan, true).await;
                 // A node that has just connected is not among the members yet.
                 let members = self.members();
-                let is_joining = |name: &Arc<str>| members.iter().all(|member| member.name != *name);
-                let awaits_one = self.environment.peers.iter().any(|peers| peers.linked().keys().any(is_joining));
+                let is_joining =
+                    |name: &Arc<str>| members.iter().all(|member| member.name != *name);
+                let awaits_one = self
+                    .environment
+                    .peers
+                    .iter()
+                    .any(|peers| peers.linked().keys().any(is_joining));
                 if copies == CopyState::Complete || copies == CopyState::NoKeeper && !awaits_one {
                     break;
                 }
@@ -87,12 +97,24 @@ impl Usage {
             }
         };
         let me = &self.environment.node;
-        let staying = self.members().into_iter().filter(|member| member.name != *me && !member.is_leaving);
-        let questions = staying.take(COPIES).map(|member| (member.name, Question::Leaving(me.to_string()))).collect();
+        let staying = self
+            .members()
+            .into_iter()
+            .filter(|member| member.name != *me && !member.is_leaving);
+        let questions = staying
+            .take(COPIES)
+            .map(|member| (member.name, Question::Leaving(me.to_string())))
+            .collect();
         let key_uses = self.ask_each::<()>(questions, STORE_TIMEOUT, |_, _| {});
-        let _ = timeout(HANDOVER_TIMEOUT, async { tokio::join!(biased; files, key_uses) }).await;
+        let _ = timeout(HANDOVER_TIMEOUT, async {
+            tokio::join!(biased; files, key_uses)
+        })
+        .await;
         if copies <= CopyState::Lacking {
-            log::write_line(format_args!("usage: no other member has taken this node's last counts; they are only in its state_dir"));
+            log::write_line(format_args!(
+                "usage: no other member has taken this node's last counts; they are only in its \
+                 state_dir"
+            ));
         }
     }
 
@@ -106,10 +128,20 @@ impl Usage {
         let pairs = telemetry.usage.take().filter(|_| is_on);
         let calls = telemetry.version_calls.take();
         let calls = if is_on { calls } else { Default::default() };
-        let counted = Counted { pairs, calls, now, is_last: is_last || !is_on };
-        state.recorder.record(counted, &mut state.store, || world.random_u64());
+        let counted = Counted {
+            pairs,
+            calls,
+            now,
+            is_last: is_last || !is_on,
+        };
+        state
+            .recorder
+            .record(counted, &mut state.store, || world.random_u64());
         if !is_on {
-            state.catalog.history.add(Doubt::of_day(&self.environment.node, DoubtCause::Off, now));
+            state
+                .catalog
+                .history
+                .add(Doubt::of_day(&self.environment.node, DoubtCause::Off, now));
         }
     }
 
@@ -138,7 +170,9 @@ impl Usage {
             self.with_state(move |usage, state| {
                 yielding::run(|| {
                     // First, so that members which have the version before the next one need not fetch a compacted file whole.
-                    state.store.maintain((usage.environment.settings)().size_max, usage.now());
+                    state
+                        .store
+                        .maintain((usage.environment.settings)().size_max, usage.now());
                     usage.record(state, false);
                 });
                 usage.save_lists(state, round % SAVE_ROUNDS == 0);
@@ -147,21 +181,41 @@ impl Usage {
             .await;
             recorded.notify_one();
             let wall = unix_time(self.environment.world.wall_time());
-            let passed = Duration::from_millis((wall.as_millis() % RECORD_INTERVAL.as_millis()) as u64);
-            let _ = timeout(RECORD_INTERVAL - passed, self.environment.telemetry.usage.filling.notified()).await;
+            let passed =
+                Duration::from_millis((wall.as_millis() % RECORD_INTERVAL.as_millis()) as u64);
+            let _ = timeout(
+                RECORD_INTERVAL - passed,
+                self.environment.telemetry.usage.filling.notified(),
+            )
+            .await;
         }
     }
 
-    fn update_status(&self, UsageState { store, recorder, .. }: &UsageState) {
+    fn update_status(
+        &self,
+        UsageState {
+            store, recorder, ..
+        }: &UsageState,
+    ) {
         let mut status = lock(&self.status);
         let trouble = store.unopened.as_ref().or(store.trouble.as_ref());
         if let Some(why) = trouble
             && status.trouble.is_none()
         {
-            let used = if store.unopened.is_some() { "read" } else { "written" };
-            log::write_line(format_args!("usage: its files cannot be {used}: {why}; up to 32 MiB are kept in memory until they can"));
+            let used = if store.unopened.is_some() {
+                "read"
+            } else {
+                "written"
+            };
+            log::write_line(format_args!(
+                "usage: its files cannot be {used}: {why}; up to 32 MiB are kept in memory until \
+                 they can"
+            ));
         }
-        (status.files, status.bytes) = (store.files.len(), store.files.values().map(StoredFile::size).sum());
+        (status.files, status.bytes) = (
+            store.files.len(),
+            store.files.values().map(StoredFile::size).sum(),
+        );
         (status.counted_together, status.trouble) = (recorder.counted_together, trouble.cloned());
     }
 
@@ -179,10 +233,14 @@ impl Usage {
             if !self.environment.keys.is_empty() {
                 self.with_state(Self::exchange_key_uses).await;
                 let members = self.members();
-                let me = members.iter().position(|member| member.name == self.environment.node).unwrap_or_default();
+                let me = members
+                    .iter()
+                    .position(|member| member.name == self.environment.node)
+                    .unwrap_or_default();
                 if members.len() > 1 {
                     let step = 1 + (round % (members.len() as u64 - 1)) as usize;
-                    self.fetch_key_uses(&members[(me + step) % members.len()].name).await;
+                    self.fetch_key_uses(&members[(me + step) % members.len()].name)
+                        .await;
                 }
             }
             sleep(KEY_USE_INTERVAL).await;

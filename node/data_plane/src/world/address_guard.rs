@@ -5,7 +5,9 @@
 
 use arc_swap::ArcSwapOption;
 use cluster::{Disk, lock};
-use config::{Allowances, ConfigOrigin, GatewayConfig, MAIN_DOCUMENT, NotAllowed, ProviderName, ServiceName};
+use config::{
+    Allowances, ConfigOrigin, GatewayConfig, MAIN_DOCUMENT, NotAllowed, ProviderName, ServiceName,
+};
 use std::{
     collections::{HashSet, VecDeque},
     io,
@@ -40,12 +42,22 @@ pub struct AddressGuard {
 
 impl AddressGuard {
     pub fn follow(&self, gateway: &Arc<GatewayConfig>) {
-        if let Some(before) = self.gateway.load_full().filter(|before| before.config.source == ConfigOrigin::Cluster) {
+        if let Some(before) = self
+            .gateway
+            .load_full()
+            .filter(|before| before.config.source == ConfigOrigin::Cluster)
+        {
             // Most changes leave the lists as they are.
-            let same = parts(&before).zip(parts(gateway)).take_while(|(was, is)| was.0 == is.0).count();
+            let same = parts(&before)
+                .zip(parts(gateway))
+                .take_while(|(was, is)| was.0 == is.0)
+                .count();
             let kept: HashSet<_> = parts(gateway).skip(same).map(|(part, _)| part).collect();
             let mut removed = lock(&self.removed);
-            for (part, document) in parts(&before).skip(same).filter(|(part, _)| !kept.contains(part)) {
+            for (part, document) in parts(&before)
+                .skip(same)
+                .filter(|(part, _)| !kept.contains(part))
+            {
                 removed.truncate(REMOVED_MAX - 1);
                 removed.push_front((part, document.unwrap_or(ANY_DOCUMENT).into()));
             }
@@ -54,7 +66,10 @@ impl AddressGuard {
     }
 
     pub(super) fn for_part(&self, part: Option<ConnectingPart>) -> Self {
-        Self { part, ..self.clone() }
+        Self {
+            part,
+            ..self.clone()
+        }
     }
 
     pub(crate) fn check_address(&self, address: SocketAddr) -> io::Result<()> {
@@ -69,12 +84,19 @@ impl AddressGuard {
     /// Checks that a connection to a Unix socket is allowed. The path may have become a symbolic link since the configuration document was
     /// checked.
     pub(crate) fn check_socket(&self, path: &Path, disk: &dyn Disk) -> io::Result<()> {
-        self.check(|allowances, document| allowances.check_path(document, path, &|path| disk.real_path(path)))
+        self.check(|allowances, document| {
+            allowances.check_path(document, path, &|path| disk.real_path(path))
+        })
     }
 
-    fn check(&self, decide: impl Fn(&Allowances, &str) -> Result<(), NotAllowed>) -> io::Result<()> {
+    fn check(
+        &self,
+        decide: impl Fn(&Allowances, &str) -> Result<(), NotAllowed>,
+    ) -> io::Result<()> {
         let gateway = self.gateway.load();
-        let (Some(part), Some(gateway)) = (&self.part, gateway.as_deref()) else { return Ok(()) };
+        let (Some(part), Some(gateway)) = (&self.part, gateway.as_deref()) else {
+            return Ok(());
+        };
         let name = match part {
             ConnectingPart::Service(name) => name.as_str(),
             ConnectingPart::Provider(name) => name.as_str(),
@@ -90,8 +112,16 @@ impl AddressGuard {
             return Ok(());
         }
         let document = self.document_of(part, gateway);
-        let refused = document.as_deref().or(of_objects.map(|_| ANY_DOCUMENT)).and_then(|document| decide(allowances, document).err());
-        refused.map_or(Ok(()), |refused| Err(io::Error::new(io::ErrorKind::PermissionDenied, refused.to_string())))
+        let refused = document
+            .as_deref()
+            .or(of_objects.map(|_| ANY_DOCUMENT))
+            .and_then(|document| decide(allowances, document).err());
+        refused.map_or(Ok(()), |refused| {
+            Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                refused.to_string(),
+            ))
+        })
     }
 
     /// Returns the document that defines a part or did so last, or `None` if the node's own file does.
@@ -100,7 +130,13 @@ impl AddressGuard {
             Some((_, document)) => document.map(Box::from),
             None if gateway.config.source != ConfigOrigin::Cluster => None,
             None if *part == ConnectingPart::Redis => Some(MAIN_DOCUMENT.into()),
-            None => Some(lock(&self.removed).iter().find(|(own, _)| own == part).map_or(ANY_DOCUMENT, |(_, document)| document).into()),
+            None => Some(
+                lock(&self.removed)
+                    .iter()
+                    .find(|(own, _)| own == part)
+                    .map_or(ANY_DOCUMENT, |(_, document)| document)
+                    .into(),
+            ),
         }
     }
 }
@@ -110,9 +146,24 @@ const ANY_DOCUMENT: &str = "";
 
 /// Returns the named parts, each with its document.
 fn parts(gateway: &GatewayConfig) -> impl Iterator<Item = (ConnectingPart, Option<&str>)> {
-    let services = gateway.services.iter().map(|it| (ConnectingPart::Service(it.name.clone()), it.place.document()));
-    let providers = gateway.providers.iter().map(|it| (ConnectingPart::Provider(it.name.clone()), it.place.document()));
-    let queues = gateway.queues.iter().map(|it| (ConnectingPart::Queue(it.config.name.clone()), it.config.place.document()));
+    let services = gateway.services.iter().map(|it| {
+        (
+            ConnectingPart::Service(it.name.clone()),
+            it.place.document(),
+        )
+    });
+    let providers = gateway.providers.iter().map(|it| {
+        (
+            ConnectingPart::Provider(it.name.clone()),
+            it.place.document(),
+        )
+    });
+    let queues = gateway.queues.iter().map(|it| {
+        (
+            ConnectingPart::Queue(it.config.name.clone()),
+            it.config.place.document(),
+        )
+    });
     providers.chain(queues).chain(services)
 }
 
@@ -125,22 +176,51 @@ mod tests {
 
     #[test]
     fn a_removed_service_keeps_what_its_own_document_is_allowed() {
-        let (directory, disk) = (tempfile::tempdir().expect("a directory"), RealWorld::new().disk());
+        let (directory, disk) = (
+            tempfile::tempdir().expect("a directory"),
+            RealWorld::new().disk(),
+        );
         let [file, socket] = ["shoal.toml", "a.sock"].map(|name| directory.path().join(name));
-        let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\ndocuments = ['a']\nfiles = 'a.sock'";
+        let own = "[node]\nstate_dir = 'state'\n[config]\nsource = 'cluster'\n[[config.allow]]\n\
+                   documents = ['a']\nfiles = 'a.sock'";
         disk.replace(&file, own.as_bytes()).expect("a file");
         disk.replace(&socket, b"").expect("a file");
         let documents = ["a", "b"].map(|name| {
-            let files = [("a.toml".into(), format!("[service.{name}]\nendpoints = ['http://a']").into_bytes().into())].into();
-            Document { name: name.into(), content: Arc::new(DocumentContent { main: "a.toml".into(), files }) }
+            let files = [(
+                "a.toml".into(),
+                format!("[service.{name}]\nendpoints = ['http://a']")
+                    .into_bytes()
+                    .into(),
+            )]
+            .into();
+            Document {
+                name: name.into(),
+                content: Arc::new(DocumentContent {
+                    main: "a.toml".into(),
+                    files,
+                }),
+            }
         });
-        let [before, after]: [Arc<GatewayConfig>; 2] = [&documents[..], &[]]
-            .map(|documents| Assembler::default().assemble(&file, &OsSource::default(), documents).gateway.expect("no error").into());
+        let [before, after]: [Arc<GatewayConfig>; 2] = [&documents[..], &[]].map(|documents| {
+            Assembler::default()
+                .assemble(&file, &OsSource::default(), documents)
+                .gateway
+                .expect("no error")
+                .into()
+        });
         let guard = AddressGuard::default();
         for gateway in [&before, &after] {
             guard.follow(gateway);
-            let allowed = parts(&before).filter(|(part, _)| guard.for_part(Some(part.clone())).check_socket(&socket, &*disk).is_ok());
-            assert_eq!(allowed.map(|(_, document)| document).collect::<Vec<_>>(), [Some("a")]);
+            let allowed = parts(&before).filter(|(part, _)| {
+                guard
+                    .for_part(Some(part.clone()))
+                    .check_socket(&socket, &*disk)
+                    .is_ok()
+            });
+            assert_eq!(
+                allowed.map(|(_, document)| document).collect::<Vec<_>>(),
+                [Some("a")]
+            );
         }
     }
 }

@@ -39,13 +39,19 @@ impl BlockingThreads {
     pub(super) async fn run(&self, work: BlockingJob) {
         let spare = self.spare.get_or_init(|| SerialThread::start("spare"));
         if let Some(spare) = spare
-            && self.pool_paused_until.load().as_deref().is_some_and(|until| Instant::now() < *until)
+            && self
+                .pool_paused_until
+                .load()
+                .as_deref()
+                .is_some_and(|until| Instant::now() < *until)
         {
             return spare.run(work).await;
         }
         // tokio panics if its pool has no thread and gets none. It keeps the job all the same, and runs it once it has one.
         let work = Arc::new(Mutex::new(Some(work)));
-        match catch_unwind(AssertUnwindSafe(|| tokio::task::spawn_blocking(unless_taken(work.clone())))) {
+        match catch_unwind(AssertUnwindSafe(|| {
+            tokio::task::spawn_blocking(unless_taken(work.clone()))
+        })) {
             Ok(task) => match task.await {
                 Ok(()) => {}
                 Err(error) if error.is_panic() => resume_unwind(error.into_panic()),
@@ -53,8 +59,11 @@ impl BlockingThreads {
                 Err(_) => std::future::pending().await,
             },
             Err(panic) => {
-                let Some(spare) = spare else { resume_unwind(panic) };
-                self.pool_paused_until.store(Some(Arc::new(Instant::now() + POOL_PAUSE)));
+                let Some(spare) = spare else {
+                    resume_unwind(panic)
+                };
+                self.pool_paused_until
+                    .store(Some(Arc::new(Instant::now() + POOL_PAUSE)));
                 spare.run(Box::new(unless_taken(work))).await;
             }
         }
@@ -83,7 +92,11 @@ impl SerialThread {
                 work();
             }
         };
-        thread::Builder::new().name(name.into()).spawn(work).ok().map(|_| Self(send))
+        thread::Builder::new()
+            .name(name.into())
+            .spawn(work)
+            .ok()
+            .map(|_| Self(send))
     }
 
     async fn run(&self, work: BlockingJob) {
@@ -123,11 +136,16 @@ mod tests {
     #[test]
     fn blocking_work_is_done_while_the_system_starts_no_thread() {
         // No system has room for such a stack.
-        let runtime = Builder::new_current_thread().thread_stack_size(1 << 60).build().expect("a runtime");
+        let runtime = Builder::new_current_thread()
+            .thread_stack_size(1 << 60)
+            .build()
+            .expect("a runtime");
         let world = RealWorld::new();
         // The first is refused by the pool, and the second does not ask it.
         for _ in 0..2 {
-            let done_by = runtime.block_on(offload(&world, || thread::current().name().map(String::from)));
+            let done_by = runtime.block_on(offload(&world, || {
+                thread::current().name().map(String::from)
+            }));
             assert_eq!(done_by.as_deref(), Some("spare"));
         }
     }

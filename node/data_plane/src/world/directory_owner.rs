@@ -27,12 +27,24 @@ impl DirectoryOwner {
 
     /// Creates a file that does not exist yet.
     pub(super) fn create(&self, path: &Path, mode: u32) -> io::Result<File> {
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(mode).open(path)?;
-        let Some((directory, user, group)) = self.0.get() else { return Ok(file) };
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(path)?;
+        let Some((directory, user, group)) = self.0.get() else {
+            return Ok(file);
+        };
         let meta = file.metadata()?;
         // Linux tells where an open file is, whatever has become of its path meanwhile.
-        let real =
-            || std::fs::read_link(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file))).or_else(|_| path.canonicalize());
+        let real = || {
+            std::fs::read_link(format!(
+                "/proc/self/fd/{}",
+                std::os::fd::AsRawFd::as_raw_fd(&file)
+            ))
+            .or_else(|_| path.canonicalize())
+        };
         if meta.uid() == ROOT && real()?.starts_with(directory) {
             // Root in a container may lack the right. A node that cannot read the file says so.
             let _ = fchown(&file, Some(*user), Some(*group));

@@ -29,7 +29,12 @@ impl InheritedSockets {
         let mut passed = listenfd::ListenFd::from_env();
         let mut all = Self::default();
         for index in 0..passed.len() {
-            match passed.take_tcp_listener(index).ok().flatten().and_then(|socket| Some((socket.local_addr().ok()?, socket.into()))) {
+            match passed
+                .take_tcp_listener(index)
+                .ok()
+                .flatten()
+                .and_then(|socket| Some((socket.local_addr().ok()?, socket.into())))
+            {
                 Some(socket) => all.sockets.push(socket),
                 None => all.unusable.push(FIRST_DESCRIPTOR + index),
             }
@@ -38,7 +43,10 @@ impl InheritedSockets {
     }
 
     pub(super) fn duplicate(&self, address: SocketAddr) -> Option<io::Result<Socket>> {
-        self.sockets.iter().find(|(own, _)| *own == address).map(|(_, socket)| socket.try_clone())
+        self.sockets
+            .iter()
+            .find(|(own, _)| *own == address)
+            .map(|(_, socket)| socket.try_clone())
     }
 
     pub fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
@@ -51,32 +59,54 @@ impl InheritedSockets {
         if let Some(descriptor) = self.unusable.first() {
             return Some(UnfitSocket {
                 message: format!("the inherited descriptor {descriptor} is not a TCP socket"),
-                help: "write only lines such as `ListenStream=0.0.0.0:443` into the socket unit".into(),
+                help: "write only lines such as `ListenStream=0.0.0.0:443` into the socket unit"
+                    .into(),
             });
         }
         self.sockets.iter().find_map(|(address, socket)| {
-            let takes_both = address.is_ipv6() && address.ip().is_unspecified() && socket.only_v6().is_ok_and(|only| !only);
+            let takes_both = address.is_ipv6()
+                && address.ip().is_unspecified()
+                && socket.only_v6().is_ok_and(|only| !only);
             unfit(*address, takes_both, configured)
         })
     }
 }
 
-fn unfit(address: SocketAddr, takes_both_families: bool, configured: &[SocketAddr]) -> Option<UnfitSocket> {
+fn unfit(
+    address: SocketAddr,
+    takes_both_families: bool,
+    configured: &[SocketAddr],
+) -> Option<UnfitSocket> {
     let of_port = configured.iter().filter(|own| own.port() == address.port());
-    let mut lines: Vec<String> = of_port.clone().map(|own| format!("`ListenStream={own}`")).collect();
-    if of_port.clone().any(|own| own.is_ipv6() && own.ip().is_unspecified()) {
+    let mut lines: Vec<String> = of_port
+        .clone()
+        .map(|own| format!("`ListenStream={own}`"))
+        .collect();
+    if of_port
+        .clone()
+        .any(|own| own.is_ipv6() && own.ip().is_unspecified())
+    {
         lines.push("`BindIPv6Only=ipv6-only`".into());
     }
     let message = match takes_both_families {
-        true => format!("the inherited socket {address} takes both IPv4 and IPv6, and `bind` has an address for each"),
+        true => format!(
+            "the inherited socket {address} takes both IPv4 and IPv6, and `bind` has an address \
+             for each"
+        ),
         false if configured.contains(&address) => return None,
         false => format!("the inherited socket {address} is the `bind` of no listener"),
     };
     let help = match &lines[..] {
         [] if takes_both_families => {
-            format!("write `ListenStream=0.0.0.0:{}` into the socket unit, and the same address as `bind`", address.port())
+            format!(
+                "write `ListenStream=0.0.0.0:{}` into the socket unit, and the same address as \
+                 `bind`",
+                address.port()
+            )
         }
-        [] => format!("write bind = \"{address}\" into a listener, or take the socket out of its unit"),
+        [] => format!(
+            "write bind = \"{address}\" into a listener, or take the socket out of its unit"
+        ),
         lines => format!("write {} into the socket unit", lines.join(" and ")),
     };
     Some(UnfitSocket { message, help })
@@ -88,16 +118,33 @@ mod tests {
 
     #[test]
     fn a_socket_that_fits_no_listener_is_answered_with_what_to_write() {
-        let configured = ["0.0.0.0:443", "[::]:443", "127.0.0.1:9901"].map(|text| text.parse().expect("an address"));
-        let both = "write `ListenStream=0.0.0.0:443` and `ListenStream=[::]:443` and `BindIPv6Only=ipv6-only` into the socket unit";
+        let configured = ["0.0.0.0:443", "[::]:443", "127.0.0.1:9901"]
+            .map(|text| text.parse().expect("an address"));
+        let both = "write `ListenStream=0.0.0.0:443` and `ListenStream=[::]:443` and \
+                    `BindIPv6Only=ipv6-only` into the socket unit";
         for (address, takes_both, help) in [
             ("0.0.0.0:443", false, None),
             ("[::]:443", false, None),
             ("[::]:443", true, Some(both)),
-            ("0.0.0.0:9901", false, Some("write `ListenStream=127.0.0.1:9901` into the socket unit")),
-            ("0.0.0.0:80", false, Some("write bind = \"0.0.0.0:80\" into a listener, or take the socket out of its unit")),
+            (
+                "0.0.0.0:9901",
+                false,
+                Some("write `ListenStream=127.0.0.1:9901` into the socket unit"),
+            ),
+            (
+                "0.0.0.0:80",
+                false,
+                Some(
+                    "write bind = \"0.0.0.0:80\" into a listener, or take the socket out of its \
+                     unit",
+                ),
+            ),
         ] {
-            let found = unfit(address.parse().expect("an address"), takes_both, &configured);
+            let found = unfit(
+                address.parse().expect("an address"),
+                takes_both,
+                &configured,
+            );
             assert_eq!(found.as_ref().map(|unfit| &*unfit.help), help, "{address}");
         }
     }

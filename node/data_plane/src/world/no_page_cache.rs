@@ -24,6 +24,10 @@ pub(crate) fn read(_file: BorrowedFd<'_>, _part: Range<u64>) -> Option<Vec<u8>> 
     None
 }
 
-pub(super) fn send(_socket: BorrowedFd<'_>, _file: BorrowedFd<'_>, _part: Range<u64>) -> io::Result<usize> {
+pub(super) fn send(
+    _socket: BorrowedFd<'_>,
+    _file: BorrowedFd<'_>,
+    _part: Range<u64>,
+) -> io::Result<usize> {
     Err(Unsupported.into())
 }

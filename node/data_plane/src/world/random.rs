@@ -34,8 +34,15 @@ impl KeyStream {
         // Its own key comes from the operating system.
         let secret = RandomState::new();
         let key = [0_u8, 1].map(|half| secret.hash_one(half).to_le_bytes());
-        let key = UnboundCipherKey::new(&AES_128, key.as_flattened()).and_then(EncryptingKey::ctr).expect("the key has 128 bits");
-        Self { key, batches: 0, numbers: Box::new([[0; 8]; BATCH]), used: BATCH }
+        let key = UnboundCipherKey::new(&AES_128, key.as_flattened())
+            .and_then(EncryptingKey::ctr)
+            .expect("the key has 128 bits");
+        Self {
+            key,
+            batches: 0,
+            numbers: Box::new([[0; 8]; BATCH]),
+            used: BATCH,
+        }
     }
 
     #[inline]
@@ -52,8 +59,12 @@ impl KeyStream {
     fn refill(&mut self) {
         (self.batches, self.used) = (self.batches + 1, 0);
         // The lower half of the counter counts the blocks of a batch.
-        let counter = EncryptionContext::Iv128(FixedLength::from((u128::from(self.batches) << 64).to_be_bytes()));
-        self.key.less_safe_encrypt(self.numbers.as_flattened_mut(), counter).expect("counter mode takes any length");
+        let counter = EncryptionContext::Iv128(FixedLength::from(
+            (u128::from(self.batches) << 64).to_be_bytes(),
+        ));
+        self.key
+            .less_safe_encrypt(self.numbers.as_flattened_mut(), counter)
+            .expect("counter mode takes any length");
     }
 }
 
@@ -65,7 +76,9 @@ mod tests {
     #[test]
     fn numbers_repeat_neither_between_batches_nor_between_threads() {
         let mut streams = [KeyStream::new(), KeyStream::new()];
-        let numbers: HashSet<u64> = (0..8 * BATCH).map(|at| streams[at % 2].next::<1>()[0]).collect();
+        let numbers: HashSet<u64> = (0..8 * BATCH)
+            .map(|at| streams[at % 2].next::<1>()[0])
+            .collect();
         assert_eq!(numbers.len(), 8 * BATCH);
     }
 }

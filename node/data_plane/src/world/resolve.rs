@@ -54,19 +54,29 @@ pub struct NameServers {
 impl NameServers {
     /// Returns the same DNS servers, with the address restrictions for one service, provider, queue or Redis of the configuration.
     pub(crate) fn for_part(&self, part: ConnectingPart) -> Self {
-        Self { servers: self.servers.clone(), guard: self.guard.for_part(Some(part)) }
+        Self {
+            servers: self.servers.clone(),
+            guard: self.guard.for_part(Some(part)),
+        }
     }
 
     /// Returns the same DNS servers, with the address restrictions for a part of a draft configuration that is not served yet.
     pub fn for_draft(&self, draft: &Arc<config::GatewayConfig>, part: ConnectingPart) -> Self {
         let guard = AddressGuard::default();
         guard.follow(draft);
-        Self { guard, ..self.clone() }.for_part(part)
+        Self {
+            guard,
+            ..self.clone()
+        }
+        .for_part(part)
     }
 
     /// Returns the same DNS servers without address restrictions, for connecting to an address that no configuration document has chosen.
     pub(crate) fn unguarded(&self) -> Self {
-        Self { servers: self.servers.clone(), guard: self.guard.for_part(None) }
+        Self {
+            servers: self.servers.clone(),
+            guard: self.guard.for_part(None),
+        }
     }
 
     pub fn set(&self, servers: &[SocketAddr]) {
@@ -79,7 +89,11 @@ impl NameServers {
 }
 
 /// Sends a query to these servers, or to those of the system if the list is empty.
-pub(crate) async fn lookup(world: &dyn World, servers: &[SocketAddr], question: &DnsQuery) -> DnsResponse {
+pub(crate) async fn lookup(
+    world: &dyn World,
+    servers: &[SocketAddr],
+    question: &DnsQuery,
+) -> DnsResponse {
     let disk = world.disk();
     let system = offload(world, move || ResolverConfig::read(&*disk)).await;
     match timeout(LOOKUP_TIMEOUT, search(world, &system, servers, question)).await {
@@ -94,11 +108,20 @@ fn failed(why: impl AsRef<str>) -> DnsResponse {
 
 /// Tries each name that the search list yields until one has records. The result is "not found" only if no name has records and no query
 /// failed.
-async fn search(world: &dyn World, system: &ResolverConfig, servers: &[SocketAddr], question: &DnsQuery) -> DnsResponse {
+async fn search(
+    world: &dyn World,
+    system: &ResolverConfig,
+    servers: &[SocketAddr],
+    question: &DnsQuery,
+) -> DnsResponse {
     if let Some(known) = system.local_answer(question) {
         return known;
     }
-    let servers = if servers.is_empty() { &system.servers } else { servers };
+    let servers = if servers.is_empty() {
+        &system.servers
+    } else {
+        servers
+    };
     let mut servers = servers.to_vec();
     let mut failure = None;
     let mut absence = DnsNotFound::NoName;
@@ -114,7 +137,8 @@ async fn search(world: &dyn World, system: &ResolverConfig, servers: &[SocketAdd
                 absence = DnsNotFound::NoRecord;
                 // If this name has addresses of the other family, it is the right one, and later candidates must not replace it.
                 if let (Some(other), Some(_)) = (other_family(question.kind), candidates.peek())
-                    && let DnsResponse::Records { .. } = ask_all(world, system, &mut servers, &name, other).await
+                    && let DnsResponse::Records { .. } =
+                        ask_all(world, system, &mut servers, &name, other).await
                 {
                     break;
                 }
@@ -149,8 +173,13 @@ async fn ask_all(
     for _ in 0..system.attempts {
         let mut refused = None;
         for server in servers.clone() {
-            match DnsExchange::new(world, server, name, kind).run(system.timeout.min(TRY_MAX)).await {
-                Ok(DnsResponse::Failed(why)) => refused = Some(failed(format!("{server} answered {why}"))),
+            match DnsExchange::new(world, server, name, kind)
+                .run(system.timeout.min(TRY_MAX))
+                .await
+            {
+                Ok(DnsResponse::Failed(why)) => {
+                    refused = Some(failed(format!("{server} answered {why}")))
+                }
                 Ok(answer) => return answer,
                 Err(error) => {
                     silent = format!("{server}: {error}");
@@ -186,7 +215,11 @@ impl<'a> DnsExchange<'a> {
         let mut question = Message::new(id, MessageType::Query, OpCode::Query);
         question.metadata.recursion_desired = true;
         question.add_query(Query::query(name.clone(), record_type(kind)));
-        Self { world, server, question }
+        Self {
+            world,
+            server,
+            question,
+        }
     }
 
     /// Returns the server's response. `Err` means that the server did not respond.
@@ -199,9 +232,16 @@ impl<'a> DnsExchange<'a> {
         Ok(read(&reply, &self.question.queries[0]))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "this is how the real world looks names up")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "this is how the real world looks names up"
+    )]
     async fn over_udp(&self, question: &[u8]) -> io::Result<Datagram> {
-        let any = if self.server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+        let any = if self.server.is_ipv4() {
+            Ipv4Addr::UNSPECIFIED.into()
+        } else {
+            Ipv6Addr::UNSPECIFIED.into()
+        };
         // The system picks a random port. The socket is connected, so that datagrams from other addresses are dropped and an unreachable
         // server is reported.
         let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
@@ -229,11 +269,18 @@ impl<'a> DnsExchange<'a> {
     async fn over_tcp(&self, question: &[u8]) -> io::Result<Message> {
         let mut stream = self.world.connect(self.server).await?;
         let length = u16::try_from(question.len()).map_err(io::Error::other)?;
-        stream.write_all(&[&length.to_be_bytes(), question].concat()).await?;
+        stream
+            .write_all(&[&length.to_be_bytes(), question].concat())
+            .await?;
         let length = stream.read_u16().await?;
         let mut reply = vec![0; usize::from(length)];
         stream.read_exact(&mut reply).await?;
-        self.parse_response(&reply).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the response does not match the query"))
+        self.parse_response(&reply).ok_or_else(|| {
+            io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the response does not match the query",
+            )
+        })
     }
 
     /// Parses a message if it is a response to this query.
@@ -243,7 +290,9 @@ impl<'a> DnsExchange<'a> {
             return None;
         }
         let reply = Message::from_vec(bytes).ok()?;
-        (reply.metadata.message_type == MessageType::Response && reply.queries == self.question.queries).then_some(reply)
+        (reply.metadata.message_type == MessageType::Response
+            && reply.queries == self.question.queries)
+            .then_some(reply)
     }
 }
 
@@ -252,11 +301,18 @@ impl<'a> DnsExchange<'a> {
 fn is_truncated(datagram: &[u8], question: &[u8]) -> bool {
     const RESPONSE: u8 = 1 << 7;
     const TRUNCATED: u8 = 1 << 1;
-    let (Some((header, rest)), Some((asked, section))) = (datagram.split_at_checked(12), question.split_at_checked(12)) else {
+    let (Some((header, rest)), Some((asked, section))) =
+        (datagram.split_at_checked(12), question.split_at_checked(12))
+    else {
         return false;
     };
-    let fits = header[..2] == asked[..2] && rest.iter().zip(section).all(|(one, other)| one.eq_ignore_ascii_case(other));
-    fits && header[2] & RESPONSE != 0 && (header[2] & TRUNCATED != 0 || datagram.len() == DATAGRAM_MAX)
+    let fits = header[..2] == asked[..2]
+        && rest
+            .iter()
+            .zip(section)
+            .all(|(one, other)| one.eq_ignore_ascii_case(other));
+    fits && header[2] & RESPONSE != 0
+        && (header[2] & TRUNCATED != 0 || datagram.len() == DATAGRAM_MAX)
 }
 
 async fn bounded<T>(within: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -280,20 +336,30 @@ fn read(reply: &Message, question: &Query) -> DnsResponse {
     if !matches!(code, ResponseCode::NoError | ResponseCode::NXDomain) {
         return failed(format!("\"{code}\""));
     }
-    let answers = || reply.answers.iter().filter(|record| record.dns_class == DNSClass::IN);
+    let answers = || {
+        reply
+            .answers
+            .iter()
+            .filter(|record| record.dns_class == DNSClass::IN)
+    };
     let mut owner = question.name();
     let mut ttls = Vec::new();
     for _ in 0..ALIASES_MAX {
-        let alias = answers().filter(|record| record.name == *owner).find_map(|record| match &record.data {
-            RData::CNAME(target) => Some((record.ttl, &target.0)),
-            _ => None,
-        });
+        let alias =
+            answers()
+                .filter(|record| record.name == *owner)
+                .find_map(|record| match &record.data {
+                    RData::CNAME(target) => Some((record.ttl, &target.0)),
+                    _ => None,
+                });
         let Some((ttl, target)) = alias else { break };
         ttls.push(ttl);
         owner = target;
     }
     let mut records = Vec::new();
-    for record in answers().filter(|record| record.name == *owner && record.record_type() == question.query_type()) {
+    for record in answers()
+        .filter(|record| record.name == *owner && record.record_type() == question.query_type())
+    {
         ttls.push(record.ttl);
         records.extend(parse_record(&record.data));
     }
@@ -301,7 +367,12 @@ fn read(reply: &Message, question: &Query) -> DnsResponse {
         let ttl = ttls.into_iter().map(ttl).min().unwrap_or_default();
         return DnsResponse::Records { records, ttl };
     }
-    let names = |kind| reply.authorities.iter().any(|record| record.record_type() == kind);
+    let names = |kind| {
+        reply
+            .authorities
+            .iter()
+            .any(|record| record.record_type() == kind)
+    };
     if code == ResponseCode::NXDomain {
         DnsResponse::NotFound(DnsNotFound::NoName)
     } else if names(RecordType::NS) && !names(RecordType::SOA) {
@@ -327,7 +398,11 @@ fn parse_record(data: &RData) -> Option<DnsRecord> {
 
 /// A TTL with the highest bit set counts as 0 (RFC 2181).
 fn ttl(ttl: u32) -> Duration {
-    Duration::from_secs(if ttl > i32::MAX as u32 { 0 } else { u64::from(ttl) })
+    Duration::from_secs(if ttl > i32::MAX as u32 {
+        0
+    } else {
+        u64::from(ttl)
+    })
 }
 
 #[cfg(test)]

@@ -46,7 +46,8 @@ impl Socket for TcpStream {
     #[cfg(target_os = "linux")]
     fn limit_unacknowledged(&self, is_limited: bool) {
         // A kernel that refuses the option has never had the limit.
-        let _ = socket2::SockRef::from(self).set_tcp_user_timeout(is_limited.then_some(super::tcp::UNACKNOWLEDGED_MAX));
+        let _ = socket2::SockRef::from(self)
+            .set_tcp_user_timeout(is_limited.then_some(super::tcp::UNACKNOWLEDGED_MAX));
     }
 
     fn register_here(self) -> io::Result<Self> {
@@ -77,16 +78,31 @@ pub(super) struct RealStream<S> {
 
 impl<S: Socket> RealStream<S> {
     pub(super) fn accepted(socket: S) -> Self {
-        Self { socket: Some(socket), worker: own_worker(), moves_at_read: true, unanswered: 0, is_limited: None }
+        Self {
+            socket: Some(socket),
+            worker: own_worker(),
+            moves_at_read: true,
+            unanswered: 0,
+            is_limited: None,
+        }
     }
 
     pub(super) fn connected(socket: S) -> Self {
-        Self { socket: Some(socket), worker: own_worker(), moves_at_read: false, unanswered: 0, is_limited: Some(true) }
+        Self {
+            socket: Some(socket),
+            worker: own_worker(),
+            moves_at_read: false,
+            unanswered: 0,
+            is_limited: Some(true),
+        }
     }
 
     #[inline]
     fn socket(&mut self) -> io::Result<Pin<&mut S>> {
-        self.socket.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+        self.socket
+            .as_mut()
+            .map(Pin::new)
+            .ok_or_else(|| io::ErrorKind::NotConnected.into())
     }
 
     #[inline]
@@ -100,7 +116,13 @@ impl<S: Socket> RealStream<S> {
     #[inline]
     fn count_written(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Some(is_limited) = self.is_limited {
-            self.unanswered = self.unanswered.saturating_add(if let Poll::Ready(Ok(count)) = written { count } else { usize::MAX });
+            self.unanswered =
+                self.unanswered
+                    .saturating_add(if let Poll::Ready(Ok(count)) = written {
+                        count
+                    } else {
+                        usize::MAX
+                    });
             if is_limited != (self.unanswered <= UNANSWERED_MAX) {
                 self.set_limited(!is_limited);
             }
@@ -132,7 +154,11 @@ impl<S: Socket> RealStream<S> {
 }
 
 impl<S: Socket> AsyncRead for RealStream<S> {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.moves_at_read {
             this.moves_at_read = false;
@@ -147,13 +173,21 @@ impl<S: Socket> AsyncRead for RealStream<S> {
 }
 
 impl<S: Socket> AsyncWrite for RealStream<S> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = this.own_socket(cx)?.poll_write(cx, buf);
         this.count_written(written)
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let stream = this.own_socket(cx)?;
         let total: usize = bufs.iter().map(|buf| buf.len()).sum();
@@ -199,16 +233,31 @@ impl<'a> FileSocket<'a> {
     /// Lets the socket take large parts. It then reports room only after half of a part has left, which takes a slow caller long.
     pub(crate) fn allow_large_parts(&self, are_allowed: bool) {
         if let Some(socket) = &self.0.socket {
-            limit_unsent(&socket2::SockRef::from(socket), if are_allowed { FILE_PART_MAX } else { UNSENT_MAX });
+            limit_unsent(
+                &socket2::SockRef::from(socket),
+                if are_allowed {
+                    FILE_PART_MAX
+                } else {
+                    UNSENT_MAX
+                },
+            );
         }
     }
 
     /// Sends as much of `part` as there is room for, whether or not that room was reported. Its pages have to be cached.
-    pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, file: BorrowedFd<'_>, part: Range<u64>) -> Poll<io::Result<usize>> {
+    pub(crate) fn poll_send(
+        &mut self,
+        cx: &mut Context<'_>,
+        file: BorrowedFd<'_>,
+        part: Range<u64>,
+    ) -> Poll<io::Result<usize>> {
         let socket = self.0.own_socket(cx)?;
         let send = || page_cache::send(socket.as_fd(), file, part.clone());
         let mut sent = send();
-        while sent.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
+        while sent
+            .as_ref()
+            .is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+        {
             ready!(socket.poll_write_ready(cx))?;
             sent = socket.try_io(Interest::WRITABLE, send);
         }

@@ -16,8 +16,10 @@ use tokio::net::{TcpListener, TcpStream};
 const BACKLOG: i32 = 4096;
 
 /// The TCP keep-alive settings, which end an idle connection 30 s after its other end has vanished.
-const KEEPALIVE: socket2::TcpKeepalive =
-    socket2::TcpKeepalive::new().with_time(Duration::from_secs(15)).with_interval(Duration::from_secs(5)).with_retries(3);
+const KEEPALIVE: socket2::TcpKeepalive = socket2::TcpKeepalive::new()
+    .with_time(Duration::from_secs(15))
+    .with_interval(Duration::from_secs(5))
+    .with_retries(3);
 
 /// How long data may stay unacknowledged before the connection is closed (`TCP_USER_TIMEOUT`). Keep-alive does not cover this: the kernel
 /// would retransmit for a quarter of an hour. Time in which the peer's receive window is full counts as well, so the timeout is lifted
@@ -61,7 +63,10 @@ const NO_SYN: [socket2::SockFilter; 5] = {
 
 /// Limits a socket's unsent bytes in the kernel, with Linux's `TCP_NOTSENT_LOWAT`. Failing to set the option is ignored: the only effect
 /// is that slow readers seem to stall.
-#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only Linux has the option"))]
+#[cfg_attr(
+    not(target_os = "linux"),
+    expect(unused_variables, reason = "only Linux has the option")
+)]
 pub(super) fn limit_unsent(socket: &socket2::Socket, bytes: u32) {
     #[cfg(target_os = "linux")]
     let _ = socket.set_tcp_notsent_lowat(bytes);
@@ -83,12 +88,20 @@ impl RealListener {
         // Accepted sockets take it over.
         limit_unsent(&socket, UNSENT_MAX);
         let listener = TcpListener::from_std(socket.into())?;
-        Ok(Self { address: listener.local_addr()?, listener, is_inherited })
+        Ok(Self {
+            address: listener.local_addr()?,
+            listener,
+            is_inherited,
+        })
     }
 }
 
 fn bind(address: SocketAddr) -> io::Result<socket2::Socket> {
-    let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::STREAM, None)?;
+    let socket = socket2::Socket::new(
+        socket2::Domain::for_address(address),
+        socket2::Type::STREAM,
+        None,
+    )?;
     if address.is_ipv6() {
         // `[::]` is IPv6 only. For both, the configuration lists `0.0.0.0`, too, and the start reports both.
         socket.set_only_v6(true)?;
@@ -137,37 +150,66 @@ mod tests {
     #[tokio::test]
     async fn a_listener_that_stops_accepts_open_connections_and_no_new_ones() {
         let world = RealWorld::new();
-        let mut listener = world.listen(SocketAddr::from(([127, 0, 0, 1], 0))).await.expect("a port");
+        let mut listener = world
+            .listen(SocketAddr::from(([127, 0, 0, 1], 0)))
+            .await
+            .expect("a port");
         let address = listener.address();
         let early = world.connect(address).await.expect("a listener");
         listener.stop_listening();
         let late = tokio::time::timeout(Duration::from_millis(100), world.connect(address)).await;
-        assert!(late.is_err(), "a refused connection would not be tried again");
-        let (arrived, _) = std::future::poll_fn(|cx| listener.poll_accept(cx)).await.expect("the early one");
+        assert!(
+            late.is_err(),
+            "a refused connection would not be tried again"
+        );
+        let (arrived, _) = std::future::poll_fn(|cx| listener.poll_accept(cx))
+            .await
+            .expect("the early one");
         drop((early, arrived));
     }
 
     #[tokio::test]
     async fn a_connection_has_a_time_limit_for_unacknowledged_data() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let stream = connect_tcp(listener.local_addr().expect("an address")).await.expect("a listener");
+        let stream = connect_tcp(listener.local_addr().expect("an address"))
+            .await
+            .expect("a listener");
         let socket = socket2::SockRef::from(&stream);
-        assert_eq!(socket.tcp_user_timeout().expect("an option that Linux has"), Some(UNACKNOWLEDGED_MAX));
+        assert_eq!(
+            socket.tcp_user_timeout().expect("an option that Linux has"),
+            Some(UNACKNOWLEDGED_MAX)
+        );
         assert!(socket.keepalive().expect("an option"));
     }
 
     #[tokio::test]
     async fn that_limit_does_not_hold_while_a_large_upload_waits_for_its_answer() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let stream = connect_tcp(listener.local_addr().expect("an address")).await.expect("a listener");
-        let same = socket2::SockRef::from(&stream).try_clone().expect("a descriptor");
+        let stream = connect_tcp(listener.local_addr().expect("an address"))
+            .await
+            .expect("a listener");
+        let same = socket2::SockRef::from(&stream)
+            .try_clone()
+            .expect("a descriptor");
         let limit = || same.tcp_user_timeout().expect("an option that Linux has");
-        let (mut stream, (mut endpoint, _)) = (RealStream::connected(stream), listener.accept().await.expect("a connection"));
-        stream.write_all(&[0; 40_000]).await.expect("the kernel has room");
+        let (mut stream, (mut endpoint, _)) = (
+            RealStream::connected(stream),
+            listener.accept().await.expect("a connection"),
+        );
+        stream
+            .write_all(&[0; 40_000])
+            .await
+            .expect("the kernel has room");
         assert_eq!(limit(), None);
-        endpoint.write_all(b"answer").await.expect("the kernel has room");
+        endpoint
+            .write_all(b"answer")
+            .await
+            .expect("the kernel has room");
         stream.read_exact(&mut [0; 6]).await.expect("the answer");
-        stream.write_all(b"next request").await.expect("the kernel has room");
+        stream
+            .write_all(b"next request")
+            .await
+            .expect("the kernel has room");
         assert_eq!(limit(), Some(UNACKNOWLEDGED_MAX));
     }
 }

@@ -19,7 +19,10 @@ const WORKERS_FOR_BACKGROUND: usize = 4;
 const BLOCKING_IDLE_MAX: Duration = Duration::from_millis(50);
 
 fn background_runtime(builder: &mut Builder) -> io::Result<Runtime> {
-    builder.thread_keep_alive(BLOCKING_IDLE_MAX).enable_all().build()
+    builder
+        .thread_keep_alive(BLOCKING_IDLE_MAX)
+        .enable_all()
+        .build()
 }
 
 pub struct Threads {
@@ -55,39 +58,73 @@ impl RuntimeThread {
             drop(is_running);
         })?;
         ended.recv().map_err(io::Error::other)?;
-        Ok(Self { runtime: handle, stop, ended })
+        Ok(Self {
+            runtime: handle,
+            stop,
+            ended,
+        })
     }
 
     fn stop_all(threads: Vec<Self>, within: Duration) {
-        let ending: Vec<_> = threads.into_iter().map(|thread| (thread.stop.send(within), thread.ended)).collect();
+        let ending: Vec<_> = threads
+            .into_iter()
+            .map(|thread| (thread.stop.send(within), thread.ended))
+            .collect();
         // Only those that are stuck take their time, and after the first of them the others have had theirs.
-        let _ = ending.iter().any(|(_, ended)| ended.recv_timeout(within) == Err(mpsc::RecvTimeoutError::Timeout));
+        let _ = ending
+            .iter()
+            .any(|(_, ended)| ended.recv_timeout(within) == Err(mpsc::RecvTimeoutError::Timeout));
     }
 }
 
 impl Threads {
     /// Starts the workers and the background threads. `None` starts a worker for each core.
     pub fn start(workers: Option<usize>) -> io::Result<Self> {
-        let count = workers.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
-        let one = |name| RuntimeThread::start(name, background_runtime(&mut Builder::new_current_thread())?, || ()).map(Background::One);
+        let count =
+            workers.unwrap_or_else(|| thread::available_parallelism().map_or(1, NonZero::get));
+        let one = |name| {
+            RuntimeThread::start(
+                name,
+                background_runtime(&mut Builder::new_current_thread())?,
+                || (),
+            )
+            .map(Background::One)
+        };
         if count == 1 {
-            return Ok(Self { background: one("worker")?, workers: Vec::new() });
+            return Ok(Self {
+                background: one("worker")?,
+                workers: Vec::new(),
+            });
         }
         // These keep their threads for blocking work for tokio's time: a request would wait for a new one to start.
-        let worker = |_| RuntimeThread::start("worker", Builder::new_current_thread().enable_all().build()?, become_worker);
+        let worker = |_| {
+            RuntimeThread::start(
+                "worker",
+                Builder::new_current_thread().enable_all().build()?,
+                become_worker,
+            )
+        };
         let workers = (0..count).map(worker).collect::<io::Result<_>>()?;
         let background = match count.div_ceil(WORKERS_FOR_BACKGROUND) {
             1 => one("background")?,
-            threads => {
-                Background::Several(background_runtime(Builder::new_multi_thread().thread_name("background").worker_threads(threads))?)
-            }
+            threads => Background::Several(background_runtime(
+                Builder::new_multi_thread()
+                    .thread_name("background")
+                    .worker_threads(threads),
+            )?),
         };
-        Ok(Self { background, workers })
+        Ok(Self {
+            background,
+            workers,
+        })
     }
 
     /// Starts one multi-threaded runtime with a thread for each core, and no separate worker threads.
     pub fn shared() -> io::Result<Self> {
-        Ok(Self { background: Background::Several(background_runtime(&mut Builder::new_multi_thread())?), workers: Vec::new() })
+        Ok(Self {
+            background: Background::Several(background_runtime(&mut Builder::new_multi_thread())?),
+            workers: Vec::new(),
+        })
     }
 
     pub fn workers(&self) -> WorkerSet {
@@ -152,8 +189,11 @@ mod tests {
             let threads = Threads::start(Some(count)).expect("threads");
             let has_ended = (0..PATIENCE.as_secs()).any(|_| {
                 let (is_running, ended) = mpsc::channel();
-                threads.block_on(RealWorld::new().offload(Box::new(|| UNTIL_THE_END.with_borrow_mut(|held| held.push(is_running)))));
-                ended.recv_timeout(Duration::from_secs(1)) == Err(mpsc::RecvTimeoutError::Disconnected)
+                threads.block_on(RealWorld::new().offload(Box::new(|| {
+                    UNTIL_THE_END.with_borrow_mut(|held| held.push(is_running))
+                })));
+                ended.recv_timeout(Duration::from_secs(1))
+                    == Err(mpsc::RecvTimeoutError::Disconnected)
             });
             assert!(has_ended, "with {count} workers");
             threads.stop(PATIENCE);
@@ -173,22 +213,38 @@ mod tests {
             (told.recv().expect("it is served"), close)
         };
         let [first, second, third, fourth] = [(); 4].map(|()| open());
-        assert!(first.0 != second.0 && second.0 != third.0 && third.0 != first.0 && fourth.0 == first.0);
+        assert!(
+            first.0 != second.0 && second.0 != third.0 && third.0 != first.0 && fourth.0 == first.0
+        );
         drop(third.1);
         // Its task has ended when a later one of that worker runs.
-        threads.block_on(futures_util::future::join_all(workers.on_each(tokio::task::yield_now)));
+        threads.block_on(futures_util::future::join_all(
+            workers.on_each(tokio::task::yield_now),
+        ));
         assert_eq!(open().0, third.0);
         threads.stop(PATIENCE);
     }
 
     #[test]
     fn a_socket_moves_to_the_worker_that_uses_it_and_no_longer_needs_the_runtime_that_made_it() {
-        let (first, second) = (Threads::start(Some(2)).expect("threads"), Threads::start(Some(2)).expect("threads"));
+        let (first, second) = (
+            Threads::start(Some(2)).expect("threads"),
+            Threads::start(Some(2)).expect("threads"),
+        );
         let (mut near, mut far) = first.block_on(async {
             let world = RealWorld::new();
-            let mut listener = world.listen(([127, 0, 0, 1], 0).into()).await.expect("a port");
+            let mut listener = world
+                .listen(([127, 0, 0, 1], 0).into())
+                .await
+                .expect("a port");
             let near = world.connect(listener.address()).await.expect("a listener");
-            (near, poll_fn(|cx| listener.poll_accept(cx)).await.expect("a connection").0)
+            (
+                near,
+                poll_fn(|cx| listener.poll_accept(cx))
+                    .await
+                    .expect("a connection")
+                    .0,
+            )
         });
         let ((tell, told), (go_on, may_go_on)) = (mpsc::channel(), oneshot::channel::<()>());
         second.workers().serve(async move {
@@ -199,7 +255,8 @@ mod tests {
         second.workers().serve(async move {
             let mut ask = async |byte| {
                 near.write_u8(byte).await.expect("it is open");
-                tell.send(near.read_u8().await.ok()).expect("the test waits");
+                tell.send(near.read_u8().await.ok())
+                    .expect("the test waits");
             };
             ask(1).await;
             let _ = may_go_on.await;

@@ -43,25 +43,40 @@ pub(super) fn own_worker() -> Option<WorkerId> {
 /// Makes the calling thread a worker. Sockets that it uses move to its runtime.
 pub(crate) fn become_worker() {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
-    OWN.set(Some(WorkerId(NonZeroUsize::MIN.saturating_add(COUNT.fetch_add(1, Relaxed)))));
+    OWN.set(Some(WorkerId(
+        NonZeroUsize::MIN.saturating_add(COUNT.fetch_add(1, Relaxed)),
+    )));
     // Before other threads take theirs, so that workers have different ones.
     cluster::per_worker::own_slot();
 }
 
 impl WorkerSet {
     pub(crate) fn new(runtimes: impl Iterator<Item = Handle>) -> Self {
-        Self(runtimes.map(|runtime| Worker { runtime, connections: Arc::default() }).collect())
+        Self(
+            runtimes
+                .map(|runtime| Worker {
+                    runtime,
+                    connections: Arc::default(),
+                })
+                .collect(),
+        )
     }
 
     /// Assigns a connection to the worker with the fewest connections. The connection stays on that worker.
     pub(crate) fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
-        let Some(worker) = self.0.iter().min_by_key(|worker| worker.connections.load(Relaxed)) else {
+        let Some(worker) = self
+            .0
+            .iter()
+            .min_by_key(|worker| worker.connections.load(Relaxed))
+        else {
             return drop(tokio::spawn(connection));
         };
         worker.connections.fetch_add(1, Relaxed);
         let assignment = Assignment(worker.connections.clone());
         // An `async` block around the connection would have room for it twice.
-        worker.runtime.spawn(connection.map(move |()| drop(assignment)));
+        worker
+            .runtime
+            .spawn(connection.map(move |()| drop(assignment)));
     }
 
     /// Starts a task on each worker; none if there are no workers.
@@ -69,7 +84,10 @@ impl WorkerSet {
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.0.iter().map(|worker| worker.runtime.spawn(task())).collect()
+        self.0
+            .iter()
+            .map(|worker| worker.runtime.spawn(task()))
+            .collect()
     }
 }
 

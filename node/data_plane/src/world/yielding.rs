@@ -31,7 +31,10 @@ thread_local! {
 /// Runs blocking work, and lets it yield its CPU core to worker threads where it calls [`step`] in its loops.
 pub(crate) fn run(work: impl FnOnce()) {
     let now = Instant::now();
-    YIELDS.set(Some(Yields { next: now, last: now + YIELDING_MAX }));
+    YIELDS.set(Some(Yields {
+        next: now,
+        last: now + YIELDING_MAX,
+    }));
     work();
     YIELDS.set(None);
 }
@@ -40,15 +43,24 @@ pub(crate) fn run(work: impl FnOnce()) {
 /// within [`run`].
 #[inline]
 pub(crate) fn step() {
-    if STEP.replace(STEP.get().wrapping_add(1)).is_multiple_of(STEPS) {
+    if STEP
+        .replace(STEP.get().wrapping_add(1))
+        .is_multiple_of(STEPS)
+    {
         yield_if_due();
     }
 }
 
 #[cold]
 fn yield_if_due() {
-    if let Some(yields) = YIELDS.get().filter(|yields| (yields.next..yields.last).contains(&Instant::now())) {
+    if let Some(yields) = YIELDS
+        .get()
+        .filter(|yields| (yields.next..yields.last).contains(&Instant::now()))
+    {
         std::thread::yield_now();
-        YIELDS.set(Some(Yields { next: Instant::now() + TURN, ..yields }));
+        YIELDS.set(Some(Yields {
+            next: Instant::now() + TURN,
+            ..yields
+        }));
     }
 }

@@ -5,7 +5,9 @@
 //! it too, or after a timeout with the names of those that do not.
 
 use crate::{
-    admin::{AdminError, AdminRequest, AdminResult, Reply, etag::EntityTag, query::ReplicationWait},
+    admin::{
+        AdminError, AdminRequest, AdminResult, Reply, etag::EntityTag, query::ReplicationWait,
+    },
     node::Node,
 };
 use api::clients::{
@@ -51,17 +53,31 @@ impl AdminRequest<'_> {
     ) -> AdminResult<T> {
         let wait = self.query.wait()?;
         let idempotency_key = self.head.headers.get(&IDEMPOTENCY_KEY).map(|value| {
-            let value = value.to_str().ok().filter(|value| (1..=IDEMPOTENCY_KEY_MAX).contains(&value.len()));
-            value.ok_or_else(|| AdminError::InvalidBody { detail: "`Idempotency-Key` is 1 to 255 visible characters".into() })
+            let value = value
+                .to_str()
+                .ok()
+                .filter(|value| (1..=IDEMPOTENCY_KEY_MAX).contains(&value.len()));
+            value.ok_or_else(|| AdminError::InvalidBody {
+                detail: "`Idempotency-Key` is 1 to 255 visible characters".into(),
+            })
         });
-        let has_state = |content: &[u8]| EntityTag::of(content).matches_if_match(&self.head.headers);
+        let has_state =
+            |content: &[u8]| EntityTag::of(content).matches_if_match(&self.head.headers);
         let guarded = self.head.headers.contains_key(header::IF_MATCH);
         let state: Option<&StateCheck<'_>> = if guarded { Some(&has_state) } else { None };
 
         // Checked before the lock: the thread that holds the lock may be waiting for the disk.
-        self.backend.records().check_disk().map_err(ChangeError::from)?;
+        self.backend
+            .records()
+            .check_disk()
+            .map_err(ChangeError::from)?;
         let lock = self.backend.records().lock_changes();
-        let AppliedChange { record, reply: mut content, changed, changes } = order(&ChangeContext {
+        let AppliedChange {
+            record,
+            reply: mut content,
+            changed,
+            changes,
+        } = order(&ChangeContext {
             author: &self.operator.name,
             is_admin: self.operator.is_root(),
             idempotency_key: idempotency_key.transpose()?,
@@ -71,40 +87,79 @@ impl AdminRequest<'_> {
         self.backend.replicate(&changed);
 
         let warning = content.plan().and_then(|plan| self.plan_warning(plan));
-        content.notes().warning = warning.into_iter().chain(content.notes().warning.take()).reduce(|one, other| format!("{one}; {other}"));
-        let mut headers = vec![(header::ETAG, EntityTag::of(&clients::etag_content(&record)).header())];
+        content.notes().warning = warning
+            .into_iter()
+            .chain(content.notes().warning.take())
+            .reduce(|one, other| format!("{one}; {other}"));
+        let mut headers = vec![(
+            header::ETAG,
+            EntityTag::of(&clients::etag_content(&record)).header(),
+        )];
         if status == StatusCode::CREATED
             && let Ok(location) = HeaderValue::try_from(content.path())
         {
             headers.push((header::LOCATION, location));
         }
-        let status = if changed.is_empty() { StatusCode::OK } else { status };
+        let status = if changed.is_empty() {
+            StatusCode::OK
+        } else {
+            status
+        };
         let reply = reply_when_held(wait, &[record], move |held_by| {
             content.notes().held_by = held_by;
-            headers.iter().cloned().fold(Reply::json(&content).status(status), |reply, (name, value)| reply.header(name, value))
+            headers.iter().cloned().fold(
+                Reply::json(&content).status(status),
+                |reply, (name, value)| reply.header(name, value),
+            )
         });
         Ok(reply.audited(changes))
     }
 
     /// Warns of the providers whose callers may have the client's name, and are not governed by its record.
-    pub(super) fn with_unreached_providers(&self, mut done: AppliedChange<ChangedClient>) -> AppliedChange<ChangedClient> {
+    pub(super) fn with_unreached_providers(
+        &self,
+        mut done: AppliedChange<ChangedClient>,
+    ) -> AppliedChange<ChangedClient> {
         if done.reply.client.name.starts_with(clients::ACCOUNT_PREFIX) {
-            done.reply.notes.warning = Some("this concerns the account's keys; its owner's login and tokens pass as before".into());
+            done.reply.notes.warning = Some(
+                "this concerns the account's keys; its owner's login and tokens pass as before"
+                    .into(),
+            );
             return done;
         }
         let gateway = self.backend.gateway();
-        let providers = gateway.iter().flat_map(|gateway| &gateway.providers).filter(|it| !it.is_only_for_operators());
-        let names: Vec<_> = providers.filter(|it| it.has_outside_names() && it.clients.is_none()).map(|it| it.name.as_str()).collect();
+        let providers = gateway
+            .iter()
+            .flat_map(|gateway| &gateway.providers)
+            .filter(|it| !it.is_only_for_operators());
+        let names: Vec<_> = providers
+            .filter(|it| it.has_outside_names() && it.clients.is_none())
+            .map(|it| it.name.as_str())
+            .collect();
         done.reply.notes.warning = (!names.is_empty()).then(|| {
             let names = names.join(", ");
-            format!("tokens and certificates with this name still pass as before at the providers {names}; they lack clients = \"records\"")
+            format!(
+                "tokens and certificates with this name still pass as before at the providers \
+                 {names}; they lack clients = \"records\""
+            )
         });
         done
     }
 
     fn plan_warning(&self, plan: &str) -> Option<String> {
-        let is_limited = self.backend.node()?.snapshot.load().limits().any(|live| live.limit.plan.as_deref() == Some(plan));
-        (!is_limited).then(|| format!("no limit on this node is for plan `{plan}`, so its requests are not limited by any plan"))
+        let is_limited = self
+            .backend
+            .node()?
+            .snapshot
+            .load()
+            .limits()
+            .any(|live| live.limit.plan.as_deref() == Some(plan));
+        (!is_limited).then(|| {
+            format!(
+                "no limit on this node is for plan `{plan}`, so its requests are not limited by \
+                 any plan"
+            )
+        })
     }
 }
 
@@ -121,16 +176,27 @@ pub(in crate::admin) fn reply_when_held<T: 'static>(
         return at_once;
     }
 
-    let versions: Vec<(RecordId, Hlc)> = records.iter().map(|record| (record.id, record.stamp())).collect();
+    let versions: Vec<(RecordId, Hlc)> = records
+        .iter()
+        .map(|record| (record.id, record.stamp()))
+        .collect();
     at_once.then(move |waiting| async move {
         let holders = wait_for_members(waiting.node(), &versions, wait).await;
         let is_everywhere = holders.missing.is_empty();
         let confirmed = reply(Some(holders));
-        Ok(if is_everywhere { confirmed } else { confirmed.status(StatusCode::ACCEPTED) })
+        Ok(if is_everywhere {
+            confirmed
+        } else {
+            confirmed.status(StatusCode::ACCEPTED)
+        })
     })
 }
 
-async fn wait_for_members(node: &Node, versions: &[(RecordId, Hlc)], wait: ReplicationWait) -> RecordHolders {
+async fn wait_for_members(
+    node: &Node,
+    versions: &[(RecordId, Hlc)],
+    wait: ReplicationWait,
+) -> RecordHolders {
     let begun = node.world.now();
     let mut others = BTreeMap::<Arc<str>, bool>::new();
     let mut refused = std::collections::BTreeSet::new();
@@ -147,10 +213,17 @@ async fn wait_for_members(node: &Node, versions: &[(RecordId, Hlc)], wait: Repli
         }
     }
     // One that has confirmed the change has been let in since.
-    let refused = refused.into_iter().filter(|name| !*others.entry(name.as_str().into()).or_default()).collect();
+    let refused = refused
+        .into_iter()
+        .filter(|name| !*others.entry(name.as_str().into()).or_default())
+        .collect();
 
     let took = node.world.now().saturating_duration_since(begun);
-    let missing: Vec<String> = others.iter().filter(|(_, holds)| !**holds).map(|(name, _)| name.to_string()).collect();
+    let missing: Vec<String> = others
+        .iter()
+        .filter(|(_, holds)| !**holds)
+        .map(|(name, _)| name.to_string())
+        .collect();
     RecordHolders {
         nodes: 1 + others.len() - missing.len(),
         of: 1 + others.len(),
@@ -163,17 +236,32 @@ async fn wait_for_members(node: &Node, versions: &[(RecordId, Hlc)], wait: Repli
 
 /// Since when each of these members is gone. `None` for members that are alive but did not confirm in time.
 fn gone_since(node: &Node, missing: &[String]) -> BTreeMap<String, Option<String>> {
-    let Some(part) = &node.cluster_node else { return BTreeMap::new() };
-    let (view, now, wall) = (part.membership().view(), node.world.now(), node.world.wall_time());
+    let Some(part) = &node.cluster_node else {
+        return BTreeMap::new();
+    };
+    let (view, now, wall) = (
+        part.membership().view(),
+        node.world.now(),
+        node.world.wall_time(),
+    );
     let gone = |name: &str| match view.members.get(name)?.liveness {
-        MemberLiveness::Gone { since } => Some(clients::format_date(wall - now.saturating_duration_since(since))),
+        MemberLiveness::Gone { since } => Some(clients::format_date(
+            wall - now.saturating_duration_since(since),
+        )),
         MemberLiveness::Alive | MemberLiveness::Left => None,
     };
-    missing.iter().map(|name| (name.clone(), gone(name))).collect()
+    missing
+        .iter()
+        .map(|name| (name.clone(), gone(name)))
+        .collect()
 }
 
 fn key_path(key: &ApiKeyReport) -> String {
-    let list = if key.r#type == "token" { "tokens" } else { "apikeys" };
+    let list = if key.r#type == "token" {
+        "tokens"
+    } else {
+        "apikeys"
+    };
     format!("/v1/{list}/{}", key.id)
 }
 
@@ -243,8 +331,13 @@ impl From<ChangeError> for AdminError {
             ChangeError::Revoked(name) => Self::Revoked { name },
             ChangeError::IdempotencyKeyReused => Self::IdempotencyKeyReused,
             ChangeError::PreconditionFailed => Self::PreconditionFailed,
-            ChangeError::NotAdmin(name) => Self::Role { name: name.to_string(), needed: Some(AdminRole::Admin) },
-            ChangeError::NotWritten(why) => Self::NotWritten { why: why.to_string() },
+            ChangeError::NotAdmin(name) => Self::Role {
+                name: name.to_string(),
+                needed: Some(AdminRole::Admin),
+            },
+            ChangeError::NotWritten(why) => Self::NotWritten {
+                why: why.to_string(),
+            },
         }
     }
 }

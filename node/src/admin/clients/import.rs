@@ -25,10 +25,14 @@ impl AdminRequest<'_> {
         self.backend.replicate(&changed);
 
         let mut report = plan.into_report();
-        let reply = reply_when_held(wait, &changed[changed.len().saturating_sub(1)..], move |held_by| {
-            report.held_by = held_by;
-            Reply::json(&report)
-        });
+        let reply = reply_when_held(
+            wait,
+            &changed[changed.len().saturating_sub(1)..],
+            move |held_by| {
+                report.held_by = held_by;
+                Reply::json(&report)
+            },
+        );
         Ok(reply.audited(changes))
     }
 }

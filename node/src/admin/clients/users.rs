@@ -21,8 +21,9 @@ impl AdminRequest<'_> {
     pub(in crate::admin) fn users(self) -> AdminResult<Page<UserReport>> {
         let page = self.query.page()?;
         let list = self.backend.records().with_replica(|replica| {
-            let clients =
-                replica.iter_after(page.after.as_deref().and_then(RecordId::parse)).filter(|record| record.kind == RecordKind::CLIENT);
+            let clients = replica
+                .iter_after(page.after.as_deref().and_then(RecordId::parse))
+                .filter(|record| record.kind == RecordKind::CLIENT);
             page_items(clients, page.limit, clients::user_report)
         });
         Ok(listed(list, page.limit, "/v1/users"))
@@ -30,7 +31,8 @@ impl AdminRequest<'_> {
 
     pub(in crate::admin) fn user(self, name: &str) -> AdminResult<UserReport> {
         self.query.expect_empty()?;
-        let (record, shown) = users::find(self.backend.records(), name).ok_or_else(|| AdminError::NoUser { name: name.into() })?;
+        let (record, shown) = users::find(self.backend.records(), name)
+            .ok_or_else(|| AdminError::NoUser { name: name.into() })?;
         Ok(self.tagged_record(&record, &shown))
     }
 
@@ -45,24 +47,40 @@ impl AdminRequest<'_> {
         let new: NewUser = self.body()?;
         let records = self.backend.records();
         let password = HashedPassword::of(records, &new.password)?;
-        self.apply_change(StatusCode::CREATED, |given| users::create(records, &new.name, password, new.rights(), given))
+        self.apply_change(StatusCode::CREATED, |given| {
+            users::create(records, &new.name, password, new.rights(), given)
+        })
     }
 
     pub(in crate::admin) fn change_user(self, name: &str) -> AdminResult<ChangedUser> {
         has_text(&self.json()?, "password")?;
         let mut change: UserChange = self.body()?;
         let records = self.backend.records();
-        let password = change.password.take().map(|password| HashedPassword::of(records, &password)).transpose()?;
-        self.apply_change(StatusCode::OK, |given| users::change(records, name, password, change, given))
+        let password = change
+            .password
+            .take()
+            .map(|password| HashedPassword::of(records, &password))
+            .transpose()?;
+        self.apply_change(StatusCode::OK, |given| {
+            users::change(records, name, password, change, given)
+        })
     }
 
     pub(in crate::admin) fn delete_user(self, name: &str) -> AdminResult<ChangedClient> {
-        self.apply_change(StatusCode::OK, |given| users::delete(self.backend.records(), name, given))
+        self.apply_change(StatusCode::OK, |given| {
+            users::delete(self.backend.records(), name, given)
+        })
     }
 
     /// Creates a token for the user whose name and password the request has. A token is not enough, so that none can prolong itself.
     pub(in crate::admin) fn sign_in(self) -> AdminResult<CreatedApiKey> {
-        let user = self.operator.user.as_ref().ok_or(AdminError::MissingPassword)?;
-        self.apply_change(StatusCode::CREATED, |given| clients::sign_in(self.backend.records(), user, given))
+        let user = self
+            .operator
+            .user
+            .as_ref()
+            .ok_or(AdminError::MissingPassword)?;
+        self.apply_change(StatusCode::CREATED, |given| {
+            clients::sign_in(self.backend.records(), user, given)
+        })
     }
 }

@@ -66,7 +66,10 @@ pub(super) fn find(path: &str) -> Option<(&'static str, &'static str)> {
         "css" => "text/css; charset=utf-8",
         _ => "text/javascript; charset=utf-8",
     };
-    FILES.iter().find(|(known, _)| *known == path).map(|(_, text)| (media_type, *text))
+    FILES
+        .iter()
+        .find(|(known, _)| *known == path)
+        .map(|(_, text)| (media_type, *text))
 }
 
 #[cfg(test)]
@@ -76,7 +79,10 @@ mod tests {
     #[test]
     fn every_module_that_is_imported_is_served() {
         for (path, text) in FILES {
-            let imports = text.lines().filter(|line| line.starts_with("import ")).filter_map(|line| line.split('"').nth(1));
+            let imports = text
+                .lines()
+                .filter(|line| line.starts_with("import "))
+                .filter_map(|line| line.split('"').nth(1));
             for import in imports {
                 let mut directories: Vec<&str> = path.split('/').collect();
                 directories.pop();
@@ -87,7 +93,10 @@ mod tests {
                         name => directories.push(name),
                     }
                 }
-                assert!(find(&directories.join("/")).is_some(), "{path} imports {import}");
+                assert!(
+                    find(&directories.join("/")).is_some(),
+                    "{path} imports {import}"
+                );
             }
         }
     }

@@ -32,7 +32,11 @@ impl Entries {
             self.0.retain(|_, (_, ends)| *ends > now);
         }
         if self.0.len() >= REMEMBERED_MAX
-            && let Some(first) = self.0.iter().min_by_key(|(_, (_, ends))| *ends).map(|(secret, _)| secret.clone())
+            && let Some(first) = self
+                .0
+                .iter()
+                .min_by_key(|(_, (_, ends))| *ends)
+                .map(|(secret, _)| secret.clone())
         {
             self.0.remove(&first);
         }
@@ -42,21 +46,36 @@ impl Entries {
 
 impl SessionStore {
     /// Remembers a one-time code that begins a web console session.
-    pub(super) fn add_code(&mut self, code: String, authorization: HeaderValue, lifetime: Duration, now: Instant) {
+    pub(super) fn add_code(
+        &mut self,
+        code: String,
+        authorization: HeaderValue,
+        lifetime: Duration,
+        now: Instant,
+    ) {
         self.codes.insert(code, authorization, now + lifetime, now);
     }
 
     /// Redeems a one-time code, and returns the `Authorization` header that it stands for.
     pub(super) fn take_code(&mut self, code: &str, now: Instant) -> Option<HeaderValue> {
-        self.codes.0.remove(code).filter(|(_, ends)| *ends > now).map(|(authorization, _)| authorization)
+        self.codes
+            .0
+            .remove(code)
+            .filter(|(_, ends)| *ends > now)
+            .map(|(authorization, _)| authorization)
     }
 
     pub(super) fn begin(&mut self, session: String, authorization: HeaderValue, now: Instant) {
-        self.sessions.insert(session, authorization, now + SESSION_LIFETIME, now);
+        self.sessions
+            .insert(session, authorization, now + SESSION_LIFETIME, now);
     }
 
     pub(super) fn authorization(&self, session: &str, now: Instant) -> Option<HeaderValue> {
-        self.sessions.0.get(session).filter(|(_, ends)| *ends > now).map(|(authorization, _)| authorization.clone())
+        self.sessions
+            .0
+            .get(session)
+            .filter(|(_, ends)| *ends > now)
+            .map(|(authorization, _)| authorization.clone())
     }
 
     pub(super) fn end(&mut self, session: &str) {
@@ -80,7 +99,10 @@ mod tests {
         let (mut store, now) = (SessionStore::default(), start());
         store.add_code("a".into(), TOKEN, Duration::from_secs(60), now);
         store.add_code("b".into(), TOKEN, Duration::from_secs(60), now);
-        assert_eq!(store.take_code("a", now + Duration::from_secs(59)), Some(TOKEN));
+        assert_eq!(
+            store.take_code("a", now + Duration::from_secs(59)),
+            Some(TOKEN)
+        );
         assert_eq!(store.take_code("a", now), None);
         assert_eq!(store.take_code("b", now + Duration::from_secs(60)), None);
         assert_eq!(store.take_code("", now), None);
@@ -90,7 +112,10 @@ mod tests {
     fn a_session_ends_by_hand_or_after_its_time() {
         let (mut store, now) = (SessionStore::default(), start());
         store.begin("a".into(), TOKEN, now);
-        assert_eq!(store.authorization("a", now + SESSION_LIFETIME / 2), Some(TOKEN));
+        assert_eq!(
+            store.authorization("a", now + SESSION_LIFETIME / 2),
+            Some(TOKEN)
+        );
         assert_eq!(store.authorization("a", now + SESSION_LIFETIME), None);
         store.end("a");
         assert_eq!(store.authorization("a", now), None);
@@ -100,9 +125,16 @@ mod tests {
     fn the_session_that_ends_first_makes_room() {
         let (mut store, now) = (SessionStore::default(), start());
         for number in 0..=REMEMBERED_MAX {
-            store.begin(number.to_string(), TOKEN, now + Duration::from_millis(number as u64));
+            store.begin(
+                number.to_string(),
+                TOKEN,
+                now + Duration::from_millis(number as u64),
+            );
         }
         assert_eq!(store.sessions.0.len(), REMEMBERED_MAX);
-        assert_eq!((store.authorization("0", now), store.authorization("1", now)), (None, Some(TOKEN)));
+        assert_eq!(
+            (store.authorization("0", now), store.authorization("1", now)),
+            (None, Some(TOKEN))
+        );
     }
 }

@@ -16,7 +16,9 @@ type Plan = (BTreeMap<Arc<str>, Option<BlobId>>, String);
 impl AdminRequest<'_> {
     pub(in crate::admin) fn roll_back(self, name: &str) -> AdminResult<ChangeReport> {
         let mut request = self.change_of(name)?;
-        let invalid = || AdminError::InvalidBody { detail: "send {} for the previous revision, or {\"revision\": \"HASH\"}".into() };
+        let invalid = || AdminError::InvalidBody {
+            detail: "send {} for the previous revision, or {\"revision\": \"HASH\"}".into(),
+        };
         let RollbackTarget { revision } = read_object(self.json()?).ok_or_else(invalid)?;
         let documents = self.documents()?;
         // Read first, so that a change in between fails the expectation.
@@ -27,20 +29,55 @@ impl AdminRequest<'_> {
         };
         for (document, content) in contents {
             self.confinement_for(&document)?;
-            let content = content.map(|id| documents.library().content(id).ok_or_else(|| no_revision(&document, &what))).transpose()?;
-            let served = Expectation::Revision(current.merged.list.version(&document).map(|served| served.revision));
-            let expected = if *document == *name { self.expected_document(name)? } else { served };
-            request.edits.insert(document, DocumentEdit { content, expected });
+            let content = content
+                .map(|id| {
+                    documents
+                        .library()
+                        .content(id)
+                        .ok_or_else(|| no_revision(&document, &what))
+                })
+                .transpose()?;
+            let served = Expectation::Revision(
+                current
+                    .merged
+                    .list
+                    .version(&document)
+                    .map(|served| served.revision),
+            );
+            let expected = if *document == *name {
+                self.expected_document(name)?
+            } else {
+                served
+            };
+            request
+                .edits
+                .insert(document, DocumentEdit { content, expected });
         }
-        let message = format!("rollback {what}{}{}", if request.message.is_empty() { "" } else { ": " }, request.message);
-        Ok(self.pending(ChangeRequest { named: Some(name.into()), message, without_trial: true, is_rollback: true, ..request }))
+        let message = format!(
+            "rollback {what}{}{}",
+            if request.message.is_empty() { "" } else { ": " },
+            request.message
+        );
+        Ok(self.pending(ChangeRequest {
+            named: Some(name.into()),
+            message,
+            without_trial: true,
+            is_rollback: true,
+            ..request
+        }))
     }
 
     /// Plans the rollback of a configuration document to the revision `target`. If that revision lost to a conflicting change, the other
     /// documents that were changed with it are restored too.
     fn plan_return(&self, target: &Head) -> Result<Plan, AdminError> {
         let name = &target.revision.document;
-        let is_conflict = self.documents()?.current().merged.conflicts_of(name).iter().any(|conflict| conflict.change.id == target.id);
+        let is_conflict = self
+            .documents()?
+            .current()
+            .merged
+            .conflicts_of(name)
+            .iter()
+            .any(|conflict| conflict.change.id == target.id);
         let contents = match target.revision.set {
             Some(set) if is_conflict => self.set_of(name, set)?.documents,
             _ => [(name.clone(), target.revision.content)].into(),
@@ -51,26 +88,51 @@ impl AdminRequest<'_> {
     fn plan_undo(&self, name: &str) -> Result<Plan, AdminError> {
         let documents = self.documents()?;
         let current = documents.current();
-        let served = |name: &str| documents.library().head(current.merged.list.version(name)?.revision);
+        let served = |name: &str| {
+            documents
+                .library()
+                .head(current.merged.list.version(name)?.revision)
+        };
         // Before its first revision, a document did not exist.
-        let parent =
-            |head: &Head| head.revision.parent.map(|parent| self.find_revision(&head.revision.document, &parent.short())).transpose();
+        let parent = |head: &Head| {
+            head.revision
+                .parent
+                .map(|parent| self.find_revision(&head.revision.document, &parent.short()))
+                .transpose()
+        };
         let last = served(name).ok_or_else(|| no_document(name))?;
         let before = parent(&last)?;
         let Some(id) = last.revision.set else {
-            let what = before.as_ref().map_or("before its first revision".into(), |head| format!("to {}", head.id.short()));
-            return Ok(([(name.into(), before.and_then(|head| head.revision.content))].into(), what));
+            let what = before
+                .as_ref()
+                .map_or("before its first revision".into(), |head| {
+                    format!("to {}", head.id.short())
+                });
+            return Ok((
+                [(name.into(), before.and_then(|head| head.revision.content))].into(),
+                what,
+            ));
         };
 
         let mut contents = BTreeMap::new();
         for (other, content) in self.set_of(name, id)?.documents {
-            let own = documents.library().history(&other).into_iter().find(|head| head.revision.set == Some(id));
+            let own = documents
+                .library()
+                .history(&other)
+                .into_iter()
+                .find(|head| head.revision.set == Some(id));
             let is_unchanged = current.contents.get(&other) == content.as_ref();
             let (Some(own), true) = (own, is_unchanged) else {
-                let alone =
-                    before.map_or(format!("shoal config remove {name}"), |head| format!("shoal rollback {name} {}", head.id.short()));
-                let why = format!("the last change of `{name}` also changed `{other}`, which has been changed again since");
-                return Err(AdminError::Change(ChangeError::Concurrent(format!("{why}; `{alone}` takes back `{name}` alone"))));
+                let alone = before.map_or(format!("shoal config remove {name}"), |head| {
+                    format!("shoal rollback {name} {}", head.id.short())
+                });
+                let why = format!(
+                    "the last change of `{name}` also changed `{other}`, which has been changed \
+                     again since"
+                );
+                return Err(AdminError::Change(ChangeError::Concurrent(format!(
+                    "{why}; `{alone}` takes back `{name}` alone"
+                ))));
             };
             contents.insert(other, parent(&own)?.and_then(|head| head.revision.content));
         }
@@ -78,7 +140,15 @@ impl AdminRequest<'_> {
     }
 
     fn set_of(&self, name: &str, id: BlobId) -> Result<ChangeSet, AdminError> {
-        let why = || format!("this node has yet to learn which documents were changed with `{name}`; try again, or at another node");
-        self.documents()?.library().set(id).ok_or_else(|| AdminError::Change(ChangeError::NotWritten(why())))
+        let why = || {
+            format!(
+                "this node has yet to learn which documents were changed with `{name}`; try again, \
+                 or at another node"
+            )
+        };
+        self.documents()?
+            .library()
+            .set(id)
+            .ok_or_else(|| AdminError::Change(ChangeError::NotWritten(why())))
     }
 }

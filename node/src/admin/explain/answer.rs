@@ -6,9 +6,18 @@ use config::{ErrorPages, Route};
 use data_plane::request::{Admission, EarlyAnswer, answer::files, finish::links::LinkMap};
 
 /// Describes what the route's settings do to the response. `pages` are the route's error pages, or those for requests without a route.
-pub(super) fn of(decision: Option<&Admission<'_>>, route: Option<&Route>, pages: Option<&ErrorPages>) -> Vec<ExplainedAnswer> {
+pub(super) fn of(
+    decision: Option<&Admission<'_>>,
+    route: Option<&Route>,
+    pages: Option<&ErrorPages>,
+) -> Vec<ExplainedAnswer> {
     let mut all = Vec::new();
-    let mut add = |key: &str, effect: String| all.push(ExplainedAnswer { key: key.to_string(), effect });
+    let mut add = |key: &str, effect: String| {
+        all.push(ExplainedAnswer {
+            key: key.to_string(),
+            effect,
+        })
+    };
     if let (Some(Ok(admitted)), Some(route)) = (decision, route) {
         if let Some(directory) = &route.files {
             let then = match &directory.fallback {
@@ -23,29 +32,66 @@ pub(super) fn of(decision: Option<&Admission<'_>>, route: Option<&Route>, pages:
             add("files", effect);
         }
         if let Some(cost) = &route.reported_cost {
-            let limits: Vec<_> = cost.limits.iter().map(|name| name.as_str()).chain(["usage"]).collect();
+            let limits: Vec<_> = cost
+                .limits
+                .iter()
+                .map(|name| name.as_str())
+                .chain(["usage"])
+                .collect();
             let (source, min, max, limits) = (&cost.source, cost.min, cost.max, limits.join(", "));
-            add("cost", format!("{min} in advance, then up to {max} by the response's {source}; counted by {limits}"));
+            add(
+                "cost",
+                format!(
+                    "{min} in advance, then up to {max} by the response's {source}; \
+                     counted by {limits}"
+                ),
+            );
         }
         if let Some(links) = LinkMap::of(admitted) {
-            add("links", format!("{}/ of the endpoint becomes {}/", links.inner, links.outer));
+            add(
+                "links",
+                format!("{}/ of the endpoint becomes {}/", links.inner, links.outer),
+            );
         }
         if let Some(flags) = &route.response.cookies {
-            let named = [("Secure", flags.secure), ("HttpOnly", flags.http_only)].into_iter().filter(|(_, is_on)| *is_on);
-            let named = named.map(|(flag, _)| flag.to_string()).chain(flags.same_site.map(|rule| format!("SameSite={rule}")));
-            let except = (!flags.except.is_empty()).then(|| format!("except {}", flags.except.join(", ")));
-            add("cookies", named.chain(except).collect::<Vec<_>>().join("; "));
+            let named = [("Secure", flags.secure), ("HttpOnly", flags.http_only)]
+                .into_iter()
+                .filter(|(_, is_on)| *is_on);
+            let named = named
+                .map(|(flag, _)| flag.to_string())
+                .chain(flags.same_site.map(|rule| format!("SameSite={rule}")));
+            let except =
+                (!flags.except.is_empty()).then(|| format!("except {}", flags.except.join(", ")));
+            add(
+                "cookies",
+                named.chain(except).collect::<Vec<_>>().join("; "),
+            );
         }
     }
     match (decision, pages) {
         (Some(Err(EarlyAnswer::Rejected(why))), Some(pages)) => {
             if let Some(page) = pages.for_own(why.status().as_u16(), why.code()) {
-                add("errors", format!("own body of type {}", super::header_text(&page.content_type)));
+                add(
+                    "errors",
+                    format!(
+                        "own body of type {}",
+                        super::header_text(&page.content_type)
+                    ),
+                );
             }
         }
         (Some(Ok(_)), Some(pages)) => {
-            let keys = pages.iter().map(|(key, page)| if page.is_for_endpoints { format!("{key} (also the endpoint's)") } else { key });
-            add("errors", format!("own bodies for {}", keys.collect::<Vec<_>>().join(", ")));
+            let keys = pages.iter().map(|(key, page)| {
+                if page.is_for_endpoints {
+                    format!("{key} (also the endpoint's)")
+                } else {
+                    key
+                }
+            });
+            add(
+                "errors",
+                format!("own bodies for {}", keys.collect::<Vec<_>>().join(", ")),
+            );
         }
         _ => {}
     }

@@ -27,28 +27,61 @@ pub(super) struct HeadInputs<'a> {
 }
 
 /// Describes the headers that the endpoint would get. `parts` is the head of the admitted request.
-pub(super) fn of(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, parts: &Parts, inputs: &HeadInputs<'_>) -> ExplainedHead {
+pub(super) fn of(
+    admitted: &AdmittedRequest<'_>,
+    target: &ForwardTarget<'_>,
+    parts: &Parts,
+    inputs: &HeadInputs<'_>,
+) -> ExplainedHead {
     let headers = endpoint_headers(admitted, target, parts.clone(), inputs);
     let route = &admitted.live_route.route;
     let redacted = &inputs.snapshot.gateway.telemetry.access_log.redact;
     let shown = |(name, value): (&HeaderName, &HeaderValue)| {
         let is_secret = value.is_sensitive() || redacted.contains(name);
-        (name.to_string(), if is_secret { MASKED.into() } else { super::header_text(value) })
+        (
+            name.to_string(),
+            if is_secret {
+                MASKED.into()
+            } else {
+                super::header_text(value)
+            },
+        )
     };
     let mut lines: Vec<_> = headers.iter().map(shown).collect();
     lines.sort_by_key(|(name, _)| (name != "host", name.clone()));
 
     let mut changes = target_changes(admitted, target, parts);
-    for name in inputs.sent.keys().filter(|name| !headers.get_all(*name).iter().eq(inputs.sent.get_all(*name))) {
+    for name in inputs
+        .sent
+        .keys()
+        .filter(|name| !headers.get_all(*name).iter().eq(inputs.sent.get_all(*name)))
+    {
         let is_dropped = !headers.contains_key(name);
         let how = if is_dropped { "dropped" } else { "changed" };
-        changes.push(change(name.as_str(), how, reason(name, is_dropped, route, target, inputs)));
+        changes.push(change(
+            name.as_str(),
+            how,
+            reason(name, is_dropped, route, target, inputs),
+        ));
     }
-    ExplainedHead { headers: lines, changes }
+    ExplainedHead {
+        headers: lines,
+        changes,
+    }
 }
 
-fn endpoint_headers(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, mut parts: Parts, inputs: &HeadInputs<'_>) -> HeaderMap {
-    let AdmittedRequest { checked, live_route: live, identity, .. } = admitted;
+fn endpoint_headers(
+    admitted: &AdmittedRequest<'_>,
+    target: &ForwardTarget<'_>,
+    mut parts: Parts,
+    inputs: &HeadInputs<'_>,
+) -> HeaderMap {
+    let AdmittedRequest {
+        checked,
+        live_route: live,
+        identity,
+        ..
+    } = admitted;
     let address = checked.origin.client_ip.to_string();
     let added = AddedHeaders {
         host: checked.head.authority.as_ref(),
@@ -56,7 +89,12 @@ fn endpoint_headers(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, 
         request_id: inputs.request_id,
         loop_mark: Some(live.loop_marks.of(&inputs.listener.name)),
     };
-    let head = UpstreamHead { checked, live, target, identity: identity.as_deref() };
+    let head = UpstreamHead {
+        checked,
+        live,
+        target,
+        identity: identity.as_deref(),
+    };
     head.replace_own(&mut parts, (inputs.accepted_by, inputs.keys), || added);
     head.edit(&mut parts, inputs.request_id, true);
     // The rest is written together with the head.
@@ -72,7 +110,9 @@ fn endpoint_headers(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, 
         }
     }
     let service = &target.to.service;
-    if service.credentials.as_ref().is_some_and(|credentials| credentials.tokens().is_some() || credentials.exchanger().is_some()) {
+    if service.credentials.as_ref().is_some_and(|credentials| {
+        credentials.tokens().is_some() || credentials.exchanger().is_some()
+    }) {
         let mut token = HeaderValue::from_static("token");
         token.set_sensitive(true);
         headers.entry(header::AUTHORIZATION).or_insert(token);
@@ -90,60 +130,124 @@ fn endpoint_headers(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, 
 }
 
 fn change(what: &str, how: &str, why: &str) -> HeadChange {
-    HeadChange { what: what.into(), how: how.into(), why: why.into() }
+    HeadChange {
+        what: what.into(),
+        how: how.into(),
+        why: why.into(),
+    }
 }
 
 /// Lists the changes to the request's path and query, except rewrites that the route or the service asks for.
-fn target_changes(admitted: &AdmittedRequest<'_>, target: &ForwardTarget<'_>, parts: &Parts) -> Vec<HeadChange> {
+fn target_changes(
+    admitted: &AdmittedRequest<'_>,
+    target: &ForwardTarget<'_>,
+    parts: &Parts,
+) -> Vec<HeadChange> {
     let (checked, route) = (&admitted.checked, &admitted.live_route.route);
     let mut changes = Vec::new();
-    if checked.path.text != parts.uri.path() && parts.uri.path() != "*" && !checked.sends_path_as_sent() {
+    if checked.path.text != parts.uri.path()
+        && parts.uri.path() != "*"
+        && !checked.sends_path_as_sent()
+    {
         let why = match route.transparent {
-            true => "to its normal form, as `request.path`, `request.strip_prefix` or a service that judges paths needs it",
+            true => {
+                "to its normal form, as `request.path`, `request.strip_prefix` or a service that \
+                 judges paths needs it"
+            }
             false => "to its normal form; `transparent = true` passes it on as it is",
         };
         changes.push(change("path", "respelled", why));
     } else if route.transparent && !route.double_slash && parts.uri.path().contains("//") {
-        changes.push(change("path", "respelled", "`double_slash` of the route merges slashes"));
+        changes.push(change(
+            "path",
+            "respelled",
+            "`double_slash` of the route merges slashes",
+        ));
     }
-    let is_escaped = parts.extensions.get().and_then(RawTarget::query).is_some() && !route.has_raw_query_at(&target.to.service.service);
+    let is_escaped = parts.extensions.get().and_then(RawTarget::query).is_some()
+        && !route.has_raw_query_at(&target.to.service.service);
     if checked.is_key_removed {
         changes.push(change("query", "changed", "it has a credential for shoal"));
     } else if !route.request.has_query_edits()
-        && (is_escaped || target.path.query().unwrap_or_default() != parts.uri.query().unwrap_or_default())
+        && (is_escaped
+            || target.path.query().unwrap_or_default() != parts.uri.query().unwrap_or_default())
     {
-        changes.push(change("query", "respelled", "with escapes; `query = \"raw\"` of the service passes it on as it is"));
+        changes.push(change(
+            "query",
+            "respelled",
+            "with escapes; `query = \"raw\"` of the service passes it on as it is",
+        ));
     }
     changes
 }
 
-fn reason(name: &HeaderName, is_dropped: bool, route: &Route, target: &ForwardTarget<'_>, inputs: &HeadInputs<'_>) -> &'static str {
+fn reason(
+    name: &HeaderName,
+    is_dropped: bool,
+    route: &Route,
+    target: &ForwardTarget<'_>,
+    inputs: &HeadInputs<'_>,
+) -> &'static str {
     let edits = &route.request.headers;
     let service = &target.to.service;
-    let is_credential = || inputs.snapshot.gateway.providers.iter().any(|provider| provider.headers().any(|own| own == name));
-    let is_named_by_connection =
-        || inputs.sent.get_all(header::CONNECTION).iter().any(|line| super::header_text(line).to_ascii_lowercase().contains(name.as_str()));
+    let is_credential = || {
+        inputs
+            .snapshot
+            .gateway
+            .providers
+            .iter()
+            .any(|provider| provider.headers().any(|own| own == name))
+    };
+    let is_named_by_connection = || {
+        inputs.sent.get_all(header::CONNECTION).iter().any(|line| {
+            super::header_text(line)
+                .to_ascii_lowercase()
+                .contains(name.as_str())
+        })
+    };
     match name.as_str() {
         _ if edits.remove.contains(name) => "`request.remove` of the route names it",
-        _ if edits.set.iter().chain(&edits.add).any(|(edited, _)| edited == name) => "`request` of the route writes it",
+        _ if edits
+            .set
+            .iter()
+            .chain(&edits.add)
+            .any(|(edited, _)| edited == name) =>
+        {
+            "`request` of the route writes it"
+        }
         "host" if service.service.host != HostHeaderPolicy::Keep => "`host` of the service",
         "host" => "to its normal form; `transparent = true` passes it on as it is",
-        "x-request-id" => "only a trusted proxy sets it, or the caller of a route with `transparent = true`",
-        "upgrade" if route.transparent => "it names no protocol but those that carry HTTP, or `Connection` does not name it",
-        "upgrade" => "only a route with `transparent = true` passes on upgrades other than WebSockets",
+        "x-request-id" => {
+            "only a trusted proxy sets it, or the caller of a route with `transparent = true`"
+        }
+        "upgrade" if route.transparent => {
+            "it names no protocol but those that carry HTTP, or `Connection` does not name it"
+        }
+        "upgrade" => {
+            "only a route with `transparent = true` passes on upgrades other than WebSockets"
+        }
         "expect" => "shoal answers it itself",
         "cookie" => "shoal's own cookies are taken out, and the others are joined",
         "cdn-loop" | "via" => "shoal adds its own entry",
-        text if text.contains('_') && route.underscores_at(inputs.listener) != UnderscoreRule::Keep => {
-            "its name has an underscore: see `underscores_in_headers` of the listener, or `transparent` of the route"
+        text if text.contains('_')
+            && route.underscores_at(inputs.listener) != UnderscoreRule::Keep =>
+        {
+            "its name has an underscore: see `underscores_in_headers` of the listener, \
+             or `transparent` of the route"
         }
-        text if text.contains(|sign: char| !sign.is_ascii_alphanumeric() && sign != '-') && route.request.keep.is_none() => {
+        text if text.contains(|sign: char| !sign.is_ascii_alphanumeric() && sign != '-')
+            && route.request.keep.is_none() =>
+        {
             "endpoints may take it for the header with hyphens in its name"
         }
         _ if is_credential() && is_dropped => "it is a credential for shoal",
         text if config::is_identity_header(text) => "only shoal sets it",
-        text if text.starts_with("x-forwarded-") || matches!(text, "forwarded" | "x-real-ip") => "it counts only from `trusted_proxies`",
-        text if head_checks::is_reserved(text) || is_named_by_connection() => "it concerns only the caller's connection",
+        text if text.starts_with("x-forwarded-") || matches!(text, "forwarded" | "x-real-ip") => {
+            "it counts only from `trusted_proxies`"
+        }
+        text if head_checks::is_reserved(text) || is_named_by_connection() => {
+            "it concerns only the caller's connection"
+        }
         _ if !is_dropped && service.credentials.is_some() => "`credentials` of the service",
         _ if route.request.keep.is_some() => "`request.keep` of the route does not list it",
         _ => "only shoal or an external authorisation service sets it",

@@ -1,6 +1,9 @@
 //! Records each step of a request's admission, such as routing, authentication and limits, for `shoal explain`.
 
-use super::{AuthAttempt, ExplainContext, ExplainedRule, NormalizedRequest, OTHERS_MAX, OtherRoute, OtherRouteReason};
+use super::{
+    AuthAttempt, ExplainContext, ExplainedRule, NormalizedRequest, OTHERS_MAX, OtherRoute,
+    OtherRouteReason,
+};
 use actors::{
     credentials::{
         api_keys::{ApiKey, ApiKeyRegistry, RefusedApiKey},
@@ -12,7 +15,10 @@ use actors::{
     overload::Verdict,
 };
 use cluster::bans::subject_text;
-use config::{Expression, Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest, RoutingTable, ServiceName};
+use config::{
+    Expression, Importance, LimitName, Route, RouteAlternative, RouteMismatch, RoutingRequest,
+    RoutingTable, ServiceName,
+};
 use data_plane::{
     cache::key::KeyWriter,
     live::{
@@ -22,8 +28,9 @@ use data_plane::{
     },
     protocol::{field_values::seconds_rounded_up, incoming_body::IncomingBody},
     request::{
-        AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs, LimitResult, MatchedRequest, PendingIdentity,
-        Rejection, SlotVerdict, features::cache::AcceptedCaller,
+        AdmitHooks, CheckedRequest, CredentialRefusal, ExpressionUse, GRANTED, KeyInputs,
+        LimitResult, MatchedRequest, PendingIdentity, Rejection, SlotVerdict,
+        features::cache::AcceptedCaller,
     },
     telemetry::request_id::RequestId,
 };
@@ -67,13 +74,20 @@ pub(super) struct DecisionTrace {
 
 impl DecisionTrace {
     pub(super) fn path(&self) -> &str {
-        self.understood.as_ref().map_or("", |understood| &understood.path)
+        self.understood
+            .as_ref()
+            .map_or("", |understood| &understood.path)
     }
 
     /// Returns the request values from which rate limit keys are built. `None` until the request head has been checked.
     pub(super) fn keys<'a>(&'a self, parts: &'a Parts, route: &'a Route) -> Option<KeyInputs<'a>> {
         let understood = self.understood.as_ref()?;
-        let NormalizedRequest { client_ip, host, path, .. } = understood;
+        let NormalizedRequest {
+            client_ip,
+            host,
+            path,
+            ..
+        } = understood;
         Some(KeyInputs {
             client_ip: *client_ip,
             headers: &parts.headers,
@@ -96,19 +110,26 @@ impl AdmitHooks for ExplainHooks<'_> {
         });
     }
 
-    fn find_route<'t>(&mut self, table: &'t RoutingTable, request: &RoutingRequest<'_>) -> Option<&'t Arc<Route>> {
+    fn find_route<'t>(
+        &mut self,
+        table: &'t RoutingTable,
+        request: &RoutingRequest<'_>,
+    ) -> Option<&'t Arc<Route>> {
         let mut mismatches = RouteMismatches::default();
         let (winner, outranked) = table.find_with_alternatives(request, &mut mismatches);
         if winner.is_none() {
             table.report_near_misses(request, &mut mismatches);
         }
-        self.trace.left_out = outranked.len().saturating_sub(OTHERS_MAX) + mismatches.0.len().saturating_sub(OTHERS_MAX);
+        self.trace.left_out = outranked.len().saturating_sub(OTHERS_MAX)
+            + mismatches.0.len().saturating_sub(OTHERS_MAX);
         let over = outranked.iter().take(OTHERS_MAX).map(outranked_route);
-        let not = mismatches
-            .0
-            .iter()
-            .take(OTHERS_MAX)
-            .map(|(route, why)| other(route, OtherRouteReason::Not, mismatch_text(route, *why, request)));
+        let not = mismatches.0.iter().take(OTHERS_MAX).map(|(route, why)| {
+            other(
+                route,
+                OtherRouteReason::Not,
+                mismatch_text(route, *why, request),
+            )
+        });
         self.trace.others = over.chain(not).collect();
         winner
     }
@@ -129,8 +150,14 @@ impl AdmitHooks for ExplainHooks<'_> {
         self.body
     }
 
-    async fn whole_body(&mut self, _: &mut IncomingBody, _: &LiveRoute) -> Result<Option<bytes::Bytes>, Rejection> {
-        Ok(Some(bytes::Bytes::copy_from_slice(self.body.unwrap_or_default())))
+    async fn whole_body(
+        &mut self,
+        _: &mut IncomingBody,
+        _: &LiveRoute,
+    ) -> Result<Option<bytes::Bytes>, Rejection> {
+        Ok(Some(bytes::Bytes::copy_from_slice(
+            self.body.unwrap_or_default(),
+        )))
     }
 
     fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
@@ -142,11 +169,15 @@ impl AdmitHooks for ExplainHooks<'_> {
     }
 
     fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        self.context.keys.authenticate(shown, self.context.world.wall_time())
+        self.context
+            .keys
+            .authenticate(shown, self.context.world.wall_time())
     }
 
     fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration> {
-        self.context.login_throttle.peek(&login.counted_name, login.from, self.now)
+        self.context
+            .login_throttle
+            .peek(&login.counted_name, login.from, self.now)
     }
 
     fn caller_identified(&mut self, identity: &Arc<Identity>, is_refused: bool) {
@@ -160,20 +191,41 @@ impl AdmitHooks for ExplainHooks<'_> {
     }
 
     fn find_ban(&mut self, caller: BanCaller<'_>) -> Option<FoundBan> {
-        let found = self.context.bans?.find(&self.context.snapshot.reporting.bans, caller, self.now)?;
-        self.trace.rules.retain(|rule| rule.key != "ban" || rule.text != found.name());
+        let found =
+            self.context
+                .bans?
+                .find(&self.context.snapshot.reporting.bans, caller, self.now)?;
+        self.trace
+            .rules
+            .retain(|rule| rule.key != "ban" || rule.text != found.name());
         self.trace.rules.push(ExplainedRule {
             key: "ban".into(),
             text: found.name().into(),
-            place: found.rule.as_ref().map(|rule| rule.place.to_string()).unwrap_or_default(),
-            result: if found.is_shadow() { "shadow" } else { "banned" }.into(),
-            reason: Some(format!("{} for {} s more", subject_text(&found.subject), seconds_rounded_up(found.left))),
+            place: found
+                .rule
+                .as_ref()
+                .map(|rule| rule.place.to_string())
+                .unwrap_or_default(),
+            result: if found.is_shadow() {
+                "shadow"
+            } else {
+                "banned"
+            }
+            .into(),
+            reason: Some(format!(
+                "{} for {} s more",
+                subject_text(&found.subject),
+                seconds_rounded_up(found.left)
+            )),
         });
         Some(found)
     }
 
     fn lacks_records(&self) -> bool {
-        self.context.keys.is_incomplete.load(std::sync::atomic::Ordering::Relaxed)
+        self.context
+            .keys
+            .is_incomplete
+            .load(std::sync::atomic::Ordering::Relaxed)
     }
 
     fn region_silence(&self) -> Duration {
@@ -186,7 +238,12 @@ impl AdmitHooks for ExplainHooks<'_> {
             result: "not_asked".to_string(),
             client: None,
             key: None,
-            reason: why.map(ToString::to_string).or_else(|| provider.provider.is_webhook().then(|| NEEDS_BODY.to_string())),
+            reason: why.map(ToString::to_string).or_else(|| {
+                provider
+                    .provider
+                    .is_webhook()
+                    .then(|| NEEDS_BODY.to_string())
+            }),
         });
     }
 
@@ -195,7 +252,12 @@ impl AdmitHooks for ExplainHooks<'_> {
         self.provider_tried(provider, GRANTED, None);
     }
 
-    fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, why: Option<&CredentialRefusal>) {
+    fn provider_tried(
+        &mut self,
+        provider: &LiveProvider,
+        result: &'static str,
+        why: Option<&CredentialRefusal>,
+    ) {
         let identity = self.trace.identity.as_ref();
         self.trace.proofs.push(AuthAttempt {
             provider: provider.provider.name.to_string(),
@@ -221,13 +283,20 @@ impl AdmitHooks for ExplainHooks<'_> {
         unreachable!("this node's counts decide every limit of an explanation")
     }
 
-    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>) {
+    fn expression_evaluated(
+        &mut self,
+        expression: &Arc<Expression>,
+        role: ExpressionUse<'_>,
+        result: Result<bool, &str>,
+    ) {
         if let (ExpressionUse::When(limit), Ok(false)) = (role, result) {
             self.trace.exempt.push(limit.clone());
         }
         let word = match (role, result) {
             (_, Err(_)) => "failed".to_string(),
-            (ExpressionUse::Value(_), Ok(exists)) => if exists { "set" } else { "removed" }.to_string(),
+            (ExpressionUse::Value(_), Ok(exists)) => {
+                if exists { "set" } else { "removed" }.to_string()
+            }
             (ExpressionUse::Require | ExpressionUse::When(_), Ok(holds)) => holds.to_string(),
         };
         self.trace.rules.push(ExplainedRule {
@@ -248,9 +317,16 @@ impl AdmitHooks for ExplainHooks<'_> {
         Some(self.context.cache?.secret.load().cookie_writer())
     }
 
-    fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {
+    fn ask_service_load(
+        &mut self,
+        service: &LiveService,
+        importance: Importance,
+        caller: u64,
+    ) -> Verdict {
         self.trace.importance = Some(importance);
-        let verdict = service.load.peek(importance, caller, || self.context.world.random_u64());
+        let verdict = service
+            .load
+            .peek(importance, caller, || self.context.world.random_u64());
         self.trace.overloaded = (verdict != Verdict::Pass).then(|| service.service.name.clone());
         verdict
     }
@@ -258,7 +334,11 @@ impl AdmitHooks for ExplainHooks<'_> {
     fn take_slot(&mut self, check: &LimitCheck<'_>) -> SlotVerdict {
         let usage = self.context.limiter.slot_usage(check.policy, check.key);
         self.trace.slots.push((check.policy.name().clone(), usage));
-        if usage.free() > 0 { SlotVerdict::Free } else { SlotVerdict::Full }
+        if usage.free() > 0 {
+            SlotVerdict::Free
+        } else {
+            SlotVerdict::Full
+        }
     }
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
@@ -287,29 +367,60 @@ impl config::MismatchObserver for RouteMismatches {
 }
 
 fn outranked_route(candidate: &RouteAlternative) -> OtherRoute {
-    other(&candidate.route, OtherRouteReason::Over, candidate.reason.to_string())
+    other(
+        &candidate.route,
+        OtherRouteReason::Over,
+        candidate.reason.to_string(),
+    )
 }
 
 fn other(route: &Route, how: OtherRouteReason, reason: String) -> OtherRoute {
-    OtherRoute { id: route.id.to_string(), place: route.place.to_string(), matcher: route.matcher.match_text.to_string(), how, reason }
+    OtherRoute {
+        id: route.id.to_string(),
+        place: route.place.to_string(),
+        matcher: route.matcher.match_text.to_string(),
+        how,
+        reason,
+    }
 }
 
 fn mismatch_text(route: &Route, why: RouteMismatch, request: &RoutingRequest<'_>) -> String {
     let matcher = &route.matcher;
     match why {
-        RouteMismatch::Host => format!("its host is not {}", if request.host.is_empty() { "left out" } else { request.host }),
-        RouteMismatch::TrailingSlash if request.path.ends_with('/') => "its path does not end with a slash".to_string(),
+        RouteMismatch::Host => format!(
+            "its host is not {}",
+            if request.host.is_empty() {
+                "left out"
+            } else {
+                request.host
+            }
+        ),
+        RouteMismatch::TrailingSlash if request.path.ends_with('/') => {
+            "its path does not end with a slash".to_string()
+        }
         RouteMismatch::TrailingSlash => "its path ends with a slash".to_string(),
         RouteMismatch::Listener if request.explicit_listener_only => {
-            format!("listener `{}` redirects all routes to https that do not name it", request.listener)
+            format!(
+                "listener `{}` redirects all routes to https that do not name it",
+                request.listener
+            )
         }
         RouteMismatch::Listener => format!("it is not served on listener `{}`", request.listener),
-        RouteMismatch::Https => "it redirects to https, and the caller already uses https".to_string(),
+        RouteMismatch::Https => {
+            "it redirects to https, and the caller already uses https".to_string()
+        }
         RouteMismatch::Method => format!("its method is not {}", request.method),
-        RouteMismatch::Header(index) => format!("header `{}` does not match", matcher.headers[index].0),
-        RouteMismatch::Query(index) => format!("query parameter `{}` does not match", matcher.query[index].0),
+        RouteMismatch::Header(index) => {
+            format!("header `{}` does not match", matcher.headers[index].0)
+        }
+        RouteMismatch::Query(index) => format!(
+            "query parameter `{}` does not match",
+            matcher.query[index].0
+        ),
         RouteMismatch::Case => "its path is spelt in another letter case".to_string(),
-        RouteMismatch::CaseOfOther => "a more specific route has this path in another letter case".to_string(),
+        RouteMismatch::CaseOfOther => {
+            "a more specific route has this path in another letter case".to_string()
+        }
         RouteMismatch::PathRegex => "its path_regex does not match".to_string(),
     }
 }

@@ -61,10 +61,19 @@ pub(crate) struct ParsedExplainRequest {
 
 impl ExplainRequest {
     pub(crate) fn parse(&self) -> Result<ParsedExplainRequest, String> {
-        let method = Method::from_bytes(self.method.as_bytes()).map_err(|_| format!("`{}` is not a method", self.method))?;
+        let method = Method::from_bytes(self.method.as_bytes())
+            .map_err(|_| format!("`{}` is not a method", self.method))?;
         // A listener escapes these, too, and keeps the target as it was sent.
-        let escaped = ['"', '<', '>', '`'].iter().fold(self.url.clone(), |url, sign| url.replace(*sign, &format!("%{:02X}", *sign as u8)));
-        let url = self.url.parse::<Uri>().or_else(|_| escaped.parse()).map_err(|error| format!("`{}` is not a URL: {error}", self.url))?;
+        let escaped = ['"', '<', '>', '`']
+            .iter()
+            .fold(self.url.clone(), |url, sign| {
+                url.replace(*sign, &format!("%{:02X}", *sign as u8))
+            });
+        let url = self
+            .url
+            .parse::<Uri>()
+            .or_else(|_| escaped.parse())
+            .map_err(|error| format!("`{}` is not a URL: {error}", self.url))?;
         let tls = match url.scheme_str() {
             Some("http") => Some(false),
             Some("https") => Some(true),
@@ -72,7 +81,10 @@ impl ExplainRequest {
             _ => return Err("a URL begins with http://, https:// or a slash".to_string()),
         };
         let mut request = Request::builder().method(method);
-        let written_host = self.headers.keys().any(|name| name.eq_ignore_ascii_case("host"));
+        let written_host = self
+            .headers
+            .keys()
+            .any(|name| name.eq_ignore_ascii_case("host"));
         if let Some(authority) = url.authority()
             && !written_host
         {
@@ -84,23 +96,61 @@ impl ExplainRequest {
             }
         }
         let target = url.path_and_query().map_or("/", |target| target.as_str());
-        let (mut parts, ()) = request.uri(target).body(()).map_err(|error| error.to_string())?.into_parts();
+        let (mut parts, ()) = request
+            .uri(target)
+            .body(())
+            .map_err(|error| error.to_string())?
+            .into_parts();
         if self.url.parse::<Uri>().is_err() {
-            let origin = url.scheme_str().zip(url.authority()).map_or(0, |(scheme, host)| scheme.len() + "://".len() + host.as_str().len());
-            parts.extensions.insert(RawTarget(self.url.as_bytes().get(origin..).unwrap_or_default().to_vec().into()));
+            let origin = url
+                .scheme_str()
+                .zip(url.authority())
+                .map_or(0, |(scheme, host)| {
+                    scheme.len() + "://".len() + host.as_str().len()
+                });
+            parts.extensions.insert(RawTarget(
+                self.url
+                    .as_bytes()
+                    .get(origin..)
+                    .unwrap_or_default()
+                    .to_vec()
+                    .into(),
+            ));
         }
         if let Some(body) = &self.body {
-            parts.headers.insert(header::CONTENT_LENGTH, body.len().into());
-            parts.headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("application/json"));
+            parts
+                .headers
+                .insert(header::CONTENT_LENGTH, body.len().into());
+            parts
+                .headers
+                .entry(header::CONTENT_TYPE)
+                .or_insert(HeaderValue::from_static("application/json"));
         }
 
-        let host = parts.headers.get(header::HOST).and_then(|host| host.to_str().ok());
-        let name = url.authority().map(|authority| authority.as_str()).or(host).and_then(|host| request_target::parse_host(host).ok());
-        let is_address = |name: &str| name.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok();
-        let declared = parts.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
+        let host = parts
+            .headers
+            .get(header::HOST)
+            .and_then(|host| host.to_str().ok());
+        let name = url
+            .authority()
+            .map(|authority| authority.as_str())
+            .or(host)
+            .and_then(|host| request_target::parse_host(host).ok());
+        let is_address = |name: &str| {
+            name.trim_start_matches('[')
+                .trim_end_matches(']')
+                .parse::<IpAddr>()
+                .is_ok()
+        };
+        let declared = parts
+            .headers
+            .get(header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse().ok());
         Ok(ParsedExplainRequest {
             declared,
-            server_name: name.map(|host| host.name.into_owned()).filter(|name| !is_address(name)),
+            server_name: name
+                .map(|host| host.name.into_owned())
+                .filter(|name| !is_address(name)),
             port: tls.map(|tls| url.port_u16().unwrap_or(if tls { 443 } else { 80 })),
             tls,
             client_ip: self.client_ip.unwrap_or(Ipv4Addr::LOCALHOST.into()),
@@ -111,7 +161,11 @@ impl ExplainRequest {
 
 impl ParsedExplainRequest {
     pub(crate) fn connection_facts(&self, tls: bool) -> ConnectionFacts {
-        ConnectionFacts { peer: self.client_ip, proxied: None, tls }
+        ConnectionFacts {
+            peer: self.client_ip,
+            proxied: None,
+            tls,
+        }
     }
 }
 
@@ -133,11 +187,13 @@ impl HeaderValues {
 }
 
 fn header_name(name: &str) -> Result<HeaderName, String> {
-    HeaderName::from_bytes(name.as_bytes()).map_err(|_| format!("`{name}` is not the name of a header"))
+    HeaderName::from_bytes(name.as_bytes())
+        .map_err(|_| format!("`{name}` is not the name of a header"))
 }
 
 fn header_value(name: &str, value: &str) -> Result<HeaderValue, String> {
-    HeaderValue::from_bytes(value.as_bytes()).map_err(|_| format!("the value of `{name}` is not valid in a header"))
+    HeaderValue::from_bytes(value.as_bytes())
+        .map_err(|_| format!("the value of `{name}` is not valid in a header"))
 }
 
 #[cfg(test)]
@@ -145,8 +201,19 @@ mod tests {
     use super::*;
 
     fn ask(url: &str, headers: &[(&str, &str)]) -> ExplainRequest {
-        let headers = headers.iter().map(|(name, value)| (name.to_string(), HeaderValues::One(value.to_string()))).collect();
-        ExplainRequest { method: "GET".into(), url: url.into(), headers, client_ip: None, listener: None, body: None, certificate: None }
+        let headers = headers
+            .iter()
+            .map(|(name, value)| (name.to_string(), HeaderValues::One(value.to_string())))
+            .collect();
+        ExplainRequest {
+            method: "GET".into(),
+            url: url.into(),
+            headers,
+            client_ip: None,
+            listener: None,
+            body: None,
+            certificate: None,
+        }
     }
 
     /// Parses a request, and asserts its target, `Host`, server name and port, or the parse error.
@@ -154,9 +221,17 @@ mod tests {
     fn check(url: &str, headers: &[(&str, &str)], expected: &str) {
         let read = match ask(url, headers).parse() {
             Ok(parsed) => {
-                let host = parsed.parts.headers.get(header::HOST).map_or("-", |host| host.to_str().expect("ASCII"));
+                let host = parsed
+                    .parts
+                    .headers
+                    .get(header::HOST)
+                    .map_or("-", |host| host.to_str().expect("ASCII"));
                 let port = parsed.port.map_or("-".to_string(), |port| port.to_string());
-                format!("{} {host} {} {port}", parsed.parts.uri, parsed.server_name.as_deref().unwrap_or("-"))
+                format!(
+                    "{} {host} {} {port}",
+                    parsed.parts.uri,
+                    parsed.server_name.as_deref().unwrap_or("-")
+                )
             }
             Err(error) => error,
         };
@@ -165,21 +240,49 @@ mod tests {
 
     #[test]
     fn a_url_becomes_a_target_and_a_host() {
-        check("https://shop.example/a?b=c", &[], "/a?b=c shop.example shop.example 443");
-        check("http://shop.example:8080", &[], "/ shop.example:8080 shop.example 8080");
+        check(
+            "https://shop.example/a?b=c",
+            &[],
+            "/a?b=c shop.example shop.example 443",
+        );
+        check(
+            "http://shop.example:8080",
+            &[],
+            "/ shop.example:8080 shop.example 8080",
+        );
         check("http://127.0.0.1:8080/a", &[], "/a 127.0.0.1:8080 - 8080");
         check("http://[::1]/a", &[], "/a [::1] - 80");
-        check("/a", &[("Host", "Shop.example")], "/a Shop.example shop.example -");
+        check(
+            "/a",
+            &[("Host", "Shop.example")],
+            "/a Shop.example shop.example -",
+        );
         check("/a", &[], "/a - - -");
-        check("https://a.example/", &[("host", "b.example")], "/ b.example a.example 443");
+        check(
+            "https://a.example/",
+            &[("host", "b.example")],
+            "/ b.example a.example 443",
+        );
     }
 
     #[test]
     fn an_invalid_request_is_refused() {
-        check("ftp://a/", &[], "a URL begins with http://, https:// or a slash");
-        check("a.example", &[], "a URL begins with http://, https:// or a slash");
+        check(
+            "ftp://a/",
+            &[],
+            "a URL begins with http://, https:// or a slash",
+        );
+        check(
+            "a.example",
+            &[],
+            "a URL begins with http://, https:// or a slash",
+        );
         check("/", &[("a b", "c")], "`a b` is not the name of a header");
-        check("/", &[("a", "b\nc")], "the value of `a` is not valid in a header");
+        check(
+            "/",
+            &[("a", "b\nc")],
+            "the value of `a` is not valid in a header",
+        );
     }
 
     #[test]
@@ -187,6 +290,9 @@ mod tests {
         let json = r#"{"method":"GET","url":"/","headers":{"a":"1","b":["2","3"]},"client_ip":"192.0.2.1","listener":"main"}"#;
         let request: ExplainRequest = serde_json::from_str(json).expect("a question");
         assert_eq!(serde_json::to_string(&request).expect("JSON"), json);
-        assert!(serde_json::from_str::<ExplainRequest>(r#"{"method":"GET","url":"/","trailers":"x"}"#).is_err());
+        assert!(
+            serde_json::from_str::<ExplainRequest>(r#"{"method":"GET","url":"/","trailers":"x"}"#)
+                .is_err()
+        );
     }
 }

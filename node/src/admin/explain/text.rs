@@ -1,8 +1,8 @@
 //! Formats the output of `shoal explain` as text: one line for each reason, and the result at the end.
 
 use super::{
-    AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedCache, ExplainedLimit, ExplainedLimitResult, ExplainedRule,
-    Explanation, OtherRouteReason, ServiceChoiceReason,
+    AuthAttempt, ChosenService, ExcludedEndpoint, ExplainVerdict, ExplainedCache, ExplainedLimit,
+    ExplainedLimitResult, ExplainedRule, Explanation, OtherRouteReason, ServiceChoiceReason,
 };
 use std::fmt;
 
@@ -14,8 +14,18 @@ impl fmt::Display for Explanation {
         let mut table = TextTable::default();
         let mut reasons = Vec::new();
         if let Some(route) = &self.route {
-            let captures: Vec<_> = route.captures.iter().map(|(name, value)| format!("{name}={value}")).collect();
-            table.row(["route", &route.id, &route.place, &route.matcher, &captures.join(" ")]);
+            let captures: Vec<_> = route
+                .captures
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect();
+            table.row([
+                "route",
+                &route.id,
+                &route.place,
+                &route.matcher,
+                &captures.join(" "),
+            ]);
         } else if self.understood.is_some() && self.verdict != ExplainVerdict::Health {
             table.row(["route", "-", "", "", ""]);
         }
@@ -27,16 +37,45 @@ impl fmt::Display for Explanation {
             table.row([how, &other.id, &other.place, &other.matcher, &other.reason]);
         }
         if self.others_left_out > 0 {
-            table.row(["", &format!("and {} more", self.others_left_out), "", "", ""]);
+            table.row([
+                "",
+                &format!("and {} more", self.others_left_out),
+                "",
+                "",
+                "",
+            ]);
         }
-        for AuthAttempt { provider, result, client, key, reason } in &self.auth {
-            let named = |what: &str, name: &Option<String>| name.as_ref().map_or(String::new(), |name| format!("{what} {name}"));
-            table.row(["auth", provider, &result.replace('_', " "), &named("client", client), &named("key", key)]);
+        for AuthAttempt {
+            provider,
+            result,
+            client,
+            key,
+            reason,
+        } in &self.auth
+        {
+            let named = |what: &str, name: &Option<String>| {
+                name.as_ref()
+                    .map_or(String::new(), |name| format!("{what} {name}"))
+            };
+            table.row([
+                "auth",
+                provider,
+                &result.replace('_', " "),
+                &named("client", client),
+                &named("key", key),
+            ]);
             if let Some(reason) = reason {
                 reasons.push(format!("{:<LABEL$}{provider}: {reason}", ""));
             }
         }
-        for ExplainedRule { key, text, place, result, reason } in &self.rules {
+        for ExplainedRule {
+            key,
+            text,
+            place,
+            result,
+            reason,
+        } in &self.rules
+        {
             table.row([
                 key,
                 &result.replace('_', " "),
@@ -53,7 +92,11 @@ impl fmt::Display for Explanation {
         }
         if let Some(cache) = &self.cache {
             cache.rows(&mut table);
-            reasons.extend(cache.reasons().map(|reason| format!("{:<LABEL$}cache: {reason}", "")));
+            reasons.extend(
+                cache
+                    .reasons()
+                    .map(|reason| format!("{:<LABEL$}cache: {reason}", "")),
+            );
         }
         if let Some(service) = &self.service {
             service.rows(&mut table);
@@ -65,35 +108,74 @@ impl fmt::Display for Explanation {
                 table.row(["", &format!("{name}: {value}"), "", "", ""]);
             }
             for change in &head.changes {
-                table.row([&change.how, &format!("{}: {}", change.what, change.why), "", "", ""]);
+                table.row([
+                    &change.how,
+                    &format!("{}: {}", change.what, change.why),
+                    "",
+                    "",
+                    "",
+                ]);
             }
         }
-        if let Some(calls) = self.service.as_ref().and_then(|service| service.calls.as_ref()) {
+        if let Some(calls) = self
+            .service
+            .as_ref()
+            .and_then(|service| service.calls.as_ref())
+        {
             table.row(["calls", calls, "", "", ""]);
         }
         table.write(f)?;
-        self.answer.iter().try_for_each(|answer| writeln!(f, "{:<LABEL$}{}", answer.key, answer.effect))?;
-        reasons.iter().try_for_each(|reason| writeln!(f, "{reason}"))?;
-        self.hint.iter().try_for_each(|hint| writeln!(f, "{:<LABEL$}{hint}", "hint"))?;
-        let Self { config, node, elapsed_us, .. } = self;
+        self.answer
+            .iter()
+            .try_for_each(|answer| writeln!(f, "{:<LABEL$}{}", answer.key, answer.effect))?;
+        reasons
+            .iter()
+            .try_for_each(|reason| writeln!(f, "{reason}"))?;
+        self.hint
+            .iter()
+            .try_for_each(|hint| writeln!(f, "{:<LABEL$}{hint}", "hint"))?;
+        let Self {
+            config,
+            node,
+            elapsed_us,
+            ..
+        } = self;
         let by = match &self.understood {
             Some(understood) => format!("from {} on `{}`", understood.client_ip, self.listener),
             None => format!("on `{}`", self.listener),
         };
-        let is_stored = self.cache.as_ref().is_some_and(|cache| matches!(cache.result.as_deref(), Some("hit" | "stale")));
-        let is_queued = self.service.as_ref().is_some_and(|service| service.queue.is_some());
-        let status = self.service.as_ref().and_then(|service| service.queue_status).unwrap_or(202);
+        let is_stored = self
+            .cache
+            .as_ref()
+            .is_some_and(|cache| matches!(cache.result.as_deref(), Some("hit" | "stale")));
+        let is_queued = self
+            .service
+            .as_ref()
+            .is_some_and(|service| service.queue.is_some());
+        let status = self
+            .service
+            .as_ref()
+            .and_then(|service| service.queue_status)
+            .unwrap_or(202);
         let verdict: &dyn fmt::Display = match self.verdict {
             _ if is_stored => &"would answer from the cache",
             ExplainVerdict::Forward if self.service.iter().any(ChosenService::is_only_queue) => {
                 &format!("would store it and respond {status}")
             }
-            ExplainVerdict::Forward if self.answer.iter().any(|answer| answer.key == "files") => &"would forward, unless a file answers",
-            ExplainVerdict::Forward if is_queued => &format!("would store it and respond {status}, and forward it later"),
+            ExplainVerdict::Forward if self.answer.iter().any(|answer| answer.key == "files") => {
+                &"would forward, unless a file answers"
+            }
+            ExplainVerdict::Forward if is_queued => {
+                &format!("would store it and respond {status}, and forward it later")
+            }
             _ => &self.verdict,
         };
         writeln!(f, "{:<LABEL$}{verdict}", "verdict")?;
-        writeln!(f, "{:<LABEL$}{by} · config {config} · decided on {node} in {elapsed_us} µs", "")?;
+        writeln!(
+            f,
+            "{:<LABEL$}{by} · config {config} · decided on {node} in {elapsed_us} µs",
+            ""
+        )?;
         self.body.iter().try_for_each(|body| body.write_sent(f))
     }
 }
@@ -103,14 +185,24 @@ impl fmt::Display for ExplainVerdict {
         match self {
             Self::Forward => f.write_str("would forward"),
             Self::Respond { status } => write!(f, "would respond {status}"),
-            Self::Redirect { status, location } => write!(f, "would redirect {status} to {location}"),
+            Self::Redirect { status, location } => {
+                write!(f, "would redirect {status} to {location}")
+            }
             Self::Account => f.write_str("would show or change the caller's own API keys"),
             Self::Files => f.write_str("would answer with a file, if there is one"),
-            Self::Health => {
-                f.write_str("would answer by itself: the listener's `serve` has this path, or it is an ACME challenge or a login page")
+            Self::Health => f.write_str(
+                "would answer by itself: the listener's `serve` has this path, or it is an ACME \
+                 challenge or a login page",
+            ),
+            Self::AwaitsIdentity => {
+                f.write_str("depends on what the provider says, which is not asked here")
             }
-            Self::AwaitsIdentity => f.write_str("depends on what the provider says, which is not asked here"),
-            Self::Reject { status, code, detail, retry_after_s } => {
+            Self::Reject {
+                status,
+                code,
+                detail,
+                retry_after_s,
+            } => {
                 write!(f, "would reject {status} {code}: {detail}")?;
                 retry_after_s.map_or(Ok(()), |seconds| write!(f, " (Retry-After: {seconds})"))?;
                 write!(f, ".  shoal error {code}")
@@ -130,12 +222,24 @@ impl ExplainedLimit {
             ExplainedLimitResult::Missing => "refusal: no key",
             ExplainedLimitResult::NotAsked => "not checked",
         };
-        let mut left = self.remaining.map_or(String::new(), |left| format!("{left} of {} left on this {}", self.burst, self.basis));
+        let mut left = self.remaining.map_or(String::new(), |left| {
+            format!("{left} of {} left on this {}", self.burst, self.basis)
+        });
         if let Some(seconds) = self.retry_after_s {
             left += &format!(", again in {seconds} s");
         }
-        let key: Vec<_> = self.key.iter().map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("-"))).collect();
-        table.row(["limit", &self.name, answer, &left, &format!("{} per {}", self.rate, key.join(" "))]);
+        let key: Vec<_> = self
+            .key
+            .iter()
+            .map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("-")))
+            .collect();
+        table.row([
+            "limit",
+            &self.name,
+            answer,
+            &left,
+            &format!("{} per {}", self.rate, key.join(" ")),
+        ]);
     }
 }
 
@@ -152,17 +256,28 @@ impl ExplainedCache {
                 result,
                 &format!("per {per}"),
                 &state,
-                &self.key.as_ref().map_or(String::new(), |key| format!("key {key}")),
+                &self
+                    .key
+                    .as_ref()
+                    .map_or(String::new(), |key| format!("key {key}")),
             ]);
         }
-        for (label, tags) in [("  tags", &self.tags), ("purges", &self.purges)].into_iter().filter(|(_, tags)| !tags.is_empty()) {
+        for (label, tags) in [("  tags", &self.tags), ("purges", &self.purges)]
+            .into_iter()
+            .filter(|(_, tags)| !tags.is_empty())
+        {
             table.row([label, &tags.join(" "), "", "", ""]);
         }
     }
 
     fn reasons(&self) -> impl Iterator<Item = String> {
-        let start = if self.result.as_deref() == Some("bypass") { "nothing is stored" } else { "the last response was not stored" };
-        let credential = "the request has a credential or a cookie, so only a response that says `public` is stored or used";
+        let start = if self.result.as_deref() == Some("bypass") {
+            "nothing is stored"
+        } else {
+            "the last response was not stored"
+        };
+        let credential = "the request has a credential or a cookie, so only a response that says \
+                          `public` is stored or used";
         self.reason
             .iter()
             .map(move |reason| format!("{start}: {reason}"))
@@ -173,7 +288,9 @@ impl ExplainedCache {
 impl ChosenService {
     /// Whether this service is only a placeholder for a message queue that has no `deliver` setting.
     fn is_only_queue(&self) -> bool {
-        self.queue.as_deref().is_some_and(|queue| self.name.strip_prefix("queue:") == Some(queue))
+        self.queue
+            .as_deref()
+            .is_some_and(|queue| self.name.strip_prefix("queue:") == Some(queue))
     }
 
     fn rows(&self, table: &mut TextTable) {
@@ -182,7 +299,11 @@ impl ChosenService {
             1 => "the only endpoint".to_string(),
             all => format!("1 of {all} endpoints, {}", self.balance),
         };
-        let shares: Vec<_> = self.split.iter().map(|(name, weight)| format!("{name} {weight}")).collect();
+        let shares: Vec<_> = self
+            .split
+            .iter()
+            .map(|(name, weight)| format!("{name} {weight}"))
+            .collect();
         let by = match self.by {
             ServiceChoiceReason::Only => String::new(),
             ServiceChoiceReason::Sticky => format!("sticky among {}", shares.join(", ")),
@@ -195,12 +316,26 @@ impl ChosenService {
             return;
         }
         table.row(["service", &self.name, endpoint, &of, &by]);
-        for ExcludedEndpoint { endpoint, verdict, reason, tried_in_ms } in &self.left_out {
-            let again = tried_in_ms.map_or(String::new(), |wait| format!("tried again in {} s", wait.div_ceil(1_000)));
+        for ExcludedEndpoint {
+            endpoint,
+            verdict,
+            reason,
+            tried_in_ms,
+        } in &self.left_out
+        {
+            let again = tried_in_ms.map_or(String::new(), |wait| {
+                format!("tried again in {} s", wait.div_ceil(1_000))
+            });
             table.row(["  not", endpoint, verdict, reason, &again]);
         }
         if self.panic {
-            table.row(["  panic", "too few endpoints are healthy, so health is ignored", "", "", ""]);
+            table.row([
+                "  panic",
+                "too few endpoints are healthy, so health is ignored",
+                "",
+                "",
+                "",
+            ]);
         }
         if self.buffers_upload {
             table.row(["upload", "buffered", "", "", ""]);
@@ -208,7 +343,11 @@ impl ChosenService {
         if let Some(importance) = &self.importance {
             table.row(["importance", importance, "", "", ""]);
         }
-        let method = self.method.as_ref().map(|method| format!("{method} ")).unwrap_or_default();
+        let method = self
+            .method
+            .as_ref()
+            .map(|method| format!("{method} "))
+            .unwrap_or_default();
         table.row(["sends", &format!("{method}{}", self.path), "", "", ""]);
     }
 }
@@ -293,7 +432,13 @@ mod tests {
                     OtherRouteReason::Over,
                     "its path is less specific from segment 2 on",
                 ),
-                other("stock-admin", "shop.toml:140:1", "PUT shop.example/v1/stock/{sku}", OtherRouteReason::Not, "its method is not GET"),
+                other(
+                    "stock-admin",
+                    "shop.toml:140:1",
+                    "PUT shop.example/v1/stock/{sku}",
+                    OtherRouteReason::Not,
+                    "its method is not GET",
+                ),
             ],
             others_left_out: 3,
             auth: vec![AuthAttempt {
@@ -308,7 +453,10 @@ mod tests {
                 answer: ExplainedLimitResult::Refusal,
                 rate: "100/s".into(),
                 burst: 100,
-                key: vec![("header:x-tenant".into(), Some("acme".into())), ("host".into(), None)],
+                key: vec![
+                    ("header:x-tenant".into(), Some("acme".into())),
+                    ("host".into(), None),
+                ],
                 remaining: Some(0),
                 retry_after_s: Some(1),
                 basis: "node".into(),
@@ -354,6 +502,9 @@ verdict    would forward
 ";
         assert_eq!(explanation.to_string(), expected);
         let json = serde_json::to_string(&explanation).expect("JSON");
-        assert_eq!(serde_json::from_str::<Explanation>(&json).expect("an explanation"), explanation);
+        assert_eq!(
+            serde_json::from_str::<Explanation>(&json).expect("an explanation"),
+            explanation
+        );
     }
 }

@@ -39,20 +39,42 @@ pub(super) struct Refusal {
 impl Schemas {
     pub(super) fn check(&self, request: &SampledRequest, replay: &Replay) -> Checked {
         let mut checked = Checked::default();
-        let Some(ForeseenChecks { rejection, schemas, unknown }) = &replay.checks else { return checked };
-        checked.refusals.extend(rejection.iter().flat_map(of_rejection));
-        checked.open.extend(unknown.iter().map(|(what, rule)| OpenRule::opaque(String::new(), what, digest_of(rule))));
+        let Some(ForeseenChecks {
+            rejection,
+            schemas,
+            unknown,
+        }) = &replay.checks
+        else {
+            return checked;
+        };
+        checked
+            .refusals
+            .extend(rejection.iter().flat_map(of_rejection));
+        checked.open.extend(
+            unknown
+                .iter()
+                .map(|(what, rule)| OpenRule::opaque(String::new(), what, digest_of(rule))),
+        );
         for schema in schemas {
             match request.shape.get() {
                 Some(BodyShape::Of(shape)) => {
                     let mut all = self.0.borrow_mut();
-                    let read = all.entry(Arc::as_ptr(schema).addr()).or_insert_with(|| Schema::parse(schema.source()));
+                    let read = all
+                        .entry(Arc::as_ptr(schema).addr())
+                        .or_insert_with(|| Schema::parse(schema.source()));
                     let Fit { faults, mut open } = read.fit(shape, request.chance);
                     checked.refusals.extend(faults.into_iter().map(of_fault));
                     checked.open.append(&mut open);
                 }
-                Some(_) => checked.refusals.push(invalid("the body is not JSON".into(), "sends a body that is not JSON".into())),
-                None => checked.open.push(OpenRule::opaque(String::new(), "a body whose shape is not kept", self.digest(schema))),
+                Some(_) => checked.refusals.push(invalid(
+                    "the body is not JSON".into(),
+                    "sends a body that is not JSON".into(),
+                )),
+                None => checked.open.push(OpenRule::opaque(
+                    String::new(),
+                    "a body whose shape is not kept",
+                    self.digest(schema),
+                )),
             }
         }
         checked.refusals.sort_by(|a, b| a.reason.cmp(&b.reason));
@@ -62,7 +84,11 @@ impl Schemas {
     }
 
     fn digest(&self, schema: &Arc<BodySchema>) -> u64 {
-        self.0.borrow_mut().entry(Arc::as_ptr(schema).addr()).or_insert_with(|| Schema::parse(schema.source())).whole_digest()
+        self.0
+            .borrow_mut()
+            .entry(Arc::as_ptr(schema).addr())
+            .or_insert_with(|| Schema::parse(schema.source()))
+            .whole_digest()
     }
 }
 
@@ -70,7 +96,10 @@ impl Checked {
     /// Names the schema rules of this check that cannot be decided from the sampled request, except those that follow from an undecided
     /// rule of the check `other`.
     pub(super) fn open_beyond(&self, other: &Self) -> Vec<String> {
-        let new = self.open.iter().filter(|rule| !other.open.iter().any(|met| rule.follows_from(met)));
+        let new = self
+            .open
+            .iter()
+            .filter(|rule| !other.open.iter().any(|met| rule.follows_from(met)));
         let mut names: Vec<String> = new.map(rule_text).collect();
         names.sort();
         names.dedup();
@@ -80,48 +109,98 @@ impl Checked {
 }
 
 fn rule_text(OpenRule { path, keyword, .. }: &OpenRule) -> String {
-    let keyword = if keyword.contains(' ') { keyword.clone() } else { format!("`{keyword}`") };
-    if path.is_empty() { keyword } else { format!("{keyword} of field `{path}`") }
+    let keyword = if keyword.contains(' ') {
+        keyword.clone()
+    } else {
+        format!("`{keyword}`")
+    };
+    if path.is_empty() {
+        keyword
+    } else {
+        format!("{keyword} of field `{path}`")
+    }
 }
 
 fn invalid(reason: String, habit: String) -> Refusal {
-    Refusal { status: 400, reason, habit }
+    Refusal {
+        status: 400,
+        reason,
+        habit,
+    }
 }
 
 fn of_fault(fault: Fault) -> Refusal {
     match fault {
-        Fault::Missing(path) => invalid(format!("field `{path}` is required"), format!("sends no `{path}`")),
-        Fault::Type(path, sent) if path.is_empty() => invalid(format!("the body may not be {sent}"), format!("sends {sent}")),
-        Fault::Type(path, sent) => invalid(format!("field `{path}` may not be {sent}"), format!("sends `{path}` as {sent}")),
-        Fault::NotAllowed(path) if path.is_empty() => invalid("the body is not allowed".into(), "sends such a body".into()),
-        Fault::NotAllowed(path) if path.ends_with('*') => {
-            invalid(format!("no other fields are allowed at `{path}`"), "sends a field that the schema lacks".into())
+        Fault::Missing(path) => invalid(
+            format!("field `{path}` is required"),
+            format!("sends no `{path}`"),
+        ),
+        Fault::Type(path, sent) if path.is_empty() => invalid(
+            format!("the body may not be {sent}"),
+            format!("sends {sent}"),
+        ),
+        Fault::Type(path, sent) => invalid(
+            format!("field `{path}` may not be {sent}"),
+            format!("sends `{path}` as {sent}"),
+        ),
+        Fault::NotAllowed(path) if path.is_empty() => {
+            invalid("the body is not allowed".into(), "sends such a body".into())
         }
-        Fault::NotAllowed(path) => invalid(format!("field `{path}` is not allowed"), format!("sends `{path}`")),
+        Fault::NotAllowed(path) if path.ends_with('*') => invalid(
+            format!("no other fields are allowed at `{path}`"),
+            "sends a field that the schema lacks".into(),
+        ),
+        Fault::NotAllowed(path) => invalid(
+            format!("field `{path}` is not allowed"),
+            format!("sends `{path}`"),
+        ),
     }
 }
 
 fn of_rejection(rejection: &Rejection) -> Vec<Refusal> {
     let reason = match rejection {
-        _ if !rejection.violations().is_empty() => return rejection.violations().iter().map(of_violation).collect(),
+        _ if !rejection.violations().is_empty() => {
+            return rejection.violations().iter().map(of_violation).collect();
+        }
         Rejection::Body(fault) => fault.to_string(),
         other => other.title().to_string(),
     };
-    vec![Refusal { status: rejection.status().as_u16(), reason, habit: "does not keep to that".into() }]
+    vec![Refusal {
+        status: rejection.status().as_u16(),
+        reason,
+        habit: "does not keep to that".into(),
+    }]
 }
 
-fn of_violation(Violation { part, pointer, detail }: &Violation) -> Refusal {
+fn of_violation(
+    Violation {
+        part,
+        pointer,
+        detail,
+    }: &Violation,
+) -> Refusal {
     // What follows the name of a parameter may be names of the caller's.
-    let mut names = pointer.split('/').skip(1).map(|name| name.replace("~1", "/").replace("~0", "~"));
+    let mut names = pointer
+        .split('/')
+        .skip(1)
+        .map(|name| name.replace("~1", "/").replace("~0", "~"));
     let name = names.next().unwrap_or_default();
     let is_whole = names.next().is_none();
     match (&**part, &**detail) {
-        ("body", "is required") if name.is_empty() => invalid("a body is required".into(), "sends no body".into()),
+        ("body", "is required") if name.is_empty() => {
+            invalid("a body is required".into(), "sends no body".into())
+        }
         ("body", _) => invalid("the body does not fit".into(), "sends no body".into()),
-        (_, "is required") if is_whole => invalid(format!("{part} parameter `{name}` is required"), format!("sends no `{name}`")),
+        (_, "is required") if is_whole => invalid(
+            format!("{part} parameter `{name}` is required"),
+            format!("sends no `{name}`"),
+        ),
         _ => {
             let detail = if is_whole { detail } else { "does not fit" };
-            invalid(format!("{part} parameter `{name}` {detail}"), format!("sends a `{name}` that does not fit"))
+            invalid(
+                format!("{part} parameter `{name}` {detail}"),
+                format!("sends a `{name}` that does not fit"),
+            )
         }
     }
 }

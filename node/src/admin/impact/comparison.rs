@@ -47,19 +47,41 @@ pub(super) fn compare(
         ..JudgedRequest::default()
     };
     match &after {
-        Some(after) => Comparison { request, served, draft, before: &before, after, schemas }.fill_in(&mut judged),
-        None => judged.findings.push((FindingKind::LosesRoute, format!("the draft has no listener `{}`", request.listener))),
+        Some(after) => Comparison {
+            request,
+            served,
+            draft,
+            before: &before,
+            after,
+            schemas,
+        }
+        .fill_in(&mut judged),
+        None => judged.findings.push((
+            FindingKind::LosesRoute,
+            format!("the draft has no listener `{}`", request.listener),
+        )),
     }
     Some(judged)
 }
 
 fn example(request: &SampledRequest, before: &Replay, after: Option<&Replay>) -> ExampleRequest {
-    let identity = after.and_then(|after| after.steps.identity.as_ref()).or(before.steps.identity.as_ref()).or(request.identity());
-    let shows_caller = |replay: &Replay| replay.steps.route.as_ref().is_some_and(|route| route.choosing_values().next().is_some());
+    let identity = after
+        .and_then(|after| after.steps.identity.as_ref())
+        .or(before.steps.identity.as_ref())
+        .or(request.identity());
+    let shows_caller = |replay: &Replay| {
+        replay
+            .steps
+            .route
+            .as_ref()
+            .is_some_and(|route| route.choosing_values().next().is_some())
+    };
     let endpoint_paths = match (&before.outcome, after.map(|after| &after.outcome)) {
         // Viewers read this report, and may not see claims.
         _ if shows_caller(before) || after.is_some_and(shows_caller) => None,
-        (Outcome::Forward { target: old, .. }, Some(Outcome::Forward { target: new, .. })) if old.path() != new.path() => {
+        (Outcome::Forward { target: old, .. }, Some(Outcome::Forward { target: new, .. }))
+            if old.path() != new.path() =>
+        {
             Some((old.path().to_string(), new.path().to_string()))
         }
         _ => None,
@@ -70,13 +92,18 @@ fn example(request: &SampledRequest, before: &Replay, after: Option<&Replay>) ->
         path: before.steps.path.clone(),
         client: identity.map(|identity| identity.client.name.to_string()),
         route_before: route_id(&before.steps).map(String::from),
-        route_after: after.and_then(|after| route_id(&after.steps)).map(String::from),
+        route_after: after
+            .and_then(|after| route_id(&after.steps))
+            .map(String::from),
         endpoint_paths,
     }
 }
 
 fn route_id(steps: &ReplaySteps) -> Option<&str> {
-    steps.route.as_ref().map(|route| route.id_without_operation().as_str())
+    steps
+        .route
+        .as_ref()
+        .map(|route| route.id_without_operation().as_str())
 }
 
 impl Comparison<'_> {
@@ -87,12 +114,23 @@ impl Comparison<'_> {
         if let Some(why) = self.why_route_is_unknown() {
             judged.findings.push((FindingKind::NotJudged, why));
             judged.new_statuses.is_any = true;
-            let others = after.steps.open_routes.iter().map(|(other, _)| other.id.to_string()).filter(|other| *other != route);
-            judged.routes = others.chain([route.clone()]).map(|route| (route, judged.new_statuses.clone())).collect();
+            let others = after
+                .steps
+                .open_routes
+                .iter()
+                .map(|(other, _)| other.id.to_string())
+                .filter(|other| *other != route);
+            judged.routes = others
+                .chain([route.clone()])
+                .map(|route| (route, judged.new_statuses.clone()))
+                .collect();
             return;
         }
         // A request that is refused today is not newly admitted just because its caller is taken as accepted.
-        let only_seems_admitted = is_refused(before) && !is_refused(after) && after.steps.is_caller_assumed && !self.has_same_auth();
+        let only_seems_admitted = is_refused(before)
+            && !is_refused(after)
+            && after.steps.is_caller_assumed
+            && !self.has_same_auth();
         if !only_seems_admitted {
             judged.findings.extend(self.change());
             self.add_checks(judged);
@@ -104,9 +142,13 @@ impl Comparison<'_> {
         let mut at_route: NewStatuses = judged.new_statuses.clone();
         let status = after.outcome.status();
         let is_new = status != before.outcome.status();
-        for (statuses, is_new) in
-            [(&mut judged.new_statuses, is_new), (&mut at_route, is_new || route_id(&before.steps) != route_id(&after.steps))]
-        {
+        for (statuses, is_new) in [
+            (&mut judged.new_statuses, is_new),
+            (
+                &mut at_route,
+                is_new || route_id(&before.steps) != route_id(&after.steps),
+            ),
+        ] {
             if is_new {
                 statuses.listed.extend(status);
                 statuses.foretold.extend(status);
@@ -118,14 +160,32 @@ impl Comparison<'_> {
     /// Adds to `judged` how parameter and body validation treats the sampled request before and after the change. Refusals by schemas do
     /// not count as expected new statuses, so a canary trial still fails a change that makes many requests invalid.
     fn add_checks(&self, judged: &mut JudgedRequest) {
-        let routes = self.before.steps.route.as_ref().zip(self.after.steps.route.as_ref());
-        let (None, Some(route)) = (routes.filter(|(old, new)| old.is_copy_of(new)), &self.after.steps.route) else { return };
-        let [before, after] = [self.before, self.after].map(|replay| self.schemas.check(self.request, replay));
-        let was_invalid = !before.refusals.is_empty() || self.request.refused_in.get() == Some(&self.served.snapshot.gateway.revision);
-        let unjudged = |rules: Vec<String>, what: &'static str| {
-            rules.into_iter().map(move |rule| (FindingKind::NotJudged, format!("{what} at {}: {rule}", route.id)))
+        let routes = self
+            .before
+            .steps
+            .route
+            .as_ref()
+            .zip(self.after.steps.route.as_ref());
+        let (None, Some(route)) = (
+            routes.filter(|(old, new)| old.is_copy_of(new)),
+            &self.after.steps.route,
+        ) else {
+            return;
         };
-        let may_still_be_invalid = |before: &Checked| before.refusals.is_empty() && before.open_beyond(&after).is_empty();
+        let [before, after] =
+            [self.before, self.after].map(|replay| self.schemas.check(self.request, replay));
+        let was_invalid = !before.refusals.is_empty()
+            || self.request.refused_in.get() == Some(&self.served.snapshot.gateway.revision);
+        let unjudged = |rules: Vec<String>, what: &'static str| {
+            rules.into_iter().map(move |rule| {
+                (
+                    FindingKind::NotJudged,
+                    format!("{what} at {}: {rule}", route.id),
+                )
+            })
+        };
+        let may_still_be_invalid =
+            |before: &Checked| before.refusals.is_empty() && before.open_beyond(&after).is_empty();
         match (after.refusals.first(), was_invalid) {
             (Some(_), true) => judged.findings.clear(),
             (None, true) if is_refused(self.after) => {
@@ -134,19 +194,35 @@ impl Comparison<'_> {
                 }
             }
             (None, true) if may_still_be_invalid(&before) => {}
-            (None, true) if before.refusals.is_empty() => judged.findings.extend(unjudged(before.open_beyond(&after), LOOSER)),
+            (None, true) if before.refusals.is_empty() => judged
+                .findings
+                .extend(unjudged(before.open_beyond(&after), LOOSER)),
             (None, true) => {
                 let first = &before.refusals[0];
-                judged.findings = vec![(FindingKind::Admitted, format!("today {}, {}", first.status, first.reason))];
+                judged.findings = vec![(
+                    FindingKind::Admitted,
+                    format!("today {}, {}", first.status, first.reason),
+                )];
             }
             (Some(first), false) if is_refused(self.before) => {
-                judged.findings =
-                    vec![(FindingKind::OtherRefusal, format!("{} -> {}, {}", outcome_text(self.before), first.status, first.reason))];
+                judged.findings = vec![(
+                    FindingKind::OtherRefusal,
+                    format!(
+                        "{} -> {}, {}",
+                        outcome_text(self.before),
+                        first.status,
+                        first.reason
+                    ),
+                )];
             }
             (Some(_), false) if self.may_change_first(route) => {
-                judged
-                    .findings
-                    .push((FindingKind::NotJudged, format!("they do not fit {} as they are kept, and may be changed first", route.id)));
+                judged.findings.push((
+                    FindingKind::NotJudged,
+                    format!(
+                        "they do not fit {} as they are kept, and may be changed first",
+                        route.id
+                    ),
+                ));
             }
             (Some(_), false) => {
                 judged.findings.clear();
@@ -156,15 +232,22 @@ impl Comparison<'_> {
                     judged.findings.push((FindingKind::Refused, detail));
                 }
             }
-            (None, false) => judged.findings.extend(unjudged(after.open_beyond(&before), STRICTER)),
+            (None, false) => judged
+                .findings
+                .extend(unjudged(after.open_beyond(&before), STRICTER)),
         }
     }
 
     /// Whether the route's request validation may see another `Content-Type` or `Content-Encoding` than the sampled request shows, because
     /// the header was redacted from the sample or the route sets it.
     fn may_change_first(&self, route: &Route) -> bool {
-        let is_unknown = |name| self.request.headers.hides(name) || route.request.headers.set.iter().any(|(set, _)| set == name);
-        [header::CONTENT_TYPE, header::CONTENT_ENCODING].iter().any(is_unknown)
+        let is_unknown = |name| {
+            self.request.headers.hides(name)
+                || route.request.headers.set.iter().any(|(set, _)| set == name)
+        };
+        [header::CONTENT_TYPE, header::CONTENT_ENCODING]
+            .iter()
+            .any(is_unknown)
     }
 
     fn why_route_is_unknown(&self) -> Option<String> {
@@ -173,44 +256,100 @@ impl Comparison<'_> {
         if before.path.is_empty() {
             return Some("the head cannot be read without a header that is redacted".into());
         }
-        if self.request.headers.hides(&header::HOST) && [self.served, self.draft].iter().any(|it| it.snapshot.routing_table().names_hosts())
+        if self.request.headers.hides(&header::HOST)
+            && [self.served, self.draft]
+                .iter()
+                .any(|it| it.snapshot.routing_table().names_hosts())
         {
             return Some("routes match by the host, which is redacted".into());
         }
-        let is_same = |(old, new): (&(Arc<Route>, _), &(Arc<Route>, _))| old.0.eq_ignoring_place(&new.0);
-        if before.open_routes.len() == after.open_routes.len() && before.open_routes.iter().zip(&after.open_routes).all(is_same) {
+        let is_same =
+            |(old, new): (&(Arc<Route>, _), &(Arc<Route>, _))| old.0.eq_ignoring_place(&new.0);
+        if before.open_routes.len() == after.open_routes.len()
+            && before
+                .open_routes
+                .iter()
+                .zip(&after.open_routes)
+                .all(is_same)
+        {
             return None;
         }
         let (route, hidden) = after.open_routes.first().or(before.open_routes.first())?;
-        Some(format!("route `{}` reads {hidden}, whose value is not kept", route.id))
+        Some(format!(
+            "route `{}` reads {hidden}, whose value is not kept",
+            route.id
+        ))
     }
 
     /// Returns the most important difference in how the two configurations treat the request.
     fn change(&self) -> Option<(FindingKind, String)> {
         let before = self.before;
         let after = self.after;
-        let [old_route, new_route] = [before, after].map(|replay| route_id(&replay.steps).unwrap_or("(none)"));
+        let [old_route, new_route] =
+            [before, after].map(|replay| route_id(&replay.steps).unwrap_or("(none)"));
         let both = || format!("{} -> {}", outcome_text(before), outcome_text(after));
         Some(match (&before.outcome, &after.outcome) {
             (Outcome::Refused(old), Outcome::Refused(new)) if old.code() == new.code() => {
-                (old_route != new_route).then(|| (FindingKind::OtherRoute, format!("{old_route} -> {new_route}")))?
+                (old_route != new_route).then(|| {
+                    (
+                        FindingKind::OtherRoute,
+                        format!("{old_route} -> {new_route}"),
+                    )
+                })?
             }
-            (_, Outcome::Refused(Rejection::NoRoute)) => (FindingKind::LosesRoute, format!("404, today route `{old_route}`")),
+            (_, Outcome::Refused(Rejection::NoRoute)) => (
+                FindingKind::LosesRoute,
+                format!("404, today route `{old_route}`"),
+            ),
             (Outcome::Refused(_), Outcome::Refused(_)) => (FindingKind::OtherRefusal, both()),
             (_, Outcome::Refused(_)) => (FindingKind::Refused, outcome_text(after)),
-            (Outcome::Refused(Rejection::NoRoute), _) => (FindingKind::FindsRoute, outcome_text(after)),
-            (Outcome::Refused(_), _) => (FindingKind::Admitted, format!("today {}", outcome_text(before))),
-            (Outcome::Forward { service: old, .. }, Outcome::Forward { service: new, .. }) if old.name != new.name => {
-                (FindingKind::OtherService, format!("{} -> {}", old.name, new.name))
+            (Outcome::Refused(Rejection::NoRoute), _) => {
+                (FindingKind::FindsRoute, outcome_text(after))
             }
-            (Outcome::Forward { target: old, .. }, Outcome::Forward { target: new, .. }) if old != new => {
-                (if old.path() == new.path() { FindingKind::OtherQuery } else { FindingKind::OtherPath }, format!("route `{new_route}`"))
+            (Outcome::Refused(_), _) => (
+                FindingKind::Admitted,
+                format!("today {}", outcome_text(before)),
+            ),
+            (Outcome::Forward { service: old, .. }, Outcome::Forward { service: new, .. })
+                if old.name != new.name =>
+            {
+                (
+                    FindingKind::OtherService,
+                    format!("{} -> {}", old.name, new.name),
+                )
             }
-            (Outcome::Answer { location: Some(old), .. }, Outcome::Answer { location: Some(new), .. }) if old != new => {
-                (FindingKind::OtherAnswer, format!("route `{new_route}` redirects to another address"))
+            (Outcome::Forward { target: old, .. }, Outcome::Forward { target: new, .. })
+                if old != new =>
+            {
+                (
+                    if old.path() == new.path() {
+                        FindingKind::OtherQuery
+                    } else {
+                        FindingKind::OtherPath
+                    },
+                    format!("route `{new_route}`"),
+                )
             }
+            (
+                Outcome::Answer {
+                    location: Some(old),
+                    ..
+                },
+                Outcome::Answer {
+                    location: Some(new),
+                    ..
+                },
+            ) if old != new => (
+                FindingKind::OtherAnswer,
+                format!("route `{new_route}` redirects to another address"),
+            ),
             _ if outcome_text(before) != outcome_text(after) => (FindingKind::OtherAnswer, both()),
-            _ => (old_route != new_route).then(|| (FindingKind::OtherRoute, format!("{old_route} -> {new_route}")))?,
+            _ => (old_route != new_route).then(|| {
+                (
+                    FindingKind::OtherRoute,
+                    format!("{old_route} -> {new_route}"),
+                )
+            })?,
         })
     }
 
@@ -218,9 +357,15 @@ impl Comparison<'_> {
         let mut open: Vec<_> = self.caller_address().into_iter().collect();
         if let Some(route) = &self.after.steps.route {
             open.extend(
-                [self.caller(route), self.cookie(route), self.body(route), self.operation(route), self.underscored(route)]
-                    .into_iter()
-                    .flatten(),
+                [
+                    self.caller(route),
+                    self.cookie(route),
+                    self.body(route),
+                    self.operation(route),
+                    self.underscored(route),
+                ]
+                .into_iter()
+                .flatten(),
             );
             open.extend(self.conditions(route));
             open.extend(self.processors(route));
@@ -233,99 +378,204 @@ impl Comparison<'_> {
     /// forwarded headers only as far as they were trusted.
     fn caller_address(&self) -> Option<OpenQuestion> {
         let [served, draft] = [self.served, self.draft].map(|replayer| replayer.snapshot);
-        let hop = self.request.connection.proxied.unwrap_or(self.request.connection.peer);
+        let hop = self
+            .request
+            .connection
+            .proxied
+            .unwrap_or(self.request.connection.peer);
         let old = &served.gateway.node;
         let new = &draft.gateway.node;
-        let is_open =
-            (old.trusted_proxies != new.trusted_proxies || old.client_ip_headers != new.client_ip_headers) && draft.is_trusted(hop);
-        is_open.then(|| OpenQuestion("`trusted_proxies` changes, and with it the caller's address".into(), &[403, 429]))
+        let is_open = (old.trusted_proxies != new.trusted_proxies
+            || old.client_ip_headers != new.client_ip_headers)
+            && draft.is_trusted(hop);
+        is_open.then(|| {
+            OpenQuestion(
+                "`trusted_proxies` changes, and with it the caller's address".into(),
+                &[403, 429],
+            )
+        })
     }
 
     fn caller(&self, route: &Route) -> Option<OpenQuestion> {
         let before = &self.before.steps;
         let after = &self.after.steps;
-        let is_external = |provider: &&Arc<AuthProvider>| matches!(provider.method, AuthMethod::External(_));
+        let is_external =
+            |provider: &&Arc<AuthProvider>| matches!(provider.method, AuthMethod::External(_));
         if !after.is_caller_assumed {
             // The draft decides by itself what an unknown answer has decided, so it is not known whom it newly admits.
             if !before.is_caller_assumed || is_refused(self.after) {
                 return None;
             }
             let provider = before.open_providers.first()?;
-            return Some(OpenQuestion(format!("they would pass without provider `{}`, whose answer is not known", provider.name), &[]));
+            return Some(OpenQuestion(
+                format!(
+                    "they would pass without provider `{}`, whose answer is not known",
+                    provider.name
+                ),
+                &[],
+            ));
         }
-        let is_changed = !self.has_same_auth() && route.providers.iter().any(|provider| provider.mode == LimitMode::Enforce);
+        let is_changed = !self.has_same_auth()
+            && route
+                .providers
+                .iter()
+                .any(|provider| provider.mode == LimitMode::Enforce);
         let statuses: &[u16] = if is_changed { &[401, 403] } else { &[] };
         if let Some(service) = after.open_providers.iter().find(is_external) {
-            return Some(OpenQuestion(format!("the external service `{}` is not asked; they count as accepted", service.name), statuses));
+            return Some(OpenQuestion(
+                format!(
+                    "the external service `{}` is not asked; they count as accepted",
+                    service.name
+                ),
+                statuses,
+            ));
         }
         if after.open_providers.is_empty() {
             // Every provider has answered, so a session has to be renewed first.
-            let why = format!("route `{}` reads a claim that their sessions do not hold yet", route.id);
-            return (is_changed || !before.is_caller_assumed).then_some(OpenQuestion(why, &[401, 403]));
+            let why = format!(
+                "route `{}` reads a claim that their sessions do not hold yet",
+                route.id
+            );
+            return (is_changed || !before.is_caller_assumed)
+                .then_some(OpenQuestion(why, &[401, 403]));
         }
         if before.is_caller_assumed && !is_changed {
             return None;
         }
         let provider = after.open_providers.first()?;
-        let why = if self.request.answers.iter().any(|(asked, _)| self.draft.verifies_alike(provider, asked)) {
+        let why = if self
+            .request
+            .answers
+            .iter()
+            .any(|(asked, _)| self.draft.verifies_alike(provider, asked))
+        {
             "could not check their credential at once"
         } else {
             "is new or has changed"
         };
-        Some(OpenQuestion(format!("provider `{}` {why}, and credentials are not kept", provider.name), statuses))
+        Some(OpenQuestion(
+            format!(
+                "provider `{}` {why}, and credentials are not kept",
+                provider.name
+            ),
+            statuses,
+        ))
     }
 
     /// Whether the served and the proposed configuration authenticate and authorise the sampled request alike, whatever its credential was.
     fn has_same_auth(&self) -> bool {
-        let (Some(old), Some(new)) = (&self.before.steps.route, &self.after.steps.route) else { return false };
+        let (Some(old), Some(new)) = (&self.before.steps.route, &self.after.steps.route) else {
+            return false;
+        };
         let is_same = |(before, after): (&Arc<AuthProvider>, &Arc<AuthProvider>)| {
             // An external service is told the route's id.
-            let is_told_the_same = old.id == new.id || !matches!(after.method, AuthMethod::External(_));
-            self.draft.verifies_alike(after, before) && before.mode == after.mode && is_told_the_same
+            let is_told_the_same =
+                old.id == new.id || !matches!(after.method, AuthMethod::External(_));
+            self.draft.verifies_alike(after, before)
+                && before.mode == after.mode
+                && is_told_the_same
         };
-        (old.auth_rule, &old.access, old.providers.len()) == (new.auth_rule, &new.access, new.providers.len())
+        (old.auth_rule, &old.access, old.providers.len())
+            == (new.auth_rule, &new.access, new.providers.len())
             && old.providers.iter().zip(&new.providers).all(is_same)
     }
 
     /// Reports the outcome of a sampled request with a cookie as unpredictable if the route's CORS origins change. `cors` decides from
     /// which web pages a credential in a cookie counts, and the recorded authentication results are for the route that served the request.
     fn cookie(&self, route: &Route) -> Option<OpenQuestion> {
-        let old = self.before.steps.route.as_ref().and_then(|route| route.cors.as_deref());
-        let is_open = old.map(|cors| &cors.origins) != route.cors.as_deref().map(|cors| &cors.origins)
-            && route.providers.iter().any(|provider| provider.cookie.is_some())
-            && [header::ORIGIN, header::COOKIE].iter().all(|name| self.request.headers.contains(name));
-        is_open.then(|| OpenQuestion(format!("`cors` of route `{}` changes from which pages a cookie counts", route.id), &[401]))
+        let old = self
+            .before
+            .steps
+            .route
+            .as_ref()
+            .and_then(|route| route.cors.as_deref());
+        let is_open = old.map(|cors| &cors.origins)
+            != route.cors.as_deref().map(|cors| &cors.origins)
+            && route
+                .providers
+                .iter()
+                .any(|provider| provider.cookie.is_some())
+            && [header::ORIGIN, header::COOKIE]
+                .iter()
+                .all(|name| self.request.headers.contains(name));
+        is_open.then(|| {
+            OpenQuestion(
+                format!(
+                    "`cors` of route `{}` changes from which pages a cookie counts",
+                    route.id
+                ),
+                &[401],
+            )
+        })
     }
 
     fn operation(&self, route: &Route) -> Option<OpenQuestion> {
         fn listed(route: &Route) -> Option<&config::BodyOperations> {
-            route.body_operations().filter(|operations| !operations.routes.is_empty() && route.is_selected_by_body())
+            route
+                .body_operations()
+                .filter(|operations| !operations.routes.is_empty() && route.is_selected_by_body())
         }
         let old = self.before.steps.route.as_deref().and_then(listed);
-        let why = || format!("route `{}` has other operations for them, and bodies are not kept", route.id);
-        (old != listed(route) && !is_refused(self.after)).then(|| OpenQuestion(why(), &[400, 403, 404, 415]))
+        let why = || {
+            format!(
+                "route `{}` has other operations for them, and bodies are not kept",
+                route.id
+            )
+        };
+        (old != listed(route) && !is_refused(self.after))
+            .then(|| OpenQuestion(why(), &[400, 403, 404, 415]))
     }
 
     fn underscored(&self, route: &Route) -> Option<OpenQuestion> {
-        let (Outcome::Forward { .. }, Outcome::Forward { .. }) = (&self.before.outcome, &self.after.outcome) else { return None };
-        let (before, after) = (&self.before.steps.underscored, &self.after.steps.underscored);
-        let dropped = before.iter().find(|name| !after.contains(name)).map(|name| (name, "drops"));
-        let (name, what) = dropped.or_else(|| Some((after.iter().find(|name| !before.contains(name))?, "passes on")))?;
-        Some(OpenQuestion(format!("route `{}` now {what} their header `{name}`", route.id), &[]))
+        let (Outcome::Forward { .. }, Outcome::Forward { .. }) =
+            (&self.before.outcome, &self.after.outcome)
+        else {
+            return None;
+        };
+        let (before, after) = (
+            &self.before.steps.underscored,
+            &self.after.steps.underscored,
+        );
+        let dropped = before
+            .iter()
+            .find(|name| !after.contains(name))
+            .map(|name| (name, "drops"));
+        let (name, what) = dropped.or_else(|| {
+            Some((
+                after.iter().find(|name| !before.contains(name))?,
+                "passes on",
+            ))
+        })?;
+        Some(OpenQuestion(
+            format!("route `{}` now {what} their header `{name}`", route.id),
+            &[],
+        ))
     }
 
     fn body(&self, route: &Route) -> Option<OpenQuestion> {
-        let Outcome::Forward { service, .. } = &self.after.outcome else { return None };
+        let Outcome::Forward { service, .. } = &self.after.outcome else {
+            return None;
+        };
         let (old_max, old_grpc) = match (&self.before.steps.route, &self.before.outcome) {
             (Some(old), Outcome::Forward { service, .. }) => (old.max_body, service.grpc.as_ref()),
             _ => (None, None),
         };
         if service.grpc.is_some() && service.grpc.as_ref() != old_grpc {
-            let why = format!("`grpc` of service `{}` is new to them, and bodies are not kept", service.name);
+            let why = format!(
+                "`grpc` of service `{}` is new to them, and bodies are not kept",
+                service.name
+            );
             return Some(OpenQuestion(why, &[400, 404, 405, 413, 415]));
         }
-        let is_lower = route.max_body.is_some_and(|max| old_max.is_none_or(|old| max.0 < old.0));
-        let why = || format!("`max_body` of route `{}` is lower, and their bodies had no declared length", route.id);
+        let is_lower = route
+            .max_body
+            .is_some_and(|max| old_max.is_none_or(|old| max.0 < old.0));
+        let why = || {
+            format!(
+                "`max_body` of route `{}` is lower, and their bodies had no declared length",
+                route.id
+            )
+        };
         (is_lower && self.request.declared_length.is_none()).then(|| OpenQuestion(why(), &[413]))
     }
 
@@ -335,13 +585,37 @@ impl Comparison<'_> {
         let before = &self.before.steps;
         let after = &self.after.steps;
         let old = before.route.as_deref().map_or(&[][..], Route::conditions);
-        let only = |steps: &ReplaySteps, own: &[Arc<Expression>], other: &[Arc<Expression>], what: &str, statuses| {
-            let open = steps.open_conditions.iter().filter(|(condition, _)| own.contains(condition) && !other.contains(condition));
-            let question = |(condition, input): &(_, _)| OpenQuestion(format!("{input} is not kept, and {what}: {condition}"), statuses);
+        let only = |steps: &ReplaySteps,
+                    own: &[Arc<Expression>],
+                    other: &[Arc<Expression>],
+                    what: &str,
+                    statuses| {
+            let open = steps
+                .open_conditions
+                .iter()
+                .filter(|(condition, _)| own.contains(condition) && !other.contains(condition));
+            let question = |(condition, input): &(_, _)| {
+                OpenQuestion(
+                    format!("{input} is not kept, and {what}: {condition}"),
+                    statuses,
+                )
+            };
             open.map(question).collect::<Vec<_>>()
         };
-        let mut open = only(after, route.conditions(), old, "a new condition reads it", &[403][..]);
-        open.extend(only(before, old, route.conditions(), "a condition that is gone has read it", &[]));
+        let mut open = only(
+            after,
+            route.conditions(),
+            old,
+            "a new condition reads it",
+            &[403][..],
+        );
+        open.extend(only(
+            before,
+            old,
+            route.conditions(),
+            "a condition that is gone has read it",
+            &[],
+        ));
         open
     }
 
@@ -352,11 +626,31 @@ impl Comparison<'_> {
             return Vec::new();
         }
         let [served, draft] = [self.served, self.draft].map(|replayer| &replayer.snapshot.gateway);
-        let old = self.before.steps.route.as_deref().map_or(&[][..], Route::processors);
-        let all = route.processors().iter().filter_map(|name| draft.processor(name));
-        let new = all.filter(|it| !(old.contains(&it.name) && served.processor(&it.name).is_some_and(|old| old.eq_ignoring_place(it))));
-        let why = |name| OpenQuestion(format!("processor `{name}` is new to them or has changed, and is not asked"), &[400, 403, 429]);
-        new.filter(|processor| !processor.is_shadow()).map(|processor| why(&processor.name)).collect()
+        let old = self
+            .before
+            .steps
+            .route
+            .as_deref()
+            .map_or(&[][..], Route::processors);
+        let all = route
+            .processors()
+            .iter()
+            .filter_map(|name| draft.processor(name));
+        let new = all.filter(|it| {
+            !(old.contains(&it.name)
+                && served
+                    .processor(&it.name)
+                    .is_some_and(|old| old.eq_ignoring_place(it)))
+        });
+        let why = |name| {
+            OpenQuestion(
+                format!("processor `{name}` is new to them or has changed, and is not asked"),
+                &[400, 403, 429],
+            )
+        };
+        new.filter(|processor| !processor.is_shadow())
+            .map(|processor| why(&processor.name))
+            .collect()
     }
 
     /// Returns reasons why a sampled request's outcome is unpredictable: one for each enforced limit that would count the request and is
@@ -364,18 +658,33 @@ impl Comparison<'_> {
     fn limits(&self, route: &Route) -> Vec<OpenQuestion> {
         let before = &self.before.steps;
         let after = &self.after.steps;
-        let old = before.route.as_ref().filter(|old| old.cost == route.cost && old.reported_cost == route.reported_cost);
+        let old = before
+            .route
+            .as_ref()
+            .filter(|old| old.cost == route.cost && old.reported_cost == route.reported_cost);
         let is_same = |limit: &Limit| {
-            before.limits.contains(&limit.name) && old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
+            before.limits.contains(&limit.name)
+                && old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
         };
         // A caller that is only taken as accepted has no plan and no claims, so any limit of the route may count it.
         let counts = |limit: &Limit| after.limits.contains(&limit.name) && !is_same(limit);
-        let may_count =
-            |limit: &Limit| after.is_caller_assumed && !old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)));
-        let changed = route.limits.iter().filter(|limit| limit.mode == LimitMode::Enforce && (counts(limit) || may_count(limit)));
-        let why =
-            |limit: &Limit| format!("limit `{}`, {}, is new to them or has changed; a sample has no rates", limit.name, limit.rate_text());
-        changed.map(|limit| OpenQuestion(why(limit), &[429])).collect()
+        let may_count = |limit: &Limit| {
+            after.is_caller_assumed
+                && !old.is_some_and(|old| old.limits.iter().any(|old| old.eq_ignoring_place(limit)))
+        };
+        let changed = route.limits.iter().filter(|limit| {
+            limit.mode == LimitMode::Enforce && (counts(limit) || may_count(limit))
+        });
+        let why = |limit: &Limit| {
+            format!(
+                "limit `{}`, {}, is new to them or has changed; a sample has no rates",
+                limit.name,
+                limit.rate_text()
+            )
+        };
+        changed
+            .map(|limit| OpenQuestion(why(limit), &[429]))
+            .collect()
     }
 }
 
@@ -387,21 +696,39 @@ fn is_refused(replay: &Replay) -> bool {
 fn outcome_text(replay: &Replay) -> String {
     match &replay.outcome {
         Outcome::Forward { service, .. } => format!("service {}", service.name),
-        Outcome::Answer { status, location: Some(_) } => format!("redirect {status}"),
-        Outcome::Answer { status, location: None } => format!("response {status}"),
+        Outcome::Answer {
+            status,
+            location: Some(_),
+        } => format!("redirect {status}"),
+        Outcome::Answer {
+            status,
+            location: None,
+        } => format!("response {status}"),
         Outcome::ListenerPath => "a page of the listener".into(),
         Outcome::Refused(rejection) => {
             let lacking = match (rejection, &replay.steps.route, &replay.steps.identity) {
-                (Rejection::Forbidden(why) | Rejection::TokenForbidden(why, _), Some(route), Some(identity)) => {
-                    lacking(*why, route, identity)
+                (
+                    Rejection::Forbidden(why) | Rejection::TokenForbidden(why, _),
+                    Some(route),
+                    Some(identity),
+                ) => lacking(*why, route, identity),
+                (Rejection::Condition, ..) => {
+                    replay
+                        .steps
+                        .refusing_condition
+                        .as_ref()
+                        .map(|(condition, error)| match error {
+                            Some(error) => format!("{error}, for {condition}"),
+                            None => format!("false: {condition}"),
+                        })
                 }
-                (Rejection::Condition, ..) => replay.steps.refusing_condition.as_ref().map(|(condition, error)| match error {
-                    Some(error) => format!("{error}, for {condition}"),
-                    None => format!("false: {condition}"),
-                }),
                 _ => None,
             };
-            format!("{}, {}", rejection.status().as_u16(), lacking.unwrap_or_else(|| rejection.title().to_string()))
+            format!(
+                "{}, {}",
+                rejection.status().as_u16(),
+                lacking.unwrap_or_else(|| rejection.title().to_string())
+            )
         }
     }
 }
@@ -409,7 +736,12 @@ fn outcome_text(replay: &Replay) -> String {
 /// Describes the scope, role or claim that the route requires and the caller lacks.
 fn lacking(why: AccessDenial, route: &Route, identity: &Identity) -> Option<String> {
     let missing = |noun: &str, required: &RequiredValues, held: &[Arc<str>]| {
-        let names: Vec<_> = required.values.iter().filter(|value| !held.contains(value)).map(|value| format!("`{value}`")).collect();
+        let names: Vec<_> = required
+            .values
+            .iter()
+            .filter(|value| !held.contains(value))
+            .map(|value| format!("`{value}`"))
+            .collect();
         match &names[..] {
             [] => None,
             [only] => Some(format!("{noun} {only} is missing")),
@@ -421,7 +753,11 @@ fn lacking(why: AccessDenial, route: &Route, identity: &Identity) -> Option<Stri
         AccessDenial::Scope => missing("scope", &route.access.scopes, &identity.scopes),
         AccessDenial::Role => missing("role", &route.access.roles, &identity.roles),
         AccessDenial::Claim => {
-            let unmet = route.access.claims.iter().find(|(name, values)| !identity.claims.meets(name, values));
+            let unmet = route
+                .access
+                .claims
+                .iter()
+                .find(|(name, values)| !identity.claims.meets(name, values));
             unmet.map(|(name, _)| format!("claim `{name}` lacks the required value"))
         }
         AccessDenial::Network | AccessDenial::Method | AccessDenial::ClaimTooLong => None,

@@ -7,20 +7,28 @@ pub(super) fn pages() -> Vec<AdminPath> {
     vec![
         AdminPath {
             path: "/v1/actors",
-            operations: operations([get("listActors", "The actors of the node.", |request, _| request.actors())
-                .parameters(&["depth", "under", "kind", "limit", "cursor"])]),
+            operations: operations([get("listActors", "The actors of the node.", |request, _| {
+                request.actors()
+            })
+            .parameters(&["depth", "under", "kind", "limit", "cursor"])]),
             ..NODE
         },
         AdminPath {
             path: "/v1/actors/{id}",
-            operations: operations([get("showActor", "One actor with its state.", |request, path| request.actor(&path[0]))]),
+            operations: operations([get(
+                "showActor",
+                "One actor with its state.",
+                |request, path| request.actor(&path[0]),
+            )]),
             ..NODE
         },
         AdminPath {
             path: "/v1/actors/{id}/history",
-            operations: operations([get("showLives", "Each start of an actor, and how it ended.", |request, path| {
-                request.history(&path[0])
-            })]),
+            operations: operations([get(
+                "showLives",
+                "Each start of an actor, and how it ended.",
+                |request, path| request.history(&path[0]),
+            )]),
             ..NODE
         },
         AdminPath {

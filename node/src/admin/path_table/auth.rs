@@ -1,6 +1,9 @@
 //! The admin API paths for authentication providers, certificates, the tokens of operators, and the audit log.
 
-use super::{ADMINS, AdminPath, CLIENTS, GUARDED, LIST, NODE, ONCE, PathChanges, TOKENS, WAIT, delete, get, operations, post};
+use super::{
+    ADMINS, AdminPath, CLIENTS, GUARDED, LIST, NODE, ONCE, PathChanges, TOKENS, WAIT, delete, get,
+    operations, post,
+};
 use api::auth::{CallerToForget, LogoutOrder, NewToken};
 use config::AdminRole;
 
@@ -17,9 +20,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/auth/logout",
-            operations: operations([post("endSessions", "Ends all sessions that a user has in browsers, on all nodes.", |request, _| {
-                request.end_sessions()
-            })
+            operations: operations([post(
+                "endSessions",
+                "Ends all sessions that a user has in browsers, on all nodes.",
+                |request, _| request.end_sessions(),
+            )
             .parameters(WAIT)
             .body::<LogoutOrder>()]),
             ..CLIENTS
@@ -39,7 +44,8 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/certificates",
             operations: operations([get(
                 "listCertificates",
-                "The certificates of this node with their expiry dates, and how orders by ACME stand.",
+                "The certificates of this node with their expiry dates, and how orders by ACME \
+                 stand.",
                 |request, _| request.certificates(),
             )]),
             ..NODE
@@ -68,26 +74,39 @@ pub(super) fn pages() -> Vec<AdminPath> {
         AdminPath {
             path: "/v1/tokens",
             operations: operations([
-                get("listTokens", "The tokens of operators, without their secrets.", |request, _| request.tokens()),
-                post("makeToken", "Creates a token for an operator. Only this response contains it.", |request, _| request.create_token())
-                    .parameters(ONCE)
-                    .body::<NewToken>()
-                    .status(201),
+                get(
+                    "listTokens",
+                    "The tokens of operators, without their secrets.",
+                    |request, _| request.tokens(),
+                ),
+                post(
+                    "makeToken",
+                    "Creates a token for an operator. Only this response contains it.",
+                    |request, _| request.create_token(),
+                )
+                .parameters(ONCE)
+                .body::<NewToken>()
+                .status(201),
             ]),
             ..TOKENS
         },
         AdminPath {
             path: "/v1/tokens/{id}",
-            operations: operations([
-                delete("revokeToken", "Revokes a token for good.", |request, path| request.revoke_token(&path[0])).parameters(GUARDED)
-            ]),
+            operations: operations([delete(
+                "revokeToken",
+                "Revokes a token for good.",
+                |request, path| request.revoke_token(&path[0]),
+            )
+            .parameters(GUARDED)]),
             ..TOKENS
         },
         AdminPath {
             path: "/v1/audit",
-            operations: operations([get("listAudit", "The audit log: changes made on all nodes, the latest first.", |request, _| {
-                request.audit()
-            })
+            operations: operations([get(
+                "listAudit",
+                "The audit log: changes made on all nodes, the latest first.",
+                |request, _| request.audit(),
+            )
             .parameters(LIST)]),
             ..ADMINS
         },

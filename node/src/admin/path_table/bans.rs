@@ -8,9 +8,18 @@ pub(super) fn pages() -> Vec<AdminPath> {
         AdminPath {
             path: "/v1/bans",
             operations: operations([
-                get("listBans", "The callers that are banned, as this node knows them.", |request, _| request.bans())
-                    .parameters(&["search", "limit", "cursor"]),
-                post("addBan", "Bans an address, a network or a client on all nodes.", |request, _| request.add_ban()).body::<BanOrder>(),
+                get(
+                    "listBans",
+                    "The callers that are banned, as this node knows them.",
+                    |request, _| request.bans(),
+                )
+                .parameters(&["search", "limit", "cursor"]),
+                post(
+                    "addBan",
+                    "Bans an address, a network or a client on all nodes.",
+                    |request, _| request.add_ban(),
+                )
+                .body::<BanOrder>(),
             ]),
             ..NODE
         },

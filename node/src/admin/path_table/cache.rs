@@ -7,14 +7,20 @@ pub(super) fn pages() -> Vec<AdminPath> {
     vec![
         AdminPath {
             path: "/v1/cache",
-            operations: operations([get("showCache", "What the cache of this node holds and has done, by route.", |request, _| {
-                request.cache()
-            })]),
+            operations: operations([get(
+                "showCache",
+                "What the cache of this node holds and has done, by route.",
+                |request, _| request.cache(),
+            )]),
             ..NODE
         },
         AdminPath {
             path: "/v1/cluster/cache",
-            operations: operations([get("showClusterCache", "The sums of all members.", |request, _| request.cluster_cache())]),
+            operations: operations([get(
+                "showClusterCache",
+                "The sums of all members.",
+                |request, _| request.cluster_cache(),
+            )]),
             ..CLUSTER
         },
         AdminPath {

@@ -1,51 +1,75 @@
 //! The admin API paths for the web console: its files and its sessions.
 
-use super::{AdminPath, CLUSTER, NODE, PathChanges, PathScope, SOME, delete, get, operations, post};
+use super::{
+    AdminPath, CLUSTER, NODE, PathChanges, PathScope, SOME, delete, get, operations, post,
+};
 use api::console::{ConsoleCodeRequest, DemoRequest, RedeemedCode};
 
-const BROWSER: AdminPath = AdminPath { scope: PathScope::Browser, changes: PathChanges::Nothing, ..NODE };
+const BROWSER: AdminPath = AdminPath {
+    scope: PathScope::Browser,
+    changes: PathChanges::Nothing,
+    ..NODE
+};
 /// The defaults for the web console's own admin API paths, which any operator may use.
-const SESSION: AdminPath = AdminPath { read_roles: SOME, write_roles: SOME, changes: PathChanges::Nothing, ..CLUSTER };
+const SESSION: AdminPath = AdminPath {
+    read_roles: SOME,
+    write_roles: SOME,
+    changes: PathChanges::Nothing,
+    ..CLUSTER
+};
 
 pub(super) fn pages() -> Vec<AdminPath> {
     vec![
         AdminPath {
             path: "/",
-            operations: operations(
-                [get("showConsole", "The page for browsers.", |request, _| request.console_file("console.html")).text()],
-            ),
-            ..BROWSER
-        },
-        AdminPath {
-            path: "/console.css",
-            operations: operations([get("showConsoleStyle", "Its style.", |request, _| request.console_file("console.css")).text()]),
-            ..BROWSER
-        },
-        AdminPath {
-            path: "/console.js",
-            operations: operations([get("showConsoleScript", "Its script.", |request, _| request.console_file("console.js")).text()]),
-            ..BROWSER
-        },
-        AdminPath {
-            path: "/console/{*file}",
-            operations: operations([get("showConsoleModule", "A module of that script.", |request, path| {
-                request.console_file(&format!("console/{}", path[0]))
+            operations: operations([get("showConsole", "The page for browsers.", |request, _| {
+                request.console_file("console.html")
             })
             .text()]),
             ..BROWSER
         },
         AdminPath {
+            path: "/console.css",
+            operations: operations([get("showConsoleStyle", "Its style.", |request, _| {
+                request.console_file("console.css")
+            })
+            .text()]),
+            ..BROWSER
+        },
+        AdminPath {
+            path: "/console.js",
+            operations: operations([get("showConsoleScript", "Its script.", |request, _| {
+                request.console_file("console.js")
+            })
+            .text()]),
+            ..BROWSER
+        },
+        AdminPath {
+            path: "/console/{*file}",
+            operations: operations([get(
+                "showConsoleModule",
+                "A module of that script.",
+                |request, path| request.console_file(&format!("console/{}", path[0])),
+            )
+            .text()]),
+            ..BROWSER
+        },
+        AdminPath {
             path: "/v1/session/redeem",
-            operations: operations([
-                post("redeemCode", "Begins a session with a one-time code.", |request, _| request.redeem_code()).body::<RedeemedCode>()
-            ]),
+            operations: operations([post(
+                "redeemCode",
+                "Begins a session with a one-time code.",
+                |request, _| request.redeem_code(),
+            )
+            .body::<RedeemedCode>()]),
             ..BROWSER
         },
         AdminPath {
             path: "/v1/session/codes",
             operations: operations([post(
                 "createCode",
-                "Creates a one-time code, with which a browser begins a session like this operator's.",
+                "Creates a one-time code, with which a browser begins a session like this \
+                 operator's.",
                 |request, _| request.create_code(),
             )
             .body::<ConsoleCodeRequest>()
@@ -55,9 +79,21 @@ pub(super) fn pages() -> Vec<AdminPath> {
         AdminPath {
             path: "/v1/session",
             operations: operations([
-                get("showSession", "Who is signed in, and at which node.", |request, _| request.session()),
-                post("beginSession", "Begins a session with the token or password of this request.", |request, _| request.begin_session()),
-                delete("endSession", "Ends the session of this request.", |request, _| request.end_session()),
+                get(
+                    "showSession",
+                    "Who is signed in, and at which node.",
+                    |request, _| request.session(),
+                ),
+                post(
+                    "beginSession",
+                    "Begins a session with the token or password of this request.",
+                    |request, _| request.begin_session(),
+                ),
+                delete(
+                    "endSession",
+                    "Ends the session of this request.",
+                    |request, _| request.end_session(),
+                ),
             ]),
             ..SESSION
         },
@@ -65,7 +101,8 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/demo",
             operations: operations([post(
                 "breakDemo",
-                "Cuts the regions of `shoal demo` apart, floods a limit, overloads a service, or heals all.",
+                "Cuts the regions of `shoal demo` apart, floods a limit, overloads a service, \
+                 or heals all.",
                 |request, _| request.demo(),
             )
             .body::<DemoRequest>()

@@ -1,20 +1,45 @@
 //! The admin API paths for configuration documents, and for the routes, services and limits in them.
 
-use super::{AdminHandler, AdminOperation, AdminPath, CLUSTER, LIST, NODE, PathChanges, delete, get, operations, post};
+use super::{
+    AdminHandler, AdminOperation, AdminPath, CLUSTER, LIST, NODE, PathChanges, delete, get,
+    operations, post,
+};
 use crate::documents::spec::PartKind::{Limit, Route, Service};
 use api::documents::{ChangeReport, Directory, DocumentFiles, PartSpec, RollbackTarget};
 use config::AdminRole;
 use http::Method;
 
-const CHANGE: &[&str] = &["message", "dry_run", "impact", "now", "allow_open", "accept_refusals", "skip", "if-match", "if-none-match"];
+const CHANGE: &[&str] = &[
+    "message",
+    "dry_run",
+    "impact",
+    "now",
+    "allow_open",
+    "accept_refusals",
+    "skip",
+    "if-match",
+    "if-none-match",
+];
 
-const CONFIG: AdminPath = AdminPath { write_roles: &[AdminRole::ConfigAdmin], changes: PathChanges::Documents, ..NODE };
+const CONFIG: AdminPath = AdminPath {
+    write_roles: &[AdminRole::ConfigAdmin],
+    changes: PathChanges::Documents,
+    ..NODE
+};
 
-fn put(id: &'static str, summary: &'static str, handler: AdminHandler<ChangeReport>) -> AdminOperation {
+fn put(
+    id: &'static str,
+    summary: &'static str,
+    handler: AdminHandler<ChangeReport>,
+) -> AdminOperation {
     AdminOperation::new(Method::PUT, id, summary, handler).parameters(CHANGE)
 }
 
-fn remove(id: &'static str, summary: &'static str, handler: AdminHandler<ChangeReport>) -> AdminOperation {
+fn remove(
+    id: &'static str,
+    summary: &'static str,
+    handler: AdminHandler<ChangeReport>,
+) -> AdminOperation {
     delete(id, summary, handler).parameters(CHANGE)
 }
 
@@ -22,21 +47,34 @@ pub(super) fn pages() -> Vec<AdminPath> {
     vec![
         AdminPath {
             path: "/v1/documents",
-            operations: operations([
-                get("listDocuments", "The documents of the cluster.", |request, _| request.list_documents()).parameters(LIST)
-            ]),
+            operations: operations([get(
+                "listDocuments",
+                "The documents of the cluster.",
+                |request, _| request.list_documents(),
+            )
+            .parameters(LIST)]),
             ..CONFIG
         },
         AdminPath {
             path: "/v1/documents/{name}",
             operations: operations([
-                get("showDocument", "One document with its files.", |request, path| request.show_document(&path[0])),
-                put("applyDocument", "Checks a document, tries it, and has all nodes serve it.", |request, path| {
-                    request.put_document(&path[0])
-                })
+                get(
+                    "showDocument",
+                    "One document with its files.",
+                    |request, path| request.show_document(&path[0]),
+                ),
+                put(
+                    "applyDocument",
+                    "Checks a document, tries it, and has all nodes serve it.",
+                    |request, path| request.put_document(&path[0]),
+                )
                 .body::<DocumentFiles>()
                 .with_document(),
-                remove("removeDocument", "Removes a document, after a trial.", |request, path| request.delete_document(&path[0])),
+                remove(
+                    "removeDocument",
+                    "Removes a document, after a trial.",
+                    |request, path| request.delete_document(&path[0]),
+                ),
             ]),
             ..CONFIG
         },
@@ -44,9 +82,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/documents/{name}/diff",
             write_roles: &[AdminRole::Viewer],
             changes: PathChanges::Nothing,
-            operations: operations([post("diffDocument", "Says what a document would change, without changing it.", |request, path| {
-                request.diff_document(&path[0])
-            })
+            operations: operations([post(
+                "diffDocument",
+                "Says what a document would change, without changing it.",
+                |request, path| request.diff_document(&path[0]),
+            )
             .parameters(&["impact"])
             .body::<DocumentFiles>()
             .with_document()]),
@@ -54,41 +94,59 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/documents/{name}/rollback",
-            operations: operations([post("rollBack", "Applies an earlier revision again, without a trial.", |request, path| {
-                request.roll_back(&path[0])
-            })
+            operations: operations([post(
+                "rollBack",
+                "Applies an earlier revision again, without a trial.",
+                |request, path| request.roll_back(&path[0]),
+            )
             .parameters(CHANGE)
             .body::<RollbackTarget>()]),
             ..CONFIG
         },
         AdminPath {
             path: "/v1/documents/{name}/revisions",
-            operations: operations([get("listDocumentRevisions", "The history of one document, the latest first.", |request, path| {
-                request.list_revisions(Some(&path[0]))
-            })
+            operations: operations([get(
+                "listDocumentRevisions",
+                "The history of one document, the latest first.",
+                |request, path| request.list_revisions(Some(&path[0])),
+            )
             .parameters(LIST)]),
             ..CONFIG
         },
         AdminPath {
             path: "/v1/documents/{name}/revisions/{revision}",
-            operations: operations([get("showRevision", "One revision with its files.", |request, path| {
-                request.show_revision(&path[0], &path[1])
-            })]),
+            operations: operations([get(
+                "showRevision",
+                "One revision with its files.",
+                |request, path| request.show_revision(&path[0], &path[1]),
+            )]),
             ..CONFIG
         },
         AdminPath {
             path: "/v1/documents/{name}/revisions/{revision}/diff",
-            operations: operations([get("diffRevision", "The lines that a revision has changed.", |request, path| {
-                request.diff_revision(&path[0], &path[1])
-            })]),
+            operations: operations([get(
+                "diffRevision",
+                "The lines that a revision has changed.",
+                |request, path| request.diff_revision(&path[0], &path[1]),
+            )]),
             ..CONFIG
         },
         AdminPath {
             path: "/v1/changes",
-            operations: operations([post("applyFolder", "Checks, tries and serves several documents as one change.", |request, _| {
-                request.apply_directory()
-            })
-            .parameters(&["message", "dry_run", "impact", "now", "allow_open", "accept_refusals", "skip"])
+            operations: operations([post(
+                "applyFolder",
+                "Checks, tries and serves several documents as one change.",
+                |request, _| request.apply_directory(),
+            )
+            .parameters(&[
+                "message",
+                "dry_run",
+                "impact",
+                "now",
+                "allow_open",
+                "accept_refusals",
+                "skip",
+            ])
             .body::<Directory>()
             .with_directory()]),
             ..CONFIG
@@ -97,9 +155,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/changes/diff",
             write_roles: &[AdminRole::Viewer],
             changes: PathChanges::Nothing,
-            operations: operations([post("diffFolder", "Says what several documents would change together.", |request, _| {
-                request.diff_directory()
-            })
+            operations: operations([post(
+                "diffFolder",
+                "Says what several documents would change together.",
+                |request, _| request.diff_directory(),
+            )
             .parameters(&["impact"])
             .body::<Directory>()
             .with_directory()]),
@@ -117,9 +177,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/revisions",
-            operations: operations([get("listRevisions", "The history of all documents, the latest first.", |request, _| {
-                request.list_revisions(None)
-            })
+            operations: operations([get(
+                "listRevisions",
+                "The history of all documents, the latest first.",
+                |request, _| request.list_revisions(None),
+            )
             .parameters(LIST)]),
             ..CONFIG
         },
@@ -136,27 +198,60 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/routes/{id}",
             alias: Some("/routes/{id}"),
             operations: operations([
-                get("showRoute", "One route.", |request, path| request.show_part(Route, &path[0])),
-                put("putRoute", "Creates or replaces a route.", |request, path| request.put_part(Route, &path[0])).body::<PartSpec>(),
-                remove("deleteRoute", "Removes a route that a PUT has made.", |request, path| request.delete_part(Route, &path[0])),
+                get("showRoute", "One route.", |request, path| {
+                    request.show_part(Route, &path[0])
+                }),
+                put(
+                    "putRoute",
+                    "Creates or replaces a route.",
+                    |request, path| request.put_part(Route, &path[0]),
+                )
+                .body::<PartSpec>(),
+                remove(
+                    "deleteRoute",
+                    "Removes a route that a PUT has made.",
+                    |request, path| request.delete_part(Route, &path[0]),
+                ),
             ]),
             ..CONFIG
         },
         AdminPath {
             path: "/v1/services/{name}",
             operations: operations([
-                get("showService", "One service.", |request, path| request.show_part(Service, &path[0])),
-                put("putService", "Creates or replaces a service.", |request, path| request.put_part(Service, &path[0])).body::<PartSpec>(),
-                remove("deleteService", "Removes a service that a PUT has made.", |request, path| request.delete_part(Service, &path[0])),
+                get("showService", "One service.", |request, path| {
+                    request.show_part(Service, &path[0])
+                }),
+                put(
+                    "putService",
+                    "Creates or replaces a service.",
+                    |request, path| request.put_part(Service, &path[0]),
+                )
+                .body::<PartSpec>(),
+                remove(
+                    "deleteService",
+                    "Removes a service that a PUT has made.",
+                    |request, path| request.delete_part(Service, &path[0]),
+                ),
             ]),
             ..CONFIG
         },
         AdminPath {
             path: "/v1/limits/{name}",
             operations: operations([
-                get("showLimit", "One named limit.", |request, path| request.show_part(Limit, &path[0])),
-                put("putLimit", "Creates or replaces a named limit.", |request, path| request.put_part(Limit, &path[0])).body::<PartSpec>(),
-                remove("deleteLimit", "Removes a limit that a PUT has made.", |request, path| request.delete_part(Limit, &path[0])),
+                get("showLimit", "One named limit.", |request, path| {
+                    request.show_part(Limit, &path[0])
+                }),
+                put(
+                    "putLimit",
+                    "Creates or replaces a named limit.",
+                    |request, path| request.put_part(Limit, &path[0]),
+                )
+                .body::<PartSpec>(),
+                remove(
+                    "deleteLimit",
+                    "Removes a limit that a PUT has made.",
+                    |request, path| request.delete_part(Limit, &path[0]),
+                ),
             ]),
             ..CONFIG
         },

@@ -7,7 +7,12 @@ pub(super) fn pages() -> Vec<AdminPath> {
     vec![
         AdminPath {
             path: "/v1/limits",
-            operations: operations([get("listLimits", "All limits with their counters.", |request, _| request.limits()).parameters(LIST)]),
+            operations: operations([get(
+                "listLimits",
+                "All limits with their counters.",
+                |request, _| request.limits(),
+            )
+            .parameters(LIST)]),
             ..NODE
         },
         AdminPath {
@@ -22,17 +27,23 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/limits/{name}/reset",
-            operations: operations([post("resetLimit", "Resets one key of a limit, as if it had used nothing.", |request, path| {
-                request.reset(&path[0])
-            })
+            operations: operations([post(
+                "resetLimit",
+                "Resets one key of a limit, as if it had used nothing.",
+                |request, path| request.reset(&path[0]),
+            )
             .body::<LimitKeyToReset>()]),
             ..NODE
         },
         AdminPath {
             path: "/v1/limits/status",
             alias: Some("/ratelimit/status"),
-            operations: operations([get("showUsage", "The usage of one key of a limit in the cluster.", |request, _| request.usage())
-                .parameters(&["limit", "key"])]),
+            operations: operations([get(
+                "showUsage",
+                "The usage of one key of a limit in the cluster.",
+                |request, _| request.usage(),
+            )
+            .parameters(&["limit", "key"])]),
             ..NODE
         },
         AdminPath {
@@ -47,9 +58,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/limit-totals",
-            operations: operations([get("listLimitTotals", "Only the counters of the limits in use.", |request, _| {
-                request.limit_totals()
-            })]),
+            operations: operations([get(
+                "listLimitTotals",
+                "Only the counters of the limits in use.",
+                |request, _| request.limit_totals(),
+            )]),
             ..NODE
         },
     ]

@@ -16,9 +16,12 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/cluster/mirrors",
-            operations: operations([
-                get("listClusterMirrors", "The sums of all members.", |request, _| request.cluster_mirrors()).parameters(&["route"])
-            ]),
+            operations: operations([get(
+                "listClusterMirrors",
+                "The sums of all members.",
+                |request, _| request.cluster_mirrors(),
+            )
+            .parameters(&["route"])]),
             ..CLUSTER
         },
     ]

@@ -9,7 +9,8 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/requests",
             operations: operations([get(
                 "listRequests",
-                "Recent requests of this node that failed, were refused or slow, and a share of all others.",
+                "Recent requests of this node that failed, were refused or slow, \
+                 and a share of all others.",
                 |request, _| request.requests(),
             )
             .parameters(REQUEST_PARAMETERS)]),
@@ -17,8 +18,12 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/cluster/requests",
-            operations: operations([get("listClusterRequests", "The same of all members.", |request, _| request.cluster_requests())
-                .parameters(REQUEST_PARAMETERS)]),
+            operations: operations([get(
+                "listClusterRequests",
+                "The same of all members.",
+                |request, _| request.cluster_requests(),
+            )
+            .parameters(REQUEST_PARAMETERS)]),
             ..CLUSTER
         },
         AdminPath {

@@ -17,7 +17,8 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/cluster/{page}",
             operations: operations([get(
                 "showOfAllMembers",
-                "The pages `overview`, `upstreams`, `limits`, `limit-totals` or `traffic` of all members.",
+                "The pages `overview`, `upstreams`, `limits`, `limit-totals` or `traffic` of all \
+                 members.",
                 |request, path| request.cluster_page(&path[0]),
             )]),
             ..CLUSTER
@@ -26,7 +27,8 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/overview",
             operations: operations([get(
                 "showOverview",
-                "The busiest routes and limits since an earlier request for this page, some seconds ago, and the services in trouble.",
+                "The busiest routes and limits since an earlier request for this page, \
+                 some seconds ago, and the services in trouble.",
                 |request, _| request.overview(),
             )]),
             ..NODE
@@ -42,7 +44,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/cluster/failures",
-            operations: operations([get("listClusterFailures", "The same of all members.", |request, _| request.cluster_failures())]),
+            operations: operations([get(
+                "listClusterFailures",
+                "The same of all members.",
+                |request, _| request.cluster_failures(),
+            )]),
             ..CLUSTER
         },
     ]

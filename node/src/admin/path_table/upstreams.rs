@@ -7,21 +7,27 @@ pub(super) fn pages() -> Vec<AdminPath> {
     vec![
         AdminPath {
             path: "/v1/upstreams",
-            operations: operations([get("listUpstreams", "All services with their endpoints and the health of each.", |request, _| {
-                request.upstreams()
-            })]),
+            operations: operations([get(
+                "listUpstreams",
+                "All services with their endpoints and the health of each.",
+                |request, _| request.upstreams(),
+            )]),
             ..NODE
         },
         AdminPath {
             path: "/v1/upstreams/{service}",
-            operations: operations([get("showUpstream", "One of them.", |request, path| request.upstream(&path[0]))]),
+            operations: operations([get("showUpstream", "One of them.", |request, path| {
+                request.upstream(&path[0])
+            })]),
             ..NODE
         },
         AdminPath {
             path: "/v1/cluster/upstreams/{service}",
-            operations: operations([get("showClusterUpstream", "The same as each member sees it.", |request, path| {
-                request.cluster_upstream(&path[0])
-            })]),
+            operations: operations([get(
+                "showClusterUpstream",
+                "The same as each member sees it.",
+                |request, path| request.cluster_upstream(&path[0]),
+            )]),
             ..CLUSTER
         },
         AdminPath {
@@ -36,9 +42,11 @@ pub(super) fn pages() -> Vec<AdminPath> {
         },
         AdminPath {
             path: "/v1/upstreams/{service}/endpoints/{endpoint}/undrain",
-            operations: operations([post("undrainEndpoint", "Lets an endpoint get new requests again.", |request, path| {
-                request.undrain(&path[0], &path[1])
-            })
+            operations: operations([post(
+                "undrainEndpoint",
+                "Lets an endpoint get new requests again.",
+                |request, path| request.undrain(&path[0], &path[1]),
+            )
             .body::<UndrainRequest>()]),
             ..CLUSTER
         },

@@ -2,7 +2,9 @@
 
 use super::{AdminPath, CLIENTS, CLUSTER, NODE, get, operations};
 
-const PARAMETERS: &[&str] = &["client", "route", "by", "since", "until", "month", "top", "order", "format", "limit", "cursor"];
+const PARAMETERS: &[&str] = &[
+    "client", "route", "by", "since", "until", "month", "top", "order", "format", "limit", "cursor",
+];
 
 pub(super) fn pages() -> Vec<AdminPath> {
     vec![
@@ -10,14 +12,19 @@ pub(super) fn pages() -> Vec<AdminPath> {
             path: "/v1/versions",
             operations: operations([get(
                 "listVersions",
-                "APIs with several versions, and who has called each of them at this node in the last 400 days.",
+                "APIs with several versions, and who has called each of them at this node in the \
+                 last 400 days.",
                 |request, _| request.versions(),
             )]),
             ..NODE
         },
         AdminPath {
             path: "/v1/cluster/versions",
-            operations: operations([get("listClusterVersions", "The same of all members.", |request, _| request.cluster_versions())]),
+            operations: operations([get(
+                "listClusterVersions",
+                "The same of all members.",
+                |request, _| request.cluster_versions(),
+            )]),
             ..CLUSTER
         },
         AdminPath {
@@ -25,7 +32,8 @@ pub(super) fn pages() -> Vec<AdminPath> {
             read_roles: CLIENTS.read_roles,
             operations: operations([get(
                 "getUsage",
-                "Requests, refusals, errors, bytes and cost of the whole cluster, by client, route or time.",
+                "Requests, refusals, errors, bytes and cost of the whole cluster, by client, \
+                 route or time.",
                 |request, _| request.usage_report(),
             )
             .parameters(PARAMETERS)]),

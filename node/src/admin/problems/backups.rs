@@ -16,10 +16,20 @@ pub(super) async fn keep_reading(node: &Node) {
         let disk = node.world.disk();
         let read = offload(&*node.world, move || BackupReport::read(&*disk, &directory)).await;
         *lock(&node.backup_report) = read.unwrap_or_else(|error| {
-            let failure = format!("{} in the state_dir cannot be read: {error}", backup_report::FILE);
-            Some(BackupReport { failure: Some(failure), ..BackupReport::default() })
+            let failure = format!(
+                "{} in the state_dir cannot be read: {error}",
+                backup_report::FILE
+            );
+            Some(BackupReport {
+                failure: Some(failure),
+                ..BackupReport::default()
+            })
         });
-        if let Some(store) = node.node_store.clone().filter(|store| !store.has_had_clients() && node.records.keys.has_client_records()) {
+        if let Some(store) = node
+            .node_store
+            .clone()
+            .filter(|store| !store.has_had_clients() && node.records.keys.has_client_records())
+        {
             // A failed write is repeated with the next one.
             let _ = offload(&*node.world, move || store.note_clients()).await;
         }
@@ -32,17 +42,21 @@ pub(super) fn report(node: &Node, name: &str, found: &mut FoundProblems) {
     if let Some((kind, cause)) = report.problem(node.world.wall_time()) {
         found.add(kind, name, cause);
     }
-    let has_had_clients = node.node_store.as_ref().is_some_and(|store| store.has_had_clients());
+    let has_had_clients = node
+        .node_store
+        .as_ref()
+        .is_some_and(|store| store.has_had_clients());
     if has_had_clients && !node.records.is_incomplete() && !node.records.keys.has_client_records() {
-        let cause =
-            "its records.redb has lost all clients; stop the node, move its state_dir away, and run `shoal restore`, or create a client";
+        let cause = "its records.redb has lost all clients; stop the node, move its state_dir \
+                     away, and run `shoal restore`, or create a client";
         found.add(ProblemKind::StateLost, name, cause);
     }
     let has_backups = report.is_scheduled && report.made.is_some();
     let cause = match node.state_dir {
         None => "it has no `state_dir` in [node]",
         Some(_) if node.is_state_temporary && !has_backups => {
-            "they are lost if all pods end at once; set `persistence.enabled` or `backup.claim` in the chart"
+            "they are lost if all pods end at once; set `persistence.enabled` or `backup.claim` in \
+             the chart"
         }
         Some(_) => return,
     };

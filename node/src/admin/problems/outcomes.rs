@@ -31,15 +31,24 @@ const NEW_FOR: Duration = Duration::from_secs(120);
 const LOST_FOR: Duration = Duration::from_secs(45);
 
 /// These problems of a service say already that its requests fail, and why.
-const EXPLAINING: [ProblemKind; 4] =
-    [ProblemKind::ServiceDown, ProblemKind::ServiceEmpty, ProblemKind::ServiceOverloaded, ProblemKind::CredentialsRefused];
+const EXPLAINING: [ProblemKind; 4] = [
+    ProblemKind::ServiceDown,
+    ProblemKind::ServiceEmpty,
+    ProblemKind::ServiceOverloaded,
+    ProblemKind::CredentialsRefused,
+];
 
 pub(super) fn current_minute(node: &Node) -> u64 {
     unix_seconds(node.world.wall_time()) / 60
 }
 
 /// Returns the subjects that may have a problem in the sum over all nodes.
-pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, found: &mut FoundProblems) -> Vec<SubjectOutcomes> {
+pub(super) fn report(
+    node: &Node,
+    snapshot: &Snapshot,
+    last: &mut LastCheck,
+    found: &mut FoundProblems,
+) -> Vec<SubjectOutcomes> {
     let (subjects, now) = (&node.telemetry.outcomes, node.world.now());
     let last_read = last.at.replace(now).unwrap_or(now);
     let has_changed = last.gateway.as_ptr() != Arc::as_ptr(&snapshot.gateway);
@@ -48,8 +57,14 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, fou
     }
     if subjects.has_new() || has_changed {
         last.gateway = Arc::downgrade(&snapshot.gateway);
-        let names: Vec<_> = SubjectKind::VARIANTS.iter().map(|&kind| configured(snapshot, kind)).collect();
-        subjects.keep_only(|(kind, name)| names[*kind as usize].contains(&**name), last_read);
+        let names: Vec<_> = SubjectKind::VARIANTS
+            .iter()
+            .map(|&kind| configured(snapshot, kind))
+            .collect();
+        subjects.keep_only(
+            |(kind, name)| names[*kind as usize].contains(&**name),
+            last_read,
+        );
     }
 
     let is_new = reload_before(node, Duration::ZERO, NEW_FOR).is_some();
@@ -57,13 +72,27 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, fou
 
     let readings = subjects.read(now, current_minute(node));
     let mut troubled = readings.troubled;
-    troubled.retain(|it| it.kind != SubjectKind::Service || !EXPLAINING.iter().any(|kind| found.has(*kind, &it.name)));
-    troubled.sort_by_key(|it| Reverse((it.recent.failed + it.failed_in_a_row + it.interruption.unserved, it.recent.refused)));
+    troubled.retain(|it| {
+        it.kind != SubjectKind::Service || !EXPLAINING.iter().any(|kind| found.has(*kind, &it.name))
+    });
+    troubled.sort_by_key(|it| {
+        Reverse((
+            it.recent.failed + it.failed_in_a_row + it.interruption.unserved,
+            it.recent.refused,
+        ))
+    });
     for it in troubled.iter_mut().take(SUMMED_MAX) {
-        let change = node.telemetry.events.last_change(node.world.wall_time() - Duration::from_secs(it.for_s));
+        let change = node
+            .telemetry
+            .events
+            .last_change(node.world.wall_time() - Duration::from_secs(it.for_s));
         // Refusals that are only a note have no known beginning.
         let has_beginning = it.recent.failed + it.failed_in_a_row + it.interruption.unserved > 0;
-        it.change = if has_beginning || is_new { change.as_ref().map(describe) } else { None };
+        it.change = if has_beginning || is_new {
+            change.as_ref().map(describe)
+        } else {
+            None
+        };
     }
     for it in &troubled {
         if let Some((kind, cause)) = verdict::judge(it) {
@@ -73,9 +102,15 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, fou
     if troubled.iter().any(verdict::has_lost_paths) {
         for (route, silence) in subjects.deserted_routes(now) {
             // The last request is seen at the next check.
-            if let Some(reload) = reload_before(node, silence.saturating_sub(super::INTERVAL), 2 * super::INTERVAL) {
-                let cause =
-                    format_args!("it gets no requests any more, and those for its paths find no route, since {}", describe(&reload));
+            if let Some(reload) = reload_before(
+                node,
+                silence.saturating_sub(super::INTERVAL),
+                2 * super::INTERVAL,
+            ) {
+                let cause = format_args!(
+                    "it gets no requests any more, and those for its paths find no route, since {}",
+                    describe(&reload)
+                );
                 found.add(ProblemKind::RouteUnreached, route, cause);
             }
         }
@@ -88,7 +123,11 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, fou
     for (listener, time) in readings.silent {
         if !found.has(ProblemKind::ListenerFailing, &listener) {
             let help = "see whether DNS, firewalls and load balancers still lead to it";
-            found.add(ProblemKind::ListenerSilent, listener, format_args!("it has had no request for {}; {help}", rounded(time)));
+            found.add(
+                ProblemKind::ListenerSilent,
+                listener,
+                format_args!("it has had no request for {}; {help}", rounded(time)),
+            );
         }
     }
     troubled.truncate(SUMMED_MAX);
@@ -98,7 +137,10 @@ pub(super) fn report(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, fou
 /// Returns the change of the configuration in the time `within` before the moment that was so long `ago`.
 fn reload_before(node: &Node, ago: Duration, within: Duration) -> Option<Event> {
     let until = node.world.wall_time() - ago;
-    node.telemetry.events.last_change(until).filter(|event| event.kind == EventKind::Config && event.at + within >= until)
+    node.telemetry
+        .events
+        .last_change(until)
+        .filter(|event| event.kind == EventKind::Config && event.at + within >= until)
 }
 
 fn describe(change: &Event) -> String {
@@ -107,26 +149,64 @@ fn describe(change: &Event) -> String {
 
 fn configured(snapshot: &Snapshot, kind: SubjectKind) -> HashSet<&str> {
     match kind {
-        SubjectKind::Listener => snapshot.gateway.listeners.iter().map(|listener| listener.name.as_str()).collect(),
-        SubjectKind::Provider => snapshot.providers.iter().map(|live| live.provider.name.as_str()).collect(),
-        SubjectKind::Route => snapshot.all_routes().map(|live| live.route.id.as_str()).chain([OWN_PAGES]).collect(),
-        SubjectKind::Service => snapshot.services.iter().map(|live| live.service.name.as_str()).collect(),
+        SubjectKind::Listener => snapshot
+            .gateway
+            .listeners
+            .iter()
+            .map(|listener| listener.name.as_str())
+            .collect(),
+        SubjectKind::Provider => snapshot
+            .providers
+            .iter()
+            .map(|live| live.provider.name.as_str())
+            .collect(),
+        SubjectKind::Route => snapshot
+            .all_routes()
+            .map(|live| live.route.id.as_str())
+            .chain([OWN_PAGES])
+            .collect(),
+        SubjectKind::Service => snapshot
+            .services
+            .iter()
+            .map(|live| live.service.name.as_str())
+            .collect(),
     }
 }
 
-pub(super) fn report_dropped(node: &Node, snapshot: &Snapshot, last: &mut LastCheck, found: &mut FoundProblems) {
-    let (counters, now, otlp) = (&node.telemetry.stats.node, node.world.now(), snapshot.gateway.telemetry.otlp.as_ref());
+pub(super) fn report_dropped(
+    node: &Node,
+    snapshot: &Snapshot,
+    last: &mut LastCheck,
+    found: &mut FoundProblems,
+) {
+    let (counters, now, otlp) = (
+        &node.telemetry.stats.node,
+        node.world.now(),
+        snapshot.gateway.telemetry.otlp.as_ref(),
+    );
     let outputs = [
         ("access log", &counters.access_log_dropped, true),
-        (Signal::Traces.items(), &counters.traces_dropped, otlp.is_some_and(|otlp| otlp.traces.is_some())),
-        (Signal::Logs.items(), &counters.logs_dropped, otlp.is_some_and(|otlp| otlp.logs.is_some())),
+        (
+            Signal::Traces.items(),
+            &counters.traces_dropped,
+            otlp.is_some_and(|otlp| otlp.traces.is_some()),
+        ),
+        (
+            Signal::Logs.items(),
+            &counters.logs_dropped,
+            otlp.is_some_and(|otlp| otlp.logs.is_some()),
+        ),
     ];
     for ((name, counter, is_wanted), (count, grew)) in outputs.into_iter().zip(&mut last.dropped) {
         if counter.get() > *count {
             (*count, *grew) = (counter.get(), Some(now));
         }
         if is_wanted && grew.is_some_and(|grew| now < grew + LOST_FOR) {
-            found.add(ProblemKind::TelemetryLost, name, format_args!("{count} were dropped, because the target did not take them in time"));
+            found.add(
+                ProblemKind::TelemetryLost,
+                name,
+                format_args!("{count} were dropped, because the target did not take them in time"),
+            );
         }
     }
 }

@@ -23,18 +23,38 @@ pub(super) fn report(tallies: &Tallies, now: Instant, found: &mut FoundProblems)
         let Tally { total, cause, .. } = tally;
         let is_frequent = tally.recent() >= FAILURES_MIN;
         match symptom {
-            Symptom::SlowRoute if *total >= FAILURES_MIN => found.add_counted(ProblemKind::SlowRequests, subject, *total, cause),
-            Symptom::Refusal => found.add_counted(ProblemKind::RefusedBySetting, subject, *total, cause),
+            Symptom::SlowRoute if *total >= FAILURES_MIN => {
+                found.add_counted(ProblemKind::SlowRequests, subject, *total, cause)
+            }
+            Symptom::Refusal => {
+                found.add_counted(ProblemKind::RefusedBySetting, subject, *total, cause)
+            }
             Symptom::Limited if now.saturating_duration_since(tally.last) < LIMITED_FOR => {
                 found.add_counted(ProblemKind::LimitRefusing, subject, *total, cause)
             }
-            Symptom::ProcessorFailure if is_frequent => found.add(ProblemKind::ProcessorFailing, subject, cause),
-            Symptom::LoginFailure if tally.recent() >= FAILED_LOGINS_MIN => found.add(ProblemKind::LoginFailing, subject, cause),
-            Symptom::LoginFailure | Symptom::LoginRefusal => found.add_counted(ProblemKind::LoginsRefused, subject, *total, cause),
-            Symptom::RefusedUpload => found.add_counted(ProblemKind::UploadsRefused, subject, *total, cause),
-            Symptom::StreamedUpload => found.add_counted(ProblemKind::UploadsStreamed, subject, *total, cause),
-            Symptom::RefusedConnection if is_frequent => found.add(ProblemKind::ListenerFull, subject, cause),
-            Symptom::RefusedConnection | Symptom::SlowRoute | Symptom::SlowEndpoint | Symptom::Limited | Symptom::ProcessorFailure => {}
+            Symptom::ProcessorFailure if is_frequent => {
+                found.add(ProblemKind::ProcessorFailing, subject, cause)
+            }
+            Symptom::LoginFailure if tally.recent() >= FAILED_LOGINS_MIN => {
+                found.add(ProblemKind::LoginFailing, subject, cause)
+            }
+            Symptom::LoginFailure | Symptom::LoginRefusal => {
+                found.add_counted(ProblemKind::LoginsRefused, subject, *total, cause)
+            }
+            Symptom::RefusedUpload => {
+                found.add_counted(ProblemKind::UploadsRefused, subject, *total, cause)
+            }
+            Symptom::StreamedUpload => {
+                found.add_counted(ProblemKind::UploadsStreamed, subject, *total, cause)
+            }
+            Symptom::RefusedConnection if is_frequent => {
+                found.add(ProblemKind::ListenerFull, subject, cause)
+            }
+            Symptom::RefusedConnection
+            | Symptom::SlowRoute
+            | Symptom::SlowEndpoint
+            | Symptom::Limited
+            | Symptom::ProcessorFailure => {}
         }
     }
 }

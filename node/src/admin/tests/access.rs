@@ -22,10 +22,17 @@ fn only_health_needs_no_token() {
         "/v1/secrets",
         "/nothing",
     ] {
-        for (headers, code) in [(&[][..], "E9004"), (&[("authorization", "Bearer wrong")], "E9005")] {
+        for (headers, code) in [
+            (&[][..], "E9004"),
+            (&[("authorization", "Bearer wrong")], "E9005"),
+        ] {
             let response = ask(&admin(), "GET", target, headers, "");
             assert_eq!(response.status(), 401, "{target}");
-            assert!(response.headers()["www-authenticate"].as_bytes().starts_with(b"Bearer"));
+            assert!(
+                response.headers()["www-authenticate"]
+                    .as_bytes()
+                    .starts_with(b"Bearer")
+            );
             assert!(String::from_utf8_lossy(response.body()).contains(code));
         }
     }
@@ -33,7 +40,10 @@ fn only_health_needs_no_token() {
 
 #[test]
 fn metrics_may_be_open() {
-    let admin = AdminApi::new(AccessPolicy { is_metrics_public: true, ..admin().access });
+    let admin = AdminApi::new(AccessPolicy {
+        is_metrics_public: true,
+        ..admin().access
+    });
     assert_eq!(ask(&admin, "GET", "/metrics", &[], "").status(), 200);
     assert_eq!(ask(&admin, "GET", "/v1/config", &[], "").status(), 401);
 }
@@ -41,17 +51,34 @@ fn metrics_may_be_open() {
 #[test]
 fn other_origins_and_hosts_are_refused() {
     let evil = ("origin", "https://evil.example");
-    assert_eq!(ask(&admin(), "POST", "/v1/explain", &[TOKEN, JSON, evil], "{}").status(), 403);
-    assert_eq!(ask(&admin(), "GET", "/v1/config", &[TOKEN, ("origin", "http://localhost:9901")], "").status(), 200);
+    assert_eq!(
+        ask(&admin(), "POST", "/v1/explain", &[TOKEN, JSON, evil], "{}").status(),
+        403
+    );
+    assert_eq!(
+        ask(
+            &admin(),
+            "GET",
+            "/v1/config",
+            &[TOKEN, ("origin", "http://localhost:9901")],
+            ""
+        )
+        .status(),
+        200
+    );
 
     let mut rebound = request("GET", "/v1/config", &[TOKEN]);
-    rebound.headers.insert("host", HeaderValue::from_static("evil.example:9901"));
+    rebound
+        .headers
+        .insert("host", HeaderValue::from_static("evil.example:9901"));
     #[expect(clippy::disallowed_methods, reason = "any instant will do")]
     let now = Instant::now();
     let body = AdminBody::Whole(Bytes::new());
     assert_eq!(admin().answer(&rebound, &body, &well(), now).status(), 421);
     let mut probe = request("GET", "/readyz", &[]);
-    probe.headers.insert("host", HeaderValue::from_static("10.1.2.3:9901"));
+    probe
+        .headers
+        .insert("host", HeaderValue::from_static("10.1.2.3:9901"));
     assert_eq!(admin().answer(&probe, &body, &well(), now).status(), 200);
 }
 
@@ -62,8 +89,16 @@ fn wrong_tokens_do_not_lock_out_the_right_one() {
     let start = Instant::now();
     let status = |token: &str, second| {
         let head = request("GET", "/v1/config", &[("authorization", token)]);
-        let response = admin.answer(&head, &AdminBody::Whole(Bytes::new()), &well(), start + Duration::from_secs(second));
-        let wait = response.headers().get("retry-after").map(|wait| wait.to_str().expect("ASCII").to_owned());
+        let response = admin.answer(
+            &head,
+            &AdminBody::Whole(Bytes::new()),
+            &well(),
+            start + Duration::from_secs(second),
+        );
+        let wait = response
+            .headers()
+            .get("retry-after")
+            .map(|wait| wait.to_str().expect("ASCII").to_owned());
         (response.status().as_u16(), wait)
     };
     for _ in 0..10 {
@@ -76,31 +111,65 @@ fn wrong_tokens_do_not_lock_out_the_right_one() {
 
 #[test]
 fn a_body_must_be_short_json() {
-    let explain = |headers: &[(&str, &str)], body: &str| ask(&admin(), "POST", "/v1/explain", headers, body).status().as_u16();
+    let explain = |headers: &[(&str, &str)], body: &str| {
+        ask(&admin(), "POST", "/v1/explain", headers, body)
+            .status()
+            .as_u16()
+    };
     assert_eq!(explain(&[TOKEN], "{}"), 415);
     assert_eq!(explain(&[TOKEN, ("content-type", "text/plain")], "{}"), 415);
-    assert_eq!(explain(&[TOKEN, ("content-type", "application/JSON ; charset=utf-8")], "{\"method\":\"GET\",\"url\":\"/\"}"), 200);
+    assert_eq!(
+        explain(
+            &[TOKEN, ("content-type", "application/JSON ; charset=utf-8")],
+            "{\"method\":\"GET\",\"url\":\"/\"}"
+        ),
+        200
+    );
     assert_eq!(explain(&[TOKEN, JSON], "{"), 400);
     assert_eq!(explain(&[TOKEN, JSON], "{}"), 422);
     assert_eq!(explain(&[TOKEN, JSON], &" ".repeat(BODY_MAX + 1)), 413);
 
     #[expect(clippy::disallowed_methods, reason = "any instant will do")]
     let now = Instant::now();
-    let unread = admin().answer(&request("POST", "/v1/explain", &[TOKEN, JSON]), &AdminBody::TooLarge, &well(), now);
+    let unread = admin().answer(
+        &request("POST", "/v1/explain", &[TOKEN, JSON]),
+        &AdminBody::TooLarge,
+        &well(),
+        now,
+    );
     assert_eq!(unread.status(), 413);
 }
 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "any instant will do")]
 fn details_of_health_need_the_token() {
-    let look = ScriptedBackend(NodeHealth { started: true, live: true, ready: false, failing: vec!["draining".into()] });
+    let look = ScriptedBackend(NodeHealth {
+        started: true,
+        live: true,
+        ready: false,
+        failing: vec!["draining".into()],
+    });
     let body = |target, headers: &[_]| {
-        let response = admin().answer(&request("GET", target, headers), &AdminBody::Whole(Bytes::new()), &look, Instant::now());
-        (response.status().as_u16(), String::from_utf8_lossy(response.body()).into_owned())
+        let response = admin().answer(
+            &request("GET", target, headers),
+            &AdminBody::Whole(Bytes::new()),
+            &look,
+            Instant::now(),
+        );
+        (
+            response.status().as_u16(),
+            String::from_utf8_lossy(response.body()).into_owned(),
+        )
     };
     assert_eq!(body("/livez", &[]), (200, "ok\n".into()));
     assert_eq!(body("/readyz", &[]), (503, "not ready\n".into()));
-    assert_eq!(body("/readyz", &[("authorization", "Bearer wrong")]), (503, "not ready\n".into()));
-    assert_eq!(body("/readyz", &[TOKEN]), (503, "not ready\ndraining\n".into()));
+    assert_eq!(
+        body("/readyz", &[("authorization", "Bearer wrong")]),
+        (503, "not ready\n".into())
+    );
+    assert_eq!(
+        body("/readyz", &[TOKEN]),
+        (503, "not ready\ndraining\n".into())
+    );
     assert_eq!(body("/startupz", &[TOKEN]), (200, "ok\ndraining\n".into()));
 }

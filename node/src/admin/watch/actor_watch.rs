@@ -15,7 +15,11 @@ pub(super) struct ActorWatch {
 impl ActorWatch {
     pub(super) fn update(&mut self, tree: &ActorTree) -> Vec<ActorStatus> {
         let total = tree.restarts().into_iter().map(|(.., count)| count).sum();
-        if std::mem::replace(&mut self.total, total) == total { Vec::new() } else { self.restarted(tree.statuses()) }
+        if std::mem::replace(&mut self.total, total) == total {
+            Vec::new()
+        } else {
+            self.restarted(tree.statuses())
+        }
     }
 
     fn restarted(&mut self, statuses: Vec<ActorStatus>) -> Vec<ActorStatus> {
@@ -23,8 +27,17 @@ impl ActorWatch {
         let before = std::mem::take(&mut self.restarts);
         restarted
             .inspect(|status| _ = self.restarts.insert(status.id.clone(), status.restarts))
-            .filter(|status| status.failure.as_ref().is_none_or(|(_, why)| !why.is_with_supervisor()))
-            .filter(|status| before.get(&status.id).is_none_or(|restarts| *restarts < status.restarts))
+            .filter(|status| {
+                status
+                    .failure
+                    .as_ref()
+                    .is_none_or(|(_, why)| !why.is_with_supervisor())
+            })
+            .filter(|status| {
+                before
+                    .get(&status.id)
+                    .is_none_or(|restarts| *restarts < status.restarts)
+            })
             .collect()
     }
 }
@@ -59,17 +72,37 @@ mod tests {
     #[test]
     fn each_restart_is_found_once() {
         let mut watch = ActorWatch::default();
-        for (restarts, expected) in [([0, 0], 0), ([1, 0], 1), ([1, 0], 0), ([1, 2], 1), ([2, 3], 2)] {
-            let statuses = restarts.into_iter().enumerate().map(|(number, restarts)| status(number, restarts, None));
-            assert_eq!(watch.restarted(statuses.collect()).len(), expected, "{restarts:?}");
+        for (restarts, expected) in [
+            ([0, 0], 0),
+            ([1, 0], 1),
+            ([1, 0], 0),
+            ([1, 2], 1),
+            ([2, 3], 2),
+        ] {
+            let statuses = restarts
+                .into_iter()
+                .enumerate()
+                .map(|(number, restarts)| status(number, restarts, None));
+            assert_eq!(
+                watch.restarted(statuses.collect()).len(),
+                expected,
+                "{restarts:?}"
+            );
         }
     }
 
     #[test]
     fn actors_that_were_restarted_with_their_supervisor_are_left_out() {
         let with_supervisor = ExitReason::Killed("its supervisor ended");
-        let restarted = [(1, with_supervisor), (2, ExitReason::Failed("no".into()))].map(|(number, why)| status(number, 1, Some(why)));
+        let restarted = [(1, with_supervisor), (2, ExitReason::Failed("no".into()))]
+            .map(|(number, why)| status(number, 1, Some(why)));
         let found = ActorWatch::default().restarted(restarted.into());
-        assert_eq!(found.iter().map(|status| status.id.as_str()).collect::<Vec<_>>(), ["root/2"]);
+        assert_eq!(
+            found
+                .iter()
+                .map(|status| status.id.as_str())
+                .collect::<Vec<_>>(),
+            ["root/2"]
+        );
     }
 }

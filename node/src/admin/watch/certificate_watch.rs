@@ -9,7 +9,12 @@ use std::{
 const DAY: Duration = Duration::from_secs(86_400);
 
 /// The remaining lifetimes at which a certificate's expiry is reported, once at each.
-const WARNINGS: [Duration; 4] = [Duration::from_secs(14 * 86_400), Duration::from_secs(3 * 86_400), DAY, Duration::ZERO];
+const WARNINGS: [Duration; 4] = [
+    Duration::from_secs(14 * 86_400),
+    Duration::from_secs(3 * 86_400),
+    DAY,
+    Duration::ZERO,
+];
 
 #[derive(Default)]
 pub(super) struct CertificateWatch {
@@ -40,9 +45,15 @@ impl CertificateWatch {
             if before.is_some_and(|(ended, _)| *ended < not_after) {
                 changes.push((file.to_path_buf(), not_after, CertificateChange::Renewed));
             }
-            let warned = before.filter(|(ended, _)| *ended == not_after).map_or(0, |(_, warned)| *warned);
+            let warned = before
+                .filter(|(ended, _)| *ended == not_after)
+                .map_or(0, |(_, warned)| *warned);
             if due > warned {
-                let change = if left.is_zero() { CertificateChange::Expired } else { CertificateChange::EndsWithin(left) };
+                let change = if left.is_zero() {
+                    CertificateChange::Expired
+                } else {
+                    CertificateChange::EndsWithin(left)
+                };
                 changes.push((file.to_path_buf(), not_after, change));
             }
             known.insert(file.to_path_buf(), (not_after, due));
@@ -77,7 +88,11 @@ mod tests {
             (179, 180, within(1)),
         ] {
             let changes = watch.update([(file, day(ends))].into_iter(), day(today));
-            assert_eq!(changes.first().map(|(.., change)| *change), expected, "on day {today}");
+            assert_eq!(
+                changes.first().map(|(.., change)| *change),
+                expected,
+                "on day {today}"
+            );
         }
     }
 }

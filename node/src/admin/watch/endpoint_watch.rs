@@ -41,22 +41,33 @@ impl EndpointWatch {
         verdict: EndpointVerdict,
         since: Instant,
     ) -> Option<EndpointChange> {
-        let is_out = matches!(verdict, EndpointVerdict::Ejected | EndpointVerdict::Open | EndpointVerdict::Unhealthy);
+        let is_out = matches!(
+            verdict,
+            EndpointVerdict::Ejected | EndpointVerdict::Open | EndpointVerdict::Unhealthy
+        );
         if !is_out && self.outages.is_empty() {
             return None;
         }
         let key = (service.clone(), endpoint.clone());
         if verdict == EndpointVerdict::Healthy {
             let outage = self.outages.remove(&key)?;
-            return Some(EndpointChange::Back { after: since.saturating_duration_since(outage.since) });
+            return Some(EndpointChange::Back {
+                after: since.saturating_duration_since(outage.since),
+            });
         }
         let round = self.round;
         if !is_out {
             // It is tested, or drained, which is reported elsewhere. Neither ends the outage.
-            self.outages.entry(key).and_modify(|outage| outage.round = round);
+            self.outages
+                .entry(key)
+                .and_modify(|outage| outage.round = round);
             return None;
         }
-        let outage = self.outages.entry(key).or_insert(EndpointOutage { since, reported: Vec::new(), round });
+        let outage = self.outages.entry(key).or_insert(EndpointOutage {
+            since,
+            reported: Vec::new(),
+            round,
+        });
         outage.round = round;
         let is_new = !outage.reported.contains(&verdict);
         is_new.then(|| {
@@ -88,7 +99,8 @@ mod tests {
         let mut changes = Vec::new();
         for (second, verdict) in verdicts.iter().enumerate() {
             let since = start + Duration::from_secs(second as u64);
-            let change = verdict.and_then(|verdict| watch.update(&service, &endpoint, verdict, since));
+            let change =
+                verdict.and_then(|verdict| watch.update(&service, &endpoint, verdict, since));
             changes.extend(change.map(|change| (second, change)));
             watch.end_round();
         }
@@ -97,28 +109,65 @@ mod tests {
 
     #[test]
     fn an_outage_is_reported_when_it_begins_and_when_it_ends() {
-        let back = |seconds| EndpointChange::Back { after: Duration::from_secs(seconds) };
-        check(&[Some(Healthy), Some(Ejected), Some(Ejected), Some(Healthy)], &[(1, EndpointChange::Out(Ejected)), (3, back(2))]);
+        let back = |seconds| EndpointChange::Back {
+            after: Duration::from_secs(seconds),
+        };
+        check(
+            &[Some(Healthy), Some(Ejected), Some(Ejected), Some(Healthy)],
+            &[(1, EndpointChange::Out(Ejected)), (3, back(2))],
+        );
         check(&[Some(Healthy), Some(HalfOpen), Some(Healthy)], &[]);
         check(
-            &[Some(Ejected), Some(HalfOpen), Some(Ejected), Some(HalfOpen), Some(Healthy), Some(Open)],
-            &[(0, EndpointChange::Out(Ejected)), (4, back(4)), (5, EndpointChange::Out(Open))],
+            &[
+                Some(Ejected),
+                Some(HalfOpen),
+                Some(Ejected),
+                Some(HalfOpen),
+                Some(Healthy),
+                Some(Open),
+            ],
+            &[
+                (0, EndpointChange::Out(Ejected)),
+                (4, back(4)),
+                (5, EndpointChange::Out(Open)),
+            ],
         );
         check(
-            &[Some(Ejected), Some(Unhealthy), Some(Ejected), Some(Unhealthy), Some(Healthy)],
-            &[(0, EndpointChange::Out(Ejected)), (1, EndpointChange::Out(Unhealthy)), (4, back(4))],
+            &[
+                Some(Ejected),
+                Some(Unhealthy),
+                Some(Ejected),
+                Some(Unhealthy),
+                Some(Healthy),
+            ],
+            &[
+                (0, EndpointChange::Out(Ejected)),
+                (1, EndpointChange::Out(Unhealthy)),
+                (4, back(4)),
+            ],
         );
     }
 
     #[test]
     fn a_drain_neither_begins_nor_ends_an_outage() {
         check(&[Some(Healthy), Some(Draining), Some(Healthy)], &[]);
-        let back = EndpointChange::Back { after: Duration::from_secs(2) };
-        check(&[Some(Open), Some(Draining), Some(Healthy)], &[(0, EndpointChange::Out(Open)), (2, back)]);
+        let back = EndpointChange::Back {
+            after: Duration::from_secs(2),
+        };
+        check(
+            &[Some(Open), Some(Draining), Some(Healthy)],
+            &[(0, EndpointChange::Out(Open)), (2, back)],
+        );
     }
 
     #[test]
     fn an_endpoint_that_was_removed_begins_anew() {
-        check(&[Some(Open), None, Some(Healthy), Some(Open)], &[(0, EndpointChange::Out(Open)), (3, EndpointChange::Out(Open))]);
+        check(
+            &[Some(Open), None, Some(Healthy), Some(Open)],
+            &[
+                (0, EndpointChange::Out(Open)),
+                (3, EndpointChange::Out(Open)),
+            ],
+        );
     }
 }

@@ -24,16 +24,30 @@ pub(super) struct PauseWatch {
 
 impl PauseWatch {
     pub(super) fn new(now: Instant, wall: SystemTime) -> Self {
-        Self { checked: (now, wall) }
+        Self {
+            checked: (now, wall),
+        }
     }
 
     /// Returns the pauses and clock jumps since the last call, which should be [`INTERVAL`] ago.
-    pub(super) fn update(&mut self, now: Instant, wall: SystemTime) -> impl Iterator<Item = Pause> + use<> {
+    pub(super) fn update(
+        &mut self,
+        now: Instant,
+        wall: SystemTime,
+    ) -> impl Iterator<Item = Pause> + use<> {
         let (before, wall_before) = std::mem::replace(&mut self.checked, (now, wall));
         let passed = now.saturating_duration_since(before);
         let late = passed.saturating_sub(INTERVAL);
-        let jump = wall.duration_since(wall_before).unwrap_or_default().saturating_sub(passed);
-        [(late >= PAUSE_MIN).then_some(Pause::NotRun(late)), (jump >= PAUSE_MIN).then_some(Pause::ClockJumped(jump))].into_iter().flatten()
+        let jump = wall
+            .duration_since(wall_before)
+            .unwrap_or_default()
+            .saturating_sub(passed);
+        [
+            (late >= PAUSE_MIN).then_some(Pause::NotRun(late)),
+            (jump >= PAUSE_MIN).then_some(Pause::ClockJumped(jump)),
+        ]
+        .into_iter()
+        .flatten()
     }
 }
 
@@ -55,7 +69,12 @@ mod tests {
             (15_000, 75_000, None),
             (15_250, 1_000, None),
         ] {
-            let pauses: Vec<Pause> = watch.update(start + millis(monotonic), SystemTime::UNIX_EPOCH + millis(wall)).collect();
+            let pauses: Vec<Pause> = watch
+                .update(
+                    start + millis(monotonic),
+                    SystemTime::UNIX_EPOCH + millis(wall),
+                )
+                .collect();
             assert_eq!(pauses, Vec::from_iter(expected), "after {monotonic} ms");
         }
     }

@@ -40,7 +40,12 @@ pub(super) enum RefusalChange {
 impl RefusalWatch {
     /// Returns whether a burst of refusals has begun or ended. `counted` is how many requests the limit has refused since it was first
     /// seen.
-    pub(super) fn update(&mut self, limit: &LimitName, counted: u64, now: Instant) -> Option<RefusalChange> {
+    pub(super) fn update(
+        &mut self,
+        limit: &LimitName,
+        counted: u64,
+        now: Instant,
+    ) -> Option<RefusalChange> {
         let refusals = match self.limits.get_mut(limit.as_str()) {
             Some(refusals) => refusals,
             None => self.limits.entry(limit.clone()).or_default(),
@@ -52,7 +57,11 @@ impl RefusalWatch {
         match &mut refusals.burst {
             None if refused == 0 => None,
             None => {
-                refusals.burst = Some(RefusalBurst { first: now, last: now, refused });
+                refusals.burst = Some(RefusalBurst {
+                    first: now,
+                    last: now,
+                    refused,
+                });
                 Some(RefusalChange::Began)
             }
             Some(burst) if refused > 0 => {
@@ -80,7 +89,11 @@ mod tests {
 
     #[test]
     fn a_burst_of_refusals_is_two_events() {
-        let (mut watch, start, limit) = (RefusalWatch::default(), Instant::now(), LimitName::new("per-client"));
+        let (mut watch, start, limit) = (
+            RefusalWatch::default(),
+            Instant::now(),
+            LimitName::new("per-client"),
+        );
         let at = |second| start + Duration::from_secs(second);
         // Seconds, what was counted until then, and what is reported.
         for (second, counted, expected) in [
@@ -91,11 +104,23 @@ mod tests {
             (61, 900, None),
             (61, 901, None),
             (120, 901, None),
-            (121, 901, Some(RefusalChange::Ended(RefusalBurst { first: at(1), last: at(61), refused: 901 }))),
+            (
+                121,
+                901,
+                Some(RefusalChange::Ended(RefusalBurst {
+                    first: at(1),
+                    last: at(61),
+                    refused: 901,
+                })),
+            ),
             (122, 901, None),
             (123, 902, Some(RefusalChange::Began)),
         ] {
-            assert_eq!(watch.update(&limit, counted, at(second)), expected, "after {second} s");
+            assert_eq!(
+                watch.update(&limit, counted, at(second)),
+                expected,
+                "after {second} s"
+            );
             watch.end_round();
         }
         // It was removed, and has come back with new counters.

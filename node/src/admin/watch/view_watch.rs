@@ -47,18 +47,40 @@ impl ViewWatch {
 pub(super) fn unseen_members(view: &ClusterView) -> Vec<UnseenMember> {
     let matrix = VisibilityMatrix::of(view);
     let is_alive = |name: &Arc<str>| view.members.get(name).is_some_and(Member::is_alive);
-    let rows = matrix.rows.iter().filter(|(by, _)| is_alive(by)).filter_map(|(by, cells)| Some((by, cells.as_ref()?)));
+    let rows = matrix
+        .rows
+        .iter()
+        .filter(|(by, _)| is_alive(by))
+        .filter_map(|(by, cells)| Some((by, cells.as_ref()?)));
     rows.flat_map(|(by, cells)| {
-        let unseen = matrix.names.iter().zip(cells).filter(|(_, cell)| matches!(cell, Visibility::Gone | Visibility::Unknown));
-        unseen.filter(|(name, _)| is_alive(name)).map(|(name, _)| (by.clone(), name.clone()))
+        let unseen = matrix
+            .names
+            .iter()
+            .zip(cells)
+            .filter(|(_, cell)| matches!(cell, Visibility::Gone | Visibility::Unknown));
+        unseen
+            .filter(|(name, _)| is_alive(name))
+            .map(|(name, _)| (by.clone(), name.clone()))
     })
     .collect()
 }
 
 pub(super) fn difference_text(unseen: &[UnseenMember]) -> String {
     let more = unseen.len().saturating_sub(PAIRS_MAX);
-    let pairs: Vec<String> = unseen.iter().take(PAIRS_MAX).map(|(by, not)| format!("{by} does not see {not}")).collect();
-    format!("views disagree: {}{}", pairs.join(", "), if more > 0 { format!(" and {more} more") } else { String::new() })
+    let pairs: Vec<String> = unseen
+        .iter()
+        .take(PAIRS_MAX)
+        .map(|(by, not)| format!("{by} does not see {not}"))
+        .collect();
+    format!(
+        "views disagree: {}{}",
+        pairs.join(", "),
+        if more > 0 {
+            format!(" and {more} more")
+        } else {
+            String::new()
+        }
+    )
 }
 
 #[cfg(test)]
@@ -81,14 +103,23 @@ mod tests {
             (30, false, Some(false)),
             (31, false, None),
         ] {
-            assert_eq!(watch.update(differ, start + Duration::from_secs(second)), expected, "after {second} s");
+            assert_eq!(
+                watch.update(differ, start + Duration::from_secs(second)),
+                expected,
+                "after {second} s"
+            );
         }
     }
 
     #[test]
     fn a_few_pairs_are_named() {
-        let pairs: Vec<UnseenMember> = (0..7).map(|number| (Arc::from("a"), Arc::from(format!("b{number}")))).collect();
-        assert_eq!(difference_text(&pairs[..1]), "views disagree: a does not see b0");
+        let pairs: Vec<UnseenMember> = (0..7)
+            .map(|number| (Arc::from("a"), Arc::from(format!("b{number}"))))
+            .collect();
+        assert_eq!(
+            difference_text(&pairs[..1]),
+            "views disagree: a does not see b0"
+        );
         assert!(difference_text(&pairs).ends_with("a does not see b4 and 2 more"));
     }
 }

@@ -22,19 +22,44 @@ pub(super) struct BackupFile {
 }
 
 pub(super) fn file_name(label: &BackupLabel) -> String {
-    format!("shoal-{}-{}.backup", label.node, label.made.replace([':', '-'], ""))
+    format!(
+        "shoal-{}-{}.backup",
+        label.node,
+        label.made.replace([':', '-'], "")
+    )
 }
 
 pub(super) fn parse_time(text: &str) -> Option<SystemTime> {
-    Some(SystemTime::UNIX_EPOCH + Duration::from_millis(text.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()?))
+    Some(
+        SystemTime::UNIX_EPOCH
+            + Duration::from_millis(
+                text.parse::<jiff::Timestamp>()
+                    .ok()?
+                    .as_millisecond()
+                    .try_into()
+                    .ok()?,
+            ),
+    )
 }
 
 impl BackupFile {
     /// Reads the node and the time from a backup's file name. `None` for a file that `shoal backup` has not named.
     fn of(path: PathBuf) -> Option<Self> {
-        let is_complete = path.extension().filter(|it| *it == "backup" || *it == INCOMPLETE)? != INCOMPLETE;
-        let (node, time) = path.file_stem()?.to_str()?.strip_prefix("shoal-")?.rsplit_once('-')?;
-        Some(Self { node: node.into(), made: parse_time(time)?, is_complete, path })
+        let is_complete = path
+            .extension()
+            .filter(|it| *it == "backup" || *it == INCOMPLETE)?
+            != INCOMPLETE;
+        let (node, time) = path
+            .file_stem()?
+            .to_str()?
+            .strip_prefix("shoal-")?
+            .rsplit_once('-')?;
+        Some(Self {
+            node: node.into(),
+            made: parse_time(time)?,
+            is_complete,
+            path,
+        })
     }
 }
 
@@ -44,8 +69,18 @@ impl BackupDirectory {
         match disk.list(directory) {
             _ if directory == Path::new(STREAM) => Ok(None),
             Ok(paths) => Ok(Some(Self::of(paths))),
-            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(None),
-            Err(error) => Err(refused(format!("{} cannot be read: {error}", directory.display()))),
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                ) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(refused(format!(
+                "{} cannot be read: {error}",
+                directory.display()
+            ))),
         }
     }
 
@@ -57,19 +92,31 @@ impl BackupDirectory {
 
     /// Returns the backups of one node, or of all nodes, the newest first.
     pub(super) fn newest_first(&self, node: Option<&str>) -> impl Iterator<Item = &BackupFile> {
-        self.0.iter().rev().filter(move |file| file.is_complete && node.is_none_or(|node| file.node == node))
+        self.0
+            .iter()
+            .rev()
+            .filter(move |file| file.is_complete && node.is_none_or(|node| file.node == node))
     }
 
     pub(super) fn incomplete(&self, node: Option<&str>) -> impl Iterator<Item = &BackupFile> {
-        self.0.iter().filter(move |file| !file.is_complete && node.is_none_or(|node| file.node == node))
+        self.0
+            .iter()
+            .filter(move |file| !file.is_complete && node.is_none_or(|node| file.node == node))
     }
 
     /// The time of the newest backup that is younger than `every`. One from far in the future was made with a wrong clock, and does not
     /// count.
-    pub(super) fn recent(&self, node: Option<&str>, every: Duration, now: SystemTime) -> Option<SystemTime> {
-        self.newest_first(node)
-            .map(|file| file.made)
-            .find(|made| now.duration_since(*made).unwrap_or_else(|ahead| ahead.duration()) < every)
+    pub(super) fn recent(
+        &self,
+        node: Option<&str>,
+        every: Duration,
+        now: SystemTime,
+    ) -> Option<SystemTime> {
+        self.newest_first(node).map(|file| file.made).find(|made| {
+            now.duration_since(*made)
+                .unwrap_or_else(|ahead| ahead.duration())
+                < every
+        })
     }
 }
 
@@ -90,7 +137,8 @@ mod tests {
         let now = parse_time("2027-01-02T03:00:00Z").expect("a time");
         let day = Duration::from_secs(86_400);
         assert_eq!(
-            [Some("a"), Some("a-b"), Some("c"), None].map(|node| directory.recent(node, day, now).is_none()),
+            [Some("a"), Some("a-b"), Some("c"), None]
+                .map(|node| directory.recent(node, day, now).is_none()),
             [true, false, true, false]
         );
         assert_eq!(directory.newest_first(Some("a")).count(), 2);

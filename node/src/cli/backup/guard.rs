@@ -24,27 +24,54 @@ enum Author {
 
 impl BackupJob<'_> {
     /// Returns whether this node's newest backup in the directory is whole.
-    pub(super) fn require_no_loss(&self, directory: Option<&BackupDirectory>, state: &Backup) -> Result<bool, BackupFailure> {
+    pub(super) fn require_no_loss(
+        &self,
+        directory: Option<&BackupDirectory>,
+        state: &Backup,
+    ) -> Result<bool, BackupFailure> {
         if self.args.accept_loss || self.to == Path::new(STREAM) {
             return Ok(true);
         }
-        let Some(directory) = directory else { return self.compare_with(self.to, Author::ThisNode, state) };
-        let own = self.compare_with_newest(directory.newest_first(self.own_name()), Author::ThisNode, state)?;
+        let Some(directory) = directory else {
+            return self.compare_with(self.to, Author::ThisNode, state);
+        };
+        let own = self.compare_with_newest(
+            directory.newest_first(self.own_name()),
+            Author::ThisNode,
+            state,
+        )?;
         // A node without a cluster may share the directory with unrelated ones, or have got a new name.
         if self.here.node.cluster.is_some()
-            || own.is_none() && (!state.has_clients() || directory.incomplete(self.own_name()).next().is_some())
+            || own.is_none()
+                && (!state.has_clients() || directory.incomplete(self.own_name()).next().is_some())
         {
-            let later = directory.newest_first(None).take_while(|file| own.is_none_or(|own| own.path != file.path));
-            match self.compare_with_newest(later, if own.is_some() { Author::Peer } else { Author::Predecessor }, state) {
+            let later = directory
+                .newest_first(None)
+                .take_while(|file| own.is_none_or(|own| own.path != file.path));
+            match self.compare_with_newest(
+                later,
+                if own.is_some() {
+                    Author::Peer
+                } else {
+                    Author::Predecessor
+                },
+                state,
+            ) {
                 Err(BackupFailure::Loss(error)) if own.is_some() => {
-                    let help = "repeat the backup when the node has caught up; if no member has that, restore it or add --accept-loss";
+                    let help = "repeat the backup when the node has caught up; if no member has \
+                                that, restore it or add --accept-loss";
                     let message = format!("this node is behind its cluster: {}", error.message);
-                    return Err(BackupFailure::Other(CliError { help: Some(help.into()), ..refused(message) }));
+                    return Err(BackupFailure::Other(CliError {
+                        help: Some(help.into()),
+                        ..refused(message)
+                    }));
                 }
                 compared => _ = compared?,
             }
         }
-        let newest = directory.newest_first(self.own_name()).find(|file| file.made <= self.context.world.wall_time());
+        let newest = directory
+            .newest_first(self.own_name())
+            .find(|file| file.made <= self.context.world.wall_time());
         Ok(own.map(|file| &file.path) == newest.map(|file| &file.path))
     }
 
@@ -57,7 +84,9 @@ impl BackupJob<'_> {
     ) -> Result<Option<&'f BackupFile>, BackupFailure> {
         for file in files {
             // A backup with a time in the future may be older than the next one.
-            if self.compare_with(&file.path, author, state)? && file.made <= self.context.world.wall_time() {
+            if self.compare_with(&file.path, author, state)?
+                && file.made <= self.context.world.wall_time()
+            {
                 return Ok(Some(file));
             }
         }
@@ -65,70 +94,137 @@ impl BackupJob<'_> {
     }
 
     pub(super) fn has_more_than(&self, file: &Path, state: &Backup) -> bool {
-        matches!(self.compare_with(file, Author::Peer, state), Err(BackupFailure::Loss(_)))
+        matches!(
+            self.compare_with(file, Author::Peer, state),
+            Err(BackupFailure::Loss(_))
+        )
     }
 
     /// Returns when this state was last backed up to this place, by the report that is a part of it.
     pub(super) fn last_reported(&self) -> Option<SystemTime> {
         let report = BackupReport::read(&*self.context.world.disk(), &self.here.directory).ok()?;
-        let made = report.filter(|report| std::path::absolute(self.to).is_ok_and(|to| to == report.to))?.made?;
+        let made = report
+            .filter(|report| std::path::absolute(self.to).is_ok_and(|to| to == report.to))?
+            .made?;
         UNIX_EPOCH.checked_add(Duration::from_secs(made.saturating_add(1)))
     }
 
     /// Returns `false` if the file says nothing about this state: it is gone, damaged, or of another cluster.
-    fn compare_with(&self, file: &Path, author: Author, state: &Backup) -> Result<bool, BackupFailure> {
+    fn compare_with(
+        &self,
+        file: &Path,
+        author: Author,
+        state: &Backup,
+    ) -> Result<bool, BackupFailure> {
         let is_own = author == Author::ThisNode;
         let disk = self.context.world.disk();
         let node = &self.here.node;
-        let is_related = |label: &BackupLabel| is_own || label.cluster.as_ref() == node.cluster.as_ref().map(|cluster| &cluster.name);
+        let is_related = |label: &BackupLabel| {
+            is_own || label.cluster.as_ref() == node.cluster.as_ref().map(|cluster| &cluster.name)
+        };
         let read = BackupLabel::of_file(&*disk, file)
-            .and_then(|label| label.filter(is_related).map(|label| Ok((label, restore::read(&*disk, file)?))).transpose())
+            .and_then(|label| {
+                label
+                    .filter(is_related)
+                    .map(|label| Ok((label, restore::read(&*disk, file)?)))
+                    .transpose()
+            })
             .or_else(::cluster::unless_missing);
         let (label, content) = match read {
             Ok(Some(read)) => read,
             Err(error) if is_own => {
-                return Err(refused(format!("the state cannot be compared with its last backup, {}: {error}", file.display())).into());
+                return Err(refused(format!(
+                    "the state cannot be compared with its last backup, {}: {error}",
+                    file.display()
+                ))
+                .into());
             }
             // Other nodes may write as other users. Their backups are not removed.
             Ok(None) | Err(_) => return Ok(false),
         };
         let message = match restore::decrypt(&content, &self.passphrase) {
-            Ok((_, earlier)) => match state.loss_since(&earlier, label.node == node.name, self.context.world.wall_time()) {
-                Some(loss) => format!("the state lacks {loss} in the backup of {}, which stays the latest", label.made),
+            Ok((_, earlier)) => match state.loss_since(
+                &earlier,
+                label.node == node.name,
+                self.context.world.wall_time(),
+            ) {
+                Some(loss) => format!(
+                    "the state lacks {loss} in the backup of {}, which stays the latest",
+                    label.made
+                ),
                 None => return Ok(true),
             },
             Err(BackupError::Passphrase | BackupError::Format(_)) => {
                 if author == Author::Peer
-                    || parse_time(&label.made)
-                        .is_some_and(|made| state.is_older_than(made) || !state.has_had_clients() && self.last_reported() >= Some(made))
+                    || parse_time(&label.made).is_some_and(|made| {
+                        state.is_older_than(made)
+                            || !state.has_had_clients() && self.last_reported() >= Some(made)
+                    })
                 {
                     return Ok(true);
                 }
-                format!("the state has nothing from before the backup of {}, which has another passphrase or format", label.made)
+                format!(
+                    "the state has nothing from before the backup of {}, which has another \
+                     passphrase or format",
+                    label.made
+                )
             }
             Err(_) => return Ok(false),
         };
         let other = if author == Author::Predecessor {
-            format!("that is a backup of node `{}`; to take its place, ", label.node)
+            format!(
+                "that is a backup of node `{}`; to take its place, ",
+                label.node
+            )
         } else {
             String::new()
         };
-        let help = format!("{other}{}; if nothing is missed, repeat the backup with --accept-loss", self.way_back(file));
-        Err(BackupFailure::Loss(CliError { help: Some(help), ..refused(message) }))
+        let help = format!(
+            "{other}{}; if nothing is missed, repeat the backup with --accept-loss",
+            self.way_back(file)
+        );
+        Err(BackupFailure::Loss(CliError {
+            help: Some(help),
+            ..refused(message)
+        }))
     }
 
     /// Says how this backup is restored.
     fn way_back(&self, file: &Path) -> String {
-        let upgrade = "run `helm upgrade RELEASE CHART --reset-then-reuse-values --set restore.file=";
+        let upgrade =
+            "run `helm upgrade RELEASE CHART --reset-then-reuse-values --set restore.file=";
         let name = file.file_name().unwrap_or_default().display();
         // Only the chart sets this variable.
-        match self.context.environment.get("SHOAL_STATE_IS_TEMPORARY").map(String::as_str) {
+        match self
+            .context
+            .environment
+            .get("SHOAL_STATE_IS_TEMPORARY")
+            .map(String::as_str)
+        {
             Some("true") => format!("{upgrade}latest`"),
-            Some(_) => format!("{upgrade}{name}`, then `kubectl delete --wait=false pvc/state-{0} pod/{0}`", self.here.node.name),
+            Some(_) => format!(
+                "{upgrade}{name}`, then `kubectl delete --wait=false pvc/state-{0} pod/{0}`",
+                self.here.node.name
+            ),
             None => {
-                let whole = |path: &Path| std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string();
-                let passphrase = self.args.sealed.passphrase_file.as_ref().map(|file| format!(" --passphrase-file {}", whole(file)));
-                let command = format!("shoal restore {} -c {}{}", whole(file), whole(&self.here.file), passphrase.unwrap_or_default());
+                let whole = |path: &Path| {
+                    std::path::absolute(path)
+                        .unwrap_or_else(|_| path.into())
+                        .display()
+                        .to_string()
+                };
+                let passphrase = self
+                    .args
+                    .sealed
+                    .passphrase_file
+                    .as_ref()
+                    .map(|file| format!(" --passphrase-file {}", whole(file)));
+                let command = format!(
+                    "shoal restore {} -c {}{}",
+                    whole(file),
+                    whole(&self.here.file),
+                    passphrase.unwrap_or_default()
+                );
                 format!("stop the node, move its state_dir away, and run `{command}`")
             }
         }

@@ -11,7 +11,9 @@ use crate::cli::{
 };
 use ::cluster::store::{Backup, BackupLabel};
 use config::Secret;
-use data_plane::{membership::cluster_node::needs_records, queues, records::clients::format_date, usage};
+use data_plane::{
+    membership::cluster_node::needs_records, queues, records::clients::format_date, usage,
+};
 use serde_json::json;
 use std::{io, path::Path, time::SystemTime};
 
@@ -39,7 +41,10 @@ impl BackupFailure {
 
     pub(super) fn text(&self) -> String {
         let (Self::NoState(error) | Self::Loss(error) | Self::Other(error)) = self;
-        error.help.as_ref().map_or_else(|| error.message.clone(), |help| format!("{}; {help}", error.message))
+        error.help.as_ref().map_or_else(
+            || error.message.clone(),
+            |help| format!("{}; {help}", error.message),
+        )
     }
 }
 
@@ -57,9 +62,19 @@ impl BackupJob<'_> {
 
     /// Reads the directory of the backups. `None` if the backup goes to a file or to standard output.
     pub(super) fn directory(&self) -> Result<Option<BackupDirectory>, CliError> {
-        let flag = self.args.keep.and(Some("--keep")).or(self.args.every.and(Some("--every")));
-        match (BackupDirectory::read(&*self.context.world.disk(), self.to)?, flag) {
-            (None, Some(flag)) => Err(refused(format!("{} is not a directory, which {flag} needs; create it first", self.to.display()))),
+        let flag = self
+            .args
+            .keep
+            .and(Some("--keep"))
+            .or(self.args.every.and(Some("--every")));
+        match (
+            BackupDirectory::read(&*self.context.world.disk(), self.to)?,
+            flag,
+        ) {
+            (None, Some(flag)) => Err(refused(format!(
+                "{} is not a directory, which {flag} needs; create it first",
+                self.to.display()
+            ))),
             (directory, _) => Ok(directory),
         }
     }
@@ -77,8 +92,17 @@ impl BackupJob<'_> {
         let made = self.context.world.wall_time();
         let node = &self.here.node;
         let cluster = node.cluster.as_ref().map(|cluster| cluster.name.clone());
-        let label = BackupLabel { cluster, region: node.region.clone(), node: node.name.clone(), made: format_date(made) };
-        let file = if directory.is_some() { self.to.join(directory::file_name(&label)) } else { self.to.into() };
+        let label = BackupLabel {
+            cluster,
+            region: node.region.clone(),
+            node: node.name.clone(),
+            made: format_date(made),
+        };
+        let file = if directory.is_some() {
+            self.to.join(directory::file_name(&label))
+        } else {
+            self.to.into()
+        };
         if let Err(failure) = self.require_no_loss(directory.as_ref(), &backup) {
             if let Some(directory) = &directory
                 && let Err(error) = self.set_aside(&backup, label, (directory, &file), terminal)
@@ -89,17 +113,26 @@ impl BackupJob<'_> {
         }
         self.add_files(&mut backup)?;
         let bytes = self.write(&backup, label.clone(), &file, terminal)?;
-        self.print(&backup, &BackupSummary::new(&file, bytes, label, &backup), terminal)?;
+        self.print(
+            &backup,
+            &BackupSummary::new(&file, bytes, label, &backup),
+            terminal,
+        )?;
         if let (Some(keep), Some(directory)) = (self.args.keep, directory) {
-            let others = directory.newest_first(self.own_name()).filter(|other| other.path != file);
+            let others = directory
+                .newest_first(self.own_name())
+                .filter(|other| other.path != file);
             for old in others.skip(usize::from(keep) - 1) {
                 // An earlier release may have saved an empty state as the latest backup.
                 if self.args.accept_loss || !self.has_more_than(&old.path, &backup) {
                     self.remove(&old.path)?;
                 } else {
                     let path = old.path.display();
-                    writeln!(terminal.err, "{path} stays until you delete it, because it has what the state lacks")
-                        .map_err(CliError::from)?;
+                    writeln!(
+                        terminal.err,
+                        "{path} stays until you delete it, because it has what the state lacks"
+                    )
+                    .map_err(CliError::from)?;
                 }
             }
         }
@@ -116,7 +149,11 @@ impl BackupJob<'_> {
     ) -> Result<(), CliError> {
         let file = file.with_extension(directory::INCOMPLETE);
         self.write(backup, label, &file, terminal)?;
-        writeln!(terminal.err, "the state is saved apart, in {}", file.display())?;
+        writeln!(
+            terminal.err,
+            "the state is saved apart, in {}",
+            file.display()
+        )?;
         directory
             .incomplete(self.own_name())
             .filter(|old| old.path != file && !self.has_more_than(&old.path, backup))
@@ -125,71 +162,139 @@ impl BackupJob<'_> {
 
     fn read_state(&self) -> Result<Backup, BackupFailure> {
         let Self { here, context, .. } = self;
-        let backup = retry_while_in_use(|| Backup::read_from(context.world.disk(), &here.directory))?;
+        let backup =
+            retry_while_in_use(|| Backup::read_from(context.world.disk(), &here.directory))?;
         if backup.is_empty() {
-            return Err(BackupFailure::NoState(refused(format!("there is no state of a node in {}", here.directory.display()))));
+            return Err(BackupFailure::NoState(refused(format!(
+                "there is no state of a node in {}",
+                here.directory.display()
+            ))));
         }
         if backup.lacks_records()
-            && context.files(&here.file).load_without_secrets(&*context.world).gateway.as_ref().is_none_or(needs_records)
+            && context
+                .files(&here.file)
+                .load_without_secrets(&*context.world)
+                .gateway
+                .as_ref()
+                .is_none_or(needs_records)
         {
             return Err(BackupFailure::NoState(CliError {
-                help: Some("back up a node that is ready; `shoal status` says what this one waits for".into()),
-                ..refused(format!("the node in {} does not have the clients and API keys of its cluster yet", here.directory.display()))
+                help: Some(
+                    "back up a node that is ready; `shoal status` says what this one waits for"
+                        .into(),
+                ),
+                ..refused(format!(
+                    "the node in {} does not have the clients and API keys of its cluster yet",
+                    here.directory.display()
+                ))
             }));
         }
         Ok(backup)
     }
 
     fn add_files(&self, backup: &mut Backup) -> Result<(), CliError> {
-        let Self { args, here, context, .. } = self;
+        let Self {
+            args,
+            here,
+            context,
+            ..
+        } = self;
         let room = backup.room();
         // The books come before the messages, so that they know of none that the backup lacks.
-        let directories =
-            [(!args.no_usage, usage::DIRECTORY, 1), (args.queues, queues::BOOKS_DIRECTORY, 1), (args.queues, queues::DIRECTORY, 2)];
+        let directories = [
+            (!args.no_usage, usage::DIRECTORY, 1),
+            (args.queues, queues::BOOKS_DIRECTORY, 1),
+            (args.queues, queues::DIRECTORY, 2),
+        ];
         for (_, directory, rounds) in directories.into_iter().filter(|(is_wanted, ..)| *is_wanted) {
-            backup_files::copy(&*context.world.disk(), (&here.directory, directory), rounds, room, &mut backup.files).map_err(|error| {
-                CliError {
-                    help: (error.kind() == io::ErrorKind::FileTooLarge).then(|| {
-                        "a backup has at most 1 GiB; leave out --queues or add --no-usage, and copy that directory by other means".into()
-                    }),
-                    ..refused(format!("{} cannot be put into the backup: {error}", here.directory.join(directory).display()))
-                }
+            backup_files::copy(
+                &*context.world.disk(),
+                (&here.directory, directory),
+                rounds,
+                room,
+                &mut backup.files,
+            )
+            .map_err(|error| CliError {
+                help: (error.kind() == io::ErrorKind::FileTooLarge).then(|| {
+                    "a backup has at most 1 GiB; leave out --queues or add --no-usage, \
+                     and copy that directory by other means"
+                        .into()
+                }),
+                ..refused(format!(
+                    "{} cannot be put into the backup: {error}",
+                    here.directory.join(directory).display()
+                ))
             })?;
         }
         Ok(())
     }
 
     /// Returns the number of bytes written.
-    fn write(&self, backup: &Backup, label: BackupLabel, file: &Path, terminal: &mut Terminal<'_>) -> Result<usize, CliError> {
+    fn write(
+        &self,
+        backup: &Backup,
+        label: BackupLabel,
+        file: &Path,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<usize, CliError> {
         let random = crate::cli::cluster::random_key()?;
-        let content = backup.encrypt(label, &self.passphrase, std::array::from_fn(|at| random.bits()[at]))?;
+        let content = backup.encrypt(
+            label,
+            &self.passphrase,
+            std::array::from_fn(|at| random.bits()[at]),
+        )?;
         let written = if file == Path::new(STREAM) {
-            terminal.out.write_all(&content).and_then(|()| terminal.out.flush())
+            terminal
+                .out
+                .write_all(&content)
+                .and_then(|()| terminal.out.flush())
         } else {
             self.context.world.disk().replace_secret(file, &content)
         };
-        written.map_err(|error| refused(format!("{} cannot be written: {error}", file.display())))?;
+        written
+            .map_err(|error| refused(format!("{} cannot be written: {error}", file.display())))?;
         Ok(content.len())
     }
 
     fn remove(&self, file: &Path) -> Result<(), CliError> {
-        let removed = self.context.world.disk().remove(file).or_else(::cluster::unless_missing);
+        let removed = self
+            .context
+            .world
+            .disk()
+            .remove(file)
+            .or_else(::cluster::unless_missing);
         removed.map_err(|error| refused(format!("{} cannot be removed: {error}", file.display())))
     }
 
-    fn print(&self, backup: &Backup, summary: &BackupSummary, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+    fn print(
+        &self,
+        backup: &Backup,
+        summary: &BackupSummary,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), CliError> {
         match self.args.output {
             _ if summary.file == STREAM => {}
             OutputFormat::Json => writeln!(terminal.out, "{:#}", json!(summary))?,
             OutputFormat::Text => writeln!(terminal.out, "{}", summary.file)?,
         }
-        writeln!(terminal.err, "{} records and the state of this node, in {} bytes", backup.len(), summary.bytes)?;
+        writeln!(
+            terminal.err,
+            "{} records and the state of this node, in {} bytes",
+            backup.len(),
+            summary.bytes
+        )?;
         write!(terminal.err, "{}", contents(backup))?;
         let node = &self.here.node;
-        if node.cluster.as_ref().is_some_and(|cluster| !cluster.has_external_certificates) && !backup.can_restore_region(&node.region) {
+        if node
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| !cluster.has_external_certificates)
+            && !backup.can_restore_region(&node.region)
+        {
             writeln!(
                 terminal.err,
-                "this node cannot sign certificates: to recover a region whose nodes are all lost, you need a backup of a node that can"
+                "this node cannot sign certificates: to recover a region whose nodes are all lost, \
+                 you need a backup of a node that can"
             )?;
         }
         Ok(())

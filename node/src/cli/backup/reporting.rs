@@ -22,32 +22,80 @@ pub(super) struct Reporter<'a> {
 
 impl<'a> Reporter<'a> {
     /// `here` is `None` if the configuration cannot be read, which is reported too if the environment names the `state_dir`.
-    pub(super) fn new(args: &BackupArgs, to: &Path, here: Option<&ConfiguredNode>, context: &'a CliContext) -> Self {
-        let of_environment = || context.environment.get(config::STATE_DIR_VARIABLE).map(PathBuf::from);
-        let every_s = args.every.or(args.expect_every).map(|every| every.as_secs());
+    pub(super) fn new(
+        args: &BackupArgs,
+        to: &Path,
+        here: Option<&ConfiguredNode>,
+        context: &'a CliContext,
+    ) -> Self {
+        let of_environment = || {
+            context
+                .environment
+                .get(config::STATE_DIR_VARIABLE)
+                .map(PathBuf::from)
+        };
+        let every_s = args
+            .every
+            .or(args.expect_every)
+            .map(|every| every.as_secs());
         let is_scheduled = every_s.is_some() || args.keep.is_some();
         let is_reported = is_scheduled || to != Path::new(STREAM);
-        let state_dir = if is_reported { here.map(|here| here.directory.clone()).or_else(of_environment) } else { None };
+        let state_dir = if is_reported {
+            here.map(|here| here.directory.clone())
+                .or_else(of_environment)
+        } else {
+            None
+        };
         let to = std::path::absolute(to).unwrap_or_else(|_| to.into());
-        let blank = BackupReport { to, is_scheduled, every_s, since: unix_seconds(context.world.wall_time()), ..BackupReport::default() };
-        Self { state_dir, blank, accepts_loss: args.accept_loss, context }
+        let blank = BackupReport {
+            to,
+            is_scheduled,
+            every_s,
+            since: unix_seconds(context.world.wall_time()),
+            ..BackupReport::default()
+        };
+        Self {
+            state_dir,
+            blank,
+            accepts_loss: args.accept_loss,
+            context,
+        }
     }
 
     /// Without a result, it only says that backups are expected.
-    pub(super) fn record(&self, result: Option<&Result<SystemTime, BackupFailure>>, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+    pub(super) fn record(
+        &self,
+        result: Option<&Result<SystemTime, BackupFailure>>,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<(), CliError> {
         let disk = self.context.world.disk();
-        let Some(directory) = self.state_dir.as_ref().filter(|directory| !disk.is_absent(directory)) else { return Ok(()) };
+        let Some(directory) = self
+            .state_dir
+            .as_ref()
+            .filter(|directory| !disk.is_absent(directory))
+        else {
+            return Ok(());
+        };
         disk.keep_owner_of(directory);
         // A damaged report is replaced.
         let before = BackupReport::read(&*disk, directory).unwrap_or_default();
-        let is_accepted = self.accepts_loss && self.blank.is_scheduled && matches!(result, Some(Ok(_)));
-        let kept = before.clone().map(|it| if is_accepted { BackupReport { loss: None, ..it } } else { it });
-        if let Some(report) = next_report(kept, &self.blank, result).filter(|report| before.as_ref() != Some(report))
+        let is_accepted =
+            self.accepts_loss && self.blank.is_scheduled && matches!(result, Some(Ok(_)));
+        let kept = before.clone().map(|it| {
+            if is_accepted {
+                BackupReport { loss: None, ..it }
+            } else {
+                it
+            }
+        });
+        if let Some(report) =
+            next_report(kept, &self.blank, result).filter(|report| before.as_ref() != Some(report))
             && let Err(error) = report.write(&*disk, directory)
         {
             writeln!(
                 terminal.err,
-                "`shoal status` will not know of this backup, because {} cannot be written: {error}",
+                "`shoal status` will not know of this backup, because {} cannot be written: \
+                 {error}",
                 directory.display()
             )?;
         }
@@ -61,12 +109,21 @@ fn next_report(
     blank: &BackupReport,
     result: Option<&Result<SystemTime, BackupFailure>>,
 ) -> Option<BackupReport> {
-    let has_failed = matches!(result, Some(Err(BackupFailure::NoState(_) | BackupFailure::Other(_))));
+    let has_failed = matches!(
+        result,
+        Some(Err(BackupFailure::NoState(_) | BackupFailure::Other(_)))
+    );
     let report = match before {
-        Some(before) if before.to == blank.to => {
-            BackupReport { is_scheduled: before.is_scheduled || blank.is_scheduled, every_s: blank.every_s.or(before.every_s), ..before }
+        Some(before) if before.to == blank.to => BackupReport {
+            is_scheduled: before.is_scheduled || blank.is_scheduled,
+            every_s: blank.every_s.or(before.every_s),
+            ..before
+        },
+        Some(before)
+            if before.loss.is_some() || before.every_s.is_some() && blank.every_s.is_none() =>
+        {
+            return None;
         }
-        Some(before) if before.loss.is_some() || before.every_s.is_some() && blank.every_s.is_none() => return None,
         _ if blank.is_scheduled => blank.clone(),
         Some(before) if before.is_scheduled => return None,
         _ if has_failed => return None,
@@ -74,16 +131,38 @@ fn next_report(
     };
     Some(match result {
         None => report,
-        Some(Ok(made)) => BackupReport { made: Some(unix_seconds(*made)), failure: None, loss: None, ..report },
-        Some(Err(loss @ BackupFailure::Loss(_))) => BackupReport { loss: Some(loss.text()), ..report },
-        Some(Err(failure)) => BackupReport { failure: Some(failure.text()), ..report },
+        Some(Ok(made)) => BackupReport {
+            made: Some(unix_seconds(*made)),
+            failure: None,
+            loss: None,
+            ..report
+        },
+        Some(Err(loss @ BackupFailure::Loss(_))) => BackupReport {
+            loss: Some(loss.text()),
+            ..report
+        },
+        Some(Err(failure)) => BackupReport {
+            failure: Some(failure.text()),
+            ..report
+        },
     })
 }
 
-pub(super) fn forget(state_dir: &Path, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn forget(
+    state_dir: &Path,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let file = state_dir.join(backup_report::FILE);
-    let removed = context.world.disk().remove(&file).or_else(::cluster::unless_missing);
+    let removed = context
+        .world
+        .disk()
+        .remove(&file)
+        .or_else(::cluster::unless_missing);
     removed.map_err(|error| refused(format!("{} cannot be removed: {error}", file.display())))?;
-    writeln!(terminal.err, "this node expects no backups any more; the existing ones stay")?;
+    writeln!(
+        terminal.err,
+        "this node expects no backups any more; the existing ones stay"
+    )?;
     Ok(Exit::Ok)
 }

@@ -45,7 +45,11 @@ pub(in crate::cli) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn lock_out(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn lock_out(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let name = &args.name;
     let request = LockOutRequest {
         name: name.clone(),
@@ -54,18 +58,32 @@ pub(super) fn lock_out(args: &Args, context: &CliContext, terminal: &mut Termina
         again: args.again,
         ..LockOutRequest::default()
     };
-    let mut report = args.admin.order::<LockOutReport>(PATH, &json!(request), context)?;
+    let mut report = args
+        .admin
+        .order::<LockOutReport>(PATH, &json!(request), context)?;
     print_effects(&report.effects, terminal)?;
     if args.yes {
         let authorities = match &args.root_key {
             Some(file) if !report.regions.is_empty() => new_authorities(file, &report, context)?,
             _ => Vec::new(),
         };
-        report = args.admin.order(PATH, &json!(LockOutRequest { confirm: true, authorities, ..request }), context)?;
+        report = args.admin.order(
+            PATH,
+            &json!(LockOutRequest {
+                confirm: true,
+                authorities,
+                ..request
+            }),
+            context,
+        )?;
     }
     match args.output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", report.json)?,
-        OutputFormat::Text if report.locked_out => writeln!(terminal.out, "{name} is locked out at {}", report.confirmed.join(", "))?,
+        OutputFormat::Text if report.locked_out => writeln!(
+            terminal.out,
+            "{name} is locked out at {}",
+            report.confirmed.join(", ")
+        )?,
         OutputFormat::Text => {}
     }
     print_missing(&report.missing, terminal)?;
@@ -73,27 +91,57 @@ pub(super) fn lock_out(args: &Args, context: &CliContext, terminal: &mut Termina
         writeln!(
             terminal.err,
             "nothing was changed; add --yes{} to go on",
-            if report.regions.is_empty() { "" } else { " and --root-key" }
+            if report.regions.is_empty() {
+                ""
+            } else {
+                " and --root-key"
+            }
         )?;
         return Ok(Exit::Failed);
     }
     if !report.missing.is_empty() {
-        writeln!(terminal.err, "these members may accept {name} until they reach the others; run the command again when they have")?;
+        writeln!(
+            terminal.err,
+            "these members may accept {name} until they reach the others; run the command again \
+             when they have"
+        )?;
     }
-    writeln!(terminal.err, "{name} still knows the pepper and the hash key; `{} cluster rotate` replaces them", context.program)?;
-    Ok(if report.missing.is_empty() || args.accept_missing { Exit::Ok } else { Exit::TimedOut })
+    writeln!(
+        terminal.err,
+        "{name} still knows the pepper and the hash key; `{} cluster rotate` replaces them",
+        context.program
+    )?;
+    Ok(if report.missing.is_empty() || args.accept_missing {
+        Exit::Ok
+    } else {
+        Exit::TimedOut
+    })
 }
 
-fn new_authorities(file: &Path, plan: &LockOutReport, context: &CliContext) -> Result<Vec<NewAuthority>, CliError> {
+fn new_authorities(
+    file: &Path,
+    plan: &LockOutReport,
+    context: &CliContext,
+) -> Result<Vec<NewAuthority>, CliError> {
     let key = match file == Path::new("-") {
         true => io::read_to_string(io::stdin().take(KEY_MAX)).map(String::into_bytes),
         false => context.world.disk().read(file),
     };
-    let key = key.map_err(|error| authority_error(format!("{} cannot be read: {error}", file.display())))?;
+    let key = key
+        .map_err(|error| authority_error(format!("{} cannot be read: {error}", file.display())))?;
     let root = RootAuthority::read(&plan.root, strip_bom(&String::from_utf8_lossy(&key)))?;
     let create = |region: &String| {
-        let made = root.create_region_authority(&plan.cluster, region, NODE_LIFE, context.world.wall_time())?;
-        Ok(NewAuthority { region: region.clone(), chain: made.chain.to_string(), key: made.key.reveal().into() })
+        let made = root.create_region_authority(
+            &plan.cluster,
+            region,
+            NODE_LIFE,
+            context.world.wall_time(),
+        )?;
+        Ok(NewAuthority {
+            region: region.clone(),
+            chain: made.chain.to_string(),
+            key: made.key.reveal().into(),
+        })
     };
     plan.regions.iter().map(create).collect()
 }

@@ -1,6 +1,9 @@
 //! `shoal cluster rotate`: says what a rotation does, and has a member carry it out.
 
-use crate::cli::{CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient, keyring::KeyPurposeArg, table::aligned};
+use crate::cli::{
+    CliContext, CliError, Exit, OutputFormat, Terminal, admin_client::AdminClient,
+    keyring::KeyPurposeArg, table::aligned,
+};
 use ::cluster::keyring::KeyPurpose;
 use api::{
     SilentMember,
@@ -36,12 +39,32 @@ pub(in crate::cli) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn rotate(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let Args { new, accept_missing, drop_credentials, end_tokens, .. } = *args;
+pub(super) fn rotate(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let Args {
+        new,
+        accept_missing,
+        drop_credentials,
+        end_tokens,
+        ..
+    } = *args;
     let secret = KeyPurpose::from(args.secret);
-    let request =
-        |confirm| json!(RotationRequest { secret: secret.to_string(), confirm, new, accept_missing, drop_credentials, end_tokens });
-    let mut report = args.admin.order::<RotationReport>(PATH, &request(false), context)?;
+    let request = |confirm| {
+        json!(RotationRequest {
+            secret: secret.to_string(),
+            confirm,
+            new,
+            accept_missing,
+            drop_credentials,
+            end_tokens
+        })
+    };
+    let mut report = args
+        .admin
+        .order::<RotationReport>(PATH, &request(false), context)?;
     print_effects(&report.effects, terminal)?;
     if args.yes {
         report = args.admin.order(PATH, &request(true), context)?;
@@ -49,22 +72,46 @@ pub(super) fn rotate(args: &Args, context: &CliContext, terminal: &mut Terminal<
     if args.output == OutputFormat::Json {
         writeln!(terminal.out, "{:#}", report.json)?;
     } else {
-        report.steps.iter().try_for_each(|step| writeln!(terminal.out, "{step}"))?;
+        report
+            .steps
+            .iter()
+            .try_for_each(|step| writeln!(terminal.out, "{step}"))?;
         write!(terminal.out, "{}", dependents_table(&report.dependents))?;
     }
     print_missing(&report.missing, terminal)?;
-    let (old, again) = (report.old.join(" and "), format!("{} cluster rotate {secret} --yes", context.program));
+    let (old, again) = (
+        report.old.join(" and "),
+        format!("{} cluster rotate {secret} --yes", context.program),
+    );
     let outlook = match report.dependents.len() {
         _ if !args.yes => "add --yes to go on".into(),
-        _ if old.is_empty() => format!("the rotation is complete: {} is the only {secret} key", report.active),
-        0 if report.missing.is_empty() => format!("the old key {old} stays until you run `{again}`"),
-        0 => format!("the old key {old} stays until all members are back or removed, and you run `{again}`"),
+        _ if old.is_empty() => format!(
+            "the rotation is complete: {} is the only {secret} key",
+            report.active
+        ),
+        0 if report.missing.is_empty() => {
+            format!("the old key {old} stays until you run `{again}`")
+        }
+        0 => format!(
+            "the old key {old} stays until all members are back or removed, and you run `{again}`"
+        ),
         count => {
-            format!("the old key {old} stays; run `{again}` when these have been used, or revoke them with --drop-credentials {count}")
+            format!(
+                "the old key {old} stays; run `{again}` when these have been used, \
+                 or revoke them with --drop-credentials {count}"
+            )
         }
     };
     let has_failed = report.steps.is_empty();
-    writeln!(terminal.err, "{}{outlook}", if has_failed { "nothing was changed; " } else { "" })?;
+    writeln!(
+        terminal.err,
+        "{}{outlook}",
+        if has_failed {
+            "nothing was changed; "
+        } else {
+            ""
+        }
+    )?;
     Ok(if has_failed { Exit::Failed } else { Exit::Ok })
 }
 
@@ -72,14 +119,28 @@ pub(in crate::cli) fn dependents_table(dependents: &[DependentCredential]) -> St
     if dependents.is_empty() {
         return String::new();
     }
-    let rows: Vec<_> = dependents.iter().map(|it| [format!("  {}", it.id), it.kind.clone(), it.owner.clone()]).collect();
-    format!("credentials that need the old pepper: {}\n{}", rows.len(), aligned(&rows))
+    let rows: Vec<_> = dependents
+        .iter()
+        .map(|it| [format!("  {}", it.id), it.kind.clone(), it.owner.clone()])
+        .collect();
+    format!(
+        "credentials that need the old pepper: {}\n{}",
+        rows.len(),
+        aligned(&rows)
+    )
 }
 
 pub(super) fn print_effects(effects: &[String], terminal: &mut Terminal<'_>) -> io::Result<()> {
-    effects.iter().try_for_each(|effect| writeln!(terminal.err, "effect: {effect}"))
+    effects
+        .iter()
+        .try_for_each(|effect| writeln!(terminal.err, "effect: {effect}"))
 }
 
-pub(super) fn print_missing(missing: &[SilentMember], terminal: &mut Terminal<'_>) -> io::Result<()> {
-    missing.iter().try_for_each(|SilentMember { name, why }| writeln!(terminal.err, "not confirmed by {name}: {why}"))
+pub(super) fn print_missing(
+    missing: &[SilentMember],
+    terminal: &mut Terminal<'_>,
+) -> io::Result<()> {
+    missing.iter().try_for_each(|SilentMember { name, why }| {
+        writeln!(terminal.err, "not confirmed by {name}: {why}")
+    })
 }

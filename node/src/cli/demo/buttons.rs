@@ -51,7 +51,10 @@ impl DemoButtons {
     /// Returns the response counters for a flood of requests to this region. The flood is shown as running until the second value is
     /// dropped.
     pub(super) fn begin_flood(&self, region: &str) -> (Arc<StatusCounts>, Arc<()>) {
-        let place = REGIONS.iter().position(|known| *known == region).unwrap_or_default();
+        let place = REGIONS
+            .iter()
+            .position(|known| *known == region)
+            .unwrap_or_default();
         (self.flooded[place].clone(), self.floods.clone())
     }
 
@@ -64,13 +67,24 @@ impl DemoButtons {
 
 impl DemoControl for DemoButtons {
     fn state(&self) -> DemoState {
-        let counts = |responses: &StatusCounts| DemoSpikeCounts { served: responses.of(2), refused: responses.of(5) };
+        let counts = |responses: &StatusCounts| DemoSpikeCounts {
+            served: responses.of(2),
+            refused: responses.of(5),
+        };
         DemoState {
             connected: self.network.is_connected(),
             flooded: Arc::strong_count(&self.floods) > 1,
-            admitted: REGIONS.iter().zip(&self.flooded).map(|(region, responses)| (region.to_string(), responses.of(2))).collect(),
+            admitted: REGIONS
+                .iter()
+                .zip(&self.flooded)
+                .map(|(region, responses)| (region.to_string(), responses.of(2)))
+                .collect(),
             spiked: Arc::strong_count(&self.spikes) > 1,
-            shop: SPIKE_ROUTES.iter().zip(&self.spiked).map(|(route, responses)| (route.to_string(), counts(responses))).collect(),
+            shop: SPIKE_ROUTES
+                .iter()
+                .zip(&self.spiked)
+                .map(|(route, responses)| (route.to_string(), counts(responses)))
+                .collect(),
         }
     }
 

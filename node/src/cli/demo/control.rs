@@ -27,7 +27,8 @@ use tokio::{
 };
 
 /// The address on which a running demo listens for commands, unless the port is taken.
-pub(super) const CONTROL: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 9900);
+pub(super) const CONTROL: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 9900);
 
 const LINE_MAX: u64 = 128;
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -90,7 +91,11 @@ struct DemoReply {
 }
 
 /// Sends a command to a running demo and prints its reply.
-pub(super) async fn send_command(wish: &DemoCommand, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) async fn send_command(
+    wish: &DemoCommand,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let (line, &ControlArgs { at, output }) = wish.line();
     let said = timeout(TIMEOUT, async {
         let mut stream = context.world.connect(at).await?;
@@ -99,15 +104,24 @@ pub(super) async fn send_command(wish: &DemoCommand, context: &CliContext, termi
         stream.take(1 << 16).read_to_string(&mut said).await?;
         serde_json::from_str::<DemoReply>(&said).map_err(io::Error::from)
     });
-    let DemoReply { done, text } = said.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).map_err(|error| CliError {
-        exit: Exit::Unreachable,
-        code: error::UNREACHABLE,
-        message: format!("no demo at {at}: {error}"),
-        help: Some("start one with `shoal demo`; it prints its commands and their address".into()),
-    })?;
+    let DemoReply { done, text } = said
+        .await
+        .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        .map_err(|error| CliError {
+            exit: Exit::Unreachable,
+            code: error::UNREACHABLE,
+            message: format!("no demo at {at}: {error}"),
+            help: Some(
+                "start one with `shoal demo`; it prints its commands and their address".into(),
+            ),
+        })?;
 
     match output {
-        OutputFormat::Json => writeln!(terminal.out, "{:#}", json!({ "done": done, "text": text.trim_end() }))?,
+        OutputFormat::Json => writeln!(
+            terminal.out,
+            "{:#}",
+            json!({ "done": done, "text": text.trim_end() })
+        )?,
         OutputFormat::Text => write!(terminal.out, "{text}")?,
     }
     Ok(if done { Exit::Ok } else { Exit::Failed })
@@ -116,13 +130,19 @@ pub(super) async fn send_command(wish: &DemoCommand, context: &CliContext, termi
 /// Opens the demo's listener for commands at `CONTROL`, or on any free loopback port if that address is taken.
 pub(super) async fn listen(world: &dyn World) -> io::Result<Box<dyn Listener>> {
     match world.listen(CONTROL).await {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => world.listen((Ipv4Addr::LOCALHOST, 0).into()).await,
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            world.listen((Ipv4Addr::LOCALHOST, 0).into()).await
+        }
         listened => listened,
     }
 }
 
 /// Runs the demo's commands, from its control port and from the web console's buttons, one after the other. It never returns.
-pub(super) async fn run_commands(world: &Arc<dyn World>, listener: &mut Box<dyn Listener>, nodes: &mut DemoCluster) {
+pub(super) async fn run_commands(
+    world: &Arc<dyn World>,
+    listener: &mut Box<dyn Listener>,
+    nodes: &mut DemoCluster,
+) {
     let mut load = ExtraLoad::default();
     let buttons = nodes.buttons.clone();
     loop {
@@ -169,7 +189,12 @@ impl Drop for LoadTasks {
     }
 }
 
-async fn answer(world: &Arc<dyn World>, stream: BoxStream, nodes: &mut DemoCluster, load: &mut ExtraLoad) -> io::Result<()> {
+async fn answer(
+    world: &Arc<dyn World>,
+    stream: BoxStream,
+    nodes: &mut DemoCluster,
+    load: &mut ExtraLoad,
+) -> io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut line = String::new();
     (&mut stream).take(LINE_MAX).read_line(&mut line).await?;
@@ -179,40 +204,71 @@ async fn answer(world: &Arc<dyn World>, stream: BoxStream, nodes: &mut DemoClust
     stream.shutdown().await
 }
 
-async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluster, load: &mut ExtraLoad) -> DemoReply {
+async fn run_command(
+    world: &Arc<dyn World>,
+    order: &str,
+    nodes: &mut DemoCluster,
+    load: &mut ExtraLoad,
+) -> DemoReply {
     let text: String = match order.split_once(' ').unwrap_or((order, "")) {
         ("partition", _) if nodes.network.set_connected(false) => {
-            "eu and us are cut off from each other, and both go on serving\nthe members notice within seconds: shoal members\n".into()
+            "eu and us are cut off from each other, and both go on serving\n\
+             the members notice within seconds: shoal members\n"
+                .into()
         }
         ("partition", _) => "eu and us are cut off from each other already\n".into(),
-        ("kill", name) if nodes.kill(name).await => format!("{name} was killed; `shoal demo heal` starts it again\n"),
+        ("kill", name) if nodes.kill(name).await => {
+            format!("{name} was killed; `shoal demo heal` starts it again\n")
+        }
         ("kill", name) => {
-            return DemoReply { done: false, text: format!("no node `{name}` is running; the nodes are eu-1, eu-2 and us-1\n") };
+            return DemoReply {
+                done: false,
+                text: format!("no node `{name}` is running; the nodes are eu-1, eu-2 and us-1\n"),
+            };
         }
         ("flood", _) => {
             load.flood.end();
             let flood = |node: &DemoNode| {
                 let (responses, running) = nodes.buttons.begin_flood(node.region);
-                let flow = traffic::send_requests(world.clone(), node.gateway, FLOOD, responses, traffic::search_request);
+                let flow = traffic::send_requests(
+                    world.clone(),
+                    node.gateway,
+                    FLOOD,
+                    responses,
+                    traffic::search_request,
+                );
                 tokio::spawn(async move {
                     let _running = running;
                     drop(timeout(FLOOD_FOR, flow).await);
                 })
             };
             load.flood.0 = nodes.nodes.iter().map(flood).collect();
-            format!("{} requests/s to /v1/search at each node for {} s; the cluster admits 10/s\n", FLOOD, FLOOD_FOR.as_secs())
+            format!(
+                "{} requests/s to /v1/search at each node for {} s; the cluster admits 10/s\n",
+                FLOOD,
+                FLOOD_FOR.as_secs()
+            )
         }
         ("spike", _) => {
             load.spike.end();
             // Each region decides about overload for itself.
-            let gateways = nodes.nodes.iter().filter(|node| node.region == REGIONS[0]).map(|node| node.gateway).collect();
+            let gateways = nodes
+                .nodes
+                .iter()
+                .filter(|node| node.region == REGIONS[0])
+                .map(|node| node.gateway)
+                .collect();
             let (responses, running) = nodes.buttons.begin_spike();
             let spike = send_spike(world.clone(), gateways, responses);
             load.spike.0.push(tokio::spawn(async move {
                 let _running = running;
                 drop(timeout(SPIKE_FOR, spike).await);
             }));
-            format!("{SPIKE} requests/s to /v1/shop in eu for {} s; the service can answer a third: shoal upstreams\n", SPIKE_FOR.as_secs())
+            format!(
+                "{SPIKE} requests/s to /v1/shop in eu for {} s; the service can answer a third: \
+                 shoal upstreams\n",
+                SPIKE_FOR.as_secs()
+            )
         }
         ("guess", _) => traffic::guess_keys(&**world, &nodes.nodes).await,
         ("calm", _) if load.spike.end() => "the spike has ended\n".into(),
@@ -222,21 +278,37 @@ async fn run_command(world: &Arc<dyn World>, order: &str, nodes: &mut DemoCluste
             let spiked = load.spike.end();
             let opened = nodes.network.set_connected(true);
             match nodes.restart_killed().await {
-                Err(error) => return DemoReply { done: false, text: format!("not healed: {error}\n") },
+                Err(error) => {
+                    return DemoReply {
+                        done: false,
+                        text: format!("not healed: {error}\n"),
+                    };
+                }
                 Ok(back) => {
                     let connected = opened.then(|| "eu and us are connected again".to_string());
                     let back = back.iter().map(|name| format!("{name} is running again"));
                     let flooded = flooded.then(|| "the flood has ended".to_string());
                     let spiked = spiked.then(|| "the spike has ended".to_string());
-                    let done: Vec<String> = connected.into_iter().chain(flooded).chain(spiked).chain(back).collect();
-                    if done.is_empty() { "nothing was broken\n".into() } else { format!("{}\n", done.join("\n")) }
+                    let done: Vec<String> = connected
+                        .into_iter()
+                        .chain(flooded)
+                        .chain(spiked)
+                        .chain(back)
+                        .collect();
+                    if done.is_empty() {
+                        "nothing was broken\n".into()
+                    } else {
+                        format!("{}\n", done.join("\n"))
+                    }
                 }
             }
         }
         _ => {
             return DemoReply {
                 done: false,
-                text: "unknown command; use partition, kill NAME, flood, spike, calm, guess or heal\n".into(),
+                text: "unknown command; use partition, kill NAME, flood, spike, calm, \
+                       guess or heal\n"
+                    .into(),
             };
         }
     };

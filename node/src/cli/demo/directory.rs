@@ -17,10 +17,20 @@ pub(super) struct DemoDirectory(PathBuf);
 
 impl DemoDirectory {
     pub(super) fn create(context: &CliContext) -> Result<Self, CliError> {
-        let parent = context.environment.get("TMPDIR").filter(|parent| !parent.is_empty()).map_or("/tmp", String::as_str);
-        let path = Path::new(parent).join(format!("shoal-demo-{:08x}", context.world.random_u64() as u32));
+        let parent = context
+            .environment
+            .get("TMPDIR")
+            .filter(|parent| !parent.is_empty())
+            .map_or("/tmp", String::as_str);
+        let path = Path::new(parent).join(format!(
+            "shoal-demo-{:08x}",
+            context.world.random_u64() as u32
+        ));
         let path = std::path::absolute(&path).map_err(|error| not_written(&path, &error))?;
-        DirBuilder::new().mode(0o700).create(&path).map_err(|error| not_written(&path, &error))?;
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
+            .map_err(|error| not_written(&path, &error))?;
         Ok(Self(path))
     }
 
@@ -30,13 +40,19 @@ impl DemoDirectory {
 
     pub(super) fn write(&self, world: &dyn World, name: &str, text: &str) -> Result<(), CliError> {
         let path = self.0.join(name);
-        world.disk().replace(&path, text.as_bytes()).map_err(|error| not_written(&path, &error))
+        world
+            .disk()
+            .replace(&path, text.as_bytes())
+            .map_err(|error| not_written(&path, &error))
     }
 
     /// Returns the path of a file in the demo's directory, quoted as one word for a shell.
     pub(super) fn shell_word(&self, name: &str) -> String {
         let path = self.0.join(name).display().to_string();
-        if path.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c)) {
+        if path
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c))
+        {
             path
         } else {
             format!("'{}'", path.replace('\'', r"'\''"))

@@ -38,7 +38,10 @@ pub(super) struct DemoNetwork {
 
 impl Default for DemoNetwork {
     fn default() -> Self {
-        Self { regions: Mutex::default(), open: watch::Sender::new(true) }
+        Self {
+            regions: Mutex::default(),
+            open: watch::Sender::new(true),
+        }
     }
 }
 
@@ -86,12 +89,18 @@ impl World for RegionWorld {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        if self.network.region_of(address).is_none_or(|region| region == self.region) {
+        if self
+            .network
+            .region_of(address)
+            .is_none_or(|region| region == self.region)
+        {
             return self.world.connect(address);
         }
         Box::pin(async move {
             let mut open = self.network.open.subscribe();
-            let opened = tokio::time::timeout(CONNECT_TIMEOUT, open.wait_for(|open| *open)).await.is_ok_and(|opened| opened.is_ok());
+            let opened = tokio::time::timeout(CONNECT_TIMEOUT, open.wait_for(|open| *open))
+                .await
+                .is_ok_and(|opened| opened.is_ok());
             if !opened {
                 return Err(io::ErrorKind::TimedOut.into());
             }
@@ -100,13 +109,22 @@ impl World for RegionWorld {
             let (near, end) = duplex(CHUNK_MAX);
             let (from_far, to_far) = split(far);
             let (from_near, to_near) = split(end);
-            tokio::spawn(copy_delayed(self.world.clone(), from_near, to_far, open.clone()));
+            tokio::spawn(copy_delayed(
+                self.world.clone(),
+                from_near,
+                to_far,
+                open.clone(),
+            ));
             tokio::spawn(copy_delayed(self.world.clone(), from_far, to_near, open));
             Ok(Box::new(near) as BoxStream)
         })
     }
 
-    fn lookup<'a>(&'a self, servers: &'a [SocketAddr], question: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
+    fn lookup<'a>(
+        &'a self,
+        servers: &'a [SocketAddr],
+        question: &'a DnsQuery,
+    ) -> BoxFuture<'a, DnsResponse> {
         self.world.lookup(servers, question)
     }
 
@@ -114,7 +132,11 @@ impl World for RegionWorld {
         self.world.offload(work)
     }
 
-    fn offload_in_order(&self, kind: WorkQueue, work: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
+    fn offload_in_order(
+        &self,
+        kind: WorkQueue,
+        work: Box<dyn FnOnce() + Send>,
+    ) -> BoxFuture<'_, ()> {
         self.world.offload_in_order(kind, work)
     }
 
@@ -135,7 +157,11 @@ async fn copy_delayed(
     let reading = tokio::spawn(async move {
         let mut piece = vec![0; CHUNK_MAX];
         while let Ok(length @ 1..) = from.read(&mut piece).await {
-            if send.send((sent_from.now() + LATENCY, piece[..length].to_vec())).await.is_err() {
+            if send
+                .send((sent_from.now() + LATENCY, piece[..length].to_vec()))
+                .await
+                .is_err()
+            {
                 return;
             }
         }

@@ -25,7 +25,11 @@ use tokio::{
 pub(super) const REGIONS: [&str; 2] = ["eu", "us"];
 
 /// The name, region and preferred ports of each node.
-const NODES: [(&str, &str, u16, u16); 3] = [("eu-1", "eu", 8081, 9901), ("eu-2", "eu", 8082, 9902), ("us-1", "us", 8083, 9903)];
+const NODES: [(&str, &str, u16, u16); 3] = [
+    ("eu-1", "eu", 8081, 9901),
+    ("eu-2", "eu", 8082, 9902),
+    ("us-1", "us", 8083, 9903),
+];
 
 const OWN_FILE: &str = include_str!("node.toml");
 
@@ -59,14 +63,22 @@ struct NodeRuntime(Option<Runtime>);
 
 impl NodeRuntime {
     fn new() -> io::Result<Self> {
-        Ok(Self(Some(Builder::new_multi_thread().worker_threads(2).enable_all().build()?)))
+        Ok(Self(Some(
+            Builder::new_multi_thread()
+                .worker_threads(2)
+                .enable_all()
+                .build()?,
+        )))
     }
 
     fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
     where
         F: Future<Output: Send + 'static> + Send + 'static,
     {
-        self.0.as_ref().expect("they run until they are dropped").spawn(task)
+        self.0
+            .as_ref()
+            .expect("they run until they are dropped")
+            .spawn(task)
     }
 
     /// Shuts the node's runtime down, and blocks until all tasks have been dropped.
@@ -97,11 +109,23 @@ pub(super) struct DemoCluster {
 
 impl DemoCluster {
     /// Starts the first node, which has no documents yet. Nodes get their preferred ports if those are free.
-    pub(super) async fn start_first(world: &Arc<dyn World>, directory: &Path) -> Result<Self, StartError> {
+    pub(super) async fn start_first(
+        world: &Arc<dyn World>,
+        directory: &Path,
+    ) -> Result<Self, StartError> {
         let network = Arc::<DemoNetwork>::default();
         let buttons = Arc::new(DemoButtons::new(network.clone()));
-        let token = [world.random_u64(), world.random_u64()].map(|word| format!("{word:016x}")).concat();
-        let mut nodes = Self { nodes: Vec::new(), network, buttons, token, world: world.clone(), directory: directory.into() };
+        let token = [world.random_u64(), world.random_u64()]
+            .map(|word| format!("{word:016x}"))
+            .concat();
+        let mut nodes = Self {
+            nodes: Vec::new(),
+            network,
+            buttons,
+            token,
+            world: world.clone(),
+            directory: directory.into(),
+        };
         nodes.add(&NODES[..1]).await?;
         Ok(nodes)
     }
@@ -115,10 +139,20 @@ impl DemoCluster {
         self.add(&NODES[1..]).await
     }
 
-    async fn add(&mut self, nodes: &[(&'static str, &'static str, u16, u16)]) -> Result<(), StartError> {
+    async fn add(
+        &mut self,
+        nodes: &[(&'static str, &'static str, u16, u16)],
+    ) -> Result<(), StartError> {
         let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
         for &(name, region, main, admin) in nodes {
-            let mut seat = DemoNode { name, region, gateway: local(main), admin: local(admin), peers: local(0), node: None };
+            let mut seat = DemoNode {
+                name,
+                region,
+                gateway: local(main),
+                admin: local(admin),
+                peers: local(0),
+                node: None,
+            };
             self.start_node(&mut seat).await?;
             self.nodes.push(seat);
         }
@@ -127,11 +161,20 @@ impl DemoCluster {
 
     /// Waits until all demo nodes have the records and the configuration revision of the first one. A node that takes too long follows later.
     pub(super) async fn until_alike(&self) {
-        let running = || self.nodes.iter().filter_map(|seat| seat.node.as_ref()).map(|(running, _)| running);
+        let running = || {
+            self.nodes
+                .iter()
+                .filter_map(|seat| seat.node.as_ref())
+                .map(|(running, _)| running)
+        };
         let revisions = || running().map(|it| it.gateway().revision.clone());
         let any_lacks_records = || running().any(|it| it.node.records.is_incomplete());
         let alike = async {
-            while any_lacks_records() || revisions().zip(revisions().skip(1)).any(|(one, next)| one != next) {
+            while any_lacks_records()
+                || revisions()
+                    .zip(revisions().skip(1))
+                    .any(|(one, next)| one != next)
+            {
                 tokio::time::sleep(SERVED_INTERVAL).await;
             }
         };
@@ -146,20 +189,30 @@ impl DemoCluster {
         loop {
             match self.try_start(seat).await {
                 Ok((running, threads)) => {
-                    seat.gateway = running.addresses().first().map_or(seat.gateway, |(_, address)| *address);
+                    seat.gateway = running
+                        .addresses()
+                        .first()
+                        .map_or(seat.gateway, |(_, address)| *address);
                     seat.admin = running.admin_address().unwrap_or(seat.admin);
                     seat.peers = running.cluster().map_or(seat.peers, |(_, _, bound)| bound);
                     self.network.add_address(seat.peers, seat.region);
                     seat.node = Some((running, threads));
                     return Ok(());
                 }
-                Err(StartError::Bind { address, error, .. }) if error.kind() == io::ErrorKind::AddrInUse && address.port() != 0 => {
-                    let taken = if address == seat.gateway { &mut seat.gateway } else { &mut seat.admin };
+                Err(StartError::Bind { address, error, .. })
+                    if error.kind() == io::ErrorKind::AddrInUse && address.port() != 0 =>
+                {
+                    let taken = if address == seat.gateway {
+                        &mut seat.gateway
+                    } else {
+                        &mut seat.admin
+                    };
                     taken.set_port(0);
                 }
                 // While the node was away, the system may have given its port to a connection of another program.
                 Err(StartError::Cluster(error))
-                    if seat.peers.port() != 0 && matches!(error.downcast_ref(), Some(ClusterStartError::Bind { .. })) =>
+                    if seat.peers.port() != 0
+                        && matches!(error.downcast_ref(), Some(ClusterStartError::Bind { .. })) =>
                 {
                     seat.peers.set_port(0)
                 }
@@ -170,24 +223,58 @@ impl DemoCluster {
 
     async fn try_start(&self, seat: &DemoNode) -> Result<(RunningNode, NodeRuntime), StartError> {
         let gateway = self.gateway(seat);
-        let world = Arc::new(RegionWorld { world: self.world.clone(), region: seat.region, network: self.network.clone() });
+        let world = Arc::new(RegionWorld {
+            world: self.world.clone(),
+            region: seat.region,
+            network: self.network.clone(),
+        });
         let (environment, buttons) = (Arc::new(self.environment()), self.buttons.clone());
-        let given = crate::StartOptions { insecure_dev: true, environment, demo: Some(buttons), ..crate::StartOptions::default() };
-        let threads = NodeRuntime::new().map_err(|error| StartError::Bind { part: "threads".into(), address: seat.gateway, error })?;
-        let started = threads.spawn(start_with_options(world, gateway, given)).await;
+        let given = crate::StartOptions {
+            insecure_dev: true,
+            environment,
+            demo: Some(buttons),
+            ..crate::StartOptions::default()
+        };
+        let threads = NodeRuntime::new().map_err(|error| StartError::Bind {
+            part: "threads".into(),
+            address: seat.gateway,
+            error,
+        })?;
+        let started = threads
+            .spawn(start_with_options(world, gateway, given))
+            .await;
         Ok((started.expect("a start does not panic")?, threads))
     }
 
     fn gateway(&self, seat: &DemoNode) -> GatewayConfig {
-        let others = self.nodes.iter().filter(|other| other.name != seat.name).map(|other| format!("\"{}\"", other.peers));
-        let text = node_config(&self.directory, seat, &others.collect::<Vec<_>>().join(", "));
-        let loaded = load_text(Path::new("node.toml"), &text, &OsSource::new(self.environment()));
-        loaded.gateway.expect("the demo's configuration has no errors")
+        let others = self
+            .nodes
+            .iter()
+            .filter(|other| other.name != seat.name)
+            .map(|other| format!("\"{}\"", other.peers));
+        let text = node_config(
+            &self.directory,
+            seat,
+            &others.collect::<Vec<_>>().join(", "),
+        );
+        let loaded = load_text(
+            Path::new("node.toml"),
+            &text,
+            &OsSource::new(self.environment()),
+        );
+        loaded
+            .gateway
+            .expect("the demo's configuration has no errors")
     }
 
     /// Ends a demo node at once, without a drain. Returns false if it is not running.
     pub(super) async fn kill(&mut self, name: &str) -> bool {
-        let Some((running, threads)) = self.nodes.iter_mut().find(|seat| seat.name == name).and_then(|seat| seat.node.take()) else {
+        let Some((running, threads)) = self
+            .nodes
+            .iter_mut()
+            .find(|seat| seat.name == name)
+            .and_then(|seat| seat.node.take())
+        else {
             return false;
         };
         // Otherwise the node would blame its documents after the third kill, and start with earlier ones.
@@ -204,8 +291,20 @@ impl DemoCluster {
         for at in 0..self.nodes.len() {
             if self.nodes[at].node.is_none() {
                 let (name, region) = (self.nodes[at].name, self.nodes[at].region);
-                let DemoNode { gateway, admin, peers, .. } = self.nodes[at];
-                let mut seat = DemoNode { name, region, gateway, admin, peers, node: None };
+                let DemoNode {
+                    gateway,
+                    admin,
+                    peers,
+                    ..
+                } = self.nodes[at];
+                let mut seat = DemoNode {
+                    name,
+                    region,
+                    gateway,
+                    admin,
+                    peers,
+                    node: None,
+                };
                 // A killed node's lock lasts as long as this process. If it stays, the start says so.
                 let (disk, lock) = (self.world.disk(), self.directory.join(name).join(LOCK_FILE));
                 let _ = offload(&*self.world, move || disk.remove(&lock)).await;
@@ -238,7 +337,9 @@ fn copy_documents(disk: &dyn Disk, directory: &Path) -> io::Result<()> {
     let locked = disk.open(&first)?;
     let content = disk.read(&first)?;
     drop(locked);
-    others.iter().try_for_each(|file| disk.open(file)?.write_at(0, &content))
+    others
+        .iter()
+        .try_for_each(|file| disk.open(file)?.write_at(0, &content))
 }
 
 /// Returns the text of one demo node's configuration file.

@@ -104,7 +104,11 @@ impl DemoService {
                         }
                     });
                     // Errors of single connections do not matter in the demo.
-                    tokio::spawn(async move { http1::Builder::new().serve_connection(TokioIo::new(stream), service).await });
+                    tokio::spawn(async move {
+                        http1::Builder::new()
+                            .serve_connection(TokioIo::new(stream), service)
+                            .await
+                    });
                 }
                 Err(_) => tokio::time::sleep(ACCEPT_REST).await,
             }
@@ -119,34 +123,62 @@ impl DemoService {
                 json_answer(&json!({ "item": item, "endpoint": format!("catalog-{number}") }))
             }
             Self::CatalogNext => {
-                let item = path.rsplit('/').next().and_then(|item| item.parse::<u64>().ok());
+                let item = path
+                    .rsplit('/')
+                    .next()
+                    .and_then(|item| item.parse::<u64>().ok());
                 json_answer(&json!({ "item": item, "endpoint": "catalog-next" }))
             }
-            Self::Orders(version) => json_answer(&json!({ "orders": [], "version": format!("v{version}") })),
+            Self::Orders(version) => {
+                json_answer(&json!({ "orders": [], "version": format!("v{version}") }))
+            }
             Self::Search => json_answer(&json!({ "found": [], "searches": asked })),
             Self::Shop => json_answer(&json!({ "done": path.rsplit('/').next() })),
-            Self::Echo => labelled("text/plain; charset=utf-8", DemoBody::Whole(Some(as_received(request).into()))),
-            Self::Ticks => labelled("text/event-stream", DemoBody::Ticks { interval: tokio::time::interval(TICK), sent: 0 }),
+            Self::Echo => labelled(
+                "text/plain; charset=utf-8",
+                DemoBody::Whole(Some(as_received(request).into())),
+            ),
+            Self::Ticks => labelled(
+                "text/event-stream",
+                DemoBody::Ticks {
+                    interval: tokio::time::interval(TICK),
+                    sent: 0,
+                },
+            ),
         }
     }
 }
 
 fn as_received(request: &Request<Incoming>) -> String {
-    let mut text = format!("{} {} {:?}\n", request.method(), request.uri(), request.version());
+    let mut text = format!(
+        "{} {} {:?}\n",
+        request.method(),
+        request.uri(),
+        request.version()
+    );
     for (name, value) in request.headers() {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "{name}: {}", String::from_utf8_lossy(value.as_bytes()));
+        let _ = writeln!(
+            text,
+            "{name}: {}",
+            String::from_utf8_lossy(value.as_bytes())
+        );
     }
     text
 }
 
 fn json_answer(value: &Value) -> Response<DemoBody> {
-    labelled("application/json", DemoBody::Whole(Some(format!("{value}\n").into())))
+    labelled(
+        "application/json",
+        DemoBody::Whole(Some(format!("{value}\n").into())),
+    )
 }
 
 fn labelled(content_type: &'static str, answer: DemoBody) -> Response<DemoBody> {
     let mut response = Response::new(answer);
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -160,13 +192,18 @@ impl Body for DemoBody {
     type Data = Bytes;
     type Error = Infallible;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         match self.get_mut() {
             Self::Whole(whole) => Poll::Ready(whole.take().map(|whole| Ok(Frame::data(whole)))),
             Self::Ticks { interval, sent } => {
                 ready!(interval.poll_tick(cx));
                 *sent += 1;
-                Poll::Ready(Some(Ok(Frame::data(format!("data: tick {sent}\n\n").into()))))
+                Poll::Ready(Some(Ok(Frame::data(
+                    format!("data: tick {sent}\n\n").into(),
+                ))))
             }
         }
     }
@@ -177,7 +214,9 @@ impl Body for DemoBody {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(whole) => SizeHint::with_exact(whole.as_ref().map_or(0, |whole| whole.len() as u64)),
+            Self::Whole(whole) => {
+                SizeHint::with_exact(whole.as_ref().map_or(0, |whole| whole.len() as u64))
+            }
             Self::Ticks { .. } => SizeHint::default(),
         }
     }

@@ -22,7 +22,11 @@ const IN_FLIGHT_MAX: usize = 500;
 
 /// Sends the demo's traffic spike to the gateways in turn, until the future is dropped. No request waits for an earlier one, because
 /// callers that slow down with a service do not overload it. `responses` has the status counters for each of [`SPIKE_ROUTES`].
-pub(super) async fn send_spike(world: Arc<dyn World>, gateways: Vec<SocketAddr>, responses: [Arc<StatusCounts>; 2]) {
+pub(super) async fn send_spike(
+    world: Arc<dyn World>,
+    gateways: Vec<SocketAddr>,
+    responses: [Arc<StatusCounts>; 2],
+) {
     let mut interval = tokio::time::interval(Duration::from_secs(1) / SPIKE);
     let (mut idle, mut in_flight) = (Vec::new(), JoinSet::new());
     for gateway in gateways.into_iter().cycle() {
@@ -31,9 +35,18 @@ pub(super) async fn send_spike(world: Arc<dyn World>, gateways: Vec<SocketAddr>,
             idle.extend(ended.ok().flatten());
         }
         if in_flight.len() < IN_FLIGHT_MAX {
-            let kept = idle.iter().rposition(|(to, _)| *to == gateway).map(|at| idle.swap_remove(at).1);
+            let kept = idle
+                .iter()
+                .rposition(|(to, _)| *to == gateway)
+                .map(|at| idle.swap_remove(at).1);
             let route = usize::from(!world.random_u64().is_multiple_of(10));
-            in_flight.spawn(send_one(world.clone(), gateway, kept, SPIKE_ROUTES[route], responses[route].clone()));
+            in_flight.spawn(send_one(
+                world.clone(),
+                gateway,
+                kept,
+                SPIKE_ROUTES[route],
+                responses[route].clone(),
+            ));
         }
     }
 }
@@ -50,7 +63,16 @@ async fn send_one(
         Some(sender) => sender,
         None => connect(&*world, gateway).await?,
     };
-    let request = Request::get(format!("/v1/shop/{route}")).header(header::HOST, gateway.to_string());
-    responses.count(exchange(&mut sender, request.body(Empty::new()).expect("every path of the demo is one")).await?);
+    let request =
+        Request::get(format!("/v1/shop/{route}")).header(header::HOST, gateway.to_string());
+    responses.count(
+        exchange(
+            &mut sender,
+            request
+                .body(Empty::new())
+                .expect("every path of the demo is one"),
+        )
+        .await?,
+    );
     Some((gateway, sender))
 }

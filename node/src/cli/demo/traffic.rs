@@ -66,7 +66,10 @@ pub(super) async fn send_requests(
     }
 }
 
-pub(super) async fn connect(world: &dyn World, gateway: SocketAddr) -> Option<SendRequest<Empty<Bytes>>> {
+pub(super) async fn connect(
+    world: &dyn World,
+    gateway: SocketAddr,
+) -> Option<SendRequest<Empty<Bytes>>> {
     let stream = world.connect(gateway).await.ok()?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
     // The connection ends with its sender, which also returns its errors.
@@ -75,7 +78,10 @@ pub(super) async fn connect(world: &dyn World, gateway: SocketAddr) -> Option<Se
 }
 
 /// Sends a request, reads the whole response and returns its status.
-pub(super) async fn exchange(sender: &mut SendRequest<Empty<Bytes>>, request: Request<Empty<Bytes>>) -> Option<u16> {
+pub(super) async fn exchange(
+    sender: &mut SendRequest<Empty<Bytes>>,
+    request: Request<Empty<Bytes>>,
+) -> Option<u16> {
     sender.ready().await.ok()?;
     let (head, body) = sender.send_request(request).await.ok()?.into_parts();
     body.collect().await.ok()?;
@@ -85,22 +91,38 @@ pub(super) async fn exchange(sender: &mut SendRequest<Empty<Bytes>>, request: Re
 /// Sends wrong API keys to the demo's nodes in turn, from one made-up address, and returns each node's statuses as text.
 pub(super) async fn guess_keys(world: &dyn World, nodes: &[DemoNode]) -> String {
     const GUESSER: &str = "203.0.113.7";
-    let mut lines: Vec<String> = nodes.iter().map(|node| format!("{:<6}", node.name)).collect();
+    let mut lines: Vec<String> = nodes
+        .iter()
+        .map(|node| format!("{:<6}", node.name))
+        .collect();
     for _ in 0..6 {
         for (node, line) in nodes.iter().zip(&mut lines) {
-            let request = Request::get("/v1/stock/1").header(header::HOST, "localhost").header("x-forwarded-for", GUESSER);
-            let request = request.header("x-api-key", world.random_u64()).body(Empty::new()).expect("it is a request");
-            let status = async { exchange(&mut connect(world, node.gateway).await?, request).await }.await;
+            let request = Request::get("/v1/stock/1")
+                .header(header::HOST, "localhost")
+                .header("x-forwarded-for", GUESSER);
+            let request = request
+                .header("x-api-key", world.random_u64())
+                .body(Empty::new())
+                .expect("it is a request");
+            let status =
+                async { exchange(&mut connect(world, node.gateway).await?, request).await }.await;
             *line += &status.map_or(" ---".into(), |status| format!(" {status}"));
             tokio::time::sleep(Duration::from_millis(150)).await;
         }
     }
-    format!("{GUESSER} guesses keys at the nodes in turn; ten wrong ones in a minute ban it: shoal bans\n{}\n", lines.join("\n"))
+    format!(
+        "{GUESSER} guesses keys at the nodes in turn; ten wrong ones in a minute ban it: \
+         shoal bans\n{}\n",
+        lines.join("\n")
+    )
 }
 
 /// Builds a request for `/v1/search`, the route with a rate limit.
 pub(super) fn search_request(_: u64, host: &HeaderValue) -> Request<Empty<Bytes>> {
-    Request::get("/v1/search").header(header::HOST, host).body(Empty::new()).expect("every path of the demo is one")
+    Request::get("/v1/search")
+        .header(header::HOST, host)
+        .body(Empty::new())
+        .expect("every path of the demo is one")
 }
 
 /// Builds a random request of the demo's background traffic: mostly for the catalog, some for orders, and a few that match no route.
@@ -116,13 +138,25 @@ pub(super) fn mixed_request(chance: u64, host: &HeaderValue) -> Request<Empty<By
         18 => "/v1/search".to_string(),
         _ => "/nowhere".to_string(),
     };
-    let request = Request::get(path).header(header::HOST, host).header("x-user", format!("user-{number}"));
-    request.body(Empty::new()).expect("every path of the demo is one")
+    let request = Request::get(path)
+        .header(header::HOST, host)
+        .header("x-user", format!("user-{number}"));
+    request
+        .body(Empty::new())
+        .expect("every path of the demo is one")
 }
 
 /// Builds a request of a random client. Each client calls a different version of the same API.
-pub(super) fn versioned_request(keys: &[(&'static str, HeaderValue)], chance: u64, host: &HeaderValue) -> Request<Empty<Bytes>> {
+pub(super) fn versioned_request(
+    keys: &[(&'static str, HeaderValue)],
+    chance: u64,
+    host: &HeaderValue,
+) -> Request<Empty<Bytes>> {
     let (version, key) = &keys[chance as usize % keys.len()];
-    let request = Request::get(format!("/{version}/stock/{}", chance >> 32 & 7)).header(header::HOST, host).header("x-api-key", key);
-    request.body(Empty::new()).expect("every path of the demo is one")
+    let request = Request::get(format!("/{version}/stock/{}", chance >> 32 & 7))
+        .header(header::HOST, host)
+        .header("x-api-key", key);
+    request
+        .body(Empty::new())
+        .expect("every path of the demo is one")
 }

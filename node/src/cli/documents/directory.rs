@@ -36,13 +36,27 @@ pub(super) struct IndexEntry {
     pub(super) remove: bool,
 }
 
-pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    if args.expect.as_deref().is_some_and(|expected| expected != AS_EXPORTED) {
-        return Err(CliError::usage("a directory has several documents", format!("write --expect {AS_EXPORTED}")));
+pub(super) fn apply(
+    args: &ApplyArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    if args
+        .expect
+        .as_deref()
+        .is_some_and(|expected| expected != AS_EXPORTED)
+    {
+        return Err(CliError::usage(
+            "a directory has several documents",
+            format!("write --expect {AS_EXPORTED}"),
+        ));
     }
     let mut directory = read(&args.draft, &args.change.node.admin, context, terminal)?;
     if directory.documents.is_empty() && directory.remove.is_empty() {
-        writeln!(terminal.err, "{INDEX} lists no document, so nothing was changed")?;
+        writeln!(
+            terminal.err,
+            "{INDEX} lists no document, so nothing was changed"
+        )?;
         return Ok(Exit::Ok);
     }
     let mut expected = std::mem::take(&mut directory.expect);
@@ -51,61 +65,131 @@ pub(super) fn apply(args: &ApplyArgs, context: &CliContext, terminal: &mut Termi
 }
 
 /// Prints how the documents of a directory differ from those served. Returns whether there is no difference.
-pub(super) fn diff(args: &DiffArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<bool, CliError> {
+pub(super) fn diff(
+    args: &DiffArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<bool, CliError> {
     let admin = &args.node.admin;
-    let body = json!(expecting(&read(&args.draft, admin, context, terminal)?, None));
+    let body = json!(expecting(
+        &read(&args.draft, admin, context, terminal)?,
+        None
+    ));
     let path = format!("{PATH}/diff?impact={}", args.impact);
-    let draft = admin.send_change((Method::POST, &path), None, Some(&body), context, terminal).map_err(of_earlier_release)?;
+    let draft = admin
+        .send_change((Method::POST, &path), None, Some(&body), context, terminal)
+        .map_err(of_earlier_release)?;
     let draft = admin.received::<ChangeReport>(draft)?;
-    args.node.show(&draft.json, || text::draft(&draft), terminal)?;
+    args.node
+        .show(&draft.json, || text::draft(&draft), terminal)?;
     Ok(draft.same)
 }
 
 /// Reads the configuration documents of a directory with the revisions that they were exported at, and names those of the cluster that the
 /// directory lacks.
-fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Directory, CliError> {
+fn read(
+    args: &DraftArgs,
+    admin: &AdminClient,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Directory, CliError> {
     if args.name.is_some() {
-        return Err(CliError::usage("a directory has several documents", format!("remove --name; {INDEX} names them")));
+        return Err(CliError::usage(
+            "a directory has several documents",
+            format!("remove --name; {INDEX} names them"),
+        ));
     }
     let file = args.file.join(INDEX);
     let unreadable = |why: String| {
-        let help = Some("`shoal config export DIR` writes it; each document is [NAME] with file = \"NAME/main-file.toml\"".into());
-        CliError { exit: Exit::Errors, code: error::NO_FILE, message: format!("{} cannot be read: {why}", file.display()), help }
+        let help = Some(
+            "`shoal config export DIR` writes it; each document is [NAME] with file = \
+             \"NAME/main-file.toml\""
+                .into(),
+        );
+        CliError {
+            exit: Exit::Errors,
+            code: error::NO_FILE,
+            message: format!("{} cannot be read: {why}", file.display()),
+            help,
+        }
     };
-    let bytes = context.world.disk().read(&file).map_err(|error| unreadable(error.to_string()))?;
+    let bytes = context
+        .world
+        .disk()
+        .read(&file)
+        .map_err(|error| unreadable(error.to_string()))?;
     let text = String::from_utf8_lossy(&bytes);
-    let index: BTreeMap<Arc<str>, IndexEntry> =
-        toml::from_str(::config::strip_bom(&text)).map_err(|error| unreadable(error.to_string()))?;
+    let index: BTreeMap<Arc<str>, IndexEntry> = toml::from_str(::config::strip_bom(&text))
+        .map_err(|error| unreadable(error.to_string()))?;
 
-    let mut directory = Directory { documents: BTreeMap::new(), remove: Vec::new(), expect: BTreeMap::new() };
+    let mut directory = Directory {
+        documents: BTreeMap::new(),
+        remove: Vec::new(),
+        expect: BTreeMap::new(),
+    };
     // The files and folders at the top that have a part of a listed document.
     let mut used = BTreeSet::from([OsString::from(INDEX)]);
-    let top = |path: &Path| path.components().find(|part| matches!(part, Component::Normal(_))).map(|part| part.as_os_str().to_owned());
+    let top = |path: &Path| {
+        path.components()
+            .find(|part| matches!(part, Component::Normal(_)))
+            .map(|part| part.as_os_str().to_owned())
+    };
     for (name, entry) in index {
-        directory.expect.insert(name.clone(), entry.revision.unwrap_or(NO_REVISION.into()));
+        directory
+            .expect
+            .insert(name.clone(), entry.revision.unwrap_or(NO_REVISION.into()));
         used.extend(entry.file.as_deref().and_then(top));
         if entry.remove {
             directory.remove.push(name);
             continue;
         }
-        let main = entry.file.ok_or_else(|| unreadable(format!("[{name}] has neither `file` nor `remove = true`")))?;
-        let (_, content) = DraftArgs { file: args.file.join(&main), name: Some(name.to_string()) }.pack(context, terminal)?;
-        used.extend(content.files.keys().filter_map(|path| top(&main.with_file_name(&**path))));
+        let main = entry.file.ok_or_else(|| {
+            unreadable(format!("[{name}] has neither `file` nor `remove = true`"))
+        })?;
+        let (_, content) = DraftArgs {
+            file: args.file.join(&main),
+            name: Some(name.to_string()),
+        }
+        .pack(context, terminal)?;
+        used.extend(
+            content
+                .files
+                .keys()
+                .filter_map(|path| top(&main.with_file_name(&**path))),
+        );
         directory.documents.insert(name, content);
     }
 
     let disk = context.world.disk();
     let is_toml = |path: &PathBuf| path.extension().is_some_and(|ending| ending == "toml");
     for path in disk.list(&args.file).unwrap_or_default() {
-        let is_unused = path.file_name().is_some_and(|name| !used.contains(name) && !name.as_encoded_bytes().starts_with(b"."));
-        if is_unused && (is_toml(&path) || disk.list(&path).is_ok_and(|files| files.iter().any(is_toml))) {
-            writeln!(terminal.err, "{} is left out, because {INDEX} has no entry for it", path.display())?;
+        let is_unused = path
+            .file_name()
+            .is_some_and(|name| !used.contains(name) && !name.as_encoded_bytes().starts_with(b"."));
+        if is_unused
+            && (is_toml(&path)
+                || disk
+                    .list(&path)
+                    .is_ok_and(|files| files.iter().any(is_toml)))
+        {
+            writeln!(
+                terminal.err,
+                "{} is left out, because {INDEX} has no entry for it",
+                path.display()
+            )?;
         }
     }
-    for listed in admin.fetch_all::<ListedDocument>(DOCUMENTS, context)?.content {
+    for listed in admin
+        .fetch_all::<ListedDocument>(DOCUMENTS, context)?
+        .content
+    {
         let name = listed.summary.document;
         if !directory.expect.contains_key(&name) {
-            writeln!(terminal.err, "{name} is not in the directory and stays as it is; an entry with `remove = true` removes it")?;
+            writeln!(
+                terminal.err,
+                "{name} is not in the directory and stays as it is; an entry with `remove = true` \
+                 removes it"
+            )?;
         }
     }
     Ok(directory)
@@ -114,32 +198,91 @@ fn read(args: &DraftArgs, admin: &AdminClient, context: &CliContext, terminal: &
 /// Returns the request that applies a directory of configuration documents. After a dry run, it requires each document to still be at the
 /// revision that the dry run has found.
 pub(super) fn expecting(directory: &Directory, dry_run: Option<&ChangeReport>) -> Directory {
-    let found = dry_run.into_iter().flat_map(|report| report.documents.iter().flatten());
-    let expect = found.map(|it| (it.document.clone(), it.served_revision().unwrap_or(NO_REVISION).into())).collect();
-    Directory { expect, ..directory.clone() }
+    let found = dry_run
+        .into_iter()
+        .flat_map(|report| report.documents.iter().flatten());
+    let expect = found
+        .map(|it| {
+            (
+                it.document.clone(),
+                it.served_revision().unwrap_or(NO_REVISION).into(),
+            )
+        })
+        .collect();
+    Directory {
+        expect,
+        ..directory.clone()
+    }
 }
 
 pub(super) fn of_earlier_release(failure: SendFailure) -> CliError {
-    let SendFailure::UnknownPath(error) = failure else { return failure.into() };
-    let message = "nothing was changed: the release of this node cannot take a directory as one change".into();
-    CliError { message, help: Some("use a node that has been upgraded, or apply the documents one by one".into()), ..error }
+    let SendFailure::UnknownPath(error) = failure else {
+        return failure.into();
+    };
+    let message =
+        "nothing was changed: the release of this node cannot take a directory as one change"
+            .into();
+    CliError {
+        message,
+        help: Some("use a node that has been upgraded, or apply the documents one by one".into()),
+        ..error
+    }
 }
 
 /// Splits a change's report into one for each document, for `-o json`. Those that are part of the change also have its trial, impact and
 /// members.
 pub(super) fn by_document(whole: &ChangeReport) -> impl Iterator<Item = ChangeReport> {
-    let shared = ChangeReport { documents: None, diff: Default::default(), text_diff: None, problems: Vec::new(), ..whole.clone() };
+    let shared = ChangeReport {
+        documents: None,
+        diff: Default::default(),
+        text_diff: None,
+        problems: Vec::new(),
+        ..whole.clone()
+    };
     let one = move |outcome: &DocumentOutcome| {
-        let DocumentOutcome { document, stored, same, exists, created, revision, previous, summary, diff } = outcome.clone();
-        let rest =
-            if stored || !same { shared.clone() } else { ChangeReport { members: whole.members.clone(), ..ChangeReport::default() } };
-        let problems = whole.problems.iter().filter(|problem| problem.document.as_deref() == Some(&*document)).cloned().collect();
+        let DocumentOutcome {
+            document,
+            stored,
+            same,
+            exists,
+            created,
+            revision,
+            previous,
+            summary,
+            diff,
+        } = outcome.clone();
+        let rest = if stored || !same {
+            shared.clone()
+        } else {
+            ChangeReport {
+                members: whole.members.clone(),
+                ..ChangeReport::default()
+            }
+        };
+        let problems = whole
+            .problems
+            .iter()
+            .filter(|problem| problem.document.as_deref() == Some(&*document))
+            .cloned()
+            .collect();
         let mut diff = diff.unwrap_or_default();
         if !same {
             (diff.opened, diff.weakened) = (whole.diff.opened.clone(), whole.diff.weakened.clone());
         }
         let summary = summary.unwrap_or("nothing".into());
-        ChangeReport { document, stored, same, exists, created, revision, previous, summary, diff, problems, ..rest }
+        ChangeReport {
+            document,
+            stored,
+            same,
+            exists,
+            created,
+            revision,
+            previous,
+            summary,
+            diff,
+            problems,
+            ..rest
+        }
     };
     whole.documents.iter().flatten().map(one)
 }

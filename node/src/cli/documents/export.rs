@@ -19,7 +19,8 @@ use std::{
     sync::Arc,
 };
 
-const INDEX_HEAD: &str = "# The documents that `shoal apply` takes from this directory. A new one needs only `file`.\n\n";
+const INDEX_HEAD: &str = "# The documents that `shoal apply` takes from this directory. \
+                          A new one needs only `file`.\n\n";
 
 /// The file that lists each file written by the last export, in the format of `sha256sum`.
 const WRITTEN: &str = ".shoal-export";
@@ -47,82 +48,190 @@ struct Served {
     files: BTreeMap<PathBuf, Arc<[u8]>>,
 }
 
-pub(in crate::cli) fn export(args: &ExportArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(in crate::cli) fn export(
+    args: &ExportArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let directory = &args.directory;
     let served = read_served(&args.node.admin, context)?;
     let mut outdated = written_earlier(directory, context);
-    let edited = if args.overwrite { Vec::new() } else { unapplied_edits(directory, &served, &outdated, context) };
+    let edited = if args.overwrite {
+        Vec::new()
+    } else {
+        unapplied_edits(directory, &served, &outdated, context)
+    };
     if !edited.is_empty() {
-        let message = format!("nothing was written: the cluster does not serve your changes to {}", edited.join(", "));
-        let help = Some("apply them first, export into an empty directory, or discard them with --overwrite".into());
-        return Err(CliError { exit: Exit::Failed, code: error::FOREIGN_FILE, message, help });
+        let message = format!(
+            "nothing was written: the cluster does not serve your changes to {}",
+            edited.join(", ")
+        );
+        let help = Some(
+            "apply them first, export into an empty directory, or discard them with --overwrite"
+                .into(),
+        );
+        return Err(CliError {
+            exit: Exit::Failed,
+            code: error::FOREIGN_FILE,
+            message,
+            help,
+        });
     }
     let Served { index, files } = served;
     outdated.retain(|path| !files.contains_key(path));
 
-    let after = DirectoryAfter { directory, files: &files, outdated: &outdated, disk: OsSource::default(), foreign: RefCell::default() };
+    let after = DirectoryAfter {
+        directory,
+        files: &files,
+        outdated: &outdated,
+        disk: OsSource::default(),
+        foreign: RefCell::default(),
+    };
     // Only the files that packing reads matter here.
     for main in index.values().flat_map(|entry| &entry.file) {
         let _ = pack_document(&directory.join(main), &after);
     }
-    let foreign: Vec<String> = after.foreign.take().iter().map(|path| path.display().to_string()).collect();
+    let foreign: Vec<String> = after
+        .foreign
+        .take()
+        .iter()
+        .map(|path| path.display().to_string())
+        .collect();
     if !foreign.is_empty() {
-        let message = format!("nothing was written: a document would include {}, which the cluster does not serve", foreign.join(", "));
-        let help =
-            Some("that content did not come from an export, so it is not deleted; move it away, or export into an empty directory".into());
-        return Err(CliError { exit: Exit::Failed, code: error::FOREIGN_FILE, message, help });
+        let message = format!(
+            "nothing was written: a document would include {}, which the cluster does not serve",
+            foreign.join(", ")
+        );
+        let help = Some(
+            "that content did not come from an export, so it is not deleted; move it away, \
+             or export into an empty directory"
+                .into(),
+        );
+        return Err(CliError {
+            exit: Exit::Failed,
+            code: error::FOREIGN_FILE,
+            message,
+            help,
+        });
     }
 
     for (path, bytes) in &files {
         write_file(&directory.join(path), bytes, context)?;
     }
     for path in &outdated {
-        context.world.disk().remove(&directory.join(path)).map_err(|error| not_written(&directory.join(path), &error))?;
-        writeln!(terminal.err, "{} is no longer served, and was deleted", directory.join(path).display())?;
+        context
+            .world
+            .disk()
+            .remove(&directory.join(path))
+            .map_err(|error| not_written(&directory.join(path), &error))?;
+        writeln!(
+            terminal.err,
+            "{} is no longer served, and was deleted",
+            directory.join(path).display()
+        )?;
         // This ends at the first folder that is not empty.
-        let _ = path.ancestors().skip(1).filter(|it| *it != Path::new("")).try_for_each(|it| std::fs::remove_dir(directory.join(it)));
+        let _ = path
+            .ancestors()
+            .skip(1)
+            .filter(|it| *it != Path::new(""))
+            .try_for_each(|it| std::fs::remove_dir(directory.join(it)));
     }
     let text = INDEX_HEAD.to_string() + &toml::to_string(&index).expect("names and paths are text");
     write_file(&directory.join(INDEX), text.as_bytes(), context)?;
-    let written: String = files.iter().map(|(path, bytes)| format!("{}  {}\n", BlobId::of(bytes), path.display())).collect();
+    let written: String = files
+        .iter()
+        .map(|(path, bytes)| format!("{}  {}\n", BlobId::of(bytes), path.display()))
+        .collect();
     write_file(&directory.join(WRITTEN), written.as_bytes(), context)?;
-    let summary = || format!("{} now has the documents of the cluster: {}\n", directory.display(), index.len());
+    let summary = || {
+        format!(
+            "{} now has the documents of the cluster: {}\n",
+            directory.display(),
+            index.len()
+        )
+    };
     args.node.show(&json!(index), summary, terminal)
 }
 
 /// Fetches all served documents. They are read one by one, so this repeats until their list is unchanged afterwards.
 fn read_served(admin: &AdminClient, context: &CliContext) -> Result<Served, CliError> {
     let list = || {
-        let listed = admin.fetch_all::<ListedDocument>(DOCUMENTS, context)?.content;
-        Ok::<Vec<_>, CliError>(listed.into_iter().map(|it| (it.summary.document, it.summary.revision)).collect())
+        let listed = admin
+            .fetch_all::<ListedDocument>(DOCUMENTS, context)?
+            .content;
+        Ok::<Vec<_>, CliError>(
+            listed
+                .into_iter()
+                .map(|it| (it.summary.document, it.summary.revision))
+                .collect(),
+        )
     };
     let mut read = BTreeMap::<Arc<str>, RevisionWithFiles>::new();
     for _ in 0..READS_MAX {
         let mut listed = list()?;
-        read.retain(|name, known| listed.binary_search(&(name.clone(), known.summary.revision.clone())).is_ok());
+        read.retain(|name, known| {
+            listed
+                .binary_search(&(name.clone(), known.summary.revision.clone()))
+                .is_ok()
+        });
         listed.retain(|(name, _)| !read.contains_key(name));
         if listed.is_empty() {
-            return read.iter().try_fold(Served::default(), |served, (name, document)| served.with(name, document, admin));
+            return read
+                .iter()
+                .try_fold(Served::default(), |served, (name, document)| {
+                    served.with(name, document, admin)
+                });
         }
         for (name, _) in listed {
-            read.insert(name.clone(), admin.fetch::<RevisionWithFiles>(&document_path(&name), context)?.content);
+            read.insert(
+                name.clone(),
+                admin
+                    .fetch::<RevisionWithFiles>(&document_path(&name), context)?
+                    .content,
+            );
         }
     }
     let message = "nothing was written: the documents kept changing while they were read".into();
-    Err(CliError { exit: Exit::Failed, code: error::OUTDATED, message, help: Some("export again".into()) })
+    Err(CliError {
+        exit: Exit::Failed,
+        code: error::OUTDATED,
+        message,
+        help: Some("export again".into()),
+    })
 }
 
 impl Served {
-    fn with(mut self, name: &str, document: &RevisionWithFiles, admin: &AdminClient) -> Result<Self, CliError> {
+    fn with(
+        mut self,
+        name: &str,
+        document: &RevisionWithFiles,
+        admin: &AdminClient,
+    ) -> Result<Self, CliError> {
         ::config::check_document_name(name).map_err(|why| admin.version_mismatch(&why))?;
         // No name has a `+`. With it, a folder is never within another one, nor is it the index or `..`.
-        let own = PathBuf::from(if name == INDEX || name.starts_with('.') { format!("+{name}") } else { name.into() }.replace('/', "+"));
+        let own = PathBuf::from(
+            if name == INDEX || name.starts_with('.') {
+                format!("+{name}")
+            } else {
+                name.into()
+            }
+            .replace('/', "+"),
+        );
         let content = content_of(document, admin)?;
         self.index.insert(
             name.into(),
-            IndexEntry { file: Some(own.join(&*content.main)), revision: Some(document.summary.revision.clone()), remove: false },
+            IndexEntry {
+                file: Some(own.join(&*content.main)),
+                revision: Some(document.summary.revision.clone()),
+                remove: false,
+            },
         );
-        self.files.extend(content.files.into_iter().map(|(path, bytes)| (own.join(&*path), bytes)));
+        self.files.extend(
+            content
+                .files
+                .into_iter()
+                .map(|(path, bytes)| (own.join(&*path), bytes)),
+        );
         Ok(self)
     }
 }
@@ -130,22 +239,47 @@ impl Served {
 /// The files that the last export has written and that nobody has edited since.
 fn written_earlier(directory: &Path, context: &CliContext) -> BTreeSet<PathBuf> {
     let disk = context.world.disk();
-    let text = String::from_utf8(disk.read(&directory.join(WRITTEN)).unwrap_or_default()).unwrap_or_default();
+    let text = String::from_utf8(disk.read(&directory.join(WRITTEN)).unwrap_or_default())
+        .unwrap_or_default();
     let unedited = |line: &str| {
-        let (hash, path) = line.split_once("  ").map(|(hash, path)| (hash, PathBuf::from(path)))?;
-        let is_within = path.components().all(|part| matches!(part, Component::Normal(_)));
-        let content = if is_within { disk.read(&directory.join(&path)).ok()? } else { return None };
-        [BlobId::of(&content), BlobId::of(&with_plain_line_ends(&content))].contains(&BlobId::parse(hash)?).then_some(path)
+        let (hash, path) = line
+            .split_once("  ")
+            .map(|(hash, path)| (hash, PathBuf::from(path)))?;
+        let is_within = path
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)));
+        let content = if is_within {
+            disk.read(&directory.join(&path)).ok()?
+        } else {
+            return None;
+        };
+        [
+            BlobId::of(&content),
+            BlobId::of(&with_plain_line_ends(&content)),
+        ]
+        .contains(&BlobId::parse(hash)?)
+        .then_some(path)
     };
-    ::config::strip_bom(&text).lines().filter_map(unedited).collect()
+    ::config::strip_bom(&text)
+        .lines()
+        .filter_map(unedited)
+        .collect()
 }
 
 /// Returns the local edits that `shoal config export` would overwrite: files and index entries that neither the cluster nor the last export
 /// has. They cannot be detected in a directory that an earlier release has exported.
-fn unapplied_edits(directory: &Path, Served { index, files }: &Served, unedited: &BTreeSet<PathBuf>, context: &CliContext) -> Vec<String> {
+fn unapplied_edits(
+    directory: &Path,
+    Served { index, files }: &Served,
+    unedited: &BTreeSet<PathBuf>,
+    context: &CliContext,
+) -> Vec<String> {
     let disk = context.world.disk();
     let listed = disk.read(&directory.join(INDEX));
-    if listed.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+    if listed
+        .as_ref()
+        .is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    {
         return vec![format!("{INDEX}, which may not be read")];
     }
     if listed.is_ok() && disk.is_absent(&directory.join(WRITTEN)) {
@@ -155,15 +289,24 @@ fn unapplied_edits(directory: &Path, Served { index, files }: &Served, unedited:
         Ok(own) => with_plain_line_ends(&own) != with_plain_line_ends(served),
         Err(error) => error.kind() == io::ErrorKind::PermissionDenied,
     };
-    let edited = files.iter().filter(|(path, served)| !unedited.contains(*path) && differs(&directory.join(path), served));
+    let edited = files.iter().filter(|(path, served)| {
+        !unedited.contains(*path) && differs(&directory.join(path), served)
+    });
     let listed = String::from_utf8(listed.unwrap_or_default()).unwrap_or_default();
-    let entries: BTreeMap<String, IndexEntry> = toml::from_str(::config::strip_bom(&listed)).unwrap_or_default();
+    let entries: BTreeMap<String, IndexEntry> =
+        toml::from_str(::config::strip_bom(&listed)).unwrap_or_default();
     let is_pending = |(name, entry): &(&String, &IndexEntry)| match index.contains_key(*name) {
         true => entry.remove,
         false => !entry.remove && entry.revision.is_none(),
     };
-    let pending = entries.iter().filter(is_pending).map(|(name, _)| format!("[{name}] in {INDEX}"));
-    edited.map(|(path, _)| directory.join(path).display().to_string()).chain(pending).collect()
+    let pending = entries
+        .iter()
+        .filter(is_pending)
+        .map(|(name, _)| format!("[{name}] in {INDEX}"));
+    edited
+        .map(|(path, _)| directory.join(path).display().to_string())
+        .chain(pending)
+        .collect()
 }
 
 /// A view of the directory as it will be after `shoal config export`. It records reads of files that are not part of the export, because an
@@ -178,17 +321,33 @@ struct DirectoryAfter<'a> {
 
 impl ConfigSource for DirectoryAfter<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let own = path.strip_prefix(self.directory).ok().filter(|own| !self.outdated.contains(*own)).ok_or(io::ErrorKind::NotFound)?;
+        let own = path
+            .strip_prefix(self.directory)
+            .ok()
+            .filter(|own| !self.outdated.contains(*own))
+            .ok_or(io::ErrorKind::NotFound)?;
         match self.files.get(own) {
             Some(bytes) => Ok(bytes.to_vec()),
-            None => self.disk.read(path).inspect(|_| _ = self.foreign.borrow_mut().insert(path.into())),
+            None => self
+                .disk
+                .read(path)
+                .inspect(|_| _ = self.foreign.borrow_mut().insert(path.into())),
         }
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<PathBuf>> {
-        let own = directory.strip_prefix(self.directory).map_err(|_| io::ErrorKind::NotFound)?;
-        let below = self.files.range(own.to_path_buf()..).map(|(path, _)| path).take_while(|path| path.starts_with(own));
-        let mut all: BTreeSet<PathBuf> = below.filter(|path| path.parent() == Some(own)).map(|path| self.directory.join(path)).collect();
+        let own = directory
+            .strip_prefix(self.directory)
+            .map_err(|_| io::ErrorKind::NotFound)?;
+        let below = self
+            .files
+            .range(own.to_path_buf()..)
+            .map(|(path, _)| path)
+            .take_while(|path| path.starts_with(own));
+        let mut all: BTreeSet<PathBuf> = below
+            .filter(|path| path.parent() == Some(own))
+            .map(|path| self.directory.join(path))
+            .collect();
         all.extend(self.disk.list(directory).unwrap_or_default());
         Ok(all.into_iter().collect())
     }
@@ -199,16 +358,33 @@ impl ConfigSource for DirectoryAfter<'_> {
 }
 
 /// Decodes and validates the files of a configuration document from an admin API response.
-pub(super) fn content_of(document: &RevisionWithFiles, admin: &AdminClient) -> Result<DocumentContent, CliError> {
-    let files = DocumentFiles { main: document.main.clone().unwrap_or_default(), files: document.files.clone().unwrap_or_default() };
-    files.decode().filter(|content| content.validate().is_ok()).ok_or_else(|| admin.version_mismatch("no files with relative paths"))
+pub(super) fn content_of(
+    document: &RevisionWithFiles,
+    admin: &AdminClient,
+) -> Result<DocumentContent, CliError> {
+    let files = DocumentFiles {
+        main: document.main.clone().unwrap_or_default(),
+        files: document.files.clone().unwrap_or_default(),
+    };
+    files
+        .decode()
+        .filter(|content| content.validate().is_ok())
+        .ok_or_else(|| admin.version_mismatch("no files with relative paths"))
 }
 
 pub(super) fn write_file(path: &Path, bytes: &[u8], context: &CliContext) -> Result<(), CliError> {
-    let written = path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| context.world.disk().replace(path, bytes));
+    let written = path
+        .parent()
+        .map_or(Ok(()), std::fs::create_dir_all)
+        .and_then(|()| context.world.disk().replace(path, bytes));
     written.map_err(|error| not_written(path, &error))
 }
 
 fn not_written(path: &Path, error: &io::Error) -> CliError {
-    CliError { exit: Exit::Failed, code: error::OUTPUT, message: format!("{} cannot be written: {error}", path.display()), help: None }
+    CliError {
+        exit: Exit::Failed,
+        code: error::OUTPUT,
+        message: format!("{} cannot be written: {error}", path.display()),
+        help: None,
+    }
 }

@@ -21,11 +21,19 @@ impl Guards<'_> {
             return Ok(());
         }
         let differing: Vec<(&str, Option<&str>)> = match &draft.documents {
-            Some(all) => all.iter().filter(|it| !it.same).map(|it| (&*it.document, it.served_revision())).collect(),
+            Some(all) => all
+                .iter()
+                .filter(|it| !it.same)
+                .map(|it| (&*it.document, it.served_revision()))
+                .collect(),
             None => vec![(&draft.document, draft.served_revision())],
         };
         for (name, served) in differing {
-            if let Some(expected) = self.expected.and_then(|all| all.get(name)).filter(|it| *it != served.unwrap_or(NO_REVISION)) {
+            if let Some(expected) = self
+                .expected
+                .and_then(|all| all.get(name))
+                .filter(|it| *it != served.unwrap_or(NO_REVISION))
+            {
                 return Err(outdated(name, served, expected));
             }
         }
@@ -33,32 +41,73 @@ impl Guards<'_> {
             return Ok(());
         }
 
-        let Some(why) = self.harm(draft.impact()) else { return Ok(()) };
-        let name = if draft.documents.is_some() { "the configuration" } else { &draft.document };
-        let help = Some("read the impact with `shoal diff --impact`; if it is intended, apply without --stop-if-harmful".into());
-        Err(CliError { exit: Exit::Failed, code: error::HARMFUL, message: format!("{name} was not changed: {why}"), help })
+        let Some(why) = self.harm(draft.impact()) else {
+            return Ok(());
+        };
+        let name = if draft.documents.is_some() {
+            "the configuration"
+        } else {
+            &draft.document
+        };
+        let help = Some(
+            "read the impact with `shoal diff --impact`; if it is intended, apply without \
+             --stop-if-harmful"
+                .into(),
+        );
+        Err(CliError {
+            exit: Exit::Failed,
+            code: error::HARMFUL,
+            message: format!("{name} was not changed: {why}"),
+            help,
+        })
     }
 
     fn harm(self, impact: Option<&DraftImpact>) -> Option<String> {
         const NOT_JUDGED: &str = "its impact cannot be judged";
-        let Some(impact) = impact else { return Some(NOT_JUDGED.into()) };
+        let Some(impact) = impact else {
+            return Some(NOT_JUDGED.into());
+        };
 
-        let harmful =
-            impact.report.findings.iter().filter(|finding| matches!(finding.kind, FindingKind::Refused | FindingKind::LosesRoute));
+        let harmful = impact.report.findings.iter().filter(|finding| {
+            matches!(finding.kind, FindingKind::Refused | FindingKind::LosesRoute)
+        });
         let count: u64 = harmful.map(|finding| finding.requests.sampled).sum();
-        let missing = impact.missing.iter().flatten().map(|member| &member.name).find(|name| !self.skipped.contains(name));
+        let missing = impact
+            .missing
+            .iter()
+            .flatten()
+            .map(|member| &member.name)
+            .find(|name| !self.skipped.contains(name));
         if count > 0 {
-            Some(format!("{count} of the sampled requests would be newly refused or lose their route"))
+            Some(format!(
+                "{count} of the sampled requests would be newly refused or lose their route"
+            ))
         } else if impact.judged == Some(false) || impact.report.nodes_without_sample > 0 {
             Some(NOT_JUDGED.into())
         } else {
-            missing.map(|name| format!("its impact on the requests of {name} is not known; --skip {name} goes on without them"))
+            missing.map(|name| {
+                format!(
+                    "its impact on the requests of {name} is not known; --skip {name} goes on \
+                     without them"
+                )
+            })
         }
     }
 }
 
 fn outdated(name: &str, served: Option<&str>, expected: &str) -> CliError {
-    let message = format!("{name} was not changed: it is at revision {}, and {expected} was expected", served.unwrap_or(NO_REVISION));
-    let help = Some(format!("`shoal history {name}` says who has changed it, and `shoal config get {name}` shows what is served"));
-    CliError { exit: Exit::Failed, code: error::OUTDATED, message, help }
+    let message = format!(
+        "{name} was not changed: it is at revision {}, and {expected} was expected",
+        served.unwrap_or(NO_REVISION)
+    );
+    let help = Some(format!(
+        "`shoal history {name}` says who has changed it, and `shoal config get {name}` shows what \
+         is served"
+    ));
+    CliError {
+        exit: Exit::Failed,
+        code: error::OUTDATED,
+        message,
+        help,
+    }
 }

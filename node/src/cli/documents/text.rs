@@ -5,8 +5,8 @@ use crate::{
     documents::{held_sentence, hold_sentence},
 };
 use api::documents::{
-    ChangeReport, ConfigChanges, ConfigConflicts, DocumentConflict, DraftImpact, ListedDocument, ListedRevision, MemberDocuments,
-    ObjectsDiff, TrialStageReport,
+    ChangeReport, ConfigChanges, ConfigConflicts, DocumentConflict, DraftImpact, ListedDocument,
+    ListedRevision, MemberDocuments, ObjectsDiff, TrialStageReport,
 };
 use std::{fmt::Write, sync::Arc};
 
@@ -23,30 +23,59 @@ fn items<T>(list: &Option<Vec<T>>) -> &[T] {
 }
 
 fn names(all: &[impl AsRef<str>]) -> String {
-    let some = all.iter().take(NAMED_MAX).map(AsRef::as_ref).collect::<Vec<&str>>().join(", ");
-    if all.len() > NAMED_MAX { format!("{some} and {} more", all.len() - NAMED_MAX) } else { some }
+    let some = all
+        .iter()
+        .take(NAMED_MAX)
+        .map(AsRef::as_ref)
+        .collect::<Vec<&str>>()
+        .join(", ");
+    if all.len() > NAMED_MAX {
+        format!("{some} and {} more", all.len() - NAMED_MAX)
+    } else {
+        some
+    }
 }
 
 /// Replaces control characters, because documents are written by others and must not control the terminal.
 fn printable(text: &str) -> String {
-    text.replace("\r\n", "\n").chars().map(|c| if c.is_control() && !matches!(c, '\n' | '\t') { '\u{fffd}' } else { c }).collect()
+    text.replace("\r\n", "\n")
+        .chars()
+        .map(|c| {
+            if c.is_control() && !matches!(c, '\n' | '\t') {
+                '\u{fffd}'
+            } else {
+                c
+            }
+        })
+        .collect()
 }
 
 fn table<const N: usize>(head: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    printable(&aligned(&std::iter::once(head.map(String::from)).chain(rows).collect::<Vec<_>>()))
+    printable(&aligned(
+        &std::iter::once(head.map(String::from))
+            .chain(rows)
+            .collect::<Vec<_>>(),
+    ))
 }
 
 /// Formats the dry run of a change: its problems and what it would do.
 pub(super) fn draft(draft: &ChangeReport) -> String {
-    let mut out: String = draft.problems.iter().map(|problem| &*problem.text).collect();
+    let mut out: String = draft
+        .problems
+        .iter()
+        .map(|problem| &*problem.text)
+        .collect();
     if let Some(Some(text_diff)) = &draft.text_diff {
         out += text_diff;
     }
 
     if draft.against_files != Some(true) {
         for one in items(&draft.documents) {
-            let summary =
-                if one.same && one.summary.is_none() { "no difference" } else { difference(one.summary.as_deref().unwrap_or("nothing")) };
+            let summary = if one.same && one.summary.is_none() {
+                "no difference"
+            } else {
+                difference(one.summary.as_deref().unwrap_or("nothing"))
+            };
             let _ = writeln!(out, "{}: {summary}", one.document);
         }
     }
@@ -67,7 +96,11 @@ pub(super) fn draft(draft: &ChangeReport) -> String {
     out += &left_behind(draft);
     out += &member_lines(members, &[]);
     if !draft.settles.is_empty() {
-        let _ = writeln!(out, "this ends the conflict with {}, which stays in the history", names(&draft.settles));
+        let _ = writeln!(
+            out,
+            "this ends the conflict with {}, which stays in the history",
+            names(&draft.settles)
+        );
     }
     out.extend(draft.impact().map(impact_lines));
     printable(&out)
@@ -80,7 +113,15 @@ pub(super) fn objects(draft: &ObjectsDiff) -> String {
         let _ = writeln!(out, "{}: {}: {}", note.object, note.reason, note.message);
     }
 
-    let _ = writeln!(out, "the objects at this node: {}", if draft.same { "no difference" } else { difference(&draft.summary) });
+    let _ = writeln!(
+        out,
+        "the objects at this node: {}",
+        if draft.same {
+            "no difference"
+        } else {
+            difference(&draft.summary)
+        }
+    );
     out += &change_lines(&draft.diff);
     out.extend(draft.impact.as_ref().map(impact_lines));
     printable(&out)
@@ -88,7 +129,11 @@ pub(super) fn objects(draft: &ObjectsDiff) -> String {
 
 /// Returns the summary of a configuration change for display. `nothing` becomes a sentence that says that only the files differ.
 fn difference(summary: &str) -> &str {
-    if summary == "nothing" { "its files differ, and no key of a route, service or limit does" } else { summary }
+    if summary == "nothing" {
+        "its files differ, and no key of a route, service or limit does"
+    } else {
+        summary
+    }
 }
 
 fn change_lines(diff: &ConfigChanges) -> String {
@@ -102,7 +147,11 @@ fn change_lines(diff: &ConfigChanges) -> String {
         ("processor", &diff.processors),
         ("ban", &diff.bans),
     ] {
-        for (sign, parts) in [('+', &changes.added), ('-', &changes.removed), ('~', &changes.changed)] {
+        for (sign, parts) in [
+            ('+', &changes.added),
+            ('-', &changes.removed),
+            ('~', &changes.changed),
+        ] {
             if !parts.is_empty() {
                 let _ = writeln!(out, "  {sign} {kind} {}", names(parts));
             }
@@ -110,10 +159,18 @@ fn change_lines(diff: &ConfigChanges) -> String {
     }
 
     if !diff.opened.is_empty() {
-        let _ = writeln!(out, "protected now, and then open to every caller: {}", names(&diff.opened));
+        let _ = writeln!(
+            out,
+            "protected now, and then open to every caller: {}",
+            names(&diff.opened)
+        );
     }
     if !diff.weakened.is_empty() {
-        let _ = writeln!(out, "warning: less strictly protected than now: {}", names(&diff.weakened));
+        let _ = writeln!(
+            out,
+            "warning: less strictly protected than now: {}",
+            names(&diff.weakened)
+        );
     }
     out
 }
@@ -121,41 +178,73 @@ fn change_lines(diff: &ConfigChanges) -> String {
 fn impact_lines(impact: &DraftImpact) -> String {
     let mut out = impact.text.clone();
     for member in items(&impact.missing) {
-        let _ = writeln!(out, "without the requests of {}: {}", member.name, member.why);
+        let _ = writeln!(
+            out,
+            "without the requests of {}: {}",
+            member.name, member.why
+        );
     }
     out
 }
 
 pub(super) fn plan(draft: &ChangeReport) -> String {
     let stages = items(&draft.stages);
-    if draft.same || stages.is_empty() { String::new() } else { format!("trying it: {}\n", names(stages)) }
+    if draft.same || stages.is_empty() {
+        String::new()
+    } else {
+        format!("trying it: {}\n", names(stages))
+    }
 }
 
 /// Formats the result of a change: its trial, and which members serve it.
 pub(super) fn report(report: &ChangeReport) -> String {
     if !report.stored {
-        let document = if report.documents.is_some() { "as one change" } else { &report.document };
-        return format!("{document}: no difference\n{}", member_lines(items(&report.members), &[]));
+        let document = if report.documents.is_some() {
+            "as one change"
+        } else {
+            &report.document
+        };
+        return format!(
+            "{document}: no difference\n{}",
+            member_lines(items(&report.members), &[])
+        );
     }
 
     let mut out: String = items(&report.trial).iter().map(stage_line).collect();
-    let with_revision = |document: &str, revision: &Option<String>| format!("{document} {}", or_dash(revision.as_ref()));
-    let stored: Vec<String> =
-        items(&report.documents).iter().filter(|it| it.stored).map(|it| with_revision(&it.document, &it.revision)).collect();
-    let change =
-        if stored.len() > 1 { format!("the change of {}", names(&stored)) } else { with_revision(&report.document, &report.revision) };
+    let with_revision = |document: &str, revision: &Option<String>| {
+        format!("{document} {}", or_dash(revision.as_ref()))
+    };
+    let stored: Vec<String> = items(&report.documents)
+        .iter()
+        .filter(|it| it.stored)
+        .map(|it| with_revision(&it.document, &it.revision))
+        .collect();
+    let change = if stored.len() > 1 {
+        format!("the change of {}", names(&stored))
+    } else {
+        with_revision(&report.document, &report.revision)
+    };
     let served_by = items(&report.served_by);
     let _ = match report.conflict() {
-        None if served_by.is_empty() => writeln!(out, "{change} is stored, and no member serves it yet"),
+        None if served_by.is_empty() => {
+            writeln!(out, "{change} is stored, and no member serves it yet")
+        }
         None => writeln!(out, "{change} is served by {}", names(served_by)),
         Some(DocumentConflict { why, restore, .. }) => {
-            writeln!(out, "{change} is stored and not served: {why}\n  to apply it again: {restore}")
+            writeln!(
+                out,
+                "{change} is stored and not served: {why}\n  to apply it again: {restore}"
+            )
         }
     };
 
     let serving_files = items(&report.serving_files);
     if !serving_files.is_empty() {
-        let _ = writeln!(out, "their own files, until [config] has source = \"cluster\": {}", names(serving_files));
+        let _ = writeln!(
+            out,
+            "their own files, until [config] has source = \"cluster\": {}",
+            names(serving_files)
+        );
     }
     for member in items(&report.missing) {
         let _ = writeln!(out, "not by {}: {}", member.name, member.why);
@@ -167,17 +256,33 @@ fn stage_line(stage: &TrialStageReport) -> String {
     let members = names(&stage.members);
     let requests = stage.requests;
     let changed = stage.changed_requests.filter(|changed| *changed < requests);
-    let changed = changed.map(|changed| format!(", {changed} of them to changed routes and services")).unwrap_or_default();
-    let refused = if stage.refusals > 0 { format!("; {} were refused", stage.refusals) } else { String::new() };
+    let changed = changed
+        .map(|changed| format!(", {changed} of them to changed routes and services"))
+        .unwrap_or_default();
+    let refused = if stage.refusals > 0 {
+        format!("; {} were refused", stage.refusals)
+    } else {
+        String::new()
+    };
     match (stage.judged, stage.hits) {
-        (true, _) => format!("trial on {members}: passed with {requests} requests{changed}{refused}\n"),
-        (false, 0) => format!("trial on {members}: not judged, because {requests} requests are too few\n"),
-        (false, hits) => format!("trial on {members}: not judged, because the cache has answered {hits} of {requests} requests\n"),
+        (true, _) => {
+            format!("trial on {members}: passed with {requests} requests{changed}{refused}\n")
+        }
+        (false, 0) => {
+            format!("trial on {members}: not judged, because {requests} requests are too few\n")
+        }
+        (false, hits) => format!(
+            "trial on {members}: not judged, because the cache has answered {hits} of {requests} \
+             requests\n"
+        ),
     }
 }
 
 fn left_behind(report: &ChangeReport) -> String {
-    items(&report.left_behind).iter().map(|sentence| format!("warning: {sentence}\n")).collect()
+    items(&report.left_behind)
+        .iter()
+        .map(|sentence| format!("warning: {sentence}\n"))
+        .collect()
 }
 
 pub(super) fn history(revisions: &[ListedRevision]) -> String {
@@ -185,8 +290,16 @@ pub(super) fn history(revisions: &[ListedRevision]) -> String {
         return "no document has been applied\n".into();
     }
     let row = |ListedRevision { summary, state }: &ListedRevision| {
-        let removed = if summary.removed == Some(true) { "(removes it) " } else { "" };
-        let change = summary.change.as_ref().map(|change| format!("(in the change {change}) ")).unwrap_or_default();
+        let removed = if summary.removed == Some(true) {
+            "(removes it) "
+        } else {
+            ""
+        };
+        let change = summary
+            .change
+            .as_ref()
+            .map(|change| format!("(in the change {change}) "))
+            .unwrap_or_default();
         [
             summary.revision.clone(),
             summary.document.to_string(),
@@ -197,7 +310,12 @@ pub(super) fn history(revisions: &[ListedRevision]) -> String {
             format!("{removed}{change}{}", or_dash(summary.message.as_ref())),
         ]
     };
-    table(["revision", "document", "state", "when", "by", "at", "message"], revisions.iter().map(row))
+    table(
+        [
+            "revision", "document", "state", "when", "by", "at", "message",
+        ],
+        revisions.iter().map(row),
+    )
 }
 
 pub(super) fn documents(documents: &[ListedDocument]) -> String {
@@ -218,19 +336,51 @@ pub(super) fn documents(documents: &[ListedDocument]) -> String {
             or_dash(summary.message.as_ref()),
         ]
     };
-    table(["document", "revision", "routes", "services", "limits", "conflicts", "when", "by", "message"], documents.iter().map(row))
+    table(
+        [
+            "document",
+            "revision",
+            "routes",
+            "services",
+            "limits",
+            "conflicts",
+            "when",
+            "by",
+            "message",
+        ],
+        documents.iter().map(row),
+    )
 }
 
 pub(super) fn conflicts(page: &ConfigConflicts) -> String {
     let mut out = String::new();
-    for DocumentConflict { summary, why, restore, dismiss, .. } in &page.items {
-        let what = if summary.removed == Some(true) { "removed" } else { "applied" };
+    for DocumentConflict {
+        summary,
+        why,
+        restore,
+        dismiss,
+        ..
+    } in &page.items
+    {
+        let what = if summary.removed == Some(true) {
+            "removed"
+        } else {
+            "applied"
+        };
         let by = or_dash(summary.by.as_ref());
         let when = or_dash(summary.when.as_ref());
         let message = or_dash(summary.message.as_ref());
         let colon = if message.is_empty() { "" } else { ": " };
-        let _ = writeln!(out, "{} {}, {what} by {by} at {}, {when}{colon}{message}", summary.document, summary.revision, summary.at);
-        let _ = writeln!(out, "  not served: {why}\n  to bring it back:     {restore}\n  to keep what is served: {dismiss}");
+        let _ = writeln!(
+            out,
+            "{} {}, {what} by {by} at {}, {when}{colon}{message}",
+            summary.document, summary.revision, summary.at
+        );
+        let _ = writeln!(
+            out,
+            "  not served: {why}\n  to bring it back:     {restore}\n  to keep what is served: \
+             {dismiss}"
+        );
     }
     if out.is_empty() {
         out += "no conflicts\n";
@@ -238,7 +388,11 @@ pub(super) fn conflicts(page: &ConfigConflicts) -> String {
 
     out += &member_lines(&page.members, &page.older);
     for member in &page.silent {
-        let _ = writeln!(out, "{} may have changes that are not known here: {}", member.name, member.why);
+        let _ = writeln!(
+            out,
+            "{} may have changes that are not known here: {}",
+            member.name, member.why
+        );
     }
     printable(&out)
 }
@@ -253,15 +407,25 @@ fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
     let mut out = String::new();
     let has_followers = members.iter().any(|member| member.source == "cluster");
     for member in members {
-        let whole_hold = if member.held.is_empty() { member.hold.as_deref() } else { None };
+        let whole_hold = if member.held.is_empty() {
+            member.hold.as_deref()
+        } else {
+            None
+        };
         let notes = [
             whole_hold.map(|why| hold_sentence(member.serves_nothing, why)),
-            member.disk.as_ref().map(|why| format!("cannot store documents: {why}")),
+            member
+                .disk
+                .as_ref()
+                .map(|why| format!("cannot store documents: {why}")),
             (!member.trials.is_empty()).then(|| format!("tries {}", names(&member.trials))),
             (member.fetching > 0).then(|| format!("still fetches changes: {}", member.fetching)),
             (has_followers && member.source == "file").then(|| "serves its own files".into()),
         ];
-        let held = member.held.iter().map(|held| held_sentence(&held.document, held.closed, &held.why));
+        let held = member
+            .held
+            .iter()
+            .map(|held| held_sentence(&held.document, held.closed, &held.why));
         for note in held.chain(notes.into_iter().flatten()) {
             let _ = writeln!(out, "{} {note}", member.name);
         }
@@ -269,7 +433,10 @@ fn member_lines(members: &[MemberDocuments], older: &[Arc<str>]) -> String {
 
     if has_followers {
         for name in older {
-            let _ = writeln!(out, "{name} serves its own files: its release has no documents");
+            let _ = writeln!(
+                out,
+                "{name} serves its own files: its release has no documents"
+            );
         }
     }
     printable(&out)

@@ -1,7 +1,10 @@
 //! Keeps `shoal keyring` from removing a pepper that credentials need.
 
 use super::{KeyringStore, refused};
-use crate::cli::{CliContext, CliError, Terminal, cluster::rotate::dependents_table, configured_node::retry_while_in_use};
+use crate::cli::{
+    CliContext, CliError, Terminal, cluster::rotate::dependents_table,
+    configured_node::retry_while_in_use,
+};
 use ::cluster::{
     keyring::{KeyId, KeyPurpose},
     store::{RECORDS_FILE, RecordStore},
@@ -29,25 +32,38 @@ impl PepperGuard {
             KeyringStore::Memory(_, directory) => directory,
             KeyringStore::File(_) if self.drop_credentials.is_some() => return Ok(()),
             KeyringStore::File(_) => {
-                let help =
-                    "`shoal cluster rotate pepper` lists them and changes nothing; then add --drop-credentials with their number, or 0";
+                let help = "`shoal cluster rotate pepper` lists them and changes nothing; \
+                            then add --drop-credentials with their number, or 0";
                 return Err(CliError {
                     help: Some(help.into()),
-                    ..refused(format!("a file does not say which credentials need pepper {id}"))
+                    ..refused(format!(
+                        "a file does not say which credentials need pepper {id}"
+                    ))
                 });
             }
         };
         let (disk, registry) = (context.world.disk(), ApiKeyRegistry::default());
         if !disk.is_absent(&directory.join(RECORDS_FILE)) {
-            retry_while_in_use(|| RecordStore::read_shared(disk.clone(), directory, |record| registry.apply_records([record])))?;
+            retry_while_in_use(|| {
+                RecordStore::read_shared(disk.clone(), directory, |record| {
+                    registry.apply_records([record])
+                })
+            })?;
         }
-        let dependents = describe_dependents(&registry.keys_needing(&[id], context.world.wall_time()));
+        let dependents =
+            describe_dependents(&registry.keys_needing(&[id], context.world.wall_time()));
         let count = dependents.len();
         if count == 0 || self.drop_credentials == Some(count) {
             return Ok(());
         }
         write!(terminal.err, "{}", dependents_table(&dependents))?;
-        let help = format!("they move to the new pepper when they are used or imported again; --drop-credentials {count} ends them");
-        Err(CliError { help: Some(help), ..refused(format!("pepper {id} stays, because credentials need it")) })
+        let help = format!(
+            "they move to the new pepper when they are used or imported again; --drop-credentials \
+             {count} ends them"
+        );
+        Err(CliError {
+            help: Some(help),
+            ..refused(format!("pepper {id} stays, because credentials need it"))
+        })
     }
 }

@@ -17,26 +17,41 @@ pub(in crate::cli) struct MissingMembersArgs {
 impl MissingMembersArgs {
     /// Prints which members have not confirmed a change of replicated records, and what to do about it. Returns `Exit::TimedOut` if there
     /// are any, unless the operator accepts missing members.
-    pub(in crate::cli) fn exit_status(&self, held_by: Option<&RecordHolders>, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-        let Some(holders) = held_by else { return Ok(Exit::Ok) };
+    pub(in crate::cli) fn exit_status(
+        &self,
+        held_by: Option<&RecordHolders>,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Exit, CliError> {
+        let Some(holders) = held_by else {
+            return Ok(Exit::Ok);
+        };
         for name in &holders.missing {
             match holders.missing_since.get(name).and_then(Option::as_deref) {
                 _ if holders.refused.contains(name) => {
                     writeln!(
                         terminal.err,
-                        "{name} runs, but the cluster refuses it, so it does not get this; stop it. `shoal status` says why"
+                        "{name} runs, but the cluster refuses it, so it does not get this; \
+                         stop it. `shoal status` says why"
                     )?;
                 }
                 Some(since) => writeln!(
                     terminal.err,
-                    "{name} has been gone since {} UTC; if it still runs elsewhere, it does not know of this until it is connected again. \
-                     If it will not come back: shoal force-leave {name}",
+                    "{name} has been gone since {} UTC; if it still runs elsewhere, it does not \
+                     know of this until it is connected again. If it will not come back: \
+                     shoal force-leave {name}",
                     minute(since)
                 )?,
-                None => writeln!(terminal.err, "{name} did not confirm in time; it will get this later")?,
+                None => writeln!(
+                    terminal.err,
+                    "{name} did not confirm in time; it will get this later"
+                )?,
             }
         }
-        Ok(if holders.missing.is_empty() || self.accept_missing { Exit::Ok } else { Exit::TimedOut })
+        Ok(if holders.missing.is_empty() || self.accept_missing {
+            Exit::Ok
+        } else {
+            Exit::TimedOut
+        })
     }
 }
 
@@ -51,40 +66,92 @@ pub(in crate::cli) fn print_change<T>(
 ) -> io::Result<()> {
     match output {
         OutputFormat::Json => writeln!(terminal.out, "{:#}", reply.json),
-        OutputFormat::Text => writeln!(terminal.out, "{done} {}", replication_text(notes.held_by.as_ref())),
+        OutputFormat::Text => writeln!(
+            terminal.out,
+            "{done} {}",
+            replication_text(notes.held_by.as_ref())
+        ),
     }
 }
 
 /// Prints a new API key. As text, only the key goes to standard output, and everything else to standard error.
-pub(in crate::cli) fn print_secret(made: &Received<CreatedApiKey>, output: OutputFormat, terminal: &mut Terminal<'_>) -> io::Result<()> {
+pub(in crate::cli) fn print_secret(
+    made: &Received<CreatedApiKey>,
+    output: OutputFormat,
+    terminal: &mut Terminal<'_>,
+) -> io::Result<()> {
     if output == OutputFormat::Json {
         return writeln!(terminal.out, "{:#}", made.json);
     }
-    writeln!(terminal.out, "{}", or_dash(made.key.as_deref().unwrap_or_default()))?;
+    writeln!(
+        terminal.out,
+        "{}",
+        or_dash(made.key.as_deref().unwrap_or_default())
+    )?;
 
     let key = &made.api_key;
-    let kind = if key.r#type.is_empty() { "key" } else { &key.r#type };
+    let kind = if key.r#type.is_empty() {
+        "key"
+    } else {
+        &key.r#type
+    };
     // A mistyped name makes another client.
-    let new = if made.is_new_client == Some(true) { "the new client " } else { "" };
+    let new = if made.is_new_client == Some(true) {
+        "the new client "
+    } else {
+        ""
+    };
     let known = replication_text(made.notes.held_by.as_ref());
-    writeln!(terminal.err, "{kind} {} of {new}{}, known {known}; it is not shown again", key.id, key.client)?;
+    writeln!(
+        terminal.err,
+        "{kind} {} of {new}{}, known {known}; it is not shown again",
+        key.id, key.client
+    )?;
     if let Some(old) = &made.replaces {
-        writeln!(terminal.err, "{} stays valid until {}", old.id, old.expires.as_deref().unwrap_or("-"))?;
+        writeln!(
+            terminal.err,
+            "{} stays valid until {}",
+            old.id,
+            old.expires.as_deref().unwrap_or("-")
+        )?;
     }
     Ok(())
 }
 
 /// Prints the warning of a reply, if it has one.
 pub(super) fn warn(notes: &RecordChangeNotes, terminal: &mut Terminal<'_>) -> io::Result<()> {
-    notes.warning.as_ref().map_or(Ok(()), |warning| writeln!(terminal.err, "warning: {warning}"))
+    notes.warning.as_ref().map_or(Ok(()), |warning| {
+        writeln!(terminal.err, "warning: {warning}")
+    })
 }
 
 /// Formats how far a change has spread, as in `on 6 of 6 nodes in 0.31 s`, with the members that do not have it yet.
 pub(in crate::cli) fn replication_text(held_by: Option<&RecordHolders>) -> String {
-    let RecordHolders { nodes, of, mut missing, refused, took_ms, .. } = held_by.cloned().unwrap_or_default();
+    let RecordHolders {
+        nodes,
+        of,
+        mut missing,
+        refused,
+        took_ms,
+        ..
+    } = held_by.cloned().unwrap_or_default();
     missing.retain(|name| !refused.contains(name));
-    let outside = if refused.is_empty() { String::new() } else { format!("; not on {}, which the cluster refuses", refused.join(", ")) };
+    let outside = if refused.is_empty() {
+        String::new()
+    } else {
+        format!("; not on {}, which the cluster refuses", refused.join(", "))
+    };
     let seconds = took_ms as f64 / 1_000.0;
-    let lacking = if missing.is_empty() { String::new() } else { format!("; not yet on {}, which will get it later", missing.join(", ")) };
-    format!("on {nodes} of {} in {seconds:.2} s{lacking}{outside}", count(of, "node"))
+    let lacking = if missing.is_empty() {
+        String::new()
+    } else {
+        format!(
+            "; not yet on {}, which will get it later",
+            missing.join(", ")
+        )
+    };
+    format!(
+        "on {nodes} of {} in {seconds:.2} s{lacking}{outside}",
+        count(of, "node")
+    )
 }

@@ -24,7 +24,10 @@ use crate::cli::{
 };
 use api::clients::{
     RecordHolders,
-    import::{FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport},
+    import::{
+        FoundClient, IMPORTED_AT_ONCE, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
+        KeyToImport,
+    },
     keys::ApiKeyReport,
 };
 use config::unix_time;
@@ -111,17 +114,34 @@ struct ImportSummary {
     outcomes: BTreeMap<&'static str, usize>,
 }
 
-pub(super) fn import(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let name = if args.file.as_os_str() == "-" { "standard input".to_string() } else { args.file.display().to_string() };
-    let (content, written) = read_file(&args.file, context).map_err(|error| refused(format!("{name} cannot be read: {error}"), None))?;
-    let KeyFile { mut rows, problems, warnings, cut_off } =
-        KeyFile::read(&content, written).map_err(|why| refused(format!("{name} was not imported: {why}"), None))?;
+pub(super) fn import(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let name = if args.file.as_os_str() == "-" {
+        "standard input".to_string()
+    } else {
+        args.file.display().to_string()
+    };
+    let (content, written) = read_file(&args.file, context)
+        .map_err(|error| refused(format!("{name} cannot be read: {error}"), None))?;
+    let KeyFile {
+        mut rows,
+        problems,
+        warnings,
+        cut_off,
+    } = KeyFile::read(&content, written)
+        .map_err(|why| refused(format!("{name} was not imported: {why}"), None))?;
     reject_problems(&name, &problems, terminal)?;
     for warning in &warnings {
         writeln!(terminal.err, "warning: {warning}")?;
     }
     if rows.is_empty() && !args.force {
-        return Err(refused(format!("{name} has no keys; nothing was changed"), Some("check that the export was complete")));
+        return Err(refused(
+            format!("{name} has no keys; nothing was changed"),
+            Some("check that the export was complete"),
+        ));
     }
     if let Some(why) = cut_off
         && !args.force
@@ -141,34 +161,65 @@ pub(super) fn import(args: &Args, context: &CliContext, terminal: &mut Terminal<
     for warning in &preview.warnings {
         writeln!(terminal.err, "warning: {warning}")?;
     }
-    let path = format!("/v1/apikeys?limit=500&source={}", percent_encoded(&args.source));
+    let path = format!(
+        "/v1/apikeys?limit=500&source={}",
+        percent_encoded(&args.source)
+    );
     let mut valid: Vec<ApiKeyReport> = args.admin.fetch_all(&path, context)?.content;
     valid.retain(|key| key.state == "active");
-    let missing: Vec<&ApiKeyReport> = valid.iter().filter(|key| !preview.ids.contains(&key.id)).collect();
+    let missing: Vec<&ApiKeyReport> = valid
+        .iter()
+        .filter(|key| !preview.ids.contains(&key.id))
+        .collect();
     let mut gone = Vec::new();
     if args.prune {
         if missing.len() * 10 > valid.len() && !args.force {
             let missing = missing.len();
             let of = count(valid.len(), "valid key");
-            let message = format!("{name} lacks {missing} of the {of} of `{}`, more than a tenth; nothing was changed", args.source);
-            return Err(refused(message, Some("check that the export was complete, or add --force to disable them")));
+            let message = format!(
+                "{name} lacks {missing} of the {of} of `{}`, more than a tenth; nothing was \
+                 changed",
+                args.source
+            );
+            return Err(refused(
+                message,
+                Some("check that the export was complete, or add --force to disable them"),
+            ));
         }
         for key in &missing {
-            preview.add(KeyOutcome::Disabled, format!("{} of {}", key.id, key.client));
+            preview.add(
+                KeyOutcome::Disabled,
+                format!("{} of {}", key.id, key.client),
+            );
             gone.push(key.id.clone());
         }
     }
-    let last = if args.dry_run { None } else { write(args, &preview.writes, &gone, context)? };
+    let last = if args.dry_run {
+        None
+    } else {
+        write(args, &preview.writes, &gone, context)?
+    };
 
     match args.output {
         OutputFormat::Json => {
-            let counted = |outcome: KeyOutcome| (outcome.as_str(), preview.outcomes.get(&outcome).map_or(0, |(count, _)| *count));
+            let counted = |outcome: KeyOutcome| {
+                (
+                    outcome.as_str(),
+                    preview
+                        .outcomes
+                        .get(&outcome)
+                        .map_or(0, |(count, _)| *count),
+                )
+            };
             let summary = ImportSummary {
                 keys: rows.len(),
                 missing: missing.len(),
                 dry_run: args.dry_run,
                 held_by: last.and_then(|last| last.held_by),
-                outcomes: OUTCOMES.into_iter().map(|(outcome, _)| counted(outcome)).collect(),
+                outcomes: OUTCOMES
+                    .into_iter()
+                    .map(|(outcome, _)| counted(outcome))
+                    .collect(),
             };
             writeln!(terminal.out, "{:#}", json!(summary))?;
         }
@@ -177,7 +228,10 @@ pub(super) fn import(args: &Args, context: &CliContext, terminal: &mut Terminal<
             write!(terminal.out, "{}", preview.text(args.dry_run))?;
             if !args.prune && !missing.is_empty() {
                 let missing = missing.len();
-                writeln!(terminal.out, "{missing:>8} not in the file, and still valid; --prune disables such keys")?;
+                writeln!(
+                    terminal.out,
+                    "{missing:>8} not in the file, and still valid; --prune disables such keys"
+                )?;
             }
             let end = match (args.dry_run, last) {
                 (true, _) => "nothing was changed, because of --dry-run".to_string(),
@@ -199,17 +253,29 @@ fn read_file(file: &Path, context: &CliContext) -> io::Result<(Vec<u8>, Duration
     let mut content = Vec::new();
     io::stdin().take(FILE_MAX + 1).read_to_end(&mut content)?;
     if content.len() as u64 > FILE_MAX {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is larger than 64 MiB"));
+        return Err(io::Error::new(
+            io::ErrorKind::FileTooLarge,
+            "it is larger than 64 MiB",
+        ));
     }
     Ok((content, unix_time(context.world.wall_time())))
 }
 
 fn refused(message: String, help: Option<&str>) -> CliError {
-    CliError { exit: Exit::Failed, code: error::KEY_IMPORT, message, help: help.map(String::from) }
+    CliError {
+        exit: Exit::Failed,
+        code: error::KEY_IMPORT,
+        message,
+        help: help.map(String::from),
+    }
 }
 
 /// Prints the errors in the rows of an imported API key file, and fails if there are any.
-fn reject_problems(name: &str, problems: &[RowProblem], terminal: &mut Terminal<'_>) -> Result<(), CliError> {
+fn reject_problems(
+    name: &str,
+    problems: &[RowProblem],
+    terminal: &mut Terminal<'_>,
+) -> Result<(), CliError> {
     if problems.is_empty() {
         return Ok(());
     }
@@ -220,17 +286,30 @@ fn reject_problems(name: &str, problems: &[RowProblem], terminal: &mut Terminal<
         writeln!(terminal.err, "and {} more", problems.len() - PROBLEMS)?;
     }
     Err(refused(
-        format!("{} in {name}; nothing was imported", count(problems.len(), "error")),
+        format!(
+            "{} in {name}; nothing was imported",
+            count(problems.len(), "error")
+        ),
         Some("correct the file, and import it again"),
     ))
 }
 
 fn renaming_warning(rows: &[KeyRow]) -> Option<String> {
-    let renamed: BTreeSet<_> =
-        rows.iter().filter(|row| row.client != row.name.written).map(|row| (&row.name.written, &row.client)).collect();
+    let renamed: BTreeSet<_> = rows
+        .iter()
+        .filter(|row| row.client != row.name.written)
+        .map(|row| (&row.name.written, &row.client))
+        .collect();
     let (written, name) = renamed.first()?;
-    let others = if renamed.len() > 1 { format!(", and so for {} other clients", renamed.len() - 1) } else { String::new() };
-    Some(format!("client `{written}` is called `{name}` here{others}, because names are used in headers and paths"))
+    let others = if renamed.len() > 1 {
+        format!(", and so for {} other clients", renamed.len() - 1)
+    } else {
+        String::new()
+    };
+    Some(format!(
+        "client `{written}` is called `{name}` here{others}, because names are used in headers and \
+         paths"
+    ))
 }
 
 /// Asks the node, in a dry run, what importing each API key would change.
@@ -239,8 +318,16 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
     let sent: Vec<KeyToImport> = rows.iter().map(KeyRow::key_to_import).collect();
     let mut left = rows;
     for batch in batches(&sent) {
-        let order = KeyImport { source: args.source.clone(), keys: batch.to_vec(), missing: Vec::new() };
-        let reports = args.admin.submit::<KeyImportReport>(Method::POST, "/v1/apikeys/import/check", &order, context)?.content.keys;
+        let order = KeyImport {
+            source: args.source.clone(),
+            keys: batch.to_vec(),
+            missing: Vec::new(),
+        };
+        let reports = args
+            .admin
+            .submit::<KeyImportReport>(Method::POST, "/v1/apikeys/import/check", &order, context)?
+            .content
+            .keys;
         let (some, rest) = left.split_at(batch.len());
         left = rest;
         if reports.len() != some.len() {
@@ -254,19 +341,47 @@ fn ask_node(args: &Args, rows: &[KeyRow], context: &CliContext) -> Result<Import
 }
 
 /// Sends the changed and the missing API keys to the node in batches. Returns its last reply, or `None` if there was nothing to send.
-fn write(args: &Args, keys: &[KeyToImport], missing: &[String], context: &CliContext) -> Result<Option<KeyImportReport>, CliError> {
-    let keys = batches(keys).into_iter().map(|batch| KeyImport { source: args.source.clone(), keys: batch.to_vec(), missing: Vec::new() });
-    let missing =
-        batches(missing).into_iter().map(|batch| KeyImport { source: args.source.clone(), keys: Vec::new(), missing: batch.to_vec() });
+fn write(
+    args: &Args,
+    keys: &[KeyToImport],
+    missing: &[String],
+    context: &CliContext,
+) -> Result<Option<KeyImportReport>, CliError> {
+    let keys = batches(keys).into_iter().map(|batch| KeyImport {
+        source: args.source.clone(),
+        keys: batch.to_vec(),
+        missing: Vec::new(),
+    });
+    let missing = batches(missing).into_iter().map(|batch| KeyImport {
+        source: args.source.clone(),
+        keys: Vec::new(),
+        missing: batch.to_vec(),
+    });
     let orders: Vec<KeyImport> = keys.chain(missing).collect();
     let mut last = None;
     for (at, order) in orders.iter().enumerate() {
         // Members get the records in this order, so it is enough to wait for the last ones.
-        let wait = if at + 1 == orders.len() { "?wait=cluster" } else { "" };
-        let reply = args.admin.submit(Method::POST, &format!("/v1/apikeys/import{wait}"), order, context).map_err(|error| CliError {
-            message: format!("{}; {at} of {} parts of the file were imported: import it again to continue", error.message, orders.len()),
-            ..error
-        })?;
+        let wait = if at + 1 == orders.len() {
+            "?wait=cluster"
+        } else {
+            ""
+        };
+        let reply = args
+            .admin
+            .submit(
+                Method::POST,
+                &format!("/v1/apikeys/import{wait}"),
+                order,
+                context,
+            )
+            .map_err(|error| CliError {
+                message: format!(
+                    "{}; {at} of {} parts of the file were imported: import it again to continue",
+                    error.message,
+                    orders.len()
+                ),
+                ..error
+            })?;
         last = Some(reply.content);
     }
     Ok(last)
@@ -301,7 +416,14 @@ impl ImportPreview {
     }
 
     fn add_report(&mut self, row: &KeyRow, sent: &KeyToImport, report: ImportedKeyReport) {
-        let ImportedKeyReport { outcome, ids, writes, detail, holder, client } = report;
+        let ImportedKeyReport {
+            outcome,
+            ids,
+            writes,
+            detail,
+            holder,
+            client,
+        } = report;
         let FoundClient { state, source_name } = client.unwrap_or_default();
         self.clients.push(KnownClient {
             holder: holder.as_deref().map(String::from),
@@ -310,7 +432,11 @@ impl ImportPreview {
         });
         if outcome == KeyOutcome::Refused {
             let why = detail.unwrap_or_else(|| "the node refuses it".into());
-            self.problems.push(RowProblem { place: row.place.clone(), column: None, why });
+            self.problems.push(RowProblem {
+                place: row.place.clone(),
+                column: None,
+                why,
+            });
             return;
         }
         self.warnings.extend(detail);
@@ -326,8 +452,11 @@ impl ImportPreview {
         let line = |(outcome, words): &(KeyOutcome, &str)| {
             let (count, examples) = self.outcomes.get(outcome)?;
             let more = if *count > examples.len() { ", …" } else { "" };
-            let examples =
-                if with_examples && *outcome != KeyOutcome::Unchanged { format!(": {}{more}", examples.join(", ")) } else { String::new() };
+            let examples = if with_examples && *outcome != KeyOutcome::Unchanged {
+                format!(": {}{more}", examples.join(", "))
+            } else {
+                String::new()
+            };
             Some(format!("{count:>8} {words}{examples}\n"))
         };
         OUTCOMES.iter().filter_map(line).collect()

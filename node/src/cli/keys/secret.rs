@@ -37,17 +37,47 @@ pub(in crate::cli) struct Args {
     output: OutputFormat,
 }
 
-pub(super) fn secret(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let Args { name, admin, scopes, output, .. } = args;
+pub(super) fn secret(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let Args {
+        name,
+        admin,
+        scopes,
+        output,
+        ..
+    } = args;
     let client = format!("/v1/clients/{}", percent_encoded(name));
     if args.no_public_key {
-        let removed = admin.remove::<ChangedClient>(&format!("{client}/public_keys?wait=cluster"), context)?;
+        let removed = admin
+            .remove::<ChangedClient>(&format!("{client}/public_keys?wait=cluster"), context)?;
         print_change("removed", &removed, &removed.notes, *output, terminal)?;
     } else if let Some(file) = &args.public_key {
-        let order = NewPublicKeys { public_keys: read(file, context)?, scopes: given(scopes) };
-        let stored = admin.submit::<ChangedClient>(Method::POST, &format!("{client}/public_keys?wait=cluster"), &order, context)?;
-        let keys: Vec<&str> = stored.client.public_keys.iter().map(|key| key.r#type.as_str()).collect();
-        print_change(&format!("stored {}", keys.join(", ")), &stored, &stored.notes, *output, terminal)?;
+        let order = NewPublicKeys {
+            public_keys: read(file, context)?,
+            scopes: given(scopes),
+        };
+        let stored = admin.submit::<ChangedClient>(
+            Method::POST,
+            &format!("{client}/public_keys?wait=cluster"),
+            &order,
+            context,
+        )?;
+        let keys: Vec<&str> = stored
+            .client
+            .public_keys
+            .iter()
+            .map(|key| key.r#type.as_str())
+            .collect();
+        print_change(
+            &format!("stored {}", keys.join(", ")),
+            &stored,
+            &stored.notes,
+            *output,
+            terminal,
+        )?;
     } else {
         let order = NewClientSecret {
             scopes: given(scopes).map(Some),
@@ -55,14 +85,36 @@ pub(super) fn secret(args: &Args, context: &CliContext, terminal: &mut Terminal<
             overlap: args.overlap.clone(),
             ..NewClientSecret::default()
         };
-        print_secret(&admin.submit(Method::POST, &format!("{client}/secret?wait=cluster"), &order, context)?, *output, terminal)?;
+        print_secret(
+            &admin.submit(
+                Method::POST,
+                &format!("{client}/secret?wait=cluster"),
+                &order,
+                context,
+            )?,
+            *output,
+            terminal,
+        )?;
     }
     Ok(Exit::Ok)
 }
 
 fn read(file: &Path, context: &CliContext) -> Result<String, CliError> {
-    let wrong = |message: String| CliError { exit: Exit::Failed, code: error::NO_FILE, message, help: None };
-    let content = context.world.disk().read(file).map_err(|error| wrong(format!("{}: {error}", file.display())))?;
-    String::from_utf8(content)
-        .map_err(|_| wrong(format!("{} is not text: `openssl x509 -inform der` and `openssl pkey -inform der` convert it", file.display())))
+    let wrong = |message: String| CliError {
+        exit: Exit::Failed,
+        code: error::NO_FILE,
+        message,
+        help: None,
+    };
+    let content = context
+        .world
+        .disk()
+        .read(file)
+        .map_err(|error| wrong(format!("{}: {error}", file.display())))?;
+    String::from_utf8(content).map_err(|_| {
+        wrong(format!(
+            "{} is not text: `openssl x509 -inform der` and `openssl pkey -inform der` convert it",
+            file.display()
+        ))
+    })
 }

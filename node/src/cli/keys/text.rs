@@ -24,13 +24,33 @@ pub(super) fn keys_table(keys: &[ApiKeyReport]) -> String {
             or_dash(&key.r#type),
         ]
     };
-    let head = ["id", "client", "name", "state", "scopes", "made", "expires", "last used", "type"].map(String::from);
-    aligned(&std::iter::once(head).chain(keys.iter().map(row)).collect::<Vec<_>>())
+    let head = [
+        "id",
+        "client",
+        "name",
+        "state",
+        "scopes",
+        "made",
+        "expires",
+        "last used",
+        "type",
+    ]
+    .map(String::from);
+    aligned(
+        &std::iter::once(head)
+            .chain(keys.iter().map(row))
+            .collect::<Vec<_>>(),
+    )
 }
 
 pub(super) fn clients_table(clients: &[ClientReport]) -> String {
     let row = |client: &ClientReport| {
-        let attributes: Vec<_> = client.attributes.iter().flatten().map(|(name, value)| format!("{name}={}", or_dash(value))).collect();
+        let attributes: Vec<_> = client
+            .attributes
+            .iter()
+            .flatten()
+            .map(|(name, value)| format!("{name}={}", or_dash(value)))
+            .collect();
         [
             or_dash(&client.name),
             or_dash(&client.state),
@@ -41,42 +61,97 @@ pub(super) fn clients_table(clients: &[ClientReport]) -> String {
             attributes.join(" "),
         ]
     };
-    let head = ["client", "state", "plan", "ref", "type", "note", "attributes"].map(String::from);
-    let rows: Vec<_> = std::iter::once(head).chain(clients.iter().map(row)).collect();
+    let head = [
+        "client",
+        "state",
+        "plan",
+        "ref",
+        "type",
+        "note",
+        "attributes",
+    ]
+    .map(String::from);
+    let rows: Vec<_> = std::iter::once(head)
+        .chain(clients.iter().map(row))
+        .collect();
     if clients.iter().any(|client| client.attributes.is_some()) {
         return aligned(&rows);
     }
-    aligned(&rows.into_iter().map(|[first @ .., _]| first).collect::<Vec<_>>())
+    aligned(
+        &rows
+            .into_iter()
+            .map(|[first @ .., _]| first)
+            .collect::<Vec<_>>(),
+    )
 }
 
 pub(super) fn conflicts_text(conflicts: &[RecordConflict]) -> String {
     let row = |conflict: &RecordConflict| {
         let what = match &conflict.about.key {
             Some(key) => format!("key {key}"),
-            None => format!("client {}", or_dash(conflict.about.client.as_deref().unwrap_or_default())),
+            None => format!(
+                "client {}",
+                or_dash(conflict.about.client.as_deref().unwrap_or_default())
+            ),
         };
-        [second(&conflict.when), what, or_dash(&conflict.by), or_dash(&conflict.at), difference(conflict)]
+        [
+            second(&conflict.when),
+            what,
+            or_dash(&conflict.by),
+            or_dash(&conflict.at),
+            difference(conflict),
+        ]
     };
     let head = ["when", "what", "by", "at", "lost"].map(String::from);
-    aligned(&std::iter::once(head).chain(conflicts.iter().map(row)).collect::<Vec<_>>())
+    aligned(
+        &std::iter::once(head)
+            .chain(conflicts.iter().map(row))
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// Formats the overwritten and the present value of a write conflict on an API key or client, as in `plan "silver" to "gold"`.
 fn difference(RecordConflict { lost, won, .. }: &RecordConflict) -> String {
-    let differ: BTreeSet<&String> = [lost, won].into_iter().filter_map(Value::as_object).flat_map(Map::keys).collect();
-    let shown = |value: &Value| if value.is_null() { "none".to_string() } else { value.to_string() };
+    let differ: BTreeSet<&String> = [lost, won]
+        .into_iter()
+        .filter_map(Value::as_object)
+        .flat_map(Map::keys)
+        .collect();
+    let shown = |value: &Value| {
+        if value.is_null() {
+            "none".to_string()
+        } else {
+            value.to_string()
+        }
+    };
     let differ = differ.into_iter().filter(|name| lost[name] != won[name]);
-    differ.map(|name| format!("{name} {} to {}", shown(&lost[name]), shown(&won[name]))).collect::<Vec<_>>().join(", ")
+    differ
+        .map(|name| format!("{name} {} to {}", shown(&lost[name]), shown(&won[name])))
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 pub(super) fn verdict_text(verdict: &ApiKeyVerdict) -> String {
     let kind = verdict.r#type.as_deref().unwrap_or("key");
-    let whose = format!("{kind} {} of {}", verdict.id.as_deref().unwrap_or("-"), verdict.client.as_deref().unwrap_or("-"));
+    let whose = format!(
+        "{kind} {} of {}",
+        verdict.id.as_deref().unwrap_or("-"),
+        verdict.client.as_deref().unwrap_or("-")
+    );
     if verdict.result == ApiKeyVerdict::GRANTED {
         return format!("good: {whose}");
     }
-    let when = verdict.since.clone().flatten().map(|date| format!(" since {}", minute(&date))).unwrap_or_default();
-    let whose = if verdict.id.is_some() { format!("; {whose}") } else { String::new() };
+    let when = verdict
+        .since
+        .clone()
+        .flatten()
+        .map(|date| format!(" since {}", minute(&date)))
+        .unwrap_or_default();
+    let whose = if verdict.id.is_some() {
+        format!("; {whose}")
+    } else {
+        String::new()
+    };
     format!("not good: {}{when}{whose}", or_dash(&verdict.result))
 }
 
@@ -92,7 +167,11 @@ pub(in crate::cli) fn minute(date: &str) -> String {
 
 /// Shortens a date of the admin API to the second, as in `2026-12-17 21:45:00`.
 pub(in crate::cli) fn second(date: &str) -> String {
-    or_dash(date).chars().take(19).collect::<String>().replace('T', " ")
+    or_dash(date)
+        .chars()
+        .take(19)
+        .collect::<String>()
+        .replace('T', " ")
 }
 
 pub(in crate::cli) fn or_dash(text: &str) -> String {
@@ -101,5 +180,13 @@ pub(in crate::cli) fn or_dash(text: &str) -> String {
 
 /// Escapes control characters, for strings that others have chosen and that go to a terminal.
 pub(in crate::cli) fn escaped(text: &str) -> String {
-    text.chars().flat_map(|c| if c.is_control() { c.escape_default().collect() } else { vec![c] }).collect()
+    text.chars()
+        .flat_map(|c| {
+            if c.is_control() {
+                c.escape_default().collect()
+            } else {
+                vec![c]
+            }
+        })
+        .collect()
 }

@@ -52,9 +52,20 @@ pub(super) struct EndpointArgs {
     output: OutputFormat,
 }
 
-pub(super) fn drain(args: &Args, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+pub(super) fn drain(
+    args: &Args,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
     let one = &args.one;
-    let mut report = one.order("drain", &DrainRequest { force: Some(args.force), all_nodes: one.all_nodes_field() }, context)?;
+    let mut report = one.order(
+        "drain",
+        &DrainRequest {
+            force: Some(args.force),
+            all_nodes: one.all_nodes_field(),
+        },
+        context,
+    )?;
     if !args.wait {
         return one.print(&report, terminal);
     }
@@ -70,13 +81,29 @@ pub(super) fn drain(args: &Args, context: &CliContext, terminal: &mut Terminal<'
         writeln!(terminal.out, "{:#}", report.json)?;
     }
     let waited = format_duration(args.timeout.as_millis() as u64);
-    writeln!(terminal.err, "{} of {} is not free after {waited}: {}", report.endpoint, report.service, usage.obstacles.join("; "))?;
+    writeln!(
+        terminal.err,
+        "{} of {} is not free after {waited}: {}",
+        report.endpoint,
+        report.service,
+        usage.obstacles.join("; ")
+    )?;
     report_missing(&report, terminal)?;
     Ok(Exit::TimedOut)
 }
 
-pub(super) fn undrain(args: &EndpointArgs, context: &CliContext, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
-    let report = args.order("undrain", &UndrainRequest { all_nodes: args.all_nodes_field() }, context)?;
+pub(super) fn undrain(
+    args: &EndpointArgs,
+    context: &CliContext,
+    terminal: &mut Terminal<'_>,
+) -> Result<Exit, CliError> {
+    let report = args.order(
+        "undrain",
+        &UndrainRequest {
+            all_nodes: args.all_nodes_field(),
+        },
+        context,
+    )?;
     args.print(&report, terminal)
 }
 
@@ -86,33 +113,70 @@ impl EndpointArgs {
         self.all_nodes.then_some(true)
     }
 
-    fn order(&self, verb: &str, body: &impl Serialize, context: &CliContext) -> Result<Received<DrainReport>, CliError> {
-        let path = format!("/v1/upstreams/{}/endpoints/{}/{verb}", percent_encoded(&self.service), percent_encoded(&self.endpoint));
+    fn order(
+        &self,
+        verb: &str,
+        body: &impl Serialize,
+        context: &CliContext,
+    ) -> Result<Received<DrainReport>, CliError> {
+        let path = format!(
+            "/v1/upstreams/{}/endpoints/{}/{verb}",
+            percent_encoded(&self.service),
+            percent_encoded(&self.endpoint)
+        );
         self.admin.submit(Method::POST, &path, body, context)
     }
 
-    fn print(&self, report: &Received<DrainReport>, terminal: &mut Terminal<'_>) -> Result<Exit, CliError> {
+    fn print(
+        &self,
+        report: &Received<DrainReport>,
+        terminal: &mut Terminal<'_>,
+    ) -> Result<Exit, CliError> {
         match self.output {
             OutputFormat::Json => writeln!(terminal.out, "{:#}", report.json)?,
-            OutputFormat::Text => write!(terminal.out, "{}\n{}", result_line(report), others_line(report))?,
+            OutputFormat::Text => write!(
+                terminal.out,
+                "{}\n{}",
+                result_line(report),
+                others_line(report)
+            )?,
         }
         report_missing(report, terminal)?;
-        Ok(if report.unconfirmed.is_empty() || self.accept_missing { Exit::Ok } else { Exit::TimedOut })
+        Ok(if report.unconfirmed.is_empty() || self.accept_missing {
+            Exit::Ok
+        } else {
+            Exit::TimedOut
+        })
     }
 
     /// Fetches the state of the service from the nodes that have confirmed the drain.
-    fn look(&self, report: &DrainReport, context: &CliContext) -> Result<ByMember<NamedUpstream>, CliError> {
+    fn look(
+        &self,
+        report: &DrainReport,
+        context: &CliContext,
+    ) -> Result<ByMember<NamedUpstream>, CliError> {
         let service = percent_encoded(&self.service);
         if self.all_nodes {
-            let mut page: ByMember<NamedUpstream> = self.admin.fetch(&format!("/v1/cluster/upstreams/{service}"), context)?.content;
-            page.members.retain(|name, _| report.confirmed.contains(name));
-            page.silent.retain(|member| report.confirmed.contains(&member.name));
+            let mut page: ByMember<NamedUpstream> = self
+                .admin
+                .fetch(&format!("/v1/cluster/upstreams/{service}"), context)?
+                .content;
+            page.members
+                .retain(|name, _| report.confirmed.contains(name));
+            page.silent
+                .retain(|member| report.confirmed.contains(&member.name));
             return Ok(page);
         }
-        let own = self.admin.fetch(&format!("/v1/upstreams/{service}"), context)?.content;
+        let own = self
+            .admin
+            .fetch(&format!("/v1/upstreams/{service}"), context)?
+            .content;
         // A node of an earlier release does not name itself.
         let name = report.confirmed.first().map_or("the node", String::as_str);
-        Ok(ByMember { members: [(name.to_string(), own)].into(), silent: Vec::new() })
+        Ok(ByMember {
+            members: [(name.to_string(), own)].into(),
+            silent: Vec::new(),
+        })
     }
 }
 
@@ -128,16 +192,27 @@ impl EndpointUse {
     fn of(endpoint: &str, page: &ByMember<NamedUpstream>) -> Self {
         let mut usage = Self::default();
         for (name, service) in &page.members {
-            let Some(endpoint) = service.endpoint(endpoint) else { continue };
+            let Some(endpoint) = service.endpoint(endpoint) else {
+                continue;
+            };
             usage.active_requests += u64::from(endpoint.active_requests);
             if !endpoint.is_draining() {
-                usage.obstacles.push(format!("{name} does not drain it any more"));
+                usage
+                    .obstacles
+                    .push(format!("{name} does not drain it any more"));
             } else if endpoint.active_requests > 0 || endpoint.connections > 0 {
                 let requests = count(endpoint.active_requests as usize, "request");
-                usage.obstacles.push(format!("{name} has {requests} in flight and {}", count(endpoint.connections, "connection")));
+                usage.obstacles.push(format!(
+                    "{name} has {requests} in flight and {}",
+                    count(endpoint.connections, "connection")
+                ));
             }
         }
-        usage.obstacles.extend(page.silent.iter().map(|SilentMember { name, why }| format!("{name} does not answer: {why}")));
+        usage.obstacles.extend(
+            page.silent
+                .iter()
+                .map(|SilentMember { name, why }| format!("{name} does not answer: {why}")),
+        );
         usage
     }
 }
@@ -151,12 +226,18 @@ fn wait_until_unused(
     terminal: &mut Terminal<'_>,
 ) -> Result<EndpointUse, CliError> {
     let began = context.world.now();
-    let look = || args.one.look(report, context).map(|page| EndpointUse::of(&report.endpoint, &page));
+    let look = || {
+        args.one
+            .look(report, context)
+            .map(|page| EndpointUse::of(&report.endpoint, &page))
+    };
     let mut usage = look()?;
     if !usage.obstacles.is_empty() {
         writeln!(terminal.err, "waiting: {}", usage.obstacles.join("; "))?;
     }
-    while !usage.obstacles.is_empty() && context.world.now().saturating_duration_since(began) < args.timeout {
+    while !usage.obstacles.is_empty()
+        && context.world.now().saturating_duration_since(began) < args.timeout
+    {
         pause(WAIT_INTERVAL);
         usage = look()?;
     }
@@ -165,40 +246,68 @@ fn wait_until_unused(
 
 /// Formats the result of a drain or undrain. Says "nothing is in flight" only if that is known of the whole cluster, and will stay so.
 fn result_line(report: &DrainReport) -> String {
-    let DrainReport { service, endpoint, .. } = report;
+    let DrainReport {
+        service, endpoint, ..
+    } = report;
     let is_all_known = report.unconfirmed.is_empty() && report.silent.is_empty();
     let is_alone = is_all_known && report.confirmed.len() <= 1 && report.others.is_empty();
-    let place = if is_alone { String::new() } else { format!(" at {}", report.confirmed.join(", ")) };
+    let place = if is_alone {
+        String::new()
+    } else {
+        format!(" at {}", report.confirmed.join(", "))
+    };
     let already = if report.changed { "" } else { " already" };
     if !report.draining {
         return format!("{endpoint} of {service} takes requests{already}{place}");
     }
 
-    let is_idle_elsewhere = is_all_known && report.others.iter().all(|other| other.draining && other.active_requests == 0);
+    let is_idle_elsewhere = is_all_known
+        && report
+            .others
+            .iter()
+            .all(|other| other.draining && other.active_requests == 0);
     let left = match usize::try_from(report.active_requests).unwrap_or(usize::MAX) {
         0 if is_idle_elsewhere => "nothing is in flight".to_string(),
         0 => "no request from there is in flight".to_string(),
-        more if report.confirmed.len() > 1 => format!("{} in flight; --wait waits for the end", count(more, "request")),
-        more => format!("{} in flight, see `shoal upstreams {service}`", count(more, "request")),
+        more if report.confirmed.len() > 1 => {
+            format!(
+                "{} in flight; --wait waits for the end",
+                count(more, "request")
+            )
+        }
+        more => format!(
+            "{} in flight, see `shoal upstreams {service}`",
+            count(more, "request")
+        ),
     };
     format!("{endpoint} of {service} drains{already}{place}: {left}")
 }
 
 /// Names the members at which a drain or undrain of one node has no effect. Empty if there are none.
 fn others_line(report: &DrainReport) -> String {
-    let differing = report.others.iter().filter(|other| other.draining != report.draining);
+    let differing = report
+        .others
+        .iter()
+        .filter(|other| other.draining != report.draining);
     let names: Vec<&str> = differing.map(|other| other.name.as_str()).collect();
     let ending = if names.len() == 1 { "s" } else { "" };
     match names.join(", ") {
         names if names.is_empty() => names,
-        names if report.draining => format!("{names} still send{ending} requests to it; --all-nodes drains it at all members\n"),
+        names if report.draining => {
+            format!(
+                "{names} still send{ending} requests to it; --all-nodes drains it at all members\n"
+            )
+        }
         names => format!("{names} still drain{ending} it; --all-nodes ends that at all members\n"),
     }
 }
 
 fn report_missing(report: &DrainReport, terminal: &mut Terminal<'_>) -> Result<(), CliError> {
     for SilentMember { name, why } in &report.unconfirmed {
-        writeln!(terminal.err, "{name} has not confirmed: {why}; the command is not sent to it again")?;
+        writeln!(
+            terminal.err,
+            "{name} has not confirmed: {why}; the command is not sent to it again"
+        )?;
     }
     report_silent(&report.silent, terminal)
 }
@@ -209,18 +318,31 @@ mod tests {
     use api::upstreams::EndpointAtMember;
 
     fn report(draining: bool, changed: bool, active_requests: u64) -> DrainReport {
-        DrainReport { service: "shop".into(), endpoint: "10.0.0.1:80".into(), draining, changed, active_requests, ..DrainReport::default() }
+        DrainReport {
+            service: "shop".into(),
+            endpoint: "10.0.0.1:80".into(),
+            draining,
+            changed,
+            active_requests,
+            ..DrainReport::default()
+        }
     }
 
     #[track_caller]
     fn check(report: DrainReport, expected: &str) {
-        assert_eq!(format!("{}\n{}", result_line(&report), others_line(&report)), format!("10.0.0.1:80 of shop {expected}\n"));
+        assert_eq!(
+            format!("{}\n{}", result_line(&report), others_line(&report)),
+            format!("10.0.0.1:80 of shop {expected}\n")
+        );
     }
 
     #[test]
     fn a_drain_is_reported_in_one_line() {
         check(report(true, true, 0), "drains: nothing is in flight");
-        check(report(true, false, 1), "drains already: 1 request in flight, see `shoal upstreams shop`");
+        check(
+            report(true, false, 1),
+            "drains already: 1 request in flight, see `shoal upstreams shop`",
+        );
         check(report(false, true, 0), "takes requests");
         check(report(false, false, 4), "takes requests already");
     }
@@ -229,35 +351,66 @@ mod tests {
     fn a_local_order_names_the_members_at_which_it_does_not_hold() {
         let beside = |draining: bool, b: bool, active_requests: u32| DrainReport {
             confirmed: vec!["a".into()],
-            others: vec![EndpointAtMember { name: "b".into(), draining: b, active_requests }],
+            others: vec![EndpointAtMember {
+                name: "b".into(),
+                draining: b,
+                active_requests,
+            }],
             ..report(draining, true, 0)
         };
         check(
             beside(true, false, 0),
-            "drains at a: no request from there is in flight\nb still sends requests to it; --all-nodes drains it at all members",
+            "drains at a: no request from there is in flight\n\
+             b still sends requests to it; --all-nodes drains it at all members",
         );
-        check(beside(true, true, 1), "drains at a: no request from there is in flight");
+        check(
+            beside(true, true, 1),
+            "drains at a: no request from there is in flight",
+        );
         check(beside(true, true, 0), "drains at a: nothing is in flight");
-        check(beside(false, true, 0), "takes requests at a\nb still drains it; --all-nodes ends that at all members");
+        check(
+            beside(false, true, 0),
+            "takes requests at a\nb still drains it; --all-nodes ends that at all members",
+        );
     }
 
     #[test]
     fn nothing_is_in_flight_only_if_all_members_have_confirmed() {
-        let all = |active_requests| DrainReport { confirmed: vec!["a".into(), "b".into()], ..report(true, true, active_requests) };
+        let all = |active_requests| DrainReport {
+            confirmed: vec!["a".into(), "b".into()],
+            ..report(true, true, active_requests)
+        };
         check(all(0), "drains at a, b: nothing is in flight");
-        check(all(2), "drains at a, b: 2 requests in flight; --wait waits for the end");
-        check(DrainReport { unconfirmed: vec![SilentMember::default()], ..all(0) }, "drains at a, b: no request from there is in flight");
+        check(
+            all(2),
+            "drains at a, b: 2 requests in flight; --wait waits for the end",
+        );
+        check(
+            DrainReport {
+                unconfirmed: vec![SilentMember::default()],
+                ..all(0)
+            },
+            "drains at a, b: no request from there is in flight",
+        );
     }
 
     #[test]
     fn a_wait_goes_on_while_a_node_may_use_the_endpoint() {
         let with = |verdict: &str, active_requests: u32, connections: u32| {
-            let endpoint = json!({ "endpoint": "x:1", "verdict": verdict, "active_requests": active_requests, "connections": connections });
+            let endpoint = json!({
+                "endpoint": "x:1",
+                "verdict": verdict,
+                "active_requests": active_requests,
+                "connections": connections,
+            });
             json!({ "service": { "endpoints": [endpoint] } })
         };
         let page = json!({
             "members": {
-                "a": with("draining", 0, 0), "b": with("draining", 2, 1), "c": with("draining", 0, 1), "d": with("healthy", 0, 0),
+                "a": with("draining", 0, 0),
+                "b": with("draining", 2, 1),
+                "c": with("draining", 0, 1),
+                "d": with("healthy", 0, 0),
                 "e": { "service": null },
             },
             "silent": [{ "name": "f", "why": "it is gone" }],

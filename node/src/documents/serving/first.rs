@@ -30,7 +30,8 @@ impl Composer {
             let load = |version: &Version| {
                 let mut unprepared = Unprepared::default();
                 loop {
-                    let assembled = self.assemble(own, &version.contents, Some(unprepared.fallbacks(own, &[])));
+                    let assembled =
+                        self.assemble(own, &version.contents, Some(unprepared.fallbacks(own, &[])));
                     let gateway = assembled.map_err(|unusable| unusable.summary())?.gateway;
                     match prepare(&gateway) {
                         Ok(ready) => break prepared = Some((ready, gateway)),
@@ -44,13 +45,24 @@ impl Composer {
         }
         if let Some(((_, gateway), hold)) = prepared.as_ref().zip(state.hold.as_ref()) {
             let current = self.current(world.now());
-            state.first_protection = self.newer_protection(gateway, &current.contents, hold.reads_current());
+            state.first_protection =
+                self.newer_protection(gateway, &current.contents, hold.reads_current());
             state.compared = Some((gateway.revision.clone(), current.id));
         }
-        (prepared.map(|(ready, _)| ready), Serving { state: Mutex::new(state), ..Serving::default() })
+        (
+            prepared.map(|(ready, _)| ready),
+            Serving {
+                state: Mutex::new(state),
+                ..Serving::default()
+            },
+        )
     }
 
-    fn choose(&self, world: &dyn World, mut load: impl FnMut(&Version) -> Result<(), String>) -> ServingState {
+    fn choose(
+        &self,
+        world: &dyn World,
+        mut load: impl FnMut(&Version) -> Result<(), String>,
+    ) -> ServingState {
         let now = world.now();
         let choice = self.library.guard(CrashGuard::start);
         let current = self.current(now);
@@ -62,7 +74,11 @@ impl Composer {
             match load(&current) {
                 Ok(()) => {
                     self.library.guard(|guard| guard.serves(current.id, now));
-                    return ServingState { guarded: Some(current.id), served: Some(current), ..ServingState::default() };
+                    return ServingState {
+                        guarded: Some(current.id),
+                        served: Some(current),
+                        ..ServingState::default()
+                    };
                 }
                 Err(failure) => why = Some(failure),
             }
@@ -72,8 +88,15 @@ impl Composer {
             StartChoice::Fallback => [stored(guard.good), self.before_latest_change(&current, now)],
             StartChoice::Nothing => [None, None],
         };
-        self.note(if earlier.iter().any(Option::is_some) { CrashGuard::before_fallback } else { CrashGuard::suspend });
-        let served = earlier.into_iter().flatten().find(|version| load(version).is_ok());
+        self.note(if earlier.iter().any(Option::is_some) {
+            CrashGuard::before_fallback
+        } else {
+            CrashGuard::suspend
+        });
+        let served = earlier
+            .into_iter()
+            .flatten()
+            .find(|version| load(version).is_ok());
         if let Some(served) = &served
             && choice == StartChoice::Fallback
         {
@@ -84,10 +107,19 @@ impl Composer {
             StartChoice::Current => why.map(|why| Hold::unusable(&current, why, now)),
             StartChoice::Fallback | StartChoice::Nothing => {
                 let crashed = stored(guard.attempt).unwrap_or(current);
-                Some(after_crashes(&guard, &crashed, served.as_deref(), now + guard.retry_delay(world.random_u64())))
+                Some(after_crashes(
+                    &guard,
+                    &crashed,
+                    served.as_deref(),
+                    now + guard.retry_delay(world.random_u64()),
+                ))
             }
         };
-        ServingState { served, hold, ..ServingState::default() }
+        ServingState {
+            served,
+            hold,
+            ..ServingState::default()
+        }
     }
 
     /// Returns the configuration version that was served just before the latest change, at the node through which that change was made.
@@ -103,19 +135,50 @@ impl Composer {
     }
 }
 
-fn after_crashes(guard: &CrashGuard, crashed: &Version, served: Option<&Version>, retry_at: Instant) -> Hold {
-    let content = |version: Option<&Version>, name: &str| version.and_then(|version| version.contents.get(name).copied());
-    let names: BTreeSet<&Arc<str>> =
-        crashed.contents.names().into_iter().chain(served.into_iter().flat_map(|served| served.contents.names())).collect();
-    let differing = names.into_iter().filter(|name| content(Some(crashed), name) != content(served, name));
-    let suspects: Vec<_> = differing.map(|name| (name.clone(), content(Some(crashed), name))).collect();
+fn after_crashes(
+    guard: &CrashGuard,
+    crashed: &Version,
+    served: Option<&Version>,
+    retry_at: Instant,
+) -> Hold {
+    let content = |version: Option<&Version>, name: &str| {
+        version.and_then(|version| version.contents.get(name).copied())
+    };
+    let names: BTreeSet<&Arc<str>> = crashed
+        .contents
+        .names()
+        .into_iter()
+        .chain(
+            served
+                .into_iter()
+                .flat_map(|served| served.contents.names()),
+        )
+        .collect();
+    let differing = names
+        .into_iter()
+        .filter(|name| content(Some(crashed), name) != content(served, name));
+    let suspects: Vec<_> = differing
+        .map(|name| (name.clone(), content(Some(crashed), name)))
+        .collect();
     let named: Vec<&str> = suspects.iter().take(5).map(|(name, _)| &**name).collect();
-    let more = if suspects.len() > named.len() { " and others" } else { "" };
+    let more = if suspects.len() > named.len() {
+        " and others"
+    } else {
+        ""
+    };
     let why = format!(
-        "it has ended uncleanly {} times soon after it had loaded the current version of {}{more}; `shoal rollback` takes a change back, \
-         and any other change of such a document, even of a comment, has it try again at once",
+        "it has ended uncleanly {} times soon after it had loaded the current version of {}{more}; \
+         `shoal rollback` takes a change back, and any other change of such a document, \
+         even of a comment, has it try again at once",
         guard.unclean_ends(),
         named.join(", ")
     );
-    Hold { why, retry_at, cause: HoldCause::Crashes { suspects, reads_current: !guard.has_failed_fallback() } }
+    Hold {
+        why,
+        retry_at,
+        cause: HoldCause::Crashes {
+            suspects,
+            reads_current: !guard.has_failed_fallback(),
+        },
+    }
 }

@@ -20,14 +20,24 @@ impl Unprepared {
     /// Records a configuration document that could not be prepared. Returns whether another attempt to build the configuration can do
     /// without it.
     pub(in crate::documents) fn note(&mut self, error: &StartError, changed: &[Arc<str>]) -> bool {
-        let StartError::InDocument { document, .. } = error else { return false };
+        let StartError::InDocument { document, .. } = error else {
+            return false;
+        };
         let is_open = self.0.iter().filter(|(name, _)| name == document).count() < 2;
         self.0.push((document.clone(), error.to_string()));
         is_open && !config::is_among(changed, document) && self.0.len() <= UNPREPARED_MAX
     }
 
-    pub(in crate::documents) fn fallbacks<'a>(&'a self, served: &'a GatewayConfig, changed: &'a [Arc<str>]) -> Fallbacks<'a> {
-        Fallbacks { served, unprepared: &self.0, changed }
+    pub(in crate::documents) fn fallbacks<'a>(
+        &'a self,
+        served: &'a GatewayConfig,
+        changed: &'a [Arc<str>],
+    ) -> Fallbacks<'a> {
+        Fallbacks {
+            served,
+            unprepared: &self.0,
+            changed,
+        }
     }
 }
 
@@ -56,7 +66,11 @@ impl HeldNote {
 
 /// Describes what a member does with a document that it cannot serve, as the rest of a sentence that begins with the member's name.
 pub(crate) fn held_sentence(document: &str, is_closed: bool, why: &str) -> String {
-    let what = if is_closed { "answers 503 for" } else { "keeps its last version of" };
+    let what = if is_closed {
+        "answers 503 for"
+    } else {
+        "keeps its last version of"
+    };
     format!("{what} the document `{document}`: {why}")
 }
 
@@ -72,18 +86,39 @@ impl Documents {
             let gateway = snapshot.gateway.without_objects().clone();
             let wanted = wanted.clone();
             let reads_current = hold.as_ref().is_none_or(Hold::reads_current);
-            let compare = move |it: &Self| it.composer.newer_protection(&gateway, &wanted.contents, reads_current);
-            snapshot.closed.set_newer(if is_behind { self.offload(compare).await } else { None });
+            let compare = move |it: &Self| {
+                it.composer
+                    .newer_protection(&gateway, &wanted.contents, reads_current)
+            };
+            snapshot.closed.set_newer(if is_behind {
+                self.offload(compare).await
+            } else {
+                None
+            });
             self.serving.state().compared = compared;
         }
         self.publish_readiness();
         let now = HeldNote::all(&snapshot.gateway);
         let before = std::mem::replace(&mut self.serving.state().reported, now.clone());
         for note in now.iter().filter(|note| !before.contains(note)) {
-            self.log("held", &*note.document, format!("{} {}", self.name, note.sentence()));
+            self.log(
+                "held",
+                &*note.document,
+                format!("{} {}", self.name, note.sentence()),
+            );
         }
-        for note in before.iter().filter(|note| !snapshot.gateway.held.documents.contains_key(&note.document)) {
-            self.log("resumed", &*note.document, format!("{} no longer holds the document `{}` back", self.name, note.document));
+        for note in before
+            .iter()
+            .filter(|note| !snapshot.gateway.held.documents.contains_key(&note.document))
+        {
+            self.log(
+                "resumed",
+                &*note.document,
+                format!(
+                    "{} no longer holds the document `{}` back",
+                    self.name, note.document
+                ),
+            );
         }
     }
 }

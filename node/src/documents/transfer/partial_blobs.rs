@@ -26,14 +26,27 @@ impl PartialBlobs {
 
     /// Adds a piece that begins at `offset`, and returns the blob if it is complete. Two transfers of one blob may bring the same bytes.
     pub(super) fn add(&mut self, piece: &Piece, offset: usize, now: Instant) -> Option<Bytes> {
-        let new = piece.bytes.get(self.length(piece.id).checked_sub(offset)?..)?;
-        let mut begun = self.0.remove(&piece.id).map(|(begun, _)| begun).unwrap_or_default();
+        let new = piece
+            .bytes
+            .get(self.length(piece.id).checked_sub(offset)?..)?;
+        let mut begun = self
+            .0
+            .remove(&piece.id)
+            .map(|(begun, _)| begun)
+            .unwrap_or_default();
         begun.extend_from_slice(new);
         if begun.len() >= piece.length {
             return Some(begun.freeze());
         }
-        while self.0.len() >= BLOBS_MAX || self.0.values().map(|(other, _)| other.len()).sum::<usize>() + begun.len() > BYTES_MAX {
-            let oldest = self.0.iter().min_by_key(|(_, (_, at))| *at).map(|(id, _)| *id)?;
+        while self.0.len() >= BLOBS_MAX
+            || self.0.values().map(|(other, _)| other.len()).sum::<usize>() + begun.len()
+                > BYTES_MAX
+        {
+            let oldest = self
+                .0
+                .iter()
+                .min_by_key(|(_, (_, at))| *at)
+                .map(|(id, _)| *id)?;
             self.0.remove(&oldest);
         }
         self.0.insert(piece.id, (begun, now));
@@ -60,10 +73,20 @@ mod tests {
         let blob = Bytes::from_static(b"0123456789");
         let id = BlobId::of(&blob);
         let mut partial = PartialBlobs::default();
-        let piece = |from, to| Piece { id, length: blob.len(), bytes: blob.slice(from..to) };
+        let piece = |from, to| Piece {
+            id,
+            length: blob.len(),
+            bytes: blob.slice(from..to),
+        };
         for (from, to, continues_at) in [(0, 4, 4), (0, 2, 4), (6, 10, 4), (2, 7, 7)] {
-            assert_eq!((partial.add(&piece(from, to), from, now), partial.length(id)), (None, continues_at));
+            assert_eq!(
+                (partial.add(&piece(from, to), from, now), partial.length(id)),
+                (None, continues_at)
+            );
         }
-        assert_eq!((partial.add(&piece(7, 10), 7, now), partial.last_progress()), (Some(blob.clone()), None));
+        assert_eq!(
+            (partial.add(&piece(7, 10), 7, now), partial.last_progress()),
+            (Some(blob.clone()), None)
+        );
     }
 }

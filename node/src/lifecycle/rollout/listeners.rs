@@ -50,24 +50,32 @@ pub(super) struct NewSocket {
 impl HeldAddresses {
     pub(crate) fn of(node: &Node, admin: Option<SocketAddr>) -> Self {
         let listeners = node.listeners.lock();
-        let held = listeners.iter().map(|((name, configured), live)| HeldAddress {
-            listener: name.clone(),
-            configured: *configured,
-            bound: live.borrow().address,
-        });
-        Self { listeners: held.collect(), admin }
+        let held = listeners
+            .iter()
+            .map(|((name, configured), live)| HeldAddress {
+                listener: name.clone(),
+                configured: *configured,
+                bound: live.borrow().address,
+            });
+        Self {
+            listeners: held.collect(),
+            admin,
+        }
     }
 
     /// Whether the node already has a socket for this address, under any listener's name. For port 0 the name has to match too, because
     /// each listener then gets its own port.
     fn contains(&self, name: &ListenerName, address: SocketAddr) -> bool {
-        self.listeners.iter().any(|held| held.configured == address && (held.listener == *name || address.port() != 0))
+        self.listeners.iter().any(|held| {
+            held.configured == address && (held.listener == *name || address.port() != 0)
+        })
     }
 
     /// Returns a bound address of this node that keeps `address` from being bound.
     fn conflicting(&self, address: SocketAddr) -> Option<SocketAddr> {
         let held = self.listeners.iter().map(|held| held.bound);
-        held.chain(self.admin).find(|held| config::is_bind_conflict(*held, address))
+        held.chain(self.admin)
+            .find(|held| config::is_bind_conflict(*held, address))
     }
 }
 
@@ -80,28 +88,63 @@ pub(super) async fn bind_new(
     let mut sockets = Vec::new();
     for settings in listeners {
         let name = &settings.listener.name;
-        for address in settings.listener.bind.iter().copied().filter(|address| !held.contains(name, *address)) {
+        for address in settings
+            .listener
+            .bind
+            .iter()
+            .copied()
+            .filter(|address| !held.contains(name, *address))
+        {
             let part = format!("[listen.{name}]");
             if let Some(held) = held.conflicting(address) {
-                return Err(StartError::AddressConflict { part, address, held });
+                return Err(StartError::AddressConflict {
+                    part,
+                    address,
+                    held,
+                });
             }
             let socket = bind(world, part, address).await?;
-            sockets.push(NewSocket { settings: settings.clone(), configured: address, socket });
+            sockets.push(NewSocket {
+                settings: settings.clone(),
+                configured: address,
+                socket,
+            });
         }
     }
     Ok(sockets)
 }
 
-pub(crate) async fn bind(world: &dyn World, part: String, address: SocketAddr) -> Result<Box<dyn Listener>, StartError> {
-    world.listen(address).await.map_err(|error| StartError::Bind { part, address, error })
+pub(crate) async fn bind(
+    world: &dyn World,
+    part: String,
+    address: SocketAddr,
+) -> Result<Box<dyn Listener>, StartError> {
+    world
+        .listen(address)
+        .await
+        .map_err(|error| StartError::Bind {
+            part,
+            address,
+            error,
+        })
 }
 
 /// Switches the node to exactly the listeners in `settings`: updates those that stay, drains the others, and starts accepting on the new
 /// `sockets`.
-pub(super) fn replace_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], sockets: Vec<NewSocket>, drain_bound: Duration) {
+pub(super) fn replace_listeners(
+    node: &Arc<Node>,
+    settings: &[Arc<ListenerSettings>],
+    sockets: Vec<NewSocket>,
+    drain_bound: Duration,
+) {
     rename_listeners(node, settings, drain_bound);
     update_or_close_listeners(node, settings, drain_bound);
-    for NewSocket { settings, configured, socket } in sockets {
+    for NewSocket {
+        settings,
+        configured,
+        socket,
+    } in sockets
+    {
         let name = settings.listener.name.clone();
         let (sender, current) = watch::channel(live_listener(node, settings, socket.address()));
         node.listeners.lock().insert((name, configured), sender);
@@ -114,12 +157,22 @@ fn rename_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_
     let mut listeners = node.listeners.lock();
     for settings in settings {
         let name = &settings.listener.name;
-        for address in settings.listener.bind.iter().filter(|address| address.port() != 0) {
+        for address in settings
+            .listener
+            .bind
+            .iter()
+            .filter(|address| address.port() != 0)
+        {
             if listeners.contains_key(&(name.clone(), *address)) {
                 continue;
             }
-            let other = listeners.keys().find(|(_, configured)| configured == address).cloned();
-            let Some(sender) = other.and_then(|other| listeners.remove(&other)) else { continue };
+            let other = listeners
+                .keys()
+                .find(|(_, configured)| configured == address)
+                .cloned();
+            let Some(sender) = other.and_then(|other| listeners.remove(&other)) else {
+                continue;
+            };
             let next = live_listener(node, settings.clone(), sender.borrow().address);
             let previous = sender.send_replace(next);
             listeners.insert((name.clone(), *address), sender);
@@ -146,10 +199,16 @@ pub(crate) fn serve_late_callers(node: &Node) -> Vec<Arc<LiveListener>> {
     earlier
 }
 
-fn update_or_close_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>], drain_bound: Duration) {
+fn update_or_close_listeners(
+    node: &Arc<Node>,
+    settings: &[Arc<ListenerSettings>],
+    drain_bound: Duration,
+) {
     let mut closed = Vec::new();
     node.listeners.lock().retain(|(name, address), live| {
-        let kept = settings.iter().find(|settings| settings.listener.name == *name && settings.listener.bind.contains(address));
+        let kept = settings.iter().find(|settings| {
+            settings.listener.name == *name && settings.listener.bind.contains(address)
+        });
         match kept {
             Some(settings) => live.borrow().settings.store(settings.clone()),
             None => closed.push(live.borrow().clone()),
@@ -162,7 +221,11 @@ fn update_or_close_listeners(node: &Arc<Node>, settings: &[Arc<ListenerSettings>
     }
 }
 
-fn live_listener(node: &Node, settings: Arc<ListenerSettings>, address: SocketAddr) -> Arc<LiveListener> {
+fn live_listener(
+    node: &Node,
+    settings: Arc<ListenerSettings>,
+    address: SocketAddr,
+) -> Arc<LiveListener> {
     let name = settings.listener.name.clone();
     Arc::new(LiveListener {
         address,

@@ -42,14 +42,21 @@ pub(super) const NGINX: FuzzTarget = FuzzTarget {
     length_max: 1 << 10,
     // Compiled expressions, and the check of the result.
     extra_memory: 64 << 20,
-    open: || TargetReader { seeds: SEEDS.map(|seed| seed.as_bytes().to_vec()).into(), read: Box::new(convert) },
+    open: || TargetReader {
+        seeds: SEEDS.map(|seed| seed.as_bytes().to_vec()).into(),
+        read: Box::new(convert),
+    },
 };
 
 const SEEDS: [&str; 5] = [
-    "upstream u { server a:1 weight=2 ; } server { listen 80 ; server_name a.test ; location /a/ { proxy_pass http://u/b/ ; } }",
-    "server { location ~ ^/a/(\\d+)$ { return 301 https://$host/$1 ; } location ^~ /a { allow 10.0.0.0/8 ; deny all ; alias /www ; } }",
-    "location /a { if ( $request_method = GET ) { return 204 ; } rewrite ^/a/(.*) /$1?b=c break ; set $u a:1 ; proxy_pass http://$u ; }",
-    "server { root /www ; error_page 404 @a ; add_header A \"b c\" ; location / { try_files $uri /i.html ; } location @a { return 404 a ; } }",
+    "upstream u { server a:1 weight=2 ; } server { listen 80 ; server_name a.test ; \
+     location /a/ { proxy_pass http://u/b/ ; } }",
+    "server { location ~ ^/a/(\\d+)$ { return 301 https://$host/$1 ; } location ^~ /a { allow \
+     10.0.0.0/8 ; deny all ; alias /www ; } }",
+    "location /a { if ( $request_method = GET ) { return 204 ; } rewrite ^/a/(.*) /$1?b=c break ; \
+     set $u a:1 ; proxy_pass http://$u ; }",
+    "server { root /www ; error_page 404 @a ; add_header A \"b c\" ; location / { try_files $uri \
+     /i.html ; } location @a { return 404 a ; } }",
     "server { location /a\0 { return 200 ; } location /b { return 204 ; } }",
 ];
 
@@ -70,17 +77,42 @@ impl ConfigSource for NoFiles {
 }
 
 fn convert(input: &[u8]) -> ReadResult {
-    let Ok(conversion) = translate::convert_nginx(Path::new("f"), &String::from_utf8_lossy(input), &NoFiles, &[]) else { return Ok(false) };
-    let count = |start: &str| conversion.text.lines().filter(|line| line.starts_with(start)).count();
+    let Ok(conversion) = translate::convert_nginx(
+        Path::new("f"),
+        &String::from_utf8_lossy(input),
+        &NoFiles,
+        &[],
+    ) else {
+        return Ok(false);
+    };
+    let count = |start: &str| {
+        conversion
+            .text
+            .lines()
+            .filter(|line| line.starts_with(start))
+            .count()
+    };
     // A result that cannot be repaired has one closed route for all requests, and the converted routes as comments.
     let (routes, closed_routes) = if count("[listen.closed]") == 1 {
-        ensure(count("# [[route]]").max(1) == conversion.routes, "a result that serves nothing keeps each route as a comment")?;
-        ensure(conversion.closed_routes == conversion.routes, "a result that serves nothing counts each route as closed")?;
+        ensure(
+            count("# [[route]]").max(1) == conversion.routes,
+            "a result that serves nothing keeps each route as a comment",
+        )?;
+        ensure(
+            conversion.closed_routes == conversion.routes,
+            "a result that serves nothing counts each route as closed",
+        )?;
         (1, 1)
     } else {
         (conversion.routes, conversion.closed_routes)
     };
-    ensure(count("[[route]]") == routes, "no text of the original becomes a table")?;
-    ensure(count("# closed: ") >= closed_routes, "each closed route says why")?;
+    ensure(
+        count("[[route]]") == routes,
+        "no text of the original becomes a table",
+    )?;
+    ensure(
+        count("# closed: ") >= closed_routes,
+        "each closed route says why",
+    )?;
     Ok(true)
 }

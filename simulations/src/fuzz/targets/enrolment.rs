@@ -5,7 +5,8 @@ use super::{
         meter::with_memory_count,
         structure::{join_pieces, split_pieces},
     },
-    FuzzTarget, InputStructure, ReadResult, TargetReader, ensure, is_one_line, membership, poll_once,
+    FuzzTarget, InputStructure, ReadResult, TargetReader, ensure, is_one_line, membership,
+    poll_once,
 };
 use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
@@ -37,21 +38,41 @@ pub(super) const TOKEN: FuzzTarget = FuzzTarget {
     open: || {
         let test_cluster = test_cluster();
         let token = test_cluster.enrol_requests()[0].token.clone();
-        let seeds = vec![token.clone().into_bytes(), format!(" {token}\n").into_bytes()];
-        TargetReader { seeds, read: Box::new(move |input| read_token(&test_cluster, input)) }
+        let seeds = vec![
+            token.clone().into_bytes(),
+            format!(" {token}\n").into_bytes(),
+        ];
+        TargetReader {
+            seeds,
+            read: Box::new(move |input| read_token(&test_cluster, input)),
+        }
     },
 };
 
 fn read_token(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
-    let Ok(text) = std::str::from_utf8(input) else { return Ok(false) };
+    let Ok(text) = std::str::from_utf8(input) else {
+        return Ok(false);
+    };
     let token = match with_memory_count(|| text.parse::<JoinToken>()) {
         Ok(token) => token,
-        Err(error) => return ensure(is_one_line(&error.to_string()), "the error of a token is one line").map(|()| false),
+        Err(error) => {
+            return ensure(
+                is_one_line(&error.to_string()),
+                "the error of a token is one line",
+            )
+            .map(|()| false);
+        }
     };
-    ensure(token.reveal().reveal().parse().as_ref() == Ok(&token), "a token survives encoding and decoding")?;
+    ensure(
+        token.reveal().reveal().parse().as_ref() == Ok(&token),
+        "a token survives encoding and decoding",
+    )?;
     let authority: AuthorityHash = token.unverified_grant().authority;
     let wall = membership::world().wall_time();
-    if token.verify(test_cluster.keyring(), authority, wall).is_ok() {
+    if token
+        .verify(test_cluster.keyring(), authority, wall)
+        .is_ok()
+    {
         ensure(
             JoinToken::issue(token.unverified_grant().clone(), test_cluster.keyring()) == token,
             "a valid token was issued by this cluster",
@@ -65,21 +86,39 @@ pub(super) const KEYRING: FuzzTarget = FuzzTarget {
     reads: "the keyring of a cluster",
     structure: InputStructure::Split(b'"'),
     dictionary: &[
-        b"version", b"hash", b"pepper", b"token", b"keys", b"use", b"{", b"}", b"[", b"]", b",", b":", b"1", b"null", b"\\u0000", b"\"\"",
+        b"version", b"hash", b"pepper", b"token", b"keys", b"use", b"{", b"}", b"[", b"]", b",",
+        b":", b"1", b"null", b"\\u0000", b"\"\"",
     ],
     length_max: 64 << 10,
     extra_memory: 0,
     open: || {
         let keyring = test_cluster().keyring().reveal().reveal().to_string();
-        TargetReader { seeds: vec![keyring.into_bytes()], read: Box::new(read_keyring) }
+        TargetReader {
+            seeds: vec![keyring.into_bytes()],
+            read: Box::new(read_keyring),
+        }
     },
 };
 
 fn read_keyring(input: &[u8]) -> ReadResult {
-    let Ok(text) = std::str::from_utf8(input) else { return Ok(false) };
-    let Ok(keyring) = with_memory_count(|| text.parse::<Keyring>()) else { return Ok(false) };
-    ensure(keyring.reveal().reveal().parse().is_ok_and(|again: Keyring| again == keyring), "a keyring survives encoding and decoding")?;
-    ensure(keyring.accepts(keyring.fingerprint()), "a keyring accepts its own fingerprint")?;
+    let Ok(text) = std::str::from_utf8(input) else {
+        return Ok(false);
+    };
+    let Ok(keyring) = with_memory_count(|| text.parse::<Keyring>()) else {
+        return Ok(false);
+    };
+    ensure(
+        keyring
+            .reveal()
+            .reveal()
+            .parse()
+            .is_ok_and(|again: Keyring| again == keyring),
+        "a keyring survives encoding and decoding",
+    )?;
+    ensure(
+        keyring.accepts(keyring.fingerprint()),
+        "a keyring accepts its own fingerprint",
+    )?;
     Ok(true)
 }
 
@@ -87,34 +126,57 @@ pub(super) const JOIN_REQUEST: FuzzTarget = FuzzTarget {
     name: "petition",
     reads: "a request to join the cluster",
     structure: InputStructure::Fields,
-    dictionary: &[b"shoaljoin_", b"west", b"a", b"-----BEGIN CERTIFICATE-----\n", b"-----END CERTIFICATE-----\n"],
+    dictionary: &[
+        b"shoaljoin_",
+        b"west",
+        b"a",
+        b"-----BEGIN CERTIFICATE-----\n",
+        b"-----END CERTIFICATE-----\n",
+    ],
     length_max: 64 << 10,
     extra_memory: CHECKED,
     open: || {
         let test_cluster = test_cluster();
-        let seeds = test_cluster.enrol_requests().iter().map(Message::encode_to_vec).collect();
-        TargetReader { seeds, read: Box::new(move |input| read_join_request(&test_cluster, input)) }
+        let seeds = test_cluster
+            .enrol_requests()
+            .iter()
+            .map(Message::encode_to_vec)
+            .collect();
+        TargetReader {
+            seeds,
+            read: Box::new(move |input| read_join_request(&test_cluster, input)),
+        }
     },
 };
 
 fn read_join_request(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
-    let Ok(request) = EnrolRequest::take(Bytes::copy_from_slice(input)) else { return Ok(false) };
+    let Ok(request) = EnrolRequest::take(Bytes::copy_from_slice(input)) else {
+        return Ok(false);
+    };
     if let Some(again) = FuzzCluster::reencoded(&request) {
         // With a token, the other fields are ignored.
-        let same = again.node == request.node && again.region == request.region && again.signing_request == request.signing_request;
-        ensure(same && again.token.trim() == request.token.trim(), "a relayed join request is unchanged")?;
+        let same = again.node == request.node
+            && again.region == request.region
+            && again.signing_request == request.signing_request;
+        ensure(
+            same && again.token.trim() == request.token.trim(),
+            "a relayed join request is unchanged",
+        )?;
     }
     match with_memory_count(|| test_cluster.admit(&request)) {
         Ok(reply) => {
-            let named =
-                test_cluster.identity_of_chain(&reply.chain).map_err(|why| format!("broken: an issued certificate is trusted: {why}"))?;
+            let named = test_cluster
+                .identity_of_chain(&reply.chain)
+                .map_err(|why| format!("broken: an issued certificate is trusted: {why}"))?;
             ensure(
                 *named.node == *request.node && named.region.as_deref() == Some("west"),
                 "a certificate names the node that requested it",
             )?;
             Ok(true)
         }
-        Err(refusal) => ensure(is_one_line(&refusal.message), "a refusal is one line").map(|()| false),
+        Err(refusal) => {
+            ensure(is_one_line(&refusal.message), "a refusal is one line").map(|()| false)
+        }
     }
 }
 
@@ -122,31 +184,54 @@ pub(super) const JOIN_REPLY: FuzzTarget = FuzzTarget {
     name: "admission",
     reads: "the reply to a join request",
     structure: InputStructure::Fields,
-    dictionary: &[b"-----BEGIN CERTIFICATE-----\n", b"-----END CERTIFICATE-----\n", b"\n", b"{", b"}"],
+    dictionary: &[
+        b"-----BEGIN CERTIFICATE-----\n",
+        b"-----END CERTIFICATE-----\n",
+        b"\n",
+        b"{",
+        b"}",
+    ],
     length_max: 256 << 10,
     extra_memory: CHECKED,
     open: || {
         let test_cluster = test_cluster();
-        let admitted = test_cluster.admit(&test_cluster.enrol_requests()[0]).expect("the join request is valid");
-        TargetReader { seeds: vec![admitted.encode_to_vec()], read: Box::new(move |input| read_join_reply(&test_cluster, input)) }
+        let admitted = test_cluster
+            .admit(&test_cluster.enrol_requests()[0])
+            .expect("the join request is valid");
+        TargetReader {
+            seeds: vec![admitted.encode_to_vec()],
+            read: Box::new(move |input| read_join_reply(&test_cluster, input)),
+        }
     },
 };
 
 fn read_join_reply(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
-    let Ok(reply) = EnrolReply::take(Bytes::copy_from_slice(input)) else { return Ok(false) };
+    let Ok(reply) = EnrolReply::take(Bytes::copy_from_slice(input)) else {
+        return Ok(false);
+    };
     let reply = match check_enrol_reply(reply) {
         Ok(reply) => reply,
-        Err(refusal) => return ensure(is_one_line(&refusal.to_string()), "a refusal is one line").map(|()| false),
+        Err(refusal) => {
+            return ensure(is_one_line(&refusal.to_string()), "a refusal is one line")
+                .map(|()| false);
+        }
     };
     match with_memory_count(|| test_cluster.accept(reply)) {
         Ok(admitted) => {
             let named = test_cluster
                 .identity_of_chain(&admitted.credentials.chain)
                 .map_err(|why| format!("broken: an accepted certificate is trusted: {why}"))?;
-            ensure(*named.node == *"a", "an accepted certificate names this node")?;
+            ensure(
+                *named.node == *"a",
+                "an accepted certificate names this node",
+            )?;
             Ok(true)
         }
-        Err(why) => ensure(is_one_line(&why.to_string()), "the error of a join reply is one line").map(|()| false),
+        Err(why) => ensure(
+            is_one_line(&why.to_string()),
+            "the error of a join reply is one line",
+        )
+        .map(|()| false),
     }
 }
 
@@ -154,24 +239,44 @@ pub(super) const CERTIFICATE: FuzzTarget = FuzzTarget {
     name: "certificate",
     reads: "the names in a certificate",
     structure: InputStructure::Plain,
-    dictionary: &[b"spiffe://shop/west/a", b"a.west.shop", &[0x06, 0x03, 0x55, 0x1d, 0x11], &[0x86], &[0x82], &[0x30, 0x80], &[0x30, 0x84]],
+    dictionary: &[
+        b"spiffe://shop/west/a",
+        b"a.west.shop",
+        &[0x06, 0x03, 0x55, 0x1d, 0x11],
+        &[0x86],
+        &[0x82],
+        &[0x30, 0x80],
+        &[0x30, 0x84],
+    ],
     length_max: 16 << 10,
     extra_memory: 0,
     open: || {
         let test_cluster = test_cluster();
         let seeds = test_cluster.certificates().into_iter().take(1).collect();
-        TargetReader { seeds, read: Box::new(move |input| read_certificate(&test_cluster, input)) }
+        TargetReader {
+            seeds,
+            read: Box::new(move |input| read_certificate(&test_cluster, input)),
+        }
     },
 };
 
 fn read_certificate(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
     let named = with_memory_count(|| test_cluster.identities_of_certificate(input));
     for identity in named.iter().flatten() {
-        ensure(config::is_dns_name(&identity.node), "the node name in a certificate is a DNS name")?;
-        ensure(identity.region.as_deref().is_none_or(config::is_dns_label), "a region is a label")?;
+        ensure(
+            config::is_dns_name(&identity.node),
+            "the node name in a certificate is a DNS name",
+        )?;
+        ensure(
+            identity.region.as_deref().is_none_or(config::is_dns_label),
+            "a region is a label",
+        )?;
     }
     for why in named.iter().filter_map(|identity| identity.as_ref().err()) {
-        ensure(is_one_line(&why.to_string()), "the error of a certificate is one line")?;
+        ensure(
+            is_one_line(&why.to_string()),
+            "the error of a certificate is one line",
+        )?;
     }
     Ok(named.iter().any(Result::is_ok))
 }
@@ -180,14 +285,22 @@ pub(super) const CHAIN: FuzzTarget = FuzzTarget {
     name: "chain",
     reads: "a certificate chain",
     structure: InputStructure::Pieces,
-    dictionary: &[b"spiffe://shop/west/a", b"a.west.shop", &[0x30, 0x82], &[0x30, 0x80]],
+    dictionary: &[
+        b"spiffe://shop/west/a",
+        b"a.west.shop",
+        &[0x30, 0x82],
+        &[0x30, 0x80],
+    ],
     length_max: 32 << 10,
     extra_memory: CHECKED,
     open: || {
         let test_cluster = test_cluster();
         let certificates = test_cluster.certificates();
         let seeds = vec![join_pieces(&certificates), join_pieces(&certificates[..2])];
-        TargetReader { seeds, read: Box::new(move |input| read_chain(&test_cluster, input)) }
+        TargetReader {
+            seeds,
+            read: Box::new(move |input| read_chain(&test_cluster, input)),
+        }
     },
 };
 
@@ -195,7 +308,11 @@ fn read_chain(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
     let mut pem = String::new();
     for certificate in split_pieces(input) {
         // Writing to a string cannot fail.
-        let _ = write!(pem, "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", BASE64.encode(certificate));
+        let _ = write!(
+            pem,
+            "-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n",
+            BASE64.encode(certificate)
+        );
     }
     // An empty piece takes about fifty bytes as PEM, but the memory bound depends on the length of the input. The
     // target `admission` covers texts that are longer than this.
@@ -203,8 +320,16 @@ fn read_chain(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
         return Ok(false);
     }
     match with_memory_count(|| test_cluster.identity_of_chain(&pem)) {
-        Ok(identity) => ensure(*identity.node == *"a", "only nodes with a certificate of this cluster are trusted").map(|()| true),
-        Err(why) => ensure(is_one_line(&why.to_string()), "the error of a chain is one line").map(|()| false),
+        Ok(identity) => ensure(
+            *identity.node == *"a",
+            "only nodes with a certificate of this cluster are trusted",
+        )
+        .map(|()| true),
+        Err(why) => ensure(
+            is_one_line(&why.to_string()),
+            "the error of a chain is one line",
+        )
+        .map(|()| false),
     }
 }
 
@@ -212,7 +337,12 @@ pub(super) const AUTHORITY: FuzzTarget = FuzzTarget {
     name: "authority",
     reads: "the certificate and key that a signer gets",
     structure: InputStructure::Split(b'-'),
-    dictionary: &[b"-----BEGIN CERTIFICATE-----\n", b"-----END CERTIFICATE-----\n", b"-----BEGIN PRIVATE KEY-----\n", b"\0"],
+    dictionary: &[
+        b"-----BEGIN CERTIFICATE-----\n",
+        b"-----END CERTIFICATE-----\n",
+        b"-----BEGIN PRIVATE KEY-----\n",
+        b"\0",
+    ],
     length_max: 32 << 10,
     extra_memory: CHECKED,
     open: || {
@@ -223,13 +353,21 @@ pub(super) const AUTHORITY: FuzzTarget = FuzzTarget {
             .signer
             .expect("the reply is for a signer");
         let seed = format!("{}\0{}", signer.chain, signer.key).into_bytes();
-        TargetReader { seeds: vec![seed], read: Box::new(move |input| read_authority(&test_cluster, input)) }
+        TargetReader {
+            seeds: vec![seed],
+            read: Box::new(move |input| read_authority(&test_cluster, input)),
+        }
     },
 };
 
 /// The input is a chain and a key with a zero byte between them.
 fn read_authority(test_cluster: &FuzzCluster, input: &[u8]) -> ReadResult {
-    let Some((chain, key)) = std::str::from_utf8(input).ok().and_then(|text| text.split_once('\0')) else { return Ok(false) };
+    let Some((chain, key)) = std::str::from_utf8(input)
+        .ok()
+        .and_then(|text| text.split_once('\0'))
+    else {
+        return Ok(false);
+    };
     Ok(with_memory_count(|| test_cluster.can_sign(chain, key)))
 }
 
@@ -242,20 +380,31 @@ pub(super) const VERDICT: FuzzTarget = FuzzTarget {
     extra_memory: 0,
     open: || {
         let mut ok = Vec::new();
-        poll_once(send_verdict(&mut ok, Ok(()))).expect("a vector never waits").expect("a vector takes everything");
-        TargetReader { seeds: vec![ok, b"ok\nand what follows".to_vec()], read: Box::new(check_verdict) }
+        poll_once(send_verdict(&mut ok, Ok(())))
+            .expect("a vector never waits")
+            .expect("a vector takes everything");
+        TargetReader {
+            seeds: vec![ok, b"ok\nand what follows".to_vec()],
+            read: Box::new(check_verdict),
+        }
     },
 };
 
 fn check_verdict(input: &[u8]) -> ReadResult {
     let mut rest = input;
-    let verdict = with_memory_count(|| poll_once(read_verdict(&mut rest))).ok_or("broken: a complete line is read without waiting")?;
+    let verdict = with_memory_count(|| poll_once(read_verdict(&mut rest)))
+        .ok_or("broken: a complete line is read without waiting")?;
     match verdict {
         Ok(()) => {
-            ensure(input.starts_with(b"ok\n") && rest.len() == input.len() - 3, "bytes after the verdict are not consumed")?;
+            ensure(
+                input.starts_with(b"ok\n") && rest.len() == input.len() - 3,
+                "bytes after the verdict are not consumed",
+            )?;
             Ok(true)
         }
-        Err(error) => ensure(is_one_line(&error.to_string()), "a verdict is one line").map(|()| false),
+        Err(error) => {
+            ensure(is_one_line(&error.to_string()), "a verdict is one line").map(|()| false)
+        }
     }
 }
 
@@ -282,18 +431,32 @@ pub(super) const PAGE: FuzzTarget = FuzzTarget {
     // The response body.
     extra_memory: 64 << 10,
     open: || {
-        let ask = |path: &str, query: &str| AskRequest { to: "a".into(), path: path.into(), query: query.into(), hops_left: 3 };
-        let asked =
-            [ask("/v1/actors", "depth=1&limit=5&kind=pool"), ask("/v1/routes/shop", ""), ask("/v1/routes", "limit=1"), ask("/metrics", "")];
-        TargetReader { seeds: asked.iter().map(Message::encode_to_vec).collect(), read: Box::new(read_page) }
+        let ask = |path: &str, query: &str| AskRequest {
+            to: "a".into(),
+            path: path.into(),
+            query: query.into(),
+            hops_left: 3,
+        };
+        let asked = [
+            ask("/v1/actors", "depth=1&limit=5&kind=pool"),
+            ask("/v1/routes/shop", ""),
+            ask("/v1/routes", "limit=1"),
+            ask("/metrics", ""),
+        ];
+        TargetReader {
+            seeds: asked.iter().map(Message::encode_to_vec).collect(),
+            read: Box::new(read_page),
+        }
     },
 };
 
 fn read_page(input: &[u8]) -> ReadResult {
-    let Ok(ask) = AskRequest::take(Bytes::copy_from_slice(input)) else { return Ok(false) };
+    let Ok(ask) = AskRequest::take(Bytes::copy_from_slice(input)) else {
+        return Ok(false);
+    };
     let now = membership::world().now();
-    let status =
-        with_memory_count(|| peer_page_status(&ask.path, &ask.query, now)).ok_or("broken: pages for peers are about this node only")?;
+    let status = with_memory_count(|| peer_page_status(&ask.path, &ask.query, now))
+        .ok_or("broken: pages for peers are about this node only")?;
     ensure(status < 500, "a page request never causes a server error")?;
     Ok(status == 200)
 }

@@ -15,10 +15,11 @@ use bytes::Bytes;
 use cluster::{
     World,
     gossip::{
-        Gossip, GossipDestination, GossipEndReason, GossipIdentity, GossipRejections, GossipSender, GossipTransport, Membership, RingScope,
+        Gossip, GossipDestination, GossipEndReason, GossipIdentity, GossipRejections, GossipSender,
+        GossipTransport, Membership, RingScope,
         fuzzing::{
-            FuzzMessage, FuzzPublishedState, FuzzRecord, FuzzValidator, blocks, is_native, message_of, operations_of, split_delta,
-            validate_delta,
+            FuzzMessage, FuzzPublishedState, FuzzRecord, FuzzValidator, blocks, is_native,
+            message_of, operations_of, split_delta, validate_delta,
         },
     },
     lock,
@@ -35,10 +36,25 @@ use std::{
 /// Memory for unpacking a delta: 256 KiB and one block are read, copied while they grow, validated into a second copy, and packed again.
 const UNPACKED: usize = 2 << 20;
 
-const WORDS: &[&[u8]] = &[b"n1", b"n2", b"w1", b"eu", b"us", &[0, 4], &[1, 6], &[45_139u16.to_le_bytes()[0], 45_139u16.to_le_bytes()[1]]];
+const WORDS: &[&[u8]] = &[
+    b"n1",
+    b"n2",
+    b"w1",
+    b"eu",
+    b"us",
+    &[0, 4],
+    &[1, 6],
+    &[45_139u16.to_le_bytes()[0], 45_139u16.to_le_bytes()[1]],
+];
 
 pub(super) fn world() -> Arc<SimWorld> {
-    Arc::new(SimWorld::new("fuzzed", 1, usize::MAX, HostNames::new(), Trace::default()))
+    Arc::new(SimWorld::new(
+        "fuzzed",
+        1,
+        usize::MAX,
+        HostNames::new(),
+        Trace::default(),
+    ))
 }
 
 pub(super) const PACKING: FuzzTarget = FuzzTarget {
@@ -50,14 +66,22 @@ pub(super) const PACKING: FuzzTarget = FuzzTarget {
     length_max: (64 << 10) + 16,
     extra_memory: 0,
     open: || TargetReader {
-        seeds: recorded().into_iter().map(|recorded_message| recorded_message.bytes).collect(),
+        seeds: recorded()
+            .into_iter()
+            .map(|recorded_message| recorded_message.bytes)
+            .collect(),
         read: Box::new(read_packing),
     },
 };
 
 fn read_packing(input: &[u8]) -> ReadResult {
-    let Some(message) = with_memory_count(|| FuzzMessage::read(input, 1_024)) else { return Ok(false) };
-    ensure(message.written() == input, "a gossip message is encoded as it was")?;
+    let Some(message) = with_memory_count(|| FuzzMessage::read(input, 1_024)) else {
+        return Ok(false);
+    };
+    ensure(
+        message.written() == input,
+        "a gossip message is encoded as it was",
+    )?;
     Ok(true)
 }
 
@@ -69,19 +93,36 @@ pub(super) const DELTA: FuzzTarget = FuzzTarget {
     length_max: 64 << 10,
     extra_memory: UNPACKED,
     open: || {
-        let mut seeds = vec![vec![0], blocks(&operations_of("n2", 9, ([10, 0, 0, 2], 7_400).into(), &KEYS)), blocks(&[])];
+        let mut seeds = vec![
+            vec![0],
+            blocks(&operations_of(
+                "n2",
+                9,
+                ([10, 0, 0, 2], 7_400).into(),
+                &KEYS,
+            )),
+            blocks(&[]),
+        ];
         let packed = recorded().into_iter().filter_map(|recorded_message| {
             let (head, _) = split_delta(&recorded_message.bytes)?;
             Some(recorded_message.bytes[head.len()..].to_vec())
         });
         seeds.extend(packed.filter(|delta| !delta.is_empty()));
-        TargetReader { seeds, read: Box::new(read_delta) }
+        TargetReader {
+            seeds,
+            read: Box::new(read_delta),
+        }
     },
 };
 
 fn read_delta(input: &[u8]) -> ReadResult {
-    let Some(validated) = with_memory_count(|| validate_delta(input)) else { return Ok(false) };
-    ensure(validate_delta(&validated) == Some(validated), "validating a validated delta changes nothing")?;
+    let Some(validated) = with_memory_count(|| validate_delta(input)) else {
+        return Ok(false);
+    };
+    ensure(
+        validate_delta(&validated) == Some(validated),
+        "validating a validated delta changes nothing",
+    )?;
     Ok(true)
 }
 
@@ -94,7 +135,10 @@ const KEYS: [(&str, &str); 12] = [
     ("v", "3 a53f:g :AAAA :"),
     ("x/n9", "7"),
     ("w", "1"),
-    ("m/w1", "9000000 3 1f a s 20 10.1.0.1:7400 1-2 us z1 0.1.0 5d41402abc4b2a76"),
+    (
+        "m/w1",
+        "9000000 3 1f a s 20 10.1.0.1:7400 1-2 us z1 0.1.0 5d41402abc4b2a76",
+    ),
     ("n", "us,asia"),
     ("r/us", "w1 eu"),
     ("q/us/shop", "1/2"),
@@ -108,7 +152,10 @@ pub(super) const VALIDATOR: FuzzTarget = FuzzTarget {
     length_max: 64 << 10,
     // A roster of as many members as fit into a digest.
     extra_memory: UNPACKED + (1 << 20),
-    open: || TargetReader { seeds: conversations(RingScope::Region), read: Box::new(read_validated) },
+    open: || TargetReader {
+        seeds: conversations(RingScope::Region),
+        read: Box::new(read_validated),
+    },
 };
 
 /// Each piece is an unused byte and a message.
@@ -119,10 +166,16 @@ fn read_validated(input: &[u8]) -> ReadResult {
     for message in split_pieces(input) {
         let message = message.get(1..).unwrap_or_default();
         match with_memory_count(|| validator.validate(message, now)) {
-            Some(native) => ensure(is_native(&native), "chitchat can decode a validated message")?,
+            Some(native) => ensure(
+                is_native(&native),
+                "chitchat can decode a validated message",
+            )?,
             None => accepted = false,
         }
-        ensure(validator.known() <= 1_600, "the known members fit into a digest")?;
+        ensure(
+            validator.known() <= 1_600,
+            "the known members fit into a digest",
+        )?;
     }
     Ok(accepted)
 }
@@ -136,7 +189,11 @@ pub(super) const GOSSIP: FuzzTarget = FuzzTarget {
     // Memory for the content of 32 KiB of packed messages, in chitchat and in the view, and for the runtime.
     extra_memory: 32 << 20,
     open: || TargetReader {
-        seeds: conversations(RingScope::Region).into_iter().chain(conversations(RingScope::World)).chain(all_keys()).collect(),
+        seeds: conversations(RingScope::Region)
+            .into_iter()
+            .chain(conversations(RingScope::World))
+            .chain(all_keys())
+            .collect(),
         read: Box::new(|input| with_memory_count(|| read_gossip(input))),
     },
 };
@@ -146,10 +203,18 @@ const MESSAGES_MAX: usize = 64;
 
 /// Each piece is a byte for ring and sender, and a message.
 fn read_gossip(input: &[u8]) -> ReadResult {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     let runtime = runtime.expect("a runtime without sockets can always be built");
     runtime.block_on(async {
-        let gossip = Arc::new(Gossip::new(world(), Arc::new(DiscardTransport), identity(0), member_info(0)));
+        let gossip = Arc::new(Gossip::new(
+            world(),
+            Arc::new(DiscardTransport),
+            identity(0),
+            member_info(0),
+        ));
         let runs = Arc::clone(&gossip);
         let endings = Arc::new(Mutex::new(None));
         let task = tokio::spawn({
@@ -158,7 +223,8 @@ fn read_gossip(input: &[u8]) -> ReadResult {
                 loop {
                     match runs.run().await {
                         GossipEndReason::Stopped(why) => _ = lock(&endings).get_or_insert(why),
-                        GossipEndReason::Superseded { generation, .. } | GossipEndReason::Forgotten { generation } => {
+                        GossipEndReason::Superseded { generation, .. }
+                        | GossipEndReason::Forgotten { generation } => {
                             runs.raise_generation(generation.saturating_add(1))
                         }
                         GossipEndReason::Forged => {}
@@ -169,9 +235,19 @@ fn read_gossip(input: &[u8]) -> ReadResult {
         // By then the node is alone and represents its region in the world ring.
         tokio::time::sleep(Duration::from_millis(1_600)).await;
         for message in split_pieces(input).into_iter().take(MESSAGES_MAX) {
-            let Some((kind, bytes)) = message.split_first() else { continue };
-            let ring = if kind & 0x10 == 0 { RingScope::Region } else { RingScope::World };
-            gossip.receive(&sender(usize::from(kind % 4)), ring, Bytes::copy_from_slice(bytes));
+            let Some((kind, bytes)) = message.split_first() else {
+                continue;
+            };
+            let ring = if kind & 0x10 == 0 {
+                RingScope::Region
+            } else {
+                RingScope::World
+            };
+            gossip.receive(
+                &sender(usize::from(kind % 4)),
+                ring,
+                Bytes::copy_from_slice(bytes),
+            );
             tokio::time::sleep(Duration::from_millis(40)).await;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -188,7 +264,11 @@ fn read_gossip(input: &[u8]) -> ReadResult {
         )?;
         // Messages from the middle of a conversation mention unknown members and generations. Only unreadable and
         // oversized messages count as refused.
-        let GossipRejections { unreadable, oversized, .. } = gossip.rejections();
+        let GossipRejections {
+            unreadable,
+            oversized,
+            ..
+        } = gossip.rejections();
         Ok(unreadable + oversized == 0)
     })
 }
@@ -215,11 +295,19 @@ fn address(node: usize) -> SocketAddr {
 
 fn sender(node: usize) -> GossipSender {
     let (name, region) = NODES[node];
-    GossipSender { node: name.into(), region: region.into(), address: address(node) }
+    GossipSender {
+        node: name.into(),
+        region: region.into(),
+        address: address(node),
+    }
 }
 
 fn identity(node: usize) -> GossipIdentity {
-    GossipIdentity { cluster: "shop".into(), node: NODES[node].0.into(), generation: GENERATION }
+    GossipIdentity {
+        cluster: "shop".into(),
+        node: NODES[node].0.into(),
+        generation: GENERATION,
+    }
 }
 
 fn member_info(node: usize) -> MemberInfo {
@@ -233,7 +321,13 @@ fn member_info(node: usize) -> MemberInfo {
         configuration: "5d41402abc4b2a76".into(),
         load: 20,
         forget_after: cluster::member::REMEMBERED_FOR,
-        health: BTreeMap::from([("shop".into(), cluster::health::ServiceHealth { usable: 2, total: 3 })]),
+        health: BTreeMap::from([(
+            "shop".into(),
+            cluster::health::ServiceHealth {
+                usable: 2,
+                total: 3,
+            },
+        )]),
     }
 }
 
@@ -247,7 +341,11 @@ struct RecordedMessage {
 
 impl RecordedMessage {
     fn piece(&self) -> Vec<u8> {
-        let ring = if self.ring == RingScope::World { 0x10 } else { 0 };
+        let ring = if self.ring == RingScope::World {
+            0x10
+        } else {
+            0
+        };
         [&[ring | self.from as u8][..], &self.bytes].concat()
     }
 }
@@ -269,14 +367,20 @@ impl GossipTransport for RecordingTransport {
         let Self(RecordingNetwork(network), from) = self;
         let gossip = {
             let mut network = lock(network);
-            let same = |node: &usize| (NODES[*node].1 == NODES[*from].1) == (ring == RingScope::Region) && node != from;
+            let same = |node: &usize| {
+                (NODES[*node].1 == NODES[*from].1) == (ring == RingScope::Region) && node != from
+            };
             let to = match to {
                 GossipDestination::Member(to) => (0..NODES.len()).find(|node| address(*node) == to),
                 GossipDestination::Anyone => (0..NODES.len()).find(same),
             };
             let Some(to) = to else { return };
             if to == 0 {
-                network.recorded_message.push(RecordedMessage { from: *from, ring, bytes: bytes.to_vec() });
+                network.recorded_message.push(RecordedMessage {
+                    from: *from,
+                    ring,
+                    bytes: bytes.to_vec(),
+                });
             }
             network.members.get(to).cloned()
         };
@@ -288,13 +392,21 @@ impl GossipTransport for RecordingTransport {
 
 /// The messages that the first of four nodes gets in its first five seconds.
 fn recorded() -> Vec<RecordedMessage> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
     let runtime = runtime.expect("a runtime without sockets can always be built");
     let network = RecordingNetwork::default();
     runtime.block_on(async {
         let members: Vec<Arc<Gossip>> = (0..NODES.len())
             .map(|node| {
-                Arc::new(Gossip::new(world(), Arc::new(RecordingTransport(network.clone(), node)), identity(node), member_info(node)))
+                Arc::new(Gossip::new(
+                    world(),
+                    Arc::new(RecordingTransport(network.clone(), node)),
+                    identity(node),
+                    member_info(node),
+                ))
             })
             .collect();
         lock(&network.0).members.clone_from(&members);
@@ -310,15 +422,25 @@ fn recorded() -> Vec<RecordedMessage> {
 
 /// The recorded messages of one ring in several inputs: as they were sent, and with uncompressed deltas.
 fn conversations(ring: RingScope) -> Vec<Vec<u8>> {
-    let recorded_message: Vec<RecordedMessage> = recorded().into_iter().filter(|recorded_message| recorded_message.ring == ring).collect();
+    let recorded_message: Vec<RecordedMessage> = recorded()
+        .into_iter()
+        .filter(|recorded_message| recorded_message.ring == ring)
+        .collect();
     let opened = recorded_message.iter().filter_map(|recorded_message| {
         let (head, operations) = split_delta(&recorded_message.bytes)?;
-        Some(RecordedMessage { bytes: [head, blocks(&operations)].concat(), ..recorded_message.clone() })
+        Some(RecordedMessage {
+            bytes: [head, blocks(&operations)].concat(),
+            ..recorded_message.clone()
+        })
     });
     let opened: Vec<RecordedMessage> = opened.collect();
-    let join_pieces = |recorded_message: &[RecordedMessage]| join_pieces(recorded_message.iter().map(RecordedMessage::piece));
+    let join_pieces = |recorded_message: &[RecordedMessage]| {
+        join_pieces(recorded_message.iter().map(RecordedMessage::piece))
+    };
     let whole = recorded_message.chunks(12).take(4).map(join_pieces);
-    whole.chain(opened.chunks(3).take(8).map(join_pieces)).collect()
+    whole
+        .chain(opened.chunks(3).take(8).map(join_pieces))
+        .collect()
 }
 
 /// Messages of members that publish every key there is.
@@ -326,14 +448,33 @@ fn all_keys() -> Vec<Vec<u8>> {
     let say = |ring: RingScope, name: &str, from: usize, keys: &[(&str, &str)]| {
         let id = incarnation();
         let place = address(from);
-        let named = if ring == RingScope::World { "shop//world" } else { "shop/eu" };
+        let named = if ring == RingScope::World {
+            "shop//world"
+        } else {
+            "shop/eu"
+        };
         let delta = blocks(&operations_of(name, id, place, keys));
-        RecordedMessage { from, ring, bytes: message_of(named, name, id, place, &delta) }.piece()
+        RecordedMessage {
+            from,
+            ring,
+            bytes: message_of(named, name, id, place, &delta),
+        }
+        .piece()
     };
-    let theirs = [("f", "us z1 1-2 0.1.0"), ("s", "s"), ("w", "1"), ("n", "eu"), ("h/shop", "1/2"), KEYS[8]];
+    let theirs = [
+        ("f", "us z1 1-2 0.1.0"),
+        ("s", "s"),
+        ("w", "1"),
+        ("n", "eu"),
+        ("h/shop", "1/2"),
+        KEYS[8],
+    ];
     vec![
         join_pieces([say(RingScope::Region, "n2", 1, &KEYS)]),
-        join_pieces([say(RingScope::World, "w1", 2, &theirs), say(RingScope::World, "w1", 2, &theirs[..3])]),
+        join_pieces([
+            say(RingScope::World, "w1", 2, &theirs),
+            say(RingScope::World, "w1", 2, &theirs[..3]),
+        ]),
     ]
 }
 
@@ -341,14 +482,22 @@ pub(super) const PUBLISHED_KEYS: FuzzTarget = FuzzTarget {
     name: "told",
     reads: "the published keys of a member",
     structure: InputStructure::Split(b'\n'),
-    dictionary: &[b"f=", b"h/", b"m/", b"q/us/", b"r/", b"x/", b"X/", b"n=", b" ", b",", b"-", b"/", b"="],
+    dictionary: &[
+        b"f=", b"h/", b"m/", b"q/us/", b"r/", b"x/", b"X/", b"n=", b" ", b",", b"-", b"/", b"=",
+    ],
     length_max: 64 << 10,
     // Each list has a bound and may be full.
     extra_memory: 2 << 20,
     open: || {
-        let lines: Vec<String> = KEYS.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        let lines: Vec<String> = KEYS
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
         TargetReader {
-            seeds: vec![lines.join("\n").into_bytes(), b"f=eu - 1-1 -\ns=l\ne=1\nX/us=3\nf".to_vec()],
+            seeds: vec![
+                lines.join("\n").into_bytes(),
+                b"f=eu - 1-1 -\ns=l\ne=1\nX/us=3\nf".to_vec(),
+            ],
             read: Box::new(read_published_keys),
         }
     },
@@ -356,7 +505,9 @@ pub(super) const PUBLISHED_KEYS: FuzzTarget = FuzzTarget {
 
 /// One line for each key: `key=value`, or the key alone if it was deleted.
 fn read_published_keys(input: &[u8]) -> ReadResult {
-    let Ok(text) = std::str::from_utf8(input) else { return Ok(false) };
+    let Ok(text) = std::str::from_utf8(input) else {
+        return Ok(false);
+    };
     let published = with_memory_count(|| {
         let mut published = FuzzPublishedState::default();
         for line in text.split('\n') {
@@ -367,8 +518,14 @@ fn read_published_keys(input: &[u8]) -> ReadResult {
         }
         published
     });
-    ensure(published.entries() <= 64 * 512 + 8_192, "every list has a bound")?;
-    ensure(published.reads_itself(address(1)), "published keys survive encoding and decoding")?;
+    ensure(
+        published.entries() <= 64 * 512 + 8_192,
+        "every list has a bound",
+    )?;
+    ensure(
+        published.reads_itself(address(1)),
+        "published keys survive encoding and decoding",
+    )?;
     Ok(true)
 }
 
@@ -376,24 +533,48 @@ pub(super) const RECORD: FuzzTarget = FuzzTarget {
     name: "record",
     reads: "relayed records of members",
     structure: InputStructure::Split(b' '),
-    dictionary: &[b"a", b"g", b"s", b"j", b"-", b"1-2", b"10.0.0.2:7400", b"[::1]:7400", b"ffffffffffffffff", b"\n"],
+    dictionary: &[
+        b"a",
+        b"g",
+        b"s",
+        b"j",
+        b"-",
+        b"1-2",
+        b"10.0.0.2:7400",
+        b"[::1]:7400",
+        b"ffffffffffffffff",
+        b"\n",
+    ],
     length_max: 4 << 10,
     extra_memory: 0,
     open: || {
         let record = KEYS[8].1;
         let later = record.replace(" 3 1f a ", " 4 1f g ");
-        TargetReader { seeds: vec![record.into(), format!("{record}\n{later}").into_bytes()], read: Box::new(read_record) }
+        TargetReader {
+            seeds: vec![record.into(), format!("{record}\n{later}").into_bytes()],
+            read: Box::new(read_record),
+        }
     },
 };
 
 /// One record in each line.
 fn read_record(input: &[u8]) -> ReadResult {
-    let Ok(text) = std::str::from_utf8(input) else { return Ok(false) };
+    let Ok(text) = std::str::from_utf8(input) else {
+        return Ok(false);
+    };
     let mut records: Vec<FuzzRecord> = Vec::new();
     for line in text.split('\n').take(16) {
-        let Some(record) = with_memory_count(|| FuzzRecord::read(line)) else { return Ok(false) };
-        ensure(FuzzRecord::read(&record.text()).is_some_and(|again| again == record), "a record survives encoding and decoding")?;
-        ensure(records.iter().all(|other| record.merges(other)), "the order of merging records does not matter")?;
+        let Some(record) = with_memory_count(|| FuzzRecord::read(line)) else {
+            return Ok(false);
+        };
+        ensure(
+            FuzzRecord::read(&record.text()).is_some_and(|again| again == record),
+            "a record survives encoding and decoding",
+        )?;
+        ensure(
+            records.iter().all(|other| record.merges(other)),
+            "the order of merging records does not matter",
+        )?;
         records.push(record);
     }
     Ok(true)
@@ -403,19 +584,43 @@ pub(super) const ROW: FuzzTarget = FuzzTarget {
     name: "row",
     reads: "the visibility row of a member",
     structure: InputStructure::Split(b' '),
-    dictionary: &[b"g", b"a", b"g+", b":", b":AAAA", b"4294967295", b"ffffffffffffffff"],
+    dictionary: &[
+        b"g",
+        b"a",
+        b"g+",
+        b":",
+        b":AAAA",
+        b"4294967295",
+        b"ffffffffffffffff",
+    ],
     length_max: 4 << 10,
     extra_memory: 0,
     open: || TargetReader {
-        seeds: vec![b"3 a53f g :AAAAAA :".to_vec(), b"1 0 a+ : :AAAAAAAAAAA".to_vec()],
+        seeds: vec![
+            b"3 a53f g :AAAAAA :".to_vec(),
+            b"1 0 a+ : :AAAAAAAAAAA".to_vec(),
+        ],
         read: Box::new(|input| {
-            let Ok(text) = std::str::from_utf8(input) else { return Ok(false) };
+            let Ok(text) = std::str::from_utf8(input) else {
+                return Ok(false);
+            };
             let names: Vec<Arc<str>> = (0..8).map(|node| format!("n{node}").into()).collect();
-            let Some(row) = with_memory_count(|| VisibilityRow::read(text)) else { return Ok(false) };
+            let Some(row) = with_memory_count(|| VisibilityRow::read(text)) else {
+                return Ok(false);
+            };
             let again = row.text();
-            ensure(again.len() <= ROW_MAX, "an encoded row is within its size limit")?;
-            ensure(VisibilityRow::read(&again).is_some_and(|again| again == row), "a row survives encoding and decoding")?;
-            ensure(with_memory_count(|| row.cells("n1", &names)).len() == names.len(), "a row has a cell for each member")?;
+            ensure(
+                again.len() <= ROW_MAX,
+                "an encoded row is within its size limit",
+            )?;
+            ensure(
+                VisibilityRow::read(&again).is_some_and(|again| again == row),
+                "a row survives encoding and decoding",
+            )?;
+            ensure(
+                with_memory_count(|| row.cells("n1", &names)).len() == names.len(),
+                "a row has a cell for each member",
+            )?;
             Ok(true)
         }),
     },

@@ -119,7 +119,13 @@ pub(super) struct Ledger {
 pub(super) struct SharedLedger(Arc<Mutex<Ledger>>);
 
 impl Page {
-    pub(super) const ALL: [Self; 5] = [Self::Own, Self::Plain, Self::Varied, Self::Brief, Self::Unstorable];
+    pub(super) const ALL: [Self; 5] = [
+        Self::Own,
+        Self::Plain,
+        Self::Varied,
+        Self::Brief,
+        Self::Unstorable,
+    ];
 
     /// The id of its route, and the first segment of its paths.
     pub(super) fn name(self) -> &'static str {
@@ -136,7 +142,10 @@ impl Page {
 impl Resource {
     pub(super) fn parse(path: &str) -> Option<Self> {
         let (name, item) = path.strip_prefix('/')?.split_once('/')?;
-        Some(Self { page: Page::ALL.into_iter().find(|page| page.name() == name)?, item: item.parse().ok()? })
+        Some(Self {
+            page: Page::ALL.into_iter().find(|page| page.name() == name)?,
+            item: item.parse().ok()?,
+        })
     }
 
     /// Says for which requests a body is meant.
@@ -157,13 +166,20 @@ impl fmt::Display for Resource {
 
 impl Scope {
     pub(super) fn covers(self, resource: Resource) -> bool {
-        self.page.is_none_or(|page| page == resource.page) && self.item.is_none_or(|item| item == resource.item)
+        self.page.is_none_or(|page| page == resource.page)
+            && self.item.is_none_or(|item| item == resource.item)
     }
 }
 
 impl Change {
     pub(super) fn new(due: Duration, node: usize, scope: Scope, means: Means) -> Self {
-        Self { due, node, scope, means, is_sent: false }
+        Self {
+            due,
+            node,
+            scope,
+            means,
+            is_sent: false,
+        }
     }
 }
 
@@ -175,7 +191,10 @@ impl Ledger {
     }
 
     pub(super) fn version(&self, resource: Resource) -> usize {
-        self.versions.iter().rposition(|scope| scope.covers(resource)).map_or(0, |index| index + 1)
+        self.versions
+            .iter()
+            .rposition(|scope| scope.covers(resource))
+            .map_or(0, |index| index + 1)
     }
 }
 

@@ -44,14 +44,37 @@ pub(super) struct CacheRun {
 }
 
 impl CacheRun {
-    pub(super) fn new(seed: u64, plan: &Arc<ClusterPlan>, tick: Duration, conduct: Conduct, trace: &Trace, history: &History) -> Self {
-        let latencies = Latencies { near: (Duration::from_millis(1), 2 * tick), far: (tick, 6 * tick) };
-        let (mut sim, ledger) = (new_simulation(seed, tick, latencies), SharedLedger::default());
+    pub(super) fn new(
+        seed: u64,
+        plan: &Arc<ClusterPlan>,
+        tick: Duration,
+        conduct: Conduct,
+        trace: &Trace,
+        history: &History,
+    ) -> Self {
+        let latencies = Latencies {
+            near: (Duration::from_millis(1), 2 * tick),
+            far: (tick, 6 * tick),
+        };
+        let (mut sim, ledger) = (
+            new_simulation(seed, tick, latencies),
+            SharedLedger::default(),
+        );
         for host in &plan.endpoints {
-            let endpoint = CacheEndpoint { seed, host, conduct, ledger: ledger.clone(), trace: trace.clone() };
+            let endpoint = CacheEndpoint {
+                seed,
+                host,
+                conduct,
+                ledger: ledger.clone(),
+                trace: trace.clone(),
+            };
             sim.host(*host, move || endpoint.clone().serve());
         }
-        let endpoints: Vec<IpAddr> = plan.endpoints.iter().map(|host| sim.lookup(*host)).collect();
+        let endpoints: Vec<IpAddr> = plan
+            .endpoints
+            .iter()
+            .map(|host| sim.lookup(*host))
+            .collect();
         let setup = ClusterSetup {
             seed,
             file: PathBuf::from(FILE),
@@ -59,22 +82,53 @@ impl CacheRun {
             moved: HostNames::new(),
             replacements: Vec::new(),
             environment: HashMap::new(),
-            drain_options: DrainOptions { wait: Duration::ZERO, bound: Duration::from_millis(200), access_log: None },
-            operator: &|node| CacheOperator { node, plan: Arc::clone(plan), ledger: ledger.clone(), trace: trace.clone() },
-            files: &|node| vec![(FILE.into(), file(plan, node, endpoints[plan.places[node].region]).into_bytes())],
+            drain_options: DrainOptions {
+                wait: Duration::ZERO,
+                bound: Duration::from_millis(200),
+                access_log: None,
+            },
+            operator: &|node| CacheOperator {
+                node,
+                plan: Arc::clone(plan),
+                ledger: ledger.clone(),
+                trace: trace.clone(),
+            },
+            files: &|node| {
+                vec![(
+                    FILE.into(),
+                    file(plan, node, endpoints[plan.places[node].region]).into_bytes(),
+                )]
+            },
         };
         let cluster = SimCluster::build(&mut sim, plan, latencies, setup, trace, history);
-        Self { sim, cluster, plan: Arc::clone(plan), trace: trace.clone(), ledger }
+        Self {
+            sim,
+            cluster,
+            plan: Arc::clone(plan),
+            trace: trace.clone(),
+            ledger,
+        }
     }
 
     pub(super) fn caller(&self, node: usize) -> CacheCaller {
         let name = self.plan.nodes[node];
         let address = SocketAddr::new(self.sim.lookup(name), NODE_PORT);
-        CacheCaller { node, name, address, connection: None, ledger: self.ledger.clone(), trace: self.trace.clone() }
+        CacheCaller {
+            node,
+            name,
+            address,
+            connection: None,
+            ledger: self.ledger.clone(),
+            trace: self.trace.clone(),
+        }
     }
 
     /// Runs until all callers are done, but no longer than `until`. Fails if a node cannot start, or makes no API key.
-    pub(super) fn play(&mut self, callers: Vec<impl Future<Output = ()> + 'static>, until: Duration) -> Result<(), Violation> {
+    pub(super) fn play(
+        &mut self,
+        callers: Vec<impl Future<Output = ()> + 'static>,
+        until: Duration,
+    ) -> Result<(), Violation> {
         self.sim.client("caller", async move {
             for caller in callers.into_iter().map(spawn_local).collect::<Vec<_>>() {
                 caller.await?;
@@ -85,7 +139,13 @@ impl CacheRun {
             self.cluster.advance(&mut self.sim);
             let stepped = self.sim.step();
             shim::advance_to(self.sim.elapsed());
-            if stepped.map_err(|error| Violation::new(140, "nodes with a cache start and keep running", error.to_string()))? {
+            if stepped.map_err(|error| {
+                Violation::new(
+                    140,
+                    "nodes with a cache start and keep running",
+                    error.to_string(),
+                )
+            })? {
                 break;
             }
         }
@@ -122,7 +182,9 @@ fn route(page: Page) -> String {
         Page::Own => r#"ttl = "10h", tags = ["item:{item}"]"#,
         Page::Plain | Page::Unstorable => r#"ttl = "10h", per = "all", tags = ["item:{item}"]"#,
         Page::Varied => r#"ttl = "10h", per = "all""#,
-        Page::Brief => r#"ttl = "1s", per = "all", tags = ["item:{item}"], stale_while_revalidate = "500ms", stale_if_error = "10h""#,
+        Page::Brief => {
+            r#"ttl = "1s", per = "all", tags = ["item:{item}"], stale_while_revalidate = "500ms", stale_if_error = "10h""#
+        }
     };
     format!(
         r#"

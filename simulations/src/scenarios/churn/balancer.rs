@@ -52,11 +52,20 @@ pub(super) enum Affinity {
 
 impl Balancer {
     pub(super) fn new(trace: &Trace) -> Rc<Self> {
-        Rc::new(Self { targets: RefCell::default(), ledger: RefCell::default(), trace: trace.clone() })
+        Rc::new(Self {
+            targets: RefCell::default(),
+            ledger: RefCell::default(),
+            trace: trace.clone(),
+        })
     }
 
     pub(super) fn ready(&self) -> Vec<usize> {
-        self.targets.borrow().iter().filter(|(_, target)| target.is_ready).map(|(node, _)| *node).collect()
+        self.targets
+            .borrow()
+            .iter()
+            .filter(|(_, target)| target.is_ready)
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     pub(super) fn remove(&self, node: usize) {
@@ -68,12 +77,28 @@ impl Balancer {
         self.targets.borrow_mut().insert(node, Target::default());
         loop {
             let is_ready = self.get(node, "/readyz", None).await.answer.status == 200;
-            let was_ready = self.targets.borrow_mut().get_mut(&node).map(|target| std::mem::replace(&mut target.is_ready, is_ready));
+            let was_ready = self
+                .targets
+                .borrow_mut()
+                .get_mut(&node)
+                .map(|target| std::mem::replace(&mut target.is_ready, is_ready));
             let Some(was_ready) = was_ready else { return };
             if was_ready != is_ready {
-                self.trace.line("balancer", format_args!("{} is {}", NODES[node], if is_ready { "ready" } else { "not ready" }));
+                self.trace.line(
+                    "balancer",
+                    format_args!(
+                        "{} is {}",
+                        NODES[node],
+                        if is_ready { "ready" } else { "not ready" }
+                    ),
+                );
             }
-            sleep(if is_ready { PROBE_INTERVAL_READY } else { PROBE_INTERVAL_UNREADY }).await;
+            sleep(if is_ready {
+                PROBE_INTERVAL_READY
+            } else {
+                PROBE_INTERVAL_UNREADY
+            })
+            .await;
         }
     }
 
@@ -88,38 +113,90 @@ impl Balancer {
                 Affinity::Oldest => ready.first(),
             };
             let answer = match chosen {
-                Some(node) => self.get(*node, "/rate", Some(("x-api-key", &key))).await.answer,
-                None => Answer { at: shim::elapsed(), node: "the balancer", status: 503 },
+                Some(node) => {
+                    self.get(*node, "/rate", Some(("x-api-key", &key)))
+                        .await
+                        .answer
+                }
+                None => Answer {
+                    at: shim::elapsed(),
+                    node: "the balancer",
+                    status: 503,
+                },
             };
-            self.trace.line("caller", format_args!("{caller} got {} from {}", answer.status, answer.node));
+            self.trace.line(
+                "caller",
+                format_args!("{caller} got {} from {}", answer.status, answer.node),
+            );
             self.ledger.borrow_mut().answers.push(answer);
             pause.await;
         }
     }
 
     /// Sends one request to a node, whether or not it is ready.
-    pub(super) async fn get(&self, node: usize, path: &str, header: Option<(&str, &str)>) -> Response {
+    pub(super) async fn get(
+        &self,
+        node: usize,
+        path: &str,
+        header: Option<(&str, &str)>,
+    ) -> Response {
         let request = Request::get(path).header(header::HOST, "shop.example");
-        let request = header.into_iter().fold(request, |request, (name, value)| request.header(name, value));
-        let exchanged = timeout(PATIENCE, self.exchange(node, request.body(Full::default()).expect("its parts are valid"))).await;
+        let request = header.into_iter().fold(request, |request, (name, value)| {
+            request.header(name, value)
+        });
+        let exchanged = timeout(
+            PATIENCE,
+            self.exchange(
+                node,
+                request.body(Full::default()).expect("its parts are valid"),
+            ),
+        )
+        .await;
         let (status, remaining) = exchanged.ok().flatten().unwrap_or((NO_RESPONSE, None));
-        Response { answer: Answer { at: shim::elapsed(), node: NODES[node], status }, remaining }
+        Response {
+            answer: Answer {
+                at: shim::elapsed(),
+                node: NODES[node],
+                status,
+            },
+            remaining,
+        }
     }
 
-    async fn exchange(&self, node: usize, request: Request<Full<Bytes>>) -> Option<(u16, Option<u64>)> {
+    async fn exchange(
+        &self,
+        node: usize,
+        request: Request<Full<Bytes>>,
+    ) -> Option<(u16, Option<u64>)> {
         let idle = self.targets.borrow_mut().get_mut(&node)?.idle.pop();
         let mut connection = match idle.filter(|connection| !connection.is_closed()) {
             Some(connection) => connection,
-            None => connect((turmoil::lookup(NODES[node]), NODE_PORT).into()).await.ok()?,
+            None => connect((turmoil::lookup(NODES[node]), NODE_PORT).into())
+                .await
+                .ok()?,
         };
         connection.ready().await.ok()?;
         let (head, body) = connection.send_request(request).await.ok()?.into_parts();
         body.collect().await.ok()?;
         // The connections are used in turn, so that none reaches the node's idle timeout just as a request is sent.
-        if let Some(target) = self.targets.borrow_mut().get_mut(&node).filter(|target| target.idle.len() < IDLE_MAX) {
+        if let Some(target) = self
+            .targets
+            .borrow_mut()
+            .get_mut(&node)
+            .filter(|target| target.idle.len() < IDLE_MAX)
+        {
             target.idle.insert(0, connection);
         }
-        let limit = head.headers.get("ratelimit").and_then(|value| value.to_str().ok()).unwrap_or_default();
-        Some((head.status.as_u16(), limit.split(';').find_map(|part| part.strip_prefix("r=")?.parse().ok())))
+        let limit = head
+            .headers
+            .get("ratelimit")
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default();
+        Some((
+            head.status.as_u16(),
+            limit
+                .split(';')
+                .find_map(|part| part.strip_prefix("r=")?.parse().ok()),
+        ))
     }
 }

@@ -20,7 +20,11 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
     let victims = nodes::victims(run);
     if run.plan.tenants > 0 {
         // A count is most at risk if the node that has counted it dies.
-        let counting = if victims.is_empty() { run.running.clone() } else { victims.clone() };
+        let counting = if victims.is_empty() {
+            run.running.clone()
+        } else {
+            victims.clone()
+        };
         run.use_quotas(&counting)?;
     }
     match run.plan.episode {
@@ -75,9 +79,19 @@ fn install(run: &mut ChurnRun) -> Result {
 fn start_callers(run: &mut ChurnRun) -> Result<ApiKey> {
     let mut affinities = vec![Affinity::InTurn, Affinity::Newest];
     // A broken link affects only callers at one of its ends whose limit the other end owns.
-    affinities.resize(if run.plan.episode == Episode::BrokenLink { 8 } else { 3 }, Affinity::Oldest);
+    affinities.resize(
+        if run.plan.episode == Episode::BrokenLink {
+            8
+        } else {
+            3
+        },
+        Affinity::Oldest,
+    );
     let node = run.any_node();
-    let mut keys = affinities.iter().map(|_| run.create_key(node)).collect::<Result<Vec<_>>>()?;
+    let mut keys = affinities
+        .iter()
+        .map(|_| run.create_key(node))
+        .collect::<Result<Vec<_>>>()?;
     run.inspect_records()?;
     for (caller, (key, affinity)) in keys.iter().zip(affinities).enumerate() {
         run.spawn(Rc::clone(&run.balancer).call(caller, key.secret.clone(), affinity));

@@ -27,15 +27,25 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 impl ChurnRun {
     pub(super) fn try_key(&mut self, node: usize, key: &ApiKey) -> Result<Answer> {
         let (balancer, secret) = (Rc::clone(&self.balancer), key.secret.clone());
-        self.finish(async move { balancer.get(node, "/key", Some(("x-api-key", &secret))).await.answer })
+        self.finish(async move {
+            balancer
+                .get(node, "/key", Some(("x-api-key", &secret)))
+                .await
+                .answer
+        })
     }
 
     fn look_up(&mut self, node: usize, record: &Record) -> Result<Answer> {
         match record {
             Record::Key(key) => self.try_key(node, key),
             Record::ImportedKey { id } => {
-                let (status, _) = self.ask(node, Method::GET, &format!("/v1/apikeys/{id}"), Value::Null)?;
-                Ok(Answer { at: shim::elapsed(), node: NODES[node], status })
+                let (status, _) =
+                    self.ask(node, Method::GET, &format!("/v1/apikeys/{id}"), Value::Null)?;
+                Ok(Answer {
+                    at: shim::elapsed(),
+                    node: NODES[node],
+                    status,
+                })
             }
             Record::Document { name } => {
                 let (balancer, path) = (Rc::clone(&self.balancer), format!("/{name}"));
@@ -58,7 +68,10 @@ impl ChurnRun {
                 lacking.extend([401, 404].contains(&answer.status).then_some(node));
                 self.ledger().lookups.push((record.name(), answer));
             }
-            self.trace.line("operator", format_args!("{} is unknown to {:?}", record.name(), names(&lacking)));
+            self.trace.line(
+                "operator",
+                format_args!("{} is unknown to {:?}", record.name(), names(&lacking)),
+            );
             let holders = self.running_except(&lacking);
             if let (Some(node), Some(holder)) = (lacking.first(), holders.first()) {
                 self.inspect_problems(*holder, Expected::Between(NODES[*node], names(&holders)))?;
@@ -72,7 +85,10 @@ impl ChurnRun {
         self.wait_until(refused_from)?;
         for node in self.running.clone() {
             let answer = self.try_key(node, key)?;
-            self.trace.line("caller", format_args!("the revoked key got {} from {}", answer.status, answer.node));
+            self.trace.line(
+                "caller",
+                format_args!("the revoked key got {} from {}", answer.status, answer.node),
+            );
             self.ledger().revoked.push((refused_from, answer));
         }
         Ok(())
@@ -82,11 +98,27 @@ impl ChurnRun {
         let page = self.command(node, Method::GET, "/v1/cluster/problems", Value::Null)?;
         let problem = |item: &Value| Problem {
             kind: item["kind"].as_str().unwrap_or_default().to_owned(),
-            text: format!("{} at {}: {}", item["subject"], item["nodes"], item["cause"]).replace('"', ""),
+            text: format!(
+                "{} at {}: {}",
+                item["subject"], item["nodes"], item["cause"]
+            )
+            .replace('"', ""),
         };
-        let problems: Vec<_> = listed(&page)?.iter().filter(|item| item["severity"] == "problem").map(problem).collect();
-        self.trace.line("operator", format_args!("{} lists {problems:?}", NODES[node]));
-        Ok(Status { at: shim::elapsed(), node: NODES[node], expected, problems })
+        let problems: Vec<_> = listed(&page)?
+            .iter()
+            .filter(|item| item["severity"] == "problem")
+            .map(problem)
+            .collect();
+        self.trace.line(
+            "operator",
+            format_args!("{} lists {problems:?}", NODES[node]),
+        );
+        Ok(Status {
+            at: shim::elapsed(),
+            node: NODES[node],
+            expected,
+            problems,
+        })
     }
 
     pub(super) fn inspect_problems(&mut self, node: usize, expected: Expected) -> Result {
@@ -112,12 +144,25 @@ impl ChurnRun {
     fn call_as_tenants(&mut self, nodes: &[usize], path: &'static str) -> Result<Vec<Response>> {
         let call = |tenant: usize| {
             let (balancer, node) = (Rc::clone(&self.balancer), nodes[tenant % nodes.len()]);
-            async move { balancer.get(node, path, Some(("x-tenant", &tenant.to_string()))).await }
+            async move {
+                balancer
+                    .get(node, path, Some(("x-tenant", &tenant.to_string())))
+                    .await
+            }
         };
         let calls = join_all((0..self.plan.tenants).map(call));
         let responses = self.finish(calls)?;
-        self.trace.line("caller", format_args!("{} tenants have asked {:?} for {path}", responses.len(), names(nodes)));
-        self.ledger().answers.extend(responses.iter().map(|response| response.answer));
+        self.trace.line(
+            "caller",
+            format_args!(
+                "{} tenants have asked {:?} for {path}",
+                responses.len(),
+                names(nodes)
+            ),
+        );
+        self.ledger()
+            .answers
+            .extend(responses.iter().map(|response| response.answer));
         Ok(responses)
     }
 
@@ -132,9 +177,20 @@ impl ChurnRun {
         let nodes = self.running.clone();
         self.call_as_tenants(&nodes, "/one")?;
         self.wait(COUNTED_WITHIN)?;
-        for (tenant, Response { answer, remaining }) in self.call_as_tenants(&nodes, "/one")?.into_iter().enumerate() {
-            let counted = QUOTA.saturating_sub(remaining.ok_or("a response does not say what is left of its quota")?);
-            self.ledger().counts.push(QuotaCount { tenant, node: answer.node, used: QUOTA / 2 + 2, counted });
+        for (tenant, Response { answer, remaining }) in self
+            .call_as_tenants(&nodes, "/one")?
+            .into_iter()
+            .enumerate()
+        {
+            let counted = QUOTA.saturating_sub(
+                remaining.ok_or("a response does not say what is left of its quota")?,
+            );
+            self.ledger().counts.push(QuotaCount {
+                tenant,
+                node: answer.node,
+                used: QUOTA / 2 + 2,
+                counted,
+            });
         }
         Ok(())
     }

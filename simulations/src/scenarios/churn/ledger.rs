@@ -80,6 +80,10 @@ impl Ledger {
         for answer in &self.answers {
             *counts.entry(answer.status).or_default() += 1;
         }
-        counts.iter().map(|(status, count)| format!("{status}: {count}")).collect::<Vec<_>>().join(", ")
+        counts
+            .iter()
+            .map(|(status, count)| format!("{status}: {count}"))
+            .collect::<Vec<_>>()
+            .join(", ")
     }
 }

@@ -27,17 +27,25 @@ impl ChurnRun {
     /// Sets the latency and the bandwidth between a host and those of other regions.
     pub(super) fn connect_host(&self, node: usize) {
         for other in self.running_in(|place| place.region != self.hosts[node].place.region) {
-            self.sim.set_link_latency(NODES[node], NODES[other], LATENCIES.far.0);
+            self.sim
+                .set_link_latency(NODES[node], NODES[other], LATENCIES.far.0);
             if let Some(bandwidth) = self.network.bandwidth {
-                self.hosts[node].world.set_bandwidth(self.sim.lookup(NODES[other]), bandwidth);
-                self.hosts[other].world.set_bandwidth(self.sim.lookup(NODES[node]), bandwidth);
+                self.hosts[node]
+                    .world
+                    .set_bandwidth(self.sim.lookup(NODES[other]), bandwidth);
+                self.hosts[other]
+                    .world
+                    .set_bandwidth(self.sim.lookup(NODES[node]), bandwidth);
             }
         }
     }
 
     /// Limits the connections between regions for the rest of the run.
     pub(super) fn slow_down(&mut self, bandwidth: u32) {
-        self.trace.line("network", format_args!("a connection between regions carries {bandwidth} bytes a second"));
+        self.trace.line(
+            "network",
+            format_args!("a connection between regions carries {bandwidth} bytes a second"),
+        );
         self.network.bandwidth = Some(bandwidth);
         for node in &self.running {
             self.connect_host(*node);
@@ -46,16 +54,37 @@ impl ChurnRun {
 
     /// Keeps all other nodes from connecting to these, and ends an earlier fault of this kind.
     pub(super) fn block_connections_to(&self, nodes: &[usize]) {
-        self.trace.line("network", format_args!("the nodes that others cannot connect to are {:?}", names(nodes)));
+        self.trace.line(
+            "network",
+            format_args!(
+                "the nodes that others cannot connect to are {:?}",
+                names(nodes)
+            ),
+        );
         for other in self.running_except(nodes) {
-            self.hosts[other].world.set_blocked(nodes.iter().map(|node| self.sim.lookup(NODES[*node])).collect());
+            self.hosts[other].world.set_blocked(
+                nodes
+                    .iter()
+                    .map(|node| self.sim.lookup(NODES[*node]))
+                    .collect(),
+            );
         }
     }
 
     /// Drops all packets between two groups, without allowing any refusal.
     pub(super) fn cut(&mut self, side: &[usize], rest: &[usize]) {
-        self.trace.line("network", format_args!("a cut between {:?} and {:?} begins", names(side), names(rest)));
-        for (one, other) in side.iter().flat_map(|one| rest.iter().map(move |other| (*one, *other))) {
+        self.trace.line(
+            "network",
+            format_args!(
+                "a cut between {:?} and {:?} begins",
+                names(side),
+                names(rest)
+            ),
+        );
+        for (one, other) in side
+            .iter()
+            .flat_map(|one| rest.iter().map(move |other| (*one, *other)))
+        {
             self.sim.partition(NODES[one], NODES[other]);
             self.network.cuts.push((one, other));
         }
@@ -77,14 +106,25 @@ impl ChurnRun {
     }
 
     pub(super) fn allow(&self, nodes: &[usize], status: u16, during: Range<Duration>) {
-        self.ledger().allowances.extend(names(nodes).into_iter().map(|node| Allowance { node, status, during: during.clone() }));
+        self.ledger()
+            .allowances
+            .extend(names(nodes).into_iter().map(|node| Allowance {
+                node,
+                status,
+                during: during.clone(),
+            }));
     }
 
     /// Allows the refusals of the nodes of `side`, which lose contact with `lost` from now until `ends`.
     pub(super) fn allow_for_loss(&self, side: &[usize], lost: &[usize], ends: Duration) {
         let now = shim::elapsed();
         let region = |node: &usize| self.hosts[*node].place.region;
-        let neighbours = |of: &usize, among: &[usize]| among.iter().filter(|other| region(other) == region(of)).count();
+        let neighbours = |of: &usize, among: &[usize]| {
+            among
+                .iter()
+                .filter(|other| region(other) == region(of))
+                .count()
+        };
         let has_lost_region = lost.iter().any(|node| neighbours(node, side) == 0);
         // Until the loss is noticed, a key's owner may not answer. That also affects nodes that start meanwhile.
         let future: Vec<usize> = (self.hosts.len()..NODES.len()).collect();

@@ -61,23 +61,53 @@ impl ChurnRun {
         path: &str,
         body: Value,
     ) -> impl Future<Output = Result<(u16, bytes::Bytes)>> + use<> {
-        let (address, target) = ((self.sim.lookup(NODES[node]), ADMIN_PORT).into(), path.to_owned());
-        let body = if body.is_null() { String::new() } else { body.to_string() };
-        let asking = async move { AdminClient::connect(address, ADMIN_TOKEN).await?.ask(method, &target, body).await };
+        let (address, target) = (
+            (self.sim.lookup(NODES[node]), ADMIN_PORT).into(),
+            path.to_owned(),
+        );
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
+        let asking = async move {
+            AdminClient::connect(address, ADMIN_TOKEN)
+                .await?
+                .ask(method, &target, body)
+                .await
+        };
         async { timeout(PATIENCE, asking).await? }
     }
 
-    pub(super) fn ask(&mut self, node: usize, method: Method, path: &str, body: Value) -> Result<(u16, Value)> {
+    pub(super) fn ask(
+        &mut self,
+        node: usize,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> Result<(u16, Value)> {
         let answered = self.finish(self.request(node, method, path, body))?;
-        let (status, body) = answered.map_err(|error| format!("{} has not answered {path}: {error}", NODES[node]))?;
+        let (status, body) = answered
+            .map_err(|error| format!("{} has not answered {path}: {error}", NODES[node]))?;
         Ok((status, serde_json::from_slice(&body).unwrap_or_default()))
     }
 
     /// Sends a request that has to succeed.
-    pub(super) fn command(&mut self, node: usize, method: Method, path: &str, body: Value) -> Result<Value> {
+    pub(super) fn command(
+        &mut self,
+        node: usize,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> Result<Value> {
         match self.ask(node, method, path, body)? {
             (200..300, body) => Ok(body),
-            (status, body) => Err(format!("{} answered {path} at {:?} with {status}: {body}", NODES[node], shim::elapsed()).into()),
+            (status, body) => Err(format!(
+                "{} answered {path} at {:?} with {status}: {body}",
+                NODES[node],
+                shim::elapsed()
+            )
+            .into()),
         }
     }
 
@@ -87,50 +117,104 @@ impl ChurnRun {
         for node in self.running.clone() {
             loop {
                 let page = self.command(node, Method::GET, "/v1/members?limit=100", Value::Null)?;
-                let alive: Vec<_> = listed(&page)?.iter().filter(|it| it["seen"] == "alive").filter_map(|it| it["name"].as_str()).collect();
-                if alive.len() == expected.len() && expected.iter().all(|name| alive.contains(name)) {
+                let alive: Vec<_> = listed(&page)?
+                    .iter()
+                    .filter(|it| it["seen"] == "alive")
+                    .filter_map(|it| it["name"].as_str())
+                    .collect();
+                if alive.len() == expected.len() && expected.iter().all(|name| alive.contains(name))
+                {
                     break;
                 }
                 if shim::elapsed() > deadline {
-                    return Err(format!("at {deadline:?}, {} sees {alive:?} instead of {expected:?}", NODES[node]).into());
+                    return Err(format!(
+                        "at {deadline:?}, {} sees {alive:?} instead of {expected:?}",
+                        NODES[node]
+                    )
+                    .into());
                 }
                 self.wait(Duration::from_millis(500))?;
             }
         }
-        self.trace.line("operator", format_args!("all see {expected:?}"));
+        self.trace
+            .line("operator", format_args!("all see {expected:?}"));
         Ok(())
     }
 
     /// Creates a key for a new client, without waiting for other nodes.
     pub(super) fn create_key(&mut self, node: usize) -> Result<ApiKey> {
         let client = format!("client-{}", self.records.len());
-        let made = self.command(node, Method::POST, "/v1/apikeys", json!({ "client": client }))?;
-        self.trace.line("operator", format_args!("{} has created the key of {client}", NODES[node]));
-        let text = |field: &str| made[field].as_str().map(str::to_owned).ok_or_else(|| format!("a new key has no `{field}`"));
-        let key = ApiKey { client, id: text("id")?, secret: text("key")? };
+        let made = self.command(
+            node,
+            Method::POST,
+            "/v1/apikeys",
+            json!({ "client": client }),
+        )?;
+        self.trace.line(
+            "operator",
+            format_args!("{} has created the key of {client}", NODES[node]),
+        );
+        let text = |field: &str| {
+            made[field]
+                .as_str()
+                .map(str::to_owned)
+                .ok_or_else(|| format!("a new key has no `{field}`"))
+        };
+        let key = ApiKey {
+            client,
+            id: text("id")?,
+            secret: text("key")?,
+        };
         self.records.push(Record::Key(key.clone()));
         Ok(key)
     }
 
     pub(super) fn revoke_key(&mut self, node: usize, key: &ApiKey) -> Result {
-        self.command(node, Method::DELETE, &format!("/v1/apikeys/{}", key.id), Value::Null)?;
-        self.trace.line("operator", format_args!("{} has revoked the key of {}", NODES[node], key.client));
-        self.records.retain(|record| !matches!(record, Record::Key(valid) if valid.id == key.id));
+        self.command(
+            node,
+            Method::DELETE,
+            &format!("/v1/apikeys/{}", key.id),
+            Value::Null,
+        )?;
+        self.trace.line(
+            "operator",
+            format_args!("{} has revoked the key of {}", NODES[node], key.client),
+        );
+        self.records
+            .retain(|record| !matches!(record, Record::Key(valid) if valid.id == key.id));
         Ok(())
     }
 
     /// Returns 64 hexadecimal digits.
     pub(super) fn random_digits(&mut self) -> String {
-        [(); 4].map(|()| format!("{:016x}", self.rng.draw())).concat()
+        [(); 4]
+            .map(|()| format!("{:016x}", self.rng.draw()))
+            .concat()
     }
 
     pub(super) fn import_keys(&mut self, node: usize) -> Result {
-        let keys: Vec<Value> =
-            (0..IMPORTED_AT_ONCE).map(|_| self.random_digits()).map(|it| json!({ "sha256": it, "client": it[..16] })).collect();
-        let report = self.command(node, Method::POST, "/v1/apikeys/import", json!({ "source": "old", "keys": keys }))?;
-        self.trace.line("operator", format_args!("{} has imported {IMPORTED_AT_ONCE} keys", NODES[node]));
-        for key in listed(&report["keys"])?.iter().rev().step_by(IMPORTED_PER_SAMPLE) {
-            let id = key["ids"][0].as_str().ok_or_else(|| format!("a key was not imported: {key}"))?;
+        let keys: Vec<Value> = (0..IMPORTED_AT_ONCE)
+            .map(|_| self.random_digits())
+            .map(|it| json!({ "sha256": it, "client": it[..16] }))
+            .collect();
+        let report = self.command(
+            node,
+            Method::POST,
+            "/v1/apikeys/import",
+            json!({ "source": "old", "keys": keys }),
+        )?;
+        self.trace.line(
+            "operator",
+            format_args!("{} has imported {IMPORTED_AT_ONCE} keys", NODES[node]),
+        );
+        for key in listed(&report["keys"])?
+            .iter()
+            .rev()
+            .step_by(IMPORTED_PER_SAMPLE)
+        {
+            let id = key["ids"][0]
+                .as_str()
+                .ok_or_else(|| format!("a key was not imported: {key}"))?;
             self.records.push(Record::ImportedKey { id: id.to_owned() });
         }
         Ok(())
@@ -138,8 +222,20 @@ impl ChurnRun {
 
     pub(super) fn apply(&mut self, node: usize, name: &str, text: &str) -> Result {
         let body = json!({ "main": "a.toml", "files": { "a.toml": text } });
-        self.command(node, Method::PUT, &format!("/v1/documents/{name}?now&allow_open"), body)?;
-        self.trace.line("operator", format_args!("{} has applied {name} with {} bytes", NODES[node], text.len()));
+        self.command(
+            node,
+            Method::PUT,
+            &format!("/v1/documents/{name}?now&allow_open"),
+            body,
+        )?;
+        self.trace.line(
+            "operator",
+            format_args!(
+                "{} has applied {name} with {} bytes",
+                NODES[node],
+                text.len()
+            ),
+        );
         Ok(())
     }
 

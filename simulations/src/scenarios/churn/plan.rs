@@ -49,7 +49,10 @@ const EPISODES: [(Episode, &[&[usize]]); 12] = [
     (Episode::LargeDocument, &[&[1, 1], &[1, 2]]),
     (Episode::ManyKeys, &[&[1, 1]]),
     (Episode::NeighbourDies, &[&[2], &[2, 1], &[2, 3]]),
-    (Episode::MinorityCutOff, &[&[5], &[5], &[3], &[2, 3], &[1, 1, 1]]),
+    (
+        Episode::MinorityCutOff,
+        &[&[5], &[5], &[3], &[2, 3], &[1, 1, 1]],
+    ),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -61,7 +64,12 @@ pub(super) enum Joining {
     InsecureDev,
 }
 
-const JOININGS: [Joining; 4] = [Joining::ExternalCertificates, Joining::Authority, Joining::Token, Joining::InsecureDev];
+const JOININGS: [Joining; 4] = [
+    Joining::ExternalCertificates,
+    Joining::Authority,
+    Joining::Token,
+    Joining::InsecureDev,
+];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Storage {
@@ -87,8 +95,16 @@ impl Plan {
         Self {
             episode: Episode::Years,
             ends_with_rollout: false,
-            joining: if seed.is_multiple_of(3) { Joining::Authority } else { Joining::Token },
-            regions: if seed.is_multiple_of(2) { &[3, 2] } else { &[3] },
+            joining: if seed.is_multiple_of(3) {
+                Joining::Authority
+            } else {
+                Joining::Token
+            },
+            regions: if seed.is_multiple_of(2) {
+                &[3, 2]
+            } else {
+                &[3]
+            },
             storage: Storage::Disks,
             stale_ok: None,
             keeps_share: false,
@@ -102,7 +118,12 @@ impl Plan {
         let (round, index) = (number / EPISODES.len(), number % EPISODES.len());
         let (episode, clusters) = EPISODES[index];
         let regions = *rng.pick(clusters);
-        let storage = *rng.pick(&[Storage::NoDisks, Storage::SomeDisks, Storage::Disks, Storage::Documents]);
+        let storage = *rng.pick(&[
+            Storage::NoDisks,
+            Storage::SomeDisks,
+            Storage::Disks,
+            Storage::Documents,
+        ]);
         let stale_ok = match episode {
             Episode::NeighbourDies | Episode::MinorityCutOff => Some(rng.between(5..=8)),
             _ => rng.one_in(3).then_some(10),
@@ -117,7 +138,11 @@ impl Plan {
             ends_with_rollout: round > 0 && regions.iter().sum::<usize>() <= 3 && rng.one_in(5),
             joining: JOININGS[(round + index) % JOININGS.len()],
             regions,
-            storage: if episode == Episode::LargeDocument { Storage::Documents } else { storage },
+            storage: if episode == Episode::LargeDocument {
+                Storage::Documents
+            } else {
+                storage
+            },
             stale_ok: stale_ok.map(Duration::from_secs),
             keeps_share: rng.one_in(3),
             tenants,
@@ -127,7 +152,14 @@ impl Plan {
     /// The places of the first nodes, which take the zones of their region in turn.
     pub(super) fn places(&self) -> Vec<Place> {
         let regions = self.regions.iter().enumerate();
-        regions.flat_map(|(region, nodes)| (0..*nodes).map(move |node| Place { region, zone: node % ZONES })).collect()
+        regions
+            .flat_map(|(region, nodes)| {
+                (0..*nodes).map(move |node| Place {
+                    region,
+                    zone: node % ZONES,
+                })
+            })
+            .collect()
     }
 
     pub(super) fn has_disk(&self, node: usize) -> bool {
@@ -151,7 +183,13 @@ mod tests {
     #[test]
     fn the_first_seeds_play_each_episode_with_each_way_of_joining() {
         let episodes: BTreeSet<_> = (1..=12).map(|seed| Plan::draw(seed).episode).collect();
-        let pairs: BTreeSet<_> = (1..=48).map(Plan::draw).map(|plan| (plan.episode, plan.joining)).collect();
-        assert_eq!((episodes.len(), pairs.len()), (EPISODES.len(), EPISODES.len() * JOININGS.len()));
+        let pairs: BTreeSet<_> = (1..=48)
+            .map(Plan::draw)
+            .map(|plan| (plan.episode, plan.joining))
+            .collect();
+        assert_eq!(
+            (episodes.len(), pairs.len()),
+            (EPISODES.len(), EPISODES.len() * JOININGS.len())
+        );
     }
 }

@@ -38,8 +38,10 @@ const FILE: &str = "/etc/shoal.toml";
 const TICK: Duration = Duration::from_millis(25);
 
 /// The latencies in one direction. A round trip between regions takes 150 ms.
-pub(super) const LATENCIES: Latencies =
-    Latencies { near: (Duration::from_millis(1), TICK), far: (TICK.saturating_mul(3), TICK.saturating_mul(3)) };
+pub(super) const LATENCIES: Latencies = Latencies {
+    near: (Duration::from_millis(1), TICK),
+    far: (TICK.saturating_mul(3), TICK.saturating_mul(3)),
+};
 
 /// The length of each of the first two steps of a drain, and the time that the manual gives all steps together.
 const DRAIN_STEP: Duration = Duration::from_millis(500);
@@ -75,11 +77,23 @@ pub(super) struct Host {
 
 impl Host {
     async fn run(self, joining: Joining) -> Result {
-        let environment = Arc::new(HashMap::from([("ADMIN_TOKEN".to_owned(), ADMIN_TOKEN.to_owned())]));
-        let files = ConfigFiles { path: FILE.into(), environment: Arc::clone(&environment) };
+        let environment = Arc::new(HashMap::from([(
+            "ADMIN_TOKEN".to_owned(),
+            ADMIN_TOKEN.to_owned(),
+        )]));
+        let files = ConfigFiles {
+            path: FILE.into(),
+            environment: Arc::clone(&environment),
+        };
         let loaded = files.load(&self.world);
-        let gateway = loaded.gateway.ok_or_else(|| format!("the file of a node has mistakes: {:?}", loaded.problems))?;
-        let options = StartOptions { insecure_dev: joining == Joining::InsecureDev, environment, ..StartOptions::default() };
+        let gateway = loaded
+            .gateway
+            .ok_or_else(|| format!("the file of a node has mistakes: {:?}", loaded.problems))?;
+        let options = StartOptions {
+            insecure_dev: joining == Joining::InsecureDev,
+            environment,
+            ..StartOptions::default()
+        };
         let running = start_with_options(Arc::new(self.world), gateway, options).await?;
         let (ask, asked) = mpsc::channel(1);
         running.set_reload_sender(ask);
@@ -133,7 +147,11 @@ impl ChurnRun {
     }
 
     /// Advances the simulation until the condition holds or the deadline has passed, and returns whether it holds.
-    fn step_until(&mut self, deadline: Duration, holds: impl Fn(&mut Self) -> bool) -> Result<bool> {
+    fn step_until(
+        &mut self,
+        deadline: Duration,
+        holds: impl Fn(&mut Self) -> bool,
+    ) -> Result<bool> {
         while !holds(self) && shim::elapsed() <= deadline {
             self.step()?;
         }
@@ -150,11 +168,16 @@ impl ChurnRun {
 
     /// Starts a task on the callers' host.
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + 'static) {
-        self.tasks.send(Box::pin(task)).expect("the callers' host runs until the end");
+        self.tasks
+            .send(Box::pin(task))
+            .expect("the callers' host runs until the end");
     }
 
     /// Runs a task on the callers' host to its end.
-    pub(super) fn finish<T: 'static>(&mut self, task: impl Future<Output = T> + 'static) -> Result<T> {
+    pub(super) fn finish<T: 'static>(
+        &mut self,
+        task: impl Future<Output = T> + 'static,
+    ) -> Result<T> {
         let outcome = Rc::new(Cell::new(None));
         let slot = Rc::clone(&outcome);
         self.spawn(async move { slot.set(Some(task.await)) });
@@ -171,26 +194,58 @@ impl ChurnRun {
     }
 
     pub(super) fn running_in(&self, is_wanted: impl Fn(Place) -> bool) -> Vec<usize> {
-        self.running.iter().copied().filter(|node| is_wanted(self.hosts[*node].place)).collect()
+        self.running
+            .iter()
+            .copied()
+            .filter(|node| is_wanted(self.hosts[*node].place))
+            .collect()
     }
 
     pub(super) fn running_except(&self, nodes: &[usize]) -> Vec<usize> {
-        self.running.iter().copied().filter(|node| !nodes.contains(node)).collect()
+        self.running
+            .iter()
+            .copied()
+            .filter(|node| !nodes.contains(node))
+            .collect()
     }
 
     /// Starts a node with a new name, a new address and an empty disk, without waiting for it.
     pub(super) fn start(&mut self, place: Place) -> Result<usize> {
         let (node, joining) = (self.hosts.len(), self.plan.joining);
-        self.trace.line("operator", format_args!("{} starts at {} in {place:?}", NODES[node], loopback(node)));
-        let neighbours = NODES.into_iter().enumerate().map(|(other, name)| (loopback(other), self.sim.lookup(name))).collect();
+        self.trace.line(
+            "operator",
+            format_args!("{} starts at {} in {place:?}", NODES[node], loopback(node)),
+        );
+        let neighbours = NODES
+            .into_iter()
+            .enumerate()
+            .map(|(other, name)| (loopback(other), self.sim.lookup(name)))
+            .collect();
         // What a node reads and writes is not traced, because the seed does not determine the keys of TLS.
-        let world = SimWorld::new(NODES[node], self.seed, usize::MAX, HostNames::new(), Trace::off()).with_neighbours(neighbours);
+        let world = SimWorld::new(
+            NODES[node],
+            self.seed,
+            usize::MAX,
+            HostNames::new(),
+            Trace::off(),
+        )
+        .with_neighbours(neighbours);
         world.set_clock(self.skipped.as_micros() as i64);
-        let file = node_file(&self.plan, node, place, &self.secrets.provide(&world, node, place)?);
+        let file = node_file(
+            &self.plan,
+            node,
+            place,
+            &self.secrets.provide(&world, node, place)?,
+        );
         world.disk().replace(Path::new(FILE), file.as_bytes())?;
-        let host = Host { place, world, stop: Rc::default() };
+        let host = Host {
+            place,
+            world,
+            stop: Rc::default(),
+        };
         self.hosts.push(host.clone());
-        self.sim.host(NODES[node], move || host.clone().run(joining));
+        self.sim
+            .host(NODES[node], move || host.clone().run(joining));
         self.connect_host(node);
         self.running.push(node);
         self.publish_names();
@@ -201,7 +256,10 @@ impl ChurnRun {
     /// Moves all wall clocks ahead.
     pub(super) fn skip(&mut self, time: Duration) {
         self.skipped += time;
-        self.trace.line("operator", format_args!("day {} begins", self.skipped.as_secs() / 86_400));
+        self.trace.line(
+            "operator",
+            format_args!("day {} begins", self.skipped.as_secs() / 86_400),
+        );
         for host in &self.hosts {
             host.world.set_clock(self.skipped.as_micros() as i64);
         }
@@ -209,9 +267,14 @@ impl ChurnRun {
 
     /// Cuts a node's power. It keeps what it has synced.
     pub(super) fn switch_off(&mut self, node: usize) {
-        self.trace.line("network", format_args!("{} is switched off", NODES[node]));
+        self.trace
+            .line("network", format_args!("{} is switched off", NODES[node]));
         self.abandon(node);
-        self.allow(&[node], NO_RESPONSE, shim::elapsed()..shim::elapsed() + Duration::from_secs(3));
+        self.allow(
+            &[node],
+            NO_RESPONSE,
+            shim::elapsed()..shim::elapsed() + Duration::from_secs(3),
+        );
         // turmoil drops the node's tasks, which may still write.
         let left = self.hosts[node].world.surviving_files(Some(&mut self.rng));
         self.sim.crash(NODES[node]);
@@ -219,7 +282,8 @@ impl ChurnRun {
     }
 
     pub(super) fn switch_on(&mut self, node: usize) {
-        self.trace.line("network", format_args!("{} is switched on", NODES[node]));
+        self.trace
+            .line("network", format_args!("{} is switched on", NODES[node]));
         self.sim.bounce(NODES[node]);
         self.running.push(node);
         self.publish_names();
@@ -234,8 +298,15 @@ impl ChurnRun {
     }
 
     fn publish_names(&self) {
-        let addresses = |region| self.running_in(|place| place.region == region).into_iter().map(loopback).collect();
-        let names: HostNames = (0..self.plan.regions.len()).map(|region| (seed_name(region), addresses(region))).collect();
+        let addresses = |region| {
+            self.running_in(|place| place.region == region)
+                .into_iter()
+                .map(loopback)
+                .collect()
+        };
+        let names: HostNames = (0..self.plan.regions.len())
+            .map(|region| (seed_name(region), addresses(region)))
+            .collect();
         for host in &self.hosts {
             host.world.rename(names.clone());
         }
@@ -250,7 +321,10 @@ impl ChurnRun {
         let since = shim::elapsed();
         for node in nodes {
             let is_ready = self.is_ready_by(*node, since + 2 * READY_WITHIN)?;
-            self.ledger().starts.push(Start { node: NODES[*node], unready_for: shim::elapsed() - since });
+            self.ledger().starts.push(Start {
+                node: NODES[*node],
+                unready_for: shim::elapsed() - since,
+            });
             if !is_ready {
                 return Err(format!("the run ends without {}", NODES[*node]).into());
             }
@@ -260,11 +334,16 @@ impl ChurnRun {
 
     /// Takes a node out of the balancer and drains it. DNS lists it until it has ended.
     pub(super) fn stop(&mut self, node: usize) -> Result {
-        self.trace.line("operator", format_args!("{} is told to stop", NODES[node]));
+        self.trace
+            .line("operator", format_args!("{} is told to stop", NODES[node]));
         self.balancer.remove(node);
         self.hosts[node].stop.notify_one();
-        if !self.step_until(shim::elapsed() + STOPPED_WITHIN, |run| !run.sim.is_host_running(NODES[node]))? {
-            return Err(format!("{} has not stopped within {STOPPED_WITHIN:?}", NODES[node]).into());
+        if !self.step_until(shim::elapsed() + STOPPED_WITHIN, |run| {
+            !run.sim.is_host_running(NODES[node])
+        })? {
+            return Err(
+                format!("{} has not stopped within {STOPPED_WITHIN:?}", NODES[node]).into(),
+            );
         }
         self.running.retain(|other| *other != node);
         self.publish_names();
@@ -276,7 +355,18 @@ impl ChurnRun {
         self.running = self.running_except(nodes);
         let is_silent = self.rng.one_in(2);
         for node in nodes {
-            self.trace.line("network", format_args!("{} {}", NODES[*node], if is_silent { "loses power" } else { "is killed" }));
+            self.trace.line(
+                "network",
+                format_args!(
+                    "{} {}",
+                    NODES[*node],
+                    if is_silent {
+                        "loses power"
+                    } else {
+                        "is killed"
+                    }
+                ),
+            );
             if is_silent {
                 for other in &self.running {
                     self.sim.partition(NODES[*node], NODES[*other]);

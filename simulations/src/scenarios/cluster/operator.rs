@@ -79,10 +79,22 @@ impl ClusterFindings {
     pub(crate) fn violations(&self, nodes: &[&str]) -> Vec<Violation> {
         let open = |one, two| self.dialed.get(&(one, two)).copied().unwrap_or_default();
         let pairs = (0..nodes.len()).flat_map(|two| (0..two).map(move |one| (one, two)));
-        let doubled = pairs.into_iter().find(|(one, two)| open(*one, *two) + open(*two, *one) > 1);
+        let doubled = pairs
+            .into_iter()
+            .find(|(one, two)| open(*one, *two) + open(*two, *one) > 1);
         let broken = doubled.map(|(one, two)| {
-            let evidence = format!("{} has made {} to {}, and that one {}", nodes[one], open(one, two), nodes[two], open(two, one));
-            Violation::new(48, "when all has healed two nodes have one connection at most", evidence)
+            let evidence = format!(
+                "{} has made {} to {}, and that one {}",
+                nodes[one],
+                open(one, two),
+                nodes[two],
+                open(two, one)
+            );
+            Violation::new(
+                48,
+                "when all has healed two nodes have one connection at most",
+                evidence,
+            )
         });
         broken.into_iter().collect()
     }
@@ -109,18 +121,36 @@ impl ClusterOperator {
         let plan = Arc::clone(plan);
         let findings = Arc::clone(findings);
         let register = Arc::clone(register);
-        Self { seed, node, plan, findings, register, trace: trace.clone() }
+        Self {
+            seed,
+            node,
+            plan,
+            findings,
+            register,
+            trace: trace.clone(),
+        }
     }
 
     /// Records the connections to the other nodes.
     pub(crate) fn count(&self, world: &SimWorld) {
         let peers = (0..self.plan.nodes.len()).filter(|peer| *peer != self.node);
-        let dialed = peers.map(|peer| ((self.node, peer), world.dialed((loopback(peer), PEER_PORT).into(), QUESTION_TIME_MAX)));
+        let dialed = peers.map(|peer| {
+            (
+                (self.node, peer),
+                world.dialed((loopback(peer), PEER_PORT).into(), QUESTION_TIME_MAX),
+            )
+        });
         self.findings().dialed.extend(dialed);
     }
 
     /// Polls until `stop`, and once more after it.
-    pub(crate) async fn work(&self, restarts: u32, admin: SocketAddr, token: &str, stop: &Notify) -> Result<(), AdminError> {
+    pub(crate) async fn work(
+        &self,
+        restarts: u32,
+        admin: SocketAddr,
+        token: &str,
+        stop: &Notify,
+    ) -> Result<(), AdminError> {
         let mut admin = AdminClient::connect(admin, token).await?;
         let every = if self.plan.is_long { RARELY } else { EVERY };
         let mut before = None;
@@ -144,11 +174,16 @@ impl ClusterOperator {
         key_operator.poll(&mut admin).await?;
         let views = admin.get("/v1/views").await?;
         let views = self.views(&views)?;
-        self.trace.line("operator", format_args!("{} draws {views:?}", self.plan.nodes[self.node]));
+        self.trace.line(
+            "operator",
+            format_args!("{} draws {views:?}", self.plan.nodes[self.node]),
+        );
         self.findings().views.push(views);
         for limit in listed(&admin.get("/v1/limits?limit=500").await?)? {
             let name = limit["name"].as_str().ok_or("a limit has a name")?;
-            self.findings().limits.insert(name.to_owned(), limit.clone());
+            self.findings()
+                .limits
+                .insert(name.to_owned(), limit.clone());
         }
         drop(admin);
         // The closed connection has to reach the node.
@@ -156,21 +191,41 @@ impl ClusterOperator {
         Ok(())
     }
 
-    async fn poll(&self, restarts: u32, admin: &mut AdminClient<'_>) -> Result<MemberPoll, AdminError> {
+    async fn poll(
+        &self,
+        restarts: u32,
+        admin: &mut AdminClient<'_>,
+    ) -> Result<MemberPoll, AdminError> {
         let mut members = BTreeMap::new();
         for member in listed(&admin.get("/v1/members?limit=100").await?)? {
-            let text = |key: &str| member[key].as_str().ok_or_else(|| format!("{member} has no {key}"));
+            let text = |key: &str| {
+                member[key]
+                    .as_str()
+                    .ok_or_else(|| format!("{member} has no {key}"))
+            };
             let name = text("name")?;
-            let number = self.plan.nodes.iter().position(|node| *node == name).ok_or_else(|| format!("{name} is nobody"))?;
+            let number = self
+                .plan
+                .nodes
+                .iter()
+                .position(|node| *node == name)
+                .ok_or_else(|| format!("{name} is nobody"))?;
             let seen = Seen {
                 seen: text("seen")?.to_owned(),
-                generation: member["generation"].as_u64().ok_or("a member has a generation")?,
+                generation: member["generation"]
+                    .as_u64()
+                    .ok_or("a member has a generation")?,
                 link: member["link"]["dialed_by_us"].as_bool(),
                 represents: member["representative"].as_bool().unwrap_or_default(),
             };
             members.insert(number, seen);
         }
-        Ok(MemberPoll { at: shim::elapsed(), by: self.node, restarts, members })
+        Ok(MemberPoll {
+            at: shim::elapsed(),
+            by: self.node,
+            restarts,
+            members,
+        })
     }
 
     /// Records a poll, and traces what has changed since the last one.
@@ -182,26 +237,56 @@ impl ClusterOperator {
                     Some(true) => "a link to it",
                     Some(false) => "a link from it",
                 };
-                let whether = if seen.represents { ", representative" } else { "" };
+                let whether = if seen.represents {
+                    ", representative"
+                } else {
+                    ""
+                };
                 let by = self.plan.nodes[self.node];
                 let seen_node = self.plan.nodes[*number];
-                let Seen { seen, generation, .. } = seen;
-                self.trace.line("operator", format_args!("{by} sees {seen_node} {seen} as {generation} with {link}{whether}"));
+                let Seen {
+                    seen, generation, ..
+                } = seen;
+                self.trace.line(
+                    "operator",
+                    format_args!(
+                        "{by} sees {seen_node} {seen} as {generation} with {link}{whether}"
+                    ),
+                );
             }
         }
-        for number in before.iter().flat_map(|before| before.members.keys()).filter(|number| !poll.members.contains_key(number)) {
-            self.trace.line("operator", format_args!("{} does not know {} any more", self.plan.nodes[self.node], self.plan.nodes[*number]));
+        for number in before
+            .iter()
+            .flat_map(|before| before.members.keys())
+            .filter(|number| !poll.members.contains_key(number))
+        {
+            self.trace.line(
+                "operator",
+                format_args!(
+                    "{} does not know {} any more",
+                    self.plan.nodes[self.node], self.plan.nodes[*number]
+                ),
+            );
         }
         self.findings().polls.push(poll.clone());
     }
 
     fn views(&self, views: &Value) -> Result<Views, AdminError> {
-        let text = |value: &Value| value.as_str().map(str::to_owned).ok_or_else(|| format!("{value} is not text"));
+        let text = |value: &Value| {
+            value
+                .as_str()
+                .map(str::to_owned)
+                .ok_or_else(|| format!("{value} is not text"))
+        };
         let mut cells = Vec::new();
         for row in listed(&views["views"])? {
             let by = text(&row["by"])?;
             if row["told_by"] != "itself" {
-                cells.push((by, "nobody".to_owned(), format!("as told by {} because {}", row["told_by"], row["why"])));
+                cells.push((
+                    by,
+                    "nobody".to_owned(),
+                    format!("as told by {} because {}", row["told_by"], row["why"]),
+                ));
                 continue;
             }
             for (name, how) in row["sees"].as_object().ok_or("a row sees somebody")? {
@@ -210,7 +295,10 @@ impl ClusterOperator {
         }
         Ok(Views {
             by: self.node,
-            members: listed(&views["members"])?.iter().map(text).collect::<Result<_, _>>()?,
+            members: listed(&views["members"])?
+                .iter()
+                .map(text)
+                .collect::<Result<_, _>>()?,
             cells,
             disagree: listed(&views["disagree"])?.len(),
         })
@@ -228,10 +316,19 @@ mod tests {
     #[test]
     fn two_connections_between_two_nodes_are_found() {
         let broken = |dialed: &[((usize, usize), usize)]| {
-            let findings = ClusterFindings { dialed: dialed.iter().copied().collect(), ..ClusterFindings::default() };
+            let findings = ClusterFindings {
+                dialed: dialed.iter().copied().collect(),
+                ..ClusterFindings::default()
+            };
             findings.violations(&["a", "b", "c"]).len()
         };
-        assert_eq!(broken(&[((0, 1), 1), ((2, 1), 1), ((2, 0), 1), ((1, 0), 0)]), 0);
-        assert_eq!([broken(&[((0, 1), 1), ((1, 0), 1)]), broken(&[((2, 1), 2)])], [1, 1]);
+        assert_eq!(
+            broken(&[((0, 1), 1), ((2, 1), 1), ((2, 0), 1), ((1, 0), 0)]),
+            0
+        );
+        assert_eq!(
+            [broken(&[((0, 1), 1), ((1, 0), 1)]), broken(&[((2, 1), 2)])],
+            [1, 1]
+        );
     }
 }

@@ -23,9 +23,16 @@ pub(crate) type NetworkPath = (&'static str, &'static str);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum FaultKind {
     /// Messages on these paths are lost.
-    Cut { what: String, paths: BTreeSet<NetworkPath> },
+    Cut {
+        what: String,
+        paths: BTreeSet<NetworkPath>,
+    },
     /// Messages on these paths take this long, in both directions.
-    Slow { what: String, paths: BTreeSet<NetworkPath>, latency: Duration },
+    Slow {
+        what: String,
+        paths: BTreeSet<NetworkPath>,
+        latency: Duration,
+    },
     /// The process is killed and started again. Its disk stays; after a power cut, unsynced writes may be lost.
     Crash { node: usize, power: bool },
     /// The process is told to leave, and is started again.
@@ -93,32 +100,59 @@ impl ClusterPlan {
     /// The hosts of a region: its nodes, its endpoints, and the store in the first region.
     pub(crate) fn hosts_of(&self, region: usize) -> Vec<&'static str> {
         let store = self.store.filter(|_| region == 0);
-        self.nodes_of(region).map(|node| self.nodes[node]).chain([self.endpoints[region]]).chain(store).collect()
+        self.nodes_of(region)
+            .map(|node| self.nodes[node])
+            .chain([self.endpoints[region]])
+            .chain(store)
+            .collect()
     }
 
     /// Whether any disk loses synced data in this run.
     pub(crate) fn has_unreliable_disk(&self) -> bool {
-        self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Disk { disk_fault: DiskFault::Forgetful, .. }))
+        self.faults.iter().any(|fault| {
+            matches!(
+                fault.kind,
+                FaultKind::Disk {
+                    disk_fault: DiskFault::Forgetful,
+                    ..
+                }
+            )
+        })
     }
 
     /// The time by which every node has been started for the first time.
     pub(crate) fn started(&self) -> Duration {
-        self.places.iter().map(|place| place.starts).max().unwrap_or_default()
+        self.places
+            .iter()
+            .map(|place| place.starts)
+            .max()
+            .unwrap_or_default()
     }
 
     /// The end of the last fault.
     pub(crate) fn end(&self) -> Duration {
-        self.faults.iter().map(|fault| fault.ends).max().unwrap_or_default().max(self.started())
+        self.faults
+            .iter()
+            .map(|fault| fault.ends)
+            .max()
+            .unwrap_or_default()
+            .max(self.started())
     }
 
     /// Faults that overlap with a span of time.
     pub(crate) fn during(&self, from: Duration, to: Duration) -> impl Iterator<Item = &Fault> {
-        self.faults.iter().filter(move |fault| fault.begins <= to && fault.ends >= from)
+        self.faults
+            .iter()
+            .filter(move |fault| fault.begins <= to && fault.ends >= from)
     }
 
     pub(crate) fn closed(&self, at: Duration) -> BTreeSet<NetworkPath> {
         let mut closed = BTreeSet::new();
-        for fault in self.faults.iter().filter(|fault| (fault.begins..fault.ends).contains(&at)) {
+        for fault in self
+            .faults
+            .iter()
+            .filter(|fault| (fault.begins..fault.ends).contains(&at))
+        {
             if let FaultKind::Cut { paths, .. } = &fault.kind {
                 closed.extend(paths.iter().copied());
             }
@@ -128,7 +162,11 @@ impl ClusterPlan {
 
     fn slow(&self, at: Duration) -> BTreeSet<(NetworkPath, Duration)> {
         let mut slow = BTreeSet::new();
-        for fault in self.faults.iter().filter(|fault| (fault.begins..fault.ends).contains(&at)) {
+        for fault in self
+            .faults
+            .iter()
+            .filter(|fault| (fault.begins..fault.ends).contains(&at))
+        {
             if let FaultKind::Slow { paths, latency, .. } = &fault.kind {
                 slow.extend(paths.iter().map(|path| (*path, *latency)));
             }
@@ -137,7 +175,9 @@ impl ClusterPlan {
     }
 
     pub(crate) fn is_down(&self, node: usize, at: Duration) -> bool {
-        let gone = |fault: &Fault| fault.kind.ends_process() == Some(node) && (fault.begins..fault.ends).contains(&at);
+        let gone = |fault: &Fault| {
+            fault.kind.ends_process() == Some(node) && (fault.begins..fault.ends).contains(&at)
+        };
         at < self.places[node].starts || self.faults.iter().any(gone)
     }
 
@@ -153,30 +193,48 @@ impl ClusterPlan {
                     | FaultKind::Loss { .. }
             )
         };
-        let of_faults = self.faults.iter().filter(parts).flat_map(|fault| [fault.begins, fault.ends]);
+        let of_faults = self
+            .faults
+            .iter()
+            .filter(parts)
+            .flat_map(|fault| [fault.begins, fault.ends]);
         let all = of_faults.chain(self.places.iter().map(|place| place.starts));
         all.filter(|change| *change <= at).max().unwrap_or_default()
     }
 
     /// The last change of any kind until `at`.
     pub(crate) fn last_change(&self, at: Duration) -> Duration {
-        let of_faults = self.faults.iter().flat_map(|fault| [fault.begins, fault.ends]);
+        let of_faults = self
+            .faults
+            .iter()
+            .flat_map(|fault| [fault.begins, fault.ends]);
         let all = of_faults.chain(self.places.iter().map(|place| place.starts));
         all.filter(|change| *change <= at).max().unwrap_or_default()
     }
 
     /// The next change of any kind after `at`.
     pub(crate) fn next_change(&self, at: Duration) -> Option<Duration> {
-        self.faults.iter().flat_map(|fault| [fault.begins, fault.ends]).filter(|change| *change > at).min()
+        self.faults
+            .iter()
+            .flat_map(|fault| [fault.begins, fault.ends])
+            .filter(|change| *change > at)
+            .min()
     }
 
     /// The nodes that a node reaches directly or through others, including itself. A connection needs both directions.
     /// It is only made if one of the two is `acquainted` with the other, because nodes do not dial unknown addresses.
-    pub(crate) fn reached_from(&self, node: usize, at: Duration, acquainted: impl Fn(usize, usize) -> bool) -> BTreeSet<usize> {
+    pub(crate) fn reached_from(
+        &self,
+        node: usize,
+        at: Duration,
+        acquainted: impl Fn(usize, usize) -> bool,
+    ) -> BTreeSet<usize> {
         let closed = self.closed(at);
         let open = |one: usize, two: usize| {
             let (here, there) = (self.nodes[one], self.nodes[two]);
-            !closed.contains(&(here, there)) && !closed.contains(&(there, here)) && (acquainted(one, two) || acquainted(two, one))
+            !closed.contains(&(here, there))
+                && !closed.contains(&(there, here))
+                && (acquainted(one, two) || acquainted(two, one))
         };
         let mut reached = BTreeSet::from([node]);
         let mut next = vec![node];
@@ -204,7 +262,14 @@ impl ClusterPlan {
         for (number, fault) in self.faults.iter().enumerate() {
             for (at, over) in [(fault.begins, false), (fault.ends, true)] {
                 if at <= now && active.reported.insert((number, over)) {
-                    trace.line("network", format_args!("{}: {}", self.describe(&fault.kind), if over { "ends" } else { "begins" }));
+                    trace.line(
+                        "network",
+                        format_args!(
+                            "{}: {}",
+                            self.describe(&fault.kind),
+                            if over { "ends" } else { "begins" }
+                        ),
+                    );
                     due.push((&fault.kind, over));
                 }
             }
@@ -228,9 +293,16 @@ impl ClusterPlan {
             sim.set_link_latency(*from, *to, *latency);
         }
         active.slow = slow;
-        let endpoints = self.endpoints.iter().enumerate().map(|(region, host)| (*host, FaultKind::Loss { region }));
+        let endpoints = self
+            .endpoints
+            .iter()
+            .enumerate()
+            .map(|(region, host)| (*host, FaultKind::Loss { region }));
         for (host, loss) in endpoints.chain(self.store.map(|host| (host, FaultKind::Store))) {
-            let lost = self.faults.iter().any(|fault| fault.kind == loss && (fault.begins..fault.ends).contains(&now));
+            let lost = self
+                .faults
+                .iter()
+                .any(|fault| fault.kind == loss && (fault.begins..fault.ends).contains(&now));
             if lost && active.lost.insert(host) {
                 sim.crash(host);
             }
@@ -242,7 +314,11 @@ impl ClusterPlan {
     }
 
     /// Nodes whose processes end now, and nodes that start again now.
-    pub(crate) fn turns(&self, active: &mut ActiveFaults, now: Duration) -> (Vec<usize>, Vec<usize>) {
+    pub(crate) fn turns(
+        &self,
+        active: &mut ActiveFaults,
+        now: Duration,
+    ) -> (Vec<usize>, Vec<usize>) {
         let (mut ended, mut back) = (Vec::new(), Vec::new());
         for (node, place) in self.places.iter().enumerate() {
             let down = now >= place.starts && self.is_down(node, now);
@@ -259,7 +335,9 @@ impl ClusterPlan {
     /// Describes a fault with all its paths, for the trace.
     fn describe(&self, kind: &FaultKind) -> String {
         match kind {
-            FaultKind::Cut { paths, .. } | FaultKind::Slow { paths, .. } => self.name(kind) + &listed(paths),
+            FaultKind::Cut { paths, .. } | FaultKind::Slow { paths, .. } => {
+                self.name(kind) + &listed(paths)
+            }
             _ => self.name(kind),
         }
     }
@@ -273,10 +351,21 @@ impl ClusterPlan {
             FaultKind::Crash { node, power: true } => format!("power cut of {}", self.nodes[*node]),
             FaultKind::Restart { node } => format!("restart of {}", self.nodes[*node]),
             FaultKind::Loss { region } => format!("loss of {}", self.endpoints[*region]),
-            FaultKind::Clock { node, ahead } => format!("clock of {} by {ahead} s", self.nodes[*node]),
-            FaultKind::Disk { node, disk_fault: DiskFault::Full } => format!("full disk of {}", self.nodes[*node]),
-            FaultKind::Disk { node, disk_fault: DiskFault::Forgetful } => format!("forgetful disk of {}", self.nodes[*node]),
-            FaultKind::Disk { node, disk_fault: DiskFault::Slow } => format!("slow disk of {}", self.nodes[*node]),
+            FaultKind::Clock { node, ahead } => {
+                format!("clock of {} by {ahead} s", self.nodes[*node])
+            }
+            FaultKind::Disk {
+                node,
+                disk_fault: DiskFault::Full,
+            } => format!("full disk of {}", self.nodes[*node]),
+            FaultKind::Disk {
+                node,
+                disk_fault: DiskFault::Forgetful,
+            } => format!("forgetful disk of {}", self.nodes[*node]),
+            FaultKind::Disk {
+                node,
+                disk_fault: DiskFault::Slow,
+            } => format!("slow disk of {}", self.nodes[*node]),
             FaultKind::Amend { percent } => format!("limits at {percent} %"),
             FaultKind::Store => "loss of the store".to_owned(),
             FaultKind::Move => "move of the endpoints".to_owned(),
@@ -295,15 +384,22 @@ pub(crate) struct Latencies {
 
 impl Latencies {
     fn set(&self, plan: &ClusterPlan, sim: &Sim<'_>, one: &str, two: &str) {
-        let region = |host: &str| (0..plan.regions()).find(|region| plan.hosts_of(*region).contains(&host));
-        let (least, most) = if region(one) == region(two) { self.near } else { self.far };
+        let region =
+            |host: &str| (0..plan.regions()).find(|region| plan.hosts_of(*region).contains(&host));
+        let (least, most) = if region(one) == region(two) {
+            self.near
+        } else {
+            self.far
+        };
         sim.set_link_latency(one, two, least);
         sim.set_link_max_message_latency(one, two, most);
     }
 
     /// Sets the latency between all hosts.
     pub(crate) fn set_all(&self, plan: &ClusterPlan, sim: &Sim<'_>) {
-        let hosts: Vec<&str> = (0..plan.regions()).flat_map(|region| plan.hosts_of(region)).collect();
+        let hosts: Vec<&str> = (0..plan.regions())
+            .flat_map(|region| plan.hosts_of(region))
+            .collect();
         for (number, one) in hosts.iter().enumerate() {
             for two in &hosts[number + 1..] {
                 self.set(plan, sim, one, two);
@@ -323,7 +419,10 @@ impl FaultKind {
 
     /// Whether the fault may keep messages between nodes from arriving.
     pub(crate) fn may_lose_messages(&self) -> bool {
-        matches!(self, Self::Cut { .. } | Self::Slow { .. } | Self::Crash { .. } | Self::Restart { .. })
+        matches!(
+            self,
+            Self::Cut { .. } | Self::Slow { .. } | Self::Crash { .. } | Self::Restart { .. }
+        )
     }
 
     /// The percentage to which this fault scales rate limits, if it changes them.
@@ -355,12 +454,24 @@ impl FaultKind {
     }
 
     /// Cuts all paths between two sets of hosts; with `one_way` only those from the first to the second.
-    pub(crate) fn cut(what: &str, one: &[&'static str], two: &[&'static str], one_way: bool) -> Self {
-        Self::Cut { what: what.to_owned(), paths: between(one, two, one_way) }
+    pub(crate) fn cut(
+        what: &str,
+        one: &[&'static str],
+        two: &[&'static str],
+        one_way: bool,
+    ) -> Self {
+        Self::Cut {
+            what: what.to_owned(),
+            paths: between(one, two, one_way),
+        }
     }
 }
 
-pub(crate) fn between(one: &[&'static str], two: &[&'static str], one_way: bool) -> BTreeSet<NetworkPath> {
+pub(crate) fn between(
+    one: &[&'static str],
+    two: &[&'static str],
+    one_way: bool,
+) -> BTreeSet<NetworkPath> {
     let mut paths = BTreeSet::new();
     for from in one {
         for to in two {
@@ -384,6 +495,12 @@ fn listed(paths: &BTreeSet<NetworkPath>) -> String {
 
 impl fmt::Display for NodePlace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "r{}/z{}, and starts at {} ms", self.region + 1, self.zone, self.starts.as_millis())
+        write!(
+            f,
+            "r{}/z{}, and starts at {} ms",
+            self.region + 1,
+            self.zone,
+            self.starts.as_millis()
+        )
     }
 }

@@ -32,8 +32,21 @@ pub(super) struct CutsCaller {
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl CutsCaller {
-    pub(super) fn new(seed: u64, number: u32, node: SocketAddr, up: Arc<AtomicBool>, history: History) -> Self {
-        Self { number, node, up, rng: SeededRng::of(seed, &format!("caller {number}")), history, kept: None }
+    pub(super) fn new(
+        seed: u64,
+        number: u32,
+        node: SocketAddr,
+        up: Arc<AtomicBool>,
+        history: History,
+    ) -> Self {
+        Self {
+            number,
+            node,
+            up,
+            rng: SeededRng::of(seed, &format!("caller {number}")),
+            history,
+            kept: None,
+        }
     }
 
     pub(super) async fn ask(mut self, stop_callers: Arc<AtomicBool>) {
@@ -41,7 +54,11 @@ impl CutsCaller {
         while !stop_callers.load(Relaxed) {
             sleep(self.rng.millis(100..=700)).await;
             if self.up.load(Relaxed) {
-                self.ask_one(Id { caller: self.number, number }).await;
+                self.ask_one(Id {
+                    caller: self.number,
+                    number,
+                })
+                .await;
                 number += 1;
             }
         }
@@ -52,13 +69,18 @@ impl CutsCaller {
 
     async fn ask_one(&mut self, id: Id) {
         let path = format!("/{id}");
-        self.history.asked(id, Method::GET, &path, false, format!("GET {path}"));
+        self.history
+            .asked(id, Method::GET, &path, false, format!("GET {path}"));
         let mut sender = match self.connection().await {
             Ok(sender) => sender,
             Err(how) => return self.history.answered(id, RequestOutcome::None(how)),
         };
-        let request = Request::get(&path).header(header::HOST, "shop.example").header("x-request", id.to_string());
-        let request = request.body(Full::default()).expect("the parts of the request are valid");
+        let request = Request::get(&path)
+            .header(header::HOST, "shop.example")
+            .header("x-request", id.to_string());
+        let request = request
+            .body(Full::default())
+            .expect("the parts of the request are valid");
         // After a timeout the request stays on record without an answer.
         if let Ok(answer) = timeout(PATIENCE, exchange(&mut sender, request)).await {
             self.history.answered(id, answer);

@@ -29,7 +29,11 @@ pub(super) struct CutsEndpoint {
 
 impl CutsEndpoint {
     pub(super) fn new(seed: u64, host: &'static str, history: History) -> Self {
-        Self { host, history, rng: Arc::new(Mutex::new(SeededRng::of(seed, host))) }
+        Self {
+            host,
+            history,
+            rng: Arc::new(Mutex::new(SeededRng::of(seed, host))),
+        }
     }
 
     pub(super) async fn serve(self, port: u16) -> turmoil::Result {
@@ -38,22 +42,34 @@ impl CutsEndpoint {
             let (stream, _) = listener.accept().await?;
             let endpoint = self.clone();
             let used = AtomicBool::new(false);
-            let answering = service_fn(move |request| endpoint.clone().answer(request, used.swap(true, Relaxed)));
+            let answering = service_fn(move |request| {
+                endpoint.clone().answer(request, used.swap(true, Relaxed))
+            });
             tokio::spawn(async move {
                 // An error shows at the node.
-                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), answering).await;
+                let _ = http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), answering)
+                    .await;
             });
         }
     }
 
-    async fn answer(self, request: Request<Incoming>, reused: bool) -> io::Result<Response<Full<Bytes>>> {
+    async fn answer(
+        self,
+        request: Request<Incoming>,
+        reused: bool,
+    ) -> io::Result<Response<Full<Bytes>>> {
         let (head, body) = request.into_parts();
         let after = lock(&self.rng).millis(0..=30);
         sleep(after).await;
         if head.uri.path() == "/health" {
             return Ok(Response::default());
         }
-        let named = head.headers.get("x-request").and_then(|value| value.to_str().ok()).and_then(Id::parse);
+        let named = head
+            .headers
+            .get("x-request")
+            .and_then(|value| value.to_str().ok())
+            .and_then(Id::parse);
         let id = named.ok_or_else(|| io::Error::other("the request has lost its name"))?;
         self.history.arrived(self.host, id, reused);
         body.collect().await.map_err(io::Error::other)?;

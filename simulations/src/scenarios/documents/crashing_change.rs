@@ -69,7 +69,14 @@ pub(crate) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
     let case = CASES[(seed.wrapping_sub(1) % CASES.len() as u64) as usize];
     let plan = Arc::new(ClusterPlan {
         nodes: NODES[..COUNT].to_vec(),
-        places: vec![NodePlace { region: 0, zone: 1, starts: Duration::ZERO }; COUNT],
+        places: vec![
+            NodePlace {
+                region: 0,
+                zone: 1,
+                starts: Duration::ZERO
+            };
+            COUNT
+        ],
         endpoints: ENDPOINTS[..1].to_vec(),
         seeds: vec![0],
         ..ClusterPlan::default()
@@ -85,7 +92,10 @@ pub(crate) fn run(seed: u64, trace: &Trace, history: &History) -> (String, Vec<V
         crashes: [0; COUNT],
     };
     let ended = supervisor.play(case);
-    (format!("{case:?}, ends of each node: {:?}", supervisor.crashes), ended.err().into_iter().collect())
+    (
+        format!("{case:?}, ends of each node: {:?}", supervisor.crashes),
+        ended.err().into_iter().collect(),
+    )
 }
 
 impl Supervisor<'_> {
@@ -95,8 +105,15 @@ impl Supervisor<'_> {
         let earlier = self.send(first)?;
         // Nodes go back to their last good configuration, and without one to that before the last change.
         let is_good = case == Case::AtStart && self.rng.one_in(3);
-        self.wait(if is_good { GOOD_AFTER + SETTLED_WITHIN } else { SETTLED_WITHIN })?;
-        let mut change = Change { with_trial: true, ..self.change(Action::Put(Content::Secret)) };
+        self.wait(if is_good {
+            GOOD_AFTER + SETTLED_WITHIN
+        } else {
+            SETTLED_WITHIN
+        })?;
+        let mut change = Change {
+            with_trial: true,
+            ..self.change(Action::Put(Content::Secret))
+        };
         change.skip = match case {
             Case::Tried | Case::AtStart | Case::Late => Vec::new(),
             Case::TriedElsewhere => vec![self.plan.nodes[change.node]],
@@ -119,22 +136,41 @@ impl Supervisor<'_> {
     }
 
     fn spoil_file(&self) {
-        self.run.cluster.machines.iter().for_each(|machine| machine.world.crash_on_read(Path::new(SECRET)));
+        self.run
+            .cluster
+            .machines
+            .iter()
+            .for_each(|machine| machine.world.crash_on_read(Path::new(SECRET)));
     }
 
     fn after_trial(&mut self, earlier: Mark, crashing: Mark) -> Result<(), Violation> {
         self.wait(PATIENCE)?;
         self.run.close()?;
         let is_stored = self.run.ledger.lock().history_of(crashing).next().is_some();
-        let is_contained = !is_stored && self.crashes.iter().sum::<u32>() == 1 && self.all_serve(earlier);
-        self.check(128, "with a trial, a crash at load ends one node once, and the change is not stored", is_contained)
+        let is_contained =
+            !is_stored && self.crashes.iter().sum::<u32>() == 1 && self.all_serve(earlier);
+        self.check(
+            128,
+            "with a trial, a crash at load ends one node once, and the change is not stored",
+            is_contained,
+        )
     }
 
     fn recover(&mut self, earlier: Mark, within: Duration) -> Result<(), Violation> {
-        let has_gone_back = self.wait_until(within, |it| !it.crashes.contains(&0) && it.all_serve(earlier))?;
-        self.check(129, "nodes that keep crashing come up with the earlier configuration", has_gone_back)?;
+        let has_gone_back = self.wait_until(within, |it| {
+            !it.crashes.contains(&0) && it.all_serve(earlier)
+        })?;
+        self.check(
+            129,
+            "nodes that keep crashing come up with the earlier configuration",
+            has_gone_back,
+        )?;
         // A slow operator comes after the nodes have tried the change again.
-        let delay = if self.rng.one_in(3) { self.rng.millis(120_000..=270_000) } else { self.rng.millis(0..=10_000) };
+        let delay = if self.rng.one_in(3) {
+            self.rng.millis(120_000..=270_000)
+        } else {
+            self.rng.millis(0..=10_000)
+        };
         self.wait(delay)?;
         let mut rollback = self.roll_back()?;
         if self.run.ledger.lock().changes[rollback].answer.is_none() {
@@ -142,17 +178,31 @@ impl Supervisor<'_> {
             rollback = self.roll_back()?;
         }
         self.wait(2 * SETTLED_WITHIN)?;
-        let is_accepted = self.run.ledger.lock().changes[rollback].answer.as_ref().is_some_and(|answer| answer.status < 300);
-        self.check(130, "a rollback after crashes is accepted, and served by all", is_accepted && self.all_serve(earlier))?;
+        let is_accepted = self.run.ledger.lock().changes[rollback]
+            .answer
+            .as_ref()
+            .is_some_and(|answer| answer.status < 300);
+        self.check(
+            130,
+            "a rollback after crashes is accepted, and served by all",
+            is_accepted && self.all_serve(earlier),
+        )?;
 
         let node = self.rng.below(COUNT);
         self.kill(node);
         let crashes = self.crashes;
         self.wait(2 * SETTLED_WITHIN)?;
         self.run.close()?;
-        const STAYS_GONE: &str = "a change that was rolled back does not return with a restart, and no node holds";
-        self.check(131, STAYS_GONE, self.crashes == crashes && self.all_serve(earlier))?;
-        disagreement(&self.run.ledger.lock(), self.plan).map_or(Ok(()), |evidence| Err(Violation::new(131, STAYS_GONE, evidence)))
+        const STAYS_GONE: &str =
+            "a change that was rolled back does not return with a restart, and no node holds";
+        self.check(
+            131,
+            STAYS_GONE,
+            self.crashes == crashes && self.all_serve(earlier),
+        )?;
+        disagreement(&self.run.ledger.lock(), self.plan).map_or(Ok(()), |evidence| {
+            Err(Violation::new(131, STAYS_GONE, evidence))
+        })
     }
 
     fn roll_back(&mut self) -> Result<Mark, Violation> {
@@ -162,8 +212,16 @@ impl Supervisor<'_> {
 
     fn check(&self, number: u32, sentence: &'static str, holds: bool) -> Result<(), Violation> {
         let serving: Vec<Option<Mark>> = (0..COUNT).map(|node| self.serving(node)).collect();
-        let evidence = format!("at {:?} the nodes have ended {:?} times, and serve {serving:?}", shim::elapsed(), self.crashes);
-        if holds { Ok(()) } else { Err(Violation::new(number, sentence, evidence)) }
+        let evidence = format!(
+            "at {:?} the nodes have ended {:?} times, and serve {serving:?}",
+            shim::elapsed(),
+            self.crashes
+        );
+        if holds {
+            Ok(())
+        } else {
+            Err(Violation::new(number, sentence, evidence))
+        }
     }
 
     /// A change that is due now at any node.
@@ -176,14 +234,21 @@ impl Supervisor<'_> {
         let node = change.node;
         let crashes = self.crashes;
         let mark = self.run.ledger.lock().add(change);
-        self.wait_until(PATIENCE, |it| it.crashes[node] > crashes[node] || it.run.ledger.lock().changes[mark].answer.is_some())?;
+        self.wait_until(PATIENCE, |it| {
+            it.crashes[node] > crashes[node] || it.run.ledger.lock().changes[mark].answer.is_some()
+        })?;
         Ok(mark)
     }
 
     /// Returns the index of the change that a node serves. `None` if the node is down or has no documents.
     fn serving(&self, node: usize) -> Option<Mark> {
         let is_up = self.run.cluster.machines[node].up.load(Relaxed);
-        self.run.ledger.lock().latest(node).filter(|_| is_up)?.mark(DOCUMENT)
+        self.run
+            .ledger
+            .lock()
+            .latest(node)
+            .filter(|_| is_up)?
+            .mark(DOCUMENT)
     }
 
     fn all_serve(&self, mark: Mark) -> bool {
@@ -195,7 +260,11 @@ impl Supervisor<'_> {
     }
 
     /// Returns whether `is_done` has come true in time.
-    fn wait_until(&mut self, within: Duration, is_done: impl Fn(&Self) -> bool) -> Result<bool, Violation> {
+    fn wait_until(
+        &mut self,
+        within: Duration,
+        is_done: impl Fn(&Self) -> bool,
+    ) -> Result<bool, Violation> {
         let until = shim::elapsed() + within;
         while shim::elapsed() < until && !is_done(self) {
             self.run.step()?;
@@ -208,17 +277,23 @@ impl Supervisor<'_> {
         let now = shim::elapsed();
         let serves_late = self.late.is_some() && self.serving(node) == self.late;
         self.serves_since[node] = serves_late.then(|| self.serves_since[node].unwrap_or(now));
-        if self.run.cluster.machines[node].world.has_crashed() || self.serves_since[node].is_some_and(|since| now >= since + LATE) {
+        if self.run.cluster.machines[node].world.has_crashed()
+            || self.serves_since[node].is_some_and(|since| now >= since + LATE)
+        {
             self.kill(node);
         }
         if self.starts_at[node].take_if(|at| *at <= now).is_some() {
-            self.trace.line("network", format_args!("{} is started again", self.plan.nodes[node]));
+            self.trace.line(
+                "network",
+                format_args!("{} is started again", self.plan.nodes[node]),
+            );
             self.run.sim.bounce(self.plan.nodes[node]);
         }
     }
 
     fn kill(&mut self, node: usize) {
-        self.trace.line("network", format_args!("{} crashes", self.plan.nodes[node]));
+        self.trace
+            .line("network", format_args!("{} crashes", self.plan.nodes[node]));
         self.run.cluster.kill(&mut self.run.sim, node, false);
         self.crashes[node] += 1;
         self.starts_at[node] = Some(shim::elapsed() + self.rng.millis(500..=4_000));

@@ -123,8 +123,16 @@ impl Ledger {
     /// The entries of a change in the histories of all nodes.
     pub(super) fn history_of(&self, mark: Mark) -> impl Iterator<Item = &Value> {
         let message = format!("m{mark}");
-        let has_mark = move |entry: &&Value| entry["message"].as_str().and_then(|text| text.rsplit(' ').next()) == Some(&message);
-        self.reports.values().flat_map(|report| &report.history).filter(has_mark)
+        let has_mark = move |entry: &&Value| {
+            entry["message"]
+                .as_str()
+                .and_then(|text| text.rsplit(' ').next())
+                == Some(&message)
+        };
+        self.reports
+            .values()
+            .flat_map(|report| &report.history)
+            .filter(has_mark)
     }
 }
 
@@ -137,16 +145,32 @@ impl Served {
 impl Change {
     /// A change without a trial.
     pub(super) fn new(due: Duration, node: usize, document: &'static str, action: Action) -> Self {
-        Self { due, node, document, action, with_trial: false, allow_open: false, skip: Vec::new(), sent: None, answer: None }
+        Self {
+            due,
+            node,
+            document,
+            action,
+            with_trial: false,
+            allow_open: false,
+            skip: Vec::new(),
+            sent: None,
+            answer: None,
+        }
     }
 
     /// The revision, if the node has acknowledged one.
     pub(super) fn revision(&self) -> Option<&str> {
-        self.answer.as_ref().filter(|answer| answer.status < 300 && answer.body["stored"] == true)?.body["revision"].as_str()
+        self.answer
+            .as_ref()
+            .filter(|answer| answer.status < 300 && answer.body["stored"] == true)?
+            .body["revision"]
+            .as_str()
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.answer.as_ref().is_some_and(|answer| answer.status >= 400)
+        self.answer
+            .as_ref()
+            .is_some_and(|answer| answer.status >= 400)
     }
 }
 
@@ -157,23 +181,40 @@ impl Content {
         const ANSWER: &str = "respond = { body = \"hello\" }";
         const OPEN: &str = "auth = \"none\"";
         const FORWARD: &str = "service = \"shop\"";
-        let route = |id: &str, path: &str, keys: &[&str]| format!("[[route]]\nid = \"{id}\"\nmatch = \"/{path}\"\n{}\n", keys.join("\n"));
+        let route = |id: &str, path: &str, keys: &[&str]| {
+            format!(
+                "[[route]]\nid = \"{id}\"\nmatch = \"/{path}\"\n{}\n",
+                keys.join("\n")
+            )
+        };
         let own = |keys: &[&str]| route(document, document, keys);
         let rest = match self {
             Self::Nothing => String::new(),
             Self::Provider => "[auth.keys]\ntype = \"api_key\"\n".to_owned(),
-            Self::Service(endpoint) => format!("[service.shop]\nendpoints = [\"http://{endpoint}\"]\n{}", own(&[FORWARD, OPEN])),
+            Self::Service(endpoint) => format!(
+                "[service.shop]\nendpoints = [\"http://{endpoint}\"]\n{}",
+                own(&[FORWARD, OPEN])
+            ),
             Self::Answer => own(&[ANSWER]),
             Self::Forward => own(&[FORWARD]),
             Self::Contested => route(document, "contested", &[ANSWER]),
             Self::Open => own(&[ANSWER, OPEN]),
-            Self::Secret => own(&[ANSWER, &format!("response.set = {{ x-key = {{ file = \"{SECRET}\" }} }}")]),
+            Self::Secret => own(&[
+                ANSWER,
+                &format!("response.set = {{ x-key = {{ file = \"{SECRET}\" }} }}"),
+            ]),
         };
         let [first, second] = ["first", "second"].map(|which| {
             let id = format!("{document}-{which}-m{mark}");
             route(&id, &id, &[ANSWER, OPEN])
         });
-        json!({ "main": "a.toml", "files": { "a.toml": format!("include = [\"b.toml\"]\n{first}{rest}"), "b.toml": second } })
+        json!({
+            "main": "a.toml",
+            "files": {
+                "a.toml": format!("include = [\"b.toml\"]\n{first}{rest}"),
+                "b.toml": second,
+            },
+        })
     }
 }
 

@@ -39,12 +39,28 @@ pub(super) struct DocumentRun {
 }
 
 impl DocumentRun {
-    pub(super) fn new(seed: u64, plan: &Arc<ClusterPlan>, tick: Duration, trace: &Trace, history: &History) -> Self {
-        let latencies = Latencies { near: (Duration::from_millis(1), Duration::from_millis(2)), far: (tick, 3 * tick) };
+    pub(super) fn new(
+        seed: u64,
+        plan: &Arc<ClusterPlan>,
+        tick: Duration,
+        trace: &Trace,
+        history: &History,
+    ) -> Self {
+        let latencies = Latencies {
+            near: (Duration::from_millis(1), Duration::from_millis(2)),
+            far: (tick, 3 * tick),
+        };
         let mut sim = new_simulation(seed, tick, latencies);
-        let [live, dead] = [LIVE_ENDPOINT, DEAD_ENDPOINT].map(|address| address.parse::<SocketAddr>().expect("the address is valid"));
-        plan.endpoints.iter().for_each(|host| sim.host(*host, move || accept_all(live.port())));
-        let in_region = |host: &&str| [live, dead].map(|address| (address, SocketAddr::new(sim.lookup(*host), address.port()))).into();
+        let [live, dead] = [LIVE_ENDPOINT, DEAD_ENDPOINT]
+            .map(|address| address.parse::<SocketAddr>().expect("the address is valid"));
+        plan.endpoints
+            .iter()
+            .for_each(|host| sim.host(*host, move || accept_all(live.port())));
+        let in_region = |host: &&str| {
+            [live, dead]
+                .map(|address| (address, SocketAddr::new(sim.lookup(*host), address.port())))
+                .into()
+        };
         let ledger = SharedLedger::default();
         let setup = ClusterSetup {
             seed,
@@ -53,12 +69,31 @@ impl DocumentRun {
             moved: HostNames::new(),
             replacements: plan.endpoints.iter().map(in_region).collect(),
             environment: HashMap::new(),
-            drain_options: DrainOptions { wait: Duration::ZERO, bound: Duration::from_millis(200), access_log: None },
-            operator: &|node| DocumentOperator { node, name: plan.nodes[node], tick, ledger: ledger.clone(), trace: trace.clone() },
-            files: &|node| vec![(FILE.into(), file(plan, node).into_bytes()), (SECRET.into(), b"a secret".to_vec())],
+            drain_options: DrainOptions {
+                wait: Duration::ZERO,
+                bound: Duration::from_millis(200),
+                access_log: None,
+            },
+            operator: &|node| DocumentOperator {
+                node,
+                name: plan.nodes[node],
+                tick,
+                ledger: ledger.clone(),
+                trace: trace.clone(),
+            },
+            files: &|node| {
+                vec![
+                    (FILE.into(), file(plan, node).into_bytes()),
+                    (SECRET.into(), b"a secret".to_vec()),
+                ]
+            },
         };
         let cluster = SimCluster::build(&mut sim, plan, latencies, setup, trace, history);
-        Self { sim, cluster, ledger }
+        Self {
+            sim,
+            cluster,
+            ledger,
+        }
     }
 
     /// Advances the simulation by one tick. Fails if a node cannot start, or its admin API does not answer.
@@ -66,14 +101,22 @@ impl DocumentRun {
         self.cluster.advance(&mut self.sim);
         let stepped = self.sim.step();
         shim::advance_to(self.sim.elapsed());
-        stepped.map(drop).map_err(|error| Violation::new(120, "nodes start, and their admin API answers", error.to_string()))
+        stepped.map(drop).map_err(|error| {
+            Violation::new(
+                120,
+                "nodes start, and their admin API answers",
+                error.to_string(),
+            )
+        })
     }
 
     /// Asks all nodes for their final reports.
     pub(super) fn close(&mut self) -> Result<(), Violation> {
         self.ledger.lock().is_closing = true;
         let until = shim::elapsed() + REPORTS_WITHIN;
-        while shim::elapsed() < until && self.ledger.lock().reports.len() < self.cluster.machines.len() {
+        while shim::elapsed() < until
+            && self.ledger.lock().reports.len() < self.cluster.machines.len()
+        {
             self.step()?;
         }
         Ok(())

@@ -25,7 +25,10 @@ const NODES: usize = 9;
 const REGIONS: usize = 3;
 
 /// One message in 100 is lost.
-const LOSSY: LimitNetworkOptions = LimitNetworkOptions { lost: 10, ..RELIABLE };
+const LOSSY: LimitNetworkOptions = LimitNetworkOptions {
+    lost: 10,
+    ..RELIABLE
+};
 
 impl MeasurementTable<'_> {
     pub(super) fn weeks(&mut self) {
@@ -36,9 +39,16 @@ impl MeasurementTable<'_> {
 
     /// A limit of 60 per minute that is used for three minutes of every hour, each time in other regions. Some hours have a fault.
     fn minutes(&mut self) {
-        let rate = Rate { count: 60, per: MINUTE };
-        let mut cluster =
-            LimitCluster::new(LimitClusterSetup { rate, burst: 60, network: LOSSY, ..LimitClusterSetup::new(self.seed, NODES, REGIONS) });
+        let rate = Rate {
+            count: 60,
+            per: MINUTE,
+        };
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate,
+            burst: 60,
+            network: LOSSY,
+            ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
+        });
         let mut rng = SeededRng::of(self.seed, "weeks");
         let (mut least, mut more, mut most_with_fault) = (f64::INFINITY, 0.0_f64, 0.0_f64);
         for hour in (0..7 * 24).map(|hour| hour * HOUR) {
@@ -51,7 +61,9 @@ impl MeasurementTable<'_> {
                 Some(0) => cluster.kill(node),
                 Some(1) => cluster.cut_one_way(0, 1),
                 Some(2) => cluster.cut(0, 1),
-                Some(_) => [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(one, other)| cluster.cut(one, other)),
+                Some(_) => [(0, 1), (0, 2), (1, 2)]
+                    .into_iter()
+                    .for_each(|(one, other)| cluster.cut(one, other)),
             }
             self.ask_until(&mut cluster, hour + MINUTE + NOTICED, demand, &mut rng);
             cluster.update_visibility();
@@ -80,13 +92,28 @@ impl MeasurementTable<'_> {
         self.row(what, "of what one bucket admits", 0.97..=1.0, least);
         // Nodes reserve half of a burst for themselves until they know of the demand at other nodes.
         self.row(what, "more tokens in any hour", 0.0..=30.0, more);
-        self.row(what, "with a node or links gone", 0.97..=2.0, most_with_fault);
+        self.row(
+            what,
+            "with a node or links gone",
+            0.97..=2.0,
+            most_with_fault,
+        );
     }
 
-    fn ask_until(&self, cluster: &mut LimitCluster, until: Duration, demand: [f64; REGIONS], rng: &mut SeededRng) {
+    fn ask_until(
+        &self,
+        cluster: &mut LimitCluster,
+        until: Duration,
+        demand: [f64; REGIONS],
+        rng: &mut SeededRng,
+    ) {
         let sum: f64 = demand.iter().sum();
         loop {
-            let next = if sum > 0.0 { cluster.now + seconds(rng.pause() / sum) } else { until };
+            let next = if sum > 0.0 {
+                cluster.now + seconds(rng.pause() / sum)
+            } else {
+                until
+            };
             cluster.skip_to(next.min(until));
             if next >= until {
                 return;
@@ -102,9 +129,16 @@ impl MeasurementTable<'_> {
 
     /// A limit of ten per week, used every few hours at random nodes: tokens that were taken days ago still count.
     fn seldom(&mut self) {
-        let rate = Rate { count: 10, per: WEEK };
-        let mut cluster =
-            LimitCluster::new(LimitClusterSetup { rate, burst: 10, network: LOSSY, ..LimitClusterSetup::new(self.seed, NODES, REGIONS) });
+        let rate = Rate {
+            count: 10,
+            per: WEEK,
+        };
+        let mut cluster = LimitCluster::new(LimitClusterSetup {
+            rate,
+            burst: 10,
+            network: LOSSY,
+            ..LimitClusterSetup::new(self.seed, NODES, REGIONS)
+        });
         let mut rng = SeededRng::of(self.seed, "seldom");
         while cluster.now < 4 * WEEK {
             cluster.skip_to(cluster.now + rng.millis(60_000..=24 * 3_600_000));
@@ -112,7 +146,12 @@ impl MeasurementTable<'_> {
         }
         let until = cluster.now.as_secs_f64() + 1.0;
         let admitted = cluster.log.admitted(0.0, until) / cluster.log.ideal(0.0, until);
-        self.row("four weeks of 10 a week, one caller", "of what one bucket admits", 1.0..=1.0, admitted);
+        self.row(
+            "four weeks of 10 a week, one caller",
+            "of what one bucket admits",
+            1.0..=1.0,
+            admitted,
+        );
     }
 
     /// Every day has its own quota, and the demand is twice as high.
@@ -125,8 +164,16 @@ impl MeasurementTable<'_> {
         let mut rng = SeededRng::of(self.seed, "days");
         let (mut least, mut most) = (f64::INFINITY, 0.0_f64);
         for day in 1..=28 {
-            self.ask_until(&mut cluster, day * DAY, [2_000.0 / DAY.as_secs_f64() / REGIONS as f64; REGIONS], &mut rng);
-            let admitted = cluster.log.admitted(((day - 1) * DAY).as_secs_f64(), (day * DAY).as_secs_f64()) / 1_000.0;
+            self.ask_until(
+                &mut cluster,
+                day * DAY,
+                [2_000.0 / DAY.as_secs_f64() / REGIONS as f64; REGIONS],
+                &mut rng,
+            );
+            let admitted = cluster
+                .log
+                .admitted(((day - 1) * DAY).as_secs_f64(), (day * DAY).as_secs_f64())
+                / 1_000.0;
             (least, most) = (least.min(admitted), most.max(admitted));
         }
         let what = "four weeks of 1,000 a day, twice as much is wanted";

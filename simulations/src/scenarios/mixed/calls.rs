@@ -10,8 +10,21 @@ use serde_json::{Value, json};
 use std::{fmt, time::Duration};
 
 /// The optional behaviours (habits) that a run's callers may have in addition to plain reads and writes.
-pub(super) const HABITS: [&str; 13] =
-    ["accents", "conditions", "cookies", GRPC, "gzip", "h2", HIDDEN_PATHS, "hosts", "keys", "leaving", LOCKS, "odd-paths", "ranges"];
+pub(super) const HABITS: [&str; 13] = [
+    "accents",
+    "conditions",
+    "cookies",
+    GRPC,
+    "gzip",
+    "h2",
+    HIDDEN_PATHS,
+    "hosts",
+    "keys",
+    "leaving",
+    LOCKS,
+    "odd-paths",
+    "ranges",
+];
 
 pub(super) const GRPC: &str = "grpc";
 
@@ -142,29 +155,65 @@ impl Call {
     /// Creates a GET request that the route with index `slot` matches and admits, whatever features the route has.
     pub(super) fn aimed(node: usize, team: usize, slot: usize) -> Self {
         let path = ["/reports/1", "/items/12", "/items/1"][slot];
-        Self { who: Who::Ann, is_beta: true, query: "v=2".into(), ..Self::new(node, team, path) }
+        Self {
+            who: Who::Ann,
+            is_beta: true,
+            query: "v=2".into(),
+            ..Self::new(node, team, path)
+        }
     }
 
     /// Generates a random request. Half of them are built to pass a route's checks, so that even the strictest route serves some.
-    pub(super) fn draw(rng: &mut SeededRng, node: usize, document: &Document, from: Place, habits: &Names) -> Self {
+    pub(super) fn draw(
+        rng: &mut SeededRng,
+        node: usize,
+        document: &Document,
+        from: Place,
+        habits: &Names,
+    ) -> Self {
         if rng.one_in(10) {
-            return Self { from, ..Self::for_stamp(node, document.team) };
+            return Self {
+                from,
+                ..Self::for_stamp(node, document.team)
+            };
         }
         let slot = rng.below(SLOTS.len());
-        let mut call = Self { from, ..Self::aimed(node, document.team, slot) };
+        let mut call = Self {
+            from,
+            ..Self::aimed(node, document.team, slot)
+        };
         if rng.one_in(2) {
-            call.who = *rng.pick(&[Who::Nobody, Who::Nobody, Who::Acme, Who::Globex, Who::Ann, Who::Jorg, Who::Jorg, Who::Forger]);
+            call.who = *rng.pick(&[
+                Who::Nobody,
+                Who::Nobody,
+                Who::Acme,
+                Who::Globex,
+                Who::Ann,
+                Who::Jorg,
+                Who::Jorg,
+                Who::Forger,
+            ]);
             call.is_beta = !rng.one_in(3);
             call.query = (*rng.pick(&["", "", "v=2", "v=2", "2", "v=2&city=Bonn"])).into();
             call.is_shopper = rng.one_in(4);
             call.is_valid = !rng.one_in(8);
         }
         if rng.one_in(6) {
-            let names = ["page-1", "vault", "catalog", "catalog", &format!("key-{}", document.secret)];
+            let names = [
+                "page-1",
+                "vault",
+                "catalog",
+                "catalog",
+                &format!("key-{}", document.secret),
+            ];
             call.path = format!("/{}/{}", TEAMS[call.team], rng.pick(&names));
         } else if rng.one_in(6) {
             call.method = rng.pick(&[Method::PUT, Method::POST]).clone();
-        } else if slot == 0 && document.routes[0].as_ref().is_some_and(|route| route.has("files.only")) {
+        } else if slot == 0
+            && document.routes[0]
+                .as_ref()
+                .is_some_and(|route| route.has("files.only"))
+        {
             call.path = format!("/{}/page-1", TEAMS[call.team]);
         }
         call.prefers_async = call.is_write() && rng.one_in(2);
@@ -185,12 +234,22 @@ impl Call {
                 self.path = format!(
                     "/{}{}",
                     TEAMS[self.team],
-                    rng.pick(&["/ITEMS/1", "//items/1", "/items/1;2", "/items/1%2F2", "/items/1%252F2"])
+                    rng.pick(&[
+                        "/ITEMS/1",
+                        "//items/1",
+                        "/items/1;2",
+                        "/items/1%2F2",
+                        "/items/1%252F2"
+                    ])
                 );
             }
             GRPC if self.is_write() && self.is_valid => {}
             HIDDEN_PATHS if !self.is_write() && rng.one_in(3) => {
-                self.path = format!("/{}{}", TEAMS[self.team], rng.pick(&["/hidden/1", "/Hidden/1", "/hidden//1"]));
+                self.path = format!(
+                    "/{}{}",
+                    TEAMS[self.team],
+                    rng.pick(&["/hidden/1", "/Hidden/1", "/hidden//1"])
+                );
             }
             "hosts" if !self.is_write() => {}
             "ranges" if self.path.ends_with("/page-1") => self.range = Some("bytes=0-"),
@@ -211,7 +270,11 @@ impl Call {
     }
 
     pub(super) fn host(&self) -> &'static str {
-        if self.habits.contains("hosts") { "other.test" } else { super::caller::HOST }
+        if self.habits.contains("hosts") {
+            "other.test"
+        } else {
+            super::caller::HOST
+        }
     }
 
     pub(super) fn is_write(&self) -> bool {
@@ -233,13 +296,28 @@ impl Call {
     }
 
     pub(super) fn target(&self) -> String {
-        if self.query.is_empty() { self.path.clone() } else { format!("{}?{}", self.path, self.query) }
+        if self.query.is_empty() {
+            self.path.clone()
+        } else {
+            format!("{}?{}", self.path, self.query)
+        }
     }
 
     pub(super) fn body(&self) -> Option<String> {
-        let qty = if self.is_valid { json!(1) } else { json!("one") };
+        let qty = if self.is_valid {
+            json!(1)
+        } else {
+            json!("one")
+        };
         let kind = if self.is_refund() { "refund" } else { "order" };
-        let body = json!({ "case": self.case, "qty": qty, "price": 0, "kind": kind, "method": "tools/call", "params": { "name": kind } });
+        let body = json!({
+            "case": self.case,
+            "qty": qty,
+            "price": 0,
+            "kind": kind,
+            "method": "tools/call",
+            "params": { "name": kind },
+        });
         self.is_write().then(|| body.to_string())
     }
 
@@ -271,7 +349,15 @@ impl Call {
 impl fmt::Display for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let node = super::NODES[self.node];
-        write!(f, "c{} ({} {} at {node} by {:?} from {:?}", self.case, self.method, self.target(), self.who, self.from)?;
+        write!(
+            f,
+            "c{} ({} {} at {node} by {:?} from {:?}",
+            self.case,
+            self.method,
+            self.target(),
+            self.who,
+            self.from
+        )?;
         for habit in &self.habits {
             write!(f, ", {habit}")?;
         }

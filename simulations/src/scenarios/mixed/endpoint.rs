@@ -75,10 +75,26 @@ struct Endpoint {
 
 pub(super) async fn serve(seed: u64, ledger: SharedLedger) -> turmoil::Result {
     let sites = (0..TEAMS.len()).flat_map(|team| SITES.map(|site| (team, site)));
-    let sites = sites.flat_map(|(team, site)| Role::ALL.map(|role| (port(team, site, role), Some((team, site, role)))));
-    for (port, of) in sites.chain([COLLECTOR_PORT, PROCESSOR_PORT, EXT_PROC_PORT, MIRROR_PORT, ISSUER_PORT].map(|port| (port, None))) {
+    let sites = sites.flat_map(|(team, site)| {
+        Role::ALL.map(|role| (port(team, site, role), Some((team, site, role))))
+    });
+    for (port, of) in sites.chain(
+        [
+            COLLECTOR_PORT,
+            PROCESSOR_PORT,
+            EXT_PROC_PORT,
+            MIRROR_PORT,
+            ISSUER_PORT,
+        ]
+        .map(|port| (port, None)),
+    ) {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-        let endpoint = Endpoint { seed, port, of, ledger: ledger.clone() };
+        let endpoint = Endpoint {
+            seed,
+            port,
+            of,
+            ledger: ledger.clone(),
+        };
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(endpoint.clone().speak(stream));
@@ -97,7 +113,9 @@ impl Endpoint {
         }
         let is_h2 = stream.fill_buf().await?.starts_with(b"PRI ");
         if self.port == EXT_PROC_PORT {
-            let service = service_fn(async |request: Request<Incoming>| Ok::<_, Infallible>(ext_proc::answer(request.into_body())));
+            let service = service_fn(async |request: Request<Incoming>| {
+                Ok::<_, Infallible>(ext_proc::answer(request.into_body()))
+            });
             return http2::Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(stream), service)
                 .await
@@ -109,8 +127,16 @@ impl Endpoint {
             async move { answering.await? }
         });
         let served = match is_h2 {
-            true => http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service).await,
-            false => http1::Builder::new().serve_connection(TokioIo::new(stream), service).await,
+            true => {
+                http2::Builder::new(TokioExecutor::new())
+                    .serve_connection(TokioIo::new(stream), service)
+                    .await
+            }
+            false => {
+                http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service)
+                    .await
+            }
         };
         served.map_err(io::Error::other)
     }
@@ -119,16 +145,25 @@ impl Endpoint {
         let (head, body) = request.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
         if self.port == PROCESSOR_PORT {
-            let refuses = head.uri.query().is_some_and(|query| query.contains("Bonn")) || String::from_utf8_lossy(&body).contains("one");
+            let refuses = head.uri.query().is_some_and(|query| query.contains("Bonn"))
+                || String::from_utf8_lossy(&body).contains("one");
             return Response::builder()
                 .status(if refuses { PROCESSOR_REFUSES } else { 200 })
                 .body(Full::default())
                 .map_err(io::Error::other);
         }
         if self.port == ISSUER_PORT {
-            let authorization = head.headers.get("authorization").and_then(|value| value.to_str().ok());
+            let authorization = head
+                .headers
+                .get("authorization")
+                .and_then(|value| value.to_str().ok());
             return Ok(Response::new(Full::from(
-                issuer::answer(head.uri.path(), authorization, &String::from_utf8_lossy(&body)).to_string(),
+                issuer::answer(
+                    head.uri.path(),
+                    authorization,
+                    &String::from_utf8_lossy(&body),
+                )
+                .to_string(),
             )));
         }
         let fixed_status = self.ledger.lock().fixed_status;
@@ -147,12 +182,22 @@ impl Endpoint {
             return self.answer_copy(head, &body).await;
         }
         let Some((team, site, role)) = self.of else {
-            self.ledger.lock().look_for_secrets("a trace or a log record for the collector", &String::from_utf8_lossy(&body));
+            self.ledger.lock().look_for_secrets(
+                "a trace or a log record for the collector",
+                &String::from_utf8_lossy(&body),
+            );
             return Ok(Response::default());
         };
         if head.uri.path() == "/healthz" {
-            let status = if role == Role::First && self.ledger.lock().fails_probes { 503 } else { 200 };
-            return Response::builder().status(status).body(Full::default()).map_err(io::Error::other);
+            let status = if role == Role::First && self.ledger.lock().fails_probes {
+                503
+            } else {
+                200
+            };
+            return Response::builder()
+                .status(status)
+                .body(Full::default())
+                .map_err(io::Error::other);
         }
         let status = match site {
             Site::Right if self.ledger.lock().is_away[team] => 503,
@@ -173,25 +218,46 @@ impl Endpoint {
             site,
             role,
             status,
-            target: head.uri.path_and_query().map(ToString::to_string).unwrap_or_default(),
+            target: head
+                .uri
+                .path_and_query()
+                .map(ToString::to_string)
+                .unwrap_or_default(),
             body: serde_json::from_slice(&body).unwrap_or_default(),
             headers: head.headers,
         };
-        let path = head.uri.path().trim_start_matches("/base").replace("//", "/");
+        let path = head
+            .uri
+            .path()
+            .trim_start_matches("/base")
+            .replace("//", "/");
         let (number, mut version) = {
             let mut ledger = self.ledger.lock();
             let number = ledger.arrivals.len();
-            ledger
-                .trace
-                .line("store", format_args!("e{number}: {} {path} at {role:?} of the {site:?} site of {}", head.method, TEAMS[team]));
+            ledger.trace.line(
+                "store",
+                format_args!(
+                    "e{number}: {} {path} at {role:?} of the {site:?} site of {}",
+                    head.method, TEAMS[team]
+                ),
+            );
             ledger.arrivals.push(arrival.clone());
             (number, ledger.version(&path))
         };
-        let response = Response::builder().header("x-made", number).header("content-type", "application/json");
+        let response = Response::builder()
+            .header("x-made", number)
+            .header("content-type", "application/json");
         let response = response.header("mcp-session-id", format!("{SESSION}{}", self.port));
         if status != 200 {
-            let response = if status == 429 && number.is_multiple_of(4) { response.header("retry-after", 1) } else { response };
-            return response.status(status).body(Full::from("{}")).map_err(io::Error::other);
+            let response = if status == 429 && number.is_multiple_of(4) {
+                response.header("retry-after", 1)
+            } else {
+                response
+            };
+            return response
+                .status(status)
+                .body(Full::from("{}"))
+                .map_err(io::Error::other);
         }
         // A read has the version of its beginning, and a write takes effect at its end, which leaves the most time for a purge to be missed.
         if SeededRng::of(self.seed, &format!("arrival {number}")).one_in(SLOW_ONE_IN) {
@@ -200,18 +266,43 @@ impl Endpoint {
         if head.method != Method::GET {
             version = self.ledger.lock().change(&path, Some(number));
         }
-        if arrival.header("content-type").is_some_and(|kind| kind == "application/grpc") {
-            let head = Response::builder().header("x-made", number).header("content-type", "application/grpc").header("grpc-status", 0);
+        if arrival
+            .header("content-type")
+            .is_some_and(|kind| kind == "application/grpc")
+        {
+            let head = Response::builder()
+                .header("x-made", number)
+                .header("content-type", "application/grpc")
+                .header("grpc-status", 0);
             return head.body(Full::default()).map_err(io::Error::other);
         }
-        let query: Vec<&str> = head.uri.query().unwrap_or_default().split('&').filter(|pair| !pair.starts_with("api_key=")).collect();
-        respond(response, &arrival.headers, &path, &query.join("&"), version).map_err(io::Error::other)
+        let query: Vec<&str> = head
+            .uri
+            .query()
+            .unwrap_or_default()
+            .split('&')
+            .filter(|pair| !pair.starts_with("api_key="))
+            .collect();
+        respond(response, &arrival.headers, &path, &query.join("&"), version)
+            .map_err(io::Error::other)
     }
 
     /// The mirror hangs for one copy in three. Its answers repeat the copy's target and headers, as names and as values.
-    async fn answer_copy(self, head: hyper::http::request::Parts, body: &[u8]) -> io::Result<Response<Full<Bytes>>> {
-        let target = head.uri.path_and_query().map(ToString::to_string).unwrap_or_default();
-        let sent = head.headers.values().filter_map(|value| value.to_str().ok()).chain(target.split(['=', '&']));
+    async fn answer_copy(
+        self,
+        head: hyper::http::request::Parts,
+        body: &[u8],
+    ) -> io::Result<Response<Full<Bytes>>> {
+        let target = head
+            .uri
+            .path_and_query()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let sent = head
+            .headers
+            .values()
+            .filter_map(|value| value.to_str().ok())
+            .chain(target.split(['=', '&']));
         let answer = serde_json::Value::from_iter(sent.map(|text| (text, text))).to_string();
         let team = usize::from(target.to_lowercase().contains(TEAMS[1]));
         let body = serde_json::from_slice(body).unwrap_or_default();
@@ -232,15 +323,28 @@ impl Endpoint {
         if number.is_multiple_of(3) {
             std::future::pending::<()>().await;
         }
-        Response::builder().header("content-type", "application/json").body(Full::from(answer)).map_err(io::Error::other)
+        Response::builder()
+            .header("content-type", "application/json")
+            .body(Full::from(answer))
+            .map_err(io::Error::other)
     }
 }
 
 /// Whether to refuse this request. The first service of a route with `fallback` refuses every third request that can fail over.
 fn is_throttled(headers: &HeaderMap, body: &[u8]) -> bool {
-    let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let can_go_on = header("x-attempt") == "first" || header("x-attempt") == "first-if-written" && !body.is_empty();
-    can_go_on && header("content-type") != "application/grpc" && header("x-case").parse().is_ok_and(|case: usize| case.is_multiple_of(3))
+    let header = |name: &str| {
+        headers
+            .get(name)
+            .and_then(|value| value.to_str().ok())
+            .unwrap_or_default()
+    };
+    let can_go_on = header("x-attempt") == "first"
+        || header("x-attempt") == "first-if-written" && !body.is_empty();
+    can_go_on
+        && header("content-type") != "application/grpc"
+        && header("x-case")
+            .parse()
+            .is_ok_and(|case: usize| case.is_multiple_of(3))
 }
 
 /// Builds the mock endpoint's response. Like PostgREST, it answers a `Range` of rows with 200. One item has an explicit freshness lifetime,
@@ -253,18 +357,35 @@ fn respond(
     version: usize,
 ) -> hyper::http::Result<Response<Full<Bytes>>> {
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let unchecked = || header("authorization").or(header("x-api-key")).map(name_of_credential);
-    let by = header("x-shoal-key").map(String::from).or_else(unchecked).filter(|_| !path.ends_with("/catalog"));
+    let unchecked = || {
+        header("authorization")
+            .or(header("x-api-key"))
+            .map(name_of_credential)
+    };
+    let by = header("x-shoal-key")
+        .map(String::from)
+        .or_else(unchecked)
+        .filter(|_| !path.ends_with("/catalog"));
     let range = header("range");
     let padding = ".".repeat(1_200);
     let body = json!({
-        "host": header("x-forwarded-host"), "path": path, "query": query, "range": range, "by": by, "tenant": header(TENANT),
-        "version": version, "internal": 1, "card": CARD, "padding": padding,
+        "host": header("x-forwarded-host"),
+        "path": path,
+        "query": query,
+        "range": range,
+        "by": by,
+        "tenant": header(TENANT),
+        "version": version,
+        "internal": 1,
+        "card": CARD,
+        "padding": padding,
     });
     let mut body = body.to_string().into_bytes();
     if path.ends_with("/items/12") {
         let plain = std::mem::take(&mut body);
-        GzEncoder::new(&plain[..], Compression::fast()).read_to_end(&mut body).expect("it is in memory");
+        GzEncoder::new(&plain[..], Compression::fast())
+            .read_to_end(&mut body)
+            .expect("it is in memory");
         response = response.header("content-encoding", "gzip");
     }
     let etag = format!("\"{:016x}\"", content_hash(&body));
@@ -275,5 +396,9 @@ fn respond(
     if let Some(range) = range {
         response = response.header("content-range", format!("{range}/*"));
     }
-    if header("if-none-match") == Some(&etag) { response.status(304).body(Full::default()) } else { response.body(Full::from(body)) }
+    if header("if-none-match") == Some(&etag) {
+        response.status(304).body(Full::default())
+    } else {
+        response.body(Full::from(body))
+    }
 }

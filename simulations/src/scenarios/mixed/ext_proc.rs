@@ -11,7 +11,10 @@ use hyper::{
     body::{Frame, Incoming},
 };
 use proto::{
-    external_processor::{BodyMutation, CommonResponse, HttpHeaders, PartResponse, ProcessingResponse, body_mutation, processing_response},
+    external_processor::{
+        BodyMutation, CommonResponse, HttpHeaders, PartResponse, ProcessingResponse, body_mutation,
+        processing_response,
+    },
     unary,
 };
 use serde_json::Value;
@@ -48,46 +51,91 @@ struct Dialogue {
 }
 
 pub(super) fn answer(messages: Incoming) -> Response<UnsyncBoxBody<Bytes, Infallible>> {
-    let dialogue = Dialogue { messages, unread: BytesMut::new(), person: None };
+    let dialogue = Dialogue {
+        messages,
+        unread: BytesMut::new(),
+        person: None,
+    };
     let frames = stream::unfold(Some(dialogue), |dialogue| async {
         let mut dialogue = dialogue?;
         Some(match dialogue.next().await {
-            Some(shown) => (Ok(Frame::data(unary::encode(&dialogue.answer(shown)))), Some(dialogue)),
-            None => (Ok(Frame::trailers(HeaderMap::from_iter([("grpc-status".parse().ok()?, 0.into())]))), None),
+            Some(shown) => (
+                Ok(Frame::data(unary::encode(&dialogue.answer(shown)))),
+                Some(dialogue),
+            ),
+            None => (
+                Ok(Frame::trailers(HeaderMap::from_iter([(
+                    "grpc-status".parse().ok()?,
+                    0.into(),
+                )]))),
+                None,
+            ),
         })
     });
-    Response::builder().header("content-type", "application/grpc").body(StreamBody::new(frames).boxed_unsync()).expect("its head is valid")
+    Response::builder()
+        .header("content-type", "application/grpc")
+        .body(StreamBody::new(frames).boxed_unsync())
+        .expect("its head is valid")
 }
 
 impl Dialogue {
     async fn next(&mut self) -> Option<Shown> {
         loop {
-            let length = self.unread.first_chunk().map(|[_, length @ ..]: &[u8; 5]| 5 + u32::from_be_bytes(*length) as usize);
+            let length = self
+                .unread
+                .first_chunk()
+                .map(|[_, length @ ..]: &[u8; 5]| 5 + u32::from_be_bytes(*length) as usize);
             if let Some(length) = length.filter(|length| *length <= self.unread.len()) {
                 return unary::decode(self.unread.split_to(length).freeze());
             }
-            self.unread.extend_from_slice(self.messages.frame().await?.ok()?.data_ref()?);
+            self.unread
+                .extend_from_slice(self.messages.frame().await?.ok()?.data_ref()?);
         }
     }
 
     fn answer(&mut self, shown: Shown) -> ProcessingResponse {
-        use processing_response::Response::{RequestBody, RequestHeaders, ResponseBody, ResponseHeaders};
+        use processing_response::Response::{
+            RequestBody, RequestHeaders, ResponseBody, ResponseHeaders,
+        };
         let response = match shown {
-            Shown { request_head: Some(head), .. } => {
-                let person = head.headers.into_iter().flat_map(|all| all.headers).find(|header| header.key == "x-person");
-                self.person = person.map(|header| String::from_utf8_lossy(&header.raw_value).into_owned());
+            Shown {
+                request_head: Some(head),
+                ..
+            } => {
+                let person = head
+                    .headers
+                    .into_iter()
+                    .flat_map(|all| all.headers)
+                    .find(|header| header.key == "x-person");
+                self.person =
+                    person.map(|header| String::from_utf8_lossy(&header.raw_value).into_owned());
                 RequestHeaders(PartResponse::default())
             }
-            Shown { request_body: Some(ShownBody { body }), .. } => {
-                RequestBody(with_field(&body, "stamp", shim::elapsed().as_micros().to_string().into()))
-            }
-            Shown { response_body: Some(ShownBody { body }), .. } => match str::from_utf8(&body) {
-                Ok(text) => ResponseBody(with_field(text.replace(CARD, "****").as_bytes(), "for", self.person.clone().into())),
+            Shown {
+                request_body: Some(ShownBody { body }),
+                ..
+            } => RequestBody(with_field(
+                &body,
+                "stamp",
+                shim::elapsed().as_micros().to_string().into(),
+            )),
+            Shown {
+                response_body: Some(ShownBody { body }),
+                ..
+            } => match str::from_utf8(&body) {
+                Ok(text) => ResponseBody(with_field(
+                    text.replace(CARD, "****").as_bytes(),
+                    "for",
+                    self.person.clone().into(),
+                )),
                 Err(_) => ResponseBody(PartResponse::default()),
             },
             Shown { .. } => ResponseHeaders(PartResponse::default()),
         };
-        ProcessingResponse { response: Some(response), ..ProcessingResponse::default() }
+        ProcessingResponse {
+            response: Some(response),
+            ..ProcessingResponse::default()
+        }
     }
 }
 
@@ -100,6 +148,13 @@ fn with_field(body: &[u8], name: &str, value: Value) -> PartResponse {
         }
         Err(_) => Bytes::copy_from_slice(body),
     };
-    let body_mutation = Some(BodyMutation { mutation: Some(body_mutation::Mutation::Body(body)) });
-    PartResponse { response: Some(CommonResponse { body_mutation, ..CommonResponse::default() }) }
+    let body_mutation = Some(BodyMutation {
+        mutation: Some(body_mutation::Mutation::Body(body)),
+    });
+    PartResponse {
+        response: Some(CommonResponse {
+            body_mutation,
+            ..CommonResponse::default()
+        }),
+    }
 }

@@ -11,7 +11,9 @@ pub(super) const ISSUER_PORT: u16 = 4600;
 const LIFETIME: u64 = 10;
 
 /// What stands before the 32 bytes of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
-pub(super) const KEY_PREFIX: [u8; 16] = [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
+pub(super) const KEY_PREFIX: [u8; 16] = [
+    0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20,
+];
 
 pub(super) fn address() -> String {
     format!("http://{STORE}:{ISSUER_PORT}")
@@ -24,17 +26,29 @@ pub(super) fn code(user: &str, address: &str) -> Option<String> {
 
 /// A field of a query or a form, as it is written.
 pub(super) fn parameter<'a>(text: &'a str, name: &str) -> Option<&'a str> {
-    text.split(['?', '&']).find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
+    text.split(['?', '&'])
+        .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))
 }
 
 pub(super) fn answer(path: &str, authorization: Option<&str>, form: &str) -> Value {
     let key = EncodingKey::from_ed_der(&[&KEY_PREFIX[..], &[7; 32]].concat());
     let issuer = address();
     match path {
-        "/keys" => json!({ "keys": [Jwk::from_encoding_key(&key, Algorithm::EdDSA).expect("it is a key")] }),
+        "/keys" => {
+            json!({
+                "keys": [Jwk::from_encoding_key(&key, Algorithm::EdDSA).expect("it is a key")],
+            })
+        }
         "/introspect" => introspect(parameter(form, "token").unwrap_or_default()),
         "/exchange" => {
-            json!({ "access_token": format!("for-{}", introspect(parameter(form, "subject_token").unwrap_or_default())["sub"].as_str().unwrap_or_default()) })
+            json!({
+                "access_token": format!(
+                    "for-{}",
+                    introspect(parameter(form, "subject_token").unwrap_or_default())["sub"]
+                        .as_str()
+                        .unwrap_or_default()
+                ),
+            })
         }
         "/partner/orders" => json!({ "authorization": authorization }),
         _ if path.contains("/users/") => json!({ "path": path }),
@@ -49,8 +63,16 @@ pub(super) fn answer(path: &str, authorization: Option<&str>, form: &str) -> Val
 }
 
 fn tokens(form: &str, key: &EncodingKey) -> Option<Value> {
-    let (user, nonce) = parameter(form, "code").or_else(|| parameter(form, "refresh_token"))?.split_once('.')?;
-    let mut claims = json!({ "iss": address(), "aud": "shop", "sub": user, "name": user, "exp": EPOCH.as_secs() + 86_400 });
+    let (user, nonce) = parameter(form, "code")
+        .or_else(|| parameter(form, "refresh_token"))?
+        .split_once('.')?;
+    let mut claims = json!({
+        "iss": address(),
+        "aud": "shop",
+        "sub": user,
+        "name": user,
+        "exp": EPOCH.as_secs() + 86_400,
+    });
     if parameter(form, "code").is_some() {
         claims["nonce"] = nonce.into();
     }
@@ -75,6 +97,14 @@ pub(super) fn opaque_token(user: &str, until: std::time::Duration) -> String {
 
 fn introspect(token: &str) -> Value {
     let mut parts = token.split('_');
-    let (user, until) = (parts.next(), parts.next().and_then(|until| until.parse().ok()));
-    json!({ "active": Some(crate::shim::elapsed().as_millis()) < until, "aud": "api", "client_id": "initech", "sub": user })
+    let (user, until) = (
+        parts.next(),
+        parts.next().and_then(|until| until.parse().ok()),
+    );
+    json!({
+        "active": Some(crate::shim::elapsed().as_millis()) < until,
+        "aud": "api",
+        "client_id": "initech",
+        "sub": user,
+    })
 }

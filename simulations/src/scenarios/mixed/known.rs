@@ -17,7 +17,10 @@ pub(super) const KNOWN_FAILURES: &[KnownFailure] = &[];
 pub(super) fn known_as(finding: &Finding) -> Option<&'static KnownFailure> {
     let is_it = |known: &&KnownFailure| {
         (known.promise, known.symptom) == (finding.promise, finding.symptom)
-            && known.with.iter().any(|name| finding.involved.contains(name))
+            && known
+                .with
+                .iter()
+                .any(|name| finding.involved.contains(name))
     };
     KNOWN_FAILURES.iter().find(is_it)
 }

@@ -145,7 +145,11 @@ pub(super) enum SpanKind {
 
 impl SharedLedger {
     pub(super) fn new(trace: Trace, current: Vec<Document>) -> Self {
-        Self(Arc::new(Mutex::new(Ledger { trace, current, ..Ledger::default() })))
+        Self(Arc::new(Mutex::new(Ledger {
+            trace,
+            current,
+            ..Ledger::default()
+        })))
     }
 
     pub(super) fn lock(&self) -> MutexGuard<'_, Ledger> {
@@ -155,13 +159,17 @@ impl SharedLedger {
 
 impl Arrival {
     pub(super) fn header(&self, name: &str) -> Option<String> {
-        self.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+        self.headers
+            .get(name)
+            .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
     }
 }
 
 impl Ledger {
     pub(super) fn ready_nodes(&self) -> Vec<usize> {
-        (0..NODES.len()).filter(|node| self.is_ready[*node]).collect()
+        (0..NODES.len())
+            .filter(|node| self.is_ready[*node])
+            .collect()
     }
 
     /// The newest key of a caller.
@@ -174,16 +182,30 @@ impl Ledger {
         let number = self.calls.len();
         (call.case, call.sent) = (call.case.min(number), shim::elapsed());
         call.key = self.key_of(call.who);
-        call.held = self.copies.get(&url(&call)).filter(|_| call.habits.contains("conditions") && call.range.is_none()).cloned();
-        call.returned = self.cookies.get(&call.path).filter(|_| call.habits.contains("cookies")).cloned();
+        call.held = self
+            .copies
+            .get(&url(&call))
+            .filter(|_| call.habits.contains("conditions") && call.range.is_none())
+            .cloned();
+        call.returned = self
+            .cookies
+            .get(&call.path)
+            .filter(|_| call.habits.contains("cookies"))
+            .cloned();
         self.calls.push(call);
         number
     }
 
     pub(super) fn end_call(&mut self, number: usize, answer: Option<Answer>, now: Duration) {
         let call = &mut self.calls[number];
-        if let Some(Answer { status: 200, etag: Some(etag), body, .. }) =
-            answer.as_ref().filter(|_| !call.is_write() && call.range.is_none())
+        if let Some(Answer {
+            status: 200,
+            etag: Some(etag),
+            body,
+            ..
+        }) = answer
+            .as_ref()
+            .filter(|_| !call.is_write() && call.range.is_none())
         {
             self.copies.insert(url(call), (etag.clone(), body.clone()));
         }
@@ -193,12 +215,20 @@ impl Ledger {
         match answer.as_ref().map(|answer| &answer.mcp_session) {
             Some(Some(session)) => _ = self.mcp_sessions.insert(call.path.clone(), session.clone()),
             // A client begins anew when its session is gone.
-            Some(None) if call.mcp_session.is_some() && answer.as_ref().is_some_and(|it| it.status == 404 || it.made.is_some()) => {
+            Some(None)
+                if call.mcp_session.is_some()
+                    && answer
+                        .as_ref()
+                        .is_some_and(|it| it.status == 404 || it.made.is_some()) =>
+            {
                 _ = self.mcp_sessions.remove(&call.path)
             }
             _ => {}
         }
-        let renewed = answer.as_ref().and_then(|answer| answer.session.clone()).filter(|value| call.is_of_browser() && !value.is_empty());
+        let renewed = answer
+            .as_ref()
+            .and_then(|answer| answer.session.clone())
+            .filter(|value| call.is_of_browser() && !value.is_empty());
         if let Some((key, value)) = call.key.zip(renewed) {
             self.keys[key].value = value;
         }
@@ -212,8 +242,18 @@ impl Ledger {
 
     /// Makes the next version of the data at a path, and returns its number.
     pub(super) fn change(&mut self, path: &str, arrival: Option<usize>) -> usize {
-        self.changes.entry(path.to_owned()).or_default().push(DataChange { at: shim::elapsed(), arrival, purged: None });
-        self.trace.line("store", format_args!("{path} is at v{}", self.version(path)));
+        self.changes
+            .entry(path.to_owned())
+            .or_default()
+            .push(DataChange {
+                at: shim::elapsed(),
+                arrival,
+                purged: None,
+            });
+        self.trace.line(
+            "store",
+            format_args!("{path} is at v{}", self.version(path)),
+        );
         self.version(path)
     }
 
@@ -222,13 +262,24 @@ impl Ledger {
         self.refused.retain(|stamp| *stamp != document.stamp);
         let document = Arc::new(document.clone());
         let from = shim::elapsed();
-        self.windows.extend((0..NODES.len()).map(|node| Window { node, document: document.clone(), from, until: NEVER }));
+        self.windows.extend((0..NODES.len()).map(|node| Window {
+            node,
+            document: document.clone(),
+            from,
+            until: NEVER,
+        }));
     }
 
     /// From `until` on, no node may serve this document, which was offered last.
     pub(super) fn withdraw(&mut self, document: &Document, until: Duration) {
         self.refused.push(document.stamp);
-        for window in self.windows.iter_mut().rev().filter(|window| *window.document == *document).take(NODES.len()) {
+        for window in self
+            .windows
+            .iter_mut()
+            .rev()
+            .filter(|window| *window.document == *document)
+            .take(NODES.len())
+        {
             window.until = until;
         }
     }
@@ -239,7 +290,11 @@ impl Ledger {
 
     /// From now on, this node may serve only the current document of the team.
     pub(super) fn settle(&mut self, team: usize, node: usize) {
-        for window in self.windows.iter_mut().filter(|window| window.node == node && window.document.team == team) {
+        for window in self
+            .windows
+            .iter_mut()
+            .filter(|window| window.node == node && window.document.team == team)
+        {
             if *window.document != self.current[team] {
                 window.until = window.until.min(shim::elapsed());
             }
@@ -253,25 +308,38 @@ impl Ledger {
         let sent = call.sent;
         let ended = call.ended.unwrap_or(NEVER);
         let is_open = move |window: &&Window| window.from <= ended && window.until > sent;
-        self.windows.iter().filter(move |it| it.node == node && it.document.team == team).filter(is_open).map(|window| &*window.document)
+        self.windows
+            .iter()
+            .filter(move |it| it.node == node && it.document.team == team)
+            .filter(is_open)
+            .map(|window| &*window.document)
     }
 
     /// Returns the route that matches a request in each configuration document that may have served it.
     pub(super) fn routes_for(&self, call: &Call) -> Vec<Option<&Route>> {
-        self.documents_for(call).map(|document| document.route_for(call)).collect()
+        self.documents_for(call)
+            .map(|document| document.route_for(call))
+            .collect()
     }
 
     /// Returns whether the node may accept the request's API key or session, and whether it must, given the time of any revocation.
     pub(super) fn key_validity(&self, call: &Call) -> (bool, bool) {
         match call.key.and_then(|key| self.keys[key].revoked) {
-            Some((asked, due)) => (call.sent <= due[call.node], call.ended.is_some_and(|ended| ended < asked)),
+            Some((asked, due)) => (
+                call.sent <= due[call.node],
+                call.ended.is_some_and(|ended| ended < asked),
+            ),
             None => (true, true),
         }
     }
 
     /// Begins a span, and returns its number.
     pub(super) fn begin(&mut self, kind: SpanKind) -> usize {
-        self.spans.push(Span { kind, from: shim::elapsed(), until: NEVER });
+        self.spans.push(Span {
+            kind,
+            from: shim::elapsed(),
+            until: NEVER,
+        });
         self.spans.len() - 1
     }
 
@@ -280,27 +348,64 @@ impl Ledger {
     }
 
     /// Whether a recorded period whose kind satisfies `is_meant` overlaps the time from `from` to `until`.
-    pub(super) fn had(&self, from: Duration, until: Duration, is_meant: impl Fn(SpanKind) -> bool) -> bool {
-        self.spans.iter().any(|span| is_meant(span.kind) && span.from <= until && span.until >= from)
+    pub(super) fn had(
+        &self,
+        from: Duration,
+        until: Duration,
+        is_meant: impl Fn(SpanKind) -> bool,
+    ) -> bool {
+        self.spans
+            .iter()
+            .any(|span| is_meant(span.kind) && span.from <= until && span.until >= from)
     }
 
     /// What operators were doing in this time.
     pub(super) fn actions(&self, from: Duration, until: Duration) -> Names {
-        let spans = self.spans.iter().filter(|span| span.from <= until && span.until >= from);
-        spans.filter_map(|span| if let SpanKind::Action(name) = span.kind { Some(name) } else { None }).collect()
+        let spans = self
+            .spans
+            .iter()
+            .filter(|span| span.from <= until && span.until >= from);
+        spans
+            .filter_map(|span| {
+                if let SpanKind::Action(name) = span.kind {
+                    Some(name)
+                } else {
+                    None
+                }
+            })
+            .collect()
     }
 
     /// The features of a call's routes, its habits, and what operators were doing.
     pub(super) fn involved(&self, call: &Call) -> Names {
-        let features = self.routes_for(call).into_iter().flatten().flat_map(|route| &route.features);
-        features.chain(&call.habits).copied().chain(self.actions(call.sent, call.ended.unwrap_or(call.sent))).collect()
+        let features = self
+            .routes_for(call)
+            .into_iter()
+            .flatten()
+            .flat_map(|route| &route.features);
+        features
+            .chain(&call.habits)
+            .copied()
+            .chain(self.actions(call.sent, call.ended.unwrap_or(call.sent)))
+            .collect()
     }
 
     /// Records a violation at the current time. The features of all routes are listed as possibly involved.
     pub(super) fn note(&mut self, promise: Promise, symptom: &'static str, evidence: String) {
         let now = shim::elapsed();
-        let involved = self.current.iter().flat_map(Document::features).chain(self.actions(now, now)).collect();
-        self.findings.push(Finding { promise, symptom, involved, at: now, evidence });
+        let involved = self
+            .current
+            .iter()
+            .flat_map(Document::features)
+            .chain(self.actions(now, now))
+            .collect();
+        self.findings.push(Finding {
+            promise,
+            symptom,
+            involved,
+            at: now,
+            evidence,
+        });
     }
 
     /// The first secret in a text, with what stands before it.
@@ -308,12 +413,23 @@ impl Ledger {
         let mut secrets = self.keys.iter().map(|key| &*key.value).chain([SECRET_MARK]);
         let at = secrets.find_map(|secret| text.find(secret))?;
         let before: Vec<char> = text[..at].chars().rev().take(60).collect();
-        Some(before.into_iter().rev().chain(text[at..].chars().take(24)).filter(|character| !character.is_control()).collect())
+        Some(
+            before
+                .into_iter()
+                .rev()
+                .chain(text[at..].chars().take(24))
+                .filter(|character| !character.is_control())
+                .collect(),
+        )
     }
 
     pub(super) fn look_for_secrets(&mut self, place: &str, text: &str) {
         if let Some(found) = self.secret_in(text) {
-            self.note(Promise::Secrets, "shown to operators", format!("{place} has a secret: …{found}…"));
+            self.note(
+                Promise::Secrets,
+                "shown to operators",
+                format!("{place} has a secret: …{found}…"),
+            );
         }
     }
 }

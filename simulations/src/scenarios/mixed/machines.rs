@@ -67,59 +67,146 @@ impl Reply {
 
     /// Whether the response lists `node` among the nodes that have not confirmed the command.
     pub(super) fn misses(&self, node: usize) -> bool {
-        let lists = [&self.body["missing"], &self.body["held_by"]["missing"], &self.body["unconfirmed"]];
-        lists.into_iter().filter_map(Value::as_array).flatten().any(|entry| entry == NODES[node] || entry["name"] == NODES[node])
+        let lists = [
+            &self.body["missing"],
+            &self.body["held_by"]["missing"],
+            &self.body["unconfirmed"],
+        ];
+        lists
+            .into_iter()
+            .filter_map(Value::as_array)
+            .flatten()
+            .any(|entry| entry == NODES[node] || entry["name"] == NODES[node])
     }
 
     pub(super) fn summary(&self) -> String {
-        format!("{} {}", self.status, self.text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(400).collect::<String>())
+        format!(
+            "{} {}",
+            self.status,
+            self.text
+                .split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ")
+                .chars()
+                .take(400)
+                .collect::<String>()
+        )
     }
 }
 
 impl Machines {
     /// Asks the admin API with the token of this operator. No answer may have a secret.
-    pub(super) async fn ask(&self, node: usize, operator: &str, method: Method, path: &str, body: Value) -> Reply {
+    pub(super) async fn ask(
+        &self,
+        node: usize,
+        operator: &str,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> Reply {
         let token = secret(operator);
         let asking = async {
-            let mut admin = AdminClient::connect((turmoil::lookup(NODES[node]), ADMIN_PORT).into(), &token).await?;
-            admin.ask(method.clone(), path, if body.is_null() { String::new() } else { body.to_string() }).await
+            let mut admin =
+                AdminClient::connect((turmoil::lookup(NODES[node]), ADMIN_PORT).into(), &token)
+                    .await?;
+            admin
+                .ask(
+                    method.clone(),
+                    path,
+                    if body.is_null() {
+                        String::new()
+                    } else {
+                        body.to_string()
+                    },
+                )
+                .await
         };
-        let (status, text) = match timeout(PATIENCE, asking).await.unwrap_or_else(|_| Err(AdminError::from("no answer in time"))) {
+        let (status, text) = match timeout(PATIENCE, asking)
+            .await
+            .unwrap_or_else(|_| Err(AdminError::from("no answer in time")))
+        {
             Ok((status, bytes)) => (status, String::from_utf8_lossy(&bytes).into_owned()),
             Err(error) => (0, error.to_string()),
         };
-        let reply = Reply { status, body: serde_json::from_str(&text).unwrap_or_default(), text };
+        let reply = Reply {
+            status,
+            body: serde_json::from_str(&text).unwrap_or_default(),
+            text,
+        };
         let mut ledger = self.ledger.lock();
-        ledger.look_for_secrets(&format!("the answer to {method} {path} for `{operator}`"), &reply.text);
+        ledger.look_for_secrets(
+            &format!("the answer to {method} {path} for `{operator}`"),
+            &reply.text,
+        );
         if method != Method::GET && reply.body["key"].is_null() {
-            ledger.trace.line("operator", format_args!("{operator} at {}: {method} {path}: {}", NODES[node], reply.summary()));
+            ledger.trace.line(
+                "operator",
+                format_args!(
+                    "{operator} at {}: {method} {path}: {}",
+                    NODES[node],
+                    reply.summary()
+                ),
+            );
         }
         reply
     }
 
     pub(super) fn write(&self, node: usize, path: &str, text: &str) {
-        self.hosts[node].world.disk().replace(Path::new(path), text.as_bytes()).expect("the disks of this scenario do not fail");
+        self.hosts[node]
+            .world
+            .disk()
+            .replace(Path::new(path), text.as_bytes())
+            .expect("the disks of this scenario do not fail");
     }
 
     pub(super) fn remove(&self, node: usize, path: &str) {
-        self.hosts[node].world.disk().remove(Path::new(path)).expect("the file was written");
+        self.hosts[node]
+            .world
+            .disk()
+            .remove(Path::new(path))
+            .expect("the file was written");
     }
 
     /// Writes the node's configuration file, which includes the teams' routes unless the cluster stores them as documents.
     pub(super) fn write_own_file(&self, node: usize, documents: &[Document]) {
-        let own = texts::own_sections(&self.cluster_plan, node, self.plan.has_documents, self.plan.has_traces);
-        self.write(node, FILE, &if self.plan.has_documents { own } else { texts::whole_file(documents, self.plan.defaults(), &own) });
+        let own = texts::own_sections(
+            &self.cluster_plan,
+            node,
+            self.plan.has_documents,
+            self.plan.has_traces,
+        );
+        self.write(
+            node,
+            FILE,
+            &if self.plan.has_documents {
+                own
+            } else {
+                texts::whole_file(documents, self.plan.defaults(), &own)
+            },
+        );
     }
 
     pub(super) fn add_to_own_file(&self, node: usize, text: &str) {
-        let own = self.hosts[node].world.disk().read(Path::new(FILE)).expect("the file was written");
-        self.write(node, FILE, &(String::from_utf8_lossy(&own).into_owned() + text));
+        let own = self.hosts[node]
+            .world
+            .disk()
+            .read(Path::new(FILE))
+            .expect("the file was written");
+        self.write(
+            node,
+            FILE,
+            &(String::from_utf8_lossy(&own).into_owned() + text),
+        );
     }
 
     /// Writes the latest value of a team's secret into the file with this number.
     pub(super) fn write_secret(&self, node: usize, team: usize, number: u32) {
         let rotation = self.ledger.lock().rotations[team].len();
-        self.write(node, &secret_file(team, number), &secret(&format!("{}-{rotation}", TEAMS[team])));
+        self.write(
+            node,
+            &secret_file(team, number),
+            &secret(&format!("{}-{rotation}", TEAMS[team])),
+        );
     }
 
     /// Writes all that a deployment puts on a host.
@@ -128,8 +215,16 @@ impl Machines {
         self.write_own_file(node, &documents);
         self.write(node, SIGNING_FILE, &secret("signing"));
         for (team, name) in TEAMS.iter().enumerate() {
-            self.write(node, &format!("/srv/{name}/{name}/page-1"), &format!("a page with {CARD}"));
-            self.write(node, &format!("/srv/{name}/{name}/vault.html"), &secret("vault"));
+            self.write(
+                node,
+                &format!("/srv/{name}/{name}/page-1"),
+                &format!("a page with {CARD}"),
+            );
+            self.write(
+                node,
+                &format!("/srv/{name}/{name}/vault.html"),
+                &secret("vault"),
+            );
             for number in 0..=documents[team].secret {
                 self.write_secret(node, team, number);
             }
@@ -143,19 +238,32 @@ impl Machines {
     pub(super) fn damage(&self, node: usize, queue: &str, rng: &mut SeededRng) {
         let world = &self.hosts[node].world;
         let stem = Path::new(STATE).join(format!("queues/{queue}.waiting"));
-        let files = world.disk().list(&Path::new(STATE).join("queues")).unwrap_or_default();
-        let Some(file) = files.iter().rfind(|file| file.with_extension("") == stem) else { return };
+        let files = world
+            .disk()
+            .list(&Path::new(STATE).join("queues"))
+            .unwrap_or_default();
+        let Some(file) = files.iter().rfind(|file| file.with_extension("") == stem) else {
+            return;
+        };
         let mut content = world.disk().read(file).unwrap_or_default();
         let kind = rng.below(3);
         let from = rng.below(content.len().max(1));
-        self.ledger
-            .lock()
-            .trace
-            .line("operator", format_args!("{} of {} is damaged: kind {kind}, from {from}", file.display(), NODES[node]));
+        self.ledger.lock().trace.line(
+            "operator",
+            format_args!(
+                "{} of {} is damaged: kind {kind}, from {from}",
+                file.display(),
+                NODES[node]
+            ),
+        );
         match kind {
             0 => return self.remove(node, &file.to_string_lossy()),
             1 => content.clear(),
-            _ => content.iter_mut().skip(from).take(512).for_each(|byte| *byte = 0),
+            _ => content
+                .iter_mut()
+                .skip(from)
+                .take(512)
+                .for_each(|byte| *byte = 0),
         }
         world.overwrite(file, &content);
     }
@@ -167,7 +275,9 @@ impl Machines {
     /// Replaces a stopped node's state directory with that of `disk`, a copy taken at the time `copied`.
     pub(super) fn replace_disk(&self, node: usize, disk: DiskFiles, copied: Duration) {
         self.read_access_log(node);
-        self.hosts[node].world.restore_disk(disk.below(Path::new(STATE)));
+        self.hosts[node]
+            .world
+            .restore_disk(disk.below(Path::new(STATE)));
         self.deploy(node);
         let mut ledger = self.ledger.lock();
         let span = ledger.begin(SpanKind::Unwritten { node });
@@ -176,33 +286,62 @@ impl Machines {
     }
 
     pub(super) fn read_access_log(&self, node: usize) {
-        let log = self.hosts[node].world.disk().read(Path::new(ACCESS_LOG)).unwrap_or_default();
-        self.ledger.lock().look_for_secrets("the access log", &String::from_utf8_lossy(&log));
+        let log = self.hosts[node]
+            .world
+            .disk()
+            .read(Path::new(ACCESS_LOG))
+            .unwrap_or_default();
+        self.ledger
+            .lock()
+            .look_for_secrets("the access log", &String::from_utf8_lossy(&log));
     }
 
     /// Starts the process, without waiting.
     pub(super) fn launch(&mut self, node: usize) {
         self.members.insert(node);
         self.running.insert(node);
-        let mut names = HostNames::from([("store.internal".to_owned(), vec![super::endpoint::STORE.into()])]);
-        names.insert(SEEDS.to_owned(), self.members.iter().map(|member| loopback(*member)).collect());
+        let mut names = HostNames::from([(
+            "store.internal".to_owned(),
+            vec![super::endpoint::STORE.into()],
+        )]);
+        names.insert(
+            SEEDS.to_owned(),
+            self.members
+                .iter()
+                .map(|member| loopback(*member))
+                .collect(),
+        );
         for host in &self.hosts {
             host.world.rename(names.clone());
         }
-        self.ledger.lock().trace.line("operator", format_args!("{} starts", NODES[node]));
+        self.ledger
+            .lock()
+            .trace
+            .line("operator", format_args!("{} starts", NODES[node]));
         self.orders.borrow_mut().push(ProcessOrder::Start(node));
     }
 
     /// Polls the node's readiness like a load balancer, and then lets callers use it. Returns false if it does not become ready.
     pub(super) async fn until_ready(&self, node: usize) -> bool {
         let is_ready = async || {
-            let mut listener = AdminClient::connect((turmoil::lookup(NODES[node]), NODE_PORT).into(), "").await.ok()?;
-            listener.ask(Method::GET, "/readyz", String::new()).await.ok().filter(|(status, _)| *status == 200)?;
+            let mut listener =
+                AdminClient::connect((turmoil::lookup(NODES[node]), NODE_PORT).into(), "")
+                    .await
+                    .ok()?;
+            listener
+                .ask(Method::GET, "/readyz", String::new())
+                .await
+                .ok()
+                .filter(|(status, _)| *status == 200)?;
             // A new node waits for the API keys because it has a join token. With `--insecure-dev` it has none, so this waits in its place.
             let keys = self.ledger.lock().keys.len();
             if !self.plan.has_documents && keys > 0 {
-                let listed = self.ask(node, "admin", Method::GET, "/v1/apikeys", Value::Null).await;
-                listed.body["items"].as_array().filter(|items| !items.is_empty())?;
+                let listed = self
+                    .ask(node, "admin", Method::GET, "/v1/apikeys", Value::Null)
+                    .await;
+                listed.body["items"]
+                    .as_array()
+                    .filter(|items| !items.is_empty())?;
             }
             Some(())
         };
@@ -210,17 +349,30 @@ impl Machines {
         while is_ready().await.is_none() {
             if shim::elapsed() > until {
                 let mut ledger = self.ledger.lock();
-                let promise =
-                    if ledger.had(until, until, |kind| matches!(kind, SpanKind::Trouble { .. })) { Promise::Teams } else { Promise::Truth };
-                ledger.note(promise, "never ready", format!("{} is not ready after {PATIENCE:?}", NODES[node]));
+                let promise = if ledger.had(until, until, |kind| {
+                    matches!(kind, SpanKind::Trouble { .. })
+                }) {
+                    Promise::Teams
+                } else {
+                    Promise::Truth
+                };
+                ledger.note(
+                    promise,
+                    "never ready",
+                    format!("{} is not ready after {PATIENCE:?}", NODES[node]),
+                );
                 return false;
             }
             sleep(LOOK).await;
         }
         let mut ledger = self.ledger.lock();
-        ledger.trace.line("operator", format_args!("{} is ready", NODES[node]));
+        ledger
+            .trace
+            .line("operator", format_args!("{} is ready", NODES[node]));
         ledger.is_ready[node] = true;
-        if let Some(span) = ledger.spans.iter().rposition(|span| matches!(span.kind, SpanKind::Down { node: down, .. } if down == node)) {
+        if let Some(span) = ledger.spans.iter().rposition(
+            |span| matches!(span.kind, SpanKind::Down { node: down, .. } if down == node),
+        ) {
             ledger.spans[span].until = ledger.spans[span].until.min(shim::elapsed());
         }
         true
@@ -231,12 +383,31 @@ impl Machines {
     /// A node is killed at most twice. After a third unclean end within ten minutes it rightly starts with an earlier configuration, which
     /// the scenario `crashing-change` checks.
     pub(super) async fn stop(&mut self, node: usize, is_killed: bool) {
-        let kills = self.ledger.lock().spans.iter().filter(|span| span.kind == SpanKind::Down { node, is_killed: true }).count();
+        let kills = self
+            .ledger
+            .lock()
+            .spans
+            .iter()
+            .filter(|span| {
+                span.kind
+                    == SpanKind::Down {
+                        node,
+                        is_killed: true,
+                    }
+            })
+            .count();
         let is_killed = is_killed && kills < 2;
         self.running.remove(&node);
         {
             let mut ledger = self.ledger.lock();
-            ledger.trace.line("operator", format_args!("{} is {}", NODES[node], if is_killed { "killed" } else { "stopped" }));
+            ledger.trace.line(
+                "operator",
+                format_args!(
+                    "{} is {}",
+                    NODES[node],
+                    if is_killed { "killed" } else { "stopped" }
+                ),
+            );
             ledger.is_ready[node] = false;
             ledger.begin(SpanKind::Down { node, is_killed });
         }
@@ -255,12 +426,20 @@ impl Machines {
 
     /// Cuts a node off from the others, or ends that. Callers and endpoints still reach all.
     pub(super) fn set_cut(&self, node: usize, is_cut: bool) {
-        self.ledger
-            .lock()
-            .trace
-            .line("operator", format_args!("the cut around {} {}", NODES[node], if is_cut { "begins" } else { "ends" }));
+        self.ledger.lock().trace.line(
+            "operator",
+            format_args!(
+                "the cut around {} {}",
+                NODES[node],
+                if is_cut { "begins" } else { "ends" }
+            ),
+        );
         for other in NODES.into_iter().filter(|other| *other != NODES[node]) {
-            if is_cut { turmoil::partition(NODES[node], other) } else { turmoil::repair(NODES[node], other) }
+            if is_cut {
+                turmoil::partition(NODES[node], other)
+            } else {
+                turmoil::repair(NODES[node], other)
+            }
         }
     }
 }

@@ -48,13 +48,29 @@ pub(super) struct Operator {
 
 impl Operator {
     pub(super) fn new(machines: Machines, seed: u64) -> Self {
-        Self { ledger: machines.ledger.clone(), machines, rng: SeededRng::of(seed, "operator"), stamps: TEAMS.len() as u32, cut_off: None }
+        Self {
+            ledger: machines.ledger.clone(),
+            machines,
+            rng: SeededRng::of(seed, "operator"),
+            stamps: TEAMS.len() as u32,
+            cut_off: None,
+        }
     }
 
     pub(super) async fn work(mut self) -> turmoil::Result {
         self.set_up().await?;
-        let outage = (!self.routes_with_alternatives().is_empty()).then_some(Step { action: TAKE_OUT, seed: 0 });
-        for step in outage.into_iter().chain(self.machines.plan.steps.clone()).chain([Step { action: VIEW, seed: 0 }]) {
+        let outage = (!self.routes_with_alternatives().is_empty()).then_some(Step {
+            action: TAKE_OUT,
+            seed: 0,
+        });
+        for step in outage
+            .into_iter()
+            .chain(self.machines.plan.steps.clone())
+            .chain([Step {
+                action: VIEW,
+                seed: 0,
+            }])
+        {
             sleep(PAUSE).await;
             if self.ledger.lock().ready_nodes().len() < self.machines.members.len() {
                 // A node has not come back, which is noted.
@@ -67,7 +83,9 @@ impl Operator {
         self.fail_a_route().await;
         self.serve_own_paths().await;
         self.serve_partners().await;
-        self.revoke_a_certificate().await.map_err(|error| format!("client certificates: {error}"))?;
+        self.revoke_a_certificate()
+            .await
+            .map_err(|error| format!("client certificates: {error}"))?;
         Ok(())
     }
 
@@ -85,7 +103,10 @@ impl Operator {
         self.machines.until_ready(0).await;
         for (who, order) in [
             (Who::Acme, json!({ "client": "acme", "scopes": ["admin"] })),
-            (Who::Globex, json!({ "client": "globex", "methods": ["GET"] })),
+            (
+                Who::Globex,
+                json!({ "client": "globex", "methods": ["GET"] }),
+            ),
         ] {
             self.make_key(who, "/v1/apikeys", order).await?;
         }
@@ -110,7 +131,10 @@ impl Operator {
         let team = self.rng.below(TEAMS.len());
         let span = {
             let mut ledger = self.ledger.lock();
-            ledger.trace.line("operator", format_args!("== {}, for {}", step.action, TEAMS[team]));
+            ledger.trace.line(
+                "operator",
+                format_args!("== {}, for {}", step.action, TEAMS[team]),
+            );
             ledger.begin(SpanKind::Action(step.action))
         };
         match step.action {
@@ -160,13 +184,19 @@ impl Operator {
     /// Returns the nodes on which an admin command must be in effect from now on: all but those that `reply` lists as missing. Nodes that
     /// are down are included, because they must catch up with their peers before they become ready.
     fn confirming(&self, reply: &Reply) -> Vec<usize> {
-        (0..NODES.len()).filter(|node| !reply.misses(*node) || !self.machines.running.contains(node)).collect()
+        (0..NODES.len())
+            .filter(|node| !reply.misses(*node) || !self.machines.running.contains(node))
+            .collect()
     }
 
     /// Returns whether an admin command has succeeded, and records a violation if it has not.
     fn expect_success(&self, promise: Promise, what: &str, reply: &Reply) -> bool {
         if !reply.is_success() {
-            self.ledger.lock().note(promise, "order refused", format!("{what} is answered with {}", reply.summary()));
+            self.ledger.lock().note(
+                promise,
+                "order refused",
+                format!("{what} is answered with {}", reply.summary()),
+            );
         }
         reply.is_success()
     }
@@ -182,8 +212,13 @@ impl Operator {
 
     /// Sends each route one request that counts against the quotas.
     async fn shop(&self, node: usize) {
-        let calls = (0..TEAMS.len()).flat_map(|team| (0..SLOTS.len()).map(move |slot| Call::aimed(node, team, slot)));
-        self.send_all(calls.map(|call| Call { is_shopper: true, ..call })).await;
+        let calls = (0..TEAMS.len())
+            .flat_map(|team| (0..SLOTS.len()).map(move |slot| Call::aimed(node, team, slot)));
+        self.send_all(calls.map(|call| Call {
+            is_shopper: true,
+            ..call
+        }))
+        .await;
     }
 
     /// Sends requests that show whether a node is up to date: for the versions of its configuration documents, with a key or session that
@@ -193,11 +228,21 @@ impl Operator {
         for team in 0..TEAMS.len() {
             calls.push(Call::for_stamp(node, team));
             for aimed in (0..SLOTS.len()).map(|slot| Call::aimed(node, team, slot)) {
-                calls.extend([Who::Nobody, Who::Globex].map(|who| Call { who, from: Place::Office, ..aimed.clone() }));
+                calls.extend([Who::Nobody, Who::Globex].map(|who| Call {
+                    who,
+                    from: Place::Office,
+                    ..aimed.clone()
+                }));
                 if self.has_sessions() {
-                    calls.push(Call { who: Who::Ole, ..aimed.clone() });
+                    calls.push(Call {
+                        who: Who::Ole,
+                        ..aimed.clone()
+                    });
                 }
-                calls.push(Call { is_shopper: true, ..aimed });
+                calls.push(Call {
+                    is_shopper: true,
+                    ..aimed
+                });
             }
         }
         self.send_all(calls).await;
@@ -213,11 +258,26 @@ impl Operator {
     /// Makes a key, and hands it to its caller once all nodes have it.
     async fn make_key(&mut self, who: Who, path: &str, order: Value) -> Result<(), String> {
         let node = self.some_node();
-        let reply = self.machines.ask(node, "admin", Method::POST, &format!("{path}?wait=cluster"), order).await;
-        let (Some(id), Some(value)) = (reply.body["id"].as_str(), reply.body["key"].as_str()) else {
+        let reply = self
+            .machines
+            .ask(
+                node,
+                "admin",
+                Method::POST,
+                &format!("{path}?wait=cluster"),
+                order,
+            )
+            .await;
+        let (Some(id), Some(value)) = (reply.body["id"].as_str(), reply.body["key"].as_str())
+        else {
             return Err(format!("POST {path} is answered with {}", reply.summary()));
         };
-        self.ledger.lock().keys.push(ApiKey { who, id: id.to_owned(), value: value.to_owned(), revoked: None });
+        self.ledger.lock().keys.push(ApiKey {
+            who,
+            id: id.to_owned(),
+            value: value.to_owned(),
+            revoked: None,
+        });
         Ok(())
     }
 
@@ -226,16 +286,34 @@ impl Operator {
         let node = self.some_node();
         let (key, id) = {
             let ledger = self.ledger.lock();
-            let key = ledger.key_of(Who::Globex).expect("it was made at the start");
+            let key = ledger
+                .key_of(Who::Globex)
+                .expect("it was made at the start");
             (key, ledger.keys[key].id.clone())
         };
-        let (asked, before) = self.ledger.lock().keys[key].revoked.unwrap_or((shim::elapsed(), [NEVER; NODES.len()]));
+        let (asked, before) = self.ledger.lock().keys[key]
+            .revoked
+            .unwrap_or((shim::elapsed(), [NEVER; NODES.len()]));
         self.ledger.lock().keys[key].revoked = Some((asked, before));
-        let reply =
-            self.machines.ask(node, "admin", Method::DELETE, &format!("/v1/apikeys/{id}?wait=cluster&timeout=2s"), Value::Null).await;
+        let reply = self
+            .machines
+            .ask(
+                node,
+                "admin",
+                Method::DELETE,
+                &format!("/v1/apikeys/{id}?wait=cluster&timeout=2s"),
+                Value::Null,
+            )
+            .await;
         if self.expect_success(Promise::Truth, "a revocation", &reply) {
             let confirming = self.confirming(&reply);
-            let due = std::array::from_fn(|node| if confirming.contains(&node) { before[node].min(shim::elapsed()) } else { before[node] });
+            let due = std::array::from_fn(|node| {
+                if confirming.contains(&node) {
+                    before[node].min(shim::elapsed())
+                } else {
+                    before[node]
+                }
+            });
             self.ledger.lock().keys[key].revoked = Some((asked, due));
         }
         self.sign_out(node).await;
@@ -246,10 +324,21 @@ impl Operator {
     async fn rotate(&mut self, team: usize) {
         let id = {
             let ledger = self.ledger.lock();
-            ledger.keys[ledger.key_of(Who::Acme).expect("it was made at the start")].id.clone()
+            ledger.keys[ledger.key_of(Who::Acme).expect("it was made at the start")]
+                .id
+                .clone()
         };
-        if let Err(why) = self.make_key(Who::Acme, &format!("/v1/apikeys/{id}/rotate"), json!({ "overlap": "1h" })).await {
-            self.ledger.lock().note(Promise::Truth, "order refused", why);
+        if let Err(why) = self
+            .make_key(
+                Who::Acme,
+                &format!("/v1/apikeys/{id}/rotate"),
+                json!({ "overlap": "1h" }),
+            )
+            .await
+        {
+            self.ledger
+                .lock()
+                .note(Promise::Truth, "order refused", why);
         }
         self.rotate_secret(team);
         sleep(2 * PAUSE).await;
@@ -266,17 +355,40 @@ impl Operator {
 
     /// Changes the team's data behind the gateway, and purges it by URL, by tag or altogether.
     async fn purge(&mut self, team: usize) {
-        let paths: Vec<String> = (0..SLOTS.len()).map(|slot| Call::aimed(0, team, slot).path).collect();
+        let paths: Vec<String> = (0..SLOTS.len())
+            .map(|slot| Call::aimed(0, team, slot).path)
+            .collect();
         self.probe_all().await;
-        let versions: Vec<usize> = paths.iter().map(|path| self.ledger.lock().change(path, None)).collect();
-        let urls: Vec<String> = paths.iter().map(|path| format!("http://{}{path}", super::caller::HOST)).collect();
-        let order = self.rng.pick(&[json!({ "urls": urls }), json!({ "tags": [TEAMS[team]] }), json!({ "all": true })]).clone();
+        let versions: Vec<usize> = paths
+            .iter()
+            .map(|path| self.ledger.lock().change(path, None))
+            .collect();
+        let urls: Vec<String> = paths
+            .iter()
+            .map(|path| format!("http://{}{path}", super::caller::HOST))
+            .collect();
+        let order = self
+            .rng
+            .pick(&[
+                json!({ "urls": urls }),
+                json!({ "tags": [TEAMS[team]] }),
+                json!({ "all": true }),
+            ])
+            .clone();
         let node = self.some_node();
-        let reply = self.machines.ask(node, "admin", Method::POST, "/v1/cache/purge", order).await;
+        let reply = self
+            .machines
+            .ask(node, "admin", Method::POST, "/v1/cache/purge", order)
+            .await;
         if self.expect_success(Promise::Truth, "a purge", &reply) {
             for (path, version) in paths.iter().zip(versions) {
                 let purged = Some((shim::elapsed(), self.confirming(&reply)));
-                self.ledger.lock().changes.get_mut(path).expect("it was changed")[version - 1].purged = purged;
+                self.ledger
+                    .lock()
+                    .changes
+                    .get_mut(path)
+                    .expect("it was changed")[version - 1]
+                    .purged = purged;
             }
         }
         self.probe_all().await;

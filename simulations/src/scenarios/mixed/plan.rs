@@ -88,8 +88,17 @@ impl Plan {
             nodes: 1 + rng.below(3),
             has_documents: !rng.one_in(4),
             has_traces: rng.one_in(4),
-            habits: HABITS.into_iter().filter(|_| rng.one_in(3)).chain(features.contains("auth.login").then_some(SESSIONS)).collect(),
-            steps: (0..STEPS).map(|_| Step { action: ACTIONS[rng.below(ACTIONS.len())], seed: rng.draw() }).collect(),
+            habits: HABITS
+                .into_iter()
+                .filter(|_| rng.one_in(3))
+                .chain(features.contains("auth.login").then_some(SESSIONS))
+                .collect(),
+            steps: (0..STEPS)
+                .map(|_| Step {
+                    action: ACTIONS[rng.below(ACTIONS.len())],
+                    seed: rng.draw(),
+                })
+                .collect(),
             documents: draw_documents(&mut rng, &features),
             features,
         };
@@ -99,19 +108,35 @@ impl Plan {
 
     /// Returns the run's `[defaults]`. Locks are used only with documents: in a plain file, a route's `deny` would replace the locked one.
     pub(super) fn defaults(&self) -> Defaults {
-        Defaults { has_rule: self.habits.contains(HIDDEN_PATHS), has_locks: self.habits.contains(LOCKS) && self.has_documents }
+        Defaults {
+            has_rule: self.habits.contains(HIDDEN_PATHS),
+            has_locks: self.habits.contains(LOCKS) && self.has_documents,
+        }
     }
 
     /// Removes the excluded elements, such as steps and routes, from the plan. Returns how many elements the plan had before.
     fn leave_out(&mut self, mut elements: Elements<'_>) -> usize {
         self.steps.retain(|_| elements.keeps_next());
         self.habits.retain(|_| elements.keeps_next());
-        for route in self.documents.iter_mut().flat_map(|document| &mut document.routes).filter(|route| route.is_some()) {
+        for route in self
+            .documents
+            .iter_mut()
+            .flat_map(|document| &mut document.routes)
+            .filter(|route| route.is_some())
+        {
             route.take_if(|_| !elements.keeps_next());
         }
         // With all that they may bring, so that the numbers do not depend on what else is left out.
-        let all: Names = self.features.iter().flat_map(|name| with_feature(&Names::new(), name)).collect();
-        let removed: Names = all.iter().copied().filter(|_| !elements.keeps_next()).collect();
+        let all: Names = self
+            .features
+            .iter()
+            .flat_map(|name| with_feature(&Names::new(), name))
+            .collect();
+        let removed: Names = all
+            .iter()
+            .copied()
+            .filter(|_| !elements.keeps_next())
+            .collect();
         self.features = without_features(&all, &removed);
         for document in &mut self.documents {
             document.has_quota = self.features.contains("limit.quota");
@@ -126,11 +151,21 @@ impl Plan {
 
     /// What is left of the plan, with its configuration as TOML.
     pub(super) fn describe(&self) -> String {
-        let list = |names: Vec<&str>| if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+        let list = |names: Vec<&str>| {
+            if names.is_empty() {
+                "none".to_owned()
+            } else {
+                names.join(", ")
+            }
+        };
         format!(
             "# nodes: {}, with {}\n# habits of callers: {}\n# operators: {}\n{}",
             self.nodes,
-            if self.has_documents { "a document for each team" } else { "files" },
+            if self.has_documents {
+                "a document for each team"
+            } else {
+                "files"
+            },
             list(self.habits.iter().copied().collect()),
             list(self.steps.iter().map(|step| step.action).collect()),
             texts::whole_file(&self.documents, self.defaults(), ""),
@@ -146,9 +181,15 @@ fn features_of(seed: u64) -> Names {
     for _ in 0..=seed.saturating_sub(1) % ROUND {
         chosen.clear();
         while chosen.len() < FEATURES_OF_A_RUN {
-            let meetings = |one: usize| chosen.iter().map(|other| met[one][*other].pow(2)).sum::<u32>();
-            let candidates =
-                (0..FEATURES.len()).filter(|one| !chosen.contains(one)).map(|one| (meetings(one), met[one][one], rng.draw(), one));
+            let meetings = |one: usize| {
+                chosen
+                    .iter()
+                    .map(|other| met[one][*other].pow(2))
+                    .sum::<u32>()
+            };
+            let candidates = (0..FEATURES.len())
+                .filter(|one| !chosen.contains(one))
+                .map(|one| (meetings(one), met[one][one], rng.draw(), one));
             chosen.extend(candidates.min().map(|(.., one)| one));
         }
         for one in &chosen {
@@ -163,8 +204,16 @@ fn features_of(seed: u64) -> Names {
 /// Generates each team's initial document. It always has the catch-all route, and each narrower route in three runs out of four.
 fn draw_documents(rng: &mut SeededRng, features: &Names) -> Vec<Document> {
     let document = |team| {
-        let routes = std::array::from_fn(|slot| (slot == 0 || !rng.one_in(4)).then(|| draw_route(rng, team, slot, features)));
-        Document { team, stamp: team as u32, secret: 0, has_quota: false, routes }
+        let routes = std::array::from_fn(|slot| {
+            (slot == 0 || !rng.one_in(4)).then(|| draw_route(rng, team, slot, features))
+        });
+        Document {
+            team,
+            stamp: team as u32,
+            secret: 0,
+            has_quota: false,
+            routes,
+        }
     };
     (0..TEAMS.len()).map(document).collect()
 }
@@ -181,7 +230,11 @@ pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features
     if team == 1 && slot == SLOTS.len() - 1 {
         order.sort_by_key(|(_, name)| !["redirect", "respond"].contains(name));
     }
-    let count = if rng.one_in(4) { order.len() / 3 } else { order.len() };
+    let count = if rng.one_in(4) {
+        order.len() / 3
+    } else {
+        order.len()
+    };
     let mut chosen = Names::new();
     for (_, name) in &order[..count] {
         let more = with_feature(&chosen, name);
@@ -194,23 +247,51 @@ pub(super) fn draw_route(rng: &mut SeededRng, team: usize, slot: usize, features
 
 /// The document with one route added, removed, drawn anew, or with one feature more or less.
 pub(super) fn draw_change(rng: &mut SeededRng, document: &Document, features: &Names) -> Document {
-    const PROTECTION: [&str; 8] =
-        ["auth", "auth.token", "auth.login", "allow", "require.office", "operations", "operations.require", "openapi"];
+    const PROTECTION: [&str; 8] = [
+        "auth",
+        "auth.token",
+        "auth.login",
+        "allow",
+        "require.office",
+        "operations",
+        "operations.require",
+        "openapi",
+    ];
     let mut changed = document.clone();
     let slot = rng.below(SLOTS.len());
     let kind = rng.below(5);
     let drawn = draw_route(rng, document.team, slot, features);
-    let feature =
-        *rng.pick(&FEATURES.iter().map(|feature| feature.name).filter(|name| features.contains(name)).chain(["id"]).collect::<Vec<_>>());
+    let feature = *rng.pick(
+        &FEATURES
+            .iter()
+            .map(|feature| feature.name)
+            .filter(|name| features.contains(name))
+            .chain(["id"])
+            .collect::<Vec<_>>(),
+    );
     let open = |route: &Route| without_features(&route.features, &PROTECTION.into());
     match (&mut changed.routes[slot], kind) {
-        (route @ None, 0 | 1) => *route = Some(Route { features: open(&drawn), ..drawn }),
+        (route @ None, 0 | 1) => {
+            *route = Some(Route {
+                features: open(&drawn),
+                ..drawn
+            })
+        }
         (route @ None, _) => *route = Some(drawn),
         (route, 0) => *route = None,
         (Some(route), 1) => route.features = open(route),
         (Some(route), 2) => route.features = drawn.features,
-        (Some(route), _) if route.has(feature) => route.features = without_features(&route.features, &[feature].into()),
+        (Some(route), _) if route.has(feature) => {
+            route.features = without_features(&route.features, &[feature].into())
+        }
         (Some(route), _) => route.features = with_feature(&route.features, feature),
     }
-    if changed.routes[slot].as_ref().is_some_and(|route| texts::check(slot, &route.features).is_err()) { document.clone() } else { changed }
+    if changed.routes[slot]
+        .as_ref()
+        .is_some_and(|route| texts::check(slot, &route.features).is_err())
+    {
+        document.clone()
+    } else {
+        changed
+    }
 }

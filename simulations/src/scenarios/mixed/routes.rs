@@ -55,7 +55,13 @@ pub(super) enum Role {
 }
 
 impl Role {
-    pub(super) const ALL: [Self; 5] = [Self::First, Self::Replica, Self::Side, Self::Fallback, Self::Operation];
+    pub(super) const ALL: [Self; 5] = [
+        Self::First,
+        Self::Replica,
+        Self::Side,
+        Self::Fallback,
+        Self::Operation,
+    ];
 }
 
 impl Document {
@@ -64,24 +70,45 @@ impl Document {
     pub(super) fn route_for(&self, call: &Call) -> Option<&Route> {
         let route = self.matching(call)?;
         let is_transparent = route.has("transparent") && route.has_service() && !route.has_queue();
-        let cut = call.path.split_once(';').map(|(path, _)| Call { path: path.into(), ..call.clone() });
-        (!is_transparent || cut.is_none_or(|cut| self.matching(&cut) == Some(route))).then_some(route)
+        let cut = call.path.split_once(';').map(|(path, _)| Call {
+            path: path.into(),
+            ..call.clone()
+        });
+        (!is_transparent || cut.is_none_or(|cut| self.matching(&cut) == Some(route)))
+            .then_some(route)
     }
 
     fn matching(&self, call: &Call) -> Option<&Route> {
-        let mut routes = self.routes.iter().enumerate().rev().filter_map(|(slot, route)| Some((slot, route.as_ref()?)));
-        routes.find(|(slot, route)| !call.is_for_stamp() && route.matches(*slot, call)).map(|(_, route)| route)
+        let mut routes = self
+            .routes
+            .iter()
+            .enumerate()
+            .rev()
+            .filter_map(|(slot, route)| Some((slot, route.as_ref()?)));
+        routes
+            .find(|(slot, route)| !call.is_for_stamp() && route.matches(*slot, call))
+            .map(|(_, route)| route)
     }
 
     pub(super) fn features(&self) -> Names {
-        self.routes.iter().flatten().flat_map(|route| &route.features).copied().collect()
+        self.routes
+            .iter()
+            .flatten()
+            .flat_map(|route| &route.features)
+            .copied()
+            .collect()
     }
 }
 
 impl Route {
     pub(super) fn new(team: usize, slot: usize, features: Names) -> Self {
         let name = format!("{}-{slot}", TEAMS[team]);
-        Self { features, site: Site::Right, id: name.clone(), queue: name }
+        Self {
+            features,
+            site: Site::Right,
+            id: name.clone(),
+            queue: name,
+        }
     }
 
     pub(super) fn has(&self, feature: &str) -> bool {
@@ -94,9 +121,8 @@ impl Route {
         match (role, feature) {
             (Role::First | Role::Replica, _) => self.has(feature),
             // The sides of a split need the same document. The others exclude each other.
-            (_, "service.openapi" | "service.discovery" | "service.socket") | (Role::Side, "service.balance" | "service.cookie") => {
-                self.has(feature)
-            }
+            (_, "service.openapi" | "service.discovery" | "service.socket")
+            | (Role::Side, "service.balance" | "service.cookie") => self.has(feature),
             (_, "service.balance" | "service.cookie") => false,
             // A PROXY header excludes warm connections and HTTP/2.
             (_, "service.proxy_protocol") => self.has("service.pool"),
@@ -139,8 +165,13 @@ impl Route {
 
     /// The `id` of a path that is `/TEAM/items/{id}` for this route.
     fn item(&self, call: &Call) -> Option<String> {
-        let path = if self.has("path_case") { call.resource().to_ascii_lowercase() } else { call.resource() };
-        path.strip_prefix(&format!("/{}/items/", TEAMS[call.team])).map(String::from)
+        let path = if self.has("path_case") {
+            call.resource().to_ascii_lowercase()
+        } else {
+            call.resource()
+        };
+        path.strip_prefix(&format!("/{}/items/", TEAMS[call.team]))
+            .map(String::from)
     }
 
     fn guards_operation(&self, call: &Call) -> bool {
@@ -152,20 +183,27 @@ impl Route {
     fn is_get_item(&self, call: &Call) -> bool {
         let is_get = match self.has("openapi") {
             true => !call.is_write(),
-            false => self.has("request.method") || !call.is_write() && !self.has("request.method.write"),
+            false => {
+                self.has("request.method") || !call.is_write() && !self.has("request.method.write")
+            }
         };
         is_get && self.item(call).is_some()
     }
 
     /// Whether the rule of `[defaults]` closes the path. Only runs with that rule have such calls.
     fn is_hidden(&self, call: &Call) -> bool {
-        let path = if self.has("path_case") { call.resource().to_ascii_lowercase() } else { call.resource() };
+        let path = if self.has("path_case") {
+            call.resource().to_ascii_lowercase()
+        } else {
+            call.resource()
+        };
         path.contains("/hidden/1")
     }
 
     /// Whether the route refuses the request's `Origin`. For a caller without a credential, an MCP route admits only those of its `cors`.
     fn refuses_origin(&self, call: &Call) -> bool {
-        let is_unknown = call.is_foreign && call.is_write() || call.is_of_app() && !self.has("cors");
+        let is_unknown =
+            call.is_foreign && call.is_write() || call.is_of_app() && !self.has("cors");
         is_unknown
             && self.has("mcp")
             && !has_any(&self.features, AUTH)
@@ -176,7 +214,8 @@ impl Route {
     pub(super) fn admits(&self, call: &Call, is_key_valid: bool) -> bool {
         let is_token = matches!(call.who, Who::Ann | Who::Jorg);
         let only_reads = !call.is_write() && !self.has("request.method.write");
-        let has_session = call.is_of_browser() && self.has("auth.login") && (only_reads || !call.is_foreign);
+        let has_session =
+            call.is_of_browser() && self.has("auth.login") && (only_reads || !call.is_foreign);
         let has_key = call.who == Who::Acme || call.who == Who::Globex && only_reads || has_session;
         let is_known = is_token || has_key && is_key_valid;
         let is_identified = if self.guards_operation(call) {
@@ -190,9 +229,12 @@ impl Route {
         };
         is_identified
             && (matches!(call.who, Who::Ann | Who::Dana | Who::Acme) || !self.has("scopes"))
-            && (matches!(call.who, Who::Ann | Who::Dana) || !has_any(&self.features, &["roles", "claims", "require"]))
+            && (matches!(call.who, Who::Ann | Who::Dana)
+                || !has_any(&self.features, &["roles", "claims", "require"]))
             && !(self.has("require.query") && call.query.contains("K%C3%B6ln"))
-            && !(self.has("process") && (call.query.contains("Bonn") || self.has_service() && call.is_write() && !call.is_valid))
+            && !(self.has("process")
+                && (call.query.contains("Bonn")
+                    || self.has_service() && call.is_write() && !call.is_valid))
             && (call.from == Place::Office || !self.has("deny") && !self.needs_office(call))
             && !(has_any(&self.features, BY_BODY) && call.habits.contains(GRPC))
             && !self.refuses_origin(call)

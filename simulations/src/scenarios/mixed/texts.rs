@@ -51,31 +51,50 @@ pub(super) fn secret_variable(team: usize) -> String {
 
 /// The tokens of operators, and the secrets of the teams.
 pub(super) fn environment() -> HashMap<String, String> {
-    let tokens = ["admin", "viewer", TEAMS[0], TEAMS[1]].map(|name| (format!("TOKEN_{}", name.to_uppercase()), secret(name)));
-    tokens.into_iter().chain([0, 1].map(|team| (secret_variable(team), secret(&secret_variable(team))))).collect()
+    let tokens = ["admin", "viewer", TEAMS[0], TEAMS[1]]
+        .map(|name| (format!("TOKEN_{}", name.to_uppercase()), secret(name)));
+    tokens
+        .into_iter()
+        .chain([0, 1].map(|team| (secret_variable(team), secret(&secret_variable(team)))))
+        .collect()
 }
 
 /// The sections that a node has in its own file in any case.
-pub(super) fn own_sections(plan: &ClusterPlan, node: usize, has_documents: bool, has_traces: bool) -> String {
+pub(super) fn own_sections(
+    plan: &ClusterPlan,
+    node: usize,
+    has_documents: bool,
+    has_traces: bool,
+) -> String {
     let mut text = node_sections(plan, node).replace("http = [\"h1\"]", "serve = [\"health\"]");
     text += &format!(
-        "\n[admin]\nbind = '{}:{ADMIN_PORT}'\ntoken.env = 'TOKEN_ADMIN'\ntokens.viewer = {{ token.env = 'TOKEN_VIEWER', roles = 'viewer' }}\n",
+        "\n[admin]\nbind = '{}:{ADMIN_PORT}'\ntoken.env = 'TOKEN_ADMIN'\n\
+         tokens.viewer = {{ token.env = 'TOKEN_VIEWER', roles = 'viewer' }}\n",
         loopback(node)
     );
     for team in TEAMS {
-        text +=
-            &format!("tokens.{team} = {{ token.env = 'TOKEN_{}', roles = 'config-admin', documents = '{team}*' }}\n", team.to_uppercase());
+        text += &format!(
+            "tokens.{team} = {{ token.env = 'TOKEN_{}', roles = 'config-admin', documents = \
+             '{team}*' }}\n",
+            team.to_uppercase()
+        );
     }
     text += &format!("[telemetry]\naccess_log.to.file = '{ACCESS_LOG}'\nrequests.share = '100%'\n");
     if has_traces {
-        text += &format!("otlp = {{ endpoint = 'http://{STORE}:{COLLECTOR_PORT}', logs = true }}\n");
+        text +=
+            &format!("otlp = {{ endpoint = 'http://{STORE}:{COLLECTOR_PORT}', logs = true }}\n");
     }
     if has_documents {
-        text +=
-            &format!("[config]\nsource = 'cluster'\ntrial = ['node 2s']\n[[config.allow]]\ndocuments = 'main'\nfiles = '{SIGNING_FILE}'\n");
+        text += &format!(
+            "[config]\nsource = 'cluster'\ntrial = ['node 2s']\n[[config.allow]]\n\
+             documents = 'main'\nfiles = '{SIGNING_FILE}'\n"
+        );
         text += "identities = 'clients'\n";
         for (team, name) in TEAMS.iter().enumerate() {
-            text += &format!("[[config.allow]]\ndocuments = '{name}*'\nfiles = '/srv/{name}'\nenv = '{}'\n", secret_variable(team));
+            text += &format!(
+                "[[config.allow]]\ndocuments = '{name}*'\nfiles = '/srv/{name}'\nenv = '{}'\n",
+                secret_variable(team)
+            );
         }
     }
     text
@@ -93,25 +112,47 @@ pub(super) struct Defaults {
 /// Returns the main configuration document: the defaults, the auth providers, the ban rule, and a route that keeps the login pages
 /// available whatever the teams configure.
 pub(super) fn main_document(defaults: Defaults) -> String {
-    let rule = if defaults.has_rule { "require = \"!url_path.contains('/hidden/1')\"\n" } else { "" };
-    let locks = if defaults.has_locks { "deny = ['192.168.0.3/32']\nlocked = ['deny']\n" } else { "" };
-    let staff =
-        format!("type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nrequire_exp = false\nsecret.file = '{SIGNING_FILE}'");
-    let people = format!("type = 'oidc'\nissuer = '{}'\nclient_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'", issuer::address());
+    let rule = if defaults.has_rule {
+        "require = \"!url_path.contains('/hidden/1')\"\n"
+    } else {
+        ""
+    };
+    let locks = if defaults.has_locks {
+        "deny = ['192.168.0.3/32']\nlocked = ['deny']\n"
+    } else {
+        ""
+    };
+    let staff = format!(
+        "type = 'jwt'\nissuer = 'https://login.test'\naudiences = 'api'\nrequire_exp = false\n\
+         secret.file = '{SIGNING_FILE}'"
+    );
+    let people = format!(
+        "type = 'oidc'\nissuer = '{}'\nclient_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'",
+        issuer::address()
+    );
     format!(
-        "[defaults]\n{rule}{locks}\n[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n[auth.people]\n{people}\n\n\
-         [ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n\n[[route]]\nmatch = '/account'\nauth = 'people'\nrespond.body = 'yours'\n"
+        "[defaults]\n{rule}{locks}\n[auth.keys]\ntype = 'api_key'\n\n[auth.staff]\n{staff}\n\n\
+         [auth.people]\n{people}\n\n\
+         [ban.probing]\ncount = 418\nafter = '{STRIKES}/min'\n\n[[route]]\nmatch = '/account'\n\
+         auth = 'people'\nrespond.body = 'yours'\n"
     ) + &partner_sections()
 }
 
 /// The providers and routes for callers with opaque tokens.
 fn partner_sections() -> String {
-    let (issuer, client) = (issuer::address(), format!("client_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'"));
+    let (issuer, client) = (
+        issuer::address(),
+        format!("client_id = 'shop'\nclient_secret.file = '{SIGNING_FILE}'"),
+    );
     format!(
-        "[auth.partners]\ntype = 'introspection'\nissuer = '{issuer}'\nurl = '{issuer}/introspect'\naudiences = 'api'\ncache = '1h'\n\
-         clients = 'records'\n{client}\n[auth.decider]\ntype = 'external'\nurl = '{issuer}/decide'\ntimeout = '5s'\ncache = '1h'\n\
-         [service.partner]\nendpoints = ['{issuer}']\n[service.partner.credentials]\ntype = 'exchange'\ntoken_url = '{issuer}/exchange'\n{client}\n\
-         [[route]]\nmatch = '/partner/orders'\nauth.all = ['partners', 'decider']\nservice = 'partner'\n\
+        "[auth.partners]\ntype = 'introspection'\nissuer = '{issuer}'\n\
+         url = '{issuer}/introspect'\naudiences = 'api'\ncache = '1h'\n\
+         clients = 'records'\n{client}\n[auth.decider]\ntype = 'external'\n\
+         url = '{issuer}/decide'\ntimeout = '5s'\ncache = '1h'\n\
+         [service.partner]\nendpoints = ['{issuer}']\n[service.partner.credentials]\n\
+         type = 'exchange'\ntoken_url = '{issuer}/exchange'\n{client}\n\
+         [[route]]\nmatch = '/partner/orders'\nauth.all = ['partners', 'decider']\n\
+         service = 'partner'\n\
          [[route]]\nmatch = '/partner/account/**'\nauth = 'partners'\naccount.expires = '1d'\n\
          [[route]]\nmatch = '/partner/keyed'\nauth = 'keys'\nrespond.body = 'yours'\n"
     )
@@ -123,32 +164,59 @@ pub(super) fn late_routes() -> String {
     format!(
         "\n[[route]]\nmatch = '/partner/open'\nauth = 'none'\nrespond.body = 'yours'\n\
          [[route]]\nmatch = '/partner/name'\nauth = 'partners'\nrespond.template = 'name.j2'\n\
-         [service.users]\nendpoints = ['{issuer}']\n[service.tenant]\nendpoints = ['{issuer}']\nbase_path = '/tenant'\n\
-         [[route]]\nmatch = '/partner/me'\nauth = 'partners'\nservice = 'users'\nrequest.path = '/users/{{claim.sub}}'\n\
-         cache = {{ ttl = '1h', per = 'all' }}\noperations_by = 'claim:sub'\noperations = {{ ida.service = 'tenant', '*' = {{}} }}\n"
+         [service.users]\nendpoints = ['{issuer}']\n[service.tenant]\nendpoints = ['{issuer}']\n\
+         base_path = '/tenant'\n\
+         [[route]]\nmatch = '/partner/me'\nauth = 'partners'\nservice = 'users'\n\
+         request.path = '/users/{{claim.sub}}'\n\
+         cache = {{ ttl = '1h', per = 'all' }}\noperations_by = 'claim:sub'\n\
+         operations = {{ ida.service = 'tenant', '*' = {{}} }}\n"
     )
 }
 
 /// The schema and the OpenAPI document that a team's routes may name.
 pub(super) fn public_files(team: usize) -> [(String, String); 2] {
     let name = TEAMS[team];
-    let order = json!({ "type": "object", "required": ["qty"], "properties": { "qty": { "type": "integer" } } });
+    let order = json!({
+        "type": "object",
+        "required": ["qty"],
+        "properties": { "qty": { "type": "integer" } },
+    });
     let operations = |noun: &str| {
         let answers = json!({ "200": { "description": "fine" } });
         let body = json!({ "content": { "application/json": { "schema": order } } });
         json!({
             "parameters": [
                 { "name": "id", "in": "path", "required": true, "schema": { "type": "string" } },
-                { "name": TENANT, "in": "header", "required": true, "schema": { "type": "string" } },
+                {
+                    "name": TENANT,
+                    "in": "header",
+                    "required": true,
+                    "schema": { "type": "string" },
+                },
             ],
             "get": { "operationId": format!("get{noun}"), "responses": answers },
-            "put": { "operationId": format!("put{noun}"), "requestBody": body, "responses": answers },
-            "post": { "operationId": format!("post{noun}"), "requestBody": body, "responses": answers },
+            "put": {
+                "operationId": format!("put{noun}"),
+                "requestBody": body,
+                "responses": answers,
+            },
+            "post": {
+                "operationId": format!("post{noun}"),
+                "requestBody": body,
+                "responses": answers,
+            },
         })
     };
-    let paths = json!({ format!("/{name}/items/{{id}}"): operations("Item"), format!("/{name}/reports/{{id}}"): operations("Report") });
-    let api = json!({ "openapi": "3.0.3", "info": { "title": name, "version": "1" }, "paths": paths });
-    [("order.json".to_owned(), order.to_string()), (format!("{name}.json"), api.to_string())]
+    let paths = json!({
+        format!("/{name}/items/{{id}}"): operations("Item"),
+        format!("/{name}/reports/{{id}}"): operations("Report"),
+    });
+    let api =
+        json!({ "openapi": "3.0.3", "info": { "title": name, "version": "1" }, "paths": paths });
+    [
+        ("order.json".to_owned(), order.to_string()),
+        (format!("{name}.json"), api.to_string()),
+    ]
 }
 
 pub(super) fn document_text(document: &Document) -> String {
@@ -160,21 +228,33 @@ fn try_document_text(document: &Document) -> Result<String, String> {
     let team = TEAMS[document.team];
     let file = secret_file(document.team, document.secret);
     let audit = |name: &str, source: String| {
-        let credentials = format!("credentials = {{ type = 'header', name = 'x-key', value.{source} }}");
+        let credentials =
+            format!("credentials = {{ type = 'header', name = 'x-key', value.{source} }}");
         format!("[service.{team}-{name}]\nendpoints = ['http://{STORE}:1']\n{credentials}\n")
     };
     // Each document uses its two secrets, whatever its routes have.
     // The quota is by the week, because a month begins with the run, and for a node whose clock is behind some seconds into it.
     let mut whole = table(&format!(
-        "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/week'\nkey = 'header:x-shopper'\nmissing = 'skip'\n\
+        "{}{}[limit.{team}-quota]\nquota = '{QUOTA}/week'\nkey = 'header:x-shopper'\n\
+         missing = 'skip'\n\
          [limit.{team}-at-once]\nconcurrent = 200\n[limit.{team}-minute]\nquota = '100000/minute'\n\
-         [[route]]\nid = '{team}-strike'\nmatch = '/{team}/stamp'\nquery.strike = '1'\nauth = 'none'\nrespond.status = 418\n\
-         [[route]]\nid = '{team}-vault'\nmatch = '/{team}/vault.html'\nauth = 'none'\nrespond.status = 403\n\
-         [[route]]\nid = '{team}-stamp'\nmatch = '/{team}/stamp'\nauth = 'none'\nrespond.body = '{}'\nlimit = {}",
+         [[route]]\nid = '{team}-strike'\nmatch = '/{team}/stamp'\nquery.strike = '1'\n\
+         auth = 'none'\nrespond.status = 418\n\
+         [[route]]\nid = '{team}-vault'\nmatch = '/{team}/vault.html'\nauth = 'none'\n\
+         respond.status = 403\n\
+         [[route]]\nid = '{team}-stamp'\nmatch = '/{team}/stamp'\nauth = 'none'\n\
+         respond.body = '{}'\nlimit = {}",
         audit("audit", format!("file = '{file}'")),
-        audit("archive", format!("env = '{}'", secret_variable(document.team))),
+        audit(
+            "archive",
+            format!("env = '{}'", secret_variable(document.team))
+        ),
         document.stamp,
-        if document.has_quota { format!("['{team}-quota']") } else { "[]".to_owned() },
+        if document.has_quota {
+            format!("['{team}-quota']")
+        } else {
+            "[]".to_owned()
+        },
     ));
     for (slot, route) in document.routes.iter().enumerate() {
         if let Some(route) = route {
@@ -190,8 +270,13 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
     let port = |role| port(document.team, route.site, role);
     let name = format!("{team}-{slot}");
     let fill = |text: &str| {
-        let text = text.replace("$TEAM_KEY", &secret_variable(document.team)).replace("$TEAM", team).replace("$ID", &route.id);
-        let text = text.replace("$SERVICE", &name).replace("$QUEUE", &route.queue);
+        let text = text
+            .replace("$TEAM_KEY", &secret_variable(document.team))
+            .replace("$TEAM", team)
+            .replace("$ID", &route.id);
+        let text = text
+            .replace("$SERVICE", &name)
+            .replace("$QUEUE", &route.queue);
         table(&text.replace("$SECRET", &secret_file(document.team, document.secret)))
     };
     let mut keys = table(&format!("match = '/{team}{}'", SLOTS[slot]));
@@ -202,63 +287,133 @@ fn route_tables(document: &Document, slot: usize, route: &Route) -> Result<Table
     }
     if route.has("fallback") {
         // What the cache fetches has no failover, so only writes are throttled beside it.
-        let attempt = if has_any(&route.features, CACHE) { "first-if-written" } else { "first" };
-        let status = if route.has("fallback.statuses") { 402 } else { 429 };
-        merge(&mut keys, table(&format!("request.set = {{ x-attempt = '{attempt}', x-refusal = '{status}' }}")))?;
+        let attempt = if has_any(&route.features, CACHE) {
+            "first-if-written"
+        } else {
+            "first"
+        };
+        let status = if route.has("fallback.statuses") {
+            402
+        } else {
+            429
+        };
+        merge(
+            &mut keys,
+            table(&format!(
+                "request.set = {{ x-attempt = '{attempt}', x-refusal = '{status}' }}"
+            )),
+        )?;
     }
     keys.entry("auth").or_insert("none".into());
     let mut tables = Table::new();
     if route.has_service() {
-        if !["split", "api", "enqueue"].iter().any(|other| route.has(other)) {
+        if !["split", "api", "enqueue"]
+            .iter()
+            .any(|other| route.has(other))
+        {
             keys.insert("service".into(), name.as_str().into());
         }
-        let others = [("split", Role::Side, "-b"), ("fallback", Role::Fallback, "-spare"), ("operations.service", Role::Operation, "-own")];
-        let others = others.into_iter().filter(|(feature, ..)| route.has(feature)).map(|(_, role, ending)| (role, ending));
+        let others = [
+            ("split", Role::Side, "-b"),
+            ("fallback", Role::Fallback, "-spare"),
+            ("operations.service", Role::Operation, "-own"),
+        ];
+        let others = others
+            .into_iter()
+            .filter(|(feature, ..)| route.has(feature))
+            .map(|(_, role, ending)| (role, ending));
         let mut services = Table::new();
         for (role, ending) in others.chain([(Role::First, "")]) {
             let mut service = Table::new();
-            for feature in FEATURES.iter().filter(|feature| !feature.service.is_empty() && route.has_at(role, feature.name)) {
-                merge(&mut service, fill(&feature.service.replace("$PORT", &port(role).to_string())))?;
+            for feature in FEATURES
+                .iter()
+                .filter(|feature| !feature.service.is_empty() && route.has_at(role, feature.name))
+            {
+                merge(
+                    &mut service,
+                    fill(&feature.service.replace("$PORT", &port(role).to_string())),
+                )?;
             }
             if !route.has("service.discovery") {
-                let roles = [role].into_iter().chain((role == Role::First && route.has("mcp")).then_some(Role::Replica));
-                service.entry("endpoints").or_insert(roles.map(|role| format!("http://{STORE}:{}", port(role))).collect::<Vec<_>>().into());
+                let roles = [role]
+                    .into_iter()
+                    .chain((role == Role::First && route.has("mcp")).then_some(Role::Replica));
+                service.entry("endpoints").or_insert(
+                    roles
+                        .map(|role| format!("http://{STORE}:{}", port(role)))
+                        .collect::<Vec<_>>()
+                        .into(),
+                );
             }
             services.insert(format!("{name}{ending}"), service.into());
         }
         tables.insert("service".into(), services.into());
-    } else if route.features.iter().any(|name| !feature(name).service.is_empty()) {
+    } else if route
+        .features
+        .iter()
+        .any(|name| !feature(name).service.is_empty())
+    {
         return Err("the route has no service".into());
     }
     if route.has("api") {
-        merge(&mut tables, fill("[api.$SERVICE]\nfrom = 'header:x-version'\ndefault = 'v1'\nversions.v1.service = '$SERVICE'"))?;
+        merge(
+            &mut tables,
+            fill(
+                "[api.$SERVICE]\nfrom = 'header:x-version'\ndefault = 'v1'\n\
+                 versions.v1.service = '$SERVICE'",
+            ),
+        )?;
     }
     if route.has("process") {
-        let checker = format!("[service.$SERVICE-check]\nendpoints = ['http://{STORE}:{PROCESSOR_PORT}']");
-        merge(&mut tables, fill(&format!("{checker}\n[processor.$SERVICE]\nservice = '$SERVICE-check'")))?;
+        let checker =
+            format!("[service.$SERVICE-check]\nendpoints = ['http://{STORE}:{PROCESSOR_PORT}']");
+        merge(
+            &mut tables,
+            fill(&format!(
+                "{checker}\n[processor.$SERVICE]\nservice = '$SERVICE-check'"
+            )),
+        )?;
     }
-    for (feature, name, parts) in
-        [("ext_proc.request", "stamp", "request = 'body'"), ("ext_proc.response", "mask", "request = 'head'\nresponse = 'body'")]
-    {
+    for (feature, name, parts) in [
+        ("ext_proc.request", "stamp", "request = 'body'"),
+        (
+            "ext_proc.response",
+            "mask",
+            "request = 'head'\nresponse = 'body'",
+        ),
+    ] {
         if route.has(feature) {
-            let service = format!("[service.$SERVICE-{name}]\nendpoints = ['h2c://{STORE}:{EXT_PROC_PORT}']");
-            let processor = format!("[processor.$SERVICE-{name}]\nservice = '$SERVICE-{name}'\nprotocol = 'ext_proc'\n{parts}");
+            let service =
+                format!("[service.$SERVICE-{name}]\nendpoints = ['h2c://{STORE}:{EXT_PROC_PORT}']");
+            let processor = format!(
+                "[processor.$SERVICE-{name}]\nservice = '$SERVICE-{name}'\nprotocol = 'ext_proc'\n\
+                 {parts}"
+            );
             merge(&mut tables, fill(&format!("{service}\n{processor}")))?;
         }
     }
     if route.has("mirror") {
-        let service = |name: &str, port: u16| format!("[service.$SERVICE-{name}]\nendpoints = ['http://{STORE}:{port}']\n");
-        merge(&mut tables, fill(&(service("next", MIRROR_PORT) + &service("dead", 1))))?;
+        let service = |name: &str, port: u16| {
+            format!("[service.$SERVICE-{name}]\nendpoints = ['http://{STORE}:{port}']\n")
+        };
+        merge(
+            &mut tables,
+            fill(&(service("next", MIRROR_PORT) + &service("dead", 1))),
+        )?;
     }
     if route.has_queue() {
-        tables.insert("queue".into(), Table::from_iter([(route.queue.clone(), queue.into())]).into());
+        tables.insert(
+            "queue".into(),
+            Table::from_iter([(route.queue.clone(), queue.into())]).into(),
+        );
     }
     tables.insert("route".into(), vec![Value::from(keys)].into());
     Ok(tables)
 }
 
 fn table(text: &str) -> Table {
-    text.parse().unwrap_or_else(|error| panic!("{error} in {text}"))
+    text.parse()
+        .unwrap_or_else(|error| panic!("{error} in {text}"))
 }
 
 /// Adds keys to a table, and entries to its lists of routes, limits, conditions and processors.
@@ -267,7 +422,9 @@ fn merge(into: &mut Table, added: Table) -> Result<(), String> {
         match (into.get_mut(&key), value) {
             (None, value) => _ = into.insert(key, value),
             (Some(Value::Table(into)), Value::Table(added)) => merge(into, added)?,
-            (Some(Value::Array(into)), Value::Array(added)) if ["route", "limit", "require", "process"].contains(&&*key) => {
+            (Some(Value::Array(into)), Value::Array(added))
+                if ["route", "limit", "require", "process"].contains(&&*key) =>
+            {
                 into.extend(added)
             }
             _ => return Err(format!("two features write `{key}`")),
@@ -287,12 +444,26 @@ pub(super) fn whole_file(documents: &[Document], defaults: Defaults, own: &str) 
 
 /// Checks that the features are compatible on the route with index `slot`, by loading the configuration as `shoal check` does.
 pub(super) fn check(slot: usize, features: &Names) -> Result<(), String> {
-    let mut document = Document { team: 0, stamp: 0, secret: 0, has_quota: false, routes: Default::default() };
+    let mut document = Document {
+        team: 0,
+        stamp: 0,
+        secret: 0,
+        has_quota: false,
+        routes: Default::default(),
+    };
     document.routes[slot] = Some(Route::new(0, slot, features.clone()));
     let own = "[node]\nstate_dir = '/var/lib/shoal'\n[listen.plain]\nbind = '127.0.0.1:8080'\n";
-    let text = format!("{}{}{own}", main_document(Defaults::default()), try_document_text(&document)?);
+    let text = format!(
+        "{}{}{own}",
+        main_document(Defaults::default()),
+        try_document_text(&document)?
+    );
     let loaded = config::load_text(Path::new(FILE), &text, &AnyNode);
-    loaded.problems.iter().find(|problem| problem.is_error()).map_or(Ok(()), |problem| Err(problem.to_string()))
+    loaded
+        .problems
+        .iter()
+        .find(|problem| problem.is_error())
+        .map_or(Ok(()), |problem| Err(problem.to_string()))
 }
 
 /// A mock configuration source. It provides the first team's public files, and a secret for every other file and environment variable.
@@ -300,8 +471,12 @@ struct AnyNode;
 
 impl ConfigSource for AnyNode {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        let found = public_files(0).into_iter().find(|(name, _)| path.ends_with(name));
-        Ok(found.map_or_else(|| secret("any"), |(_, text)| text).into_bytes())
+        let found = public_files(0)
+            .into_iter()
+            .find(|(name, _)| path.ends_with(name));
+        Ok(found
+            .map_or_else(|| secret("any"), |(_, text)| text)
+            .into_bytes())
     }
 
     fn list(&self, _: &Path) -> io::Result<Vec<PathBuf>> {

@@ -35,7 +35,13 @@ impl PiecedBody {
             }
         }
         pieces.push_back(rest);
-        Self { pieces, pause: rng.millis(0..=15), pausing: None, sized: rng.one_in(2), cut: false }
+        Self {
+            pieces,
+            pause: rng.millis(0..=15),
+            pausing: None,
+            sized: rng.one_in(2),
+            cut: false,
+        }
     }
 
     /// Sets the pause between two pieces.
@@ -54,7 +60,10 @@ impl Body for PiecedBody {
     type Data = Bytes;
     type Error = io::Error;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         if let Some(pausing) = &mut self.pausing {
             ready!(pausing.as_mut().poll(cx));
             self.pausing = None;
@@ -75,12 +84,18 @@ impl Body for PiecedBody {
 
     fn size_hint(&self) -> SizeHint {
         let length = self.pieces.iter().map(|piece| piece.len() as u64).sum();
-        if self.sized { SizeHint::with_exact(length) } else { SizeHint::new() }
+        if self.sized {
+            SizeHint::with_exact(length)
+        } else {
+            SizeHint::new()
+        }
     }
 }
 
 /// Random letters and digits.
 pub(super) fn content(length: u64, rng: &mut SeededRng) -> Bytes {
     let alphabet = b"abcdefghijklmnopqrstuvwxyz012345";
-    (0..length).map(|_| alphabet[(rng.draw() >> 59) as usize]).collect()
+    (0..length)
+        .map(|_| alphabet[(rng.draw() >> 59) as usize])
+        .collect()
 }

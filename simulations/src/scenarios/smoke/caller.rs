@@ -8,7 +8,9 @@ use crate::{
 };
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use hyper::{Method, Request, Response, Version, body::Incoming, client::conn::http1::SendRequest, header};
+use hyper::{
+    Method, Request, Response, Version, body::Incoming, client::conn::http1::SendRequest, header,
+};
 use hyper_util::rt::TokioIo;
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{
@@ -43,7 +45,14 @@ impl SmokeCaller {
     pub(super) fn new(seed: u64, number: u32, node: SocketAddr, history: History) -> Self {
         let mut rng = SeededRng::of(seed, &format!("caller {number}"));
         let may_give_up = rng.one_in(6);
-        Self { number, node, rng, history, may_give_up, kept: None }
+        Self {
+            number,
+            node,
+            rng,
+            history,
+            may_give_up,
+            kept: None,
+        }
     }
 
     /// Sends all requests. The last one is sent together with those of the other callers, and not before `calm`.
@@ -56,7 +65,14 @@ impl SmokeCaller {
             } else {
                 sleep(self.rng.millis(0..=150)).await;
             }
-            self.ask_one(Id { caller: self.number, number }, last).await;
+            self.ask_one(
+                Id {
+                    caller: self.number,
+                    number,
+                },
+                last,
+            )
+            .await;
         }
         // The drain of the node closes the connections that are still open.
         self.history.caller_done();
@@ -78,7 +94,11 @@ impl SmokeCaller {
         let body = content(length, &mut self.rng);
         let method = if post { Method::POST } else { Method::GET };
         let echo = echo(&method, &path, &body);
-        let echo = if path.starts_with(CHANGED) { format!(r#"{{"echo":"{echo}"}}"#) } else { echo };
+        let echo = if path.starts_with(CHANGED) {
+            format!(r#"{{"echo":"{echo}"}}"#)
+        } else {
+            echo
+        };
 
         let mut request = Request::builder()
             .method(method.clone())
@@ -89,27 +109,40 @@ impl SmokeCaller {
         if self.rng.one_in(5) {
             request = request.header(header::CONNECTION, "close");
         }
-        let body = if post { PiecedBody::of(&body, &mut self.rng) } else { PiecedBody::default() };
-        let request = request.body(body).expect("the parts of the request are valid");
+        let body = if post {
+            PiecedBody::of(&body, &mut self.rng)
+        } else {
+            PiecedBody::default()
+        };
+        let request = request
+            .body(body)
+            .expect("the parts of the request are valid");
 
         let gives_up = !last && self.may_give_up && self.rng.one_in(4);
-        let patience = if gives_up { self.rng.millis(1..=150) } else { PATIENCE };
+        let patience = if gives_up {
+            self.rng.millis(1..=150)
+        } else {
+            PATIENCE
+        };
 
         let connection = self.connection().await;
-        self.history.asked(id, method, &path, path.starts_with("/limited/"), echo);
+        self.history
+            .asked(id, method, &path, path.starts_with("/limited/"), echo);
         match connection {
-            Ok(mut connection) => match timeout(patience, exchange(&mut connection.sender, request)).await {
-                Ok(answer) => {
-                    self.history.answered(id, answer);
-                    self.kept = Some(connection);
+            Ok(mut connection) => {
+                match timeout(patience, exchange(&mut connection.sender, request)).await {
+                    Ok(answer) => {
+                        self.history.answered(id, answer);
+                        self.kept = Some(connection);
+                    }
+                    Err(_elapsed) if gives_up => {
+                        self.history.given_up(id);
+                        connection.driver.abort();
+                    }
+                    // After a timeout the request stays on record without an answer.
+                    Err(_elapsed) => {}
                 }
-                Err(_elapsed) if gives_up => {
-                    self.history.given_up(id);
-                    connection.driver.abort();
-                }
-                // After a timeout the request stays on record without an answer.
-                Err(_elapsed) => {}
-            },
+            }
             Err(how) => self.history.answered(id, RequestOutcome::None(how)),
         }
     }
@@ -125,8 +158,12 @@ impl SmokeCaller {
     }
 
     async fn open(&self) -> Result<CallerConnection, String> {
-        let stream = TcpStream::connect(self.node).await.map_err(|error| error.to_string())?;
-        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+        let stream = TcpStream::connect(self.node)
+            .await
+            .map_err(|error| error.to_string())?;
+        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
+            .await
+            .map_err(|error| error.to_string())?;
         let driver = tokio::spawn(async move {
             // An error is reported by the request on this connection.
             let _ = connection.await;
@@ -135,7 +172,10 @@ impl SmokeCaller {
     }
 }
 
-async fn exchange(sender: &mut SendRequest<PiecedBody>, request: Request<PiecedBody>) -> RequestOutcome {
+async fn exchange(
+    sender: &mut SendRequest<PiecedBody>,
+    request: Request<PiecedBody>,
+) -> RequestOutcome {
     match sender.send_request(request).await {
         Ok(response) => whole(response).await,
         Err(error) => RequestOutcome::None(describe_error(&error)),
@@ -144,13 +184,28 @@ async fn exchange(sender: &mut SendRequest<PiecedBody>, request: Request<PiecedB
 
 async fn whole(response: Response<Incoming>) -> RequestOutcome {
     let (head, body) = response.into_parts();
-    let id = head.headers.get("x-request").and_then(|value| value.to_str().ok()).and_then(Id::parse);
-    let again = head.headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
+    let id = head
+        .headers
+        .get("x-request")
+        .and_then(|value| value.to_str().ok())
+        .and_then(Id::parse);
+    let again = head
+        .headers
+        .get(header::RETRY_AFTER)
+        .and_then(|value| value.to_str().ok()?.parse().ok());
     match body.collect().await {
         Ok(body) => {
             let body = body.to_bytes();
-            let end = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
-            RequestOutcome::Whole { status: head.status, id, echo: String::from_utf8_lossy(&body[..end]).into_owned(), again }
+            let end = body
+                .iter()
+                .position(|byte| *byte == b'\n')
+                .unwrap_or(body.len());
+            RequestOutcome::Whole {
+                status: head.status,
+                id,
+                echo: String::from_utf8_lossy(&body[..end]).into_owned(),
+                again,
+            }
         }
         Err(error) => RequestOutcome::Broken(describe_error(&error)),
     }

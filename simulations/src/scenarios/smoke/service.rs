@@ -65,7 +65,11 @@ impl SmokeService {
             stalls: now_and_then(),
             interrupts: now_and_then(),
         };
-        Self { history, misbehaviour, rng: Arc::new(Mutex::new(rng)) }
+        Self {
+            history,
+            misbehaviour,
+            rng: Arc::new(Mutex::new(rng)),
+        }
     }
 
     pub(super) async fn serve(self, port: u16) -> turmoil::Result {
@@ -74,13 +78,28 @@ impl SmokeService {
             let (stream, _) = listener.accept().await?;
             let latest = Arc::new(Mutex::new(None));
             let service = self.clone();
-            let (keep_alive, life) = self.draw(|rng| (!rng.one_in(8), if rng.one_in(2) { 2_000 } else { rng.between(20..=800) }));
-            let life = if self.misbehaviour.service_closed { Duration::from_millis(life) } else { Duration::MAX };
+            let (keep_alive, life) = self.draw(|rng| {
+                (
+                    !rng.one_in(8),
+                    if rng.one_in(2) {
+                        2_000
+                    } else {
+                        rng.between(20..=800)
+                    },
+                )
+            });
+            let life = if self.misbehaviour.service_closed {
+                Duration::from_millis(life)
+            } else {
+                Duration::MAX
+            };
             let answering = service_fn({
                 let latest = Arc::clone(&latest);
                 move |request| service.clone().answer(request, Arc::clone(&latest))
             });
-            let connection = http1::Builder::new().keep_alive(keep_alive).serve_connection(TokioIo::new(stream), answering);
+            let connection = http1::Builder::new()
+                .keep_alive(keep_alive)
+                .serve_connection(TokioIo::new(stream), answering);
             let history = self.history.clone();
             tokio::spawn(async move {
                 tokio::select! {
@@ -99,16 +118,26 @@ impl SmokeService {
         with(&mut lock(&self.rng))
     }
 
-    async fn answer(self, request: Request<Incoming>, latest: LatestRequest) -> io::Result<Response<PiecedBody>> {
+    async fn answer(
+        self,
+        request: Request<Incoming>,
+        latest: LatestRequest,
+    ) -> io::Result<Response<PiecedBody>> {
         let (head, body) = request.into_parts();
-        let named = head.headers.get("x-request").and_then(|value| value.to_str().ok()).and_then(Id::parse);
+        let named = head
+            .headers
+            .get("x-request")
+            .and_then(|value| value.to_str().ok())
+            .and_then(Id::parse);
         let id = named.ok_or_else(|| io::Error::other("the request has lost its name"))?;
         let before = lock(&latest).replace(id);
         self.history.arrived("service", id, before.is_some());
 
         if self.misbehaviour.interrupts && !body.is_end_stream() && self.draw(|rng| rng.one_in(3)) {
             self.history.service_interrupted(id);
-            let answer = Response::builder().status(StatusCode::SERVICE_UNAVAILABLE).header("x-request", id.to_string());
+            let answer = Response::builder()
+                .status(StatusCode::SERVICE_UNAVAILABLE)
+                .header("x-request", id.to_string());
             return answer.body(PiecedBody::default()).map_err(io::Error::other);
         }
         let body: Bytes = body.collect().await.map_err(io::Error::other)?.to_bytes();
@@ -134,7 +163,11 @@ impl SmokeService {
             let most = if rng.one_in(4) { 60_000 } else { 200 };
             let padding = rng.between(0..=most);
             let padding = String::from_utf8_lossy(&content(padding, rng)).into_owned();
-            let answer = if is_json { format!(r#"{{"secret":"{padding}","echo":"{echo}"}}"#) } else { format!("{echo}\n{padding}") };
+            let answer = if is_json {
+                format!(r#"{{"secret":"{padding}","echo":"{echo}"}}"#)
+            } else {
+                format!("{echo}\n{padding}")
+            };
             PiecedBody::of(&answer.into(), rng)
         });
         let cut = self.misbehaviour.cuts && self.draw(|rng| rng.one_in(10));
@@ -144,9 +177,21 @@ impl SmokeService {
         if halting {
             self.history.cut(id, "has to wait for each piece");
         }
-        let answer = Response::builder().header("x-request", id.to_string()).header(header::SERVER, "service");
-        let answer = if is_json { answer.header(header::CONTENT_TYPE, "application/json") } else { answer };
-        let pieces = if halting { pieces.with_pause(too_long) } else { pieces };
-        answer.body(if cut { pieces.cut() } else { pieces }).map_err(io::Error::other)
+        let answer = Response::builder()
+            .header("x-request", id.to_string())
+            .header(header::SERVER, "service");
+        let answer = if is_json {
+            answer.header(header::CONTENT_TYPE, "application/json")
+        } else {
+            answer
+        };
+        let pieces = if halting {
+            pieces.with_pause(too_long)
+        } else {
+            pieces
+        };
+        answer
+            .body(if cut { pieces.cut() } else { pieces })
+            .map_err(io::Error::other)
     }
 }

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use cluster::lock;
 use config::Importance;
 use http_body_util::Full;
-use hyper::{HeaderMap, Method, Request, StatusCode, client::conn::http1::SendRequest, header::HeaderName};
+use hyper::{
+    HeaderMap, Method, Request, StatusCode, client::conn::http1::SendRequest, header::HeaderName,
+};
 use std::{
     collections::BTreeMap,
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -86,33 +88,63 @@ impl SpikeCallers {
             if let Some(wait) = due.checked_sub(shim::elapsed()) {
                 sleep(wait).await;
             }
-            let up: Vec<IpAddr> = callers.nodes.iter().filter(|(_, up)| up.load(Relaxed)).map(|(address, _)| *address).collect();
+            let up: Vec<IpAddr> = callers
+                .nodes
+                .iter()
+                .filter(|(_, up)| up.load(Relaxed))
+                .map(|(address, _)| *address)
+                .collect();
             if !up.is_empty() {
                 let node = up[rng.below(up.len())];
                 let route = callers.draw_route(&mut rng);
                 let caller = rng.below(callers.count as usize);
-                tokio::spawn(Arc::clone(&callers).ask_one(node, route, caller as u32, Arc::clone(&idle)));
+                tokio::spawn(Arc::clone(&callers).ask_one(
+                    node,
+                    route,
+                    caller as u32,
+                    Arc::clone(&idle),
+                ));
             }
             due += Duration::from_secs_f64(rng.pause() / callers.times.rate(due));
         }
     }
 
     fn draw_route(&self, rng: &mut SeededRng) -> usize {
-        let (critical, others): (Vec<usize>, Vec<usize>) =
-            (0..self.routes.len()).partition(|route| self.routes[*route].importance == Importance::Critical);
-        let among = if others.is_empty() || !critical.is_empty() && rng.fraction() < CRITICAL_SHARE { critical } else { others };
+        let (critical, others): (Vec<usize>, Vec<usize>) = (0..self.routes.len())
+            .partition(|route| self.routes[*route].importance == Importance::Critical);
+        let among = if others.is_empty() || !critical.is_empty() && rng.fraction() < CRITICAL_SHARE
+        {
+            critical
+        } else {
+            others
+        };
         among[rng.below(among.len())]
     }
 
-    async fn ask_one(self: Arc<Self>, node: IpAddr, route: usize, caller: u32, idle: Arc<IdleConnections>) {
+    async fn ask_one(
+        self: Arc<Self>,
+        node: IpAddr,
+        route: usize,
+        caller: u32,
+        idle: Arc<IdleConnections>,
+    ) {
         let route = &self.routes[route];
         let at = shim::elapsed();
         let address = SocketAddr::new(node, route.port);
-        let answer = timeout(PATIENCE, send(address, self.request(route, caller), &idle)).await.ok().flatten();
+        let answer = timeout(PATIENCE, send(address, self.request(route, caller), &idle))
+            .await
+            .ok()
+            .flatten();
         let took = shim::elapsed() - at;
         let outcome = match &answer {
-            Some(RequestOutcome::Whole { status: StatusCode::OK, .. }) if took < self.in_time => SpikeOutcome::InTime,
-            Some(RequestOutcome::Whole { status: StatusCode::TOO_MANY_REQUESTS, .. }) => SpikeOutcome::OverLimit,
+            Some(RequestOutcome::Whole {
+                status: StatusCode::OK,
+                ..
+            }) if took < self.in_time => SpikeOutcome::InTime,
+            Some(RequestOutcome::Whole {
+                status: StatusCode::TOO_MANY_REQUESTS,
+                ..
+            }) => SpikeOutcome::OverLimit,
             Some(answer) if is_overload_refusal(answer) => SpikeOutcome::Refused,
             _ => SpikeOutcome::Lost,
         };
@@ -120,16 +152,37 @@ impl SpikeCallers {
             Some(RequestOutcome::Whole { status, .. }) => status.as_str(),
             _ => "nothing",
         };
-        self.trace.line("caller", format_args!("got {status} of {node} for {} after {} ms: {outcome:?}", route.target, took.as_millis()));
-        lock(&self.asked).push(SpikeRequest { at, importance: route.importance, outcome });
+        self.trace.line(
+            "caller",
+            format_args!(
+                "got {status} of {node} for {} after {} ms: {outcome:?}",
+                route.target,
+                took.as_millis()
+            ),
+        );
+        lock(&self.asked).push(SpikeRequest {
+            at,
+            importance: route.importance,
+            outcome,
+        });
     }
 
     fn request(&self, route: &SpikeRoute, caller: u32) -> Option<Request<Full<Bytes>>> {
-        let mut request = Request::builder().method(route.method.clone()).uri(&route.target).body(Full::default()).ok()?;
+        let mut request = Request::builder()
+            .method(route.method.clone())
+            .uri(&route.target)
+            .body(Full::default())
+            .ok()?;
         let headers = request.headers_mut();
         headers.clone_from(&route.headers);
         headers.insert(SERVICE_HEADER, self.service.into());
-        headers.insert("x-forwarded-for", Ipv4Addr::from(u32::from(FIRST_CALLER) + caller).to_string().parse().ok()?);
+        headers.insert(
+            "x-forwarded-for",
+            Ipv4Addr::from(u32::from(FIRST_CALLER) + caller)
+                .to_string()
+                .parse()
+                .ok()?,
+        );
         for name in route.named_by.iter() {
             headers.insert(name, caller.into());
         }
@@ -137,7 +190,11 @@ impl SpikeCallers {
     }
 }
 
-async fn send(to: SocketAddr, request: Option<Request<Full<Bytes>>>, idle: &IdleConnections) -> Option<RequestOutcome> {
+async fn send(
+    to: SocketAddr,
+    request: Option<Request<Full<Bytes>>>,
+    idle: &IdleConnections,
+) -> Option<RequestOutcome> {
     let kept = lock(idle).entry(to).or_default().pop();
     let mut sender = match kept {
         Some(sender) if !sender.is_closed() => sender,

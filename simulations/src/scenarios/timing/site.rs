@@ -6,7 +6,8 @@ use crate::{
     scenarios::{
         client::AdminClient,
         cluster::{
-            ClusterSetup, NODE_PORT, NodeHost, NodeOperator, SimCluster, loopback, new_simulation, node_sections,
+            ClusterSetup, NODE_PORT, NodeHost, NodeOperator, SimCluster, loopback, new_simulation,
+            node_sections,
             plan::{ClusterPlan, Latencies, NodePlace},
         },
         drain_node::DrainOptions,
@@ -38,7 +39,8 @@ const TICK: Duration = Duration::from_millis(1);
 const SETTLED: Duration = Duration::from_secs(3);
 
 /// The first host of a simulation has this address.
-pub(super) const ENDPOINT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 168, 0, 1)), PORTS[0]);
+pub(super) const ENDPOINT: SocketAddr =
+    SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 168, 0, 1)), PORTS[0]);
 
 /// The endpoint answers at all of these.
 pub(super) const PORTS: [u16; 3] = [9000, 9001, 9002];
@@ -51,10 +53,19 @@ pub(super) struct Site {
 /// Runs `script` against `nodes` nodes, which alternate between two regions. `rest` is configuration appended to their listener's table.
 pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + Send + 'static) {
     run_on_new_thread(1, move || {
-        let latencies = Latencies { near: (TICK, TICK), far: (40 * TICK, 80 * TICK) };
+        let latencies = Latencies {
+            near: (TICK, TICK),
+            far: (40 * TICK, 80 * TICK),
+        };
         let plan = Arc::new(ClusterPlan {
             nodes: NODES[..nodes].to_vec(),
-            places: (0..nodes).map(|node| NodePlace { region: node % 2, zone: 1, starts: Duration::ZERO }).collect(),
+            places: (0..nodes)
+                .map(|node| NodePlace {
+                    region: node % 2,
+                    zone: 1,
+                    starts: Duration::ZERO,
+                })
+                .collect(),
             endpoints: vec!["endpoint", "unused"],
             seeds: vec![0],
             ..ClusterPlan::default()
@@ -64,8 +75,14 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
             sim.host(*host, serve);
         }
         let file = |node| {
-            let admin = format!("[admin]\nbind = \"{}:{ADMIN_PORT}\"\ntoken = {{ env = \"TOKEN\" }}", loopback(node));
-            format!("{}\n{rest}\n{admin}\n[telemetry]\naccess_log = {{ to = \"off\" }}\n", node_sections(&plan, node))
+            let admin = format!(
+                "[admin]\nbind = \"{}:{ADMIN_PORT}\"\ntoken = {{ env = \"TOKEN\" }}",
+                loopback(node)
+            );
+            format!(
+                "{}\n{rest}\n{admin}\n[telemetry]\naccess_log = {{ to = \"off\" }}\n",
+                node_sections(&plan, node)
+            )
         };
         let setup = ClusterSetup {
             seed: 1,
@@ -74,13 +91,18 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
             moved: HostNames::new(),
             replacements: Vec::new(),
             environment: [("TOKEN".to_owned(), TOKEN.to_owned())].into(),
-            drain_options: DrainOptions { wait: Duration::ZERO, bound: Duration::from_secs(30), access_log: None },
+            drain_options: DrainOptions {
+                wait: Duration::ZERO,
+                bound: Duration::from_secs(30),
+                access_log: None,
+            },
             operator: &|_| NodeOperator::Remote,
             files: &|node| vec![("/etc/shoal.toml".into(), file(node).into_bytes())],
         };
         let trace = Trace::default();
         let history = History::new(trace.clone());
-        let machines = SimCluster::build(&mut sim, &plan, latencies, setup, &trace, &history).machines;
+        let machines =
+            SimCluster::build(&mut sim, &plan, latencies, setup, &trace, &history).machines;
         sim.client("script", async move {
             sleep(SETTLED).await;
             script(Site { machines, history }).await;
@@ -94,36 +116,70 @@ pub(super) fn play(nodes: usize, rest: String, script: impl AsyncFnOnce(Site) + 
 
 impl Site {
     pub(super) async fn connect(&self, node: usize) -> Connection {
-        Connection { stream: TcpStream::connect((NODES[node], NODE_PORT)).await.expect("the node listens"), read: String::new() }
+        Connection {
+            stream: TcpStream::connect((NODES[node], NODE_PORT))
+                .await
+                .expect("the node listens"),
+            read: String::new(),
+        }
     }
 
     /// The status of a request with these lines of headers, on a new connection.
     pub(super) async fn get(&self, node: usize, path: &str, headers: &str) -> u16 {
         let mut connection = self.connect(node).await;
-        connection.send(&format!("GET {path} HTTP/1.1\r\nhost: a\r\n{headers}\r\n")).await;
+        connection
+            .send(&format!("GET {path} HTTP/1.1\r\nhost: a\r\n{headers}\r\n"))
+            .await;
         connection.answer().await.0
     }
 
-    pub(super) async fn admin(&self, node: usize, method: Method, path: &str, body: Value) -> (u16, Value) {
-        let body = if body.is_null() { String::new() } else { body.to_string() };
+    pub(super) async fn admin(
+        &self,
+        node: usize,
+        method: Method,
+        path: &str,
+        body: Value,
+    ) -> (u16, Value) {
+        let body = if body.is_null() {
+            String::new()
+        } else {
+            body.to_string()
+        };
         let (status, answer) = Self::admin_text(node, method, path, body).await;
-        (status, serde_json::from_str(&answer).expect("it answers in JSON"))
+        (
+            status,
+            serde_json::from_str(&answer).expect("it answers in JSON"),
+        )
     }
 
     pub(super) async fn metrics(&self, node: usize) -> String {
-        Self::admin_text(node, Method::GET, "/metrics", String::new()).await.1
+        Self::admin_text(node, Method::GET, "/metrics", String::new())
+            .await
+            .1
     }
 
     async fn admin_text(node: usize, method: Method, path: &str, body: String) -> (u16, String) {
-        let mut admin = AdminClient::connect((turmoil::lookup(NODES[node]), ADMIN_PORT).into(), TOKEN).await.expect("the node listens");
-        let (status, answer) = admin.ask(method, path, body).await.expect("the admin API answers");
+        let mut admin =
+            AdminClient::connect((turmoil::lookup(NODES[node]), ADMIN_PORT).into(), TOKEN)
+                .await
+                .expect("the node listens");
+        let (status, answer) = admin
+            .ask(method, path, body)
+            .await
+            .expect("the admin API answers");
         (status, String::from_utf8_lossy(&answer).into_owned())
     }
 
     /// The state in which a node sees a member.
     pub(super) async fn sees(&self, node: usize, member: usize) -> Value {
-        let (_, page) = self.admin(node, Method::GET, "/v1/members", Value::Null).await;
-        page["items"].as_array().and_then(|all| all.iter().find(|it| it["name"] == NODES[member])).expect("it is listed")["seen"].clone()
+        let (_, page) = self
+            .admin(node, Method::GET, "/v1/members", Value::Null)
+            .await;
+        page["items"]
+            .as_array()
+            .and_then(|all| all.iter().find(|it| it["name"] == NODES[member]))
+            .expect("it is listed")["seen"]
+            .clone()
     }
 
     /// Drains a node, and returns how long that took.
@@ -153,7 +209,10 @@ pub(super) struct Connection {
 
 impl Connection {
     pub(super) async fn send(&mut self, text: &str) {
-        self.stream.write_all(text.as_bytes()).await.expect("the connection is open");
+        self.stream
+            .write_all(text.as_bytes())
+            .await
+            .expect("the connection is open");
     }
 
     /// Status and body of the next response.
@@ -172,9 +231,14 @@ impl Connection {
     async fn message(&mut self) -> io::Result<(String, String)> {
         loop {
             if let Some((head, rest)) = self.read.split_once("\r\n\r\n") {
-                let length = match head.lines().find_map(|line| line.strip_prefix("content-length: ")) {
+                let length = match head
+                    .lines()
+                    .find_map(|line| line.strip_prefix("content-length: "))
+                {
                     Some(length) => length.parse().ok().filter(|length| *length <= rest.len()),
-                    None if head.contains("transfer-encoding: chunked") => rest.find("0\r\n\r\n").map(|end| end + 5),
+                    None if head.contains("transfer-encoding: chunked") => {
+                        rest.find("0\r\n\r\n").map(|end| end + 5)
+                    }
                     None => Some(0),
                 };
                 if let Some(length) = length {
@@ -190,8 +254,13 @@ impl Connection {
     async fn fill(&mut self) -> io::Result<()> {
         let mut bytes = [0; 4096];
         let count = self.stream.read(&mut bytes).await?;
-        self.read.push_str(&String::from_utf8_lossy(&bytes[..count]));
-        if count == 0 { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(()) }
+        self.read
+            .push_str(&String::from_utf8_lossy(&bytes[..count]));
+        if count == 0 {
+            Err(io::ErrorKind::UnexpectedEof.into())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -200,7 +269,10 @@ async fn serve() -> turmoil::Result {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(answer(Connection { stream, read: String::new() }));
+                tokio::spawn(answer(Connection {
+                    stream,
+                    read: String::new(),
+                }));
             }
         });
     }
@@ -215,7 +287,9 @@ async fn answer(mut connection: Connection) -> io::Result<()> {
             Some("silent") => continue,
             Some("late") => sleep(Duration::from_millis(600)).await,
             Some("drip") => {
-                connection.send("HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\n").await;
+                connection
+                    .send("HTTP/1.1 200 OK\r\ncontent-length: 8\r\n\r\n")
+                    .await;
                 for _ in 0..8 {
                     sleep(Duration::from_millis(80)).await;
                     connection.send("x").await;
@@ -224,6 +298,11 @@ async fn answer(mut connection: Connection) -> io::Result<()> {
             }
             _ => {}
         }
-        connection.send(&format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}", body.len())).await;
+        connection
+            .send(&format!(
+                "HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            ))
+            .await;
     }
 }

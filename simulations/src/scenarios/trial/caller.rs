@@ -54,7 +54,9 @@ impl TrialRequest {
 
     /// Requests match their routes, so 404, 405 and 421 are failures, and so is 429 without a limit.
     pub(super) fn is_failed(&self) -> bool {
-        let failed = |status| status >= 500 || matches!(status, 404 | 405 | 421) || status == 429 && !self.limited;
+        let failed = |status| {
+            status >= 500 || matches!(status, 404 | 405 | 421) || status == 429 && !self.limited
+        };
         !self.expected && self.status.is_none_or(failed)
     }
 }
@@ -103,7 +105,12 @@ impl TrialCaller {
             let now = shim::elapsed();
             let times = self.script.times(self.region, now);
             // Without demand the caller checks again after half a second.
-            due = due.max(now.as_secs_f64() - 1.0) + if times > 0.0 { self.pause() / (self.rate * times) } else { 0.5 };
+            due = due.max(now.as_secs_f64() - 1.0)
+                + if times > 0.0 {
+                    self.pause() / (self.rate * times)
+                } else {
+                    0.5
+                };
             if let Some(next) = self.script.busy_again_at(now) {
                 due = due.min(next.as_secs_f64() + self.pause() / self.rate);
             }
@@ -111,7 +118,11 @@ impl TrialCaller {
                 kept = KeptConnections::default();
             }
             last = now.as_secs_f64();
-            let up: Vec<&TrialNode> = self.nodes.iter().filter(|node| node.up.load(Relaxed)).collect();
+            let up: Vec<&TrialNode> = self
+                .nodes
+                .iter()
+                .filter(|node| node.up.load(Relaxed))
+                .collect();
             if times > 0.0 && !up.is_empty() {
                 self.ask_one(up[turn % up.len()], &mut kept).await;
             }
@@ -129,7 +140,8 @@ impl TrialCaller {
         let address = SocketAddr::new(node.address, flow.port);
         let answer = timeout(PATIENCE, async {
             if let Some(message) = flow.envoy_call.clone() {
-                let (status, connection) = envoy_calls::call(kept.envoy.remove(&node.number), address, message).await?;
+                let (status, connection) =
+                    envoy_calls::call(kept.envoy.remove(&node.number), address, message).await?;
                 kept.envoy.insert(node.number, connection);
                 return Some((status, false));
             }
@@ -140,21 +152,50 @@ impl TrialCaller {
                 },
                 None => connect(address).await.ok()?,
             };
-            let mut request = Request::builder().method(flow.method.clone()).uri(&flow.target).body(Full::default()).ok()?;
+            let mut request = Request::builder()
+                .method(flow.method.clone())
+                .uri(&flow.target)
+                .body(Full::default())
+                .ok()?;
             *request.headers_mut() = flow.headers.clone();
             let answer = exchange(&mut sender, request).await;
             kept.http1.insert(node.number, sender);
             match answer {
-                RequestOutcome::Whole { status, .. } => Some((status.as_u16(), is_overload_refusal(&answer))),
+                RequestOutcome::Whole { status, .. } => {
+                    Some((status.as_u16(), is_overload_refusal(&answer)))
+                }
                 RequestOutcome::Broken(_) | RequestOutcome::None(_) => None,
             }
         });
-        let (status, is_shed) = answer.await.unwrap_or_default().map_or((None, false), |(status, is_shed)| (Some(status), is_shed));
+        let (status, is_shed) = answer
+            .await
+            .unwrap_or_default()
+            .map_or((None, false), |(status, is_shed)| (Some(status), is_shed));
         let expected = status.is_some() && status == flow.answers;
         let outcome = status.map_or_else(|| "nothing".to_owned(), |status| status.to_string());
-        self.trace.line("caller", format_args!("in region {} got {outcome} of node {} for {}", self.region, node.number, flow.target));
-        let (flow, limited, ended) = (self.flow, !flow.buckets.is_empty() || flow.has_places, shim::elapsed());
-        let asked = TrialRequest { flow, region: self.region, node: node.number, at, ended, status, is_shed, expected, limited };
+        self.trace.line(
+            "caller",
+            format_args!(
+                "in region {} got {outcome} of node {} for {}",
+                self.region, node.number, flow.target
+            ),
+        );
+        let (flow, limited, ended) = (
+            self.flow,
+            !flow.buckets.is_empty() || flow.has_places,
+            shim::elapsed(),
+        );
+        let asked = TrialRequest {
+            flow,
+            region: self.region,
+            node: node.number,
+            at,
+            ended,
+            status,
+            is_shed,
+            expected,
+            limited,
+        };
         lock(&self.asked).push(asked);
     }
 }

@@ -2,8 +2,8 @@
 
 use super::sim_config::SimConfig;
 use config::{
-    GatewayConfig, Importance, KeyPart, Limit, LimitBackend, LimitMode, PathSegment, Route, RouteAction, RoutingRequest, ServiceName,
-    ValueMatch,
+    GatewayConfig, Importance, KeyPart, Limit, LimitBackend, LimitMode, PathSegment, Route,
+    RouteAction, RoutingRequest, ServiceName, ValueMatch,
 };
 use hyper::{
     HeaderMap, Method,
@@ -69,21 +69,32 @@ pub(super) fn flows(sim_config: &SimConfig) -> (Vec<RequestFlow>, Vec<Arc<str>>)
     let gateway = &sim_config.gateway;
     let mut flows = Vec::new();
     let mut routes_without_request = Vec::new();
-    for route in gateway.routes.iter().filter(|route| !route.matcher.match_text.starts_with(super::guessers::HOST)) {
+    for route in gateway
+        .routes
+        .iter()
+        .filter(|route| !route.matcher.match_text.starts_with(super::guessers::HOST))
+    {
         match flow(gateway, route) {
             Some(flow) => flows.push(flow),
             None => routes_without_request.push(route.matcher.match_text.clone()),
         }
     }
     for flow in super::envoy_calls::flows(gateway) {
-        flow.map_or_else(|limit| routes_without_request.push(limit), |flow| flows.push(flow));
+        flow.map_or_else(
+            |limit| routes_without_request.push(limit),
+            |flow| flows.push(flow),
+        );
     }
     (flows, routes_without_request)
 }
 
 /// Requests per second for a limit that allows this many, which may be infinite.
 pub(super) fn demand_for(allowed: f64) -> f64 {
-    if allowed.is_finite() { (TIMES * allowed).clamp(LEAST, MOST) } else { UNLIMITED }
+    if allowed.is_finite() {
+        (TIMES * allowed).clamp(LEAST, MOST)
+    } else {
+        UNLIMITED
+    }
 }
 
 fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
@@ -92,9 +103,14 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
     if !(route.networks.allow.is_empty() && route.networks.deny.is_empty()) {
         return None;
     }
-    let listener = gateway.listeners.iter().find(|listener| matcher.listeners.is_empty() || matcher.listeners.contains(&listener.name))?;
+    let listener = gateway.listeners.iter().find(|listener| {
+        matcher.listeners.is_empty() || matcher.listeners.contains(&listener.name)
+    })?;
     let method = matcher.methods.first().cloned().unwrap_or(Method::GET);
-    let host = matcher.host.example("any").unwrap_or_else(|| "shop.example".to_owned());
+    let host = matcher
+        .host
+        .example("any")
+        .unwrap_or_else(|| "shop.example".to_owned());
     let mut path = String::new();
     for segment in &matcher.path.segments {
         path.push('/');
@@ -112,8 +128,11 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         ValueMatch::Regex(_) | ValueMatch::Present => Some(VALUE.to_owned()),
         ValueMatch::Absent => None,
     };
-    let query: Vec<String> =
-        matcher.query.iter().filter_map(|(name, value)| wanted(value).map(|value| format!("{name}={value}"))).collect();
+    let query: Vec<String> = matcher
+        .query
+        .iter()
+        .filter_map(|(name, value)| wanted(value).map(|value| format!("{name}={value}")))
+        .collect();
     let query = query.join("&");
     let mut headers = HeaderMap::new();
     for (name, value) in &matcher.headers {
@@ -144,27 +163,50 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         https: false,
         explicit_listener_only: false,
     };
-    gateway.routes.find(&ask, &mut ()).filter(|found| found.index == route.index)?;
+    gateway
+        .routes
+        .find(&ask, &mut ())
+        .filter(|found| found.index == route.index)?;
     headers.insert(header::HOST, host.parse().ok()?);
-    let enforced = || route.limits.iter().filter(|limit| limit.mode == LimitMode::Enforce && limit.plan.is_none());
+    let enforced = || {
+        route
+            .limits
+            .iter()
+            .filter(|limit| limit.mode == LimitMode::Enforce && limit.plan.is_none())
+    };
     let refusing = || enforced().filter(|limit| limit.concurrent.is_none());
-    let allowed = refusing().filter(|limit| limit.quota.is_none()).map(|limit| limit.rate.per_second() / route.cost as f64);
+    let allowed = refusing()
+        .filter(|limit| limit.quota.is_none())
+        .map(|limit| limit.rate.per_second() / route.cost as f64);
     let tightest = allowed.fold(f64::INFINITY, f64::min);
     Some(RequestFlow {
         route: matcher.match_text.clone(),
         importance: route.importance.default,
         port: listener.bind.first().map(SocketAddr::port)?,
         method,
-        target: if query.is_empty() { path } else { format!("{path}?{query}") },
+        target: if query.is_empty() {
+            path
+        } else {
+            format!("{path}?{query}")
+        },
         envoy_call: None,
         rate: demand_for(tightest),
         cost: route.cost,
-        buckets: refusing().map(|limit| bucket(limit, route, &headers)).collect(),
+        buckets: refusing()
+            .map(|limit| bucket(limit, route, &headers))
+            .collect(),
         has_places: enforced().any(|limit| limit.concurrent.is_some()),
         stored: matches!(&*route.limits, [limit] if limit.backend == LimitBackend::Redis),
         services: match &route.action {
-            RouteAction::Forward(forward) => forward.split.iter().map(|(service, _)| service.name.clone()).collect(),
-            RouteAction::Redirect(_) | RouteAction::Respond(_) | RouteAction::Files | RouteAction::Account(_) => Vec::new(),
+            RouteAction::Forward(forward) => forward
+                .split
+                .iter()
+                .map(|(service, _)| service.name.clone())
+                .collect(),
+            RouteAction::Redirect(_)
+            | RouteAction::Respond(_)
+            | RouteAction::Files
+            | RouteAction::Account(_) => Vec::new(),
         },
         answers: match &route.action {
             RouteAction::Respond(respond) => Some(respond.status),
@@ -174,7 +216,12 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
         },
         headers,
         // A new value must give the caller a new bucket in each limit.
-        named_by: if enforced().all(|limit| limit.key.iter().any(|part| matches!(part, KeyPart::Header(name) if named_by.contains(name)))) {
+        named_by: if enforced().all(|limit| {
+            limit
+                .key
+                .iter()
+                .any(|part| matches!(part, KeyPart::Header(name) if named_by.contains(name)))
+        }) {
             named_by
         } else {
             Vec::new()
@@ -183,16 +230,32 @@ fn flow(gateway: &GatewayConfig, route: &Route) -> Option<RequestFlow> {
 }
 
 fn bucket(limit: &Limit, route: &Route, headers: &HeaderMap) -> Bucket {
-    let header = |name: &HeaderName| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned());
+    let header = |name: &HeaderName| {
+        headers
+            .get(name)
+            .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
+    };
     let value = |part: &KeyPart| match part {
         // All callers have no API key, and the same address, cookies and captures.
-        KeyPart::ClientIp | KeyPart::Client | KeyPart::ApiKey | KeyPart::Claim(_) | KeyPart::Cookie(_) | KeyPart::Path(_) => None,
+        KeyPart::ClientIp
+        | KeyPart::Client
+        | KeyPart::ApiKey
+        | KeyPart::Claim(_)
+        | KeyPart::Cookie(_)
+        | KeyPart::Path(_) => None,
         KeyPart::Header(name) => header(name),
         KeyPart::All => Some(String::new()),
         KeyPart::Host => header(&header::HOST),
         KeyPart::Route => Some(route.id.to_string()),
     };
-    Bucket { limit: limit.name.to_string().into(), key: limit.key.iter().map(|part| value(part).unwrap_or_default()).collect() }
+    Bucket {
+        limit: limit.name.to_string().into(),
+        key: limit
+            .key
+            .iter()
+            .map(|part| value(part).unwrap_or_default())
+            .collect(),
+    }
 }
 
 #[cfg(test)]
@@ -215,11 +278,29 @@ mod tests {
             match = "/**"
             service = "shop"
         "#;
-        let (flows, routes_without_request) = flows(&SimConfig::of(text).expect("it can be played"));
-        assert!(routes_without_request.is_empty(), "{routes_without_request:?}");
-        let first = flows.iter().find(|flow| flow.method == Method::POST).expect("the first route");
-        assert_eq!((&*first.target, first.rate, first.buckets.len()), ("/orders/one/", 20.0, 1));
-        let header = |name: &str| first.headers.get(name).and_then(|value| value.to_str().ok());
-        assert_eq!((header("host"), header("x-beta"), header("x-tenant")), (Some("shop.test"), Some("yes"), Some("one")));
+        let (flows, routes_without_request) =
+            flows(&SimConfig::of(text).expect("it can be played"));
+        assert!(
+            routes_without_request.is_empty(),
+            "{routes_without_request:?}"
+        );
+        let first = flows
+            .iter()
+            .find(|flow| flow.method == Method::POST)
+            .expect("the first route");
+        assert_eq!(
+            (&*first.target, first.rate, first.buckets.len()),
+            ("/orders/one/", 20.0, 1)
+        );
+        let header = |name: &str| {
+            first
+                .headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+        };
+        assert_eq!(
+            (header("host"), header("x-beta"), header("x-tenant")),
+            (Some("shop.test"), Some("yes"), Some("one"))
+        );
     }
 }

@@ -54,34 +54,70 @@ pub(super) fn is_played(rule: &BanRule) -> bool {
 /// Gives each rule a status of its own to count, and a route that answers with it. Simulated callers have no credentials to get wrong.
 pub(super) fn add_rules(main: &mut Table, rules: &[Arc<BanRule>]) {
     let route = |path: String, status: usize| {
-        let text = format!("match = '{HOST}/{path}'\nauth = 'none'\nlisten = []\nlimit = []\nallow = []\nrespond.status = {status}");
+        let text = format!(
+            "match = '{HOST}/{path}'\nauth = 'none'\nlisten = []\nlimit = []\nallow = []\n\
+             respond.status = {status}"
+        );
         Value::from(text.parse::<Table>().expect("it is TOML"))
     };
     let mut bans = Table::new();
     let mut routes = vec![route("harmless".into(), 200)];
     for (number, rule) in rules.iter().filter(|rule| is_played(rule)).enumerate() {
-        let text = format!("count = {}\nafter = '{}'\nfor = '{}'", 460 + number, rule.after, config::format_duration(rule.duration));
-        bans.insert(rule.name.to_string(), text.parse::<Table>().expect("it is TOML").into());
+        let text = format!(
+            "count = {}\nafter = '{}'\nfor = '{}'",
+            460 + number,
+            rule.after,
+            config::format_duration(rule.duration)
+        );
+        bans.insert(
+            rule.name.to_string(),
+            text.parse::<Table>().expect("it is TOML").into(),
+        );
         routes.push(route(number.to_string(), 460 + number));
     }
     main.insert("ban".into(), bans.into());
-    main.entry("route").or_insert(Value::Array(Vec::new())).as_array_mut().into_iter().for_each(|own| own.append(&mut routes));
+    main.entry("route")
+        .or_insert(Value::Array(Vec::new()))
+        .as_array_mut()
+        .into_iter()
+        .for_each(|own| own.append(&mut routes));
 }
 
 /// Creates the callers for each ban rule: one that reaches its threshold, one that stays just below, and one on each side of the partition.
-pub(super) fn for_rules(rules: &[Arc<BanRule>], regions: &[(&str, Vec<SocketAddr>)]) -> Vec<Guesser> {
-    let all: Vec<SocketAddr> = regions.iter().flat_map(|(_, nodes)| nodes.clone()).collect();
+pub(super) fn for_rules(
+    rules: &[Arc<BanRule>],
+    regions: &[(&str, Vec<SocketAddr>)],
+) -> Vec<Guesser> {
+    let all: Vec<SocketAddr> = regions
+        .iter()
+        .flat_map(|(_, nodes)| nodes.clone())
+        .collect();
     let mut guessers = Vec::new();
     for (number, rule) in rules.iter().enumerate() {
         let mut add = |asks: String, nodes: &[SocketAddr], begins: u64, strikes: u64| {
             let rule = rule.clone();
             let nodes = nodes.to_vec();
             let begins = Duration::from_secs(begins);
-            guessers.push(Guesser { rule, number, asks, nodes, begins, strikes, refused_after: Arc::default() });
+            guessers.push(Guesser {
+                rule,
+                number,
+                asks,
+                nodes,
+                begins,
+                strikes,
+                refused_after: Arc::default(),
+            });
         };
         add("all nodes".into(), &all, 15, rule.after.count);
         add("all nodes".into(), &all, 15, rule.after.count - 1);
-        regions.iter().take(2).for_each(|(name, nodes)| add(format!("{name}, during the cut"), nodes, CUT.0 + 2, rule.after.count));
+        regions.iter().take(2).for_each(|(name, nodes)| {
+            add(
+                format!("{name}, during the cut"),
+                nodes,
+                CUT.0 + 2,
+                rule.after.count,
+            )
+        });
     }
     guessers
 }
@@ -90,7 +126,8 @@ impl Guesser {
     /// Sends the requests that count towards a ban, and measures when each node enforces it. `caller` selects a unique client address.
     pub(super) async fn guess(self, caller: usize) {
         sleep(self.begins.saturating_sub(shim::elapsed())).await;
-        let pause = self.rule.after.per.mul_f64(0.8).min(Duration::from_secs(8)) / self.rule.after.count as u32;
+        let pause = self.rule.after.per.mul_f64(0.8).min(Duration::from_secs(8))
+            / self.rule.after.count as u32;
         let mut last = None;
         for node in self.nodes.iter().cycle().take(self.strikes as usize) {
             sleep(pause).await;
@@ -120,17 +157,28 @@ impl Guesser {
         let has_reached = self.strikes >= self.rule.after.count;
         match (times.iter().flatten().max(), times.iter().flatten().count()) {
             (None, _) => ("not banned".into(), !has_reached),
-            (Some(last), count) if count == self.nodes.len() => {
-                (format!("banned on {count} nodes within {} ms", last.as_millis()), has_reached && *last <= BANNED_WITHIN)
-            }
-            (_, count) => (format!("banned on {count} of {} nodes", self.nodes.len()), false),
+            (Some(last), count) if count == self.nodes.len() => (
+                format!("banned on {count} nodes within {} ms", last.as_millis()),
+                has_reached && *last <= BANNED_WITHIN,
+            ),
+            (_, count) => (
+                format!("banned on {count} of {} nodes", self.nodes.len()),
+                false,
+            ),
         }
     }
 }
 
 async fn status(node: SocketAddr, caller: usize, path: String) -> Option<u16> {
-    let request = Request::get(format!("/{path}")).header("host", HOST).header("x-forwarded-for", format!("203.0.113.{}", caller + 1));
-    match exchange(&mut connect(node).await.ok()?, request.body(Full::default()).ok()?).await {
+    let request = Request::get(format!("/{path}"))
+        .header("host", HOST)
+        .header("x-forwarded-for", format!("203.0.113.{}", caller + 1));
+    match exchange(
+        &mut connect(node).await.ok()?,
+        request.body(Full::default()).ok()?,
+    )
+    .await
+    {
         RequestOutcome::Whole { status, .. } => Some(status.as_u16()),
         RequestOutcome::Broken(_) | RequestOutcome::None(_) => None,
     }
@@ -138,12 +186,35 @@ async fn status(node: SocketAddr, caller: usize, path: String) -> Option<u16> {
 
 pub(super) fn violations(guessers: &[Guesser]) -> Option<Violation> {
     let wrong = guessers.iter().find(|guesser| !guesser.result().1)?;
-    let evidence = format!("with {} strikes for `{}` at {}: {}", wrong.strikes, wrong.rule.name, wrong.asks, wrong.result().0);
-    Some(Violation::new(190, "a caller is banned on all nodes within a second of its threshold, and no other caller is", evidence))
+    let evidence = format!(
+        "with {} strikes for `{}` at {}: {}",
+        wrong.strikes,
+        wrong.rule.name,
+        wrong.asks,
+        wrong.result().0
+    );
+    Some(Violation::new(
+        190,
+        "a caller is banned on all nodes within a second of its threshold, and no other caller is",
+        evidence,
+    ))
 }
 
 pub(super) fn describe(guessers: &[Guesser]) -> String {
-    let row = |it: &Guesser| [it.rule.name.to_string(), it.rule.after.to_string(), it.asks.clone(), it.strikes.to_string(), it.result().0];
+    let row = |it: &Guesser| {
+        [
+            it.rule.name.to_string(),
+            it.rule.after.to_string(),
+            it.asks.clone(),
+            it.strikes.to_string(),
+            it.result().0,
+        ]
+    };
     let heads = ["ban", "after", "a caller asks", "strikes", "result"].map(String::from);
-    aligned(&[heads].into_iter().chain(guessers.iter().map(row)).collect::<Vec<_>>())
+    aligned(
+        &[heads]
+            .into_iter()
+            .chain(guessers.iter().map(row))
+            .collect::<Vec<_>>(),
+    )
 }

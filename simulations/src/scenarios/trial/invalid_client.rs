@@ -39,11 +39,19 @@ impl InvalidClient {
             let ports = [&[PEER_PORT][..], &self.listeners].concat();
             let port = ports[self.rng.between(0..=ports.len() as u64 - 1) as usize];
             let invalid_bytes = self.invalid_bytes();
-            self.trace.line("stranger", format_args!("says {} bytes to {node}:{port}", invalid_bytes.len()));
+            self.trace.line(
+                "stranger",
+                format_args!("says {} bytes to {node}:{port}", invalid_bytes.len()),
+            );
             let holds = self.rng.millis(0..=HOLD_MAX_MS);
             tokio::spawn(async move {
                 // The node may refuse or close the connection at any time.
-                if let Ok(Ok(mut stream)) = timeout(Duration::from_secs(5), TcpStream::connect(SocketAddr::new(node, port))).await {
+                if let Ok(Ok(mut stream)) = timeout(
+                    Duration::from_secs(5),
+                    TcpStream::connect(SocketAddr::new(node, port)),
+                )
+                .await
+                {
                     let _ = stream.write_all(&invalid_bytes).await;
                     sleep(holds).await;
                 }
@@ -54,8 +62,13 @@ impl InvalidClient {
 
     /// Random bytes, in most cases after the valid beginning of a protocol.
     fn invalid_bytes(&mut self) -> Vec<u8> {
-        let beginnings: [&[u8]; 5] =
-            [b"", HELLO, SHAKE, b"GET / HTTP/1.1\r\nhost: a\r\n", b"POST /shoal.peers.Peers/Link HTTP/1.1\r\n\r\n"];
+        let beginnings: [&[u8]; 5] = [
+            b"",
+            HELLO,
+            SHAKE,
+            b"GET / HTTP/1.1\r\nhost: a\r\n",
+            b"POST /shoal.peers.Peers/Link HTTP/1.1\r\n\r\n",
+        ];
         let mut invalid_bytes = beginnings[self.rng.between(0..=4) as usize].to_vec();
         let more = self.rng.between(0..=LENGTH_MAX) as usize;
         while invalid_bytes.len() < more {

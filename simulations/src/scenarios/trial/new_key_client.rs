@@ -29,7 +29,9 @@ pub(super) struct NewKeyClient {
 impl NewKeyClient {
     pub(super) async fn ask(mut self) {
         sleep(self.from.saturating_sub(shim::elapsed())).await;
-        let limited: Vec<usize> = (0..self.flows.len()).filter(|flow| !self.flows[*flow].named_by.is_empty()).collect();
+        let limited: Vec<usize> = (0..self.flows.len())
+            .filter(|flow| !self.flows[*flow].named_by.is_empty())
+            .collect();
         while shim::elapsed() < self.to && !limited.is_empty() {
             let flow = limited[self.rng.between(0..=limited.len() as u64 - 1) as usize];
             let node = self.nodes[self.rng.between(0..=self.nodes.len() as u64 - 1) as usize];
@@ -41,14 +43,25 @@ impl NewKeyClient {
     }
 }
 
-async fn volley(flows: Arc<Vec<RequestFlow>>, flow: usize, node: IpAddr, name: String) -> Option<()> {
+async fn volley(
+    flows: Arc<Vec<RequestFlow>>,
+    flow: usize,
+    node: IpAddr,
+    name: String,
+) -> Option<()> {
     let flow = &flows[flow];
     let mut sender = connect(SocketAddr::new(node, flow.port)).await.ok()?;
     for _ in 0..TIMES {
-        let mut request = Request::builder().method(flow.method.clone()).uri(&flow.target).body(Full::default()).ok()?;
+        let mut request = Request::builder()
+            .method(flow.method.clone())
+            .uri(&flow.target)
+            .body(Full::default())
+            .ok()?;
         *request.headers_mut() = flow.headers.clone();
         for header in &flow.named_by {
-            request.headers_mut().insert(header, HeaderValue::from_str(&name).ok()?);
+            request
+                .headers_mut()
+                .insert(header, HeaderValue::from_str(&name).ok()?);
         }
         exchange(&mut sender, request).await;
     }

@@ -34,8 +34,14 @@ struct RunDrawing<'a> {
 pub(super) fn draw(scene: &Scene, seed: u64, run: &TrialRun) -> String {
     let buckets = admitted(run);
     let rows = run.script.unusual_events().len().min(FAULT_ROWS_MAX) + run.script.plan.nodes.len();
-    let height = 70.0 + rows as f64 * ROW + (buckets.len() + run.spiked.len()) as f64 * (CHART + 50.0) + 40.0;
-    let mut drawing = RunDrawing { run, out: String::new() };
+    let height = 70.0
+        + rows as f64 * ROW
+        + (buckets.len() + run.spiked.len()) as f64 * (CHART + 50.0)
+        + 40.0;
+    let mut drawing = RunDrawing {
+        run,
+        out: String::new(),
+    };
     drawing.put(format_args!(
         r##"<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {height}" font-family="system-ui, sans-serif" font-size="12" fill="#222">
 <rect width="{WIDTH}" height="{height}" fill="#fff"/>
@@ -59,7 +65,9 @@ pub(super) fn draw(scene: &Scene, seed: u64, run: &TrialRun) -> String {
 }
 
 fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+    text.replace('&', "&amp;")
+        .replace('<', "&lt;")
+        .replace('>', "&gt;")
 }
 
 impl RunDrawing<'_> {
@@ -74,18 +82,35 @@ impl RunDrawing<'_> {
     fn bar(&mut self, from: Duration, to: Duration, y: f64, height: f64, colour: &str) {
         let x = self.x(from);
         let width = (self.x(to) - x).max(1.5);
-        self.put(format_args!(r#"<rect x="{x:.1}" y="{y:.1}" width="{width:.1}" height="{height}" fill="{colour}"/>"#));
+        self.put(format_args!(
+            r#"<rect x="{x:.1}" y="{y:.1}" width="{width:.1}" height="{height}" fill="{colour}"/>"#
+        ));
     }
 
     fn label(&mut self, y: f64, text: &str) {
-        self.put(format_args!(r#"<text x="{}" y="{:.1}" text-anchor="end">{}</text>"#, LEFT - 10.0, y, escaped(text)));
+        self.put(format_args!(
+            r#"<text x="{}" y="{:.1}" text-anchor="end">{}</text>"#,
+            LEFT - 10.0,
+            y,
+            escaped(text)
+        ));
     }
 
     /// Draws each fault as a bar, with its name on the side that has room.
     fn unusual_events(&mut self, mut y: f64) -> f64 {
-        for (from, to, words) in self.run.script.unusual_events().into_iter().take(FAULT_ROWS_MAX) {
+        for (from, to, words) in self
+            .run
+            .script
+            .unusual_events()
+            .into_iter()
+            .take(FAULT_ROWS_MAX)
+        {
             self.bar(from, to, y + 4.0, ROW - 8.0, "#c8553d");
-            let (x, anchor) = if to < self.run.lasted / 2 { (self.x(to) + 6.0, "start") } else { (self.x(from) - 6.0, "end") };
+            let (x, anchor) = if to < self.run.lasted / 2 {
+                (self.x(to) + 6.0, "start")
+            } else {
+                (self.x(from) - 6.0, "end")
+            };
             let words: String = words.chars().take(60).collect();
             self.put(format_args!(
                 r##"<text x="{x:.1}" y="{:.1}" text-anchor="{anchor}" fill="#9c3b27">{}</text>"##,
@@ -105,15 +130,32 @@ impl RunDrawing<'_> {
         let plan = &run.script.plan;
         for (node, name) in plan.nodes.iter().enumerate() {
             self.label(y + 15.0, name);
-            let polls: Vec<_> = run.findings.polls.iter().filter(|poll| poll.by == node).collect();
+            let polls: Vec<_> = run
+                .findings
+                .polls
+                .iter()
+                .filter(|poll| poll.by == node)
+                .collect();
             let mut since: Option<(Duration, Duration, bool)> = None;
             for poll in polls {
-                let whole = poll.members.values().filter(|member| member.seen == "alive").count() == plan.nodes.len();
+                let whole = poll
+                    .members
+                    .values()
+                    .filter(|member| member.seen == "alive")
+                    .count()
+                    == plan.nodes.len();
                 since = match since {
                     // The node was down between two polls that are further apart.
-                    Some((from, last, was)) if was == whole && poll.at < last + gap => Some((from, poll.at, was)),
+                    Some((from, last, was)) if was == whole && poll.at < last + gap => {
+                        Some((from, poll.at, was))
+                    }
                     Some((from, last, was)) => {
-                        self.view_bar(from, if poll.at < last + gap { poll.at } else { last }, y, was);
+                        self.view_bar(
+                            from,
+                            if poll.at < last + gap { poll.at } else { last },
+                            y,
+                            was,
+                        );
                         Some((poll.at, poll.at, whole))
                     }
                     None => Some((poll.at, poll.at, whole)),
@@ -122,7 +164,11 @@ impl RunDrawing<'_> {
             if let Some((from, last, was)) = since {
                 self.view_bar(from, last, y, was);
             }
-            for asked in run.asked.iter().filter(|asked| asked.node == node && asked.is_failed()) {
+            for asked in run
+                .asked
+                .iter()
+                .filter(|asked| asked.node == node && asked.is_failed())
+            {
                 self.bar(asked.ended, asked.ended, y + 3.0, ROW - 6.0, "#c1121f");
             }
             y += ROW;
@@ -131,7 +177,13 @@ impl RunDrawing<'_> {
     }
 
     fn view_bar(&mut self, from: Duration, to: Duration, y: f64, whole: bool) {
-        self.bar(from, to, y + 5.0, ROW - 10.0, if whole { "#cfe3d4" } else { "#e9b44c" });
+        self.bar(
+            from,
+            to,
+            y + 5.0,
+            ROW - 10.0,
+            if whole { "#cfe3d4" } else { "#e9b44c" },
+        );
     }
 
     /// Draws the admitted requests per second, stacked by region, with lines for the allowed rates.
@@ -141,17 +193,35 @@ impl RunDrawing<'_> {
         // Steps are wide enough for several requests, so that small limits are readable.
         let enough = |step: &u64| bounds.is_none_or(|worst| worst.connected * *step as f64 >= 5.0);
         let fits = |step: &u64| run.lasted.as_secs() / step <= 1_500;
-        let step = [1, 2, 5, 10, 30, 60, 120].into_iter().find(|step| fits(step) && (*step >= 30 || enough(step))).unwrap_or(300);
+        let step = [1, 2, 5, 10, 30, 60, 120]
+            .into_iter()
+            .find(|step| fits(step) && (*step >= 30 || enough(step)))
+            .unwrap_or(300);
         let steps = (run.lasted.as_secs() / step) as usize + 1;
         let mut counts = vec![vec![0_u64; steps]; run.sim_config.regions.len()];
         for (asked, cost) in all {
             counts[asked.region][(asked.ended.as_secs() / step) as usize] += cost;
         }
-        let most = (0..steps).map(|at| counts.iter().map(|region| region[at]).sum::<u64>()).max().unwrap_or_default();
-        let highest = (most as f64 / step as f64).max(bounds.map_or(0.0, |worst| worst.regions_apart)).max(0.01) * 1.1;
+        let most = (0..steps)
+            .map(|at| counts.iter().map(|region| region[at]).sum::<u64>())
+            .max()
+            .unwrap_or_default();
+        let highest = (most as f64 / step as f64)
+            .max(bounds.map_or(0.0, |worst| worst.regions_apart))
+            .max(0.01)
+            * 1.1;
         let bottom = top + CHART;
-        let written = run.findings.limits.get(name).map(limit_text).unwrap_or_default();
-        let every = if step == 1 { "each second".to_owned() } else { format!("in each {step} s") };
+        let written = run
+            .findings
+            .limits
+            .get(name)
+            .map(limit_text)
+            .unwrap_or_default();
+        let every = if step == 1 {
+            "each second".to_owned()
+        } else {
+            format!("in each {step} s")
+        };
         self.put(format_args!(
             r#"<text x="{LEFT}" y="{:.1}" font-weight="600">{} ({written}): admitted {every}</text>"#,
             top - 10.0,
@@ -159,25 +229,54 @@ impl RunDrawing<'_> {
         ));
         self.stacks(&counts, step, highest, bottom);
         self.legend(&run.sim_config.regions, top);
-        let lines = |worst: super::promises::WorstRates| [(worst.connected, "none", ""), (worst.regions_apart, "4 4", " apart")];
+        let lines = |worst: super::promises::WorstRates| {
+            [
+                (worst.connected, "none", ""),
+                (worst.regions_apart, "4 4", " apart"),
+            ]
+        };
         for (allowed, dashes, when) in bounds.into_iter().flat_map(lines) {
-            self.level(bottom - CHART * allowed / highest, dashes, &format!("{}{when}", rate(allowed)));
+            self.level(
+                bottom - CHART * allowed / highest,
+                dashes,
+                &format!("{}{when}", rate(allowed)),
+            );
         }
         bottom
     }
 
     /// Draws the requests per second that were served in time, stacked by importance, with a line for the capacity.
     fn service(&mut self, service: &SpikedService, top: f64) -> f64 {
-        let mut counts = vec![vec![0_u64; self.run.lasted.as_secs() as usize + 1]; Importance::COUNT];
-        for asked in service.asked().iter().filter(|asked| asked.outcome == SpikeOutcome::InTime) {
-            counts[Importance::Critical as usize - asked.importance as usize][asked.at.as_secs() as usize] += 1;
+        let mut counts =
+            vec![vec![0_u64; self.run.lasted.as_secs() as usize + 1]; Importance::COUNT];
+        for asked in service
+            .asked()
+            .iter()
+            .filter(|asked| asked.outcome == SpikeOutcome::InTime)
+        {
+            counts[Importance::Critical as usize - asked.importance as usize]
+                [asked.at.as_secs() as usize] += 1;
         }
         let (highest, bottom) = (1.2 * CAPACITY, top + CHART);
         let name = escaped(service.name.as_str());
-        self.put(format_args!(r#"<text x="{LEFT}" y="{:.1}" font-weight="600">{name}: served in time each second</text>"#, top - 10.0));
+        self.put(format_args!(
+            r#"<text x="{LEFT}" y="{:.1}" font-weight="600">{name}: served in time each second</text>"#,
+            top - 10.0
+        ));
         self.stacks(&counts, 1, highest, bottom);
-        self.legend(&Importance::VARIANTS.iter().rev().map(|importance| importance.as_str().to_owned()).collect::<Vec<_>>(), top);
-        self.level(bottom - CHART * CAPACITY / highest, "none", &format!("capacity {}", rate(CAPACITY)));
+        self.legend(
+            &Importance::VARIANTS
+                .iter()
+                .rev()
+                .map(|importance| importance.as_str().to_owned())
+                .collect::<Vec<_>>(),
+            top,
+        );
+        self.level(
+            bottom - CHART * CAPACITY / highest,
+            "none",
+            &format!("capacity {}", rate(CAPACITY)),
+        );
         bottom
     }
 
@@ -185,14 +284,19 @@ impl RunDrawing<'_> {
     fn stacks(&mut self, counts: &[Vec<u64>], step: u64, highest: f64, bottom: f64) {
         for at in 0..counts.first().map_or(0, Vec::len) {
             let mut y = bottom;
-            let (from, to) = (Duration::from_secs(at as u64 * step), Duration::from_secs((at as u64 + 1) * step).min(self.run.lasted));
+            let (from, to) = (
+                Duration::from_secs(at as u64 * step),
+                Duration::from_secs((at as u64 + 1) * step).min(self.run.lasted),
+            );
             let (x, width) = (self.x(from), (self.x(to) - self.x(from) - 0.5).max(0.0));
             for (part, counts) in counts.iter().enumerate() {
                 let height = CHART * counts[at] as f64 / step as f64 / highest;
                 y -= height;
                 let colour = COLOURS[part % COLOURS.len()];
                 if height > 0.0 {
-                    self.put(format_args!(r#"<rect x="{x:.1}" y="{y:.1}" width="{width:.1}" height="{height:.1}" fill="{colour}"/>"#));
+                    self.put(format_args!(
+                        r#"<rect x="{x:.1}" y="{y:.1}" width="{width:.1}" height="{height:.1}" fill="{colour}"/>"#
+                    ));
                 }
             }
         }
@@ -203,8 +307,16 @@ impl RunDrawing<'_> {
         for (part, called) in names.iter().enumerate().rev() {
             x -= 30.0 + 7.0 * called.chars().count() as f64;
             let colour = COLOURS[part % COLOURS.len()];
-            self.put(format_args!(r#"<rect x="{x:.1}" y="{:.1}" width="10" height="10" fill="{colour}"/>"#, top - 19.0));
-            self.put(format_args!(r#"<text x="{:.1}" y="{:.1}">{}</text>"#, x + 15.0, top - 10.0, escaped(called)));
+            self.put(format_args!(
+                r#"<rect x="{x:.1}" y="{:.1}" width="10" height="10" fill="{colour}"/>"#,
+                top - 19.0
+            ));
+            self.put(format_args!(
+                r#"<text x="{:.1}" y="{:.1}">{}</text>"#,
+                x + 15.0,
+                top - 10.0,
+                escaped(called)
+            ));
         }
     }
 
@@ -219,12 +331,21 @@ impl RunDrawing<'_> {
 
     fn axis(&mut self, bottom: f64) {
         let seconds = self.run.lasted.as_secs();
-        let step = [10, 15, 30, 60, 120, 300, 600].into_iter().find(|step| seconds / step <= 12).unwrap_or(3_600);
+        let step = [10, 15, 30, 60, 120, 300, 600]
+            .into_iter()
+            .find(|step| seconds / step <= 12)
+            .unwrap_or(3_600);
         for mark in 0..=seconds / step {
             let at = Duration::from_secs(mark * step);
             let x = self.x(at);
-            self.put(format_args!(r##"<line x1="{x:.1}" x2="{x:.1}" y1="60" y2="{bottom:.1}" stroke="#000" stroke-opacity=".08"/>"##));
-            self.put(format_args!(r##"<text x="{x:.1}" y="{:.1}" text-anchor="middle" fill="#666">{}</text>"##, bottom + 18.0, Clock(at)));
+            self.put(format_args!(
+                r##"<line x1="{x:.1}" x2="{x:.1}" y1="60" y2="{bottom:.1}" stroke="#000" stroke-opacity=".08"/>"##
+            ));
+            self.put(format_args!(
+                r##"<text x="{x:.1}" y="{:.1}" text-anchor="middle" fill="#666">{}</text>"##,
+                bottom + 18.0,
+                Clock(at)
+            ));
         }
     }
 }

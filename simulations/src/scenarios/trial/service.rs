@@ -66,7 +66,9 @@ async fn accept(listener: TcpListener, h2: bool, places: ServicePlaces) {
         // An error shows at the node.
         connections.spawn(async move {
             if h2 {
-                let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(io, answering).await;
+                let _ = http2::Builder::new(TokioExecutor::new())
+                    .serve_connection(io, answering)
+                    .await;
             } else {
                 let _ = http1::Builder::new().serve_connection(io, answering).await;
             }
@@ -74,7 +76,10 @@ async fn accept(listener: TcpListener, h2: bool, places: ServicePlaces) {
     }
 }
 
-async fn answer(request: Request<Incoming>, places: ServicePlaces) -> Result<Response<Full<Bytes>>, Infallible> {
+async fn answer(
+    request: Request<Incoming>,
+    places: ServicePlaces,
+) -> Result<Response<Full<Bytes>>, Infallible> {
     places.work(request.headers()).await;
     // An error here ends the connection for both sides.
     let _ = request.into_body().collect().await;

@@ -58,7 +58,9 @@ struct RecordingSource {
 
 /// The content, or a made-up secret if the file does not exist.
 fn or_made_up(path: &Path, read: io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
-    let is_text = path.extension().is_some_and(|extension| extension == "toml");
+    let is_text = path
+        .extension()
+        .is_some_and(|extension| extension == "toml");
     match read {
         Err(error) if error.kind() == io::ErrorKind::NotFound && !is_text => Ok(SECRET.into()),
         read => read,
@@ -68,7 +70,11 @@ fn or_made_up(path: &Path, read: io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
 impl ConfigSource for RecordingSource {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let read = self.os.read(path);
-        let content = if self.makes_up_secrets { or_made_up(path, read)? } else { read? };
+        let content = if self.makes_up_secrets {
+            or_made_up(path, read)?
+        } else {
+            read?
+        };
         lock(&self.files).insert(path.to_owned(), content.clone());
         Ok(content)
     }
@@ -78,7 +84,10 @@ impl ConfigSource for RecordingSource {
     }
 
     fn env(&self, name: &str) -> Option<String> {
-        let value = self.os.env(name).or_else(|| self.makes_up_secrets.then(|| SECRET.to_owned()))?;
+        let value = self
+            .os
+            .env(name)
+            .or_else(|| self.makes_up_secrets.then(|| SECRET.to_owned()))?;
         lock(&self.environment).insert(name.to_owned(), value.clone());
         Some(value)
     }
@@ -92,11 +101,22 @@ struct StoredSource<'a> {
 
 impl ConfigSource for StoredSource<'_> {
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
-        or_made_up(path, self.files.get(path).cloned().ok_or_else(|| io::ErrorKind::NotFound.into()))
+        or_made_up(
+            path,
+            self.files
+                .get(path)
+                .cloned()
+                .ok_or_else(|| io::ErrorKind::NotFound.into()),
+        )
     }
 
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(self.files.keys().filter(|path| path.parent() == Some(folder)).cloned().collect())
+        Ok(self
+            .files
+            .keys()
+            .filter(|path| path.parent() == Some(folder))
+            .cloned()
+            .collect())
     }
 
     fn env(&self, name: &str) -> Option<String> {
@@ -106,24 +126,43 @@ impl ConfigSource for StoredSource<'_> {
 
 /// The gateway, or all problems of its files.
 fn gateway_or_problems(loaded: LoadResult) -> Result<GatewayConfig, String> {
-    let problems: String = loaded.problems.iter().map(|problem| format!("{problem}\n")).collect();
-    loaded.gateway.ok_or_else(|| format!("the configuration has errors:\n{problems}"))
+    let problems: String = loaded
+        .problems
+        .iter()
+        .map(|problem| format!("{problem}\n"))
+        .collect();
+    loaded
+        .gateway
+        .ok_or_else(|| format!("the configuration has errors:\n{problems}"))
 }
 
 impl SimConfig {
     /// Reads an operator's file.
     pub(super) fn read(path: &Path, environment: HashMap<String, String>) -> Result<Self, String> {
-        let path = std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
+        let path =
+            std::path::absolute(path).map_err(|error| format!("{}: {error}", path.display()))?;
         let recording_source = |makes_up_secrets| {
             let os = OsSource::new(environment.clone());
-            let recording_source = RecordingSource { makes_up_secrets, os, files: Mutex::default(), environment: Mutex::default() };
+            let recording_source = RecordingSource {
+                makes_up_secrets,
+                os,
+                files: Mutex::default(),
+                environment: Mutex::default(),
+            };
             let written = gateway_or_problems(config::load(&path, &recording_source));
             written.map(|written| (written, recording_source))
         };
         // If made-up secrets do not help, the original problems are reported.
-        let (written, recording_source) = recording_source(false).or_else(|problems| recording_source(true).map_err(|_| problems))?;
-        let files = recording_source.files.into_inner().unwrap_or_else(PoisonError::into_inner);
-        let environment = recording_source.environment.into_inner().unwrap_or_else(PoisonError::into_inner);
+        let (written, recording_source) = recording_source(false)
+            .or_else(|problems| recording_source(true).map_err(|_| problems))?;
+        let files = recording_source
+            .files
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
+        let environment = recording_source
+            .environment
+            .into_inner()
+            .unwrap_or_else(PoisonError::into_inner);
         Self::prepare(path, written, files, environment)
     }
 
@@ -132,7 +171,13 @@ impl SimConfig {
         let path = PathBuf::from("/etc/shoal.toml");
         let files = BTreeMap::from([(path.clone(), text.as_bytes().to_vec())]);
         let environment = HashMap::new();
-        let written = gateway_or_problems(config::load(&path, &StoredSource { files: &files, environment: &environment }))?;
+        let written = gateway_or_problems(config::load(
+            &path,
+            &StoredSource {
+                files: &files,
+                environment: &environment,
+            },
+        ))?;
         Self::prepare(path, written, files, environment)
     }
 
@@ -142,18 +187,28 @@ impl SimConfig {
         mut files: BTreeMap<PathBuf, Vec<u8>>,
         environment: HashMap<String, String>,
     ) -> Result<Self, String> {
-        if let Some(service) = written.services.iter().find(|service| service.endpoints.is_empty()) {
+        if let Some(service) = written
+            .services
+            .iter()
+            .find(|service| service.endpoints.is_empty())
+        {
             return Err(format!(
-                "service `{}` finds its endpoints by SRV records, which the simulation does not have; set `endpoints` to try it",
+                "service `{}` finds its endpoints by SRV records, which the simulation does not \
+                 have; set `endpoints` to try it",
                 service.name
             ));
         }
-        let listeners: BTreeMap<String, u16> =
-            written.listeners.iter().map(|listener| listener.name.to_string()).zip(LISTENERS..).collect();
+        let listeners: BTreeMap<String, u16> = written
+            .listeners
+            .iter()
+            .map(|listener| listener.name.to_string())
+            .zip(LISTENERS..)
+            .collect();
         let mut main = Table::new();
         let mut node = None;
         for (source, text) in &written.sources {
-            let mut table: Table = toml::from_str(text).map_err(|error| format!("{}: {error}", source.display()))?;
+            let mut table: Table =
+                toml::from_str(text).map_err(|error| format!("{}: {error}", source.display()))?;
             node = node.or(table.remove("node"));
             remove_machine_settings(&mut table, &listeners);
             remove_body_settings(&mut table);
@@ -165,18 +220,32 @@ impl SimConfig {
                 files.insert(source.clone(), write(&table)?.into_bytes());
             }
         }
-        let silent = Table::from_iter([("access_log".to_owned(), Table::from_iter([("to".to_owned(), "off".into())]).into())]);
+        let silent = Table::from_iter([(
+            "access_log".to_owned(),
+            Table::from_iter([("to".to_owned(), "off".into())]).into(),
+        )]);
         main.insert("telemetry".into(), silent.into());
         // The default burst follows from the rate. Scenes change rates, which must not change the burst.
         for limit in &written.limits {
-            let table = main.get_mut("limit").and_then(|limits| limits.get_mut(&*limit.name.to_string())?.as_table_mut());
-            if let Some(table) = table.filter(|table| table.contains_key("rate") && !table.contains_key("burst")) {
-                table.insert("burst".into(), i64::try_from(limit.burst).unwrap_or(i64::MAX).into());
+            let table = main
+                .get_mut("limit")
+                .and_then(|limits| limits.get_mut(&*limit.name.to_string())?.as_table_mut());
+            if let Some(table) =
+                table.filter(|table| table.contains_key("rate") && !table.contains_key("burst"))
+            {
+                table.insert(
+                    "burst".into(),
+                    i64::try_from(limit.burst).unwrap_or(i64::MAX).into(),
+                );
             }
         }
         main.insert("node".into(), node.unwrap_or_else(|| Table::new().into()));
         let mut regions = vec![written.node.region.to_string()];
-        let named = written.services.iter().flat_map(|service| &service.endpoints).filter_map(|endpoint| endpoint.region.as_ref());
+        let named = written
+            .services
+            .iter()
+            .flat_map(|service| &service.endpoints)
+            .filter_map(|endpoint| endpoint.region.as_ref());
         for region in named {
             if !regions.iter().any(|known| **known == **region) {
                 regions.push(region.to_string());
@@ -185,14 +254,28 @@ impl SimConfig {
         if regions.len() == 1 {
             regions.push(format!("not-{}", regions[0]));
         }
-        let mut sim_config = Self { path, files, main, environment, bans: written.bans.clone(), gateway: written, regions };
+        let mut sim_config = Self {
+            path,
+            files,
+            main,
+            environment,
+            bans: written.bans.clone(),
+            gateway: written,
+            regions,
+        };
         sim_config.load()?;
         Ok(sim_config)
     }
 
     fn load(&mut self) -> Result<(), String> {
-        self.files.insert(self.path.clone(), self.text(0, "node", 0, "sim")?.into_bytes());
-        let stored_source = StoredSource { files: &self.files, environment: &self.environment };
+        self.files.insert(
+            self.path.clone(),
+            self.text(0, "node", 0, "sim")?.into_bytes(),
+        );
+        let stored_source = StoredSource {
+            files: &self.files,
+            environment: &self.environment,
+        };
         self.gateway = gateway_or_problems(config::load(&self.path, &stored_source))
             .map_err(|error| format!("adapted for the simulation, {error}"))?;
         Ok(())
@@ -212,22 +295,50 @@ impl SimConfig {
     }
 
     /// The main file of one node.
-    fn text(&self, number: usize, name: &str, region: usize, cluster: &str) -> Result<String, String> {
+    fn text(
+        &self,
+        number: usize,
+        name: &str,
+        region: usize,
+        cluster: &str,
+    ) -> Result<String, String> {
         let mut main = self.main.clone();
         if let Some(Value::Table(node)) = main.get_mut("node") {
-            for key in ["workers", "dns", "max_connections_per_address", "memory", "overload"] {
+            for key in [
+                "workers",
+                "dns",
+                "max_connections_per_address",
+                "memory",
+                "overload",
+            ] {
                 node.remove(key);
             }
-            let drain = Table::from_iter([("wait", DRAIN.0), ("bound", DRAIN.1)].map(|(key, value)| (key.to_owned(), value.into())));
+            let drain = Table::from_iter(
+                [("wait", DRAIN.0), ("bound", DRAIN.1)]
+                    .map(|(key, value)| (key.to_owned(), value.into())),
+            );
             node.insert("drain".into(), drain.into());
-            for (key, value) in [("name", name), ("region", &self.regions[region]), ("zone", "one"), ("state_dir", "/var/lib/shoal")] {
+            for (key, value) in [
+                ("name", name),
+                ("region", &self.regions[region]),
+                ("zone", "one"),
+                ("state_dir", "/var/lib/shoal"),
+            ] {
                 node.insert(key.into(), value.into());
             }
         }
         let address = format!("{}:{PEER_PORT}", loopback(number));
         let seeds = vec![Value::from(format!("dns:{SEEDS}:{PEER_PORT}"))];
-        let own = [("name", cluster.into()), ("bind", address.clone().into()), ("advertise", address.into()), ("join", seeds.into())];
-        main.insert("cluster".into(), Table::from_iter(own.map(|(key, value)| (key.to_owned(), value))).into());
+        let own = [
+            ("name", cluster.into()),
+            ("bind", address.clone().into()),
+            ("advertise", address.into()),
+            ("join", seeds.into()),
+        ];
+        main.insert(
+            "cluster".into(),
+            Table::from_iter(own.map(|(key, value)| (key.to_owned(), value))).into(),
+        );
         write(&main)
     }
 
@@ -244,7 +355,9 @@ impl SimConfig {
 
     /// The files on the disk of a node.
     pub(super) fn files(&self, plan: &ClusterPlan, node: usize) -> Vec<(PathBuf, Vec<u8>)> {
-        let text = self.text(node, plan.nodes[node], plan.places[node].region, "sim").expect("the text has been generated before");
+        let text = self
+            .text(node, plan.nodes[node], plan.places[node].region, "sim")
+            .expect("the text has been generated before");
         let mut files = self.files.clone();
         files.insert(self.path.clone(), text.into_bytes());
         files.into_iter().collect()
@@ -253,10 +366,12 @@ impl SimConfig {
     /// The ports of the endpoints of a region: those that stay, and those that stop after a move.
     pub(super) fn ports(&self) -> (EndpointPorts, EndpointPorts) {
         let speaks = self.gateway.services.iter().flat_map(|service| {
-            service
-                .endpoints
-                .iter()
-                .map(|endpoint| (service.protocol == config::EndpointProtocol::H2, endpoint.host.parse::<IpAddr>().is_ok()))
+            service.endpoints.iter().map(|endpoint| {
+                (
+                    service.protocol == config::EndpointProtocol::H2,
+                    endpoint.host.parse::<IpAddr>().is_ok(),
+                )
+            })
         });
         let mut stay = Vec::new();
         let mut leave = Vec::new();
@@ -270,42 +385,87 @@ impl SimConfig {
 
     /// The host names of endpoints and stores with their simulated addresses, before or after a move.
     pub(super) fn names(&self, moved: bool) -> BTreeMap<String, IpAddr> {
-        let hosts = self.gateway.services.iter().flat_map(|service| &service.endpoints).map(|endpoint| &endpoint.host);
-        let stores = self.gateway.redis.iter().flat_map(|redis| &redis.servers).map(|server| &server.host);
-        let named: std::collections::BTreeSet<_> = hosts.chain(stores).filter(|host| host.parse::<IpAddr>().is_err()).collect();
+        let hosts = self
+            .gateway
+            .services
+            .iter()
+            .flat_map(|service| &service.endpoints)
+            .map(|endpoint| &endpoint.host);
+        let stores = self
+            .gateway
+            .redis
+            .iter()
+            .flat_map(|redis| &redis.servers)
+            .map(|server| &server.host);
+        let named: std::collections::BTreeSet<_> = hosts
+            .chain(stores)
+            .filter(|host| host.parse::<IpAddr>().is_err())
+            .collect();
         let first = u32::from(if moved { NAMED_AFTERWARDS } else { NAMED });
-        named.into_iter().zip(1..).map(|(host, number)| (host.to_string(), Ipv4Addr::from(first + number).into())).collect()
+        named
+            .into_iter()
+            .zip(1..)
+            .map(|(host, number)| (host.to_string(), Ipv4Addr::from(first + number).into()))
+            .collect()
     }
 
     /// Each endpoint with the region whose host stands for it. An endpoint without a region is assumed to be in the caller's region.
-    fn endpoints(&self, region: usize) -> impl Iterator<Item = (&config::ServiceName, &config::Endpoint, usize)> {
+    fn endpoints(
+        &self,
+        region: usize,
+    ) -> impl Iterator<Item = (&config::ServiceName, &config::Endpoint, usize)> {
         let services = self.gateway.services.iter();
-        services.flat_map(|service| service.endpoints.iter().map(|endpoint| (&service.name, endpoint))).map(move |(name, endpoint)| {
-            let named = endpoint.region.as_ref().and_then(|named| self.regions.iter().position(|known| **known == **named));
-            (name, endpoint, named.unwrap_or(region))
-        })
+        services
+            .flat_map(|service| {
+                service
+                    .endpoints
+                    .iter()
+                    .map(|endpoint| (&service.name, endpoint))
+            })
+            .map(move |(name, endpoint)| {
+                let named = endpoint
+                    .region
+                    .as_ref()
+                    .and_then(|named| self.regions.iter().position(|known| **known == **named));
+                (name, endpoint, named.unwrap_or(region))
+            })
     }
 
     /// Regions in which a service has endpoints, seen from a node of `region`.
     pub(super) fn regions_of(&self, service: &config::ServiceName, region: usize) -> Vec<usize> {
-        self.endpoints(region).filter(|(name, ..)| *name == service).map(|(.., at)| at).collect()
+        self.endpoints(region)
+            .filter(|(name, ..)| *name == service)
+            .map(|(.., at)| at)
+            .collect()
     }
 
     /// Maps the configured addresses of endpoints and stores to simulated hosts. `hosts` has the host of each region's endpoints.
-    pub(super) fn replacements(&self, region: usize, hosts: &[IpAddr], store: Option<IpAddr>) -> BTreeMap<SocketAddr, SocketAddr> {
+    pub(super) fn replacements(
+        &self,
+        region: usize,
+        hosts: &[IpAddr],
+        store: Option<IpAddr>,
+    ) -> BTreeMap<SocketAddr, SocketAddr> {
         let mut replaced = BTreeMap::new();
         for moved in [false, true] {
             let names = self.names(moved);
             let address = |host: &str| host.parse().ok().or_else(|| names.get(host).copied());
-            for (port, (_, endpoint, at)) in (if moved { ENDPOINTS + MOVED } else { ENDPOINTS }..).zip(self.endpoints(region)) {
+            for (port, (_, endpoint, at)) in
+                (if moved { ENDPOINTS + MOVED } else { ENDPOINTS }..).zip(self.endpoints(region))
+            {
                 if let Some(ip) = address(&endpoint.host) {
-                    replaced.entry(SocketAddr::new(ip, endpoint.port)).or_insert(SocketAddr::new(hosts[at], port));
+                    replaced
+                        .entry(SocketAddr::new(ip, endpoint.port))
+                        .or_insert(SocketAddr::new(hosts[at], port));
                 }
             }
             for server in self.gateway.redis.iter().flat_map(|redis| &redis.servers) {
-                replaced.extend(
-                    address(&server.host).zip(store).map(|(ip, store)| (SocketAddr::new(ip, server.port), SocketAddr::new(store, STORE))),
-                );
+                replaced.extend(address(&server.host).zip(store).map(|(ip, store)| {
+                    (
+                        SocketAddr::new(ip, server.port),
+                        SocketAddr::new(store, STORE),
+                    )
+                }));
             }
         }
         replaced
@@ -323,9 +483,23 @@ fn remove_machine_settings(table: &mut Table, listeners: &BTreeMap<String, u16>)
             listener.remove(key);
         }
         // Envoy's service needs certificates off loopback. A simulated node takes this address for all of its own.
-        let is_for_envoy = listener.get("serve").and_then(Value::as_array).is_some_and(|pages| pages.contains(&"envoy_ratelimit".into()));
-        let address = if is_for_envoy { loopback(0).to_string() } else { Ipv4Addr::UNSPECIFIED.to_string() };
-        listener.insert("bind".into(), format!("{address}:{}", listeners.get(name).copied().unwrap_or(LISTENERS)).into());
+        let is_for_envoy = listener
+            .get("serve")
+            .and_then(Value::as_array)
+            .is_some_and(|pages| pages.contains(&"envoy_ratelimit".into()));
+        let address = if is_for_envoy {
+            loopback(0).to_string()
+        } else {
+            Ipv4Addr::UNSPECIFIED.to_string()
+        };
+        listener.insert(
+            "bind".into(),
+            format!(
+                "{address}:{}",
+                listeners.get(name).copied().unwrap_or(LISTENERS)
+            )
+            .into(),
+        );
         listener.insert("tls".into(), "none".into());
     }
     if let Some(Value::Table(redis)) = table.get_mut("redis") {
@@ -351,46 +525,93 @@ fn remove_body_settings(table: &mut Table) {
         table.retain(|key, _| !matches!(key, "openapi" | "operations" | "validate"));
         // The endpoints of scenes report no cost.
         table.retain(|key, value| key != "cost" || !value.is_table());
-        for (_, side) in table.iter_mut().filter(|(key, _)| matches!(key.as_str(), "request" | "response")) {
-            side.as_table_mut().into_iter().for_each(|side| side.retain(|key, _| !matches!(key, "json" | "body")));
+        for (_, side) in table
+            .iter_mut()
+            .filter(|(key, _)| matches!(key.as_str(), "request" | "response"))
+        {
+            side.as_table_mut()
+                .into_iter()
+                .for_each(|side| side.retain(|key, _| !matches!(key, "json" | "body")));
         }
     }
     tables(table, "service").for_each(|(_, service)| remove_from(service));
-    table.get_mut("defaults").and_then(Value::as_table_mut).into_iter().for_each(remove_from);
-    tables(table, "api").flat_map(|(_, api)| tables(api, "versions")).for_each(|(_, version)| remove_from(version));
-    table.get_mut("route").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_table_mut).for_each(remove_from);
+    table
+        .get_mut("defaults")
+        .and_then(Value::as_table_mut)
+        .into_iter()
+        .for_each(remove_from);
+    tables(table, "api")
+        .flat_map(|(_, api)| tables(api, "versions"))
+        .for_each(|(_, version)| remove_from(version));
+    table
+        .get_mut("route")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_table_mut)
+        .for_each(remove_from);
 }
 
 /// Removes conditions, ban rules and processors. Simulated callers meet no conditions and exceed limits on purpose, and no simulated
 /// service is a processor.
 fn remove_rules(table: &mut Table) {
-    let remove_from = |table: &mut Table| table.retain(|key, _| !matches!(key, "require" | "when" | "process"));
+    let remove_from =
+        |table: &mut Table| table.retain(|key, _| !matches!(key, "require" | "when" | "process"));
     table.retain(|key, _| !matches!(key, "ban" | "processor"));
     tables(table, "limit").for_each(|(_, limit)| remove_from(limit));
-    table.get_mut("defaults").and_then(Value::as_table_mut).into_iter().for_each(remove_from);
-    table.get_mut("route").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_table_mut).for_each(remove_from);
+    table
+        .get_mut("defaults")
+        .and_then(Value::as_table_mut)
+        .into_iter()
+        .for_each(remove_from);
+    table
+        .get_mut("route")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_table_mut)
+        .for_each(remove_from);
 }
 
 /// Makes routes with `enqueue` forward directly to their queue's service, because the invariants are about the responses of endpoints.
 fn remove_queues(table: &mut Table, written: &GatewayConfig) {
     table.remove("queue");
-    for route in table.get_mut("route").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_table_mut) {
-        let Some(enqueue) = route.remove("enqueue") else { continue };
+    for route in table
+        .get_mut("route")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_table_mut)
+    {
+        let Some(enqueue) = route.remove("enqueue") else {
+            continue;
+        };
         let name = enqueue.get("queue").unwrap_or(&enqueue).as_str();
-        let queue = written.queues.iter().find(|queue| Some(&*queue.config.name) == name);
+        let queue = written
+            .queues
+            .iter()
+            .find(|queue| Some(&*queue.config.name) == name);
         let mut instead = Table::new();
         match queue.and_then(|queue| queue.config.deliver.as_ref()) {
             _ if route.contains_key("service") => {}
             Some(deliver) => drop(instead.insert("service".into(), Value::from(&*deliver.service))),
-            None => drop(instead.insert("respond".into(), Table::from_iter([("status".to_string(), Value::from(202))]).into())),
+            None => drop(instead.insert(
+                "respond".into(),
+                Table::from_iter([("status".to_string(), Value::from(202))]).into(),
+            )),
         }
         route.extend(instead);
     }
 }
 
-fn tables<'a>(table: &'a mut Table, called: &str) -> impl Iterator<Item = (&'a String, &'a mut Table)> {
+fn tables<'a>(
+    table: &'a mut Table,
+    called: &str,
+) -> impl Iterator<Item = (&'a String, &'a mut Table)> {
     let all = table.get_mut(called).and_then(Value::as_table_mut);
-    all.into_iter().flatten().filter_map(|(name, value)| Some((name, value.as_table_mut()?)))
+    all.into_iter()
+        .flatten()
+        .filter_map(|(name, value)| Some((name, value.as_table_mut()?)))
 }
 
 fn as_plain_tcp(endpoint: &mut Value) {
@@ -399,7 +620,10 @@ fn as_plain_tcp(endpoint: &mut Value) {
             if let Some(rest) = url.strip_prefix("https://") {
                 *url = format!("http://{rest}");
             } else if url.starts_with("unix:") {
-                *url = format!("http://socket-{:x}.invalid", crate::trace::content_hash(url.as_bytes()));
+                *url = format!(
+                    "http://socket-{:x}.invalid",
+                    crate::trace::content_hash(url.as_bytes())
+                );
             }
         }
         Value::Table(table) => table.get_mut("url").into_iter().for_each(as_plain_tcp),
@@ -442,12 +666,35 @@ mod tests {
         let sim_config = SimConfig::of(text).expect("it can be played");
         let gateway = &sim_config.gateway;
         assert_eq!(sim_config.regions, ["eu", "us"]);
-        assert_eq!(gateway.listeners[0].bind, [SocketAddr::from(([0, 0, 0, 0], LISTENERS))]);
-        assert!(gateway.listeners[0].tls.is_none() && gateway.services[0].endpoints.iter().all(|endpoint| !endpoint.tls));
+        assert_eq!(
+            gateway.listeners[0].bind,
+            [SocketAddr::from(([0, 0, 0, 0], LISTENERS))]
+        );
+        assert!(
+            gateway.listeners[0].tls.is_none()
+                && gateway.services[0]
+                    .endpoints
+                    .iter()
+                    .all(|endpoint| !endpoint.tls)
+        );
         assert_eq!(gateway.limits[0].rate.count, 5);
-        assert!(gateway.routes.iter().all(|route| route.response.body.is_empty()));
-        let hosts = [IpAddr::from([192, 168, 0, 1]), IpAddr::from([192, 168, 0, 2])];
-        let replaced = |region| sim_config.replacements(region, &hosts, None).into_values().map(|to| to.ip()).collect::<Vec<_>>();
+        assert!(
+            gateway
+                .routes
+                .iter()
+                .all(|route| route.response.body.is_empty())
+        );
+        let hosts = [
+            IpAddr::from([192, 168, 0, 1]),
+            IpAddr::from([192, 168, 0, 2]),
+        ];
+        let replaced = |region| {
+            sim_config
+                .replacements(region, &hosts, None)
+                .into_values()
+                .map(|to| to.ip())
+                .collect::<Vec<_>>()
+        };
         // An endpoint with a name appears twice, with its addresses before and after a move.
         assert_eq!(
             (replaced(0), replaced(1)),
@@ -458,7 +705,9 @@ mod tests {
 
     #[test]
     fn errors_are_reported_with_their_line() {
-        let error = SimConfig::of("[[route]]\nmatch = \"/\"\nservice = \"shop\"\n").err().expect("there is no service `shop`");
+        let error = SimConfig::of("[[route]]\nmatch = \"/\"\nservice = \"shop\"\n")
+            .err()
+            .expect("there is no service `shop`");
         assert!(error.contains("/etc/shoal.toml:3"), "{error}");
     }
 }

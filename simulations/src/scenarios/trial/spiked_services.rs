@@ -4,7 +4,8 @@
 
 use super::{
     super::spike::{
-        CAPACITY, IN_TIME_FACTOR, PLACES, SETTLING, SpikeFigures, SpikeOutcome, SpikeRequest, SpikeRoute, SpikeTimes, WORK, percent,
+        CAPACITY, IN_TIME_FACTOR, PLACES, SETTLING, SpikeFigures, SpikeOutcome, SpikeRequest,
+        SpikeRoute, SpikeTimes, WORK, percent,
     },
     LATENCIES,
     demand::RequestFlow,
@@ -44,10 +45,25 @@ pub(super) struct SpikedService {
 pub(super) fn choose(sim_config: &SimConfig, flows: &[RequestFlow]) -> Vec<SpikedService> {
     let spiked = |service: &Arc<ServiceConfig>| {
         let is_near = sim_config.regions_of(&service.name, 0).contains(&0);
-        let own_time = if is_near { WORK } else { WORK + 2 * LATENCIES.far.1 };
-        SpikedService { name: service.name.clone(), policy: service.overload, in_time: IN_TIME_FACTOR * own_time, asked: Arc::default() }
+        let own_time = if is_near {
+            WORK
+        } else {
+            WORK + 2 * LATENCIES.far.1
+        };
+        SpikedService {
+            name: service.name.clone(),
+            policy: service.overload,
+            in_time: IN_TIME_FACTOR * own_time,
+            asked: Arc::default(),
+        }
     };
-    let mut services: Vec<_> = sim_config.gateway.services.iter().map(spiked).filter(|service| !service.routes(flows).is_empty()).collect();
+    let mut services: Vec<_> = sim_config
+        .gateway
+        .services
+        .iter()
+        .map(spiked)
+        .filter(|service| !service.routes(flows).is_empty())
+        .collect();
     services.sort_by_key(|service| service.policy.is_none());
     services.truncate(SERVICES_MAX);
     services
@@ -63,7 +79,11 @@ impl SpikedService {
             headers: flow.headers.clone(),
             named_by: flow.named_by.clone(),
         };
-        flows.iter().filter(|flow| flow.services == std::slice::from_ref(&self.name)).map(route).collect()
+        flows
+            .iter()
+            .filter(|flow| flow.services == std::slice::from_ref(&self.name))
+            .map(route)
+            .collect()
     }
 
     pub(super) fn asked(&self) -> MutexGuard<'_, Vec<SpikeRequest>> {
@@ -78,13 +98,23 @@ impl SpikedService {
     fn why_not_judged(&self) -> Option<String> {
         let name = &self.name;
         match self.policy {
-            None => Some(format!("`overload = true` in [service.{name}] refuses what it cannot answer in time")),
-            Some(OverloadPolicy { mode: LimitMode::Shadow, .. }) => {
-                Some(format!("`mode = \"enforce\"` in `overload` of [service.{name}] refuses what it cannot answer in time"))
-            }
-            Some(OverloadPolicy { latency: Some(latency), .. }) if latency > self.in_time => {
-                Some(format!("its `latency` of {} ms accepts responses that are late here", latency.as_millis()))
-            }
+            None => Some(format!(
+                "`overload = true` in [service.{name}] refuses what it cannot answer in time"
+            )),
+            Some(OverloadPolicy {
+                mode: LimitMode::Shadow,
+                ..
+            }) => Some(format!(
+                "`mode = \"enforce\"` in `overload` of [service.{name}] refuses what it cannot \
+                 answer in time"
+            )),
+            Some(OverloadPolicy {
+                latency: Some(latency),
+                ..
+            }) if latency > self.in_time => Some(format!(
+                "its `latency` of {} ms accepts responses that are late here",
+                latency.as_millis()
+            )),
             Some(_) => None,
         }
     }
@@ -94,55 +124,138 @@ impl SpikedService {
     }
 
     pub(super) fn violations(&self) -> Vec<Violation> {
-        if self.is_judged() { self.figures().violations(self.name.as_str()) } else { Vec::new() }
+        if self.is_judged() {
+            self.figures().violations(self.name.as_str())
+        } else {
+            Vec::new()
+        }
     }
 
     /// A row for each importance that has requests, the highest first.
     fn rows(&self) -> Vec<[String; 7]> {
         let asked = self.asked();
-        let spans = [TIMES.first..TIMES.begins, TIMES.begins + SETTLING..TIMES.ends, TIMES.ends + SETTLING..TIMES.last];
+        let spans = [
+            TIMES.first..TIMES.begins,
+            TIMES.begins + SETTLING..TIMES.ends,
+            TIMES.ends + SETTLING..TIMES.last,
+        ];
         let row = |importance: Importance| {
             let during = |span: usize| {
                 let span = &spans[span];
-                asked.iter().filter(move |asked| asked.importance == importance && span.contains(&asked.at))
+                asked
+                    .iter()
+                    .filter(move |asked| asked.importance == importance && span.contains(&asked.at))
             };
             let share = |span, outcome| {
-                percent(during(span).filter(|asked| asked.outcome == outcome).count() as f64 / during(span).count().max(1) as f64)
+                percent(
+                    during(span)
+                        .filter(|asked| asked.outcome == outcome)
+                        .count() as f64
+                        / during(span).count().max(1) as f64,
+                )
             };
             let rate = during(1).count() as f64 / (spans[1].end - spans[1].start).as_secs_f64();
-            let [before, meanwhile, afterwards] = [0, 1, 2].map(|span| share(span, SpikeOutcome::InTime));
+            let [before, meanwhile, afterwards] =
+                [0, 1, 2].map(|span| share(span, SpikeOutcome::InTime));
             let importance = importance.as_str().to_owned();
             let refused = share(1, SpikeOutcome::Refused);
-            (rate > 0.0).then(|| [String::new(), importance, before, meanwhile, afterwards, format!("{rate:.0}/s"), refused])
+            (rate > 0.0).then(|| {
+                [
+                    String::new(),
+                    importance,
+                    before,
+                    meanwhile,
+                    afterwards,
+                    format!("{rate:.0}/s"),
+                    refused,
+                ]
+            })
         };
-        let mut rows: Vec<_> = Importance::VARIANTS.iter().copied().rev().filter_map(row).collect();
-        rows.iter_mut().take(1).for_each(|row| row[0] = self.name.to_string());
+        let mut rows: Vec<_> = Importance::VARIANTS
+            .iter()
+            .copied()
+            .rev()
+            .filter_map(row)
+            .collect();
+        rows.iter_mut()
+            .take(1)
+            .for_each(|row| row[0] = self.name.to_string());
         rows
     }
 }
 
 /// A table of what was served in time, and a few lines for each service.
 pub(super) fn describe(sim_config: &SimConfig, services: &[SpikedService]) -> String {
-    let heads = ["service", "importance", "in time before", "meanwhile", "afterwards", "asked meanwhile", "refused"].map(str::to_owned);
-    let rows: Vec<_> = [heads].into_iter().chain(services.iter().flat_map(SpikedService::rows)).collect();
-    let mut out = format!("each service has {PLACES} places of {} ms, for {CAPACITY:.0} requests a second\n", WORK.as_millis());
+    let heads = [
+        "service",
+        "importance",
+        "in time before",
+        "meanwhile",
+        "afterwards",
+        "asked meanwhile",
+        "refused",
+    ]
+    .map(str::to_owned);
+    let rows: Vec<_> = [heads]
+        .into_iter()
+        .chain(services.iter().flat_map(SpikedService::rows))
+        .collect();
+    let mut out = format!(
+        "each service has {PLACES} places of {} ms, for {CAPACITY:.0} requests a second\n",
+        WORK.as_millis()
+    );
     out += &(aligned(&rows) + "\n");
     for service in services {
         let name = &service.name;
-        let SpikeFigures { used, well_after, .. } = service.figures();
+        let SpikeFigures {
+            used, well_after, ..
+        } = service.figures();
         let asked = service.asked();
-        let over_limit = asked.iter().filter(|asked| asked.outcome == SpikeOutcome::OverLimit).count();
-        let of = if over_limit > 0 { "its capacity, or of what limits left," } else { "its capacity" };
-        out += &format!("service   {name}: {} of {of} was served within {} ms in the spike\n", percent(used), service.in_time.as_millis());
-        out += &match well_after {
-            Some(after) => format!("          all was well {:.1} s after it\n", after.as_secs_f64()),
-            None => format!("          it had not recovered {} s after it\n", (TIMES.last - TIMES.ends).as_secs()),
+        let over_limit = asked
+            .iter()
+            .filter(|asked| asked.outcome == SpikeOutcome::OverLimit)
+            .count();
+        let of = if over_limit > 0 {
+            "its capacity, or of what limits left,"
+        } else {
+            "its capacity"
         };
-        out += &format!("          {} requests, {over_limit} over a limit\n", asked.len());
-        out.extend(service.why_not_judged().map(|why| format!("          nothing is promised: {why}\n")));
+        out += &format!(
+            "service   {name}: {} of {of} was served within {} ms in the spike\n",
+            percent(used),
+            service.in_time.as_millis()
+        );
+        out += &match well_after {
+            Some(after) => format!(
+                "          all was well {:.1} s after it\n",
+                after.as_secs_f64()
+            ),
+            None => format!(
+                "          it had not recovered {} s after it\n",
+                (TIMES.last - TIMES.ends).as_secs()
+            ),
+        };
+        out += &format!(
+            "          {} requests, {over_limit} over a limit\n",
+            asked.len()
+        );
+        out.extend(
+            service
+                .why_not_judged()
+                .map(|why| format!("          nothing is promised: {why}\n")),
+        );
     }
-    for service in sim_config.gateway.services.iter().filter(|service| services.iter().all(|tried| tried.name != service.name)) {
-        let why = if services.len() == SERVICES_MAX { "too many services" } else { "no request is known that goes to this service alone" };
+    for service in sim_config
+        .gateway
+        .services
+        .iter()
+        .filter(|service| services.iter().all(|tried| tried.name != service.name))
+    {
+        let why = if services.len() == SERVICES_MAX {
+            "too many services"
+        } else {
+            "no request is known that goes to this service alone"
+        };
         out += &format!("not tried service {}: {why}\n", service.name);
     }
     out
@@ -175,13 +288,24 @@ mod tests {
         );
         let sim_config = SimConfig::of(&text).expect("it can be played");
         let flows = flows(&sim_config).0;
-        let [shop] = &choose(&sim_config, &flows)[..] else { panic!("one service has routes") };
-        (shop.routes(&flows).iter().map(|route| route.importance).collect(), shop.why_not_judged())
+        let [shop] = &choose(&sim_config, &flows)[..] else {
+            panic!("one service has routes")
+        };
+        (
+            shop.routes(&flows)
+                .iter()
+                .map(|route| route.importance)
+                .collect(),
+            shop.why_not_judged(),
+        )
     }
 
     #[test]
     fn overload_and_importance_come_from_the_file() {
-        assert_eq!(check("overload = true"), (vec![Importance::Critical, Importance::Low], None));
+        assert_eq!(
+            check("overload = true"),
+            (vec![Importance::Critical, Importance::Low], None)
+        );
         assert_eq!(check(r#"overload = { latency = "200ms" }"#).1, None);
     }
 
@@ -190,9 +314,15 @@ mod tests {
         for (line, why) in [
             ("", "`overload = true` in [service.shop]"),
             (r#"overload = { mode = "shadow" }"#, r#"`mode = "enforce"`"#),
-            (r#"overload = { latency = "1s" }"#, "its `latency` of 1000 ms"),
+            (
+                r#"overload = { latency = "1s" }"#,
+                "its `latency` of 1000 ms",
+            ),
         ] {
-            assert!(check(line).1.is_some_and(|said| said.starts_with(why)), "{line}");
+            assert!(
+                check(line).1.is_some_and(|said| said.starts_with(why)),
+                "{line}"
+            );
         }
     }
 }

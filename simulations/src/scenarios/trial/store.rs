@@ -28,11 +28,19 @@ pub(super) async fn serve(asked: StoreDecisions) -> Result<(), AdminError> {
     loop {
         let (stream, _) = listener.accept().await?;
         // An error shows at the node.
-        tokio::spawn(serve_connection(stream, Arc::clone(&buckets), Arc::clone(&asked)));
+        tokio::spawn(serve_connection(
+            stream,
+            Arc::clone(&buckets),
+            Arc::clone(&asked),
+        ));
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, buckets: StoreBuckets, asked: StoreDecisions) -> std::io::Result<()> {
+async fn serve_connection(
+    mut stream: TcpStream,
+    buckets: StoreBuckets,
+    asked: StoreDecisions,
+) -> std::io::Result<()> {
     let mut received = Vec::new();
     let from = stream.peer_addr()?.ip();
     while stream.read_buf(&mut received).await? > 0 {
@@ -71,7 +79,10 @@ fn command(received: &[u8]) -> Option<(Vec<Vec<u8>>, usize)> {
 }
 
 fn answer(words: &[Vec<u8>], buckets: &StoreBuckets) -> Vec<u8> {
-    let verb = words.first().map(|verb| verb.to_ascii_uppercase()).unwrap_or_default();
+    let verb = words
+        .first()
+        .map(|verb| verb.to_ascii_uppercase())
+        .unwrap_or_default();
     match &*verb {
         b"EVALSHA" => take(&words[2..], &mut lock(buckets)).into_bytes(),
         b"DEL" => {
@@ -85,20 +96,47 @@ fn answer(words: &[Vec<u8>], buckets: &StoreBuckets) -> Vec<u8> {
 /// The same as the Lua script in `node/data_plane/src/outbound/redis.rs`. The arguments are the number of keys, the keys, and for each key
 /// the interval between tokens, the greatest debt, the cost, and whether the limit is enforced.
 fn take(words: &[Vec<u8>], buckets: &mut HashMap<Vec<u8>, f64>) -> String {
-    let number = |word: &Vec<u8>| std::str::from_utf8(word).ok().and_then(|word| word.parse::<f64>().ok()).expect("nodes send numbers");
+    let number = |word: &Vec<u8>| {
+        std::str::from_utf8(word)
+            .ok()
+            .and_then(|word| word.parse::<f64>().ok())
+            .expect("nodes send numbers")
+    };
     let count = number(&words[0]) as usize;
     let (keys, rest) = words[1..].split_at(count);
     let now = shim::elapsed().as_secs_f64() * 1e6;
-    let asked: Vec<[f64; 4]> = rest.chunks(4).map(|four| std::array::from_fn(|at| number(&four[at]))).collect();
-    let full: Vec<f64> =
-        keys.iter().zip(&asked).map(|(key, [_, most, ..])| buckets.get(key).copied().unwrap_or(now).clamp(now, now + most)).collect();
-    let grants: Vec<bool> =
-        full.iter().zip(&asked).map(|(full, [interval, most, cost, _])| full - now + cost * interval <= most + 0.01).collect();
-    let taken = grants.iter().zip(&asked).all(|(grants, [.., enforced])| *grants || *enforced == 0.0);
+    let asked: Vec<[f64; 4]> = rest
+        .chunks(4)
+        .map(|four| std::array::from_fn(|at| number(&four[at])))
+        .collect();
+    let full: Vec<f64> = keys
+        .iter()
+        .zip(&asked)
+        .map(|(key, [_, most, ..])| {
+            buckets
+                .get(key)
+                .copied()
+                .unwrap_or(now)
+                .clamp(now, now + most)
+        })
+        .collect();
+    let grants: Vec<bool> = full
+        .iter()
+        .zip(&asked)
+        .map(|(full, [interval, most, cost, _])| full - now + cost * interval <= most + 0.01)
+        .collect();
+    let taken = grants
+        .iter()
+        .zip(&asked)
+        .all(|(grants, [.., enforced])| *grants || *enforced == 0.0);
     let mut answer = format!("*{}\r\n", 2 * count);
     for at in 0..count {
         let [interval, _, cost, _] = asked[at];
-        let full = if taken && grants[at] { full[at] + cost * interval } else { full[at] };
+        let full = if taken && grants[at] {
+            full[at] + cost * interval
+        } else {
+            full[at]
+        };
         if taken && grants[at] {
             buckets.insert(keys[at].clone(), full);
         }
@@ -116,7 +154,11 @@ mod tests {
         let received = b"*2\r\n$3\r\nDEL\r\n$1\r\na\r\n*1\r\n";
         let whole = (vec![b"DEL".to_vec(), b"a".to_vec()], received.len() - 4);
         for len in 0..=received.len() {
-            assert_eq!(command(&received[..len]), (len >= whole.1).then(|| whole.clone()), "{len}");
+            assert_eq!(
+                command(&received[..len]),
+                (len >= whole.1).then(|| whole.clone()),
+                "{len}"
+            );
         }
     }
 }

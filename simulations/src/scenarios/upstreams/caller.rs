@@ -31,14 +31,24 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 impl UpstreamsCaller {
     pub(super) fn new(seed: u64, number: u32, node: SocketAddr, history: History) -> Self {
-        Self { number, node, rng: SeededRng::of(seed, &format!("caller {number}")), history, kept: None }
+        Self {
+            number,
+            node,
+            rng: SeededRng::of(seed, &format!("caller {number}")),
+            history,
+            kept: None,
+        }
     }
 
     pub(super) async fn ask(mut self, stop_callers: Arc<AtomicBool>) {
         let mut number = 0;
         while !stop_callers.load(Relaxed) {
             sleep(self.rng.millis(20..=160)).await;
-            self.ask_one(Id { caller: self.number, number }).await;
+            self.ask_one(Id {
+                caller: self.number,
+                number,
+            })
+            .await;
             number += 1;
         }
         // The drain of the node closes the connections that are still open.
@@ -47,16 +57,27 @@ impl UpstreamsCaller {
     }
 
     async fn ask_one(&mut self, id: Id) {
-        let method = if self.rng.one_in(5) { Method::POST } else { Method::GET };
+        let method = if self.rng.one_in(5) {
+            Method::POST
+        } else {
+            Method::GET
+        };
         let path = format!("/{id}");
         let connection = self.connection().await;
-        self.history.asked(id, method.clone(), &path, false, format!("{method} {path}"));
+        self.history
+            .asked(id, method.clone(), &path, false, format!("{method} {path}"));
         let mut sender = match connection {
             Ok(sender) => sender,
             Err(how) => return self.history.answered(id, RequestOutcome::None(how)),
         };
-        let request = Request::builder().method(method).uri(&path).header(header::HOST, "shop.example").header("x-request", id.to_string());
-        let request = request.body(Full::default()).expect("the parts of the request are valid");
+        let request = Request::builder()
+            .method(method)
+            .uri(&path)
+            .header(header::HOST, "shop.example")
+            .header("x-request", id.to_string());
+        let request = request
+            .body(Full::default())
+            .expect("the parts of the request are valid");
         // After a timeout the request stays on record without an answer.
         if let Ok(answer) = timeout(PATIENCE, exchange(&mut sender, request)).await {
             self.history.answered(id, answer);

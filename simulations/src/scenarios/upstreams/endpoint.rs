@@ -12,7 +12,9 @@ use crate::{
 use bytes::Bytes;
 use cluster::lock;
 use http_body_util::{BodyExt, Full};
-use hyper::{Method, Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn};
+use hyper::{
+    Method, Request, Response, StatusCode, body::Incoming, server::conn::http1, service::service_fn,
+};
 use hyper_util::rt::TokioIo;
 use std::{
     io,
@@ -54,9 +56,21 @@ impl Drop for OpenConnection {
 }
 
 impl UpstreamsEndpoint {
-    pub(super) fn new(seed: u64, host: &'static str, faults: Vec<EndpointFault>, history: History) -> Self {
+    pub(super) fn new(
+        seed: u64,
+        host: &'static str,
+        faults: Vec<EndpointFault>,
+        history: History,
+    ) -> Self {
         let rng = Arc::new(Mutex::new(SeededRng::of(seed, host)));
-        Self { host, faults: faults.into(), history, rng, open: Arc::default(), had_random_error: Arc::default() }
+        Self {
+            host,
+            faults: faults.into(),
+            history,
+            rng,
+            open: Arc::default(),
+            had_random_error: Arc::default(),
+        }
     }
 
     /// The number of open connections, which is updated while the endpoint runs.
@@ -77,29 +91,45 @@ impl UpstreamsEndpoint {
             endpoint.open.fetch_add(1, Relaxed);
             let open = OpenConnection(Arc::clone(&endpoint.open));
             let used = AtomicBool::new(false);
-            let answering = service_fn(move |request| endpoint.clone().answer(request, used.swap(true, Relaxed)));
+            let answering = service_fn(move |request| {
+                endpoint.clone().answer(request, used.swap(true, Relaxed))
+            });
             tokio::spawn(async move {
                 let _open = open;
                 // An error shows at the node.
-                let _ = http1::Builder::new().serve_connection(TokioIo::new(stream), answering).await;
+                let _ = http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), answering)
+                    .await;
             });
         }
     }
 
-    async fn answer(self, request: Request<Incoming>, reused: bool) -> io::Result<Response<Full<Bytes>>> {
+    async fn answer(
+        self,
+        request: Request<Incoming>,
+        reused: bool,
+    ) -> io::Result<Response<Full<Bytes>>> {
         let (head, body) = request.into_parts();
         let well = lock(&self.rng).millis(0..=30);
         if head.uri.path() == "/health" {
             sleep(well).await;
             return Ok(Response::default());
         }
-        let named = head.headers.get("x-request").and_then(|value| value.to_str().ok()).and_then(Id::parse);
+        let named = head
+            .headers
+            .get("x-request")
+            .and_then(|value| value.to_str().ok())
+            .and_then(Id::parse);
         let id = named.ok_or_else(|| io::Error::other("the request has lost its name"))?;
         let arrivals = self.history.arrived(self.host, id, reused);
         body.collect().await.map_err(io::Error::other)?;
 
         let now = shim::elapsed();
-        let kind = self.faults.iter().find(|fault| fault.is_active(now)).map(|fault| (fault.kind, now - fault.begins));
+        let kind = self
+            .faults
+            .iter()
+            .find(|fault| fault.is_active(now))
+            .map(|fault| (fault.kind, now - fault.begins));
         let mut status = StatusCode::OK;
         match kind {
             Some((EndpointFaultKind::Slow, _)) => sleep(2 * FIRST_BYTE + well).await,
@@ -109,14 +139,21 @@ impl UpstreamsEndpoint {
                     status = StatusCode::INTERNAL_SERVER_ERROR;
                 }
             }
-            None if head.method == Method::GET && self.has_random_error() && arrivals <= RANDOM_ERRORS_MAX => {
+            None if head.method == Method::GET
+                && self.has_random_error()
+                && arrivals <= RANDOM_ERRORS_MAX =>
+            {
                 sleep(well).await;
                 status = StatusCode::INTERNAL_SERVER_ERROR;
             }
-            Some((EndpointFaultKind::Crash | EndpointFaultKind::Cut, _)) | None => sleep(well).await,
+            Some((EndpointFaultKind::Crash | EndpointFaultKind::Cut, _)) | None => {
+                sleep(well).await
+            }
         }
         let echo = format!("{} {}\n", head.method, head.uri.path());
-        let answer = Response::builder().status(status).header("x-request", id.to_string());
+        let answer = Response::builder()
+            .status(status)
+            .header("x-request", id.to_string());
         answer.body(Full::from(echo)).map_err(io::Error::other)
     }
 }

@@ -62,8 +62,12 @@ const STALL_MAX_MS: u64 = 1_000;
 
 impl UpstreamsPlan {
     pub(super) fn draw(rng: &mut SeededRng) -> Self {
-        let mut kinds =
-            vec![EndpointFaultKind::Crash, EndpointFaultKind::Cut, EndpointFaultKind::Slow, EndpointFaultKind::Flap(rng.millis(50..=400))];
+        let mut kinds = vec![
+            EndpointFaultKind::Crash,
+            EndpointFaultKind::Cut,
+            EndpointFaultKind::Slow,
+            EndpointFaultKind::Flap(rng.millis(50..=400)),
+        ];
         // Some seeds have one kind of fault, most have several.
         kinds.retain(|_| !rng.one_in(4));
         let last = FAULTS_BEGIN_WITHIN.as_millis() as u64;
@@ -76,16 +80,30 @@ impl UpstreamsPlan {
             let mut begins = rng.millis(500..=last);
             for _ in 0..rng.between(1..=2) {
                 let ends = begins + rng.millis(400..=2_500);
-                faults.push(EndpointFault { kind, endpoint, begins, ends, state: EndpointFaultState::Ahead });
+                faults.push(EndpointFault {
+                    kind,
+                    endpoint,
+                    begins,
+                    ends,
+                    state: EndpointFaultState::Ahead,
+                });
                 begins = ends + rng.millis(100..=1_500);
             }
         }
         faults.sort_by_key(|fault| (fault.begins, fault.endpoint));
         let mut drills: Vec<Drill> = (0..rng.between(0..=4))
-            .map(|_| Drill { at: rng.millis(500..=last), choice: rng.draw(), stall: rng.one_in(2).then(|| rng.millis(100..=STALL_MAX_MS)) })
+            .map(|_| Drill {
+                at: rng.millis(500..=last),
+                choice: rng.draw(),
+                stall: rng.one_in(2).then(|| rng.millis(100..=STALL_MAX_MS)),
+            })
             .collect();
         drills.sort_by_key(|drill| drill.at);
-        Self { probes: !rng.one_in(3), faults, drills }
+        Self {
+            probes: !rng.one_in(3),
+            faults,
+            drills,
+        }
     }
 
     /// Removes the faults with these indexes.
@@ -103,7 +121,8 @@ impl UpstreamsPlan {
 
     /// The faults that the endpoint itself simulates.
     pub(super) fn own_faults(&self, endpoint: usize) -> Vec<EndpointFault> {
-        let own = |fault: &&EndpointFault| fault.endpoint == endpoint && !fault.kind.is_unreachable();
+        let own =
+            |fault: &&EndpointFault| fault.endpoint == endpoint && !fault.kind.is_unreachable();
         self.faults.iter().filter(own).cloned().collect()
     }
 
@@ -136,7 +155,10 @@ impl UpstreamsPlan {
     /// The end of the last fault or stall.
     pub(super) fn end(&self) -> Duration {
         let faults = self.faults.iter().map(|fault| fault.ends);
-        let drills = self.drills.iter().map(|drill| drill.at + drill.stall.unwrap_or_default());
+        let drills = self
+            .drills
+            .iter()
+            .map(|drill| drill.at + drill.stall.unwrap_or_default());
         faults.chain(drills).max().unwrap_or(FAULTS_BEGIN_WITHIN)
     }
 }
@@ -144,10 +166,21 @@ impl UpstreamsPlan {
 #[cfg(test)]
 impl UpstreamsPlan {
     /// A plan with one fault and no drills.
-    pub(super) fn of(kind: EndpointFaultKind, endpoint: usize, begins: Duration, ends: Duration) -> Self {
+    pub(super) fn of(
+        kind: EndpointFaultKind,
+        endpoint: usize,
+        begins: Duration,
+        ends: Duration,
+    ) -> Self {
         Self {
             probes: true,
-            faults: vec![EndpointFault { kind, endpoint, begins, ends, state: EndpointFaultState::Over }],
+            faults: vec![EndpointFault {
+                kind,
+                endpoint,
+                begins,
+                ends,
+                state: EndpointFaultState::Over,
+            }],
             drills: Vec::new(),
         }
     }
@@ -167,7 +200,9 @@ impl fmt::Display for EndpointFault {
             EndpointFaultKind::Crash => write!(f, "{host} is crashed"),
             EndpointFaultKind::Cut => write!(f, "{host} is cut off"),
             EndpointFaultKind::Slow => write!(f, "{host} is slow"),
-            EndpointFaultKind::Flap(burst) => write!(f, "{host} flaps every {} ms", burst.as_millis()),
+            EndpointFaultKind::Flap(burst) => {
+                write!(f, "{host} flaps every {} ms", burst.as_millis())
+            }
         }
     }
 }

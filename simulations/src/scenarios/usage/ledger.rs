@@ -71,6 +71,10 @@ impl SharedLedger {
 }
 
 pub(super) fn add(sums: &mut Sums, client: &str, route: &str, counts: Counts) {
-    let row = sums.entry((client.to_owned(), route.to_owned())).or_default();
-    row.iter_mut().zip(counts).for_each(|(sum, more)| *sum += more);
+    let row = sums
+        .entry((client.to_owned(), route.to_owned()))
+        .or_default();
+    row.iter_mut()
+        .zip(counts)
+        .for_each(|(sum, more)| *sum += more);
 }

@@ -27,7 +27,11 @@ const MEMBERS_INTERVAL: Duration = Duration::from_millis(300);
 const TIME: &str = "since=2026-01-31T12:00:00Z&until=2026-02-02";
 
 /// The usage reports to fetch, one for each resolution of the usage files, with the fields to group by.
-const QUESTIONS: [(&str, &str); 3] = [("day", "client,route,day"), ("hour", "client,route,hour"), ("minute", "route,minute")];
+const QUESTIONS: [(&str, &str); 3] = [
+    ("day", "client,route,day"),
+    ("hour", "client,route,hour"),
+    ("minute", "route,minute"),
+];
 
 #[derive(Clone)]
 pub(crate) struct UsageOperator {
@@ -42,22 +46,37 @@ impl UsageOperator {
     }
 
     /// Creates the API keys (at the first node only) and fetches usage reports on demand, until `stop` is notified.
-    pub(crate) async fn work(&self, admin: SocketAddr, token: &str, stop: &Notify) -> Result<(), AdminError> {
+    pub(crate) async fn work(
+        &self,
+        admin: SocketAddr,
+        token: &str,
+        stop: &Notify,
+    ) -> Result<(), AdminError> {
         while timeout(LOOK_INTERVAL, stop.notified()).await.is_err() {
             if self.node == 0 && shim::elapsed() >= KEYS_DUE && self.ledger.lock().keys.is_empty() {
-                self.make_keys(AdminClient::connect(admin, token).await?).await?;
+                self.make_keys(AdminClient::connect(admin, token).await?)
+                    .await?;
             }
             let awaited = self.ledger.lock().awaited_members[self.node];
             if let Some(awaited) = awaited {
-                let members = AdminClient::connect(admin, token).await?.get("/v1/members").await?;
-                if listed(&members)?.iter().filter(|member| member["seen"] == "alive" && member["state"] == "serving").count() == awaited {
+                let members = AdminClient::connect(admin, token)
+                    .await?
+                    .get("/v1/members")
+                    .await?;
+                if listed(&members)?
+                    .iter()
+                    .filter(|member| member["seen"] == "alive" && member["state"] == "serving")
+                    .count()
+                    == awaited
+                {
                     self.ledger.lock().awaited_members[self.node] = None;
                 } else {
                     sleep(MEMBERS_INTERVAL).await;
                 }
             }
             if self.ledger.lock().is_asked[self.node] {
-                let [day, hour, minute] = QUESTIONS.map(|question| self.fetch_report(admin, token, question));
+                let [day, hour, minute] =
+                    QUESTIONS.map(|question| self.fetch_report(admin, token, question));
                 tokio::try_join!(biased; day, hour, minute)?;
                 self.ledger.lock().is_asked[self.node] = false;
             }
@@ -71,24 +90,67 @@ impl UsageOperator {
             return Ok(());
         }
         for client in CLIENTS {
-            let (_, body) = admin.ask(Method::POST, "/v1/apikeys", json!({ "client": client }).to_string()).await?;
+            let (_, body) = admin
+                .ask(
+                    Method::POST,
+                    "/v1/apikeys",
+                    json!({ "client": client }).to_string(),
+                )
+                .await?;
             let made: Value = serde_json::from_slice(&body)?;
-            self.ledger.lock().keys.push(made["key"].as_str().ok_or_else(|| format!("{made} has no key"))?.to_owned());
+            self.ledger.lock().keys.push(
+                made["key"]
+                    .as_str()
+                    .ok_or_else(|| format!("{made} has no key"))?
+                    .to_owned(),
+            );
         }
         Ok(())
     }
 
-    async fn fetch_report(&self, admin: SocketAddr, token: &str, (step, by): (&'static str, &str)) -> Result<(), AdminError> {
-        let time = if step == "day" { "since=2026-01-31&until=2026-02-02" } else { TIME };
+    async fn fetch_report(
+        &self,
+        admin: SocketAddr,
+        token: &str,
+        (step, by): (&'static str, &str),
+    ) -> Result<(), AdminError> {
+        let time = if step == "day" {
+            "since=2026-01-31&until=2026-02-02"
+        } else {
+            TIME
+        };
         let asked = shim::elapsed();
-        let page = AdminClient::connect(admin, token).await?.get(&format!("/v1/usage?by={by}&{time}")).await?;
-        let (text, mut sums) = (|value: &Value| value.as_str().unwrap_or_default().to_owned(), Sums::new());
+        let page = AdminClient::connect(admin, token)
+            .await?
+            .get(&format!("/v1/usage?by={by}&{time}"))
+            .await?;
+        let (text, mut sums) = (
+            |value: &Value| value.as_str().unwrap_or_default().to_owned(),
+            Sums::new(),
+        );
         for row in listed(&page)? {
-            add(&mut sums, &text(&row["client"]), &text(&row["route"]), COLUMNS.map(|column| row[column].as_u64().unwrap_or_default()));
+            add(
+                &mut sums,
+                &text(&row["client"]),
+                &text(&row["route"]),
+                COLUMNS.map(|column| row[column].as_u64().unwrap_or_default()),
+            );
         }
-        let missing: Vec<_> = listed(&page["missing"])?.iter().map(|entry| (text(&entry["kind"]), text(&entry["node"]))).collect();
-        let (name, silent, requests) = (NODES[self.node], &page["silent"], sums.values().map(|counts| counts[0]).sum::<u64>());
-        self.trace.line("operator", format_args!("{name} reports {requests} requests by {step}; missing {missing:?}, silent {silent}"));
+        let missing: Vec<_> = listed(&page["missing"])?
+            .iter()
+            .map(|entry| (text(&entry["kind"]), text(&entry["node"])))
+            .collect();
+        let (name, silent, requests) = (
+            NODES[self.node],
+            &page["silent"],
+            sums.values().map(|counts| counts[0]).sum::<u64>(),
+        );
+        self.trace.line(
+            "operator",
+            format_args!(
+                "{name} reports {requests} requests by {step}; missing {missing:?}, silent {silent}"
+            ),
+        );
         let has_silent = !listed(silent)?.is_empty();
         self.ledger.lock().reports.push(Report {
             node: self.node,

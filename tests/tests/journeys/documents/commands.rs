@@ -13,18 +13,29 @@ async fn a_directory_is_not_applied_at_a_node_that_takes_only_single_documents()
             let (status, body) = if exchange.body().await?.is_empty() {
                 ("200 OK", r#"{"items": []}"#)
             } else {
-                ("404 Not Found", r#"{"code": "E9008", "title": "there is no such page"}"#)
+                (
+                    "404 Not Found",
+                    r#"{"code": "E9008", "title": "there is no such page"}"#,
+                )
             };
-            exchange.answer(status, "content-type: application/json\r\n", body).await
+            exchange
+                .answer(status, "content-type: application/json\r\n", body)
+                .await
         })
     })
     .await;
     let folder = tempfile::tempdir().expect("a folder");
-    write_folder(folder.path(), &[("a", &saying("a", "1")), ("b", &saying("b", "1"))]);
+    write_folder(
+        folder.path(),
+        &[("a", &saying("a", "1")), ("b", &saying("b", "1"))],
+    );
     let all = folder.path().join("all").display().to_string();
     let admin = earlier.url();
     let environment = [("SHOAL_ADMIN", &*admin), ("SHOAL_TOKEN", "any")];
     let output = shoal_tests::peers::shoal(&["apply", &all], &environment, "").await;
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.code() == Some(1) && said.contains("cannot take a directory as one change"), "{said}");
+    assert!(
+        output.status.code() == Some(1) && said.contains("cannot take a directory as one change"),
+        "{said}"
+    );
 }

@@ -5,19 +5,33 @@ use shoal_tests::setups::documents_schemas::Shop;
 
 #[tokio::test(start_paused = true)]
 async fn a_first_schema_is_judged_by_client_and_the_impact_has_no_value_and_no_name_of_a_caller() {
-    let schema = json!({ "required": ["shop"], "properties": { "shop": {}, "qty": { "type": "integer" } }, "additionalProperties": false });
+    let schema = json!({
+        "required": ["shop"],
+        "properties": { "shop": {}, "qty": { "type": "integer" } },
+        "additionalProperties": false,
+    });
     let mut shop = Shop::start("", &schema).await;
-    for (client, body) in
-        [("acme", json!({ "qty": 1 })), ("acme", json!({})), ("globex", json!({ "shop": "hush", "qty": "hush", "hush": 1 }))]
-    {
+    for (client, body) in [
+        ("acme", json!({ "qty": 1 })),
+        ("acme", json!({})),
+        (
+            "globex",
+            json!({ "shop": "hush", "qty": "hush", "hush": 1 }),
+        ),
+    ] {
         assert_eq!(shop.post(client, &body).await, 200);
     }
-    assert_eq!(shop.post("initech", &json!({ "shop": "x".repeat(70_000) })).await, 200);
+    assert_eq!(
+        shop.post("initech", &json!({ "shop": "x".repeat(70_000) }))
+            .await,
+        200
+    );
     shop.text += "validate = 'api.json'";
     let impact = shop.impact(&schema).await;
     let text = impact["text"].as_str().expect("a text");
     for line in [
-        "would be newly refused (400 at shop, field `shop` is required), all of client acme\n    acme sends no `shop` in 2 requests\n",
+        "would be newly refused (400 at shop, field `shop` is required), all of client acme\n    \
+         acme sends no `shop` in 2 requests\n",
         "    globex sends `qty` as a text in 1 request\n",
         "    globex sends a field that the schema lacks in 1 request\n",
         "a body whose shape is not kept), all of client initech\n",

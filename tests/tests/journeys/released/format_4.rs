@@ -17,11 +17,20 @@ async fn the_copy_of_objects_in_format_4_is_served_while_kubernetes_is_away() {
 
     let password = format!("authorization: Basic {}", STANDARD.encode("ann:throw-away"));
     assert_eq!(call(node.main(), "GET /", &[], "").await.status, 401);
-    assert_eq!(call(node.main(), "GET /", &[&password], "").await.text(), "25792");
+    assert_eq!(
+        call(node.main(), "GET /", &[&password], "").await.text(),
+        "25792"
+    );
     let stock = call((ip, GATEWAY_PORT).into(), "GET /stock", &[], "").await;
-    assert_eq!((&*stock.text(), stock.fields.get("x-from")), ("25793", Some("configmap")));
+    assert_eq!(
+        (&*stock.text(), stock.fields.get("x-from")),
+        ("25793", Some("configmap"))
+    );
     let routes = admin(&node, "/v1/routes").await;
-    let mut ids: Vec<&str> = list(&routes["items"]).iter().map(|route| text(&route["id"])).collect();
+    let mut ids: Vec<&str> = list(&routes["items"])
+        .iter()
+        .map(|route| text(&route["id"]))
+        .collect();
     ids.sort_unstable();
     assert_eq!(json!(ids), stored.expected["route_ids"]);
 }

@@ -23,7 +23,8 @@ fn no_released_name_has_disappeared() {
     let missing: Vec<&str> = released.difference(&present).map(String::as_str).collect();
     assert!(
         missing.is_empty(),
-        "these names of tests/released/names.txt have disappeared; see docs/contributing/releasing.md:\n  {}",
+        "these names of tests/released/names.txt have disappeared; see \
+         docs/contributing/releasing.md:\n  {}",
         missing.join("\n  ")
     );
 
@@ -55,9 +56,18 @@ fn present_names() -> Names {
 fn add_command(names: &mut Names, path: &str, command: &Command) {
     names.insert(format!("command {path}"));
 
-    for argument in command.get_arguments().filter(|argument| argument.get_id() != "help") {
-        let longs = argument.get_long().into_iter().chain(argument.get_all_aliases().unwrap_or_default());
-        let shorts = argument.get_short().into_iter().chain(argument.get_all_short_aliases().unwrap_or_default());
+    for argument in command
+        .get_arguments()
+        .filter(|argument| argument.get_id() != "help")
+    {
+        let longs = argument
+            .get_long()
+            .into_iter()
+            .chain(argument.get_all_aliases().unwrap_or_default());
+        let shorts = argument
+            .get_short()
+            .into_iter()
+            .chain(argument.get_all_short_aliases().unwrap_or_default());
         let mut flags: Vec<String> = longs.map(|long| format!("--{long}")).collect();
         flags.extend(shorts.map(|short| format!("-{short}")));
         names.extend(flags.iter().map(|flag| format!("flag {path} {flag}")));
@@ -67,8 +77,11 @@ fn add_command(names: &mut Names, path: &str, command: &Command) {
         }
 
         // The words that follow a flag, such as `json`. Those of a positional argument follow the command.
-        let places =
-            if argument.is_positional() { vec![path.to_string()] } else { flags.iter().map(|flag| format!("{path} {flag}")).collect() };
+        let places = if argument.is_positional() {
+            vec![path.to_string()]
+        } else {
+            flags.iter().map(|flag| format!("{path} {flag}")).collect()
+        };
         for value in argument.get_possible_values() {
             for word in value.get_name_and_aliases() {
                 names.extend(places.iter().map(|place| format!("choice {place} {word}")));
@@ -82,7 +95,10 @@ fn add_command(names: &mut Names, path: &str, command: &Command) {
         if has_generated_help && subcommand.get_name() == "help" {
             continue;
         }
-        for name in [subcommand.get_name()].into_iter().chain(subcommand.get_all_aliases()) {
+        for name in [subcommand.get_name()]
+            .into_iter()
+            .chain(subcommand.get_all_aliases())
+        {
             add_command(names, &format!("{path} {name}"), subcommand);
         }
     }
@@ -106,28 +122,60 @@ fn add_admin_api(names: &mut Names) {
 
     for (path, methods) in members(&document["paths"]) {
         for (method, operation) in members(methods) {
-            let Some(id) = operation["operationId"].as_str() else { continue };
-            let route = format!("{} {}", method.to_uppercase(), without_parameter_names(path));
+            let Some(id) = operation["operationId"].as_str() else {
+                continue;
+            };
+            let route = format!(
+                "{} {}",
+                method.to_uppercase(),
+                without_parameter_names(path)
+            );
             names.insert(format!("admin {route}"));
             names.insert(format!("operation {route} {id}"));
 
-            for parameter in entries(&operation["parameters"]).filter(|parameter| parameter["in"] != "path") {
-                names.insert(format!("parameter {route} {}", parameter["name"].as_str().expect("a parameter has a name")));
+            for parameter in
+                entries(&operation["parameters"]).filter(|parameter| parameter["in"] != "path")
+            {
+                names.insert(format!(
+                    "parameter {route} {}",
+                    parameter["name"].as_str().expect("a parameter has a name")
+                ));
             }
 
-            add_json_fields(names, &format!("body {id}"), &document, &operation["requestBody"]);
-            for (_, response) in members(&operation["responses"]).filter(|(status, _)| status.starts_with('2')) {
+            add_json_fields(
+                names,
+                &format!("body {id}"),
+                &document,
+                &operation["requestBody"],
+            );
+            for (_, response) in
+                members(&operation["responses"]).filter(|(status, _)| status.starts_with('2'))
+            {
                 add_json_fields(names, &format!("reply {id}"), &document, response);
             }
         }
     }
 
-    add_json_fields(names, "reply error", &document, &document["components"]["responses"]["problem"]);
+    add_json_fields(
+        names,
+        "reply error",
+        &document,
+        &document["components"]["responses"]["problem"],
+    );
 }
 
 /// Turns `/v1/clients/{name}` into `/v1/clients/{}`, because no caller sends that name.
 fn without_parameter_names(path: &str) -> String {
-    let segments: Vec<&str> = path.split('/').map(|segment| if segment.starts_with('{') { "{}" } else { segment }).collect();
+    let segments: Vec<&str> = path
+        .split('/')
+        .map(|segment| {
+            if segment.starts_with('{') {
+                "{}"
+            } else {
+                segment
+            }
+        })
+        .collect();
     segments.join("/")
 }
 
@@ -145,9 +193,14 @@ fn add_json_fields(names: &mut Names, prefix: &str, document: &Value, message: &
 
 /// Adds the fields of the access log, which the error for an unknown one lists.
 fn add_log_fields(names: &mut Names) {
-    let error = shoal_tests::gateway::read("[telemetry]\naccess_log.fields = ['unknown']").expect_err("there is no such field");
-    let (_, known) = error.split_once("known are ").expect("the error lists the fields");
-    let (known, _) = known.split_once(". ").expect("the list ends with a full stop");
+    let error = shoal_tests::gateway::read("[telemetry]\naccess_log.fields = ['unknown']")
+        .expect_err("there is no such field");
+    let (_, known) = error
+        .split_once("known are ")
+        .expect("the error lists the fields");
+    let (known, _) = known
+        .split_once(". ")
+        .expect("the list ends with a full stop");
     let known = known.replace(" and ", ", ");
 
     names.extend(known.split(", ").map(|field| format!("log {field}")));
@@ -162,7 +215,12 @@ fn add_metrics(names: &mut Names) {
             MetricKind::Histogram(_) => "histogram",
         };
         names.insert(format!("metric {} {kind}", family.name));
-        names.extend(family.labels.iter().map(|label| format!("label {} {}", family.name, label.name)));
+        names.extend(
+            family
+                .labels
+                .iter()
+                .map(|label| format!("label {} {}", family.name, label.name)),
+        );
 
         if kind == "histogram" {
             names.insert(format!("label {} le", family.name));
@@ -192,7 +250,11 @@ fn add_codes(names: &mut Names) {
 fn add_problems(names: &mut Names) {
     for facts in ProblemKind::all_facts() {
         let severity = json!(facts.severity);
-        names.insert(format!("problem {} {}", facts.name, severity.as_str().expect("a word")));
+        names.insert(format!(
+            "problem {} {}",
+            facts.name,
+            severity.as_str().expect("a word")
+        ));
     }
 }
 
@@ -205,7 +267,11 @@ struct Declared {
 
 /// Lists what `schema` declares, whatever its parts are called. Its references point into `document`.
 fn declared_by(document: &Value, schema: &Value) -> Vec<Declared> {
-    let mut walk = SchemaWalk { document, entered: Vec::new(), found: Vec::new() };
+    let mut walk = SchemaWalk {
+        document,
+        entered: Vec::new(),
+        found: Vec::new(),
+    };
     walk.visit(schema, "$");
     walk.found
 }
@@ -226,7 +292,10 @@ impl<'a> SchemaWalk<'a> {
         if let Some(reference) = schema["$ref"].as_str()
             && !self.entered.contains(&reference)
         {
-            let target = self.document.pointer(reference.trim_start_matches('#')).expect("a reference has a target");
+            let target = self
+                .document
+                .pointer(reference.trim_start_matches('#'))
+                .expect("a reference has a target");
             self.entered.push(reference);
             self.visit(target, path);
             self.entered.pop();
@@ -246,8 +315,14 @@ impl<'a> SchemaWalk<'a> {
             }
         }
 
-        for word in entries(&schema["enum"]).chain([&schema["const"]]).filter_map(Value::as_str) {
-            self.found.push(Declared { path: path.to_string(), word: Some(word.to_string()) });
+        for word in entries(&schema["enum"])
+            .chain([&schema["const"]])
+            .filter_map(Value::as_str)
+        {
+            self.found.push(Declared {
+                path: path.to_string(),
+                word: Some(word.to_string()),
+            });
         }
     }
 }

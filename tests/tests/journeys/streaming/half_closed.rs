@@ -3,7 +3,8 @@
 use shoal_tests::{Caller, Gateway, Origin, ask, in_front_of, listener, request, wait::until};
 use std::time::Duration;
 
-const STREAM: &str = "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n";
+const STREAM: &str =
+    "HTTP/1.1 200 OK\r\ncontent-type: text/event-stream\r\ntransfer-encoding: chunked\r\n\r\n";
 
 /// Sends these bytes, and then nothing.
 async fn quiet_after(bytes: &'static str) -> Origin {
@@ -19,29 +20,54 @@ async fn quiet_after(bytes: &'static str) -> Origin {
 
 async fn before(origin: &Origin, bound: &str, keys: &str) -> Gateway {
     let listener = listener(&format!("bounds = {{ half_closed = \"{bound}\" }}"));
-    Gateway::start(&format!("{listener}[admin]\nbind = \"127.0.0.1:0\"\n{}", in_front_of(&origin.url(), keys))).await
+    Gateway::start(&format!(
+        "{listener}[admin]\nbind = \"127.0.0.1:0\"\n{}",
+        in_front_of(&origin.url(), keys)
+    ))
+    .await
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_endpoint_learns_that_a_caller_has_left_and_is_not_blamed() {
     let short = "deadlines = { first_byte = \"500ms\", idle = \"500ms\" }";
-    for (sent, bound, keys, after_body) in
-        [(STREAM, "0s", "", ""), (STREAM, "50ms", "", "\r\n"), ("", "0s", "", ""), (STREAM, "1m", short, ""), ("", "1m", short, "")]
-    {
+    for (sent, bound, keys, after_body) in [
+        (STREAM, "0s", "", ""),
+        (STREAM, "50ms", "", "\r\n"),
+        ("", "0s", "", ""),
+        (STREAM, "1m", short, ""),
+        ("", "1m", short, ""),
+    ] {
         let origin = quiet_after(sent).await;
         let gateway = before(&origin, bound, keys).await;
         let mut caller = Caller::connect(gateway.main()).await;
-        caller.send(request("POST /chat", &["content-length: 2"], "{}") + after_body).await;
-        origin.until("the request", |request| request.complete).await;
+        caller
+            .send(request("POST /chat", &["content-length: 2"], "{}") + after_body)
+            .await;
+        origin
+            .until("the request", |request| request.complete)
+            .await;
         if !sent.is_empty() {
             caller.head().await;
         }
         drop(caller);
-        until("the end of the request", || origin.open() == 0 && gateway.connections() == 0).await;
+        until("the end of the request", || {
+            origin.open() == 0 && gateway.connections() == 0
+        })
+        .await;
         let (address, token) = (gateway.admin(), gateway.admin_token());
-        let page = ask(address, format!("GET /v1/upstreams HTTP/1.1\r\nhost: {address}\r\nauthorization: Bearer {token}\r\n\r\n")).await;
+        let page = ask(
+            address,
+            format!(
+                "GET /v1/upstreams HTTP/1.1\r\nhost: {address}\r\n\
+                 authorization: Bearer {token}\r\n\r\n"
+            ),
+        )
+        .await;
         let page = page.json().to_string();
-        assert!(page.contains("\"timeouts\":0") && page.contains("\"resets\":0"), "{bound} {keys}: {page}");
+        assert!(
+            page.contains("\"timeouts\":0") && page.contains("\"resets\":0"),
+            "{bound} {keys}: {page}"
+        );
     }
 }
 

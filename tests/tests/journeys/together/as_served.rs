@@ -12,26 +12,58 @@ async fn no_spelling_that_a_route_takes_for_a_path_passes_a_condition_on_it() {
     let origin = Origin::ok().await;
     let rules = "[defaults]\nrequire = \"!url_path.startsWith('/shop/internal/')\"\n\
                  [limit.few]\nrate = '1/h'\nwhen = \"url_path == '/shop/export'\"\n";
-    let lenient = route("/shop/**", "service = 'up'\npath_case = 'ignore'\ndouble_slash = 'keep'\nlimit = 'few'");
+    let lenient = route(
+        "/shop/**",
+        "service = 'up'\npath_case = 'ignore'\ndouble_slash = 'keep'\nlimit = 'few'",
+    );
     let (node, _cluster) = node(&[rules, &service(&origin), &lenient].concat()).await;
-    for path in ["/shop/internal/a", "/Shop/INTERNAL/a", "/shop//internal/a", "/shop//Internal//a"] {
+    for path in [
+        "/shop/internal/a",
+        "/Shop/INTERNAL/a",
+        "/shop//internal/a",
+        "/shop//Internal//a",
+    ] {
         assert_eq!(get(node.main(), path).await.status, 403, "{path}");
     }
-    for (path, status) in [("/Shop//Items", 200), ("/shop/export", 200), ("/shop/Export", 429), ("/shop//export", 429)] {
+    for (path, status) in [
+        ("/Shop//Items", 200),
+        ("/shop/export", 200),
+        ("/shop/Export", 429),
+        ("/shop//export", 429),
+    ] {
         assert_eq!(get(node.main(), path).await.status, status, "{path}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_condition_on_a_field_of_grpc_holds_under_both_of_its_names() {
-    let (origin, folder) = (H2Origin::start().await, tempfile::tempdir().expect("a folder"));
+    let (origin, folder) = (
+        H2Origin::start().await,
+        tempfile::tempdir().expect("a folder"),
+    );
     let definitions = "syntax = 'proto3'; package shop; import 'google/api/annotations.proto';\n\
-        message Query { bool show_deleted = 1; }\n\
-        service Items { rpc List(Query) returns (Query) { option (google.api.http) = { get: '/items' }; } }";
+                       message Query { bool show_deleted = 1; }\n\
+                       service Items { rpc List(Query) returns (Query) { option (google.api.http) \
+                       = { get: '/items' }; } }";
     write(folder.path(), "shop.proto", definitions);
-    let service = format!("[service.up]\nendpoints = ['h2c://{}']\ngrpc.proto = {:?}\n", origin.address, folder.path().join("shop.proto"));
-    let (node, _cluster) = node(&(service + &route("/**", "service = 'up'\nrequire = '!has(query.show_deleted)'"))).await;
-    for (target, status) in [("/items", 200), ("/items?show_deleted=true", 403), ("/items?showDeleted=true", 403)] {
+    let service = format!(
+        "[service.up]\nendpoints = ['h2c://{}']\ngrpc.proto = {:?}\n",
+        origin.address,
+        folder.path().join("shop.proto")
+    );
+    let (node, _cluster) = node(
+        &(service
+            + &route(
+                "/**",
+                "service = 'up'\nrequire = '!has(query.show_deleted)'",
+            )),
+    )
+    .await;
+    for (target, status) in [
+        ("/items", 200),
+        ("/items?show_deleted=true", 403),
+        ("/items?showDeleted=true", 403),
+    ] {
         assert_eq!(get(node.main(), target).await.status, status, "{target}");
     }
     assert_eq!(origin.requests().len(), 1);
@@ -40,13 +72,28 @@ async fn a_condition_on_a_field_of_grpc_holds_under_both_of_its_names() {
 #[tokio::test(start_paused = true)]
 async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
     let folder = tempfile::tempdir().expect("a folder");
-    for name in ["about.html", "secret.html", "secret.html.gz", "staff/index.html"] {
+    for name in [
+        "about.html",
+        "secret.html",
+        "secret.html.gz",
+        "staff/index.html",
+    ] {
         write(folder.path(), name, name);
     }
-    let files = format!("files = {{ folder = {:?}, endings = ['.html'], precompressed = true }}\n", folder.path());
-    let guarded = ["/secret.html", "/staff/index.html"].map(|path| route(path, &format!("{files}allow = ['10.0.0.0/8']")));
+    let files = format!(
+        "files = {{ folder = {:?}, endings = ['.html'], precompressed = true }}\n",
+        folder.path()
+    );
+    let guarded = ["/secret.html", "/staff/index.html"]
+        .map(|path| route(path, &format!("{files}allow = ['10.0.0.0/8']")));
     let (node, _cluster) = node(&(guarded.concat() + &route("/**", &files))).await;
-    for (path, status) in [("/about", 200), ("/secret.html", 403), ("/secret", 404), ("/secret.html.gz", 404), ("/staff/", 404)] {
+    for (path, status) in [
+        ("/about", 200),
+        ("/secret.html", 403),
+        ("/secret", 404),
+        ("/secret.html.gz", 404),
+        ("/staff/", 404),
+    ] {
         assert_eq!(get(node.main(), path).await.status, status, "{path}");
     }
 }
@@ -55,10 +102,26 @@ async fn a_file_that_a_route_guards_is_not_served_under_another_name() {
 async fn a_key_for_reading_does_not_delete_through_a_route_that_changes_the_method() {
     let origin = Origin::ok().await;
     let deleting = route("/**", "service = 'up'\nrequest.method = 'DELETE'");
-    let (node, _cluster) = node(&["[auth.keys]\ntype = 'api_key'\n", &service(&origin), &deleting].concat()).await;
-    for (methods, status) in [(json!(["GET"]), 403), (json!(["DELETE"]), 403), (json!(["GET", "DELETE"]), 200)] {
+    let (node, _cluster) = node(
+        &[
+            "[auth.keys]\ntype = 'api_key'\n",
+            &service(&origin),
+            &deleting,
+        ]
+        .concat(),
+    )
+    .await;
+    for (methods, status) in [
+        (json!(["GET"]), 403),
+        (json!(["DELETE"]), 403),
+        (json!(["GET", "DELETE"]), 200),
+    ] {
         let key = key(&node, json!({ "client": "acme", "methods": methods })).await;
-        assert_eq!(send(&node, "GET /a", &[&key], "").await.status, status, "{methods}");
+        assert_eq!(
+            send(&node, "GET /a", &[&key], "").await.status,
+            status,
+            "{methods}"
+        );
     }
     assert_eq!(origin.request().method, "DELETE");
 }
@@ -66,26 +129,59 @@ async fn a_key_for_reading_does_not_delete_through_a_route_that_changes_the_meth
 #[tokio::test(start_paused = true)]
 async fn explain_calls_only_those_requests_copied_that_a_mirror_gets() {
     let origin = Origin::ok().await;
-    let next = format!("[service.next]\nendpoints = ['{}']\n[queue.jobs]\ndeliver.service = 'up'\n", origin.url());
-    let routes = [("/cached", "cache.ttl = '1h'"), ("/queued", "enqueue = 'jobs'"), ("/live", "websocket = true")];
-    let routes = routes
-        .map(|(path, keys)| route(path, &format!("service = 'up'\nmirror = {{ service = 'next', methods = ['GET', 'POST'] }}\n{keys}")));
+    let next = format!(
+        "[service.next]\nendpoints = ['{}']\n[queue.jobs]\ndeliver.service = 'up'\n",
+        origin.url()
+    );
+    let routes = [
+        ("/cached", "cache.ttl = '1h'"),
+        ("/queued", "enqueue = 'jobs'"),
+        ("/live", "websocket = true"),
+    ];
+    let routes = routes.map(|(path, keys)| {
+        route(
+            path,
+            &format!(
+                "service = 'up'\nmirror = {{ service = 'next', methods = ['GET', 'POST'] }}\n{keys}"
+            ),
+        )
+    });
     let (node, _cluster) = node(&[service(&origin), next, routes.concat()].concat()).await;
     let result = async |method: &str, path: &str, headers: serde_json::Value| {
         let explained = node
-            .post("/v1/explain", json!({ "method": method, "url": format!("http://shop.test{path}"), "headers": headers }))
+            .post(
+                "/v1/explain",
+                json!({
+                    "method": method,
+                    "url": format!("http://shop.test{path}"),
+                    "headers": headers,
+                }),
+            )
             .await
             .json();
-        explained["rules"][0]["result"].as_str().unwrap_or_else(|| panic!("{explained:#}")).to_string()
+        explained["rules"][0]["result"]
+            .as_str()
+            .unwrap_or_else(|| panic!("{explained:#}"))
+            .to_string()
     };
     for (method, path) in [("GET", "/cached"), ("POST", "/queued"), ("GET", "/live")] {
         assert_eq!(result(method, path, json!({})).await, "copied", "{path}");
     }
-    shoal_tests::wait::eventually("a hit", async || get(node.main(), "/cached").await.fields.has("age")).await;
-    let upgrade = json!({ "connection": "upgrade", "upgrade": "websocket", "sec-websocket-version": "13", "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==" });
-    for (method, path, headers) in
-        [("GET", "/cached", json!({})), ("POST", "/queued", json!({ "prefer": "respond-async" })), ("GET", "/live", upgrade)]
-    {
+    shoal_tests::wait::eventually("a hit", async || {
+        get(node.main(), "/cached").await.fields.has("age")
+    })
+    .await;
+    let upgrade = json!({
+        "connection": "upgrade",
+        "upgrade": "websocket",
+        "sec-websocket-version": "13",
+        "sec-websocket-key": "AAAAAAAAAAAAAAAAAAAAAA==",
+    });
+    for (method, path, headers) in [
+        ("GET", "/cached", json!({})),
+        ("POST", "/queued", json!({ "prefer": "respond-async" })),
+        ("GET", "/live", upgrade),
+    ] {
         assert_eq!(result(method, path, headers).await, "not_copied", "{path}");
     }
 }
@@ -95,12 +191,33 @@ async fn a_condition_on_a_capture_or_with_an_accent_holds_for_the_path_as_it_is_
     let (origin, folder) = (Origin::ok().await, tempfile::tempdir().expect("a folder"));
     write(folder.path(), "files/secret.html", "secret");
     let routes = [
-        ("/slashes/{rest=**}", "service = 'up'\ndouble_slash = 'keep'".to_string(), "!path.rest.startsWith('admin/x')"),
-        ("/case/{a}/{user}", "service = 'up'\npath_case = 'ignore'".into(), "path.a != 'admin' && path.user == query.user"),
-        ("/files/{name}", format!("files = {{ folder = {:?}, endings = '.html' }}", folder.path()), "!path.name.endsWith('.html')"),
-        ("/text/**", "service = 'up'".into(), "!url_path.startsWith('/text/büro a')"),
+        (
+            "/slashes/{rest=**}",
+            "service = 'up'\ndouble_slash = 'keep'".to_string(),
+            "!path.rest.startsWith('admin/x')",
+        ),
+        (
+            "/case/{a}/{user}",
+            "service = 'up'\npath_case = 'ignore'".into(),
+            "path.a != 'admin' && path.user == query.user",
+        ),
+        (
+            "/files/{name}",
+            format!(
+                "files = {{ folder = {:?}, endings = '.html' }}",
+                folder.path()
+            ),
+            "!path.name.endsWith('.html')",
+        ),
+        (
+            "/text/**",
+            "service = 'up'".into(),
+            "!url_path.startsWith('/text/büro a')",
+        ),
     ];
-    let routes = routes.map(|(pattern, keys, condition)| route(pattern, &format!("{keys}\nrequire = \"{condition}\"")));
+    let routes = routes.map(|(pattern, keys, condition)| {
+        route(pattern, &format!("{keys}\nrequire = \"{condition}\""))
+    });
     let (node, _cluster) = node(&(service(&origin) + &routes.concat())).await;
     for (target, status) in [
         ("/slashes/admin//x", 403),

@@ -22,14 +22,35 @@ const FUNCTIONS: &str = r#"
 const EDITS: [(&str, &str); 11] = [
     ("remove = ['a', 'b']", "del(.a, .b)"),
     ("remove = 'a.b.c'", r#"at("a"; at("b"; each(del(.c))))"#),
-    ("remove = '**.a'", r#"walk(if type == "object" then del(.a) else . end)"#),
+    (
+        "remove = '**.a'",
+        r#"walk(if type == "object" then del(.a) else . end)"#,
+    ),
     ("remove = '*.b'", "map_values(each(del(.b)))"),
-    ("keep = ['a', 'b[].c']", r#"only("a", "b") | if .b | deep then at("b"; kept(only("c"))) else del(.b) end"#),
-    ("rename = { 'a[].b' = 'c' }", r#"at("a"; each(if has("b") then .c = .b | del(.b) else . end))"#),
-    ("rename = { a = 'new.a' }", r#"if has("a") then .new.a = .a | del(.a) else . end"#),
-    ("set = { a = [1, 'ü'], 'b.c' = 2.5 }", r#".a = [1, "ü"] | .b |= put("c"; 2.5)"#),
-    ("set = { 'a[].b' = '{null}' }", r#"at("a"; each(.b = null))"#),
-    ("unwrap = 'always', remove = 'a', wrap = 'x.y'", "{x: {y: .always | each(del(.a))}}"),
+    (
+        "keep = ['a', 'b[].c']",
+        r#"only("a", "b") | if .b | deep then at("b"; kept(only("c"))) else del(.b) end"#,
+    ),
+    (
+        "rename = { 'a[].b' = 'c' }",
+        r#"at("a"; each(if has("b") then .c = .b | del(.b) else . end))"#,
+    ),
+    (
+        "rename = { a = 'new.a' }",
+        r#"if has("a") then .new.a = .a | del(.a) else . end"#,
+    ),
+    (
+        "set = { a = [1, 'ü'], 'b.c' = 2.5 }",
+        r#".a = [1, "ü"] | .b |= put("c"; 2.5)"#,
+    ),
+    (
+        "set = { 'a[].b' = '{null}' }",
+        r#"at("a"; each(.b = null))"#,
+    ),
+    (
+        "unwrap = 'always', remove = 'a', wrap = 'x.y'",
+        "{x: {y: .always | each(del(.a))}}",
+    ),
     ("remove = 'nothing', rename = { nothing = 'a' }", "."),
 ];
 
@@ -45,7 +66,10 @@ fn document() -> impl Strategy<Value = Value> {
         "[a\"\\\\{},:\nü𝄞]{0,12}".prop_map(Value::from)
     ];
     let value = scalar.prop_recursive(4, 60, 4, |inner| {
-        prop_oneof![1 => prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from), 2 => members(inner).prop_map(Value::from)]
+        prop_oneof![
+            1 => prop::collection::vec(inner.clone(), 0..4).prop_map(Value::from),
+            2 => members(inner).prop_map(Value::from),
+        ]
     });
     (members(value.clone()), value).prop_map(|(mut members, always)| {
         members.insert("always".into(), always);
@@ -56,22 +80,56 @@ fn document() -> impl Strategy<Value = Value> {
 #[tokio::test]
 async fn edits_agree_with_jq_and_one_that_finds_nothing_changes_no_byte() {
     let (origin, mut runner) = (mirror().await, TestRunner::default());
-    let routes = EDITS
-        .iter()
+    let routes = EDITS.iter().enumerate().map(|(number, (edits, _))| {
+        format!("[[route]]\nmatch = '/{number}'\nservice = 'up'\nrequest.json = {{ {edits} }}\n")
+    });
+    let gateway = Gateway::start(&format!(
+        "service.up.endpoints = ['{}']\n{}",
+        origin.url(),
+        routes.collect::<String>()
+    ))
+    .await;
+    let documents = (0..DOCUMENTS).map(|_| {
+        document()
+            .new_tree(&mut runner)
+            .expect("a document")
+            .current()
+    });
+    let texts: Vec<String> = documents
         .enumerate()
-        .map(|(number, (edits, _))| format!("[[route]]\nmatch = '/{number}'\nservice = 'up'\nrequest.json = {{ {edits} }}\n"));
-    let gateway = Gateway::start(&format!("service.up.endpoints = ['{}']\n{}", origin.url(), routes.collect::<String>())).await;
-    let documents = (0..DOCUMENTS).map(|_| document().new_tree(&mut runner).expect("a document").current());
-    let texts: Vec<String> =
-        documents.enumerate().map(|(number, it)| if number % 2 == 0 { format!("{it}") } else { format!("{it:#}\n") }).collect();
+        .map(|(number, it)| {
+            if number % 2 == 0 {
+                format!("{it}")
+            } else {
+                format!("{it:#}\n")
+            }
+        })
+        .collect();
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, texts.join("\n")).expect("it can be written");
     for (number, (edits, filter)) in EDITS.into_iter().enumerate() {
-        let output = peers::run("jq", &["-c", &format!("{FUNCTIONS} {filter}"), file.path().to_str().expect("a path")]).await;
-        let expected: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout).into_iter().map(|it| it.expect("JSON")).collect();
+        let output = peers::run(
+            "jq",
+            &[
+                "-c",
+                &format!("{FUNCTIONS} {filter}"),
+                file.path().to_str().expect("a path"),
+            ],
+        )
+        .await;
+        let expected: Vec<Value> = serde_json::Deserializer::from_slice(&output.stdout)
+            .into_iter()
+            .map(|it| it.expect("JSON"))
+            .collect();
         assert_eq!(expected.len(), DOCUMENTS, "{}", peers::printed(&output));
         for (text, expected) in texts.iter().zip(expected) {
-            let answer = send(gateway.main(), &format!("POST /{number}"), &[JSON, SAYS_JSON], text).await;
+            let answer = send(
+                gateway.main(),
+                &format!("POST /{number}"),
+                &[JSON, SAYS_JSON],
+                text,
+            )
+            .await;
             assert_eq!(answer.json(), expected, "{edits}: {text}");
             assert!(filter != "." || answer.text() == *text, "{text}");
         }

@@ -8,19 +8,40 @@ use shoal_tests::{
 use std::collections::BTreeSet;
 
 fn clients(impact: &Value, kind: &str) -> BTreeSet<String> {
-    let findings = impact["report"]["findings"].as_array().into_iter().flatten().filter(|finding| finding["kind"] == kind);
-    findings.flat_map(|finding| finding["by_client"].as_object().into_iter().flatten().map(|(client, _)| client.clone())).collect()
+    let findings = impact["report"]["findings"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|finding| finding["kind"] == kind);
+    findings
+        .flat_map(|finding| {
+            finding["by_client"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .map(|(client, _)| client.clone())
+        })
+        .collect()
 }
 
 async fn the_impact_comes_true(file: &str) {
     let python = beside_build("schemathesis/bin/python");
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/impact/cases.py");
     let made = run(&python.display().to_string(), &["-B", script, file]).await;
-    let made: Value = serde_json::from_slice(&made.stdout).unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&made.stderr)));
-    let [requests, changes] = ["requests", "changes"].map(|key| made[key].as_array().expect("a list"));
-    let shop = Shop::start("openapi = { file = 'api.json', thorough = true }", &made["document"]).await;
+    let made: Value = serde_json::from_slice(&made.stdout)
+        .unwrap_or_else(|_| panic!("{}", String::from_utf8_lossy(&made.stderr)));
+    let [requests, changes] =
+        ["requests", "changes"].map(|key| made[key].as_array().expect("a list"));
+    let shop = Shop::start(
+        "openapi = { file = 'api.json', thorough = true }",
+        &made["document"],
+    )
+    .await;
     let refused_before = shop.refused(requests).await;
-    assert!(changes.len() == 10 && requests.len() >= 40 && refused_before.len() < requests.len() / 4, "{refused_before:?}");
+    assert!(
+        changes.len() == 10 && requests.len() >= 40 && refused_before.len() < requests.len() / 4,
+        "{refused_before:?}"
+    );
     let mut impacts = Vec::new();
     for change in changes {
         impacts.push(shop.impact(&change["document"]).await);
@@ -30,12 +51,23 @@ async fn the_impact_comes_true(file: &str) {
         let happened = &shop.refused(requests).await - &refused_before;
         let foretold = clients(&impact, "refused");
         let open = clients(&impact, "not_judged");
-        let said =
-            format!("{}: {happened:?} are refused, and the impact was\n{}", change["edits"], impact["text"].as_str().unwrap_or_default());
+        let said = format!(
+            "{}: {happened:?} are refused, and the impact was\n{}",
+            change["edits"],
+            impact["text"].as_str().unwrap_or_default()
+        );
         match change["is"].as_str() {
             Some("foretold") => assert!(!happened.is_empty() && foretold == happened, "{said}"),
-            Some("harmless") => assert!(happened.is_empty() && foretold.is_empty() && open.is_empty(), "{said}"),
-            _ => assert!(!happened.is_empty() && foretold.is_subset(&happened) && happened.is_subset(&(&foretold | &open)), "{said}"),
+            Some("harmless") => assert!(
+                happened.is_empty() && foretold.is_empty() && open.is_empty(),
+                "{said}"
+            ),
+            _ => assert!(
+                !happened.is_empty()
+                    && foretold.is_subset(&happened)
+                    && happened.is_subset(&(&foretold | &open)),
+                "{said}"
+            ),
         }
     }
 }

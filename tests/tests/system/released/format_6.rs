@@ -32,7 +32,11 @@ async fn a_backup_of_format_6_is_restored() {
     let region = Region::new().await;
     region.data.copy("backup", "backup");
     region.write_file("eu-1", &region.configuration("eu-1", ""));
-    printed(&region.run_with_passphrase("restore @backup -c @eu-1.toml").await);
+    printed(
+        &region
+            .run_with_passphrase("restore @backup -c @eu-1.toml")
+            .await,
+    );
 
     check_all(&region).await;
 }
@@ -42,7 +46,9 @@ async fn a_node_without_a_state_has_the_lock_outs_of_a_regions_secret_of_format_
     let region = Region::new().await;
     region.data.copy("region.secret", "region.secret");
 
-    let pod = region.launch("pod", "authority = { file = 'region.secret' }", None).await;
+    let pod = region
+        .launch("pod", "authority = { file = 'region.secret' }", None)
+        .await;
     check_lock_outs(&region, &pod, "pod").await;
 }
 
@@ -51,7 +57,10 @@ async fn an_exported_keyring_of_format_6_has_the_same_keys() {
     let region = Region::new().await;
     region.data.copy("keyring", "keyring");
 
-    assert_has(&region.json("keyring list --file @keyring").await, &region.expected["keyring"]);
+    assert_has(
+        &region.json("keyring list --file @keyring").await,
+        &region.expected["keyring"],
+    );
 }
 
 /// Starts eu-1, and checks what both its state directory and its backup have.
@@ -60,7 +69,10 @@ async fn check_all(region: &Region) {
     region::until_ready(&node).await;
 
     // Before any request, which would count, and would move its key to the new pepper.
-    assert_has(&region.keyring_of("eu-1").await, &region.expected["keyring"]);
+    assert_has(
+        &region.keyring_of("eu-1").await,
+        &region.expected["keyring"],
+    );
     assert_has(&dependents(&node).await, &region.expected["dependents"]);
     check_records(region, &node).await;
     check_counts(region, &node).await;
@@ -77,11 +89,21 @@ async fn check_all(region: &Region) {
     credentials::check_account(region, &node).await;
 
     // All credentials of the held pepper have now been used.
-    eventually("all credentials to move to the new pepper", async || dependents(&node).await == json!([])).await;
-    assert_has(&command_json(&node, "cluster rotate pepper --yes").await, &json!({ "old": [] }));
+    eventually("all credentials to move to the new pepper", async || {
+        dependents(&node).await == json!([])
+    })
+    .await;
+    assert_has(
+        &command_json(&node, "cluster rotate pepper --yes").await,
+        &json!({ "old": [] }),
+    );
     credentials::check_each_kind(region, &returned).await;
 
-    assert_eq!(problems(&node, "backup_failing").await, Vec::<Value>::new(), "the daily backup is twenty minutes old");
+    assert_eq!(
+        problems(&node, "backup_failing").await,
+        Vec::<Value>::new(),
+        "the daily backup is twenty minutes old"
+    );
 }
 
 async fn check_records(region: &Region, node: &Gateway) {
@@ -91,7 +113,12 @@ async fn check_records(region: &Region, node: &Gateway) {
 
     let audit = admin(node, "/v1/audit?limit=500").await;
     for stored in list(&region.expected["audit"]) {
-        assert!(list(&audit["items"]).iter().any(|entry| has_all_of(entry, stored)), "the audit log lacks {stored}");
+        assert!(
+            list(&audit["items"])
+                .iter()
+                .any(|entry| has_all_of(entry, stored)),
+            "the audit log lacks {stored}"
+        );
     }
 }
 
@@ -99,7 +126,11 @@ async fn check_counts(region: &Region, node: &Gateway) {
     for client in ["acme", "guests:acme"] {
         until_quota(node, client, &region.expected["quotas"][client]).await;
 
-        let usage = command_json(node, &format!("usage --month 2025-06 --client {client} --by route")).await;
+        let usage = command_json(
+            node,
+            &format!("usage --month 2025-06 --client {client} --by route"),
+        )
+        .await;
         assert_has(&usage["items"], &region.expected["usage"][client]);
     }
 }
@@ -113,10 +144,17 @@ async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gatew
     }
     let tokens = &region.expected["join"];
 
-    let locked_out = [region.launch("eu-3", "", None).await, region.launch("eu-4", "", None).await];
-    let with_ended_token = region.launch("eu-6", "", Some(text(&tokens["before"]))).await;
+    let locked_out = [
+        region.launch("eu-3", "", None).await,
+        region.launch("eu-4", "", None).await,
+    ];
+    let with_ended_token = region
+        .launch("eu-6", "", Some(text(&tokens["before"])))
+        .await;
     let returned = region.launch("eu-2", "", None).await;
-    let joined = region.launch("eu-5", "", Some(text(&tokens["after"]))).await;
+    let joined = region
+        .launch("eu-5", "", Some(text(&tokens["after"])))
+        .await;
 
     for node in &locked_out {
         region::until_problem(node, "node_refused", "locked out").await;
@@ -127,8 +165,17 @@ async fn check_lock_outs(region: &Region, first: &Gateway, name: &str) -> [Gatew
 
     let mut admitted = [name, "eu-2", "eu-5"];
     admitted.sort_unstable();
-    eventually("only the admitted members to serve", async || serving(first).await == admitted).await;
-    eventually("eu-2 to get the rotations", async || has_all_of(&region.keyring_of("eu-2").await, &region.expected["keyring"])).await;
+    eventually("only the admitted members to serve", async || {
+        serving(first).await == admitted
+    })
+    .await;
+    eventually("eu-2 to get the rotations", async || {
+        has_all_of(
+            &region.keyring_of("eu-2").await,
+            &region.expected["keyring"],
+        )
+    })
+    .await;
 
     [returned, joined]
 }
@@ -153,10 +200,16 @@ async fn dependents(node: &Gateway) -> Value {
 
 async fn until_quota(node: &Gateway, client: &str, stored: &Value) {
     let line = format!("limits status month {client}");
-    eventually(&format!("the quota {stored} of {client}"), async || has_all_of(&command_json(node, &line).await, stored)).await;
+    eventually(&format!("the quota {stored} of {client}"), async || {
+        has_all_of(&command_json(node, &line).await, stored)
+    })
+    .await;
 }
 
 #[track_caller]
 fn assert_has(found: &Value, stored: &Value) {
-    assert!(has_all_of(found, stored), "{found} lacks something of {stored}");
+    assert!(
+        has_all_of(found, stored),
+        "{found} lacks something of {stored}"
+    );
 }

@@ -7,41 +7,87 @@ use std::{collections::BTreeSet, process::Command};
 /// `cargo tree` does not tell it from the rest.
 fn resolved(selection: &[&str]) -> BTreeSet<String> {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["tree", "--locked", "--prefix", "none", "--format", "{p} [{f}]"]).args(selection).current_dir(root());
+    cargo
+        .args([
+            "tree",
+            "--locked",
+            "--prefix",
+            "none",
+            "--format",
+            "{p} [{f}]",
+        ])
+        .args(selection)
+        .current_dir(root());
     let output = cargo.output().expect("cargo runs");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).lines().filter(|line| !line.is_empty()).map(|line| line.replace(" (*)", "")).collect()
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8_lossy(&output.stdout)
+        .lines()
+        .filter(|line| !line.is_empty())
+        .map(|line| line.replace(" (*)", ""))
+        .collect()
 }
 
 #[test]
 fn the_demo_and_the_simulator_share_the_build_of_the_tests() {
     let tested = resolved(&["--workspace", "--edges", "normal,dev,no-proc-macro"]);
     let mut found = Vec::new();
-    for selection in [&["--package", "shoal", "--features", "as-tested"][..], &["--package", "shoal-simulations"]] {
-        for own in resolved(&[selection, &["--edges", "normal,no-proc-macro"]].concat()).difference(&tested) {
+    for selection in [
+        &["--package", "shoal", "--features", "as-tested"][..],
+        &["--package", "shoal-simulations"],
+    ] {
+        for own in resolved(&[selection, &["--edges", "normal,no-proc-macro"]].concat())
+            .difference(&tested)
+        {
             let name = own.split('[').next().unwrap_or_default();
-            let others: Vec<&String> = tested.iter().filter(|other| other.starts_with(name)).collect();
-            found.push(format!("{} has {own}, and the tests have {others:?}", selection[1]));
+            let others: Vec<&String> = tested
+                .iter()
+                .filter(|other| other.starts_with(name))
+                .collect();
+            found.push(format!(
+                "{} has {own}, and the tests have {others:?}",
+                selection[1]
+            ));
         }
     }
-    none(found, "add the features that are missing to `as-tested` in node/Cargo.toml");
+    none(
+        found,
+        "add the features that are missing to `as-tested` in node/Cargo.toml",
+    );
 }
 
 /// `cargo install --git` does not read `.cargo/config.toml`, and no `cargo install` reads `Cargo.lock` unless it is told to.
 #[test]
 fn every_command_that_installs_shoal_gives_it_the_tested_crates_and_the_flag_of_its_allocator() {
     let config: toml::Table = read(".cargo/config.toml").parse().expect("it is TOML");
-    let with_flag = format!("CFLAGS={} cargo install", config["env"]["CFLAGS"].as_str().expect("it has the flag"));
+    let with_flag = format!(
+        "CFLAGS={} cargo install",
+        config["env"]["CFLAGS"].as_str().expect("it has the flag")
+    );
     let mut found = Vec::new();
-    for file in texts().filter(|file| file.path.ends_with(".md") || file.path.starts_with("node/")) {
-        for (number, line) in numbered(&file.text).filter(|(_, line)| line.contains("cargo install -")) {
+    for file in texts().filter(|file| file.path.ends_with(".md") || file.path.starts_with("node/"))
+    {
+        for (number, line) in
+            numbered(&file.text).filter(|(_, line)| line.contains("cargo install -"))
+        {
             let is_shoal_by_git = line.contains("--git") && !line.contains("shoal-simulations");
-            if !line.contains("cargo install --locked") || is_shoal_by_git && !line.contains(&with_flag) {
+            if !line.contains("cargo install --locked")
+                || is_shoal_by_git && !line.contains(&with_flag)
+            {
                 found.push(format!("{}:{number}", file.path));
             }
         }
     }
-    none(found, &format!("write `cargo install --locked --path node` or `{with_flag} --locked --git ADDRESS shoal`"));
+    none(
+        found,
+        &format!(
+            "write `cargo install --locked --path node` or \
+             `{with_flag} --locked --git ADDRESS shoal`"
+        ),
+    );
 }
 
 #[test]
@@ -50,10 +96,15 @@ fn releases_optimise_every_crate_fully() {
     assert_eq!(profiles["dist"]["opt-level"].as_integer(), Some(3));
     let mut found = Vec::new();
     for (package, inherited) in profiles["release"]["package"].as_table().expect("a table") {
-        let settings = profiles["dist"]["package"].get(package).unwrap_or(inherited);
+        let settings = profiles["dist"]["package"]
+            .get(package)
+            .unwrap_or(inherited);
         if settings["opt-level"].as_integer() != Some(3) {
             found.push(package.clone());
         }
     }
-    none(found, "`dist` inherits the level of `release`: set it to 3 in [profile.dist.package]");
+    none(
+        found,
+        "`dist` inherits the level of `release`: set it to 3 in [profile.dist.package]",
+    );
 }

@@ -5,7 +5,19 @@ use std::sync::LazyLock;
 
 /// The modules of a crate, from the top. Each imports only from those after it.
 const LAYERS: &[(&str, &[&str])] = &[
-    ("node/src/", &["cli", "lifecycle", "admin", "node", "documents", "objects", "backup_report", "inputs"]),
+    (
+        "node/src/",
+        &[
+            "cli",
+            "lifecycle",
+            "admin",
+            "node",
+            "documents",
+            "objects",
+            "backup_report",
+            "inputs",
+        ],
+    ),
     (
         "node/data_plane/src/",
         &[
@@ -24,8 +36,22 @@ const LAYERS: &[(&str, &[&str])] = &[
             "world",
         ],
     ),
-    ("actors/src/", &["pool_controller", "service", "limiter", "runtime", "overload", "credentials", "inputs"]),
-    ("config/translate/src/", &["envoy_yaml", "objects", "convert"]),
+    (
+        "actors/src/",
+        &[
+            "pool_controller",
+            "service",
+            "limiter",
+            "runtime",
+            "overload",
+            "credentials",
+            "inputs",
+        ],
+    ),
+    (
+        "config/translate/src/",
+        &["envoy_yaml", "objects", "convert"],
+    ),
     (
         "config/src/",
         &[
@@ -77,34 +103,75 @@ const LAYERS: &[(&str, &[&str])] = &[
 
 #[test]
 fn no_import_points_upwards() {
-    none(rust().flat_map(|file| upward_imports(&file)).collect(), "move what both need down, or pass it in; the order is in LAYERS");
+    none(
+        rust().flat_map(|file| upward_imports(&file)).collect(),
+        "move what both need down, or pass it in; the order is in LAYERS",
+    );
 }
 
 #[test]
 fn an_import_that_points_upwards_is_found_however_it_is_written() {
     let check = |path: &str, text: &str, expected: usize| {
-        let found = upward_imports(&File { path: format!("node/data_plane/src/{path}"), text: text.into() });
+        let found = upward_imports(&File {
+            path: format!("node/data_plane/src/{path}"),
+            text: text.into(),
+        });
         assert_eq!(found.len(), expected, "{path}: {text}: {found:?}");
     };
-    check("request/forward.rs", "use crate::{live::{listener, status}, request::Rejection, world};", 0);
-    check("live/snapshot.rs", "use crate::{live::status,\n request::Rejection, listener::{a, b}};", 2);
-    check("telemetry.rs", "fn f() { crate::listener::accept() } // crate::request", 1);
+    check(
+        "request/forward.rs",
+        "use crate::{live::{listener, status}, request::Rejection, world};",
+        0,
+    );
+    check(
+        "live/snapshot.rs",
+        "use crate::{live::status,\n request::Rejection, listener::{a, b}};",
+        2,
+    );
+    check(
+        "telemetry.rs",
+        "fn f() { crate::listener::accept() } // crate::request",
+        1,
+    );
     check("telemetry.rs", "use crate::Exported;", 1);
-    check("request/forward.rs", "use super::super::listener; use super::cors;", 1);
-    check("request.rs", "use super::listener;\n#[cfg(test)]\nmod tests { use super::*; }", 1);
+    check(
+        "request/forward.rs",
+        "use super::super::listener; use super::cors;",
+        1,
+    );
+    check(
+        "request.rs",
+        "use super::listener;\n#[cfg(test)]\nmod tests { use super::*; }",
+        1,
+    );
     check("unlisted.rs", "", 1);
 }
 
 #[test]
 fn a_name_from_the_root_of_config_counts_for_the_module_that_exports_it() {
     let check = |path: &str, text: &str, expected: usize| {
-        let found = upward_imports(&File { path: format!("config/src/{path}"), text: text.into() });
+        let found = upward_imports(&File {
+            path: format!("config/src/{path}"),
+            text: text.into(),
+        });
         assert_eq!(found.len(), expected, "{path}: {text}: {found:?}");
     };
-    check("gateway/route.rs", "use crate::{Limit, RouteId, SourceLocation};", 0);
-    check("gateway/route.rs", "use crate::{GatewayConfig, RouteId, RoutingTable, load_text};", 3);
+    check(
+        "gateway/route.rs",
+        "use crate::{Limit, RouteId, SourceLocation};",
+        0,
+    );
+    check(
+        "gateway/route.rs",
+        "use crate::{GatewayConfig, RouteId, RoutingTable, load_text};",
+        3,
+    );
     check("bodies.rs", "use crate::Route;", 1);
-    assert_eq!(CONFIG_ROOT.matches('*').count(), 1, "only `gateway` may be exported with `*`; list the names of other modules");
+    assert_eq!(
+        CONFIG_ROOT.matches('*').count(),
+        1,
+        "only `gateway` may be exported with `*`; list the names of other modules"
+    );
 }
 
 static CONFIG_ROOT: LazyLock<String> = LazyLock::new(|| code(&read("config/src/lib.rs")));
@@ -123,7 +190,10 @@ fn exporter_in_config(name: &str) -> &'static str {
 }
 
 fn upward_imports(file: &File) -> Vec<String> {
-    let Some((module, layers)) = LAYERS.iter().find_map(|(folder, layers)| Some((file.path.strip_prefix(folder)?, *layers))) else {
+    let Some((module, layers)) = LAYERS
+        .iter()
+        .find_map(|(folder, layers)| Some((file.path.strip_prefix(folder)?, *layers)))
+    else {
         return Vec::new();
     };
     let module: Vec<&str> = module.trim_end_matches(".rs").split('/').collect();
@@ -136,11 +206,22 @@ fn upward_imports(file: &File) -> Vec<String> {
     let code = code(&file.text);
     let to_root = "super::".repeat(module.len());
     // In a test module, the first `super` is the file itself.
-    let by_super = before_tests(&code).match_indices(&to_root).map(|(at, path)| at + path.len());
-    let starts = code.match_indices("crate::").map(|(at, path)| at + path.len()).chain(by_super);
+    let by_super = before_tests(&code)
+        .match_indices(&to_root)
+        .map(|(at, path)| at + path.len());
+    let starts = code
+        .match_indices("crate::")
+        .map(|(at, path)| at + path.len())
+        .chain(by_super);
     let named = starts.flat_map(|at| first_segments(&code[at..]));
     // The modules of `config` import through its root. In other crates, what the root exports counts as the top layer.
-    let exported_rank = |name: &str| if file.path.starts_with("config/src/") { rank(exporter_in_config(name)) } else { None };
+    let exported_rank = |name: &str| {
+        if file.path.starts_with("config/src/") {
+            rank(exporter_in_config(name))
+        } else {
+            None
+        }
+    };
     named
         .filter(|name| rank(name).or_else(|| exported_rank(name)).unwrap_or(0) < own)
         .map(|name| format!("{} imports {name}", file.path))
@@ -178,20 +259,29 @@ const READS_FOREIGN_JSON: [&str; 5] = [
 #[test]
 fn commands_and_handlers_read_no_reply_by_string_keys() {
     let is_checked = |path: &str| {
-        ["node/src/cli", "node/src/admin"].iter().any(|folder| path.starts_with(folder))
+        ["node/src/cli", "node/src/admin"]
+            .iter()
+            .any(|folder| path.starts_with(folder))
             && !path.contains("tests")
-            && !READS_FOREIGN_JSON.iter().any(|other| path.starts_with(other))
+            && !READS_FOREIGN_JSON
+                .iter()
+                .any(|other| path.starts_with(other))
     };
     let mut found = Vec::new();
     for file in rust().filter(|file| is_checked(&file.path)) {
         let product = file.text.split("#[cfg(test)]").next().unwrap_or_default();
         for (number, line) in (1..).zip(product.lines()) {
-            let is_index =
-                |(at, _): (usize, &str)| line[..at].ends_with(|before: char| before.is_alphanumeric() || "_])?".contains(before));
+            let is_index = |(at, _): (usize, &str)| {
+                line[..at]
+                    .ends_with(|before: char| before.is_alphanumeric() || "_])?".contains(before))
+            };
             if line.match_indices("[\"").any(is_index) && !line.trim_start().starts_with("//") {
                 found.push(format!("{}:{number}", file.path));
             }
         }
     }
-    none(found, "give the reply a type in node/api, and read its field");
+    none(
+        found,
+        "give the reply a type in node/api, and read its field",
+    );
 }

@@ -11,7 +11,14 @@ fn requests_that_something_else_refuses_use_no_quota() {
     let limiter = Arc::clone(&scene.nodes[0].limiter);
     let policy = Arc::clone(&scene.nodes[0].policy);
     for _ in 0..300 {
-        let reservation = limiter.reserve(&[LimitCheck { policy: &policy, key: scene.key, cost: 1 }], scene.now);
+        let reservation = limiter.reserve(
+            &[LimitCheck {
+                policy: &policy,
+                key: scene.key,
+                cost: 1,
+            }],
+            scene.now,
+        );
         scene.run_for(40, nothing);
         reservation.cancel(scene.now);
         scene.run_for(10, nothing);
@@ -24,16 +31,31 @@ fn requests_that_something_else_refuses_use_no_quota() {
 fn a_count_that_comes_back_from_a_peer_during_a_request_is_not_counted_again() {
     let scene = Scene::new(1, 100);
     assert_eq!(scene.send_requests(0, 10), 10);
-    let Node { limiter, policy, .. } = &scene.nodes[0];
+    let Node {
+        limiter, policy, ..
+    } = &scene.nodes[0];
     let (key, now) = (scene.key, scene.now);
     thread::scope(|scope| {
         let requests = scope.spawn(|| {
             for _ in 0..50_000 {
-                limiter.reserve(&[LimitCheck { policy, key, cost: 1 }], now).cancel(now);
+                limiter
+                    .reserve(
+                        &[LimitCheck {
+                            policy,
+                            key,
+                            cost: 1,
+                        }],
+                        now,
+                    )
+                    .cancel(now);
             }
         });
         while !requests.is_finished() {
-            limiter.restore_quotas("n0", &limiter.quota_rows_for_peer("n0", key.upper_bits(SHARD_BITS)), now);
+            limiter.restore_quotas(
+                "n0",
+                &limiter.quota_rows_for_peer("n0", key.upper_bits(SHARD_BITS)),
+                now,
+            );
         }
     });
     assert_eq!(scene.left(0), 90);

@@ -10,8 +10,9 @@ const DESCRIBING: &str = "id name tags created_at updated_at ws_id instance_name
 
 /// Top-level keys of a Kong decK file that need no conversion: `shoal keys import` reads them, or they matter only to a plugin that is
 /// judged separately.
-const OTHER_LISTS: &str = "_format_version _transform _info _plugin_configs _workspace _konnect consumer_groups acls keyauth_credentials \
-    basicauth_credentials hmacauth_credentials oauth2_credentials ca_certificates vaults";
+const OTHER_LISTS: &str = "_format_version _transform _info _plugin_configs _workspace _konnect \
+                           consumer_groups acls keyauth_credentials basicauth_credentials \
+                           hmacauth_credentials oauth2_credentials ca_certificates vaults";
 
 #[derive(Clone, Default)]
 pub(super) struct Entity {
@@ -38,15 +39,25 @@ impl Entity {
     }
 
     pub(super) fn name(&self) -> String {
-        ["name", "username", "custom_id", "id"].iter().find_map(|field| self.text(field)).unwrap_or_else(|| format!("#{}", self.serial))
+        ["name", "username", "custom_id", "id"]
+            .iter()
+            .find_map(|field| self.text(field))
+            .unwrap_or_else(|| format!("#{}", self.serial))
     }
 
     pub(super) fn is_called(&self, reference: &str) -> bool {
-        self.name() == reference || ["id", "custom_id"].iter().any(|field| self.get(field) == reference)
+        self.name() == reference
+            || ["id", "custom_id"]
+                .iter()
+                .any(|field| self.get(field) == reference)
     }
 
     pub(super) fn origin(&self, field: &str) -> Origin {
-        Origin { serial: self.serial, name: field.into(), place: self.place.clone() }
+        Origin {
+            serial: self.serial,
+            name: field.into(),
+            place: self.place.clone(),
+        }
     }
 
     /// Records how each field of a Kong entity is handled: the caller converts those listed in `converted`, and those in `needless` need no
@@ -55,7 +66,9 @@ impl Entity {
         let has = |names: &str, field: &str| names.split_whitespace().any(|name| name == field);
         for (field, value) in &self.fields {
             match self.origin(field) {
-                origin if is_empty(value) || has(needless, field) || has(DESCRIBING, field) => ledger.needless(&origin),
+                origin if is_empty(value) || has(needless, field) || has(DESCRIBING, field) => {
+                    ledger.needless(&origin)
+                }
                 origin if has(converted, field) => ledger.converted(&origin),
                 origin => ledger.close(&origin, "it is not converted, and may protect something"),
             }
@@ -64,7 +77,12 @@ impl Entity {
 
     /// Returns the nested object in `field` as a Kong entity of its own.
     pub(super) fn part(&self, field: &str, place: String) -> Self {
-        Self { place, fields: self.get(field).as_object().cloned().unwrap_or_default(), owners: BTreeMap::new(), serial: self.serial }
+        Self {
+            place,
+            fields: self.get(field).as_object().cloned().unwrap_or_default(),
+            owners: BTreeMap::new(),
+            serial: self.serial,
+        }
     }
 }
 
@@ -77,7 +95,8 @@ fn is_empty(value: &Value) -> bool {
 }
 
 fn text_of(value: &Value) -> Option<String> {
-    static VARIABLE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\$([A-Z][A-Z0-9_]*)").expect("it is valid"));
+    static VARIABLE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\$([A-Z][A-Z0-9_]*)").expect("it is valid"));
     match value {
         Value::String(text) => Some(VARIABLE.replace_all(text, "$${$1}").into_owned()),
         Value::Number(number) => Some(number.to_string()),
@@ -88,7 +107,10 @@ fn text_of(value: &Value) -> Option<String> {
 /// Returns the strings of a list or of a single value. A list entry that is no string becomes an empty string, which nothing accepts.
 pub(super) fn texts_of(value: &Value) -> Vec<String> {
     match value {
-        Value::Array(items) => items.iter().map(|item| text_of(item).unwrap_or_default()).collect(),
+        Value::Array(items) => items
+            .iter()
+            .map(|item| text_of(item).unwrap_or_default())
+            .collect(),
         value => text_of(value).into_iter().collect(),
     }
 }
@@ -115,19 +137,38 @@ impl Entities {
     pub(super) fn read(documents: &[Value], ledger: &mut Ledger) -> Self {
         let mut all = Self::default();
         for document in documents {
-            let top =
-                Entity { place: "the top level".into(), fields: document.as_object().cloned().unwrap_or_default(), ..Entity::default() };
-            all.has_unmarked_expressions |= top.text("_format_version").is_some_and(|version| version.starts_with(['1', '2']));
-            top.classify("services routes plugins upstreams targets consumers jwt_secrets certificates snis", OTHER_LISTS, ledger);
+            let top = Entity {
+                place: "the top level".into(),
+                fields: document.as_object().cloned().unwrap_or_default(),
+                ..Entity::default()
+            };
+            all.has_unmarked_expressions |= top
+                .text("_format_version")
+                .is_some_and(|version| version.starts_with(['1', '2']));
+            top.classify(
+                "services routes plugins upstreams targets consumers jwt_secrets certificates snis",
+                OTHER_LISTS,
+                ledger,
+            );
             if top.fields.contains_key("certificates") {
-                ledger.lost(&top.origin("certificates"), "save them as files, and name those in `tls` of a listener");
+                ledger.lost(
+                    &top.origin("certificates"),
+                    "save them as files, and name those in `tls` of a listener",
+                );
             }
             all.add_lists(&top, document, ledger);
         }
         for plugin in &all.plugins {
             for (kind, entities) in [("service", &all.services), ("route", &all.routes)] {
-                if plugin.owners.get(kind).is_some_and(|owner| !entities.iter().any(|entity| entity.is_called(owner))) {
-                    ledger.close(&plugin.origin(&plugin.name()), &format!("its {kind} is not in this file"));
+                if plugin
+                    .owners
+                    .get(kind)
+                    .is_some_and(|owner| !entities.iter().any(|entity| entity.is_called(owner)))
+                {
+                    ledger.close(
+                        &plugin.origin(&plugin.name()),
+                        &format!("its {kind} is not in this file"),
+                    );
                 }
             }
         }
@@ -136,33 +177,83 @@ impl Entities {
     }
 
     fn add_lists(&mut self, outer: &Entity, document: &Value, ledger: &mut Ledger) {
-        for kind in ["service", "route", "plugin", "upstream", "target", "consumer", "consumer_group", "jwt_secret", "acl"] {
+        for kind in [
+            "service",
+            "route",
+            "plugin",
+            "upstream",
+            "target",
+            "consumer",
+            "consumer_group",
+            "jwt_secret",
+            "acl",
+        ] {
             let field = format!("{kind}s");
             let list = outer.get(&field);
-            if !is_empty(list) && list.as_array().is_none_or(|items| !items.iter().all(Value::is_object)) {
+            if !is_empty(list)
+                && list
+                    .as_array()
+                    .is_none_or(|items| !items.iter().all(Value::is_object))
+            {
                 ledger.close_always(&outer.origin(&field), "it has to be a list of tables");
             }
-            for fields in list.as_array().into_iter().flatten().filter_map(Value::as_object) {
+            for fields in list
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(Value::as_object)
+            {
                 self.count += 1;
-                let mut entity = Entity { place: String::new(), fields: fields.clone(), owners: BTreeMap::new(), serial: self.count };
+                let mut entity = Entity {
+                    place: String::new(),
+                    fields: fields.clone(),
+                    owners: BTreeMap::new(),
+                    serial: self.count,
+                };
                 fill(&mut entity.fields, &document["_info"]["defaults"][kind]);
                 read_quoted(&mut entity.fields);
                 for owner in ["service", "route", "upstream", "consumer", "consumer_group"] {
                     let written = entity.get(owner);
-                    let reference = [written, &written["name"], &written["username"], &written["id"]].into_iter().find_map(text_of);
-                    let is_outer = outer.place.strip_prefix(owner).is_some_and(|rest| rest.starts_with(' '));
+                    let reference = [
+                        written,
+                        &written["name"],
+                        &written["username"],
+                        &written["id"],
+                    ]
+                    .into_iter()
+                    .find_map(text_of);
+                    let is_outer = outer
+                        .place
+                        .strip_prefix(owner)
+                        .is_some_and(|rest| rest.starts_with(' '));
                     if let Some(reference) = reference.or(is_outer.then(|| outer.name())) {
                         entity.owners.insert(owner, reference);
                     } else if !written.is_null() {
-                        ledger.close_always(&outer.origin(&field), &format!("`{owner}` of an entry has to be a name"));
+                        ledger.close_always(
+                            &outer.origin(&field),
+                            &format!("`{owner}` of an entry has to be a name"),
+                        );
                     }
                 }
                 entity.place = format!("{kind} {}", entity.name());
                 if kind == "plugin" {
-                    let owners: Vec<String> = entity.owners.iter().map(|(kind, name)| format!("{kind} {name}")).collect();
-                    entity.place = if owners.is_empty() { "global".into() } else { owners.join(", ") };
-                    let shared = &document["_plugin_configs"][entity.get("_config").as_str().unwrap_or_default()];
-                    let mut config = entity.get("config").as_object().cloned().unwrap_or_default();
+                    let owners: Vec<String> = entity
+                        .owners
+                        .iter()
+                        .map(|(kind, name)| format!("{kind} {name}"))
+                        .collect();
+                    entity.place = if owners.is_empty() {
+                        "global".into()
+                    } else {
+                        owners.join(", ")
+                    };
+                    let shared = &document["_plugin_configs"]
+                        [entity.get("_config").as_str().unwrap_or_default()];
+                    let mut config = entity
+                        .get("config")
+                        .as_object()
+                        .cloned()
+                        .unwrap_or_default();
                     fill(&mut config, shared);
                     read_quoted(&mut config);
                     entity.fields.insert("config".into(), config.into());
@@ -170,7 +261,9 @@ impl Entities {
                     self.add_lists(&entity, document, ledger);
                 }
                 match kind {
-                    "plugin" if entity.get("enabled") == false => ledger.needless(&entity.origin(&entity.name())),
+                    "plugin" if entity.get("enabled") == false => {
+                        ledger.needless(&entity.origin(&entity.name()))
+                    }
                     "plugin" => self.plugins.push(entity),
                     "service" => self.services.push(entity),
                     "route" => self.routes.push(entity),
@@ -187,20 +280,35 @@ impl Entities {
 }
 
 /// Returns the entities that belong to `owner`, which is of the given `kind`.
-pub(super) fn owned<'e>(entities: &'e [Entity], kind: &'static str, owner: &'e Entity) -> impl Iterator<Item = &'e Entity> {
-    entities.iter().filter(move |entity| entity.owners.get(kind).is_some_and(|reference| owner.is_called(reference)))
+pub(super) fn owned<'e>(
+    entities: &'e [Entity],
+    kind: &'static str,
+    owner: &'e Entity,
+) -> impl Iterator<Item = &'e Entity> {
+    entities.iter().filter(move |entity| {
+        entity
+            .owners
+            .get(kind)
+            .is_some_and(|reference| owner.is_called(reference))
+    })
 }
 
 /// Parses the numbers and booleans that templates have left in quotes. They would otherwise count as not set.
 fn read_quoted(fields: &mut Map<String, Value>) {
-    const TYPED: &str = "connect_timeout read_timeout retries priority regex_priority https_redirect_status_code status_code cache_ttl max_age interval \
-        maximum_expiration enabled strip_path preserve_host tls_verify hide_credentials key_in_body key_in_header key_in_query credentials \
-        secret_is_base64 hide_client_headers require_content_length echo_downstream preflight_continue private_network";
+    const TYPED: &str = "connect_timeout read_timeout retries priority regex_priority \
+                         https_redirect_status_code status_code cache_ttl max_age interval \
+                         maximum_expiration enabled strip_path preserve_host tls_verify \
+                         hide_credentials key_in_body key_in_header key_in_query credentials \
+                         secret_is_base64 hide_client_headers require_content_length \
+                         echo_downstream preflight_continue private_network";
     for (name, value) in fields {
         match value {
-            Value::Object(inner) if ["healthchecks", "active", "healthy"].contains(&&**name) => read_quoted(inner),
+            Value::Object(inner) if ["healthchecks", "active", "healthy"].contains(&&**name) => {
+                read_quoted(inner)
+            }
             Value::String(text) if TYPED.split_whitespace().any(|typed| typed == name) => {
-                if let Ok(typed @ (Value::Number(_) | Value::Bool(_))) = serde_json::from_str(text) {
+                if let Ok(typed @ (Value::Number(_) | Value::Bool(_))) = serde_json::from_str(text)
+                {
                     *value = typed;
                 }
             }

@@ -23,7 +23,12 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
     ("h", 1, 2, "geo"),
     ("h", 2, MANY, "proxy_cache_path"),
     ("hsl", 1, 2, "client_body_timeout send_timeout keepalive_timeout"),
-    ("hsli", 1, MANY, "more_set_headers more_clear_headers more_set_input_headers more_clear_input_headers"),
+    (
+        "hsli",
+        1,
+        MANY,
+        "more_set_headers more_clear_headers more_set_input_headers more_clear_input_headers",
+    ),
     ("h", 2, 4, "limit_req_zone limit_conn_zone"),
     ("s", 1, MANY, "listen server_name"),
     ("hsl", 0, 1, "types"),
@@ -39,22 +44,40 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
     ("l", 1, MANY, "limit_except"),
     ("lix", 1, 1, "proxy_pass grpc_pass"),
     ("hslx", 1, 1, "allow deny auth_basic auth_basic_user_file"),
-    ("hs", 1, 1, "ssl ssl_certificate ssl_certificate_key ssl_verify_client ssl_client_certificate ssl_reject_handshake underscores_in_headers"),
+    (
+        "hs",
+        1,
+        1,
+        "ssl ssl_certificate ssl_certificate_key ssl_verify_client ssl_client_certificate \
+         ssl_reject_handshake underscores_in_headers",
+    ),
     ("hs", 1, MANY, "ssl_protocols"),
     ("hsli", 1, 1, "root gzip"),
     ("hsli", 1, 2, "expires"),
     ("hsli", 2, 3, "add_header"),
     ("hsli", 2, MANY, "error_page"),
     ("hslix", 1, MANY, "access_log"),
-    ("hsl", 1, 1, "auth_request satisfy client_max_body_size default_type gzip_static brotli_static limit_req_status limit_conn_status \
-        limit_req_dry_run set_real_ip_from real_ip_header real_ip_recursive proxy_cache proxy_hide_header grpc_hide_header proxy_intercept_errors proxy_method \
-        proxy_connect_timeout proxy_read_timeout grpc_connect_timeout grpc_read_timeout proxy_pass_request_headers proxy_pass_request_body \
-        proxy_http_version proxy_request_buffering proxy_next_upstream_tries \
-        proxy_ssl_verify proxy_ssl_name proxy_ssl_trusted_certificate proxy_ssl_certificate proxy_ssl_certificate_key"),
+    (
+        "hsl",
+        1,
+        1,
+        "auth_request satisfy client_max_body_size default_type gzip_static brotli_static \
+         limit_req_status limit_conn_status limit_req_dry_run set_real_ip_from real_ip_header \
+         real_ip_recursive proxy_cache proxy_hide_header grpc_hide_header proxy_intercept_errors \
+         proxy_method proxy_connect_timeout proxy_read_timeout grpc_connect_timeout \
+         grpc_read_timeout proxy_pass_request_headers proxy_pass_request_body proxy_http_version \
+         proxy_request_buffering proxy_next_upstream_tries proxy_ssl_verify proxy_ssl_name \
+         proxy_ssl_trusted_certificate proxy_ssl_certificate proxy_ssl_certificate_key",
+    ),
     ("hsl", 1, 2, "proxy_redirect proxy_cookie_path proxy_cookie_domain"),
     ("hsl", 2, 2, "proxy_set_header grpc_set_header auth_request_set limit_conn"),
-    ("hsl", 1, MANY, "index limit_req proxy_next_upstream proxy_cookie_flags proxy_cache_valid proxy_cache_key proxy_cache_bypass proxy_no_cache \
-        proxy_cache_use_stale"),
+    (
+        "hsl",
+        1,
+        MANY,
+        "index limit_req proxy_next_upstream proxy_cookie_flags proxy_cache_valid proxy_cache_key \
+         proxy_cache_bypass proxy_no_cache proxy_cache_use_stale",
+    ),
     ("u", 0, 2, "least_conn ip_hash hash random"),
     ("u", 1, MANY, "server keepalive_timeout"),
 ];
@@ -62,54 +85,102 @@ const CONVERTED: &[(&str, usize, usize, &str)] = &[
 const MANY: usize = usize::MAX;
 
 /// The directives that tune nginx itself, or ask for what shoal does anyway.
-const NEEDLESS: &str = "user worker_processes worker_rlimit_nofile worker_rlimit_core worker_priority worker_cpu_affinity \
-    worker_shutdown_timeout pid daemon master_process events env load_module pcre_jit thread_pool timer_resolution lock_file error_log \
-    log_not_found log_subrequest rewrite_log uninitialized_variable_warn limit_req_log_level limit_conn_log_level \
-    types_hash_max_size types_hash_bucket_size server_names_hash_max_size server_names_hash_bucket_size map_hash_max_size \
-    map_hash_bucket_size variables_hash_max_size variables_hash_bucket_size proxy_headers_hash_max_size proxy_headers_hash_bucket_size \
-    sendfile sendfile_max_chunk tcp_nopush tcp_nodelay aio directio output_buffers postpone_output open_file_cache open_file_cache_valid \
-    open_file_cache_min_uses open_file_cache_errors open_log_file_cache server_tokens reset_timedout_connection lingering_close \
-    lingering_time lingering_timeout http2 http2_push_preload resolver_timeout zone \
-    keepalive keepalive_disable keepalive_requests keepalive_time client_body_buffer_size client_header_buffer_size \
-    client_body_temp_path proxy_temp_path fastcgi_temp_path uwsgi_temp_path scgi_temp_path \
-    gzip_types gzip_vary gzip_proxied gzip_comp_level gzip_min_length gzip_buffers gzip_http_version gzip_disable \
-    ssl_session_cache ssl_session_timeout ssl_session_tickets ssl_prefer_server_ciphers ssl_buffer_size ssl_dhparam \
-    ssl_trusted_certificate proxy_ssl_server_name proxy_ssl_session_reuse proxy_ssl_verify_depth \
-    proxy_buffering proxy_buffers proxy_buffer_size proxy_busy_buffers_size \
-    proxy_max_temp_file_size proxy_temp_file_write_size proxy_socket_keepalive proxy_send_timeout proxy_pass_header grpc_send_timeout \
-    grpc_buffer_size grpc_socket_keepalive proxy_cache_lock proxy_cache_lock_timeout proxy_cache_revalidate \
-    proxy_cache_min_uses proxy_cache_background_update proxy_cache_lock_age split_clients aio_write read_ahead request_pool_size connection_pool_size \
-    msie_padding ssl_ocsp_cache ssl_stapling_responder http2_max_field_size http2_max_header_size http2_max_requests \
-    http2_max_concurrent_streams http2_chunk_size http2_body_preread_size http2_recv_timeout http2_idle_timeout client_body_in_single_buffer \
-    fastcgi_buffers fastcgi_buffer_size fastcgi_read_timeout fastcgi_cache_path uwsgi_read_timeout recursive_error_pages";
+const NEEDLESS: &str = "user worker_processes worker_rlimit_nofile worker_rlimit_core \
+                        worker_priority worker_cpu_affinity worker_shutdown_timeout pid daemon \
+                        master_process events env load_module pcre_jit thread_pool \
+                        timer_resolution lock_file error_log log_not_found log_subrequest \
+                        rewrite_log uninitialized_variable_warn limit_req_log_level \
+                        limit_conn_log_level types_hash_max_size types_hash_bucket_size \
+                        server_names_hash_max_size server_names_hash_bucket_size map_hash_max_size \
+                        map_hash_bucket_size variables_hash_max_size variables_hash_bucket_size \
+                        proxy_headers_hash_max_size proxy_headers_hash_bucket_size sendfile \
+                        sendfile_max_chunk tcp_nopush tcp_nodelay aio directio output_buffers \
+                        postpone_output open_file_cache open_file_cache_valid \
+                        open_file_cache_min_uses open_file_cache_errors open_log_file_cache \
+                        server_tokens reset_timedout_connection lingering_close lingering_time \
+                        lingering_timeout http2 http2_push_preload resolver_timeout zone keepalive \
+                        keepalive_disable keepalive_requests keepalive_time \
+                        client_body_buffer_size client_header_buffer_size client_body_temp_path \
+                        proxy_temp_path fastcgi_temp_path uwsgi_temp_path scgi_temp_path \
+                        gzip_types gzip_vary gzip_proxied gzip_comp_level gzip_min_length \
+                        gzip_buffers gzip_http_version gzip_disable ssl_session_cache \
+                        ssl_session_timeout ssl_session_tickets ssl_prefer_server_ciphers \
+                        ssl_buffer_size ssl_dhparam ssl_trusted_certificate proxy_ssl_server_name \
+                        proxy_ssl_session_reuse proxy_ssl_verify_depth proxy_buffering \
+                        proxy_buffers proxy_buffer_size proxy_busy_buffers_size \
+                        proxy_max_temp_file_size proxy_temp_file_write_size proxy_socket_keepalive \
+                        proxy_send_timeout proxy_pass_header grpc_send_timeout grpc_buffer_size \
+                        grpc_socket_keepalive proxy_cache_lock proxy_cache_lock_timeout \
+                        proxy_cache_revalidate proxy_cache_min_uses proxy_cache_background_update \
+                        proxy_cache_lock_age split_clients aio_write read_ahead request_pool_size \
+                        connection_pool_size msie_padding ssl_ocsp_cache ssl_stapling_responder \
+                        http2_max_field_size http2_max_header_size http2_max_requests \
+                        http2_max_concurrent_streams http2_chunk_size http2_body_preread_size \
+                        http2_recv_timeout http2_idle_timeout client_body_in_single_buffer \
+                        fastcgi_buffers fastcgi_buffer_size fastcgi_read_timeout \
+                        fastcgi_cache_path uwsgi_read_timeout recursive_error_pages";
 
 /// Pairs of an argument and the nginx directives that, with this argument, ask for what shoal does anyway.
 const NEEDLESS_WITH: [(&str, &str); 2] = [
-    ("on", "etag chunked_transfer_encoding merge_slashes ignore_invalid_headers absolute_redirect"),
-    ("off", "port_in_redirect server_name_in_redirect ssl_early_data disable_symlinks proxy_force_ranges gunzip ssi"),
+    (
+        "on",
+        "etag chunked_transfer_encoding merge_slashes ignore_invalid_headers absolute_redirect",
+    ),
+    (
+        "off",
+        "port_in_redirect server_name_in_redirect ssl_early_data disable_symlinks \
+         proxy_force_ranges gunzip ssi",
+    ),
 ];
 
 #[rustfmt::skip]
 const DIFFERENT: &[(&str, &str)] = &[
-    ("log_format", "shoal writes JSON to standard output; see `format` of `[telemetry.access_log]`"),
+    (
+        "log_format",
+        "shoal writes JSON to standard output; see `format` of `[telemetry.access_log]`",
+    ),
     ("client_header_timeout large_client_header_buffers", "the `bounds` of a listener apply"),
     ("etag", "files always have an `ETag`"),
     ("chunked_transfer_encoding", "a response without a length is sent in chunks"),
-    ("if_modified_since max_ranges proxy_force_ranges", "shoal answers conditions and one range for files and stored responses, and passes others on"),
+    (
+        "if_modified_since max_ranges proxy_force_ranges",
+        "shoal answers conditions and one range for files and stored responses, and passes others \
+         on",
+    ),
     ("ignore_invalid_headers", "a header with an invalid name gets 400"),
     ("ssl_early_data", "shoal takes no early data"),
-    ("ssl_ecdh_curve ssl_conf_command proxy_ssl_protocols proxy_ssl_ciphers", "shoal has the versions, suites and groups of rustls"),
-    ("ssl_ciphers", "shoal accepts only suites with forward secrecy and authenticated encryption; see `tls.ciphers`"),
+    (
+        "ssl_ecdh_curve ssl_conf_command proxy_ssl_protocols proxy_ssl_ciphers",
+        "shoal has the versions, suites and groups of rustls",
+    ),
+    (
+        "ssl_ciphers",
+        "shoal accepts only suites with forward secrecy and authenticated encryption; \
+         see `tls.ciphers`",
+    ),
     ("ssl_verify_depth", "a chain of any usual length is accepted"),
     ("resolver", "the name servers of the system are asked"),
     ("proxy_cache_methods", "only answers to GET and HEAD are stored"),
     ("proxy_next_upstream_timeout", "only `retry.max` and `deadlines.total` end the retries"),
-    ("absolute_redirect", "redirects have a scheme and a host, so a proxy in front that terminates TLS has to be among `trusted_proxies`"),
-    ("port_in_redirect server_name_in_redirect", "redirects within a host keep the caller's host and port"),
+    (
+        "absolute_redirect",
+        "redirects have a scheme and a host, so a proxy in front that terminates TLS has to be \
+         among `trusted_proxies`",
+    ),
+    (
+        "port_in_redirect server_name_in_redirect",
+        "redirects within a host keep the caller's host and port",
+    ),
     ("merge_slashes", "routes always match the path with merged slashes; see `double_slash`"),
     ("proxy_ignore_headers", "the cache always follows the endpoint's headers"),
-    ("proxy_ignore_client_abort", "a request ends 10 s after its caller has left; see `bounds.half_closed`"),
-    ("charset charset_types", "the `Content-Type` of endpoints stays as it is, and text files are declared as UTF-8"),
+    (
+        "proxy_ignore_client_abort",
+        "a request ends 10 s after its caller has left; see `bounds.half_closed`",
+    ),
+    (
+        "charset charset_types",
+        "the `Content-Type` of endpoints stays as it is, and text files are declared as UTF-8",
+    ),
 ];
 
 #[rustfmt::skip]
@@ -117,35 +188,63 @@ const LOST: &[(&str, &str)] = &[
     ("stream mail", "shoal proxies only HTTP"),
     ("ssl_stapling ssl_stapling_verify", "shoal staples no OCSP responses"),
     ("stub_status", "shoal has metrics and `shoal requests` in its place"),
-    ("autoindex autoindex_exact_size autoindex_localtime autoindex_format", "directories are never listed"),
+    (
+        "autoindex autoindex_exact_size autoindex_localtime autoindex_format",
+        "directories are never listed",
+    ),
     ("mirror mirror_request_body", "write `mirror` with a service"),
     ("brotli brotli_types brotli_comp_level", "`compress = true` has Brotli"),
     ("http3 quic_retry quic_gso quic_bpf", "shoal has no HTTP/3"),
     ("gunzip", "shoal does not decompress responses"),
-    ("sub_filter sub_filter_once sub_filter_types sub_filter_last_modified", "shoal replaces no text in responses"),
+    (
+        "sub_filter sub_filter_once sub_filter_types sub_filter_last_modified",
+        "shoal replaces no text in responses",
+    ),
     ("limit_rate limit_rate_after proxy_limit_rate", "shoal does not limit bandwidth"),
 ];
 
 pub(super) fn treatment(name: &str, args: &[String], block: BlockKind) -> Treatment {
     let has = |names: &str| names.split_whitespace().any(|known| known == name);
-    let text = |list: &[(&str, &'static str)]| list.iter().find(|(names, _)| has(names)).map(|(_, text)| *text);
+    let text = |list: &[(&str, &'static str)]| {
+        list.iter()
+            .find(|(names, _)| has(names))
+            .map(|(_, text)| *text)
+    };
     let mut forms = CONVERTED.iter().filter(|(.., names)| has(names)).peekable();
     if forms.peek().is_some() {
-        let fits = forms.any(|(blocks, least, most, _)| blocks.contains(block) && (*least..=*most).contains(&args.len()));
-        return if fits { Treatment::Converted } else { Treatment::Closes("nginx does not take it here, or not with these arguments") };
+        let fits = forms.any(|(blocks, least, most, _)| {
+            blocks.contains(block) && (*least..=*most).contains(&args.len())
+        });
+        return if fits {
+            Treatment::Converted
+        } else {
+            Treatment::Closes("nginx does not take it here, or not with these arguments")
+        };
     }
     match (text(DIFFERENT), text(LOST)) {
-        _ if NEEDLESS_WITH.iter().any(|(arg, names)| args == [*arg] && has(names)) => Treatment::Needless,
+        _ if NEEDLESS_WITH
+            .iter()
+            .any(|(arg, names)| args == [*arg] && has(names)) =>
+        {
+            Treatment::Needless
+        }
         (Some(how), _) => Treatment::Differs(how),
         (_, Some(_)) if args == ["off"] => Treatment::Needless,
         (_, Some(what)) => Treatment::Lost(what),
         _ if has(NEEDLESS) => Treatment::Needless,
-        _ if name.starts_with("opentracing") || name.starts_with("opentelemetry") => Treatment::Differs("see `[telemetry]` for traces"),
-        _ if name.contains("lua") || name.starts_with("js_") || name.starts_with("perl") => Treatment::Closes("shoal runs no scripts"),
+        _ if name.starts_with("opentracing") || name.starts_with("opentelemetry") => {
+            Treatment::Differs("see `[telemetry]` for traces")
+        }
+        _ if name.contains("lua") || name.starts_with("js_") || name.starts_with("perl") => {
+            Treatment::Closes("shoal runs no scripts")
+        }
         _ if name == "ssi" || name.starts_with("ssi_") => {
             Treatment::Closes("shoal has no server-side includes, and would show their commands")
         }
-        _ if name.starts_with("fastcgi_") || name.starts_with("uwsgi_") || name.starts_with("scgi_") => {
+        _ if name.starts_with("fastcgi_")
+            || name.starts_with("uwsgi_")
+            || name.starts_with("scgi_") =>
+        {
             Treatment::Closes("shoal speaks only HTTP to endpoints")
         }
         _ => Treatment::Closes("it is not known, so it may protect something"),

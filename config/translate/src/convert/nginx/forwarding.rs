@@ -17,7 +17,13 @@ const TARGET: &[&str] = &["$(request_uri)", "$(uri)"];
 const SENT_TO_AUTH: [(&str, &[&str]); 11] = [
     ("host", &["$(host)", "$(http_host)", "$(proxy_host)"]),
     ("x-original-uri", TARGET),
-    ("x-original-url", &["$(scheme)://$(http_host)$(request_uri)", "$(scheme)://$(host)$(request_uri)"]),
+    (
+        "x-original-url",
+        &[
+            "$(scheme)://$(http_host)$(request_uri)",
+            "$(scheme)://$(host)$(request_uri)",
+        ],
+    ),
     ("x-original-method", &["$(request_method)"]),
     ("x-forwarded-for", ADDRESS),
     ("x-forwarded-proto", &["$(scheme)", "$(forwarded_proto)"]),
@@ -37,26 +43,50 @@ pub(super) fn is_forwarding_header(name: &str) -> bool {
 /// `value` are already substituted.
 pub(crate) fn is_sent_to_auth(name: &str, value: &str) -> bool {
     let is_callers_own = value == format!("$(http_{})", name.replace('-', "_"));
-    let is_usual = SENT_TO_AUTH.iter().any(|(sent, values)| *sent == name && values.contains(&value));
-    is_callers_own || is_usual || matches!(name, "connection" | "upgrade" | "content-length" | "content-type")
+    let is_usual = SENT_TO_AUTH
+        .iter()
+        .any(|(sent, values)| *sent == name && values.contains(&value));
+    is_callers_own
+        || is_usual
+        || matches!(
+            name,
+            "connection" | "upgrade" | "content-length" | "content-type"
+        )
 }
 
 impl<'a> Converter<'a> {
     /// Returns the networks for `trusted_proxies`. They apply to the whole node, so those of the first server that has any are used.
     pub(super) fn trusted_proxies(&mut self, servers: &[Scope<'a>]) -> Vec<Value> {
-        let Some(server) = servers.iter().find(|server| server.one(TRUSTED).is_some()) else { return Vec::new() };
-        self.real_ip = REAL_IP.iter().flat_map(|name| server.all(&[name])).collect();
+        let Some(server) = servers.iter().find(|server| server.one(TRUSTED).is_some()) else {
+            return Vec::new();
+        };
+        self.real_ip = REAL_IP
+            .iter()
+            .flat_map(|name| server.all(&[name]))
+            .collect();
         for directive in &self.real_ip {
             self.ledger.converted(&directive.origin);
         }
-        let networks = server.all(&[TRUSTED]).into_iter().filter(|it| it.arg(0) != "unix:");
-        let networks: Vec<Value> = networks.map(|it| text(&Variables::default().resolve(it.arg(0)))).collect();
+        let networks = server
+            .all(&[TRUSTED])
+            .into_iter()
+            .filter(|it| it.arg(0) != "unix:");
+        let networks: Vec<Value> = networks
+            .map(|it| text(&Variables::default().resolve(it.arg(0))))
+            .collect();
         let header = self.address_header();
         if header != "proxy_protocol" {
-            self.output.add("node", vec![("trusted_proxies", networks.clone().into()), ("client_ip_headers", json!([header]))]);
+            self.output.add(
+                "node",
+                vec![
+                    ("trusted_proxies", networks.clone().into()),
+                    ("client_ip_headers", json!([header])),
+                ],
+            );
         }
         if self.takes_last_address() {
-            let how = "without `real_ip_recursive`, nginx takes the last address, and shoal skips those of trusted proxies";
+            let how = "without `real_ip_recursive`, nginx takes the last address, \
+                       and shoal skips those of trusted proxies";
             self.ledger.differs(&self.real_ip[0].origin, how);
         }
         networks
@@ -68,7 +98,10 @@ impl<'a> Converter<'a> {
     }
 
     fn takes_last_address(&self) -> bool {
-        let is_recursive = self.real_ip.iter().any(|it| it.name() == "real_ip_recursive" && it.arg(0) == "on");
+        let is_recursive = self
+            .real_ip
+            .iter()
+            .any(|it| it.name() == "real_ip_recursive" && it.arg(0) == "on");
         self.address_header() == "x-forwarded-for" && !is_recursive
     }
 
@@ -81,28 +114,61 @@ impl<'a> Converter<'a> {
     fn trust_in_everybody(&self) -> Option<&'a Directive> {
         // The widest private networks are 10.0.0.0/8 and fc00::/7.
         let is_wide = |it: &&Directive| {
-            it.name() == TRUSTED && networks::parse([it.arg(0)]).is_some_and(|all| all.iter().any(|network| network.prefix_len() < 7))
+            it.name() == TRUSTED
+                && networks::parse([it.arg(0)])
+                    .is_some_and(|all| all.iter().any(|network| network.prefix_len() < 7))
         };
-        if self.has_trusted_proxies() { self.real_ip.iter().copied().find(is_wide) } else { None }
+        if self.has_trusted_proxies() {
+            self.real_ip.iter().copied().find(is_wide)
+        } else {
+            None
+        }
     }
 
     /// Closes a route (makes it answer 503) if its access checks would trust forwarding headers from other senders than nginx does.
     /// `by_address` says whether the route has network rules or limits.
     pub(super) fn check_trust(&mut self, requests: &RequestSet<'a>, by_address: bool) {
-        let by_address = by_address || requests.required.iter().any(|condition| condition.contains("client_ip"));
+        let by_address = by_address
+            || requests
+                .required
+                .iter()
+                .any(|condition| condition.contains("client_ip"));
         let asks_service = requests.scope.enabled("auth_request").is_some();
-        let own: Vec<&Directive> = REAL_IP.iter().flat_map(|name| requests.scope.all(&[name])).collect();
-        let differ = !own.iter().map(|it| &it.args).eq(self.real_ip.iter().map(|it| &it.args));
-        if let Some(first) = own.iter().chain(&self.real_ip).find(|it| differ && it.name() == TRUSTED) {
+        let own: Vec<&Directive> = REAL_IP
+            .iter()
+            .flat_map(|name| requests.scope.all(&[name]))
+            .collect();
+        let differ = !own
+            .iter()
+            .map(|it| &it.args)
+            .eq(self.real_ip.iter().map(|it| &it.args));
+        if let Some(first) = own
+            .iter()
+            .chain(&self.real_ip)
+            .find(|it| differ && it.name() == TRUSTED)
+        {
             let why = "shoal has one list of trusted proxies for all routes";
-            if !by_address { self.ledger.differs(&first.origin, why) } else { self.ledger.close(&first.origin, why) }
+            if !by_address {
+                self.ledger.differs(&first.origin, why)
+            } else {
+                self.ledger.close(&first.origin, why)
+            }
         }
-        let Some(wide) = self.trust_in_everybody() else { return };
+        let Some(wide) = self.trust_in_everybody() else {
+            return;
+        };
         if asks_service {
-            self.ledger.close(&wide.origin, "any caller could choose the host that `auth_request` is asked about; list only your proxies");
+            self.ledger.close(
+                &wide.origin,
+                "any caller could choose the host that `auth_request` is asked about; \
+                 list only your proxies",
+            );
         } else if by_address && self.takes_last_address() {
-            self.ledger
-                .close(&wide.origin, "any caller could choose its address, because shoal skips all trusted ones; list only your proxies");
+            self.ledger.close(
+                &wide.origin,
+                "any caller could choose its address, because shoal skips all trusted ones; \
+                 list only your proxies",
+            );
         }
     }
 }

@@ -16,7 +16,14 @@ impl NamePattern {
     pub(super) fn new(pattern: &str) -> Option<Self> {
         let (mut regex, mut rest) = (String::new(), pattern.chars());
         while let Some(next) = rest.next() {
-            match (next, if next == '[' { class(rest.as_str()) } else { None }) {
+            match (
+                next,
+                if next == '[' {
+                    class(rest.as_str())
+                } else {
+                    None
+                },
+            ) {
                 (_, Some((class, after))) => {
                     regex += &class;
                     rest = after.chars();
@@ -29,7 +36,10 @@ impl NamePattern {
         }
         Some(Self {
             regex: Regex::new(&format!("^(?s:{regex})$")).ok()?,
-            takes_hidden: pattern.strip_prefix('\\').unwrap_or(pattern).starts_with('.'),
+            takes_hidden: pattern
+                .strip_prefix('\\')
+                .unwrap_or(pattern)
+                .starts_with('.'),
         })
     }
 
@@ -41,7 +51,14 @@ impl NamePattern {
 /// Translates the class that begins after a `[`, and returns the text after it. `None` if it has no end.
 fn class(text: &str) -> Option<(String, &str)> {
     let members = text.strip_prefix(['!', '^']).unwrap_or(text);
-    let (mut regex, mut rest) = (String::from(if members.len() < text.len() { "[^" } else { "[" }), members.chars());
+    let (mut regex, mut rest) = (
+        String::from(if members.len() < text.len() {
+            "[^"
+        } else {
+            "["
+        }),
+        members.chars(),
+    );
     loop {
         let is_first = rest.as_str().len() == members.len();
         match rest.next()? {
@@ -53,7 +70,11 @@ fn class(text: &str) -> Option<(String, &str)> {
                 rest = after.chars();
             }
             // In the locale of nginx, `[=a=]` and `[.a.]` stand for `a`.
-            '[' if matches!(rest.as_str().as_bytes(), [b'=', _, b'=', b']', ..] | [b'.', _, b'.', b']', ..]) => {
+            '[' if matches!(
+                rest.as_str().as_bytes(),
+                [b'=', _, b'=', b']', ..] | [b'.', _, b'.', b']', ..]
+            ) =>
+            {
                 regex += &literal(rest.nth(1)?);
                 rest.nth(1);
             }

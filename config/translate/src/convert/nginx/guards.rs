@@ -14,8 +14,20 @@ impl<'a> Converter<'a> {
     pub(super) fn guards(&mut self, requests: &RequestSet<'a>) -> Option<Keys> {
         let access = requests.scope.all(&["allow", "deny"]);
         let mut providers: Vec<Value> = Vec::new();
-        providers.extend(requests.scope.enabled("auth_basic").and_then(|basic| self.basic(requests, basic)).map(Value::from));
-        providers.extend(requests.scope.enabled("auth_request").and_then(|request| self.external(requests, request)).map(Value::from));
+        providers.extend(
+            requests
+                .scope
+                .enabled("auth_basic")
+                .and_then(|basic| self.basic(requests, basic))
+                .map(Value::from),
+        );
+        providers.extend(
+            requests
+                .scope
+                .enabled("auth_request")
+                .and_then(|request| self.external(requests, request))
+                .map(Value::from),
+        );
         for line in &access {
             self.ledger.converted(&line.origin);
         }
@@ -26,28 +38,46 @@ impl<'a> Converter<'a> {
             .filter(|it| it.arg(0) == "any" && !providers.is_empty());
         let mut auth = Some(providers.clone())
             .filter(|all| !all.is_empty())
-            .map(|all| if all.len() == 1 { one_or_many(all) } else { json!({ "all": all }) });
+            .map(|all| {
+                if all.len() == 1 {
+                    one_or_many(all)
+                } else {
+                    json!({ "all": all })
+                }
+            });
         let mut keys = Keys::new();
         if any.is_none() {
             keys = self.networks(requests, &access)?;
         } else {
             // Only a caller that an `allow` names needs no credential.
             let end = access.last().map(|last| Directive {
-                origin: Origin { name: "deny".into(), ..last.origin.clone() },
+                origin: Origin {
+                    name: "deny".into(),
+                    ..last.origin.clone()
+                },
                 args: vec!["all".into()],
                 block: Vec::new(),
             });
-            let exempt = end.as_ref().and_then(|end| self.networks(requests, &[&access[..], &[end]].concat()));
+            let exempt = end
+                .as_ref()
+                .and_then(|end| self.networks(requests, &[&access[..], &[end]].concat()));
             auth = match exempt.as_deref() {
                 None => Some(one_or_many(providers)),
-                Some([("allow", networks)]) => Some(json!({ "any": one_or_many(providers), "except": networks })),
-                Some([("deny", networks)]) => Some(json!({ "any": one_or_many(providers), "except": all_but(networks) })),
+                Some([("allow", networks)]) => {
+                    Some(json!({ "any": one_or_many(providers), "except": networks }))
+                }
+                Some([("deny", networks)]) => {
+                    Some(json!({ "any": one_or_many(providers), "except": all_but(networks) }))
+                }
                 Some(_) => None,
             };
         }
         let limits = self.limits(requests);
         keys.extend((!limits.is_empty()).then(|| ("limit", one_or_many(limits))));
-        self.check_trust(requests, !keys.is_empty() || any.is_some() && !access.is_empty());
+        self.check_trust(
+            requests,
+            !keys.is_empty() || any.is_some() && !access.is_empty(),
+        );
         keys.extend(auth.map(|auth| ("auth", auth)));
         Some(self.with_earlier_guards(requests, keys))
     }
@@ -56,12 +86,16 @@ impl<'a> Converter<'a> {
     /// locations. Only the first location with limits counts requests.
     fn with_earlier_guards(&mut self, requests: &RequestSet<'a>, mut keys: Keys) -> Keys {
         for (key, earlier) in &requests.earlier_guards {
-            match (keys.iter_mut().find(|(own, _)| own == key), requests.location.directive) {
+            match (
+                keys.iter_mut().find(|(own, _)| own == key),
+                requests.location.directive,
+            ) {
                 (None, _) => keys.push((key, earlier.clone())),
                 (Some((_, own)), _) if *key == "limit" || own == earlier => own.clone_from(earlier),
-                (_, Some(location)) => {
-                    self.ledger.close_always(&location.origin, &format!("it has another `{key}` than the location that leads to it"))
-                }
+                (_, Some(location)) => self.ledger.close_always(
+                    &location.origin,
+                    &format!("it has another `{key}` than the location that leads to it"),
+                ),
                 (_, None) => {}
             }
         }
@@ -73,7 +107,13 @@ impl<'a> Converter<'a> {
         let mut allowed = Vec::<IpNet>::new();
         let mut denied = Vec::<IpNet>::new();
         let texts = |list: &[IpNet]| -> Value {
-            let text = |it: &IpNet| if it.prefix_len() == it.max_prefix_len() { it.addr().to_string() } else { it.to_string() };
+            let text = |it: &IpNet| {
+                if it.prefix_len() == it.max_prefix_len() {
+                    it.addr().to_string()
+                } else {
+                    it.to_string()
+                }
+            };
             IpNet::aggregate(&list.to_vec()).iter().map(text).collect()
         };
         let mut variables = Vec::new();
@@ -92,31 +132,67 @@ impl<'a> Converter<'a> {
                 variables.push(text(&written));
                 continue;
             }
-            let (own, earlier) = if is_allow { (&mut allowed, &denied) } else { (&mut denied, &allowed) };
-            match networks::parse([&*written]).and_then(|network| networks::without_all(network, earlier)) {
+            let (own, earlier) = if is_allow {
+                (&mut allowed, &denied)
+            } else {
+                (&mut denied, &allowed)
+            };
+            match networks::parse([&*written])
+                .and_then(|network| networks::without_all(network, earlier))
+            {
                 Some(rest) if is_allow || variables.is_empty() => own.extend(rest),
-                _ => self.ledger.close(&line.origin, "it is not a network that can be set apart from those before it"),
+                _ => self.ledger.close(
+                    &line.origin,
+                    "it is not a network that can be set apart from those before it",
+                ),
             }
         }
-        Some(if denied.is_empty() { Keys::new() } else { vec![("deny", texts(&denied))] })
+        Some(if denied.is_empty() {
+            Keys::new()
+        } else {
+            vec![("deny", texts(&denied))]
+        })
     }
 
     fn basic(&mut self, requests: &RequestSet<'a>, basic: &Directive) -> Option<String> {
         let file = requests.scope.one("auth_basic_user_file");
-        let resolved = file.map(|file| requests.resolve(file.arg(0))).filter(|file| !file.contains("$("));
-        let (Some(file), Some(resolved), false) = (file, resolved, basic.arg(0).contains('$')) else {
-            self.ledger.close(&basic.origin, "it needs one fixed file of users");
+        let resolved = file
+            .map(|file| requests.resolve(file.arg(0)))
+            .filter(|file| !file.contains("$("));
+        let (Some(file), Some(resolved), false) = (file, resolved, basic.arg(0).contains('$'))
+        else {
+            self.ledger
+                .close(&basic.origin, "it needs one fixed file of users");
             return None;
         };
         self.ledger.converted(&file.origin);
-        self.ledger.differs(&basic.origin, "endpoints get the user in `X-Shoal-Client`, and no `Authorization`; the realm is `shoal`");
-        Some(self.output.define("auth", "users", vec![("type", "basic".into()), ("file", text(&resolved))]))
+        self.ledger.differs(
+            &basic.origin,
+            "endpoints get the user in `X-Shoal-Client`, and no `Authorization`; \
+             the realm is `shoal`",
+        );
+        Some(self.output.define(
+            "auth",
+            "users",
+            vec![("type", "basic".into()), ("file", text(&resolved))],
+        ))
     }
 }
 
 /// Returns the list of networks that covers every IP address outside the `denied` networks.
 fn all_but(denied: &Value) -> Value {
-    let denied = networks::parse(denied.as_array().into_iter().flatten().filter_map(Value::as_str));
-    let rest = networks::parse(["0.0.0.0/0", "::/0"]).zip(denied).and_then(|(all, denied)| networks::without_all(all, &denied));
-    rest.unwrap_or_default().iter().map(ToString::to_string).collect()
+    let denied = networks::parse(
+        denied
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str),
+    );
+    let rest = networks::parse(["0.0.0.0/0", "::/0"])
+        .zip(denied)
+        .and_then(|(all, denied)| networks::without_all(all, &denied));
+    rest.unwrap_or_default()
+        .iter()
+        .map(ToString::to_string)
+        .collect()
 }

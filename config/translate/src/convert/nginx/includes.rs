@@ -19,12 +19,20 @@ const FILES_MAX: usize = 20_000;
 const SECTION: &str = "# configuration file ";
 
 /// Parses an nginx file and expands its includes. An `include` stays in the result only if its file is missing.
-pub(super) fn read(path: &Path, text: &str, source: &dyn ConfigSource) -> Result<Vec<Directive>, ConvertError> {
+pub(super) fn read(
+    path: &Path,
+    text: &str,
+    source: &dyn ConfigSource,
+) -> Result<Vec<Directive>, ConvertError> {
     let mut sections = BTreeMap::<PathBuf, String>::new();
     let mut first = None;
     let mut current = None;
     for line in text.split_inclusive('\n') {
-        if let Some(name) = line.trim_end().strip_prefix(SECTION).and_then(|rest| rest.strip_suffix(':')) {
+        if let Some(name) = line
+            .trim_end()
+            .strip_prefix(SECTION)
+            .and_then(|rest| rest.strip_suffix(':'))
+        {
             first = first.or(Some(Path::new(name)));
             current = Some(sections.entry(name.into()).or_default());
         } else if let Some(section) = &mut current {
@@ -35,8 +43,14 @@ pub(super) fn read(path: &Path, text: &str, source: &dyn ConfigSource) -> Result
     }
     let main = first.unwrap_or(path);
     let text = sections.get(main).map_or(text, String::as_str);
-    let mut reader =
-        Reader { directory: main.parent().unwrap_or(Path::new("")), sections: &sections, source, size: 0, files: 0, serial: 0 };
+    let mut reader = Reader {
+        directory: main.parent().unwrap_or(Path::new("")),
+        sections: &sections,
+        source,
+        size: 0,
+        files: 0,
+        serial: 0,
+    };
     reader.file(main, text, 0)
 }
 
@@ -52,19 +66,38 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn file(&mut self, path: &Path, text: &str, depth: usize) -> Result<Vec<Directive>, ConvertError> {
+    fn file(
+        &mut self,
+        path: &Path,
+        text: &str,
+        depth: usize,
+    ) -> Result<Vec<Directive>, ConvertError> {
         self.size += text.len();
         self.files += 1;
         if self.size > CONVERT_SIZE_MAX || self.files > FILES_MAX {
-            let message = format!("with its includes, it has more than {} MiB or {FILES_MAX} files", CONVERT_SIZE_MAX >> 20);
-            return Err(ConvertError::too_large(message, "convert its servers in several parts"));
+            let message = format!(
+                "with its includes, it has more than {} MiB or {FILES_MAX} files",
+                CONVERT_SIZE_MAX >> 20
+            );
+            return Err(ConvertError::too_large(
+                message,
+                "convert its servers in several parts",
+            ));
         }
-        let name = path.strip_prefix(self.directory).unwrap_or(path).display().to_string();
+        let name = path
+            .strip_prefix(self.directory)
+            .unwrap_or(path)
+            .display()
+            .to_string();
         let directives = parse(&name, text, depth, &mut self.serial)?;
         self.with_includes(directives, depth)
     }
 
-    fn with_includes(&mut self, directives: Vec<Directive>, depth: usize) -> Result<Vec<Directive>, ConvertError> {
+    fn with_includes(
+        &mut self,
+        directives: Vec<Directive>,
+        depth: usize,
+    ) -> Result<Vec<Directive>, ConvertError> {
         let mut all = Vec::new();
         for mut directive in directives {
             let is_include = directive.name() == "include" && directive.args.len() == 1;
@@ -84,11 +117,23 @@ impl Reader<'_> {
 
     /// Returns the files that an `include` names. In a copy of nginx's directory, a path in `/etc/nginx` refers to the copied file.
     fn find(&self, written: &Path) -> Option<Vec<(PathBuf, String)>> {
-        let copy = if self.sections.is_empty() { written.strip_prefix("/etc/nginx").ok() } else { None };
-        for path in copy.into_iter().chain([written]).map(|name| self.directory.join(name)) {
+        let copy = if self.sections.is_empty() {
+            written.strip_prefix("/etc/nginx").ok()
+        } else {
+            None
+        };
+        for path in copy
+            .into_iter()
+            .chain([written])
+            .map(|name| self.directory.join(name))
+        {
             let files = self.files_of(&path);
             // The file of this machine must not take the place of a copy that may not be read.
-            let is_denied = || self.source.read(&path).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied);
+            let is_denied = || {
+                self.source
+                    .read(&path)
+                    .is_err_and(|error| error.kind() == ErrorKind::PermissionDenied)
+            };
             if files.is_some() || copy.is_some() && is_denied() {
                 return files;
             }
@@ -98,20 +143,36 @@ impl Reader<'_> {
 
     /// Returns the path and text of each file that matches `path`. Returns `None` if the file, or the directory of a pattern, is missing.
     fn files_of(&self, path: &Path) -> Option<Vec<(PathBuf, String)>> {
-        let paths =
-            if is_pattern(path.strip_prefix(self.directory).unwrap_or(path).to_str()?) { self.matches(path)? } else { vec![path.into()] };
+        let paths = if is_pattern(path.strip_prefix(self.directory).unwrap_or(path).to_str()?) {
+            self.matches(path)?
+        } else {
+            vec![path.into()]
+        };
         let text = |path: &Path| match self.sections.is_empty() {
-            true => self.source.read(path).ok().map(|content| String::from_utf8_lossy(&content).into_owned()),
+            true => self
+                .source
+                .read(path)
+                .ok()
+                .map(|content| String::from_utf8_lossy(&content).into_owned()),
             false => self.sections.get(path).cloned(),
         };
-        paths.into_iter().map(|path| text(&path).map(|text| (path, text))).collect()
+        paths
+            .into_iter()
+            .map(|path| text(&path).map(|text| (path, text)))
+            .collect()
     }
 
     /// Returns the paths that a pattern matches, in nginx's order. `None` if the directory before its first wildcard is missing, or if
     /// any directory cannot be read.
     fn matches(&self, pattern: &Path) -> Option<Vec<PathBuf>> {
         let start = pattern.ancestors().find(|start| {
-            *start == self.directory || !is_pattern(&start.strip_prefix(self.directory).unwrap_or(start).to_string_lossy())
+            *start == self.directory
+                || !is_pattern(
+                    &start
+                        .strip_prefix(self.directory)
+                        .unwrap_or(start)
+                        .to_string_lossy(),
+                )
         })?;
         let mut found = vec![start.to_path_buf()];
         for segment in pattern.strip_prefix(start).ok()? {
@@ -119,8 +180,18 @@ impl Reader<'_> {
             for directory in std::mem::take(&mut found) {
                 match self.names_in(&directory) {
                     Ok(_) if segment == ".." => found.push(directory.join(segment)),
-                    Ok(names) => found.extend(names.iter().filter(|it| name.matches(&it.to_string_lossy())).map(|it| directory.join(it))),
-                    Err(error) if directory != start && matches!(error.kind(), ErrorKind::NotADirectory | ErrorKind::NotFound) => {}
+                    Ok(names) => found.extend(
+                        names
+                            .iter()
+                            .filter(|it| name.matches(&it.to_string_lossy()))
+                            .map(|it| directory.join(it)),
+                    ),
+                    Err(error)
+                        if directory != start
+                            && matches!(
+                                error.kind(),
+                                ErrorKind::NotADirectory | ErrorKind::NotFound
+                            ) => {}
                     Err(_) => return None,
                 }
                 if found.len() > FILES_MAX {
@@ -134,10 +205,22 @@ impl Reader<'_> {
 
     fn names_in(&self, directory: &Path) -> io::Result<BTreeSet<OsString>> {
         if !self.sections.is_empty() {
-            let below = self.sections.range(directory.to_path_buf()..).map_while(|(path, _)| path.strip_prefix(directory).ok());
-            return Ok(below.filter_map(|path| Some(path.iter().next()?.into())).collect());
+            let below = self
+                .sections
+                .range(directory.to_path_buf()..)
+                .map_while(|(path, _)| path.strip_prefix(directory).ok());
+            return Ok(below
+                .filter_map(|path| Some(path.iter().next()?.into()))
+                .collect());
         }
-        let paths = self.source.list(if directory.as_os_str().is_empty() { Path::new(".") } else { directory })?;
-        Ok(paths.iter().filter_map(|path| Some(path.file_name()?.into())).collect())
+        let paths = self.source.list(if directory.as_os_str().is_empty() {
+            Path::new(".")
+        } else {
+            directory
+        })?;
+        Ok(paths
+            .iter()
+            .filter_map(|path| Some(path.file_name()?.into()))
+            .collect())
     }
 }

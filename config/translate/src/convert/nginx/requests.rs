@@ -105,7 +105,11 @@ impl<'a> RequestSet<'a> {
     /// Returns the subset of these requests whose path is in `paths`.
     pub(super) fn narrowed(&self, paths: Paths) -> Self {
         let rebase = |text: &str| rebased(text, &self.paths, &paths);
-        let mut part = Self { target: self.target.as_deref().map(rebase), paths: paths.clone(), ..self.clone() };
+        let mut part = Self {
+            target: self.target.as_deref().map(rebase),
+            paths: paths.clone(),
+            ..self.clone()
+        };
         part.variables.change_values(rebase);
         part
     }
@@ -116,7 +120,10 @@ impl<'a> RequestSet<'a> {
 
     /// Returns the current value of `$uri`, with captures as placeholders.
     pub(super) fn path(&self) -> String {
-        self.target.as_ref().map_or_else(|| self.paths.template(), |target| target.split('?').next().unwrap_or_default().into())
+        self.target.as_ref().map_or_else(
+            || self.paths.template(),
+            |target| target.split('?').next().unwrap_or_default().into(),
+        )
     }
 
     /// Returns the paths that `$uri` may have now, or `None` if it depends on anything but the caller's path.
@@ -125,24 +132,42 @@ impl<'a> RequestSet<'a> {
             return Some(self.paths.clone());
         }
         let path = Some(self.path()).filter(|path| path.starts_with('/') && !path.contains('$'))?;
-        let Some((start, _)) = path.split_once('{') else { return Some(Paths::Exact(path)) };
+        let Some((start, _)) = path.split_once('{') else {
+            return Some(Paths::Exact(path));
+        };
         if matches!(self.paths, Paths::Prefix(_)) && path.strip_prefix(start) == Some("{rest}") {
             return Some(Paths::prefix(start));
         }
         let own = self.paths.regex();
         let mut regex = String::new();
         for (index, piece) in path.split(['{', '}']).enumerate() {
-            regex += &if index % 2 == 0 { regex::escape(piece) } else { format!("(?:{})", group_of(&own, piece).unwrap_or(".*")) };
+            regex += &if index % 2 == 0 {
+                regex::escape(piece)
+            } else {
+                format!("(?:{})", group_of(&own, piece).unwrap_or(".*"))
+            };
         }
-        Some(Paths::Regex { start: start.into(), regex })
+        Some(Paths::Regex {
+            start: start.into(),
+            regex,
+        })
     }
 }
 
 /// Returns the pattern of the group `name` in `regex`, if it takes part in every match, has no nested groups and is case-sensitive.
 fn group_of<'r>(regex: &'r str, name: &str) -> Option<&'r str> {
-    let (inner, after) = regex.split_once(&format!("(?<{name}>"))?.1.split_once(')')?;
-    let is_optional = after.starts_with(['?', '*', '{']) || after.contains(")?") || regex.replace(inner, "").contains('|');
-    (!inner.contains(['(', '$']) && !inner.ends_with('\\') && !regex.contains("(?i") && !is_optional).then_some(inner)
+    let (inner, after) = regex
+        .split_once(&format!("(?<{name}>"))?
+        .1
+        .split_once(')')?;
+    let is_optional = after.starts_with(['?', '*', '{'])
+        || after.contains(")?")
+        || regex.replace(inner, "").contains('|');
+    (!inner.contains(['(', '$'])
+        && !inner.ends_with('\\')
+        && !regex.contains("(?i")
+        && !is_optional)
+        .then_some(inner)
 }
 
 /// Rewrites the capture placeholders in `text`, such as `{rest}`, which refer to the path set `old`, so that they refer to its subset
@@ -158,8 +183,16 @@ pub(super) fn rebased(text: &str, old: &Paths, new: &Paths) -> String {
     match new {
         Paths::Regex { regex, .. } if *regex == old.regex() => text,
         Paths::Exact(path) => {
-            let found = Regex::new(&format!("^(?:{})$", old.regex())).ok().and_then(|regex| regex.captures(path));
-            values::with_groups(&text, |name| found.as_ref().and_then(|it| it.name(name)).map_or("", |group| group.as_str()).into())
+            let found = Regex::new(&format!("^(?:{})$", old.regex()))
+                .ok()
+                .and_then(|regex| regex.captures(path));
+            values::with_groups(&text, |name| {
+                found
+                    .as_ref()
+                    .and_then(|it| it.name(name))
+                    .map_or("", |group| group.as_str())
+                    .into()
+            })
         }
         // The route will not have that expression, so the group is not known.
         _ => values::with_groups(&text, |name| format!("$({})", &name[1..])),

@@ -29,19 +29,27 @@ impl<'a> Block<'a> {
             ledger.needless(origin);
             match treatment(directive.name(), &directive.args, kind) {
                 // Modules are loaded there, and their directives are not known.
-                _ if directive.name() == "include" && kind == 'm' && directive.arg(0).contains("modules") => {}
+                _ if directive.name() == "include"
+                    && kind == 'm'
+                    && directive.arg(0).contains("modules") => {}
                 _ if directive.name() == "include" => {
                     let why = format!("`{}` is missing, or cannot be read", directive.arg(0));
                     let reasons = ledger.reasons.len();
                     ledger.close(origin, &why);
                     // `--ignore` may have accepted it.
                     if ledger.reasons.len() > reasons {
-                        block.missing_include.get_or_insert(format!("{origin}: {why}"));
+                        block
+                            .missing_include
+                            .get_or_insert(format!("{origin}: {why}"));
                     }
                 }
                 Treatment::Converted => {
                     block.in_order.push(directive);
-                    block.by_name.entry(directive.name()).or_default().push(directive);
+                    block
+                        .by_name
+                        .entry(directive.name())
+                        .or_default()
+                        .push(directive);
                 }
                 Treatment::Needless => {}
                 Treatment::Differs(how) => ledger.differs(origin, how),
@@ -85,8 +93,20 @@ impl<'a> Scope<'a> {
 
     /// Returns the directives with these names from the innermost block that has any: one `add_header` cancels all inherited ones.
     pub(super) fn all(&self, names: &[&str]) -> Vec<&'a Directive> {
-        let of = |block: &Rc<Block<'a>>| names.iter().flat_map(|name| block.all(name)).copied().collect::<Vec<_>>();
-        let mut found = self.0.iter().rev().map(of).find(|found| !found.is_empty()).unwrap_or_default();
+        let of = |block: &Rc<Block<'a>>| {
+            names
+                .iter()
+                .flat_map(|name| block.all(name))
+                .copied()
+                .collect::<Vec<_>>()
+        };
+        let mut found = self
+            .0
+            .iter()
+            .rev()
+            .map(of)
+            .find(|found| !found.is_empty())
+            .unwrap_or_default();
         found.sort_by_key(|directive| directive.origin.serial);
         found
     }

@@ -47,7 +47,9 @@ impl<'a> Converter<'a> {
         let mut unnamed = Vec::new();
         for directive in &directives {
             self.ledger.converted(&directive.origin);
-            let server = self.http.enter(Block::read(&directive.block, 's', &mut self.ledger));
+            let server = self
+                .http
+                .enter(Block::read(&directive.block, 's', &mut self.ledger));
             names.push(self.names(&server));
             unnamed.push(self.ledger.take_reasons());
             comments.push(self.ledger.take_comments());
@@ -55,17 +57,28 @@ impl<'a> Converter<'a> {
         }
         let mut closed = vec![Vec::new(); servers.len()];
         let listeners = self.listeners(&servers, &mut closed);
-        self.output.head.extend(self.ledger.take_comments().iter().map(ToString::to_string));
+        self.output
+            .head
+            .extend(self.ledger.take_comments().iter().map(ToString::to_string));
 
         let mut asked = Vec::new();
         for directive in &directives {
             self.add_asked_hosts(&directive.block, 0, &mut asked);
         }
-        let hosts: Vec<Vec<Hosts>> = listeners.iter().map(|listener| hosts_on(listener, &names, &unnamed, &asked)).collect();
+        let hosts: Vec<Vec<Hosts>> = listeners
+            .iter()
+            .map(|listener| hosts_on(listener, &names, &unnamed, &asked))
+            .collect();
         for (index, server) in servers.iter().enumerate() {
             self.read_locations(server);
-            let title = if servers.len() > 1 { names[index].first().map_or("", String::as_str) } else { "" };
-            let own = listeners.iter().zip(hosts.iter().map(|hosts| &hosts[index]));
+            let title = if servers.len() > 1 {
+                names[index].first().map_or("", String::as_str)
+            } else {
+                ""
+            };
+            let own = listeners
+                .iter()
+                .zip(hosts.iter().map(|hosts| &hosts[index]));
             let reads_host = self.add_asked_hosts(&directives[index].block, 0, &mut Vec::new());
             for mut audience in self.audiences(server, own, reads_host) {
                 let mut rules = std::mem::take(&mut audience.rules);
@@ -73,23 +86,62 @@ impl<'a> Converter<'a> {
                     rule.id = format!("{title} {}", rule.id);
                     rule.table.closed.extend(closed[index].iter().cloned());
                     if audience.listeners.len() < listeners.len() {
-                        rule.table.keys.insert(0, ("listen", json!(audience.listeners)));
+                        rule.table
+                            .keys
+                            .insert(0, ("listen", json!(audience.listeners)));
                     }
                 }
                 let mut routes = order::routes(&rules, &audience.hosts).unwrap_or_else(|error| {
-                    self.ledger.close_always(&directives[index].origin, &format!("{}; {}", error.message, error.help));
-                    let table =
-                        Table { keys: vec![("listen", json!(audience.listeners))], closed: self.ledger.take_reasons(), ..Table::default() };
-                    let all =
-                        Rule { id: title.into(), hosts: Vec::new(), methods: Vec::new(), paths: Paths::prefix("/"), position: 0, table };
-                    audience.hosts.chunks(1).flat_map(|host| order::routes(std::slice::from_ref(&all), host).unwrap_or_default()).collect()
+                    self.ledger.close_always(
+                        &directives[index].origin,
+                        &format!("{}; {}", error.message, error.help),
+                    );
+                    let table = Table {
+                        keys: vec![("listen", json!(audience.listeners))],
+                        closed: self.ledger.take_reasons(),
+                        ..Table::default()
+                    };
+                    let all = Rule {
+                        id: title.into(),
+                        hosts: Vec::new(),
+                        methods: Vec::new(),
+                        paths: Paths::prefix("/"),
+                        position: 0,
+                        table,
+                    };
+                    audience
+                        .hosts
+                        .chunks(1)
+                        .flat_map(|host| {
+                            order::routes(std::slice::from_ref(&all), host).unwrap_or_default()
+                        })
+                        .collect()
                 });
                 if let Some(first) = routes.first_mut() {
-                    let hosts: Vec<&str> =
-                        audience.hosts.iter().map(|host| if host.is_empty() { "any other host" } else { host }).collect();
-                    let hosts = if servers.len() == 1 && audience.hosts == [""] { "any host".into() } else { hosts.join(", ") };
-                    let heading = Comment::Heading(format!("== {}: server for {hosts}", directives[index].origin.place));
-                    first.comments.splice(0..0, [heading].into_iter().chain(comments[index].iter().cloned()));
+                    let hosts: Vec<&str> = audience
+                        .hosts
+                        .iter()
+                        .map(|host| {
+                            if host.is_empty() {
+                                "any other host"
+                            } else {
+                                host
+                            }
+                        })
+                        .collect();
+                    let hosts = if servers.len() == 1 && audience.hosts == [""] {
+                        "any host".into()
+                    } else {
+                        hosts.join(", ")
+                    };
+                    let heading = Comment::Heading(format!(
+                        "== {}: server for {hosts}",
+                        directives[index].origin.place
+                    ));
+                    first.comments.splice(
+                        0..0,
+                        [heading].into_iter().chain(comments[index].iter().cloned()),
+                    );
                 }
                 self.output.add_routes(routes);
             }
@@ -105,33 +157,59 @@ impl<'a> Converter<'a> {
         reads_host: bool,
     ) -> Vec<Audience> {
         let mut all: Vec<Audience> = Vec::new();
-        for (listener, Hosts { names, is_default, needs_names, unknown }) in on {
+        for (
+            listener,
+            Hosts {
+                names,
+                is_default,
+                needs_names,
+                unknown,
+            },
+        ) in on
+        {
             let mut of_listener: Vec<(Vec<String>, Vec<Rule>)> = Vec::new();
             let mut shared = None;
             for host in names.iter().cloned().chain(is_default.then(String::new)) {
                 let mut facts = listener.facts();
-                facts.extend((reads_host && !host.is_empty() && !host.contains(['*', '$'])).then(|| ("host", host.clone())));
-                let is_rejected = listener.is_tls && !is_default && server.enabled("ssl_reject_handshake").is_some();
+                facts.extend(
+                    (reads_host && !host.is_empty() && !host.contains(['*', '$']))
+                        .then(|| ("host", host.clone())),
+                );
+                let is_rejected = listener.is_tls
+                    && !is_default
+                    && server.enabled("ssl_reject_handshake").is_some();
                 let mut rules = match (is_rejected, reads_host) {
                     (true, _) => self.rejecting_rules(server),
                     (_, true) => self.server_rules(server, facts),
-                    (_, false) => shared.get_or_insert_with(|| self.server_rules(server, facts)).clone(),
+                    (_, false) => shared
+                        .get_or_insert_with(|| self.server_rules(server, facts))
+                        .clone(),
                 };
                 if host.is_empty() {
                     for rule in &mut rules {
                         rule.table.closed.extend(unknown.iter().cloned());
                     }
                 }
-                match of_listener.iter_mut().find(|(_, other)| are_alike(other, &rules)) {
+                match of_listener
+                    .iter_mut()
+                    .find(|(_, other)| are_alike(other, &rules))
+                {
                     Some((hosts, _)) if host.is_empty() && !needs_names => *hosts = vec![host],
                     Some((hosts, _)) => hosts.push(host),
                     None => of_listener.push((vec![host], rules)),
                 }
             }
             for (hosts, rules) in of_listener {
-                match all.iter_mut().find(|other| other.hosts == hosts && are_alike(&other.rules, &rules)) {
+                match all
+                    .iter_mut()
+                    .find(|other| other.hosts == hosts && are_alike(&other.rules, &rules))
+                {
                     Some(other) => other.listeners.push(listener.name.clone()),
-                    None => all.push(Audience { hosts, listeners: vec![listener.name.clone()], rules }),
+                    None => all.push(Audience {
+                        hosts,
+                        listeners: vec![listener.name.clone()],
+                        rules,
+                    }),
                 }
             }
         }
@@ -139,7 +217,12 @@ impl<'a> Converter<'a> {
     }
 
     /// Adds to `asked` the hosts that an nginx `if` or `map` in `directives` compares with. Returns whether any of them reads the host.
-    fn add_asked_hosts(&self, directives: &[Directive], depth: usize, asked: &mut Vec<String>) -> bool {
+    fn add_asked_hosts(
+        &self,
+        directives: &[Directive],
+        depth: usize,
+        asked: &mut Vec<String>,
+    ) -> bool {
         let is_host = |variable: &str| ["$host", "$http_host"].contains(&variable);
         let mut reads_host = false;
         for directive in directives {
@@ -147,19 +230,42 @@ impl<'a> Converter<'a> {
                 reads_host |= is_host(condition.variable);
                 // A `set` may have copied the host.
                 if let Comparison::Equals(host) = condition.comparison {
-                    asked.extend((is_host(condition.variable) || host.contains('.')).then(|| host.into()));
+                    asked.extend(
+                        (is_host(condition.variable) || host.contains('.')).then(|| host.into()),
+                    );
                 }
             }
             reads_host |= directive.name() == "set" && is_host(directive.arg(1));
-            for arg in directive.args.iter().filter(|arg| depth < maps::DEPTH_MAX && arg.contains('$')) {
+            for arg in directive
+                .args
+                .iter()
+                .filter(|arg| depth < maps::DEPTH_MAX && arg.contains('$'))
+            {
                 let resolved = Variables::default().resolve(arg);
-                for map in super::values::variables_in(&resolved).filter_map(|name| self.maps.get(name)) {
-                    if is_host(map.arg(0)) && map.block.iter().any(|entry| !["", "default"].contains(&entry.name())) {
+                for map in
+                    super::values::variables_in(&resolved).filter_map(|name| self.maps.get(name))
+                {
+                    if is_host(map.arg(0))
+                        && map
+                            .block
+                            .iter()
+                            .any(|entry| !["", "default"].contains(&entry.name()))
+                    {
                         reads_host = true;
-                        asked.extend(map.block.iter().filter(|it| it.name() != "default").map(|entry| entry.name().to_ascii_lowercase()));
+                        asked.extend(
+                            map.block
+                                .iter()
+                                .filter(|it| it.name() != "default")
+                                .map(|entry| entry.name().to_ascii_lowercase()),
+                        );
                     }
-                    let source = Directive { origin: map.origin.clone(), args: vec![map.arg(0).into()], block: Vec::new() };
-                    reads_host |= self.add_asked_hosts(&[source], depth + 1, asked) | self.add_asked_hosts(&map.block, depth + 1, asked);
+                    let source = Directive {
+                        origin: map.origin.clone(),
+                        args: vec![map.arg(0).into()],
+                        block: Vec::new(),
+                    };
+                    reads_host |= self.add_asked_hosts(&[source], depth + 1, asked)
+                        | self.add_asked_hosts(&map.block, depth + 1, asked);
                 }
             }
             reads_host |= self.add_asked_hosts(&directive.block, depth, asked);
@@ -170,13 +276,22 @@ impl<'a> Converter<'a> {
 
     /// Returns the rules for a server with `ssl_reject_handshake`. Its requests can still arrive on a connection for another name.
     fn rejecting_rules(&mut self, server: &Scope<'a>) -> Vec<Rule> {
-        let requests =
-            super::requests::RequestSet::new(&std::rc::Rc::new(super::locations::Location::of_server(server)), Variables::default());
+        let requests = super::requests::RequestSet::new(
+            &std::rc::Rc::new(super::locations::Location::of_server(server)),
+            Variables::default(),
+        );
         if let Some(reject) = server.one("ssl_reject_handshake") {
-            self.ledger.differs(&reject.origin, "requests for this host get 421, where the handshake succeeds");
+            self.ledger.differs(
+                &reject.origin,
+                "requests for this host get 421, where the handshake succeeds",
+            );
         }
         let mut rules = Vec::new();
-        self.add_rule(&requests, vec![("respond", json!({ "status": 421 }))], &mut rules);
+        self.add_rule(
+            &requests,
+            vec![("respond", json!({ "status": 421 }))],
+            &mut rules,
+        );
         rules
     }
 
@@ -186,12 +301,25 @@ impl<'a> Converter<'a> {
             self.ledger.converted(&directive.origin);
             for written in &directive.args {
                 let resolved = Variables::default().resolve(written);
-                let name = if resolved.contains("${") { resolved } else { resolved.to_ascii_lowercase() };
+                let name = if resolved.contains("${") {
+                    resolved
+                } else {
+                    resolved.to_ascii_lowercase()
+                };
                 let is_name = |it: char| it.is_ascii_alphanumeric() || "-._${}".contains(it);
                 match name.strip_prefix('.') {
                     _ if ["_", "", "-"].contains(&&*name) => {}
-                    _ if !name.strip_prefix("*.").or(name.strip_suffix(".*")).unwrap_or(&name).chars().all(is_name) => {
-                        self.ledger.close(&directive.origin, "shoal cannot tell which hosts this pattern names; list them");
+                    _ if !name
+                        .strip_prefix("*.")
+                        .or(name.strip_suffix(".*"))
+                        .unwrap_or(&name)
+                        .chars()
+                        .all(is_name) =>
+                    {
+                        self.ledger.close(
+                            &directive.origin,
+                            "shoal cannot tell which hosts this pattern names; list them",
+                        );
                     }
                     Some(domain) => names.extend([domain.to_string(), format!("*{name}")]),
                     None => names.push(name),
@@ -204,14 +332,20 @@ impl<'a> Converter<'a> {
 
 fn are_alike(a: &[Rule], b: &[Rule]) -> bool {
     let is_same = |(a, b): (&Rule, &Rule)| {
-        (&a.paths, &a.methods, &a.table.keys, &a.table.closed) == (&b.paths, &b.methods, &b.table.keys, &b.table.closed)
+        (&a.paths, &a.methods, &a.table.keys, &a.table.closed)
+            == (&b.paths, &b.methods, &b.table.keys, &b.table.closed)
     };
     a.len() == b.len() && a.iter().zip(b).all(is_same)
 }
 
 /// Returns the hosts that each nginx `server` block gets on a listener. For each server, `names` has its host names, and `unnamed` the
 /// reasons why some are unknown. Each host in `asked`, which an `if` or `map` compares with, is listed for the server that gets it.
-fn hosts_on(listener: &Listener, names: &[Vec<String>], unnamed: &[Vec<String>], asked: &[String]) -> Vec<Hosts> {
+fn hosts_on(
+    listener: &Listener,
+    names: &[Vec<String>],
+    unnamed: &[Vec<String>],
+    asked: &[String],
+) -> Vec<Hosts> {
     let mut owners: BTreeMap<&str, usize> = BTreeMap::new();
     let mut all = vec![Hosts::default(); names.len()];
     let mut add = |owners: &mut BTreeMap<_, _>, name, index: usize| {
@@ -226,16 +360,30 @@ fn hosts_on(listener: &Listener, names: &[Vec<String>], unnamed: &[Vec<String>],
         }
     }
     for host in asked {
-        let ends = host.match_indices('.').map(|(at, _)| format!("*{}", &host[at..]));
-        let starts = host.rmatch_indices('.').map(|(at, _)| format!("{}*", &host[..=at]));
-        let owner = ends.chain(starts).find_map(|pattern| owners.get(&*pattern).copied()).unwrap_or(listener.default);
+        let ends = host
+            .match_indices('.')
+            .map(|(at, _)| format!("*{}", &host[at..]));
+        let starts = host
+            .rmatch_indices('.')
+            .map(|(at, _)| format!("{}*", &host[..=at]));
+        let owner = ends
+            .chain(starts)
+            .find_map(|pattern| owners.get(&*pattern).copied())
+            .unwrap_or(listener.default);
         add(&mut owners, host.as_str(), owner);
     }
-    let others = || listener.servers.iter().filter(|index| **index != listener.default);
+    let others = || {
+        listener
+            .servers
+            .iter()
+            .filter(|index| **index != listener.default)
+    };
     let default = &mut all[listener.default];
     default.is_default = true;
     default.unknown = others().flat_map(|index| unnamed[*index].clone()).collect();
     let has_wildcard = |index: &usize| names[*index].iter().any(|name| name.contains('*'));
-    default.needs_names = !default.unknown.is_empty() || others().any(has_wildcard) || has_wildcard(&listener.default) && !asked.is_empty();
+    default.needs_names = !default.unknown.is_empty()
+        || others().any(has_wildcard)
+        || has_wildcard(&listener.default) && !asked.is_empty();
     all
 }

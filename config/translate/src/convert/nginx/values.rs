@@ -13,12 +13,16 @@ use std::{
 const TEXT_MAX: usize = 16 << 10;
 
 /// The nginx variables that are merely informational, such as `$request_time`. A header that uses one can be left out of the conversion.
-const INFORMING: &str = "request_time msec time_iso8601 time_local hostname pid connection connection_requests server_addr server_protocol \
-    remote_port request_length upstream_addr upstream_status upstream_response_time upstream_connect_time upstream_header_time \
-    ssl_protocol ssl_cipher nginx_version";
+const INFORMING: &str = "request_time msec time_iso8601 time_local hostname pid connection \
+                         connection_requests server_addr server_protocol remote_port \
+                         request_length upstream_addr upstream_status upstream_response_time \
+                         upstream_connect_time upstream_header_time ssl_protocol ssl_cipher \
+                         nginx_version";
 
-static VARIABLE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\$(?:\{(\w+)\}|([1-9]|\w+))").expect("it is valid"));
-static RESOLVED: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\$\((\w+)\)").expect("it is valid"));
+static VARIABLE: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\$(?:\{(\w+)\}|([1-9]|\w+))").expect("it is valid"));
+static RESOLVED: LazyLock<Regex> =
+    LazyLock::new(|| Regex::new(r"\$\((\w+)\)").expect("it is valid"));
 
 static GROUP: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\{g\d+\}").expect("it is valid"));
 
@@ -51,7 +55,11 @@ impl Variables {
     pub(super) fn compute(&mut self, name: &str, expression: Option<String>) {
         let name = variable_name(name);
         // Other values may have the earlier expression of this variable.
-        let key = if self.computed.contains_key(&name) { format!("{name}_{}", self.computed.len()) } else { name.clone() };
+        let key = if self.computed.contains_key(&name) {
+            format!("{name}_{}", self.computed.len())
+        } else {
+            name.clone()
+        };
         self.values.insert(name, format!("$({key})"));
         self.computed.insert(key, expression);
     }
@@ -72,11 +80,16 @@ impl Variables {
     /// `${NAME}`.
     pub(super) fn resolve(&self, text: &str) -> String {
         let replacement = |found: &Captures<'_>| {
-            let written = found.get(1).or(found.get(2)).map_or("", |name| name.as_str());
+            let written = found
+                .get(1)
+                .or(found.get(2))
+                .map_or("", |name| name.as_str());
             let name = written.to_ascii_lowercase();
             match self.values.get(&name) {
                 Some(value) => value.clone(),
-                None if written != name && written == written.to_ascii_uppercase() => format!("${{{written}}}"),
+                None if written != name && written == written.to_ascii_uppercase() => {
+                    format!("${{{written}}}")
+                }
                 None => format!("$({name})"),
             }
         };
@@ -86,8 +99,14 @@ impl Variables {
     /// Substitutes the known request properties (`facts`) for the variables of an nginx string, and returns the result if it is then the
     /// same for all requests.
     pub(super) fn known(&self, resolved: &str) -> Option<String> {
-        let text = RESOLVED.replace_all(resolved, |found: &Captures<'_>| self.facts.get(&found[1]).cloned().unwrap_or(found[0].into()));
-        (!text.contains("$(") && !text.contains("${") && !has_capture(&text)).then(|| text.into_owned())
+        let text = RESOLVED.replace_all(resolved, |found: &Captures<'_>| {
+            self.facts
+                .get(&found[1])
+                .cloned()
+                .unwrap_or(found[0].into())
+        });
+        (!text.contains("$(") && !text.contains("${") && !has_capture(&text))
+            .then(|| text.into_owned())
     }
 }
 
@@ -96,7 +115,11 @@ pub(super) fn placeholders(resolved: &str) -> Result<String, String> {
     let mut unknown = None;
     let text = RESOLVED.replace_all(resolved, |found: &Captures<'_>| {
         // A text with variables of the environment is used as it is.
-        let placeholder = if resolved.contains("${") { None } else { placeholder(&found[1]) };
+        let placeholder = if resolved.contains("${") {
+            None
+        } else {
+            placeholder(&found[1])
+        };
         if placeholder.is_none() {
             unknown = Some(found[1].to_string());
         }
@@ -115,12 +138,16 @@ pub(super) fn why_refused(variable: &str) -> String {
 
 /// Returns the names of the nginx variables in a string, where they are written `$(name)`.
 pub(super) fn variables_in(resolved: &str) -> impl Iterator<Item = &str> {
-    RESOLVED.find_iter(resolved).map(|found| &found.as_str()[2..found.len() - 1])
+    RESOLVED
+        .find_iter(resolved)
+        .map(|found| &found.as_str()[2..found.len() - 1])
 }
 
 /// Returns the variable's name if a string consists of exactly one nginx variable, written `$(name)`.
 pub(super) fn only_variable(resolved: &str) -> Option<&str> {
-    variables_in(resolved).next().filter(|name| name.len() + 3 == resolved.len())
+    variables_in(resolved)
+        .next()
+        .filter(|name| name.len() + 3 == resolved.len())
 }
 
 pub(super) fn has_capture(text: &str) -> bool {
@@ -129,7 +156,11 @@ pub(super) fn has_capture(text: &str) -> bool {
 
 /// Replaces each placeholder for a regular expression's group in `text` with the result of `value`.
 pub(super) fn with_groups(text: &str, value: impl Fn(&str) -> String) -> String {
-    GROUP.replace_all(text, |found: &Captures<'_>| value(found[0].trim_matches(['{', '}']))).into_owned()
+    GROUP
+        .replace_all(text, |found: &Captures<'_>| {
+            value(found[0].trim_matches(['{', '}']))
+        })
+        .into_owned()
 }
 
 pub(super) fn variable_name(written: &str) -> String {
@@ -141,7 +172,10 @@ pub(super) fn assigned_variables(directives: &[Directive]) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
     for directive in directives {
         if ["set", "set_escape_uri", "auth_request_set"].contains(&directive.name()) {
-            names.extend(Some(variable_name(directive.arg(0))).filter(|name| placeholder(name).is_none() && name != "args"));
+            names.extend(
+                Some(variable_name(directive.arg(0)))
+                    .filter(|name| placeholder(name).is_none() && name != "args"),
+            );
         }
         names.extend(assigned_variables(&directive.block));
     }
@@ -180,7 +214,9 @@ pub(super) fn key(written: &str) -> Option<String> {
     match only_variable(&Variables::default().resolve(written))? {
         "binary_remote_addr" | "remote_addr" => Some("client_ip".into()),
         "host" | "server_name" => Some("host".into()),
-        name => placeholder(name).filter(|it| it.starts_with("header.") || it.starts_with("cookie.")).map(|it| it.replacen('.', ":", 1)),
+        name => placeholder(name)
+            .filter(|it| it.starts_with("header.") || it.starts_with("cookie."))
+            .map(|it| it.replacen('.', ":", 1)),
     }
 }
 
@@ -200,9 +236,18 @@ pub(super) fn milliseconds(mut text: &str) -> Option<u64> {
     ];
     let mut total: Option<u64> = None;
     while !text.is_empty() {
-        let (number, rest) = text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
-        let (rest, unit) = UNITS.iter().find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
-        total = Some(total.unwrap_or(0).checked_add(number.parse::<u64>().ok()?.checked_mul(*unit)?)?);
+        let (number, rest) = text.split_at(
+            text.find(|it: char| !it.is_ascii_digit())
+                .unwrap_or(text.len()),
+        );
+        let (rest, unit) = UNITS
+            .iter()
+            .find_map(|(name, unit)| Some((rest.strip_prefix(name)?, unit)))?;
+        total = Some(
+            total
+                .unwrap_or(0)
+                .checked_add(number.parse::<u64>().ok()?.checked_mul(*unit)?)?,
+        );
         text = rest.trim_start();
     }
     total
@@ -214,21 +259,39 @@ pub(super) fn duration(text: &str) -> Option<Value> {
 
 /// Parses an nginx size such as `8k` into bytes. Returns `u64::MAX` for 0, which turns the limit off.
 pub(super) fn bytes(text: &str) -> Option<u64> {
-    let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit()).unwrap_or(text.len()));
-    let shift = ["", "k", "m", "g"].iter().position(|own| own.eq_ignore_ascii_case(unit))? * 10;
-    number.parse::<u64>().ok()?.checked_mul(1 << shift).map(|bytes| if bytes == 0 { u64::MAX } else { bytes })
+    let (number, unit) = text.split_at(
+        text.find(|it: char| !it.is_ascii_digit())
+            .unwrap_or(text.len()),
+    );
+    let shift = ["", "k", "m", "g"]
+        .iter()
+        .position(|own| own.eq_ignore_ascii_case(unit))?
+        * 10;
+    number
+        .parse::<u64>()
+        .ok()?
+        .checked_mul(1 << shift)
+        .map(|bytes| if bytes == 0 { u64::MAX } else { bytes })
 }
 
 pub(super) fn size(text: &str) -> Option<Value> {
     let bytes = bytes(text)?;
-    let (unit, shift) =
-        [("GiB", 30), ("MiB", 20), ("KiB", 10)].into_iter().find(|(_, shift)| bytes.trailing_zeros() >= *shift).unwrap_or(("B", 0));
-    Some(if bytes == u64::MAX { json!("unlimited") } else { json!(format!("{}{unit}", bytes >> shift)) })
+    let (unit, shift) = [("GiB", 30), ("MiB", 20), ("KiB", 10)]
+        .into_iter()
+        .find(|(_, shift)| bytes.trailing_zeros() >= *shift)
+        .unwrap_or(("B", 0));
+    Some(if bytes == u64::MAX {
+        json!("unlimited")
+    } else {
+        json!(format!("{}{unit}", bytes >> shift))
+    })
 }
 
 /// Whether the nginx string `written` refers to a capture group of the regular expression `pattern`.
 pub(super) fn reads_group(written: &str, pattern: &str) -> bool {
-    let is_group =
-        |name: &str| name.parse::<u8>().is_ok() && pattern.contains('(') || pattern.to_ascii_lowercase().contains(&format!("<{name}>"));
+    let is_group = |name: &str| {
+        name.parse::<u8>().is_ok() && pattern.contains('(')
+            || pattern.to_ascii_lowercase().contains(&format!("<{name}>"))
+    };
     written.contains('$') && variables_in(&Variables::default().resolve(written)).any(is_group)
 }

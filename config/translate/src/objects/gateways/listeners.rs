@@ -6,7 +6,9 @@ use crate::objects::{
     problem::{Problem, Reason},
     specs::{
         Namespace, Reference,
-        gateway::{FromNamespaces, GatewaySpec, LabelCondition, ListenerSpec, NamespaceRule, RouteKind},
+        gateway::{
+            FromNamespaces, GatewaySpec, LabelCondition, ListenerSpec, NamespaceRule, RouteKind,
+        },
     },
     status::{condition, holds_unless},
 };
@@ -64,9 +66,17 @@ impl Listener {
                 ..Self::default()
             };
             listener.read_kinds(&written.allowed_routes.kinds);
-            let passes_tls = listener.is_tls && written.tls.mode.as_ref().is_some_and(|mode| mode != "Terminate");
+            let passes_tls = listener.is_tls
+                && written
+                    .tls
+                    .mode
+                    .as_ref()
+                    .is_some_and(|mode| mode != "Terminate");
             if !listener.is_http() || passes_tls || listener.port == 0 {
-                let message = format!("shoal serves HTTP, and HTTPS that terminates at it; it has no routes for {}", listener.protocol);
+                let message = format!(
+                    "shoal serves HTTP, and HTTPS that terminates at it; it has no routes for {}",
+                    listener.protocol
+                );
                 listener.refused = Some(Problem::new(Reason::UnsupportedProtocol, message));
             } else if listener.is_tls {
                 listener.read_certificates(owner, &written.tls.certificate_refs, files, cx);
@@ -82,53 +92,114 @@ impl Listener {
     }
 
     fn read_kinds(&mut self, written: &[RouteKind]) {
-        let served: &[ObjectKind] = if self.is_http() { &[ObjectKind::HttpRoute, ObjectKind::GrpcRoute] } else { &[] };
+        let served: &[ObjectKind] = if self.is_http() {
+            &[ObjectKind::HttpRoute, ObjectKind::GrpcRoute]
+        } else {
+            &[]
+        };
         if written.is_empty() {
             self.kinds = served.to_vec();
         }
         for kind in written {
-            match served.iter().find(|it| kind.kind == it.name() && kind.group.as_ref().is_none_or(|group| group == GATEWAY_GROUP)) {
+            match served.iter().find(|it| {
+                kind.kind == it.name()
+                    && kind
+                        .group
+                        .as_ref()
+                        .is_none_or(|group| group == GATEWAY_GROUP)
+            }) {
                 Some(served) => self.kinds.push(*served),
                 None => {
-                    self.unresolved = Some(Problem::new(Reason::InvalidRouteKinds, format!("routes of kind {} are not served", kind.kind)))
+                    self.unresolved = Some(Problem::new(
+                        Reason::InvalidRouteKinds,
+                        format!("routes of kind {} are not served", kind.kind),
+                    ))
                 }
             }
         }
     }
 
-    fn read_certificates(&mut self, owner: &ObjectKey, references: &[Reference], files: &mut ObjectFiles, cx: &Context<'_>) {
+    fn read_certificates(
+        &mut self,
+        owner: &ObjectKey,
+        references: &[Reference],
+        files: &mut ObjectFiles,
+        cx: &Context<'_>,
+    ) {
         let invalid = |why: String| Problem::new(Reason::InvalidCertificateRef, why);
         if references.is_empty() {
-            self.unresolved = Some(invalid("HTTPS needs a Secret in `tls.certificateRefs`".into()));
+            self.unresolved = Some(invalid(
+                "HTTPS needs a Secret in `tls.certificateRefs`".into(),
+            ));
         }
         for reference in references {
-            let secret = cx.reference(owner, reference, &[ObjectKind::Secret], Reason::InvalidCertificateRef);
-            match secret.and_then(|secret| cx.certificate(&secret, files).map_err(|why| invalid(why.to_string()))) {
+            let secret = cx.reference(
+                owner,
+                reference,
+                &[ObjectKind::Secret],
+                Reason::InvalidCertificateRef,
+            );
+            match secret.and_then(|secret| {
+                cx.certificate(&secret, files)
+                    .map_err(|why| invalid(why.to_string()))
+            }) {
                 Ok(certificate) => self.certificates.push(certificate),
                 Err(problem) => self.unresolved = Some(problem),
             }
         }
-        self.broken_renewal = cx.take_notes().into_iter().rfind(|note| note.reason == Reason::BrokenRenewal);
+        self.broken_renewal = cx
+            .take_notes()
+            .into_iter()
+            .rfind(|note| note.reason == Reason::BrokenRenewal);
     }
 
     /// Reads the CAs for client certificates on the listener's port. A port whose callers cannot be verified as the Gateway asks is not
     /// served.
-    fn read_client_authorities(&mut self, (gateway, spec): (&ObjectKey, &GatewaySpec), files: &mut ObjectFiles, cx: &Context<'_>) {
+    fn read_client_authorities(
+        &mut self,
+        (gateway, spec): (&ObjectKey, &GatewaySpec),
+        files: &mut ObjectFiles,
+        cx: &Context<'_>,
+    ) {
         let frontend = &spec.tls.frontend;
         let of_port = frontend.per_port.iter().find(|it| it.port == self.port);
-        let Some(validation) = &of_port.map_or(&frontend.default, |it| &it.tls).validation else { return };
-        if validation.mode.as_ref().is_some_and(|mode| mode != "AllowValidOnly") {
-            self.refused = Some(Problem::new(Reason::UnsupportedValue, "shoal accepts no client certificate that it has not verified"));
+        let Some(validation) = &of_port.map_or(&frontend.default, |it| &it.tls).validation else {
+            return;
+        };
+        if validation
+            .mode
+            .as_ref()
+            .is_some_and(|mode| mode != "AllowValidOnly")
+        {
+            self.refused = Some(Problem::new(
+                Reason::UnsupportedValue,
+                "shoal accepts no client certificate that it has not verified",
+            ));
             return;
         }
-        let owner = |it| cx.reference(gateway, it, &[ObjectKind::ConfigMap, ObjectKind::Secret], Reason::InvalidCACertificateKind);
-        let owners = validation.ca_certificate_refs.iter().map(owner).collect::<Result<Vec<_>, _>>();
-        match owners
-            .and_then(|owners| cx.authorities(&owners, files).map_err(|why| Problem::new(Reason::InvalidCACertificateRef, why.to_string())))
-        {
+        let owner = |it| {
+            cx.reference(
+                gateway,
+                it,
+                &[ObjectKind::ConfigMap, ObjectKind::Secret],
+                Reason::InvalidCACertificateKind,
+            )
+        };
+        let owners = validation
+            .ca_certificate_refs
+            .iter()
+            .map(owner)
+            .collect::<Result<Vec<_>, _>>();
+        match owners.and_then(|owners| {
+            cx.authorities(&owners, files)
+                .map_err(|why| Problem::new(Reason::InvalidCACertificateRef, why.to_string()))
+        }) {
             Ok(path) => self.client_ca = Some(path),
             Err(problem) => {
-                self.refused = Some(Problem::new(Reason::NoValidCACertificate, problem.message.clone()));
+                self.refused = Some(Problem::new(
+                    Reason::NoValidCACertificate,
+                    problem.message.clone(),
+                ));
                 self.unresolved = Some(problem);
             }
         }
@@ -136,7 +207,9 @@ impl Listener {
 
     /// Whether the listener's routes can be served.
     pub(super) fn is_valid(&self) -> bool {
-        self.refused.is_none() && !self.kinds.is_empty() && (!self.is_tls || !self.certificates.is_empty())
+        self.refused.is_none()
+            && !self.kinds.is_empty()
+            && (!self.is_tls || !self.certificates.is_empty())
     }
 
     /// Returns the name of the shoal listener (socket) that serves this Gateway listener. It includes the TLS mode, so that connections
@@ -152,14 +225,36 @@ impl Listener {
 
     /// Returns the fields of the listener that the translation of a route reads, for hashing.
     pub(super) fn for_routes(&self) -> impl Hash {
-        let for_owners = (self.is_of_team, &self.narrower_of_gateway, self.refused.is_some());
-        (&self.name, self.port, &self.hostname, self.is_tls, &self.kinds, &self.namespaces, &self.socket, &self.narrower, for_owners)
+        let for_owners = (
+            self.is_of_team,
+            &self.narrower_of_gateway,
+            self.refused.is_some(),
+        );
+        (
+            &self.name,
+            self.port,
+            &self.hostname,
+            self.is_tls,
+            &self.kinds,
+            &self.namespaces,
+            &self.socket,
+            &self.narrower,
+            for_owners,
+        )
     }
 
     pub(super) fn status(&self, attached: u32) -> Value {
-        let conflict =
-            self.refused.as_ref().filter(|problem| matches!(problem.reason, Reason::ProtocolConflict | Reason::HostnameConflict));
-        let invalid = if self.is_valid() { None } else { self.refused.as_ref().or(self.unresolved.as_ref()) };
+        let conflict = self.refused.as_ref().filter(|problem| {
+            matches!(
+                problem.reason,
+                Reason::ProtocolConflict | Reason::HostnameConflict
+            )
+        });
+        let invalid = if self.is_valid() {
+            None
+        } else {
+            self.refused.as_ref().or(self.unresolved.as_ref())
+        };
         let invalid = invalid.map(|problem| Problem::new(Reason::Invalid, problem.message.clone()));
         let conflicted = conflict.map_or_else(
             || condition("Conflicted", false, "NoConflicts", ""),
@@ -168,7 +263,11 @@ impl Listener {
         json!({
             "name": self.name,
             "attachedRoutes": attached,
-            "supportedKinds": self.kinds.iter().map(|kind| json!({ "group": GATEWAY_GROUP, "kind": kind.name() })).collect::<Value>(),
+            "supportedKinds": self
+                .kinds
+                .iter()
+                .map(|kind| json!({ "group": GATEWAY_GROUP, "kind": kind.name() }))
+                .collect::<Value>(),
             "conditions": [
                 holds_unless("Accepted", self.refused.as_ref()),
                 holds_unless("ResolvedRefs", self.unresolved.as_ref()),
@@ -181,18 +280,33 @@ impl Listener {
 
 /// Refuses the Gateway listeners that conflict with earlier ones, and assigns each remaining valid one the shoal listener (socket) that
 /// serves it. `groups` has the Gateway's own listeners first, then those of each ListenerSet.
-pub(super) fn settle(gateway: &ObjectKey, groups: &mut [(&ObjectKey, Vec<Listener>)], is_served: bool) -> ListenersByPort {
+pub(super) fn settle(
+    gateway: &ObjectKey,
+    groups: &mut [(&ObjectKey, Vec<Listener>)],
+    is_served: bool,
+) -> ListenersByPort {
     let mut by_port = ListenersByPort::new();
     for group in 0..groups.len() {
         for position in 0..groups[group].1.len() {
             let own = &groups[group].1[position];
-            let earlier =
-                || by_port.get(&own.port).into_iter().flatten().map(|(group, position)| (groups[*group].0, &groups[*group].1[*position]));
-            let is_compatible =
-                |other: &Listener| other.protocol == own.protocol || own.protocol == "UDP" || other.is_tls && own.protocol == "TLS";
-            let conflict =
-                |reason, (owner, other): (&ObjectKey, &Listener)| Problem::new(reason, format!("`{}` of {owner} comes first", other.name));
-            let by_protocol = earlier().find(|(_, other)| !is_compatible(other)).map(|other| conflict(Reason::ProtocolConflict, other));
+            let earlier = || {
+                by_port
+                    .get(&own.port)
+                    .into_iter()
+                    .flatten()
+                    .map(|(group, position)| (groups[*group].0, &groups[*group].1[*position]))
+            };
+            let is_compatible = |other: &Listener| {
+                other.protocol == own.protocol
+                    || own.protocol == "UDP"
+                    || other.is_tls && own.protocol == "TLS"
+            };
+            let conflict = |reason, (owner, other): (&ObjectKey, &Listener)| {
+                Problem::new(reason, format!("`{}` of {owner} comes first", other.name))
+            };
+            let by_protocol = earlier()
+                .find(|(_, other)| !is_compatible(other))
+                .map(|other| conflict(Reason::ProtocolConflict, other));
             let by_host = || {
                 earlier()
                     .find(|(_, other)| own.is_http() && other.hostname == own.hostname)
@@ -209,11 +323,22 @@ pub(super) fn settle(gateway: &ObjectKey, groups: &mut [(&ObjectKey, Vec<Listene
         }
     }
     for on_port in by_port.values() {
-        let listeners = on_port.iter().map(|(group, position)| &groups[*group].1[*position]);
-        let hosts: Vec<(String, bool)> = listeners.map(|listener| (listener.hostname.clone(), listener.is_of_team)).collect();
-        for ((group, position), (own, _)) in on_port.iter().zip(&hosts).filter(|(_, (own, _))| own.is_empty() || own.starts_with('*')) {
+        let listeners = on_port
+            .iter()
+            .map(|(group, position)| &groups[*group].1[*position]);
+        let hosts: Vec<(String, bool)> = listeners
+            .map(|listener| (listener.hostname.clone(), listener.is_of_team))
+            .collect();
+        for ((group, position), (own, _)) in on_port
+            .iter()
+            .zip(&hosts)
+            .filter(|(_, (own, _))| own.is_empty() || own.starts_with('*'))
+        {
             let listener = &mut groups[*group].1[*position];
-            for (other, is_of_team) in hosts.iter().filter(|(other, _)| other != own && covers(own, other)) {
+            for (other, is_of_team) in hosts
+                .iter()
+                .filter(|(other, _)| other != own && covers(own, other))
+            {
                 listener.narrower.push(other.clone());
                 if !is_of_team {
                     listener.narrower_of_gateway.push(other.clone());
@@ -226,17 +351,31 @@ pub(super) fn settle(gateway: &ObjectKey, groups: &mut [(&ObjectKey, Vec<Listene
 
 /// Whether the host pattern `outer` matches every host that `inner` matches. An empty pattern matches all hosts.
 pub(in crate::objects) fn covers(outer: &str, inner: &str) -> bool {
-    outer.is_empty() || outer == inner || outer.strip_prefix('*').is_some_and(|suffix| inner.ends_with(suffix))
+    outer.is_empty()
+        || outer == inner
+        || outer
+            .strip_prefix('*')
+            .is_some_and(|suffix| inner.ends_with(suffix))
 }
 
 /// Whether `from` and `selector` of an `allowedRoutes` or `allowedListeners` rule admit a namespace. `own` is that of the object with the
 /// rule.
-pub(in crate::objects) fn is_admitted(rule: &NamespaceRule, default: FromNamespaces, own: &str, namespace: &str, cx: &Context<'_>) -> bool {
+pub(in crate::objects) fn is_admitted(
+    rule: &NamespaceRule,
+    default: FromNamespaces,
+    own: &str,
+    namespace: &str,
+    cx: &Context<'_>,
+) -> bool {
     match (rule.from.unwrap_or(default), &rule.selector) {
         (FromNamespaces::All, _) => true,
         (FromNamespaces::Same, _) => own == namespace,
         (FromNamespaces::Selector, Some(selector)) => {
-            let Some(Namespace { labels }) = cx.get(&ObjectKey::new(ObjectKind::Namespace, "", namespace)) else { return false };
+            let Some(Namespace { labels }) =
+                cx.get(&ObjectKey::new(ObjectKind::Namespace, "", namespace))
+            else {
+                return false;
+            };
             let holds = |condition: &LabelCondition| {
                 let label = labels.get(&condition.key);
                 let is_listed = label.is_some_and(|label| condition.values.contains(label));
@@ -248,7 +387,11 @@ pub(in crate::objects) fn is_admitted(rule: &NamespaceRule, default: FromNamespa
                     _ => false,
                 }
             };
-            selector.match_labels.iter().all(|(key, value)| labels.get(key) == Some(value)) && selector.match_expressions.iter().all(holds)
+            selector
+                .match_labels
+                .iter()
+                .all(|(key, value)| labels.get(key) == Some(value))
+                && selector.match_expressions.iter().all(holds)
         }
         (FromNamespaces::Selector | FromNamespaces::None, _) => false,
     }

@@ -36,18 +36,35 @@ pub(super) struct Access {
 }
 
 impl Access {
-    pub(super) fn read(ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<Self, AnnotationError> {
+    pub(super) fn read(
+        ingress: &ObjectKey,
+        annotations: &Annotations<'_>,
+        cx: &Context<'_>,
+    ) -> Result<Self, AnnotationError> {
         if annotations.asks_for_certificates() {
             return Err(AnnotationError::ClientCertificates);
         }
         let mut access = Self::default();
-        for (key, name) in [("allow", ALLOW_LISTS[0]), ("allow", ALLOW_LISTS[1]), ("deny", "denylist-source-range")] {
+        for (key, name) in [
+            ("allow", ALLOW_LISTS[0]),
+            ("allow", ALLOW_LISTS[1]),
+            ("deny", "denylist-source-range"),
+        ] {
             // ingress-nginx refuses all callers then.
-            if annotations.is_empty(name) && !(key == "allow" && ALLOW_LISTS.iter().any(|other| annotations.get(other).is_some())) {
+            if annotations.is_empty(name)
+                && !(key == "allow"
+                    && ALLOW_LISTS
+                        .iter()
+                        .any(|other| annotations.get(other).is_some()))
+            {
                 return Err(AnnotationError::EmptyNetworks { annotation: name });
             }
             if annotations.get(name).is_some() {
-                let networks: Vec<_> = annotations.list(name).into_iter().map(values::network).collect();
+                let networks: Vec<_> = annotations
+                    .list(name)
+                    .into_iter()
+                    .map(values::network)
+                    .collect();
                 if networks.is_empty() {
                     return Err(AnnotationError::NoNetwork { annotation: name });
                 }
@@ -68,46 +85,89 @@ impl Access {
         !self.keys.entries.is_empty() || self.basic.is_some() || self.external.is_some()
     }
 
-    fn read_limits(&mut self, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), AnnotationError> {
-        let factor = annotations.number("limit-burst-multiplier").filter(|factor| *factor > 0).unwrap_or(5);
-        for (name, unit) in [("limit-rps", Some("s")), ("limit-rpm", Some("min")), ("limit-connections", None)] {
-            let Some(written) = annotations.get(name) else { continue };
-            let count: u64 =
-                written.parse().map_err(|source| AnnotationError::InvalidNumber { annotation: name, written: written.into(), source })?;
+    fn read_limits(
+        &mut self,
+        annotations: &Annotations<'_>,
+        cx: &Context<'_>,
+    ) -> Result<(), AnnotationError> {
+        let factor = annotations
+            .number("limit-burst-multiplier")
+            .filter(|factor| *factor > 0)
+            .unwrap_or(5);
+        for (name, unit) in [
+            ("limit-rps", Some("s")),
+            ("limit-rpm", Some("min")),
+            ("limit-connections", None),
+        ] {
+            let Some(written) = annotations.get(name) else {
+                continue;
+            };
+            let count: u64 = written
+                .parse()
+                .map_err(|source| AnnotationError::InvalidNumber {
+                    annotation: name,
+                    written: written.into(),
+                    source,
+                })?;
             let mut table = match unit {
                 _ if count == 0 => continue,
-                Some(unit) => {
-                    Table::default().with("rate", format!("{count}/{unit}")).with("burst", count.saturating_mul(factor).min(1_000_000_000))
-                }
+                Some(unit) => Table::default()
+                    .with("rate", format!("{count}/{unit}"))
+                    .with("burst", count.saturating_mul(factor).min(1_000_000_000)),
                 None => Table::default().with("concurrent", count.min(1_000_000)),
             };
             table.mark_origin(&Origin::required(name));
             self.limits.push((name, table));
             cx.note(
                 Reason::Differs,
-                "limits count the requests of all pods together, and answer 429; in ingress-nginx each pod counts, and answers 503",
+                "limits count the requests of all pods together, and answer 429; \
+                 in ingress-nginx each pod counts, and answers 503",
             );
         }
-        for name in ["limit-whitelist", "limit-allowlist"].into_iter().filter(|name| annotations.get(name).is_some()) {
-            cx.note(Reason::NoEffect, format!("`{name}` has no effect: the limits hold for all callers"));
+        for name in ["limit-whitelist", "limit-allowlist"]
+            .into_iter()
+            .filter(|name| annotations.get(name).is_some())
+        {
+            cx.note(
+                Reason::NoEffect,
+                format!("`{name}` has no effect: the limits hold for all callers"),
+            );
         }
         Ok(())
     }
 
-    fn read_basic(&mut self, ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Result<(), AnnotationError> {
+    fn read_basic(
+        &mut self,
+        ingress: &ObjectKey,
+        annotations: &Annotations<'_>,
+        cx: &Context<'_>,
+    ) -> Result<(), AnnotationError> {
         let realm = annotations.get("auth-realm");
-        let secret = match (annotations.get("auth-type"), annotations.get("auth-secret"), annotations.get("auth-secret-type")) {
+        let secret = match (
+            annotations.get("auth-type"),
+            annotations.get("auth-secret"),
+            annotations.get("auth-secret-type"),
+        ) {
             (None, None, _) => return Ok(()),
-            (Some("basic"), Some(secret), None | Some("auth-file")) => own_secret(ingress, "auth-secret", secret)?,
+            (Some("basic"), Some(secret), None | Some("auth-file")) => {
+                own_secret(ingress, "auth-secret", secret)?
+            }
             _ => {
                 return Err(AnnotationError::AuthType);
             }
         };
-        let mut table =
-            Table::default().with("type", "basic").with("file", cx.file(&secret, "auth", &mut self.files)?.display().to_string());
+        let mut table = Table::default().with("type", "basic").with(
+            "file",
+            cx.file(&secret, "auth", &mut self.files)?
+                .display()
+                .to_string(),
+        );
         match realm {
             Some(realm) if config::is_realm(realm) => table.set("realm", realm),
-            Some(_) => cx.note(Reason::NoEffect, "`auth-realm` has no effect: it may have only printable ASCII, without quotes"),
+            Some(_) => cx.note(
+                Reason::NoEffect,
+                "`auth-realm` has no effect: it may have only printable ASCII, without quotes",
+            ),
             None => {}
         }
         table.mark_origin(&Origin::required("auth-secret"));
@@ -131,23 +191,51 @@ impl Access {
             name
         };
         if !self.limits.is_empty() {
-            keys.set("limit", self.limits.iter().map(|(name, table)| define("limit", name, table.clone())).collect::<Vec<_>>());
+            keys.set(
+                "limit",
+                self.limits
+                    .iter()
+                    .map(|(name, table)| define("limit", name, table.clone()))
+                    .collect::<Vec<_>>(),
+            );
         }
         if path.is_challenge() {
             return Ok(keys);
         }
-        let mut providers: Vec<_> = self.basic.iter().map(|table| define("auth", "basic", table.clone())).collect();
+        let mut providers: Vec<_> = self
+            .basic
+            .iter()
+            .map(|table| define("auth", "basic", table.clone()))
+            .collect();
         let shared = cx.shared()?;
-        let global = if self.keeps_global_login { shared.default_auth() } else { None };
+        let global = if self.keeps_global_login {
+            shared.default_auth()
+        } else {
+            None
+        };
         if let Some(external) = &self.external {
             let table = external.table(ingress, host, &path.variables(ingress), cx)?;
             // Paths of one host share the provider, unless its address has a variable of the path.
-            let identity = if external.depends_on_path() { format!("{host}{}", path.path) } else { host.to_string() };
-            providers.push(define("auth", &format!("auth-{:08x}", stable_hash(&identity) >> 32), table));
+            let identity = if external.depends_on_path() {
+                format!("{host}{}", path.path)
+            } else {
+                host.to_string()
+            };
+            providers.push(define(
+                "auth",
+                &format!("auth-{:08x}", stable_hash(&identity) >> 32),
+                table,
+            ));
         } else if let Some(global) = global
             && (!providers.is_empty() || self.is_any_enough && keys.has("allow"))
         {
-            let is_joinable = global.names.len() == 1 || global.rule == if self.is_any_enough { AuthRule::Any } else { AuthRule::All };
+            let is_joinable = global.names.len() == 1
+                || global.rule
+                    == if self.is_any_enough {
+                        AuthRule::Any
+                    } else {
+                        AuthRule::All
+                    };
             if !is_joinable || !global.exempt.is_empty() {
                 return Err(AnnotationError::GlobalAuthConflict);
             }
@@ -171,8 +259,17 @@ impl Access {
 /// Returns the networks that are exempt from authentication. With `satisfy: any`, callers from the networks in `allow` need no credential,
 /// unless `deny` lists them too. All other callers can still get access with a credential.
 fn exempt_networks(lists: &Table) -> Result<Value, AnnotationError> {
-    let read = |key: &str| networks::parse(lists.get(key).into_iter().flat_map(|entry| texts(&entry.value)));
-    let exempt = read("allow").zip(read("deny")).and_then(|(allowed, denied)| networks::without_all(allowed, &denied));
+    let read = |key: &str| {
+        networks::parse(
+            lists
+                .get(key)
+                .into_iter()
+                .flat_map(|entry| texts(&entry.value)),
+        )
+    };
+    let exempt = read("allow")
+        .zip(read("deny"))
+        .and_then(|(allowed, denied)| networks::without_all(allowed, &denied));
     let exempt = exempt.ok_or(AnnotationError::InvalidNetwork)?;
     Ok(exempt.iter().map(ToString::to_string).collect())
 }

@@ -28,28 +28,51 @@ fn headers(ingress: &ObjectKey, path: &IngressPath) -> Vec<(&'static str, String
         ("x-service-name", "$service_name"),
         ("x-service-port", "$service_port"),
     ];
-    names.into_iter().map(|(header, variable)| (header, variables.resolve(variable))).collect()
+    names
+        .into_iter()
+        .map(|(header, variable)| (header, variables.resolve(variable)))
+        .collect()
 }
 
 impl CustomErrors {
-    pub(super) fn read(ingress: &ObjectKey, annotations: &Annotations<'_>, cx: &Context<'_>) -> Self {
-        let mut errors = Self { is_for_endpoints: !annotations.is_on("disable-proxy-intercept-errors"), ..Self::default() };
+    pub(super) fn read(
+        ingress: &ObjectKey,
+        annotations: &Annotations<'_>,
+        cx: &Context<'_>,
+    ) -> Self {
+        let mut errors = Self {
+            is_for_endpoints: !annotations.is_on("disable-proxy-intercept-errors"),
+            ..Self::default()
+        };
         for written in annotations.list("custom-http-errors") {
             match written.parse() {
                 Ok(status @ 400..600) => errors.statuses.push(status),
-                _ => cx.note(Reason::NoEffect, format!("`{written}` in `custom-http-errors` has no effect: it is not an error status")),
+                _ => cx.note(
+                    Reason::NoEffect,
+                    format!(
+                        "`{written}` in `custom-http-errors` has no effect: it is not an error \
+                         status"
+                    ),
+                ),
             }
         }
-        match annotations
-            .get("default-backend")
-            .map(|name| Backend::first_of(ObjectKey::new(ObjectKind::Service, &ingress.namespace, name), cx))
-        {
+        match annotations.get("default-backend").map(|name| {
+            Backend::first_of(
+                ObjectKey::new(ObjectKind::Service, &ingress.namespace, name),
+                cx,
+            )
+        }) {
             Some(Ok(backend)) => errors.backend = Some(backend),
-            Some(Err(problem)) => cx.note(Reason::NoEffect, format!("`default-backend` has no effect: {}", problem.message)),
+            Some(Err(problem)) => cx.note(
+                Reason::NoEffect,
+                format!("`default-backend` has no effect: {}", problem.message),
+            ),
             None if errors.statuses.is_empty() => {}
-            None => {
-                cx.note(Reason::Differs, "`custom-http-errors` has no `default-backend`, so these errors get a line of text as their body")
-            }
+            None => cx.note(
+                Reason::Differs,
+                "`custom-http-errors` has no `default-backend`, so these errors get a line of text \
+                 as their body",
+            ),
         }
         errors
     }
@@ -66,7 +89,11 @@ impl CustomErrors {
         let Some(backend) = &self.backend else {
             if self.is_for_endpoints {
                 for status in &self.statuses {
-                    route.table.set_in("errors", &status.to_string(), json!({ "body": "{status} {title}\n", "endpoint": true }));
+                    route.table.set_in(
+                        "errors",
+                        &status.to_string(),
+                        json!({ "body": "{status} {title}\n", "endpoint": true }),
+                    );
                 }
             }
             return;
@@ -75,13 +102,19 @@ impl CustomErrors {
         let headers = headers(ingress, path);
         if !own.has_pods(cx) && backend.has_pods(cx) {
             route.table.set("service", service);
-            route.table.set_in("request.set", "x-format", "{header.accept}");
+            route
+                .table
+                .set_in("request.set", "x-format", "{header.accept}");
             for (name, value) in headers.into_iter().chain([("x-code", "503".into())]) {
                 route.table.set_header("request.set", name, &value);
             }
         } else if !self.statuses.is_empty() {
-            route.extras.error_service =
-                Some(ErrorServiceDraft { service, statuses: self.statuses.clone(), is_for_endpoints: self.is_for_endpoints, headers });
+            route.extras.error_service = Some(ErrorServiceDraft {
+                service,
+                statuses: self.statuses.clone(),
+                is_for_endpoints: self.is_for_endpoints,
+                headers,
+            });
         }
     }
 }

@@ -82,12 +82,20 @@ struct Summary {
 type Summaries<'s> = [(&'s Arc<Body>, Arc<Summary>)];
 
 fn claim(host: &str, namespace: &Arc<str>, kind: ClaimKind) -> Claim {
-    Claim { scope: "Ingress".into(), host: host.into(), namespace: Arc::clone(namespace), kind }
+    Claim {
+        scope: "Ingress".into(),
+        host: host.into(),
+        namespace: Arc::clone(namespace),
+        kind,
+    }
 }
 
 impl IngressHosts {
     pub(in crate::objects) fn only_owners(self) -> Self {
-        Self { owners: self.owners, ..Self::default() }
+        Self {
+            owners: self.owners,
+            ..Self::default()
+        }
     }
 
     /// Updates the facts about all hosts from the Ingresses in `store`. `base` is the node's own configuration, whose routes also name
@@ -107,10 +115,16 @@ impl IngressHosts {
             Some((known, summary)) if Arc::ptr_eq(known, body) => Arc::clone(summary),
             _ => Arc::new(Summary::of(&body.read().unwrap_or_default(), own)),
         };
-        let all: Vec<_> = bodies.into_iter().map(|body| (body, summary(body))).collect();
+        let all: Vec<_> = bodies
+            .into_iter()
+            .map(|body| (body, summary(body)))
+            .collect();
         if !settings.shared_hosts {
             let claims = claims(&all, base);
-            self.owners = HostOwners::decide(&claims.iter().collect::<Vec<_>>(), [record, &earlier.owners.granted]);
+            self.owners = HostOwners::decide(
+                &claims.iter().collect::<Vec<_>>(),
+                [record, &earlier.owners.granted],
+            );
         }
         let mut to_convert = HashSet::new();
         for (body, summary) in &all {
@@ -122,28 +136,53 @@ impl IngressHosts {
         }
         self.add_further_names(&all);
         for host in to_convert {
-            self.convert(host, &all, earlier.facts.get(host).and_then(|facts| facts.converted.as_ref()));
+            self.convert(
+                host,
+                &all,
+                earlier
+                    .facts
+                    .get(host)
+                    .and_then(|facts| facts.converted.as_ref()),
+            );
         }
-        self.summaries = all.iter().map(|(body, summary)| (body.key.clone(), (Arc::clone(body), Arc::clone(summary)))).collect();
-        let with_tls = base.listeners.iter().filter(|listener| listener.tls.is_some() && own.listeners.contains(&listener.name));
+        self.summaries = all
+            .iter()
+            .map(|(body, summary)| (body.key.clone(), (Arc::clone(body), Arc::clone(summary))))
+            .collect();
+        let with_tls = base
+            .listeners
+            .iter()
+            .filter(|listener| listener.tls.is_some() && own.listeners.contains(&listener.name));
         self.tls_listeners = with_tls.map(|listener| listener.name.clone()).collect();
     }
 
     /// Adds an Ingress to the facts about `host`, and returns whether the Ingress may affect that host.
-    fn add(&mut self, host: &str, body: &Arc<Body>, summary: &Summary, settings: &ObjectSettings) -> bool {
+    fn add(
+        &mut self,
+        host: &str,
+        body: &Arc<Body>,
+        summary: &Summary,
+        settings: &ObjectSettings,
+    ) -> bool {
         let ObjectKey { namespace, .. } = &body.key;
         let facts = self.facts.entry(host.into()).or_default();
         let rival = match summary.role {
-            Role::Main => self.owners.rival(&claim(host, namespace, ClaimKind::Routes)),
+            Role::Main => self
+                .owners
+                .rival(&claim(host, namespace, ClaimKind::Routes)),
             // cert-manager answers for the default certificate from shoal's own namespace.
-            Role::Solver if settings.own_namespace() != Some(namespace) => self.owners.rival(&claim(host, namespace, ClaimKind::Challenge)),
+            Role::Solver if settings.own_namespace() != Some(namespace) => self
+                .owners
+                .rival(&claim(host, namespace, ClaimKind::Challenge)),
             Role::Solver => None,
             Role::Canary => {
                 facts.canaries.push(Arc::clone(body));
                 None
             }
         };
-        facts.refused.extend(rival.map(|owner| (body.key.clone(), Arc::clone(owner))));
+        facts
+            .refused
+            .extend(rival.map(|owner| (body.key.clone(), Arc::clone(owner))));
         if rival.is_some() || summary.role != Role::Main {
             return false;
         }
@@ -151,11 +190,14 @@ impl IngressHosts {
         facts.is_regex |= summary.is_regex;
         facts.has_tls |= summary.has_tls;
         facts.guarded = (facts.guarded + usize::from(summary.is_guarded)).min(2);
-        facts.closers.extend(summary.closes_host.then(|| body.key.clone()));
+        facts
+            .closers
+            .extend(summary.closes_host.then(|| body.key.clone()));
         if let Some(text) = &summary.server_snippet {
             facts.snippets.add(namespace, text);
         }
-        self.paths.extend(summary.paths.iter().filter(|(own, _)| own == host).cloned());
+        self.paths
+            .extend(summary.paths.iter().filter(|(own, _)| own == host).cloned());
         true
     }
 
@@ -166,25 +208,59 @@ impl IngressHosts {
         for is_alias in [true, false] {
             for (body, summary) in all.iter().filter(|(_, summary)| summary.role == Role::Main) {
                 for (host, name) in summary.further_names(is_alias) {
-                    let is_taken = self.facts.get(&name).is_some_and(|facts| facts.first.is_some())
-                        || self.owners.rival(&claim(&name, &body.key.namespace, ClaimKind::Alias)).is_some();
-                    let Some(facts) = self.facts.get_mut(host).filter(|facts| !facts.is_refused(&body.key)) else { continue };
-                    if is_taken || facts.aliases.len() >= ALIASES_MAX || !given.insert(name.clone()) {
+                    let is_taken = self
+                        .facts
+                        .get(&name)
+                        .is_some_and(|facts| facts.first.is_some())
+                        || self
+                            .owners
+                            .rival(&claim(&name, &body.key.namespace, ClaimKind::Alias))
+                            .is_some();
+                    let Some(facts) = self
+                        .facts
+                        .get_mut(host)
+                        .filter(|facts| !facts.is_refused(&body.key))
+                    else {
+                        continue;
+                    };
+                    if is_taken || facts.aliases.len() >= ALIASES_MAX || !given.insert(name.clone())
+                    {
                         continue;
                     }
-                    if is_alias { facts.aliases.push(name) } else { facts.redirected = Some(name) }
+                    if is_alias {
+                        facts.aliases.push(name)
+                    } else {
+                        facts.redirected = Some(name)
+                    }
                 }
             }
         }
     }
 
-    fn convert(&mut self, host: &String, all: &Summaries<'_>, earlier: Option<&Arc<ConvertedHost>>) {
-        let Some(facts) = self.facts.get_mut(host) else { return };
+    fn convert(
+        &mut self,
+        host: &String,
+        all: &Summaries<'_>,
+        earlier: Option<&Arc<ConvertedHost>>,
+    ) {
+        let Some(facts) = self.facts.get_mut(host) else {
+            return;
+        };
         let Some(first) = &facts.first else { return };
-        let of_host = all.iter().filter(|(body, it)| it.role == Role::Main && it.hosts.contains(host) && !facts.is_refused(&body.key));
-        let ingresses: Vec<_> = of_host.map(|(body, _)| (body.key.clone(), body.read().unwrap_or_default())).collect();
+        let of_host = all.iter().filter(|(body, it)| {
+            it.role == Role::Main && it.hosts.contains(host) && !facts.is_refused(&body.key)
+        });
+        let ingresses: Vec<_> = of_host
+            .map(|(body, _)| (body.key.clone(), body.read().unwrap_or_default()))
+            .collect();
         let names = facts.names(host).collect();
-        let inputs = HostInputs { names, first, snippets: &facts.snippets, is_regex: facts.is_regex, ingresses: &ingresses };
+        let inputs = HostInputs {
+            names,
+            first,
+            snippets: &facts.snippets,
+            is_regex: facts.is_regex,
+            ingresses: &ingresses,
+        };
         facts.converted = Some(ConvertedHost::of(&inputs, earlier));
     }
 }
@@ -201,16 +277,34 @@ impl HostFacts {
 }
 
 fn claims(all: &Summaries<'_>, base: &GatewayConfig) -> Vec<Claim> {
-    let of_base = base.routes.iter().filter(|route| route.matcher.host != HostPattern::Any);
-    let mut claims: Vec<_> = of_base.map(|route| claim(&route.matcher.host.to_string(), &Arc::default(), ClaimKind::Routes)).collect();
+    let of_base = base
+        .routes
+        .iter()
+        .filter(|route| route.matcher.host != HostPattern::Any);
+    let mut claims: Vec<_> = of_base
+        .map(|route| {
+            claim(
+                &route.matcher.host.to_string(),
+                &Arc::default(),
+                ClaimKind::Routes,
+            )
+        })
+        .collect();
     for (body, summary) in all {
         let kind = match summary.role {
             Role::Main => ClaimKind::Routes,
             Role::Solver => ClaimKind::Challenge,
             Role::Canary => continue,
         };
-        claims.extend(summary.hosts.iter().map(|host| claim(host, &body.key.namespace, kind)));
-        let further = [true, false].into_iter().flat_map(|is_alias| summary.further_names(is_alias));
+        claims.extend(
+            summary
+                .hosts
+                .iter()
+                .map(|host| claim(host, &body.key.namespace, kind)),
+        );
+        let further = [true, false]
+            .into_iter()
+            .flat_map(|is_alias| summary.further_names(is_alias));
         claims.extend(further.map(|(_, name)| claim(&name, &body.key.namespace, ClaimKind::Alias)));
     }
     claims
@@ -228,8 +322,14 @@ impl Summary {
             () if !paths.is_empty() && paths.iter().all(IngressPath::is_challenge) => Role::Solver,
             () => Role::Main,
         };
-        let paths: Vec<_> = paths.into_iter().filter(|it| it.kind != PathType::Fallback).map(|it| (it.host, it.path)).collect();
-        let rewrites = annotations.get("rewrite-target").is_some_and(|target| paths.iter().any(|(_, path)| path != target));
+        let paths: Vec<_> = paths
+            .into_iter()
+            .filter(|it| it.kind != PathType::Fallback)
+            .map(|it| (it.host, it.path))
+            .collect();
+        let rewrites = annotations
+            .get("rewrite-target")
+            .is_some_and(|target| paths.iter().any(|(_, path)| path != target));
         Self {
             role,
             hosts: hosts_of(ingress),
@@ -250,15 +350,29 @@ impl Summary {
     fn further_names(&self, is_alias: bool) -> Vec<(&String, String)> {
         let mut hosts = self.hosts.iter().filter(|host| !host.is_empty());
         if is_alias {
-            return hosts.next().into_iter().flat_map(|host| self.aliases.iter().map(move |alias| (host, alias.clone()))).collect();
+            return hosts
+                .next()
+                .into_iter()
+                .flat_map(|host| self.aliases.iter().map(move |alias| (host, alias.clone())))
+                .collect();
         }
-        let other = |host: &String| host.strip_prefix("www.").map_or_else(|| format!("www.{host}"), String::from);
-        hosts.filter(|host| self.redirects_www && !host.starts_with('*')).map(|host| (host, other(host))).collect()
+        let other = |host: &String| {
+            host.strip_prefix("www.")
+                .map_or_else(|| format!("www.{host}"), String::from)
+        };
+        hosts
+            .filter(|host| self.redirects_www && !host.starts_with('*'))
+            .map(|host| (host, other(host)))
+            .collect()
     }
 }
 
 pub(super) fn is_of_class(ingress: &Ingress, settings: &IngressSettings) -> bool {
-    let class = ingress.spec.ingress_class_name.as_ref().or(ingress.annotations.get("kubernetes.io/ingress.class"));
+    let class = ingress
+        .spec
+        .ingress_class_name
+        .as_ref()
+        .or(ingress.annotations.get("kubernetes.io/ingress.class"));
     class.map_or(settings.without_class, |class| **class == *settings.class)
 }
 
@@ -267,6 +381,9 @@ pub(super) fn hosts_of(ingress: &Ingress) -> Vec<String> {
     let rules = &ingress.spec.rules;
     let is_for_all = rules.is_empty() && ingress.spec.default_backend.is_some();
     let mut seen = HashSet::new();
-    let hosts = rules.iter().map(|rule| rule.host.to_ascii_lowercase()).chain(is_for_all.then(String::new));
+    let hosts = rules
+        .iter()
+        .map(|rule| rule.host.to_ascii_lowercase())
+        .chain(is_for_all.then(String::new));
     hosts.filter(|host| seen.insert(host.clone())).collect()
 }

@@ -48,11 +48,19 @@ impl IngressTranslation<'_, '_> {
             Ok(built) => return self.outcome.parts.push(built),
             Err(why) => why.to_string(),
         };
-        let (parts, dropped) = closed(&[self.route(&placement.id, &placement.found.keys)], &why, self.key, self.cx);
+        let (parts, dropped) = closed(
+            &[self.route(&placement.id, &placement.found.keys)],
+            &why,
+            self.key,
+            self.cx,
+        );
         match dropped {
             Some(why) => {
                 let path = placement.path.map_or("", |path| &path.path);
-                self.cx.note(Reason::PathDropped, format!("no request can have the path `{path}`: {why}"));
+                self.cx.note(
+                    Reason::PathDropped,
+                    format!("no request can have the path `{path}`: {why}"),
+                );
             }
             None => self.cx.note(Reason::Closed, why),
         }
@@ -60,14 +68,30 @@ impl IngressTranslation<'_, '_> {
     }
 
     fn build(&self, placement: &Placement<'_>) -> Result<BuiltPart, IngressError> {
-        let Placement { id, name, found, rule, .. } = placement;
+        let Placement {
+            id,
+            name,
+            found,
+            rule,
+            ..
+        } = placement;
         if let Some(why) = rule.and_then(|rule| rule.closed.as_ref()) {
             return Err(IngressError::RestrictingSnippet { why: why.clone() });
         }
-        let is_binding =
-            |other: &&_| *other != self.key && (name.facts.first.as_ref() == Some(other) || other.namespace == self.key.namespace);
-        if let Some(other) = name.facts.closers.iter().find(|other: &&crate::objects::ObjectKey| is_binding(other)) {
-            return Err(IngressError::HostProtection { ingress: other.clone() });
+        let is_binding = |other: &&_| {
+            *other != self.key
+                && (name.facts.first.as_ref() == Some(other)
+                    || other.namespace == self.key.namespace)
+        };
+        if let Some(other) = name
+            .facts
+            .closers
+            .iter()
+            .find(|other: &&crate::objects::ObjectKey| is_binding(other))
+        {
+            return Err(IngressError::HostProtection {
+                ingress: other.clone(),
+            });
         }
         if let Some(why) = &found.problem {
             return Err(why.clone().into());
@@ -78,7 +102,9 @@ impl IngressTranslation<'_, '_> {
         let (Some(path), true) = (placement.path, forwards) else {
             // nginx runs `return` and `rewrite` before it asks for credentials.
             let mut route = self.route_with_defaults(placement, shared, true);
-            route.table.overlay(&rule.map(snippets::keys_of).unwrap_or_default());
+            route
+                .table
+                .overlay(&rule.map(snippets::keys_of).unwrap_or_default());
             part.routes.push(route);
             return Ok(self.build_leniently(&mut part)?);
         };
@@ -87,28 +113,53 @@ impl IngressTranslation<'_, '_> {
         let mut route = self.route_with_defaults(placement, shared, path.is_challenge());
         route.extras.has_one_label_origins = behaviour.has_cors_of_nginx();
         route.extras.hash_by = behaviour.hash_by(self.key, path);
-        route.extras.cookie_attributes = behaviour.cookie.as_ref().map(|cookie| cookie.attributes(path));
+        route.extras.cookie_attributes = behaviour
+            .cookie
+            .as_ref()
+            .map(|cookie| cookie.attributes(path));
         route.extras.redirect_edit = behaviour.redirect_edit(self.key, path, self.cx);
-        if !behaviour.variant.is_h2 && !shared.has_default("buffer_uploads") && !shared.is_locked("buffer_uploads") {
+        if !behaviour.variant.is_h2
+            && !shared.has_default("buffer_uploads")
+            && !shared.is_locked("buffer_uploads")
+        {
             route.table.set("buffer_uploads", true);
         }
-        behaviour.apply((self.key, path), placement, &mut route.table, &mut part, self.cx).map_err(Arc::new)?;
+        behaviour
+            .apply(
+                (self.key, path),
+                placement,
+                &mut route.table,
+                &mut part,
+                self.cx,
+            )
+            .map_err(Arc::new)?;
         if route.table.has("redirect") || route.table.has("respond") {
-            route.table.take(&["transparent", "deadlines", "buffer_uploads", "retry"]);
+            route
+                .table
+                .take(&["transparent", "deadlines", "buffer_uploads", "retry"]);
             part.routes.push(route);
             return Ok(self.build_leniently(&mut part)?);
         }
         let backend = find_backend(self.key, &path.backend, self.cx)?;
-        route.table.set("service", backend.define(&behaviour.variant, &mut part));
-        behaviour.errors.apply((self.key, path), &backend, &mut route, &mut part, self.cx);
+        route
+            .table
+            .set("service", backend.define(&behaviour.variant, &mut part));
+        behaviour
+            .errors
+            .apply((self.key, path), &backend, &mut route, &mut part, self.cx);
         part.routes.push(route);
         if let Some(canary) = Canary::of_path(&name.facts.canaries, self.key, path, self.cx) {
             let mut divided = part.clone();
             canary.add_to(&mut divided, &behaviour.variant, (self.key, id));
             match self.build_leniently(&mut divided) {
                 Ok(built) => return Ok(built),
-                Err(PartError::Invalid { origin: Some(_), .. }) => {}
-                Err(why) => self.cx.note(Reason::NoEffect, format!("the canary {} gets no requests: {why}", canary.key)),
+                Err(PartError::Invalid {
+                    origin: Some(_), ..
+                }) => {}
+                Err(why) => self.cx.note(
+                    Reason::NoEffect,
+                    format!("the canary {} gets no requests: {why}", canary.key),
+                ),
             }
         }
         Ok(self.build_leniently(&mut part)?)
@@ -118,11 +169,24 @@ impl IngressTranslation<'_, '_> {
     fn build_leniently(&self, part: &mut PartDraft) -> Result<BuiltPart, PartError> {
         for _ in 1..ATTEMPTS_MAX {
             match part.build(self.key, self.cx) {
-                Err(PartError::Invalid { origin: Some(origin @ Origin::Optional(_)), source }) => {
-                    self.cx.note(Reason::NoEffect, format!("{origin} has no effect: {source}"));
+                Err(PartError::Invalid {
+                    origin: Some(origin @ Origin::Optional(_)),
+                    source,
+                }) => {
+                    self.cx.note(
+                        Reason::NoEffect,
+                        format!("{origin} has no effect: {source}"),
+                    );
                     let services = part.services.values_mut().map(|service| &mut service.table);
-                    for table in part.routes.iter_mut().map(|route| &mut route.table).chain(services) {
-                        table.entries.retain(|entry| entry.origin.as_ref() != Some(&origin));
+                    for table in part
+                        .routes
+                        .iter_mut()
+                        .map(|route| &mut route.table)
+                        .chain(services)
+                    {
+                        table
+                            .entries
+                            .retain(|entry| entry.origin.as_ref() != Some(&origin));
                     }
                 }
                 built => return built,
@@ -132,21 +196,42 @@ impl IngressTranslation<'_, '_> {
     }
 
     /// Adds the routes that redirect an Ingress path to https, and to the same path with a trailing slash.
-    fn add_redirects(&self, placement: &Placement<'_>, path: &IngressPath, behaviour: &Behaviour, part: &mut PartDraft) {
-        let Placement { id, found, name, .. } = placement;
+    fn add_redirects(
+        &self,
+        placement: &Placement<'_>,
+        path: &IngressPath,
+        behaviour: &Behaviour,
+        part: &mut PartDraft,
+    ) {
+        let Placement {
+            id, found, name, ..
+        } = placement;
         let wants_https = behaviour.forces_https || behaviour.wants_https && name.facts.has_tls;
         if wants_https && !path.path.starts_with(challenges::DIRECTORY) {
-            part.routes.push(self.redirect(&format!("{id}-https"), &found.keys, json!({ "scheme": "https" })));
+            part.routes.push(self.redirect(
+                &format!("{id}-https"),
+                &found.keys,
+                json!({ "scheme": "https" }),
+            ));
         }
         if let Some(keys) = &found.without_slash {
             let keys = keys.clone().with("priority", FALLBACK_PRIORITY);
-            part.routes.push(self.redirect(&format!("{id}-slash"), &keys, json!({ "path": paths::literal(&path.path), "status": 301 })));
+            part.routes.push(self.redirect(
+                &format!("{id}-slash"),
+                &keys,
+                json!({ "path": paths::literal(&path.path), "status": 301 }),
+            ));
         }
     }
 
     /// Returns a route with the behaviour that ingress-nginx gives every location. With `skips_login`, it ignores the `auth` of
     /// `[defaults]` unless that is locked.
-    fn route_with_defaults(&self, placement: &Placement<'_>, shared: &SharedDefinitions, skips_login: bool) -> RouteDraft {
+    fn route_with_defaults(
+        &self,
+        placement: &Placement<'_>,
+        shared: &SharedDefinitions,
+        skips_login: bool,
+    ) -> RouteDraft {
         let facts = placement.name.facts;
         let mut route = self.route(&placement.id, &placement.found.keys);
         route.extras.takes_defaults = true;
@@ -160,8 +245,14 @@ impl IngressTranslation<'_, '_> {
             pass_raw_paths(table, &is_free);
         } else {
             // nginx takes `%2F` for a slash when it chooses a path. shoal does not, so it could lead around the rules of another Ingress.
-            let is_alone = !forwards || facts.guarded <= usize::from(self.outcome.has_own_guards) && facts.converted.is_none();
-            for (key, is_kept) in [("semicolon", true), ("double_escape", true), ("encoded_slash", is_alone)] {
+            let is_alone = !forwards
+                || facts.guarded <= usize::from(self.outcome.has_own_guards)
+                    && facts.converted.is_none();
+            for (key, is_kept) in [
+                ("semicolon", true),
+                ("double_escape", true),
+                ("encoded_slash", is_alone),
+            ] {
                 if is_kept && is_free(key) {
                     table.set(key, "keep");
                 }
@@ -178,11 +269,22 @@ impl IngressTranslation<'_, '_> {
                 table.set_in("request.set", name, value);
             }
             // CGI programs take `Proxy` for the address of their proxy, and pods trust the other two to come from the controller.
-            table.set("request.remove", vec!["proxy", "x-original-forwarded-for", "x-original-forwarded-host"]);
+            table.set(
+                "request.remove",
+                vec![
+                    "proxy",
+                    "x-original-forwarded-for",
+                    "x-original-forwarded-host",
+                ],
+            );
             table.set("request.inherit", true);
         }
         if facts.has_tls && !shared.sets_response_header("strict-transport-security") {
-            table.set_in("response.set", "strict-transport-security", "max-age=31536000; includeSubDomains");
+            table.set_in(
+                "response.set",
+                "strict-transport-security",
+                "max-age=31536000; includeSubDomains",
+            );
         }
         table.set("response.inherit", true);
         route

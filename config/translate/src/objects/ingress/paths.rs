@@ -36,19 +36,35 @@ impl IngressPath {
         for rule in &ingress.spec.rules {
             paths.extend(rule.http.paths.iter().map(|written| Self {
                 host: rule.host.to_ascii_lowercase(),
-                path: if written.path.is_empty() { "/".into() } else { written.path.clone() },
+                path: if written.path.is_empty() {
+                    "/".into()
+                } else {
+                    written.path.clone()
+                },
                 kind: written.path_type,
                 backend: written.backend.clone(),
             }));
         }
         if let Some(backend) = &ingress.spec.default_backend {
-            let fallback = |host| Self { host, path: "/".into(), kind: PathType::Fallback, backend: backend.clone() };
+            let fallback = |host| Self {
+                host,
+                path: "/".into(),
+                kind: PathType::Fallback,
+                backend: backend.clone(),
+            };
             paths.extend(hosts_of(ingress).into_iter().map(fallback));
         } else if answers_by_itself(ingress) {
             // ingress-nginx applies the annotations to the location that a host has for all other paths.
-            let bare: Vec<_> =
-                hosts_of(ingress).into_iter().filter(|host| !host.is_empty() && paths.iter().all(|path| path.host != *host)).collect();
-            paths.extend(bare.into_iter().map(|host| Self { host, path: "/".into(), kind: PathType::Fallback, ..Self::default() }));
+            let bare: Vec<_> = hosts_of(ingress)
+                .into_iter()
+                .filter(|host| !host.is_empty() && paths.iter().all(|path| path.host != *host))
+                .collect();
+            paths.extend(bare.into_iter().map(|host| Self {
+                host,
+                path: "/".into(),
+                kind: PathType::Fallback,
+                ..Self::default()
+            }));
         }
         paths
     }
@@ -69,9 +85,16 @@ impl IngressPath {
     /// Returns the variables that ingress-nginx sets in the location of this path.
     pub(super) fn variables(&self, ingress: &ObjectKey) -> LocationVariables {
         let service = self.backend.service.clone().unwrap_or_default();
-        let port = service.port.port().map(|port| port.to_string()).unwrap_or_default();
+        let port = service
+            .port
+            .port()
+            .map(|port| port.to_string())
+            .unwrap_or_default();
         LocationVariables(vec![
-            ("proxy_upstream_name", format!("{}-{}-{port}", ingress.namespace, service.name)),
+            (
+                "proxy_upstream_name",
+                format!("{}-{}-{port}", ingress.namespace, service.name),
+            ),
             ("namespace", ingress.namespace.to_string()),
             ("ingress_name", ingress.name.to_string()),
             ("service_name", service.name),
@@ -91,7 +114,11 @@ fn answers_by_itself(ingress: &Ingress) -> bool {
         ("configuration-snippet", "return "),
         ("configuration-snippet", "rewrite "),
     ];
-    signs.into_iter().any(|(name, sign)| annotations.get(name).is_some_and(|value| value.contains(sign)))
+    signs.into_iter().any(|(name, sign)| {
+        annotations
+            .get(name)
+            .is_some_and(|value| value.contains(sign))
+    })
 }
 
 #[derive(Clone, Default)]
@@ -115,7 +142,10 @@ impl PathMatch {
         if !is_regex && path.contains(['*', '(', '[', '|']) {
             cx.note(
                 Reason::SameAsNginx,
-                format!("the path `{path}` is plain text, as in ingress-nginx: no Ingress of its host has `use-regex`"),
+                format!(
+                    "the path `{path}` is plain text, as in ingress-nginx: no Ingress of its host \
+                     has `use-regex`"
+                ),
             );
         }
         let keys = &mut found.keys;
@@ -129,7 +159,10 @@ impl PathMatch {
             keys.set("match", format!("{host}/**"));
             keys.set("priority", length);
             let expression = of_nginx(&format!("^{}", path.trim_start_matches('^')), true);
-            let start = path.split(|it| r"\.+*?()|[{^$".contains(it)).next().unwrap_or_default();
+            let start = path
+                .split(|it| r"\.+*?()|[{^$".contains(it))
+                .next()
+                .unwrap_or_default();
             let (regex, is_exact) = match expression.paths {
                 Paths::Regex { regex, .. } => (regex, expression.is_exact),
                 _ => (format!("(?i){}.*", escape(&encode(start))), false),
@@ -141,17 +174,28 @@ impl PathMatch {
             keys.set("match", format!("{host}{whole}"));
         } else if let Some(directory) = whole.strip_suffix('/') {
             keys.set("match", format!("{host}{directory}/**"));
-            let is_free = !directory.is_empty() && !cx.host_has_path(&written.host, &path[..path.len() - 1]);
-            found.without_slash = is_free.then(|| Table::default().with("match", format!("{host}{directory}")));
+            let is_free =
+                !directory.is_empty() && !cx.host_has_path(&written.host, &path[..path.len() - 1]);
+            found.without_slash =
+                is_free.then(|| Table::default().with("match", format!("{host}{directory}")));
         } else {
             let mut matches = vec![format!("{host}{whole}/**").into()];
             if *kind == PathType::ImplementationSpecific {
-                matches = vec![format!("{host}{}/**", whole.rsplit_once('/').map_or("", |(parent, _)| parent)).into()];
+                matches = vec![
+                    format!(
+                        "{host}{}/**",
+                        whole.rsplit_once('/').map_or("", |(parent, _)| parent)
+                    )
+                    .into(),
+                ];
                 keys.set("path_regex", format!("{}.*", escape(&encode(path))));
                 keys.set("priority", length);
             }
             // The match of `/a/` takes `/a`, too, unless this is more specific.
-            matches.extend(cx.host_has_path(&written.host, &format!("{path}/")).then(|| format!("{host}{whole}").into()));
+            matches.extend(
+                cx.host_has_path(&written.host, &format!("{path}/"))
+                    .then(|| format!("{host}{whole}").into()),
+            );
             keys.set("match", one_or_many(matches));
         }
         found
@@ -160,8 +204,15 @@ impl PathMatch {
     /// Returns the route match for one snippet rule, on a host whose nginx snippets are converted together instead of path by path.
     pub(super) fn of_rule(host: &str, rule: &SnippetRule, priority: usize) -> Self {
         let regex = rule.path_regex.as_deref().unwrap_or("/(?<rest>.*)");
-        let keys = Table::default().with("match", format!("{host}/**")).with("path_regex", regex).with("priority", priority);
-        Self { keys, ..Self::default() }.narrowed(rule, true)
+        let keys = Table::default()
+            .with("match", format!("{host}/**"))
+            .with("path_regex", regex)
+            .with("priority", priority);
+        Self {
+            keys,
+            ..Self::default()
+        }
+        .narrowed(rule, true)
     }
 
     /// Narrows this path match to the methods, headers and query parameters of a rule from an nginx snippet. Only the last rule of a path
@@ -169,13 +220,25 @@ impl PathMatch {
     pub(super) fn narrowed(&self, rule: &SnippetRule, is_last: bool) -> Self {
         let mut narrowed = self.clone();
         narrowed.without_slash.take_if(|_| !is_last);
-        narrowed.keys.overlay(&snippets::keys_of(rule).take(&["headers", "query"]));
+        narrowed
+            .keys
+            .overlay(&snippets::keys_of(rule).take(&["headers", "query"]));
         if let Some(all) = self.keys.get("match").map(|entry| &entry.value)
             && !rule.methods.is_empty()
         {
-            let matches: Vec<&str> = if all.is_array() { texts(all).collect() } else { vec![text(all)] };
-            let with_methods = rule.methods.iter().flat_map(|method| matches.iter().map(move |one| format!("{method} {one}").into()));
-            narrowed.keys.set("match", one_or_many(with_methods.collect()));
+            let matches: Vec<&str> = if all.is_array() {
+                texts(all).collect()
+            } else {
+                vec![text(all)]
+            };
+            let with_methods = rule.methods.iter().flat_map(|method| {
+                matches
+                    .iter()
+                    .map(move |one| format!("{method} {one}").into())
+            });
+            narrowed
+                .keys
+                .set("match", one_or_many(with_methods.collect()));
         }
         narrowed
     }
@@ -185,8 +248,12 @@ impl PathMatch {
         let mut pieces = target.split('$');
         let mut template = literal_braces(pieces.next().unwrap_or_default());
         for piece in pieces {
-            let number = piece.get(..1).filter(|first| first.as_bytes()[0].is_ascii_digit());
-            let number = number.ok_or_else(|| AnnotationError::RewriteVariable { target: target.into() })?;
+            let number = piece
+                .get(..1)
+                .filter(|first| first.as_bytes()[0].is_ascii_digit());
+            let number = number.ok_or_else(|| AnnotationError::RewriteVariable {
+                target: target.into(),
+            })?;
             template.extend(self.captures.get(number).map(|name| format!("{{{name}}}")));
             template += &literal_braces(&piece[1..]);
         }
@@ -195,7 +262,9 @@ impl PathMatch {
 }
 
 fn literal_braces(text: &str) -> String {
-    text.replace('{', "%7B").replace('}', "%7D").replace(' ', "%20")
+    text.replace('{', "%7B")
+        .replace('}', "%7D")
+        .replace(' ', "%20")
 }
 
 /// Encodes an Ingress path as a literal for `match`. nginx compares paths after it has decoded them.

@@ -55,17 +55,42 @@ impl ServerSnippets {
     }
 
     fn of(&self, namespace: &str) -> Vec<Snippet> {
-        self.0.iter().filter(|(own, _)| **own == *namespace).map(|(_, text)| ("server-snippet", text.clone())).collect()
+        self.0
+            .iter()
+            .filter(|(own, _)| **own == *namespace)
+            .map(|(_, text)| ("server-snippet", text.clone()))
+            .collect()
     }
 
     /// Returns the nginx location for an Ingress path with its snippets. Server snippets of the namespace that named the host first apply
     /// to all paths; those of another namespace apply only to its own paths.
-    fn location(&self, first: &ObjectKey, (key, ingress): (&ObjectKey, &Ingress), path: &IngressPath) -> IngressLocation {
+    fn location(
+        &self,
+        first: &ObjectKey,
+        (key, ingress): (&ObjectKey, &Ingress),
+        path: &IngressPath,
+    ) -> IngressLocation {
         let annotations = Annotations::of(ingress);
-        let mut snippets = if key.namespace == first.namespace { Vec::new() } else { self.of(&key.namespace) };
-        snippets.extend(annotations.get("configuration-snippet").map(|text| ("configuration-snippet", text.to_string())));
-        let is_grpc = annotations.get("backend-protocol").is_some_and(|it| it.to_ascii_uppercase().starts_with("GRPC"));
-        IngressLocation { patterns: vec![vec!["/".into()]], variables: path.variables(key), snippets, rewrite: None, is_grpc }
+        let mut snippets = if key.namespace == first.namespace {
+            Vec::new()
+        } else {
+            self.of(&key.namespace)
+        };
+        snippets.extend(
+            annotations
+                .get("configuration-snippet")
+                .map(|text| ("configuration-snippet", text.to_string())),
+        );
+        let is_grpc = annotations
+            .get("backend-protocol")
+            .is_some_and(|it| it.to_ascii_uppercase().starts_with("GRPC"));
+        IngressLocation {
+            patterns: vec![vec!["/".into()]],
+            variables: path.variables(key),
+            snippets,
+            rewrite: None,
+            is_grpc,
+        }
     }
 
     /// Converts the nginx snippets of one Ingress path into routing rules, on a host that is converted path by path. `None` if no snippet
@@ -76,7 +101,10 @@ impl ServerSnippets {
         ingress: (&ObjectKey, &Ingress),
         (path, name): (&IngressPath, &str),
     ) -> Option<Result<Vec<RuleList>, MatchError>> {
-        let server = IngressServer { snippets: self.of(&first.namespace), locations: vec![self.location(first, ingress, path)] };
+        let server = IngressServer {
+            snippets: self.of(&first.namespace),
+            locations: vec![self.location(first, ingress, path)],
+        };
         let has_any = !server.snippets.is_empty() || !server.locations[0].snippets.is_empty();
         has_any.then(|| lists(&server, name))
     }
@@ -85,24 +113,51 @@ impl ServerSnippets {
 /// Whether the nginx snippets of an Ingress depend on the request path, for example through a `rewrite` or a `location` block.
 pub(super) fn depend_on_path(annotations: &Annotations<'_>) -> bool {
     let snippet = |name| Vec::from_iter(annotations.get(name).map(|text| (name, text.to_string())));
-    let location = IngressLocation { patterns: vec![vec!["/".into()]], snippets: snippet("configuration-snippet"), ..Default::default() };
-    let server = IngressServer { snippets: snippet("server-snippet"), locations: vec![location] };
-    let mut texts = server.snippets.iter().chain(&server.locations[0].snippets).map(|(_, text)| text).peekable();
+    let location = IngressLocation {
+        patterns: vec![vec!["/".into()]],
+        snippets: snippet("configuration-snippet"),
+        ..Default::default()
+    };
+    let server = IngressServer {
+        snippets: snippet("server-snippet"),
+        locations: vec![location],
+    };
+    let mut texts = server
+        .snippets
+        .iter()
+        .chain(&server.locations[0].snippets)
+        .map(|(_, text)| text)
+        .peekable();
     if texts.peek().is_none() {
         return false;
     }
-    let has_step = |text: &String| text.split([' ', '\t', '\n', ';', '{', '}']).any(|word| word == "rewrite" || word == "location");
+    let has_step = |text: &String| {
+        text.split([' ', '\t', '\n', ';', '{', '}'])
+            .any(|word| word == "rewrite" || word == "location")
+    };
     let has_captures = |list: &RuleList| list.rules.iter().any(SnippetRule::depends_on_path);
-    texts.any(has_step) || lists(&server, "any.invalid").is_ok_and(|lists| lists.iter().any(has_captures))
+    texts.any(has_step)
+        || lists(&server, "any.invalid").is_ok_and(|lists| lists.iter().any(has_captures))
 }
 
 fn lists(server: &IngressServer, name: &str) -> Result<Vec<RuleList>, MatchError> {
     let is_known = !name.is_empty() && !name.starts_with('*');
     let host = is_known.then_some(name);
-    let schemes: &[Option<bool>] = if server.has_condition_on(&["scheme", "$https"]) { &[Some(false), Some(true)] } else { &[None] };
+    let schemes: &[Option<bool>] = if server.has_condition_on(&["scheme", "$https"]) {
+        &[Some(false), Some(true)]
+    } else {
+        &[None]
+    };
     schemes
         .iter()
-        .map(|is_tls| Ok(RuleList { is_tls: *is_tls, rules: server.rules(host, *is_tls).map_err(|why| MatchError::Snippet { why })? }))
+        .map(|is_tls| {
+            Ok(RuleList {
+                is_tls: *is_tls,
+                rules: server
+                    .rules(host, *is_tls)
+                    .map_err(|why| MatchError::Snippet { why })?,
+            })
+        })
         .collect()
 }
 
@@ -122,20 +177,40 @@ impl ConvertedHost {
     pub(super) fn of(inputs: &HostInputs<'_>, earlier: Option<&Arc<Self>>) -> Arc<Self> {
         let mut all = Vec::new();
         for (key, ingress) in inputs.ingresses {
-            let own = IngressPath::all_of(ingress).into_iter().enumerate().filter(|(_, path)| path.host == inputs.names[0]);
-            all.extend(own.filter(|(_, path)| !path.is_challenge()).map(|(position, path)| (key, ingress, position, path)));
+            let own = IngressPath::all_of(ingress)
+                .into_iter()
+                .enumerate()
+                .filter(|(_, path)| path.host == inputs.names[0]);
+            all.extend(
+                own.filter(|(_, path)| !path.is_challenge())
+                    .map(|(position, path)| (key, ingress, position, path)),
+            );
         }
         // Of two with one location the older counts, and nginx tries the longest expression first.
         all.sort_by_key(|(.., path)| (path.kind == PathType::Fallback, Reverse(path.path.len())));
         let mut seen = HashSet::new();
-        let mut server = IngressServer { snippets: inputs.snippets.of(&inputs.first.namespace), locations: Vec::new() };
+        let mut server = IngressServer {
+            snippets: inputs.snippets.of(&inputs.first.namespace),
+            locations: Vec::new(),
+        };
         let mut paths = Vec::new();
         for (key, ingress, position, path) in all {
-            let mut location = inputs.snippets.location(inputs.first, (key, ingress), &path);
+            let mut location = inputs
+                .snippets
+                .location(inputs.first, (key, ingress), &path);
             location.patterns = patterns(&path, inputs.is_regex);
-            location.patterns.retain(|pattern| seen.insert(pattern.clone()));
-            let target = Annotations::of(ingress).get("rewrite-target").filter(|target| *target != path.path);
-            location.rewrite = target.map(|target| (format!("(?i)^{}", path.path.trim_start_matches('^')), target.to_string()));
+            location
+                .patterns
+                .retain(|pattern| seen.insert(pattern.clone()));
+            let target = Annotations::of(ingress)
+                .get("rewrite-target")
+                .filter(|target| *target != path.path);
+            location.rewrite = target.map(|target| {
+                (
+                    format!("(?i)^{}", path.path.trim_start_matches('^')),
+                    target.to_string(),
+                )
+            });
             server.locations.push(location);
             paths.push((key.clone(), position));
         }
@@ -145,8 +220,18 @@ impl ConvertedHost {
         }
         let own = lists(&server, inputs.names[0]);
         let reads_host = server.has_condition_on(&["host"]);
-        let of_aliases = inputs.names[1..].iter().map(|alias| if reads_host { lists(&server, alias) } else { own.clone() });
-        Arc::new(Self { fingerprint, paths, lists: [own.clone()].into_iter().chain(of_aliases).collect() })
+        let of_aliases = inputs.names[1..].iter().map(|alias| {
+            if reads_host {
+                lists(&server, alias)
+            } else {
+                own.clone()
+            }
+        });
+        Arc::new(Self {
+            fingerprint,
+            paths,
+            lists: [own.clone()].into_iter().chain(of_aliases).collect(),
+        })
     }
 }
 
@@ -155,9 +240,14 @@ fn patterns(path: &IngressPath, is_regex: bool) -> Vec<Vec<String>> {
     let text = &path.path;
     match path.kind {
         _ if text == "/" && (is_regex || path.kind != PathType::Exact) => vec![vec!["/".into()]],
-        _ if is_regex => vec![vec!["~*".into(), format!("^{}", text.trim_start_matches('^'))]],
+        _ if is_regex => vec![vec![
+            "~*".into(),
+            format!("^{}", text.trim_start_matches('^')),
+        ]],
         PathType::Exact => vec![vec!["=".into(), text.clone()]],
-        PathType::Prefix if !text.ends_with('/') => vec![vec![format!("{text}/")], vec!["=".into(), text.clone()]],
+        PathType::Prefix if !text.ends_with('/') => {
+            vec![vec![format!("{text}/")], vec!["=".into(), text.clone()]]
+        }
         _ => vec![vec![text.clone()]],
     }
 }
@@ -166,24 +256,38 @@ fn patterns(path: &IngressPath, is_regex: bool) -> Vec<Vec<String>> {
 /// only that header.
 pub(super) fn keys_of(rule: &SnippetRule) -> Table {
     let mut table = Table::default();
-    let mut open: Vec<(Vec<String>, &Value)> =
-        rule.keys.iter().rev().map(|(key, value)| (key.split('.').map(String::from).collect(), value)).collect();
+    let mut open: Vec<(Vec<String>, &Value)> = rule
+        .keys
+        .iter()
+        .rev()
+        .map(|(key, value)| (key.split('.').map(String::from).collect(), value))
+        .collect();
     while let Some((path, value)) = open.pop() {
         let is_merged = match (path[0].as_str(), path[path.len() - 1].as_str()) {
             ("headers" | "query" | "deadlines", _) => path.len() == 1,
-            ("request" | "response", last) => matches!(last, "set" | "add" | "on_success") && path.len() <= 3,
+            ("request" | "response", last) => {
+                matches!(last, "set" | "add" | "on_success") && path.len() <= 3
+            }
             _ => false,
         };
         match value {
-            Value::Object(members) if is_merged => {
-                open.extend(members.iter().map(|(name, value)| ([&path[..], std::slice::from_ref(name)].concat(), value)))
-            }
+            Value::Object(members) if is_merged => open.extend(
+                members
+                    .iter()
+                    .map(|(name, value)| ([&path[..], std::slice::from_ref(name)].concat(), value)),
+            ),
             _ => {
                 let origin = match path[0].as_str() {
-                    "response" | "deadlines" => Origin::Optional(format!("`{}` of a snippet", path.join(".")).into()),
+                    "response" | "deadlines" => {
+                        Origin::Optional(format!("`{}` of a snippet", path.join(".")).into())
+                    }
                     _ => Origin::Required("a snippet".into()),
                 };
-                table.put(Entry { path, value: value.clone(), origin: Some(origin) });
+                table.put(Entry {
+                    path,
+                    value: value.clone(),
+                    origin: Some(origin),
+                });
             }
         }
     }

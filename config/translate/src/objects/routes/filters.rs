@@ -33,7 +33,10 @@ pub(super) fn headers(modifier: &HeaderModifier, side: &str, table: &mut Table) 
 pub(super) fn redirect(filter: &Redirect, place: &Place<'_>, route: &mut RouteDraft) {
     let table = &mut route.table;
     table.set("redirect.status", filter.status_code.unwrap_or(302));
-    for (key, value) in [("redirect.scheme", &filter.scheme), ("redirect.host", &filter.hostname)] {
+    for (key, value) in [
+        ("redirect.scheme", &filter.scheme),
+        ("redirect.host", &filter.hostname),
+    ] {
         if let Some(value) = value {
             table.set(key, value.as_str());
         }
@@ -54,8 +57,13 @@ pub(super) fn redirect(filter: &Redirect, place: &Place<'_>, route: &mut RouteDr
 pub(super) fn new_path(modifier: &PathModifier, of: &Match) -> Result<String, RuleError> {
     match (&*modifier.r#type, &of.prefix) {
         ("ReplaceFullPath", _) => Ok(literal_path(&modifier.replace_full_path)),
-        ("ReplacePrefixMatch", Some(_)) => Ok(format!("{}/{{{REST}}}", literal_path(&modifier.replace_prefix_match).trim_end_matches('/'))),
-        (other, _) => Err(RuleError::PathModifier { modifier: other.into() }),
+        ("ReplacePrefixMatch", Some(_)) => Ok(format!(
+            "{}/{{{REST}}}",
+            literal_path(&modifier.replace_prefix_match).trim_end_matches('/')
+        )),
+        (other, _) => Err(RuleError::PathModifier {
+            modifier: other.into(),
+        }),
     }
 }
 
@@ -67,13 +75,25 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
     }
     let is_any = origins.iter().any(|origin| origin == "*");
     let table = &mut route.table;
-    table.set("cors.origins", if is_any { vec!["*".to_string()] } else { origins.iter().map(|it| it.to_ascii_lowercase()).collect() });
+    table.set(
+        "cors.origins",
+        if is_any {
+            vec!["*".to_string()]
+        } else {
+            origins.iter().map(|it| it.to_ascii_lowercase()).collect()
+        },
+    );
     table.set("cors.credentials", has_credentials && !is_any);
     route.extras.allows_each_origin = has_credentials && is_any;
     // An empty list allows all in shoal, and in a filter only what browsers always allow.
-    for (key, listed, always) in
-        [("cors.methods", &filter.allow_methods, &["GET", "HEAD", "POST"][..]), ("cors.headers", &filter.allow_headers, &["accept"])]
-    {
+    for (key, listed, always) in [
+        (
+            "cors.methods",
+            &filter.allow_methods,
+            &["GET", "HEAD", "POST"][..],
+        ),
+        ("cors.headers", &filter.allow_headers, &["accept"]),
+    ] {
         if listed.is_empty() {
             table.set(key, always);
         } else if listed.iter().all(|it| it != "*") {
@@ -86,14 +106,21 @@ pub(super) fn cors(filter: &Cors, route: &mut RouteDraft) {
 
 /// Converts the timeouts of a rule into `deadlines`. `backendRequest` limits each attempt until its response begins.
 pub(super) fn timeouts(written: &Timeouts, table: &mut Table) -> Result<(), RuleError> {
-    let read = |text: &String| milliseconds(text).ok_or_else(|| RuleError::InvalidDuration { written: text.clone() });
+    let read = |text: &String| {
+        milliseconds(text).ok_or_else(|| RuleError::InvalidDuration {
+            written: text.clone(),
+        })
+    };
     let request = written.request.as_ref().map(read).transpose()?;
     let attempt = written.backend_request.as_ref().map(read).transpose()?;
     if let Some(total) = request.filter(|total| *total > 0) {
         table.set("deadlines.total", duration(total));
     }
     if let Some(wait) = attempt.filter(|wait| *wait > 0).or(request).or(attempt) {
-        table.set("deadlines.first_byte", duration(if wait == 0 { UNBOUNDED_MS } else { wait }));
+        table.set(
+            "deadlines.first_byte",
+            duration(if wait == 0 { UNBOUNDED_MS } else { wait }),
+        );
     }
     if request == Some(0) {
         table.set("deadlines.idle", duration(UNBOUNDED_MS));
@@ -106,8 +133,9 @@ fn milliseconds(mut text: &str) -> Option<u64> {
     let mut sum = 0_u64;
     while !text.is_empty() {
         let (number, rest) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
-        let (name, unit) =
-            [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)].into_iter().find(|(name, _)| rest.starts_with(name))?;
+        let (name, unit) = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)]
+            .into_iter()
+            .find(|(name, _)| rest.starts_with(name))?;
         sum = sum.checked_add(number.parse::<u64>().ok()?.checked_mul(unit)?)?;
         text = &rest[name.len()..];
     }

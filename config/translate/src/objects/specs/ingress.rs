@@ -67,6 +67,8 @@ pub(crate) enum PathType {
 
 impl BackendPort {
     pub(in crate::objects) fn port(&self) -> Option<Port> {
-        self.number.map(Port::Number).or_else(|| self.name.clone().map(Port::Name))
+        self.number
+            .map(Port::Number)
+            .or_else(|| self.name.clone().map(Port::Name))
     }
 }

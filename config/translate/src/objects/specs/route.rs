@@ -23,12 +23,19 @@ pub(crate) struct ParentRef {
 impl ParentRef {
     /// Returns the Gateway or ListenerSet that this reference names from `namespace`, or `None` for any other kind.
     pub(in crate::objects) fn key(&self, namespace: &str) -> Option<ObjectKey> {
-        let kind = match (self.group.as_deref().unwrap_or(GATEWAY_GROUP), self.kind.as_deref().unwrap_or("Gateway")) {
+        let kind = match (
+            self.group.as_deref().unwrap_or(GATEWAY_GROUP),
+            self.kind.as_deref().unwrap_or("Gateway"),
+        ) {
             (GATEWAY_GROUP, "Gateway") => ObjectKind::Gateway,
             (GATEWAY_GROUP, "ListenerSet") => ObjectKind::ListenerSet,
             _ => return None,
         };
-        Some(ObjectKey::new(kind, self.namespace.as_deref().unwrap_or(namespace), &self.name))
+        Some(ObjectKey::new(
+            kind,
+            self.namespace.as_deref().unwrap_or(namespace),
+            &self.name,
+        ))
     }
 }
 
@@ -167,6 +174,11 @@ pub(crate) enum MethodCondition {
 
 impl BackendRef {
     pub(in crate::objects) fn reference(&self) -> Reference {
-        Reference { group: self.group.clone(), kind: self.kind.clone(), namespace: self.namespace.clone(), name: self.name.clone() }
+        Reference {
+            group: self.group.clone(),
+            kind: self.kind.clone(),
+            namespace: self.namespace.clone(),
+            name: self.name.clone(),
+        }
     }
 }

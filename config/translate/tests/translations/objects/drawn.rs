@@ -14,16 +14,21 @@ const HOSTS: [&str; 3] = ["a.apps.test", "b.apps.test", "c.apps.test"];
 const SEEDS: u64 = 24;
 const STEPS: usize = 25;
 
-const GLOBAL_LOGIN: &str = "[auth.sso]\ntype = 'external'\nurl = 'http://127.0.0.1:1/'\n[defaults]\nauth = 'sso'\n";
+const GLOBAL_LOGIN: &str =
+    "[auth.sso]\ntype = 'external'\nurl = 'http://127.0.0.1:1/'\n[defaults]\nauth = 'sso'\n";
 const GATEWAY: &str = "kind: Gateway\nmetadata: {namespace: edge, name: main}\n\
-    spec: {gatewayClassName: shoal, allowedListeners: {namespaces: {from: All}}, \
-    listeners: [{name: http, port: 80, protocol: HTTP, hostname: '*.apps.test', allowedRoutes: {namespaces: {from: All}}}]}";
+                       spec: {gatewayClassName: shoal, allowedListeners: {namespaces: {from: \
+                       All}}, listeners: [{name: http, port: 80, protocol: HTTP, hostname: \
+                       '*.apps.test', allowedRoutes: {namespaces: {from: All}}}]}";
 
 struct Dice(u64);
 
 impl Dice {
     fn pick<T: Copy>(&mut self, all: &[T]) -> T {
-        self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        self.0 = self
+            .0
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
         all[(self.0 >> 33) as usize % all.len()]
     }
 }
@@ -62,33 +67,68 @@ struct Run {
 impl Run {
     fn new(seed: u64) -> Self {
         let (has_owners, has_global_login) = (seed.is_multiple_of(2), seed.is_multiple_of(3));
-        let mut site = Site::with(&format!("shared_hosts = {}\n{}", !has_owners, if has_global_login { GLOBAL_LOGIN } else { "" }));
+        let mut site = Site::with(&format!(
+            "shared_hosts = {}\n{}",
+            !has_owners,
+            if has_global_login { GLOBAL_LOGIN } else { "" }
+        ));
         site.apply(GATEWAY);
         for namespace in NAMESPACES {
             site.put(json!({ "kind": "Namespace", "metadata": { "name": namespace } }));
-            site.put(
-                json!({ "kind": "Service", "metadata": { "namespace": namespace, "name": "web" }, "spec": { "ports": [{ "port": 80 }] } }),
+            site.put(json!({
+                "kind": "Service",
+                "metadata": { "namespace": namespace, "name": "web" },
+                "spec": { "ports": [{ "port": 80 }] },
+            }));
+            site.put(json!({
+                "kind": "Secret",
+                "metadata": { "namespace": namespace, "name": "users" },
+                "data": { "auth": "a:b" },
+            }));
+            site.settings(
+                &format!("{namespace}/staff"),
+                "[auth.staff]\ntype = 'basic'\nfile = 'secret:users/auth'\n",
             );
-            site.put(json!({ "kind": "Secret", "metadata": { "namespace": namespace, "name": "users" }, "data": { "auth": "a:b" } }));
-            site.settings(&format!("{namespace}/staff"), "[auth.staff]\ntype = 'basic'\nfile = 'secret:users/auth'\n");
         }
-        Self { site, dice: Dice(seed), has_owners, has_global_login, drawn: BTreeMap::new(), broken: BTreeSet::new() }
+        Self {
+            site,
+            dice: Dice(seed),
+            has_owners,
+            has_global_login,
+            drawn: BTreeMap::new(),
+            broken: BTreeSet::new(),
+        }
     }
 
     /// Makes, edits or deletes one object of a namespace.
     fn change(&mut self, namespace: &'static str) {
         let dice = &mut self.dice;
-        let (name, host) = (dice.pick(&["open", "open", "admin", "admin", "route", "set"]), dice.pick(&HOSTS));
+        let (name, host) = (
+            dice.pick(&["open", "open", "admin", "admin", "route", "set"]),
+            dice.pick(&HOSTS),
+        );
         let full = format!("{namespace}/{name}");
         if dice.pick(&[true, false, false, false, false]) {
-            ["Ingress", "HTTPRoute", "ListenerSet"].iter().for_each(|kind| self.site.delete(&format!("{kind} {full}")));
+            ["Ingress", "HTTPRoute", "ListenerSet"]
+                .iter()
+                .for_each(|kind| self.site.delete(&format!("{kind} {full}")));
             self.drawn.remove(&(namespace, name));
             return;
         }
         let drawn = match name {
-            "open" => Drawn::Open { alias: dice.pick(&[None, Some("www.test"), Some("www.test"), Some(HOSTS[0])]) },
-            "admin" => Drawn::Admin(dice.pick(&[Guard::None, Guard::Password, Guard::Password, Guard::Login, Guard::Unknown])),
-            "route" => Drawn::Route { expression: dice.pick(&["/admin/.*", "/admin/(?!logo).*"]) },
+            "open" => Drawn::Open {
+                alias: dice.pick(&[None, Some("www.test"), Some("www.test"), Some(HOSTS[0])]),
+            },
+            "admin" => Drawn::Admin(dice.pick(&[
+                Guard::None,
+                Guard::Password,
+                Guard::Password,
+                Guard::Login,
+                Guard::Unknown,
+            ])),
+            "route" => Drawn::Route {
+                expression: dice.pick(&["/admin/.*", "/admin/(?!logo).*"]),
+            },
             _ => Drawn::Listeners,
         };
         self.drawn.insert((namespace, name), (host, drawn));
@@ -96,28 +136,49 @@ impl Run {
         match drawn {
             Drawn::Open { alias } => {
                 let annotations = Vec::from_iter(alias.map(|alias| ("server-alias", alias)));
-                self.site.put(ingress(&full, &annotations, &[(&format!("{host}/"), "Prefix", "web")]));
+                self.site.put(ingress(
+                    &full,
+                    &annotations,
+                    &[(&format!("{host}/"), "Prefix", "web")],
+                ));
             }
             Drawn::Admin(guard) => {
                 let url = format!("http://web.{namespace}.svc.cluster.local/check");
                 let annotations: &[_] = match guard {
                     Guard::None => &[],
                     Guard::Password => &[("auth-type", "basic"), ("auth-secret", "users")],
-                    Guard::Login => &[("auth-url", url.as_str()), ("auth-signin", "https://login.test?rm=$request_method")],
+                    Guard::Login => &[
+                        ("auth-url", url.as_str()),
+                        ("auth-signin", "https://login.test?rm=$request_method"),
+                    ],
                     Guard::Unknown => &[("enable-modsecurity", "true")],
                 };
-                self.site.put(ingress(&full, annotations, &[(&format!("{host}/admin"), "Prefix", "web")]));
+                self.site.put(ingress(
+                    &full,
+                    annotations,
+                    &[(&format!("{host}/admin"), "Prefix", "web")],
+                ));
             }
             Drawn::Route { expression } => {
-                let filter = "filters: [{type: ExtensionRef, extensionRef: {group: '', kind: ConfigMap, name: staff}}]";
-                let guarded = format!("matches: [{{path: {{type: RegularExpression, value: '{expression}'}}}}], {backend}, {filter}");
-                self.site.apply(&http_route(&full, host, &format!("[{{{guarded}}}, {{{backend}}}]")));
+                let filter = "filters: [{type: ExtensionRef, extensionRef: {group: '', kind: \
+                              ConfigMap, name: staff}}]";
+                let guarded = format!(
+                    "matches: [{{path: {{type: RegularExpression, value: '{expression}'}}}}], \
+                     {backend}, {filter}"
+                );
+                self.site.apply(&http_route(
+                    &full,
+                    host,
+                    &format!("[{{{guarded}}}, {{{backend}}}]"),
+                ));
             }
             Drawn::Listeners => self.site.apply(&format!(
                 "kind: ListenerSet\nmetadata: {{namespace: {namespace}, name: set}}\n\
-                 spec: {{parentRef: {{namespace: edge, name: main}}, listeners: [{{name: own, port: 80, protocol: HTTP, hostname: {host}}}]}}\n---\n\
+                 spec: {{parentRef: {{namespace: edge, name: main}}, listeners: [{{name: own, \
+                 port: 80, protocol: HTTP, hostname: {host}}}]}}\n---\n\
                  kind: HTTPRoute\nmetadata: {{namespace: {namespace}, name: set}}\n\
-                 spec: {{parentRefs: [{{kind: ListenerSet, name: set}}], hostnames: [{host}], rules: [{{{backend}}}]}}"
+                 spec: {{parentRefs: [{{kind: ListenerSet, name: set}}], hostnames: [{host}], \
+                 rules: [{{{backend}}}]}}"
             )),
         }
     }
@@ -126,7 +187,10 @@ impl Run {
     fn replace_pod(&mut self) {
         let site = &mut self.site;
         (site.store, site.translator) = (ObjectStore::default(), Translator::default());
-        site.objects.clone().into_values().for_each(|object| site.put(object));
+        site.objects
+            .clone()
+            .into_values()
+            .for_each(|object| site.put(object));
     }
 
     /// Simulates a shoal pod that starts while the API server refuses to list `kind`. The pod must not change the Services or statuses of
@@ -134,22 +198,38 @@ impl Run {
     fn start_pod_without(&mut self, kind: ObjectKind) {
         let site = &self.site;
         let mut store = ObjectStore::default();
-        site.objects.iter().filter(|(key, _)| key.kind != kind).for_each(|(key, object)| store.put(Object::read(key.kind, object)));
+        site.objects
+            .iter()
+            .filter(|(key, _)| key.kind != kind)
+            .for_each(|(key, object)| store.put(Object::read(key.kind, object)));
         store.set_unknown(kind, "");
         let mut translator = Translator::default();
         translator.translate(&store, (&site.base, true), &site.host, site.now);
         let wishes = translator.wishes(&store, &site.host);
-        if wishes.iter().any(|(key, _)| !matches!(key.kind, ObjectKind::Event | ObjectKind::Ingress)) {
-            self.broken.insert("truth: a pod that lacks a list changes the Services or statuses of Gateways");
+        if wishes
+            .iter()
+            .any(|(key, _)| !matches!(key.kind, ObjectKind::Event | ObjectKind::Ingress))
+        {
+            self.broken.insert(
+                "truth: a pod that lacks a list changes the Services or statuses of Gateways",
+            );
         }
     }
 
     /// Returns the Service or status that answers each host and path, on the listener for Ingresses and on the Gateway.
     fn answers(&mut self) -> BTreeMap<(&'static str, &'static str, &'static str), String> {
-        let all = ["http://", ""]
-            .into_iter()
-            .flat_map(|door| HOSTS.into_iter().flat_map(move |host| ["/", "/admin/a"].map(|path| (door, host, path))));
-        all.map(|(door, host, path)| ((door, host, path), self.site.answer(&format!("{door}{host}{path}")))).collect()
+        let all = ["http://", ""].into_iter().flat_map(|door| {
+            HOSTS
+                .into_iter()
+                .flat_map(move |host| ["/", "/admin/a"].map(|path| (door, host, path)))
+        });
+        all.map(|(door, host, path)| {
+            (
+                (door, host, path),
+                self.site.answer(&format!("{door}{host}{path}")),
+            )
+        })
+        .collect()
     }
 
     fn check_access(&mut self) {
@@ -162,23 +242,47 @@ impl Run {
             // On a shared host, an older Ingress of another namespace may have the same path, but then that one's pods answer.
             let targets = match drawn {
                 Drawn::Admin(Guard::None) | Drawn::Open { .. } | Drawn::Listeners => continue,
-                Drawn::Admin(_) => [Some(host), alias].into_iter().flatten().map(|host| format!("http://{host}/admin/a")).collect(),
+                Drawn::Admin(_) => [Some(host), alias]
+                    .into_iter()
+                    .flatten()
+                    .map(|host| format!("http://{host}/admin/a"))
+                    .collect(),
                 Drawn::Route { .. } => vec![format!("{host}/admin/a")],
             };
             for target in targets {
-                let route = self.site.route(&target).filter(|_| self.site.answer(&target) == own);
-                let Some(route) = route.filter(|route| name != "route" || route.place.object().is_some_and(|it| it.ends_with("/route")))
-                else {
+                let route = self
+                    .site
+                    .route(&target)
+                    .filter(|_| self.site.answer(&target) == own);
+                let Some(route) = route.filter(|route| {
+                    name != "route"
+                        || route
+                            .place
+                            .object()
+                            .is_some_and(|it| it.ends_with("/route"))
+                }) else {
                     continue;
                 };
-                let has = |part: &str| route.providers.iter().any(|provider| provider.name.as_str().contains(part));
+                let has = |part: &str| {
+                    route
+                        .providers
+                        .iter()
+                        .any(|provider| provider.name.as_str().contains(part))
+                };
                 let fault = match drawn {
-                    Drawn::Route { .. } if !has("staff") => "access: an open rule serves the path of a protected one",
+                    Drawn::Route { .. } if !has("staff") => {
+                        "access: an open rule serves the path of a protected one"
+                    }
                     Drawn::Admin(_) if !has(namespace) && !target.contains(host) => {
                         "access: an alias serves a protected path without its check"
                     }
-                    Drawn::Admin(_) if !has(namespace) => "access: a protected path is served without its check",
-                    Drawn::Admin(Guard::Password) if self.has_global_login && !(has("sso") && route.auth_rule == AuthRule::All) => {
+                    Drawn::Admin(_) if !has(namespace) => {
+                        "access: a protected path is served without its check"
+                    }
+                    Drawn::Admin(Guard::Password)
+                        if self.has_global_login
+                            && !(has("sso") && route.auth_rule == AuthRule::All) =>
+                    {
                         "access: a password replaces the global login"
                     }
                     _ => continue,
@@ -192,12 +296,16 @@ impl Run {
         let faults = self.site.translator.faults();
         for ((namespace, name), (host, drawn)) in self.drawn.clone() {
             let object = format!("Ingress {namespace}/{name}");
-            let route = self.site.route(&format!("http://{host}/admin/a")).filter(|route| route.place.object().as_ref() == Some(&object));
+            let route = self
+                .site
+                .route(&format!("http://{host}/admin/a"))
+                .filter(|route| route.place.object().as_ref() == Some(&object));
             if route.is_none() || self.site.answer(&format!("http://{host}/admin/a")) != "503" {
                 continue;
             }
             if !matches!(drawn, Drawn::Admin(Guard::Unknown)) {
-                self.broken.insert("truth: an Ingress with usual annotations is closed");
+                self.broken
+                    .insert("truth: an Ingress with usual annotations is closed");
             }
             if !faults.iter().any(|note| note.object == object) {
                 self.broken.insert("truth: a closed Ingress is no problem");
@@ -207,24 +315,36 @@ impl Run {
 
     fn step(&mut self) {
         let before = self.answers();
-        let actor = self.dice.pick(&["shop", "blog", "lab", "shop", "blog", "lab", "pod", "api"]);
+        let actor = self
+            .dice
+            .pick(&["shop", "blog", "lab", "shop", "blog", "lab", "pod", "api"]);
         match actor {
             "pod" => self.replace_pod(),
             "api" => {
-                let kind = self.dice.pick(&[ObjectKind::Gateway, ObjectKind::GatewayClass, ObjectKind::HttpRoute]);
+                let kind = self.dice.pick(&[
+                    ObjectKind::Gateway,
+                    ObjectKind::GatewayClass,
+                    ObjectKind::HttpRoute,
+                ]);
                 self.start_pod_without(kind);
             }
             namespace => self.change(namespace),
         }
         let after = self.answers();
         if actor == "pod" && after != before {
-            self.broken.insert("truth: a new pod answers in another way than the others");
+            self.broken
+                .insert("truth: a new pod answers in another way than the others");
         }
         for (request @ (door, host, _), answer) in before.iter().filter(|_| self.has_owners) {
-            let Some((owner, _)) = answer.split_once('/').filter(|(owner, _)| *owner != actor) else { continue };
+            let Some((owner, _)) = answer.split_once('/').filter(|(owner, _)| *owner != actor)
+            else {
+                continue;
+            };
             // An alias yields to a host.
             let names_it = |((namespace, name), (own, _)): (&(&str, &str), &(&str, Drawn))| {
-                *namespace == owner && own == host && door.is_empty() == matches!(*name, "route" | "set")
+                *namespace == owner
+                    && own == host
+                    && door.is_empty() == matches!(*name, "route" | "set")
             };
             if self.drawn.iter().any(names_it) && !after[request].starts_with(owner) {
                 self.broken.insert(if door.is_empty() {
@@ -247,7 +367,9 @@ fn drawn_objects_keep_their_protection_and_their_hosts_and_are_reported_truly() 
         for step in 0..STEPS {
             run.step();
             for promise in std::mem::take(&mut run.broken) {
-                first.entry(promise).or_insert_with(|| format!("seed {seed}, step {step}: {:?}", run.drawn));
+                first
+                    .entry(promise)
+                    .or_insert_with(|| format!("seed {seed}, step {step}: {:?}", run.drawn));
             }
         }
     }

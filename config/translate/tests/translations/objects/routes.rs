@@ -10,8 +10,10 @@ use std::sync::Arc;
 const TO_WEB: &str = "[{backendRefs: [{name: web, port: 80}]}]";
 
 /// HTTPRoute rules that send `/admin` to the Service `api`, with the settings ConfigMap `admin`, and all other paths to `web`.
-const WITH_SETTINGS: &str = "[{backendRefs: [{name: web, port: 80}]}, {matches: [{path: {value: /admin}}], backendRefs: [{name: api, port: 80}], \
-                             filters: [{type: ExtensionRef, extensionRef: {group: '', kind: ConfigMap, name: admin}}]}]";
+const WITH_SETTINGS: &str = "[{backendRefs: [{name: web, port: 80}]}, {matches: [{path: {value: \
+                             /admin}}], backendRefs: [{name: api, port: 80}], filters: [{type: \
+                             ExtensionRef, extensionRef: {group: '', kind: ConfigMap, name: \
+                             admin}}]}]";
 
 #[test]
 fn a_bad_rule_costs_only_itself_and_keeps_its_place() {
@@ -24,31 +26,55 @@ fn a_bad_rule_costs_only_itself_and_keeps_its_place() {
           {matches: [{path: {value: /odd}}], filters: [{type: ExternalAuth}], backendRefs: [{name: api, port: 80}]},
           {matches: [{path: {type: RegularExpression, value: '/(('}}], backendRefs: [{name: api, port: 80}]}]",
     ));
-    site.check(&[("shop.test/", "shop/web"), ("shop.test/later/1", "500"), ("shop.test/odd", "500"), ("other.test/", "404")]);
+    site.check(&[
+        ("shop.test/", "shop/web"),
+        ("shop.test/later/1", "500"),
+        ("shop.test/odd", "500"),
+        ("other.test/", "404"),
+    ]);
     assert_has(&site.condition("HTTPRoute shop/all", "Accepted"), "True");
-    assert_has(&site.condition("HTTPRoute shop/all", "ResolvedRefs"), "False BackendNotFound: there is no Service shop/later");
+    assert_has(
+        &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
+        "False BackendNotFound: there is no Service shop/later",
+    );
     let partly = site.condition("HTTPRoute shop/all", "PartiallyInvalid");
-    assert!(partly.contains("Rule 2: the filter ExternalAuth") && partly.contains("Rule 3"), "{partly}");
+    assert!(
+        partly.contains("Rule 2: the filter ExternalAuth") && partly.contains("Rule 3"),
+        "{partly}"
+    );
 
-    site.apply("{kind: Service, metadata: {namespace: shop, name: later}, spec: {ports: [{port: 80}]}}");
+    site.apply(
+        "{kind: Service, metadata: {namespace: shop, name: later}, spec: {ports: [{port: 80}]}}",
+    );
     site.check(&[("shop.test/later/1", "shop/later")]);
-    assert_has(&site.condition("HTTPRoute shop/all", "ResolvedRefs"), "True");
+    assert_has(
+        &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
+        "True",
+    );
 }
 
 #[test]
 fn another_namespace_is_reached_only_while_it_grants_that() {
     let mut site = Site::new();
-    site.apply(&http_route("shop/all", "shop.test", "[{backendRefs: [{namespace: blog, name: api, port: 80}]}]"));
+    site.apply(&http_route(
+        "shop/all",
+        "shop.test",
+        "[{backendRefs: [{namespace: blog, name: api, port: 80}]}]",
+    ));
     let grant = |name: &str, from: &str, to: &str| {
         format!(
             "kind: ReferenceGrant\nmetadata: {{namespace: blog, name: {name}}}\n\
-             spec: {{from: [{{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: {from}}}], to: [{{group: '', kind: Service, name: {to}}}]}}"
+             spec: {{from: [{{group: gateway.networking.k8s.io, kind: HTTPRoute, namespace: \
+             {from}}}], to: [{{group: '', kind: Service, name: {to}}}]}}"
         )
     };
     site.apply(&grant("other-service", "shop", "web"));
     site.apply(&grant("other-namespace", "edge", "api"));
     site.check(&[("shop.test/", "500")]);
-    assert_has(&site.condition("HTTPRoute shop/all", "ResolvedRefs"), "False RefNotPermitted");
+    assert_has(
+        &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
+        "False RefNotPermitted",
+    );
     site.apply(&grant("right", "shop", "api"));
     site.check(&[("shop.test/", "blog/api")]);
     site.delete("ReferenceGrant blog/right");
@@ -59,10 +85,22 @@ fn another_namespace_is_reached_only_while_it_grants_that() {
 fn the_status_of_a_route_follows_a_change_of_its_gateway() {
     let mut site = Site::new();
     site.apply(&http_route("shop/all", "shop.test", TO_WEB));
-    assert_eq!(site.status("Gateway edge/main")["listeners"][0]["attachedRoutes"], 1);
-    site.apply("{kind: Gateway, metadata: {namespace: edge, name: main}, spec: {gatewayClassName: shoal, listeners: [{name: http, port: 80, protocol: HTTP}]}}");
-    assert_has(&site.condition("HTTPRoute shop/all", "Accepted"), "False NotAllowedByListeners");
-    assert_eq!(site.status("Gateway edge/main")["listeners"][0]["attachedRoutes"], 0);
+    assert_eq!(
+        site.status("Gateway edge/main")["listeners"][0]["attachedRoutes"],
+        1
+    );
+    site.apply(
+        "{kind: Gateway, metadata: {namespace: edge, name: main}, spec: {gatewayClassName: shoal, \
+         listeners: [{name: http, port: 80, protocol: HTTP}]}}",
+    );
+    assert_has(
+        &site.condition("HTTPRoute shop/all", "Accepted"),
+        "False NotAllowedByListeners",
+    );
+    assert_eq!(
+        site.status("Gateway edge/main")["listeners"][0]["attachedRoutes"],
+        0
+    );
     site.check(&[("shop.test/", "404")]);
 }
 
@@ -71,10 +109,20 @@ fn of_two_equal_rules_the_older_wins_and_both_namespaces_hear_of_it() {
     let mut site = Site::new();
     site.apply(&http_route("shop/all", "shop.test", TO_WEB));
     site.apply(&http_route("blog/all", "shop.test", TO_WEB));
-    site.apply(&http_route("blog/pay", "shop.test", "[{matches: [{path: {value: /pay}}], backendRefs: [{name: api, port: 80}]}]"));
+    site.apply(&http_route(
+        "blog/pay",
+        "shop.test",
+        "[{matches: [{path: {value: /pay}}], backendRefs: [{name: api, port: 80}]}]",
+    ));
     site.check(&[("shop.test/", "shop/web"), ("shop.test/pay", "blog/api")]);
-    assert_has(&site.events("HTTPRoute blog/all"), "NeverMatches: `shop.test/**` gets no requests: HTTPRoute shop/all");
-    assert_has(&site.events("HTTPRoute shop/all"), "RequestsTaken: HTTPRoute blog/pay");
+    assert_has(
+        &site.events("HTTPRoute blog/all"),
+        "NeverMatches: `shop.test/**` gets no requests: HTTPRoute shop/all",
+    );
+    assert_has(
+        &site.events("HTTPRoute shop/all"),
+        "RequestsTaken: HTTPRoute blog/pay",
+    );
     assert_has(&site.events("HTTPRoute blog/pay"), "TakesRequests");
 }
 
@@ -84,7 +132,10 @@ fn a_host_that_is_not_shared_stays_with_its_first_namespace() {
     site.apply(&http_route("shop/all", "*.shop.test", TO_WEB));
     site.apply(&http_route("blog/pay", "pay.shop.test", TO_WEB));
     site.check(&[("pay.shop.test/", "shop/web")]);
-    assert_has(&site.condition("HTTPRoute blog/pay", "Accepted"), "False HostTaken");
+    assert_has(
+        &site.condition("HTTPRoute blog/pay", "Accepted"),
+        "False HostTaken",
+    );
     site.delete("HTTPRoute shop/all");
     site.check(&[("pay.shop.test/", "blog/web")]);
 }
@@ -92,11 +143,22 @@ fn a_host_that_is_not_shared_stays_with_its_first_namespace() {
 #[test]
 fn a_namespace_beyond_its_bound_loses_only_its_youngest_objects() {
     let mut site = Site::with("namespace_routes = 1");
-    for (name, host) in [("shop/old", "old.test"), ("shop/young", "young.test"), ("blog/all", "blog.test")] {
+    for (name, host) in [
+        ("shop/old", "old.test"),
+        ("shop/young", "young.test"),
+        ("blog/all", "blog.test"),
+    ] {
         site.apply(&http_route(name, host, TO_WEB));
     }
-    site.check(&[("old.test/", "shop/web"), ("young.test/", "404"), ("blog.test/", "blog/web")]);
-    assert_has(&site.condition("HTTPRoute shop/young", "Accepted"), "False TooManyRoutes");
+    site.check(&[
+        ("old.test/", "shop/web"),
+        ("young.test/", "404"),
+        ("blog.test/", "blog/web"),
+    ]);
+    assert_has(
+        &site.condition("HTTPRoute shop/young", "Accepted"),
+        "False TooManyRoutes",
+    );
 }
 
 #[test]
@@ -104,14 +166,26 @@ fn a_rule_is_closed_while_its_settings_are_missing_or_wrong_and_the_condition_ha
     let mut site = Site::new();
     site.apply(&http_route("shop/all", "shop.test", WITH_SETTINGS));
     site.check(&[("shop.test/", "shop/web"), ("shop.test/admin", "500")]);
-    assert_has(&site.condition("HTTPRoute shop/all", "ResolvedRefs"), "there is no ConfigMap shop/admin");
+    assert_has(
+        &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
+        "there is no ConfigMap shop/admin",
+    );
 
     site.settings("shop/admin", "cache = true\nallow = [\"10.0.0.0/88\"]");
     site.check(&[("shop.test/admin", "500")]);
-    assert_has(&site.condition("HTTPRoute shop/all", "ResolvedRefs"), "False InvalidSettings: ConfigMap shop/admin, line 2");
+    assert_has(
+        &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
+        "False InvalidSettings: ConfigMap shop/admin, line 2",
+    );
 
-    site.settings("shop/admin", "\u{feff}allow = [\"10.0.0.0/8\"]\r\nlimit = \"10/s per client_ip\"\r\n");
-    assert_eq!(site.route("shop.test/admin").expect("a route").limits.len(), 1);
+    site.settings(
+        "shop/admin",
+        "\u{feff}allow = [\"10.0.0.0/8\"]\r\nlimit = \"10/s per client_ip\"\r\n",
+    );
+    assert_eq!(
+        site.route("shop.test/admin").expect("a route").limits.len(),
+        1
+    );
     site.check(&[("shop.test/admin", "shop/api")]);
 
     site.delete("ConfigMap shop/admin");
@@ -120,7 +194,10 @@ fn a_rule_is_closed_while_its_settings_are_missing_or_wrong_and_the_condition_ha
 
 #[test]
 fn settings_reach_nothing_of_the_node_or_of_another_namespace() {
-    let mut site = Site::with("\n[auth.staff]\ntype = \"basic\"\nfile = \"/etc/shoal/users\"\n[limit.all]\nrate = \"1/s\"");
+    let mut site = Site::with(
+        "\n[auth.staff]\ntype = \"basic\"\nfile = \"/etc/shoal/users\"\n[limit.all]\n\
+         rate = \"1/s\"",
+    );
     site.apply(&http_route("shop/all", "shop.test", WITH_SETTINGS));
     site.apply("{kind: Secret, metadata: {namespace: blog, name: users}, data: {auth: 'a:b'}}");
     for text in [
@@ -145,7 +222,10 @@ fn settings_reach_nothing_of_the_node_or_of_another_namespace() {
         site.settings("shop/admin", text);
         let route = site.route("shop.test/admin").expect("a route");
         assert!(!format!("{route:?}").contains("0123456789abcdef"), "{text}");
-        assert!(site.answer("shop.test/admin") == "500" || text.contains("${"), "{text}");
+        assert!(
+            site.answer("shop.test/admin") == "500" || text.contains("${"),
+            "{text}"
+        );
     }
 }
 
@@ -155,30 +235,56 @@ fn an_allowance_shares_a_provider_with_one_namespace() {
                [[config.allow]]\ndocuments = [\"k8s/shop/*\"]\nproviders = [\"staff\"]";
     let mut site = Site::with(own);
     for namespace in ["shop", "blog"] {
-        site.apply(&http_route(&format!("{namespace}/all"), &format!("{namespace}.test"), WITH_SETTINGS));
+        site.apply(&http_route(
+            &format!("{namespace}/all"),
+            &format!("{namespace}.test"),
+            WITH_SETTINGS,
+        ));
         site.settings(&format!("{namespace}/admin"), "auth = \"staff\"");
     }
     site.check(&[("shop.test/admin", "shop/api"), ("blog.test/admin", "500")]);
-    assert_eq!(site.route("shop.test/admin").expect("a route").providers[0].name.as_str(), "staff");
-    assert!(site.route("shop.test/").expect("a route").providers.is_empty(), "a provider counts only where it is named");
+    assert_eq!(
+        site.route("shop.test/admin").expect("a route").providers[0]
+            .name
+            .as_str(),
+        "staff"
+    );
+    assert!(
+        site.route("shop.test/")
+            .expect("a route")
+            .providers
+            .is_empty(),
+        "a provider counts only where it is named"
+    );
 }
 
 #[test]
 fn the_settings_of_a_gateway_are_defaults_that_it_can_lock() {
     let mut site = Site::new();
     site.apply(
-        "kind: Gateway\nmetadata: {namespace: edge, name: main}\nspec:\n  gatewayClassName: shoal\n  \
-         infrastructure: {parametersRef: {group: '', kind: ConfigMap, name: all}}\n  \
-         listeners: [{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}]",
+        "kind: Gateway\nmetadata: {namespace: edge, name: main}\n\
+         spec:\n  gatewayClassName: shoal\n  infrastructure: {parametersRef: {group: '', kind: \
+         ConfigMap, name: all}}\n  listeners: [{name: http, port: 80, protocol: HTTP, \
+         allowedRoutes: {namespaces: {from: All}}}]",
     );
-    site.settings("edge/all", "limit = \"5/s per client_ip\"\nlocked = [\"limit\"]");
+    site.settings(
+        "edge/all",
+        "limit = \"5/s per client_ip\"\nlocked = [\"limit\"]",
+    );
     site.settings("shop/admin", "limit = \"1000/s per client_ip\"");
     site.apply(&http_route("shop/all", "shop.test", WITH_SETTINGS));
     assert_eq!(site.route("shop.test/").expect("a route").limits.len(), 1);
     site.check(&[("shop.test/admin", "500")]);
-    assert_has(&site.condition("HTTPRoute shop/all", "ResolvedRefs"), "`limit` is locked");
+    assert_has(
+        &site.condition("HTTPRoute shop/all", "ResolvedRefs"),
+        "`limit` is locked",
+    );
     site.delete("ConfigMap edge/all");
-    assert_ne!(site.answer("shop.test/"), "shop/web", "routes are not served without the defaults that protect them");
+    assert_ne!(
+        site.answer("shop.test/"),
+        "shop/web",
+        "routes are not served without the defaults that protect them"
+    );
 }
 
 #[test]
@@ -188,12 +294,26 @@ fn a_change_of_pods_or_of_another_route_rebuilds_no_route() {
     let before = site.route("shop.test/").expect("a route");
     site.put(json!({
         "kind": "EndpointSlice",
-        "metadata": { "namespace": "shop", "name": "web-1", "labels": { "kubernetes.io/service-name": "web" } },
+        "metadata": {
+            "namespace": "shop",
+            "name": "web-1",
+            "labels": { "kubernetes.io/service-name": "web" },
+        },
         "endpoints": [{ "addresses": ["10.1.0.7"] }],
     }));
     site.apply(&http_route("blog/all", "blog.test", TO_WEB));
-    assert!(Arc::ptr_eq(&before, &site.route("shop.test/").expect("a route")));
-    assert_eq!(site.served().services.iter().map(|service| service.endpoints.len()).collect::<Vec<_>>(), [1, 0]);
+    assert!(Arc::ptr_eq(
+        &before,
+        &site.route("shop.test/").expect("a route")
+    ));
+    assert_eq!(
+        site.served()
+            .services
+            .iter()
+            .map(|service| service.endpoints.len())
+            .collect::<Vec<_>>(),
+        [1, 0]
+    );
 }
 
 #[test]
@@ -203,29 +323,62 @@ fn a_copy_of_the_objects_serves_the_same() {
     site.settings("shop/admin", "limit = \"10/s per client_ip\"");
     site.served();
     let copy = site.store.copy()();
-    (site.store, site.translator) = (ObjectStore::of_copy(&copy).expect("it is whole"), Translator::default());
+    (site.store, site.translator) = (
+        ObjectStore::of_copy(&copy).expect("it is whole"),
+        Translator::default(),
+    );
     site.check(&[("shop.test/admin", "shop/api")]);
     assert!(ObjectStore::of_copy(&copy[..copy.len() - 1]).is_none());
 }
 
-const TARGETS: [&str; 6] = ["a.test/", "a.test/admin", "b.test/admin", "http://a.test/x", "http://a.test/X/y", "http://b.test/"];
+const TARGETS: [&str; 6] = [
+    "a.test/",
+    "a.test/admin",
+    "b.test/admin",
+    "http://a.test/x",
+    "http://a.test/X/y",
+    "http://b.test/",
+];
 
 /// Creates, updates or deletes one of five Kubernetes objects whose translations depend on each other. `what` selects the object.
 fn change(site: &mut Site, (what, is_shop, is_a, is_present): (u8, bool, bool, bool)) {
     let namespace = if is_shop { "shop" } else { "blog" };
     let host = if is_a { "a.test" } else { "b.test" };
-    let object = ["HTTPRoute NS/all", "ConfigMap NS/admin", "Service NS/api", "Ingress NS/plain", "Ingress NS/regex"][usize::from(what)];
+    let object = [
+        "HTTPRoute NS/all",
+        "ConfigMap NS/admin",
+        "Service NS/api",
+        "Ingress NS/plain",
+        "Ingress NS/regex",
+    ][usize::from(what)];
     let object = object.replace("NS", namespace);
     let name = object.split_once(' ').expect("a kind").1;
     match what {
         _ if !is_present => site.delete(&object),
         0 => site.apply(&http_route(name, host, WITH_SETTINGS)),
-        1 => site.settings(name, if is_a { "limit = \"1/s per client_ip\"" } else { "limt = 1" }),
-        2 => site.put(
-            json!({ "kind": "Service", "metadata": { "namespace": namespace, "name": "api" }, "spec": { "ports": [{ "port": 80 }] } }),
+        1 => site.settings(
+            name,
+            if is_a {
+                "limit = \"1/s per client_ip\""
+            } else {
+                "limt = 1"
+            },
         ),
-        3 => site.put(super::ingresses::ingress(name, &[], &[(&format!("{host}/x"), "Prefix", "api")])),
-        _ => site.put(super::ingresses::ingress(name, &[("use-regex", "true")], &[(&format!("{host}/"), "Prefix", "web")])),
+        2 => site.put(json!({
+            "kind": "Service",
+            "metadata": { "namespace": namespace, "name": "api" },
+            "spec": { "ports": [{ "port": 80 }] },
+        })),
+        3 => site.put(super::ingresses::ingress(
+            name,
+            &[],
+            &[(&format!("{host}/x"), "Prefix", "api")],
+        )),
+        _ => site.put(super::ingresses::ingress(
+            name,
+            &[("use-regex", "true")],
+            &[(&format!("{host}/"), "Prefix", "web")],
+        )),
     }
 }
 
@@ -235,12 +388,25 @@ proptest! {
     #[test]
     fn a_node_that_has_followed_all_changes_serves_what_a_new_one_does(
         are_shared: bool,
-        changes in prop::collection::vec((0..5u8, any::<bool>(), any::<bool>(), prop::bool::weighted(0.75)), 20),
+        changes in prop::collection::vec(
+            (
+                0..5u8,
+                any::<bool>(),
+                any::<bool>(),
+                prop::bool::weighted(0.75),
+            ),
+            20,
+        ),
     ) {
         let mut site = Site::with(&format!("shared_hosts = {are_shared}"));
         for one in changes {
             change(&mut site, one);
-            let result = |site: &mut Site| (TARGETS.map(|target| site.answer(target)), site.translator.wishes(&site.store, &site.host));
+            let result = |site: &mut Site| {
+                (
+                    TARGETS.map(|target| site.answer(target)),
+                    site.translator.wishes(&site.store, &site.host),
+                )
+            };
             let followed = result(&mut site);
             let kept = std::mem::take(&mut site.translator);
             prop_assert_eq!(followed, result(&mut site));

@@ -9,7 +9,11 @@ const ROUTE: &str = "HTTPRoute shop/all";
 
 fn with_route() -> (Site, WritePlan) {
     let mut site = Site::new();
-    site.apply(&http_route("shop/all", "shop.test", "[{backendRefs: [{name: web, port: 80}]}]"));
+    site.apply(&http_route(
+        "shop/all",
+        "shop.test",
+        "[{backendRefs: [{name: web, port: 80}]}]",
+    ));
     (site, WritePlan::default())
 }
 
@@ -19,7 +23,13 @@ fn due(site: &mut Site, plan: &mut WritePlan, rank: u32, seconds: u64) -> Vec<Wr
     site.now += Duration::from_secs(seconds);
     plan.set_wishes(site.translator.wishes(&site.store, &site.host));
     let wall = SystemTime::UNIX_EPOCH + Duration::from_secs(site.version);
-    plan.due((&site.store, "shoal/shoal"), &|_| Some(rank), (site.now, wall), 100).0
+    plan.due(
+        (&site.store, "shoal/shoal"),
+        &|_| Some(rank),
+        (site.now, wall),
+        100,
+    )
+    .0
 }
 
 fn set_status(site: &mut Site, object: &str, status: Value) {
@@ -39,7 +49,13 @@ fn carry_out(site: &mut Site, plan: &mut WritePlan, writes: Vec<Write>) {
 fn nothing_is_written_while_nothing_changes_not_even_by_a_new_node() {
     let (mut site, mut plan) = with_route();
     let writes = due(&mut site, &mut plan, 0, 0);
-    assert_eq!(writes.iter().map(|write| write.key.to_string()).collect::<Vec<_>>(), ["GatewayClass shoal", "Gateway edge/main", ROUTE]);
+    assert_eq!(
+        writes
+            .iter()
+            .map(|write| write.key.to_string())
+            .collect::<Vec<_>>(),
+        ["GatewayClass shoal", "Gateway edge/main", ROUTE]
+    );
     carry_out(&mut site, &mut plan, writes);
     assert!(due(&mut site, &mut plan, 0, 3_600).is_empty());
     assert!(due(&mut site, &mut WritePlan::default(), 0, 0).is_empty());
@@ -66,9 +82,18 @@ fn a_write_that_has_failed_is_tried_again() {
 #[test]
 fn the_entries_of_other_controllers_keep_their_places() {
     let (mut site, mut plan) = with_route();
-    let foreign = json!({ "controllerName": "example.com/other", "parentRef": { "name": "theirs" }, "conditions": [] });
+    let foreign = json!({
+        "controllerName": "example.com/other",
+        "parentRef": { "name": "theirs" },
+        "conditions": [],
+    });
     set_status(&mut site, ROUTE, json!({ "parents": [foreign] }));
-    let parents = |site: &Site| site.objects[&key(ROUTE)]["status"]["parents"].as_array().expect("a list").clone();
+    let parents = |site: &Site| {
+        site.objects[&key(ROUTE)]["status"]["parents"]
+            .as_array()
+            .expect("a list")
+            .clone()
+    };
     let writes = due(&mut site, &mut plan, 0, 0);
     carry_out(&mut site, &mut plan, writes);
     assert_eq!((parents(&site).len(), &parents(&site)[0]), (2, &foreign));

@@ -37,7 +37,9 @@ pub(crate) struct SeenNames {
 pub(crate) fn looks_like_field(name: &str) -> bool {
     let rest = name.strip_prefix(['@', '$']).unwrap_or(name);
     (1..=48).contains(&rest.len())
-        && rest.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
+        && rest
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"_-".contains(&byte))
         && rest.bytes().filter(u8::is_ascii_digit).count() <= 3
         && !rest.starts_with(|first: char| first.is_ascii_digit())
 }
@@ -48,7 +50,11 @@ fn hash(name: &[u8]) -> u64 {
 
 impl SeenNames {
     /// Collects the field names in the responses to one request. `sent` are the query, the headers and the body of the request.
-    pub(crate) fn of<'a>(request: u64, sent: impl Iterator<Item = &'a [u8]>, answers: impl Iterator<Item = &'a Value>) -> Self {
+    pub(crate) fn of<'a>(
+        request: u64,
+        sent: impl Iterator<Item = &'a [u8]>,
+        answers: impl Iterator<Item = &'a Value>,
+    ) -> Self {
         let mut names = BTreeSet::new();
         let mut waiting = Vec::from_iter(answers);
         while names.len() < OF_ANSWER_MAX
@@ -57,13 +63,21 @@ impl SeenNames {
             match value {
                 Value::Array(items) => waiting.extend(items),
                 Value::Object(fields) => {
-                    names.extend(fields.keys().filter(|name| looks_like_field(name)).take(OF_ANSWER_MAX).map(|it| hash(it.as_bytes())));
+                    names.extend(
+                        fields
+                            .keys()
+                            .filter(|name| looks_like_field(name))
+                            .take(OF_ANSWER_MAX)
+                            .map(|it| hash(it.as_bytes())),
+                    );
                     waiting.extend(fields.values());
                 }
                 _ => {}
             }
         }
-        let words = sent.flat_map(|text| text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_-@$".contains(byte)));
+        let words = sent.flat_map(|text| {
+            text.split(|byte| !byte.is_ascii_alphanumeric() && !b"_-@$".contains(byte))
+        });
         for word in words.filter(|word| !word.is_empty()) {
             names.remove(&hash(word));
         }
@@ -80,7 +94,8 @@ impl CommonNames {
         };
         note(&mut self.requests);
         if self.seen.len() >= NAMES_MAX {
-            self.seen.retain(|_, requests| requests.len() == REQUESTS_NEEDED);
+            self.seen
+                .retain(|_, requests| requests.len() == REQUESTS_NEEDED);
         }
         for name in names {
             if self.seen.len() < NAMES_MAX || self.seen.contains_key(&name) {
@@ -90,6 +105,8 @@ impl CommonNames {
     }
 
     pub(super) fn contains(&self, name: &str) -> bool {
-        self.seen.get(&hash(name.as_bytes())).is_some_and(|requests| requests.len() >= self.requests.len())
+        self.seen
+            .get(&hash(name.as_bytes()))
+            .is_some_and(|requests| requests.len() >= self.requests.len())
     }
 }

@@ -60,17 +60,38 @@ pub(crate) struct Compared<'a> {
 impl Tally {
     /// Counts the differences between one response and its mirror's. Returns whether to repeat the request at the route's own service, to
     /// see whether they are noise.
-    pub(crate) fn add(&mut self, Compared { operation, client, differences, names, is_repeatable }: Compared<'_>, now: Instant) -> bool {
+    pub(crate) fn add(
+        &mut self,
+        Compared {
+            operation,
+            client,
+            differences,
+            names,
+            is_repeatable,
+        }: Compared<'_>,
+        now: Instant,
+    ) -> bool {
         if let Some(names) = names {
             self.names.get_or_insert_default().add(names);
         }
-        let keys: BTreeSet<_> = differences.iter().map(|difference| self.key(operation, difference)).collect();
+        let keys: BTreeSet<_> = differences
+            .iter()
+            .map(|difference| self.key(operation, difference))
+            .collect();
         let mut is_check_due = false;
         for key in keys {
-            let row =
-                self.rows.entry(key).or_insert(Row { requests: 0, last: now, clients: BTreeMap::new(), asked: 0, checked: 0, noisy: 0 });
+            let row = self.rows.entry(key).or_insert(Row {
+                requests: 0,
+                last: now,
+                clients: BTreeMap::new(),
+                asked: 0,
+                checked: 0,
+                noisy: 0,
+            });
             (row.requests, row.last) = (row.requests + 1, now);
-            if let Some(client) = client.filter(|client| row.clients.len() < CLIENTS_MAX || row.clients.contains_key(*client)) {
+            if let Some(client) = client.filter(|client| {
+                row.clients.len() < CLIENTS_MAX || row.clients.contains_key(*client)
+            }) {
                 *row.clients.entry(client.clone()).or_default() += 1;
             }
             if is_repeatable && (row.asked < CHECKS || row.requests.is_multiple_of(CHECKS)) {
@@ -83,7 +104,12 @@ impl Tally {
 
     /// Records whether differences are noise. `found` are those of the mirror's response, and `own` those of a second response from the
     /// route's own service.
-    pub(crate) fn add_check(&mut self, operation: &Arc<str>, found: &BTreeSet<Difference>, own: &BTreeSet<Difference>) {
+    pub(crate) fn add_check(
+        &mut self,
+        operation: &Arc<str>,
+        found: &BTreeSet<Difference>,
+        own: &BTreeSet<Difference>,
+    ) {
         for difference in found {
             if let Some(row) = self.rows.get_mut(&(operation.clone(), difference.clone())) {
                 row.checked += 1;
@@ -94,8 +120,15 @@ impl Tally {
 
     fn key(&self, operation: &Arc<str>, difference: &Difference) -> (Arc<str>, Difference) {
         let key = (operation.clone(), difference.clone());
-        let rest = Difference { path: vec![JsonStep::AnyDepth], kind: super::DifferenceKind::Value };
-        if self.rows.len() < ROWS_MAX || self.rows.contains_key(&key) { key } else { (key.0, rest) }
+        let rest = Difference {
+            path: vec![JsonStep::AnyDepth],
+            kind: super::DifferenceKind::Value,
+        };
+        if self.rows.len() < ROWS_MAX || self.rows.contains_key(&key) {
+            key
+        } else {
+            (key.0, rest)
+        }
     }
 
     /// Returns the counted differences in the mirror's responses. Several may have the same JSON path, because uncommon field names are
@@ -105,16 +138,22 @@ impl Tally {
             (JsonStep::Name(name), Some(common)) if !common.contains(name) => JsonStep::AnyName,
             _ => step.clone(),
         };
-        self.rows.iter().map(move |((operation, difference), row)| DifferenceReport {
-            operation: operation.to_string(),
-            path: JsonPath(difference.path.iter().map(shown).collect()).to_string(),
-            difference: difference.kind.text(),
-            requests: row.requests,
-            last_s: now.saturating_duration_since(row.last).as_secs(),
-            clients: row.clients.iter().map(|(client, count)| (client.to_string(), *count)).collect(),
-            checked: row.checked,
-            noisy: row.noisy,
-            is_noise: false,
-        })
+        self.rows
+            .iter()
+            .map(move |((operation, difference), row)| DifferenceReport {
+                operation: operation.to_string(),
+                path: JsonPath(difference.path.iter().map(shown).collect()).to_string(),
+                difference: difference.kind.text(),
+                requests: row.requests,
+                last_s: now.saturating_duration_since(row.last).as_secs(),
+                clients: row
+                    .clients
+                    .iter()
+                    .map(|(client, count)| (client.to_string(), *count))
+                    .collect(),
+                checked: row.checked,
+                noisy: row.noisy,
+                is_noise: false,
+            })
     }
 }

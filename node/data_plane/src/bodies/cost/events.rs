@@ -28,7 +28,11 @@ enum Place {
 
 impl EventReader {
     pub(super) fn new(settings: Arc<ReportedCost>) -> Self {
-        Self { fields: FieldReader::new(settings), place: Place::Start, is_after_cr: false }
+        Self {
+            fields: FieldReader::new(settings),
+            place: Place::Start,
+            is_after_cr: false,
+        }
     }
 
     pub(super) fn reported(&self) -> Reported {
@@ -41,7 +45,9 @@ impl EventReader {
             match (self.place, *first) {
                 (Place::Json, _) => return self.fields.read(bytes),
                 // Spaces, a byte order mark, and the separator of RFC 7464.
-                (Place::Start, b' ' | b'\t' | b'\r' | b'\n' | 0xef | 0xbb | 0xbf | 0x1e) => bytes = rest,
+                (Place::Start, b' ' | b'\t' | b'\r' | b'\n' | 0xef | 0xbb | 0xbf | 0x1e) => {
+                    bytes = rest
+                }
                 (Place::Start, b'{' | b'[') => self.place = Place::Json,
                 (Place::Start, _) => self.place = Place::Name(0),
                 (_, b'\n') if is_after_cr => bytes = rest,
@@ -54,11 +60,19 @@ impl EventReader {
                     (self.place, self.is_after_cr, bytes) = (Place::Name(0), *first == b'\r', rest);
                 }
                 (Place::Name(at), byte) if byte == DATA[at] => {
-                    (self.place, bytes) = (if at + 1 == DATA.len() { Place::Data } else { Place::Name(at + 1) }, rest);
+                    (self.place, bytes) = (
+                        if at + 1 == DATA.len() {
+                            Place::Data
+                        } else {
+                            Place::Name(at + 1)
+                        },
+                        rest,
+                    );
                 }
                 (Place::Name(_), _) => self.place = Place::OtherLine,
                 (Place::Data | Place::OtherLine, _) => {
-                    let (line, rest) = bytes.split_at(memchr::memchr2(b'\r', b'\n', bytes).unwrap_or(bytes.len()));
+                    let (line, rest) =
+                        bytes.split_at(memchr::memchr2(b'\r', b'\n', bytes).unwrap_or(bytes.len()));
                     if matches!(self.place, Place::Data) {
                         self.fields.read(line);
                     }

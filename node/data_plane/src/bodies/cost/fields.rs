@@ -6,7 +6,10 @@
 
 use super::{BYTES_PER_TOKEN, Reported, StoredWork, parse_cost};
 use cluster::stable_hash;
-use config::{COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, ModelSign, ReportedCost};
+use config::{
+    COST_PATH_NAME_MAX, COST_PATHS_MAX, CostFields, CostSource, JsonPath, JsonStep, ModelSign,
+    ReportedCost,
+};
 use std::sync::Arc;
 
 /// The most bytes kept of a JSON name or value: enough for the longest name with an escape for each byte.
@@ -83,8 +86,21 @@ impl FieldReader {
     }
 
     pub(super) fn reported(&self) -> Reported {
-        let sum = self.terms.iter().flatten().flatten().copied().reduce(u64::saturating_add).max(self.total).max(self.batch_results);
-        Reported { sum, has_invalid: self.terms.contains(&Some(Err(()))), uncounted_tokens: self.uncounted_tokens, stored: self.stored }
+        let sum = self
+            .terms
+            .iter()
+            .flatten()
+            .flatten()
+            .copied()
+            .reduce(u64::saturating_add)
+            .max(self.total)
+            .max(self.batch_results);
+        Reported {
+            sum,
+            has_invalid: self.terms.contains(&Some(Err(()))),
+            uncounted_tokens: self.uncounted_tokens,
+            stored: self.stored,
+        }
     }
 
     /// Resets the parser to expect a new JSON value, whatever was left open, so that a damaged event of a stream does not hide later ones.
@@ -122,7 +138,8 @@ impl FieldReader {
     }
 
     fn read_text<'b>(&mut self, bytes: &'b [u8]) -> &'b [u8] {
-        let (plain, rest) = bytes.split_at(memchr::memchr3(b'"', b'\\', b'\n', bytes).unwrap_or(bytes.len()));
+        let (plain, rest) =
+            bytes.split_at(memchr::memchr3(b'"', b'\\', b'\n', bytes).unwrap_or(bytes.len()));
         self.keep(plain);
         match rest.first() {
             None => return rest,
@@ -147,7 +164,11 @@ impl FieldReader {
                 } else {
                     self.levels.pop();
                 }
-                self.next = if self.levels.is_empty() && self.skipped == 0 { PathSet::MAX } else { 0 };
+                self.next = if self.levels.is_empty() && self.skipped == 0 {
+                    PathSet::MAX
+                } else {
+                    0
+                };
                 self.expects_name = false;
             }
             b',' if self.skipped == 0 => self.begin_entry(),
@@ -165,7 +186,11 @@ impl FieldReader {
             self.steps = 0;
         }
         self.has_count &= self.skipped > 0 || self.levels.iter().any(|level| level.is_object);
-        let paths = self.select(self.next, |path| path.0.get(depth).is_some_and(|step| (*step == JsonStep::Each) != is_object));
+        let paths = self.select(self.next, |path| {
+            path.0
+                .get(depth)
+                .is_some_and(|step| (*step == JsonStep::Each) != is_object)
+        });
         if paths == 0 {
             self.skipped += 1;
             self.next = 0;
@@ -190,13 +215,16 @@ impl FieldReader {
     fn keep(&mut self, bytes: &[u8]) {
         if self.expects_name || self.next != 0 {
             self.length += bytes.len() as u64;
-            self.word.extend_from_slice(&bytes[..bytes.len().min(WORD_MAX - self.word.len())]);
+            self.word
+                .extend_from_slice(&bytes[..bytes.len().min(WORD_MAX - self.word.len())]);
         }
     }
 
     fn end_word(&mut self) {
         let is_text = std::mem::replace(&mut self.token, Token::None) == Token::Text;
-        let Some(level) = self.levels.last().copied() else { return };
+        let Some(level) = self.levels.last().copied() else {
+            return;
+        };
         if std::mem::take(&mut self.expects_name) {
             self.next = self.follow_name(level.paths);
         } else if self.next != 0 {
@@ -206,8 +234,13 @@ impl FieldReader {
     }
 
     fn follow_name(&self, paths: PathSet) -> PathSet {
-        let unescaped = self.word.contains(&b'\\').then(|| serde_json::from_slice::<String>(&[b"\"", &self.word[..], b"\""].concat()).ok());
-        let name = unescaped.as_ref().and_then(Option::as_ref).map_or(&self.word[..], String::as_bytes);
+        let unescaped = self.word.contains(&b'\\').then(|| {
+            serde_json::from_slice::<String>(&[b"\"", &self.word[..], b"\""].concat()).ok()
+        });
+        let name = unescaped
+            .as_ref()
+            .and_then(Option::as_ref)
+            .map_or(&self.word[..], String::as_bytes);
         self.select(paths, |path| match &path.0[self.levels.len() - 1] {
             JsonStep::Name(wanted) => wanted.as_bytes() == name,
             _ => true,
@@ -220,12 +253,27 @@ impl FieldReader {
         }
         let ending = self.select(self.next, |path| path.0.len() == self.levels.len());
         let settings = Arc::clone(&self.settings);
-        for (_, (meaning, _)) in paths(&settings).enumerate().filter(|(index, _)| ending >> index & 1 == 1) {
+        for (_, (meaning, _)) in paths(&settings)
+            .enumerate()
+            .filter(|(index, _)| ending >> index & 1 == 1)
+        {
             // JSON of Protocol Buffers has large numbers in quotes.
-            let number = || if self.length == self.word.len() as u64 { parse_cost(&self.word) } else { None };
+            let number = || {
+                if self.length == self.word.len() as u64 {
+                    parse_cost(&self.word)
+                } else {
+                    None
+                }
+            };
             let is_news = match meaning {
                 Ok(term) => match (number(), self.terms[term]) {
-                    (Some(number @ 1..), before) => (self.terms[term] = Some(Ok(number)), before != Some(Ok(number))).1,
+                    (Some(number @ 1..), before) => {
+                        (
+                            self.terms[term] = Some(Ok(number)),
+                            before != Some(Ok(number)),
+                        )
+                            .1
+                    }
                     (_, Some(Ok(1..))) => false,
                     (number, _) => (self.terms[term] = Some(number.ok_or(())), false).1,
                 },
@@ -249,14 +297,27 @@ impl FieldReader {
                 self.total = self.total.max(Some(self.steps));
             }
             ModelSign::BatchResult => {
-                self.batch_results = Some(self.batch_results.unwrap_or(0).saturating_add(number.unwrap_or(0)));
+                self.batch_results = Some(
+                    self.batch_results
+                        .unwrap_or(0)
+                        .saturating_add(number.unwrap_or(0)),
+                );
                 self.stored.is_background = true;
             }
-            ModelSign::Text if is_text && !self.has_count => self.uncounted_tokens += self.length.div_ceil(BYTES_PER_TOKEN),
+            ModelSign::Text if is_text && !self.has_count => {
+                self.uncounted_tokens += self.length.div_ceil(BYTES_PER_TOKEN)
+            }
             ModelSign::Text => {}
-            ModelSign::Id => self.stored.id = self.stored.id.or_else(|| Some(stable_hash(&[&self.word]))),
-            ModelSign::Background => self.stored.is_background |= matches!(&*self.word, b"true" | b"batch"),
-            ModelSign::Status => self.stored.is_unfinished = matches!(&*self.word, b"queued" | b"in_progress" | b"validating"),
+            ModelSign::Id => {
+                self.stored.id = self.stored.id.or_else(|| Some(stable_hash(&[&self.word])))
+            }
+            ModelSign::Background => {
+                self.stored.is_background |= matches!(&*self.word, b"true" | b"batch")
+            }
+            ModelSign::Status => {
+                self.stored.is_unfinished =
+                    matches!(&*self.word, b"queued" | b"in_progress" | b"validating")
+            }
         }
         before != (self.total.unwrap_or(0), self.batch_results)
     }
@@ -265,13 +326,17 @@ impl FieldReader {
         if among == 0 {
             return 0;
         }
-        let wanted = paths(&self.settings).enumerate().filter(|(index, (_, path))| among >> index & 1 == 1 && is_wanted(path));
+        let wanted = paths(&self.settings)
+            .enumerate()
+            .filter(|(index, (_, path))| among >> index & 1 == 1 && is_wanted(path));
         wanted.fold(0, |set, (index, _)| set | 1 << index)
     }
 }
 
 fn fields(settings: &ReportedCost) -> &CostFields {
-    let CostSource::Json(fields) = &settings.source else { unreachable!("a body is read only for a cost in JSON") };
+    let CostSource::Json(fields) = &settings.source else {
+        unreachable!("a body is read only for a cost in JSON")
+    };
     fields
 }
 
@@ -279,7 +344,10 @@ fn fields(settings: &ReportedCost) -> &CostFields {
 /// in an LLM's response, such as the token total or the job id.
 fn paths(settings: &ReportedCost) -> impl Iterator<Item = (Result<usize, ModelSign>, &JsonPath)> {
     let CostFields { terms, signs, .. } = fields(settings);
-    let numbers = terms.iter().enumerate().flat_map(|(term, paths)| paths.iter().map(move |path| (Ok(term), path)));
+    let numbers = terms
+        .iter()
+        .enumerate()
+        .flat_map(|(term, paths)| paths.iter().map(move |path| (Ok(term), path)));
     numbers.chain(signs.iter().map(|(sign, path)| (Err(*sign), path)))
 }
 

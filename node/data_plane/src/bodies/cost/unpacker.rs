@@ -41,19 +41,29 @@ impl Unpacker {
     /// Creates a reader that decompresses a response body and passes it to `events`, which looks for the request's cost. `None` if there is
     /// no memory for a decoder.
     pub(super) fn new(coding: MessageCoding, events: EventReader) -> Option<Self> {
-        let reader = BoundedReader { events, room: UNPACKED_FREE };
+        let reader = BoundedReader {
+            events,
+            room: UNPACKED_FREE,
+        };
         let decoder = match coding {
             MessageCoding::Identity => Decoder::Identity(Box::new(reader)),
             MessageCoding::Gzip => Decoder::Gzip(Box::new(MultiGzDecoder::new(reader))),
             MessageCoding::Deflate => Decoder::Deflate(Box::new(ZlibDecoder::new(reader))),
-            MessageCoding::Brotli => Decoder::Brotli(Box::new(brotli::DecompressorWriter::new(reader, BROTLI_BUFFER))),
+            MessageCoding::Brotli => Decoder::Brotli(Box::new(brotli::DecompressorWriter::new(
+                reader,
+                BROTLI_BUFFER,
+            ))),
             MessageCoding::Zstd => {
                 let mut decoder = zstd::stream::write::Decoder::new(reader).ok()?;
                 decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).ok()?;
                 Decoder::Zstd(Box::new(decoder))
             }
         };
-        Some(Self { decoder, has_begun: false, has_failed: false })
+        Some(Self {
+            decoder,
+            has_begun: false,
+            has_failed: false,
+        })
     }
 
     pub(super) fn read(&mut self, packed: &[u8]) {
@@ -69,10 +79,15 @@ impl Unpacker {
             Decoder::Gzip(decoder) => decoder,
             Decoder::Deflate(decoder) => decoder,
             Decoder::Zstd(decoder) => decoder,
-            Decoder::Brotli(_) if is_first && *first == BROTLI_LARGE_WINDOW => return self.has_failed = true,
+            Decoder::Brotli(_) if is_first && *first == BROTLI_LARGE_WINDOW => {
+                return self.has_failed = true;
+            }
             Decoder::Brotli(decoder) => decoder,
         };
-        self.has_failed = decoder.write_all(packed).and_then(|()| decoder.flush()).is_err();
+        self.has_failed = decoder
+            .write_all(packed)
+            .and_then(|()| decoder.flush())
+            .is_err();
         if self.has_failed {
             // Decoders write what they still have when they are dropped.
             self.reader_mut().room = 0;
@@ -88,7 +103,10 @@ impl Unpacker {
             Decoder::Brotli(decoder) => decoder.get_ref(),
         };
         let reported = reader.events.reported();
-        Reported { has_invalid: reported.has_invalid || self.has_failed, ..reported }
+        Reported {
+            has_invalid: reported.has_invalid || self.has_failed,
+            ..reported
+        }
     }
 
     fn reader_mut(&mut self) -> &mut BoundedReader {
@@ -104,7 +122,10 @@ impl Unpacker {
 
 impl Write for BoundedReader {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.room = self.room.checked_sub(bytes.len() as u64).ok_or(io::ErrorKind::FileTooLarge)?;
+        self.room = self
+            .room
+            .checked_sub(bytes.len() as u64)
+            .ok_or(io::ErrorKind::FileTooLarge)?;
         self.events.read(bytes);
         Ok(bytes.len())
     }

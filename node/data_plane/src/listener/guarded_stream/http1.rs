@@ -59,14 +59,24 @@ impl GuardedStream {
     }
 
     /// Reads no further than the end of the current message. Other bytes that have arrived wait until hyper reads again.
-    pub(super) fn poll_message(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    pub(super) fn poll_message(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let polled = self.poll_bytes(cx, buf);
-        let is_uploading = matches!(self.http1.messages, MessageSplitter::Body(_) | MessageSplitter::Chunks(_));
-        if std::mem::replace(&mut self.http1.is_uploading, is_uploading) != is_uploading || (is_uploading && polled.is_ready()) {
+        let is_uploading = matches!(
+            self.http1.messages,
+            MessageSplitter::Body(_) | MessageSplitter::Chunks(_)
+        );
+        if std::mem::replace(&mut self.http1.is_uploading, is_uploading) != is_uploading
+            || (is_uploading && polled.is_ready())
+        {
             self.timer.set_uploading(is_uploading);
         }
         if let Poll::Ready(Err(error)) = &polled
-            && let Some(why @ (MalformedMessage::Head | MalformedMessage::Fragment)) = MalformedMessage::of(error)
+            && let Some(why @ (MalformedMessage::Head | MalformedMessage::Fragment)) =
+                MalformedMessage::of(error)
         {
             // hyper would close the connection without a response.
             (self.http1.keeps_connection, self.http1.malformed) = (true, Some(why));
@@ -76,7 +86,9 @@ impl GuardedStream {
 
     fn poll_bytes(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.note_body_length();
-        let Http1Guard { messages, lines, .. } = &mut self.http1;
+        let Http1Guard {
+            messages, lines, ..
+        } = &mut self.http1;
         if self.ahead.is_empty() {
             let before = buf.filled().len();
             ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
@@ -99,7 +111,11 @@ impl GuardedStream {
                 }
             }
         } else {
-            if let Some(changed) = lines.escape(&self.ahead[self.ahead_read..], messages.is_between(), &self.timer)? {
+            if let Some(changed) = lines.escape(
+                &self.ahead[self.ahead_read..],
+                messages.is_between(),
+                &self.timer,
+            )? {
                 (self.ahead, self.ahead_read) = (changed, 0);
             }
             self.take_ahead(buf)?;
@@ -110,7 +126,10 @@ impl GuardedStream {
 
     fn take_ahead(&mut self, buf: &mut ReadBuf<'_>) -> Result<(), MalformedMessage> {
         let available = self.ahead_len(buf);
-        let taken = self.http1.messages.take_message_bytes(&self.ahead[self.ahead_read..][..available])?;
+        let taken = self
+            .http1
+            .messages
+            .take_message_bytes(&self.ahead[self.ahead_read..][..available])?;
         self.read_ahead(buf, taken);
         Ok(())
     }
@@ -137,7 +156,9 @@ impl GuardedStream {
     ) -> Poll<io::Result<usize>> {
         // Closing with an unread empty line of the caller would reset the connection.
         self.poll_caller_closed(cx)?;
-        let sent = FileSocket::of(&mut self.io).ok_or(io::ErrorKind::Unsupported)?.poll_send(cx, file, part);
+        let sent = FileSocket::of(&mut self.io)
+            .ok_or(io::ErrorKind::Unsupported)?
+            .poll_send(cx, file, part);
         self.note_write(&sent);
         sent
     }
@@ -204,7 +225,10 @@ impl GuardedStream {
     /// Prepares the stream for a new hyper connection, which first reads `unread`: the bytes that the previous one had not parsed.
     pub(in crate::listener) fn resume(&mut self, unread: &[u8]) {
         self.timer.set_suspended(false);
-        self.http1 = Http1Guard { half_closed: self.http1.half_closed, ..Http1Guard::default() };
+        self.http1 = Http1Guard {
+            half_closed: self.http1.half_closed,
+            ..Http1Guard::default()
+        };
         if !unread.is_empty() {
             self.ahead = [unread, &self.ahead[self.ahead_read..]].concat();
             self.ahead_read = 0;

@@ -10,18 +10,30 @@ struct BufferingStream {
 }
 
 impl AsyncRead for BufferingStream {
-    fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, _: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        _: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Poll::Pending
     }
 }
 
 impl AsyncWrite for BufferingStream {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Poll::Ready(Ok(buf.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if std::mem::replace(&mut self.flushed, true) { Poll::Ready(Ok(())) } else { Poll::Pending }
+        if std::mem::replace(&mut self.flushed, true) {
+            Poll::Ready(Ok(()))
+        } else {
+            Poll::Pending
+        }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -51,15 +63,31 @@ fn bounds() -> ListenerBounds {
 
 #[test]
 fn a_write_is_stalled_no_longer_than_its_flush() {
-    let timer = Arc::new(ConnectionTimer::new(Arc::new(crate::world::RealWorld::new())));
-    let mut guarded = GuardedStream::new(Box::new(BufferingStream::default()), Vec::new(), timer.clone());
+    let timer = Arc::new(ConnectionTimer::new(Arc::new(
+        crate::world::RealWorld::new(),
+    )));
+    let mut guarded = GuardedStream::new(
+        Box::new(BufferingStream::default()),
+        Vec::new(),
+        timer.clone(),
+    );
     let mut cx = Context::from_waker(Waker::noop());
     let bounds = bounds();
 
-    assert!(Pin::new(&mut guarded).poll_write(&mut cx, b"answer").is_ready());
+    assert!(
+        Pin::new(&mut guarded)
+            .poll_write(&mut cx, b"answer")
+            .is_ready()
+    );
     assert!(Pin::new(&mut guarded).poll_flush(&mut cx).is_pending());
-    assert!(matches!(timer.check(&bounds, &mut ResponseStall::default()), TimerCheck::Expired(ConnectionTimeout::Write)));
+    assert!(matches!(
+        timer.check(&bounds, &mut ResponseStall::default()),
+        TimerCheck::Expired(ConnectionTimeout::Write)
+    ));
 
     assert!(Pin::new(&mut guarded).poll_flush(&mut cx).is_ready());
-    assert!(matches!(timer.check(&bounds, &mut ResponseStall::default()), TimerCheck::Until(_)));
+    assert!(matches!(
+        timer.check(&bounds, &mut ResponseStall::default()),
+        TimerCheck::Until(_)
+    ));
 }

@@ -7,15 +7,18 @@ use super::{
 };
 use crate::{
     protocol::tls::{IssuedCertificate, TlsError},
-    records::acme::{AcmeGroup as _, OpenOrder, PendingChallenge, SealedKey, StoredAccount, StoredCertificate, account_id, name_id},
+    records::acme::{
+        AcmeGroup as _, OpenOrder, PendingChallenge, SealedKey, StoredAccount, StoredCertificate,
+        account_id, name_id,
+    },
 };
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use cluster::backoff::Backoff;
 use config::AcmeConfig;
 use http::StatusCode;
 use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, ExternalAccountKey, Identifier, NewAccount,
-    NewOrder, Order, OrderStatus, Problem,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
+    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use std::{sync::Arc, time::Duration};
@@ -83,7 +86,8 @@ impl Ordering<'_> {
         let (account, order) = match self.stored_account().await? {
             Some((account, replaced_at)) => {
                 let earlier = self.acme.records.acme_group::<OpenOrder>(id);
-                self.open = earlier.filter(|open| !open.url.is_empty() && open.account == account.id());
+                self.open =
+                    earlier.filter(|open| !open.url.is_empty() && open.account == account.id());
                 while let Some(open) = &self.open {
                     match account.order(open.url.clone()).await {
                         Ok(order) => return Ok(order),
@@ -91,13 +95,22 @@ impl Ordering<'_> {
                     }
                 }
                 match self.place(&account).await {
-                    Err(error) if self.is_gone(&account, &error, replaced_at).await => self.place_with_new_account(now).await?,
+                    Err(error) if self.is_gone(&account, &error, replaced_at).await => {
+                        self.place_with_new_account(now).await?
+                    }
                     placed => (account, placed?),
                 }
             }
             None => self.place_with_new_account(0).await?,
         };
-        self.keep(OpenOrder { url: order.url().into(), account: account.id().into(), placed: now, key: None }).await.map(|()| order)
+        self.keep(OpenOrder {
+            url: order.url().into(),
+            account: account.id().into(),
+            placed: now,
+            key: None,
+        })
+        .await
+        .map(|()| order)
     }
 
     async fn place_with_new_account(&self, replaced_at: u64) -> Result<(Account, Order), Error> {
@@ -108,15 +121,25 @@ impl Ordering<'_> {
     /// Whether `error` means that the CA has lost or closed the ACME account. The error `unauthorized` needs another request to decide,
     /// because the CA also returns it for a name that it will not issue for.
     async fn is_gone(&self, account: &Account, error: &Error, replaced_at: u64) -> bool {
-        if !is_problem(error, "unauthorized") || self.acme.wall_seconds() < replaced_at + ACCOUNT_INTERVAL {
+        if !is_problem(error, "unauthorized")
+            || self.acme.wall_seconds() < replaced_at + ACCOUNT_INTERVAL
+        {
             return is_problem(error, "accountDoesNotExist");
         }
         let asked = account.update_contacts(&texts(&self.contact())).await;
-        asked.is_err_and(|error| is_problem(&error, "unauthorized") || is_problem(&error, "accountDoesNotExist"))
+        asked.is_err_and(|error| {
+            is_problem(&error, "unauthorized") || is_problem(&error, "accountDoesNotExist")
+        })
     }
 
     async fn keep(&mut self, open: OpenOrder) -> Result<(), Error> {
-        let stored = self.acme.store(name_id(&self.config.directory, self.name), vec![self.open.insert(open).encoded()]).await;
+        let stored = self
+            .acme
+            .store(
+                name_id(&self.config.directory, self.name),
+                vec![self.open.insert(open).encoded()],
+            )
+            .await;
         self.is_hopeless = stored.is_err();
         stored.map_err(other)
     }
@@ -125,13 +148,22 @@ impl Ordering<'_> {
     async fn key(&mut self) -> Result<(KeyPair, SealedKey), Error> {
         let open = self.open.clone().unwrap_or_default();
         if let Some(sealed) = open.key {
-            let key = self.acme.records.unseal(&sealed).and_then(|der| KeyPair::try_from(der).ok());
+            let key = self
+                .acme
+                .records
+                .unseal(&sealed)
+                .and_then(|der| KeyPair::try_from(der).ok());
             self.is_hopeless = key.is_none();
             return Ok((key.ok_or_else(|| other(OrderError::UnreadableKey))?, sealed));
         }
         let key = KeyPair::generate().map_err(other)?;
         let sealed = self.seal(key.serialized_der())?;
-        self.keep(OpenOrder { key: Some(sealed.clone()), ..open }).await.map(|()| (key, sealed))
+        self.keep(OpenOrder {
+            key: Some(sealed.clone()),
+            ..open
+        })
+        .await
+        .map(|()| (key, sealed))
     }
 
     pub(super) async fn run(&mut self) -> Result<(StoredCertificate, IssuedCertificate), Error> {
@@ -142,7 +174,8 @@ impl Ordering<'_> {
         {
             self.wait_to_repeat(error, &mut repeats).await?;
         }
-        self.wait_while(&mut order, OrderStatus::Pending, &mut repeats).await?;
+        self.wait_while(&mut order, OrderStatus::Pending, &mut repeats)
+            .await?;
 
         let (key, sealed) = self.key().await?;
         let mut wanted = CertificateParams::new([self.name.to_string()]).map_err(other)?;
@@ -155,7 +188,8 @@ impl Ordering<'_> {
             // The authority may have issued the certificate, and only its answer be lost.
             let _ = order.refresh().await;
         }
-        self.wait_while(&mut order, OrderStatus::Processing, &mut repeats).await?;
+        self.wait_while(&mut order, OrderStatus::Processing, &mut repeats)
+            .await?;
         let chain = loop {
             match order.certificate().await {
                 Ok(chain) => break chain.ok_or_else(|| other(OrderError::NotIssued))?,
@@ -168,17 +202,32 @@ impl Ordering<'_> {
         let host = self.name.clone();
         let directory = self.config.directory.clone();
         let ordered_by = self.acme.records.origin.clone();
-        Ok((StoredCertificate { host, directory, ordered_by, chain, key: sealed }, issued))
+        Ok((
+            StoredCertificate {
+                host,
+                directory,
+                ordered_by,
+                chain,
+                key: sealed,
+            },
+            issued,
+        ))
     }
 
     pub(super) fn failure(&self, error: &Error) -> OrderFailure {
-        let refusal = self.authority.latest().filter(|(status, _)| !status.is_success());
-        let is_rate_limited =
-            is_problem(error, "rateLimited") || refusal.is_some_and(|(status, _)| status == StatusCode::TOO_MANY_REQUESTS);
-        let is_refused = refusal.is_some_and(|(status, _)| status.is_client_error()) && matches!(error, Error::Api(_));
+        let refusal = self
+            .authority
+            .latest()
+            .filter(|(status, _)| !status.is_success());
+        let is_rate_limited = is_problem(error, "rateLimited")
+            || refusal.is_some_and(|(status, _)| status == StatusCode::TOO_MANY_REQUESTS);
+        let is_refused = refusal.is_some_and(|(status, _)| status.is_client_error())
+            && matches!(error, Error::Api(_));
         let text = match error {
             Error::Api(problem) => problem_text(problem),
-            Error::Json(error) => format!("this is not an ACME response ({error}); is `directory` the URL of the directory?"),
+            Error::Json(error) => format!(
+                "this is not an ACME response ({error}); is `directory` the URL of the directory?"
+            ),
             other => other.to_string(),
         };
         let is_final = is_refused && !is_problem(error, "badNonce");
@@ -189,16 +238,28 @@ impl Ordering<'_> {
             Some(_) => is_final && !is_rate_limited || self.is_given_up(),
             None => is_final,
         };
-        OrderFailure { text, is_counted, is_waiting: false, is_rate_limited, retry_after: refusal.and_then(|(_, seconds)| seconds) }
+        OrderFailure {
+            text,
+            is_counted,
+            is_waiting: false,
+            is_rate_limited,
+            retry_after: refusal.and_then(|(_, seconds)| seconds),
+        }
     }
 
     fn is_given_up(&self) -> bool {
-        self.is_hopeless || self.open.iter().any(|open| schedule::is_too_old(open.placed, open.key.is_some(), self.acme.wall_seconds()))
+        self.is_hopeless
+            || self.open.iter().any(|open| {
+                schedule::is_too_old(open.placed, open.key.is_some(), self.acme.wall_seconds())
+            })
     }
 
     /// Builds the failure for an attempt to get a certificate that has exceeded its time limit.
     pub(super) fn unfinished(&self) -> OrderFailure {
-        let is_answering = self.authority.latest().is_some_and(|(status, _)| status.is_success());
+        let is_answering = self
+            .authority
+            .latest()
+            .is_some_and(|(status, _)| status.is_success());
         let is_counted = self.is_given_up();
         let is_waiting = self.open.is_some() && is_answering && !self.is_given_up();
         let text = match is_waiting {
@@ -206,13 +267,22 @@ impl Ordering<'_> {
             false if is_counted => "the CA has not finished the order, which is given up".into(),
             false => format!("the CA has not finished within {} s", ATTEMPT_MAX.as_secs()),
         };
-        OrderFailure { text, is_counted, is_waiting, ..OrderFailure::default() }
+        OrderFailure {
+            text,
+            is_counted,
+            is_waiting,
+            ..OrderFailure::default()
+        }
     }
 
     /// Waits before a step of an ACME order is retried, or returns the error if it will not pass soon. A new order would count against the
     /// CA's rate limits again.
     async fn wait_to_repeat(&self, error: Error, repeats: &mut u32) -> Result<(), Error> {
-        let wait = if is_problem(&error, "badNonce") { Some(Duration::ZERO) } else { repeat_wait(self.authority.latest()) };
+        let wait = if is_problem(&error, "badNonce") {
+            Some(Duration::ZERO)
+        } else {
+            repeat_wait(self.authority.latest())
+        };
         *repeats += 1;
         if *repeats > REPEATS_MAX {
             return Err(error);
@@ -228,49 +298,104 @@ impl Ordering<'_> {
         let records = &self.acme.records;
         let id = account_id(&self.config.directory);
         // The account stays if `external_account` is taken away, because its key may be good for one use only.
-        let is_wanted =
-            |stored: &StoredAccount| self.external_id().is_empty() || stored.external.iter().all(|id| *id == self.external_id());
-        let Some(stored) = records.acme_group::<StoredAccount>(id).filter(is_wanted) else { return Ok(None) };
-        let Some(key) = records.unseal(&stored.key) else { return Ok(None) };
+        let is_wanted = |stored: &StoredAccount| {
+            self.external_id().is_empty()
+                || stored.external.iter().all(|id| *id == self.external_id())
+        };
+        let Some(stored) = records.acme_group::<StoredAccount>(id).filter(is_wanted) else {
+            return Ok(None);
+        };
+        let Some(key) = records.unseal(&stored.key) else {
+            return Ok(None);
+        };
         let builder = Account::builder_with_http(Box::new(self.authority.clone()));
         let contact = self.contact();
-        let account = builder.from_parts(stored.url.clone(), key.clone().into(), self.config.directory.to_string()).await?;
+        let account = builder
+            .from_parts(
+                stored.url.clone(),
+                key.clone().into(),
+                self.config.directory.to_string(),
+            )
+            .await?;
         // A refused address is no reason to let a certificate end.
-        let is_told = stored.contact == contact || account.update_contacts(&texts(&contact)).await.is_ok();
+        let is_told =
+            stored.contact == contact || account.update_contacts(&texts(&contact)).await.is_ok();
         // Sealed anew, so that the account outlasts a change of the pepper.
         let contact = if is_told { contact } else { stored.contact };
         let external = stored.external.or_else(|| Some(self.external_id()));
-        let stored = StoredAccount { contact, external, key: self.seal(&key)?, ..stored };
-        self.acme.store(id, vec![stored.encoded()]).await.map_err(other)?;
+        let stored = StoredAccount {
+            contact,
+            external,
+            key: self.seal(&key)?,
+            ..stored
+        };
+        self.acme
+            .store(id, vec![stored.encoded()])
+            .await
+            .map_err(other)?;
         Ok(Some((account, stored.replaced_at)))
     }
 
     fn external_id(&self) -> String {
-        self.config.external_account.as_ref().map_or(String::new(), |external| external.id.to_string())
+        self.config
+            .external_account
+            .as_ref()
+            .map_or(String::new(), |external| external.id.to_string())
     }
 
     async fn new_account(&self, replaced_at: u64) -> Result<Account, Error> {
         let contact = self.contact();
-        let wanted = NewAccount { contact: &texts(&contact), terms_of_service_agreed: true, only_return_existing: false };
+        let wanted = NewAccount {
+            contact: &texts(&contact),
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
         let external = self.config.external_account.as_ref().map(|external| {
-            let digits = external.key.reveal().trim_end_matches('=').replace('+', "-").replace('/', "_");
-            let key = URL_SAFE_NO_PAD.decode(digits).map_err(|_| other(OrderError::AccountKey))?;
+            let digits = external
+                .key
+                .reveal()
+                .trim_end_matches('=')
+                .replace('+', "-")
+                .replace('/', "_");
+            let key = URL_SAFE_NO_PAD
+                .decode(digits)
+                .map_err(|_| other(OrderError::AccountKey))?;
             Ok::<_, Error>(ExternalAccountKey::new(external.id.to_string(), &key))
         });
         let builder = Account::builder_with_http(Box::new(self.authority.clone()));
-        let (account, credentials) = builder.create(&wanted, self.config.directory.to_string(), external.transpose()?.as_ref()).await?;
+        let (account, credentials) = builder
+            .create(
+                &wanted,
+                self.config.directory.to_string(),
+                external.transpose()?.as_ref(),
+            )
+            .await?;
         let key = self.seal(credentials.private_key().secret_pkcs8_der())?;
-        let stored =
-            StoredAccount { url: account.id().to_string(), contact: contact.clone(), external: Some(self.external_id()), replaced_at, key };
-        self.acme.store(account_id(&self.config.directory), vec![stored.encoded()]).await.map_err(other)?;
+        let stored = StoredAccount {
+            url: account.id().to_string(),
+            contact: contact.clone(),
+            external: Some(self.external_id()),
+            replaced_at,
+            key,
+        };
+        self.acme
+            .store(account_id(&self.config.directory), vec![stored.encoded()])
+            .await
+            .map_err(other)?;
         Ok(account)
     }
 
     async fn place(&self, account: &Account) -> Result<Order, Error> {
         let names = [Identifier::Dns(self.name.to_string())];
         if let Some((key, serial)) = self.replaces.clone() {
-            let replaced = CertificateIdentifier { authority_key_identifier: key.into(), serial: serial.into() };
-            match account.new_order(&NewOrder::new(&names).replaces(replaced)).await {
+            let replaced = CertificateIdentifier {
+                authority_key_identifier: key.into(),
+                serial: serial.into(),
+            };
+            match account
+                .new_order(&NewOrder::new(&names).replaces(replaced))
+                .await
+            {
                 // Another order may have replaced it, or another account have ordered it.
                 Err(error) if !self.failure(&error).is_rate_limited => {}
                 placed => return placed,
@@ -289,7 +414,9 @@ impl Ordering<'_> {
                 continue;
             }
             let challenge = authorization.challenge(ChallengeType::Http01);
-            self.is_hopeless = challenge.as_ref().is_none_or(|challenge| challenge.token.len() > TOKEN_MAX);
+            self.is_hopeless = challenge
+                .as_ref()
+                .is_none_or(|challenge| challenge.token.len() > TOKEN_MAX);
             let mut challenge = challenge.ok_or_else(|| other(OrderError::NoChallenge))?;
             if self.is_hopeless {
                 return Err(other(OrderError::LongToken));
@@ -298,19 +425,42 @@ impl Ordering<'_> {
             if challenge.status != ChallengeStatus::Pending {
                 continue;
             }
-            let pending = PendingChallenge { token: challenge.token.clone(), answer: challenge.key_authorization().as_str().to_string() };
-            self.acme.store(name_id(&self.config.directory, self.name), vec![pending.encoded()]).await.map_err(other)?;
+            let pending = PendingChallenge {
+                token: challenge.token.clone(),
+                answer: challenge.key_authorization().as_str().to_string(),
+            };
+            self.acme
+                .store(
+                    name_id(&self.config.directory, self.name),
+                    vec![pending.encoded()],
+                )
+                .await
+                .map_err(other)?;
             challenge.set_ready().await?;
         }
         Ok(())
     }
 
     /// Polls an order while it has `status`, and fails if it becomes invalid. The calling function has to limit the time.
-    async fn wait_while(&mut self, order: &mut Order, status: OrderStatus, repeats: &mut u32) -> Result<(), Error> {
+    async fn wait_while(
+        &mut self,
+        order: &mut Order,
+        status: OrderStatus,
+        repeats: &mut u32,
+    ) -> Result<(), Error> {
         let mut polls = POLLS;
         while order.state().status == status {
-            let asked = self.authority.latest().and_then(|(_, seconds)| seconds).map(Duration::from_secs);
-            tokio::time::sleep(polls.next_delay().max(asked.unwrap_or_default().min(POLL_WAIT_MAX))).await;
+            let asked = self
+                .authority
+                .latest()
+                .and_then(|(_, seconds)| seconds)
+                .map(Duration::from_secs);
+            tokio::time::sleep(
+                polls
+                    .next_delay()
+                    .max(asked.unwrap_or_default().min(POLL_WAIT_MAX)),
+            )
+            .await;
             // Lost answers are only more polls.
             if let Some(error) = order.refresh().await.err()
                 && self.authority.latest().is_some()
@@ -326,18 +476,31 @@ impl Ordering<'_> {
         let mut problem = order.state().error.clone();
         let mut authorizations = order.authorizations();
         while let Some(Ok(mut authorization)) = authorizations.next().await {
-            let challenges = authorization.refresh().await.map_or(&[][..], |state| &state.challenges);
-            problem = challenges.iter().find_map(|challenge| challenge.error.clone()).or(problem);
+            let challenges = authorization
+                .refresh()
+                .await
+                .map_or(&[][..], |state| &state.challenges);
+            problem = challenges
+                .iter()
+                .find_map(|challenge| challenge.error.clone())
+                .or(problem);
         }
         Err(problem.map_or_else(|| other(OrderError::Invalid), Error::Api))
     }
 
     fn contact(&self) -> Vec<String> {
-        self.config.contact.iter().map(|address| format!("mailto:{address}")).collect()
+        self.config
+            .contact
+            .iter()
+            .map(|address| format!("mailto:{address}"))
+            .collect()
     }
 
     fn seal(&self, key: &[u8]) -> Result<SealedKey, Error> {
-        self.acme.records.seal(key).ok_or_else(|| other(OrderError::NoKeyring))
+        self.acme
+            .records
+            .seal(key)
+            .ok_or_else(|| other(OrderError::NoKeyring))
     }
 }
 
@@ -346,7 +509,9 @@ impl Ordering<'_> {
 fn repeat_wait(answer: Option<(StatusCode, Option<u64>)>) -> Option<Duration> {
     let seconds = match answer {
         None => Some(1),
-        Some((status, seconds)) if status.is_server_error() || status == StatusCode::NOT_FOUND => seconds.or(Some(1)),
+        Some((status, seconds)) if status.is_server_error() || status == StatusCode::NOT_FOUND => {
+            seconds.or(Some(1))
+        }
         Some((status, seconds)) => {
             if status == StatusCode::TOO_MANY_REQUESTS {
                 seconds
@@ -355,7 +520,9 @@ fn repeat_wait(answer: Option<(StatusCode, Option<u64>)>) -> Option<Duration> {
             }
         }
     };
-    seconds.map(Duration::from_secs).filter(|wait| *wait <= POLL_WAIT_MAX)
+    seconds
+        .map(Duration::from_secs)
+        .filter(|wait| *wait <= POLL_WAIT_MAX)
 }
 
 pub(super) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
@@ -367,7 +534,11 @@ fn texts(all: &[String]) -> Vec<&str> {
 }
 
 fn kind(problem: &Problem) -> &str {
-    problem.r#type.as_deref().and_then(|urn| urn.rsplit(':').next()).unwrap_or("error")
+    problem
+        .r#type
+        .as_deref()
+        .and_then(|urn| urn.rsplit(':').next())
+        .unwrap_or("error")
 }
 
 fn is_problem(error: &Error, wanted: &str) -> bool {
@@ -375,8 +546,17 @@ fn is_problem(error: &Error, wanted: &str) -> bool {
 }
 
 fn problem_text(problem: &Problem) -> String {
-    let details = problem.detail.iter().chain(problem.subproblems.iter().filter_map(|part| part.detail.as_ref()));
-    format!("the CA says `{}`: {}", kind(problem), details.map(String::as_str).collect::<Vec<_>>().join("; "))
+    let details = problem.detail.iter().chain(
+        problem
+            .subproblems
+            .iter()
+            .filter_map(|part| part.detail.as_ref()),
+    );
+    format!(
+        "the CA says `{}`: {}",
+        kind(problem),
+        details.map(String::as_str).collect::<Vec<_>>().join("; ")
+    )
 }
 
 #[cfg(test)]
@@ -396,7 +576,11 @@ mod tests {
             (200, None, None),
         ] {
             let answer = Some((StatusCode::from_u16(status).expect("a status"), retry_after));
-            assert_eq!(repeat_wait(answer), expected.map(Duration::from_secs), "{status} {retry_after:?}");
+            assert_eq!(
+                repeat_wait(answer),
+                expected.map(Duration::from_secs),
+                "{status} {retry_after:?}"
+            );
         }
     }
 }

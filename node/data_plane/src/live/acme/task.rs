@@ -65,7 +65,9 @@ impl Acme {
     async fn follow_records(self: &Arc<Self>) {
         loop {
             // Also without a change of records: the pepper of a key may have arrived.
-            let has_changed = timeout(INTERVAL, self.records.acme_changed.notified()).await.is_ok();
+            let has_changed = timeout(INTERVAL, self.records.acme_changed.notified())
+                .await
+                .is_ok();
             if has_changed || self.state().has_unreadable {
                 let acme = self.clone();
                 offload(&*self.outbound.world, move || acme.load()).await;
@@ -78,23 +80,44 @@ impl Acme {
         let mut waiting: Option<Instant> = None;
         loop {
             sleep(INTERVAL).await;
-            let Some(config) = self.config() else { continue };
+            let Some(config) = self.config() else {
+                continue;
+            };
             if !self.may_order() {
                 continue;
             }
             // With hundreds of names this takes too long for a thread that serves.
             let acme = self.clone();
             let looked_at = config.clone();
-            let find_due = move || looked_at.names.iter().filter(|name| acme.is_due(&looked_at, name)).cloned().collect();
+            let find_due = move || {
+                looked_at
+                    .names
+                    .iter()
+                    .filter(|name| acme.is_due(&looked_at, name))
+                    .cloned()
+                    .collect()
+            };
             let due: Vec<Arc<str>> = offload(&*self.outbound.world, find_due).await;
             let now = self.outbound.world.now();
-            waiting = if due.is_empty() { None } else { waiting.or(Some(now)) };
-            let place = self.member.as_ref().map_or(0, |member| member.place_for(&config.directory).unwrap_or(TURNS_ALONE).min(TURNS_MAX));
+            waiting = if due.is_empty() {
+                None
+            } else {
+                waiting.or(Some(now))
+            };
+            let place = self.member.as_ref().map_or(0, |member| {
+                member
+                    .place_for(&config.directory)
+                    .unwrap_or(TURNS_ALONE)
+                    .min(TURNS_MAX)
+            });
             if waiting.is_none_or(|since| now < since + TURN * place as u32) {
                 continue;
             }
             for name in &due {
-                if self.config().as_ref() == Some(&config) && self.may_order() && self.is_due(&config, name) {
+                if self.config().as_ref() == Some(&config)
+                    && self.may_order()
+                    && self.is_due(&config, name)
+                {
                     self.attempt(&config, name).await;
                 }
             }
@@ -118,9 +141,17 @@ impl Acme {
     async fn attempt(self: &Arc<Self>, config: &AcmeConfig, name: &Arc<str>) {
         let id = name_id(&config.directory, name);
         let before = self.latest_attempt(config, name);
-        let begun = schedule::begun(&before, self.records.origin.clone(), settings_hash(config), self.wall_seconds());
+        let begun = schedule::begun(
+            &before,
+            self.records.origin.clone(),
+            settings_hash(config),
+            self.wall_seconds(),
+        );
         let stored = self.store(id, vec![begun.encoded()]).await;
-        self.state().store_error = stored.as_ref().err().map(|why| format!("this node cannot store an attempt, and orders nothing: {why}"));
+        self.state().store_error = stored
+            .as_ref()
+            .err()
+            .map(|why| format!("this node cannot store an attempt, and orders nothing: {why}"));
         if stored.is_err() {
             return sleep(TROUBLE_WAIT).await;
         }
@@ -137,11 +168,34 @@ impl Acme {
         }
         let failure = match self.order(config, name).await {
             Ok((certificate, issued)) => {
-                let lifetime = unix_seconds(issued.not_after).saturating_sub(unix_seconds(issued.not_before));
+                let lifetime =
+                    unix_seconds(issued.not_after).saturating_sub(unix_seconds(issued.not_before));
                 let done = schedule::succeeded(begun.by.clone(), lifetime, self.wall_seconds());
-                match self.store(id, vec![certificate.encoded(), done.encoded(), OpenOrder::default().encoded()]).await {
-                    Ok(()) => return self.report("issued", name, format!("is issued, and valid until {}", format_date(issued.not_after))),
-                    Err(why) => OrderFailure { text: format!("it cannot be stored: {why}"), ..OrderFailure::default() },
+                match self
+                    .store(
+                        id,
+                        vec![
+                            certificate.encoded(),
+                            done.encoded(),
+                            OpenOrder::default().encoded(),
+                        ],
+                    )
+                    .await
+                {
+                    Ok(()) => {
+                        return self.report(
+                            "issued",
+                            name,
+                            format!(
+                                "is issued, and valid until {}",
+                                format_date(issued.not_after)
+                            ),
+                        );
+                    }
+                    Err(why) => OrderFailure {
+                        text: format!("it cannot be stored: {why}"),
+                        ..OrderFailure::default()
+                    },
                 }
             }
             Err(failure) => failure,
@@ -150,7 +204,11 @@ impl Acme {
         let next = format_date(time_of(failed.next.max(pause.unwrap_or(0))));
         let error = failed.error.as_deref().unwrap_or_default();
         if !failure.is_waiting || before.error != failed.error {
-            self.report("not_issued", name, format!("is not issued: {error}; next attempt at {next}"));
+            self.report(
+                "not_issued",
+                name,
+                format!("is not issued: {error}; next attempt at {next}"),
+            );
         }
         // An attempt that another member has made meanwhile stays.
         let mut groups = Vec::new();
@@ -164,12 +222,32 @@ impl Acme {
         let _ = self.store(id, groups).await;
     }
 
-    async fn order(&self, config: &AcmeConfig, name: &Arc<str>) -> Result<(StoredCertificate, IssuedCertificate), OrderFailure> {
-        let authority =
-            self.authority(config).await.map_err(|error| OrderFailure { text: error.to_string(), ..OrderFailure::default() })?;
-        let replaces = self.state().advice.get(name).filter(|advice| advice.renewal.is_some()).map(|advice| advice.id.clone());
+    async fn order(
+        &self,
+        config: &AcmeConfig,
+        name: &Arc<str>,
+    ) -> Result<(StoredCertificate, IssuedCertificate), OrderFailure> {
+        let authority = self.authority(config).await.map_err(|error| OrderFailure {
+            text: error.to_string(),
+            ..OrderFailure::default()
+        })?;
+        let replaces = self
+            .state()
+            .advice
+            .get(name)
+            .filter(|advice| advice.renewal.is_some())
+            .map(|advice| advice.id.clone());
         let failures = self.latest_attempt(config, name).failures;
-        let mut ordering = Ordering { acme: self, config, authority, name, replaces, failures, open: None, is_hopeless: false };
+        let mut ordering = Ordering {
+            acme: self,
+            config,
+            authority,
+            name,
+            replaces,
+            failures,
+            open: None,
+            is_hopeless: false,
+        };
         match timeout(ATTEMPT_MAX, ordering.run()).await {
             Ok(ended) => ended.map_err(|error| ordering.failure(&error)),
             Err(_) => Err(ordering.unfinished()),
@@ -179,7 +257,10 @@ impl Acme {
     async fn authority(&self, config: &AcmeConfig) -> Result<Authority, TlsError> {
         let config = config.clone();
         let outbound = self.outbound.clone();
-        offload(&*self.outbound.world, move || Authority::new(&config, outbound)).await
+        offload(&*self.outbound.world, move || {
+            Authority::new(&config, outbound)
+        })
+        .await
     }
 
     /// Keeps asking the ACME CA when each certificate should be renewed (RFC 9773). The CA may advise an early renewal, for instance before
@@ -187,10 +268,22 @@ impl Acme {
     async fn follow_advice(&self) {
         loop {
             sleep(INTERVAL).await;
-            let Some(config) = self.config() else { continue };
+            let Some(config) = self.config() else {
+                continue;
+            };
             for name in config.names.iter() {
-                let Some(id) = self.shown_from(&config, name).and_then(|(_, issued)| issued.id.clone()) else { continue };
-                let known = self.state().advice.get(name).filter(|advice| advice.id == id).map(|it| (it.renewal, it.kept_until));
+                let Some(id) = self
+                    .shown_from(&config, name)
+                    .and_then(|(_, issued)| issued.id.clone())
+                else {
+                    continue;
+                };
+                let known = self
+                    .state()
+                    .advice
+                    .get(name)
+                    .filter(|advice| advice.id == id)
+                    .map(|it| (it.renewal, it.kept_until));
                 if known.is_some_and(|(_, kept_until)| self.wall_seconds() < kept_until) {
                     continue;
                 }
@@ -203,15 +296,33 @@ impl Acme {
                 // The same moment of the window on all nodes, and another one for each certificate.
                 let mut hash = fnv::FnvHasher::default();
                 hash.write(id.1.as_bytes());
-                let renewal = window.map(|(start, end)| start + hash.finish() % (end - start)).or(known.and_then(|(renewal, _)| renewal));
-                let kept_until = self.wall_seconds() + kept.unwrap_or(ADVICE_KEPT).clamp(ADVICE_KEPT_BOUNDS.0, ADVICE_KEPT_BOUNDS.1);
-                self.state().advice.insert(name.clone(), CertificateAdvice { id, renewal, kept_until });
+                let renewal = window
+                    .map(|(start, end)| start + hash.finish() % (end - start))
+                    .or(known.and_then(|(renewal, _)| renewal));
+                let kept_until = self.wall_seconds()
+                    + kept
+                        .unwrap_or(ADVICE_KEPT)
+                        .clamp(ADVICE_KEPT_BOUNDS.0, ADVICE_KEPT_BOUNDS.1);
+                self.state().advice.insert(
+                    name.clone(),
+                    CertificateAdvice {
+                        id,
+                        renewal,
+                        kept_until,
+                    },
+                );
             }
         }
     }
 
     fn report(&self, what: &'static str, name: &str, text: String) {
-        let event = Event::new(EventKind::Certificate, what, name, format!("certificate for {name} {text}"), self.records.wall());
+        let event = Event::new(
+            EventKind::Certificate,
+            what,
+            name,
+            format!("certificate for {name} {text}"),
+            self.records.wall(),
+        );
         self.events.log("acme", event);
     }
 }

@@ -36,24 +36,47 @@ const SHORT_NAMES: [(&str, &str); 17] = [
 /// Reads the names and fields of a DER certificate. Returns `None` if the bytes are not a certificate.
 pub(crate) fn read_certificate(der: &[u8]) -> Option<ShownCertificate> {
     let (_, certificate) = X509Certificate::from_der(der).ok()?;
-    let common = certificate.subject().iter_common_name().filter_map(|name| Some((CertificateNameKind::CommonName, text(name)?.into())));
+    let common = certificate
+        .subject()
+        .iter_common_name()
+        .filter_map(|name| Some((CertificateNameKind::CommonName, text(name)?.into())));
     let alternatives = certificate.subject_alternative_name().ok().flatten();
-    let alternatives = alternatives.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
-        GeneralName::DNSName(name) => Some((CertificateNameKind::Dns, name.to_ascii_lowercase().into())),
-        GeneralName::URI(name) => Some((CertificateNameKind::Uri, (*name).into())),
-        GeneralName::RFC822Name(name) => Some((CertificateNameKind::Email, (*name).into())),
-        _ => None,
-    });
+    let alternatives = alternatives
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) => {
+                Some((CertificateNameKind::Dns, name.to_ascii_lowercase().into()))
+            }
+            GeneralName::URI(name) => Some((CertificateNameKind::Uri, (*name).into())),
+            GeneralName::RFC822Name(name) => Some((CertificateNameKind::Email, (*name).into())),
+            _ => None,
+        });
     let text_of = |field| match field {
         CertificateField::Subject => distinguished_name(certificate.subject()),
         CertificateField::Issuer => distinguished_name(certificate.issuer()),
         CertificateField::Serial => hex::encode_upper(certificate.serial.to_bytes_be()),
         CertificateField::Fingerprint => hex::encode(digest::digest(&digest::SHA256, der)),
         CertificateField::Der => BASE64_STANDARD.encode(der),
-        CertificateField::CommonName | CertificateField::Dns | CertificateField::Uri | CertificateField::Email => String::new(),
+        CertificateField::CommonName
+        | CertificateField::Dns
+        | CertificateField::Uri
+        | CertificateField::Email => String::new(),
     };
-    let not_after = UNIX_EPOCH + Duration::from_secs(certificate.validity().not_after.timestamp().try_into().unwrap_or(0));
-    Some(ShownCertificate::new(common.chain(alternatives).collect(), text_of, not_after))
+    let not_after = UNIX_EPOCH
+        + Duration::from_secs(
+            certificate
+                .validity()
+                .not_after
+                .timestamp()
+                .try_into()
+                .unwrap_or(0),
+        );
+    Some(ShownCertificate::new(
+        common.chain(alternatives).collect(),
+        text_of,
+        not_after,
+    ))
 }
 
 /// The text has no readable certificate. The parser's error is left out, because it may quote a private key.
@@ -63,25 +86,36 @@ pub struct NotPemCertificate;
 
 /// Reads the first certificate of a PEM string.
 pub fn certificate_of_pem(pem: &str) -> Result<ShownCertificate, NotPemCertificate> {
-    let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok().and_then(|der| read_certificate(&der));
+    let certificate = CertificateDer::from_pem_slice(pem.as_bytes())
+        .ok()
+        .and_then(|der| read_certificate(&der));
     certificate.ok_or(NotPemCertificate)
 }
 
 /// Formats a distinguished name by RFC 4514, in ASCII: the last attribute first, with escapes, so that no value can pass for another
 /// attribute.
 fn distinguished_name(name: &X509Name<'_>) -> String {
-    let mut parts: Vec<_> = name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
+    let mut parts: Vec<_> = name
+        .iter()
+        .map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+"))
+        .collect();
     parts.reverse();
     parts.join(",")
 }
 
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let id = attribute.attr_type().to_id_string();
-    let name = SHORT_NAMES.iter().find(|(known, _)| *known == id).map_or(&*id, |(_, short)| short);
+    let name = SHORT_NAMES
+        .iter()
+        .find(|(known, _)| *known == id)
+        .map_or(&*id, |(_, short)| short);
     // The RFC has no texts after a number.
     match text(attribute) {
         Some(value) if name != id => format!("{name}={}", escaped(&value)),
-        _ => format!("{name}=#{}", hex::encode(attribute.attr_value().to_der_vec().unwrap_or_default())),
+        _ => format!(
+            "{name}=#{}",
+            hex::encode(attribute.attr_value().to_der_vec().unwrap_or_default())
+        ),
     }
 }
 
@@ -90,7 +124,14 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     match value.tag() {
         // Authorities on Windows use it for names that are not ASCII.
         Tag::BmpString => match value.data.as_chunks::<2>() {
-            (units, []) => String::from_utf16(&units.iter().copied().map(u16::from_be_bytes).collect::<Vec<_>>()).ok(),
+            (units, []) => String::from_utf16(
+                &units
+                    .iter()
+                    .copied()
+                    .map(u16::from_be_bytes)
+                    .collect::<Vec<_>>(),
+            )
+            .ok(),
             _ => None,
         },
         Tag::TeletexString => Some(value.data.iter().copied().map(char::from).collect()),
@@ -115,7 +156,12 @@ mod tests {
 
     #[test]
     fn no_value_of_a_name_can_pass_for_another_attribute() {
-        for (value, expected) in [("a,O=b", r"a\,O=b"), ("#a+b ", r"\#a\+b\20"), ("Jörg\r\n", r"J\C3\B6rg\0D\0A"), (r"a\", r"a\\")] {
+        for (value, expected) in [
+            ("a,O=b", r"a\,O=b"),
+            ("#a+b ", r"\#a\+b\20"),
+            ("Jörg\r\n", r"J\C3\B6rg\0D\0A"),
+            (r"a\", r"a\\"),
+        ] {
             assert_eq!(escaped(value), expected);
         }
     }

@@ -123,17 +123,35 @@ type Judgement = Result<Result<ExternalAccept, RefusedResponse>, ExternalAuthErr
 impl ExternalAuthRequest<'_> {
     /// Whether shoal has written this header to identify the caller. The authorization service gets it even if `request_headers` omits it.
     fn names_caller(&self, name: &HeaderName) -> bool {
-        self.caller.is_some_and(|caller| caller.header_fields().any(|(known, _)| known == name))
+        self.caller
+            .is_some_and(|caller| caller.header_fields().any(|(known, _)| known == name))
     }
 
     /// Returns the request headers as Envoy describes them to an authorization service: by name, with repeated values joined, and with the
     /// HTTP/2 pseudo-headers. Bytes that are not UTF-8 become `�`, because the format has only strings.
     fn header_texts(&self, policy: &ExternalAuthPolicy) -> HashMap<String, String> {
         let chosen = &policy.request_headers;
-        let line = [(":method", self.method.as_str()), (":scheme", self.scheme), (":authority", self.host), (":path", self.path_and_query)];
-        let mut texts: HashMap<_, _> = line.into_iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
-        for name in self.headers.keys().filter(|name| chosen.is_empty() || chosen.contains(name) || self.names_caller(name)) {
-            let values: Vec<_> = self.headers.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+        let line = [
+            (":method", self.method.as_str()),
+            (":scheme", self.scheme),
+            (":authority", self.host),
+            (":path", self.path_and_query),
+        ];
+        let mut texts: HashMap<_, _> = line
+            .into_iter()
+            .map(|(name, value)| (name.to_string(), value.to_string()))
+            .collect();
+        for name in self
+            .headers
+            .keys()
+            .filter(|name| chosen.is_empty() || chosen.contains(name) || self.names_caller(name))
+        {
+            let values: Vec<_> = self
+                .headers
+                .get_all(name)
+                .iter()
+                .map(|value| String::from_utf8_lossy(value.as_bytes()))
+                .collect();
             texts.insert(name.to_string(), values.join(","));
         }
         texts
@@ -141,7 +159,10 @@ impl ExternalAuthRequest<'_> {
 
     /// The length of the body; -1 if it is not declared.
     fn size(&self) -> i64 {
-        self.headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok()).unwrap_or(-1)
+        self.headers
+            .get(header::CONTENT_LENGTH)
+            .and_then(|length| length.to_str().ok()?.parse().ok())
+            .unwrap_or(-1)
     }
 
     fn protocol(&self) -> &'static str {
@@ -157,18 +178,32 @@ impl ExternalAuth {
         (upstreams, now): (&Upstreams, Instant),
         load_tls: impl FnOnce(EndpointProtocol) -> Result<UpstreamTls, AuthSetupError>,
     ) -> Result<Self, AuthSetupError> {
-        let (address, path) = parse_url(&policy.url).map_err(|why| AuthSetupError::Content { file: None, why })?;
+        let (address, path) =
+            parse_url(&policy.url).map_err(|why| AuthSetupError::Content { file: None, why })?;
         let protocol = match policy.protocol {
-            ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp | ExternalAuthProtocol::Opa => EndpointProtocol::H1,
+            ExternalAuthProtocol::Http
+            | ExternalAuthProtocol::EnvoyHttp
+            | ExternalAuthProtocol::Opa => EndpointProtocol::H1,
             ExternalAuthProtocol::Grpc => EndpointProtocol::H2,
         };
         let tls = address.tls.then(|| load_tls(protocol)).transpose()?;
-        let target = address.endpoint(protocol, upstreams.name_servers.for_part(ConnectingPart::Provider(provider.clone())));
+        let target = address.endpoint(
+            protocol,
+            upstreams
+                .name_servers
+                .for_part(ConnectingPart::Provider(provider.clone())),
+        );
         Ok(Self {
             provider: provider.clone(),
             policy: policy.clone(),
             path,
-            upstream: upstreams.without_service(&format!("[auth.{provider}]"), target, tls, connections::POOL, now),
+            upstream: upstreams.without_service(
+                &format!("[auth.{provider}]"),
+                target,
+                tls,
+                connections::POOL,
+                now,
+            ),
             exchanges: Semaphore::new(connections::EXCHANGES_MAX),
             is_failing: AtomicBool::new(false),
             outages: Mutex::default(),
@@ -184,8 +219,14 @@ impl ExternalAuth {
         asked: &ExternalAuthRequest<'_>,
         forgotten: &ForgottenAnswers,
     ) -> (Result<ExternalAccept, ExternalRefusal>, bool) {
-        let cache = self.policy.cache.as_ref().filter(|cache| !cache.ttl.is_zero());
-        let Some((ttl, key)) = cache.and_then(|cache| Some((cache.ttl, cached::key(&self.policy, asked)?))) else {
+        let cache = self
+            .policy
+            .cache
+            .as_ref()
+            .filter(|cache| !cache.ttl.is_zero());
+        let Some((ttl, key)) =
+            cache.and_then(|cache| Some((cache.ttl, cached::key(&self.policy, asked)?)))
+        else {
             return (self.ask(world, asked).await, false);
         };
         let mut is_shared = true;
@@ -195,17 +236,27 @@ impl ExternalAuth {
             let reuse = cached::reuse(&answer, asked, ttl);
             (answer, reuse)
         };
-        (self.decisions.get_or_ask(key.as_ref(), forgotten, &**world, call).await, is_shared)
+        (
+            self.decisions
+                .get_or_ask(key.as_ref(), forgotten, &**world, call)
+                .await,
+            is_shared,
+        )
     }
 
-    async fn ask(&self, world: &Arc<dyn World>, asked: &ExternalAuthRequest<'_>) -> Result<ExternalAccept, ExternalRefusal> {
-        let judged = match tokio::time::timeout(self.policy.timeout, self.exchange(world, asked)).await {
-            Ok(judged) => judged,
-            Err(_elapsed) => {
-                self.upstream.forget_shared();
-                Err(ExternalAuthError::TimedOut)
-            }
-        };
+    async fn ask(
+        &self,
+        world: &Arc<dyn World>,
+        asked: &ExternalAuthRequest<'_>,
+    ) -> Result<ExternalAccept, ExternalRefusal> {
+        let judged =
+            match tokio::time::timeout(self.policy.timeout, self.exchange(world, asked)).await {
+                Ok(judged) => judged,
+                Err(_elapsed) => {
+                    self.upstream.forget_shared();
+                    Err(ExternalAuthError::TimedOut)
+                }
+            };
         self.record(judged.as_ref().err(), &**world);
         match judged {
             Ok(decided) => decided.map_err(ExternalRefusal::Refused),
@@ -216,15 +267,23 @@ impl ExternalAuth {
     async fn exchange(&self, world: &Arc<dyn World>, asked: &ExternalAuthRequest<'_>) -> Judgement {
         let mut request = match self.policy.protocol {
             ExternalAuthProtocol::Http => http_check::request(&self.policy, &self.path, asked),
-            ExternalAuthProtocol::EnvoyHttp => http_check::envoy_request(&self.policy, &self.path, asked)?,
+            ExternalAuthProtocol::EnvoyHttp => {
+                http_check::envoy_request(&self.policy, &self.path, asked)?
+            }
             ExternalAuthProtocol::Opa => opa_check::request(&self.policy, &self.path, asked),
             ExternalAuthProtocol::Grpc => grpc_check::request(&self.policy, asked),
         };
         request.headers_mut().extend(asked.trace.clone());
-        let _permit = self.exchanges.acquire().await.expect("the semaphore is never closed");
+        let _permit = self
+            .exchanges
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         let answer = connections::send(&self.upstream, &request, asked, world).await?;
         match self.policy.protocol {
-            ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => http_check::judge(&self.policy, asked, answer),
+            ExternalAuthProtocol::Http | ExternalAuthProtocol::EnvoyHttp => {
+                http_check::judge(&self.policy, asked, answer)
+            }
             ExternalAuthProtocol::Opa => opa_check::judge(asked, &answer, || self.log_undefined()),
             ExternalAuthProtocol::Grpc => grpc_check::judge(asked, answer),
         }
@@ -234,8 +293,11 @@ impl ExternalAuth {
         let provider = &self.provider;
         let path = &self.path;
         let help = "see whether that rule exists, and give it a default";
-        self.has_logged_undefined
-            .call_once(|| log::write_line(format_args!("auth: {provider}: OPA has no result at {path}, so the caller gets 403; {help}")));
+        self.has_logged_undefined.call_once(|| {
+            log::write_line(format_args!(
+                "auth: {provider}: OPA has no result at {path}, so the caller gets 403; {help}"
+            ))
+        });
     }
 
     /// Logs when the authorization service begins to fail and when it works again, not each failed request.
@@ -249,20 +311,34 @@ impl ExternalAuth {
         let service = self.upstream.target.endpoint_name();
         match failure {
             Some(why) if outages.record_failure(why.to_string().into(), world.now()) => {
-                log::write_line(format_args!("auth: {provider}: {service} does not decide about callers, so they get 503: {why}"));
+                log::write_line(format_args!(
+                    "auth: {provider}: {service} does not decide about callers, so they get 503: \
+                     {why}"
+                ));
             }
-            None if outages.record_success() => log::write_line(format_args!("auth: {provider}: {service} decides about callers again")),
+            None if outages.record_success() => log::write_line(format_args!(
+                "auth: {provider}: {service} decides about callers again"
+            )),
             _ => {}
         }
     }
 }
 
 /// Builds the response for a refused caller. `headers` need not give the length of the body.
-pub(crate) fn refusal(status: StatusCode, mut headers: HeaderMap, body: Bytes, method: &Method) -> RefusedResponse {
+pub(crate) fn refusal(
+    status: StatusCode,
+    mut headers: HeaderMap,
+    body: Bytes,
+    method: &Method,
+) -> RefusedResponse {
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
     // A stored refusal would outlast the login.
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    let mut response = Response::new(if *method == Method::HEAD { Bytes::new() } else { body });
+    let mut response = Response::new(if *method == Method::HEAD {
+        Bytes::new()
+    } else {
+        body
+    });
     *response.status_mut() = status;
     *response.headers_mut() = headers;
     Arc::new(response)

@@ -53,7 +53,10 @@ pub(crate) enum IntrospectionRefusal {
 /// Why the issuer has not said whether a token is valid. No variant holds the token or the body of an answer.
 #[derive(Debug, thiserror::Error)]
 enum IntrospectionError {
-    #[error("it is not asked about new tokens from {from}, because too many were invalid or got no answer")]
+    #[error(
+        "it is not asked about new tokens from {from}, because too many were invalid or got no \
+         answer"
+    )]
     Throttled { from: IpAddr },
     #[error("{issuer}: {}", HttpClientError::TimedOut)]
     TimedOut { issuer: String },
@@ -123,10 +126,21 @@ impl Introspector {
 
     /// Returns the answer if the issuer need not be asked.
     pub(crate) fn known(&self, token: &[u8], wall: SystemTime) -> Option<Answer> {
-        self.state.answers.get(token, &self.records.issued.forgotten, wall).or_else(|| {
-            let of_key = || self.records.contains_imported_key(token).then_some(TokenRefusal::Malformed("it is an API key"));
-            introspection::check_before_asking(&self.tokens, token).err().or_else(of_key).map(IntrospectionRefusal::Token).map(Err)
-        })
+        self.state
+            .answers
+            .get(token, &self.records.issued.forgotten, wall)
+            .or_else(|| {
+                let of_key = || {
+                    self.records
+                        .contains_imported_key(token)
+                        .then_some(TokenRefusal::Malformed("it is an API key"))
+                };
+                introspection::check_before_asking(&self.tokens, token)
+                    .err()
+                    .or_else(of_key)
+                    .map(IntrospectionRefusal::Token)
+                    .map(Err)
+            })
     }
 
     pub(crate) async fn ask(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Answer {
@@ -139,28 +153,53 @@ impl Introspector {
                 }
                 Some(Ok((answer, reuse))) => {
                     *lock(&self.state.last_error) = None;
-                    (if answer.is_ok() { "granted" } else { "refused" }, Some((answer, reuse)))
+                    (
+                        if answer.is_ok() { "granted" } else { "refused" },
+                        Some((answer, reuse)),
+                    )
                 }
                 Some(Err(error)) => {
                     *lock(&self.state.last_error) = Some(error);
                     ("failed", None)
                 }
             };
-            self.metrics.counter(&INTROSPECTIONS, &[self.provider.as_str(), result]).add(1);
+            self.metrics
+                .counter(&INTROSPECTIONS, &[self.provider.as_str(), result])
+                .add(1);
             answer.unwrap_or((Err(IntrospectionRefusal::Unavailable), Reuse::Failure))
         };
-        self.state.answers.get_or_ask(token, &self.records.issued.forgotten, &*outbound.world, call).await
+        self.state
+            .answers
+            .get_or_ask(
+                token,
+                &self.records.issued.forgotten,
+                &*outbound.world,
+                call,
+            )
+            .await
     }
 
     /// Returns `None` if the call is beyond the budget. Tokens that have been valid need none, and wait behind no others.
-    async fn call_in_turn(&self, token: &[u8], from: IpAddr, outbound: &Outbound) -> Option<Result<(Answer, Reuse), IntrospectionError>> {
+    async fn call_in_turn(
+        &self,
+        token: &[u8],
+        from: IpAddr,
+        outbound: &Outbound,
+    ) -> Option<Result<(Answer, Reuse), IntrospectionError>> {
         let (state, world) = (&*self.state, &*outbound.world);
         let is_new = !state.answers.was_granted(token);
         if is_new && !lock(&state.budget).has_room(from, world.now()) {
             return None;
         }
         let call = async {
-            let _turn = if is_new { &state.new_calls } else { &state.known_calls }.acquire().await.ok()?;
+            let _turn = if is_new {
+                &state.new_calls
+            } else {
+                &state.known_calls
+            }
+            .acquire()
+            .await
+            .ok()?;
             if is_new && !lock(&state.budget).take(from, world.now()) {
                 return None;
             }
@@ -170,11 +209,21 @@ impl Introspector {
             }
             Some(called)
         };
-        let timed_out = || Some(Err(IntrospectionError::TimedOut { issuer: self.policy.issuer.to_string() }));
-        timeout(self.policy.timeout, call).await.unwrap_or_else(|_elapsed| timed_out())
+        let timed_out = || {
+            Some(Err(IntrospectionError::TimedOut {
+                issuer: self.policy.issuer.to_string(),
+            }))
+        };
+        timeout(self.policy.timeout, call)
+            .await
+            .unwrap_or_else(|_elapsed| timed_out())
     }
 
-    async fn call(&self, token: &[u8], outbound: &Outbound) -> Result<(Answer, Reuse), IntrospectionError> {
+    async fn call(
+        &self,
+        token: &[u8],
+        outbound: &Outbound,
+    ) -> Result<(Answer, Reuse), IntrospectionError> {
         let wall = outbound.world.wall_time();
         let (url, secret_in) = self.endpoint(outbound).await?;
         let proof = self
@@ -182,32 +231,64 @@ impl Introspector {
             .show(&self.policy.client, &url, secret_in, &*outbound.world)
             .await
             .map_err(|why| IntrospectionError::ClientProof { why })?;
-        let request = proof.post(&url, &[("token", &String::from_utf8_lossy(token)), ("token_type_hint", "access_token")]);
+        let request = proof.post(
+            &url,
+            &[
+                ("token", &String::from_utf8_lossy(token)),
+                ("token_type_hint", "access_token"),
+            ],
+        );
         let request = request.map_err(IntrospectionError::Address)?;
-        let response = issuer_keys::send(outbound, (&self.provider, Some(&self.tls)), request, self.policy.timeout).await?;
+        let response = issuer_keys::send(
+            outbound,
+            (&self.provider, Some(&self.tls)),
+            request,
+            self.policy.timeout,
+        )
+        .await?;
         let members: Value = serde_json::from_slice(&response.body).unwrap_or_default();
-        let identity = match (response.status.as_u16(), members["active"].as_bool(), members) {
-            (200, Some(true), Value::Object(members)) => {
-                introspection::identify(&self.tokens, Claims::new(keep_digits(members, &response.body)), wall)
-            }
+        let identity = match (
+            response.status.as_u16(),
+            members["active"].as_bool(),
+            members,
+        ) {
+            (200, Some(true), Value::Object(members)) => introspection::identify(
+                &self.tokens,
+                Claims::new(keep_digits(members, &response.body)),
+                wall,
+            ),
             (200, Some(false), _) => Err(TokenRefusal::Inactive),
             (200, ..) => return Err(IntrospectionError::NoVerdict { url }),
-            (400, _, members) if members["error"] == "unsupported_token_type" => Err(TokenRefusal::Inactive),
+            (400, _, members) if members["error"] == "unsupported_token_type" => {
+                Err(TokenRefusal::Inactive)
+            }
             (_, _, members) => {
                 let status = response.status;
                 if status == StatusCode::NOT_FOUND || status.is_redirection() {
                     *self.state.endpoint.lock().await = None;
                 }
-                return Err(IntrospectionError::Status { url, description: proof.describe_failure(status, &members) });
+                return Err(IntrospectionError::Status {
+                    url,
+                    description: proof.describe_failure(status, &members),
+                });
             }
         };
         Ok(match identity {
             Ok(identity) => {
                 let ttl = introspection::time_left(&identity.claims, self.policy.cache, wall);
-                let reuse = Reuse::Grant { ttl, names: identity.names(), weight: CLAIMS_WEIGHT * response.body.len() };
+                let reuse = Reuse::Grant {
+                    ttl,
+                    names: identity.names(),
+                    weight: CLAIMS_WEIGHT * response.body.len(),
+                };
                 (Ok(Arc::new(identity)), reuse)
             }
-            Err(why) => (Err(IntrospectionRefusal::Token(why)), Reuse::Refusal { ttl: self.policy.cache }),
+            Err(why) => (
+                Err(IntrospectionRefusal::Token(why)),
+                Reuse::Refusal {
+                    ttl: self.policy.cache,
+                },
+            ),
         })
     }
 
@@ -220,13 +301,22 @@ impl Introspector {
             return Ok(known.clone());
         }
         let address = issuer_document::configuration_url(&self.policy.issuer);
-        let (document, _) = issuer_keys::get(outbound, (&self.provider, Some(&self.tls)), &address).await?;
-        Ok(known.insert(issuer_document::introspection_endpoint(&self.tokens.issuer, &address, &document)?).clone())
+        let (document, _) =
+            issuer_keys::get(outbound, (&self.provider, Some(&self.tls)), &address).await?;
+        Ok(known
+            .insert(issuer_document::introspection_endpoint(
+                &self.tokens.issuer,
+                &address,
+                &document,
+            )?)
+            .clone())
     }
 
     /// Why the last call has failed, or was not sent.
     pub fn last_error(&self) -> Option<String> {
-        lock(&self.state.last_error).as_ref().map(ToString::to_string)
+        lock(&self.state.last_error)
+            .as_ref()
+            .map(ToString::to_string)
     }
 
     pub fn certificate(&self) -> Option<(&Path, SystemTime)> {

@@ -111,10 +111,17 @@ impl Issuer {
         setup: &IssuerSetup<'_>,
         tls: impl FnOnce() -> Result<UpstreamTls, AuthSetupError>,
     ) -> Result<Arc<Self>, AuthSetupError> {
-        let IssuerSetup { before, records, read, .. } = *setup;
+        let IssuerSetup {
+            before,
+            records,
+            read,
+            ..
+        } = *setup;
         let unchanged = before.filter(|before| before.verifier.policy() == policy);
         let (file, read_keys) = match &policy.keys {
-            TokenKeySource::Discovery(address) | TokenKeySource::Configuration(address) | TokenKeySource::Url(address) => {
+            TokenKeySource::Discovery(address)
+            | TokenKeySource::Configuration(address)
+            | TokenKeySource::Url(address) => {
                 return match unchanged {
                     Some(before) => Ok(before.clone()),
                     None => Ok(Self::with_remote_keys(name, policy, address, tls()?, setup)),
@@ -122,30 +129,60 @@ impl Issuer {
             }
             TokenKeySource::Cluster => {
                 let verifier = || TokenVerifier::of_cluster(policy.clone(), records.clone());
-                return Ok(unchanged.cloned().unwrap_or_else(|| Arc::new(Self { name: name.clone(), verifier: verifier(), remote: None })));
+                return Ok(unchanged.cloned().unwrap_or_else(|| {
+                    Arc::new(Self {
+                        name: name.clone(),
+                        verifier: verifier(),
+                        remote: None,
+                    })
+                }));
             }
             TokenKeySource::Secret(secret) | TokenKeySource::Base64Secret(secret) => {
                 let is_text = matches!(policy.keys, TokenKeySource::Secret(_));
-                let set = if is_text { KeySet::from_secret(secret) } else { KeySet::from_base64_secret(secret) };
-                let set = set.map_err(|why| AuthSetupError::Content { file: None, why: why.to_string() })?;
-                return Ok(unchanged.cloned().unwrap_or_else(|| Self::with_local_keys(name, policy, &[], set)));
+                let set = if is_text {
+                    KeySet::from_secret(secret)
+                } else {
+                    KeySet::from_base64_secret(secret)
+                };
+                let set = set.map_err(|why| AuthSetupError::Content {
+                    file: None,
+                    why: why.to_string(),
+                })?;
+                return Ok(unchanged
+                    .cloned()
+                    .unwrap_or_else(|| Self::with_local_keys(name, policy, &[], set)));
             }
             TokenKeySource::Introspection(_) => unreachable!("such a provider has no keys"),
             TokenKeySource::File(file) => (file, KeySet::parse as ReadKeys),
             TokenKeySource::PublicKey(file) => (file, KeySet::from_pem as ReadKeys),
         };
-        let content = read(file).map_err(|error| AuthSetupError::Unreadable { file: file.clone(), error })?;
+        let content = read(file).map_err(|error| AuthSetupError::Unreadable {
+            file: file.clone(),
+            error,
+        })?;
         if let Some(before) = unchanged.filter(|before| before.verifier.has_keys_of(&content)) {
             return Ok(before.clone());
         }
-        let set = read_keys(&content).map_err(|why| AuthSetupError::Content { file: Some(file.clone()), why })?;
+        let set = read_keys(&content).map_err(|why| AuthSetupError::Content {
+            file: Some(file.clone()),
+            why,
+        })?;
         Ok(Self::with_local_keys(name, policy, &content, set))
     }
 
-    fn with_local_keys(name: &ProviderName, policy: &Arc<TokenPolicy>, source: &[u8], set: KeySet) -> Arc<Self> {
+    fn with_local_keys(
+        name: &ProviderName,
+        policy: &Arc<TokenPolicy>,
+        source: &[u8],
+        set: KeySet,
+    ) -> Arc<Self> {
         let verifier = TokenVerifier::new(policy.clone());
         verifier.set_keys(source, set);
-        Arc::new(Self { name: name.clone(), verifier, remote: None })
+        Arc::new(Self {
+            name: name.clone(),
+            verifier,
+            remote: None,
+        })
     }
 
     /// Creates a token issuer whose signing keys are fetched from a URL. Until the first fetch, it uses the keys of the previous
@@ -158,16 +195,30 @@ impl Issuer {
         setup: &IssuerSetup<'_>,
     ) -> Arc<Self> {
         let verifier = TokenVerifier::new(policy.clone());
-        let take = |source: &[u8]| KeySet::parse(source).map(|set| verifier.set_keys(source, set)).is_ok();
-        let file = setup.state_dir.map(|directory| SavedKeys::file(directory, name));
+        let take = |source: &[u8]| {
+            KeySet::parse(source)
+                .map(|set| verifier.set_keys(source, set))
+                .is_ok()
+        };
+        let file = setup
+            .state_dir
+            .map(|directory| SavedKeys::file(directory, name));
         let mut refresh = KeyRefresh::new(setup.now);
         let mut is_restored = false;
-        if let Some(before) = setup.before.filter(|before| before.verifier.policy().keys == policy.keys) {
-            before.verifier.key_source().inspect(|source| _ = take(source));
+        if let Some(before) = setup
+            .before
+            .filter(|before| before.verifier.policy().keys == policy.keys)
+        {
+            before
+                .verifier
+                .key_source()
+                .inspect(|source| _ = take(source));
             if let Some(state) = before.remote.as_ref().map(RemoteKeys::lock) {
                 (refresh, is_restored) = (state.refresh.clone(), state.is_restored);
             }
-        } else if let Some((source, age)) = file.as_ref().and_then(|file| SavedKeys::read(file, address, setup.read, setup.wall))
+        } else if let Some((source, age)) = file
+            .as_ref()
+            .and_then(|file| SavedKeys::read(file, address, setup.read, setup.wall))
             && take(&source)
         {
             refresh.restored(setup.now.checked_sub(age).unwrap_or(setup.now));
@@ -191,7 +242,11 @@ impl Issuer {
             tls,
             file,
         };
-        Arc::new(Self { name: name.clone(), verifier, remote: Some(remote) })
+        Arc::new(Self {
+            name: name.clone(),
+            verifier,
+            remote: Some(remote),
+        })
     }
 
     pub(crate) fn name(&self) -> &ProviderName {
@@ -218,7 +273,13 @@ impl Issuer {
     /// Whether a token that is refused for this reason may be accepted once the issuer's signing keys have been fetched again.
     pub fn may_have_new_keys(&self, refusal: &TokenRefusal) -> bool {
         self.remote.is_some()
-            && matches!(refusal, TokenRefusal::NoKeys | TokenRefusal::UnknownKey(_) | TokenRefusal::UnusedKey(_) | TokenRefusal::Signature)
+            && matches!(
+                refusal,
+                TokenRefusal::NoKeys
+                    | TokenRefusal::UnknownKey(_)
+                    | TokenRefusal::UnusedKey(_)
+                    | TokenRefusal::Signature
+            )
     }
 
     /// Waits for the next fetch of the issuer's signing keys, if a fetch is possible soon, and then verifies the token.
@@ -231,22 +292,33 @@ impl Issuer {
     ) -> Result<Arc<Identity>, TokenRefusal> {
         let (id, is_probably_good) = match &refusal {
             TokenRefusal::NoKeys => (None, true),
-            TokenRefusal::UnknownKey(Some(id)) if !self.verifier.knows_key(id) => (Some(id.clone()), true),
+            TokenRefusal::UnknownKey(Some(id)) if !self.verifier.knows_key(id) => {
+                (Some(id.clone()), true)
+            }
             _ => (self.verifier.other_keys(), false),
         };
         match self.wait_for_keys(id.as_deref(), now).await {
             KeyWait::NotFound => Err(refusal),
             // Its caller should come again, and not give the token up.
-            KeyWait::Failed if is_probably_good => self.verify(token, wall).map_err(|_| TokenRefusal::NoKeys),
+            KeyWait::Failed if is_probably_good => {
+                self.verify(token, wall).map_err(|_| TokenRefusal::NoKeys)
+            }
             KeyWait::Fetched | KeyWait::Failed => self.verify(token, wall),
         }
     }
 
     /// Requests a fetch of the issuer's keys. Waits for a fetch that begins after this call, or until an earlier one brings the key `id`.
     pub(super) async fn wait_for_keys(&self, id: Option<&str>, now: Instant) -> KeyWait {
-        let Some(remote) = &self.remote else { return KeyWait::NotFound };
+        let Some(remote) = &self.remote else {
+            return KeyWait::NotFound;
+        };
         let mut ended = remote.ended.subscribe();
-        let has_arrived = || id.map_or_else(|| self.verifier.with_keys(|keys| !keys.is_empty()), |id| self.verifier.knows_key(id));
+        let has_arrived = || {
+            id.map_or_else(
+                || self.verifier.with_keys(|keys| !keys.is_empty()),
+                |id| self.verifier.knows_key(id),
+            )
+        };
         let needed = {
             let mut state = remote.lock();
             if has_arrived() {
@@ -264,19 +336,32 @@ impl Issuer {
         }
         remote.wanted.notify_one();
         let arrival = ended.wait_for(|ended| *ended >= needed || has_arrived());
-        let is_fetched = tokio::time::timeout(WAIT, arrival).await.is_ok() && (has_arrived() || remote.lock().last_error.is_none());
-        if is_fetched { KeyWait::Fetched } else { KeyWait::Failed }
+        let is_fetched = tokio::time::timeout(WAIT, arrival).await.is_ok()
+            && (has_arrived() || remote.lock().last_error.is_none());
+        if is_fetched {
+            KeyWait::Fetched
+        } else {
+            KeyWait::Failed
+        }
     }
 
     pub fn status(&self, wall: SystemTime) -> IssuerStatus {
         self.verifier.follow_records(wall);
         let state = self.remote.as_ref().map(RemoteKeys::lock);
         IssuerStatus {
-            keys: self.verifier.with_keys(|keys| keys.iter().map(|key| (key.id.clone(), key.type_name())).collect()),
+            keys: self.verifier.with_keys(|keys| {
+                keys.iter()
+                    .map(|key| (key.id.clone(), key.type_name()))
+                    .collect()
+            }),
             unused_keys: self.verifier.unused_keys(),
             source: match &self.verifier.policy().keys {
-                TokenKeySource::Discovery(url) | TokenKeySource::Configuration(url) | TokenKeySource::Url(url) => url.to_string(),
-                TokenKeySource::File(file) | TokenKeySource::PublicKey(file) => file.display().to_string(),
+                TokenKeySource::Discovery(url)
+                | TokenKeySource::Configuration(url)
+                | TokenKeySource::Url(url) => url.to_string(),
+                TokenKeySource::File(file) | TokenKeySource::PublicKey(file) => {
+                    file.display().to_string()
+                }
                 TokenKeySource::Secret(_) | TokenKeySource::Base64Secret(_) => "secret".to_string(),
                 TokenKeySource::Introspection(policy) => policy.issuer.to_string(),
                 TokenKeySource::Cluster => "cluster".to_string(),
@@ -284,18 +369,26 @@ impl Issuer {
             fetched: state.as_ref().and_then(|state| state.refresh.fetched()),
             next_fetch: state.as_ref().map(|state| state.refresh.due()),
             fetched_by: state.as_ref().and_then(|state| state.fetched_by.clone()),
-            last_error: state.as_ref().and_then(|state| state.last_error.as_ref().map(ToString::to_string)),
+            last_error: state
+                .as_ref()
+                .and_then(|state| state.last_error.as_ref().map(ToString::to_string)),
         }
     }
 
     /// Describes the accepted token issuer for operators: its `iss` value, the Entra ID authority with its tenants, `cluster` or `any`.
     pub fn issuer_text(&self) -> String {
         match &self.verifier.policy().issuer {
-            TokenIssuer::Any if self.verifier.policy().keys == TokenKeySource::Cluster => "cluster".to_string(),
+            TokenIssuer::Any if self.verifier.policy().keys == TokenKeySource::Cluster => {
+                "cluster".to_string()
+            }
             TokenIssuer::Any => "any".to_string(),
             TokenIssuer::Exact(issuer) => issuer.to_string(),
-            TokenIssuer::Entra(entra) if entra.tenants.is_empty() => format!("{} (all organisations)", entra.cloud.authority()),
-            TokenIssuer::Entra(entra) => format!("{} ({})", entra.cloud.authority(), entra.tenants.join(", ")),
+            TokenIssuer::Entra(entra) if entra.tenants.is_empty() => {
+                format!("{} (all organisations)", entra.cloud.authority())
+            }
+            TokenIssuer::Entra(entra) => {
+                format!("{} ({})", entra.cloud.authority(), entra.tenants.join(", "))
+            }
         }
     }
 }
@@ -327,7 +420,10 @@ impl RemoteKeys {
         let mut state = self.lock();
         state.refresh.started(now);
         state.begun += 1;
-        (state.begun, std::mem::take(&mut state.wanted_ids).into_iter().collect())
+        (
+            state.begun,
+            std::mem::take(&mut state.wanted_ids).into_iter().collect(),
+        )
     }
 
     /// Records that a key fetch has ended and its keys are in use, which wakes the requests that waited for it.

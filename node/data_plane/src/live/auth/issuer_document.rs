@@ -7,7 +7,10 @@ use std::{sync::Arc, time::Duration};
 
 /// The address of an issuer's configuration (OpenID Connect Discovery, section 4).
 pub(super) fn configuration_url(issuer: &str) -> String {
-    format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
+    format!(
+        "{}/.well-known/openid-configuration",
+        issuer.trim_end_matches('/')
+    )
 }
 
 /// The endpoints and options from an issuer's OpenID configuration that a browser login needs.
@@ -29,7 +32,7 @@ pub(crate) enum IssuerDocumentError {
     #[error("its OpenID configuration names no issuer")]
     NoIssuer,
     #[error("it calls itself `{}`, and so do its tokens; write that into `issuer`. \
-         If the configuration is not below that name, write {remedy}", .named.escape_debug())]
+             If the configuration is not below that name, write {remedy}", .named.escape_debug())]
     OtherIssuer { named: String, remedy: &'static str },
     #[error("its OpenID configuration has no `{name}`")]
     NoEndpoint { name: &'static str },
@@ -39,19 +42,29 @@ pub(crate) enum IssuerDocumentError {
     NoKeySet,
     #[error("its OpenID configuration names a key set without https")]
     PlainKeySet,
-    #[error("its OpenID configuration has no `introspection_endpoint`, or one without https; write it into `url`")]
+    #[error(
+        "its OpenID configuration has no `introspection_endpoint`, or one without https; \
+         write it into `url`"
+    )]
     NoIntrospection,
 }
 
 impl LoginEndpoints {
     /// Reads the login endpoints from an OpenID configuration. `address` is the URL of that document.
-    pub(super) fn read(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<Self, IssuerDocumentError> {
+    pub(super) fn read(
+        issuer: &TokenIssuer,
+        address: &str,
+        document: &[u8],
+    ) -> Result<Self, IssuerDocumentError> {
         let document = configuration_of(issuer, document, "its address into `discovery`")?;
         let optional = |name: &'static str| match document[name].as_str() {
-            Some(url) if !is_as_safe(url, address) => Err(IssuerDocumentError::PlainEndpoint { name }),
+            Some(url) if !is_as_safe(url, address) => {
+                Err(IssuerDocumentError::PlainEndpoint { name })
+            }
             url => Ok(url.map(String::from)),
         };
-        let required = |name: &'static str| optional(name)?.ok_or(IssuerDocumentError::NoEndpoint { name });
+        let required =
+            |name: &'static str| optional(name)?.ok_or(IssuerDocumentError::NoEndpoint { name });
         Ok(Self {
             authorization: required("authorization_endpoint")?,
             token: required("token_endpoint")?,
@@ -64,10 +77,20 @@ impl LoginEndpoints {
 }
 
 /// Returns the address of the issuer's key set.
-pub(super) fn key_set_url(issuer: &TokenIssuer, address: &str, document: &[u8]) -> Result<String, IssuerDocumentError> {
+pub(super) fn key_set_url(
+    issuer: &TokenIssuer,
+    address: &str,
+    document: &[u8],
+) -> Result<String, IssuerDocumentError> {
     let document = configuration_of(issuer, document, "the address of the keys into `jwks`")?;
-    let url = document["jwks_uri"].as_str().ok_or(IssuerDocumentError::NoKeySet)?;
-    if is_as_safe(url, address) { Ok(url.to_string()) } else { Err(IssuerDocumentError::PlainKeySet) }
+    let url = document["jwks_uri"]
+        .as_str()
+        .ok_or(IssuerDocumentError::NoKeySet)?;
+    if is_as_safe(url, address) {
+        Ok(url.to_string())
+    } else {
+        Err(IssuerDocumentError::PlainKeySet)
+    }
 }
 
 /// Returns the issuer's introspection endpoint, and where it takes a client's secret.
@@ -77,15 +100,26 @@ pub(super) fn introspection_endpoint(
     document: &[u8],
 ) -> Result<(Arc<str>, SecretPlace), IssuerDocumentError> {
     let document = configuration_of(issuer, document, "the introspection endpoint into `url`")?;
-    let url = document["introspection_endpoint"].as_str().filter(|url| is_as_safe(url, address));
+    let url = document["introspection_endpoint"]
+        .as_str()
+        .filter(|url| is_as_safe(url, address));
     let url = url.ok_or(IssuerDocumentError::NoIntrospection)?;
     let methods = document.get("introspection_endpoint_auth_methods_supported");
-    Ok((url.into(), secret_place(methods.unwrap_or(&document["token_endpoint_auth_methods_supported"]))))
+    Ok((
+        url.into(),
+        secret_place(methods.unwrap_or(&document["token_endpoint_auth_methods_supported"])),
+    ))
 }
 
 fn secret_place(methods: &Value) -> SecretPlace {
-    let takes_basic = methods.as_array().is_none_or(|methods| methods.contains(&"client_secret_basic".into()));
-    if takes_basic { SecretPlace::Header } else { SecretPlace::Body }
+    let takes_basic = methods
+        .as_array()
+        .is_none_or(|methods| methods.contains(&"client_secret_basic".into()));
+    if takes_basic {
+        SecretPlace::Header
+    } else {
+        SecretPlace::Body
+    }
 }
 
 /// Whether a URL in a document is as secure as the document's own: one that came over TLS must not lead to a URL without TLS.
@@ -94,12 +128,18 @@ fn is_as_safe(url: &str, of_document: &str) -> bool {
 }
 
 /// `remedy` says which setting helps if the configuration is not below the name of its issuer.
-fn configuration_of(issuer: &TokenIssuer, document: &[u8], remedy: &'static str) -> Result<Value, IssuerDocumentError> {
+fn configuration_of(
+    issuer: &TokenIssuer,
+    document: &[u8],
+    remedy: &'static str,
+) -> Result<Value, IssuerDocumentError> {
     let document: Value = serde_json::from_slice(document).map_err(IssuerDocumentError::NotJson)?;
     let is_expected = |named: &str| match issuer {
         TokenIssuer::Any => true,
         TokenIssuer::Exact(issuer) => **issuer == *named,
-        TokenIssuer::Entra(entra) => named == format!("https://{}/{{tenantid}}/v2.0", entra.cloud.authority()),
+        TokenIssuer::Entra(entra) => {
+            named == format!("https://{}/{{tenantid}}/v2.0", entra.cloud.authority())
+        }
     };
     match document["issuer"].as_str() {
         Some(named) if is_expected(named) => Ok(document),
@@ -114,12 +154,25 @@ fn configuration_of(issuer: &TokenIssuer, document: &[u8], remedy: &'static str)
 /// Returns how long a token issuer's response may be cached, from its `Cache-Control` and `Age` (RFC 9111, section 4.2). `None` if they do
 /// not say.
 pub(super) fn lifetime(headers: &HeaderMap) -> Option<Duration> {
-    let directives =
-        || headers.get_all(header::CACHE_CONTROL).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
-    if directives().any(|directive| matches!(directive.trim().to_ascii_lowercase().as_str(), "no-store" | "no-cache")) {
+    let directives = || {
+        headers
+            .get_all(header::CACHE_CONTROL)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .flat_map(|value| value.split(','))
+    };
+    if directives().any(|directive| {
+        matches!(
+            directive.trim().to_ascii_lowercase().as_str(),
+            "no-store" | "no-cache"
+        )
+    }) {
         return Some(Duration::ZERO);
     }
-    let age = headers.get(header::AGE).and_then(|age| age.to_str().ok()?.trim().parse().ok()).unwrap_or(0);
+    let age = headers
+        .get(header::AGE)
+        .and_then(|age| age.to_str().ok()?.trim().parse().ok())
+        .unwrap_or(0);
     directives().find_map(|directive| {
         let (name, value) = directive.trim().split_once('=')?;
         if !name.eq_ignore_ascii_case("max-age") {
@@ -136,16 +189,33 @@ mod tests {
 
     #[test]
     fn the_configuration_has_to_be_that_of_the_issuer() {
-        let document = |issuer: &str, keys: &str| format!(r#"{{"issuer":"{issuer}","jwks_uri":"{keys}"}}"#);
+        let document =
+            |issuer: &str, keys: &str| format!(r#"{{"issuer":"{issuer}","jwks_uri":"{keys}"}}"#);
         let check = |document: String, expected: &str| {
-            let found = key_set_url(&TokenIssuer::Exact("https://a.example/".into()), "https://a.example/", document.as_bytes())
-                .unwrap_or_else(|error| error.to_string());
+            let found = key_set_url(
+                &TokenIssuer::Exact("https://a.example/".into()),
+                "https://a.example/",
+                document.as_bytes(),
+            )
+            .unwrap_or_else(|error| error.to_string());
             assert!(found.starts_with(expected), "{found}");
         };
-        assert_eq!(configuration_url("https://a.example/"), "https://a.example/.well-known/openid-configuration");
-        check(document("https://a.example/", "https://keys.example/"), "https://keys.example/");
-        check(document("https://a.example", "https://keys.example/"), "it calls itself `https://a.example`");
-        check(document("https://a.example/", "http://keys.example/"), "its OpenID configuration names a key set without https");
+        assert_eq!(
+            configuration_url("https://a.example/"),
+            "https://a.example/.well-known/openid-configuration"
+        );
+        check(
+            document("https://a.example/", "https://keys.example/"),
+            "https://keys.example/",
+        );
+        check(
+            document("https://a.example", "https://keys.example/"),
+            "it calls itself `https://a.example`",
+        );
+        check(
+            document("https://a.example/", "http://keys.example/"),
+            "its OpenID configuration names a key set without https",
+        );
         check("<html>".to_string(), "its OpenID configuration is not JSON");
         check("{}".to_string(), "its OpenID configuration names no issuer");
     }
@@ -155,12 +225,24 @@ mod tests {
         let check = |headers: &[(&str, &str)], expected| {
             let mut map = HeaderMap::new();
             for (name, value) in headers {
-                map.append(http::HeaderName::try_from(*name).expect("a name"), value.parse().expect("a value"));
+                map.append(
+                    http::HeaderName::try_from(*name).expect("a name"),
+                    value.parse().expect("a value"),
+                );
             }
             assert_eq!(lifetime(&map), expected, "{headers:?}");
         };
         check(&[], None);
-        check(&[("cache-control", "public, Max-Age=86400, must-revalidate"), ("age", "400")], Some(Duration::from_secs(86_000)));
-        check(&[("cache-control", "private"), ("cache-control", "no-store")], Some(Duration::ZERO));
+        check(
+            &[
+                ("cache-control", "public, Max-Age=86400, must-revalidate"),
+                ("age", "400"),
+            ],
+            Some(Duration::from_secs(86_000)),
+        );
+        check(
+            &[("cache-control", "private"), ("cache-control", "no-store")],
+            Some(Duration::ZERO),
+        );
     }
 }

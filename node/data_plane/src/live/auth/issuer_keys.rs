@@ -13,7 +13,9 @@ use crate::{
     live::current_snapshot::CurrentSnapshot,
     outbound::{
         Outbound,
-        http_client::{BodyLimit, FetchOptions, HttpClientError, HttpResponse, fetch, redirect_note},
+        http_client::{
+            BodyLimit, FetchOptions, HttpClientError, HttpResponse, fetch, redirect_note,
+        },
     },
     telemetry::log,
     world::address_guard::ConnectingPart,
@@ -70,7 +72,11 @@ pub(crate) enum IssuerKeysError {
 /// Access to the cluster member that fetches a JWT issuer's signing keys on behalf of all nodes.
 pub trait FetchingMember: Send + Sync {
     /// Asks the fetching member for an issuer's keys. Returns `None` if that member is this node, has no keys, or does not reply.
-    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<FetchedKeys>>;
+    fn issuer_keys<'a>(
+        &'a self,
+        source: &'a str,
+        ids: &'a [String],
+    ) -> BoxFuture<'a, Option<FetchedKeys>>;
 }
 
 /// The background task that refreshes the signing keys of all JWT issuers.
@@ -88,15 +94,24 @@ impl BackgroundTask for IssuerKeysTask {
             loop {
                 revisions.mark_unchanged();
                 let issuers: Vec<_> = remote_issuers(&self.snapshot).collect();
-                let mut keeping = pin!(async {
-                    join_all(issuers.iter().filter_map(|issuer| Some(keep_fresh(&self, issuer, issuer.remote()?)))).await;
-                    pending::<()>().await;
-                });
+                let mut keeping =
+                    pin!(async {
+                        join_all(issuers.iter().filter_map(|issuer| {
+                            Some(keep_fresh(&self, issuer, issuer.remote()?))
+                        }))
+                        .await;
+                        pending::<()>().await;
+                    });
                 // A revision with the same issuers does not interrupt a fetch.
-                while remote_issuers(&self.snapshot).map(|issuer| Arc::as_ptr(&issuer)).eq(issuers.iter().map(Arc::as_ptr)) {
+                while remote_issuers(&self.snapshot)
+                    .map(|issuer| Arc::as_ptr(&issuer))
+                    .eq(issuers.iter().map(Arc::as_ptr))
+                {
                     tokio::select! {
                         () = &mut keeping => {}
-                        changed = revisions.changed() => if changed.is_err() { return "the node ends".into() },
+                        changed = revisions.changed() => if changed.is_err() {
+                            return "the node ends".into();
+                        },
                     }
                 }
             }
@@ -110,8 +125,15 @@ impl BackgroundTask for IssuerKeysTask {
 
 fn remote_issuers(current: &CurrentSnapshot) -> impl Iterator<Item = Arc<Issuer>> {
     let snapshot = current.load_full();
-    let issuers = snapshot.providers.iter().filter_map(|live| live.method.issuer());
-    issuers.filter(|issuer| issuer.remote().is_some()).cloned().collect::<Vec<_>>().into_iter()
+    let issuers = snapshot
+        .providers
+        .iter()
+        .filter_map(|live| live.method.issuer());
+    issuers
+        .filter(|issuer| issuer.remote().is_some())
+        .cloned()
+        .collect::<Vec<_>>()
+        .into_iter()
 }
 
 async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys) {
@@ -132,7 +154,9 @@ async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys)
         remote.end(number);
         let now = world.now();
         let keys = issuer.verifier().other_keys();
-        let is_saved = saved.as_ref().is_some_and(|(at, which)| *which == keys && now.saturating_duration_since(*at) < SAVE_INTERVAL);
+        let is_saved = saved.as_ref().is_some_and(|(at, which)| {
+            *which == keys && now.saturating_duration_since(*at) < SAVE_INTERVAL
+        });
         if !is_saved && remote.lock().last_error.is_none() {
             saved = Some((now, keys));
             save(world, issuer, remote).await;
@@ -141,17 +165,35 @@ async fn keep_fresh(task: &IssuerKeysTask, issuer: &Issuer, remote: &RemoteKeys)
 }
 
 async fn save(world: &dyn World, issuer: &Issuer, remote: &RemoteKeys) {
-    let Some(address) = issuer.verifier().policy().keys.address() else { return };
-    let (Some(file), Some(source)) = (remote.file.clone(), issuer.verifier().key_source()) else { return };
+    let Some(address) = issuer.verifier().policy().keys.address() else {
+        return;
+    };
+    let (Some(file), Some(source)) = (remote.file.clone(), issuer.verifier().key_source()) else {
+        return;
+    };
     let disk = world.disk();
     let content = SavedKeys::encode(address, &source, world.wall_time());
     // A disk that hangs must not hold up the next fetch.
-    if let Ok(Err(error)) = tokio::time::timeout(FETCH_INTERVAL, offload(world, move || disk.replace(&file, &content))).await {
-        log::write_line(format_args!("auth: the keys of {} are in use, but could not be saved for the next start: {error}", issuer.name()));
+    if let Ok(Err(error)) = tokio::time::timeout(
+        FETCH_INTERVAL,
+        offload(world, move || disk.replace(&file, &content)),
+    )
+    .await
+    {
+        log::write_line(format_args!(
+            "auth: the keys of {} are in use, but could not be saved for the next start: {error}",
+            issuer.name()
+        ));
     }
 }
 
-fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetched: Result<FetchedKeys, IssuerKeysError>, now: Instant) {
+fn take_over(
+    issuer: &Issuer,
+    remote: &RemoteKeys,
+    wanted_ids: Vec<String>,
+    fetched: Result<FetchedKeys, IssuerKeysError>,
+    now: Instant,
+) {
     let parsed = fetched.and_then(|fetched| match KeySet::parse(&fetched.source) {
         Ok(set) => Ok((fetched, set)),
         Err(why) => Err(IssuerKeysError::Unusable { why }),
@@ -159,7 +201,9 @@ fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetc
     match parsed {
         Ok((fetched, set)) => {
             issuer.verifier().set_keys(&fetched.source, set);
-            let missing = wanted_ids.into_iter().filter(|id| !issuer.verifier().knows_key(id));
+            let missing = wanted_ids
+                .into_iter()
+                .filter(|id| !issuer.verifier().knows_key(id));
             let mut state = remote.lock();
             state.is_restored = false;
             state.refresh.succeeded(fetched.lifetime, missing, now);
@@ -168,7 +212,10 @@ fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetc
             }
             state.fetched_by = fetched.by;
             if state.last_error.take().is_some() {
-                log::write_line(format_args!("auth: the keys of {} have arrived again", issuer.name()));
+                log::write_line(format_args!(
+                    "auth: the keys of {} have arrived again",
+                    issuer.name()
+                ));
             }
         }
         Err(why) => {
@@ -179,8 +226,15 @@ fn take_over(issuer: &Issuer, remote: &RemoteKeys, wanted_ids: Vec<String>, fetc
             if state.refresh.is_stale(now) {
                 issuer.verifier().clear_keys();
             }
-            if state.last_error.as_ref().is_none_or(|logged| logged.to_string() != why.to_string()) {
-                log::write_line(format_args!("auth: the keys of {} cannot be fetched: {why}", issuer.name()));
+            if state
+                .last_error
+                .as_ref()
+                .is_none_or(|logged| logged.to_string() != why.to_string())
+            {
+                log::write_line(format_args!(
+                    "auth: the keys of {} cannot be fetched: {why}",
+                    issuer.name()
+                ));
             }
             state.last_error = Some(Arc::new(why));
         }
@@ -215,13 +269,18 @@ async fn fetch_keys(
         (Some(_), Some(url)) => url,
         (Some(address), None) => {
             let (document, _) = get(&task.outbound, issuer.access(), &address).await?;
-            let url = issuer_document::key_set_url(&policy.issuer, &address, &document).map_err(IssuerError::Document)?;
+            let url = issuer_document::key_set_url(&policy.issuer, &address, &document)
+                .map_err(IssuerError::Document)?;
             remote.lock().key_set_url = Some(url.clone());
             url
         }
     };
     let (source, lifetime) = get(&task.outbound, issuer.access(), &url).await?;
-    Ok(FetchedKeys { source, lifetime, by: None })
+    Ok(FetchedKeys {
+        source,
+        lifetime,
+        by: None,
+    })
 }
 
 /// Why a request to a token issuer has brought no usable answer.
@@ -230,7 +289,10 @@ pub(crate) enum IssuerError {
     #[error("`{url}` is not an address: {source}")]
     Address { url: String, source: http::Error },
     #[error("{url}: {source}")]
-    Fetch { url: String, source: HttpClientError },
+    Fetch {
+        url: String,
+        source: HttpClientError,
+    },
     #[error("{url} answers {}{}", .status.as_u16(), redirect_note(.status))]
     Status { url: String, status: StatusCode },
     #[error(transparent)]
@@ -238,7 +300,10 @@ pub(crate) enum IssuerError {
 }
 
 /// The provider for which an issuer is asked, and the CAs of that issuer.
-pub(super) type IssuerAccess<'a> = (&'a config::ProviderName, Option<&'a crate::protocol::tls::UpstreamTls>);
+pub(super) type IssuerAccess<'a> = (
+    &'a config::ProviderName,
+    Option<&'a crate::protocol::tls::UpstreamTls>,
+);
 
 pub(super) async fn send(
     outbound: &Outbound,
@@ -246,25 +311,53 @@ pub(super) async fn send(
     mut request: Request<Full<Bytes>>,
     within: Duration,
 ) -> Result<HttpResponse, IssuerError> {
-    request.headers_mut().insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
+    request
+        .headers_mut()
+        .insert(header::USER_AGENT, HeaderValue::from_static("shoal"));
     let options = FetchOptions {
         protocol: EndpointProtocol::Auto,
         tls,
         proxy: &outbound.proxy,
-        name_servers: &outbound.upstreams.name_servers.for_part(ConnectingPart::Provider(provider.clone())),
+        name_servers: &outbound
+            .upstreams
+            .name_servers
+            .for_part(ConnectingPart::Provider(provider.clone())),
         within,
         body: BodyLimit::Whole(DOCUMENT_MAX),
     };
     let url = request.uri().clone();
-    fetch(&*outbound.world, request, options).await.map_err(|source| IssuerError::Fetch { url: url.to_string(), source })
+    fetch(&*outbound.world, request, options)
+        .await
+        .map_err(|source| IssuerError::Fetch {
+            url: url.to_string(),
+            source,
+        })
 }
 
 /// Fetches a JSON document from a token issuer, such as its JWKS. Returns the body and how long it may be cached.
-pub(super) async fn get(outbound: &Outbound, issuer: IssuerAccess<'_>, url: &str) -> Result<(Vec<u8>, Option<Duration>), IssuerError> {
-    let request = Request::get(url).header(header::ACCEPT, "application/json").body(Full::default());
-    let response = send(outbound, issuer, request.map_err(|source| IssuerError::Address { url: url.into(), source })?, TIMEOUT).await?;
+pub(super) async fn get(
+    outbound: &Outbound,
+    issuer: IssuerAccess<'_>,
+    url: &str,
+) -> Result<(Vec<u8>, Option<Duration>), IssuerError> {
+    let request = Request::get(url)
+        .header(header::ACCEPT, "application/json")
+        .body(Full::default());
+    let response = send(
+        outbound,
+        issuer,
+        request.map_err(|source| IssuerError::Address {
+            url: url.into(),
+            source,
+        })?,
+        TIMEOUT,
+    )
+    .await?;
     if response.status != StatusCode::OK {
-        return Err(IssuerError::Status { url: url.into(), status: response.status });
+        return Err(IssuerError::Status {
+            url: url.into(),
+            status: response.status,
+        });
     }
     Ok((response.body, issuer_document::lifetime(&response.headers)))
 }
@@ -277,7 +370,14 @@ pub(crate) async fn serve_to_peer(
     source: &str,
     wanted_ids: &[String],
 ) -> Option<Result<FetchedKeys, Arc<IssuerKeysError>>> {
-    let is_meant = |issuer: &Arc<Issuer>| issuer.verifier().policy().keys.address().is_some_and(|url| **url == *source);
+    let is_meant = |issuer: &Arc<Issuer>| {
+        issuer
+            .verifier()
+            .policy()
+            .keys
+            .address()
+            .is_some_and(|url| **url == *source)
+    };
     let issuer = remote_issuers(current).find(is_meant)?;
     let remote = issuer.remote()?;
     let is_missing = |id: &&String| !issuer.verifier().knows_key(id);
@@ -293,11 +393,19 @@ pub(crate) async fn serve_to_peer(
         issuer.wait_for_keys(unknown.as_deref(), world.now()).await;
     }
     let state = remote.lock();
-    let source = if state.is_restored { None } else { issuer.verifier().key_source() };
+    let source = if state.is_restored {
+        None
+    } else {
+        issuer.verifier().key_source()
+    };
     match (source, &state.last_error) {
         (Some(source), None) => {
             let lifetime = state.refresh.due().saturating_duration_since(world.now());
-            Some(Ok(FetchedKeys { source, lifetime: Some(lifetime), by: None }))
+            Some(Ok(FetchedKeys {
+                source,
+                lifetime: Some(lifetime),
+                by: None,
+            }))
         }
         (_, Some(error)) => Some(Err(error.clone())),
         (None, None) => Some(Err(Arc::new(IssuerKeysError::NotArrived))),

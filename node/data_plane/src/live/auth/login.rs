@@ -53,7 +53,15 @@ const FAILURE_KEPT: Duration = Duration::from_secs(2);
 const EXCHANGES_MAX: usize = 256;
 
 /// The values of `event` in `shoal_logins_total`.
-const EVENTS: [&str; 7] = ["begun", "completed", "failed", "refreshed", "refresh_refused", "refresh_failed", "ended"];
+const EVENTS: [&str; 7] = [
+    "begun",
+    "completed",
+    "failed",
+    "refreshed",
+    "refresh_refused",
+    "refresh_failed",
+    "ended",
+];
 
 /// The login endpoints from the issuer's OpenID discovery document, or why that document could not be read.
 type Discovery = Result<Arc<LoginEndpoints>, Arc<IssuerError>>;
@@ -79,7 +87,9 @@ pub(crate) enum LoginError {
     Busy(#[source] TryAcquireError),
     #[error("the token endpoint is not an address: {0}")]
     TokenEndpoint(#[source] http::Error),
-    #[error("the issuer has sent no access token for `forward`; add the scope of an API to `scopes`")]
+    #[error(
+        "the issuer has sent no access token for `forward`; add the scope of an API to `scopes`"
+    )]
     NoAccessToken,
     #[error("the access token cannot be sent in a header")]
     InvalidAccessToken,
@@ -133,7 +143,9 @@ impl LiveLogin {
         shared: &SharedState<'_>,
     ) -> Self {
         for event in EVENTS {
-            shared.metrics.counter(&LOGINS, &[issuer.name().as_str(), event]);
+            shared
+                .metrics
+                .counter(&LOGINS, &[issuer.name().as_str(), event]);
         }
         Self {
             policy,
@@ -142,7 +154,9 @@ impl LiveLogin {
             metrics: shared.metrics.clone(),
             endpoints: Mutex::new(None),
             exchanges: Semaphore::new(EXCHANGES_MAX),
-            refreshes: before.map(|before| before.refreshes.clone()).unwrap_or_default(),
+            refreshes: before
+                .map(|before| before.refreshes.clone())
+                .unwrap_or_default(),
             proof,
             health: Default::default(),
         }
@@ -171,29 +185,53 @@ impl LiveLogin {
     }
 
     /// Returns the issuer's login endpoints. The last fetched ones stay in use while the issuer is down.
-    pub(crate) async fn endpoints(&self, outbound: &Outbound) -> Result<Arc<LoginEndpoints>, LoginError> {
+    pub(crate) async fn endpoints(
+        &self,
+        outbound: &Outbound,
+    ) -> Result<Arc<LoginEndpoints>, LoginError> {
         let mut known = self.endpoints.lock().await;
-        if let Some((_, result)) = known.as_ref().filter(|(until, _)| outbound.world.now() < *until) {
+        if let Some((_, result)) = known
+            .as_ref()
+            .filter(|(until, _)| outbound.world.now() < *until)
+        {
             return result.clone().map_err(LoginError::Discovery);
         }
-        let address = self.policy.discovery.as_deref().map_or_else(|| configuration_url(&self.policy.issuer), String::from);
+        let address = self
+            .policy
+            .discovery
+            .as_deref()
+            .map_or_else(|| configuration_url(&self.policy.issuer), String::from);
         let fetched = issuer_keys::get(outbound, self.issuer.access(), &address).await;
-        let fetched = fetched
-            .and_then(|(document, _)| LoginEndpoints::read(&self.policy.tokens.issuer, &address, &document).map_err(IssuerError::Document));
+        let fetched = fetched.and_then(|(document, _)| {
+            LoginEndpoints::read(&self.policy.tokens.issuer, &address, &document)
+                .map_err(IssuerError::Document)
+        });
         let (kept, result) = match (fetched, known.take()) {
             (Ok(endpoints), _) => (ENDPOINTS_KEPT, Ok(Arc::new(endpoints))),
             (Err(_), Some((_, Ok(earlier)))) => (ENDPOINTS_KEPT / 60, Ok(earlier)),
             (Err(why), _) => (FAILURE_KEPT, Err(Arc::new(why))),
         };
-        known.insert((outbound.world.now() + kept, result)).1.clone().map_err(LoginError::Discovery)
+        known
+            .insert((outbound.world.now() + kept, result))
+            .1
+            .clone()
+            .map_err(LoginError::Discovery)
     }
 
     /// Verifies an ID token or a logout token. It waits for the issuer's keys if it has to.
-    pub(crate) async fn verify(&self, token: &[u8], outbound: &Outbound) -> Result<Arc<Identity>, TokenRefusal> {
+    pub(crate) async fn verify(
+        &self,
+        token: &[u8],
+        outbound: &Outbound,
+    ) -> Result<Arc<Identity>, TokenRefusal> {
         let now = outbound.world.now();
         let wall = outbound.world.wall_time();
         match self.issuer.verify(token, wall) {
-            Err(refusal) if self.issuer.may_have_new_keys(&refusal) => self.issuer.verify_with_new_keys(token, refusal, now, wall).await,
+            Err(refusal) if self.issuer.may_have_new_keys(&refusal) => {
+                self.issuer
+                    .verify_with_new_keys(token, refusal, now, wall)
+                    .await
+            }
             verified => verified,
         }
     }
@@ -206,25 +244,48 @@ impl LiveLogin {
         outbound: &Outbound,
     ) -> Result<Grant, GrantError> {
         let _place = self.exchanges.try_acquire().map_err(LoginError::Busy)?;
-        let fields =
-            [("grant_type", "authorization_code"), ("code", code), ("redirect_uri", callback), ("code_verifier", &pending.verifier)];
-        let (mut grant, answer) = self.ask_for_tokens(GrantKind::Code, &fields, outbound).await?;
-        self.add_claims_of_login(&mut grant, &answer, &pending.nonce(), outbound).await?;
+        let fields = [
+            ("grant_type", "authorization_code"),
+            ("code", code),
+            ("redirect_uri", callback),
+            ("code_verifier", &pending.verifier),
+        ];
+        let (mut grant, answer) = self
+            .ask_for_tokens(GrantKind::Code, &fields, outbound)
+            .await?;
+        self.add_claims_of_login(&mut grant, &answer, &pending.nonce(), outbound)
+            .await?;
         Ok(grant)
     }
 
-    async fn refresh_at_issuer(&self, order: &RefreshRequest, outbound: &Outbound) -> Result<Grant, GrantError> {
-        let fields = [("grant_type", "refresh_token"), ("refresh_token", &order.token)];
+    async fn refresh_at_issuer(
+        &self,
+        order: &RefreshRequest,
+        outbound: &Outbound,
+    ) -> Result<Grant, GrantError> {
+        let fields = [
+            ("grant_type", "refresh_token"),
+            ("refresh_token", &order.token),
+        ];
         let refreshed = async {
-            let (mut grant, answer) = self.ask_for_tokens(GrantKind::RefreshToken, &fields, outbound).await?;
-            self.add_claims_of_refresh(&mut grant, &answer, &order.subject, outbound).await?;
+            let (mut grant, answer) = self
+                .ask_for_tokens(GrantKind::RefreshToken, &fields, outbound)
+                .await?;
+            self.add_claims_of_refresh(&mut grant, &answer, &order.subject, outbound)
+                .await?;
             Ok(grant)
         };
         let result = refreshed.await;
         match &result {
             Err(GrantError::Failed(why)) => self.health().refresh_failed(why, outbound.world.now()),
-            Ok(Grant { has_user_info_failed: true, remark: Some(why), .. }) => self.health().refresh_failed(why, outbound.world.now()),
-            Ok(_) | Err(GrantError::Refused(_) | GrantError::Denied(_)) => self.health().refresh_answered(),
+            Ok(Grant {
+                has_user_info_failed: true,
+                remark: Some(why),
+                ..
+            }) => self.health().refresh_failed(why, outbound.world.now()),
+            Ok(_) | Err(GrantError::Refused(_) | GrantError::Denied(_)) => {
+                self.health().refresh_answered()
+            }
         }
         self.count(match &result {
             Ok(_) => "refreshed",
@@ -247,20 +308,38 @@ impl LiveLogin {
             GrantError::Failed(why)
         };
         let endpoints = self.endpoints(outbound).await?;
-        let proof = self.proof.show(&self.policy.client, &endpoints.token, endpoints.secret_in, world).await.map_err(client_fault)?;
+        let proof = self
+            .proof
+            .show(
+                &self.policy.client,
+                &endpoints.token,
+                endpoints.secret_in,
+                world,
+            )
+            .await
+            .map_err(client_fault)?;
         let scope = self.policy.scopes.join(" ");
         let mut form = fields.to_vec();
         // Azure AD B2C sends a refresh token only if this request asks for it, too. The names of its user flows begin like this.
         if endpoints.token.to_ascii_lowercase().contains("b2c_1") {
             form.push(("scope", &scope));
         }
-        let request = proof.post(&endpoints.token, &form).map_err(LoginError::TokenEndpoint)?;
+        let request = proof
+            .post(&endpoints.token, &form)
+            .map_err(LoginError::TokenEndpoint)?;
 
-        let timeout = if kind == GrantKind::Code { TIMEOUT } else { REFRESH_TIMEOUT };
+        let timeout = if kind == GrantKind::Code {
+            TIMEOUT
+        } else {
+            REFRESH_TIMEOUT
+        };
         let response = issuer_keys::send(outbound, self.issuer.access(), request, timeout).await?;
         let answer = TokenAnswer::new(response.status, &response.body);
         let grant = answer.grant(kind, world.wall_time()).map_err(|fault| {
-            let sent = fields.iter().filter(|(name, _)| ["code", "refresh_token"].contains(name)).map(|(_, value)| *value);
+            let sent = fields
+                .iter()
+                .filter(|(name, _)| ["code", "refresh_token"].contains(name))
+                .map(|(_, value)| *value);
             let why = answer.describe(sent.chain(proof.secret.as_deref()));
             match fault {
                 TokenFault::Refused => GrantError::Refused(why),

@@ -113,7 +113,10 @@ impl PasswordFile {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            let (name, hash) = parse_line(line).map_err(|source| PasswordFileError { line: number, source })?;
+            let (name, hash) = parse_line(line).map_err(|source| PasswordFileError {
+                line: number,
+                source,
+            })?;
             match users.entry(name) {
                 Entry::Vacant(place) => {
                     if hash.is_weak() {
@@ -130,13 +133,27 @@ impl PasswordFile {
             }
         }
         if let Some(line) = weak.first() {
-            let count = if weak.len() == 1 { "the password is".into() } else { format!("{} passwords from here on are", weak.len()) };
-            let message = format!("{count} hashed with MD5 or SHA-1: they are quickly cracked if the file leaks");
-            warnings.push(PasswordFileWarning { line: *line, message, help: "replace them with `htpasswd -B FILE NAME`" });
+            let count = if weak.len() == 1 {
+                "the password is".into()
+            } else {
+                format!("{} passwords from here on are", weak.len())
+            };
+            let message = format!(
+                "{count} hashed with MD5 or SHA-1: they are quickly cracked if the file leaks"
+            );
+            warnings.push(PasswordFileWarning {
+                line: *line,
+                message,
+                help: "replace them with `htpasswd -B FILE NAME`",
+            });
         }
         if users.is_empty() {
             let message = "the file has no users, so every password is refused".into();
-            warnings.push(PasswordFileWarning { line: 1, message, help: "add one with `htpasswd -B FILE NAME`" });
+            warnings.push(PasswordFileWarning {
+                line: 1,
+                message,
+                help: "add one with `htpasswd -B FILE NAME`",
+            });
         }
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         Ok(Self {
@@ -159,7 +176,11 @@ impl PasswordFile {
     }
 
     /// Checks a password against the remembered results. `None` if the password has to be hashed first.
-    pub(crate) fn check_remembered(&self, login: &LoginAttempt, wall: SystemTime) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
+    pub(crate) fn check_remembered(
+        &self,
+        login: &LoginAttempt,
+        wall: SystemTime,
+    ) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
         let fingerprint = self.fingerprint(&login.text);
         let now = unix_seconds(wall);
         if let Some(user) = self.user(login.name())
@@ -173,7 +194,10 @@ impl PasswordFile {
             return is_remembered(used, now).then(|| Ok(user.identity.clone()));
         }
         let wrong = lock(&self.wrong);
-        wrong.get(&fingerprint).is_some_and(|checked| is_remembered(*checked, now)).then_some(Err(PasswordRefusal::Wrong))
+        wrong
+            .get(&fingerprint)
+            .is_some_and(|checked| is_remembered(*checked, now))
+            .then_some(Err(PasswordRefusal::Wrong))
     }
 
     /// Checks a password by hashing it on another thread.
@@ -183,12 +207,21 @@ impl PasswordFile {
         throttle: &Arc<LoginThrottle>,
         login: LoginAttempt,
     ) -> Result<Arc<Identity>, PasswordRefusal> {
-        let Ok(place) = self.places.clone().try_acquire_owned() else { return Err(PasswordRefusal::Busy) };
-        let core = self.cores.clone().acquire_owned().await.expect("it is never closed");
+        let Ok(place) = self.places.clone().try_acquire_owned() else {
+            return Err(PasswordRefusal::Busy);
+        };
+        let core = self
+            .cores
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("it is never closed");
         let wall = world.wall_time();
         let now = world.now();
         // Meanwhile others may have tried too many wrong ones, or the same one.
-        throttle.check(&login.counted_name, login.from, now).map_err(PasswordRefusal::Throttled)?;
+        throttle
+            .check(&login.counted_name, login.from, now)
+            .map_err(PasswordRefusal::Throttled)?;
         if let Some(checked) = self.check_remembered(&login, wall) {
             match checked {
                 Ok(_) => throttle.record_success(&login.counted_name, login.from, now),
@@ -216,11 +249,16 @@ impl PasswordFile {
     ) -> Result<Arc<Identity>, PasswordRefusal> {
         let fingerprint = self.fingerprint(&login.text);
         let known = self.user(login.name());
-        let is_right = known.or_else(|| self.stand_in(login.name())).is_some_and(|compared| compared.hash.verify(login.password()));
+        let is_right = known
+            .or_else(|| self.stand_in(login.name()))
+            .is_some_and(|compared| compared.hash.verify(login.password()));
         let verified = if is_right { known } else { None };
         match verified {
             Some(user) => {
-                user.verified.store(Some(Arc::new(VerifiedPassword { fingerprint, used: AtomicU64::new(unix_seconds(wall)) })));
+                user.verified.store(Some(Arc::new(VerifiedPassword {
+                    fingerprint,
+                    used: AtomicU64::new(unix_seconds(wall)),
+                })));
                 throttle.record_success(&login.counted_name, login.from, now);
                 Ok(user.identity.clone())
             }
@@ -244,15 +282,22 @@ impl PasswordFile {
     }
 
     fn user(&self, name: &[u8]) -> Option<&User> {
-        let at = self.users.binary_search_by(|user| user.identity.client.name.as_bytes().cmp(name)).ok()?;
+        let at = self
+            .users
+            .binary_search_by(|user| user.identity.client.name.as_bytes().cmp(name))
+            .ok()?;
         Some(&self.users[at])
     }
 
     /// Picks the user whose hash is computed in place of an unknown name's. A name always gets the same user, because hashes in a file may
     /// differ in cost.
     fn stand_in(&self, name: &[u8]) -> Option<&User> {
-        let count = u128::try_from(self.users.len()).ok().filter(|count| *count > 0)?;
-        usize::try_from(self.fingerprint(name) % count).ok().map(|at| &self.users[at])
+        let count = u128::try_from(self.users.len())
+            .ok()
+            .filter(|count| *count > 0)?;
+        usize::try_from(self.fingerprint(name) % count)
+            .ok()
+            .map(|at| &self.users[at])
     }
 
     fn fingerprint(&self, text: &[u8]) -> u128 {
@@ -264,8 +309,17 @@ impl PasswordFile {
 
 impl User {
     fn new(name: Arc<str>, hash: PasswordHash) -> Self {
-        let identity = Identity::new(Arc::new(Client::external(name.clone())), Credential::Password(name), Vec::new(), None);
-        Self { identity: Arc::new(identity), hash, verified: ArcSwapOption::empty() }
+        let identity = Identity::new(
+            Arc::new(Client::external(name.clone())),
+            Credential::Password(name),
+            Vec::new(),
+            None,
+        );
+        Self {
+            identity: Arc::new(identity),
+            hash,
+            verified: ArcSwapOption::empty(),
+        }
     }
 }
 
@@ -293,10 +347,25 @@ pub struct LoginAttempt {
 
 impl LoginAttempt {
     /// Parses Basic credentials from the value of an `Authorization` header.
-    pub(crate) fn parse(value: &[u8], provider: &str, from: IpAddr) -> Result<Self, PasswordRefusal> {
+    pub(crate) fn parse(
+        value: &[u8],
+        provider: &str,
+        from: IpAddr,
+    ) -> Result<Self, PasswordRefusal> {
         let (text, colon) = decode_credentials(value).ok_or(PasswordRefusal::Malformed)?;
-        let counted_name = ["basic:", provider, ":", &String::from_utf8_lossy(&text[..colon])].concat();
-        Ok(Self { text, colon, counted_name, from })
+        let counted_name = [
+            "basic:",
+            provider,
+            ":",
+            &String::from_utf8_lossy(&text[..colon]),
+        ]
+        .concat();
+        Ok(Self {
+            text,
+            colon,
+            counted_name,
+            from,
+        })
     }
 
     fn name(&self) -> &[u8] {

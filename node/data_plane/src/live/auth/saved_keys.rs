@@ -27,13 +27,23 @@ impl SavedKeys {
 
     pub(super) fn encode(address: &str, key_set: &[u8], fetched: SystemTime) -> Vec<u8> {
         let fetched_at = unix_seconds(fetched);
-        let saved = Self { address: address.to_string(), fetched_at, key_set: String::from_utf8_lossy(key_set).into_owned() };
+        let saved = Self {
+            address: address.to_string(),
+            fetched_at,
+            key_set: String::from_utf8_lossy(key_set).into_owned(),
+        };
         serde_json::to_vec(&saved).expect("texts and a number are JSON")
     }
 
     /// Returns an issuer's saved JWKS and its age. `None` if the file is missing, damaged, too old, or for another URL.
-    pub(super) fn read(file: &Path, address: &str, read: ReadFile<'_>, wall: SystemTime) -> Option<(Vec<u8>, Duration)> {
-        let saved: Self = serde_json::from_slice(&crate::telemetry::log::saved_copy(file, read(file))?).ok()?;
+    pub(super) fn read(
+        file: &Path,
+        address: &str,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Option<(Vec<u8>, Duration)> {
+        let saved: Self =
+            serde_json::from_slice(&crate::telemetry::log::saved_copy(file, read(file))?).ok()?;
         let now = unix_seconds(wall);
         // A clock that was set back must not keep keys for longer.
         let age = Duration::from_secs(now.abs_diff(saved.fetched_at));
@@ -50,9 +60,25 @@ mod tests {
     fn saved_keys_count_for_a_day_and_only_for_their_address() {
         let fetched = UNIX_EPOCH + Duration::from_secs(1_800_000_000);
         let content = SavedKeys::encode("https://a.example", b"{}", fetched);
-        let read = |address, wall| SavedKeys::read(Path::new("file"), address, &|_: &Path| Ok(content.clone()), wall);
-        assert_eq!(read("https://a.example", fetched + STALE_MAX), Some((b"{}".to_vec(), STALE_MAX)));
-        assert_eq!(read("https://a.example", fetched + STALE_MAX + Duration::from_secs(1)), None);
+        let read = |address, wall| {
+            SavedKeys::read(
+                Path::new("file"),
+                address,
+                &|_: &Path| Ok(content.clone()),
+                wall,
+            )
+        };
+        assert_eq!(
+            read("https://a.example", fetched + STALE_MAX),
+            Some((b"{}".to_vec(), STALE_MAX))
+        );
+        assert_eq!(
+            read(
+                "https://a.example",
+                fetched + STALE_MAX + Duration::from_secs(1)
+            ),
+            None
+        );
         assert_eq!(read("https://b.example", fetched), None);
     }
 }

@@ -17,7 +17,10 @@ const PAUSE: Duration = Duration::from_millis(500);
 const PAUSE_FOR_EACH: Duration = Duration::from_micros(200);
 
 fn time_of(world: &dyn World) -> BanTime {
-    BanTime { now: world.now(), wall: world.wall_time() }
+    BanTime {
+        now: world.now(),
+        wall: world.wall_time(),
+    }
 }
 
 impl Bans {
@@ -25,7 +28,11 @@ impl Bans {
     pub async fn restore(&self, world: &dyn World, state_dir: &Path) {
         let disk = world.disk();
         let file = state_dir.join(FILE);
-        let why = match offload(world, move || disk.read(&file).map(|content| SavedBans::decode(&content))).await {
+        let why = match offload(world, move || {
+            disk.read(&file).map(|content| SavedBans::decode(&content))
+        })
+        .await
+        {
             Ok(Some(saved)) => return self.change(|_, table| table.restore(saved, time_of(world))),
             Err(error) if error.kind() == io::ErrorKind::NotFound => return,
             Ok(None) => "it is damaged, or from a later release".to_string(),
@@ -44,7 +51,9 @@ impl Bans {
             self.unsaved.notified().await;
             let result = self.save(world, state_dir).await;
             if let (Err(error), false) = (&result, has_failed) {
-                log::write_line(format_args!("bans: they are in effect, but could not be saved for the next start: {error}"));
+                log::write_line(format_args!(
+                    "bans: they are in effect, but could not be saved for the next start: {error}"
+                ));
             }
             has_failed = result.is_err();
             let (_, count) = self.table().state();

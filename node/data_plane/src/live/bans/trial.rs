@@ -28,14 +28,31 @@ pub(crate) enum StruckAt<'a> {
 impl TrialBans {
     /// Creates a separate ban table for the trial of the configuration `draft`. `earlier` is the trial table of `served`, the configuration
     /// that `draft` replaces. Slow with many routes.
-    pub fn new(earlier: Option<&Self>, [served, draft]: [&Arc<GatewayConfig>; 2], others: Arc<Bans>, world: &dyn World) -> Self {
+    pub fn new(
+        earlier: Option<&Self>,
+        [served, draft]: [&Arc<GatewayConfig>; 2],
+        others: Arc<Bans>,
+        world: &dyn World,
+    ) -> Self {
         let stored = earlier.map_or(served, |earlier| &earlier.stored).clone();
         let diff = config::diff(&stored, draft);
-        let routes = diff.affected_routes(draft).into_iter().flat_map(|route| draft.routes.with_id(route.id.as_str()));
-        let routes = routes.flat_map(|route| [route].into_iter().chain(route.inner_routes())).map(|route| route.id.clone()).collect();
+        let routes = diff
+            .affected_routes(draft)
+            .into_iter()
+            .flat_map(|route| draft.routes.with_id(route.id.as_str()));
+        let routes = routes
+            .flat_map(|route| [route].into_iter().chain(route.inner_routes()))
+            .map(|route| route.id.clone())
+            .collect();
         let own = Bans::new(0, world.now());
         own.members.store(others.members.load_full());
-        Self { stored, routes, rules: [diff.bans.added, diff.bans.changed].concat(), own, others }
+        Self {
+            stored,
+            routes,
+            rules: [diff.bans.added, diff.bans.changed].concat(),
+            own,
+            others,
+        }
     }
 
     /// Whether the draft configuration may have caused a response that counts towards a ban.
@@ -43,7 +60,9 @@ impl TrialBans {
         self.rules.contains(&rule.name)
             || match at {
                 StruckAt::Route(route) => self.routes.contains(&route.id),
-                StruckAt::Nowhere { host, path } => self.stored.routes.any_for_path(host, path, |_| true),
+                StruckAt::Nowhere { host, path } => {
+                    self.stored.routes.any_for_path(host, path, |_| true)
+                }
             }
     }
 

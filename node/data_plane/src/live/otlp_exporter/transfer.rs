@@ -35,18 +35,42 @@ pub(super) enum TransferResult {
 }
 
 impl TransferResult {
-    pub(super) fn of(answer: Result<HttpResponse, HttpClientError>, protocol: OtlpProtocol) -> Self {
+    pub(super) fn of(
+        answer: Result<HttpResponse, HttpClientError>,
+        protocol: OtlpProtocol,
+    ) -> Self {
         let answer = match answer {
             Ok(answer) => answer,
-            Err(error @ (HttpClientError::Url(_) | HttpClientError::Request(_))) => return Self::Refused(error.to_string()),
-            Err(error) => return Self::Again { why: error.to_string(), after: None },
+            Err(error @ (HttpClientError::Url(_) | HttpClientError::Request(_))) => {
+                return Self::Refused(error.to_string());
+            }
+            Err(error) => {
+                return Self::Again {
+                    why: error.to_string(),
+                    after: None,
+                };
+            }
         };
         let status = answer.status.as_u16();
         let headers = &answer.headers;
         if !answer.status.is_success() {
-            let why = format!("it answers {status}{}", if answer.status.is_redirection() { "; redirects are not followed" } else { "" });
+            let why = format!(
+                "it answers {status}{}",
+                if answer.status.is_redirection() {
+                    "; redirects are not followed"
+                } else {
+                    ""
+                }
+            );
             let is_retryable = RETRYABLE.contains(&status);
-            return if is_retryable { Self::Again { why, after: retry_after(headers, None) } } else { Self::Refused(why) };
+            return if is_retryable {
+                Self::Again {
+                    why,
+                    after: retry_after(headers, None),
+                }
+            } else {
+                Self::Refused(why)
+            };
         }
         let message = match protocol {
             OtlpProtocol::HttpProtobuf => &answer.body[..],
@@ -56,21 +80,37 @@ impl TransferResult {
                     let why = format!("the call ends with gRPC status {code}");
                     let after = retry_info(&answer);
                     // A collector that will have room again says when.
-                    let is_retryable = RETRYABLE_GRPC.contains(&code) || code == RESOURCE_EXHAUSTED && after.is_some();
-                    return if is_retryable { Self::Again { why, after } } else { Self::Refused(why) };
+                    let is_retryable = RETRYABLE_GRPC.contains(&code)
+                        || code == RESOURCE_EXHAUSTED && after.is_some();
+                    return if is_retryable {
+                        Self::Again { why, after }
+                    } else {
+                        Self::Refused(why)
+                    };
                 }
                 None => return Self::Refused("the call has no gRPC status".to_string()),
             },
         };
         // Some collectors answer in JSON, whatever they are sent.
-        let is_json = headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
-        let Some(response) = (if is_json { Some(Default::default()) } else { proto::otlp::decode(message) }) else {
-            return Self::Refused(format!("it answers {status} with something other than OTLP"));
+        let is_json = headers
+            .get(header::CONTENT_TYPE)
+            .is_some_and(|kind| kind.as_bytes().starts_with(b"application/json"));
+        let Some(response) = (if is_json {
+            Some(Default::default())
+        } else {
+            proto::otlp::decode(message)
+        }) else {
+            return Self::Refused(format!(
+                "it answers {status} with something other than OTLP"
+            ));
         };
         match response.partial_success {
             Some(part) if part.rejected > 0 => {
                 let why = format!("it rejects some: {}", part.error_message.escape_debug());
-                Self::TakenInPart { rejected: part.rejected.unsigned_abs(), why }
+                Self::TakenInPart {
+                    rejected: part.rejected.unsigned_abs(),
+                    why,
+                }
             }
             _ => Self::Taken,
         }
@@ -79,8 +119,16 @@ impl TransferResult {
 
 /// Returns the retry delay in a response's `grpc-status-details-bin` field, whose base64 may have padding or not.
 fn retry_info(answer: &HttpResponse) -> Option<Duration> {
-    let details = answer.trailers.iter().chain([&answer.headers]).find_map(|fields| fields.get("grpc-status-details-bin"))?;
-    proto::rpc_status::retry_delay(&BASE64_STANDARD_NO_PAD.decode(details.to_str().ok()?.trim_end_matches('=')).ok()?)
+    let details = answer
+        .trailers
+        .iter()
+        .chain([&answer.headers])
+        .find_map(|fields| fields.get("grpc-status-details-bin"))?;
+    proto::rpc_status::retry_delay(
+        &BASE64_STANDARD_NO_PAD
+            .decode(details.to_str().ok()?.trim_end_matches('='))
+            .ok()?,
+    )
 }
 
 #[cfg(test)]
@@ -90,24 +138,58 @@ mod tests {
     use http::{HeaderValue, StatusCode};
 
     fn answer(status: u16, headers: &[(&'static str, &'static str)], body: &[u8]) -> HttpResponse {
-        let headers = headers.iter().map(|(name, value)| ((*name).parse().expect("a name"), HeaderValue::from_static(value))).collect();
-        HttpResponse { status: StatusCode::from_u16(status).expect("a status"), headers, body: body.to_vec(), trailers: None }
+        let headers = headers
+            .iter()
+            .map(|(name, value)| {
+                (
+                    (*name).parse().expect("a name"),
+                    HeaderValue::from_static(value),
+                )
+            })
+            .collect();
+        HttpResponse {
+            status: StatusCode::from_u16(status).expect("a status"),
+            headers,
+            body: body.to_vec(),
+            trailers: None,
+        }
     }
 
     fn http(status: u16, headers: &[(&'static str, &'static str)], body: &[u8]) -> TransferResult {
-        TransferResult::of(Ok(answer(status, headers, body)), OtlpProtocol::HttpProtobuf)
+        TransferResult::of(
+            Ok(answer(status, headers, body)),
+            OtlpProtocol::HttpProtobuf,
+        )
     }
 
     #[test]
     fn only_what_the_specification_says_is_sent_again() {
         for status in RETRYABLE {
-            assert!(matches!(http(status, &[], b""), TransferResult::Again { after: None, .. }), "{status}");
+            assert!(
+                matches!(
+                    http(status, &[], b""),
+                    TransferResult::Again { after: None, .. }
+                ),
+                "{status}"
+            );
         }
         for status in [301, 400, 401, 413, 500, 501] {
-            assert!(matches!(http(status, &[("retry-after", "1")], b""), TransferResult::Refused(_)), "{status}");
+            assert!(
+                matches!(
+                    http(status, &[("retry-after", "1")], b""),
+                    TransferResult::Refused(_)
+                ),
+                "{status}"
+            );
         }
         let why = "it answers 429".to_string();
-        assert_eq!(http(429, &[("retry-after", "7")], b""), TransferResult::Again { why, after: Some(Duration::from_secs(7)) });
+        assert_eq!(
+            http(429, &[("retry-after", "7")], b""),
+            TransferResult::Again {
+                why,
+                after: Some(Duration::from_secs(7))
+            }
+        );
         let silent = TransferResult::of(Err(HttpClientError::TimedOut), OtlpProtocol::HttpProtobuf);
         assert!(matches!(silent, TransferResult::Again { .. }));
     }
@@ -115,22 +197,52 @@ mod tests {
     #[test]
     fn a_good_status_is_believed_only_of_a_collector() {
         assert_eq!(http(200, &[], b""), TransferResult::Taken);
-        assert_eq!(http(200, &[("content-type", "application/json")], b"{}"), TransferResult::Taken);
-        assert!(matches!(http(200, &[("content-type", "text/html")], b"<html>"), TransferResult::Refused(_)));
+        assert_eq!(
+            http(200, &[("content-type", "application/json")], b"{}"),
+            TransferResult::Taken
+        );
+        assert!(matches!(
+            http(200, &[("content-type", "text/html")], b"<html>"),
+            TransferResult::Refused(_)
+        ));
         // `partial_success { rejected: 3, error_message: "no" }`
         let why = "it rejects some: no".to_string();
-        assert_eq!(http(200, &[], &[10, 6, 8, 3, 18, 2, b'n', b'o']), TransferResult::TakenInPart { rejected: 3, why });
-        assert_eq!(http(200, &[], &[10, 4, 18, 2, b'n', b'o']), TransferResult::Taken, "a hint");
+        assert_eq!(
+            http(200, &[], &[10, 6, 8, 3, 18, 2, b'n', b'o']),
+            TransferResult::TakenInPart { rejected: 3, why }
+        );
+        assert_eq!(
+            http(200, &[], &[10, 4, 18, 2, b'n', b'o']),
+            TransferResult::Taken,
+            "a hint"
+        );
     }
 
     #[test]
     fn grpc_has_statuses_of_its_own() {
-        let grpc = |headers: &[(&'static str, &'static str)]| TransferResult::of(Ok(answer(200, headers, b"")), OtlpProtocol::Grpc);
+        let grpc = |headers: &[(&'static str, &'static str)]| {
+            TransferResult::of(Ok(answer(200, headers, b"")), OtlpProtocol::Grpc)
+        };
         assert_eq!(grpc(&[("grpc-status", "0")]), TransferResult::Taken);
-        assert!(matches!(grpc(&[("grpc-status", "14")]), TransferResult::Again { .. }));
-        assert!(matches!(grpc(&[("grpc-status", "8")]), TransferResult::Refused(_)));
-        assert!(matches!(grpc(&[("grpc-status", "8"), ("grpc-status-details-bin", "CAg")]), TransferResult::Refused(_)), "no RetryInfo");
-        assert!(matches!(grpc(&[("grpc-status", "3")]), TransferResult::Refused(_)));
+        assert!(matches!(
+            grpc(&[("grpc-status", "14")]),
+            TransferResult::Again { .. }
+        ));
+        assert!(matches!(
+            grpc(&[("grpc-status", "8")]),
+            TransferResult::Refused(_)
+        ));
+        assert!(
+            matches!(
+                grpc(&[("grpc-status", "8"), ("grpc-status-details-bin", "CAg")]),
+                TransferResult::Refused(_)
+            ),
+            "no RetryInfo"
+        );
+        assert!(matches!(
+            grpc(&[("grpc-status", "3")]),
+            TransferResult::Refused(_)
+        ));
         assert!(matches!(grpc(&[]), TransferResult::Refused(_)));
     }
 
@@ -141,16 +253,41 @@ mod tests {
             other => panic!("{other:?}"),
         };
         let retry_after = Some(Duration::from_millis(2_500));
-        let details = proto::rpc_status::CallRejection { status: 8, message: "", code: "", request_id: "", retry_after }.encode();
-        for (code, padding) in [(8, ""), (14, "==")] {
-            let details = HeaderValue::try_from(BASE64_STANDARD_NO_PAD.encode(&details) + padding).expect("base64 is text");
-            let name = HeaderName::from_static;
-            let trailers =
-                HeaderMap::from_iter([(name("grpc-status"), HeaderValue::from(code)), (name("grpc-status-details-bin"), details)]);
-            let answer = HttpResponse { trailers: Some(trailers), ..answer(200, &[], b"") };
-            assert_eq!(wait(TransferResult::of(Ok(answer), OtlpProtocol::Grpc)), Some(2_500));
+        let details = proto::rpc_status::CallRejection {
+            status: 8,
+            message: "",
+            code: "",
+            request_id: "",
+            retry_after,
         }
-        let dates = [("retry-after", "Sun, 06 Nov 1994 08:49:37 GMT"), ("date", "Sun, 06 Nov 1994 08:49:30 GMT")];
-        assert_eq!((wait(http(503, &dates, b"")), wait(http(503, &dates[..1], b""))), (Some(7_000), None));
+        .encode();
+        for (code, padding) in [(8, ""), (14, "==")] {
+            let details = HeaderValue::try_from(BASE64_STANDARD_NO_PAD.encode(&details) + padding)
+                .expect("base64 is text");
+            let name = HeaderName::from_static;
+            let trailers = HeaderMap::from_iter([
+                (name("grpc-status"), HeaderValue::from(code)),
+                (name("grpc-status-details-bin"), details),
+            ]);
+            let answer = HttpResponse {
+                trailers: Some(trailers),
+                ..answer(200, &[], b"")
+            };
+            assert_eq!(
+                wait(TransferResult::of(Ok(answer), OtlpProtocol::Grpc)),
+                Some(2_500)
+            );
+        }
+        let dates = [
+            ("retry-after", "Sun, 06 Nov 1994 08:49:37 GMT"),
+            ("date", "Sun, 06 Nov 1994 08:49:30 GMT"),
+        ];
+        assert_eq!(
+            (
+                wait(http(503, &dates, b"")),
+                wait(http(503, &dates[..1], b""))
+            ),
+            (Some(7_000), None)
+        );
     }
 }

@@ -27,9 +27,18 @@ impl Episodes {
     }
 
     /// Returns whether an episode of load shedding begins or ends now. `refused` counts the requests refused since the last call.
-    pub(super) fn update(&mut self, is_calm: bool, refused: u64, now: Instant) -> Option<EpisodeChange> {
+    pub(super) fn update(
+        &mut self,
+        is_calm: bool,
+        refused: u64,
+        now: Instant,
+    ) -> Option<EpisodeChange> {
         let Some(episode) = &mut self.0 else {
-            self.0 = (!is_calm || refused > 0).then_some(Episode { began: now, calm_since: None, refused });
+            self.0 = (!is_calm || refused > 0).then_some(Episode {
+                began: now,
+                calm_since: None,
+                refused,
+            });
             return self.is_open().then_some(EpisodeChange::Began);
         };
         episode.refused += refused;
@@ -38,10 +47,13 @@ impl Episodes {
             Some(since) if refused == 0 => Some(since),
             _ => Some(now),
         };
-        let calm_since = episode.calm_since.filter(|since| now.saturating_duration_since(*since) >= END_AFTER)?;
-        self.0
-            .take()
-            .map(|ended| EpisodeChange::Ended { lasted: calm_since.saturating_duration_since(ended.began), refused: ended.refused })
+        let calm_since = episode
+            .calm_since
+            .filter(|since| now.saturating_duration_since(*since) >= END_AFTER)?;
+        self.0.take().map(|ended| EpisodeChange::Ended {
+            lasted: calm_since.saturating_duration_since(ended.began),
+            refused: ended.refused,
+        })
     }
 }
 
@@ -53,7 +65,10 @@ mod tests {
     #[test]
     fn pressure_that_comes_and_goes_is_one_episode() {
         let (start, mut episodes) = (Instant::now(), Episodes::default());
-        let ended = Some(EpisodeChange::Ended { lasted: Duration::from_secs(7), refused: 12 });
+        let ended = Some(EpisodeChange::Ended {
+            lasted: Duration::from_secs(7),
+            refused: 12,
+        });
         for (second, is_calm, refused, expected) in [
             (0, true, 0, None),
             (1, false, 0, Some(EpisodeChange::Began)),
@@ -65,7 +80,11 @@ mod tests {
             (13, true, 0, ended),
             (14, true, 0, None),
         ] {
-            assert_eq!(episodes.update(is_calm, refused, start + Duration::from_secs(second)), expected, "at second {second}");
+            assert_eq!(
+                episodes.update(is_calm, refused, start + Duration::from_secs(second)),
+                expected,
+                "at second {second}"
+            );
         }
     }
 }

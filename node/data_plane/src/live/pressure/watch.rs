@@ -73,11 +73,17 @@ impl PressureWatch {
         };
         let memory = OwnedMemoryWatch(Arc::new(Mutex::new(Some(memory))));
         let watched = memory.0.clone();
-        this.world.repeat_on_thread(Box::new(move || lock(&watched).as_mut().map(MemoryWatch::look)));
+        this.world.repeat_on_thread(Box::new(move || {
+            lock(&watched).as_mut().map(MemoryWatch::look)
+        }));
         this.watch_workers_and_report(&metrics, causes).await;
     }
 
-    async fn watch_workers_and_report(&self, metrics: &PressureMetrics, mut memory_cause: watch::Receiver<Option<MemoryReading>>) {
+    async fn watch_workers_and_report(
+        &self,
+        metrics: &PressureMetrics,
+        mut memory_cause: watch::Receiver<Option<MemoryReading>>,
+    ) {
         let mut workers = WorkerDelay::default();
         let mut episodes = Episodes::default();
         let mut revisions = self.snapshot.changes();
@@ -96,12 +102,21 @@ impl PressureWatch {
                 }
                 (PressureStep::NONE, Duration::ZERO)
             };
-            self.pressure.update(|pressure| Pressure { workers: step, ..pressure });
+            self.pressure.update(|pressure| Pressure {
+                workers: step,
+                ..pressure
+            });
             metrics.workers_step.set(step.0);
             metrics.worker_delay.set(delay.as_secs_f64());
             let refused = self.pressure.refused_requests.swap(0, Relaxed);
-            if let Some(change) = episodes.update(self.pressure.load().is_calm(), refused, self.world.now()) {
-                let memory = if step == PressureStep::NONE { *memory_cause.borrow() } else { None };
+            if let Some(change) =
+                episodes.update(self.pressure.load().is_calm(), refused, self.world.now())
+            {
+                let memory = if step == PressureStep::NONE {
+                    *memory_cause.borrow()
+                } else {
+                    None
+                };
                 self.report(change, memory, delay);
             }
         }
@@ -118,8 +133,16 @@ impl PressureWatch {
                 world.now().saturating_duration_since(due)
             }
         };
-        let delays: Vec<Duration> = join_all(self.workers.on_each(lateness)).await.into_iter().flatten().collect();
-        match delays.iter().sum::<Duration>().checked_div(delays.len() as u32) {
+        let delays: Vec<Duration> = join_all(self.workers.on_each(lateness))
+            .await
+            .into_iter()
+            .flatten()
+            .collect();
+        match delays
+            .iter()
+            .sum::<Duration>()
+            .checked_div(delays.len() as u32)
+        {
             Some(mean) => mean,
             None => lateness().await,
         }
@@ -127,18 +150,33 @@ impl PressureWatch {
 
     fn report(&self, change: EpisodeChange, memory: Option<MemoryReading>, delay: Duration) {
         let name = self.snapshot.load().gateway.node.name.clone();
-        let event = |what, text: String| Event::new(EventKind::Node, what, &*name, text, self.world.wall_time());
+        let event = |what, text: String| {
+            Event::new(EventKind::Node, what, &*name, text, self.world.wall_time())
+        };
         let event = match change {
             EpisodeChange::Began => {
                 let cause = match memory {
-                    Some(MemoryReading { used, bound }) => format!("it uses {} of {} MiB of memory", used / MIB, bound / MIB),
+                    Some(MemoryReading { used, bound }) => {
+                        format!("it uses {} of {} MiB of memory", used / MIB, bound / MIB)
+                    }
                     None => format!("its workers are {} ms behind", delay.as_millis()),
                 };
-                event("overloaded", format!("{name} is overloaded and refuses the least important requests: {cause}"))
+                event(
+                    "overloaded",
+                    format!(
+                        "{name} is overloaded and refuses the least important requests: {cause}"
+                    ),
+                )
             }
             EpisodeChange::Ended { lasted, refused } => {
-                let text = format!("{name} is no longer overloaded, after {} s", lasted.as_secs().max(1));
-                Event { refused: Some(refused), ..event("overloaded_no_more", text) }
+                let text = format!(
+                    "{name} is no longer overloaded, after {} s",
+                    lasted.as_secs().max(1)
+                );
+                Event {
+                    refused: Some(refused),
+                    ..event("overloaded_no_more", text)
+                }
             }
         };
         self.telemetry.events.log("node", event);
@@ -147,8 +185,10 @@ impl PressureWatch {
     fn requests_in_progress(&self) -> usize {
         // A listener has one gauge for all of its addresses.
         let listeners = self.listeners.lock();
-        let by_name: BTreeMap<_, _> =
-            listeners.iter().map(|((name, _), live)| (name, live.borrow().metrics.active_requests.get())).collect();
+        let by_name: BTreeMap<_, _> = listeners
+            .iter()
+            .map(|((name, _), live)| (name, live.borrow().metrics.active_requests.get()))
+            .collect();
         by_name.values().sum::<f64>() as usize
     }
 }
@@ -182,38 +222,80 @@ impl MemoryWatch {
         let parts = &self.parts;
         let now = parts.world.now();
         let before = parts.pressure.load().memory;
-        let written = parts.snapshot.load().gateway.node.memory.map(|memory| memory.0);
+        let written = parts
+            .snapshot
+            .load()
+            .gateway
+            .node
+            .memory
+            .map(|memory| memory.0);
         match self.files.read(written, &*parts.world.disk(), now) {
             Ok(reading) => self.reading = reading,
-            Err(error) if error.kind() == io::ErrorKind::NotFound && written.is_some() && !self.is_unreadable_logged => {
+            Err(error)
+                if error.kind() == io::ErrorKind::NotFound
+                    && written.is_some()
+                    && !self.is_unreadable_logged =>
+            {
                 self.is_unreadable_logged = true;
-                log::write_line("node: `[node] memory` has no effect, because this system has no /proc/self/status");
+                log::write_line(
+                    "node: `[node] memory` has no effect, because this system has no \
+                     /proc/self/status",
+                );
             }
             // The node may be out of file descriptors, which is no reason to refuse less.
             Err(_) => {}
         }
         let reading = self.reading;
-        let requests = if before > PressureStep::NONE { parts.requests_in_progress() } else { 0 };
-        let step = reading.map_or(PressureStep::NONE, |reading| self.steps.update(reading, requests, now));
+        let requests = if before > PressureStep::NONE {
+            parts.requests_in_progress()
+        } else {
+            0
+        };
+        let step = reading.map_or(PressureStep::NONE, |reading| {
+            self.steps.update(reading, requests, now)
+        });
         if before == PressureStep::NONE && step > before {
             self.cause.send_replace(reading);
         }
-        parts.pressure.update(|pressure| Pressure { memory: step, ..pressure });
+        parts.pressure.update(|pressure| Pressure {
+            memory: step,
+            ..pressure
+        });
         // The task is woken once the step is published, and finds the cause whenever it finds the step.
         self.cause.send_if_modified(|_| step != before);
-        parts.cache.store.set_node_memory(reading.map(|reading| reading.bound), step > PressureStep::NONE, now);
+        parts.cache.store.set_node_memory(
+            reading.map(|reading| reading.bound),
+            step > PressureStep::NONE,
+            now,
+        );
         parts.windows.set_frozen(step > PressureStep::NONE);
-        parts.windows.set_out_of_memory(step == PressureStep::EVERYTHING);
+        parts
+            .windows
+            .set_out_of_memory(step == PressureStep::EVERYTHING);
         if step >= PressureStep::NORMAL && is_due(&mut self.swept_at, SWEEP_INTERVAL, now) {
             parts.pressure.sweep();
         }
-        if is_due(&mut self.released_at, if step > PressureStep::NONE { RECOVERY_INTERVAL } else { RELEASE_INTERVAL }, now) {
+        if is_due(
+            &mut self.released_at,
+            if step > PressureStep::NONE {
+                RECOVERY_INTERVAL
+            } else {
+                RELEASE_INTERVAL
+            },
+            now,
+        ) {
             release_freed_memory();
         }
         self.metrics.memory_step.set(step.0);
-        self.metrics.memory_used.set(reading.map_or(0, |reading| reading.used) as f64);
-        self.metrics.memory_bound.set(reading.map_or(0, |reading| reading.bound) as f64);
-        reading.map_or(LOOK_INTERVAL_MAX, |reading| self.steps.next_look_in(reading))
+        self.metrics
+            .memory_used
+            .set(reading.map_or(0, |reading| reading.used) as f64);
+        self.metrics
+            .memory_bound
+            .set(reading.map_or(0, |reading| reading.bound) as f64);
+        reading.map_or(LOOK_INTERVAL_MAX, |reading| {
+            self.steps.next_look_in(reading)
+        })
     }
 }
 

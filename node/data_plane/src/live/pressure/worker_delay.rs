@@ -36,8 +36,10 @@ impl WorkerDelay {
             }
         } else {
             self.late_looks = 0;
-            if now.saturating_duration_since(*self.timely_since.get_or_insert(now)) >= RELIEF_AFTER {
-                (self.step, self.timely_since) = (PressureStep(self.step.0.saturating_sub(1)), Some(now));
+            if now.saturating_duration_since(*self.timely_since.get_or_insert(now)) >= RELIEF_AFTER
+            {
+                (self.step, self.timely_since) =
+                    (PressureStep(self.step.0.saturating_sub(1)), Some(now));
             }
         }
         self.step
@@ -59,23 +61,40 @@ mod tests {
                 now += INTERVAL + delay;
                 workers.update(delay, now);
             }
-            assert_eq!(workers.step, *expected, "after {looks} looks that were {delay:?} late");
+            assert_eq!(
+                workers.step, *expected,
+                "after {looks} looks that were {delay:?} late"
+            );
         }
     }
 
     #[test]
     fn a_pause_or_a_burst_refuses_nothing() {
         let none = PressureStep::NONE;
-        check(&[(1, 60_000, none), (1, 1, none), (2, 200, none), (1, 1, none), (1_000, 20, none)]);
+        check(&[
+            (1, 60_000, none),
+            (1, 1, none),
+            (2, 200, none),
+            (1, 1, none),
+            (1_000, 20, none),
+        ]);
     }
 
     #[test]
     fn a_standing_queue_refuses_more_and_more_but_never_critical_requests() {
-        check(&[(3, 50, PressureStep::BACKGROUND), (1, 50, PressureStep::LOW), (1_000, 50, PressureStep::CONNECTIONS)]);
+        check(&[
+            (3, 50, PressureStep::BACKGROUND),
+            (1, 50, PressureStep::LOW),
+            (1_000, 50, PressureStep::CONNECTIONS),
+        ]);
     }
 
     #[test]
     fn refusals_end_step_by_step_within_two_seconds() {
-        check(&[(100, 50, PressureStep::CONNECTIONS), (11, 0, PressureStep::NORMAL), (120, 0, PressureStep::NONE)]);
+        check(&[
+            (100, 50, PressureStep::CONNECTIONS),
+            (11, 0, PressureStep::NORMAL),
+            (120, 0, PressureStep::NONE),
+        ]);
     }
 }

@@ -22,7 +22,12 @@ pub struct ClosedRoutes {
 
 impl ClosedRoutes {
     pub(super) fn prepare(gateway: &GatewayConfig, previous: Option<&Self>) -> Self {
-        Self { has_held_documents: !gateway.held.is_empty(), newer: previous.map(|previous| previous.newer.clone()).unwrap_or_default() }
+        Self {
+            has_held_documents: !gateway.held.is_empty(),
+            newer: previous
+                .map(|previous| previous.newer.clone())
+                .unwrap_or_default(),
+        }
     }
 
     #[inline(always)]
@@ -33,14 +38,35 @@ impl ClosedRoutes {
     /// Whether the request has to be refused on this route, because the node cannot serve a configuration document as it is currently
     /// written.
     #[cold]
-    pub(crate) fn refuse(&self, gateway: &GatewayConfig, route: &Route, request: &RoutingRequest<'_>) -> bool {
-        gateway.held.closes(route) || self.newer.protection.load().as_ref().is_some_and(|newer| newer.closes(route, request))
+    pub(crate) fn refuse(
+        &self,
+        gateway: &GatewayConfig,
+        route: &Route,
+        request: &RoutingRequest<'_>,
+    ) -> bool {
+        gateway.held.closes(route)
+            || self
+                .newer
+                .protection
+                .load()
+                .as_ref()
+                .is_some_and(|newer| newer.closes(route, request))
     }
 
     /// Whether the node has routes and all of them refuse requests, because the node cannot serve their configuration as it is written.
     pub fn are_all(&self, gateway: &GatewayConfig) -> bool {
-        let are_closed = self.has_held_documents && gateway.routes.iter().all(|route| gateway.held.closes(route));
-        are_closed || self.newer.protection.load().as_ref().is_some_and(|newer| newer.closes_all())
+        let are_closed = self.has_held_documents
+            && gateway
+                .routes
+                .iter()
+                .all(|route| gateway.held.closes(route));
+        are_closed
+            || self
+                .newer
+                .protection
+                .load()
+                .as_ref()
+                .is_some_and(|newer| newer.closes_all())
     }
 
     pub fn set_newer(&self, protection: Option<Arc<NewerProtection>>) {

@@ -21,7 +21,9 @@ impl CredentialPlaces {
     /// Collects where a route's requests may carry credentials. `providers` are the providers of all routes.
     pub(super) fn of(route: &Route, providers: &[Arc<LiveProvider>]) -> Self {
         let named = |live: &LiveProvider| route.has_provider(&live.provider.name);
-        let enforces = |live: &LiveProvider| live.provider.mode == LimitMode::Enforce && (!live.is_of_object || named(live));
+        let enforces = |live: &LiveProvider| {
+            live.provider.mode == LimitMode::Enforce && (!live.is_of_object || named(live))
+        };
         Self {
             other_key_headers: providers
                 .iter()
@@ -35,7 +37,11 @@ impl CredentialPlaces {
                 .collect(),
             credential_cookies: providers
                 .iter()
-                .filter(|it| enforces(it) && it.provider.login().is_none() && (named(it) || !it.provider.forwards_token()))
+                .filter(|it| {
+                    enforces(it)
+                        && it.provider.login().is_none()
+                        && (named(it) || !it.provider.forwards_token())
+                })
                 .filter_map(|it| it.provider.cookie.clone())
                 .collect(),
             service_headers: route

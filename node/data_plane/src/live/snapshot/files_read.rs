@@ -21,18 +21,25 @@ pub(super) struct FileLog<'r> {
 impl FilesRead {
     /// Reads the files again, and returns whether none has changed. Blocks.
     pub(super) fn are_unchanged(&self, read: ReadFile<'_>) -> bool {
-        self.0.iter().all(|(path, before)| hash(&read(path)) == *before)
+        self.0
+            .iter()
+            .all(|(path, before)| hash(&read(path)) == *before)
     }
 }
 
 impl<'r> FileLog<'r> {
     pub(super) fn new(read: ReadFile<'r>) -> Self {
-        Self { read, files: RefCell::default() }
+        Self {
+            read,
+            files: RefCell::default(),
+        }
     }
 
     pub(super) fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         let content = (self.read)(path);
-        self.files.borrow_mut().push((path.to_path_buf(), hash(&content)));
+        self.files
+            .borrow_mut()
+            .push((path.to_path_buf(), hash(&content)));
         content
     }
 

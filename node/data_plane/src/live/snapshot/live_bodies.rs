@@ -33,9 +33,13 @@ impl LiveBodies {
     pub(super) fn prepare(route: &Route, metrics: &Arc<Metrics>) -> Option<Self> {
         let request = &route.request.body;
         let response = &route.response.body;
-        let is_checked =
-            route.validate.is_some() || route.operations.is_some() || route.operation.is_some() || route.service_document().is_some();
-        (matches!(route.action, RouteAction::Forward(_)) && (is_checked || !request.is_empty() || !response.is_empty())).then(|| Self {
+        let is_checked = route.validate.is_some()
+            || route.operations.is_some()
+            || route.operation.is_some()
+            || route.service_document().is_some();
+        (matches!(route.action, RouteAction::Forward(_))
+            && (is_checked || !request.is_empty() || !response.is_empty()))
+        .then(|| Self {
             tag_suffix: (!response.is_empty()).then(|| entity_tags::suffix(response)),
             is_response_personal: response.iter().any(|step| match step {
                 BodyStep::Json(edits) => edits.set.iter().any(|(_, value)| value.is_personal()),
@@ -48,6 +52,8 @@ impl LiveBodies {
 
     pub(crate) fn count(&self, result: BodyResult) {
         let word: &str = result.into();
-        self.metrics.counter(&BODY_PROBLEMS, &[self.route.as_str(), word]).add(1);
+        self.metrics
+            .counter(&BODY_PROBLEMS, &[self.route.as_str(), word])
+            .add(1);
     }
 }

@@ -10,7 +10,9 @@ use crate::{
     outbound::upstream_credentials::ServiceCredentials,
     telemetry::metrics::{Metrics, RouteCacheMetrics},
 };
-use config::{CachePolicy, HeaderEditValue, HeaderEdits, RequestRewrite, Route, ServiceConfig, ServiceName};
+use config::{
+    CachePolicy, HeaderEditValue, HeaderEdits, RequestRewrite, Route, ServiceConfig, ServiceName,
+};
 use serde_json::{Value, json};
 use std::{
     sync::{
@@ -44,19 +46,38 @@ impl LiveCache {
         metrics: &Arc<Metrics>,
         now: Instant,
     ) -> Option<Self> {
-        let policy = if live.sides().is_empty() { None } else { live.route.cache.clone() }?;
+        let policy = if live.sides().is_empty() {
+            None
+        } else {
+            live.route.cache.clone()
+        }?;
         let route = route_hash(&live.route, &live.providers);
-        let with_service = |service| KeyWriter::without_secret().add(route.to_le_bytes()).add(service_hash(service).to_le_bytes()).finish();
-        let mut tags = Vec::from([&live.route.id, live.route.id_without_operation(), &base.id].map(|id| Tag::route(id.as_str())));
+        let with_service = |service| {
+            KeyWriter::without_secret()
+                .add(route.to_le_bytes())
+                .add(service_hash(service).to_le_bytes())
+                .finish()
+        };
+        let mut tags = Vec::from(
+            [&live.route.id, live.route.id_without_operation(), &base.id]
+                .map(|id| Tag::route(id.as_str())),
+        );
         tags.dedup();
         Some(Self {
             policy,
             tags,
-            since: before.and_then(|live| live.cache.as_ref()).filter(|cache| cache.route == route).map_or(now, |cache| cache.since),
+            since: before
+                .and_then(|live| live.cache.as_ref())
+                .filter(|cache| cache.route == route)
+                .map_or(now, |cache| cache.since),
             metrics: RouteCacheMetrics::new(metrics, live.route.id.as_str()),
             trial: AtomicU64::new(0),
             route,
-            services: live.sides().iter().map(|to| (to.service.service.name.clone(), with_service(&to.service))).collect(),
+            services: live
+                .sides()
+                .iter()
+                .map(|to| (to.service.service.name.clone(), with_service(&to.service)))
+                .collect(),
         })
     }
 
@@ -66,7 +87,13 @@ impl LiveCache {
     pub(crate) fn settings_for(&self, service: &LiveService) -> CacheKey {
         let settings = match &self.services[..] {
             [(_, only)] => *only,
-            split => split.iter().find(|(name, _)| *name == service.service.name).expect("the route has chosen the service").1,
+            split => {
+                split
+                    .iter()
+                    .find(|(name, _)| *name == service.service.name)
+                    .expect("the route has chosen the service")
+                    .1
+            }
         };
         settings ^ CacheKey::from(service.trial.load(Relaxed) | self.trial.load(Relaxed))
     }
@@ -76,9 +103,17 @@ impl LiveCache {
 pub(super) fn digest_of_places(gateway: &config::GatewayConfig) -> u64 {
     let of_route = |matcher: &config::RouteMatcher| {
         let path = matcher.path_regex.as_ref().map(|regex| regex.as_str());
-        KeyWriter::without_secret().add(&*matcher.match_text).add([u8::from(matcher.ignores_case)]).add_optional(path).finish() as u64
+        KeyWriter::without_secret()
+            .add(&*matcher.match_text)
+            .add([u8::from(matcher.ignores_case)])
+            .add_optional(path)
+            .finish() as u64
     };
-    gateway.routes.iter().filter(|route| route.has_cache()).fold(0, |sum, route| sum.wrapping_add(of_route(&route.matcher)))
+    gateway
+        .routes
+        .iter()
+        .filter(|route| route.has_cache())
+        .fold(0, |sum, route| sum.wrapping_add(of_route(&route.matcher)))
 }
 
 /// Hashes the route's settings that can change a response. The structs are destructured without `..`, so that a new setting causes a
@@ -135,7 +170,10 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         place: _,
     } = route;
     let mut writer = KeyWriter::without_secret();
-    writer.add(id.as_str()).add(&*matcher.match_text).add(json!([cache, auth_rule]).to_string());
+    writer
+        .add(id.as_str())
+        .add(&*matcher.match_text)
+        .add(json!([cache, auth_rule]).to_string());
     // Without it, responses lack the tag by which a write purges all spellings.
     if matcher.ignores_case {
         writer.add("any case");
@@ -143,7 +181,11 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
     if *transparent {
         writer.add("transparent");
     }
-    writer.add_list(providers.iter().map(|live| without_place(json!(live.provider))));
+    writer.add_list(
+        providers
+            .iter()
+            .map(|live| without_place(json!(live.provider))),
+    );
     let RequestRewrite {
         headers: HeaderEdits { remove, set, add },
         keep,
@@ -159,7 +201,9 @@ fn route_hash(route: &Route, providers: &[Arc<LiveProvider>]) -> CacheKey {
         query_keep: _,
     } = &**request;
     if let Some(keep) = keep {
-        writer.add("keep").add_list(keep.iter().map(|name| name.as_bytes()));
+        writer
+            .add("keep")
+            .add_list(keep.iter().map(|name| name.as_bytes()));
     }
     writer.add_list(remove);
     for edits in [set, add] {
@@ -202,11 +246,26 @@ fn service_hash(live: &LiveService) -> CacheKey {
         openapi: _,
         place: _,
     } = &*live.service;
-    let secret = if let Some(ServiceCredentials::Fixed { value, .. }) = &live.credentials { Some(value) } else { None };
-    let settings = [json!([name, host, query, via]), json!(credentials), json!(grpc)].map(without_place);
+    let secret = if let Some(ServiceCredentials::Fixed { value, .. }) = &live.credentials {
+        Some(value)
+    } else {
+        None
+    };
+    let settings = [
+        json!([name, host, query, via]),
+        json!(credentials),
+        json!(grpc),
+    ]
+    .map(without_place);
     // A service without a base path has the hash that nodes of earlier releases compute.
-    let settings: Vec<_> = settings.into_iter().chain(base_path.as_deref().map(str::to_string)).collect();
-    KeyWriter::without_secret().add_list(settings).add_optional(secret).finish()
+    let settings: Vec<_> = settings
+        .into_iter()
+        .chain(base_path.as_deref().map(str::to_string))
+        .collect();
+    KeyWriter::without_secret()
+        .add_list(settings)
+        .add_optional(secret)
+        .finish()
 }
 
 /// Serializes settings as JSON without their members `place` and `from_environment`, which may differ between nodes or change when a line

@@ -27,18 +27,31 @@ pub struct LiveDestination {
 impl LiveDestination {
     fn of(listed: Destination<'_>, route: &Route, services: &ServicesByName) -> Option<Self> {
         let service = services.get(listed.name())?.clone();
-        Some(Self { upto: 0, load: service.load.route(route.id_without_operation().as_str()), service, share: None, paused_until: None })
+        Some(Self {
+            upto: 0,
+            load: service.load.route(route.id_without_operation().as_str()),
+            service,
+            share: None,
+            paused_until: None,
+        })
     }
 
     /// Returns the route's service, or the sides of its split.
     pub(super) fn sides(route: &Route, has_fallback: bool, services: &ServicesByName) -> Vec<Self> {
         let mut sides: Vec<Self> = Vec::with_capacity(route.sides().count());
-        for (listed, weight) in route.own_destinations().filter_map(|listed| Some((listed, listed.weight()?))) {
+        for (listed, weight) in route
+            .own_destinations()
+            .filter_map(|listed| Some((listed, listed.weight()?)))
+        {
             sides.push(Self {
                 upto: sides.last().map_or(0, |before| before.upto) + u64::from(weight),
-                share: route.object_rules().and_then(|rules| rules.shares.get(sides.len())).cloned(),
+                share: route
+                    .object_rules()
+                    .and_then(|rules| rules.shares.get(sides.len()))
+                    .cloned(),
                 paused_until: has_fallback.then(Arc::default),
-                ..Self::of(listed, route, services).expect("routes name only services that there are")
+                ..Self::of(listed, route, services)
+                    .expect("routes name only services that there are")
             });
         }
         sides
@@ -51,15 +64,29 @@ impl LiveDestination {
     }
 
     pub(crate) fn obstacle(&self, now: Instant) -> Option<Obstacle> {
-        let is_paused = self.paused_until.as_ref().is_some_and(|until| lock(until).is_some_and(|until| now < until));
-        if is_paused { Some(Obstacle::Paused) } else { self.service.endpoints.load().balancer.obstacle(now) }
+        let is_paused = self
+            .paused_until
+            .as_ref()
+            .is_some_and(|until| lock(until).is_some_and(|until| now < until));
+        if is_paused {
+            Some(Obstacle::Paused)
+        } else {
+            self.service.endpoints.load().balancer.obstacle(now)
+        }
     }
 }
 
 impl Snapshot {
     /// Finds a route's mirror or the service for its error pages. They are looked up for each use, because the route is served without them.
-    pub(crate) fn destination(&self, route: &Route, way: Way, name: &ServiceName) -> Option<LiveDestination> {
-        let listed = route.own_destinations().find(|listed| listed.way() == way && listed.name() == name)?;
+    pub(crate) fn destination(
+        &self,
+        route: &Route,
+        way: Way,
+        name: &ServiceName,
+    ) -> Option<LiveDestination> {
+        let listed = route
+            .own_destinations()
+            .find(|listed| listed.way() == way && listed.name() == name)?;
         LiveDestination::of(listed, route, &self.services_by_name)
     }
 }

@@ -31,24 +31,42 @@ pub struct EnvoyLimit {
 impl EnvoyLimits {
     pub(crate) fn prepare(gateway: &GatewayConfig, limiter: &Limiter) -> Self {
         let redact = &gateway.telemetry.access_log.redact;
-        let limits: Vec<_> = gateway.limits.iter().filter_map(|limit| EnvoyLimit::prepare(limit, redact, limiter)).collect();
-        Self { table: DescriptorTable::new(limits.iter().map(|it| &*it.live.limit)), limits }
+        let limits: Vec<_> = gateway
+            .limits
+            .iter()
+            .filter_map(|limit| EnvoyLimit::prepare(limit, redact, limiter))
+            .collect();
+        Self {
+            table: DescriptorTable::new(limits.iter().map(|it| &*it.live.limit)),
+            limits,
+        }
     }
 }
 
 impl EnvoyLimit {
     fn prepare(limit: &Arc<Limit>, redact: &[HeaderName], limiter: &Limiter) -> Option<Self> {
         let envoy = limit.envoy.clone()?;
-        let is_secret = |key: &str| redact.iter().any(|name| name.as_str().eq_ignore_ascii_case(&key.replace('_', "-")));
+        let is_secret = |key: &str| {
+            redact
+                .iter()
+                .any(|name| name.as_str().eq_ignore_ascii_case(&key.replace('_', "-")))
+        };
         let policy = limiter.prepare_policy(limit);
         if envoy.reported {
             policy.carry_debt();
         }
         Some(Self {
-            live: LiveLimit { limit: limit.clone(), policy, quoted_name: quoted_string(limit.name.as_str()) },
+            live: LiveLimit {
+                limit: limit.clone(),
+                policy,
+                quoted_name: quoted_string(limit.name.as_str()),
+            },
             rate: EnvoyRate::of(limit),
             route: RouteId::new(format!("envoy:{}", limit.name)),
-            shown: envoy.counted().map(|entry| entry.is_shown && !is_secret(&entry.key)).collect(),
+            shown: envoy
+                .counted()
+                .map(|entry| entry.is_shown && !is_secret(&entry.key))
+                .collect(),
             envoy,
         })
     }
@@ -65,8 +83,15 @@ impl EnvoyLimit {
     /// Formats the values of an Envoy rate limit descriptor's counted entries for operators. Only those marked in `shown` may appear in
     /// clear; the rest are hashed, because Envoy does not say where a value is from, so any may be a credential.
     pub fn displayed_key<'a>(&self, values: impl IntoIterator<Item = &'a [u8]>) -> Vec<String> {
-        let is_plain = |text: &&str| (1..=SHOWN_MAX).contains(&text.len()) && !text.starts_with('#') && !text.contains(char::is_control);
-        let one = |(value, is_shown): (&[u8], &bool)| match str::from_utf8(value).ok().filter(|text| *is_shown && is_plain(text)) {
+        let is_plain = |text: &&str| {
+            (1..=SHOWN_MAX).contains(&text.len())
+                && !text.starts_with('#')
+                && !text.contains(char::is_control)
+        };
+        let one = |(value, is_shown): (&[u8], &bool)| match str::from_utf8(value)
+            .ok()
+            .filter(|text| *is_shown && is_plain(text))
+        {
             Some(text) => text.to_string(),
             None => format!("#{:016x}", self.key([value]).bits()),
         };

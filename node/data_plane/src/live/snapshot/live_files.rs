@@ -53,7 +53,9 @@ pub(crate) struct FileWeight;
 
 impl Weighter<CacheKey, Arc<CheckedFile>> for FileWeight {
     fn weight(&self, _: &CacheKey, file: &Arc<CheckedFile>) -> u64 {
-        (RECENT_OVERHEAD + file.real.as_os_str().len() + file.content.as_ref().map_or(0, Bytes::len)) as u64
+        (RECENT_OVERHEAD
+            + file.real.as_os_str().len()
+            + file.content.as_ref().map_or(0, Bytes::len)) as u64
     }
 }
 
@@ -78,26 +80,61 @@ pub(crate) struct LiveFiles {
 
 impl LiveFiles {
     /// Finds the node's private files, which no route may serve. Blocks on the disk.
-    pub(super) fn prepare(gateway: &GatewayConfig, are_used: bool, previous: Option<&Self>, disk: impl FnOnce() -> Arc<dyn Disk>) -> Self {
-        let reads = previous.map_or_else(|| Arc::new(Semaphore::new(READS_MAX)), |previous| Arc::clone(&previous.reads));
-        let state_dir = previous.map_or(&gateway.node.state_dir, |previous| &previous.state_dir).clone();
+    pub(super) fn prepare(
+        gateway: &GatewayConfig,
+        are_used: bool,
+        previous: Option<&Self>,
+        disk: impl FnOnce() -> Arc<dyn Disk>,
+    ) -> Self {
+        let reads = previous.map_or_else(
+            || Arc::new(Semaphore::new(READS_MAX)),
+            |previous| Arc::clone(&previous.reads),
+        );
+        let state_dir = previous
+            .map_or(&gateway.node.state_dir, |previous| &previous.state_dir)
+            .clone();
         let mut private = Vec::new();
         let mut links = Vec::new();
         if are_used {
             // Schemas, templates and the bodies of errors have no secrets.
-            let read = gateway.files.iter().filter(|file| gateway.body_files.iter().all(|(public, _)| public != *file));
-            let own = read.chain(gateway.sources.iter().map(|(path, _)| path)).chain(&state_dir).chain(&gateway.node.state_dir);
-            let named = own.map(PathBuf::as_path).chain(gateway.unwatched_secret_files());
+            let read = gateway
+                .files
+                .iter()
+                .filter(|file| gateway.body_files.iter().all(|(public, _)| public != *file));
+            let own = read
+                .chain(gateway.sources.iter().map(|(path, _)| path))
+                .chain(&state_dir)
+                .chain(&gateway.node.state_dir);
+            let named = own
+                .map(PathBuf::as_path)
+                .chain(gateway.unwatched_secret_files());
             let disk = disk();
             for path in named.chain(gateway.config.allowances.private_paths()) {
-                let Ok(real) = disk.real_path(path) else { continue };
-                let directory = disk.real_path(&path.with_file_name(".")).ok().filter(|directory| real.parent() != Some(directory));
+                let Ok(real) = disk.real_path(path) else {
+                    continue;
+                };
+                let directory = disk
+                    .real_path(&path.with_file_name("."))
+                    .ok()
+                    .filter(|directory| real.parent() != Some(directory));
                 links.extend(directory.map(|directory| (path.to_path_buf(), directory)));
                 private.push(real);
             }
         }
-        let new = || Arc::new(keyed_cache(1, DIGESTS_MAX, DIGESTS_MAX as u64, UnitWeighter));
-        let recent = keyed_cache(1, RECENT_BYTES_MAX as usize >> 12, RECENT_BYTES_MAX, FileWeight);
+        let new = || {
+            Arc::new(keyed_cache(
+                1,
+                DIGESTS_MAX,
+                DIGESTS_MAX as u64,
+                UnitWeighter,
+            ))
+        };
+        let recent = keyed_cache(
+            1,
+            RECENT_BYTES_MAX as usize >> 12,
+            RECENT_BYTES_MAX,
+            FileWeight,
+        );
         let read_parts = keyed_cache(1, READ_PARTS_MAX, READ_PARTS_MAX as u64, UnitWeighter);
         Self {
             recent,
@@ -118,7 +155,10 @@ impl LiveFiles {
     /// Whether the canonical path `real` below `root` belongs to the node's state, its configuration, or a key or secret file that the
     /// configuration names. Blocks.
     pub(crate) fn is_private(&self, real: &Path, root: &Path, disk: &dyn Disk) -> bool {
-        let mut near = self.links.iter().filter(|(_, directory)| directory.starts_with(root) || root.starts_with(directory));
+        let mut near = self
+            .links
+            .iter()
+            .filter(|(_, directory)| directory.starts_with(root) || root.starts_with(directory));
         self.private.iter().any(|private| real.starts_with(private))
             || near.any(|(link, _)| disk.real_path(link).is_ok_and(|it| it == real))
     }

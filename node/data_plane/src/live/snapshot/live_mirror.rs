@@ -39,18 +39,29 @@ impl LiveMirror {
     /// Prepares a route's mirrors, or returns `None` if it has none. A mirror that has not changed goes on counting.
     pub(super) fn prepare_all(route: &Route, shared: &SharedState<'_>) -> Option<Arc<LiveMirrors>> {
         let before = || {
-            let same_match = shared.previous?.gateway.routes.with_id(route.id.as_str()).get(route.matcher.position())?;
+            let same_match = shared
+                .previous?
+                .gateway
+                .routes
+                .with_id(route.id.as_str())
+                .get(route.matcher.position())?;
             shared.previous?.live_route(same_match).mirrors.clone()
         };
         let one = |config: &Mirror| {
-            let kept = before().and_then(|all| all.iter().find(|live| live.config == *config).cloned());
+            let kept =
+                before().and_then(|all| all.iter().find(|live| live.config == *config).cloned());
             kept.unwrap_or_else(|| Arc::new(Self::new(config, route, shared)))
         };
         (!route.mirrors().is_empty()).then(|| Arc::new(route.mirrors().iter().map(one).collect()))
     }
 
     fn new(config: &Mirror, route: &Route, shared: &SharedState<'_>) -> Self {
-        let counter = |result: &str| shared.metrics.counter(&MIRROR_COPIES, &[route.id.as_str(), config.service.as_str(), result]);
+        let counter = |result: &str| {
+            shared.metrics.counter(
+                &MIRROR_COPIES,
+                &[route.id.as_str(), config.service.as_str(), result],
+            )
+        };
         Self {
             config: config.clone(),
             slots: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
@@ -83,9 +94,18 @@ impl LiveMirror {
             since_s: now.saturating_duration_since(self.since).as_secs(),
             copies: CopyResult::VARIANTS
                 .iter()
-                .map(|&result| (result.as_str().to_string(), self.results[result as usize].1.load(Relaxed)))
+                .map(|&result| {
+                    (
+                        result.as_str().to_string(),
+                        self.results[result as usize].1.load(Relaxed),
+                    )
+                })
                 .collect(),
-            differences: if has_differences { self.tally().report(now).collect() } else { Vec::new() },
+            differences: if has_differences {
+                self.tally().report(now).collect()
+            } else {
+                Vec::new()
+            },
             left_out: 0,
         }
     }

@@ -16,12 +16,22 @@ pub struct LiveProcessor {
 }
 
 impl LiveProcessor {
-    pub(super) fn prepare(ProcessorWithRoute { config, route }: &ProcessorWithRoute, setup: &RouteSetup<'_>) -> Self {
+    pub(super) fn prepare(
+        ProcessorWithRoute { config, route }: &ProcessorWithRoute,
+        setup: &RouteSetup<'_>,
+    ) -> Self {
         let results = std::array::from_fn(|at| {
             let result = ProcessorResult::VARIANTS[at];
-            setup.shared.metrics.counter(&PROCESSOR_RESULTS, &[&config.name, result.as_str()])
+            setup
+                .shared
+                .metrics
+                .counter(&PROCESSOR_RESULTS, &[&config.name, result.as_str()])
         });
-        Self { config: config.clone(), route: LiveRoute::prepare(route, setup), results }
+        Self {
+            config: config.clone(),
+            route: LiveRoute::prepare(route, setup),
+            results,
+        }
     }
 
     pub(crate) fn service(&self) -> &LiveDestination {

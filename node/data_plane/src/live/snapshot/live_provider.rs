@@ -43,27 +43,57 @@ impl LiveProvider {
         read: ReadFile<'_>,
         wall: SystemTime,
     ) -> Result<Self, StartError> {
-        let before = shared.previous.and_then(|before| before.providers.iter().find(|live| live.provider.name == provider.name));
+        let before = shared.previous.and_then(|before| {
+            before
+                .providers
+                .iter()
+                .find(|live| live.provider.name == provider.name)
+        });
         let files = FileLog::new(read);
         let state_dir = gateway.node.state_dir.as_deref();
-        let method = LiveAuthMethod::prepare(provider, before.map(|before| &**before), shared, state_dir, &|path| files.read(path), wall)
-            .map_err(|error| StartError::Auth { part: format!("[auth.{}]", provider.name), why: error.to_string() })?;
+        let method = LiveAuthMethod::prepare(
+            provider,
+            before.map(|before| &**before),
+            shared,
+            state_dir,
+            &|path| files.read(path),
+            wall,
+        )
+        .map_err(|error| StartError::Auth {
+            part: format!("[auth.{}]", provider.name),
+            why: error.to_string(),
+        })?;
         let challenge = match &provider.header {
             _ if matches!(provider.method, AuthMethod::Basic { .. }) => {
-                let realm = if let AuthMethod::Basic { realm: Some(realm), .. } = &provider.method { realm } else { "shoal" };
-                HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\"")).expect("the realm was checked")
+                let realm = if let AuthMethod::Basic {
+                    realm: Some(realm), ..
+                } = &provider.method
+                {
+                    realm
+                } else {
+                    "shoal"
+                };
+                HeaderValue::try_from(format!("Basic realm=\"{realm}\", charset=\"UTF-8\""))
+                    .expect("the realm was checked")
             }
-            _ if matches!(provider.method, AuthMethod::Certificate(_)) => HeaderValue::from_static("Certificate realm=\"shoal\""),
+            _ if matches!(provider.method, AuthMethod::Certificate(_)) => {
+                HeaderValue::from_static("Certificate realm=\"shoal\"")
+            }
             _ if provider.login().is_some() => {
                 let path = provider.login().map_or("", |login| &login.path);
-                HeaderValue::try_from(format!("Login realm=\"shoal\", start=\"{path}/start\"")).expect("the path was checked")
+                HeaderValue::try_from(format!("Login realm=\"shoal\", start=\"{path}/start\""))
+                    .expect("the path was checked")
             }
             name if provider.is_webhook() => {
-                HeaderValue::try_from(format!("Webhook realm=\"shoal\", header=\"{name}\"")).expect("a name is a value")
+                HeaderValue::try_from(format!("Webhook realm=\"shoal\", header=\"{name}\""))
+                    .expect("a name is a value")
             }
-            name if *name == http::header::AUTHORIZATION => HeaderValue::from_static("Bearer realm=\"shoal\""),
+            name if *name == http::header::AUTHORIZATION => {
+                HeaderValue::from_static("Bearer realm=\"shoal\"")
+            }
             // No scheme is registered for API keys in a header of their own. This one names the header.
-            name => HeaderValue::try_from(format!("ApiKey realm=\"shoal\", header=\"{name}\"")).expect("a name is a value"),
+            name => HeaderValue::try_from(format!("ApiKey realm=\"shoal\", header=\"{name}\""))
+                .expect("a name is a value"),
         };
         Ok(Self {
             index,

@@ -1,8 +1,8 @@
 //! A route of the active configuration, with direct references to its services, limits, authentication providers and metrics.
 
 use super::{
-    LiveBodies, LiveCache, LiveDestination, LiveMirror, LiveMirrors, LiveProvider, ServicesByName, SharedState,
-    credential_places::CredentialPlaces,
+    LiveBodies, LiveCache, LiveDestination, LiveMirror, LiveMirrors, LiveProvider, ServicesByName,
+    SharedState, credential_places::CredentialPlaces,
 };
 use crate::{
     live::{auth::LiveAuthMethod, loop_marks::LoopMarks},
@@ -12,8 +12,8 @@ use crate::{
 };
 use actors::limiter::LimitPolicy;
 use config::{
-    AuthRule, BalancePolicy, CostSource, DirectResponse, Fallback, KeyPart, LimitMode, LinkRewrite, RedirectAction, ReportedCost, Route,
-    RouteAction, RouteId,
+    AuthRule, BalancePolicy, CostSource, DirectResponse, Fallback, KeyPart, LimitMode, LinkRewrite,
+    RedirectAction, ReportedCost, Route, RouteAction, RouteId,
 };
 use http::HeaderValue;
 use std::{
@@ -142,7 +142,12 @@ impl RouteSetup<'_> {
         let new = || RouteMetrics::new(self.shared.metrics, route.id.clone(), path_template(route));
         match route.matcher.list {
             None => new(),
-            Some(_) => self.metrics_of_lists.borrow_mut().entry((route.id.clone(), path_template(route))).or_insert_with(new).shared(),
+            Some(_) => self
+                .metrics_of_lists
+                .borrow_mut()
+                .entry((route.id.clone(), path_template(route)))
+                .or_insert_with(new)
+                .shared(),
         }
     }
 }
@@ -155,37 +160,68 @@ impl LiveRoute {
     /// Returns the cost that a request is charged on admission by the limit at this index of `limits`.
     #[inline]
     pub(crate) fn cost_in_advance(&self, limit: usize) -> u64 {
-        self.cost.as_ref().filter(|cost| cost.is_counted_by[limit]).map_or(self.route.cost, |cost| cost.settings.min)
+        self.cost
+            .as_ref()
+            .filter(|cost| cost.is_counted_by[limit])
+            .map_or(self.route.cost, |cost| cost.settings.min)
     }
 
     /// Returns this route, the routes for its API versions, and the routes for the API operations of each of those.
     pub fn with_inner(self: &Arc<Self>) -> impl Iterator<Item = &Arc<Self>> {
-        [self].into_iter().chain(&self.versions).flat_map(|live| [live].into_iter().chain(&live.operations))
+        [self]
+            .into_iter()
+            .chain(&self.versions)
+            .flat_map(|live| [live].into_iter().chain(&live.operations))
     }
 
     /// Reuses the prepared route `original` for `copy`, a copy of its configuration, with the current services. Returns `original` itself
     /// if nothing differs.
-    pub(super) fn take_over(original: &Arc<Self>, copy: &Arc<Route>, services: &ServicesByName) -> Arc<Self> {
+    pub(super) fn take_over(
+        original: &Arc<Self>,
+        copy: &Arc<Route>,
+        services: &ServicesByName,
+    ) -> Arc<Self> {
         if Arc::ptr_eq(&original.route, copy) && original.has_current(services) {
             return original.clone();
         }
         let fallbacks: Vec<_> = original.fallbacks().zip(copy.fallbacks()).collect();
-        let fallback = fallbacks.into_iter().rfold(None, |fallback, (own, config)| {
-            let route = Self { fallback, ..own.route.with_current(&Arc::new(copy.for_fallback(config)), services) };
-            Some(Arc::new(LiveFallback { config: config.clone(), route: Arc::new(route) }))
-        });
-        Arc::new(Self { fallback, ..original.with_current(copy, services) })
+        let fallback = fallbacks
+            .into_iter()
+            .rfold(None, |fallback, (own, config)| {
+                let route = Self {
+                    fallback,
+                    ..own
+                        .route
+                        .with_current(&Arc::new(copy.for_fallback(config)), services)
+                };
+                Some(Arc::new(LiveFallback {
+                    config: config.clone(),
+                    route: Arc::new(route),
+                }))
+            });
+        Arc::new(Self {
+            fallback,
+            ..original.with_current(copy, services)
+        })
     }
 
     fn with_current(&self, copy: &Arc<Route>, services: &ServicesByName) -> Self {
-        let mut live = Self { route: copy.clone(), ..self.clone() };
+        let mut live = Self {
+            route: copy.clone(),
+            ..self.clone()
+        };
         if let LiveAction::Forward(forward) = &mut live.action {
             for to in &mut forward.split {
                 to.service = services[&to.service.service.name].clone();
             }
         }
         for own in live.limits.iter_mut().chain(&mut live.concurrent_limits) {
-            own.limit = copy.limits.iter().find(|limit| limit.name == own.limit.name).expect("a copy has the same limits").clone();
+            own.limit = copy
+                .limits
+                .iter()
+                .find(|limit| limit.name == own.limit.name)
+                .expect("a copy has the same limits")
+                .clone();
         }
         let versions = copy.versions.iter().flat_map(|versions| &versions.routes);
         for (version, copy) in live.versions.iter_mut().zip(versions) {
@@ -199,42 +235,63 @@ impl LiveRoute {
     }
 
     fn has_current(&self, services: &ServicesByName) -> bool {
-        let mut inner = self.versions.iter().chain(&self.operations).chain(self.fallback.as_ref().map(|fallback| &fallback.route));
-        self.sides().iter().all(|to| Arc::ptr_eq(&to.service, &services[&to.service.service.name]))
+        let mut inner = self
+            .versions
+            .iter()
+            .chain(&self.operations)
+            .chain(self.fallback.as_ref().map(|fallback| &fallback.route));
+        self.sides()
+            .iter()
+            .all(|to| Arc::ptr_eq(&to.service, &services[&to.service.service.name]))
             && inner.all(|inner| inner.has_current(services))
     }
 
     /// Returns the route's service, or the sides of its split. Empty if the route does not forward.
     #[inline]
     pub fn sides(&self) -> &[LiveDestination] {
-        if let LiveAction::Forward(forward) = &self.action { &forward.split } else { &[] }
+        if let LiveAction::Forward(forward) = &self.action {
+            &forward.split
+        } else {
+            &[]
+        }
     }
 
     /// Returns the fallbacks in the order in which they are tried.
     pub fn fallbacks(&self) -> impl Iterator<Item = &LiveFallback> {
-        std::iter::successors(self.fallback.as_deref(), |fallback| fallback.route.fallback.as_deref())
+        std::iter::successors(self.fallback.as_deref(), |fallback| {
+            fallback.route.fallback.as_deref()
+        })
     }
 
     /// Whether the route's cost is the tokens that a language model reports.
     pub(crate) fn counts_tokens(&self) -> bool {
-        self.route.reported_cost.as_ref().is_some_and(|cost| matches!(&cost.source, CostSource::Json(fields) if fields.api.is_some()))
+        self.route.reported_cost.as_ref().is_some_and(
+            |cost| matches!(&cost.source, CostSource::Json(fields) if fields.api.is_some()),
+        )
     }
 
     fn with_fallbacks(self, setup: &RouteSetup<'_>) -> Self {
-        let fallback = self.route.fallbacks().iter().rfold(None, |fallback, config| {
-            let route = Arc::new(self.route.for_fallback(config));
-            let live = Self {
-                action: LiveAction::prepare(&route, fallback.is_some(), setup.services),
-                bodies: LiveBodies::prepare(&route, setup.shared.metrics).map(Arc::new),
-                operations: Box::default(),
-                mirrors: None,
-                is_fallback: true,
-                fallback,
-                route,
-                ..self.clone()
-            };
-            Some(Arc::new(LiveFallback { config: config.clone(), route: Arc::new(live.with_flags()) }))
-        });
+        let fallback = self
+            .route
+            .fallbacks()
+            .iter()
+            .rfold(None, |fallback, config| {
+                let route = Arc::new(self.route.for_fallback(config));
+                let live = Self {
+                    action: LiveAction::prepare(&route, fallback.is_some(), setup.services),
+                    bodies: LiveBodies::prepare(&route, setup.shared.metrics).map(Arc::new),
+                    operations: Box::default(),
+                    mirrors: None,
+                    is_fallback: true,
+                    fallback,
+                    route,
+                    ..self.clone()
+                };
+                Some(Arc::new(LiveFallback {
+                    config: config.clone(),
+                    route: Arc::new(live.with_flags()),
+                }))
+            });
         Self { fallback, ..self }
     }
 
@@ -242,51 +299,111 @@ impl LiveRoute {
     fn with_flags(mut self) -> Self {
         let route = &self.route;
         let translates = route.sides().any(|service| service.grpc.is_some());
-        let reads_headers = translates || route.enqueue.is_some() || route.files.is_some() || self.bodies.is_some();
-        self.keeps_sent_headers =
-            reads_headers && (self.reads_responses || route.request.keep.is_some() || !route.request.headers.remove.is_empty());
-        self.adapts_responses = route.response.links.is_some_and(|links| links != LinkRewrite::Keep)
+        let reads_headers =
+            translates || route.enqueue.is_some() || route.files.is_some() || self.bodies.is_some();
+        self.keeps_sent_headers = reads_headers
+            && (self.reads_responses
+                || route.request.keep.is_some()
+                || !route.request.headers.remove.is_empty());
+        self.adapts_responses = route
+            .response
+            .links
+            .is_some_and(|links| links != LinkRewrite::Keep)
             || route.response.cookies.is_some()
             || route.errors.is_some()
-            || route.object_rules().is_some_and(|rules| rules.error_service.is_some() || rules.redirect_edit.is_some())
-            || route.sides().any(|service| matches!(service.balance, BalancePolicy::Cookie { .. }));
-        self.has_choice = self.sides().len() > 1 || !route.fallbacks().is_empty() || self.is_fallback || self.may_list_operations;
-        self.may_send_again = !route.fallbacks().is_empty() || self.is_fallback || self.counts_tokens();
+            || route.object_rules().is_some_and(|rules| {
+                rules.error_service.is_some() || rules.redirect_edit.is_some()
+            })
+            || route
+                .sides()
+                .any(|service| matches!(service.balance, BalancePolicy::Cookie { .. }));
+        self.has_choice = self.sides().len() > 1
+            || !route.fallbacks().is_empty()
+            || self.is_fallback
+            || self.may_list_operations;
+        self.may_send_again =
+            !route.fallbacks().is_empty() || self.is_fallback || self.counts_tokens();
         self
     }
 
     pub(super) fn prepare(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
         // Only a cache needs what the routes were before.
-        let previous = if route.has_cache() { setup.shared.previous } else { None };
-        let is_same_match = |before: &&Arc<Route>| before.matcher.match_text == route.matcher.match_text;
-        let previous =
-            previous.and_then(|it| Some(it.live_route(it.gateway.routes.with_id(route.id.as_str()).iter().find(is_same_match)?)));
-        let before: HashMap<_, _> = previous.into_iter().flat_map(Self::with_inner).map(|live| (&live.route.id, &**live)).collect();
+        let previous = if route.has_cache() {
+            setup.shared.previous
+        } else {
+            None
+        };
+        let is_same_match =
+            |before: &&Arc<Route>| before.matcher.match_text == route.matcher.match_text;
+        let previous = previous.and_then(|it| {
+            Some(
+                it.live_route(
+                    it.gateway
+                        .routes
+                        .with_id(route.id.as_str())
+                        .iter()
+                        .find(is_same_match)?,
+                ),
+            )
+        });
+        let before: HashMap<_, _> = previous
+            .into_iter()
+            .flat_map(Self::with_inner)
+            .map(|live| (&live.route.id, &**live))
+            .collect();
         let with_cache = |mut live: Self| {
             let before = before.get(&live.route.id).copied();
-            live.cache = LiveCache::prepare(&live, route, before, setup.shared.metrics, setup.shared.now).map(Arc::new);
+            live.cache =
+                LiveCache::prepare(&live, route, before, setup.shared.metrics, setup.shared.now)
+                    .map(Arc::new);
             live.with_fallbacks(setup)
         };
         let with_operations = |mut live: Self| {
             let routes = live.route.operation_routes().iter();
-            live.operations = routes.map(|route| Arc::new(with_cache(live.inner(route, live.version.clone(), setup)))).collect();
+            live.operations = routes
+                .map(|route| Arc::new(with_cache(live.inner(route, live.version.clone(), setup))))
+                .collect();
             with_cache(live)
         };
-        let mut live = with_operations(Self { mirrors: LiveMirror::prepare_all(route, setup.shared), ..Self::alone(route, setup) });
+        let mut live = with_operations(Self {
+            mirrors: LiveMirror::prepare_all(route, setup.shared),
+            ..Self::alone(route, setup)
+        });
         if let Some(versions) = &route.versions {
-            let routes = versions.routes.iter().zip(&versions.api.versions).map(|(route, version)| {
-                Arc::new(with_operations(live.inner(route, Some(Arc::new((versions.api.name.clone(), version.name.clone()))), setup)))
-            });
+            let routes =
+                versions
+                    .routes
+                    .iter()
+                    .zip(&versions.api.versions)
+                    .map(|(route, version)| {
+                        Arc::new(with_operations(live.inner(
+                            route,
+                            Some(Arc::new((versions.api.name.clone(), version.name.clone()))),
+                            setup,
+                        )))
+                    });
             live.versions = routes.collect();
         }
         live
     }
 
     /// Prepares the route of an API version or operation, which shares the limits and mirrors of this one.
-    fn inner(&self, route: &Arc<Route>, version: Option<Arc<(Arc<str>, Arc<str>)>>, setup: &RouteSetup<'_>) -> Self {
-        let mut inner = Self { version, mirrors: self.mirrors.clone(), ..Self::alone(route, setup) };
+    fn inner(
+        &self,
+        route: &Arc<Route>,
+        version: Option<Arc<(Arc<str>, Arc<str>)>>,
+        setup: &RouteSetup<'_>,
+    ) -> Self {
+        let mut inner = Self {
+            version,
+            mirrors: self.mirrors.clone(),
+            ..Self::alone(route, setup)
+        };
         for own in inner.limits.iter_mut().chain(&mut inner.concurrent_limits) {
-            if let Some(shared) = self.all_limits().find(|shared| shared.limit.name == own.limit.name) {
+            if let Some(shared) = self
+                .all_limits()
+                .find(|shared| shared.limit.name == own.limit.name)
+            {
                 own.clone_from(shared);
             }
         }
@@ -295,7 +412,13 @@ impl LiveRoute {
 
     /// Prepares a route without its cache, its mirrors, and the routes for its API versions and operations.
     fn alone(route: &Arc<Route>, setup: &RouteSetup<'_>) -> Self {
-        let RouteSetup { services, providers, node, shared, .. } = *setup;
+        let RouteSetup {
+            services,
+            providers,
+            node,
+            shared,
+            ..
+        } = *setup;
         let action = LiveAction::prepare(route, !route.fallbacks().is_empty(), services);
         let (concurrent_limits, limits): (Vec<_>, Vec<_>) = route
             .limits
@@ -314,18 +437,41 @@ impl LiveRoute {
             }
             let is_counted_by = limits.iter().map(counts).collect();
             let metrics = RouteCostMetrics::new(shared.metrics, route.id.as_str());
-            Arc::new(LiveCost { settings, is_counted_by, metrics })
+            Arc::new(LiveCost {
+                settings,
+                is_counted_by,
+                metrics,
+            })
         });
-        let mut own: Vec<_> = providers.iter().filter(|live| route.has_provider(&live.provider.name)).cloned().collect();
+        let mut own: Vec<_> = providers
+            .iter()
+            .filter(|live| route.has_provider(&live.provider.name))
+            .cloned()
+            .collect();
         if route.auth_rule == AuthRule::All {
-            let written_at = |live: &LiveProvider| route.providers.iter().position(|provider| provider.name == live.provider.name);
-            own.sort_by_key(|live| (matches!(live.method, LiveAuthMethod::External(_)), written_at(live)));
+            let written_at = |live: &LiveProvider| {
+                route
+                    .providers
+                    .iter()
+                    .position(|provider| provider.name == live.provider.name)
+            };
+            own.sort_by_key(|live| {
+                (
+                    matches!(live.method, LiveAuthMethod::External(_)),
+                    written_at(live),
+                )
+            });
         }
         let bodies = LiveBodies::prepare(route, shared.metrics).map(Arc::new);
-        let reads_responses = !route.processors().is_empty() || bodies.as_ref().is_some_and(|bodies| bodies.tag_suffix.is_some());
+        let reads_responses = !route.processors().is_empty()
+            || bodies
+                .as_ref()
+                .is_some_and(|bodies| bodies.tag_suffix.is_some());
         let is_personal = route.choosing_values().next().is_some()
             || route.response_template().is_some()
-            || bodies.as_ref().is_some_and(|bodies| bodies.is_response_personal);
+            || bodies
+                .as_ref()
+                .is_some_and(|bodies| bodies.is_response_personal);
         Self {
             is_personal,
             has_private_responses: !own.is_empty() || is_personal,
@@ -382,19 +528,32 @@ fn path_template(route: &Route) -> Arc<str> {
         return operation.path().into();
     }
     let written = &route.matcher.match_text;
-    written.find('/').filter(|slash| *slash > 0).map_or_else(|| written.clone(), |slash| written[slash..].into())
+    written
+        .find('/')
+        .filter(|slash| *slash > 0)
+        .map_or_else(|| written.clone(), |slash| written[slash..].into())
 }
 
 /// The value of `RateLimit-Policy`: `"name";q=BURST;w=SECONDS`, with the seconds that an empty bucket takes to fill.
-pub(crate) fn limit_policies<'a>(limits: impl Iterator<Item = &'a LiveLimit>) -> Option<HeaderValue> {
+pub(crate) fn limit_policies<'a>(
+    limits: impl Iterator<Item = &'a LiveLimit>,
+) -> Option<HeaderValue> {
     let enforced = limits.filter(|limited| limited.limit.mode == LimitMode::Enforce);
     let policies: Vec<_> = enforced
         .map(|limited| {
             let window = seconds_rounded_up(limited.policy.refill()).max(1);
-            format!("{};q={};w={window}", limited.quoted_name, limited.policy.burst())
+            format!(
+                "{};q={};w={window}",
+                limited.quoted_name,
+                limited.policy.burst()
+            )
         })
         .collect();
-    if policies.is_empty() { None } else { HeaderValue::try_from(policies.join(", ")).ok() }
+    if policies.is_empty() {
+        None
+    } else {
+        HeaderValue::try_from(policies.join(", ")).ok()
+    }
 }
 
 impl LiveAction {
@@ -404,9 +563,10 @@ impl LiveAction {
             RouteAction::Respond(respond) => Self::Respond(respond.clone()),
             RouteAction::Files => Self::Files,
             RouteAction::Account(account) => Self::Account(account.clone()),
-            RouteAction::Forward(forward) => {
-                Self::Forward(LiveForward { split: LiveDestination::sides(route, has_fallback, services), sticky: forward.sticky.clone() })
-            }
+            RouteAction::Forward(forward) => Self::Forward(LiveForward {
+                split: LiveDestination::sides(route, has_fallback, services),
+                sticky: forward.sticky.clone(),
+            }),
         }
     }
 }

@@ -22,7 +22,8 @@ use crate::{
 use actors::{
     overload::ServiceLoad,
     service::{
-        Balancer, BalancerTarget, Breaker, EndpointRank, EndpointSet, RetryBudget, ServiceEndpoint, ServiceState, TriedEndpoints,
+        Balancer, BalancerTarget, Breaker, EndpointRank, EndpointSet, RetryBudget, ServiceEndpoint,
+        ServiceState, TriedEndpoints,
         choice::Affinity,
         endpoint_list::{EndpointList, LocatedEndpoint},
     },
@@ -90,27 +91,67 @@ impl LiveService {
         read: ReadFile<'_>,
         wall: SystemTime,
     ) -> Result<Self, StartError> {
-        let before = shared.previous.and_then(|before| before.service(&original.name));
+        let before = shared
+            .previous
+            .and_then(|before| before.service(&original.name));
         let is_taken = before.is_some_and(|before| Arc::ptr_eq(&before.service, original));
-        let service = &if is_taken { Arc::new(ServiceConfig::clone(original)) } else { original.clone() };
+        let service = &if is_taken {
+            Arc::new(ServiceConfig::clone(original))
+        } else {
+            original.clone()
+        };
         let files = FileLog::new(read);
         let read: ReadFile<'_> = &|path| files.read(path);
-        let failed = |key: &'static str| move |error| StartError::Tls { part: format!("[service.{}] {key}", service.name), error };
+        let failed = |key: &'static str| {
+            move |error| StartError::Tls {
+                part: format!("[service.{}] {key}", service.name),
+                error,
+            }
+        };
         let tls = if speaks_tls(service) {
-            let loaded = UpstreamTls::load(&service.tls, service.protocol, shared.roots, read, wall);
+            let loaded =
+                UpstreamTls::load(&service.tls, service.protocol, shared.roots, read, wall);
             Some(Arc::new(loaded.map_err(failed("tls"))?))
         } else {
             None
         };
         let tokens_before = before.and_then(|before| before.credentials.as_ref());
-        let prepare = |credentials| ServiceCredentials::prepare(credentials, tokens_before, shared.roots, read, wall, shared.now);
-        let credentials = service.credentials.as_deref().map(prepare).transpose().map_err(failed("credentials"))?;
+        let prepare = |credentials| {
+            ServiceCredentials::prepare(
+                credentials,
+                tokens_before,
+                shared.roots,
+                read,
+                wall,
+                shared.now,
+            )
+        };
+        let credentials = service
+            .credentials
+            .as_deref()
+            .map(prepare)
+            .transpose()
+            .map_err(failed("credentials"))?;
         let methods_before = before.and_then(|before| before.methods.as_ref());
-        let prepare = |settings| GrpcMethods::prepare(settings, service, methods_before, gateway, &*shared.world.disk(), read);
-        let methods = service.grpc.as_deref().map(prepare).transpose().map_err(|DefinitionError { place, message: why }| {
-            let part = format!("[service.{}] grpc", service.name);
-            StartError::Definitions { part, place, why }
-        })?;
+        let prepare = |settings| {
+            GrpcMethods::prepare(
+                settings,
+                service,
+                methods_before,
+                gateway,
+                &*shared.world.disk(),
+                read,
+            )
+        };
+        let methods = service.grpc.as_deref().map(prepare).transpose().map_err(
+            |DefinitionError {
+                 place,
+                 message: why,
+             }| {
+                let part = format!("[service.{}] grpc", service.name);
+                StartError::Definitions { part, place, why }
+            },
+        )?;
         let breaker = match before {
             Some(before) => before.state.breaker().clone(),
             None => Arc::new(Breaker::new(&service.breaker, service.outlier.as_ref())),
@@ -121,7 +162,9 @@ impl LiveService {
         };
         // The new revision starts with the addresses that DNS lookups have found so far.
         let mut names = match before {
-            Some(before) => EndpointList::resume(service, &before.state.resolved().known, shared.now),
+            Some(before) => {
+                EndpointList::resume(service, &before.state.resolved().known, shared.now)
+            }
             None => EndpointList::new(service, shared.now),
         };
         for pods in &service.pods {
@@ -131,7 +174,14 @@ impl LiveService {
         }
         let upstreams = shared.upstreams;
         let now = shared.now;
-        let setup = EndpointSetup { service, tls: tls.as_ref(), breaker: &breaker, upstreams, node: &gateway.node, now };
+        let setup = EndpointSetup {
+            service,
+            tls: tls.as_ref(),
+            breaker: &breaker,
+            upstreams,
+            node: &gateway.node,
+            now,
+        };
         let was = before.map(|before| before.endpoints.load_full());
         let endpoints = Endpoints::new(names.endpoints().clone(), &setup, was.as_deref());
         let state = match before {
@@ -149,21 +199,45 @@ impl LiveService {
             methods,
             state,
             budget,
-            outcomes: before.map(|before| before.outcomes.for_next_revision()).unwrap_or_default(),
-            load: before.map_or_else(|| ServiceLoad::new(service.name.as_str()), |before| before.load.clone()),
-            overload_metrics: service.overload.map(|policy| OverloadMetrics::new(shared.metrics, service.name.as_str(), policy.mode)),
+            outcomes: before
+                .map(|before| before.outcomes.for_next_revision())
+                .unwrap_or_default(),
+            load: before.map_or_else(
+                || ServiceLoad::new(service.name.as_str()),
+                |before| before.load.clone(),
+            ),
+            overload_metrics: service.overload.map(|policy| {
+                OverloadMetrics::new(shared.metrics, service.name.as_str(), policy.mode)
+            }),
             metrics: ServiceMetrics::new(shared.metrics, service.name.as_str()),
         })
     }
 
     #[inline(always)]
     pub(crate) fn counter(&self, subjects: &Subjects) -> &Arc<OutcomeCounter> {
-        self.outcomes.counter.get(subjects, SubjectKind::Service, || self.service.name.as_str())
+        self.outcomes
+            .counter
+            .get(subjects, SubjectKind::Service, || {
+                self.service.name.as_str()
+            })
     }
 
     /// Replaces the endpoints. Those that stay keep their connections and their health.
-    pub(crate) fn set_endpoints(&self, located: Arc<[LocatedEndpoint]>, upstreams: &Upstreams, node: &NodeConfig, now: Instant) {
-        let setup = EndpointSetup { service: &self.service, tls: self.tls.as_ref(), breaker: self.state.breaker(), upstreams, node, now };
+    pub(crate) fn set_endpoints(
+        &self,
+        located: Arc<[LocatedEndpoint]>,
+        upstreams: &Upstreams,
+        node: &NodeConfig,
+        now: Instant,
+    ) {
+        let setup = EndpointSetup {
+            service: &self.service,
+            tls: self.tls.as_ref(),
+            breaker: self.state.breaker(),
+            upstreams,
+            node,
+            now,
+        };
         let endpoints = Endpoints::new(located, &setup, Some(&self.endpoints.load()));
         self.endpoints.store(Arc::new(endpoints));
     }
@@ -177,10 +251,19 @@ impl LiveService {
         if let Some(methods) = &self.methods {
             methods.activate(&self.service.name);
         }
-        for upstream in self.endpoints.load().upstreams.iter().filter(|upstream| upstream.target.tls) {
+        for upstream in self
+            .endpoints
+            .load()
+            .upstreams
+            .iter()
+            .filter(|upstream| upstream.target.tls)
+        {
             upstream.renew_tls(self.tls.clone());
         }
-        self.state.set_endpoints(self.endpoints.load().endpoint_set(&self.service, world), world.now());
+        self.state.set_endpoints(
+            self.endpoints.load().endpoint_set(&self.service, world),
+            world.now(),
+        );
     }
 }
 
@@ -188,7 +271,11 @@ impl LiveService {
 fn speaks_tls(service: &ServiceConfig) -> bool {
     service.endpoints.iter().any(|endpoint| endpoint.tls)
         || service.pods.iter().any(|pods| pods.tls)
-        || service.discovery.srv.as_ref().is_some_and(|lookup| lookup.tls)
+        || service
+            .discovery
+            .srv
+            .as_ref()
+            .is_some_and(|lookup| lookup.tls)
 }
 
 /// What [`Endpoints::new`] needs in addition to the addresses.
@@ -203,10 +290,25 @@ struct EndpointSetup<'a> {
 
 impl Endpoints {
     /// Builds the upstreams and the balancer. Endpoints that were in `before` keep their connections and balancing state.
-    fn new(located: Arc<[LocatedEndpoint]>, setup: &EndpointSetup<'_>, before: Option<&Self>) -> Self {
-        let EndpointSetup { service, tls, breaker, upstreams, node, now } = *setup;
+    fn new(
+        located: Arc<[LocatedEndpoint]>,
+        setup: &EndpointSetup<'_>,
+        before: Option<&Self>,
+    ) -> Self {
+        let EndpointSetup {
+            service,
+            tls,
+            breaker,
+            upstreams,
+            node,
+            now,
+        } = *setup;
         let adopt = |located: &LocatedEndpoint| {
-            let tls = if located.endpoint.tls { tls.cloned() } else { None };
+            let tls = if located.endpoint.tls {
+                tls.cloned()
+            } else {
+                None
+            };
             upstreams.find_or_create(service, located, tls, breaker, now)
         };
         let rank = |located: &LocatedEndpoint| {
@@ -214,9 +316,13 @@ impl Endpoints {
                 Locality::Region if service.spread.ignores_zones => Locality::Zone,
                 locality => locality,
             };
-            let is_region_degraded =
-                locality == Locality::Elsewhere && upstreams.is_region_unhealthy(service, located.endpoint.region.as_ref());
-            EndpointRank { priority: located.endpoint.priority, locality, is_region_degraded }
+            let is_region_degraded = locality == Locality::Elsewhere
+                && upstreams.is_region_unhealthy(service, located.endpoint.region.as_ref());
+            EndpointRank {
+                priority: located.endpoint.priority,
+                locality,
+                is_region_degraded,
+            }
         };
         let made: Vec<_> = located.iter().map(adopt).collect();
         let target = |(located, upstream): (&LocatedEndpoint, &Arc<Upstream>)| BalancerTarget {
@@ -231,8 +337,16 @@ impl Endpoints {
         if let Some(before) = before {
             balancer.inherit_from(&before.balancer, now);
         }
-        let ids = located.iter().map(|located| endpoint_id(&located.name())).collect();
-        Self { located, upstreams: made, balancer: Arc::new(balancer), ids }
+        let ids = located
+            .iter()
+            .map(|located| endpoint_id(&located.name()))
+            .collect();
+        Self {
+            located,
+            upstreams: made,
+            balancer: Arc::new(balancer),
+            ids,
+        }
     }
 
     /// Returns the endpoint to which a request is bound, or else what `balance` picks.
@@ -243,8 +357,15 @@ impl Endpoints {
         now: Instant,
         balance: impl FnOnce() -> Option<usize>,
     ) -> Option<usize> {
-        let is_unreachable = |upstream: &Upstream| !upstream.load.is_eligible(now) && upstream.outage.last_failure(now).is_some();
-        affinity.endpoint(&self.ids, tried, |at| self.balancer.is_draining(at) || is_unreachable(&self.upstreams[at]), balance)
+        let is_unreachable = |upstream: &Upstream| {
+            !upstream.load.is_eligible(now) && upstream.outage.last_failure(now).is_some()
+        };
+        affinity.endpoint(
+            &self.ids,
+            tried,
+            |at| self.balancer.is_draining(at) || is_unreachable(&self.upstreams[at]),
+            balance,
+        )
     }
 
     fn endpoint_set(&self, service: &Arc<ServiceConfig>, world: &Arc<dyn World>) -> EndpointSet {
@@ -258,7 +379,12 @@ impl Endpoints {
             service: service.clone(),
             located: self.located.clone(),
             balancer: self.balancer.clone(),
-            endpoints: self.located.iter().zip(&self.upstreams).map(watched).collect(),
+            endpoints: self
+                .located
+                .iter()
+                .zip(&self.upstreams)
+                .map(watched)
+                .collect(),
         }
     }
 }

@@ -22,7 +22,11 @@ pub struct PurgeScopes {
 }
 
 impl PurgeScopes {
-    pub(super) fn prepare(gateway: &GatewayConfig, uses_cache: bool, previous: Option<&Self>) -> Self {
+    pub(super) fn prepare(
+        gateway: &GatewayConfig,
+        uses_cache: bool,
+        previous: Option<&Self>,
+    ) -> Self {
         let with_cache = gateway
             .routes
             .iter()
@@ -31,7 +35,9 @@ impl PurgeScopes {
             .filter_map(|route| route.place.document())
             .collect::<BTreeSet<_>>();
         Self {
-            confinements: previous.map(|previous| previous.confinements.clone()).unwrap_or_default(),
+            confinements: previous
+                .map(|previous| previous.confinements.clone())
+                .unwrap_or_default(),
             has_objects: gateway.objects.is_some(),
             with_cache: with_cache.into_iter().map(Arc::from).collect(),
         }
@@ -45,12 +51,20 @@ impl PurgeScopes {
     pub(crate) fn of(&self, document: Option<&str>) -> Vec<Option<&str>> {
         let confinements = self.confinements.load();
         match document.and_then(|document| confinements.get(document)) {
-            Some(patterns) => {
-                self.with_cache.iter().filter(|name| is_within_confinement(patterns, name)).map(|name| Some(&**name)).collect()
-            }
+            Some(patterns) => self
+                .with_cache
+                .iter()
+                .filter(|name| is_within_confinement(patterns, name))
+                .map(|name| Some(&**name))
+                .collect(),
             None if !self.has_objects => vec![None],
             None => match document.and_then(namespace_of) {
-                Some(own) => self.with_cache.iter().filter(|name| namespace_of(name) == Some(own)).map(|name| Some(&**name)).collect(),
+                Some(own) => self
+                    .with_cache
+                    .iter()
+                    .filter(|name| namespace_of(name) == Some(own))
+                    .map(|name| Some(&**name))
+                    .collect(),
                 None => vec![None],
             },
         }

@@ -16,22 +16,50 @@ impl TransparentRoutes {
     /// Collects the listeners of transparent routes, which pass requests on as they were sent, and the headers that select a route or
     /// identify a caller. `None` if no route is transparent.
     pub(super) fn of(gateway: &GatewayConfig) -> Option<Self> {
-        let named = || gateway.routes.iter().filter(|route| route.transparent).map(|route| &route.matcher.listeners);
+        let named = || {
+            gateway
+                .routes
+                .iter()
+                .filter(|route| route.transparent)
+                .map(|route| &route.matcher.listeners)
+        };
         named().next()?;
-        let matched = gateway.routes.iter().flat_map(|route| route.matcher.headers.iter().map(|(name, _)| (name, &route.matcher.host)));
-        let identifying = gateway.providers.iter().flat_map(|provider| provider.headers()).chain(&gateway.node.client_ip_headers);
+        let matched = gateway.routes.iter().flat_map(|route| {
+            route
+                .matcher
+                .headers
+                .iter()
+                .map(|(name, _)| (name, &route.matcher.host))
+        });
+        let identifying = gateway
+            .providers
+            .iter()
+            .flat_map(|provider| provider.headers())
+            .chain(&gateway.node.client_ip_headers);
         let mut deciding_headers = HashMap::<_, HashSet<_>>::new();
         for (name, host) in matched.chain(identifying.map(|name| (name, &HostPattern::Any))) {
-            deciding_headers.entry(hyphened(name)).or_default().insert(host.clone());
+            deciding_headers
+                .entry(hyphened(name))
+                .or_default()
+                .insert(host.clone());
         }
-        Some(Self { listeners: named().all(|names| !names.is_empty()).then(|| named().flatten().cloned().collect()), deciding_headers })
+        Some(Self {
+            listeners: named()
+                .all(|names| !names.is_empty())
+                .then(|| named().flatten().cloned().collect()),
+            deciding_headers,
+        })
     }
 
     pub(crate) fn are_at(&self, listener: &ListenerName) -> bool {
-        self.listeners.as_ref().is_none_or(|names| names.contains(listener))
+        self.listeners
+            .as_ref()
+            .is_none_or(|names| names.contains(listener))
     }
 
     pub(crate) fn decides_by(&self, hyphened: &str, host: &str) -> bool {
-        self.deciding_headers.get(hyphened).is_some_and(|hosts| hosts.iter().any(|own| own.covers(host)))
+        self.deciding_headers
+            .get(hyphened)
+            .is_some_and(|hosts| hosts.iter().any(|own| own.covers(host)))
     }
 }

@@ -11,14 +11,24 @@ pub(super) fn take_over(
     table: &RoutingTable,
     mut prepare: impl FnMut(&Arc<Route>) -> Arc<LiveRoute>,
 ) -> (Vec<Arc<LiveRoute>>, Vec<Arc<LiveRoute>>) {
-    let Some(previous) = previous else { return (table.iter().map(prepare).collect(), Vec::new()) };
+    let Some(previous) = previous else {
+        return (table.iter().map(prepare).collect(), Vec::new());
+    };
     let before = &previous.gateway.routes;
     let mut others = Vec::new();
     // Where the next route was, if it follows the same route as before.
     let mut next = 0;
     let live = |route: &Arc<Route>| {
-        let is_at = |position: &usize| before.as_slice().get(*position).is_some_and(|known| Arc::ptr_eq(known, route));
-        let Some(position) = Some(next).filter(is_at).or_else(|| before.position_of_slot(route).filter(is_at)) else {
+        let is_at = |position: &usize| {
+            before
+                .as_slice()
+                .get(*position)
+                .is_some_and(|known| Arc::ptr_eq(known, route))
+        };
+        let Some(position) = Some(next)
+            .filter(is_at)
+            .or_else(|| before.position_of_slot(route).filter(is_at))
+        else {
             let prepared = prepare(route);
             others.push(prepared.clone());
             return prepared;

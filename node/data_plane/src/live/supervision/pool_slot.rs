@@ -54,7 +54,11 @@ impl PoolSlot {
         };
         let (child, actor) = pool_controller::child(service, endpoint, Arc::new(connections));
         service.add(child)?;
-        Ok(Arc::new(Self { upstream: upstream.clone(), actor, use_watch: Mutex::default() }))
+        Ok(Arc::new(Self {
+            upstream: upstream.clone(),
+            actor,
+            use_watch: Mutex::default(),
+        }))
     }
 
     pub(super) fn id(&self) -> &ActorPath {
@@ -106,7 +110,15 @@ impl ConnectionPool for UpstreamConnectionPool {
     fn policy(&self) -> PoolPolicy {
         let policy = self.upstream.policy();
         // An endpoint that is drained needs no idle connections. Those that are open then show how many requests are left.
-        if self.upstream.load.is_leaving() { PoolPolicy { warm: 0, idle: Duration::ZERO, ..policy } } else { policy }
+        if self.upstream.load.is_leaving() {
+            PoolPolicy {
+                warm: 0,
+                idle: Duration::ZERO,
+                ..policy
+            }
+        } else {
+            policy
+        }
     }
 
     fn retired_at(&self) -> Option<Instant> {

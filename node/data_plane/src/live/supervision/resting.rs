@@ -52,9 +52,11 @@ impl UseWatch {
 /// connection. If so, its next upstream connection is reported, so that the actors can start.
 pub(super) fn try_rest(live: &LiveService) -> bool {
     let service = &live.service;
-    let finds_endpoints =
-        !service.pods.is_empty() || service.discovery.srv.is_some() || service.endpoints.iter().any(config::Endpoint::needs_lookup);
-    let has_tasks = live.credentials.iter().any(|it| it.tokens().is_some()) || live.methods.iter().any(|it| it.reflected().is_some());
+    let finds_endpoints = !service.pods.is_empty()
+        || service.discovery.srv.is_some()
+        || service.endpoints.iter().any(config::Endpoint::needs_lookup);
+    let has_tasks = live.credentials.iter().any(|it| it.tokens().is_some())
+        || live.methods.iter().any(|it| it.reflected().is_some());
     if finds_endpoints || has_tasks || service.health.is_some() || service.pool.warm > 0 {
         return false;
     }
@@ -62,21 +64,35 @@ pub(super) fn try_rest(live: &LiveService) -> bool {
     for upstream in upstreams {
         upstream.first_use.expect();
     }
-    upstreams.iter().all(|upstream| upstream.open_connections() == 0)
+    upstreams
+        .iter()
+        .all(|upstream| upstream.open_connections() == 0)
 }
 
 impl ServiceActors {
     fn slots(&self) -> impl Iterator<Item = &Arc<ActorSlot>> {
         let service = self.service_actor.iter().map(|actor| actor.slot());
-        [self.branch.slot()].into_iter().chain(service).chain(self.pools.values().map(|pool| pool.slot()))
+        [self.branch.slot()]
+            .into_iter()
+            .chain(service)
+            .chain(self.pools.values().map(|pool| pool.slot()))
     }
 
     /// Whether the service's actors can be stopped without loss: no ejection to end, no pool to drain, no failure to report.
     fn are_needless(&self, live: &LiveService, now: Instant) -> bool {
-        let is_uneventful = |status: ActorStatus| status.restarts == 0 && status.state == ActorState::Running && status.busy.is_none();
-        self.pools.values().all(|pool| pool.upstream().retired_at().is_none())
+        let is_uneventful = |status: ActorStatus| {
+            status.restarts == 0 && status.state == ActorState::Running && status.busy.is_none()
+        };
+        self.pools
+            .values()
+            .all(|pool| pool.upstream().retired_at().is_none())
             && self.slots().map(|slot| slot.status()).all(is_uneventful)
-            && live.state.report(now).endpoints.iter().all(|report| report.verdict == EndpointVerdict::Healthy)
+            && live
+                .state
+                .report(now)
+                .endpoints
+                .iter()
+                .all(|report| report.verdict == EndpointVerdict::Healthy)
     }
 }
 
@@ -88,7 +104,10 @@ impl Supervision {
             loop {
                 let it = self.clone();
                 // This may wait for a reload that is being applied.
-                offload(&*self.environment.world, move || it.note_first_use(it.outbound.upstreams.used.take())).await;
+                offload(&*self.environment.world, move || {
+                    it.note_first_use(it.outbound.upstreams.used.take())
+                })
+                .await;
                 used.wait().await;
             }
         };
@@ -123,11 +142,19 @@ impl Supervision {
             }
             if entry.use_watch.update(all) {
                 // Fails only if the supervisor has stopped, with the node.
-                let _ = entry.service_actor.as_ref().map(|actor| actor.send(ServiceCommand::EndpointsChanged));
+                let _ = entry
+                    .service_actor
+                    .as_ref()
+                    .map(|actor| actor.send(ServiceCommand::EndpointsChanged));
             }
             let quiet_looks = entry.use_watch.quiet_looks;
-            let unused = (quiet_looks > 0 && quiet_looks.is_multiple_of(UNUSED_LOOKS)).then(|| entry.applied.upgrade()).flatten();
-            let Some(live) = unused.filter(|live| entry.are_needless(live, now) && try_rest(live)) else { return true };
+            let unused = (quiet_looks > 0 && quiet_looks.is_multiple_of(UNUSED_LOOKS))
+                .then(|| entry.applied.upgrade())
+                .flatten();
+            let Some(live) = unused.filter(|live| entry.are_needless(live, now) && try_rest(live))
+            else {
+                return true;
+            };
             live.state.set_unwatched(true);
             entry.branch.slot().mark_going_to_rest();
             self.services.remove(entry.branch.id());
@@ -148,7 +175,11 @@ impl Supervision {
             {
                 self.update_service(&mut services, live, now, &mut failed);
                 if start_at_once {
-                    for slot in services.get(&name).into_iter().flat_map(ServiceActors::slots) {
+                    for slot in services
+                        .get(&name)
+                        .into_iter()
+                        .flat_map(ServiceActors::slots)
+                    {
                         slot.mark_waking();
                     }
                 }
@@ -166,14 +197,36 @@ impl Supervision {
         actors: Option<&ServiceActors>,
         now: Instant,
     ) {
-        let (mut kept, ids) = current.map(|live| (live.endpoints.load().upstreams.clone(), self.actors_of(live))).unwrap_or_default();
-        kept.extend(actors.iter().flat_map(|actors| actors.pools.values()).map(|pool| pool.upstream().clone()));
+        let (mut kept, ids) = current
+            .map(|live| {
+                (
+                    live.endpoints.load().upstreams.clone(),
+                    self.actors_of(live),
+                )
+            })
+            .unwrap_or_default();
+        kept.extend(
+            actors
+                .iter()
+                .flat_map(|actors| actors.pools.values())
+                .map(|pool| pool.upstream().clone()),
+        );
         let kept: BTreeSet<_> = kept.iter().map(Arc::as_ptr).collect();
         // The first connection may have come just now.
-        for upstream in before.endpoints.load().upstreams.iter().filter(|upstream| !kept.contains(&Arc::as_ptr(upstream))) {
+        for upstream in before
+            .endpoints
+            .load()
+            .upstreams
+            .iter()
+            .filter(|upstream| !kept.contains(&Arc::as_ptr(upstream)))
+        {
             drain_detached(upstream.clone(), now, self.environment.world.clone());
         }
-        for (id, kind, _) in self.actors_of(before).into_iter().filter(|actor| actors.is_none() && !ids.contains(actor)) {
+        for (id, kind, _) in self
+            .actors_of(before)
+            .into_iter()
+            .filter(|actor| actors.is_none() && !ids.contains(actor))
+        {
             self.tree().note_removed(id, kind);
         }
     }
@@ -182,8 +235,19 @@ impl Supervision {
     fn actors_of(&self, live: &LiveService) -> Vec<(ActorPath, &'static str, u64)> {
         let branch = self.services.id().child(live.service.name.as_str());
         let endpoints = live.endpoints.load();
-        let pools = endpoints.upstreams.iter().map(|upstream| (pool_id(&branch, &upstream.target.endpoint_name()), "pool", 1));
-        pools.chain([(branch.child("service"), "service", 1), (branch.clone(), "supervisor", 0)]).collect()
+        let pools = endpoints.upstreams.iter().map(|upstream| {
+            (
+                pool_id(&branch, &upstream.target.endpoint_name()),
+                "pool",
+                1,
+            )
+        });
+        pools
+            .chain([
+                (branch.child("service"), "service", 1),
+                (branch.clone(), "supervisor", 0),
+            ])
+            .collect()
     }
 
     /// Returns the configured services that are in use: those with actors or upstream connections. In the other services, no endpoint is
@@ -191,8 +255,14 @@ impl Supervision {
     pub fn awake<'s>(&self, snapshot: &'s Snapshot) -> Vec<&'s Arc<LiveService>> {
         let services = self.lock_services();
         let seldom_used = lock(&self.seldom_used);
-        let without_actors = seldom_used.keys().filter(|name| !services.contains_key(*name));
-        services.keys().chain(without_actors).filter_map(|name| snapshot.service(name)).collect()
+        let without_actors = seldom_used
+            .keys()
+            .filter(|name| !services.contains_key(*name));
+        services
+            .keys()
+            .chain(without_actors)
+            .filter_map(|name| snapshot.service(name))
+            .collect()
     }
 
     /// Returns the status of all actors, including resting ones. Parents come before their children, siblings are sorted by name.
@@ -200,7 +270,11 @@ impl Supervision {
         let mut all = self.tree().statuses();
         let present: BTreeSet<ActorPath> = all.iter().map(|status| status.id.clone()).collect();
         let snapshot = self.snapshot.load_full();
-        let resting = snapshot.services.iter().flat_map(|live| self.actors_of(live)).filter(|(id, ..)| !present.contains(id));
+        let resting = snapshot
+            .services
+            .iter()
+            .flat_map(|live| self.actors_of(live))
+            .filter(|(id, ..)| !present.contains(id));
         all.extend(resting.map(|(id, kind, bound)| ActorSlot::resting_status(id, kind, bound)));
         all.sort_by(|a, b| a.id.cmp(&b.id));
         all
@@ -209,13 +283,25 @@ impl Supervision {
     /// Finds an actor by its id, and starts it if it was suspended because its service is idle.
     pub fn find(self: &Arc<Self>, id: &ActorPath) -> Option<TreeEntry> {
         let snapshot = self.snapshot.load_full();
-        let name = if self.services.id().covers(id) { id.segments().nth(2) } else { None };
-        let live = snapshot.services.iter().find(|live| Some(live.service.name.as_str()) == name);
+        let name = if self.services.id().covers(id) {
+            id.segments().nth(2)
+        } else {
+            None
+        };
+        let live = snapshot
+            .services
+            .iter()
+            .find(|live| Some(live.service.name.as_str()) == name);
         let slot = live.and_then(|live| {
             self.wake([live.service.name.clone()]);
-            self.lock_services().get(&live.service.name)?.slots().find(|slot| slot.id() == id).cloned()
+            self.lock_services()
+                .get(&live.service.name)?
+                .slots()
+                .find(|slot| slot.id() == id)
+                .cloned()
         });
-        slot.map(TreeEntry::Present).or_else(|| self.tree().find(id))
+        slot.map(TreeEntry::Present)
+            .or_else(|| self.tree().find(id))
     }
 }
 
@@ -227,7 +313,10 @@ mod tests {
     fn only_the_first_request_after_a_quiet_time_wakes_an_actor() {
         let mut watch = UseWatch::default();
         let counts = [1, 2, 2, 3, 3, 3, 3, 3, 3, 4, 5];
-        let woken: Vec<u64> = counts.into_iter().filter(|count| watch.update(*count)).collect();
+        let woken: Vec<u64> = counts
+            .into_iter()
+            .filter(|count| watch.update(*count))
+            .collect();
         assert_eq!(woken, [4]);
     }
 }

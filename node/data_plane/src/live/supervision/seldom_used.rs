@@ -42,13 +42,27 @@ impl RecentUse {
 }
 
 fn request_count(live: &LiveService) -> u64 {
-    live.endpoints.load().upstreams.iter().map(|upstream| upstream.load.picks()).sum()
+    live.endpoints
+        .load()
+        .upstreams
+        .iter()
+        .map(|upstream| upstream.load.picks())
+        .sum()
 }
 
 /// Whether an endpoint is out of rotation, or its last connection has failed. Only services that are in use are searched for problems.
 fn has_failing_endpoint(live: &LiveService, now: Instant) -> bool {
-    live.endpoints.load().upstreams.iter().any(|upstream| upstream.outage.last_failure(now).is_some())
-        || live.state.report(now).endpoints.iter().any(|report| report.verdict != EndpointVerdict::Healthy)
+    live.endpoints
+        .load()
+        .upstreams
+        .iter()
+        .any(|upstream| upstream.outage.last_failure(now).is_some())
+        || live
+            .state
+            .report(now)
+            .endpoints
+            .iter()
+            .any(|report| report.verdict != EndpointVerdict::Healthy)
 }
 
 impl Supervision {
@@ -56,13 +70,20 @@ impl Supervision {
     /// services have any, and begins to count the requests of the rest.
     pub(super) fn note_first_use(self: &Arc<Self>, mut names: BTreeSet<ServiceName>) {
         let room = AWAKE_AT_ONCE.saturating_sub(self.lock_services().len());
-        self.wake((0..room).map_while(|_| names.pop_first()).collect::<Vec<_>>());
+        self.wake(
+            (0..room)
+                .map_while(|_| names.pop_first())
+                .collect::<Vec<_>>(),
+        );
         let now = self.environment.world.now();
         let snapshot = self.snapshot.load_full();
         let mut seldom_used = lock(&self.seldom_used);
         for name in names {
             if let Some(live) = snapshot.service(&name) {
-                seldom_used.entry(name).or_insert_with(|| RecentUse { since: now, count: request_count(live) });
+                seldom_used.entry(name).or_insert_with(|| RecentUse {
+                    since: now,
+                    count: request_count(live),
+                });
             }
         }
     }
@@ -75,7 +96,9 @@ impl Supervision {
         let mut need_actors = Vec::new();
         let services = self.lock_services();
         lock(&self.seldom_used).retain(|name, recent| {
-            let Some(live) = snapshot.service(name) else { return false };
+            let Some(live) = snapshot.service(name) else {
+                return false;
+            };
             if services.contains_key(name) {
                 return false;
             }
@@ -84,7 +107,10 @@ impl Supervision {
                 upstream.close_idle(ReapCriteria::of(&upstream.policy()));
             }
             // Before the look at failures, because a connection counts as open until its failure is recorded.
-            let is_in_use = upstreams.iter().any(|upstream| upstream.open_connections() > 0) || !try_rest(live);
+            let is_in_use = upstreams
+                .iter()
+                .any(|upstream| upstream.open_connections() > 0)
+                || !try_rest(live);
             if has_failing_endpoint(live, now) || recent.is_busy(request_count(live), now) {
                 need_actors.push(name.clone());
                 return false;
@@ -104,8 +130,13 @@ mod tests {
     #[expect(clippy::disallowed_methods, reason = "any moment will do")]
     fn a_request_a_second_never_makes_a_service_busy_and_a_burst_does() {
         let start = Instant::now();
-        let mut recent = RecentUse { since: start, count: 0 };
-        assert!((1..100).all(|second| !recent.is_busy(second, start + Duration::from_secs(second))));
+        let mut recent = RecentUse {
+            since: start,
+            count: 0,
+        };
+        assert!(
+            (1..100).all(|second| !recent.is_busy(second, start + Duration::from_secs(second)))
+        );
         assert!(recent.is_busy(99 + BUSY_REQUESTS, start + Duration::from_secs(100)));
     }
 }

@@ -20,16 +20,20 @@ pub(super) struct NodeServiceEnvironment {
 
 impl NodeServiceEnvironment {
     pub(super) fn new(supervision: &Arc<Supervision>) -> Arc<Self> {
-        Arc::new(Self { supervision: Arc::downgrade(supervision) })
+        Arc::new(Self {
+            supervision: Arc::downgrade(supervision),
+        })
     }
 }
 
 impl ServiceEnvironment for NodeServiceEnvironment {
     fn lookup(&self, question: DnsQuery) -> BoxFuture<'static, DnsResponse> {
-        let resolver = self
-            .supervision
-            .upgrade()
-            .map(|supervision| (supervision.outbound.world.clone(), supervision.outbound.upstreams.name_servers.get()));
+        let resolver = self.supervision.upgrade().map(|supervision| {
+            (
+                supervision.outbound.world.clone(),
+                supervision.outbound.upstreams.name_servers.get(),
+            )
+        });
         Box::pin(async move {
             match resolver {
                 Some((world, servers)) => world.lookup(&servers, &question).await,
@@ -40,35 +44,72 @@ impl ServiceEnvironment for NodeServiceEnvironment {
 
     fn known_pods(&self, service: &KubernetesService) -> Option<Arc<ServicePods>> {
         let supervision = self.supervision.upgrade()?;
-        supervision.outbound.pods.known(&supervision.snapshot.load().gateway, service)
+        supervision
+            .outbound
+            .pods
+            .known(&supervision.snapshot.load().gateway, service)
     }
 
-    fn next_pods(&self, service: &KubernetesService, known: Option<Arc<ServicePods>>) -> BoxFuture<'static, Option<Arc<ServicePods>>> {
+    fn next_pods(
+        &self,
+        service: &KubernetesService,
+        known: Option<Arc<ServicePods>>,
+    ) -> BoxFuture<'static, Option<Arc<ServicePods>>> {
         match self.supervision.upgrade() {
-            Some(supervision) => supervision.outbound.pods.next(&supervision.snapshot.load().gateway, service, known),
+            Some(supervision) => {
+                supervision
+                    .outbound
+                    .pods
+                    .next(&supervision.snapshot.load().gateway, service, known)
+            }
             None => Box::pin(std::future::ready(None)),
         }
     }
 
-    fn publish(&self, service: Arc<ServiceConfig>, endpoints: Arc<[LocatedEndpoint]>) -> BoxFuture<'static, ()> {
+    fn publish(
+        &self,
+        service: Arc<ServiceConfig>,
+        endpoints: Arc<[LocatedEndpoint]>,
+    ) -> BoxFuture<'static, ()> {
         let supervision = self.supervision.upgrade();
         Box::pin(async move {
-            let Some(supervision) = supervision else { return };
+            let Some(supervision) = supervision else {
+                return;
+            };
             let world = supervision.outbound.world.clone();
             // This waits for a reload that is being applied, and building a hash ring takes long: too long for a thread that serves.
-            offload(&*world, move || log_unsupervised(&supervision.publish(&service, endpoints))).await;
+            offload(&*world, move || {
+                log_unsupervised(&supervision.publish(&service, endpoints))
+            })
+            .await;
         })
     }
 
     fn node_count(&self, service: &str) -> u32 {
-        let Some(cluster) = self.supervision.upgrade().and_then(|supervision| supervision.cluster.clone()) else { return 1 };
+        let Some(cluster) = self
+            .supervision
+            .upgrade()
+            .and_then(|supervision| supervision.cluster.clone())
+        else {
+            return 1;
+        };
         let view = cluster.view();
-        let neighbours = view.of_region(&view.region).filter(|member| member.is_alive());
-        let first = neighbours.max_by_key(|member| cluster::stable_hash(&[service.as_bytes(), member.name.as_bytes()]));
-        if first.is_none_or(|first| first.name == view.me) { 1 } else { u32::try_from(view.alive().count()).unwrap_or(u32::MAX) }
+        let neighbours = view
+            .of_region(&view.region)
+            .filter(|member| member.is_alive());
+        let first = neighbours.max_by_key(|member| {
+            cluster::stable_hash(&[service.as_bytes(), member.name.as_bytes()])
+        });
+        if first.is_none_or(|first| first.name == view.me) {
+            1
+        } else {
+            u32::try_from(view.alive().count()).unwrap_or(u32::MAX)
+        }
     }
 
     fn warn_too_many_addresses(&self, name: &str, found: usize, used: usize) {
-        log::write_line(format_args!("discovery: {name} has {found} addresses or targets, of which {used} are used"));
+        log::write_line(format_args!(
+            "discovery: {name} has {found} addresses or targets, of which {used} are used"
+        ));
     }
 }

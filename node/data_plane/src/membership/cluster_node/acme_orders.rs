@@ -10,9 +10,17 @@ const REPLICATION_WAIT: Duration = Duration::from_secs(3);
 
 impl OrderingMember for ClusterNode {
     fn place_for(&self, task: &str) -> Option<usize> {
-        let (view, slot) = (self.gossip.view(), placement::hash_slot(placement::member_id(task)));
-        let others = view.members.iter().filter(|(name, member)| member.is_alive() && **name != view.me);
-        others.map(|(name, _)| usize::from(placement::owner(slot, [&**name, &*view.me]) == Some(0))).reduce(|before, one| before + one)
+        let (view, slot) = (
+            self.gossip.view(),
+            placement::hash_slot(placement::member_id(task)),
+        );
+        let others = view
+            .members
+            .iter()
+            .filter(|(name, member)| member.is_alive() && **name != view.me);
+        others
+            .map(|(name, _)| usize::from(placement::owner(slot, [&**name, &*view.me]) == Some(0)))
+            .reduce(|before, one| before + one)
     }
 
     fn send(&self, record: &Record) {
@@ -20,6 +28,11 @@ impl OrderingMember for ClusterNode {
     }
 
     fn wait_for<'a>(&'a self, record: &'a Record) -> BoxFuture<'a, ()> {
-        Box::pin(async move { drop(self.wait_for_replication(record.id, record.stamp(), false, REPLICATION_WAIT).await) })
+        Box::pin(async move {
+            drop(
+                self.wait_for_replication(record.id, record.stamp(), false, REPLICATION_WAIT)
+                    .await,
+            )
+        })
     }
 }

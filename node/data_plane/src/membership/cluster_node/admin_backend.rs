@@ -2,8 +2,13 @@
 
 use super::{ClusterNode, peer_handler::HOPS};
 use crate::membership::member_api::NO_SUCH_PATH;
-use crate::membership::member_api::{ClusterBackend, ForgetRequest, MemberAnswer, MemberApiReply, MemberApiRequest, MemberLocation};
-use api::members::{ClusterMember, MemberLink, MemberView, MemberViews, RegionEndpoints, RegionReport, SeenMembers, UnseenMember};
+use crate::membership::member_api::{
+    ClusterBackend, ForgetRequest, MemberAnswer, MemberApiReply, MemberApiRequest, MemberLocation,
+};
+use api::members::{
+    ClusterMember, MemberLink, MemberView, MemberViews, RegionEndpoints, RegionReport, SeenMembers,
+    UnseenMember,
+};
 use cluster::{
     gossip::Membership,
     lock,
@@ -34,20 +39,46 @@ type Sightings = BTreeMap<String, String>;
 impl ClusterBackend for ClusterNode {
     fn members(&self, now: Instant) -> Vec<ClusterMember> {
         let view = self.operator_view();
-        let links: BTreeMap<Arc<str>, LinkStatus> = self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link)).collect();
-        let ours = view.members.get(&view.me).map(|me| me.info.configuration.clone());
-        view.members.values().map(|member| cluster_member(&view, member, links.get(&member.name), ours.as_deref(), now)).collect()
+        let links: BTreeMap<Arc<str>, LinkStatus> = self
+            .peers
+            .links()
+            .into_iter()
+            .map(|link| (link.peer.node.clone(), link))
+            .collect();
+        let ours = view
+            .members
+            .get(&view.me)
+            .map(|me| me.info.configuration.clone());
+        view.members
+            .values()
+            .map(|member| {
+                cluster_member(&view, member, links.get(&member.name), ours.as_deref(), now)
+            })
+            .collect()
     }
 
     fn visible_members(&self, _now: Instant) -> SeenMembers {
         let view = self.operator_view();
-        let generations = view.alive().map(|member| (member.name.to_string(), member.generation)).collect();
-        SeenMembers { by: view.me.to_string(), sees: own_sightings(&view), generations }
+        let generations = view
+            .alive()
+            .map(|member| (member.name.to_string(), member.generation))
+            .collect();
+        SeenMembers {
+            by: view.me.to_string(),
+            sees: own_sightings(&view),
+            generations,
+        }
     }
 
     fn locate(&self, member: &str) -> Option<MemberLocation> {
         let view = self.operator_view();
-        view.members.contains_key(member).then(|| if *view.me == *member { MemberLocation::Local } else { MemberLocation::Remote })
+        view.members.contains_key(member).then(|| {
+            if *view.me == *member {
+                MemberLocation::Local
+            } else {
+                MemberLocation::Remote
+            }
+        })
     }
 
     fn join(&self, seed: SeedAddress) {
@@ -76,18 +107,33 @@ impl ClusterBackend for ClusterNode {
         if !self.gossip.forget(&forget) && !had_missing_peers {
             return Vec::new();
         }
-        let gone: Vec<Arc<str>> =
-            view.members.values().filter(|member| meant(member) && !member.is_alive()).map(|member| member.name.clone()).collect();
+        let gone: Vec<Arc<str>> = view
+            .members
+            .values()
+            .filter(|member| meant(member) && !member.is_alive())
+            .map(|member| member.name.clone())
+            .collect();
         let store = self.store.clone();
         let names = gone.clone();
         let world = self.world.clone();
         // If the store cannot be written, the members are forgotten until this node restarts.
-        drop(tokio::spawn(async move { offload(&*world, move || store.forget(|peer| names.contains(&peer.name))).await }));
+        drop(tokio::spawn(async move {
+            offload(&*world, move || {
+                store.forget(|peer| names.contains(&peer.name))
+            })
+            .await
+        }));
         gone.iter().map(ToString::to_string).collect()
     }
 }
 
-fn cluster_member(view: &ClusterView, member: &Member, link: Option<&LinkStatus>, ours: Option<&str>, now: Instant) -> ClusterMember {
+fn cluster_member(
+    view: &ClusterView,
+    member: &Member,
+    link: Option<&LinkStatus>,
+    ours: Option<&str>,
+    now: Instant,
+) -> ClusterMember {
     let (seen, gone) = match member.liveness {
         MemberLiveness::Alive => ("alive", None),
         MemberLiveness::Gone { since } => ("gone", Some(now.saturating_duration_since(since))),
@@ -111,7 +157,8 @@ fn cluster_member(view: &ClusterView, member: &Member, link: Option<&LinkStatus>
         build: info.build.to_string(),
         protocol: [info.protocol.0, info.protocol.1],
         configuration: info.configuration.to_string(),
-        configuration_differs: ours.is_some_and(|ours| !info.configuration.is_empty() && *ours != *info.configuration),
+        configuration_differs: ours
+            .is_some_and(|ours| !info.configuration.is_empty() && *ours != *info.configuration),
         load_percent: info.load,
         representative: topology::representatives(view, &info.region).contains(&member.name),
         told_by,
@@ -135,13 +182,25 @@ fn member_link(link: &LinkStatus) -> MemberLink {
 
 /// The members that this node sees, as `alive` or `gone`. Members that have left are omitted.
 fn own_sightings(view: &ClusterView) -> Sightings {
-    let others = view.members.values().filter(|member| member.liveness != MemberLiveness::Left);
-    others.map(|member| (member.name.to_string(), if member.is_alive() { "alive" } else { "gone" }.to_string())).collect()
+    let others = view
+        .members
+        .values()
+        .filter(|member| member.liveness != MemberLiveness::Left);
+    others
+        .map(|member| {
+            (
+                member.name.to_string(),
+                if member.is_alive() { "alive" } else { "gone" }.to_string(),
+            )
+        })
+        .collect()
 }
 
 /// Parses a member's response from [`SEES_PATH`]. `None` if it is malformed or empty, since a member sees at least itself.
 pub(super) fn read_seen_members(page: &Value) -> Option<SeenMembers> {
-    SeenMembers::deserialize(page).ok().filter(|seen| !seen.sees.is_empty())
+    SeenMembers::deserialize(page)
+        .ok()
+        .filter(|seen| !seen.sees.is_empty())
 }
 
 fn visibility_name(cell: Visibility) -> &'static str {
@@ -168,7 +227,9 @@ impl ClusterNode {
     pub async fn visibility_matrix(&self) -> MemberViews {
         let mut views: BTreeMap<Arc<str>, Result<Sightings, String>> = BTreeMap::new();
         for MemberAnswer { member, page, .. } in self.ask_all_members(SEES_PATH, "").await {
-            let row = page.and_then(|page| read_seen_members(&page).ok_or_else(|| "its response is not a view".to_string()));
+            let row = page.and_then(|page| {
+                read_seen_members(&page).ok_or_else(|| "its response is not a view".to_string())
+            });
             views.insert(member, row.map(|seen| seen.sees));
         }
         let view = self.operator_view();
@@ -179,30 +240,64 @@ impl ClusterNode {
     /// Requests an API path from the other live members concurrently, each with its own timeout. At most `ASKED_MAX` members are asked.
     pub async fn ask_all_members(&self, path: &str, query: &str) -> Vec<MemberAnswer> {
         let view = self.gossip.view();
-        let others: Vec<Arc<str>> =
-            view.alive().map(|member| member.name.clone()).filter(|name| *name != view.me).take(ASKED_MAX).collect();
-        futures_util::future::join_all(others.into_iter().map(|member| self.ask_member(member, path, query))).await
+        let others: Vec<Arc<str>> = view
+            .alive()
+            .map(|member| member.name.clone())
+            .filter(|name| *name != view.me)
+            .take(ASKED_MAX)
+            .collect();
+        futures_util::future::join_all(
+            others
+                .into_iter()
+                .map(|member| self.ask_member(member, path, query)),
+        )
+        .await
     }
 
-    pub(super) async fn ask_member(&self, member: Arc<str>, path: &str, query: &str) -> MemberAnswer {
-        let ask = AskRequest { to: member.to_string(), path: path.into(), query: query.into(), hops_left: HOPS };
+    pub(super) async fn ask_member(
+        &self,
+        member: Arc<str>,
+        path: &str,
+        query: &str,
+    ) -> MemberAnswer {
+        let ask = AskRequest {
+            to: member.to_string(),
+            path: path.into(),
+            query: query.into(),
+            hops_left: HOPS,
+        };
         let asked = self.world.wall_time();
-        let page = match tokio::time::timeout(ANSWER_TIMEOUT + self.extra_answer_time, self.forward_ask(None, ask)).await {
+        let page = match tokio::time::timeout(
+            ANSWER_TIMEOUT + self.extra_answer_time,
+            self.forward_ask(None, ask),
+        )
+        .await
+        {
             Err(_) => Err("it does not respond in time".to_string()),
             Ok(Err(why)) => Err(why.to_string()),
             Ok(Ok(reply)) if reply.status == 404 => Err(NO_SUCH_PATH.to_string()),
-            Ok(Ok(reply)) => serde_json::from_slice(&reply.body).map_err(|error| format!("its response is not JSON: {error}")),
+            Ok(Ok(reply)) => serde_json::from_slice(&reply.body)
+                .map_err(|error| format!("its response is not JSON: {error}")),
         };
-        MemberAnswer { member, page, waited: asked..self.world.wall_time() }
+        MemberAnswer {
+            member,
+            page,
+            waited: asked..self.world.wall_time(),
+        }
     }
 
     /// Returns an error answer for each member that is gone, and so cannot be asked.
     pub fn gone_members(&self, now: Instant) -> Vec<MemberAnswer> {
         let view = self.operator_view();
-        let gone = view.members.values().filter_map(|member| match member.liveness {
-            MemberLiveness::Gone { since } => Some((member.name.clone(), now.saturating_duration_since(since))),
-            MemberLiveness::Alive | MemberLiveness::Left => None,
-        });
+        let gone = view
+            .members
+            .values()
+            .filter_map(|member| match member.liveness {
+                MemberLiveness::Gone { since } => {
+                    Some((member.name.clone(), now.saturating_duration_since(since)))
+                }
+                MemberLiveness::Alive | MemberLiveness::Left => None,
+            });
         let wall = self.world.wall_time();
         let answer = |(member, span): (Arc<str>, Duration)| MemberAnswer {
             member,
@@ -214,7 +309,12 @@ impl ClusterNode {
 
     /// Requests an admin API path from another cluster member, directly or through other members.
     pub async fn request_member_page(&self, asked: &MemberApiRequest) -> MemberApiReply {
-        let ask = AskRequest { to: asked.member.clone(), path: asked.path.clone(), query: asked.query.clone(), hops_left: HOPS };
+        let ask = AskRequest {
+            to: asked.member.clone(),
+            path: asked.path.clone(),
+            query: asked.query.clone(),
+            hops_left: HOPS,
+        };
         match self.forward_ask(None, ask).await {
             Ok(reply) => MemberApiReply::Page {
                 status: u16::try_from(reply.status).unwrap_or_default(),
@@ -227,7 +327,11 @@ impl ClusterNode {
 
     pub(super) fn links_json(&self, _now: Instant) -> Value {
         let links = self.peers.links();
-        links.iter().map(|link| (link.peer.node.to_string(), json!(member_link(link)))).collect::<Map<String, Value>>().into()
+        links
+            .iter()
+            .map(|link| (link.peer.node.to_string(), json!(member_link(link))))
+            .collect::<Map<String, Value>>()
+            .into()
     }
 
     /// Returns the peers that this node should be linked with and is not, and why.
@@ -235,7 +339,13 @@ impl ClusterNode {
         self.peers
             .failed_links()
             .iter()
-            .map(|unlinked| json!({ "name": unlinked.node, "address": unlinked.address.to_string(), "why": unlinked.why }))
+            .map(|unlinked| {
+                json!({
+                    "name": unlinked.node,
+                    "address": unlinked.address.to_string(),
+                    "why": unlinked.why,
+                })
+            })
             .collect()
     }
 
@@ -256,17 +366,26 @@ impl ClusterNode {
 }
 
 /// Builds the matrix of which members see each other, with a row for each member that has not left.
-fn member_views(view: &ClusterView, mut views: BTreeMap<Arc<str>, Result<Sightings, String>>) -> MemberViews {
+fn member_views(
+    view: &ClusterView,
+    mut views: BTreeMap<Arc<str>, Result<Sightings, String>>,
+) -> MemberViews {
     let matrix = VisibilityMatrix::of(view);
-    let names: Vec<&Arc<str>> =
-        view.members.values().filter(|member| member.liveness != MemberLiveness::Left).map(|member| &member.name).collect();
+    let names: Vec<&Arc<str>> = view
+        .members
+        .values()
+        .filter(|member| member.liveness != MemberLiveness::Left)
+        .map(|member| &member.name)
+        .collect();
     let mut rows = Vec::new();
     let mut disagree = Vec::new();
     for by in &names {
         let gossiped = || {
             let cells = matrix.rows.get(*by)?.as_ref()?;
             let named = matrix.names.iter().zip(cells);
-            let sees: Sightings = named.map(|(name, cell)| (name.to_string(), visibility_name(*cell).to_string())).collect();
+            let sees: Sightings = named
+                .map(|(name, cell)| (name.to_string(), visibility_name(*cell).to_string()))
+                .collect();
             Some(sees)
         };
         let (sees, source, why) = match views.remove(*by) {
@@ -276,11 +395,22 @@ fn member_views(view: &ClusterView, mut views: BTreeMap<Arc<str>, Result<Sightin
         };
         let alive = |name: &str| view.members.get(name).is_some_and(Member::is_alive);
         for not in names.iter().filter(|name| alive(by) && alive(name)) {
-            if sees.as_ref().is_some_and(|sees| sees.get(&***not).is_none_or(|seen| seen != "alive")) {
-                disagree.push(UnseenMember { by: by.to_string(), not: not.to_string() });
+            if sees
+                .as_ref()
+                .is_some_and(|sees| sees.get(&***not).is_none_or(|seen| seen != "alive"))
+            {
+                disagree.push(UnseenMember {
+                    by: by.to_string(),
+                    not: not.to_string(),
+                });
             }
         }
-        rows.push(MemberView { by: by.to_string(), told_by: source.map(String::from), sees, why });
+        rows.push(MemberView {
+            by: by.to_string(),
+            told_by: source.map(String::from),
+            sees,
+            why,
+        });
     }
     MemberViews {
         by: view.me.to_string(),
@@ -288,7 +418,11 @@ fn member_views(view: &ClusterView, mut views: BTreeMap<Arc<str>, Result<Sightin
         members: names.iter().map(ToString::to_string).collect(),
         views: rows,
         disagree,
-        regions: view.regions.iter().map(|(name, region)| (name.to_string(), region_report(region))).collect(),
+        regions: view
+            .regions
+            .iter()
+            .map(|(name, region)| (name.to_string(), region_report(region)))
+            .collect(),
     }
 }
 
@@ -296,8 +430,26 @@ fn region_report(region: &RegionView) -> RegionReport {
     let health = region.health.iter();
     RegionReport {
         reachable: region.reachable,
-        representatives: region.representatives.iter().map(ToString::to_string).collect(),
-        sees: region.reachable_regions.iter().map(ToString::to_string).collect(),
-        health: health.map(|(service, it)| (service.to_string(), RegionEndpoints { usable: it.usable, total: it.total })).collect(),
+        representatives: region
+            .representatives
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        sees: region
+            .reachable_regions
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
+        health: health
+            .map(|(service, it)| {
+                (
+                    service.to_string(),
+                    RegionEndpoints {
+                        usable: it.usable,
+                        total: it.total,
+                    },
+                )
+            })
+            .collect(),
     }
 }

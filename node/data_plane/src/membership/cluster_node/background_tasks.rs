@@ -49,8 +49,14 @@ struct ClusterBackgroundTask {
     work: ClusterTask,
 }
 
-pub(super) fn background_task(cluster_node: &Arc<ClusterNode>, work: ClusterTask) -> Arc<dyn BackgroundTask> {
-    Arc::new(ClusterBackgroundTask { cluster_node: cluster_node.clone(), work })
+pub(super) fn background_task(
+    cluster_node: &Arc<ClusterNode>,
+    work: ClusterTask,
+) -> Arc<dyn BackgroundTask> {
+    Arc::new(ClusterBackgroundTask {
+        cluster_node: cluster_node.clone(),
+        work,
+    })
 }
 
 impl BackgroundTask for ClusterBackgroundTask {
@@ -64,7 +70,13 @@ impl BackgroundTask for ClusterBackgroundTask {
                     cluster_node.peers.run().await;
                     "dialing ended".into()
                 }
-                ClusterTask::Seeds => tokio::join!(cluster_node.seek_peers(), cluster_node.watch_missing_peers()).0,
+                ClusterTask::Seeds => {
+                    tokio::join!(
+                        cluster_node.seek_peers(),
+                        cluster_node.watch_missing_peers()
+                    )
+                    .0
+                }
                 ClusterTask::Membership => cluster_node.run_gossip().await,
                 ClusterTask::Records => cluster_node.sync_records().await,
                 ClusterTask::Course => cluster_node.apply_membership().await,
@@ -74,9 +86,19 @@ impl BackgroundTask for ClusterBackgroundTask {
                     never = cluster_node.maintain_keyring() => match never {},
                     never = cluster_node.share_ticket_keys() => match never {},
                 },
-                ClusterTask::News => tokio::join!(cluster_node.publish_own_info(), cluster_node.report_suspect_endpoints()).0,
+                ClusterTask::News => {
+                    tokio::join!(
+                        cluster_node.publish_own_info(),
+                        cluster_node.report_suspect_endpoints()
+                    )
+                    .0
+                }
                 ClusterTask::Slots => cluster_node.sync_slots().await,
-                ClusterTask::Cache => match tokio::join!(cluster_node.spread_purges(), cluster_node.connect_cache_peers()).0 {},
+                ClusterTask::Cache => match tokio::join!(
+                    cluster_node.spread_purges(),
+                    cluster_node.connect_cache_peers()
+                )
+                .0 {},
             }
         })
     }
@@ -86,15 +108,35 @@ impl BackgroundTask for ClusterBackgroundTask {
         match self.work {
             ClusterTask::Certificate => cluster_node.certificate_json(),
             ClusterTask::Door => {
-                json!({ "bound": cluster_node.bound.to_string(), "advertised": cluster_node.peers.me().address.to_string() })
+                json!({
+                    "bound": cluster_node.bound.to_string(),
+                    "advertised": cluster_node.peers.me().address.to_string(),
+                })
             }
-            ClusterTask::Links => json!({ "links": cluster_node.links_json(now), "unlinked": cluster_node.failed_links_json() }),
-            ClusterTask::Seeds => json!({ "join": cluster_node.cluster_config.join.iter().map(ToString::to_string).collect::<Vec<_>>() }),
+            ClusterTask::Links => {
+                json!({
+                    "links": cluster_node.links_json(now),
+                    "unlinked": cluster_node.failed_links_json(),
+                })
+            }
+            ClusterTask::Seeds => {
+                json!({
+                    "join": cluster_node
+                        .cluster_config
+                        .join
+                        .iter()
+                        .map(ToString::to_string)
+                        .collect::<Vec<_>>(),
+                })
+            }
             ClusterTask::Membership => cluster_node.gossip_json(),
             ClusterTask::Records => cluster_node.records_json(),
             ClusterTask::Course => json!({ "version": cluster_node.gossip.view().version }),
             ClusterTask::Memory => {
-                let trouble = cluster_node.store.trouble().map(|trouble| trouble.to_string());
+                let trouble = cluster_node
+                    .store
+                    .trouble()
+                    .map(|trouble| trouble.to_string());
                 json!({ "peers": cluster_node.store.peers().len(), "trouble": trouble })
             }
             ClusterTask::News => json!({ "state": cluster_node.state().name() }),
@@ -113,7 +155,13 @@ impl ClusterNode {
             None => loop {
                 match self.world.listen(self.bound).await {
                     Ok(listener) => break listener,
-                    Err(error) => self.log("door", &format!("{} cannot be bound: {error}; no peer can connect", self.bound)),
+                    Err(error) => self.log(
+                        "door",
+                        &format!(
+                            "{} cannot be bound: {error}; no peer can connect",
+                            self.bound
+                        ),
+                    ),
                 }
                 tokio::time::sleep(BIND_RETRY_INTERVAL).await;
             },

@@ -32,8 +32,14 @@ const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 const EXCHANGE_TIME_MAX: Duration = Duration::from_secs(300);
 
 impl ClusterNode {
-    pub(super) async fn answer_cache_question(self: Arc<Self>, peer: Arc<str>, mut exchange: Exchange) {
-        if self.environment().is_some_and(|environment| environment.snapshot.load().gateway.cache.region == RegionTier::Peers) {
+    pub(super) async fn answer_cache_question(
+        self: Arc<Self>,
+        peer: Arc<str>,
+        mut exchange: Exchange,
+    ) {
+        if self.environment().is_some_and(|environment| {
+            environment.snapshot.load().gateway.cache.region == RegionTier::Peers
+        }) {
             let _ = timeout(EXCHANGE_TIME_MAX, self.answer(&peer, &mut exchange)).await;
         }
     }
@@ -41,15 +47,22 @@ impl ClusterNode {
     /// Answers a peer's request for a cached response. Returns `None` if the exchange has ended early.
     async fn answer(&self, peer: &str, exchange: &mut Exchange) -> Option<()> {
         let question = CacheQuestion::decode(exchange.receive(QUESTION_BYTES_MAX).await?).ok()?;
-        let Some(key) = read_key(&question.key) else { return send(exchange, reply(ReplyKind::Nothing)).await };
-        let key = FetchKey { key, needs_public: question.needs_public };
+        let Some(key) = read_key(&question.key) else {
+            return send(exchange, reply(ReplyKind::Nothing)).await;
+        };
+        let key = FetchKey {
+            key,
+            needs_public: question.needs_public,
+        };
         let asked = self.world.now();
         let newer_than = asked.checked_sub(Duration::from_micros(question.fetched_within))?;
         // A peer waits for one fetch of another, and looks once more for a response that has come just before its turn.
         let mut has_waited = false;
         for _ in 0..3 {
             if let Some(found) = self.find_shared(key, newer_than, asked) {
-                if found.response.len() as u64 > question.body_max.saturating_add(HEAD_BYTES_MAX as u64 / 2) {
+                if found.response.len() as u64
+                    > question.body_max.saturating_add(HEAD_BYTES_MAX as u64 / 2)
+                {
                     break;
                 }
                 // A large response may take longer than the peer waits for the first reply.
@@ -58,7 +71,9 @@ impl ClusterNode {
             }
             let now = self.world.now();
             match self.cache.fetches.last_failure(key, now) {
-                Some(FetchFailure::Unstorable(_)) => return send(exchange, reply(ReplyKind::Unstorable)).await,
+                Some(FetchFailure::Unstorable(_)) => {
+                    return send(exchange, reply(ReplyKind::Unstorable)).await;
+                }
                 Some(FetchFailure::Error | FetchFailure::TimedOut) => break,
                 None => {}
             }
@@ -78,12 +93,23 @@ impl ClusterNode {
     }
 
     /// Looks up a cached response for a peer. Only fresh responses are shared.
-    fn find_shared(&self, key: FetchKey, newer_than: Instant, asked: Instant) -> Option<CacheReply> {
+    fn find_shared(
+        &self,
+        key: FetchKey,
+        newer_than: Instant,
+        asked: Instant,
+    ) -> Option<CacheReply> {
         let now = self.world.now();
         let (item, began) = match self.cache.store.get(key.key)? {
             Item::Varies(names) => (SharedItem::Varies(names), asked),
-            Item::Response(response) if response.began >= newer_than && (response.freshness.is_public || !key.needs_public) => {
-                let usable = self.cache.check(response, now).filter(|usable| ResponseAge::of(usable, now).stale_for.is_none())?;
+            Item::Response(response)
+                if response.began >= newer_than
+                    && (response.freshness.is_public || !key.needs_public) =>
+            {
+                let usable = self
+                    .cache
+                    .check(response, now)
+                    .filter(|usable| ResponseAge::of(usable, now).stale_for.is_none())?;
                 let began = usable.response.began;
                 (SharedItem::Response(usable.response), began)
             }
@@ -91,10 +117,21 @@ impl ClusterNode {
         };
         let fetched_after = began.saturating_duration_since(asked).as_micros() as u64;
         let fetched_ago = micros(asked.saturating_duration_since(began));
-        Some(CacheReply { response: item.encode(), fetched_ago, fetched_after, ..reply(ReplyKind::Response) })
+        Some(CacheReply {
+            response: item.encode(),
+            fetched_ago,
+            fetched_after,
+            ..reply(ReplyKind::Response)
+        })
     }
 
-    async fn let_fetch(&self, peer: &str, exchange: &mut Exchange, key: FetchKey, lead: FetchLead) -> Option<()> {
+    async fn let_fetch(
+        &self,
+        peer: &str,
+        exchange: &mut Exchange,
+        key: FetchKey,
+        lead: FetchLead,
+    ) -> Option<()> {
         send(exchange, reply(ReplyKind::Fetch)).await?;
         let silent = async {
             while self.peers.is_peer_alive(peer) {
@@ -110,7 +147,10 @@ impl ClusterNode {
         let failure = match result.kind() {
             ReplyKind::Response => {
                 // The peer began after it was told to, however long the messages took.
-                self.cache.insert_shared(SharedItem::decode(result.response, lead.began, &self.cache)?, key.key);
+                self.cache.insert_shared(
+                    SharedItem::decode(result.response, lead.began, &self.cache)?,
+                    key.key,
+                );
                 None
             }
             ReplyKind::Unstorable => Some(FetchFailure::Unstorable(None)),

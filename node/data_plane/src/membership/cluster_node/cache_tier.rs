@@ -74,7 +74,9 @@ impl ClusterNode {
         let (name, peer) = {
             let peers = self.tier_peers.lock();
             let names = peers.keys().chain([self.node_name()]).map(|name| &**name);
-            let (name, peer) = peers.iter().nth(owner(hash_slot((question.url_key >> 64) as u64), names)?)?;
+            let (name, peer) = peers
+                .iter()
+                .nth(owner(hash_slot((question.url_key >> 64) as u64), names)?)?;
             (name.clone(), peer.clone())
         };
         let failed = Arc::downgrade(&peer);
@@ -94,7 +96,12 @@ impl ClusterNode {
         let fetched_within = micros(asked.saturating_duration_since(question.newer_than));
         let key = key_bytes(question.key.key);
         let body_max = self.cache.store.body_max() as u64;
-        let message = CacheQuestion { key, needs_public: question.key.needs_public, fetched_within, body_max };
+        let message = CacheQuestion {
+            key,
+            needs_public: question.key.needs_public,
+            fetched_within,
+            body_max,
+        };
         // The peer is let go with this block, so that its connection closes, and the exchange ends, once its link is silent.
         let begin = async move {
             let mut exchange = peer.connection.open(&message.encode_to_vec()).await?;
@@ -108,15 +115,25 @@ impl ClusterNode {
             Some(())
         };
         // A fetch that takes long is no failure of the owner.
-        let Ok(rest) = timeout(question.fetch_time, rest).await else { return Some(TierAnswer::Nothing) };
+        let Ok(rest) = timeout(question.fetch_time, rest).await else {
+            return Some(TierAnswer::Nothing);
+        };
         rest?;
         Some(match reply.kind() {
             ReplyKind::Nothing | ReplyKind::Wait => TierAnswer::Nothing,
             ReplyKind::Unstorable => TierAnswer::Unstorable,
-            ReplyKind::Fetch => TierAnswer::Fetch(Box::new(PeerLease { exchange, transfer_time: TRANSFER_TIME + self.extra_answer_time })),
+            ReplyKind::Fetch => TierAnswer::Fetch(Box::new(PeerLease {
+                exchange,
+                transfer_time: TRANSFER_TIME + self.extra_answer_time,
+            })),
             ReplyKind::Response => {
-                let began = asked.checked_sub(Duration::from_micros(reply.fetched_ago))? + Duration::from_micros(reply.fetched_after);
-                TierAnswer::Found(SharedItem::decode(reply.response, began.min(self.world.now()), &self.cache)?)
+                let began = asked.checked_sub(Duration::from_micros(reply.fetched_ago))?
+                    + Duration::from_micros(reply.fetched_after);
+                TierAnswer::Found(SharedItem::decode(
+                    reply.response,
+                    began.min(self.world.now()),
+                    &self.cache,
+                )?)
             }
         })
     }
@@ -131,14 +148,27 @@ impl ClusterNode {
         let mut tasks = JoinSet::new();
         let mut running = BTreeMap::<Arc<str>, AbortHandle>::new();
         loop {
-            let snapshot = self.environment().map(|environment| environment.snapshot.load_full());
-            let is_used = snapshot.is_some_and(|it| it.uses_cache && it.gateway.cache.region == RegionTier::Peers);
-            let mut wanted = if is_used { self.heard_in_region() } else { Vec::new() };
+            let snapshot = self
+                .environment()
+                .map(|environment| environment.snapshot.load_full());
+            let is_used = snapshot
+                .is_some_and(|it| it.uses_cache && it.gateway.cache.region == RegionTier::Peers);
+            let mut wanted = if is_used {
+                self.heard_in_region()
+            } else {
+                Vec::new()
+            };
             wanted.retain(|name| name != self.node_name());
-            running.retain(|name, task| wanted.contains(name) && !task.is_finished() || (task.abort(), false).1);
-            self.tier_peers.lock().retain(|name, _| running.contains_key(name));
+            running.retain(|name, task| {
+                wanted.contains(name) && !task.is_finished() || (task.abort(), false).1
+            });
+            self.tier_peers
+                .lock()
+                .retain(|name, _| running.contains_key(name));
             for name in wanted {
-                running.entry(name.clone()).or_insert_with(|| tasks.spawn(self.clone().keep_connected(name)));
+                running
+                    .entry(name.clone())
+                    .or_insert_with(|| tasks.spawn(self.clone().keep_connected(name)));
             }
             while tasks.try_join_next().is_some() {}
             sleep(LOOK_INTERVAL).await;
@@ -147,11 +177,19 @@ impl ClusterNode {
 
     async fn keep_connected(self: Arc<Self>, name: Arc<str>) {
         if let Ok(connection) = self.peers.connect_for_exchanges(&name).await {
-            let peer = Arc::new(TierPeer { connection, failed: Notify::new() });
+            let peer = Arc::new(TierPeer {
+                connection,
+                failed: Notify::new(),
+            });
             while let Some(took) = self.probe(&peer).await {
-                if self.environment().is_some_and(|environment| took <= environment.snapshot.load().gateway.cache.wait) {
+                if self.environment().is_some_and(|environment| {
+                    took <= environment.snapshot.load().gateway.cache.wait
+                }) {
                     self.tier_peers.lock().insert(name.clone(), peer.clone());
-                    if timeout(PROBE_INTERVAL, peer.failed.notified()).await.is_err() {
+                    if timeout(PROBE_INTERVAL, peer.failed.notified())
+                        .await
+                        .is_err()
+                    {
                         continue;
                     }
                 }
@@ -168,18 +206,30 @@ impl ClusterNode {
     async fn probe(&self, peer: &TierPeer) -> Option<Duration> {
         let began = self.world.now();
         let probe = async { receive(&mut peer.connection.open(&[]).await?, HEAD_BYTES_MAX).await };
-        timeout(PROBE_INTERVAL, probe).await.ok()?.map(|_| self.world.now() - began)
+        timeout(PROBE_INTERVAL, probe)
+            .await
+            .ok()?
+            .map(|_| self.world.now() - began)
     }
 }
 
 impl TierLease for PeerLease {
-    fn end(self: Box<Self>, result: Result<Arc<StoredResponse>, FetchFailure>) -> BoxFuture<'static, ()> {
+    fn end(
+        self: Box<Self>,
+        result: Result<Arc<StoredResponse>, FetchFailure>,
+    ) -> BoxFuture<'static, ()> {
         let reply = match result {
-            Ok(response) => CacheReply { response: SharedItem::Response(response).encode(), ..reply(ReplyKind::Response) },
+            Ok(response) => CacheReply {
+                response: SharedItem::Response(response).encode(),
+                ..reply(ReplyKind::Response)
+            },
             Err(FetchFailure::Unstorable(_)) => reply(ReplyKind::Unstorable),
             Err(FetchFailure::Error | FetchFailure::TimedOut) => reply(ReplyKind::Nothing),
         };
-        let Self { mut exchange, transfer_time } = *self;
+        let Self {
+            mut exchange,
+            transfer_time,
+        } = *self;
         let hand_over = async move {
             exchange.send(&reply.encode_to_vec()).await;
             exchange.finish().await;
@@ -189,7 +239,10 @@ impl TierLease for PeerLease {
 }
 
 pub(super) fn reply(kind: ReplyKind) -> CacheReply {
-    CacheReply { kind: kind.into(), ..CacheReply::default() }
+    CacheReply {
+        kind: kind.into(),
+        ..CacheReply::default()
+    }
 }
 
 pub(super) async fn receive(exchange: &mut Exchange, bytes_max: usize) -> Option<CacheReply> {

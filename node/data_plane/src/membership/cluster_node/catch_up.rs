@@ -8,7 +8,9 @@ use crate::{
     records::{CatchUpReason, ReplicatedRecords},
     telemetry::problems::{FoundProblems, ProblemKind},
 };
-use cluster::{WorkQueue, backoff::Backoff, first_sync::FirstSyncStep, lock, offload, offload_in_order};
+use cluster::{
+    WorkQueue, backoff::Backoff, first_sync::FirstSyncStep, lock, offload, offload_in_order,
+};
 use config::{ConfigOrigin, GatewayConfig, SeedAddress};
 use std::{
     sync::{
@@ -64,8 +66,14 @@ impl FirstSync {
 
 /// Whether a node would answer callers wrongly without the records, such as API keys, ACME certificates and documents.
 pub fn needs_records(gateway: &GatewayConfig) -> bool {
-    gateway.providers.iter().any(|provider| provider.uses_records() && !provider.is_only_for_operators())
-        || gateway.listeners.iter().any(|listener| listener.serve_auth || listener.serve_jwks)
+    gateway
+        .providers
+        .iter()
+        .any(|provider| provider.uses_records() && !provider.is_only_for_operators())
+        || gateway
+            .listeners
+            .iter()
+            .any(|listener| listener.serve_auth || listener.serve_jwks)
         || gateway.acme.is_some()
         || gateway.config.source == ConfigOrigin::Cluster
 }
@@ -113,10 +121,17 @@ impl ClusterNode {
     /// Whether `shoal cluster init` has created the cluster at this node, or its seeds name no other node.
     fn is_first_node(&self) -> bool {
         let own = self.peers.me().address;
-        let is_own =
-            |seed: &SeedAddress| matches!(seed, SeedAddress::Host { host, port } if host.parse() == Ok(own.ip()) && *port == own.port());
-        let has_created = self.cluster_config.authority.is_none() && self.store.region_authority(self.region()).is_some();
-        self.store.join_token_number().is_none() && (has_created || self.cluster_config.join.iter().all(is_own))
+        let is_own = |seed: &SeedAddress| {
+            matches!(
+                seed,
+                SeedAddress::Host { host, port }
+                    if host.parse() == Ok(own.ip()) && *port == own.port()
+            )
+        };
+        let has_created = self.cluster_config.authority.is_none()
+            && self.store.region_authority(self.region()).is_some();
+        self.store.join_token_number().is_none()
+            && (has_created || self.cluster_config.join.iter().all(is_own))
     }
 
     /// Returns once the node has the records, and its disk says so.
@@ -154,10 +169,16 @@ impl ClusterNode {
         let records = &environment.records;
         while !self.is_wait_overridden() {
             let has_joined = self.has_joined();
-            let needs = if has_joined { needs_records } else { needs_peers };
+            let needs = if has_joined {
+                needs_records
+            } else {
+                needs_peers
+            };
             let is_needed = needs(&environment.snapshot.load().gateway);
             match records.catching_up() {
-                Some((_, waited)) if waited >= UNNEEDED_MAX && !is_needed => records.finish_catching_up(),
+                Some((_, waited)) if waited >= UNNEEDED_MAX && !is_needed => {
+                    records.finish_catching_up()
+                }
                 // A reload reaches all nodes at once, so it must not make them unready.
                 None if is_needed && has_joined => records.set_incomplete(),
                 None if !is_needed => records.finish_catching_up(),
@@ -178,7 +199,8 @@ impl ClusterNode {
             links.borrow_and_update();
             let since = all_new_since.take();
             let reason = match self.search_records().await {
-                FirstSyncStep::Fetch(holders) => match self.fetch_from_one(records, &holders).await {
+                FirstSyncStep::Fetch(holders) => match self.fetch_from_one(records, &holders).await
+                {
                     Ok(()) => return,
                     Err(why) => why,
                 },
@@ -188,36 +210,80 @@ impl ClusterNode {
                     Ok(_) => format!("{other} is new too, and has not reached all its seeds"),
                 },
                 FirstSyncStep::StartEmpty => {
-                    let is_unlisted = lock(&self.resolved_seeds).as_ref().is_some_and(|seeds| seeds.has_empty_name);
+                    let is_unlisted = lock(&self.resolved_seeds)
+                        .as_ref()
+                        .is_some_and(|seeds| seeds.has_empty_name);
                     let now = self.world.now();
-                    if now >= *all_new_since.insert(since.unwrap_or(now)) + if is_unlisted { ALL_NEW_UNLISTED_FOR } else { ALL_NEW_FOR } {
-                        return self
-                            .log("first sync", "all nodes that the seeds name are new: the cluster starts without clients and API keys");
+                    if now
+                        >= *all_new_since.insert(since.unwrap_or(now))
+                            + if is_unlisted {
+                                ALL_NEW_UNLISTED_FOR
+                            } else {
+                                ALL_NEW_FOR
+                            }
+                    {
+                        return self.log(
+                            "first sync",
+                            "all nodes that the seeds name are new: the cluster starts without \
+                             clients and API keys",
+                        );
                     }
                     "all nodes seem to be new, and start in a moment".into()
                 }
             };
-            if records.catching_up().is_some_and(|(_, waited)| waited >= LOGGED_AFTER) {
-                self.log_as("first sync", "", &format!("this node is not ready until it has the cluster's clients and API keys: {reason}"));
+            if records
+                .catching_up()
+                .is_some_and(|(_, waited)| waited >= LOGGED_AFTER)
+            {
+                self.log_as(
+                    "first sync",
+                    "",
+                    &format!(
+                        "this node is not ready until it has the cluster's clients and API keys: \
+                         {reason}"
+                    ),
+                );
             }
             *lock(&self.first_sync.reason) = reason;
             let is_overdue = self.world.now() >= begun + UNNEEDED_MAX;
             self.first_sync.is_overdue.store(is_overdue, SeqCst);
-            let pause = if is_overdue { SEARCH_INTERVAL_LATE } else { SEARCH_INTERVAL };
-            let _ = timeout(pause + SEARCH_INTERVAL_PER_PEER * self.peers.links().len() as u32, links.changed()).await;
+            let pause = if is_overdue {
+                SEARCH_INTERVAL_LATE
+            } else {
+                SEARCH_INTERVAL
+            };
+            let _ = timeout(
+                pause + SEARCH_INTERVAL_PER_PEER * self.peers.links().len() as u32,
+                links.changed(),
+            )
+            .await;
         }
     }
 
     /// Fetches all records from a random linked one of these nodes, in this region if possible.
-    async fn fetch_from_one(&self, records: &Arc<ReplicatedRecords>, holders: &[Arc<str>]) -> Result<(), String> {
-        let linked = holders.iter().filter_map(|name| self.peers.linked_peer(name));
-        let nearest = linked.min_by_key(|peer| (peer.region != *self.region(), self.world.random_u64()));
-        let name = &nearest.ok_or_else(|| format!("it has no link to {}", holders.join(", ")))?.node;
+    async fn fetch_from_one(
+        &self,
+        records: &Arc<ReplicatedRecords>,
+        holders: &[Arc<str>],
+    ) -> Result<(), String> {
+        let linked = holders
+            .iter()
+            .filter_map(|name| self.peers.linked_peer(name));
+        let nearest =
+            linked.min_by_key(|peer| (peer.region != *self.region(), self.world.random_u64()));
+        let name = &nearest
+            .ok_or_else(|| format!("it has no link to {}", holders.join(", ")))?
+            .node;
         *lock(&self.first_sync.reason) = format!("it is fetching them from {name}");
-        let compared = self.fetch_missing(records, name).await.map_err(|why| format!("they cannot be fetched from {name}: {why}"))?;
-        compared
-            .refusal
-            .map_or(Ok(()), |why| Err(format!("a record of {name} is refused because {why}; `shoal force-ready` does without it")))
+        let compared = self
+            .fetch_missing(records, name)
+            .await
+            .map_err(|why| format!("they cannot be fetched from {name}: {why}"))?;
+        compared.refusal.map_or(Ok(()), |why| {
+            Err(format!(
+                "a record of {name} is refused because {why}; `shoal force-ready` does without it"
+            ))
+        })
     }
 
     /// Notes on the disk that the records there are complete, once they are.
@@ -245,7 +311,9 @@ impl ClusterNode {
 
     /// Ends the wait for records and documents. Returns `false` if the node has not joined, because it could check no key at all.
     pub fn override_wait(&self) -> bool {
-        self.first_sync.is_overridden.store(self.has_joined(), SeqCst);
+        self.first_sync
+            .is_overridden
+            .store(self.has_joined(), SeqCst);
         self.is_wait_overridden()
     }
 
@@ -260,17 +328,30 @@ impl ClusterNode {
 
     pub(super) fn report_missing_records(&self, found: &mut FoundProblems) {
         let is_overdue = self.first_sync.is_pending() && self.first_sync.is_overdue.load(SeqCst);
-        if is_overdue || self.environment().is_some_and(|environment| environment.records.is_incomplete()) {
-            found.add(ProblemKind::WaitingForRecords, self.node_name(), lock(&self.first_sync.reason));
+        if is_overdue
+            || self
+                .environment()
+                .is_some_and(|environment| environment.records.is_incomplete())
+        {
+            found.add(
+                ProblemKind::WaitingForRecords,
+                self.node_name(),
+                lock(&self.first_sync.reason),
+            );
         }
     }
 }
 
 fn unanswered(nodes: &[impl std::borrow::Borrow<str>]) -> String {
     let (named, others) = nodes.split_at(nodes.len().min(NAMED_MAX));
-    let more = if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
+    let more = if others.is_empty() {
+        String::new()
+    } else {
+        format!(" and {} more", others.len())
+    };
     format!(
-        "it waits for {}{more}; if no node with the records will come back, restore a backup into an empty `state_dir` or run `shoal force-ready`",
+        "it waits for {}{more}; if no node with the records will come back, restore a backup into \
+         an empty `state_dir` or run `shoal force-ready`",
         named.join(", ")
     )
 }

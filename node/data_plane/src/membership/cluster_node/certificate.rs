@@ -6,7 +6,8 @@ use crate::{
         authority::{CertificateSigner, whole_seconds},
         certificate_renewal::{renewal_due, renewal_retry_delay},
         enrolment::{
-            CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant, EnrolmentHosts, EnrolmentOutcome,
+            CertificateRequest, EnrolError, EnrolledCredentials, EnrolmentClient, EnrolmentGrant,
+            EnrolmentHosts, EnrolmentOutcome,
         },
         tls::{CertificateNames, TlsAuthenticator, peer_certificate},
     },
@@ -70,7 +71,10 @@ impl ClusterNode {
                         return why;
                     }
                 }
-                CertificateStep::Renew(tls) => self.renew(&tls, *chance.get_or_insert_with(|| self.world.random_u64())).await,
+                CertificateStep::Renew(tls) => {
+                    self.renew(&tls, *chance.get_or_insert_with(|| self.world.random_u64()))
+                        .await
+                }
                 CertificateStep::Watch(tls) => self.watch(&tls).await,
             }
         }
@@ -79,8 +83,12 @@ impl ClusterNode {
     /// Requests a certificate with a token until a member grants it.
     async fn enrol_with_token(&self, token: JoinToken) -> Result<EnrolledCredentials, String> {
         let client =
-            EnrolmentClient::with_token(&self.cluster_config.name, &self.node_config.name, token).map_err(|error| error.to_string())?;
-        let hosts = SeedHosts { cluster_node: self, authenticator: OutgoingJoinAuthenticator(client.authenticator(&self.world)) };
+            EnrolmentClient::with_token(&self.cluster_config.name, &self.node_config.name, token)
+                .map_err(|error| error.to_string())?;
+        let hosts = SeedHosts {
+            cluster_node: self,
+            authenticator: OutgoingJoinAuthenticator(client.authenticator(&self.world)),
+        };
         client.run(&*self.world, &hosts).await.map_err(|error| {
             let error = error.to_string();
             self.log_as("join", &gist(&error), &error);
@@ -91,17 +99,27 @@ impl ClusterNode {
     async fn join(&self, token: JoinToken) -> Result<(), String> {
         let number = token.unverified_grant().number;
         let enrolled = self.enrol_with_token(token).await?;
-        let names = CertificateNames::Cluster { cluster: self.cluster_config.name.clone() };
-        let tls = TlsAuthenticator::new(self.world.clone(), names, &enrolled.credentials).map_err(|error| error.to_string())?;
+        let names = CertificateNames::Cluster {
+            cluster: self.cluster_config.name.clone(),
+        };
+        let tls = TlsAuthenticator::new(self.world.clone(), names, &enrolled.credentials)
+            .map_err(|error| error.to_string())?;
         let tls = Arc::new(tls);
         // However long joining took, this node has none of the cluster's records yet.
-        self.environment().inspect(|environment| environment.records.start_catching_up(CatchUpReason::Joined));
+        self.environment()
+            .inspect(|environment| environment.records.start_catching_up(CatchUpReason::Joined));
         tls.set_lock_outs(enrolled.keyring.lock_outs());
         self.replace_keyring(|_| Some(enrolled.keyring.clone()));
         self.authenticator.set(tls.clone());
         *self.certificate_source() = CertificateSource::Cluster(tls);
         self.seek_now.notify_one();
-        self.log("join", &format!("{} has joined {}", self.node_config.name, self.cluster_config.name));
+        self.log(
+            "join",
+            &format!(
+                "{} has joined {}",
+                self.node_config.name, self.cluster_config.name
+            ),
+        );
         self.save_enrolment(enrolled, Some(number)).await;
         Ok(())
     }
@@ -110,9 +128,14 @@ impl ClusterNode {
     /// The node's certificate is still valid then, but no peer links with it.
     async fn refresh_keyring(&self, tls: &TlsAuthenticator) {
         let token = self.spare_token().clone();
-        let Some(token) = token.filter(|token| self.has_outdated_secrets(token)) else { return };
+        let Some(token) = token.filter(|token| self.has_outdated_secrets(token)) else {
+            return;
+        };
         let number = token.unverified_grant().number;
-        self.log("join", "the cluster has replaced its secrets: this node joins again with its join token");
+        self.log(
+            "join",
+            "the cluster has replaced its secrets: this node joins again with its join token",
+        );
         // Meanwhile the other nodes may accept this node's secrets again, and then there is nothing to request.
         let enrolled = match tokio::time::timeout(REJOIN_MAX, self.enrol_with_token(token)).await {
             Ok(Ok(enrolled)) => enrolled,
@@ -120,12 +143,21 @@ impl ClusterNode {
             Err(_) => return,
         };
         if let Err(error) = tls.replace(&enrolled.credentials) {
-            return self.log("certificate", &format!("the new certificate cannot be used: {error}"));
+            return self.log(
+                "certificate",
+                &format!("the new certificate cannot be used: {error}"),
+            );
         }
         *self.spare_token() = None;
         self.replace_keyring(|ours| ours.map(|ours| enrolled.keyring.merged(ours)));
         self.peers.dial_again();
-        self.log("join", &format!("{} has joined {} again", self.node_config.name, self.cluster_config.name));
+        self.log(
+            "join",
+            &format!(
+                "{} has joined {} again",
+                self.node_config.name, self.cluster_config.name
+            ),
+        );
         self.save_enrolment(enrolled, Some(number)).await;
     }
 
@@ -134,9 +166,18 @@ impl ClusterNode {
     /// that this node lacks.
     fn has_outdated_secrets(&self, token: &JoinToken) -> bool {
         let claims = token.unverified_grant();
-        let verified = self.store.keyring().map(|keyring| token.verify(&keyring, claims.authority, self.world.wall_time()).map(|_| ()));
+        let verified = self.store.keyring().map(|keyring| {
+            token
+                .verify(&keyring, claims.authority, self.world.wall_time())
+                .map(|_| ())
+        });
         let linked = self.peers.links().len();
-        let refused = self.peers.failed_links().iter().filter(|peer| peer.refused == Some(Reason::Secrets)).count();
+        let refused = self
+            .peers
+            .failed_links()
+            .iter()
+            .filter(|peer| peer.refused == Some(Reason::Secrets))
+            .count();
         self.tls().is_some_and(|tls| tls.is_locked_out())
             || linked == 0
             || refused > linked
@@ -150,8 +191,11 @@ impl ClusterNode {
     /// Waits until the certificate is due for renewal, and renews it.
     async fn renew(&self, tls: &TlsAuthenticator, chance: u64) {
         loop {
-            let due =
-                if self.has_replaced_issuer(tls) { Duration::ZERO } else { renewal_due(tls.validity(), self.world.wall_time(), chance) };
+            let due = if self.has_replaced_issuer(tls) {
+                Duration::ZERO
+            } else {
+                renewal_due(tls.validity(), self.world.wall_time(), chance)
+            };
             if !due.is_zero() {
                 self.note_renewal(None);
             }
@@ -168,21 +212,40 @@ impl ClusterNode {
         let mut links = self.peers.changes();
         // A signer that has missed a lock-out would replace its admitted certificate by a refused one.
         let (validity, wall) = (tls.validity(), self.world.wall_time());
-        let has_time = validity.not_before <= wall && wall + 10 * RETRY_MAX < validity.not_after && !self.has_replaced_issuer(tls);
+        let has_time = validity.not_before <= wall
+            && wall + 10 * RETRY_MAX < validity.not_after
+            && !self.has_replaced_issuer(tls);
         if has_time && self.known_at_start.0 > 0 && self.own_authority().is_some() {
-            let _ =
-                tokio::time::timeout(RETRY_MAX, async { while self.peers.links().is_empty() && links.changed().await.is_ok() {} }).await;
+            let _ = tokio::time::timeout(RETRY_MAX, async {
+                while self.peers.links().is_empty() && links.changed().await.is_ok() {}
+            })
+            .await;
         }
-        let Err(why) = self.renew_certificate(tls).await else { return };
+        let Err(why) = self.renew_certificate(tls).await else {
+            return;
+        };
         self.note_renewal(Some(&why));
-        self.log("certificate", &format!("the certificate could not be renewed: {why}; it is valid until {}", expiry(tls)));
+        self.log(
+            "certificate",
+            &format!(
+                "the certificate could not be renewed: {why}; it is valid until {}",
+                expiry(tls)
+            ),
+        );
         let before = tls.validity();
-        let longest = if self.has_replaced_issuer(tls) { RETRY_SOON } else { RETRY_MAX };
-        let mut pause = pin!(tokio::time::timeout(renewal_retry_delay(before, self.world.wall_time()).min(longest), async {
-            // A new link may lead to a signer.
-            tokio::time::sleep(RETRY_SOON).await;
-            links.changed().await
-        }));
+        let longest = if self.has_replaced_issuer(tls) {
+            RETRY_SOON
+        } else {
+            RETRY_MAX
+        };
+        let mut pause = pin!(tokio::time::timeout(
+            renewal_retry_delay(before, self.world.wall_time()).min(longest),
+            async {
+                // A new link may lead to a signer.
+                tokio::time::sleep(RETRY_SOON).await;
+                links.changed().await
+            }
+        ));
         // A peer with other secrets refuses this node again and again, which must not lead to more renewal requests.
         while tls.validity() == before {
             tokio::select! {
@@ -194,32 +257,60 @@ impl ClusterNode {
     }
 
     fn has_replaced_issuer(&self, tls: &TlsAuthenticator) -> bool {
-        self.keyring().is_some_and(|keyring| keyring.lock_outs().replacement_for(&tls.certificate()).is_some())
+        self.keyring().is_some_and(|keyring| {
+            keyring
+                .lock_outs()
+                .replacement_for(&tls.certificate())
+                .is_some()
+        })
     }
 
     /// Counts a renewal and adds its event. Call it before waiting for the disk, so that the counter rises together with the expiry metric.
     fn count_renewal(&self, tls: &TlsAuthenticator) {
         self.renewals.fetch_add(1, Relaxed);
         let name = &*self.node_config.name;
-        let text = format!("the certificate of {name} for its cluster is renewed, and valid until {}", expiry(tls));
-        self.add_event(Event::new(EventKind::Certificate, "renewed", name, text, self.world.wall_time()));
+        let text = format!(
+            "the certificate of {name} for its cluster is renewed, and valid until {}",
+            expiry(tls)
+        );
+        self.add_event(Event::new(
+            EventKind::Certificate,
+            "renewed",
+            name,
+            text,
+            self.world.wall_time(),
+        ));
     }
 
     async fn renew_certificate(&self, tls: &TlsAuthenticator) -> Result<(), String> {
         if let Some(signer) = self.own_authority() {
             return self.sign_own_renewal(tls, &signer).await;
         }
-        let credentials = self.store.credentials().ok_or("the current certificate is not stored")?;
-        let client = EnrolmentClient::for_renewal(&self.cluster_config.name, &credentials, self.world.wall_time())
-            .map_err(|error| error.to_string())?;
+        let credentials = self
+            .store
+            .credentials()
+            .ok_or("the current certificate is not stored")?;
+        let client = EnrolmentClient::for_renewal(
+            &self.cluster_config.name,
+            &credentials,
+            self.world.wall_time(),
+        )
+        .map_err(|error| error.to_string())?;
         let grant = self.request_renewal(&client).await?;
-        let enrolled = client.accept(grant, self.world.wall_time()).map_err(|error: EnrolError| error.to_string())?;
-        tls.replace(&enrolled.credentials).map_err(|error| error.to_string())?;
+        let enrolled = client
+            .accept(grant, self.world.wall_time())
+            .map_err(|error: EnrolError| error.to_string())?;
+        tls.replace(&enrolled.credentials)
+            .map_err(|error| error.to_string())?;
         self.count_renewal(tls);
         // The signer may not have the latest keys of a rotation yet, so the keyring of this node is replaced only by one that adds keys.
         let theirs = &enrolled.keyring;
         self.replace_keyring(|ours| {
-            let adds_keys = |ours: &&Keyring| theirs.includes(ours) && !ours.includes(theirs) && theirs.has_only_newer_keys_than(ours);
+            let adds_keys = |ours: &&Keyring| {
+                theirs.includes(ours)
+                    && !ours.includes(theirs)
+                    && theirs.has_only_newer_keys_than(ours)
+            };
             ours.filter(adds_keys).map(|ours| theirs.merged(ours))
         });
         self.save_enrolment(enrolled, None).await;
@@ -228,13 +319,23 @@ impl ClusterNode {
 
     /// Renews this node's certificate by signing it with the region's CA, which this node holds. The old certificate is not checked: after
     /// a wrong clock, it may be invalid for all members.
-    async fn sign_own_renewal(&self, tls: &TlsAuthenticator, signer: &RegionAuthority) -> Result<(), String> {
-        let authority = CertificateSigner::open(&self.cluster_config.name, signer).map_err(|error| error.to_string())?;
-        let credentials = authority.issue_first(&self.node_config.name, self.world.wall_time()).map_err(|error| error.to_string())?;
-        tls.replace(&credentials).map_err(|error| error.to_string())?;
+    async fn sign_own_renewal(
+        &self,
+        tls: &TlsAuthenticator,
+        signer: &RegionAuthority,
+    ) -> Result<(), String> {
+        let authority = CertificateSigner::open(&self.cluster_config.name, signer)
+            .map_err(|error| error.to_string())?;
+        let credentials = authority
+            .issue_first(&self.node_config.name, self.world.wall_time())
+            .map_err(|error| error.to_string())?;
+        tls.replace(&credentials)
+            .map_err(|error| error.to_string())?;
         self.count_renewal(tls);
         let store = self.store.clone();
-        if let Err(error) = offload(&*self.world, move || store.keep_credentials(&credentials)).await {
+        if let Err(error) =
+            offload(&*self.world, move || store.keep_credentials(&credentials)).await
+        {
             self.log("memory", &format!("the certificate is not stored: {error}"));
         }
         Ok(())
@@ -242,16 +343,28 @@ impl ClusterNode {
 
     /// A signer may not have heard of a lock-out yet.
     fn admits(&self, chain: &str) -> bool {
-        let names = CertificateNames::Cluster { cluster: self.cluster_config.name.clone() };
-        let certificate = self.tls().and_then(|tls| peer_certificate(chain, &tls.roots(), &names).ok());
-        self.keyring().zip(certificate).is_none_or(|(keyring, certificate)| keyring.lock_outs().admits(&certificate))
+        let names = CertificateNames::Cluster {
+            cluster: self.cluster_config.name.clone(),
+        };
+        let certificate = self
+            .tls()
+            .and_then(|tls| peer_certificate(chain, &tls.roots(), &names).ok());
+        self.keyring()
+            .zip(certificate)
+            .is_none_or(|(keyring, certificate)| keyring.lock_outs().admits(&certificate))
     }
 
     async fn request_renewal(&self, client: &EnrolmentClient) -> Result<EnrolmentGrant, String> {
         let mut last = "no peer is linked".to_string();
         for name in self.linked_peers() {
-            match self.peers.enrol(&name, client.request().to_wire(HOPS)).await {
-                Ok(reply) if !self.admits(&reply.chain) => last = format!("{name}: it has signed with a CA that was replaced"),
+            match self
+                .peers
+                .enrol(&name, client.request().to_wire(HOPS))
+                .await
+            {
+                Ok(reply) if !self.admits(&reply.chain) => {
+                    last = format!("{name}: it has signed with a CA that was replaced")
+                }
                 Ok(reply) => return Ok(EnrolmentGrant::from_wire(reply, &self.node_config.region)),
                 Err(why) => last = format!("{name}: {why}"),
             }
@@ -262,7 +375,11 @@ impl ClusterNode {
     /// Stores the certificate and keyring, and the number of the token that they were requested with.
     async fn save_enrolment(&self, enrolled: EnrolledCredentials, token: Option<u64>) {
         let store = self.store.clone();
-        let keep = move || enrolled.save_certificate(&store).and(token.map_or(Ok(()), |token| store.save_join_token_number(token)));
+        let keep = move || {
+            enrolled
+                .save_certificate(&store)
+                .and(token.map_or(Ok(()), |token| store.save_join_token_number(token)))
+        };
         if let Err(error) = offload(&*self.world, keep).await {
             self.log("memory", &format!("the certificate is not stored: {error}"));
         }
@@ -276,7 +393,11 @@ impl ClusterNode {
             let Some(credentials) = self.read_files().await else {
                 self.log(
                     "certificate",
-                    &format!("the files of [cluster] tls cannot be read; the certificate is valid until {}", expiry(tls)),
+                    &format!(
+                        "the files of [cluster] tls cannot be read; the certificate is valid until \
+                         {}",
+                        expiry(tls)
+                    ),
                 );
                 continue;
             };
@@ -289,7 +410,10 @@ impl ClusterNode {
                 Ok(()) => self.count_renewal(tls),
                 // The files may have been read in the middle of a renewal; the next check reads them again.
                 Err(error) => {
-                    self.log("certificate", &format!("the files of [cluster] tls cannot be used: {error}"));
+                    self.log(
+                        "certificate",
+                        &format!("the files of [cluster] tls cannot be used: {error}"),
+                    );
                     continue;
                 }
             }
@@ -301,7 +425,11 @@ impl ClusterNode {
         let files = self.cluster_config.tls.clone()?;
         let disk = self.world.disk();
         offload(&*self.world, move || {
-            let text = |file: &PathBuf| disk.read(file).ok().and_then(|bytes| Some(strip_bom(&String::from_utf8(bytes).ok()?).to_string()));
+            let text = |file: &PathBuf| {
+                disk.read(file)
+                    .ok()
+                    .and_then(|bytes| Some(strip_bom(&String::from_utf8(bytes).ok()?).to_string()))
+            };
             Some(Credentials {
                 chain: text(&files.identity.cert)?.into(),
                 key: config::Secret::new(text(&files.identity.key)?),
@@ -318,7 +446,11 @@ impl ClusterNode {
             CertificateSource::Cluster(tls) => ("own", Some(tls.clone())),
             CertificateSource::External(tls) => ("outside", Some(tls.clone())),
         };
-        json!({ "by": kind, "not_after_s": tls.map(|tls| unix_seconds(tls.validity().not_after)), "renewals": self.renewals() })
+        json!({
+            "by": kind,
+            "not_after_s": tls.map(|tls| unix_seconds(tls.validity().not_after)),
+            "renewals": self.renewals(),
+        })
     }
 
     /// Expiry of this node's certificate.
@@ -345,28 +477,62 @@ impl EnrolmentHosts for SeedHosts<'_> {
         Box::pin(async {
             let mut seeds = self.cluster_node.seed_addresses().await;
             if seeds.is_empty() {
-                self.cluster_node.log("join", "there is a join token and no node to join; write `join = [\"host:port\"]` into [cluster]");
+                self.cluster_node.log(
+                    "join",
+                    "there is a join token and no node to join; write `join = [\"host:port\"]` \
+                     into [cluster]",
+                );
             }
             // Linked peers have the same outdated secrets, so a node that joins again does not ask them.
-            let linked: BTreeSet<SocketAddr> = self.cluster_node.peers.links().iter().map(|link| link.peer.address).collect();
+            let linked: BTreeSet<SocketAddr> = self
+                .cluster_node
+                .peers
+                .links()
+                .iter()
+                .map(|link| link.peer.address)
+                .collect();
             seeds.retain(|seed| !linked.contains(seed));
             seeds
         })
     }
 
-    fn request<'a>(&'a self, seed: SocketAddr, request: &'a CertificateRequest) -> BoxFuture<'a, EnrolmentOutcome> {
+    fn request<'a>(
+        &'a self,
+        seed: SocketAddr,
+        request: &'a CertificateRequest,
+    ) -> BoxFuture<'a, EnrolmentOutcome> {
         Box::pin(async move {
-            match peers::enrol(&*self.cluster_node.world, &self.authenticator, seed, request.to_wire(HOPS)).await {
-                Ok(reply) => EnrolmentOutcome::Granted(Box::new(EnrolmentGrant::from_wire(reply, &request.region))),
-                Err(PeerCallError::Refused(no)) => EnrolmentOutcome::Refused { last: no.reason() == Reason::Token, why: no.message.into() },
-                Err(unreachable) => EnrolmentOutcome::Failed(io::Error::other(unreachable.to_string())),
+            match peers::enrol(
+                &*self.cluster_node.world,
+                &self.authenticator,
+                seed,
+                request.to_wire(HOPS),
+            )
+            .await
+            {
+                Ok(reply) => EnrolmentOutcome::Granted(Box::new(EnrolmentGrant::from_wire(
+                    reply,
+                    &request.region,
+                ))),
+                Err(PeerCallError::Refused(no)) => EnrolmentOutcome::Refused {
+                    last: no.reason() == Reason::Token,
+                    why: no.message.into(),
+                },
+                Err(unreachable) => {
+                    EnrolmentOutcome::Failed(io::Error::other(unreachable.to_string()))
+                }
             }
         })
     }
 
     fn report_failure(&self, seed: SocketAddr, why: &str) {
-        *lock(&self.cluster_node.first_sync.reason) = format!("it has no certificate yet, and cannot join at {seed}: {why}");
-        self.cluster_node.log_as(&format!("join {seed}"), &gist(why), &format!("{seed} does not let this node in: {why}"));
+        *lock(&self.cluster_node.first_sync.reason) =
+            format!("it has no certificate yet, and cannot join at {seed}: {why}");
+        self.cluster_node.log_as(
+            &format!("join {seed}"),
+            &gist(why),
+            &format!("{seed} does not let this node in: {why}"),
+        );
     }
 }
 
@@ -375,8 +541,16 @@ impl EnrolmentHosts for SeedHosts<'_> {
 struct OutgoingJoinAuthenticator(crate::membership::tls::JoinAuthenticator);
 
 impl PeerAuthenticator for OutgoingJoinAuthenticator {
-    fn accept(&self, _stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
-        Box::pin(async { Err(io::Error::new(io::ErrorKind::NotConnected, "a node that has not joined accepts no peers")) })
+    fn accept(
+        &self,
+        _stream: BoxStream,
+    ) -> BoxFuture<'_, io::Result<(BoxStream, Option<PeerIdentity>)>> {
+        Box::pin(async {
+            Err(io::Error::new(
+                io::ErrorKind::NotConnected,
+                "a node that has not joined accepts no peers",
+            ))
+        })
     }
 
     fn connect(&self, stream: BoxStream) -> BoxFuture<'_, io::Result<(BoxStream, PeerIdentity)>> {
@@ -397,7 +571,12 @@ fn expiry(tls: &TlsAuthenticator) -> String {
 fn format_date(time: SystemTime) -> String {
     let date = whole_seconds(time).date();
     let time = whole_seconds(time).time();
-    format!("{date} {:02}:{:02}:{:02} UTC", time.hour(), time.minute(), time.second())
+    format!(
+        "{date} {:02}:{:02}:{:02} UTC",
+        time.hour(),
+        time.minute(),
+        time.second()
+    )
 }
 
 #[cfg(test)]
@@ -407,15 +586,29 @@ mod tests {
 
     #[test]
     fn times_are_logged_as_dates() {
-        for (seconds, expected) in [(0, "1970-01-01 00:00:00 UTC"), (1_795_539_909, "2026-11-24 17:05:09 UTC")] {
-            assert_eq!(format_date(UNIX_EPOCH + Duration::from_secs(seconds)), expected);
+        for (seconds, expected) in [
+            (0, "1970-01-01 00:00:00 UTC"),
+            (1_795_539_909, "2026-11-24 17:05:09 UTC"),
+        ] {
+            assert_eq!(
+                format_date(UNIX_EPOCH + Duration::from_secs(seconds)),
+                expected
+            );
         }
     }
 
     #[test]
     fn lines_that_differ_only_in_numbers_count_as_the_same() {
-        let expired = |ago| JoinTokenRefusal::Expired { ago: Duration::from_secs(ago) }.to_string();
+        let expired = |ago| {
+            JoinTokenRefusal::Expired {
+                ago: Duration::from_secs(ago),
+            }
+            .to_string()
+        };
         assert!(expired(2) != expired(31) && gist(&expired(2)) == gist(&expired(31)));
-        assert_ne!(gist(&expired(2)), gist(&JoinTokenRefusal::Forged.to_string()));
+        assert_ne!(
+            gist(&expired(2)),
+            gist(&JoinTokenRefusal::Forged.to_string())
+        );
     }
 }

@@ -28,7 +28,10 @@ impl DepartedPeers {
         self.names.retain(|name| !view.members.contains_key(name));
         let mut forgotten = BTreeSet::new();
         let before = self.before.replace(view.clone());
-        let lost = before.iter().flat_map(|before| before.members.values()).filter(|member| !view.members.contains_key(&member.name));
+        let lost = before
+            .iter()
+            .flat_map(|before| before.members.values())
+            .filter(|member| !view.members.contains_key(&member.name));
         for member in lost {
             let (is_departed, is_forgotten) = match member.liveness {
                 MemberLiveness::Alive => (false, false),
@@ -58,7 +61,11 @@ mod tests {
 
     /// Lets member `b`, in the state `liveness`, vanish from the membership after `gone_for`. Returns whether its address is still tried,
     /// and whether it stays among the stored peers.
-    fn afterwards(liveness: impl Fn(Instant) -> MemberLiveness, forget_after: Duration, gone_for: Duration) -> (bool, bool) {
+    fn afterwards(
+        liveness: impl Fn(Instant) -> MemberLiveness,
+        forget_after: Duration,
+        gone_for: Duration,
+    ) -> (bool, bool) {
         let start = Instant::now();
         let mut view = ClusterView::of("a", &[("eu", "a"), ("eu", "b")]);
         let member = view.members.get_mut("b").expect("a member");
@@ -79,10 +86,28 @@ mod tests {
     fn only_members_that_may_come_back_to_their_address_are_looked_for_there() {
         let (minute, day) = (Duration::from_secs(60), REMEMBERED_FOR);
         let gone = |since| MemberLiveness::Gone { since };
-        assert_eq!(afterwards(gone, minute, minute), (false, false), "forgotten early, or by an operator");
-        assert_eq!(afterwards(gone, day, day), (true, true), "it may be a cut of a day");
-        assert_eq!(afterwards(|_| MemberLiveness::Left, day, minute), (false, true));
-        assert_eq!(afterwards(|_| MemberLiveness::Left, minute, minute), (false, false));
-        assert_eq!(afterwards(|_| MemberLiveness::Alive, minute, minute), (true, true), "gossip begins again");
+        assert_eq!(
+            afterwards(gone, minute, minute),
+            (false, false),
+            "forgotten early, or by an operator"
+        );
+        assert_eq!(
+            afterwards(gone, day, day),
+            (true, true),
+            "it may be a cut of a day"
+        );
+        assert_eq!(
+            afterwards(|_| MemberLiveness::Left, day, minute),
+            (false, true)
+        );
+        assert_eq!(
+            afterwards(|_| MemberLiveness::Left, minute, minute),
+            (false, false)
+        );
+        assert_eq!(
+            afterwards(|_| MemberLiveness::Alive, minute, minute),
+            (true, true),
+            "gossip begins again"
+        );
     }
 }

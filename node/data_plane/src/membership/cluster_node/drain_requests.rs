@@ -15,10 +15,16 @@ pub(super) const PAGE_PATH: &str = "/upstreams/order";
 impl ClusterNode {
     /// Sends a command to begin or end an endpoint's drain to all other live members. The body of each answer is a `DrainOutcome`.
     pub async fn request_drain(&self, order: &MemberDrainRequest) -> Vec<MemberAnswer> {
-        let mut answers = self.ask_all_members(PAGE_PATH, &config::percent::encode(&json!(order).to_string())).await;
+        let mut answers = self
+            .ask_all_members(
+                PAGE_PATH,
+                &config::percent::encode(&json!(order).to_string()),
+            )
+            .await;
         for answer in &mut answers {
             if answer.page.as_ref().is_err_and(|why| why == NO_SUCH_PATH) {
-                answer.page = Err("its release accepts this command only at its own admin listener".into());
+                answer.page =
+                    Err("its release accepts this command only at its own admin listener".into());
             }
         }
         answers
@@ -26,8 +32,13 @@ impl ClusterNode {
 }
 
 /// Carries out a peer's drain order and returns the outcome as JSON. `None` for an order that this release does not know.
-pub(super) async fn page(orders: &Weak<dyn DrainRequests>, world: &dyn World, query: &str) -> Option<Bytes> {
-    let order: MemberDrainRequest = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
+pub(super) async fn page(
+    orders: &Weak<dyn DrainRequests>,
+    world: &dyn World,
+    query: &str,
+) -> Option<Bytes> {
+    let order: MemberDrainRequest =
+        serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
     let orders = orders.upgrade()?;
     let outcome = offload(world, move || orders.carry_out(&order)).await;
     Some(json!(outcome).to_string().into())

@@ -19,54 +19,96 @@ const SPREAD_WITHIN: Duration = Duration::from_secs(2 * 24 * 60 * 60);
 
 impl ClusterNode {
     pub(super) fn side(&self) -> Side {
-        let is_ready = self.environment().is_some_and(|environment| environment.status.is_ready());
+        let is_ready = self
+            .environment()
+            .is_some_and(|environment| environment.status.is_ready());
         let view = self.gossip.view();
-        if is_ready { lock(&self.exclusions).side(&view, self.is_linked.load(Relaxed)) } else { Side::default() }
+        if is_ready {
+            lock(&self.exclusions).side(&view, self.is_linked.load(Relaxed))
+        } else {
+            Side::default()
+        }
     }
 
     /// Refuses a link over which this node might bring revoked keys back.
-    pub(super) fn check_state(&self, peer: &str, theirs: Option<OldRevocation>) -> Result<(), Refusal> {
-        let Some(environment) = self.environment() else { return Ok(()) };
+    pub(super) fn check_state(
+        &self,
+        peer: &str,
+        theirs: Option<OldRevocation>,
+    ) -> Result<(), Refusal> {
+        let Some(environment) = self.environment() else {
+            return Ok(());
+        };
         let records = &environment.records;
         let has_missed = |theirs: OldRevocation| {
             records.with_replica(|replica| {
-                let is_fetching = self.first_sync.is_pending() && (records.is_blank() || replica.latest_change() > theirs.stamp);
+                let is_fetching = self.first_sync.is_pending()
+                    && (records.is_blank() || replica.latest_change() > theirs.stamp);
                 !is_fetching && replica.has_missed(theirs, records.wall())
             })
         };
         // Earlier releases remove the tombstone that this one keeps. A node that has seen the peer since has had it, or has its
         // records from such a release.
         let has_removed = |theirs: OldRevocation| {
-            let is_later = |seen| UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN;
-            let has_seen = self.store.peers_at_upgrade().iter().any(|known| *known.name == *peer && is_later(known.seen));
-            (has_seen || records.is_blank() && self.peers.links().iter().any(|link| link.peer.protocol < PROTOCOL_TWO_WAY))
+            let is_later = |seen| {
+                UNIX_EPOCH + Duration::from_millis(seen) > theirs.stamp.wall_time() + SPREAD_WITHIN
+            };
+            let has_seen = self
+                .store
+                .peers_at_upgrade()
+                .iter()
+                .any(|known| *known.name == *peer && is_later(known.seen));
+            (has_seen
+                || records.is_blank()
+                    && self
+                        .peers
+                        .links()
+                        .iter()
+                        .any(|link| link.peer.protocol < PROTOCOL_TWO_WAY))
                 && records.with_replica(|replica| replica.get(theirs.id).is_none())
         };
         // A new node names no revocation, and would pass the keys on.
-        let known = if environment.status.is_refused() { *lock(&self.missed_revocation) } else { None };
+        let known = if environment.status.is_refused() {
+            *lock(&self.missed_revocation)
+        } else {
+            None
+        };
         let required = theirs.max(known);
-        if required <= records.old_revocation() || !required.is_some_and(has_missed) || theirs.is_some_and(has_removed) {
+        if required <= records.old_revocation()
+            || !required.is_some_and(has_missed)
+            || theirs.is_some_and(has_removed)
+        {
             return Ok(());
         }
         *lock(&self.missed_revocation) = required;
         let me = self.node_name();
         let why = format!(
-            "{me} has missed revocations over 400 days ago, and cannot link to {peer}: empty its `state_dir`, and let it join again"
+            "{me} has missed revocations over 400 days ago, and cannot link to {peer}: \
+             empty its `state_dir`, and let it join again"
         );
         Err(refusal(Reason::Outdated, why))
     }
 
     pub(super) fn update_exclusion(&self) {
-        let Some(environment) = self.environment() else { return };
+        let Some(environment) = self.environment() else {
+            return;
+        };
         let refusal = self.own_exclusion();
         if refusal.is_none() {
             self.is_exclusion_overridden.store(false, Relaxed);
         }
-        let refusal = if self.is_exclusion_overridden.load(Relaxed) { None } else { refusal };
+        let refusal = if self.is_exclusion_overridden.load(Relaxed) {
+            None
+        } else {
+            refusal
+        };
         if let Some(why) = &refusal
             && !environment.status.is_refused()
         {
-            self.log("refused", &format!("this node is not ready, because the cluster refuses it: {why}"));
+            self.log(
+                "refused",
+                &format!("this node is not ready, because the cluster refuses it: {why}"),
+            );
         }
         environment.status.set_refused(refusal.is_some());
     }
@@ -86,20 +128,36 @@ impl ClusterNode {
     /// Returns why the cluster refuses this node, if it does.
     fn own_exclusion(&self) -> Option<String> {
         if self.tls().is_some_and(|tls| tls.is_locked_out()) {
-            return Some("its certificate is locked out; if another node was meant, start this one with a new join token or Secret".into());
+            return Some(
+                "its certificate is locked out; if another node was meant, start this one with a \
+                 new join token or Secret"
+                    .into(),
+            );
         }
         let view = self.has_refusals().then(|| self.operator_view())?;
-        lock(&self.exclusions).of_this_node(&view, self.is_linked.load(Relaxed)).map(|refusal| refusal.message.clone())
+        lock(&self.exclusions)
+            .of_this_node(&view, self.is_linked.load(Relaxed))
+            .map(|refusal| refusal.message.clone())
     }
 
     fn refused_nodes(&self) -> Vec<RefusedNode> {
         let view = self.gossip.view();
-        if self.own_exclusion().is_some() { Vec::new() } else { lock(&self.exclusions).of_others(&view) }
+        if self.own_exclusion().is_some() {
+            Vec::new()
+        } else {
+            lock(&self.exclusions).of_others(&view)
+        }
     }
 
     /// Returns the names of the nodes that run but are refused. A twin has its address added, because a member has the same name.
     pub(super) fn refused_names(&self) -> Vec<String> {
-        let name = |node: RefusedNode| if node.is_twin { format!("{} at {}", node.name, node.address) } else { node.name.to_string() };
+        let name = |node: RefusedNode| {
+            if node.is_twin {
+                format!("{} at {}", node.name, node.address)
+            } else {
+                node.name.to_string()
+            }
+        };
         self.refused_nodes().into_iter().map(name).collect()
     }
 
@@ -107,8 +165,15 @@ impl ClusterNode {
         if let Some(why) = self.own_exclusion() {
             found.add(ProblemKind::NodeRefused, self.node_name(), why);
         }
-        for RefusedNode { name, address, why, .. } in self.refused_nodes() {
-            found.add(ProblemKind::NodeRefused, name, format_args!("it runs at {address}; {why}"));
+        for RefusedNode {
+            name, address, why, ..
+        } in self.refused_nodes()
+        {
+            found.add(
+                ProblemKind::NodeRefused,
+                name,
+                format_args!("it runs at {address}; {why}"),
+            );
         }
     }
 }

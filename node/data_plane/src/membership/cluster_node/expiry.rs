@@ -34,7 +34,9 @@ pub(super) struct ExpiryWatch {
 impl ClusterNode {
     pub(super) fn note_renewal(&self, failure: Option<&str>) {
         let mut known = lock(&self.expiry.renewal_failure);
-        let since = known.as_ref().map_or_else(|| self.world.now(), |(since, _)| *since);
+        let since = known
+            .as_ref()
+            .map_or_else(|| self.world.now(), |(since, _)| *since);
         *known = failure.map(|why| (since, why.into()));
     }
 
@@ -44,7 +46,10 @@ impl ClusterNode {
         while self.cluster_config.tls.is_none() {
             tokio::time::sleep(SIGNER_CHECK_INTERVAL).await;
             let view = self.gossip.view();
-            let is_first = view.of_region(self.region()).find(|member| member.is_alive()).is_some_and(|first| first.name == view.me);
+            let is_first = view
+                .of_region(self.region())
+                .find(|member| member.is_alive())
+                .is_some_and(|first| first.name == view.me);
             let mut is_lacking = false;
             if is_first
                 && !self.knows_live_signer()
@@ -55,16 +60,28 @@ impl ClusterNode {
                 }
                 is_lacking = !self.knows_live_signer();
             }
-            self.expiry.lacks_signer.store(std::mem::replace(&mut was_lacking, is_lacking) && is_lacking, Relaxed);
+            self.expiry.lacks_signer.store(
+                std::mem::replace(&mut was_lacking, is_lacking) && is_lacking,
+                Relaxed,
+            );
         }
     }
 
     fn knows_live_signer(&self) -> bool {
-        let Some(keyring) = self.keyring() else { return false };
-        let held_by = |name: &str| lock(&self.secrets.roles).get(name)?.signs.get(self.region()).cloned();
+        let Some(keyring) = self.keyring() else {
+            return false;
+        };
+        let held_by = |name: &str| {
+            lock(&self.secrets.roles)
+                .get(name)?
+                .signs
+                .get(self.region())
+                .cloned()
+        };
         let view = self.gossip.view();
         let mut held = view.alive().filter_map(|member| held_by(&member.name));
-        held.any(|authority| keyring.lock_outs().may_sign(self.region(), &authority)) || self.own_authority().is_some()
+        held.any(|authority| keyring.lock_outs().may_sign(self.region(), &authority))
+            || self.own_authority().is_some()
     }
 
     pub(super) fn report_expiries(&self, found: &mut FoundProblems) {
@@ -73,29 +90,67 @@ impl ClusterNode {
         let end = format_date(tls.validity().not_after);
         if self.expiry.lacks_signer.load(Relaxed) && !self.knows_live_signer() {
             let command = format!("shoal cluster init --region {region} --root-key FILE --replace");
-            let cause =
-                format!("no node can join, and the certificate of {me} ends at {end}; start a signer, or run `{command}` at a member");
+            let cause = format!(
+                "no node can join, and the certificate of {me} ends at {end}; start a signer, \
+                 or run `{command}` at a member"
+            );
             found.add(ProblemKind::SignerMissing, region, cause);
         }
-        let failure = lock(&self.expiry.renewal_failure).clone().filter(|(since, _)| self.world.now() >= *since + FAILING_AFTER);
-        let is_overdue = self.cluster_config.tls.is_some() && tls.validity().is_ending(NOTICE, wall);
-        if let Some(why) = failure.map(|(_, why)| why).or_else(|| is_overdue.then(|| "the files of [cluster] tls have no newer one".into()))
+        let failure = lock(&self.expiry.renewal_failure)
+            .clone()
+            .filter(|(since, _)| self.world.now() >= *since + FAILING_AFTER);
+        let is_overdue =
+            self.cluster_config.tls.is_some() && tls.validity().is_ending(NOTICE, wall);
+        if let Some(why) = failure
+            .map(|(_, why)| why)
+            .or_else(|| is_overdue.then(|| "the files of [cluster] tls have no newer one".into()))
         {
-            found.add(ProblemKind::RenewalFailing, me, format_args!("its cluster certificate ends at {end}: {why}"));
+            found.add(
+                ProblemKind::RenewalFailing,
+                me,
+                format_args!("its cluster certificate ends at {end}: {why}"),
+            );
         }
-        let root = validities(&tls.roots()).into_iter().max_by_key(|it| it.not_after);
+        let root = validities(&tls.roots())
+            .into_iter()
+            .max_by_key(|it| it.not_after);
         if let Some(root) = root.filter(|it| it.is_ending(NOTICE, wall)) {
-            found.add(ProblemKind::AuthorityEnding, "root", format_args!("all links end at {}", format_date(root.not_after)));
+            found.add(
+                ProblemKind::AuthorityEnding,
+                "root",
+                format_args!("all links end at {}", format_date(root.not_after)),
+            );
         }
-        let first_end = tls.issuer_ends().into_iter().chain(root.map(|it| it.not_after)).min();
-        if let Some(ends) = first_end.filter(|ends| *ends < tls.validity().not_after && *ends <= wall + NOTICE) {
-            found.add(ProblemKind::AuthorityEnding, me, format_args!("a CA of its certificate ends before that, at {}", format_date(ends)));
+        let first_end = tls
+            .issuer_ends()
+            .into_iter()
+            .chain(root.map(|it| it.not_after))
+            .min();
+        if let Some(ends) =
+            first_end.filter(|ends| *ends < tls.validity().not_after && *ends <= wall + NOTICE)
+        {
+            found.add(
+                ProblemKind::AuthorityEnding,
+                me,
+                format_args!(
+                    "a CA of its certificate ends before that, at {}",
+                    format_date(ends)
+                ),
+            );
         }
         for authority in self.authorities() {
-            if let Some(validity) = validities(&authority.chain).first().filter(|it| it.is_ending(NOTICE, wall)) {
+            if let Some(validity) = validities(&authority.chain)
+                .first()
+                .filter(|it| it.is_ending(NOTICE, wall))
+            {
                 let remedy = match self.cluster_config.authority {
-                    Some(_) => "delete the region's Secret, upgrade the chart, and restart the pods".into(),
-                    None => format!("run `shoal cluster init --region {} --root-key FILE --replace` at {me}", authority.region),
+                    Some(_) => {
+                        "delete the region's Secret, upgrade the chart, and restart the pods".into()
+                    }
+                    None => format!(
+                        "run `shoal cluster init --region {} --root-key FILE --replace` at {me}",
+                        authority.region
+                    ),
                 };
                 found.add(
                     ProblemKind::AuthorityEnding,

@@ -16,16 +16,28 @@ impl ClusterNode {
     pub(super) async fn run_gossip(&self) -> String {
         match self.gossip.run().await {
             GossipEndReason::Stopped(why) => format!("gossip stopped: {why}"),
-            GossipEndReason::Forged => "another member has sent false data about this node; gossip starts again".into(),
-            GossipEndReason::Superseded { generation, alive: false } => {
+            GossipEndReason::Forged => {
+                "another member has sent false data about this node; gossip starts again".into()
+            }
+            GossipEndReason::Superseded {
+                generation,
+                alive: false,
+            } => {
                 self.raise_generation(generation).await;
                 format!(
-                    "generation {generation} of this node is known to others and later than its own; gossip starts again with a later one"
+                    "generation {generation} of this node is known to others and later than its \
+                     own; gossip starts again with a later one"
                 )
             }
             GossipEndReason::Superseded { alive: true, .. } => {
                 let name = &self.node_config.name;
-                self.log("name", &format!("another node is called {name} as well, and was started later; rename one of them"));
+                self.log(
+                    "name",
+                    &format!(
+                        "another node is called {name} as well, and was started later; \
+                         rename one of them"
+                    ),
+                );
                 format!("another node is called {name} as well")
             }
             GossipEndReason::Forgotten { generation } => {
@@ -40,11 +52,17 @@ impl ClusterNode {
         let generation = cluster::store::next_generation(Some(generation), self.world.wall_time());
         self.gossip.raise_generation(generation);
         // A generation that no wrong clock explains was made up. It is not stored, so that the next start uses the clock again.
-        if generation > cluster::store::next_generation(None, self.world.wall_time() + CLOCK_ERROR_MAX) {
+        if generation
+            > cluster::store::next_generation(None, self.world.wall_time() + CLOCK_ERROR_MAX)
+        {
             return;
         }
         let store = self.store.clone();
         // A disk that hangs must not keep this node out of the cluster.
-        let _ = tokio::time::timeout(GENERATION_WAIT_MAX, offload(&*self.world, move || store.raise_generation(generation))).await;
+        let _ = tokio::time::timeout(
+            GENERATION_WAIT_MAX,
+            offload(&*self.world, move || store.raise_generation(generation)),
+        )
+        .await;
     }
 }

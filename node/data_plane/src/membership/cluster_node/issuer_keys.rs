@@ -35,7 +35,11 @@ enum KeysReply {
 }
 
 /// Answers a peer's request for an issuer's keys. Returns `None` if this node does not know the issuer.
-pub(super) async fn page(snapshot: &CurrentSnapshot, world: &dyn World, query: &str) -> Option<Bytes> {
+pub(super) async fn page(
+    snapshot: &CurrentSnapshot,
+    world: &dyn World,
+    query: &str,
+) -> Option<Bytes> {
     let KeysQuery { source, ids } = serde_json::from_str(query).ok()?;
     let reply = match serve_to_peer(snapshot, world, &source, &ids).await? {
         Ok(fetched) => KeysReply::Keys {
@@ -51,35 +55,64 @@ impl ClusterNode {
     /// Returns the live member that runs `task` for the whole cluster. Members that see each other choose the same one.
     pub(super) fn chosen_member(&self, task: &str) -> Option<Arc<str>> {
         let view = self.gossip.view();
-        let members: Vec<&Arc<str>> = view.members.iter().filter(|(_, member)| member.is_alive()).map(|(name, _)| name).collect();
+        let members: Vec<&Arc<str>> = view
+            .members
+            .iter()
+            .filter(|(_, member)| member.is_alive())
+            .map(|(name, _)| name)
+            .collect();
         let slot = placement::hash_slot(placement::member_id(task));
         Some(members[placement::owner(slot, members.iter().map(|name| &***name))?].clone())
     }
 
     /// Whether this node is the member that runs `task` for the whole cluster.
     pub(crate) fn is_chosen_for(&self, task: &str) -> bool {
-        self.chosen_member(task).is_some_and(|member| member == self.gossip.view().me)
+        self.chosen_member(task)
+            .is_some_and(|member| member == self.gossip.view().me)
     }
 
     async fn ask_fetching_member(&self, source: &str, ids: &[String]) -> Option<FetchedKeys> {
-        let fetching = self.chosen_member(source).filter(|member| *member != self.gossip.view().me)?;
-        let query = serde_json::to_string(&KeysQuery { source: source.to_string(), ids: ids.to_vec() }).ok()?;
-        let ask = AskRequest { to: fetching.to_string(), path: PAGE_PATH.into(), query, hops_left: super::peer_handler::HOPS };
+        let fetching = self
+            .chosen_member(source)
+            .filter(|member| *member != self.gossip.view().me)?;
+        let query = serde_json::to_string(&KeysQuery {
+            source: source.to_string(),
+            ids: ids.to_vec(),
+        })
+        .ok()?;
+        let ask = AskRequest {
+            to: fetching.to_string(),
+            path: PAGE_PATH.into(),
+            query,
+            hops_left: super::peer_handler::HOPS,
+        };
         let within = REPLY_TIMEOUT + self.extra_answer_time;
-        let AskReply { status: 200, body, .. } = tokio::time::timeout(within, self.forward_ask(None, ask)).await.ok()?.ok()? else {
+        let AskReply {
+            status: 200, body, ..
+        } = tokio::time::timeout(within, self.forward_ask(None, ask))
+            .await
+            .ok()?
+            .ok()?
+        else {
             return None;
         };
         match serde_json::from_slice(&body).ok()? {
-            KeysReply::Keys { set, lifetime_s } => {
-                Some(FetchedKeys { source: set.into_bytes(), lifetime: Some(Duration::from_secs(lifetime_s)), by: Some(fetching.clone()) })
-            }
+            KeysReply::Keys { set, lifetime_s } => Some(FetchedKeys {
+                source: set.into_bytes(),
+                lifetime: Some(Duration::from_secs(lifetime_s)),
+                by: Some(fetching.clone()),
+            }),
             KeysReply::Error(_) => None,
         }
     }
 }
 
 impl FetchingMember for ClusterNode {
-    fn issuer_keys<'a>(&'a self, source: &'a str, ids: &'a [String]) -> BoxFuture<'a, Option<FetchedKeys>> {
+    fn issuer_keys<'a>(
+        &'a self,
+        source: &'a str,
+        ids: &'a [String],
+    ) -> BoxFuture<'a, Option<FetchedKeys>> {
         Box::pin(self.ask_fetching_member(source, ids))
     }
 }

@@ -73,57 +73,123 @@ pub enum KeyringRefusal {
 
 impl ClusterNode {
     pub(super) async fn survey_page(&self, question: &str) -> Option<Bytes> {
-        Some(json!(self.answer_survey(&serde_json::from_slice(&percent::decode(question.as_bytes())).ok()?).await?).to_string().into())
+        Some(
+            json!(
+                self.answer_survey(
+                    &serde_json::from_slice(&percent::decode(question.as_bytes())).ok()?
+                )
+                .await?
+            )
+            .to_string()
+            .into(),
+        )
     }
 
     async fn answer_survey(&self, question: &Question) -> Option<MemberKeyring> {
         let (keyring, peppers) = (self.keyring()?, question.peppers.clone());
-        let needs_peppers =
-            !peppers.is_empty() && self.with_records(move |records| records.needs_any(&peppers) || records.has_unwritten()).await.ok()?;
+        let needs_peppers = !peppers.is_empty()
+            && self
+                .with_records(move |records| records.needs_any(&peppers) || records.has_unwritten())
+                .await
+                .ok()?;
         Some(MemberKeyring {
             history: keyring.history_digest(),
-            keys: KeyPurpose::VARIANTS.iter().map(|&purpose| key_ids(&keyring, purpose)).collect(),
+            keys: KeyPurpose::VARIANTS
+                .iter()
+                .map(|&purpose| key_ids(&keyring, purpose))
+                .collect(),
             is_stored: self.store.is_keyring_stored(),
             needs_peppers,
             role: self.own_role()?,
-            remembered: question.nodes.iter().filter_map(|name| lock(&self.secrets.roles).get(name).cloned()).collect(),
+            remembered: question
+                .nodes
+                .iter()
+                .filter_map(|name| lock(&self.secrets.roles).get(name).cloned())
+                .collect(),
         })
     }
 
     /// Asks all members but `except` once. Pods without volumes are not missed once they have stopped.
-    pub(super) async fn survey(&self, question: &Question, except: &str) -> Result<Survey, KeyringRefusal> {
-        let (keyring, own) = self.keyring().zip(self.answer_survey(question).await).ok_or(KeyringRefusal::NoCertificate)?;
+    pub(super) async fn survey(
+        &self,
+        question: &Question,
+        except: &str,
+    ) -> Result<Survey, KeyringRefusal> {
+        let (keyring, own) = self
+            .keyring()
+            .zip(self.answer_survey(question).await)
+            .ok_or(KeyringRefusal::NoCertificate)?;
         let view = self.operator_view();
         let is_asked = |member: &&Member| {
             ![&*view.me, except].contains(&&*member.name)
                 && (member.liveness != MemberLiveness::Left || !self.is_state_temporary)
                 && !keyring.lock_outs().names.contains(&member.name)
         };
-        let (alive, gone): (Vec<_>, Vec<_>) = view.members.values().filter(is_asked).partition(|member| member.is_alive());
-        let missing =
-            gone.iter().map(|member| SilentMember { name: member.name.to_string(), why: "it is down or cut off".into() }).collect();
-        let mut survey = Survey { keyring, answers: vec![(view.me.clone(), own)], missing };
+        let (alive, gone): (Vec<_>, Vec<_>) = view
+            .members
+            .values()
+            .filter(is_asked)
+            .partition(|member| member.is_alive());
+        let missing = gone
+            .iter()
+            .map(|member| SilentMember {
+                name: member.name.to_string(),
+                why: "it is down or cut off".into(),
+            })
+            .collect();
+        let mut survey = Survey {
+            keyring,
+            answers: vec![(view.me.clone(), own)],
+            missing,
+        };
         let question = percent::encode(&json!(question).to_string());
         for some in alive.chunks(ASKED_AT_ONCE) {
-            for answer in join_all(some.iter().map(|member| self.ask_member(member.name.clone(), PAGE_PATH, &question))).await {
-                match answer.page.and_then(|page| MemberKeyring::deserialize(page).map_err(|error| error.to_string())) {
+            for answer in join_all(
+                some.iter()
+                    .map(|member| self.ask_member(member.name.clone(), PAGE_PATH, &question)),
+            )
+            .await
+            {
+                match answer.page.and_then(|page| {
+                    MemberKeyring::deserialize(page).map_err(|error| error.to_string())
+                }) {
                     Ok(state) => survey.answers.push((answer.member, state)),
-                    Err(why) => survey.missing.push(SilentMember { name: answer.member.to_string(), why }),
+                    Err(why) => survey.missing.push(SilentMember {
+                        name: answer.member.to_string(),
+                        why,
+                    }),
                 }
             }
         }
-        let old: Vec<&str> = survey.missing.iter().filter(|member| member.why == NO_SUCH_PATH).map(|member| &*member.name).collect();
-        if old.is_empty() { Ok(survey) } else { Err(KeyringRefusal::OldMembers(old.join(", "))) }
+        let old: Vec<&str> = survey
+            .missing
+            .iter()
+            .filter(|member| member.why == NO_SUCH_PATH)
+            .map(|member| &*member.name)
+            .collect();
+        if old.is_empty() {
+            Ok(survey)
+        } else {
+            Err(KeyringRefusal::OldMembers(old.join(", ")))
+        }
     }
 
     /// Waits until the live members have stored this node's keys for a purpose. Those that have not are among the missing.
-    pub(super) async fn until_confirmed(&self, purpose: KeyPurpose, question: &Question, except: &str) -> Result<Survey, KeyringRefusal> {
+    pub(super) async fn until_confirmed(
+        &self,
+        purpose: KeyPurpose,
+        question: &Question,
+        except: &str,
+    ) -> Result<Survey, KeyringRefusal> {
         let deadline = self.world.now() + CONFIRMED_WITHIN + self.extra_answer_time;
         loop {
             let mut survey = self.survey(question, except).await?;
             survey.answers.retain(|(name, state)| {
                 let objection = state.objection(&survey.keyring, purpose);
-                survey.missing.extend(objection.map(|why| SilentMember { name: name.to_string(), why: why.into() }));
+                survey.missing.extend(objection.map(|why| SilentMember {
+                    name: name.to_string(),
+                    why: why.into(),
+                }));
                 objection.is_none()
             });
             if !self.is_any_alive(&survey.missing) || self.world.now() >= deadline {
@@ -135,12 +201,23 @@ impl ClusterNode {
 
     pub(super) fn is_any_alive(&self, members: &[SilentMember]) -> bool {
         let view = self.operator_view();
-        members.iter().any(|member| view.members.get(&*member.name).is_some_and(Member::is_alive))
+        members.iter().any(|member| {
+            view.members
+                .get(&*member.name)
+                .is_some_and(Member::is_alive)
+        })
     }
 
     /// Changes the keyring for the whole cluster, unless it has changed since the survey.
-    pub(super) fn commit(&self, survey: &Survey, next: Keyring, authorities: &[RegionAuthority]) -> Result<(), KeyringRefusal> {
-        if next.lock_outs() != survey.keyring.lock_outs() && next.reveal().reveal().len() > KEYRING_MAX {
+    pub(super) fn commit(
+        &self,
+        survey: &Survey,
+        next: Keyring,
+        authorities: &[RegionAuthority],
+    ) -> Result<(), KeyringRefusal> {
+        if next.lock_outs() != survey.keyring.lock_outs()
+            && next.reveal().reveal().len() > KEYRING_MAX
+        {
             return Err(KeyringRefusal::TooLong);
         }
         let change = |ours: Option<&Keyring>| {
@@ -150,13 +227,23 @@ impl ClusterNode {
                 next
             })
         };
-        if self.replace_keyring(change) { Ok(()) } else { Err(KeyringRefusal::Concurrent) }
+        if self.replace_keyring(change) {
+            Ok(())
+        } else {
+            Err(KeyringRefusal::Concurrent)
+        }
     }
 
     /// Fails at a node whose changes the cluster would not get, or that may lack records.
     pub(super) fn require_membership(&self) -> Result<(), KeyringRefusal> {
-        if self.first_sync.is_pending() || self.environment().is_none_or(|environment| environment.status.is_refused()) {
-            return Err(KeyringRefusal::Unfit("this node waits for its cluster or is refused by it; use another member".into()));
+        if self.first_sync.is_pending()
+            || self
+                .environment()
+                .is_none_or(|environment| environment.status.is_refused())
+        {
+            return Err(KeyringRefusal::Unfit(
+                "this node waits for its cluster or is refused by it; use another member".into(),
+            ));
         }
         Ok(())
     }
@@ -170,26 +257,45 @@ impl ClusterNode {
         &self,
         work: impl FnOnce(&ReplicatedRecords) -> T + Send + 'static,
     ) -> Result<T, KeyringRefusal> {
-        let records = self.environment().ok_or(KeyringRefusal::NoCertificate)?.records.clone();
+        let records = self
+            .environment()
+            .ok_or(KeyringRefusal::NoCertificate)?
+            .records
+            .clone();
         Ok(offload(&*self.world, move || work(&records)).await)
     }
 }
 
 fn key_ids(keyring: &Keyring, purpose: KeyPurpose) -> Vec<KeyId> {
-    std::iter::once(keyring.active_key_id(purpose)).chain(keyring.ids(purpose)).collect()
+    std::iter::once(keyring.active_key_id(purpose))
+        .chain(keyring.ids(purpose))
+        .collect()
 }
 
 impl MemberKeyring {
     fn objection(&self, ours: &Keyring, purpose: KeyPurpose) -> Option<&'static str> {
         let has_other_keys = self.keys.get(purpose as usize) != Some(&key_ids(ours, purpose));
         let objections = [
-            (self.history != ours.history_digest(), "it has not got the change"),
-            (has_other_keys, "its keys were changed by hand: make `shoal keyring list` the same on all nodes"),
+            (
+                self.history != ours.history_digest(),
+                "it has not got the change",
+            ),
+            (
+                has_other_keys,
+                "its keys were changed by hand: make `shoal keyring list` the same on all nodes",
+            ),
             (!self.is_stored, "it cannot store its keyring"),
             (self.needs_peppers, "its records still need the old pepper"),
-            (ours.lock_outs().replacement_for(&self.role.certificate).is_some(), "it has no certificate from the new CA yet"),
+            (
+                ours.lock_outs()
+                    .replacement_for(&self.role.certificate)
+                    .is_some(),
+                "it has no certificate from the new CA yet",
+            ),
         ];
-        objections.into_iter().find_map(|(holds, why)| holds.then_some(why))
+        objections
+            .into_iter()
+            .find_map(|(holds, why)| holds.then_some(why))
     }
 }
 
@@ -202,16 +308,31 @@ impl From<KeyringError> for KeyringRefusal {
 impl fmt::Display for KeyringRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NoCertificate => f.write_str("this node has no certificate: it has not joined yet, or runs with --insecure-dev"),
-            Self::OldMembers(names) => write!(f, "the release of {names} is too old to follow this command; upgrade all members first"),
+            Self::NoCertificate => f.write_str(
+                "this node has no certificate: it has not joined yet, or runs with --insecure-dev",
+            ),
+            Self::OldMembers(names) => write!(
+                f,
+                "the release of {names} is too old to follow this command; upgrade all members \
+                 first"
+            ),
             Self::Unconfirmed(members) => {
                 for SilentMember { name, why } in members {
                     write!(f, "{name} has not confirmed ({why}); ")?;
                 }
-                f.write_str("run the command again to go on; --accept-missing does without members that are down, and `shoal force-leave` removes them")
+                f.write_str(
+                    "run the command again to go on; --accept-missing does without members that \
+                     are down, and `shoal force-leave` removes them",
+                )
             }
-            Self::Concurrent => f.write_str("another command has changed the keyring meanwhile; run this one again"),
-            Self::TooLong => write!(f, "the keyring would be longer than {KEYRING_MAX} bytes; only a new cluster can lock this node out"),
+            Self::Concurrent => {
+                f.write_str("another command has changed the keyring meanwhile; run this one again")
+            }
+            Self::TooLong => write!(
+                f,
+                "the keyring would be longer than {KEYRING_MAX} bytes; only a new cluster can lock \
+                 this node out"
+            ),
             Self::Unfit(why) | Self::NotStored(why) => f.write_str(why),
         }
     }

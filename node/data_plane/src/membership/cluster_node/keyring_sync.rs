@@ -47,32 +47,70 @@ enum Partner {
 
 impl ClusterNode {
     pub(super) fn own_role(&self) -> Option<NodeRole> {
-        let signs = self.authorities().iter().map(|authority| (authority.region.clone(), authority_id(authority))).collect();
-        Some(NodeRole { certificate: self.tls()?.certificate(), signs, signed: BTreeMap::new() })
+        let signs = self
+            .authorities()
+            .iter()
+            .map(|authority| (authority.region.clone(), authority_id(authority)))
+            .collect();
+        Some(NodeRole {
+            certificate: self.tls()?.certificate(),
+            signs,
+            signed: BTreeMap::new(),
+        })
     }
 
     pub(super) async fn sync_keyring(&self) -> Infallible {
         let mut changes = self.peers.changes();
         let (mut own, mut told, mut attempts) = (None, BTreeSet::new(), BTreeMap::new());
         loop {
-            let state = self.keyring().map(|keyring| keyring.history_digest()).zip(self.own_role());
+            let state = self
+                .keyring()
+                .map(|keyring| keyring.history_digest())
+                .zip(self.own_role());
             if std::mem::replace(&mut own, state) != own {
                 told.clear();
             }
-            let links = self.peers.links().into_iter().filter(|link| link.peer.protocol >= PROTOCOL_TWO_WAY);
-            let linked: BTreeSet<_> = links.map(|link| (link.peer.node.clone(), link.peer.generation)).collect();
+            let links = self
+                .peers
+                .links()
+                .into_iter()
+                .filter(|link| link.peer.protocol >= PROTOCOL_TWO_WAY);
+            let linked: BTreeSet<_> = links
+                .map(|link| (link.peer.node.clone(), link.peer.generation))
+                .collect();
             told.retain(|peer| linked.contains(peer));
-            let mut partners: Vec<_> =
-                linked.difference(&told).map(|(name, generation)| Partner::Linked(name.clone(), *generation)).collect();
+            let mut partners: Vec<_> = linked
+                .difference(&told)
+                .map(|(name, generation)| Partner::Linked(name.clone(), *generation))
+                .collect();
 
-            let refused = self.peers.failed_links().into_iter().filter(|link| link.refused == Some(Reason::Secrets));
-            let before = std::mem::replace(&mut attempts, refused.map(|link| (link.address, link.attempts)).collect());
-            partners.extend(attempts.iter().filter(|(at, count)| before.get(at) != Some(count)).map(|(at, _)| Partner::At(*at)));
+            let refused = self
+                .peers
+                .failed_links()
+                .into_iter()
+                .filter(|link| link.refused == Some(Reason::Secrets));
+            let before = std::mem::replace(
+                &mut attempts,
+                refused.map(|link| (link.address, link.attempts)).collect(),
+            );
+            partners.extend(
+                attempts
+                    .iter()
+                    .filter(|(at, count)| before.get(at) != Some(count))
+                    .map(|(at, _)| Partner::At(*at)),
+            );
 
-            let results = join_all(partners.iter().map(|partner| self.exchange_keyrings(partner))).await;
+            let results = join_all(
+                partners
+                    .iter()
+                    .map(|partner| self.exchange_keyrings(partner)),
+            )
+            .await;
             for (partner, result) in partners.into_iter().zip(results) {
                 match (partner, result) {
-                    (Partner::Linked(name, generation), Some(_)) => _ = told.insert((name, generation)),
+                    (Partner::Linked(name, generation), Some(_)) => {
+                        _ = told.insert((name, generation))
+                    }
                     (Partner::At(_), Some(true)) => self.peers.dial_again(),
                     _ => {}
                 }
@@ -91,7 +129,11 @@ impl ClusterNode {
         let mut theirs = None;
         let mut has_differed = false;
         for _ in 0..2 {
-            let ask = AskRequest { path: PAGE_PATH.into(), query: self.keyring_message(theirs)?, ..AskRequest::default() };
+            let ask = AskRequest {
+                path: PAGE_PATH.into(),
+                query: self.keyring_message(theirs)?,
+                ..AskRequest::default()
+            };
             let (name, reply) = self.ask_partner(partner, ask).await.ok()?;
             let message: KeyringMessage = serde_json::from_slice(&reply.body).ok()?;
             has_differed |= message.keyring.is_some();
@@ -103,7 +145,11 @@ impl ClusterNode {
         None
     }
 
-    async fn ask_partner(&self, partner: &Partner, ask: AskRequest) -> Result<(Arc<str>, AskReply), PeerCallError> {
+    async fn ask_partner(
+        &self,
+        partner: &Partner,
+        ask: AskRequest,
+    ) -> Result<(Arc<str>, AskReply), PeerCallError> {
         match partner {
             Partner::Linked(name, _) => Ok((name.clone(), self.peers.ask(name, ask).await?)),
             Partner::At(address) => self.peers.ask_at(*address, ask).await,
@@ -119,8 +165,20 @@ impl ClusterNode {
         let ours = self.keyring()?;
         let history = ours.history_digest();
         let differs = their_history.is_some_and(|theirs| theirs != history);
-        let keyring = if differs { serde_json::from_str(ours.reveal().reveal()).ok() } else { None };
-        Some(json!(KeyringMessage { cluster: self.cluster_config.name.clone(), history, role: self.own_role()?, keyring }).to_string())
+        let keyring = if differs {
+            serde_json::from_str(ours.reveal().reveal()).ok()
+        } else {
+            None
+        };
+        Some(
+            json!(KeyringMessage {
+                cluster: self.cluster_config.name.clone(),
+                history,
+                role: self.own_role()?,
+                keyring
+            })
+            .to_string(),
+        )
     }
 
     /// Returns the sender's history.
@@ -131,7 +189,10 @@ impl ClusterNode {
             return None;
         }
         self.remember_role(from, message.role);
-        if let Some(theirs) = message.keyring.and_then(|keyring| keyring.to_string().parse::<Keyring>().ok()) {
+        if let Some(theirs) = message
+            .keyring
+            .and_then(|keyring| keyring.to_string().parse::<Keyring>().ok())
+        {
             self.replace_keyring(|ours| Some(ours?.merged(&theirs)));
         }
         Some(message.history)
@@ -140,7 +201,10 @@ impl ClusterNode {
     pub(super) fn remember_role(&self, name: &str, mut role: NodeRole) {
         let view = self.gossip.view();
         let mut roles = lock(&self.secrets.roles);
-        role.signed = roles.get(name).map(|earlier| earlier.signed.clone()).unwrap_or_default();
+        role.signed = roles
+            .get(name)
+            .map(|earlier| earlier.signed.clone())
+            .unwrap_or_default();
         role.signed.extend(role.signs.clone());
         if *role.certificate.node == *name && roles.get(name) != Some(&role) {
             if roles.len() >= view.members.len() + ROLES_KEPT {

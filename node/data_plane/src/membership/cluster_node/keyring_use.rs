@@ -44,9 +44,22 @@ struct KeyringInUse {
 }
 
 impl KeyringState {
-    pub(super) fn new(keyring: Option<Keyring>, roles: BTreeMap<Arc<str>, NodeRole>, now: Instant) -> Self {
-        let in_use = Mutex::new(KeyringInUse { keyring, pepper_since: now });
-        Self { in_use, roles: Mutex::new(roles), unsent: Notify::new(), unstored: Notify::new(), lock_outs_changed: Notify::new() }
+    pub(super) fn new(
+        keyring: Option<Keyring>,
+        roles: BTreeMap<Arc<str>, NodeRole>,
+        now: Instant,
+    ) -> Self {
+        let in_use = Mutex::new(KeyringInUse {
+            keyring,
+            pepper_since: now,
+        });
+        Self {
+            in_use,
+            roles: Mutex::new(roles),
+            unsent: Notify::new(),
+            unstored: Notify::new(),
+            lock_outs_changed: Notify::new(),
+        }
     }
 }
 
@@ -57,21 +70,33 @@ impl ClusterNode {
 
     /// Returns the CAs with which this node may sign.
     pub(super) fn authorities(&self) -> Vec<RegionAuthority> {
-        self.keyring().map(|keyring| valid_authorities(self.store.region_authorities(), keyring.lock_outs())).unwrap_or_default()
+        self.keyring()
+            .map(|keyring| valid_authorities(self.store.region_authorities(), keyring.lock_outs()))
+            .unwrap_or_default()
     }
 
     pub(super) fn own_authority(&self) -> Option<RegionAuthority> {
-        self.authorities().into_iter().find(|authority| authority.region == *self.region())
+        self.authorities()
+            .into_iter()
+            .find(|authority| authority.region == *self.region())
     }
 
     /// Switches to the keyring that `change` makes of the current one. Returns whether that is another.
-    pub(super) fn replace_keyring(&self, change: impl FnOnce(Option<&Keyring>) -> Option<Keyring>) -> bool {
+    pub(super) fn replace_keyring(
+        &self,
+        change: impl FnOnce(Option<&Keyring>) -> Option<Keyring>,
+    ) -> bool {
         let tls = self.tls();
         let mut in_use = lock(&self.secrets.in_use);
-        let Some(keyring) = change(in_use.keyring.as_ref()).filter(|next| in_use.keyring.as_ref() != Some(next)) else { return false };
+        let Some(keyring) =
+            change(in_use.keyring.as_ref()).filter(|next| in_use.keyring.as_ref() != Some(next))
+        else {
+            return false;
+        };
         // First, so that no locked-out node sees the new keys.
         tls.inspect(|tls| tls.set_lock_outs(keyring.lock_outs()));
-        self.environment().inspect(|environment| environment.tickets.set_keyring(keyring.history_digest()));
+        self.environment()
+            .inspect(|environment| environment.tickets.set_keyring(keyring.history_digest()));
         let previous = in_use.keyring.replace(keyring.clone());
         let before = previous.as_ref().unwrap_or(&keyring);
         let is_shared = |purpose| before.changed_at(purpose) != keyring.changed_at(purpose);
@@ -81,10 +106,20 @@ impl ClusterNode {
         }
         self.store.hold_keyring(&keyring);
         self.limiter.set_cluster_seed(keyring.limit_hash_seed());
-        self.keys.set_peppers_and_keep(&keyring, &self.store.removed_peppers());
-        self.cache.secret.store(Arc::new(CacheSecret::of_cluster(&keyring)));
-        self.signing_keys.store(Arc::new(SigningKeys::of_cluster(&keyring)));
-        let me = local_node(&self.cluster_config, &self.node_config, self.generation, self.peers.me().address, Some(&keyring));
+        self.keys
+            .set_peppers_and_keep(&keyring, &self.store.removed_peppers());
+        self.cache
+            .secret
+            .store(Arc::new(CacheSecret::of_cluster(&keyring)));
+        self.signing_keys
+            .store(Arc::new(SigningKeys::of_cluster(&keyring)));
+        let me = local_node(
+            &self.cluster_config,
+            &self.node_config,
+            self.generation,
+            self.peers.me().address,
+            Some(&keyring),
+        );
         match KeyPurpose::VARIANTS.iter().copied().any(is_shared) {
             true => self.peers.update_local_peer(me),
             false => self.peers.set_local_peer(me),
@@ -97,7 +132,10 @@ impl ClusterNode {
         self.secrets.unsent.notify_one();
         self.secrets.unstored.notify_one();
         if previous.is_some() {
-            self.log("keyring", &format!("the keyring has changed and is in use: {}", keys(&keyring)));
+            self.log(
+                "keyring",
+                &format!("the keyring has changed and is in use: {}", keys(&keyring)),
+            );
         }
         self.report_missing_peppers();
         true
@@ -106,8 +144,10 @@ impl ClusterNode {
     pub(super) fn report_missing_peppers(&self) {
         let unverifiable = self.keys.count_unverifiable(self.world.wall_time());
         if unverifiable > 0 {
-            let line =
-                format!("{unverifiable} API keys are refused: their pepper is not in the keyring; restore the pepper, or create new keys");
+            let line = format!(
+                "{unverifiable} API keys are refused: their pepper is not in the keyring; \
+                 restore the pepper, or create new keys"
+            );
             self.log("pepper", &line);
         }
     }
@@ -117,7 +157,9 @@ impl ClusterNode {
         if !matches!(&*self.certificate_source(), CertificateSource::Cluster(_)) {
             return;
         }
-        let Some(directory) = self.node_config.state_dir.clone() else { return };
+        let Some(directory) = self.node_config.state_dir.clone() else {
+            return;
+        };
         let store = self.store.clone();
         let disk = self.world.disk();
         let stamped = *self.file_stamp();
@@ -126,7 +168,11 @@ impl ClusterNode {
             // The content at the start is known. Opening the file without need could block a command of an operator.
             let changed = stamped.is_some() && stamp != stamped;
             // If an operator is writing at this moment, the next check reads the file.
-            if !changed || store.reload().is_ok() { stamp } else { stamped }
+            if !changed || store.reload().is_ok() {
+                stamp
+            } else {
+                stamped
+            }
         });
         let looked = looked.await;
         *self.file_stamp() = looked;
@@ -138,12 +184,23 @@ impl ClusterNode {
             return std::future::pending().await;
         }
         let peppers = async { tokio::join!(self.move_used_keys(), self.settle_removed_peppers()) };
-        tokio::join!(self.sync_keyring(), self.store_keyring(), self.update_secret_copy(), self.watch_signers(), peppers).0
+        tokio::join!(
+            self.sync_keyring(),
+            self.store_keyring(),
+            self.update_secret_copy(),
+            self.watch_signers(),
+            peppers
+        )
+        .0
     }
 
     async fn store_keyring(&self) {
         loop {
-            if timeout(TICK, self.secrets.unstored.notified()).await.is_ok() || !self.store.is_keyring_stored() {
+            if timeout(TICK, self.secrets.unstored.notified())
+                .await
+                .is_ok()
+                || !self.store.is_keyring_stored()
+            {
                 let (store, roles) = (self.store.clone(), lock(&self.secrets.roles).clone());
                 // This also writes the keyring. A failure is among the node's problems.
                 let _ = offload(&*self.world, move || store.keep_roles(&roles)).await;
@@ -155,12 +212,21 @@ impl ClusterNode {
         while let Some(environment) = self.environment() {
             sleep(TICK).await;
             let is_due = self.world.now() >= lock(&self.secrets.in_use).pepper_since + MOVE_DELAY;
-            let moves = if is_due { self.keys.take_moves(MOVED_PER_TICK) } else { Vec::new() };
+            let moves = if is_due {
+                self.keys.take_moves(MOVED_PER_TICK)
+            } else {
+                Vec::new()
+            };
             if moves.is_empty() {
                 continue;
             }
             let (records, rotated) = (environment.records.clone(), self.pepper_rotated_at());
-            self.send_records(&offload_in_order(&*self.world, WorkQueue::Records, move || records.move_keys(moves, rotated)).await);
+            self.send_records(
+                &offload_in_order(&*self.world, WorkQueue::Records, move || {
+                    records.move_keys(moves, rotated)
+                })
+                .await,
+            );
         }
     }
 
@@ -172,7 +238,9 @@ impl ClusterNode {
 
     pub(super) fn pepper_rotated_at(&self) -> std::time::SystemTime {
         let wall = self.world.wall_time();
-        self.keyring().and_then(|keyring| keyring.changed_at(KeyPurpose::Pepper)).map_or(wall, |at| at.min(wall))
+        self.keyring()
+            .and_then(|keyring| keyring.changed_at(KeyPurpose::Pepper))
+            .map_or(wall, |at| at.min(wall))
     }
 
     /// Forgets a removed pepper once no record needs it. If the peers have the same records, they need it too, and get it back.
@@ -181,14 +249,24 @@ impl ClusterNode {
         loop {
             let removed = self.store.removed_peppers();
             sleep(REMOVED_CHECK_INTERVAL).await;
-            let is_in_sync = !removed.is_empty() && !self.peers.links().is_empty() && self.has_records_of_all_peers();
+            let is_in_sync = !removed.is_empty()
+                && !self.peers.links().is_empty()
+                && self.has_records_of_all_peers();
             for key in removed {
                 let id = key.id();
-                if self.with_records(move |records| !records.needs_any(&[id])).await.unwrap_or_default() {
+                if self
+                    .with_records(move |records| !records.needs_any(&[id]))
+                    .await
+                    .unwrap_or_default()
+                {
                     self.forget_removed_pepper(id);
                 } else if was_in_sync && is_in_sync {
                     let step = |keyring: &mut Keyring| keyring.add_old(KeyPurpose::Pepper, key);
-                    self.replace_keyring(|ours| ours?.after_step(KeyPurpose::Pepper, self.world.wall_time(), step).ok());
+                    self.replace_keyring(|ours| {
+                        ours?
+                            .after_step(KeyPurpose::Pepper, self.world.wall_time(), step)
+                            .ok()
+                    });
                 }
             }
             was_in_sync = is_in_sync;
@@ -200,7 +278,10 @@ impl ClusterNode {
         let mut removed = self.store.removed_peppers();
         removed.retain(|key| key.id() != id);
         self.store.hold_removed_peppers(&removed);
-        in_use.keyring.as_ref().inspect(|keyring| self.keys.set_peppers_and_keep(keyring, &removed));
+        in_use
+            .keyring
+            .as_ref()
+            .inspect(|keyring| self.keys.set_peppers_and_keep(keyring, &removed));
         self.secrets.unstored.notify_one();
     }
 }
@@ -209,7 +290,11 @@ impl ClusterNode {
 fn keys(keyring: &Keyring) -> String {
     let rings = [KeyPurpose::Hash, KeyPurpose::Pepper, KeyPurpose::Token].map(|purpose| {
         let used = keyring.active_key_id(purpose);
-        let others: String = keyring.ids(purpose).filter(|id| *id != used).map(|id| format!(" and {id} held")).collect();
+        let others: String = keyring
+            .ids(purpose)
+            .filter(|id| *id != used)
+            .map(|id| format!(" and {id} held"))
+            .collect();
         format!("{purpose} {used} in use{others}")
     });
     rings.join(", ")
@@ -225,12 +310,22 @@ mod tests {
         let mut keyring = Keyring::new([1, 2, 3].map(|seed| SecretKey::new([seed; 32])));
         let before = keyring.active_key_id(KeyPurpose::Token);
         let mut lines = vec![keys(&keyring)];
-        let added = keyring.add(KeyPurpose::Token, SecretKey::new([9; 32])).expect("there is room");
+        let added = keyring
+            .add(KeyPurpose::Token, SecretKey::new([9; 32]))
+            .expect("there is room");
         lines.push(keys(&keyring));
-        assert!(lines[1].ends_with(&format!("token {before} in use and {added} held")), "{}", lines[1]);
-        keyring.activate(KeyPurpose::Token, added).expect("it is held");
+        assert!(
+            lines[1].ends_with(&format!("token {before} in use and {added} held")),
+            "{}",
+            lines[1]
+        );
+        keyring
+            .activate(KeyPurpose::Token, added)
+            .expect("it is held");
         lines.push(keys(&keyring));
-        keyring.remove(KeyPurpose::Token, before).expect("it is not used");
+        keyring
+            .remove(KeyPurpose::Token, before)
+            .expect("it is not used");
         lines.push(keys(&keyring));
         lines.sort();
         lines.dedup();

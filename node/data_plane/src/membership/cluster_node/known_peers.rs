@@ -63,14 +63,23 @@ impl ClusterNode {
         if !forgotten.is_empty() {
             let store = self.store.clone();
             // If the disk does not take it, their addresses are tried in vain after the next start.
-            let _ = offload(&*self.world, move || store.forget(|peer| forgotten.contains(&peer.name))).await;
+            let _ = offload(&*self.world, move || {
+                store.forget(|peer| forgotten.contains(&peer.name))
+            })
+            .await;
         }
     }
 
     async fn mark_dead_peers(&self, view: &ClusterView) {
         let dead = view.losses.presumed_dead.clone();
         let has_majority = view.losses.reported < view.live_in_region();
-        if has_majority && self.store.peers().iter().any(|peer| !peer.is_presumed_dead && dead.contains(&peer.name)) {
+        if has_majority
+            && self
+                .store
+                .peers()
+                .iter()
+                .any(|peer| !peer.is_presumed_dead && dead.contains(&peer.name))
+        {
             let store = self.store.clone();
             // A failed write is repeated with the next one.
             let _ = offload(&*self.world, move || store.mark_presumed_dead(&dead)).await;
@@ -83,12 +92,18 @@ impl ClusterNode {
         let saved = self.store.peers();
         let is_saved = |member: &Member| {
             let is_current = |peer: &KnownPeer| {
-                !peer.is_former && !peer.is_presumed_dead && (peer.address, peer.generation) == (member.info.address, member.generation)
+                !peer.is_former
+                    && !peer.is_presumed_dead
+                    && (peer.address, peer.generation) == (member.info.address, member.generation)
             };
-            saved.iter().any(|peer| peer.name == member.name && is_current(peer))
+            saved
+                .iter()
+                .any(|peer| peer.name == member.name && is_current(peer))
         };
         let mut others = view.alive().filter(|member| member.name != view.me);
-        others.any(|member| !is_saved(member)).then_some(saved.len() < PEERS_MAX)
+        others
+            .any(|member| !is_saved(member))
+            .then_some(saved.len() < PEERS_MAX)
     }
 
     /// Stores the live members. Returns false if there are none besides this node.
@@ -116,18 +131,33 @@ impl ClusterNode {
         if let Err(error) = saved
             && error != StoreError::NoStateDir
         {
-            self.log("memory", &format!("{error}; the known peers are not stored, and this node may not find them after a restart"));
+            self.log(
+                "memory",
+                &format!(
+                    "{error}; the known peers are not stored, and this node may not find them \
+                     after a restart"
+                ),
+            );
         }
         true
     }
 }
 
 /// How long until the first of several recurring jobs is due, each given by when it was last done and its interval.
-fn time_until_due<const COUNT: usize>(now: Instant, done: [(Option<Instant>, Duration); COUNT]) -> Duration {
+fn time_until_due<const COUNT: usize>(
+    now: Instant,
+    done: [(Option<Instant>, Duration); COUNT],
+) -> Duration {
     let until = |(at, interval): (Option<Instant>, Duration)| {
-        at.map_or(CHECK_INTERVAL, |at| interval.saturating_sub(now.saturating_duration_since(at)))
+        at.map_or(CHECK_INTERVAL, |at| {
+            interval.saturating_sub(now.saturating_duration_since(at))
+        })
     };
-    done.map(until).into_iter().min().unwrap_or(CHECK_INTERVAL).max(PUBLISH_INTERVAL)
+    done.map(until)
+        .into_iter()
+        .min()
+        .unwrap_or(CHECK_INTERVAL)
+        .max(PUBLISH_INTERVAL)
 }
 
 #[cfg(test)]
@@ -139,13 +169,21 @@ mod tests {
     fn the_wait_ends_with_the_first_job_and_after_ten_seconds_at_the_latest() {
         let start = Instant::now();
         let at = |second: u64| start + Duration::from_secs(second);
-        let table = [(100, [Some(100), Some(95)], 5), (100, [Some(92), Some(100)], 2), (100, [None, Some(99)], 9), (100, [None, None], 10)];
+        let table = [
+            (100, [Some(100), Some(95)], 5),
+            (100, [Some(92), Some(100)], 2),
+            (100, [None, Some(99)], 9),
+            (100, [None, None], 10),
+        ];
         for (now, done, expected) in table {
             let waits = time_until_due(at(now), done.map(|done| (done.map(at), CHECK_INTERVAL)));
             assert_eq!(waits, Duration::from_secs(expected), "{done:?} at {now}");
         }
         assert_eq!(
-            time_until_due(at(100), [(Some(at(80)), CHECK_INTERVAL), (None, CHECK_INTERVAL)]),
+            time_until_due(
+                at(100),
+                [(Some(at(80)), CHECK_INTERVAL), (None, CHECK_INTERVAL)]
+            ),
             PUBLISH_INTERVAL,
             "an overdue job does not run in a loop"
         );

@@ -16,10 +16,15 @@ impl ClusterNode {
     /// without knowing the services.
     pub(crate) fn heard_in_region(&self) -> Vec<Arc<str>> {
         let view = self.gossip.view();
-        let is_heard = |member: &&Member| member.name == view.me || member.is_alive() && self.peers.is_peer_alive(&member.name);
+        let is_heard = |member: &&Member| {
+            member.name == view.me || member.is_alive() && self.peers.is_peer_alive(&member.name)
+        };
         let mut heard: Vec<_> = view.of_region(&view.region).filter(is_heard).collect();
         heard.sort_by_key(|member| (member.generation, &member.name));
-        heard.into_iter().map(|member| member.name.clone()).collect()
+        heard
+            .into_iter()
+            .map(|member| member.name.clone())
+            .collect()
     }
 
     pub(crate) fn send_load(&self, to: &[Arc<str>], message: LoadMessage) {
@@ -35,10 +40,15 @@ impl ClusterNode {
         if from.region != self.node_config.region {
             return;
         }
-        let Some(environment) = self.environment() else { return };
+        let Some(environment) = self.environment() else {
+            return;
+        };
         match LoadMessage::decode(bytes) {
             Some(message) => lock(&environment.load).receive(&from.node, message, self.world.now()),
-            None => self.log(&format!("load of {}", from.node), &format!("{} sent an invalid message about load", from.node)),
+            None => self.log(
+                &format!("load of {}", from.node),
+                &format!("{} sent an invalid message about load", from.node),
+            ),
         }
     }
 }

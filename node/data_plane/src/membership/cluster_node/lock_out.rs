@@ -18,52 +18,108 @@ use std::{collections::BTreeSet, error::Error, sync::Arc};
 const TOKENS_END: &str = "all join tokens end";
 
 impl ClusterNode {
-    pub async fn lock_out(&self, request: &LockOutRequest) -> Result<LockOutReport, KeyringRefusal> {
+    pub async fn lock_out(
+        &self,
+        request: &LockOutRequest,
+    ) -> Result<LockOutReport, KeyringRefusal> {
         let name = &*request.name;
         let unfit = |why: String| Err(KeyringRefusal::Unfit(why));
         let tls = self.tls().ok_or(KeyringRefusal::NoCertificate)?;
         self.require_membership()?;
         if **self.node_name() == *name {
-            return unfit(format!("this is {name}, which must not see the new secrets; run the command at another member"));
+            return unfit(format!(
+                "this is {name}, which must not see the new secrets; run the command at another \
+                 member"
+            ));
         }
         if self.cluster_config.tls.is_some() && !request.regions.is_empty() {
-            return unfit("the certificates come from an external CA, so no region has a CA to replace; leave out --region".into());
+            return unfit(
+                "the certificates come from an external CA, so no region has a CA to replace; \
+                 leave out --region"
+                    .into(),
+            );
         }
         let view = self.operator_view();
         let answered = self.survey(&Question::default(), name).await?.answers;
-        let absent = view.members.keys().filter(|member| !answered.iter().any(|(name, _)| name == *member)).cloned();
-        let mut survey = self.survey(&Question { nodes: absent.chain([name.into()]).collect(), ..Question::default() }, name).await?;
-        let roles = survey.answers.iter().chain(&answered).flat_map(|(_, state)| state.remembered.iter().chain([&state.role]));
+        let absent = view
+            .members
+            .keys()
+            .filter(|member| !answered.iter().any(|(name, _)| name == *member))
+            .cloned();
+        let mut survey = self
+            .survey(
+                &Question {
+                    nodes: absent.chain([name.into()]).collect(),
+                    ..Question::default()
+                },
+                name,
+            )
+            .await?;
+        let roles = survey
+            .answers
+            .iter()
+            .chain(&answered)
+            .flat_map(|(_, state)| state.remembered.iter().chain([&state.role]));
         let plan = LockOutPlan::new(name, survey.keyring.lock_outs(), roles);
         if !plan.is_known() && request.regions.is_empty() && !request.no_signer {
-            return unfit(format!("no member knows which CAs `{name}` has; if the name is right, add --region for each, or --no-signer"));
+            return unfit(format!(
+                "no member knows which CAs `{name}` has; if the name is right, add --region for \
+                 each, or --no-signer"
+            ));
         }
         if plan.is_successor() && !request.again {
-            return unfit(format!("{name} was locked out, and a node of that name has joined since; --again locks that one out too"));
+            return unfit(format!(
+                "{name} was locked out, and a node of that name has joined since; \
+                 --again locks that one out too"
+            ));
         }
         let regions = plan.regions(&request.regions);
         let is_done = plan.is_done() && regions.is_empty();
         // A repetition replaces the token key again, because the node may have got another from members that were cut off.
         if request.confirm {
-            let authorities = regions.iter().map(|region| self.new_authority(region, request, &tls)).collect::<Result<Vec<_>, _>>()?;
-            let successors: Vec<_> = authorities.iter().map(|authority| (authority.region.clone(), authority_id(authority))).collect();
-            let next = survey.keyring.after_lock_out(plan.lock_outs(&successors), self.new_secret_key(), self.world.wall_time());
+            let authorities = regions
+                .iter()
+                .map(|region| self.new_authority(region, request, &tls))
+                .collect::<Result<Vec<_>, _>>()?;
+            let successors: Vec<_> = authorities
+                .iter()
+                .map(|authority| (authority.region.clone(), authority_id(authority)))
+                .collect();
+            let next = survey.keyring.after_lock_out(
+                plan.lock_outs(&successors),
+                self.new_secret_key(),
+                self.world.wall_time(),
+            );
             self.commit(&survey, next, &authorities)?;
         }
         let locked_out = request.confirm || is_done;
         if locked_out {
-            survey = self.until_confirmed(KeyPurpose::Token, &Question::default(), name).await?;
+            survey = self
+                .until_confirmed(KeyPurpose::Token, &Question::default(), name)
+                .await?;
         }
         if request.confirm {
             self.forget_when_gone(name).await;
         }
         Ok(LockOutReport {
-            effects: if is_done { vec![TOKENS_END.into()] } else { self.lock_out_effects(name, &regions) },
+            effects: if is_done {
+                vec![TOKENS_END.into()]
+            } else {
+                self.lock_out_effects(name, &regions)
+            },
             locked_out,
             regions: regions.iter().map(ToString::to_string).collect(),
             cluster: self.cluster_name().to_string(),
             root: tls.roots().to_string(),
-            confirmed: if locked_out { survey.answers.iter().map(|(name, _)| name.to_string()).collect() } else { Vec::new() },
+            confirmed: if locked_out {
+                survey
+                    .answers
+                    .iter()
+                    .map(|(name, _)| name.to_string())
+                    .collect()
+            } else {
+                Vec::new()
+            },
             missing: survey.missing,
         })
     }
@@ -75,38 +131,82 @@ impl ClusterNode {
         request: &LockOutRequest,
         tls: &TlsAuthenticator,
     ) -> Result<RegionAuthority, KeyringRefusal> {
-        let given = request.authorities.iter().find(|given| *given.region == **region);
-        let given = given.ok_or_else(|| KeyringRefusal::Unfit(format!("region {region} needs a new CA; add --root-key")))?;
-        let own_life = || tls.validity().not_after.duration_since(tls.validity().not_before).unwrap_or(NODE_LIFE);
-        let life = self.store.region_authority(region).map_or_else(own_life, |earlier| earlier.life);
-        let authority = RegionAuthority { region: region.clone(), chain: given.chain.as_str().into(), key: Secret::new(&*given.key), life };
+        let given = request
+            .authorities
+            .iter()
+            .find(|given| *given.region == **region);
+        let given = given.ok_or_else(|| {
+            KeyringRefusal::Unfit(format!("region {region} needs a new CA; add --root-key"))
+        })?;
+        let own_life = || {
+            tls.validity()
+                .not_after
+                .duration_since(tls.validity().not_before)
+                .unwrap_or(NODE_LIFE)
+        };
+        let life = self
+            .store
+            .region_authority(region)
+            .map_or_else(own_life, |earlier| earlier.life);
+        let authority = RegionAuthority {
+            region: region.clone(),
+            chain: given.chain.as_str().into(),
+            key: Secret::new(&*given.key),
+            life,
+        };
         let (cluster, wall) = (self.cluster_name(), self.world.wall_time());
         let check = || -> Result<(), Box<dyn Error>> {
-            let sample = CertificateSigner::open(cluster, &authority)?.issue_first("sample", wall)?;
-            Ok(verify_chain(&sample.chain, &tls.roots(), &CertificateNames::Cluster { cluster: cluster.clone() }, wall).map(drop)?)
+            let sample =
+                CertificateSigner::open(cluster, &authority)?.issue_first("sample", wall)?;
+            Ok(verify_chain(
+                &sample.chain,
+                &tls.roots(),
+                &CertificateNames::Cluster {
+                    cluster: cluster.clone(),
+                },
+                wall,
+            )
+            .map(drop)?)
         };
-        check().map_err(|error| KeyringRefusal::Unfit(format!("the new CA of region {region} cannot be used: {error}")))?;
+        check().map_err(|error| {
+            KeyringRefusal::Unfit(format!(
+                "the new CA of region {region} cannot be used: {error}"
+            ))
+        })?;
         Ok(authority)
     }
 
     async fn forget_when_gone(&self, name: &str) {
         let deadline = self.world.now() + CONFIRMED_WITHIN;
-        while self.operator_view().members.get(name).is_some_and(Member::is_alive) && self.world.now() < deadline {
+        while self
+            .operator_view()
+            .members
+            .get(name)
+            .is_some_and(Member::is_alive)
+            && self.world.now() < deadline
+        {
             tokio::time::sleep(ASK_AGAIN).await;
         }
         self.forget(&ForgetRequest::Member(name.into()));
     }
 
     fn lock_out_effects(&self, name: &str, regions: &BTreeSet<Arc<str>>) -> Vec<String> {
-        let mut effects = vec![format!("{name} loses its links and its certificate for good"), TOKENS_END.into()];
+        let mut effects = vec![
+            format!("{name} loses its links and its certificate for good"),
+            TOKENS_END.into(),
+        ];
         effects.extend(regions.iter().map(|region| {
             let me = self.node_name();
             format!(
-                "region {region} gets a new CA, for {me} and its signers; its nodes that `shoal members` does not list have to join again"
+                "region {region} gets a new CA, for {me} and its signers; its nodes that \
+                 `shoal members` does not list have to join again"
             )
         }));
         if self.cluster_config.authority.is_some() {
-            effects.push(format!("the region's Secret gets the new CA, so delete the pod of {name} first, or it can read that"));
+            effects.push(format!(
+                "the region's Secret gets the new CA, so delete the pod of {name} first, \
+                 or it can read that"
+            ));
         }
         effects
     }

@@ -24,14 +24,18 @@ impl LogFilter {
     /// Returns `None` if the log line is to be suppressed. Otherwise returns how many lines were dropped since the last one because there
     /// were too many.
     pub(super) fn admit(&mut self, about: &str, line: &str, now: Instant) -> Option<u64> {
-        if self.lines.get(about).is_some_and(|(before, at)| before == line && now.saturating_duration_since(*at) < INTERVAL) {
+        if self.lines.get(about).is_some_and(|(before, at)| {
+            before == line && now.saturating_duration_since(*at) < INTERVAL
+        }) {
             return None;
         }
 
         let suppressed = self.throttle.admit(now)?;
 
-        self.lines.retain(|_, (_, at)| now.saturating_duration_since(*at) < INTERVAL);
-        self.lines.insert(about.to_string(), (line.to_string(), now));
+        self.lines
+            .retain(|_, (_, at)| now.saturating_duration_since(*at) < INTERVAL);
+        self.lines
+            .insert(about.to_string(), (line.to_string(), now));
         Some(suppressed)
     }
 }
@@ -55,18 +59,34 @@ mod tests {
             (64, "a", "lost", Some(0)),
         ];
         for (second, about, line, expected) in table {
-            assert_eq!(filter.admit(about, line, start + Duration::from_secs(second)), expected, "{about} {line} at {second}");
+            assert_eq!(
+                filter.admit(about, line, start + Duration::from_secs(second)),
+                expected,
+                "{about} {line} at {second}"
+            );
         }
     }
 
     #[test]
     fn at_most_a_hundred_lines_are_logged_in_a_minute() {
         let (mut filter, start) = (LogFilter::default(), Instant::now());
-        let lines = (0..10_000).filter(|n| filter.admit(&format!("peer {n}"), "no", start + Duration::from_millis(*n)).is_some());
+        let lines = (0..10_000).filter(|n| {
+            filter
+                .admit(
+                    &format!("peer {n}"),
+                    "no",
+                    start + Duration::from_millis(*n),
+                )
+                .is_some()
+        });
         assert_eq!(lines.count(), LINES_MAX);
         assert_eq!(filter.lines.len(), LINES_MAX);
         assert_eq!(filter.admit("disk", "full", start + INTERVAL), Some(9_900));
         assert_eq!(filter.admit("disk", "gone", start + INTERVAL), Some(0));
-        assert!(filter.lines.len() <= LINES_MAX + 1, "{}", filter.lines.len());
+        assert!(
+            filter.lines.len() <= LINES_MAX + 1,
+            "{}",
+            filter.lines.len()
+        );
     }
 }

@@ -59,8 +59,13 @@ enum MemberEvent {
 
 impl MemberLog {
     pub(super) fn update(&mut self, view: &ClusterView, now: Instant) {
-        let others = view.members.values().filter(|member| member.name != view.me);
-        let state = others.map(|member| (member.name.clone(), (member.liveness, member.generation))).collect();
+        let others = view
+            .members
+            .values()
+            .filter(|member| member.name != view.me);
+        let state = others
+            .map(|member| (member.name.clone(), (member.liveness, member.generation)))
+            .collect();
         let before = std::mem::replace(&mut self.members, state);
         if self.unreported_events(now).next().is_none() {
             self.pending = None;
@@ -72,12 +77,18 @@ impl MemberLog {
     /// How long until membership changes are due to be logged; `None` if there are none.
     pub(super) fn next_report_in(&self, now: Instant) -> Option<Duration> {
         let (first, latest) = self.pending?;
-        Some((latest + QUIET).min(first + LONGEST).saturating_duration_since(now))
+        Some(
+            (latest + QUIET)
+                .min(first + LONGEST)
+                .saturating_duration_since(now),
+        )
     }
 
     /// Returns the membership changes that are due to be logged, grouped by kind of event.
     pub(super) fn take_reports(&mut self, now: Instant) -> Vec<MemberReport> {
-        let Some((_, latest)) = self.pending else { return Vec::new() };
+        let Some((_, latest)) = self.pending else {
+            return Vec::new();
+        };
         if self.next_report_in(now) != Some(Duration::ZERO) {
             return Vec::new();
         }
@@ -90,17 +101,28 @@ impl MemberLog {
         self.pending = None;
         self.reported.clone_from(&self.members);
         let is_first = !std::mem::replace(&mut self.has_reported, true);
-        let report = |(event, (gone_for, names))| MemberReport { event, at: latest, gone_for, names, is_first };
+        let report = |(event, (gone_for, names))| MemberReport {
+            event,
+            at: latest,
+            gone_for,
+            names,
+            is_first,
+        };
         reports.into_iter().map(report).collect()
     }
 
     /// Returns the membership changes that are not logged yet, each with how long the member was gone.
-    fn unreported_events(&self, now: Instant) -> impl Iterator<Item = (&Arc<str>, MemberEvent, Duration)> {
+    fn unreported_events(
+        &self,
+        now: Instant,
+    ) -> impl Iterator<Item = (&Arc<str>, MemberEvent, Duration)> {
         let of_seen = self.members.iter().filter_map(move |(name, state)| {
             let (event, gone_for) = event_of(self.reported.get(name), *state, now)?;
             Some((name, event, gone_for))
         });
-        let removed = self.reported.iter().filter(|(name, (state, _))| *state != MemberLiveness::Left && !self.members.contains_key(*name));
+        let removed = self.reported.iter().filter(|(name, (state, _))| {
+            *state != MemberLiveness::Left && !self.members.contains_key(*name)
+        });
         of_seen.chain(removed.map(|(name, _)| (name, MemberEvent::Removed, Duration::ZERO)))
     }
 }
@@ -112,7 +134,11 @@ impl MemberReport {
 
     /// Returns the name of the event, such as `joined`.
     pub(super) fn what(&self) -> &'static str {
-        if self.is_first { "sees" } else { self.event.name() }
+        if self.is_first {
+            "sees"
+        } else {
+            self.event.name()
+        }
     }
 
     /// Returns the event log entries for this membership change, as pairs of member name and text. There is usually one for each member, so
@@ -121,8 +147,12 @@ impl MemberReport {
         if self.is_first || self.names.len() > EVENTS_MAX {
             return vec![(self.names.join(", "), self.line())];
         }
-        let text = |name: &Arc<str>| line(self.event, self.gone_for, std::slice::from_ref(name), true);
-        self.names.iter().map(|name| (name.to_string(), text(name))).collect()
+        let text =
+            |name: &Arc<str>| line(self.event, self.gone_for, std::slice::from_ref(name), true);
+        self.names
+            .iter()
+            .map(|name| (name.to_string(), text(name)))
+            .collect()
     }
 }
 
@@ -139,13 +169,20 @@ fn event_of(
 ) -> Option<(MemberEvent, Duration)> {
     let event = match (reported, liveness) {
         (None, MemberLiveness::Alive) => MemberEvent::Joined,
-        (Some((MemberLiveness::Alive, before)), MemberLiveness::Alive) if *before != generation => MemberEvent::Restarted,
+        (Some((MemberLiveness::Alive, before)), MemberLiveness::Alive) if *before != generation => {
+            MemberEvent::Restarted
+        }
         (Some((MemberLiveness::Gone { since }, _)), MemberLiveness::Alive) => {
             return Some((MemberEvent::Back, now.saturating_duration_since(*since)));
         }
         (Some((MemberLiveness::Left, _)), MemberLiveness::Alive) => MemberEvent::Back,
-        (None | Some((MemberLiveness::Alive | MemberLiveness::Left, _)), MemberLiveness::Gone { .. }) => MemberEvent::Gone,
-        (Some((MemberLiveness::Alive | MemberLiveness::Gone { .. }, _)), MemberLiveness::Left) => MemberEvent::Left,
+        (
+            None | Some((MemberLiveness::Alive | MemberLiveness::Left, _)),
+            MemberLiveness::Gone { .. },
+        ) => MemberEvent::Gone,
+        (Some((MemberLiveness::Alive | MemberLiveness::Gone { .. }, _)), MemberLiveness::Left) => {
+            MemberEvent::Left
+        }
         _ => return None,
     };
     Some((event, Duration::ZERO))
@@ -153,9 +190,18 @@ fn event_of(
 
 fn line(event: MemberEvent, gone_for: Duration, names: &[Arc<str>], has_reported: bool) -> String {
     let one = names.len() == 1;
-    let (members, is, has) = if one { ("member", "is", "has") } else { ("members", "are", "have") };
+    let (members, is, has) = if one {
+        ("member", "is", "has")
+    } else {
+        ("members", "are", "have")
+    };
     let more = names.len().saturating_sub(NAMES_MAX);
-    let mut named = names.iter().take(NAMES_MAX).map(|name| &**name).collect::<Vec<_>>().join(", ");
+    let mut named = names
+        .iter()
+        .take(NAMES_MAX)
+        .map(|name| &**name)
+        .collect::<Vec<_>>()
+        .join(", ");
     if more > 0 {
         named += &format!(" and {more} more");
     }
@@ -163,14 +209,25 @@ fn line(event: MemberEvent, gone_for: Duration, names: &[Arc<str>], has_reported
     match event {
         MemberEvent::Joined if has_reported => format!("{members} {named} {has} joined"),
         MemberEvent::Joined => format!("sees {} other {members}: {named}", names.len()),
-        MemberEvent::Back if seconds > 0 => format!("{members} {named} {is} back after {seconds} s"),
+        MemberEvent::Back if seconds > 0 => {
+            format!("{members} {named} {is} back after {seconds} s")
+        }
         MemberEvent::Back => format!("{members} {named} {is} back"),
         MemberEvent::Restarted => format!("{members} {named} {has} restarted"),
-        MemberEvent::Gone if one => format!("member {named} is gone: it no longer responds, and has not left the cluster"),
-        MemberEvent::Gone => format!("members {named} are gone: they no longer respond, and have not left the cluster"),
+        MemberEvent::Gone if one => {
+            format!("member {named} is gone: it no longer responds, and has not left the cluster")
+        }
+        MemberEvent::Gone => {
+            format!(
+                "members {named} are gone: they no longer respond, and have not left the cluster"
+            )
+        }
         MemberEvent::Left => format!("{members} {named} {has} left"),
         MemberEvent::Removed => {
-            format!("{members} {named} {is} removed: by `shoal force-leave`, or after a day or its `forget_after` without an answer")
+            format!(
+                "{members} {named} {is} removed: by `shoal force-leave`, or after a day or its \
+                 `forget_after` without an answer"
+            )
         }
     }
 }
@@ -190,8 +247,15 @@ mod tests {
         for second in 0..60 {
             let now = start + Duration::from_secs(second);
             if let Some((_, members)) = state.next_if(|(at, _)| *at == second) {
-                let names: Vec<&str> = members.split_whitespace().map(|member| member.trim_end_matches(['!', '.', '2'])).collect();
-                let all: Vec<(&str, &str)> = names.iter().chain([&"me"]).map(|name| ("eu", *name)).collect();
+                let names: Vec<&str> = members
+                    .split_whitespace()
+                    .map(|member| member.trim_end_matches(['!', '.', '2']))
+                    .collect();
+                let all: Vec<(&str, &str)> = names
+                    .iter()
+                    .chain([&"me"])
+                    .map(|name| ("eu", *name))
+                    .collect();
                 let before = std::mem::replace(&mut view, ClusterView::of("me", &all));
                 for (name, member) in names.iter().zip(members.split_whitespace()) {
                     let known = view.members.get_mut(*name).expect("a member");
@@ -201,7 +265,10 @@ mod tests {
                         .map(|member| member.liveness)
                         .filter(|state| matches!(state, MemberLiveness::Gone { .. }));
                     match &member[name.len()..] {
-                        "!" => known.liveness = gone_before.unwrap_or(MemberLiveness::Gone { since: now }),
+                        "!" => {
+                            known.liveness =
+                                gone_before.unwrap_or(MemberLiveness::Gone { since: now })
+                        }
                         "." => known.liveness = MemberLiveness::Left,
                         "2" => known.generation = 2,
                         _ => {}
@@ -209,7 +276,11 @@ mod tests {
                 }
             }
             log.update(&view, now);
-            lines.extend(log.take_reports(now).iter().map(|report| format!("{second}: {}", report.line())));
+            lines.extend(
+                log.take_reports(now)
+                    .iter()
+                    .map(|report| format!("{second}: {}", report.line())),
+            );
         }
         assert_eq!(lines, expected, "{seconds:?}");
     }
@@ -226,14 +297,20 @@ mod tests {
         );
         check(
             &[(0, "b"), (10, "b2"), (20, "b2 c"), (30, "b. c"), (40, "c")],
-            &["1: sees 1 other member: b", "11: member b has restarted", "21: member c has joined", "31: member b has left"],
+            &[
+                "1: sees 1 other member: b",
+                "11: member b has restarted",
+                "21: member c has joined",
+                "31: member b has left",
+            ],
         );
         check(
             &[(0, "b"), (10, "b!"), (20, "")],
             &[
                 "1: sees 1 other member: b",
                 "11: member b is gone: it no longer responds, and has not left the cluster",
-                "21: member b is removed: by `shoal force-leave`, or after a day or its `forget_after` without an answer",
+                "21: member b is removed: by `shoal force-leave`, or after a day or its \
+                 `forget_after` without an answer",
             ],
         );
     }
@@ -242,7 +319,14 @@ mod tests {
     fn events_that_are_undone_within_a_second_are_not_logged() {
         // A member that is only known from others is not alive before this node has heard from it.
         check(
-            &[(0, "b!"), (1, "b"), (10, "b c!"), (11, "b c"), (20, "b! c"), (21, "b c")],
+            &[
+                (0, "b!"),
+                (1, "b"),
+                (10, "b c!"),
+                (11, "b c"),
+                (20, "b! c"),
+                (21, "b c"),
+            ],
             &["2: sees 1 other member: b", "12: member c has joined"],
         );
     }
@@ -251,7 +335,10 @@ mod tests {
     fn many_events_at_once_are_a_few_lines() {
         check(
             &[(0, "b"), (1, "b c"), (2, "b c d"), (10, "b! c! d")],
-            &["3: sees 3 other members: b, c, d", "11: members b, c are gone: they no longer respond, and have not left the cluster"],
+            &[
+                "3: sees 3 other members: b, c, d",
+                "11: members b, c are gone: they no longer respond, and have not left the cluster",
+            ],
         );
         let names: Vec<String> = (10..60).map(|number| format!("n{number}x")).collect();
         let mut log = MemberLog::default();
@@ -269,18 +356,38 @@ mod tests {
         crowd.update(&ClusterView::of("me", &all), start);
         let reports = crowd.take_reports(start + QUIET);
         let line = reports[0].line();
-        assert!(line.starts_with("sees 50 other members: n10x, ") && line.ends_with(", n29x and 30 more"), "{line}");
+        assert!(
+            line.starts_with("sees 50 other members: n10x, ")
+                && line.ends_with(", n29x and 30 more"),
+            "{line}"
+        );
     }
 
     #[test]
     fn each_member_has_an_event_of_its_own_unless_there_are_many() {
         let events = |event, names: &[&str], is_first| {
             let names = names.iter().map(|name| Arc::from(*name)).collect();
-            MemberReport { event, at: Instant::now(), gone_for: Duration::ZERO, names, is_first }.events()
+            MemberReport {
+                event,
+                at: Instant::now(),
+                gone_for: Duration::ZERO,
+                names,
+                is_first,
+            }
+            .events()
         };
-        let both = [("b".to_string(), "member b has left".to_string()), ("c".to_string(), "member c has left".to_string())];
+        let both = [
+            ("b".to_string(), "member b has left".to_string()),
+            ("c".to_string(), "member c has left".to_string()),
+        ];
         assert_eq!(events(MemberEvent::Left, &["b", "c"], false), both);
-        assert_eq!(events(MemberEvent::Left, &["b", "c", "d", "e", "f", "g"], false).len(), 1);
-        assert_eq!(events(MemberEvent::Joined, &["b", "c"], true)[0].1, "sees 2 other members: b, c");
+        assert_eq!(
+            events(MemberEvent::Left, &["b", "c", "d", "e", "f", "g"], false).len(),
+            1
+        );
+        assert_eq!(
+            events(MemberEvent::Joined, &["b", "c"], true)[0].1,
+            "sees 2 other members: b, c"
+        );
     }
 }

@@ -43,16 +43,29 @@ impl ClusterNode {
         drop(remembered);
         let view = self.gossip.view();
         let remembered = self.remembered_peers(&view);
-        let regions: BTreeSet<_> =
-            remembered.missing().map(|peer| &peer.region).filter(|region| !view.regions.contains_key(*region)).collect();
-        let in_region = remembered.missing().filter(|peer| peer.region == view.region && !peer.is_presumed_dead).count();
-        MissedNodes { in_region, regions: regions.len() }
+        let regions: BTreeSet<_> = remembered
+            .missing()
+            .map(|peer| &peer.region)
+            .filter(|region| !view.regions.contains_key(*region))
+            .collect();
+        let in_region = remembered
+            .missing()
+            .filter(|peer| peer.region == view.region && !peer.is_presumed_dead)
+            .count();
+        MissedNodes {
+            in_region,
+            regions: regions.len(),
+        }
     }
 
     fn remembered_peers(&self, view: &ClusterView) -> MutexGuard<'_, RememberedPeers> {
         let mut remembered = lock(&self.remembered);
         remembered.update(view, self.world.now());
-        remembered.retain(|peer| !self.gossip.is_forgotten(&peer.name, &peer.region, peer.generation));
+        remembered.retain(|peer| {
+            !self
+                .gossip
+                .is_forgotten(&peer.name, &peer.region, peer.generation)
+        });
         remembered
     }
 
@@ -64,8 +77,15 @@ impl ClusterNode {
             ForgetScope::Region(region) => peer.region == *region,
         };
         // Other nodes may remember a later generation, which began before it was last seen.
-        let latest = self.remembered_peers(&self.gossip.view()).missing().filter(is_meant).map(|peer| peer.generation.max(peer.seen)).max();
-        latest.inspect(|generation| self.gossip.forget_unseen(scope, *generation)).is_some()
+        let latest = self
+            .remembered_peers(&self.gossip.view())
+            .missing()
+            .filter(is_meant)
+            .map(|peer| peer.generation.max(peer.seen))
+            .max();
+        latest
+            .inspect(|generation| self.gossip.forget_unseen(scope, *generation))
+            .is_some()
     }
 
     /// Asks a member about missing peers, and logs those that stay missing. Returns once none is missing.
@@ -76,26 +96,44 @@ impl ClusterNode {
             let view = self.gossip.view();
             let (missing, survivor) = {
                 let remembered = self.remembered_peers(&view);
-                (remembered.missing().map(|peer| peer.name.clone()).collect::<Vec<_>>(), remembered.survivor(&view))
+                (
+                    remembered
+                        .missing()
+                        .map(|peer| peer.name.clone())
+                        .collect::<Vec<_>>(),
+                    remembered.survivor(&view),
+                )
             };
             if missing.is_empty() {
                 return;
             }
             if let Some(survivor) = survivor
                 && !has_asked
-                && let Ok(page) = self.ask_member(survivor.name.clone(), SEES_PATH, "").await.page
+                && let Ok(page) = self
+                    .ask_member(survivor.name.clone(), SEES_PATH, "")
+                    .await
+                    .page
                 && let Some(seen) = read_seen_members(&page)
             {
-                self.remembered_peers(&view).retain(|peer| seen.sees.contains_key(&*peer.name));
+                self.remembered_peers(&view)
+                    .retain(|peer| seen.sees.contains_key(&*peer.name));
                 has_asked = true;
                 continue;
             }
             if !has_logged && self.world.now() >= self.known_at_start.1 + LOGGED_AFTER {
                 has_logged = true;
                 let names = missing.join(", ");
-                let line = format!("members that this node knew before it started do not respond: {names}");
+                let line = format!(
+                    "members that this node knew before it started do not respond: {names}"
+                );
                 self.log("missing members", &line);
-                self.add_event(Event::new(EventKind::Member, "missing", names, line, self.world.wall_time()));
+                self.add_event(Event::new(
+                    EventKind::Member,
+                    "missing",
+                    names,
+                    line,
+                    self.world.wall_time(),
+                ));
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -105,7 +143,12 @@ impl ClusterNode {
     pub(super) async fn mark_former_peers(&self) {
         let view = self.operator_view();
         let is_former = move |peer: &KnownPeer| !view.members.contains_key(&peer.name);
-        if self.store.peers().iter().any(|peer| !peer.is_former && is_former(peer)) {
+        if self
+            .store
+            .peers()
+            .iter()
+            .any(|peer| !peer.is_former && is_former(peer))
+        {
             let store = self.store.clone();
             // A failed write is repeated with the next one.
             let _ = offload(&*self.world, move || store.mark_former(is_former)).await;

@@ -38,21 +38,48 @@ impl ClusterNode {
             .filter(|live| !snapshot.gateway.is_of_object(live.service.name.as_str()))
             .map(|live| {
                 let endpoints = live.endpoints.load();
-                let here = |located: &LocatedEndpoint| located.endpoint.locality(&snapshot.gateway.node) != Locality::Elsewhere;
-                let ours = || endpoints.located.iter().zip(&endpoints.upstreams).filter(|(located, _)| here(located));
-                let usable = ours().filter(|(_, upstream)| upstream.load.is_serving(now)).count();
+                let here = |located: &LocatedEndpoint| {
+                    located.endpoint.locality(&snapshot.gateway.node) != Locality::Elsewhere
+                };
+                let ours = || {
+                    endpoints
+                        .located
+                        .iter()
+                        .zip(&endpoints.upstreams)
+                        .filter(|(located, _)| here(located))
+                };
+                let usable = ours()
+                    .filter(|(_, upstream)| upstream.load.is_serving(now))
+                    .count();
                 let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-                (Arc::from(live.service.name.as_str()), ServiceHealth { usable: number(usable), total: number(ours().count()) })
+                (
+                    Arc::from(live.service.name.as_str()),
+                    ServiceHealth {
+                        usable: number(usable),
+                        total: number(ours().count()),
+                    },
+                )
             })
             // A region reports only its own endpoints.
             .filter(|(_, summary): &(Arc<str>, ServiceHealth)| summary.total > 0)
             .collect::<BTreeMap<_, _>>();
         // In steps of ten percent, because each change is sent to all members.
-        let share = environment.connections.total() * 10 / snapshot.gateway.node.max_connections.max(1);
+        let share =
+            environment.connections.total() * 10 / snapshot.gateway.node.max_connections.max(1);
         let load = u8::try_from(share.min(10) * 10).unwrap_or(100);
         let configuration = snapshot.gateway.revision.0.clone();
-        let info = member_info(&self.cluster_config, &self.node_config, self.peers.me().address, configuration, self.state());
-        MemberInfo { load, health, ..info }
+        let info = member_info(
+            &self.cluster_config,
+            &self.node_config,
+            self.peers.me().address,
+            configuration,
+            self.state(),
+        );
+        MemberInfo {
+            load,
+            health,
+            ..info
+        }
     }
 
     pub(super) fn state(&self) -> MemberState {

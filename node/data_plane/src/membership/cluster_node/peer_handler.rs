@@ -1,8 +1,9 @@
 //! Handles what peers send: frames, questions about members, and certificate requests. Also sends gossip over the links.
 
 use super::{
-    ClusterNode, document_api, drain_requests, issuer_keys, keyring_survey, keyring_sync, purge_messages, queue_commands, quota_fetch,
-    record_search, record_sync, session_refreshes, suspect_endpoints, ticket_sync, usage_peers,
+    ClusterNode, document_api, drain_requests, issuer_keys, keyring_survey, keyring_sync,
+    purge_messages, queue_commands, quota_fetch, record_search, record_sync, session_refreshes,
+    suspect_endpoints, ticket_sync, usage_peers,
 };
 use crate::{
     membership::{
@@ -18,8 +19,8 @@ use cluster::{
     lock, offload,
     peer_authenticator::PeerIdentity,
     peers::{
-        AskReply, AskRequest, EnrolReply, EnrolRequest, Exchange, Frame, LinkEndReason, LinkRefusal, PeerCallError, PeerHandler, PeerInfo,
-        Reason, Refusal, Ring, Side, refusal,
+        AskReply, AskRequest, EnrolReply, EnrolRequest, Exchange, Frame, LinkEndReason,
+        LinkRefusal, PeerCallError, PeerHandler, PeerInfo, Reason, Refusal, Ring, Side, refusal,
     },
     replica::OldRevocation,
     topology::next_hops,
@@ -41,10 +42,16 @@ pub(super) struct ClusterPeerHandler(pub(super) Weak<ClusterNode>);
 
 impl PeerHandler for ClusterPeerHandler {
     fn on_frame(&self, from: &PeerInfo, frame: Frame) {
-        let Some(cluster_node) = self.0.upgrade() else { return };
+        let Some(cluster_node) = self.0.upgrade() else {
+            return;
+        };
         match frame {
             Frame::Gossip { ring, bytes } => {
-                let sender = GossipSender { node: from.node.clone(), region: from.region.clone(), address: from.address };
+                let sender = GossipSender {
+                    node: from.node.clone(),
+                    region: from.region.clone(),
+                    address: from.address,
+                };
                 let ring = match ring {
                     Ring::Region => gossip::RingScope::Region,
                     Ring::World => gossip::RingScope::World,
@@ -69,42 +76,79 @@ impl PeerHandler for ClusterPeerHandler {
             lock(&cluster_node.exclusions).linked(&peer.node);
             cluster_node.send_root(&peer.node);
             cluster_node.tell_purge_positions([&*peer.node]);
-            cluster_node.environment().inspect(|environment| environment.bans.changed.notify_one());
+            cluster_node
+                .environment()
+                .inspect(|environment| environment.bans.changed.notify_one());
         }
     }
 
     fn region_addresses(&self, region: &str) -> Vec<SocketAddr> {
-        let Some(cluster_node) = self.0.upgrade() else { return Vec::new() };
-        cluster_node.gossip.view().of_region(region).filter(|member| member.is_alive()).map(|member| member.info.address).collect()
+        let Some(cluster_node) = self.0.upgrade() else {
+            return Vec::new();
+        };
+        cluster_node
+            .gossip
+            .view()
+            .of_region(region)
+            .filter(|member| member.is_alive())
+            .map(|member| member.info.address)
+            .collect()
     }
 
     fn on_link_down(&self, peer: &PeerInfo, why: &LinkEndReason) {
-        let Some(cluster_node) = self.0.upgrade() else { return };
+        let Some(cluster_node) = self.0.upgrade() else {
+            return;
+        };
         cluster_node.update_linked_peers();
         if let LinkEndReason::Malformed(why) = why {
-            cluster_node.log(&format!("frames of {}", peer.node), &format!("{} sent an invalid frame: {why}", peer.node));
+            cluster_node.log(
+                &format!("frames of {}", peer.node),
+                &format!("{} sent an invalid frame: {why}", peer.node),
+            );
         }
     }
 
     fn on_overload(&self) {
-        let Some(cluster_node) = self.0.upgrade() else { return };
-        let line =
-            "too many connections at the cluster's port have not authenticated yet: some are closed at once, and joining may take longer";
+        let Some(cluster_node) = self.0.upgrade() else {
+            return;
+        };
+        let line = "too many connections at the cluster's port have not authenticated yet: \
+                    some are closed at once, and joining may take longer";
         cluster_node.log("door", line);
     }
 
     fn on_link_refused(&self, refused: &LinkRefusal) {
-        let Some(cluster_node) = self.0.upgrade() else { return };
-        lock(&cluster_node.exclusions).refused(refused, cluster_node.node_name(), cluster_node.world.now());
-        if refused.reason == Reason::Secrets || cluster_node.tls().is_some_and(|tls| tls.is_locked_out()) {
+        let Some(cluster_node) = self.0.upgrade() else {
+            return;
+        };
+        lock(&cluster_node.exclusions).refused(
+            refused,
+            cluster_node.node_name(),
+            cluster_node.world.now(),
+        );
+        if refused.reason == Reason::Secrets
+            || cluster_node.tls().is_some_and(|tls| tls.is_locked_out())
+        {
             cluster_node.keyring_mismatch.notify_one();
         }
-        let name = refused.node.as_deref().map(|node| format!("{node} at ")).unwrap_or_default();
+        let name = refused
+            .node
+            .as_deref()
+            .map(|node| format!("{node} at "))
+            .unwrap_or_default();
         let address = refused.address;
-        let verb = if refused.by_us { "is refused here" } else { "refuses this node" };
+        let verb = if refused.by_us {
+            "is refused here"
+        } else {
+            "refuses this node"
+        };
         let text = format!("{verb}: {}", refused.message);
         // Incoming connections have another source port each time, so that the port is not part of the key.
-        cluster_node.log_as(&format!("link {name}{} {verb}", address.ip()), &text, &format!("{name}{address} {text}"));
+        cluster_node.log_as(
+            &format!("link {name}{} {verb}", address.ip()),
+            &text,
+            &format!("{name}{address} {text}"),
+        );
     }
 
     fn side(&self) -> Option<Side> {
@@ -116,7 +160,9 @@ impl PeerHandler for ClusterPeerHandler {
     }
 
     fn check_state(&self, peer: &str, theirs: Option<OldRevocation>) -> Result<(), Refusal> {
-        self.0.upgrade().map_or(Ok(()), |cluster_node| cluster_node.check_state(peer, theirs))
+        self.0.upgrade().map_or(Ok(()), |cluster_node| {
+            cluster_node.check_state(peer, theirs)
+        })
     }
 
     fn ask(&self, from: &PeerIdentity, ask: AskRequest) -> BoxFuture<'_, AskReply> {
@@ -125,19 +171,28 @@ impl PeerHandler for ClusterPeerHandler {
         Box::pin(async move {
             match cluster_node {
                 Some(cluster_node) => cluster_node.member_page(&from, ask).await,
-                None => to_peer_reply(MemberApiReply::Unreachable { why: "the node ends".into(), gone: None }),
+                None => to_peer_reply(MemberApiReply::Unreachable {
+                    why: "the node ends".into(),
+                    gone: None,
+                }),
             }
         })
     }
 
     fn exchange(&self, from: &PeerIdentity, exchange: Exchange) -> BoxFuture<'static, ()> {
         match self.0.upgrade() {
-            Some(cluster_node) => Box::pin(cluster_node.answer_cache_question(from.node.clone(), exchange)),
+            Some(cluster_node) => {
+                Box::pin(cluster_node.answer_cache_question(from.node.clone(), exchange))
+            }
             None => Box::pin(async {}),
         }
     }
 
-    fn enrol(&self, from: Option<&PeerIdentity>, request: EnrolRequest) -> BoxFuture<'_, Result<EnrolReply, Refusal>> {
+    fn enrol(
+        &self,
+        from: Option<&PeerIdentity>,
+        request: EnrolRequest,
+    ) -> BoxFuture<'_, Result<EnrolReply, Refusal>> {
         let cluster_node = self.0.upgrade();
         let from = from.map(|identity| identity.node.clone());
         Box::pin(async move {
@@ -153,7 +208,9 @@ pub(super) struct LinkGossipTransport(pub(super) Weak<ClusterNode>);
 
 impl GossipTransport for LinkGossipTransport {
     fn send(&self, to: GossipDestination, ring: gossip::RingScope, bytes: Bytes) {
-        let Some(cluster_node) = self.0.upgrade() else { return };
+        let Some(cluster_node) = self.0.upgrade() else {
+            return;
+        };
         let framed = match ring {
             gossip::RingScope::Region => Ring::Region,
             gossip::RingScope::World => Ring::World,
@@ -164,7 +221,13 @@ impl GossipTransport for LinkGossipTransport {
         };
         if let Some(address) = address {
             // Without a link the message is lost, and later ones contain the same.
-            let _ = cluster_node.peers.send_to_address(address, Frame::Gossip { ring: framed, bytes });
+            let _ = cluster_node.peers.send_to_address(
+                address,
+                Frame::Gossip {
+                    ring: framed,
+                    bytes,
+                },
+            );
         }
     }
 }
@@ -172,20 +235,37 @@ impl GossipTransport for LinkGossipTransport {
 impl ClusterNode {
     /// Returns the address of a random linked peer for gossip: from this region if `ring` is the region's, otherwise from another region.
     fn random_peer(&self, ring: gossip::RingScope) -> Option<SocketAddr> {
-        let mut peers: Vec<Arc<PeerInfo>> = self.peers.links().into_iter().map(|link| link.peer).collect();
-        peers.retain(|peer| (peer.region == self.node_config.region) == (ring == gossip::RingScope::Region));
-        let at = usize::try_from(self.world.random_u64() % peers.len().max(1) as u64).unwrap_or_default();
+        let mut peers: Vec<Arc<PeerInfo>> = self
+            .peers
+            .links()
+            .into_iter()
+            .map(|link| link.peer)
+            .collect();
+        peers.retain(|peer| {
+            (peer.region == self.node_config.region) == (ring == gossip::RingScope::Region)
+        });
+        let at = usize::try_from(self.world.random_u64() % peers.len().max(1) as u64)
+            .unwrap_or_default();
         peers.get(at).map(|peer| peer.address)
     }
 
     fn update_linked_peers(&self) {
         let links = self.peers.links();
         self.is_linked.store(!links.is_empty(), Relaxed);
-        self.gossip.set_linked_peers(links.into_iter().map(|link| (link.peer.node.clone(), link.peer.region.clone())).collect());
+        self.gossip.set_linked_peers(
+            links
+                .into_iter()
+                .map(|link| (link.peer.node.clone(), link.peer.region.clone()))
+                .collect(),
+        );
     }
 
     pub(super) fn linked_peers(&self) -> BTreeSet<Arc<str>> {
-        self.peers.links().into_iter().map(|link| link.peer.node.clone()).collect()
+        self.peers
+            .links()
+            .into_iter()
+            .map(|link| link.peer.node.clone())
+            .collect()
     }
 
     /// Answers a peer's request for an API path if it is addressed to this node, and otherwise forwards it towards the addressed member.
@@ -200,22 +280,44 @@ impl ClusterNode {
             return self.own_page(ask).await;
         }
         let Some(hops_left) = ask.hops_left.min(HOPS).checked_sub(1) else {
-            return to_peer_reply(MemberApiReply::Unreachable { why: "there is no route to it".into(), gone: None });
+            return to_peer_reply(MemberApiReply::Unreachable {
+                why: "there is no route to it".into(),
+                gone: None,
+            });
         };
-        match self.forward_ask(Some(from), AskRequest { hops_left, ..ask.clone() }).await {
+        match self
+            .forward_ask(
+                Some(from),
+                AskRequest {
+                    hops_left,
+                    ..ask.clone()
+                },
+            )
+            .await
+        {
             Ok(reply) => reply,
             Err(unreachable) => to_peer_reply(self.unreachable_reply(&ask.to, &unreachable)),
         }
     }
 
     /// Sends an API request towards a cluster member, over the nearest peer first, until one responds.
-    pub(super) async fn forward_ask(&self, from: Option<&str>, ask: AskRequest) -> Result<AskReply, PeerCallError> {
+    pub(super) async fn forward_ask(
+        &self,
+        from: Option<&str>,
+        ask: AskRequest,
+    ) -> Result<AskReply, PeerCallError> {
         let view = self.gossip.view();
         let mut last = PeerCallError::Unknown;
-        for next in next_hops(&view, &self.linked_peers(), &ask.to).into_iter().filter(|next| from != Some(&**next)) {
+        for next in next_hops(&view, &self.linked_peers(), &ask.to)
+            .into_iter()
+            .filter(|next| from != Some(&**next))
+        {
             match self.peers.ask(&next, ask.clone()).await {
                 // A node on the route has no route itself. Another one may have.
-                Ok(reply) if reply.status == u32::from(http::StatusCode::GATEWAY_TIMEOUT.as_u16()) && *next != *ask.to => {
+                Ok(reply)
+                    if reply.status == u32::from(http::StatusCode::GATEWAY_TIMEOUT.as_u16())
+                        && *next != *ask.to =>
+                {
                     last = PeerCallError::Failed(format!("{next} does not reach it either"));
                 }
                 Ok(reply) => return Ok(reply),
@@ -226,17 +328,31 @@ impl ClusterNode {
     }
 
     async fn own_page(self: &Arc<Self>, ask: AskRequest) -> AskReply {
-        let unreachable = |why: &str| to_peer_reply(MemberApiReply::Unreachable { why: why.into(), gone: None });
-        let Some(environment) = self.environment() else { return unreachable("the node is starting") };
+        let unreachable = |why: &str| {
+            to_peer_reply(MemberApiReply::Unreachable {
+                why: why.into(),
+                gone: None,
+            })
+        };
+        let Some(environment) = self.environment() else {
+            return unreachable("the node is starting");
+        };
         if let Some(page) = ask.path.strip_prefix(record_sync::PAGE_PREFIX) {
-            return reply_with(record_sync::page(&environment.records, &*self.world, page, &ask.query).await);
+            return reply_with(
+                record_sync::page(&environment.records, &*self.world, page, &ask.query).await,
+            );
         }
         if let Some(page) = ask.path.strip_prefix(document_api::PAGE_PREFIX) {
-            let Some(pages) = environment.document_api.upgrade() else { return unreachable("the node ends") };
+            let Some(pages) = environment.document_api.upgrade() else {
+                return unreachable("the node ends");
+            };
             return reply_with(pages.page(page.into(), ask.query).await);
         }
         if ask.path == record_sync::CONFIRMATION_PATH {
-            return reply_with(self.confirmation_page(&environment.records, &ask.query).await);
+            return reply_with(
+                self.confirmation_page(&environment.records, &ask.query)
+                    .await,
+            );
         }
         if ask.path == keyring_survey::PAGE_PATH {
             return reply_with(self.survey_page(&ask.query).await);
@@ -245,7 +361,9 @@ impl ClusterNode {
             return reply_with(record_search::page(self));
         }
         if ask.path == issuer_keys::PAGE_PATH {
-            return reply_with(issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await);
+            return reply_with(
+                issuer_keys::page(&environment.snapshot, &*self.world, &ask.query).await,
+            );
         }
         if ask.path == session_refreshes::PAGE_PATH {
             return reply_with(session_refreshes::page(environment, &ask.query).await);
@@ -254,28 +372,43 @@ impl ClusterNode {
             return reply_with(Some(self.purge_page(&ask.query).await));
         }
         if ask.path == super::charged_work::PAGE_PATH {
-            return reply_with(super::charged_work::page(&environment.charged_work, &ask.query));
+            return reply_with(super::charged_work::page(
+                &environment.charged_work,
+                &ask.query,
+            ));
         }
         if ask.path == queue_commands::PAGE_PATH {
             return reply_with(queue_commands::page(&environment.queue_commands, &ask.query).await);
         }
         if ask.path == drain_requests::PAGE_PATH {
-            return reply_with(drain_requests::page(&environment.drain_requests, &*self.world, &ask.query).await);
+            return reply_with(
+                drain_requests::page(&environment.drain_requests, &*self.world, &ask.query).await,
+            );
         }
         if ask.path == suspect_endpoints::PAGE_PATH {
             return reply_with(suspect_endpoints::page(environment, &ask.query));
         }
         if ask.path == usage_peers::PAGE_PATH {
-            let Some(usage) = environment.usage.upgrade() else { return unreachable("the node ends") };
+            let Some(usage) = environment.usage.upgrade() else {
+                return unreachable("the node ends");
+            };
             return reply_with(usage.answer(&ask.query).await);
         }
         if ask.path == quota_fetch::PAGE_PATH {
             return reply_with(quota_fetch::page(self, &ask.query).await);
         }
-        let Some(pages) = environment.admin_api.upgrade() else { return unreachable("the node ends") };
-        let request_id = RequestId::new(self.world.wall_time(), [self.world.random_u64(), self.world.random_u64()]);
+        let Some(pages) = environment.admin_api.upgrade() else {
+            return unreachable("the node ends");
+        };
+        let request_id = RequestId::new(
+            self.world.wall_time(),
+            [self.world.random_u64(), self.world.random_u64()],
+        );
         let response = pages.page(ask.path, ask.query, request_id).await;
-        let content_type = response.headers().get(http::header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+        let content_type = response
+            .headers()
+            .get(http::header::CONTENT_TYPE)
+            .and_then(|value| value.to_str().ok());
         AskReply {
             status: response.status().as_u16().into(),
             content_type: content_type.unwrap_or_default().to_string(),
@@ -284,47 +417,95 @@ impl ClusterNode {
     }
 
     /// Certifies a new node, or forwards its request to a member that can.
-    async fn enrol(self: Arc<Self>, from: Option<Arc<str>>, mut request: EnrolRequest) -> Result<EnrolReply, Refusal> {
+    async fn enrol(
+        self: Arc<Self>,
+        from: Option<Arc<str>>,
+        mut request: EnrolRequest,
+    ) -> Result<EnrolReply, Refusal> {
         // The sender may be untrusted, and a high number would make all members forward the request.
         request.hops_left = request.hops_left.min(super::certificate::HOPS);
         let certificate_request = CertificateRequest::from_wire(&request)?;
         // A forwarded request has the member that forwarded it as `from`, so only whether there is a certificate can be checked here.
         if let (EnrolmentProof::Renewal { .. }, None) = (&certificate_request.proof, &from) {
-            return Err(refusal(Reason::Anonymous, "a certificate can be renewed only over a connection that it authenticates"));
+            return Err(refusal(
+                Reason::Anonymous,
+                "a certificate can be renewed only over a connection that it authenticates",
+            ));
         }
         let enrolled = offload(&*self.world, {
             let cluster_node = self.clone();
             move || {
                 let view = cluster_node.gossip.view();
-                let alive = |name: &str| view.members.get(name).is_some_and(|member| member.is_alive());
-                cluster_node.enrolment.enrol(&certificate_request, alive, cluster_node.world.wall_time())
+                let alive = |name: &str| {
+                    view.members
+                        .get(name)
+                        .is_some_and(|member| member.is_alive())
+                };
+                cluster_node.enrolment.enrol(
+                    &certificate_request,
+                    alive,
+                    cluster_node.world.wall_time(),
+                )
             }
         })
         .await;
         let grant = match enrolled {
             Ok(grant) => grant,
-            Err(EnrolRefusal::NoSigner { .. }) if request.hops_left > 0 => return self.forward_enrolment(from, request).await,
+            Err(EnrolRefusal::NoSigner { .. }) if request.hops_left > 0 => {
+                return self.forward_enrolment(from, request).await;
+            }
             Err(no) => return Err(no.to_wire()),
         };
         let view = self.gossip.view();
-        let peers = view.alive().map(|member| member.info.address.to_string()).take(SIGNERS_ASKED_MAX * 8).collect();
+        let peers = view
+            .alive()
+            .map(|member| member.info.address.to_string())
+            .take(SIGNERS_ASKED_MAX * 8)
+            .collect();
         Ok(grant.to_wire(&self.cluster_config.name, peers))
     }
 
-    async fn forward_enrolment(&self, from: Option<Arc<str>>, request: EnrolRequest) -> Result<EnrolReply, Refusal> {
+    async fn forward_enrolment(
+        &self,
+        from: Option<Arc<str>>,
+        request: EnrolRequest,
+    ) -> Result<EnrolReply, Refusal> {
         let view = self.gossip.view();
-        let mut candidates: Vec<Arc<str>> = self.linked_peers().into_iter().filter(|name| Some(name) != from.as_ref()).collect();
-        let in_other_region = |name: &Arc<str>| view.members.get(name).is_none_or(|member| *member.info.region != *request.region);
+        let mut candidates: Vec<Arc<str>> = self
+            .linked_peers()
+            .into_iter()
+            .filter(|name| Some(name) != from.as_ref())
+            .collect();
+        let in_other_region = |name: &Arc<str>| {
+            view.members
+                .get(name)
+                .is_none_or(|member| *member.info.region != *request.region)
+        };
         candidates.sort_by_key(|name| (in_other_region(name), name.clone()));
-        let mut last = refusal(Reason::Unable, format!("no reachable member can sign for the region {}", request.region));
+        let mut last = refusal(
+            Reason::Unable,
+            format!(
+                "no reachable member can sign for the region {}",
+                request.region
+            ),
+        );
         for name in candidates.into_iter().take(SIGNERS_ASKED_MAX) {
-            let passed = EnrolRequest { hops_left: request.hops_left - 1, ..request.clone() };
+            let passed = EnrolRequest {
+                hops_left: request.hops_left - 1,
+                ..request.clone()
+            };
             match self.peers.enrol(&name, passed).await {
                 Ok(reply) => return Ok(reply),
                 Err(PeerCallError::Refused(no)) => match no.reason() {
                     // A member that has missed a rotation of the keys does not know a new token.
                     Reason::Token => last = no,
-                    Reason::Unable => last = if last.reason() == Reason::Token { last } else { no },
+                    Reason::Unable => {
+                        last = if last.reason() == Reason::Token {
+                            last
+                        } else {
+                            no
+                        }
+                    }
                     _ => return Err(no),
                 },
                 // Another member may respond.
@@ -338,26 +519,48 @@ impl ClusterNode {
     pub(super) fn unreachable_reply(&self, name: &str, why: &PeerCallError) -> MemberApiReply {
         let view = self.operator_view();
         let gone = match view.members.get(name).map(|member| member.liveness) {
-            Some(cluster::member::MemberLiveness::Gone { since }) => Some(self.world.now().saturating_duration_since(since)),
+            Some(cluster::member::MemberLiveness::Gone { since }) => {
+                Some(self.world.now().saturating_duration_since(since))
+            }
             _ => None,
         };
-        MemberApiReply::Unreachable { why: why.to_string(), gone }
+        MemberApiReply::Unreachable {
+            why: why.to_string(),
+            gone,
+        }
     }
 }
 
 /// Builds the reply to a peer's internal API request from its response body. `None` becomes a 404.
 fn reply_with(page: Option<Bytes>) -> AskReply {
     match page {
-        Some(body) => AskReply { status: http::StatusCode::OK.as_u16().into(), content_type: String::new(), body },
-        None => AskReply { status: http::StatusCode::NOT_FOUND.as_u16().into(), ..AskReply::default() },
+        Some(body) => AskReply {
+            status: http::StatusCode::OK.as_u16().into(),
+            content_type: String::new(),
+            body,
+        },
+        None => AskReply {
+            status: http::StatusCode::NOT_FOUND.as_u16().into(),
+            ..AskReply::default()
+        },
     }
 }
 
 fn to_peer_reply(reply: MemberApiReply) -> AskReply {
     match reply {
-        MemberApiReply::Page { status, content_type, body } => AskReply { status: status.into(), content_type, body },
+        MemberApiReply::Page {
+            status,
+            content_type,
+            body,
+        } => AskReply {
+            status: status.into(),
+            content_type,
+            body,
+        },
         MemberApiReply::Unreachable { why, gone } => {
-            let gone = gone.map(|gone| format!("; not seen for {} s", gone.as_secs())).unwrap_or_default();
+            let gone = gone
+                .map(|gone| format!("; not seen for {} s", gone.as_secs()))
+                .unwrap_or_default();
             AskReply {
                 status: http::StatusCode::GATEWAY_TIMEOUT.as_u16().into(),
                 content_type: "text/plain; charset=utf-8".into(),

@@ -19,10 +19,21 @@ const CLOCK_DIFFERS: Duration = Duration::from_secs(1);
 impl ClusterNode {
     pub fn report_problems(&self, found: &mut FoundProblems) {
         let view = self.operator_view();
-        for member in view.members.values().filter(|member| matches!(member.liveness, MemberLiveness::Gone { .. })) {
+        for member in view
+            .members
+            .values()
+            .filter(|member| matches!(member.liveness, MemberLiveness::Gone { .. }))
+        {
             let region = &member.info.region;
-            let is_reachable = view.regions.get(region).is_none_or(|region| region.reachable);
-            let cause = if is_reachable { "it cannot be reached".into() } else { format!("no node of region {region} can be reached") };
+            let is_reachable = view
+                .regions
+                .get(region)
+                .is_none_or(|region| region.reachable);
+            let cause = if is_reachable {
+                "it cannot be reached".into()
+            } else {
+                format!("no node of region {region} can be reached")
+            };
             found.add(ProblemKind::MemberGone, &member.name, cause);
         }
 
@@ -39,13 +50,20 @@ impl ClusterNode {
         for (by, cells) in matrix.rows.iter().filter(|(by, _)| is_alive(by)) {
             for (name, cell) in matrix.names.iter().zip(cells.iter().flatten()) {
                 if is_alive(name) && matches!(cell, Visibility::Gone | Visibility::Unknown) {
-                    found.add(ProblemKind::ViewsDisagree, name, format_args!("{by} does not see it"));
+                    found.add(
+                        ProblemKind::ViewsDisagree,
+                        name,
+                        format_args!("{by} does not see it"),
+                    );
                 }
             }
         }
 
         let configurations = view.configurations();
-        let most = configurations.iter().filter(|(revision, _)| !revision.is_empty()).max_by_key(|(_, members)| members.len());
+        let most = configurations
+            .iter()
+            .filter(|(revision, _)| !revision.is_empty())
+            .max_by_key(|(_, members)| members.len());
         if let (Some((usual, _)), Some(own)) = (most, view.members.get(&view.me))
             && *own.info.configuration != **usual
             && !own.info.configuration.is_empty()
@@ -57,8 +75,12 @@ impl ClusterNode {
             );
         }
 
-        let offsets: Vec<_> =
-            self.peers.links().into_iter().filter_map(|link| Some((link.peer.node.clone(), link.offset_micros?))).collect();
+        let offsets: Vec<_> = self
+            .peers
+            .links()
+            .into_iter()
+            .filter_map(|link| Some((link.peer.node.clone(), link.offset_micros?)))
+            .collect();
         if let Some((kind, cause)) = judge_clock(offsets) {
             found.add(kind, &view.me, cause);
         }
@@ -69,13 +91,21 @@ impl ClusterNode {
         let view = self.gossip.view();
         let failures = self.peers.failed_links();
         for topology::LinkTarget { name, address } in topology::link_targets(&view) {
-            if !view.members.get(&name).is_some_and(Member::is_alive) || self.peers.is_peer_alive(&name) {
+            if !view.members.get(&name).is_some_and(Member::is_alive)
+                || self.peers.is_peer_alive(&name)
+            {
                 continue;
             }
-            let failure = failures.iter().find(|failure| failure.node.as_ref() == Some(&name));
+            let failure = failures
+                .iter()
+                .find(|failure| failure.node.as_ref() == Some(&name));
             let why = failure.map_or("nothing arrives from it", |failure| &failure.why);
             let subject = format!("{} and {}", (&name).min(&view.me), (&name).max(&view.me));
-            found.add(ProblemKind::LinkBroken, subject, format_args!("{} cannot connect to {name} at {address}: {why}", view.me));
+            found.add(
+                ProblemKind::LinkBroken,
+                subject,
+                format_args!("{} cannot connect to {name} at {address}: {why}", view.me),
+            );
         }
     }
 }
@@ -92,7 +122,13 @@ fn judge_clock(mut offsets: Vec<(Arc<str>, i64)>) -> Option<(ProblemKind, String
         _ => return None,
     };
     let apart = format_duration(Duration::from_secs(apart.as_secs_f64().round() as u64));
-    Some((kind, format!("its clock is {apart} {} that of {peer}", if *offset > 0 { "behind" } else { "ahead of" })))
+    Some((
+        kind,
+        format!(
+            "its clock is {apart} {} that of {peer}",
+            if *offset > 0 { "behind" } else { "ahead of" }
+        ),
+    ))
 }
 
 #[cfg(test)]
@@ -101,9 +137,31 @@ mod tests {
 
     #[test]
     fn only_the_node_that_differs_from_most_is_blamed_and_both_of_two() {
-        let judged = |seconds: &[i64]| judge_clock(seconds.iter().map(|seconds| ("b".into(), seconds * 1_000_000)).collect());
-        assert_eq!(judged(&[7_200]), Some((ProblemKind::ClockWrong, "its clock is 2h behind that of b".into())));
-        assert_eq!(judged(&[-3, -3]), Some((ProblemKind::ClockDiffers, "its clock is 3s ahead of that of b".into())));
-        assert_eq!([judged(&[]), judged(&[7_200, 0]), judged(&[0, 7_200, 0])], [None, None, None]);
+        let judged = |seconds: &[i64]| {
+            judge_clock(
+                seconds
+                    .iter()
+                    .map(|seconds| ("b".into(), seconds * 1_000_000))
+                    .collect(),
+            )
+        };
+        assert_eq!(
+            judged(&[7_200]),
+            Some((
+                ProblemKind::ClockWrong,
+                "its clock is 2h behind that of b".into()
+            ))
+        );
+        assert_eq!(
+            judged(&[-3, -3]),
+            Some((
+                ProblemKind::ClockDiffers,
+                "its clock is 3s ahead of that of b".into()
+            ))
+        );
+        assert_eq!(
+            [judged(&[]), judged(&[7_200, 0]), judged(&[0, 7_200, 0])],
+            [None, None, None]
+        );
     }
 }

@@ -27,7 +27,9 @@ impl ClusterNode {
         let mut told = Vec::new();
         loop {
             let grown = self.cache.logs_grown.notified();
-            let revisions = self.environment().map(|environment| environment.snapshot.changes());
+            let revisions = self
+                .environment()
+                .map(|environment| environment.snapshot.changes());
             self.push_purges();
             // Peers hear of a new cache at once: their writes have to purge it.
             let caches = self.known_caches();
@@ -53,21 +55,35 @@ impl ClusterNode {
         let mut others = lock(&self.other_caches);
         others.forget_silent(self.world.now());
         self.cache.other_caches.store(others.summary(), Relaxed);
-        others.told(self.environment().map_or(0, |environment| environment.snapshot.load().cached_routes))
+        others.told(
+            self.environment()
+                .map_or(0, |environment| environment.snapshot.load().cached_routes),
+        )
     }
 
     pub(super) fn push_purges(&self) {
-        let Some(pushed) = self.cache.logs().map(|mut logs| logs.take_pushed(self.world.now())) else { return };
+        let Some(pushed) = self
+            .cache
+            .logs()
+            .map(|mut logs| logs.take_pushed(self.world.now()))
+        else {
+            return;
+        };
         if pushed.to_region.is_empty() && pushed.to_other_regions.is_empty() {
             return;
         }
-        let [to_region, to_others] =
-            [pushed.to_region, pushed.to_other_regions].map(|it| it.iter().map(PurgeMessage::encode).collect::<Vec<_>>());
+        let [to_region, to_others] = [pushed.to_region, pushed.to_other_regions]
+            .map(|it| it.iter().map(PurgeMessage::encode).collect::<Vec<_>>());
         for link in self.peers.links() {
-            let messages = if link.peer.region == self.node_config.region { &to_region } else { &to_others };
+            let messages = if link.peer.region == self.node_config.region {
+                &to_region
+            } else {
+                &to_others
+            };
             // What is lost is sent again when the peer tells its positions.
             for bytes in messages.iter() {
-                self.peers.send_to_node(&link.peer.node, Frame::Purges(bytes.clone()));
+                self.peers
+                    .send_to_node(&link.peer.node, Frame::Purges(bytes.clone()));
             }
         }
     }
@@ -75,11 +91,20 @@ impl ClusterNode {
     /// Sends peers this node's positions in the purge logs. A cluster without a cache sends nothing. A node without one still passes on the
     /// purges of others.
     pub(super) fn tell_purge_positions<'a>(&self, peers: impl IntoIterator<Item = &'a str>) {
-        let is_concerned = self.has_purging_peers.load(Relaxed) || self.environment().is_some_and(|it| it.snapshot.load().uses_cache);
+        let is_concerned = self.has_purging_peers.load(Relaxed)
+            || self
+                .environment()
+                .is_some_and(|it| it.snapshot.load().uses_cache);
         if !is_concerned {
             return;
         }
-        let Some(mut message) = self.cache.logs().map(|mut logs| logs.positions(self.world.now())) else { return };
+        let Some(mut message) = self
+            .cache
+            .logs()
+            .map(|mut logs| logs.positions(self.world.now()))
+        else {
+            return;
+        };
         if let PurgeMessage::Positions(positions) = &mut message {
             OtherCaches::add_to(positions, &self.known_caches());
         }
@@ -91,7 +116,10 @@ impl ClusterNode {
 
     pub(super) fn receive_purges(&self, from: &PeerInfo, bytes: &[u8]) {
         let Some(message) = PurgeMessage::decode(bytes) else {
-            return self.log(&format!("purges of {}", from.node), &format!("{} sent an invalid message about purges", from.node));
+            return self.log(
+                &format!("purges of {}", from.node),
+                &format!("{} sent an invalid message about purges", from.node),
+            );
         };
         self.has_purging_peers.store(true, Relaxed);
         if let PurgeMessage::Positions(positions) = &message {
@@ -101,16 +129,29 @@ impl ClusterNode {
                 self.cache.logs_grown.notify_waiters();
             }
         }
-        for reply in self.cache.receive_purges(message, from.region != self.node_config.region) {
-            self.peers.send_to_node(&from.node, Frame::Purges(reply.encode()));
+        for reply in self
+            .cache
+            .receive_purges(message, from.region != self.node_config.region)
+        {
+            self.peers
+                .send_to_node(&from.node, Frame::Purges(reply.encode()));
         }
     }
 
     /// Waits until a member has applied all cache purges before `position`. The error says why that could not be confirmed.
     pub async fn confirm_purge(&self, member: &str, position: PurgePosition) -> Result<(), String> {
-        let ask =
-            AskRequest { to: member.into(), path: PAGE_PATH.into(), query: format!("{}&{}", position.log, position.next), hops_left: HOPS };
-        match timeout(CONFIRM_WAIT + Duration::from_millis(500), self.ask_with_retries(ask)).await {
+        let ask = AskRequest {
+            to: member.into(),
+            path: PAGE_PATH.into(),
+            query: format!("{}&{}", position.log, position.next),
+            hops_left: HOPS,
+        };
+        match timeout(
+            CONFIRM_WAIT + Duration::from_millis(500),
+            self.ask_with_retries(ask),
+        )
+        .await
+        {
             Ok(Ok(reply)) if reply.status == 200 && reply.body.is_empty() => Ok(()),
             // A release without this page has no cache.
             Ok(Ok(reply)) if matches!(reply.status, 400 | 404) => Ok(()),
@@ -123,10 +164,20 @@ impl ClusterNode {
     /// Answers a peer that asks whether this node has applied all cache purges up to the log position in `query`: with an empty body if so,
     /// else with the reason.
     pub(super) async fn purge_page(&self, query: &str) -> Bytes {
-        let position =
-            query.split_once('&').and_then(|(log, next)| Some(PurgePosition { log: log.parse().ok()?, next: next.parse().ok()? }));
+        let position = query.split_once('&').and_then(|(log, next)| {
+            Some(PurgePosition {
+                log: log.parse().ok()?,
+                next: next.parse().ok()?,
+            })
+        });
         match position {
-            Some(position) if timeout(CONFIRM_WAIT, self.cache.reach(position)).await.is_ok() => Bytes::new(),
+            Some(position)
+                if timeout(CONFIRM_WAIT, self.cache.reach(position))
+                    .await
+                    .is_ok() =>
+            {
+                Bytes::new()
+            }
             _ => Bytes::from_static(b"the purge has not reached it yet"),
         }
     }

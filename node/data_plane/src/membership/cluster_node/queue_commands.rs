@@ -16,7 +16,9 @@ impl ClusterNode {
     /// Whether another member has a name that `is_named` accepts, also one that is gone or has left.
     pub(crate) fn knows_other(&self, is_named: impl Fn(&str) -> bool) -> bool {
         let view = self.gossip.view();
-        view.members.values().any(|member| member.name != view.me && is_named(&member.name))
+        view.members
+            .values()
+            .any(|member| member.name != view.me && is_named(&member.name))
     }
 
     pub async fn command_queue(&self, command: &QueueCommand) -> Vec<MemberAnswer> {
@@ -27,16 +29,25 @@ impl ClusterNode {
         self.ask_member(member, PAGE_PATH, &query_of(command)).await
     }
 
-    pub async fn publish_backlog(&self, records: &Arc<ReplicatedRecords>, backlog: NodeBacklog) -> Result<(), RecordWriteError> {
+    pub async fn publish_backlog(
+        &self,
+        records: &Arc<ReplicatedRecords>,
+        backlog: NodeBacklog,
+    ) -> Result<(), RecordWriteError> {
         if backlog == records.backlog_of(&backlog.node) {
             return Ok(());
         }
         let records = records.clone();
-        offload(&*self.world, move || records.write_backlog(backlog)).await.map(|changed| self.send_records(&changed))
+        offload(&*self.world, move || records.write_backlog(backlog))
+            .await
+            .map(|changed| self.send_records(&changed))
     }
 
     pub fn is_alive(&self, name: &str) -> bool {
-        self.gossip.view().alive().any(|member| *member.name == *name)
+        self.gossip
+            .view()
+            .alive()
+            .any(|member| *member.name == *name)
     }
 }
 
@@ -48,5 +59,12 @@ fn query_of(command: &QueueCommand) -> String {
 /// release does not know.
 pub(super) async fn page(queues: &Weak<dyn QueueCommands>, query: &str) -> Option<Bytes> {
     let command = serde_json::from_slice(&config::percent::decode(query.as_bytes())).ok()?;
-    Some(queues.upgrade()?.carry_out(command).await.to_string().into())
+    Some(
+        queues
+            .upgrade()?
+            .carry_out(command)
+            .await
+            .to_string()
+            .into(),
+    )
 }

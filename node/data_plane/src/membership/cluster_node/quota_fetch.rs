@@ -76,7 +76,8 @@ impl ClusterNode {
         // First, because the caller may stop waiting before the views agree.
         self.fetch_quotas().await;
         self.wait_for_mutual_view().await;
-        self.limiter.count_with(&self.gossip.view(), self.world.now());
+        self.limiter
+            .count_with(&self.gossip.view(), self.world.now());
         // Peers have not reported to this node what they admitted meanwhile.
         for peer in self.linked_peers() {
             self.fetch_quotas_from(&peer).await;
@@ -85,17 +86,28 @@ impl ClusterNode {
 
     async fn wait_for_mutual_view(&self) {
         loop {
-            let linked = self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link.peer.generation)).collect();
+            let linked = self
+                .peers
+                .links()
+                .into_iter()
+                .map(|link| (link.peer.node.clone(), link.peer.generation))
+                .collect();
             let view = self.gossip.view();
             if !mutual_view::matches_links(&view, &linked) {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
             let answers = self.ask_all_members(SEES_PATH, "").await;
-            if answers.iter().all(|answer| answer.page.as_ref().is_ok_and(|page| mutual_view::matches_page(&view, page))) {
+            if answers.iter().all(|answer| {
+                answer
+                    .page
+                    .as_ref()
+                    .is_ok_and(|page| mutual_view::matches_page(&view, page))
+            }) {
                 return;
             }
-            tokio::time::sleep(RETRY_INTERVAL.max(INTERVAL_PER_MEMBER * answers.len() as u32)).await;
+            tokio::time::sleep(RETRY_INTERVAL.max(INTERVAL_PER_MEMBER * answers.len() as u32))
+                .await;
         }
     }
 
@@ -112,7 +124,9 @@ impl ClusterNode {
                     results.insert(peer.clone(), result);
                 }
             }
-            let knows = results.values().any(|result| *result == PeerQuotas::Received);
+            let knows = results
+                .values()
+                .any(|result| *result == PeerQuotas::Received);
             let all = !linked.is_empty() && linked.iter().all(|peer| results.contains_key(peer));
             if all && (knows || results.len() >= self.known_at_start.0.max(1)) {
                 return;
@@ -126,9 +140,15 @@ impl ClusterNode {
         let mut next = 0;
         let mut result = PeerQuotas::Received;
         while next < SHARDS {
-            let ask = AskRequest { to: peer.to_string(), path: PAGE_PATH.into(), query: next.to_string(), hops_left: 0 };
+            let ask = AskRequest {
+                to: peer.to_string(),
+                path: PAGE_PATH.into(),
+                query: next.to_string(),
+                hops_left: 0,
+            };
             let AskReply { status, body, .. } = self.peers.ask(peer, ask).await.ok()?;
-            let (Some(([then, is_starting], rows)), 200) = (body.split_first_chunk(), status) else {
+            let (Some(([then, is_starting], rows)), 200) = (body.split_first_chunk(), status)
+            else {
                 // Releases up to 0.1.0 do not serve this page, and send the usage of a key when it is used.
                 return Some(PeerQuotas::Received);
             };
@@ -144,7 +164,10 @@ impl ClusterNode {
                 let world = self.world.clone();
                 let mut owners = KeyOwners::new(self.node_name().clone(), self.region().clone());
                 owners.apply_view(&self.gossip.view(), world.now());
-                offload(&*self.world, move || limiter.merge_peer_quotas(&mut owners, &rows, world.now())).await;
+                offload(&*self.world, move || {
+                    limiter.merge_peer_quotas(&mut owners, &rows, world.now())
+                })
+                .await;
             }
         }
         Some(result)

@@ -26,17 +26,29 @@ const ASKED_AT_ONCE: usize = 16;
 const DEPTH_MAX: usize = 8;
 
 pub(super) fn page(cluster_node: &ClusterNode) -> Option<Bytes> {
-    serde_json::to_vec(&cluster_node.record_state()).ok().map(Bytes::from)
+    serde_json::to_vec(&cluster_node.record_state())
+        .ok()
+        .map(Bytes::from)
 }
 
 impl ClusterNode {
     pub(super) async fn search_records(&self) -> FirstSyncStep {
         let mut states = BTreeMap::from([(self.node_name().clone(), self.record_state())]);
-        let mut names: Vec<_> = self.linked_peers().into_iter().filter(|name| self.peers.is_peer_alive(name)).collect();
+        let mut names: Vec<_> = self
+            .linked_peers()
+            .into_iter()
+            .filter(|name| self.peers.is_peer_alive(name))
+            .collect();
         for depth in 0..DEPTH_MAX {
             let before = states.len();
-            let asking: Vec<_> = names.into_iter().map(|name| self.record_state_of(name)).collect();
-            let answers: Vec<_> = futures_util::stream::iter(asking).buffered(ASKED_AT_ONCE).collect().await;
+            let asking: Vec<_> = names
+                .into_iter()
+                .map(|name| self.record_state_of(name))
+                .collect();
+            let answers: Vec<_> = futures_util::stream::iter(asking)
+                .buffered(ASKED_AT_ONCE)
+                .collect()
+                .await;
             states.extend(answers.into_iter().flatten());
             match next_step(&states) {
                 FirstSyncStep::Ask(more) if depth == 0 || states.len() > before => names = more,
@@ -47,12 +59,28 @@ impl ClusterNode {
     }
 
     async fn record_state_of(&self, name: Arc<str>) -> Option<(Arc<str>, RecordState)> {
-        let ask = AskRequest { to: name.to_string(), path: PAGE_PATH.into(), query: String::new(), hops_left: HOPS };
+        let ask = AskRequest {
+            to: name.to_string(),
+            path: PAGE_PATH.into(),
+            query: String::new(),
+            hops_left: HOPS,
+        };
         // A peer can be asked before gossip lists it.
-        let asking =
-            async { if self.peers.is_peer_alive(&name) { self.peers.ask(&name, ask).await } else { self.forward_ask(None, ask).await } };
-        match tokio::time::timeout(REPLY_TIMEOUT + self.extra_answer_time, asking).await.ok()?.ok()? {
-            AskReply { status: 200, body, .. } => Some((name, serde_json::from_slice(&body).ok()?)),
+        let asking = async {
+            if self.peers.is_peer_alive(&name) {
+                self.peers.ask(&name, ask).await
+            } else {
+                self.forward_ask(None, ask).await
+            }
+        };
+        match tokio::time::timeout(REPLY_TIMEOUT + self.extra_answer_time, asking)
+            .await
+            .ok()?
+            .ok()?
+        {
+            AskReply {
+                status: 200, body, ..
+            } => Some((name, serde_json::from_slice(&body).ok()?)),
             // Releases up to 0.4.0 lack the page, and serve the records that they have.
             AskReply { status: 404, .. } => Some((name, RecordState::Complete)),
             _ => None,
@@ -60,12 +88,19 @@ impl ClusterNode {
     }
 
     fn record_state(&self) -> RecordState {
-        if self.first_sync.is_pending() { self.named_nodes().map_or(RecordState::Seeking, RecordState::New) } else { RecordState::Complete }
+        if self.first_sync.is_pending() {
+            self.named_nodes()
+                .map_or(RecordState::Seeking, RecordState::New)
+        } else {
+            RecordState::Complete
+        }
     }
 
     /// Returns the nodes that this one knows of, or else describes the seeds at which it has reached no node.
     pub(super) fn named_nodes(&self) -> Result<BTreeSet<Arc<str>>, Vec<String>> {
-        let seeds = lock(&self.resolved_seeds).clone().ok_or_else(|| vec!["its seeds, which are not resolved yet".to_string()])?;
+        let seeds = lock(&self.resolved_seeds)
+            .clone()
+            .ok_or_else(|| vec!["its seeds, which are not resolved yet".to_string()])?;
         let view = self.gossip.view();
         let failed_links = self.peers.failed_links();
         let mut names = self.linked_peers();
@@ -75,18 +110,37 @@ impl ClusterNode {
             if let Some(name) = self.peers.node_at(address) {
                 names.insert(name);
             } else if !view.alive().any(|member| member.info.address == address) {
-                let failure = failed_links.iter().find(|failure| failure.address == address);
-                unreached.push(failure.map_or_else(|| address.to_string(), |failure| format!("{address} ({})", failure.why)));
+                let failure = failed_links
+                    .iter()
+                    .find(|failure| failure.address == address);
+                unreached.push(failure.map_or_else(
+                    || address.to_string(),
+                    |failure| format!("{address} ({})", failure.why),
+                ));
             }
         }
         // A DNS name lists all nodes of this region that still exist. Without one, any member that is gone may come back with the records.
-        let is_listed = self.cluster_config.join.iter().any(|seed| !matches!(seed, SeedAddress::Host { .. }));
+        let is_listed = self
+            .cluster_config
+            .join
+            .iter()
+            .any(|seed| !matches!(seed, SeedAddress::Host { .. }));
         let known = self.operator_view();
-        let gone = known.members.values().filter(|member| member.gone_since().is_some() && !names.contains(&member.name));
-        unreached.extend(gone.filter(|member| !is_listed || member.info.region != view.region).map(|member| member.name.to_string()));
+        let gone = known
+            .members
+            .values()
+            .filter(|member| member.gone_since().is_some() && !names.contains(&member.name));
+        unreached.extend(
+            gone.filter(|member| !is_listed || member.info.region != view.region)
+                .map(|member| member.name.to_string()),
+        );
         if unreached.is_empty() && names.len() == 1 && self.store.join_token_number().is_some() {
             unreached.push("the cluster that it has joined".into());
         }
-        if unreached.is_empty() { Ok(names) } else { Err(unreached) }
+        if unreached.is_empty() {
+            Ok(names)
+        } else {
+            Err(unreached)
+        }
     }
 }

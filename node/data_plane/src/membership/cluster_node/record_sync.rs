@@ -86,7 +86,12 @@ impl ClusterNode {
     pub(super) fn receive_batch(&self, from: &PeerInfo, root: u128, batch: Bytes) {
         let mut waiting = self.record_sync.waiting();
         if waiting.len() < RECEIVED_MAX {
-            waiting.push_back(ReceivedBatch { from: from.node.clone(), region: from.region.clone(), root, batch });
+            waiting.push_back(ReceivedBatch {
+                from: from.node.clone(),
+                region: from.region.clone(),
+                root,
+                batch,
+            });
         }
         drop(waiting);
         self.record_sync.some.notify_one();
@@ -95,7 +100,13 @@ impl ClusterNode {
     /// Sends the root hash of this node's replicated records to a peer, which compares it with its own.
     pub(super) fn send_root(&self, to: &str) {
         if let Some(environment) = self.environment() {
-            self.peers.send_to_node(to, Frame::Records { root: environment.records.root(), batch: Bytes::new() });
+            self.peers.send_to_node(
+                to,
+                Frame::Records {
+                    root: environment.records.root(),
+                    batch: Bytes::new(),
+                },
+            );
         }
     }
 
@@ -108,7 +119,9 @@ impl ClusterNode {
         if sent.is_empty() {
             return;
         }
-        let Some(environment) = self.environment() else { return };
+        let Some(environment) = self.environment() else {
+            return;
+        };
         let root = environment.records.root();
         let batches = batches(sent, BATCH_MAX);
         let is_large = batches.iter().map(Bytes::len).sum::<usize>() > PUSHED_FAR_MAX;
@@ -119,39 +132,68 @@ impl ClusterNode {
             }
             for batch in &batches {
                 // If the link has no room, the hashes differ and the peer fetches the records.
-                self.peers.send_to_node(&link.peer.node, Frame::Records { root, batch: batch.clone() });
+                self.peers.send_to_node(
+                    &link.peer.node,
+                    Frame::Records {
+                        root,
+                        batch: batch.clone(),
+                    },
+                );
             }
         }
     }
 
     /// Keeps this node's replicated records in sync with those of its peers, for as long as the node runs.
     pub(super) async fn sync_records(&self) -> String {
-        let Some(environment) = self.environment() else { return "the node has not started".into() };
+        let Some(environment) = self.environment() else {
+            return "the node has not started".into();
+        };
         let records = &environment.records;
         // Side by side, so that a revocation does not wait for a long comparison.
-        match tokio::join!(self.merge_batches(records), self.compare_with_peers(records), self.report_roots(), self.catch_up(environment)).0 {}
+        match tokio::join!(
+            self.merge_batches(records),
+            self.compare_with_peers(records),
+            self.report_roots(),
+            self.catch_up(environment)
+        )
+        .0 {}
     }
 
     async fn merge_batches(&self, records: &Arc<ReplicatedRecords>) -> Infallible {
         loop {
             let next = self.record_sync.waiting().pop_front();
-            let Some(ReceivedBatch { from, region, root, batch }) = next else {
+            let Some(ReceivedBatch {
+                from,
+                region,
+                root,
+                batch,
+            }) = next
+            else {
                 self.record_sync.some.notified().await;
                 continue;
             };
             if !batch.is_empty() {
                 self.merge_records(records, &from, &region, batch).await;
             }
-            self.record_sync.differing().update(from, records.root(), root, self.world.now());
+            self.record_sync
+                .differing()
+                .update(from, records.root(), root, self.world.now());
             self.record_sync.root_received.notify_one();
         }
     }
 
     async fn compare_with_peers(&self, records: &Arc<ReplicatedRecords>) {
         loop {
-            let due = self.record_sync.differing().due(records.root(), self.world.now());
+            let due = self
+                .record_sync
+                .differing()
+                .due(records.root(), self.world.now());
             let Some((peer, told)) = due else {
-                let wait = if self.record_sync.differing().is_idle() { ROOT_INTERVAL } else { UNDER_WAY };
+                let wait = if self.record_sync.differing().is_idle() {
+                    ROOT_INTERVAL
+                } else {
+                    UNDER_WAY
+                };
                 let _ = tokio::time::timeout(wait, self.record_sync.root_received.notified()).await;
                 continue;
             };
@@ -164,12 +206,16 @@ impl ClusterNode {
                 self.log_as(
                     &format!("records {peer}"),
                     "",
-                    &format!("records of {peer} could not be compared: {why}; this node tries again"),
+                    &format!(
+                        "records of {peer} could not be compared: {why}; this node tries again"
+                    ),
                 );
             }
             // The peer may lack records of this node.
             self.send_root(&peer);
-            self.record_sync.differing().compared(peer, told, result, self.world.now());
+            self.record_sync
+                .differing()
+                .compared(peer, told, result, self.world.now());
         }
     }
 
@@ -198,33 +244,60 @@ impl ClusterNode {
         let me = self.node_name();
         for (peer, why) in self.record_sync.differing().lacking(self.world.now()) {
             let subject = format!("{} and {}", me.min(peer), me.max(peer));
-            found.add(ProblemKind::RecordsDiffer, subject, format_args!("{me} lacks records of {peer}: {why}"));
+            found.add(
+                ProblemKind::RecordsDiffer,
+                subject,
+                format_args!("{me} lacks records of {peer}: {why}"),
+            );
         }
     }
 
     fn send_root_to_random_peer(&self) {
         let links = self.peers.links();
-        let at = usize::try_from(self.world.random_u64() % links.len().max(1) as u64).unwrap_or_default();
+        let at = usize::try_from(self.world.random_u64() % links.len().max(1) as u64)
+            .unwrap_or_default();
         if let Some(link) = links.get(at) {
             self.send_root(&link.peer.node);
         }
     }
 
     /// Merges replicated records from a peer, forwards those that are new, and sends the peer those that it lacks.
-    async fn merge_records(&self, records: &Arc<ReplicatedRecords>, from: &Arc<str>, region: &str, batch: Bytes) -> BatchResult {
+    async fn merge_records(
+        &self,
+        records: &Arc<ReplicatedRecords>,
+        from: &Arc<str>,
+        region: &str,
+        batch: Bytes,
+    ) -> BatchResult {
         // A peer of an earlier release does not check whether its state is too old.
         let is_unchecked = records.old_revocation().is_some()
             && !self.first_sync.is_pending()
-            && self.peers.linked_peer(from).is_none_or(|peer| peer.protocol < PROTOCOL_TWO_WAY);
+            && self
+                .peers
+                .linked_peer(from)
+                .is_none_or(|peer| peer.protocol < PROTOCOL_TWO_WAY);
         let result = offload_in_order(&*self.world, WorkQueue::Records, {
             let records = records.clone();
-            move || records.merge_batch(&if is_unchecked { records.without_forgotten_keys(&batch) } else { batch })
+            move || {
+                records.merge_batch(&if is_unchecked {
+                    records.without_forgotten_keys(&batch)
+                } else {
+                    batch
+                })
+            }
         })
         .await;
         if result.refused > 0 {
-            self.record_sync.refused.fetch_add(result.refused as u64, Relaxed);
-            let why = result.why.map_or_else(|| "it is not a record".into(), |why| why.to_string());
-            let line = format!("{} records of {from} are refused, the last one because {why}", result.refused);
+            self.record_sync
+                .refused
+                .fetch_add(result.refused as u64, Relaxed);
+            let why = result
+                .why
+                .map_or_else(|| "it is not a record".into(), |why| why.to_string());
+            let line = format!(
+                "{} records of {from} are refused, the last one because {why}",
+                result.refused
+            );
             self.log_as(&format!("refused records {from}"), "", &line);
         }
         self.send_records_to(&result.missing_at_sender, |peer| peer.node == *from);
@@ -238,18 +311,31 @@ impl ClusterNode {
     /// Sends records to the peers that may not have got them from their sender, which has sent them on all its links inside its region.
     fn forward_records(&self, changed: &[Record], from: &str, region: &str) {
         let view = self.gossip.view();
-        let is_unreached = |peer: &PeerInfo| view.rows.get(from).is_some_and(|row| row.lacks_link_to(&peer.node));
-        self.send_records_to(changed, |peer| *peer.node != *from && (*peer.region != *region || is_unreached(peer)));
+        let is_unreached = |peer: &PeerInfo| {
+            view.rows
+                .get(from)
+                .is_some_and(|row| row.lacks_link_to(&peer.node))
+        };
+        self.send_records_to(changed, |peer| {
+            *peer.node != *from && (*peer.region != *region || is_unreached(peer))
+        });
         // The links within another region are not known here.
         if *region != *view.region {
-            for link in self.peers.links().iter().filter(|link| *link.peer.region == *region && *link.peer.node != *from) {
+            for link in self
+                .peers
+                .links()
+                .iter()
+                .filter(|link| *link.peer.region == *region && *link.peer.node != *from)
+            {
                 self.send_root(&link.peer.node);
             }
         }
     }
 
     pub(super) fn records_json(&self) -> Value {
-        let held = self.environment().map(|environment| environment.records.root());
+        let held = self
+            .environment()
+            .map(|environment| environment.records.root());
         let differing = self.record_sync.differing();
         json!({
             "lacking": differing.lacking(self.world.now()).collect::<BTreeMap<_, _>>(),

@@ -34,14 +34,27 @@ impl ClusterNode {
         let survey = self.survey(&Question::default(), "").await?;
         self.require_membership()?;
         let effects = effects(purpose, request, &survey.keyring, gateway);
-        let mut rotation = Rotation { node: self, purpose, request, author, survey, steps: Vec::new() };
+        let mut rotation = Rotation {
+            node: self,
+            purpose,
+            request,
+            author,
+            survey,
+            steps: Vec::new(),
+        };
         if request.confirm {
-            rotation.run(use_of_old_key(purpose, gateway).is_none()).await?;
+            rotation
+                .run(use_of_old_key(purpose, gateway).is_none())
+                .await?;
         }
         Ok(RotationReport {
             effects,
             active: rotation.survey.keyring.active_key_id(purpose).to_string(),
-            old: rotation.old_keys().iter().map(ToString::to_string).collect(),
+            old: rotation
+                .old_keys()
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
             dependents: describe_dependents(&rotation.dependents()),
             steps: rotation.steps,
             missing: rotation.survey.missing,
@@ -62,25 +75,50 @@ impl Rotation<'_> {
         }
         if first == RotationStep::Add || self.request.new {
             if self.survey.keyring.ids(purpose).count() == KEYS_MAX {
-                let why = format!("there are {KEYS_MAX} {purpose} keys already; without --new, the command says what needs the old ones");
+                let why = format!(
+                    "there are {KEYS_MAX} {purpose} keys already; without --new, \
+                     the command says what needs the old ones"
+                );
                 return Err(KeyringRefusal::Unfit(why));
             }
             let key = self.node.new_secret_key();
             let id = key.id();
-            self.step(format!("added {purpose} key {id}"), |keyring| keyring.add(purpose, key).map(drop)).await?;
+            self.step(format!("added {purpose} key {id}"), |keyring| {
+                keyring.add(purpose, key).map(drop)
+            })
+            .await?;
             self.activate(id, may_remove_at_once).await?;
         }
         if self.request.end_tokens {
-            let keys = self.node.with_records(|records| records.unended(&[RecordKind::SIGNING_KEY])).await?;
-            self.end(RecordKind::SIGNING_KEY, keys.iter().map(|key| key.id).collect(), "signing keys of tokens").await?;
+            let keys = self
+                .node
+                .with_records(|records| records.unended(&[RecordKind::SIGNING_KEY]))
+                .await?;
+            self.end(
+                RecordKind::SIGNING_KEY,
+                keys.iter().map(|key| key.id).collect(),
+                "signing keys of tokens",
+            )
+            .await?;
         }
         Ok(())
     }
 
-    async fn activate(&mut self, id: KeyId, may_remove_at_once: bool) -> Result<(), KeyringRefusal> {
+    async fn activate(
+        &mut self,
+        id: KeyId,
+        may_remove_at_once: bool,
+    ) -> Result<(), KeyringRefusal> {
         let purpose = self.purpose;
-        self.step(format!("{purpose} key {id} is in use"), |keyring| keyring.activate(purpose, id)).await?;
-        if may_remove_at_once { self.remove_old_keys().await } else { Ok(()) }
+        self.step(format!("{purpose} key {id} is in use"), |keyring| {
+            keyring.activate(purpose, id)
+        })
+        .await?;
+        if may_remove_at_once {
+            self.remove_old_keys().await
+        } else {
+            Ok(())
+        }
     }
 
     fn next_step(&self) -> RotationStep {
@@ -92,31 +130,55 @@ impl Rotation<'_> {
     }
 
     fn dependents(&self) -> Vec<Arc<ApiKey>> {
-        self.node.keys.keys_needing(&self.old_keys(), self.node.world.wall_time())
+        self.node
+            .keys
+            .keys_needing(&self.old_keys(), self.node.world.wall_time())
     }
 
     /// A live member that does not confirm is never passed over, because it would refuse what the others make with the new key.
     async fn confirm(&mut self, question: &Question) -> Result<(), KeyringRefusal> {
-        self.survey = self.node.until_confirmed(self.purpose, question, "").await?;
+        self.survey = self
+            .node
+            .until_confirmed(self.purpose, question, "")
+            .await?;
         let missing = &self.survey.missing;
-        let may_go_on = missing.is_empty() || self.request.accept_missing && !self.node.is_any_alive(missing);
-        if may_go_on { Ok(()) } else { Err(KeyringRefusal::Unconfirmed(missing.clone())) }
+        let may_go_on =
+            missing.is_empty() || self.request.accept_missing && !self.node.is_any_alive(missing);
+        if may_go_on {
+            Ok(())
+        } else {
+            Err(KeyringRefusal::Unconfirmed(missing.clone()))
+        }
     }
 
-    async fn step(&mut self, text: String, step: impl FnOnce(&mut Keyring) -> Result<(), KeyringError>) -> Result<(), KeyringRefusal> {
-        let next = self.survey.keyring.after_step(self.purpose, self.node.world.wall_time(), step)?;
+    async fn step(
+        &mut self,
+        text: String,
+        step: impl FnOnce(&mut Keyring) -> Result<(), KeyringError>,
+    ) -> Result<(), KeyringRefusal> {
+        let next =
+            self.survey
+                .keyring
+                .after_step(self.purpose, self.node.world.wall_time(), step)?;
         let changed_at = next.changed_at(self.purpose);
         self.node.commit(&self.survey, next, &[])?;
         self.steps.push(text);
         self.confirm(&Question::default()).await?;
-        if self.survey.keyring.changed_at(self.purpose) == changed_at { Ok(()) } else { Err(KeyringRefusal::Concurrent) }
+        if self.survey.keyring.changed_at(self.purpose) == changed_at {
+            Ok(())
+        } else {
+            Err(KeyringRefusal::Concurrent)
+        }
     }
 
     async fn remove_old_keys(&mut self) -> Result<(), KeyringRefusal> {
         let purpose = self.purpose;
         for id in self.old_keys() {
             if purpose != KeyPurpose::Pepper || self.release_pepper(id).await? {
-                self.step(format!("removed {purpose} key {id}"), |keyring| keyring.remove(purpose, id)).await?;
+                self.step(format!("removed {purpose} key {id}"), |keyring| {
+                    keyring.remove(purpose, id)
+                })
+                .await?;
             }
         }
         Ok(())
@@ -128,25 +190,52 @@ impl Rotation<'_> {
             return Ok(false);
         }
         let rotated = self.node.pepper_rotated_at();
-        self.node.send_records(&self.node.with_records(move |records| records.move_private_keys(&[id], rotated)).await?);
-        self.confirm(&Question { peppers: vec![id], ..Question::default() }).await?;
+        self.node.send_records(
+            &self
+                .node
+                .with_records(move |records| records.move_private_keys(&[id], rotated))
+                .await?,
+        );
+        self.confirm(&Question {
+            peppers: vec![id],
+            ..Question::default()
+        })
+        .await?;
         Ok(self.survey.missing.is_empty())
     }
 
     async fn drop_credentials(&mut self) -> Result<(), KeyringRefusal> {
-        let Some(seen) = self.request.drop_credentials else { return Ok(()) };
+        let Some(seen) = self.request.drop_credentials else {
+            return Ok(());
+        };
         self.node.until_used_keys_have_moved().await;
-        let ids: Vec<_> = self.dependents().iter().map(|key| key.id.record_id()).collect();
+        let ids: Vec<_> = self
+            .dependents()
+            .iter()
+            .map(|key| key.id.record_id())
+            .collect();
         if ids.len() as u64 != seen {
-            let why = format!("{} credentials need an old pepper, not {seen}; without --yes, the command lists them", ids.len());
+            let why = format!(
+                "{} credentials need an old pepper, not {seen}; without --yes, the command lists \
+                 them",
+                ids.len()
+            );
             return Err(KeyringRefusal::Unfit(why));
         }
         self.end(RecordKind::API_KEY, ids, "credentials").await
     }
 
-    async fn end(&mut self, kind: RecordKind, ids: Vec<RecordId>, what: &str) -> Result<(), KeyringRefusal> {
+    async fn end(
+        &mut self,
+        kind: RecordKind,
+        ids: Vec<RecordId>,
+        what: &str,
+    ) -> Result<(), KeyringRefusal> {
         let author = self.author.clone();
-        let ended = self.node.with_records(move |records| records.end_all(kind, ids, &author)).await?;
+        let ended = self
+            .node
+            .with_records(move |records| records.end_all(kind, ids, &author))
+            .await?;
         let ended = ended.map_err(|error| KeyringRefusal::NotStored(error.to_string()))?;
         self.node.send_records(&ended);
         self.steps.push(format!("{what} revoked: {}", ended.len()));
@@ -156,19 +245,33 @@ impl Rotation<'_> {
 
 /// Returns what needs an old key and cannot be counted, so that the operator has to choose the time of its removal.
 fn use_of_old_key(purpose: KeyPurpose, gateway: &GatewayConfig) -> Option<&'static str> {
-    let mut in_brokers = gateway.queues.iter().filter(|queue| !matches!(queue.config.store, QueueStore::Disk { .. }));
+    let mut in_brokers = gateway
+        .queues
+        .iter()
+        .filter(|queue| !matches!(queue.config.store, QueueStore::Disk { .. }));
     match purpose {
-        KeyPurpose::Pepper if gateway.providers.iter().any(|provider| provider.login().is_some()) => {
+        KeyPurpose::Pepper
+            if gateway
+                .providers
+                .iter()
+                .any(|provider| provider.login().is_some()) =>
+        {
             Some("browser sessions end if they have had no request since the rotation")
         }
-        KeyPurpose::Hash if in_brokers.any(|queue| queue.config.secrets.is_empty()) => {
-            Some("earlier messages in brokers no longer count as signed, and lose the headers that name their caller")
-        }
+        KeyPurpose::Hash if in_brokers.any(|queue| queue.config.secrets.is_empty()) => Some(
+            "earlier messages in brokers no longer count as signed, and lose the headers that name \
+             their caller",
+        ),
         _ => None,
     }
 }
 
-fn effects(purpose: KeyPurpose, request: &RotationRequest, keyring: &Keyring, gateway: &GatewayConfig) -> Vec<String> {
+fn effects(
+    purpose: KeyPurpose,
+    request: &RotationRequest,
+    keyring: &Keyring,
+    gateway: &GatewayConfig,
+) -> Vec<String> {
     let of_new_key: &[&str] = match purpose {
         _ if !request.new && matches!(keyring.next_step(purpose, &[]), RotationStep::Remove(_)) => {
             &["this only removes the old key of the last rotation; --new also makes another"]
@@ -179,19 +282,30 @@ fn effects(purpose: KeyPurpose, request: &RotationRequest, keyring: &Keyring, ga
             "clients with a cookie of a load balancer may get another endpoint",
         ],
         KeyPurpose::Pepper => &[
-            "API keys, client secrets and operator tokens move to the new pepper when they are used; the old one stays while one needs it",
+            "API keys, client secrets and operator tokens move to the new pepper when they are \
+             used; the old one stays while one needs it",
             "the admin API no longer recognises an earlier Idempotency-Key",
         ],
         KeyPurpose::Token => &["all join tokens end"],
     };
-    let of_imports =
-        (purpose == KeyPurpose::Pepper).then_some("an import may bring revoked keys back, unless it was repeated since the rotation");
-    let of_removal = use_of_old_key(purpose, gateway).into_iter().chain(of_imports).map(|it| format!("when the old key is removed, {it}"));
-    let of_tokens = request.end_tokens.then(|| "all tokens from /auth end, and clients have to fetch new ones".to_string());
-    let of_memory = gateway
-        .node
-        .state_dir
-        .is_none()
-        .then(|| "without a `state_dir` at any member, the new key is lost when all of them stop".to_string());
-    of_new_key.iter().map(ToString::to_string).chain(of_removal).chain(of_tokens).chain(of_memory).collect()
+    let of_imports = (purpose == KeyPurpose::Pepper).then_some(
+        "an import may bring revoked keys back, unless it was repeated since the rotation",
+    );
+    let of_removal = use_of_old_key(purpose, gateway)
+        .into_iter()
+        .chain(of_imports)
+        .map(|it| format!("when the old key is removed, {it}"));
+    let of_tokens = request
+        .end_tokens
+        .then(|| "all tokens from /auth end, and clients have to fetch new ones".to_string());
+    let of_memory = gateway.node.state_dir.is_none().then(|| {
+        "without a `state_dir` at any member, the new key is lost when all of them stop".to_string()
+    });
+    of_new_key
+        .iter()
+        .map(ToString::to_string)
+        .chain(of_removal)
+        .chain(of_tokens)
+        .chain(of_memory)
+        .collect()
 }

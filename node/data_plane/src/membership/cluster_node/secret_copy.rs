@@ -23,7 +23,10 @@ impl KubernetesSecret {
     /// The chart names the Secret as NAMESPACE/NAME.
     pub fn of_pod(environment: &HashMap<String, String>) -> Option<Self> {
         let (namespace, name) = environment.get("SHOAL_REGION_SECRET")?.split_once('/')?;
-        Some(Self { server: ApiServer::of_pod(environment)?, path: format!("/api/v1/namespaces/{namespace}/secrets/{name}") })
+        Some(Self {
+            server: ApiServer::of_pod(environment)?,
+            path: format!("/api/v1/namespaces/{namespace}/secrets/{name}"),
+        })
     }
 }
 
@@ -35,7 +38,10 @@ pub(super) struct SecretCopy {
 
 impl SecretCopy {
     pub(super) fn new(secret: Option<KubernetesSecret>) -> Self {
-        Self { secret, failure: Mutex::default() }
+        Self {
+            secret,
+            failure: Mutex::default(),
+        }
     }
 }
 
@@ -46,24 +52,40 @@ impl ClusterNode {
             let cluster = snapshot.gateway.cluster.as_ref()?;
             match &cluster.authority {
                 Some(secret) => Some(secret.reveal().parse::<RegionSecret>().ok()?.keyring),
-                None => cluster.tls.as_ref().and(cluster.secrets.as_ref())?.reveal().parse().ok(),
+                None => cluster
+                    .tls
+                    .as_ref()
+                    .and(cluster.secrets.as_ref())?
+                    .reveal()
+                    .parse()
+                    .ok(),
             }
         };
-        self.keyring().filter(Keyring::has_history).is_some_and(|ours| configured().is_some_and(|it| it.merged(&ours) != it))
+        self.keyring()
+            .filter(Keyring::has_history)
+            .is_some_and(|ours| configured().is_some_and(|it| it.merged(&ours) != it))
     }
 
     pub(super) async fn update_secret_copy(&self) {
-        let Some(secret) = &self.secret_copy.secret else { return };
+        let Some(secret) = &self.secret_copy.secret else {
+            return;
+        };
         let mut pauses = Backoff::new(TICK, RETRY_MAX);
         // The mounted file follows the Secret only after a while.
         let mut written = None;
         loop {
             tokio::time::sleep(pauses.next_delay_with_jitter(self.world.random_u64())).await;
             let (keyring, now) = (self.keyring(), self.world.now());
-            let is_written = written.as_ref().is_some_and(|(written, at)| *written == keyring && now < *at + RETRY_MAX);
+            let is_written = written
+                .as_ref()
+                .is_some_and(|(written, at)| *written == keyring && now < *at + RETRY_MAX);
             let mut failure = None;
             if !is_written && self.is_configured_keyring_behind() {
-                failure = self.write_secret(secret).await.err().map(|error| error.to_string());
+                failure = self
+                    .write_secret(secret)
+                    .await
+                    .err()
+                    .map(|error| error.to_string());
                 written = failure.is_none().then_some((keyring, now));
             }
             if failure.is_none() {
@@ -74,18 +96,34 @@ impl ClusterNode {
     }
 
     /// The API server refuses the write if another pod has changed the Secret since it was read.
-    async fn write_secret(&self, secret: &KubernetesSecret) -> Result<(), Box<dyn Error + Send + Sync>> {
+    async fn write_secret(
+        &self,
+        secret: &KubernetesSecret,
+    ) -> Result<(), Box<dyn Error + Send + Sync>> {
         let api = KubernetesApi::new(self.world.clone(), secret.server.clone());
         let mut object = api.get(&secret.path).await?;
-        let found: RegionSecret = String::from_utf8(BASE64.decode(object["data"]["region"].as_str().unwrap_or_default())?)?.parse()?;
-        let (ours, tls) = self.keyring().zip(self.tls()).ok_or("this node has not joined")?;
+        let found: RegionSecret = String::from_utf8(
+            BASE64.decode(object["data"]["region"].as_str().unwrap_or_default())?,
+        )?
+        .parse()?;
+        let (ours, tls) = self
+            .keyring()
+            .zip(self.tls())
+            .ok_or("this node has not joined")?;
         if !found.authority.chain.ends_with(&*tls.roots()) {
             return Err("it belongs to another root CA".into());
         }
         let keyring = found.keyring.merged(&ours);
         if keyring != found.keyring {
-            let authority = valid_authorities(self.own_authority().into_iter().chain([found.authority]), keyring.lock_outs()).pop();
-            let next = RegionSecret { authority: authority.ok_or("this node does not have the new CA")?, keyring };
+            let authority = valid_authorities(
+                self.own_authority().into_iter().chain([found.authority]),
+                keyring.lock_outs(),
+            )
+            .pop();
+            let next = RegionSecret {
+                authority: authority.ok_or("this node does not have the new CA")?,
+                keyring,
+            };
             object["data"]["region"] = BASE64.encode(next.reveal().reveal()).into();
             api.replace(&secret.path, &object).await?;
         }
@@ -96,8 +134,14 @@ impl ClusterNode {
         let cause = match (&self.secret_copy.secret, &*lock(&self.secret_copy.failure)) {
             (Some(_), Some(why)) => format!("the region's Secret cannot be updated: {why}"),
             (None, _) if self.is_configured_keyring_behind() => {
-                let key = if self.cluster_config.authority.is_some() { "authority" } else { "secrets" };
-                format!("replace the content of [cluster] {key} by the output of `shoal keyring export`")
+                let key = if self.cluster_config.authority.is_some() {
+                    "authority"
+                } else {
+                    "secrets"
+                };
+                format!(
+                    "replace the content of [cluster] {key} by the output of `shoal keyring export`"
+                )
             }
             _ => return,
         };

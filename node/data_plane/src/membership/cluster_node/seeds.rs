@@ -30,14 +30,23 @@ impl ClusterNode {
         loop {
             let seeds = self.seed_addresses().await;
             let view = self.gossip.view();
-            let known: BTreeSet<SocketAddr> = view.alive().map(|member| member.info.address).collect();
-            let unknown: Vec<SocketAddr> = seeds.into_iter().filter(|seed| !known.contains(seed)).take(SEEDS_MAX).collect();
+            let known: BTreeSet<SocketAddr> =
+                view.alive().map(|member| member.info.address).collect();
+            let unknown: Vec<SocketAddr> = seeds
+                .into_iter()
+                .filter(|seed| !known.contains(seed))
+                .take(SEEDS_MAX)
+                .collect();
             // Without a certificate every attempt fails, and delays the first one that could succeed.
             if self.has_joined() {
                 self.peers.dial_seeds(unknown);
             }
             let mut changes = self.peers.changes();
-            let wait = if self.peers.links().is_empty() || self.first_sync.is_pending() { SEEK_INTERVAL } else { SEEK_INTERVAL_LINKED };
+            let wait = if self.peers.links().is_empty() || self.first_sync.is_pending() {
+                SEEK_INTERVAL
+            } else {
+                SEEK_INTERVAL_LINKED
+            };
             tokio::select! {
                 () = tokio::time::sleep(wait) => {}
                 // The interval depends on whether there is a link.
@@ -57,7 +66,11 @@ impl ClusterNode {
         *lock(&self.resolved_seeds) = Some(configured);
         let is_alone = self.peers.links().is_empty();
         let departed = lock(&self.departed).clone();
-        let stored = self.store.peers().into_iter().filter(|peer| is_alone || !departed.contains(&peer.name));
+        let stored = self
+            .store
+            .peers()
+            .into_iter()
+            .filter(|peer| is_alone || !departed.contains(&peer.name));
         found.extend(stored.map(|peer| peer.address));
         let us = self.peers.me().address;
         let mut once = BTreeSet::new();
@@ -71,9 +84,14 @@ impl ClusterNode {
             match self.addresses_of(seed).await {
                 Ok(addresses) => resolved.addresses.extend(addresses),
                 Err(why) => {
-                    self.log(&format!("seed {seed}"), &format!("no node is found at {seed}: {why}"));
+                    self.log(
+                        &format!("seed {seed}"),
+                        &format!("no node is found at {seed}: {why}"),
+                    );
                     // The name of a single host may be missing only while that host is down.
-                    if why.kind() == io::ErrorKind::NotFound && !matches!(seed, SeedAddress::Host { .. }) {
+                    if why.kind() == io::ErrorKind::NotFound
+                        && !matches!(seed, SeedAddress::Host { .. })
+                    {
                         resolved.has_empty_name = true;
                     } else {
                         resolved.failures.push(format!("{seed} ({why})"));

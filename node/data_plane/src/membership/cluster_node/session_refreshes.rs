@@ -20,21 +20,43 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Refreshes a session for a peer and returns the result as JSON. `None` if this node does not have the provider.
 pub(super) async fn page(environment: &MemberEnvironment, query: &str) -> Option<Bytes> {
     let order: RefreshRequest = serde_json::from_str(query).ok()?;
-    let login = environment.snapshot.load().logins.as_ref()?.named(&order.provider)?.login.clone();
+    let login = environment
+        .snapshot
+        .load()
+        .logins
+        .as_ref()?
+        .named(&order.provider)?
+        .login
+        .clone();
     if *login.policy.issuer != order.issuer {
         return None;
     }
-    login.refresh(order, &environment.outbound, None).json().await
+    login
+        .refresh(order, &environment.outbound, None)
+        .json()
+        .await
 }
 
 impl RefreshingMember for ClusterNode {
-    fn refresh<'a>(&'a self, order: &'a RefreshRequest) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>> {
+    fn refresh<'a>(
+        &'a self,
+        order: &'a RefreshRequest,
+    ) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>> {
         Box::pin(async move {
-            let owner = self.chosen_member(&format!("session {}", order.session)).filter(|member| *member != self.gossip.view().me)?;
+            let owner = self
+                .chosen_member(&format!("session {}", order.session))
+                .filter(|member| *member != self.gossip.view().me)?;
             let query = serde_json::to_string(order).ok()?;
-            let ask = AskRequest { to: owner.to_string(), path: PAGE_PATH.into(), query, hops_left: super::peer_handler::HOPS };
+            let ask = AskRequest {
+                to: owner.to_string(),
+                path: PAGE_PATH.into(),
+                query,
+                hops_left: super::peer_handler::HOPS,
+            };
             match tokio::time::timeout(REPLY_TIMEOUT, self.forward_ask(None, ask)).await {
-                Ok(Ok(AskReply { status: 200, body, .. })) => Some(Ok(body)),
+                Ok(Ok(AskReply {
+                    status: 200, body, ..
+                })) => Some(Ok(body)),
                 Ok(Ok(AskReply { status: 404, .. })) => None,
                 _ => Some(Err(LoginError::MemberSilent { owner })),
             }

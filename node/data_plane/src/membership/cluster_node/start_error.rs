@@ -6,7 +6,10 @@ use std::{fmt, io, net::SocketAddr};
 #[derive(Debug)]
 pub enum ClusterStartError {
     JoinMethod(JoinMethodError),
-    Bind { address: SocketAddr, error: io::Error },
+    Bind {
+        address: SocketAddr,
+        error: io::Error,
+    },
 }
 
 impl fmt::Display for ClusterStartError {
@@ -14,9 +17,15 @@ impl fmt::Display for ClusterStartError {
         match self {
             Self::JoinMethod(error) => write!(f, "[cluster]: {error}"),
             Self::Bind { address, error } if error.kind() == io::ErrorKind::AddrInUse => {
-                write!(f, "[cluster] bind: {address} is in use by another process; stop it or bind elsewhere")
+                write!(
+                    f,
+                    "[cluster] bind: {address} is in use by another process; stop it or bind \
+                     elsewhere"
+                )
             }
-            Self::Bind { address, error } => write!(f, "[cluster] bind: {address} cannot be bound: {error}"),
+            Self::Bind { address, error } => {
+                write!(f, "[cluster] bind: {address} cannot be bound: {error}")
+            }
         }
     }
 }

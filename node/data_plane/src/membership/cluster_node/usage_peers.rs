@@ -21,20 +21,44 @@ impl UsagePeers for ClusterNode {
     }
 
     fn linked(&self) -> BTreeMap<Arc<str>, u64> {
-        self.peers.links().into_iter().map(|link| (link.peer.node.clone(), link.peer.generation)).collect()
+        self.peers
+            .links()
+            .into_iter()
+            .map(|link| (link.peer.node.clone(), link.peer.generation))
+            .collect()
     }
 
     fn gone(&self) -> Vec<(Arc<str>, String)> {
-        self.gone_members(self.world.now()).into_iter().filter_map(|answer| Some((answer.member, answer.page.err()?))).collect()
+        self.gone_members(self.world.now())
+            .into_iter()
+            .filter_map(|answer| Some((answer.member, answer.page.err()?)))
+            .collect()
     }
 
-    fn ask<'a>(&'a self, member: &'a str, question: String) -> BoxFuture<'a, Result<Bytes, AskFailure>> {
+    fn ask<'a>(
+        &'a self,
+        member: &'a str,
+        question: String,
+    ) -> BoxFuture<'a, Result<Bytes, AskFailure>> {
         Box::pin(async move {
-            match self.forward_ask(None, AskRequest { to: member.into(), path: PAGE_PATH.into(), query: question, hops_left: HOPS }).await {
+            match self
+                .forward_ask(
+                    None,
+                    AskRequest {
+                        to: member.into(),
+                        path: PAGE_PATH.into(),
+                        query: question,
+                        hops_left: HOPS,
+                    },
+                )
+                .await
+            {
                 Ok(reply) if reply.status == 200 => Ok(reply.body),
                 // An older release takes the question for a page of its admin API, and may refuse that before it looks at the path.
                 Ok(reply) if matches!(reply.status, 400 | 404) => Err(AskFailure::Unknown),
-                Ok(reply) => Err(AskFailure::Unreachable(String::from_utf8_lossy(&reply.body).trim_end().into())),
+                Ok(reply) => Err(AskFailure::Unreachable(
+                    String::from_utf8_lossy(&reply.body).trim_end().into(),
+                )),
                 Err(why) => Err(AskFailure::Unreachable(why.to_string())),
             }
         })

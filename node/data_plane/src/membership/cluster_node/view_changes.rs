@@ -22,7 +22,12 @@ impl ClusterNode {
             for report in member_log.take_reports(now) {
                 self.log_members(&report);
             }
-            let targets = topology::link_targets(&view).into_iter().map(|target| DialTarget { name: target.name, address: target.address });
+            let targets = topology::link_targets(&view)
+                .into_iter()
+                .map(|target| DialTarget {
+                    name: target.name,
+                    address: target.address,
+                });
             self.peers.set_targets(targets.collect());
             self.apply_region_health(&view);
             // Services may have changed as well, which does not change the membership.
@@ -36,20 +41,36 @@ impl ClusterNode {
     /// Uses what other regions report about their own endpoints: endpoints of an unhealthy region are used after those of other regions
     /// at the same distance. What this node observes itself still counts.
     fn apply_region_health(&self, view: &ClusterView) {
-        let (Some(environment), Some(supervision)) = (self.environment(), self.supervision()) else { return };
+        let (Some(environment), Some(supervision)) = (self.environment(), self.supervision())
+        else {
+            return;
+        };
         let before = environment.outbound.upstreams.unhealthy_regions.load_full();
         let mut all_unhealthy = UnhealthyRegions::new();
         for live in environment.snapshot.load().services.iter() {
             let service = live.service.name.as_str();
-            let unhealthy = health::unhealthy_regions(view, service, before.get(service).unwrap_or(&BTreeSet::new()));
+            let unhealthy = health::unhealthy_regions(
+                view,
+                service,
+                before.get(service).unwrap_or(&BTreeSet::new()),
+            );
             if !unhealthy.is_empty() {
                 all_unhealthy.insert(service.into(), unhealthy);
             }
         }
         let differ = |service: &&Arc<str>| before.get(*service) != all_unhealthy.get(*service);
-        let changed: BTreeSet<Arc<str>> = before.keys().chain(all_unhealthy.keys()).filter(differ).cloned().collect();
+        let changed: BTreeSet<Arc<str>> = before
+            .keys()
+            .chain(all_unhealthy.keys())
+            .filter(differ)
+            .cloned()
+            .collect();
         if !changed.is_empty() {
-            environment.outbound.upstreams.unhealthy_regions.store(Arc::new(all_unhealthy));
+            environment
+                .outbound
+                .upstreams
+                .unhealthy_regions
+                .store(Arc::new(all_unhealthy));
             supervision::log_unsupervised(&supervision.reorder(&changed));
         }
     }

@@ -31,9 +31,17 @@ impl CertificateRequest {
     /// Parses a certificate request from its wire message. [`super::EnrolmentServer::enrol`] checks it.
     pub fn from_wire(request: &EnrolRequest) -> Result<Self, Refusal> {
         let proof = if request.token.is_empty() {
-            EnrolmentProof::Renewal { chain: request.chain.as_str().into(), signature: request.signature.to_vec() }
+            EnrolmentProof::Renewal {
+                chain: request.chain.as_str().into(),
+                signature: request.signature.to_vec(),
+            }
         } else {
-            EnrolmentProof::Token(request.token.parse().map_err(|error| refusal(Reason::Token, error))?)
+            EnrolmentProof::Token(
+                request
+                    .token
+                    .parse()
+                    .map_err(|error| refusal(Reason::Token, error))?,
+            )
         };
         Ok(Self {
             node: request.node.as_str().into(),
@@ -70,7 +78,11 @@ impl EnrolmentGrant {
             key: Secret::new(signer.key),
             life: Duration::from_secs(signer.life_seconds),
         });
-        Self { chain: reply.chain.into(), keyring: Secret::new(reply.keyring), signer }
+        Self {
+            chain: reply.chain.into(),
+            keyring: Secret::new(reply.keyring),
+            signer,
+        }
     }
 }
 

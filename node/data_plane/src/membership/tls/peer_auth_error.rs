@@ -41,19 +41,32 @@ impl PeerAuthError {
 
     /// Translates errors of TLS. Others stay as they are, because a connection may simply break.
     pub(super) fn map_handshake_error(error: io::Error) -> io::Error {
-        let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else { return error };
+        let Some(tls) = error
+            .get_ref()
+            .and_then(|inner| inner.downcast_ref::<rustls::Error>())
+        else {
+            return error;
+        };
         Self::from_rustls(tls).into()
     }
 
     pub(super) fn from_rustls(error: &rustls::Error) -> Self {
         match error {
             rustls::Error::InvalidCertificate(certificate) => match certificate {
-                CertificateError::Expired | CertificateError::ExpiredContext { .. } => Self::Expired,
-                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => Self::NotYetValid,
-                CertificateError::UnknownIssuer | CertificateError::BadSignature => Self::OtherAuthority,
+                CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+                    Self::Expired
+                }
+                CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                    Self::NotYetValid
+                }
+                CertificateError::UnknownIssuer | CertificateError::BadSignature => {
+                    Self::OtherAuthority
+                }
                 other => Self::Unusable(other.to_string().into()),
             },
-            rustls::Error::AlertReceived(alert) => Self::Refused { why: alert_reason(*alert).into() },
+            rustls::Error::AlertReceived(alert) => Self::Refused {
+                why: alert_reason(*alert).into(),
+            },
             rustls::Error::NoCertificatesPresented => Self::Nameless,
             _ => Self::NotAPeer,
         }
@@ -64,8 +77,12 @@ impl PeerAuthError {
 fn alert_reason(alert: AlertDescription) -> String {
     match alert {
         // `DecryptError` is sent if another authority has the same name.
-        AlertDescription::UnknownCA | AlertDescription::DecryptError => "our certificate is from another CA".to_string(),
-        AlertDescription::CertificateExpired => "our certificate is not valid at this time".to_string(),
+        AlertDescription::UnknownCA | AlertDescription::DecryptError => {
+            "our certificate is from another CA".to_string()
+        }
+        AlertDescription::CertificateExpired => {
+            "our certificate is not valid at this time".to_string()
+        }
         AlertDescription::BadCertificate | AlertDescription::UnsupportedCertificate => {
             "it does not support our type of certificate".to_string()
         }
@@ -93,7 +110,9 @@ impl fmt::Display for PeerAuthError {
             Self::Expired => f.write_str("its certificate has expired"),
             Self::LockedOut => write!(f, "its certificate {LOCKED_OUT}"),
             Self::NotYetValid => f.write_str("its certificate is not valid yet; check the clocks"),
-            Self::OtherCluster { theirs } => write!(f, "its certificate belongs to cluster `{theirs}`"),
+            Self::OtherCluster { theirs } => {
+                write!(f, "its certificate belongs to cluster `{theirs}`")
+            }
             Self::Nameless => f.write_str("its certificate does not name a node"),
             Self::Unusable(why) => write!(f, "its certificate cannot be used: {why}"),
             Self::Refused { why } => f.write_str(why),

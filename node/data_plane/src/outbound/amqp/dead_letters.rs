@@ -39,7 +39,11 @@ impl AmqpClient<'_> {
     ) -> BoxFuture<'a, Result<Vec<DeadLetter>, String>> {
         Box::pin(async move {
             if !self.is_service_bus {
-                return Err("the broker has the dead letters of this queue, where it is set up to keep them; use its own tools".into());
+                return Err(
+                    "the broker has the dead letters of this queue, where it is set up to keep \
+                     them; use its own tools"
+                        .into(),
+                );
             }
             tokio::select! {
                 biased;
@@ -51,7 +55,11 @@ impl AmqpClient<'_> {
 
     /// Receives the dead letters from Service Bus, and lists, replays or discards them as `order` says. Those that stay in the broker are
     /// kept locked until the end, so that none is received twice.
-    async fn visit_dead_letters(&self, order: DeadLetterCommand, count: &JobCount) -> Result<Vec<DeadLetter>, String> {
+    async fn visit_dead_letters(
+        &self,
+        order: DeadLetterCommand,
+        count: &JobCount,
+    ) -> Result<Vec<DeadLetter>, String> {
         let mut connection = self.connect().await?;
         let world = &self.outbound.world;
         let address = format!("{}/$deadletterqueue", self.settings.address);
@@ -60,9 +68,13 @@ impl AmqpClient<'_> {
         let mut staying = Vec::new();
         let mut listed = Vec::new();
         let mut taken = HashSet::new();
-        let (most, silences_max) =
-            if order == DeadLetterCommand::List { (LISTED_MAX, SILENCES_MAX.0) } else { (VISITED_MAX, SILENCES_MAX.1) };
-        let mut left = (order != DeadLetterCommand::List).then(|| format!("one command examines at most {VISITED_MAX}"));
+        let (most, silences_max) = if order == DeadLetterCommand::List {
+            (LISTED_MAX, SILENCES_MAX.0)
+        } else {
+            (VISITED_MAX, SILENCES_MAX.1)
+        };
+        let mut left = (order != DeadLetterCommand::List)
+            .then(|| format!("one command examines at most {VISITED_MAX}"));
         'letters: for _ in 0..most {
             step("giving credit", receiver.set_credit(1)).await?;
             let mut silences = 0;
@@ -71,32 +83,51 @@ impl AmqpClient<'_> {
                     break received;
                 }
                 silences += 1;
-                left = match self.has_more_than(staying.len(), &address, &mut connection.session).await {
+                left = match self
+                    .has_more_than(staying.len(), &address, &mut connection.session)
+                    .await
+                {
                     Ok(true) if silences < silences_max => continue,
-                    Ok(has_more) => has_more.then(|| "the broker is busy, or another program holds them".into()),
+                    Ok(has_more) => {
+                        has_more.then(|| "the broker is busy, or another program holds them".into())
+                    }
                     Err(why) => Some(why.message),
                 };
                 break 'letters;
             };
-            let (delivery, message) = received.map_err(|error| AmqpFailure::new("receiving a dead letter", &error))?.into_parts();
-            let letter = messages::from_amqp(message.clone(), || world.random_u64()).unwrap_or_default();
+            let (delivery, message) = received
+                .map_err(|error| AmqpFailure::new("receiving a dead letter", &error))?
+                .into_parts();
+            let letter =
+                messages::from_amqp(message.clone(), || world.random_u64()).unwrap_or_default();
             let own_id = letter.message_id();
             match order {
                 // One that was taken has died again.
-                DeadLetterCommand::Take { id, replays } if id.is_none_or(|id| id == own_id) && taken.insert(own_id) => {
+                DeadLetterCommand::Take { id, replays }
+                    if id.is_none_or(|id| id == own_id) && taken.insert(own_id) =>
+                {
                     if replays {
                         // A queue that detects duplicates would accept the same id, and drop the message.
-                        let anew = renamed(message, format!("{own_id}-{:08x}", world.random_u64() as u32));
-                        verdict(&step("replaying", sender.send(anew)).await?).map_err(|(_, why)| format!("the broker {why}"))?;
+                        let anew = renamed(
+                            message,
+                            format!("{own_id}-{:08x}", world.random_u64() as u32),
+                        );
+                        verdict(&step("replaying", sender.send(anew)).await?)
+                            .map_err(|(_, why)| format!("the broker {why}"))?;
                     }
                     step("settling", receiver.accept(delivery)).await?;
                     count.add(1);
                 }
                 DeadLetterCommand::Take { .. } => staying.push(delivery),
                 DeadLetterCommand::List => {
-                    let failure = [DEAD_LETTER_DESCRIPTION, DEAD_LETTER_REASON].iter().find_map(|name| letter.properties.get(*name));
-                    let failure = String::from_utf8_lossy(failure.map_or(&[][..], |text| text)).into();
-                    listed.push(describe_dead(&letter.into_dead_letter(failure, world.wall_time())));
+                    let failure = [DEAD_LETTER_DESCRIPTION, DEAD_LETTER_REASON]
+                        .iter()
+                        .find_map(|name| letter.properties.get(*name));
+                    let failure =
+                        String::from_utf8_lossy(failure.map_or(&[][..], |text| text)).into();
+                    listed.push(describe_dead(
+                        &letter.into_dead_letter(failure, world.wall_time()),
+                    ));
                     staying.push(delivery);
                     count.add(1);
                 }
@@ -111,7 +142,11 @@ impl AmqpClient<'_> {
             connection.close().await
         };
         let closed = closing.await.map_err(String::from);
-        left.map_or(closed.map(|()| listed), |why| Err(format!("more dead letters may be left, so run this again: {why}")))
+        left.map_or(closed.map(|()| listed), |why| {
+            Err(format!(
+                "more dead letters may be left, so run this again: {why}"
+            ))
+        })
     }
 }
 
@@ -123,7 +158,10 @@ fn renamed(mut message: Message<AnyBody>, id: String) -> Message<AnyBody> {
         }
     }
     Message {
-        header: Some(Header { durable: true, ..Header::default() }),
+        header: Some(Header {
+            durable: true,
+            ..Header::default()
+        }),
         delivery_annotations: None,
         message_annotations: None,
         ..message

@@ -3,7 +3,8 @@
 use fe2o3_amqp::{
     connection::{self, ConnectionStopReason, OpenError},
     link::{
-        DetachError, IllegalLinkStateError, LinkStateError, ReceiverAttachError, RecvError, SendError, SenderAttachError, SessionStopReason,
+        DetachError, IllegalLinkStateError, LinkStateError, ReceiverAttachError, RecvError,
+        SendError, SenderAttachError, SessionStopReason,
     },
     session::{self, BeginError},
     transport,
@@ -29,19 +30,36 @@ impl AmqpFailure {
     pub(super) fn new(step: impl Display, error: &impl LibraryError) -> Self {
         let cause = error.failure_cause();
         let message = match cause {
-            FailureCause::Broker(definitions::Error { description: Some(text), .. })
-            | FailureCause::Status(StatusError { description: Some(text), .. }) => format!("{step}: {}", escape_controls(text)),
+            FailureCause::Broker(definitions::Error {
+                description: Some(text),
+                ..
+            })
+            | FailureCause::Status(StatusError {
+                description: Some(text),
+                ..
+            }) => format!("{step}: {}", escape_controls(text)),
             FailureCause::Broker(error) => format!("{step}: {:?}", error.condition),
-            FailureCause::Status(refusal) => format!("{step}: it answers with status {}", refusal.code.0),
+            FailureCause::Status(refusal) => {
+                format!("{step}: it answers with status {}", refusal.code.0)
+            }
             FailureCause::WrongPassword => format!("{step}: it refuses the user or the password"),
             FailureCause::ClosedAtSignIn => {
-                format!("{step}: it closes the connection; it may need amqps, lack AMQP 1.0, or not give the user this virtual host")
+                format!(
+                    "{step}: it closes the connection; it may need amqps, lack AMQP 1.0, \
+                     or not give the user this virtual host"
+                )
             }
             FailureCause::Stopped => ENDED.into(),
             FailureCause::Other => format!("{step}: {error}"),
         };
         let forced = ErrorCondition::LinkError(LinkError::DetachForced);
-        Self { message, is_forced_detach: matches!(cause, FailureCause::Broker(error) if error.condition == forced) }
+        Self {
+            message,
+            is_forced_detach: matches!(
+                cause,
+                FailureCause::Broker(error) if error.condition == forced
+            ),
+        }
     }
 
     pub(super) fn of_link(error: &impl LibraryError) -> Self {
@@ -51,7 +69,10 @@ impl AmqpFailure {
 
 impl From<String> for AmqpFailure {
     fn from(message: String) -> Self {
-        Self { message, is_forced_detach: false }
+        Self {
+            message,
+            is_forced_detach: false,
+        }
     }
 }
 
@@ -96,14 +117,16 @@ pub(super) trait LibraryError: Display {
 
 fn of_connection(reason: &ConnectionStopReason) -> FailureCause<'_> {
     match reason {
-        ConnectionStopReason::ClosedWithError(error) | ConnectionStopReason::RemoteClosedWithError(error) => FailureCause::Broker(error),
+        ConnectionStopReason::ClosedWithError(error)
+        | ConnectionStopReason::RemoteClosedWithError(error) => FailureCause::Broker(error),
         ConnectionStopReason::Closed | ConnectionStopReason::RemoteClosed => FailureCause::Stopped,
     }
 }
 
 fn of_session(reason: &SessionStopReason) -> FailureCause<'_> {
     match reason {
-        SessionStopReason::EndedWithError(error) | SessionStopReason::RemoteEndedWithError(error) => FailureCause::Broker(error),
+        SessionStopReason::EndedWithError(error)
+        | SessionStopReason::RemoteEndedWithError(error) => FailureCause::Broker(error),
         SessionStopReason::ConnectionStopped(reason) => of_connection(reason),
         SessionStopReason::Ended | SessionStopReason::RemoteEnded => FailureCause::Stopped,
     }
@@ -113,8 +136,13 @@ impl LibraryError for OpenError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
             Self::RemoteClosedWithError(error) => FailureCause::Broker(error),
-            Self::SaslError { code: SaslCode::Auth, .. } => FailureCause::WrongPassword,
-            Self::Io(_) | Self::TransportError(transport::Error::Io(_)) => FailureCause::ClosedAtSignIn,
+            Self::SaslError {
+                code: SaslCode::Auth,
+                ..
+            } => FailureCause::WrongPassword,
+            Self::Io(_) | Self::TransportError(transport::Error::Io(_)) => {
+                FailureCause::ClosedAtSignIn
+            }
             _ => FailureCause::Other,
         }
     }
@@ -172,7 +200,9 @@ impl LibraryError for ReceiverAttachError {
 impl LibraryError for DetachError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
-            Self::RemoteDetachedWithError(error) | Self::RemoteClosedWithError(error) => FailureCause::Broker(error),
+            Self::RemoteDetachedWithError(error) | Self::RemoteClosedWithError(error) => {
+                FailureCause::Broker(error)
+            }
             Self::SessionStopped(reason) => of_session(reason),
             _ => FailureCause::Other,
         }
@@ -182,7 +212,9 @@ impl LibraryError for DetachError {
 impl LibraryError for LinkStateError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
-            Self::RemoteDetachedWithError(error) | Self::RemoteClosedWithError(error) => FailureCause::Broker(error),
+            Self::RemoteDetachedWithError(error) | Self::RemoteClosedWithError(error) => {
+                FailureCause::Broker(error)
+            }
             Self::SessionStopped(reason) => of_session(reason),
             _ => FailureCause::Other,
         }
@@ -230,7 +262,9 @@ impl LibraryError for ManagementError {
     fn failure_cause(&self) -> FailureCause<'_> {
         match self {
             Self::Status(refusal) => FailureCause::Status(refusal),
-            Self::NotAccepted(Outcome::Rejected(Rejected { error: Some(error) })) => FailureCause::Broker(error),
+            Self::NotAccepted(Outcome::Rejected(Rejected { error: Some(error) })) => {
+                FailureCause::Broker(error)
+            }
             Self::Send(error) => error.failure_cause(),
             Self::Recv(error) => error.failure_cause(),
             Self::Disposition(error) => error.failure_cause(),
@@ -245,17 +279,39 @@ mod tests {
 
     #[test]
     fn a_failure_has_its_step_and_the_words_of_the_broker() {
-        let said = |text: &str| definitions::Error::new(LinkError::DetachForced, Some(text.to_string()), None);
-        let idle = AmqpFailure::of_link(&RecvError::LinkStateError(LinkStateError::RemoteClosedWithError(said("idle"))));
-        assert_eq!((&*idle.message, idle.is_forced_detach), ("the link has ended: idle", true));
+        let said = |text: &str| {
+            definitions::Error::new(LinkError::DetachForced, Some(text.to_string()), None)
+        };
+        let idle = AmqpFailure::of_link(&RecvError::LinkStateError(
+            LinkStateError::RemoteClosedWithError(said("idle")),
+        ));
+        assert_eq!(
+            (&*idle.message, idle.is_forced_detach),
+            ("the link has ended: idle", true)
+        );
 
-        let closed = SessionStopReason::ConnectionStopped(ConnectionStopReason::RemoteClosedWithError(said("no \"q\"\nhere")));
-        assert_eq!(AmqpFailure::new("sending", &SenderAttachError::SessionStopped(closed)).message, r#"sending: no "q"\nhere"#);
+        let closed = SessionStopReason::ConnectionStopped(
+            ConnectionStopReason::RemoteClosedWithError(said("no \"q\"\nhere")),
+        );
+        assert_eq!(
+            AmqpFailure::new("sending", &SenderAttachError::SessionStopped(closed)).message,
+            r#"sending: no "q"\nhere"#
+        );
 
-        let stopped = AmqpFailure::of_link(&DetachError::SessionStopped(SessionStopReason::RemoteEnded));
-        assert_eq!((&*stopped.message, stopped.is_forced_detach), (ENDED, false));
+        let stopped =
+            AmqpFailure::of_link(&DetachError::SessionStopped(SessionStopReason::RemoteEnded));
+        assert_eq!(
+            (&*stopped.message, stopped.is_forced_detach),
+            (ENDED, false)
+        );
 
-        let refused = OpenError::SaslError { code: SaslCode::Auth, additional_data: None };
-        assert_eq!(AmqpFailure::new("signing in", &refused).message, "signing in: it refuses the user or the password");
+        let refused = OpenError::SaslError {
+            code: SaslCode::Auth,
+            additional_data: None,
+        };
+        assert_eq!(
+            AmqpFailure::new("signing in", &refused).message,
+            "signing in: it refuses the user or the password"
+        );
     }
 }

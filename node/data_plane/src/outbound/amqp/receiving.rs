@@ -22,15 +22,26 @@ impl AmqpClient<'_> {
     pub(super) async fn receive_messages(&self) -> Ended {
         let attaching = async {
             let mut connection = self.connect().await?;
-            let locks = OptionFuture::from(self.is_service_bus.then(|| self.attach_locks(&mut connection.session))).await.transpose()?;
-            Ok::<_, AmqpFailure>((self.attach_receiver(&mut connection, &self.settings.address).await?, locks, connection))
+            let locks = OptionFuture::from(
+                self.is_service_bus
+                    .then(|| self.attach_locks(&mut connection.session)),
+            )
+            .await
+            .transpose()?;
+            Ok::<_, AmqpFailure>((
+                self.attach_receiver(&mut connection, &self.settings.address)
+                    .await?,
+                locks,
+                connection,
+            ))
         };
         let (mut receiver, locks, mut connection) = match attaching.await {
             Ok(attached) => attached,
             Err(why) => return why.into(),
         };
         let attached = Some(self.outbound.world.now());
-        self.queue.update_broker(|status| status.cannot_receive = false);
+        self.queue
+            .update_broker(|status| status.cannot_receive = false);
         let why = tokio::select! {
             biased;
             Err(why) = self.receive_on(&mut receiver, locks, &mut connection.session) => why,
@@ -56,7 +67,13 @@ impl AmqpClient<'_> {
             for (at, failure) in settled {
                 match (held.remove(&at), failure) {
                     (Some(delivery), None) => step("settling", receiver.accept(delivery)).await?,
-                    (Some(delivery), Some(why)) => step("settling", receiver.reject(delivery, self.dead_letter_error(why))).await?,
+                    (Some(delivery), Some(why)) => {
+                        step(
+                            "settling",
+                            receiver.reject(delivery, self.dead_letter_error(why)),
+                        )
+                        .await?
+                    }
                     (None, _) => {}
                 }
             }
@@ -70,7 +87,9 @@ impl AmqpClient<'_> {
                 step("giving credit", receiver.set_credit(wanted)).await?;
             }
             let renewal = match &locks {
-                Some(locks) if !held.is_empty() => Some(locks.due.saturating_duration_since(world.now())),
+                Some(locks) if !held.is_empty() => {
+                    Some(locks.due.saturating_duration_since(world.now()))
+                }
                 _ => None,
             };
             tokio::select! {
@@ -78,7 +97,13 @@ impl AmqpClient<'_> {
                 Some(()) = OptionFuture::from(renewal.map(sleep)) => {
                     let name = receiver.name().to_string();
                     let deliveries = held.values();
-                    self.renew_locks(locks.as_mut().expect("a renewal is due"), session, name, deliveries).await?;
+                    self.renew_locks(
+                        locks.as_mut().expect("a renewal is due"),
+                        session,
+                        name,
+                        deliveries,
+                    )
+                    .await?;
                 }
                 () = link.changed.notified() => {}
                 received = receiver.recv::<AnyBody>() => {
@@ -93,15 +118,23 @@ impl AmqpClient<'_> {
                                     self.queue.changed.notify_one();
                                     continue;
                                 }
-                                None => (delivery, "its body is neither bytes nor text".to_string()),
+                                None => {
+                                    (delivery, "its body is neither bytes nor text".to_string())
+                                }
                             }
                         }
-                        Err(RecvError::MessageDecode(error)) => (error.info, format!("it cannot be read: {}", error.source)),
+                        Err(RecvError::MessageDecode(error)) => {
+                            (error.info, format!("it cannot be read: {}", error.source))
+                        }
                         Err(error) => return Err(AmqpFailure::of_link(&error)),
                     };
                     self.queue.report(format!("a message is dead: {why}"));
                     self.queue.count("dead", 1);
-                    step("settling", receiver.reject(delivery, self.dead_letter_error(why))).await?;
+                    step(
+                        "settling",
+                        receiver.reject(delivery, self.dead_letter_error(why)),
+                    )
+                    .await?;
                 }
             }
         }

@@ -24,7 +24,8 @@ impl AmqpClient<'_> {
             Err(why) => return why.into(),
         };
         let attached = Some(self.outbound.world.now());
-        self.queue.update_broker(|status| status.cannot_send = false);
+        self.queue
+            .update_broker(|status| status.cannot_send = false);
         let why = tokio::select! {
             biased;
             why = self.send_on(&mut sender) => why,
@@ -59,21 +60,31 @@ impl AmqpClient<'_> {
             if reply.is_closed() {
                 continue;
             }
-            let confirmation = match timeout(wait, sender.send_batchable(messages::to_amqp(message))).await {
-                Ok(Ok(confirmation)) => confirmation,
-                Ok(Err(SendError::MessageSizeExceeded(_))) => {
-                    _ = reply.send(Err(QueueRefusal::TooLarge));
-                    continue;
-                }
-                Ok(Err(error)) => return AmqpFailure::of_link(&error),
-                Err(_) => return format!("it has taken no message for {wait:?}; its memory or disk may be full").into(),
-            };
+            let confirmation =
+                match timeout(wait, sender.send_batchable(messages::to_amqp(message))).await {
+                    Ok(Ok(confirmation)) => confirmation,
+                    Ok(Err(SendError::MessageSizeExceeded(_))) => {
+                        _ = reply.send(Err(QueueRefusal::TooLarge));
+                        continue;
+                    }
+                    Ok(Err(error)) => return AmqpFailure::of_link(&error),
+                    Err(_) => {
+                        return format!(
+                            "it has taken no message for {wait:?}; its memory or disk may be full"
+                        )
+                        .into();
+                    }
+                };
             let queue = self.queue.clone();
             confirmations.spawn(async move {
                 let outcome = match timeout(wait, confirmation).await {
                     Ok(Ok(outcome)) => outcome,
                     Ok(Err(error)) => return Some(AmqpFailure::of_link(&error)),
-                    Err(_) => return Some(format!("it has not confirmed a message within {wait:?}").into()),
+                    Err(_) => {
+                        return Some(
+                            format!("it has not confirmed a message within {wait:?}").into(),
+                        );
+                    }
                 };
                 let result = verdict(&outcome).map_err(|(refusal, why)| {
                     queue.report(format!("the broker {why}"));
@@ -92,17 +103,36 @@ pub(super) fn verdict(outcome: &Outcome) -> Result<(), (QueueRefusal, String)> {
     let error = match outcome {
         Outcome::Accepted(_) => return Ok(()),
         Outcome::Rejected(rejected) => &rejected.error,
-        _ => return Err((QueueRefusal::Unavailable, "has returned a message: perhaps no queue is bound to its address".into())),
+        _ => {
+            return Err((
+                QueueRefusal::Unavailable,
+                "has returned a message: perhaps no queue is bound to its address".into(),
+            ));
+        }
     };
     // RabbitMQ gives no reason.
-    let Some(error) = error else { return Err((QueueRefusal::Full, "refuses messages: its queue may be full".into())) };
+    let Some(error) = error else {
+        return Err((
+            QueueRefusal::Full,
+            "refuses messages: its queue may be full".into(),
+        ));
+    };
     let refusal = match &error.condition {
         ErrorCondition::LinkError(LinkError::MessageSizeExceeded) => QueueRefusal::TooLarge,
         ErrorCondition::AmqpError(AmqpError::ResourceLimitExceeded) => QueueRefusal::Full,
         ErrorCondition::AmqpError(AmqpError::InternalError) => QueueRefusal::Unconfirmed,
         // AMQP has no condition for a timeout, so brokers name their own, such as `com.microsoft:timeout`.
-        ErrorCondition::Custom(name) if name.as_str().contains("timeout") => QueueRefusal::Unconfirmed,
+        ErrorCondition::Custom(name) if name.as_str().contains("timeout") => {
+            QueueRefusal::Unconfirmed
+        }
         _ => QueueRefusal::Unavailable,
     };
-    Err((refusal, format!("refuses a message: {:?} {}", error.condition, error.description.as_deref().unwrap_or_default())))
+    Err((
+        refusal,
+        format!(
+            "refuses a message: {:?} {}",
+            error.condition,
+            error.description.as_deref().unwrap_or_default()
+        ),
+    ))
 }

@@ -21,7 +21,9 @@ use fe2o3_amqp::{
         primitives::{Array, OrderedMap, SimpleValue, Uuid, Value},
     },
 };
-use fe2o3_amqp_management::{client::MgmtClient, error::Error as ManagementError, request::Request, response::Response};
+use fe2o3_amqp_management::{
+    client::MgmtClient, error::Error as ManagementError, request::Request, response::Response,
+};
 use std::time::{Duration, Instant, SystemTime};
 use tokio::time::{sleep, timeout};
 
@@ -59,13 +61,26 @@ pub(super) struct Locks {
 }
 
 impl AmqpClient<'_> {
-    pub(super) async fn authorize(&self, session: &mut SessionHandle<()>) -> Result<Authorization, AmqpFailure> {
-        let token = timeout(TOKEN_WAIT, self.next_token(None)).await.map_err(|_| {
-            let why = self.tokens.as_ref().and_then(|tokens| tokens.last_error());
-            format!("there is no token to sign in with: {}", why.as_deref().unwrap_or("its endpoint does not answer"))
-        })?;
-        let mut authorization = Authorization { client: attach("$cbs", session, self.outbound.world.random_u64()).await?, token };
-        self.put_token(&mut authorization).await.map(|()| authorization)
+    pub(super) async fn authorize(
+        &self,
+        session: &mut SessionHandle<()>,
+    ) -> Result<Authorization, AmqpFailure> {
+        let token = timeout(TOKEN_WAIT, self.next_token(None))
+            .await
+            .map_err(|_| {
+                let why = self.tokens.as_ref().and_then(|tokens| tokens.last_error());
+                format!(
+                    "there is no token to sign in with: {}",
+                    why.as_deref().unwrap_or("its endpoint does not answer")
+                )
+            })?;
+        let mut authorization = Authorization {
+            client: attach("$cbs", session, self.outbound.world.random_u64()).await?,
+            token,
+        };
+        self.put_token(&mut authorization)
+            .await
+            .map(|()| authorization)
     }
 
     /// Sends each new access token to `$cbs`, the authorisation address of Azure Service Bus. Returns why one was refused.
@@ -86,32 +101,76 @@ impl AmqpClient<'_> {
     async fn next_token(&self, last: Option<&Secret>) -> Secret {
         let world = &*self.outbound.world;
         let AmqpSignIn::SharedKey { name, key } = &self.settings.sign_in else {
-            return self.tokens.as_ref().expect("Service Bus has a key or tokens").next_token(last, world).await;
+            return self
+                .tokens
+                .as_ref()
+                .expect("Service Bus has a key or tokens")
+                .next_token(last, world)
+                .await;
         };
         if last.is_some() {
             sleep(KEY_TOKEN_LIFE / 3).await;
         }
-        shared_access_signature(&self.audience(), name, key, world.wall_time() + KEY_TOKEN_LIFE)
+        shared_access_signature(
+            &self.audience(),
+            name,
+            key,
+            world.wall_time() + KEY_TOKEN_LIFE,
+        )
     }
 
-    async fn put_token(&self, Authorization { client, token }: &mut Authorization) -> Result<(), AmqpFailure> {
-        let kind = if self.tokens.is_some() { "jwt" } else { "servicebus.windows.net:sastoken" };
-        let put = step("signing in", client.call(PutToken { audience: self.audience(), kind, token: token.clone() })).await;
+    async fn put_token(
+        &self,
+        Authorization { client, token }: &mut Authorization,
+    ) -> Result<(), AmqpFailure> {
+        let kind = if self.tokens.is_some() {
+            "jwt"
+        } else {
+            "servicebus.windows.net:sastoken"
+        };
+        let put = step(
+            "signing in",
+            client.call(PutToken {
+                audience: self.audience(),
+                kind,
+                token: token.clone(),
+            }),
+        )
+        .await;
         put.map(drop).map_err(|why| {
             if let Some(tokens) = &self.tokens {
                 tokens.token_refused(token, self.outbound.world.now());
             }
-            AmqpFailure { message: why.message.replace(token.reveal(), "the token"), ..why }
+            AmqpFailure {
+                message: why.message.replace(token.reveal(), "the token"),
+                ..why
+            }
         })
     }
 
-    pub(super) async fn attach_locks(&self, session: &mut SessionHandle<()>) -> Result<Locks, AmqpFailure> {
+    pub(super) async fn attach_locks(
+        &self,
+        session: &mut SessionHandle<()>,
+    ) -> Result<Locks, AmqpFailure> {
         let now = self.outbound.world.now();
-        Ok(Locks { client: Some(self.attach_management(session).await?), lasts: 3 * RENEWAL_MAX, since: now, due: now })
+        Ok(Locks {
+            client: Some(self.attach_management(session).await?),
+            lasts: 3 * RENEWAL_MAX,
+            since: now,
+            due: now,
+        })
     }
 
-    async fn attach_management(&self, session: &mut SessionHandle<()>) -> Result<MgmtClient, AmqpFailure> {
-        attach(&format!("{}/$management", self.settings.address), session, self.outbound.world.random_u64()).await
+    async fn attach_management(
+        &self,
+        session: &mut SessionHandle<()>,
+    ) -> Result<MgmtClient, AmqpFailure> {
+        attach(
+            &format!("{}/$management", self.settings.address),
+            session,
+            self.outbound.world.random_u64(),
+        )
+        .await
     }
 
     /// Renews the Service Bus locks of the `held` messages. Fails only when the locks are lost or about to expire. Other failures are
@@ -124,7 +183,9 @@ impl AmqpClient<'_> {
         held: impl Iterator<Item = &DeliveryInfo>,
     ) -> Result<(), AmqpFailure> {
         let world = &self.outbound.world;
-        let tokens = held.filter_map(|delivery| lock_token(delivery.delivery_tag())).collect();
+        let tokens = held
+            .filter_map(|delivery| lock_token(delivery.delivery_tag()))
+            .collect();
         let asked = world.now();
         let mut is_lost = false;
         let renewing = async {
@@ -132,17 +193,27 @@ impl AmqpClient<'_> {
                 Some(client) => client,
                 None => self.attach_management(session).await?,
             };
-            let called = in_time("renewing locks", client.call(RenewLocks { link, tokens })).await?;
-            let status = if let Err(ManagementError::Status(refusal)) = &called { Some(refusal.code.0.get()) } else { None };
+            let called =
+                in_time("renewing locks", client.call(RenewLocks { link, tokens })).await?;
+            let status = if let Err(ManagementError::Status(refusal)) = &called {
+                Some(refusal.code.0.get())
+            } else {
+                None
+            };
             locks.client = (called.is_ok() || status.is_some()).then_some(client);
             is_lost = status == Some(LOCK_LOST);
-            called.map(drop).map_err(|error| AmqpFailure::new("renewing locks", &error))
+            called
+                .map(drop)
+                .map_err(|error| AmqpFailure::new("renewing locks", &error))
         };
         match renewing.await {
             Ok(()) => (locks.since, locks.due) = (asked, asked + locks.interval()),
-            Err(why) if is_lost || world.now() + RENEWAL_MIN >= locks.since + locks.lasts => return Err(why),
+            Err(why) if is_lost || world.now() + RENEWAL_MIN >= locks.since + locks.lasts => {
+                return Err(why);
+            }
             Err(why) => {
-                self.queue.report(format!("{}; it is tried again", why.message));
+                self.queue
+                    .report(format!("{}; it is tried again", why.message));
                 locks.due = world.now() + RENEWAL_MIN;
             }
         }
@@ -150,11 +221,28 @@ impl AmqpClient<'_> {
     }
 
     /// Whether `address` holds more than `count` messages, locked or not. Also `true` if the Service Bus namespace is too busy to answer.
-    pub(super) async fn has_more_than(&self, count: usize, address: &str, session: &mut SessionHandle<()>) -> Result<bool, AmqpFailure> {
-        let mut client = attach(&format!("{address}/$management"), session, self.outbound.world.random_u64()).await?;
+    pub(super) async fn has_more_than(
+        &self,
+        count: usize,
+        address: &str,
+        session: &mut SessionHandle<()>,
+    ) -> Result<bool, AmqpFailure> {
+        let mut client = attach(
+            &format!("{address}/$management"),
+            session,
+            self.outbound.world.random_u64(),
+        )
+        .await?;
         let peeking = async {
-            match client.call(Peek { count: count.saturating_add(1).try_into().unwrap_or(i32::MAX) }).await {
-                Err(ManagementError::Status(refusal)) if refusal.code.0.get() == NOTHING_THERE => Ok(false),
+            match client
+                .call(Peek {
+                    count: count.saturating_add(1).try_into().unwrap_or(i32::MAX),
+                })
+                .await
+            {
+                Err(ManagementError::Status(refusal)) if refusal.code.0.get() == NOTHING_THERE => {
+                    Ok(false)
+                }
                 Err(ManagementError::Status(refusal)) if refusal.code.0.get() == BUSY => Ok(true),
                 peeked => peeked.map(|Peeked(found)| found > count),
             }
@@ -165,17 +253,37 @@ impl AmqpClient<'_> {
 
     /// Builds the AMQP error that makes Service Bus dead-letter a message. Other brokers get an ordinary error.
     pub(super) fn dead_letter_error(&self, why: String) -> definitions::Error {
-        let info = [(DEAD_LETTER_REASON, "NotDelivered"), (DEAD_LETTER_DESCRIPTION, &why)];
-        let info: Fields = info.into_iter().map(|(name, text)| (name.into(), Value::from(text))).collect();
-        let condition = if self.is_service_bus { "com.microsoft:dead-letter" } else { "shoal:not-delivered" };
-        definitions::Error::new(ErrorCondition::Custom(condition.into()), Some(why), Some(info))
+        let info = [
+            (DEAD_LETTER_REASON, "NotDelivered"),
+            (DEAD_LETTER_DESCRIPTION, &why),
+        ];
+        let info: Fields = info
+            .into_iter()
+            .map(|(name, text)| (name.into(), Value::from(text)))
+            .collect();
+        let condition = if self.is_service_bus {
+            "com.microsoft:dead-letter"
+        } else {
+            "shoal:not-delivered"
+        };
+        definitions::Error::new(
+            ErrorCondition::Custom(condition.into()),
+            Some(why),
+            Some(info),
+        )
     }
 }
 
 /// Attaches a management client to an AMQP node. `number` makes the names of its links differ from those of earlier ones.
-async fn attach(node: &str, session: &mut SessionHandle<()>, number: u64) -> Result<MgmtClient, AmqpFailure> {
+async fn attach(
+    node: &str,
+    session: &mut SessionHandle<()>,
+    number: u64,
+) -> Result<MgmtClient, AmqpFailure> {
     let own = format!("shoal-{}-{number:016x}", node.replace(['$', '/'], ""));
-    let builder = MgmtClient::builder().management_node_address(node).client_node_addr(own);
+    let builder = MgmtClient::builder()
+        .management_node_address(node)
+        .client_node_addr(own);
     step(format!("attaching to `{node}`"), builder.attach(session)).await
 }
 
@@ -183,10 +291,15 @@ async fn attach(node: &str, session: &mut SessionHandle<()>, number: u64) -> Res
 fn shared_access_signature(audience: &str, name: &str, key: &Secret, ends: SystemTime) -> Secret {
     let resource = percent::encode(audience);
     let ends = unix_seconds(ends);
-    let signature = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key.reveal().as_bytes()), format!("{resource}\n{ends}").as_bytes());
+    let signature = hmac::sign(
+        &hmac::Key::new(hmac::HMAC_SHA256, key.reveal().as_bytes()),
+        format!("{resource}\n{ends}").as_bytes(),
+    );
     let signature = percent::encode(&BASE64_STANDARD.encode(signature));
     let name = percent::encode(name);
-    Secret::new(format!("SharedAccessSignature sr={resource}&sig={signature}&se={ends}&skn={name}"))
+    Secret::new(format!(
+        "SharedAccessSignature sr={resource}&sig={signature}&se={ends}&skn={name}"
+    ))
 }
 
 impl Locks {
@@ -242,7 +355,12 @@ impl Request for Peek {
     type Body = OrderedMap<String, Value>;
 
     fn encode_body(self) -> Self::Body {
-        [("from-sequence-number".to_string(), Value::Long(0)), ("message-count".to_string(), Value::Int(self.count))].into_iter().collect()
+        [
+            ("from-sequence-number".to_string(), Value::Long(0)),
+            ("message-count".to_string(), Value::Int(self.count)),
+        ]
+        .into_iter()
+        .collect()
     }
 }
 
@@ -252,8 +370,16 @@ impl Response for Peeked {
     type Error = ManagementError;
 
     fn decode_message(message: Message<AnyBody>) -> Result<Self, ManagementError> {
-        let Body::Value(AmqpValue(Value::Map(fields))) = message.body else { return Ok(Self(0)) };
-        Ok(Self(if let Some(Value::List(messages)) = fields.get(&Value::from("messages")) { messages.len() } else { 0 }))
+        let Body::Value(AmqpValue(Value::Map(fields))) = message.body else {
+            return Ok(Self(0));
+        };
+        Ok(Self(
+            if let Some(Value::List(messages)) = fields.get(&Value::from("messages")) {
+                messages.len()
+            } else {
+                0
+            },
+        ))
     }
 }
 
@@ -270,7 +396,11 @@ impl Request for PutToken {
     }
 
     fn encode_application_properties(&mut self) -> Option<ApplicationProperties> {
-        Some(ApplicationProperties::builder().insert("name", SimpleValue::from(self.audience.clone())).build())
+        Some(
+            ApplicationProperties::builder()
+                .insert("name", SimpleValue::from(self.audience.clone()))
+                .build(),
+        )
     }
 
     fn encode_body(self) -> String {
@@ -284,11 +414,17 @@ impl Request for RenewLocks {
     type Body = OrderedMap<String, Array<Uuid>>;
 
     fn encode_application_properties(&mut self) -> Option<ApplicationProperties> {
-        Some(ApplicationProperties::builder().insert("associated-link-name", SimpleValue::from(self.link.clone())).build())
+        Some(
+            ApplicationProperties::builder()
+                .insert("associated-link-name", SimpleValue::from(self.link.clone()))
+                .build(),
+        )
     }
 
     fn encode_body(self) -> Self::Body {
-        [("lock-tokens".to_string(), Array::from(self.tokens))].into_iter().collect()
+        [("lock-tokens".to_string(), Array::from(self.tokens))]
+            .into_iter()
+            .collect()
     }
 }
 

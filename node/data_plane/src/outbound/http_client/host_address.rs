@@ -19,7 +19,9 @@ impl FromStr for HostAddress {
     /// Parses `host:port`, or `:port` for this machine, each with an optional scheme. With a scheme, the port may be omitted.
     fn from_str(text: &str) -> Result<Self, String> {
         let wrong = || format!("`{text}` is not an address; write it as host:port");
-        let (scheme, rest) = text.split_once("://").map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
+        let (scheme, rest) = text
+            .split_once("://")
+            .map_or((None, text), |(scheme, rest)| (Some(scheme), rest));
         let (tls, own_port) = match scheme {
             None => (false, None),
             Some("http") => (false, Some(80)),
@@ -28,21 +30,38 @@ impl FromStr for HostAddress {
         };
         let rest = rest.strip_suffix('/').unwrap_or(rest);
         let (host, port) = match rest.rsplit_once(':') {
-            Some((host, port)) if !port.ends_with(']') => (host, Some(port.parse::<u16>().map_err(|_| wrong())?)),
+            Some((host, port)) if !port.ends_with(']') => {
+                (host, Some(port.parse::<u16>().map_err(|_| wrong())?))
+            }
             _ => (rest, None),
         };
         let port = port.or(own_port).ok_or_else(wrong)?;
         let host = match host {
             "" => "127.0.0.1",
-            host => host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host),
+            host => host
+                .strip_prefix('[')
+                .and_then(|host| host.strip_suffix(']'))
+                .unwrap_or(host),
         };
         let named = crate::protocol::request_target::parse_host(&bracketed(host)).is_ok();
-        if named { Ok(Self { tls, host: host.to_string(), port }) } else { Err(wrong()) }
+        if named {
+            Ok(Self {
+                tls,
+                host: host.to_string(),
+                port,
+            })
+        } else {
+            Err(wrong())
+        }
     }
 }
 
 fn bracketed(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_string() }
+    if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_string()
+    }
 }
 
 impl HostAddress {
@@ -58,19 +77,30 @@ impl HostAddress {
     /// The endpoint to connect to. `name_servers` resolve the host if it is a name.
     pub fn endpoint(&self, protocol: EndpointProtocol, name_servers: NameServers) -> ConnectTarget {
         let endpoint = Endpoint::new(self.tls, self.host.as_str().into(), self.port);
-        ConnectTarget::new(&LocatedEndpoint::from_configuration(endpoint), protocol, name_servers)
+        ConnectTarget::new(
+            &LocatedEndpoint::from_configuration(endpoint),
+            protocol,
+            name_servers,
+        )
     }
 }
 
 impl fmt::Display for HostAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}", if self.tls { "https" } else { "http" }, self.authority())
+        write!(
+            f,
+            "{}://{}",
+            if self.tls { "https" } else { "http" },
+            self.authority()
+        )
     }
 }
 
 /// Splits a URL into its address and the path with its query.
 pub fn parse_url(text: &str) -> Result<(HostAddress, String), String> {
-    let Some((scheme, rest)) = text.split_once("://") else { return Err(format!("`{text}` is not a URL")) };
+    let Some((scheme, rest)) = text.split_once("://") else {
+        return Err(format!("`{text}` is not a URL"));
+    };
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let address = format!("{scheme}://{}", &rest[..end]).parse()?;
     let path = match &rest[end..] {
@@ -86,7 +116,9 @@ mod tests {
 
     #[track_caller]
     fn check(text: &str, expected: &str) {
-        let read = text.parse::<HostAddress>().map_or_else(|error| error, |address| address.to_string());
+        let read = text
+            .parse::<HostAddress>()
+            .map_or_else(|error| error, |address| address.to_string());
         assert_eq!(read, expected);
     }
 
@@ -98,8 +130,14 @@ mod tests {
         check("https://admin.example/", "https://admin.example:443");
         check("[::1]:9901", "http://[::1]:9901");
         check("https://[::1]", "https://[::1]:443");
-        check("localhost", "`localhost` is not an address; write it as host:port");
-        check("localhost:", "`localhost:` is not an address; write it as host:port");
+        check(
+            "localhost",
+            "`localhost` is not an address; write it as host:port",
+        );
+        check(
+            "localhost:",
+            "`localhost:` is not an address; write it as host:port",
+        );
         check("a b:1", "`a b:1` is not an address; write it as host:port");
         check("ftp://a:1", "`ftp` is not http or https");
     }
@@ -110,9 +148,15 @@ mod tests {
             let (address, path) = parse_url(text).expect("a URL");
             assert_eq!(format!("{address} {path}"), expected);
         };
-        check("http://127.0.0.1:8080/readyz?a=b", "http://127.0.0.1:8080 /readyz?a=b");
+        check(
+            "http://127.0.0.1:8080/readyz?a=b",
+            "http://127.0.0.1:8080 /readyz?a=b",
+        );
         check("https://a.example", "https://a.example:443 /");
         check("http://a.example?b", "http://a.example:80 /?b");
-        assert_eq!(parse_url("a.example/b").expect_err("no URL"), "`a.example/b` is not a URL");
+        assert_eq!(
+            parse_url("a.example/b").expect_err("no URL"),
+            "`a.example/b` is not a URL"
+        );
     }
 }

@@ -19,11 +19,24 @@ pub(crate) struct KeptConnection {
 }
 
 impl HttpTarget<'_> {
-    pub(crate) async fn keep_open(&self, world: &dyn World, within: Duration) -> Result<KeptConnection, HttpClientError> {
-        let dialed = self.connect(world, within).await.map_err(HttpClientError::Connect)?;
-        let (sender, connection) = http1::handshake(TokioIo::new(dialed.stream)).await.map_err(HttpClientError::Head)?;
+    pub(crate) async fn keep_open(
+        &self,
+        world: &dyn World,
+        within: Duration,
+    ) -> Result<KeptConnection, HttpClientError> {
+        let dialed = self
+            .connect(world, within)
+            .await
+            .map_err(HttpClientError::Connect)?;
+        let (sender, connection) = http1::handshake(TokioIo::new(dialed.stream))
+            .await
+            .map_err(HttpClientError::Head)?;
         // Errors of the connection reach the next request, too.
-        Ok(KeptConnection { sender, authority: self.authority.clone(), task: tokio::spawn(async move { drop(connection.await) }) })
+        Ok(KeptConnection {
+            sender,
+            authority: self.authority.clone(),
+            task: tokio::spawn(async move { drop(connection.await) }),
+        })
     }
 }
 
@@ -33,10 +46,23 @@ impl KeptConnection {
     }
 
     /// Sends a request on the kept connection and reads the response. It has no deadline of its own.
-    pub(crate) async fn send(&mut self, mut request: Request<Full<Bytes>>, limit: BodyLimit) -> Result<HttpResponse, HttpClientError> {
-        request.headers_mut().insert(header::HOST, self.authority.clone());
+    pub(crate) async fn send(
+        &mut self,
+        mut request: Request<Full<Bytes>>,
+        limit: BodyLimit,
+    ) -> Result<HttpResponse, HttpClientError> {
+        request
+            .headers_mut()
+            .insert(header::HOST, self.authority.clone());
         self.sender.ready().await.map_err(HttpClientError::Head)?;
-        read_response(self.sender.send_request(request).await.map_err(HttpClientError::Head)?, limit).await
+        read_response(
+            self.sender
+                .send_request(request)
+                .await
+                .map_err(HttpClientError::Head)?,
+            limit,
+        )
+        .await
     }
 }
 

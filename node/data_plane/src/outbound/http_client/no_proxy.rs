@@ -21,7 +21,12 @@ enum Exemption {
 
 impl NoProxy {
     pub(super) fn parse(list: &str) -> Self {
-        Self(list.split([',', ' ', '\t']).filter(|entry| !entry.is_empty()).filter_map(Exemption::parse).collect())
+        Self(
+            list.split([',', ' ', '\t'])
+                .filter(|entry| !entry.is_empty())
+                .filter_map(Exemption::parse)
+                .collect(),
+        )
     }
 
     pub(super) fn matches(&self, host: &str, port: u16) -> bool {
@@ -29,10 +34,14 @@ impl NoProxy {
         let ip: Option<IpAddr> = host.parse().ok();
         self.0.iter().any(|exemption| match exemption {
             Exemption::All => true,
-            Exemption::Network(network, only) => only.is_none_or(|only| only == port) && ip.is_some_and(|ip| network.contains(&ip)),
+            Exemption::Network(network, only) => {
+                only.is_none_or(|only| only == port) && ip.is_some_and(|ip| network.contains(&ip))
+            }
             Exemption::Name(name, only) => {
                 let above = host.strip_suffix(name.as_str());
-                ip.is_none() && only.is_none_or(|only| only == port) && above.is_some_and(|above| above.is_empty() || above.ends_with('.'))
+                ip.is_none()
+                    && only.is_none_or(|only| only == port)
+                    && above.is_some_and(|above| above.is_empty() || above.ends_with('.'))
             }
         })
     }
@@ -47,19 +56,30 @@ impl Exemption {
         if let Some(network) = network(entry) {
             return Some(Self::Network(network, None));
         }
-        let with_port = entry.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+        let with_port = entry
+            .rsplit_once(':')
+            .and_then(|(host, port)| Some((host, port.parse().ok()?)));
         let (host, port) = with_port.map_or((entry, None), |(host, port)| (host, Some(port)));
-        let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+        let bare = host
+            .strip_prefix('[')
+            .and_then(|host| host.strip_suffix(']'))
+            .unwrap_or(host);
         if let Some(network) = network(bare) {
             return Some(Self::Network(network, port));
         }
-        let name = host.strip_prefix('*').unwrap_or(host).trim_matches('.').to_ascii_lowercase();
+        let name = host
+            .strip_prefix('*')
+            .unwrap_or(host)
+            .trim_matches('.')
+            .to_ascii_lowercase();
         (!name.is_empty()).then_some(Self::Name(name, port))
     }
 }
 
 fn network(text: &str) -> Option<IpNet> {
-    text.parse().ok().or_else(|| text.parse().ok().map(|ip: IpAddr| ip.into()))
+    text.parse()
+        .ok()
+        .or_else(|| text.parse().ok().map(|ip: IpAddr| ip.into()))
 }
 
 #[cfg(test)]
@@ -68,12 +88,22 @@ mod tests {
 
     #[track_caller]
     fn check(list: &str, host: &str, port: u16, exempt: bool) {
-        assert_eq!(NoProxy::parse(list).matches(host, port), exempt, "{host}:{port} in {list:?}");
+        assert_eq!(
+            NoProxy::parse(list).matches(host, port),
+            exempt,
+            "{host}:{port} in {list:?}"
+        );
     }
 
     #[test]
     fn a_name_exempts_itself_and_the_names_below_it() {
-        for list in ["example.com", ".example.com", "*.example.com", "a.test, Example.COM", "a.test example.com"] {
+        for list in [
+            "example.com",
+            ".example.com",
+            "*.example.com",
+            "a.test, Example.COM",
+            "a.test example.com",
+        ] {
             check(list, "example.com", 443, true);
             check(list, "login.example.com", 443, true);
             check(list, "LOGIN.example.com.", 443, true);

@@ -32,20 +32,36 @@ pub(crate) struct ProxyServer {
 impl ProxySettings {
     /// Reads `HTTPS_PROXY` and `NO_PROXY`, or the same in lower case.
     pub fn from_environment(environment: &HashMap<String, String>) -> Self {
-        let value = |names: [&str; 2]| names.iter().find_map(|name| environment.get(*name).filter(|value| !value.is_empty()));
+        let value = |names: [&str; 2]| {
+            names
+                .iter()
+                .find_map(|name| environment.get(*name).filter(|value| !value.is_empty()))
+        };
         Self {
-            proxy: value(["HTTPS_PROXY", "https_proxy"]).map(|url| ProxyServer::parse(url).map(Arc::new).map_err(Arc::from)),
-            exempt: value(["NO_PROXY", "no_proxy"]).map(|list| NoProxy::parse(list)).unwrap_or_default(),
+            proxy: value(["HTTPS_PROXY", "https_proxy"])
+                .map(|url| ProxyServer::parse(url).map(Arc::new).map_err(Arc::from)),
+            exempt: value(["NO_PROXY", "no_proxy"])
+                .map(|list| NoProxy::parse(list))
+                .unwrap_or_default(),
         }
     }
 
     /// Returns the proxy for a server that is reached over TLS. A server on this machine never has one.
-    pub(crate) fn for_server(&self, server: &HostAddress) -> Result<Option<&ProxyServer>, Arc<str>> {
+    pub(crate) fn for_server(
+        &self,
+        server: &HostAddress,
+    ) -> Result<Option<&ProxyServer>, Arc<str>> {
         match &self.proxy {
-            Some(proxy) if server.tls && !server.is_local() && !self.exempt.matches(&server.host, server.port) => match proxy {
-                Ok(proxy) => Ok(Some(proxy)),
-                Err(wrong) => Err(wrong.clone()),
-            },
+            Some(proxy)
+                if server.tls
+                    && !server.is_local()
+                    && !self.exempt.matches(&server.host, server.port) =>
+            {
+                match proxy {
+                    Ok(proxy) => Ok(Some(proxy)),
+                    Err(wrong) => Err(wrong.clone()),
+                }
+            }
             _ => Ok(None),
         }
     }
@@ -58,9 +74,17 @@ impl ProxyServer {
         let rest = match url.split_once("://") {
             None => url,
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("http") => rest,
-            Some(_) => return Err("HTTPS_PROXY has to be an http:// address; other kinds of proxies are not supported".to_string()),
+            Some(_) => {
+                return Err(
+                    "HTTPS_PROXY has to be an http:// address; other kinds of proxies are not \
+                     supported"
+                        .to_string(),
+                );
+            }
         };
-        let (login, address) = rest.rsplit_once('@').map_or((None, rest), |(login, address)| (Some(login), address));
+        let (login, address) = rest
+            .rsplit_once('@')
+            .map_or((None, rest), |(login, address)| (Some(login), address));
         let wrong = || "HTTPS_PROXY is not an address; write http://host:port".to_string();
         if address.is_empty() || address.starts_with([':', '/']) {
             return Err(wrong());
@@ -68,28 +92,65 @@ impl ProxyServer {
         let address = format!("http://{address}").parse().map_err(|_| wrong())?;
         let authorization = login.map(|login| {
             let (user, password) = login.split_once(':').unwrap_or((login, ""));
-            let plain = [&percent::decode(user.as_bytes())[..], b":", &percent::decode(password.as_bytes())].concat();
+            let plain = [
+                &percent::decode(user.as_bytes())[..],
+                b":",
+                &percent::decode(password.as_bytes()),
+            ]
+            .concat();
             Secret::new(format!("Basic {}", STANDARD.encode(plain)))
         });
-        Ok(Self { address, authorization })
+        Ok(Self {
+            address,
+            authorization,
+        })
     }
 
     /// Opens a `CONNECT` tunnel to a server. `within` is the timeout for connecting to the proxy; the calling function has to limit the
     /// remaining steps.
-    pub(super) async fn tunnel(&self, world: &dyn World, server: &ConnectTarget, within: Duration) -> Result<BoxStream, ConnectError> {
-        server.name_servers.guard.check_host(&server.host, server.port).map_err(ConnectError::Refused)?;
-        let proxy = self.address.endpoint(EndpointProtocol::H1, server.name_servers.unguarded());
+    pub(super) async fn tunnel(
+        &self,
+        world: &dyn World,
+        server: &ConnectTarget,
+        within: Duration,
+    ) -> Result<BoxStream, ConnectError> {
+        server
+            .name_servers
+            .guard
+            .check_host(&server.host, server.port)
+            .map_err(ConnectError::Refused)?;
+        let proxy = self
+            .address
+            .endpoint(EndpointProtocol::H1, server.name_servers.unguarded());
         let server = server.host_and_port();
-        let failed = |error: String| ConnectError::Refused(io::Error::other(format!("proxy {}: {error}", self.address)));
-        let dialed = proxy.dial(world, None, ConnectionPurpose::Requests, within).await;
+        let failed = |error: String| {
+            ConnectError::Refused(io::Error::other(format!("proxy {}: {error}", self.address)))
+        };
+        let dialed = proxy
+            .dial(world, None, ConnectionPurpose::Requests, within)
+            .await;
         let mut stream = dialed.map_err(|error| failed(error.to_string()))?.stream;
-        let authorization = self.authorization.as_ref().map(|value| format!("proxy-authorization: {}\r\n", value.reveal()));
-        let request = format!("CONNECT {server} HTTP/1.1\r\nhost: {server}\r\n{}\r\n", authorization.unwrap_or_default());
-        stream.write_all(request.as_bytes()).await.map_err(|error| failed(error.to_string()))?;
+        let authorization = self
+            .authorization
+            .as_ref()
+            .map(|value| format!("proxy-authorization: {}\r\n", value.reveal()));
+        let request = format!(
+            "CONNECT {server} HTTP/1.1\r\nhost: {server}\r\n{}\r\n",
+            authorization.unwrap_or_default()
+        );
+        stream
+            .write_all(request.as_bytes())
+            .await
+            .map_err(|error| failed(error.to_string()))?;
         match read_status(&mut stream).await {
             Ok(200..=299) => Ok(stream),
-            Ok(407) => Err(failed("it asks for a login (407); write HTTPS_PROXY=http://user:password@host:port".to_string())),
-            Ok(status) => Err(failed(format!("it refuses to connect to {server} ({status})"))),
+            Ok(407) => Err(failed(
+                "it asks for a login (407); write HTTPS_PROXY=http://user:password@host:port"
+                    .to_string(),
+            )),
+            Ok(status) => Err(failed(format!(
+                "it refuses to connect to {server} ({status})"
+            ))),
             Err(error) => Err(failed(error.to_string())),
         }
     }
@@ -107,11 +168,17 @@ async fn read_status(stream: &mut BoxStream) -> io::Result<u16> {
         }
         let mut headers = [httparse::EMPTY_HEADER; 64];
         let mut response = httparse::Response::new(&mut headers);
-        let parsed = response.parse(&head).map_err(|error| io::Error::other(format!("it does not speak HTTP: {error}")))?;
-        let (httparse::Status::Complete(end), Some(status)) = (parsed, response.code) else { continue };
+        let parsed = response
+            .parse(&head)
+            .map_err(|error| io::Error::other(format!("it does not speak HTTP: {error}")))?;
+        let (httparse::Status::Complete(end), Some(status)) = (parsed, response.code) else {
+            continue;
+        };
         // In TLS the client speaks first. What follows a refusal is its body.
         if (200..=299).contains(&status) && end != head.len() {
-            return Err(io::Error::other("it sent data before the tunnel was in use"));
+            return Err(io::Error::other(
+                "it sent data before the tunnel was in use",
+            ));
         }
         return Ok(status);
     }
@@ -124,7 +191,12 @@ mod tests {
     use std::future::poll_fn;
 
     fn settings(variables: &[(&str, &str)]) -> ProxySettings {
-        ProxySettings::from_environment(&variables.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect())
+        ProxySettings::from_environment(
+            &variables
+                .iter()
+                .map(|(name, value)| (name.to_string(), value.to_string()))
+                .collect(),
+        )
     }
 
     /// Returns the address of the proxy for a URL, `direct`, or an error.
@@ -138,7 +210,10 @@ mod tests {
 
     #[test]
     fn only_https_to_other_machines_uses_the_proxy() {
-        let settings = settings(&[("HTTPS_PROXY", "http://proxy.test:3128"), ("no_proxy", ".inside.test")]);
+        let settings = settings(&[
+            ("HTTPS_PROXY", "http://proxy.test:3128"),
+            ("no_proxy", ".inside.test"),
+        ]);
         for (server, proxy) in [
             ("https://login.example", "http://proxy.test:3128"),
             ("http://login.example", "direct"),
@@ -157,39 +232,68 @@ mod tests {
             ("proxy.test:3128", "http://proxy.test:3128"),
             ("http://proxy.test", "http://proxy.test:80"),
             ("HTTP://proxy.test:1/", "http://proxy.test:1"),
-            ("http://me:secret@proxy.test:3128/", "http://proxy.test:3128"),
+            (
+                "http://me:secret@proxy.test:3128/",
+                "http://proxy.test:3128",
+            ),
             ("", "direct"),
         ] {
-            assert_eq!(proxy_for(&settings(&[("HTTPS_PROXY", ""), ("https_proxy", value)]), "https://a.test"), proxy, "{value}");
+            assert_eq!(
+                proxy_for(
+                    &settings(&[("HTTPS_PROXY", ""), ("https_proxy", value)]),
+                    "https://a.test"
+                ),
+                proxy,
+                "{value}"
+            );
         }
     }
 
     #[test]
     fn a_wrong_proxy_is_an_error_that_does_not_show_its_password() {
-        for value in ["socks5://me:secret@proxy.test", "http://me:secret@proxy test", "http://me:secret@"] {
+        for value in [
+            "socks5://me:secret@proxy.test",
+            "http://me:secret@proxy test",
+            "http://me:secret@",
+        ] {
             let settings = settings(&[("HTTPS_PROXY", value)]);
             let error = proxy_for(&settings, "https://a.test");
-            assert!(error.starts_with("HTTPS_PROXY ") && !error.contains("secret"), "{error}");
+            assert!(
+                error.starts_with("HTTPS_PROXY ") && !error.contains("secret"),
+                "{error}"
+            );
         }
     }
 
     /// Asks a proxy on loopback, which answers with `response`, for a tunnel to `login.test`. Returns the request that it got.
     async fn connect(response: &str) -> (Result<BoxStream, ConnectError>, String) {
         let world = RealWorld::new();
-        let mut listener = world.listen(([127, 0, 0, 1], 0).into()).await.expect("a free port");
-        let proxy = ProxyServer::parse(&format!("http://me:secret@{}", listener.address())).expect("a proxy");
+        let mut listener = world
+            .listen(([127, 0, 0, 1], 0).into())
+            .await
+            .expect("a free port");
+        let proxy = ProxyServer::parse(&format!("http://me:secret@{}", listener.address()))
+            .expect("a proxy");
         let server: HostAddress = "https://login.test".parse().expect("an address");
         let server = server.endpoint(EndpointProtocol::Auto, NameServers::default());
         let proxying = async {
-            let (mut stream, _) = poll_fn(|cx| listener.poll_accept(cx)).await.expect("a connection");
+            let (mut stream, _) = poll_fn(|cx| listener.poll_accept(cx))
+                .await
+                .expect("a connection");
             let mut request = Vec::new();
             while !request.ends_with(b"\r\n\r\n") {
                 assert!(stream.read_buf(&mut request).await.expect("a request") > 0);
             }
-            stream.write_all(response.as_bytes()).await.expect("an open connection");
+            stream
+                .write_all(response.as_bytes())
+                .await
+                .expect("an open connection");
             String::from_utf8(request).expect("text")
         };
-        tokio::join!(proxy.tunnel(&world, &server, Duration::from_secs(5)), proxying)
+        tokio::join!(
+            proxy.tunnel(&world, &server, Duration::from_secs(5)),
+            proxying
+        )
     }
 
     #[tokio::test]
@@ -199,28 +303,56 @@ mod tests {
         let login = STANDARD.encode("me:secret");
         assert_eq!(
             request,
-            format!("CONNECT login.test:443 HTTP/1.1\r\nhost: login.test:443\r\nproxy-authorization: Basic {login}\r\n\r\n")
+            format!(
+                "CONNECT login.test:443 HTTP/1.1\r\nhost: login.test:443\r\n\
+                 proxy-authorization: Basic {login}\r\n\r\n"
+            )
         );
     }
 
     #[tokio::test]
     async fn a_refusal_names_the_proxy_and_its_reason() {
         for (response, reason) in [
-            ("HTTP/1.1 407 Login\r\ncontent-length: 4\r\n\r\nbody", "it asks for a login (407)"),
-            ("HTTP/1.1 403 Forbidden\r\n\r\n", "it refuses to connect to login.test:443 (403)"),
-            ("HTTP/1.1 200 OK\r\n\r\nhello", "it sent data before the tunnel was in use"),
-            ("SSH-2.0\r\n\r\n", "it does not speak HTTP: invalid HTTP version"),
+            (
+                "HTTP/1.1 407 Login\r\ncontent-length: 4\r\n\r\nbody",
+                "it asks for a login (407)",
+            ),
+            (
+                "HTTP/1.1 403 Forbidden\r\n\r\n",
+                "it refuses to connect to login.test:443 (403)",
+            ),
+            (
+                "HTTP/1.1 200 OK\r\n\r\nhello",
+                "it sent data before the tunnel was in use",
+            ),
+            (
+                "SSH-2.0\r\n\r\n",
+                "it does not speak HTTP: invalid HTTP version",
+            ),
             ("HTTP/1.1 2", "it closed the connection"),
         ] {
-            let error = connect(response).await.0.err().expect("a refusal").to_string();
-            assert!(error.starts_with("proxy http://127.0.0.1:") && error.contains(reason) && !error.contains("secret"), "{error}");
+            let error = connect(response)
+                .await
+                .0
+                .err()
+                .expect("a refusal")
+                .to_string();
+            assert!(
+                error.starts_with("proxy http://127.0.0.1:")
+                    && error.contains(reason)
+                    && !error.contains("secret"),
+                "{error}"
+            );
         }
     }
 
     #[test]
     fn a_login_may_be_escaped_and_is_never_printed() {
         let proxy = ProxyServer::parse("http://me:p%40ss%@proxy.test").expect("a proxy");
-        assert_eq!(proxy.authorization.as_ref().expect("a login").reveal(), format!("Basic {}", STANDARD.encode("me:p@ss%")));
+        assert_eq!(
+            proxy.authorization.as_ref().expect("a login").reveal(),
+            format!("Basic {}", STANDARD.encode("me:p@ss%"))
+        );
         assert!(!format!("{proxy:?}").contains("Basic"));
     }
 }

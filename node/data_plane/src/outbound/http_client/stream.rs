@@ -24,16 +24,27 @@ impl HttpTarget<'_> {
         mut request: Request<Full<Bytes>>,
         within: Duration,
     ) -> Result<ResponseStream, HttpClientError> {
-        request.headers_mut().insert(header::HOST, self.authority.clone());
+        request
+            .headers_mut()
+            .insert(header::HOST, self.authority.clone());
         let opening = async {
-            let dialed = self.connect(world, within).await.map_err(HttpClientError::Connect)?;
-            let (mut sender, connection) = http1::handshake(TokioIo::new(dialed.stream)).await.map_err(HttpClientError::Head)?;
+            let dialed = self
+                .connect(world, within)
+                .await
+                .map_err(HttpClientError::Connect)?;
+            let (mut sender, connection) = http1::handshake(TokioIo::new(dialed.stream))
+                .await
+                .map_err(HttpClientError::Head)?;
             // Errors of the connection reach the reader of the body, too.
             let connection = tokio::spawn(async move { drop(connection.await) });
             match sender.send_request(request).await {
                 Ok(response) => {
                     let (head, body) = response.into_parts();
-                    Ok(ResponseStream { status: head.status, body, connection })
+                    Ok(ResponseStream {
+                        status: head.status,
+                        body,
+                        connection,
+                    })
                 }
                 Err(error) => {
                     connection.abort();
@@ -41,15 +52,22 @@ impl HttpTarget<'_> {
                 }
             }
         };
-        tokio::time::timeout(within, opening).await.unwrap_or(Err(HttpClientError::TimedOut))
+        tokio::time::timeout(within, opening)
+            .await
+            .unwrap_or(Err(HttpClientError::TimedOut))
     }
 }
 
 impl ResponseStream {
     /// The next part of the body, or `None` at its end. `within` bounds the pause before it.
-    pub(crate) async fn next(&mut self, within: Duration) -> Result<Option<Bytes>, HttpClientError> {
+    pub(crate) async fn next(
+        &mut self,
+        within: Duration,
+    ) -> Result<Option<Bytes>, HttpClientError> {
         loop {
-            let frame = tokio::time::timeout(within, self.body.frame()).await.map_err(|_| HttpClientError::TimedOut)?;
+            let frame = tokio::time::timeout(within, self.body.frame())
+                .await
+                .map_err(|_| HttpClientError::TimedOut)?;
             match frame.transpose().map_err(HttpClientError::Body)? {
                 None => return Ok(None),
                 // Trailers are skipped.

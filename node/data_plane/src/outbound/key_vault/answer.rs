@@ -57,11 +57,17 @@ pub(super) enum FailureExtent {
 
 impl Failure {
     pub(super) fn away(what: impl fmt::Display) -> Self {
-        Self { what: VaultError::Other(what.to_string()), extent: FailureExtent::Vault(None) }
+        Self {
+            what: VaultError::Other(what.to_string()),
+            extent: FailureExtent::Vault(None),
+        }
     }
 
     fn of_secret(what: impl fmt::Display) -> Self {
-        Self { what: VaultError::Other(what.to_string()), extent: FailureExtent::Secret }
+        Self {
+            what: VaultError::Other(what.to_string()),
+            extent: FailureExtent::Secret,
+        }
     }
 }
 
@@ -70,18 +76,37 @@ pub(super) fn read(response: &HttpResponse) -> Result<Secret, Failure> {
     if !response.status.is_success() {
         let status = response.status.as_u16();
         let error = &members["error"];
-        let reasons = [&error["innererror"]["code"], &error["message"]].into_iter().filter_map(Value::as_str).map(first_line);
-        let what = std::iter::once(format!("the vault answers with status {status}")).chain(reasons).collect::<Vec<_>>().join(": ");
+        let reasons = [&error["innererror"]["code"], &error["message"]]
+            .into_iter()
+            .filter_map(Value::as_str)
+            .map(first_line);
+        let what = std::iter::once(format!("the vault answers with status {status}"))
+            .chain(reasons)
+            .collect::<Vec<_>>()
+            .join(": ");
         let after = retry_after(&response.headers, None);
-        let extent = if matches!(status, 400 | 403 | 404) { FailureExtent::Secret } else { FailureExtent::Vault(after) };
-        let what = if status == 403 { VaultError::Forbidden(what) } else { VaultError::Other(what) };
+        let extent = if matches!(status, 400 | 403 | 404) {
+            FailureExtent::Secret
+        } else {
+            FailureExtent::Vault(after)
+        };
+        let what = if status == 403 {
+            VaultError::Forbidden(what)
+        } else {
+            VaultError::Other(what)
+        };
         return Err(Failure { what, extent });
     }
-    let value = members["value"].as_str().ok_or_else(|| Failure::away("the vault's answer has no `value`"))?;
+    let value = members["value"]
+        .as_str()
+        .ok_or_else(|| Failure::away("the vault's answer has no `value`"))?;
     if value.is_empty() {
         return Err(Failure::of_secret("it is empty"));
     }
-    if members["contentType"].as_str().is_some_and(|kind| kind.eq_ignore_ascii_case(PKCS12)) {
+    if members["contentType"]
+        .as_str()
+        .is_some_and(|kind| kind.eq_ignore_ascii_case(PKCS12))
+    {
         return pem_of_archive(value).map(Secret::new);
     }
     Ok(Secret::new(value))
@@ -90,19 +115,41 @@ pub(super) fn read(response: &HttpResponse) -> Result<Secret, Failure> {
 /// Returns the first line of a vault's error, shortened. The further lines name the caller and the vault, and differ from one answer to the
 /// next.
 fn first_line(text: &str) -> String {
-    text.chars().take_while(|c| !c.is_control()).take(DESCRIPTION_MAX).collect()
+    text.chars()
+        .take_while(|c| !c.is_control())
+        .take(DESCRIPTION_MAX)
+        .collect()
 }
 
 fn pem_of_archive(value: &str) -> Result<String, Failure> {
     let encoded: String = value.split_whitespace().collect();
-    let bytes = STANDARD.decode(encoded).map_err(|_| Failure::of_secret("its type is PKCS #12, but it is not in base64"))?;
-    let unreadable = |error| Failure::of_secret(format_args!("it is not a PKCS #12 archive without a password: {error}"));
+    let bytes = STANDARD
+        .decode(encoded)
+        .map_err(|_| Failure::of_secret("its type is PKCS #12, but it is not in base64"))?;
+    let unreadable = |error| {
+        Failure::of_secret(format_args!(
+            "it is not a PKCS #12 archive without a password: {error}"
+        ))
+    };
     let archive = Pkcs12Archive::from_pkcs12(&bytes, "").map_err(unreadable)?;
-    let keys = archive.keys.iter().map(|bag| pem_block("PRIVATE KEY", bag.key.as_der()));
-    Ok(keys.chain(archive.certs.iter().map(|bag| pem_block("CERTIFICATE", bag.cert.as_der()))).collect())
+    let keys = archive
+        .keys
+        .iter()
+        .map(|bag| pem_block("PRIVATE KEY", bag.key.as_der()));
+    Ok(keys
+        .chain(
+            archive
+                .certs
+                .iter()
+                .map(|bag| pem_block("CERTIFICATE", bag.cert.as_der())),
+        )
+        .collect())
 }
 
 fn pem_block(label: &str, der: &[u8]) -> String {
-    let lines: String = der.chunks(48).map(|line| STANDARD.encode(line) + "\n").collect();
+    let lines: String = der
+        .chunks(48)
+        .map(|line| STANDARD.encode(line) + "\n")
+        .collect();
     format!("-----BEGIN {label}-----\n{lines}-----END {label}-----\n")
 }

@@ -10,7 +10,9 @@ use crate::{
     world::{resolve::NameServers, run_apart},
 };
 use cluster::World;
-use config::{EndpointProtocol, EndpointTls, KeyVaultAccess, Secret, UpstreamCredentials, VaultSecret};
+use config::{
+    EndpointProtocol, EndpointTls, KeyVaultAccess, Secret, UpstreamCredentials, VaultSecret,
+};
 use http::Request;
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -33,7 +35,12 @@ pub(super) struct VaultClient {
 
 impl VaultClient {
     pub(super) fn new(access: KeyVaultAccess, proxy: ProxySettings) -> Self {
-        Self { access, proxy, roots: SystemRoots::default(), tokens: Vec::new() }
+        Self {
+            access,
+            proxy,
+            roots: SystemRoots::default(),
+            tokens: Vec::new(),
+        }
     }
 
     pub(super) fn has_settings(&self, access: &KeyVaultAccess) -> bool {
@@ -45,8 +52,14 @@ impl VaultClient {
     }
 
     /// Fetches a secret from its vault. Blocks. `client` is `None` if there are no settings.
-    pub(super) fn get(client: Option<&mut Self>, secret: &VaultSecret, world: &dyn World) -> Result<Secret, Failure> {
-        let client = client.ok_or_else(|| Failure::away("the vault is not asked while [key_vault] or its file has errors"))?;
+    pub(super) fn get(
+        client: Option<&mut Self>,
+        secret: &VaultSecret,
+        world: &dyn World,
+    ) -> Result<Secret, Failure> {
+        let client = client.ok_or_else(|| {
+            Failure::away("the vault is not asked while [key_vault] or its file has errors")
+        })?;
         run_apart(client.fetch(secret, world)).map_err(Failure::away)?
     }
 
@@ -57,16 +70,39 @@ impl VaultClient {
         let disk = world.disk();
         let read = |path: &Path| disk.read(path);
 
-        let mut request = Request::get(format!("{secret}?api-version={API_VERSION}")).body(Default::default()).map_err(Failure::away)?;
-        let fetcher = TokenFetcher { holder: "Key Vault", tokens: &tokens, world, name_servers: &name_servers, proxy: &self.proxy };
-        fetcher.fetch_if_due(|| tokens.load_tls(&self.roots, &read, world.wall_time())).await;
+        let mut request = Request::get(format!("{secret}?api-version={API_VERSION}"))
+            .body(Default::default())
+            .map_err(Failure::away)?;
+        let fetcher = TokenFetcher {
+            holder: "Key Vault",
+            tokens: &tokens,
+            world,
+            name_servers: &name_servers,
+            proxy: &self.proxy,
+        };
+        fetcher
+            .fetch_if_due(|| tokens.load_tls(&self.roots, &read, world.wall_time()))
+            .await;
         if !tokens.attach(request.headers_mut(), world.now()) {
-            return Err(Failure::away(format_args!("the node has no token for the vault: {}", tokens.last_error().unwrap_or_default())));
+            return Err(Failure::away(format_args!(
+                "the node has no token for the vault: {}",
+                tokens.last_error().unwrap_or_default()
+            )));
         }
         let sent = request.headers().clone();
 
-        let files = EndpointTls { ca: self.access.config.ca.clone(), ..EndpointTls::default() };
-        let tls = UpstreamTls::load(&files, EndpointProtocol::H1, &self.roots, &read, world.wall_time()).map_err(Failure::away)?;
+        let files = EndpointTls {
+            ca: self.access.config.ca.clone(),
+            ..EndpointTls::default()
+        };
+        let tls = UpstreamTls::load(
+            &files,
+            EndpointProtocol::H1,
+            &self.roots,
+            &read,
+            world.wall_time(),
+        )
+        .map_err(Failure::away)?;
         let options = FetchOptions {
             protocol: EndpointProtocol::H1,
             tls: Some(&tls),
@@ -76,7 +112,8 @@ impl VaultClient {
             body: BodyLimit::Whole(RESPONSE_MAX),
         };
         let response = fetch(world, request, options).await;
-        let response = response.map_err(|error| Failure::away(format_args!("the vault cannot be reached: {error}")))?;
+        let response = response
+            .map_err(|error| Failure::away(format_args!("the vault cannot be reached: {error}")))?;
         tokens.response_received(response.status, &sent, world);
         answer::read(&response)
     }
@@ -86,7 +123,8 @@ impl VaultClient {
         if let Some((_, tokens)) = self.tokens.iter().find(|(known, _)| *known == credentials) {
             return Arc::clone(tokens);
         }
-        let tokens = TokenKeeper::of(&credentials, None, world.now()).expect("the configuration takes only credentials with tokens");
+        let tokens = TokenKeeper::of(&credentials, None, world.now())
+            .expect("the configuration takes only credentials with tokens");
         self.tokens.push((credentials, Arc::clone(&tokens)));
         tokens
     }

@@ -33,26 +33,51 @@ struct StoredCopy {
     confirmed: u32,
 }
 
-pub(super) fn read(disk: &dyn Disk, directory: &Path) -> io::Result<Vec<(VaultSecret, SecretCopy)>> {
+pub(super) fn read(
+    disk: &dyn Disk,
+    directory: &Path,
+) -> io::Result<Vec<(VaultSecret, SecretCopy)>> {
     let content = match disk.read(&directory.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         read => read?,
     };
     // The parser's own message could quote a secret.
-    let stored = serde_json::from_slice::<StoredCopies>(&content).ok().filter(|stored| stored.format == FORMAT);
-    let stored = stored.ok_or_else(|| io::Error::other(format!("{FILE} is damaged, or from a later release")))?;
+    let stored = serde_json::from_slice::<StoredCopies>(&content)
+        .ok()
+        .filter(|stored| stored.format == FORMAT);
+    let stored = stored
+        .ok_or_else(|| io::Error::other(format!("{FILE} is damaged, or from a later release")))?;
     let copy = |(address, StoredCopy { value, confirmed }): (String, _)| {
         let confirmed = UNIX_EPOCH + Duration::from_secs(confirmed.into());
-        Some((VaultSecret::parse(&address).ok()?, SecretCopy { value: Secret::new(value), confirmed }))
+        Some((
+            VaultSecret::parse(&address).ok()?,
+            SecretCopy {
+                value: Secret::new(value),
+                confirmed,
+            },
+        ))
     };
     Ok(stored.secrets.into_iter().filter_map(copy).collect())
 }
 
-pub(super) fn write(disk: &dyn Disk, directory: &Path, copies: Vec<(VaultSecret, SecretCopy)>) -> io::Result<()> {
+pub(super) fn write(
+    disk: &dyn Disk,
+    directory: &Path,
+    copies: Vec<(VaultSecret, SecretCopy)>,
+) -> io::Result<()> {
     let stored = |(secret, SecretCopy { value, confirmed }): (VaultSecret, _)| {
         let confirmed = unix_seconds(confirmed).try_into().unwrap_or(u32::MAX);
-        (secret.to_string(), StoredCopy { value: value.reveal().to_string(), confirmed })
+        (
+            secret.to_string(),
+            StoredCopy {
+                value: value.reveal().to_string(),
+                confirmed,
+            },
+        )
     };
-    let stored = StoredCopies { format: FORMAT, secrets: copies.into_iter().map(stored).collect() };
+    let stored = StoredCopies {
+        format: FORMAT,
+        secrets: copies.into_iter().map(stored).collect(),
+    };
     disk.replace_secret(&directory.join(FILE), &serde_json::to_vec(&stored)?)
 }

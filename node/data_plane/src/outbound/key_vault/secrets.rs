@@ -37,7 +37,8 @@ const WAITED_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// How often unchanged copies of secrets are written to disk again, so that their age is about right after a restart.
 const KEEP_INTERVAL: Duration = Duration::from_secs(3_600);
 
-const REFUSED: &str = "the node could not start with the new values of its secrets; `shoal reload` tries them again";
+const REFUSED: &str =
+    "the node could not start with the new values of its secrets; `shoal reload` tries them again";
 
 #[derive(Default)]
 pub(super) struct Secrets {
@@ -70,12 +71,24 @@ struct Entry {
 
 impl Entry {
     fn new(copy: Option<SecretCopy>, now: Instant) -> Self {
-        Self { served: copy.clone(), copy, read: None, refused: None, due: None, failure: None, changed: 0, used: now }
+        Self {
+            served: copy.clone(),
+            copy,
+            read: None,
+            refused: None,
+            due: None,
+            failure: None,
+            changed: 0,
+            used: now,
+        }
     }
 
     /// Whether the secret's current value differs from the one that the latest live configuration has used.
     fn is_ahead(&self) -> bool {
-        self.served.as_ref().zip(self.copy.as_ref()).is_some_and(|(served, copy)| served.value != copy.value)
+        self.served
+            .as_ref()
+            .zip(self.copy.as_ref())
+            .is_some_and(|(served, copy)| served.value != copy.value)
     }
 }
 
@@ -96,7 +109,9 @@ pub struct SecretStatus {
 impl Secrets {
     pub(super) fn add_copies(&mut self, copies: Vec<(VaultSecret, SecretCopy)>, now: Instant) {
         for (secret, copy) in copies {
-            self.entries.entry(secret).or_insert(Entry::new(Some(copy), now));
+            self.entries
+                .entry(secret)
+                .or_insert(Entry::new(Some(copy), now));
         }
     }
 
@@ -104,30 +119,62 @@ impl Secrets {
     pub(super) fn has_to_ask(&self, secret: &VaultSecret, now: Instant) -> bool {
         match self.entries.get(secret) {
             None => self.entries.len() < SECRETS_MAX,
-            Some(entry) => entry.due.is_none_or(|due| entry.copy.is_none() && due <= now),
+            Some(entry) => entry
+                .due
+                .is_none_or(|due| entry.copy.is_none() && due <= now),
         }
     }
 
-    pub(super) fn value(&mut self, secret: &VaultSecret, now: Instant) -> Result<Secret, VaultError> {
-        let too_many = || VaultError::Other(format!("a node uses at most {SECRETS_MAX} Key Vault secrets"));
+    pub(super) fn value(
+        &mut self,
+        secret: &VaultSecret,
+        now: Instant,
+    ) -> Result<Secret, VaultError> {
+        let too_many = || {
+            VaultError::Other(format!(
+                "a node uses at most {SECRETS_MAX} Key Vault secrets"
+            ))
+        };
         let entry = self.entries.get_mut(secret).ok_or_else(too_many)?;
         (entry.used, entry.read) = (now, entry.copy.as_ref().map(|copy| copy.value.clone()));
-        entry.read.clone().ok_or_else(|| entry.failure.clone().map_or(VaultError::Other(String::new()), |(error, _)| error))
+        entry.read.clone().ok_or_else(|| {
+            entry
+                .failure
+                .clone()
+                .map_or(VaultError::Other(String::new()), |(error, _)| error)
+        })
     }
 
     /// How long a read of a secret without a value should wait before it retries the vault. `None` if it should not retry.
     pub(super) fn wait_for_retry(&self, secret: &VaultSecret, now: Instant) -> Option<Duration> {
-        let pause = self.pauses.get(secret.vault()).filter(|pause| pause.failures < WAITED_ATTEMPTS)?;
-        let has_none = self.entries.get(secret).is_some_and(|entry| entry.copy.is_none());
-        Some(pause.until.saturating_duration_since(now)).filter(|wait| has_none && *wait <= WAITED_PAUSE_MAX)
+        let pause = self
+            .pauses
+            .get(secret.vault())
+            .filter(|pause| pause.failures < WAITED_ATTEMPTS)?;
+        let has_none = self
+            .entries
+            .get(secret)
+            .is_some_and(|entry| entry.copy.is_none());
+        Some(pause.until.saturating_duration_since(now))
+            .filter(|wait| has_none && *wait <= WAITED_PAUSE_MAX)
     }
 
     /// Records that a configuration has gone live with the values it read for these secrets, and schedules those values to be saved to
     /// disk.
     pub(super) fn mark_served(&mut self, secrets: impl Iterator<Item = VaultSecret>, now: Instant) {
         for secret in secrets {
-            let Some(entry) = self.entries.get_mut(&secret).filter(|entry| entry.served.is_none() || entry.is_ahead()) else { continue };
-            if let Some(copy) = entry.copy.clone().filter(|copy| Some(&copy.value) == entry.read.as_ref()) {
+            let Some(entry) = self
+                .entries
+                .get_mut(&secret)
+                .filter(|entry| entry.served.is_none() || entry.is_ahead())
+            else {
+                continue;
+            };
+            if let Some(copy) = entry
+                .copy
+                .clone()
+                .filter(|copy| Some(&copy.value) == entry.read.as_ref())
+            {
                 (entry.served, self.keep_at) = (Some(copy), Some(now));
             }
         }
@@ -136,10 +183,15 @@ impl Secrets {
     /// Reverts Key Vault secrets to the values that the last live configuration used, until the vault has new ones. Returns whether any has
     /// changed.
     pub(super) fn return_to_served(&mut self) -> bool {
-        let ahead: Vec<_> = self.entries.values_mut().filter(|entry| entry.is_ahead()).collect();
+        let ahead: Vec<_> = self
+            .entries
+            .values_mut()
+            .filter(|entry| entry.is_ahead())
+            .collect();
         let has_any = !ahead.is_empty();
         for entry in ahead {
-            entry.refused = std::mem::replace(&mut entry.copy, entry.served.clone()).map(|copy| copy.value);
+            entry.refused =
+                std::mem::replace(&mut entry.copy, entry.served.clone()).map(|copy| copy.value);
             entry.failure = Some((VaultError::Other(REFUSED.into()), 0));
         }
         has_any
@@ -154,12 +206,18 @@ impl Secrets {
     }
 
     pub(super) fn has_work(&self, now: Instant) -> bool {
-        let is_due = |entry: &Entry| entry.due.is_some_and(|due| due <= now) || entry.used + UNUSED_MAX <= now;
+        let is_due = |entry: &Entry| {
+            entry.due.is_some_and(|due| due <= now) || entry.used + UNUSED_MAX <= now
+        };
         self.keep_at.is_some_and(|at| at <= now) || self.entries.values().any(is_due)
     }
 
     pub(super) fn make_all_due(&mut self, now: Instant) {
-        for entry in self.entries.values_mut().filter(|entry| entry.due.is_some()) {
+        for entry in self
+            .entries
+            .values_mut()
+            .filter(|entry| entry.due.is_some())
+        {
             (entry.due, entry.refused) = (Some(now), None);
         }
     }
@@ -167,18 +225,30 @@ impl Secrets {
     /// Returns the secrets that are due for a refresh, and forgets those that are no longer used.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<VaultSecret> {
         let before = self.entries.len();
-        self.entries.retain(|_, entry| now < entry.used + UNUSED_MAX);
+        self.entries
+            .retain(|_, entry| now < entry.used + UNUSED_MAX);
         if self.entries.len() < before {
             self.keep_at = Some(now);
-            self.pauses.retain(|vault, _| self.entries.keys().any(|secret| secret.vault() == vault));
+            self.pauses
+                .retain(|vault, _| self.entries.keys().any(|secret| secret.vault() == vault));
         }
-        self.entries.iter().filter(|(_, entry)| entry.due.is_some_and(|due| due <= now)).map(|(secret, _)| secret.clone()).collect()
+        self.entries
+            .iter()
+            .filter(|(_, entry)| entry.due.is_some_and(|due| due <= now))
+            .map(|(secret, _)| secret.clone())
+            .collect()
     }
 
     /// Returns the failure to use in place of an answer while requests to the secret's vault are paused.
     pub(super) fn pause_of(&self, secret: &VaultSecret, now: Instant) -> Option<Failure> {
-        let pause = self.pauses.get(secret.vault()).filter(|pause| now < pause.until)?;
-        Some(Failure { what: pause.what.clone(), extent: FailureExtent::NotAsked })
+        let pause = self
+            .pauses
+            .get(secret.vault())
+            .filter(|pause| now < pause.until)?;
+        Some(Failure {
+            what: pause.what.clone(),
+            extent: FailureExtent::NotAsked,
+        })
     }
 
     /// Records the result of fetching a Key Vault secret, and returns a line to log if there is news. The failure of a secret that has no
@@ -193,26 +263,49 @@ impl Secrets {
         chance: u64,
     ) -> Option<String> {
         let retry = |failures: u32| doubled(RETRY_MIN, failures, RETRY_MAX).min(refresh);
-        match answer.as_ref().map_err(|failure| (failure.extent, &failure.what)) {
+        match answer
+            .as_ref()
+            .map_err(|failure| (failure.extent, &failure.what))
+        {
             Ok(_) | Err((FailureExtent::Secret, _)) => _ = self.pauses.remove(secret.vault()),
             Err((FailureExtent::Vault(after), what)) => {
-                let failures = self.pauses.get(secret.vault()).map_or(0, |pause| pause.failures + 1);
-                let until = now + retry(failures).max(after.unwrap_or_default().min(RETRY_AFTER_MAX));
-                self.pauses.insert(secret.vault().to_string(), Pause { until, what: what.clone(), failures });
+                let failures = self
+                    .pauses
+                    .get(secret.vault())
+                    .map_or(0, |pause| pause.failures + 1);
+                let until =
+                    now + retry(failures).max(after.unwrap_or_default().min(RETRY_AFTER_MAX));
+                self.pauses.insert(
+                    secret.vault().to_string(),
+                    Pause {
+                        until,
+                        what: what.clone(),
+                        failures,
+                    },
+                );
             }
             Err((FailureExtent::NotAsked, _)) => {}
         }
-        let entry = self.entries.entry(secret.clone()).or_insert(Entry::new(None, now));
+        let entry = self
+            .entries
+            .entry(secret.clone())
+            .or_insert(Entry::new(None, now));
         let before = entry.failure.take();
         match answer {
             Ok(value) if entry.refused.as_ref() == Some(&value) => {
-                (entry.due, entry.failure) = (Some(now + refresh), Some((VaultError::Other(REFUSED.into()), 0)));
+                (entry.due, entry.failure) = (
+                    Some(now + refresh),
+                    Some((VaultError::Other(REFUSED.into()), 0)),
+                );
                 None
             }
             Ok(value) => {
                 // Nodes that have started together do not go on asking together.
                 entry.due = Some(now + refresh.mul_f64(1.0 - (chance % 1000) as f64 / 10_000.0));
-                let old = entry.copy.replace(SecretCopy { value: value.clone(), confirmed: wall });
+                let old = entry.copy.replace(SecretCopy {
+                    value: value.clone(),
+                    confirmed: wall,
+                });
                 if old.as_ref().is_some_and(|old| old.value == value) {
                     if let Some(served) = &mut entry.served
                         && served.value == value
@@ -228,20 +321,33 @@ impl Secrets {
             }
             Err(Failure { what, .. }) => {
                 let failures = before.as_ref().map_or(0, |(_, failures)| failures + 1);
-                entry.due = Some(self.pauses.get(secret.vault()).map_or(now + retry(failures), |pause| pause.until));
+                entry.due = Some(
+                    self.pauses
+                        .get(secret.vault())
+                        .map_or(now + retry(failures), |pause| pause.until),
+                );
                 entry.failure = Some((what.clone(), failures));
                 let is_new = before.is_none_or(|(known, _)| known != what);
-                (is_new && entry.copy.is_some()).then(|| format!("{secret} keeps its last value: {what}"))
+                (is_new && entry.copy.is_some())
+                    .then(|| format!("{secret} keeps its last value: {what}"))
             }
         }
     }
 
     /// Returns the Key Vault secrets to save to disk, if a write is due. Another write is due soon unless [`Self::mark_kept`] confirms this
     /// one.
-    pub(super) fn copies_to_keep(&mut self, now: Instant) -> Option<Vec<(VaultSecret, SecretCopy)>> {
+    pub(super) fn copies_to_keep(
+        &mut self,
+        now: Instant,
+    ) -> Option<Vec<(VaultSecret, SecretCopy)>> {
         self.keep_at.filter(|at| *at <= now)?;
         self.keep_at = Some(now + RETRY_MAX);
-        Some(self.entries.iter().filter_map(|(secret, entry)| Some((secret.clone(), entry.served.clone()?))).collect())
+        Some(
+            self.entries
+                .iter()
+                .filter_map(|(secret, entry)| Some((secret.clone(), entry.served.clone()?)))
+                .collect(),
+        )
     }
 
     pub(super) fn mark_kept(&mut self, now: Instant) {
@@ -251,10 +357,17 @@ impl Secrets {
     pub(super) fn statuses(&self, wall: SystemTime) -> Vec<SecretStatus> {
         let status = |(secret, entry): (&VaultSecret, &Entry)| SecretStatus {
             secret: secret.clone(),
-            age: entry.copy.as_ref().map(|copy| wall.duration_since(copy.confirmed).unwrap_or_default()),
+            age: entry
+                .copy
+                .as_ref()
+                .map(|copy| wall.duration_since(copy.confirmed).unwrap_or_default()),
             is_failing: entry.failure.is_some() || entry.is_ahead(),
         };
-        self.entries.iter().filter(|(_, entry)| entry.due.is_some()).map(status).collect()
+        self.entries
+            .iter()
+            .filter(|(_, entry)| entry.due.is_some())
+            .map(status)
+            .collect()
     }
 }
 
@@ -266,12 +379,28 @@ mod tests {
     const MINUTE: Duration = Duration::from_secs(60);
 
     fn secret(name: &str) -> VaultSecret {
-        VaultSecret::parse(&format!("https://shop.vault.azure.net/secrets/{name}")).expect("an address")
+        VaultSecret::parse(&format!("https://shop.vault.azure.net/secrets/{name}"))
+            .expect("an address")
     }
 
-    fn record(secrets: &mut Secrets, name: &str, answer: Result<&str, FailureExtent>, now: Instant) -> Option<String> {
-        let answer = answer.map(Secret::new).map_err(|extent| Failure { what: VaultError::Other("no".into()), extent });
-        secrets.record(&secret(name), answer, MINUTE, now, SystemTime::UNIX_EPOCH, 0)
+    fn record(
+        secrets: &mut Secrets,
+        name: &str,
+        answer: Result<&str, FailureExtent>,
+        now: Instant,
+    ) -> Option<String> {
+        let answer = answer.map(Secret::new).map_err(|extent| Failure {
+            what: VaultError::Other("no".into()),
+            extent,
+        });
+        secrets.record(
+            &secret(name),
+            answer,
+            MINUTE,
+            now,
+            SystemTime::UNIX_EPOCH,
+            0,
+        )
     }
 
     #[test]
@@ -281,11 +410,24 @@ mod tests {
         let a = secret("a");
         record(&mut secrets, "a", Ok("one"), now);
         let first = secrets.changes(&a, now);
-        assert_eq!((secrets.take_due(now + MINUTE / 2), secrets.take_due(now + MINUTE)), (vec![], vec![a.clone()]));
+        assert_eq!(
+            (
+                secrets.take_due(now + MINUTE / 2),
+                secrets.take_due(now + MINUTE)
+            ),
+            (vec![], vec![a.clone()])
+        );
         assert_eq!(record(&mut secrets, "a", Ok("one"), now), None);
         assert!(record(&mut secrets, "a", Err(FailureExtent::Secret), now).is_some());
-        assert_eq!(record(&mut secrets, "a", Err(FailureExtent::Secret), now), None, "a reason is logged once");
-        assert_eq!((secrets.changes(&a, now), secrets.value(&a, now)), (first, Ok(Secret::new("one"))));
+        assert_eq!(
+            record(&mut secrets, "a", Err(FailureExtent::Secret), now),
+            None,
+            "a reason is logged once"
+        );
+        assert_eq!(
+            (secrets.changes(&a, now), secrets.value(&a, now)),
+            (first, Ok(Secret::new("one")))
+        );
         record(&mut secrets, "a", Ok("two"), now);
         assert_ne!(secrets.changes(&a, now), first);
     }
@@ -294,11 +436,19 @@ mod tests {
     fn a_vault_that_throttles_is_not_asked_for_any_secret_before_its_time() {
         let mut secrets = Secrets::default();
         let now = Instant::now();
-        record(&mut secrets, "a", Err(FailureExtent::Vault(Some(2 * MINUTE))), now);
+        record(
+            &mut secrets,
+            "a",
+            Err(FailureExtent::Vault(Some(2 * MINUTE))),
+            now,
+        );
         assert!(secrets.pause_of(&secret("b"), now + MINUTE).is_some());
         assert!(secrets.pause_of(&secret("b"), now + 2 * MINUTE).is_none());
         record(&mut secrets, "a", Err(FailureExtent::Secret), now);
-        assert!(secrets.pause_of(&secret("b"), now).is_none(), "one missing secret says nothing about others");
+        assert!(
+            secrets.pause_of(&secret("b"), now).is_none(),
+            "one missing secret says nothing about others"
+        );
     }
 
     #[test]
@@ -314,6 +464,11 @@ mod tests {
         secrets.mark_kept(now);
         secrets.changes(&secret("a"), now + MINUTE);
         assert_eq!(secrets.take_due(now + UNUSED_MAX), [secret("a")]);
-        assert_eq!(secrets.copies_to_keep(now + UNUSED_MAX).map(|copies| copies.len()), Some(1));
+        assert_eq!(
+            secrets
+                .copies_to_keep(now + UNUSED_MAX)
+                .map(|copies| copies.len()),
+            Some(1)
+        );
     }
 }

@@ -42,7 +42,10 @@ impl Collection {
     /// the first page.
     pub fn page_target(&self, limit: usize, next: Option<&str>) -> String {
         match next {
-            Some(token) => self.target(&format!("limit={limit}&continue={}", percent::encode(token))),
+            Some(token) => self.target(&format!(
+                "limit={limit}&continue={}",
+                percent::encode(token)
+            )),
             None => self.target(&format!("limit={limit}")),
         }
     }
@@ -50,7 +53,10 @@ impl Collection {
     /// Returns the path and query of a watch for the changes since `version`, which the API server ends after `duration`.
     pub(super) fn watch_target(&self, version: &str, duration: Duration) -> String {
         let seconds = duration.as_secs();
-        self.target(&format!("watch=1&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={}", percent::encode(version)))
+        self.target(&format!(
+            "watch=1&allowWatchBookmarks=true&timeoutSeconds={seconds}&resourceVersion={}",
+            percent::encode(version)
+        ))
     }
 
     fn target(&self, query: &str) -> String {
@@ -79,9 +85,19 @@ impl ListPage {
             Some(Value::Null) => Vec::new(),
             _ => return Err(invalid()),
         };
-        let version = page["metadata"]["resourceVersion"].as_str().ok_or_else(invalid)?.into();
-        let next = page["metadata"]["continue"].as_str().filter(|token| !token.is_empty()).map(String::from);
-        Ok(Self { items, version, next })
+        let version = page["metadata"]["resourceVersion"]
+            .as_str()
+            .ok_or_else(invalid)?
+            .into();
+        let next = page["metadata"]["continue"]
+            .as_str()
+            .filter(|token| !token.is_empty())
+            .map(String::from);
+        Ok(Self {
+            items,
+            version,
+            next,
+        })
     }
 }
 
@@ -93,15 +109,27 @@ mod tests {
     #[test]
     fn only_a_watch_that_has_run_its_full_time_is_resumed() {
         let resumes = |millis| may_resume(Duration::from_millis(millis), Duration::from_secs(75));
-        assert_eq!([6_000, 73_000, 74_990, 75_020].map(resumes), [false, false, true, true]);
+        assert_eq!(
+            [6_000, 73_000, 74_990, 75_020].map(resumes),
+            [false, false, true, true]
+        );
     }
 
     #[test]
     fn only_a_response_with_items_and_a_version_is_a_list() {
         let metadata = json!({ "resourceVersion": "7", "continue": "" });
-        let page = ListPage::read(json!({ "metadata": metadata, "items": null })).expect("an empty list");
-        assert_eq!((page.items.len(), &*page.version, page.next), (0, "7", None));
-        for other in [json!({ "metadata": metadata }), json!({ "metadata": metadata, "items": "a" }), json!({ "items": [] }), json!([])] {
+        let page =
+            ListPage::read(json!({ "metadata": metadata, "items": null })).expect("an empty list");
+        assert_eq!(
+            (page.items.len(), &*page.version, page.next),
+            (0, "7", None)
+        );
+        for other in [
+            json!({ "metadata": metadata }),
+            json!({ "metadata": metadata, "items": "a" }),
+            json!({ "items": [] }),
+            json!([]),
+        ] {
             assert!(ListPage::read(other.clone()).is_err(), "{other}");
         }
     }

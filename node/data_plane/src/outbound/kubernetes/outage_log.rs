@@ -43,8 +43,17 @@ impl OutageLog {
     /// Records that the API server answers but does not have the Service.
     pub(super) fn miss(&self, service: &KubernetesService) {
         let mut troubled = self.lock();
-        let ended = if troubled.get(service) == Some(&OutageScope::Server) { end(&mut troubled, service) } else { None };
-        let begun = begin(&mut troubled, service, OutageScope::Service, "there is no such Service");
+        let ended = if troubled.get(service) == Some(&OutageScope::Server) {
+            end(&mut troubled, service)
+        } else {
+            None
+        };
+        let begun = begin(
+            &mut troubled,
+            service,
+            OutageScope::Service,
+            "there is no such Service",
+        );
         for line in ended.into_iter().chain(begun) {
             log::write_line(line);
         }
@@ -60,8 +69,9 @@ impl OutageLog {
     pub(super) fn advise_watch(&self, service: &KubernetesService) {
         if !self.has_advised.swap(true, Relaxed) {
             log::write_line(format_args!(
-                "kubernetes: the node may not watch the Service {service}, so it notices changed ports later; \
-                 add the verbs `list` and `watch` for `services` to the role of its service account"
+                "kubernetes: the node may not watch the Service {service}, so it notices changed \
+                 ports later; add the verbs `list` and `watch` for `services` to the role of its \
+                 service account"
             ));
         }
     }
@@ -87,18 +97,31 @@ fn begin(
     if troubled.contains_key(service) {
         return None;
     }
-    let is_known = scope == OutageScope::Server && troubled.values().any(|known| *known == OutageScope::Server);
+    let is_known = scope == OutageScope::Server
+        && troubled.values().any(|known| *known == OutageScope::Server);
     troubled.insert(service.clone(), scope);
     (!is_known).then(|| match scope {
-        OutageScope::Server => format!("kubernetes: changes of pods are unknown, and the last known pods stay in use: {why}"),
-        OutageScope::Service => format!("kubernetes: the pods of {service} are not followed: {why}"),
+        OutageScope::Server => {
+            format!(
+                "kubernetes: changes of pods are unknown, and the last known pods stay in use: \
+                 {why}"
+            )
+        }
+        OutageScope::Service => {
+            format!("kubernetes: the pods of {service} are not followed: {why}")
+        }
     })
 }
 
 /// Records that the pods of a Kubernetes Service are watched again. Returns the line to log if that ends an outage.
-fn end(troubled: &mut BTreeMap<KubernetesService, OutageScope>, service: &KubernetesService) -> Option<String> {
+fn end(
+    troubled: &mut BTreeMap<KubernetesService, OutageScope>,
+    service: &KubernetesService,
+) -> Option<String> {
     match troubled.remove(service)? {
-        OutageScope::Service => Some(format!("kubernetes: the pods of {service} are followed again")),
+        OutageScope::Service => Some(format!(
+            "kubernetes: the pods of {service} are followed again"
+        )),
         OutageScope::Server if troubled.values().any(|known| *known == OutageScope::Server) => None,
         OutageScope::Server => Some("kubernetes: the API server answers again".to_string()),
     }
@@ -110,24 +133,48 @@ mod tests {
 
     #[test]
     fn an_outage_has_one_line_at_its_beginning_and_one_at_its_end() {
-        let service = |name: &str| KubernetesService { namespace: "shop".into(), name: name.into() };
+        let service = |name: &str| KubernetesService {
+            namespace: "shop".into(),
+            name: name.into(),
+        };
         let orders = service("orders");
         let users = service("users");
         let mut troubled = BTreeMap::new();
         assert_eq!(
             begin(&mut troubled, &orders, OutageScope::Server, "refused").as_deref(),
-            Some("kubernetes: changes of pods are unknown, and the last known pods stay in use: refused")
+            Some(
+                "kubernetes: changes of pods are unknown, and the last known pods stay in use: \
+                 refused"
+            )
         );
-        assert_eq!(begin(&mut troubled, &orders, OutageScope::Service, "forbidden"), None);
-        assert_eq!(begin(&mut troubled, &users, OutageScope::Server, "timed out"), None);
+        assert_eq!(
+            begin(&mut troubled, &orders, OutageScope::Service, "forbidden"),
+            None
+        );
+        assert_eq!(
+            begin(&mut troubled, &users, OutageScope::Server, "timed out"),
+            None
+        );
         assert_eq!(end(&mut troubled, &orders), None);
-        assert_eq!(end(&mut troubled, &users).as_deref(), Some("kubernetes: the API server answers again"));
+        assert_eq!(
+            end(&mut troubled, &users).as_deref(),
+            Some("kubernetes: the API server answers again")
+        );
         assert_eq!(end(&mut troubled, &users), None);
 
         let own = begin(&mut troubled, &orders, OutageScope::Service, "forbidden");
-        assert_eq!(own.as_deref(), Some("kubernetes: the pods of orders.shop are not followed: forbidden"));
-        assert_eq!(begin(&mut troubled, &orders, OutageScope::Service, "forbidden"), None);
+        assert_eq!(
+            own.as_deref(),
+            Some("kubernetes: the pods of orders.shop are not followed: forbidden")
+        );
+        assert_eq!(
+            begin(&mut troubled, &orders, OutageScope::Service, "forbidden"),
+            None
+        );
         assert!(begin(&mut troubled, &users, OutageScope::Service, "forbidden").is_some());
-        assert_eq!(end(&mut troubled, &orders).as_deref(), Some("kubernetes: the pods of orders.shop are followed again"));
+        assert_eq!(
+            end(&mut troubled, &orders).as_deref(),
+            Some("kubernetes: the pods of orders.shop are followed again")
+        );
     }
 }

@@ -1,6 +1,8 @@
 //! Watches the pods of Kubernetes Services. Each Service has one watch, however many `[service.NAME]` sections use its pods as endpoints.
 
-use super::{ApiServer, outage_log::OutageLog, service_changes::ServiceReads, service_watch::ServiceWatch};
+use super::{
+    ApiServer, outage_log::OutageLog, service_changes::ServiceReads, service_watch::ServiceWatch,
+};
 use crate::telemetry::problems::{FoundProblems, ProblemKind};
 use actors::service::pods::ServicePods;
 use cluster::{BoxFuture, World, lock};
@@ -39,18 +41,28 @@ impl Drop for PodWatch {
 impl PodWatches {
     pub(crate) fn report_problems(&self, found: &mut FoundProblems) {
         for service in self.outages.unwatched() {
-            found.add(ProblemKind::KubernetesFailing, service, "its pods cannot be watched; the node's log has the reason");
+            found.add(
+                ProblemKind::KubernetesFailing,
+                service,
+                "its pods cannot be watched; the node's log has the reason",
+            );
         }
     }
 
     pub fn new(world: Arc<dyn World>) -> Self {
-        Self { world, watches: Mutex::default(), outages: Arc::default() }
+        Self {
+            world,
+            watches: Mutex::default(),
+            outages: Arc::default(),
+        }
     }
 
     /// Watches the Kubernetes Services that this configuration names, and waits a while until the pods of new ones are known. Existing
     /// watches continue, because their configuration is still live.
     pub async fn begin(&self, gateway: &GatewayConfig) {
-        let Some(api) = &gateway.kubernetes else { return };
+        let Some(api) = &gateway.kubernetes else {
+            return;
+        };
         let new: Vec<_> = {
             let mut watches = self.lock();
             let mut new = Vec::new();
@@ -58,11 +70,16 @@ impl PodWatches {
                 let key = (api.clone(), service.clone());
                 if let Some(watch) = watches.get(&key).filter(|watch| !watch.task.is_finished()) {
                     watch.reads.set_wanted(ports);
-                    watch.reads.read_if_a_port_is_missing(watch.pods.borrow().as_deref());
+                    watch
+                        .reads
+                        .read_if_a_port_is_missing(watch.pods.borrow().as_deref());
                     continue;
                 }
                 // What another API server has said of the Service counts until this one answers.
-                let known = watches.iter().find(|((_, other), _)| other == service).and_then(|(_, watch)| watch.pods.borrow().clone());
+                let known = watches
+                    .iter()
+                    .find(|((_, other), _)| other == service)
+                    .and_then(|(_, watch)| watch.pods.borrow().clone());
                 let watch = self.start(&key, known, Arc::default());
                 watch.reads.set_wanted(ports);
                 new.push(watch.pods.clone());
@@ -70,16 +87,22 @@ impl PodWatches {
             }
             new
         };
-        let is_known = |pods: &Option<Arc<ServicePods>>| pods.as_ref().is_some_and(|pods| pods.trouble().is_none());
-        let answered = join_all(new.into_iter().map(|mut pods| async move { drop(pods.wait_for(is_known).await) }));
+        let is_known = |pods: &Option<Arc<ServicePods>>| {
+            pods.as_ref().is_some_and(|pods| pods.trouble().is_none())
+        };
+        let answered = join_all(
+            new.into_iter()
+                .map(|mut pods| async move { drop(pods.wait_for(is_known).await) }),
+        );
         // What is unknown by then arrives later.
         let _ = timeout(FIRST_PODS, answered).await;
     }
 
     /// Stops watching the pods of Kubernetes Services that the configuration does not name.
     pub fn retain(&self, gateway: &GatewayConfig) {
-        let is_wanted =
-            |(api, service): &WatchedService| gateway.kubernetes.as_ref() == Some(api) && wanted(gateway).any(|it| it == service);
+        let is_wanted = |(api, service): &WatchedService| {
+            gateway.kubernetes.as_ref() == Some(api) && wanted(gateway).any(|it| it == service)
+        };
         self.lock().retain(|watched, _| {
             let kept = is_wanted(watched);
             if !kept {
@@ -90,7 +113,11 @@ impl PodWatches {
     }
 
     /// What is known of the pods of a Service. `None` before the first response.
-    pub(crate) fn known(&self, gateway: &GatewayConfig, service: &KubernetesService) -> Option<Arc<ServicePods>> {
+    pub(crate) fn known(
+        &self,
+        gateway: &GatewayConfig,
+        service: &KubernetesService,
+    ) -> Option<Arc<ServicePods>> {
         let key = (gateway.kubernetes.clone()?, service.clone());
         self.lock().get(&key)?.pods.borrow().clone()
     }
@@ -115,16 +142,34 @@ impl PodWatches {
         });
         Box::pin(async move {
             let mut pods = pods?;
-            let changed = pods.wait_for(|pods| pods.is_some() && *pods != known).await.ok()?;
+            let changed = pods
+                .wait_for(|pods| pods.is_some() && *pods != known)
+                .await
+                .ok()?;
             changed.clone()
         })
     }
 
-    fn start(&self, (api, service): &WatchedService, known: Option<Arc<ServicePods>>, reads: Arc<ServiceReads>) -> PodWatch {
+    fn start(
+        &self,
+        (api, service): &WatchedService,
+        known: Option<Arc<ServicePods>>,
+        reads: Arc<ServiceReads>,
+    ) -> PodWatch {
         let (sender, pods) = watch::channel(known);
-        let watch =
-            ServiceWatch::new(self.world.clone(), ApiServer::from(api), service.clone(), sender, self.outages.clone(), reads.clone());
-        PodWatch { pods, reads, task: tokio::spawn(watch.run()) }
+        let watch = ServiceWatch::new(
+            self.world.clone(),
+            ApiServer::from(api),
+            service.clone(),
+            sender,
+            self.outages.clone(),
+            reads.clone(),
+        );
+        PodWatch {
+            pods,
+            reads,
+            task: tokio::spawn(watch.run()),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<WatchedService, PodWatch>> {
@@ -133,13 +178,22 @@ impl PodWatches {
 }
 
 fn wanted(gateway: &GatewayConfig) -> impl Iterator<Item = &KubernetesService> {
-    gateway.services.iter().flat_map(|service| &service.pods).map(|pods| &pods.service)
+    gateway
+        .services
+        .iter()
+        .flat_map(|service| &service.pods)
+        .map(|pods| &pods.service)
 }
 
-fn wanted_ports(gateway: &GatewayConfig) -> BTreeMap<&KubernetesService, Vec<KubernetesServicePort>> {
+fn wanted_ports(
+    gateway: &GatewayConfig,
+) -> BTreeMap<&KubernetesService, Vec<KubernetesServicePort>> {
     let mut ports: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for pods in gateway.services.iter().flat_map(|service| &service.pods) {
-        ports.entry(&pods.service).or_default().push(pods.port.clone());
+        ports
+            .entry(&pods.service)
+            .or_default()
+            .push(pods.port.clone());
     }
     ports
 }

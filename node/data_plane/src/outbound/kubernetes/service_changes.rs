@@ -5,7 +5,8 @@
 //! overwrites a newer one. While the Service cannot be watched, it is fetched every [`POLL`] for as long as it lacks a configured port.
 
 use super::{
-    ApiError, Collection, KubernetesApi, ListPage, SILENCE_MAX, STABLE, WatchEvent, outage_log::OutageLog, service_watch::WATCH_DURATION,
+    ApiError, Collection, KubernetesApi, ListPage, SILENCE_MAX, STABLE, WatchEvent,
+    outage_log::OutageLog, service_watch::WATCH_DURATION,
 };
 use actors::service::pods::ServicePods;
 use arc_swap::ArcSwap;
@@ -71,16 +72,36 @@ impl ServiceChanges {
         loop {
             let begun = self.world.now();
             let is_forbidden = self.watch().await.is_err_and(|error| error.is_forbidden());
-            failures = if self.world.now().saturating_duration_since(begun) >= STABLE { 0 } else { failures + 1 };
+            failures = if self.world.now().saturating_duration_since(begun) >= STABLE {
+                0
+            } else {
+                failures + 1
+            };
             // An account that may not read the pods either has been reported for that.
-            let has_pods = self.pods.borrow().as_ref().is_some_and(|pods| pods.trouble().is_none());
-            refusals = if is_forbidden && has_pods { refusals + 1 } else { 0 };
+            let has_pods = self
+                .pods
+                .borrow()
+                .as_ref()
+                .is_some_and(|pods| pods.trouble().is_none());
+            refusals = if is_forbidden && has_pods {
+                refusals + 1
+            } else {
+                0
+            };
             if refusals == REFUSALS_MAX {
                 self.outages.advise_watch(&self.service);
             }
             if failures > 0 {
-                let longest = if refusals >= REFUSALS_MAX { FORBIDDEN_WAIT_MAX } else { RETRY_WAIT_MAX };
-                let _ = timeout(backoff(failures, self.world.random_u64(), RETRY_WAIT_MIN, longest), self.poll()).await;
+                let longest = if refusals >= REFUSALS_MAX {
+                    FORBIDDEN_WAIT_MAX
+                } else {
+                    RETRY_WAIT_MAX
+                };
+                let _ = timeout(
+                    backoff(failures, self.world.random_u64(), RETRY_WAIT_MIN, longest),
+                    self.poll(),
+                )
+                .await;
             }
         }
     }
@@ -95,7 +116,10 @@ impl ServiceChanges {
             only_metadata: false,
         };
         let list = ListPage::read(self.api.get(&service.page_target(PAGE, None)).await?)?;
-        let mut events = self.api.watch(&service, &list.version, WATCH_DURATION).await?;
+        let mut events = self
+            .api
+            .watch(&service, &list.version, WATCH_DURATION)
+            .await?;
         // It may have changed between two watches.
         self.reads.due.notify_one();
         while let Some(event) = events.next(SILENCE_MAX).await? {
@@ -108,7 +132,8 @@ impl ServiceChanges {
 
     async fn poll(&self) -> Infallible {
         loop {
-            self.reads.read_if_a_port_is_missing(self.pods.borrow().as_deref());
+            self.reads
+                .read_if_a_port_is_missing(self.pods.borrow().as_deref());
             sleep(POLL).await;
         }
     }

@@ -47,7 +47,15 @@ impl ServiceWatch {
         reads: Arc<ServiceReads>,
     ) -> Self {
         let api = Arc::new(KubernetesApi::new(world.clone(), server));
-        Self { world, api, service, pods, outages, reads, has_warned: false }
+        Self {
+            world,
+            api,
+            service,
+            pods,
+            outages,
+            reads,
+            has_warned: false,
+        }
     }
 
     /// Follows the Service and its EndpointSlices until the task is aborted.
@@ -72,7 +80,9 @@ impl ServiceWatch {
                 Err(error) => Err(error),
             };
             match done {
-                Ok(()) if self.world.now().saturating_duration_since(begun) >= STABLE => failures = 0,
+                Ok(()) if self.world.now().saturating_duration_since(begun) >= STABLE => {
+                    failures = 0
+                }
                 Ok(()) => failures += 1,
                 Err(error) => {
                     failures += 1;
@@ -80,7 +90,13 @@ impl ServiceWatch {
                 }
             }
             if failures > 0 {
-                sleep(backoff(failures, self.world.random_u64(), RETRY_WAIT_MIN, RETRY_WAIT_MAX)).await;
+                sleep(backoff(
+                    failures,
+                    self.world.random_u64(),
+                    RETRY_WAIT_MIN,
+                    RETRY_WAIT_MAX,
+                ))
+                .await;
             }
         }
     }
@@ -91,7 +107,11 @@ impl ServiceWatch {
         let mut slices = Vec::new();
         let mut next = None;
         let version = loop {
-            let page = ListPage::read(self.api.get(&self.slices().page_target(PAGE, next.as_deref())).await?)?;
+            let page = ListPage::read(
+                self.api
+                    .get(&self.slices().page_target(PAGE, next.as_deref()))
+                    .await?,
+            )?;
             slices.extend(page.items.iter().filter_map(|slice| self.read_slice(slice)));
             if page.next.is_none() || slices.len() >= SLICES_MAX {
                 break page.version;
@@ -107,8 +127,16 @@ impl ServiceWatch {
 
     /// Applies the changes since `version` until the watch ends. Fails if it cannot be opened, or reports an error.
     async fn follow(&mut self, version: &str) -> Result<(), ApiError> {
-        let exists = self.pods.borrow().as_ref().is_some_and(|pods| pods.exists());
-        let duration = if exists { WATCH_DURATION } else { MISSING_WATCH_DURATION };
+        let exists = self
+            .pods
+            .borrow()
+            .as_ref()
+            .is_some_and(|pods| pods.exists());
+        let duration = if exists {
+            WATCH_DURATION
+        } else {
+            MISSING_WATCH_DURATION
+        };
         let mut events = match self.api.watch(&self.slices(), version, duration).await {
             Err(error) if error.is_too_old() => return Ok(()),
             opened => opened?,
@@ -118,7 +146,8 @@ impl ServiceWatch {
         self.report_existence();
         let mut heard = self.world.now();
         loop {
-            let patience = SILENCE_MAX.saturating_sub(self.world.now().saturating_duration_since(heard));
+            let patience =
+                SILENCE_MAX.saturating_sub(self.world.now().saturating_duration_since(heard));
             let event = tokio::select! {
                 biased;
                 event = events.next(patience) => event,
@@ -135,14 +164,26 @@ impl ServiceWatch {
                     }
                 }
                 Ok(Some(WatchEvent::Deleted(slice))) => {
-                    self.change(|pods| pods.remove_slice(slice["metadata"]["name"].as_str().unwrap_or_default()));
+                    self.change(|pods| {
+                        pods.remove_slice(slice["metadata"]["name"].as_str().unwrap_or_default())
+                    });
                 }
                 Ok(Some(WatchEvent::Bookmark)) => {}
                 // The next list shows whether the API server is away.
                 Ok(None) | Err(ApiError::Http(_)) => return Ok(()),
-                Err(error) => return if error.is_too_old() { Ok(()) } else { Err(error) },
+                Err(error) => {
+                    return if error.is_too_old() {
+                        Ok(())
+                    } else {
+                        Err(error)
+                    };
+                }
             }
-            let is_outdated = self.pods.borrow().as_ref().is_some_and(|pods| pods.is_service_outdated());
+            let is_outdated = self
+                .pods
+                .borrow()
+                .as_ref()
+                .is_some_and(|pods| pods.is_service_outdated());
             if is_outdated {
                 self.update_service().await?;
             }
@@ -159,7 +200,10 @@ impl ServiceWatch {
     /// Fetches the Service from the API server. Returns `None` if there is no such Service.
     async fn read_service(&self) -> Result<Option<Value>, ApiError> {
         let KubernetesService { namespace, name } = &self.service;
-        let read = self.api.get(&format!("/api/v1/namespaces/{namespace}/services/{name}")).await;
+        let read = self
+            .api
+            .get(&format!("/api/v1/namespaces/{namespace}/services/{name}"))
+            .await;
         match read {
             Err(error) if error.is_not_found() => Ok(None),
             read => read.map(Some),
@@ -170,7 +214,9 @@ impl ServiceWatch {
         let KubernetesService { namespace, name } = &self.service;
         Collection {
             path: format!("/apis/discovery.k8s.io/v1/namespaces/{namespace}/endpointslices"),
-            selector: Some(format!("labelSelector=kubernetes.io%2Fservice-name%3D{name}")),
+            selector: Some(format!(
+                "labelSelector=kubernetes.io%2Fservice-name%3D{name}"
+            )),
             only_metadata: false,
         }
     }
@@ -180,7 +226,10 @@ impl ServiceWatch {
         if let Err(why) = &read
             && !std::mem::replace(&mut self.has_warned, true)
         {
-            log::write_line(format_args!("kubernetes: some endpoints of {} are not used: {why}", self.service));
+            log::write_line(format_args!(
+                "kubernetes: some endpoints of {} are not used: {why}",
+                self.service
+            ));
         }
         read.ok()
     }
@@ -199,12 +248,21 @@ impl ServiceWatch {
         let why = error.to_string();
         let now = self.world.now();
         self.change(|pods| pods.set_trouble(&why, now));
-        let scope = if error.is_forbidden() { OutageScope::Service } else { OutageScope::Server };
+        let scope = if error.is_forbidden() {
+            OutageScope::Service
+        } else {
+            OutageScope::Server
+        };
         self.outages.fail(&self.service, scope, &why);
     }
 
     fn report_existence(&self) {
-        if self.pods.borrow().as_ref().is_some_and(|pods| pods.exists()) {
+        if self
+            .pods
+            .borrow()
+            .as_ref()
+            .is_some_and(|pods| pods.exists())
+        {
             self.outages.recover(&self.service);
         } else {
             self.outages.miss(&self.service);

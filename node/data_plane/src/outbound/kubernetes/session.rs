@@ -35,29 +35,53 @@ impl ApiSession {
     }
 
     /// Sends a Kubernetes object to the API server. A PATCH is a merge patch.
-    pub async fn send(&mut self, method: Method, path: &str, object: &Value) -> Result<Value, ApiError> {
+    pub async fn send(
+        &mut self,
+        method: Method,
+        path: &str,
+        object: &Value,
+    ) -> Result<Value, ApiError> {
         self.exchange(method, path, Some(object), false).await
     }
 
-    async fn exchange(&mut self, method: Method, path: &str, object: Option<&Value>, only_metadata: bool) -> Result<Value, ApiError> {
+    async fn exchange(
+        &mut self,
+        method: Method,
+        path: &str,
+        object: Option<&Value>,
+        only_metadata: bool,
+    ) -> Result<Value, ApiError> {
         let world = &*self.api.world;
         let now = self.api.world.now();
-        let kept =
-            self.open.take().filter(|(_, connection, since)| connection.is_open() && now.saturating_duration_since(*since) < AGE_MAX);
+        let kept = self.open.take().filter(|(_, connection, since)| {
+            connection.is_open() && now.saturating_duration_since(*since) < AGE_MAX
+        });
         let (prepared, mut connection, since) = match kept {
             Some(kept) => kept,
             None => {
                 let prepared = self.api.prepare().await?;
-                let connection = prepared.target().keep_open(world, TIMEOUT).await.map_err(ApiError::Http)?;
+                let connection = prepared
+                    .target()
+                    .keep_open(world, TIMEOUT)
+                    .await
+                    .map_err(ApiError::Http)?;
                 (prepared, connection, now)
             }
         };
         let mut request = prepared.request(method, path, object)?;
         if only_metadata {
-            request.headers_mut().insert(header::ACCEPT, HeaderValue::from_static(METADATA_LIST));
+            request
+                .headers_mut()
+                .insert(header::ACCEPT, HeaderValue::from_static(METADATA_LIST));
         }
-        let sent = tokio::time::timeout(TIMEOUT, connection.send(request, BodyLimit::Whole(RESPONSE_MAX))).await;
-        let response = sent.unwrap_or(Err(HttpClientError::TimedOut)).map_err(ApiError::Http)?;
+        let sent = tokio::time::timeout(
+            TIMEOUT,
+            connection.send(request, BodyLimit::Whole(RESPONSE_MAX)),
+        )
+        .await;
+        let response = sent
+            .unwrap_or(Err(HttpClientError::TimedOut))
+            .map_err(ApiError::Http)?;
         self.open = Some((prepared, connection, since));
         answer(&response)
     }

@@ -27,10 +27,17 @@ pub enum WatchEvent {
 }
 
 impl WatchStream {
-    pub(super) async fn begin(mut stream: ResponseStream, within: Duration) -> Result<Self, ApiError> {
+    pub(super) async fn begin(
+        mut stream: ResponseStream,
+        within: Duration,
+    ) -> Result<Self, ApiError> {
         let status = stream.status;
         if status.is_success() {
-            return Ok(Self { stream, buffer: Vec::new(), version: None });
+            return Ok(Self {
+                stream,
+                buffer: Vec::new(),
+                version: None,
+            });
         }
         let mut body = Vec::new();
         while let Ok(Some(data)) = stream.next(within).await {
@@ -39,7 +46,10 @@ impl WatchStream {
                 break;
             }
         }
-        Err(ApiError::refused(status, &serde_json::from_slice(&body).unwrap_or_default()))
+        Err(ApiError::refused(
+            status,
+            &serde_json::from_slice(&body).unwrap_or_default(),
+        ))
     }
 
     /// The next event, or `None` at the end of the watch, which the server ends after a while. `within` bounds the wait for it.
@@ -65,16 +75,25 @@ impl WatchStream {
 }
 
 fn read_event(line: &[u8], version: &mut Option<String>) -> Result<WatchEvent, ApiError> {
-    let mut event: Value = serde_json::from_slice(line).map_err(|error| ApiError::Invalid(error.to_string()))?;
+    let mut event: Value =
+        serde_json::from_slice(line).map_err(|error| ApiError::Invalid(error.to_string()))?;
     let object = event["object"].take();
-    *version = object["metadata"]["resourceVersion"].as_str().map(String::from).or(version.take());
+    *version = object["metadata"]["resourceVersion"]
+        .as_str()
+        .map(String::from)
+        .or(version.take());
     match event["type"].as_str() {
         Some("ADDED" | "MODIFIED") => Ok(WatchEvent::Present(object)),
         Some("DELETED") => Ok(WatchEvent::Deleted(object)),
         Some("BOOKMARK") => Ok(WatchEvent::Bookmark),
         Some("ERROR") => {
-            let code = object["code"].as_u64().and_then(|code| http::StatusCode::from_u16(u16::try_from(code).ok()?).ok());
-            Err(code.map_or_else(|| ApiError::Invalid("an error without a status".into()), |code| ApiError::refused(code, &object)))
+            let code = object["code"]
+                .as_u64()
+                .and_then(|code| http::StatusCode::from_u16(u16::try_from(code).ok()?).ok());
+            Err(code.map_or_else(
+                || ApiError::Invalid("an error without a status".into()),
+                |code| ApiError::refused(code, &object),
+            ))
         }
         other => Err(ApiError::Invalid(format!("an event of type {other:?}"))),
     }
@@ -92,13 +111,18 @@ mod tests {
             Ok(WatchEvent::Bookmark) => "bookmark".to_string(),
             Err(error) => error.to_string(),
         };
-        assert_eq!(read(r#"{"type":"ADDED","object":{"a":1}}"#), r#"present {"a":1}"#);
+        assert_eq!(
+            read(r#"{"type":"ADDED","object":{"a":1}}"#),
+            r#"present {"a":1}"#
+        );
         assert_eq!(read(r#"{"type":"MODIFIED","object":{}}"#), "present {}");
         assert_eq!(read(r#"{"type":"DELETED","object":{}}"#), "deleted {}");
         assert_eq!(read(r#"{"type":"BOOKMARK","object":{}}"#), "bookmark");
-        let gone =
-            r#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"too old resource version: 1 (9)"}}"#;
-        assert_eq!(read(gone), "the API server answers 410 Gone: too old resource version: 1 (9)");
+        let gone = r#"{"type":"ERROR","object":{"kind":"Status","code":410,"reason":"Expired","message":"too old resource version: 1 (9)"}}"#;
+        assert_eq!(
+            read(gone),
+            "the API server answers 410 Gone: too old resource version: 1 (9)"
+        );
         assert!(read("<html>").starts_with("the API server's response is not valid"));
         assert!(read(r#"{"type":"NEW"}"#).contains("an event of type"));
     }

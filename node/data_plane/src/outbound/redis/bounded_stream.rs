@@ -43,22 +43,41 @@ impl ReplyAllowance {
 
 impl BoundedStream {
     pub(super) fn new(stream: BoxStream, purpose: RedisPurpose) -> Self {
-        Self { purpose, stream, allowance: ReplyAllowance(Arc::new(SPARE.into())) }
+        Self {
+            purpose,
+            stream,
+            allowance: ReplyAllowance(Arc::new(SPARE.into())),
+        }
     }
 }
 
 impl AsyncRead for BoundedStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<Result<()>> {
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
-        let left = self.allowance.0.load(Relaxed).checked_sub(buf.filled().len() - before);
-        self.allowance.0.store(left.ok_or_else(|| Error::other("it sends more than was asked for"))?, Relaxed);
+        let left = self
+            .allowance
+            .0
+            .load(Relaxed)
+            .checked_sub(buf.filled().len() - before);
+        self.allowance.0.store(
+            left.ok_or_else(|| Error::other("it sends more than was asked for"))?,
+            Relaxed,
+        );
         Poll::Ready(Ok(()))
     }
 }
 
 impl AsyncWrite for BoundedStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<Result<usize>> {
         let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf))?;
         let allowance = match self.purpose {
             RedisPurpose::Limits => (self.allowance.0.load(Relaxed) + written).min(ALLOWANCE_MAX),
@@ -88,8 +107,15 @@ mod tests {
         let mut node = BoundedStream::new(Box::new(node), RedisPurpose::Limits);
         let mut received = vec![0; 3 * SPARE];
         node.write_all(&[0; SPARE]).await.expect("there is room");
-        store.write_all(&[0; 3 * SPARE]).await.expect("there is room");
-        node.read_exact(&mut received[..2 * SPARE]).await.expect("so much was asked for");
-        node.read_exact(&mut received[..1]).await.expect_err("and no more");
+        store
+            .write_all(&[0; 3 * SPARE])
+            .await
+            .expect("there is room");
+        node.read_exact(&mut received[..2 * SPARE])
+            .await
+            .expect("so much was asked for");
+        node.read_exact(&mut received[..1])
+            .await
+            .expect_err("and no more");
     }
 }

@@ -33,13 +33,23 @@ pub(super) struct SlotMap {
 }
 
 impl<'a> ClusterNodes<'a> {
-    pub(super) fn new(sign_in: SignIn<'a>, dialer: RedisDialer<'a>, known: &'a Mutex<SlotMap>) -> Self {
-        Self { sign_in, dialer, known }
+    pub(super) fn new(
+        sign_in: SignIn<'a>,
+        dialer: RedisDialer<'a>,
+        known: &'a Mutex<SlotMap>,
+    ) -> Self {
+        Self {
+            sign_in,
+            dialer,
+            known,
+        }
     }
 
     /// Learns the nodes from the server in use. Returns `false` if it is in no cluster, or does not tell.
     pub(super) async fn learn(&self, link: &RedisLink, server: &RedisServer) -> bool {
-        let Ok(answer) = timeout(PROBE_TIMEOUT, self.ask(link, server)).await else { return true };
+        let Ok(answer) = timeout(PROBE_TIMEOUT, self.ask(link, server)).await else {
+            return true;
+        };
         let is_cluster = answer.is_ok();
         if !answer.as_ref().is_err_and(redis::RedisError::is_io_error) {
             *lock(self.known) = answer.unwrap_or_default();
@@ -52,20 +62,33 @@ impl<'a> ClusterNodes<'a> {
         loop {
             sleep(ASK_PAUSE).await;
             let known = lock(self.known).clone();
-            let is_other = |server: &RedisServer| *server != silent.server && !(is_in_use && known.owner.as_ref() == Some(server));
-            let others: Vec<_> = known.nodes.values().filter(|server| is_other(server)).cloned().collect();
+            let is_other = |server: &RedisServer| {
+                *server != silent.server && !(is_in_use && known.owner.as_ref() == Some(server))
+            };
+            let others: Vec<_> = known
+                .nodes
+                .values()
+                .filter(|server| is_other(server))
+                .cloned()
+                .collect();
             if others.is_empty() {
                 return pending().await;
             }
             let first = self.dialer.world.random_u64() as usize % others.len();
             let mut answers = FuturesUnordered::new();
             for at in (first..).take(ASKED_AT_ONCE.min(others.len())) {
-                let target = RedisTarget { server: others[at % others.len()].clone(), configured: silent.configured.clone() };
+                let target = RedisTarget {
+                    server: others[at % others.len()].clone(),
+                    configured: silent.configured.clone(),
+                };
                 answers.push(timeout(PROBE_TIMEOUT, self.dial_and_ask(target)));
             }
             while let Some(answer) = answers.next().await {
                 // Another cluster may have got the address of a node.
-                let map = answer.ok().flatten().filter(|map| map.nodes.keys().any(|id| known.nodes.contains_key(id)));
+                let map = answer
+                    .ok()
+                    .flatten()
+                    .filter(|map| map.nodes.keys().any(|id| known.nodes.contains_key(id)));
                 if let Some(owner) = map.and_then(|map| map.owner).filter(is_other) {
                     return owner;
                 }
@@ -75,7 +98,11 @@ impl<'a> ClusterNodes<'a> {
 
     async fn dial_and_ask(&self, target: RedisTarget) -> Option<SlotMap> {
         let login = self.sign_in.login().await.ok()?;
-        let (link, driver) = self.dialer.dial(self.sign_in, &target, &login, RedisPurpose::Limits).await.ok()?;
+        let (link, driver) = self
+            .dialer
+            .dial(self.sign_in, &target, &login, RedisPurpose::Limits)
+            .await
+            .ok()?;
         tokio::select! {
             biased;
             answer = self.ask(&link, &target.server) => answer.ok(),
@@ -85,9 +112,16 @@ impl<'a> ClusterNodes<'a> {
 
     async fn ask(&self, link: &RedisLink, server: &RedisServer) -> RedisResult<SlotMap> {
         let mut commands = link.commands.clone();
-        let slot = redis::cmd("CLUSTER").arg("KEYSLOT").arg(redis_key(self.sign_in.settings, "")).query_async(&mut commands).await?;
+        let slot = redis::cmd("CLUSTER")
+            .arg("KEYSLOT")
+            .arg(redis_key(self.sign_in.settings, ""))
+            .query_async(&mut commands)
+            .await?;
         link.allowance.expect_long_reply();
-        let ranges: Vec<Vec<Value>> = redis::cmd("CLUSTER").arg("SLOTS").query_async(&mut commands).await?;
+        let ranges: Vec<Vec<Value>> = redis::cmd("CLUSTER")
+            .arg("SLOTS")
+            .query_async(&mut commands)
+            .await?;
         Ok(SlotMap::read(&ranges, slot, server))
     }
 }
@@ -96,14 +130,26 @@ impl SlotMap {
     /// Reads the reply to `CLUSTER SLOTS`: for each range its first and last slot, its primary, and its replicas.
     fn read(ranges: &[Vec<Value>], slot: i64, by: &RedisServer) -> Self {
         let node = |value: &Value| {
-            let [host, Value::Int(port), id, ..] = value.as_sequence()? else { return None };
+            let [host, Value::Int(port), id, ..] = value.as_sequence()? else {
+                return None;
+            };
             // No host stands for that of the node that replies, and `?` for one that is not known.
-            let host = Some(from_redis_value_ref::<Option<String>>(host).ok()?.unwrap_or_default()).filter(|host| host != "?")?;
-            Some((from_redis_value_ref::<String>(id).ok()?, redirect_target(&format!("{host}:{port}"), by)?))
+            let host = Some(
+                from_redis_value_ref::<Option<String>>(host)
+                    .ok()?
+                    .unwrap_or_default(),
+            )
+            .filter(|host| host != "?")?;
+            Some((
+                from_redis_value_ref::<String>(id).ok()?,
+                redirect_target(&format!("{host}:{port}"), by)?,
+            ))
         };
         let mut map = Self::default();
         for range in ranges {
-            let [Value::Int(first), Value::Int(last), nodes @ ..] = &range[..] else { continue };
+            let [Value::Int(first), Value::Int(last), nodes @ ..] = &range[..] else {
+                continue;
+            };
             if (*first..=*last).contains(&slot) {
                 map.owner = nodes.first().and_then(node).map(|(_, server)| server);
             }

@@ -4,7 +4,8 @@
 //! The clients for Sentinel and Redis Cluster in the `redis` crate open their own sockets, so only its connection and its replies are used.
 
 use super::{
-    ENDED, PROBE_INTERVAL, PROBE_TIMEOUT, RedisConnection, RedisDialer, RedisPurpose, RedisStore, UNEXPECTED_REPLY,
+    ENDED, PROBE_INTERVAL, PROBE_TIMEOUT, RedisConnection, RedisDialer, RedisPurpose, RedisStore,
+    UNEXPECTED_REPLY,
     cluster_nodes::ClusterNodes,
     dialer::{RedisLink, RedisTarget},
     log_change, parse_reply, redirect_target, redis_key,
@@ -27,7 +28,8 @@ use tokio::{
 
 /// The Lua script that probes the Redis connection for queues. It fails on a replica, but succeeds on a server that is out of memory,
 /// because messages still have to be consumed from that. Its reply has the same form as that of [`TAKE`].
-static QUEUE_PROBE: LazyLock<Script> = LazyLock::new(|| Script::new("redis.call('DEL', KEYS[1]) return {1, 0}"));
+static QUEUE_PROBE: LazyLock<Script> =
+    LazyLock::new(|| Script::new("redis.call('DEL', KEYS[1]) return {1, 0}"));
 
 /// How many redirections of a Redis Cluster are followed in a row.
 const REDIRECTS_MAX: u32 = 4;
@@ -62,13 +64,25 @@ impl RedisStore {
                 self.changed.notified().await;
                 continue;
             };
-            tokens =
-                settings.credentials.as_ref().and_then(|credentials| TokenKeeper::of(credentials, tokens.as_ref(), dialer.world.now()));
-            let sign_in = SignIn { settings: &settings, tokens: tokens.as_deref(), world: dialer.world };
+            tokens = settings.credentials.as_ref().and_then(|credentials| {
+                TokenKeeper::of(credentials, tokens.as_ref(), dialer.world.now())
+            });
+            let sign_in = SignIn {
+                settings: &settings,
+                tokens: tokens.as_deref(),
+                world: dialer.world,
+            };
             let sentinels = Sentinels::new(self, sign_in, dialer);
             learned.take_if(|(servers, _)| *servers != settings.servers);
-            let (_, slots) = learned.get_or_insert_with(|| (settings.servers.clone(), Default::default()));
-            let connector = Connector { store: self, sign_in, dialer, sentinels, nodes: ClusterNodes::new(sign_in, dialer, slots) };
+            let (_, slots) =
+                learned.get_or_insert_with(|| (settings.servers.clone(), Default::default()));
+            let connector = Connector {
+                store: self,
+                sign_in,
+                dialer,
+                sentinels,
+                nodes: ClusterNodes::new(sign_in, dialer, slots),
+            };
             tokio::select! {
                 biased;
                 () = self.changed.notified() => self.connection.store(None),
@@ -88,8 +102,14 @@ impl Connector<'_> {
         // Other settings may fail for another reason, which gets a line of its own.
         let mut has_reported = false;
         let (again, meanwhile) = match self.store.purpose {
-            RedisPurpose::Limits => ("counts limits again", "each node counts these limits by itself"),
-            RedisPurpose::Responses => ("holds cached responses again", "each node fetches for its own cache"),
+            RedisPurpose::Limits => (
+                "counts limits again",
+                "each node counts these limits by itself",
+            ),
+            RedisPurpose::Responses => (
+                "holds cached responses again",
+                "each node fetches for its own cache",
+            ),
             RedisPurpose::Queues => ("holds queues again", "their routes answer 503"),
         };
         let mut redirected = None;
@@ -124,9 +144,14 @@ impl Connector<'_> {
                 ServerFailure::Moved(to) => format!("too many redirections, the last to {to}"),
                 ServerFailure::Failed(why) => why,
             };
-            self.store.last_failure.store(Some(Arc::new(format!("redis {}: {why}", target.server))));
+            self.store
+                .last_failure
+                .store(Some(Arc::new(format!("redis {}: {why}", target.server))));
             if !has_reported {
-                log_change(&target.server, &format!("{why}; {meanwhile} until it replies"));
+                log_change(
+                    &target.server,
+                    &format!("{why}; {meanwhile} until it replies"),
+                );
                 has_reported = true;
                 *is_reported = true;
             }
@@ -135,20 +160,33 @@ impl Connector<'_> {
                 biased;
                 () = self.sentinels.until_switch_from(&target.server) => None,
                 () = sleep(retries.next_delay()) => None,
-                server = self.nodes.other_owner(&target, false) => Some(RedisTarget { server, configured: target.configured.clone() }),
+                server = self.nodes.other_owner(&target, false) => {
+                    Some(RedisTarget {
+                        server,
+                        configured: target.configured.clone(),
+                    })
+                }
             };
         }
     }
 
     /// Opens one connection, and keeps it in use until it fails.
-    async fn run_connection(&self, target: &RedisTarget, on_stable: impl FnOnce()) -> Result<Infallible, ServerFailure> {
+    async fn run_connection(
+        &self,
+        target: &RedisTarget,
+        on_stable: impl FnOnce(),
+    ) -> Result<Infallible, ServerFailure> {
         let server = &target.server;
         let login = self.sign_in.login().await?;
-        let (link, mut driver) = self.dialer.dial(self.sign_in, target, &login, self.store.purpose).await?;
+        let (link, mut driver) = self
+            .dialer
+            .dial(self.sign_in, target, &login, self.store.purpose)
+            .await?;
         let proved = async {
             // The first probe also loads the script, which may take longer.
             self.probe(&link.commands, server, PROBE_TIMEOUT).await?;
-            self.probe(&link.commands, server, self.sign_in.settings.wait).await
+            self.probe(&link.commands, server, self.sign_in.settings.wait)
+                .await
         };
         tokio::select! {
             biased;
@@ -167,21 +205,43 @@ impl Connector<'_> {
         self.store.last_failure.store(None);
         tokio::select! {
             biased;
-            () = connection.given_up.notified() => Err(connection.failure.get().cloned().unwrap_or_default().into()),
+            () = connection.given_up.notified() => {
+                Err(connection.failure.get().cloned().unwrap_or_default().into())
+            }
             () = driver => Err(ServerFailure::Failed(ENDED.into())),
             failed = self.keep_probing(&link, target, on_stable) => failed,
-            never = self.sign_in.stay_signed_in(link.commands.clone(), server, login) => match never {},
+            never = self.sign_in.stay_signed_in(link.commands.clone(), server, login) => {
+                match never {}
+            }
         }
     }
 
-    async fn keep_probing(&self, link: &RedisLink, target: &RedisTarget, on_stable: impl FnOnce()) -> Result<Infallible, ServerFailure> {
+    async fn keep_probing(
+        &self,
+        link: &RedisLink,
+        target: &RedisTarget,
+        on_stable: impl FnOnce(),
+    ) -> Result<Infallible, ServerFailure> {
         let world = self.dialer.world;
         let mut on_stable = Some(on_stable);
         let mut learnt_at = world.now();
-        let mut may_be_cluster = self.sign_in.settings.sentinel.is_none() && self.nodes.learn(link, &target.server).await;
+        let mut may_be_cluster = self.sign_in.settings.sentinel.is_none()
+            && self.nodes.learn(link, &target.server).await;
         loop {
-            let _ = timeout(if may_be_cluster { CLUSTER_PROBE_INTERVAL } else { PROBE_INTERVAL }, self.store.doubted.notified()).await;
-            self.unless_replaced(target, self.probe(&link.commands, &target.server, PROBE_TIMEOUT)).await?;
+            let _ = timeout(
+                if may_be_cluster {
+                    CLUSTER_PROBE_INTERVAL
+                } else {
+                    PROBE_INTERVAL
+                },
+                self.store.doubted.notified(),
+            )
+            .await;
+            self.unless_replaced(
+                target,
+                self.probe(&link.commands, &target.server, PROBE_TIMEOUT),
+            )
+            .await?;
             if world.now() >= learnt_at + PROBE_INTERVAL {
                 if let Some(on_stable) = on_stable.take() {
                     on_stable();
@@ -201,29 +261,56 @@ impl Connector<'_> {
         tokio::select! {
             biased;
             result = probe => result,
-            owner = self.nodes.other_owner(target, self.store.is_connected()) => Err(ServerFailure::Moved(owner)),
+            owner = self.nodes.other_owner(target, self.store.is_connected()) => {
+                Err(ServerFailure::Moved(owner))
+            }
         }
     }
 
     /// Checks that a Redis server replies within `limit`, by running a script on a key that only probes use.
-    async fn probe(&self, link: &MultiplexedConnection, server: &RedisServer, limit: Duration) -> Result<(), ServerFailure> {
+    async fn probe(
+        &self,
+        link: &MultiplexedConnection,
+        server: &RedisServer,
+        limit: Duration,
+    ) -> Result<(), ServerFailure> {
         let settings = self.sign_in.settings;
         let mut script = self.store.script.prepare_invoke();
         let mut limit = limit;
         if self.store.purpose == RedisPurpose::Queues {
             (script, limit) = (QUEUE_PROBE.prepare_invoke(), settings.wait.max(limit));
         }
-        script.key(redis_key(settings, "probe")).arg(1).arg(1_000_000).arg(1).arg(1);
+        script
+            .key(redis_key(settings, "probe"))
+            .arg(1)
+            .arg(1_000_000)
+            .arg(1)
+            .arg(1);
         let reply = timeout(limit, script.invoke_async::<Vec<i64>>(&mut link.clone())).await;
         let reply = reply.map_err(|_| format!("it does not reply within {limit:?}"))?;
-        let reply = reply.map_err(|error| match error.redirect_node().and_then(|(to, _)| redirect_target(to, server)) {
-            Some(to) => ServerFailure::Moved(to),
-            None if settings.sentinel.is_none() && error.detail().is_some_and(|it| it.starts_with("unknown command")) => {
-                ServerFailure::Failed("it runs no scripts; if it is a Sentinel, write the name of the primary into `sentinel`".into())
+        let reply = reply.map_err(|error| {
+            match error
+                .redirect_node()
+                .and_then(|(to, _)| redirect_target(to, server))
+            {
+                Some(to) => ServerFailure::Moved(to),
+                None if settings.sentinel.is_none()
+                    && error
+                        .detail()
+                        .is_some_and(|it| it.starts_with("unknown command")) =>
+                {
+                    ServerFailure::Failed(
+                        "it runs no scripts; if it is a Sentinel, write the name of the primary \
+                         into `sentinel`"
+                            .into(),
+                    )
+                }
+                None => ServerFailure::Failed(error.to_string()),
             }
-            None => ServerFailure::Failed(error.to_string()),
         })?;
-        parse_reply(&reply, 1).map(|_| ()).ok_or_else(|| ServerFailure::Failed(UNEXPECTED_REPLY.into()))
+        parse_reply(&reply, 1)
+            .map(|_| ())
+            .ok_or_else(|| ServerFailure::Failed(UNEXPECTED_REPLY.into()))
     }
 }
 

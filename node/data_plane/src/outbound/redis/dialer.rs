@@ -44,7 +44,10 @@ pub(super) struct RedisTarget {
 
 impl RedisTarget {
     pub(super) fn configured(server: &RedisServer) -> Self {
-        Self { server: server.clone(), configured: server.host.clone() }
+        Self {
+            server: server.clone(),
+            configured: server.host.clone(),
+        }
     }
 }
 
@@ -71,20 +74,50 @@ impl RedisDialer<'_> {
             .set_response_timeout(Some(PROBE_TIMEOUT.max(settings.wait)))
             .set_connection_timeout(Some(PROBE_TIMEOUT));
         let info = login.connection_info();
-        let greeted = timeout(PROBE_TIMEOUT, MultiplexedConnection::new_with_config(&info, stream, config)).await;
-        let (link, driver) = greeted.map_err(|_| "it does not reply".to_string())?.map_err(|error| match error.kind() {
-            redis::ErrorKind::AuthenticationFailed => sign_in.failed(login, &error),
-            _ => error.to_string(),
-        })?;
-        Ok((RedisLink { commands: link, allowance }, Box::pin(driver)))
+        let greeted = timeout(
+            PROBE_TIMEOUT,
+            MultiplexedConnection::new_with_config(&info, stream, config),
+        )
+        .await;
+        let (link, driver) = greeted
+            .map_err(|_| "it does not reply".to_string())?
+            .map_err(|error| match error.kind() {
+                redis::ErrorKind::AuthenticationFailed => sign_in.failed(login, &error),
+                _ => error.to_string(),
+            })?;
+        Ok((
+            RedisLink {
+                commands: link,
+                allowance,
+            },
+            Box::pin(driver),
+        ))
     }
 
-    async fn open(self, settings: &RedisConfig, RedisTarget { server, configured }: &RedisTarget) -> Result<BoxStream, String> {
-        let located = LocatedEndpoint::from_configuration(Endpoint::new(settings.tls, server.host.clone(), server.port));
-        let target = ConnectTarget::new(&located, EndpointProtocol::H1, self.upstreams.name_servers.for_part(ConnectingPart::Redis));
+    async fn open(
+        self,
+        settings: &RedisConfig,
+        RedisTarget { server, configured }: &RedisTarget,
+    ) -> Result<BoxStream, String> {
+        let located = LocatedEndpoint::from_configuration(Endpoint::new(
+            settings.tls,
+            server.host.clone(),
+            server.port,
+        ));
+        let target = ConnectTarget::new(
+            &located,
+            EndpointProtocol::H1,
+            self.upstreams.name_servers.for_part(ConnectingPart::Redis),
+        );
         let load = |name: Option<Arc<str>>| {
-            load_tls(settings, name, self.roots, &|path| read_file(settings, self.world, path), self.world.wall_time())
-                .map_err(|error| error.to_string())
+            load_tls(
+                settings,
+                name,
+                self.roots,
+                &|path| read_file(settings, self.world, path),
+                self.world.wall_time(),
+            )
+            .map_err(|error| error.to_string())
         };
         // A name comes first, because a proxy before the shards may choose one by it.
         let (first, second) = match server.host.parse::<IpAddr>() {
@@ -92,29 +125,63 @@ impl RedisDialer<'_> {
             Err(_) => (None, Some(configured.clone())),
         };
         let tls = load(first)?;
-        let dialed = match target.dial(self.world, tls.as_ref(), ConnectionPurpose::Requests, PROBE_TIMEOUT).await {
+        let dialed = match target
+            .dial(
+                self.world,
+                tls.as_ref(),
+                ConnectionPurpose::Requests,
+                PROBE_TIMEOUT,
+            )
+            .await
+        {
             Err(error @ ConnectError::Tls(_)) if server.host != *configured => {
                 let tls = load(second)?;
-                target.dial(self.world, tls.as_ref(), ConnectionPurpose::Requests, PROBE_TIMEOUT).await.map_err(|_| error)
+                target
+                    .dial(
+                        self.world,
+                        tls.as_ref(),
+                        ConnectionPurpose::Requests,
+                        PROBE_TIMEOUT,
+                    )
+                    .await
+                    .map_err(|_| error)
             }
             dialed => dialed,
         };
-        dialed.map(|dialed| dialed.stream).map_err(|error| error.to_string())
+        dialed
+            .map(|dialed| dialed.stream)
+            .map_err(|error| error.to_string())
     }
 }
 
 /// Reads the certificates and keys that `[redis]` names. Blocks.
-pub fn check_files(settings: &RedisConfig, roots: &SystemRoots, world: &dyn World) -> Result<(), TlsError> {
+pub fn check_files(
+    settings: &RedisConfig,
+    roots: &SystemRoots,
+    world: &dyn World,
+) -> Result<(), TlsError> {
     let wall = world.wall_time();
     let read = |path: &Path| read_file(settings, world, path);
     load_tls(settings, None, roots, &read, wall)?;
-    let tokens = settings.credentials.as_ref().and_then(|credentials| TokenKeeper::of(credentials, None, world.now()));
-    tokens.map_or(Ok(()), |tokens| tokens.load_tls(roots, &read, wall).map(drop))
+    let tokens = settings
+        .credentials
+        .as_ref()
+        .and_then(|credentials| TokenKeeper::of(credentials, None, world.now()));
+    tokens.map_or(Ok(()), |tokens| {
+        tokens.load_tls(roots, &read, wall).map(drop)
+    })
 }
 
 /// Reads a file that `[redis]` names, from its document or from the disk. Blocks.
-pub(super) fn read_file(settings: &RedisConfig, world: &dyn World, path: &Path) -> std::io::Result<Vec<u8>> {
-    settings.carried.read(path).unwrap_or_else(|| world.disk().read(path))
+pub(super) fn read_file(
+    settings: &RedisConfig,
+    world: &dyn World,
+    path: &Path,
+) -> std::io::Result<Vec<u8>> {
+    settings
+        .carried
+        .read(path)
+        .unwrap_or_else(|| world.disk().read(path))
 }
 
 /// Loads the TLS settings for Redis. `None` for connections without TLS. Without a `server_name`, the certificate has to have the host that
@@ -126,6 +193,14 @@ fn load_tls(
     read: ReadFile<'_>,
     wall: SystemTime,
 ) -> Result<Option<UpstreamTls>, TlsError> {
-    let files = EndpointTls { ca: settings.ca.clone(), identity: settings.identity.clone(), server_name, check: None };
-    settings.tls.then(|| UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall)).transpose()
+    let files = EndpointTls {
+        ca: settings.ca.clone(),
+        identity: settings.identity.clone(),
+        server_name,
+        check: None,
+    };
+    settings
+        .tls
+        .then(|| UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall))
+        .transpose()
 }

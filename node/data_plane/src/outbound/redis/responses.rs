@@ -123,18 +123,34 @@ impl SharedKey {
         while self.world.now() < until {
             let asked = self.world.now();
             let mut script = SCRIPTS[0].prepare_invoke();
-            script.key(self.response_key(self.key.key)).key(self.lock_key()).arg(u8::from(self.key.needs_public));
-            script.arg(micros(asked.saturating_duration_since(question.newer_than))).arg(LOCKED_FOR.as_millis() as u64);
+            script
+                .key(self.response_key(self.key.key))
+                .key(self.lock_key())
+                .arg(u8::from(self.key.needs_public));
+            script
+                .arg(micros(asked.saturating_duration_since(question.newer_than)))
+                .arg(LOCKED_FOR.as_millis() as u64);
             let mut link = self.connection.link.clone();
-            let reply = timeout(question.wait, script.invoke_async::<(String, i64, Vec<u8>)>(&mut link)).await;
-            let reply = reply.map_err(|_| format!("a reply takes longer than `[cache] wait`, which is {:?}", question.wait))?;
+            let reply = timeout(
+                question.wait,
+                script.invoke_async::<(String, i64, Vec<u8>)>(&mut link),
+            )
+            .await;
+            let reply = reply.map_err(|_| {
+                format!(
+                    "a reply takes longer than `[cache] wait`, which is {:?}",
+                    question.wait
+                )
+            })?;
             let (word, number, sealed) = reply.map_err(|error| error.to_string())?;
             match word.as_str() {
                 "wait" => sleep(pause).await,
                 "unstorable" => return Ok(TierAnswer::Unstorable),
                 "found" => {
                     let began = asked.checked_sub(Duration::from_micros(number.unsigned_abs()));
-                    return Ok(began.and_then(|began| self.open(sealed, began)).map_or(TierAnswer::Nothing, TierAnswer::Found));
+                    return Ok(began
+                        .and_then(|began| self.open(sealed, began))
+                        .map_or(TierAnswer::Nothing, TierAnswer::Found));
                 }
                 "fetch" => {
                     let (end, ended) = oneshot::channel();
@@ -153,38 +169,78 @@ impl SharedKey {
         let result = loop {
             match timeout(RENEW_INTERVAL, &mut ended).await {
                 Ok(result) => break result.ok(),
-                Err(_) if self.write(lock, &lock.to_string(), LOCKED_FOR, Vec::new()).await => {}
+                Err(_)
+                    if self
+                        .write(lock, &lock.to_string(), LOCKED_FOR, Vec::new())
+                        .await => {}
                 Err(_) => return,
             }
         };
         match result {
             Some(Ok(response)) => {
-                let fresh_for = response.freshness.lifetime.saturating_sub(response.freshness.initial_age).min(HELD_MAX);
-                let mut items = vec![(response.variant, response.freshness.is_public, SharedItem::Response(response.clone()))];
-                items.extend((!response.vary.is_empty()).then(|| (response.key, true, SharedItem::Varies(response.vary.clone()))));
+                let fresh_for = response
+                    .freshness
+                    .lifetime
+                    .saturating_sub(response.freshness.initial_age)
+                    .min(HELD_MAX);
+                let mut items = vec![(
+                    response.variant,
+                    response.freshness.is_public,
+                    SharedItem::Response(response.clone()),
+                )];
+                items.extend((!response.vary.is_empty()).then(|| {
+                    (
+                        response.key,
+                        true,
+                        SharedItem::Varies(response.vary.clone()),
+                    )
+                }));
                 self.write(lock, "", fresh_for, items).await
             }
-            Some(Err(failure @ FetchFailure::Unstorable(_))) => self.write(lock, "unstorable", failure.remembered_for(), Vec::new()).await,
-            Some(Err(failure)) => self.write(lock, "failed", failure.remembered_for(), Vec::new()).await,
+            Some(Err(failure @ FetchFailure::Unstorable(_))) => {
+                self.write(lock, "unstorable", failure.remembered_for(), Vec::new())
+                    .await
+            }
+            Some(Err(failure)) => {
+                self.write(lock, "failed", failure.remembered_for(), Vec::new())
+                    .await
+            }
             None => self.write(lock, "", Duration::ZERO, Vec::new()).await,
         };
     }
 
     /// Sets the fetch lock in Redis to `next` and stores the cached responses, all expiring after `time`. Returns whether Redis has
     /// confirmed it.
-    async fn write(&self, lock: i64, next: &str, time: Duration, items: Vec<(CacheKey, bool, SharedItem)>) -> bool {
+    async fn write(
+        &self,
+        lock: i64,
+        next: &str,
+        time: Duration,
+        items: Vec<(CacheKey, bool, SharedItem)>,
+    ) -> bool {
         let mut script = SCRIPTS[1].prepare_invoke();
         let millis = time.as_millis().max(1) as u64;
         script.key(self.lock_key()).arg(lock).arg(next).arg(millis);
         let has_responses = !items.is_empty();
         for (key, is_public, item) in items {
-            script.key(self.response_key(key)).arg(u8::from(is_public)).arg(millis).arg(self.seal(key, &item));
+            script
+                .key(self.response_key(key))
+                .arg(u8::from(is_public))
+                .arg(millis)
+                .arg(self.seal(key, &item));
         }
         // The connection has a time limit for each command.
-        let written = script.invoke_async::<i64>(&mut self.connection.link.clone()).await;
+        let written = script
+            .invoke_async::<i64>(&mut self.connection.link.clone())
+            .await;
         if has_responses {
-            let refusal = written.as_ref().err().filter(|error| error.code().is_some());
-            self.connection.refused_write.store(refusal.map(|error| Arc::new(format!("it stores no responses: {error}"))));
+            let refusal = written
+                .as_ref()
+                .err()
+                .filter(|error| error.code().is_some());
+            self.connection
+                .refused_write
+                .store(refusal.map(|error| Arc::new(format!("it stores no responses: {error}"))));
         }
         written.is_ok()
     }
@@ -194,22 +250,36 @@ impl SharedKey {
         let random = [(); 2].map(|()| self.world.random_u64().to_le_bytes());
         let nonce: [u8; NONCE_LEN] = std::array::from_fn(|at| random.as_flattened()[at]);
         let mut sealed = Vec::from(item.encode());
-        let done = self.cipher().seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::from(key.to_le_bytes()), &mut sealed);
+        let done = self.cipher().seal_in_place_append_tag(
+            Nonce::assume_unique_for_key(nonce),
+            Aad::from(key.to_le_bytes()),
+            &mut sealed,
+        );
         done.expect("a response is not too long for the cipher");
         sealed.extend(nonce);
         sealed
     }
 
     fn open(&self, mut sealed: Vec<u8>, began: Instant) -> Option<SharedItem> {
-        let nonce = Nonce::try_assume_unique_for_key(&sealed.split_off(sealed.len().checked_sub(NONCE_LEN)?)).ok()?;
-        let length = self.cipher().open_in_place(nonce, Aad::from(self.key.key.to_le_bytes()), &mut sealed).ok()?.len();
+        let nonce = Nonce::try_assume_unique_for_key(
+            &sealed.split_off(sealed.len().checked_sub(NONCE_LEN)?),
+        )
+        .ok()?;
+        let length = self
+            .cipher()
+            .open_in_place(nonce, Aad::from(self.key.key.to_le_bytes()), &mut sealed)
+            .ok()?
+            .len();
         sealed.truncate(length);
         SharedItem::decode(sealed.into(), began, &self.cache)
     }
 
     /// Returns the cipher for cached responses: AES-GCM-SIV, which stays safe with random nonces however many responses there are.
     fn cipher(&self) -> LessSafeKey {
-        LessSafeKey::new(UnboundKey::new(&AES_256_GCM_SIV, &self.secret.encryption).expect("the key has the cipher's length"))
+        LessSafeKey::new(
+            UnboundKey::new(&AES_256_GCM_SIV, &self.secret.encryption)
+                .expect("the key has the cipher's length"),
+        )
     }
 
     fn response_key(&self, key: CacheKey) -> String {

@@ -63,7 +63,13 @@ impl<'a> Sentinels<'a> {
     pub(super) fn new(store: &'a RedisStore, sign_in: SignIn<'a>, dialer: RedisDialer<'a>) -> Self {
         store.sentinel_failure.store(None);
         let heard = Mutex::new(vec![Heard::default(); sign_in.settings.servers.len()]);
-        Self { store, sign_in, dialer, heard, followed: watch::Sender::new(None) }
+        Self {
+            store,
+            sign_in,
+            dialer,
+            heard,
+            followed: watch::Sender::new(None),
+        }
     }
 
     /// Waits until there is a primary to write to. `None` without `sentinel`.
@@ -74,23 +80,35 @@ impl<'a> Sentinels<'a> {
         loop {
             let answer = followed.borrow_and_update().clone();
             if let Some(answer) = answer.as_ref().filter(|answer| !answer.is_leaving) {
-                return Some(RedisTarget { server: answer.primary.clone(), configured });
+                return Some(RedisTarget {
+                    server: answer.primary.clone(),
+                    configured,
+                });
             }
             if timeout(SWITCH_MAX, followed.changed()).await.is_err() && answer.is_some() {
-                self.store.last_failure.store(Some(Arc::new(format!("redis: the Sentinels have not finished the failover of `{name}`"))));
+                self.store.last_failure.store(Some(Arc::new(format!(
+                    "redis: the Sentinels have not finished the failover of `{name}`"
+                ))));
             }
         }
     }
 
     pub(super) async fn until_switch_from(&self, server: &RedisServer) {
-        let has_switched = |answer: &Option<Answer>| answer.as_ref().is_some_and(|it| it.is_leaving || it.primary != *server);
+        let has_switched = |answer: &Option<Answer>| {
+            answer
+                .as_ref()
+                .is_some_and(|it| it.is_leaving || it.primary != *server)
+        };
         // The sender lives as long as `self`.
         let _ = self.followed.subscribe().wait_for(has_switched).await;
     }
 
     pub(super) async fn follow(&self) -> Infallible {
-        let Some(sentinel) = &self.sign_in.settings.sentinel else { return pending().await };
-        let all = (0..self.sign_in.settings.servers.len()).map(|number| Box::pin(self.keep_asking(number, sentinel)));
+        let Some(sentinel) = &self.sign_in.settings.sentinel else {
+            return pending().await;
+        };
+        let all = (0..self.sign_in.settings.servers.len())
+            .map(|number| Box::pin(self.keep_asking(number, sentinel)));
         futures_util::future::select_all(all).await.0
     }
 
@@ -102,16 +120,44 @@ impl<'a> Sentinels<'a> {
         }
     }
 
-    async fn run_connection(&self, number: usize, sentinel: &RedisSentinel) -> Result<Infallible, String> {
+    async fn run_connection(
+        &self,
+        number: usize,
+        sentinel: &RedisSentinel,
+    ) -> Result<Infallible, String> {
         let target = RedisTarget::configured(&self.sign_in.settings.servers[number]);
-        let sign_in = SignIn { tokens: None, ..self.sign_in };
-        let (link, driver) = self.dialer.dial(sign_in, &target, &RedisLogin::at_sentinel(sentinel), RedisPurpose::Limits).await?;
+        let sign_in = SignIn {
+            tokens: None,
+            ..self.sign_in
+        };
+        let (link, driver) = self
+            .dialer
+            .dial(
+                sign_in,
+                &target,
+                &RedisLogin::at_sentinel(sentinel),
+                RedisPurpose::Limits,
+            )
+            .await?;
         let is_for_queues = self.store.purpose == RedisPurpose::Queues;
         let asking = async {
             loop {
-                let answer = timeout(PROBE_TIMEOUT, ask(&link, &sentinel.name)).await.or(Err("it does not reply"))??;
-                self.note(number, Ok(Answer { is_leaving: answer.is_leaving && is_for_queues, ..answer }));
-                sleep(if is_for_queues { QUEUES_INTERVAL } else { INTERVAL }).await;
+                let answer = timeout(PROBE_TIMEOUT, ask(&link, &sentinel.name))
+                    .await
+                    .or(Err("it does not reply"))??;
+                self.note(
+                    number,
+                    Ok(Answer {
+                        is_leaving: answer.is_leaving && is_for_queues,
+                        ..answer
+                    }),
+                );
+                sleep(if is_for_queues {
+                    QUEUES_INTERVAL
+                } else {
+                    INTERVAL
+                })
+                .await;
             }
         };
         tokio::select! {
@@ -134,10 +180,16 @@ impl<'a> Sentinels<'a> {
             }
             Err(why) => {
                 if !had_failed {
-                    log_change(server, &format!("this Sentinel does not name the primary: {why}"));
+                    log_change(
+                        server,
+                        &format!("this Sentinel does not name the primary: {why}"),
+                    );
                 }
                 if heard.iter().all(|it| it.has_failed) {
-                    let failure = Arc::new(format!("no Sentinel names the primary, so a failover is not followed; {server}: {why}"));
+                    let failure = Arc::new(format!(
+                        "no Sentinel names the primary, so a failover is not followed; {server}: \
+                         {why}"
+                    ));
                     if before.is_none() {
                         self.store.last_failure.store(Some(failure.clone()));
                     }
@@ -145,7 +197,9 @@ impl<'a> Sentinels<'a> {
                 }
             }
         }
-        if let Some(latest) = latest(&heard, before.as_ref(), now).filter(|latest| before.as_ref() != Some(latest)) {
+        if let Some(latest) =
+            latest(&heard, before.as_ref(), now).filter(|latest| before.as_ref() != Some(latest))
+        {
             if before.is_some_and(|before| before.primary != latest.primary) {
                 log_change(&latest.primary, "the Sentinels have made it the primary");
             }
@@ -159,10 +213,17 @@ fn latest<'h>(heard: &'h [Heard], followed: Option<&Answer>, now: Instant) -> Op
     if heard.iter().any(|it| it.answer.is_none() && !it.has_failed) {
         return None;
     }
-    let recent = heard.iter().flat_map(|it| &it.answer).filter(|(_, at)| now < *at + ANSWER_KEPT);
-    recent
-        .map(|(answer, _)| answer)
-        .max_by_key(|it| (it.epoch, it.is_leaving, followed.is_some_and(|followed| followed.primary == it.primary)))
+    let recent = heard
+        .iter()
+        .flat_map(|it| &it.answer)
+        .filter(|(_, at)| now < *at + ANSWER_KEPT);
+    recent.map(|(answer, _)| answer).max_by_key(|it| {
+        (
+            it.epoch,
+            it.is_leaving,
+            followed.is_some_and(|followed| followed.primary == it.primary),
+        )
+    })
 }
 
 async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
@@ -172,20 +233,45 @@ async fn ask(link: &RedisLink, name: &str) -> Result<Answer, String> {
         _ => error.to_string(),
     };
     link.allowance.expect_long_reply();
-    let state: BTreeMap<String, String> = redis::cmd("SENTINEL").arg(("MASTER", name)).query_async(&mut commands).await.map_err(failed)?;
+    let state: BTreeMap<String, String> = redis::cmd("SENTINEL")
+        .arg(("MASTER", name))
+        .query_async(&mut commands)
+        .await
+        .map_err(failed)?;
     let field = |name: &str| state.get(name).map_or("", String::as_str);
-    let (Ok(epoch), Ok(port)) = (field("config-epoch").parse(), field("port").parse()) else { return Err(UNEXPECTED_REPLY.into()) };
-    let old = RedisServer { host: field("ip").into(), port };
+    let (Ok(epoch), Ok(port)) = (field("config-epoch").parse(), field("port").parse()) else {
+        return Err(UNEXPECTED_REPLY.into());
+    };
+    let old = RedisServer {
+        host: field("ip").into(),
+        port,
+    };
     if !field("flags").contains("failover_in_progress") {
-        return Ok(Answer { epoch, primary: old, is_leaving: false });
+        return Ok(Answer {
+            epoch,
+            primary: old,
+            is_leaving: false,
+        });
     }
     // From the promotion until the end of the failover, the state has the new epoch and the old address.
-    let named = redis::cmd("SENTINEL").arg(("GET-MASTER-ADDR-BY-NAME", name)).query_async::<(String, u16)>(&mut commands).await;
+    let named = redis::cmd("SENTINEL")
+        .arg(("GET-MASTER-ADDR-BY-NAME", name))
+        .query_async::<(String, u16)>(&mut commands)
+        .await;
     let (host, port) = named.map_err(failed)?;
-    let primary = RedisServer { host: host.into(), port };
+    let primary = RedisServer {
+        host: host.into(),
+        port,
+    };
     // A promotion between the two replies gives the new address with the old epoch, which the other Sentinels must not outrank.
-    let is_promoted = ["reconf_", "update_"].iter().any(|step| field("failover-state").starts_with(step));
-    Ok(Answer { epoch, is_leaving: primary == old || !is_promoted, primary })
+    let is_promoted = ["reconf_", "update_"]
+        .iter()
+        .any(|step| field("failover-state").starts_with(step));
+    Ok(Answer {
+        epoch,
+        is_leaving: primary == old || !is_promoted,
+        primary,
+    })
 }
 
 #[cfg(test)]
@@ -198,15 +284,34 @@ mod tests {
         let start = Instant::now();
         let now = start + ANSWER_KEPT;
         let said = |epoch, port, is_leaving, at| {
-            let answer = Answer { epoch, primary: RedisServer { host: "a".into(), port }, is_leaving };
-            Heard { answer: Some((answer, at)), has_failed: false }
+            let answer = Answer {
+                epoch,
+                primary: RedisServer {
+                    host: "a".into(),
+                    port,
+                },
+                is_leaving,
+            };
+            Heard {
+                answer: Some((answer, at)),
+                has_failed: false,
+            }
         };
-        let chosen = |other: Heard| latest(&[other, said(1, 1, false, now)], None, now).map(|it| (it.primary.port, it.is_leaving));
+        let chosen = |other: Heard| {
+            latest(&[other, said(1, 1, false, now)], None, now)
+                .map(|it| (it.primary.port, it.is_leaving))
+        };
         assert_eq!(chosen(said(2, 2, false, now)), Some((2, false)));
         assert_eq!(chosen(said(1, 1, true, now)), Some((1, true)));
         assert_eq!(chosen(said(0, 2, true, now)), Some((1, false)));
         assert_eq!(chosen(said(2, 2, false, start)), Some((1, false)));
-        assert_eq!(chosen(Heard { answer: None, has_failed: true }), Some((1, false)));
+        assert_eq!(
+            chosen(Heard {
+                answer: None,
+                has_failed: true
+            }),
+            Some((1, false))
+        );
         assert_eq!(chosen(Heard::default()), None);
     }
 }

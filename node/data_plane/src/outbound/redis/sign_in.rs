@@ -33,11 +33,32 @@ pub(super) struct RedisLogin {
 
 impl SignIn<'_> {
     pub(super) async fn fetch_tokens(self, dialer: RedisDialer<'_>) -> Infallible {
-        let Some(tokens) = self.tokens else { return pending().await };
-        let RedisDialer { world, roots, upstreams, proxy } = dialer;
+        let Some(tokens) = self.tokens else {
+            return pending().await;
+        };
+        let RedisDialer {
+            world,
+            roots,
+            upstreams,
+            proxy,
+        } = dialer;
         let name_servers = &upstreams.name_servers.for_part(ConnectingPart::Redis);
-        let fetcher = TokenFetcher { holder: "[redis]", tokens, world, name_servers, proxy };
-        fetcher.run(|| tokens.load_tls(roots, &|path| super::dialer::read_file(self.settings, world, path), world.wall_time())).await
+        let fetcher = TokenFetcher {
+            holder: "[redis]",
+            tokens,
+            world,
+            name_servers,
+            proxy,
+        };
+        fetcher
+            .run(|| {
+                tokens.load_tls(
+                    roots,
+                    &|path| super::dialer::read_file(self.settings, world, path),
+                    world.wall_time(),
+                )
+            })
+            .await
     }
 
     /// Returns the user and the password or access token with which a new Redis connection authenticates. Fails if there is no usable
@@ -50,16 +71,31 @@ impl SignIn<'_> {
                 database: self.settings.database,
             });
         };
-        let token = timeout(TOKEN_WAIT, tokens.next_token(None, self.world)).await.map_err(|_| {
-            format!("there is no token to sign in with: {}", tokens.last_error().as_deref().unwrap_or("its endpoint does not answer"))
-        })?;
+        let token = timeout(TOKEN_WAIT, tokens.next_token(None, self.world))
+            .await
+            .map_err(|_| {
+                format!(
+                    "there is no token to sign in with: {}",
+                    tokens
+                        .last_error()
+                        .as_deref()
+                        .unwrap_or("its endpoint does not answer")
+                )
+            })?;
         self.token_login(token)
     }
 
     /// Authenticates a Redis connection again with each renewed access token. A refusal leaves the connection signed in as it was, so it
     /// stays in use.
-    pub(super) async fn stay_signed_in(self, mut link: MultiplexedConnection, server: &RedisServer, login: RedisLogin) -> Infallible {
-        let Some(tokens) = self.tokens else { return pending().await };
+    pub(super) async fn stay_signed_in(
+        self,
+        mut link: MultiplexedConnection,
+        server: &RedisServer,
+        login: RedisLogin,
+    ) -> Infallible {
+        let Some(tokens) = self.tokens else {
+            return pending().await;
+        };
         let (mut accepted, mut is_reported) = (login.password, false);
         loop {
             let token = tokens.next_token(accepted.as_ref(), self.world).await;
@@ -67,7 +103,10 @@ impl SignIn<'_> {
                 Ok(()) => (accepted, is_reported) = (Some(token), false),
                 Err(why) => {
                     if !std::mem::replace(&mut is_reported, true) {
-                        log_change(server, &format!("{why}; the connection keeps its previous token"));
+                        log_change(
+                            server,
+                            &format!("{why}; the connection keeps its previous token"),
+                        );
                     }
                     sleep(PROBE_INTERVAL).await;
                 }
@@ -78,35 +117,61 @@ impl SignIn<'_> {
     /// Describes why signing in to Redis has failed, and triggers a renewal if an access token was refused. The server's error text is then
     /// left out, because it may quote the token.
     pub(super) fn failed(self, login: &RedisLogin, error: &RedisError) -> String {
-        let (Some(tokens), Some(user), Some(token), Some(code)) = (self.tokens, &login.user, &login.password, error.code()) else {
+        let (Some(tokens), Some(user), Some(token), Some(code)) =
+            (self.tokens, &login.user, &login.password, error.code())
+        else {
             return error.to_string();
         };
         tokens.token_refused(token, self.world.now());
         format!(
-            "it refuses the token of user {user} ({code}): give this identity access to the Redis, and ask for a token that is meant for it"
+            "it refuses the token of user {user} ({code}): give this identity access to the Redis, \
+             and ask for a token that is meant for it"
         )
     }
 
-    async fn send_token(self, link: &mut MultiplexedConnection, token: &Secret) -> Result<(), String> {
+    async fn send_token(
+        self,
+        link: &mut MultiplexedConnection,
+        token: &Secret,
+    ) -> Result<(), String> {
         let login = self.token_login(token.clone())?;
-        let sent = redis::cmd("AUTH").arg(login.user.as_deref()).arg(token.reveal()).exec_async(link).await;
+        let sent = redis::cmd("AUTH")
+            .arg(login.user.as_deref())
+            .arg(token.reveal())
+            .exec_async(link)
+            .await;
         sent.map_err(|error| self.failed(&login, &error))
     }
 
     fn token_login(self, token: Secret) -> Result<RedisLogin, String> {
-        let user = self.settings.user.clone().or_else(|| object_id(token.reveal()));
-        let user = user.ok_or("the token has no object id (`oid`) to sign in as: write `user` into [redis]")?;
-        Ok(RedisLogin { user: Some(user), password: Some(token), database: self.settings.database })
+        let user = self
+            .settings
+            .user
+            .clone()
+            .or_else(|| object_id(token.reveal()));
+        let user = user
+            .ok_or("the token has no object id (`oid`) to sign in as: write `user` into [redis]")?;
+        Ok(RedisLogin {
+            user: Some(user),
+            password: Some(token),
+            database: self.settings.database,
+        })
     }
 }
 
 impl RedisLogin {
     pub(super) fn at_sentinel(sentinel: &RedisSentinel) -> Self {
-        Self { user: sentinel.user.clone(), password: sentinel.password.clone(), database: 0 }
+        Self {
+            user: sentinel.user.clone(),
+            password: sentinel.password.clone(),
+            database: 0,
+        }
     }
 
     pub(super) fn connection_info(&self) -> RedisConnectionInfo {
-        let mut info = RedisConnectionInfo::default().set_db(self.database.into()).set_skip_set_lib_name();
+        let mut info = RedisConnectionInfo::default()
+            .set_db(self.database.into())
+            .set_skip_set_lib_name();
         if let Some(user) = &self.user {
             info = info.set_username(user);
         }
@@ -119,8 +184,13 @@ impl RedisLogin {
 
 /// Returns the `oid` claim of a JWT without verifying the signature, which Redis does.
 fn object_id(token: &str) -> Option<Arc<str>> {
-    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?.trim_end_matches('=')).ok()?;
-    serde_json::from_slice::<Value>(&claims).ok()?["oid"].as_str().filter(|id| !id.is_empty()).map(Arc::from)
+    let claims = BASE64_URL_SAFE_NO_PAD
+        .decode(token.split('.').nth(1)?.trim_end_matches('='))
+        .ok()?;
+    serde_json::from_slice::<Value>(&claims).ok()?["oid"]
+        .as_str()
+        .filter(|id| !id.is_empty())
+        .map(Arc::from)
 }
 
 #[cfg(test)]
@@ -130,8 +200,17 @@ mod tests {
     #[test]
     fn the_user_is_the_object_id_of_a_token_that_has_one() {
         let jwt = |claims: &str| format!("e30.{}.c2ln", BASE64_URL_SAFE_NO_PAD.encode(claims));
-        assert_eq!(object_id(&jwt(r#"{"sub":"a","oid":"1-2"}"#)).as_deref(), Some("1-2"));
-        for token in [jwt(r#"{"sub":"a"}"#), jwt(r#"{"oid":""}"#), jwt("[]"), "opaque".into(), "a.?.c".into()] {
+        assert_eq!(
+            object_id(&jwt(r#"{"sub":"a","oid":"1-2"}"#)).as_deref(),
+            Some("1-2")
+        );
+        for token in [
+            jwt(r#"{"sub":"a"}"#),
+            jwt(r#"{"oid":""}"#),
+            jwt("[]"),
+            "opaque".into(),
+            "a.?.c".into(),
+        ] {
             assert_eq!(object_id(&token), None, "{token}");
         }
     }

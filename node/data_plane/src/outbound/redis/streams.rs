@@ -85,7 +85,8 @@ end
 return taken
 ";
 
-static SCRIPTS: LazyLock<[Script; 4]> = LazyLock::new(|| [ADD, SETTLE, TAKE_DEAD, READ].map(Script::new));
+static SCRIPTS: LazyLock<[Script; 4]> =
+    LazyLock::new(|| [ADD, SETTLE, TAKE_DEAD, READ].map(Script::new));
 
 const GROUP: &str = "shoal";
 
@@ -144,10 +145,24 @@ struct Reader<'a> {
 
 impl RedisQueue<'_> {
     fn streams(&self) -> Result<Streams, String> {
-        let failure = || self.store.last_failure.load().as_deref().map_or(NO_CONNECTION.into(), String::clone);
-        let (settings, connection) = self.store.settings.load_full().zip(self.store.connection.load_full()).ok_or_else(failure)?;
+        let failure = || {
+            self.store
+                .last_failure
+                .load()
+                .as_deref()
+                .map_or(NO_CONNECTION.into(), String::clone)
+        };
+        let (settings, connection) = self
+            .store
+            .settings
+            .load_full()
+            .zip(self.store.connection.load_full())
+            .ok_or_else(failure)?;
         let key = |ending| redis_key(&settings, &format!("queue:{}{ending}", self.queue.name));
-        Ok(Streams { link: connection.link.clone(), keys: [key(""), key(":dead")] })
+        Ok(Streams {
+            link: connection.link.clone(),
+            keys: [key(""), key(":dead")],
+        })
     }
 
     /// Whether the first connection to Redis, or that to its next primary, is still being opened.
@@ -172,16 +187,35 @@ impl RedisQueue<'_> {
         let mut script = SCRIPTS[0].prepare_invoke();
         let id = message.message_id();
         let former = key.map_or(message.message_id(), |(_, former)| former.id);
-        let fingerprints = key.map(|(own, former)| [own, former.fingerprint].map(|it| it.to_string())).unwrap_or_default();
-        script.key(&keys).key(&[id, former].map(|id| format!("{}:id:{id}", keys[0]))).arg(length).arg(&fingerprints);
-        let texts = [("id", Some(&message.id)), ("group", message.group.as_ref()), ("content-type", message.content_type.as_ref())];
-        for field in texts.into_iter().filter_map(|(name, text)| Some((name, text?))) {
+        let fingerprints = key
+            .map(|(own, former)| [own, former.fingerprint].map(|it| it.to_string()))
+            .unwrap_or_default();
+        script
+            .key(&keys)
+            .key(&[id, former].map(|id| format!("{}:id:{id}", keys[0])))
+            .arg(length)
+            .arg(&fingerprints);
+        let texts = [
+            ("id", Some(&message.id)),
+            ("group", message.group.as_ref()),
+            ("content-type", message.content_type.as_ref()),
+        ];
+        for field in texts
+            .into_iter()
+            .filter_map(|(name, text)| Some((name, text?)))
+        {
             script.arg(field);
         }
         for (name, value) in message.properties.iter() {
             script.arg(name).arg(&value[..]);
         }
-        match script.arg("body").arg(&message.body[..]).invoke_async::<String>(&mut link).await.as_deref() {
+        match script
+            .arg("body")
+            .arg(&message.body[..])
+            .invoke_async::<String>(&mut link)
+            .await
+            .as_deref()
+        {
             Ok("stored") => Ok(Stored::Now),
             Ok("earlier") => Ok(Stored::Earlier(id)),
             Ok("former") => Ok(Stored::Earlier(former)),
@@ -203,17 +237,29 @@ impl RedisQueue<'_> {
     /// Tracks the length of the queue's Redis stream, and reads from it if `receives`. `consumer` is the name of the node.
     pub(crate) async fn run(&self, consumer: &str, receives: bool) -> Infallible {
         let (held, settled) = Default::default();
-        let mut reader = Reader { consumer, held, settled, upkeep_at: self.world.now(), cursor: None, own: None, has_group: false };
+        let mut reader = Reader {
+            consumer,
+            held,
+            settled,
+            upkeep_at: self.world.now(),
+            cursor: None,
+            own: None,
+            has_group: false,
+        };
         loop {
             let done = match self.streams() {
-                Ok(mut streams) => self.exchange(&mut streams, &mut reader, receives).await.map_err(|error| {
-                    self.store.note_error(&error);
-                    format!("redis: {error}")
-                }),
+                Ok(mut streams) => self
+                    .exchange(&mut streams, &mut reader, receives)
+                    .await
+                    .map_err(|error| {
+                        self.store.note_error(&error);
+                        format!("redis: {error}")
+                    }),
                 Err(why) => Err(why),
             };
             let is_down = done.is_err() && !self.is_connecting();
-            self.queue.update_broker(|status| status.cannot_send = is_down);
+            self.queue
+                .update_broker(|status| status.cannot_send = is_down);
             match done {
                 Ok(true) => {}
                 Ok(false) => _ = timeout(POLL_INTERVAL, self.queue.broker.changed.notified()).await,
@@ -230,7 +276,12 @@ impl RedisQueue<'_> {
 
     /// Deletes delivered entries from the queue's Redis stream, moves failed ones to its dead letters, and reads further entries if
     /// `receives`. Returns whether there may be more to read at once.
-    async fn exchange(&self, streams: &mut Streams, reader: &mut Reader<'_>, receives: bool) -> RedisResult<bool> {
+    async fn exchange(
+        &self,
+        streams: &mut Streams,
+        reader: &mut Reader<'_>,
+        receives: bool,
+    ) -> RedisResult<bool> {
         let [stream, dead] = streams.keys.clone();
         let link = &self.queue.broker;
         if !reader.has_group {
@@ -239,19 +290,41 @@ impl RedisQueue<'_> {
             reader.own = Some("0".into());
         }
         let settled = link.inbox().take_settled();
-        reader.settled.extend(settled.into_iter().filter_map(|(at, why)| Some((reader.held.remove(&at)?, why.unwrap_or_default()))));
+        reader.settled.extend(
+            settled
+                .into_iter()
+                .filter_map(|(at, why)| Some((reader.held.remove(&at)?, why.unwrap_or_default()))),
+        );
         if !reader.settled.is_empty() {
-            SCRIPTS[1].key(&streams.keys).arg(&reader.settled).invoke_async::<()>(&mut streams.link).await?;
+            SCRIPTS[1]
+                .key(&streams.keys)
+                .arg(&reader.settled)
+                .invoke_async::<()>(&mut streams.link)
+                .await?;
             reader.settled.clear();
             link.inbox().sent();
             self.queue.changed.notify_one();
         }
         if self.world.now() >= reader.upkeep_at {
-            let counts = redis::pipe().cmd("XLEN").arg(&stream).cmd("XLEN").arg(&dead).query_async(&mut streams.link).await?;
-            self.queue.update_broker(|status| status.counts = Some(counts));
+            let counts = redis::pipe()
+                .cmd("XLEN")
+                .arg(&stream)
+                .cmd("XLEN")
+                .arg(&dead)
+                .query_async(&mut streams.link)
+                .await?;
+            self.queue
+                .update_broker(|status| status.counts = Some(counts));
             if !reader.held.is_empty() {
                 let ids: Vec<_> = reader.held.values().collect();
-                streams.ask::<()>(cmd("XCLAIM").arg((&stream, GROUP, reader.consumer, 0)).arg(ids).arg("JUSTID")).await?;
+                streams
+                    .ask::<()>(
+                        cmd("XCLAIM")
+                            .arg((&stream, GROUP, reader.consumer, 0))
+                            .arg(ids)
+                            .arg("JUSTID"),
+                    )
+                    .await?;
             }
             reader.upkeep_at = self.world.now() + UPKEEP_INTERVAL;
             reader.cursor.get_or_insert_with(|| "0".into());
@@ -266,14 +339,23 @@ impl RedisQueue<'_> {
             (_, cursor @ Some(_)) => (Source::Abandoned, cursor.clone(), Some(cursor)),
             _ => (Source::Group, None, None),
         };
-        let (next, entries) = streams.read(&stream, (source, reader.consumer), from.as_deref().unwrap_or(">"), wanted).await?;
+        let (next, entries) = streams
+            .read(
+                &stream,
+                (source, reader.consumer),
+                from.as_deref().unwrap_or(">"),
+                wanted,
+            )
+            .await?;
         if let Some(place) = new {
             place.clone_from(&next);
         }
         let has_more = from.is_some() || !entries.is_empty();
         for (id, fields) in entries {
             if !reader.held.values().any(|held| *held == id) {
-                reader.held.insert(link.inbox().add(message_of(&id, fields)), id);
+                reader
+                    .held
+                    .insert(link.inbox().add(message_of(&id, fields)), id);
                 self.queue.changed.notify_one();
             }
         }
@@ -283,25 +365,61 @@ impl RedisQueue<'_> {
     async fn prepare(&self, streams: &mut Streams, receives: bool) -> RedisResult<()> {
         if receives {
             let stream = streams.keys[0].clone();
-            let created = streams.ask::<()>(cmd("XGROUP").arg(("CREATE", stream, GROUP, 0, "MKSTREAM"))).await;
+            let created = streams
+                .ask::<()>(cmd("XGROUP").arg(("CREATE", stream, GROUP, 0, "MKSTREAM")))
+                .await;
             // Without free memory, Redis refuses it also if the group exists.
-            created.or_else(|error| if matches!(error.code(), Some("BUSYGROUP" | "OOM")) { Ok(()) } else { Err(error) })?;
+            created.or_else(|error| {
+                if matches!(error.code(), Some("BUSYGROUP" | "OOM")) {
+                    Ok(())
+                } else {
+                    Err(error)
+                }
+            })?;
         }
         // Not every user may ask for it.
-        let info = streams.ask::<String>(&cmd("INFO")).await.unwrap_or_default();
+        let info = streams
+            .ask::<String>(&cmd("INFO"))
+            .await
+            .unwrap_or_default();
         let risks = [
-            ("aof_enabled:0", "`appendonly no`, and loses confirmed messages when it restarts"),
-            ("maxmemory_policy:allkeys", "a `maxmemory-policy` by which it may evict the whole queue"),
-            ("maxmemory_policy:volatile", "a `maxmemory-policy` by which it may evict the ids of requests, which are then stored again"),
+            (
+                "aof_enabled:0",
+                "`appendonly no`, and loses confirmed messages when it restarts",
+            ),
+            (
+                "maxmemory_policy:allkeys",
+                "a `maxmemory-policy` by which it may evict the whole queue",
+            ),
+            (
+                "maxmemory_policy:volatile",
+                "a `maxmemory-policy` by which it may evict the ids of requests, \
+                 which are then stored again",
+            ),
         ];
-        let mut found: Vec<_> = risks.into_iter().filter(|(line, _)| info.contains(line)).map(|(_, risk)| risk).collect();
-        if info.contains("slave0:") && self.store.settings.load().as_ref().is_some_and(|settings| settings.sentinel.is_none()) {
-            let watchers = streams.ask::<(String, u64)>(cmd("PUBSUB").arg(("NUMSUB", "__sentinel__:hello"))).await;
-            let risk = "Sentinels, whose failover loses confirmed messages unless [redis] names them with `sentinel`";
+        let mut found: Vec<_> = risks
+            .into_iter()
+            .filter(|(line, _)| info.contains(line))
+            .map(|(_, risk)| risk)
+            .collect();
+        if info.contains("slave0:")
+            && self
+                .store
+                .settings
+                .load()
+                .as_ref()
+                .is_some_and(|settings| settings.sentinel.is_none())
+        {
+            let watchers = streams
+                .ask::<(String, u64)>(cmd("PUBSUB").arg(("NUMSUB", "__sentinel__:hello")))
+                .await;
+            let risk = "Sentinels, whose failover loses confirmed messages unless [redis] names \
+                        them with `sentinel`";
             found.extend(watchers.is_ok_and(|(_, count)| count > 0).then_some(risk));
         }
         if !found.is_empty() {
-            self.queue.report(format!("Redis has {}", found.join("; it has ")));
+            self.queue
+                .report(format!("Redis has {}", found.join("; it has ")));
         }
         Ok(())
     }
@@ -316,9 +434,22 @@ impl Streams {
         from: &str,
         most: usize,
     ) -> RedisResult<(Option<String>, Vec<StreamEntry>)> {
-        let arguments = (["group", "abandoned", "all"][source as usize], consumer, from, most, ABANDONED_AFTER.as_millis() as u64);
-        let (next, entries): (String, Vec<Option<StreamEntry>>) = SCRIPTS[3].key(key).arg(arguments).invoke_async(&mut self.link).await?;
-        Ok((Some(next).filter(|next| !next.is_empty()), entries.into_iter().flatten().collect()))
+        let arguments = (
+            ["group", "abandoned", "all"][source as usize],
+            consumer,
+            from,
+            most,
+            ABANDONED_AFTER.as_millis() as u64,
+        );
+        let (next, entries): (String, Vec<Option<StreamEntry>>) = SCRIPTS[3]
+            .key(key)
+            .arg(arguments)
+            .invoke_async(&mut self.link)
+            .await?;
+        Ok((
+            Some(next).filter(|next| !next.is_empty()),
+            entries.into_iter().flatten().collect(),
+        ))
     }
 
     async fn ask<T: FromRedisValue>(&mut self, command: &Cmd) -> RedisResult<T> {
@@ -331,12 +462,29 @@ fn message_of(entry: &str, fields: Vec<Vec<u8>>) -> BrokerMessage {
     let mut fields = fields.into_iter();
     let mut properties = BTreeMap::new();
     while let Some((name, value)) = fields.next().zip(fields.next()) {
-        properties.insert(String::from_utf8_lossy(&name).into_owned(), Bytes::from(value));
+        properties.insert(
+            String::from_utf8_lossy(&name).into_owned(),
+            Bytes::from(value),
+        );
     }
-    let mut text = |name| properties.remove(name).map(|value| String::from_utf8_lossy(&value).into_owned());
+    let mut text = |name| {
+        properties
+            .remove(name)
+            .map(|value| String::from_utf8_lossy(&value).into_owned())
+    };
     let id = text("id").unwrap_or_else(|| entry.into());
     let group = text("group");
     let content_type = text("content-type");
-    let created = entry.split('-').next().and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis.parse().ok()?)));
-    BrokerMessage { id, group, content_type, created, body: properties.remove("body").unwrap_or_default(), properties }
+    let created = entry
+        .split('-')
+        .next()
+        .and_then(|millis| UNIX_EPOCH.checked_add(Duration::from_millis(millis.parse().ok()?)));
+    BrokerMessage {
+        id,
+        group,
+        content_type,
+        created,
+        body: properties.remove("body").unwrap_or_default(),
+        properties,
+    }
 }

@@ -77,7 +77,9 @@ impl fmt::Display for ConnectError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(error) => write!(f, "name not resolved: {error}"),
-            Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => f.write_str("connection refused"),
+            Self::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
+                f.write_str("connection refused")
+            }
             Self::Refused(error) => write!(f, "{error}"),
             Self::Tls(error) => write!(f, "tls: {}", describe_handshake_error(error)),
             Self::TimedOut => f.write_str("connect timed out"),
@@ -89,7 +91,11 @@ impl fmt::Display for ConnectError {
 
 impl ConnectTarget {
     /// Creates the connection target for an endpoint. `name_servers` are used if the endpoint is a name without a known address.
-    pub fn new(located: &LocatedEndpoint, protocol: EndpointProtocol, name_servers: NameServers) -> Self {
+    pub fn new(
+        located: &LocatedEndpoint,
+        protocol: EndpointProtocol,
+        name_servers: NameServers,
+    ) -> Self {
         let endpoint = &located.endpoint;
         let own_port = if endpoint.tls { 443 } else { 80 };
         let mut authority = endpoint.authority();
@@ -104,7 +110,8 @@ impl ConnectTarget {
             protocol,
             tls: endpoint.tls,
             proxy_protocol: None,
-            authority: HeaderValue::try_from(authority).expect("a checked endpoint's authority is a header value"),
+            authority: HeaderValue::try_from(authority)
+                .expect("a checked endpoint's authority is a header value"),
             address: located.address,
             fallback_address: located.fallback_address,
             prefers_fallback: AtomicBool::new(false),
@@ -124,7 +131,11 @@ impl ConnectTarget {
 
     /// Returns the endpoint's name for the access log: its authority, or the path of its Unix socket.
     pub fn short_name(&self) -> Option<&str> {
-        if self.is_socket() { Some(&self.host) } else { self.authority.to_str().ok() }
+        if self.is_socket() {
+            Some(&self.host)
+        } else {
+            self.authority.to_str().ok()
+        }
     }
 
     pub(crate) fn host_and_port(&self) -> String {
@@ -133,13 +144,31 @@ impl ConnectTarget {
 
     /// The same host with another port, which gets no PROXY header.
     pub(super) fn with_port(&self, port: u16) -> Self {
-        let proxy_protocol = if port == self.port { self.proxy_protocol } else { None };
-        Self { proxy_protocol, ..Self::new(&self.located(port), self.protocol, self.name_servers.clone()) }
+        let proxy_protocol = if port == self.port {
+            self.proxy_protocol
+        } else {
+            None
+        };
+        Self {
+            proxy_protocol,
+            ..Self::new(
+                &self.located(port),
+                self.protocol,
+                self.name_servers.clone(),
+            )
+        }
     }
 
     /// The same endpoint, connected to by HTTP/2 only.
     pub(super) fn with_h2(&self) -> Self {
-        Self { proxy_protocol: self.proxy_protocol, ..Self::new(&self.located(self.port), EndpointProtocol::H2, self.name_servers.clone()) }
+        Self {
+            proxy_protocol: self.proxy_protocol,
+            ..Self::new(
+                &self.located(self.port),
+                EndpointProtocol::H2,
+                self.name_servers.clone(),
+            )
+        }
     }
 
     fn located(&self, port: u16) -> LocatedEndpoint {
@@ -171,7 +200,12 @@ impl ConnectTarget {
         purpose: ConnectionPurpose,
         within: Duration,
     ) -> Result<DialedConnection, ConnectError> {
-        match tokio::time::timeout(within, self.dial_unbounded(caller, world, tls, purpose, within)).await {
+        match tokio::time::timeout(
+            within,
+            self.dial_unbounded(caller, world, tls, purpose, within),
+        )
+        .await
+        {
             Ok(dialed) => dialed,
             Err(_elapsed) => Err(ConnectError::TimedOut),
         }
@@ -186,13 +220,25 @@ impl ConnectTarget {
         within: Duration,
     ) -> Result<DialedConnection, ConnectError> {
         let mut stream = match (self.address, self.fallback_address) {
-            (Some(address), None) => self.connect_to(world, address).await.map_err(ConnectError::Refused)?,
-            (Some(address), Some(other)) => self.connect_by_either(world, address, other, within).await?,
-            (None, _) if self.is_socket() => self.connect_socket(world).await.map_err(ConnectError::Refused)?,
+            (Some(address), None) => self
+                .connect_to(world, address)
+                .await
+                .map_err(ConnectError::Refused)?,
+            (Some(address), Some(other)) => {
+                self.connect_by_either(world, address, other, within)
+                    .await?
+            }
+            (None, _) if self.is_socket() => self
+                .connect_socket(world)
+                .await
+                .map_err(ConnectError::Refused)?,
             (None, _) => self.connect_by_name(world, within).await?,
         };
         if let Some(version) = self.proxy_protocol {
-            stream.write_all(&proxy_header::encode(version, caller)).await.map_err(ConnectError::Refused)?;
+            stream
+                .write_all(&proxy_header::encode(version, caller))
+                .await
+                .map_err(ConnectError::Refused)?;
         }
         self.secure(stream, tls, purpose).await
     }
@@ -205,20 +251,35 @@ impl ConnectTarget {
         purpose: ConnectionPurpose,
     ) -> Result<DialedConnection, ConnectError> {
         let Some(tls) = tls else {
-            return Ok(DialedConnection { stream, is_h2: self.protocol == EndpointProtocol::H2 });
+            return Ok(DialedConnection {
+                stream,
+                is_h2: self.protocol == EndpointProtocol::H2,
+            });
         };
-        let name = tls.server_name(&self.host).map_err(|error| ConnectError::Tls(io::Error::other(error.to_string())))?;
+        let name = tls
+            .server_name(&self.host)
+            .map_err(|error| ConnectError::Tls(io::Error::other(error.to_string())))?;
         let config = match purpose {
             ConnectionPurpose::Requests => tls.config(),
             ConnectionPurpose::Upgrade => tls.config_for_upgrade(),
         };
-        let stream = TlsConnector::from(config).connect(name, stream).await.map_err(ConnectError::Tls)?;
+        let stream = TlsConnector::from(config)
+            .connect(name, stream)
+            .await
+            .map_err(ConnectError::Tls)?;
         let h2 = match (stream.get_ref().1.alpn_protocol(), self.protocol) {
             (Some(b"h2"), _) => true,
-            (_, EndpointProtocol::H2) => return Err(ConnectError::Tls(io::Error::other("endpoint did not agree to h2"))),
+            (_, EndpointProtocol::H2) => {
+                return Err(ConnectError::Tls(io::Error::other(
+                    "endpoint did not agree to h2",
+                )));
+            }
             _ => false,
         };
-        Ok(DialedConnection { stream: Box::new(stream), is_h2: h2 })
+        Ok(DialedConnection {
+            stream: Box::new(stream),
+            is_h2: h2,
+        })
     }
 
     /// Checks that an address is allowed, and connects to it. Every connection to a target is opened here, so the address that is checked
@@ -242,13 +303,21 @@ impl ConnectTarget {
         other: SocketAddr,
         within: Duration,
     ) -> Result<BoxStream, ConnectError> {
-        let addresses = if self.prefers_fallback.load(Relaxed) { [other, address] } else { [address, other] };
+        let addresses = if self.prefers_fallback.load(Relaxed) {
+            [other, address]
+        } else {
+            [address, other]
+        };
         let (stream, reached) = connect_to_first(self, world, &addresses, within).await?;
         self.prefers_fallback.store(reached == other, Relaxed);
         Ok(stream)
     }
 
-    async fn connect_by_name(&self, world: &dyn World, within: Duration) -> Result<BoxStream, ConnectError> {
+    async fn connect_by_name(
+        &self,
+        world: &dyn World,
+        within: Duration,
+    ) -> Result<BoxStream, ConnectError> {
         let started = world.now();
         let addresses = self.addresses(world).await?;
         let left = within.saturating_sub(world.now() - started);
@@ -268,7 +337,10 @@ impl ConnectTarget {
         {
             return Ok(addresses.clone());
         }
-        match (resolve(world, &self.name_servers.get(), &self.host, self.port).await, known) {
+        match (
+            resolve(world, &self.name_servers.get(), &self.host, self.port).await,
+            known,
+        ) {
             (Ok(found), _) if !found.is_empty() => {
                 let found: Arc<[SocketAddr]> = found.into();
                 *self.lock() = Some((now, found.clone()));
@@ -276,7 +348,9 @@ impl ConnectTarget {
             }
             // If the resolver fails, the last known addresses are used.
             (_, Some((_, stale))) => Ok(stale),
-            (Ok(_), None) => Err(ConnectError::Name(io::Error::other("the name has no addresses"))),
+            (Ok(_), None) => Err(ConnectError::Name(io::Error::other(
+                "the name has no addresses",
+            ))),
             (Err(error), None) => Err(ConnectError::Name(error)),
         }
     }
@@ -303,14 +377,21 @@ async fn connect_to_first(
     let mut failure = ConnectError::Name(io::Error::other("the name has no addresses"));
     for (index, address) in addresses.iter().enumerate() {
         let left = within.saturating_sub(world.now() - started);
-        let share = if index + 1 == addresses.len() { left } else { left / 2 };
+        let share = if index + 1 == addresses.len() {
+            left
+        } else {
+            left / 2
+        };
         let failed = match tokio::time::timeout(share, target.connect_to(world, *address)).await {
             Ok(Ok(stream)) => return Ok((stream, *address)),
             Ok(Err(error)) => ConnectError::Refused(error),
             Err(_elapsed) => ConnectError::TimedOut,
         };
         // "Connection refused" is the more useful error: the other one is often only that this machine has no route for the other family.
-        if !matches!(&failure, ConnectError::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused) {
+        if !matches!(
+            &failure,
+            ConnectError::Refused(error) if error.kind() == io::ErrorKind::ConnectionRefused
+        ) {
             failure = failed;
         }
     }

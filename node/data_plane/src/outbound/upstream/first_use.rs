@@ -39,7 +39,11 @@ impl UsedServices {
 
 impl FirstUse {
     pub(super) fn new(service: &ServiceName, used: &Arc<UsedServices>) -> Self {
-        Self { service: service.clone(), used: used.clone(), has_happened: AtomicBool::new(false) }
+        Self {
+            service: service.clone(),
+            used: used.clone(),
+            has_happened: AtomicBool::new(false),
+        }
     }
 
     /// Reports the idle service as used, unless that has been done, so that its actors (background tasks) are started. Call it after the

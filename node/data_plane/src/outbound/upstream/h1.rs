@@ -24,7 +24,10 @@ use self::{
 use crate::{
     outbound::{
         request_body::UploadBody,
-        upstream::{permit::UpstreamPermit, pool::ticks, private::ConnectionOwner, proxy_header::CallerAddresses},
+        upstream::{
+            permit::UpstreamPermit, pool::ticks, private::ConnectionOwner,
+            proxy_header::CallerAddresses,
+        },
     },
     protocol::incoming_body::InterimResponses,
 };
@@ -113,7 +116,9 @@ impl fmt::Display for ExchangeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unsent(_) => f.write_str("connection closed before the request was sent"),
-            Self::Unprocessed => f.write_str("the endpoint took no more requests on this connection"),
+            Self::Unprocessed => {
+                f.write_str("the endpoint took no more requests on this connection")
+            }
             Self::Broken(error) => write!(f, "{error}"),
             Self::Closed => f.write_str("connection closed without a response"),
             Self::InvalidHead(error) => write!(f, "the response's head is not acceptable: {error}"),
@@ -159,12 +164,19 @@ impl UpstreamH1 {
     /// connection, or one with unexpected bytes, for a usable one.
     pub(super) fn is_alive(&mut self, cx: &mut Context<'_>) -> bool {
         let mut byte = [0];
-        pin!(unconstrained(poll_fn(|cx| Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut byte))))).poll(cx).is_pending()
+        pin!(unconstrained(poll_fn(
+            |cx| Pin::new(&mut self.stream).poll_read(cx, &mut ReadBuf::new(&mut byte))
+        )))
+        .poll(cx)
+        .is_pending()
     }
 
     /// Whether the last exchange is complete, so that the next one can begin.
     pub(super) fn is_ready(&self) -> bool {
-        self.persistent && self.sending.is_complete() && self.is_ended() && self.unread_bytes.is_empty()
+        self.persistent
+            && self.sending.is_complete()
+            && self.is_ended()
+            && self.unread_bytes.is_empty()
     }
 
     /// Whether the endpoint may be about to close the connection, by the timeout that it has sent.
@@ -187,7 +199,12 @@ impl UpstreamH1 {
     }
 
     /// Prepares a request. [`UpstreamH1::poll_head`] sends it and passes interim responses to `interims`.
-    pub(crate) fn start_request(&mut self, head: &RequestHead<'_>, upload: UploadBody, interims: Option<Arc<InterimResponses>>) {
+    pub(crate) fn start_request(
+        &mut self,
+        head: &RequestHead<'_>,
+        upload: UploadBody,
+        interims: Option<Arc<InterimResponses>>,
+    ) {
         (self.interim_count, self.interims) = (0, interims);
         self.expectation = head.response_expectation();
         self.is_private |= self.sending.begin(head, upload);
@@ -204,11 +221,18 @@ impl UpstreamH1 {
         if self.sending.is_under_way() {
             return Poll::Pending;
         }
-        Poll::Ready(if self.sending.is_complete() { Ok(()) } else { Err(self.lost(None)) })
+        Poll::Ready(if self.sending.is_complete() {
+            Ok(())
+        } else {
+            Err(self.lost(None))
+        })
     }
 
     /// Sends the request and waits for the head of the response. Its body comes from [`UpstreamH1::poll_frame`].
-    pub(crate) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<Response<()>, ExchangeError>> {
+    pub(crate) fn poll_head(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Response<()>, ExchangeError>> {
         self.sending.poll(&mut self.stream, cx);
         if let Some(upload) = self.sending.take_unsent() {
             return Poll::Ready(Err(ExchangeError::Unsent(upload)));
@@ -238,7 +262,9 @@ impl UpstreamH1 {
     fn poll_arrival(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let arrived = read_buffer::poll_read(&mut self.stream, cx);
         if arrived.is_pending() && self.permit.poll_close(cx).is_ready() {
-            return Poll::Ready(Err(io::Error::other("the endpoint was removed, and its drain time is over")));
+            return Poll::Ready(Err(io::Error::other(
+                "the endpoint was removed, and its drain time is over",
+            )));
         }
         arrived
     }
@@ -262,8 +288,12 @@ impl UpstreamH1 {
         while is_parsed && !whole.is_empty() {
             match head::parse(&whole, self.expectation)? {
                 ParsedHead::Partial => break,
-                ParsedHead::Interim(length) if length > RESPONSE_HEAD_MAX => return Err(ResponseHeadError::TooLarge),
-                ParsedHead::Final(parsed) if parsed.length > RESPONSE_HEAD_MAX => return Err(ResponseHeadError::TooLarge),
+                ParsedHead::Interim(length) if length > RESPONSE_HEAD_MAX => {
+                    return Err(ResponseHeadError::TooLarge);
+                }
+                ParsedHead::Final(parsed) if parsed.length > RESPONSE_HEAD_MAX => {
+                    return Err(ResponseHeadError::TooLarge);
+                }
                 ParsedHead::Interim(length) => {
                     self.interim_count += 1;
                     if self.interim_count > INTERIM_MAX {
@@ -291,12 +321,17 @@ impl UpstreamH1 {
         if whole.len() > RESPONSE_HEAD_MAX {
             return Err(ResponseHeadError::TooLarge);
         }
-        self.partial = whole.try_into_mut().unwrap_or_else(|shared| BytesMut::from(&*shared));
+        self.partial = whole
+            .try_into_mut()
+            .unwrap_or_else(|shared| BytesMut::from(&*shared));
         Ok(None)
     }
 
     /// Returns the next piece of the response's body. Meanwhile the rest of the request is sent.
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         self.sending.poll(&mut self.stream, cx);
         if self.sending.is_cut_short() {
             return Poll::Ready(Some(Err(BodyError::Request)));
@@ -325,7 +360,10 @@ impl UpstreamH1 {
     /// sent.
     #[inline]
     pub(crate) fn take_arrived_body(&mut self) -> Option<Bytes> {
-        let has_arrived = matches!(self.remaining, BodyDecoder::Length(length) if length == self.unread_bytes.len() as u64);
+        let has_arrived = matches!(
+            self.remaining,
+            BodyDecoder::Length(length) if length == self.unread_bytes.len() as u64
+        );
         (has_arrived && self.sending.is_complete()).then(|| {
             self.remaining = BodyDecoder::Done;
             std::mem::take(&mut self.unread_bytes)
@@ -348,7 +386,16 @@ impl UpstreamH1 {
 
     pub(crate) fn into_tunnel(mut self: Box<Self>) -> Tunnel {
         self.begin_stream();
-        let Self { stream, unread_bytes, permit, .. } = *self;
-        Tunnel { early_bytes: Bytes::copy_from_slice(&unread_bytes), stream, permit }
+        let Self {
+            stream,
+            unread_bytes,
+            permit,
+            ..
+        } = *self;
+        Tunnel {
+            early_bytes: Bytes::copy_from_slice(&unread_bytes),
+            stream,
+            permit,
+        }
     }
 }

@@ -14,7 +14,8 @@ use super::{
 use crate::{
     outbound::request_body::UploadBody,
     protocol::http2::{
-        self, BodyReceiver, BodySender, FlowControlWindows, ReadBrake, ReceivedBody, SendError, WindowBudget, declared_length,
+        self, BodyReceiver, BodySender, FlowControlWindows, ReadBrake, ReceivedBody, SendError,
+        WindowBudget, declared_length,
         frame_reader::{END_STREAM, FrameReader, FrameType},
     },
 };
@@ -148,7 +149,8 @@ impl UpstreamH2 {
             empty_frames: 0,
         };
         let handshake = builder.handshake::<_, Bytes>(io).await;
-        let (sender, connection) = handshake.map_err(|error| ConnectError::Refused(io::Error::other(error)))?;
+        let (sender, connection) =
+            handshake.map_err(|error| ConnectError::Refused(io::Error::other(error)))?;
         let windows = FlowControlWindows::new(STREAM_WINDOW, CONNECTION_WINDOW, budget.clone());
         tokio::spawn(drive(connection, state.clone(), windows, silence, permit));
         Ok(Self { sender, state })
@@ -158,7 +160,9 @@ impl UpstreamH2 {
     pub(super) fn is_open(&mut self) -> bool {
         let mut cx = Context::from_waker(Waker::noop());
         let is_useless = self.state.is_silent.load(Relaxed) && self.streams() == 0;
-        !self.state.closing.load(Relaxed) && !is_useless && !matches!(self.sender.poll_ready(&mut cx), Poll::Ready(Err(_)))
+        !self.state.closing.load(Relaxed)
+            && !is_useless
+            && !matches!(self.sender.poll_ready(&mut cx), Poll::Ready(Err(_)))
     }
 
     pub(super) fn streams(&self) -> usize {
@@ -173,9 +177,22 @@ impl UpstreamH2 {
 
     /// Reserves a stream for a request, if the connection has room for one.
     pub(super) fn open_stream(&self) -> Option<UpstreamStream> {
-        let allowed = if self.state.is_silent.load(Relaxed) { 0 } else { self.state.allowed.load(Relaxed) };
-        self.state.streams.fetch_update(Relaxed, Relaxed, |streams| (streams < allowed).then_some(streams + 1)).ok()?;
-        Some(UpstreamStream { sender: self.sender.clone(), state: self.state.clone(), reads: self.state.reads.load(Relaxed) })
+        let allowed = if self.state.is_silent.load(Relaxed) {
+            0
+        } else {
+            self.state.allowed.load(Relaxed)
+        };
+        self.state
+            .streams
+            .fetch_update(Relaxed, Relaxed, |streams| {
+                (streams < allowed).then_some(streams + 1)
+            })
+            .ok()?;
+        Some(UpstreamStream {
+            sender: self.sender.clone(),
+            state: self.state.clone(),
+            reads: self.state.reads.load(Relaxed),
+        })
     }
 }
 
@@ -206,15 +223,25 @@ async fn drive(
         let room = (windows.connection / windows.stream) as usize;
         let streams_max = connection.max_concurrent_send_streams();
         state.counts.streams.store(streams_max, Relaxed);
-        state.allowed.store(streams_max.min(room).min(STREAMS_MAX), Relaxed);
-        if ended.is_ready() { ended } else { permit.poll_close(cx) }
+        state
+            .allowed
+            .store(streams_max.min(room).min(STREAMS_MAX), Relaxed);
+        if ended.is_ready() {
+            ended
+        } else {
+            permit.poll_close(cx)
+        }
     })
     .await;
     state.closing.store(true, Relaxed);
     drop((connection, permit));
 }
 
-fn grow_windows(connection: &mut Connection<ReadCountingStream, Bytes>, state: &UpstreamH2State, windows: &mut FlowControlWindows) {
+fn grow_windows(
+    connection: &mut Connection<ReadCountingStream, Bytes>,
+    state: &UpstreamH2State,
+    windows: &mut FlowControlWindows,
+) {
     let streams = u32::try_from(state.streams.load(Relaxed)).unwrap_or(u32::MAX);
     if windows.grow(streams) {
         // If this has no effect, it is tried again when a stream next fills its window.
@@ -224,7 +251,11 @@ fn grow_windows(connection: &mut Connection<ReadCountingStream, Bytes>, state: &
 }
 
 /// Tells the endpoint the window of streams, unless it has yet to acknowledge the last SETTINGS frame.
-fn send_settings(connection: &mut Connection<ReadCountingStream, Bytes>, state: &UpstreamH2State, windows: &FlowControlWindows) {
+fn send_settings(
+    connection: &mut Connection<ReadCountingStream, Bytes>,
+    state: &UpstreamH2State,
+    windows: &FlowControlWindows,
+) {
     if connection.set_initial_window_size(windows.stream).is_ok() {
         state.bodies.set_window(windows.stream);
     }
@@ -251,26 +282,49 @@ impl Drop for UploadTask {
 
 impl UpstreamStream {
     /// Sends a request and as much of its body as there is room for. A task sends the rest.
-    pub(crate) async fn send(&mut self, mut request: Request<()>, upload: UploadBody) -> Result<PendingResponse, ExchangeError> {
+    pub(crate) async fn send(
+        &mut self,
+        mut request: Request<()>,
+        upload: UploadBody,
+    ) -> Result<PendingResponse, ExchangeError> {
         if poll_fn(|cx| self.sender.poll_ready(cx)).await.is_err() {
             return Err(ExchangeError::Unsent(upload));
         }
         http2::remove_connection_headers(request.headers_mut());
         let empty = upload.is_end_stream();
-        if empty && matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH) {
-            request.headers_mut().entry(header::CONTENT_LENGTH).or_insert(0.into());
+        if empty
+            && matches!(
+                *request.method(),
+                Method::POST | Method::PUT | Method::PATCH
+            )
+        {
+            request
+                .headers_mut()
+                .entry(header::CONTENT_LENGTH)
+                .or_insert(0.into());
         }
-        self.state.reads_at_request.store(self.state.reads.load(Relaxed), Relaxed);
-        let Ok((response, stream)) = self.sender.send_request(request, empty) else { return Err(ExchangeError::Unsent(upload)) };
+        self.state
+            .reads_at_request
+            .store(self.state.reads.load(Relaxed), Relaxed);
+        let Ok((response, stream)) = self.sender.send_request(request, empty) else {
+            return Err(ExchangeError::Unsent(upload));
+        };
         let mut uploading = UploadTask::default();
         if !empty {
             let mut sending = BodySender::new(upload, stream);
             // Most bodies have been received already and need no task.
-            if poll_fn(|cx| Poll::Ready(Pin::new(&mut sending).poll(cx))).await.is_pending() {
+            if poll_fn(|cx| Poll::Ready(Pin::new(&mut sending).poll(cx)))
+                .await
+                .is_pending()
+            {
                 uploading = UploadTask(Some(tokio::spawn(sending)));
             }
         }
-        Ok(PendingResponse { response, bodies: self.state.bodies.clone(), upload: uploading })
+        Ok(PendingResponse {
+            response,
+            bodies: self.state.bodies.clone(),
+            upload: uploading,
+        })
     }
 
     /// Records that the endpoint has refused this stream without processing it. The connection gets no new streams, unless the refusal was
@@ -324,7 +378,8 @@ impl PendingResponse {
 }
 
 fn is_too_large(headers: &http::HeaderMap) -> bool {
-    headers.len() > RESPONSE_FIELDS_MAX || headers.values().map(|value| value.len()).sum::<usize>() > RESPONSE_HEAD_MAX
+    headers.len() > RESPONSE_FIELDS_MAX
+        || headers.values().map(|value| value.len()).sum::<usize>() > RESPONSE_HEAD_MAX
 }
 
 /// Classifies an HTTP/2 error. The request counts as unprocessed if the endpoint refused the stream, or if the stream comes after the last
@@ -367,7 +422,11 @@ impl ReadCountingStream {
 }
 
 impl AsyncRead for ReadCountingStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         ready!(self.brake.poll_ready(cx));
         let before = buf.filled().len();
         ready!(Pin::new(&mut self.io).poll_read(cx, buf))?;
@@ -379,11 +438,19 @@ impl AsyncRead for ReadCountingStream {
 }
 
 impl AsyncWrite for ReadCountingStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, buf)
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
     }
 

@@ -56,7 +56,12 @@ impl OutageHistory {
 impl Outage {
     pub(super) fn new(endpoint: &str, service: &ServiceName, events: Arc<EventLog>) -> Self {
         let endpoint = format!("{endpoint} of {}", service.as_str());
-        Self { endpoint, is_ongoing: AtomicBool::new(false), history: Mutex::default(), events }
+        Self {
+            endpoint,
+            is_ongoing: AtomicBool::new(false),
+            history: Mutex::default(),
+            events,
+        }
     }
 
     /// The error of the last connection and its age, if no connection has succeeded since.
@@ -65,7 +70,11 @@ impl Outage {
         Some((why, now.saturating_duration_since(at)))
     }
 
-    pub(super) fn record(&self, dialed: &Result<DialedConnection, ConnectError>, world: &dyn World) {
+    pub(super) fn record(
+        &self,
+        dialed: &Result<DialedConnection, ConnectError>,
+        world: &dyn World,
+    ) {
         match dialed {
             Ok(_) if !self.is_ongoing.load(Relaxed) => {}
             Ok(_) => {
@@ -77,8 +86,15 @@ impl Outage {
             Err(error) => {
                 self.is_ongoing.store(true, Relaxed);
                 let why = error.to_string();
-                if self.history().record_failure(why.as_str().into(), world.now()) {
-                    self.log("not_connected", &format!("cannot be connected to: {why}"), world);
+                if self
+                    .history()
+                    .record_failure(why.as_str().into(), world.now())
+                {
+                    self.log(
+                        "not_connected",
+                        &format!("cannot be connected to: {why}"),
+                        world,
+                    );
                 }
             }
         }
@@ -86,7 +102,16 @@ impl Outage {
 
     fn log(&self, what: &'static str, text: &str, world: &dyn World) {
         let text = format!("{} {text}", self.endpoint);
-        self.events.log("upstreams", Event::new(EventKind::Endpoint, what, &*self.endpoint, text, world.wall_time()));
+        self.events.log(
+            "upstreams",
+            Event::new(
+                EventKind::Endpoint,
+                what,
+                &*self.endpoint,
+                text,
+                world.wall_time(),
+            ),
+        );
     }
 
     fn history(&self) -> MutexGuard<'_, OutageHistory> {
@@ -102,7 +127,10 @@ impl Upstream {
         purpose: ConnectionPurpose,
         within: Duration,
     ) -> Result<DialedConnection, ConnectError> {
-        let dialed = self.target.dial(world, self.tls().as_deref(), purpose, within).await;
+        let dialed = self
+            .target
+            .dial(world, self.tls().as_deref(), purpose, within)
+            .await;
         self.outage.record(&dialed, world);
         dialed
     }
@@ -138,7 +166,11 @@ mod tests {
             (372, true, true),
         ] {
             let now = epoch + Duration::from_secs(second);
-            let should_log = if connected { history.record_success() } else { history.record_failure("refused".into(), now) };
+            let should_log = if connected {
+                history.record_success()
+            } else {
+                history.record_failure("refused".into(), now)
+            };
             assert_eq!(should_log, logged, "after {second} s");
             assert_eq!(history.last.is_none(), connected);
         }

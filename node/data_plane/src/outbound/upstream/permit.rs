@@ -46,7 +46,9 @@ struct CloseSignal {
 impl PoolState {
     /// Returns a permit if fewer than `max` are in use.
     pub(super) fn acquire(self: &Arc<Self>, max: usize) -> Option<UpstreamPermit> {
-        self.open.fetch_update(Relaxed, Relaxed, |open| (open < max).then_some(open + 1)).ok()?;
+        self.open
+            .fetch_update(Relaxed, Relaxed, |open| (open < max).then_some(open + 1))
+            .ok()?;
         let signal = Arc::new(CloseSignal::default());
         let mut signals = self.close_signals();
         // Signals of closed connections are removed in batches, which is cheaper than a search for each.
@@ -55,7 +57,11 @@ impl PoolState {
         }
         signals.push(Arc::downgrade(&signal));
         drop(signals);
-        Some(UpstreamPermit { counts: self.clone(), close_signal: signal, is_streaming: false })
+        Some(UpstreamPermit {
+            counts: self.clone(),
+            close_signal: signal,
+            is_streaming: false,
+        })
     }
 
     /// Wakes one waiting request after a connection or a permit has been freed.
@@ -90,7 +96,11 @@ impl UpstreamPermit {
     /// Ready once the connection has to close. The task that polls the connection has to check this before it waits for anything else.
     pub(crate) fn poll_close(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.close_signal.waker.register(cx.waker());
-        if self.close_signal.is_set.load(Acquire) { Poll::Ready(()) } else { Poll::Pending }
+        if self.close_signal.is_set.load(Acquire) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 
     pub(super) fn begin_stream(&mut self) {
@@ -137,7 +147,13 @@ mod tests {
         assert!(first.poll_close(&mut cx).is_pending());
         counts.close_all();
         assert!(first.poll_close(&mut cx).is_ready());
-        assert!(counts.acquire(2).expect("room").poll_close(&mut cx).is_pending());
+        assert!(
+            counts
+                .acquire(2)
+                .expect("room")
+                .poll_close(&mut cx)
+                .is_pending()
+        );
     }
 
     #[test]
@@ -147,6 +163,10 @@ mod tests {
         for _ in 0..1_000 {
             drop(counts.acquire(20));
         }
-        assert!(counts.close_signals().len() <= 23, "{}", counts.close_signals().len());
+        assert!(
+            counts.close_signals().len() <= 23,
+            "{}",
+            counts.close_signals().len()
+        );
     }
 }

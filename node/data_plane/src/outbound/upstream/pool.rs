@@ -172,7 +172,10 @@ impl Upstream {
     }
 
     pub(super) fn suspect_reporter(&self) -> SuspectReporter {
-        self.suspects.reporter(self.first_use.service.clone().into(), self.target.endpoint_name().into())
+        self.suspects.reporter(
+            self.first_use.service.clone().into(),
+            self.target.endpoint_name().into(),
+        )
     }
 
     /// Checks whether the endpoint still responds on its HTTP/2 connections.
@@ -198,15 +201,24 @@ impl Upstream {
     /// Returns a connection that is already open: an idle one, or a stream of an HTTP/2 connection. For an endpoint that gets a PROXY
     /// header, use [`Upstream::lease_for`] instead of this function, `lease` or `lease_new`.
     pub(crate) fn lease_open(&self) -> Option<PooledConnection> {
-        if self.prefers_h2() { self.take_stream().map(PooledConnection::H2) } else { self.take_idle().map(PooledConnection::H1) }
+        if self.prefers_h2() {
+            self.take_stream().map(PooledConnection::H2)
+        } else {
+            self.take_idle().map(PooledConnection::H1)
+        }
     }
 
     /// Returns a connection for a request after `Upstream::lease_open` found none.
-    pub async fn lease(&self, world: &Arc<dyn World>, within: Duration) -> Result<PooledConnection, ConnectError> {
+    pub async fn lease(
+        &self,
+        world: &Arc<dyn World>,
+        within: Duration,
+    ) -> Result<PooledConnection, ConnectError> {
         if self.prefers_h2() {
             self.lease_h2(world, within).await
         } else {
-            self.lease_new(world, ConnectionPurpose::Requests, within).await
+            self.lease_new(world, ConnectionPurpose::Requests, within)
+                .await
         }
     }
 
@@ -225,9 +237,15 @@ impl Upstream {
         let permit = match self.permit() {
             Some(permit) => permit,
             None => {
-                let _waiting = self.load.breaker().acquire_waiting().map_err(|_| ConnectError::WaitingFull)?;
+                let _waiting = self
+                    .load
+                    .breaker()
+                    .acquire_waiting()
+                    .map_err(|_| ConnectError::WaitingFull)?;
                 match self.wait_for_room(purpose, within).await? {
-                    FreedRoom::Connection(connection) => return Ok(PooledConnection::H1(connection)),
+                    FreedRoom::Connection(connection) => {
+                        return Ok(PooledConnection::H1(connection));
+                    }
                     FreedRoom::Stream(stream) => return Ok(PooledConnection::H2(stream)),
                     FreedRoom::Permit(permit) => permit,
                 }
@@ -241,18 +259,33 @@ impl Upstream {
         if purpose == ConnectionPurpose::Requests {
             self.speaks_h2.store(false, Relaxed);
         }
-        Ok(PooledConnection::H1(UpstreamH1::open(stream, permit, self.tick.load(Relaxed))))
+        Ok(PooledConnection::H1(UpstreamH1::open(
+            stream,
+            permit,
+            self.tick.load(Relaxed),
+        )))
     }
 
-    async fn lease_h2(&self, world: &Arc<dyn World>, within: Duration) -> Result<PooledConnection, ConnectError> {
+    async fn lease_h2(
+        &self,
+        world: &Arc<dyn World>,
+        within: Duration,
+    ) -> Result<PooledConnection, ConnectError> {
         let Ok(_opening) = tokio::time::timeout(within, self.opening.lock()).await else {
             // The task that holds the lock may itself wait for a free connection, which is no fault of the endpoint.
             let full = self.open_connections() >= self.connections_max();
-            return Err(if full { ConnectError::PoolFull } else { ConnectError::TimedOut });
+            return Err(if full {
+                ConnectError::PoolFull
+            } else {
+                ConnectError::TimedOut
+            });
         };
         match self.take_stream() {
             Some(stream) => Ok(PooledConnection::H2(stream)),
-            None => self.lease_new(world, ConnectionPurpose::Requests, within).await,
+            None => {
+                self.lease_new(world, ConnectionPurpose::Requests, within)
+                    .await
+            }
         }
     }
 
@@ -264,17 +297,27 @@ impl Upstream {
         world: &Arc<dyn World>,
     ) -> Result<PooledConnection, ConnectError> {
         let silence = SilenceWatch::new(self.suspect_reporter(), self.load.clone(), world.clone());
-        let connection = UpstreamH2::open(stream, permit, &self.counts, world, &self.windows, silence).await?;
-        let stream = connection.open_stream().expect("a new connection has room for a stream");
+        let connection =
+            UpstreamH2::open(stream, permit, &self.counts, world, &self.windows, silence).await?;
+        let stream = connection
+            .open_stream()
+            .expect("a new connection has room for a stream");
         let now = self.tick.load(Relaxed);
-        lock(&self.h2_connections).push(PooledH2 { connection, caller, opened: now, used: now });
+        lock(&self.h2_connections).push(PooledH2 {
+            connection,
+            caller,
+            opened: now,
+            used: now,
+        });
         Ok(PooledConnection::H2(stream))
     }
 
     fn take_stream(&self) -> Option<UpstreamStream> {
         let mut connections = lock(&self.h2_connections);
         connections.retain_mut(|pooled| pooled.connection.is_open());
-        let (used, stream) = connections.iter_mut().find_map(|pooled| Some((&mut pooled.used, pooled.connection.open_stream()?)))?;
+        let (used, stream) = connections
+            .iter_mut()
+            .find_map(|pooled| Some((&mut pooled.used, pooled.connection.open_stream()?)))?;
         *used = self.tick.load(Relaxed);
         Some(stream)
     }
@@ -282,7 +325,11 @@ impl Upstream {
     /// Returns the idle connection that was returned last, because the endpoint is least likely to have closed it. Connections that exceed
     /// our idle timeout or the endpoint's are skipped, even if the pool's actor has not closed them yet.
     fn take_idle(&self) -> Option<Box<UpstreamH1>> {
-        self.take_from(self.idle_lists.own()).or_else(|| self.idle_lists.others().find_map(|list| self.take_from(list)))
+        self.take_from(self.idle_lists.own()).or_else(|| {
+            self.idle_lists
+                .others()
+                .find_map(|list| self.take_from(list))
+        })
     }
 
     fn take_from(&self, list: &Mutex<IdleList>) -> Option<Box<UpstreamH1>> {
@@ -321,7 +368,11 @@ impl Upstream {
     }
 
     fn connections_max(&self) -> usize {
-        let uncounted = if self.bounds.counts_streams.load(Relaxed) { 0 } else { self.counts.streaming.load(Relaxed) };
+        let uncounted = if self.bounds.counts_streams.load(Relaxed) {
+            0
+        } else {
+            self.counts.streaming.load(Relaxed)
+        };
         self.bounds.connections.load(Relaxed) + uncounted
     }
 
@@ -331,7 +382,11 @@ impl Upstream {
         permit
     }
 
-    async fn wait_for_room(&self, purpose: ConnectionPurpose, within: Duration) -> Result<FreedRoom, ConnectError> {
+    async fn wait_for_room(
+        &self,
+        purpose: ConnectionPurpose,
+        within: Duration,
+    ) -> Result<FreedRoom, ConnectError> {
         self.counts.add_waiter();
         let _waiting = WaiterGuard(&self.counts.waiting);
         let room = async {
@@ -353,7 +408,9 @@ impl Upstream {
                 freed.await;
             }
         };
-        tokio::time::timeout(within, room).await.map_err(|_elapsed| ConnectError::PoolFull)
+        tokio::time::timeout(within, room)
+            .await
+            .map_err(|_elapsed| ConnectError::PoolFull)
     }
 }
 

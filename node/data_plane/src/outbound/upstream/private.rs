@@ -31,19 +31,35 @@ pub(super) struct ConnectionOwner {
 }
 
 pub(crate) fn signs_in_connection(headers: &HeaderMap) -> bool {
-    headers.get_all(AUTHORIZATION).iter().any(has_connection_scheme)
+    headers
+        .get_all(AUTHORIZATION)
+        .iter()
+        .any(has_connection_scheme)
 }
 
 pub(super) fn has_connection_scheme(authorization: &HeaderValue) -> bool {
-    let begins = |scheme: &str| authorization.as_bytes().get(..scheme.len()).is_some_and(|it| it.eq_ignore_ascii_case(scheme.as_bytes()));
+    let begins = |scheme: &str| {
+        authorization
+            .as_bytes()
+            .get(..scheme.len())
+            .is_some_and(|it| it.eq_ignore_ascii_case(scheme.as_bytes()))
+    };
     begins("NTLM") || begins("Negotiate") || begins("Kerberos")
 }
 
 impl PrivateConnections {
     /// Makes an upstream connection private, so that it returns to this list after each response.
-    pub(crate) fn adopt(self: &Arc<Self>, connection: &mut UpstreamH1, upstream: &Arc<Upstream>, client_ip: IpAddr) {
-        connection.owner =
-            Some(Box::new(ConnectionOwner { connections: Arc::downgrade(self), upstream: Arc::downgrade(upstream), client_ip }));
+    pub(crate) fn adopt(
+        self: &Arc<Self>,
+        connection: &mut UpstreamH1,
+        upstream: &Arc<Upstream>,
+        client_ip: IpAddr,
+    ) {
+        connection.owner = Some(Box::new(ConnectionOwner {
+            connections: Arc::downgrade(self),
+            upstream: Arc::downgrade(upstream),
+            client_ip,
+        }));
     }
 
     pub(crate) fn has_any(&self) -> bool {
@@ -52,19 +68,32 @@ impl PrivateConnections {
 
     /// Whether an idle connection of this caller leads to one of `upstreams`.
     pub(crate) fn lead_to(&self, upstreams: &[Arc<Upstream>], client_ip: IpAddr) -> bool {
-        lock(&self.0).iter().any(|connection| endpoint_of(connection, upstreams, client_ip).is_some())
+        lock(&self.0)
+            .iter()
+            .any(|connection| endpoint_of(connection, upstreams, client_ip).is_some())
     }
 
     /// Takes an idle upstream connection that is pinned to this caller, as with NTLM, and leads to one of `upstreams`. Also returns its
     /// index in `upstreams`.
     #[cold]
-    pub(crate) fn take(&self, upstreams: &[Arc<Upstream>], client_ip: IpAddr) -> Option<(usize, Box<UpstreamH1>)> {
+    pub(crate) fn take(
+        &self,
+        upstreams: &[Arc<Upstream>],
+        client_ip: IpAddr,
+    ) -> Option<(usize, Box<UpstreamH1>)> {
         let endpoint_of = |connection: &UpstreamH1| endpoint_of(connection, upstreams, client_ip);
         let mut idle = lock(&self.0);
-        while let Some((at, endpoint)) = idle.iter().enumerate().rev().find_map(|(at, connection)| Some((at, endpoint_of(connection)?))) {
+        while let Some((at, endpoint)) = idle
+            .iter()
+            .enumerate()
+            .rev()
+            .find_map(|(at, connection)| Some((at, endpoint_of(connection)?)))
+        {
             let mut connection = idle.remove(at);
             let now = upstreams[endpoint].current_tick();
-            if !connection.is_closing(now) && connection.is_alive(&mut Context::from_waker(Waker::noop())) {
+            if !connection.is_closing(now)
+                && connection.is_alive(&mut Context::from_waker(Waker::noop()))
+            {
                 connection.taken_at = now;
                 return Some((endpoint, connection));
             }
@@ -75,7 +104,13 @@ impl PrivateConnections {
     /// Returns a pinned upstream connection (as with NTLM) to the idle list of its downstream connection, or closes it if that is gone.
     #[cold]
     pub(super) fn give_back(connection: Box<UpstreamH1>) {
-        let Some(connections) = connection.owner.as_ref().and_then(|owner| owner.connections.upgrade()) else { return };
+        let Some(connections) = connection
+            .owner
+            .as_ref()
+            .and_then(|owner| owner.connections.upgrade())
+        else {
+            return;
+        };
         let mut idle = lock(&connections.0);
         if idle.len() == KEPT_MAX {
             idle.remove(0);
@@ -84,7 +119,16 @@ impl PrivateConnections {
     }
 }
 
-fn endpoint_of(connection: &UpstreamH1, upstreams: &[Arc<Upstream>], client_ip: IpAddr) -> Option<usize> {
-    let owner = connection.owner.as_ref().filter(|owner| owner.client_ip == client_ip)?;
-    upstreams.iter().position(|upstream| Arc::as_ptr(upstream) == owner.upstream.as_ptr())
+fn endpoint_of(
+    connection: &UpstreamH1,
+    upstreams: &[Arc<Upstream>],
+    client_ip: IpAddr,
+) -> Option<usize> {
+    let owner = connection
+        .owner
+        .as_ref()
+        .filter(|owner| owner.client_ip == client_ip)?;
+    upstreams
+        .iter()
+        .position(|upstream| Arc::as_ptr(upstream) == owner.upstream.as_ptr())
 }

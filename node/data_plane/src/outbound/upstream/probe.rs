@@ -29,7 +29,10 @@ pub(crate) struct EndpointProber {
 
 impl EndpointProber {
     pub(crate) fn new(upstream: &Arc<Upstream>, world: &Arc<dyn World>) -> Self {
-        Self { upstream: upstream.clone(), world: world.clone() }
+        Self {
+            upstream: upstream.clone(),
+            world: world.clone(),
+        }
     }
 }
 
@@ -48,7 +51,11 @@ impl Prober for EndpointProber {
     }
 }
 
-async fn probe(upstream: &Upstream, world: &dyn World, policy: &HealthPolicy) -> Result<(), ProbeError> {
+async fn probe(
+    upstream: &Upstream,
+    world: &dyn World,
+    policy: &HealthPolicy,
+) -> Result<(), ProbeError> {
     let other_port = policy.port.map(|port| upstream.target.with_port(port));
     let endpoint = other_port.as_ref().unwrap_or(&upstream.target);
     let tls = upstream.tls();
@@ -61,37 +68,71 @@ async fn probe(upstream: &Upstream, world: &dyn World, policy: &HealthPolicy) ->
     };
     match &policy.probe {
         kind @ ProbeKind::Tcp => {
-            connect(&HttpTarget::direct(endpoint, tls.as_deref(), &endpoint.authority)).await?;
+            connect(&HttpTarget::direct(
+                endpoint,
+                tls.as_deref(),
+                &endpoint.authority,
+            ))
+            .await?;
             ProbeReply::Connected.check(kind)
         }
-        kind @ ProbeKind::Http { path, host, body, .. } => {
-            let target = HttpTarget::direct(endpoint, tls.as_deref(), host.as_ref().unwrap_or(&endpoint.authority));
+        kind @ ProbeKind::Http {
+            path, host, body, ..
+        } => {
+            let target = HttpTarget::direct(
+                endpoint,
+                tls.as_deref(),
+                host.as_ref().unwrap_or(&endpoint.authority),
+            );
             let limit = BodyLimit::Prefix(if body.is_some() { BODY_MAX } else { 0 });
-            let response = target.send_on(connect(&target).await?, http_request(path)?, limit).await.map_err(probe_error)?;
-            ProbeReply::Http { status: response.status.as_u16(), body: &response.body }.check(kind)
+            let response = target
+                .send_on(connect(&target).await?, http_request(path)?, limit)
+                .await
+                .map_err(probe_error)?;
+            ProbeReply::Http {
+                status: response.status.as_u16(),
+                body: &response.body,
+            }
+            .check(kind)
         }
         kind @ ProbeKind::Grpc { service } => {
             let endpoint = endpoint.with_h2();
             let target = HttpTarget::direct(&endpoint, tls.as_deref(), &endpoint.authority);
             let request = grpc::health_request(service);
-            let response = target.send_on(connect(&target).await?, request, BodyLimit::Prefix(BODY_MAX)).await.map_err(probe_error)?;
+            let response = target
+                .send_on(
+                    connect(&target).await?,
+                    request,
+                    BodyLimit::Prefix(BODY_MAX),
+                )
+                .await
+                .map_err(probe_error)?;
             grpc::read(&response)?.check(kind)
         }
     }
 }
 
 fn http_request(path: &str) -> Result<Request<Full<Bytes>>, ProbeError> {
-    let request = Request::get(path).header(header::ACCEPT, "*/*").header(header::USER_AGENT, USER_AGENT).body(Full::default());
+    let request = Request::get(path)
+        .header(header::ACCEPT, "*/*")
+        .header(header::USER_AGENT, USER_AGENT)
+        .body(Full::default());
     request.map_err(|error| probe_error(HttpClientError::Request(error)))
 }
 
 fn probe_error(error: HttpClientError) -> ProbeError {
     match error {
-        HttpClientError::Connect(ConnectError::TimedOut) | HttpClientError::TimedOut => ProbeError::Timeout,
+        HttpClientError::Connect(ConnectError::TimedOut) | HttpClientError::TimedOut => {
+            ProbeError::Timeout
+        }
         HttpClientError::Connect(error) => ProbeError::Connect(error.to_string()),
         HttpClientError::Url(error) => ProbeError::Broken(error),
-        HttpClientError::Request(error) => ProbeError::Broken(format!("the probe cannot be written: {error}")),
-        HttpClientError::Head(error) | HttpClientError::Body(error) => ProbeError::Broken(error.to_string()),
+        HttpClientError::Request(error) => {
+            ProbeError::Broken(format!("the probe cannot be written: {error}"))
+        }
+        HttpClientError::Head(error) | HttpClientError::Body(error) => {
+            ProbeError::Broken(error.to_string())
+        }
         HttpClientError::BodyTooLong => ProbeError::Broken("the body is too long".to_string()),
         HttpClientError::Closed => ProbeError::Broken("the connection was closed".to_string()),
     }

@@ -31,7 +31,11 @@ pub(crate) struct SuspectEndpoints {
 pub(super) struct SuspectReporter(Arc<SuspectEndpoints>, Suspect);
 
 impl SuspectEndpoints {
-    pub(super) fn reporter(self: &Arc<Self>, service: Arc<str>, endpoint: Arc<str>) -> SuspectReporter {
+    pub(super) fn reporter(
+        self: &Arc<Self>,
+        service: Arc<str>,
+        endpoint: Arc<str>,
+    ) -> SuspectReporter {
         SuspectReporter(self.clone(), (service, endpoint))
     }
 
@@ -40,10 +44,18 @@ impl SuspectEndpoints {
     }
 
     /// Returns those of the endpoints that no member has reported recently, and notes them as reported.
-    pub(crate) fn news(&self, suspects: impl IntoIterator<Item = Suspect>, now: Instant) -> Vec<Suspect> {
+    pub(crate) fn news(
+        &self,
+        suspects: impl IntoIterator<Item = Suspect>,
+        now: Instant,
+    ) -> Vec<Suspect> {
         let mut recent = lock(&self.recent);
         recent.retain(|_, at| now < *at + REPEATED_AFTER);
-        let news: Vec<_> = suspects.into_iter().filter(|suspect| !recent.contains_key(suspect)).take(SUSPECTS_MAX - recent.len()).collect();
+        let news: Vec<_> = suspects
+            .into_iter()
+            .filter(|suspect| !recent.contains_key(suspect))
+            .take(SUSPECTS_MAX - recent.len())
+            .collect();
         recent.extend(news.iter().map(|suspect| (suspect.clone(), now)));
         news
     }

@@ -19,8 +19,14 @@ struct LoopbackUpstream {
 impl LoopbackUpstream {
     async fn new() -> Self {
         let world: Arc<dyn World> = Arc::new(RealWorld::new());
-        let endpoint = world.listen(([127, 0, 0, 1], 0).into()).await.expect("a free port");
-        let text = format!("[service.up]\nendpoints = [\"http://{}\"]\npool = {{ idle = \"10s\" }}\n", endpoint.address());
+        let endpoint = world
+            .listen(([127, 0, 0, 1], 0).into())
+            .await
+            .expect("a free port");
+        let text = format!(
+            "[service.up]\nendpoints = [\"http://{}\"]\npool = {{ idle = \"10s\" }}\n",
+            endpoint.address()
+        );
         let source = config::OsSource::new([]);
         let loaded = config::load_text(std::path::Path::new("test.toml"), &text, &source);
         let service = loaded.gateway.expect("a good text").services[0].clone();
@@ -28,20 +34,29 @@ impl LoopbackUpstream {
         let breaker = Arc::new(Breaker::new(&service.breaker, service.outlier.as_ref()));
         let located = LocatedEndpoint::from_configuration(service.endpoints[0].clone());
         let upstream = upstreams.find_or_create(&service, &located, None, &breaker, world.now());
-        Self { world, endpoint, upstreams, upstream }
+        Self {
+            world,
+            endpoint,
+            upstreams,
+            upstream,
+        }
     }
 
     /// Opens a connection in advance and returns the endpoint's side of it.
     async fn warm(&mut self) -> BoxStream {
-        let (opened, accepted) =
-            tokio::join!(self.upstream.open_idle(&self.world, Duration::from_secs(5)), poll_fn(|cx| self.endpoint.poll_accept(cx)));
+        let (opened, accepted) = tokio::join!(
+            self.upstream.open_idle(&self.world, Duration::from_secs(5)),
+            poll_fn(|cx| self.endpoint.poll_accept(cx))
+        );
         assert!(opened);
         accepted.expect("a connection").0
     }
 
     /// Sends a GET on the idle connection. The response has the given field.
     async fn exchange(&self, other_side: &mut BoxStream, field: &str) {
-        let Some(PooledConnection::H1(mut connection)) = self.upstream.lease_open() else { panic!("a connection is idle") };
+        let Some(PooledConnection::H1(mut connection)) = self.upstream.lease_open() else {
+            panic!("a connection is idle")
+        };
         let (path, headers) = (PathAndQuery::from_static("/"), HeaderMap::new());
         let host = &self.upstream.target.authority;
         let head = RequestHead {
@@ -57,7 +72,10 @@ impl LoopbackUpstream {
         };
         connection.start_request(&head, UploadBody::Empty, None);
         let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n{field}\r\n\r\n");
-        let (head, written) = tokio::join!(poll_fn(|cx| connection.poll_head(cx)), other_side.write_all(answer.as_bytes()));
+        let (head, written) = tokio::join!(
+            poll_fn(|cx| connection.poll_head(cx)),
+            other_side.write_all(answer.as_bytes())
+        );
         written.expect("an open connection");
         let read = other_side.read(&mut [0; 1_024]).await.expect("the request");
         assert!(read > 0);
@@ -81,7 +99,9 @@ impl LoopbackUpstream {
     }
 
     fn advance_ms(&self, millis: u32) {
-        self.upstreams.tick.fetch_add(pool::ticks(Duration::from_millis(millis.into())), Relaxed);
+        self.upstreams
+            .tick
+            .fetch_add(pool::ticks(Duration::from_millis(millis.into())), Relaxed);
     }
 
     fn idle(&self) -> (usize, usize, u64) {
@@ -92,7 +112,9 @@ impl LoopbackUpstream {
 
 /// Waits until the other side has closed the connection.
 async fn ended(mut stream: BoxStream) {
-    let read = tokio::time::timeout(Duration::from_secs(15), stream.read(&mut [0; 1])).await.expect("it ends in time");
+    let read = tokio::time::timeout(Duration::from_secs(15), stream.read(&mut [0; 1]))
+        .await
+        .expect("it ends in time");
     assert!(matches!(read, Ok(0) | Err(_)));
 }
 
@@ -101,7 +123,12 @@ async fn an_expired_connection_is_not_used_even_if_it_is_still_open() {
     let mut loopback = LoopbackUpstream::new().await;
     let other_side = loopback.warm().await;
     loopback.advance(10);
-    assert!(loopback.upstream.lease_open().is_some_and(|lease| lease.is_reused()));
+    assert!(
+        loopback
+            .upstream
+            .lease_open()
+            .is_some_and(|lease| lease.is_reused())
+    );
     let _again = (loopback.warm().await, loopback.advance(11));
     assert!(loopback.upstream.lease_open().is_none());
     assert_eq!(loopback.idle(), (0, 0, 0));
@@ -144,7 +171,9 @@ async fn a_connection_that_takes_no_more_requests_is_closed() {
 async fn an_idle_connection_is_closed_before_its_endpoint_closes_it() {
     let mut loopback = LoopbackUpstream::new().await;
     let mut other_side = loopback.warm().await;
-    loopback.exchange(&mut other_side, "keep-alive: timeout=5").await;
+    loopback
+        .exchange(&mut other_side, "keep-alive: timeout=5")
+        .await;
     loopback.advance(3);
     loopback.close_expired();
     assert_eq!(loopback.idle(), (1, 1, 0));
@@ -162,7 +191,9 @@ async fn a_request_that_takes_a_dead_connection_counts_it_as_lost() {
     tokio::time::timeout(Duration::from_secs(15), async {
         // Even on loopback, the other side's bytes take a moment to arrive.
         while loopback.upstream.lease_open().is_some_and(|lease| {
-            let PooledConnection::H1(connection) = lease else { unreachable!("the endpoint speaks HTTP/1.1") };
+            let PooledConnection::H1(connection) = lease else {
+                unreachable!("the endpoint speaks HTTP/1.1")
+            };
             loopback.upstream.give_back(connection);
             true
         }) {
@@ -178,15 +209,23 @@ async fn a_request_that_takes_a_dead_connection_counts_it_as_lost() {
 async fn a_retired_endpoint_keeps_no_returned_connections_and_can_be_closed() {
     let mut loopback = LoopbackUpstream::new().await;
     let (busy, idle) = (loopback.warm().await, loopback.warm().await);
-    let Some(PooledConnection::H1(mut held)) = loopback.upstream.lease_open() else { panic!("two are idle") };
-    loopback.upstream.retire(loopback.world.now(), Duration::from_secs(1));
+    let Some(PooledConnection::H1(mut held)) = loopback.upstream.lease_open() else {
+        panic!("two are idle")
+    };
+    loopback
+        .upstream
+        .retire(loopback.world.now(), Duration::from_secs(1));
     loopback.upstream.close_idle(ReapCriteria::ALL);
     assert_eq!(loopback.idle(), (1, 0, 0));
     ended(busy).await;
 
     let waiting = poll_fn(|cx| held.poll_head(cx));
     let cut = async { loopback.upstream.close_all() };
-    let (answer, ()) = tokio::time::timeout(Duration::from_secs(15), async { tokio::join!(waiting, cut) }).await.expect("it is told");
+    let (answer, ()) = tokio::time::timeout(Duration::from_secs(15), async {
+        tokio::join!(waiting, cut)
+    })
+    .await
+    .expect("it is told");
     assert!(matches!(answer, Err(ExchangeError::Broken(_))));
     loopback.upstream.give_back(held);
     assert_eq!(loopback.idle(), (0, 0, 0));

@@ -52,7 +52,12 @@ pub(super) enum RetryAdvice {
 impl TokenRenewal {
     /// Starts without a token, with the first fetch due at once.
     pub(super) fn new(now: Instant) -> Self {
-        Self { token: None, fetch_at: now, failures: 0, refused_at: None }
+        Self {
+            token: None,
+            fetch_at: now,
+            failures: 0,
+            refused_at: None,
+        }
     }
 
     pub(super) fn fetch_at(&self) -> Instant {
@@ -66,8 +71,17 @@ impl TokenRenewal {
 
     /// Records a token that was requested at `asked` and is valid for `lifetime`, and schedules its renewal at 70 to 80% of that. `random`
     /// spreads the renewals of several nodes.
-    pub(super) fn fetched(&mut self, asked: Instant, lifetime: Duration, now: Instant, random: u64) {
-        self.token = Some(TokenLife { fetched: now, ends: asked + lifetime });
+    pub(super) fn fetched(
+        &mut self,
+        asked: Instant,
+        lifetime: Duration,
+        now: Instant,
+        random: u64,
+    ) {
+        self.token = Some(TokenLife {
+            fetched: now,
+            ends: asked + lifetime,
+        });
         self.failures = 0;
         let share = 0.7 + 0.1 * (random as f64 / u64::MAX as f64);
         self.fetch_at = (asked + lifetime.mul_f64(share)).max(now + FETCH_INTERVAL_MIN);
@@ -76,7 +90,16 @@ impl TokenRenewal {
     pub(super) fn failed(&mut self, advice: RetryAdvice, now: Instant, random: u64) {
         self.failures = self.failures.saturating_add(1);
         let is_urgent = self.current(now + RETRY_MAX).is_none();
-        let wait = backoff(self.failures, random, FETCH_INTERVAL_MIN, if is_urgent { RETRY_MAX_URGENT } else { RETRY_MAX });
+        let wait = backoff(
+            self.failures,
+            random,
+            FETCH_INTERVAL_MIN,
+            if is_urgent {
+                RETRY_MAX_URGENT
+            } else {
+                RETRY_MAX
+            },
+        );
         self.fetch_at = now
             + match advice {
                 RetryAdvice::Soon => wait,
@@ -87,7 +110,9 @@ impl TokenRenewal {
 
     /// Records that an endpoint has refused the access token. Returns whether this triggers an early fetch of a new token.
     pub(super) fn refused(&mut self, now: Instant) -> bool {
-        let is_recent = self.refused_at.is_some_and(|at| now.saturating_duration_since(at) < REFUSAL_INTERVAL);
+        let is_recent = self
+            .refused_at
+            .is_some_and(|at| now.saturating_duration_since(at) < REFUSAL_INTERVAL);
         let is_due = !is_recent && self.failures == 0 && self.fetch_at > now;
         if is_due {
             (self.refused_at, self.fetch_at) = (Some(now), now);
@@ -125,10 +150,16 @@ mod tests {
         for random in [0, u64::MAX / 2, u64::MAX] {
             renewal.fetched(start, HOUR, start + seconds(2), random);
             let after = renewal.fetch_at() - start;
-            assert!((HOUR.mul_f64(0.7)..=HOUR.mul_f64(0.8)).contains(&after), "{after:?}");
+            assert!(
+                (HOUR.mul_f64(0.7)..=HOUR.mul_f64(0.8)).contains(&after),
+                "{after:?}"
+            );
         }
         assert!(renewal.current(start + HOUR - seconds(1)).is_some());
-        assert!(renewal.current(start + HOUR).is_none(), "the life of a token begins when it is asked for");
+        assert!(
+            renewal.current(start + HOUR).is_none(),
+            "the life of a token begins when it is asked for"
+        );
     }
 
     #[test]
@@ -148,7 +179,10 @@ mod tests {
 
     #[test]
     fn attempts_are_closer_while_there_is_no_token() {
-        assert_eq!(waits(&mut TokenRenewal::new(any_instant())), [2, 4, 8, 15, 15, 15, 15]);
+        assert_eq!(
+            waits(&mut TokenRenewal::new(any_instant())),
+            [2, 4, 8, 15, 15, 15, 15]
+        );
     }
 
     /// Records seven failed fetches in a row, and returns the backoff after each, in seconds.

@@ -42,9 +42,21 @@ pub(crate) struct TokenTask {
 impl BackgroundTask for TokenTask {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
-            let Self { service, tokens, world, name_servers, proxy } = &*self;
+            let Self {
+                service,
+                tokens,
+                world,
+                name_servers,
+                proxy,
+            } = &*self;
             let holder = format!("service {service}");
-            let fetcher = TokenFetcher { holder: &holder, tokens, world: &**world, name_servers, proxy };
+            let fetcher = TokenFetcher {
+                holder: &holder,
+                tokens,
+                world: &**world,
+                name_servers,
+                proxy,
+            };
             match fetcher.run(|| Ok(tokens.tls())).await {}
         })
     }
@@ -65,7 +77,10 @@ pub(crate) struct TokenFetcher<'a> {
 
 impl TokenFetcher<'_> {
     /// Fetches a token whenever one is due, forever. `tls` is called for each fetch, so that new CAs take effect.
-    pub(crate) async fn run(self, tls: impl Fn() -> Result<Option<Arc<UpstreamTls>>, TlsError>) -> Infallible {
+    pub(crate) async fn run(
+        self,
+        tls: impl Fn() -> Result<Option<Arc<UpstreamTls>>, TlsError>,
+    ) -> Infallible {
         loop {
             self.tokens.until_due(self.world).await;
             let asked = self.world.now();
@@ -75,7 +90,10 @@ impl TokenFetcher<'_> {
     }
 
     /// Fetches one access token if it is due. Used where tokens are needed too seldom to keep one ready.
-    pub(crate) async fn fetch_if_due(&self, tls: impl FnOnce() -> Result<Option<Arc<UpstreamTls>>, TlsError>) {
+    pub(crate) async fn fetch_if_due(
+        &self,
+        tls: impl FnOnce() -> Result<Option<Arc<UpstreamTls>>, TlsError>,
+    ) {
         let asked = self.world.now();
         if self.tokens.is_due(asked) {
             let fetched = self.fetch(tls()).await;
@@ -87,32 +105,56 @@ impl TokenFetcher<'_> {
     fn keep(&self, asked: Instant, fetched: Result<IssuedToken, TokenError>) {
         let (holder, before) = (self.holder, self.tokens.last_error());
         match &fetched {
-            Ok(_) if before.is_some() => log::write_line(format_args!("credentials: {holder} has a new token")),
+            Ok(_) if before.is_some() => {
+                log::write_line(format_args!("credentials: {holder} has a new token"))
+            }
             Err(TokenError { what, .. }) if before.as_deref() != Some(what) => {
-                log::write_line(format_args!("credentials: no new token for {holder} from {}: {what}", self.tokens.grant().server()));
+                log::write_line(format_args!(
+                    "credentials: no new token for {holder} from {}: {what}",
+                    self.tokens.grant().server()
+                ));
             }
             Ok(_) | Err(_) => {}
         }
-        self.tokens.keep(asked, fetched, self.world.now(), self.world.random_u64());
+        self.tokens
+            .keep(asked, fetched, self.world.now(), self.world.random_u64());
     }
 
-    async fn fetch(&self, tls: Result<Option<Arc<UpstreamTls>>, TlsError>) -> Result<IssuedToken, TokenError> {
+    async fn fetch(
+        &self,
+        tls: Result<Option<Arc<UpstreamTls>>, TlsError>,
+    ) -> Result<IssuedToken, TokenError> {
         let grant = self.tokens.grant();
         let assertion = match grant {
-            TokenGrant::WorkloadIdentity(identity) => {
-                Secret::new(read_assertion(identity.token_file_in_effect(), self.world).await.map_err(TokenError::soon)?)
-            }
+            TokenGrant::WorkloadIdentity(identity) => Secret::new(
+                read_assertion(identity.token_file_in_effect(), self.world)
+                    .await
+                    .map_err(TokenError::soon)?,
+            ),
             TokenGrant::OAuth(_) | TokenGrant::ManagedIdentity(_) => Secret::new(""),
         };
-        let request = grant.request(&assertion).map_err(|error| TokenError::soon(format!("the request cannot be written: {error}")))?;
+        let request = grant
+            .request(&assertion)
+            .map_err(|error| TokenError::soon(format!("the request cannot be written: {error}")))?;
         // Azure does not support a proxy before its metadata service.
         let direct = ProxySettings::default();
-        let proxy = if matches!(grant, TokenGrant::ManagedIdentity(_)) { &direct } else { self.proxy };
+        let proxy = if matches!(grant, TokenGrant::ManagedIdentity(_)) {
+            &direct
+        } else {
+            self.proxy
+        };
         let tls = tls.map_err(|error| TokenError::soon(error.to_string()))?;
         // A document that may use the node's identity may ask the metadata service for its token, and for nothing else.
-        let is_own_identity =
-            matches!(grant, TokenGrant::ManagedIdentity(identity) if *identity.endpoint == *config::AZURE_METADATA_SERVICE);
-        let name_servers = &if is_own_identity { self.name_servers.unguarded() } else { self.name_servers.clone() };
+        let is_own_identity = matches!(
+            grant,
+            TokenGrant::ManagedIdentity(identity)
+                if *identity.endpoint == *config::AZURE_METADATA_SERVICE
+        );
+        let name_servers = &if is_own_identity {
+            self.name_servers.unguarded()
+        } else {
+            self.name_servers.clone()
+        };
         let options = FetchOptions {
             protocol: EndpointProtocol::Auto,
             tls: tls.as_deref(),
@@ -121,11 +163,22 @@ impl TokenFetcher<'_> {
             within: FETCH_TIMEOUT,
             body: BodyLimit::Whole(RESPONSE_MAX),
         };
-        let response = fetch(self.world, request, options).await.map_err(|error| TokenError::soon(error.to_string()))?;
+        let response = fetch(self.world, request, options)
+            .await
+            .map_err(|error| TokenError::soon(error.to_string()))?;
         read_token(&response, self.world.wall_time()).map_err(|error| {
             // A server may quote the request in its description of an error.
-            let secrets = grant.secrets().into_iter().chain([&assertion]).filter(|secret| !secret.reveal().is_empty());
-            TokenError { what: secrets.fold(error.what, |what, secret| what.replace(secret.reveal(), "••••")), ..error }
+            let secrets = grant
+                .secrets()
+                .into_iter()
+                .chain([&assertion])
+                .filter(|secret| !secret.reveal().is_empty());
+            TokenError {
+                what: secrets.fold(error.what, |what, secret| {
+                    what.replace(secret.reveal(), "••••")
+                }),
+                ..error
+            }
         })
     }
 }

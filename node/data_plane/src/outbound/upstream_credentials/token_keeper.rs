@@ -46,27 +46,56 @@ impl TokenState {
 
     /// Returns the latest token without `Bearer`. It may have expired.
     fn bare_token(&self) -> Option<&str> {
-        self.authorization.as_ref()?.to_str().ok()?.strip_prefix("Bearer ")
+        self.authorization
+            .as_ref()?
+            .to_str()
+            .ok()?
+            .strip_prefix("Bearer ")
     }
 }
 
 impl TokenKeeper {
     /// Creates the token keeper for these credentials. Returns `before` if its tokens are issued for the same settings, and `None` for
     /// credentials with a fixed value.
-    pub(crate) fn of(credentials: &UpstreamCredentials, before: Option<&Arc<Self>>, now: Instant) -> Option<Arc<Self>> {
+    pub(crate) fn of(
+        credentials: &UpstreamCredentials,
+        before: Option<&Arc<Self>>,
+        now: Instant,
+    ) -> Option<Arc<Self>> {
         let grant = TokenGrant::of(credentials)?;
         if let Some(before) = before.filter(|before| before.grant == grant) {
             return Some(before.clone());
         }
-        let state = TokenState { renewal: TokenRenewal::new(now), authorization: None, error: None };
-        Some(Arc::new(Self { grant, state: watch::Sender::new(state), tls: ArcSwapOption::empty() }))
+        let state = TokenState {
+            renewal: TokenRenewal::new(now),
+            authorization: None,
+            error: None,
+        };
+        Some(Arc::new(Self {
+            grant,
+            state: watch::Sender::new(state),
+            tls: ArcSwapOption::empty(),
+        }))
     }
 
     /// Loads the CAs of the token endpoint. Returns `None` if it does not use TLS. Blocks on files.
-    pub(crate) fn load_tls(&self, roots: &SystemRoots, read: ReadFile<'_>, wall: SystemTime) -> Result<Option<Arc<UpstreamTls>>, TlsError> {
-        let files = EndpointTls { ca: self.grant.ca().map(Path::to_path_buf), ..EndpointTls::default() };
-        let load = || UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall).map(Arc::new);
-        self.grant.server().starts_with("https:").then(load).transpose()
+    pub(crate) fn load_tls(
+        &self,
+        roots: &SystemRoots,
+        read: ReadFile<'_>,
+        wall: SystemTime,
+    ) -> Result<Option<Arc<UpstreamTls>>, TlsError> {
+        let files = EndpointTls {
+            ca: self.grant.ca().map(Path::to_path_buf),
+            ..EndpointTls::default()
+        };
+        let load =
+            || UpstreamTls::load(&files, EndpointProtocol::H1, roots, read, wall).map(Arc::new);
+        self.grant
+            .server()
+            .starts_with("https:")
+            .then(load)
+            .transpose()
     }
 
     pub(super) fn grant(&self) -> &TokenGrant {
@@ -100,7 +129,13 @@ impl TokenKeeper {
     }
 
     /// Stores the token or the error of a fetch that began at `asked`, and schedules the next fetch.
-    pub(super) fn keep(&self, asked: Instant, fetched: Result<IssuedToken, TokenError>, now: Instant, random: u64) {
+    pub(super) fn keep(
+        &self,
+        asked: Instant,
+        fetched: Result<IssuedToken, TokenError>,
+        now: Instant,
+        random: u64,
+    ) {
         self.state.send_modify(|state| match fetched {
             Ok(token) => {
                 (state.authorization, state.error) = (Some(token.authorization), None);
@@ -115,23 +150,35 @@ impl TokenKeeper {
 
     /// Why the last fetch of an access token has failed.
     pub(crate) fn last_error(&self) -> Option<Arc<str>> {
-        self.state.borrow().error.as_ref().map(|(what, _)| what.clone())
+        self.state
+            .borrow()
+            .error
+            .as_ref()
+            .map(|(what, _)| what.clone())
     }
 
     /// Waits for an access token that has not expired and differs from `known`, and returns it without the prefix `Bearer`.
     pub(crate) async fn next_token(&self, known: Option<&Secret>, world: &dyn World) -> Secret {
         let is_new = |state: &TokenState| {
-            state.renewal.current(world.now()).is_some() && state.bare_token().is_some_and(|token| Some(token) != known.map(Secret::reveal))
+            state.renewal.current(world.now()).is_some()
+                && state
+                    .bare_token()
+                    .is_some_and(|token| Some(token) != known.map(Secret::reveal))
         };
         let mut changes = self.state.subscribe();
-        let state = changes.wait_for(is_new).await.expect("the keeper has the sender");
+        let state = changes
+            .wait_for(is_new)
+            .await
+            .expect("the keeper has the sender");
         Secret::new(state.bare_token().unwrap_or_default())
     }
 
     /// Requests a new access token because `token`, from [`Self::next_token`], was refused. Does nothing if `token` has been replaced by
     /// now.
     pub(crate) fn token_refused(&self, token: &Secret, now: Instant) {
-        self.state.send_if_modified(|state| state.bare_token() == Some(token.reveal()) && state.renewal.refused(now));
+        self.state.send_if_modified(|state| {
+            state.bare_token() == Some(token.reveal()) && state.renewal.refused(now)
+        });
     }
 
     /// Adds the access token to an upstream request, unless its route has set `Authorization`. Returns `false` if there is no token at the
@@ -141,34 +188,54 @@ impl TokenKeeper {
             return true;
         }
         let token = self.state.borrow().current(now);
-        token.map(|token| headers.insert(header::AUTHORIZATION, token)).is_some()
+        token
+            .map(|token| headers.insert(header::AUTHORIZATION, token))
+            .is_some()
     }
 
     /// Waits for an access token and adds it to an upstream request. Returns false after `within`, or as soon as the next fetch is known to
     /// come later than that.
-    pub(crate) async fn wait_and_attach(&self, headers: &mut HeaderMap, world: &dyn World, within: Duration) -> bool {
+    pub(crate) async fn wait_and_attach(
+        &self,
+        headers: &mut HeaderMap,
+        world: &dyn World,
+        within: Duration,
+    ) -> bool {
         if self.state.receiver_count() > WAITING_MAX {
             return false;
         }
         let until = world.now() + within;
         let mut changes = self.state.subscribe();
-        let is_over = |state: &TokenState| state.current(world.now()).is_some() || state.renewal.fetch_at() >= until;
+        let is_over = |state: &TokenState| {
+            state.current(world.now()).is_some() || state.renewal.fetch_at() >= until
+        };
         let _ = timeout(within, changes.wait_for(is_over)).await;
         self.attach(headers, world.now())
     }
 
     /// Triggers a renewal of the access token if the endpoint has refused it with a 401. `headers` are those of the request, whose token
     /// may have been replaced by now.
-    pub(crate) fn response_received(&self, status: StatusCode, headers: &HeaderMap, world: &dyn World) {
+    pub(crate) fn response_received(
+        &self,
+        status: StatusCode,
+        headers: &HeaderMap,
+        world: &dyn World,
+    ) {
         if status == StatusCode::UNAUTHORIZED {
             let sent = headers.get(header::AUTHORIZATION);
             let now = world.now();
-            self.state.send_if_modified(|state| state.authorization.as_ref() == sent && state.renewal.refused(now));
+            self.state.send_if_modified(|state| {
+                state.authorization.as_ref() == sent && state.renewal.refused(now)
+            });
         }
     }
 
     pub(super) fn failure(&self) -> Option<String> {
-        self.state.borrow().error.as_ref().map(|(what, _)| format!("{}: {what}", self.grant.server()))
+        self.state
+            .borrow()
+            .error
+            .as_ref()
+            .map(|(what, _)| format!("{}: {what}", self.grant.server()))
     }
 
     pub(super) fn describe(&self, now: Instant) -> UpstreamToken {
@@ -182,8 +249,10 @@ impl TokenKeeper {
             age_ms: life.map(|life| millis(now.saturating_duration_since(life.fetched))),
             ends_in_ms: life.map(|life| millis(life.ends - now)),
             fetched_in_ms: millis(state.renewal.fetch_at().saturating_duration_since(now)),
-            last_error: last_error
-                .map(|(what, at)| UpstreamFailure { what: what.to_string(), age_ms: millis(now.saturating_duration_since(*at)) }),
+            last_error: last_error.map(|(what, at)| UpstreamFailure {
+                what: what.to_string(),
+                age_ms: millis(now.saturating_duration_since(*at)),
+            }),
         }
     }
 }

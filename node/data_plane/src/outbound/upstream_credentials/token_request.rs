@@ -3,7 +3,9 @@
 use crate::{outbound::client_proof::ShownProof, protocol::request_target::push_encoded};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use config::{ManagedIdentity, OAuthClient, Secret, TokenParameter, UpstreamCredentials, WorkloadIdentity};
+use config::{
+    ManagedIdentity, OAuthClient, Secret, TokenParameter, UpstreamCredentials, WorkloadIdentity,
+};
 use http::{HeaderValue, Request, header};
 use http_body_util::Full;
 use std::path::Path;
@@ -20,10 +22,16 @@ impl TokenGrant {
     /// Returns the grant by which these credentials get tokens, or `None` for credentials with a fixed value.
     pub(super) fn of(credentials: &UpstreamCredentials) -> Option<Self> {
         match credentials {
-            UpstreamCredentials::Basic { .. } | UpstreamCredentials::Header { .. } | UpstreamCredentials::Exchange(_) => None,
+            UpstreamCredentials::Basic { .. }
+            | UpstreamCredentials::Header { .. }
+            | UpstreamCredentials::Exchange(_) => None,
             UpstreamCredentials::Oauth2(client) => Some(Self::OAuth(client.clone())),
-            UpstreamCredentials::AzureManagedIdentity(identity) => Some(Self::ManagedIdentity(identity.clone())),
-            UpstreamCredentials::AzureWorkloadIdentity(identity) => Some(Self::WorkloadIdentity(identity.clone())),
+            UpstreamCredentials::AzureManagedIdentity(identity) => {
+                Some(Self::ManagedIdentity(identity.clone()))
+            }
+            UpstreamCredentials::AzureWorkloadIdentity(identity) => {
+                Some(Self::WorkloadIdentity(identity.clone()))
+            }
         }
     }
 
@@ -58,10 +66,13 @@ impl TokenGrant {
     pub(super) fn secrets(&self) -> Vec<&Secret> {
         match self {
             Self::OAuth(client) => {
-                let further = client.parameters.values().filter_map(|parameter| match parameter {
-                    TokenParameter::Plain(_) => None,
-                    TokenParameter::Secret(secret) => Some(secret),
-                });
+                let further = client
+                    .parameters
+                    .values()
+                    .filter_map(|parameter| match parameter {
+                        TokenParameter::Plain(_) => None,
+                        TokenParameter::Secret(secret) => Some(secret),
+                    });
                 further.chain([&client.client_secret]).collect()
             }
             Self::ManagedIdentity(identity) => identity.identity_header.iter().collect(),
@@ -72,7 +83,10 @@ impl TokenGrant {
 
 /// OAuth 2.0 client credentials (RFC 6749, section 4.4).
 fn client_credentials(client: &OAuthClient) -> http::Result<Request<Full<Bytes>>> {
-    let grant_type = client.parameters.get("grant_type").map_or("client_credentials", parameter_text);
+    let grant_type = client
+        .parameters
+        .get("grant_type")
+        .map_or("client_credentials", parameter_text);
     let mut fields = vec![("grant_type", grant_type)];
     let scopes = client.scopes.join(" ");
     if !scopes.is_empty() {
@@ -84,9 +98,13 @@ fn client_credentials(client: &OAuthClient) -> http::Result<Request<Full<Bytes>>
     if let Some(resource) = &client.resource {
         fields.push(("resource", resource));
     }
-    let further = client.parameters.iter().map(|(name, value)| (&**name, parameter_text(value)));
+    let further = client
+        .parameters
+        .iter()
+        .map(|(name, value)| (&**name, parameter_text(value)));
     fields.extend(further.filter(|(name, _)| *name != "grant_type"));
-    ShownProof::of_secret(&client.client_id, &client.client_secret, client.secret_in).post(&client.token_url, &fields)
+    ShownProof::of_secret(&client.client_id, &client.client_secret, client.secret_in)
+        .post(&client.token_url, &fields)
 }
 
 pub(super) fn parameter_text(parameter: &TokenParameter) -> &str {
@@ -99,12 +117,20 @@ pub(super) fn parameter_text(parameter: &TokenParameter) -> &str {
 /// Builds a token request for the metadata service of an Azure virtual machine, or for that of App Service and Container Apps, which
 /// requires an extra header.
 fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Bytes>>> {
-    let version = if identity.identity_header.is_some() { "2019-08-01" } else { "2018-02-01" };
+    let version = if identity.identity_header.is_some() {
+        "2019-08-01"
+    } else {
+        "2018-02-01"
+    };
     let mut fields = vec![("api-version", version), ("resource", &*identity.resource)];
     if let Some(client_id) = &identity.client_id {
         fields.push(("client_id", client_id));
     }
-    let separator = if identity.endpoint.contains('?') { '&' } else { '?' };
+    let separator = if identity.endpoint.contains('?') {
+        '&'
+    } else {
+        '?'
+    };
     let request = Request::get(format!("{}{separator}{}", identity.endpoint, form(&fields)));
     match &identity.identity_header {
         Some(value) => request.header("x-identity-header", value.reveal()),
@@ -114,19 +140,36 @@ fn managed_identity(identity: &ManagedIdentity) -> http::Result<Request<Full<Byt
 }
 
 /// Builds a client credentials request for Entra ID that uses a federated credential instead of a client secret.
-fn federated_token(identity: &WorkloadIdentity, assertion: &Secret) -> http::Result<Request<Full<Bytes>>> {
-    let url = format!("{}/{}/oauth2/v2.0/token", identity.authority_in_effect().trim_end_matches('/'), encoded(&identity.tenant));
-    let fields = [("grant_type", "client_credentials"), ("scope", &identity.scopes.join(" "))];
+fn federated_token(
+    identity: &WorkloadIdentity,
+    assertion: &Secret,
+) -> http::Result<Request<Full<Bytes>>> {
+    let url = format!(
+        "{}/{}/oauth2/v2.0/token",
+        identity.authority_in_effect().trim_end_matches('/'),
+        encoded(&identity.tenant)
+    );
+    let fields = [
+        ("grant_type", "client_credentials"),
+        ("scope", &identity.scopes.join(" ")),
+    ];
     ShownProof::of_assertion(&identity.client_id, assertion.reveal()).post(&url, &fields)
 }
 
 pub(crate) fn post_form(url: &str, fields: &[(&str, &str)]) -> http::Result<Request<Full<Bytes>>> {
-    let request = Request::post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
-    request.header(header::ACCEPT, "application/json").body(Full::from(form(fields)))
+    let request =
+        Request::post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+    request
+        .header(header::ACCEPT, "application/json")
+        .body(Full::from(form(fields)))
 }
 
 pub(crate) fn form(fields: &[(&str, &str)]) -> String {
-    fields.iter().map(|(name, value)| format!("{}={}", encoded(name), encoded(value))).collect::<Vec<_>>().join("&")
+    fields
+        .iter()
+        .map(|(name, value)| format!("{}={}", encoded(name), encoded(value)))
+        .collect::<Vec<_>>()
+        .join("&")
 }
 
 pub(crate) fn encoded(text: &str) -> String {
@@ -137,7 +180,11 @@ pub(crate) fn encoded(text: &str) -> String {
 
 /// The value of `Authorization` for a user and a password (RFC 7617).
 pub(crate) fn basic_authorization(user: &str, password: &str) -> HeaderValue {
-    secret_value(&format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))).expect("base64 is a header value")
+    secret_value(&format!(
+        "Basic {}",
+        STANDARD.encode(format!("{user}:{password}"))
+    ))
+    .expect("base64 is a header value")
 }
 
 /// Creates a header value marked as sensitive, so that it is neither printed nor indexed by HTTP/2 header compression.
@@ -158,9 +205,18 @@ mod tests {
         let request = grant.request(&Secret::new("a.b.c")).expect("a request");
         let (head, body) = request.into_parts();
         let body = body.collect().await.expect("a body in memory").to_bytes();
-        let headers = head.headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")));
-        let headers: Vec<_> = headers.filter(|line| !line.starts_with("content-type") && !line.starts_with("accept")).collect();
-        let found = [format!("{} {}", head.method, head.uri), headers.join("\n"), String::from_utf8(body.to_vec()).expect("text")];
+        let headers = head
+            .headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")));
+        let headers: Vec<_> = headers
+            .filter(|line| !line.starts_with("content-type") && !line.starts_with("accept"))
+            .collect();
+        let found = [
+            format!("{} {}", head.method, head.uri),
+            headers.join("\n"),
+            String::from_utf8(body.to_vec()).expect("text"),
+        ];
         assert_eq!(found, expected);
     }
 
@@ -181,11 +237,26 @@ mod tests {
     #[tokio::test]
     async fn the_secret_of_a_client_is_in_the_header_or_in_the_body() {
         let form = "grant_type=client_credentials&scope=orders.read%20orders.write";
-        let login = format!("authorization: Basic {}", STANDARD.encode("shop%20api:a%3Ab%2Bc"));
-        check(TokenGrant::OAuth(client(SecretPlace::Header)), ["POST https://login.test/token", &login, form]).await;
-        let client = OAuthClient { scopes: Vec::new(), audience: Some("https://orders.test".into()), ..client(SecretPlace::Body) };
+        let login = format!(
+            "authorization: Basic {}",
+            STANDARD.encode("shop%20api:a%3Ab%2Bc")
+        );
+        check(
+            TokenGrant::OAuth(client(SecretPlace::Header)),
+            ["POST https://login.test/token", &login, form],
+        )
+        .await;
+        let client = OAuthClient {
+            scopes: Vec::new(),
+            audience: Some("https://orders.test".into()),
+            ..client(SecretPlace::Body)
+        };
         let form = "grant_type=client_credentials&audience=https%3A%2F%2Forders.test&client_id=shop%20api&client_secret=a%3Ab%2Bc";
-        check(TokenGrant::OAuth(client), ["POST https://login.test/token", "", form]).await;
+        check(
+            TokenGrant::OAuth(client),
+            ["POST https://login.test/token", "", form],
+        )
+        .await;
     }
 
     #[tokio::test]
@@ -198,10 +269,25 @@ mod tests {
         };
         let resource = "resource=https%3A%2F%2Fvault.azure.net";
         let url = format!("GET {}?api-version=2018-02-01&{resource}", machine.endpoint);
-        check(TokenGrant::ManagedIdentity(machine.clone()), [&url, "metadata: true", ""]).await;
-        let app = ManagedIdentity { client_id: Some("1-2".into()), identity_header: Some(Secret::new("s3cret")), ..machine };
-        let url = format!("GET {}?api-version=2019-08-01&{resource}&client_id=1-2", app.endpoint);
-        check(TokenGrant::ManagedIdentity(app), [&url, "x-identity-header: s3cret", ""]).await;
+        check(
+            TokenGrant::ManagedIdentity(machine.clone()),
+            [&url, "metadata: true", ""],
+        )
+        .await;
+        let app = ManagedIdentity {
+            client_id: Some("1-2".into()),
+            identity_header: Some(Secret::new("s3cret")),
+            ..machine
+        };
+        let url = format!(
+            "GET {}?api-version=2019-08-01&{resource}&client_id=1-2",
+            app.endpoint
+        );
+        check(
+            TokenGrant::ManagedIdentity(app),
+            [&url, "x-identity-header: s3cret", ""],
+        )
+        .await;
     }
 
     #[tokio::test]
@@ -216,7 +302,15 @@ mod tests {
             from_environment: Default::default(),
         };
         let form = "grant_type=client_credentials&scope=api%3A%2F%2Forders%2F.default&client_id=1-2\
-             &client_assertion_type=urn%3Aietf%3Aparams%3Aoauth%3Aclient-assertion-type%3Ajwt-bearer&client_assertion=a.b.c";
-        check(TokenGrant::WorkloadIdentity(identity), ["POST https://login.test/contoso.test/oauth2/v2.0/token", "", form]).await;
+                    &client_assertion_type=urn%3Aietf%3Aparams%3Aoauth%3Aclient-assertion-type%3Ajwt-bearer&client_assertion=a.b.c";
+        check(
+            TokenGrant::WorkloadIdentity(identity),
+            [
+                "POST https://login.test/contoso.test/oauth2/v2.0/token",
+                "",
+                form,
+            ],
+        )
+        .await;
     }
 }

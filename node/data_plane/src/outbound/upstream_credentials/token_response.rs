@@ -33,36 +33,68 @@ pub(super) struct TokenError {
 
 impl TokenError {
     pub(super) fn soon(what: impl Into<String>) -> Self {
-        Self { what: what.into(), retry: RetryAdvice::Soon }
+        Self {
+            what: what.into(),
+            retry: RetryAdvice::Soon,
+        }
     }
 }
 
-pub(super) fn read_token(response: &HttpResponse, wall: SystemTime) -> Result<IssuedToken, TokenError> {
+pub(super) fn read_token(
+    response: &HttpResponse,
+    wall: SystemTime,
+) -> Result<IssuedToken, TokenError> {
     let members: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if !response.status.is_success() {
         let status = response.status.as_u16();
-        let reasons = ["error", "error_description"].iter().filter_map(|name| members[*name].as_str()).map(shortened);
-        let what = std::iter::once(format!("it answers with status {status}")).chain(reasons).collect::<Vec<_>>().join(": ");
-        return Err(TokenError { what, retry: retry_advice(status, &response.headers) });
+        let reasons = ["error", "error_description"]
+            .iter()
+            .filter_map(|name| members[*name].as_str())
+            .map(shortened);
+        let what = std::iter::once(format!("it answers with status {status}"))
+            .chain(reasons)
+            .collect::<Vec<_>>()
+            .join(": ");
+        return Err(TokenError {
+            what,
+            retry: retry_advice(status, &response.headers),
+        });
     }
-    let Some(token) = members["access_token"].as_str().filter(|token| !token.is_empty()) else {
+    let Some(token) = members["access_token"]
+        .as_str()
+        .filter(|token| !token.is_empty())
+    else {
         return Err(TokenError::soon("its response has no `access_token`"));
     };
-    if let Some(other) = members["token_type"].as_str().filter(|kind| !is_bearer(kind)) {
-        return Err(TokenError::soon(format!("it issues tokens of type `{}`, and shoal sends those of type `Bearer`", shortened(other))));
+    if let Some(other) = members["token_type"]
+        .as_str()
+        .filter(|kind| !is_bearer(kind))
+    {
+        return Err(TokenError::soon(format!(
+            "it issues tokens of type `{}`, and shoal sends those of type `Bearer`",
+            shortened(other)
+        )));
     }
-    let authorization = secret_value(&format!("Bearer {token}")).ok_or_else(|| TokenError::soon("its token cannot be sent in a header"))?;
+    let authorization = secret_value(&format!("Bearer {token}"))
+        .ok_or_else(|| TokenError::soon("its token cannot be sent in a header"))?;
     let lifetime = lifetime(&members, wall).min(LIFETIME_MAX);
     if lifetime.is_zero() {
         return Err(TokenError::soon("its token has expired already"));
     }
-    Ok(IssuedToken { authorization, lifetime })
+    Ok(IssuedToken {
+        authorization,
+        lifetime,
+    })
 }
 
 /// Whether an OAuth `token_type` means a bearer token, also under another name such as Apigee's `BearerToken`. Types such as `DPoP` and
 /// `mac` need a proof with each request, so endpoints would refuse such a token alone.
 fn is_bearer(kind: &str) -> bool {
-    let letters: String = kind.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect();
+    let letters: String = kind
+        .chars()
+        .filter(char::is_ascii_alphanumeric)
+        .map(|letter| letter.to_ascii_lowercase())
+        .collect();
     letters.contains("bearer")
         || letters.ends_with("accesstoken")
         || letters.ends_with("jwt")
@@ -74,13 +106,20 @@ fn is_bearer(kind: &str) -> bool {
 pub(crate) fn lifetime(members: &Value, wall: SystemTime) -> Duration {
     let date = seconds(&members["expires_on"]).filter(|at| !at.is_zero());
     let until_date = date.map(|at| at.saturating_sub(unix_time(wall)));
-    seconds(&members["expires_in"]).into_iter().chain(until_date).min().unwrap_or(LIFETIME_DEFAULT)
+    seconds(&members["expires_in"])
+        .into_iter()
+        .chain(until_date)
+        .min()
+        .unwrap_or(LIFETIME_DEFAULT)
 }
 
 /// Reads a JSON number of seconds. Accepts strings, which Microsoft's services send, and truncates fractions, which come from servers that
 /// compute a lifetime.
 fn seconds(value: &Value) -> Option<Duration> {
-    let number = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok()).filter(|number| !number.is_nan())?;
+    let number = value
+        .as_f64()
+        .or_else(|| value.as_str()?.trim().parse().ok())
+        .filter(|number| !number.is_nan())?;
     // The conversion saturates, so a negative number is 0.
     Some(Duration::from_secs(number as u64))
 }
@@ -98,7 +137,13 @@ fn retry_advice(status: u16, headers: &HeaderMap) -> RetryAdvice {
 
 /// Returns the first line of `text` without control characters, truncated to `DESCRIPTION_MAX`.
 fn shortened(text: &str) -> String {
-    text.lines().next().unwrap_or_default().chars().filter(|character| !character.is_control()).take(DESCRIPTION_MAX).collect()
+    text.lines()
+        .next()
+        .unwrap_or_default()
+        .chars()
+        .filter(|character| !character.is_control())
+        .take(DESCRIPTION_MAX)
+        .collect()
 }
 
 #[cfg(test)]
@@ -111,7 +156,12 @@ mod tests {
 
     fn response(status: u16, body: &str) -> HttpResponse {
         let status = StatusCode::from_u16(status).expect("a status");
-        HttpResponse { status, headers: HeaderMap::new(), body: body.into(), trailers: None }
+        HttpResponse {
+            status,
+            headers: HeaderMap::new(),
+            body: body.into(),
+            trailers: None,
+        }
     }
 
     #[track_caller]
@@ -123,45 +173,95 @@ mod tests {
             assert!(token.authorization.is_sensitive());
             token.lifetime.as_secs()
         });
-        assert_eq!(found.map_err(|error| error.what), expected.map_err(String::from), "{body}");
+        assert_eq!(
+            found.map_err(|error| error.what),
+            expected.map_err(String::from),
+            "{body}"
+        );
     }
 
     #[test]
     fn a_lifetime_is_a_number_or_text_or_a_date() {
-        check(json!({ "access_token": "a.b", "token_type": "bearer", "expires_in": 3_599 }), Ok(3_599));
-        check(json!({ "access_token": "a.b", "token_type": "Bearer", "expires_in": "3599" }), Ok(3_599));
-        check(json!({ "access_token": "a.b", "expires_on": "1000060" }), Ok(60));
+        check(
+            json!({ "access_token": "a.b", "token_type": "bearer", "expires_in": 3_599 }),
+            Ok(3_599),
+        );
+        check(
+            json!({ "access_token": "a.b", "token_type": "Bearer", "expires_in": "3599" }),
+            Ok(3_599),
+        );
+        check(
+            json!({ "access_token": "a.b", "expires_on": "1000060" }),
+            Ok(60),
+        );
         check(json!({ "access_token": "a.b" }), Ok(300));
-        check(json!({ "access_token": "a.b", "expires_in": u64::MAX }), Ok(2_592_000));
+        check(
+            json!({ "access_token": "a.b", "expires_in": u64::MAX }),
+            Ok(2_592_000),
+        );
     }
 
     #[test]
     fn a_token_ends_at_the_earlier_of_its_two_ends() {
-        check(json!({ "access_token": "a.b", "expires_in": "86400", "expires_on": "1000060" }), Ok(60));
-        check(json!({ "access_token": "a.b", "expires_in": 30, "expires_on": 1_000_060 }), Ok(30));
-        check(json!({ "access_token": "a.b", "expires_in": 30, "expires_on": 999_999 }), Err("its token has expired already"));
+        check(
+            json!({ "access_token": "a.b", "expires_in": "86400", "expires_on": "1000060" }),
+            Ok(60),
+        );
+        check(
+            json!({ "access_token": "a.b", "expires_in": 30, "expires_on": 1_000_060 }),
+            Ok(30),
+        );
+        check(
+            json!({ "access_token": "a.b", "expires_in": 30, "expires_on": 999_999 }),
+            Err("its token has expired already"),
+        );
         for no_date in [json!(0), json!(""), json!("06/20/2019 02:57:58 +00:00")] {
-            check(json!({ "access_token": "a.b", "expires_in": 30, "expires_on": no_date }), Ok(30));
+            check(
+                json!({ "access_token": "a.b", "expires_in": 30, "expires_on": no_date }),
+                Ok(30),
+            );
         }
     }
 
     #[test]
     fn a_lifetime_may_have_a_fraction() {
-        for (written, seconds) in
-            [(json!(4.0), 4), (json!(3_599.97), 3_599), (json!("59.5"), 59), (json!(" 60 "), 60), (json!(3.6e3), 3_600)]
-        {
-            check(json!({ "access_token": "a.b", "expires_in": written }), Ok(seconds));
+        for (written, seconds) in [
+            (json!(4.0), 4),
+            (json!(3_599.97), 3_599),
+            (json!("59.5"), 59),
+            (json!(" 60 "), 60),
+            (json!(3.6e3), 3_600),
+        ] {
+            check(
+                json!({ "access_token": "a.b", "expires_in": written }),
+                Ok(seconds),
+            );
         }
-        check(json!({ "access_token": "a.b", "expires_on": 1_000_060.25 }), Ok(60));
-        check(json!({ "access_token": "a.b", "expires_in": -1 }), Err("its token has expired already"));
+        check(
+            json!({ "access_token": "a.b", "expires_on": 1_000_060.25 }),
+            Ok(60),
+        );
+        check(
+            json!({ "access_token": "a.b", "expires_in": -1 }),
+            Err("its token has expired already"),
+        );
     }
 
     #[test]
     fn a_bearer_token_is_known_by_any_of_its_names() {
-        for kind in
-            ["BearerToken", "bearer_token", "BEARER ", "JWT", "Application Access Token", "urn:ietf:params:oauth:token-type:jwt", ""]
-        {
-            check(json!({ "access_token": "a.b", "token_type": kind }), Ok(300));
+        for kind in [
+            "BearerToken",
+            "bearer_token",
+            "BEARER ",
+            "JWT",
+            "Application Access Token",
+            "urn:ietf:params:oauth:token-type:jwt",
+            "",
+        ] {
+            check(
+                json!({ "access_token": "a.b", "token_type": kind }),
+                Ok(300),
+            );
         }
         check(
             json!({ "access_token": "a.b", "token_type": "DPoP" }),
@@ -171,10 +271,19 @@ mod tests {
 
     #[test]
     fn a_response_without_a_usable_token_says_why() {
-        check(json!({ "access_token": "a.b", "expires_on": "5" }), Err("its token has expired already"));
-        check(json!({ "access_token": "" }), Err("its response has no `access_token`"));
+        check(
+            json!({ "access_token": "a.b", "expires_on": "5" }),
+            Err("its token has expired already"),
+        );
+        check(
+            json!({ "access_token": "" }),
+            Err("its response has no `access_token`"),
+        );
         check(json!("<html>"), Err("its response has no `access_token`"));
-        check(json!({ "access_token": "a\nb" }), Err("its token cannot be sent in a header"));
+        check(
+            json!({ "access_token": "a\nb" }),
+            Err("its token cannot be sent in a header"),
+        );
         check(
             json!({ "access_token": "a.b", "token_type": "mac" }),
             Err("it issues tokens of type `mac`, and shoal sends those of type `Bearer`"),
@@ -185,17 +294,55 @@ mod tests {
     fn an_error_names_the_status_and_the_reason_and_when_to_retry() {
         let check = |status, body: &str, retry_after: Option<&'static str>, what: &str, retry| {
             let mut response = response(status, body);
-            response.headers.extend(retry_after.map(|after| (header::RETRY_AFTER, HeaderValue::from_static(after))));
+            response.headers.extend(
+                retry_after.map(|after| (header::RETRY_AFTER, HeaderValue::from_static(after))),
+            );
             let error = read_token(&response, UNIX_EPOCH).expect_err("no token");
-            assert_eq!(error, TokenError { what: what.to_string(), retry });
+            assert_eq!(
+                error,
+                TokenError {
+                    what: what.to_string(),
+                    retry
+                }
+            );
         };
         let refused = r#"{"error":"invalid_client","error_description":"AADSTS7000215: wrong secret.\r\nTrace ID: 1"}"#;
-        check(401, refused, None, "it answers with status 401: invalid_client: AADSTS7000215: wrong secret.", RetryAdvice::Seldom);
-        check(400, "<html>", Some("1"), "it answers with status 400", RetryAdvice::Seldom);
-        check(302, "", None, "it answers with status 302", RetryAdvice::Seldom);
-        check(429, "", Some("7"), "it answers with status 429", RetryAdvice::After(Duration::from_secs(7)));
+        check(
+            401,
+            refused,
+            None,
+            "it answers with status 401: invalid_client: AADSTS7000215: wrong secret.",
+            RetryAdvice::Seldom,
+        );
+        check(
+            400,
+            "<html>",
+            Some("1"),
+            "it answers with status 400",
+            RetryAdvice::Seldom,
+        );
+        check(
+            302,
+            "",
+            None,
+            "it answers with status 302",
+            RetryAdvice::Seldom,
+        );
+        check(
+            429,
+            "",
+            Some("7"),
+            "it answers with status 429",
+            RetryAdvice::After(Duration::from_secs(7)),
+        );
         for status in [404, 410, 429, 500, 503] {
-            check(status, "", None, &format!("it answers with status {status}"), RetryAdvice::Soon);
+            check(
+                status,
+                "",
+                None,
+                &format!("it answers with status {status}"),
+                RetryAdvice::Soon,
+            );
         }
     }
 }

@@ -32,11 +32,16 @@ impl<'a> ForwardedElements<'a> {
 /// Parses all `Forwarded` headers as one list, from the last element backwards. Stops at a malformed element or after `HOPS_MAX` elements.
 /// Returns `None` if no element was read.
 pub(super) fn parse(headers: &HeaderMap) -> Option<ForwardedElements<'_>> {
-    let mut elements = ForwardedElements { nearest_first: Default::default(), length: 0 };
+    let mut elements = ForwardedElements {
+        nearest_first: Default::default(),
+        length: 0,
+    };
     let lines = headers.get_all(FORWARDED).into_iter().rev();
     let pieces = lines.flat_map(|line| line.as_bytes().rsplit(outside_quotes()));
     for (place, piece) in elements.nearest_first.iter_mut().zip(pieces) {
-        let Some(element) = element(piece.trim_ascii()) else { break };
+        let Some(element) = element(piece.trim_ascii()) else {
+            break;
+        };
         *place = element;
         elements.length += 1;
     }
@@ -60,7 +65,9 @@ fn element(piece: &[u8]) -> Option<ForwardedElement<'_>> {
     loop {
         let (name, behind) = text.split_once('=')?;
         let (value, behind) = value(behind)?;
-        let parameter = ["for", "proto", "host", "by"].iter().position(|known| name.eq_ignore_ascii_case(known));
+        let parameter = ["for", "proto", "host", "by"]
+            .iter()
+            .position(|known| name.eq_ignore_ascii_case(known));
         if let Some(at) = parameter
             && std::mem::replace(&mut seen[at], true)
         {
@@ -69,7 +76,11 @@ fn element(piece: &[u8]) -> Option<ForwardedElement<'_>> {
         match parameter {
             Some(0) => element.address = node(value)?,
             Some(1) => element.scheme = Some(Scheme::read(value)?),
-            Some(2) => element.host = Some(value).filter(|host| request_target::parse_host(host).is_ok()).map(Some)?,
+            Some(2) => {
+                element.host = Some(value)
+                    .filter(|host| request_target::parse_host(host).is_ok())
+                    .map(Some)?
+            }
             Some(_) => drop(node(value)?),
             None if is_token(name) => {}
             None => return None,
@@ -85,9 +96,14 @@ fn element(piece: &[u8]) -> Option<ForwardedElement<'_>> {
 /// address, scheme or host needs one.
 fn value(text: &str) -> Option<(&str, &str)> {
     match text.strip_prefix('"') {
-        Some(quoted) => quoted.split_once('"').filter(|(inside, _)| !inside.contains('\\')),
+        Some(quoted) => quoted
+            .split_once('"')
+            .filter(|(inside, _)| !inside.contains('\\')),
         None => {
-            let end = text.bytes().position(|byte| !is_token_byte(byte)).unwrap_or(text.len());
+            let end = text
+                .bytes()
+                .position(|byte| !is_token_byte(byte))
+                .unwrap_or(text.len());
             (end > 0).then(|| text.split_at(end))
         }
     }
@@ -96,7 +112,8 @@ fn value(text: &str) -> Option<(&str, &str)> {
 /// Parses the value of `for` into an address. `Some(None)` for a proxy that hides its caller's address; `None` for a malformed value.
 fn node(value: &str) -> Option<Option<IpAddr>> {
     let name = value.rsplit_once(':').map_or(value, |(name, _)| name);
-    let hidden = name.eq_ignore_ascii_case("unknown") || name.strip_prefix('_').is_some_and(is_obfuscated);
+    let hidden =
+        name.eq_ignore_ascii_case("unknown") || name.strip_prefix('_').is_some_and(is_obfuscated);
     if hidden {
         return Some(None);
     }
@@ -106,7 +123,10 @@ fn node(value: &str) -> Option<Option<IpAddr>> {
 }
 
 fn is_obfuscated(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+    !text.is_empty()
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
 }
 
 fn is_token(text: &str) -> bool {
@@ -126,29 +146,61 @@ mod tests {
     /// Checks the addresses parsed from a `Forwarded` value. `expected` lists them nearest hop first, or is `None` if the value is dropped.
     fn check(value: &str, expected: Option<&str>) {
         let mut headers = HeaderMap::new();
-        headers.insert(FORWARDED, HeaderValue::from_str(value).expect("the test's value is one"));
-        let shown = |element: &ForwardedElement| element.address.map_or("-".to_string(), |address| address.to_string());
-        let found = parse(&headers).map(|elements| elements.nearest_first().map(shown).collect::<Vec<_>>().join(" "));
+        headers.insert(
+            FORWARDED,
+            HeaderValue::from_str(value).expect("the test's value is one"),
+        );
+        let shown = |element: &ForwardedElement| {
+            element
+                .address
+                .map_or("-".to_string(), |address| address.to_string())
+        };
+        let found = parse(&headers).map(|elements| {
+            elements
+                .nearest_first()
+                .map(shown)
+                .collect::<Vec<_>>()
+                .join(" ")
+        });
         assert_eq!(found.as_deref(), expected, "{value}");
     }
 
     #[test]
     fn a_well_formed_list_is_read_from_its_near_end() {
         check("for=192.0.2.1", Some("192.0.2.1"));
-        check("For=\"192.0.2.1:80\";PROTO=https;by=_me;host=\"a.b:80\" ,\tfor=\"[2001:db8::1]\"", Some("2001:db8::1 192.0.2.1"));
+        check(
+            "For=\"192.0.2.1:80\";PROTO=https;by=_me;host=\"a.b:80\" ,\tfor=\"[2001:db8::1]\"",
+            Some("2001:db8::1 192.0.2.1"),
+        );
         check("for=unknown, for=_hidden, for=\"_x:_y\"", Some("- - -"));
         check("proto=http", Some("-"));
         check("for=192.0.2.1;secret=abc", Some("192.0.2.1"));
         for hops in [HOPS_MAX, HOPS_MAX + 1] {
-            check(&vec!["for=10.0.0.1"; hops].join(","), Some(&vec!["10.0.0.1"; HOPS_MAX].join(" ")));
+            check(
+                &vec!["for=10.0.0.1"; hops].join(","),
+                Some(&vec!["10.0.0.1"; HOPS_MAX].join(" ")),
+            );
         }
     }
 
     #[test]
     fn an_error_drops_only_the_elements_before_it() {
-        for behind in ["", "x", "\"", "\\\"", "for=", "for=\"a, b", "for=1;for=2", "a\tb", "for=192.0.2.9,"] {
+        for behind in [
+            "",
+            "x",
+            "\"",
+            "\\\"",
+            "for=",
+            "for=\"a, b",
+            "for=1;for=2",
+            "a\tb",
+            "for=192.0.2.9,",
+        ] {
             check(&format!("{behind}, for=192.0.2.1"), Some("192.0.2.1"));
-            check(&format!("for=192.0.2.3,{behind},for=192.0.2.2;by=_me , for=\"192.0.2.1\""), Some("192.0.2.1 192.0.2.2"));
+            check(
+                &format!("for=192.0.2.3,{behind},for=192.0.2.2;by=_me , for=\"192.0.2.1\""),
+                Some("192.0.2.1 192.0.2.2"),
+            );
         }
     }
 
@@ -183,9 +235,15 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_caller_can_invalidate_the_element_of_a_trusted_proxy(behind in prop::collection::vec(any::<u8>(), 0..60), own_line: bool) {
+        fn no_caller_can_invalidate_the_element_of_a_trusted_proxy(
+            behind in prop::collection::vec(any::<u8>(), 0..60),
+            own_line: bool,
+        ) {
             let mut headers = HeaderMap::new();
-            let mut value: Vec<u8> = behind.into_iter().filter(|byte| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f)).collect();
+            let mut value: Vec<u8> = behind
+                .into_iter()
+                .filter(|byte| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f))
+                .collect();
             if own_line {
                 headers.append(FORWARDED, HeaderValue::from_bytes(&value).expect("a value"));
                 value.clear();
@@ -194,14 +252,23 @@ mod tests {
             }
             value.extend(b"for=192.0.2.1");
             headers.append(FORWARDED, HeaderValue::from_bytes(&value).expect("a value"));
-            let nearest = parse(&headers).and_then(|elements| elements.nearest_first().next().copied().map(|element| element.address));
+            let nearest = parse(&headers).and_then(|elements| {
+                elements
+                    .nearest_first()
+                    .next()
+                    .copied()
+                    .map(|element| element.address)
+            });
             prop_assert_eq!(nearest, Some(Some(IpAddr::from([192, 0, 2, 1]))));
         }
 
         #[test]
         fn no_value_causes_a_panic(value in "[a-zA-Z0-9=;,\" \\[\\]:._\\\\-]{0,40}") {
             let mut headers = HeaderMap::new();
-            headers.insert(FORWARDED, HeaderValue::from_str(&value).expect("visible ASCII"));
+            headers.insert(
+                FORWARDED,
+                HeaderValue::from_str(&value).expect("visible ASCII"),
+            );
             let _ = parse(&headers);
         }
     }

@@ -14,7 +14,10 @@ pub(crate) struct HeaderText<const N: usize> {
 
 impl<const N: usize> HeaderText<N> {
     pub(super) fn new() -> Self {
-        Self { bytes: [0; N], length: 0 }
+        Self {
+            bytes: [0; N],
+            length: 0,
+        }
     }
 
     pub(super) fn push(&mut self, text: &str) {
@@ -46,7 +49,9 @@ impl<const N: usize> HeaderText<N> {
                     self.push_byte(b'0' + octet % 10);
                 }
             }
-            IpAddr::V6(address) => write!(self, "{address}").expect("the buffer holds the longest value"),
+            IpAddr::V6(address) => {
+                write!(self, "{address}").expect("the buffer holds the longest value")
+            }
         }
     }
 
@@ -60,7 +65,8 @@ impl<const N: usize> HeaderText<N> {
     }
 
     pub(super) fn value(&self) -> HeaderValue {
-        HeaderValue::from_bytes(self.as_bytes()).expect("addresses, schemes and hosts are visible ASCII")
+        HeaderValue::from_bytes(self.as_bytes())
+            .expect("addresses, schemes and hosts are visible ASCII")
     }
 }
 

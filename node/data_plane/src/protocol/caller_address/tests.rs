@@ -6,23 +6,48 @@ const TRUSTED: &str = "10.0.0.0/8 fd00::/8";
 fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
     let mut headers = HeaderMap::new();
     for (name, value) in lines {
-        headers.append(HeaderName::from_static(name), HeaderValue::from_str(value).expect("the test's value is one"));
+        headers.append(
+            HeaderName::from_static(name),
+            HeaderValue::from_str(value).expect("the test's value is one"),
+        );
     }
     headers
 }
 
 fn find(peer: &str, headers: &HeaderMap) -> RequestOrigin {
-    let trusted: Vec<IpNet> = TRUSTED.split(' ').map(|network| network.parse().expect("a network")).collect();
-    RequestOrigin::determine(ConnectionFacts { peer: peer.parse().expect("an address"), proxied: None, tls: false }, headers, &trusted)
+    let trusted: Vec<IpNet> = TRUSTED
+        .split(' ')
+        .map(|network| network.parse().expect("a network"))
+        .collect();
+    RequestOrigin::determine(
+        ConnectionFacts {
+            peer: peer.parse().expect("an address"),
+            proxied: None,
+            tls: false,
+        },
+        headers,
+        &trusted,
+    )
 }
 
 /// `lines` arrive from `peer`. Checks the caller's address and all headers that the endpoint receives.
-fn check(peer: &str, lines: &[(&'static str, &str)], client: &str, expected: &[(&'static str, &str)]) {
+fn check(
+    peer: &str,
+    lines: &[(&'static str, &str)],
+    client: &str,
+    expected: &[(&'static str, &str)],
+) {
     let mut headers = headers(lines);
     let origin = find(peer, &headers);
     assert_eq!(origin.client_ip.to_string(), client, "{lines:?}");
-    origin.write_headers(&mut headers, Some(&HeaderValue::from_static("shop.example")));
-    let mut received: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (name.as_str(), value.to_str().expect("text"))).collect();
+    origin.write_headers(
+        &mut headers,
+        Some(&HeaderValue::from_static("shop.example")),
+    );
+    let mut received: Vec<(&str, &str)> = headers
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.to_str().expect("text")))
+        .collect();
     received.sort_unstable();
     let mut expected = expected.to_vec();
     expected.sort_unstable();
@@ -40,7 +65,11 @@ fn forwarded_headers_of_untrusted_callers_are_replaced() {
             ("forwarded", "for=198.51.100.7"),
         ],
         "192.0.2.1",
-        &[("x-forwarded-for", "192.0.2.1"), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+        &[
+            ("x-forwarded-for", "192.0.2.1"),
+            ("x-forwarded-proto", "http"),
+            ("x-forwarded-host", "shop.example"),
+        ],
     );
 }
 
@@ -48,22 +77,54 @@ fn forwarded_headers_of_untrusted_callers_are_replaced() {
 fn the_walk_ends_at_the_first_address_that_is_not_trusted() {
     for (sent, client, real_ip) in [
         ("198.51.100.7", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
-        ("203.0.113.9, 198.51.100.7", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
-        ("203.0.113.9,198.51.100.7 , 10.0.0.2", "198.51.100.7", "198.51.100.7, 10.0.0.2, 10.0.0.1"),
-        ("10.0.0.3, 10.0.0.2", "10.0.0.3", "10.0.0.3, 10.0.0.2, 10.0.0.1"),
-        ("198.51.100.7, garbage, 10.0.0.2", "10.0.0.2", "10.0.0.2, 10.0.0.1"),
+        (
+            "203.0.113.9, 198.51.100.7",
+            "198.51.100.7",
+            "198.51.100.7, 10.0.0.1",
+        ),
+        (
+            "203.0.113.9,198.51.100.7 , 10.0.0.2",
+            "198.51.100.7",
+            "198.51.100.7, 10.0.0.2, 10.0.0.1",
+        ),
+        (
+            "10.0.0.3, 10.0.0.2",
+            "10.0.0.3",
+            "10.0.0.3, 10.0.0.2, 10.0.0.1",
+        ),
+        (
+            "198.51.100.7, garbage, 10.0.0.2",
+            "10.0.0.2",
+            "10.0.0.2, 10.0.0.1",
+        ),
         ("unknown", "10.0.0.1", "10.0.0.1"),
         ("", "10.0.0.1", "10.0.0.1"),
-        ("198.51.100.7:4711,,", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
+        (
+            "198.51.100.7:4711,,",
+            "198.51.100.7",
+            "198.51.100.7, 10.0.0.1",
+        ),
         ("[2001:db8::7]:4711", "2001:db8::7", "2001:db8::7, 10.0.0.1"),
-        ("2001:db8::7, fd00::1", "2001:db8::7", "2001:db8::7, fd00::1, 10.0.0.1"),
-        ("::ffff:198.51.100.7", "198.51.100.7", "198.51.100.7, 10.0.0.1"),
+        (
+            "2001:db8::7, fd00::1",
+            "2001:db8::7",
+            "2001:db8::7, fd00::1, 10.0.0.1",
+        ),
+        (
+            "::ffff:198.51.100.7",
+            "198.51.100.7",
+            "198.51.100.7, 10.0.0.1",
+        ),
     ] {
         check(
             "10.0.0.1",
             &[("x-forwarded-for", sent)],
             client,
-            &[("x-forwarded-for", real_ip), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+            &[
+                ("x-forwarded-for", real_ip),
+                ("x-forwarded-proto", "http"),
+                ("x-forwarded-host", "shop.example"),
+            ],
         );
     }
 }
@@ -72,7 +133,10 @@ fn the_walk_ends_at_the_first_address_that_is_not_trusted() {
 fn x_real_ip_is_the_believed_address_whatever_a_proxy_passed_on() {
     check(
         "10.0.0.1",
-        &[("x-forwarded-for", "198.51.100.7"), ("x-real-ip", "127.0.0.1")],
+        &[
+            ("x-forwarded-for", "198.51.100.7"),
+            ("x-real-ip", "127.0.0.1"),
+        ],
         "198.51.100.7",
         &[
             ("x-forwarded-for", "198.51.100.7, 10.0.0.1"),
@@ -103,11 +167,22 @@ fn no_caller_can_forge_x_real_ip_through_a_proxy() {
     let real_ip = |lines: &[(&'static str, &str)]| {
         let mut headers = headers(lines);
         find("10.0.0.1", &headers).write_headers(&mut headers, None);
-        headers[&X_REAL_IP].to_str().expect("an address").to_string()
+        headers[&X_REAL_IP]
+            .to_str()
+            .expect("an address")
+            .to_string()
     };
     let forged = ("x-real-ip", "127.0.0.1");
-    assert_eq!(real_ip(&[("forwarded", "for=198.51.100.7; proto=https"), forged]), "10.0.0.1", "what it tells cannot be read");
-    assert_eq!(real_ip(&[forged, ("x-real-ip", "198.51.100.7")]), "198.51.100.7", "it has added its line to the caller's");
+    assert_eq!(
+        real_ip(&[("forwarded", "for=198.51.100.7; proto=https"), forged]),
+        "10.0.0.1",
+        "what it tells cannot be read"
+    );
+    assert_eq!(
+        real_ip(&[forged, ("x-real-ip", "198.51.100.7")]),
+        "198.51.100.7",
+        "it has added its line to the caller's"
+    );
     assert_eq!(real_ip(&[("x-real-ip", "localhost")]), "10.0.0.1");
 }
 
@@ -123,9 +198,16 @@ fn callers_behind_a_nat64_translator_are_counted_apart() {
 fn repeated_headers_are_read_as_one_list() {
     check(
         "10.0.0.1",
-        &[("x-forwarded-for", "203.0.113.9"), ("x-forwarded-for", "198.51.100.7, 10.0.0.2")],
+        &[
+            ("x-forwarded-for", "203.0.113.9"),
+            ("x-forwarded-for", "198.51.100.7, 10.0.0.2"),
+        ],
         "198.51.100.7",
-        &[("x-forwarded-for", "198.51.100.7, 10.0.0.2, 10.0.0.1"), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+        &[
+            ("x-forwarded-for", "198.51.100.7, 10.0.0.2, 10.0.0.1"),
+            ("x-forwarded-proto", "http"),
+            ("x-forwarded-host", "shop.example"),
+        ],
     );
 }
 
@@ -133,7 +215,12 @@ fn repeated_headers_are_read_as_one_list() {
 fn a_trusted_proxy_gives_the_scheme_and_the_host() {
     for (proto, host, told_proto, told_host) in [
         ("https", "www.example", "https", "www.example"),
-        ("http, HTTPS", "www.example:8443", "https", "www.example:8443"),
+        (
+            "http, HTTPS",
+            "www.example:8443",
+            "https",
+            "www.example:8443",
+        ),
         ("wss", "www.example", "https", "www.example"),
         ("ws", "www.example", "http", "www.example"),
         ("gopher", "not a host", "http", "shop.example"),
@@ -142,7 +229,11 @@ fn a_trusted_proxy_gives_the_scheme_and_the_host() {
             "10.0.0.1",
             &[("x-forwarded-proto", proto), ("x-forwarded-host", host)],
             "10.0.0.1",
-            &[("x-forwarded-for", "10.0.0.1"), ("x-forwarded-proto", told_proto), ("x-forwarded-host", told_host)],
+            &[
+                ("x-forwarded-for", "10.0.0.1"),
+                ("x-forwarded-proto", told_proto),
+                ("x-forwarded-host", told_host),
+            ],
         );
     }
 }
@@ -151,10 +242,18 @@ fn a_trusted_proxy_gives_the_scheme_and_the_host() {
 fn forwarded_is_read_and_written_if_a_trusted_proxy_sends_it() {
     check(
         "10.0.0.1",
-        &[("forwarded", "for=203.0.113.9, for=\"[2001:db8::7]:47\";proto=https;host=www.example, for=10.0.0.2;proto=http")],
+        &[(
+            "forwarded",
+            "for=203.0.113.9, for=\"[2001:db8::7]:47\";proto=https;host=www.example, \
+             for=10.0.0.2;proto=http",
+        )],
         "2001:db8::7",
         &[
-            ("forwarded", "for=\"[2001:db8::7]\";proto=https;host=\"www.example\", for=10.0.0.2, for=10.0.0.1"),
+            (
+                "forwarded",
+                "for=\"[2001:db8::7]\";proto=https;host=\"www.example\", for=10.0.0.2, \
+                 for=10.0.0.1",
+            ),
             ("x-forwarded-for", "2001:db8::7, 10.0.0.2, 10.0.0.1"),
             ("x-forwarded-proto", "https"),
             ("x-forwarded-host", "www.example"),
@@ -165,16 +264,32 @@ fn forwarded_is_read_and_written_if_a_trusted_proxy_sends_it() {
 #[test]
 fn a_proxy_that_hides_its_callers_address_still_gives_the_scheme_and_the_host() {
     for (sent, scheme, host) in [
-        ("for=unknown;proto=https;host=www.example", Scheme::Https, Some("www.example")),
+        (
+            "for=unknown;proto=https;host=www.example",
+            Scheme::Https,
+            Some("www.example"),
+        ),
         ("proto=https", Scheme::Https, None),
-        ("for=_hidden;proto=https, for=10.0.0.2;proto=http", Scheme::Https, None),
+        (
+            "for=_hidden;proto=https, for=10.0.0.2;proto=http",
+            Scheme::Https,
+            None,
+        ),
         ("for=unknown, for=10.0.0.2;proto=https", Scheme::Https, None),
         // In these, the caller wrote the first element.
-        ("proto=https;host=evil, for=198.51.100.7;proto=http", Scheme::Http, None),
+        (
+            "proto=https;host=evil, for=198.51.100.7;proto=http",
+            Scheme::Http,
+            None,
+        ),
         ("proto=https;host=evil, for=unknown", Scheme::Http, None),
     ] {
         let origin = find("10.0.0.1", &headers(&[("forwarded", sent)]));
-        assert_eq!((origin.scheme, origin.host), (scheme, host.map(HeaderValue::from_static)), "{sent}");
+        assert_eq!(
+            (origin.scheme, origin.host),
+            (scheme, host.map(HeaderValue::from_static)),
+            "{sent}"
+        );
     }
 }
 
@@ -182,10 +297,16 @@ fn a_proxy_that_hides_its_callers_address_still_gives_the_scheme_and_the_host() 
 fn x_forwarded_for_counts_where_both_are_sent() {
     check(
         "10.0.0.1",
-        &[("forwarded", "for=203.0.113.9"), ("x-forwarded-for", "198.51.100.7")],
+        &[
+            ("forwarded", "for=203.0.113.9"),
+            ("x-forwarded-for", "198.51.100.7"),
+        ],
         "198.51.100.7",
         &[
-            ("forwarded", "for=198.51.100.7;proto=http;host=\"shop.example\", for=10.0.0.1"),
+            (
+                "forwarded",
+                "for=198.51.100.7;proto=http;host=\"shop.example\", for=10.0.0.1",
+            ),
             ("x-forwarded-for", "198.51.100.7, 10.0.0.1"),
             ("x-forwarded-proto", "http"),
             ("x-forwarded-host", "shop.example"),
@@ -197,10 +318,16 @@ fn x_forwarded_for_counts_where_both_are_sent() {
 fn a_caller_cannot_invalidate_what_a_trusted_proxy_adds() {
     check(
         "10.0.0.1",
-        &[("forwarded", "for=\"oops"), ("forwarded", "garbage, for=198.51.100.7;proto=https")],
+        &[
+            ("forwarded", "for=\"oops"),
+            ("forwarded", "garbage, for=198.51.100.7;proto=https"),
+        ],
         "198.51.100.7",
         &[
-            ("forwarded", "for=198.51.100.7;proto=https;host=\"shop.example\", for=10.0.0.1"),
+            (
+                "forwarded",
+                "for=198.51.100.7;proto=https;host=\"shop.example\", for=10.0.0.1",
+            ),
             ("x-forwarded-for", "198.51.100.7, 10.0.0.1"),
             ("x-forwarded-proto", "https"),
             ("x-forwarded-host", "shop.example"),
@@ -211,7 +338,11 @@ fn a_caller_cannot_invalidate_what_a_trusted_proxy_adds() {
 #[test]
 fn the_longest_addresses_of_a_caller_and_its_proxy_are_written_whole() {
     let longest = "ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff";
-    let facts = ConnectionFacts { peer: longest.parse().expect("an address"), proxied: None, tls: false };
+    let facts = ConnectionFacts {
+        peer: longest.parse().expect("an address"),
+        proxied: None,
+        tls: false,
+    };
     let mut sent = headers(&[("x-forwarded-for", longest)]);
     RequestOrigin::determine(facts, &sent, &[facts.peer.into()]).write_headers(&mut sent, None);
     assert_eq!(sent[X_FORWARDED_FOR], format!("{longest}, {longest}"));
@@ -223,7 +354,11 @@ fn a_malformed_forwarded_is_dropped() {
         "10.0.0.1",
         &[("forwarded", "for=198.51.100.7;for=203.0.113.9")],
         "10.0.0.1",
-        &[("x-forwarded-for", "10.0.0.1"), ("x-forwarded-proto", "http"), ("x-forwarded-host", "shop.example")],
+        &[
+            ("x-forwarded-for", "10.0.0.1"),
+            ("x-forwarded-proto", "http"),
+            ("x-forwarded-host", "shop.example"),
+        ],
     );
 }
 
@@ -238,10 +373,20 @@ fn no_more_than_twenty_hops_are_walked() {
 
 #[test]
 fn the_address_of_a_proxy_header_replaces_the_peer() {
-    let connected = ConnectionFacts { peer: "10.0.0.1".parse().expect("an address"), proxied: "::ffff:192.0.2.1".parse().ok(), tls: true };
-    let origin =
-        RequestOrigin::determine(connected, &headers(&[("x-forwarded-for", "203.0.113.9")]), &["10.0.0.0/8".parse().expect("a network")]);
-    assert_eq!((origin.client_ip.to_string().as_str(), origin.scheme), ("192.0.2.1", Scheme::Https));
+    let connected = ConnectionFacts {
+        peer: "10.0.0.1".parse().expect("an address"),
+        proxied: "::ffff:192.0.2.1".parse().ok(),
+        tls: true,
+    };
+    let origin = RequestOrigin::determine(
+        connected,
+        &headers(&[("x-forwarded-for", "203.0.113.9")]),
+        &["10.0.0.0/8".parse().expect("a network")],
+    );
+    assert_eq!(
+        (origin.client_ip.to_string().as_str(), origin.scheme),
+        ("192.0.2.1", Scheme::Https)
+    );
 }
 
 #[test]
@@ -255,7 +400,10 @@ fn a_limit_counts_an_ipv6_caller_by_its_network() {
 
 proptest! {
     #[test]
-    fn the_first_forwarded_address_is_the_caller(sent in "[0-9a-f.:, \\[\\]]{0,60}", peer in prop::sample::select(vec!["10.0.0.1", "192.0.2.1"])) {
+    fn the_first_forwarded_address_is_the_caller(
+        sent in "[0-9a-f.:, \\[\\]]{0,60}",
+        peer in prop::sample::select(vec!["10.0.0.1", "192.0.2.1"]),
+    ) {
         let mut headers = headers(&[("x-forwarded-for", &sent)]);
         let origin = find(peer, &headers);
         origin.write_headers(&mut headers, None);

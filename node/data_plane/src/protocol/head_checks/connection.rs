@@ -39,26 +39,56 @@ impl NominatedFields {
     fn add(&mut self, token: &[u8]) {
         let is = |known: &str| token.eq_ignore_ascii_case(known.as_bytes());
         self.upgrade |= is("upgrade");
-        self.others |= !["close", "keep-alive", "upgrade", "te", "http2-settings"].into_iter().any(is);
+        self.others |= !["close", "keep-alive", "upgrade", "te", "http2-settings"]
+            .into_iter()
+            .any(is);
     }
 }
 
 /// The items of a list (RFC 9110, section 5.6.1). Empty ones are skipped.
 pub(super) fn tokens(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
-    value.as_bytes().split(|byte| *byte == b',').map(<[u8]>::trim_ascii).filter(|token| !token.is_empty())
+    value
+        .as_bytes()
+        .split(|byte| *byte == b',')
+        .map(<[u8]>::trim_ascii)
+        .filter(|token| !token.is_empty())
 }
 
 /// Whether `Connection` may list this header name, which gets the header removed as hop-by-hop. If any name were allowed, callers could
 /// remove a header that a check before the endpoint relies on.
 pub(super) fn may_nominate(token: &[u8]) -> bool {
-    let begins = |prefix: &str| token.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()));
+    let begins = |prefix: &str| {
+        token
+            .get(..prefix.len())
+            .is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
+    };
     let is = |known: &str| token.eq_ignore_ascii_case(known.as_bytes());
-    let protected =
-        ["host", "authorization", "cookie", "set-cookie", "forwarded", "x-real-ip", "x-api-client", "cdn-loop", "date", "location"]
-            .into_iter()
-            .any(is)
-            || ["content-", "x-forwarded-", "x-shoal-", "x-jwt-", "sec-", "access-control-", "www-", "webhook-", "svix-"]
-                .into_iter()
-                .any(begins);
+    let protected = [
+        "host",
+        "authorization",
+        "cookie",
+        "set-cookie",
+        "forwarded",
+        "x-real-ip",
+        "x-api-client",
+        "cdn-loop",
+        "date",
+        "location",
+    ]
+    .into_iter()
+    .any(is)
+        || [
+            "content-",
+            "x-forwarded-",
+            "x-shoal-",
+            "x-jwt-",
+            "sec-",
+            "access-control-",
+            "www-",
+            "webhook-",
+            "svix-",
+        ]
+        .into_iter()
+        .any(begins);
     !protected
 }

@@ -74,7 +74,12 @@ impl FieldKind {
     pub(super) fn is_connection_specific(self) -> bool {
         matches!(
             self,
-            Self::Connection | Self::KeepAlive | Self::ProxyConnection | Self::TransferEncoding | Self::Upgrade | Self::Http2Settings
+            Self::Connection
+                | Self::KeepAlive
+                | Self::ProxyConnection
+                | Self::TransferEncoding
+                | Self::Upgrade
+                | Self::Http2Settings
         )
     }
 }
@@ -127,12 +132,14 @@ impl FieldSet {
 /// signs, so that some endpoints would read `Content_Length` or `Content.Length` as a length.
 pub(super) fn is_plain(name: &str) -> bool {
     // Nearly all names are plain, so a loop without an early exit is faster.
-    name.bytes().fold(true, |is_plain, byte| is_plain & PLAIN[byte as usize])
+    name.bytes()
+        .fold(true, |is_plain, byte| is_plain & PLAIN[byte as usize])
 }
 
 /// Whether a name has only token characters (RFC 9110, section 5.6.2).
 pub(super) fn is_token(name: &str) -> bool {
-    name.bytes().all(|byte| PLAIN[byte as usize] || b"!#$%&'*+.^_`|~".contains(&byte))
+    name.bytes()
+        .all(|byte| PLAIN[byte as usize] || b"!#$%&'*+.^_`|~".contains(&byte))
 }
 
 static PLAIN: [bool; 256] = {

@@ -24,7 +24,10 @@ fn bounds() -> ListenerBounds {
 
 /// Parses a head in the notation of HTTP/1: `GET / HTTP/1.1`, then one header per line. With `HTTP/2`, the target is a whole URI.
 fn parts(text: &str) -> Parts {
-    let mut lines = text.lines().map(str::trim_start).filter(|line| !line.is_empty());
+    let mut lines = text
+        .lines()
+        .map(str::trim_start)
+        .filter(|line| !line.is_empty());
     let mut start = lines.next().expect("a first line").split(' ');
     let mut next = || start.next().expect("method, target, version");
     let (method, target, version) = (next(), next(), next());
@@ -34,32 +37,53 @@ fn parts(text: &str) -> Parts {
         _ => Version::HTTP_2,
     };
     let target: Uri = target.parse().expect("a target");
-    let mut request = Request::builder().method(method).uri(target).version(version);
+    let mut request = Request::builder()
+        .method(method)
+        .uri(target)
+        .version(version);
     for line in lines {
         let (name, value) = line.split_once(':').expect("a field");
         // Only HTTP/1's parser trims values.
-        let value = if version == Version::HTTP_2 { &value[1..] } else { value.trim() };
-        request = request.header(HeaderName::from_lowercase(name.as_bytes()).expect("a name"), value);
+        let value = if version == Version::HTTP_2 {
+            &value[1..]
+        } else {
+            value.trim()
+        };
+        request = request.header(
+            HeaderName::from_lowercase(name.as_bytes()).expect("a name"),
+            value,
+        );
     }
     request.body(()).expect("a request").into_parts().0
 }
 
 fn check(text: &str, expected: Result<&str, RequestHeadError>) {
     let found = check_head(&parts(text), &bounds(), UnderscoreRule::Reject);
-    assert_eq!(found.as_ref().map(CheckedHead::host).map_err(|error| *error), expected, "{text}");
+    assert_eq!(
+        found
+            .as_ref()
+            .map(CheckedHead::host)
+            .map_err(|error| *error),
+        expected,
+        "{text}"
+    );
 }
 
 /// Checks and strips a head. `expected` is what is left, sorted by name.
 fn check_left(text: &str, trusted: bool, expected: &[&str]) {
     let mut parts = parts(text);
-    let head = check_head(&parts, &bounds(), UnderscoreRule::Reject).expect("a head that is not refused");
+    let head =
+        check_head(&parts, &bounds(), UnderscoreRule::Reject).expect("a head that is not refused");
     remove_untrusted_headers(&mut parts.headers, &head, trusted, |_| false);
     strip_request(&mut parts.headers, &head);
     assert_eq!(shown(&parts.headers), expected, "{text}");
 }
 
 fn shown(headers: &HeaderMap) -> Vec<String> {
-    let mut shown: Vec<String> = headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text"))).collect();
+    let mut shown: Vec<String> = headers
+        .iter()
+        .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))
+        .collect();
     shown.sort_unstable();
     shown
 }
@@ -67,15 +91,30 @@ fn shown(headers: &HeaderMap) -> Vec<String> {
 #[test]
 fn an_unambiguous_head_is_accepted() {
     check("GET / HTTP/1.1\nhost: example.com", Ok("example.com"));
-    check("GET http://Example.com/ HTTP/1.1\nhost: example.com:80", Ok("example.com"));
+    check(
+        "GET http://Example.com/ HTTP/1.1\nhost: example.com:80",
+        Ok("example.com"),
+    );
     check("GET / HTTP/1.0", Ok(""));
     check("GET https://example.com/ HTTP/2", Ok("example.com"));
-    check("GET https://example.com:8443/ HTTP/2\nhost: Example.com.:8443", Ok("example.com"));
+    check(
+        "GET https://example.com:8443/ HTTP/2\nhost: Example.com.:8443",
+        Ok("example.com"),
+    );
     check("GET / HTTP/2\nhost: example.com", Ok("example.com"));
-    check("POST / HTTP/1.1\nhost: a\ntransfer-encoding: Chunked\ntrailer: x", Ok("a"));
-    check("POST / HTTP/1.1\nhost: a\ncontent-length: 18446744073709551615", Ok("a"));
+    check(
+        "POST / HTTP/1.1\nhost: a\ntransfer-encoding: Chunked\ntrailer: x",
+        Ok("a"),
+    );
+    check(
+        "POST / HTTP/1.1\nhost: a\ncontent-length: 18446744073709551615",
+        Ok("a"),
+    );
     check("POST https://a/ HTTP/2\nte: trailers", Ok("a"));
-    check("GET / HTTP/1.1\nhost: a\nconnection: close,, x-mine", Ok("a"));
+    check(
+        "GET / HTTP/1.1\nhost: a\nconnection: close,, x-mine",
+        Ok("a"),
+    );
 }
 
 #[test]
@@ -101,39 +140,108 @@ fn an_ambiguous_head_is_refused() {
         ("GET / HTTP/1.1\nhost: a, b", Host(TargetError::HostName)),
         ("GET / HTTP/1.1\nhost: u@a", Host(TargetError::Userinfo)),
         ("GET https://u@a/ HTTP/2", Host(TargetError::Userinfo)),
-        ("GET http://u@a/ HTTP/1.1\nhost: a", Host(TargetError::Userinfo)),
+        (
+            "GET http://u@a/ HTTP/1.1\nhost: a",
+            Host(TargetError::Userinfo),
+        ),
         ("GET / HTTP/1.1\nhost: a:http", Host(TargetError::Port)),
-        ("POST / HTTP/1.1\nhost: a\ntransfer-encoding: gzip, chunked", TransferEncoding),
-        ("POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked, chunked", TransferEncoding),
-        ("POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked\ntransfer-encoding: chunked", TransferEncoding),
-        ("POST / HTTP/1.1\nhost: a\ntransfer-encoding: xchunked", TransferEncoding),
-        ("POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked;q=1", TransferEncoding),
-        ("POST / HTTP/1.0\nhost: a\ntransfer-encoding: chunked", TransferEncoding),
-        ("POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked\ncontent-length: 1", BothLengths),
-        ("POST / HTTP/1.1\nhost: a\ncontent-length: 1\ncontent-length: 1", LengthRepeated),
-        ("POST / HTTP/1.1\nhost: a\ncontent-length: +1", LengthInvalid),
-        ("POST / HTTP/1.1\nhost: a\ncontent-length: 1, 1", LengthInvalid),
+        (
+            "POST / HTTP/1.1\nhost: a\ntransfer-encoding: gzip, chunked",
+            TransferEncoding,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked, chunked",
+            TransferEncoding,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked\ntransfer-encoding: chunked",
+            TransferEncoding,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ntransfer-encoding: xchunked",
+            TransferEncoding,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked;q=1",
+            TransferEncoding,
+        ),
+        (
+            "POST / HTTP/1.0\nhost: a\ntransfer-encoding: chunked",
+            TransferEncoding,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ntransfer-encoding: chunked\ncontent-length: 1",
+            BothLengths,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ncontent-length: 1\ncontent-length: 1",
+            LengthRepeated,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ncontent-length: +1",
+            LengthInvalid,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\ncontent-length: 1, 1",
+            LengthInvalid,
+        ),
         ("POST / HTTP/1.1\nhost: a\ncontent-length:", LengthInvalid),
-        ("POST / HTTP/1.1\nhost: a\ncontent-length: 18446744073709551616", LengthInvalid),
+        (
+            "POST / HTTP/1.1\nhost: a\ncontent-length: 18446744073709551616",
+            LengthInvalid,
+        ),
         ("GET / HTTP/1.1\nhost: a\nconnection: close x", Connection),
         ("GET / HTTP/1.1\nhost: a\nconnection: x@y", Connection),
-        ("GET / HTTP/1.1\nhost: a\nconnection: Host", NamedByConnection),
-        ("GET / HTTP/1.1\nhost: a\nconnection: close, Content-Length", NamedByConnection),
-        ("GET / HTTP/1.1\nhost: a\nconnection: close\nconnection: AUTHORIZATION", NamedByConnection),
-        ("GET / HTTP/1.1\nhost: a\nconnection: cookie", NamedByConnection),
-        ("GET / HTTP/1.1\nhost: a\nconnection: x-forwarded-for", NamedByConnection),
-        ("GET / HTTP/1.1\nhost: a\nconnection: forwarded", NamedByConnection),
-        ("GET / HTTP/1.1\nhost: a\nconnection: x-shoal-client", NamedByConnection),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: Host",
+            NamedByConnection,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: close, Content-Length",
+            NamedByConnection,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: close\nconnection: AUTHORIZATION",
+            NamedByConnection,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: cookie",
+            NamedByConnection,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: x-forwarded-for",
+            NamedByConnection,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: forwarded",
+            NamedByConnection,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: x-shoal-client",
+            NamedByConnection,
+        ),
         ("GET / HTTP/1.1\nhost: a\nx_forwarded_for: 1", Underscore),
         ("GET https://a/ HTTP/2\ncontent_length: 1", Underscore),
         ("GET https://a/ HTTP/2\na\"b: 1", Name),
         ("GET https://a/ HTTP/2\nx:  padded", Value),
         ("GET https://a/ HTTP/2\nx: padded\t", Value),
-        ("GET https://a/ HTTP/2\nconnection: close", ConnectionSpecific),
+        (
+            "GET https://a/ HTTP/2\nconnection: close",
+            ConnectionSpecific,
+        ),
         ("GET https://a/ HTTP/2\nkeep-alive: 1", ConnectionSpecific),
-        ("GET https://a/ HTTP/2\nproxy-connection: x", ConnectionSpecific),
-        ("GET https://a/ HTTP/2\ntransfer-encoding: chunked", ConnectionSpecific),
-        ("GET https://a/ HTTP/2\nupgrade: websocket", ConnectionSpecific),
+        (
+            "GET https://a/ HTTP/2\nproxy-connection: x",
+            ConnectionSpecific,
+        ),
+        (
+            "GET https://a/ HTTP/2\ntransfer-encoding: chunked",
+            ConnectionSpecific,
+        ),
+        (
+            "GET https://a/ HTTP/2\nupgrade: websocket",
+            ConnectionSpecific,
+        ),
         ("GET https://a/ HTTP/2\nte: gzip", ConnectionSpecific),
     ] {
         check(text, Err(error));
@@ -142,12 +250,30 @@ fn an_ambiguous_head_is_refused() {
 
 #[test]
 fn a_head_beyond_its_limits_is_refused() {
-    check(&format!("GET /{} HTTP/1.1\nhost: a", "x".repeat(99)), Ok("a"));
-    check(&format!("GET /{} HTTP/1.1\nhost: a", "x".repeat(100)), Err(RequestHeadError::TargetLength));
-    check(&format!("GET / HTTP/1.1\nhost: a{}", "\nx: y".repeat(9)), Ok("a"));
-    check(&format!("GET / HTTP/1.1\nhost: a{}", "\nx: y".repeat(10)), Err(RequestHeadError::HeadCount));
-    check(&format!("GET / HTTP/1.1\nhost: a\nx: {}", "y".repeat(1006)), Ok("a"));
-    check(&format!("GET / HTTP/1.1\nhost: a\nx: {}", "y".repeat(1007)), Err(RequestHeadError::HeadSize));
+    check(
+        &format!("GET /{} HTTP/1.1\nhost: a", "x".repeat(99)),
+        Ok("a"),
+    );
+    check(
+        &format!("GET /{} HTTP/1.1\nhost: a", "x".repeat(100)),
+        Err(RequestHeadError::TargetLength),
+    );
+    check(
+        &format!("GET / HTTP/1.1\nhost: a{}", "\nx: y".repeat(9)),
+        Ok("a"),
+    );
+    check(
+        &format!("GET / HTTP/1.1\nhost: a{}", "\nx: y".repeat(10)),
+        Err(RequestHeadError::HeadCount),
+    );
+    check(
+        &format!("GET / HTTP/1.1\nhost: a\nx: {}", "y".repeat(1006)),
+        Ok("a"),
+    );
+    check(
+        &format!("GET / HTTP/1.1\nhost: a\nx: {}", "y".repeat(1007)),
+        Err(RequestHeadError::HeadSize),
+    );
 }
 
 #[test]
@@ -161,33 +287,66 @@ fn the_authority_is_what_is_matched() {
         ("GET https://a.b:444/ HTTP/2", "a.b:444", Some(444)),
         ("GET https://A.b/ HTTP/2\nhost: a.b", "a.b", None),
     ] {
-        let head = check_head(&parts(text), &bounds(), UnderscoreRule::Reject).expect("an honest head");
-        assert_eq!((head.authority.expect("a host"), head.port), (HeaderValue::from_static(authority), port), "{text}");
+        let head =
+            check_head(&parts(text), &bounds(), UnderscoreRule::Reject).expect("an honest head");
+        assert_eq!(
+            (head.authority.expect("a host"), head.port),
+            (HeaderValue::from_static(authority), port),
+            "{text}"
+        );
     }
 }
 
 #[test]
 fn only_a_complete_websocket_request_is_an_upgrade() {
     for (text, expected) in [
-        ("GET / HTTP/1.1\nhost: a\nconnection: Upgrade\nupgrade: WebSocket", true),
-        ("GET / HTTP/1.1\nhost: a\nconnection: keep-alive, upgrade\nupgrade: websocket", true),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: Upgrade\nupgrade: WebSocket",
+            true,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: keep-alive, upgrade\nupgrade: websocket",
+            true,
+        ),
         ("GET / HTTP/1.1\nhost: a\nupgrade: websocket", false),
-        ("GET / HTTP/1.1\nhost: a\nconnection: upgrade\nupgrade: h2c", false),
-        ("GET / HTTP/1.1\nhost: a\nconnection: upgrade\nupgrade: websocket\nupgrade: h2c", false),
-        ("POST / HTTP/1.1\nhost: a\nconnection: upgrade\nupgrade: websocket", false),
-        ("GET / HTTP/1.0\nhost: a\nconnection: upgrade\nupgrade: websocket", false),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: upgrade\nupgrade: h2c",
+            false,
+        ),
+        (
+            "GET / HTTP/1.1\nhost: a\nconnection: upgrade\nupgrade: websocket\nupgrade: h2c",
+            false,
+        ),
+        (
+            "POST / HTTP/1.1\nhost: a\nconnection: upgrade\nupgrade: websocket",
+            false,
+        ),
+        (
+            "GET / HTTP/1.0\nhost: a\nconnection: upgrade\nupgrade: websocket",
+            false,
+        ),
     ] {
-        let head = check_head(&parts(text), &bounds(), UnderscoreRule::Reject).expect("an honest head");
+        let head =
+            check_head(&parts(text), &bounds(), UnderscoreRule::Reject).expect("an honest head");
         assert_eq!(head.upgrade.is_some(), expected, "{text}");
     }
 }
 
 #[test]
 fn an_extended_connect_is_a_websocket_and_nothing_else() {
-    for (protocol, expected) in [("websocket", Ok(Some(Upgrade::WebSocket))), ("connect-udp", Err(RequestHeadError::MethodConnect))] {
+    for (protocol, expected) in [
+        ("websocket", Ok(Some(Upgrade::WebSocket))),
+        ("connect-udp", Err(RequestHeadError::MethodConnect)),
+    ] {
         let mut parts = parts("CONNECT https://a/chat HTTP/2");
-        parts.extensions.insert(ExtendedConnect(h2::ext::Protocol::from_static(protocol)));
-        assert_eq!(check_head(&parts, &bounds(), UnderscoreRule::Reject).map(|head| head.upgrade), expected, "{protocol}");
+        parts
+            .extensions
+            .insert(ExtendedConnect(h2::ext::Protocol::from_static(protocol)));
+        assert_eq!(
+            check_head(&parts, &bounds(), UnderscoreRule::Reject).map(|head| head.upgrade),
+            expected,
+            "{protocol}"
+        );
     }
 }
 
@@ -223,8 +382,16 @@ fn headers_of_the_connection_are_not_forwarded() {
 
 #[test]
 fn split_cookies_are_joined() {
-    check_left("GET https://a/ HTTP/2\ncookie: a=1\ncookie: b=2; c=3\ncookie: d=4", false, &["cookie: a=1; b=2; c=3; d=4"]);
-    check_left("GET https://a/ HTTP/2\ncookie: a=1; b=2", false, &["cookie: a=1; b=2"]);
+    check_left(
+        "GET https://a/ HTTP/2\ncookie: a=1\ncookie: b=2; c=3\ncookie: d=4",
+        false,
+        &["cookie: a=1; b=2; c=3; d=4"],
+    );
+    check_left(
+        "GET https://a/ HTTP/2\ncookie: a=1; b=2",
+        false,
+        &["cookie: a=1; b=2"],
+    );
 }
 
 #[test]
@@ -247,7 +414,17 @@ fn origin_headers_are_kept_only_from_trusted_proxies() {
         forwarded: x
         x-real-ip: 3";
     check_left(text, false, &["host: a"]);
-    check_left(text, true, &["forwarded: x", "host: a", "x-forwarded-for: 1", "x-forwarded-port: 2", "x-real-ip: 3"]);
+    check_left(
+        text,
+        true,
+        &[
+            "forwarded: x",
+            "host: a",
+            "x-forwarded-for: 1",
+            "x-forwarded-port: 2",
+            "x-real-ip: 3",
+        ],
+    );
 }
 
 #[test]
@@ -259,13 +436,21 @@ fn a_response_with_an_ambiguous_length_is_refused() {
         (200, "transfer-encoding: chunked\ncontent-length: 5", false),
         (200, "transfer-encoding: gzip", false),
         (200, "transfer-encoding: gzip, chunked", false),
-        (200, "transfer-encoding: chunked\ntransfer-encoding: chunked", false),
+        (
+            200,
+            "transfer-encoding: chunked\ntransfer-encoding: chunked",
+            false,
+        ),
         (101, "", false),
     ] {
         let mut response = Response::new(());
         *response.status_mut() = StatusCode::from_u16(status).expect("a status");
         *response.headers_mut() = parts(format!("GET / HTTP/1.1\n{fields}").trim_end()).headers;
-        assert_eq!(has_unambiguous_length(&response), plain, "{status} {fields}");
+        assert_eq!(
+            has_unambiguous_length(&response),
+            plain,
+            "{status} {fields}"
+        );
     }
 }
 
@@ -285,12 +470,25 @@ fn connection_headers_of_responses_are_not_forwarded() {
     )
     .headers;
     strip_response(&mut headers);
-    assert_eq!(shown(&headers), ["content-length: 1", "trailer: grpc-status", "www-authenticate: x"]);
+    assert_eq!(
+        shown(&headers),
+        [
+            "content-length: 1",
+            "trailer: grpc-status",
+            "www-authenticate: x"
+        ]
+    );
 }
 
 proptest! {
     #[test]
-    fn no_stripped_header_is_left(names in prop::collection::vec("connection|te|upgrade|x-a|x-forwarded-for|x-jwt-b|keep-alive|trailer|expect", 0..8), value in "[a-z, ]{0,12}") {
+    fn no_stripped_header_is_left(
+        names in prop::collection::vec(
+            "connection|te|upgrade|x-a|x-forwarded-for|x-jwt-b|keep-alive|trailer|expect",
+            0..8,
+        ),
+        value in "[a-z, ]{0,12}",
+    ) {
         let mut text = "GET / HTTP/1.1\nhost: a".to_string();
         for name in &names {
             text += &format!("\n{name}: {value}");
@@ -300,15 +498,24 @@ proptest! {
             remove_untrusted_headers(&mut parts.headers, &head, false, |name| name == "x-jwt-b");
             strip_request(&mut parts.headers, &head);
             for (name, value) in &parts.headers {
-                let kept = matches!(FieldKind::of(name.as_str()), FieldKind::Ordinary | FieldKind::Host) || (name == TE && value == "trailers");
+                let kept = matches!(
+                    FieldKind::of(name.as_str()),
+                    FieldKind::Ordinary | FieldKind::Host
+                ) || (name == TE && value == "trailers");
                 prop_assert!(kept, "{} is left", name);
             }
         }
     }
 
     #[test]
-    fn no_head_causes_a_panic(host in "[ -~]{0,20}", connection in "[ -~]{0,20}", te in "[ -~]{0,20}") {
-        let text = format!("GET / HTTP/1.1\nhost: {host}\nconnection: {connection}\ntransfer-encoding: {te}");
+    fn no_head_causes_a_panic(
+        host in "[ -~]{0,20}",
+        connection in "[ -~]{0,20}",
+        te in "[ -~]{0,20}",
+    ) {
+        let text = format!(
+            "GET / HTTP/1.1\nhost: {host}\nconnection: {connection}\ntransfer-encoding: {te}"
+        );
         let _ = check_head(&parts(&text), &bounds(), UnderscoreRule::Reject);
     }
 }

@@ -19,9 +19,13 @@ pub(crate) fn take_underscored(
     headers: &mut HeaderMap,
     which: impl Fn(&HeaderName, &str, &HeaderMap) -> bool,
 ) -> Vec<(HeaderName, HeaderValue)> {
-    let underscored = headers.iter().filter(|(name, _)| !field::is_plain(name.as_str()));
+    let underscored = headers
+        .iter()
+        .filter(|(name, _)| !field::is_plain(name.as_str()));
     let taken = underscored.filter(|(name, _)| which(name, &hyphened(name), headers));
-    let taken: Vec<_> = taken.map(|(name, value)| (name.clone(), value.clone())).collect();
+    let taken: Vec<_> = taken
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
     for (name, _) in taken.iter() {
         headers.remove(name);
     }
@@ -29,7 +33,8 @@ pub(crate) fn take_underscored(
 }
 
 pub(crate) fn hyphened(name: &HeaderName) -> String {
-    name.as_str().replace(|sign: char| !sign.is_ascii_alphanumeric(), "-")
+    name.as_str()
+        .replace(|sign: char| !sign.is_ascii_alphanumeric(), "-")
 }
 
 /// Whether shoal sets, removes or interprets a header of this name on every route.
@@ -39,13 +44,21 @@ pub fn is_reserved(hyphened: &str) -> bool {
 
 /// Removes the headers that an endpoint could mistake for one of `names`, because they have `_` or another sign in place of a hyphen.
 #[cold]
-pub(crate) fn remove_lookalikes<'n>(headers: &mut HeaderMap, names: impl Iterator<Item = &'n HeaderName>) {
+pub(crate) fn remove_lookalikes<'n>(
+    headers: &mut HeaderMap,
+    names: impl Iterator<Item = &'n HeaderName>,
+) {
     let names: Vec<_> = names.map(|name| (hyphened(name), name)).collect();
     let is_lookalike = |own: &&HeaderName| {
         let read = hyphened(own);
         names.iter().any(|(other, _)| *other == read) && names.iter().all(|(_, name)| name != own)
     };
-    let found: Vec<HeaderName> = headers.keys().filter(|name| !field::is_plain(name.as_str())).filter(is_lookalike).cloned().collect();
+    let found: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| !field::is_plain(name.as_str()))
+        .filter(is_lookalike)
+        .cloned()
+        .collect();
     for name in found.iter() {
         headers.remove(name);
     }
@@ -54,15 +67,25 @@ pub(crate) fn remove_lookalikes<'n>(headers: &mut HeaderMap, names: impl Iterato
 /// Removes a header such as `X_User` if the request also has `X-User`, or if the route removes or sets that name, because an endpoint could
 /// take one for the other.
 #[inline]
-pub(crate) fn remove_underscored_duplicates(headers: &mut HeaderMap, head: &CheckedHead, edits: &HeaderEdits) {
+pub(crate) fn remove_underscored_duplicates(
+    headers: &mut HeaderMap,
+    head: &CheckedHead,
+    edits: &HeaderEdits,
+) {
     if head.has_underscores() {
-        take_underscored(headers, |_, hyphened, headers| headers.contains_key(hyphened) || edits.removes_original(hyphened));
+        take_underscored(headers, |_, hyphened, headers| {
+            headers.contains_key(hyphened) || edits.removes_original(hyphened)
+        });
     }
 }
 
 /// Removes the caller's headers in `names`, which only an external authorisation service may set, also if spelled with `_` or the like for
 /// `-`. Must be called after the caller is identified, because its credential may be in such a header.
-pub(crate) fn remove_service_headers(headers: &mut HeaderMap, head: &CheckedHead, names: &[HeaderName]) {
+pub(crate) fn remove_service_headers(
+    headers: &mut HeaderMap,
+    head: &CheckedHead,
+    names: &[HeaderName],
+) {
     for name in names.iter() {
         headers.remove(name);
     }

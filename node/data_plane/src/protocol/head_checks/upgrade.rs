@@ -17,16 +17,27 @@ pub(crate) fn offered_protocols(headers: &HeaderMap) -> Option<HeaderValue> {
 
 /// Whether a response with status 101 may begin a tunnel.
 pub(crate) fn may_switch(headers: &HeaderMap) -> bool {
-    headers.get_all(UPGRADE).iter().flat_map(tokens).all(may_pass)
+    headers
+        .get_all(UPGRADE)
+        .iter()
+        .flat_map(tokens)
+        .all(may_pass)
 }
 
 /// Whether an `Upgrade` protocol may be forwarded: it must not carry HTTP. A protocol is a name with an optional version (RFC 9110, section
 /// 7.8). Some servers only look for `h2c` anywhere in the value.
 fn may_pass(protocol: &[u8]) -> bool {
-    let Ok(protocol) = str::from_utf8(protocol).map(str::to_ascii_lowercase) else { return false };
+    let Ok(protocol) = str::from_utf8(protocol).map(str::to_ascii_lowercase) else {
+        return false;
+    };
     let name = protocol.split('/').next().unwrap_or_default();
-    let carries_http = matches!(name, "http" | "https" | "tls" | "h2" | "h3") || name.starts_with("h2-") || protocol.contains("h2c");
-    !carries_http && protocol.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/.-_+".contains(&byte))
+    let carries_http = matches!(name, "http" | "https" | "tls" | "h2" | "h3")
+        || name.starts_with("h2-")
+        || protocol.contains("h2c");
+    !carries_http
+        && protocol
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"/.-_+".contains(&byte))
 }
 
 #[cfg(test)]
@@ -44,8 +55,15 @@ mod tests {
             (&["h2c-14", "HTTP/2.0", "TLS/1.2", "h2"], None),
             (&["foo h2", ""], None),
         ] {
-            let headers: HeaderMap = lines.iter().map(|line| (UPGRADE, HeaderValue::from_static(line))).collect();
-            assert_eq!(offered_protocols(&headers), expected.map(HeaderValue::from_static), "{lines:?}");
+            let headers: HeaderMap = lines
+                .iter()
+                .map(|line| (UPGRADE, HeaderValue::from_static(line)))
+                .collect();
+            assert_eq!(
+                offered_protocols(&headers),
+                expected.map(HeaderValue::from_static),
+                "{lines:?}"
+            );
         }
     }
 }

@@ -39,11 +39,20 @@ pub(crate) struct BodyReceiver {
 
 impl BodyReceiver {
     pub(crate) fn new(world: Arc<dyn World>, window: u32) -> Arc<Self> {
-        Arc::new(Self { world, open: Mutex::default(), window: AtomicU32::new(window), window_limited: AtomicBool::new(false) })
+        Arc::new(Self {
+            world,
+            open: Mutex::default(),
+            window: AtomicU32::new(window),
+            window_limited: AtomicBool::new(false),
+        })
     }
 
     /// Returns the body of a message. `length` is the declared one, if there is one.
-    pub(crate) fn receive(self: &Arc<Self>, stream: RecvStream, length: Option<u64>) -> ReceivedBody {
+    pub(crate) fn receive(
+        self: &Arc<Self>,
+        stream: RecvStream,
+        length: Option<u64>,
+    ) -> ReceivedBody {
         let state = BodyStreamState {
             stream,
             waiting: BufferedData::default(),
@@ -53,7 +62,10 @@ impl BodyReceiver {
             bytes_read: 0,
             window_used_at: None,
         };
-        let stream = Arc::new(BodyStream { bodies: self.clone(), state: Mutex::new(state) });
+        let stream = Arc::new(BodyStream {
+            bodies: self.clone(),
+            state: Mutex::new(state),
+        });
         lock(&self.open).push(Arc::downgrade(&stream));
         ReceivedBody(stream)
     }
@@ -142,7 +154,11 @@ impl BodyStreamState {
         }
     }
 
-    fn poll_frame(&mut self, cx: &mut Context<'_>, bodies: &BodyReceiver) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+        bodies: &BodyReceiver,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         self.awaited = false;
         if let Some(data) = self.waiting.pop() {
             return Poll::Ready(Some(self.read(data, bodies)));
@@ -159,7 +175,9 @@ impl BodyStreamState {
             }
         }
         match self.end.replace(BodyEnd::Complete(None)) {
-            Some(BodyEnd::Complete(Some(trailers))) => Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
+            Some(BodyEnd::Complete(Some(trailers))) => {
+                Poll::Ready(Some(Ok(Frame::trailers(trailers))))
+            }
             Some(BodyEnd::Failed(error)) => Poll::Ready(Some(Err(error))),
             Some(BodyEnd::Complete(None)) | None => Poll::Ready(None),
         }
@@ -173,7 +191,10 @@ impl BodyStreamState {
         self.bytes_read += length;
         if self.bytes_read >= u64::from(bodies.window()) {
             let now = bodies.world.now();
-            if self.window_used_at.is_some_and(|since| now.saturating_duration_since(since) < WINDOW_SOON) {
+            if self
+                .window_used_at
+                .is_some_and(|since| now.saturating_duration_since(since) < WINDOW_SOON)
+            {
                 bodies.window_limited.store(true, Relaxed);
             }
             (self.bytes_read, self.window_used_at) = (0, Some(now));
@@ -213,7 +234,9 @@ impl BufferedData {
     }
 
     fn pop(&mut self) -> Option<Bytes> {
-        self.pieces.pop_front().or_else(|| (!self.joined.is_empty()).then(|| std::mem::take(&mut self.joined).freeze()))
+        self.pieces.pop_front().or_else(|| {
+            (!self.joined.is_empty()).then(|| std::mem::take(&mut self.joined).freeze())
+        })
     }
 
     fn is_empty(&self) -> bool {
@@ -233,7 +256,9 @@ impl ReceivedBody {
             return None;
         }
         match state.poll_codec(&mut Context::from_waker(Waker::noop())) {
-            Poll::Ready(Ok(Some(data))) if state.left == Some(data.len() as u64) && state.stream.is_end_stream() => {
+            Poll::Ready(Ok(Some(data)))
+                if state.left == Some(data.len() as u64) && state.stream.is_end_stream() =>
+            {
                 // This fails only for more bytes than have arrived.
                 let _ = state.stream.flow_control().release_capacity(data.len());
                 return Some(data);
@@ -255,7 +280,10 @@ impl Body for ReceivedBody {
     type Data = Bytes;
     type Error = h2::Error;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         lock(&self.0.state).poll_frame(cx, &self.0.bodies)
     }
 
@@ -266,7 +294,13 @@ impl Body for ReceivedBody {
     fn size_hint(&self) -> SizeHint {
         let state = lock(&self.0.state);
         // A response to HEAD declares a length but has no body.
-        if state.is_ended() { SizeHint::with_exact(0) } else { state.left.map_or_else(SizeHint::default, SizeHint::with_exact) }
+        if state.is_ended() {
+            SizeHint::with_exact(0)
+        } else {
+            state
+                .left
+                .map_or_else(SizeHint::default, SizeHint::with_exact)
+        }
     }
 }
 
@@ -285,7 +319,9 @@ mod tests {
         let large = Bytes::from(vec![b'y'; JOINED_MAX]);
         waiting.push(large.clone());
         waiting.push(Bytes::from_static(b"z"));
-        let pieces: Vec<usize> = std::iter::from_fn(|| waiting.pop()).map(|piece| piece.len()).collect();
+        let pieces: Vec<usize> = std::iter::from_fn(|| waiting.pop())
+            .map(|piece| piece.len())
+            .collect();
         assert_eq!(pieces, [10_000, JOINED_MAX, 1]);
         assert!(waiting.is_empty());
     }

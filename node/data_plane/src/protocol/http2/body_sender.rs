@@ -55,12 +55,20 @@ impl From<h2::Error> for SendError {
 
 impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
     pub(crate) fn new(body: B, stream: SendStream<Bytes>) -> Self {
-        Self { body, stream, piece: None, last_piece_max: 0 }
+        Self {
+            body,
+            stream,
+            piece: None,
+            last_piece_max: 0,
+        }
     }
 
     /// Creates the sender of a response body, for a connection that detects stalled streams by itself.
     pub(crate) fn for_response(body: B, stream: SendStream<Bytes>) -> Self {
-        Self { last_piece_max: SMALL_PIECE, ..Self::new(body, stream) }
+        Self {
+            last_piece_max: SMALL_PIECE,
+            ..Self::new(body, stream)
+        }
     }
 
     /// Resets the HTTP/2 stream if body data is blocked by flow control and `is_over` says that the body's time is up. Returns whether it
@@ -98,7 +106,10 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                 }
                 // Only one byte is reserved: capacity that this stream holds without using it is not available to others.
                 self.stream.reserve_capacity(1);
-                self.piece = Some(WaitingPiece { data, is_last: last });
+                self.piece = Some(WaitingPiece {
+                    data,
+                    is_last: last,
+                });
             }
             Err(frame) => {
                 if let Ok(trailers) = frame.into_trailers() {
@@ -124,7 +135,11 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
 
     /// Sends the body on its HTTP/2 stream. If `is_out_of_memory`, a piece larger than `SMALL_PIECE` resets the stream instead, because the
     /// codec would keep it in memory until the other side reads.
-    pub(crate) fn poll_send(&mut self, cx: &mut Context<'_>, is_out_of_memory: impl Fn() -> bool) -> Poll<Result<(), SendError>> {
+    pub(crate) fn poll_send(
+        &mut self,
+        cx: &mut Context<'_>,
+        is_out_of_memory: impl Fn() -> bool,
+    ) -> Poll<Result<(), SendError>> {
         loop {
             // Polled every time, so that a reset wakes this task whatever it waits for.
             if let Poll::Ready(reason) = self.stream.poll_reset(cx)? {
@@ -137,7 +152,11 @@ impl<B: Body<Data = Bytes> + Unpin> BodySender<B> {
                 }
                 ready!(self.poll_room(cx))?;
             }
-            if let Some(WaitingPiece { data, is_last: last }) = self.piece.take() {
+            if let Some(WaitingPiece {
+                data,
+                is_last: last,
+            }) = self.piece.take()
+            {
                 self.stream.send_data(data, last)?;
                 if last {
                     return Poll::Ready(Ok(()));

@@ -49,7 +49,12 @@ pub(crate) struct FlowControlWindows {
 
 impl FlowControlWindows {
     pub(crate) fn new(stream: u32, connection: u32, budget: Arc<WindowBudget>) -> Self {
-        Self { stream, connection, grown: 0, budget }
+        Self {
+            stream,
+            connection,
+            grown: 0,
+            budget,
+        }
     }
 
     /// Doubles the window of each stream, and makes the connection's window large enough for `streams` of them. Returns false if nothing
@@ -59,7 +64,14 @@ impl FlowControlWindows {
         let connection = self.connection.max(stream.saturating_mul(streams.max(1)));
         let more = (stream - self.stream) as usize + (connection - self.connection) as usize;
         let room = |taken: usize| taken.checked_add(more).filter(|taken| *taken <= GROWN_MAX);
-        if stream > STREAM_MAX || self.budget.is_frozen.load(Relaxed) || self.budget.taken.fetch_update(Relaxed, Relaxed, room).is_err() {
+        if stream > STREAM_MAX
+            || self.budget.is_frozen.load(Relaxed)
+            || self
+                .budget
+                .taken
+                .fetch_update(Relaxed, Relaxed, room)
+                .is_err()
+        {
             return false;
         }
         self.grown += more;
@@ -84,7 +96,10 @@ mod tests {
     fn windows_grow_up_to_their_maximum() {
         let mut windows = FlowControlWindows::new(64 * KIB, 1024 * KIB, Arc::default());
         while windows.grow(2) {}
-        assert_eq!((windows.stream, windows.connection), (STREAM_MAX, 2 * STREAM_MAX));
+        assert_eq!(
+            (windows.stream, windows.connection),
+            (STREAM_MAX, 2 * STREAM_MAX)
+        );
     }
 
     #[test]

@@ -35,7 +35,12 @@ impl FrameHeader {
     pub(crate) fn read(header: &[u8; HEADER]) -> Self {
         let [high, middle, low, kind, flags, stream @ ..] = *header;
         let length = u32::from_be_bytes([0, high, middle, low]);
-        Self { length, kind: FrameType(kind), flags, stream: u32::from_be_bytes(stream) & STREAM }
+        Self {
+            length,
+            kind: FrameType(kind),
+            flags,
+            stream: u32::from_be_bytes(stream) & STREAM,
+        }
     }
 }
 
@@ -52,7 +57,10 @@ pub(crate) struct FrameReader {
 impl FrameReader {
     /// Creates a frame reader that first skips a connection preface of `preface` bytes.
     pub(crate) fn after(preface: u32) -> Self {
-        Self { skip: preface, ..Self::default() }
+        Self {
+            skip: preface,
+            ..Self::default()
+        }
     }
 
     /// Returns the number of payload bytes that are left before the next HTTP/2 frame header.

@@ -35,7 +35,13 @@ struct Gathered {
 
 impl GatheredWrites {
     pub(crate) fn new(io: BoxStream) -> Self {
-        Self(Arc::new(Mutex::new(Gathered { io, bytes: Vec::new(), written: 0, is_unflushed: false, is_blocked: false })))
+        Self(Arc::new(Mutex::new(Gathered {
+            io,
+            bytes: Vec::new(),
+            written: 0,
+            is_unflushed: false,
+            is_blocked: false,
+        })))
     }
 
     /// Writes out the buffered bytes. Must be called after each poll of the codec.
@@ -76,17 +82,29 @@ impl Gathered {
 }
 
 impl AsyncRead for GatheredWrites {
-    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.lock().io).poll_read(cx, buf)
     }
 }
 
 impl AsyncWrite for GatheredWrites {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(cx, &[io::IoSlice::new(buf)])
     }
 
-    fn poll_write_vectored(self: Pin<&mut Self>, cx: &mut Context<'_>, bufs: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         let mut this = self.lock();
         let total = bufs.iter().map(|buf| buf.len()).sum::<usize>();
         if this.is_blocked {
@@ -102,7 +120,11 @@ impl AsyncWrite for GatheredWrites {
             return written;
         }
         // Most batches are one response or many, so it grows at most once.
-        let room = if this.bytes.is_empty() { total } else { GATHERED_MAX - this.bytes.len() };
+        let room = if this.bytes.is_empty() {
+            total
+        } else {
+            GATHERED_MAX - this.bytes.len()
+        };
         this.bytes.reserve_exact(room);
         for buf in bufs.iter() {
             this.bytes.extend_from_slice(buf);
@@ -116,7 +138,11 @@ impl AsyncWrite for GatheredWrites {
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut this = self.lock();
-        if this.is_blocked { this.poll_send(cx) } else { Poll::Ready(Ok(())) }
+        if this.is_blocked {
+            this.poll_send(cx)
+        } else {
+            Poll::Ready(Ok(()))
+        }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -146,11 +172,17 @@ mod tests {
         let cx = &mut Context::from_waker(Waker::noop());
         let mut writes = GatheredWrites::new(Box::new(near));
         for piece in [b"abc", b"def"] {
-            assert!(Pin::new(&mut writes).poll_write(cx, piece).is_ready() && Pin::new(&mut writes).poll_flush(cx).is_ready());
+            assert!(
+                Pin::new(&mut writes).poll_write(cx, piece).is_ready()
+                    && Pin::new(&mut writes).poll_flush(cx).is_ready()
+            );
         }
         assert_eq!(received(&mut far, 9), b"");
         assert!(writes.poll_send(cx).is_pending());
-        assert!(Pin::new(&mut writes).poll_write(cx, b"g").is_pending() && Pin::new(&mut writes).poll_flush(cx).is_pending());
+        assert!(
+            Pin::new(&mut writes).poll_write(cx, b"g").is_pending()
+                && Pin::new(&mut writes).poll_flush(cx).is_pending()
+        );
         assert_eq!(received(&mut far, 9), b"abcd");
         assert!(Pin::new(&mut writes).poll_shutdown(cx).is_ready());
         assert_eq!(received(&mut far, 9), b"ef");
@@ -158,14 +190,18 @@ mod tests {
 
     proptest! {
         #[test]
-        fn all_bytes_arrive_in_order_and_few_wait(steps in prop::collection::vec((1..2 * PIECE_MAX, 0..PIECE_MAX, any::<bool>()), 1..40)) {
+        fn all_bytes_arrive_in_order_and_few_wait(
+            steps in prop::collection::vec((1..2 * PIECE_MAX, 0..PIECE_MAX, any::<bool>()), 1..40),
+        ) {
             let (near, mut far) = duplex(20_000);
             let cx = &mut Context::from_waker(Waker::noop());
             let mut writes = GatheredWrites::new(Box::new(near));
             let mut sent = Vec::new();
             let mut arrived = Vec::new();
             for (number, (length, read, sends)) in (0_u8..).zip(steps) {
-                if let Poll::Ready(Ok(count)) = Pin::new(&mut writes).poll_write(cx, &vec![number; length]) {
+                if let Poll::Ready(Ok(count)) =
+                    Pin::new(&mut writes).poll_write(cx, &vec![number; length])
+                {
                     sent.resize(sent.len() + count, number);
                 }
                 let _ = sends.then(|| writes.poll_send(cx));

@@ -24,7 +24,11 @@ pub(crate) struct ReadBrake {
 
 impl ReadBrake {
     pub(crate) fn new(budget: Arc<WindowBudget>) -> Self {
-        Self { budget, read: 0, pause: None }
+        Self {
+            budget,
+            read: 0,
+            pause: None,
+        }
     }
 
     pub(crate) fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -39,7 +43,10 @@ impl ReadBrake {
         self.read += bytes;
         if self.read >= READ_MAX {
             self.read = 0;
-            self.pause = self.budget.is_out_of_memory().then(|| Box::pin(tokio::time::sleep(PAUSE)));
+            self.pause = self
+                .budget
+                .is_out_of_memory()
+                .then(|| Box::pin(tokio::time::sleep(PAUSE)));
         }
     }
 }
@@ -53,10 +60,19 @@ mod tests {
     async fn only_a_node_without_memory_pauses_and_only_after_large_reads() {
         let budget = Arc::new(WindowBudget::default());
         let mut brake = ReadBrake::new(budget.clone());
-        for (is_out_of_memory, read, pauses) in [(false, 1 << 20, false), (true, 100, false), (true, READ_MAX, true)] {
+        for (is_out_of_memory, read, pauses) in [
+            (false, 1 << 20, false),
+            (true, 100, false),
+            (true, READ_MAX, true),
+        ] {
             budget.set_out_of_memory(is_out_of_memory);
             brake.count_read(read);
-            assert_eq!(brake.poll_ready(&mut Context::from_waker(Waker::noop())).is_pending(), pauses);
+            assert_eq!(
+                brake
+                    .poll_ready(&mut Context::from_waker(Waker::noop()))
+                    .is_pending(),
+                pauses
+            );
             poll_fn(|cx| brake.poll_ready(cx)).await;
         }
     }

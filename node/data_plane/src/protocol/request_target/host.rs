@@ -48,7 +48,11 @@ pub fn parse_host(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     if last.bytes().all(|byte| byte.is_ascii_digit()) && name.parse::<Ipv4Addr>().is_err() {
         return Err(TargetError::HostName);
     }
-    let name = if upper { Cow::Owned(name.to_ascii_lowercase()) } else { Cow::Borrowed(name) };
+    let name = if upper {
+        Cow::Owned(name.to_ascii_lowercase())
+    } else {
+        Cow::Borrowed(name)
+    };
     Ok(RequestHost { name, port })
 }
 
@@ -58,7 +62,10 @@ type NormalHost = (usize, Option<u16>);
 /// Fast path for a host that is already in normal form: returns the length of its name and its port. After `None`, use [`parse_host`].
 pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<NormalHost> {
     // Most requests ask for the host of the one before, and comparing costs a tenth of scanning.
-    thread_local!(static LAST: RefCell<(Vec<u8>, Option<NormalHost>)> = const { RefCell::new((Vec::new(), None)) });
+    thread_local!(
+        static LAST: RefCell<(Vec<u8>, Option<NormalHost>)> =
+            const { RefCell::new((Vec::new(), None)) }
+    );
     LAST.with_borrow_mut(|(text, host)| {
         if text != raw {
             *host = Some(scan(raw)?);
@@ -71,7 +78,8 @@ pub(crate) fn scan_normal_host(raw: &[u8]) -> Option<NormalHost> {
 fn scan(raw: &[u8]) -> Option<NormalHost> {
     // `number` is the value of a label of digits, and more than an octet for one that cannot be a part of an address.
     const NO_OCTET: u32 = 256;
-    let (mut length, mut label, mut number, mut is_digits, mut octets, mut labels) = (0, 0, 0, true, 0, 1);
+    let (mut length, mut label, mut number, mut is_digits, mut octets, mut labels) =
+        (0, 0, 0, true, 0, 1);
     for byte in raw {
         match byte {
             b'0'..=b'9' if label > 0 && number == 0 => number = NO_OCTET,
@@ -107,7 +115,11 @@ fn is_name(name: &[u8]) -> Result<bool, TargetError> {
         }
         before = *byte;
     }
-    if before == b'.' { Err(TargetError::HostName) } else { Ok(upper) }
+    if before == b'.' {
+        Err(TargetError::HostName)
+    } else {
+        Ok(upper)
+    }
 }
 
 fn bracketed(raw: &str) -> Result<RequestHost<'_>, TargetError> {
@@ -122,14 +134,28 @@ fn bracketed(raw: &str) -> Result<RequestHost<'_>, TargetError> {
     };
     let mut unread = ExpectedText(name);
     let shortest = write!(unread, "[{address}]").is_ok() && unread.0.is_empty();
-    let name = if shortest { Cow::Borrowed(name) } else { Cow::Owned(format!("[{address}]")) };
+    let name = if shortest {
+        Cow::Borrowed(name)
+    } else {
+        Cow::Owned(format!("[{address}]"))
+    };
     Ok(RequestHost { name, port })
 }
 
 fn port(digits: &[u8]) -> Result<u16, TargetError> {
-    let append = |number: u32, byte: u8| byte.is_ascii_digit().then(|| number * 10 + u32::from(byte - b'0'));
-    let number = if digits.len() <= 5 { digits.iter().copied().try_fold(0, append) } else { None };
-    number.and_then(|number| u16::try_from(number).ok()).filter(|port| *port != 0).ok_or(TargetError::Port)
+    let append = |number: u32, byte: u8| {
+        byte.is_ascii_digit()
+            .then(|| number * 10 + u32::from(byte - b'0'))
+    };
+    let number = if digits.len() <= 5 {
+        digits.iter().copied().try_fold(0, append)
+    } else {
+        None
+    };
+    number
+        .and_then(|number| u16::try_from(number).ok())
+        .filter(|port| *port != 0)
+        .ok_or(TargetError::Port)
 }
 
 /// Compares a text with a formatted value without writing the value out.
@@ -149,7 +175,10 @@ mod tests {
 
     fn check(raw: &str, expected: Result<(&str, Option<u16>), TargetError>) {
         let found = parse_host(raw);
-        let found = found.as_ref().map(|host| (host.name.as_ref(), host.port)).map_err(|error| *error);
+        let found = found
+            .as_ref()
+            .map(|host| (host.name.as_ref(), host.port))
+            .map_err(|error| *error);
         assert_eq!(found, expected, "{raw:?}");
     }
 
@@ -165,7 +194,10 @@ mod tests {
         check("localhost", Ok(("localhost", None)));
         check("127.0.0.1:80", Ok(("127.0.0.1", Some(80))));
         check("[::1]", Ok(("[::1]", None)));
-        check("[2001:DB8:0:0::1]:65535", Ok(("[2001:db8::1]", Some(65535))));
+        check(
+            "[2001:DB8:0:0::1]:65535",
+            Ok(("[2001:db8::1]", Some(65535))),
+        );
     }
 
     #[test]
@@ -175,15 +207,42 @@ mod tests {
         check(":80", Err(TargetError::HostEmpty));
         check("user@example.com", Err(TargetError::Userinfo));
         check("example.com@evil", Err(TargetError::Userinfo));
-        for name in
-            ["a..b", ".a", "a..", "a b", " a", "a/b", "a?b", "a#b", "a\\b", "a,b", "é", "a%41", "a\0", "*", "a\tb", "127.1", "1.2.3.256"]
-        {
+        for name in [
+            "a..b",
+            ".a",
+            "a..",
+            "a b",
+            " a",
+            "a/b",
+            "a?b",
+            "a#b",
+            "a\\b",
+            "a,b",
+            "é",
+            "a%41",
+            "a\0",
+            "*",
+            "a\tb",
+            "127.1",
+            "1.2.3.256",
+        ] {
             check(name, Err(TargetError::HostName));
         }
-        for name in ["[::1", "[]", "[::1]x", "[1.2.3.4]", "[fe80::1%eth0]", "[fe80::1%25eth0]", "[v1.x]", "::1]"] {
+        for name in [
+            "[::1",
+            "[]",
+            "[::1]x",
+            "[1.2.3.4]",
+            "[fe80::1%eth0]",
+            "[fe80::1%25eth0]",
+            "[v1.x]",
+            "::1]",
+        ] {
             assert!(parse_host(name).is_err(), "{name}");
         }
-        for port in ["a:0", "a:65536", "a:-1", "a:+1", "a:8x", "a:80:90", "a::", "a:000080"] {
+        for port in [
+            "a:0", "a:65536", "a:-1", "a:+1", "a:8x", "a:80:90", "a::", "a:000080",
+        ] {
             check(port, Err(TargetError::Port));
         }
         check(&"a".repeat(256), Err(TargetError::HostLength));
@@ -192,7 +251,16 @@ mod tests {
     #[test]
     fn a_host_in_lower_case_is_borrowed() {
         for raw in ["example.com:80", "[2001:db8::1]", "10.0.0.1", "a.b."] {
-            assert!(matches!(parse_host(raw), Ok(RequestHost { name: Cow::Borrowed(_), .. })), "{raw}");
+            assert!(
+                matches!(
+                    parse_host(raw),
+                    Ok(RequestHost {
+                        name: Cow::Borrowed(_),
+                        ..
+                    })
+                ),
+                "{raw}"
+            );
         }
     }
 
@@ -200,25 +268,63 @@ mod tests {
         #[test]
         fn a_parsed_host_parses_to_itself(raw in "[a-zA-Z0-9._:\\[\\]-]{0,20}") {
             if let Ok(RequestHost { name, .. }) = parse_host(&raw) {
-                prop_assert_eq!(parse_host(&name), Ok(RequestHost { name: Cow::Borrowed(&*name), port: None }));
+                prop_assert_eq!(
+                    parse_host(&name),
+                    Ok(RequestHost {
+                        name: Cow::Borrowed(&*name),
+                        port: None
+                    })
+                );
             }
         }
     }
 
     #[test]
     fn one_pass_finds_exactly_the_hosts_that_need_no_change() {
-        let labels = ["", "0", "00", "01", "7", "255", "256", "99999999999", "a", "1a", "a1", "0a", "A", "-_", "a@b"];
+        let labels = [
+            "",
+            "0",
+            "00",
+            "01",
+            "7",
+            "255",
+            "256",
+            "99999999999",
+            "a",
+            "1a",
+            "a1",
+            "0a",
+            "A",
+            "-_",
+            "a@b",
+        ];
         let mut names: Vec<String> = labels.map(String::from).into();
         let mut longest = names.clone();
         for _ in 0..3 {
-            longest = longest.iter().flat_map(|name| labels.map(|label| format!("{name}.{label}"))).collect();
+            longest = longest
+                .iter()
+                .flat_map(|name| labels.map(|label| format!("{name}.{label}")))
+                .collect();
             names.extend(longest.iter().cloned());
         }
-        names.extend(["1.2.3.4.5".into(), "a.1.2.3.4".into(), "a".repeat(LENGTH_MAX), "a".repeat(LENGTH_MAX + 1)]);
-        for (name, port) in names.iter().flat_map(|name| ["", ":", ":80", ":0", ":65536", ":8a", ":80:80"].map(|port| (name, port))) {
+        names.extend([
+            "1.2.3.4.5".into(),
+            "a.1.2.3.4".into(),
+            "a".repeat(LENGTH_MAX),
+            "a".repeat(LENGTH_MAX + 1),
+        ]);
+        for (name, port) in names.iter().flat_map(|name| {
+            ["", ":", ":80", ":0", ":65536", ":8a", ":80:80"].map(|port| (name, port))
+        }) {
             let raw = format!("{name}{port}");
-            let unchanged = parse_host(&raw).ok().filter(|host| host.name == **name && port != ":");
-            assert_eq!(scan_normal_host(raw.as_bytes()), unchanged.map(|host| (name.len(), host.port)), "{raw}");
+            let unchanged = parse_host(&raw)
+                .ok()
+                .filter(|host| host.name == **name && port != ":");
+            assert_eq!(
+                scan_normal_host(raw.as_bytes()),
+                unchanged.map(|host| (name.len(), host.port)),
+                "{raw}"
+            );
         }
     }
 }

@@ -32,7 +32,9 @@ pub(super) static PATH_BYTES: [PathByte; 256] = {
             b'?' => PathByte::Query,
             b'#' => PathByte::Fragment,
             0..=b' ' | 0x7f => PathByte::Control,
-            b'"' | b'<' | b'>' | b'[' | b']' | b'^' | b'`' | b'{' | b'|' | b'}' | 0x80.. => PathByte::Foreign,
+            b'"' | b'<' | b'>' | b'[' | b']' | b'^' | b'`' | b'{' | b'|' | b'}' | 0x80.. => {
+                PathByte::Foreign
+            }
             _ => PathByte::Plain,
         };
         at += 1;
@@ -46,7 +48,11 @@ pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
         return None;
     }
     let mut semicolon = false;
-    for (at, byte) in path.iter().enumerate().filter(|(_, byte)| !matches!(PATH_BYTES[**byte as usize], PathByte::Plain)) {
+    for (at, byte) in path
+        .iter()
+        .enumerate()
+        .filter(|(_, byte)| !matches!(PATH_BYTES[**byte as usize], PathByte::Plain))
+    {
         match PATH_BYTES[*byte as usize] {
             PathByte::Slash if path.get(at + 1) == Some(&b'/') => return None,
             PathByte::Slash if begins_with_dots(&path[at + 1..]) => return None,
@@ -61,7 +67,11 @@ pub(super) fn scan_normal(path: &[u8]) -> Option<bool> {
 
 /// Whether the text up to the next delimiter is `.` or `..`.
 fn begins_with_dots(rest: &[u8]) -> bool {
-    let dots = rest.iter().take(3).take_while(|byte| **byte == b'.').count();
+    let dots = rest
+        .iter()
+        .take(3)
+        .take_while(|byte| **byte == b'.')
+        .count();
     matches!(dots, 1 | 2) && matches!(rest.get(dots), None | Some(b'/' | b';'))
 }
 
@@ -77,8 +87,15 @@ pub(super) enum RepeatedSlashes {
     Keep,
 }
 
-pub(super) fn normalise_path(path: &str, dots: DotSegments, slashes: RepeatedSlashes) -> Result<NormalPath<'static>, TargetError> {
-    let mut rest = path.strip_prefix('/').ok_or(TargetError::Relative)?.as_bytes();
+pub(super) fn normalise_path(
+    path: &str,
+    dots: DotSegments,
+    slashes: RepeatedSlashes,
+) -> Result<NormalPath<'static>, TargetError> {
+    let mut rest = path
+        .strip_prefix('/')
+        .ok_or(TargetError::Relative)?
+        .as_bytes();
     let mut out = PathNormaliser::new(path.len(), dots, slashes);
     while let Some((&byte, behind)) = rest.split_first() {
         rest = behind;
@@ -193,7 +210,9 @@ impl PathNormaliser {
             "." | ".." if self.dots == DotSegments::Refuse => return Err(TargetError::HiddenDots),
             "." => self.text.truncate(self.segment),
             ".." => {
-                let parent = self.text[..self.segment - 1].rfind('/').ok_or(TargetError::AboveRoot)?;
+                let parent = self.text[..self.segment - 1]
+                    .rfind('/')
+                    .ok_or(TargetError::AboveRoot)?;
                 self.segment = parent + 1;
                 self.text.truncate(self.segment);
             }
@@ -220,11 +239,23 @@ impl PathNormaliser {
             return Err(TargetError::Encoding);
         }
         // The flagged segment may have been removed by a `..`.
-        let encoded_slash = self.encoded_slash && (self.text.contains("%2F") || self.text.contains("%5C"));
+        let encoded_slash =
+            self.encoded_slash && (self.text.contains("%2F") || self.text.contains("%5C"));
         let semicolon = self.semicolon && (self.text.contains(';') || self.text.contains("%3B"));
-        let unescaped = self.escaped_needlessly.then(|| unescaped(&self.text)).filter(|unescaped| *unescaped != self.text).map(Into::into);
+        let unescaped = self
+            .escaped_needlessly
+            .then(|| unescaped(&self.text))
+            .filter(|unescaped| *unescaped != self.text)
+            .map(Into::into);
         let double_slash = self.double_slash;
-        Ok(NormalPath { text: Cow::Owned(self.text), unescaped, encoded_slash, semicolon, double_slash, double_escape })
+        Ok(NormalPath {
+            text: Cow::Owned(self.text),
+            unescaped,
+            encoded_slash,
+            semicolon,
+            double_slash,
+            double_escape,
+        })
     }
 }
 
@@ -254,7 +285,10 @@ fn unescaped(normal: &str) -> String {
 /// Whether an endpoint that unescapes a path before splitting it, or drops what follows a semicolon, would find a dot segment.
 fn hides_dots(segment: &str) -> bool {
     let pieces = segment.split(';').flat_map(|piece| piece.split("%3B"));
-    pieces.flat_map(|piece| piece.split("%2F")).flat_map(|piece| piece.split("%5C")).any(|piece| matches!(piece, "." | ".."))
+    pieces
+        .flat_map(|piece| piece.split("%2F"))
+        .flat_map(|piece| piece.split("%5C"))
+        .any(|piece| matches!(piece, "." | ".."))
 }
 
 /// Whether the path has a double escape, such as `%252F`, of a reserved character, a dot, a backslash or a percent sign. The route decides
@@ -292,10 +326,14 @@ pub(super) fn hides_overlong(path: &str) -> bool {
     let character = |bytes: &[u8]| match *bytes {
         [high @ (0xc0 | 0xc1), low @ 0x80..0xc0, ..]
         | [0xe0, high @ (0x80 | 0x81), low @ 0x80..0xc0, ..]
-        | [0xf0, 0x80, high @ (0x80 | 0x81), low @ 0x80..0xc0, ..] => Some((high & 1) << 6 | low & 0x3f),
+        | [0xf0, 0x80, high @ (0x80 | 0x81), low @ 0x80..0xc0, ..] => {
+            Some((high & 1) << 6 | low & 0x3f)
+        }
         _ => None,
     };
-    (0..bytes.len()).filter_map(|at| character(&bytes[at..])).any(|byte| matches!(byte, 0..0x20 | 0x7f | b'.' | b'/' | b'\\'))
+    (0..bytes.len())
+        .filter_map(|at| character(&bytes[at..]))
+        .any(|byte| matches!(byte, 0..0x20 | 0x7f | b'.' | b'/' | b'\\'))
 }
 
 pub(super) fn push_escape(text: &mut String, byte: u8) {

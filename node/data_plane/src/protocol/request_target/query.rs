@@ -12,11 +12,17 @@ use std::{borrow::Cow, sync::Arc};
 /// A query without such characters takes one scan and no allocation.
 pub fn escape_query(raw: &str) -> Cow<'_, str> {
     let stays = |byte: u8| ALLOWED[usize::from(byte)];
-    let Some(first) = raw.bytes().position(|byte| !stays(byte)) else { return Cow::Borrowed(raw) };
+    let Some(first) = raw.bytes().position(|byte| !stays(byte)) else {
+        return Cow::Borrowed(raw);
+    };
     let mut text = String::with_capacity(raw.len() + 16);
     text.push_str(&raw[..first]);
     for byte in raw.bytes().skip(first) {
-        if stays(byte) { text.push(char::from(byte)) } else { push_escape(&mut text, byte) }
+        if stays(byte) {
+            text.push(char::from(byte))
+        } else {
+            push_escape(&mut text, byte)
+        }
     }
     Cow::Owned(text)
 }
@@ -28,7 +34,23 @@ static ALLOWED: [bool; 256] = {
     while at < 256 {
         let byte = at as u8;
         table[at] = byte.is_ascii_alphanumeric()
-            || matches!(byte, b'-' | b'.' | b'_' | b'~' | b'!' | b'$' | b'&' | b'\'' | b'(' | b')' | b'*' | b'+' | b',' | b';' | b'=')
+            || matches!(
+                byte,
+                b'-' | b'.'
+                    | b'_'
+                    | b'~'
+                    | b'!'
+                    | b'$'
+                    | b'&'
+                    | b'\''
+                    | b'('
+                    | b')'
+                    | b'*'
+                    | b'+'
+                    | b','
+                    | b';'
+                    | b'='
+            )
             || matches!(byte, b':' | b'@' | b'/' | b'?' | b'%');
         at += 1;
     }
@@ -42,7 +64,10 @@ pub struct RawTarget(pub Bytes);
 impl RawTarget {
     /// Returns the path as the caller sent it, or `None` for a target with a scheme and a host.
     pub(crate) fn path(&self) -> Option<&[u8]> {
-        self.0.split(|byte| *byte == b'?').next().filter(|path| path.starts_with(b"/"))
+        self.0
+            .split(|byte| *byte == b'?')
+            .next()
+            .filter(|path| path.starts_with(b"/"))
     }
 
     pub fn query(&self) -> Option<Bytes> {
@@ -53,13 +78,21 @@ impl RawTarget {
 
 /// Replaces a target's query by the one that the caller sent.
 pub fn with_raw_query(target: PathAndQuery, sent: &str) -> Result<PathAndQuery, InvalidUri> {
-    if target.query() == Some(sent) { Ok(target) } else { PathAndQuery::try_from([target.path(), "?", sent].concat()) }
+    if target.query() == Some(sent) {
+        Ok(target)
+    } else {
+        PathAndQuery::try_from([target.path(), "?", sent].concat())
+    }
 }
 
 /// The unescaped values of a parameter.
 pub fn query_values<'q>(query: &'q str, name: &'q str) -> impl Iterator<Item = Vec<u8>> + 'q {
-    let pairs = query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs.filter(move |(written, _)| spells(written, name)).map(|(_, value)| unescape(value))
+    let pairs = query
+        .split('&')
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
+    pairs
+        .filter(move |(written, _)| spells(written, name))
+        .map(|(_, value)| unescape(value))
 }
 
 /// Decodes a value of a query or form: `+` is a space, and `%2B` a plus.
@@ -73,19 +106,43 @@ pub(crate) fn unescape(value: &str) -> Vec<u8> {
 ///
 /// Names are compared unescaped, and `+` counts as a space, so that no spelling of a removed parameter is left.
 pub fn edit_query(query: &str, remove: &[Arc<str>], set: &[(Arc<str>, Arc<str>)]) -> String {
-    filter_query(query, |name| remove.iter().chain(set.iter().map(|(name, _)| name)).any(|named| named.as_bytes() == name), set)
+    filter_query(
+        query,
+        |name| {
+            remove
+                .iter()
+                .chain(set.iter().map(|(name, _)| name))
+                .any(|named| named.as_bytes() == name)
+        },
+        set,
+    )
 }
 
 /// Removes the parameters whose unescaped name `is_removed` accepts, then appends those of `set`.
-pub fn filter_query(query: &str, is_removed: impl Fn(&[u8]) -> bool, set: &[(Arc<str>, Arc<str>)]) -> String {
-    let added: usize = set.iter().map(|(name, value)| name.len() + value.len() + 2).sum();
+pub fn filter_query(
+    query: &str,
+    is_removed: impl Fn(&[u8]) -> bool,
+    set: &[(Arc<str>, Arc<str>)],
+) -> String {
+    let added: usize = set
+        .iter()
+        .map(|(name, value)| name.len() + value.len() + 2)
+        .sum();
     let mut edited = String::with_capacity(query.len() + added);
-    let pairs = if query.is_empty() { None } else { Some(query.split('&')) };
+    let pairs = if query.is_empty() {
+        None
+    } else {
+        Some(query.split('&'))
+    };
     // An empty pair needs a separator, too, so the text alone does not say whether one is due.
     let mut first = true;
     for pair in pairs.into_iter().flatten() {
         let name = pair.split('=').next().unwrap_or(pair);
-        if !if name.contains(['%', '+']) { is_removed(&unescape(name)) } else { is_removed(name.as_bytes()) } {
+        if !if name.contains(['%', '+']) {
+            is_removed(&unescape(name))
+        } else {
+            is_removed(name.as_bytes())
+        } {
             separate(&mut edited, &mut first);
             edited.push_str(pair);
         }
@@ -101,12 +158,17 @@ pub fn filter_query(query: &str, is_removed: impl Fn(&[u8]) -> bool, set: &[(Arc
 
 /// Returns a path and query for display to operators, with the values of the parameters in `names` hidden.
 pub fn mask_parameters(target: &str, names: &[Arc<str>]) -> String {
-    let Some((path, query)) = target.split_once('?') else { return target.to_string() };
+    let Some((path, query)) = target.split_once('?') else {
+        return target.to_string();
+    };
     let masked = |pair: &str| match pair.split_once('=') {
         Some((name, _)) if names.iter().any(|named| spells(name, named)) => format!("{name}=••••"),
         _ => pair.to_string(),
     };
-    format!("{path}?{}", query.split('&').map(masked).collect::<Vec<_>>().join("&"))
+    format!(
+        "{path}?{}",
+        query.split('&').map(masked).collect::<Vec<_>>().join("&")
+    )
 }
 
 fn separate(query: &mut String, first: &mut bool) {
@@ -124,7 +186,9 @@ fn spells(raw: &str, plain: &str) -> bool {
 pub(crate) fn push_encoded(query: &mut String, text: &str) {
     for byte in text.bytes() {
         match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => query.push(char::from(byte)),
+            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
+                query.push(char::from(byte))
+            }
             _ => push_escape(query, byte),
         }
     }
@@ -137,14 +201,27 @@ mod tests {
 
     fn check(query: &str, remove: &[&str], set: &[(&str, &str)], expected: &str) {
         let remove: Vec<Arc<str>> = remove.iter().map(|name| (*name).into()).collect();
-        let set: Vec<(Arc<str>, Arc<str>)> = set.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
+        let set: Vec<(Arc<str>, Arc<str>)> = set
+            .iter()
+            .map(|(name, value)| ((*name).into(), (*value).into()))
+            .collect();
         assert_eq!(edit_query(query, &remove, &set), expected, "{query}");
     }
 
     #[test]
     fn characters_that_are_not_valid_in_a_uri_are_escaped() {
-        for good in ["", "q=100%", "q=%4&r=%zz", "a=b&c", "a=%7e%2F&b=/?:@!$'()*+,;=", "&&="] {
-            assert!(matches!(escape_query(good), Cow::Borrowed(same) if same == good), "{good}");
+        for good in [
+            "",
+            "q=100%",
+            "q=%4&r=%zz",
+            "a=b&c",
+            "a=%7e%2F&b=/?:@!$'()*+,;=",
+            "&&=",
+        ] {
+            assert!(
+                matches!(escape_query(good), Cow::Borrowed(same) if same == good),
+                "{good}"
+            );
         }
         for (raw, expected) in [
             ("a[]=1", "a%5B%5D=1"),
@@ -178,7 +255,12 @@ mod tests {
     fn a_parameter_that_is_set_replaces_every_spelling_of_it() {
         check("key=x&%6bey=y&KEY=z", &[], &[("key", "1")], "KEY=z&key=1");
         check("a+b=1&a%20b=2&a%2=3", &["a b"], &[], "a%2=3");
-        check("", &[], &[("a", "b&c=d #\r\né")], "a=b%26c%3Dd%20%23%0D%0A%C3%A9");
+        check(
+            "",
+            &[],
+            &[("a", "b&c=d #\r\né")],
+            "a=b%26c%3Dd%20%23%0D%0A%C3%A9",
+        );
         check("a", &[], &[("b", "")], "a&b=");
     }
 
@@ -186,8 +268,16 @@ mod tests {
     fn unescaped(mut text: &str) -> Vec<u8> {
         let mut bytes = Vec::new();
         while let Some(byte) = text.bytes().next() {
-            let escape = if byte == b'%' { text.as_bytes().get(1..3) } else { None };
-            match escape.and_then(|digits| char::from(digits[0]).to_digit(16).zip(char::from(digits[1]).to_digit(16))) {
+            let escape = if byte == b'%' {
+                text.as_bytes().get(1..3)
+            } else {
+                None
+            };
+            match escape.and_then(|digits| {
+                char::from(digits[0])
+                    .to_digit(16)
+                    .zip(char::from(digits[1]).to_digit(16))
+            }) {
                 Some((high, low)) => {
                     bytes.push((high << 4 | low) as u8);
                     text = &text[3..];
@@ -211,10 +301,18 @@ mod tests {
         }
 
         #[test]
-        fn a_set_value_cannot_become_another_parameter(query in "[a-c=&%+0-9]{0,16}", value in any::<String>()) {
+        fn a_set_value_cannot_become_another_parameter(
+            query in "[a-c=&%+0-9]{0,16}",
+            value in any::<String>(),
+        ) {
             let set: [(Arc<str>, Arc<str>); 1] = [("a".into(), value.as_str().into())];
             let edited = edit_query(&query, &[], &set);
-            let values: Vec<&str> = edited.split('&').filter_map(|pair| pair.split_once('=')).filter(|(name, _)| spells(name, "a")).map(|(_, value)| value).collect();
+            let values: Vec<&str> = edited
+                .split('&')
+                .filter_map(|pair| pair.split_once('='))
+                .filter(|(name, _)| spells(name, "a"))
+                .map(|(_, value)| value)
+                .collect();
             prop_assert_eq!(values.len(), 1);
             prop_assert!(spells(values[0], &value));
         }

@@ -6,7 +6,9 @@
 
 use super::{
     NormalPath, TargetError,
-    path_normaliser::{NEEDLESSLY_ESCAPED, PATH_BYTES, PathByte, hides_overlong, hides_reserved, push_escape},
+    path_normaliser::{
+        NEEDLESSLY_ESCAPED, PATH_BYTES, PathByte, hides_overlong, hides_reserved, push_escape,
+    },
 };
 use config::percent::escaped_byte;
 use std::borrow::Cow;
@@ -28,20 +30,36 @@ const STEPS: [fn(&str) -> Option<String>; 15] = [
     without_parameters,
     // Some servers take all that follows a semicolon for parameters.
     |path| path.split_once(';').map(|(start, _)| start.into()),
-    |path| path.contains("//").then(|| String::from_utf8(merge_slashes(path.as_bytes())).expect("only slashes are left out")),
+    |path| {
+        path.contains("//").then(|| {
+            String::from_utf8(merge_slashes(path.as_bytes())).expect("only slashes are left out")
+        })
+    },
     |path| Some(resolved(path)?.text),
     // Go and Python leave no slash where the last segment was a dot segment.
     |path| {
         if path.ends_with('/') {
             return None;
         }
-        resolved(path)?.text.strip_suffix('/').filter(|rest| !rest.is_empty()).map(Into::into)
+        resolved(path)?
+            .text
+            .strip_suffix('/')
+            .filter(|rest| !rest.is_empty())
+            .map(Into::into)
     },
     // Parsers of URLs take the first segment for a host.
-    |path| path.strip_prefix("//").map(|rest| rest.trim_start_matches('/')).map(|rest| rest.find('/').map_or("/", |at| &rest[at..]).into()),
+    |path| {
+        path.strip_prefix("//")
+            .map(|rest| rest.trim_start_matches('/'))
+            .map(|rest| rest.find('/').map_or("/", |at| &rest[at..]).into())
+    },
     // They also skip tabs and line ends, and programs in C stop at a NUL.
     without_controls,
-    |path| escapes(path).find(|(_, byte)| byte.is_ascii_control()).map(|(at, _)| path[..at].into()),
+    |path| {
+        escapes(path)
+            .find(|(_, byte)| byte.is_ascii_control())
+            .map(|(at, _)| path[..at].into())
+    },
 ];
 
 #[derive(Debug)]
@@ -61,7 +79,10 @@ impl PathReadings {
         let mut next = 0;
         while next < all.len() {
             for step in STEPS {
-                let Some(reading) = step(&all[next]).filter(|reading| !all.contains(reading)) else { continue };
+                let Some(reading) = step(&all[next]).filter(|reading| !all.contains(reading))
+                else {
+                    continue;
+                };
                 bytes += reading.len();
                 if all.len() == READINGS_MAX || bytes > BYTES_MAX {
                     return None;
@@ -70,7 +91,9 @@ impl PathReadings {
             }
             next += 1;
         }
-        let leaves_root = all.iter().any(|reading| resolved(reading).is_some_and(|resolved| resolved.leaves_root));
+        let leaves_root = all
+            .iter()
+            .any(|reading| resolved(reading).is_some_and(|resolved| resolved.leaves_root));
         Some(Self { all, leaves_root })
     }
 }
@@ -87,11 +110,25 @@ pub(crate) struct StableStart {
 impl StableStart {
     pub(crate) fn of(path: &str) -> Self {
         let mut path = respelled(path);
-        let may_hide_dots = |byte: u8| is_unreserved(byte) || byte == b'%' || byte.is_ascii_control();
-        let may_climb = path.contains("..") || escapes(&path).any(|(_, byte)| may_hide_dots(byte)) || with_short_escapes(&path).is_some();
-        let is_stable = |segment: &&str| !may_climb && !matches!(*segment, "" | ".") && !segment.contains(['%', ';', '\\']);
-        path.truncate(path.split('/').skip(1).take_while(is_stable).map(|segment| segment.len() + 1).sum());
-        Self { prefix: path, may_climb }
+        let may_hide_dots =
+            |byte: u8| is_unreserved(byte) || byte == b'%' || byte.is_ascii_control();
+        let may_climb = path.contains("..")
+            || escapes(&path).any(|(_, byte)| may_hide_dots(byte))
+            || with_short_escapes(&path).is_some();
+        let is_stable = |segment: &&str| {
+            !may_climb && !matches!(*segment, "" | ".") && !segment.contains(['%', ';', '\\'])
+        };
+        path.truncate(
+            path.split('/')
+                .skip(1)
+                .take_while(is_stable)
+                .map(|segment| segment.len() + 1)
+                .sum(),
+        );
+        Self {
+            prefix: path,
+            may_climb,
+        }
     }
 }
 
@@ -103,14 +140,19 @@ pub(crate) fn normalise_leniently(path: &str) -> Result<NormalPath<'static>, Tar
     }
     let mut text = String::with_capacity(path.len());
     for (number, piece) in respelled(path).replace('\\', "%5C").split('%').enumerate() {
-        let sign = if escaped_byte(piece.as_bytes()).is_some() { "%" } else { "%25" };
+        let sign = if escaped_byte(piece.as_bytes()).is_some() {
+            "%"
+        } else {
+            "%25"
+        };
         text.extend([if number == 0 { "" } else { sign }, piece]);
     }
     let text = decoded(&text, is_unreserved).unwrap_or(text);
     if hides_overlong(&text) {
         return Err(TargetError::Encoding);
     }
-    let merged = String::from_utf8(merge_slashes(text.as_bytes())).expect("only slashes are left out");
+    let merged =
+        String::from_utf8(merge_slashes(text.as_bytes())).expect("only slashes are left out");
     Ok(NormalPath {
         encoded_slash: text.contains("%2F") || text.contains("%5C"),
         semicolon: text.contains(';') || text.contains("%3B"),
@@ -133,13 +175,27 @@ fn respelled(path: &str) -> String {
     let mut text = String::with_capacity(path.len());
     let mut rest = path.as_bytes();
     while let Some(&byte) = rest.split_off_first() {
-        let escaped = if byte == b'%' { escaped_byte(rest) } else { None };
+        let escaped = if byte == b'%' {
+            escaped_byte(rest)
+        } else {
+            None
+        };
         match escaped {
             Some(escaped) => {
                 rest = &rest[2..];
-                if NEEDLESSLY_ESCAPED.contains(&escaped) { text.push(char::from(escaped)) } else { push_escape(&mut text, escaped) }
+                if NEEDLESSLY_ESCAPED.contains(&escaped) {
+                    text.push(char::from(escaped))
+                } else {
+                    push_escape(&mut text, escaped)
+                }
             }
-            None if matches!(PATH_BYTES[usize::from(byte)], PathByte::Foreign | PathByte::Control) => push_escape(&mut text, byte),
+            None if matches!(
+                PATH_BYTES[usize::from(byte)],
+                PathByte::Foreign | PathByte::Control
+            ) =>
+            {
+                push_escape(&mut text, byte)
+            }
             None => text.push(char::from(byte)),
         }
     }
@@ -152,11 +208,16 @@ fn is_unreserved(byte: u8) -> bool {
 
 /// The position of each escape, and the byte that it stands for.
 fn escapes(path: &str) -> impl Iterator<Item = (usize, u8)> {
-    path.match_indices('%').filter_map(|(at, _)| Some((at, escaped_byte(&path.as_bytes()[at + 1..])?)))
+    path.match_indices('%')
+        .filter_map(|(at, _)| Some((at, escaped_byte(&path.as_bytes()[at + 1..])?)))
 }
 
 /// Replaces the escapes of the bytes that `which` accepts. `None` if there is none.
-fn replace_escapes(path: &str, which: impl Fn(u8) -> bool, by: impl Fn(u8) -> Option<char>) -> Option<String> {
+fn replace_escapes(
+    path: &str,
+    which: impl Fn(u8) -> bool,
+    by: impl Fn(u8) -> Option<char>,
+) -> Option<String> {
     let mut text = String::new();
     let mut copied = 0;
     for (at, byte) in escapes(path).filter(|(_, byte)| which(*byte)) {
@@ -178,13 +239,18 @@ fn without_controls(path: &str) -> Option<String> {
 
 /// Rewrites escapes such as `%u002E` to `%2E`, as IIS reads them. Returns `None` if the path has none.
 fn with_short_escapes(path: &str) -> Option<String> {
-    (path.contains("%u00") || path.contains("%U00")).then(|| respelled(&path.replace("%u00", "%").replace("%U00", "%")))
+    (path.contains("%u00") || path.contains("%U00"))
+        .then(|| respelled(&path.replace("%u00", "%").replace("%U00", "%")))
 }
 
 /// Removes what follows a semicolon in each segment, as servlet containers do. Returns `None` if there is no semicolon.
 fn without_parameters(path: &str) -> Option<String> {
-    let names = || path.split('/').map(|segment| segment.split_once(';').map_or(segment, |(name, _)| name));
-    path.contains(';').then(|| names().collect::<Vec<_>>().join("/"))
+    let names = || {
+        path.split('/')
+            .map(|segment| segment.split_once(';').map_or(segment, |(name, _)| name))
+    };
+    path.contains(';')
+        .then(|| names().collect::<Vec<_>>().join("/"))
 }
 
 struct ResolvedPath {
@@ -240,13 +306,21 @@ mod tests {
             ("/%70ublic", "/%70ublic"),
         ] {
             let readings = PathReadings::of(sent).expect("there are few").all;
-            assert!(readings.iter().any(|reading| reading == read), "{sent}: {readings:?}");
+            assert!(
+                readings.iter().any(|reading| reading == read),
+                "{sent}: {readings:?}"
+            );
         }
     }
 
     #[test]
     fn escapes_of_ordinary_characters_make_no_other_reading() {
-        assert_eq!(PathReadings::of("/caf%c3%a9/a%20b%3a|").expect("there is one").all, ["/caf%C3%A9/a%20b:%7C"]);
+        assert_eq!(
+            PathReadings::of("/caf%c3%a9/a%20b%3a|")
+                .expect("there is one")
+                .all,
+            ["/caf%C3%A9/a%20b:%7C"]
+        );
     }
 
     #[test]
@@ -256,9 +330,12 @@ mod tests {
     }
 
     fn paths() -> impl Strategy<Value = String> {
-        let pieces =
-            ["/", "/", "a", "b", ".", "..", ";", "%2e", "%2F", "%5c", "\\", "%25", "%", "2", "e", "%3B", "%09", "%61", "%u00", "%3a"];
-        prop::collection::vec(prop::sample::select(pieces.to_vec()), 0..9).prop_map(|pieces| format!("/{}", pieces.concat()))
+        let pieces = [
+            "/", "/", "a", "b", ".", "..", ";", "%2e", "%2F", "%5c", "\\", "%25", "%", "2", "e",
+            "%3B", "%09", "%61", "%u00", "%3a",
+        ];
+        prop::collection::vec(prop::sample::select(pieces.to_vec()), 0..9)
+            .prop_map(|pieces| format!("/{}", pieces.concat()))
     }
 
     proptest! {
@@ -269,7 +346,11 @@ mod tests {
                 prop_assert!(start.may_climb || !readings.leaves_root);
                 for reading in &readings.all {
                     let rest = reading.strip_prefix(&start.prefix);
-                    prop_assert!(reading.starts_with('/') && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')), "{reading}");
+                    prop_assert!(
+                        reading.starts_with('/')
+                            && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+                        "{reading}"
+                    );
                 }
             }
         }

@@ -5,7 +5,10 @@
 //! gets the listener's first certificate, unless `strict_sni` is set. An ACME certificate takes precedence over certificate files for its
 //! own name, and is used for unknown names only if there are no files.
 
-use super::{IssuedCertificates, ReadFile, TlsError, address, by_host::CertificatesByHost, chain_order::end_of_chain, pem};
+use super::{
+    IssuedCertificates, ReadFile, TlsError, address, by_host::CertificatesByHost,
+    chain_order::end_of_chain, pem,
+};
 use config::ListenerTls;
 use rustls::{
     SignatureAlgorithm,
@@ -50,15 +53,28 @@ pub(super) struct ServerCertificate {
 
 impl ServerCertificate {
     pub(super) fn new(file: &Path, identity: pem::KeyedCertificate) -> Self {
-        let pem::LeafCertificate { names, addresses, not_after } = identity.leaf;
+        let pem::LeafCertificate {
+            names,
+            addresses,
+            not_after,
+        } = identity.leaf;
         let not_after = end_of_chain(&identity.key.cert).unwrap_or(not_after);
-        Self { file: file.to_owned(), key: Arc::new(identity.key), names, addresses, not_after }
+        Self {
+            file: file.to_owned(),
+            key: Arc::new(identity.key),
+            names,
+            addresses,
+            not_after,
+        }
     }
 
     pub(super) fn carries(&self, name: &str) -> bool {
-        self.names
-            .iter()
-            .any(|own| own == name || own.strip_prefix("*.").is_some_and(|parent| name.split_once('.').is_some_and(|(_, it)| it == parent)))
+        self.names.iter().any(|own| {
+            own == name
+                || own
+                    .strip_prefix("*.")
+                    .is_some_and(|parent| name.split_once('.').is_some_and(|(_, it)| it == parent))
+        })
     }
 }
 
@@ -80,10 +96,14 @@ impl ServerCertificates {
             acme_names: tls.acme.clone(),
             strict_sni: tls.strict_sni,
             issued: OnceLock::new(),
-            by_host: tls
-                .by_host
-                .as_ref()
-                .map(|hosts| CertificatesByHost::load(hosts, previous.and_then(|it| it.by_host.as_ref()), provider, read)),
+            by_host: tls.by_host.as_ref().map(|hosts| {
+                CertificatesByHost::load(
+                    hosts,
+                    previous.and_then(|it| it.by_host.as_ref()),
+                    provider,
+                    read,
+                )
+            }),
         };
         for files in &tls.certificates {
             let identity = pem::identity(&files.cert, &files.key, provider, read, wall)?;
@@ -101,7 +121,8 @@ impl ServerCertificates {
             };
             positions.or_default().push(at);
         }
-        self.certificates.push(ServerCertificate::new(file, identity));
+        self.certificates
+            .push(ServerCertificate::new(file, identity));
     }
 
     /// Every name on a certificate. Wildcards begin with `*.`.
@@ -114,13 +135,21 @@ impl ServerCertificates {
     fn carrying(&self, name: &str) -> impl Iterator<Item = usize> {
         let parent = name.split_once('.').map(|(_, parent)| parent);
         let wildcard = parent.and_then(|parent| self.wildcard.get(parent));
-        self.exact.get(name).into_iter().chain(wildcard).flatten().copied()
+        self.exact
+            .get(name)
+            .into_iter()
+            .chain(wildcard)
+            .flatten()
+            .copied()
     }
 
     /// Whether the certificate for `sni` is also valid for `host`.
     pub(super) fn covers(&self, sni: &str, host: &str) -> bool {
         let sni = sni.trim_end_matches('.').to_ascii_lowercase();
-        if let Some(is_covered) = self.of_objects(&sni).and_then(|by_host| by_host.covers(&sni, host)) {
+        if let Some(is_covered) = self
+            .of_objects(&sni)
+            .and_then(|by_host| by_host.covers(&sni, host))
+        {
             return is_covered;
         }
         if self.certificates.is_empty() || self.issued_for(&sni).is_some() {
@@ -134,16 +163,27 @@ impl ServerCertificates {
     }
 
     pub(super) fn files(&self) -> impl Iterator<Item = (&Path, &[String], SystemTime)> {
-        let of_objects = self.by_host.iter().flat_map(|by_host| by_host.by_file.values()).map(|certificate| &**certificate);
+        let of_objects = self
+            .by_host
+            .iter()
+            .flat_map(|by_host| by_host.by_file.values())
+            .map(|certificate| &**certificate);
         self.certificates
             .iter()
             .chain(of_objects)
-            .map(|certificate| (certificate.file.as_path(), &certificate.names[..], certificate.not_after))
+            .map(|certificate| {
+                (
+                    certificate.file.as_path(),
+                    &certificate.names[..],
+                    certificate.not_after,
+                )
+            })
     }
 
     fn of_objects(&self, name: &str) -> Option<&CertificatesByHost> {
         let by_host = self.by_host.as_ref()?;
-        let is_own = self.exact.contains_key(name) || self.acme_names.iter().any(|own| **own == *name);
+        let is_own =
+            self.exact.contains_key(name) || self.acme_names.iter().any(|own| **own == *name);
         (!is_own).then_some(by_host)
     }
 
@@ -155,17 +195,37 @@ impl ServerCertificates {
 
     /// Checks that each certificate's kind of key has a usable TLS 1.2 cipher suite.
     pub(super) fn check_ciphers(&self, provider: &CryptoProvider) -> Result<(), TlsError> {
-        let suites = || provider.cipher_suites.iter().filter(|suite| suite.version() == &TLS12);
-        let fits = |algorithm| suites().any(|suite| suite.usable_for_signature_algorithm(algorithm));
+        let suites = || {
+            provider
+                .cipher_suites
+                .iter()
+                .filter(|suite| suite.version() == &TLS12)
+        };
+        let fits =
+            |algorithm| suites().any(|suite| suite.usable_for_signature_algorithm(algorithm));
         if let Some(name) = self.acme_names.first()
             && !fits(SignatureAlgorithm::ECDSA)
         {
-            return Err(TlsError::NoCipher { certificate: name.to_string(), kind: "ECDSA" });
+            return Err(TlsError::NoCipher {
+                certificate: name.to_string(),
+                kind: "ECDSA",
+            });
         }
-        match self.certificates.iter().find(|certificate| !fits(certificate.key.key.algorithm())) {
+        match self
+            .certificates
+            .iter()
+            .find(|certificate| !fits(certificate.key.key.algorithm()))
+        {
             Some(ServerCertificate { file, key, .. }) => {
-                let kind = if key.key.algorithm() == SignatureAlgorithm::RSA { "RSA" } else { "ECDSA" };
-                Err(TlsError::NoCipher { certificate: file.display().to_string(), kind })
+                let kind = if key.key.algorithm() == SignatureAlgorithm::RSA {
+                    "RSA"
+                } else {
+                    "ECDSA"
+                };
+                Err(TlsError::NoCipher {
+                    certificate: file.display().to_string(),
+                    kind,
+                })
             }
             None => Ok(()),
         }
@@ -179,19 +239,38 @@ impl ResolvesServerCert for ServerCertificates {
         if let Some(issued) = self.issued_for(name) {
             return Some(issued);
         }
-        if let Some(of_object) = self.of_objects(name).and_then(|by_host| by_host.resolve(&hello)) {
+        if let Some(of_object) = self
+            .of_objects(name)
+            .and_then(|by_host| by_host.resolve(&hello))
+        {
             return of_object;
         }
-        if self.strict_sni && self.carrying(name).next().is_none() && !self.acme_names.iter().any(|own| **own == *name) {
+        if self.strict_sni
+            && self.carrying(name).next().is_none()
+            && !self.acme_names.iter().any(|own| **own == *name)
+        {
             return None;
         }
         if self.certificates.is_empty() {
             let issued = self.issued.get()?.load();
-            return self.acme_names.iter().find_map(|other| Some(issued.get(other)?.key.clone()));
+            return self
+                .acme_names
+                .iter()
+                .find_map(|other| Some(issued.get(other)?.key.clone()));
         }
         let first = self.carrying(name).next().unwrap_or(0);
-        let checkable = |at: &usize| self.certificates[*at].key.key.choose_scheme(hello.signature_schemes()).is_some();
-        let shown = if self.carrying(name).nth(1).is_some() { self.carrying(name).find(checkable).unwrap_or(first) } else { first };
+        let checkable = |at: &usize| {
+            self.certificates[*at]
+                .key
+                .key
+                .choose_scheme(hello.signature_schemes())
+                .is_some()
+        };
+        let shown = if self.carrying(name).nth(1).is_some() {
+            self.carrying(name).find(checkable).unwrap_or(first)
+        } else {
+            first
+        };
         Some(self.certificates[shown].key.clone())
     }
 }

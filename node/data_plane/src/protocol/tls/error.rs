@@ -86,46 +86,90 @@ impl From<rustls::Error> for TlsError {
 impl fmt::Display for TlsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unreadable { file, error } => write!(f, "{} cannot be read: {error}", file.display()),
+            Self::Unreadable { file, error } => {
+                write!(f, "{} cannot be read: {error}", file.display())
+            }
             Self::Pem { file } => {
                 write!(
                     f,
-                    "{} is not valid PEM: a block is base64 between a BEGIN and an END line, with a line break after each",
+                    "{} is not valid PEM: a block is base64 between a BEGIN and an END line, \
+                     with a line break after each",
                     file.display()
                 )
             }
             Self::NoCertificate { file } => write!(f, "{} holds no certificate", file.display()),
-            Self::Certificate { file } => write!(f, "{} holds a certificate that cannot be understood", file.display()),
+            Self::Certificate { file } => write!(
+                f,
+                "{} holds a certificate that cannot be understood",
+                file.display()
+            ),
             Self::NoKey { file } => write!(f, "{} holds no private key", file.display()),
-            Self::KeyEncrypted { file } => write!(f, "key {} is encrypted: it must be stored in the clear", file.display()),
-            Self::Key { file } => write!(f, "key {} is of a kind that cannot be used for TLS", file.display()),
+            Self::KeyEncrypted { file } => write!(
+                f,
+                "key {} is encrypted: it must be stored in the clear",
+                file.display()
+            ),
+            Self::Key { file } => write!(
+                f,
+                "key {} is of a kind that cannot be used for TLS",
+                file.display()
+            ),
             Self::KeyMismatch { key, certificate } => {
-                write!(f, "key {} does not belong to certificate {}", key.display(), certificate.display())
+                write!(
+                    f,
+                    "key {} does not belong to certificate {}",
+                    key.display(),
+                    certificate.display()
+                )
             }
-            Self::Expired { file, on } => write!(f, "certificate {} expired on {on}", file.display()),
-            Self::NotYetValid { file, from } => write!(f, "certificate {} is not valid before {from}", file.display()),
+            Self::Expired { file, on } => {
+                write!(f, "certificate {} expired on {on}", file.display())
+            }
+            Self::NotYetValid { file, from } => write!(
+                f,
+                "certificate {} is not valid before {from}",
+                file.display()
+            ),
             Self::OtherName { name } => write!(f, "the certificate is not for {name}"),
             Self::NoCipher { certificate, kind } => {
-                write!(f, "no TLS 1.2 suite in `ciphers` matches the key of certificate {certificate}: add one with {kind} in its name")
+                write!(
+                    f,
+                    "no TLS 1.2 suite in `ciphers` matches the key of certificate {certificate}: \
+                     add one with {kind} in its name"
+                )
             }
-            Self::NoCertificates => f.write_str("a listener with TLS needs at least one certificate"),
+            Self::NoCertificates => {
+                f.write_str("a listener with TLS needs at least one certificate")
+            }
             Self::NotRsa { file } => {
                 write!(
                     f,
-                    "`{}` cannot be used: `client_certificate` needs an RSA key: openssl req -x509 -newkey rsa:2048 -nodes",
+                    "`{}` cannot be used: `client_certificate` needs an RSA key: \
+                     openssl req -x509 -newkey rsa:2048 -nodes",
                     file.display()
                 )
             }
             Self::RevocationList { file } => write!(
                 f,
-                "`{}` has to hold complete revocation lists of version 2, in PEM or DER; `openssl ca -gencrl` writes them if `crlnumber` is set",
+                "`{}` has to hold complete revocation lists of version 2, in PEM or DER; \
+                 `openssl ca -gencrl` writes them if `crlnumber` is set",
                 file.display()
             ),
             Self::NoListOfRoot { file } => {
-                write!(f, "`{}` has no list of a CA in `client_ca`, so all callers would be refused; add one for each CA", file.display())
+                write!(
+                    f,
+                    "`{}` has no list of a CA in `client_ca`, so all callers would be refused; \
+                     add one for each CA",
+                    file.display()
+                )
             }
-            Self::NoClientCa => f.write_str("client_auth needs client_ca, the CAs that callers' certificates are checked against"),
-            Self::ServerName { name } => write!(f, "{name:?} is not a name that a certificate can carry"),
+            Self::NoClientCa => f.write_str(
+                "client_auth needs client_ca, the CAs that callers' certificates are checked \
+                 against",
+            ),
+            Self::ServerName { name } => {
+                write!(f, "{name:?} is not a name that a certificate can carry")
+            }
             Self::Refused(error) => write!(f, "{error}"),
         }
     }

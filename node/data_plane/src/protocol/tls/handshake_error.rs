@@ -16,27 +16,55 @@ const TEXT_MAX: usize = 200;
 
 /// Describes a failed TLS handshake with an endpoint, in one sentence without a full stop.
 pub fn describe_handshake_error(error: &io::Error) -> String {
-    let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else { return sanitize(&error.to_string()) };
+    let Some(error) = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Error>())
+    else {
+        return sanitize(&error.to_string());
+    };
     match error {
         Error::InvalidCertificate(error) => describe_certificate_error(error),
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => "the endpoint does not speak TLS at this port".to_owned(),
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
+            "the endpoint does not speak TLS at this port".to_owned()
+        }
         other => sanitize(&other.to_string()),
     }
 }
 
 /// Describes a failed TLS handshake with a caller, in one sentence without a full stop.
 pub(crate) fn describe_caller_handshake_error(error: &io::Error) -> String {
-    match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
-        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => "the caller does not speak TLS".to_owned(),
+    match error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<Error>())
+    {
+        Some(Error::InvalidMessage(InvalidMessage::InvalidContentType)) => {
+            "the caller does not speak TLS".to_owned()
+        }
         Some(Error::NoCertificatesPresented) => "the caller has sent no certificate".to_owned(),
-        Some(Error::InvalidCertificate(why)) => format!("the caller's certificate {}", describe_caller_certificate(why)),
-        Some(Error::AlertReceived(alert)) => format!("the caller has ended it with the alert {alert:?}"),
-        Some(Error::PeerIncompatible(why)) => format!("the caller offers no {} that the listener accepts", incompatible_part(why)),
-        Some(Error::NoApplicationProtocol) => "the caller offers no protocol by ALPN that the listener serves".to_owned(),
+        Some(Error::InvalidCertificate(why)) => {
+            format!(
+                "the caller's certificate {}",
+                describe_caller_certificate(why)
+            )
+        }
+        Some(Error::AlertReceived(alert)) => {
+            format!("the caller has ended it with the alert {alert:?}")
+        }
+        Some(Error::PeerIncompatible(why)) => {
+            format!(
+                "the caller offers no {} that the listener accepts",
+                incompatible_part(why)
+            )
+        }
+        Some(Error::NoApplicationProtocol) => {
+            "the caller offers no protocol by ALPN that the listener serves".to_owned()
+        }
         Some(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
             "the caller's server name (SNI) is not a host name; it may have a port".to_owned()
         }
-        None if error.kind() == io::ErrorKind::UnexpectedEof => "the caller has closed the connection".to_owned(),
+        None if error.kind() == io::ErrorKind::UnexpectedEof => {
+            "the caller has closed the connection".to_owned()
+        }
         _ => sanitize(&error.to_string()),
     }
 }
@@ -49,7 +77,9 @@ fn incompatible_part(why: &PeerIncompatible) -> String {
         | Why::SupportedVersionsExtensionRequired
         | Why::Tls12NotOffered
         | Why::Tls12NotOfferedOrEnabled => "version of TLS".to_owned(),
-        Why::NoCipherSuitesInCommon | Why::NoKxGroupsInCommon => "cipher suite and key exchange".to_owned(),
+        Why::NoCipherSuitesInCommon | Why::NoKxGroupsInCommon => {
+            "cipher suite and key exchange".to_owned()
+        }
         Why::NoSignatureSchemesInCommon => "signature algorithm".to_owned(),
         other => format!("parameters ({other:?})"),
     }
@@ -58,17 +88,28 @@ fn incompatible_part(why: &PeerIncompatible) -> String {
 /// Describes why a client certificate was refused, as a phrase that follows "the caller's certificate".
 fn describe_caller_certificate(error: &CertificateError) -> String {
     match error {
-        CertificateError::ExpiredContext { not_after, .. } => format!("expired on {}", date(*not_after)),
-        CertificateError::NotValidYetContext { not_before, .. } => format!("is not valid before {}", date(*not_before)),
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("expired on {}", date(*not_after))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!("is not valid before {}", date(*not_before))
+        }
         CertificateError::Revoked => "or its CA is revoked by a list in `client_crl`".to_owned(),
-        CertificateError::UnknownRevocationStatus => "has a CA in its chain for which `client_crl` has no list".to_owned(),
-        CertificateError::UnknownIssuer => "is from a CA that the listener does not trust".to_owned(),
-        CertificateError::BadSignature => "is signed by another CA than the trusted one of that name".to_owned(),
+        CertificateError::UnknownRevocationStatus => {
+            "has a CA in its chain for which `client_crl` has no list".to_owned()
+        }
+        CertificateError::UnknownIssuer => {
+            "is from a CA that the listener does not trust".to_owned()
+        }
+        CertificateError::BadSignature => {
+            "is signed by another CA than the trusted one of that name".to_owned()
+        }
         CertificateError::Other(other) if other.0.to_string() == "CaUsedAsEndEntity" => {
             "is that of a CA (CA:TRUE), as self-signed ones often are".to_owned()
         }
         CertificateError::Other(other) if other.0.to_string() == "UnsupportedCertVersion" => {
-            "is not of X.509 version 3; issue it with an extension such as extendedKeyUsage".to_owned()
+            "is not of X.509 version 3; issue it with an extension such as extendedKeyUsage"
+                .to_owned()
         }
         other => format!("is not accepted: {}", sanitize(&other.to_string())),
     }
@@ -76,39 +117,78 @@ fn describe_caller_certificate(error: &CertificateError) -> String {
 
 fn describe_certificate_error(error: &CertificateError) -> String {
     match error {
-        CertificateError::NotValidForNameContext { expected, presented } => {
-            let names: Vec<String> = presented.iter().take(NAMES_MAX).map(|name| sanitize(bare(name))).collect();
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        } => {
+            let names: Vec<String> = presented
+                .iter()
+                .take(NAMES_MAX)
+                .map(|name| sanitize(bare(name)))
+                .collect();
             let more = presented.len().saturating_sub(NAMES_MAX);
-            let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-            let names = if names.is_empty() { "no name".to_owned() } else { names.join(", ") };
-            format!("the endpoint's certificate is not valid for {}: it is for {names}{more}", expected.to_str())
+            let more = if more > 0 {
+                format!(" and {more} more")
+            } else {
+                String::new()
+            };
+            let names = if names.is_empty() {
+                "no name".to_owned()
+            } else {
+                names.join(", ")
+            };
+            format!(
+                "the endpoint's certificate is not valid for {}: it is for {names}{more}",
+                expected.to_str()
+            )
         }
-        CertificateError::NotValidForName => "the endpoint's certificate is for another name".to_owned(),
-        CertificateError::ExpiredContext { not_after, .. } => format!("the endpoint's certificate expired on {}", date(*not_after)),
+        CertificateError::NotValidForName => {
+            "the endpoint's certificate is for another name".to_owned()
+        }
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("the endpoint's certificate expired on {}", date(*not_after))
+        }
         CertificateError::Expired => "the endpoint's certificate has expired".to_owned(),
         CertificateError::NotValidYetContext { not_before, .. } => {
-            format!("the endpoint's certificate is not valid before {}", date(*not_before))
+            format!(
+                "the endpoint's certificate is not valid before {}",
+                date(*not_before)
+            )
         }
-        CertificateError::UnknownIssuer => "the issuer of the endpoint's certificate is not trusted; `tls.ca` names CAs".to_owned(),
+        CertificateError::UnknownIssuer => {
+            "the issuer of the endpoint's certificate is not trusted; `tls.ca` names CAs".to_owned()
+        }
         // Issuers are found by name. An authority that was created again has the same name and another key.
         CertificateError::BadSignature => {
-            "the endpoint's certificate is signed by another CA than the one of that name that is trusted; `tls.ca` names CAs".to_owned()
+            "the endpoint's certificate is signed by another CA than the one of that name that is \
+             trusted; `tls.ca` names CAs"
+                .to_owned()
         }
         CertificateError::Other(other) if other.0.to_string() == "CaUsedAsEndEntity" => {
-            "the endpoint's certificate is a CA's own, which is accepted only if `tls.ca` names that very certificate".to_owned()
+            "the endpoint's certificate is a CA's own, which is accepted only if `tls.ca` names \
+             that very certificate"
+                .to_owned()
         }
-        other => format!("the endpoint's certificate is not accepted: {}", sanitize(&other.to_string())),
+        other => format!(
+            "the endpoint's certificate is not accepted: {}",
+            sanitize(&other.to_string())
+        ),
     }
 }
 
 /// The name out of `DnsName("a.example")`, which is how rustls shows it.
 fn bare(name: &str) -> &str {
-    let inner = name.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')')).unwrap_or(name);
+    let inner = name
+        .split_once('(')
+        .and_then(|(_, rest)| rest.strip_suffix(')'))
+        .unwrap_or(name);
     inner.trim_matches('"')
 }
 
 fn date(time: UnixTime) -> String {
-    let time = i64::try_from(time.as_secs()).ok().and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
+    let time = i64::try_from(time.as_secs())
+        .ok()
+        .and_then(|seconds| ASN1Time::from_timestamp(seconds).ok());
     time.map_or_else(|| "an invalid date".to_owned(), format_time)
 }
 
@@ -134,34 +214,73 @@ mod tests {
 
     #[track_caller]
     fn check(error: Error, expected: &str) {
-        assert_eq!(describe_handshake_error(&io::Error::new(io::ErrorKind::InvalidData, error)), expected);
+        assert_eq!(
+            describe_handshake_error(&io::Error::new(io::ErrorKind::InvalidData, error)),
+            expected
+        );
     }
 
     fn for_names(presented: &[&str]) -> Error {
         let expected = ServerName::try_from("a.test").expect("a name");
-        let presented = presented.iter().map(|name| format!("DnsName({name:?})")).collect();
-        CertificateError::NotValidForNameContext { expected, presented }.into()
+        let presented = presented
+            .iter()
+            .map(|name| format!("DnsName({name:?})"))
+            .collect();
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        }
+        .into()
     }
 
     #[test]
     fn a_failure_names_what_is_wrong_with_the_certificate() {
-        let day = |days: u64| UnixTime::since_unix_epoch(std::time::Duration::from_secs(days * 86_400));
-        check(for_names(&["b.test"]), "the endpoint's certificate is not valid for a.test: it is for b.test");
-        check(for_names(&[]), "the endpoint's certificate is not valid for a.test: it is for no name");
-        check(for_names(&["b", "c", "d", "e", "f"]), "the endpoint's certificate is not valid for a.test: it is for b, c, d and 2 more");
+        let day =
+            |days: u64| UnixTime::since_unix_epoch(std::time::Duration::from_secs(days * 86_400));
         check(
-            CertificateError::ExpiredContext { time: day(20_000), not_after: day(18_262) }.into(),
+            for_names(&["b.test"]),
+            "the endpoint's certificate is not valid for a.test: it is for b.test",
+        );
+        check(
+            for_names(&[]),
+            "the endpoint's certificate is not valid for a.test: it is for no name",
+        );
+        check(
+            for_names(&["b", "c", "d", "e", "f"]),
+            "the endpoint's certificate is not valid for a.test: it is for b, c, d and 2 more",
+        );
+        check(
+            CertificateError::ExpiredContext {
+                time: day(20_000),
+                not_after: day(18_262),
+            }
+            .into(),
             "the endpoint's certificate expired on 2020-01-01 00:00:00 UTC",
         );
-        check(CertificateError::UnknownIssuer.into(), "the issuer of the endpoint's certificate is not trusted; `tls.ca` names CAs");
-        check(Error::InvalidMessage(InvalidMessage::InvalidContentType), "the endpoint does not speak TLS at this port");
+        check(
+            CertificateError::UnknownIssuer.into(),
+            "the issuer of the endpoint's certificate is not trusted; `tls.ca` names CAs",
+        );
+        check(
+            Error::InvalidMessage(InvalidMessage::InvalidContentType),
+            "the endpoint does not speak TLS at this port",
+        );
     }
 
     #[test]
     fn text_of_the_endpoint_stays_on_one_line() {
-        assert_eq!(sanitize("a\n\u{1b}[31mb\u{202e}c\t\"é\""), "a\\n\\u{1b}[31mb\\u{202e}c\\t\"é\"");
+        assert_eq!(
+            sanitize("a\n\u{1b}[31mb\u{202e}c\t\"é\""),
+            "a\\n\\u{1b}[31mb\\u{202e}c\\t\"é\""
+        );
         assert_eq!(sanitize(&"x".repeat(10_000)).chars().count(), TEXT_MAX + 1);
-        let Error::InvalidCertificate(wrong) = for_names(&["b\n\u{1b}c"]) else { unreachable!("it is about a certificate") };
-        assert!(!describe_certificate_error(&wrong).chars().any(char::is_control));
+        let Error::InvalidCertificate(wrong) = for_names(&["b\n\u{1b}c"]) else {
+            unreachable!("it is about a certificate")
+        };
+        assert!(
+            !describe_certificate_error(&wrong)
+                .chars()
+                .any(char::is_control)
+        );
     }
 }

@@ -25,22 +25,40 @@ impl IssuedCertificate {
     /// must not refuse a new one.
     pub(crate) fn new(name: &str, chain: &str, key: Vec<u8>) -> Result<Self, TlsError> {
         let file = Path::new(name);
-        let unclear = || TlsError::Certificate { file: file.to_owned() };
-        let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<Vec<_>, _>>().map_err(|_| unclear())?;
-        let first = chain.first().ok_or_else(|| TlsError::NoCertificate { file: file.to_owned() })?;
+        let unclear = || TlsError::Certificate {
+            file: file.to_owned(),
+        };
+        let chain = CertificateDer::pem_slice_iter(chain.as_bytes())
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|_| unclear())?;
+        let first = chain.first().ok_or_else(|| TlsError::NoCertificate {
+            file: file.to_owned(),
+        })?;
         let (_, parsed) = X509Certificate::from_der(first).map_err(|_| unclear())?;
         let not_before = instant(parsed.validity().not_before.timestamp());
         let leaf = pem::leaf(file, first, not_before)?;
         if !leaf.names.iter().any(|carried| carried == name) {
-            return Err(TlsError::OtherName { name: name.to_owned() });
+            return Err(TlsError::OtherName {
+                name: name.to_owned(),
+            });
         }
-        let id = parsed.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(authority) => {
-                Some((URL_SAFE_NO_PAD.encode(authority.key_identifier.as_ref()?.0), URL_SAFE_NO_PAD.encode(parsed.raw_serial())))
-            }
-            _ => None,
-        });
+        let id =
+            parsed
+                .extensions()
+                .iter()
+                .find_map(|extension| match extension.parsed_extension() {
+                    ParsedExtension::AuthorityKeyIdentifier(authority) => Some((
+                        URL_SAFE_NO_PAD.encode(authority.key_identifier.as_ref()?.0),
+                        URL_SAFE_NO_PAD.encode(parsed.raw_serial()),
+                    )),
+                    _ => None,
+                });
         let key = CertifiedKey::from_der(chain, PrivatePkcs8KeyDer::from(key).into(), &provider())?;
-        Ok(Self { key: Arc::new(key), not_before, not_after: leaf.not_after, id })
+        Ok(Self {
+            key: Arc::new(key),
+            not_before,
+            not_after: leaf.not_after,
+            id,
+        })
     }
 }

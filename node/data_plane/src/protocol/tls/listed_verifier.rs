@@ -34,8 +34,12 @@ impl ListedCertificateVerifier {
         roots: RootCertStore,
         provider: Arc<CryptoProvider>,
     ) -> Result<Self, VerifierBuilderError> {
-        let authorities = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
-        Ok(Self { authorities, certificates })
+        let authorities =
+            WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
+        Ok(Self {
+            authorities,
+            certificates,
+        })
     }
 }
 
@@ -48,8 +52,16 @@ impl ServerCertVerifier for ListedCertificateVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let verified = self.authorities.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        let Err(Error::InvalidCertificate(refused)) = &verified else { return verified };
+        let verified = self.authorities.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        );
+        let Err(Error::InvalidCertificate(refused)) = &verified else {
+            return verified;
+        };
         if !self.certificates.contains(end_entity) || !may_serve(end_entity, refused, now) {
             return verified;
         }
@@ -83,7 +95,9 @@ impl ServerCertVerifier for ListedCertificateVerifier {
 /// Whether a refused certificate is otherwise fit for a server: it failed only for being a CA certificate or for its issuer, is valid now,
 /// and allows server authentication.
 fn may_serve(certificate: &CertificateDer<'_>, refused: &CertificateError, now: UnixTime) -> bool {
-    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return false };
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else {
+        return false;
+    };
     let is_exempt = match refused {
         // `BadSignature` comes if the file has another certificate with the name of the issuer.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => true,
@@ -107,7 +121,10 @@ fn may_serve(certificate: &CertificateDer<'_>, refused: &CertificateError, now: 
 mod tests {
     use super::*;
     use crate::protocol::tls::provider;
-    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair, date_time_ymd};
+    use rcgen::{
+        BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa,
+        KeyPair, date_time_ymd,
+    };
 
     /// 2026-01-01.
     const TODAY: u64 = 1_767_225_600;
@@ -117,16 +134,33 @@ mod tests {
         let mut params = CertificateParams::new(["a.test".to_owned()]).expect("a name");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         change(&mut params);
-        params.self_signed(&KeyPair::generate().expect("a key")).expect("a certificate").der().clone()
+        params
+            .self_signed(&KeyPair::generate().expect("a key"))
+            .expect("a certificate")
+            .der()
+            .clone()
     }
 
     /// Whether an endpoint called `name` with the certificate `shown` is accepted if the `ca` file has `listed`.
-    fn is_accepted(listed: &CertificateDer<'static>, shown: &CertificateDer<'static>, name: &str) -> bool {
+    fn is_accepted(
+        listed: &CertificateDer<'static>,
+        shown: &CertificateDer<'static>,
+        name: &str,
+    ) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(listed.clone()).expect("a certificate");
-        let named = ListedCertificateVerifier::new(vec![listed.clone()], roots, provider()).expect("an authority");
+        let named = ListedCertificateVerifier::new(vec![listed.clone()], roots, provider())
+            .expect("an authority");
         let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(TODAY));
-        named.verify_server_cert(shown, &[], &ServerName::try_from(name.to_owned()).expect("a name"), &[], now).is_ok()
+        named
+            .verify_server_cert(
+                shown,
+                &[],
+                &ServerName::try_from(name.to_owned()).expect("a name"),
+                &[],
+                now,
+            )
+            .is_ok()
     }
 
     #[test]
@@ -134,15 +168,30 @@ mod tests {
         let (one, same_names) = (made(|_| {}), made(|_| {}));
         assert!(is_accepted(&one, &one, "a.test"));
         assert!(!is_accepted(&one, &one, "b.test"));
-        assert!(!is_accepted(&one, &same_names, "a.test"), "it is another certificate");
+        assert!(
+            !is_accepted(&one, &same_names, "a.test"),
+            "it is another certificate"
+        );
         let check = |change: fn(&mut CertificateParams), expected: bool| {
             let certificate = made(change);
             assert_eq!(is_accepted(&certificate, &certificate, "a.test"), expected);
         };
-        check(|params| params.not_after = date_time_ymd(2025, 12, 31), false);
-        check(|params| params.not_before = date_time_ymd(2026, 1, 2), false);
-        check(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth], false);
-        check(|params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth], true);
+        check(
+            |params| params.not_after = date_time_ymd(2025, 12, 31),
+            false,
+        );
+        check(
+            |params| params.not_before = date_time_ymd(2026, 1, 2),
+            false,
+        );
+        check(
+            |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth],
+            false,
+        );
+        check(
+            |params| params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth],
+            true,
+        );
         check(|params| params.is_ca = IsCa::ExplicitNoCa, true);
     }
 
@@ -150,10 +199,15 @@ mod tests {
     fn a_listed_certificate_does_not_make_others_of_its_issuer_accepted() {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let company = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a certificate");
+        let company = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+            .expect("a certificate");
         let [one, other] = [(); 2].map(|()| {
             let params = CertificateParams::new(["a.test".to_owned()]).expect("a name");
-            params.signed_by(&KeyPair::generate().expect("a key"), &company).expect("a certificate").der().clone()
+            params
+                .signed_by(&KeyPair::generate().expect("a key"), &company)
+                .expect("a certificate")
+                .der()
+                .clone()
         });
         assert!(is_accepted(&one, &one, "a.test"));
         assert!(!is_accepted(&one, &other, "a.test"));

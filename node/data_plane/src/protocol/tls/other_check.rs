@@ -29,22 +29,46 @@ impl ServerCertVerifier for OtherCheck {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let CertificateCheck::Names(names) = &self.check else { return Ok(ServerCertVerified::assertion()) };
+        let CertificateCheck::Names(names) = &self.check else {
+            return Ok(ServerCertVerified::assertion());
+        };
         // The name is checked last, so that this error says that the chain is good.
-        match self.usual.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now) {
-            Ok(_) | Err(Error::InvalidCertificate(CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. })) => {
-            }
+        match self.usual.verify_server_cert(
+            end_entity,
+            intermediates,
+            server_name,
+            ocsp_response,
+            now,
+        ) {
+            Ok(_)
+            | Err(Error::InvalidCertificate(
+                CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
+            )) => {}
             Err(error) => return Err(error),
         }
-        let (_, certificate) = X509Certificate::from_der(end_entity).map_err(|_| CertificateError::BadEncoding)?;
+        let (_, certificate) =
+            X509Certificate::from_der(end_entity).map_err(|_| CertificateError::BadEncoding)?;
         let parsed = ParsedCertificate::try_from(end_entity)?;
         let alternative = certificate.subject_alternative_name().ok().flatten();
         let is_carried = |name: &Arc<str>| {
-            let is_written = |own: &GeneralName<'_>| matches!(own, GeneralName::URI(own) | GeneralName::DNSName(own) if **own == **name);
-            alternative.iter().flat_map(|extension| &extension.value.general_names).any(is_written)
-                || ServerName::try_from(&**name).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+            let is_written = |own: &GeneralName<'_>| {
+                matches!(
+                    own,
+                    GeneralName::URI(own) | GeneralName::DNSName(own) if **own == **name
+                )
+            };
+            alternative
+                .iter()
+                .flat_map(|extension| &extension.value.general_names)
+                .any(is_written)
+                || ServerName::try_from(&**name)
+                    .is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
         };
-        if names.iter().any(is_carried) { Ok(ServerCertVerified::assertion()) } else { Err(CertificateError::NotValidForName.into()) }
+        if names.iter().any(is_carried) {
+            Ok(ServerCertVerified::assertion())
+        } else {
+            Err(CertificateError::NotValidForName.into())
+        }
     }
 
     fn verify_tls12_signature(

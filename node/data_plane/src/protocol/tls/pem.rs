@@ -35,8 +35,13 @@ pub(super) fn identity(
 }
 
 /// Reads a certificate with its key and its expiry, for signatures outside TLS. Checking its dates is left to the verifier.
-pub(crate) fn certified_key(certificate: &Path, key: &Path, read: ReadFile<'_>) -> Result<(CertifiedKey, SystemTime), TlsError> {
-    identity_at(certificate, key, &super::provider(), read, None).map(|identity| (identity.key, identity.leaf.not_after))
+pub(crate) fn certified_key(
+    certificate: &Path,
+    key: &Path,
+    read: ReadFile<'_>,
+) -> Result<(CertifiedKey, SystemTime), TlsError> {
+    identity_at(certificate, key, &super::provider(), read, None)
+        .map(|identity| (identity.key, identity.leaf.not_after))
 }
 
 /// Reads a certificate chain and its key, and checks that they match. The dates are checked only if `wall` is given.
@@ -49,16 +54,41 @@ pub(super) fn identity_at(
 ) -> Result<KeyedCertificate, TlsError> {
     let chain = chain(certificate, read)?;
     let private = private_key(key, read)?;
-    let signing = provider.key_provider.load_private_key(private).map_err(|_| TlsError::Key { file: key.to_owned() })?;
-    let start = |der: &CertificateDer<'_>| X509Certificate::from_der(der).map_or(0, |(_, it)| it.validity().not_before.timestamp());
-    let chain = ordered_chain(&chain, &*signing, wall.unwrap_or_else(|| instant(chain.iter().map(start).max().unwrap_or(0))));
-    let leaf = leaf(certificate, &chain[0], wall.unwrap_or_else(|| instant(start(&chain[0]))))?;
+    let signing = provider
+        .key_provider
+        .load_private_key(private)
+        .map_err(|_| TlsError::Key {
+            file: key.to_owned(),
+        })?;
+    let start = |der: &CertificateDer<'_>| {
+        X509Certificate::from_der(der).map_or(0, |(_, it)| it.validity().not_before.timestamp())
+    };
+    let chain = ordered_chain(
+        &chain,
+        &*signing,
+        wall.unwrap_or_else(|| instant(chain.iter().map(start).max().unwrap_or(0))),
+    );
+    let leaf = leaf(
+        certificate,
+        &chain[0],
+        wall.unwrap_or_else(|| instant(start(&chain[0]))),
+    )?;
     let identity = CertifiedKey::new(chain, signing);
     match identity.keys_match() {
         // The public half of some keys is not known. A wrong one then fails at the first handshake.
-        Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => Ok(KeyedCertificate { key: identity, leaf }),
-        Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::KeyMismatch { key: key.to_owned(), certificate: certificate.to_owned() }),
-        Err(_) => Err(TlsError::Certificate { file: certificate.to_owned() }),
+        Ok(()) | Err(rustls::Error::InconsistentKeys(InconsistentKeys::Unknown)) => {
+            Ok(KeyedCertificate {
+                key: identity,
+                leaf,
+            })
+        }
+        Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::KeyMismatch {
+            key: key.to_owned(),
+            certificate: certificate.to_owned(),
+        }),
+        Err(_) => Err(TlsError::Certificate {
+            file: certificate.to_owned(),
+        }),
     }
 }
 
@@ -68,11 +98,18 @@ pub(super) fn roots(file: &Path, read: ReadFile<'_>) -> Result<RootCertStore, Tl
 }
 
 /// Reads a CA file, and returns both its certificates and a root store of them.
-pub(super) fn authorities(file: &Path, read: ReadFile<'_>) -> Result<(Vec<CertificateDer<'static>>, RootCertStore), TlsError> {
+pub(super) fn authorities(
+    file: &Path,
+    read: ReadFile<'_>,
+) -> Result<(Vec<CertificateDer<'static>>, RootCertStore), TlsError> {
     let certificates = chain(file, read)?;
     let mut roots = RootCertStore::empty();
     for certificate in &certificates {
-        roots.add(certificate.clone()).map_err(|_| TlsError::Certificate { file: file.to_owned() })?;
+        roots
+            .add(certificate.clone())
+            .map_err(|_| TlsError::Certificate {
+                file: file.to_owned(),
+            })?;
     }
     Ok((certificates, roots))
 }
@@ -82,9 +119,13 @@ fn chain(file: &Path, read: ReadFile<'_>) -> Result<Vec<CertificateDer<'static>>
     let bytes = content(file, read)?;
     let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
     match chain {
-        Ok(chain) if chain.is_empty() => Err(TlsError::NoCertificate { file: file.to_owned() }),
+        Ok(chain) if chain.is_empty() => Err(TlsError::NoCertificate {
+            file: file.to_owned(),
+        }),
         Ok(chain) => Ok(chain),
-        Err(_) => Err(TlsError::Pem { file: file.to_owned() }),
+        Err(_) => Err(TlsError::Pem {
+            file: file.to_owned(),
+        }),
     }
 }
 
@@ -92,48 +133,88 @@ fn private_key(file: &Path, read: ReadFile<'_>) -> Result<PrivateKeyDer<'static>
     let bytes = content(file, read)?;
     match PrivateKeyDer::from_pem_slice(&bytes) {
         Ok(key) => Ok(key),
-        Err(_) if is_encrypted(&bytes) => Err(TlsError::KeyEncrypted { file: file.to_owned() }),
-        Err(pem::Error::NoItemsFound) => Err(TlsError::NoKey { file: file.to_owned() }),
-        Err(_) => Err(TlsError::Pem { file: file.to_owned() }),
+        Err(_) if is_encrypted(&bytes) => Err(TlsError::KeyEncrypted {
+            file: file.to_owned(),
+        }),
+        Err(pem::Error::NoItemsFound) => Err(TlsError::NoKey {
+            file: file.to_owned(),
+        }),
+        Err(_) => Err(TlsError::Pem {
+            file: file.to_owned(),
+        }),
     }
 }
 
 /// Whether the file has a key with a passphrase, in one of the two formats of OpenSSL.
 fn is_encrypted(bytes: &[u8]) -> bool {
-    [&b"BEGIN ENCRYPTED PRIVATE KEY"[..], b"Proc-Type: 4,ENCRYPTED"]
-        .into_iter()
-        .any(|mark| bytes.windows(mark.len()).any(|window| window == mark))
+    [
+        &b"BEGIN ENCRYPTED PRIVATE KEY"[..],
+        b"Proc-Type: 4,ENCRYPTED",
+    ]
+    .into_iter()
+    .any(|mark| bytes.windows(mark.len()).any(|window| window == mark))
 }
 
 fn content(file: &Path, read: ReadFile<'_>) -> Result<Vec<u8>, TlsError> {
-    let content = read(file).map_err(|error| TlsError::Unreadable { file: file.to_owned(), error })?;
+    let content = read(file).map_err(|error| TlsError::Unreadable {
+        file: file.to_owned(),
+        error,
+    })?;
     Ok(plain_pem(&String::from_utf8_lossy(&content)).into_bytes())
 }
 
 /// Puts each `-----BEGIN` at the start of a line, because the PEM parser silently skips a block that begins elsewhere. Such blocks come
 /// from concatenating files that have a byte order mark or no final line break.
 pub(crate) fn plain_pem(text: &str) -> String {
-    let lines = text.lines().map(|line| line.replace('\u{feff}', "").trim_start().replace("----------BEGIN ", "-----\n-----BEGIN ") + "\n");
+    let lines = text.lines().map(|line| {
+        line.replace('\u{feff}', "")
+            .trim_start()
+            .replace("----------BEGIN ", "-----\n-----BEGIN ")
+            + "\n"
+    });
     lines.collect()
 }
 
-pub(super) fn leaf(file: &Path, der: &CertificateDer<'_>, wall: SystemTime) -> Result<LeafCertificate, TlsError> {
-    let unclear = || TlsError::Certificate { file: file.to_owned() };
+pub(super) fn leaf(
+    file: &Path,
+    der: &CertificateDer<'_>,
+    wall: SystemTime,
+) -> Result<LeafCertificate, TlsError> {
+    let unclear = || TlsError::Certificate {
+        file: file.to_owned(),
+    };
     let (_, certificate) = X509Certificate::from_der(der).map_err(|_| unclear())?;
     let validity = certificate.validity();
     let not_after = instant(validity.not_after.timestamp());
     if not_after < wall {
-        return Err(TlsError::Expired { file: file.to_owned(), on: format_time(validity.not_after) });
+        return Err(TlsError::Expired {
+            file: file.to_owned(),
+            on: format_time(validity.not_after),
+        });
     }
     if instant(validity.not_before.timestamp()) > wall {
-        return Err(TlsError::NotYetValid { file: file.to_owned(), from: format_time(validity.not_before) });
+        return Err(TlsError::NotYetValid {
+            file: file.to_owned(),
+            from: format_time(validity.not_before),
+        });
     }
 
-    let mut leaf = LeafCertificate { names: Vec::new(), addresses: Vec::new(), not_after };
-    let alternative = certificate.subject_alternative_name().map_err(|_| unclear())?;
-    for name in alternative.iter().flat_map(|extension| &extension.value.general_names) {
+    let mut leaf = LeafCertificate {
+        names: Vec::new(),
+        addresses: Vec::new(),
+        not_after,
+    };
+    let alternative = certificate
+        .subject_alternative_name()
+        .map_err(|_| unclear())?;
+    for name in alternative
+        .iter()
+        .flat_map(|extension| &extension.value.general_names)
+    {
         match name {
-            GeneralName::DNSName(name) => leaf.names.push(name.trim_end_matches('.').to_ascii_lowercase()),
+            GeneralName::DNSName(name) => leaf
+                .names
+                .push(name.trim_end_matches('.').to_ascii_lowercase()),
             GeneralName::IPAddress(octets) => leaf.addresses.extend(address(octets)),
             _ => {}
         }
@@ -142,14 +223,22 @@ pub(super) fn leaf(file: &Path, der: &CertificateDer<'_>, wall: SystemTime) -> R
 }
 
 fn address(octets: &[u8]) -> Option<IpAddr> {
-    <[u8; 4]>::try_from(octets).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
+    <[u8; 4]>::try_from(octets)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from))
+        .ok()
 }
 
 /// Formats a certificate's time as `2026-01-31 12:00:00 UTC`.
 pub(super) fn format_time(time: ASN1Time) -> String {
     let time = time.to_datetime();
     let (hour, minute, second) = time.to_hms();
-    format!("{:04}-{:02}-{:02} {hour:02}:{minute:02}:{second:02} UTC", time.year(), u8::from(time.month()), time.day())
+    format!(
+        "{:04}-{:02}-{:02} {hour:02}:{minute:02}:{second:02} UTC",
+        time.year(),
+        u8::from(time.month()),
+        time.day()
+    )
 }
 
 #[cfg(test)]
@@ -159,9 +248,22 @@ mod tests {
     #[test]
     fn files_that_were_joined_carelessly_lose_no_certificate() {
         let block = "-----BEGIN CERTIFICATE-----\r\nAAAA\r\n-----END CERTIFICATE-----";
-        for (between, expected) in [("\n", 2), ("", 2), ("\u{feff}", 2), ("\n\u{feff}", 2), ("\n  ", 2), ("\n# ", 1)] {
+        for (between, expected) in [
+            ("\n", 2),
+            ("", 2),
+            ("\u{feff}", 2),
+            ("\n\u{feff}", 2),
+            ("\n  ", 2),
+            ("\n# ", 1),
+        ] {
             let read = |_: &Path| Ok(format!("\u{feff}{block}{between}{block}").into_bytes());
-            assert_eq!(chain(Path::new("c.pem"), &read).expect("certificates").len(), expected, "{between:?}");
+            assert_eq!(
+                chain(Path::new("c.pem"), &read)
+                    .expect("certificates")
+                    .len(),
+                expected,
+                "{between:?}"
+            );
         }
     }
 }

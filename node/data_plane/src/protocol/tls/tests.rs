@@ -18,7 +18,8 @@ impl TestAuthority {
     fn new() -> Self {
         let mut params = CertificateParams::new([]).expect("no names");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key")).expect("a certificate");
+        let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("a key"))
+            .expect("a certificate");
         let disk = HashMap::from([(PathBuf::from("ca"), issuer.pem().into_bytes())]);
         Self { issuer, disk }
     }
@@ -36,22 +37,39 @@ impl TestAuthority {
         self.issue_for(&KeyPair::generate().expect("a key"), names, change);
     }
 
-    fn issue_for(&mut self, key: &KeyPair, names: &str, change: impl FnOnce(&mut CertificateParams)) {
+    fn issue_for(
+        &mut self,
+        key: &KeyPair,
+        names: &str,
+        change: impl FnOnce(&mut CertificateParams),
+    ) {
         let list: Vec<String> = names.split(' ').map(str::to_owned).collect();
         let file_name = list[0].clone();
         let mut params = CertificateParams::new(list).expect("names");
         change(&mut params);
         let certificate = params.signed_by(key, &self.issuer).expect("a certificate");
-        self.disk.insert(format!("{file_name}.crt").into(), certificate.pem().into_bytes());
-        self.disk.insert(format!("{file_name}.key").into(), key.serialize_pem().into_bytes());
+        self.disk.insert(
+            format!("{file_name}.crt").into(),
+            certificate.pem().into_bytes(),
+        );
+        self.disk.insert(
+            format!("{file_name}.key").into(),
+            key.serialize_pem().into_bytes(),
+        );
     }
 
     fn read(&self) -> impl Fn(&Path) -> io::Result<Vec<u8>> {
-        |file| self.disk.get(file).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
+        |file| {
+            self.disk
+                .get(file)
+                .cloned()
+                .ok_or_else(|| io::ErrorKind::NotFound.into())
+        }
     }
 
     fn certificate(&self, file_name: &str) -> CertificateDer<'static> {
-        CertificateDer::from_pem_slice(&self.disk[Path::new(&format!("{file_name}.crt"))]).expect("a certificate")
+        CertificateDer::from_pem_slice(&self.disk[Path::new(&format!("{file_name}.crt"))])
+            .expect("a certificate")
     }
 
     fn server(&self, tls: &ListenerTls) -> Result<ServerTls, TlsError> {
@@ -59,15 +77,32 @@ impl TestAuthority {
     }
 
     fn upstream(&self, identity: Option<&str>, protocol: EndpointProtocol) -> UpstreamTls {
-        let identity =
-            identity.map(|name| ClientCertificateFiles { cert: format!("{name}.crt").into(), key: format!("{name}.key").into() });
-        let tls = EndpointTls { ca: Some("ca".into()), identity, server_name: None, check: None };
-        UpstreamTls::load(&tls, protocol, &SystemRoots::default(), &self.read(), instant(TODAY as i64)).expect("good files")
+        let identity = identity.map(|name| ClientCertificateFiles {
+            cert: format!("{name}.crt").into(),
+            key: format!("{name}.key").into(),
+        });
+        let tls = EndpointTls {
+            ca: Some("ca".into()),
+            identity,
+            server_name: None,
+            check: None,
+        };
+        UpstreamTls::load(
+            &tls,
+            protocol,
+            &SystemRoots::default(),
+            &self.read(),
+            instant(TODAY as i64),
+        )
+        .expect("good files")
     }
 }
 
 fn listener(certificates: &[&str]) -> ListenerTls {
-    let files = |name: &&str| CertificateFiles { cert: format!("{name}.crt").into(), key: format!("{name}.key").into() };
+    let files = |name: &&str| CertificateFiles {
+        cert: format!("{name}.crt").into(),
+        key: format!("{name}.key").into(),
+    };
     ListenerTls {
         by_host: None,
         certificates: certificates.iter().map(files).collect(),
@@ -89,17 +124,25 @@ struct HandshakeResult {
 }
 
 /// Runs a TLS handshake. If both sides fail, returns the server's error: with TLS 1.3 the caller finishes before the server refuses it.
-async fn handshake(server: &ServerTls, caller: Arc<rustls::ClientConfig>, name: &str) -> io::Result<HandshakeResult> {
+async fn handshake(
+    server: &ServerTls,
+    caller: Arc<rustls::ClientConfig>,
+    name: &str,
+) -> io::Result<HandshakeResult> {
     let name = ServerName::try_from(name.to_owned()).expect("a name");
     let (near, far) = tokio::io::duplex(16 * 1024);
     let connecting = TlsConnector::from(caller).connect(name, near);
-    let (connected, accepted) = tokio::join!(connecting, TlsAcceptor::from(server.config()).accept(far));
+    let (connected, accepted) =
+        tokio::join!(connecting, TlsAcceptor::from(server.config()).accept(far));
     let accepted = accepted?;
     let connected = connected?;
     let (_, near) = connected.get_ref();
     let (_, far) = accepted.get_ref();
     Ok(HandshakeResult {
-        shown: near.peer_certificates().and_then(|chain| chain.first()).map(|first| first.clone().into_owned()),
+        shown: near
+            .peer_certificates()
+            .and_then(|chain| chain.first())
+            .map(|first| first.clone().into_owned()),
         alpn: far.alpn_protocol().map(<[u8]>::to_vec),
         caller_proven: far.peer_certificates().is_some(),
     })
@@ -111,20 +154,35 @@ async fn files_that_begin_with_a_byte_order_mark_are_read_like_others() {
     for content in authority.disk.values_mut() {
         content.splice(0..0, "\u{feff}".bytes());
     }
-    let server = authority.server(&listener(&["a.test"])).expect("good files");
+    let server = authority
+        .server(&listener(&["a.test"]))
+        .expect("good files");
     let upstream = authority.upstream(None, EndpointProtocol::Auto);
-    assert!(handshake(&server, upstream.config(), "a.test").await.is_ok());
-    assert_eq!(upstream.server_name("a.test.").ok(), upstream.server_name("a.test").ok(), "no certificate has the dot of a whole name");
+    assert!(
+        handshake(&server, upstream.config(), "a.test")
+            .await
+            .is_ok()
+    );
+    assert_eq!(
+        upstream.server_name("a.test.").ok(),
+        upstream.server_name("a.test").ok(),
+        "no certificate has the dot of a whole name"
+    );
 }
 
 fn schemes() -> Vec<rustls::SignatureScheme> {
-    provider().signature_verification_algorithms.supported_schemes()
+    provider()
+        .signature_verification_algorithms
+        .supported_schemes()
 }
 
 /// A caller that accepts every certificate.
 fn accepting_caller(authority: &TestAuthority, sni: bool) -> Arc<rustls::ClientConfig> {
-    let mut config = rustls::ClientConfig::clone(&authority.upstream(None, EndpointProtocol::Auto).config());
-    config.dangerous().set_certificate_verifier(Arc::new(AcceptAnyVerifier(schemes())));
+    let mut config =
+        rustls::ClientConfig::clone(&authority.upstream(None, EndpointProtocol::Auto).config());
+    config
+        .dangerous()
+        .set_certificate_verifier(Arc::new(AcceptAnyVerifier(schemes())));
     config.enable_sni = sni;
     Arc::new(config)
 }
@@ -167,7 +225,11 @@ impl rustls::client::danger::ServerCertVerifier for AcceptAnyVerifier {
     }
 }
 
-const NAMES: &[&str] = &["first.example also.example", "*.wild.example exact.wild.example", "deep.wild.example"];
+const NAMES: &[&str] = &[
+    "first.example also.example",
+    "*.wild.example exact.wild.example",
+    "deep.wild.example",
+];
 const LISTED: &[&str] = &["first.example", "*.wild.example", "deep.wild.example"];
 
 #[tokio::test]
@@ -186,10 +248,22 @@ async fn a_caller_gets_the_certificate_of_the_name_it_sends() {
         ("unknown.example", "first.example"),
         ("127.0.0.1", "first.example"),
     ] {
-        let result = handshake(&server, accepting_caller(&authority, true), name).await.expect("a handshake");
-        assert_eq!(result.shown, Some(authority.certificate(expected)), "{name}");
+        let result = handshake(&server, accepting_caller(&authority, true), name)
+            .await
+            .expect("a handshake");
+        assert_eq!(
+            result.shown,
+            Some(authority.certificate(expected)),
+            "{name}"
+        );
     }
-    let result = handshake(&server, accepting_caller(&authority, false), "deep.wild.example").await.expect("a handshake");
+    let result = handshake(
+        &server,
+        accepting_caller(&authority, false),
+        "deep.wild.example",
+    )
+    .await
+    .expect("a handshake");
     assert_eq!(result.shown, Some(authority.certificate("first.example")));
 }
 
@@ -198,13 +272,26 @@ async fn a_caller_gets_a_certificate_whose_signature_it_supports() {
     let mut authority = TestAuthority::with(&["ecdsa.example both.example"]);
     let rsa = KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).expect("a key");
     authority.issue_for(&rsa, "rsa.example both.example", |_| {});
-    let server = authority.server(&listener(&["ecdsa.example", "rsa.example"])).expect("good files");
+    let server = authority
+        .server(&listener(&["ecdsa.example", "rsa.example"]))
+        .expect("good files");
     for (only, expected) in [("ECDSA", "ecdsa.example"), ("RSA", "rsa.example")] {
         let mut caller = rustls::ClientConfig::clone(&accepting_caller(&authority, true));
-        let schemes = schemes().into_iter().filter(|scheme| format!("{scheme:?}").starts_with(only)).collect();
-        caller.dangerous().set_certificate_verifier(Arc::new(AcceptAnyVerifier(schemes)));
-        let result = handshake(&server, Arc::new(caller), "both.example").await.expect("a handshake");
-        assert_eq!(result.shown, Some(authority.certificate(expected)), "{only}");
+        let schemes = schemes()
+            .into_iter()
+            .filter(|scheme| format!("{scheme:?}").starts_with(only))
+            .collect();
+        caller
+            .dangerous()
+            .set_certificate_verifier(Arc::new(AcceptAnyVerifier(schemes)));
+        let result = handshake(&server, Arc::new(caller), "both.example")
+            .await
+            .expect("a handshake");
+        assert_eq!(
+            result.shown,
+            Some(authority.certificate(expected)),
+            "{only}"
+        );
     }
 }
 
@@ -213,9 +300,27 @@ async fn endpoints_are_checked_against_their_name_and_authority() {
     let authority = TestAuthority::with(NAMES);
     let server = authority.server(&listener(LISTED)).expect("good files");
     let upstream = authority.upstream(None, EndpointProtocol::Auto);
-    assert!(handshake(&server, upstream.config(), "any.wild.example").await.is_ok());
-    assert!(handshake(&server, upstream.config(), "unknown.example").await.is_err());
-    assert!(handshake(&server, TestAuthority::new().upstream(None, EndpointProtocol::Auto).config(), "first.example").await.is_err());
+    assert!(
+        handshake(&server, upstream.config(), "any.wild.example")
+            .await
+            .is_ok()
+    );
+    assert!(
+        handshake(&server, upstream.config(), "unknown.example")
+            .await
+            .is_err()
+    );
+    assert!(
+        handshake(
+            &server,
+            TestAuthority::new()
+                .upstream(None, EndpointProtocol::Auto)
+                .config(),
+            "first.example"
+        )
+        .await
+        .is_err()
+    );
 }
 
 #[tokio::test]
@@ -228,10 +333,25 @@ async fn both_sides_agree_on_a_protocol() {
         (false, true, EndpointProtocol::H2, Some("h2")),
         (false, true, EndpointProtocol::H1, None),
     ] {
-        let server = ServerTls::load(&listener(&["a.example"]), http1, http2, &authority.read(), instant(TODAY as i64));
-        let result = handshake(&server.expect("good files"), authority.upstream(None, offered).config(), "a.example").await;
+        let server = ServerTls::load(
+            &listener(&["a.example"]),
+            http1,
+            http2,
+            &authority.read(),
+            instant(TODAY as i64),
+        );
+        let result = handshake(
+            &server.expect("good files"),
+            authority.upstream(None, offered).config(),
+            "a.example",
+        )
+        .await;
         let agreed = result.ok().and_then(|result| result.alpn);
-        assert_eq!(agreed.as_deref(), expected.map(str::as_bytes), "{http1} {http2} {offered:?}");
+        assert_eq!(
+            agreed.as_deref(),
+            expected.map(str::as_bytes),
+            "{http1} {http2} {offered:?}"
+        );
     }
 }
 
@@ -240,8 +360,14 @@ async fn a_caller_needs_a_certificate_where_the_listener_requires_one() {
     let authority = TestAuthority::with(&["a.example", "caller.example"]);
     let stranger = TestAuthority::with(&["caller.example"]);
     let mut disk = authority.disk.clone();
-    disk.insert("stranger.crt".into(), stranger.disk[Path::new("caller.example.crt")].clone());
-    disk.insert("stranger.key".into(), stranger.disk[Path::new("caller.example.key")].clone());
+    disk.insert(
+        "stranger.crt".into(),
+        stranger.disk[Path::new("caller.example.crt")].clone(),
+    );
+    disk.insert(
+        "stranger.key".into(),
+        stranger.disk[Path::new("caller.example.key")].clone(),
+    );
     let authority = TestAuthority { disk, ..authority };
     for (client_auth, identity, expected) in [
         (ClientAuth::None, None, Some(false)),
@@ -253,10 +379,25 @@ async fn a_caller_needs_a_certificate_where_the_listener_requires_one() {
         (ClientAuth::Required, Some("caller.example"), Some(true)),
         (ClientAuth::Required, Some("stranger"), None),
     ] {
-        let tls = ListenerTls { client_auth, client_ca: Some("ca".into()), ..listener(&["a.example"]) };
+        let tls = ListenerTls {
+            client_auth,
+            client_ca: Some("ca".into()),
+            ..listener(&["a.example"])
+        };
         let server = authority.server(&tls).expect("good files");
-        let result = handshake(&server, authority.upstream(identity, EndpointProtocol::Auto).config(), "a.example").await;
-        assert_eq!(result.ok().map(|result| result.caller_proven), expected, "{client_auth:?} {identity:?}");
+        let result = handshake(
+            &server,
+            authority
+                .upstream(identity, EndpointProtocol::Auto)
+                .config(),
+            "a.example",
+        )
+        .await;
+        assert_eq!(
+            result.ok().map(|result| result.caller_proven),
+            expected,
+            "{client_auth:?} {identity:?}"
+        );
     }
 }
 
@@ -271,38 +412,70 @@ async fn a_listener_for_tls_1_3_refuses_older_versions() {
         .with_no_client_auth();
     let old = Arc::new(old);
     for (version_min, expected) in [(TlsVersion::Tls12, true), (TlsVersion::Tls13, false)] {
-        let server = authority.server(&ListenerTls { version_min, ..listener(&["a.example"]) }).expect("good files");
-        assert_eq!(handshake(&server, old.clone(), "a.example").await.is_ok(), expected, "{version_min:?}");
+        let server = authority
+            .server(&ListenerTls {
+                version_min,
+                ..listener(&["a.example"])
+            })
+            .expect("good files");
+        assert_eq!(
+            handshake(&server, old.clone(), "a.example").await.is_ok(),
+            expected,
+            "{version_min:?}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_second_connection_resumes_the_session() {
     let authority = TestAuthority::with(&["a.example"]);
-    let server = authority.server(&listener(&["a.example"])).expect("good files");
+    let server = authority
+        .server(&listener(&["a.example"]))
+        .expect("good files");
     let caller = authority.upstream(None, EndpointProtocol::Auto).config();
     let mut kinds = Vec::new();
     for _ in 0..2 {
         let (near, far) = tokio::io::duplex(16 * 1024);
         let name = ServerName::try_from("a.example").expect("a name");
         let connecting = TlsConnector::from(caller.clone()).connect(name, near);
-        let (connected, accepted) = tokio::join!(connecting, TlsAcceptor::from(server.config()).accept(far));
+        let (connected, accepted) =
+            tokio::join!(connecting, TlsAcceptor::from(server.config()).accept(far));
         let mut connected = connected.expect("a handshake");
         let mut accepted = accepted.expect("a handshake");
         kinds.push(accepted.get_ref().1.handshake_kind());
         // The ticket follows the handshake, so the caller has to read on.
-        tokio::io::AsyncWriteExt::shutdown(&mut accepted).await.expect("an open connection");
+        tokio::io::AsyncWriteExt::shutdown(&mut accepted)
+            .await
+            .expect("an open connection");
         let mut rest = Vec::new();
-        tokio::io::AsyncReadExt::read_to_end(&mut connected, &mut rest).await.expect("a clean end");
+        tokio::io::AsyncReadExt::read_to_end(&mut connected, &mut rest)
+            .await
+            .expect("a clean end");
     }
     use rustls::HandshakeKind::{Full, FullWithHelloRetryRequest, Resumed};
-    assert!(matches!(kinds[..], [Some(Full | FullWithHelloRetryRequest), Some(Resumed)]), "{kinds:?}");
+    assert!(
+        matches!(
+            kinds[..],
+            [Some(Full | FullWithHelloRetryRequest), Some(Resumed)]
+        ),
+        "{kinds:?}"
+    );
 }
 
 #[test]
 fn a_connection_is_for_the_hosts_of_its_certificate() {
-    let authority = TestAuthority::with(&["first.example 192.0.2.1 2001:db8::1", "*.wild.example wild.example", "other.example"]);
-    let server = authority.server(&listener(&["first.example", "*.wild.example", "other.example"])).expect("good files");
+    let authority = TestAuthority::with(&[
+        "first.example 192.0.2.1 2001:db8::1",
+        "*.wild.example wild.example",
+        "other.example",
+    ]);
+    let server = authority
+        .server(&listener(&[
+            "first.example",
+            "*.wild.example",
+            "other.example",
+        ]))
+        .expect("good files");
     for (sni, host, expected) in [
         (Some("first.example"), "first.example", true),
         (Some("first.example"), "other.example", false),
@@ -324,58 +497,161 @@ fn a_connection_is_for_the_hosts_of_its_certificate() {
         (None, "", true),
         (Some("other.example"), "", true),
     ] {
-        assert_eq!(server.covers_host(sni, host), expected, "{host} on a connection for {sni:?}");
+        assert_eq!(
+            server.covers_host(sni, host),
+            expected,
+            "{host} on a connection for {sni:?}"
+        );
     }
 }
 
 #[test]
 fn an_error_in_a_file_is_one_sentence() {
     let mut authority = TestAuthority::with(&["a.example", "b.example"]);
-    authority.issue("old.example", |params| params.not_after = date_time_ymd(2001, 2, 3));
-    authority.issue("new.example", |params| params.not_before = date_time_ymd(2999, 12, 31));
-    let mut put = |file: &str, content: &str| authority.disk.insert(file.into(), content.as_bytes().to_vec());
+    authority.issue("old.example", |params| {
+        params.not_after = date_time_ymd(2001, 2, 3)
+    });
+    authority.issue("new.example", |params| {
+        params.not_before = date_time_ymd(2999, 12, 31)
+    });
+    let mut put = |file: &str, content: &str| {
+        authority
+            .disk
+            .insert(file.into(), content.as_bytes().to_vec())
+    };
     put("empty.crt", "");
     put("empty.key", "");
     put("torn.crt", "-----BEGIN CERTIFICATE-----\nAAAA\n");
-    put("odd.crt", "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
-    put("locked.key", "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n");
-    put("odd.key", "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n");
+    put(
+        "odd.crt",
+        "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n",
+    );
+    put(
+        "locked.key",
+        "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n",
+    );
+    put(
+        "odd.key",
+        "-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n",
+    );
     for (cert, key, expected) in [
-        ("a.example.crt", "b.example.key", "key b.example.key does not belong to certificate a.example.crt"),
-        ("old.example.crt", "old.example.key", "certificate old.example.crt expired on 2001-02-03 00:00:00 UTC"),
-        ("new.example.crt", "new.example.key", "certificate new.example.crt is not valid before 2999-12-31 00:00:00 UTC"),
-        ("empty.crt", "a.example.key", "empty.crt holds no certificate"),
-        ("a.example.key", "a.example.key", "a.example.key holds no certificate"),
-        ("a.example.crt", "empty.key", "empty.key holds no private key"),
-        ("a.example.crt", "a.example.crt", "a.example.crt holds no private key"),
-        ("a.example.crt", "locked.key", "key locked.key is encrypted: it must be stored in the clear"),
-        ("a.example.crt", "odd.key", "key odd.key is of a kind that cannot be used for TLS"),
-        ("odd.crt", "a.example.key", "odd.crt holds a certificate that cannot be understood"),
-        ("nowhere", "a.example.key", "nowhere cannot be read: entity not found"),
+        (
+            "a.example.crt",
+            "b.example.key",
+            "key b.example.key does not belong to certificate a.example.crt",
+        ),
+        (
+            "old.example.crt",
+            "old.example.key",
+            "certificate old.example.crt expired on 2001-02-03 00:00:00 UTC",
+        ),
+        (
+            "new.example.crt",
+            "new.example.key",
+            "certificate new.example.crt is not valid before 2999-12-31 00:00:00 UTC",
+        ),
+        (
+            "empty.crt",
+            "a.example.key",
+            "empty.crt holds no certificate",
+        ),
+        (
+            "a.example.key",
+            "a.example.key",
+            "a.example.key holds no certificate",
+        ),
+        (
+            "a.example.crt",
+            "empty.key",
+            "empty.key holds no private key",
+        ),
+        (
+            "a.example.crt",
+            "a.example.crt",
+            "a.example.crt holds no private key",
+        ),
+        (
+            "a.example.crt",
+            "locked.key",
+            "key locked.key is encrypted: it must be stored in the clear",
+        ),
+        (
+            "a.example.crt",
+            "odd.key",
+            "key odd.key is of a kind that cannot be used for TLS",
+        ),
+        (
+            "odd.crt",
+            "a.example.key",
+            "odd.crt holds a certificate that cannot be understood",
+        ),
+        (
+            "nowhere",
+            "a.example.key",
+            "nowhere cannot be read: entity not found",
+        ),
     ] {
-        let files = CertificateFiles { cert: cert.into(), key: key.into() };
-        let error = authority.server(&ListenerTls { certificates: vec![files], ..listener(&[]) }).expect_err("bad files");
+        let files = CertificateFiles {
+            cert: cert.into(),
+            key: key.into(),
+        };
+        let error = authority
+            .server(&ListenerTls {
+                certificates: vec![files],
+                ..listener(&[])
+            })
+            .expect_err("bad files");
         assert_eq!(error.to_string(), expected);
     }
-    let torn = CertificateFiles { cert: "torn.crt".into(), key: "a.example.key".into() };
-    let error = authority.server(&ListenerTls { certificates: vec![torn], ..listener(&[]) }).expect_err("bad files");
-    assert!(error.to_string().starts_with("torn.crt is not valid PEM: "), "{error}");
+    let torn = CertificateFiles {
+        cert: "torn.crt".into(),
+        key: "a.example.key".into(),
+    };
+    let error = authority
+        .server(&ListenerTls {
+            certificates: vec![torn],
+            ..listener(&[])
+        })
+        .expect_err("bad files");
+    assert!(
+        error.to_string().starts_with("torn.crt is not valid PEM: "),
+        "{error}"
+    );
 
     let error = authority.server(&listener(&[])).expect_err("no files");
     assert!(matches!(error, TlsError::NoCertificates));
-    let required = ListenerTls { client_auth: ClientAuth::Required, ..listener(&["a.example"]) };
-    assert!(matches!(authority.server(&required), Err(TlsError::NoClientCa)));
-    let odd = ListenerTls { client_ca: Some("odd.crt".into()), ..required };
-    assert!(matches!(authority.server(&odd), Err(TlsError::Certificate { .. })));
+    let required = ListenerTls {
+        client_auth: ClientAuth::Required,
+        ..listener(&["a.example"])
+    };
+    assert!(matches!(
+        authority.server(&required),
+        Err(TlsError::NoClientCa)
+    ));
+    let odd = ListenerTls {
+        client_ca: Some("odd.crt".into()),
+        ..required
+    };
+    assert!(matches!(
+        authority.server(&odd),
+        Err(TlsError::Certificate { .. })
+    ));
 }
 
 #[test]
 fn every_certificate_says_when_it_ends() {
     let mut authority = TestAuthority::with(&["a.example"]);
-    authority.issue("b.example", |params| params.not_after = date_time_ymd(2030, 1, 1));
-    let server = authority.server(&listener(&["a.example", "b.example"])).expect("good files");
+    authority.issue("b.example", |params| {
+        params.not_after = date_time_ymd(2030, 1, 1)
+    });
+    let server = authority
+        .server(&listener(&["a.example", "b.example"]))
+        .expect("good files");
     let ends: Vec<_> = server.not_after().collect();
-    assert_eq!(ends[1], (Path::new("b.example.crt"), instant(1_893_456_000)));
+    assert_eq!(
+        ends[1],
+        (Path::new("b.example.crt"), instant(1_893_456_000))
+    );
     assert_eq!(ends.len(), 2);
 }
 
@@ -383,19 +659,51 @@ fn every_certificate_says_when_it_ends() {
 fn the_name_of_an_endpoint_is_the_configured_one_or_its_host() {
     let authority = TestAuthority::new();
     let upstream = authority.upstream(None, EndpointProtocol::Auto);
-    for (host, expected) in [("a.example", Some("a.example")), ("127.0.0.1", Some("127.0.0.1")), ("[::1]", Some("::1")), ("a b", None)] {
+    for (host, expected) in [
+        ("a.example", Some("a.example")),
+        ("127.0.0.1", Some("127.0.0.1")),
+        ("[::1]", Some("::1")),
+        ("a b", None),
+    ] {
         let name = upstream.server_name(host).ok();
-        assert_eq!(name.map(|name| name.to_str().into_owned()).as_deref(), expected, "{host}");
+        assert_eq!(
+            name.map(|name| name.to_str().into_owned()).as_deref(),
+            expected,
+            "{host}"
+        );
     }
-    let named = EndpointTls { ca: Some("ca".into()), identity: None, server_name: Some("inside.example".into()), check: None };
-    let named = UpstreamTls::load(&named, EndpointProtocol::H2, &SystemRoots::default(), &authority.read(), instant(TODAY as i64));
-    assert_eq!(named.expect("good files").server_name("127.0.0.1").expect("a name").to_str(), "inside.example");
+    let named = EndpointTls {
+        ca: Some("ca".into()),
+        identity: None,
+        server_name: Some("inside.example".into()),
+        check: None,
+    };
+    let named = UpstreamTls::load(
+        &named,
+        EndpointProtocol::H2,
+        &SystemRoots::default(),
+        &authority.read(),
+        instant(TODAY as i64),
+    );
+    assert_eq!(
+        named
+            .expect("good files")
+            .server_name("127.0.0.1")
+            .expect("a name")
+            .to_str(),
+        "inside.example"
+    );
 }
 
 #[test]
 fn an_endpoint_without_a_ca_is_checked_against_the_system() {
     let tls = EndpointTls::default();
-    let loaded =
-        UpstreamTls::load(&tls, EndpointProtocol::Auto, &SystemRoots::default(), &TestAuthority::new().read(), instant(TODAY as i64));
+    let loaded = UpstreamTls::load(
+        &tls,
+        EndpointProtocol::Auto,
+        &SystemRoots::default(),
+        &TestAuthority::new().read(),
+        instant(TODAY as i64),
+    );
     assert!(loaded.is_ok());
 }

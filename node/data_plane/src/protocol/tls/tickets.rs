@@ -65,24 +65,37 @@ impl KeyList {
     }
 
     fn find(&self, id: &KeyId) -> Option<TicketKey> {
-        self.keys.iter().map(|(key, _)| *key).find(|key| key.id == *id)
+        self.keys
+            .iter()
+            .map(|(key, _)| *key)
+            .find(|key| key.id == *id)
     }
 
     fn add(&mut self, key: TicketKey, until: Instant) {
         if self.find(&key.id).is_none() {
-            self.keys.insert(self.keys.partition_point(|(_, other)| *other > until), (key, until));
+            self.keys.insert(
+                self.keys.partition_point(|(_, other)| *other > until),
+                (key, until),
+            );
             self.keys.truncate(KEYS_MAX);
         }
     }
 
     fn sealing(&self, now: Instant) -> Option<TicketKey> {
-        self.keys.first().filter(|(_, until)| now + TICKET_LIFE + self.lead.unwrap_or_default() < *until).map(|(key, _)| *key)
+        self.keys
+            .first()
+            .filter(|(_, until)| now + TICKET_LIFE + self.lead.unwrap_or_default() < *until)
+            .map(|(key, _)| *key)
     }
 }
 
 impl TicketKeys {
     pub fn new(world: Arc<dyn World>) -> Self {
-        Self { world, list: Mutex::default(), made: Notify::new() }
+        Self {
+            world,
+            list: Mutex::default(),
+            made: Notify::new(),
+        }
     }
 
     fn list(&self) -> MutexGuard<'_, KeyList> {
@@ -95,15 +108,30 @@ impl TicketKeys {
     pub(crate) fn set_keyring(&self, keyring: u64) {
         let mut list = self.list();
         if list.keyring != keyring {
-            *list = KeyList { keyring, ..KeyList::default() };
+            *list = KeyList {
+                keyring,
+                ..KeyList::default()
+            };
         }
     }
 
     /// Returns the keys as a message for a peer, if there are any.
     pub(crate) fn reveal(&self) -> Option<String> {
         let (list, now) = (self.list(), self.world.now());
-        let keys = list.keys.iter().map(|(key, until)| (*key, until.saturating_duration_since(now))).collect();
-        if list.keys.is_empty() { None } else { serde_json::to_string(&SharedKeys { keyring: list.keyring, keys }).ok() }
+        let keys = list
+            .keys
+            .iter()
+            .map(|(key, until)| (*key, until.saturating_duration_since(now)))
+            .collect();
+        if list.keys.is_empty() {
+            None
+        } else {
+            serde_json::to_string(&SharedKeys {
+                keyring: list.keyring,
+                keys,
+            })
+            .ok()
+        }
     }
 
     /// Adds the keys of a peer's message. `None` if it is malformed, or the peer has another keyring.
@@ -119,9 +147,17 @@ impl TicketKeys {
 
     fn sealing(&self) -> Option<TicketKey> {
         let (mut list, now) = (self.list(), self.world.now());
-        list.lead.get_or_insert_with(|| Duration::from_secs(self.world.random_u64() % LEAD_MAX.as_secs()));
+        list.lead.get_or_insert_with(|| {
+            Duration::from_secs(self.world.random_u64() % LEAD_MAX.as_secs())
+        });
         if list.sealing(now).is_none() {
-            list.add(TicketKey { id: random()?, secret: random()? }, now + KEY_LIFE);
+            list.add(
+                TicketKey {
+                    id: random()?,
+                    secret: random()?,
+                },
+                now + KEY_LIFE,
+            );
             self.made.notify_one();
         }
         list.sealing(now)
@@ -130,14 +166,19 @@ impl TicketKeys {
 
 /// Uses the generator of TLS itself. From the state of the `World`'s, all earlier numbers can be computed.
 fn random<const N: usize>() -> Option<[u8; N]> {
-    rand::generate(&rand::SystemRandom::new()).ok().map(rand::Random::expose)
+    rand::generate(&rand::SystemRandom::new())
+        .ok()
+        .map(rand::Random::expose)
 }
 
 impl TicketKey {
     /// Each ticket has a key of its own, so that no nonce is repeated however many the region seals.
     fn cipher(&self, salt: &Salt) -> Option<(LessSafeKey, Nonce)> {
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &self.secret), salt);
-        Some((LessSafeKey::new(UnboundKey::new(&AES_256_GCM, derived.as_ref()).ok()?), Nonce::assume_unique_for_key([0; NONCE_LEN])))
+        Some((
+            LessSafeKey::new(UnboundKey::new(&AES_256_GCM, derived.as_ref()).ok()?),
+            Nonce::assume_unique_for_key([0; NONCE_LEN]),
+        ))
     }
 }
 
@@ -159,7 +200,9 @@ impl ProducesTickets for ScopedTickets {
         let (key, salt) = (self.keys.sealing()?, random()?);
         let (cipher, nonce) = key.cipher(&salt)?;
         let mut sealed = session.to_vec();
-        cipher.seal_in_place_append_tag(nonce, Aad::from(&self.scope), &mut sealed).ok()?;
+        cipher
+            .seal_in_place_append_tag(nonce, Aad::from(&self.scope), &mut sealed)
+            .ok()?;
         Some([&key.id[..], &salt, &sealed].concat())
     }
 
@@ -168,7 +211,12 @@ impl ProducesTickets for ScopedTickets {
         let (salt, sealed) = rest.split_first_chunk()?;
         let key = self.keys.list().find(id)?;
         let (cipher, nonce) = key.cipher(salt)?;
-        Some(cipher.open_in_place(nonce, Aad::from(&self.scope), &mut sealed.to_vec()).ok()?.to_vec())
+        Some(
+            cipher
+                .open_in_place(nonce, Aad::from(&self.scope), &mut sealed.to_vec())
+                .ok()?
+                .to_vec(),
+        )
     }
 }
 
@@ -185,17 +233,35 @@ mod tests {
     use crate::world::RealWorld;
 
     fn node() -> ScopedTickets {
-        ScopedTickets { keys: Arc::new(TicketKeys::new(Arc::new(RealWorld::new()))), scope: b"main".to_vec() }
+        ScopedTickets {
+            keys: Arc::new(TicketKeys::new(Arc::new(RealWorld::new()))),
+            scope: b"main".to_vec(),
+        }
     }
 
     #[test]
     fn a_key_seals_for_two_hours_and_opens_for_six() {
         let (mut list, start) = (KeyList::default(), Instant::now());
-        list.add(TicketKey { id: [1; 8], secret: [2; 32] }, start + KEY_LIFE);
-        for (minutes, seals, opens) in [(119, true, true), (120, false, true), (359, false, true), (360, false, false)] {
+        list.add(
+            TicketKey {
+                id: [1; 8],
+                secret: [2; 32],
+            },
+            start + KEY_LIFE,
+        );
+        for (minutes, seals, opens) in [
+            (119, true, true),
+            (120, false, true),
+            (359, false, true),
+            (360, false, false),
+        ] {
             let now = start + Duration::from_secs(60 * minutes);
             list.expire(now);
-            assert_eq!((list.sealing(now).is_some(), list.find(&[1; 8]).is_some()), (seals, opens), "{minutes}");
+            assert_eq!(
+                (list.sealing(now).is_some(), list.find(&[1; 8]).is_some()),
+                (seals, opens),
+                "{minutes}"
+            );
         }
     }
 
@@ -203,7 +269,10 @@ mod tests {
     fn a_key_from_before_a_lock_out_opens_nothing_and_does_not_come_back() {
         let (a, b) = (node(), node());
         let (ticket, message) = (a.encrypt(b"session").unwrap(), a.keys.reveal().unwrap());
-        assert_eq!((b.keys.merge(&message), b.decrypt(&ticket)), (Some(()), Some(b"session".to_vec())));
+        assert_eq!(
+            (b.keys.merge(&message), b.decrypt(&ticket)),
+            (Some(()), Some(b"session".to_vec()))
+        );
         b.keys.set_keyring(1);
         assert_eq!((b.keys.merge(&message), b.decrypt(&ticket)), (None, None));
         assert_eq!(a.decrypt(&b.encrypt(b"session").unwrap()), None);
@@ -216,7 +285,10 @@ mod tests {
         for at in 0..ticket.len() {
             let mut changed = ticket.clone();
             changed[at] ^= 1;
-            assert_eq!((node.decrypt(&changed), node.decrypt(&ticket[..at])), (None, None));
+            assert_eq!(
+                (node.decrypt(&changed), node.decrypt(&ticket[..at])),
+                (None, None)
+            );
         }
     }
 }

@@ -1,6 +1,9 @@
 //! TLS towards endpoints: which certificates are accepted, and the client certificate that is sent.
 
-use super::{H1, H2, ReadFile, TlsError, listed_verifier::ListedCertificateVerifier, other_check::OtherCheck, pem, provider};
+use super::{
+    H1, H2, ReadFile, TlsError, listed_verifier::ListedCertificateVerifier,
+    other_check::OtherCheck, pem, provider,
+};
 use config::{EndpointProtocol, EndpointTls};
 use rustls::{
     ClientConfig, RootCertStore,
@@ -33,19 +36,30 @@ impl UpstreamTls {
         wall: SystemTime,
     ) -> Result<Self, TlsError> {
         let provider = provider();
-        let builder = ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13, &TLS12])?;
-        let no_certificate = |_| TlsError::NoCertificate { file: tls.ca.clone().unwrap_or_default() };
+        let builder = ClientConfig::builder_with_provider(provider.clone())
+            .with_protocol_versions(&[&TLS13, &TLS12])?;
+        let no_certificate = |_| TlsError::NoCertificate {
+            file: tls.ca.clone().unwrap_or_default(),
+        };
         let usual: Arc<dyn ServerCertVerifier> = match &tls.ca {
             Some(file) => {
                 let (certificates, authorities) = pem::authorities(file, read)?;
-                Arc::new(ListedCertificateVerifier::new(certificates, authorities, provider.clone()).map_err(no_certificate)?)
+                Arc::new(
+                    ListedCertificateVerifier::new(certificates, authorities, provider.clone())
+                        .map_err(no_certificate)?,
+                )
             }
-            None => WebPkiServerVerifier::builder_with_provider(roots.get(), provider.clone()).build().map_err(no_certificate)?,
+            None => WebPkiServerVerifier::builder_with_provider(roots.get(), provider.clone())
+                .build()
+                .map_err(no_certificate)?,
         };
-        let builder = builder.dangerous().with_custom_certificate_verifier(match tls.check.clone() {
-            Some(check) => Arc::new(OtherCheck { check, usual }),
-            None => usual,
-        });
+        let builder =
+            builder
+                .dangerous()
+                .with_custom_certificate_verifier(match tls.check.clone() {
+                    Some(check) => Arc::new(OtherCheck { check, usual }),
+                    None => usual,
+                });
         let mut config = match &tls.identity {
             Some(files) => {
                 let identity = pem::identity(&files.cert, &files.key, &provider, read, wall)?;
@@ -64,7 +78,11 @@ impl UpstreamTls {
             h1.alpn_protocols = vec![H1.to_vec()];
         }
         let server_name = tls.server_name.as_deref().map(server_name).transpose()?;
-        Ok(Self { config: Arc::new(config), h1: Arc::new(h1), server_name })
+        Ok(Self {
+            config: Arc::new(config),
+            h1: Arc::new(h1),
+            server_name,
+        })
     }
 
     pub fn config(&self) -> Arc<ClientConfig> {
@@ -86,10 +104,15 @@ impl UpstreamTls {
 }
 
 fn server_name(name: &str) -> Result<ServerName<'static>, TlsError> {
-    let bare = name.strip_prefix('[').and_then(|name| name.strip_suffix(']')).unwrap_or(name);
+    let bare = name
+        .strip_prefix('[')
+        .and_then(|name| name.strip_suffix(']'))
+        .unwrap_or(name);
     // Certificates have names without the final dot of a fully qualified name.
     let bare = bare.strip_suffix('.').unwrap_or(bare);
-    ServerName::try_from(bare.to_owned()).map_err(|_| TlsError::ServerName { name: name.to_owned() })
+    ServerName::try_from(bare.to_owned()).map_err(|_| TlsError::ServerName {
+        name: name.to_owned(),
+    })
 }
 
 /// The CAs that the operating system trusts. They are read once, when an endpoint first needs them. If the system has none, as in a small

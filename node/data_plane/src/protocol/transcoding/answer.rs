@@ -36,16 +36,30 @@ impl StreamForm {
     /// Chooses the format of a streamed response from the caller's `Accept` header. The default is a JSON array.
     pub(super) fn accepted(headers: &HeaderMap) -> Self {
         let mut best = (Self::Array, 0);
-        let ranges = headers.get_all(header::ACCEPT).iter().filter_map(|value| value.to_str().ok()).flat_map(|value| value.split(','));
+        let ranges = headers
+            .get_all(header::ACCEPT)
+            .iter()
+            .filter_map(|value| value.to_str().ok())
+            .flat_map(|value| value.split(','));
         for range in ranges {
             let mut parts = range.split(';').map(str::trim);
-            let form = match parts.next().unwrap_or_default().to_ascii_lowercase().as_str() {
+            let form = match parts
+                .next()
+                .unwrap_or_default()
+                .to_ascii_lowercase()
+                .as_str()
+            {
                 "application/json" | "application/*" | "*/*" => Self::Array,
-                "application/x-ndjson" | "application/ndjson" | "application/jsonl" | "application/x-jsonlines" => Self::Lines,
+                "application/x-ndjson"
+                | "application/ndjson"
+                | "application/jsonl"
+                | "application/x-jsonlines" => Self::Lines,
                 "text/event-stream" => Self::Events,
                 _ => continue,
             };
-            let weight = parts.find_map(|part| part.strip_prefix("q=")).map_or(Some(1.0), |weight| weight.parse().ok());
+            let weight = parts
+                .find_map(|part| part.strip_prefix("q="))
+                .map_or(Some(1.0), |weight| weight.parse().ok());
             let weight = (weight.unwrap_or(0.0_f32).clamp(0.0, 1.0) * 1000.0) as u32;
             if weight > best.1 {
                 best = (form, weight);
@@ -88,8 +102,12 @@ pub enum BadAnswer {
 impl BadAnswer {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
-            Self::Frame(FrameError::TooLarge) | Self::NotJson(NotJson::TooLong) => "the answer is larger than `message_max` allows",
-            Self::Frame(FrameError::Compressed) => "the answer is compressed, and not with gzip, deflate, zstd or br",
+            Self::Frame(FrameError::TooLarge) | Self::NotJson(NotJson::TooLong) => {
+                "the answer is larger than `message_max` allows"
+            }
+            Self::Frame(FrameError::Compressed) => {
+                "the answer is compressed, and not with gzip, deflate, zstd or br"
+            }
             Self::Frame(FrameError::Damaged) => "the answer cannot be decompressed",
             Self::Frame(FrameError::Flags) => "the answer has invalid gRPC framing",
             Self::NotJson(NotJson::Malformed) => "the answer does not fit its definition",
@@ -102,12 +120,22 @@ impl BadAnswer {
     }
 
     pub(crate) fn is_too_large(self) -> bool {
-        matches!(self, Self::Frame(FrameError::TooLarge) | Self::NotJson(NotJson::TooLong))
+        matches!(
+            self,
+            Self::Frame(FrameError::TooLarge) | Self::NotJson(NotJson::TooLong)
+        )
     }
 
     /// Returns the gRPC status that ends a stream with this error. Never UNAVAILABLE: the caller would retry and get the same message.
     pub(super) fn status(self) -> GrpcStatus {
-        GrpcStatus::new(if self.is_too_large() { RESOURCE_EXHAUSTED } else { INTERNAL }, self.as_str())
+        GrpcStatus::new(
+            if self.is_too_large() {
+                RESOURCE_EXHAUSTED
+            } else {
+                INTERNAL
+            },
+            self.as_str(),
+        )
     }
 }
 
@@ -144,7 +172,10 @@ impl GrpcCall {
             None => write_message(&binding.method.output(), message, options, &mut body)?,
             Some(field) => write_field(field, message, options, &mut body)?,
         }
-        Ok(Translated { body, content_type: None })
+        Ok(Translated {
+            body,
+            content_type: None,
+        })
     }
 
     fn status_json(&self, status: &GrpcStatus) -> Vec<u8> {
@@ -153,7 +184,11 @@ impl GrpcCall {
 
     /// The response for a call that failed.
     pub(crate) fn failure(&self, status: &GrpcStatus) -> WholeAnswer {
-        WholeAnswer { status: status.http_status(), content_type: JSON, body: self.status_json(status).into() }
+        WholeAnswer {
+            status: status.http_status(),
+            content_type: JSON,
+            body: self.status_json(status).into(),
+        }
     }
 }
 
@@ -175,7 +210,9 @@ fn raw_body(message: &[u8]) -> Result<Translated, BadAnswer> {
     let kind = last_bytes(HTTP_BODY_TYPE, message)?;
     Ok(Translated {
         body: last_bytes(HTTP_BODY_DATA, message)?.to_vec(),
-        content_type: HeaderValue::from_bytes(kind).ok().filter(|kind| !kind.is_empty()),
+        content_type: HeaderValue::from_bytes(kind)
+            .ok()
+            .filter(|kind| !kind.is_empty()),
     })
 }
 
@@ -187,7 +224,10 @@ pub(crate) struct SingleMessage {
 
 impl SingleMessage {
     pub(super) fn new(message_max: usize, coding: Option<MessageCoding>) -> Self {
-        Self { messages: MessageReader::new(message_max).unpacking(coding), message: None }
+        Self {
+            messages: MessageReader::new(message_max).unpacking(coding),
+            message: None,
+        }
     }
 
     pub(crate) fn push(&mut self, data: &[u8]) -> Result<(), BadAnswer> {
@@ -215,18 +255,41 @@ impl GrpcCall {
     }
 
     /// Builds the HTTP response from the message and the status of a finished gRPC call that returns a single message.
-    pub(crate) fn answer(&self, message: SingleMessage, status: &GrpcStatus) -> Result<WholeAnswer, BadAnswer> {
+    pub(crate) fn answer(
+        &self,
+        message: SingleMessage,
+        status: &GrpcStatus,
+    ) -> Result<WholeAnswer, BadAnswer> {
         if !status.is_ok() {
             return Ok(self.failure(status));
         }
         let Translated { body, content_type } = self.translate(&message.finish()?)?;
-        let content_type = content_type.unwrap_or(if self.binding.is_response_raw() { BYTES } else { JSON });
-        Ok(WholeAnswer { status: status.http_status(), content_type, body: body.into() })
+        let content_type = content_type.unwrap_or(if self.binding.is_response_raw() {
+            BYTES
+        } else {
+            JSON
+        });
+        Ok(WholeAnswer {
+            status: status.http_status(),
+            content_type,
+            body: body.into(),
+        })
     }
 
-    pub(crate) fn answer_stream(self, form: StreamForm, coding: Option<MessageCoding>) -> AnswerStream {
+    pub(crate) fn answer_stream(
+        self,
+        form: StreamForm,
+        coding: Option<MessageCoding>,
+    ) -> AnswerStream {
         let messages = MessageReader::new(self.options.message_max).unpacking(coding);
-        AnswerStream { call: self, messages, form, has_begun: false, content_type: None, failure: None }
+        AnswerStream {
+            call: self,
+            messages,
+            form,
+            has_begun: false,
+            content_type: None,
+            failure: None,
+        }
     }
 }
 
@@ -249,7 +312,9 @@ impl AnswerStream {
     }
 
     pub(crate) fn content_type(&self) -> HeaderValue {
-        self.content_type.clone().unwrap_or_else(|| self.form.content_type())
+        self.content_type
+            .clone()
+            .unwrap_or_else(|| self.form.content_type())
     }
 
     /// Takes bytes of the gRPC response, and returns the translation of the messages that are complete, if any. The output of one call is
@@ -312,7 +377,9 @@ impl AnswerStream {
         let status = self.call.status_json(status);
         match self.form {
             StreamForm::Events => self.add("event: error\n", &status, to),
-            StreamForm::Array | StreamForm::Lines => self.add("", &[b"{\"error\":", &*status, b"}"].concat(), to),
+            StreamForm::Array | StreamForm::Lines => {
+                self.add("", &[b"{\"error\":", &*status, b"}"].concat(), to)
+            }
             // An error among the bytes could not be told from them.
             StreamForm::Raw => {}
         }

@@ -57,20 +57,34 @@ impl Binding {
     }
 
     /// Creates the binding of a gRPC method for a `google.api.http` rule. `Err` says what is wrong with the rule.
-    pub(super) fn new(method: &MethodDescriptor, rule: &HttpRule) -> Result<(PathTemplate, Self), String> {
-        let mut template = PathTemplate::parse(&rule.path).map_err(|why| format!("the path `{}` is wrong: {why}", rule.path))?;
+    pub(super) fn new(
+        method: &MethodDescriptor,
+        rule: &HttpRule,
+    ) -> Result<(PathTemplate, Self), String> {
+        let mut template = PathTemplate::parse(&rule.path)
+            .map_err(|why| format!("the path `{}` is wrong: {why}", rule.path))?;
         let input = method.input();
         let mut captures = Vec::with_capacity(template.captures.len());
         for capture in std::mem::take(&mut template.captures) {
-            let field = FieldPath::resolve(&input, &capture.field).map_err(|why| format!("the path `{}` is wrong: {why}", rule.path))?;
+            let field = FieldPath::resolve(&input, &capture.field)
+                .map_err(|why| format!("the path `{}` is wrong: {why}", rule.path))?;
             if !field.is_single_value() {
                 let message = "is not a string, number or other single value";
-                return Err(format!("the path `{}` is wrong: the field `{}` {message}", rule.path, capture.field));
+                return Err(format!(
+                    "the path `{}` is wrong: the field `{}` {message}",
+                    rule.path, capture.field
+                ));
             }
             captures.push((capture, field));
         }
         let field = |message: &MessageDescriptor, key: &str, name: &str| {
-            let wrong = || format!("`{key}` of the path `{}` is wrong: {} has no field `{name}`", rule.path, message.full_name());
+            let wrong = || {
+                format!(
+                    "`{key}` of the path `{}` is wrong: {} has no field `{name}`",
+                    rule.path,
+                    message.full_name()
+                )
+            };
             message.get_field_by_name(name).ok_or_else(wrong)
         };
         let body = match &*rule.body {
@@ -83,13 +97,26 @@ impl Binding {
             name => Some(field(&method.output(), "response_body", name)?),
         };
         let update_mask = match &body {
-            BoundBody::Field(field) if rule.method == Some(Method::PATCH) && !is_raw(field) => mask_field(field),
+            BoundBody::Field(field) if rule.method == Some(Method::PATCH) && !is_raw(field) => {
+                mask_field(field)
+            }
             _ => None,
         };
-        let (path, http_method, pattern) = (grpc_path(method)?, rule.method.clone(), rule.path.clone());
+        let (path, http_method, pattern) =
+            (grpc_path(method)?, rule.method.clone(), rule.path.clone());
         Ok((
             template,
-            Self { method: method.clone(), path, http_method, pattern, is_implicit: false, captures, body, update_mask, response_body },
+            Self {
+                method: method.clone(),
+                path,
+                http_method,
+                pattern,
+                is_implicit: false,
+                captures,
+                body,
+                update_mask,
+                response_body,
+            },
         ))
     }
 

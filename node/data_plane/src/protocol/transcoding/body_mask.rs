@@ -21,7 +21,11 @@ pub(super) const MASK_PATHS: u32 = 1;
 /// Returns the `FieldMask` field in the same message as the field `body`. `None` unless there is exactly one, and `body` has subfields.
 pub(super) fn mask_field(body: &FieldDescriptor) -> Option<FieldDescriptor> {
     let is_mask = |field: &FieldDescriptor| {
-        !field.is_list() && field.kind().as_message().is_some_and(|message| message.full_name() == "google.protobuf.FieldMask")
+        !field.is_list()
+            && field
+                .kind()
+                .as_message()
+                .is_some_and(|message| message.full_name() == "google.protobuf.FieldMask")
     };
     let masks: Vec<_> = body.parent_message().fields().filter(is_mask).collect();
     match (Members::of(body), &*masks) {
@@ -39,9 +43,17 @@ pub(super) fn append_mask(
     message_max: usize,
     to: &mut Vec<u8>,
 ) -> Result<(), CallRefusal> {
-    let mut found = FoundPaths { current: String::new(), paths: Vec::new(), room: message_max };
-    let seed = PathSeed { members: Members::of(body), found: &mut found };
-    seed.deserialize(&mut serde_json::Deserializer::from_slice(json)).map_err(|_| CallRefusal::TooLarge)?;
+    let mut found = FoundPaths {
+        current: String::new(),
+        paths: Vec::new(),
+        room: message_max,
+    };
+    let seed = PathSeed {
+        members: Members::of(body),
+        found: &mut found,
+    };
+    seed.deserialize(&mut serde_json::Deserializer::from_slice(json))
+        .map_err(|_| CallRefusal::TooLarge)?;
     found.paths.sort_unstable();
     found.paths.dedup();
     if !found.paths.is_empty() {
@@ -66,11 +78,13 @@ enum Members {
 impl Members {
     fn of(field: &FieldDescriptor) -> Self {
         match field.kind() {
-            Kind::Message(message) if !field.is_list() && !field.is_map() => match WellKnown::of(message.full_name()) {
-                None => Self::Fields(message),
-                Some(WellKnown::Struct | WellKnown::Value) => Self::Names,
-                Some(_) => Self::None,
-            },
+            Kind::Message(message) if !field.is_list() && !field.is_map() => {
+                match WellKnown::of(message.full_name()) {
+                    None => Self::Fields(message),
+                    Some(WellKnown::Struct | WellKnown::Value) => Self::Names,
+                    Some(_) => Self::None,
+                }
+            }
             _ => Self::None,
         }
     }
@@ -93,8 +107,14 @@ struct PathSeed<'a> {
 impl PathSeed<'_> {
     /// Adds the current path to the field mask.
     fn end<E: Error>(self) -> Result<(), E> {
-        let FoundPaths { current, paths, room } = self.found;
-        *room = room.checked_sub(current.len()).ok_or_else(|| E::custom("the mask is too large"))?;
+        let FoundPaths {
+            current,
+            paths,
+            room,
+        } = self.found;
+        *room = room
+            .checked_sub(current.len())
+            .ok_or_else(|| E::custom("the mask is too large"))?;
         paths.extend((!current.is_empty()).then(|| current.clone()));
         Ok(())
     }
@@ -105,7 +125,9 @@ impl<'de> DeserializeSeed<'de> for PathSeed<'_> {
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
         match self.members {
-            Members::None => source.deserialize_ignored_any(IgnoredAny).and_then(|_| self.end()),
+            Members::None => source
+                .deserialize_ignored_any(IgnoredAny)
+                .and_then(|_| self.end()),
             _ => source.deserialize_any(self),
         }
     }
@@ -123,7 +145,10 @@ impl<'de> Visitor<'de> for PathSeed<'_> {
         while let Some(name) = object.next_key::<String>()? {
             is_empty = false;
             let (name, members) = match &self.members {
-                Members::Fields(message) => match message.get_field_by_json_name(&name).or_else(|| message.get_field_by_name(&name)) {
+                Members::Fields(message) => match message
+                    .get_field_by_json_name(&name)
+                    .or_else(|| message.get_field_by_name(&name))
+                {
                     Some(field) => (field.name().to_string(), Members::of(&field)),
                     None => {
                         object.next_value::<IgnoredAny>()?;
@@ -132,8 +157,13 @@ impl<'de> Visitor<'de> for PathSeed<'_> {
                 },
                 _ => (name, Members::Names),
             };
-            self.found.current.extend([if length == 0 { "" } else { "." }, &name]);
-            object.next_value_seed(PathSeed { members, found: self.found })?;
+            self.found
+                .current
+                .extend([if length == 0 { "" } else { "." }, &name]);
+            object.next_value_seed(PathSeed {
+                members,
+                found: self.found,
+            })?;
             self.found.current.truncate(length);
         }
         if is_empty { self.end() } else { Ok(()) }

@@ -62,16 +62,36 @@ impl ConnectForm {
             let is_declared = has_version || parameter(query, "connect") == Some("v1");
             let codec = parameter(query, "encoding");
             let is_call = is_declared || (codec.is_some() && parameter(query, "message").is_some());
-            return is_call.then(|| Self { is_stream: false, codec: codec.and_then(Codec::named), is_declared });
+            return is_call.then(|| Self {
+                is_stream: false,
+                codec: codec.and_then(Codec::named),
+                is_declared,
+            });
         }
-        let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-        let subtype = strip_prefix(kind.split(';').next().unwrap_or_default().trim(), "application/").unwrap_or_default();
+        let kind = headers
+            .get(header::CONTENT_TYPE)
+            .and_then(|kind| kind.to_str().ok())
+            .unwrap_or_default();
+        let subtype = strip_prefix(
+            kind.split(';').next().unwrap_or_default().trim(),
+            "application/",
+        )
+        .unwrap_or_default();
         if let Some(codec) = strip_prefix(subtype, "connect+") {
-            return Some(Self { is_stream: true, codec: Codec::named(codec), is_declared: true });
+            return Some(Self {
+                is_stream: true,
+                codec: Codec::named(codec),
+                is_declared: true,
+            });
         }
         let codec = Codec::named(subtype);
-        let is_call = (has_version && strip_prefix(subtype, "grpc").is_none()) || codec == Some(Codec::Proto);
-        is_call.then_some(Self { is_stream: false, codec, is_declared: has_version })
+        let is_call =
+            (has_version && strip_prefix(subtype, "grpc").is_none()) || codec == Some(Codec::Proto);
+        is_call.then_some(Self {
+            is_stream: false,
+            codec,
+            is_declared: has_version,
+        })
     }
 
     /// Returns the `Content-Type` of the Connect response. It does not apply to the error of a unary call.
@@ -86,19 +106,34 @@ impl ConnectForm {
 }
 
 fn strip_prefix<'t>(text: &'t str, prefix: &str) -> Option<&'t str> {
-    text.split_at_checked(prefix.len()).filter(|(begin, _)| begin.eq_ignore_ascii_case(prefix)).map(|(_, rest)| rest)
+    text.split_at_checked(prefix.len())
+        .filter(|(begin, _)| begin.eq_ignore_ascii_case(prefix))
+        .map(|(_, rest)| rest)
 }
 
 fn parameter<'q>(query: &'q str, wanted: &str) -> Option<&'q str> {
-    parameters(query).find(|(name, _)| *name == wanted).map(|(_, value)| value)
+    parameters(query)
+        .find(|(name, _)| *name == wanted)
+        .map(|(_, value)| value)
 }
 
 /// Parses the timeout header of a Connect call. Returns `None` if there is none.
 pub(crate) fn connect_timeout(headers: &HeaderMap) -> Result<Option<Duration>, CallRefusal> {
-    let Some(value) = headers.get(TIMEOUT) else { return Ok(None) };
-    let digits = value.to_str().ok().filter(|text| text.len() <= TIMEOUT_DIGITS_MAX && text.bytes().all(|byte| byte.is_ascii_digit()));
-    let wrong = || CallRefusal::Content(format!("`{TIMEOUT}` is not a number of at most {TIMEOUT_DIGITS_MAX} digits"));
-    digits.and_then(|digits| digits.parse().ok()).map(|millis| Some(Duration::from_millis(millis))).ok_or_else(wrong)
+    let Some(value) = headers.get(TIMEOUT) else {
+        return Ok(None);
+    };
+    let digits = value.to_str().ok().filter(|text| {
+        text.len() <= TIMEOUT_DIGITS_MAX && text.bytes().all(|byte| byte.is_ascii_digit())
+    });
+    let wrong = || {
+        CallRefusal::Content(format!(
+            "`{TIMEOUT}` is not a number of at most {TIMEOUT_DIGITS_MAX} digits"
+        ))
+    };
+    digits
+        .and_then(|digits| digits.parse().ok())
+        .map(|millis| Some(Duration::from_millis(millis)))
+        .ok_or_else(wrong)
 }
 
 /// A Connect protocol call that was checked against its gRPC method and can be translated to gRPC.
@@ -120,28 +155,46 @@ impl ConnectCall {
         message_max: usize,
     ) -> Result<Self, CallRefusal> {
         let defined = method.as_ref().map(|call| &call.binding.method);
-        let streams = defined.map(|method| method.is_client_streaming() || method.is_server_streaming());
+        let streams =
+            defined.map(|method| method.is_client_streaming() || method.is_server_streaming());
         let options = defined.and_then(|method| method.method_descriptor_proto().options.as_ref());
         // Any page can have a browser send a GET, so a method has to say that it changes nothing.
-        let takes_get =
-            streams == Some(false) && options.is_some_and(|options| options.idempotency_level() == IdempotencyLevel::NoSideEffects);
+        let takes_get = streams == Some(false)
+            && options.is_some_and(|options| {
+                options.idempotency_level() == IdempotencyLevel::NoSideEffects
+            });
         if http_method != Method::POST && !(takes_get && http_method == Method::GET) {
-            return Err(CallRefusal::Method(takes_get.then_some(Method::GET).into_iter().chain([Method::POST]).collect()));
+            return Err(CallRefusal::Method(
+                takes_get
+                    .then_some(Method::GET)
+                    .into_iter()
+                    .chain([Method::POST])
+                    .collect(),
+            ));
         }
         if headers.get(VERSION).is_some_and(|version| version != "1") {
             return Err(CallRefusal::Content(format!("`{VERSION}` has to be 1")));
         }
         let json = match (form.codec, streams) {
             (_, Some(true)) if !form.is_stream => {
-                Err("the method has a stream; send application/connect+json or application/connect+proto")
+                Err("the method has a stream; send application/connect+json or \
+                     application/connect+proto")
             }
-            (_, Some(false)) if form.is_stream => Err("the method has no stream; send application/json or application/proto"),
+            (_, Some(false)) if form.is_stream => {
+                Err("the method has no stream; send application/json or application/proto")
+            }
             (None, _) => Err("messages have to be `json` or `proto`"),
-            (Some(Codec::Json), None) => Err("the gateway has no definitions for this service, so messages have to be `proto`"),
+            (Some(Codec::Json), None) => Err(
+                "the gateway has no definitions for this service, so messages have to be `proto`",
+            ),
             (Some(Codec::Json), Some(_)) => Ok(method),
             (Some(Codec::Proto), _) => Ok(None),
         };
-        Ok(Self { form, json: json.map_err(CallRefusal::MediaType)?, message_max })
+        Ok(Self {
+            form,
+            json: json.map_err(CallRefusal::MediaType)?,
+            message_max,
+        })
     }
 
     pub(crate) fn form(&self) -> ConnectForm {
@@ -151,24 +204,42 @@ impl ConnectCall {
     /// Returns a stream that translates the framed messages (envelopes) of a Connect protocol request body into gRPC, one by one.
     pub(crate) fn request_stream(&self, headers: &HeaderMap) -> Result<RequestStream, CallRefusal> {
         let coding = coding(headers.get(STREAM_CODING).map(HeaderValue::as_bytes))?;
-        Ok(RequestStream::of_envelopes(self.clone(), MessageReader::new(self.message_max).unpacking(Some(coding))))
+        Ok(RequestStream::of_envelopes(
+            self.clone(),
+            MessageReader::new(self.message_max).unpacking(Some(coding)),
+        ))
     }
 
     /// Converts the body of a unary Connect POST into the gRPC message for the endpoint.
-    pub(crate) fn encode_body(&self, body: Bytes, headers: &HeaderMap) -> Result<Bytes, CallRefusal> {
-        self.encode(body, coding(headers.get(header::CONTENT_ENCODING).map(HeaderValue::as_bytes))?)
+    pub(crate) fn encode_body(
+        &self,
+        body: Bytes,
+        headers: &HeaderMap,
+    ) -> Result<Bytes, CallRefusal> {
+        self.encode(
+            body,
+            coding(
+                headers
+                    .get(header::CONTENT_ENCODING)
+                    .map(HeaderValue::as_bytes),
+            )?,
+        )
     }
 
     /// Converts the `message` query parameter of a Connect GET into the gRPC message for the endpoint.
     pub(crate) fn encode_query(&self, query: &str) -> Result<Bytes, CallRefusal> {
         let wrong = |why: &str| CallRefusal::Content(format!("the parameter `message` {why}"));
         let text = parameter(query, "message").ok_or_else(|| wrong("is missing"))?;
-        let text = percent_decoded(text, Escapes::Form).ok_or_else(|| wrong("is not UTF-8 text; send it with `base64=1`"))?;
+        let text = percent_decoded(text, Escapes::Form)
+            .ok_or_else(|| wrong("is not UTF-8 text; send it with `base64=1`"))?;
         let message = match parameter(query, "base64") {
             Some("1") => decode_base64(&text).ok_or_else(|| wrong("is not base64"))?,
             _ => text.into_bytes(),
         };
-        self.encode(message.into(), coding(parameter(query, "compression").map(str::as_bytes))?)
+        self.encode(
+            message.into(),
+            coding(parameter(query, "compression").map(str::as_bytes))?,
+        )
     }
 
     fn encode(&self, sent: Bytes, coding: MessageCoding) -> Result<Bytes, CallRefusal> {
@@ -179,24 +250,40 @@ impl ConnectCall {
     }
 
     /// Appends a Connect message to `to` as a length-prefixed gRPC message, translating it from JSON if needed.
-    pub(super) fn append_message(&self, message: &[u8], to: &mut Vec<u8>) -> Result<(), CallRefusal> {
+    pub(super) fn append_message(
+        &self,
+        message: &[u8],
+        to: &mut Vec<u8>,
+    ) -> Result<(), CallRefusal> {
         let begin = framing::begin(to);
         match &self.json {
             Some(_) if message.is_empty() => {}
             Some(call) => {
-                let mut target = Target { to: &mut *to, ignores_unknown: call.ignores_unknown() };
-                json_reader::read_message(message, &call.binding.method.input(), &mut target).map_err(CallRefusal::Content)?;
+                let mut target = Target {
+                    to: &mut *to,
+                    ignores_unknown: call.ignores_unknown(),
+                };
+                json_reader::read_message(message, &call.binding.method.input(), &mut target)
+                    .map_err(CallRefusal::Content)?;
             }
             None => to.extend_from_slice(message),
         }
-        if framing::end(begin, self.message_max, to) { Ok(()) } else { Err(CallRefusal::TooLarge) }
+        if framing::end(begin, self.message_max, to) {
+            Ok(())
+        } else {
+            Err(CallRefusal::TooLarge)
+        }
     }
 }
 
 fn coding(name: Option<&[u8]>) -> Result<MessageCoding, CallRefusal> {
     let name = name.unwrap_or_default();
     MessageCoding::named(name).ok_or_else(|| {
-        CallRefusal::Coding(format!("`{}` cannot be unpacked; use {}", shortened(&String::from_utf8_lossy(name)), MessageCoding::NAMES))
+        CallRefusal::Coding(format!(
+            "`{}` cannot be unpacked; use {}",
+            shortened(&String::from_utf8_lossy(name)),
+            MessageCoding::NAMES
+        ))
     })
 }
 
@@ -204,8 +291,12 @@ impl From<FrameError> for CallRefusal {
     fn from(error: FrameError) -> Self {
         match error {
             FrameError::TooLarge => Self::TooLarge,
-            FrameError::Compressed => Self::Content(format!("it is compressed, and `{STREAM_CODING}` does not say how")),
-            FrameError::Flags => Self::Content("its envelope has flags that a request may not have".to_string()),
+            FrameError::Compressed => Self::Content(format!(
+                "it is compressed, and `{STREAM_CODING}` does not say how"
+            )),
+            FrameError::Flags => {
+                Self::Content("its envelope has flags that a request may not have".to_string())
+            }
             FrameError::Damaged => Self::Content("it cannot be decompressed".to_string()),
         }
     }

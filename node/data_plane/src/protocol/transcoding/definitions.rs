@@ -20,12 +20,27 @@ use std::{
 
 /// The bundled `.proto` files, by name: common imports and the error detail types. A file of the same name in `include` takes precedence.
 const BUILT_IN: [(&str, &str); 6] = [
-    ("google/api/http.proto", include_str!("builtin/google/api/http.proto")),
-    (ANNOTATIONS, include_str!("builtin/google/api/annotations.proto")),
-    ("google/api/httpbody.proto", include_str!("builtin/google/api/httpbody.proto")),
-    ("google/api/field_behavior.proto", include_str!("builtin/google/api/field_behavior.proto")),
+    (
+        "google/api/http.proto",
+        include_str!("builtin/google/api/http.proto"),
+    ),
+    (
+        ANNOTATIONS,
+        include_str!("builtin/google/api/annotations.proto"),
+    ),
+    (
+        "google/api/httpbody.proto",
+        include_str!("builtin/google/api/httpbody.proto"),
+    ),
+    (
+        "google/api/field_behavior.proto",
+        include_str!("builtin/google/api/field_behavior.proto"),
+    ),
     (STATUS, include_str!("builtin/google/rpc/status.proto")),
-    (ERROR_DETAILS, include_str!("builtin/google/rpc/error_details.proto")),
+    (
+        ERROR_DETAILS,
+        include_str!("builtin/google/rpc/error_details.proto"),
+    ),
 ];
 const ANNOTATIONS: &str = "google/api/annotations.proto";
 const STATUS: &str = "google/rpc/status.proto";
@@ -43,7 +58,14 @@ pub struct DefinitionError {
 
 impl DefinitionError {
     fn in_file(path: &Path, message: String) -> Self {
-        Self { place: Some(SourceLocation { file: Arc::new(path.to_path_buf()), line: 1, column: 1 }), message }
+        Self {
+            place: Some(SourceLocation {
+                file: Arc::new(path.to_path_buf()),
+                line: 1,
+                column: 1,
+            }),
+            message,
+        }
     }
 }
 
@@ -64,30 +86,46 @@ impl Definitions {
                 Ok(definitions)
             }
             ProtoSource::DescriptorSet(path) => {
-                let content = read(path).map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
-                Self::decode(&content).map_err(|error| DefinitionError::in_file(path, error.message))
+                let content = read(path)
+                    .map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
+                Self::decode(&content)
+                    .map_err(|error| DefinitionError::in_file(path, error.message))
             }
-            ProtoSource::Reflection | ProtoSource::Unknown => {
-                Err(DefinitionError { place: None, message: "the service describes its methods itself".to_string() })
-            }
+            ProtoSource::Reflection | ProtoSource::Unknown => Err(DefinitionError {
+                place: None,
+                message: "the service describes its methods itself".to_string(),
+            }),
         }
     }
 
     /// Reads an encoded `google.protobuf.FileDescriptorSet`.
     pub(super) fn decode(set: &[u8]) -> Result<Self, DefinitionError> {
         let incomplete = |why: &dyn fmt::Display| {
-            format!("this is not a complete descriptor set ({why}); write it with `protoc --include_imports -o FILE`")
+            format!(
+                "this is not a complete descriptor set ({why}); write it with \
+                 `protoc --include_imports -o FILE`"
+            )
         };
-        let failed = |message| DefinitionError { place: None, message };
+        let failed = |message| DefinitionError {
+            place: None,
+            message,
+        };
         let set = editions::rewrite(set).map_err(|error| match error {
             EditionError::Malformed => failed(incomplete(&"it is not a protobuf message")),
-            EditionError::Unknown { file } => failed(format!("`{file}` is not written in proto2, proto3, or the edition 2023 or 2024")),
+            EditionError::Unknown { file } => failed(format!(
+                "`{file}` is not written in proto2, proto3, or the edition 2023 or 2024"
+            )),
         })?;
         if let Ok(Some(file)) = file_in_import_cycle(&set.encoded) {
             return Err(failed(format!("the imports of `{file}` form a cycle")));
         }
-        let pool = DescriptorPool::decode(&*set.encoded).map_err(|error| failed(incomplete(&error)))?;
-        let mut definitions = Self { pool, paths: HashMap::new(), named: None };
+        let pool =
+            DescriptorPool::decode(&*set.encoded).map_err(|error| failed(incomplete(&error)))?;
+        let mut definitions = Self {
+            pool,
+            paths: HashMap::new(),
+            named: None,
+        };
         definitions.add_error_details();
         if set.has_option_imports {
             definitions.add_built_in(ANNOTATIONS, "google.api.HttpRule");
@@ -97,32 +135,79 @@ impl Definitions {
 
     /// The gRPC services that callers may reach: those that are `listed`, or else those of the configured `.proto` files. An import is
     /// there only for its types.
-    pub(super) fn published(&self, listed: &[String]) -> Result<Vec<ServiceDescriptor>, DefinitionError> {
-        let names = || self.pool.services().map(|service| format!("`{}`", service.full_name())).collect::<Vec<_>>().join(", ");
+    pub(super) fn published(
+        &self,
+        listed: &[String],
+    ) -> Result<Vec<ServiceDescriptor>, DefinitionError> {
+        let names = || {
+            self.pool
+                .services()
+                .map(|service| format!("`{}`", service.full_name()))
+                .collect::<Vec<_>>()
+                .join(", ")
+        };
         let is_published = |service: &ServiceDescriptor| match listed {
-            [] => self.named.as_ref().is_none_or(|named| named.iter().any(|name| name == service.parent_file().name())),
+            [] => self.named.as_ref().is_none_or(|named| {
+                named
+                    .iter()
+                    .any(|name| name == service.parent_file().name())
+            }),
             listed => listed.iter().any(|name| name == service.full_name()),
         };
         let published: Vec<_> = self.pool.services().filter(is_published).collect();
-        let message = match listed.iter().find(|name| self.pool.get_service_by_name(name).is_none()) {
-            _ if self.pool.services().all(|service| service.methods().len() == 0) => "the files define no service".to_string(),
-            Some(name) => format!("`services` names `{name}`, which is not defined; there are {}", names()),
+        let message = match listed
+            .iter()
+            .find(|name| self.pool.get_service_by_name(name).is_none())
+        {
+            _ if self
+                .pool
+                .services()
+                .all(|service| service.methods().len() == 0) =>
+            {
+                "the files define no service".to_string()
+            }
+            Some(name) => format!(
+                "`services` names `{name}`, which is not defined; there are {}",
+                names()
+            ),
             None if published.is_empty() => {
-                format!("only imports define services: {}; name their files in `proto`, or list them in `services`", names())
+                format!(
+                    "only imports define services: {}; name their files in `proto`, \
+                     or list them in `services`",
+                    names()
+                )
             }
             None => return Ok(published),
         };
-        Err(DefinitionError { place: None, message })
+        Err(DefinitionError {
+            place: None,
+            message,
+        })
     }
 
     /// Returns the file, line and column at which a gRPC method is defined, if shoal has compiled its `.proto` file itself.
     pub(super) fn place(&self, method: &MethodDescriptor) -> Option<SourceLocation> {
         let file = method.parent_file();
         let path = self.paths.get(file.name())?;
-        let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
-        let span = &locations.iter().find(|location| location.path == method.path())?.span;
-        let number = |at: usize| span.get(at).and_then(|number| u32::try_from(*number).ok()).map(|number| number + 1);
-        Some(SourceLocation { file: Arc::new(path.clone()), line: number(0)?, column: number(1)? })
+        let locations = &file
+            .file_descriptor_proto()
+            .source_code_info
+            .as_ref()?
+            .location;
+        let span = &locations
+            .iter()
+            .find(|location| location.path == method.path())?
+            .span;
+        let number = |at: usize| {
+            span.get(at)
+                .and_then(|number| u32::try_from(*number).ok())
+                .map(|number| number + 1)
+        };
+        Some(SourceLocation {
+            file: Arc::new(path.clone()),
+            line: number(0)?,
+            column: number(1)?,
+        })
     }
 
     /// Adds `google.rpc.Status` and its error detail types to the protobuf definitions, unless they already have them.
@@ -137,11 +222,20 @@ impl Definitions {
             return;
         }
         let mut compiler = Compiler::with_file_resolver(built_in());
-        let compiled = compiler.include_imports(true).open_file(name).map(|compiler| compiler.file_descriptor_set());
-        let missing = compiled.into_iter().flat_map(|set| set.file).filter(|file| self.pool.get_file_by_name(file.name()).is_none());
+        let compiled = compiler
+            .include_imports(true)
+            .open_file(name)
+            .map(|compiler| compiler.file_descriptor_set());
+        let missing = compiled
+            .into_iter()
+            .flat_map(|set| set.file)
+            .filter(|file| self.pool.get_file_by_name(file.name()).is_none());
         // If the definitions have other types of these names, theirs are used.
         let mut extended = self.pool.clone();
-        if extended.add_file_descriptor_protos(missing.collect::<Vec<_>>()).is_ok() {
+        if extended
+            .add_file_descriptor_protos(missing.collect::<Vec<_>>())
+            .is_ok()
+        {
             self.pool = extended;
         }
     }
@@ -154,14 +248,19 @@ fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
     const IMPORT: u32 = 3;
     let mut imports = BTreeMap::<&[u8], Vec<&[u8]>>::new();
     for file in parts(set, 1)? {
-        imports.entry(last_part(file, NAME)?.unwrap_or_default()).or_default().extend(parts(file, IMPORT)?);
+        imports
+            .entry(last_part(file, NAME)?.unwrap_or_default())
+            .or_default()
+            .extend(parts(file, IMPORT)?);
     }
     // A file is taken out of `imports` once all below it are followed.
     while let Some(first) = imports.keys().next().copied() {
         let (mut path, mut on_path) = (vec![first], BTreeSet::from([first]));
         while let Some(&file) = path.last() {
             match imports.get_mut(file).and_then(Vec::pop) {
-                Some(import) if !on_path.insert(import) => return Ok(Some(String::from_utf8_lossy(import).into_owned())),
+                Some(import) if !on_path.insert(import) => {
+                    return Ok(Some(String::from_utf8_lossy(import).into_owned()));
+                }
                 Some(import) => path.push(import),
                 None => {
                     imports.remove(file);
@@ -174,18 +273,37 @@ fn file_in_import_cycle(set: &[u8]) -> Result<Option<String>, Malformed> {
     Ok(None)
 }
 
-fn compile(files: &[PathBuf], include: &[PathBuf], read: ReadFile<'_>) -> Result<Definitions, DefinitionError> {
-    let mut sources = SourceReader { read, listed: files, directories: include.to_vec(), files: HashMap::new(), paths: HashMap::new() };
-    let names = files.iter().map(|path| sources.add_listed(path)).collect::<Result<Vec<_>, _>>()?;
+fn compile(
+    files: &[PathBuf],
+    include: &[PathBuf],
+    read: ReadFile<'_>,
+) -> Result<Definitions, DefinitionError> {
+    let mut sources = SourceReader {
+        read,
+        listed: files,
+        directories: include.to_vec(),
+        files: HashMap::new(),
+        paths: HashMap::new(),
+    };
+    let names = files
+        .iter()
+        .map(|path| sources.add_listed(path))
+        .collect::<Result<Vec<_>, _>>()?;
     let SourceReader { files, paths, .. } = sources;
     let mut resolver = ChainFileResolver::new();
     resolver.add(ParsedFiles(files));
     resolver.add(GoogleFileResolver::new());
     let mut compiler = Compiler::with_file_resolver(resolver);
     for name in &names {
-        compiler.open_file(name).map_err(|error| located(&error, &paths))?;
+        compiler
+            .open_file(name)
+            .map_err(|error| located(&error, &paths))?;
     }
-    Ok(Definitions { pool: compiler.descriptor_pool(), paths, named: Some(names) })
+    Ok(Definitions {
+        pool: compiler.descriptor_pool(),
+        paths,
+        named: Some(names),
+    })
 }
 
 /// Reads and parses `.proto` files, and the files that they import.
@@ -201,12 +319,23 @@ struct SourceReader<'a> {
 impl SourceReader<'_> {
     /// Adds a file that the configuration names, and returns the name by which others import it.
     fn add_listed(&mut self, path: &Path) -> Result<String, DefinitionError> {
-        let below = self.directories.iter().find_map(|directory| path.strip_prefix(directory).ok());
-        let name = below.or_else(|| path.file_name().map(Path::new)).unwrap_or(path).to_string_lossy().replace('\\', "/");
-        if let Some(directory) = path.parent().filter(|directory| !self.directories.iter().any(|known| known == directory)) {
+        let below = self
+            .directories
+            .iter()
+            .find_map(|directory| path.strip_prefix(directory).ok());
+        let name = below
+            .or_else(|| path.file_name().map(Path::new))
+            .unwrap_or(path)
+            .to_string_lossy()
+            .replace('\\', "/");
+        if let Some(directory) = path
+            .parent()
+            .filter(|directory| !self.directories.iter().any(|known| known == directory))
+        {
             self.directories.push(directory.to_path_buf());
         }
-        let content = (self.read)(path).map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
+        let content = (self.read)(path)
+            .map_err(|error| DefinitionError::in_file(path, unreadable(&error)))?;
         self.add(&name, path, content)?;
         Ok(name)
     }
@@ -217,12 +346,16 @@ impl SourceReader<'_> {
             if self.files.contains_key(&name) {
                 continue;
             }
-            let text = String::from_utf8(content)
-                .map_err(|error| DefinitionError::in_file(&path, format!("this file is not UTF-8 text: {error}")))?;
+            let text = String::from_utf8(content).map_err(|error| {
+                DefinitionError::in_file(&path, format!("this file is not UTF-8 text: {error}"))
+            })?;
             self.paths.insert(name.clone(), path);
             let file = File::from_source(&name, &text).map_err(|error| self.unparsed(&error))?;
             for import in &file.file_descriptor_proto().dependency {
-                waiting.extend(self.find(import)?.map(|(path, content)| (import.clone(), path, content)));
+                waiting.extend(
+                    self.find(import)?
+                        .map(|(path, content)| (import.clone(), path, content)),
+                );
             }
             self.files.insert(name, file);
         }
@@ -240,11 +373,21 @@ impl SourceReader<'_> {
                     directories.push(directory.to_path_buf());
                 }
             }
-            let shown = |path: &PathBuf| if path.as_os_str().is_empty() { ".".to_string() } else { path.display().to_string() };
-            let directories: String = directories.iter().map(|directory| format!(" -I {}", shown(directory))).collect();
+            let shown = |path: &PathBuf| {
+                if path.as_os_str().is_empty() {
+                    ".".to_string()
+                } else {
+                    path.display().to_string()
+                }
+            };
+            let directories: String = directories
+                .iter()
+                .map(|directory| format!(" -I {}", shown(directory)))
+                .collect();
             let files = self.listed.iter().map(shown).collect::<Vec<_>>().join(" ");
             error.message = format!(
-                "files with an `edition` have to be compiled first: run `protoc --include_imports{directories} -o api.binpb {files}`, and write \
+                "files with an `edition` have to be compiled first: run \
+                 `protoc --include_imports{directories} -o api.binpb {files}`, and write \
                  descriptor_set = \"api.binpb\" in place of `proto` and `include`"
             );
         }
@@ -257,10 +400,18 @@ impl SourceReader<'_> {
         if name.starts_with(WELL_KNOWN) && GoogleFileResolver::new().open_file(name).is_ok() {
             return Ok(None);
         }
-        for path in self.directories.iter().map(|directory| directory.join(name)) {
+        for path in self
+            .directories
+            .iter()
+            .map(|directory| directory.join(name))
+        {
             match (self.read)(&path) {
                 Ok(content) => return Ok(Some((path, content))),
-                Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {}
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
+                    ) => {}
                 Err(error) => return Err(DefinitionError::in_file(&path, unreadable(&error))),
             }
         }
@@ -273,7 +424,10 @@ struct ParsedFiles(HashMap<String, File>);
 
 impl FileResolver for ParsedFiles {
     fn open_file(&self, name: &str) -> Result<File, Error> {
-        self.0.get(name).cloned().ok_or_else(|| Error::file_not_found(name))
+        self.0
+            .get(name)
+            .cloned()
+            .ok_or_else(|| Error::file_not_found(name))
     }
 }
 
@@ -281,11 +435,16 @@ impl FileResolver for ParsedFiles {
 pub(super) fn built_in_file(name: &str) -> Option<Vec<u8>> {
     let mut compiler = Compiler::with_file_resolver(built_in());
     compiler.open_file(name).ok()?;
-    compiler.descriptor_pool().get_file_by_name(name).map(|file| file.encode_to_vec())
+    compiler
+        .descriptor_pool()
+        .get_file_by_name(name)
+        .map(|file| file.encode_to_vec())
 }
 
 fn built_in() -> ChainFileResolver {
-    let parsed = BUILT_IN.iter().filter_map(|(name, text)| Some((name.to_string(), File::from_source(name, text).ok()?)));
+    let parsed = BUILT_IN
+        .iter()
+        .filter_map(|(name, text)| Some((name.to_string(), File::from_source(name, text).ok()?)));
     let mut resolver = ChainFileResolver::new();
     resolver.add(ParsedFiles(parsed.collect()));
     resolver.add(GoogleFileResolver::new());
@@ -300,14 +459,25 @@ fn unreadable(error: &io::Error) -> String {
 fn located(error: &Error, paths: &HashMap<String, PathBuf>) -> DefinitionError {
     let text = format!("{error:?}");
     let name = error.file().unwrap_or_default();
-    let rest = text.strip_prefix(name).and_then(|rest| rest.strip_prefix(':')).unwrap_or(&text).trim_start();
+    let rest = text
+        .strip_prefix(name)
+        .and_then(|rest| rest.strip_prefix(':'))
+        .unwrap_or(&text)
+        .trim_start();
     let mut parts = rest.splitn(3, ':');
-    let position = parts.next().and_then(|line| line.parse().ok()).zip(parts.next().and_then(|column| column.parse().ok()));
+    let position = parts
+        .next()
+        .and_then(|line| line.parse().ok())
+        .zip(parts.next().and_then(|column| column.parse().ok()));
     let ((line, column), message) = position.zip(parts.next()).unwrap_or(((1, 1), rest));
     let mut message = message.trim_start().to_string();
     if error.is_file_not_found() {
         message += "; name its directory in `include`";
     }
-    let place = paths.get(name).map(|path| SourceLocation { file: Arc::new(path.clone()), line, column });
+    let place = paths.get(name).map(|path| SourceLocation {
+        file: Arc::new(path.clone()),
+        line,
+        column,
+    });
     DefinitionError { place, message }
 }

@@ -4,7 +4,9 @@
 //! here. So fields without presence and closed enums are marked with sentinel values that no real file can contain, in descriptor fields
 //! that nothing else reads.
 
-use super::wire::{Malformed, Scalar, WireValue, last_part, next_field, parts, write_bytes, write_key};
+use super::wire::{
+    Malformed, Scalar, WireValue, last_part, next_field, parts, write_bytes, write_key,
+};
 use prost_reflect::{EnumDescriptor, FieldDescriptor, Kind};
 
 /// A value of the option `ctype`, otherwise a hint for C++, that marks a field without presence after its edition is rewritten as proto2.
@@ -61,12 +63,20 @@ mod enumeration {
 /// Whether a protobuf field has explicit presence, so that being set to the default value differs from being unset.
 pub(super) fn has_presence(field: &FieldDescriptor) -> bool {
     field.supports_presence()
-        && field.field_descriptor_proto().options.as_ref().is_none_or(|options| options.ctype != Some(IMPLICIT.into()))
+        && field
+            .field_descriptor_proto()
+            .options
+            .as_ref()
+            .is_none_or(|options| options.ctype != Some(IMPLICIT.into()))
 }
 
 /// Whether an enum from a file with a protobuf edition is closed, that is, accepts only the numbers that it declares.
 pub(super) fn is_closed(values: &EnumDescriptor) -> bool {
-    values.enum_descriptor_proto().reserved_name.last().is_some_and(|name| name == CLOSED)
+    values
+        .enum_descriptor_proto()
+        .reserved_name
+        .last()
+        .is_some_and(|name| name == CLOSED)
 }
 
 /// Whether this is a closed enum that has no value with the number.
@@ -97,17 +107,25 @@ impl From<Malformed> for EditionError {
 
 /// Rewrites the files of an encoded `google.protobuf.FileDescriptorSet` that have an edition.
 pub(super) fn rewrite(set: &[u8]) -> Result<RewrittenSet, EditionError> {
-    let mut rewritten = RewrittenSet { encoded: Vec::with_capacity(set.len()), has_option_imports: false };
+    let mut rewritten = RewrittenSet {
+        encoded: Vec::with_capacity(set.len()),
+        has_option_imports: false,
+    };
     for content in parts(set, 1)? {
         match last_part(content, file::SYNTAX)? {
             None | Some(b"proto2" | b"proto3") => write_bytes(1, content, &mut rewritten.encoded),
-            Some(b"editions") if last_number(content, file::EDITION)?.is_some_and(|edition| EDITIONS.contains(&edition)) => {
+            Some(b"editions")
+                if last_number(content, file::EDITION)?
+                    .is_some_and(|edition| EDITIONS.contains(&edition)) =>
+            {
                 rewritten.has_option_imports |= last_part(content, file::OPTION_IMPORT)?.is_some();
                 write_bytes(1, &rewrite_file(content)?, &mut rewritten.encoded);
             }
             Some(_) => {
                 let name = last_part(content, file::NAME)?.unwrap_or_default();
-                return Err(EditionError::Unknown { file: String::from_utf8_lossy(name).into_owned() });
+                return Err(EditionError::Unknown {
+                    file: String::from_utf8_lossy(name).into_owned(),
+                });
             }
         }
     }
@@ -125,11 +143,18 @@ struct Features {
 
 impl Features {
     /// Returns these inherited protobuf features, overridden by the `FeatureSet` in the options of `definition`.
-    fn within(mut self, definition: &[u8], [options, features]: [u32; 2]) -> Result<Self, Malformed> {
+    fn within(
+        mut self,
+        definition: &[u8],
+        [options, features]: [u32; 2],
+    ) -> Result<Self, Malformed> {
         let set = parts(&parts(definition, options)?.concat(), features)?.concat();
-        for (number, feature) in
-            [(1, &mut self.is_implicit), (2, &mut self.is_closed), (3, &mut self.is_expanded), (5, &mut self.is_delimited)]
-        {
+        for (number, feature) in [
+            (1, &mut self.is_implicit),
+            (2, &mut self.is_closed),
+            (3, &mut self.is_expanded),
+            (5, &mut self.is_delimited),
+        ] {
             // IMPLICIT, CLOSED, EXPANDED and DELIMITED are each the value 2 of their enum.
             if let Some(value) = last_number(&set, number)? {
                 *feature = value == 2;
@@ -162,7 +187,15 @@ fn rewrite_message(content: &[u8], outer: Features, depth: usize) -> Result<Vec<
     let mut map_types = Vec::new();
     for nested in parts(content, message::MESSAGE)? {
         if is_map_entry(nested)? {
-            map_types.push([b".", name, b".", last_part(nested, message::NAME)?.unwrap_or_default()].concat());
+            map_types.push(
+                [
+                    b".",
+                    name,
+                    b".",
+                    last_part(nested, message::NAME)?.unwrap_or_default(),
+                ]
+                .concat(),
+            );
         }
     }
     replace_parts(content, |number, part| match number {
@@ -174,12 +207,19 @@ fn rewrite_message(content: &[u8], outer: Features, depth: usize) -> Result<Vec<
 }
 
 fn is_map_entry(content: &[u8]) -> Result<bool, Malformed> {
-    Ok(last_number(&parts(content, message::OPTIONS)?.concat(), message::OPTION_MAP_ENTRY)? == Some(1))
+    Ok(last_number(
+        &parts(content, message::OPTIONS)?.concat(),
+        message::OPTION_MAP_ENTRY,
+    )? == Some(1))
 }
 
 /// Rewrites a field descriptor as proto2 by appending what its features imply: of two values the later counts, and options are merged.
 /// `map_types` are the suffixes of the map types' names.
-fn rewrite_field(content: &[u8], outer: Features, map_types: &[Vec<u8>]) -> Result<Vec<u8>, Malformed> {
+fn rewrite_field(
+    content: &[u8],
+    outer: Features,
+    map_types: &[Vec<u8>],
+) -> Result<Vec<u8>, Malformed> {
     let features = outer.within(content, field::FEATURES)?;
     let mut rewritten = content.to_vec();
     if last_number(content, field::TYPE)? == Some(field::TYPE_MESSAGE) {
@@ -188,7 +228,11 @@ fn rewrite_field(content: &[u8], outer: Features, map_types: &[Vec<u8>]) -> Resu
             write_number(field::TYPE, field::TYPE_GROUP, &mut rewritten);
         }
     } else if last_number(content, field::LABEL)? == Some(field::LABEL_REPEATED) {
-        write_option(field::OPTION_PACKED, (!features.is_expanded).into(), &mut rewritten);
+        write_option(
+            field::OPTION_PACKED,
+            (!features.is_expanded).into(),
+            &mut rewritten,
+        );
     } else if features.is_implicit && last_number(content, field::ONEOF)?.is_none() {
         write_option(field::OPTION_CTYPE, IMPLICIT.into(), &mut rewritten);
     }
@@ -198,18 +242,31 @@ fn rewrite_field(content: &[u8], outer: Features, map_types: &[Vec<u8>]) -> Resu
 fn rewrite_enum(content: &[u8], outer: Features) -> Result<Vec<u8>, Malformed> {
     let mut rewritten = content.to_vec();
     if outer.within(content, enumeration::FEATURES)?.is_closed {
-        write_bytes(enumeration::RESERVED_NAME, CLOSED.as_bytes(), &mut rewritten);
+        write_bytes(
+            enumeration::RESERVED_NAME,
+            CLOSED.as_bytes(),
+            &mut rewritten,
+        );
     }
     Ok(rewritten)
 }
 
 /// Copies an encoded protobuf message, replacing each length-delimited value by the result of `replace`. `None` keeps the value.
-fn replace_parts(content: &[u8], replace: impl Fn(u32, &[u8]) -> Result<Option<Vec<u8>>, Malformed>) -> Result<Vec<u8>, Malformed> {
+fn replace_parts(
+    content: &[u8],
+    replace: impl Fn(u32, &[u8]) -> Result<Option<Vec<u8>>, Malformed>,
+) -> Result<Vec<u8>, Malformed> {
     let (mut copy, mut rest) = (Vec::with_capacity(content.len()), content);
     loop {
         let before = rest;
-        let Some((number, value)) = next_field(&mut rest)? else { return Ok(copy) };
-        let replaced = if let WireValue::Bytes(part) = value { replace(number, part)? } else { None };
+        let Some((number, value)) = next_field(&mut rest)? else {
+            return Ok(copy);
+        };
+        let replaced = if let WireValue::Bytes(part) = value {
+            replace(number, part)?
+        } else {
+            None
+        };
         match replaced {
             Some(part) => write_bytes(number, &part, &mut copy),
             None => copy.extend_from_slice(&before[..before.len() - rest.len()]),

@@ -27,14 +27,22 @@ impl FieldPath {
         let mut parents = Vec::new();
         let mut names = path.split('.').peekable();
         while let Some(name) = names.next() {
-            let field = message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name));
-            let field = field.ok_or_else(|| format!("{} has no field `{name}`", message.full_name()))?;
+            let field = message
+                .get_field_by_name(name)
+                .or_else(|| message.get_field_by_json_name(name));
+            let field =
+                field.ok_or_else(|| format!("{} has no field `{name}`", message.full_name()))?;
             if names.peek().is_none() {
                 return Ok(Self { parents, field });
             }
             message = match field.kind() {
                 Kind::Message(inner) if !field.is_list() && !field.is_map() => inner,
-                _ => return Err(format!("the field `{name}` of {} has no fields", message.full_name())),
+                _ => {
+                    return Err(format!(
+                        "the field `{name}` of {} has no fields",
+                        message.full_name()
+                    ));
+                }
             };
             parents.push(field);
         }
@@ -53,8 +61,12 @@ impl FieldPath {
 
     /// Whether a part of a URL path can be the field's value: the field is not repeated, and is a scalar in JSON.
     pub(super) fn is_single_value(&self) -> bool {
-        let is_single =
-            |message: &MessageDescriptor| matches!(WellKnown::of(message.full_name()), Some(WellKnown::Wrapper | WellKnown::Text));
+        let is_single = |message: &MessageDescriptor| {
+            matches!(
+                WellKnown::of(message.full_name()),
+                Some(WellKnown::Wrapper | WellKnown::Text)
+            )
+        };
         !self.field.is_list() && self.field.kind().as_message().is_none_or(is_single)
     }
 
@@ -62,16 +74,31 @@ impl FieldPath {
     /// element if the field is repeated. `Err` says why the text is not a valid value.
     pub(super) fn append(&self, text: &str, to: &mut Vec<u8>) -> Result<(), String> {
         if self.field.is_map() {
-            return Err(format!("name a key of the map, as in `{}[key]`", self.field.name()));
+            return Err(format!(
+                "name a key of the map, as in `{}[key]`",
+                self.field.name()
+            ));
         }
         self.within_parents(to, |to| append_value(&self.field, text, to))
     }
 
     /// Appends an entry with this key and value to a map field of a message. `Err` says why that is not possible.
-    pub(super) fn append_entry(&self, key: &str, text: &str, to: &mut Vec<u8>) -> Result<(), String> {
-        let Kind::Message(entry) = self.field.kind() else { return Err("the map has no entries".to_string()) };
+    pub(super) fn append_entry(
+        &self,
+        key: &str,
+        text: &str,
+        to: &mut Vec<u8>,
+    ) -> Result<(), String> {
+        let Kind::Message(entry) = self.field.kind() else {
+            return Err("the map has no entries".to_string());
+        };
         let value = entry.map_entry_value_field();
-        if !(Self { parents: Vec::new(), field: value.clone() }).is_single_value() {
+        if !(Self {
+            parents: Vec::new(),
+            field: value.clone(),
+        })
+        .is_single_value()
+        {
             return Err("a map of messages can only be sent in the body".to_string());
         }
         self.within_parents(to, |to| {
@@ -83,8 +110,16 @@ impl FieldPath {
         })
     }
 
-    fn within_parents(&self, to: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>) -> Result<(), String>) -> Result<(), String> {
-        let begins: Vec<_> = self.parents.iter().map(|parent| begin_message(parent, to)).collect();
+    fn within_parents(
+        &self,
+        to: &mut Vec<u8>,
+        append: impl FnOnce(&mut Vec<u8>) -> Result<(), String>,
+    ) -> Result<(), String> {
+        let begins: Vec<_> = self
+            .parents
+            .iter()
+            .map(|parent| begin_message(parent, to))
+            .collect();
         append(to)?;
         for (parent, begin) in self.parents.iter().zip(begins).rev() {
             end_message(parent, begin, to);
@@ -98,7 +133,9 @@ fn append_value(field: &FieldDescriptor, text: &str, to: &mut Vec<u8>) -> Result
     let kind = field.kind();
     let Kind::Message(message) = &kind else {
         write_key(field.number(), &kind, to);
-        Scalar::from_text(&kind, text).map_err(|what| wrong(&what))?.write(to);
+        Scalar::from_text(&kind, text)
+            .map_err(|what| wrong(&what))?
+            .write(to);
         return Ok(());
     };
     // Only messages that JSON has as one text or number have a value here.
@@ -114,11 +151,18 @@ fn append_value(field: &FieldDescriptor, text: &str, to: &mut Vec<u8>) -> Result
             }
         }
         Some(WellKnown::Text) => {
-            let read = DynamicMessage::deserialize(message.clone(), StrDeserializer::<Error>::new(text));
+            let read =
+                DynamicMessage::deserialize(message.clone(), StrDeserializer::<Error>::new(text));
             let read = read.map_err(|_| wrong(&format!("a {}", message.name())))?;
             read.encode(to).map_err(|error| error.to_string())?;
         }
-        _ => return Err(format!("name one of its fields, as in `{}.{}`", field.name(), first_field(message))),
+        _ => {
+            return Err(format!(
+                "name one of its fields, as in `{}.{}`",
+                field.name(),
+                first_field(message)
+            ));
+        }
     }
     end_message(field, begin, to);
     Ok(())
@@ -128,11 +172,20 @@ fn append_value(field: &FieldDescriptor, text: &str, to: &mut Vec<u8>) -> Result
 ///
 /// The definitions do not say which message a mask refers to. It is taken to be a sibling message that has the first name, as in an update.
 fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
-    let find = |message: &MessageDescriptor, name: &str| message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name));
+    let find = |message: &MessageDescriptor, name: &str| {
+        message
+            .get_field_by_name(name)
+            .or_else(|| message.get_field_by_json_name(name))
+    };
     let first = path.split('.').next().unwrap_or_default();
     let request = mask.parent_message();
-    let beside = request.fields().filter(|field| field != mask && !field.is_map()).filter_map(|field| field.kind().as_message().cloned());
-    let mut message = beside.chain([request.clone()]).find(|message| find(message, first).is_some());
+    let beside = request
+        .fields()
+        .filter(|field| field != mask && !field.is_map())
+        .filter_map(|field| field.kind().as_message().cloned());
+    let mut message = beside
+        .chain([request.clone()])
+        .find(|message| find(message, first).is_some());
     // Keys of a map or a `Struct` are data, and stay as they are.
     let mut is_key = false;
     let names = path.split('.').map(|name| {
@@ -140,10 +193,16 @@ fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
         if is_key {
             return name.to_string();
         }
-        let Some(field) = message.take().and_then(|message| find(&message, name)) else { return snake_case(name) };
+        let Some(field) = message.take().and_then(|message| find(&message, name)) else {
+            return snake_case(name);
+        };
         message = field.kind().as_message().cloned();
-        let has_keys =
-            |message: &MessageDescriptor| matches!(WellKnown::of(message.full_name()), Some(WellKnown::Struct | WellKnown::Value));
+        let has_keys = |message: &MessageDescriptor| {
+            matches!(
+                WellKnown::of(message.full_name()),
+                Some(WellKnown::Struct | WellKnown::Value)
+            )
+        };
         is_key = field.is_map() || message.as_ref().is_some_and(has_keys);
         field.name().to_string()
     });
@@ -152,22 +211,40 @@ fn mask_path(mask: &FieldDescriptor, path: &str) -> String {
 
 /// Converts a field's JSON name to the name that it probably has in the `.proto` file.
 fn snake_case(name: &str) -> String {
-    let letters =
-        name.chars().flat_map(|letter| letter.is_ascii_uppercase().then_some('_').into_iter().chain([letter.to_ascii_lowercase()]));
+    let letters = name.chars().flat_map(|letter| {
+        letter
+            .is_ascii_uppercase()
+            .then_some('_')
+            .into_iter()
+            .chain([letter.to_ascii_lowercase()])
+    });
     // JSON's names have no underscores.
-    if name.contains('_') { name.to_string() } else { letters.collect() }
+    if name.contains('_') {
+        name.to_string()
+    } else {
+        letters.collect()
+    }
 }
 
 fn first_field(message: &MessageDescriptor) -> String {
-    message.fields().next().map_or_else(|| "…".to_string(), |field| field.name().to_string())
+    message
+        .fields()
+        .next()
+        .map_or_else(|| "…".to_string(), |field| field.name().to_string())
 }
 
 /// Decodes base64 in either alphabet, with or without padding. Leftover bits at the end need not be zero.
 pub(super) fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    const LENIENT: GeneralPurposeConfig =
-        GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent).with_decode_allow_trailing_bits(true);
-    static ALPHABETS: [GeneralPurpose; 2] = [GeneralPurpose::new(&STANDARD, LENIENT), GeneralPurpose::new(&URL_SAFE, LENIENT)];
-    ALPHABETS.iter().find_map(|alphabet| alphabet.decode(text).ok())
+    const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent)
+        .with_decode_allow_trailing_bits(true);
+    static ALPHABETS: [GeneralPurpose; 2] = [
+        GeneralPurpose::new(&STANDARD, LENIENT),
+        GeneralPurpose::new(&URL_SAFE, LENIENT),
+    ];
+    ALPHABETS
+        .iter()
+        .find_map(|alphabet| alphabet.decode(text).ok())
 }
 
 /// Truncates a string from the caller, so that an error message can quote it.

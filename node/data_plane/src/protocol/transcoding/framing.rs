@@ -19,7 +19,9 @@ pub(super) fn end(begin: usize, max: usize, to: &mut [u8]) -> bool {
     if length > max {
         return false;
     }
-    let Some(prefix) = GrpcPrefix::plain(length).encode() else { return false };
+    let Some(prefix) = GrpcPrefix::plain(length).encode() else {
+        return false;
+    };
     to[begin - GrpcPrefix::SIZE..begin].copy_from_slice(&prefix);
     true
 }
@@ -46,7 +48,11 @@ pub enum FrameError {
 
 impl MessageReader {
     pub(super) fn new(message_max: usize) -> Self {
-        Self { received: BytesMut::new(), message_max, coding: None }
+        Self {
+            received: BytesMut::new(),
+            message_max,
+            coding: None,
+        }
     }
 
     /// Makes the reader decompress gRPC messages with `coding`. `message_max` limits both their compressed and their decompressed size.
@@ -60,10 +66,15 @@ impl MessageReader {
 
     /// Takes the next message, without its prefix and unpacked. `None` until all of it has arrived.
     pub(super) fn next(&mut self) -> Result<Option<Bytes>, FrameError> {
-        let Some(GrpcPrefix { flags, length }) = GrpcPrefix::decode(&self.received) else { return Ok(None) };
+        let Some(GrpcPrefix { flags, length }) = GrpcPrefix::decode(&self.received) else {
+            return Ok(None);
+        };
         let coding = match flags {
             0 => MessageCoding::Identity,
-            1 => self.coding.filter(|coding| *coding != MessageCoding::Identity).ok_or(FrameError::Compressed)?,
+            1 => self
+                .coding
+                .filter(|coding| *coding != MessageCoding::Identity)
+                .ok_or(FrameError::Compressed)?,
             _ => return Err(FrameError::Flags),
         };
         if length > self.message_max {
@@ -73,7 +84,9 @@ impl MessageReader {
             return Ok(None);
         }
         self.received.advance(GrpcPrefix::SIZE);
-        coding.unpack(self.received.split_to(length).freeze(), self.message_max).map(Some)
+        coding
+            .unpack(self.received.split_to(length).freeze(), self.message_max)
+            .map(Some)
     }
 
     /// Whether all bytes that have arrived were taken as messages.
@@ -94,7 +107,11 @@ pub(super) struct MessageLengths {
 
 impl MessageLengths {
     pub(super) fn new(message_max: usize) -> Self {
-        Self { message_max, prefix: Vec::with_capacity(GrpcPrefix::SIZE), left: 0 }
+        Self {
+            message_max,
+            prefix: Vec::with_capacity(GrpcPrefix::SIZE),
+            left: 0,
+        }
     }
 
     /// Scans the next bytes of a gRPC stream, and returns `false` if a length prefix in them exceeds `message_max`.
@@ -102,7 +119,9 @@ impl MessageLengths {
         loop {
             let passed = self.left.min(data.len());
             self.left -= passed;
-            let Some((byte, rest)) = data[passed..].split_first() else { return true };
+            let Some((byte, rest)) = data[passed..].split_first() else {
+                return true;
+            };
             data = rest;
             self.prefix.push(*byte);
             if let Some(prefix) = GrpcPrefix::decode(&self.prefix) {

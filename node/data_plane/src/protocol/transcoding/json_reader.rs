@@ -4,13 +4,19 @@
 use super::{
     editions::{has_presence, lacks_value},
     field_path::{decode_base64, shortened},
-    wire::{Scalar, WellKnown, begin_length, begin_message, end_length, end_message, enum_number, float, is_packable, whole, write_key},
+    wire::{
+        Scalar, WellKnown, begin_length, begin_message, end_length, end_message, enum_number,
+        float, is_packable, whole, write_key,
+    },
 };
 use prost::Message as _;
 use prost_reflect::{DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor};
 use serde::{
     Deserializer,
-    de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor, value::MapAccessDeserializer},
+    de::{
+        DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor,
+        value::MapAccessDeserializer,
+    },
 };
 use std::fmt;
 
@@ -21,17 +27,27 @@ pub(super) struct Target<'a> {
 }
 
 /// Parses JSON as a `message`, and appends its protobuf encoding to `target`.
-pub(super) fn read_message(json: &[u8], message: &MessageDescriptor, target: &mut Target<'_>) -> Result<(), String> {
+pub(super) fn read_message(
+    json: &[u8],
+    message: &MessageDescriptor,
+    target: &mut Target<'_>,
+) -> Result<(), String> {
     let mut source = serde_json::Deserializer::from_slice(json);
     let read = MessageSeed { message, target }.deserialize(&mut source);
-    read.and_then(|()| source.end()).map_err(|error| error_text(&error))
+    read.and_then(|()| source.end())
+        .map_err(|error| error_text(&error))
 }
 
 /// Parses JSON as the value of `field`, and appends its protobuf key and value to `target`.
-pub(super) fn read_field(json: &[u8], field: &FieldDescriptor, target: &mut Target<'_>) -> Result<(), String> {
+pub(super) fn read_field(
+    json: &[u8],
+    field: &FieldDescriptor,
+    target: &mut Target<'_>,
+) -> Result<(), String> {
     let mut source = serde_json::Deserializer::from_slice(json);
     let read = FieldSeed { field, target }.deserialize(&mut source);
-    read.and_then(|_| source.end()).map_err(|error| error_text(&error))
+    read.and_then(|_| source.end())
+        .map_err(|error| error_text(&error))
 }
 
 /// Formats a JSON error, shortening values that are too long to show.
@@ -39,7 +55,9 @@ fn error_text(error: &serde_json::Error) -> String {
     const TEXT_MAX: usize = 300;
     let text = error.to_string();
     match text.rsplit_once(" at line ") {
-        Some((what, place)) if text.len() > TEXT_MAX => format!("{} at line {place}", shortened(what)),
+        Some((what, place)) if text.len() > TEXT_MAX => {
+            format!("{} at line {place}", shortened(what))
+        }
         _ => text,
     }
 }
@@ -56,14 +74,27 @@ impl<'de> DeserializeSeed<'de> for MessageSeed<'_, '_> {
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<(), D::Error> {
         let Self { message, target } = self;
         match WellKnown::of(message.full_name()) {
-            None | Some(WellKnown::Empty) => source.deserialize_map(MessageSeed { message, target }),
-            Some(WellKnown::Any) => source.deserialize_map(AnyVisitor { any: message, target }),
+            None | Some(WellKnown::Empty) => {
+                source.deserialize_map(MessageSeed { message, target })
+            }
+            Some(WellKnown::Any) => source.deserialize_map(AnyVisitor {
+                any: message,
+                target,
+            }),
             Some(WellKnown::Value) => source.deserialize_any(ValueVisitor(target.to)),
             Some(WellKnown::Struct) => source.deserialize_map(StructVisitor(target.to)),
             Some(WellKnown::List) => source.deserialize_seq(ListValueVisitor(target.to)),
             Some(WellKnown::Wrapper) => {
-                let value = message.get_field(1).ok_or_else(|| D::Error::custom("the type has no value"))?;
-                ElementSeed { field: &value, is_default_written: false, target }.deserialize(source).map(|_| ())
+                let value = message
+                    .get_field(1)
+                    .ok_or_else(|| D::Error::custom("the type has no value"))?;
+                ElementSeed {
+                    field: &value,
+                    is_default_written: false,
+                    target,
+                }
+                .deserialize(source)
+                .map(|_| ())
             }
             Some(WellKnown::Text) => {
                 let read = DynamicMessage::deserialize(message.clone(), source)?;
@@ -83,19 +114,34 @@ impl<'de> Visitor<'de> for MessageSeed<'_, '_> {
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
         let Self { message, target } = self;
         let (mut seen, mut choices) = (Vec::<u32>::new(), Vec::<OneofDescriptor>::new());
-        while let Some(field) = members.next_key_seed(NameSeed { message, ignores_unknown: target.ignores_unknown })? {
+        while let Some(field) = members.next_key_seed(NameSeed {
+            message,
+            ignores_unknown: target.ignores_unknown,
+        })? {
             let Some(field) = field else {
                 members.next_value::<IgnoredAny>()?;
                 continue;
             };
             if seen.contains(&field.number()) {
-                return Err(A::Error::custom(format!("the field `{}` is there twice", field.name())));
+                return Err(A::Error::custom(format!(
+                    "the field `{}` is there twice",
+                    field.name()
+                )));
             }
             seen.push(field.number());
-            let has_value = members.next_value_seed(FieldSeed { field: &field, target })?;
-            if let Some(choice) = field.containing_oneof().filter(|choice| has_value && !choice.is_synthetic()) {
+            let has_value = members.next_value_seed(FieldSeed {
+                field: &field,
+                target,
+            })?;
+            if let Some(choice) = field
+                .containing_oneof()
+                .filter(|choice| has_value && !choice.is_synthetic())
+            {
                 if choices.contains(&choice) {
-                    return Err(A::Error::custom(format!("only one field of `{}` may have a value", choice.name())));
+                    return Err(A::Error::custom(format!(
+                        "only one field of `{}` may have a value",
+                        choice.name()
+                    )));
                 }
                 choices.push(choice);
             }
@@ -126,9 +172,16 @@ impl Visitor<'_> for NameSeed<'_> {
     }
 
     fn visit_str<E: Error>(self, name: &str) -> Result<Self::Value, E> {
-        let field = self.message.get_field_by_json_name(name).or_else(|| self.message.get_field_by_name(name));
+        let field = self
+            .message
+            .get_field_by_json_name(name)
+            .or_else(|| self.message.get_field_by_name(name));
         match field {
-            None if !self.ignores_unknown => Err(E::custom(format!("{} has no field `{}`", self.message.full_name(), shortened(name)))),
+            None if !self.ignores_unknown => Err(E::custom(format!(
+                "{} has no field `{}`",
+                self.message.full_name(),
+                shortened(name)
+            ))),
             field => Ok(field),
         }
     }
@@ -144,11 +197,20 @@ impl FieldSeed<'_, '_> {
     fn read_value<'de, D: Deserializer<'de>>(self, source: D) -> Result<bool, D::Error> {
         let Self { field, target } = self;
         if field.is_list() {
-            source.deserialize_seq(ListVisitor { field, target }).map(|()| true)
+            source
+                .deserialize_seq(ListVisitor { field, target })
+                .map(|()| true)
         } else if field.is_map() {
-            source.deserialize_map(MapVisitor { field, target }).map(|()| true)
+            source
+                .deserialize_map(MapVisitor { field, target })
+                .map(|()| true)
         } else {
-            ElementSeed { field, is_default_written: has_presence(field), target }.deserialize(source)
+            ElementSeed {
+                field,
+                is_default_written: has_presence(field),
+                target,
+            }
+            .deserialize(source)
         }
     }
 }
@@ -158,7 +220,11 @@ impl<'de> DeserializeSeed<'de> for FieldSeed<'_, '_> {
 
     fn deserialize<D: Deserializer<'de>>(self, source: D) -> Result<bool, D::Error> {
         let takes_null = !self.field.is_list() && is_null_a_value(&self.field.kind());
-        if takes_null { self.read_value(source) } else { source.deserialize_option(self) }
+        if takes_null {
+            self.read_value(source)
+        } else {
+            source.deserialize_option(self)
+        }
     }
 }
 
@@ -206,11 +272,17 @@ impl<'de> DeserializeSeed<'de> for ElementSeed<'_, '_> {
         let (kind, number) = (self.field.kind(), self.field.number());
         if let Kind::Message(message) = &kind {
             let begin = begin_message(self.field, self.target.to);
-            MessageSeed { message, target: self.target }.deserialize(source)?;
+            MessageSeed {
+                message,
+                target: self.target,
+            }
+            .deserialize(source)?;
             end_message(self.field, begin, self.target.to);
             return Ok(true);
         }
-        let Some(value) = read_scalar(&kind, source, self.target.ignores_unknown)? else { return Ok(false) };
+        let Some(value) = read_scalar(&kind, source, self.target.ignores_unknown)? else {
+            return Ok(false);
+        };
         if self.is_default_written || !value.is_default() {
             write_key(number, &kind, self.target.to);
             value.write(self.target.to);
@@ -235,14 +307,24 @@ impl<'de> Visitor<'de> for ListVisitor<'_, '_> {
         let Self { field, target } = self;
         let kind = field.kind();
         if !field.is_packed() || !is_packable(&kind) {
-            while values.next_element_seed(ElementSeed { field, is_default_written: true, target })?.is_some() {}
+            while values
+                .next_element_seed(ElementSeed {
+                    field,
+                    is_default_written: true,
+                    target,
+                })?
+                .is_some()
+            {}
             return Ok(());
         }
         let before = target.to.len();
         // A packed list is one value with a length.
         write_key(field.number(), &Kind::Bytes, target.to);
         let begin = begin_length(target.to);
-        while let Some(value) = values.next_element_seed(ScalarSeed { kind: &kind, ignores_unknown: target.ignores_unknown })? {
+        while let Some(value) = values.next_element_seed(ScalarSeed {
+            kind: &kind,
+            ignores_unknown: target.ignores_unknown,
+        })? {
             if let Some(value) = &value {
                 value.write(target.to);
             }
@@ -271,17 +353,25 @@ impl<'de> Visitor<'de> for MapVisitor<'_, '_> {
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
         let Self { field, target } = self;
         let kind = field.kind();
-        let Kind::Message(entry) = &kind else { return Err(A::Error::custom("the map has no entries")) };
+        let Kind::Message(entry) = &kind else {
+            return Err(A::Error::custom("the map has no entries"));
+        };
         let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
         while let Some(name) = members.next_key::<String>()? {
-            let wrong = |what: String| A::Error::custom(format!("the key `{}` is not {what}", shortened(&name)));
+            let wrong = |what: String| {
+                A::Error::custom(format!("the key `{}` is not {what}", shortened(&name)))
+            };
             let name = Scalar::from_text(&key.kind(), &name).map_err(wrong)?;
             let before = target.to.len();
             write_key(field.number(), &kind, target.to);
             let begin = begin_length(target.to);
             write_key(key.number(), &key.kind(), target.to);
             name.write(target.to);
-            if members.next_value_seed(ElementSeed { field: &value, is_default_written: true, target })? {
+            if members.next_value_seed(ElementSeed {
+                field: &value,
+                is_default_written: true,
+                target,
+            })? {
                 end_length(begin, target.to);
             } else {
                 target.to.truncate(before);
@@ -305,8 +395,15 @@ impl<'de> DeserializeSeed<'de> for ScalarSeed<'_> {
 }
 
 /// Reads a scalar or enum value from JSON. Returns `None` for an unknown enum name if `ignores_unknown` is set.
-fn read_scalar<'de, D: Deserializer<'de>>(kind: &Kind, source: D, ignores_unknown: bool) -> Result<Option<Scalar>, D::Error> {
-    let visitor = ScalarVisitor { kind, ignores_unknown };
+fn read_scalar<'de, D: Deserializer<'de>>(
+    kind: &Kind,
+    source: D,
+    ignores_unknown: bool,
+) -> Result<Option<Scalar>, D::Error> {
+    let visitor = ScalarVisitor {
+        kind,
+        ignores_unknown,
+    };
     match kind {
         Kind::String | Kind::Bytes => source.deserialize_str(visitor),
         Kind::Bool => source.deserialize_bool(visitor),
@@ -322,17 +419,24 @@ struct ScalarVisitor<'a> {
 impl ScalarVisitor<'_> {
     fn whole<E: Error>(&self, value: i128) -> Result<Option<Scalar>, E> {
         let scalar = match self.kind {
-            Kind::Enum(values) if i32::try_from(value).is_ok_and(|number| lacks_value(self.kind, number)) => {
+            Kind::Enum(values)
+                if i32::try_from(value).is_ok_and(|number| lacks_value(self.kind, number)) =>
+            {
                 return if self.ignores_unknown {
                     Ok(None)
                 } else {
-                    Err(E::custom(format!("{} has no value {value}", values.full_name())))
+                    Err(E::custom(format!(
+                        "{} has no value {value}",
+                        values.full_name()
+                    )))
                 };
             }
             Kind::Float | Kind::Double => Scalar::float(self.kind, value as f64),
             _ => Scalar::whole(self.kind, value),
         };
-        scalar.map(Some).ok_or_else(|| E::custom(format!("{value} is out of range")))
+        scalar
+            .map(Some)
+            .ok_or_else(|| E::custom(format!("{value} is out of range")))
     }
 }
 
@@ -367,9 +471,9 @@ impl Visitor<'_> for ScalarVisitor<'_> {
 
     fn visit_f64<E: Error>(self, value: f64) -> Result<Self::Value, E> {
         match self.kind {
-            Kind::Float | Kind::Double => {
-                Scalar::float(self.kind, value).map(Some).ok_or_else(|| E::custom(format!("{value} is out of range")))
-            }
+            Kind::Float | Kind::Double => Scalar::float(self.kind, value)
+                .map(Some)
+                .ok_or_else(|| E::custom(format!("{value} is out of range"))),
             _ if value.fract() == 0.0 && value.abs() < 2_f64.powi(100) => self.whole(value as i128),
             _ => Err(E::invalid_type(serde::de::Unexpected::Float(value), &self)),
         }
@@ -379,20 +483,34 @@ impl Visitor<'_> for ScalarVisitor<'_> {
         let wrong = || E::invalid_value(serde::de::Unexpected::Str(text), &self);
         match self.kind {
             Kind::String => Ok(Some(Scalar::Bytes(text.as_bytes().to_vec()))),
-            Kind::Bytes => decode_base64(text).map(|bytes| Some(Scalar::Bytes(bytes))).ok_or_else(wrong),
+            Kind::Bytes => decode_base64(text)
+                .map(|bytes| Some(Scalar::Bytes(bytes)))
+                .ok_or_else(wrong),
             Kind::Enum(values) => match enum_number(values, text) {
                 Some(number) => self.whole(number.into()),
                 None if self.ignores_unknown => Ok(None),
-                None => Err(E::custom(format!("{} has no value `{}`", values.full_name(), shortened(text)))),
+                None => Err(E::custom(format!(
+                    "{} has no value `{}`",
+                    values.full_name(),
+                    shortened(text)
+                ))),
             },
-            Kind::Float | Kind::Double => float(text).and_then(|value| Scalar::float(self.kind, value)).map(Some).ok_or_else(wrong),
-            _ => whole(text).and_then(|value| Scalar::whole(self.kind, value)).map(Some).ok_or_else(wrong),
+            Kind::Float | Kind::Double => float(text)
+                .and_then(|value| Scalar::float(self.kind, value))
+                .map(Some)
+                .ok_or_else(wrong),
+            _ => whole(text)
+                .and_then(|value| Scalar::whole(self.kind, value))
+                .map(Some)
+                .ok_or_else(wrong),
         }
     }
 
     fn visit_unit<E: Error>(self) -> Result<Self::Value, E> {
         match self.kind {
-            Kind::Enum(values) if values.full_name() == "google.protobuf.NullValue" => Ok(Some(Scalar::Varint(0))),
+            Kind::Enum(values) if values.full_name() == "google.protobuf.NullValue" => {
+                Ok(Some(Scalar::Varint(0)))
+            }
             _ => Err(E::invalid_type(serde::de::Unexpected::Unit, &self)),
         }
     }
@@ -412,7 +530,9 @@ impl<'de> Visitor<'de> for AnyVisitor<'_, '_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
-        let Some(mut name) = members.next_key::<String>()? else { return Ok(()) };
+        let Some(mut name) = members.next_key::<String>()? else {
+            return Ok(());
+        };
         if name == "@type" {
             let kind = members.next_value::<String>()?;
             return self.read_content(&kind, MapAccessDeserializer::new(members));
@@ -421,29 +541,42 @@ impl<'de> Visitor<'de> for AnyVisitor<'_, '_> {
         let mut before = serde_json::Map::new();
         while name != "@type" {
             before.insert(name, members.next_value()?);
-            name = members.next_key()?.ok_or_else(|| A::Error::custom("`@type` is missing"))?;
+            name = members
+                .next_key()?
+                .ok_or_else(|| A::Error::custom("`@type` is missing"))?;
         }
         let kind = members.next_value::<String>()?;
         while let Some(name) = members.next_key()? {
             before.insert(name, members.next_value()?);
         }
-        self.read_content(&kind, serde_json::Value::Object(before)).map_err(A::Error::custom)
+        self.read_content(&kind, serde_json::Value::Object(before))
+            .map_err(A::Error::custom)
     }
 }
 
 impl AnyVisitor<'_, '_> {
     fn read_content<'de, D: Deserializer<'de>>(self, url: &str, source: D) -> Result<(), D::Error> {
         let Self { any, target } = self;
-        let message = url.rsplit_once('/').and_then(|(_, name)| any.parent_pool().get_message_by_name(name));
-        let message = message.ok_or_else(|| D::Error::custom(format!("the type `{}` is not known here", shortened(url))))?;
+        let message = url
+            .rsplit_once('/')
+            .and_then(|(_, name)| any.parent_pool().get_message_by_name(name));
+        let message = message.ok_or_else(|| {
+            D::Error::custom(format!("the type `{}` is not known here", shortened(url)))
+        })?;
         write_key(1, &Kind::String, target.to);
         Scalar::Bytes(url.as_bytes().to_vec()).write(target.to);
         write_key(2, &Kind::Bytes, target.to);
         let begin = begin_length(target.to);
         if WellKnown::of(message.full_name()).is_some() {
-            source.deserialize_map(AnyValueVisitor { message: &message, target })?;
+            source.deserialize_map(AnyValueVisitor {
+                message: &message,
+                target,
+            })?;
         } else {
-            source.deserialize_map(MessageSeed { message: &message, target })?;
+            source.deserialize_map(MessageSeed {
+                message: &message,
+                target,
+            })?;
         }
         end_length(begin, target.to);
         Ok(())
@@ -468,11 +601,18 @@ impl<'de> Visitor<'de> for AnyValueVisitor<'_, '_> {
         while let Some(name) = members.next_key::<String>()? {
             if name == "value" && !is_read {
                 is_read = true;
-                members.next_value_seed(MessageSeed { message: self.message, target: self.target })?;
+                members.next_value_seed(MessageSeed {
+                    message: self.message,
+                    target: self.target,
+                })?;
             } else if self.target.ignores_unknown {
                 members.next_value::<IgnoredAny>()?;
             } else {
-                return Err(A::Error::custom(format!("{} has no field `{}`", self.message.full_name(), shortened(&name))));
+                return Err(A::Error::custom(format!(
+                    "{} has no field `{}`",
+                    self.message.full_name(),
+                    shortened(&name)
+                )));
             }
         }
         Ok(())

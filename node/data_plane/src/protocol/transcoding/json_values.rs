@@ -55,7 +55,13 @@ enum ArrayPart {
 
 impl JsonValues {
     pub(super) fn new(shape: ValueShape, value_max: usize) -> Self {
-        Self { shape, value_max, value: Vec::new(), place: Place::Between, array: ArrayPart::Unknown }
+        Self {
+            shape,
+            value_max,
+            value: Vec::new(),
+            place: Place::Between,
+            array: ArrayPart::Unknown,
+        }
     }
 
     /// Whether the request body has contained nothing but white space so far.
@@ -64,15 +70,27 @@ impl JsonValues {
     }
 
     /// Takes the next JSON value off `unread`. `None` if that is used up before one is complete. `has_ended` says that nothing follows it.
-    pub(super) fn next(&mut self, unread: &mut Bytes, has_ended: bool) -> Result<Option<&[u8]>, ValueError> {
+    pub(super) fn next(
+        &mut self,
+        unread: &mut Bytes,
+        has_ended: bool,
+    ) -> Result<Option<&[u8]>, ValueError> {
         let (taken, is_complete) = self.scan(unread)?;
         unread.advance(taken);
         if is_complete || (has_ended && self.place == Place::Word) {
             self.place = Place::Between;
             return Ok(Some(&self.value));
         }
-        let is_open = self.place != Place::Between || !matches!(self.array, ArrayPart::Unknown | ArrayPart::None | ArrayPart::Closed);
-        if has_ended && is_open { Err(ValueError::Incomplete) } else { Ok(None) }
+        let is_open = self.place != Place::Between
+            || !matches!(
+                self.array,
+                ArrayPart::Unknown | ArrayPart::None | ArrayPart::Closed
+            );
+        if has_ended && is_open {
+            Err(ValueError::Incomplete)
+        } else {
+            Ok(None)
+        }
     }
 
     /// Scans `data` for the end of the current JSON value. Returns how many bytes were consumed, and whether they complete the value.
@@ -104,7 +122,9 @@ impl JsonValues {
         use ArrayPart::{Closed, Comma, First, Next, None, Unknown};
         let fits = match self.shape {
             ValueShape::Object => byte == b'{',
-            ValueShape::Array | ValueShape::Any => matches!(byte, b'{' | b'[' | b'"') || is_in_word(byte),
+            ValueShape::Array | ValueShape::Any => {
+                matches!(byte, b'{' | b'[' | b'"') || is_in_word(byte)
+            }
         };
         let begins;
         (self.array, begins) = match (self.array, byte) {

@@ -7,7 +7,8 @@ use super::{
 use crate::protocol::json;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use prost_reflect::{
-    Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, OneofDescriptor, ReflectMessage as _,
+    Cardinality, DescriptorPool, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor,
+    OneofDescriptor, ReflectMessage as _,
 };
 use serde::Serialize;
 use std::{borrow::Cow, ops::Range};
@@ -45,12 +46,22 @@ impl From<Malformed> for NotJson {
 }
 
 /// Converts the encoded protobuf message `data` to JSON, and appends it to `to`.
-pub(super) fn write_message(message: &MessageDescriptor, data: &[u8], options: WriteOptions, to: &mut Vec<u8>) -> Result<(), NotJson> {
+pub(super) fn write_message(
+    message: &MessageDescriptor,
+    data: &[u8],
+    options: WriteOptions,
+    to: &mut Vec<u8>,
+) -> Result<(), NotJson> {
     JsonWriter { options, depth: 0 }.message(message, data, to)
 }
 
 /// Appends one field of the encoded protobuf message `data` as JSON, or the field's default if it is absent.
-pub(super) fn write_field(field: &FieldDescriptor, data: &[u8], options: WriteOptions, to: &mut Vec<u8>) -> Result<(), NotJson> {
+pub(super) fn write_field(
+    field: &FieldDescriptor,
+    data: &[u8],
+    options: WriteOptions,
+    to: &mut Vec<u8>,
+) -> Result<(), NotJson> {
     let mut writer = JsonWriter { options, depth: 0 };
     let fields = Fields::read(field.parent_message(), data, options.has_closed_enums)?;
     match fields.of(field.number()) {
@@ -73,16 +84,33 @@ struct Fields<'d> {
 }
 
 impl<'d> Fields<'d> {
-    fn read(message: &MessageDescriptor, data: &'d [u8], has_closed_enums: bool) -> Result<Self, Malformed> {
-        let mut fields = Self { data, places: Vec::with_capacity(PLACES_FIRST), choices: Vec::new() };
+    fn read(
+        message: &MessageDescriptor,
+        data: &'d [u8],
+        has_closed_enums: bool,
+    ) -> Result<Self, Malformed> {
+        let mut fields = Self {
+            data,
+            places: Vec::with_capacity(PLACES_FIRST),
+            choices: Vec::new(),
+        };
         let has_choices = message.oneofs().len() > 0;
         let (mut rest, mut last, mut is_sorted) = (data, 0, true);
         loop {
             let place = u32::try_from(data.len() - rest.len()).map_err(|_| Malformed)?;
-            let Some((number, value)) = next_field(&mut rest)? else { break };
+            let Some((number, value)) = next_field(&mut rest)? else {
+                break;
+            };
             let is_unknown = match value {
-                WireValue::Group(_) => !message.get_field(number).is_some_and(|field| field.is_group()),
-                _ => has_closed_enums && message.get_field(number).is_some_and(|field| is_unknown_value(&field.kind(), value)),
+                WireValue::Group(_) => !message
+                    .get_field(number)
+                    .is_some_and(|field| field.is_group()),
+                _ => {
+                    has_closed_enums
+                        && message
+                            .get_field(number)
+                            .is_some_and(|field| is_unknown_value(&field.kind(), value))
+                }
             };
             if is_unknown {
                 continue;
@@ -90,9 +118,19 @@ impl<'d> Fields<'d> {
             if number != last {
                 is_sorted &= number > last;
                 last = number;
-                let choice = if has_choices { message.get_field(number).and_then(|field| field.containing_oneof()) } else { None };
+                let choice = if has_choices {
+                    message
+                        .get_field(number)
+                        .and_then(|field| field.containing_oneof())
+                } else {
+                    None
+                };
                 if let Some(choice) = choice.filter(|choice| !choice.is_synthetic()) {
-                    match fields.choices.iter_mut().find(|(known, _)| *known == choice) {
+                    match fields
+                        .choices
+                        .iter_mut()
+                        .find(|(known, _)| *known == choice)
+                    {
                         Some((_, chosen)) => *chosen = number,
                         None => fields.choices.push((choice, number)),
                     }
@@ -115,7 +153,9 @@ impl<'d> Fields<'d> {
 
     fn value(&self, place: (u32, u32)) -> Result<WireValue<'d>, Malformed> {
         let mut rest = self.data.get(place.1 as usize..).ok_or(Malformed)?;
-        next_field(&mut rest)?.map(|(_, value)| value).ok_or(Malformed)
+        next_field(&mut rest)?
+            .map(|(_, value)| value)
+            .ok_or(Malformed)
     }
 
     /// Concatenates the parts of a message field that occurs several times, which is how protobuf merges them.
@@ -131,13 +171,21 @@ impl<'d> Fields<'d> {
     }
 
     fn is_chosen(&self, field: &FieldDescriptor) -> bool {
-        let Some(choice) = field.containing_oneof() else { return true };
-        self.choices.iter().all(|(known, chosen)| *known != choice || *chosen == field.number())
+        let Some(choice) = field.containing_oneof() else {
+            return true;
+        };
+        self.choices
+            .iter()
+            .all(|(known, chosen)| *known != choice || *chosen == field.number())
     }
 }
 
 fn bytes(value: WireValue<'_>) -> Result<&[u8], Malformed> {
-    if let WireValue::Bytes(bytes) | WireValue::Group(bytes) = value { Ok(bytes) } else { Err(Malformed) }
+    if let WireValue::Bytes(bytes) | WireValue::Group(bytes) = value {
+        Ok(bytes)
+    } else {
+        Err(Malformed)
+    }
 }
 
 /// Whether `kind` is a closed enum that does not declare `value`. Protobuf treats such a value as an unknown field.
@@ -155,7 +203,12 @@ struct JsonWriter {
 }
 
 impl JsonWriter {
-    fn message(&mut self, message: &MessageDescriptor, data: &[u8], to: &mut Vec<u8>) -> Result<(), NotJson> {
+    fn message(
+        &mut self,
+        message: &MessageDescriptor,
+        data: &[u8],
+        to: &mut Vec<u8>,
+    ) -> Result<(), NotJson> {
         if self.depth == DEPTH_MAX {
             return Err(NotJson::TooDeep);
         }
@@ -176,7 +229,8 @@ impl JsonWriter {
                 }
             }
             Some(WellKnown::Text) => {
-                let decoded = DynamicMessage::decode(message.clone(), data).map_err(|_| NotJson::Malformed)?;
+                let decoded = DynamicMessage::decode(message.clone(), data)
+                    .map_err(|_| NotJson::Malformed)?;
                 if !has_valid_nanos(&decoded) {
                     return Err(NotJson::Value);
                 }
@@ -188,11 +242,21 @@ impl JsonWriter {
     }
 
     fn check_length(&self, written: &[u8]) -> Result<(), NotJson> {
-        if written.len() > self.options.length_max { Err(NotJson::TooLong) } else { Ok(()) }
+        if written.len() > self.options.length_max {
+            Err(NotJson::TooLong)
+        } else {
+            Ok(())
+        }
     }
 
     /// Appends a message as a JSON object. If the message is the content of an `Any`, `kind` is written first, as `@type`.
-    fn object(&mut self, message: &MessageDescriptor, data: &[u8], kind: Option<&str>, to: &mut Vec<u8>) -> Result<(), NotJson> {
+    fn object(
+        &mut self,
+        message: &MessageDescriptor,
+        data: &[u8],
+        kind: Option<&str>,
+        to: &mut Vec<u8>,
+    ) -> Result<(), NotJson> {
         let fields = Fields::read(message, data, self.options.has_closed_enums)?;
         to.push(b'{');
         if let Some(kind) = kind {
@@ -215,7 +279,13 @@ impl JsonWriter {
     }
 
     /// Appends a protobuf field as a member of a JSON object, unless it has no value to show.
-    fn member(&mut self, field: &FieldDescriptor, fields: &Fields<'_>, places: &[(u32, u32)], to: &mut Vec<u8>) -> Result<(), NotJson> {
+    fn member(
+        &mut self,
+        field: &FieldDescriptor,
+        fields: &Fields<'_>,
+        places: &[(u32, u32)],
+        to: &mut Vec<u8>,
+    ) -> Result<(), NotJson> {
         if !fields.is_chosen(field) {
             return Ok(());
         }
@@ -223,7 +293,14 @@ impl JsonWriter {
         if to.last() != Some(&b'{') {
             to.push(b',');
         }
-        quoted(if self.options.proto_names { field.name() } else { field.json_name() }, to);
+        quoted(
+            if self.options.proto_names {
+                field.name()
+            } else {
+                field.json_name()
+            },
+            to,
+        );
         to.push(b':');
         let begin = to.len();
         if !places.is_empty() {
@@ -231,14 +308,23 @@ impl JsonWriter {
         } else if !has_presence(field) {
             self.default(field, to);
         }
-        let is_shown = to.len() > begin && (self.options.print_defaults || has_presence(field) || !is_default(field, &to[begin..]));
+        let is_shown = to.len() > begin
+            && (self.options.print_defaults
+                || has_presence(field)
+                || !is_default(field, &to[begin..]));
         if !is_shown {
             to.truncate(before);
         }
         Ok(())
     }
 
-    fn field(&mut self, field: &FieldDescriptor, fields: &Fields<'_>, places: &[(u32, u32)], to: &mut Vec<u8>) -> Result<(), NotJson> {
+    fn field(
+        &mut self,
+        field: &FieldDescriptor,
+        fields: &Fields<'_>,
+        places: &[(u32, u32)],
+        to: &mut Vec<u8>,
+    ) -> Result<(), NotJson> {
         let kind = field.kind();
         if field.cardinality() == Cardinality::Repeated {
             if let Kind::Message(entry) = &kind
@@ -278,7 +364,13 @@ impl JsonWriter {
         }
     }
 
-    fn map(&mut self, entry: &MessageDescriptor, fields: &Fields<'_>, places: &[(u32, u32)], to: &mut Vec<u8>) -> Result<(), NotJson> {
+    fn map(
+        &mut self,
+        entry: &MessageDescriptor,
+        fields: &Fields<'_>,
+        places: &[(u32, u32)],
+        to: &mut Vec<u8>,
+    ) -> Result<(), NotJson> {
         let (key, value) = (entry.map_entry_key_field(), entry.map_entry_value_field());
         let mut keys = Vec::with_capacity(places.len());
         to.push(b'{');
@@ -342,10 +434,16 @@ impl JsonWriter {
             to.extend_from_slice(b"{}");
             return Ok(());
         }
-        let message = url.rsplit('/').next().and_then(|name| pool.get_message_by_name(name));
-        if let Some(message) =
-            message.as_ref().filter(|message| matches!(WellKnown::of(message.full_name()), None | Some(WellKnown::Empty)))
-        {
+        let message = url
+            .rsplit('/')
+            .next()
+            .and_then(|name| pool.get_message_by_name(name));
+        if let Some(message) = message.as_ref().filter(|message| {
+            matches!(
+                WellKnown::of(message.full_name()),
+                None | Some(WellKnown::Empty)
+            )
+        }) {
             return self.object(message, content, Some(url), to);
         }
         to.extend_from_slice(b"{\"@type\":");
@@ -416,9 +514,13 @@ impl JsonWriter {
         }
         match last {
             Some((1, _)) => to.extend_from_slice(b"null"),
-            Some((2, WireValue::Fixed64(bits))) if f64::from_bits(bits).is_finite() => float(f64::from_bits(bits), None, to),
+            Some((2, WireValue::Fixed64(bits))) if f64::from_bits(bits).is_finite() => {
+                float(f64::from_bits(bits), None, to)
+            }
             Some((3, value)) => quoted(text(value)?, to),
-            Some((4, WireValue::Varint(value))) => to.extend_from_slice(if value == 0 { b"false" } else { b"true" }),
+            Some((4, WireValue::Varint(value))) => {
+                to.extend_from_slice(if value == 0 { b"false" } else { b"true" })
+            }
             Some((5, value)) => self.structure(bytes(value)?, to)?,
             Some((6, value)) => self.list_value(bytes(value)?, to)?,
             _ => return Err(NotJson::Value),
@@ -429,10 +531,20 @@ impl JsonWriter {
 
 /// Whether the fraction of a `Timestamp` or a `Duration` is one that their definitions allow. Another would be written as a different time.
 fn has_valid_nanos(time: &DynamicMessage) -> bool {
-    let seconds = time.get_field_by_name("seconds").and_then(|value| value.as_i64());
-    let nanos = time.get_field_by_name("nanos").and_then(|value| value.as_i32());
-    let Some((seconds, nanos)) = seconds.zip(nanos) else { return true };
-    let has_right_sign = if time.descriptor().name() == "Timestamp" { nanos >= 0 } else { seconds.signum() * i64::from(nanos) >= 0 };
+    let seconds = time
+        .get_field_by_name("seconds")
+        .and_then(|value| value.as_i64());
+    let nanos = time
+        .get_field_by_name("nanos")
+        .and_then(|value| value.as_i32());
+    let Some((seconds, nanos)) = seconds.zip(nanos) else {
+        return true;
+    };
+    let has_right_sign = if time.descriptor().name() == "Timestamp" {
+        nanos >= 0
+    } else {
+        seconds.signum() * i64::from(nanos) >= 0
+    };
     has_right_sign && nanos.unsigned_abs() < 1_000_000_000
 }
 
@@ -442,16 +554,24 @@ type KeyPlace = Range<usize>;
 /// Leaves only the last entry for each key of the object that is being written. In protobuf that one counts, whereas readers of JSON
 /// differ in which they take, or refuse the object.
 fn drop_replaced_entries(mut keys: Vec<KeyPlace>, to: &mut Vec<u8>) {
-    let Some(mut end) = keys.first().map(|key| key.start) else { return };
+    let Some(mut end) = keys.first().map(|key| key.start) else {
+        return;
+    };
     keys.sort_unstable_by_key(|key| (&to[key.clone()], key.start));
-    let pairs = keys.windows(2).filter(|pair| to[pair[0].clone()] == to[pair[1].clone()]);
+    let pairs = keys
+        .windows(2)
+        .filter(|pair| to[pair[0].clone()] == to[pair[1].clone()]);
     let mut replaced: Vec<usize> = pairs.map(|pair| pair[0].start).collect();
     if replaced.is_empty() {
         return;
     }
     replaced.sort_unstable();
     keys.sort_unstable_by_key(|key| key.start);
-    for (number, key) in keys.iter().enumerate().filter(|(_, key)| replaced.binary_search(&key.start).is_err()) {
+    for (number, key) in keys
+        .iter()
+        .enumerate()
+        .filter(|(_, key)| replaced.binary_search(&key.start).is_err())
+    {
         // An entry is moved with the comma after it. The last one has none, and is never replaced.
         let entry = key.start..keys.get(number + 1).map_or(to.len(), |next| next.start);
         to.copy_within(entry.clone(), end);
@@ -498,7 +618,9 @@ fn base64(data: &[u8], to: &mut Vec<u8>) {
     to.push(b'"');
     let begin = to.len();
     to.resize(begin + data.len().div_ceil(3) * 4, 0);
-    BASE64_STANDARD.encode_slice(data, &mut to[begin..]).expect("there are four digits for three bytes");
+    BASE64_STANDARD
+        .encode_slice(data, &mut to[begin..])
+        .expect("there are four digits for three bytes");
     to.push(b'"');
 }
 
@@ -515,10 +637,18 @@ fn enumeration(values: &prost_reflect::EnumDescriptor, number: i32, to: &mut Vec
 fn float(value: f64, short: Option<f32>, to: &mut Vec<u8>) {
     /// 2^53, up to which an `f64` represents every integer exactly.
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
-    let is_whole = value.fract() == 0.0 && value.abs() < EXACT_MAX && !(value == 0.0 && value.is_sign_negative());
+    let is_whole = value.fract() == 0.0
+        && value.abs() < EXACT_MAX
+        && !(value == 0.0 && value.is_sign_negative());
     let written = match short {
         _ if value.is_nan() => return to.extend_from_slice(b"\"NaN\""),
-        _ if value.is_infinite() => return to.extend_from_slice(if value > 0.0 { b"\"Infinity\"" } else { b"\"-Infinity\"" }),
+        _ if value.is_infinite() => {
+            return to.extend_from_slice(if value > 0.0 {
+                b"\"Infinity\""
+            } else {
+                b"\"-Infinity\""
+            });
+        }
         _ if is_whole => serde_json::to_writer(to, &(value as i64)),
         Some(short) => serde_json::to_writer(to, &short),
         None => serde_json::to_writer(to, &value),
@@ -532,13 +662,19 @@ fn scalar(kind: &Kind, value: WireValue<'_>, to: &mut Vec<u8>) -> Result<(), Not
     match (kind, value) {
         (Kind::String, value) => quoted(text(value)?, to),
         (Kind::Bytes, value) => base64(bytes(value)?, to),
-        (Kind::Bool, WireValue::Varint(value)) => to.extend_from_slice(if value == 0 { b"false" } else { b"true" }),
+        (Kind::Bool, WireValue::Varint(value)) => {
+            to.extend_from_slice(if value == 0 { b"false" } else { b"true" })
+        }
         (Kind::Enum(values), WireValue::Varint(value)) => enumeration(values, value as i32, to),
         (Kind::Double, WireValue::Fixed64(bits)) => float(f64::from_bits(bits), None, to),
-        (Kind::Float, WireValue::Fixed32(bits)) => float(f32::from_bits(bits).into(), Some(f32::from_bits(bits)), to),
+        (Kind::Float, WireValue::Fixed32(bits)) => {
+            float(f32::from_bits(bits).into(), Some(f32::from_bits(bits)), to)
+        }
         (Kind::Int32, WireValue::Varint(value)) => number(value as i32, to),
         (Kind::Uint32, WireValue::Varint(value)) => number(value as u32, to),
-        (Kind::Sint32, WireValue::Varint(value)) => number(unzigzag(u64::from(value as u32)) as i32, to),
+        (Kind::Sint32, WireValue::Varint(value)) => {
+            number(unzigzag(u64::from(value as u32)) as i32, to)
+        }
         (Kind::Fixed32, WireValue::Fixed32(value)) => number(value, to),
         (Kind::Sfixed32, WireValue::Fixed32(value)) => number(value as i32, to),
         (Kind::Int64, WireValue::Varint(value)) => long(value as i64, to),

@@ -49,8 +49,11 @@ impl MessageCoding {
             Self::Gzip => read_within(MultiGzDecoder::new(source), max),
             Self::Deflate => read_within(ZlibDecoder::new(source), max),
             Self::Zstd => {
-                let mut decoder = zstd::Decoder::with_buffer(source).map_err(|_| FrameError::Damaged)?;
-                decoder.window_log_max(ZSTD_WINDOW_LOG_MAX).map_err(|_| FrameError::Damaged)?;
+                let mut decoder =
+                    zstd::Decoder::with_buffer(source).map_err(|_| FrameError::Damaged)?;
+                decoder
+                    .window_log_max(ZSTD_WINDOW_LOG_MAX)
+                    .map_err(|_| FrameError::Damaged)?;
                 read_within(decoder, max)
             }
             Self::Brotli if source[0] == BROTLI_LARGE_WINDOW => Err(FrameError::Damaged),
@@ -61,8 +64,15 @@ impl MessageCoding {
 
 fn read_within(decoder: impl Read, max: usize) -> Result<Bytes, FrameError> {
     let mut message = Vec::new();
-    decoder.take((max as u64).saturating_add(1)).read_to_end(&mut message).map_err(|_| FrameError::Damaged)?;
-    if message.len() > max { Err(FrameError::TooLarge) } else { Ok(message.into()) }
+    decoder
+        .take((max as u64).saturating_add(1))
+        .read_to_end(&mut message)
+        .map_err(|_| FrameError::Damaged)?;
+    if message.len() > max {
+        Err(FrameError::TooLarge)
+    } else {
+        Ok(message.into())
+    }
 }
 
 #[cfg(test)]
@@ -77,11 +87,15 @@ mod tests {
         let mut encoder: Box<dyn Read> = match name {
             "gzip" => Box::new(GzEncoder::new(message, Compression::fast())),
             "deflate" => Box::new(ZlibEncoder::new(message, Compression::fast())),
-            "zstd" => Box::new(zstd::stream::read::Encoder::new(message, 1).expect("the level is one")),
+            "zstd" => {
+                Box::new(zstd::stream::read::Encoder::new(message, 1).expect("the level is one"))
+            }
             _ => Box::new(brotli::CompressorReader::new(message, 4096, 1, 22)),
         };
         let mut packed = Vec::new();
-        encoder.read_to_end(&mut packed).expect("memory can be read");
+        encoder
+            .read_to_end(&mut packed)
+            .expect("memory can be read");
         packed.into()
     }
 
@@ -89,10 +103,25 @@ mod tests {
     fn a_message_is_unpacked_up_to_its_bound_and_only_if_it_is_whole() {
         let message = b"order ".repeat(1000);
         for name in ["gzip", "deflate", "zstd", "br"] {
-            let (coding, packed) = (MessageCoding::named(name.as_bytes()).expect("the coding is known"), packed(name, &message));
-            assert_eq!(coding.unpack(packed.clone(), 6000).as_deref(), Ok(&*message), "{name}");
-            assert_eq!(coding.unpack(packed.clone(), 5999), Err(FrameError::TooLarge), "{name}");
-            assert_eq!(coding.unpack(packed.slice(..packed.len() / 2), 6000), Err(FrameError::Damaged), "{name}");
+            let (coding, packed) = (
+                MessageCoding::named(name.as_bytes()).expect("the coding is known"),
+                packed(name, &message),
+            );
+            assert_eq!(
+                coding.unpack(packed.clone(), 6000).as_deref(),
+                Ok(&*message),
+                "{name}"
+            );
+            assert_eq!(
+                coding.unpack(packed.clone(), 5999),
+                Err(FrameError::TooLarge),
+                "{name}"
+            );
+            assert_eq!(
+                coding.unpack(packed.slice(..packed.len() / 2), 6000),
+                Err(FrameError::Damaged),
+                "{name}"
+            );
         }
         assert_eq!(MessageCoding::named(b"snappy"), None);
     }

@@ -49,25 +49,41 @@ struct Search<'a> {
 
 impl MethodTable {
     pub(super) fn add(&mut self, template: &PathTemplate, binding: Arc<Binding>) {
-        let entry = Entry { verb: template.verb.clone(), binding };
+        let entry = Entry {
+            verb: template.verb.clone(),
+            binding,
+        };
         let mut node = &mut self.root;
         self.verbs.extend(template.verb.clone());
         for (index, segment) in template.segments.iter().enumerate() {
             node = match segment {
                 TemplateSegment::Literal(text) => node.literals.entry(text.clone()).or_default(),
                 TemplateSegment::Any => node.any.get_or_insert_default(),
-                TemplateSegment::Rest => node.rest.entry(template.segments.len() - index - 1).or_default(),
+                TemplateSegment::Rest => node
+                    .rest
+                    .entry(template.segments.len() - index - 1)
+                    .or_default(),
             };
         }
         node.end.push(entry);
     }
 
     /// Returns the gRPC method binding that matches an HTTP request, and the segments of the path without a custom verb such as `:search`.
-    pub(super) fn find<'p>(&self, method: &Method, path: &'p str) -> Result<(&Arc<Binding>, Vec<&'p str>), NotFound> {
+    pub(super) fn find<'p>(
+        &self,
+        method: &Method,
+        path: &'p str,
+    ) -> Result<(&Arc<Binding>, Vec<&'p str>), NotFound> {
         let path = path.strip_prefix('/').unwrap_or(path);
-        let mut search = Search { method, verb: None, others: Vec::new() };
+        let mut search = Search {
+            method,
+            verb: None,
+            others: Vec::new(),
+        };
         let last = path.rfind('/').unwrap_or_default();
-        let splits = path[last..].match_indices(':').map(|(colon, _)| (&path[..last + colon], &path[last + colon + 1..]));
+        let splits = path[last..]
+            .match_indices(':')
+            .map(|(colon, _)| (&path[..last + colon], &path[last + colon + 1..]));
         for (path, verb) in splits.filter(|(_, verb)| self.verbs.contains(*verb)) {
             search.verb = Some(verb);
             let segments = segments(path);
@@ -90,7 +106,11 @@ impl MethodTable {
 }
 
 fn segments(path: &str) -> Vec<&str> {
-    if path.is_empty() { Vec::new() } else { path.split('/').collect() }
+    if path.is_empty() {
+        Vec::new()
+    } else {
+        path.split('/').collect()
+    }
 }
 
 impl Node {
@@ -98,26 +118,56 @@ impl Node {
         let below = match segments {
             [] => search.choose(&self.end),
             [first, others @ ..] => {
-                let literal = self.literals.get(*first).and_then(|node| node.find(others, search));
-                if first.is_empty() { literal } else { literal.or_else(|| self.any.as_ref()?.find(others, search)) }
+                let literal = self
+                    .literals
+                    .get(*first)
+                    .and_then(|node| node.find(others, search));
+                if first.is_empty() {
+                    literal
+                } else {
+                    literal.or_else(|| self.any.as_ref()?.find(others, search))
+                }
             }
         };
-        let after_rest = |(count, node): (&usize, &'t Self)| node.find(&segments[segments.len() - count..], search);
-        below.or_else(|| self.rest.range(..=segments.len()).rev().find_map(after_rest))
+        let after_rest = |(count, node): (&usize, &'t Self)| {
+            node.find(&segments[segments.len() - count..], search)
+        };
+        below.or_else(|| {
+            self.rest
+                .range(..=segments.len())
+                .rev()
+                .find_map(after_rest)
+        })
     }
 }
 
 impl Search<'_> {
     fn choose<'e>(&mut self, entries: &'e [Entry]) -> Option<&'e Arc<Binding>> {
-        let here = || entries.iter().filter(|entry| entry.verb.as_deref() == self.verb);
-        let serving = |wanted: &Method| here().find(|entry| entry.binding.http_method.as_ref().is_none_or(|method| method == wanted));
+        let here = || {
+            entries
+                .iter()
+                .filter(|entry| entry.verb.as_deref() == self.verb)
+        };
+        let serving = |wanted: &Method| {
+            here().find(|entry| {
+                entry
+                    .binding
+                    .http_method
+                    .as_ref()
+                    .is_none_or(|method| method == wanted)
+            })
+        };
         let found = match self.method {
             // Without a binding of its own, a response to HEAD is that to GET without its body.
-            &Method::HEAD => here().find(|entry| entry.binding.http_method == Some(Method::HEAD)).or_else(|| serving(&Method::GET)),
+            &Method::HEAD => here()
+                .find(|entry| entry.binding.http_method == Some(Method::HEAD))
+                .or_else(|| serving(&Method::GET)),
             method => serving(method),
         };
         if found.is_none() {
-            let others: Vec<_> = here().filter_map(|entry| entry.binding.http_method.clone()).collect();
+            let others: Vec<_> = here()
+                .filter_map(|entry| entry.binding.http_method.clone())
+                .collect();
             self.others.extend(others);
         }
         found.map(|entry| &entry.binding)

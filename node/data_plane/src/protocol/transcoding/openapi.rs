@@ -28,7 +28,11 @@ impl Transcoder {
     /// Lists the HTTP paths of all gRPC methods in file order. A method's default path is left out if it has others.
     pub fn paths(&self) -> Vec<MethodPath> {
         let path = |binding: &&Binding| MethodPath {
-            http_method: binding.http_method.as_ref().map_or("*", Method::as_str).to_string(),
+            http_method: binding
+                .http_method
+                .as_ref()
+                .map_or("*", Method::as_str)
+                .to_string(),
             path: binding.pattern.clone(),
             method: binding.method.full_name().to_string(),
         };
@@ -37,23 +41,47 @@ impl Transcoder {
 
     fn described(&self) -> Vec<&Binding> {
         let bindings = || self.bindings.iter().map(|binding| &**binding);
-        let has_own = |method: &str| bindings().any(|other| !other.is_implicit && other.method.full_name() == method);
-        bindings().filter(|binding| !binding.is_implicit || !has_own(binding.method.full_name())).collect()
+        let has_own = |method: &str| {
+            bindings().any(|other| !other.is_implicit && other.method.full_name() == method)
+        };
+        bindings()
+            .filter(|binding| !binding.is_implicit || !has_own(binding.method.full_name()))
+            .collect()
     }
 
     /// An OpenAPI document of version 3.0.
     pub fn openapi(&self, title: &str) -> Value {
-        let mut schemas = Schemas { proto_names: self.options.write.proto_names, found: BTreeMap::new() };
+        let mut schemas = Schemas {
+            proto_names: self.options.write.proto_names,
+            found: BTreeMap::new(),
+        };
         let mut paths = BTreeMap::<String, Map<String, Value>>::new();
         for (number, binding) in self.described().into_iter().enumerate() {
-            let method = binding.http_method.as_ref().unwrap_or(&Method::POST).as_str().to_ascii_lowercase();
+            let method = binding
+                .http_method
+                .as_ref()
+                .unwrap_or(&Method::POST)
+                .as_str()
+                .to_ascii_lowercase();
             // The format knows no others.
-            if ["get", "put", "post", "delete", "options", "head", "patch", "trace"].contains(&&*method) {
+            if [
+                "get", "put", "post", "delete", "options", "head", "patch", "trace",
+            ]
+            .contains(&&*method)
+            {
                 let operation = operation(binding, number, &mut schemas);
-                paths.entry(openapi_path(binding)).or_default().entry(method).or_insert(operation);
+                paths
+                    .entry(openapi_path(binding))
+                    .or_default()
+                    .entry(method)
+                    .or_insert(operation);
             }
         }
-        if let Some(status) = self.bindings.first().and_then(|binding| binding.method.parent_pool().get_message_by_name(STATUS)) {
+        if let Some(status) = self
+            .bindings
+            .first()
+            .and_then(|binding| binding.method.parent_pool().get_message_by_name(STATUS))
+        {
             schemas.message(&status);
         }
         json!({
@@ -69,7 +97,11 @@ impl Transcoder {
 fn openapi_path(binding: &Binding) -> String {
     let mut path = String::new();
     for (index, part) in binding.pattern.split('{').enumerate() {
-        let variable = if index > 0 { part.split_once('}') } else { None };
+        let variable = if index > 0 {
+            part.split_once('}')
+        } else {
+            None
+        };
         match variable {
             Some((variable, rest)) => {
                 let name = variable.split('=').next().unwrap_or_default();
@@ -86,7 +118,12 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
     let input = method.input();
     let mut parameters = Vec::new();
     for (capture, field) in &binding.captures {
-        parameters.push(json!({ "name": capture.field, "in": "path", "required": true, "schema": schemas.field(field.last()) }));
+        parameters.push(json!({
+            "name": capture.field,
+            "in": "path",
+            "required": true,
+            "schema": schemas.field(field.last()),
+        }));
     }
     let body = match &binding.body {
         BoundBody::None => None,
@@ -95,7 +132,10 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
     };
     if !matches!(binding.body, BoundBody::Message) {
         let is_elsewhere = |path: &str, field: &FieldDescriptor| {
-            binding.captures.iter().any(|(capture, _)| capture.field == path)
+            binding
+                .captures
+                .iter()
+                .any(|(capture, _)| capture.field == path)
                 || matches!(&binding.body, BoundBody::Field(body) if body == field)
         };
         schemas.parameters(&input, "", PARAMETER_DEPTH, &is_elsewhere, &mut parameters);
@@ -129,7 +169,11 @@ fn operation(binding: &Binding, number: usize, schemas: &mut Schemas) -> Value {
         operation["description"] = text.into();
     }
     if let Some(schema) = body {
-        let content = if binding.is_request_raw() { json!({ "*/*": {} }) } else { json!({ "application/json": { "schema": schema } }) };
+        let content = if binding.is_request_raw() {
+            json!({ "*/*": {} })
+        } else {
+            json!({ "application/json": { "schema": schema } })
+        };
         operation["requestBody"] = json!({ "content": content });
     }
     operation
@@ -141,9 +185,19 @@ fn reference(name: &str) -> Value {
 
 /// Returns the comment above a definition in a `.proto` file, if the file's descriptor has source information.
 fn comment(file: &FileDescriptor, path: &[i32]) -> Option<String> {
-    let locations = &file.file_descriptor_proto().source_code_info.as_ref()?.location;
-    let text = locations.iter().find(|location| location.path == path)?.leading_comments.as_ref()?;
-    Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_string)
+    let locations = &file
+        .file_descriptor_proto()
+        .source_code_info
+        .as_ref()?
+        .location;
+    let text = locations
+        .iter()
+        .find(|location| location.path == path)?
+        .leading_comments
+        .as_ref()?;
+    Some(text.trim())
+        .filter(|text| !text.is_empty())
+        .map(str::to_string)
 }
 
 /// The OpenAPI schemas of protobuf messages and enums, by their full names.
@@ -159,13 +213,23 @@ impl Schemas {
                 self.message(message);
                 reference(message.full_name())
             }
-            (Some(WellKnown::Text), "Timestamp") => json!({ "type": "string", "format": "date-time" }),
-            (Some(WellKnown::Text), _) => json!({ "type": "string" }),
-            (Some(WellKnown::Wrapper), _) => message.get_field(1).map_or_else(|| json!({}), |value| self.field(&value)),
-            (Some(WellKnown::Any), _) => {
-                json!({ "type": "object", "properties": { "@type": { "type": "string" } }, "additionalProperties": true })
+            (Some(WellKnown::Text), "Timestamp") => {
+                json!({ "type": "string", "format": "date-time" })
             }
-            (Some(WellKnown::Struct), _) => json!({ "type": "object", "additionalProperties": true }),
+            (Some(WellKnown::Text), _) => json!({ "type": "string" }),
+            (Some(WellKnown::Wrapper), _) => message
+                .get_field(1)
+                .map_or_else(|| json!({}), |value| self.field(&value)),
+            (Some(WellKnown::Any), _) => {
+                json!({
+                    "type": "object",
+                    "properties": { "@type": { "type": "string" } },
+                    "additionalProperties": true,
+                })
+            }
+            (Some(WellKnown::Struct), _) => {
+                json!({ "type": "object", "additionalProperties": true })
+            }
             (Some(WellKnown::List), _) => json!({ "type": "array", "items": {} }),
             (Some(WellKnown::Value), _) => json!({}),
         }
@@ -176,7 +240,8 @@ impl Schemas {
             return;
         }
         // Before its fields, which may refer to it.
-        self.found.insert(message.full_name().to_string(), Value::Null);
+        self.found
+            .insert(message.full_name().to_string(), Value::Null);
         let mut properties = Map::new();
         for field in message.fields() {
             let mut schema = self.field(&field);
@@ -196,7 +261,11 @@ impl Schemas {
     }
 
     fn name<'f>(&self, field: &'f FieldDescriptor) -> &'f str {
-        if self.proto_names { field.name() } else { field.json_name() }
+        if self.proto_names {
+            field.name()
+        } else {
+            field.json_name()
+        }
     }
 
     fn field(&mut self, field: &FieldDescriptor) -> Value {
@@ -206,7 +275,11 @@ impl Schemas {
             return json!({ "type": "object", "additionalProperties": value });
         }
         let schema = self.kind(&kind);
-        if field.is_list() { json!({ "type": "array", "items": schema }) } else { schema }
+        if field.is_list() {
+            json!({ "type": "array", "items": schema })
+        } else {
+            schema
+        }
     }
 
     fn kind(&mut self, kind: &Kind) -> Value {
@@ -218,10 +291,14 @@ impl Schemas {
             Kind::Bytes => json!({ "type": "string", "format": "byte" }),
             Kind::Double => json!({ "type": "number", "format": "double" }),
             Kind::Float => json!({ "type": "number", "format": "float" }),
-            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => json!({ "type": "integer", "format": "int32" }),
+            Kind::Int32 | Kind::Sint32 | Kind::Sfixed32 => {
+                json!({ "type": "integer", "format": "int32" })
+            }
             Kind::Uint32 | Kind::Fixed32 => json!({ "type": "integer", "minimum": 0 }),
             // JSON has them as text.
-            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => json!({ "type": "string", "format": "int64" }),
+            Kind::Int64 | Kind::Sint64 | Kind::Sfixed64 => {
+                json!({ "type": "string", "format": "int64" })
+            }
             Kind::Uint64 | Kind::Fixed64 => json!({ "type": "string", "format": "uint64" }),
         }
     }
@@ -230,8 +307,13 @@ impl Schemas {
         if values.full_name() == "google.protobuf.NullValue" {
             return json!({ "nullable": true, "type": "string" });
         }
-        let names: Vec<_> = values.values().map(|value| value.name().to_string()).collect();
-        self.found.entry(values.full_name().to_string()).or_insert_with(|| json!({ "type": "string", "enum": names }));
+        let names: Vec<_> = values
+            .values()
+            .map(|value| value.name().to_string())
+            .collect();
+        self.found
+            .entry(values.full_name().to_string())
+            .or_insert_with(|| json!({ "type": "string", "enum": names }));
         reference(values.full_name())
     }
 
@@ -245,12 +327,20 @@ impl Schemas {
         to: &mut Vec<Value>,
     ) {
         for field in message.fields().filter(|field| !field.is_map()) {
-            let (in_file, shown) = (format!("{prefix}{}", field.name()), format!("{prefix}{}", self.name(&field)));
+            let (in_file, shown) = (
+                format!("{prefix}{}", field.name()),
+                format!("{prefix}{}", self.name(&field)),
+            );
             if is_elsewhere(&in_file, &field) {
                 continue;
             }
             match field.kind() {
-                Kind::Message(inner) if !matches!(WellKnown::of(inner.full_name()), Some(WellKnown::Text | WellKnown::Wrapper)) => {
+                Kind::Message(inner)
+                    if !matches!(
+                        WellKnown::of(inner.full_name()),
+                        Some(WellKnown::Text | WellKnown::Wrapper)
+                    ) =>
+                {
                     if depth > 1 && !field.is_list() && WellKnown::of(inner.full_name()).is_none() {
                         self.parameters(&inner, &format!("{shown}."), depth - 1, is_elsewhere, to);
                     }

@@ -42,8 +42,14 @@ enum SegmentPlace {
 
 impl PathTemplate {
     pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
-        let path = text.strip_prefix('/').ok_or("it does not begin with a slash")?;
-        let mut template = Self { segments: Vec::new(), verb: None, captures: Vec::new() };
+        let path = text
+            .strip_prefix('/')
+            .ok_or("it does not begin with a slash")?;
+        let mut template = Self {
+            segments: Vec::new(),
+            verb: None,
+            captures: Vec::new(),
+        };
         // A colon within braces belongs to no verb.
         let last = path.rfind(['/', '}']).unwrap_or_default();
         let (path, verb) = match path[last..].find(':') {
@@ -61,7 +67,8 @@ impl PathTemplate {
         loop {
             rest = match rest.strip_prefix('{') {
                 Some(variable) => {
-                    let (variable, rest) = variable.split_once('}').ok_or("a brace is not closed")?;
+                    let (variable, rest) =
+                        variable.split_once('}').ok_or("a brace is not closed")?;
                     template.add_variable(variable)?;
                     rest
                 }
@@ -81,7 +88,12 @@ impl PathTemplate {
 
     fn add_variable(&mut self, variable: &str) -> Result<(), &'static str> {
         let (field, segments) = variable.split_once('=').unwrap_or((variable, "*"));
-        let is_name = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        let is_name = |name: &str| {
+            !name.is_empty()
+                && name
+                    .bytes()
+                    .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
+        };
         if !field.split('.').all(is_name) {
             return Err("a variable does not name a field");
         }
@@ -92,7 +104,9 @@ impl PathTemplate {
             end: first,
             is_single: !segments.contains('/') && segments != "**",
         });
-        segments.split('/').try_for_each(|segment| self.add_segment(segment))?;
+        segments
+            .split('/')
+            .try_for_each(|segment| self.add_segment(segment))?;
         let end = self.end();
         if let Some(capture) = self.captures.last_mut() {
             capture.end = end;
@@ -102,14 +116,22 @@ impl PathTemplate {
 
     /// Returns the position after the template segments that have been parsed so far.
     fn end(&self) -> SegmentPlace {
-        if self.segments.contains(&TemplateSegment::Rest) { SegmentPlace::BeforeLast(0) } else { SegmentPlace::After(self.segments.len()) }
+        if self.segments.contains(&TemplateSegment::Rest) {
+            SegmentPlace::BeforeLast(0)
+        } else {
+            SegmentPlace::After(self.segments.len())
+        }
     }
 
     fn add_segment(&mut self, segment: &str) -> Result<(), &'static str> {
         if segment == "**" && self.segments.contains(&TemplateSegment::Rest) {
             return Err("it has `**` twice");
         }
-        for place in self.captures.iter_mut().flat_map(|capture| [&mut capture.first, &mut capture.end]) {
+        for place in self
+            .captures
+            .iter_mut()
+            .flat_map(|capture| [&mut capture.first, &mut capture.end])
+        {
             if let SegmentPlace::BeforeLast(count) = place {
                 *count += 1;
             }
@@ -118,7 +140,9 @@ impl PathTemplate {
             "" => return Err("it has an empty segment"),
             "*" => TemplateSegment::Any,
             "**" => TemplateSegment::Rest,
-            literal if literal.contains(['*', '{', '}', '=']) => return Err("a wildcard must be a whole segment"),
+            literal if literal.contains(['*', '{', '}', '=']) => {
+                return Err("a wildcard must be a whole segment");
+            }
             literal => TemplateSegment::Literal(literal.to_string()),
         });
         Ok(())
@@ -129,15 +153,35 @@ impl TemplateCapture {
     /// Returns the percent-decoded value of this template variable, from the segments of a request's path. `None` if it is not UTF-8.
     pub(super) fn value(&self, segments: &[&str]) -> Option<String> {
         let captured = segments.get(self.range(segments)?)?;
-        percent_decoded(&captured.join("/"), if self.is_single { Escapes::All } else { Escapes::ButSlashes })
+        percent_decoded(
+            &captured.join("/"),
+            if self.is_single {
+                Escapes::All
+            } else {
+                Escapes::ButSlashes
+            },
+        )
     }
 
     /// Returns `path` with this capture's segments replaced by the escaped `value`. `segments` are those of `path` without its verb.
     pub(super) fn replaced(&self, path: &str, segments: &[&str], value: &str) -> Option<String> {
-        let escaped = value.split('/').map(percent::encode).collect::<Vec<_>>().join(if self.is_single { "%2F" } else { "/" });
+        let escaped = value
+            .split('/')
+            .map(percent::encode)
+            .collect::<Vec<_>>()
+            .join(if self.is_single { "%2F" } else { "/" });
         let range = self.range(segments)?;
         let verb = path.get(1 + segments.join("/").len()..)?;
-        Some(format!("/{}{verb}", [segments.get(..range.start)?, &[&escaped], segments.get(range.end..)?].concat().join("/")))
+        Some(format!(
+            "/{}{verb}",
+            [
+                segments.get(..range.start)?,
+                &[&escaped],
+                segments.get(range.end..)?
+            ]
+            .concat()
+            .join("/")
+        ))
     }
 
     fn range(&self, segments: &[&str]) -> Option<std::ops::Range<usize>> {
@@ -164,7 +208,12 @@ pub(super) fn percent_decoded(text: &str, escapes: Escapes) -> Option<String> {
     let decoded = match escapes {
         Escapes::All => percent::decode(text.as_bytes()).into_owned(),
         // Escaped once more, so that they are left as they were written.
-        Escapes::ButSlashes => percent::decode(text.replace("%2F", "%252F").replace("%2f", "%252f").as_bytes()).into_owned(),
+        Escapes::ButSlashes => percent::decode(
+            text.replace("%2F", "%252F")
+                .replace("%2f", "%252f")
+                .as_bytes(),
+        )
+        .into_owned(),
         Escapes::Form => percent::decode_form(text).collect(),
     };
     String::from_utf8(decoded).ok()
@@ -180,27 +229,64 @@ mod tests {
     fn templates_are_read_as_their_grammar_says() {
         let literal = |text: &str| Literal(text.into());
         for (text, segments, verb, captures) in [
-            ("/v1/books", vec![literal("v1"), literal("books")], None, vec![]),
-            ("/v1/{id}", vec![literal("v1"), Any], None, vec![("id", After(1), After(2))]),
+            (
+                "/v1/books",
+                vec![literal("v1"), literal("books")],
+                None,
+                vec![],
+            ),
+            (
+                "/v1/{id}",
+                vec![literal("v1"), Any],
+                None,
+                vec![("id", After(1), After(2))],
+            ),
             (
                 "/v1/{a.b=shelves/*/books/*}:read",
-                vec![literal("v1"), literal("shelves"), Any, literal("books"), Any],
+                vec![
+                    literal("v1"),
+                    literal("shelves"),
+                    Any,
+                    literal("books"),
+                    Any,
+                ],
                 Some("read"),
                 vec![("a.b", After(1), After(5))],
             ),
-            ("/{name=files/**}", vec![literal("files"), Rest], None, vec![("name", After(0), BeforeLast(0))]),
-            ("/v1/*/{id}:x", vec![literal("v1"), Any, Any], Some("x"), vec![("id", After(2), After(3))]),
+            (
+                "/{name=files/**}",
+                vec![literal("files"), Rest],
+                None,
+                vec![("name", After(0), BeforeLast(0))],
+            ),
+            (
+                "/v1/*/{id}:x",
+                vec![literal("v1"), Any, Any],
+                Some("x"),
+                vec![("id", After(2), After(3))],
+            ),
             ("/**", vec![Rest], None, vec![]),
             (
                 "/{a=**}/x/{b}:c:d",
                 vec![Rest, literal("x"), Any],
                 Some("c:d"),
-                vec![("a", After(0), BeforeLast(2)), ("b", BeforeLast(1), BeforeLast(0))],
+                vec![
+                    ("a", After(0), BeforeLast(2)),
+                    ("b", BeforeLast(1), BeforeLast(0)),
+                ],
             ),
         ] {
             let template = PathTemplate::parse(text).unwrap_or_else(|why| panic!("{text}: {why}"));
-            assert_eq!((&template.segments, template.verb.as_deref()), (&segments, verb), "{text}");
-            let found: Vec<_> = template.captures.iter().map(|capture| (&*capture.field, capture.first, capture.end)).collect();
+            assert_eq!(
+                (&template.segments, template.verb.as_deref()),
+                (&segments, verb),
+                "{text}"
+            );
+            let found: Vec<_> = template
+                .captures
+                .iter()
+                .map(|capture| (&*capture.field, capture.first, capture.end))
+                .collect();
             assert_eq!(found, captures, "{text}");
         }
     }

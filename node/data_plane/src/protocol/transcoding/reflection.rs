@@ -12,8 +12,10 @@ use prost_reflect::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The paths of gRPC server reflection. Older services know only the second, which has the same messages.
-pub(crate) const REFLECTION_PATHS: [&str; 2] =
-    ["/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"];
+pub(crate) const REFLECTION_PATHS: [&str; 2] = [
+    "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
+    "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo",
+];
 
 /// The size limit of a gRPC server reflection response, in bytes.
 pub(crate) const ANSWER_MAX: usize = 16 << 20;
@@ -44,7 +46,11 @@ pub(crate) struct ReflectionDialogue {
 
 impl ReflectionDialogue {
     pub(crate) fn new(listed: &[String]) -> Self {
-        Self { files: BTreeMap::new(), rounds: 0, services: listed.to_vec() }
+        Self {
+            files: BTreeMap::new(),
+            rounds: 0,
+            services: listed.to_vec(),
+        }
     }
 
     /// Returns the body of the first server reflection call, which asks for the list of services.
@@ -54,30 +60,50 @@ impl ReflectionDialogue {
 
     /// Reads the responses to a server reflection call, and returns the body of the next call. `None` once all files are known. `Err` says
     /// what is missing.
-    pub(crate) fn answered(&mut self, answers: &[u8], coding: Option<MessageCoding>) -> Result<Option<Bytes>, String> {
+    pub(crate) fn answered(
+        &mut self,
+        answers: &[u8],
+        coding: Option<MessageCoding>,
+    ) -> Result<Option<Bytes>, String> {
         let mut reader = MessageReader::new(ANSWER_MAX).unpacking(coding);
         reader.push(answers);
         let (mut services, mut room) = (Vec::new(), ANSWER_MAX);
         while let Some(answer) = reader.next().map_err(unreadable)? {
-            room = room.checked_sub(answer.len()).ok_or("its answer is too long when decompressed")?;
-            self.read(&answer, &mut services).ok_or("its answer is not a grpc.reflection response")??;
+            room = room
+                .checked_sub(answer.len())
+                .ok_or("its answer is too long when decompressed")?;
+            self.read(&answer, &mut services)
+                .ok_or("its answer is not a grpc.reflection response")??;
         }
         self.rounds += 1;
         if self.rounds == 1 {
             if let Some(name) = self.services.iter().find(|name| !services.contains(name)) {
-                return Err(format!("`services` names `{name}`, which it does not serve; it serves {}", services.join(", ")));
+                return Err(format!(
+                    "`services` names `{name}`, which it does not serve; it serves {}",
+                    services.join(", ")
+                ));
             }
             if self.services.is_empty() {
-                self.services = services.into_iter().filter(|name| !name.starts_with(OWN_PACKAGE)).collect();
+                self.services = services
+                    .into_iter()
+                    .filter(|name| !name.starts_with(OWN_PACKAGE))
+                    .collect();
             }
             return if self.services.is_empty() {
                 Err("it has no services".to_string())
             } else {
-                Ok(Some(questions(self.services.iter().map(|name| (FILE_WITH_SYMBOL, &**name)))))
+                Ok(Some(questions(
+                    self.services.iter().map(|name| (FILE_WITH_SYMBOL, &**name)),
+                )))
             };
         }
-        let missing: BTreeSet<String> =
-            self.files.values().flat_map(|(_, imports)| imports).filter(|import| !self.files.contains_key(*import)).cloned().collect();
+        let missing: BTreeSet<String> = self
+            .files
+            .values()
+            .flat_map(|(_, imports)| imports)
+            .filter(|import| !self.files.contains_key(*import))
+            .cloned()
+            .collect();
         let mut asked = Vec::new();
         for name in &missing {
             match built_in_file(name) {
@@ -90,9 +116,16 @@ impl ReflectionDialogue {
             return Ok(None);
         }
         if self.rounds > ROUNDS_MAX {
-            return Err(format!("it does not send the import `{}`", missing.first().map_or("", |name| name)));
+            return Err(format!(
+                "it does not send the import `{}`",
+                missing.first().map_or("", |name| name)
+            ));
         }
-        if asked.is_empty() { self.answered(&[], None) } else { Ok(Some(questions(asked))) }
+        if asked.is_empty() {
+            self.answered(&[], None)
+        } else {
+            Ok(Some(questions(asked)))
+        }
     }
 
     /// An encoded `google.protobuf.FileDescriptorSet` of all files, with only the services that were asked for.
@@ -108,7 +141,11 @@ impl ReflectionDialogue {
         let package = text_of(file, FILE_PACKAGE);
         let is_wanted = |service: &[u8]| {
             let name = text_of(service, 1);
-            self.services.contains(&if package.is_empty() { name } else { format!("{package}.{name}") })
+            self.services.contains(&if package.is_empty() {
+                name
+            } else {
+                format!("{package}.{name}")
+            })
         };
         let (mut kept, mut rest) = (Vec::with_capacity(file.len()), file);
         loop {
@@ -126,7 +163,9 @@ impl ReflectionDialogue {
     fn read(&mut self, answer: &[u8], services: &mut Vec<String>) -> Option<Result<(), String>> {
         let mut rest = answer;
         while let Some((number, value)) = next_field(&mut rest).ok()? {
-            let WireValue::Bytes(mut content) = value else { continue };
+            let WireValue::Bytes(mut content) = value else {
+                continue;
+            };
             match number {
                 // Files.
                 4 => {
@@ -136,7 +175,9 @@ impl ReflectionDialogue {
                 }
                 // Services, each with its name.
                 6 => {
-                    while let Some((1, WireValue::Bytes(mut service))) = next_field(&mut content).ok()? {
+                    while let Some((1, WireValue::Bytes(mut service))) =
+                        next_field(&mut content).ok()?
+                    {
                         if let Some((1, WireValue::Bytes(name))) = next_field(&mut service).ok()? {
                             services.push(String::from_utf8(name.to_vec()).ok()?);
                         }
@@ -174,7 +215,13 @@ impl ReflectionDialogue {
 
 /// Returns the string field `number` of an encoded protobuf message. Empty if the field is absent.
 fn text_of(message: &[u8], number: u32) -> String {
-    String::from_utf8_lossy(last_part(message, number).ok().flatten().unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(
+        last_part(message, number)
+            .ok()
+            .flatten()
+            .unwrap_or_default(),
+    )
+    .into_owned()
 }
 
 fn questions<'a>(asked: impl IntoIterator<Item = (u32, &'a str)>) -> Bytes {
@@ -194,7 +241,9 @@ fn questions<'a>(asked: impl IntoIterator<Item = (u32, &'a str)>) -> Bytes {
 fn unreadable(error: FrameError) -> &'static str {
     match error {
         FrameError::TooLarge => "its answer has a message that is too long",
-        FrameError::Compressed => "its answer is compressed, and `grpc-encoding` names no known coding",
+        FrameError::Compressed => {
+            "its answer is compressed, and `grpc-encoding` names no known coding"
+        }
         FrameError::Damaged => "its answer cannot be decompressed",
         FrameError::Flags => "its answer is not a message",
     }

@@ -30,35 +30,65 @@ pub(crate) struct RequestStream {
 
 enum BodyForm {
     /// Each JSON value in the body becomes one gRPC message.
-    Json { call: GrpcCall, fields: UrlFields, values: JsonValues },
+    Json {
+        call: GrpcCall,
+        fields: UrlFields,
+        values: JsonValues,
+    },
     /// Each piece of the body is the data of a `google.api.HttpBody`.
-    Raw { call: GrpcCall, fields: UrlFields, content_type: Option<HeaderValue> },
+    Raw {
+        call: GrpcCall,
+        fields: UrlFields,
+        content_type: Option<HeaderValue>,
+    },
     /// The envelopes of the Connect protocol.
-    Connect { call: ConnectCall, messages: MessageReader },
+    Connect {
+        call: ConnectCall,
+        messages: MessageReader,
+    },
     /// The body consists of gRPC messages, which are passed on unchanged.
     Grpc(MessageLengths),
 }
 
 impl RequestStream {
     fn new(form: BodyForm) -> Self {
-        Self { form, unread: Bytes::new(), has_ended: false, count: 0 }
+        Self {
+            form,
+            unread: Bytes::new(),
+            has_ended: false,
+            count: 0,
+        }
     }
 
-    pub(super) fn of_call(call: GrpcCall, fields: UrlFields, content_type: Option<&HeaderValue>) -> Self {
+    pub(super) fn of_call(
+        call: GrpcCall,
+        fields: UrlFields,
+        content_type: Option<&HeaderValue>,
+    ) -> Self {
         if call.binding.is_request_raw() {
-            return Self::new(BodyForm::Raw { call, fields, content_type: content_type.cloned() });
+            return Self::new(BodyForm::Raw {
+                call,
+                fields,
+                content_type: content_type.cloned(),
+            });
         }
         let shape = match &call.binding.body {
             BoundBody::Field(field) => match field.kind() {
                 _ if field.is_list() => ValueShape::Array,
-                Kind::Message(message) if message.full_name() == "google.protobuf.ListValue" => ValueShape::Array,
+                Kind::Message(message) if message.full_name() == "google.protobuf.ListValue" => {
+                    ValueShape::Array
+                }
                 Kind::Message(message) => shape_of(&message),
                 _ => ValueShape::Any,
             },
             _ => shape_of(&call.binding.method.input()),
         };
         let values = JsonValues::new(shape, call.options.message_max);
-        Self::new(BodyForm::Json { call, fields, values })
+        Self::new(BodyForm::Json {
+            call,
+            fields,
+            values,
+        })
     }
 
     pub(super) fn of_envelopes(call: ConnectCall, messages: MessageReader) -> Self {
@@ -88,12 +118,18 @@ impl RequestStream {
     pub(crate) fn next(&mut self) -> Result<Option<Bytes>, CallRefusal> {
         if let BodyForm::Grpc(lengths) = &mut self.form {
             let data = std::mem::take(&mut self.unread);
-            return if lengths.are_within_bound(&data) { Ok((!data.is_empty()).then_some(data)) } else { Err(CallRefusal::TooLarge) };
+            return if lengths.are_within_bound(&data) {
+                Ok((!data.is_empty()).then_some(data))
+            } else {
+                Err(CallRefusal::TooLarge)
+            };
         }
         let (mut framed, mut read) = (Vec::new(), 0);
         while read + framed.len() < BATCH {
             let appended = self.append_next(&mut framed).map_err(|why| match why {
-                CallRefusal::Content(why) => CallRefusal::Content(format!("message {}: {why}", self.count + 1)),
+                CallRefusal::Content(why) => {
+                    CallRefusal::Content(format!("message {}: {why}", self.count + 1))
+                }
                 why => why,
             });
             let Some(length) = appended? else { break };
@@ -107,28 +143,51 @@ impl RequestStream {
     fn append_next(&mut self, to: &mut Vec<u8>) -> Result<Option<usize>, CallRefusal> {
         let has_none = self.has_ended && self.count == 0;
         match &mut self.form {
-            BodyForm::Json { call, fields, values } => {
+            BodyForm::Json {
+                call,
+                fields,
+                values,
+            } => {
                 if let Some(value) = values.next(&mut self.unread, self.has_ended)? {
-                    return call.append_message(value, fields, None, to).map(|()| Some(value.len()));
+                    return call
+                        .append_message(value, fields, None, to)
+                        .map(|()| Some(value.len()));
                 }
                 // Without a body, what the path and the query say is the one message.
                 let is_alone = has_none && values.is_blank() && !fields.encoded.is_empty();
-                is_alone.then(|| call.append_message(&[], fields, None, to).map(|()| 0)).transpose()
+                is_alone
+                    .then(|| call.append_message(&[], fields, None, to).map(|()| 0))
+                    .transpose()
             }
-            BodyForm::Raw { call, fields, content_type } => {
+            BodyForm::Raw {
+                call,
+                fields,
+                content_type,
+            } => {
                 if self.unread.is_empty() && !has_none {
                     return Ok(None);
                 }
-                let around = fields.encoded.len() + content_type.as_ref().map_or(0, HeaderValue::len) + PIECE_OVERHEAD;
-                let room = call.options.message_max.saturating_sub(around).clamp(1, BATCH);
+                let around = fields.encoded.len()
+                    + content_type.as_ref().map_or(0, HeaderValue::len)
+                    + PIECE_OVERHEAD;
+                let room = call
+                    .options
+                    .message_max
+                    .saturating_sub(around)
+                    .clamp(1, BATCH);
                 let piece = self.unread.split_to(room.min(self.unread.len()));
-                call.append_message(&piece, fields, content_type.as_ref(), to).map(|()| Some(piece.len()))
+                call.append_message(&piece, fields, content_type.as_ref(), to)
+                    .map(|()| Some(piece.len()))
             }
             BodyForm::Connect { call, messages } => {
                 messages.push(&std::mem::take(&mut self.unread));
                 match messages.next()? {
-                    Some(message) => call.append_message(&message, to).map(|()| Some(message.len())),
-                    None if self.has_ended && !messages.is_empty() => Err(ValueError::Incomplete.into()),
+                    Some(message) => call
+                        .append_message(&message, to)
+                        .map(|()| Some(message.len())),
+                    None if self.has_ended && !messages.is_empty() => {
+                        Err(ValueError::Incomplete.into())
+                    }
                     None => Ok(None),
                 }
             }
@@ -159,7 +218,10 @@ impl From<ValueError> for CallRefusal {
     fn from(error: ValueError) -> Self {
         match error {
             ValueError::TooLarge => Self::TooLarge,
-            ValueError::Unexpected(byte) => Self::Content(format!("`{}` is not expected before it", char::from(byte).escape_default())),
+            ValueError::Unexpected(byte) => Self::Content(format!(
+                "`{}` is not expected before it",
+                char::from(byte).escape_default()
+            )),
             ValueError::Incomplete => Self::Content("the body ends before it".to_string()),
         }
     }

@@ -37,7 +37,11 @@ pub(crate) struct GrpcStatus {
 
 impl GrpcStatus {
     pub(crate) fn new(code: u32, message: &str) -> Self {
-        Self { code, message: message.to_string(), details: Vec::new() }
+        Self {
+            code,
+            message: message.to_string(),
+            details: Vec::new(),
+        }
     }
 
     /// Adds details to the status, given as an encoded `google.rpc.Status`.
@@ -47,10 +51,19 @@ impl GrpcStatus {
 
     /// Encodes the status as gRPC trailers.
     pub(crate) fn to_trailers(&self) -> HeaderMap {
-        let escaped =
-            |byte: u8| if matches!(byte, b' '..=b'~') && byte != b'%' { char::from(byte).to_string() } else { format!("%{byte:02X}") };
-        let value = |text: String| HeaderValue::try_from(text).expect("printable ASCII is a header value");
-        let mut trailers = HeaderMap::from_iter([(CODE, self.code.into()), (MESSAGE, value(self.message.bytes().map(escaped).collect()))]);
+        let escaped = |byte: u8| {
+            if matches!(byte, b' '..=b'~') && byte != b'%' {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02X}")
+            }
+        };
+        let value =
+            |text: String| HeaderValue::try_from(text).expect("printable ASCII is a header value");
+        let mut trailers = HeaderMap::from_iter([
+            (CODE, self.code.into()),
+            (MESSAGE, value(self.message.bytes().map(escaped).collect())),
+        ]);
         if !self.details.is_empty() {
             trailers.insert(DETAILS, value(BASE64_STANDARD_NO_PAD.encode(&self.details)));
         }
@@ -61,11 +74,15 @@ impl GrpcStatus {
     pub(super) fn details(&self) -> Vec<(&str, &[u8])> {
         let (mut details, mut rest) = (Vec::new(), &*self.details);
         while let Ok(Some(field)) = next_field(&mut rest) {
-            let (DETAILS_FIELD, WireValue::Bytes(mut any)) = field else { continue };
+            let (DETAILS_FIELD, WireValue::Bytes(mut any)) = field else {
+                continue;
+            };
             let (mut url, mut content) = ("", &[][..]);
             while let Ok(Some(field)) = next_field(&mut any) {
                 match field {
-                    (1, WireValue::Bytes(text)) => url = std::str::from_utf8(text).unwrap_or_default(),
+                    (1, WireValue::Bytes(text)) => {
+                        url = std::str::from_utf8(text).unwrap_or_default()
+                    }
                     (2, WireValue::Bytes(value)) => content = value,
                     _ => {}
                 }
@@ -78,10 +95,21 @@ impl GrpcStatus {
     /// Takes the status out of trailers, or out of the head of a response without messages. `None` if there is none.
     pub(crate) fn take(headers: &mut HeaderMap) -> Option<Self> {
         let code = headers.remove(&CODE)?;
-        let mut take = |name| if headers.is_empty() { None } else { headers.remove(name) };
-        let message = take(MESSAGE).and_then(|message| percent_decoded(message.to_str().ok()?, Escapes::All));
+        let mut take = |name| {
+            if headers.is_empty() {
+                None
+            } else {
+                headers.remove(name)
+            }
+        };
+        let message =
+            take(MESSAGE).and_then(|message| percent_decoded(message.to_str().ok()?, Escapes::All));
         let details = take(DETAILS).and_then(|details| decode_base64(details.to_str().ok()?));
-        Some(Self { code: code.to_str().ok()?.parse().ok()?, message: message.unwrap_or_default(), details: details.unwrap_or_default() })
+        Some(Self {
+            code: code.to_str().ok()?.parse().ok()?,
+            message: message.unwrap_or_default(),
+            details: details.unwrap_or_default(),
+        })
     }
 
     pub(crate) fn is_ok(&self) -> bool {
@@ -109,11 +137,20 @@ impl GrpcStatus {
 
     /// Returns the gRPC status as JSON, with its details. The content of a detail of an unknown type is written as base64.
     pub(super) fn to_json(&self, pool: &DescriptorPool, options: WriteOptions) -> Vec<u8> {
-        let mut json =
-            format!("{{\"code\":{},\"message\":{},\"details\":[", self.code, serde_json::Value::from(&*self.message)).into_bytes();
-        let (any, mut rest) = (pool.get_message_by_name("google.protobuf.Any"), &*self.details);
+        let mut json = format!(
+            "{{\"code\":{},\"message\":{},\"details\":[",
+            self.code,
+            serde_json::Value::from(&*self.message)
+        )
+        .into_bytes();
+        let (any, mut rest) = (
+            pool.get_message_by_name("google.protobuf.Any"),
+            &*self.details,
+        );
         while let (Some(any), Ok(Some((number, value)))) = (&any, next_field(&mut rest)) {
-            let WireValue::Bytes(detail) = value else { continue };
+            let WireValue::Bytes(detail) = value else {
+                continue;
+            };
             let before = json.len();
             if json.last() != Some(&b'[') {
                 json.push(b',');

@@ -22,7 +22,8 @@ impl GrpcCall {
         let mut fields = UrlFields::default();
         self.append_query(query, &mut fields)?;
         for ((capture, field), text) in self.binding.captures.iter().zip(&self.captured) {
-            let wrong = |why| CallRefusal::Content(format!("`{}` in the path: {why}", capture.field));
+            let wrong =
+                |why| CallRefusal::Content(format!("`{}` in the path: {why}", capture.field));
             field.append(text, &mut fields.encoded).map_err(wrong)?;
             fields.has_mask |= self.is_mask(field);
         }
@@ -34,17 +35,28 @@ impl GrpcCall {
         let mut choices = Choices::default();
         for (name, value) in parameters(query) {
             if matches!(self.binding.body, BoundBody::Message) {
-                if percent_decoded(name, Escapes::Form).map_or(self.ignores_unknown(), |name| self.may_be_unknown(&name)) {
+                if percent_decoded(name, Escapes::Form)
+                    .map_or(self.ignores_unknown(), |name| self.may_be_unknown(&name))
+                {
                     continue;
                 }
-                return Err(CallRefusal::Content(format!("the parameter `{}` belongs in the body", shortened(name))));
+                return Err(CallRefusal::Content(format!(
+                    "the parameter `{}` belongs in the body",
+                    shortened(name)
+                )));
             }
-            let decoded = percent_decoded(name, Escapes::Form).zip(percent_decoded(value, Escapes::Form));
-            let (name, value) = decoded.ok_or_else(|| CallRefusal::Content("the query is not UTF-8 text".to_string()))?;
-            let wrong = |why: String| CallRefusal::Content(format!("the parameter `{}`: {why}", shortened(&name)));
+            let decoded =
+                percent_decoded(name, Escapes::Form).zip(percent_decoded(value, Escapes::Form));
+            let (name, value) = decoded
+                .ok_or_else(|| CallRefusal::Content("the query is not UTF-8 text".to_string()))?;
+            let wrong = |why: String| {
+                CallRefusal::Content(format!("the parameter `{}`: {why}", shortened(&name)))
+            };
             let (path, key) = with_key(&name);
             let field = FieldPath::resolve(&input, path).and_then(|field| match key {
-                Some(_) if !field.last().is_map() => Err(format!("the field `{}` is not a map", field.last().name())),
+                Some(_) if !field.last().is_map() => {
+                    Err(format!("the field `{}` is not a map", field.last().name()))
+                }
                 _ => Ok(field),
             });
             let field = match field {
@@ -54,7 +66,9 @@ impl GrpcCall {
             };
             choices.add(&field).map_err(wrong)?;
             match key {
-                Some(key) => field.append_entry(key, &value, &mut fields.encoded).map_err(wrong)?,
+                Some(key) => field
+                    .append_entry(key, &value, &mut fields.encoded)
+                    .map_err(wrong)?,
                 None => field.append(&value, &mut fields.encoded).map_err(wrong)?,
             }
             fields.has_mask |= !value.is_empty() && self.is_mask(&field);
@@ -66,8 +80,18 @@ impl GrpcCall {
     pub(crate) fn is_same_field(&self, one: &str, other: &str) -> bool {
         let input = self.binding.method.input();
         let [(one, own_key), (other, other_key)] = [one, other].map(with_key);
-        let (Ok(one), Ok(other)) = (FieldPath::resolve(&input, one), FieldPath::resolve(&input, other)) else { return false };
-        one.fields().zip(other.fields()).all(|(one, other)| one == other) && own_key.zip(other_key).is_none_or(|(own, other)| own == other)
+        let (Ok(one), Ok(other)) = (
+            FieldPath::resolve(&input, one),
+            FieldPath::resolve(&input, other),
+        ) else {
+            return false;
+        };
+        one.fields()
+            .zip(other.fields())
+            .all(|(one, other)| one == other)
+            && own_key
+                .zip(other_key)
+                .is_none_or(|(own, other)| own == other)
     }
 
     /// Whether this query parameter is ignored if it matches no field of the message.
@@ -76,20 +100,34 @@ impl GrpcCall {
     }
 
     fn is_mask(&self, path: &FieldPath) -> bool {
-        self.binding.update_mask.is_some() && self.binding.update_mask.as_ref() == path.fields().next()
+        self.binding.update_mask.is_some()
+            && self.binding.update_mask.as_ref() == path.fields().next()
     }
 }
 
 /// Splits a query parameter name such as `labels[key]` into the field path and the map key, if it has one.
 fn with_key(name: &str) -> (&str, Option<&str>) {
-    name.strip_suffix(']').and_then(|name| name.split_once('[')).map_or((name, None), |(path, key)| (path, Some(key)))
+    name.strip_suffix(']')
+        .and_then(|name| name.split_once('['))
+        .map_or((name, None), |(path, key)| (path, Some(key)))
 }
 
 /// The name that a field has in JSON unless its definition gives it another.
 pub(crate) fn usual_json_name(name: &str) -> String {
     let mut words = name.split('_');
-    let capital = |word: &str| word.chars().take(1).flat_map(char::to_uppercase).chain(word.chars().skip(1)).collect::<String>();
-    words.next().map(String::from).into_iter().chain(words.map(capital)).collect()
+    let capital = |word: &str| {
+        word.chars()
+            .take(1)
+            .flat_map(char::to_uppercase)
+            .chain(word.chars().skip(1))
+            .collect::<String>()
+    };
+    words
+        .next()
+        .map(String::from)
+        .into_iter()
+        .chain(words.map(capital))
+        .collect()
 }
 
 /// Tracks which member of each protobuf `oneof` the query has set. If it set two, the service would see only the later one.
@@ -103,7 +141,10 @@ struct Choices {
 
 impl Choices {
     fn add(&mut self, path: &FieldPath) -> Result<(), String> {
-        if path.fields().all(|field| field.containing_oneof().is_none()) {
+        if path
+            .fields()
+            .all(|field| field.containing_oneof().is_none())
+        {
             return Ok(());
         }
         let mut message = 0;
@@ -112,11 +153,18 @@ impl Choices {
                 let key = (message, field.field_descriptor_proto().oneof_index());
                 let chosen = self.chosen.entry(key).or_insert_with(|| field.clone());
                 if chosen != field {
-                    return Err(format!("only one field of `{}` may have a value, and `{}` has one", choice.name(), chosen.name()));
+                    return Err(format!(
+                        "only one field of `{}` may have a value, and `{}` has one",
+                        choice.name(),
+                        chosen.name()
+                    ));
                 }
             }
             let unused = self.messages.len() + 1;
-            message = *self.messages.entry((message, field.number())).or_insert(unused);
+            message = *self
+                .messages
+                .entry((message, field.number()))
+                .or_insert(unused);
         }
         Ok(())
     }
@@ -124,5 +172,8 @@ impl Choices {
 
 /// The parameters of a query as they are written.
 pub(super) fn parameters(query: &str) -> impl Iterator<Item = (&str, &str)> {
-    query.split('&').filter(|parameter| !parameter.is_empty()).map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")))
+    query
+        .split('&')
+        .filter(|parameter| !parameter.is_empty())
+        .map(|parameter| parameter.split_once('=').unwrap_or((parameter, "")))
 }

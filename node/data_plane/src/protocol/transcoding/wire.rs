@@ -24,7 +24,9 @@ pub(super) struct Malformed;
 
 /// Takes the next field off the front: its number and its value. `None` at the end.
 #[inline]
-pub(super) fn next_field<'d>(data: &mut &'d [u8]) -> Result<Option<(u32, WireValue<'d>)>, Malformed> {
+pub(super) fn next_field<'d>(
+    data: &mut &'d [u8],
+) -> Result<Option<(u32, WireValue<'d>)>, Malformed> {
     if data.is_empty() {
         return Ok(None);
     }
@@ -57,7 +59,10 @@ fn take_group<'d>(number: u32, data: &mut &'d [u8]) -> Result<&'d [u8], Malforme
 #[inline(always)]
 fn field<'d>(data: &mut &'d [u8]) -> Result<(u32, Option<WireValue<'d>>), Malformed> {
     let key = varint(data)?;
-    let number = u32::try_from(key >> 3).ok().filter(|number| *number != 0).ok_or(Malformed)?;
+    let number = u32::try_from(key >> 3)
+        .ok()
+        .filter(|number| *number != 0)
+        .ok_or(Malformed)?;
     let value = match key & 7 {
         0 => WireValue::Varint(varint(data)?),
         1 => WireValue::Fixed64(u64::from_le_bytes(chunk(data)?)),
@@ -74,7 +79,9 @@ fn field<'d>(data: &mut &'d [u8]) -> Result<(u32, Option<WireValue<'d>>), Malfor
 }
 
 fn chunk<const N: usize>(data: &mut &[u8]) -> Result<[u8; N], Malformed> {
-    data.split_off(..N).and_then(|bytes| bytes.try_into().ok()).ok_or(Malformed)
+    data.split_off(..N)
+        .and_then(|bytes| bytes.try_into().ok())
+        .ok_or(Malformed)
 }
 
 #[inline]
@@ -104,7 +111,10 @@ pub(super) fn last_part(message: &[u8], wanted: u32) -> Result<Option<&[u8]>, Ma
 }
 
 /// Takes the next value of a packed list off the front.
-pub(super) fn next_packed<'d>(kind: &Kind, data: &mut &'d [u8]) -> Result<Option<WireValue<'d>>, Malformed> {
+pub(super) fn next_packed<'d>(
+    kind: &Kind,
+    data: &mut &'d [u8],
+) -> Result<Option<WireValue<'d>>, Malformed> {
     if data.is_empty() {
         return Ok(None);
     }
@@ -247,10 +257,21 @@ impl Scalar {
     pub(super) fn from_text(kind: &Kind, text: &str) -> Result<Self, String> {
         let expected = match kind {
             Kind::String => return Ok(Self::Bytes(text.as_bytes().to_vec())),
-            Kind::Bytes => return super::field_path::decode_base64(text).map(Self::Bytes).ok_or_else(|| "base64".to_string()),
-            Kind::Bool => return text.parse().map(|value: bool| Self::Varint(value.into())).map_err(|_| "`true` or `false`".to_string()),
+            Kind::Bytes => {
+                return super::field_path::decode_base64(text)
+                    .map(Self::Bytes)
+                    .ok_or_else(|| "base64".to_string());
+            }
+            Kind::Bool => {
+                return text
+                    .parse()
+                    .map(|value: bool| Self::Varint(value.into()))
+                    .map_err(|_| "`true` or `false`".to_string());
+            }
             Kind::Float | Kind::Double => {
-                return float(text).and_then(|value| Self::float(kind, value)).ok_or_else(|| "a number".to_string());
+                return float(text)
+                    .and_then(|value| Self::float(kind, value))
+                    .ok_or_else(|| "a number".to_string());
             }
             Kind::Enum(values) => {
                 let number = enum_number(values, text).or_else(|| text.parse().ok());
@@ -265,7 +286,10 @@ impl Scalar {
             Kind::Uint64 | Kind::Fixed64 => "a positive whole number of 64 bits",
             Kind::Message(_) => "a single value",
         };
-        text.parse().ok().and_then(|value| Self::whole(kind, value)).ok_or_else(|| expected.to_string())
+        text.parse()
+            .ok()
+            .and_then(|value| Self::whole(kind, value))
+            .ok_or_else(|| expected.to_string())
     }
 }
 
@@ -286,9 +310,16 @@ pub(super) fn whole(text: &str) -> Option<i128> {
     }
     let fraction = fraction.trim_end_matches('0');
     let digits: i128 = format!("{integer}{fraction}").parse().ok()?;
-    let exponent = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    let exponent = exponent
+        .parse::<i32>()
+        .ok()?
+        .checked_sub(fraction.len().try_into().ok()?)?;
     let scale = 10_i128.checked_pow(exponent.unsigned_abs())?;
-    if exponent < 0 { (digits % scale == 0).then(|| digits / scale) } else { digits.checked_mul(scale) }
+    if exponent < 0 {
+        (digits % scale == 0).then(|| digits / scale)
+    } else {
+        digits.checked_mul(scale)
+    }
 }
 
 /// Parses a finite number, or one of the strings `NaN`, `Infinity` and `-Infinity`.
@@ -324,8 +355,8 @@ impl WellKnown {
             "ListValue" => Self::List,
             "Empty" => Self::Empty,
             "Timestamp" | "Duration" | "FieldMask" => Self::Text,
-            "DoubleValue" | "FloatValue" | "Int64Value" | "UInt64Value" | "Int32Value" | "UInt32Value" | "BoolValue" | "StringValue"
-            | "BytesValue" => Self::Wrapper,
+            "DoubleValue" | "FloatValue" | "Int64Value" | "UInt64Value" | "Int32Value"
+            | "UInt32Value" | "BoolValue" | "StringValue" | "BytesValue" => Self::Wrapper,
             _ => return None,
         })
     }

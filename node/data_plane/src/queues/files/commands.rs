@@ -10,9 +10,25 @@ impl QueueFiles {
     }
 
     /// Reads the next dead letters, or waiting messages, without removing them. Also returns the position to continue from.
-    pub(crate) fn look(&mut self, is_dead: bool, from: Position) -> io::Result<(Vec<(Position, Message)>, Position)> {
-        let chunk = if is_dead { &mut self.dead } else { &mut self.waiting }.read(from)?;
-        Ok((chunk.records.iter().filter_map(|record| Some((record.at, Message::decode(&record.message)?))).collect(), chunk.next))
+    pub(crate) fn look(
+        &mut self,
+        is_dead: bool,
+        from: Position,
+    ) -> io::Result<(Vec<(Position, Message)>, Position)> {
+        let chunk = if is_dead {
+            &mut self.dead
+        } else {
+            &mut self.waiting
+        }
+        .read(from)?;
+        Ok((
+            chunk
+                .records
+                .iter()
+                .filter_map(|record| Some((record.at, Message::decode(&record.message)?)))
+                .collect(),
+            chunk.next,
+        ))
     }
 
     /// Replays or discards one chunk of the dead letters between `from` and `end`, or only the one with `id` among them. Returns their
@@ -27,12 +43,21 @@ impl QueueFiles {
         letters.retain(|(at, letter)| *at < end && id.is_none_or(|id| id == letter.envelope.id));
         if replays && !letters.is_empty() {
             let anew = |letter: &Message| Message {
-                envelope: Envelope { stored: self.world.wall_time(), ..letter.envelope },
+                envelope: Envelope {
+                    stored: self.world.wall_time(),
+                    ..letter.envelope
+                },
                 failure: String::new(),
                 ..letter.clone()
             };
-            let messages: Vec<_> = letters.iter().map(|(_, letter)| anew(letter).encode()).collect();
-            self.waiting.append(&messages.iter().map(Vec::as_slice).collect::<Vec<_>>(), self.file_size)?;
+            let messages: Vec<_> = letters
+                .iter()
+                .map(|(_, letter)| anew(letter).encode())
+                .collect();
+            self.waiting.append(
+                &messages.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+                self.file_size,
+            )?;
         }
         self.books.discarded += if replays { 0 } else { letters.len() as u64 };
         for (at, _) in letters.iter() {
@@ -60,18 +85,39 @@ impl QueueFiles {
     }
 
     /// Stores messages moved from another queue, without checking for duplicate ids. Returns `false` if they would exceed the limit `size`.
-    pub(crate) fn take_over(&mut self, is_dead: bool, messages: &[Message], size: u64) -> io::Result<bool> {
+    pub(crate) fn take_over(
+        &mut self,
+        is_dead: bool,
+        messages: &[Message],
+        size: u64,
+    ) -> io::Result<bool> {
         let encoded: Vec<_> = messages.iter().map(Message::encode).collect();
-        let needed = encoded.iter().map(|message| (RECORD_HEAD + message.len()) as u64).sum::<u64>();
+        let needed = encoded
+            .iter()
+            .map(|message| (RECORD_HEAD + message.len()) as u64)
+            .sum::<u64>();
         self.file_size = (size / 16).min(FILE_SIZE_MAX);
-        self.delete_finished(if self.used() + needed > size { 0 } else { super::FILES_KEPT });
+        self.delete_finished(if self.used() + needed > size {
+            0
+        } else {
+            super::FILES_KEPT
+        });
         if self.used() + needed > size {
             return Ok(false);
         }
         if is_dead {
-            self.dead.append(&encoded.iter().map(Vec::as_slice).collect::<Vec<_>>(), self.file_size)?;
+            self.dead.append(
+                &encoded.iter().map(Vec::as_slice).collect::<Vec<_>>(),
+                self.file_size,
+            )?;
         } else {
-            self.append_waiting(&messages.iter().zip(&encoded).map(|(message, bytes)| (message.envelope, &bytes[..])).collect::<Vec<_>>())?;
+            self.append_waiting(
+                &messages
+                    .iter()
+                    .zip(&encoded)
+                    .map(|(message, bytes)| (message.envelope, &bytes[..]))
+                    .collect::<Vec<_>>(),
+            )?;
         }
         self.books.taken += messages.len() as u64;
         Ok(true)
@@ -82,7 +128,14 @@ impl QueueFiles {
     pub(crate) fn hand_over(&mut self, is_dead: bool, positions: &[Position]) -> io::Result<()> {
         for at in positions {
             // It may have been delivered or deleted meanwhile.
-            if if is_dead { &mut self.dead } else { &mut self.waiting }.read_one(*at)?.is_some() {
+            if if is_dead {
+                &mut self.dead
+            } else {
+                &mut self.waiting
+            }
+            .read_one(*at)?
+            .is_some()
+            {
                 self.books.taken = self.books.taken.saturating_sub(1);
                 self.take_away(is_dead, *at);
             }
@@ -98,7 +151,8 @@ impl QueueFiles {
         }
         let read_at = self.moves.known_as(at);
         self.unburied.remove(&read_at);
-        self.withdrawn.extend(self.waiting.held.contains(&at).then_some(read_at));
+        self.withdrawn
+            .extend(self.waiting.held.contains(&at).then_some(read_at));
         self.finish(read_at);
     }
 }

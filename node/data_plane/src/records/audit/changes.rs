@@ -15,7 +15,10 @@ pub struct AuditChanges(pub(super) Map<String, Value>);
 
 impl AuditChanges {
     pub fn one(name: &str, from: impl Into<Value>, to: impl Into<Value>) -> Self {
-        Self(Map::from_iter([(name.to_string(), from_to(&from.into(), &to.into()))]))
+        Self(Map::from_iter([(
+            name.to_string(),
+            from_to(&from.into(), &to.into()),
+        )]))
     }
 
     /// Describes an admin command for the audit log by one value, if its changes are too many to list.
@@ -25,7 +28,10 @@ impl AuditChanges {
 
     /// Describes a refused command for the audit log: no changes, only the reason.
     pub fn refused(why: &str) -> Self {
-        Self(Map::from_iter([("refused".to_string(), why.chars().take(VALUE_MAX).collect::<String>().into())]))
+        Self(Map::from_iter([(
+            "refused".to_string(),
+            why.chars().take(VALUE_MAX).collect::<String>().into(),
+        )]))
     }
 
     /// Adds a value that describes the admin command in the audit log.
@@ -42,20 +48,29 @@ impl AuditChanges {
             Value::Array(list) if list.is_empty() => Value::Null,
             value => value.clone(),
         };
-        let both = members.iter().map(|name| (*name, value(before, name), value(after, name)));
-        let changed: Map<String, Value> =
-            both.filter(|(_, from, to)| from != to).map(|(name, from, to)| (name.to_string(), from_to(&from, &to))).collect();
+        let both = members
+            .iter()
+            .map(|name| (*name, value(before, name), value(after, name)));
+        let changed: Map<String, Value> = both
+            .filter(|(_, from, to)| from != to)
+            .map(|(name, from, to)| (name.to_string(), from_to(&from, &to)))
+            .collect();
         (!changed.is_empty()).then_some(Self(changed))
     }
 }
 
 fn from_to(from: &Value, to: &Value) -> Value {
-    json!(AuditedValue { from: short(from), to: short(to) })
+    json!(AuditedValue {
+        from: short(from),
+        to: short(to)
+    })
 }
 
 fn short(value: &Value) -> Value {
     match value {
-        Value::Array(list) if value.to_string().len() > VALUE_MAX => format!("{} entries", list.len()).into(),
+        Value::Array(list) if value.to_string().len() > VALUE_MAX => {
+            format!("{} entries", list.len()).into()
+        }
         value => value.clone(),
     }
 }
@@ -71,15 +86,24 @@ mod tests {
             assert_eq!(json!(changes), expected, "{before} {after}");
         };
         let silver = json!({ "plan": "silver", "scopes": [], "state": "active", "note": "a" });
-        check(silver.clone(), json!({ "plan": "silver", "state": "active", "note": "b" }), Value::Null);
+        check(
+            silver.clone(),
+            json!({ "plan": "silver", "state": "active", "note": "b" }),
+            Value::Null,
+        );
         check(
             silver.clone(),
             json!({ "state": "disabled" }),
             json!({
-                "plan": { "from": "silver", "to": null }, "state": { "from": "active", "to": "disabled" },
+                "plan": { "from": "silver", "to": null },
+                "state": { "from": "active", "to": "disabled" },
             }),
         );
         let many: Vec<String> = (0..64).map(|number| format!("{number:064}")).collect();
-        check(Value::Null, json!({ "scopes": many }), json!({ "scopes": { "from": null, "to": "64 entries" } }));
+        check(
+            Value::Null,
+            json!({ "scopes": many }),
+            json!({ "scopes": { "from": null, "to": "64 entries" } }),
+        );
     }
 }

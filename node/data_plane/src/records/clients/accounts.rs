@@ -2,15 +2,16 @@
 //! derives the same one, and no caller can choose it.
 
 use super::{
-    ACCOUNT_PREFIX, AppliedChange, ChangeContext, ChangeError, OVERLAP, changes, client_for, edit_of, find_client, find_key, first,
-    key_report, revoke_key, store_key,
+    ACCOUNT_PREFIX, AppliedChange, ChangeContext, ChangeError, OVERLAP, changes, client_for,
+    edit_of, find_client, find_key, first, key_report, revoke_key, store_key,
 };
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
     api_keys::{ApiKey, ApiKeyId, ApiKeyPurpose},
     claims::Claims,
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
+        ClientProfile, from_json, to_json,
     },
 };
 use api::clients::keys::{ApiKeyReport, CreatedApiKey};
@@ -67,30 +68,75 @@ impl Account {
         let issuer = match issuer {
             TokenIssuer::Any => return None,
             TokenIssuer::Exact(issuer) => issuer.to_string(),
-            TokenIssuer::Entra(entra) => format!("https://{}/{}/v2.0", entra.cloud.authority(), claims.text("tid")?),
+            TokenIssuer::Entra(entra) => format!(
+                "https://{}/{}/v2.0",
+                entra.cloud.authority(),
+                claims.text("tid")?
+            ),
         };
         // Entra ID gives a person another `sub` in each application.
-        let subject = claims.text(if entra_tenant(&issuer).is_some() { "oid" } else { "sub" })?;
-        let hash = digest::digest(&digest::SHA256, format!("{} {issuer} {subject}", issuer.len()).as_bytes());
-        let client = format!("{ACCOUNT_PREFIX}{:032x}", u128::from_be_bytes(*hash.as_ref().first_chunk()?)).into();
-        let line = |text: &str| text.chars().filter(|it| !it.is_control()).take(200).collect();
-        let owner = ACCOUNT_NAME_CLAIMS.iter().find_map(|name| claims.text(name));
-        Some(Self { client, owner: line(owner.as_ref().unwrap_or(&subject)), subject: line(&subject), issuer })
+        let subject = claims.text(if entra_tenant(&issuer).is_some() {
+            "oid"
+        } else {
+            "sub"
+        })?;
+        let hash = digest::digest(
+            &digest::SHA256,
+            format!("{} {issuer} {subject}", issuer.len()).as_bytes(),
+        );
+        let client = format!(
+            "{ACCOUNT_PREFIX}{:032x}",
+            u128::from_be_bytes(*hash.as_ref().first_chunk()?)
+        )
+        .into();
+        let line = |text: &str| {
+            text.chars()
+                .filter(|it| !it.is_control())
+                .take(200)
+                .collect()
+        };
+        let owner = ACCOUNT_NAME_CLAIMS
+            .iter()
+            .find_map(|name| claims.text(name));
+        Some(Self {
+            client,
+            owner: line(owner.as_ref().unwrap_or(&subject)),
+            subject: line(&subject),
+            issuer,
+        })
     }
 
     /// Returns the account's keys, the newest first. Blocks.
-    pub(crate) fn keys(&self, records: &ReplicatedRecords) -> Result<Vec<(Arc<ApiKey>, ApiKeyReport)>, AccountRefusal> {
+    pub(crate) fn keys(
+        &self,
+        records: &ReplicatedRecords,
+    ) -> Result<Vec<(Arc<ApiKey>, ApiKeyReport)>, AccountRefusal> {
         if records.is_incomplete() {
             return Err(AccountRefusal::NotStored);
         }
-        if records.with_replica(|replica| find_client(replica, &self.client)).is_none() {
+        if records
+            .with_replica(|replica| find_client(replica, &self.client))
+            .is_none()
+        {
             return Ok(Vec::new());
         }
-        let (_, client) = records.keys.client_named(&self.client).filter(|(_, client)| client.is_active()).ok_or(AccountRefusal::Closed)?;
+        let (_, client) = records
+            .keys
+            .client_named(&self.client)
+            .filter(|(_, client)| client.is_active())
+            .ok_or(AccountRefusal::Closed)?;
         let own = records.keys.keys_of_client(&self.client).into_iter();
-        let own = own.filter(|key| key.purpose == ApiKeyPurpose::Caller && Arc::ptr_eq(&key.client, &client));
-        let mut keys: Vec<_> =
-            own.filter_map(|key| Some((key.clone(), key_report(records, &find_key(records, key.id.as_str(), false)?)?))).collect();
+        let own = own.filter(|key| {
+            key.purpose == ApiKeyPurpose::Caller && Arc::ptr_eq(&key.client, &client)
+        });
+        let mut keys: Vec<_> = own
+            .filter_map(|key| {
+                Some((
+                    key.clone(),
+                    key_report(records, &find_key(records, key.id.as_str(), false)?)?,
+                ))
+            })
+            .collect();
         keys.sort_by(|(_, one), (_, other)| (&other.made, &other.id).cmp(&(&one.made, &one.id)));
         Ok(keys)
     }
@@ -104,37 +150,82 @@ impl Account {
     ) -> Result<AppliedChange<CreatedApiKey>, AccountRefusal> {
         records.check_disk().map_err(ChangeError::from)?;
         let _lock = records.lock_changes();
-        let context = &ChangeContext { author: &self.client, is_admin: false, idempotency_key: None, expected_state: None };
+        let context = &ChangeContext {
+            author: &self.client,
+            is_admin: false,
+            idempotency_key: None,
+            expected_state: None,
+        };
         let (keys, wall) = (self.keys(records)?, records.wall());
-        let own = |id: &str| keys.iter().find(|(key, _)| key.id.as_str() == id).ok_or(AccountRefusal::NoKey);
+        let own = |id: &str| {
+            keys.iter()
+                .find(|(key, _)| key.id.as_str() == id)
+                .ok_or(AccountRefusal::NoKey)
+        };
         let mut edits = Vec::new();
         let terms = match change {
             AccountChange::Revoke { id } => {
                 own(id)?;
-                let AppliedChange { record, reply, changed, changes } = revoke_key(records, id, context)?;
-                let reply = CreatedApiKey { api_key: reply.api_key, ..CreatedApiKey::default() };
-                return Ok(AppliedChange { record, reply, changed, changes });
+                let AppliedChange {
+                    record,
+                    reply,
+                    changed,
+                    changes,
+                } = revoke_key(records, id, context)?;
+                let reply = CreatedApiKey {
+                    api_key: reply.api_key,
+                    ..CreatedApiKey::default()
+                };
+                return Ok(AppliedChange {
+                    record,
+                    reply,
+                    changed,
+                    changes,
+                });
             }
-            AccountChange::Create { .. } if keys.iter().filter(|key| is_current(key)).count() >= policy.keys as usize => {
+            AccountChange::Create { .. }
+                if keys.iter().filter(|key| is_current(key)).count() >= policy.keys as usize =>
+            {
                 return Err(AccountRefusal::TooManyKeys);
             }
-            AccountChange::Create { name } => {
-                ApiKeyTerms { name: changes::text("name", name.clone(), 64).ok().ok_or(AccountRefusal::BadBody)?, ..ApiKeyTerms::default() }
-            }
+            AccountChange::Create { name } => ApiKeyTerms {
+                name: changes::text("name", name.clone(), 64)
+                    .ok()
+                    .ok_or(AccountRefusal::BadBody)?,
+                ..ApiKeyTerms::default()
+            },
             AccountChange::Rotate { id } => {
-                let (old, _) = Some(own(id)?).filter(|key| is_current(key)).ok_or(AccountRefusal::NotRotatable)?;
-                let retiring = ApiKeyTerms { retires: Some(unix_millis(wall + OVERLAP)), ..ApiKeyTerms::clone(&old.terms) };
+                let (old, _) = Some(own(id)?)
+                    .filter(|key| is_current(key))
+                    .ok_or(AccountRefusal::NotRotatable)?;
+                let retiring = ApiKeyTerms {
+                    retires: Some(unix_millis(wall + OVERLAP)),
+                    ..ApiKeyTerms::clone(&old.terms)
+                };
                 let record = find_key(records, id, false).ok_or(AccountRefusal::NoKey)?;
-                edits.push(edit_of(&record, (API_KEY_TERMS_GROUP, to_json(&retiring)), context));
+                edits.push(edit_of(
+                    &record,
+                    (API_KEY_TERMS_GROUP, to_json(&retiring)),
+                    context,
+                ));
                 // A plan that an operator has granted to the old key ends with it.
-                ApiKeyTerms { plan: None, ..ApiKeyTerms::clone(&old.terms) }
+                ApiKeyTerms {
+                    plan: None,
+                    ..ApiKeyTerms::clone(&old.terms)
+                }
             }
         };
 
-        let proofs = keys
-            .iter()
-            .filter_map(|(key, _)| from_json::<ApiKeyProof>(find_key(records, key.id.as_str(), false)?.content(API_KEY_PROOF_GROUP)));
-        if proofs.filter(|proof| proof.made + DAY_MS > unix_millis(wall)).count() >= NEW_KEYS_MAX {
+        let proofs = keys.iter().filter_map(|(key, _)| {
+            from_json::<ApiKeyProof>(
+                find_key(records, key.id.as_str(), false)?.content(API_KEY_PROOF_GROUP),
+            )
+        });
+        if proofs
+            .filter(|proof| proof.made + DAY_MS > unix_millis(wall))
+            .count()
+            >= NEW_KEYS_MAX
+        {
             return Err(AccountRefusal::TooManyChanges);
         }
         if records.fill() >= FILL_MAX {
@@ -146,9 +237,21 @@ impl Account {
             edits.push(edit);
         }
         let id = ApiKeyId::new(u128::from_be_bytes(records.chance()));
-        let generated = records.keys.generate("live", id, &records.chance()).ok_or(AccountRefusal::NotStored)?;
-        let terms = ApiKeyTerms { scopes: policy.scopes.clone(), expires: Some(unix_millis(wall + policy.expires)), ..terms };
-        edits.push(first(&generated, &generated.to_proof(self.client.clone(), owner, "live".into(), wall), &terms, &self.client));
+        let generated = records
+            .keys
+            .generate("live", id, &records.chance())
+            .ok_or(AccountRefusal::NotStored)?;
+        let terms = ApiKeyTerms {
+            scopes: policy.scopes.clone(),
+            expires: Some(unix_millis(wall + policy.expires)),
+            ..terms
+        };
+        edits.push(first(
+            &generated,
+            &generated.to_proof(self.client.clone(), owner, "live".into(), wall),
+            &terms,
+            &self.client,
+        ));
         Ok(store_key(records, edits, &generated)?)
     }
 

@@ -19,7 +19,11 @@ const REFERENCE_MAX: usize = 255;
 /// The size limit of a client's attributes as JSON, in bytes. An audit log entry has them twice, and has to fit into a record.
 const ATTRIBUTES_MAX: usize = 2_048;
 
-pub(super) fn changed_terms(change: ApiKeyChange, mut terms: ApiKeyTerms, wall: SystemTime) -> Result<ApiKeyTerms, ChangeError> {
+pub(super) fn changed_terms(
+    change: ApiKeyChange,
+    mut terms: ApiKeyTerms,
+    wall: SystemTime,
+) -> Result<ApiKeyTerms, ChangeError> {
     if let Some(name) = change.name {
         terms.name = text("name", name.unwrap_or_default(), NAME_MAX)?;
     }
@@ -27,7 +31,9 @@ pub(super) fn changed_terms(change: ApiKeyChange, mut terms: ApiKeyTerms, wall: 
         terms.scopes = list("scopes", scopes, scope)?;
     }
     if let Some(plan) = change.plan {
-        terms.plan = plan.map(|plan| name("plan", &plan).map(Arc::from)).transpose()?;
+        terms.plan = plan
+            .map(|plan| name("plan", &plan).map(Arc::from))
+            .transpose()?;
     }
     if let Some(networks) = change.networks {
         terms.networks = list("networks", networks, network)?;
@@ -36,8 +42,13 @@ pub(super) fn changed_terms(change: ApiKeyChange, mut terms: ApiKeyTerms, wall: 
         terms.methods = list("methods", methods, method)?;
     }
     if let Some(expires_in) = change.expires_in {
-        let parsed = expires_in.map(|text| parse_duration(&text).map_err(|error| ChangeError::Invalid(format!("`expires_in`: {error}"))));
-        terms.expires = parsed.transpose()?.map(|expires_in| unix_millis(wall + expires_in));
+        let parsed = expires_in.map(|text| {
+            parse_duration(&text)
+                .map_err(|error| ChangeError::Invalid(format!("`expires_in`: {error}")))
+        });
+        terms.expires = parsed
+            .transpose()?
+            .map(|expires_in| unix_millis(wall + expires_in));
         terms.retires = None;
     }
     if let Some(disabled) = change.disabled {
@@ -48,12 +59,17 @@ pub(super) fn changed_terms(change: ApiKeyChange, mut terms: ApiKeyTerms, wall: 
     Ok(terms)
 }
 
-pub(super) fn changed_profile(change: ClientChange, mut profile: ClientProfile) -> Result<ClientProfile, ChangeError> {
+pub(super) fn changed_profile(
+    change: ClientChange,
+    mut profile: ClientProfile,
+) -> Result<ClientProfile, ChangeError> {
     if let Some(note) = change.note {
         profile.note = text("note", note.unwrap_or_default(), NOTE_MAX)?;
     }
     if let Some(plan) = change.plan {
-        profile.plan = plan.map(|plan| name("plan", &plan).map(Arc::from)).transpose()?;
+        profile.plan = plan
+            .map(|plan| name("plan", &plan).map(Arc::from))
+            .transpose()?;
     }
     if let Some(reference) = change.reference {
         profile.reference = reference.map(self::reference).transpose()?;
@@ -68,10 +84,16 @@ pub(super) fn changed_profile(change: ClientChange, mut profile: ClientProfile) 
     Ok(profile)
 }
 
-fn change_attributes(attributes: &mut ClientAttributes, changes: BTreeMap<String, Option<String>>) -> Result<(), ChangeError> {
+fn change_attributes(
+    attributes: &mut ClientAttributes,
+    changes: BTreeMap<String, Option<String>>,
+) -> Result<(), ChangeError> {
     for (name, value) in changes {
         if !is_attribute_name(&name) {
-            return Err(ChangeError::Invalid("the name of an attribute is up to 64 lower-case letters, digits, `-` and `_`".into()));
+            return Err(ChangeError::Invalid(
+                "the name of an attribute is up to 64 lower-case letters, digits, `-` and `_`"
+                    .into(),
+            ));
         }
         match value.filter(|value| !value.trim().is_empty()) {
             Some(value) => attributes.insert(name.as_str().into(), text(&name, value, NOTE_MAX)?),
@@ -79,48 +101,71 @@ fn change_attributes(attributes: &mut ClientAttributes, changes: BTreeMap<String
         };
     }
     if to_json(attributes).len() > ATTRIBUTES_MAX {
-        return Err(ChangeError::Invalid(format!("the attributes of a client have up to {ATTRIBUTES_MAX} bytes together, as JSON")));
+        return Err(ChangeError::Invalid(format!(
+            "the attributes of a client have up to {ATTRIBUTES_MAX} bytes together, as JSON"
+        )));
     }
     Ok(())
 }
 
 /// Checks the length and characters of a name, because names are used in headers, paths and logs.
 pub(super) fn name<'a>(what: &str, text: &'a str) -> Result<&'a str, ChangeError> {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
+    let plain =
+        |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.' | b'~');
     if (1..=NAME_MAX).contains(&text.len()) && text.bytes().all(plain) {
         return Ok(text);
     }
-    Err(ChangeError::Invalid(format!("`{what}` is up to {NAME_MAX} letters, digits and `-`, `_`, `.`, `~`")))
+    Err(ChangeError::Invalid(format!(
+        "`{what}` is up to {NAME_MAX} letters, digits and `-`, `_`, `.`, `~`"
+    )))
 }
 
 pub(super) fn text(what: &str, text: String, most: usize) -> Result<Arc<str>, ChangeError> {
     if text.chars().count() <= most && !text.chars().any(char::is_control) {
         return Ok(text.into());
     }
-    Err(ChangeError::Invalid(format!("`{what}` is one line of up to {most} characters")))
+    Err(ChangeError::Invalid(format!(
+        "`{what}` is one line of up to {most} characters"
+    )))
 }
 
 /// Validates `ref`, a client's id in another system, which endpoints may get in a header.
 pub(super) fn reference(written: String) -> Result<Arc<str>, ChangeError> {
     if written.trim().is_empty() {
-        return Err(ChangeError::Invalid("`ref` is the client's id in another system; null removes it".into()));
+        return Err(ChangeError::Invalid(
+            "`ref` is the client's id in another system; null removes it".into(),
+        ));
     }
     text("ref", written, REFERENCE_MAX)
 }
 
-pub(super) fn list<T>(what: &str, written: Option<Vec<String>>, read: fn(&str) -> Option<T>) -> Result<Vec<T>, ChangeError> {
+pub(super) fn list<T>(
+    what: &str,
+    written: Option<Vec<String>>,
+    read: fn(&str) -> Option<T>,
+) -> Result<Vec<T>, ChangeError> {
     let written = written.unwrap_or_default();
     if written.len() > LIST_MAX {
-        return Err(ChangeError::Invalid(format!("`{what}` has up to {LIST_MAX} entries")));
+        return Err(ChangeError::Invalid(format!(
+            "`{what}` has up to {LIST_MAX} entries"
+        )));
     }
     let expected = match what {
         "networks" => "a network is written 10.0.0.0/8 or 192.0.2.7",
         "methods" => "a method is written in capitals, as in GET",
         "roles" => "a role is up to 64 visible characters without spaces and quotation marks",
-        "admin_roles" => "a role in the admin API is viewer, operator, admin, client-admin, config-admin or metrics",
+        "admin_roles" => {
+            "a role in the admin API is viewer, operator, admin, client-admin, config-admin or \
+             metrics"
+        }
         _ => "a scope is up to 64 visible characters without spaces and quotation marks",
     };
-    written.iter().map(|entry| read(entry).ok_or_else(|| ChangeError::Invalid(format!("`{what}`: {expected}")))).collect()
+    written
+        .iter()
+        .map(|entry| {
+            read(entry).ok_or_else(|| ChangeError::Invalid(format!("`{what}`: {expected}")))
+        })
+        .collect()
 }
 
 /// Returns `text` if it is a valid OAuth scope (RFC 6749, section 3.3) of at most `NAME_MAX` bytes.
@@ -130,10 +175,18 @@ pub(super) fn scope(text: &str) -> Option<Arc<str>> {
 }
 
 fn network(text: &str) -> Option<IpNet> {
-    text.parse().ok().or_else(|| text.parse().ok().map(|address: IpAddr| IpNet::from(address))).map(|network: IpNet| network.trunc())
+    text.parse()
+        .ok()
+        .or_else(|| {
+            text.parse()
+                .ok()
+                .map(|address: IpAddr| IpNet::from(address))
+        })
+        .map(|network: IpNet| network.trunc())
 }
 
 fn method(text: &str) -> Option<Arc<str>> {
-    let known = Method::from_bytes(text.as_bytes()).is_ok() && text.bytes().all(|byte| byte.is_ascii_uppercase());
+    let known = Method::from_bytes(text.as_bytes()).is_ok()
+        && text.bytes().all(|byte| byte.is_ascii_uppercase());
     (known && text.len() <= 16).then(|| text.into())
 }

@@ -13,17 +13,21 @@ use config::unix_millis;
 use hex::FromHex;
 
 use super::{
-    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, client_for, client_record_id, find_key, last_revoked, list, name, reference,
-    scope, text, unready,
+    CLIENT_NUMBERS_MAX, ChangeContext, ChangeError, NOTE_MAX, client_for, client_record_id,
+    find_key, last_revoked, list, name, reference, scope, text, unready,
 };
 use crate::records::{ReplicatedRecords, audit::AuditChanges};
 use actors::credentials::{
     api_keys::{ApiKeyId, ImportedApiKey},
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP, ClientProfile, from_json, to_json,
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_PROFILE_GROUP,
+        ClientProfile, from_json, to_json,
     },
 };
-use api::clients::import::{ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome, KeyToImport};
+use api::clients::import::{
+    ClientState, FoundClient, ImportedKeyReport, KeyImport, KeyImportReport, KeyOutcome,
+    KeyToImport,
+};
 use bytes::Bytes;
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use std::{
@@ -64,15 +68,28 @@ struct Planner<'a> {
 }
 
 /// Compares a batch of API keys to import with the stored records, and returns the edits needed without writing them.
-pub fn plan(records: &ReplicatedRecords, import: KeyImport, author: &Arc<str>) -> Result<ImportPlan, ChangeError> {
+pub fn plan(
+    records: &ReplicatedRecords,
+    import: KeyImport,
+    author: &Arc<str>,
+) -> Result<ImportPlan, ChangeError> {
     if import.keys.len() > IMPORTED_AT_ONCE || import.missing.len() > IMPORTED_AT_ONCE {
-        return Err(ChangeError::Invalid(format!("a batch has up to {IMPORTED_AT_ONCE} keys; send the others in further batches")));
+        return Err(ChangeError::Invalid(format!(
+            "a batch has up to {IMPORTED_AT_ONCE} keys; send the others in further batches"
+        )));
     }
     if records.keys.imported_key(&[0; 32]).is_empty() {
         return Err(unready());
     }
     let source = name("source", &import.source)?.into();
-    let mut planner = Planner { records, source, author, wall: records.wall(), owners: BTreeMap::new(), named: BTreeSet::new() };
+    let mut planner = Planner {
+        records,
+        source,
+        author,
+        wall: records.wall(),
+        owners: BTreeMap::new(),
+        named: BTreeSet::new(),
+    };
     let mut plan = ImportPlan::default();
     for key in import.keys {
         let report = planner.key(key, &mut plan.edits)?;
@@ -93,8 +110,15 @@ pub fn apply(
 ) -> Result<(ImportPlan, Vec<Record>, Option<AuditChanges>), ChangeError> {
     let source = import.source.clone();
     let mut plan = plan(records, import, author)?;
-    if let Some((at, why)) = plan.reports().enumerate().find_map(|(at, report)| Some((at, refusal(report)?))) {
-        return Err(ChangeError::Invalid(format!("entry {} of the batch: {why}", at + 1)));
+    if let Some((at, why)) = plan
+        .reports()
+        .enumerate()
+        .find_map(|(at, report)| Some((at, refusal(report)?)))
+    {
+        return Err(ChangeError::Invalid(format!(
+            "entry {} of the batch: {why}",
+            at + 1
+        )));
     }
     let edits = std::mem::take(&mut plan.edits);
     if edits.is_empty() {
@@ -105,18 +129,27 @@ pub fn apply(
     for report in plan.reports().filter(|report| report.writes) {
         *counts.entry(report.outcome).or_default() += 1;
     }
-    let changes =
-        counts.into_iter().fold(AuditChanges::summary("source", source), |changes, (outcome, count)| changes.with(outcome.as_str(), count));
+    let changes = counts.into_iter().fold(
+        AuditChanges::summary("source", source),
+        |changes, (outcome, count)| changes.with(outcome.as_str(), count),
+    );
     Ok((plan, changed, Some(changes)))
 }
 
 impl Planner<'_> {
-    fn key(&mut self, key: KeyToImport, edits: &mut Vec<RecordEdit>) -> Result<ImportedKeyReport, ChangeError> {
+    fn key(
+        &mut self,
+        key: KeyToImport,
+        edits: &mut Vec<RecordEdit>,
+    ) -> Result<ImportedKeyReport, ChangeError> {
         let written = edits.len();
         let mut detail = None;
         let (client, holder) = (key.client.clone(), self.holder(&key));
-        let planned = self.owner(&key, edits, &mut detail).and_then(|owner| self.key_of(key, &owner, edits, &mut detail));
-        let planned = planned.and_then(|(outcome, ids)| self.check_first(&ids).map(|()| (outcome, ids)));
+        let planned = self
+            .owner(&key, edits, &mut detail)
+            .and_then(|owner| self.key_of(key, &owner, edits, &mut detail));
+        let planned =
+            planned.and_then(|(outcome, ids)| self.check_first(&ids).map(|()| (outcome, ids)));
         let (outcome, ids) = match planned {
             // Its client changes.
             Ok((KeyOutcome::Unchanged, ids)) if edits.len() > written => (KeyOutcome::Changed, ids),
@@ -129,49 +162,115 @@ impl Planner<'_> {
             Err(why) => return Err(why),
         };
         let client = self.owners.get(&*client).map(|(_, found)| found.clone());
-        Ok(ImportedKeyReport { outcome, ids, writes: edits.len() > written, detail, holder, client })
+        Ok(ImportedKeyReport {
+            outcome,
+            ids,
+            writes: edits.len() > written,
+            detail,
+            holder,
+            client,
+        })
     }
 
     fn holder(&self, key: &KeyToImport) -> Option<Arc<str>> {
         let known = self.records.keys.imported_key(&sha256(&key.sha256).ok()?);
-        let held = |key: &ImportedApiKey| self.records.with_replica(|replica| replica.get(key.id.record_id()));
-        known.iter().filter_map(held).find_map(|record| Some(HeldKey::new(record).proof?.client))
+        let held = |key: &ImportedApiKey| {
+            self.records
+                .with_replica(|replica| replica.get(key.id.record_id()))
+        };
+        known
+            .iter()
+            .filter_map(held)
+            .find_map(|record| Some(HeldKey::new(record).proof?.client))
     }
 
     /// Finds the client of an imported API key, or creates it, and updates its `ref` (its id in another system).
-    fn owner(&mut self, key: &KeyToImport, edits: &mut Vec<RecordEdit>, detail: &mut Option<String>) -> Result<KeyOwner, ChangeError> {
+    fn owner(
+        &mut self,
+        key: &KeyToImport,
+        edits: &mut Vec<RecordEdit>,
+        detail: &mut Option<String>,
+    ) -> Result<KeyOwner, ChangeError> {
         let client: Arc<str> = name("client", &key.client)?.into();
         if let Some((owner, _)) = self.owners.get(&client) {
             return Ok(owner.clone());
         }
-        if self.records.with_replica(|replica| last_revoked(replica, &client)).is_some() {
-            self.owners.insert(client, (KeyOwner::Revoked, FoundClient { state: ClientState::Revoked, source_name: None }));
+        if self
+            .records
+            .with_replica(|replica| last_revoked(replica, &client))
+            .is_some()
+        {
+            self.owners.insert(
+                client,
+                (
+                    KeyOwner::Revoked,
+                    FoundClient {
+                        state: ClientState::Revoked,
+                        source_name: None,
+                    },
+                ),
+            );
             return Ok(KeyOwner::Revoked);
         }
-        let context = ChangeContext { author: self.author, is_admin: false, idempotency_key: None, expected_state: None };
+        let context = ChangeContext {
+            author: self.author,
+            is_admin: false,
+            idempotency_key: None,
+            expected_state: None,
+        };
         let (new, id) = client_for(self.records, &client, &context)?;
         let record = self.records.with_replica(|replica| replica.get(id));
-        let before: ClientProfile = record.as_ref().and_then(|record| from_json(record.content(CLIENT_PROFILE_GROUP))).unwrap_or_default();
-        let mut profile = ClientProfile { name: client.clone(), ..before.clone() };
+        let before: ClientProfile = record
+            .as_ref()
+            .and_then(|record| from_json(record.content(CLIENT_PROFILE_GROUP)))
+            .unwrap_or_default();
+        let mut profile = ClientProfile {
+            name: client.clone(),
+            ..before.clone()
+        };
         if new.is_some() {
-            profile.note = text("client_note", key.client_note.clone().unwrap_or_default(), NOTE_MAX)?;
+            profile.note = text(
+                "client_note",
+                key.client_note.clone().unwrap_or_default(),
+                NOTE_MAX,
+            )?;
             profile.source_name = Some(profile.note.clone()).filter(|name| !name.is_empty());
         }
-        if let Some(wanted) = key.client_ref.clone().map(reference).transpose()?.filter(|wanted| before.reference.as_ref() != Some(wanted))
+        if let Some(wanted) = key
+            .client_ref
+            .clone()
+            .map(reference)
+            .transpose()?
+            .filter(|wanted| before.reference.as_ref() != Some(wanted))
         {
             match &before.reference {
                 Some(other) if before.reference_source.as_ref() != Some(&self.source) => {
-                    *detail = Some(format!("client `{client}` keeps its ref `{other}`, which this source has not set"));
+                    *detail = Some(format!(
+                        "client `{client}` keeps its ref `{other}`, which this source has not set"
+                    ));
                 }
-                _ => (profile.reference, profile.reference_source) = (Some(wanted), Some(self.source.clone())),
+                _ => {
+                    (profile.reference, profile.reference_source) =
+                        (Some(wanted), Some(self.source.clone()))
+                }
             }
         }
         if new.is_some() || profile != before {
-            edits.push(self.edit(id, RecordKind::CLIENT, vec![(CLIENT_PROFILE_GROUP, to_json(&profile))]));
+            edits.push(self.edit(
+                id,
+                RecordKind::CLIENT,
+                vec![(CLIENT_PROFILE_GROUP, to_json(&profile))],
+            ));
         }
         let found = match new {
-            Some(_) => FoundClient { state: ClientState::New, source_name: None },
-            None => FoundClient { state: ClientState::Known, source_name: Some(before.source_name.unwrap_or(before.note)) },
+            Some(_) => FoundClient {
+                state: ClientState::New,
+                source_name: None,
+            },
+            None => FoundClient {
+                state: ClientState::Known,
+                source_name: Some(before.source_name.unwrap_or(before.note)),
+            },
         };
         self.owners.insert(client, (KeyOwner::Client(id), found));
         Ok(KeyOwner::Client(id))
@@ -186,44 +285,90 @@ impl Planner<'_> {
     ) -> Result<(KeyOutcome, Vec<String>), ChangeError> {
         let known = self.records.keys.imported_key(&sha256(&key.sha256)?);
         let target = known.first().ok_or_else(unready)?;
-        let held: Vec<HeldKey> =
-            self.records.with_replica(|replica| known.iter().filter_map(|key| replica.get(key.id.record_id())).map(HeldKey::new).collect());
-        let mut sources = held.iter().filter_map(|held| held.proof.as_ref()).map(|proof| &proof.source);
+        let held: Vec<HeldKey> = self.records.with_replica(|replica| {
+            known
+                .iter()
+                .filter_map(|key| replica.get(key.id.record_id()))
+                .map(HeldKey::new)
+                .collect()
+        });
+        let mut sources = held
+            .iter()
+            .filter_map(|held| held.proof.as_ref())
+            .map(|proof| &proof.source);
         if let Some(other) = sources.find(|source| source.as_deref() != Some(&*self.source)) {
             let other = other.as_deref().unwrap_or("another one");
             return Err(ChangeError::Invalid(format!(
-                "this key was imported from the source `{other}` before; remove it from one of the two"
+                "this key was imported from the source `{other}` before; remove it from one of the \
+                 two"
             )));
         }
-        let earlier = held.iter().filter(|held| held.record.id != target.id.record_id());
-        let ids = || std::iter::once(target.id.to_string()).chain(earlier.clone().filter_map(HeldKey::id)).collect();
+        let earlier = held
+            .iter()
+            .filter(|held| held.record.id != target.id.record_id());
+        let ids = || {
+            std::iter::once(target.id.to_string())
+                .chain(earlier.clone().filter_map(HeldKey::id))
+                .collect()
+        };
         if held.iter().any(|held| held.record.end.is_some()) {
-            if !held.iter().any(|held| held.record.id == target.id.record_id() && held.record.end.is_some()) {
+            if !held
+                .iter()
+                .any(|held| held.record.id == target.id.record_id() && held.record.end.is_some())
+            {
                 // So that it stays revoked when the old pepper is removed.
-                edits.push(RecordEdit { end: true, ..self.edit(target.id.record_id(), RecordKind::API_KEY, Vec::new()) });
+                edits.push(RecordEdit {
+                    end: true,
+                    ..self.edit(target.id.record_id(), RecordKind::API_KEY, Vec::new())
+                });
             }
             return Ok((KeyOutcome::Revoked, ids()));
         }
-        let KeyOwner::Client(owner) = owner else { return Ok((KeyOutcome::Revoked, ids())) };
+        let KeyOwner::Client(owner) = owner else {
+            return Ok((KeyOutcome::Revoked, ids()));
+        };
         let now = unix_millis(self.wall);
-        let current = held.iter().find(|held| held.terms.retires.is_none_or(|retires| retires > now)).or(held.first());
+        let current = held
+            .iter()
+            .find(|held| held.terms.retires.is_none_or(|retires| retires > now))
+            .or(held.first());
         let client: Arc<str> = key.client.as_str().into();
-        let before = current.map(|current| current.terms.clone()).unwrap_or_default();
+        let before = current
+            .map(|current| current.terms.clone())
+            .unwrap_or_default();
         let mut terms = imported_terms(key, before.clone())?;
         if terms.blocked.is_some() && !terms.disabled {
-            detail.get_or_insert_with(|| format!("a restricted key of `{client}` stays enabled, because an operator has enabled it"));
+            detail.get_or_insert_with(|| {
+                format!(
+                    "a restricted key of `{client}` stays enabled, because an operator has enabled \
+                     it"
+                )
+            });
         }
-        let is_moved = current.is_some_and(|current| current.proof.as_ref().is_none_or(|proof| *proof.owner != *owner.to_string()));
+        let is_moved = current.is_some_and(|current| {
+            current
+                .proof
+                .as_ref()
+                .is_none_or(|proof| *proof.owner != *owner.to_string())
+        });
         // A new name at the source must not undo what an operator has done to the client.
-        if is_moved && let Some(left) = current.and_then(|current| self.client_record(current.proof.as_ref()?)) {
-            let profile: ClientProfile = from_json(left.content(CLIENT_PROFILE_GROUP)).unwrap_or_default();
+        if is_moved
+            && let Some(left) =
+                current.and_then(|current| self.client_record(current.proof.as_ref()?))
+        {
+            let profile: ClientProfile =
+                from_json(left.content(CLIENT_PROFILE_GROUP)).unwrap_or_default();
             if left.end.is_some() {
                 return Ok((KeyOutcome::Revoked, ids()));
             }
             if profile.disabled {
                 terms.disabled = true;
                 terms.missing = false;
-                *detail = Some(format!("a key of `{client}` is disabled, because it comes from the disabled client `{}`", profile.name));
+                *detail = Some(format!(
+                    "a key of `{client}` is disabled, because it comes from the disabled client \
+                     `{}`",
+                    profile.name
+                ));
             }
         }
         let outcome = match current {
@@ -232,16 +377,30 @@ impl Planner<'_> {
             Some(_) if terms.disabled && !before.disabled => KeyOutcome::Blocked,
             Some(_) if terms != before || is_moved => KeyOutcome::Changed,
             Some(current) if current.record.id != target.id.record_id() => KeyOutcome::Renewed,
-            Some(HeldKey { proof: Some(proof), .. }) if *proof.pepper != target.pepper.to_string() => KeyOutcome::Renewed,
+            Some(HeldKey {
+                proof: Some(proof), ..
+            }) if *proof.pepper != target.pepper.to_string() => KeyOutcome::Renewed,
             Some(_) => return Ok((KeyOutcome::Unchanged, ids())),
         };
-        let made = current.and_then(|current| current.proof.as_ref()).map(|proof| proof.made);
+        let made = current
+            .and_then(|current| current.proof.as_ref())
+            .map(|proof| proof.made);
         let proof = self.proof(target, &held, client, *owner, made);
-        let groups = vec![(API_KEY_PROOF_GROUP, to_json(&proof)), (API_KEY_TERMS_GROUP, to_json(&terms))];
+        let groups = vec![
+            (API_KEY_PROOF_GROUP, to_json(&proof)),
+            (API_KEY_TERMS_GROUP, to_json(&terms)),
+        ];
         edits.push(self.edit(target.id.record_id(), RecordKind::API_KEY, groups));
         if let Some(old) = current.filter(|current| current.record.id != target.id.record_id()) {
-            let retired = ApiKeyTerms { retires: Some(now), ..old.terms.clone() };
-            edits.push(self.edit(old.record.id, RecordKind::API_KEY, vec![(API_KEY_TERMS_GROUP, to_json(&retired))]));
+            let retired = ApiKeyTerms {
+                retires: Some(now),
+                ..old.terms.clone()
+            };
+            edits.push(self.edit(
+                old.record.id,
+                RecordKind::API_KEY,
+                vec![(API_KEY_TERMS_GROUP, to_json(&retired))],
+            ));
         }
         Ok((outcome, ids()))
     }
@@ -249,18 +408,38 @@ impl Planner<'_> {
     /// The replicated record of the client that an API key belongs to.
     fn client_record(&self, proof: &ApiKeyProof) -> Option<Record> {
         self.records.with_replica(|replica| {
-            let mut of_name = (0..CLIENT_NUMBERS_MAX).map_while(|number| replica.get(client_record_id(&proof.client, number)));
+            let mut of_name = (0..CLIENT_NUMBERS_MAX)
+                .map_while(|number| replica.get(client_record_id(&proof.client, number)));
             of_name.find(|record| record.id.to_string() == *proof.owner)
         })
     }
 
     /// Builds the data that verifies an imported API key, under the pepper (hashing secret) for new keys.
-    fn proof(&self, target: &ImportedApiKey, held: &[HeldKey], client: Arc<str>, owner: RecordId, made: Option<u64>) -> ApiKeyProof {
-        let before = held.iter().find(|held| held.record.id == target.id.record_id()).and_then(|held| held.proof.clone());
+    fn proof(
+        &self,
+        target: &ImportedApiKey,
+        held: &[HeldKey],
+        client: Arc<str>,
+        owner: RecordId,
+        made: Option<u64>,
+    ) -> ApiKeyProof {
+        let before = held
+            .iter()
+            .find(|held| held.record.id == target.id.record_id())
+            .and_then(|held| held.proof.clone());
         let new = target.to_proof(self.source.clone(), client, owner, self.wall);
         match before {
-            Some(before) => ApiKeyProof { client: new.client, owner: new.owner, pepper: new.pepper, hash: new.hash, ..before },
-            None => ApiKeyProof { made: made.unwrap_or(new.made), ..new },
+            Some(before) => ApiKeyProof {
+                client: new.client,
+                owner: new.owner,
+                pepper: new.pepper,
+                hash: new.hash,
+                ..before
+            },
+            None => ApiKeyProof {
+                made: made.unwrap_or(new.made),
+                ..new
+            },
         }
     }
 
@@ -268,18 +447,40 @@ impl Planner<'_> {
     fn check_first(&mut self, ids: &[String]) -> Result<(), ChangeError> {
         let is_first = ids.iter().all(|id| !self.named.contains(id));
         self.named.extend(ids.iter().cloned());
-        if is_first { Ok(()) } else { Err(ChangeError::Invalid("the batch names this key twice".into())) }
+        if is_first {
+            Ok(())
+        } else {
+            Err(ChangeError::Invalid(
+                "the batch names this key twice".into(),
+            ))
+        }
     }
 
-    fn missing(&mut self, id: &str, edits: &mut Vec<RecordEdit>) -> Result<ImportedKeyReport, ChangeError> {
-        let report =
-            |outcome, writes, detail| ImportedKeyReport { outcome, ids: vec![id.to_string()], writes, detail, holder: None, client: None };
+    fn missing(
+        &mut self,
+        id: &str,
+        edits: &mut Vec<RecordEdit>,
+    ) -> Result<ImportedKeyReport, ChangeError> {
+        let report = |outcome, writes, detail| ImportedKeyReport {
+            outcome,
+            ids: vec![id.to_string()],
+            writes,
+            detail,
+            holder: None,
+            client: None,
+        };
         if let Err(ChangeError::Invalid(why)) = self.check_first(&[id.to_string()]) {
             return Ok(report(KeyOutcome::Refused, false, Some(why)));
         }
         let held = find_key(self.records, id, false).map(HeldKey::new);
-        let Some(held) = held.filter(|held| held.proof.as_ref().and_then(|proof| proof.source.as_ref()) == Some(&self.source)) else {
-            return Ok(report(KeyOutcome::Refused, false, Some(format!("no key `{id}` was imported from this source"))));
+        let Some(held) = held.filter(|held| {
+            held.proof.as_ref().and_then(|proof| proof.source.as_ref()) == Some(&self.source)
+        }) else {
+            return Ok(report(
+                KeyOutcome::Refused,
+                false,
+                Some(format!("no key `{id}` was imported from this source")),
+            ));
         };
         if held.record.end.is_some() {
             return Ok(report(KeyOutcome::Revoked, false, None));
@@ -287,13 +488,27 @@ impl Planner<'_> {
         if held.terms.disabled {
             return Ok(report(KeyOutcome::Unchanged, false, None));
         }
-        let terms = ApiKeyTerms { disabled: true, missing: true, ..held.terms };
-        edits.push(self.edit(held.record.id, RecordKind::API_KEY, vec![(API_KEY_TERMS_GROUP, to_json(&terms))]));
+        let terms = ApiKeyTerms {
+            disabled: true,
+            missing: true,
+            ..held.terms
+        };
+        edits.push(self.edit(
+            held.record.id,
+            RecordKind::API_KEY,
+            vec![(API_KEY_TERMS_GROUP, to_json(&terms))],
+        ));
         Ok(report(KeyOutcome::Disabled, true, None))
     }
 
     fn edit(&self, id: RecordId, kind: RecordKind, groups: Vec<(u32, Bytes)>) -> RecordEdit {
-        RecordEdit { id, kind, author: self.author.clone(), groups, end: false }
+        RecordEdit {
+            id,
+            kind,
+            author: self.author.clone(),
+            groups,
+            end: false,
+        }
     }
 }
 
@@ -308,7 +523,11 @@ struct HeldKey {
 impl HeldKey {
     fn new(record: Record) -> Self {
         let terms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
-        Self { proof: from_json(record.content(API_KEY_PROOF_GROUP)), terms, record }
+        Self {
+            proof: from_json(record.content(API_KEY_PROOF_GROUP)),
+            terms,
+            record,
+        }
     }
 
     fn id(&self) -> Option<String> {
@@ -321,10 +540,14 @@ fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerm
         terms.scopes = list("scopes", scopes, scope)?;
     }
     if let Some(plan) = key.plan {
-        terms.plan = plan.map(|plan| name("plan", &plan).map(Arc::from)).transpose()?;
+        terms.plan = plan
+            .map(|plan| name("plan", &plan).map(Arc::from))
+            .transpose()?;
     }
     if let Some(expires) = key.expires {
-        let is_same = expires.zip(terms.expires).is_some_and(|(new, old)| new.abs_diff(old) < EXPIRY_TOLERANCE);
+        let is_same = expires
+            .zip(terms.expires)
+            .is_some_and(|(new, old)| new.abs_diff(old) < EXPIRY_TOLERANCE);
         terms.expires = if is_same { terms.expires } else { expires };
     }
     if let Some(networks) = key.networks {
@@ -334,7 +557,10 @@ fn imported_terms(key: KeyToImport, mut terms: ApiKeyTerms) -> Result<ApiKeyTerm
         }
         terms.source_networks = networks;
     }
-    let restriction = key.restriction.map(|why| text("restriction", why, NOTE_MAX)).transpose()?;
+    let restriction = key
+        .restriction
+        .map(|why| text("restriction", why, NOTE_MAX))
+        .transpose()?;
     let is_decided_by_operator = restriction.is_some() && restriction == terms.blocked;
     if let Some(disabled) = key.disabled {
         terms.blocked = disabled.then(|| restriction.unwrap_or_else(|| "shut off".into()));
@@ -356,16 +582,25 @@ impl ImportPlan {
     }
 
     pub fn into_report(self) -> KeyImportReport {
-        KeyImportReport { keys: self.keys, missing: self.missing, held_by: None }
+        KeyImportReport {
+            keys: self.keys,
+            missing: self.missing,
+            held_by: None,
+        }
     }
 }
 
 fn refusal(report: &ImportedKeyReport) -> Option<&str> {
-    if report.outcome == KeyOutcome::Refused { report.detail.as_deref() } else { None }
+    if report.outcome == KeyOutcome::Refused {
+        report.detail.as_deref()
+    } else {
+        None
+    }
 }
 
 fn sha256(digits: &str) -> Result<[u8; 32], ChangeError> {
-    FromHex::from_hex(digits).map_err(|_| ChangeError::Invalid("`sha256` has 64 hexadecimal digits".into()))
+    FromHex::from_hex(digits)
+        .map_err(|_| ChangeError::Invalid("`sha256` has 64 hexadecimal digits".into()))
 }
 
 #[cfg(test)]

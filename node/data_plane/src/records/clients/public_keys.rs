@@ -1,8 +1,8 @@
 //! Manages the public keys of clients that authenticate with signed JWT assertions instead of a client secret (RFC 7523).
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, apply_edits, changed_client, check_may_change, client_for, client_record_of, edit_of, list,
-    name, scope,
+    AppliedChange, ChangeContext, ChangeError, apply_edits, changed_client, check_may_change,
+    client_for, client_record_of, edit_of, list, name, scope,
 };
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
@@ -30,13 +30,35 @@ pub fn set_public_keys(
     let client: Arc<str> = name("client", client)?.into();
     let (client_edit, id) = client_for(records, &client, context)?;
     let record = records.with_replica(|replica| replica.get(id));
-    record.as_ref().map_or(Ok(()), |record| check_may_change(record, context))?;
-    let before: ClientKeys = from_json(record.as_ref().and_then(|record| record.content(CLIENT_KEYS_GROUP))).unwrap_or_default();
-    let scopes = new.scopes.map_or(Ok(before.scopes), |scopes| list("scopes", Some(scopes), scope))?;
+    record
+        .as_ref()
+        .map_or(Ok(()), |record| check_may_change(record, context))?;
+    let before: ClientKeys = from_json(
+        record
+            .as_ref()
+            .and_then(|record| record.content(CLIENT_KEYS_GROUP)),
+    )
+    .unwrap_or_default();
+    let scopes = new.scopes.map_or(Ok(before.scopes), |scopes| {
+        list("scopes", Some(scopes), scope)
+    })?;
     let public = check(&new.public_keys).map_err(ChangeError::Invalid)?;
-    let empty = RecordEdit { id, kind: RecordKind::CLIENT, author: context.author.clone(), groups: Vec::new(), end: false };
+    let empty = RecordEdit {
+        id,
+        kind: RecordKind::CLIENT,
+        author: context.author.clone(),
+        groups: Vec::new(),
+        end: false,
+    };
     let mut edit = client_edit.unwrap_or(empty);
-    edit.groups.push((CLIENT_KEYS_GROUP, to_json(&ClientKeys { public, scopes, rest: before.rest })));
+    edit.groups.push((
+        CLIENT_KEYS_GROUP,
+        to_json(&ClientKeys {
+            public,
+            scopes,
+            rest: before.rest,
+        }),
+    ));
     apply_edits(records, vec![edit], id, changed_client)
 }
 
@@ -46,23 +68,37 @@ pub fn remove_public_keys(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedClient>, ChangeError> {
     let before = client_record_of(records, client, context)?;
-    let edits = vec![edit_of(&before, (CLIENT_KEYS_GROUP, to_json(&ClientKeys::default())), context)];
+    let edits = vec![edit_of(
+        &before,
+        (CLIENT_KEYS_GROUP, to_json(&ClientKeys::default())),
+        context,
+    )];
     apply_edits(records, edits, before.id, changed_client)
 }
 
 /// Validates public keys in PEM or JWKS, and returns the string to store. The error says what is wrong and quotes nothing.
 fn check(text: &str) -> Result<Arc<str>, String> {
     let text = text.trim_start_matches('\u{feff}').trim();
-    let wrong = |why: &str| format!("`public_keys` is a public key or certificate in PEM, or a key set (JWKS): {why}");
+    let wrong = |why: &str| {
+        format!("`public_keys` is a public key or certificate in PEM, or a key set (JWKS): {why}")
+    };
     if text.len() > LENGTH_MAX {
-        return Err(wrong("this is longer than 8 KiB; certificates (`x5c`) in a key set are not needed"));
+        return Err(wrong(
+            "this is longer than 8 KiB; certificates (`x5c`) in a key set are not needed",
+        ));
     }
     if is_private(text) {
-        return Err(wrong("this has a private key or a shared secret, which only the client may have; nothing was stored"));
+        return Err(wrong(
+            "this has a private key or a shared secret, which only the client may have; \
+             nothing was stored",
+        ));
     }
     let set = KeySet::parse_any(text.as_bytes()).map_err(|why| wrong(&why))?;
     if let Some(key) = set.unused().first() {
-        return Err(wrong(&format!("some of its keys cannot verify signatures; leave them out ({})", key.why)));
+        return Err(wrong(&format!(
+            "some of its keys cannot verify signatures; leave them out ({})",
+            key.why
+        )));
     }
     Ok(text.into())
 }
@@ -70,7 +106,13 @@ fn check(text: &str) -> Result<Arc<str>, String> {
 /// The id and type of each of a client's public keys, for the admin API.
 pub(super) fn describe(text: &str) -> Vec<VerifyingKeyReport> {
     let set = KeySet::parse_any(text.as_bytes()).unwrap_or_default();
-    set.keys().iter().map(|key| VerifyingKeyReport { id: key.id.clone(), r#type: key.type_name().into() }).collect()
+    set.keys()
+        .iter()
+        .map(|key| VerifyingKeyReport {
+            id: key.id.clone(),
+            r#type: key.type_name().into(),
+        })
+        .collect()
 }
 
 fn is_private(text: &str) -> bool {
@@ -79,7 +121,9 @@ fn is_private(text: &str) -> bool {
     }
     let set: Value = serde_json::from_str(text).unwrap_or_default();
     let keys = set["keys"].as_array().into_iter().flatten().chain([&set]);
-    keys.filter_map(Value::as_object).any(|key| PRIVATE.iter().any(|name| key.contains_key(*name)) || key.get("kty") == Some(&json!("oct")))
+    keys.filter_map(Value::as_object).any(|key| {
+        PRIVATE.iter().any(|name| key.contains_key(*name)) || key.get("kty") == Some(&json!("oct"))
+    })
 }
 
 #[cfg(test)]
@@ -96,22 +140,42 @@ mod tests {
     #[test]
     fn public_keys_certificates_and_key_sets_are_taken() {
         let pair = KeyPair::generate().expect("a key");
-        let certificate = CertificateParams::default().self_signed(&pair).expect("a certificate").pem();
+        let certificate = CertificateParams::default()
+            .self_signed(&pair)
+            .expect("a certificate")
+            .pem();
         for text in [pair.public_key_pem(), certificate] {
             assert!(check(&text).is_ok(), "{text}");
-            assert_eq!(json!(describe(&text)), json!([{ "id": null, "type": "EC" }]));
+            assert_eq!(
+                json!(describe(&text)),
+                json!([{ "id": null, "type": "EC" }])
+            );
         }
         // The key of RFC 8037, appendix A.2.
-        let key = json!({ "kty": "OKP", "crv": "Ed25519", "kid": "1", "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo" });
+        let key = json!({
+            "kty": "OKP",
+            "crv": "Ed25519",
+            "kid": "1",
+            "x": "11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo",
+        });
         let set = json!({ "keys": [key] }).to_string();
         assert_eq!(check(&format!("\n{set}\n")).as_deref(), Ok(&*set));
-        assert_eq!(json!(describe(&set)), json!([{ "id": "1", "type": "Ed25519" }]));
+        assert_eq!(
+            json!(describe(&set)),
+            json!([{ "id": "1", "type": "Ed25519" }])
+        );
     }
 
     #[test]
     fn what_only_the_client_may_have_is_refused() {
-        refused(&KeyPair::generate().expect("a key").serialize_pem(), "private key");
-        for key in [json!({ "kty": "oct", "k": "c2VjcmV0" }), json!({ "kty": "OKP", "crv": "Ed25519", "d": "abc", "x": "abc" })] {
+        refused(
+            &KeyPair::generate().expect("a key").serialize_pem(),
+            "private key",
+        );
+        for key in [
+            json!({ "kty": "oct", "k": "c2VjcmV0" }),
+            json!({ "kty": "OKP", "crv": "Ed25519", "d": "abc", "x": "abc" }),
+        ] {
             refused(&json!({ "keys": [key] }).to_string(), "private key");
             refused(&key.to_string(), "private key");
         }

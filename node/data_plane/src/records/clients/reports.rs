@@ -5,11 +5,15 @@ use crate::{records::ReplicatedRecords, telemetry::access_log::timestamp};
 use actors::credentials::{
     api_keys::{ApiKey, ApiKeyId, KeyRefusal, OPERATOR_ENV},
     record_content::{
-        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP, CLIENT_PROFILE_GROUP, ClientKeys,
-        ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, UserTerms, from_json,
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, CLIENT_KEYS_GROUP,
+        CLIENT_PROFILE_GROUP, ClientKeys, ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP,
+        UserPassword, UserTerms, from_json,
     },
 };
-use api::clients::{ClientReport, ConflictSubject, LastRecordChange, RecordConflict, keys::ApiKeyReport, users::UserReport};
+use api::clients::{
+    ClientReport, ConflictSubject, LastRecordChange, RecordConflict, keys::ApiKeyReport,
+    users::UserReport,
+};
 use cluster::replica::{LostEdit, Record, RecordGroup, RecordKind};
 use serde_json::{Map, Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -25,8 +29,12 @@ pub fn key_report(records: &ReplicatedRecords, record: &Record) -> Option<ApiKey
     let id = ApiKeyId::from_record_id(record.id)?;
     let known = records.keys.get(id);
     let state = match &known {
-        Some(key) if key.check_valid(records.wall()).is_ok() && !records.keys.can_verify(key) => "unprovable",
-        Some(key) => key.check_valid(records.wall()).map_or_else(KeyRefusal::as_str, |()| "active"),
+        Some(key) if key.check_valid(records.wall()).is_ok() && !records.keys.can_verify(key) => {
+            "unprovable"
+        }
+        Some(key) => key
+            .check_valid(records.wall())
+            .map_or_else(KeyRefusal::as_str, |()| "active"),
         None => "unknown",
     };
     let kind = match &*proof.env {
@@ -49,9 +57,18 @@ pub fn key_report(records: &ReplicatedRecords, record: &Record) -> Option<ApiKey
         plan: terms.plan,
         networks: terms.networks.iter().map(ToString::to_string).collect(),
         methods: terms.methods,
-        last_used: known.as_deref().and_then(ApiKey::last_used_anywhere).map(format_date),
-        last_used_here: known.as_deref().and_then(ApiKey::last_used).map(format_date),
-        revoked: record.end.as_ref().map(|end| format_date(end.stamp.wall_time())),
+        last_used: known
+            .as_deref()
+            .and_then(ApiKey::last_used_anywhere)
+            .map(format_date),
+        last_used_here: known
+            .as_deref()
+            .and_then(ApiKey::last_used)
+            .map(format_date),
+        revoked: record
+            .end
+            .as_ref()
+            .map(|end| format_date(end.stamp.wall_time())),
         changed: changed(record),
     })
 }
@@ -61,7 +78,12 @@ pub fn client_report(record: &Record) -> Option<ClientReport> {
     let profile: ClientProfile = from_json(record.content(CLIENT_PROFILE_GROUP))?;
     let keys: ClientKeys = from_json(record.content(CLIENT_KEYS_GROUP)).unwrap_or_default();
     Some(ClientReport {
-        r#type: if user_password(record).is_some() { "user" } else { "client" }.into(),
+        r#type: if user_password(record).is_some() {
+            "user"
+        } else {
+            "client"
+        }
+        .into(),
         state: client_state(record, &profile).into(),
         name: profile.name,
         note: profile.note,
@@ -70,7 +92,10 @@ pub fn client_report(record: &Record) -> Option<ClientReport> {
         attributes: Some(profile.attributes).filter(|attributes| !attributes.is_empty()),
         public_keys: public_keys::describe(&keys.public),
         public_key_scopes: keys.scopes,
-        revoked: record.end.as_ref().map(|end| format_date(end.stamp.wall_time())),
+        revoked: record
+            .end
+            .as_ref()
+            .map(|end| format_date(end.stamp.wall_time())),
         changed: changed(record),
     })
 }
@@ -93,8 +118,10 @@ pub fn user_report(record: &Record) -> Option<UserReport> {
 
 /// Returns the part of a client's record that holds its password hash, or `None` if the client has no password.
 pub(super) fn user_password(record: &Record) -> Option<&RecordGroup> {
-    let has_password =
-        |group: &&RecordGroup| from_json(Some(&group.content)).is_some_and(|password: UserPassword| !password.hash.is_empty());
+    let has_password = |group: &&RecordGroup| {
+        from_json(Some(&group.content))
+            .is_some_and(|password: UserPassword| !password.hash.is_empty())
+    };
     record.groups.get(&USER_PASSWORD_GROUP).filter(has_password)
 }
 
@@ -108,9 +135,20 @@ fn client_state(record: &Record, profile: &ClientProfile) -> &'static str {
 
 /// Returns who changed a replicated record last, on which node and when.
 fn changed(record: &Record) -> Option<LastRecordChange> {
-    let last = record.groups.values().max_by_key(|group| group.stamp).map(|group| (group.stamp, &group.author, &group.origin));
-    let end = record.end.as_ref().map(|end| (end.stamp, &end.author, &end.origin));
-    end.or(last).map(|(stamp, by, at)| LastRecordChange { when: format_date(stamp.wall_time()), by: by.clone(), at: at.clone() })
+    let last = record
+        .groups
+        .values()
+        .max_by_key(|group| group.stamp)
+        .map(|group| (group.stamp, &group.author, &group.origin));
+    let end = record
+        .end
+        .as_ref()
+        .map(|end| (end.stamp, &end.author, &end.origin));
+    end.or(last).map(|(stamp, by, at)| LastRecordChange {
+        when: format_date(stamp.wall_time()),
+        by: by.clone(),
+        at: at.clone(),
+    })
 }
 
 pub fn format_date(wall: SystemTime) -> String {
@@ -132,11 +170,19 @@ pub fn record_json(record: &Record) -> Value {
         RecordKind::BACKLOG => json!("backlog"),
         RecordKind(other) => json!(other),
     };
-    let key = if record.kind == RecordKind::API_KEY { ApiKeyId::from_record_id(record.id) } else { None };
+    let key = if record.kind == RecordKind::API_KEY {
+        ApiKeyId::from_record_id(record.id)
+    } else {
+        None
+    };
     let mut says = Map::new();
     for group in record.groups.values() {
         if let Ok(Value::Object(members)) = serde_json::from_slice(&group.content) {
-            says.extend(members.into_iter().filter(|(name, _)| !HIDDEN.contains(&&**name)));
+            says.extend(
+                members
+                    .into_iter()
+                    .filter(|(name, _)| !HIDDEN.contains(&&**name)),
+            );
         }
     }
     json!({
@@ -154,8 +200,16 @@ pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
         let one = |lost: &LostEdit| {
             let now = replica.get(lost.id)?;
             let about = match lost.kind {
-                RecordKind::API_KEY => ConflictSubject { key: Some(ApiKeyId::from_record_id(lost.id)?.to_string()), client: None },
-                _ => ConflictSubject { key: None, client: Some(from_json::<ClientProfile>(now.content(CLIENT_PROFILE_GROUP))?.name) },
+                RecordKind::API_KEY => ConflictSubject {
+                    key: Some(ApiKeyId::from_record_id(lost.id)?.to_string()),
+                    client: None,
+                },
+                _ => ConflictSubject {
+                    key: None,
+                    client: Some(
+                        from_json::<ClientProfile>(now.content(CLIENT_PROFILE_GROUP))?.name,
+                    ),
+                },
             };
             Some(RecordConflict {
                 about,
@@ -163,7 +217,11 @@ pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
                 by: lost.group.author.clone(),
                 at: lost.group.origin.clone(),
                 when: format_date(lost.group.stamp.wall_time()),
-                won: now.groups.get(&lost.number).and_then(|group| group_json(lost.kind, lost.number, group)).unwrap_or_default(),
+                won: now
+                    .groups
+                    .get(&lost.number)
+                    .and_then(|group| group_json(lost.kind, lost.number, group))
+                    .unwrap_or_default(),
             })
         };
         let mut all: Vec<RecordConflict> = replica.lost().filter_map(one).collect();
@@ -176,8 +234,11 @@ pub fn conflicts(records: &ReplicatedRecords) -> Vec<RecordConflict> {
 /// was set; a key's hash is not shown.
 fn group_json(kind: RecordKind, number: u32, group: &RecordGroup) -> Option<Value> {
     match (kind, number) {
-        (RecordKind::CLIENT, USER_PASSWORD_GROUP) => Some(json!({ "password_set": format_date(group.stamp.wall_time()) })),
-        (RecordKind::CLIENT, CLIENT_PROFILE_GROUP | CLIENT_KEYS_GROUP | USER_TERMS_GROUP) | (RecordKind::API_KEY, API_KEY_TERMS_GROUP) => {
+        (RecordKind::CLIENT, USER_PASSWORD_GROUP) => {
+            Some(json!({ "password_set": format_date(group.stamp.wall_time()) }))
+        }
+        (RecordKind::CLIENT, CLIENT_PROFILE_GROUP | CLIENT_KEYS_GROUP | USER_TERMS_GROUP)
+        | (RecordKind::API_KEY, API_KEY_TERMS_GROUP) => {
             Some(serde_json::from_slice(&group.content).unwrap_or(Value::Null))
         }
         _ => None,
@@ -192,10 +253,18 @@ mod tests {
     #[test]
     fn a_conflict_shows_no_hash() {
         let content = "{\"hash\":\"$argon2id$\",\"scopes\":[]}";
-        let group =
-            RecordGroup { stamp: Hlc::default(), origin: "a".into(), author: "ana".into(), before: Vec::new(), content: content.into() };
+        let group = RecordGroup {
+            stamp: Hlc::default(),
+            origin: "a".into(),
+            author: "ana".into(),
+            before: Vec::new(),
+            content: content.into(),
+        };
         let shown = |kind, number| group_json(kind, number, &group).map(|shown| shown.to_string());
-        assert_eq!(shown(RecordKind::CLIENT, USER_PASSWORD_GROUP).as_deref(), Some("{\"password_set\":\"1970-01-01T00:00:00.000Z\"}"));
+        assert_eq!(
+            shown(RecordKind::CLIENT, USER_PASSWORD_GROUP).as_deref(),
+            Some("{\"password_set\":\"1970-01-01T00:00:00.000Z\"}")
+        );
         assert_eq!(shown(RecordKind::API_KEY, API_KEY_PROOF_GROUP), None);
         assert_eq!(shown(RecordKind::SIGNING_KEY, 1), None);
         assert!(shown(RecordKind::CLIENT, USER_TERMS_GROUP).is_some());

@@ -1,11 +1,13 @@
 //! Manages client secrets, which clients exchange for tokens at `/auth`. They are stored as API keys, but no route accepts them.
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, check_may_change, client_for, first, format_date, key_report, made_before, name, new_key_id,
-    store_key, unready,
+    AppliedChange, ChangeContext, ChangeError, check_may_change, client_for, first, format_date,
+    key_report, made_before, name, new_key_id, store_key, unready,
 };
 use crate::records::ReplicatedRecords;
-use actors::credentials::record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json};
+use actors::credentials::record_content::{
+    API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json,
+};
 use api::clients::keys::{ApiKeyChange, CreatedApiKey, ReplacedApiKey};
 use cluster::replica::{Record, RecordEdit, RecordId, RecordKind};
 use config::unix_millis;
@@ -27,7 +29,11 @@ pub fn renew_secret(
 ) -> Result<AppliedChange<CreatedApiKey>, ChangeError> {
     let wall = records.wall();
     let client: Arc<str> = name("client", client)?.into();
-    let (id, wish) = new_key_id(records, &[b"secret ", client.as_bytes(), b" ", body].concat(), context)?;
+    let (id, wish) = new_key_id(
+        records,
+        &[b"secret ", client.as_bytes(), b" ", body].concat(),
+        context,
+    )?;
     if let Some(before) = made_before(records, id, wish.as_ref())? {
         return Ok(before);
     }
@@ -37,28 +43,58 @@ pub fn renew_secret(
     }
     let old = secrets_of(records, owner);
     let now = unix_millis(wall);
-    let base = old.last().map(|(_, terms)| terms.clone()).unwrap_or_default();
-    let base = ApiKeyTerms { retires: None, expires: base.expires.filter(|expires| *expires > now), disabled: false, ..base };
+    let base = old
+        .last()
+        .map(|(_, terms)| terms.clone())
+        .unwrap_or_default();
+    let base = ApiKeyTerms {
+        retires: None,
+        expires: base.expires.filter(|expires| *expires > now),
+        disabled: false,
+        ..base
+    };
     let terms = super::changes::changed_terms(change, base, wall)?;
 
     let ends = unix_millis(wall + overlap);
     let mut replaced = None;
     let is_new_client = client_edit.is_some();
     let mut edits: Vec<RecordEdit> = client_edit.into_iter().collect();
-    for (record, terms) in old.into_iter().filter(|(_, terms)| terms.valid_until().is_none_or(|until| until > now)) {
-        let retiring = ApiKeyTerms { retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))), ..terms };
+    for (record, terms) in old
+        .into_iter()
+        .filter(|(_, terms)| terms.valid_until().is_none_or(|until| until > now))
+    {
+        let retiring = ApiKeyTerms {
+            retires: Some(terms.retires.map_or(ends, |retires| retires.min(ends))),
+            ..terms
+        };
         let groups = vec![(API_KEY_TERMS_GROUP, to_json(&retiring))];
-        edits.push(RecordEdit { id: record.id, kind: record.kind, author: context.author.clone(), groups, end: false });
+        edits.push(RecordEdit {
+            id: record.id,
+            kind: record.kind,
+            author: context.author.clone(),
+            groups,
+            end: false,
+        });
         replaced = Some((record, retiring));
     }
-    let generated = records.keys.generate(SECRET_ENV, id, &records.chance()).ok_or_else(unready)?;
-    let proof = ApiKeyProof { wish, is_secret: true, ..generated.to_proof(client, owner, SECRET_ENV.into(), wall) };
+    let generated = records
+        .keys
+        .generate(SECRET_ENV, id, &records.chance())
+        .ok_or_else(unready)?;
+    let proof = ApiKeyProof {
+        wish,
+        is_secret: true,
+        ..generated.to_proof(client, owner, SECRET_ENV.into(), wall)
+    };
     edits.push(first(&generated, &proof, &terms, context.author));
     let mut done = store_key(records, edits, &generated)?;
     done.reply.is_new_client = Some(is_new_client);
     if let Some((record, terms)) = replaced {
         let expires = terms.expires_at().map(format_date);
-        done.reply.replaces = key_report(records, &record).map(|old| ReplacedApiKey { id: old.id, expires });
+        done.reply.replaces = key_report(records, &record).map(|old| ReplacedApiKey {
+            id: old.id,
+            expires,
+        });
     }
     Ok(done)
 }
@@ -66,12 +102,29 @@ pub fn renew_secret(
 /// The secrets of a client that were not revoked, the latest last.
 fn secrets_of(records: &ReplicatedRecords, owner: RecordId) -> Vec<(Record, ApiKeyTerms)> {
     let owner = owner.to_string();
-    let proof_of = |record: &Record| from_json(record.content(API_KEY_PROOF_GROUP)).filter(|proof: &ApiKeyProof| proof.is_secret);
+    let proof_of = |record: &Record| {
+        from_json(record.content(API_KEY_PROOF_GROUP)).filter(|proof: &ApiKeyProof| proof.is_secret)
+    };
     let mut found: Vec<(u64, Record)> = records.with_replica(|replica| {
-        let keys = replica.iter().filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
-        keys.filter_map(|record| Some((proof_of(&record).filter(|proof| *proof.owner == *owner)?.made, record))).collect()
+        let keys = replica
+            .iter()
+            .filter(|record| record.kind == RecordKind::API_KEY && record.end.is_none());
+        keys.filter_map(|record| {
+            Some((
+                proof_of(&record)
+                    .filter(|proof| *proof.owner == *owner)?
+                    .made,
+                record,
+            ))
+        })
+        .collect()
     });
     found.sort_by_key(|(made, record)| (*made, record.id));
-    let terms = |record: &Record| from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
-    found.into_iter().map(|(_, record)| (terms(&record), record)).map(|(terms, record)| (record, terms)).collect()
+    let terms =
+        |record: &Record| from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
+    found
+        .into_iter()
+        .map(|(_, record)| (terms(&record), record))
+        .map(|(terms, record)| (record, terms))
+        .collect()
 }

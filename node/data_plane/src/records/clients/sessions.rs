@@ -11,7 +11,9 @@ use super::{
 use crate::records::{ReplicatedRecords, passwords::PasswordUser};
 use actors::credentials::{
     api_keys::{ApiKeyId, OPERATOR_ENV},
-    record_content::{API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json},
+    record_content::{
+        API_KEY_PROOF_GROUP, API_KEY_TERMS_GROUP, ApiKeyProof, ApiKeyTerms, from_json, to_json,
+    },
 };
 use api::clients::keys::CreatedApiKey;
 use cluster::replica::{Record, RecordEdit, RecordId};
@@ -31,12 +33,19 @@ const RECORDS_MAX: u32 = 1_000;
 /// Creates an admin API sign-in token for a user whose password has just been verified.
 pub fn sign_in(
     records: &ReplicatedRecords,
-    PasswordUser { client, record, user }: &PasswordUser,
+    PasswordUser {
+        client,
+        record,
+        user,
+    }: &PasswordUser,
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<CreatedApiKey>, ChangeError> {
     let wall = records.wall();
     let id = free_id(records, *record)?;
-    let generated = records.keys.generate(OPERATOR_ENV, id, &records.chance()).ok_or_else(unready)?;
+    let generated = records
+        .keys
+        .generate(OPERATOR_ENV, id, &records.chance())
+        .ok_or_else(unready)?;
     let proof = generated.to_proof(client.name.clone(), *record, OPERATOR_ENV.into(), wall);
     let terms = ApiKeyTerms {
         name: "signed in".into(),
@@ -44,7 +53,11 @@ pub fn sign_in(
         expires: Some(unix_millis(wall + LASTS)),
         ..ApiKeyTerms::default()
     };
-    store_key(records, vec![first(&generated, &proof, &terms, context.author)], &generated)
+    store_key(
+        records,
+        vec![first(&generated, &proof, &terms, context.author)],
+        &generated,
+    )
 }
 
 /// Chooses the id for a user's new sign-in token: an unused id or that of an expired token, or else that of the oldest token. Nodes use
@@ -54,12 +67,20 @@ fn free_id(records: &ReplicatedRecords, user: RecordId) -> Result<ApiKeyId, Chan
     let mut valid = 0;
     for number in 0..RECORDS_MAX {
         let text = format!("session {user} {} {number}", records.origin);
-        let id = ApiKeyId::new(records.keys.keyed_hash(text.as_bytes()).ok_or_else(unready)?);
-        let Some(record) = records.with_replica(|replica| replica.get(id.record_id())) else { return Ok(id) };
+        let id = ApiKeyId::new(
+            records
+                .keys
+                .keyed_hash(text.as_bytes())
+                .ok_or_else(unready)?,
+        );
+        let Some(record) = records.with_replica(|replica| replica.get(id.record_id())) else {
+            return Ok(id);
+        };
         if record.end.is_some() {
             continue;
         }
-        let made = from_json(record.content(API_KEY_PROOF_GROUP)).map_or(0, |proof: ApiKeyProof| proof.made);
+        let made = from_json(record.content(API_KEY_PROOF_GROUP))
+            .map_or(0, |proof: ApiKeyProof| proof.made);
         if is_over(&record, records.wall()) {
             return Ok(id);
         }
@@ -69,29 +90,58 @@ fn free_id(records: &ReplicatedRecords, user: RecordId) -> Result<ApiKeyId, Chan
             break;
         }
     }
-    oldest.map(|(_, id)| id).ok_or_else(|| ChangeError::Invalid("too many tokens of this user were revoked by hand".into()))
+    oldest.map(|(_, id)| id).ok_or_else(|| {
+        ChangeError::Invalid("too many tokens of this user were revoked by hand".into())
+    })
 }
 
 /// Returns the edits of replicated records that expire all of a user's admin API sign-in tokens.
-pub(super) fn end_all(records: &ReplicatedRecords, user: RecordId, context: &ChangeContext<'_>) -> Vec<RecordEdit> {
+pub(super) fn end_all(
+    records: &ReplicatedRecords,
+    user: RecordId,
+    context: &ChangeContext<'_>,
+) -> Vec<RecordEdit> {
     let (wall, owner) = (records.wall(), user.to_string());
     let is_theirs = |record: &Record| {
-        is_operators(record) && from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP)).is_some_and(|proof| *proof.owner == *owner)
+        is_operators(record)
+            && from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP))
+                .is_some_and(|proof| *proof.owner == *owner)
     };
-    let valid: Vec<Record> =
-        records.with_replica(|replica| replica.iter().filter(|record| is_theirs(record) && !is_over(record, wall)).collect());
+    let valid: Vec<Record> = records.with_replica(|replica| {
+        replica
+            .iter()
+            .filter(|record| is_theirs(record) && !is_over(record, wall))
+            .collect()
+    });
     let end = |record: Record| {
         let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
-        let groups = vec![(API_KEY_TERMS_GROUP, to_json(&ApiKeyTerms { expires: Some(unix_millis(wall)), ..terms }))];
-        RecordEdit { id: record.id, kind: record.kind, author: context.author.clone(), groups, end: false }
+        let groups = vec![(
+            API_KEY_TERMS_GROUP,
+            to_json(&ApiKeyTerms {
+                expires: Some(unix_millis(wall)),
+                ..terms
+            }),
+        )];
+        RecordEdit {
+            id: record.id,
+            kind: record.kind,
+            author: context.author.clone(),
+            groups,
+            end: false,
+        }
     };
     valid.into_iter().map(end).collect()
 }
 
 /// Whether the record is a user's admin API sign-in token that has expired or was revoked.
 pub(super) fn is_over(record: &Record, wall: SystemTime) -> bool {
-    let Some(proof) = from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP)) else { return false };
+    let Some(proof) = from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP)) else {
+        return false;
+    };
     let terms: ApiKeyTerms = from_json(record.content(API_KEY_TERMS_GROUP)).unwrap_or_default();
     *proof.owner != *token_owner(&proof.client).to_string()
-        && (record.end.is_some() || terms.valid_until().is_some_and(|until| until <= unix_millis(wall)))
+        && (record.end.is_some()
+            || terms
+                .valid_until()
+                .is_some_and(|until| until <= unix_millis(wall)))
 }

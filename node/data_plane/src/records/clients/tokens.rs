@@ -1,8 +1,8 @@
 //! Manages operators' tokens for the admin API. They are stored as API keys, but no route accepts them.
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, PEER, apply_edits, changed_key, end_of, first, key_report, made_before, new_key_id,
-    record_of, sessions, store_key, unready,
+    AppliedChange, ChangeContext, ChangeError, PEER, apply_edits, changed_key, end_of, first,
+    key_report, made_before, new_key_id, record_of, sessions, store_key, unready,
 };
 use crate::records::ReplicatedRecords;
 use actors::credentials::{
@@ -32,30 +32,51 @@ pub fn create_token(
     let name: Arc<str> = super::name("name", name)?.into();
     let mut terms = super::changes::changed_terms(change, ApiKeyTerms::default(), wall)?;
     if let Some(documents) = documents {
-        terms.scopes.retain(|role| **role != *AdminRole::ConfigAdmin.as_str());
-        terms.scopes.extend(documents.iter().map(|pattern| Arc::from(format!("{CONFINED_SCOPE}{pattern}"))));
+        terms
+            .scopes
+            .retain(|role| **role != *AdminRole::ConfigAdmin.as_str());
+        terms.scopes.extend(
+            documents
+                .iter()
+                .map(|pattern| Arc::from(format!("{CONFINED_SCOPE}{pattern}"))),
+        );
     }
     let (id, wish) = new_key_id(records, &[b"token ", body].concat(), context)?;
     if let Some(before) = made_before(records, id, wish.as_ref())? {
         return Ok(before);
     }
-    let generated = records.keys.generate(OPERATOR_ENV, id, &records.chance()).ok_or_else(unready)?;
+    let generated = records
+        .keys
+        .generate(OPERATOR_ENV, id, &records.chance())
+        .ok_or_else(unready)?;
     check_operator_name(&name)?;
     let owner = token_owner(&name);
-    let proof = ApiKeyProof { wish, ..generated.to_proof(name, owner, OPERATOR_ENV.into(), wall) };
-    store_key(records, vec![first(&generated, &proof, &terms, context.author)], &generated)
+    let proof = ApiKeyProof {
+        wish,
+        ..generated.to_proof(name, owner, OPERATOR_ENV.into(), wall)
+    };
+    store_key(
+        records,
+        vec![first(&generated, &proof, &terms, context.author)],
+        &generated,
+    )
 }
 
 /// Returns the placeholder owner id for an admin API token that belongs to no user. Names of clients have no slash, so no client has this
 /// id.
 pub(super) fn token_owner(name: &str) -> RecordId {
-    RecordId::of(RecordKind::CLIENT, format!("{OPERATOR_ENV}/token/{name}").as_bytes())
+    RecordId::of(
+        RecordKind::CLIENT,
+        format!("{OPERATOR_ENV}/token/{name}").as_bytes(),
+    )
 }
 
 /// Refuses an operator name that is reserved, because the audit log uses it for the token in `[admin]` or for other nodes.
 pub(super) fn check_operator_name(name: &str) -> Result<(), ChangeError> {
     if [OPERATOR_ENV, PEER].contains(&name) {
-        return Err(ChangeError::Invalid(format!("`{name}` is reserved for the token of [admin] and for other nodes; use another name")));
+        return Err(ChangeError::Invalid(format!(
+            "`{name}` is reserved for the token of [admin] and for other nodes; use another name"
+        )));
     }
     Ok(())
 }
@@ -66,19 +87,30 @@ pub fn revoke_token(
     context: &ChangeContext<'_>,
 ) -> Result<AppliedChange<ChangedApiKey>, ChangeError> {
     let before = record_of(records, id, true, context)?;
-    apply_edits(records, vec![end_of(&before, context)], before.id, |record| changed_key(records, record))
+    apply_edits(
+        records,
+        vec![end_of(&before, context)],
+        before.id,
+        |record| changed_key(records, record),
+    )
 }
 
 /// Returns all operator tokens, sorted by name. Users' sign-in tokens are omitted once they are no longer valid.
 pub fn tokens(records: &ReplicatedRecords) -> Vec<ApiKeyReport> {
-    let is_listed = |record: &Record| is_operators(record) && !sessions::is_over(record, records.wall());
-    let all: Vec<Record> = records.with_replica(|replica| replica.iter().filter(is_listed).collect());
-    let mut tokens: Vec<ApiKeyReport> = all.iter().filter_map(|record| key_report(records, record)).collect();
+    let is_listed =
+        |record: &Record| is_operators(record) && !sessions::is_over(record, records.wall());
+    let all: Vec<Record> =
+        records.with_replica(|replica| replica.iter().filter(is_listed).collect());
+    let mut tokens: Vec<ApiKeyReport> = all
+        .iter()
+        .filter_map(|record| key_report(records, record))
+        .collect();
     tokens.sort_by(|a, b| (&a.client, &a.made).cmp(&(&b.client, &b.made)));
     tokens
 }
 
 pub(super) fn is_operators(record: &Record) -> bool {
     record.kind == RecordKind::API_KEY
-        && from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP)).is_some_and(|proof| *proof.env == *OPERATOR_ENV)
+        && from_json::<ApiKeyProof>(record.content(API_KEY_PROOF_GROUP))
+            .is_some_and(|proof| *proof.env == *OPERATOR_ENV)
 }

@@ -2,14 +2,16 @@
 //! admin API.
 
 use super::{
-    AppliedChange, ChangeContext, ChangeError, ClientNameStatus, apply_edits, client_for, client_name_status, client_record_of, list, name,
+    AppliedChange, ChangeContext, ChangeError, ClientNameStatus, apply_edits, client_for,
+    client_name_status, client_record_of, list, name,
     reports::{user_password, user_report},
     revoke_client, scope, sessions,
     tokens::check_operator_name,
 };
 use crate::records::{ReplicatedRecords, passwords::hash_password};
 use actors::credentials::record_content::{
-    CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword, UserTerms, from_json, to_json,
+    CLIENT_PROFILE_GROUP, ClientProfile, USER_PASSWORD_GROUP, USER_TERMS_GROUP, UserPassword,
+    UserTerms, from_json, to_json,
 };
 use api::clients::{
     ChangedClient, RecordChangeNotes,
@@ -26,11 +28,19 @@ impl HashedPassword {
     /// Hashes a new password. Takes some milliseconds, so it must not run on a thread that serves requests. The error states the rules for
     /// passwords.
     pub fn of(records: &ReplicatedRecords, password: &str) -> Result<Self, ChangeError> {
-        hash_password(password, records.chance()).map(Self).map_err(ChangeError::Invalid)
+        hash_password(password, records.chance())
+            .map(Self)
+            .map_err(ChangeError::Invalid)
     }
 
     fn group(self) -> (u32, bytes::Bytes) {
-        (USER_PASSWORD_GROUP, to_json(&UserPassword { hash: self.0.into(), ..UserPassword::default() }))
+        (
+            USER_PASSWORD_GROUP,
+            to_json(&UserPassword {
+                hash: self.0.into(),
+                ..UserPassword::default()
+            }),
+        )
     }
 }
 
@@ -45,12 +55,23 @@ pub fn create(
     check_operator_name(&name)?;
     let (edit, id) = client_for(records, &name, context)?;
     let Some(mut edit) = edit else {
-        let help = "`shoal users passwd` gives it another password, and `shoal users change` other rights";
-        return Err(ChangeError::Invalid(format!("there is a user or a client `{name}` already; {help}")));
+        let help =
+            "`shoal users passwd` gives it another password, and `shoal users change` other rights";
+        return Err(ChangeError::Invalid(format!(
+            "there is a user or a client `{name}` already; {help}"
+        )));
     };
-    let profile = ClientProfile { name, disabled: change.disabled.unwrap_or_default(), ..ClientProfile::default() };
+    let profile = ClientProfile {
+        name,
+        disabled: change.disabled.unwrap_or_default(),
+        ..ClientProfile::default()
+    };
     let terms = changed_user_terms(change, UserTerms::default(), context)?;
-    edit.groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile)), password.group(), (USER_TERMS_GROUP, to_json(&terms))];
+    edit.groups = vec![
+        (CLIENT_PROFILE_GROUP, to_json(&profile)),
+        password.group(),
+        (USER_TERMS_GROUP, to_json(&terms)),
+    ];
     apply_edits(records, vec![edit], id, changed_user)
 }
 
@@ -72,10 +93,21 @@ pub fn change(
     };
     let mut groups = Vec::new();
     if let Some(disabled) = change.disabled {
-        let profile: ClientProfile = from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default();
-        groups.push((CLIENT_PROFILE_GROUP, to_json(&ClientProfile { disabled, ..profile })));
+        let profile: ClientProfile =
+            from_json(before.content(CLIENT_PROFILE_GROUP)).unwrap_or_default();
+        groups.push((
+            CLIENT_PROFILE_GROUP,
+            to_json(&ClientProfile {
+                disabled,
+                ..profile
+            }),
+        ));
     }
-    let terms = changed_user_terms(change, from_json(before.content(USER_TERMS_GROUP)).unwrap_or_default(), context)?;
+    let terms = changed_user_terms(
+        change,
+        from_json(before.content(USER_TERMS_GROUP)).unwrap_or_default(),
+        context,
+    )?;
     groups.push((USER_TERMS_GROUP, to_json(&terms)));
     let mut edits = Vec::new();
     if let Some(password) = password {
@@ -83,29 +115,56 @@ pub fn change(
         // Whoever has signed in with the old password has to know the new one.
         edits = sessions::end_all(records, before.id, context);
     }
-    edits.push(RecordEdit { id: before.id, kind: RecordKind::CLIENT, author: context.author.clone(), groups, end: false });
+    edits.push(RecordEdit {
+        id: before.id,
+        kind: RecordKind::CLIENT,
+        author: context.author.clone(),
+        groups,
+        end: false,
+    });
     apply_edits(records, edits, before.id, changed_user)
 }
 
 /// Revokes a user with all keys and tokens for good.
-pub fn delete(records: &ReplicatedRecords, name: &str, context: &ChangeContext<'_>) -> Result<AppliedChange<ChangedClient>, ChangeError> {
-    if let ClientNameStatus::Taken(_) = records.with_replica(|replica| client_name_status(replica, name)) {
+pub fn delete(
+    records: &ReplicatedRecords,
+    name: &str,
+    context: &ChangeContext<'_>,
+) -> Result<AppliedChange<ChangedClient>, ChangeError> {
+    if let ClientNameStatus::Taken(_) =
+        records.with_replica(|replica| client_name_status(replica, name))
+    {
         user_record_of(records, name, context)?;
     }
     revoke_client(records, name, context).map_err(no_user)
 }
 
 fn changed_user(record: &Record) -> Option<ChangedUser> {
-    Some(ChangedUser { user: user_report(record)?, notes: RecordChangeNotes::default() })
+    Some(ChangedUser {
+        user: user_report(record)?,
+        notes: RecordChangeNotes::default(),
+    })
 }
 
-fn user_record_of(records: &ReplicatedRecords, name: &str, context: &ChangeContext<'_>) -> Result<Record, ChangeError> {
+fn user_record_of(
+    records: &ReplicatedRecords,
+    name: &str,
+    context: &ChangeContext<'_>,
+) -> Result<Record, ChangeError> {
     let record = client_record_of(records, name, context).map_err(no_user)?;
-    if user_password(&record).is_none() { Err(ChangeError::NoUser(name.into())) } else { Ok(record) }
+    if user_password(&record).is_none() {
+        Err(ChangeError::NoUser(name.into()))
+    } else {
+        Ok(record)
+    }
 }
 
 fn no_user(why: ChangeError) -> ChangeError {
-    if let ChangeError::NoClient(name) = why { ChangeError::NoUser(name) } else { why }
+    if let ChangeError::NoClient(name) = why {
+        ChangeError::NoUser(name)
+    } else {
+        why
+    }
 }
 
 /// Returns the user with this name for the admin API, and the record.
@@ -115,7 +174,11 @@ pub fn find(records: &ReplicatedRecords, name: &str) -> Option<(Record, UserRepo
     Some((record, user))
 }
 
-fn changed_user_terms(change: UserChange, mut terms: UserTerms, context: &ChangeContext<'_>) -> Result<UserTerms, ChangeError> {
+fn changed_user_terms(
+    change: UserChange,
+    mut terms: UserTerms,
+    context: &ChangeContext<'_>,
+) -> Result<UserTerms, ChangeError> {
     if let Some(scopes) = change.scopes {
         terms.scopes = list("scopes", scopes, scope)?;
     }
@@ -123,7 +186,9 @@ fn changed_user_terms(change: UserChange, mut terms: UserTerms, context: &Change
         terms.roles = list("roles", roles, scope)?;
     }
     if let Some(roles) = change.admin_roles {
-        let roles = list("admin_roles", roles, |role| AdminRole::parse(role).map(|role| Arc::from(role.as_str())))?;
+        let roles = list("admin_roles", roles, |role| {
+            AdminRole::parse(role).map(|role| Arc::from(role.as_str()))
+        })?;
         if roles != terms.admin_roles && !context.is_admin {
             return Err(ChangeError::NotAdmin(context.author.clone()));
         }

@@ -20,16 +20,30 @@ pub fn verify_key(records: &ReplicatedRecords, secret: &[u8]) -> ApiKeyVerdict {
             expires: Some(key.terms.expires_at().map(format_date)),
             ..verdict_about(&key, ApiKeyVerdict::GRANTED)
         },
-        Err(RefusedApiKey { reason, key: Some(key) }) => ApiKeyVerdict {
-            since: Some(records.with_replica(|replica| since(replica, &key, reason)).map(format_date)),
+        Err(RefusedApiKey {
+            reason,
+            key: Some(key),
+        }) => ApiKeyVerdict {
+            since: Some(
+                records
+                    .with_replica(|replica| since(replica, &key, reason))
+                    .map(format_date),
+            ),
             ..verdict_about(&key, reason.as_str())
         },
-        Err(RefusedApiKey { reason, key: None }) => ApiKeyVerdict { result: reason.as_str().into(), ..ApiKeyVerdict::default() },
+        Err(RefusedApiKey { reason, key: None }) => ApiKeyVerdict {
+            result: reason.as_str().into(),
+            ..ApiKeyVerdict::default()
+        },
     }
 }
 
 fn verdict_about(key: &ApiKey, result: &str) -> ApiKeyVerdict {
-    let kind = if key.purpose == ApiKeyPurpose::ClientSecret { "secret" } else { "key" };
+    let kind = if key.purpose == ApiKeyPurpose::ClientSecret {
+        "secret"
+    } else {
+        "key"
+    };
     ApiKeyVerdict {
         result: result.into(),
         r#type: Some(kind.into()),
@@ -44,9 +58,18 @@ fn since(replica: &Replica, key: &ApiKey, reason: KeyRefusal) -> Option<SystemTi
     match reason {
         KeyRefusal::Expired => key.terms.expires_at(),
         KeyRefusal::Revoked => {
-            let ended = replica.get(key.id.record_id()).and_then(|record| Some(record.end.as_ref()?.stamp.wall_time()));
+            let ended = replica
+                .get(key.id.record_id())
+                .and_then(|record| Some(record.end.as_ref()?.stamp.wall_time()));
             // A key that another node created while its client was revoked has no end of its own, and ended with the client.
-            ended.or_else(|| Some(super::find_client(replica, &key.client.name)?.end?.stamp.wall_time()))
+            ended.or_else(|| {
+                Some(
+                    super::find_client(replica, &key.client.name)?
+                        .end?
+                        .stamp
+                        .wall_time(),
+                )
+            })
         }
         KeyRefusal::Unknown | KeyRefusal::Disabled => None,
     }

@@ -20,7 +20,10 @@ use crate::{
     },
 };
 use actors::{credentials::identity::Identity, service::choice::Affinity};
-use config::{AccountPolicy, BalancePolicy, DirectResponse, RedirectAction, Route, RouteRefusal, ValueTemplate, WHOLE_BODY_MAX};
+use config::{
+    AccountPolicy, BalancePolicy, DirectResponse, RedirectAction, Route, RouteRefusal,
+    ValueTemplate, WHOLE_BODY_MAX,
+};
 use http::{HeaderMap, HeaderValue, request::Parts, uri::PathAndQuery};
 use std::sync::Arc;
 
@@ -44,17 +47,32 @@ pub struct ForwardTarget<'a> {
 impl ForwardTarget<'_> {
     /// Returns how the request is bound to an endpoint. A cookie that names one takes the place of the hash.
     #[inline]
-    pub fn endpoint(&self, live: &LiveRoute, headers: &HeaderMap, secret: impl FnOnce() -> Option<KeyWriter>) -> Affinity {
-        let Affinity::Prefer(_) = self.affinity else { return self.affinity };
+    pub fn endpoint(
+        &self,
+        live: &LiveRoute,
+        headers: &HeaderMap,
+        secret: impl FnOnce() -> Option<KeyWriter>,
+    ) -> Affinity {
+        let Affinity::Prefer(_) = self.affinity else {
+            return self.affinity;
+        };
         // ingress-nginx ejects no pod, so its sessions outlast errors.
-        let bind = if live.route.matcher.is_of_ingress { Affinity::Hold } else { Affinity::Prefer };
-        endpoint_cookie::marked_endpoint(&self.to.service, headers, secret).map_or(self.affinity, bind)
+        let bind = if live.route.matcher.is_of_ingress {
+            Affinity::Hold
+        } else {
+            Affinity::Prefer
+        };
+        endpoint_cookie::marked_endpoint(&self.to.service, headers, secret)
+            .map_or(self.affinity, bind)
     }
 }
 
 impl ResolvedAction<'_> {
     /// Whether the action reads the request body. If it does not, the body is discarded.
-    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
     pub(in crate::request) fn reads_body(&self) -> bool {
         match self {
             Self::Forward(_) | Self::Account(_) => true,
@@ -75,13 +93,18 @@ pub(in crate::request) fn resolve<'a>(
 ) -> Result<ResolvedAction<'a>, Rejection> {
     let route = &live.route;
     Ok(match &live.action {
-        LiveAction::Respond(respond) => match route.object_rules().and_then(|rules| rules.refusal.as_ref()) {
+        LiveAction::Respond(respond) => match route
+            .object_rules()
+            .and_then(|rules| rules.refusal.as_ref())
+        {
             None => ResolvedAction::Respond(respond),
             Some(RouteRefusal::NoRoute) => return Err(Rejection::NoRoute),
             Some(RouteRefusal::InvalidRule(_)) => return Err(Rejection::InvalidRule),
             Some(RouteRefusal::InvalidIngress(_)) => return Err(Rejection::InvalidIngress),
         },
-        LiveAction::Redirect(redirect) => ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?),
+        LiveAction::Redirect(redirect) => {
+            ResolvedAction::Redirect(redirect, redirect::location(redirect, route, checked)?)
+        }
         LiveAction::Files => {
             if live.is_personal {
                 transform::rewritten_path(route, &checked.path, PathOwner::Caller(identity))?;
@@ -91,7 +114,15 @@ pub(in crate::request) fn resolve<'a>(
         LiveAction::Account(account) => ResolvedAction::Account(account),
         LiveAction::Forward(_) => {
             let to = chosen.expect("a route that forwards has a service");
-            let mut target = forward_target(live, to, checked, identity, parts, (arrival.uri, arrival.declared_length), hooks)?;
+            let mut target = forward_target(
+                live,
+                to,
+                checked,
+                identity,
+                parts,
+                (arrival.uri, arrival.declared_length),
+                hooks,
+            )?;
             if live.has_choice {
                 if let Some(list) = operation_list::own_answer(live, parts) {
                     return Ok(ResolvedAction::Respond(list));
@@ -99,8 +130,13 @@ pub(in crate::request) fn resolve<'a>(
                 if let Some(session) = mcp::session(live, &parts.headers, hooks)? {
                     target.affinity = Affinity::Require(session.endpoint);
                 }
-                let is_kept_whole = (live.fallback.is_some() || live.is_fallback) && choice::may_fail_over(checked, parts);
-                if is_kept_whole && arrival.declared_length.is_some_and(|length| length > WHOLE_BODY_MAX) {
+                let is_kept_whole = (live.fallback.is_some() || live.is_fallback)
+                    && choice::may_fail_over(checked, parts);
+                if is_kept_whole
+                    && arrival
+                        .declared_length
+                        .is_some_and(|length| length > WHOLE_BODY_MAX)
+                {
                     return Err(BodyFault::TooLarge.into());
                 }
             }
@@ -126,17 +162,37 @@ pub(in crate::request) fn forward_target<'a>(
     }
     let service = &to.service;
     let affinity = match &service.service.balance {
-        BalancePolicy::Hash { key, .. } => match route.object_rules().and_then(|rules| rules.hash_by.as_ref()) {
-            Some(by) => hash_of(&TemplateContext { route, checked, identity, request_id: hooks.request_id() }, by),
+        BalancePolicy::Hash { key, .. } => match route
+            .object_rules()
+            .and_then(|rules| rules.hash_by.as_ref())
+        {
+            Some(by) => hash_of(
+                &TemplateContext {
+                    route,
+                    checked,
+                    identity,
+                    request_id: hooks.request_id(),
+                },
+                by,
+            ),
             None => keys.hash_part(key),
         },
-        BalancePolicy::Cookie { name, .. } => {
-            Some(endpoint_cookie::number(&parts.headers, name, service, live.sides().len() > 1, || hooks.random_u64()))
-        }
+        BalancePolicy::Cookie { name, .. } => Some(endpoint_cookie::number(
+            &parts.headers,
+            name,
+            service,
+            live.sides().len() > 1,
+            || hooks.random_u64(),
+        )),
         BalancePolicy::PeakEwma | BalancePolicy::RoundRobin | BalancePolicy::LeastRequests => None,
     };
     transform::check_upgrade(checked, &parts.method, route)?;
-    let template = TemplateContext { route, checked, identity, request_id: hooks.request_id() };
+    let template = TemplateContext {
+        route,
+        checked,
+        identity,
+        request_id: hooks.request_id(),
+    };
     let mut path = transform::upstream_path(&template, uri)?;
     if live.is_personal {
         check_operation(route, checked, &path, parts)?;
@@ -151,25 +207,57 @@ pub(in crate::request) fn forward_target<'a>(
     if transform::wants_raw_query(service, route, checked)
         && let Some(sent) = uri.query()
     {
-        path = request_target::with_raw_query(path, sent).map_err(|_| Rejection::BadTarget("the query is not valid"))?;
+        path = request_target::with_raw_query(path, sent)
+            .map_err(|_| Rejection::BadTarget("the query is not valid"))?;
     }
     if let Err(too_large) = transform::check_declared_length(route, declared_length)
         && !grpc_call::is_exempt_from_max_body(route, service, parts, &path)
     {
         return Err(too_large);
     }
-    Ok(ForwardTarget { to, affinity: Affinity::preferring(affinity), path })
+    Ok(ForwardTarget {
+        to,
+        affinity: Affinity::preferring(affinity),
+        path,
+    })
 }
 
 /// Refuses a caller whose value makes the path that of another operation, such as `/users/all` for `/users/{id}`. The operation of a
 /// service's OpenAPI document is chosen before the caller is known.
 #[cold]
-fn check_operation(route: &Route, checked: &CheckedRequest<'_>, path: &PathAndQuery, parts: &Parts) -> Result<(), Rejection> {
-    let document = route.operation.as_ref().map(|it| &it.document).or_else(|| Some(&route.operations.as_ref()?.document));
+fn check_operation(
+    route: &Route,
+    checked: &CheckedRequest<'_>,
+    path: &PathAndQuery,
+    parts: &Parts,
+) -> Result<(), Rejection> {
+    let document = route
+        .operation
+        .as_ref()
+        .map(|it| &it.document)
+        .or_else(|| Some(&route.operations.as_ref()?.document));
     let document = route.service_document().or(document);
-    let (Some(document), Some(value)) = (document, route.request.identity_in_path().next()) else { return Ok(()) };
-    let find = |path: &str| document.used.document.find(route.request.method_for(&parts.method), document.below_base(path)?).ok();
-    if document.is_of_service && find(path.path()) != find(&transform::rewritten_path(route, &checked.path, PathOwner::Anyone)?) {
+    let (Some(document), Some(value)) = (document, route.request.identity_in_path().next()) else {
+        return Ok(());
+    };
+    let find = |path: &str| {
+        document
+            .used
+            .document
+            .find(
+                route.request.method_for(&parts.method),
+                document.below_base(path)?,
+            )
+            .ok()
+    };
+    if document.is_of_service
+        && find(path.path())
+            != find(&transform::rewritten_path(
+                route,
+                &checked.path,
+                PathOwner::Anyone,
+            )?)
+    {
         return Err(ValueRefusal::NoSegment(value.clone()).into());
     }
     Ok(())
@@ -184,16 +272,35 @@ fn check_grpc_method(
     path: &PathAndQuery,
     parts: &Parts,
 ) -> Result<(), Rejection> {
-    let (Some(methods), Some(value)) = (&to.service.methods, route.request.identity_in_path().next()) else { return Ok(()) };
+    let (Some(methods), Some(value)) =
+        (&to.service.methods, route.request.identity_in_path().next())
+    else {
+        return Ok(());
+    };
     let Some(transcoder) = methods.transcoder() else {
         // Reflected methods may arrive before the request is translated.
-        return if methods.reflected().is_some() { Err(Rejection::NoMethods) } else { Ok(()) };
+        return if methods.reflected().is_some() {
+            Err(Rejection::NoMethods)
+        } else {
+            Ok(())
+        };
     };
     let find = |path: &str| {
-        let call = transcoder.find(route.request.method_for(&parts.method), &PathAndQuery::try_from(path).ok()?).ok()?;
+        let call = transcoder
+            .find(
+                route.request.method_for(&parts.method),
+                &PathAndQuery::try_from(path).ok()?,
+            )
+            .ok()?;
         Some(call.name().to_string())
     };
-    if find(path.path()) != find(&transform::rewritten_path(route, &checked.path, PathOwner::Anyone)?) {
+    if find(path.path())
+        != find(&transform::rewritten_path(
+            route,
+            &checked.path,
+            PathOwner::Anyone,
+        )?)
+    {
         return Err(ValueRefusal::NoSegment(value.clone()).into());
     }
     Ok(())
@@ -201,5 +308,7 @@ fn check_grpc_method(
 
 #[cold]
 fn hash_of(context: &TemplateContext<'_>, template: &ValueTemplate) -> Option<u64> {
-    context.render(template).map(|text| cluster::stable_hash(&[text.as_bytes()]))
+    context
+        .render(template)
+        .map(|text| cluster::stable_hash(&[text.as_bytes()]))
 }

@@ -83,18 +83,31 @@ fn among_several<'a>(
     arrival: &Arrival<'_, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Option<Chosen<'a>> {
-    let LiveAction::Forward(forward) = &live.action else { return None };
+    let LiveAction::Forward(forward) = &live.action else {
+        return None;
+    };
     // The cache stores only what the route's own service answers.
-    let has_fallbacks = may_fail_over(checked, parts) && !cache::takes(live, &parts.method) && !caller.is_refused();
+    let has_fallbacks =
+        may_fail_over(checked, parts) && !cache::takes(live, &parts.method) && !caller.is_refused();
     let candidates = Candidates::of(live, |_| has_fallbacks, hooks);
-    let of_session = mcp::session(live, &parts.headers, hooks).ok().flatten().map(|session| session.side);
-    let start = match of_session.or_else(|| candidates.all.iter().position(|(_, to)| hooks.has_own_connection_to(&to.service))) {
+    let of_session = mcp::session(live, &parts.headers, hooks)
+        .ok()
+        .flatten()
+        .map(|session| session.side);
+    let start = match of_session.or_else(|| {
+        candidates
+            .all
+            .iter()
+            .position(|(_, to)| hooks.has_own_connection_to(&to.service))
+    }) {
         Some(held) => Start::Held(held),
         None if candidates.sides == 1 => Start::Side(0),
-        None => endpoint_cookie::side(forward, &parts.headers).map(Start::Side).unwrap_or_else(|| {
-            let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
-            Start::Number(keys.split_number(forward.sticky.as_deref(), || hooks.random_u64()))
-        }),
+        None => endpoint_cookie::side(forward, &parts.headers)
+            .map(Start::Side)
+            .unwrap_or_else(|| {
+                let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
+                Start::Number(keys.split_number(forward.sticky.as_deref(), || hooks.random_u64()))
+            }),
     };
     let (route, to) = candidates.choose(start, parts);
     if route.is_fallback
@@ -114,7 +127,10 @@ pub(in crate::request) fn next<'a>(
     hooks: &impl AdmitHooks,
 ) -> Option<Chosen<'a>> {
     live.fallback.as_ref()?;
-    let side = live.sides().iter().position(|side| std::ptr::eq(side, present))?;
+    let side = live
+        .sides()
+        .iter()
+        .position(|side| std::ptr::eq(side, present))?;
     let start = match has_to_leave {
         true => Start::Failed,
         false if hooks.has_own_connection_to(&present.service) => Start::Held(side),
@@ -144,24 +160,45 @@ pub(in crate::request) fn judge_fallback(
     hooks: &impl AdmitHooks,
 ) -> Result<(), Rejection> {
     identify::check_served_method(live, identity, parts, checked, hooks)?;
-    let readings = |checked: &CheckedRequest<'_>| checked.sent_path.as_ref().map(|sent| sent.readings.clone());
+    let readings =
+        |checked: &CheckedRequest<'_>| checked.sent_path.as_ref().map(|sent| sent.readings.clone());
     let judged = readings(checked);
     sent_path::check(live, checked, parts, arrival)?;
-    if readings(checked) == judged || conditions::hold(live, checked, parts, identity, hooks) { Ok(()) } else { Err(Rejection::Condition) }
+    if readings(checked) == judged || conditions::hold(live, checked, parts, identity, hooks) {
+        Ok(())
+    } else {
+        Err(Rejection::Condition)
+    }
 }
 
 impl<'a> Candidates<'a> {
     fn of(live: &'a LiveRoute, takes: impl Fn(&Fallback) -> bool, hooks: &impl AdmitHooks) -> Self {
         let mut all: SmallVec<_> = live.sides().iter().map(|side| (live, side)).collect();
         let sides = all.len();
-        all.extend(live.fallbacks().filter(|it| takes(&it.config)).map(|it| (&*it.route, &it.route.sides()[0])));
-        Self { now: if all.len() > sides { hooks.time_for_health() } else { None }, all, sides }
+        all.extend(
+            live.fallbacks()
+                .filter(|it| takes(&it.config))
+                .map(|it| (&*it.route, &it.route.sides()[0])),
+        );
+        Self {
+            now: if all.len() > sides {
+                hooks.time_for_health()
+            } else {
+                None
+            },
+            all,
+            sides,
+        }
     }
 
     fn choose(&self, start: Start, parts: &mut Parts) -> Chosen<'a> {
         let choice = choose(self, start);
         for (skipped, obstacle) in choice.skipped {
-            parts.extensions.get_or_insert_default::<SkippedServices>().0.push((self.all[skipped].1.service.clone(), obstacle));
+            parts
+                .extensions
+                .get_or_insert_default::<SkippedServices>()
+                .0
+                .push((self.all[skipped].1.service.clone(), obstacle));
         }
         self.all[choice.destination]
     }

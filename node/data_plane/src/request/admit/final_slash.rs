@@ -29,21 +29,53 @@ pub(in crate::request) fn check(
         return Ok(());
     }
     let table = arrival.snapshot.routing_table();
-    let own = checked.routing_request(table, arrival.connection.listener, &parts.method, &parts.headers);
-    let is_stricter = |other: &Route| !route.protection().is_at_least_as_strict_as(other.protection());
+    let own = checked.routing_request(
+        table,
+        arrival.connection.listener,
+        &parts.method,
+        &parts.headers,
+    );
+    let is_stricter = |other: &Route| {
+        !route
+            .protection()
+            .is_at_least_as_strict_as(other.protection())
+    };
     let is_passed = |other: &Route| {
         other.id != route.id
             && other.matcher.path.catch_all.is_none()
-            && other.inner_routes().any(|inner| inner.id != *inner.id_without_operation())
+            && other
+                .inner_routes()
+                .any(|inner| inner.id != *inner.id_without_operation())
             && other.shares_endpoints_with(route)
             && (is_stricter(other) || other.inner_routes().any(|inner| is_stricter(inner)))
     };
     let sent = arrival.uri.path();
-    let readings = if route.transparent && !request_target::is_plain(sent) { PathReadings::of(sent) } else { None };
-    for path in [own.path].into_iter().chain(readings.iter().flat_map(|readings| &readings.all).map(String::as_str)) {
-        if let Some(other) = table.find(&RoutingRequest { path: &toggled(path), ..own }, &mut ()).filter(|other| is_passed(other)) {
-            let why =
-                format!("only a final slash tells the path from that of route `{}`, which has operations: add it to its `match`", other.id);
+    let readings = if route.transparent && !request_target::is_plain(sent) {
+        PathReadings::of(sent)
+    } else {
+        None
+    };
+    for path in [own.path].into_iter().chain(
+        readings
+            .iter()
+            .flat_map(|readings| &readings.all)
+            .map(String::as_str),
+    ) {
+        if let Some(other) = table
+            .find(
+                &RoutingRequest {
+                    path: &toggled(path),
+                    ..own
+                },
+                &mut (),
+            )
+            .filter(|other| is_passed(other))
+        {
+            let why = format!(
+                "only a final slash tells the path from that of route `{}`, which has operations: \
+                 add it to its `match`",
+                other.id
+            );
             return Err(Rejection::Path(PathRefusal::OtherReading(why.into())));
         }
     }

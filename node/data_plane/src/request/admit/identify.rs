@@ -10,14 +10,17 @@ mod refusal;
 mod signed_body;
 mod tally;
 
-pub(in crate::request) use credentials::{check_served_method, is_of_trusted_page, remove_credentials};
+pub(in crate::request) use credentials::{
+    check_served_method, is_of_trusted_page, remove_credentials,
+};
 pub(in crate::request) use recorded::answers_of_all_providers;
 
 use super::{bans, limits};
 use crate::{
     live::{
         auth::{
-            ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, LiveAuthMethod, LoginAttempt, PasswordFile, PasswordRefusal,
+            ExternalAuth, ExternalAuthRequest, ExternalRefusal, HeaderEdit, LiveAuthMethod,
+            LoginAttempt, PasswordFile, PasswordRefusal,
         },
         snapshot::{LiveProvider, LiveRoute},
     },
@@ -46,7 +49,10 @@ use actors::credentials::{
 use config::{AccessRules, AuthRule, CertificatePolicy};
 use credentials::{ShownRequest, apply_edits, query_without_credentials};
 use http::{header, request::Parts};
-use refusal::{IdentityRefusal, introspection_refusal, password_refusal, session_refusal, signature_refusal, token_refusal};
+use refusal::{
+    IdentityRefusal, introspection_refusal, password_refusal, session_refusal, signature_refusal,
+    token_refusal,
+};
 use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
@@ -66,10 +72,21 @@ pub(in crate::request) const WRONG_KEY_DELAY: Duration = Duration::from_secs(1);
 
 /// Counts a wrong API key or password on this connection. Returns whether there have been so many that the rejection is delayed to slow
 /// down guessing.
-pub(in crate::request) fn is_guessing(rejection: &Rejection, connection: &ConnectionContext) -> bool {
-    let Rejection::Unidentified(AuthenticationRejection { why: Some(why), .. }) = rejection else { return false };
-    let is_guess = matches!(why, CredentialRefusal::Key(KeyRefusal::Unknown) | CredentialRefusal::Password(PasswordRefusal::Wrong));
-    is_guess && !connection.is_trusted() && connection.wrong_keys.fetch_add(1, Relaxed) >= WRONG_KEYS_MAX
+pub(in crate::request) fn is_guessing(
+    rejection: &Rejection,
+    connection: &ConnectionContext,
+) -> bool {
+    let Rejection::Unidentified(AuthenticationRejection { why: Some(why), .. }) = rejection else {
+        return false;
+    };
+    let is_guess = matches!(
+        why,
+        CredentialRefusal::Key(KeyRefusal::Unknown)
+            | CredentialRefusal::Password(PasswordRefusal::Wrong)
+    );
+    is_guess
+        && !connection.is_trusted()
+        && connection.wrong_keys.fetch_add(1, Relaxed) >= WRONG_KEYS_MAX
 }
 
 /// The result of authenticating a caller as far as is possible without waiting: decided, or pending.
@@ -85,7 +102,11 @@ impl Identification {
     }
 
     pub(in crate::request) fn awaits_only_sessions(&self) -> bool {
-        matches!(self, Self::Pending(pending) if pending.waiting.iter().all(|(_, reason)| matches!(reason, WaitReason::Session(_))))
+        matches!(
+            self,
+            Self::Pending(pending)
+                if pending.waiting.iter().all(|(_, reason)| matches!(reason, WaitReason::Session(_)))
+        )
     }
 
     pub(in crate::request) fn is_refused(&self) -> bool {
@@ -93,7 +114,11 @@ impl Identification {
     }
 
     pub(in crate::request) fn identity(&self) -> Option<&Identity> {
-        if let Self::Decided(Ok(identity)) = self { identity.as_deref() } else { None }
+        if let Self::Decided(Ok(identity)) = self {
+            identity.as_deref()
+        } else {
+            None
+        }
     }
 
     pub(in crate::request) fn into_result(self) -> Result<Option<Arc<Identity>>, Rejection> {
@@ -150,7 +175,12 @@ struct Inquiry<'a> {
 impl<'a> Inquiry<'a> {
     fn of_route(live: &'a LiveRoute, parts: &'a Parts, checked: &'a CheckedRequest<'a>) -> Self {
         let request = ShownRequest::new(Some(&live.route), parts, checked);
-        Self { providers: &live.providers, access: &live.route.access, route: Some(live), request }
+        Self {
+            providers: &live.providers,
+            access: &live.route.access,
+            route: Some(live),
+            request,
+        }
     }
 }
 
@@ -166,7 +196,13 @@ pub(in crate::request) fn from_memory(
     if live.providers.is_empty() {
         return Identification::Decided(Ok(None));
     }
-    if live.route.access.exempt.iter().any(|network| network.contains(&checked.origin.client_ip)) {
+    if live
+        .route
+        .access
+        .exempt
+        .iter()
+        .any(|network| network.contains(&checked.origin.client_ip))
+    {
         for provider in &live.providers {
             hooks.provider_tried(provider, EXEMPT, None);
         }
@@ -184,9 +220,20 @@ pub(in crate::request) fn from_memory(
 
 /// Takes credentials out of the query, so that no endpoint gets them.
 #[inline]
-pub(in crate::request) fn remove_from_query(live: &LiveRoute, checked: &mut CheckedRequest<'_>, hooks: &impl AdmitHooks) {
+pub(in crate::request) fn remove_from_query(
+    live: &LiveRoute,
+    checked: &mut CheckedRequest<'_>,
+    hooks: &impl AdmitHooks,
+) {
     let is_key = |value: &[u8]| {
-        contains_api_key(value) || !matches!(hooks.authenticate_key(value), Err(RefusedApiKey { reason: KeyRefusal::Unknown, .. }))
+        contains_api_key(value)
+            || !matches!(
+                hooks.authenticate_key(value),
+                Err(RefusedApiKey {
+                    reason: KeyRefusal::Unknown,
+                    ..
+                })
+            )
     };
     if !checked.query.is_empty()
         && let Some(query) = query_without_credentials(&checked.query, live, is_key)
@@ -206,10 +253,15 @@ pub(in crate::request) async fn by_waiting(
     body: &mut IncomingBody,
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
-    let request = MatchedRequest { checked, live_route };
+    let request = MatchedRequest {
+        checked,
+        live_route,
+    };
     limits::peek(request, parts, hooks)?;
     *caller = match std::mem::replace(caller, Identification::Decided(Ok(None))) {
-        Identification::Pending(pending) => Identification::Decided(hooks.ask_providers(pending, &request, parts, body).await),
+        Identification::Pending(pending) => {
+            Identification::Decided(hooks.ask_providers(pending, &request, parts, body).await)
+        }
         decided => decided,
     };
     bans::check_client(live_route, checked, caller, hooks)
@@ -224,7 +276,15 @@ pub(in crate::request) fn identify_by_any(
 ) -> Identification {
     let mut pending = PendingIdentity::new(AuthRule::Any);
     let access = &AccessRules::default();
-    pending.ask_from_memory(&Inquiry { providers, access, route: None, request: ShownRequest::new(None, parts, checked) }, hooks);
+    pending.ask_from_memory(
+        &Inquiry {
+            providers,
+            access,
+            route: None,
+            request: ShownRequest::new(None, parts, checked),
+        },
+        hooks,
+    );
     if pending.waiting.is_empty() {
         Identification::Decided(pending.tally.outcome(providers, access))
     } else {
@@ -234,7 +294,11 @@ pub(in crate::request) fn identify_by_any(
 
 impl PendingIdentity {
     fn new(rule: AuthRule) -> Self {
-        Self { waiting: Vec::new(), tally: Tally::new(rule), moved_tokens: Vec::new() }
+        Self {
+            waiting: Vec::new(),
+            tally: Tally::new(rule),
+            moved_tokens: Vec::new(),
+        }
     }
 
     /// Asks all authentication providers that can decide at once, and notes the others as waiting unless their answers are not needed.
@@ -244,7 +308,14 @@ impl PendingIdentity {
                 Attempt::Decided(answer) => (answer, None),
                 Attempt::SignedIn(identity, token) => (Ok(identity), token),
                 Attempt::Waits(reason) => {
-                    hooks.provider_waits(provider, if let WaitReason::IssuerKeys(why) = &reason { Some(why) } else { None });
+                    hooks.provider_waits(
+                        provider,
+                        if let WaitReason::IssuerKeys(why) = &reason {
+                            Some(why)
+                        } else {
+                            None
+                        },
+                    );
                     self.waiting.push((place, reason));
                     continue;
                 }
@@ -268,25 +339,46 @@ impl PendingIdentity {
     ) -> bool {
         let provider = &inquiry.providers[place];
         let answer = answer.and_then(|identity| {
-            let identity = if provider.provider.clients.is_some() { link_client(identity, provider, hooks)? } else { identity };
+            let identity = if provider.provider.clients.is_some() {
+                link_client(identity, provider, hooks)?
+            } else {
+                identity
+            };
             hooks.caller_identified(&identity, false);
             if self.tally.checks_each() {
-                identity.check_access(inquiry.access).map_err(IdentityRefusal::Forbidden)?;
+                identity
+                    .check_access(inquiry.access)
+                    .map_err(IdentityRefusal::Forbidden)?;
             }
             Ok(identity)
         });
         match &answer {
             Ok(identity) => {
                 hooks.provider_accepted(provider, identity);
-                hooks.token_accepted(provider, identity, || inquiry.request.accepted_token(provider, access_token.as_ref()));
+                hooks.token_accepted(provider, identity, || {
+                    inquiry
+                        .request
+                        .accepted_token(provider, access_token.as_ref())
+                });
                 self.moved_tokens.extend(access_token);
-                self.moved_tokens.extend(inquiry.route.and_then(|live| inquiry.request.moved_token(provider, live)));
-                self.moved_tokens.extend(signed_body::standard_id(&provider.provider, inquiry.request.parts));
+                self.moved_tokens.extend(
+                    inquiry
+                        .route
+                        .and_then(|live| inquiry.request.moved_token(provider, live)),
+                );
+                self.moved_tokens.extend(signed_body::standard_id(
+                    &provider.provider,
+                    inquiry.request.parts,
+                ));
             }
             Err(why) => hooks.provider_tried(provider, why.as_str(), why.credential()),
         }
         let goes_on = self.tally.add(inquiry.providers, place, answer);
-        if let Some(why) = self.tally.refusal_by(place).and_then(IdentityRefusal::fault_of_credential) {
+        if let Some(why) = self
+            .tally
+            .refusal_by(place)
+            .and_then(IdentityRefusal::fault_of_credential)
+        {
             hooks.credential_refused(provider, why);
         }
         if let Some(joined) = self.tally.identity()
@@ -313,36 +405,68 @@ impl PendingIdentity {
             let mut access_token = None;
             let answer = match (reason, &provider.method) {
                 (WaitReason::Session(shown), LiveAuthMethod::Login(own)) => {
-                    match Box::pin(login::renew(*shown, (provider, own), (&live.route, request.checked), context)).await {
+                    match Box::pin(login::renew(
+                        *shown,
+                        (provider, own),
+                        (&live.route, request.checked),
+                        context,
+                    ))
+                    .await
+                    {
                         Ok((identity, token)) => {
                             access_token = token;
                             Ok(identity)
                         }
-                        Err(why) => Err(why.map_or(IdentityRefusal::Stale, |why| session_refusal(provider, why))),
+                        Err(why) => Err(why
+                            .map_or(IdentityRefusal::Stale, |why| session_refusal(provider, why))),
                     }
                 }
-                (WaitReason::IssuerKeys(refusal), LiveAuthMethod::Token(issuer)) => match inquiry.request.token(provider) {
-                    Ok(token) => {
-                        let now = context.world().now();
-                        issuer.verify_with_new_keys(&token, refusal, now, context.wall_time()).await.map_err(token_refusal)
+                (WaitReason::IssuerKeys(refusal), LiveAuthMethod::Token(issuer)) => {
+                    match inquiry.request.token(provider) {
+                        Ok(token) => {
+                            let now = context.world().now();
+                            issuer
+                                .verify_with_new_keys(&token, refusal, now, context.wall_time())
+                                .await
+                                .map_err(token_refusal)
+                        }
+                        Err(why) => Err(why),
                     }
-                    Err(why) => Err(why),
-                },
-                (_, LiveAuthMethod::Introspection(introspector)) => match inquiry.request.token(provider) {
-                    Ok(token) => {
-                        let name = provider.provider.name.as_str();
-                        context.begin_call(CallPurpose::Authorize, name, &parts.headers);
-                        let outbound = &context.connection.environment.pages.outbound;
-                        let answer = Box::pin(introspector.ask(&token, request.checked.origin.client_ip, outbound)).await;
-                        let answer = answer.map_err(introspection_refusal);
-                        let has_failed = matches!(answer, Err(IdentityRefusal::ExternalUnavailable));
-                        context.end_call(name, answer.as_ref().err().map_or(GRANTED, IdentityRefusal::as_str), has_failed);
-                        answer
+                }
+                (_, LiveAuthMethod::Introspection(introspector)) => {
+                    match inquiry.request.token(provider) {
+                        Ok(token) => {
+                            let name = provider.provider.name.as_str();
+                            context.begin_call(CallPurpose::Authorize, name, &parts.headers);
+                            let outbound = &context.connection.environment.pages.outbound;
+                            let answer = Box::pin(introspector.ask(
+                                &token,
+                                request.checked.origin.client_ip,
+                                outbound,
+                            ))
+                            .await;
+                            let answer = answer.map_err(introspection_refusal);
+                            let has_failed =
+                                matches!(answer, Err(IdentityRefusal::ExternalUnavailable));
+                            context.end_call(
+                                name,
+                                answer
+                                    .as_ref()
+                                    .err()
+                                    .map_or(GRANTED, IdentityRefusal::as_str),
+                                has_failed,
+                            );
+                            answer
+                        }
+                        Err(why) => Err(why),
                     }
-                    Err(why) => Err(why),
-                },
+                }
                 (WaitReason::PasswordHash(login), LiveAuthMethod::Basic(passwords)) => passwords
-                    .check(&**context.world(), &context.connection.environment.login_throttle, login)
+                    .check(
+                        &**context.world(),
+                        &context.connection.environment.login_throttle,
+                        login,
+                    )
                     .await
                     .map_err(password_refusal),
                 (WaitReason::Body(head), LiveAuthMethod::Webhook(verifier)) => {
@@ -351,7 +475,10 @@ impl PendingIdentity {
                 }
                 (_, LiveAuthMethod::External(service)) => {
                     let known = self.tally.identity().map(|identity| &**identity);
-                    ask_service(service, provider, request, parts, known, &mut edits, context).await
+                    ask_service(
+                        service, provider, request, parts, known, &mut edits, context,
+                    )
+                    .await
                 }
                 _ => unreachable!("a provider waits for what its own method needs"),
             };
@@ -368,7 +495,9 @@ impl PendingIdentity {
             parts.headers.remove(header::EXPECT);
         }
         if live.cache.is_some() && !edits.is_empty() {
-            parts.extensions.insert(ServiceHeaders(edits.iter().map(|edit| edit.name().clone()).collect()));
+            parts.extensions.insert(ServiceHeaders(
+                edits.iter().map(|edit| edit.name().clone()).collect(),
+            ));
         }
         edits.append(&mut self.moved_tokens);
         apply_edits(parts, request.checked, live, edits);
@@ -376,7 +505,11 @@ impl PendingIdentity {
     }
 }
 
-fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl AdmitHooks) -> Attempt {
+fn try_provider(
+    provider: &LiveProvider,
+    inquiry: &Inquiry<'_>,
+    hooks: &mut impl AdmitHooks,
+) -> Attempt {
     let request = &inquiry.request;
     let route = inquiry.route.map(|live| &*live.route);
     if let Some(answer) = hooks.recorded_answer(provider) {
@@ -388,23 +521,31 @@ fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl
     Attempt::Decided(match &provider.method {
         LiveAuthMethod::ApiKey => identify_by_key(provider, request, hooks),
         LiveAuthMethod::Certificate(policy) => identify_by_certificate(policy, hooks),
-        LiveAuthMethod::Login(login) => match request.session((provider, login), route, hooks.wall_time()) {
-            Ok(shown) if shown.is_current() => {
-                let (identity, token) = shown.signed_in(login);
-                return Attempt::SignedIn(identity, token);
-            }
-            Ok(shown) => return Attempt::Waits(WaitReason::Session(Box::new(shown))),
-            Err(why) => {
-                if let IdentityRefusal::Unproven(CredentialRefusal::Session(_, SessionFault::Damaged)) = why {
-                    hooks.edit_response(login::removal_of_cookie(login, request.checked));
+        LiveAuthMethod::Login(login) => {
+            match request.session((provider, login), route, hooks.wall_time()) {
+                Ok(shown) if shown.is_current() => {
+                    let (identity, token) = shown.signed_in(login);
+                    return Attempt::SignedIn(identity, token);
                 }
-                Err(why)
+                Ok(shown) => return Attempt::Waits(WaitReason::Session(Box::new(shown))),
+                Err(why) => {
+                    if let IdentityRefusal::Unproven(CredentialRefusal::Session(
+                        _,
+                        SessionFault::Damaged,
+                    )) = why
+                    {
+                        hooks.edit_response(login::removal_of_cookie(login, request.checked));
+                    }
+                    Err(why)
+                }
             }
-        },
+        }
         LiveAuthMethod::External(_) => return Attempt::Waits(WaitReason::ExternalService),
         LiveAuthMethod::Token(issuer) => match request.token(provider) {
             Ok(token) => match issuer.verify(&token, hooks.wall_time()) {
-                Err(refusal) if issuer.may_have_new_keys(&refusal) => return Attempt::Waits(WaitReason::IssuerKeys(refusal)),
+                Err(refusal) if issuer.may_have_new_keys(&refusal) => {
+                    return Attempt::Waits(WaitReason::IssuerKeys(refusal));
+                }
                 verified => verified.map_err(token_refusal),
             },
             Err(why) => Err(why),
@@ -416,7 +557,12 @@ fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl
             },
             Err(why) => Err(why),
         },
-        LiveAuthMethod::Webhook(verifier) => match signed_body::read_head(verifier, request.parts, request.checked, hooks.wall_time()) {
+        LiveAuthMethod::Webhook(verifier) => match signed_body::read_head(
+            verifier,
+            request.parts,
+            request.checked,
+            hooks.wall_time(),
+        ) {
             Ok(head) => match hooks.known_body() {
                 None => return Attempt::Waits(WaitReason::Body(head)),
                 Some(body) => verifier.verify(&head, body).map_err(signature_refusal),
@@ -435,7 +581,11 @@ fn try_provider(provider: &LiveProvider, inquiry: &Inquiry<'_>, hooks: &mut impl
 
 /// Applies `clients` of the provider to a caller that it has accepted.
 #[inline(never)]
-fn link_client(identity: Arc<Identity>, provider: &LiveProvider, hooks: &mut impl AdmitHooks) -> Result<Arc<Identity>, IdentityRefusal> {
+fn link_client(
+    identity: Arc<Identity>,
+    provider: &LiveProvider,
+    hooks: &mut impl AdmitHooks,
+) -> Result<Arc<Identity>, IdentityRefusal> {
     if hooks.lacks_records() && provider.provider.uses_records() {
         return Err(IdentityRefusal::Stale);
     }
@@ -447,9 +597,16 @@ fn link_client(identity: Arc<Identity>, provider: &LiveProvider, hooks: &mut imp
     Ok(identity)
 }
 
-fn identify_by_certificate(policy: &CertificatePolicy, hooks: &impl AdmitHooks) -> Result<Arc<Identity>, IdentityRefusal> {
-    let shown = hooks.client_certificate().ok_or(IdentityRefusal::NoCredential)?;
-    shown.identify(policy, hooks.wall_time()).map_err(|why| IdentityRefusal::Unproven(CredentialRefusal::Certificate(why)))
+fn identify_by_certificate(
+    policy: &CertificatePolicy,
+    hooks: &impl AdmitHooks,
+) -> Result<Arc<Identity>, IdentityRefusal> {
+    let shown = hooks
+        .client_certificate()
+        .ok_or(IdentityRefusal::NoCredential)?;
+    shown
+        .identify(policy, hooks.wall_time())
+        .map_err(|why| IdentityRefusal::Unproven(CredentialRefusal::Certificate(why)))
 }
 
 fn identify_by_key(
@@ -457,22 +614,37 @@ fn identify_by_key(
     request: &ShownRequest<'_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
-    let key = hooks.authenticate_key(&request.api_key(provider)?).map_err(|RefusedApiKey { key, reason }| {
-        key.inspect(|key| hooks.caller_identified(key.identity(), true));
-        IdentityRefusal::Unproven(CredentialRefusal::Key(reason))
-    })?;
-    let allowed = if provider.provider.stale_ok.is_some_and(|stale_ok| hooks.region_silence() > stale_ok) {
+    let key = hooks
+        .authenticate_key(&request.api_key(provider)?)
+        .map_err(|RefusedApiKey { key, reason }| {
+            key.inspect(|key| hooks.caller_identified(key.identity(), true));
+            IdentityRefusal::Unproven(CredentialRefusal::Key(reason))
+        })?;
+    let allowed = if provider
+        .provider
+        .stale_ok
+        .is_some_and(|stale_ok| hooks.region_silence() > stale_ok)
+    {
         Err(IdentityRefusal::Stale)
     } else {
         request.check_key(&key).map_err(IdentityRefusal::Forbidden)
     };
     allowed
-        .inspect_err(|why| hooks.key_denied(key.identity(), matches!(why, IdentityRefusal::Forbidden(AccessDenial::Network))))
+        .inspect_err(|why| {
+            hooks.key_denied(
+                key.identity(),
+                matches!(why, IdentityRefusal::Forbidden(AccessDenial::Network)),
+            )
+        })
         .map(|()| key.identity().clone())
 }
 
 /// Checks a password against the cached results of earlier checks. `None` if it has to be hashed first.
-fn check_login(passwords: &PasswordFile, login: &LoginAttempt, hooks: &impl AdmitHooks) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
+fn check_login(
+    passwords: &PasswordFile,
+    login: &LoginAttempt,
+    hooks: &impl AdmitHooks,
+) -> Option<Result<Arc<Identity>, PasswordRefusal>> {
     // Before the password is looked at, so that a caller that has to wait learns nothing about it.
     if let Err(wait) = hooks.check_login(login) {
         return Some(Err(PasswordRefusal::Throttled(wait)));
@@ -494,7 +666,13 @@ async fn ask_service(
     context: &mut RequestContext,
 ) -> Result<Arc<Identity>, IdentityRefusal> {
     let checked = request.checked;
-    let host = checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let host = checked
+        .origin
+        .host
+        .as_ref()
+        .or(checked.head.authority.as_ref())
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
     let mut path_and_query = checked.path.text.to_string();
     if !checked.query.is_empty() {
         path_and_query.push('?');
@@ -521,10 +699,22 @@ async fn ask_service(
         private: &context.connection.private,
         received: context.wall_time(),
     };
-    let (answer, is_shared) = service.decide(context.world(), &asked, &context.connection.environment.keys.issued.forgotten).await;
+    let (answer, is_shared) = service
+        .decide(
+            context.world(),
+            &asked,
+            &context.connection.environment.keys.issued.forgotten,
+        )
+        .await;
     match answer {
         Ok(_) if is_shared => {
-            context.connection.environment.telemetry.metrics.counter(&CACHED_DECISIONS, &[name]).add(1);
+            context
+                .connection
+                .environment
+                .telemetry
+                .metrics
+                .counter(&CACHED_DECISIONS, &[name])
+                .add(1);
             context.end_call(name, "cached", false);
         }
         Ok(_) => context.end_call(name, GRANTED, false),
@@ -535,9 +725,19 @@ async fn ask_service(
         Ok(accepted) => {
             edits.extend(accepted.request_edits);
             context.service_edits.extend(accepted.response_edits);
-            let user = accepted.caller.user.unwrap_or_else(|| provider.provider.name.as_str().into());
-            let identity = Identity::new(Arc::new(Client::external(user.clone())), Credential::External(user), Vec::new(), None);
-            Ok(Arc::new(identity.with_claims(accepted.caller.groups, Claims::default())))
+            let user = accepted
+                .caller
+                .user
+                .unwrap_or_else(|| provider.provider.name.as_str().into());
+            let identity = Identity::new(
+                Arc::new(Client::external(user.clone())),
+                Credential::External(user),
+                Vec::new(),
+                None,
+            );
+            Ok(Arc::new(
+                identity.with_claims(accepted.caller.groups, Claims::default()),
+            ))
         }
         Err(ExternalRefusal::Refused(response)) => Err(IdentityRefusal::External(response)),
         Err(ExternalRefusal::Unavailable) => Err(IdentityRefusal::ExternalUnavailable),

@@ -42,9 +42,20 @@ const VALUES_MAX: usize = 8;
 /// Checks a caller's address against network rules. `deny` takes precedence; an empty `allow` allows all addresses.
 #[inline(always)]
 pub(crate) fn check_network(networks: &NetworkRules, client: IpAddr) -> Result<(), Rejection> {
-    let denied = networks.deny.iter().any(|network| network.contains(&client));
-    let allowed = networks.allow.is_empty() || networks.allow.iter().any(|network| network.contains(&client));
-    if denied || !allowed { Err(Rejection::NetworkDenied) } else { Ok(()) }
+    let denied = networks
+        .deny
+        .iter()
+        .any(|network| network.contains(&client));
+    let allowed = networks.allow.is_empty()
+        || networks
+            .allow
+            .iter()
+            .any(|network| network.contains(&client));
+    if denied || !allowed {
+        Err(Rejection::NetworkDenied)
+    } else {
+        Ok(())
+    }
 }
 
 /// The values of one request from which the keys of limits and hashing balancers are made.
@@ -63,7 +74,12 @@ pub struct KeyInputs<'a> {
 
 impl<'a> LimitResult<'a> {
     fn none(live: &'a LiveRoute) -> Self {
-        Self { live, decision: None, checked_limits: None, undecided_keys: Vec::new() }
+        Self {
+            live,
+            decision: None,
+            checked_limits: None,
+            undecided_keys: Vec::new(),
+        }
     }
 }
 
@@ -79,24 +95,42 @@ impl KeyInputs<'_> {
                 take(&address_key(self.client_ip));
                 return true;
             }
-            KeyPart::Client => self.identity.map(|identity| identity.client.name.as_bytes()),
+            KeyPart::Client => self
+                .identity
+                .map(|identity| identity.client.name.as_bytes()),
             KeyPart::ApiKey => self.identity.map(|identity| match &identity.credential {
                 Credential::ApiKey(id) => &id.bytes()[..],
                 credential => credential.id().as_bytes(),
             }),
             KeyPart::Claim(name) => {
-                let value = self.identity.and_then(|identity| identity.claims.text(name));
+                let value = self
+                    .identity
+                    .and_then(|identity| identity.claims.text(name));
                 return value.map(|value| take(value.as_bytes())).is_some();
             }
             KeyPart::Header(name) => {
-                let value = which.of(self.headers.get_all(name).iter()).map(HeaderValue::as_bytes);
-                if *name == header::AUTHORIZATION { value.map(credentials) } else { value }
+                let value = which
+                    .of(self.headers.get_all(name).iter())
+                    .map(HeaderValue::as_bytes);
+                if *name == header::AUTHORIZATION {
+                    value.map(credentials)
+                } else {
+                    value
+                }
             }
             KeyPart::Cookie(name) => {
                 let value = which.of(cookies(self.headers, name)).map(decoded_cookie);
-                return value.filter(|value| !value.is_empty()).map(|value| take(&value)).is_some();
+                return value
+                    .filter(|value| !value.is_empty())
+                    .map(|value| take(&value))
+                    .is_some();
             }
-            KeyPart::Path(name) => self.route.matcher.path.capture(self.path, name).map(str::as_bytes),
+            KeyPart::Path(name) => self
+                .route
+                .matcher
+                .path
+                .capture(self.path, name)
+                .map(str::as_bytes),
             KeyPart::Host => Some(self.host),
             KeyPart::All => Some(&b"all"[..]),
             KeyPart::Route => Some(self.route.id_without_operation().as_str().as_bytes()),
@@ -118,8 +152,14 @@ impl KeyInputs<'_> {
 
     /// Returns the number that selects a service in a weighted traffic split: a hash of the request's value for the `sticky` key, or a
     /// random number if there is no such value.
-    pub(crate) fn split_number(&self, sticky: Option<&KeyPart>, chance: impl FnOnce() -> u64) -> u64 {
-        sticky.and_then(|part| self.hash_part(part)).unwrap_or_else(chance)
+    pub(crate) fn split_number(
+        &self,
+        sticky: Option<&KeyPart>,
+        chance: impl FnOnce() -> u64,
+    ) -> u64 {
+        sticky
+            .and_then(|part| self.hash_part(part))
+            .unwrap_or_else(chance)
     }
 
     /// The key that a limit counts the request by, as operators are shown it. Secret values are replaced by a short hash.
@@ -131,7 +171,11 @@ impl KeyInputs<'_> {
                 return format!("#{:08x}", hasher.finish().parts().0 >> 32);
             }
             let value = key_part_value(self, part, redact).unwrap_or_else(|| "-".into());
-            if value.len() <= SHOWN_MAX { value } else { value.chars().take(SHOWN_MAX).collect() }
+            if value.len() <= SHOWN_MAX {
+                value
+            } else {
+                value.chars().take(SHOWN_MAX).collect()
+            }
         };
         live.limit.key.iter().map(one).collect()
     }
@@ -142,9 +186,17 @@ impl KeyInputs<'_> {
 
     /// Whether the limit counts this caller.
     fn is_subject_to(&self, limit: &Limit, identified: bool) -> bool {
-        let counts_identity = || limit.key.iter().any(|part| matches!(part, KeyPart::Client | KeyPart::ApiKey | KeyPart::Claim(_)));
+        let counts_identity = || {
+            limit
+                .key
+                .iter()
+                .any(|part| matches!(part, KeyPart::Client | KeyPart::ApiKey | KeyPart::Claim(_)))
+        };
         // A sender of webhooks may not try again, so forged requests use up only the buckets of their own addresses.
-        let is_shared_with_sender = || !limit.key.contains(&KeyPart::ClientIp) && self.route.providers.iter().any(|it| it.is_webhook());
+        let is_shared_with_sender = || {
+            !limit.key.contains(&KeyPart::ClientIp)
+                && self.route.providers.iter().any(|it| it.is_webhook())
+        };
         match &limit.plan {
             _ if self.exempt.contains(&limit.name) => false,
             Some(plan) => self.plan().is_some_and(|theirs| theirs == *plan),
@@ -176,7 +228,9 @@ impl KeyInputs<'_> {
                 let count = sent(part);
                 let nth = rest % count;
                 rest /= count;
-                self.value(part, ValueChoice::Nth(nth), &mut |value| _ = hasher.value(value))
+                self.value(part, ValueChoice::Nth(nth), &mut |value| {
+                    _ = hasher.value(value)
+                })
             });
             let key = hasher.finish();
             if complete && !several.contains(&key) {
@@ -187,13 +241,22 @@ impl KeyInputs<'_> {
     }
 
     /// The keys under which a limit counts the request of a caller that is not refused: none if the limit does not apply.
-    pub(in crate::request) fn counted_keys(&self, limited: &LiveLimit) -> Result<SmallVec<[KeyHash; 1]>, Rejection> {
+    pub(in crate::request) fn counted_keys(
+        &self,
+        limited: &LiveLimit,
+    ) -> Result<SmallVec<[KeyHash; 1]>, Rejection> {
         if !self.is_subject_to(&limited.limit, true) {
             return Ok(SmallVec::new());
         }
         let mut hasher = limited.policy.key_hasher();
-        match (self.hash(&limited.limit.key, &mut hasher), limited.limit.missing) {
-            (false, MissingKeyPolicy::Skip) => self.keys_of_repeated_values(limited).map(SmallVec::from_vec).ok_or(Rejection::LimitKey),
+        match (
+            self.hash(&limited.limit.key, &mut hasher),
+            limited.limit.missing,
+        ) {
+            (false, MissingKeyPolicy::Skip) => self
+                .keys_of_repeated_values(limited)
+                .map(SmallVec::from_vec)
+                .ok_or(Rejection::LimitKey),
             (false, MissingKeyPolicy::Refuse) => Err(Rejection::LimitKey),
             _ => Ok(SmallVec::from_buf([hasher.finish()])),
         }
@@ -202,7 +265,8 @@ impl KeyInputs<'_> {
     /// The key that a limit counts the request by; `None` where a part of it is missing.
     pub(in crate::request) fn limit_key(&self, limited: &LiveLimit) -> Option<KeyHash> {
         let mut hasher = limited.policy.key_hasher();
-        self.hash(&limited.limit.key, &mut hasher).then(|| hasher.finish())
+        self.hash(&limited.limit.key, &mut hasher)
+            .then(|| hasher.finish())
     }
 
     fn hash(&self, parts: &[KeyPart], hasher: &mut KeyHasher) -> bool {
@@ -245,7 +309,10 @@ pub(in crate::request) fn only_value<T>(mut values: impl Iterator<Item = T>) -> 
 
 /// The credentials of an `Authorization` without the scheme, which callers spell in different ways (RFC 9110, section 11.4).
 fn credentials(value: &[u8]) -> &[u8] {
-    value.iter().position(|byte| *byte == b' ').map_or(value, |at| value[at..].trim_ascii())
+    value
+        .iter()
+        .position(|byte| *byte == b' ')
+        .map_or(value, |at| value[at..].trim_ascii())
 }
 
 /// The decision of a route's limits, and what the caller is told about them.
@@ -274,21 +341,39 @@ pub(in crate::request) fn take<'a>(
         return Ok(LimitResult::none(live));
     }
     let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
-    check_limits(live, &keys, !caller.is_refused(), |checks| hooks.take_from_limits(checks))
-        .inspect_err(|why| hooks.limit_refused(why, &keys))
+    check_limits(live, &keys, !caller.is_refused(), |checks| {
+        hooks.take_from_limits(checks)
+    })
+    .inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 
 /// Refuses a request whose caller is not known yet, if it is beyond a limit already. Charges no limit.
-pub(in crate::request) fn peek(request: MatchedRequest<'_>, parts: &Parts, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {
+pub(in crate::request) fn peek(
+    request: MatchedRequest<'_>,
+    parts: &Parts,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
     let live = request.live_route;
     let exempt = conditions::maybe_exempt(live, request.checked, parts, hooks);
-    let keys = KeyInputs { exempt: &exempt, ..request.checked.key_inputs(&parts.headers, &live.route, None) };
+    let keys = KeyInputs {
+        exempt: &exempt,
+        ..request
+            .checked
+            .key_inputs(&parts.headers, &live.route, None)
+    };
     let peek = |checks: &[LimitCheck<'_>]| match live.has_body_operations {
         // The operation may cost less than its route.
-        true => hooks.peek_limits(&checks.iter().map(|check| LimitCheck { cost: 1, ..*check }).collect::<SmallVec<[_; 4]>>()),
+        true => hooks.peek_limits(
+            &checks
+                .iter()
+                .map(|check| LimitCheck { cost: 1, ..*check })
+                .collect::<SmallVec<[_; 4]>>(),
+        ),
         false => hooks.peek_limits(checks),
     };
-    check_limits(live, &keys, false, peek).map(drop).inspect_err(|why| hooks.limit_refused(why, &keys))
+    check_limits(live, &keys, false, peek)
+        .map(drop)
+        .inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 
 /// Waits for other nodes and Redis to decide the rate limits that [`take`] could not decide locally.
@@ -300,7 +385,12 @@ pub(in crate::request) async fn take_remotely(
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
     let taken = hooks.take_remotely(limits).await;
-    taken.inspect_err(|why| hooks.limit_refused(why, &checked.key_inputs(&parts.headers, &limits.live.route, identity)))
+    taken.inspect_err(|why| {
+        hooks.limit_refused(
+            why,
+            &checked.key_inputs(&parts.headers, &limits.live.route, identity),
+        )
+    })
 }
 
 /// Calls `take` to check a request against all applicable limits of its route. Either all limits admit the request, or it is refused and
@@ -317,14 +407,24 @@ pub(crate) fn check_limits<'a>(
         let mut hasher = limited.policy.key_hasher();
         let complete = keys.hash(&limited.limit.key, &mut hasher);
         if !keys.is_subject_to(&limited.limit, identified) {
-            result.checked_limits.get_or_insert_with(|| (0..index).collect());
+            result
+                .checked_limits
+                .get_or_insert_with(|| (0..index).collect());
             continue;
         }
-        let check = |key| LimitCheck { policy: &limited.policy, key, cost: live.cost_in_advance(index) };
+        let check = |key| LimitCheck {
+            policy: &limited.policy,
+            key,
+            cost: live.cost_in_advance(index),
+        };
         match (complete, limited.limit.missing) {
             (false, MissingKeyPolicy::Skip) => {
-                let several = keys.keys_of_repeated_values(limited).ok_or(Rejection::LimitKey)?;
-                let checked = result.checked_limits.get_or_insert_with(|| (0..index).collect());
+                let several = keys
+                    .keys_of_repeated_values(limited)
+                    .ok_or(Rejection::LimitKey)?;
+                let checked = result
+                    .checked_limits
+                    .get_or_insert_with(|| (0..index).collect());
                 checked.extend(several.iter().map(|_| index));
                 checks.extend(several.into_iter().map(check));
                 continue;
@@ -346,7 +446,11 @@ pub(crate) fn check_limits<'a>(
     };
     let granted = decision.is_granted();
     result.decision = Some(Box::new(decision));
-    if granted { Ok(result) } else { Err(Rejection::Limited(result.refusal())) }
+    if granted {
+        Ok(result)
+    } else {
+        Err(Rejection::Limited(result.refusal()))
+    }
 }
 
 impl<'a> LimitResult<'a> {
@@ -355,12 +459,18 @@ impl<'a> LimitResult<'a> {
     }
 
     fn limit_index(&self, take: usize) -> usize {
-        self.checked_limits.as_ref().map_or(take, |checked| checked[take])
+        self.checked_limits
+            .as_ref()
+            .map_or(take, |checked| checked[take])
     }
 
     /// Whether the route's limit with this index has counted the request. One in shadow mode has not if it would have refused it.
     pub(in crate::request) fn is_granted_by(&self, limit: usize) -> bool {
-        let mut verdicts = self.decision.iter().flat_map(|decision| decision.verdicts()).enumerate();
+        let mut verdicts = self
+            .decision
+            .iter()
+            .flat_map(|decision| decision.verdicts())
+            .enumerate();
         verdicts.any(|(take, verdict)| verdict.granted() && self.limit_index(take) == limit)
     }
 
@@ -370,14 +480,28 @@ impl<'a> LimitResult<'a> {
         let decision = self.decision.as_ref()?;
         let tightest = decision.tightest()?;
         let verdict = decision.verdicts().nth(tightest)?;
-        let index = self.checked_limits.as_ref().map_or(tightest, |checked| checked[tightest]);
-        Some(RemainingLimit { index, left: verdict.remaining(), burst: verdict.burst() })
+        let index = self
+            .checked_limits
+            .as_ref()
+            .map_or(tightest, |checked| checked[tightest]);
+        Some(RemainingLimit {
+            index,
+            left: verdict.remaining(),
+            burst: verdict.burst(),
+        })
     }
 
     fn refusal(&self) -> LimitRejection {
-        let decision = self.decision.as_ref().expect("what has been refused has been decided");
-        let tightest = decision.tightest().expect("only a limit that is enforced refuses");
-        let retry_after = decision.retry_after().unwrap_or(Duration::from_secs(u32::MAX.into()));
+        let decision = self
+            .decision
+            .as_ref()
+            .expect("what has been refused has been decided");
+        let tightest = decision
+            .tightest()
+            .expect("only a limit that is enforced refuses");
+        let retry_after = decision
+            .retry_after()
+            .unwrap_or(Duration::from_secs(u32::MAX.into()));
         LimitRejection {
             policy: self.limit(tightest).limit.name.clone(),
             retry_after,

@@ -6,7 +6,10 @@ use super::{choice, identify::Identification, importance};
 use crate::{
     live::snapshot::{LiveDestination, LiveRoute, LiveService},
     protocol::caller_address::address_key,
-    request::{AdmitHooks, AdmittedRequest, CheckedRequest, KeyInputs, Rejection, features::cache, send::prepare::PreparedForward},
+    request::{
+        AdmitHooks, AdmittedRequest, CheckedRequest, KeyInputs, Rejection, features::cache,
+        send::prepare::PreparedForward,
+    },
 };
 use actors::{credentials::identity::Credential, overload::Verdict};
 use cluster::stable_hash;
@@ -35,7 +38,11 @@ pub(in crate::request) fn check(
                 && !cache::takes(live, &parts.method)
                 && crate::request::answer::enqueue::of(live, &parts.headers).is_none() =>
         {
-            decide(&chosen.service, &checked.key_inputs(&parts.headers, &live.route, caller.identity()), hooks)
+            decide(
+                &chosen.service,
+                &checked.key_inputs(&parts.headers, &live.route, caller.identity()),
+                hooks,
+            )
         }
         _ => Ok(()),
     }
@@ -46,8 +53,17 @@ pub(in crate::request) fn check_before_fetch(
     admitted: &AdmittedRequest<'_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
-    let keys = admitted.checked.key_inputs(&forward.request.headers, &admitted.live_route.route, admitted.identity.as_deref());
-    forward.to.service().service.overload.map_or(Ok(()), |_| decide(forward.to.service(), &keys, hooks))
+    let keys = admitted.checked.key_inputs(
+        &forward.request.headers,
+        &admitted.live_route.route,
+        admitted.identity.as_deref(),
+    );
+    forward
+        .to
+        .service()
+        .service
+        .overload
+        .map_or(Ok(()), |_| decide(forward.to.service(), &keys, hooks))
 }
 
 /// Sheds a request that has failed over to this service.
@@ -56,17 +72,34 @@ pub(in crate::request) fn check_fallback(
     request: &KeyInputs<'_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
-    to.service.service.overload.map_or(Ok(()), |_| decide(&to.service, request, hooks))
+    to.service
+        .service
+        .overload
+        .map_or(Ok(()), |_| decide(&to.service, request, hooks))
 }
 
-fn decide(service: &Arc<LiveService>, request: &KeyInputs<'_>, hooks: &mut impl AdmitHooks) -> Result<(), Rejection> {
+fn decide(
+    service: &Arc<LiveService>,
+    request: &KeyInputs<'_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<(), Rejection> {
     let importance = importance::of(request);
     if hooks.ask_service_load(service, importance, caller_hash(request)) == Verdict::Pass {
         return Ok(());
     }
-    let is_enforced = service.service.overload.is_some_and(|policy| policy.mode == LimitMode::Enforce);
+    let is_enforced = service
+        .service
+        .overload
+        .is_some_and(|policy| policy.mode == LimitMode::Enforce);
     hooks.overload_refused(service, importance, is_enforced);
-    if is_enforced { Err(Rejection::Overloaded { importance, retry_after: retry_after(hooks.random_u64()) }) } else { Ok(()) }
+    if is_enforced {
+        Err(Rejection::Overloaded {
+            importance,
+            retry_after: retry_after(hooks.random_u64()),
+        })
+    } else {
+        Ok(())
+    }
 }
 
 pub(in crate::request) fn retry_after(random: u64) -> Duration {
@@ -77,7 +110,9 @@ pub(in crate::request) fn retry_after(random: u64) -> Duration {
 /// of one client get the same.
 fn caller_hash(request: &KeyInputs<'_>) -> u64 {
     match request.identity {
-        Some(identity) if matches!(identity.credential, Credential::ApiKey(_)) => stable_hash(&[identity.client.name.as_bytes()]),
+        Some(identity) if matches!(identity.credential, Credential::ApiKey(_)) => {
+            stable_hash(&[identity.client.name.as_bytes()])
+        }
         Some(identity) => stable_hash(&[identity.credential.id().as_bytes()]),
         None => stable_hash(&[&address_key(request.client_ip)]),
     }

@@ -21,17 +21,30 @@ pub(in crate::request) fn check(
     parts: &Parts,
     hooks: &impl AdmitHooks,
 ) -> Result<(), Rejection> {
-    hooks.check_pressure(|| importance::of(&checked.key_inputs(&parts.headers, &live.route, caller.identity())))
+    hooks.check_pressure(|| {
+        importance::of(&checked.key_inputs(&parts.headers, &live.route, caller.identity()))
+    })
 }
 
 #[inline]
-pub(in crate::request) fn admit(context: &RequestContext, importance: impl FnOnce() -> Importance) -> Result<(), Rejection> {
+pub(in crate::request) fn admit(
+    context: &RequestContext,
+    importance: impl FnOnce() -> Importance,
+) -> Result<(), Rejection> {
     let pressure = context.connection.environment.pressure.load();
-    if pressure.is_calm() { Ok(()) } else { admit_under(pressure, context, importance()) }
+    if pressure.is_calm() {
+        Ok(())
+    } else {
+        admit_under(pressure, context, importance())
+    }
 }
 
 #[cold]
-fn admit_under(pressure: Pressure, context: &RequestContext, importance: Importance) -> Result<(), Rejection> {
+fn admit_under(
+    pressure: Pressure,
+    context: &RequestContext,
+    importance: Importance,
+) -> Result<(), Rejection> {
     let (connection, world) = (&context.connection, context.world());
     if !pressure.step().refuses(importance, world.random_u64()) {
         return Ok(());
@@ -39,7 +52,11 @@ fn admit_under(pressure: Pressure, context: &RequestContext, importance: Importa
     connection.environment.pressure.count_refused_request();
     // Connections may be what fills the memory, and callers that try again would keep them open for ever.
     if pressure.memory >= PressureStep::NORMAL && importance >= Importance::Normal {
-        if context.is_h1() { connection.timer.close_after_response() } else { connection.timer.request_shutdown() }
+        if context.is_h1() {
+            connection.timer.close_after_response()
+        } else {
+            connection.timer.request_shutdown()
+        }
     }
     Err(Rejection::NodeOverloaded(retry_after(world.random_u64())))
 }

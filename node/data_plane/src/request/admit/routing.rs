@@ -35,24 +35,54 @@ pub(in crate::request) fn find_route<'a>(
     kept: &'a mut KeptRoute,
     hooks: &mut impl AdmitHooks,
 ) -> Result<&'a Arc<LiveRoute>, EarlyAnswer<'a>> {
-    let Arrival { connection, snapshot, .. } = arrival;
-    let routing = checked.routing_request(snapshot.routing_table(), connection.listener, &parts.method, &parts.headers);
+    let Arrival {
+        connection,
+        snapshot,
+        ..
+    } = arrival;
+    let routing = checked.routing_request(
+        snapshot.routing_table(),
+        connection.listener,
+        &parts.method,
+        &parts.headers,
+    );
     let mut found = None;
     // A preflight is sent with `OPTIONS` and names the method that it asks about.
     if let Some(method) = cors::preflight_method(parts) {
-        let candidate = hooks.find_route(snapshot.routing_table(), &RoutingRequest { method: &method, ..routing });
+        let candidate = hooks.find_route(
+            snapshot.routing_table(),
+            &RoutingRequest {
+                method: &method,
+                ..routing
+            },
+        );
         if let Some(route) = candidate.filter(|route| route.cors.is_some()) {
             let live = &*kept.insert(snapshot.live_route(route).clone());
-            let cors = live.route.cors.as_deref().expect("it is the route that was found");
+            let cors = live
+                .route
+                .cors
+                .as_deref()
+                .expect("it is the route that was found");
             hooks.route_found(live, &parts.headers);
-            hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
+            hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest {
+                route: Some(route),
+                checked,
+                parts,
+                arrival,
+            });
             limits::check_network(&route.networks, checked.origin.client_ip)?;
             return Err(EarlyAnswer::Preflight { cors, method });
         }
-        found = candidate.filter(|route| cors::forwards_preflight(route, snapshot.routing_table(), &routing));
+        found = candidate
+            .filter(|route| cors::forwards_preflight(route, snapshot.routing_table(), &routing));
     }
     let Some(route) = found.or_else(|| hooks.find_route(snapshot.routing_table(), &routing)) else {
-        hooks.offer_to_sample(SampleSlot::NO_ROUTE, || RoutedRequest { route: None, checked, parts, arrival });
+        hooks.offer_to_sample(SampleSlot::NO_ROUTE, || RoutedRequest {
+            route: None,
+            checked,
+            parts,
+            arrival,
+        });
         if !routing.explicit_listener_only || connection.listener.redirect.is_none() {
             bans::check(checked, None, hooks)?;
             return Err(Rejection::NoRoute.into());
@@ -62,8 +92,14 @@ pub(in crate::request) fn find_route<'a>(
     };
     let live = &*kept.insert(snapshot.live_route(route).clone());
     hooks.route_found(live, &parts.headers);
-    hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest { route: Some(route), checked, parts, arrival });
-    if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &routing) {
+    hooks.offer_to_sample(live.metrics.sample_slot, || RoutedRequest {
+        route: Some(route),
+        checked,
+        parts,
+        arrival,
+    });
+    if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &routing)
+    {
         return Err(Rejection::Closed.into());
     }
     if snapshot.has_operations_at_fixed_path {
@@ -76,8 +112,20 @@ pub(in crate::request) fn find_route<'a>(
 }
 
 /// Returns the route that [`find_route`] would find for a request, assuming that it does not answer the request early.
-pub(in crate::request) fn find_again<'t>(table: &'t RoutingTable, routing: &RoutingRequest<'_>, parts: &Parts) -> Option<&'t Arc<Route>> {
-    let asked_about = cors::preflight_method(parts).and_then(|method| table.find(&RoutingRequest { method: &method, ..*routing }, &mut ()));
+pub(in crate::request) fn find_again<'t>(
+    table: &'t RoutingTable,
+    routing: &RoutingRequest<'_>,
+    parts: &Parts,
+) -> Option<&'t Arc<Route>> {
+    let asked_about = cors::preflight_method(parts).and_then(|method| {
+        table.find(
+            &RoutingRequest {
+                method: &method,
+                ..*routing
+            },
+            &mut (),
+        )
+    });
     asked_about
         .filter(|route| route.cors.is_some() || cors::forwards_preflight(route, table, routing))
         .or_else(|| table.find(routing, &mut ()))
@@ -91,9 +139,16 @@ pub(in crate::request) fn choose_version<'a>(
     parts: &Parts,
     hooks: &mut impl AdmitHooks,
 ) -> Result<&'a LiveRoute, Rejection> {
-    let Some(versions) = &live.route.versions else { return Ok(live) };
-    let asked = VersionRequest { path: &checked.path.text, query: &checked.query, headers: &parts.headers };
-    let index = api_version::choose_version(versions, asked).map_err(|why| Rejection::Version(Box::new(why)))?;
+    let Some(versions) = &live.route.versions else {
+        return Ok(live);
+    };
+    let asked = VersionRequest {
+        path: &checked.path.text,
+        query: &checked.query,
+        headers: &parts.headers,
+    };
+    let index = api_version::choose_version(versions, asked)
+        .map_err(|why| Rejection::Version(Box::new(why)))?;
     hooks.route_found(&live.versions[index], &parts.headers);
     if versions.api.versions[index].has_ended(hooks.wall_time()) {
         return Err(Rejection::VersionEnded);
@@ -109,10 +164,17 @@ pub(in crate::request) fn choose_operation<'a>(
     parts: &Parts,
     hooks: &mut impl AdmitHooks,
 ) -> Result<&'a LiveRoute, Rejection> {
-    let Some(operations) = &live.route.operations else { return Ok(live) };
-    let Some(position) = find_operation(operations, &live.route, &checked.path, parts)? else { return Ok(live) };
+    let Some(operations) = &live.route.operations else {
+        return Ok(live);
+    };
+    let Some(position) = find_operation(operations, &live.route, &checked.path, parts)? else {
+        return Ok(live);
+    };
     hooks.route_found(&live.operations[position], &parts.headers);
-    limits::check_network(&live.operations[position].route.networks, checked.origin.client_ip)?;
+    limits::check_network(
+        &live.operations[position].route.networks,
+        checked.origin.client_ip,
+    )?;
     Ok(&live.operations[position])
 }
 
@@ -125,21 +187,40 @@ pub(in crate::request) fn find_operation(
     parts: &Parts,
 ) -> Result<Option<usize>, Rejection> {
     let document = &operations.document;
-    let path = if document.is_of_service { transform::rewritten_path(route, path, PathOwner::Anyone)? } else { Cow::Borrowed(&*path.text) };
+    let path = if document.is_of_service {
+        transform::rewritten_path(route, path, PathOwner::Anyone)?
+    } else {
+        Cow::Borrowed(&*path.text)
+    };
     let find_at = |method: &Method, path: &str| {
-        let method = if document.is_of_service { route.request.method_for(method) } else { method };
-        let index = document.used.document.find(method, document.below_base(path).ok_or(Vec::new())?)?;
+        let method = if document.is_of_service {
+            route.request.method_for(method)
+        } else {
+            method
+        };
+        let index = document
+            .used
+            .document
+            .find(method, document.below_base(path).ok_or(Vec::new())?)?;
         operations.position(index).ok_or(Vec::new())
     };
     let find = |method: &Method| find_at(method, &path);
-    let is_stricter = |position: &usize| !route.protection().is_at_least_as_strict_as(operations.routes[*position].protection());
+    let is_stricter = |position: &usize| {
+        !route
+            .protection()
+            .is_at_least_as_strict_as(operations.routes[*position].protection())
+    };
     match find(&parts.method) {
         Ok(position) => Ok(Some(position)),
         // The endpoint may ignore a final slash.
         Err(_) if document.used.mode == LimitMode::Shadow => {
-            Ok(find_at(&parts.method, &final_slash::toggled(&path)).ok().filter(is_stricter))
+            Ok(find_at(&parts.method, &final_slash::toggled(&path))
+                .ok()
+                .filter(is_stricter))
         }
-        Err(_) if cors::preflight_method(parts).is_some_and(|asked| find(&asked).is_ok()) => Ok(None),
+        Err(_) if cors::preflight_method(parts).is_some_and(|asked| find(&asked).is_ok()) => {
+            Ok(None)
+        }
         Err(allowed) => Err(Rejection::NoOperation(allowed)),
     }
 }
@@ -166,8 +247,14 @@ pub(in crate::request) fn check_route<'a>(
     {
         // The endpoint receives the path that was matched, so the route has to match it in both forms.
         let table = arrival.snapshot.routing_table();
-        let routing = RoutingRequest { path: path.match_text(), ..checked.routing_request(table, listener, &parts.method, &parts.headers) };
-        if table.find(&routing, &mut ()).is_some_and(|other| other.index == route.index) {
+        let routing = RoutingRequest {
+            path: path.match_text(),
+            ..checked.routing_request(table, listener, &parts.method, &parts.headers)
+        };
+        if table
+            .find(&routing, &mut ())
+            .is_some_and(|other| other.index == route.index)
+        {
             checked.path = path;
             hooks.head_checked(checked);
         }
@@ -178,7 +265,10 @@ pub(in crate::request) fn check_route<'a>(
 
 /// Refuses a path with an encoded slash, a semicolon or a double escape, unless the route allows it.
 #[inline]
-pub(in crate::request) fn check_spelling(path: &NormalPath<'_>, route: &Route) -> Result<(), Rejection> {
+pub(in crate::request) fn check_spelling(
+    path: &NormalPath<'_>,
+    route: &Route,
+) -> Result<(), Rejection> {
     if path.encoded_slash && !route.encoded_slash {
         return Err(Rejection::Path(PathRefusal::EncodedSlash));
     }

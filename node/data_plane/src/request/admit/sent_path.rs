@@ -63,41 +63,83 @@ fn decide(
     if sent == "*" || request_target::is_plain(sent) {
         return Ok(None);
     }
-    let path_error = checked.set_aside.as_ref().and_then(|aside| aside.path_error);
+    let path_error = checked
+        .set_aside
+        .as_ref()
+        .and_then(|aside| aside.path_error);
     if let Some(error) = path_error
         && route.has_path_judged()
     {
         return Err(Rejection::Path(PathRefusal::Judged(error)));
     }
-    if route.refuses_above_root && PathReadings::of(sent).is_some_and(|readings| readings.leaves_root) {
+    if route.refuses_above_root
+        && PathReadings::of(sent).is_some_and(|readings| readings.leaves_root)
+    {
         return Err(Rejection::Path(PathRefusal::LeavesRoute));
     }
     let passes_as_sent = match &route.request.path {
         Some(PathRewrite::To(_)) => false,
         // The service that judges is shown the normal form, so the endpoint must not be able to read anything else.
-        _ if route.has_path_judged() && PathReadings::of(sent).is_none_or(|readings| readings.all.len() > 1) => false,
+        _ if route.has_path_judged()
+            && PathReadings::of(sent).is_none_or(|readings| readings.all.len() > 1) =>
+        {
+            false
+        }
         Some(PathRewrite::StripPrefix(_)) | None => true,
     };
     let prefix = stripped_prefix(route, checked);
-    let text = passes_as_sent.then(|| without_prefix(sent.as_bytes(), prefix, route)).flatten();
+    let text = passes_as_sent
+        .then(|| without_prefix(sent.as_bytes(), prefix, route))
+        .flatten();
     let text = text.map(|text| String::from_utf8(text).expect("a path is cut only at slashes"));
-    let spelling = if text.is_some() { Cow::Owned(request_target::normalise_leniently(sent)?) } else { Cow::Borrowed(&checked.path) };
+    let spelling = if text.is_some() {
+        Cow::Owned(request_target::normalise_leniently(sent)?)
+    } else {
+        Cow::Borrowed(&checked.path)
+    };
     routing::check_spelling(&spelling, route)?;
 
-    let rest = text.as_deref().or_else(|| checked.path.strip_prefix(prefix)).unwrap_or(&checked.path.text);
-    let request = ReadRequest { live, checked, parts, arrival, prefix };
-    let readings = if request.is_decided_by(&StableStart::of(rest)) { Vec::new() } else { request.check_readings(rest)? };
+    let rest = text
+        .as_deref()
+        .or_else(|| checked.path.strip_prefix(prefix))
+        .unwrap_or(&checked.path.text);
+    let request = ReadRequest {
+        live,
+        checked,
+        parts,
+        arrival,
+        prefix,
+    };
+    let readings = if request.is_decided_by(&StableStart::of(rest)) {
+        Vec::new()
+    } else {
+        request.check_readings(rest)?
+    };
     let raw = match parts.extensions.get::<RawTarget>() {
-        Some(raw) if text.is_some() => raw.path().and_then(|path| without_prefix(path, prefix, route)),
+        Some(raw) if text.is_some() => raw
+            .path()
+            .and_then(|path| without_prefix(path, prefix, route)),
         _ => None,
     };
-    Ok(Some(Box::new(SentPath { text, raw: raw.map(Into::into), readings: if live.has_expressions { readings } else { Vec::new() } })))
+    Ok(Some(Box::new(SentPath {
+        text,
+        raw: raw.map(Into::into),
+        readings: if live.has_expressions {
+            readings
+        } else {
+            Vec::new()
+        },
+    })))
 }
 
 /// Returns the start of the normalised path that the route's `strip_prefix` removes. Empty if the route has no `strip_prefix`.
 fn stripped_prefix<'c>(route: &Route, checked: &'c CheckedRequest<'_>) -> &'c str {
     match &route.request.path {
-        Some(PathRewrite::StripPrefix(prefix)) => checked.path.match_text().get(..prefix.len()).unwrap_or_default(),
+        Some(PathRewrite::StripPrefix(prefix)) => checked
+            .path
+            .match_text()
+            .get(..prefix.len())
+            .unwrap_or_default(),
         Some(PathRewrite::To(_)) | None => "",
     }
 }
@@ -105,11 +147,22 @@ fn stripped_prefix<'c>(route: &Route, checked: &'c CheckedRequest<'_>) -> &'c st
 /// Strips the prefix from a raw path, and merges slashes unless the route keeps them. `None` if the first segments do not spell the prefix,
 /// as in `/./prefix`.
 fn without_prefix(path: &[u8], prefix: &str, route: &Route) -> Option<Vec<u8>> {
-    let mut path = if route.double_slash { path.to_vec() } else { request_target::merge_slashes(path) };
-    let slashes = path.iter().enumerate().filter(|(_, byte)| **byte == b'/').map(|(at, _)| at);
-    let end = slashes.chain([path.len()]).nth(prefix.matches('/').count())?;
+    let mut path = if route.double_slash {
+        path.to_vec()
+    } else {
+        request_target::merge_slashes(path)
+    };
+    let slashes = path
+        .iter()
+        .enumerate()
+        .filter(|(_, byte)| **byte == b'/')
+        .map(|(at, _)| at);
+    let end = slashes
+        .chain([path.len()])
+        .nth(prefix.matches('/').count())?;
     let rest = path.split_off(end);
-    (percent::decode(&path) == percent::decode(prefix.as_bytes())).then(|| if rest.is_empty() { b"/".into() } else { rest })
+    (percent::decode(&path) == percent::decode(prefix.as_bytes()))
+        .then(|| if rest.is_empty() { b"/".into() } else { rest })
 }
 
 struct ReadRequest<'r> {
@@ -125,7 +178,12 @@ impl ReadRequest<'_> {
     /// Whether the unambiguous start of the path alone decides which route and rules apply, so that the ways in which an endpoint may
     /// interpret the rest need not be checked.
     fn is_decided_by(&self, start: &StableStart) -> bool {
-        let LiveRoute { route, version, has_expressions, .. } = self.live;
+        let LiveRoute {
+            route,
+            version,
+            has_expressions,
+            ..
+        } = self.live;
         let snapshot = self.arrival.snapshot;
         let has_rules = *has_expressions
             || version.is_some()
@@ -133,10 +191,17 @@ impl ReadRequest<'_> {
             || route.operations.is_some()
             || route.service_document().is_some();
         let may_leave = start.may_climb && self.is_confined();
-        if has_rules || may_leave || self.counted_captures().next().is_some() || snapshot.closed.are_possible() {
+        if has_rules
+            || may_leave
+            || self.counted_captures().next().is_some()
+            || snapshot.closed.are_possible()
+        {
             return false;
         }
-        !snapshot.routing_table().depends_on_rest(self.checked.head.host(), &[self.prefix, &start.prefix].concat())
+        !snapshot.routing_table().depends_on_rest(
+            self.checked.head.host(),
+            &[self.prefix, &start.prefix].concat(),
+        )
     }
 
     /// Whether `..` must not lead above the route's root: the path is rewritten, a service has a base path, or the route refuses such
@@ -149,26 +214,49 @@ impl ReadRequest<'_> {
 
     /// Returns the names of the path captures that the keys of the route's limits use.
     fn counted_captures(&self) -> impl Iterator<Item = &str> {
-        let parts = self.live.route.limits.iter().flat_map(|limit| limit.key.iter());
-        parts.filter_map(|part| if let KeyPart::Path(name) = part { Some(&**name) } else { None })
+        let parts = self
+            .live
+            .route
+            .limits
+            .iter()
+            .flat_map(|limit| limit.key.iter());
+        parts.filter_map(|part| {
+            if let KeyPart::Path(name) = part {
+                Some(&**name)
+            } else {
+                None
+            }
+        })
     }
 
     /// Checks that all ways in which an endpoint may interpret the path lead to the same route and rules. Returns these interpretations, as
     /// callers would have to send them.
     fn check_readings(&self, rest: &str) -> Result<Vec<String>, Rejection> {
-        let readings = PathReadings::of(rest).ok_or(Rejection::Path(PathRefusal::TooManyReadings))?;
+        let readings =
+            PathReadings::of(rest).ok_or(Rejection::Path(PathRefusal::TooManyReadings))?;
         if readings.leaves_root && self.is_confined() {
             return Err(Rejection::Path(PathRefusal::LeavesRoute));
         }
         if !self.are_of_one_service_operation(&readings) {
-            return Err(Rejection::Path(PathRefusal::OtherReading("an endpoint may read the path as that of another operation".into())));
+            return Err(Rejection::Path(PathRefusal::OtherReading(
+                "an endpoint may read the path as that of another operation".into(),
+            )));
         }
         let is_prefix_alone = self.checked.path.match_text() == self.prefix;
-        let whole = |rest: &String| if is_prefix_alone && rest == "/" { self.prefix.into() } else { [self.prefix, rest].concat() };
+        let whole = |rest: &String| {
+            if is_prefix_alone && rest == "/" {
+                self.prefix.into()
+            } else {
+                [self.prefix, rest].concat()
+            }
+        };
         let readings: Vec<String> = readings.all.iter().map(whole).collect();
         for reading in readings.iter() {
             if let Some(other) = self.other_rule(reading)? {
-                let why = format!("an endpoint may read the path as {}, which {other}", &reading[..reading.len().min(SHOWN_MAX)]);
+                let why = format!(
+                    "an endpoint may read the path as {}, which {other}",
+                    &reading[..reading.len().min(SHOWN_MAX)]
+                );
                 return Err(Rejection::Path(PathRefusal::OtherReading(why.into())));
             }
         }
@@ -178,55 +266,122 @@ impl ReadRequest<'_> {
     /// Whether all readings are the same operation in the OpenAPI document of a fallback's or an operation's service.
     fn are_of_one_service_operation(&self, readings: &PathReadings) -> bool {
         let route = &self.live.route;
-        let Some(document) = route.service_document().filter(|it| it.used.mode == LimitMode::Enforce) else { return true };
+        let Some(document) = route
+            .service_document()
+            .filter(|it| it.used.mode == LimitMode::Enforce)
+        else {
+            return true;
+        };
         let operation = |reading: &String| {
             let whole = [self.prefix, reading].concat();
             let path = NormalPath::of_reading(&whole);
             let path = transform::rewritten_path(route, &path, PathOwner::Anyone).ok()?;
-            document.used.document.find(route.request.method_for(&self.parts.method), document.below_base(&path)?).ok()
+            document
+                .used
+                .document
+                .find(
+                    route.request.method_for(&self.parts.method),
+                    document.below_base(&path)?,
+                )
+                .ok()
         };
-        readings.all.windows(2).all(|pair| operation(&pair[0]) == operation(&pair[1]))
+        readings
+            .all
+            .windows(2)
+            .all(|pair| operation(&pair[0]) == operation(&pair[1]))
     }
 
     /// Describes the route or rule that applies to this interpretation of an ambiguous path, if the request has not been checked against
     /// it. The text, such as "has no route", follows "which" in a message.
     fn other_rule(&self, reading: &str) -> Result<Option<String>, Rejection> {
-        let Self { live, checked, parts, arrival, .. } = *self;
+        let Self {
+            live,
+            checked,
+            parts,
+            arrival,
+            ..
+        } = *self;
         let snapshot = arrival.snapshot;
         let table = snapshot.routing_table();
-        let own = checked.routing_request(table, arrival.connection.listener, &parts.method, &parts.headers);
-        let asked = RoutingRequest { path: reading, ..own };
-        let found = routing::find_again(table, &asked, parts);
-        let Some(mut route) = found.filter(|found| routing::find_again(table, &own, parts).is_some_and(|own| own.id == found.id)) else {
-            return Ok(Some(found.map_or_else(|| "has no route".into(), |other| format!("belongs to route `{}`", other.id))));
+        let own = checked.routing_request(
+            table,
+            arrival.connection.listener,
+            &parts.method,
+            &parts.headers,
+        );
+        let asked = RoutingRequest {
+            path: reading,
+            ..own
         };
-        if snapshot.closed.are_possible() && snapshot.closed.refuse(&snapshot.gateway, route, &asked) {
+        let found = routing::find_again(table, &asked, parts);
+        let Some(mut route) = found.filter(|found| {
+            routing::find_again(table, &own, parts).is_some_and(|own| own.id == found.id)
+        }) else {
+            return Ok(Some(found.map_or_else(
+                || "has no route".into(),
+                |other| format!("belongs to route `{}`", other.id),
+            )));
+        };
+        if snapshot.closed.are_possible()
+            && snapshot.closed.refuse(&snapshot.gateway, route, &asked)
+        {
             return Err(Rejection::Closed);
         }
         if let Some(versions) = &route.versions {
-            let asked = VersionRequest { path: reading, query: &checked.query, headers: &parts.headers };
-            let Ok(index) = api_version::choose_version(versions, asked) else { return Ok(Some("is of no version of the API".into())) };
+            let asked = VersionRequest {
+                path: reading,
+                query: &checked.query,
+                headers: &parts.headers,
+            };
+            let Ok(index) = api_version::choose_version(versions, asked) else {
+                return Ok(Some("is of no version of the API".into()));
+            };
             route = &versions.routes[index];
         }
         if let Some(operations) = &route.operations {
-            match routing::find_operation(operations, route, &NormalPath::of_reading(reading), parts) {
-                Ok(position) => route = position.map_or(route, |position| &operations.routes[position]),
+            match routing::find_operation(
+                operations,
+                route,
+                &NormalPath::of_reading(reading),
+                parts,
+            ) {
+                Ok(position) => {
+                    route = position.map_or(route, |position| &operations.routes[position])
+                }
                 Err(_) => return Ok(Some("is not an operation of the OpenAPI document".into())),
             }
         }
-        if route.id != *live.route.body_operation().map_or(&live.route.id, |operation| &operation.route) {
+        if route.id
+            != *live
+                .route
+                .body_operation()
+                .map_or(&live.route.id, |operation| &operation.route)
+        {
             return Ok(Some(format!("belongs to `{}`", route.id)));
         }
         // Captures are read by the match that the request has met.
-        let has_captures = live.has_expressions && live.route.matcher.path.capture_names().next().is_some();
+        let has_captures =
+            live.has_expressions && live.route.matcher.path.capture_names().next().is_some();
         if has_captures && route.matcher.match_text != live.route.matcher.match_text {
-            return Ok(Some(format!("belongs to the match `{}`", route.matcher.match_text)));
+            return Ok(Some(format!(
+                "belongs to the match `{}`",
+                route.matcher.match_text
+            )));
         }
-        let differs = |name: &&str| capture(route, reading, name) != capture(&live.route, checked.path.match_text(), name);
-        Ok(self.counted_captures().find(differs).map(|name| format!("has another `{name}` for the key of a limit")))
+        let differs = |name: &&str| {
+            capture(route, reading, name) != capture(&live.route, checked.path.match_text(), name)
+        };
+        Ok(self
+            .counted_captures()
+            .find(differs)
+            .map(|name| format!("has another `{name}` for the key of a limit")))
     }
 }
 
 fn capture<'p>(route: &Route, path: &'p str, name: &str) -> Option<Cow<'p, [u8]>> {
-    route.matcher.path.capture(path, name).map(|text| percent::decode(text.as_bytes()))
+    route
+        .matcher
+        .path
+        .capture(path, name)
+        .map(|text| percent::decode(text.as_bytes()))
 }

@@ -49,15 +49,28 @@ pub(in crate::request) fn take(
         return Ok(HeldSlots(None));
     }
     let keys = checked.key_inputs(&parts.headers, &live.route, caller.identity());
-    take_all(&live.concurrent_limits, &keys, hooks).inspect_err(|why| hooks.limit_refused(why, &keys))
+    take_all(&live.concurrent_limits, &keys, hooks)
+        .inspect_err(|why| hooks.limit_refused(why, &keys))
 }
 
-fn take_all(limits: &[LiveLimit], keys: &KeyInputs<'_>, hooks: &mut impl AdmitHooks) -> Result<HeldSlots, Rejection> {
+fn take_all(
+    limits: &[LiveLimit],
+    keys: &KeyInputs<'_>,
+    hooks: &mut impl AdmitHooks,
+) -> Result<HeldSlots, Rejection> {
     let mut held = SmallVec::new();
     for (limit_index, limited) in limits.iter().enumerate() {
         for key in keys.counted_keys(limited)? {
-            match hooks.take_slot(&LimitCheck { policy: &limited.policy, key, cost: 1 }) {
-                SlotVerdict::Taken(slot) => held.push(HeldSlot { limit_index, key, _place: slot }),
+            match hooks.take_slot(&LimitCheck {
+                policy: &limited.policy,
+                key,
+                cost: 1,
+            }) {
+                SlotVerdict::Taken(slot) => held.push(HeldSlot {
+                    limit_index,
+                    key,
+                    _place: slot,
+                }),
                 SlotVerdict::Full if !limited.policy.is_shadow() => {
                     let policy = limited.limit.name.clone();
                     return Err(Rejection::Limited(LimitRejection {
@@ -81,7 +94,9 @@ impl HeldSlots {
     pub(in crate::request) fn confirm(&mut self, live: &LiveRoute) -> Self {
         if let Some(slots) = &self.0 {
             for held in slots.iter() {
-                live.concurrent_limits[held.limit_index].policy.count_decision(held.key, true);
+                live.concurrent_limits[held.limit_index]
+                    .policy
+                    .count_decision(held.key, true);
             }
         }
         std::mem::take(self)

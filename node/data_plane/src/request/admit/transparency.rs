@@ -34,7 +34,11 @@ pub(crate) struct SetAside {
 pub(in crate::request) type MaybeSetAside = Option<Box<SetAside>>;
 
 fn routes_of<'s>(arrival: &Arrival<'_, 's>) -> Option<&'s TransparentRoutes> {
-    arrival.snapshot.transparent.as_ref().filter(|routes| routes.are_at(&arrival.connection.listener.name))
+    arrival
+        .snapshot
+        .transparent
+        .as_ref()
+        .filter(|routes| routes.are_at(&arrival.connection.listener.name))
 }
 
 /// Checks a request head again with the limits for `transparent` (pass-through) routes, after the listener's own limits have refused it.
@@ -47,8 +51,11 @@ pub(in crate::request) fn check_head(
 ) -> Result<CheckedHead, Rejection> {
     let refusal = Rejection::of_head(error, &parts.headers);
     let settings = &arrival.connection.listener.transparent;
-    let checked = routes_of(arrival).and_then(|_| head_checks::check_head(parts, &settings.bounds, settings.underscores).ok());
-    let Some(head) = checked else { return Err(refusal) };
+    let checked = routes_of(arrival)
+        .and_then(|_| head_checks::check_head(parts, &settings.bounds, settings.underscores).ok());
+    let Some(head) = checked else {
+        return Err(refusal);
+    };
     aside.get_or_insert_default().refusal = Some(refusal);
     Ok(head)
 }
@@ -70,9 +77,16 @@ pub(in crate::request) fn read_path(
 /// Sets aside the headers with underscores in their names if the listener drops such headers. If it keeps them, only those are set aside
 /// that would be one of shoal's reserved headers with hyphens.
 #[cold]
-pub(in crate::request) fn take_underscored(headers: &mut HeaderMap, rule: UnderscoreRule, aside: &mut MaybeSetAside) {
-    let is_dropped = |name: &HeaderName| rule == UnderscoreRule::Drop && name.as_str().contains('_');
-    let taken = head_checks::take_underscored(headers, |name, hyphened, _| is_dropped(name) || head_checks::is_reserved(hyphened));
+pub(in crate::request) fn take_underscored(
+    headers: &mut HeaderMap,
+    rule: UnderscoreRule,
+    aside: &mut MaybeSetAside,
+) {
+    let is_dropped =
+        |name: &HeaderName| rule == UnderscoreRule::Drop && name.as_str().contains('_');
+    let taken = head_checks::take_underscored(headers, |name, hyphened, _| {
+        is_dropped(name) || head_checks::is_reserved(hyphened)
+    });
     if !taken.is_empty() {
         aside.get_or_insert_default().underscored = taken;
     }
@@ -81,16 +95,41 @@ pub(in crate::request) fn take_underscored(headers: &mut HeaderMap, rule: Unders
 /// Refuses a request that has failed the strict checks of its head, unless it is for a `transparent` (pass-through) route. Built-in paths,
 /// logins and redirects then need not handle such requests.
 #[cold]
-pub(in crate::request) fn require_route(checked: &CheckedRequest<'_>, parts: &Parts, arrival: &Arrival<'_, '_>) -> Result<(), Rejection> {
-    let Some(refusal) = checked.set_aside.as_ref().and_then(|aside| aside.refusal.as_ref()) else { return Ok(()) };
-    let Arrival { connection, snapshot, .. } = arrival;
+pub(in crate::request) fn require_route(
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    arrival: &Arrival<'_, '_>,
+) -> Result<(), Rejection> {
+    let Some(refusal) = checked
+        .set_aside
+        .as_ref()
+        .and_then(|aside| aside.refusal.as_ref())
+    else {
+        return Ok(());
+    };
+    let Arrival {
+        connection,
+        snapshot,
+        ..
+    } = arrival;
     let table = snapshot.routing_table();
-    let routing = checked.routing_request(table, connection.listener, &parts.method, &parts.headers);
-    let is_transparent = |method| table.find(&RoutingRequest { method, ..routing }, &mut ()).is_some_and(|route| route.transparent);
-    let is_page = ListenerPath::of(checked, connection.listener, &snapshot.gateway.tokens).is_some();
+    let routing =
+        checked.routing_request(table, connection.listener, &parts.method, &parts.headers);
+    let is_transparent = |method| {
+        table
+            .find(&RoutingRequest { method, ..routing }, &mut ())
+            .is_some_and(|route| route.transparent)
+    };
+    let is_page =
+        ListenerPath::of(checked, connection.listener, &snapshot.gateway.tokens).is_some();
     let asked_about = cors::preflight_method(parts);
-    let is_taken = !is_page && (is_transparent(&parts.method) || asked_about.as_ref().is_some_and(is_transparent));
-    if is_taken { Ok(()) } else { Err(refusal.clone()) }
+    let is_taken = !is_page
+        && (is_transparent(&parts.method) || asked_about.as_ref().is_some_and(is_transparent));
+    if is_taken {
+        Ok(())
+    } else {
+        Err(refusal.clone())
+    }
 }
 
 /// Gives a `transparent` (pass-through) route the parts of the request head that the strict checks have set aside, or refuses the request.
@@ -103,7 +142,11 @@ pub(in crate::request) fn begin(
     arrival: &Arrival<'_, '_>,
     hooks: &mut impl AdmitHooks,
 ) -> Result<(), Rejection> {
-    if live.route.transparent || checked.set_aside.is_some() || checked.head.offers_other_upgrade() || checked.head.has_underscores() {
+    if live.route.transparent
+        || checked.set_aside.is_some()
+        || checked.head.offers_other_upgrade()
+        || checked.head.has_underscores()
+    {
         return give_back(live, checked, parts, arrival, hooks);
     }
     Ok(())
@@ -129,13 +172,19 @@ fn give_back(
     }
     if checked.head.has_underscores() {
         let is_dropped = |name: &HeaderName| {
-            !name.as_str().contains('_') && !route.named_headers.contains(name) && imitates(name, live, checked.head.host(), arrival)
+            !name.as_str().contains('_')
+                && !route.named_headers.contains(name)
+                && imitates(name, live, checked.head.host(), arrival)
         };
-        if let Some((name, _)) = head_checks::take_underscored(&mut parts.headers, |name, _, _| is_dropped(name)).first() {
+        if let Some((name, _)) =
+            head_checks::take_underscored(&mut parts.headers, |name, _, _| is_dropped(name)).first()
+        {
             hooks.something_dropped(hints::of_dropped_header(name, true, route));
         }
     }
-    let Some(aside) = &mut checked.set_aside else { return Ok(()) };
+    let Some(aside) = &mut checked.set_aside else {
+        return Ok(());
+    };
     if let Some(refusal) = aside.refusal.take()
         && !route.transparent
     {
@@ -161,7 +210,8 @@ fn give_back(
 fn imitates(name: &HeaderName, live: &LiveRoute, host: &str, arrival: &Arrival<'_, '_>) -> bool {
     let hyphened = head_checks::hyphened(name);
     head_checks::is_reserved(&hyphened)
-        || HeaderName::try_from(&hyphened).is_ok_and(|other| live.route.named_headers.contains(&other))
+        || HeaderName::try_from(&hyphened)
+            .is_ok_and(|other| live.route.named_headers.contains(&other))
         || routes_of(arrival).is_some_and(|routes| routes.decides_by(&hyphened, host))
         || live.is_mcp && hyphened.starts_with("mcp-")
 }

@@ -16,13 +16,19 @@ pub(super) struct AccountTurns {
 
 impl AccountTurns {
     pub(super) async fn take(&self, client: &Arc<str>) -> [OwnedMutexGuard<()>; 2] {
-        [self.queue_of(client).lock_owned().await, self.of_all.clone().lock_owned().await]
+        [
+            self.queue_of(client).lock_owned().await,
+            self.of_all.clone().lock_owned().await,
+        ]
     }
 
     fn queue_of(&self, client: &Arc<str>) -> Arc<Mutex<()>> {
         let mut queues = lock(&self.of_accounts);
         queues.retain(|_, queue| queue.strong_count() > 0);
-        let queue = queues.get(client).and_then(Weak::upgrade).unwrap_or_default();
+        let queue = queues
+            .get(client)
+            .and_then(Weak::upgrade)
+            .unwrap_or_default();
         queues.insert(client.clone(), Arc::downgrade(&queue));
         queue
     }

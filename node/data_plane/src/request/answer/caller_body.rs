@@ -2,7 +2,10 @@
 
 use crate::{
     protocol::incoming_body::IncomingBody,
-    request::{Admission, AdmittedRequest, EarlyAnswer, RequestContext, connection::ConnectionContext, rejection::Rejection},
+    request::{
+        Admission, AdmittedRequest, EarlyAnswer, RequestContext, connection::ConnectionContext,
+        rejection::Rejection,
+    },
 };
 use bytes::{Bytes, BytesMut};
 use http::{Version, header, request::Parts};
@@ -18,12 +21,21 @@ const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Whether the request has a body that nothing is going to read.
 #[inline]
 pub(in crate::request) fn is_unneeded(body: &IncomingBody, admission: &Admission<'_>) -> bool {
-    !body.is_end_stream() && !admission.as_ref().map_or_else(EarlyAnswer::reads_body, |admitted| admitted.action.reads_body())
+    !body.is_end_stream()
+        && !admission
+            .as_ref()
+            .map_or_else(EarlyAnswer::reads_body, |admitted| {
+                admitted.action.reads_body()
+            })
 }
 
 /// Reads and discards an unneeded request body if that lets an HTTP/1 connection carry another request. Otherwise notes that the body is
 /// unread.
-pub(in crate::request) async fn discard(body: &mut IncomingBody, parts: &Parts, context: &mut RequestContext) {
+pub(in crate::request) async fn discard(
+    body: &mut IncomingBody,
+    parts: &Parts,
+    context: &mut RequestContext,
+) {
     if matches!(body, IncomingBody::Whole(_)) {
         *body = IncomingBody::Empty;
         return;
@@ -50,11 +62,17 @@ async fn read_to_end(body: &mut IncomingBody) -> bool {
         }
         true
     };
-    tokio::time::timeout(DISCARD_TIMEOUT, reading).await.unwrap_or(false)
+    tokio::time::timeout(DISCARD_TIMEOUT, reading)
+        .await
+        .unwrap_or(false)
 }
 
 /// Reads a short body, which has to arrive within this time as a whole. `None` if it is longer than `max` bytes; the rest is not read.
-pub(crate) async fn read_whole(mut body: IncomingBody, max: usize, within: Duration) -> Result<Option<Bytes>, Rejection> {
+pub(crate) async fn read_whole(
+    mut body: IncomingBody,
+    max: usize,
+    within: Duration,
+) -> Result<Option<Bytes>, Rejection> {
     let reading = async {
         let mut whole = BytesMut::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
@@ -67,26 +85,44 @@ pub(crate) async fn read_whole(mut body: IncomingBody, max: usize, within: Durat
         }
         Ok(Some(whole.freeze()))
     };
-    tokio::time::timeout(within, reading).await.unwrap_or(Err(Rejection::BodyTooSlow))
+    tokio::time::timeout(within, reading)
+        .await
+        .unwrap_or(Err(Rejection::BodyTooSlow))
 }
 
 /// Whether an HTTP/2 request has `Content-Length: 0` but has not ended its stream, on a route whose action reads the body.
 #[inline]
-pub(in crate::request) fn is_declared_empty(body: &IncomingBody, parts: &Parts, admitted: &AdmittedRequest<'_>) -> bool {
+pub(in crate::request) fn is_declared_empty(
+    body: &IncomingBody,
+    parts: &Parts,
+    admitted: &AdmittedRequest<'_>,
+) -> bool {
     parts.version == Version::HTTP_2
         && admitted.action.reads_body()
         && !body.is_end_stream()
-        && parts.headers.get(header::CONTENT_LENGTH).is_some_and(|length| length == "0")
+        && parts
+            .headers
+            .get(header::CONTENT_LENGTH)
+            .is_some_and(|length| length == "0")
 }
 
 /// Waits for the end of an HTTP/2 stream with `Content-Length: 0`, and refuses the request if data follows. An HTTP/1.1 endpoint would
 /// parse such data as another request.
-pub(in crate::request) async fn confirm_empty(body: &mut IncomingBody, connection: &ConnectionContext) -> Result<(), Rejection> {
+pub(in crate::request) async fn confirm_empty(
+    body: &mut IncomingBody,
+    connection: &ConnectionContext,
+) -> Result<(), Rejection> {
     let next = poll_fn(|cx| Pin::new(&mut *body).poll_frame(cx));
     match tokio::time::timeout(connection.settings.listener.bounds.body_idle, next).await {
         Ok(None) => Ok(()),
-        Ok(Some(Ok(frame))) if frame.data_ref().is_some_and(Bytes::is_empty) && body.is_end_stream() => Ok(()),
-        Ok(Some(_)) => Err(Rejection::BadRequest("the body is longer than its declared length")),
+        Ok(Some(Ok(frame)))
+            if frame.data_ref().is_some_and(Bytes::is_empty) && body.is_end_stream() =>
+        {
+            Ok(())
+        }
+        Ok(Some(_)) => Err(Rejection::BadRequest(
+            "the body is longer than its declared length",
+        )),
         Err(_elapsed) => Err(Rejection::BodyTooSlow),
     }
 }

@@ -49,7 +49,10 @@ impl From<Rejection> for EarlyAnswer<'_> {
 }
 
 impl EarlyAnswer<'_> {
-    #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+    #[deny(
+        clippy::wildcard_enum_match_arm,
+        clippy::match_wildcard_for_single_variants
+    )]
     pub(in crate::request) fn reads_body(&self) -> bool {
         match self {
             Self::Page(page, _) => page.needs_body(),
@@ -65,13 +68,16 @@ pub(in crate::request) async fn respond(
     body: IncomingBody,
     context: &mut RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let Err(answer) = admission else { unreachable!("a request that is admitted is answered by its action") };
+    let Err(answer) = admission else {
+        unreachable!("a request that is admitted is answered by its action")
+    };
     match answer {
         EarlyAnswer::Rejected(why) => Err(why),
         EarlyAnswer::Page(page, mut checked) => {
             // Issuing a token may take the hash of a password. Other pages cost little, and are needed most under overload.
             if page.is_costly() {
-                let admitted = bans::check(&checked, None, context).and_then(|()| pressure::admit(context, || Importance::Normal));
+                let admitted = bans::check(&checked, None, context)
+                    .and_then(|()| pressure::admit(context, || Importance::Normal));
                 admitted.inspect_err(|_| context.has_unread_body = true)?;
             }
             // A limit may count by a forwarded header.
@@ -79,7 +85,12 @@ pub(in crate::request) async fn respond(
             apart(|| listener_paths::serve_page(page, &checked, parts, body, context)).await
         }
         EarlyAnswer::Login(visit) => Box::pin(login::respond(visit, body, context)).await,
-        EarlyAnswer::Preflight { cors, method } => Ok(own_answer(cors::preflight_response(cors, &parts.headers, &method), context)),
-        EarlyAnswer::RedirectToHttps { status, location } => Ok(own_answer(redirect::response(status, location), context)),
+        EarlyAnswer::Preflight { cors, method } => Ok(own_answer(
+            cors::preflight_response(cors, &parts.headers, &method),
+            context,
+        )),
+        EarlyAnswer::RedirectToHttps { status, location } => {
+            Ok(own_answer(redirect::response(status, location), context))
+        }
     }
 }

@@ -15,7 +15,10 @@ use crate::{
     },
     membership::limit_usage::{KeyUsageReport, LimitUsage},
     outbound::Outbound,
-    protocol::{caller_address::Scheme, field_values::seconds_rounded_up, incoming_body::IncomingBody, request_target},
+    protocol::{
+        caller_address::Scheme, field_values::seconds_rounded_up, incoming_body::IncomingBody,
+        request_target,
+    },
     records::{
         ReplicatedRecords,
         acme::{PendingChallenge, name_id},
@@ -126,7 +129,11 @@ impl HealthProbe {
 impl ListenerPath {
     /// Returns the built-in page, such as `/readyz`, at the request's path, if the listener serves it.
     #[inline]
-    pub(crate) fn of(request: &CheckedRequest<'_>, listener: &ListenerConfig, tokens: &TokensConfig) -> Option<Self> {
+    pub(crate) fn of(
+        request: &CheckedRequest<'_>,
+        listener: &ListenerConfig,
+        tokens: &TokensConfig,
+    ) -> Option<Self> {
         let path = &*request.path.text;
         if let Some(page) = TokenPath::of(path, listener, tokens) {
             return Some(Self::Token(page));
@@ -138,8 +145,13 @@ impl ListenerPath {
             "/metrics" => (Self::Metrics, listener.serve_metrics),
             "/ratelimit/status" => (Self::Limits, listener.serve_ratelimit),
             "/ratelimit/usage" => (Self::Usage, listener.serve_ratelimit),
-            proto::envoy_limits::SHOULD_RATE_LIMIT => (Self::EnvoyLimits, listener.serve_envoy_ratelimit),
-            _ => (Self::Challenge, is_challenge(request, listener.challenged_names.as_ref()?)),
+            proto::envoy_limits::SHOULD_RATE_LIMIT => {
+                (Self::EnvoyLimits, listener.serve_envoy_ratelimit)
+            }
+            _ => (
+                Self::Challenge,
+                is_challenge(request, listener.challenged_names.as_ref()?),
+            ),
         };
         serves.then_some(page)
     }
@@ -172,22 +184,43 @@ pub(in crate::request) async fn serve_page(
         | ListenerPath::Resource => Unrouted::OwnPage,
     };
     let response = match page {
-        ListenerPath::Token(page) => token_response(page, &environment, checked, parts, body, context).await?,
+        ListenerPath::Token(page) => {
+            token_response(page, &environment, checked, parts, body, context).await?
+        }
         ListenerPath::EnvoyLimits => envoy_service::respond(&environment, body, context).await?,
-        ListenerPath::Health(probe) => health_response(probe.passes(&environment.status), &parts.method),
+        ListenerPath::Health(probe) => {
+            health_response(probe.passes(&environment.status), &parts.method)
+        }
         ListenerPath::Resource => {
-            let metadata =
-                crate::request::features::mcp::login::metadata(checked, parts, &context.connection.settings.listener, &context.snapshot);
-            let mut response = page_response(metadata.ok_or(Rejection::NoRoute)?.to_string().into(), "application/json", &parts.method);
-            for name in [header::ACCESS_CONTROL_ALLOW_ORIGIN, header::ACCESS_CONTROL_ALLOW_HEADERS] {
-                response.headers_mut().insert(name, HeaderValue::from_static("*"));
+            let metadata = crate::request::features::mcp::login::metadata(
+                checked,
+                parts,
+                &context.connection.settings.listener,
+                &context.snapshot,
+            );
+            let mut response = page_response(
+                metadata.ok_or(Rejection::NoRoute)?.to_string().into(),
+                "application/json",
+                &parts.method,
+            );
+            for name in [
+                header::ACCESS_CONTROL_ALLOW_ORIGIN,
+                header::ACCESS_CONTROL_ALLOW_HEADERS,
+            ] {
+                response
+                    .headers_mut()
+                    .insert(name, HeaderValue::from_static("*"));
             }
             response
         }
         ListenerPath::Challenge => {
-            let answer = challenge_answer(&environment, checked, context).ok_or(Rejection::NoRoute)?;
-            let mut response = page_response(answer.into(), "application/octet-stream", &parts.method);
-            response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            let answer =
+                challenge_answer(&environment, checked, context).ok_or(Rejection::NoRoute)?;
+            let mut response =
+                page_response(answer.into(), "application/octet-stream", &parts.method);
+            response
+                .headers_mut()
+                .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
             response
         }
         ListenerPath::Metrics => {
@@ -206,13 +239,25 @@ pub(in crate::request) async fn serve_page(
             let shown = match page {
                 ListenerPath::Usage => own_usage(&environment, checked, &identity).await?,
                 _ => {
-                    let routes = context.snapshot.all_routes().filter(|live| !live.providers.is_empty());
-                    let counted = caller_limits(&environment, routes.map(|live| &**live), checked, parts, &identity);
+                    let routes = context
+                        .snapshot
+                        .all_routes()
+                        .filter(|live| !live.providers.is_empty());
+                    let counted = caller_limits(
+                        &environment,
+                        routes.map(|live| &**live),
+                        checked,
+                        parts,
+                        &identity,
+                    );
                     limits(&environment, counted, &identity).await
                 }
             };
             let mut response = page_response(shown, "application/json", &parts.method);
-            response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("private, max-age=1"));
+            response.headers_mut().insert(
+                header::CACHE_CONTROL,
+                HeaderValue::from_static("private, max-age=1"),
+            );
             response
         }
     };
@@ -223,15 +268,26 @@ pub(in crate::request) async fn serve_page(
 /// certificates of their own.
 #[inline(never)]
 fn is_challenge(request: &CheckedRequest<'_>, names: &[Arc<str>]) -> bool {
-    request.path.text.starts_with(ACME_CHALLENGE_PATH) && names.binary_search_by(|name| (**name).cmp(request.head.host())).is_ok()
+    request.path.text.starts_with(ACME_CHALLENGE_PATH)
+        && names
+            .binary_search_by(|name| (**name).cmp(request.head.host()))
+            .is_ok()
 }
 
 /// Returns the response to an ACME challenge. `None` unless the token is that of the latest order for this host, whichever node has placed
 /// it.
-fn challenge_answer(environment: &RequestEnvironment, request: &CheckedRequest<'_>, context: &RequestContext) -> Option<String> {
-    let id = name_id(&context.snapshot.gateway.acme.as_ref()?.directory, request.head.host());
+fn challenge_answer(
+    environment: &RequestEnvironment,
+    request: &CheckedRequest<'_>,
+    context: &RequestContext,
+) -> Option<String> {
+    let id = name_id(
+        &context.snapshot.gateway.acme.as_ref()?.directory,
+        request.head.host(),
+    );
     let pending: PendingChallenge = environment.pages.records().acme_group(id)?;
-    (request.path.text.strip_prefix(ACME_CHALLENGE_PATH)? == pending.token).then_some(pending.answer)
+    (request.path.text.strip_prefix(ACME_CHALLENGE_PATH)? == pending.token)
+        .then_some(pending.answer)
 }
 
 async fn token_response(
@@ -249,7 +305,13 @@ async fn token_response(
         form = read_whole(body, token_service::BODY_MAX, listener.bounds.body_idle).await?;
         context.has_unread_body = form.is_none();
     }
-    let host = checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default();
+    let host = checked
+        .origin
+        .host
+        .as_ref()
+        .or(checked.head.authority.as_ref())
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
     let request = TokenRequest {
         method: &parts.method,
         headers: &parts.headers,
@@ -257,33 +319,71 @@ async fn token_response(
         body: form,
         address: format!("{}://{host}", checked.origin.scheme.as_str()),
         client_ip: checked.origin.client_ip,
-        is_private: checked.origin.scheme == Scheme::Https || listener.bind.iter().all(|address| address.ip().is_loopback()),
+        is_private: checked.origin.scheme == Scheme::Https
+            || listener
+                .bind
+                .iter()
+                .all(|address| address.ip().is_loopback()),
         caller: OnceLock::new(),
     };
     let snapshot = context.snapshot.clone();
-    let (response, error) = token_service::respond(page, &environment.pages.token_service, &snapshot.gateway.tokens, &request).await;
+    let (response, error) = token_service::respond(
+        page,
+        &environment.pages.token_service,
+        &snapshot.gateway.tokens,
+        &request,
+    )
+    .await;
     let (mut head, body) = response.into_parts();
     context.report.oauth_error = error;
     if let Some(identity) = request.caller.into_inner() {
         context.caller_identified(&identity, false);
     }
-    head.headers.insert(header::CONTENT_LENGTH, body.len().into());
-    Ok(Response::from_parts(head, ResponseBody::whole(if parts.method == Method::HEAD { Bytes::new() } else { body })))
+    head.headers
+        .insert(header::CONTENT_LENGTH, body.len().into());
+    Ok(Response::from_parts(
+        head,
+        ResponseBody::whole(if parts.method == Method::HEAD {
+            Bytes::new()
+        } else {
+            body
+        }),
+    ))
 }
 
 /// The result of a health probe, for load balancers.
 fn health_response(is_healthy: bool, method: &Method) -> Response<ResponseBody> {
-    let mut response = page_response(Bytes::from_static(if is_healthy { b"ok\n" } else { b"no\n" }), "text/plain; charset=utf-8", method);
-    *response.status_mut() = if is_healthy { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    let mut response = page_response(
+        Bytes::from_static(if is_healthy { b"ok\n" } else { b"no\n" }),
+        "text/plain; charset=utf-8",
+        method,
+    );
+    *response.status_mut() = if is_healthy {
+        StatusCode::OK
+    } else {
+        StatusCode::SERVICE_UNAVAILABLE
+    };
     response
 }
 
-pub(super) fn page_response(body: Bytes, content_type: &'static str, method: &Method) -> Response<ResponseBody> {
+pub(super) fn page_response(
+    body: Bytes,
+    content_type: &'static str,
+    method: &Method,
+) -> Response<ResponseBody> {
     let length = body.len();
     // On HTTP/2, nothing else removes the body of a response to `HEAD`.
-    let mut response = Response::new(ResponseBody::whole(if method == Method::HEAD { Bytes::new() } else { body }));
-    response.headers_mut().insert(header::CONTENT_LENGTH, length.into());
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+    let mut response = Response::new(ResponseBody::whole(if method == Method::HEAD {
+        Bytes::new()
+    } else {
+        body
+    }));
+    response
+        .headers_mut()
+        .insert(header::CONTENT_LENGTH, length.into());
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
 }
 
@@ -305,7 +405,10 @@ struct LimitStatusCache(Mutex<CachedResponses>);
 impl LimitStatusCache {
     fn get(&self, caller: &LimitStatusKey, now: Instant) -> Option<Bytes> {
         let cached = lock(&self.0);
-        cached.get(caller).filter(|(at, _)| now.saturating_duration_since(*at) < FRESH).map(|(_, shown)| shown.clone())
+        cached
+            .get(caller)
+            .filter(|(at, _)| now.saturating_duration_since(*at) < FRESH)
+            .map(|(_, shown)| shown.clone())
     }
 
     fn insert(&self, caller: LimitStatusKey, shown: Bytes, now: Instant) {
@@ -320,10 +423,22 @@ impl LimitStatusCache {
 }
 
 /// Authenticates the caller of a built-in path that requires a credential, such as `/ratelimit/status`.
-fn caller(checked: &CheckedRequest<'_>, parts: &Parts, context: &mut RequestContext) -> Result<Arc<Identity>, Rejection> {
+fn caller(
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    context: &mut RequestContext,
+) -> Result<Arc<Identity>, Rejection> {
     let snapshot = context.snapshot.clone();
-    let provider = snapshot.route_providers().first().ok_or(Rejection::NoRoute)?;
-    let no_credentials = || Rejection::Unidentified(AuthenticationRejection { why: None, challenges: vec![provider.challenge.clone()] });
+    let provider = snapshot
+        .route_providers()
+        .first()
+        .ok_or(Rejection::NoRoute)?;
+    let no_credentials = || {
+        Rejection::Unidentified(AuthenticationRejection {
+            why: None,
+            challenges: vec![provider.challenge.clone()],
+        })
+    };
     let caller = identify::identify_by_any(snapshot.route_providers(), parts, checked, context);
     bans::check(checked, caller.identity(), context)?;
     let identified = match caller {
@@ -334,16 +449,32 @@ fn caller(checked: &CheckedRequest<'_>, parts: &Parts, context: &mut RequestCont
     identified.ok_or_else(no_credentials)
 }
 
-async fn own_usage(environment: &RequestEnvironment, checked: &CheckedRequest<'_>, identity: &Identity) -> Result<Bytes, Rejection> {
+async fn own_usage(
+    environment: &RequestEnvironment,
+    checked: &CheckedRequest<'_>,
+    identity: &Identity,
+) -> Result<Bytes, Rejection> {
     // All users of an application have its name as their client.
-    if matches!(&identity.credential, Credential::Token(subject) if !subject.is_empty() && *subject != identity.client.name) {
+    if matches!(
+        &identity.credential,
+        Credential::Token(subject) if !subject.is_empty() && *subject != identity.client.name
+    ) {
         return Err(Rejection::Forbidden(AccessDenial::Claim));
     }
-    let month = request_target::query_values(&checked.query, "month").next().unwrap_or_else(|| b"this".into());
-    environment.pages.usage.caller_page(&identity.client.name, &String::from_utf8_lossy(&month)).await.map_err(|error| match error {
-        CallerPageError::Month => Rejection::BadTarget("`month` is `this`, `last`, or a month such as 2026-11"),
-        CallerPageError::Busy => Rejection::NodeOverloaded(Duration::from_secs(5)),
-    })
+    let month = request_target::query_values(&checked.query, "month")
+        .next()
+        .unwrap_or_else(|| b"this".into());
+    environment
+        .pages
+        .usage
+        .caller_page(&identity.client.name, &String::from_utf8_lossy(&month))
+        .await
+        .map_err(|error| match error {
+            CallerPageError::Month => {
+                Rejection::BadTarget("`month` is `this`, `last`, or a month such as 2026-11")
+            }
+            CallerPageError::Busy => Rejection::NodeOverloaded(Duration::from_secs(5)),
+        })
 }
 
 /// Returns the limits of these routes that count a caller.
@@ -358,29 +489,77 @@ pub(super) fn caller_limits<'r>(
     let mut seen = HashSet::new();
     let mut found = Vec::new();
     for live in routes {
-        for limited in live.all_limits().filter(|limited| seen.insert(limited.limit.name.clone())) {
-            found.extend(usage(environment, live, limited, checked, parts, identity, now));
+        for limited in live
+            .all_limits()
+            .filter(|limited| seen.insert(limited.limit.name.clone()))
+        {
+            found.extend(usage(
+                environment,
+                live,
+                limited,
+                checked,
+                parts,
+                identity,
+                now,
+            ));
         }
     }
     found
 }
 
 /// Builds the page `/ratelimit/status`: what a caller has left of each limit that counts it.
-pub(super) async fn limits(environment: &RequestEnvironment, found: Vec<CallerLimit>, identity: &Identity) -> Bytes {
+pub(super) async fn limits(
+    environment: &RequestEnvironment,
+    found: Vec<CallerLimit>,
+    identity: &Identity,
+) -> Bytes {
     let now = environment.world.now();
-    let caller = (identity.credential.clone(), found.iter().map(|limit| limit.key.parts().0).collect());
+    let caller = (
+        identity.credential.clone(),
+        found.iter().map(|limit| limit.key.parts().0).collect(),
+    );
     if let Some(shown) = environment.pages.limit_status_cache.get(&caller, now) {
         return shown;
     }
     let mut limits = Vec::with_capacity(found.len());
-    for CallerLimit { name, allows, reset, usage, .. } in found {
+    for CallerLimit {
+        name,
+        allows,
+        reset,
+        usage,
+        ..
+    } in found
+    {
         let most = usage.burst;
-        let left = environment.pages.limit_usage.add_owner_usage(usage).await.remaining.min(most);
-        let reset_s = if left == most { 0 } else { seconds_rounded_up(reset) };
-        limits.push(json!({ "name": name, "allows": allows, "limit": most, "used": most - left, "left": left, "reset_s": reset_s }));
+        let left = environment
+            .pages
+            .limit_usage
+            .add_owner_usage(usage)
+            .await
+            .remaining
+            .min(most);
+        let reset_s = if left == most {
+            0
+        } else {
+            seconds_rounded_up(reset)
+        };
+        limits.push(json!({
+            "name": name,
+            "allows": allows,
+            "limit": most,
+            "used": most - left,
+            "left": left,
+            "reset_s": reset_s,
+        }));
     }
-    let shown = Bytes::from(format!("{:#}\n", json!({ "client": identity.client.name, "limits": limits })));
-    environment.pages.limit_status_cache.insert(caller, shown.clone(), now);
+    let shown = Bytes::from(format!(
+        "{:#}\n",
+        json!({ "client": identity.client.name, "limits": limits })
+    ));
+    environment
+        .pages
+        .limit_status_cache
+        .insert(caller, shown.clone(), now);
     shown
 }
 
@@ -407,18 +586,58 @@ fn usage(
     let limit = &limited.limit;
     let keys: KeyInputs<'_> = checked.key_inputs(&parts.headers, &live.route, Some(identity));
     let for_others = limit.plan.is_some() && keys.plan() != limit.plan;
-    if for_others || limit.mode == LimitMode::Shadow || limit.key.iter().any(|part| matches!(part, KeyPart::Path(_))) {
+    if for_others
+        || limit.mode == LimitMode::Shadow
+        || limit
+            .key
+            .iter()
+            .any(|part| matches!(part, KeyPart::Path(_)))
+    {
         return None;
     }
     let counted = keys.limit_key(limited)?;
     let (remaining, reset) = if limit.concurrent.is_some() {
-        (limit.burst.saturating_sub(environment.limiter.slot_usage(&limited.policy, counted).held.into()), Duration::ZERO)
+        (
+            limit.burst.saturating_sub(
+                environment
+                    .limiter
+                    .slot_usage(&limited.policy, counted)
+                    .held
+                    .into(),
+            ),
+            Duration::ZERO,
+        )
     } else {
-        let decision = environment.limiter.peek(&[LimitCheck { policy: &limited.policy, key: counted, cost: 1 }], now);
+        let decision = environment.limiter.peek(
+            &[LimitCheck {
+                policy: &limited.policy,
+                key: counted,
+                cost: 1,
+            }],
+            now,
+        );
         let verdict = decision.verdicts().next()?;
         (verdict.remaining(), verdict.reset())
     };
-    let owner = if limit.scope == LimitScope::Cluster { environment.pages.limit_usage.key_owner(limited, counted, now) } else { None };
-    let usage = KeyUsageReport { is_quota: limit.quota.is_some(), burst: limited.policy.burst(), remaining, owner };
-    Some(CallerLimit { name: limit.name.to_string(), allows: limit.rate_text(), key: counted, reset, usage })
+    let owner = if limit.scope == LimitScope::Cluster {
+        environment
+            .pages
+            .limit_usage
+            .key_owner(limited, counted, now)
+    } else {
+        None
+    };
+    let usage = KeyUsageReport {
+        is_quota: limit.quota.is_some(),
+        burst: limited.policy.burst(),
+        remaining,
+        owner,
+    };
+    Some(CallerLimit {
+        name: limit.name.to_string(),
+        allows: limit.rate_text(),
+        key: counted,
+        reset,
+        usage,
+    })
 }

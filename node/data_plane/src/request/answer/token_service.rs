@@ -74,7 +74,12 @@ pub(crate) struct TokenRequest<'a> {
 
 impl TokenRequest<'_> {
     fn identified(&self, client: &Arc<Client>, credential: Credential) {
-        let _ = self.caller.set(Arc::new(Identity::new(client.clone(), credential, Vec::new(), None)));
+        let _ = self.caller.set(Arc::new(Identity::new(
+            client.clone(),
+            credential,
+            Vec::new(),
+            None,
+        )));
     }
 }
 
@@ -127,18 +132,22 @@ pub(crate) async fn respond(
     let is_get = matches!(*request.method, Method::GET | Method::HEAD);
     let result = match page {
         TokenPath::Keys | TokenPath::Metadata if !is_get => Err(OAuthError::method("GET, HEAD")),
-        TokenPath::Keys if service.records.is_incomplete() => {
-            Err(OAuthError::unavailable("this node does not have the signing keys of its cluster yet"))
-        }
-        TokenPath::Keys => signing_keys::ensure(service).await.map(|()| service.records.keys.issued.jwks(service.world.wall_time())),
+        TokenPath::Keys if service.records.is_incomplete() => Err(OAuthError::unavailable(
+            "this node does not have the signing keys of its cluster yet",
+        )),
+        TokenPath::Keys => signing_keys::ensure(service)
+            .await
+            .map(|()| service.records.keys.issued.jwks(service.world.wall_time())),
         TokenPath::Metadata => Ok(metadata(config, &request.address)),
         TokenPath::Token | TokenPath::Revoke | TokenPath::Introspect => {
             let result = respond_to_form(page, service, config, request).await;
-            let label = result.as_ref().map_or_else(OAuthError::label, |_| match page {
-                TokenPath::Revoke => "revoked",
-                TokenPath::Introspect => "introspected",
-                _ => "issued",
-            });
+            let label = result
+                .as_ref()
+                .map_or_else(OAuthError::label, |_| match page {
+                    TokenPath::Revoke => "revoked",
+                    TokenPath::Introspect => "introspected",
+                    _ => "issued",
+                });
             service.metrics.counter(&TOKEN_REQUESTS, &[label]).add(1);
             result
         }
@@ -146,14 +155,25 @@ pub(crate) async fn respond(
     let error = result.as_ref().err().map(OAuthError::label);
     let mut response = match result {
         Ok(content) => {
-            let text = if content.is_null() { String::new() } else { content.to_string() };
+            let text = if content.is_null() {
+                String::new()
+            } else {
+                content.to_string()
+            };
             Response::new(Bytes::from(text))
         }
         Err(error) => error.response(),
     };
     let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    let caching = if page.takes_form() || error.is_some() { "no-store" } else { "public, max-age=300" };
+    headers.insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/json"),
+    );
+    let caching = if page.takes_form() || error.is_some() {
+        "no-store"
+    } else {
+        "public, max-age=300"
+    };
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static(caching));
     (response, error)
 }
@@ -168,15 +188,19 @@ async fn respond_to_form(
         return Err(OAuthError::method("POST"));
     }
     if !request.is_private {
-        let text =
-            "this address is reached without TLS, so others could read the secret: use https, and replace the secret if you have sent one";
+        let text = "this address is reached without TLS, so others could read the secret: \
+                    use https, and replace the secret if you have sent one";
         return Err(OAuthError::invalid_request(text));
     }
     if service.records.is_incomplete() {
-        return Err(OAuthError::unavailable("this node does not have the clients of its cluster yet"));
+        return Err(OAuthError::unavailable(
+            "this node does not have the clients of its cluster yet",
+        ));
     }
     if request.has_query {
-        return Err(OAuthError::invalid_request("send parameters in the body: proxies log query strings"));
+        return Err(OAuthError::invalid_request(
+            "send parameters in the body: proxies log query strings",
+        ));
     }
     let form = Form::parse(request.headers, request.body.as_deref())?;
     match page {
@@ -184,15 +208,20 @@ async fn respond_to_form(
         TokenPath::Introspect => introspect(service, config, request, &form),
         _ => match form.require("grant_type")? {
             "client_credentials" => {
-                let client = authenticate(service, config, request, &form)?.ok_or_else(OAuthError::no_client)?;
+                let client = authenticate(service, config, request, &form)?
+                    .ok_or_else(OAuthError::no_client)?;
                 issue(service, config, request, &form, &client, &client.client).await
             }
-            "password" if config.password_grant => issue_to_user(service, config, request, &form).await,
-            "password" => {
-                Err(OAuthError::new(OAuthErrorKind::UnauthorizedClient, "users get no tokens here: `password_grant` of [tokens] is off"))
+            "password" if config.password_grant => {
+                issue_to_user(service, config, request, &form).await
             }
+            "password" => Err(OAuthError::new(
+                OAuthErrorKind::UnauthorizedClient,
+                "users get no tokens here: `password_grant` of [tokens] is off",
+            )),
             _ => {
-                let text = "`grant_type` is `client_credentials`, or `password` where users get tokens";
+                let text =
+                    "`grant_type` is `client_credentials`, or `password` where users get tokens";
                 Err(OAuthError::new(OAuthErrorKind::UnsupportedGrantType, text))
             }
         },
@@ -209,11 +238,24 @@ async fn issue_to_user(
 ) -> Result<Value, OAuthError> {
     let requested_by = authenticate(service, config, request, form)?;
     let (name, password) = (form.require("username")?, form.require("password")?);
-    let user =
-        service.logins.check_password(&service.records, name, password.as_bytes(), request.client_ip).await.map_err(|why| match why {
-            PasswordError::Wrong => OAuthError::new(OAuthErrorKind::InvalidGrant, "the name or the password is wrong"),
+    let user = service
+        .logins
+        .check_password(
+            &service.records,
+            name,
+            password.as_bytes(),
+            request.client_ip,
+        )
+        .await
+        .map_err(|why| match why {
+            PasswordError::Wrong => OAuthError::new(
+                OAuthErrorKind::InvalidGrant,
+                "the name or the password is wrong",
+            ),
             PasswordError::Throttled(wait) => OAuthError::throttled(wait),
-            PasswordError::Busy => OAuthError::unavailable("too many passwords are being checked; try again in a moment"),
+            PasswordError::Busy => OAuthError::unavailable(
+                "too many passwords are being checked; try again in a moment",
+            ),
         })?;
     request.identified(&user.client, Credential::Password(user.client.name.clone()));
     let owner = AuthenticatedClient {
@@ -250,9 +292,20 @@ async fn issue(
         plan: owner.plan.as_deref(),
         lifetime: config.lifetime,
     };
-    let token = service.records.keys.issue_token(&content, service.records.chance(), wall);
-    let token = token.ok_or_else(|| OAuthError::unavailable("this node has no key to sign tokens with yet; try again in a moment"))?;
-    let mut answer = json!({ "access_token": token, "token_type": "Bearer", "expires_in": config.lifetime.as_secs() });
+    let token = service
+        .records
+        .keys
+        .issue_token(&content, service.records.chance(), wall);
+    let token = token.ok_or_else(|| {
+        OAuthError::unavailable(
+            "this node has no key to sign tokens with yet; try again in a moment",
+        )
+    })?;
+    let mut answer = json!({
+        "access_token": token,
+        "token_type": "Bearer",
+        "expires_in": config.lifetime.as_secs(),
+    });
     if !scopes.is_empty() {
         answer["scope"] = json!(scopes.join(" "));
     }
@@ -261,12 +314,19 @@ async fn issue(
 
 /// Returns the scopes for a token: those that the client asks for, or else all that it may have.
 fn granted_scopes(asked: Option<&str>, allowed: &[Arc<str>]) -> Result<Vec<Arc<str>>, OAuthError> {
-    let Some(asked) = asked else { return Ok(allowed.to_vec()) };
+    let Some(asked) = asked else {
+        return Ok(allowed.to_vec());
+    };
     let mut granted: Vec<Arc<str>> = Vec::new();
     for scope in asked.split(' ').filter(|scope| !scope.is_empty()) {
         let Some(known) = allowed.iter().find(|known| ***known == *scope) else {
-            let known = if allowed.is_empty() { "none".to_string() } else { allowed.join(" ") };
-            let text = format!("this client may not have all of these scopes; it may have: {known}");
+            let known = if allowed.is_empty() {
+                "none".to_string()
+            } else {
+                allowed.join(" ")
+            };
+            let text =
+                format!("this client may not have all of these scopes; it may have: {known}");
             return Err(OAuthError::new(OAuthErrorKind::InvalidScope, text));
         };
         if !granted.contains(known) {
@@ -277,16 +337,34 @@ fn granted_scopes(asked: Option<&str>, allowed: &[Arc<str>]) -> Result<Vec<Arc<s
 }
 
 /// Revokes a token for its client. An unknown token is no error (RFC 7009, section 2.2).
-async fn revoke(service: &Arc<TokenService>, config: &TokensConfig, request: &TokenRequest<'_>, form: &Form) -> Result<Value, OAuthError> {
+async fn revoke(
+    service: &Arc<TokenService>,
+    config: &TokensConfig,
+    request: &TokenRequest<'_>,
+    form: &Form,
+) -> Result<Value, OAuthError> {
     let client = authenticate(service, config, request, form)?;
     let shown = form.require("token")?;
     let wall = service.world.wall_time();
-    let Ok(token) = service.records.keys.read_issued_token(shown.as_bytes(), wall) else {
-        return if client.is_some() { Ok(Value::Null) } else { Err(OAuthError::no_client()) };
+    let Ok(token) = service
+        .records
+        .keys
+        .read_issued_token(shown.as_bytes(), wall)
+    else {
+        return if client.is_some() {
+            Ok(Value::Null)
+        } else {
+            Err(OAuthError::no_client())
+        };
     };
     match &client {
         Some(client) if is_tokens_client(&token, &client.client) => {}
-        Some(_) => return Err(OAuthError::new(OAuthErrorKind::UnauthorizedClient, "this token was issued to another client")),
+        Some(_) => {
+            return Err(OAuthError::new(
+                OAuthErrorKind::UnauthorizedClient,
+                "this token was issued to another client",
+            ));
+        }
         // A user's token that no client has asked for: who has it may end it.
         None if is_tokens_client(&token, &token.client) && token.client.user().is_some() => {}
         None => return Err(OAuthError::no_client()),
@@ -301,10 +379,16 @@ async fn revoke(service: &Arc<TokenService>, config: &TokensConfig, request: &To
     revoked.await.map(|()| Value::Null)
 }
 
-fn write_revocation(service: &TokenService, id: RecordId, client: &Arc<str>) -> Result<(), OAuthError> {
+fn write_revocation(
+    service: &TokenService,
+    id: RecordId,
+    client: &Arc<str>,
+) -> Result<(), OAuthError> {
     let records = &service.records;
     if !records.keys.issued.can_revoke(records.wall()) {
-        return Err(OAuthError::unavailable("too many tokens were revoked today; this one expires by itself"));
+        return Err(OAuthError::unavailable(
+            "too many tokens were revoked today; this one expires by itself",
+        ));
     }
     let edit = RecordEdit {
         id,
@@ -313,7 +397,9 @@ fn write_revocation(service: &TokenService, id: RecordId, client: &Arc<str>) -> 
         groups: vec![(1, Bytes::from_static(b"{}"))],
         end: false,
     };
-    write_and_send(service, edit).map(|_| ()).map_err(|why| OAuthError::unavailable(format!("the token was not revoked: {why}")))
+    write_and_send(service, edit)
+        .map(|_| ())
+        .map_err(|why| OAuthError::unavailable(format!("the token was not revoked: {why}")))
 }
 
 /// Writes a change to a replicated record, such as a signing key, on this node, and sends it to the other nodes. Blocks.
@@ -323,7 +409,10 @@ fn write_and_send(service: &TokenService, edit: RecordEdit) -> Result<Record, Re
     if let Some(cluster) = &service.cluster_node {
         cluster.send_records(&changed);
     }
-    changed.into_iter().find(|record| record.id == id).ok_or(RecordWriteError::NotCaughtUp)
+    changed
+        .into_iter()
+        .find(|record| record.id == id)
+        .ok_or(RecordWriteError::NotCaughtUp)
 }
 
 /// Whether the token was issued to this client, according to its `client_id` claim.
@@ -332,16 +421,39 @@ fn is_tokens_client(token: &SignedToken, client: &Client) -> bool {
 }
 
 /// Tells a client whether a token is valid.
-fn introspect(service: &Arc<TokenService>, config: &TokensConfig, request: &TokenRequest<'_>, form: &Form) -> Result<Value, OAuthError> {
+fn introspect(
+    service: &Arc<TokenService>,
+    config: &TokensConfig,
+    request: &TokenRequest<'_>,
+    form: &Form,
+) -> Result<Value, OAuthError> {
     authenticate(service, config, request, form)?.ok_or_else(OAuthError::no_client)?;
     let shown = form.require("token")?;
     let wall = service.world.wall_time();
-    let token = service.records.keys.read_issued_token(shown.as_bytes(), wall).ok();
-    let Some(token) = token.filter(|token| service.records.keys.is_token_active(token, wall)) else {
+    let token = service
+        .records
+        .keys
+        .read_issued_token(shown.as_bytes(), wall)
+        .ok();
+    let Some(token) = token.filter(|token| service.records.keys.is_token_active(token, wall))
+    else {
         return Ok(json!({ "active": false }));
     };
-    let mut answer = Map::from_iter([("active".to_string(), json!(true)), ("token_type".to_string(), json!("Bearer"))]);
-    for name in ["iss", "sub", "client_id", "aud", "iat", "exp", "jti", "scope", "roles"] {
+    let mut answer = Map::from_iter([
+        ("active".to_string(), json!(true)),
+        ("token_type".to_string(), json!("Bearer")),
+    ]);
+    for name in [
+        "iss",
+        "sub",
+        "client_id",
+        "aud",
+        "iat",
+        "exp",
+        "jti",
+        "scope",
+        "roles",
+    ] {
         if let Some(value) = token.claims.get(name) {
             answer.insert(name.to_string(), value.clone());
         }
@@ -358,9 +470,17 @@ fn issuer<'a>(config: &'a TokensConfig, address: &'a str) -> &'a str {
 
 fn metadata(config: &TokensConfig, address: &str) -> Value {
     let issuer = issuer(config, address);
-    let methods = ["client_secret_basic", "client_secret_post", "private_key_jwt"];
+    let methods = [
+        "client_secret_basic",
+        "client_secret_post",
+        "private_key_jwt",
+    ];
     let algorithms = assertion::ALGORITHMS.map(|(name, _)| name);
-    let grants: &[&str] = if config.password_grant { &["client_credentials", "password"] } else { &["client_credentials"] };
+    let grants: &[&str] = if config.password_grant {
+        &["client_credentials", "password"]
+    } else {
+        &["client_credentials"]
+    };
     json!({
         "issuer": issuer,
         "token_endpoint": format!("{issuer}{}", config.path),

@@ -17,7 +17,10 @@ impl ConnectionTimer {
     pub(crate) fn waits_for_caller(&self, most: Duration) -> Option<CallerWait> {
         let now = self.world.now();
         let is_old = |nanos| now.saturating_duration_since(self.at(nanos)) >= most;
-        let (blocked, active) = (self.write_blocked_since.load(Relaxed), self.active.load(Relaxed));
+        let (blocked, active) = (
+            self.write_blocked_since.load(Relaxed),
+            self.active.load(Relaxed),
+        );
         if blocked != 0 {
             return is_old(blocked).then_some(CallerWait::Stalled);
         }
@@ -27,22 +30,39 @@ impl ConnectionTimer {
         }
         let mut streams = self.streams();
         if streams.count() > 0 {
-            let is_stalled = streams.count_stalled(now, most) == streams.count() && self.held_responses.load(Relaxed) >= active;
+            let is_stalled = streams.count_stalled(now, most) == streams.count()
+                && self.held_responses.load(Relaxed) >= active;
             return is_stalled.then_some(CallerWait::Stalled);
         }
-        (active == 0 && is_old(self.since.load(Relaxed))).then(|| if self.is_in_head() { CallerWait::Stalled } else { CallerWait::Idle })
+        (active == 0 && is_old(self.since.load(Relaxed))).then(|| {
+            if self.is_in_head() {
+                CallerWait::Stalled
+            } else {
+                CallerWait::Idle
+            }
+        })
     }
 
     /// Whether the caller has left an HTTP/2 response unread for the duration `most`. That is so if more streams have stalled than there
     /// are requests that may be waiting for an endpoint.
     pub(crate) fn has_unread_response(&self, most: Duration) -> bool {
-        let at_endpoints = self.active.load(Relaxed).saturating_sub(self.held_responses.load(Relaxed));
+        let at_endpoints = self
+            .active
+            .load(Relaxed)
+            .saturating_sub(self.held_responses.load(Relaxed));
         self.streams().count_stalled(self.world.now(), most) > at_endpoints
     }
 
     /// Records that a request body upload has begun or made progress or, with `false`, that it is complete.
     pub(crate) fn set_uploading(&self, is_uploading: bool) {
-        self.upload_read.store(if is_uploading { self.nanos(self.world.now()).max(1) } else { 0 }, Relaxed);
+        self.upload_read.store(
+            if is_uploading {
+                self.nanos(self.world.now()).max(1)
+            } else {
+                0
+            },
+            Relaxed,
+        );
     }
 
     pub(crate) fn set_cut_off(&self) {

@@ -60,7 +60,11 @@ const QUICK_BODY_MAX: usize = 64 << 10;
 
 impl RequestContext {
     fn outcomes_of<'p>(&self, provider: &'p LiveProvider) -> &'p Arc<OutcomeCounter> {
-        provider.metrics.outcomes.get(&self.environment().telemetry.outcomes, SubjectKind::Provider, || provider.provider.name.as_str())
+        provider.metrics.outcomes.get(
+            &self.environment().telemetry.outcomes,
+            SubjectKind::Provider,
+            || provider.provider.name.as_str(),
+        )
     }
 }
 
@@ -72,7 +76,11 @@ impl AdmitHooks for RequestContext {
         self.report.scheme = checked.origin.scheme;
     }
 
-    fn find_route<'t>(&mut self, table: &'t RoutingTable, request: &RoutingRequest<'_>) -> Option<&'t Arc<Route>> {
+    fn find_route<'t>(
+        &mut self,
+        table: &'t RoutingTable,
+        request: &RoutingRequest<'_>,
+    ) -> Option<&'t Arc<Route>> {
         table.find(request, &mut ())
     }
 
@@ -88,7 +96,14 @@ impl AdmitHooks for RequestContext {
         if let Some(own) = RequestId::given(headers) {
             self.report.request_id = own;
         }
-        self.connection.timer.set_write_stall(self.connection.settings.listener.transparent.bounds.write_stall);
+        self.connection.timer.set_write_stall(
+            self.connection
+                .settings
+                .listener
+                .transparent
+                .bounds
+                .write_stall,
+        );
     }
 
     fn something_dropped(&mut self, hint: Hint) {
@@ -96,8 +111,17 @@ impl AdmitHooks for RequestContext {
     }
 
     #[inline(always)]
-    fn offer_to_sample<'r>(&mut self, slot: SampleSlot, request: impl FnOnce() -> RoutedRequest<'r>) {
-        if let Some(weight) = self.environment().telemetry.request_sample.draw(slot, self.report.trace.random_bits()) {
+    fn offer_to_sample<'r>(
+        &mut self,
+        slot: SampleSlot,
+        request: impl FnOnce() -> RoutedRequest<'r>,
+    ) {
+        if let Some(weight) = self
+            .environment()
+            .telemetry
+            .request_sample
+            .draw(slot, self.report.trace.random_bits())
+        {
             sampling::keep(self, slot, weight, request());
         }
     }
@@ -106,12 +130,24 @@ impl AdmitHooks for RequestContext {
         self.report.wall_time
     }
 
-    async fn whole_body(&mut self, body: &mut IncomingBody, live: &LiveRoute) -> Result<Option<Bytes>, Rejection> {
+    async fn whole_body(
+        &mut self,
+        body: &mut IncomingBody,
+        live: &LiveRoute,
+    ) -> Result<Option<Bytes>, Rejection> {
         bodies::read_in_place(body, live, self).await.map(Some)
     }
 
-    async fn work_on_body<T: Send + 'static>(&mut self, body: Bytes, work: impl FnOnce(&[u8]) -> T + Send + 'static) -> T {
-        if body.len() <= QUICK_BODY_MAX { work(&body) } else { bodies::run_apart(move || work(&body), self).await }
+    async fn work_on_body<T: Send + 'static>(
+        &mut self,
+        body: Bytes,
+        work: impl FnOnce(&[u8]) -> T + Send + 'static,
+    ) -> T {
+        if body.len() <= QUICK_BODY_MAX {
+            work(&body)
+        } else {
+            bodies::run_apart(move || work(&body), self).await
+        }
     }
 
     fn client_certificate(&self) -> Option<&ShownCertificate> {
@@ -121,17 +157,38 @@ impl AdmitHooks for RequestContext {
     #[inline]
     fn is_certificate_revoked(&self) -> bool {
         let connection = &*self.connection;
-        let Some(chain) = connection.tls.as_ref().and_then(|tls| tls.chain.as_deref()) else { return false };
-        connection.listener.settings.load().tls.as_ref().is_some_and(|tls| tls.has_revoked(chain))
+        let Some(chain) = connection.tls.as_ref().and_then(|tls| tls.chain.as_deref()) else {
+            return false;
+        };
+        connection
+            .listener
+            .settings
+            .load()
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.has_revoked(chain))
     }
 
     #[inline]
-    fn token_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>, token: impl FnOnce() -> Option<Secret>) {
+    fn token_accepted(
+        &mut self,
+        provider: &LiveProvider,
+        identity: &Arc<Identity>,
+        token: impl FnOnce() -> Option<Secret>,
+    ) {
         if self.snapshot.exchanges_tokens
             && let Some(token) = token()
         {
-            let subject = SubjectToken { provider: provider.provider.clone(), token, identity: identity.clone() };
-            CallerTokens::add(&mut self.caller_tokens, subject, &self.connection.environment);
+            let subject = SubjectToken {
+                provider: provider.provider.clone(),
+                token,
+                identity: identity.clone(),
+            };
+            CallerTokens::add(
+                &mut self.caller_tokens,
+                subject,
+                &self.connection.environment,
+            );
         }
     }
 
@@ -140,11 +197,17 @@ impl AdmitHooks for RequestContext {
     }
 
     fn authenticate_key(&self, shown: &[u8]) -> Result<Arc<ApiKey>, RefusedApiKey> {
-        self.environment().keys.authenticate(shown, self.report.wall_time)
+        self.environment()
+            .keys
+            .authenticate(shown, self.report.wall_time)
     }
 
     fn check_login(&self, login: &LoginAttempt) -> Result<(), Duration> {
-        self.environment().login_throttle.check(&login.counted_name, login.from, self.report.started)
+        self.environment().login_throttle.check(
+            &login.counted_name,
+            login.from,
+            self.report.started,
+        )
     }
 
     fn login_checked(&self, login: &LoginAttempt, is_right: bool) {
@@ -177,44 +240,91 @@ impl AdmitHooks for RequestContext {
     }
 
     fn find_ban(&mut self, caller: BanCaller<'_>) -> Option<FoundBan> {
-        let found = self.environment().bans.find(&self.snapshot.reporting.bans, caller, self.report.started)?;
-        let result = if found.is_shadow() { "shadow_refused" } else { "refused" };
+        let found = self.environment().bans.find(
+            &self.snapshot.reporting.bans,
+            caller,
+            self.report.started,
+        )?;
+        let result = if found.is_shadow() {
+            "shadow_refused"
+        } else {
+            "refused"
+        };
         // A ban in shadow mode is found again once the operation is known.
-        if self.report.rules.get_or_insert_default().ban.replace(found.name().to_string()).as_deref() != Some(found.name()) {
-            self.environment().telemetry.metrics.counter(&BAN_REFUSALS, &[found.name(), result]).add(1);
+        if self
+            .report
+            .rules
+            .get_or_insert_default()
+            .ban
+            .replace(found.name().to_string())
+            .as_deref()
+            != Some(found.name())
+        {
+            self.environment()
+                .telemetry
+                .metrics
+                .counter(&BAN_REFUSALS, &[found.name(), result])
+                .add(1);
         }
         Some(found)
     }
 
     fn lacks_records(&self) -> bool {
-        self.environment().keys.is_incomplete.load(std::sync::atomic::Ordering::Relaxed)
+        self.environment()
+            .keys
+            .is_incomplete
+            .load(std::sync::atomic::Ordering::Relaxed)
     }
 
     fn region_silence(&self) -> Duration {
         self.environment().region_silence()
     }
 
-    fn provider_tried(&mut self, provider: &LiveProvider, result: &'static str, why: Option<&CredentialRefusal>) {
+    fn provider_tried(
+        &mut self,
+        provider: &LiveProvider,
+        result: &'static str,
+        why: Option<&CredentialRefusal>,
+    ) {
         provider.metrics.count_result(result);
         if let Some(CredentialRefusal::Session(_, why)) = why
             && *why != SessionFault::Missing
         {
-            self.report.rules.get_or_insert_default().login.get_or_insert_with(|| why.text().into());
+            self.report
+                .rules
+                .get_or_insert_default()
+                .login
+                .get_or_insert_with(|| why.text().into());
         }
     }
 
     fn credential_refused(&mut self, provider: &LiveProvider, why: Cow<'static, str>) {
-        let (name, counter) = (provider.provider.name.clone(), self.outcomes_of(provider).clone());
-        self.report.rules.get_or_insert_default().refused_by = Some(RefusingProvider { name, counter, why });
+        let (name, counter) = (
+            provider.provider.name.clone(),
+            self.outcomes_of(provider).clone(),
+        );
+        self.report.rules.get_or_insert_default().refused_by =
+            Some(RefusingProvider { name, counter, why });
     }
 
     fn provider_accepted(&mut self, provider: &LiveProvider, identity: &Arc<Identity>) {
         self.accepted_by = Some(provider.index);
-        if self.report.route.as_ref().is_some_and(|live| live.cache.is_some() || live.route.enqueue.is_some()) {
-            self.accepted_callers = self.accepted_callers.iter().cloned().chain([(provider.index, identity.clone())]).collect();
+        if self
+            .report
+            .route
+            .as_ref()
+            .is_some_and(|live| live.cache.is_some() || live.route.enqueue.is_some())
+        {
+            self.accepted_callers = self
+                .accepted_callers
+                .iter()
+                .cloned()
+                .chain([(provider.index, identity.clone())])
+                .collect();
         }
         provider.metrics.count_result(identify::GRANTED);
-        self.outcomes_of(provider).count_success(|| self.report.path());
+        self.outcomes_of(provider)
+            .count_success(|| self.report.path());
     }
 
     #[inline]
@@ -233,18 +343,30 @@ impl AdmitHooks for RequestContext {
     }
 
     async fn take_remotely(&mut self, limits: &mut LimitResult<'_>) -> Result<(), Rejection> {
-        limits.decide_remotely(&LimitDeciders::of(self.environment())).await
+        limits
+            .decide_remotely(&LimitDeciders::of(self.environment()))
+            .await
     }
 
     #[inline]
-    fn expression_evaluated(&mut self, expression: &Arc<Expression>, role: ExpressionUse<'_>, result: Result<bool, &str>) {
+    fn expression_evaluated(
+        &mut self,
+        expression: &Arc<Expression>,
+        role: ExpressionUse<'_>,
+        result: Result<bool, &str>,
+    ) {
         if let (Err(_), Some(live)) = (result, &self.report.route) {
-            self.environment().telemetry.metrics.counter(&EXPRESSION_ERRORS, &[live.route.id.as_str(), role.key()]).add(1);
+            self.environment()
+                .telemetry
+                .metrics
+                .counter(&EXPRESSION_ERRORS, &[live.route.id.as_str(), role.key()])
+                .add(1);
         }
         if result.is_err() || matches!((role, result), (ExpressionUse::Require, Ok(false))) {
             let notes = self.report.rules.get_or_insert_default();
             if notes.condition.is_none() {
-                (notes.condition, notes.condition_error) = (Some(expression.clone()), result.err().map(str::to_string));
+                (notes.condition, notes.condition_error) =
+                    (Some(expression.clone()), result.err().map(str::to_string));
             }
         }
     }
@@ -258,14 +380,28 @@ impl AdmitHooks for RequestContext {
     }
 
     fn has_own_connection_to(&self, service: &LiveService) -> bool {
-        self.connection.private.get().is_some_and(|private| private.lead_to(&service.endpoints.load().upstreams, self.report.client_ip))
+        self.connection.private.get().is_some_and(|private| {
+            private.lead_to(&service.endpoints.load().upstreams, self.report.client_ip)
+        })
     }
 
-    fn ask_service_load(&mut self, service: &LiveService, importance: Importance, caller: u64) -> Verdict {
-        service.load.admit(importance, caller, || self.world().random_u64())
+    fn ask_service_load(
+        &mut self,
+        service: &LiveService,
+        importance: Importance,
+        caller: u64,
+    ) -> Verdict {
+        service
+            .load
+            .admit(importance, caller, || self.world().random_u64())
     }
 
-    fn overload_refused(&mut self, service: &Arc<LiveService>, importance: Importance, is_enforced: bool) {
+    fn overload_refused(
+        &mut self,
+        service: &Arc<LiveService>,
+        importance: Importance,
+        is_enforced: bool,
+    ) {
         if let Some(metrics) = &service.overload_metrics {
             metrics.count_refusal(importance);
         }
@@ -284,23 +420,40 @@ impl AdmitHooks for RequestContext {
     }
 
     fn take_from_limits(&mut self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
-        let is_remote = checks.iter().any(|check| check.policy.is_decided_remotely());
-        (!is_remote).then(|| self.environment().limiter.admit(checks, self.report.started))
+        let is_remote = checks
+            .iter()
+            .any(|check| check.policy.is_decided_remotely());
+        (!is_remote).then(|| {
+            self.environment()
+                .limiter
+                .admit(checks, self.report.started)
+        })
     }
 
     fn peek_limits(&self, checks: &[LimitCheck<'_>]) -> Option<Decision> {
-        let is_remote = checks.iter().any(|check| check.policy.is_decided_remotely());
+        let is_remote = checks
+            .iter()
+            .any(|check| check.policy.is_decided_remotely());
         (!is_remote).then(|| self.environment().limiter.peek(checks, self.report.started))
     }
 
     fn limit_refused(&mut self, why: &Rejection, keys: &KeyInputs<'_>) {
-        let Rejection::Limited(limited) = why else { return };
-        let Some(live) = self.report.route.as_ref().and_then(|route| route.all_limits().find(|live| live.limit.name == limited.policy))
-        else {
+        let Rejection::Limited(limited) = why else {
+            return;
+        };
+        let Some(live) = self.report.route.as_ref().and_then(|route| {
+            route
+                .all_limits()
+                .find(|live| live.limit.name == limited.policy)
+        }) else {
             return;
         };
         let redact = &self.snapshot.gateway.telemetry.access_log.redact;
-        self.environment().telemetry.stats.refused_callers.count(&limited.policy, || keys.displayed_key(live, redact), self.report.started);
+        self.environment().telemetry.stats.refused_callers.count(
+            &limited.policy,
+            || keys.displayed_key(live, redact),
+            self.report.started,
+        );
     }
 
     fn request_id(&self) -> &RequestId {

@@ -34,7 +34,9 @@ use crate::{
 use actors::credentials::{identity::Identity, session::SessionFault};
 use cluster::bans::BanTime;
 use config::{ErrorCode, ListenerConfig, Route};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery};
+use http::{
+    HeaderMap, HeaderValue, Method, StatusCode, Version, request::Parts, uri::PathAndQuery,
+};
 use std::{
     net::IpAddr,
     sync::Arc,
@@ -116,7 +118,11 @@ pub(super) struct EndedRequest<'a> {
 
 impl RequestReport {
     #[inline(always)]
-    pub(super) fn new(connection: &ConnectionContext, snapshot: &Snapshot, request: &Parts) -> Self {
+    pub(super) fn new(
+        connection: &ConnectionContext,
+        snapshot: &Snapshot,
+        request: &Parts,
+    ) -> Self {
         let world = &*connection.environment.world;
         let started = world.now();
         let wall = world.wall_time();
@@ -140,7 +146,11 @@ impl RequestReport {
             authority: None,
             logged,
             client_ip: connection.address.ip(),
-            scheme: if connection.tls.is_some() { Scheme::Https } else { Scheme::Http },
+            scheme: if connection.tls.is_some() {
+                Scheme::Https
+            } else {
+                Scheme::Http
+            },
             route: None,
             unrouted: Unrouted::Unmatched,
             identity: None,
@@ -178,18 +188,28 @@ impl RequestReport {
     }
 
     pub(crate) fn set_rejection(&mut self, rejection: &Rejection, listener: &ListenerConfig) {
-        self.set_hint(hints::of_rejection(rejection, self.route_config(), listener));
+        self.set_hint(hints::of_rejection(
+            rejection,
+            self.route_config(),
+            listener,
+        ));
         self.error_code = Some(rejection.code());
         self.rejected_with = Some(rejection.status());
         self.rejection_title = rejection.title();
         if let Some(rules) = &mut self.rules {
             // Another provider has accepted the caller, or the refusal was only observed.
             use Rejection::*;
-            rules
-                .refused_by
-                .take_if(|_| !matches!(rejection, Unidentified(_) | LoginThrottled(_) | Stale | External(_) | ExternalUnavailable));
+            rules.refused_by.take_if(|_| {
+                !matches!(
+                    rejection,
+                    Unidentified(_) | LoginThrottled(_) | Stale | External(_) | ExternalUnavailable
+                )
+            });
         }
-        if rejection.ended_session().is_some_and(|(_, why)| why != SessionFault::Missing) {
+        if rejection
+            .ended_session()
+            .is_some_and(|(_, why)| why != SessionFault::Missing)
+        {
             self.rules.get_or_insert_default().is_refused_for_old_cookie = true;
         }
         if let Rejection::Limited(limited) = rejection {
@@ -210,26 +230,58 @@ impl RequestReport {
 
     /// Logs the request's troubleshooting hint if it is new. The hint is kept for the request's log entry only if the request has failed.
     #[inline(never)]
-    pub(super) fn settle_hint(&mut self, fault: Option<EndpointFault>, status: StatusCode, log: &HintLog) {
+    pub(super) fn settle_hint(
+        &mut self,
+        fault: Option<EndpointFault>,
+        status: StatusCode,
+        log: &HintLog,
+    ) {
         let has_failed = self.error_code.is_some() || status.as_u16() >= 400;
-        self.set_hint(if has_failed { fault.map(hints::of_endpoint_fault) } else { None });
+        self.set_hint(if has_failed {
+            fault.map(hints::of_endpoint_fault)
+        } else {
+            None
+        });
         let Some(rules) = &mut self.rules else { return };
         if let Some(hint) = &rules.hint {
-            log.write_once(hint, self.route.as_ref().map(|live| live.route.id.as_str()), self.request_id.as_str());
+            log.write_once(
+                hint,
+                self.route.as_ref().map(|live| live.route.id.as_str()),
+                self.request_id.as_str(),
+            );
         }
         rules.hint.take_if(|_| !has_failed);
     }
 
     /// Records a finished request in the metrics, logs and traces. `status` is that of its response, or a substitute if there was none.
     pub(super) fn submit(&self, ended: &EndedRequest<'_>, status: StatusCode) {
-        let EndedRequest { connection, attempts, duration, .. } = *ended;
+        let EndedRequest {
+            connection,
+            attempts,
+            duration,
+            ..
+        } = *ended;
         let environment = &connection.environment;
         let bytes_in = attempts.upload.as_ref().map_or(0, |upload| upload.bytes());
-        let latency = if self.has_unknown_length { self.time_to_head } else { duration };
-        let completed = CompletedRequest { method: &self.method, status, duration: latency, bytes_in, bytes_out: self.bytes_out };
+        let latency = if self.has_unknown_length {
+            self.time_to_head
+        } else {
+            duration
+        };
+        let completed = CompletedRequest {
+            method: &self.method,
+            status,
+            duration: latency,
+            bytes_in,
+            bytes_out: self.bytes_out,
+        };
         match &self.route {
             Some(live) => live.metrics.record(completed),
-            None => environment.telemetry.stats.unrouted.record(self.unrouted, completed),
+            None => environment
+                .telemetry
+                .stats
+                .unrouted
+                .record(self.unrouted, completed),
         }
         match &attempts.service {
             Some(service) => service.metrics.count_response(status),
@@ -240,9 +292,21 @@ impl RequestReport {
         }
         connection.listener.metrics.active_requests.sub(1);
         if let Some(version) = self.route.as_ref().and_then(|live| live.version.as_deref()) {
-            let anonymous = || if ended.settings.keeps_addresses { self.client_ip.to_string().into() } else { "(anonymous)".into() };
-            let caller = self.identity.as_ref().map_or_else(anonymous, |identity| identity.client.name.clone());
-            environment.telemetry.version_calls.record(version, caller, self.wall_time);
+            let anonymous = || {
+                if ended.settings.keeps_addresses {
+                    self.client_ip.to_string().into()
+                } else {
+                    "(anonymous)".into()
+                }
+            };
+            let caller = self
+                .identity
+                .as_ref()
+                .map_or_else(anonymous, |identity| identity.client.name.clone());
+            environment
+                .telemetry
+                .version_calls
+                .record(version, caller, self.wall_time);
         }
         if !ended.settings.bans.rules.is_empty() {
             self.count_for_bans(ended, self.rejected_with.unwrap_or(status));
@@ -259,15 +323,40 @@ impl RequestReport {
     #[inline(never)]
     fn count_for_bans(&self, ended: &EndedRequest<'_>, status: StatusCode) {
         if let Some(caller) = bans::struck_caller(self, status) {
-            let time = BanTime { now: ended.now, wall: self.wall_time + ended.duration };
-            let host = self.authority.as_ref().and_then(|host| host.to_str().ok()?.split(':').next()).unwrap_or_default();
-            let at = self.route.as_ref().map_or(StruckAt::Nowhere { host, path: self.path() }, |live| StruckAt::Route(&live.route));
-            ended.connection.environment.bans.count(&ended.settings.bans, caller, (status.as_u16(), self.error_code), at, time);
+            let time = BanTime {
+                now: ended.now,
+                wall: self.wall_time + ended.duration,
+            };
+            let host = self
+                .authority
+                .as_ref()
+                .and_then(|host| host.to_str().ok()?.split(':').next())
+                .unwrap_or_default();
+            let at = self.route.as_ref().map_or(
+                StruckAt::Nowhere {
+                    host,
+                    path: self.path(),
+                },
+                |live| StruckAt::Route(&live.route),
+            );
+            ended.connection.environment.bans.count(
+                &ended.settings.bans,
+                caller,
+                (status.as_u16(), self.error_code),
+                at,
+                time,
+            );
         }
     }
 
     #[inline(always)]
-    fn count_usage(&self, ended: &EndedRequest<'_>, outcome: Outcome, bytes_in: u64, latency: Duration) {
+    fn count_usage(
+        &self,
+        ended: &EndedRequest<'_>,
+        outcome: Outcome,
+        bytes_in: u64,
+        latency: Duration,
+    ) {
         let route = self.route.as_ref().map(|live| &live.route);
         if route.is_none() && matches!(self.unrouted, Unrouted::Monitoring) {
             return;
@@ -278,38 +367,84 @@ impl RequestReport {
             _ => UsageOutcome::Served,
         };
         let cost = match route {
-            Some(route) if outcome != UsageOutcome::Refused => self.cost.map_or(route.cost, |it| it.cost),
+            Some(route) if outcome != UsageOutcome::Refused => {
+                self.cost.map_or(route.cost, |it| it.cost)
+            }
             _ => 0,
         };
         let client = self.identity.as_deref().map(UsingClient::of);
-        let used = UsedRequest { outcome, bytes_in, bytes_out: self.bytes_out, cost, latency };
-        ended.connection.environment.telemetry.usage.record(client, route.map(|route| &route.id), &used);
+        let used = UsedRequest {
+            outcome,
+            bytes_in,
+            bytes_out: self.bytes_out,
+            cost,
+            latency,
+        };
+        ended.connection.environment.telemetry.usage.record(
+            client,
+            route.map(|route| &route.id),
+            &used,
+        );
     }
 
     /// Writes the request to the access log and to the list of recent requests, if it qualifies for each.
-    fn log(&self, ended: &EndedRequest<'_>, (status, result): (StatusCode, Outcome), bytes_in: u64) {
+    fn log(
+        &self,
+        ended: &EndedRequest<'_>,
+        (status, result): (StatusCode, Outcome),
+        bytes_in: u64,
+    ) {
         if self.is_unread_request && self.rules.is_none() {
-            let ConnectionContext { environment, listener, address, .. } = ended.connection;
-            return failed_connection::remember(environment, listener, address.ip(), self.rejection_title);
+            let ConnectionContext {
+                environment,
+                listener,
+                address,
+                ..
+            } = ended.connection;
+            return failed_connection::remember(
+                environment,
+                listener,
+                address.ip(),
+                self.rejection_title,
+            );
         }
-        let EndedRequest { connection, settings, attempts, duration, .. } = *ended;
+        let EndedRequest {
+            connection,
+            settings,
+            attempts,
+            duration,
+            ..
+        } = *ended;
         let environment = &connection.environment;
         let policy = &settings.log;
         let chance = self.trace.chance();
         let outcome = RequestOutcome {
             status: status.as_u16(),
-            has_error: self.error_code.is_some() || self.body_problem.is_some() || self.rules.as_deref().is_some_and(RuleNotes::has_error),
+            has_error: self.error_code.is_some()
+                || self.body_problem.is_some()
+                || self.rules.as_deref().is_some_and(RuleNotes::has_error),
             result,
             is_retried: attempts.retries > 0 || attempts.has_left_service,
-            waited: if self.status.is_some() { self.time_to_head } else { duration },
+            waited: if self.status.is_some() {
+                self.time_to_head
+            } else {
+                duration
+            },
         };
         if outcome.has_error || outcome.waited >= settings.requests.slow {
             symptoms::count(self, ended, &outcome);
         }
         let kind = RequestKind::of(&outcome, &settings.requests, chance);
         let is_logged = !self.is_unread_request
-            && policy.wants(status, outcome.has_error || result == Outcome::Failed, chance)
-            && self.route.as_ref().is_none_or(|live| live.route.has_access_log());
+            && policy.wants(
+                status,
+                outcome.has_error || result == Outcome::Failed,
+                chance,
+            )
+            && self
+                .route
+                .as_ref()
+                .is_none_or(|live| live.route.has_access_log());
         if !is_logged && kind.is_none() {
             return;
         }
@@ -321,11 +456,23 @@ impl RequestReport {
         if let Some(kind) = kind {
             let route = self.route.as_ref().map(|live| &live.route.place);
             let provider = self.refusing_provider();
-            let cause = provider.map(|it| &*it.why).or_else(|| Some(attempts.grpc_error()?.name()));
+            let cause = provider
+                .map(|it| &*it.why)
+                .or_else(|| Some(attempts.grpc_error()?.name()));
             let provider = provider.map(|it| it.name.as_str());
-            let record =
-                RequestRecord { provider, cause, kind: kind.name(), waited: outcome.waited, route, remaining: self.remaining_limit() };
-            environment.telemetry.recent_requests.add(kind, &policy.encode_record(&line, &record), &settings.requests);
+            let record = RequestRecord {
+                provider,
+                cause,
+                kind: kind.name(),
+                waited: outcome.waited,
+                route,
+                remaining: self.remaining_limit(),
+            };
+            environment.telemetry.recent_requests.add(
+                kind,
+                &policy.encode_record(&line, &record),
+                &settings.requests,
+            );
         }
     }
 
@@ -337,14 +484,22 @@ impl RequestReport {
         bytes_in: u64,
         listed: &'a [AttemptRecord],
     ) -> AccessLogLine<'a> {
-        let EndedRequest { connection, attempts, duration, .. } = *ended;
+        let EndedRequest {
+            connection,
+            attempts,
+            duration,
+            ..
+        } = *ended;
         let attempt = attempts.last.as_ref();
         AccessLogLine {
             wall: connection.environment.world.wall_time(),
             request_id: self.request_id.as_str(),
             trace: Some(&self.trace),
             method: self.method.as_str(),
-            host: self.authority.as_ref().and_then(|authority| authority.to_str().ok()),
+            host: self
+                .authority
+                .as_ref()
+                .and_then(|authority| authority.to_str().ok()),
             path: self.path(),
             query: self.target.as_ref().and_then(PathAndQuery::query),
             route: self.route.as_ref().map(|live| live.route.id.as_str()),
@@ -354,7 +509,10 @@ impl RequestReport {
             bytes_out: self.bytes_out,
             duration,
             upstream_duration: attempt.and_then(|attempt| attempt.time_to_head),
-            service: attempts.service.as_ref().map(|live| live.service.name.as_str()),
+            service: attempts
+                .service
+                .as_ref()
+                .map(|live| live.service.name.as_str()),
             upstream: attempt.and_then(|attempt| attempt.upstream.target.short_name()),
             retries: attempts.retries,
             attempts: listed,
@@ -363,8 +521,14 @@ impl RequestReport {
             rules: self.rules.as_deref(),
             cost: self.cost.map(|charge| (charge.cost, charge.basis.as_str())),
             limit: self.limit.as_ref().map(config::LimitName::as_str),
-            client: self.identity.as_ref().map(|identity| &*identity.client.name),
-            key: self.identity.as_ref().map(|identity| identity.credential.id()),
+            client: self
+                .identity
+                .as_ref()
+                .map(|identity| &*identity.client.name),
+            key: self
+                .identity
+                .as_ref()
+                .map(|identity| identity.credential.id()),
             peer_ip: connection.peer.ip(),
             client_ip: self.client_ip,
             tls: connection.tls.as_ref().map(|tls| tls.version),
@@ -375,7 +539,10 @@ impl RequestReport {
             },
             scheme: self.scheme,
             listener: connection.settings.listener.name.as_str(),
-            sni: connection.tls.as_ref().and_then(|tls| tls.server_name.as_deref()),
+            sni: connection
+                .tls
+                .as_ref()
+                .and_then(|tls| tls.server_name.as_deref()),
             headers: &self.logged,
             identity: self.identity.as_deref(),
             delivery: None,

@@ -46,10 +46,25 @@ pub(super) struct RequestTracing {
 
 impl RequestTracing {
     /// Starts tracing a request. Returns `None` if no traces are sent. `logged` are the headers that are kept for the access log.
-    pub(super) fn begin(snapshot: &Snapshot, headers: &HeaderMap, logged: &HeaderMap, trace: &Trace, is_trusted: bool) -> Option<Self> {
+    pub(super) fn begin(
+        snapshot: &Snapshot,
+        headers: &HeaderMap,
+        logged: &HeaderMap,
+        trace: &Trace,
+        is_trusted: bool,
+    ) -> Option<Self> {
         let settings = snapshot.reporting.otlp.traces.as_ref()?;
-        let asked = if trace.has_headers { caller_decision(headers) } else { None };
-        let is_sampled = is_sampled(asked, is_trusted || settings.trust_callers, settings.sample, trace.chance());
+        let asked = if trace.has_headers {
+            caller_decision(headers)
+        } else {
+            None
+        };
+        let is_sampled = is_sampled(
+            asked,
+            is_trusted || settings.trust_callers,
+            settings.sample,
+            trace.chance(),
+        );
         Some(Self {
             is_sampled,
             // A trace that the caller wants recorded, and that is not, must not be recorded by the services either.
@@ -57,7 +72,11 @@ impl RequestTracing {
             is_grpc: false,
             grpc_status: None,
             is_call: false,
-            user_agent: if logged.is_empty() { headers.get(header::USER_AGENT).cloned() } else { None },
+            user_agent: if logged.is_empty() {
+                headers.get(header::USER_AGENT).cloned()
+            } else {
+                None
+            },
             endpoint_path: None,
             calls: Box::default(),
         })
@@ -66,22 +85,81 @@ impl RequestTracing {
 
 impl RequestContext {
     /// Begins the span of a call, and returns the trace headers for it. `sent` are the caller's headers.
-    pub(in crate::request) fn begin_call(&mut self, purpose: CallPurpose, callee: &str, sent: &HeaderMap) -> HeaderMap {
-        let RequestReport { tracing: Some(tracing), trace, wall_time, started, .. } = &mut self.report else { return HeaderMap::new() };
+    pub(in crate::request) fn begin_call(
+        &mut self,
+        purpose: CallPurpose,
+        callee: &str,
+        sent: &HeaderMap,
+    ) -> HeaderMap {
+        let RequestReport {
+            tracing: Some(tracing),
+            trace,
+            wall_time,
+            started,
+            ..
+        } = &mut self.report
+        else {
+            return HeaderMap::new();
+        };
         let mut headers = trace_headers(sent);
         if tracing.is_told {
-            write_parent(&mut headers, trace, trace.call_id(tracing.calls.len()), tracing.is_sampled);
+            write_parent(
+                &mut headers,
+                trace,
+                trace.call_id(tracing.calls.len()),
+                tracing.is_sampled,
+            );
         }
-        let begin = *wall_time + self.connection.environment.world.now().saturating_duration_since(*started);
-        let call = CallSpan { purpose, callee: callee.into(), time: SpanTime { begin, duration: Duration::ZERO }, result: None };
-        tracing.calls = std::mem::take(&mut tracing.calls).into_iter().chain([call]).collect();
+        let begin = *wall_time
+            + self
+                .connection
+                .environment
+                .world
+                .now()
+                .saturating_duration_since(*started);
+        let call = CallSpan {
+            purpose,
+            callee: callee.into(),
+            time: SpanTime {
+                begin,
+                duration: Duration::ZERO,
+            },
+            result: None,
+        };
+        tracing.calls = std::mem::take(&mut tracing.calls)
+            .into_iter()
+            .chain([call])
+            .collect();
         headers
     }
 
-    pub(in crate::request) fn end_call(&mut self, callee: &str, result: &'static str, has_failed: bool) {
-        let RequestReport { tracing: Some(tracing), wall_time, started, .. } = &mut self.report else { return };
-        let end = *wall_time + self.connection.environment.world.now().saturating_duration_since(*started);
-        if let Some(call) = tracing.calls.iter_mut().rfind(|call| call.callee == callee && call.result.is_none()) {
+    pub(in crate::request) fn end_call(
+        &mut self,
+        callee: &str,
+        result: &'static str,
+        has_failed: bool,
+    ) {
+        let RequestReport {
+            tracing: Some(tracing),
+            wall_time,
+            started,
+            ..
+        } = &mut self.report
+        else {
+            return;
+        };
+        let end = *wall_time
+            + self
+                .connection
+                .environment
+                .world
+                .now()
+                .saturating_duration_since(*started);
+        if let Some(call) = tracing
+            .calls
+            .iter_mut()
+            .rfind(|call| call.callee == callee && call.result.is_none())
+        {
             call.time.duration = end.duration_since(call.time.begin).unwrap_or_default();
             call.result = Some((result.into(), has_failed));
         }
@@ -97,7 +175,9 @@ impl RequestReport {
     pub(crate) fn read_grpc_status(&mut self, fields: &HeaderMap) {
         if let Some(tracing) = &mut self.tracing {
             tracing.is_grpc = true;
-            tracing.grpc_status = fields.get("grpc-status").and_then(|status| GrpcStatus::parse(status.as_bytes()));
+            tracing.grpc_status = fields
+                .get("grpc-status")
+                .and_then(|status| GrpcStatus::parse(status.as_bytes()));
         }
     }
 
@@ -113,7 +193,12 @@ impl RequestReport {
         if let Some(tracing) = &mut self.tracing {
             tracing.endpoint_path = Some(path.clone());
             if tracing.is_told {
-                write_parent(headers, &self.trace, self.trace.attempt_id(0), tracing.is_sampled);
+                write_parent(
+                    headers,
+                    &self.trace,
+                    self.trace.attempt_id(0),
+                    tracing.is_sampled,
+                );
             }
         }
     }
@@ -128,34 +213,82 @@ impl RequestReport {
 
     /// Returns the request's trace, or `None` if it is not propagated to endpoints.
     pub(super) fn told_trace(&self) -> Option<&Trace> {
-        self.tracing.as_ref().is_some_and(|tracing| tracing.is_told).then_some(&self.trace)
+        self.tracing
+            .as_ref()
+            .is_some_and(|tracing| tracing.is_told)
+            .then_some(&self.trace)
     }
 
     /// Passes the trace spans of a finished request to the exporter, if the request is sampled, has failed or was slow.
     #[inline(never)]
-    pub(super) fn export_spans(&self, ended: &EndedRequest<'_>, (status, outcome): (StatusCode, Outcome), bytes_in: u64) {
-        let EndedRequest { connection, settings, attempts, now, duration } = *ended;
-        let (Some(tracing), Some(settings)) = (&self.tracing, &settings.otlp.traces) else { return };
-        let grpc_status = if tracing.is_grpc { tracing.grpc_status } else { attempts.last.as_ref().and_then(|last| last.grpc_status()) };
-        if self.is_unread_request || !(tracing.is_sampled || outcome == Outcome::Failed || self.is_notable(ended, grpc_status)) {
+    pub(super) fn export_spans(
+        &self,
+        ended: &EndedRequest<'_>,
+        (status, outcome): (StatusCode, Outcome),
+        bytes_in: u64,
+    ) {
+        let EndedRequest {
+            connection,
+            settings,
+            attempts,
+            now,
+            duration,
+        } = *ended;
+        let (Some(tracing), Some(settings)) = (&self.tracing, &settings.otlp.traces) else {
+            return;
+        };
+        let grpc_status = if tracing.is_grpc {
+            tracing.grpc_status
+        } else {
+            attempts.last.as_ref().and_then(|last| last.grpc_status())
+        };
+        if self.is_unread_request
+            || !(tracing.is_sampled
+                || outcome == Outcome::Failed
+                || self.is_notable(ended, grpc_status))
+        {
             return;
         }
         // Probes of a load balancer are no part of a trace.
         if self.route.is_none() && self.trace.parent_id.is_none() && self.error_code.is_none() {
             return;
         }
-        let authority = if settings.shows_host { self.authority.as_ref() } else { None };
-        let user_agent =
-            if settings.shows_user_agent { tracing.user_agent.as_ref().or_else(|| self.logged.get(header::USER_AGENT)) } else { None };
-        let service = attempts.service.as_ref().map(|live| live.service.name.as_str());
-        let endpoint_path = tracing.endpoint_path.as_ref().map_or("", PathAndQuery::path);
+        let authority = if settings.shows_host {
+            self.authority.as_ref()
+        } else {
+            None
+        };
+        let user_agent = if settings.shows_user_agent {
+            tracing
+                .user_agent
+                .as_ref()
+                .or_else(|| self.logged.get(header::USER_AGENT))
+        } else {
+            None
+        };
+        let service = attempts
+            .service
+            .as_ref()
+            .map(|live| live.service.name.as_str());
+        let endpoint_path = tracing
+            .endpoint_path
+            .as_ref()
+            .map_or("", PathAndQuery::path);
         let policy = &ended.settings.log;
-        let listed = policy.span_attributes.is_some().then(|| attempts.to_log(status));
+        let listed = policy
+            .span_attributes
+            .is_some()
+            .then(|| attempts.to_log(status));
         let request = RequestSpan {
-            chosen: listed.as_ref().map(|listed| (policy, self.log_line(ended, status, bytes_in, listed))),
+            chosen: listed
+                .as_ref()
+                .map(|listed| (policy, self.log_line(ended, status, bytes_in, listed))),
             trace: &self.trace,
             is_sampled: tracing.is_sampled,
-            time: SpanTime { begin: self.wall_time, duration },
+            time: SpanTime {
+                begin: self.wall_time,
+                duration,
+            },
             method: &self.method,
             version: self.version,
             scheme: self.scheme.as_str(),
@@ -163,21 +296,36 @@ impl RequestReport {
             path: self.path(),
             template: self.route.as_ref().map(|live| live.metrics.template()),
             status: self.status.map(|status| status.as_u16()),
-            broken_off: attempts.broken_off.map(|_| self.error_code.map_or("broken_off", ErrorCode::as_str)),
+            broken_off: attempts
+                .broken_off
+                .map(|_| self.error_code.map_or("broken_off", ErrorCode::as_str)),
             client_ip: self.client_ip,
             peer: connection.peer,
             user_agent: user_agent.and_then(|user_agent| user_agent.to_str().ok()),
             grpc: (tracing.is_grpc || tracing.is_call).then(|| GrpcCall {
-                path: if tracing.is_grpc { self.path() } else { endpoint_path },
+                path: if tracing.is_grpc {
+                    self.path()
+                } else {
+                    endpoint_path
+                },
                 // A call that was not forwarded says nothing of the service.
-                is_known: attempts.service.is_some() && grpc_status != Some(GrpcStatus::UNIMPLEMENTED),
+                is_known: attempts.service.is_some()
+                    && grpc_status != Some(GrpcStatus::UNIMPLEMENTED),
                 status: grpc_status,
             }),
             own: &[
                 ("request_id", Some(self.request_id.as_str())),
-                ("route", self.route.as_ref().map(|live| live.route.id.as_str())),
+                (
+                    "route",
+                    self.route.as_ref().map(|live| live.route.id.as_str()),
+                ),
                 ("service", service),
-                ("client", self.identity.as_ref().map(|identity| &*identity.client.name)),
+                (
+                    "client",
+                    self.identity
+                        .as_ref()
+                        .map(|identity| &*identity.client.name),
+                ),
                 ("limit", self.limit.as_ref().map(config::LimitName::as_str)),
                 ("error_code", self.error_text()),
             ],
@@ -188,7 +336,9 @@ impl RequestReport {
         for (number, attempt) in attempts.earlier.iter().chain(&attempts.last).enumerate() {
             // As in the access log.
             let outcome = match attempt.outcome {
-                Some(AttemptOutcome::Answered(status)) if number == last && attempts.broken_off.flatten().is_some() => {
+                Some(AttemptOutcome::Answered(status))
+                    if number == last && attempts.broken_off.flatten().is_some() =>
+                {
                     AttemptOutcome::BrokenOff(status)
                 }
                 Some(outcome) => outcome,
@@ -198,17 +348,27 @@ impl RequestReport {
             // The endpoint is at work until its response has ended.
             let is_streamed = number == last && outcome.status().is_some();
             let target = &attempt.upstream.target;
-            let left = self.rules.iter().flat_map(|rules| &rules.left_services).find(|left| number < left.attempts);
+            let left = self
+                .rules
+                .iter()
+                .flat_map(|rules| &rules.left_services)
+                .find(|left| number < left.attempts);
             let span = AttemptSpan {
                 number,
                 time: SpanTime {
                     begin: self.wall_time + attempt.started.saturating_duration_since(self.started),
-                    duration: if is_streamed { now.saturating_duration_since(attempt.started) } else { attempt.duration },
+                    duration: if is_streamed {
+                        now.saturating_duration_since(attempt.started)
+                    } else {
+                        attempt.duration
+                    },
                 },
                 scheme: if target.tls { "https" } else { "http" },
                 host: &target.host,
                 port: target.port,
-                path: left.and_then(|left| left.path.as_ref()).map_or(endpoint_path, PathAndQuery::path),
+                path: left
+                    .and_then(|left| left.path.as_ref())
+                    .map_or(endpoint_path, PathAndQuery::path),
                 service: left.map(|left| left.name.as_str()).or(service),
                 outcome,
                 grpc_status: attempt.grpc_status(),
@@ -219,19 +379,38 @@ impl RequestReport {
         for (number, call) in tracing.calls.iter().enumerate() {
             let mut call = call.clone();
             if call.result.is_none() {
-                call.time.duration = (self.wall_time + duration).duration_since(call.time.begin).unwrap_or_default();
+                call.time.duration = (self.wall_time + duration)
+                    .duration_since(call.time.begin)
+                    .unwrap_or_default();
             }
             // A stored message has the trace headers of a first attempt.
-            let id = if call.purpose == CallPurpose::Enqueue { self.trace.attempt_id(0) } else { self.trace.call_id(number) };
+            let id = if call.purpose == CallPurpose::Enqueue {
+                self.trace.attempt_id(0)
+            } else {
+                self.trace.call_id(number)
+            };
             call.encode(&self.trace, id, tracing.is_sampled, &mut spans);
         }
-        connection.environment.telemetry.spans.add(&spans, count, self.trace.chance() as usize);
+        connection
+            .environment
+            .telemetry
+            .spans
+            .add(&spans, count, self.trace.chance() as usize);
     }
 
     /// Whether the response was cut short, has the gRPC status of a server error, or was slow.
     fn is_notable(&self, ended: &EndedRequest<'_>, grpc_status: Option<GrpcStatus>) -> bool {
-        let EndedRequest { settings, attempts, duration, .. } = *ended;
-        let waited = if self.status.is_some() { self.time_to_head } else { duration };
+        let EndedRequest {
+            settings,
+            attempts,
+            duration,
+            ..
+        } = *ended;
+        let waited = if self.status.is_some() {
+            self.time_to_head
+        } else {
+            duration
+        };
         attempts.broken_off.is_some()
             // Callers can ask for methods that do not exist, as for paths.
             || grpc_status.is_some_and(|status| status.is_server_error() && status != GrpcStatus::UNIMPLEMENTED)

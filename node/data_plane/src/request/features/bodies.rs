@@ -72,8 +72,18 @@ impl Default for BodyResources {
 
 /// Whether [`check_request`] has to run: the route checks or edits bodies, or the request has `If-Match` and any route reads bodies.
 #[inline(always)]
-pub(in crate::request) fn takes(live: &LiveRoute, action: &PreparedAction<'_>, context: &RequestContext) -> bool {
-    let has_tags = || matches!(action, PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward) if forward.request.headers.contains_key(header::IF_MATCH));
+pub(in crate::request) fn takes(
+    live: &LiveRoute,
+    action: &PreparedAction<'_>,
+    context: &RequestContext,
+) -> bool {
+    let has_tags = || {
+        matches!(
+            action,
+            PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward)
+                if forward.request.headers.contains_key(header::IF_MATCH)
+        )
+    };
     context.snapshot.uses_bodies && (live.bodies.is_some() || has_tags())
 }
 
@@ -84,15 +94,23 @@ pub(in crate::request) async fn check_request(
     parts: &mut Parts,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
-    let (PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward)) = action else { return Ok(()) };
+    let (PreparedAction::Forward(forward) | PreparedAction::Enqueue(forward)) = action else {
+        return Ok(());
+    };
     entity_tags::remove_any_suffix(&mut forward.request.headers);
-    let Some(bodies) = &admitted.live_route.bodies else { return Ok(()) };
+    let Some(bodies) = &admitted.live_route.bodies else {
+        return Ok(());
+    };
     match check_and_change(forward, admitted, context).await {
         Ok(Some(text)) => report(bodies, BodyResult::Shadow, text, context),
         Ok(None) => {}
         Err(rejection) => {
             if let Rejection::Body(fault) = &rejection {
-                let result = if matches!(**fault, BodyFault::Invalid(_)) { BodyResult::Invalid } else { BodyResult::Request };
+                let result = if matches!(**fault, BodyFault::Invalid(_)) {
+                    BodyResult::Invalid
+                } else {
+                    BodyResult::Request
+                };
                 report(bodies, result, fault.operator_text(), context);
                 if let Some(sampled) = &context.sampled
                     && **fault != BodyFault::NoMemory
@@ -119,20 +137,41 @@ async fn check_and_change(
     let memory = &context.connection.environment.bodies.memory;
     if let Some(sent) = forward.sent_body() {
         shadow = check_sent_body(&incoming, sent, context).await?.or(shadow);
-        rules = BodyRules { head: ContentHead::of(&forward.request.headers), is_checked: true, ..rules };
+        rules = BodyRules {
+            head: ContentHead::of(&forward.request.headers),
+            is_checked: true,
+            ..rules
+        };
     }
-    let reading = if matches!(forward.request.body, AttemptBody::Empty) { BodyReading::Whole } else { rules.reading() };
+    let reading = if matches!(forward.request.body, AttemptBody::Empty) {
+        BodyReading::Whole
+    } else {
+        rules.reading()
+    };
     let target = incoming.without_hidden_parameters();
-    let transcoder = forward.to.service().methods.as_ref().and_then(GrpcMethods::transcoder);
-    let with_set_fields = |transcoder: Arc<Transcoder>| incoming.with_set_fields(&transcoder, target.as_ref());
-    let target = transcoder.map(with_set_fields).transpose()?.flatten().or(target);
+    let transcoder = forward
+        .to
+        .service()
+        .methods
+        .as_ref()
+        .and_then(GrpcMethods::transcoder);
+    let with_set_fields =
+        |transcoder: Arc<Transcoder>| incoming.with_set_fields(&transcoder, target.as_ref());
+    let target = transcoder
+        .map(with_set_fields)
+        .transpose()?
+        .flatten()
+        .or(target);
     let (size_max, too_large) = match reading {
-        BodyReading::Stream(fault) => return Ok(shadow.or(fault.map(|fault| fault.operator_text()))),
+        BodyReading::Stream(fault) => {
+            return Ok(shadow.or(fault.map(|fault| fault.operator_text())));
+        }
         BodyReading::Whole => (rules.size_max(), BodyFault::TooLarge),
         BodyReading::Refuse(fault) => (0, fault),
     };
     let body = read_request(&mut forward.request, size_max, too_large, context).await?;
-    let work = incoming_request(forward, admitted, context).work(rules, body.clone(), memory, false);
+    let work =
+        incoming_request(forward, admitted, context).work(rules, body.clone(), memory, false);
     let worked = run(work, context).await?;
     if worked.body.is_some() && admitted.live_route.route.enqueue.is_some() {
         forward.keep_sent_body(&body);
@@ -140,7 +179,11 @@ async fn check_and_change(
     let request = &mut forward.request;
     shadow = shadow.or(worked.shadow.map(|fault| fault.operator_text()));
     if let Some(changed) = &worked.body {
-        content_head::describe(&mut request.headers, Some(changed.len()), worked.content_type);
+        content_head::describe(
+            &mut request.headers,
+            Some(changed.len()),
+            worked.content_type,
+        );
     }
     // The caller has been told to go on.
     request.headers.remove(header::EXPECT);
@@ -153,14 +196,32 @@ async fn check_and_change(
 
 /// Validates the body that the caller sent, after an external processor has replaced it. Returns the violation that a check in shadow mode
 /// has found, if any.
-async fn check_sent_body(incoming: &IncomingRequest<'_>, sent: &Bytes, context: &RequestContext) -> Result<Option<String>, Rejection> {
+async fn check_sent_body(
+    incoming: &IncomingRequest<'_>,
+    sent: &Bytes,
+    context: &RequestContext,
+) -> Result<Option<String>, Rejection> {
     let rules = incoming.rules();
-    let fault = match if sent.is_empty() { BodyReading::Whole } else { rules.reading() } {
+    let fault = match if sent.is_empty() {
+        BodyReading::Whole
+    } else {
+        rules.reading()
+    } {
         _ if !rules.has_checks() => None,
         BodyReading::Refuse(fault) => return Err(fault.into()),
         BodyReading::Stream(fault) => fault,
         BodyReading::Whole => {
-            run(incoming.work(rules, sent.clone(), &context.connection.environment.bodies.memory, false), context).await?.shadow
+            run(
+                incoming.work(
+                    rules,
+                    sent.clone(),
+                    &context.connection.environment.bodies.memory,
+                    false,
+                ),
+                context,
+            )
+            .await?
+            .shadow
         }
     };
     Ok(fault.map(|fault| fault.operator_text()))
@@ -188,9 +249,23 @@ pub(in crate::request) async fn read_in_place(
     if body.is_end_stream() {
         return Ok(Bytes::new());
     }
-    let size_max = live.route.max_body.map_or(u64::MAX, |size| size.0).min(WHOLE_BODY_MAX);
-    let upload = prepare::limited_upload(std::mem::replace(body, IncomingBody::Empty), size_max, context);
-    let whole = read_upload(UploadBody::Once(upload), size_max as usize, BodyFault::TooLarge, context).await?;
+    let size_max = live
+        .route
+        .max_body
+        .map_or(u64::MAX, |size| size.0)
+        .min(WHOLE_BODY_MAX);
+    let upload = prepare::limited_upload(
+        std::mem::replace(body, IncomingBody::Empty),
+        size_max,
+        context,
+    );
+    let whole = read_upload(
+        UploadBody::Once(upload),
+        size_max as usize,
+        BodyFault::TooLarge,
+        context,
+    )
+    .await?;
     *body = IncomingBody::Whole(whole.clone());
     Ok(whole)
 }
@@ -202,7 +277,13 @@ pub(in crate::request) async fn read_response(
     context: &mut RequestContext,
 ) -> Result<WholeBody, Rejection> {
     let body = std::mem::replace(response.body_mut(), ResponseBody::whole(Bytes::new()));
-    read(body, size_max as usize, &context.connection.environment.bodies.memory).await.map_err(|error| match error {
+    read(
+        body,
+        size_max as usize,
+        &context.connection.environment.bodies.memory,
+    )
+    .await
+    .map_err(|error| match error {
         ReadError::TooLarge => Rejection::ResponseUnprocessed,
         ReadError::NoMemory => BodyFault::NoMemory.into(),
         ReadError::Broken(error) => {
@@ -213,11 +294,28 @@ pub(in crate::request) async fn read_response(
 }
 
 /// Reads the caller's body whole, within the node's memory for bodies. Trailers are dropped.
-async fn read_upload(body: UploadBody, size_max: usize, too_large: BodyFault, context: &RequestContext) -> Result<Bytes, Rejection> {
-    read(body, size_max, &context.connection.environment.bodies.memory).await.map(|whole| whole.bytes).map_err(|error| match error {
+async fn read_upload(
+    body: UploadBody,
+    size_max: usize,
+    too_large: BodyFault,
+    context: &RequestContext,
+) -> Result<Bytes, Rejection> {
+    read(
+        body,
+        size_max,
+        &context.connection.environment.bodies.memory,
+    )
+    .await
+    .map(|whole| whole.bytes)
+    .map_err(|error| match error {
         ReadError::TooLarge => too_large.into(),
         ReadError::NoMemory => BodyFault::NoMemory.into(),
-        ReadError::Broken(_) => context.attempts.upload.as_deref().and_then(Rejection::of_upload).unwrap_or(Rejection::CallerGone),
+        ReadError::Broken(_) => context
+            .attempts
+            .upload
+            .as_deref()
+            .and_then(Rejection::of_upload)
+            .unwrap_or(Rejection::CallerGone),
     })
 }
 
@@ -237,9 +335,22 @@ fn incoming_request<'a>(
     }
 }
 
-fn template_context<'a>(admitted: &'a AdmittedRequest<'a>, context: &'a RequestContext) -> TemplateContext<'a> {
-    let AdmittedRequest { live_route, checked, identity, .. } = admitted;
-    TemplateContext { route: &live_route.route, checked, identity: identity.as_deref(), request_id: context.request_id() }
+fn template_context<'a>(
+    admitted: &'a AdmittedRequest<'a>,
+    context: &'a RequestContext,
+) -> TemplateContext<'a> {
+    let AdmittedRequest {
+        live_route,
+        checked,
+        identity,
+        ..
+    } = admitted;
+    TemplateContext {
+        route: &live_route.route,
+        checked,
+        identity: identity.as_deref(),
+        request_id: context.request_id(),
+    }
 }
 
 fn report(bodies: &LiveBodies, result: BodyResult, text: String, context: &mut RequestContext) {
@@ -254,8 +365,15 @@ enum ReadError<E> {
 }
 
 /// Reads a whole body of at most `max` bytes. Reserves memory as data arrives, so that a declared length alone holds none.
-async fn read<B: Body<Data = Bytes> + Unpin>(mut body: B, max: usize, budget: &MemoryBudget) -> Result<WholeBody, ReadError<B::Error>> {
-    let expected = body.size_hint().exact().map_or(max, |length| usize::try_from(length).unwrap_or(usize::MAX));
+async fn read<B: Body<Data = Bytes> + Unpin>(
+    mut body: B,
+    max: usize,
+    budget: &MemoryBudget,
+) -> Result<WholeBody, ReadError<B::Error>> {
+    let expected = body
+        .size_hint()
+        .exact()
+        .map_or(max, |length| usize::try_from(length).unwrap_or(usize::MAX));
     if expected > max {
         return Err(ReadError::TooLarge);
     }
@@ -266,10 +384,13 @@ async fn read<B: Body<Data = Bytes> + Unpin>(mut body: B, max: usize, budget: &M
     let mut whole = Vec::new();
     let mut memory = budget.reserve(0).ok_or(ReadError::NoMemory)?;
     while let Some(frame) = body.frame().await {
-        let data = frame.map_err(ReadError::Broken)?.into_data().unwrap_or_else(|last| {
-            trailers = last.into_trailers().ok();
-            Bytes::new()
-        });
+        let data = frame
+            .map_err(ReadError::Broken)?
+            .into_data()
+            .unwrap_or_else(|last| {
+                trailers = last.into_trailers().ok();
+                Bytes::new()
+            });
         let length = whole.len() + data.len();
         if length > max {
             return Err(ReadError::TooLarge);
@@ -283,7 +404,10 @@ async fn read<B: Body<Data = Bytes> + Unpin>(mut body: B, max: usize, budget: &M
         }
         whole.extend_from_slice(&data);
     }
-    Ok(WholeBody { bytes: memory.hold(whole), trailers })
+    Ok(WholeBody {
+        bytes: memory.hold(whole),
+        trailers,
+    })
 }
 
 async fn run(work: BodyWork, context: &RequestContext) -> Result<WorkedBody, BodyFault> {
@@ -294,8 +418,18 @@ async fn run(work: BodyWork, context: &RequestContext) -> Result<WorkedBody, Bod
 }
 
 /// Runs slow work on a body in another thread, so that it does not block a worker. At most `THREADS_MAX` run at once.
-pub(in crate::request) async fn run_apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static, context: &RequestContext) -> T {
-    let thread = context.connection.environment.bodies.threads.clone().acquire_owned().await;
+pub(in crate::request) async fn run_apart<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+    context: &RequestContext,
+) -> T {
+    let thread = context
+        .connection
+        .environment
+        .bodies
+        .threads
+        .clone()
+        .acquire_owned()
+        .await;
     // The thread counts until the work is done, also if the caller has left.
     offload(&**context.world(), move || (work(), thread).0).await
 }

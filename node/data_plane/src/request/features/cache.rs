@@ -53,7 +53,12 @@ use miss::Miss;
 /// Whether the route may answer the request from the cache. The service's capacity is then checked only before a fetch.
 #[inline(always)]
 pub(in crate::request) fn takes(live: &LiveRoute, method: &Method) -> bool {
-    live.cache.is_some() && !live.is_fallback && matches!(*live.route.request.method_for(method), Method::GET | Method::HEAD)
+    live.cache.is_some()
+        && !live.is_fallback
+        && matches!(
+            *live.route.request.method_for(method),
+            Method::GET | Method::HEAD
+        )
 }
 
 /// Answers a request from the cache, fetching on a miss, by replacing `action` with the response. A request that bypasses the cache is left
@@ -64,13 +69,21 @@ pub(in crate::request) async fn answer(
     parts: &mut Parts,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
-    let (PreparedAction::Forward(forward), Some(route)) = (&mut *action, &admitted.live_route.cache) else { return Ok(()) };
+    let (PreparedAction::Forward(forward), Some(route)) =
+        (&mut *action, &admitted.live_route.cache)
+    else {
+        return Ok(());
+    };
     let answered = find_or_fetch(forward, admitted, route, parts, context).await;
     if let Some(outcome) = context.report.cache {
-        route.metrics.count_result(outcome.result as usize, outcome.result.as_str());
+        route
+            .metrics
+            .count_result(outcome.result as usize, outcome.result.as_str());
     }
     if let Some(mut response) = answered.inspect_err(|_| forward.return_headers(parts))? {
-        if context.report.cache.is_some_and(|outcome| matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated)) {
+        if context.report.cache.is_some_and(|outcome| {
+            matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated)
+        }) {
             endpoint_cookie::set(response.headers_mut(), forward, admitted, context);
         }
         header_map::recycle(std::mem::take(&mut forward.request.headers));
@@ -95,26 +108,46 @@ async fn find_or_fetch(
         raw_query: request.query.as_deref(),
         headers: &request.headers,
         has_body: !matches!(request.body, AttemptBody::Empty),
-        has_private_connection: context.connection.private.get().is_some_and(|private| private.has_any()),
+        has_private_connection: context
+            .connection
+            .private
+            .get()
+            .is_some_and(|private| private.has_any()),
         accepted: &context.accepted_callers,
         service_headers: parts.extensions.get(),
         gateway: &context.snapshot.gateway,
         request_id: context.request_id(),
     };
-    let key = match keyed.key(route, environment.cache.secret.load().writer(), || environment.region_silence()) {
+    let key = match keyed.key(route, environment.cache.secret.load().writer(), || {
+        environment.region_silence()
+    }) {
         Ok(key) => key,
         Err(why) => return bypass(why, forward, admitted, route, context),
     };
     let asked = RequestDirectives::of(&request.headers);
     let conditions = Conditions::of(&request.headers);
     let now = context.started();
-    let found = Lookup::new(&environment.cache, route, key).find(&request.headers, || miss::sent_headers(forward, admitted, context), now);
+    let found = Lookup::new(&environment.cache, route, key).find(
+        &request.headers,
+        || miss::sent_headers(forward, admitted, context),
+        now,
+    );
     if let Some(usable) = &found.usable
         && let age = ResponseAge::of(usable, now)
         && age.reuse(&asked) == Reuse::Fresh
     {
-        context.report.cache = Some(CacheOutcome { ttl: Some(age.ttl()), ..CacheOutcome::of(CacheResult::Hit) });
-        return respond::from_stored(&usable.response, age.age, &conditions, admitted.live_route, &request.method).map(Some);
+        context.report.cache = Some(CacheOutcome {
+            ttl: Some(age.ttl()),
+            ..CacheOutcome::of(CacheResult::Hit)
+        });
+        return respond::from_stored(
+            &usable.response,
+            age.age,
+            &conditions,
+            admitted.live_route,
+            &request.method,
+        )
+        .map(Some);
     }
     // Boxed, so that a hit needs no room for it.
     Box::pin(Miss::new(forward, admitted, route, key, asked, conditions, context).resolve()).await
@@ -127,14 +160,20 @@ fn bypass(
     route: &LiveCache,
     context: &mut RequestContext,
 ) -> Result<Option<Response<ResponseBody>>, Rejection> {
-    context.report.cache = Some(CacheOutcome { not_stored: Some(why), ..CacheOutcome::of(CacheResult::Bypass) });
+    context.report.cache = Some(CacheOutcome {
+        not_stored: Some(why),
+        ..CacheOutcome::of(CacheResult::Bypass)
+    });
     route.metrics.count_not_stored(why as usize, why.as_str());
     overload::check_before_fetch(forward, admitted, context).map(|()| None)
 }
 
 /// Whether this node or another cluster member has a response cache that a write request may have to invalidate.
 #[inline(always)]
-pub(in crate::request) fn is_anywhere(snapshot: &Snapshot, environment: &RequestEnvironment) -> bool {
+pub(in crate::request) fn is_anywhere(
+    snapshot: &Snapshot,
+    environment: &RequestEnvironment,
+) -> bool {
     snapshot.uses_cache || environment.cache.is_elsewhere_too(snapshot.cached_routes)
 }
 
@@ -142,14 +181,20 @@ pub(in crate::request) fn is_anywhere(snapshot: &Snapshot, environment: &Request
 #[inline(always)]
 pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
     let environment = &context.connection.environment;
-    if is_write(context.method(), &admitted.live_route.route) && is_anywhere(&environment.snapshot.load(), environment) {
+    if is_write(context.method(), &admitted.live_route.route)
+        && is_anywhere(&environment.snapshot.load(), environment)
+    {
         context.write = Some(Box::new(Write::of_request(admitted, context)));
     }
 }
 
 /// Adds the cache result to the response's headers, or purges the cached responses that a modifying request has changed.
 #[inline(always)]
-pub(in crate::request) fn finish(response: &mut Response<ResponseBody>, admitted: &mut AdmittedRequest<'_>, context: &mut RequestContext) {
+pub(in crate::request) fn finish(
+    response: &mut Response<ResponseBody>,
+    admitted: &mut AdmittedRequest<'_>,
+    context: &mut RequestContext,
+) {
     if let Some(outcome) = &context.report.cache {
         admitted.checked.cache_result = Some(outcome.result);
         respond::describe(response.headers_mut(), outcome, admitted.live_route);
@@ -158,24 +203,44 @@ pub(in crate::request) fn finish(response: &mut Response<ResponseBody>, admitted
     }
 }
 
-fn finish_write(response: &Response<ResponseBody>, admitted: &AdmittedRequest<'_>, context: &mut RequestContext) {
+fn finish_write(
+    response: &Response<ResponseBody>,
+    admitted: &AdmittedRequest<'_>,
+    context: &mut RequestContext,
+) {
     // A member may have begun to cache during the write.
     if context.write.is_none() {
         begin(admitted, context);
     }
-    let (Some(write), environment) = (context.write.take(), &context.connection.environment) else { return };
+    let (Some(write), environment) = (context.write.take(), &context.connection.environment) else {
+        return;
+    };
     let is_success = (200..400).contains(&response.status().as_u16());
     let is_in_doubt = context.attempts.is_in_doubt();
     if is_success || is_in_doubt {
         let headers = is_success.then(|| (response.headers(), LinkMap::of(admitted)));
-        write.purge(headers, is_in_doubt, &environment.snapshot.load(), &environment.cache);
+        write.purge(
+            headers,
+            is_in_doubt,
+            &environment.snapshot.load(),
+            &environment.cache,
+        );
     }
 }
 
 /// Purges the cache for a write that ended without a response for its caller, if the write may have taken effect.
 #[cold]
-pub(in crate::request) fn abandon(write: &Write, attempts: &Attempts, environment: &RequestEnvironment) {
+pub(in crate::request) fn abandon(
+    write: &Write,
+    attempts: &Attempts,
+    environment: &RequestEnvironment,
+) {
     if attempts.is_in_doubt() || attempts.has_succeeded() {
-        write.purge(None, attempts.is_in_doubt(), &environment.snapshot.load(), &environment.cache);
+        write.purge(
+            None,
+            attempts.is_in_doubt(),
+            &environment.snapshot.load(),
+            &environment.cache,
+        );
     }
 }

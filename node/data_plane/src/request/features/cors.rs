@@ -10,7 +10,9 @@ use crate::{
 };
 use bytes::Bytes;
 use config::{CorsOrigin, CorsPolicy, Route, RouteAction, RoutingRequest, RoutingTable};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, request::Parts,
+};
 
 /// The method that a preflight asks about; `None` for other requests.
 #[inline]
@@ -18,25 +20,55 @@ pub(crate) fn preflight_method(parts: &Parts) -> Option<Method> {
     if parts.method != Method::OPTIONS || !parts.headers.contains_key(header::ORIGIN) {
         return None;
     }
-    Method::from_bytes(parts.headers.get(header::ACCESS_CONTROL_REQUEST_METHOD)?.as_bytes()).ok()
+    Method::from_bytes(
+        parts
+            .headers
+            .get(header::ACCESS_CONTROL_REQUEST_METHOD)?
+            .as_bytes(),
+    )
+    .ok()
 }
 
 /// Whether a preflight is forwarded to the endpoint of `route`, which it asks about. The route must not enforce credentials, which a
 /// preflight never has, and no other route may name `OPTIONS` for this path.
-pub(crate) fn forwards_preflight(route: &Route, table: &RoutingTable, preflight: &RoutingRequest<'_>) -> bool {
-    let is_named = || table.find(preflight, &mut ()).is_some_and(|other| other.matcher.methods.contains(&Method::OPTIONS));
-    !route.protection().needs_credentials() && matches!(route.action, RouteAction::Forward(_)) && !is_named()
+pub(crate) fn forwards_preflight(
+    route: &Route,
+    table: &RoutingTable,
+    preflight: &RoutingRequest<'_>,
+) -> bool {
+    let is_named = || {
+        table
+            .find(preflight, &mut ())
+            .is_some_and(|other| other.matcher.methods.contains(&Method::OPTIONS))
+    };
+    !route.protection().needs_credentials()
+        && matches!(route.action, RouteAction::Forward(_))
+        && !is_named()
 }
 
-pub(crate) fn preflight_response(cors: &CorsPolicy, headers: &HeaderMap, method: &Method) -> Response<ResponseBody> {
+pub(crate) fn preflight_response(
+    cors: &CorsPolicy,
+    headers: &HeaderMap,
+    method: &Method,
+) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::whole(Bytes::new()));
     *response.status_mut() = StatusCode::NO_CONTENT;
     let response_headers = response.headers_mut();
-    response_headers
-        .append(header::VARY, HeaderValue::from_static("origin, access-control-request-method, access-control-request-headers"));
-    let Some(allowed) = allowed(cors, headers.get(header::ORIGIN)) else { return response };
+    response_headers.append(
+        header::VARY,
+        HeaderValue::from_static(
+            "origin, access-control-request-method, access-control-request-headers",
+        ),
+    );
+    let Some(allowed) = allowed(cors, headers.get(header::ORIGIN)) else {
+        return response;
+    };
     response_headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, allowed);
-    let methods = if cors.methods.is_empty() { method.to_string() } else { cors.methods.join(", ") };
+    let methods = if cors.methods.is_empty() {
+        method.to_string()
+    } else {
+        cors.methods.join(", ")
+    };
     if let Ok(methods) = HeaderValue::try_from(methods) {
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
     }
@@ -44,17 +76,29 @@ pub(crate) fn preflight_response(cors: &CorsPolicy, headers: &HeaderMap, method:
     if !cors.allows_method(method) {
         return response;
     }
-    let fields = if cors.headers.is_empty() { headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned() } else { None };
+    let fields = if cors.headers.is_empty() {
+        headers.get(header::ACCESS_CONTROL_REQUEST_HEADERS).cloned()
+    } else {
+        None
+    };
     if let Some(fields) = fields.or_else(|| joined(&cors.headers)) {
         response_headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, fields);
     }
-    response_headers.insert(header::ACCESS_CONTROL_MAX_AGE, HeaderValue::from(cors.max_age.as_secs()));
+    response_headers.insert(
+        header::ACCESS_CONTROL_MAX_AGE,
+        HeaderValue::from(cors.max_age.as_secs()),
+    );
     allow_credentials(cors, response_headers);
     response
 }
 
 /// Replaces the endpoint's CORS headers by those of the route's policy.
-pub(crate) fn add_headers(live: &LiveRoute, origin: Option<&HeaderValue>, method: &Method, response: &mut Response<ResponseBody>) {
+pub(crate) fn add_headers(
+    live: &LiveRoute,
+    origin: Option<&HeaderValue>,
+    method: &Method,
+    response: &mut Response<ResponseBody>,
+) {
     let Some(cors) = &live.route.cors else { return };
     let headers = response.headers_mut();
     headers.remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
@@ -65,7 +109,9 @@ pub(crate) fn add_headers(live: &LiveRoute, origin: Option<&HeaderValue>, method
     if !cors.origins.contains(&CorsOrigin::Any) {
         headers.append(header::VARY, HeaderValue::from_static("origin"));
     }
-    let Some(allowed) = allowed(cors, origin) else { return };
+    let Some(allowed) = allowed(cors, origin) else {
+        return;
+    };
     if method != Method::OPTIONS && !cors.allows_method(method) {
         return;
     }
@@ -88,16 +134,23 @@ fn allowed(cors: &CorsPolicy, origin: Option<&HeaderValue>) -> Option<HeaderValu
     if cors.origins.contains(&CorsOrigin::Any) {
         return Some(HeaderValue::from_static("*"));
     }
-    origin.filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin))).cloned()
+    origin
+        .filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin)))
+        .cloned()
 }
 
 fn allow_credentials(cors: &CorsPolicy, headers: &mut HeaderMap) {
     if cors.credentials {
-        headers.insert(header::ACCESS_CONTROL_ALLOW_CREDENTIALS, HeaderValue::from_static("true"));
+        headers.insert(
+            header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
+            HeaderValue::from_static("true"),
+        );
     }
 }
 
 fn joined(names: &[HeaderName]) -> Option<HeaderValue> {
     let names: Vec<&str> = names.iter().map(HeaderName::as_str).collect();
-    (!names.is_empty()).then(|| HeaderValue::try_from(names.join(", ")).ok()).flatten()
+    (!names.is_empty())
+        .then(|| HeaderValue::try_from(names.join(", ")).ok())
+        .flatten()
 }

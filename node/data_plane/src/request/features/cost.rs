@@ -43,7 +43,11 @@ struct SharedMeter(Arc<Mutex<CostMeter>>);
 
 /// Notes the rate limit keys to which the cost that the response reports will be charged, while the request still has its headers.
 #[inline(always)]
-pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &mut RequestContext) {
+pub(in crate::request) fn begin(
+    admitted: &AdmittedRequest<'_>,
+    parts: &Parts,
+    context: &mut RequestContext,
+) {
     if let Some(live) = &admitted.live_route.cost {
         context.cost = Some(PendingCost::new(live, admitted, parts));
     }
@@ -51,11 +55,18 @@ pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, parts: &Parts, c
 
 /// Begins to read the request's rate limit cost from the response, if an endpoint has made the response for this request.
 #[inline(always)]
-pub(in crate::request) fn watch(response: &mut Response<ResponseBody>, action: &PreparedAction<'_>, context: &RequestContext) {
+pub(in crate::request) fn watch(
+    response: &mut Response<ResponseBody>,
+    action: &PreparedAction<'_>,
+    context: &RequestContext,
+) {
     if let Some(cost) = &context.cost {
         let is_own = match action {
             PreparedAction::Forward(forward) => forward.call.is_none() || !cost.is_in_json(),
-            _ => context.report.cache.is_some_and(|cache| cache.result == CacheResult::Miss),
+            _ => context
+                .report
+                .cache
+                .is_some_and(|cache| cache.result == CacheResult::Miss),
         };
         if is_own {
             cost.watch(response);
@@ -66,7 +77,10 @@ pub(in crate::request) fn watch(response: &mut Response<ResponseBody>, action: &
 
 /// Begins to read the request's rate limit cost from a gRPC response that was translated to JSON, if the cost is in a JSON field. A cost in
 /// the trailers has to be read before the translation.
-pub(in crate::request) fn watch_translated(mut response: Response<ResponseBody>, context: &RequestContext) -> Response<ResponseBody> {
+pub(in crate::request) fn watch_translated(
+    mut response: Response<ResponseBody>,
+    context: &RequestContext,
+) -> Response<ResponseBody> {
     if let Some(cost) = &context.cost
         && cost.is_in_json()
     {
@@ -78,16 +92,34 @@ pub(in crate::request) fn watch_translated(mut response: Response<ResponseBody>,
 impl PendingCost {
     #[inline(never)]
     fn new(live: &Arc<LiveCost>, admitted: &AdmittedRequest<'_>, parts: &Parts) -> Box<Self> {
-        let inputs = admitted.checked.key_inputs(&parts.headers, &admitted.live_route.route, admitted.identity.as_deref());
+        let inputs = admitted.checked.key_inputs(
+            &parts.headers,
+            &admitted.live_route.route,
+            admitted.identity.as_deref(),
+        );
         let mut buckets = Vec::new();
         for (index, limit) in admitted.live_route.limits.iter().enumerate() {
             if live.is_counted_by[index] && admitted.limit_result.is_granted_by(index) {
-                buckets.extend(inputs.counted_keys(limit).into_iter().flatten().map(|key| (limit.policy.clone(), key)));
+                buckets.extend(
+                    inputs
+                        .counted_keys(limit)
+                        .into_iter()
+                        .flatten()
+                        .map(|key| (limit.policy.clone(), key)),
+                );
             }
         }
         let meter = SharedMeter(Arc::new(Mutex::new(CostMeter::new(live.settings.clone()))));
-        let read_path = parts.method.is_safe().then(|| cluster::stable_hash(&[admitted.checked.path.text.as_bytes()]));
-        Box::new(Self { live: live.clone(), buckets, meter, read_path })
+        let read_path = parts
+            .method
+            .is_safe()
+            .then(|| cluster::stable_hash(&[admitted.checked.path.text.as_bytes()]));
+        Box::new(Self {
+            live: live.clone(),
+            buckets,
+            meter,
+            read_path,
+        })
     }
 
     fn is_in_json(&self) -> bool {
@@ -96,7 +128,10 @@ impl PendingCost {
 
     #[inline(never)]
     fn watch(&self, response: &mut Response<ResponseBody>) {
-        let needs_body = self.meter.lock().read_head(response.status(), response.headers());
+        let needs_body = self
+            .meter
+            .lock()
+            .read_head(response.status(), response.headers());
         if needs_body {
             response.body_mut().show_to(Box::new(self.meter.clone()));
         }
@@ -113,16 +148,27 @@ impl PendingCost {
     ) -> Charge {
         let end = RequestEnd {
             // An endpoint that has not answered in time has the request, and bills it.
-            is_abandoned: attempts.last.as_ref().is_some_and(|last| has_caller_left || last.outcome == Some(AttemptOutcome::Timeout)),
-            is_failed_call: attempts.last.as_ref().and_then(|last| last.grpc_status()).is_some_and(|status| status.failure().is_some()),
+            is_abandoned: attempts.last.as_ref().is_some_and(|last| {
+                has_caller_left || last.outcome == Some(AttemptOutcome::Timeout)
+            }),
+            is_failed_call: attempts
+                .last
+                .as_ref()
+                .and_then(|last| last.grpc_status())
+                .is_some_and(|status| status.failure().is_some()),
             bytes_in: attempts.upload.as_ref().map_or(0, |upload| upload.bytes()),
             read_path: self.read_path,
         };
-        let (charge, news) = self.meter.lock().charge(end, &environment.bodies.charged_work);
+        let (charge, news) = self
+            .meter
+            .lock()
+            .charge(end, &environment.bodies.charged_work);
         if let (Some((id, tokens)), Some(cluster)) = (news, &environment.cluster_node) {
             cluster.tell_charged_work(id, tokens);
         }
-        self.live.metrics.count(charge.basis as usize, charge.basis.as_str(), charge.cost);
+        self.live
+            .metrics
+            .count(charge.basis as usize, charge.basis.as_str(), charge.cost);
         let cost = charge.cost - self.live.settings.min;
         if cost == 0 {
             return charge;
@@ -130,7 +176,14 @@ impl PendingCost {
         let mut buckets = std::mem::take(&mut self.buckets);
         // Also those of a store, so that this node can go on from there if the store stops answering.
         for (policy, key) in buckets.iter() {
-            environment.limiter.charge(&LimitCheck { policy, key: *key, cost }, now);
+            environment.limiter.charge(
+                &LimitCheck {
+                    policy,
+                    key: *key,
+                    cost,
+                },
+                now,
+            );
         }
         buckets.retain(|(policy, _)| policy.is_store_backed());
         // There is no runtime if the request ends because the process does.
@@ -139,7 +192,18 @@ impl PendingCost {
         {
             let store = environment.redis_store.clone();
             runtime.spawn(async move {
-                store.charge(&buckets.iter().map(|(policy, key)| LimitCheck { policy, key: *key, cost }).collect::<Vec<_>>()).await;
+                store
+                    .charge(
+                        &buckets
+                            .iter()
+                            .map(|(policy, key)| LimitCheck {
+                                policy,
+                                key: *key,
+                                cost,
+                            })
+                            .collect::<Vec<_>>(),
+                    )
+                    .await;
             });
         }
         charge

@@ -16,7 +16,10 @@ use crate::{
     outbound::request_body::{ReplayBuffer, UploadBody, UploadStatus},
     protocol::{
         header_map::remove_all,
-        transcoding::{self, BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream, StreamForm, Transcoder},
+        transcoding::{
+            self, BadAnswer, CallRefusal, ConnectCall, ConnectForm, GrpcCall, RequestStream,
+            StreamForm, Transcoder,
+        },
     },
     request::{
         RequestContext,
@@ -32,7 +35,9 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use config::{Route, VersionSource};
-use http::{Extensions, HeaderName, HeaderValue, Method, header, request::Parts, uri::PathAndQuery};
+use http::{
+    Extensions, HeaderName, HeaderValue, Method, header, request::Parts, uri::PathAndQuery,
+};
 use http_body::Body;
 use std::{future::poll_fn, pin::Pin, sync::Arc, time::Duration};
 
@@ -77,7 +82,11 @@ pub(in crate::request) struct CallContext<'a> {
 
 impl<'a> CallContext<'a> {
     fn of(context: &'a RequestContext) -> Self {
-        Self { apis: &[], upload: context.attempts.upload.as_ref(), request_id: context.request_id() }
+        Self {
+            apis: &[],
+            upload: context.attempts.upload.as_ref(),
+            request_id: context.request_id(),
+        }
     }
 }
 
@@ -93,13 +102,26 @@ pub(in crate::request) async fn begin(
     parts: &mut Parts,
     context: &RequestContext,
 ) -> Result<(), Rejection> {
-    let PreparedAction::Forward(forward) = action else { return Ok(()) };
-    let context = CallContext { apis: &context.snapshot.gateway.apis, ..CallContext::of(context) };
+    let PreparedAction::Forward(forward) = action else {
+        return Ok(());
+    };
+    let context = CallContext {
+        apis: &context.snapshot.gateway.apis,
+        ..CallContext::of(context)
+    };
     if !transcoding::is_grpc_content(&forward.request.headers) {
         forward.restore_call_headers();
     }
-    let begun = begin_request(&forward.to, &mut forward.request, context, &mut parts.extensions).await;
-    forward.call = begun.inspect_err(|_| forward.return_headers(parts))?.map(Box::new);
+    let begun = begin_request(
+        &forward.to,
+        &mut forward.request,
+        context,
+        &mut parts.extensions,
+    )
+    .await;
+    forward.call = begun
+        .inspect_err(|_| forward.return_headers(parts))?
+        .map(Box::new);
     Ok(())
 }
 
@@ -111,15 +133,29 @@ pub(in crate::request) async fn begin_request(
     context: CallContext<'_>,
     notes: &mut Extensions,
 ) -> Result<Option<PendingCall>, Rejection> {
-    let Some(methods) = &to.service().methods else { return Ok(None) };
-    let mut call = CallRequest { methods, service: to.service(), live: to.route, request, context };
+    let Some(methods) = &to.service().methods else {
+        return Ok(None);
+    };
+    let mut call = CallRequest {
+        methods,
+        service: to.service(),
+        live: to.route,
+        request,
+        context,
+    };
     let transcoder = call.methods.transcoder();
     let request = &*call.request;
-    let by_name = || transcoder.as_ref().and_then(|transcoder| transcoder.method(request.path.path()));
+    let by_name = || {
+        transcoder
+            .as_ref()
+            .and_then(|transcoder| transcoder.method(request.path.path()))
+    };
     if transcoding::is_grpc_content(&request.headers) {
         let form = WebForm::of(&request.headers);
         let method = by_name();
-        if let Some(method) = method.filter(|method| form != Some(WebForm::Text) && method.takes_stream()) {
+        if let Some(method) =
+            method.filter(|method| form != Some(WebForm::Text) && method.takes_stream())
+        {
             call.bound_each_message(method.message_max());
         }
         return match form {
@@ -127,7 +163,11 @@ pub(in crate::request) async fn begin_request(
             None => Ok(None),
         };
     }
-    if let Some(form) = ConnectForm::of(&request.method, &request.headers, request.path.query().unwrap_or_default()) {
+    if let Some(form) = ConnectForm::of(
+        &request.method,
+        &request.headers,
+        request.path.query().unwrap_or_default(),
+    ) {
         let method = by_name();
         if method.is_some() || matches!(call.methods, GrpcMethods::Unknown) {
             notes.insert(form);
@@ -135,28 +175,45 @@ pub(in crate::request) async fn begin_request(
         }
     }
     if matches!(call.methods, GrpcMethods::Unknown) {
-        return Err(CallRefusal::Content("this service takes gRPC, gRPC-Web and binary Connect calls only".to_string()).into());
+        return Err(CallRefusal::Content(
+            "this service takes gRPC, gRPC-Web and binary Connect calls only".to_string(),
+        )
+        .into());
     }
-    call.begin_json(&*transcoder.ok_or(Rejection::NoMethods)?).await.map(Some)
+    call.begin_json(&*transcoder.ok_or(Rejection::NoMethods)?)
+        .await
+        .map(Some)
 }
 
 impl CallRequest<'_> {
     async fn begin_json(mut self, transcoder: &Transcoder) -> Result<PendingCall, Rejection> {
-        let call = transcoder.find(&self.request.method, &self.request.path).inspect_err(|why| {
-            // The service may have got new methods.
-            if let (CallRefusal::Path, Some(methods)) = (why, self.methods.reflected()) {
-                methods.ask_again();
-            }
-        })?;
+        let call = transcoder
+            .find(&self.request.method, &self.request.path)
+            .inspect_err(|why| {
+                // The service may have got new methods.
+                if let (CallRefusal::Path, Some(methods)) = (why, self.methods.reflected()) {
+                    methods.ask_again();
+                }
+            })?;
         let target = self.request.path.clone();
         let headers = &self.request.headers;
         let query = target.query().unwrap_or_default();
         let content_type = headers.get(header::CONTENT_TYPE).cloned();
-        let call = if query.is_empty() { call } else { call.with_route_parameters(self.version_parameters()) };
+        let call = if query.is_empty() {
+            call
+        } else {
+            call.with_route_parameters(self.version_parameters())
+        };
         let stream = call.stream_form(headers);
         let is_head = self.request.method == Method::HEAD;
-        if headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
-            return Err(CallRefusal::Content("the body has a Content-Encoding; send it without one".to_string()).into());
+        if headers
+            .get(header::CONTENT_ENCODING)
+            .is_some_and(|coding| coding != "identity")
+        {
+            return Err(CallRefusal::Content(
+                "the body has a Content-Encoding; send it without one".to_string(),
+            )
+            .into());
         }
         if call.takes_stream() && !matches!(self.request.body, AttemptBody::Empty) {
             self.translate(call.request_stream(query, content_type.as_ref())?, true);
@@ -165,14 +222,32 @@ impl CallRequest<'_> {
             self.send_whole(call.encode(&body, query, content_type.as_ref())?);
         }
         self.write_head(call.path().clone(), None);
-        Ok(PendingCall::Json(JsonCall { call, stream, is_head }))
+        Ok(PendingCall::Json(JsonCall {
+            call,
+            stream,
+            is_head,
+        }))
     }
 
     /// Translates a Connect request into a gRPC call. `method` is `None` where the service has no definitions.
-    async fn begin_connect(mut self, form: ConnectForm, method: Option<GrpcCall>) -> Result<PendingCall, Rejection> {
-        let message_max = self.service.service.grpc.as_deref().map_or(0, transcoding::message_max);
+    async fn begin_connect(
+        mut self,
+        form: ConnectForm,
+        method: Option<GrpcCall>,
+    ) -> Result<PendingCall, Rejection> {
+        let message_max = self
+            .service
+            .service
+            .grpc
+            .as_deref()
+            .map_or(0, transcoding::message_max);
         let takes_stream = method.as_ref().is_some_and(GrpcCall::takes_stream);
-        let call = ConnectCall::new(form, (&self.request.method, &self.request.headers), method, message_max)?;
+        let call = ConnectCall::new(
+            form,
+            (&self.request.method, &self.request.headers),
+            method,
+            message_max,
+        )?;
         let timeout = transcoding::connect_timeout(&self.request.headers)?;
         if form.is_stream {
             self.translate(call.request_stream(&self.request.headers)?, takes_stream);
@@ -182,8 +257,11 @@ impl CallRequest<'_> {
             let body = self.read(message_max, CallRefusal::TooLarge).await?;
             self.send_whole(call.encode_body(body, &self.request.headers)?);
         }
-        remove_all(&mut self.request.headers, |name| name.as_str().starts_with("connect-"));
-        let path = PathAndQuery::try_from(self.request.path.path()).map_err(|_| CallRefusal::Path)?;
+        remove_all(&mut self.request.headers, |name| {
+            name.as_str().starts_with("connect-")
+        });
+        let path =
+            PathAndQuery::try_from(self.request.path.path()).map_err(|_| CallRefusal::Path)?;
         self.write_head(path, timeout);
         Ok(PendingCall::Connect(call))
     }
@@ -199,16 +277,34 @@ impl CallRequest<'_> {
         for name in [header::ACCEPT, header::ACCEPT_ENCODING] {
             headers.remove(name);
         }
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         Ok(PendingCall::Web(form))
     }
 
     /// The parameters in which callers name the version of the route's API.
     fn version_parameters(&self) -> Vec<Arc<str>> {
-        let Some((name, _)) = self.live.version.as_deref() else { return Vec::new() };
-        let sources = self.context.apis.iter().filter(|api| api.name == *name).flat_map(|api| &api.sources);
-        sources.filter_map(|source| if let VersionSource::Query(name) = source { Some(name.clone()) } else { None }).collect()
+        let Some((name, _)) = self.live.version.as_deref() else {
+            return Vec::new();
+        };
+        let sources = self
+            .context
+            .apis
+            .iter()
+            .filter(|api| api.name == *name)
+            .flat_map(|api| &api.sources);
+        sources
+            .filter_map(|source| {
+                if let VersionSource::Query(name) = source {
+                    Some(name.clone())
+                } else {
+                    None
+                }
+            })
+            .collect()
     }
 
     /// Limits each message of an untranslated client stream to `message_max`, in place of the default `max_body`.
@@ -220,7 +316,9 @@ impl CallRequest<'_> {
 
     /// Makes the upload translate and forward each message of the body as soon as it has come.
     fn translate(&mut self, messages: RequestStream, is_client_stream: bool) {
-        let Some(mut upload) = self.request.take_body().into_unread() else { return };
+        let Some(mut upload) = self.request.take_body().into_unread() else {
+            return;
+        };
         if is_client_stream && !self.live.route.is_max_body_written {
             upload.remove_size_limit();
         }
@@ -233,7 +331,11 @@ impl CallRequest<'_> {
         let mut body = self.request.take_body();
         let mut whole = BytesMut::new();
         while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
-            let rejection = || self.context.upload.and_then(|upload| Rejection::of_upload(upload));
+            let rejection = || {
+                self.context
+                    .upload
+                    .and_then(|upload| Rejection::of_upload(upload))
+            };
             let frame = frame.map_err(|_| rejection().unwrap_or(Rejection::CallerGone))?;
             let data = frame.data_ref().map_or(&[][..], |data| data);
             if whole.len() + data.len() > max {
@@ -253,13 +355,28 @@ impl CallRequest<'_> {
     fn write_head(self, path: PathAndQuery, timeout: Option<Duration>) {
         let request = self.request;
         // A call has no method of HTTP by which it could be told whether it may be repeated.
-        request.is_idempotent = matches!(request.method, Method::GET | Method::HEAD | Method::PUT | Method::DELETE);
-        (request.method, request.path, request.raw_path, request.query) = (Method::POST, path, None, None);
+        request.is_idempotent = matches!(
+            request.method,
+            Method::GET | Method::HEAD | Method::PUT | Method::DELETE
+        );
+        (
+            request.method,
+            request.path,
+            request.raw_path,
+            request.query,
+        ) = (Method::POST, path, None, None);
         let headers = &mut request.headers;
         remove_all(headers, |name| {
-            is_about_encoding(name) || matches!(name.as_str(), "content-encoding" | "accept" | "accept-encoding" | "range")
+            is_about_encoding(name)
+                || matches!(
+                    name.as_str(),
+                    "content-encoding" | "accept" | "accept-encoding" | "range"
+                )
         });
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
         // Counted from the beginning of the request, as `forward` reads it.
         let total = self.live.route.deadlines_at(&self.service.service).total;
@@ -273,30 +390,73 @@ impl CallRequest<'_> {
 
 /// Whether a request is exempt from the route's `max_body`. It is if the route uses the default limit and the request calls a
 /// client-streaming gRPC method.
-pub(in crate::request) fn is_exempt_from_max_body(route: &Route, service: &LiveService, parts: &Parts, path: &PathAndQuery) -> bool {
+pub(in crate::request) fn is_exempt_from_max_body(
+    route: &Route,
+    service: &LiveService,
+    parts: &Parts,
+    path: &PathAndQuery,
+) -> bool {
     if route.is_max_body_written {
         return false;
     }
-    let Some(transcoder) = service.methods.as_ref().and_then(GrpcMethods::transcoder) else { return false };
-    let by_rule = || if transcoding::is_grpc_content(&parts.headers) { None } else { transcoder.find(&parts.method, path).ok() };
-    transcoder.method(path.path()).or_else(by_rule).is_some_and(|call| call.takes_stream())
+    let Some(transcoder) = service.methods.as_ref().and_then(GrpcMethods::transcoder) else {
+        return false;
+    };
+    let by_rule = || {
+        if transcoding::is_grpc_content(&parts.headers) {
+            None
+        } else {
+            transcoder.find(&parts.method, path).ok()
+        }
+    };
+    transcoder
+        .method(path.path())
+        .or_else(by_rule)
+        .is_some_and(|call| call.takes_stream())
 }
 
 /// Returns the kind of Connect protocol call, which decides the format of an error response. `None` if the caller does not use Connect.
-pub(in crate::request) fn connect_form(parts: &Parts, live: Option<&LiveRoute>) -> Option<ConnectForm> {
+pub(in crate::request) fn connect_form(
+    parts: &Parts,
+    live: Option<&LiveRoute>,
+) -> Option<ConnectForm> {
     // A binary call need not say that it is one. Names of methods begin with a capital letter.
     let looks_like_call = || {
-        let is_method = parts.uri.path().rsplit('/').next().is_some_and(|name| name.starts_with(|first: char| first.is_ascii_uppercase()));
-        is_method && live.is_some_and(|live| live.route.services().iter().any(|service| service.grpc.is_some()))
+        let is_method = parts
+            .uri
+            .path()
+            .rsplit('/')
+            .next()
+            .is_some_and(|name| name.starts_with(|first: char| first.is_ascii_uppercase()));
+        is_method
+            && live.is_some_and(|live| {
+                live.route
+                    .services()
+                    .iter()
+                    .any(|service| service.grpc.is_some())
+            })
     };
-    let shown = || ConnectForm::of(&parts.method, &parts.headers, parts.uri.query().unwrap_or_default());
-    parts.extensions.get().copied().or_else(|| shown().filter(|form| form.is_declared || looks_like_call()))
+    let shown = || {
+        ConnectForm::of(
+            &parts.method,
+            &parts.headers,
+            parts.uri.query().unwrap_or_default(),
+        )
+    };
+    parts
+        .extensions
+        .get()
+        .copied()
+        .or_else(|| shown().filter(|form| form.is_declared || looks_like_call()))
 }
 
 /// Whether a header describes the length or compression of gRPC messages, and so no longer applies once they are translated, in either
 /// direction.
 fn is_about_encoding(name: &HeaderName) -> bool {
-    matches!(name.as_str(), "content-length" | "grpc-encoding" | "grpc-accept-encoding")
+    matches!(
+        name.as_str(),
+        "content-length" | "grpc-encoding" | "grpc-accept-encoding"
+    )
 }
 
 /// Formats a duration as a `grpc-timeout` value, with at most eight digits.
@@ -324,7 +484,9 @@ impl From<BadAnswer> for Rejection {
 impl From<ResponseError> for Rejection {
     fn from(error: ResponseError) -> Self {
         match error {
-            ResponseError::Broken(_) | ResponseError::CallerStalled | ResponseError::SignedOut => Self::BadGateway,
+            ResponseError::Broken(_) | ResponseError::CallerStalled | ResponseError::SignedOut => {
+                Self::BadGateway
+            }
             ResponseError::Idle => Self::FirstByteTimeout,
             ResponseError::Deadline => Self::DeadlinePassed,
         }

@@ -13,7 +13,9 @@ mod session;
 pub(in crate::request) use cookies::LoginCookies;
 pub(in crate::request) use pages::respond;
 pub(in crate::request) use refusal_page::RefusalPage;
-pub(in crate::request) use session::{Logout, ShownSession, from_cookie, logout_of, removal_of_cookie, renew};
+pub(in crate::request) use session::{
+    Logout, ShownSession, from_cookie, logout_of, removal_of_cookie, renew,
+};
 
 use crate::{
     live::snapshot::{LiveLogins, LiveRoute, UsedLogin},
@@ -70,28 +72,54 @@ struct Site {
 impl Site {
     fn of(checked: &CheckedRequest<'_>) -> Self {
         let is_https = checked.origin.scheme == Scheme::Https;
-        let named =
-            checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default();
-        Self { is_https, authority: named.strip_suffix(if is_https { ":443" } else { ":80" }).unwrap_or(named).to_ascii_lowercase() }
+        let named = checked
+            .origin
+            .host
+            .as_ref()
+            .or(checked.head.authority.as_ref())
+            .and_then(|host| host.to_str().ok())
+            .unwrap_or_default();
+        Self {
+            is_https,
+            authority: named
+                .strip_suffix(if is_https { ":443" } else { ":80" })
+                .unwrap_or(named)
+                .to_ascii_lowercase(),
+        }
     }
 
     /// Returns the host without the port, which cookies do not know.
     fn host(&self) -> &str {
-        self.authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(&self.authority, |(host, _)| host)
+        self.authority
+            .rsplit_once(':')
+            .filter(|(_, port)| !port.ends_with(']'))
+            .map_or(&self.authority, |(host, _)| host)
     }
 
     /// Returns the absolute URL for `path`. The path begins with a slash, so the URL is always on this host.
     fn address(&self, path: &str) -> String {
-        format!("{}://{}{path}", if self.is_https { "https" } else { "http" }, self.authority)
+        format!(
+            "{}://{}{path}",
+            if self.is_https { "https" } else { "http" },
+            self.authority
+        )
     }
 }
 
 impl LoginVisit {
-    fn new(page: LoginPath, logins: Vec<Arc<UsedLogin>>, checked: &CheckedRequest<'_>, parts: &Parts) -> Box<Self> {
+    fn new(
+        page: LoginPath,
+        logins: Vec<Arc<UsedLogin>>,
+        checked: &CheckedRequest<'_>,
+        parts: &Parts,
+    ) -> Box<Self> {
         let said = |name: &str| parts.headers.get(name).map(|value| value.as_bytes());
         let is_intended = match parts.method {
             Method::POST => is_of_trusted_page(parts, checked, None),
-            Method::GET => matches!(said("sec-fetch-site"), Some(b"same-origin" | b"none")) && said("sec-purpose").is_none(),
+            Method::GET => {
+                matches!(said("sec-fetch-site"), Some(b"same-origin" | b"none"))
+                    && said("sec-purpose").is_none()
+            }
             _ => false,
         };
         Box::new(Self {
@@ -121,7 +149,11 @@ impl LoginVisit {
 /// configuration, which a rollback would make valid again. The session cookies of another gateway behind this one are passed on.
 #[inline(never)]
 pub(in crate::request) fn remove_former_sessions(parts: &mut Parts, hooks: &impl AdmitHooks) {
-    if LoginCookies::has_session(&parts.headers, |sealed| hooks.keys().is_some_and(|keys| SessionSeal::is_of(keys, sealed))) {
+    if LoginCookies::has_session(&parts.headers, |sealed| {
+        hooks
+            .keys()
+            .is_some_and(|keys| SessionSeal::is_of(keys, sealed))
+    }) {
         LoginCookies::take(&mut parts.headers);
     }
 }
@@ -144,16 +176,35 @@ pub(in crate::request) fn begin<'a>(
         Some((directory, "backchannel")) => (directory, LoginPath::Backchannel),
         _ => return Ok(()),
     };
-    let of_path = logins.all().filter(|used| *used.login.policy.path == *directory);
-    let mut found: Vec<_> = of_path.filter_map(|used| Some((serves(used, &checked.path.text, checked, parts, arrival)?, used))).collect();
+    let of_path = logins
+        .all()
+        .filter(|used| *used.login.policy.path == *directory);
+    let mut found: Vec<_> = of_path
+        .filter_map(|used| {
+            Some((
+                serves(used, &checked.path.text, checked, parts, arrival)?,
+                used,
+            ))
+        })
+        .collect();
     if found.is_empty() {
         return Ok(());
     }
     found.sort_by_key(|(closeness, _)| std::cmp::Reverse(*closeness));
-    let visit = LoginVisit::new(page, found.into_iter().map(|(_, used)| used.clone()).collect(), checked, parts);
+    let visit = LoginVisit::new(
+        page,
+        found.into_iter().map(|(_, used)| used.clone()).collect(),
+        checked,
+        parts,
+    );
     // A session passes a ban on its address here, as it does on routes. The last page of a logout has none any more.
     let now = unix_seconds(hooks.wall_time());
-    if page != LoginPath::Done && visit.logins.iter().all(|used| visit.session_id(used, now).is_none()) {
+    if page != LoginPath::Done
+        && visit
+            .logins
+            .iter()
+            .all(|used| visit.session_id(used, now).is_none())
+    {
         bans::check(checked, None, hooks)?;
     }
     Err(EarlyAnswer::Login(visit))
@@ -168,32 +219,70 @@ pub(in crate::request) fn refuse<'a>(
     parts: &Parts,
     arrival: &Arrival<'_, '_>,
 ) -> EarlyAnswer<'a> {
-    let Some((index, _)) = why.ended_session() else { return why.into() };
-    let name = live.providers.iter().find(|provider| provider.index == index).map(|live| live.provider.name.as_str());
+    let Some((index, _)) = why.ended_session() else {
+        return why.into();
+    };
+    let name = live
+        .providers
+        .iter()
+        .find(|provider| provider.index == index)
+        .map(|live| live.provider.name.as_str());
     let used = name.and_then(|name| arrival.snapshot.logins.as_ref()?.named(name));
     let Some(used) = used else { return why.into() };
     if parts.method != Method::GET || !is_navigation(parts) {
         return why.into();
     }
     let mut visit = LoginVisit::new(LoginPath::Start, vec![used.clone()], checked, parts);
-    visit.target = format!("{}{}{}", checked.path.text, if checked.query.is_empty() { "" } else { "?" }, checked.query);
-    visit.has_callback = serves(used, &format!("{}/callback", used.login.policy.path), checked, parts, arrival).is_some();
+    visit.target = format!(
+        "{}{}{}",
+        checked.path.text,
+        if checked.query.is_empty() { "" } else { "?" },
+        checked.query
+    );
+    visit.has_callback = serves(
+        used,
+        &format!("{}/callback", used.login.policy.path),
+        checked,
+        parts,
+        arrival,
+    )
+    .is_some();
     visit.document = live.route.place.document().map(String::from);
     visit.refusal = Some(why);
     EarlyAnswer::Login(visit)
 }
 
-fn serves(used: &UsedLogin, path: &str, checked: &CheckedRequest<'_>, parts: &Parts, arrival: &Arrival<'_, '_>) -> Option<(u8, usize)> {
+fn serves(
+    used: &UsedLogin,
+    path: &str,
+    checked: &CheckedRequest<'_>,
+    parts: &Parts,
+    arrival: &Arrival<'_, '_>,
+) -> Option<(u8, usize)> {
     let table = arrival.snapshot.routing_table();
     used.serves(
-        &RoutingRequest { path, ..checked.routing_request(table, arrival.connection.listener, &parts.method, &parts.headers) },
+        &RoutingRequest {
+            path,
+            ..checked.routing_request(
+                table,
+                arrival.connection.listener,
+                &parts.method,
+                &parts.headers,
+            )
+        },
         table,
     )
 }
 
 /// Whether the request is a browser's navigation to a page. Browsers send `Sec-Fetch-Mode` only to hosts with TLS and to loopback.
 fn is_navigation(parts: &Parts) -> bool {
-    let accepts_pages = || parts.headers.get_all(header::ACCEPT).iter().any(|it| it.to_str().is_ok_and(|it| it.contains("text/html")));
+    let accepts_pages = || {
+        parts
+            .headers
+            .get_all(header::ACCEPT)
+            .iter()
+            .any(|it| it.to_str().is_ok_and(|it| it.contains("text/html")))
+    };
     match parts.headers.get("sec-fetch-mode") {
         Some(mode) => mode == "navigate",
         None => accepts_pages() && !parts.headers.contains_key("x-requested-with"),

@@ -4,7 +4,10 @@ use super::{bodies, cache};
 use crate::{
     bodies::{content_head, model_list, tool_list},
     live::snapshot::LiveRoute,
-    request::{AdmittedRequest, CheckedRequest, Rejection, RequestContext, ResponseBody, finish::whole_response},
+    request::{
+        AdmittedRequest, CheckedRequest, Rejection, RequestContext, ResponseBody,
+        finish::whole_response,
+    },
 };
 use config::{BodyOperations, DirectResponse, OTHER_OPERATIONS};
 use http::{HeaderValue, Method, Response, header, request::Parts};
@@ -19,31 +22,52 @@ pub(in crate::request) struct ShownOperations {
 
 impl ShownOperations {
     pub(in crate::request) fn has(&self, name: &str) -> bool {
-        self.operations.position(Some(name)).is_some_and(|position| self.are_shown[position])
+        self.operations
+            .position(Some(name))
+            .is_some_and(|position| self.are_shown[position])
     }
 }
 
-pub(in crate::request) fn is_for_models(field: &str, method: &Method, checked: &CheckedRequest<'_>) -> bool {
-    field == "model" && method == Method::GET && checked.path.match_text().trim_end_matches('/').ends_with("/models")
+pub(in crate::request) fn is_for_models(
+    field: &str,
+    method: &Method,
+    checked: &CheckedRequest<'_>,
+) -> bool {
+    field == "model"
+        && method == Method::GET
+        && checked
+            .path
+            .match_text()
+            .trim_end_matches('/')
+            .ends_with("/models")
 }
 
 /// Returns an empty list of models if no service is asked for its list, because the caller may use only those that the route names.
 #[cold]
-pub(in crate::request) fn own_answer(live: &LiveRoute, parts: &Parts) -> Option<&'static DirectResponse> {
+pub(in crate::request) fn own_answer(
+    live: &LiveRoute,
+    parts: &Parts,
+) -> Option<&'static DirectResponse> {
     static EMPTY: LazyLock<DirectResponse> = LazyLock::new(|| DirectResponse {
         status: 200,
         template: None,
         body: model_list::EMPTY.into(),
         content_type: HeaderValue::from_static("application/json"),
     });
-    (live.has_body_operations && !live.is_mcp && parts.extensions.get::<ShownOperations>().is_some()).then(|| &*EMPTY)
+    (live.has_body_operations
+        && !live.is_mcp
+        && parts.extensions.get::<ShownOperations>().is_some())
+    .then(|| &*EMPTY)
 }
 
 /// Asks for a list in a form that can be read.
 #[cold]
 pub(in crate::request) fn ask(parts: &mut Parts) {
     if parts.extensions.get::<ShownOperations>().is_some() {
-        parts.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        parts.headers.insert(
+            header::ACCEPT_ENCODING,
+            HeaderValue::from_static("identity"),
+        );
         parts.headers.remove(header::RANGE);
     }
 }
@@ -54,28 +78,48 @@ pub(in crate::request) async fn finish(
     parts: &mut Parts,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
-    let (Some(shown), 200) = (parts.extensions.remove::<ShownOperations>(), response.status().as_u16()) else { return Ok(()) };
+    let (Some(shown), 200) = (
+        parts.extensions.remove::<ShownOperations>(),
+        response.status().as_u16(),
+    ) else {
+        return Ok(());
+    };
     let live = admitted.live_route;
-    let is_stream = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
-    let whole = whole_response::read(response, live.route.response.body_max(), context).await?.bytes;
+    let is_stream = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"));
+    let whole = whole_response::read(response, live.route.response.body_max(), context)
+        .await?
+        .bytes;
     response.extensions_mut().remove::<cache::StoredBodyId>();
     let listed = if live.is_mcp {
-        bodies::run_apart(move || tools(&whole, is_stream, &shown), context).await.ok_or(Rejection::ResponseBody)?
+        bodies::run_apart(move || tools(&whole, is_stream, &shown), context)
+            .await
+            .ok_or(Rejection::ResponseBody)?
     } else {
         // The service may have something else at that path.
-        let Some(listed) = bodies::run_apart(move || models(&whole, &shown), context).await else { return Ok(()) };
+        let Some(listed) = bodies::run_apart(move || models(&whole, &shown), context).await else {
+            return Ok(());
+        };
         listed
     };
     let headers = response.headers_mut();
     content_head::describe(headers, Some(listed.len()), None);
     headers.remove(header::ETAG);
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("private, no-store"));
+    headers.insert(
+        header::CACHE_CONTROL,
+        HeaderValue::from_static("private, no-store"),
+    );
     *response.body_mut() = ResponseBody::whole(listed.into());
     Ok(())
 }
 
 fn models(body: &[u8], shown: &ShownOperations) -> Option<String> {
-    let own = shown.operations.names().filter(|name| *name != OTHER_OPERATIONS);
+    let own = shown
+        .operations
+        .names()
+        .filter(|name| *name != OTHER_OPERATIONS);
     model_list::filtered(str::from_utf8(body).ok()?, own, |model| shown.has(model))
 }
 
@@ -87,13 +131,31 @@ fn tools(body: &[u8], is_stream: bool, shown: &ShownOperations) -> Option<String
         return filtered(text);
     }
     let mut events = String::new();
-    for event in text.replace("\r\n", "\n").split("\n\n").filter(|event| !event.is_empty()) {
-        let (data, others): (Vec<_>, Vec<_>) = event.lines().partition(|line| line.starts_with("data:"));
-        let json = data.iter().map(|line| &line["data:".len()..]).collect::<Vec<_>>().join("\n");
+    for event in text
+        .replace("\r\n", "\n")
+        .split("\n\n")
+        .filter(|event| !event.is_empty())
+    {
+        let (data, others): (Vec<_>, Vec<_>) =
+            event.lines().partition(|line| line.starts_with("data:"));
+        let json = data
+            .iter()
+            .map(|line| &line["data:".len()..])
+            .collect::<Vec<_>>()
+            .join("\n");
         // Pings, and the first event of a stream that can be resumed, have no message.
         let is_message = json.trim_start().starts_with(['{', '[']);
-        let data = if is_message { format!("data:{}", filtered(&json)?.replace('\n', "\ndata:")) } else { data.join("\n") };
-        events.extend(others.into_iter().chain((!data.is_empty()).then_some(&*data)).flat_map(|line| [line, "\n"]));
+        let data = if is_message {
+            format!("data:{}", filtered(&json)?.replace('\n', "\ndata:"))
+        } else {
+            data.join("\n")
+        };
+        events.extend(
+            others
+                .into_iter()
+                .chain((!data.is_empty()).then_some(&*data))
+                .flat_map(|line| [line, "\n"]),
+        );
         events.push('\n');
     }
     Some(events)

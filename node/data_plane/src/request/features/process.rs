@@ -18,8 +18,8 @@ use crate::{
     live::{auth::RefusedResponse, snapshot::LiveProcessor},
     protocol::{head_checks, incoming_body::IncomingBody},
     request::{
-        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, admit::identify::remove_credentials, as_sent::Replaced,
-        finish::whole_response::Awaited,
+        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody,
+        admit::identify::remove_credentials, as_sent::Replaced, finish::whole_response::Awaited,
     },
     telemetry::rule_notes::ProcessorResult,
 };
@@ -44,7 +44,9 @@ impl OpenStreams {
     /// Whether any external processor wants the response body. Processors in shadow mode are ignored, so that they do not affect the
     /// request to the endpoint.
     pub(in crate::request) fn want_body(&self) -> bool {
-        self.0.iter().any(|stream| stream.wants_response_body() && !stream.processor().config.is_shadow())
+        self.0
+            .iter()
+            .any(|stream| stream.wants_response_body() && !stream.processor().config.is_shadow())
     }
 }
 
@@ -77,16 +79,32 @@ pub(in crate::request) async fn request(
     let mut streams = Vec::new();
     let mut replaced = Replaced::default();
     for name in admitted.live_route.route.processors() {
-        let processor = context.snapshot.processor(name).cloned().ok_or(Rejection::ProcessorFailed)?;
-        let asked = Asked { admitted, shown: &mut shown, body, replaced: &mut replaced };
+        let processor = context
+            .snapshot
+            .processor(name)
+            .cloned()
+            .ok_or(Rejection::ProcessorFailed)?;
+        let asked = Asked {
+            admitted,
+            shown: &mut shown,
+            body,
+            replaced: &mut replaced,
+        };
         let waits = match processor.config.protocol {
-            ProcessorProtocol::Http => by_http::ask(&processor, asked, context).await.map(|()| None),
+            ProcessorProtocol::Http => by_http::ask(&processor, asked, context)
+                .await
+                .map(|()| None),
             ProcessorProtocol::ExtProc => Stream::show_request(&processor, asked, context).await,
         };
         let remark = shown.take_remark();
         match waits {
             Ok(Some(stream)) => streams.push(stream.with_remark(remark)),
-            ended => conclude(&processor, ended.map(|_| remark), Rejection::ProcessorFailed, context)?,
+            ended => conclude(
+                &processor,
+                ended.map(|_| remark),
+                Rejection::ProcessorFailed,
+                context,
+            )?,
         }
     }
     if matches!(body, IncomingBody::Whole(_)) {
@@ -96,7 +114,9 @@ pub(in crate::request) async fn request(
     if !streams.is_empty() {
         awaited.get_or_insert_default().streams = OpenStreams(streams);
     }
-    replaced.query = shown.has_new_target().then(|| admitted.checked.query.to_string());
+    replaced.query = shown
+        .has_new_target()
+        .then(|| admitted.checked.query.to_string());
     if replaced.query.is_some() || replaced.body.is_some() {
         parts.extensions.insert(replaced);
     }
@@ -132,34 +152,77 @@ fn conclude(
             let details = ImmediateStatus::of(&response).and_then(|status| status.details.clone());
             match config.is_shadow() {
                 true => (ProcessorResult::ShadowRefused, details, None),
-                false => (ProcessorResult::Refused, details, Some(Rejection::Processor(response))),
+                false => (
+                    ProcessorResult::Refused,
+                    details,
+                    Some(Rejection::Processor(response)),
+                ),
             }
         }
         Err(Stop::Failed(why)) => {
             let refuses = config.failure == ProcessorFailure::Refuse && !config.is_shadow();
-            (ProcessorResult::Failed, Some(why.to_string()), refuses.then_some(on_failure))
+            (
+                ProcessorResult::Failed,
+                Some(why.to_string()),
+                refuses.then_some(on_failure),
+            )
         }
-        Err(Stop::Unread(why)) => (ProcessorResult::Unread, Some(why.title().to_string()), Some(why)),
+        Err(Stop::Unread(why)) => (
+            ProcessorResult::Unread,
+            Some(why.title().to_string()),
+            Some(why),
+        ),
     };
     processor.count(result);
-    context.end_call(&config.name, result.as_str(), result == ProcessorResult::Failed);
-    context.report.rules.get_or_insert_default().add_processor(&config.name, result, error);
+    context.end_call(
+        &config.name,
+        result.as_str(),
+        result == ProcessorResult::Failed,
+    );
+    context
+        .report
+        .rules
+        .get_or_insert_default()
+        .add_processor(&config.name, result, error);
     rejection.map_or(Ok(()), Err)
 }
 
-fn shown_request(admitted: &AdmittedRequest<'_>, parts: &Parts, context: &RequestContext) -> ShownRequest {
+fn shown_request(
+    admitted: &AdmittedRequest<'_>,
+    parts: &Parts,
+    context: &RequestContext,
+) -> ShownRequest {
     let checked = &admitted.checked;
     let mut headers = parts.headers.clone();
     head_checks::strip_request(&mut headers, &checked.head);
-    remove_credentials(&mut headers, admitted.live_route, context.accepted_by, &context.connection.environment.keys);
+    remove_credentials(
+        &mut headers,
+        admitted.live_route,
+        context.accepted_by,
+        &context.connection.environment.keys,
+    );
     headers.remove(header::EXPECT);
-    headers.extend(checked.head.authority.clone().map(|host| (header::HOST, host)));
-    for (name, value) in admitted.identity.iter().flat_map(|identity| identity.header_fields()) {
+    headers.extend(
+        checked
+            .head
+            .authority
+            .clone()
+            .map(|host| (header::HOST, host)),
+    );
+    for (name, value) in admitted
+        .identity
+        .iter()
+        .flat_map(|identity| identity.header_fields())
+    {
         headers.insert(name, value.clone());
     }
     context.added_headers(checked).insert_into(&mut headers);
     let separator = if checked.query.is_empty() { "" } else { "?" };
-    ShownRequest::new(parts.method.clone(), format!("{}{separator}{}", checked.path.text, checked.query), headers)
+    ShownRequest::new(
+        parts.method.clone(),
+        format!("{}{separator}{}", checked.path.text, checked.query),
+        headers,
+    )
 }
 
 impl Asked<'_, '_> {
@@ -179,10 +242,17 @@ impl Asked<'_, '_> {
             return Ok(None);
         }
         let live = self.admitted.live_route;
-        let longest = self.body.size_hint().exact().or(live.route.max_body.map(|size| size.0));
+        let longest = self
+            .body
+            .size_hint()
+            .exact()
+            .or(live.route.max_body.map(|size| size.0));
         if processor.config.is_shadow() && longest.is_none_or(|length| length > WHOLE_BODY_MAX) {
             return Err(Stop::Failed(ProcessorError::RequestNotShown));
         }
-        bodies::read_in_place(self.body, live, context).await.map(Some).map_err(Stop::Unread)
+        bodies::read_in_place(self.body, live, context)
+            .await
+            .map(Some)
+            .map_err(Stop::Unread)
     }
 }

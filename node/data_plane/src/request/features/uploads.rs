@@ -11,7 +11,9 @@ use crate::{
     bodies::fault::BodyFault,
     outbound::request_body::UploadBody,
     protocol::incoming_body::IncomingBody,
-    request::{AdmittedRequest, ForwardTarget, Rejection, RequestContext, ResolvedAction, send::prepare},
+    request::{
+        AdmittedRequest, ForwardTarget, Rejection, RequestContext, ResolvedAction, send::prepare,
+    },
     telemetry::{hints::Hint, metrics::BUFFERED_UPLOADS, problems::requests::Symptom},
 };
 use body::{BegunBody, StoredBody};
@@ -27,8 +29,12 @@ const MEMORY_MAX: usize = 64 << 10;
 
 /// Whether the body of this request, if it has one, is buffered. In a call, the caller may wait for the endpoint before it sends more.
 pub fn is_buffered(route: &Route, target: &ForwardTarget<'_>, headers: &HeaderMap) -> bool {
-    let kind = headers.get(header::CONTENT_TYPE).map_or(&[][..], |kind| kind.as_bytes());
-    let is_call = kind.starts_with(b"application/grpc") || kind.starts_with(b"application/connect+") || target.to.service.methods.is_some();
+    let kind = headers
+        .get(header::CONTENT_TYPE)
+        .map_or(&[][..], |kind| kind.as_bytes());
+    let is_call = kind.starts_with(b"application/grpc")
+        || kind.starts_with(b"application/connect+")
+        || target.to.service.methods.is_some();
     route.buffers_uploads && !is_call
 }
 
@@ -38,17 +44,28 @@ pub(in crate::request) async fn buffer(
     body: &mut IncomingBody,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
-    let ResolvedAction::Forward(target) = &admitted.action else { return Ok(()) };
+    let ResolvedAction::Forward(target) = &admitted.action else {
+        return Ok(());
+    };
     let route = &admitted.live_route.route;
     if admitted.checked.head.upgrade.is_some() || !is_buffered(route, target, &parts.headers) {
         return Ok(());
     }
     if !matches!(body, IncomingBody::Whole(_)) {
         let size_max = route.max_body.map_or(u64::MAX, |size| size.0);
-        let upload = UploadBody::Once(prepare::limited_upload(std::mem::replace(body, IncomingBody::Empty), size_max, context));
-        let deadline = route.deadlines_at(&target.to.service.service).total.map(|total| context.started() + total);
+        let upload = UploadBody::Once(prepare::limited_upload(
+            std::mem::replace(body, IncomingBody::Empty),
+            size_max,
+            context,
+        ));
+        let deadline = route
+            .deadlines_at(&target.to.service.service)
+            .total
+            .map(|total| context.started() + total);
         *body = match deadline {
-            Some(at) => tokio::time::timeout_at(at.into(), receive(upload, context)).await.unwrap_or(Err(Rejection::BodyTooSlow))?,
+            Some(at) => tokio::time::timeout_at(at.into(), receive(upload, context))
+                .await
+                .unwrap_or(Err(Rejection::BodyTooSlow))?,
             None => receive(upload, context).await?,
         };
     }
@@ -61,28 +78,52 @@ pub(in crate::request) async fn buffer(
     Ok(())
 }
 
-async fn receive(mut upload: UploadBody, context: &mut RequestContext) -> Result<IncomingBody, Rejection> {
+async fn receive(
+    mut upload: UploadBody,
+    context: &mut RequestContext,
+) -> Result<IncomingBody, Rejection> {
     let declared = upload.size_hint().lower();
     // A body that is declared as too large for the disk is refused before the caller sends it.
-    let mut piece = if declared > MEMORY_MAX as u64 { Bytes::new() } else { next_piece(&mut upload, context).await? };
+    let mut piece = if declared > MEMORY_MAX as u64 {
+        Bytes::new()
+    } else {
+        next_piece(&mut upload, context).await?
+    };
     if declared <= MEMORY_MAX as u64 && piece.len() <= MEMORY_MAX {
         count("memory", context);
         return Ok(IncomingBody::Whole(piece));
     }
     let storage = context.connection.environment.bodies.uploads.clone();
-    let mut file = match UploadFile::create(storage, context.world().clone(), &context.snapshot.gateway.node, declared).await {
+    let mut file = match UploadFile::create(
+        storage,
+        context.world().clone(),
+        &context.snapshot.gateway.node,
+        declared,
+    )
+    .await
+    {
         Ok(file) => file,
         Err(error) if error.is_lasting() => {
             report("streamed", Symptom::StreamedUpload, &error, context);
-            context.report.rules.get_or_insert_default().hint =
-                Some(Hint { topic: "upload_dir", text: format!("bodies over 64 KiB are streamed in spite of `buffer_uploads`: {error}") });
-            let rest = upload.into_unread().map_or(IncomingBody::Empty, |upload| upload.into_rest());
-            return Ok(IncomingBody::Buffered(BegunBody { first: piece, rest }.boxed()));
+            context.report.rules.get_or_insert_default().hint = Some(Hint {
+                topic: "upload_dir",
+                text: format!(
+                    "bodies over 64 KiB are streamed in spite of `buffer_uploads`: {error}"
+                ),
+            });
+            let rest = upload
+                .into_unread()
+                .map_or(IncomingBody::Empty, |upload| upload.into_rest());
+            return Ok(IncomingBody::Buffered(
+                BegunBody { first: piece, rest }.boxed(),
+            ));
         }
         Err(error) => return Err(refuse(&error, context)),
     };
     loop {
-        file.append(piece).await.map_err(|error| refuse(&error, context))?;
+        file.append(piece)
+            .await
+            .map_err(|error| refuse(&error, context))?;
         piece = next_piece(&mut upload, context).await?;
         if piece.is_empty() {
             count("file", context);
@@ -93,14 +134,26 @@ async fn receive(mut upload: UploadBody, context: &mut RequestContext) -> Result
 
 /// Reads until it has more than `MEMORY_MAX` bytes, or the body has ended. Trailers are dropped.
 async fn next_piece(upload: &mut UploadBody, context: &RequestContext) -> Result<Bytes, Rejection> {
-    let status = context.attempts.upload.as_deref().ok_or(Rejection::CallerGone)?;
-    let mut memory = context.connection.environment.bodies.memory.reserve(0).ok_or(BodyFault::NoMemory)?;
+    let status = context
+        .attempts
+        .upload
+        .as_deref()
+        .ok_or(Rejection::CallerGone)?;
+    let mut memory = context
+        .connection
+        .environment
+        .bodies
+        .memory
+        .reserve(0)
+        .ok_or(BodyFault::NoMemory)?;
     let mut piece = Vec::new();
     while piece.len() <= MEMORY_MAX
         && !status.is_complete()
         && let Some(frame) = upload.frame().await
     {
-        let Ok(frame) = frame else { return Err(Rejection::of_upload(status).unwrap_or(Rejection::CallerGone)) };
+        let Ok(frame) = frame else {
+            return Err(Rejection::of_upload(status).unwrap_or(Rejection::CallerGone));
+        };
         piece.extend_from_slice(&frame.into_data().unwrap_or_default());
         if !memory.grow_to(piece.capacity(), status.bytes() as usize) {
             return Err(BodyFault::NoMemory.into());
@@ -110,7 +163,10 @@ async fn next_piece(upload: &mut UploadBody, context: &RequestContext) -> Result
 }
 
 fn refuse(error: &StorageError, context: &mut RequestContext) -> Rejection {
-    context.report.rules.get_or_insert_default().hint = Some(Hint { topic: "upload_space", text: error.to_string() });
+    context.report.rules.get_or_insert_default().hint = Some(Hint {
+        topic: "upload_space",
+        text: error.to_string(),
+    });
     if matches!(error, StorageError::TooLarge(_)) {
         count("refused", context);
         return BodyFault::BeyondSpace.into();
@@ -122,9 +178,20 @@ fn refuse(error: &StorageError, context: &mut RequestContext) -> Rejection {
 fn report(result: &str, symptom: Symptom, error: &StorageError, context: &RequestContext) {
     count(result, context);
     let tallies = &context.connection.environment.telemetry.problems.requests;
-    tallies.count(symptom, &context.snapshot.gateway.node.name, context.world().now(), || error.to_string());
+    tallies.count(
+        symptom,
+        &context.snapshot.gateway.node.name,
+        context.world().now(),
+        || error.to_string(),
+    );
 }
 
 fn count(result: &str, context: &RequestContext) {
-    context.connection.environment.telemetry.metrics.counter(&BUFFERED_UPLOADS, &[result]).add(1);
+    context
+        .connection
+        .environment
+        .telemetry
+        .metrics
+        .counter(&BUFFERED_UPLOADS, &[result])
+        .add(1);
 }

@@ -11,12 +11,17 @@ use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header};
 
 /// Builds the response for a rejected request that is not gRPC, with the configured error page if there is one. A request without a route
 /// gets the pages of `[defaults]`.
-pub(in crate::request) fn rejection_response(rejection: Rejection, context: &RequestContext) -> Response<ResponseBody> {
+pub(in crate::request) fn rejection_response(
+    rejection: Rejection,
+    context: &RequestContext,
+) -> Response<ResponseBody> {
     let pages = match &context.report.route {
         Some(live) => live.route.errors.as_ref(),
         None => context.snapshot.routing_table().default_errors(),
     };
-    let Some(pages) = pages else { return rejection.into_response(context, false) };
+    let Some(pages) = pages else {
+        return rejection.into_response(context, false);
+    };
     let code = rejection.code();
     let title = rejection.title();
     let is_foreign = matches!(rejection, Rejection::External(_) | Rejection::Processor(_));
@@ -40,18 +45,31 @@ pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &Reques
     let Some(edits) = edits else { return };
     let text = |part: &ValueTemplatePart| match part {
         ValueTemplatePart::Literal(literal) => Some(literal.to_string()),
-        ValueTemplatePart::Variable(RequestVariable::RequestId) => Some(context.request_id().as_str().to_string()),
-        ValueTemplatePart::Variable(RequestVariable::ClientIp) => Some(context.report.client_ip.to_string()),
+        ValueTemplatePart::Variable(RequestVariable::RequestId) => {
+            Some(context.request_id().as_str().to_string())
+        }
+        ValueTemplatePart::Variable(RequestVariable::ClientIp) => {
+            Some(context.report.client_ip.to_string())
+        }
         ValueTemplatePart::Variable(RequestVariable::Route) => Some(route?.id.to_string()),
         _ => None,
     };
-    let forbids_storing = |headers: &HeaderMap| directives(headers, &header::CACHE_CONTROL).any(|it| *it.name == *b"no-store");
+    let forbids_storing = |headers: &HeaderMap| {
+        directives(headers, &header::CACHE_CONTROL).any(|it| *it.name == *b"no-store")
+    };
     let is_unstorable = forbids_storing(headers);
     template_context::edit_headers(headers, edits, |value| match value {
         HeaderEditValue::Fixed(value) => Some(value.clone()),
-        HeaderEditValue::Template { template, .. } => {
-            HeaderValue::try_from(template.0.iter().map(text).collect::<Option<String>>()?.trim().as_bytes()).ok()
-        }
+        HeaderEditValue::Template { template, .. } => HeaderValue::try_from(
+            template
+                .0
+                .iter()
+                .map(text)
+                .collect::<Option<String>>()?
+                .trim()
+                .as_bytes(),
+        )
+        .ok(),
     });
     // A lifetime that is meant for the route's responses would have browsers and CDNs keep an outage.
     if is_unstorable {
@@ -65,18 +83,38 @@ pub(in crate::request) fn edit_headers(headers: &mut HeaderMap, context: &Reques
 }
 
 /// Replaces the body of an error from an endpoint or an external authorization service by the configured page, if there is one.
-pub(in crate::request) fn replace_foreign(response: &mut Response<ResponseBody>, pages: &ErrorPages, context: &RequestContext) {
+pub(in crate::request) fn replace_foreign(
+    response: &mut Response<ResponseBody>,
+    pages: &ErrorPages,
+    context: &RequestContext,
+) {
     let status = response.status();
     if let Some(page) = pages.for_endpoint(status.as_u16()) {
-        replace(response, page, "", status.canonical_reason().unwrap_or_default(), context);
+        replace(
+            response,
+            page,
+            "",
+            status.canonical_reason().unwrap_or_default(),
+            context,
+        );
     }
 }
 
-fn replace(response: &mut Response<ResponseBody>, page: &ErrorPage, code: &str, title: &str, context: &RequestContext) {
+fn replace(
+    response: &mut Response<ResponseBody>,
+    page: &ErrorPage,
+    code: &str,
+    title: &str,
+    context: &RequestContext,
+) {
     // The id may come from a proxy, and so from its caller. Escaped like this, it is text in HTML and in JSON. It is put in last, so that
     // nothing in it is replaced.
     let request_id = percent::encode(context.request_id().as_str());
-    let body = page.body.replace("{status}", response.status().as_str()).replace("{code}", code).replace("{title}", title);
+    let body = page
+        .body
+        .replace("{status}", response.status().as_str())
+        .replace("{code}", code)
+        .replace("{title}", title);
     let body = body.replace("{request_id}", &request_id);
     put_body(response, page.content_type.clone(), body.into(), context);
 }
@@ -89,18 +127,33 @@ pub(in crate::request) fn put_body(
     context: &RequestContext,
 ) {
     let headers = response.headers_mut();
-    let outdated: Vec<HeaderName> = headers.keys().filter(|name| describes_body(name)).cloned().collect();
+    let outdated: Vec<HeaderName> = headers
+        .keys()
+        .filter(|name| describes_body(name))
+        .cloned()
+        .collect();
     for name in outdated.iter() {
         headers.remove(name);
     }
     headers.insert(header::CONTENT_TYPE, content_type);
     headers.insert(header::CONTENT_LENGTH, body.len().into());
-    response.extensions_mut().remove::<crate::request::features::cache::StoredBodyId>();
-    *response.body_mut() = ResponseBody::whole(if context.method() == Method::HEAD { Bytes::new() } else { body });
+    response
+        .extensions_mut()
+        .remove::<crate::request::features::cache::StoredBodyId>();
+    *response.body_mut() = ResponseBody::whole(if context.method() == Method::HEAD {
+        Bytes::new()
+    } else {
+        body
+    });
 }
 
 fn describes_body(name: &HeaderName) -> bool {
     let of_content = name.as_str().strip_prefix("content-");
-    matches!(of_content, Some("encoding" | "language" | "location" | "disposition" | "digest" | "md5"))
-        || matches!(name.as_str(), "etag" | "last-modified" | "digest" | "repr-digest" | "trailer" | "accept-ranges")
+    matches!(
+        of_content,
+        Some("encoding" | "language" | "location" | "disposition" | "digest" | "md5")
+    ) || matches!(
+        name.as_str(),
+        "etag" | "last-modified" | "digest" | "repr-digest" | "trailer" | "accept-ranges"
+    )
 }

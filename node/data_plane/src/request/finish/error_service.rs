@@ -15,7 +15,9 @@ use crate::{
 };
 use actors::service::{EndpointFailure, choice::Affinity};
 use config::{ErrorService, Way};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header, request::Parts, uri::PathAndQuery};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Response, header, request::Parts, uri::PathAndQuery,
+};
 use http_body_util::{BodyExt as _, Limited};
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
@@ -29,11 +31,27 @@ struct Asked(HeaderMap);
 
 impl Asked {
     fn of(parts: &Parts) -> Self {
-        let host = parts.headers.get(header::HOST).cloned().or_else(|| HeaderValue::try_from(parts.uri.authority()?.as_str()).ok());
+        let host = parts
+            .headers
+            .get(header::HOST)
+            .cloned()
+            .or_else(|| HeaderValue::try_from(parts.uri.authority()?.as_str()).ok());
         let format = parts.headers.get(header::ACCEPT).cloned();
-        let target = parts.uri.path_and_query().and_then(|target| HeaderValue::try_from(target.as_str()).ok());
-        let all = [("host", host), ("accept", format.clone()), ("x-format", format), ("x-original-uri", target)];
-        Self(all.into_iter().filter_map(|(name, value)| Some((HeaderName::from_static(name), value?))).collect())
+        let target = parts
+            .uri
+            .path_and_query()
+            .and_then(|target| HeaderValue::try_from(target.as_str()).ok());
+        let all = [
+            ("host", host),
+            ("accept", format.clone()),
+            ("x-format", format),
+            ("x-original-uri", target),
+        ];
+        Self(
+            all.into_iter()
+                .filter_map(|(name, value)| Some((HeaderName::from_static(name), value?)))
+                .collect(),
+        )
     }
 }
 
@@ -50,8 +68,13 @@ pub(in crate::request) fn begin(admitted: &AdmittedRequest<'_>, parts: &mut Part
 }
 
 #[inline(always)]
-pub(in crate::request) fn takes(response: &Response<ResponseBody>, context: &RequestContext) -> bool {
-    response.status().as_u16() >= 400 && !context.is_grpc && context.report.route.as_deref().and_then(of).is_some()
+pub(in crate::request) fn takes(
+    response: &Response<ResponseBody>,
+    context: &RequestContext,
+) -> bool {
+    response.status().as_u16() >= 400
+        && !context.is_grpc
+        && context.report.route.as_deref().and_then(of).is_some()
 }
 
 pub(in crate::request) async fn replace(
@@ -60,19 +83,43 @@ pub(in crate::request) async fn replace(
     parts: &mut Parts,
     context: &mut RequestContext,
 ) {
-    let Some(live) = &context.report.route.clone() else { return };
+    let Some(live) = &context.report.route.clone() else {
+        return;
+    };
     let status = response.status().as_u16();
-    let Some(errors) = of(live).filter(|it| it.statuses.contains(&status) && (is_own || it.is_for_endpoints)) else { return };
-    let Asked(mut headers) = parts.extensions.remove().unwrap_or_else(|| Asked::of(parts));
+    let Some(errors) =
+        of(live).filter(|it| it.statuses.contains(&status) && (is_own || it.is_for_endpoints))
+    else {
+        return;
+    };
+    let Asked(mut headers) = parts
+        .extensions
+        .remove()
+        .unwrap_or_else(|| Asked::of(parts));
     headers.extend(errors.headers.iter().cloned());
     headers.insert("x-code", status.into());
     headers.insert(&X_REQUEST_ID, context.request_id().header());
-    headers.extend(HeaderValue::try_from(context.report.client_ip.to_string()).map(|ip| (HeaderName::from_static("x-forwarded-for"), ip)));
-    headers.extend(context.begin_call(CallPurpose::ErrorPage, errors.service.as_str(), &parts.headers));
+    headers.extend(
+        HeaderValue::try_from(context.report.client_ip.to_string())
+            .map(|ip| (HeaderName::from_static("x-forwarded-for"), ip)),
+    );
+    headers.extend(context.begin_call(
+        CallPurpose::ErrorPage,
+        errors.service.as_str(),
+        &parts.headers,
+    ));
     let page = fetch(errors, headers, live, context).await;
-    context.end_call(errors.service.as_str(), if page.is_some() { "answered" } else { "failed" }, page.is_none());
+    context.end_call(
+        errors.service.as_str(),
+        if page.is_some() { "answered" } else { "failed" },
+        page.is_none(),
+    );
     if let Some(page) = page {
-        let content_type = page.headers().get(header::CONTENT_TYPE).cloned().unwrap_or(HeaderValue::from_static("text/html"));
+        let content_type = page
+            .headers()
+            .get(header::CONTENT_TYPE)
+            .cloned()
+            .unwrap_or(HeaderValue::from_static("text/html"));
         *response.status_mut() = page.status();
         error_pages::put_body(response, content_type, page.into_body(), context);
     }
@@ -87,15 +134,36 @@ async fn fetch(
     let world = context.world();
     let snapshot = context.connection.environment.snapshot.load_full();
     let destination = &snapshot.destination(&live.route, Way::ErrorPage, &errors.service)?;
-    let to = Outgoing { route: live, destination, affinity: Affinity::None };
+    let to = Outgoing {
+        route: live,
+        destination,
+        affinity: Affinity::None,
+    };
     let path = PathAndQuery::from_static("/");
-    let request = OwnRequest { method: Method::GET, path, raw_query: None, headers, body: AttemptBody::Empty, made_for: None };
+    let request = OwnRequest {
+        method: Method::GET,
+        path,
+        raw_query: None,
+        headers,
+        body: AttemptBody::Empty,
+        made_for: None,
+    };
     let mut attempts = Attempts::single();
     let exchange = async {
-        let response = to.send(request, (&snapshot, context.request_id()), ForwardContext::own(world, &mut attempts)).await;
+        let response = to
+            .send(
+                request,
+                (&snapshot, context.request_id()),
+                ForwardContext::own(world, &mut attempts),
+            )
+            .await;
         let (head, body) = response.ok()?.into_parts();
         to.service().metrics.count_response(head.status);
-        let body = Limited::new(body, PAGE_BYTES_MAX).collect().await.ok()?.to_bytes();
+        let body = Limited::new(body, PAGE_BYTES_MAX)
+            .collect()
+            .await
+            .ok()?
+            .to_bytes();
         Some(Response::from_parts(head, body))
     };
     let page = timeout(PATIENCE, exchange).await;
@@ -103,5 +171,8 @@ async fn fetch(
     let page = page.ok().flatten();
     attempts.end(world.now(), page.is_none(), failure);
     // A status that has no body, or that needs further headers, would not be a page.
-    page.filter(|page| matches!(page.status().as_u16(), 200 | 400..600) && !page.headers().contains_key(header::CONTENT_ENCODING))
+    page.filter(|page| {
+        matches!(page.status().as_u16(), 200 | 400..600)
+            && !page.headers().contains_key(header::CONTENT_ENCODING)
+    })
 }

@@ -16,11 +16,17 @@ impl SetCookie<'_> {
 
     /// Returns the value of a cookie attribute. Of several attributes with one name, browsers follow the last.
     pub(in crate::request) fn get(&self, name: &str) -> Option<&[u8]> {
-        self.attributes.iter().rev().map(|text| split(text)).find(|(own, _)| own.eq_ignore_ascii_case(name.as_bytes())).map(|(_, it)| it)
+        self.attributes
+            .iter()
+            .rev()
+            .map(|text| split(text))
+            .find(|(own, _)| own.eq_ignore_ascii_case(name.as_bytes()))
+            .map(|(_, it)| it)
     }
 
     pub(in crate::request) fn remove(&mut self, name: &str) {
-        self.attributes.retain(|text| !split(text).0.eq_ignore_ascii_case(name.as_bytes()));
+        self.attributes
+            .retain(|text| !split(text).0.eq_ignore_ascii_case(name.as_bytes()));
     }
 
     /// Sets or replaces a cookie attribute, which is given as `Name` or `Name=value`.
@@ -32,15 +38,24 @@ impl SetCookie<'_> {
 
 fn split(text: &[u8]) -> (&[u8], &[u8]) {
     let mut parts = text.splitn(2, |byte| *byte == b'=').map(<[u8]>::trim_ascii);
-    (parts.next().unwrap_or_default(), parts.next().unwrap_or_default())
+    (
+        parts.next().unwrap_or_default(),
+        parts.next().unwrap_or_default(),
+    )
 }
 
 pub(in crate::request) fn edit_each(headers: &mut HeaderMap, edit: impl Fn(&mut SetCookie<'_>)) {
-    let header::Entry::Occupied(mut lines) = headers.entry(header::SET_COOKIE) else { return };
+    let header::Entry::Occupied(mut lines) = headers.entry(header::SET_COOKIE) else {
+        return;
+    };
     for line in lines.iter_mut() {
         let mut parts = line.as_bytes().split(|byte| *byte == b';');
         let pair = parts.next().unwrap_or_default();
-        let attributes = parts.map(<[u8]>::trim_ascii).filter(|text| !text.is_empty()).map(Vec::from).collect();
+        let attributes = parts
+            .map(<[u8]>::trim_ascii)
+            .filter(|text| !text.is_empty())
+            .map(Vec::from)
+            .collect();
         let mut cookie = SetCookie { pair, attributes };
         edit(&mut cookie);
         cookie.attributes.insert(0, pair.into());
@@ -53,7 +68,11 @@ pub(in crate::request) fn edit_each(headers: &mut HeaderMap, edit: impl Fn(&mut 
 
 pub(in crate::request) fn add_flags(headers: &mut HeaderMap, flags: &CookieFlags) {
     edit_each(headers, |cookie| {
-        if flags.except.iter().any(|name| name.as_bytes() == cookie.name()) {
+        if flags
+            .except
+            .iter()
+            .any(|name| name.as_bytes() == cookie.name())
+        {
             return;
         }
         if flags.secure {

@@ -67,13 +67,18 @@ pub(in crate::request) fn ask(
         _ => return,
     };
     let is_read = matches!(*method, Method::GET | Method::HEAD);
-    let is_processed = awaited.as_ref().is_some_and(|awaited| awaited.streams.want_body());
+    let is_processed = awaited
+        .as_ref()
+        .is_some_and(|awaited| awaited.streams.want_body());
     if is_read && let Some(awaited) = awaited.as_mut() {
         awaited.held = Conditions::of(headers);
     }
     let edits = bodies::tag_suffix(admitted, context);
     if is_processed || edits.is_some() {
-        headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+        headers.insert(
+            header::ACCEPT_ENCODING,
+            HeaderValue::from_static("identity"),
+        );
         if headers.get_all(header::RANGE).iter().any(is_of_bytes) {
             headers.remove(header::RANGE);
             headers.remove(header::IF_RANGE);
@@ -84,7 +89,12 @@ pub(in crate::request) fn ask(
     } else if let Some(suffix) = edits {
         entity_tags::keep_own_tags(headers, &suffix);
         // A date does not say whose copy the caller has.
-        if admitted.live_route.bodies.as_ref().is_some_and(|bodies| bodies.is_response_personal) {
+        if admitted
+            .live_route
+            .bodies
+            .as_ref()
+            .is_some_and(|bodies| bodies.is_response_personal)
+        {
             headers.remove(header::IF_MODIFIED_SINCE);
         }
     }
@@ -115,13 +125,19 @@ pub(in crate::request) async fn finish(
     let processed = response.extensions_mut().remove::<ProcessedBody>();
     let headers = response.headers_mut();
     if let Some(ProcessedBody(checksum)) = processed {
-        entity_tags::add_suffix(headers, &entity_tags::suffix_of(&format!("{checksum}{}", edits.unwrap_or_default())));
+        entity_tags::add_suffix(
+            headers,
+            &entity_tags::suffix_of(&format!("{checksum}{}", edits.unwrap_or_default())),
+        );
         headers.remove(header::LAST_MODIFIED);
     } else if let Some(suffix) = edits {
         entity_tags::add_suffix(headers, &suffix);
     }
     // Without a tag, a date does not say whose copy the caller has.
-    if is_processed && held.has_tags() && held.select(response.status(), response.headers(), None) == Selection::NotModified {
+    if is_processed
+        && held.has_tags()
+        && held.select(response.status(), response.headers(), None) == Selection::NotModified
+    {
         *response = cache::not_modified(std::mem::take(response.headers_mut()));
     }
     Ok(())
@@ -129,14 +145,22 @@ pub(in crate::request) async fn finish(
 
 /// Whether a response has only some bytes of a body.
 pub(in crate::request) fn is_partial(response: &Response<ResponseBody>) -> bool {
-    response.status() == StatusCode::PARTIAL_CONTENT && response.headers().get(header::CONTENT_RANGE).is_none_or(is_of_bytes)
+    response.status() == StatusCode::PARTIAL_CONTENT
+        && response
+            .headers()
+            .get(header::CONTENT_RANGE)
+            .is_none_or(is_of_bytes)
 }
 
 /// Whether the response body is whole, uncompressed and of a known size within `size_max`, so that [`read`] would neither change nor refuse
 /// it.
 pub(in crate::request) fn is_at_hand(response: &Response<ResponseBody>, size_max: u64) -> bool {
     let head = ContentHead::of(response.headers());
-    let is_small = response.body().size_hint().exact().is_some_and(|length| length <= size_max);
+    let is_small = response
+        .body()
+        .size_hint()
+        .exact()
+        .is_some_and(|length| length <= size_max);
     is_small && head.coding.is_some() && !head.is_packed() && !is_partial(response)
 }
 
@@ -156,12 +180,18 @@ pub(in crate::request) async fn read(
     if head.is_packed() {
         let memory = &context.connection.environment.bodies.memory;
         let size_max = size_max as usize;
-        let room = memory.reserve_for_body(size_max, size_max).ok_or(BodyFault::NoMemory)?;
+        let room = memory
+            .reserve_for_body(size_max, size_max)
+            .ok_or(BodyFault::NoMemory)?;
         let packed = whole.bytes;
-        let plain =
-            bodies::run_apart(move || coding.unpack(packed, size_max), context).await.map_err(|_| Rejection::ResponseUnprocessed)?;
+        let plain = bodies::run_apart(move || coding.unpack(packed, size_max), context)
+            .await
+            .map_err(|_| Rejection::ResponseUnprocessed)?;
         drop(room);
-        whole.bytes = memory.reserve_for_body(plain.len(), plain.len()).ok_or(BodyFault::NoMemory)?.hold(plain.into());
+        whole.bytes = memory
+            .reserve_for_body(plain.len(), plain.len())
+            .ok_or(BodyFault::NoMemory)?
+            .hold(plain.into());
         describe(response.headers_mut(), &whole);
         replace(response, whole.clone(), context);
     } else {
@@ -173,16 +203,31 @@ pub(in crate::request) async fn read(
 /// Changes the headers to describe a new, uncompressed body.
 pub(in crate::request) fn describe(headers: &mut HeaderMap, body: &WholeBody) {
     let announced = headers.remove(header::TRAILER);
-    content_head::describe(headers, body.trailers.is_none().then_some(body.bytes.len()), None);
+    content_head::describe(
+        headers,
+        body.trailers.is_none().then_some(body.bytes.len()),
+        None,
+    );
     if body.trailers.is_some() {
         headers.extend(announced.map(|names| (header::TRAILER, names)));
     }
 }
 
 /// Replaces the response body by the one that an external processor has made. The headers must already describe the new body.
-pub(in crate::request) fn replace(response: &mut Response<ResponseBody>, body: WholeBody, context: &RequestContext) {
-    response.extensions_mut().insert(ProcessedBody(crc32fast::hash(&body.bytes)));
-    *response.body_mut() = if context.method() == Method::HEAD { WholeBody::default() } else { body }.into();
+pub(in crate::request) fn replace(
+    response: &mut Response<ResponseBody>,
+    body: WholeBody,
+    context: &RequestContext,
+) {
+    response
+        .extensions_mut()
+        .insert(ProcessedBody(crc32fast::hash(&body.bytes)));
+    *response.body_mut() = if context.method() == Method::HEAD {
+        WholeBody::default()
+    } else {
+        body
+    }
+    .into();
 }
 
 impl From<WholeBody> for ResponseBody {

@@ -25,30 +25,48 @@ impl Rejection {
 
 pub(super) fn kind(fault: &BodyFault) -> RejectionKind {
     match fault {
-        BodyFault::Invalid(_) => {
-            shape(StatusCode::BAD_REQUEST, ErrorCode::SchemaViolation, "request does not fit its schema", GrpcCode::InvalidArgument)
-        }
-        BodyFault::Template(TemplateFailure::Malformed) => {
-            shape(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::TemplateFailed, "template has failed", GrpcCode::Internal)
-        }
-        BodyFault::Damaged | BodyFault::Partial | BodyFault::Json(_) | BodyFault::Form | BodyFault::Template(_) => {
-            shape(StatusCode::BAD_REQUEST, ErrorCode::UnreadableBody, "request body cannot be read", GrpcCode::InvalidArgument)
-        }
+        BodyFault::Invalid(_) => shape(
+            StatusCode::BAD_REQUEST,
+            ErrorCode::SchemaViolation,
+            "request does not fit its schema",
+            GrpcCode::InvalidArgument,
+        ),
+        BodyFault::Template(TemplateFailure::Malformed) => shape(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            ErrorCode::TemplateFailed,
+            "template has failed",
+            GrpcCode::Internal,
+        ),
+        BodyFault::Damaged
+        | BodyFault::Partial
+        | BodyFault::Json(_)
+        | BodyFault::Form
+        | BodyFault::Template(_) => shape(
+            StatusCode::BAD_REQUEST,
+            ErrorCode::UnreadableBody,
+            "request body cannot be read",
+            GrpcCode::InvalidArgument,
+        ),
         BodyFault::MediaType(_) | BodyFault::Coding => shape(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             ErrorCode::UnsupportedBodyType,
             "type or coding of the body not supported",
             GrpcCode::Unimplemented,
         ),
-        BodyFault::TooLarge | BodyFault::TooManyValues | BodyFault::BeyondSpace => Rejection::BodyTooLarge.shape(),
+        BodyFault::TooLarge | BodyFault::TooManyValues | BodyFault::BeyondSpace => {
+            Rejection::BodyTooLarge.shape()
+        }
         BodyFault::NoSpace => shape(
             StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::NoSpaceForUpload,
             "gateway has no space for the upload",
             GrpcCode::Unavailable,
         ),
-        BodyFault::NoMemory => {
-            shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoMemoryForBody, "gateway has no memory for the body", GrpcCode::Unavailable)
-        }
+        BodyFault::NoMemory => shape(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::NoMemoryForBody,
+            "gateway has no memory for the body",
+            GrpcCode::Unavailable,
+        ),
     }
 }

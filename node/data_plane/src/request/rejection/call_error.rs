@@ -60,9 +60,17 @@ impl Rejection {
 
     /// Returns the headers of an external processor's `ImmediateResponse` as gRPC metadata. Empty for other rejections.
     fn metadata(&self) -> HeaderMap {
-        let Self::Processor(response) = self else { return HeaderMap::new() };
-        let mut headers = ImmediateStatus::of(response).map(|_| response.headers().clone()).unwrap_or_default();
-        for name in [header::CONTENT_TYPE, header::CONTENT_LENGTH, header::CONTENT_ENCODING] {
+        let Self::Processor(response) = self else {
+            return HeaderMap::new();
+        };
+        let mut headers = ImmediateStatus::of(response)
+            .map(|_| response.headers().clone())
+            .unwrap_or_default();
+        for name in [
+            header::CONTENT_TYPE,
+            header::CONTENT_LENGTH,
+            header::CONTENT_ENCODING,
+        ] {
             headers.remove(name);
         }
         headers
@@ -73,8 +81,14 @@ impl Rejection {
         let mut response = Response::new(ResponseBody::whole(Bytes::new()));
         let headers = response.headers_mut();
         *headers = self.metadata();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.extend(self.status_with(&self.with_bound(self.shape().title), context.request_id()).to_trailers());
+        headers.insert(
+            header::CONTENT_TYPE,
+            HeaderValue::from_static("application/grpc"),
+        );
+        headers.extend(
+            self.status_with(&self.with_bound(self.shape().title), context.request_id())
+                .to_trailers(),
+        );
         if let Some(wait) = self.retry_after() {
             let millis = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             headers.insert("grpc-retry-pushback-ms", HeaderValue::from(millis));
@@ -84,21 +98,47 @@ impl Rejection {
 
     /// Builds the Connect protocol error response for this rejection. A unary call gets the same HTTP status as other callers. A streaming
     /// call gets 200, with the error in the last frame.
-    pub(crate) fn into_connect_response(self, context: &RequestContext, form: ConnectForm) -> Response<ResponseBody> {
+    pub(crate) fn into_connect_response(
+        self,
+        context: &RequestContext,
+        form: ConnectForm,
+    ) -> Response<ResponseBody> {
         let status = self.status_with(&self.with_bound(&self.detail()), context.request_id());
         // A caller that has sent the wrong type may not know envelopes, and would take 200 for a success.
-        let is_stream = form.is_stream && !matches!(self, Self::Call(CallRefusal::MediaType(_) | CallRefusal::Method(_)));
-        let body = if is_stream { end_of_stream(&status, &HeaderMap::new()) } else { error_json(&status) };
-        let content_type = if is_stream { form.content_type() } else { HeaderValue::from_static("application/json") };
+        let is_stream = form.is_stream
+            && !matches!(
+                self,
+                Self::Call(CallRefusal::MediaType(_) | CallRefusal::Method(_))
+            );
+        let body = if is_stream {
+            end_of_stream(&status, &HeaderMap::new())
+        } else {
+            error_json(&status)
+        };
+        let content_type = if is_stream {
+            form.content_type()
+        } else {
+            HeaderValue::from_static("application/json")
+        };
         let length = HeaderValue::from(body.len());
-        let mut response = Response::new(ResponseBody::whole(if context.method() == http::Method::HEAD { Bytes::new() } else { body }));
+        let mut response = Response::new(ResponseBody::whole(
+            if context.method() == http::Method::HEAD {
+                Bytes::new()
+            } else {
+                body
+            },
+        ));
         if !is_stream {
             // An external service may refuse with a redirect, which is no error to such a caller.
-            let own = Some(self.status()).filter(|own| own.is_client_error() || own.is_server_error());
+            let own =
+                Some(self.status()).filter(|own| own.is_client_error() || own.is_server_error());
             *response.status_mut() = own.unwrap_or_else(|| status.http_status());
         }
         *response.headers_mut() = self.metadata();
-        response.headers_mut().extend([(header::CONTENT_TYPE, content_type), (header::CONTENT_LENGTH, length)]);
+        response.headers_mut().extend([
+            (header::CONTENT_TYPE, content_type),
+            (header::CONTENT_LENGTH, length),
+        ]);
         self.with_advice(response, context)
     }
 }

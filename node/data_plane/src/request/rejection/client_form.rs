@@ -14,24 +14,43 @@ pub(super) struct ClientForm {
 
 /// Returns the extra JSON fields that LLM or MCP clients need in an error response to show its text. `None` for a route that has no such
 /// clients.
-pub(super) fn of(live: &LiveRoute, title: &str, detail: &str, code: ErrorCode) -> Option<ClientForm> {
+pub(super) fn of(
+    live: &LiveRoute,
+    title: &str,
+    detail: &str,
+    code: ErrorCode,
+) -> Option<ClientForm> {
     let route = &live.route;
-    let counts_tokens =
-        route.reported_cost.as_ref().is_some_and(|it| matches!(&it.source, CostSource::Json(fields) if fields.api.is_some()));
+    let counts_tokens = route
+        .reported_cost
+        .as_ref()
+        .is_some_and(|it| matches!(&it.source, CostSource::Json(fields) if fields.api.is_some()));
     if !counts_tokens && !route.is_selected_by_body() {
         return None;
     }
     let message = format!("{title}: {detail} ({code})");
     let members = match live.is_mcp {
-        true => vec![("jsonrpc", json!("2.0")), ("id", Value::Null), ("error", json!({ "code": SERVER_ERROR, "message": message }))],
-        false => vec![("error", json!({ "message": message, "type": "gateway_error", "code": code }))],
+        true => vec![
+            ("jsonrpc", json!("2.0")),
+            ("id", Value::Null),
+            ("error", json!({ "code": SERVER_ERROR, "message": message })),
+        ],
+        false => vec![(
+            "error",
+            json!({ "message": message, "type": "gateway_error", "code": code }),
+        )],
     };
-    Some(ClientForm { members, is_mcp: live.is_mcp })
+    Some(ClientForm {
+        members,
+        is_mcp: live.is_mcp,
+    })
 }
 
 impl ClientForm {
     pub(super) fn members(&self) -> impl Iterator<Item = (&str, ProblemValue<'_>)> {
-        self.members.iter().map(|(name, value)| (*name, ProblemValue::Json(value)))
+        self.members
+            .iter()
+            .map(|(name, value)| (*name, ProblemValue::Json(value)))
     }
 
     /// Returns `application/json` for MCP clients, which read an error only from this type.

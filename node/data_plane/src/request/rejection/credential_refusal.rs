@@ -2,7 +2,8 @@
 
 use crate::live::auth::PasswordRefusal;
 use actors::credentials::{
-    api_keys::KeyRefusal, certificate::CertificateRefusal, session::SessionFault, token_verifier::TokenRefusal, webhook::SignatureRefusal,
+    api_keys::KeyRefusal, certificate::CertificateRefusal, session::SessionFault,
+    token_verifier::TokenRefusal, webhook::SignatureRefusal,
 };
 use std::borrow::Cow;
 
@@ -46,9 +47,11 @@ impl CredentialRefusal {
             Self::Certificate(why) => Some(why.to_string()),
             Self::Signature(why) => Some(why.caller_text()),
             Self::Session(_, why) => Some(why.text().into()),
-            Self::ForeignOrigin => {
-                Some("the cookie does not count: `Origin` is not the host's own, nor named in `cors.origins`".to_string())
-            }
+            Self::ForeignOrigin => Some(
+                "the cookie does not count: `Origin` is not the host's own, nor named in \
+                 `cors.origins`"
+                    .to_string(),
+            ),
             Self::Client(_) => Some(self.detail().into()),
             Self::Key(_) | Self::Password(_) => None,
         }
@@ -59,7 +62,10 @@ impl CredentialRefusal {
         match self {
             Self::Key(why) | Self::Client(why) => *why != KeyRefusal::Unknown,
             Self::Token(why) => matches!(why, TokenRefusal::Expired { .. }),
-            Self::Certificate(why) => matches!(why, CertificateRefusal::Expired | CertificateRefusal::Revoked),
+            Self::Certificate(why) => matches!(
+                why,
+                CertificateRefusal::Expired | CertificateRefusal::Revoked
+            ),
             Self::Session(_, why) => !matches!(why, SessionFault::Missing | SessionFault::Damaged),
             Self::Password(_) | Self::Signature(_) | Self::ForeignOrigin => false,
         }
@@ -76,21 +82,35 @@ impl CredentialRefusal {
             Self::Client(_) => "the client was revoked",
             Self::Token(why) => why.caller_text(),
             Self::Certificate(why) => why.caller_text(),
-            Self::Password(PasswordRefusal::Malformed) => "the credentials are not a name and a password in the scheme Basic",
+            Self::Password(PasswordRefusal::Malformed) => {
+                "the credentials are not a name and a password in the scheme Basic"
+            }
             Self::Password(_) => "the name or the password is wrong",
-            Self::Session(_, SessionFault::Missing) => "sign in, or send credentials, as WWW-Authenticate says",
-            Self::Session(..) => "the session is not valid any more; load the page again to sign in",
-            Self::ForeignOrigin => "a cookie does not count for this request from a page of another origin",
+            Self::Session(_, SessionFault::Missing) => {
+                "sign in, or send credentials, as WWW-Authenticate says"
+            }
+            Self::Session(..) => {
+                "the session is not valid any more; load the page again to sign in"
+            }
+            Self::ForeignOrigin => {
+                "a cookie does not count for this request from a page of another origin"
+            }
         })
     }
 }
 
-pub(super) const REVOKED_CERTIFICATE: CredentialRefusal = CredentialRefusal::Certificate(CertificateRefusal::Revoked);
+pub(super) const REVOKED_CERTIFICATE: CredentialRefusal =
+    CredentialRefusal::Certificate(CertificateRefusal::Revoked);
 
 impl super::Rejection {
     #[cold]
     pub(in crate::request) fn revoked_certificate() -> Self {
-        let challenges = vec![http::HeaderValue::from_static("Certificate realm=\"shoal\"")];
-        Self::Unidentified(super::AuthenticationRejection { why: Some(REVOKED_CERTIFICATE), challenges })
+        let challenges = vec![http::HeaderValue::from_static(
+            "Certificate realm=\"shoal\"",
+        )];
+        Self::Unidentified(super::AuthenticationRejection {
+            why: Some(REVOKED_CERTIFICATE),
+            challenges,
+        })
     }
 }

@@ -17,16 +17,30 @@ pub enum FileRefusal {
 impl FileRefusal {
     pub(super) fn kind(self) -> RejectionKind {
         match self {
-            Self::Missing => shape(StatusCode::NOT_FOUND, ErrorCode::FileNotFound, "no such file", GrpcCode::Unimplemented),
-            Self::Method => {
-                shape(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::FileMethodNotAllowed, "files can only be read", GrpcCode::Unimplemented)
-            }
-            Self::Changed => {
-                shape(StatusCode::PRECONDITION_FAILED, ErrorCode::FileChanged, "file has changed", GrpcCode::FailedPrecondition)
-            }
-            Self::Unreadable => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::FileUnreadable, "file cannot be read", GrpcCode::Unavailable)
-            }
+            Self::Missing => shape(
+                StatusCode::NOT_FOUND,
+                ErrorCode::FileNotFound,
+                "no such file",
+                GrpcCode::Unimplemented,
+            ),
+            Self::Method => shape(
+                StatusCode::METHOD_NOT_ALLOWED,
+                ErrorCode::FileMethodNotAllowed,
+                "files can only be read",
+                GrpcCode::Unimplemented,
+            ),
+            Self::Changed => shape(
+                StatusCode::PRECONDITION_FAILED,
+                ErrorCode::FileChanged,
+                "file has changed",
+                GrpcCode::FailedPrecondition,
+            ),
+            Self::Unreadable => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::FileUnreadable,
+                "file cannot be read",
+                GrpcCode::Unavailable,
+            ),
         }
     }
 

@@ -2,7 +2,9 @@
 
 use super::{AuthenticationRejection, CredentialRefusal, Rejection, body_fault, queue_refusal};
 use crate::protocol::transcoding::CallRefusal;
-use actors::credentials::{identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal};
+use actors::credentials::{
+    identity::AccessDenial, session::SessionFault, webhook::SignatureRefusal,
+};
 use config::ErrorCode;
 use http::StatusCode;
 
@@ -30,66 +32,126 @@ pub(super) struct RejectionKind {
     pub(super) grpc: u8,
 }
 
-pub(super) const fn shape(status: StatusCode, code: ErrorCode, title: &'static str, grpc: GrpcCode) -> RejectionKind {
-    RejectionKind { status, code, title, grpc: grpc as u8 }
+pub(super) const fn shape(
+    status: StatusCode,
+    code: ErrorCode,
+    title: &'static str,
+    grpc: GrpcCode,
+) -> RejectionKind {
+    RejectionKind {
+        status,
+        code,
+        title,
+        grpc: grpc as u8,
+    }
 }
 
 impl Rejection {
     pub(super) fn shape(&self) -> RejectionKind {
         match self {
-            Self::BadRequest(_) | Self::Underscore(_) => {
-                shape(StatusCode::BAD_REQUEST, ErrorCode::MalformedRequest, "malformed request", GrpcCode::Internal)
-            }
-            Self::BadTarget(_) | Self::Path(_) => {
-                shape(StatusCode::BAD_REQUEST, ErrorCode::MalformedTarget, "malformed request target", GrpcCode::Internal)
-            }
-            Self::Method => {
-                shape(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::TraceNotAllowed, "method not allowed", GrpcCode::Unimplemented)
-            }
-            Self::NotImplemented => {
-                shape(StatusCode::NOT_IMPLEMENTED, ErrorCode::ConnectNotSupported, "method not implemented", GrpcCode::Unimplemented)
-            }
+            Self::BadRequest(_) | Self::Underscore(_) => shape(
+                StatusCode::BAD_REQUEST,
+                ErrorCode::MalformedRequest,
+                "malformed request",
+                GrpcCode::Internal,
+            ),
+            Self::BadTarget(_) | Self::Path(_) => shape(
+                StatusCode::BAD_REQUEST,
+                ErrorCode::MalformedTarget,
+                "malformed request target",
+                GrpcCode::Internal,
+            ),
+            Self::Method => shape(
+                StatusCode::METHOD_NOT_ALLOWED,
+                ErrorCode::TraceNotAllowed,
+                "method not allowed",
+                GrpcCode::Unimplemented,
+            ),
+            Self::NotImplemented => shape(
+                StatusCode::NOT_IMPLEMENTED,
+                ErrorCode::ConnectNotSupported,
+                "method not implemented",
+                GrpcCode::Unimplemented,
+            ),
             Self::HeadTooLarge => shape(
                 StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
                 ErrorCode::HeadTooLarge,
                 "request head too large",
                 GrpcCode::ResourceExhausted,
             ),
-            Self::UriTooLong => {
-                shape(StatusCode::URI_TOO_LONG, ErrorCode::UriTooLong, "request target too long", GrpcCode::ResourceExhausted)
-            }
+            Self::UriTooLong => shape(
+                StatusCode::URI_TOO_LONG,
+                ErrorCode::UriTooLong,
+                "request target too long",
+                GrpcCode::ResourceExhausted,
+            ),
             Self::Misdirected => shape(
                 StatusCode::MISDIRECTED_REQUEST,
                 ErrorCode::MisdirectedRequest,
                 "host not served on this connection",
                 GrpcCode::Unavailable,
             ),
-            Self::NoRoute => shape(StatusCode::NOT_FOUND, ErrorCode::NoRoute, "no route", GrpcCode::Unimplemented),
-            Self::Version(_) => shape(StatusCode::NOT_FOUND, ErrorCode::UnknownVersion, "no such version", GrpcCode::Unimplemented),
-            Self::VersionEnded => shape(StatusCode::GONE, ErrorCode::VersionRetired, "the version has ended", GrpcCode::Unimplemented),
-            Self::NetworkDenied => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::AddressDenied, "address not allowed", GrpcCode::PermissionDenied)
-            }
+            Self::NoRoute => shape(
+                StatusCode::NOT_FOUND,
+                ErrorCode::NoRoute,
+                "no route",
+                GrpcCode::Unimplemented,
+            ),
+            Self::Version(_) => shape(
+                StatusCode::NOT_FOUND,
+                ErrorCode::UnknownVersion,
+                "no such version",
+                GrpcCode::Unimplemented,
+            ),
+            Self::VersionEnded => shape(
+                StatusCode::GONE,
+                ErrorCode::VersionRetired,
+                "the version has ended",
+                GrpcCode::Unimplemented,
+            ),
+            Self::NetworkDenied => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::AddressDenied,
+                "address not allowed",
+                GrpcCode::PermissionDenied,
+            ),
             Self::Unidentified(AuthenticationRejection { why, .. }) => match why {
                 None
-                | Some(CredentialRefusal::Signature(SignatureRefusal::Missing(_)) | CredentialRefusal::Session(_, SessionFault::Missing)) => {
-                    shape(StatusCode::UNAUTHORIZED, ErrorCode::MissingCredentials, "no credentials", GrpcCode::Unauthenticated)
-                }
-                Some(CredentialRefusal::Signature(SignatureRefusal::TooOld(_) | SignatureRefusal::TooNew(_))) => {
-                    shape(StatusCode::UNAUTHORIZED, ErrorCode::SignatureOutOfTolerance, "signed at another time", GrpcCode::Unauthenticated)
-                }
-                Some(CredentialRefusal::Signature(_)) => {
-                    shape(StatusCode::UNAUTHORIZED, ErrorCode::InvalidSignature, "signature not valid", GrpcCode::Unauthenticated)
-                }
+                | Some(
+                    CredentialRefusal::Signature(SignatureRefusal::Missing(_))
+                    | CredentialRefusal::Session(_, SessionFault::Missing),
+                ) => shape(
+                    StatusCode::UNAUTHORIZED,
+                    ErrorCode::MissingCredentials,
+                    "no credentials",
+                    GrpcCode::Unauthenticated,
+                ),
+                Some(CredentialRefusal::Signature(
+                    SignatureRefusal::TooOld(_) | SignatureRefusal::TooNew(_),
+                )) => shape(
+                    StatusCode::UNAUTHORIZED,
+                    ErrorCode::SignatureOutOfTolerance,
+                    "signed at another time",
+                    GrpcCode::Unauthenticated,
+                ),
+                Some(CredentialRefusal::Signature(_)) => shape(
+                    StatusCode::UNAUTHORIZED,
+                    ErrorCode::InvalidSignature,
+                    "signature not valid",
+                    GrpcCode::Unauthenticated,
+                ),
                 Some(why) if why.has_ended() => shape(
                     StatusCode::UNAUTHORIZED,
                     ErrorCode::ExpiredOrRevokedCredentials,
                     "credentials not valid any more",
                     GrpcCode::Unauthenticated,
                 ),
-                Some(_) => {
-                    shape(StatusCode::UNAUTHORIZED, ErrorCode::InvalidCredentials, "credentials not valid", GrpcCode::Unauthenticated)
-                }
+                Some(_) => shape(
+                    StatusCode::UNAUTHORIZED,
+                    ErrorCode::InvalidCredentials,
+                    "credentials not valid",
+                    GrpcCode::Unauthenticated,
+                ),
             },
             Self::External(response) => shape(
                 response.status(),
@@ -97,87 +159,157 @@ impl Rejection {
                 "refused by the service that decides about callers",
                 GrpcCode::Unauthenticated,
             ),
-            Self::Processor(response) => {
-                shape(response.status(), ErrorCode::RefusedByProcessor, "refused by a processor", GrpcCode::PermissionDenied)
-            }
-            Self::ProcessorFailed => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::ProcessorFailed, "request cannot be checked", GrpcCode::Unavailable)
-            }
-            Self::ResponseUnprocessed => {
-                shape(StatusCode::BAD_GATEWAY, ErrorCode::ResponseNotProcessed, "response cannot be checked", GrpcCode::Internal)
-            }
-            Self::ExternalUnavailable => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::AuthorizerUnavailable, "callers cannot be checked", GrpcCode::Unavailable)
-            }
-            Self::Forbidden(AccessDenial::Network) => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::KeyAddressDenied, "key not allowed from this address", GrpcCode::PermissionDenied)
-            }
-            Self::Forbidden(AccessDenial::Method) => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::KeyMethodDenied, "key not allowed to do this", GrpcCode::PermissionDenied)
-            }
-            Self::Forbidden(AccessDenial::Scope) => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::MissingScope, "key without the scope for this", GrpcCode::PermissionDenied)
-            }
-            Self::Forbidden(AccessDenial::Role) => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::MissingRole, "token without the role for this", GrpcCode::PermissionDenied)
-            }
-            Self::Forbidden(AccessDenial::Claim) => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::MissingClaim, "token without the claim for this", GrpcCode::PermissionDenied)
-            }
-            Self::Forbidden(AccessDenial::ClaimTooLong) => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::TooManyGroups, "token without its list of groups", GrpcCode::PermissionDenied)
-            }
+            Self::Processor(response) => shape(
+                response.status(),
+                ErrorCode::RefusedByProcessor,
+                "refused by a processor",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::ProcessorFailed => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::ProcessorFailed,
+                "request cannot be checked",
+                GrpcCode::Unavailable,
+            ),
+            Self::ResponseUnprocessed => shape(
+                StatusCode::BAD_GATEWAY,
+                ErrorCode::ResponseNotProcessed,
+                "response cannot be checked",
+                GrpcCode::Internal,
+            ),
+            Self::ExternalUnavailable => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::AuthorizerUnavailable,
+                "callers cannot be checked",
+                GrpcCode::Unavailable,
+            ),
+            Self::Forbidden(AccessDenial::Network) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::KeyAddressDenied,
+                "key not allowed from this address",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::Forbidden(AccessDenial::Method) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::KeyMethodDenied,
+                "key not allowed to do this",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::Forbidden(AccessDenial::Scope) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::MissingScope,
+                "key without the scope for this",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::Forbidden(AccessDenial::Role) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::MissingRole,
+                "token without the role for this",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::Forbidden(AccessDenial::Claim) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::MissingClaim,
+                "token without the claim for this",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::Forbidden(AccessDenial::ClaimTooLong) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::TooManyGroups,
+                "token without its list of groups",
+                GrpcCode::PermissionDenied,
+            ),
             Self::TokenForbidden(why, _) => Self::Forbidden(*why).shape(),
-            Self::Condition => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::ConditionNotMet, "request does not meet a condition", GrpcCode::PermissionDenied)
-            }
+            Self::Condition => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::ConditionNotMet,
+                "request does not meet a condition",
+                GrpcCode::PermissionDenied,
+            ),
             Self::Stale => shape(
                 StatusCode::SERVICE_UNAVAILABLE,
                 ErrorCode::CredentialsUnverifiable,
                 "credentials cannot be checked",
                 GrpcCode::Unavailable,
             ),
-            Self::HeadTooSlow => {
-                shape(StatusCode::REQUEST_TIMEOUT, ErrorCode::HeadTooSlow, "request head too slow", GrpcCode::DeadlineExceeded)
-            }
-            Self::BodyTooLarge => {
-                shape(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::BodyTooLarge, "request body too large", GrpcCode::ResourceExhausted)
-            }
-            Self::BodyTooSlow => {
-                shape(StatusCode::REQUEST_TIMEOUT, ErrorCode::BodyTooSlow, "request body too slow", GrpcCode::DeadlineExceeded)
-            }
-            Self::CallerGone => shape(StatusCode::BAD_REQUEST, ErrorCode::CallerGone, "request body ended early", GrpcCode::Cancelled),
+            Self::HeadTooSlow => shape(
+                StatusCode::REQUEST_TIMEOUT,
+                ErrorCode::HeadTooSlow,
+                "request head too slow",
+                GrpcCode::DeadlineExceeded,
+            ),
+            Self::BodyTooLarge => shape(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                ErrorCode::BodyTooLarge,
+                "request body too large",
+                GrpcCode::ResourceExhausted,
+            ),
+            Self::BodyTooSlow => shape(
+                StatusCode::REQUEST_TIMEOUT,
+                ErrorCode::BodyTooSlow,
+                "request body too slow",
+                GrpcCode::DeadlineExceeded,
+            ),
+            Self::CallerGone => shape(
+                StatusCode::BAD_REQUEST,
+                ErrorCode::CallerGone,
+                "request body ended early",
+                GrpcCode::Cancelled,
+            ),
             Self::Limited(limited) if limited.is_concurrent => shape(
                 StatusCode::TOO_MANY_REQUESTS,
                 ErrorCode::ConcurrencyExceeded,
                 "too many requests at once",
                 GrpcCode::ResourceExhausted,
             ),
-            Self::Limited(_) => {
-                shape(StatusCode::TOO_MANY_REQUESTS, ErrorCode::LimitExceeded, "limit exceeded", GrpcCode::ResourceExhausted)
-            }
+            Self::Limited(_) => shape(
+                StatusCode::TOO_MANY_REQUESTS,
+                ErrorCode::LimitExceeded,
+                "limit exceeded",
+                GrpcCode::ResourceExhausted,
+            ),
             Self::LimitKey => shape(
                 StatusCode::TOO_MANY_REQUESTS,
                 ErrorCode::MissingLimitKey,
                 "request has no value for the key of its limit",
                 GrpcCode::ResourceExhausted,
             ),
-            Self::LoginThrottled(_) => {
-                shape(StatusCode::TOO_MANY_REQUESTS, ErrorCode::LoginThrottled, "too many wrong passwords", GrpcCode::ResourceExhausted)
-            }
-            Self::Banned(_) => shape(StatusCode::TOO_MANY_REQUESTS, ErrorCode::Banned, "caller is banned", GrpcCode::ResourceExhausted),
-            Self::NodeOverloaded(_) => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NodeOverloaded, "gateway is overloaded", GrpcCode::Unavailable)
-            }
-            Self::Unreachable => {
-                shape(StatusCode::BAD_GATEWAY, ErrorCode::EndpointUnreachable, "no endpoint reachable", GrpcCode::Unavailable)
-            }
-            Self::BadGateway => {
-                shape(StatusCode::BAD_GATEWAY, ErrorCode::InvalidResponse, "endpoint gave no valid answer", GrpcCode::Unavailable)
-            }
-            Self::ResponseHeadTooLarge => {
-                shape(StatusCode::BAD_GATEWAY, ErrorCode::ResponseHeadTooLarge, "response head too large", GrpcCode::ResourceExhausted)
-            }
+            Self::LoginThrottled(_) => shape(
+                StatusCode::TOO_MANY_REQUESTS,
+                ErrorCode::LoginThrottled,
+                "too many wrong passwords",
+                GrpcCode::ResourceExhausted,
+            ),
+            Self::Banned(_) => shape(
+                StatusCode::TOO_MANY_REQUESTS,
+                ErrorCode::Banned,
+                "caller is banned",
+                GrpcCode::ResourceExhausted,
+            ),
+            Self::NodeOverloaded(_) => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::NodeOverloaded,
+                "gateway is overloaded",
+                GrpcCode::Unavailable,
+            ),
+            Self::Unreachable => shape(
+                StatusCode::BAD_GATEWAY,
+                ErrorCode::EndpointUnreachable,
+                "no endpoint reachable",
+                GrpcCode::Unavailable,
+            ),
+            Self::BadGateway => shape(
+                StatusCode::BAD_GATEWAY,
+                ErrorCode::InvalidResponse,
+                "endpoint gave no valid answer",
+                GrpcCode::Unavailable,
+            ),
+            Self::ResponseHeadTooLarge => shape(
+                StatusCode::BAD_GATEWAY,
+                ErrorCode::ResponseHeadTooLarge,
+                "response head too large",
+                GrpcCode::ResourceExhausted,
+            ),
             Self::ConnectionsBusy => shape(
                 StatusCode::SERVICE_UNAVAILABLE,
                 ErrorCode::ConnectionsBusy,
@@ -190,9 +322,12 @@ impl Rejection {
                 "service has as many requests as it may have",
                 GrpcCode::Unavailable,
             ),
-            Self::Overloaded { .. } => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::ServiceOverloaded, "service is overloaded", GrpcCode::Unavailable)
-            }
+            Self::Overloaded { .. } => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::ServiceOverloaded,
+                "service is overloaded",
+                GrpcCode::Unavailable,
+            ),
             Self::WaitingFull => shape(
                 StatusCode::SERVICE_UNAVAILABLE,
                 ErrorCode::TooManyWaiting,
@@ -205,9 +340,12 @@ impl Rejection {
                 "service fails and is given time to recover",
                 GrpcCode::Unavailable,
             ),
-            Self::NoEndpoint => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoEndpoint, "service has no endpoint", GrpcCode::Unavailable)
-            }
+            Self::NoEndpoint => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::NoEndpoint,
+                "service has no endpoint",
+                GrpcCode::Unavailable,
+            ),
             Self::NoCredentials => shape(
                 StatusCode::SERVICE_UNAVAILABLE,
                 ErrorCode::NoServiceToken,
@@ -220,66 +358,119 @@ impl Rejection {
                 "endpoint did not answer in time",
                 GrpcCode::DeadlineExceeded,
             ),
-            Self::Unconfigured => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoConfiguration, "gateway has no configuration", GrpcCode::Unavailable)
-            }
-            Self::Closed => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::RouteClosed, "route is closed at this node", GrpcCode::Unavailable)
-            }
-            Self::InvalidRule => {
-                shape(StatusCode::INTERNAL_SERVER_ERROR, ErrorCode::InvalidRouteRule, "route is not valid", GrpcCode::Unavailable)
-            }
-            Self::InvalidIngress => {
-                shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::InvalidIngress, "route is not valid", GrpcCode::Unavailable)
-            }
-            Self::NotCached => {
-                shape(StatusCode::GATEWAY_TIMEOUT, ErrorCode::NotCached, "response is not in the cache", GrpcCode::Unavailable)
-            }
-            Self::Range(_) => {
-                shape(StatusCode::RANGE_NOT_SATISFIABLE, ErrorCode::RangeNotSatisfiable, "range is beyond the end", GrpcCode::OutOfRange)
-            }
-            Self::DeadlinePassed => {
-                shape(StatusCode::GATEWAY_TIMEOUT, ErrorCode::TotalTimeout, "deadline passed", GrpcCode::DeadlineExceeded)
-            }
-            Self::Loop => shape(StatusCode::LOOP_DETECTED, ErrorCode::LoopDetected, "request goes in a loop", GrpcCode::Internal),
-            Self::UpgradeNotAllowed => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::UpgradeNotAllowed, "upgrade not allowed on this route", GrpcCode::PermissionDenied)
-            }
-            Self::Call(CallRefusal::Path) => {
-                shape(StatusCode::NOT_FOUND, ErrorCode::UnknownGrpcPath, "no method has this path", GrpcCode::Unimplemented)
-            }
-            Self::Call(CallRefusal::Method(_)) => {
-                shape(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::GrpcMethodNotAllowed, "path has other methods", GrpcCode::Unimplemented)
-            }
-            Self::Call(CallRefusal::Content(_)) => {
-                shape(StatusCode::BAD_REQUEST, ErrorCode::InvalidGrpcRequest, "request does not fit the method", GrpcCode::InvalidArgument)
-            }
-            Self::Call(CallRefusal::TooLarge | CallRefusal::TextTooLarge) => {
-                shape(StatusCode::PAYLOAD_TOO_LARGE, ErrorCode::BodyTooLarge, "request body too large", GrpcCode::ResourceExhausted)
-            }
+            Self::Unconfigured => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::NoConfiguration,
+                "gateway has no configuration",
+                GrpcCode::Unavailable,
+            ),
+            Self::Closed => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::RouteClosed,
+                "route is closed at this node",
+                GrpcCode::Unavailable,
+            ),
+            Self::InvalidRule => shape(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                ErrorCode::InvalidRouteRule,
+                "route is not valid",
+                GrpcCode::Unavailable,
+            ),
+            Self::InvalidIngress => shape(
+                StatusCode::SERVICE_UNAVAILABLE,
+                ErrorCode::InvalidIngress,
+                "route is not valid",
+                GrpcCode::Unavailable,
+            ),
+            Self::NotCached => shape(
+                StatusCode::GATEWAY_TIMEOUT,
+                ErrorCode::NotCached,
+                "response is not in the cache",
+                GrpcCode::Unavailable,
+            ),
+            Self::Range(_) => shape(
+                StatusCode::RANGE_NOT_SATISFIABLE,
+                ErrorCode::RangeNotSatisfiable,
+                "range is beyond the end",
+                GrpcCode::OutOfRange,
+            ),
+            Self::DeadlinePassed => shape(
+                StatusCode::GATEWAY_TIMEOUT,
+                ErrorCode::TotalTimeout,
+                "deadline passed",
+                GrpcCode::DeadlineExceeded,
+            ),
+            Self::Loop => shape(
+                StatusCode::LOOP_DETECTED,
+                ErrorCode::LoopDetected,
+                "request goes in a loop",
+                GrpcCode::Internal,
+            ),
+            Self::UpgradeNotAllowed => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::UpgradeNotAllowed,
+                "upgrade not allowed on this route",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::Call(CallRefusal::Path) => shape(
+                StatusCode::NOT_FOUND,
+                ErrorCode::UnknownGrpcPath,
+                "no method has this path",
+                GrpcCode::Unimplemented,
+            ),
+            Self::Call(CallRefusal::Method(_)) => shape(
+                StatusCode::METHOD_NOT_ALLOWED,
+                ErrorCode::GrpcMethodNotAllowed,
+                "path has other methods",
+                GrpcCode::Unimplemented,
+            ),
+            Self::Call(CallRefusal::Content(_)) => shape(
+                StatusCode::BAD_REQUEST,
+                ErrorCode::InvalidGrpcRequest,
+                "request does not fit the method",
+                GrpcCode::InvalidArgument,
+            ),
+            Self::Call(CallRefusal::TooLarge | CallRefusal::TextTooLarge) => shape(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                ErrorCode::BodyTooLarge,
+                "request body too large",
+                GrpcCode::ResourceExhausted,
+            ),
             Self::Call(CallRefusal::MediaType(_) | CallRefusal::Coding(_)) => shape(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
                 ErrorCode::UnsupportedCallType,
                 "type or coding of the call not supported",
                 GrpcCode::Unimplemented,
             ),
-            Self::NoOperation(allowed) if allowed.is_empty() => {
-                shape(StatusCode::NOT_FOUND, ErrorCode::UnknownOpenApiPath, "no operation has this path", GrpcCode::Unimplemented)
-            }
-            Self::NoOperation(_) => {
-                shape(StatusCode::METHOD_NOT_ALLOWED, ErrorCode::OpenApiMethodNotAllowed, "path has other methods", GrpcCode::Unimplemented)
-            }
+            Self::NoOperation(allowed) if allowed.is_empty() => shape(
+                StatusCode::NOT_FOUND,
+                ErrorCode::UnknownOpenApiPath,
+                "no operation has this path",
+                GrpcCode::Unimplemented,
+            ),
+            Self::NoOperation(_) => shape(
+                StatusCode::METHOD_NOT_ALLOWED,
+                ErrorCode::OpenApiMethodNotAllowed,
+                "path has other methods",
+                GrpcCode::Unimplemented,
+            ),
             Self::Body(fault) => body_fault::kind(fault),
-            Self::NotExchanged => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::TokenNotExchanged, "no token for the service", GrpcCode::PermissionDenied)
-            }
+            Self::NotExchanged => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::TokenNotExchanged,
+                "no token for the service",
+                GrpcCode::PermissionDenied,
+            ),
             Self::Account(why) => why.kind(),
             Self::File(why) => why.kind(),
             Self::Login(why) => why.kind(),
             Self::Queue(why) => queue_refusal::kind(*why),
-            Self::ResponseBody => {
-                shape(StatusCode::BAD_GATEWAY, ErrorCode::ResponseNotTransformed, "response cannot be changed", GrpcCode::Internal)
-            }
+            Self::ResponseBody => shape(
+                StatusCode::BAD_GATEWAY,
+                ErrorCode::ResponseNotTransformed,
+                "response cannot be changed",
+                GrpcCode::Internal,
+            ),
             Self::Operation(why) => why.shape(),
             Self::Value(why) => why.kind(),
             Self::NoMethods => shape(
@@ -292,7 +483,11 @@ impl Rejection {
                 StatusCode::BAD_GATEWAY,
                 ErrorCode::ResponseNotTranscoded,
                 "answer cannot be translated",
-                if why.is_too_large() { GrpcCode::ResourceExhausted } else { GrpcCode::Internal },
+                if why.is_too_large() {
+                    GrpcCode::ResourceExhausted
+                } else {
+                    GrpcCode::Internal
+                },
             ),
         }
     }

@@ -22,25 +22,52 @@ pub enum OperationRefusal {
 impl OperationRefusal {
     pub(super) fn shape(self) -> RejectionKind {
         match self {
-            Self::Unclear(_) => {
-                shape(StatusCode::BAD_REQUEST, ErrorCode::AmbiguousOperation, "body can be read in two ways", GrpcCode::InvalidArgument)
-            }
-            Self::MediaType => {
-                shape(StatusCode::UNSUPPORTED_MEDIA_TYPE, ErrorCode::BodyNotPlainJson, "body is not plain JSON", GrpcCode::Unimplemented)
-            }
-            Self::Unknown => shape(StatusCode::NOT_FOUND, ErrorCode::UnknownOperation, "no such operation", GrpcCode::Unimplemented),
-            Self::UnknownTool => shape(StatusCode::BAD_REQUEST, ErrorCode::UnknownTool, "no such tool", GrpcCode::Unimplemented),
-            Self::ForeignOrigin => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::OriginNotAllowed, "origin is not allowed", GrpcCode::PermissionDenied)
-            }
-            Self::SessionGone => shape(StatusCode::NOT_FOUND, ErrorCode::UnknownMcpSession, "session has ended", GrpcCode::NotFound),
+            Self::Unclear(_) => shape(
+                StatusCode::BAD_REQUEST,
+                ErrorCode::AmbiguousOperation,
+                "body can be read in two ways",
+                GrpcCode::InvalidArgument,
+            ),
+            Self::MediaType => shape(
+                StatusCode::UNSUPPORTED_MEDIA_TYPE,
+                ErrorCode::BodyNotPlainJson,
+                "body is not plain JSON",
+                GrpcCode::Unimplemented,
+            ),
+            Self::Unknown => shape(
+                StatusCode::NOT_FOUND,
+                ErrorCode::UnknownOperation,
+                "no such operation",
+                GrpcCode::Unimplemented,
+            ),
+            Self::UnknownTool => shape(
+                StatusCode::BAD_REQUEST,
+                ErrorCode::UnknownTool,
+                "no such tool",
+                GrpcCode::Unimplemented,
+            ),
+            Self::ForeignOrigin => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::OriginNotAllowed,
+                "origin is not allowed",
+                GrpcCode::PermissionDenied,
+            ),
+            Self::SessionGone => shape(
+                StatusCode::NOT_FOUND,
+                ErrorCode::UnknownMcpSession,
+                "session has ended",
+                GrpcCode::NotFound,
+            ),
         }
     }
 
     pub(super) fn detail(self) -> &'static str {
         match self {
             Self::Unclear(why) => why.detail(),
-            Self::MediaType => "send the body with one `Content-Type: application/json`, in UTF-8, and without `Content-Encoding`",
+            Self::MediaType => {
+                "send the body with one `Content-Type: application/json`, in UTF-8, \
+                 and without `Content-Encoding`"
+            }
             Self::Unknown => "the body names no model or operation that is served at this address",
             Self::UnknownTool => "this tool is not served at this address",
             Self::ForeignOrigin => "pages of this origin may not call this server",

@@ -28,7 +28,9 @@ impl PathRefusal {
             Self::EncodedSlash => "the path contains an encoded slash",
             Self::Semicolon => "the path contains a semicolon",
             Self::DoubleEscape => TargetError::DoubleEncoding.as_str(),
-            Self::OtherReading(_) | Self::LeavesRoute | Self::TooManyReadings => "the path can be read in more than one way",
+            Self::OtherReading(_) | Self::LeavesRoute | Self::TooManyReadings => {
+                "the path can be read in more than one way"
+            }
         }
     }
 }

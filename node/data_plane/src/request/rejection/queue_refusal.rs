@@ -17,17 +17,30 @@ pub(super) fn kind(why: QueueRefusal) -> RejectionKind {
             "key belongs to another request",
             GrpcCode::AlreadyExists,
         ),
-        QueueRefusal::Full => shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::QueueFull, "queue is full", GrpcCode::ResourceExhausted),
-        QueueRefusal::Unavailable => {
-            shape(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::QueueUnavailable, "queue cannot be written", GrpcCode::Unavailable)
-        }
+        QueueRefusal::Full => shape(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::QueueFull,
+            "queue is full",
+            GrpcCode::ResourceExhausted,
+        ),
+        QueueRefusal::Unavailable => shape(
+            StatusCode::SERVICE_UNAVAILABLE,
+            ErrorCode::QueueUnavailable,
+            "queue cannot be written",
+            GrpcCode::Unavailable,
+        ),
         QueueRefusal::Unconfirmed => shape(
             StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::QueueUnconfirmed,
             "queue has not confirmed the request",
             GrpcCode::Unavailable,
         ),
-        QueueRefusal::UnknownTicket => shape(StatusCode::NOT_FOUND, ErrorCode::UnknownStatusUrl, "no such request", GrpcCode::NotFound),
+        QueueRefusal::UnknownTicket => shape(
+            StatusCode::NOT_FOUND,
+            ErrorCode::UnknownStatusUrl,
+            "no such request",
+            GrpcCode::NotFound,
+        ),
         QueueRefusal::StateUnavailable => shape(
             StatusCode::SERVICE_UNAVAILABLE,
             ErrorCode::QueueStatusUnavailable,
@@ -41,11 +54,19 @@ pub(super) fn detail(why: QueueRefusal) -> &'static str {
     match why {
         QueueRefusal::TooLarge => "the request is larger than the queue at this address accepts",
         QueueRefusal::IdTaken => {
-            "a request with this key and another method, path, query or body was accepted; send this one with a new key"
+            "a request with this key and another method, path, query or body was accepted; \
+             send this one with a new key"
         }
-        QueueRefusal::Full | QueueRefusal::Unavailable => "the request was not stored; send it again after Retry-After",
-        QueueRefusal::Unconfirmed => "the request may have been stored; send it again after Retry-After, with the same Idempotency-Key",
-        QueueRefusal::UnknownTicket => "this caller has no request with this address, or it is no longer remembered",
+        QueueRefusal::Full | QueueRefusal::Unavailable => {
+            "the request was not stored; send it again after Retry-After"
+        }
+        QueueRefusal::Unconfirmed => {
+            "the request may have been stored; send it again after Retry-After, with the same \
+             Idempotency-Key"
+        }
+        QueueRefusal::UnknownTicket => {
+            "this caller has no request with this address, or it is no longer remembered"
+        }
         QueueRefusal::StateUnavailable => "ask again after Retry-After",
     }
 }

@@ -26,9 +26,12 @@ impl ValueRefusal {
                 "credential without a usable value",
                 GrpcCode::PermissionDenied,
             ),
-            Self::Unlisted(_) => {
-                shape(StatusCode::FORBIDDEN, ErrorCode::CallerNotListed, "caller is not served here", GrpcCode::PermissionDenied)
-            }
+            Self::Unlisted(_) => shape(
+                StatusCode::FORBIDDEN,
+                ErrorCode::CallerNotListed,
+                "caller is not served here",
+                GrpcCode::PermissionDenied,
+            ),
             Self::Template(_) => shape(
                 StatusCode::BAD_REQUEST,
                 ErrorCode::MissingTemplateValue,

@@ -22,10 +22,15 @@ impl ResponseBody {
         let (headers, body) = (response.headers(), response.body());
         let length = body.size_hint().exact();
         let is_suited = match &body.source {
-            ResponseSource::Streamed(StreamedBody { upstream_body: UpstreamBody::File(file), .. }) => takes_files && file.local().is_some(),
+            ResponseSource::Streamed(StreamedBody {
+                upstream_body: UpstreamBody::File(file),
+                ..
+            }) => takes_files && file.local().is_some(),
             _ => {
                 length.is_none()
-                    && headers.get(header::CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
+                    && headers
+                        .get(header::CONTENT_TYPE)
+                        .is_some_and(|kind| kind.as_bytes().starts_with(b"text/event-stream"))
                     && !headers.contains_key(header::CONTENT_LENGTH)
             }
         };
@@ -34,12 +39,24 @@ impl ResponseBody {
             && matches!(response.status().as_u16(), 200 | 206)
             && response.version() != Version::HTTP_10
             && body.context.as_ref()?.method() != Method::HEAD
-            && ![header::CONNECTION, header::TRAILER, header::TRANSFER_ENCODING].iter().any(|name| headers.contains_key(name));
+            && ![
+                header::CONNECTION,
+                header::TRAILER,
+                header::TRANSFER_ENCODING,
+            ]
+            .iter()
+            .any(|name| headers.contains_key(name));
         if !is_direct {
             return None;
         }
-        let mut body =
-            std::mem::replace(response.body_mut(), Self { source: ResponseSource::Taken(length), context: None, is_held: false });
+        let mut body = std::mem::replace(
+            response.body_mut(),
+            Self {
+                source: ResponseSource::Taken(length),
+                context: None,
+                is_held: false,
+            },
+        );
         if let (Some(context), None) = (&mut body.context, length) {
             context.release_read_buffer();
         }
@@ -52,18 +69,32 @@ impl ResponseBody {
         cx: &mut Context<'_>,
         send: impl FnOnce(&mut Context<'_>, BorrowedFd<'_>, Range<u64>) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<()>> {
-        let ResponseSource::Streamed(streamed) = &mut self.source else { unreachable!("`take_direct` takes only streamed bodies") };
-        let UpstreamBody::File(file) = &mut streamed.upstream_body else { unreachable!("with a length, `take_direct` takes only files") };
+        let ResponseSource::Streamed(streamed) = &mut self.source else {
+            unreachable!("`take_direct` takes only streamed bodies")
+        };
+        let UpstreamBody::File(file) = &mut streamed.upstream_body else {
+            unreachable!("with a length, `take_direct` takes only files")
+        };
         let part = match file.poll_cached_part(cx) {
             Poll::Ready(Ok(part)) => part,
             Poll::Ready(Err(error)) => return Poll::Ready(self.break_off(error)),
-            Poll::Pending => return streamed.poll_idle(cx).map(|_late| self.break_off(ResponseError::Idle)),
+            Poll::Pending => {
+                return streamed
+                    .poll_idle(cx)
+                    .map(|_late| self.break_off(ResponseError::Idle));
+            }
         };
         streamed.has_progressed = true;
-        let sent = ready!(send(cx, file.local().ok_or(io::ErrorKind::Unsupported)?, part))?;
+        let sent = ready!(send(
+            cx,
+            file.local().ok_or(io::ErrorKind::Unsupported)?,
+            part
+        ))?;
         file.advance(sent);
         if sent == 0 {
-            return Poll::Ready(self.break_off(ResponseError::Broken("the file has become shorter".into())));
+            return Poll::Ready(
+                self.break_off(ResponseError::Broken("the file has become shorter".into())),
+            );
         }
         if let Some(context) = &mut self.context {
             context.report.bytes_out += sent as u64;

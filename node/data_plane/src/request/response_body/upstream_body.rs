@@ -82,7 +82,9 @@ impl Body for UpstreamBody {
             Self::Call(body) => body.is_end_stream(),
             Self::Compressed(body) => body.compressor.is_ended(),
             Self::Translated { translation, .. } => translation.is_finished(),
-            Self::Watched { body, .. } | Self::OfSession { body, .. } | Self::WithoutUsage { body, .. } => body.is_end_stream(),
+            Self::Watched { body, .. }
+            | Self::OfSession { body, .. }
+            | Self::WithoutUsage { body, .. } => body.is_end_stream(),
             Self::Relayed(body) => body.is_end_stream(),
             Self::File(body) => body.is_end_stream(),
             Self::Ended => true,
@@ -103,11 +105,18 @@ impl Body for UpstreamBody {
         }
     }
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         let broken = |error: &dyn fmt::Display| ResponseError::Broken(error.to_string());
         match self.get_mut() {
-            Self::H1 { connection, .. } => connection.poll_frame(cx).map_err(|error| broken(&error)),
-            Self::H2 { body, .. } => Pin::new(body).poll_frame(cx).map_err(|error| broken(&error)),
+            Self::H1 { connection, .. } => {
+                connection.poll_frame(cx).map_err(|error| broken(&error))
+            }
+            Self::H2 { body, .. } => Pin::new(body)
+                .poll_frame(cx)
+                .map_err(|error| broken(&error)),
             Self::Call(body) => body.poll_frame(cx),
             Self::Compressed(body) => {
                 let polled = body.compressor.poll_frame(&mut body.source, cx);
@@ -149,7 +158,9 @@ impl UpstreamBody {
         match self {
             Self::Call(body) => Some(body),
             Self::Compressed(body) => body.source.call(),
-            Self::Translated { body, .. } | Self::Watched { body, .. } | Self::OfSession { body, .. } => body.call(),
+            Self::Translated { body, .. }
+            | Self::Watched { body, .. }
+            | Self::OfSession { body, .. } => body.call(),
             _ => None,
         }
     }
@@ -163,7 +174,11 @@ impl UpstreamBody {
     }
 
     #[inline(never)]
-    fn poll_watched(&mut self, watcher: &mut dyn BodyWatcher, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_watched(
+        &mut self,
+        watcher: &mut dyn BodyWatcher,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         let frame = ready!(Pin::new(&mut *self).poll_frame(cx)).transpose()?;
         let is_last = frame.as_ref().is_none_or(Frame::is_trailers) || self.is_end_stream();
         watcher.read(frame.as_ref(), is_last);
@@ -174,7 +189,11 @@ impl UpstreamBody {
     }
 
     #[inline(never)]
-    fn poll_until(&mut self, logout: &mut Logout, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_until(
+        &mut self,
+        logout: &mut Logout,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         if logout.as_mut().poll(cx).is_ready() {
             // A translated body is polled once more, after it has told its caller.
             *logout = Box::pin(std::future::ready(()));
@@ -189,9 +208,15 @@ impl UpstreamBody {
 
     /// Trailers are dropped, as they are from every body that is changed.
     #[inline(never)]
-    fn poll_filtered(&mut self, filter: &mut UsageFilter, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    fn poll_filtered(
+        &mut self,
+        filter: &mut UsageFilter,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         loop {
-            let data = ready!(Pin::new(&mut *self).poll_frame(cx)).transpose()?.and_then(|frame| frame.into_data().ok());
+            let data = ready!(Pin::new(&mut *self).poll_frame(cx))
+                .transpose()?
+                .and_then(|frame| frame.into_data().ok());
             let is_last = data.is_none() || self.is_end_stream();
             let passed = filter.pass(&data.unwrap_or_default(), is_last);
             if is_last {
@@ -205,7 +230,11 @@ impl UpstreamBody {
 
     /// Releases the connection, and returns it to its pool if it can carry another request.
     pub(super) fn release(&mut self) {
-        if let Self::H1 { connection, upstream } = std::mem::replace(self, Self::Ended) {
+        if let Self::H1 {
+            connection,
+            upstream,
+        } = std::mem::replace(self, Self::Ended)
+        {
             upstream.give_back(connection);
         }
     }

@@ -17,8 +17,17 @@ pub(crate) struct CallerTokens {
 }
 
 impl CallerTokens {
-    pub(in crate::request) fn add(kept: &mut Option<Arc<Self>>, token: SubjectToken, environment: &Arc<RequestEnvironment>) {
-        let kept = kept.get_or_insert_with(|| Arc::new(Self { environment: environment.clone(), tokens: Vec::new() }));
+    pub(in crate::request) fn add(
+        kept: &mut Option<Arc<Self>>,
+        token: SubjectToken,
+        environment: &Arc<RequestEnvironment>,
+    ) {
+        let kept = kept.get_or_insert_with(|| {
+            Arc::new(Self {
+                environment: environment.clone(),
+                tokens: Vec::new(),
+            })
+        });
         Arc::make_mut(kept).tokens.push(token);
     }
 }
@@ -33,11 +42,26 @@ pub(super) async fn attach(
     if headers.contains_key(header::AUTHORIZATION) {
         return Ok(());
     }
-    let CallerTokens { environment, tokens } = &**caller.ok_or(Rejection::NotExchanged)?;
-    let subject = tokens.iter().find(|token| exchanger.settings.takes_tokens_of(&token.provider)).ok_or(Rejection::NotExchanged)?;
-    let node = (&*environment.pages.outbound, &*environment.telemetry.metrics, &environment.keys.issued.forgotten);
+    let CallerTokens {
+        environment,
+        tokens,
+    } = &**caller.ok_or(Rejection::NotExchanged)?;
+    let subject = tokens
+        .iter()
+        .find(|token| exchanger.settings.takes_tokens_of(&token.provider))
+        .ok_or(Rejection::NotExchanged)?;
+    let node = (
+        &*environment.pages.outbound,
+        &*environment.telemetry.metrics,
+        &environment.keys.issued.forgotten,
+    );
     // The request's own call ends a little sooner, and records its failure. That of another request may take longer.
-    match timeout(within, exchanger.authorization(subject, service, within * 9 / 10, node)).await {
+    match timeout(
+        within,
+        exchanger.authorization(subject, service, within * 9 / 10, node),
+    )
+    .await
+    {
         Ok(Ok(token)) => headers.insert(header::AUTHORIZATION, token),
         Ok(Err(ExchangeError::Refused)) => return Err(Rejection::NotExchanged),
         Ok(Err(ExchangeError::Unavailable)) | Err(_) => return Err(Rejection::NoCredentials),

@@ -44,7 +44,11 @@ struct QueueTask {
 
 /// Adds an actor to the supervisor `branch` for each queue that is configured or has files on disk, and keeps doing so after each reload
 /// until the node ends.
-pub async fn add_actors(environment: Arc<RequestEnvironment>, outbound: Arc<Outbound>, branch: Arc<SupervisorHandle>) {
+pub async fn add_actors(
+    environment: Arc<RequestEnvironment>,
+    outbound: Arc<Outbound>,
+    branch: Arc<SupervisorHandle>,
+) {
     let queues = &environment.queues;
     let mut revisions = environment.snapshot.changes();
     loop {
@@ -53,13 +57,33 @@ pub async fn add_actors(environment: Arc<RequestEnvironment>, outbound: Arc<Outb
         }
         for queue in queues.all() {
             queue.changed.notify_one();
-            let task = QueueTask { queue: Arc::downgrade(&queue), environment: Arc::downgrade(&environment), outbound: outbound.clone() };
-            if let Err(why @ AddChildError::Full { .. }) = branch.add(background_task::child(&branch, &queue.name, "queue", Arc::new(task)))
-            {
-                log::write_line(format_args!("queue {}: it does not work: {why}", queue.name));
+            let task = QueueTask {
+                queue: Arc::downgrade(&queue),
+                environment: Arc::downgrade(&environment),
+                outbound: outbound.clone(),
+            };
+            if let Err(why @ AddChildError::Full { .. }) = branch.add(background_task::child(
+                &branch,
+                &queue.name,
+                "queue",
+                Arc::new(task),
+            )) {
+                log::write_line(format_args!(
+                    "queue {}: it does not work: {why}",
+                    queue.name
+                ));
             }
         }
-        match timeout(if queues.has_listed() { Duration::MAX } else { LIST_AGAIN }, revisions.changed()).await {
+        match timeout(
+            if queues.has_listed() {
+                Duration::MAX
+            } else {
+                LIST_AGAIN
+            },
+            revisions.changed(),
+        )
+        .await
+        {
             Ok(Ok(())) => {}
             Ok(Err(_)) => return,
             Err(_) => queues.add_stored().await,
@@ -70,22 +94,56 @@ pub async fn add_actors(environment: Arc<RequestEnvironment>, outbound: Arc<Outb
 impl BackgroundTask for QueueTask {
     fn run(self: Arc<Self>) -> BoxFuture<'static, String> {
         Box::pin(async move {
-            let Some((queue, environment)) = self.queue.upgrade().zip(self.environment.upgrade()) else { return pending().await };
+            let Some((queue, environment)) = self.queue.upgrade().zip(self.environment.upgrade())
+            else {
+                return pending().await;
+            };
             match serve(queue, environment, &self.outbound).await {}
         })
     }
 
     fn inspect(&self, _now: Instant) -> Value {
-        let QueueStatus { waiting, dead, is_paused, delivery, .. } = self.queue.upgrade().map(|it| it.status().clone()).unwrap_or_default();
-        json!({ "waiting": waiting, "dead": dead, "in_flight": delivery.in_flight, "paused": is_paused, "held": delivery.is_held })
+        let QueueStatus {
+            waiting,
+            dead,
+            is_paused,
+            delivery,
+            ..
+        } = self
+            .queue
+            .upgrade()
+            .map(|it| it.status().clone())
+            .unwrap_or_default();
+        json!({
+            "waiting": waiting,
+            "dead": dead,
+            "in_flight": delivery.in_flight,
+            "paused": is_paused,
+            "held": delivery.is_held,
+        })
     }
 }
 
 /// Runs one queue: its disk writes or broker connections, and its deliveries. If a reload changes the queue's broker, starts over with the
 /// messages that the files or the broker hold.
-async fn serve(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, outbound: &Outbound) -> Infallible {
-    let in_broker = || environment.snapshot.load().queue(&queue.name).map(|live| live.config.clone()).filter(|it| it.store.is_broker());
-    let connection_of = |config: &Option<Arc<QueueConfig>>| config.as_ref().map(|it| (it.store.clone(), it.wait, it.deliver.is_some()));
+async fn serve(
+    queue: Arc<Queue>,
+    environment: Arc<RequestEnvironment>,
+    outbound: &Outbound,
+) -> Infallible {
+    let in_broker = || {
+        environment
+            .snapshot
+            .load()
+            .queue(&queue.name)
+            .map(|live| live.config.clone())
+            .filter(|it| it.store.is_broker())
+    };
+    let connection_of = |config: &Option<Arc<QueueConfig>>| {
+        config
+            .as_ref()
+            .map(|it| (it.store.clone(), it.wait, it.deliver.is_some()))
+    };
     loop {
         let mut revisions = environment.snapshot.changes();
         let config = in_broker();
@@ -98,7 +156,11 @@ async fn serve(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, outbound
             let watching = watch_stream(&queue, config, &environment);
             tokio::join!(biased; queue.write_pending(), deliverer.run(), connecting, watching)
         };
-        let replaced = async { while revisions.changed().await.is_ok() && connection_of(&in_broker()) == connection_of(&config) {} };
+        let replaced = async {
+            while revisions.changed().await.is_ok()
+                && connection_of(&in_broker()) == connection_of(&config)
+            {}
+        };
         tokio::select! {
             biased;
             () = replaced => {}
@@ -107,8 +169,15 @@ async fn serve(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, outbound
     }
 }
 
-async fn connect(queue: &Arc<Queue>, config: Option<&QueueConfig>, environment: &RequestEnvironment, outbound: &Outbound) -> Infallible {
-    let Some(config) = config else { return pending().await };
+async fn connect(
+    queue: &Arc<Queue>,
+    config: Option<&QueueConfig>,
+    environment: &RequestEnvironment,
+    outbound: &Outbound,
+) -> Infallible {
+    let Some(config) = config else {
+        return pending().await;
+    };
     // The files say whether it is paused.
     if queue.has_files() && queue.with_files(|_| Ok(())).await.is_ok() {
         // An error is reported. The messages in the broker do not depend on the files.
@@ -117,28 +186,44 @@ async fn connect(queue: &Arc<Queue>, config: Option<&QueueConfig>, environment: 
         if waiting + dead > 0 {
             let name = &queue.name;
             queue.report(format!(
-                "{waiting} messages and {dead} dead letters stay on the disk until `shoal queues move {name} --to {name}`"
+                "{waiting} messages and {dead} dead letters stay on the disk until \
+                 `shoal queues move {name} --to {name}`"
             ));
         }
     }
     let node = environment.snapshot.load().gateway.node.name.clone();
     let receives = config.deliver.is_some();
-    match (AmqpClient::new(outbound, queue, config, &node), &config.store) {
+    match (
+        AmqpClient::new(outbound, queue, config, &node),
+        &config.store,
+    ) {
         (Some(client), _) => client.run(receives).await,
         (None, QueueStore::Redis { .. }) => {
-            RedisQueue { store: &outbound.redis_queues, queue, world: &*outbound.world }.run(&node, receives).await
+            RedisQueue {
+                store: &outbound.redis_queues,
+                queue,
+                world: &*outbound.world,
+            }
+            .run(&node, receives)
+            .await
         }
         (None, _) => pending().await,
     }
 }
 
 /// Records that a queue is stored in Redis. Once it is configured otherwise, counts the messages left there until there are none.
-async fn watch_stream(queue: &Arc<Queue>, config: Option<&QueueConfig>, environment: &RequestEnvironment) {
+async fn watch_stream(
+    queue: &Arc<Queue>,
+    config: Option<&QueueConfig>,
+    environment: &RequestEnvironment,
+) {
     let is_in_redis = config.is_some_and(|config| matches!(config.store, QueueStore::Redis { .. }));
     let remember = async |has_stream| {
         if queue.has_files() {
             // An error is reported.
-            let _ = queue.with_files(move |files| files.set_has_stream(has_stream)).await;
+            let _ = queue
+                .with_files(move |files| files.set_has_stream(has_stream))
+                .await;
         }
         let mut status = queue.status();
         (status.has_stream, status.left_in_redis) = (has_stream, None);
@@ -151,8 +236,17 @@ async fn watch_stream(queue: &Arc<Queue>, config: Option<&QueueConfig>, environm
     }
     while queue.status().has_stream {
         let settings = environment.snapshot.load().gateway.redis.clone();
-        environment.redis_queues.keep_for_queues(settings.as_ref(), None);
-        match (RedisQueue { store: &environment.redis_queues, queue, world: &*environment.world }).counts().await {
+        environment
+            .redis_queues
+            .keep_for_queues(settings.as_ref(), None);
+        match (RedisQueue {
+            store: &environment.redis_queues,
+            queue,
+            world: &*environment.world,
+        })
+        .counts()
+        .await
+        {
             Ok((0, 0)) => return remember(false).await,
             Ok(counts) => queue.status().left_in_redis = Some(counts),
             // Without `[redis]` nothing can be known until that is back.
@@ -168,13 +262,26 @@ impl RequestEnvironment {
     fn read_of_broker(&self, message: BrokerMessage, config: &QueueConfig) -> (Message, bool) {
         let snapshot = self.snapshot.load();
         let is_of_provider = |name: &HeaderName| {
-            let mut methods = snapshot.gateway.without_objects().providers.iter().map(|provider| &provider.method);
-            methods.any(|method| matches!(method, AuthMethod::External(policy) if policy.endpoint_headers.contains(name)))
+            let mut methods = snapshot
+                .gateway
+                .without_objects()
+                .providers
+                .iter()
+                .map(|provider| &provider.method);
+            methods.any(|method| {
+                matches!(
+                    method,
+                    AuthMethod::External(policy) if policy.endpoint_headers.contains(name)
+                )
+            })
         };
         message.read(&MessageReader {
             keys: &self.signing_keys(config),
             path: config.deliver.as_ref().map_or("/", |deliver| &deliver.path),
-            names_caller: &|name| is_identity_header(name.as_str()) && name != X_SHOAL_HAS_PAGE || is_of_provider(name),
+            names_caller: &|name| {
+                is_identity_header(name.as_str()) && name != X_SHOAL_HAS_PAGE
+                    || is_of_provider(name)
+            },
             wall: self.world.wall_time(),
         })
     }

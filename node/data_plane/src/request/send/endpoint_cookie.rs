@@ -21,12 +21,20 @@ const COOKIES_MAX: usize = 4;
 
 /// Returns the number and the mark of each affinity cookie.
 fn read(headers: &HeaderMap, name: &str) -> impl Iterator<Item = (u64, u64)> {
-    let values = cookies(headers, name).filter_map(|value| u128::from_str_radix(str::from_utf8(value).ok()?, 16).ok());
-    values.take(COOKIES_MAX).map(|value| ((value >> 64) as u64, value as u64))
+    let values = cookies(headers, name)
+        .filter_map(|value| u128::from_str_radix(str::from_utf8(value).ok()?, 16).ok());
+    values
+        .take(COOKIES_MAX)
+        .map(|value| ((value >> 64) as u64, value as u64))
 }
 
 pub(in crate::request) fn mark(secret: &KeyWriter, service: &LiveService, endpoint_id: u64) -> u64 {
-    secret.clone().add("endpoint cookie").add(service.service.name.as_str()).add(endpoint_id.to_le_bytes()).finish() as u64
+    secret
+        .clone()
+        .add("endpoint cookie")
+        .add(service.service.name.as_str())
+        .add(endpoint_id.to_le_bytes())
+        .finish() as u64
 }
 
 fn tagged(number: u64, service: &LiveService) -> u64 {
@@ -54,16 +62,25 @@ pub fn side(to: &LiveForward, headers: &HeaderMap) -> Option<usize> {
     let mut before = 0;
     to.split.iter().position(|it| {
         let has_weight = std::mem::replace(&mut before, it.upto) < it.upto;
-        let BalancePolicy::Cookie { name, .. } = &it.service.service.balance else { return false };
-        to.sticky.is_none() && has_weight && read(headers, name).any(|(number, _)| number == tagged(number, &it.service))
+        let BalancePolicy::Cookie { name, .. } = &it.service.service.balance else {
+            return false;
+        };
+        to.sticky.is_none()
+            && has_weight
+            && read(headers, name).any(|(number, _)| number == tagged(number, &it.service))
     })
 }
 
 /// Whether a line of `Cookie` has only the session affinity cookie, which says nothing about who the caller is.
 pub(in crate::request) fn is_alone(line: &HeaderValue, service: &LiveService) -> bool {
-    let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return false };
+    let BalancePolicy::Cookie { name, .. } = &service.service.balance else {
+        return false;
+    };
     line.as_bytes().split(|byte| *byte == b';').all(|pair| {
-        let value = pair.trim_ascii().strip_prefix(name.as_bytes()).and_then(|rest| rest.strip_prefix(b"="));
+        let value = pair
+            .trim_ascii()
+            .strip_prefix(name.as_bytes())
+            .and_then(|rest| rest.strip_prefix(b"="));
         value.is_some_and(|value| value.iter().all(u8::is_ascii_hexdigit))
     })
 }
@@ -75,21 +92,41 @@ pub(in crate::request) fn marked_endpoint(
     headers: &HeaderMap,
     secret: impl FnOnce() -> Option<KeyWriter>,
 ) -> Option<u64> {
-    let BalancePolicy::Cookie { name, .. } = &service.service.balance else { return None };
+    let BalancePolicy::Cookie { name, .. } = &service.service.balance else {
+        return None;
+    };
     let secret = secret()?;
     read(headers, name).find_map(|(_, wanted)| with_mark(service, wanted, &secret))
 }
 
 /// Returns the id of the service's endpoint that has this mark.
-pub(in crate::request) fn with_mark(service: &LiveService, wanted: u64, secret: &KeyWriter) -> Option<u64> {
-    service.endpoints.load().ids.iter().copied().find(|id| mark(secret, service, *id) == wanted)
+pub(in crate::request) fn with_mark(
+    service: &LiveService,
+    wanted: u64,
+    secret: &KeyWriter,
+) -> Option<u64> {
+    service
+        .endpoints
+        .load()
+        .ids
+        .iter()
+        .copied()
+        .find(|id| mark(secret, service, *id) == wanted)
 }
 
 /// The id of the endpoint that has answered.
-pub(in crate::request) fn answering_endpoint(service: &LiveService, context: &RequestContext) -> Option<u64> {
+pub(in crate::request) fn answering_endpoint(
+    service: &LiveService,
+    context: &RequestContext,
+) -> Option<u64> {
     let attempt = context.attempts.last.as_ref()?;
     let endpoints = service.endpoints.load();
-    endpoints.upstreams.iter().zip(&endpoints.ids).find(|(upstream, _)| Arc::ptr_eq(upstream, &attempt.upstream)).map(|(_, id)| *id)
+    endpoints
+        .upstreams
+        .iter()
+        .zip(&endpoints.ids)
+        .find(|(upstream, _)| Arc::ptr_eq(upstream, &attempt.upstream))
+        .map(|(_, id)| *id)
 }
 
 /// Sets the session affinity cookie, unless the caller's cookie already points to the endpoint that has answered.
@@ -100,14 +137,49 @@ pub(in crate::request) fn set(
     context: &RequestContext,
 ) {
     let service = &**forward.to.service();
-    let BalancePolicy::Cookie { name, max_age_s } = &service.service.balance else { return };
-    let ResolvedAction::Forward(target) = &admitted.action else { return };
-    let Some(id) = answering_endpoint(service, context).filter(|id| forward.to.affinity.key() != Some(*id)) else { return };
-    let mark = mark(&context.connection.environment.cache.secret.load().cookie_writer(), service, id);
-    let max_age = max_age_s.map(|seconds| format!("; Max-Age={seconds}")).unwrap_or_default();
-    let of_ingress = admitted.live_route.route.object_rules().and_then(|rules| rules.cookie_attributes.as_deref());
+    let BalancePolicy::Cookie { name, max_age_s } = &service.service.balance else {
+        return;
+    };
+    let ResolvedAction::Forward(target) = &admitted.action else {
+        return;
+    };
+    let Some(id) =
+        answering_endpoint(service, context).filter(|id| forward.to.affinity.key() != Some(*id))
+    else {
+        return;
+    };
+    let mark = mark(
+        &context
+            .connection
+            .environment
+            .cache
+            .secret
+            .load()
+            .cookie_writer(),
+        service,
+        id,
+    );
+    let max_age = max_age_s
+        .map(|seconds| format!("; Max-Age={seconds}"))
+        .unwrap_or_default();
+    let of_ingress = admitted
+        .live_route
+        .route
+        .object_rules()
+        .and_then(|rules| rules.cookie_attributes.as_deref());
     let attributes = of_ingress.unwrap_or("Path=/; HttpOnly; SameSite=Lax");
-    let secure = if admitted.checked.origin.scheme == Scheme::Https && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
-    let cookie = format!("{name}={:016x}{mark:016x}; {attributes}{max_age}{secure}", target.affinity.key().unwrap_or_default());
-    headers.append(header::SET_COOKIE, HeaderValue::try_from(cookie).expect("the name and the attributes were checked"));
+    let secure =
+        if admitted.checked.origin.scheme == Scheme::Https && !attributes.ends_with("; Secure") {
+            "; Secure"
+        } else {
+            ""
+        };
+    let cookie = format!(
+        "{name}={:016x}{mark:016x}; {attributes}{max_age}{secure}",
+        target.affinity.key().unwrap_or_default()
+    );
+    headers.append(
+        header::SET_COOKIE,
+        HeaderValue::try_from(cookie).expect("the name and the attributes were checked"),
+    );
 }

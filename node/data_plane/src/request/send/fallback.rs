@@ -50,13 +50,20 @@ pub(in crate::request) async fn begin(
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
     let live = admitted.live_route;
-    let ResolvedAction::Forward(target) = &admitted.action else { return Ok(()) };
-    let is_needed = live.fallback.is_some() || live.is_fallback || stream_usage::wants_body(live, target, &parts.method, body);
+    let ResolvedAction::Forward(target) = &admitted.action else {
+        return Ok(());
+    };
+    let is_needed = live.fallback.is_some()
+        || live.is_fallback
+        || stream_usage::wants_body(live, target, &parts.method, body);
     if is_needed && choice::may_fail_over(&admitted.checked, parts) {
         let body = bodies::read_in_place(body, live, context).await?;
         // The caller has been told to go on.
         parts.headers.remove(header::EXPECT);
-        *spare = Some(Box::new(Spare { headers: parts.headers.clone(), body }));
+        *spare = Some(Box::new(Spare {
+            headers: parts.headers.clone(),
+            body,
+        }));
     }
     Ok(())
 }
@@ -73,14 +80,26 @@ pub(in crate::request) async fn forward<'a>(
     let (mut failed, mut has_to_leave) = (Failed::WithoutResponse, false);
     let mut is_checked = !choice::defers_checks(admitted.live_route);
     loop {
-        let PreparedAction::Forward(prepared) = action else { unreachable!("only a request that is forwarded has a fallback") };
+        let PreparedAction::Forward(prepared) = action else {
+            unreachable!("only a request that is forwarded has a fallback")
+        };
         // Also before the first attempt, because the upload or a processor may have taken long.
-        let next = choice::next((prepared.to.route, prepared.to.destination), failed, std::mem::take(&mut has_to_leave), parts, context);
+        let next = choice::next(
+            (prepared.to.route, prepared.to.destination),
+            failed,
+            std::mem::take(&mut has_to_leave),
+            parts,
+            context,
+        );
         count_skipped(admitted, parts, context);
         if let Some(next) = next {
             parts.headers = spare.headers.clone();
             go_on(next, admitted, parts, context)?;
-            let body = if spare.body.is_empty() { IncomingBody::Empty } else { IncomingBody::Whole(spare.body.clone()) };
+            let body = if spare.body.is_empty() {
+                IncomingBody::Empty
+            } else {
+                IncomingBody::Whole(spare.body.clone())
+            };
             *action = prepare::forward(admitted, parts, body, context);
             if whole_response::takes(admitted.live_route) {
                 whole_response::ask(awaited, action, admitted, parts, context);
@@ -91,7 +110,8 @@ pub(in crate::request) async fn forward<'a>(
         if !is_checked {
             is_checked = true;
             let to = prepared.to.destination;
-            let checked = check_for_service((to, failed), &spare, action, admitted, parts, context).await;
+            let checked =
+                check_for_service((to, failed), &spare, action, admitted, parts, context).await;
             has_to_leave = checked.inspect_err(|_| parts.headers = spare.headers.clone())?;
             continue;
         }
@@ -123,14 +143,26 @@ async fn check_for_service<'a>(
     context: &mut RequestContext,
 ) -> Result<bool, Rejection> {
     let live = admitted.live_route;
-    let keys = admitted.checked.key_inputs(&spare.headers, &live.route, admitted.identity.as_deref());
+    let keys =
+        admitted
+            .checked
+            .key_inputs(&spare.headers, &live.route, admitted.identity.as_deref());
     let mut checked = overload::check_fallback(to, &keys, context);
     let is_of_service = checked.is_err() || to.service.service.openapi.is_some();
     if checked.is_ok() && bodies::takes(live, action, context) {
         checked = bodies::check_request(action, admitted, parts, context).await;
     }
-    if checked.is_err() && is_of_service && live.fallbacks().any(|later| failed.leads_to(&later.config)) {
-        context.connection.environment.telemetry.metrics.counter(&FALLBACKS, &[live.route.id.as_str(), "refused"]).add(1);
+    if checked.is_err()
+        && is_of_service
+        && live.fallbacks().any(|later| failed.leads_to(&later.config))
+    {
+        context
+            .connection
+            .environment
+            .telemetry
+            .metrics
+            .counter(&FALLBACKS, &[live.route.id.as_str(), "refused"])
+            .add(1);
         return Ok(true);
     }
     checked.map(|()| false)
@@ -146,9 +178,22 @@ fn go_on<'a>(
     context.attempts.has_left_service = true;
     context.attempts.service = Some(to.service.clone());
     let (checked, identity) = (&mut admitted.checked, admitted.identity.as_deref());
-    let arrival = Arrival { uri: &parts.uri, declared_length: None, connection: context.connection.info(), snapshot: &context.snapshot };
+    let arrival = Arrival {
+        uri: &parts.uri,
+        declared_length: None,
+        connection: context.connection.info(),
+        snapshot: &context.snapshot,
+    };
     choice::judge_fallback(live, checked, identity, parts, &arrival, context)?;
-    let mut target = action::forward_target(live, to, checked, identity, parts, (&parts.uri, None), context)?;
+    let mut target = action::forward_target(
+        live,
+        to,
+        checked,
+        identity,
+        parts,
+        (&parts.uri, None),
+        context,
+    )?;
     if let Some(path) = parts.extensions.get::<ProcessedPath>() {
         target.path = path.for_endpoint(live, checked, identity, parts, context)?;
     }
@@ -157,8 +202,17 @@ fn go_on<'a>(
 }
 
 /// Records what a service with a fallback has done. Returns whether the request goes on.
-fn conclude(answer: &Answer, prepared: &PreparedForward<'_>, has_callers_key: bool, context: &mut RequestContext) -> bool {
-    let (live, service, now) = (prepared.to.route, prepared.to.service(), context.world().now());
+fn conclude(
+    answer: &Answer,
+    prepared: &PreparedForward<'_>,
+    has_callers_key: bool,
+    context: &mut RequestContext,
+) -> bool {
+    let (live, service, now) = (
+        prepared.to.route,
+        prepared.to.service(),
+        context.world().now(),
+    );
     if live.fallback.is_none() {
         return false;
     }
@@ -168,32 +222,72 @@ fn conclude(answer: &Answer, prepared: &PreparedForward<'_>, has_callers_key: bo
         }
         return false;
     };
-    let status = answer.as_ref().map_or_else(Rejection::status, Response::status);
+    let status = answer
+        .as_ref()
+        .map_or_else(Rejection::status, Response::status);
     // A refusal of one caller's own key says nothing about the service.
     let is_of_caller = has_callers_key && status.is_client_error();
-    service.outcomes.count((!is_of_caller).then_some(status.as_u16()));
+    service
+        .outcomes
+        .count((!is_of_caller).then_some(status.as_u16()));
     // It is the purpose of some fallbacks to take what exceeds a quota, or what the service does not have.
-    if !is_of_caller && (matches!(status.as_u16(), 401..=403) || Outcome::of_status(status.as_u16()) == Outcome::Failed) {
-        let text = || format!("{}, and the request goes to a fallback", answer.as_ref().err().map_or(status.as_str(), |why| why.title()));
-        let reason = Reason { route: Some(live.route.id.as_str()), ..Reason::new(Outcome::Failed, &text) };
-        service.counter(&context.connection.environment.telemetry.outcomes).count(reason);
+    if !is_of_caller
+        && (matches!(status.as_u16(), 401..=403)
+            || Outcome::of_status(status.as_u16()) == Outcome::Failed)
+    {
+        let text = || {
+            format!(
+                "{}, and the request goes to a fallback",
+                answer
+                    .as_ref()
+                    .err()
+                    .map_or(status.as_str(), |why| why.title())
+            )
+        };
+        let reason = Reason {
+            route: Some(live.route.id.as_str()),
+            ..Reason::new(Outcome::Failed, &text)
+        };
+        service
+            .counter(&context.connection.environment.telemetry.outcomes)
+            .count(reason);
     }
     let attempts = context.attempts.earlier.len() + usize::from(context.attempts.last.is_some());
-    let left = LeftService { name: service.service.name.clone(), attempts, path: context.report.traced_path() };
-    context.report.rules.get_or_insert_default().left_services.push(left);
+    let left = LeftService {
+        name: service.service.name.clone(),
+        attempts,
+        path: context.report.traced_path(),
+    };
+    context
+        .report
+        .rules
+        .get_or_insert_default()
+        .left_services
+        .push(left);
     if let Ok(response) = answer {
         service.metrics.count_response(status);
         if !is_of_caller && let Some(pause) = pause(response) {
             prepared.to.destination.pause_until(now + pause);
         }
     }
-    context.connection.environment.telemetry.metrics.counter(&FALLBACKS, &[live.route.id.as_str(), reason]).add(1);
+    context
+        .connection
+        .environment
+        .telemetry
+        .metrics
+        .counter(&FALLBACKS, &[live.route.id.as_str(), reason])
+        .add(1);
     context.attempts.leave_service(now);
     true
 }
 
 fn count_skipped(admitted: &AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) {
-    for (service, obstacle) in parts.extensions.remove::<SkippedServices>().unwrap_or_default().0 {
+    for (service, obstacle) in parts
+        .extensions
+        .remove::<SkippedServices>()
+        .unwrap_or_default()
+        .0
+    {
         let reason = match obstacle {
             Obstacle::Paused => "paused",
             Obstacle::Drained => "drained",
@@ -202,16 +296,28 @@ fn count_skipped(admitted: &AdmittedRequest<'_>, parts: &mut Parts, context: &Re
                 "down"
             }
         };
-        context.connection.environment.telemetry.metrics.counter(&FALLBACKS, &[admitted.live_route.route.id.as_str(), reason]).add(1);
+        context
+            .connection
+            .environment
+            .telemetry
+            .metrics
+            .counter(&FALLBACKS, &[admitted.live_route.route.id.as_str(), reason])
+            .add(1);
     }
 }
 
 /// Whether the service gets a key from the caller and none from shoal, or a token that is only this caller's.
 fn has_callers_key(prepared: &PreparedForward<'_>, sent: &HeaderMap) -> bool {
-    let keys = || KEY_HEADERS.into_iter().filter_map(|name| Some((name, prepared.request.headers.get(name)?)));
+    let keys = || {
+        KEY_HEADERS
+            .into_iter()
+            .filter_map(|name| Some((name, prepared.request.headers.get(name)?)))
+    };
     let service = prepared.to.service();
     service.service.token_exchange().is_some()
-        || service.credentials.is_none() && keys().next().is_some() && keys().all(|(name, value)| sent.get(name) == Some(value))
+        || service.credentials.is_none()
+            && keys().next().is_some()
+            && keys().all(|(name, value)| sent.get(name) == Some(value))
 }
 
 /// Returns why the request goes on to a fallback. `None` if the caller gets this answer.
@@ -222,14 +328,30 @@ fn failure(answer: &Answer, live: &LiveRoute) -> Option<&'static str> {
         Ok(429) => Some("throttled"),
         Ok(..500) => Some("refused"),
         Ok(_) | Err(BadGateway | ResponseHeadTooLarge) => Some("failed"),
-        Err(Unreachable | ConnectionsBusy | ServiceFull | WaitingFull | BreakersOpen | NoEndpoint | NoCredentials) => Some("unreachable"),
-        Err(FirstByteTimeout) => live.fallback.as_ref()?.config.after_timeout.then_some("timeout"),
+        Err(
+            Unreachable | ConnectionsBusy | ServiceFull | WaitingFull | BreakersOpen | NoEndpoint
+            | NoCredentials,
+        ) => Some("unreachable"),
+        Err(FirstByteTimeout) => live
+            .fallback
+            .as_ref()?
+            .config
+            .after_timeout
+            .then_some("timeout"),
         Err(_) => None,
     }
 }
 
 /// Returns how long to skip a service after a 429: the seconds in its `Retry-After`, up to `PAUSE_MAX`. `None` for other responses.
 fn pause(response: &Response<ResponseBody>) -> Option<Duration> {
-    let seconds = response.headers().get(header::RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()?;
-    (response.status() == StatusCode::TOO_MANY_REQUESTS).then(|| Duration::from_secs(seconds).min(PAUSE_MAX))
+    let seconds = response
+        .headers()
+        .get(header::RETRY_AFTER)?
+        .to_str()
+        .ok()?
+        .trim()
+        .parse()
+        .ok()?;
+    (response.status() == StatusCode::TOO_MANY_REQUESTS)
+        .then(|| Duration::from_secs(seconds).min(PAUSE_MAX))
 }

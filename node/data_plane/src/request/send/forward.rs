@@ -33,7 +33,10 @@ use crate::{
         upstream_credentials::{ServiceCredentials, TOKEN_WAIT},
     },
     protocol::incoming_body::InterimResponses,
-    request::{ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection, step::apart},
+    request::{
+        ResponseBody, connection::ConnectionContext, context::is_grpc, rejection::Rejection,
+        step::apart,
+    },
     telemetry::{access_log::AttemptOutcome, metrics::RetryResult, traces::Trace},
 };
 use actors::service::{EndpointFailure, TriedEndpoints, choice::Affinity};
@@ -81,15 +84,31 @@ pub(crate) struct Caller<'a> {
 impl<'a> ForwardContext<'a> {
     /// Creates the context for a request that the node sends on its own. Its deadlines count from now.
     pub(crate) fn own(world: &'a Arc<dyn World>, attempts: &'a mut Attempts) -> Self {
-        Self { world, started: world.now(), added: None, trace: None, caller: None, interims: None, caller_tokens: None, attempts }
+        Self {
+            world,
+            started: world.now(),
+            added: None,
+            trace: None,
+            caller: None,
+            interims: None,
+            caller_tokens: None,
+            attempts,
+        }
     }
 
     fn interims(&self) -> Option<Arc<InterimResponses>> {
         self.interims.cloned()
     }
 
-    fn attempt_failed(&mut self, failure: Option<EndpointFailure>, outcome: Option<AttemptOutcome>) {
-        let failure = failure.filter(|failure| self.caller.is_none_or(|caller| !caller.connection.excuses(*failure)));
+    fn attempt_failed(
+        &mut self,
+        failure: Option<EndpointFailure>,
+        outcome: Option<AttemptOutcome>,
+    ) {
+        let failure = failure.filter(|failure| {
+            self.caller
+                .is_none_or(|caller| !caller.connection.excuses(*failure))
+        });
         self.attempts.failed(failure, outcome, self.world.now());
     }
 }
@@ -97,7 +116,8 @@ impl<'a> ForwardContext<'a> {
 /// Whether endpoints get the request as a gRPC call. Over HTTP/1 that is so only if the service has gRPC method definitions, with which
 /// shoal translates requests of other forms into calls.
 pub(crate) fn is_call(service: &LiveService, request: &UpstreamRequest, is_from_h1: bool) -> bool {
-    (service.methods.is_some() || !is_from_h1) && is_grpc(Version::HTTP_2, &request.method, &request.headers)
+    (service.methods.is_some() || !is_from_h1)
+        && is_grpc(Version::HTTP_2, &request.method, &request.headers)
 }
 
 /// Forwards a request, with retries. Returns the head of the endpoint's response; its body is still to come.
@@ -107,11 +127,23 @@ pub(crate) async fn forward(
     context: &mut ForwardContext<'_>,
 ) -> Result<Response<ResponseBody>, Rejection> {
     let (live, service) = (to.route, to.service());
-    let h1_timer = context.caller.filter(|caller| caller.version != Version::HTTP_2).map(|caller| &*caller.connection.timer);
-    let mut deadlines = AttemptDeadlines::new(live.route.deadlines_at(&service.service), context.started, h1_timer, context.world);
+    let h1_timer = context
+        .caller
+        .filter(|caller| caller.version != Version::HTTP_2)
+        .map(|caller| &*caller.connection.timer);
+    let mut deadlines = AttemptDeadlines::new(
+        live.route.deadlines_at(&service.service),
+        context.started,
+        h1_timer,
+        context.world,
+    );
     let is_call = is_call(service, request, h1_timer.is_some());
     if is_call && let Some(timeout) = grpc_timeout::read(&request.headers) {
-        context.attempts.has_callers_deadline = live.route.deadlines_at(&service.service).total.is_none_or(|total| timeout < total);
+        context.attempts.has_callers_deadline = live
+            .route
+            .deadlines_at(&service.service)
+            .total
+            .is_none_or(|total| timeout < total);
         deadlines.set_grpc_timeout(timeout, context.started, service.methods.is_some());
     }
     if service.service.base_path.is_some() && !is_call {
@@ -120,25 +152,58 @@ pub(crate) async fn forward(
     context.attempts.service = Some(service.clone());
     service.budget.deposit(context.started);
     context.attempts.permit = Some(service.state.breaker().acquire_request()?);
-    if let Some(tokens) = service.credentials.as_ref().and_then(ServiceCredentials::tokens)
+    if let Some(tokens) = service
+        .credentials
+        .as_ref()
+        .and_then(ServiceCredentials::tokens)
         && !tokens.attach(&mut request.headers, context.world.now())
-        && !apart(|| tokens.wait_and_attach(&mut request.headers, &**context.world, deadlines.at_most(TOKEN_WAIT))).await
+        && !apart(|| {
+            tokens.wait_and_attach(
+                &mut request.headers,
+                &**context.world,
+                deadlines.at_most(TOKEN_WAIT),
+            )
+        })
+        .await
     {
         return Err(Rejection::NoCredentials);
     }
     if let Some(ServiceCredentials::Exchange(exchanger)) = &service.credentials {
         let within = deadlines.at_most(TOKEN_WAIT);
-        apart(|| caller_tokens::attach((exchanger, &service.service.name), context.caller_tokens, &mut request.headers, within)).await?;
+        apart(|| {
+            caller_tokens::attach(
+                (exchanger, &service.service.name),
+                context.caller_tokens,
+                &mut request.headers,
+                within,
+            )
+        })
+        .await?;
     }
 
     let mut sample = LoadSample::begin(to, context);
-    let policy = live.route.retry.as_deref().unwrap_or(&service.service.retry);
-    let mut retries = Retries { policy, to, tried: TriedEndpoints::default() };
+    let policy = live
+        .route
+        .retry
+        .as_deref()
+        .unwrap_or(&service.service.retry);
+    let mut retries = Retries {
+        policy,
+        to,
+        tried: TriedEndpoints::default(),
+    };
     // Whether a closed connection to this endpoint was replaced already, and whether the next attempt has to open a new one.
     let mut has_replaced = false;
     let mut needs_new = false;
     loop {
-        let mut attempt = Attempt::start(request, service, &deadlines, &to.affinity, retries.tried, context)?;
+        let mut attempt = Attempt::start(
+            request,
+            service,
+            &deadlines,
+            &to.affinity,
+            retries.tried,
+            context,
+        )?;
         if is_call {
             attempt.expect_grpc(retries.may_follow_status(attempt.endpoint, context));
         }
@@ -159,7 +224,13 @@ pub(crate) async fn forward(
                     continue;
                 }
                 if let Some(credentials) = &service.credentials {
-                    note_acceptance(credentials, service, response.status(), &request.headers, &**context.world);
+                    note_acceptance(
+                        credentials,
+                        service,
+                        response.status(),
+                        &request.headers,
+                        &**context.world,
+                    );
                 }
                 sample.answered(status, context.attempts);
                 request.finish();
@@ -167,7 +238,12 @@ pub(crate) async fn forward(
             }
             Err(failure) => deadlines.excuse(failure),
         };
-        if let Some(rejection) = context.attempts.upload.as_deref().and_then(Rejection::of_upload) {
+        if let Some(rejection) = context
+            .attempts
+            .upload
+            .as_deref()
+            .and_then(Rejection::of_upload)
+        {
             return Err(rejection);
         }
         let resend = attempt.resend_after(&mut failure);
@@ -184,7 +260,8 @@ pub(crate) async fn forward(
         }
         context.attempt_failed(failure.endpoint_failure(), Some(failure.outcome()));
         if resend != Resend::Never
-            && let Some(delay) = retries.next_delay(&attempt, may_repeat_endpoint, &deadlines, context)
+            && let Some(delay) =
+                retries.next_delay(&attempt, may_repeat_endpoint, &deadlines, context)
         {
             apart(|| wait_before_retry(delay, context)).await;
             continue;
@@ -196,13 +273,20 @@ pub(crate) async fn forward(
 
 /// Records whether the service has accepted shoal's credentials. A refusal counts only if it cannot be meant for the caller's own.
 #[inline(never)]
-fn note_acceptance(credentials: &ServiceCredentials, service: &LiveService, status: StatusCode, sent: &HeaderMap, world: &dyn World) {
+fn note_acceptance(
+    credentials: &ServiceCredentials,
+    service: &LiveService,
+    status: StatusCode,
+    sent: &HeaderMap,
+    world: &dyn World,
+) {
     if let Some(tokens) = credentials.tokens() {
         tokens.response_received(status, sent, world);
     }
     let is_only_credential = || match credentials {
         ServiceCredentials::Fixed { name, value } => {
-            let is_key = name.as_str().ends_with("key") && !sent.contains_key(header::AUTHORIZATION);
+            let is_key =
+                name.as_str().ends_with("key") && !sent.contains_key(header::AUTHORIZATION);
             sent.get(name) == Some(value) && (name == header::AUTHORIZATION || is_key)
         }
         ServiceCredentials::Token { .. } => true,
@@ -210,7 +294,10 @@ fn note_acceptance(credentials: &ServiceCredentials, service: &LiveService, stat
     };
     match status.as_u16() {
         ..=399 => service.outcomes.refused_credentials.end(),
-        status @ (401 | 402) if is_only_credential() => service.outcomes.refused_credentials.add(status, world.now()),
+        status @ (401 | 402) if is_only_credential() => service
+            .outcomes
+            .refused_credentials
+            .add(status, world.now()),
         _ => {}
     }
 }
@@ -233,7 +320,12 @@ impl Retries<'_> {
         context: &ForwardContext<'_>,
     ) -> Option<Duration> {
         let world = context.world;
-        let delay = backoff(context.attempts.retries + 1, world.random_u64(), self.policy.backoff_min, self.policy.backoff_max);
+        let delay = backoff(
+            context.attempts.retries + 1,
+            world.random_u64(),
+            self.policy.backoff_min,
+            self.policy.backoff_max,
+        );
         let is_allowed = !deadlines.is_over(world.now() + delay)
             && (may_repeat_endpoint || self.has_endpoint_besides(self.tried))
             && context.attempts.may_retry(self.policy.max)
@@ -252,13 +344,17 @@ impl Retries<'_> {
 
     fn has_endpoint_besides(&self, tried: TriedEndpoints) -> bool {
         !matches!(self.to.affinity, Affinity::Require(_))
-            && (0..self.to.service().endpoints.load().upstreams.len()).any(|endpoint| !tried.contains(endpoint))
+            && (0..self.to.service().endpoints.load().upstreams.len())
+                .any(|endpoint| !tried.contains(endpoint))
     }
 
     fn withdraw(&self, world: &dyn World) -> bool {
         let is_affordable = self.to.service().budget.withdraw(world.now());
         if !is_affordable {
-            self.to.service().metrics.count_retry(RetryResult::OverBudget);
+            self.to
+                .service()
+                .metrics
+                .count_retry(RetryResult::OverBudget);
         }
         is_affordable
     }

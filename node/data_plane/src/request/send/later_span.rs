@@ -24,17 +24,41 @@ pub(super) struct LaterSpan<'a> {
 
 impl<'a> LaterSpan<'a> {
     /// Makes the new span the parent in `headers`. `None` if the request was not sampled.
-    pub(super) fn begin(purpose: CallPurpose, callee: &str, headers: &mut HeaderMap, environment: &'a RequestEnvironment) -> Option<Self> {
-        if environment.snapshot.load().reporting.otlp.traces.is_none() || caller_decision(headers) != Some(true) {
+    pub(super) fn begin(
+        purpose: CallPurpose,
+        callee: &str,
+        headers: &mut HeaderMap,
+        environment: &'a RequestEnvironment,
+    ) -> Option<Self> {
+        if environment.snapshot.load().reporting.otlp.traces.is_none()
+            || caller_decision(headers) != Some(true)
+        {
             return None;
         }
         let world = &environment.world;
         let own = Trace::of(headers, world.random_u64(), [0, 0]);
-        let parent = Trace { span_id: own.parent_id?, ..own };
+        let parent = Trace {
+            span_id: own.parent_id?,
+            ..own
+        };
         write_parent(headers, &parent, own.span_id, true);
-        let time = SpanTime { begin: world.wall_time(), duration: Duration::ZERO };
-        let call = CallSpan { purpose, callee: callee.into(), time, result: Some(("no_response".into(), true)) };
-        Some(Self { environment, parent, id: own.span_id, started: world.now(), call })
+        let time = SpanTime {
+            begin: world.wall_time(),
+            duration: Duration::ZERO,
+        };
+        let call = CallSpan {
+            purpose,
+            callee: callee.into(),
+            time,
+            result: Some(("no_response".into(), true)),
+        };
+        Some(Self {
+            environment,
+            parent,
+            id: own.span_id,
+            started: world.now(),
+            call,
+        })
     }
 
     pub(super) fn under(mut self, parent: SpanId) -> Self {
@@ -49,9 +73,16 @@ impl<'a> LaterSpan<'a> {
 
 impl Drop for LaterSpan<'_> {
     fn drop(&mut self) {
-        self.call.time.duration = self.environment.world.now().saturating_duration_since(self.started);
+        self.call.time.duration = self
+            .environment
+            .world
+            .now()
+            .saturating_duration_since(self.started);
         let mut encoded = Vec::new();
         self.call.encode(&self.parent, self.id, true, &mut encoded);
-        self.environment.telemetry.spans.add(&encoded, 1, self.parent.chance() as usize);
+        self.environment
+            .telemetry
+            .spans
+            .add(&encoded, 1, self.parent.chance() as usize);
     }
 }

@@ -43,7 +43,10 @@ pub struct CopyResources {
 
 impl Default for CopyResources {
     fn default() -> Self {
-        Self { memory: MemoryBudget::of(MEMORY_MAX), thread: Semaphore::new(1) }
+        Self {
+            memory: MemoryBudget::of(MEMORY_MAX),
+            thread: Semaphore::new(1),
+        }
     }
 }
 
@@ -63,11 +66,19 @@ pub(in crate::request) fn copy(
     context: &RequestContext,
 ) -> Option<Box<Copies>> {
     let mirrors = admitted.live_route.mirrors.as_ref()?;
-    if let PreparedAction::Forward(forward) = action { Copies::of(mirrors, forward, admitted, context) } else { None }
+    if let PreparedAction::Forward(forward) = action {
+        Copies::of(mirrors, forward, admitted, context)
+    } else {
+        None
+    }
 }
 
 #[inline(always)]
-pub(in crate::request) fn send(copies: Option<Box<Copies>>, response: &mut Response<ResponseBody>, context: &mut RequestContext) {
+pub(in crate::request) fn send(
+    copies: Option<Box<Copies>>,
+    response: &mut Response<ResponseBody>,
+    context: &mut RequestContext,
+) {
     if let Some(copies) = copies {
         copies.send(response, context);
     }
@@ -79,12 +90,20 @@ fn is_answered_by_cache(result: CacheResult) -> bool {
 }
 
 /// For `explain`: why no mirror of its route gets a request. `cache` is what the cache would do.
-pub fn why_not_copied(admitted: &AdmittedRequest<'_>, sent: &HeaderMap, cache: Option<CacheResult>) -> Option<&'static str> {
+pub fn why_not_copied(
+    admitted: &AdmittedRequest<'_>,
+    sent: &HeaderMap,
+    cache: Option<CacheResult>,
+) -> Option<&'static str> {
     match admitted.action {
         _ if admitted.checked.head.upgrade.is_some() => Some("an upgrade is never copied"),
         _ if admitted.live_route.is_fallback => Some("the request goes to a fallback"),
-        ResolvedAction::Forward(_) if enqueue::of(admitted.live_route, sent).is_some() => Some("the request is stored in a queue"),
-        ResolvedAction::Forward(_) => cache.is_some_and(is_answered_by_cache).then_some("the cache answers the request"),
+        ResolvedAction::Forward(_) if enqueue::of(admitted.live_route, sent).is_some() => {
+            Some("the request is stored in a queue")
+        }
+        ResolvedAction::Forward(_) => cache
+            .is_some_and(is_answered_by_cache)
+            .then_some("the cache answers the request"),
         _ => Some("the request goes to no service"),
     }
 }
@@ -103,9 +122,14 @@ impl Copies {
             mirror.config.takes(&request.method)
                 && request.upgrade.is_none()
                 && mirror.config.service != present.service.name
-                && (context.world().random_u64() >> 11) < (mirror.config.share.0 * (1_u64 << 53) as f64) as u64
+                && (context.world().random_u64() >> 11)
+                    < (mirror.config.share.0 * (1_u64 << 53) as f64) as u64
         };
-        let fields: usize = request.headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum();
+        let fields: usize = request
+            .headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum();
         // A head is kept, cloned and written.
         let size = COPY_OVERHEAD + 3 * (fields + request.path.as_str().len());
         let mut skipped = Vec::new();
@@ -116,46 +140,98 @@ impl Copies {
                 Err(why) => skipped.push((mirror.clone(), why)),
             }
         }
-        let request = (!targets.is_empty()).then(|| copied_request(forward, admitted, context)).flatten();
-        (request.is_some() || !skipped.is_empty()).then(|| Box::new(Self { skipped, targets, request }))
+        let request = (!targets.is_empty())
+            .then(|| copied_request(forward, admitted, context))
+            .flatten();
+        (request.is_some() || !skipped.is_empty()).then(|| {
+            Box::new(Self {
+                skipped,
+                targets,
+                request,
+            })
+        })
     }
 
     #[inline(never)]
     fn send(self, response: &mut Response<ResponseBody>, context: &mut RequestContext) {
-        if context.attempts.has_left_service || context.report.cache.is_some_and(|cache| is_answered_by_cache(cache.result)) {
+        if context.attempts.has_left_service
+            || context
+                .report
+                .cache
+                .is_some_and(|cache| is_answered_by_cache(cache.result))
+        {
             return;
         }
         let notes = &mut context.report.rules.get_or_insert_default().mirrors;
-        notes.extend(self.targets.iter().map(|target| (target.mirror.config.service.clone(), "copied")));
+        notes.extend(
+            self.targets
+                .iter()
+                .map(|target| (target.mirror.config.service.clone(), "copied")),
+        );
         for (mirror, why) in self.skipped {
             mirror.count(why);
             notes.push((mirror.config.service.clone(), why.as_str()));
         }
-        let Some((request, body)) = self.request else { return };
-        let answer = self.targets.iter().any(|target| target.mirror.config.compare).then(|| {
-            let (copy, answer) = AnswerCopy::of(response.status(), response.headers(), &context.connection.environment.copies.memory);
-            response.body_mut().show_to(Box::new(copy));
-            answer
-        });
+        let Some((request, body)) = self.request else {
+            return;
+        };
+        let answer = self
+            .targets
+            .iter()
+            .any(|target| target.mirror.config.compare)
+            .then(|| {
+                let (copy, answer) = AnswerCopy::of(
+                    response.status(),
+                    response.headers(),
+                    &context.connection.environment.copies.memory,
+                );
+                response.body_mut().show_to(Box::new(copy));
+                answer
+            });
         tokio::spawn(request.send_to(self.targets, body, answer));
     }
 }
 
 /// Reserves a slot and memory for a copy to a mirror. Copies are the first thing to be dropped when the node or a service is overloaded.
-fn target(mirror: &Arc<LiveMirror>, forward: &PreparedForward<'_>, size: usize, context: &RequestContext) -> Result<Target, CopyResult> {
+fn target(
+    mirror: &Arc<LiveMirror>,
+    forward: &PreparedForward<'_>,
+    size: usize,
+    context: &RequestContext,
+) -> Result<Target, CopyResult> {
     let environment = &context.connection.environment;
     let (route, present) = (&forward.to.route.route, forward.to.service());
-    let to = context.snapshot.destination(route, Way::Mirror, &mirror.config.service).ok_or(CopyResult::Failed)?;
-    let may_leave = || PathReadings::of(forward.request.path.path()).is_none_or(|readings| readings.leaves_root);
+    let to = context
+        .snapshot
+        .destination(route, Way::Mirror, &mirror.config.service)
+        .ok_or(CopyResult::Failed)?;
+    let may_leave = || {
+        PathReadings::of(forward.request.path.path()).is_none_or(|readings| readings.leaves_root)
+    };
     if route.transparent && to.service.service.base_path.is_some() && may_leave() {
         return Err(CopyResult::Failed);
     }
-    if !environment.pressure.load().is_calm() || present.load.is_limiting() || to.service.load.is_limiting() {
+    if !environment.pressure.load().is_calm()
+        || present.load.is_limiting()
+        || to.service.load.is_limiting()
+    {
         return Err(CopyResult::Overload);
     }
-    let slot = mirror.slots.clone().try_acquire_owned().map_err(|_| CopyResult::Full)?;
-    let memory = environment.copies.memory.reserve(size).ok_or(CopyResult::Full)?;
-    Ok(Target { mirror: mirror.clone(), to, _held: (slot, memory) })
+    let slot = mirror
+        .slots
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| CopyResult::Full)?;
+    let memory = environment
+        .copies
+        .memory
+        .reserve(size)
+        .ok_or(CopyResult::Full)?;
+    Ok(Target {
+        mirror: mirror.clone(),
+        to,
+        _held: (slot, memory),
+    })
 }
 
 fn copied_request(
@@ -163,11 +239,17 @@ fn copied_request(
     admitted: &AdmittedRequest<'_>,
     context: &RequestContext,
 ) -> Option<(CopiedRequest, Option<oneshot::Receiver<Copied>>)> {
-    let ResolvedAction::Forward(target) = &admitted.action else { return None };
+    let ResolvedAction::Forward(target) = &admitted.action else {
+        return None;
+    };
     let mut headers = forward.request.headers.clone();
     let request = &mut forward.request;
     let environment = &context.connection.environment;
-    for (name, value) in request.identity.iter().flat_map(|identity| identity.header_fields()) {
+    for (name, value) in request
+        .identity
+        .iter()
+        .flat_map(|identity| identity.header_fields())
+    {
         headers.append(name, value.clone());
     }
     if !admitted.live_route.names_added_header {
@@ -181,8 +263,14 @@ fn copied_request(
     for name in [header::EXPECT, header::TRANSFER_ENCODING, header::TRAILER] {
         headers.remove(name);
     }
-    let client = admitted.identity.as_ref().map(|identity| identity.client.name.clone());
-    let caller = client.as_deref().map_or_else(|| admitted.checked.origin.client_ip.to_string(), str::to_string);
+    let client = admitted
+        .identity
+        .as_ref()
+        .map(|identity| identity.client.name.clone());
+    let caller = client.as_deref().map_or_else(
+        || admitted.checked.origin.client_ip.to_string(),
+        str::to_string,
+    );
     let (copy, body) = body_copy(&environment.copies.memory);
     let body = request.show_body_to(Box::new(copy)).then_some(body);
     let copied = CopiedRequest {
@@ -207,5 +295,8 @@ fn copied_request(
 
 fn body_copy(memory: &MemoryBudget) -> (BodyCopy, oneshot::Receiver<Copied>) {
     let (sender, receiver) = oneshot::channel();
-    (BodyCopy::new(BODY_MAX, memory, |copied| drop(sender.send(copied))), receiver)
+    (
+        BodyCopy::new(BODY_MAX, memory, |copied| drop(sender.send(copied))),
+        receiver,
+    )
 }

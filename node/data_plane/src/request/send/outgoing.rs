@@ -43,7 +43,14 @@ impl<'a> Outgoing<'a> {
 
     /// Gives a request the credentials of this service, and of no other.
     pub(in crate::request) fn build(&self, own: OwnRequest<'_>) -> UpstreamRequest {
-        let OwnRequest { method, path, raw_query: query, mut headers, body, made_for } = own;
+        let OwnRequest {
+            method,
+            path,
+            raw_query: query,
+            mut headers,
+            body,
+            made_for,
+        } = own;
         if made_for.is_none_or(|other| other.service.name != self.service().service.name) {
             if let Some(credentials) = made_for.and_then(|other| other.credentials.as_ref()) {
                 credentials.remove(&mut headers);
@@ -73,8 +80,14 @@ impl<'a> Outgoing<'a> {
         mut context: ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, Rejection> {
         let mut request = self.build(own);
-        let call_context = CallContext { apis: &snapshot.gateway.apis, upload: None, request_id };
-        let call = grpc_call::begin_request(self, &mut request, call_context, &mut Extensions::new()).await?;
+        let call_context = CallContext {
+            apis: &snapshot.gateway.apis,
+            upload: None,
+            request_id,
+        };
+        let call =
+            grpc_call::begin_request(self, &mut request, call_context, &mut Extensions::new())
+                .await?;
         let response = forward::forward(self, &mut request, &mut context).await?;
         match call {
             Some(call) => call.finish(response, call_context).await,

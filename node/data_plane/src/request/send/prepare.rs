@@ -58,13 +58,21 @@ pub(in crate::request) fn action<'a>(
     body: IncomingBody,
     context: &mut RequestContext,
 ) -> PreparedAction<'a> {
-    let AdmittedRequest { live_route: live, slots, limit_result, action, .. } = admitted;
+    let AdmittedRequest {
+        live_route: live,
+        slots,
+        limit_result,
+        action,
+        ..
+    } = admitted;
     context.attempts.slots = slots.confirm(live);
     context.report.remaining = limit_result.remaining();
     match action {
         ResolvedAction::Respond(_) if live.route.enqueue.is_some() => PreparedAction::QueueStatus,
         ResolvedAction::Respond(respond) => PreparedAction::Respond(respond),
-        ResolvedAction::Redirect(redirect, location) => PreparedAction::Redirect(redirect.status, location.clone()),
+        ResolvedAction::Redirect(redirect, location) => {
+            PreparedAction::Redirect(redirect.status, location.clone())
+        }
         ResolvedAction::Files => PreparedAction::Files,
         ResolvedAction::Account(account) => PreparedAction::Account(account, body),
         ResolvedAction::Forward(_) => forward(admitted, parts, body, context),
@@ -79,20 +87,61 @@ pub(in crate::request) fn forward<'a>(
     body: IncomingBody,
     context: &mut RequestContext,
 ) -> PreparedAction<'a> {
-    let AdmittedRequest { checked, live_route: live, identity, action: ResolvedAction::Forward(target), .. } = admitted else {
+    let AdmittedRequest {
+        checked,
+        live_route: live,
+        identity,
+        action: ResolvedAction::Forward(target),
+        ..
+    } = admitted
+    else {
         unreachable!("the action was looked at")
     };
-    let secret = || context.connection.environment.cache.secret.load().cookie_writer();
-    let to = Outgoing { route: live, destination: target.to, affinity: target.endpoint(live, &parts.headers, || Some(secret())) };
+    let secret = || {
+        context
+            .connection
+            .environment
+            .cache
+            .secret
+            .load()
+            .cookie_writer()
+    };
+    let to = Outgoing {
+        route: live,
+        destination: target.to,
+        affinity: target.endpoint(live, &parts.headers, || Some(secret())),
+    };
     let keys = (context.accepted_by, &*context.connection.environment.keys);
-    let mut sent = if live.keeps_sent_headers { Some(SentRequest::keep(parts, checked, live, keys)) } else { None };
-    let request = upstream_request(parts, body, target, checked, live, identity.as_ref(), context);
+    let mut sent = if live.keeps_sent_headers {
+        Some(SentRequest::keep(parts, checked, live, keys))
+    } else {
+        None
+    };
+    let request = upstream_request(
+        parts,
+        body,
+        target,
+        checked,
+        live,
+        identity.as_ref(),
+        context,
+    );
     if let Some(sent) = &mut sent {
         sent.take_written(&request.headers, live);
     }
-    let is_stored = enqueue::of(live, SentRequest::headers(sent.as_deref(), &request)).is_some() && request.upgrade.is_none();
-    let prepared = PreparedForward { to, request, call: None, sent };
-    if is_stored { PreparedAction::Enqueue(prepared) } else { PreparedAction::Forward(prepared) }
+    let is_stored = enqueue::of(live, SentRequest::headers(sent.as_deref(), &request)).is_some()
+        && request.upgrade.is_none();
+    let prepared = PreparedForward {
+        to,
+        request,
+        call: None,
+        sent,
+    };
+    if is_stored {
+        PreparedAction::Enqueue(prepared)
+    } else {
+        PreparedAction::Forward(prepared)
+    }
 }
 
 /// Builds the request that the endpoints of a route receive.
@@ -105,16 +154,36 @@ fn upstream_request(
     identity: Option<&Arc<Identity>>,
     context: &mut RequestContext,
 ) -> UpstreamRequest {
-    let upgrade = checked.head.upgrade.and_then(|_| parts.extensions.remove::<OnUpgrade>());
-    let head = UpstreamHead { checked, live, target, identity: identity.map(|identity| &**identity) };
-    head.replace_own(parts, (context.accepted_by, &context.connection.environment.keys), || context.added_headers(checked));
-    context.report.trace_upstream_request(&mut parts.headers, &target.path);
+    let upgrade = checked
+        .head
+        .upgrade
+        .and_then(|_| parts.extensions.remove::<OnUpgrade>());
+    let head = UpstreamHead {
+        checked,
+        live,
+        target,
+        identity: identity.map(|identity| &**identity),
+    };
+    head.replace_own(
+        parts,
+        (context.accepted_by, &context.connection.environment.keys),
+        || context.added_headers(checked),
+    );
+    context
+        .report
+        .trace_upstream_request(&mut parts.headers, &target.path);
     head.edit(parts, context.request_id(), context.is_h1());
     let is_websocket = checked.head.upgrade == Some(Upgrade::WebSocket);
-    let method = if is_websocket { &parts.method } else { live.route.request.method_for(&parts.method) };
+    let method = if is_websocket {
+        &parts.method
+    } else {
+        live.route.request.method_for(&parts.method)
+    };
     // A raw query need not be a valid URI, so it is carried beside the path.
     let query = match parts.extensions.get::<RawTarget>() {
-        Some(raw_target) if wants_raw_query(&target.to.service, &live.route, checked) => raw_target.query(),
+        Some(raw_target) if wants_raw_query(&target.to.service, &live.route, checked) => {
+            raw_target.query()
+        }
         _ => None,
     };
     let body = upload(body, method, live, context);
@@ -136,25 +205,62 @@ fn upstream_request(
 }
 
 /// Applies the size and pace limits to a request body. If the method is idempotent, the body is also buffered for retries.
-fn upload(body: IncomingBody, method: &Method, live: &LiveRoute, context: &mut RequestContext) -> AttemptBody {
+fn upload(
+    body: IncomingBody,
+    method: &Method,
+    live: &LiveRoute,
+    context: &mut RequestContext,
+) -> AttemptBody {
     if body.is_end_stream() {
         return AttemptBody::Empty;
     }
-    let limited = limited_upload(body, live.route.max_body.map_or(u64::MAX, |size| size.0), context);
-    let is_repeatable = matches!(*method, Method::PUT | Method::DELETE | Method::OPTIONS | Method::GET | Method::HEAD);
-    if is_repeatable { AttemptBody::Replayable(ReplayBuffer::new(limited)) } else { AttemptBody::Once(Some(UploadBody::Once(limited))) }
+    let limited = limited_upload(
+        body,
+        live.route.max_body.map_or(u64::MAX, |size| size.0),
+        context,
+    );
+    let is_repeatable = matches!(
+        *method,
+        Method::PUT | Method::DELETE | Method::OPTIONS | Method::GET | Method::HEAD
+    );
+    if is_repeatable {
+        AttemptBody::Replayable(ReplayBuffer::new(limited))
+    } else {
+        AttemptBody::Once(Some(UploadBody::Once(limited)))
+    }
 }
 
 /// Limits the size and the pace of a request body, and records its upload status in the request's context.
 #[inline]
-pub(in crate::request) fn limited_upload(body: IncomingBody, size_max: u64, context: &mut RequestContext) -> Box<LimitedUpload> {
+pub(in crate::request) fn limited_upload(
+    body: IncomingBody,
+    size_max: u64,
+    context: &mut RequestContext,
+) -> Box<LimitedUpload> {
     let listener = &context.connection.settings.listener;
-    let bounds = context.report.route.as_ref().map_or(&listener.bounds, |live| live.route.bounds_at(listener));
-    let limits = UploadLimits { size_max, idle: bounds.body_idle, rate_min: bounds.body_rate_min.0 };
+    let bounds = context
+        .report
+        .route
+        .as_ref()
+        .map_or(&listener.bounds, |live| live.route.bounds_at(listener));
+    let limits = UploadLimits {
+        size_max,
+        idle: bounds.body_idle,
+        rate_min: bounds.body_rate_min.0,
+    };
     let status = Arc::new(UploadStatus::default());
     context.attempts.upload = Some(status.clone());
-    let mut upload = Box::new(LimitedUpload::new(body, limits, status, context.world().clone()));
-    if let Some(taker) = context.sampled.as_mut().and_then(|sampled| sampled.shape_taker(&context.connection.environment)) {
+    let mut upload = Box::new(LimitedUpload::new(
+        body,
+        limits,
+        status,
+        context.world().clone(),
+    ));
+    if let Some(taker) = context
+        .sampled
+        .as_mut()
+        .and_then(|sampled| sampled.shape_taker(&context.connection.environment))
+    {
         upload.show_to(taker);
     }
     upload

@@ -13,7 +13,10 @@ use crate::{
     },
     live::snapshot::{LiveRoute, LiveService},
     protocol::incoming_body::IncomingBody,
-    request::{AdmitHooks as _, Answer, CheckedRequest, ForwardTarget, Rejection, RequestContext, ResponseBody, features::bodies},
+    request::{
+        AdmitHooks as _, Answer, CheckedRequest, ForwardTarget, Rejection, RequestContext,
+        ResponseBody, features::bodies,
+    },
 };
 use config::{JsonPath, JsonStep, WHOLE_BODY_MAX};
 use http::{HeaderValue, Method, Response, header, uri::PathAndQuery};
@@ -24,20 +27,53 @@ use http_body::Body as _;
 struct UnaskedUsage;
 
 /// Whether the body of this request has to be read, because it may ask for a stream.
-pub(in crate::request) fn wants_body(live: &LiveRoute, target: &ForwardTarget<'_>, method: &Method, body: &IncomingBody) -> bool {
-    let longest = body.size_hint().exact().or(live.route.max_body.map(|size| size.0));
+pub(in crate::request) fn wants_body(
+    live: &LiveRoute,
+    target: &ForwardTarget<'_>,
+    method: &Method,
+    body: &IncomingBody,
+) -> bool {
+    let longest = body
+        .size_hint()
+        .exact()
+        .or(live.route.max_body.map(|size| size.0));
     longest.is_some_and(|length| length <= WHOLE_BODY_MAX)
-        && is_completion(live, &target.to.service, live.route.request.method_for(method), &target.path)
+        && is_completion(
+            live,
+            &target.to.service,
+            live.route.request.method_for(method),
+            &target.path,
+        )
 }
 
 /// Other APIs report usage unasked, and refuse the option. A route that edits the option has decided itself.
-fn is_completion(live: &LiveRoute, service: &LiveService, method: &Method, target: &PathAndQuery) -> bool {
-    let is_options = |path: &JsonPath| matches!(path.0.first(), Some(JsonStep::Name(name)) if **name == *OPTIONS);
-    let mut edited = live.route.request.json_edits().flat_map(|edits| edits.remove.iter().chain(edits.set.iter().map(|(path, _)| path)));
+fn is_completion(
+    live: &LiveRoute,
+    service: &LiveService,
+    method: &Method,
+    target: &PathAndQuery,
+) -> bool {
+    let is_options = |path: &JsonPath| {
+        matches!(
+            path.0.first(),
+            Some(JsonStep::Name(name)) if **name == *OPTIONS
+        )
+    };
+    let mut edited = live.route.request.json_edits().flat_map(|edits| {
+        edits
+            .remove
+            .iter()
+            .chain(edits.set.iter().map(|(path, _)| path))
+    });
     live.counts_tokens()
         && method == Method::POST
         && service.methods.is_none()
-        && service.service.path_below_base(target.path()).trim_end_matches('/').to_ascii_lowercase().ends_with("/completions")
+        && service
+            .service
+            .path_below_base(target.path())
+            .trim_end_matches('/')
+            .to_ascii_lowercase()
+            .ends_with("/completions")
         && !edited.any(is_options)
 }
 
@@ -49,7 +85,12 @@ pub(in crate::request) async fn forward(
     context: &mut RequestContext,
 ) -> Answer {
     if let Some(mut asking) = asking(prepared, context).await? {
-        let mut response = forward::forward(&prepared.to, &mut asking, &mut context.for_forwarding(prepared, checked)).await?;
+        let mut response = forward::forward(
+            &prepared.to,
+            &mut asking,
+            &mut context.for_forwarding(prepared, checked),
+        )
+        .await?;
         if !matches!(response.status().as_u16(), 400 | 422) {
             response.extensions_mut().insert(UnaskedUsage);
             return Ok(response);
@@ -61,19 +102,33 @@ pub(in crate::request) async fn forward(
 }
 
 /// Returns a copy of the request that asks for usage. `None` if the request is not for a stream, or asks already.
-async fn asking(prepared: &mut PreparedForward<'_>, context: &mut RequestContext) -> Result<Option<UpstreamRequest>, Rejection> {
+async fn asking(
+    prepared: &mut PreparedForward<'_>,
+    context: &mut RequestContext,
+) -> Result<Option<UpstreamRequest>, Rejection> {
     let PreparedForward { to, request, .. } = prepared;
     if !is_completion(to.route, to.service(), &request.method, &request.path) {
         return Ok(None);
     }
     let sent = bodies::read_request(request, usize::MAX, BodyFault::TooLarge, context).await?;
     request.body = AttemptBody::whole(sent.clone());
-    let Some(changed) = context.work_on_body(sent, asking_for_usage).await else { return Ok(None) };
+    let Some(changed) = context.work_on_body(sent, asking_for_usage).await else {
+        return Ok(None);
+    };
     let length = changed.len();
-    let memory = context.connection.environment.bodies.memory.reserve_for_body(length, length).ok_or(BodyFault::NoMemory)?;
+    let memory = context
+        .connection
+        .environment
+        .bodies
+        .memory
+        .reserve_for_body(length, length)
+        .ok_or(BodyFault::NoMemory)?;
     let mut asking = request.with_body(memory.hold(changed.into()));
     content_head::describe(&mut asking.headers, Some(length), None);
-    asking.headers.insert(header::ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    asking.headers.insert(
+        header::ACCEPT_ENCODING,
+        HeaderValue::from_static("identity"),
+    );
     Ok(Some(asking))
 }
 

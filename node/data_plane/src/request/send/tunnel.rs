@@ -43,7 +43,12 @@ pub(crate) struct TunnelCaller {
 impl TunnelCaller {
     pub(crate) fn new(connection: &Arc<ConnectionContext>, report: &RequestReport) -> Self {
         let route = report.route.as_ref().map(|live| live.route.id.clone());
-        Self { connection: connection.clone(), identity: report.identity.clone(), route, bytes: Default::default() }
+        Self {
+            connection: connection.clone(),
+            identity: report.identity.clone(),
+            route,
+            bytes: Default::default(),
+        }
     }
 
     fn count_bytes(&self) {
@@ -62,13 +67,31 @@ impl TunnelCaller {
 }
 
 /// Copies bytes both ways in a task of its own. Until the tunnel ends, the caller's connection counts as open and the request as in flight.
-pub(crate) fn spawn_tunnel(caller_half: OnUpgrade, endpoint_half: Tunnel, idle: Duration, caller: TunnelCaller, in_flight: InFlightGuard) {
+pub(crate) fn spawn_tunnel(
+    caller_half: OnUpgrade,
+    endpoint_half: Tunnel,
+    idle: Duration,
+    caller: TunnelCaller,
+    in_flight: InFlightGuard,
+) {
     tokio::spawn(async move {
         let Ok(down) = caller_half.await else { return };
-        let Tunnel { early_bytes: first, stream, permit } = endpoint_half;
+        let Tunnel {
+            early_bytes: first,
+            stream,
+            permit,
+        } = endpoint_half;
         let activity = AtomicU64::new(0);
-        let mut down = ActivityStream { io: TokioIo::new(down), activity: &activity, read: &caller.bytes[0] };
-        let mut up = ActivityStream { io: UpstreamHalf { first, stream }, activity: &activity, read: &caller.bytes[1] };
+        let mut down = ActivityStream {
+            io: TokioIo::new(down),
+            activity: &activity,
+            read: &caller.bytes[0],
+        };
+        let mut up = ActivityStream {
+            io: UpstreamHalf { first, stream },
+            activity: &activity,
+            read: &caller.bytes[1],
+        };
         let logout = logout_of(caller.identity.as_deref(), &caller.connection.environment);
         tokio::select! {
             Some(()) = OptionFuture::from(logout) => {}
@@ -84,7 +107,10 @@ pub(crate) fn spawn_tunnel(caller_half: OnUpgrade, endpoint_half: Tunnel, idle: 
 
 /// Copies each way until its reader has no more. An error in one direction does not end the other: a side that no longer reads may still
 /// send. Errors are dropped, because both connections are closed afterwards.
-async fn both_ways(down: &mut (impl AsyncRead + AsyncWrite + Unpin), up: &mut (impl AsyncRead + AsyncWrite + Unpin)) {
+async fn both_ways(
+    down: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    up: &mut (impl AsyncRead + AsyncWrite + Unpin),
+) {
     let (mut from_caller, mut to_caller) = split(down);
     let (mut from_endpoint, mut to_endpoint) = split(up);
     let upwards = async {
@@ -99,12 +125,17 @@ async fn both_ways(down: &mut (impl AsyncRead + AsyncWrite + Unpin), up: &mut (i
 }
 
 /// Copies until the reader has no more. Unlike `tokio::io::copy`, it holds no buffer while it waits for the reader.
-async fn copy(from: &mut (impl AsyncRead + Unpin), to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+async fn copy(
+    from: &mut (impl AsyncRead + Unpin),
+    to: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
     loop {
         let read = poll_fn(|cx| {
             let mut room = [MaybeUninit::uninit(); PIECE_MAX];
             let mut piece = ReadBuf::uninit(&mut room);
-            Pin::new(&mut *from).poll_read(cx, &mut piece).map_ok(|()| piece.filled().to_vec())
+            Pin::new(&mut *from)
+                .poll_read(cx, &mut piece)
+                .map_ok(|()| piece.filled().to_vec())
         });
         let piece = read.await?;
         if piece.is_empty() {
@@ -135,7 +166,11 @@ struct UpstreamHalf {
 }
 
 impl AsyncRead for UpstreamHalf {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         if self.first.is_empty() {
             return Pin::new(&mut self.stream).poll_read(cx, buf);
         }
@@ -147,7 +182,11 @@ impl AsyncRead for UpstreamHalf {
 }
 
 impl AsyncWrite for UpstreamHalf {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, buf)
     }
 
@@ -167,11 +206,16 @@ struct ActivityStream<'a, S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, S> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
         let read = Pin::new(&mut self.io).poll_read(cx, buf);
         if read.is_ready() {
-            self.read.fetch_add((buf.filled().len() - before) as u64, Relaxed);
+            self.read
+                .fetch_add((buf.filled().len() - before) as u64, Relaxed);
             self.activity.fetch_add(1, Relaxed);
         }
         read
@@ -179,7 +223,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for ActivityStream<'_, S> {
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for ActivityStream<'_, S> {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, buf)
     }
 

@@ -36,7 +36,12 @@ impl UpstreamHead<'_> {
         (accepted_by, keys): (Option<u32>, &ApiKeyRegistry),
         added: impl FnOnce() -> AddedHeaders<'h>,
     ) {
-        let Self { checked, live, target, identity } = self;
+        let Self {
+            checked,
+            live,
+            target,
+            identity,
+        } = self;
         if checked.head.upgrade.is_some() {
             let protocols = transform::upgrade_protocols(&parts.headers, checked.head.upgrade);
             parts.extensions.insert(OfferedProtocols(protocols));
@@ -46,8 +51,18 @@ impl UpstreamHead<'_> {
         if live.names_added_header
             && let Some(authority) = &checked.head.authority
         {
-            let sent = || headers.get(header::HOST).cloned().or_else(|| parts.uri.authority()?.as_str().try_into().ok());
-            let host = live.route.transparent.then(sent).flatten().unwrap_or_else(|| authority.clone());
+            let sent = || {
+                headers
+                    .get(header::HOST)
+                    .cloned()
+                    .or_else(|| parts.uri.authority()?.as_str().try_into().ok())
+            };
+            let host = live
+                .route
+                .transparent
+                .then(sent)
+                .flatten()
+                .unwrap_or_else(|| authority.clone());
             headers.insert(header::HOST, host);
         }
         remove_credentials(headers, live, accepted_by, keys);
@@ -82,17 +97,37 @@ impl UpstreamHead<'_> {
     /// take precedence.
     #[inline(always)]
     pub fn edit(self, parts: &mut Parts, request_id: &RequestId, is_h1: bool) {
-        let Self { checked, live, target, identity } = self;
+        let Self {
+            checked,
+            live,
+            target,
+            identity,
+        } = self;
         let headers = &mut parts.headers;
         let edits = &live.route.request.headers;
         if target.to.service.service.via {
-            headers.append(header::VIA, HeaderValue::from_static(if is_h1 { "1.1 shoal" } else { "2.0 shoal" }));
+            headers.append(
+                header::VIA,
+                HeaderValue::from_static(if is_h1 { "1.1 shoal" } else { "2.0 shoal" }),
+            );
         }
         if !edits.is_empty() {
-            TemplateContext { route: &live.route, checked, identity, request_id }.edit_headers(headers, edits);
+            TemplateContext {
+                route: &live.route,
+                checked,
+                identity,
+                request_id,
+            }
+            .edit_headers(headers, edits);
         }
         if let Some(share) = &target.to.share {
-            TemplateContext { route: &live.route, checked, identity: None, request_id }.edit_headers(headers, &share.request);
+            TemplateContext {
+                route: &live.route,
+                checked,
+                identity: None,
+                request_id,
+            }
+            .edit_headers(headers, &share.request);
         }
         head_checks::remove_underscored_duplicates(headers, &checked.head, edits);
         if checked.head.upgrade.is_some()
@@ -105,9 +140,19 @@ impl UpstreamHead<'_> {
     /// Removes the caller's headers whose names are lookalike spellings of those that the route, its services or its external processors
     /// change.
     #[cold]
-    fn remove_lookalikes(self, headers: &mut HeaderMap, of_services: Option<&ServiceHeaders>, processed: Option<&ProcessedHeaders>) {
-        let edits = [&self.live.route.request.headers].into_iter().chain(self.target.to.share.as_ref().map(|share| &share.request));
-        let told = of_services.into_iter().flat_map(|names| &names.0).chain(processed.into_iter().flat_map(ProcessedHeaders::names));
+    fn remove_lookalikes(
+        self,
+        headers: &mut HeaderMap,
+        of_services: Option<&ServiceHeaders>,
+        processed: Option<&ProcessedHeaders>,
+    ) {
+        let edits = [&self.live.route.request.headers]
+            .into_iter()
+            .chain(self.target.to.share.as_ref().map(|share| &share.request));
+        let told = of_services
+            .into_iter()
+            .flat_map(|names| &names.0)
+            .chain(processed.into_iter().flat_map(ProcessedHeaders::names));
         head_checks::remove_lookalikes(headers, edits.flat_map(edited_names).chain(told));
     }
 }
@@ -117,12 +162,19 @@ impl UpstreamHead<'_> {
 struct OfferedProtocols(Option<HeaderValue>);
 
 fn edited_names(edits: &HeaderEdits) -> impl Iterator<Item = &HeaderName> {
-    edits.remove.iter().chain(edits.set.iter().chain(&edits.add).map(|(name, _)| name))
+    edits
+        .remove
+        .iter()
+        .chain(edits.set.iter().chain(&edits.add).map(|(name, _)| name))
 }
 
 #[inline(never)]
 fn insert_added(headers: &mut HeaderMap, added: AddedHeaders<'_>, keeps_request_id: bool) {
-    let own: Vec<HeaderValue> = if keeps_request_id { headers.get_all(&X_REQUEST_ID).iter().cloned().collect() } else { Vec::new() };
+    let own: Vec<HeaderValue> = if keeps_request_id {
+        headers.get_all(&X_REQUEST_ID).iter().cloned().collect()
+    } else {
+        Vec::new()
+    };
     added.insert_into(headers);
     if !own.is_empty() {
         headers.remove(&X_REQUEST_ID);

@@ -59,7 +59,15 @@ impl AttemptOutcome {
 /// Appends the `attempts` field to a JSON log line, or nothing if there are no attempts.
 pub(super) fn encode(attempts: &[AttemptRecord], out: &mut Vec<u8>) {
     for (number, attempt) in attempts.iter().enumerate() {
-        field(out, if number == 0 { b",\"attempts\":[{\"upstream\":" } else { b",{\"upstream\":" }, &attempt.upstream);
+        field(
+            out,
+            if number == 0 {
+                b",\"attempts\":[{\"upstream\":"
+            } else {
+                b",{\"upstream\":"
+            },
+            &attempt.upstream,
+        );
         field(out, b",\"outcome\":", attempt.outcome.as_str());
         if let Some(status) = attempt.outcome.status() {
             count(out, b",\"status\":", status.into());

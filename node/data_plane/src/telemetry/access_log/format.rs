@@ -5,7 +5,10 @@
 
 use super::{
     attempts,
-    line::{AccessLogLine, AccessLogPolicy, FIELD_MAX, REDACTED, UnreadableLine, date, joined, level, millis, timestamp},
+    line::{
+        AccessLogLine, AccessLogPolicy, FIELD_MAX, REDACTED, UnreadableLine, date, joined, level,
+        millis, timestamp,
+    },
     query::QueryRedaction,
 };
 use crate::protocol::json;
@@ -49,8 +52,21 @@ impl LineFormat {
     pub(super) fn new(format: &AccessLogFormat, log: &AccessLogConfig, node: &NodeConfig) -> Self {
         let mut separators = vec![b' '];
         if let AccessLogFormat::Line(template) = format {
-            let literals = template.parts.iter().filter_map(|part| if let LogPart::Literal(text) = part { Some(&**text) } else { None });
-            separators.extend(literals.collect::<String>().split('"').step_by(2).flat_map(str::bytes).filter(|it| SEPARATORS.contains(it)));
+            let literals = template.parts.iter().filter_map(|part| {
+                if let LogPart::Literal(text) = part {
+                    Some(&**text)
+                } else {
+                    None
+                }
+            });
+            separators.extend(
+                literals
+                    .collect::<String>()
+                    .split('"')
+                    .step_by(2)
+                    .flat_map(str::bytes)
+                    .filter(|it| SEPARATORS.contains(it)),
+            );
         }
         Self {
             format: format.clone(),
@@ -65,16 +81,30 @@ impl LineFormat {
     /// Returns the request headers that the log format reads.
     pub(super) fn headers(&self) -> Vec<&HeaderName> {
         let parts: Vec<_> = match &self.format {
-            AccessLogFormat::Fields(fields) => fields.iter().flat_map(|(_, template)| &template.parts).collect(),
+            AccessLogFormat::Fields(fields) => fields
+                .iter()
+                .flat_map(|(_, template)| &template.parts)
+                .collect(),
             AccessLogFormat::Line(template) => template.parts.iter().collect(),
         };
-        parts.into_iter().filter_map(|part| if let LogPart::Header(name) = part { Some(name) } else { None }).collect()
+        parts
+            .into_iter()
+            .filter_map(|part| {
+                if let LogPart::Header(name) = part {
+                    Some(name)
+                } else {
+                    None
+                }
+            })
+            .collect()
     }
 
     /// Appends an access log line in the configured format, and a line feed.
     pub(super) fn encode(&self, policy: &AccessLogPolicy, logged: Logged<'_>, out: &mut Vec<u8>) {
         match &self.format {
-            AccessLogFormat::Line(template) => self.encode_text(&template.parts, policy, logged, out),
+            AccessLogFormat::Line(template) => {
+                self.encode_text(&template.parts, policy, logged, out)
+            }
             AccessLogFormat::Fields(_) => {
                 out.push(b'{');
                 let begun = out.len();
@@ -100,8 +130,15 @@ impl LineFormat {
     }
 
     /// Calls `visit` for each field of the configured log format that has a value.
-    pub(crate) fn each_field(&self, policy: &AccessLogPolicy, logged: Logged<'_>, mut visit: impl FnMut(&str, FieldValue<'_>)) {
-        let AccessLogFormat::Fields(fields) = &self.format else { return };
+    pub(crate) fn each_field(
+        &self,
+        policy: &AccessLogPolicy,
+        logged: Logged<'_>,
+        mut visit: impl FnMut(&str, FieldValue<'_>),
+    ) {
+        let AccessLogFormat::Fields(fields) = &self.format else {
+            return;
+        };
         for (name, template) in fields {
             if let Some(value) = self.member(&template.parts, policy, logged) {
                 visit(name, value);
@@ -109,7 +146,13 @@ impl LineFormat {
         }
     }
 
-    fn encode_text(&self, parts: &[LogPart], policy: &AccessLogPolicy, logged: Logged<'_>, out: &mut Vec<u8>) {
+    fn encode_text(
+        &self,
+        parts: &[LogPart],
+        policy: &AccessLogPolicy,
+        logged: Logged<'_>,
+        out: &mut Vec<u8>,
+    ) {
         let mut is_quoted = false;
         for part in parts {
             if let LogPart::Literal(literal) = part {
@@ -117,67 +160,127 @@ impl LineFormat {
                 out.extend_from_slice(literal.as_bytes());
                 continue;
             }
-            match self.value(part, policy, logged).filter(|value| !value.bytes().is_empty()) {
+            match self
+                .value(part, policy, logged)
+                .filter(|value| !value.bytes().is_empty())
+            {
                 None => out.push(b'-'),
                 Some(FieldValue::Time(time)) => out.extend_from_slice(&time),
-                Some(value) => write_escaped(value.bytes(), if is_quoted { &[] } else { &self.separators }, out),
+                Some(value) => write_escaped(
+                    value.bytes(),
+                    if is_quoted { &[] } else { &self.separators },
+                    out,
+                ),
             }
         }
     }
 
     /// Renders the value of one field of a configured JSON log format. A value that is a single placeholder keeps its type, and is `None`
     /// if the placeholder has no value.
-    fn member<'a>(&'a self, parts: &'a [LogPart], policy: &'a AccessLogPolicy, logged: Logged<'a>) -> Option<FieldValue<'a>> {
+    fn member<'a>(
+        &'a self,
+        parts: &'a [LogPart],
+        policy: &'a AccessLogPolicy,
+        logged: Logged<'a>,
+    ) -> Option<FieldValue<'a>> {
         if let [only] = parts {
             return self.value(only, policy, logged);
         }
         let mut text = Vec::new();
         for part in parts {
-            text.extend_from_slice(self.value(part, policy, logged).as_ref().map_or(b"-", FieldValue::bytes));
+            text.extend_from_slice(
+                self.value(part, policy, logged)
+                    .as_ref()
+                    .map_or(b"-", FieldValue::bytes),
+            );
         }
         Some(FieldValue::Text(text.into()))
     }
 
-    fn value<'a>(&'a self, part: &'a LogPart, policy: &'a AccessLogPolicy, logged: Logged<'a>) -> Option<FieldValue<'a>> {
+    fn value<'a>(
+        &'a self,
+        part: &'a LogPart,
+        policy: &'a AccessLogPolicy,
+        logged: Logged<'a>,
+    ) -> Option<FieldValue<'a>> {
         let wall = match logged {
             Logged::Request(line) => line.wall,
             Logged::Unreadable(line) => line.wall,
         };
         match (part, logged) {
             (LogPart::Literal(literal), _) => text(&**literal),
-            (LogPart::Field(LogField::Ts), _) => Some(FieldValue::Time(written(|out| timestamp(out, wall)))),
-            (LogPart::Field(LogField::Time), _) => Some(FieldValue::Time(common_log_time(wall).into())),
+            (LogPart::Field(LogField::Ts), _) => {
+                Some(FieldValue::Time(written(|out| timestamp(out, wall))))
+            }
+            (LogPart::Field(LogField::Time), _) => {
+                Some(FieldValue::Time(common_log_time(wall).into()))
+            }
             (LogPart::Field(LogField::Node), _) => text(&*self.node),
             (LogPart::Field(LogField::Region), _) => text(&*self.region),
             (LogPart::Field(LogField::Config), _) => text(policy.revision()),
-            (LogPart::Field(LogField::Query), Logged::Request(line)) => text(self.query.shown(line.query?)),
-            (LogPart::Field(LogField::Target), Logged::Request(line @ AccessLogLine { query: Some(query), .. })) => {
-                text(format!("{}?{}", line.path.split('?').next().unwrap_or_default(), self.query.shown(query)))
+            (LogPart::Field(LogField::Query), Logged::Request(line)) => {
+                text(self.query.shown(line.query?))
             }
+            (
+                LogPart::Field(LogField::Target),
+                Logged::Request(
+                    line @ AccessLogLine {
+                        query: Some(query), ..
+                    },
+                ),
+            ) => text(format!(
+                "{}?{}",
+                line.path.split('?').next().unwrap_or_default(),
+                self.query.shown(query)
+            )),
             (LogPart::Field(field), Logged::Request(line)) => request_field(*field, line, policy),
             (LogPart::Field(field), Logged::Unreadable(line)) => unreadable_field(*field, line),
             (_, Logged::Unreadable(_)) => None,
-            (LogPart::Header(name), Logged::Request(line)) if !line.headers.contains_key(name) => None,
+            (LogPart::Header(name), Logged::Request(line)) if !line.headers.contains_key(name) => {
+                None
+            }
             (LogPart::Header(name), _) if self.redact.contains(name) => text(REDACTED),
-            (LogPart::Header(name), Logged::Request(line)) => Some(FieldValue::Text(joined(line.headers.get_all(name).iter()).into())),
-            (LogPart::Claim(name), Logged::Request(line)) => text(line.identity?.claims.text(name)?),
-            (LogPart::Attribute(name), Logged::Request(line)) => text(line.identity?.client.attribute(name)?.to_string()),
-            (LogPart::Certificate(field), Logged::Request(line)) => text(line.identity?.certificate_field(*field)?),
+            (LogPart::Header(name), Logged::Request(line)) => Some(FieldValue::Text(
+                joined(line.headers.get_all(name).iter()).into(),
+            )),
+            (LogPart::Claim(name), Logged::Request(line)) => {
+                text(line.identity?.claims.text(name)?)
+            }
+            (LogPart::Attribute(name), Logged::Request(line)) => {
+                text(line.identity?.client.attribute(name)?.to_string())
+            }
+            (LogPart::Certificate(field), Logged::Request(line)) => {
+                text(line.identity?.certificate_field(*field)?)
+            }
         }
     }
 }
 
-fn request_field<'a>(field: LogField, line: &'a AccessLogLine<'a>, policy: &'a AccessLogPolicy) -> Option<FieldValue<'a>> {
+fn request_field<'a>(
+    field: LogField,
+    line: &'a AccessLogLine<'a>,
+    policy: &'a AccessLogPolicy,
+) -> Option<FieldValue<'a>> {
     match field {
         LogField::Level => text(level(line.status)),
         LogField::Msg => text("request"),
         LogField::RequestId => text(line.request_id),
-        LogField::TraceId => Some(FieldValue::Text(line.trace?.trace_id.text().digits().to_vec().into())),
-        LogField::SpanId => Some(FieldValue::Text(line.trace?.span_id.text().digits().to_vec().into())),
-        LogField::ParentSpanId => Some(FieldValue::Text(line.trace?.parent_id?.text().digits().to_vec().into())),
+        LogField::TraceId => Some(FieldValue::Text(
+            line.trace?.trace_id.text().digits().to_vec().into(),
+        )),
+        LogField::SpanId => Some(FieldValue::Text(
+            line.trace?.span_id.text().digits().to_vec().into(),
+        )),
+        LogField::ParentSpanId => Some(FieldValue::Text(
+            line.trace?.parent_id?.text().digits().to_vec().into(),
+        )),
         LogField::Method => text(line.method),
         LogField::Host => text(policy.shown_host(line.host?)),
-        LogField::Path | LogField::Target => text(line.path.split_once('?').map_or(line.path, |(path, _)| path)),
+        LogField::Path | LogField::Target => text(
+            line.path
+                .split_once('?')
+                .map_or(line.path, |(path, _)| path),
+        ),
         LogField::Route => text(line.route?),
         LogField::Status => number(line.status.as_u16().into()),
         LogField::ErrorCode => text(line.error_code?),
@@ -252,7 +355,10 @@ impl FieldValue<'_> {
     }
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "it ends the arms of matches whose other arms may have no value")]
+#[expect(
+    clippy::unnecessary_wraps,
+    reason = "it ends the arms of matches whose other arms may have no value"
+)]
 fn text<'a>(value: impl Into<Cow<'a, str>>) -> Option<FieldValue<'a>> {
     Some(FieldValue::Text(match value.into() {
         Cow::Borrowed(text) => text.as_bytes().into(),
@@ -262,7 +368,9 @@ fn text<'a>(value: impl Into<Cow<'a, str>>) -> Option<FieldValue<'a>> {
 
 #[expect(clippy::unnecessary_wraps, reason = "like `text`")]
 fn number(value: u64) -> Option<FieldValue<'static>> {
-    Some(FieldValue::Json(written(|out| json::write_number(out, value))))
+    Some(FieldValue::Json(written(|out| {
+        json::write_number(out, value)
+    })))
 }
 
 fn milliseconds(duration: Duration) -> FieldValue<'static> {
@@ -272,7 +380,9 @@ fn milliseconds(duration: Duration) -> FieldValue<'static> {
 /// Returns the value, without its key, of the JSON field that `write` appends to a default log line. `None` if it appends nothing.
 fn without_key(write: impl FnOnce(&mut Vec<u8>)) -> Option<FieldValue<'static>> {
     let mut member = written(write);
-    Some(FieldValue::Json(member.split_off(memchr::memchr(b':', &member)? + 1)))
+    Some(FieldValue::Json(
+        member.split_off(memchr::memchr(b':', &member)? + 1),
+    ))
 }
 
 fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
@@ -284,20 +394,36 @@ fn written(write: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 fn write_escaped(value: &[u8], separators: &[u8], out: &mut Vec<u8>) {
     const DIGITS: &[u8; 16] = b"0123456789ABCDEF";
     for &byte in value.iter().take(FIELD_MAX) {
-        if matches!(byte, b' '..=b'~') && !matches!(byte, b'"' | b'\\') && !separators.contains(&byte) {
+        if matches!(byte, b' '..=b'~')
+            && !matches!(byte, b'"' | b'\\')
+            && !separators.contains(&byte)
+        {
             out.push(byte);
         } else {
-            out.extend_from_slice(&[b'\\', b'x', DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]]);
+            out.extend_from_slice(&[
+                b'\\',
+                b'x',
+                DIGITS[usize::from(byte >> 4)],
+                DIGITS[usize::from(byte & 15)],
+            ]);
         }
     }
 }
 
 /// Formats a time as in the Common Log Format: `24/Nov/2026:06:46:01 +0000`.
 fn common_log_time(wall: SystemTime) -> String {
-    const MONTHS: [&str; 12] = ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    const MONTHS: [&str; 12] = [
+        "Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec",
+    ];
     let seconds = unix_seconds(wall);
     let (year, month, day) = date(seconds / 86_400);
-    format!("{day:02}/{}/{year}:{:02}:{:02}:{:02} +0000", MONTHS[month as usize - 1], seconds / 3600 % 24, seconds / 60 % 60, seconds % 60)
+    format!(
+        "{day:02}/{}/{year}:{:02}:{:02}:{:02} +0000",
+        MONTHS[month as usize - 1],
+        seconds / 3600 % 24,
+        seconds / 60 % 60,
+        seconds % 60
+    )
 }
 
 #[cfg(test)]
@@ -307,6 +433,9 @@ mod tests {
 
     #[test]
     fn the_time_is_that_of_the_common_log_format() {
-        assert_eq!(common_log_time(UNIX_EPOCH + Duration::from_secs(1_795_502_761)), "24/Nov/2026:06:46:01 +0000");
+        assert_eq!(
+            common_log_time(UNIX_EPOCH + Duration::from_secs(1_795_502_761)),
+            "24/Nov/2026:06:46:01 +0000"
+        );
     }
 }

@@ -181,12 +181,21 @@ impl LoggedDelivery<'_> {
 }
 
 impl AccessLogPolicy {
-    pub fn new(log: &config::AccessLogConfig, node: &NodeConfig, revision: &Revision, otlp: Option<&OtlpConfig>) -> Self {
+    pub fn new(
+        log: &config::AccessLogConfig,
+        node: &NodeConfig,
+        revision: &Revision,
+        otlp: Option<&OtlpConfig>,
+    ) -> Self {
         let collector = otlp.filter(|otlp| otlp.logs.is_some());
         let is_exported = collector.is_some();
         let redacted = |name: &HeaderName| log.redact.contains(name);
         let mut origin = Vec::new();
-        for (key, value) in [(&b",\"node\":"[..], &node.name), (b",\"region\":", &node.region), (b",\"config\":", &revision.0)] {
+        for (key, value) in [
+            (&b",\"node\":"[..], &node.name),
+            (b",\"region\":", &node.region),
+            (b",\"config\":", &revision.0),
+        ] {
             origin.extend_from_slice(key);
             json::write_string(&mut origin, value.as_bytes(), FIELD_MAX);
         }
@@ -194,7 +203,11 @@ impl AccessLogPolicy {
             let mut key = Vec::new();
             json::write_string(&mut key, name.as_str().as_bytes(), FIELD_MAX);
             key.push(b':');
-            LoggedHeader { name: name.clone(), key: key.into(), redacted: redacted(name) }
+            LoggedHeader {
+                name: name.clone(),
+                key: key.into(),
+                redacted: redacted(name),
+            }
         };
         let is_written = log.to != AccessLogTarget::Off;
         let (success, errors) = if is_written || is_exported {
@@ -202,18 +215,43 @@ impl AccessLogPolicy {
         } else {
             (SamplingRate(0), SamplingRate(0))
         };
-        let format = if is_written { log.format.as_ref().map(|format| LineFormat::new(format, log, node)) } else { None };
-        let exported_text = collector.and_then(|otlp| otlp.log_format.as_ref()).map(|format| LineFormat::new(format, log, node));
-        let exported_fields = collector.and_then(|otlp| otlp.log_fields.as_ref()).map(|format| LineFormat::new(format, log, node));
-        let span_attributes = otlp.and_then(|otlp| otlp.span_attributes.as_ref()).map(|format| LineFormat::new(format, log, node));
-        let named = [&format, &span_attributes, &exported_text, &exported_fields].into_iter().flatten().flat_map(LineFormat::headers);
-        let selected = [&header::USER_AGENT].into_iter().chain(&log.headers).chain(named).cloned().collect();
-        let needs_headers = success != SamplingRate(0) || errors != SamplingRate(0) || span_attributes.is_some();
+        let format = if is_written {
+            log.format
+                .as_ref()
+                .map(|format| LineFormat::new(format, log, node))
+        } else {
+            None
+        };
+        let exported_text = collector
+            .and_then(|otlp| otlp.log_format.as_ref())
+            .map(|format| LineFormat::new(format, log, node));
+        let exported_fields = collector
+            .and_then(|otlp| otlp.log_fields.as_ref())
+            .map(|format| LineFormat::new(format, log, node));
+        let span_attributes = otlp
+            .and_then(|otlp| otlp.span_attributes.as_ref())
+            .map(|format| LineFormat::new(format, log, node));
+        let named = [&format, &span_attributes, &exported_text, &exported_fields]
+            .into_iter()
+            .flatten()
+            .flat_map(LineFormat::headers);
+        let selected = [&header::USER_AGENT]
+            .into_iter()
+            .chain(&log.headers)
+            .chain(named)
+            .cloned()
+            .collect();
+        let needs_headers =
+            success != SamplingRate(0) || errors != SamplingRate(0) || span_attributes.is_some();
 
         Self {
             success,
             errors,
-            selected: if needs_headers { selected } else { Box::default() },
+            selected: if needs_headers {
+                selected
+            } else {
+                Box::default()
+            },
             span_attributes,
             writes_default_line: is_written && format.is_none(),
             has_other_forms: is_exported || format.is_some(),
@@ -233,7 +271,11 @@ impl AccessLogPolicy {
     /// Whether to log a request. A request that the node has refused counts as an error whatever its status, which is always 200 for
     /// gRPC.
     pub fn wants(&self, status: StatusCode, refused: bool, chance: u64) -> bool {
-        let share = if status.as_u16() < 400 && !refused { self.success } else { self.errors };
+        let share = if status.as_u16() < 400 && !refused {
+            self.success
+        } else {
+            self.errors
+        };
         chance >> 32 < share.0
     }
 
@@ -268,12 +310,24 @@ impl AccessLogPolicy {
             unescaped(out, b",\"trace_id\":\"", trace.trace_id.text().digits());
             unescaped(out, b",\"span_id\":\"", trace.span_id.text().digits());
             // Without a parent the trace id was created here, and only this line has it.
-            optional(out, b",\"parent_span_id\":", trace.parent_id.map(|parent| parent.text()).as_deref());
+            optional(
+                out,
+                b",\"parent_span_id\":",
+                trace.parent_id.map(|parent| parent.text()).as_deref(),
+            );
         }
         out.extend_from_slice(&self.origin);
         field(out, b",\"method\":", line.method);
-        optional(out, b",\"host\":", line.host.map(|host| self.shown_host(host)));
-        field(out, b",\"path\":", &line.path[..memchr::memchr(b'?', line.path.as_bytes()).unwrap_or(line.path.len())]);
+        optional(
+            out,
+            b",\"host\":",
+            line.host.map(|host| self.shown_host(host)),
+        );
+        field(
+            out,
+            b",\"path\":",
+            &line.path[..memchr::memchr(b'?', line.path.as_bytes()).unwrap_or(line.path.len())],
+        );
         optional(out, b",\"route\":", line.route);
         count(out, b",\"status\":", line.status.as_u16().into());
         optional(out, b",\"error_code\":", line.error_code);
@@ -306,13 +360,25 @@ impl AccessLogPolicy {
         optional(out, b",\"key\":", line.key);
         let peer = address_text(line.peer_ip);
         unescaped(out, b",\"peer_ip\":\"", peer.as_bytes());
-        let client = if line.client_ip == line.peer_ip { peer } else { address_text(line.client_ip) };
+        let client = if line.client_ip == line.peer_ip {
+            peer
+        } else {
+            address_text(line.client_ip)
+        };
         unescaped(out, b",\"client_ip\":\"", client.as_bytes());
         optional(out, b",\"tls\":", line.tls);
         field(out, b",\"proto\":", line.proto);
         if let Some(user_agent) = line.headers.get(&header::USER_AGENT) {
             out.extend_from_slice(b",\"ua\":");
-            json::write_string(out, if self.user_agent { user_agent.as_bytes() } else { REDACTED.as_bytes() }, FIELD_MAX);
+            json::write_string(
+                out,
+                if self.user_agent {
+                    user_agent.as_bytes()
+                } else {
+                    REDACTED.as_bytes()
+                },
+                FIELD_MAX,
+            );
         }
         self.headers(line.headers, out);
         self.claims(line.identity, out);
@@ -320,17 +386,29 @@ impl AccessLogPolicy {
     }
 
     /// Encodes a recent request as one JSON object: its access log line, with the fields of `record` added.
-    pub(crate) fn encode_record(&self, line: &AccessLogLine<'_>, record: &RequestRecord<'_>) -> Vec<u8> {
+    pub(crate) fn encode_record(
+        &self,
+        line: &AccessLogLine<'_>,
+        record: &RequestRecord<'_>,
+    ) -> Vec<u8> {
         let mut out = Vec::with_capacity(1024);
         self.encode(line, &mut out);
         out.truncate(out.len() - b"}\n".len());
         field(&mut out, b",\"kind\":", record.kind);
         millis(&mut out, b",\"head_ms\":", record.waited);
-        optional(&mut out, b",\"listener\":", Some(line.listener).filter(|name| !name.is_empty()));
+        optional(
+            &mut out,
+            b",\"listener\":",
+            Some(line.listener).filter(|name| !name.is_empty()),
+        );
         optional(&mut out, b",\"provider\":", record.provider);
         optional(&mut out, b",\"cause\":", record.cause);
         if let Some(rules) = line.rules.filter(|rules| !rules.left_services.is_empty()) {
-            let names: Vec<_> = rules.left_services.iter().map(|left| left.name.as_str()).collect();
+            let names: Vec<_> = rules
+                .left_services
+                .iter()
+                .map(|left| left.name.as_str())
+                .collect();
             field(&mut out, b",\"left_services\":", &names.join(","));
         }
         if let Some(place) = record.route {
@@ -359,20 +437,45 @@ impl AccessLogPolicy {
 
     pub(crate) fn shown_user_agent<'a>(&self, headers: &'a HeaderMap) -> Option<Cow<'a, str>> {
         let value = headers.get(&header::USER_AGENT)?;
-        Some(if self.user_agent { String::from_utf8_lossy(value.as_bytes()) } else { REDACTED.into() })
-    }
-
-    /// Returns the request headers that are configured to be logged, each with its values. Those of redacted headers are replaced.
-    pub(crate) fn shown_headers<'a>(&'a self, headers: &'a HeaderMap) -> impl Iterator<Item = (&'a HeaderName, Vec<Cow<'a, str>>)> {
-        self.headers.iter().filter(|shown| headers.contains_key(&shown.name)).map(|shown| {
-            let values = headers.get_all(&shown.name).iter().map(|value| String::from_utf8_lossy(value.as_bytes()));
-            (&shown.name, if shown.redacted { vec![REDACTED.into()] } else { values.collect() })
+        Some(if self.user_agent {
+            String::from_utf8_lossy(value.as_bytes())
+        } else {
+            REDACTED.into()
         })
     }
 
+    /// Returns the request headers that are configured to be logged, each with its values. Those of redacted headers are replaced.
+    pub(crate) fn shown_headers<'a>(
+        &'a self,
+        headers: &'a HeaderMap,
+    ) -> impl Iterator<Item = (&'a HeaderName, Vec<Cow<'a, str>>)> {
+        self.headers
+            .iter()
+            .filter(|shown| headers.contains_key(&shown.name))
+            .map(|shown| {
+                let values = headers
+                    .get_all(&shown.name)
+                    .iter()
+                    .map(|value| String::from_utf8_lossy(value.as_bytes()));
+                (
+                    &shown.name,
+                    if shown.redacted {
+                        vec![REDACTED.into()]
+                    } else {
+                        values.collect()
+                    },
+                )
+            })
+    }
+
     /// Returns the caller's JWT claims that are configured to be logged, with their values.
-    pub(crate) fn shown_claims<'a>(&'a self, identity: Option<&'a Identity>) -> impl Iterator<Item = (&'a str, Cow<'a, str>)> {
-        self.claims.iter().filter_map(move |name| Some((&**name, identity?.claims.text(name)?)))
+    pub(crate) fn shown_claims<'a>(
+        &'a self,
+        identity: Option<&'a Identity>,
+    ) -> impl Iterator<Item = (&'a str, Cow<'a, str>)> {
+        self.claims
+            .iter()
+            .filter_map(move |name| Some((&**name, identity?.claims.text(name)?)))
     }
 
     /// Whether refused requests are logged at all.
@@ -394,7 +497,11 @@ impl AccessLogPolicy {
         field(out, b",\"reason\":", line.cause.reason);
         count(out, b",\"count\":", line.count);
         if let Some(client_ip) = line.client_ip {
-            unescaped(out, b",\"client_ip\":\"", address_text(client_ip).as_bytes());
+            unescaped(
+                out,
+                b",\"client_ip\":\"",
+                address_text(client_ip).as_bytes(),
+            );
         }
         field(out, b",\"proto\":", line.cause.proto);
         out.extend_from_slice(b"}\n");
@@ -424,7 +531,11 @@ impl AccessLogPolicy {
             match values.next() {
                 _ if shown.redacted => json::write_string(out, REDACTED.as_bytes(), FIELD_MAX),
                 None => json::write_string(out, first.as_bytes(), FIELD_MAX),
-                Some(second) => json::write_string(out, &joined([first, second].into_iter().chain(values)), FIELD_MAX),
+                Some(second) => json::write_string(
+                    out,
+                    &joined([first, second].into_iter().chain(values)),
+                    FIELD_MAX,
+                ),
             }
             separator = b",";
         }
@@ -523,7 +634,11 @@ pub(super) fn date(days: u64) -> (u32, u32, u32) {
     let day = day - (365 * year + year / 4 - year / 100);
     let month = (5 * day + 2) / 153;
     let day = day - (153 * month + 2) / 5 + 1;
-    let (year, month) = if month < 10 { (year, month + 3) } else { (year + 1, month - 9) };
+    let (year, month) = if month < 10 {
+        (year, month + 3)
+    } else {
+        (year + 1, month - 9)
+    };
     (year + era * 400, month, day)
 }
 

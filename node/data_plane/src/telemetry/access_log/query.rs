@@ -5,7 +5,14 @@ use actors::credentials::api_keys::contains_api_key;
 use config::{AccessLogConfig, percent};
 
 /// Query parameters whose names end with one of these words are redacted: they hold credentials in OAuth, signed URLs and most APIs.
-const SECRET_ENDINGS: [&str; 6] = ["token", "key", "secret", "password", "signature", "credential"];
+const SECRET_ENDINGS: [&str; 6] = [
+    "token",
+    "key",
+    "secret",
+    "password",
+    "signature",
+    "credential",
+];
 /// Query parameters with exactly these names are redacted, too.
 const SECRET_NAMES: [&str; 3] = ["code", "sig", "jwt"];
 
@@ -17,13 +24,24 @@ pub(super) struct QueryRedaction {
 
 impl QueryRedaction {
     pub(super) fn new(log: &AccessLogConfig) -> Self {
-        let names = log.redact.iter().map(|name| name.as_str()).chain(log.credential_parameters.iter().map(|name| &**name));
-        Self { names: names.chain(SECRET_NAMES).map(str::to_ascii_lowercase).collect() }
+        let names = log
+            .redact
+            .iter()
+            .map(|name| name.as_str())
+            .chain(log.credential_parameters.iter().map(|name| &**name));
+        Self {
+            names: names
+                .chain(SECRET_NAMES)
+                .map(str::to_ascii_lowercase)
+                .collect(),
+        }
     }
 
     pub(super) fn shown(&self, query: &str) -> String {
         let shown = |parameter: &str| match parameter.split_once('=') {
-            Some((name, value)) if self.is_secret(name) || has_api_key(value) => format!("{name}={REDACTED}"),
+            Some((name, value)) if self.is_secret(name) || has_api_key(value) => {
+                format!("{name}={REDACTED}")
+            }
             None if has_api_key(parameter) => REDACTED.to_string(),
             _ => parameter.to_string(),
         };
@@ -31,7 +49,8 @@ impl QueryRedaction {
     }
 
     fn is_secret(&self, name: &str) -> bool {
-        let name = String::from_utf8_lossy(&percent::decode_form(name).collect::<Vec<_>>()).to_ascii_lowercase();
+        let name = String::from_utf8_lossy(&percent::decode_form(name).collect::<Vec<_>>())
+            .to_ascii_lowercase();
         self.names.contains(&name) || SECRET_ENDINGS.iter().any(|ending| name.ends_with(ending))
     }
 }

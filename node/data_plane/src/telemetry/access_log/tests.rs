@@ -61,7 +61,9 @@ impl Disk for LogDisk {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let text = String::from_utf8(content.to_vec()).expect("lines are UTF-8");
-        self.written.send((path.into(), text)).expect("the test listens");
+        self.written
+            .send((path.into(), text))
+            .expect("the test listens");
         Ok(())
     }
 
@@ -96,7 +98,11 @@ fn log_world(full: bool) -> (LogDiskWorld, mpsc::UnboundedReceiver<(PathBuf, Str
 }
 
 fn access_log(threads: usize) -> AccessLog {
-    AccessLog::new(threads, Counter::default(), ExportQueue::new(Signal::Logs, Counter::default()))
+    AccessLog::new(
+        threads,
+        Counter::default(),
+        ExportQueue::new(Signal::Logs, Counter::default()),
+    )
 }
 
 fn policy() -> AccessLogPolicy {
@@ -191,11 +197,20 @@ async fn lines_are_written_to_the_current_target() {
 
     let mut seen = Vec::new();
     while let Some((path, text)) = received.recv().await {
-        let paths: Vec<_> = ["/1", "/2", "/3"].into_iter().filter(|path| text.contains(&format!("\"{path}\""))).collect();
+        let paths: Vec<_> = ["/1", "/2", "/3"]
+            .into_iter()
+            .filter(|path| text.contains(&format!("\"{path}\"")))
+            .collect();
         assert_eq!(text.lines().count(), paths.len());
         seen.push((path, paths));
     }
-    assert_eq!(seen, [("first".into(), vec!["/1", "/2"]), ("second".into(), vec!["/3"])]);
+    assert_eq!(
+        seen,
+        [
+            ("first".into(), vec!["/1", "/2"]),
+            ("second".into(), vec!["/3"])
+        ]
+    );
 }
 
 #[tokio::test]
@@ -216,7 +231,13 @@ async fn lines_are_written_without_an_explicit_flush() {
             written += 1;
         }
         while read < written {
-            read += received.recv().await.expect("the log runs").1.lines().count();
+            read += received
+                .recv()
+                .await
+                .expect("the log runs")
+                .1
+                .lines()
+                .count();
         }
     }
     running.abort();
@@ -245,18 +266,32 @@ async fn lines_for_a_full_disk_are_counted_and_reported() {
     let log = access_log(1);
     let policy = policy();
     write(&log, &policy, "/1");
-    assert_eq!(log.flush(&world).await.expect_err("nowhere to go").kind(), io::ErrorKind::NotFound);
+    assert_eq!(
+        log.flush(&world).await.expect_err("nowhere to go").kind(),
+        io::ErrorKind::NotFound
+    );
     log.send_to(&AccessLogTarget::File("log".into()));
     write(&log, &policy, "/2");
     write(&log, &policy, "/3");
-    assert_eq!(log.flush(&world).await.expect_err("the disk is full").kind(), io::ErrorKind::StorageFull);
+    assert_eq!(
+        log.flush(&world)
+            .await
+            .expect_err("the disk is full")
+            .kind(),
+        io::ErrorKind::StorageFull
+    );
     assert_eq!(log.dropped.get(), 3);
 }
 
 #[test]
 fn lines_of_more_threads_than_buffers_are_all_kept_in_the_order_of_their_thread() {
     let log = &access_log(2);
-    let lines_of = |thread: u8| (0..=u8::MAX).cycle().take(20_000).map(move |number| [thread, number]);
+    let lines_of = |thread: u8| {
+        (0..=u8::MAX)
+            .cycle()
+            .take(20_000)
+            .map(move |number| [thread, number])
+    };
     std::thread::scope(|scope| {
         for thread in 0..8 {
             scope.spawn(move || {
@@ -267,5 +302,9 @@ fn lines_of_more_threads_than_buffers_are_all_kept_in_the_order_of_their_thread(
         }
     });
     let kept: Vec<u8> = log.buffers.iter().flat_map(LineBuffer::take).collect();
-    assert!((0..8).all(|thread| kept.chunks(2).filter(|line| line[0] == thread).eq(lines_of(thread))));
+    assert!((0..8).all(|thread| {
+        kept.chunks(2)
+            .filter(|line| line[0] == thread)
+            .eq(lines_of(thread))
+    }));
 }

@@ -140,7 +140,9 @@ impl CounterFn for Sums<1> {
 impl GaugeFn for GaugeValue {
     fn increment(&self, value: f64) {
         let moved = |bits| Some((f64::from_bits(bits) + value).to_bits());
-        self.base.fetch_update(AcqRel, Acquire, moved).expect("the function always returns a value");
+        self.base
+            .fetch_update(AcqRel, Acquire, moved)
+            .expect("the function always returns a value");
     }
 
     fn decrement(&self, value: f64) {

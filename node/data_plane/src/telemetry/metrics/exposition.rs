@@ -12,15 +12,25 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub(super) fn render(metrics: &Metrics) -> String {
     // This creates the gauge, so that it counts itself.
     let series = metrics.gauge(&METRICS_SERIES, &[]);
-    let shared: usize = metrics.families.iter().map(|family_series| family_series.shared() * family_series.family.kind.weight()).sum();
+    let shared: usize = metrics
+        .families
+        .iter()
+        .map(|family_series| family_series.shared() * family_series.family.kind.weight())
+        .sum();
     series.set((metrics.series.load(Relaxed) + shared) as f64);
 
-    let mut page = ExpositionText(String::with_capacity(metrics.series.load(Relaxed) * 100 + FAMILIES.len() * 200));
+    let mut page = ExpositionText(String::with_capacity(
+        metrics.series.load(Relaxed) * 100 + FAMILIES.len() * 200,
+    ));
     for family_series in &metrics.families {
         let family = family_series.family;
         page.head(family.name, family.kind, family.help());
         for (values, cell) in family_series.lines() {
-            let labels = family.labels.iter().zip(&values).map(|(label, value)| (label.name, &**value));
+            let labels = family
+                .labels
+                .iter()
+                .zip(&values)
+                .map(|(label, value)| (label.name, &**value));
             page.series(family.name, family.unit, &labels_text(labels), &cell);
         }
     }
@@ -108,7 +118,9 @@ impl ExpositionText {
     }
 
     fn put(&mut self, text: std::fmt::Arguments<'_>) {
-        self.0.write_fmt(text).expect("a string takes whatever is written");
+        self.0
+            .write_fmt(text)
+            .expect("a string takes whatever is written");
     }
 }
 

@@ -118,12 +118,15 @@ families! {
     /// Duration of requests, from the first byte of the request to the last byte of the response. For WebSockets and responses without a
     /// declared length, such as server-sent events, it is measured only until the response headers.
     HTTP_SERVER_REQUEST_DURATION: REQUEST, Seconds, "http_server_request_duration_seconds" {
-        http_route: Derived, shoal_route: Named(Route), http_request_method: Fixed, http_response_status_class: Fixed
+        http_route: Derived, shoal_route: Named(Route), http_request_method: Fixed,
+            http_response_status_class: Fixed
     };
     /// Requests from callers that are in progress, by listener.
-    HTTP_SERVER_ACTIVE_REQUESTS: Gauge, Count, "http_server_active_requests" { shoal_listener: Named(Listener) };
+    HTTP_SERVER_ACTIVE_REQUESTS: Gauge, Count,
+        "http_server_active_requests" { shoal_listener: Named(Listener) };
     /// Responses to callers, by route and status code. The route is `_none` if no route matched.
-    HTTP_RESPONSES: Counter, Count, "shoal_http_responses_total" { route: Named(Route), code: Fixed };
+    HTTP_RESPONSES: Counter, Count,
+        "shoal_http_responses_total" { route: Named(Route), code: Fixed };
     /// Bytes of request bodies, by route. It replaces OpenTelemetry's histogram `http.server.request.body.size`, which needs 20 times as
     /// many series.
     HTTP_REQUEST_BYTES: Counter, Bytes, "shoal_http_request_bytes_total" { route: Named(Route) };
@@ -132,7 +135,8 @@ families! {
     HTTP_RESPONSE_BYTES: Counter, Bytes, "shoal_http_response_bytes_total" { route: Named(Route) };
     /// Bytes of response bodies that the node compressed, by content encoding. `direction` is `in` for the size before compression and
     /// `out` for the size after it.
-    COMPRESSION_BYTES: Counter, Bytes, "shoal_compression_bytes_total" { coding: Fixed, direction: Fixed };
+    COMPRESSION_BYTES: Counter, Bytes,
+        "shoal_compression_bytes_total" { coding: Fixed, direction: Fixed };
     /// Latency that the node itself adds to a request, measured until the response headers. Time spent waiting for endpoints is not
     /// included.
     OVERHEAD_TIME: OVERHEAD, Seconds, "shoal_overhead_seconds" {};
@@ -140,14 +144,18 @@ families! {
     REJECTIONS: Counter, Count, "shoal_rejections_total" { code: Fixed };
 
     /// Duration of each attempt to call an upstream endpoint, from sending the request to receiving the response headers.
-    HTTP_CLIENT_REQUEST_DURATION: REQUEST, Seconds, "http_client_request_duration_seconds" { shoal_service: Named(Service) };
+    HTTP_CLIENT_REQUEST_DURATION: REQUEST, Seconds,
+        "http_client_request_duration_seconds" { shoal_service: Named(Service) };
     /// Open connections to the upstream endpoints of a service, both busy and idle.
-    HTTP_CLIENT_OPEN_CONNECTIONS: Gauge, Count, "http_client_open_connections" { shoal_service: Named(Service) };
+    HTTP_CLIENT_OPEN_CONNECTIONS: Gauge, Count,
+        "http_client_open_connections" { shoal_service: Named(Service) };
     /// Requests that are in progress at the upstream endpoints of a service.
-    HTTP_CLIENT_ACTIVE_REQUESTS: Gauge, Count, "http_client_active_requests" { shoal_service: Named(Service) };
+    HTTP_CLIENT_ACTIVE_REQUESTS: Gauge, Count,
+        "http_client_active_requests" { shoal_service: Named(Service) };
     /// Responses to callers by service and status class, whether they came from an endpoint or from the node itself. The service is `_none`
     /// if the request was not for any service.
-    SERVICE_RESPONSES: Counter, Count, "shoal_service_responses_total" { service: Named(Service), class: Fixed };
+    SERVICE_RESPONSES: Counter, Count,
+        "shoal_service_responses_total" { service: Named(Service), class: Fixed };
     /// Retries of upstream requests, by result: `success` or `failure` for a retry that was sent, `over_budget` for one that the retry
     /// budget did not allow.
     RETRIES: Counter, Count, "shoal_retries_total" { service: Named(Service), result: Fixed };
@@ -158,37 +166,46 @@ families! {
     OVERLOAD_LIMIT: Gauge, Count, "shoal_overload_limit" { service: Named(Service) };
     /// Requests that were refused because the service was overloaded (load shedding). With `mode` `shadow`, requests that would have been
     /// refused.
-    OVERLOAD_REFUSALS: Counter, Count, "shoal_overload_refusals_total" { service: Named(Service), importance: Fixed, mode: Fixed };
+    OVERLOAD_REFUSALS: Counter, Count,
+        "shoal_overload_refusals_total" { service: Named(Service), importance: Fixed, mode: Fixed };
     /// Number of upstream endpoints of a service, by region and health state. It is also reported for services without health probes.
-    UPSTREAM_ENDPOINTS: Gauge, Count, "shoal_upstream_endpoints" { service: Named(Service), region: Fixed, state: Fixed };
+    UPSTREAM_ENDPOINTS: Gauge, Count,
+        "shoal_upstream_endpoints" { service: Named(Service), region: Fixed, state: Fixed };
     /// Number of a service's priority levels (groups of endpoints by distance) that are in panic mode. In such a level, health is ignored,
     /// because too few endpoints are healthy and no other level can take over.
     UPSTREAM_PANIC: Gauge, Count, "shoal_upstream_panic" { service: Named(Service) };
     /// Times that an endpoint was ejected from load balancing because its requests failed, by reason.
-    UPSTREAM_EJECTIONS: Counter, Count, "shoal_upstream_ejections_total" { service: Named(Service), reason: Fixed };
+    UPSTREAM_EJECTIONS: Counter, Count,
+        "shoal_upstream_ejections_total" { service: Named(Service), reason: Fixed };
     /// Active health checks (probes) of a service's endpoints, by result.
-    UPSTREAM_PROBES: Counter, Count, "shoal_upstream_probes_total" { service: Named(Service), result: Fixed };
+    UPSTREAM_PROBES: Counter, Count,
+        "shoal_upstream_probes_total" { service: Named(Service), result: Fixed };
     /// Endpoints that get no requests because their circuit breaker is open.
     BREAKER_OPEN: Gauge, Count, "shoal_breaker_open" { service: Named(Service) };
 
     /// Rate limit decisions. `shadow_deny` means that the request would have been refused if the limit were enforced. `basis` is `cluster`
     /// if the counts of all nodes were used, and `local_only` if only this node's count was used. It is `redis` for limits that are counted
     /// in Redis, even while Redis does not respond and the nodes decide by themselves.
-    RATELIMIT_DECISIONS: Counter, Count, "shoal_ratelimit_decisions_total" { policy: Named(Limit), result: Fixed, basis: Fixed };
+    RATELIMIT_DECISIONS: Counter, Count,
+        "shoal_ratelimit_decisions_total" { policy: Named(Limit), result: Fixed, basis: Fixed };
 
     /// Authentication decisions, by result: `granted`; `exempt` for a network in `auth.except`; `nothing_shown` for a request without
     /// credentials; `unknown`, `revoked`, `expired` or `disabled` for the state of the key; `forbidden` if the key does not allow the
     /// request; `foreign_origin` for a cookie from a web page of another origin; `throttled` after too many wrong passwords; `malformed`,
     /// `too_old`, `too_new` or `wrong_signature` for a webhook; `stale` if this node has been disconnected from other nodes for too long to
     /// know whether the key is still valid.
-    AUTH_DECISIONS: Counter, Count, "shoal_auth_decisions_total" { provider: Named(Provider), result: Fixed };
+    AUTH_DECISIONS: Counter, Count,
+        "shoal_auth_decisions_total" { provider: Named(Provider), result: Fixed };
     /// Requests to issuers about tokens, by result: `granted`, `refused` or `failed`. `throttled` counts those that were not sent, because
     /// too many tokens were refused.
-    INTROSPECTIONS: Counter, Count, "shoal_introspections_total" { provider: Named(Provider), result: Fixed };
+    INTROSPECTIONS: Counter, Count,
+        "shoal_introspections_total" { provider: Named(Provider), result: Fixed };
     /// Decisions of external authorization services that were taken from the cache.
-    CACHED_DECISIONS: Counter, Count, "shoal_auth_cached_decisions_total" { provider: Named(Provider) };
+    CACHED_DECISIONS: Counter, Count,
+        "shoal_auth_cached_decisions_total" { provider: Named(Provider) };
     /// Requests to issuers to exchange a caller's token, by result: `granted`, `refused` or `failed`.
-    TOKEN_EXCHANGES: Counter, Count, "shoal_token_exchanges_total" { service: Named(Service), result: Fixed };
+    TOKEN_EXCHANGES: Counter, Count,
+        "shoal_token_exchanges_total" { service: Named(Service), result: Fixed };
     /// API keys that callers have `created`, `rotated` or `revoked` on routes with `account`.
     ACCOUNT_CHANGES: Counter, Count, "shoal_account_changes_total" { event: Fixed };
     /// Browser logins and their sessions, by result. `begun`, `completed` and `failed` count logins. `refreshed`, `refresh_refused` and
@@ -239,7 +256,8 @@ families! {
 
     /// Requests that were counted in a rate limit bucket shared by several keys, because the table of keys was full. Such requests may be
     /// refused before their own key reaches the limit.
-    RATELIMIT_OVERFLOWED: Counter, Count, "shoal_ratelimit_overflowed_total" { policy: Named(Limit) };
+    RATELIMIT_OVERFLOWED: Counter, Count,
+        "shoal_ratelimit_overflowed_total" { policy: Named(Limit) };
     /// Requests in flight on this node that count against a concurrency limit (`concurrent`), summed over all keys of the limit.
     RATELIMIT_IN_FLIGHT: Gauge, Count, "shoal_ratelimit_in_flight" { policy: Named(Limit) };
     /// Rate limit tokens that were given back to a limit because another limit refused the same request.
@@ -263,15 +281,19 @@ families! {
     /// Open connections from callers.
     CONNECTIONS: Gauge, Count, "shoal_connections" { listener: Named(Listener) };
     /// Connections from callers that were closed before their first request, by reason.
-    CONNECTIONS_REFUSED: Counter, Count, "shoal_connections_refused_total" { listener: Named(Listener), reason: Fixed };
+    CONNECTIONS_REFUSED: Counter, Count,
+        "shoal_connections_refused_total" { listener: Named(Listener), reason: Fixed };
     /// Connections from callers that failed, or that the node closed, while they were being served, by reason.
-    CONNECTIONS_ENDED: Counter, Count, "shoal_connections_ended_total" { listener: Named(Listener), reason: Fixed };
+    CONNECTIONS_ENDED: Counter, Count,
+        "shoal_connections_ended_total" { listener: Named(Listener), reason: Fixed };
     /// Time at which a TLS certificate expires, as a Unix timestamp.
-    TLS_CERT_NOT_AFTER: Gauge, Seconds, "shoal_tls_cert_not_after_timestamp_seconds" { name: Named(Certificate) };
+    TLS_CERT_NOT_AFTER: Gauge, Seconds,
+        "shoal_tls_cert_not_after_timestamp_seconds" { name: Named(Certificate) };
     /// Consecutive failed attempts to obtain an ACME certificate for a name in `tls.acme`. `shoal certificates` shows the last error.
     ACME_FAILURES: Gauge, Count, "shoal_acme_failures" { name: Named(Certificate) };
     /// Time at which the ACME certificate for a name in `tls.acme` expires, as a Unix timestamp. 0 while there is no certificate.
-    ACME_CERT_NOT_AFTER: Gauge, Seconds, "shoal_acme_cert_not_after_timestamp_seconds" { name: Named(Certificate) };
+    ACME_CERT_NOT_AFTER: Gauge, Seconds,
+        "shoal_acme_cert_not_after_timestamp_seconds" { name: Named(Certificate) };
 
     /// Messages waiting in the mailboxes of all actors (the node's internal tasks) of a class.
     ACTOR_MAILBOX_DEPTH: Gauge, Count, "shoal_actor_mailbox_depth" { class: Fixed };
@@ -297,7 +319,8 @@ families! {
     CONFIG_HELD: Gauge, Count, "shoal_config_held" {};
     /// 1 for each configuration document whose current version the node cannot serve. The state is `kept` if the node still serves the
     /// previous version, or `closed` if the document's routes respond with 503.
-    CONFIG_DOCUMENT_HELD: Gauge, Count, "shoal_config_document_held" { document: Fixed, state: Fixed };
+    CONFIG_DOCUMENT_HELD: Gauge, Count,
+        "shoal_config_document_held" { document: Fixed, state: Fixed };
 
     /// Members of the cluster, including this node, by state: `alive`, `gone` (stopped responding without leaving), or `left`.
     CLUSTER_MEMBERS: Gauge, Count, "shoal_cluster_members" { seen: Fixed };
@@ -320,10 +343,12 @@ families! {
     /// Protocol frames exchanged with other nodes of the cluster, by kind and direction (`in` or `out`).
     CLUSTER_FRAMES: Counter, Count, "shoal_cluster_frames_total" { kind: Fixed, direction: Fixed };
     /// Bytes of the protocol frames exchanged with other nodes of the cluster, by kind and direction (`in` or `out`).
-    CLUSTER_FRAME_BYTES: Counter, Bytes, "shoal_cluster_frame_bytes_total" { kind: Fixed, direction: Fixed };
+    CLUSTER_FRAME_BYTES: Counter, Bytes,
+        "shoal_cluster_frame_bytes_total" { kind: Fixed, direction: Fixed };
     /// Connections between this node and other nodes that were refused, by reason. `by` is `here` if this node refused, and `there` if the
     /// other node did.
-    CLUSTER_REFUSED: Counter, Count, "shoal_cluster_links_refused_total" { reason: Fixed, by: Fixed };
+    CLUSTER_REFUSED: Counter, Count,
+        "shoal_cluster_links_refused_total" { reason: Fixed, by: Fixed };
     /// Messages from or to other nodes of the cluster that were dropped, by reason.
     CLUSTER_DROPPED: Counter, Count, "shoal_cluster_dropped_total" { why: Fixed };
 
@@ -332,7 +357,8 @@ families! {
     /// them.
     TELEMETRY_DROPPED: Counter, Count, "shoal_telemetry_dropped_total" { signal: Fixed };
     /// Failed exports of telemetry to a collector, by signal. Most are retried, so a failure does not yet mean that data was lost.
-    TELEMETRY_TRANSFERS_FAILED: Counter, Count, "shoal_telemetry_transfers_failed_total" { signal: Fixed };
+    TELEMETRY_TRANSFERS_FAILED: Counter, Count,
+        "shoal_telemetry_transfers_failed_total" { signal: Fixed };
     /// Number of time series (lines) in this metrics response. `max_series` limits it.
     METRICS_SERIES: Gauge, Count, "shoal_metrics_series" {};
     /// Time series that exceeded `max_series`. Their values are counted under the label value `_other`.
@@ -340,9 +366,11 @@ families! {
 
     /// GET and HEAD requests on routes with `cache`, by result: `hit`, `region` (another node had fetched the response), `collapsed` (the
     /// request waited for another request's fetch), `stale`, `revalidated`, `miss` or `bypass`.
-    CACHE_REQUESTS: Counter, Count, "shoal_cache_requests_total" { route: Named(Route), result: Fixed };
+    CACHE_REQUESTS: Counter, Count,
+        "shoal_cache_requests_total" { route: Named(Route), result: Fixed };
     /// Responses that were not stored in the cache, by reason. `shoal cache` explains the reasons.
-    CACHE_NOT_STORED: Counter, Count, "shoal_cache_not_stored_total" { route: Named(Route), reason: Fixed };
+    CACHE_NOT_STORED: Counter, Count,
+        "shoal_cache_not_stored_total" { route: Named(Route), reason: Fixed };
     /// Memory used by the response cache, for stored responses and for fetches in progress.
     CACHE_USED: Gauge, Bytes, "shoal_cache_used_bytes" {};
     /// Maximum memory that the response cache may currently use.
@@ -361,11 +389,13 @@ families! {
     /// `partial`, `missing`, `invalid` or `minimum`.
     COST: Counter, Count, "shoal_cost_total" { route: Named(Route), basis: Fixed };
     /// Number of requests whose cost is included in `shoal_cost_total`.
-    COST_REQUESTS: Counter, Count, "shoal_cost_requests_total" { route: Named(Route), basis: Fixed };
+    COST_REQUESTS: Counter, Count,
+        "shoal_cost_requests_total" { route: Named(Route), basis: Fixed };
     /// Problems on routes that validate or transform bodies, by result: `invalid` for a request that failed validation, `shadow` for one
     /// that failed it in shadow mode, `request` or `response` for a body that could not be read, and `dropped` for an error response whose
     /// body was dropped.
-    BODY_PROBLEMS: Counter, Count, "shoal_body_problems_total" { route: Named(Route), result: Fixed };
+    BODY_PROBLEMS: Counter, Count,
+        "shoal_body_problems_total" { route: Named(Route), result: Fixed };
     /// Memory used for bodies on routes that validate or transform them. The maximum is 256 MiB.
     BODY_MEMORY_USED: Gauge, Bytes, "shoal_body_memory_used_bytes" {};
     /// Request bodies on routes with `buffer_uploads`: kept in `memory` or a `file`, `streamed` for lack of a directory, or `refused`.
@@ -379,14 +409,16 @@ families! {
 
     /// CEL expressions whose evaluation failed for a request, by configuration key. For `require`, the request is then refused. For `when`,
     /// the limit counts the request. For a value in `request` or `response`, the value is removed.
-    EXPRESSION_ERRORS: Counter, Count, "shoal_expression_errors_total" { route: Named(Route), key: Fixed };
+    EXPRESSION_ERRORS: Counter, Count,
+        "shoal_expression_errors_total" { route: Named(Route), key: Fixed };
     /// The [problems](reference/problems.md) and notes that this node reports, by kind. A kind that does not currently occur has no series.
     PROBLEMS: Gauge, Count, "shoal_problems" { kind: Fixed, severity: Fixed };
     /// Requests that were refused because of one of shoal's own limits or defaults, by the setting that would have to change to allow them.
     SETTING_REFUSALS: Counter, Count, "shoal_setting_refusals_total" { setting: Fixed };
     /// Requests handled by an external processor, by result: `passed`, `refused`, `shadow_refused` (would have been refused, but the
     /// processor is in shadow mode), `failed` (the processor failed), or `unread` (the body was too large or incomplete).
-    PROCESSOR_RESULTS: Counter, Count, "shoal_processor_results_total" { processor: Named(Processor), result: Fixed };
+    PROCESSOR_RESULTS: Counter, Count,
+        "shoal_processor_results_total" { processor: Named(Processor), result: Fixed };
     /// Callers that are currently banned, by the name of the ban rule, or `operator` for manual bans.
     BANS: Gauge, Count, "shoal_bans" { ban: Named(Ban) };
     /// Requests from banned callers, by result: `refused`, or `shadow_refused` if the ban is in shadow mode and the request would otherwise
@@ -398,14 +430,16 @@ families! {
     /// Mirrored copies of a route's requests, by result. For copies that were sent: `compared` (the responses were compared), `answered` (a
     /// response arrived but was not compared), or `failed` (no response). For copies that were not sent: `full` (the mirror or the memory
     /// for copies was full), `overload`, `too_large` (the body was too large), or `broken_off` (the body was incomplete).
-    MIRROR_COPIES: Counter, Count, "shoal_mirror_copies_total" { route: Named(Route), service: Named(Service), result: Fixed };
+    MIRROR_COPIES: Counter, Count,
+        "shoal_mirror_copies_total" { route: Named(Route), service: Named(Service), result: Fixed };
     /// Memory used for copies of mirrored requests and responses. The maximum is 64 MiB.
     MIRROR_MEMORY_USED: Gauge, Bytes, "shoal_mirror_memory_used_bytes" {};
 
     /// Requests and messages of a queue, by result. For incoming requests: `stored`, `repeated` (a duplicate with a known key), or
     /// `refused` with 503. For stored messages: `delivered`, `failed` (will be retried), `postponed` (because of an outage), `dead` (became
     /// a dead letter), or `damaged` (lost because their file was damaged, emptied or deleted).
-    QUEUE_MESSAGES: Counter, Count, "shoal_queue_messages_total" { queue: Named(Queue), result: Fixed };
+    QUEUE_MESSAGES: Counter, Count,
+        "shoal_queue_messages_total" { queue: Named(Queue), result: Fixed };
     /// 1 if the queue is available; 0 while the node cannot open the queue's files or reach its broker.
     QUEUE_AVAILABLE: Gauge, Count, "shoal_queue_available" { queue: Named(Queue) };
     /// Messages waiting for delivery, not including dead letters. For a queue on disk, those on this node; for a queue in Redis, all of
@@ -460,15 +494,31 @@ mod tests {
         for family in FAMILIES {
             assert!(seen.insert(family.name), "{} is there twice", family.name);
             let stem = family.name.trim_end_matches("_total");
-            assert_eq!(matches!(family.kind, Counter), stem != family.name, "{}: `_total` is for counters", family.name);
+            assert_eq!(
+                matches!(family.kind, Counter),
+                stem != family.name,
+                "{}: `_total` is for counters",
+                family.name
+            );
             match family.unit {
                 MetricUnit::Seconds => assert!(stem.ends_with("_seconds"), "{}", family.name),
                 MetricUnit::Bytes => assert!(stem.ends_with("_bytes"), "{}", family.name),
-                MetricUnit::Count => assert!(!stem.ends_with("_seconds") && !stem.ends_with("_bytes"), "{}", family.name),
+                MetricUnit::Count => assert!(
+                    !stem.ends_with("_seconds") && !stem.ends_with("_bytes"),
+                    "{}",
+                    family.name
+                ),
             }
-            assert!(family.help().ends_with('.') && !family.help().contains('\n'), "{}", family.name);
+            assert!(
+                family.help().ends_with('.') && !family.help().contains('\n'),
+                "{}",
+                family.name
+            );
             let derived = family.labels.iter().any(|label| label.values == Derived);
-            let named = family.labels.iter().any(|label| matches!(label.values, Named(_)));
+            let named = family
+                .labels
+                .iter()
+                .any(|label| matches!(label.values, Named(_)));
             assert!(named || !derived, "{}: nothing to derive from", family.name);
         }
     }
@@ -482,18 +532,28 @@ mod tests {
              `GET /metrics` on the admin listener responds in the Prometheus text format.\n\
              Durations are in seconds, sizes in bytes.\n\
              No label carries a caller, a key, a path or an address.\n\n\
-             `max_series` in `[telemetry]` limits the number of series, counted in lines; the series under `_other` come in addition.\n\
-             Beyond it, further routes, services, limits, listeners, providers and certificates share the label value `_other`, \
-             which has the sum of their values (for timestamps, the earliest);\n\
-             methods, status classes, codes and results stay separate, so that error ratios remain correct.\n\
+             `max_series` in `[telemetry]` limits the number of series, counted in lines; \
+             the series under `_other` come in addition.\n\
+             Beyond it, further routes, services, limits, listeners, providers and certificates \
+             share the label value `_other`, which has the sum of their values (for timestamps, \
+             the earliest);\n\
+             methods, status classes, codes and results stay separate, so that error ratios remain \
+             correct.\n\
              Series of anything that is removed from the configuration are removed too.\n\n\
-             Series with a fixed set of label values start at 0, so that `rate()` and `increase()` see the first error:\n\
-             those of services, limits, providers and error codes, and of `shoal_http_responses_total` the codes 200, 500, 502, 503 and 504 of each route.\n\
-             Once a quarter of `max_series` is in use, further services and routes get their request metrics only with their first request.\n\n\
+             Series with a fixed set of label values start at 0, so that `rate()` and `increase()` \
+             see the first error:\n\
+             those of services, limits, providers and error codes, and of \
+             `shoal_http_responses_total` the codes 200, 500, 502, 503 and 504 of each route.\n\
+             Once a quarter of `max_series` is in use, further services and routes get their \
+             request metrics only with their first request.\n\n\
              | name | type | unit | labels | meaning |\n| --- | --- | --- | --- | --- |\n",
         );
         for family in FAMILIES {
-            let labels: Vec<_> = family.labels.iter().map(|label| format!("`{}`", label.name)).collect();
+            let labels: Vec<_> = family
+                .labels
+                .iter()
+                .map(|label| format!("`{}`", label.name))
+                .collect();
             let unit = match family.unit {
                 MetricUnit::Count => "",
                 MetricUnit::Bytes => "bytes",
@@ -507,10 +567,14 @@ mod tests {
                 family.help().replace('|', "\\|")
             );
         }
-        for (what, bounds) in
-            [("of requests and attempts", &histogram::REQUEST_BOUNDS), ("of `shoal_overhead_seconds`", &histogram::OVERHEAD_BOUNDS)]
-        {
-            let bounds: Vec<_> = bounds.iter().map(|bound| (*bound as f64 / 1e9).to_string()).collect();
+        for (what, bounds) in [
+            ("of requests and attempts", &histogram::REQUEST_BOUNDS),
+            ("of `shoal_overhead_seconds`", &histogram::OVERHEAD_BOUNDS),
+        ] {
+            let bounds: Vec<_> = bounds
+                .iter()
+                .map(|bound| (*bound as f64 / 1e9).to_string())
+                .collect();
             page += &format!("\nBuckets {what}, in seconds: {}.\n", bounds.join(", "));
         }
         page
@@ -519,15 +583,21 @@ mod tests {
     #[test]
     #[expect(
         clippy::disallowed_methods,
-        reason = "the page is a file of the repository, and the person who runs the test decides whether to write it"
+        reason = "the page is a file of the repository, and the person who runs the test decides \
+                  whether to write it"
     )]
     fn the_metrics_page_is_current() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/metrics.md");
         if std::env::var_os("UPDATE_DOCS").is_some() {
-            std::fs::create_dir_all(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs")).expect("the repository is writable");
+            std::fs::create_dir_all(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs"))
+                .expect("the repository is writable");
             std::fs::write(path, page()).expect("the repository is writable");
         }
-        let written = std::fs::read_to_string(path).expect("docs/metrics.md is part of the repository");
-        assert!(written == page(), "docs/metrics.md is out of date: UPDATE_DOCS=1 cargo test --workspace the_metrics_page");
+        let written =
+            std::fs::read_to_string(path).expect("docs/metrics.md is part of the repository");
+        assert!(
+            written == page(),
+            "docs/metrics.md is out of date: UPDATE_DOCS=1 cargo test --workspace the_metrics_page"
+        );
     }
 }

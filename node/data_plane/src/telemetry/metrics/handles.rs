@@ -5,10 +5,12 @@
 //! their cells.
 
 use super::{
-    ACTOR_MAILBOX_DEPTH, ACTOR_MAILBOX_FILL, ACTOR_RESTARTS, AUTH_DECISIONS, COMPRESSION_BYTES, CONFIG_APPLY, CONFIG_INFO, Counter, Gauge,
-    HTTP_CLIENT_ACTIVE_REQUESTS, HTTP_CLIENT_OPEN_CONNECTIONS, HTTP_CLIENT_REQUEST_DURATION, HTTP_REQUEST_BYTES, HTTP_RESPONSE_BYTES,
-    HTTP_RESPONSES, HTTP_SERVER_REQUEST_DURATION, MetricFamily, Metrics, NO_ROUTE, OVERHEAD_TIME, RATELIMIT_DECISIONS,
-    RATELIMIT_OVERFLOWED, RATELIMIT_RETURNED, REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED, TELEMETRY_TRANSFERS_FAILED,
+    ACTOR_MAILBOX_DEPTH, ACTOR_MAILBOX_FILL, ACTOR_RESTARTS, AUTH_DECISIONS, COMPRESSION_BYTES,
+    CONFIG_APPLY, CONFIG_INFO, Counter, Gauge, HTTP_CLIENT_ACTIVE_REQUESTS,
+    HTTP_CLIENT_OPEN_CONNECTIONS, HTTP_CLIENT_REQUEST_DURATION, HTTP_REQUEST_BYTES,
+    HTTP_RESPONSE_BYTES, HTTP_RESPONSES, HTTP_SERVER_REQUEST_DURATION, MetricFamily, Metrics,
+    NO_ROUTE, OVERHEAD_TIME, RATELIMIT_DECISIONS, RATELIMIT_OVERFLOWED, RATELIMIT_RETURNED,
+    REJECTIONS, RETRIES, SERVICE_RESPONSES, TELEMETRY_DROPPED, TELEMETRY_TRANSFERS_FAILED,
     TLS_CERT_NOT_AFTER, UPSTREAM_EJECTIONS, UPSTREAM_ENDPOINTS, UPSTREAM_PROBES,
 };
 use crate::{
@@ -70,13 +72,19 @@ pub struct CompletedRequest<'a> {
     pub bytes_out: u64,
 }
 
-const METHODS: [&str; 8] = ["GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "_OTHER"];
+const METHODS: [&str; 8] = [
+    "GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "_OTHER",
+];
 /// The status codes whose series exist from the start, so that the first response is an increase from 0.
 const FIRST_CODES: [&str; 5] = ["200", "500", "502", "503", "504"];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
 impl RouteMetrics {
-    pub fn new(metrics: &Arc<Metrics>, route: impl Into<Arc<str>>, template: impl Into<Arc<str>>) -> Self {
+    pub fn new(
+        metrics: &Arc<Metrics>,
+        route: impl Into<Arc<str>>,
+        template: impl Into<Arc<str>>,
+    ) -> Self {
         let route = route.into();
         // Only while there is enough space, because there may be ten thousand routes.
         if metrics.has_room() {
@@ -96,10 +104,14 @@ impl RouteMetrics {
     /// Returns the route's response totals since the node started.
     pub fn totals(&self) -> RouteTotals {
         let mut totals = RouteTotals::default();
-        let Some(cells) = self.cells.get() else { return totals };
+        let Some(cells) = self.cells.get() else {
+            return totals;
+        };
         for by_class in cells.durations.iter().filter_map(OnceLock::get) {
             for (class, histogram) in by_class.iter().enumerate() {
-                let Some(snapshot) = histogram.get().map(|histogram| histogram.snapshot()) else { continue };
+                let Some(snapshot) = histogram.get().map(|histogram| histogram.snapshot()) else {
+                    continue;
+                };
                 totals.classes[class] += snapshot.count();
                 for (total, more) in totals.durations.iter_mut().zip(snapshot.cumulative) {
                     *total += more;
@@ -120,11 +132,20 @@ impl RouteMetrics {
         let code = request.status.as_u16();
         cells.durations[method].get_or_init(Box::default)[class]
             .get_or_init(|| {
-                let values = [&*self.template, &*self.route, METHODS[method], CLASSES[class]];
-                self.metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &values)
+                let values = [
+                    &*self.template,
+                    &*self.route,
+                    METHODS[method],
+                    CLASSES[class],
+                ];
+                self.metrics
+                    .histogram(&HTTP_SERVER_REQUEST_DURATION, &values)
             })
             .record(request.duration);
-        cells.codes.add(code, || self.metrics.counter(&HTTP_RESPONSES, &[&self.route, request.status.as_str()]));
+        cells.codes.add(code, || {
+            self.metrics
+                .counter(&HTTP_RESPONSES, &[&self.route, request.status.as_str()])
+        });
         if request.bytes_in > 0 {
             cells.bytes_in.add(request.bytes_in);
         }
@@ -270,7 +291,11 @@ pub enum RetryResult {
 
 impl ServiceMetrics {
     pub fn new(metrics: &Arc<Metrics>, service: impl Into<Arc<str>>) -> Self {
-        let new = Self { metrics: metrics.clone(), service: service.into(), cells: OnceLock::new() };
+        let new = Self {
+            metrics: metrics.clone(),
+            service: service.into(),
+            cells: OnceLock::new(),
+        };
         // Otherwise the empty histograms of a few hundred unused services would leave no series for the routes that get requests.
         if metrics.has_room() {
             new.cells();
@@ -281,12 +306,17 @@ impl ServiceMetrics {
 
     #[inline]
     pub fn cells(&self) -> &ServiceCells {
-        let Self { metrics, service, cells } = self;
+        let Self {
+            metrics,
+            service,
+            cells,
+        } = self;
         cells.get_or_init(|| {
             Box::new(ServiceCells {
                 request_duration: metrics.histogram(&HTTP_CLIENT_REQUEST_DURATION, &[service]),
                 active_requests: metrics.gauge(&HTTP_CLIENT_ACTIVE_REQUESTS, &[service]),
-                retries: ["success", "failure", "over_budget"].map(|result| metrics.counter(&RETRIES, &[service, result])),
+                retries: ["success", "failure", "over_budget"]
+                    .map(|result| metrics.counter(&RETRIES, &[service, result])),
                 responses: ResponseCounters::new(metrics, service),
             })
         })
@@ -295,7 +325,9 @@ impl ServiceMetrics {
     /// Sets a gauge whose only label is the service.
     pub fn set_gauge(&self, family: &'static MetricFamily, value: usize) {
         if self.needs_cell(family, &[&self.service], value as u64) {
-            self.metrics.gauge(family, &[&self.service]).set(value as f64);
+            self.metrics
+                .gauge(family, &[&self.service])
+                .set(value as f64);
         }
     }
 
@@ -317,13 +349,22 @@ impl ServiceMetrics {
     pub fn set_endpoints(&self, counts: &BTreeMap<(Arc<str>, &'static str), usize>) {
         let existing = self.metrics.gauges(&UPSTREAM_ENDPOINTS, &self.service);
         for (values, gauge) in existing {
-            if !counts.keys().any(|(region, state)| *values[1] == **region && *values[2] == **state) {
+            if !counts
+                .keys()
+                .any(|(region, state)| *values[1] == **region && *values[2] == **state)
+            {
                 gauge.set(0.0);
             }
         }
         for ((region, state), count) in counts {
-            if self.needs_cell(&UPSTREAM_ENDPOINTS, &[&self.service, region, state], *count as u64) {
-                self.metrics.gauge(&UPSTREAM_ENDPOINTS, &[&self.service, region, state]).set(*count as f64);
+            if self.needs_cell(
+                &UPSTREAM_ENDPOINTS,
+                &[&self.service, region, state],
+                *count as u64,
+            ) {
+                self.metrics
+                    .gauge(&UPSTREAM_ENDPOINTS, &[&self.service, region, state])
+                    .set(*count as f64);
             }
         }
     }
@@ -331,14 +372,20 @@ impl ServiceMetrics {
     /// Sets the total number of ejections for a reason.
     pub fn set_ejections(&self, reason: &'static str, count: u64) {
         if self.needs_cell(&UPSTREAM_EJECTIONS, &[&self.service, reason], count) {
-            self.metrics.counter(&UPSTREAM_EJECTIONS, &[&self.service, reason]).raise_to(count);
+            self.metrics
+                .counter(&UPSTREAM_EJECTIONS, &[&self.service, reason])
+                .raise_to(count);
         }
     }
 
     /// Sets the total numbers of probes that have passed and failed.
     pub fn set_probes(&self, passed: u64, failed: u64) {
-        self.metrics.counter(&UPSTREAM_PROBES, &[&self.service, "passed"]).raise_to(passed);
-        self.metrics.counter(&UPSTREAM_PROBES, &[&self.service, "failed"]).raise_to(failed);
+        self.metrics
+            .counter(&UPSTREAM_PROBES, &[&self.service, "passed"])
+            .raise_to(passed);
+        self.metrics
+            .counter(&UPSTREAM_PROBES, &[&self.service, "failed"])
+            .raise_to(failed);
     }
 }
 
@@ -368,7 +415,16 @@ impl LimitMetrics {
 
 /// The authentication results whose series exist from the start for each provider. Those of other results are created when they first
 /// occur.
-const RESULTS: [&str; 8] = ["granted", "nothing_shown", "unknown", "revoked", "expired", "disabled", "forbidden", "stale"];
+const RESULTS: [&str; 8] = [
+    "granted",
+    "nothing_shown",
+    "unknown",
+    "revoked",
+    "expired",
+    "disabled",
+    "forbidden",
+    "stale",
+];
 
 /// The metrics of an authentication provider.
 #[derive(Debug)]
@@ -384,11 +440,19 @@ impl ProviderMetrics {
         for result in RESULTS.iter() {
             metrics.counter(&AUTH_DECISIONS, &[provider, result]);
         }
-        Self { metrics: metrics.clone(), provider: provider.into(), outcomes: CounterHandle::default(), results: CounterSlots::default() }
+        Self {
+            metrics: metrics.clone(),
+            provider: provider.into(),
+            outcomes: CounterHandle::default(),
+            results: CounterSlots::default(),
+        }
     }
 
     pub fn count_result(&self, result: &'static str) {
-        self.results.add(result, || self.metrics.counter(&AUTH_DECISIONS, &[&self.provider, result]));
+        self.results.add(result, || {
+            self.metrics
+                .counter(&AUTH_DECISIONS, &[&self.provider, result])
+        });
     }
 }
 
@@ -442,8 +506,12 @@ impl NodeMetrics {
             rejections: CounterSlots::default(),
             compression: std::array::from_fn(|at| {
                 let coding = ContentCoding::VARIANTS[at];
-                let bytes = |direction| metrics.counter(&COMPRESSION_BYTES, &[coding.name(), direction]);
-                CompressionCounters { bytes_in: bytes("in"), bytes_out: bytes("out") }
+                let bytes =
+                    |direction| metrics.counter(&COMPRESSION_BYTES, &[coding.name(), direction]);
+                CompressionCounters {
+                    bytes_in: bytes("in"),
+                    bytes_out: bytes("out"),
+                }
             }),
         }
     }
@@ -455,7 +523,8 @@ impl NodeMetrics {
 
     /// Counts a response that the node produced itself.
     pub fn count_rejection(&self, code: ErrorCode) {
-        self.rejections.add(code, || self.metrics.counter(&REJECTIONS, &[code.as_str()]));
+        self.rejections
+            .add(code, || self.metrics.counter(&REJECTIONS, &[code.as_str()]));
     }
 
     pub(crate) fn compression(&self, coding: ContentCoding) -> &CompressionCounters {
@@ -469,19 +538,25 @@ impl NodeMetrics {
 
     /// Sets the number of waiting messages for a class of actors, and the fill level of the fullest mailbox.
     pub fn set_mailboxes(&self, class: &'static str, depth: u64, fill: f64) {
-        self.metrics.gauge(&ACTOR_MAILBOX_DEPTH, &[class]).set(depth as f64);
+        self.metrics
+            .gauge(&ACTOR_MAILBOX_DEPTH, &[class])
+            .set(depth as f64);
         self.metrics.gauge(&ACTOR_MAILBOX_FILL, &[class]).set(fill);
     }
 
     /// Sets the total number of restarts for a class of actors.
     pub fn set_restarts(&self, class: &'static str, reason: &'static str, count: u64) {
-        self.metrics.counter(&ACTOR_RESTARTS, &[class, reason]).raise_to(count);
+        self.metrics
+            .counter(&ACTOR_RESTARTS, &[class, reason])
+            .raise_to(count);
     }
 
     /// Sets the expiry of a certificate. A time before 1970 becomes 1970.
     pub fn set_certificate_expiry(&self, name: &str, not_after: SystemTime) {
         let seconds = unix_seconds(not_after);
-        self.metrics.gauge(&TLS_CERT_NOT_AFTER, &[name]).set(seconds as f64);
+        self.metrics
+            .gauge(&TLS_CERT_NOT_AFTER, &[name])
+            .set(seconds as f64);
     }
 }
 
@@ -512,11 +587,19 @@ impl<K: Copy + PartialEq, const N: usize> CounterSlots<K, N> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::telemetry::metrics::{CONNECTIONS_REFUSED, ConnectionEnd, ConnectionRefusal, ListenerMetrics};
+    use crate::telemetry::metrics::{
+        CONNECTIONS_REFUSED, ConnectionEnd, ConnectionRefusal, ListenerMetrics,
+    };
 
     fn request(method: &Method, status: u16) -> CompletedRequest<'_> {
         let status = StatusCode::from_u16(status).expect("a status");
-        CompletedRequest { method, status, duration: Duration::from_millis(3), bytes_in: 10, bytes_out: 200 }
+        CompletedRequest {
+            method,
+            status,
+            duration: Duration::from_millis(3),
+            bytes_in: 10,
+            bytes_out: 200,
+        }
     }
 
     #[test]
@@ -529,11 +612,27 @@ mod tests {
         route.record(request(&Method::PUT, 799));
 
         let count = |method, class| {
-            metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &["/v1/stock/{sku}", "stock", method, class]).snapshot().count()
+            metrics
+                .histogram(
+                    &HTTP_SERVER_REQUEST_DURATION,
+                    &["/v1/stock/{sku}", "stock", method, class],
+                )
+                .snapshot()
+                .count()
         };
-        assert_eq!((count("GET", "2xx"), count("_OTHER", "4xx"), count("PUT", "5xx")), (2, 1, 1));
+        assert_eq!(
+            (
+                count("GET", "2xx"),
+                count("_OTHER", "4xx"),
+                count("PUT", "5xx")
+            ),
+            (2, 1, 1)
+        );
         let code = |code| metrics.counter(&HTTP_RESPONSES, &["stock", code]).get();
-        assert_eq!((code("200"), code("204"), code("418"), code("799")), (1, 1, 1, 1));
+        assert_eq!(
+            (code("200"), code("204"), code("418"), code("799")),
+            (1, 1, 1, 1)
+        );
         assert_eq!(metrics.counter(&HTTP_REQUEST_BYTES, &["stock"]).get(), 40);
         assert_eq!(metrics.counter(&HTTP_RESPONSE_BYTES, &["stock"]).get(), 800);
     }
@@ -548,7 +647,13 @@ mod tests {
             }
         }
         for code in 200..260 {
-            assert_eq!(metrics.counter(&HTTP_RESPONSES, &["stock", &code.to_string()]).get(), 2, "{code}");
+            assert_eq!(
+                metrics
+                    .counter(&HTTP_RESPONSES, &["stock", &code.to_string()])
+                    .get(),
+                2,
+                "{code}"
+            );
         }
     }
 
@@ -559,14 +664,19 @@ mod tests {
             RouteMetrics::new(&metrics, "stock", "/").record(request(&Method::GET, 200));
             ServiceMetrics::new(&metrics, "inventory").count_retry(RetryResult::OverBudget);
             ListenerMetrics::new(&metrics, "main").count_refusal(ConnectionRefusal::Resources);
-            LimitMetrics::new(&metrics, "partner", "local_only").shadow_deny.add(1);
+            LimitMetrics::new(&metrics, "partner", "local_only")
+                .shadow_deny
+                .add(1);
             NodeMetrics::new(&metrics).count_rejection(ErrorCode::LimitExceeded);
         }
         for (family, values) in [
             (&HTTP_RESPONSES, &["stock", "200"][..]),
             (&RETRIES, &["inventory", "over_budget"]),
             (&CONNECTIONS_REFUSED, &["main", "resources"]),
-            (&RATELIMIT_DECISIONS, &["partner", "shadow_deny", "local_only"]),
+            (
+                &RATELIMIT_DECISIONS,
+                &["partner", "shadow_deny", "local_only"],
+            ),
             (&REJECTIONS, &["E4290"]),
         ] {
             assert_eq!(metrics.counter(family, values).get(), 3, "{}", family.name);
@@ -590,6 +700,10 @@ mod tests {
         node.set_config("1", "a1f3c9");
         node.set_config("2", "b2e4d8");
         let page = metrics.render();
-        assert!(page.contains("shoal_config_info{version=\"2\",hash=\"b2e4d8\"} 1\n") && !page.contains("a1f3c9"), "{page}");
+        assert!(
+            page.contains("shoal_config_info{version=\"2\",hash=\"b2e4d8\"} 1\n")
+                && !page.contains("a1f3c9"),
+            "{page}"
+        );
     }
 }

@@ -1,6 +1,9 @@
 //! Handles to the metrics of a listener.
 
-use super::{CONNECTIONS, CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge, HTTP_SERVER_ACTIVE_REQUESTS, Metrics};
+use super::{
+    CONNECTIONS, CONNECTIONS_ENDED, CONNECTIONS_REFUSED, Counter, Gauge,
+    HTTP_SERVER_ACTIVE_REQUESTS, Metrics,
+};
 use crate::telemetry::outcomes::CounterHandle;
 use std::sync::Arc;
 use strum::{EnumCount, IntoStaticStr, VariantArray};

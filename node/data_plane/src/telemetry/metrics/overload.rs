@@ -12,7 +12,11 @@ pub struct OverloadMetrics {
 
 impl OverloadMetrics {
     pub fn new(metrics: &Metrics, service: &str, mode: LimitMode) -> Self {
-        let mode = if mode == LimitMode::Enforce { "enforce" } else { "shadow" };
+        let mode = if mode == LimitMode::Enforce {
+            "enforce"
+        } else {
+            "shadow"
+        };
         Self {
             limit: metrics.gauge(&OVERLOAD_LIMIT, &[service]),
             refusals: std::array::from_fn(|at| {

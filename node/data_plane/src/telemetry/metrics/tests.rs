@@ -23,8 +23,17 @@ fn parse(page: &str) -> Vec<ParsedSample> {
         } else if !line.starts_with("# HELP ") {
             let sample = sample(line);
             let (name, kind) = typed.as_ref().expect("a type comes first");
-            let allowed: &[&str] = if kind == "histogram" { &["_bucket", "_sum", "_count"] } else { &[""] };
-            assert!(allowed.iter().any(|suffix| sample.name == format!("{name}{suffix}")), "{line} under {name}");
+            let allowed: &[&str] = if kind == "histogram" {
+                &["_bucket", "_sum", "_count"]
+            } else {
+                &[""]
+            };
+            assert!(
+                allowed
+                    .iter()
+                    .any(|suffix| sample.name == format!("{name}{suffix}")),
+                "{line} under {name}"
+            );
             samples.push(sample);
         }
     }
@@ -38,7 +47,10 @@ fn sample(line: &str) -> ParsedSample {
     if let Some(inner) = rest.strip_prefix('{') {
         rest = inner;
         while !rest.starts_with('}') {
-            let (name, after) = rest.trim_start_matches(',').split_once("=\"").expect("a label has a value");
+            let (name, after) = rest
+                .trim_start_matches(',')
+                .split_once("=\"")
+                .expect("a label has a value");
             let mut value = String::new();
             let mut characters = after.char_indices();
             let end = loop {
@@ -57,12 +69,24 @@ fn sample(line: &str) -> ParsedSample {
         }
         rest = &rest[1..];
     }
-    let value = rest.strip_prefix(' ').expect("a space").replace("+Inf", "inf").parse().expect("a number");
-    ParsedSample { name: name.to_owned(), labels, value }
+    let value = rest
+        .strip_prefix(' ')
+        .expect("a space")
+        .replace("+Inf", "inf")
+        .parse()
+        .expect("a number");
+    ParsedSample {
+        name: name.to_owned(),
+        labels,
+        value,
+    }
 }
 
 fn values<'a>(samples: &'a [ParsedSample], name: &str) -> Vec<&'a ParsedSample> {
-    samples.iter().filter(|sample| sample.name == name).collect()
+    samples
+        .iter()
+        .filter(|sample| sample.name == name)
+        .collect()
 }
 
 #[test]
@@ -96,12 +120,28 @@ fn beyond_the_maximum_names_are_merged_and_results_are_not() {
         metrics.counter(&REJECTIONS, &["E5030"]).add(1);
     }
     let samples = parse(&metrics.render());
-    let responses: Vec<_> =
-        values(&samples, "shoal_http_responses_total").iter().map(|s| (s.labels[0].1.as_str(), s.labels[1].1.as_str(), s.value)).collect();
-    assert_eq!(responses, [("_other", "200", 3.0), ("_other", "503", 3.0), ("a", "200", 1.0), ("a", "503", 1.0)]);
+    let responses: Vec<_> = values(&samples, "shoal_http_responses_total")
+        .iter()
+        .map(|s| (s.labels[0].1.as_str(), s.labels[1].1.as_str(), s.value))
+        .collect();
+    assert_eq!(
+        responses,
+        [
+            ("_other", "200", 3.0),
+            ("_other", "503", 3.0),
+            ("a", "200", 1.0),
+            ("a", "503", 1.0)
+        ]
+    );
     assert_eq!(values(&samples, "shoal_rejections_total")[0].value, 4.0);
-    assert_eq!(values(&samples, "shoal_metrics_series_dropped_total")[0].value, 6.0);
-    assert_eq!(values(&samples, "shoal_metrics_series")[0].value, samples.len() as f64);
+    assert_eq!(
+        values(&samples, "shoal_metrics_series_dropped_total")[0].value,
+        6.0
+    );
+    assert_eq!(
+        values(&samples, "shoal_metrics_series")[0].value,
+        samples.len() as f64
+    );
 }
 
 #[test]
@@ -115,36 +155,58 @@ fn shared_lines_are_sums_however_often_values_are_set() {
             "shoal_tls_cert_not_after_timestamp_seconds",
             "shoal_metrics_series_dropped_total",
         ]
-        .map(|name| values(&samples, name).iter().map(|sample| sample.value).sum::<f64>())
+        .map(|name| {
+            values(&samples, name)
+                .iter()
+                .map(|sample| sample.value)
+                .sum::<f64>()
+        })
     };
     for _scrape in 0..3 {
         for (service, count) in [("a", 1), ("b", 2), ("c", 4)] {
-            metrics.gauge(&UPSTREAM_ENDPOINTS, &[service, "eu", "healthy"]).set(count as f64);
-            metrics.counter(&UPSTREAM_EJECTIONS, &[service, "probe"]).raise_to(10 * count);
-            metrics.gauge(&TLS_CERT_NOT_AFTER, &[service]).set((100 * count) as f64);
+            metrics
+                .gauge(&UPSTREAM_ENDPOINTS, &[service, "eu", "healthy"])
+                .set(count as f64);
+            metrics
+                .counter(&UPSTREAM_EJECTIONS, &[service, "probe"])
+                .raise_to(10 * count);
+            metrics
+                .gauge(&TLS_CERT_NOT_AFTER, &[service])
+                .set((100 * count) as f64);
         }
         assert_eq!(shown(), [7.0, 70.0, 100.0, 9.0]);
     }
     // A removed object no longer counts in a gauge, and still counts in a counter.
     metrics.remove_objects(|object, name| {
-        object == ConfigObject::Service && name == "c" || object == ConfigObject::Certificate && name == "a"
+        object == ConfigObject::Service && name == "c"
+            || object == ConfigObject::Certificate && name == "a"
     });
     assert_eq!(shown(), [3.0, 70.0, 200.0, 9.0]);
 
     // With enough space, each series has its own line.
     metrics.set_series_max(100);
-    metrics.gauge(&UPSTREAM_ENDPOINTS, &["b", "eu", "healthy"]).add(1);
+    metrics
+        .gauge(&UPSTREAM_ENDPOINTS, &["b", "eu", "healthy"])
+        .add(1);
     let samples = parse(&metrics.render());
-    let endpoints: Vec<_> = values(&samples, "shoal_upstream_endpoints").iter().map(|s| (s.labels[0].1.as_str(), s.value)).collect();
+    let endpoints: Vec<_> = values(&samples, "shoal_upstream_endpoints")
+        .iter()
+        .map(|s| (s.labels[0].1.as_str(), s.value))
+        .collect();
     assert_eq!(endpoints, [("a", 1.0), ("b", 3.0)]);
-    assert_eq!(values(&samples, "shoal_metrics_series")[0].value, samples.len() as f64);
+    assert_eq!(
+        values(&samples, "shoal_metrics_series")[0].value,
+        samples.len() as f64
+    );
 }
 
 #[test]
 fn removed_objects_make_space_for_others() {
     let metrics = Metrics::new(50);
     for route in ["kept", "gone"] {
-        metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", route, "GET", "2xx"]).record(Default::default());
+        metrics
+            .histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", route, "GET", "2xx"])
+            .record(Default::default());
     }
     let none = metrics.counter(&HTTP_RESPONSES, &[NO_ROUTE, "404"]);
     none.add(1);
@@ -152,28 +214,57 @@ fn removed_objects_make_space_for_others() {
     metrics.remove_objects(|object, name| object == ConfigObject::Route && name == "gone");
 
     let samples = parse(&metrics.render());
-    let routes: Vec<_> = values(&samples, "http_server_request_duration_seconds_count").iter().map(|s| s.labels[1].1.as_str()).collect();
+    let routes: Vec<_> = values(&samples, "http_server_request_duration_seconds_count")
+        .iter()
+        .map(|s| s.labels[1].1.as_str())
+        .collect();
     assert_eq!(routes, ["kept"]);
-    assert_eq!(values(&samples, "shoal_retries_total").len(), 1, "a service with the same name is another object");
+    assert_eq!(
+        values(&samples, "shoal_retries_total").len(),
+        1,
+        "a service with the same name is another object"
+    );
     assert_eq!(values(&samples, "shoal_http_responses_total").len(), 1);
-    assert_eq!(values(&samples, "shoal_metrics_series")[0].value, samples.len() as f64);
+    assert_eq!(
+        values(&samples, "shoal_metrics_series")[0].value,
+        samples.len() as f64
+    );
 
-    metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", "next", "GET", "2xx"]).record(Default::default());
-    assert_eq!(values(&parse(&metrics.render()), "shoal_metrics_series_dropped_total")[0].value, 0.0);
+    metrics
+        .histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", "next", "GET", "2xx"])
+        .record(Default::default());
+    assert_eq!(
+        values(
+            &parse(&metrics.render()),
+            "shoal_metrics_series_dropped_total"
+        )[0]
+        .value,
+        0.0
+    );
 }
 
 #[test]
 fn a_route_beyond_the_maximum_keeps_its_own_durations_and_their_sum_never_falls() {
     let metrics = Metrics::new(5);
-    let durations = |route| metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", route, "GET", "2xx"]);
+    let durations =
+        |route| metrics.histogram(&HTTP_SERVER_REQUEST_DURATION, &["/", route, "GET", "2xx"]);
     let exposed = || -> Vec<f64> {
-        values(&parse(&metrics.render()), "http_server_request_duration_seconds_count").iter().map(|sample| sample.value).collect()
+        values(
+            &parse(&metrics.render()),
+            "http_server_request_duration_seconds_count",
+        )
+        .iter()
+        .map(|sample| sample.value)
+        .collect()
     };
     for route in ["a", "b", "b", "c"] {
         durations(route).record(Default::default());
     }
     assert_eq!(exposed(), [4.0]);
-    assert_eq!(["a", "b", "c"].map(|route| durations(route).snapshot().count()), [1, 2, 1]);
+    assert_eq!(
+        ["a", "b", "c"].map(|route| durations(route).snapshot().count()),
+        [1, 2, 1]
+    );
 
     metrics.remove_objects(|_, name| name != "c");
     durations("c").record(Default::default());
@@ -183,15 +274,27 @@ fn a_route_beyond_the_maximum_keeps_its_own_durations_and_their_sum_never_falls(
 #[test]
 fn unused_services_leave_series_for_what_gets_requests() {
     let metrics = Arc::new(Metrics::new(10_000));
-    let services: Vec<_> = (0..1_000).map(|number| ServiceMetrics::new(&metrics, format!("s{number}"))).collect();
+    let services: Vec<_> = (0..1_000)
+        .map(|number| ServiceMetrics::new(&metrics, format!("s{number}")))
+        .collect();
     services[999].count_response(http::StatusCode::OK);
     metrics.counter(&HTTP_RESPONSES, &["busy", "200"]).add(1);
 
     let samples = parse(&metrics.render());
-    let has = |name, object| values(&samples, name).iter().any(|sample| sample.labels[0].1 == object);
+    let has = |name, object| {
+        values(&samples, name)
+            .iter()
+            .any(|sample| sample.labels[0].1 == object)
+    };
     assert!(has(HTTP_RESPONSES.name, "busy") && has(SERVICE_RESPONSES.name, "s999"));
-    assert!(has(SERVICE_RESPONSES.name, "s0"), "the first services start at 0");
-    assert_eq!(values(&samples, "shoal_metrics_series_dropped_total")[0].value, 0.0);
+    assert!(
+        has(SERVICE_RESPONSES.name, "s0"),
+        "the first services start at 0"
+    );
+    assert_eq!(
+        values(&samples, "shoal_metrics_series_dropped_total")[0].value,
+        0.0
+    );
 }
 
 #[test]
@@ -210,12 +313,17 @@ fn the_text_format() {
          http_client_request_duration_seconds_bucket{shoal_service=\"inventory\",le=\"+Inf\"} 2\n\
          http_client_request_duration_seconds_sum{shoal_service=\"inventory\"} 60.0015\n\
          http_client_request_duration_seconds_count{shoal_service=\"inventory\"} 2\n",
-        "# HELP shoal_config_info The configuration that is served, always 1.\n# TYPE shoal_config_info gauge\n",
+        "# HELP shoal_config_info The configuration that is served, always 1.\n\
+         # TYPE shoal_config_info gauge\n",
         "process_cpu_seconds_total 1.25\n",
     ] {
         assert!(page.contains(expected), "{expected}\nis not in\n{page}");
     }
-    assert_eq!(page, metrics.render(), "two pages without anything between them are equal");
+    assert_eq!(
+        page,
+        metrics.render(),
+        "two pages without anything between them are equal"
+    );
 }
 
 #[test]
@@ -234,16 +342,31 @@ fn what_is_written_through_a_handle_is_on_the_page() {
 
 proptest! {
     #[test]
-    fn names_with_any_characters_are_escaped_correctly(names in prop::collection::btree_set(".{0,20}|[\\\\\"\n{},= ]{0,8}", 0..20)) {
+    fn names_with_any_characters_are_escaped_correctly(
+        names in prop::collection::btree_set(".{0,20}|[\\\\\"\n{},= ]{0,8}", 0..20),
+    ) {
         let metrics = Metrics::new(1_000);
         for (index, name) in names.iter().enumerate() {
-            metrics.counter(&HTTP_REQUEST_BYTES, &[name]).add(index as u64);
+            metrics
+                .counter(&HTTP_REQUEST_BYTES, &[name])
+                .add(index as u64);
         }
         // Only line feeds separate lines. Other line separators may be part of a value.
         let page = metrics.render();
-        let samples: Vec<_> = page.split_terminator('\n').filter(|line| line.starts_with("shoal_http_request_bytes_total")).map(sample).collect();
-        let read: Vec<_> = samples.iter().map(|sample| (&sample.labels[0].1, sample.value)).collect();
-        let expected: Vec<_> = names.iter().enumerate().map(|(index, name)| (name, index as f64)).collect();
+        let samples: Vec<_> = page
+            .split_terminator('\n')
+            .filter(|line| line.starts_with("shoal_http_request_bytes_total"))
+            .map(sample)
+            .collect();
+        let read: Vec<_> = samples
+            .iter()
+            .map(|sample| (&sample.labels[0].1, sample.value))
+            .collect();
+        let expected: Vec<_> = names
+            .iter()
+            .enumerate()
+            .map(|(index, name)| (name, index as f64))
+            .collect();
         prop_assert_eq!(read, expected);
     }
 }

@@ -15,12 +15,22 @@ pub(super) struct Attributes<'a> {
 impl Attributes<'_> {
     pub(super) fn text(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text {
-            attribute(self.out, self.field, name, AttributeValue::Text(limited(text)));
+            attribute(
+                self.out,
+                self.field,
+                name,
+                AttributeValue::Text(limited(text)),
+            );
         }
     }
 
     pub(super) fn number(&mut self, name: &str, number: impl Into<u64>) {
-        attribute(self.out, self.field, name, AttributeValue::Number(number.into()));
+        attribute(
+            self.out,
+            self.field,
+            name,
+            AttributeValue::Number(number.into()),
+        );
     }
 
     pub(super) fn decimal(&mut self, name: &str, number: f64) {
@@ -31,7 +41,9 @@ impl Attributes<'_> {
         attribute_with(self.out, self.field, name, |out| {
             message(out, 5, |out| {
                 for text in texts {
-                    message(out, 1, |out| value(out, AttributeValue::Text(limited(text))));
+                    message(out, 1, |out| {
+                        value(out, AttributeValue::Text(limited(text)))
+                    });
                 }
             });
         });
@@ -69,13 +81,17 @@ impl Attributes<'_> {
 }
 
 pub(super) fn limited(text: &str) -> &str {
-    let end = (0..=FIELD_MAX.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
+    let end = (0..=FIELD_MAX.min(text.len()))
+        .rev()
+        .find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or_default()]
 }
 
 /// Returns the method if OpenTelemetry's conventions know it. Callers can invent any number of others.
 pub(super) fn known_method(method: &str) -> Option<&str> {
-    let known = ["GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH", "QUERY"];
+    let known = [
+        "GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH", "QUERY",
+    ];
     Some(method).filter(|method| known.contains(method))
 }
 

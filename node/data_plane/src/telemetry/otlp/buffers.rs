@@ -81,11 +81,23 @@ mod tests {
     fn what_does_not_fit_is_left_out_and_the_rest_is_sent_in_batches() {
         let buffers = ExportBuffers::default();
         let item = [7; 1 << 10];
-        let added = (0..10_000).filter(|number| buffers.add(&item, 1, *number).is_some()).count();
+        let added = (0..10_000)
+            .filter(|number| buffers.add(&item, 1, *number).is_some())
+            .count();
         assert_eq!(added, BUFFERS * BUFFER_MAX / item.len());
         let batches: Vec<_> = std::iter::from_fn(|| buffers.take()).collect();
-        assert!(batches.iter().all(|batch| batch.items.len() <= BATCH_MAX && batch.items.len() == batch.count as usize * item.len()));
-        assert_eq!((batches.len(), batches.iter().map(|batch| batch.count as usize).sum::<usize>()), (2, added));
+        assert!(batches.iter().all(|batch| batch.items.len() <= BATCH_MAX
+            && batch.items.len() == batch.count as usize * item.len()));
+        assert_eq!(
+            (
+                batches.len(),
+                batches
+                    .iter()
+                    .map(|batch| batch.count as usize)
+                    .sum::<usize>()
+            ),
+            (2, added)
+        );
         assert_eq!(buffers.add(&item, 1, 1), Some(0), "there is room again");
     }
 }

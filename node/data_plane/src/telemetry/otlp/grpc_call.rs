@@ -37,7 +37,9 @@ impl GrpcStatus {
 
     /// Reads the gRPC status from headers or trailers. As in gRPC, a non-numeric value is an unknown error.
     pub(crate) fn of(fields: &HeaderMap) -> Option<Self> {
-        fields.get("grpc-status").map(|value| Self::parse(value.as_bytes()).unwrap_or(Self::UNKNOWN))
+        fields
+            .get("grpc-status")
+            .map(|value| Self::parse(value.as_bytes()).unwrap_or(Self::UNKNOWN))
     }
 
     /// Reads the value of `grpc-status`.
@@ -58,7 +60,15 @@ impl GrpcStatus {
 
     /// Whether the server is to blame. Other errors are those of the caller.
     pub(crate) fn is_server_error(self) -> bool {
-        matches!(self.name(), "UNKNOWN" | "DEADLINE_EXCEEDED" | "UNIMPLEMENTED" | "INTERNAL" | "UNAVAILABLE" | "DATA_LOSS")
+        matches!(
+            self.name(),
+            "UNKNOWN"
+                | "DEADLINE_EXCEEDED"
+                | "UNIMPLEMENTED"
+                | "INTERNAL"
+                | "UNAVAILABLE"
+                | "DATA_LOSS"
+        )
     }
 }
 
@@ -81,19 +91,26 @@ impl<'a> GrpcCall<'a> {
         attributes.text("rpc.system.name", Some("grpc"));
         attributes.text("rpc.method", Some(self.method().unwrap_or("_OTHER")));
         if !self.is_known {
-            attributes.text("rpc.method_original", Some(self.path.trim_start_matches('/')));
+            attributes.text(
+                "rpc.method_original",
+                Some(self.path.trim_start_matches('/')),
+            );
         }
         attributes.text("rpc.status_code", self.status.map(GrpcStatus::name));
     }
 
     /// Returns the name of the gRPC status if it is an error for a server span, that is, if the server is to blame.
     pub(super) fn server_error(&self) -> Option<&'static str> {
-        self.status.filter(|status| status.is_server_error()).map(GrpcStatus::name)
+        self.status
+            .filter(|status| status.is_server_error())
+            .map(GrpcStatus::name)
     }
 
     /// Returns the name of the gRPC status if it is an error for a client span, which is any status but `OK`.
     pub(super) fn client_error(&self) -> Option<&'static str> {
-        self.status.filter(|status| *status != GrpcStatus::OK).map(GrpcStatus::name)
+        self.status
+            .filter(|status| *status != GrpcStatus::OK)
+            .map(GrpcStatus::name)
     }
 }
 
@@ -111,8 +128,16 @@ mod tests {
             ("99", Some("UNKNOWN"), Some("UNKNOWN")),
             ("", None, None),
         ] {
-            let call = GrpcCall { path: "/shop.Orders/Get", is_known: true, status: GrpcStatus::parse(status.as_bytes()) };
-            assert_eq!((call.server_error(), call.client_error()), (server, client), "{status}");
+            let call = GrpcCall {
+                path: "/shop.Orders/Get",
+                is_known: true,
+                status: GrpcStatus::parse(status.as_bytes()),
+            };
+            assert_eq!(
+                (call.server_error(), call.client_error()),
+                (server, client),
+                "{status}"
+            );
         }
     }
 }

@@ -9,7 +9,9 @@ use super::{
     nanos,
     protobuf::{AttributeValue, attribute, attribute_with, bytes, fixed64, message, number, value},
 };
-use crate::telemetry::access_log::{AccessLogLine, AccessLogPolicy, AttemptRecord, FieldValue, Logged, UnreadableLine, level};
+use crate::telemetry::access_log::{
+    AccessLogLine, AccessLogPolicy, AttemptRecord, FieldValue, Logged, UnreadableLine, level,
+};
 use std::time::{Duration, SystemTime};
 
 /// The field of `LogRecord` that has the attributes.
@@ -17,21 +19,38 @@ const ATTRIBUTES: u8 = 6;
 
 /// Appends the line of a request as a field of `ScopeLogs`.
 pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, out: &mut Vec<u8>) {
-    let path = line.path.split_once('?').map_or(line.path, |(path, _)| path);
+    let path = line
+        .path
+        .split_once('?')
+        .map_or(line.path, |(path, _)| path);
     let status = line.status.as_u16();
-    let chosen = policy.exported_text.as_ref().map(|format| format.text(policy, Logged::Request(line)));
+    let chosen = policy
+        .exported_text
+        .as_ref()
+        .map(|format| format.text(policy, Logged::Request(line)));
     let text = chosen.unwrap_or_else(|| format!("{} {path} {status}", line.method));
     record(out, line.wall, level(line.status), &text, |out| {
         if let Some(trace) = line.trace {
             bytes(out, 9, trace.trace_id.bytes());
             bytes(out, 10, trace.span_id.bytes());
         }
-        let mut to = Attributes { out, field: ATTRIBUTES };
+        let mut to = Attributes {
+            out,
+            field: ATTRIBUTES,
+        };
         if let Some(fields) = &policy.exported_fields {
-            return fields.each_field(policy, Logged::Request(line), |name, value| chosen_attribute(name, &value, &mut to));
+            return fields.each_field(policy, Logged::Request(line), |name, value| {
+                chosen_attribute(name, &value, &mut to)
+            });
         }
         to.own("request_id", Some(line.request_id));
-        to.own("parent_span_id", line.trace.and_then(|trace| trace.parent_id).map(|parent| parent.text()).as_deref());
+        to.own(
+            "parent_span_id",
+            line.trace
+                .and_then(|trace| trace.parent_id)
+                .map(|parent| parent.text())
+                .as_deref(),
+        );
         to.own("config", Some(policy.revision()));
         to.method(line.method);
         to.server(line.host.map(|host| policy.shown_host(host)));
@@ -65,11 +84,23 @@ pub(crate) fn encode_line(policy: &AccessLogPolicy, line: &AccessLogLine<'_>, ou
         to.own("client", line.client);
         to.own("key", line.key);
         to.caller(line.client_ip, line.peer_ip);
-        to.text("tls.protocol.version", line.tls.map(|version| version.trim_start_matches("TLSv")));
-        to.text("network.protocol.version", Some(line.proto.trim_start_matches("HTTP/")));
-        to.text("user_agent.original", policy.shown_user_agent(line.headers).as_deref());
+        to.text(
+            "tls.protocol.version",
+            line.tls.map(|version| version.trim_start_matches("TLSv")),
+        );
+        to.text(
+            "network.protocol.version",
+            Some(line.proto.trim_start_matches("HTTP/")),
+        );
+        to.text(
+            "user_agent.original",
+            policy.shown_user_agent(line.headers).as_deref(),
+        );
         for (name, values) in policy.shown_headers(line.headers) {
-            to.texts(&format!("http.request.header.{name}"), values.iter().map(|value| &**value));
+            to.texts(
+                &format!("http.request.header.{name}"),
+                values.iter().map(|value| &**value),
+            );
         }
         for (name, claim) in policy.shown_claims(line.identity) {
             to.text(&format!("shoal.claims.{name}"), Some(&claim));
@@ -88,9 +119,16 @@ pub(super) fn chosen_attribute(name: &str, value: &FieldValue<'_>, to: &mut Attr
 }
 
 /// Appends the log record for requests that could not be parsed.
-pub(crate) fn encode_unreadable_line(policy: &AccessLogPolicy, line: &UnreadableLine<'_>, out: &mut Vec<u8>) {
+pub(crate) fn encode_unreadable_line(
+    policy: &AccessLogPolicy,
+    line: &UnreadableLine<'_>,
+    out: &mut Vec<u8>,
+) {
     record(out, line.wall, "warn", "request refused unread", |out| {
-        let mut to = Attributes { out, field: ATTRIBUTES };
+        let mut to = Attributes {
+            out,
+            field: ATTRIBUTES,
+        };
         to.own("request_id", line.request_id);
         to.own("config", Some(policy.revision()));
         if let Some(status) = line.cause.status {
@@ -99,8 +137,14 @@ pub(crate) fn encode_unreadable_line(policy: &AccessLogPolicy, line: &Unreadable
         to.own("error_code", Some(line.cause.code.as_str()));
         to.own("reason", Some(line.cause.reason));
         to.number("shoal.count", line.count);
-        to.text("client.address", line.client_ip.map(|address| address.to_string()).as_deref());
-        to.text("network.protocol.version", Some(line.cause.proto.trim_start_matches("HTTP/")));
+        to.text(
+            "client.address",
+            line.client_ip.map(|address| address.to_string()).as_deref(),
+        );
+        to.text(
+            "network.protocol.version",
+            Some(line.cause.proto.trim_start_matches("HTTP/")),
+        );
     });
 }
 
@@ -109,7 +153,13 @@ pub(crate) fn encode_audit_line(wall: SystemTime, line: &str, out: &mut Vec<u8>)
     record(out, wall, "info", line, |_| {});
 }
 
-fn record(out: &mut Vec<u8>, wall: SystemTime, level: &str, text: &str, details: impl FnOnce(&mut Vec<u8>)) {
+fn record(
+    out: &mut Vec<u8>,
+    wall: SystemTime,
+    level: &str,
+    text: &str,
+    details: impl FnOnce(&mut Vec<u8>),
+) {
     // Numbers of `SeverityNumber`.
     let severity = match level {
         "info" => 9,
@@ -138,12 +188,22 @@ fn attempts(attempts: &[AttemptRecord], to: &mut Attributes<'_>) {
                 message(out, 1, |out| {
                     message(out, 6, |out| {
                         attribute(out, 1, "upstream", AttributeValue::Text(&attempt.upstream));
-                        attribute(out, 1, "outcome", AttributeValue::Text(attempt.outcome.as_str()));
+                        attribute(
+                            out,
+                            1,
+                            "outcome",
+                            AttributeValue::Text(attempt.outcome.as_str()),
+                        );
                         let status = attempt.outcome.status();
                         if let Some(status) = status {
                             attribute(out, 1, "status", AttributeValue::Number(status.into()));
                         }
-                        attribute(out, 1, "duration_ms", AttributeValue::Decimal(millis(attempt.duration)));
+                        attribute(
+                            out,
+                            1,
+                            "duration_ms",
+                            AttributeValue::Decimal(millis(attempt.duration)),
+                        );
                     });
                 });
             }

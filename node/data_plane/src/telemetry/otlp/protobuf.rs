@@ -68,7 +68,12 @@ pub(super) fn attribute(out: &mut Vec<u8>, field: u8, key: &str, content: Attrib
 }
 
 /// Writes a `KeyValue` whose `AnyValue` has this content.
-pub(super) fn attribute_with(out: &mut Vec<u8>, field: u8, key: &str, write: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn attribute_with(
+    out: &mut Vec<u8>,
+    field: u8,
+    key: &str,
+    write: impl FnOnce(&mut Vec<u8>),
+) {
     message(out, field, |out| {
         bytes(out, 1, key.as_bytes());
         message(out, 2, write);
@@ -103,6 +108,11 @@ mod tests {
         let mut out = Vec::new();
         attribute(&mut out, 9, "a", AttributeValue::Text("b"));
         attribute(&mut out, 9, "a", AttributeValue::Number(5));
-        assert_eq!(out, [74, 8, 10, 1, b'a', 18, 3, 10, 1, b'b', 74, 7, 10, 1, b'a', 18, 2, 24, 5]);
+        assert_eq!(
+            out,
+            [
+                74, 8, 10, 1, b'a', 18, 3, 10, 1, b'b', 74, 7, 10, 1, b'a', 18, 2, 24, 5
+            ]
+        );
     }
 }

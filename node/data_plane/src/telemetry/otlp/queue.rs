@@ -28,13 +28,21 @@ pub(crate) struct ExportQueue {
 
 impl ExportQueue {
     pub(crate) fn new(signal: Signal, dropped: Counter) -> Arc<Self> {
-        Arc::new(Self { signal, buffers: ExportBuffers::default(), work_available: Notify::new(), enough: Notify::new(), dropped })
+        Arc::new(Self {
+            signal,
+            buffers: ExportBuffers::default(),
+            work_available: Notify::new(),
+            enough: Notify::new(),
+            dropped,
+        })
     }
 
     /// Queues `count` encoded spans or log records for export. `home` selects the buffer to try first: it is any number that is different
     /// for most threads or requests.
     pub(crate) fn add(&self, items: &[u8], count: u64, home: usize) {
-        let Some(before) = self.buffers.add(items, count, home) else { return self.dropped.add(count) };
+        let Some(before) = self.buffers.add(items, count, home) else {
+            return self.dropped.add(count);
+        };
         if before == 0 {
             self.work_available.notify_one();
         }

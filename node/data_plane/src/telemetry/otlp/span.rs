@@ -105,9 +105,22 @@ impl CallSpan {
             CallPurpose::Deliver => ("deliver", "queue", CLIENT),
         };
         let name = &format!("{verb} {}", self.callee);
-        let span = SpanHead { trace: parent, id, parent: Some(parent.span_id), name, kind, time: self.time, flags: sampled(is_sampled) };
+        let span = SpanHead {
+            trace: parent,
+            id,
+            parent: Some(parent.span_id),
+            name,
+            kind,
+            time: self.time,
+            flags: sampled(is_sampled),
+        };
         span.encode(out, |to| {
-            let (result, has_failed) = self.result.as_ref().map_or(("cancelled", false), |(word, has_failed)| (word, *has_failed));
+            let (result, has_failed) = self
+                .result
+                .as_ref()
+                .map_or(("cancelled", false), |(word, has_failed)| {
+                    (word, *has_failed)
+                });
             to.own(attribute, Some(&self.callee));
             to.own("result", Some(result));
             to.text("error.type", has_failed.then_some(result));
@@ -133,14 +146,25 @@ pub(crate) struct AttemptSpan<'a> {
 impl RequestSpan<'_> {
     /// Appends the span as a field of `ScopeSpans`.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        let flags = HAS_IS_REMOTE | if self.trace.parent_id.is_some() { IS_REMOTE } else { 0 };
+        let flags = HAS_IS_REMOTE
+            | if self.trace.parent_id.is_some() {
+                IS_REMOTE
+            } else {
+                0
+            };
         let method = method_in_name(self.method);
-        let name = self.template.map(|template| format!("{method} {}", limited(template)));
+        let name = self
+            .template
+            .map(|template| format!("{method} {}", limited(template)));
         let span = SpanHead {
             trace: self.trace,
             id: self.trace.span_id,
             parent: self.trace.parent_id,
-            name: self.grpc.and_then(|call| call.method()).or(name.as_deref()).unwrap_or(method),
+            name: self
+                .grpc
+                .and_then(|call| call.method())
+                .or(name.as_deref())
+                .unwrap_or(method),
             kind: SERVER,
             time: self.time,
             flags: flags | sampled(self.is_sampled),
@@ -167,11 +191,19 @@ impl RequestSpan<'_> {
             if let Some((policy, line)) = &self.chosen
                 && let Some(fields) = &policy.span_attributes
             {
-                fields.each_field(policy, Logged::Request(line), |name, value| chosen_attribute(name, &value, to));
+                fields.each_field(policy, Logged::Request(line), |name, value| {
+                    chosen_attribute(name, &value, to)
+                });
             }
             // A caller's mistake is no error of the server.
-            let failed = self.status.filter(|status| *status >= 500).map(|status| status.to_string());
-            let error = self.broken_off.or(self.grpc.and_then(|call| call.server_error())).or(failed.as_deref());
+            let failed = self
+                .status
+                .filter(|status| *status >= 500)
+                .map(|status| status.to_string());
+            let error = self
+                .broken_off
+                .or(self.grpc.and_then(|call| call.server_error()))
+                .or(failed.as_deref());
             to.text("error.type", error);
             error.is_some()
         });
@@ -181,20 +213,40 @@ impl RequestSpan<'_> {
 impl AttemptSpan<'_> {
     /// Appends the span as a field of `ScopeSpans`.
     pub(crate) fn encode(&self, request: &RequestSpan<'_>, out: &mut Vec<u8>) {
-        let grpc = request.grpc.map(|call| GrpcCall { path: self.path, status: self.grpc_status, ..call });
+        let grpc = request.grpc.map(|call| GrpcCall {
+            path: self.path,
+            status: self.grpc_status,
+            ..call
+        });
         let span = SpanHead {
             trace: request.trace,
             id: request.trace.attempt_id(self.number),
             parent: Some(request.trace.span_id),
-            name: grpc.and_then(|call| call.method()).unwrap_or_else(|| method_in_name(request.method)),
+            name: grpc
+                .and_then(|call| call.method())
+                .unwrap_or_else(|| method_in_name(request.method)),
             kind: CLIENT,
             time: self.time,
             flags: HAS_IS_REMOTE | sampled(request.is_sampled),
         };
         span.encode(out, |to| {
-            to.method(if grpc.is_some() { "POST" } else { request.method.as_str() });
-            let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.to_string() };
-            to.text("url.full", Some(&format!("{}://{host}:{}{}", self.scheme, self.port, self.path)));
+            to.method(if grpc.is_some() {
+                "POST"
+            } else {
+                request.method.as_str()
+            });
+            let host = if self.host.contains(':') {
+                format!("[{}]", self.host)
+            } else {
+                self.host.to_string()
+            };
+            to.text(
+                "url.full",
+                Some(&format!(
+                    "{}://{host}:{}{}",
+                    self.scheme, self.port, self.path
+                )),
+            );
             to.text("server.address", Some(self.host));
             to.number("server.port", self.port);
             if self.number > 0 {
@@ -207,9 +259,15 @@ impl AttemptSpan<'_> {
             if let Some(call) = &grpc {
                 call.encode(to);
             }
-            let failed = self.outcome.status().filter(|status| *status >= 400).map(|status| status.to_string());
+            let failed = self
+                .outcome
+                .status()
+                .filter(|status| *status >= 400)
+                .map(|status| status.to_string());
             let error = match self.outcome {
-                AttemptOutcome::Answered(_) => failed.as_deref().or(grpc.and_then(|call| call.client_error())),
+                AttemptOutcome::Answered(_) => failed
+                    .as_deref()
+                    .or(grpc.and_then(|call| call.client_error())),
                 _ => Some(self.outcome.as_str()),
             };
             to.text("error.type", error);
@@ -243,8 +301,17 @@ impl SpanHead<'_> {
             bytes(out, 5, self.name.as_bytes());
             number(out, 6, self.kind);
             fixed64(out, 7, begin);
-            fixed64(out, 8, begin.saturating_add(u64::try_from(self.time.duration.as_nanos()).unwrap_or(u64::MAX)));
-            if details(&mut Attributes { out, field: ATTRIBUTES }) {
+            fixed64(
+                out,
+                8,
+                begin.saturating_add(
+                    u64::try_from(self.time.duration.as_nanos()).unwrap_or(u64::MAX),
+                ),
+            );
+            if details(&mut Attributes {
+                out,
+                field: ATTRIBUTES,
+            }) {
                 message(out, 15, |out| number(out, 3, ERROR));
             }
             fixed32(out, 16, self.flags);

@@ -60,19 +60,32 @@ pub(crate) struct Reason<'a> {
 
 impl<'a> Reason<'a> {
     pub(crate) fn new(outcome: Outcome, text: &'a dyn Fn() -> String) -> Self {
-        Self { outcome, path: None, route: None, text, waited: Duration::ZERO, is_over_own_limit: false }
+        Self {
+            outcome,
+            path: None,
+            route: None,
+            text,
+            waited: Duration::ZERO,
+            is_over_own_limit: false,
+        }
     }
 }
 
 impl OutcomeCounter {
     pub(super) fn within(outer: Option<Arc<Self>>) -> Self {
-        Self { outer, ..Self::default() }
+        Self {
+            outer,
+            ..Self::default()
+        }
     }
 
     #[inline(always)]
     pub(crate) fn count_success<'p>(&self, path: impl FnOnce() -> &'p str) {
         self.columns.add(Outcome::Served as usize, 1);
-        if self.samples[Outcome::Served as usize].load(Relaxed) < SAMPLES_MAX || self.failed_in_a_row() > 0 || self.outer.is_some() {
+        if self.samples[Outcome::Served as usize].load(Relaxed) < SAMPLES_MAX
+            || self.failed_in_a_row() > 0
+            || self.outer.is_some()
+        {
             self.note_success(path());
         }
     }
@@ -90,8 +103,14 @@ impl OutcomeCounter {
     }
 
     pub(crate) fn count(&self, reason: Reason<'_>) {
-        let path = if reason.is_over_own_limit { None } else { reason.path.map(path_hash) };
-        let column = if reason.outcome == Outcome::Refused && (reason.is_over_own_limit || path.is_some_and(|path| !self.knows(path))) {
+        let path = if reason.is_over_own_limit {
+            None
+        } else {
+            reason.path.map(path_hash)
+        };
+        let column = if reason.outcome == Outcome::Refused
+            && (reason.is_over_own_limit || path.is_some_and(|path| !self.knows(path)))
+        {
             UNKNOWN_PATH
         } else {
             reason.outcome as usize
@@ -123,12 +142,19 @@ impl OutcomeCounter {
     }
 
     fn take_sample(&self, column: usize) -> bool {
-        self.samples[column].fetch_update(Relaxed, Relaxed, |taken| (taken < SAMPLES_MAX).then_some(taken + 1)).is_ok()
+        self.samples[column]
+            .fetch_update(Relaxed, Relaxed, |taken| {
+                (taken < SAMPLES_MAX).then_some(taken + 1)
+            })
+            .is_ok()
     }
 
     /// Returns the word of `paths` and its bits that stand for a path.
     fn place_of(&self, hash: u64) -> (&AtomicU64, u64) {
-        (&self.paths[hash as usize % self.paths.len()], 1 << (hash >> 8 & 63) | 1 << (hash >> 16 & 63))
+        (
+            &self.paths[hash as usize % self.paths.len()],
+            1 << (hash >> 8 & 63) | 1 << (hash >> 16 & 63),
+        )
     }
 
     pub(super) fn knows(&self, path: u64) -> bool {
@@ -137,16 +163,30 @@ impl OutcomeCounter {
     }
 
     pub(super) fn last_refused_paths(&self) -> Vec<u64> {
-        lock(&self.reasons).iter().flat_map(|reasons| &reasons.refused_paths).copied().collect()
+        lock(&self.reasons)
+            .iter()
+            .flat_map(|reasons| &reasons.refused_paths)
+            .copied()
+            .collect()
     }
 
     /// Allows new samples. The weights of reasons are halved in each step with refusals or failures, so that the recent ones lead.
     pub(super) fn begin_step(&self) {
         self.longest_wait.store(0, Relaxed);
-        let taken = self.samples.each_ref().map(|samples| samples.swap(0, Relaxed));
+        let taken = self
+            .samples
+            .each_ref()
+            .map(|samples| samples.swap(0, Relaxed));
         let mut reasons = lock(&self.reasons);
-        let Some(reasons) = reasons.as_mut() else { return };
-        for (weights, _) in reasons.by_column.iter_mut().zip(taken).filter(|(_, taken)| *taken > 0) {
+        let Some(reasons) = reasons.as_mut() else {
+            return;
+        };
+        for (weights, _) in reasons
+            .by_column
+            .iter_mut()
+            .zip(taken)
+            .filter(|(_, taken)| *taken > 0)
+        {
             for weight in weights.values_mut() {
                 *weight /= 2;
             }
@@ -158,8 +198,16 @@ impl OutcomeCounter {
     }
 
     pub(super) fn totals(&self) -> Totals {
-        let [served, known, failed, unknown] = std::array::from_fn(|column| self.columns.get(column));
-        Totals { counts: OutcomeCounts { served, refused: known + unknown, failed }, refused_at_known_paths: known }
+        let [served, known, failed, unknown] =
+            std::array::from_fn(|column| self.columns.get(column));
+        Totals {
+            counts: OutcomeCounts {
+                served,
+                refused: known + unknown,
+                failed,
+            },
+            refused_at_known_paths: known,
+        }
     }
 
     #[inline(always)]
@@ -168,8 +216,15 @@ impl OutcomeCounter {
     }
 
     pub(super) fn reasons(&self, outcome: Outcome, are_paths_known: bool) -> BTreeMap<String, u64> {
-        let column = if are_paths_known { outcome as usize } else { UNKNOWN_PATH };
-        lock(&self.reasons).as_ref().map(|reasons| reasons.by_column[column].clone()).unwrap_or_default()
+        let column = if are_paths_known {
+            outcome as usize
+        } else {
+            UNKNOWN_PATH
+        };
+        lock(&self.reasons)
+            .as_ref()
+            .map(|reasons| reasons.by_column[column].clone())
+            .unwrap_or_default()
     }
 
     pub(super) fn last_route(&self) -> Option<Arc<str>> {
@@ -180,14 +235,24 @@ impl OutcomeCounter {
 /// Hashes the first segment and the extension of a path. Final digits are left out, because ids differ between requests.
 fn path_hash(path: &str) -> u64 {
     let segment = path.split('/').nth(1).unwrap_or_default();
-    let extension = path.rsplit_once('.').map(|(_, last)| last).filter(|last| last.len() <= 4).unwrap_or_default();
-    stable_hash(&[segment, extension].map(|part| part.trim_end_matches(|it: char| it.is_ascii_digit()).as_bytes()))
+    let extension = path
+        .rsplit_once('.')
+        .map(|(_, last)| last)
+        .filter(|last| last.len() <= 4)
+        .unwrap_or_default();
+    stable_hash(&[segment, extension].map(|part| {
+        part.trim_end_matches(|it: char| it.is_ascii_digit())
+            .as_bytes()
+    }))
 }
 
 fn add_reason(weights: &mut BTreeMap<String, u64>, text: String) {
     if weights.len() >= REASONS_MAX
         && !weights.contains_key(&text)
-        && let Some(rarest) = weights.iter().min_by_key(|(_, weight)| **weight).map(|(text, _)| text.clone())
+        && let Some(rarest) = weights
+            .iter()
+            .min_by_key(|(_, weight)| **weight)
+            .map(|(text, _)| text.clone())
     {
         weights.remove(&rarest);
     }

@@ -77,9 +77,12 @@ impl Totals {
 
 impl Usual {
     fn add(&mut self, served: u64, unserved: u64, seconds: f64) {
-        let kept = (USUAL_SECONDS / self.seconds).max(USUAL_SUCCESSES / self.served).min(1.0);
+        let kept = (USUAL_SECONDS / self.seconds)
+            .max(USUAL_SUCCESSES / self.served)
+            .min(1.0);
         self.served = self.served * kept + served as f64;
-        self.unserved = self.unserved * kept + std::mem::replace(&mut self.last_unserved, unserved) as f64;
+        self.unserved =
+            self.unserved * kept + std::mem::replace(&mut self.last_unserved, unserved) as f64;
         self.seconds = self.seconds * kept + seconds;
     }
 
@@ -105,7 +108,13 @@ impl History {
     }
 
     /// Takes a reading of the counter. Returns whether that ends a step with requests.
-    pub(super) fn advance(&mut self, totals: Totals, longest_wait: Duration, now: Instant, minute: u64) -> bool {
+    pub(super) fn advance(
+        &mut self,
+        totals: Totals,
+        longest_wait: Duration,
+        now: Instant,
+        minute: u64,
+    ) -> bool {
         if totals != self.totals {
             let added = totals.since(self.totals).counts;
             self.add_to_minute(added, minute as u32);
@@ -128,36 +137,65 @@ impl History {
     }
 
     fn end_step(&mut self, step: Totals, time: Range<Instant>, longest_wait: Duration) {
-        let (served, unserved) = (step.counts.served, step.counts.failed + step.refused_at_known_paths);
-        let [pause, seconds] = [time.start, time.end].map(|it| it.saturating_duration_since(self.counted_until).as_secs_f64());
+        let (served, unserved) = (
+            step.counts.served,
+            step.counts.failed + step.refused_at_known_paths,
+        );
+        let [pause, seconds] = [time.start, time.end].map(|it| {
+            it.saturating_duration_since(self.counted_until)
+                .as_secs_f64()
+        });
         // Callers that wait for an answer have not left.
-        let pause = if served == 0 { (pause - longest_wait.as_secs_f64()).max(0.0) } else { pause };
-        let have_callers_left = self.usual.served == 0.0 || pause > PAUSE_SECONDS && self.usual.served_in(pause) > PAUSE_INTERVALS;
-        let is_enough = served >= unserved || served as f64 >= REMAINING_SHARE * self.usual.served_in(seconds - pause);
+        let pause = if served == 0 {
+            (pause - longest_wait.as_secs_f64()).max(0.0)
+        } else {
+            pause
+        };
+        let have_callers_left = self.usual.served == 0.0
+            || pause > PAUSE_SECONDS && self.usual.served_in(pause) > PAUSE_INTERVALS;
+        let is_enough = served >= unserved
+            || served as f64 >= REMAINING_SHARE * self.usual.served_in(seconds - pause);
         let is_outage = self.interruption.as_ref().is_some_and(verdict::is_outage);
         if served > 0 && (is_enough || have_callers_left && !is_outage) {
             // An outage must not become the measure for the next one.
-            let brief = self.interruption.take().filter(|it| !verdict::is_outage(it)).unwrap_or_default();
+            let brief = self
+                .interruption
+                .take()
+                .filter(|it| !verdict::is_outage(it))
+                .unwrap_or_default();
             if is_outage {
                 self.usual.last_unserved = 0;
             }
-            let seconds = if self.usual.served == 0.0 { seconds - pause } else { seconds };
+            let seconds = if self.usual.served == 0.0 {
+                seconds - pause
+            } else {
+                seconds
+            };
             self.usual.last_unserved += brief.unserved;
-            self.usual.add(served, if is_outage { 0 } else { unserved }, seconds + brief.seconds);
+            self.usual.add(
+                served,
+                if is_outage { 0 } else { unserved },
+                seconds + brief.seconds,
+            );
             self.counted_until = time.end;
         } else if unserved > 0 && (is_outage || !have_callers_left) {
             let it = self.interruption.get_or_insert_default();
             it.unserved += unserved;
             // Only a success ends an outage, also if callers give up.
             if !is_outage {
-                it.seconds += if it.seconds == 0.0 { seconds - pause } else { seconds };
+                it.seconds += if it.seconds == 0.0 {
+                    seconds - pause
+                } else {
+                    seconds
+                };
                 it.served_before = self.usual.served;
                 it.usually_served = self.usual.served_in(it.seconds);
                 it.usually_unserved = self.usual.unserved * it.seconds / self.usual.seconds;
             }
             self.counted_until = time.end;
         }
-        let is_troubled = self.interruption.is_some() || verdict::has_failing_share(self.recent(time.end).counts);
+        let is_troubled =
+            self.interruption.is_some() || verdict::has_failing_share(self.recent(time.end).counts);
         self.troubled_since = is_troubled.then(|| self.troubled_since.unwrap_or(time.end));
     }
 
@@ -169,7 +207,8 @@ impl History {
 
     fn add_to_minute(&mut self, added: OutcomeCounts, minute: u32) {
         if self.minutes.back().is_none_or(|last| last[0] != minute) {
-            self.minutes.retain(|earlier| (1..MINUTES as u32).contains(&minute.wrapping_sub(earlier[0])));
+            self.minutes
+                .retain(|earlier| (1..MINUTES as u32).contains(&minute.wrapping_sub(earlier[0])));
             self.minutes.push_back([minute, 0, 0, 0]);
         }
         let sums = self.minutes.back_mut().into_iter().flatten().skip(1);
@@ -182,32 +221,56 @@ impl History {
     pub(super) fn minutes(&self, current: u64) -> impl Iterator<Item = (usize, OutcomeCounts)> {
         self.minutes.iter().filter_map(move |numbers| {
             let [minute, served, refused, failed] = numbers.map(u64::from);
-            let ago = current.checked_sub(minute).filter(|ago| *ago < MINUTES as u64)?;
-            Some((ago as usize, OutcomeCounts { served, refused, failed }))
+            let ago = current
+                .checked_sub(minute)
+                .filter(|ago| *ago < MINUTES as u64)?;
+            Some((
+                ago as usize,
+                OutcomeCounts {
+                    served,
+                    refused,
+                    failed,
+                },
+            ))
         })
     }
 
     fn recent(&self, now: Instant) -> Totals {
-        self.totals.since(self.recent.iter().find(|(end, _)| now < *end + RECENT).unwrap_or(&self.step).1)
+        self.totals.since(
+            self.recent
+                .iter()
+                .find(|(end, _)| now < *end + RECENT)
+                .unwrap_or(&self.step)
+                .1,
+        )
     }
 
     /// Returns the numbers for a verdict, or `None` if there is nothing to judge.
     pub(super) fn numbers(&self, failed_in_a_row: u64, now: Instant) -> Option<SubjectOutcomes> {
-        let Totals { counts: recent, refused_at_known_paths } = self.recent(now);
-        (recent.all() > recent.served || failed_in_a_row > 0 || self.interruption.is_some()).then(|| SubjectOutcomes {
-            recent,
+        let Totals {
+            counts: recent,
             refused_at_known_paths,
-            failed_in_a_row,
-            interruption: self.interruption.unwrap_or_default(),
-            quiet_s: now.saturating_duration_since(self.last_request).as_secs(),
-            for_s: self.troubled_since.map_or(0, |since| now.saturating_duration_since(since).as_secs()),
-            ..SubjectOutcomes::default()
-        })
+        } = self.recent(now);
+        (recent.all() > recent.served || failed_in_a_row > 0 || self.interruption.is_some()).then(
+            || SubjectOutcomes {
+                recent,
+                refused_at_known_paths,
+                failed_in_a_row,
+                interruption: self.interruption.unwrap_or_default(),
+                quiet_s: now.saturating_duration_since(self.last_request).as_secs(),
+                for_s: self
+                    .troubled_since
+                    .map_or(0, |since| now.saturating_duration_since(since).as_secs()),
+                ..SubjectOutcomes::default()
+            },
+        )
     }
 
     pub(super) fn unusual_silence(&self, now: Instant) -> Option<Duration> {
-        let was_steady = self.usual.seconds >= PAUSE_SECONDS && self.usual.served_in(SILENCE.start.as_secs_f64()) >= MISSED_MIN;
-        Some(now.saturating_duration_since(self.last_success?)).filter(|time| was_steady && SILENCE.contains(time))
+        let was_steady = self.usual.seconds >= PAUSE_SECONDS
+            && self.usual.served_in(SILENCE.start.as_secs_f64()) >= MISSED_MIN;
+        Some(now.saturating_duration_since(self.last_success?))
+            .filter(|time| was_steady && SILENCE.contains(time))
     }
 
     /// Returns the time since the last request, if so many are missing that refusals in their place would be an outage.
@@ -215,8 +278,14 @@ impl History {
         let silence = now.saturating_duration_since(self.last_request);
         let (seconds, served_before) = (silence.as_secs_f64(), self.usual.served);
         let usually_served = self.usual.served_in(seconds.min(USUAL_SECONDS));
-        verdict::is_outage(&Interruption { seconds, unserved: u64::MAX, usually_served, usually_unserved: 0.0, served_before })
-            .then_some(silence)
+        verdict::is_outage(&Interruption {
+            seconds,
+            unserved: u64::MAX,
+            usually_served,
+            usually_unserved: 0.0,
+            served_before,
+        })
+        .then_some(silence)
     }
 
     pub(super) fn has_had_trouble(&self) -> bool {
@@ -244,7 +313,11 @@ mod tests {
         for (steps, served, refused) in phases.iter().copied() {
             for _ in 0..steps {
                 now += Duration::from_secs(5);
-                totals.counts += OutcomeCounts { served, refused, failed: 0 };
+                totals.counts += OutcomeCounts {
+                    served,
+                    refused,
+                    failed: 0,
+                };
                 totals.refused_at_known_paths += refused;
                 history.advance(totals, Duration::ZERO, now, 0);
             }
@@ -263,8 +336,15 @@ mod tests {
             &[(4, 50, 5), (4, 0, 55), (1_000, 0, 5), (10_000, 0, 0)],
             &[(4, 50, 0), (500, 0, 50), (1, 50, 0), (4, 0, 50)],
         ] {
-            assert!(verdict::is_outage(&after(phases).interruption), "{phases:?}");
-            assert_eq!(after(&[phases, &[(1, 1, 0)]].concat()).interruption, Interruption::default(), "{phases:?}");
+            assert!(
+                verdict::is_outage(&after(phases).interruption),
+                "{phases:?}"
+            );
+            assert_eq!(
+                after(&[phases, &[(1, 1, 0)]].concat()).interruption,
+                Interruption::default(),
+                "{phases:?}"
+            );
         }
     }
 
@@ -278,7 +358,10 @@ mod tests {
             &[(1, 3, 0), (100, 0, 50)],
             &[(100, 0, 50)],
         ] {
-            assert!(!verdict::is_outage(&after(phases).interruption), "{phases:?}");
+            assert!(
+                !verdict::is_outage(&after(phases).interruption),
+                "{phases:?}"
+            );
         }
     }
 

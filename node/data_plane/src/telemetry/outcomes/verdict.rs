@@ -46,26 +46,66 @@ pub fn judge(it: &SubjectOutcomes) -> Option<(ProblemKind, String)> {
         SubjectKind::Route => (ServerErrors, RouteFailing, Some(RouteRefusing)),
         SubjectKind::Service => (ServiceFailing, ServiceFailing, None),
     };
-    let OutcomeCounts { served, refused, failed } = it.recent;
-    let (failure, refusal) = (commonest(&it.failure_reasons), commonest(&it.refusal_reasons));
-    let mut change = it.change.as_ref().map(|change| format!("; the last change before it: {change}")).unwrap_or_default();
+    let OutcomeCounts {
+        served,
+        refused,
+        failed,
+    } = it.recent;
+    let (failure, refusal) = (
+        commonest(&it.failure_reasons),
+        commonest(&it.refusal_reasons),
+    );
+    let mut change = it
+        .change
+        .as_ref()
+        .map(|change| format!("; the last change before it: {change}"))
+        .unwrap_or_default();
     if let minutes @ 1.. = it.quiet_s / 60 {
-        change += &format!("; it has had no request for {minutes} min, and one that succeeds ends this");
+        change +=
+            &format!("; it has had no request for {minutes} min, and one that succeeds ends this");
     }
     if failed >= FAILURES_MIN && has_failing_share(it.recent) {
-        return Some((for_failures, format!("{} % of its responses: {failure}{change}", failed * 100 / (failed + served))));
+        return Some((
+            for_failures,
+            format!(
+                "{} % of its responses: {failure}{change}",
+                failed * 100 / (failed + served)
+            ),
+        ));
     }
     if it.failed_in_a_row >= FAILURES_MIN {
-        return Some((for_failures, format!("{} requests since its last success: {failure}{change}", it.failed_in_a_row)));
+        return Some((
+            for_failures,
+            format!(
+                "{} requests since its last success: {failure}{change}",
+                it.failed_in_a_row
+            ),
+        ));
     }
     if is_outage(&it.interruption) {
         let reason = if refusal.is_empty() { failure } else { refusal };
-        return Some((for_outage, format!("{} refused since its successes have stopped: {reason}{change}", it.interruption.unserved)));
+        return Some((
+            for_outage,
+            format!(
+                "{} refused since its successes have stopped: {reason}{change}",
+                it.interruption.unserved
+            ),
+        ));
     }
-    let are_many = has_lost_paths(it) || refused >= REFUSALS_MIN && refused * REFUSED_ONE_IN >= it.recent.all();
-    are_many.then_some((for_refusals?, format!("{refused} of {} in 30 s: {refusal}{change}", it.recent.all())))
+    let are_many = has_lost_paths(it)
+        || refused >= REFUSALS_MIN && refused * REFUSED_ONE_IN >= it.recent.all();
+    are_many.then_some((
+        for_refusals?,
+        format!(
+            "{refused} of {} in 30 s: {refusal}{change}",
+            it.recent.all()
+        ),
+    ))
 }
 
 pub(super) fn commonest(reasons: &BTreeMap<String, u64>) -> &str {
-    reasons.iter().max_by_key(|(_, weight)| **weight).map_or("", |(text, _)| text)
+    reasons
+        .iter()
+        .max_by_key(|(_, weight)| **weight)
+        .map_or("", |(text, _)| text)
 }

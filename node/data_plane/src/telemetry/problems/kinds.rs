@@ -41,87 +41,143 @@ macro_rules! kinds {
 }
 
 kinds! {
-    NodeRefused "node_refused" Problem 0 "nodes that the cluster refuses, and that get no revocations" "actors inspect cluster/links";
-    WaitingForRecords "waiting_for_records" Problem 0 "new nodes that wait for the cluster's clients and API keys" "actors inspect cluster/links";
+    NodeRefused "node_refused" Problem 0
+        "nodes that the cluster refuses, and that get no revocations"
+        "actors inspect cluster/links";
+    WaitingForRecords "waiting_for_records" Problem 0
+        "new nodes that wait for the cluster's clients and API keys" "actors inspect cluster/links";
     NodeNotReady "node_not_ready" Problem 0 "nodes that are not ready" "events";
     MemberGone "member_gone" Problem 0 "nodes that are down or cut off" "members --views";
-    MemberSilent "member_silent" Problem 0 "nodes that did not report their status in time" "members";
-    ViewsDisagree "views_disagree" Problem 10 "nodes that some others cannot reach" "members --views";
-    LinkBroken "link_broken" Problem 15 "nodes that reach each other only through others" "actors inspect cluster/links";
-    RecordsDiffer "records_differ" Problem 20 "keys or documents that differ between nodes" "actors inspect cluster/records";
-    KeysStale "keys_stale" Problem 0 "nodes that are cut off and answer valid API keys with 503" "members";
+    MemberSilent "member_silent" Problem 0
+        "nodes that did not report their status in time" "members";
+    ViewsDisagree "views_disagree" Problem 10
+        "nodes that some others cannot reach" "members --views";
+    LinkBroken "link_broken" Problem 15
+        "nodes that reach each other only through others" "actors inspect cluster/links";
+    RecordsDiffer "records_differ" Problem 20
+        "keys or documents that differ between nodes" "actors inspect cluster/records";
+    KeysStale "keys_stale" Problem 0
+        "nodes that are cut off and answer valid API keys with 503" "members";
     ClockWrong "clock_wrong" Problem 0 "nodes whose clock is wrong" "members";
     DiskFailing "disk_failing" Problem 0 "nodes that cannot write to their disk" "events";
-    StateLost "state_lost" Problem 0 "nodes that have lost what their last backup has" "error E6019";
-    BackupFailing "backup_failing" Problem 0 "nodes whose backup has failed or is overdue" "error E6019";
-    NodeOverloaded "node_overloaded" Problem 0 "nodes that are overloaded and refuse requests" "events --kind node";
-    OutOfDescriptors "out_of_descriptors" Problem 0 "nodes that are out of file descriptors" "events";
-    ListenerFull "listener_full" Problem 0 "listeners that refuse connections" "requests --kind refused";
+    StateLost "state_lost" Problem 0
+        "nodes that have lost what their last backup has" "error E6019";
+    BackupFailing "backup_failing" Problem 0
+        "nodes whose backup has failed or is overdue" "error E6019";
+    NodeOverloaded "node_overloaded" Problem 0
+        "nodes that are overloaded and refuse requests" "events --kind node";
+    OutOfDescriptors "out_of_descriptors" Problem 0
+        "nodes that are out of file descriptors" "events";
+    ListenerFull "listener_full" Problem 0
+        "listeners that refuse connections" "requests --kind refused";
     ActorDown "actor_down" Problem 0 "actors that fail repeatedly" "actors";
-    ReloadRefused "reload_refused" Problem 0 "nodes that rejected a reload and serve their previous configuration" "events --kind config";
+    ReloadRefused "reload_refused" Problem 0
+        "nodes that rejected a reload and serve their previous configuration"
+        "events --kind config";
     DocumentHeld "document_held" Problem 0 "documents that a node cannot serve" "config conflicts";
-    ObjectNotServed "object_not_served" Problem 0 "Kubernetes objects with a rule that is closed or missing" "routes";
-    KubernetesFailing "kubernetes_failing" Problem 0 "Kubernetes watches that fail" "events --kind config";
+    ObjectNotServed "object_not_served" Problem 0
+        "Kubernetes objects with a rule that is closed or missing" "routes";
+    KubernetesFailing "kubernetes_failing" Problem 0
+        "Kubernetes watches that fail" "events --kind config";
     ServiceDown "service_down" Problem 0 "services without an endpoint that works" "upstreams";
     ServiceEmpty "service_empty" Problem 5 "services without any endpoint" "upstreams";
     EndpointFailing "endpoint_failing" Problem 10 "endpoints that fail" "upstreams";
-    EndpointSlow "endpoint_slow" Problem 0 "endpoints that are much slower than the others" "upstreams";
-    DiscoveryFailing "discovery_failing" Problem 5 "endpoint names that cannot be resolved" "upstreams";
+    EndpointSlow "endpoint_slow" Problem 0
+        "endpoints that are much slower than the others" "upstreams";
+    DiscoveryFailing "discovery_failing" Problem 5
+        "endpoint names that cannot be resolved" "upstreams";
     ServiceOverloaded "service_overloaded" Problem 0 "services that are overloaded" "upstreams";
-    CredentialsFailing "credentials_failing" Problem 0 "services for which no token can be fetched" "upstreams";
-    CredentialsRefused "credentials_refused" Problem 0 "services that refuse shoal's credentials" "requests --kind refused,retried";
-    MethodsUnknown "methods_unknown" Problem 0 "gRPC services that do not describe their methods" "upstreams";
-    UploadsRefused "uploads_refused" Problem 0 "nodes without space to buffer uploads" "requests --reason E5314";
+    CredentialsFailing "credentials_failing" Problem 0
+        "services for which no token can be fetched" "upstreams";
+    CredentialsRefused "credentials_refused" Problem 0
+        "services that refuse shoal's credentials" "requests --kind refused,retried";
+    MethodsUnknown "methods_unknown" Problem 0
+        "gRPC services that do not describe their methods" "upstreams";
+    UploadsRefused "uploads_refused" Problem 0
+        "nodes without space to buffer uploads" "requests --reason E5314";
     ProcessorFailing "processor_failing" Problem 0 "processors that fail" "requests";
-    ApplicationRefused "application_refused" Problem 0 "logins whose issuer does not accept the application" "requests --reason E5311";
-    RefreshesFailing "refreshes_failing" Problem 0 "logins whose sessions cannot be refreshed" "requests";
+    ApplicationRefused "application_refused" Problem 0
+        "logins whose issuer does not accept the application" "requests --reason E5311";
+    RefreshesFailing "refreshes_failing" Problem 0
+        "logins whose sessions cannot be refreshed" "requests";
     LoginFailing "login_failing" Problem 0 "hosts at which logins fail" "requests --reason E5311";
-    IssuerUnreachable "issuer_unreachable" Problem 0 "providers whose issuer's keys cannot be fetched" "auth status";
-    IntrospectionFailing "introspection_failing" Problem 0 "providers that cannot check new tokens" "auth status";
-    RevocationsOutdated "revocations_outdated" Problem 0 "revocation lists that are outdated or not used" "events";
-    ApiKeysRefused "api_keys_refused" Problem 0 "nodes that lack the pepper of some API keys" "keys list";
+    IssuerUnreachable "issuer_unreachable" Problem 0
+        "providers whose issuer's keys cannot be fetched" "auth status";
+    IntrospectionFailing "introspection_failing" Problem 0
+        "providers that cannot check new tokens" "auth status";
+    RevocationsOutdated "revocations_outdated" Problem 0
+        "revocation lists that are outdated or not used" "events";
+    ApiKeysRefused "api_keys_refused" Problem 0
+        "nodes that lack the pepper of some API keys" "keys list";
     RecordsFull "records_full" Problem 0 "record stores that are nearly full" "keys list";
-    CertificateExpired "certificate_expired" Problem 0 "certificates that are missing or have expired" "certificates";
+    CertificateExpired "certificate_expired" Problem 0
+        "certificates that are missing or have expired" "certificates";
     RenewalFailing "renewal_failing" Problem 0 "certificates whose renewal fails" "certificates";
-    SignerMissing "signer_missing" Problem 0 "regions in which no node can sign certificates" "members";
-    AuthorityEnding "authority_ending" Problem 0 "CAs of the cluster that expire soon" "error E6016";
-    SecretOutdated "secret_outdated" Problem 10 "nodes whose configured secret lacks a rotation or a lock-out" "keyring export --help";
+    SignerMissing "signer_missing" Problem 0
+        "regions in which no node can sign certificates" "members";
+    AuthorityEnding "authority_ending" Problem 0
+        "CAs of the cluster that expire soon" "error E6016";
+    SecretOutdated "secret_outdated" Problem 10
+        "nodes whose configured secret lacks a rotation or a lock-out" "keyring export --help";
     RedisUnreachable "redis_unreachable" Problem 0 "features that cannot reach Redis" "limits";
-    KeyVaultFailing "key_vault_failing" Problem 0 "secrets that cannot be fetched from Key Vault" "events";
-    ListenerFailing "listener_failing" Problem 0 "listeners at which callers fail" "requests --kind failed,refused";
-    ProviderFailing "provider_failing" Problem 0 "providers at which callers fail" "requests --kind failed,refused";
-    ServiceFailing "service_failing" Problem 0 "services whose requests fail" "requests --kind failed,refused,retried";
-    ServerErrors "server_errors" Problem 0 "routes with many server errors" "requests --kind failed";
-    RouteFailing "route_failing" Problem 0 "routes that refuse what they used to serve" "requests --kind failed,refused";
-    RouteUnreached "route_unreached" Problem 0 "routes that no longer match their requests" "requests --reason E4040";
-    QueueUnavailable "queue_unavailable" Problem 5 "queues whose broker or files cannot be used" "queues";
+    KeyVaultFailing "key_vault_failing" Problem 0
+        "secrets that cannot be fetched from Key Vault" "events";
+    ListenerFailing "listener_failing" Problem 0
+        "listeners at which callers fail" "requests --kind failed,refused";
+    ProviderFailing "provider_failing" Problem 0
+        "providers at which callers fail" "requests --kind failed,refused";
+    ServiceFailing "service_failing" Problem 0
+        "services whose requests fail" "requests --kind failed,refused,retried";
+    ServerErrors "server_errors" Problem 0
+        "routes with many server errors" "requests --kind failed";
+    RouteFailing "route_failing" Problem 0
+        "routes that refuse what they used to serve" "requests --kind failed,refused";
+    RouteUnreached "route_unreached" Problem 0
+        "routes that no longer match their requests" "requests --reason E4040";
+    QueueUnavailable "queue_unavailable" Problem 5
+        "queues whose broker or files cannot be used" "queues";
     QueueLost "queue_lost" Problem 0 "queues that have lost messages" "queues";
     QueueStranded "queue_stranded" Problem 0 "queues with messages that no node delivers" "queues";
     QueueFailing "queue_failing" Problem 0 "queues whose deliveries fail" "queues";
     QueueFull "queue_full" Problem 0 "queues that are nearly full" "queues";
     TelemetryLost "telemetry_lost" Problem 0 "logs or traces that are lost" "events --kind node";
     NodeChanging "node_changing" Note 0 "nodes that are starting or leaving" "members";
-    RecordsInMemory "records_in_memory" Note 0 "nodes that keep clients and API keys only while they run" "keys list";
-    UploadsStreamed "uploads_streamed" Note 0 "nodes that stream large uploads in spite of `buffer_uploads`" "members";
+    RecordsInMemory "records_in_memory" Note 0
+        "nodes that keep clients and API keys only while they run" "keys list";
+    UploadsStreamed "uploads_streamed" Note 0
+        "nodes that stream large uploads in spite of `buffer_uploads`" "members";
     NodeOlder "node_older" Note 0 "nodes whose release is too old to report problems" "members";
     ClockDiffers "clock_differs" Note 0 "nodes whose clock is a little off" "members";
-    ConfigurationDiffers "configuration_differs" Note 0 "nodes that serve another configuration" "members";
-    ChangeNotServed "change_not_served" Note 0 "documents with a change that is not served" "config conflicts";
-    EndpointUntried "endpoint_untried" Note 0 "endpoints that have failed and have had no request since" "upstreams";
-    ServiceWasOverloaded "service_was_overloaded" Note 0 "services that were overloaded recently" "upstreams";
-    RecentServerError "recent_server_error" Note 0 "routes with a server error in the last five minutes" "requests --kind failed";
+    ConfigurationDiffers "configuration_differs" Note 0
+        "nodes that serve another configuration" "members";
+    ChangeNotServed "change_not_served" Note 0
+        "documents with a change that is not served" "config conflicts";
+    EndpointUntried "endpoint_untried" Note 0
+        "endpoints that have failed and have had no request since" "upstreams";
+    ServiceWasOverloaded "service_was_overloaded" Note 0
+        "services that were overloaded recently" "upstreams";
+    RecentServerError "recent_server_error" Note 0
+        "routes with a server error in the last five minutes" "requests --kind failed";
     ServiceDrained "service_drained" Note 0 "services whose endpoints are all drained" "upstreams";
-    ListenerRefusing "listener_refusing" Note 0 "listeners with failed connections, or requests without a route" "requests --kind refused";
+    ListenerRefusing "listener_refusing" Note 0
+        "listeners with failed connections, or requests without a route" "requests --kind refused";
     ListenerSilent "listener_silent" Note 0 "listeners whose traffic has stopped" "traffic";
-    ProviderRefusing "provider_refusing" Note 0 "providers that refuse many credentials" "requests --kind refused";
-    RouteRefusing "route_refusing" Note 0 "routes with many refused requests" "requests --kind refused";
-    SlowRequests "slow_requests" Note 0 "routes with slow requests in the last five minutes" "requests --kind slow";
-    RefusedBySetting "refused_by_setting" Note 0 "settings that have refused requests in the last five minutes" "requests --kind refused";
-    LoginsRefused "logins_refused" Note 0 "hosts with logins that were not completed in the last five minutes" "requests --reason E4016";
+    ProviderRefusing "provider_refusing" Note 0
+        "providers that refuse many credentials" "requests --kind refused";
+    RouteRefusing "route_refusing" Note 0
+        "routes with many refused requests" "requests --kind refused";
+    SlowRequests "slow_requests" Note 0
+        "routes with slow requests in the last five minutes" "requests --kind slow";
+    RefusedBySetting "refused_by_setting" Note 0
+        "settings that have refused requests in the last five minutes" "requests --kind refused";
+    LoginsRefused "logins_refused" Note 0
+        "hosts with logins that were not completed in the last five minutes"
+        "requests --reason E4016";
     LimitRefusing "limit_refusing" Note 0 "limits that refuse requests" "limits";
     QueuePaused "queue_paused" Note 0 "paused queues with messages" "queues";
     DeadLetters "dead_letters" Note 0 "queues with dead letters" "queues";
-    CertificateEnding "certificate_ending" Note 0 "certificates that expire within 14 days" "certificates";
+    CertificateEnding "certificate_ending" Note 0
+        "certificates that expire within 14 days" "certificates";
     SeriesMerged "series_merged" Note 0 "nodes with more metric series than `max_series`" "traffic";
 }
 
@@ -130,11 +186,16 @@ impl ProblemKind {
     pub fn subject_kind(self) -> Option<SubjectKind> {
         use ProblemKind::*;
         Some(match self {
-            ListenerFull | ListenerFailing | ListenerRefusing | ListenerSilent => SubjectKind::Listener,
-            ProviderFailing | ProviderRefusing | IssuerUnreachable | ApplicationRefused | RefreshesFailing => SubjectKind::Provider,
+            ListenerFull | ListenerFailing | ListenerRefusing | ListenerSilent => {
+                SubjectKind::Listener
+            }
+            ProviderFailing | ProviderRefusing | IssuerUnreachable | ApplicationRefused
+            | RefreshesFailing => SubjectKind::Provider,
             IntrospectionFailing => SubjectKind::Provider,
-            ServerErrors | RouteUnreached | RouteFailing | RouteRefusing | RecentServerError | SlowRequests => SubjectKind::Route,
-            ServiceDown | ServiceEmpty | ServiceOverloaded | ServiceWasOverloaded | ServiceFailing | ServiceDrained => SubjectKind::Service,
+            ServerErrors | RouteUnreached | RouteFailing | RouteRefusing | RecentServerError
+            | SlowRequests => SubjectKind::Route,
+            ServiceDown | ServiceEmpty | ServiceOverloaded | ServiceWasOverloaded
+            | ServiceFailing | ServiceDrained => SubjectKind::Service,
             CredentialsFailing | CredentialsRefused | MethodsUnknown => SubjectKind::Service,
             _ => return None,
         })
@@ -143,10 +204,18 @@ impl ProblemKind {
     /// Returns the command that tells more about one subject.
     pub fn next_for(self, subject: &str) -> String {
         let next = self.facts().next;
-        let is_word = subject.chars().all(|it| it.is_ascii_alphanumeric() || "_-.:@/".contains(it));
-        let word = if is_word { subject.into() } else { format!("'{}'", subject.replace('\'', r"'\''")) };
+        let is_word = subject
+            .chars()
+            .all(|it| it.is_ascii_alphanumeric() || "_-.:@/".contains(it));
+        let word = if is_word {
+            subject.into()
+        } else {
+            format!("'{}'", subject.replace('\'', r"'\''"))
+        };
         match self.subject_kind() {
-            Some(kind) if next.starts_with("requests --kind") => format!("{next} --{} {word}", kind.as_str()),
+            Some(kind) if next.starts_with("requests --kind") => {
+                format!("{next} --{} {word}", kind.as_str())
+            }
             _ => next.into(),
         }
     }
@@ -158,10 +227,14 @@ impl ProblemKind {
             return vec![format!("{}s", kind.as_str()), subject.into()];
         }
         let segments: &[&str] = match self {
-            EndpointFailing | EndpointSlow | EndpointUntried | DiscoveryFailing => {
-                &["services", subject.rsplit_once(" of ").map_or(subject, |(_, service)| service)]
-            }
-            QueueUnavailable | QueueLost | QueueStranded | QueueFailing | QueueFull | QueuePaused | DeadLetters => &["queues", subject],
+            EndpointFailing | EndpointSlow | EndpointUntried | DiscoveryFailing => &[
+                "services",
+                subject
+                    .rsplit_once(" of ")
+                    .map_or(subject, |(_, service)| service),
+            ],
+            QueueUnavailable | QueueLost | QueueStranded | QueueFailing | QueueFull
+            | QueuePaused | DeadLetters => &["queues", subject],
             LimitRefusing => &["limits", subject],
             CertificateExpired | CertificateEnding | RenewalFailing => &["certificates"],
             DocumentHeld | ChangeNotServed | ReloadRefused => &["configuration"],
@@ -182,8 +255,14 @@ mod tests {
     fn the_manual_lists_each_kind_with_its_severity() {
         let page = include_str!("../../../../../docs/reference/problems.md");
         let (problems, notes) = page.split_once("## Notes").expect("a section for notes");
-        for KindFacts { name, severity, .. } in ProblemKind::VARIANTS.iter().map(|kind| kind.facts()) {
-            let section = if severity == Severity::Problem { problems } else { notes };
+        for KindFacts { name, severity, .. } in
+            ProblemKind::VARIANTS.iter().map(|kind| kind.facts())
+        {
+            let section = if severity == Severity::Problem {
+                problems
+            } else {
+                notes
+            };
             assert!(section.contains(&format!("| `{name}` |")), "{name}");
         }
     }

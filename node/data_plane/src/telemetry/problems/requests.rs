@@ -55,17 +55,33 @@ pub struct Tally {
 }
 
 impl RequestTallies {
-    pub(crate) fn count(&self, symptom: Symptom, subject: &str, now: Instant, cause: impl FnOnce() -> String) {
+    pub(crate) fn count(
+        &self,
+        symptom: Symptom,
+        subject: &str,
+        now: Instant,
+        cause: impl FnOnce() -> String,
+    ) {
         let mut all = lock(&self.0);
         let subjects = all.entry(symptom).or_default();
         if !subjects.contains_key(subject) {
             if subjects.len() >= SUBJECTS_MAX {
-                let oldest = subjects.iter().min_by_key(|(_, tally)| tally.last).map(|(subject, _)| subject.clone());
+                let oldest = subjects
+                    .iter()
+                    .min_by_key(|(_, tally)| tally.last)
+                    .map(|(subject, _)| subject.clone());
                 subjects.remove(&oldest.unwrap_or_default());
             }
             subjects.insert(
                 subject.into(),
-                Tally { total: 0, last: now, cause: String::new(), step_began: now, in_step: 0, in_step_before: 0 },
+                Tally {
+                    total: 0,
+                    last: now,
+                    cause: String::new(),
+                    step_began: now,
+                    in_step: 0,
+                    in_step_before: 0,
+                },
             );
         }
         let tally = subjects.get_mut(subject).expect("it has just been added");
@@ -121,15 +137,28 @@ mod tests {
     fn a_request_is_recent_for_half_a_minute_at_most_and_forgotten_after_five() {
         let (tallies, start) = (RequestTallies::default(), Instant::now());
         tallies.count(Symptom::SlowRoute, "shop", start, String::new);
-        let recent = |second| tallies.all(start + Duration::from_secs(second)).first().map(|(.., tally)| tally.recent());
-        assert_eq!([0, 29, 30, 299, 300].map(recent), [Some(1), Some(1), Some(0), Some(0), None]);
+        let recent = |second| {
+            tallies
+                .all(start + Duration::from_secs(second))
+                .first()
+                .map(|(.., tally)| tally.recent())
+        };
+        assert_eq!(
+            [0, 29, 30, 299, 300].map(recent),
+            [Some(1), Some(1), Some(0), Some(0), None]
+        );
     }
 
     #[test]
     fn invented_subjects_take_bounded_memory_and_keep_no_new_one_out() {
         let (tallies, start) = (RequestTallies::default(), Instant::now());
         for host in 0..1_000 {
-            tallies.count(Symptom::LoginRefusal, &host.to_string(), start + Duration::from_millis(host), String::new);
+            tallies.count(
+                Symptom::LoginRefusal,
+                &host.to_string(),
+                start + Duration::from_millis(host),
+                String::new,
+            );
         }
         let all = tallies.all(start + Duration::from_secs(1));
         assert!(all.len() == SUBJECTS_MAX && all.iter().any(|(_, host, _)| host == "999"));

@@ -85,7 +85,11 @@ impl SamplingRates {
         self.node_debt = self.node_debt.saturating_sub(NODE_RATE);
         if self.node_debt == 0 {
             // The node has room, so routes need not wait for their turn.
-            let each = if self.route_debts.len() == 1 { BUSY_ROUTES_RATE } else { 1 };
+            let each = if self.route_debts.len() == 1 {
+                BUSY_ROUTES_RATE
+            } else {
+                1
+            };
             self.route_debts.retain(|slot, debt| {
                 *debt = debt.saturating_sub(each);
                 set_level(*slot, *debt / ROUTE_STEP);
@@ -94,7 +98,9 @@ impl SamplingRates {
             return;
         }
         for _ in 0..BUSY_ROUTES_RATE {
-            let Some(slot) = self.next_busy_route() else { return };
+            let Some(slot) = self.next_busy_route() else {
+                return;
+            };
             let debt = self.route_debts.entry(slot).or_default();
             *debt -= 1;
             set_level(slot, *debt / ROUTE_STEP);
@@ -104,7 +110,12 @@ impl SamplingRates {
 
     fn next_busy_route(&self) -> Option<SampleSlot> {
         let next = SampleSlot(self.last_paid.0 + 1);
-        let mut in_turn = self.route_debts.range(next..).chain(self.route_debts.range(..next));
-        in_turn.find(|(_, debt)| **debt >= ROUTE_STEP).map(|(slot, _)| *slot)
+        let mut in_turn = self
+            .route_debts
+            .range(next..)
+            .chain(self.route_debts.range(..next));
+        in_turn
+            .find(|(_, debt)| **debt >= ROUTE_STEP)
+            .map(|(slot, _)| *slot)
     }
 }

@@ -83,18 +83,29 @@ impl SampledRequest {
     /// Estimates the sampled request's memory in bytes. An identity counts in full, although requests may share it.
     pub(super) fn size(&self) -> usize {
         let answer = |(_, answer): &(_, ProviderAnswer)| match answer {
-            ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => identity_size(identity),
+            ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => {
+                identity_size(identity)
+            }
             ProviderAnswer::TokenRefused(why) => why.to_string().len(),
             _ => 0,
         };
-        let lists = size_of_val(&*self.hidden_matches) + size_of_val(&*self.answers) + self.answers.iter().map(answer).sum::<usize>();
-        size_of::<Self>() + OVERHEAD + self.method.as_str().len() + self.target.len() + self.headers.0.capacity() + lists
+        let lists = size_of_val(&*self.hidden_matches)
+            + size_of_val(&*self.answers)
+            + self.answers.iter().map(answer).sum::<usize>();
+        size_of::<Self>()
+            + OVERHEAD
+            + self.method.as_str().len()
+            + self.target.len()
+            + self.headers.0.capacity()
+            + lists
     }
 
     /// Returns the caller's identity from the first authentication provider that has recognised its credential.
     pub fn identity(&self) -> Option<&Arc<Identity>> {
         self.answers.iter().find_map(|(_, answer)| match answer {
-            ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => Some(identity),
+            ProviderAnswer::Accepted(identity) | ProviderAnswer::Forbidden(identity, _) => {
+                Some(identity)
+            }
             _ => None,
         })
     }
@@ -105,8 +116,21 @@ impl SampledRequest {
 }
 
 fn identity_size(identity: &Identity) -> usize {
-    let names: usize = identity.scopes.iter().chain(&identity.roles).map(|name| name.len() + OVERHEAD).sum();
-    size_of::<Identity>() + 3 * identity.h1_fields.len() + names + identity.claims.members().iter().map(member_size).sum::<usize>()
+    let names: usize = identity
+        .scopes
+        .iter()
+        .chain(&identity.roles)
+        .map(|name| name.len() + OVERHEAD)
+        .sum();
+    size_of::<Identity>()
+        + 3 * identity.h1_fields.len()
+        + names
+        + identity
+            .claims
+            .members()
+            .iter()
+            .map(member_size)
+            .sum::<usize>()
 }
 
 fn member_size((name, value): (&String, &Value)) -> usize {
@@ -126,8 +150,14 @@ fn value_size(value: &Value) -> usize {
 impl HiddenMatch {
     /// Hashes a route's conditions on headers and parameters. Routes with the same conditions get the same hash.
     pub fn fingerprint(matcher: &RouteMatcher) -> u64 {
-        let headers = matcher.headers.iter().map(|(name, wanted)| ("header", name.as_str(), wanted));
-        let parameters = matcher.query.iter().map(|(name, wanted)| ("query", &**name, wanted));
+        let headers = matcher
+            .headers
+            .iter()
+            .map(|(name, wanted)| ("header", name.as_str(), wanted));
+        let parameters = matcher
+            .query
+            .iter()
+            .map(|(name, wanted)| ("query", &**name, wanted));
         let mut hash = FnvHasher::default();
         for (place, name, wanted) in headers.chain(parameters) {
             let wanted = match wanted {
@@ -145,7 +175,10 @@ impl HiddenMatch {
 impl KeptHeaders {
     /// Copies headers for the sample. A value of `None` keeps only the header's name.
     pub(crate) fn new<'a>(headers: &[(&'a HeaderName, Option<&'a [u8]>)]) -> Self {
-        let size = headers.iter().map(|(name, value)| name.as_str().len() + value.map_or(0, <[u8]>::len) + 2).sum();
+        let size = headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.map_or(0, <[u8]>::len) + 2)
+            .sum();
         let mut text = Vec::with_capacity(size);
         for (name, value) in headers {
             text.extend_from_slice(name.as_str().as_bytes());
@@ -159,19 +192,24 @@ impl KeptHeaders {
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
-        self.0.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()).map(|line| match memchr::memchr(b':', line) {
-            Some(colon) => (&line[..colon], Some(&line[colon + 1..])),
-            None => (line, None),
-        })
+        self.0
+            .split(|byte| *byte == b'\n')
+            .filter(|line| !line.is_empty())
+            .map(|line| match memchr::memchr(b':', line) {
+                Some(colon) => (&line[..colon], Some(&line[colon + 1..])),
+                None => (line, None),
+            })
     }
 
     pub fn contains(&self, name: &HeaderName) -> bool {
-        self.iter().any(|(kept, _)| kept == name.as_str().as_bytes())
+        self.iter()
+            .any(|(kept, _)| kept == name.as_str().as_bytes())
     }
 
     /// Whether the sampled request had a value of this header that was left out of the sample.
     pub fn hides(&self, name: &HeaderName) -> bool {
-        self.iter().any(|(kept, value)| value.is_none() && kept == name.as_str().as_bytes())
+        self.iter()
+            .any(|(kept, value)| value.is_none() && kept == name.as_str().as_bytes())
     }
 }
 

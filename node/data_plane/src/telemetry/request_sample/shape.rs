@@ -42,7 +42,12 @@ impl Shape {
         1 + match self {
             Self::List(items) => items.iter().map(Self::size).sum(),
             Self::Object(fields) => fields.iter().map(|(_, shape)| shape.size()).sum(),
-            Self::Null | Self::Boolean | Self::Integer | Self::Fraction | Self::Text | Self::Any => 0,
+            Self::Null
+            | Self::Boolean
+            | Self::Integer
+            | Self::Fraction
+            | Self::Text
+            | Self::Any => 0,
         }
     }
 

@@ -12,7 +12,12 @@ struct Traffic {
 
 impl Traffic {
     fn new() -> Self {
-        Self { sample: RequestSample::default(), now: RealWorld::new().now(), sent: 0, drawn: 0 }
+        Self {
+            sample: RequestSample::default(),
+            now: RealWorld::new().now(),
+            sent: 0,
+            drawn: 0,
+        }
     }
 
     /// Offers `count` requests for a route to the sample. The route's id is used as the request target.
@@ -20,14 +25,23 @@ impl Traffic {
         let slot = SampleSlot::of_route(route);
         for _ in 0..count {
             self.sent += 1;
-            let Some(weight) = self.sample.draw(slot, stable_hash(&[&self.sent.to_le_bytes()]) as u32) else { continue };
+            let Some(weight) = self
+                .sample
+                .draw(slot, stable_hash(&[&self.sent.to_le_bytes()]) as u32)
+            else {
+                continue;
+            };
             self.drawn += 1;
             let request = SampledRequest {
                 at: self.now,
                 weight,
                 chance: 0,
                 listener: "main".into(),
-                connection: ConnectionFacts { peer: [127, 0, 0, 1].into(), proxied: None, tls: false },
+                connection: ConnectionFacts {
+                    peer: [127, 0, 0, 1].into(),
+                    proxied: None,
+                    tls: false,
+                },
                 method: http::Method::GET,
                 version: http::Version::HTTP_11,
                 target: route.into(),
@@ -54,7 +68,9 @@ impl Traffic {
     fn kept(&self, route: &str) -> (u64, u64) {
         let requests = self.sample.requests(self.now);
         let of_route = requests.iter().filter(|request| *request.target == *route);
-        of_route.fold((0, 0), |(count, weight), request| (count + 1, weight + u64::from(request.weight)))
+        of_route.fold((0, 0), |(count, weight), request| {
+            (count + 1, weight + u64::from(request.weight))
+        })
     }
 }
 
@@ -75,7 +91,10 @@ fn a_busy_node_estimates_its_busy_route_and_keeps_all_of_a_rare_one() {
     });
     assert_eq!(traffic.kept("rare"), (10, 10));
     let (sampled, estimated) = traffic.kept("busy");
-    assert!(sampled < 1_600 && (900_000..1_100_000).contains(&estimated), "{sampled} stand for {estimated}");
+    assert!(
+        sampled < 1_600 && (900_000..1_100_000).contains(&estimated),
+        "{sampled} stand for {estimated}"
+    );
 }
 
 #[test]
@@ -103,7 +122,9 @@ fn a_flood_costs_a_few_samples_for_each_doubling() {
 #[test]
 fn a_flood_over_all_routes_is_sampled_at_the_rate_of_the_node() {
     let mut traffic = Traffic::new();
-    let routes: Vec<_> = (0..10_000).map(|number| format!("route-{number}")).collect();
+    let routes: Vec<_> = (0..10_000)
+        .map(|number| format!("route-{number}"))
+        .collect();
     traffic.for_seconds(60, |traffic, _| {
         for route in &routes {
             traffic.send(route, 1);

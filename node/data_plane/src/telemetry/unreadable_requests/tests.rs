@@ -1,8 +1,12 @@
 use super::*;
 use std::net::Ipv4Addr;
 
-const CAUSE: UnreadableCause =
-    UnreadableCause { status: Some(StatusCode::BAD_REQUEST), code: ErrorCode::MalformedRequest, reason: "because", proto: "HTTP/1.1" };
+const CAUSE: UnreadableCause = UnreadableCause {
+    status: Some(StatusCode::BAD_REQUEST),
+    code: ErrorCode::MalformedRequest,
+    reason: "because",
+    proto: "HTTP/1.1",
+};
 
 fn from(number: u32) -> IpAddr {
     Ipv4Addr::from(number).into()
@@ -12,7 +16,10 @@ fn from(number: u32) -> IpAddr {
 fn a_flood_from_one_address_is_logged_once_and_then_every_ten_seconds() {
     let (mut kinds, start) = (UnreadableCounts::default(), Instant::now());
     let at = |second| start + Duration::from_secs(second);
-    let other = UnreadableCause { code: ErrorCode::HeadTooLarge, ..CAUSE };
+    let other = UnreadableCause {
+        code: ErrorCode::HeadTooLarge,
+        ..CAUSE
+    };
     assert!(kinds.count(from(1), CAUSE, at(0)));
     assert!(kinds.count(from(1), other, at(0)));
     assert!(kinds.count(from(2), CAUSE, at(0)));
@@ -29,7 +36,12 @@ fn a_flood_from_one_address_is_logged_once_and_then_every_ten_seconds() {
 #[test]
 fn a_flood_from_many_addresses_uses_bounded_memory() {
     let (mut kinds, now) = (UnreadableCounts::default(), Instant::now());
-    let at_once = (0..5000).filter(|number| kinds.count(from(*number), CAUSE, now)).count();
+    let at_once = (0..5000)
+        .filter(|number| kinds.count(from(*number), CAUSE, now))
+        .count();
     assert_eq!((at_once, kinds.0.len()), (KINDS_MAX, KINDS_MAX + 1));
-    assert_eq!(kinds.take(now, true), [(None, CAUSE, 5000 - KINDS_MAX as u64)]);
+    assert_eq!(
+        kinds.take(now, true),
+        [(None, CAUSE, 5000 - KINDS_MAX as u64)]
+    );
 }

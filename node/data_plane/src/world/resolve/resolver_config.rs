@@ -47,24 +47,52 @@ pub(super) struct ResolverConfig {
 impl ResolverConfig {
     /// Reads the files, which blocks. A file that is missing or unreadable counts as empty.
     pub(super) fn read(disk: &dyn Disk) -> Self {
-        let text = |path: &str| -> io::Result<String> { Ok(String::from_utf8_lossy(&disk.read(Path::new(path))?).into_owned()) };
-        let interface = |name: &str| text(&format!("{INTERFACES}/{name}/ifindex")).ok()?.trim().parse().ok();
-        Self::parse(&text(RESOLV_CONF).unwrap_or_default(), text(HOSTS).unwrap_or_default(), &interface)
+        let text = |path: &str| -> io::Result<String> {
+            Ok(String::from_utf8_lossy(&disk.read(Path::new(path))?).into_owned())
+        };
+        let interface = |name: &str| {
+            text(&format!("{INTERFACES}/{name}/ifindex"))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()
+        };
+        Self::parse(
+            &text(RESOLV_CONF).unwrap_or_default(),
+            text(HOSTS).unwrap_or_default(),
+            &interface,
+        )
     }
 
     /// Parses the files and ignores unknown lines and options. `interface` returns the index of a network interface.
-    pub(super) fn parse(resolv_conf: &str, hosts: String, interface: &dyn Fn(&str) -> Option<u32>) -> Self {
-        let mut system = Self { servers: Vec::new(), search: Vec::new(), ndots: 1, timeout: Duration::from_secs(5), attempts: 2, hosts };
+    pub(super) fn parse(
+        resolv_conf: &str,
+        hosts: String,
+        interface: &dyn Fn(&str) -> Option<u32>,
+    ) -> Self {
+        let mut system = Self {
+            servers: Vec::new(),
+            search: Vec::new(),
+            ndots: 1,
+            timeout: Duration::from_secs(5),
+            attempts: 2,
+            hosts,
+        };
         for line in resolv_conf.lines() {
             let mut words = line.split_ascii_whitespace();
             match words.next() {
                 Some("nameserver") => {
-                    system.servers.extend(words.next().and_then(|word| server(word, interface)));
+                    system
+                        .servers
+                        .extend(words.next().and_then(|word| server(word, interface)));
                 }
                 // The last of these lines wins.
                 Some("search" | "domain") => {
                     let domains = words.map(|domain| domain.trim_matches('.').to_ascii_lowercase());
-                    system.search = domains.filter(|domain| !domain.is_empty()).take(SEARCH_MAX).collect();
+                    system.search = domains
+                        .filter(|domain| !domain.is_empty())
+                        .take(SEARCH_MAX)
+                        .collect();
                 }
                 Some("options") => {
                     for option in words {
@@ -81,11 +109,17 @@ impl ResolverConfig {
     }
 
     fn option(&mut self, option: &str) {
-        let Some((name, number)) = option.split_once(':') else { return };
-        let Ok(number) = number.parse::<u32>() else { return };
+        let Some((name, number)) = option.split_once(':') else {
+            return;
+        };
+        let Ok(number) = number.parse::<u32>() else {
+            return;
+        };
         match name {
             "ndots" => self.ndots = (number as usize).min(NDOTS_MAX),
-            "timeout" => self.timeout = Duration::from_secs(u64::from(number).clamp(1, TIMEOUT_MAX)),
+            "timeout" => {
+                self.timeout = Duration::from_secs(u64::from(number).clamp(1, TIMEOUT_MAX))
+            }
             "attempts" => self.attempts = number.clamp(1, ATTEMPTS_MAX),
             _ => {}
         }
@@ -97,11 +131,21 @@ impl ResolverConfig {
     pub(super) fn local_answer(&self, question: &DnsQuery) -> Option<DnsResponse> {
         let name = question.name.strip_suffix('.').unwrap_or(&question.name);
         let mut addresses = self.addresses_in_hosts(name);
-        let below = |top: &str| name.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case(top));
+        let below = |top: &str| {
+            name.rsplit('.')
+                .next()
+                .is_some_and(|last| last.eq_ignore_ascii_case(top))
+        };
         let local = below("localhost");
         if local {
-            for loopback in [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()] {
-                if !addresses.iter().any(|ip| ip.is_ipv4() == loopback.is_ipv4()) {
+            for loopback in [
+                IpAddr::from(Ipv4Addr::LOCALHOST),
+                Ipv6Addr::LOCALHOST.into(),
+            ] {
+                if !addresses
+                    .iter()
+                    .any(|ip| ip.is_ipv4() == loopback.is_ipv4())
+                {
                     addresses.push(loopback);
                 }
             }
@@ -120,16 +164,24 @@ impl ResolverConfig {
         if addresses.is_empty() {
             return Some(DnsResponse::NotFound(DnsNotFound::NoRecord));
         }
-        Some(DnsResponse::Records { records: addresses.into_iter().map(DnsRecord::Address).collect(), ttl: HOSTS_TTL })
+        Some(DnsResponse::Records {
+            records: addresses.into_iter().map(DnsRecord::Address).collect(),
+            ttl: HOSTS_TTL,
+        })
     }
 
     fn addresses_in_hosts(&self, name: &str) -> Vec<IpAddr> {
-        let lines = self.hosts.lines().map(|line| line.split('#').next().unwrap_or_default());
+        let lines = self
+            .hosts
+            .lines()
+            .map(|line| line.split('#').next().unwrap_or_default());
         lines
             .filter_map(|line| {
                 let mut words = line.split_ascii_whitespace();
                 let ip = words.next()?.parse().ok()?;
-                words.any(|host| host.eq_ignore_ascii_case(name)).then_some(ip)
+                words
+                    .any(|host| host.eq_ignore_ascii_case(name))
+                    .then_some(ip)
             })
             .collect()
     }
@@ -151,9 +203,21 @@ impl ResolverConfig {
 
 /// Parses a server's address. A link-local one names the interface or its index, as in `fe80::1%eth0`.
 fn server(word: &str, interface: &dyn Fn(&str) -> Option<u32>) -> Option<SocketAddr> {
-    let Some((ip, scope)) = word.split_once('%') else { return Some(SocketAddr::new(word.parse().ok()?, PORT)) };
+    let Some((ip, scope)) = word.split_once('%') else {
+        return Some(SocketAddr::new(word.parse().ok()?, PORT));
+    };
     // The interface may not exist yet. The server is kept, and cannot be reached until it does.
-    let number = scope.parse().ok().or_else(|| if scope.contains('/') { None } else { interface(scope) }).unwrap_or_default();
+    let number = scope
+        .parse()
+        .ok()
+        .or_else(|| {
+            if scope.contains('/') {
+                None
+            } else {
+                interface(scope)
+            }
+        })
+        .unwrap_or_default();
     Some(SocketAddrV6::new(ip.parse().ok()?, PORT, 0, number).into())
 }
 
@@ -166,7 +230,10 @@ mod tests {
     }
 
     fn question(name: &str, kind: DnsRecordType) -> DnsQuery {
-        DnsQuery { name: name.into(), kind }
+        DnsQuery {
+            name: name.into(),
+            kind,
+        }
     }
 
     #[test]
@@ -190,36 +257,74 @@ mod tests {
             "nameserver fe80::1%eth0\nnameserver fe80::2%3\nnameserver fe80::3%gone",
             "[fe80::1%7]:53 [fe80::2%3]:53 [fe80::3]:53 |  | 1 5 2",
         );
-        check("nameserver 10.0.0.10\nnameserver ::1\n", "10.0.0.10:53 [::1]:53 |  | 1 5 2");
-        check("# nameserver 1.1.1.1\n; x\nnameserver dns.example\nnameserver", "127.0.0.1:53 |  | 1 5 2");
-        check("search a.svc Cluster.Local.\noptions ndots:5 edns0 timeout:2 attempts:1", "127.0.0.1:53 | a.svc cluster.local | 5 2 1");
+        check(
+            "nameserver 10.0.0.10\nnameserver ::1\n",
+            "10.0.0.10:53 [::1]:53 |  | 1 5 2",
+        );
+        check(
+            "# nameserver 1.1.1.1\n; x\nnameserver dns.example\nnameserver",
+            "127.0.0.1:53 |  | 1 5 2",
+        );
+        check(
+            "search a.svc Cluster.Local.\noptions ndots:5 edns0 timeout:2 attempts:1",
+            "127.0.0.1:53 | a.svc cluster.local | 5 2 1",
+        );
         check("search a b\ndomain c", "127.0.0.1:53 | c | 1 5 2");
         check("search -- .", "127.0.0.1:53 | -- | 1 5 2");
-        check("options ndots:99 timeout:0 attempts:99 rotate ndots:x", "127.0.0.1:53 |  | 15 1 5");
-        check(&format!("search {}", "d ".repeat(99)), &format!("127.0.0.1:53 | {} | 1 5 2", vec!["d"; SEARCH_MAX].join(" ")));
+        check(
+            "options ndots:99 timeout:0 attempts:99 rotate ndots:x",
+            "127.0.0.1:53 |  | 15 1 5",
+        );
+        check(
+            &format!("search {}", "d ".repeat(99)),
+            &format!("127.0.0.1:53 | {} | 1 5 2", vec!["d"; SEARCH_MAX].join(" ")),
+        );
     }
 
     #[test]
     fn an_unqualified_name_is_tried_with_the_search_list() {
         let check = |ndots: usize, name: &str, expected: &str| {
-            let system = ResolverConfig::parse(&format!("search a.test b.test\noptions ndots:{ndots}"), String::new(), &eth0);
-            assert_eq!(system.candidates(name).join(" "), expected, "{ndots} {name}");
+            let system = ResolverConfig::parse(
+                &format!("search a.test b.test\noptions ndots:{ndots}"),
+                String::new(),
+                &eth0,
+            );
+            assert_eq!(
+                system.candidates(name).join(" "),
+                expected,
+                "{ndots} {name}"
+            );
         };
         check(1, "orders", "orders.a.test. orders.b.test. orders.");
-        check(1, "orders.shop", "orders.shop. orders.shop.a.test. orders.shop.b.test.");
-        check(5, "orders.shop", "orders.shop.a.test. orders.shop.b.test. orders.shop.");
+        check(
+            1,
+            "orders.shop",
+            "orders.shop. orders.shop.a.test. orders.shop.b.test.",
+        );
+        check(
+            5,
+            "orders.shop",
+            "orders.shop.a.test. orders.shop.b.test. orders.shop.",
+        );
         check(5, "orders.shop.", "orders.shop.");
         check(0, "orders", "orders. orders.a.test. orders.b.test.");
     }
 
     #[test]
     fn names_that_the_system_knows_are_not_sent_to_a_server() {
-        let hosts = "127.0.0.1 localhost\n10.0.0.1\tOrders orders.shop # 10.0.0.9 no\n10.0.0.2 orders\nfe80::1 orders\nx y\n10.0.0.3";
+        let hosts = "127.0.0.1 localhost\n10.0.0.1\tOrders orders.shop # 10.0.0.9 no\n\
+                     10.0.0.2 orders\nfe80::1 orders\nx y\n10.0.0.3";
         let check = |name: &str, kind: DnsRecordType, expected: &str| {
-            let found = match ResolverConfig::parse("", hosts.into(), &eth0).local_answer(&question(name, kind)) {
+            let found = match ResolverConfig::parse("", hosts.into(), &eth0)
+                .local_answer(&question(name, kind))
+            {
                 None => "asked".to_string(),
                 Some(DnsResponse::NotFound(absence)) => format!("{absence:?}"),
-                Some(answer) => answer.addresses().map(|ip| ip.to_string()).collect::<Vec<_>>().join(" "),
+                Some(answer) => answer
+                    .addresses()
+                    .map(|ip| ip.to_string())
+                    .collect::<Vec<_>>()
+                    .join(" "),
             };
             assert_eq!(found, expected, "{name} {kind:?}");
         };

@@ -47,19 +47,45 @@ impl SourceName {
     }
 
     fn hashing(name: &str, identity: &[u8]) -> Self {
-        let words: Vec<&str> = name.split(|letter: char| !letter.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).collect();
-        let mut stem = if words.is_empty() { "client".to_string() } else { words.join("-") };
+        let words: Vec<&str> = name
+            .split(|letter: char| !letter.is_ascii_alphanumeric())
+            .filter(|word| !word.is_empty())
+            .collect();
+        let mut stem = if words.is_empty() {
+            "client".to_string()
+        } else {
+            words.join("-")
+        };
         stem.truncate(NAME_MAX - 2 * HASH_BYTES - 1);
         let hash = hex::encode(&digest::digest(&digest::SHA256, identity).as_ref()[..HASH_BYTES]);
-        let written = name.chars().take(NOTE_MAX).map(|letter| if letter.is_control() { char::REPLACEMENT_CHARACTER } else { letter });
-        Self { written: written.collect(), hashed: format!("{}-{hash}", stem.trim_end_matches('-')) }
+        let written = name.chars().take(NOTE_MAX).map(|letter| {
+            if letter.is_control() {
+                char::REPLACEMENT_CHARACTER
+            } else {
+                letter
+            }
+        });
+        Self {
+            written: written.collect(),
+            hashed: format!("{}-{hash}", stem.trim_end_matches('-')),
+        }
     }
 
     /// Returns the client name to use unless it is taken: the imported name with `-` for invalid characters, or else the hashed name.
     pub(super) fn preferred(&self) -> String {
-        let plain = |letter: char| if letter.is_ascii_alphanumeric() || "-_.~".contains(letter) { letter } else { '-' };
+        let plain = |letter: char| {
+            if letter.is_ascii_alphanumeric() || "-_.~".contains(letter) {
+                letter
+            } else {
+                '-'
+            }
+        };
         let name: String = self.written.trim().chars().map(plain).collect();
-        if name.len() <= NAME_MAX && name.contains(|letter: char| letter.is_ascii_alphanumeric()) { name } else { self.hashed.clone() }
+        if name.len() <= NAME_MAX && name.contains(|letter: char| letter.is_ascii_alphanumeric()) {
+            name
+        } else {
+            self.hashed.clone()
+        }
     }
 }
 
@@ -77,17 +103,30 @@ struct Claim<'a> {
 pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
     let mut wanted = BTreeMap::<&str, (&KnownClient, BTreeMap<&str, Claim<'_>>)>::new();
     for (row, known) in rows.iter().zip(known) {
-        let claims = &mut wanted.entry(&row.client).or_insert((known, BTreeMap::new())).1;
-        let claim = claims.entry(&row.name.hashed).or_insert(Claim { name: &row.name, holds_preferred: false, holds_hashed: false });
+        let claims = &mut wanted
+            .entry(&row.client)
+            .or_insert((known, BTreeMap::new()))
+            .1;
+        let claim = claims.entry(&row.name.hashed).or_insert(Claim {
+            name: &row.name,
+            holds_preferred: false,
+            holds_hashed: false,
+        });
         claim.holds_preferred |= known.holder.as_ref() == Some(&row.client);
         claim.holds_hashed |= known.holder.as_ref() == Some(&row.name.hashed);
     }
     let owner = |(client, (known, claims)): (&&str, &(&KnownClient, BTreeMap<&str, Claim<'_>>))| {
-        Some((client.to_string(), owner(client, known, claims)?.hashed.clone()))
+        Some((
+            client.to_string(),
+            owner(client, known, claims)?.hashed.clone(),
+        ))
     };
     let owners: BTreeMap<String, String> = wanted.iter().filter_map(owner).collect();
     let mut has_changed = false;
-    for row in rows.iter_mut().filter(|row| owners.get(&row.client) != Some(&row.name.hashed)) {
+    for row in rows
+        .iter_mut()
+        .filter(|row| owners.get(&row.client) != Some(&row.name.hashed))
+    {
         has_changed |= row.client != row.name.hashed;
         row.client.clone_from(&row.name.hashed);
     }
@@ -95,7 +134,11 @@ pub(super) fn assign(rows: &mut [KeyRow], known: &[KnownClient]) -> bool {
 }
 
 /// Decides which of the competing owner names in an imported API key file, if any, gets the client named `client`.
-fn owner<'a>(client: &str, known: &KnownClient, claims: &BTreeMap<&str, Claim<'a>>) -> Option<&'a SourceName> {
+fn owner<'a>(
+    client: &str,
+    known: &KnownClient,
+    claims: &BTreeMap<&str, Claim<'a>>,
+) -> Option<&'a SourceName> {
     if let Some(claim) = claims.get(client) {
         return Some(claim.name);
     }
@@ -106,14 +149,18 @@ fn owner<'a>(client: &str, known: &KnownClient, claims: &BTreeMap<&str, Claim<'a
             .min_by_key(|claim| (!claim.holds_preferred, claim.name.written != client))
             .map(|claim| claim.name)
     };
-    let made_for = known.source_name.as_deref().filter(|name| *name != client && SourceName::of(name).preferred() == client);
+    let made_for = known
+        .source_name
+        .as_deref()
+        .filter(|name| *name != client && SourceName::of(name).preferred() == client);
     match known.state {
         // On a command line, such a name would be taken for an option.
         ClientState::New => best(&|claim| claim.name.written == client || !client.starts_with('-')),
         // Its name in the file is forgotten. Another client for it would let in again what an operator has shut out.
         ClientState::Revoked => best(&|_| true),
         ClientState::Known => match made_for {
-            Some(name) => best(&|claim| claim.name.written == name).or_else(|| best(&|claim| claim.holds_preferred)),
+            Some(name) => best(&|claim| claim.name.written == name)
+                .or_else(|| best(&|claim| claim.holds_preferred)),
             None => best(&|claim| claim.holds_preferred || claim.name.written == client),
         },
     }

@@ -48,25 +48,46 @@ impl KeyFile {
     /// Records errors for API keys that occur twice in the imported file and for clients that it gives two different ids, and a warning for
     /// keys that are short enough to be guessed.
     fn compare_rows(&mut self) {
-        let (mut keys, mut clients) = (BTreeMap::<&str, &KeyRow>::new(), BTreeMap::<&str, &KeyRow>::new());
+        let (mut keys, mut clients) = (
+            BTreeMap::<&str, &KeyRow>::new(),
+            BTreeMap::<&str, &KeyRow>::new(),
+        );
         for row in &self.rows {
-            let mut wrong = |why| self.problems.push(RowProblem { place: row.place.clone(), column: None, why });
+            let mut wrong = |why| {
+                self.problems.push(RowProblem {
+                    place: row.place.clone(),
+                    column: None,
+                    why,
+                })
+            };
             if let Some(first) = keys.insert(&row.sha256, row) {
-                wrong(format!("this key of `{}` is the same as in {}", row.name.written, first.place));
+                wrong(format!(
+                    "this key of `{}` is the same as in {}",
+                    row.name.written, first.place
+                ));
             }
             let first = *clients.entry(&row.name.hashed).or_insert(row);
             if first.client_ref != row.client_ref {
-                wrong(format!("client `{}` has another id than in {}", row.name.written, first.place));
+                wrong(format!(
+                    "client `{}` has another id than in {}",
+                    row.name.written, first.place
+                ));
             }
         }
-        let mut short = self.rows.iter().filter(|row| row.length.is_some_and(|length| length < KEY_MIN));
+        let mut short = self
+            .rows
+            .iter()
+            .filter(|row| row.length.is_some_and(|length| length < KEY_MIN));
         if let Some(first) = short.next() {
             let others = match short.count() {
                 0 => String::new(),
                 count => format!(" and {count} more"),
             };
-            self.warnings
-                .push(format!("{}{others}: keys of less than {KEY_MIN} characters can be guessed; replace them soon", first.place));
+            self.warnings.push(format!(
+                "{}{others}: keys of less than {KEY_MIN} characters can be guessed; \
+                 replace them soon",
+                first.place
+            ));
         }
     }
 
@@ -75,11 +96,19 @@ impl KeyFile {
     fn name_disabled_keys(&mut self) {
         if let Some(first) = self.rows.first()
             && first.unclear_column.is_some()
-            && self.rows.iter().all(|row| row.unclear_column == first.unclear_column)
+            && self
+                .rows
+                .iter()
+                .all(|row| row.unclear_column == first.unclear_column)
         {
-            let why = "no row has `true` or `false` here, or a word such as `active` or `revoked`; write one of them, or rename the column if it \
-                       does not say whether a key works";
-            self.problems.push(RowProblem { place: first.place.clone(), column: first.unclear_column.clone(), why: why.into() });
+            let why = "no row has `true` or `false` here, or a word such as `active` or `revoked`; \
+                       write one of them, or rename the column if it does not say whether a key \
+                       works";
+            self.problems.push(RowProblem {
+                place: first.place.clone(),
+                column: first.unclear_column.clone(),
+                why: why.into(),
+            });
         }
         let mut reasons = BTreeMap::<&str, BTreeSet<&str>>::new();
         for row in &self.rows {
@@ -87,27 +116,45 @@ impl KeyFile {
                 reasons.entry(why).or_default().insert(&row.name.written);
             }
         }
-        self.warnings.extend(reasons.into_iter().map(|(why, clients)| {
-            format!("keys of `{}` are imported disabled: {why}", clients.into_iter().collect::<Vec<_>>().join("`, `"))
-        }));
+        self.warnings
+            .extend(reasons.into_iter().map(|(why, clients)| {
+                format!(
+                    "keys of `{}` are imported disabled: {why}",
+                    clients.into_iter().collect::<Vec<_>>().join("`, `")
+                )
+            }));
     }
 }
 
 /// Decodes a file as UTF-8, or as UTF-16 if it has that byte order mark, as Excel's "Unicode text" does.
 fn decode(content: &[u8]) -> Result<String, String> {
     let utf16 = |content: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = content.as_chunks().0.iter().map(|pair| unit(*pair)).collect();
-        String::from_utf16(&units).map_err(|_| "it starts like UTF-16, but is not valid UTF-16".to_string())
+        let units: Vec<u16> = content
+            .as_chunks()
+            .0
+            .iter()
+            .map(|pair| unit(*pair))
+            .collect();
+        String::from_utf16(&units)
+            .map_err(|_| "it starts like UTF-16, but is not valid UTF-16".to_string())
     };
     match content {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
         _ => {
-            let content = content.strip_prefix("\u{feff}".as_bytes()).unwrap_or(content);
+            let content = content
+                .strip_prefix("\u{feff}".as_bytes())
+                .unwrap_or(content);
             let text = str::from_utf8(content);
             text.map(String::from).map_err(|error| {
-                let line = 1 + content[..error.valid_up_to()].iter().filter(|byte| **byte == b'\n').count();
-                format!("row {line} is not UTF-8; save the file as UTF-8, which spreadsheets call \"CSV UTF-8\"")
+                let line = 1 + content[..error.valid_up_to()]
+                    .iter()
+                    .filter(|byte| **byte == b'\n')
+                    .count();
+                format!(
+                    "row {line} is not UTF-8; save the file as UTF-8, which spreadsheets call \
+                     \"CSV UTF-8\""
+                )
             })
         }
     }
@@ -115,7 +162,9 @@ fn decode(content: &[u8]) -> Result<String, String> {
 
 /// Parses API keys from one JSON document, or from several concatenated ones, as several calls of `curl` write them.
 fn read_json(text: &str, written: Duration) -> Result<KeyFile, String> {
-    let documents = Deserializer::from_str(text).into_iter::<Value>().collect::<Result<Vec<Value>, _>>();
+    let documents = Deserializer::from_str(text)
+        .into_iter::<Value>()
+        .collect::<Result<Vec<Value>, _>>();
     let documents = documents.map_err(|error| match error.is_eof() {
         true => "it is truncated: the JSON is incomplete".to_string(),
         false => format!("it is not JSON: {error}"),
@@ -151,33 +200,64 @@ fn read_documents(documents: Vec<Value>, written: Duration) -> Result<KeyFile, S
     let (mut file, mut unused) = (KeyFile::default(), BTreeSet::new());
     for (at, key) in keys.iter().enumerate() {
         let place = format!("entry {}", at + 1);
-        let Value::Object(members) = key else { return Err(format!("{place} is not an object. {EXPECTED}")) };
-        unused.extend(members.keys().filter(|name| Column::of(name).is_none()).cloned());
+        let Value::Object(members) = key else {
+            return Err(format!("{place} is not an object. {EXPECTED}"));
+        };
+        unused.extend(
+            members
+                .keys()
+                .filter(|name| Column::of(name).is_none())
+                .cloned(),
+        );
         match cells(&place, members).and_then(|cells| KeyRow::read(place, &cells)) {
             // Many programs leave out a member such as `revoked` while it is false.
-            Ok(row) => file.rows.push(KeyRow { state: Some(row.state.unwrap_or_default()), ..row }),
+            Ok(row) => file.rows.push(KeyRow {
+                state: Some(row.state.unwrap_or_default()),
+                ..row
+            }),
             Err(problem) => file.problems.push(problem),
         }
     }
-    file.warnings.extend(unused.into_iter().map(|name| format!("`{name}` is not used{}", Column::advice(&name))));
+    file.warnings.extend(
+        unused
+            .into_iter()
+            .map(|name| format!("`{name}` is not used{}", Column::advice(&name))),
+    );
     Ok(file)
 }
 
-const EXPECTED: &str = "A list of objects is expected, each with `key` or `sha256`, and `client`; or what Kong or decK has written";
+const EXPECTED: &str = "A list of objects is expected, each with `key` or `sha256`, and `client`; \
+                        or what Kong or decK has written";
 
 fn cells<'a>(place: &str, members: &'a Map<String, Value>) -> Result<Vec<Cell<'a>>, RowProblem> {
-    let known = members.iter().filter_map(|(name, value)| Some((Column::of(name)?, name, value)));
+    let known = members
+        .iter()
+        .filter_map(|(name, value)| Some((Column::of(name)?, name, value)));
     let cell = |(column, name, value): (Column, &'a String, &Value)| {
         let text = match value {
             Value::Null => Some(String::new()),
             Value::String(text) => Some(text.trim().to_string()),
             Value::Number(number) if number.is_u64() => Some(number.to_string()),
-            Value::Bool(_) | Value::Number(_) if matches!(column, Column::State(_)) => Some(value.to_string()),
-            Value::Array(list) => list.iter().map(Value::as_str).collect::<Option<Vec<&str>>>().map(|words| words.join(" ")),
+            Value::Bool(_) | Value::Number(_) if matches!(column, Column::State(_)) => {
+                Some(value.to_string())
+            }
+            Value::Array(list) => list
+                .iter()
+                .map(Value::as_str)
+                .collect::<Option<Vec<&str>>>()
+                .map(|words| words.join(" ")),
             _ => None,
         };
-        let why = || RowProblem { place: place.into(), column: Some(name.clone()), why: "the value has to be a string".into() };
-        Ok(Cell { column, name, text: text.ok_or_else(why)? })
+        let why = || RowProblem {
+            place: place.into(),
+            column: Some(name.clone()),
+            why: "the value has to be a string".into(),
+        };
+        Ok(Cell {
+            column,
+            name,
+            text: text.ok_or_else(why)?,
+        })
     };
     known.map(cell).collect()
 }
@@ -209,15 +289,30 @@ mod tests {
             .join(" ")
         };
         let problems = file.problems.iter().map(ToString::to_string);
-        file.rows.iter().map(words).chain(problems).chain(file.cut_off).collect::<Vec<_>>().join("; ")
+        file.rows
+            .iter()
+            .map(words)
+            .chain(problems)
+            .chain(file.cut_off)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 
-    const PLAIN: &str = "key,client,custom_id,scopes,plan\nkkkkkkkkkkkkkkkk1,acme,42,read write,gold\nkkkkkkkkkkkkkkkk2,bolt,,,\n";
+    const PLAIN: &str = "key,client,custom_id,scopes,plan\n\
+                         kkkkkkkkkkkkkkkk1,acme,42,read write,gold\nkkkkkkkkkkkkkkkk2,bolt,,,\n";
     const EXPECTED: &str = "row 2 acme 42 read+write gold; row 3 bolt ";
 
     #[test]
     fn tables_of_databases_and_spreadsheets_are_read() {
-        let utf16: Vec<u8> = [0xff, 0xfe].into_iter().chain(PLAIN.replace(',', "\t").encode_utf16().flat_map(u16::to_le_bytes)).collect();
+        let utf16: Vec<u8> = [0xff, 0xfe]
+            .into_iter()
+            .chain(
+                PLAIN
+                    .replace(',', "\t")
+                    .encode_utf16()
+                    .flat_map(u16::to_le_bytes),
+            )
+            .collect();
         for content in [
             PLAIN.as_bytes().to_vec(),
             PLAIN.replace(',', ";").into(),
@@ -225,7 +320,9 @@ mod tests {
             PLAIN.replace(',', " , ").into(),
             PLAIN.replace('\n', "\r\n").into(),
             PLAIN.replace('\n', "\r").into(),
-            PLAIN.replace("key,client,custom_id", "API Key,Client,Custom-ID").into(),
+            PLAIN
+                .replace("key,client,custom_id", "API Key,Client,Custom-ID")
+                .into(),
             PLAIN.replace("read write", "\"read,write\"").into(),
             PLAIN.replace("acme", "\"acme\"").into(),
             format!("\u{feff}{PLAIN}").into(),
@@ -233,39 +330,96 @@ mod tests {
             PLAIN.trim_end().into(),
             utf16,
         ] {
-            assert_eq!(read(&content), EXPECTED, "{}", String::from_utf8_lossy(&content));
+            assert_eq!(
+                read(&content),
+                EXPECTED,
+                "{}",
+                String::from_utf8_lossy(&content)
+            );
         }
-        assert_eq!(read(format!("Our keys\n\n{PLAIN}").as_bytes()), EXPECTED.replace("row 3", "row 5").replace("row 2", "row 4"));
+        assert_eq!(
+            read(format!("Our keys\n\n{PLAIN}").as_bytes()),
+            EXPECTED.replace("row 3", "row 5").replace("row 2", "row 4")
+        );
     }
 
     #[test]
     fn json_is_read_as_a_list_or_line_by_line() {
-        let (one, two) =
-            (r#"{"key":"kkkkkkkkkkkkkkkk1","client":"acme","scopes":["read","write"]}"#, r#"{"key":"kkkkkkkkkkkkkkkk2","client":"bolt"}"#);
-        for text in [format!("[{one},{two}]"), format!("{one}\n{two}\n"), format!("{{\"keys\":[{one},{two}]}}")] {
-            assert_eq!(read(text.as_bytes()), "entry 1 acme read+write; entry 2 bolt", "{text}");
+        let (one, two) = (
+            r#"{"key":"kkkkkkkkkkkkkkkk1","client":"acme","scopes":["read","write"]}"#,
+            r#"{"key":"kkkkkkkkkkkkkkkk2","client":"bolt"}"#,
+        );
+        for text in [
+            format!("[{one},{two}]"),
+            format!("{one}\n{two}\n"),
+            format!("{{\"keys\":[{one},{two}]}}"),
+        ] {
+            assert_eq!(
+                read(text.as_bytes()),
+                "entry 1 acme read+write; entry 2 bolt",
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn what_is_wrong_is_named_with_its_place() {
-        let check = |text: &str, expected: &str| assert!(read(text.as_bytes()).contains(expected), "{text}: {}", read(text.as_bytes()));
+        let check = |text: &str, expected: &str| {
+            assert!(
+                read(text.as_bytes()).contains(expected),
+                "{text}: {}",
+                read(text.as_bytes())
+            )
+        };
         check("kkkkkkkkkkkkkkkk1,acme\n", "no row names the columns");
-        check("key,api_key,client\na,b,c\n", "column `api_key` has the same meaning");
-        check("key,client\nkkkkkkkkkkkkkkkk1,\n", "row 2, column `client`: the client is missing");
-        check("key,client\n\n\n,acme\n", "row 4, column `key`: the key is missing");
-        check("key,client,expires\nkkkkkkkkkkkkkkkk1,acme,01/02/2027\n", "row 2, column `expires`: a time is written 2027-01-31");
-        check("key,client\nkkkkkkkkkkkkkkkk1,acme\nkkkkkkkkkkkkkkkk1,acme\n", "row 3: this key of `acme` is the same as in row 2");
-        check("key,client,state\nkkkkkkkkkkkkkkkk1,acme,Ohio\n", "column `state`: no row has `true` or `false`");
-        check("key,client,networks\nkkkkkkkkkkkkkkkk1,acme,office\n", "row 2, column `networks`: up to 64 networks");
-        check("key,client\nkkkkkkkkkkkkkkkk1,acme,x\n", "row 2: the row has more than the 2 columns");
-        check("key,client\nkkkkkkkkkkkkkkkk1,\"acme\nkkkkkkkkkkkkkkkk2,bolt\n", "row 2, column `client`: the value has a line end");
+        check(
+            "key,api_key,client\na,b,c\n",
+            "column `api_key` has the same meaning",
+        );
+        check(
+            "key,client\nkkkkkkkkkkkkkkkk1,\n",
+            "row 2, column `client`: the client is missing",
+        );
+        check(
+            "key,client\n\n\n,acme\n",
+            "row 4, column `key`: the key is missing",
+        );
+        check(
+            "key,client,expires\nkkkkkkkkkkkkkkkk1,acme,01/02/2027\n",
+            "row 2, column `expires`: a time is written 2027-01-31",
+        );
+        check(
+            "key,client\nkkkkkkkkkkkkkkkk1,acme\nkkkkkkkkkkkkkkkk1,acme\n",
+            "row 3: this key of `acme` is the same as in row 2",
+        );
+        check(
+            "key,client,state\nkkkkkkkkkkkkkkkk1,acme,Ohio\n",
+            "column `state`: no row has `true` or `false`",
+        );
+        check(
+            "key,client,networks\nkkkkkkkkkkkkkkkk1,acme,office\n",
+            "row 2, column `networks`: up to 64 networks",
+        );
+        check(
+            "key,client\nkkkkkkkkkkkkkkkk1,acme,x\n",
+            "row 2: the row has more than the 2 columns",
+        );
+        check(
+            "key,client\nkkkkkkkkkkkkkkkk1,\"acme\nkkkkkkkkkkkkkkkk2,bolt\n",
+            "row 2, column `client`: the value has a line end",
+        );
         check(
             r#"[{"key":"kkkkkkkkkkkkkkkk1","client":"acme"},{"key":true,"client":"acme"}]"#,
             "entry 2, column `key`: the value has to be a string",
         );
-        check(r#"[{"key":"kkkkkkkkkkkkkkkk1","client":"ac"#, "it is truncated");
-        check("consumers:\n- username: a\n  custom_id: [\n", "it is not YAML");
+        check(
+            r#"[{"key":"kkkkkkkkkkkkkkkk1","client":"ac"#,
+            "it is truncated",
+        );
+        check(
+            "consumers:\n- username: a\n  custom_id: [\n",
+            "it is not YAML",
+        );
         check(
             "consumers:\n- username: a\n  keyauth_credentials:\n  - key: ${{ env \"DECK_KEY\" }}\n",
             "key 1 of `a`, column `key`: this is a reference",
@@ -274,9 +428,17 @@ mod tests {
 
     #[test]
     fn a_row_that_breaks_off_is_noticed() {
-        let whole = "key,client\nkkkkkkkkkkkkkkkk1,acme\nkkkkkkkkkkkkkkkk2,acme\nkkkkkkkkkkkkkkkk3,acme";
-        assert!(!read(whole.as_bytes()).contains("not complete"), "many programs write no last line end");
+        let whole =
+            "key,client\nkkkkkkkkkkkkkkkk1,acme\nkkkkkkkkkkkkkkkk2,acme\nkkkkkkkkkkkkkkkk3,acme";
+        assert!(
+            !read(whole.as_bytes()).contains("not complete"),
+            "many programs write no last line end"
+        );
         let cut = "client,key\nacme,kkkkkkkkkkkkkkkk1\nacme,kkkkkkkkkkkkkkkk2\nacme,kkkkkkkk";
-        assert!(read(cut.as_bytes()).ends_with("row 4, is not complete"), "{}", read(cut.as_bytes()));
+        assert!(
+            read(cut.as_bytes()).ends_with("row 4, is not complete"),
+            "{}",
+            read(cut.as_bytes())
+        );
     }
 }

@@ -24,7 +24,18 @@ pub(super) enum StateColumn {
     IsShutOff,
 }
 
-const WORKING: &[&str] = &["enabled", "enable", "active", "activated", "valid", "approved", "allowed", "live", "ok", "aktiv"];
+const WORKING: &[&str] = &[
+    "enabled",
+    "enable",
+    "active",
+    "activated",
+    "valid",
+    "approved",
+    "allowed",
+    "live",
+    "ok",
+    "aktiv",
+];
 const SHUT_OFF: &[&str] = &[
     "disabled",
     "disable",
@@ -55,43 +66,100 @@ const SHUT_OFF: &[&str] = &[
 const SHUT_OFF_TIMES: &[&str] = &["revocation", "deletion", "deactivation", "suspension"];
 
 /// The values that mean "yes", as databases write them, and spreadsheets in several languages.
-const YES: &[&str] = &["true", "t", "yes", "y", "1", "1.0", "-1", "on", "x", "wahr", "ja", "vrai", "oui", "verdadero"];
-const NO: &[&str] = &["false", "f", "no", "n", "0", "0.0", "off", "falsch", "nein", "faux", "non", "falso"];
-const NOTHING: &[&str] = &["", "null", "\\n", "none", "nil", "-", "0000-00-00", "0000-00-00 00:00:00", "0001-01-01t00:00:00z"];
+const YES: &[&str] = &[
+    "true",
+    "t",
+    "yes",
+    "y",
+    "1",
+    "1.0",
+    "-1",
+    "on",
+    "x",
+    "wahr",
+    "ja",
+    "vrai",
+    "oui",
+    "verdadero",
+];
+const NO: &[&str] = &[
+    "false", "f", "no", "n", "0", "0.0", "off", "falsch", "nein", "faux", "non", "falso",
+];
+const NOTHING: &[&str] = &[
+    "",
+    "null",
+    "\\n",
+    "none",
+    "nil",
+    "-",
+    "0000-00-00",
+    "0000-00-00 00:00:00",
+    "0001-01-01t00:00:00z",
+];
 
 impl StateColumn {
     /// Recognises an imported column that says whether an API key is enabled. `name` has only lower-case letters and digits, and may begin
     /// with a noun such as `key` or `user`, as in `keyisactive`.
     pub(super) fn of(name: &str) -> Option<Self> {
-        let without = |name, prefixes: &[&str]| prefixes.iter().find_map(|prefix| str::strip_prefix(name, prefix)).unwrap_or(name);
-        let subjects = ["apikey", "key", "token", "credential", "client", "consumer", "customer", "account", "user", "app", "subscription"];
+        let without = |name, prefixes: &[&str]| {
+            prefixes
+                .iter()
+                .find_map(|prefix| str::strip_prefix(name, prefix))
+                .unwrap_or(name)
+        };
+        let subjects = [
+            "apikey",
+            "key",
+            "token",
+            "credential",
+            "client",
+            "consumer",
+            "customer",
+            "account",
+            "user",
+            "app",
+            "subscription",
+        ];
         let name = without(name, &["is"]);
-        Self::of_word(name).or_else(|| Self::of_word(without(without(name, &subjects), &["is", "date"])))
+        Self::of_word(name)
+            .or_else(|| Self::of_word(without(without(name, &subjects), &["is", "date"])))
     }
 
     /// Whether the name of a column that the import ignores suggests that it says whether an API key is enabled.
     pub(super) fn is_suggested_by(name: &str) -> bool {
         let name = name.to_lowercase();
-        ["enabl", "activ", "status"].iter().chain(SHUT_OFF).any(|word| name.contains(word))
+        ["enabl", "activ", "status"]
+            .iter()
+            .chain(SHUT_OFF)
+            .any(|word| name.contains(word))
     }
 
     fn of_word(word: &str) -> Option<Self> {
-        let stem = ["at", "on", "date", "time", "since", "flag", "yn"].iter().find_map(|suffix| word.strip_suffix(suffix)).unwrap_or(word);
+        let stem = ["at", "on", "date", "time", "since", "flag", "yn"]
+            .iter()
+            .find_map(|suffix| word.strip_suffix(suffix))
+            .unwrap_or(word);
         let is_flag = word == stem || word.ends_with("flag") || word.ends_with("yn");
-        if matches!(word, "status" | "state") || is_flag && WORKING.contains(&stem) && !matches!(stem, "live" | "ok" | "allowed") {
+        if matches!(word, "status" | "state")
+            || is_flag && WORKING.contains(&stem) && !matches!(stem, "live" | "ok" | "allowed")
+        {
             return Some(Self::Works);
         }
-        (SHUT_OFF.contains(&stem) || !is_flag && SHUT_OFF_TIMES.contains(&stem)).then_some(Self::IsShutOff)
+        (SHUT_OFF.contains(&stem) || !is_flag && SHUT_OFF_TIMES.contains(&stem))
+            .then_some(Self::IsShutOff)
     }
 
     /// Whether an imported API key is enabled according to this value of the column. `None` if the value is not understood.
     pub(super) fn works(self, text: &str) -> Option<bool> {
         let word = &*text.to_lowercase();
-        let is_time = || word.len() >= 8 && word.starts_with(|letter: char| letter.is_ascii_digit());
+        let is_time =
+            || word.len() >= 8 && word.starts_with(|letter: char| letter.is_ascii_digit());
         match self {
             _ if WORKING.contains(&word) => Some(true),
             _ if SHUT_OFF.contains(&word) => Some(false),
-            _ if YES.contains(&word) && (word, self) != ("-1", Self::Works) => Some(self == Self::Works),
+            _ if YES.contains(&word) && (word, self) != ("-1", Self::Works) => {
+                Some(self == Self::Works)
+            }
             _ if NO.contains(&word) => Some(self == Self::IsShutOff),
             Self::IsShutOff if NOTHING.contains(&word) => Some(true),
             Self::IsShutOff if is_time() => Some(false),

@@ -56,10 +56,12 @@ enum ConsumerName<'a> {
 }
 
 pub(super) fn is_kong(document: &Value) -> bool {
-    ["_format_version", "consumers", "keyauth_credentials"].iter().any(|name| !document[*name].is_null())
-        || document["data"]
-            .as_array()
-            .is_some_and(|list| document.get("next").is_some() || list.iter().any(|item| item["consumer"].is_object()))
+    ["_format_version", "consumers", "keyauth_credentials"]
+        .iter()
+        .any(|name| !document[*name].is_null())
+        || document["data"].as_array().is_some_and(|list| {
+            document.get("next").is_some() || list.iter().any(|item| item["consumer"].is_object())
+        })
 }
 
 pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, String> {
@@ -71,19 +73,33 @@ pub(super) fn read(documents: &[Value], written: Duration) -> Result<KeyFile, St
             export.add_declared(document);
             continue;
         };
-        for kind in data.iter().filter_map(|item| export.add(item)).collect::<BTreeSet<_>>() {
+        for kind in data
+            .iter()
+            .filter_map(|item| export.add(item))
+            .collect::<BTreeSet<_>>()
+        {
             *pages.entry(kind).or_default() |= document["next"].is_null();
         }
     }
-    if export.consumers.named.is_empty() && export.consumers.by_custom_id.is_empty() && !export.keys.is_empty() {
-        return Err("it has keys, but not the consumers that they belong to; write them into one file, with the plugins: \
-                    (curl $KONG/key-auths?size=1000; curl $KONG/consumers?size=1000; curl $KONG/plugins?size=1000) > kong.json"
-            .into());
+    if export.consumers.named.is_empty()
+        && export.consumers.by_custom_id.is_empty()
+        && !export.keys.is_empty()
+    {
+        return Err(
+            "it has keys, but not the consumers that they belong to; write them into one file, \
+             with the plugins: (curl $KONG/key-auths?size=1000; curl $KONG/consumers?size=1000; \
+             curl $KONG/plugins?size=1000) > kong.json"
+                .into(),
+        );
     }
     let mut file = export.rows(written);
     let cut = pages.into_iter().find(|(_, is_whole)| !is_whole);
-    file.cut_off =
-        cut.map(|(kind, _)| format!("its {kind} continue on another page: ask Kong with ?size=1000, and for each `next` until it is null"));
+    file.cut_off = cut.map(|(kind, _)| {
+        format!(
+            "its {kind} continue on another page: ask Kong with ?size=1000, and for each `next` \
+             until it is null"
+        )
+    });
     Ok(file)
 }
 
@@ -96,10 +112,17 @@ impl<'a> Export<'a> {
         }
         if let Some(group) = item["group"].as_str() {
             self.has_groups = true;
-            self.groups.entry(consumer_of(item)?).or_default().insert(group);
+            self.groups
+                .entry(consumer_of(item)?)
+                .or_default()
+                .insert(group);
             return Some("groups");
         }
-        if self.consumers.add(item) { Some("consumers") } else { self.access.add_item(item) }
+        if self.consumers.add(item) {
+            Some("consumers")
+        } else {
+            self.access.add_item(item)
+        }
     }
 
     /// Adds the API keys, consumers and plugins of a Kong decK dump or declarative configuration.
@@ -107,7 +130,8 @@ impl<'a> Export<'a> {
         self.access.add_declared(document);
         for consumer in list(document, "consumers") {
             self.consumers.add(consumer);
-            self.keys.extend(list(consumer, "keyauth_credentials").map(|key| (key, Some(consumer))));
+            self.keys
+                .extend(list(consumer, "keyauth_credentials").map(|key| (key, Some(consumer))));
             self.has_groups |= !consumer["acls"].is_null();
         }
         for item in list(document, "keyauth_credentials").chain(list(document, "acls")) {
@@ -122,31 +146,66 @@ impl<'a> Export<'a> {
         for (at, (key, owner)) in self.keys.iter().enumerate() {
             let place = format!("key {}", at + 1);
             let owner = owner.or_else(|| self.consumers.find(&key["consumer"]));
-            let Some((owner, name)) = owner.and_then(|owner| Some((owner, ConsumerName::of(owner)?))) else {
+            let Some((owner, name)) =
+                owner.and_then(|owner| Some((owner, ConsumerName::of(owner)?)))
+            else {
                 let why = "the file does not have this consumer".into();
-                file.problems.push(RowProblem { place, column: Some("consumer".into()), why });
+                file.problems.push(RowProblem {
+                    place,
+                    column: Some("consumer".into()),
+                    why,
+                });
                 continue;
             };
-            let KeyOwner { name, reference, scopes, restrictions } = owners.entry(std::ptr::from_ref(owner)).or_insert_with(|| {
+            let KeyOwner {
+                name,
+                reference,
+                scopes,
+                restrictions,
+            } = owners.entry(std::ptr::from_ref(owner)).or_insert_with(|| {
                 let groups = self.groups_of(owner);
                 let restrictions = access.as_ref().map(|access| access.of(name, &groups));
-                KeyOwner::new(owner, name, self.has_groups.then_some(groups), restrictions, &mut warnings)
+                KeyOwner::new(
+                    owner,
+                    name,
+                    self.has_groups.then_some(groups),
+                    restrictions,
+                    &mut warnings,
+                )
             });
-            let cell = |column, name, text: &str| Cell { column, name, text: text.into() };
+            let cell = |column, name, text: &str| Cell {
+                column,
+                name,
+                text: text.into(),
+            };
             let text = key["key"].as_str().unwrap_or_default().trim();
-            let mut cells = vec![cell(Column::Key, "key", text), cell(Column::Client, "username", &name.written)];
+            let mut cells = vec![
+                cell(Column::Key, "key", text),
+                cell(Column::Client, "username", &name.written),
+            ];
             cells.extend(reference.map(|id| cell(Column::ClientRef, "custom_id", id)));
-            cells.extend(scopes.as_ref().map(|scopes| cell(Column::Scopes, "acls", scopes)));
+            cells.extend(
+                scopes
+                    .as_ref()
+                    .map(|scopes| cell(Column::Scopes, "acls", scopes)),
+            );
             match KeyRow::read(place, &cells) {
                 Ok(row) => file.rows.push(KeyRow {
                     client: name.preferred(),
                     name: name.clone(),
                     expires: expiry(key, written),
-                    state: restrictions.as_ref().map(|restrictions| restrictions.state.clone()),
-                    networks: restrictions.as_ref().map(|restrictions| restrictions.networks.clone().unwrap_or_default()),
+                    state: restrictions
+                        .as_ref()
+                        .map(|restrictions| restrictions.state.clone()),
+                    networks: restrictions
+                        .as_ref()
+                        .map(|restrictions| restrictions.networks.clone().unwrap_or_default()),
                     ..row
                 }),
-                Err(problem) => file.problems.push(RowProblem { place: format!("{} of `{}`", problem.place, name.written), ..problem }),
+                Err(problem) => file.problems.push(RowProblem {
+                    place: format!("{} of `{}`", problem.place, name.written),
+                    ..problem
+                }),
             }
         }
         file.warnings.extend(warnings);
@@ -155,8 +214,14 @@ impl<'a> Export<'a> {
 
     /// The groups that a consumer has for the plugin `acl`.
     fn groups_of(&self, owner: &'a Value) -> BTreeSet<&'a str> {
-        let listed = ["id", "username"].iter().filter_map(|name| self.groups.get(owner[*name].as_str()?)).flatten().copied();
-        listed.chain(list(owner, "acls").filter_map(|acl| acl["group"].as_str())).collect()
+        let listed = ["id", "username"]
+            .iter()
+            .filter_map(|name| self.groups.get(owner[*name].as_str()?))
+            .flatten()
+            .copied();
+        listed
+            .chain(list(owner, "acls").filter_map(|acl| acl["group"].as_str()))
+            .collect()
     }
 }
 
@@ -182,17 +247,30 @@ impl<'a> KeyOwner<'a> {
             ConsumerName::CustomId(id) => SourceName::of_custom_id(id),
         };
         let mut reference = consumer["custom_id"].as_str().map(str::trim);
-        if reference.take_if(|id| id.chars().count() > REFERENCE_MAX || id.contains(char::is_control)).is_some() {
+        if reference
+            .take_if(|id| id.chars().count() > REFERENCE_MAX || id.contains(char::is_control))
+            .is_some()
+        {
             let name = &name.written;
-            warnings
-                .insert(format!("the `custom_id` of `{name}` is left out, because a ref is one line of up to {REFERENCE_MAX} characters"));
+            warnings.insert(format!(
+                "the `custom_id` of `{name}` is left out, because a ref is one line of up to \
+                 {REFERENCE_MAX} characters"
+            ));
         }
         let scopes = groups.map(|groups| {
-            let (scopes, others): (Vec<&str>, Vec<&str>) = groups.into_iter().partition(|group| is_scope(group));
-            warnings.extend(others.iter().map(|group| format!("the group `{group}` is left out, because a scope cannot have this name")));
+            let (scopes, others): (Vec<&str>, Vec<&str>) =
+                groups.into_iter().partition(|group| is_scope(group));
+            warnings.extend(others.iter().map(|group| {
+                format!("the group `{group}` is left out, because a scope cannot have this name")
+            }));
             scopes.join(" ")
         });
-        Self { name, reference, scopes, restrictions }
+        Self {
+            name,
+            reference,
+            scopes,
+            restrictions,
+        }
     }
 }
 
@@ -201,8 +279,13 @@ impl<'a> Consumers<'a> {
     fn add(&mut self, item: &'a Value) -> bool {
         let is_consumer = !item["username"].is_null() || !item["custom_id"].is_null();
         if is_consumer {
-            self.named.extend(["id", "username"].iter().filter_map(|name| Some((item[*name].as_str()?, item))));
-            self.by_custom_id.extend(item["custom_id"].as_str().map(|id| (id, item)));
+            self.named.extend(
+                ["id", "username"]
+                    .iter()
+                    .filter_map(|name| Some((item[*name].as_str()?, item))),
+            );
+            self.by_custom_id
+                .extend(item["custom_id"].as_str().map(|id| (id, item)));
         }
         is_consumer
     }
@@ -210,9 +293,17 @@ impl<'a> Consumers<'a> {
     /// Finds the Kong consumer that an entry of the imported file refers to. Kong's admin API refers to a consumer by an object with its
     /// id, a declarative configuration by an id or a name.
     fn find(&self, reference: &Value) -> Option<&'a Value> {
-        let mut names = [reference, &reference["id"], &reference["username"]].into_iter().filter_map(Value::as_str);
-        let by_custom_id = || self.by_custom_id.get(reference.as_str().or(reference["custom_id"].as_str())?);
-        names.find_map(|name| self.named.get(name)).or_else(by_custom_id).copied()
+        let mut names = [reference, &reference["id"], &reference["username"]]
+            .into_iter()
+            .filter_map(Value::as_str);
+        let by_custom_id = || {
+            self.by_custom_id
+                .get(reference.as_str().or(reference["custom_id"].as_str())?)
+        };
+        names
+            .find_map(|name| self.named.get(name))
+            .or_else(by_custom_id)
+            .copied()
     }
 }
 
@@ -220,14 +311,20 @@ impl<'a> ConsumerName<'a> {
     /// Returns a consumer's `username`, or else its `custom_id`. Kong requires at least one of them.
     fn of(consumer: &'a Value) -> Option<Self> {
         let text = |name: &str| consumer[name].as_str().filter(|text| !text.is_empty());
-        text("username").map(Self::Username).or_else(|| text("custom_id").map(Self::CustomId))
+        text("username")
+            .map(Self::Username)
+            .or_else(|| text("custom_id").map(Self::CustomId))
     }
 }
 
 /// Returns the id or name of the consumer that an `acl` group entry belongs to.
 fn consumer_of(item: &Value) -> Option<&str> {
     let consumer = &item["consumer"];
-    consumer.as_str().or_else(|| ["id", "username"].iter().find_map(|name| consumer[*name].as_str()))
+    consumer.as_str().or_else(|| {
+        ["id", "username"]
+            .iter()
+            .find_map(|name| consumer[*name].as_str())
+    })
 }
 
 fn list<'a>(of: &'a Value, name: &str) -> std::slice::Iter<'a, Value> {
@@ -236,12 +333,19 @@ fn list<'a>(of: &'a Value, name: &str) -> std::slice::Iter<'a, Value> {
 
 fn expiry(key: &Value, written: Duration) -> Option<Option<u64>> {
     let seconds = key["ttl"].as_u64()?;
-    let at = if seconds > LIFETIME_MAX { seconds } else { written.as_secs() + seconds };
+    let at = if seconds > LIFETIME_MAX {
+        seconds
+    } else {
+        written.as_secs() + seconds
+    };
     Some(Some(at * 1_000))
 }
 
 fn is_scope(group: &str) -> bool {
-    group.len() <= 64 && group.bytes().all(|byte| byte.is_ascii_graphic() && !br#""\,;|"#.contains(&byte))
+    group.len() <= 64
+        && group
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !br#""\,;|"#.contains(&byte))
 }
 
 #[cfg(test)]
@@ -257,7 +361,10 @@ mod tests {
             Err(why) => return why,
         };
         let words = |row: &KeyRow| {
-            let scopes = row.scopes.as_ref().map_or("-".into(), |scopes| scopes.join("+"));
+            let scopes = row
+                .scopes
+                .as_ref()
+                .map_or("-".into(), |scopes| scopes.join("+"));
             format!(
                 "{} {} {scopes} {}",
                 row.client,
@@ -265,19 +372,56 @@ mod tests {
                 row.expires.flatten().unwrap_or_default() / 1_000
             )
         };
-        file.rows.iter().map(words).chain(file.problems.iter().map(ToString::to_string)).chain(file.cut_off).collect::<Vec<_>>().join("; ")
+        file.rows
+            .iter()
+            .map(words)
+            .chain(file.problems.iter().map(ToString::to_string))
+            .chain(file.cut_off)
+            .collect::<Vec<_>>()
+            .join("; ")
     }
 
     #[test]
     fn replies_of_the_admin_api_are_joined() {
-        let keys = json!({ "data": [
-            { "id": "k1", "key": "kkkkkkkkkkkkkkkk1", "consumer": { "id": "c1" }, "created_at": 1, "ttl": null, "tags": null },
-            { "id": "k2", "key": "kkkkkkkkkkkkkkkk2", "consumer": { "id": "c2" }, "created_at": 1, "ttl": 60 },
-        ], "next": null });
-        let consumers = json!({ "data": [{ "id": "c1", "username": "acme", "custom_id": "42" }, { "id": "c2", "username": null, "custom_id": "43" }], "next": null });
-        let groups = json!({ "data": [{ "id": "g1", "group": "read", "consumer": { "id": "c1" } }], "next": null });
-        assert_eq!(rows(&[keys.clone(), consumers.clone()]), "acme 42 - 0; 43 43 - 1800000060");
-        assert_eq!(rows(&[groups, consumers.clone(), keys.clone()]), "acme 42 read 0; 43 43  1800000060");
+        let keys = json!({
+            "data": [
+                {
+                    "id": "k1",
+                    "key": "kkkkkkkkkkkkkkkk1",
+                    "consumer": { "id": "c1" },
+                    "created_at": 1,
+                    "ttl": null,
+                    "tags": null,
+                },
+                {
+                    "id": "k2",
+                    "key": "kkkkkkkkkkkkkkkk2",
+                    "consumer": { "id": "c2" },
+                    "created_at": 1,
+                    "ttl": 60,
+                },
+            ],
+            "next": null,
+        });
+        let consumers = json!({
+            "data": [
+                { "id": "c1", "username": "acme", "custom_id": "42" },
+                { "id": "c2", "username": null, "custom_id": "43" },
+            ],
+            "next": null,
+        });
+        let groups = json!({
+            "data": [{ "id": "g1", "group": "read", "consumer": { "id": "c1" } }],
+            "next": null,
+        });
+        assert_eq!(
+            rows(&[keys.clone(), consumers.clone()]),
+            "acme 42 - 0; 43 43 - 1800000060"
+        );
+        assert_eq!(
+            rows(&[groups, consumers.clone(), keys.clone()]),
+            "acme 42 read 0; 43 43  1800000060"
+        );
         assert!(rows(std::slice::from_ref(&keys)).contains("curl $KONG/consumers"));
         let mut first = keys;
         first["next"] = json!("/key-auths?offset=abc");
@@ -286,16 +430,35 @@ mod tests {
 
     #[test]
     fn dumps_are_read() {
-        let deck = json!({ "_format_version": "3.0", "consumers": [
-            { "username": "acme", "custom_id": "42", "acls": [{ "group": "read" }, { "group": "a b" }],
-              "keyauth_credentials": [{ "key": "kkkkkkkkkkkkkkkk1", "ttl": 60 }, { "key": "kkkkkkkkkkkkkkkk2" }] },
-            { "username": "none" },
-        ] });
+        let deck = json!({
+            "_format_version": "3.0",
+            "consumers": [
+                {
+                    "username": "acme",
+                    "custom_id": "42",
+                    "acls": [{ "group": "read" }, { "group": "a b" }],
+                    "keyauth_credentials": [
+                        { "key": "kkkkkkkkkkkkkkkk1", "ttl": 60 },
+                        { "key": "kkkkkkkkkkkkkkkk2" },
+                    ],
+                },
+                { "username": "none" },
+            ],
+        });
         assert_eq!(rows(&[deck]), "acme 42 read 1800000060; acme 42 read 0");
-        let flat = json!({ "_format_version": "3.0", "consumers": [{ "id": "c1", "username": "acme" }], "keyauth_credentials": [
-            { "key": "kkkkkkkkkkkkkkkk1", "consumer": "c1", "ttl": 1_900_000_000 }, { "key": "kkkkkkkkkkkkkkkk2", "consumer": "acme" },
-            { "key": "kkkkkkkkkkkkkkkk3", "consumer": "gone" },
-        ] });
-        assert_eq!(rows(&[flat]), "acme - - 1900000000; acme - - 0; key 3, column `consumer`: the file does not have this consumer");
+        let flat = json!({
+            "_format_version": "3.0",
+            "consumers": [{ "id": "c1", "username": "acme" }],
+            "keyauth_credentials": [
+                { "key": "kkkkkkkkkkkkkkkk1", "consumer": "c1", "ttl": 1_900_000_000 },
+                { "key": "kkkkkkkkkkkkkkkk2", "consumer": "acme" },
+                { "key": "kkkkkkkkkkkkkkkk3", "consumer": "gone" },
+            ],
+        });
+        assert_eq!(
+            rows(&[flat]),
+            "acme - - 1900000000; acme - - 0; key 3, column `consumer`: the file does not have \
+             this consumer"
+        );
     }
 }

@@ -37,12 +37,20 @@ pub(super) enum Column {
 impl Column {
     /// Returns the hint, if any, to append to the warning about a column that the API key import ignores.
     pub(super) fn advice(unused: &str) -> &'static str {
-        if StateColumn::is_suggested_by(unused) { "; if it says whether a key works, name it `enabled` or `disabled`" } else { "" }
+        if StateColumn::is_suggested_by(unused) {
+            "; if it says whether a key works, name it `enabled` or `disabled`"
+        } else {
+            ""
+        }
     }
 
     /// Recognises a column of an imported API key file by its name, ignoring letter case, spaces and punctuation.
     pub(super) fn of(name: &str) -> Option<Self> {
-        let plain: String = name.chars().filter(char::is_ascii_alphanumeric).map(|letter| letter.to_ascii_lowercase()).collect();
+        let plain: String = name
+            .chars()
+            .filter(char::is_ascii_alphanumeric)
+            .map(|letter| letter.to_ascii_lowercase())
+            .collect();
         Some(match &*plain {
             "key" | "apikey" => Self::Key,
             "sha256" | "keysha256" | "sha256key" | "keyhash" => Self::Sha256,
@@ -50,13 +58,15 @@ impl Column {
             "clientref" | "ref" | "customid" | "consumercustomid" => Self::ClientRef,
             "scopes" | "scope" => Self::Scopes,
             "plan" => Self::Plan,
-            "expires" | "expiry" | "expiresat" | "expirydate" | "expiration" | "validuntil" => Self::Expires,
-            "expireson" | "expiredat" | "expirationdate" | "validto" | "notafter" => Self::Expires,
-            "networks" | "allowednetworks" | "allowedips" | "allowedcidrs" | "ipallowlist" | "ipwhitelist" | "iprestriction" => {
-                Self::Networks
+            "expires" | "expiry" | "expiresat" | "expirydate" | "expiration" | "validuntil" => {
+                Self::Expires
             }
+            "expireson" | "expiredat" | "expirationdate" | "validto" | "notafter" => Self::Expires,
+            "networks" | "allowednetworks" | "allowedips" | "allowedcidrs" | "ipallowlist"
+            | "ipwhitelist" | "iprestriction" => Self::Networks,
             // Such as `Enabled (yes/no)`.
-            _ if name.contains('(') => Self::of(name.split('(').next()?).filter(|column| matches!(column, Self::State(_)))?,
+            _ if name.contains('(') => Self::of(name.split('(').next()?)
+                .filter(|column| matches!(column, Self::State(_)))?,
             _ => Self::State(StateColumn::of(&plain)?),
         })
     }
@@ -73,11 +83,15 @@ impl Cell<'_> {
     /// Returns whether this cell says that the imported API key is enabled, or `None` if its column is not about that. The reason in the
     /// result does not quote the cell, which in a damaged row may contain a key.
     fn state(&self) -> Option<KeyState> {
-        let (Column::State(column), name) = (self.column, self.name) else { return None };
+        let (Column::State(column), name) = (self.column, self.name) else {
+            return None;
+        };
         Some(match column.works(&self.text) {
             Some(true) => KeyState::Enabled,
             Some(false) => KeyState::ShutOff(format!("`{name}` says that they are disabled")),
-            None => KeyState::Restricted(format!("`{name}` is neither `true` nor `false`, nor a word such as `active` or `revoked`")),
+            None => KeyState::Restricted(format!(
+                "`{name}` is neither `true` nor `false`, nor a word such as `active` or `revoked`"
+            )),
         })
     }
 }
@@ -117,39 +131,65 @@ pub(super) struct RowProblem {
 impl fmt::Display for RowProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.place)?;
-        self.column.as_ref().map_or(Ok(()), |column| write!(f, ", column `{column}`"))?;
+        self.column
+            .as_ref()
+            .map_or(Ok(()), |column| write!(f, ", column `{column}`"))?;
         write!(f, ": {}", self.why)
     }
 }
 
 impl KeyRow {
     pub(super) fn read(place: String, cells: &[Cell<'_>]) -> Result<Self, RowProblem> {
-        let problem =
-            |column: Option<&str>, why: &str| RowProblem { place: place.clone(), column: column.map(String::from), why: why.into() };
+        let problem = |column: Option<&str>, why: &str| RowProblem {
+            place: place.clone(),
+            column: column.map(String::from),
+            why: why.into(),
+        };
         let find = |column: Column| cells.iter().find(|cell| cell.column == column);
         let filled = |column: Column| find(column).filter(|cell| !cell.text.is_empty());
         // A value with a line end has probably swallowed the next rows, keys included.
-        let is_control =
-            |cell: &&Cell<'_>| cell.text.chars().any(|letter| letter.is_control() && (letter, cell.column) != ('\t', Column::Scopes));
+        let is_control = |cell: &&Cell<'_>| {
+            cell.text.chars().any(|letter| {
+                letter.is_control() && (letter, cell.column) != ('\t', Column::Scopes)
+            })
+        };
         if let Some(cell) = cells.iter().find(is_control) {
-            return Err(problem(Some(cell.name), "the value has a line end or another control character; is a quotation mark not closed?"));
+            return Err(problem(
+                Some(cell.name),
+                "the value has a line end or another control character; is a quotation mark not \
+                 closed?",
+            ));
         }
         let (sha256, length) = match (filled(Column::Key), filled(Column::Sha256)) {
             (Some(key), _) => {
                 check_key(&key.text).map_err(|why| problem(Some(key.name), why))?;
-                (hex::encode(digest::digest(&digest::SHA256, key.text.as_bytes())), Some(key.text.len()))
+                (
+                    hex::encode(digest::digest(&digest::SHA256, key.text.as_bytes())),
+                    Some(key.text.len()),
+                )
             }
             (None, Some(hash)) => (
-                read_sha256(&hash.text)
-                    .ok_or_else(|| problem(Some(hash.name), "a SHA-256 has 64 hexadecimal digits, or 43 characters in base64"))?,
+                read_sha256(&hash.text).ok_or_else(|| {
+                    problem(
+                        Some(hash.name),
+                        "a SHA-256 has 64 hexadecimal digits, or 43 characters in base64",
+                    )
+                })?,
                 None,
             ),
             (None, None) => {
-                let names = find(Column::Key).or(find(Column::Sha256)).map(|cell| cell.name);
+                let names = find(Column::Key)
+                    .or(find(Column::Sha256))
+                    .map(|cell| cell.name);
                 return Err(problem(names, "the key is missing"));
             }
         };
-        let client = filled(Column::Client).ok_or_else(|| problem(find(Column::Client).map(|cell| cell.name), "the client is missing"))?;
+        let client = filled(Column::Client).ok_or_else(|| {
+            problem(
+                find(Column::Client).map(|cell| cell.name),
+                "the client is missing",
+            )
+        })?;
         let client_ref = filled(Column::ClientRef);
         if let Some(cell) = client_ref.filter(|cell| is_rounded(&cell.text)) {
             return Err(problem(Some(cell.name), ROUNDED));
@@ -157,16 +197,33 @@ impl KeyRow {
         let expires = find(Column::Expires).map(|cell| match &*cell.text {
             "" => Ok(None),
             text => read_time(text).map(Some).ok_or_else(|| {
-                problem(Some(cell.name), "a time is written 2027-01-31 for the end of that day in UTC, or 2027-01-31T12:00:00Z")
+                problem(
+                    Some(cell.name),
+                    "a time is written 2027-01-31 for the end of that day in UTC, \
+                     or 2027-01-31T12:00:00Z",
+                )
             }),
         });
         let networks = find(Column::Networks).map(|cell| {
             let words = words(&cell.text);
-            let networks = networks::parse(words.iter().map(String::as_str).filter(|word| !matches!(*word, "*" | "any" | "NULL")));
-            let why = format!("up to {NETWORKS_MAX} networks are expected, each written 10.0.0.0/8 or 192.0.2.7");
-            networks.filter(|networks| networks.len() <= NETWORKS_MAX).ok_or_else(|| problem(Some(cell.name), &why))
+            let networks = networks::parse(
+                words
+                    .iter()
+                    .map(String::as_str)
+                    .filter(|word| !matches!(*word, "*" | "any" | "NULL")),
+            );
+            let why = format!(
+                "up to {NETWORKS_MAX} networks are expected, each written 10.0.0.0/8 or 192.0.2.7"
+            );
+            networks
+                .filter(|networks| networks.len() <= NETWORKS_MAX)
+                .ok_or_else(|| problem(Some(cell.name), &why))
         });
-        let states = || cells.iter().filter_map(|cell| Some((cell.state()?, cell.name)));
+        let states = || {
+            cells
+                .iter()
+                .filter_map(|cell| Some((cell.state()?, cell.name)))
+        };
         let name = SourceName::of(&client.text);
         Ok(Self {
             sha256,
@@ -175,10 +232,13 @@ impl KeyRow {
             name,
             networks: networks.transpose()?,
             state: states().map(|(state, _)| state).max(),
-            unclear_column: states().find(|(state, _)| matches!(state, KeyState::Restricted(_))).map(|(_, name)| name.into()),
+            unclear_column: states()
+                .find(|(state, _)| matches!(state, KeyState::Restricted(_)))
+                .map(|(_, name)| name.into()),
             client_ref: client_ref.map(|cell| cell.text.clone()),
             scopes: find(Column::Scopes).map(|cell| words(&cell.text)),
-            plan: find(Column::Plan).map(|cell| Some(cell.text.clone()).filter(|plan| !plan.is_empty())),
+            plan: find(Column::Plan)
+                .map(|cell| Some(cell.text.clone()).filter(|plan| !plan.is_empty())),
             expires: expires.transpose()?,
             place,
         })
@@ -194,7 +254,10 @@ impl KeyRow {
             scopes: self.scopes.clone().map(Some),
             plan: self.plan.clone(),
             expires: self.expires,
-            networks: self.networks.as_ref().map(|networks| networks.iter().map(IpNet::to_string).collect()),
+            networks: self
+                .networks
+                .as_ref()
+                .map(|networks| networks.iter().map(IpNet::to_string).collect()),
             disabled: self.state.as_ref().map(|state| *state != KeyState::Enabled),
             restriction: match &self.state {
                 Some(KeyState::Restricted(why)) => Some(why.clone()),
@@ -204,13 +267,19 @@ impl KeyRow {
     }
 }
 
-const ROUNDED: &str = "a spreadsheet has rounded this number; format the column as text, and export the file again";
+const ROUNDED: &str =
+    "a spreadsheet has rounded this number; format the column as text, and export the file again";
 
 /// Whether a key is really a template's variable: `$NAME`, `${NAME}` or `{{ name }}`.
 fn is_variable(key: &str) -> bool {
-    let is_name =
-        |name: &str| name.starts_with(|c: char| !c.is_ascii_digit()) && name.bytes().all(|b| matches!(b, b'A'..=b'Z' | b'0'..=b'9' | b'_'));
-    key.strip_prefix('$').is_some_and(is_name) || (key.starts_with("${") || key.starts_with("{{")) && key.ends_with('}')
+    let is_name = |name: &str| {
+        name.starts_with(|c: char| !c.is_ascii_digit())
+            && name
+                .bytes()
+                .all(|b| matches!(b, b'A'..=b'Z' | b'0'..=b'9' | b'_'))
+    };
+    key.strip_prefix('$').is_some_and(is_name)
+        || (key.starts_with("${") || key.starts_with("{{")) && key.ends_with('}')
 }
 
 fn check_key(key: &str) -> Result<(), &'static str> {
@@ -220,16 +289,22 @@ fn check_key(key: &str) -> Result<(), &'static str> {
     // Anybody could guess such a key.
     if key.contains("${{") || key.starts_with("{vault://") || is_variable(key) {
         return Err(
-            "this is a reference to a key stored elsewhere; write the key itself, with decK by `deck file render --populate-env-vars`",
+            "this is a reference to a key stored elsewhere; write the key itself, \
+             with decK by `deck file render --populate-env-vars`",
         );
     }
-    if is_rounded(key) { Err(ROUNDED) } else { Ok(()) }
+    if is_rounded(key) {
+        Err(ROUNDED)
+    } else {
+        Ok(())
+    }
 }
 
 /// Whether a value is a number that a spreadsheet has rounded, such as `1.23457E+21`.
 fn is_rounded(text: &str) -> bool {
     text.split_once("E+").is_some_and(|(number, power)| {
-        let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
+        let digits =
+            |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
         digits(power) && digits(&number.replacen([',', '.'], "", 1)) && number.len() < text.len()
     })
 }
@@ -239,19 +314,36 @@ fn read_sha256(text: &str) -> Option<String> {
     if text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit()) {
         return Some(text.to_ascii_lowercase());
     }
-    BASE64.decode(text.trim_end_matches('=')).ok().filter(|bytes| bytes.len() == 32).map(hex::encode)
+    BASE64
+        .decode(text.trim_end_matches('='))
+        .ok()
+        .filter(|bytes| bytes.len() == 32)
+        .map(hex::encode)
 }
 
 fn words(text: &str) -> Vec<String> {
-    text.split(|letter: char| letter.is_whitespace() || ",;|".contains(letter)).filter(|word| !word.is_empty()).map(String::from).collect()
+    text.split(|letter: char| letter.is_whitespace() || ",;|".contains(letter))
+        .filter(|word| !word.is_empty())
+        .map(String::from)
+        .collect()
 }
 
 /// Reads a time into milliseconds since 1970. A day counts to its end, and a time without an offset is in UTC.
 fn read_time(text: &str) -> Option<u64> {
     let time = match text.len() {
-        10 if text.bytes().all(|byte| byte.is_ascii_digit()) => Timestamp::from_second(text.parse().ok()?).ok()?,
-        13 if text.bytes().all(|byte| byte.is_ascii_digit()) => Timestamp::from_millisecond(text.parse().ok()?).ok()?,
-        10 => utc(text.replace('/', "-").parse::<Date>().ok()?.tomorrow().ok()?.into())?,
+        10 if text.bytes().all(|byte| byte.is_ascii_digit()) => {
+            Timestamp::from_second(text.parse().ok()?).ok()?
+        }
+        13 if text.bytes().all(|byte| byte.is_ascii_digit()) => {
+            Timestamp::from_millisecond(text.parse().ok()?).ok()?
+        }
+        10 => utc(text
+            .replace('/', "-")
+            .parse::<Date>()
+            .ok()?
+            .tomorrow()
+            .ok()?
+            .into())?,
         _ => text.parse().ok().or_else(|| utc(text.parse().ok()?))?,
     };
     time.as_millisecond().try_into().ok()
@@ -267,8 +359,16 @@ mod tests {
 
     #[test]
     fn the_variable_of_a_template_is_no_key() {
-        assert!(["$SERVICE_KEY", "${key}", "{{ .Values.key }}"].iter().all(|key| check_key(key).is_err()));
-        assert!(["$2b$x9Fq", "$ecret-9f3a", "{9f3a}"].iter().all(|key| check_key(key).is_ok()));
+        assert!(
+            ["$SERVICE_KEY", "${key}", "{{ .Values.key }}"]
+                .iter()
+                .all(|key| check_key(key).is_err())
+        );
+        assert!(
+            ["$2b$x9Fq", "$ecret-9f3a", "{9f3a}"]
+                .iter()
+                .all(|key| check_key(key).is_ok())
+        );
     }
 
     #[test]
@@ -301,14 +401,39 @@ mod tests {
     #[test]
     fn a_key_and_its_hash_are_the_same_row() {
         let row = |column, text: &str| {
-            let cells =
-                [Cell { column, name: "k", text: text.into() }, Cell { column: Column::Client, name: "client", text: "Acme Inc.".into() }];
+            let cells = [
+                Cell {
+                    column,
+                    name: "k",
+                    text: text.into(),
+                },
+                Cell {
+                    column: Column::Client,
+                    name: "client",
+                    text: "Acme Inc.".into(),
+                },
+            ];
             KeyRow::read("row 2".into(), &cells).map(|row| (row.sha256, row.client))
         };
-        let expected = Ok(("ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad".to_string(), "Acme-Inc.".to_string()));
+        let expected = Ok((
+            "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad".to_string(),
+            "Acme-Inc.".to_string(),
+        ));
         assert_eq!(row(Column::Key, "abc"), expected);
-        assert_eq!(row(Column::Sha256, "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD"), expected);
-        assert_eq!(row(Column::Sha256, "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0="), expected);
+        assert_eq!(
+            row(
+                Column::Sha256,
+                "BA7816BF8F01CFEA414140DE5DAE2223B00361A396177A9CB410FF61F20015AD"
+            ),
+            expected
+        );
+        assert_eq!(
+            row(
+                Column::Sha256,
+                "ungWv48Bz+pBQUDeXa4iI7ADYaOWF3qctBD/YfIAFa0="
+            ),
+            expected
+        );
         for (column, text, why) in [
             (Column::Key, "1.23457E+21", "rounded"),
             (Column::Key, "a\nb", "not closed"),
@@ -316,7 +441,11 @@ mod tests {
             (Column::Sha256, "abc", "64 hexadecimal digits"),
         ] {
             let problem = row(column, text).expect_err("it is wrong");
-            assert!(problem.to_string().contains(why) && problem.to_string().starts_with("row 2, column `k`: "), "{problem}");
+            assert!(
+                problem.to_string().contains(why)
+                    && problem.to_string().starts_with("row 2, column `k`: "),
+                "{problem}"
+            );
         }
     }
 }

@@ -19,23 +19,41 @@ type NumberedRow = (u64, Vec<String>);
 /// clients.
 pub(super) fn read(text: &str) -> Result<KeyFile, String> {
     let (separator, (header, names)) = find_header(text).ok_or(
-        "no row names the columns. The first row needs `key` or `sha256`, and `client`; `client_ref`, `scopes`, `plan`, `expires`, `networks` and `enabled` may follow",
+        "no row names the columns. The first row needs `key` or `sha256`, and `client`; \
+         `client_ref`, `scopes`, `plan`, `expires`, `networks` and `enabled` may follow",
     )?;
     let columns: Vec<Option<Column>> = names.iter().map(|name| Column::of(name)).collect();
     let mut file = KeyFile::default();
-    for (at, name) in names.iter().enumerate().filter(|(_, name)| !name.is_empty()) {
+    for (at, name) in names
+        .iter()
+        .enumerate()
+        .filter(|(_, name)| !name.is_empty())
+    {
         match columns[at] {
-            None => file.warnings.push(format!("column `{name}` is not used{}", Column::advice(name))),
+            None => file.warnings.push(format!(
+                "column `{name}` is not used{}",
+                Column::advice(name)
+            )),
             Some(Column::State(_)) => {}
             Some(column) if columns[..at].contains(&Some(column)) => {
-                return Err(format!("column `{name}` has the same meaning as another column; remove one of them"));
+                return Err(format!(
+                    "column `{name}` has the same meaning as another column; remove one of them"
+                ));
             }
             Some(_) => {}
         }
     }
     let mut last = None;
-    for (number, row) in rows(text, separator).filter(|(number, row)| *number > header && row.iter().any(|field| !field.is_empty())) {
-        let cell = |at: usize| Some(Cell { column: columns[at]?, name: &names[at], text: row.get(at).cloned().unwrap_or_default() });
+    for (number, row) in rows(text, separator)
+        .filter(|(number, row)| *number > header && row.iter().any(|field| !field.is_empty()))
+    {
+        let cell = |at: usize| {
+            Some(Cell {
+                column: columns[at]?,
+                name: &names[at],
+                text: row.get(at).cloned().unwrap_or_default(),
+            })
+        };
         let cells: Vec<Cell<'_>> = (0..names.len()).filter_map(cell).collect();
         last = Some((number, row.len()));
         match KeyRow::read(format!("row {number}"), &cells) {
@@ -44,38 +62,71 @@ pub(super) fn read(text: &str) -> Result<KeyFile, String> {
         }
         if row.iter().skip(names.len()).any(|field| !field.is_empty()) {
             let why = format!(
-                "the row has more than the {} columns that are named; put quotation marks around values with a separator",
+                "the row has more than the {} columns that are named; put quotation marks around \
+                 values with a separator",
                 names.len()
             );
-            file.problems.push(RowProblem { place: format!("row {number}"), column: None, why });
+            file.problems.push(RowProblem {
+                place: format!("row {number}"),
+                column: None,
+                why,
+            });
         }
     }
-    file.cut_off = last.filter(|_| !text.ends_with('\n')).and_then(|(number, fields)| find_cut(&file.rows, number, fields < names.len()));
+    file.cut_off = last
+        .filter(|_| !text.ends_with('\n'))
+        .and_then(|(number, fields)| find_cut(&file.rows, number, fields < names.len()));
     Ok(file)
 }
 
 /// Finds the header row of an imported table, and returns the table's field separator together with that row.
 pub(super) fn find_header(text: &str) -> Option<(u8, NumberedRow)> {
-    SEPARATORS
-        .into_iter()
-        .find_map(|separator| Some((separator, rows(text, separator).take(TITLE_ROWS_MAX).find(|(_, row)| is_header(row))?)))
+    SEPARATORS.into_iter().find_map(|separator| {
+        Some((
+            separator,
+            rows(text, separator)
+                .take(TITLE_ROWS_MAX)
+                .find(|(_, row)| is_header(row))?,
+        ))
+    })
 }
 
 fn is_header(row: &[String]) -> bool {
     let columns: Vec<Column> = row.iter().filter_map(|name| Column::of(name)).collect();
-    columns.contains(&Column::Client) && (columns.contains(&Column::Key) || columns.contains(&Column::Sha256))
+    columns.contains(&Column::Client)
+        && (columns.contains(&Column::Key) || columns.contains(&Column::Sha256))
 }
 
 fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
     let mut builder = csv::ReaderBuilder::new();
-    let reader = builder.delimiter(separator).has_headers(false).flexible(true).from_reader(text.as_bytes());
+    let reader = builder
+        .delimiter(separator)
+        .has_headers(false)
+        .flexible(true)
+        .from_reader(text.as_bytes());
     // Text that is UTF-8 has no other errors.
-    reader.into_records().map_while(Result::ok).map(move |record| {
-        let (line, byte) = record.position().map_or((0, 0), |position| (position.line(), position.byte() as usize));
-        // The position is that of the empty lines before the row.
-        let empty = text.as_bytes().iter().skip(byte).take_while(|byte| **byte == b'\n').count() as u64;
-        (line + empty, record.iter().map(|field| field.trim().to_string()).collect())
-    })
+    reader
+        .into_records()
+        .map_while(Result::ok)
+        .map(move |record| {
+            let (line, byte) = record.position().map_or((0, 0), |position| {
+                (position.line(), position.byte() as usize)
+            });
+            // The position is that of the empty lines before the row.
+            let empty = text
+                .as_bytes()
+                .iter()
+                .skip(byte)
+                .take_while(|byte| **byte == b'\n')
+                .count() as u64;
+            (
+                line + empty,
+                record
+                    .iter()
+                    .map(|field| field.trim().to_string())
+                    .collect(),
+            )
+        })
 }
 
 /// Returns a message if an imported table without a final newline is truncated. Many programs write no final newline, so the last row also
@@ -83,6 +134,8 @@ fn rows(text: &str, separator: u8) -> impl Iterator<Item = NumberedRow> {
 pub(super) fn find_cut(rows: &[KeyRow], number: u64, is_short: bool) -> Option<String> {
     let (last, others) = rows.split_last()?;
     let lengths: BTreeSet<Option<usize>> = others.iter().map(|row| row.length).collect();
-    let is_shorter = others.len() > 1 && lengths.len() == 1 && lengths.first().is_some_and(|usual| last.length < *usual);
+    let is_shorter = others.len() > 1
+        && lengths.len() == 1
+        && lengths.first().is_some_and(|usual| last.length < *usual);
     (is_short || is_shorter).then(|| format!("its last row, row {number}, is not complete"))
 }

@@ -13,22 +13,37 @@ use std::fmt;
 
 /// Whether the text begins as YAML does: with a directive, the start of a document, an item of a list, or a name and a colon.
 pub(super) fn is_yaml(text: &str) -> bool {
-    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#')).unwrap_or_default();
-    ["%YAML", "---", "- "].iter().any(|begin| first.starts_with(begin)) || first.ends_with(':') || first.contains(": ")
+    let first = text
+        .lines()
+        .map(str::trim)
+        .find(|line| !line.is_empty() && !line.starts_with('#'))
+        .unwrap_or_default();
+    ["%YAML", "---", "- "]
+        .iter()
+        .any(|begin| first.starts_with(begin))
+        || first.ends_with(':')
+        || first.contains(": ")
 }
 
 /// Parses the YAML documents of the text. An error quotes no line, because a line may contain an API key.
 pub(in crate::cli) fn read(text: &str) -> Result<Vec<Value>, String> {
     let options = config::yaml_options(text.len());
-    let documents: Vec<YamlValue> =
-        serde_saphyr::from_multiple_with_options(text, options).map_err(|error| match error.original_error() {
-            Error::Budget { .. } | Error::AliasReplayLimitExceeded { .. } | Error::AliasReplayStackDepthExceeded { .. } => {
-                "it is nested too deeply, or its aliases expand to too much; write it without aliases, as `deck gateway dump` does"
+    let documents: Vec<YamlValue> = serde_saphyr::from_multiple_with_options(text, options)
+        .map_err(|error| match error.original_error() {
+            Error::Budget { .. }
+            | Error::AliasReplayLimitExceeded { .. }
+            | Error::AliasReplayStackDepthExceeded { .. } => {
+                "it is nested too deeply, or its aliases expand to too much; write it without \
+                 aliases, as `deck gateway dump` does"
                     .to_string()
             }
             _ => format!("it is not YAML: {error}"),
         })?;
-    Ok(documents.into_iter().map(|document| document.0).filter(|document| !document.is_null()).collect())
+    Ok(documents
+        .into_iter()
+        .map(|document| document.0)
+        .filter(|document| !document.is_null())
+        .collect())
 }
 
 /// A YAML value in which API keys and names stay strings as written. YAML would read `007` as 7, `1e5` as a number and `no` as false.
@@ -107,5 +122,8 @@ impl<'de> Visitor<'de> for YamlVisitor {
 
 fn is_text(name: &str) -> bool {
     matches!(name, "id" | "name" | "group")
-        || matches!(Column::of(name), Some(Column::Key | Column::Sha256 | Column::Client | Column::ClientRef | Column::Plan))
+        || matches!(
+            Column::of(name),
+            Some(Column::Key | Column::Sha256 | Column::Client | Column::ClientRef | Column::Plan)
+        )
 }

@@ -24,7 +24,10 @@ pub(super) fn break_link(run: &mut ChurnRun) -> Result {
     }
     run.wait_until(began + REPORTED_WITHIN)?;
     let asked = run.any_node();
-    run.inspect_problems(asked, Expected::Between(NODES[ends[0]], vec![NODES[ends[1]]]))?;
+    run.inspect_problems(
+        asked,
+        Expected::Between(NODES[ends[0]], vec![NODES[ends[1]]]),
+    )?;
     let author = *run.rng.pick(&ends);
     run.add_document(author, 0);
     run.inspect_records()?;
@@ -35,8 +38,11 @@ pub(super) fn break_link(run: &mut ChurnRun) -> Result {
 /// Lets one node or region connect to the others, but not they to it. An outage ends the old links, and both sides create a key in it.
 pub(super) fn connect_in_one_direction(run: &mut ChurnRun) -> Result {
     let inside = run.any_node();
-    let side =
-        if run.plan.regions.len() > 1 { run.running_in(|place| place.region == run.hosts[inside].place.region) } else { vec![inside] };
+    let side = if run.plan.regions.len() > 1 {
+        run.running_in(|place| place.region == run.hosts[inside].place.region)
+    } else {
+        vec![inside]
+    };
     let outside = run.running_except(&side)[0];
     let ends = shim::elapsed() + run.rng.millis(12_000..=18_000);
     run.block_connections_to(&side);
@@ -84,7 +90,13 @@ pub(super) fn send_many_keys(run: &mut ChurnRun) -> Result {
 
 /// Cuts off the first region, or the first zone of the only region, and revokes a key on the other side.
 pub(super) fn cut_off_minority(run: &mut ChurnRun) -> Result {
-    let side = run.running_in(|place| if run.plan.regions.len() > 1 { place.region == 0 } else { place.zone == 0 });
+    let side = run.running_in(|place| {
+        if run.plan.regions.len() > 1 {
+            place.region == 0
+        } else {
+            place.zone == 0
+        }
+    });
     let outside = run.running_except(&side)[0];
     let key = run.create_key(outside)?;
     run.inspect_records()?;

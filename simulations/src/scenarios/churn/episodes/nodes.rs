@@ -18,14 +18,26 @@ const DEATHS_MIN: usize = 8;
 /// Replaces all nodes as a Deployment does: it starts one or two, and ends an old one as soon as a new one is ready.
 ///
 /// `blocked_millis` says for how long new nodes cannot reach old ones.
-pub(super) fn roll_out(run: &mut ChurnRun, key: &ApiKey, blocked_millis: Option<RangeInclusive<u64>>) -> Result {
+pub(super) fn roll_out(
+    run: &mut ChurnRun,
+    key: &ApiKey,
+    blocked_millis: Option<RangeInclusive<u64>>,
+) -> Result {
     let mut blocked_until = blocked_millis.map(|millis| shim::elapsed() + run.rng.millis(millis));
     let (old, surge) = (run.running.clone(), 1 + run.rng.below(2));
     // Every other node is killed, or none is.
     let first_killed = run.rng.below(3);
-    let killed: Vec<usize> = old.iter().enumerate().filter(|(index, _)| index % 2 == first_killed).map(|(_, node)| *node).collect();
+    let killed: Vec<usize> = old
+        .iter()
+        .enumerate()
+        .filter(|(index, _)| index % 2 == first_killed)
+        .map(|(_, node)| *node)
+        .collect();
     for batch in old.chunks(surge) {
-        let added = batch.iter().map(|node| run.start(run.hosts[*node].place)).collect::<Result<Vec<_>>>()?;
+        let added = batch
+            .iter()
+            .map(|node| run.start(run.hosts[*node].place))
+            .collect::<Result<Vec<_>>>()?;
         if blocked_until.is_some() {
             run.cut(&added, &old);
         }
@@ -38,10 +50,18 @@ pub(super) fn roll_out(run: &mut ChurnRun, key: &ApiKey, blocked_millis: Option<
                 blocked_until = None;
             }
             run.until_ready(&[new])?;
-            if killed.contains(replaced) { run.kill(&[*replaced]) } else { run.stop(*replaced)? }
+            if killed.contains(replaced) {
+                run.kill(&[*replaced])
+            } else {
+                run.stop(*replaced)?
+            }
         }
     }
-    if killed.is_empty() { run.wait(WATCHED_FOR) } else { watch_survivors(run) }
+    if killed.is_empty() {
+        run.wait(WATCHED_FOR)
+    } else {
+        watch_survivors(run)
+    }
 }
 
 /// Asks a node that has not reached the cluster yet. It must not call a valid key unknown, and has to say what it waits for.
@@ -51,7 +71,10 @@ fn inspect_waiting(run: &mut ChurnRun, node: usize, key: &ApiKey) -> Result {
         run.ledger().answers.push(answer);
     }
     // Other nodes wait for their certificate or their configuration first.
-    if run.plan.episode == Episode::LongBlockedRollout && run.plan.joining != Joining::Token && !run.plan.has_documents() {
+    if run.plan.episode == Episode::LongBlockedRollout
+        && run.plan.joining != Joining::Token
+        && !run.plan.has_documents()
+    {
         run.inspect_problems(node, Expected::Kind("waiting_for_records"))?;
     }
     Ok(())
@@ -62,10 +85,16 @@ pub(super) fn come_and_die(run: &mut ChurnRun) -> Result {
     let (mut dead, kills_oldest) = (0, run.rng.one_in(3));
     while dead < DEATHS_MIN {
         let count = if run.rng.one_in(5) { 1 } else { 2 };
-        let added = (0..count).map(|zone| run.start(Place { region: 0, zone })).collect::<Result<Vec<_>>>()?;
+        let added = (0..count)
+            .map(|zone| run.start(Place { region: 0, zone }))
+            .collect::<Result<Vec<_>>>()?;
         run.until_ready(&added)?;
         run.until_members_agree()?;
-        let candidates = if kills_oldest { run.running_in(|place| place.region == 0) } else { added };
+        let candidates = if kills_oldest {
+            run.running_in(|place| place.region == 0)
+        } else {
+            added
+        };
         run.kill(&candidates[..count]);
         dead += count;
         if dead < DEATHS_MIN {

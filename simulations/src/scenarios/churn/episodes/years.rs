@@ -4,7 +4,9 @@ mod commands;
 
 use crate::{
     scenarios::{
-        churn::{balancer::Balancer, files::NODES, joining::MEMBER_ZONE, plan::Place, run::ChurnRun},
+        churn::{
+            balancer::Balancer, files::NODES, joining::MEMBER_ZONE, plan::Place, run::ChurnRun,
+        },
         client::listed,
         cluster::STATE,
     },
@@ -66,7 +68,10 @@ struct Years<'a> {
 }
 
 pub(super) fn play(run: &mut ChurnRun) -> Result {
-    let spare = run.start(Place { region: run.plan.regions.len() - 1, zone: 0 })?;
+    let spare = run.start(Place {
+        region: run.plan.regions.len() - 1,
+        zone: 0,
+    })?;
     run.until_ready(&[spare])?;
     run.command(
         0,
@@ -74,11 +79,23 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
         "/v1/apikeys/import",
         json!({ "source": "old", "keys": [{ "sha256": IMPORTED_SHA256, "client": "old" }] }),
     )?;
-    let (idle, busy, mut leaked) = (run.create_key(0)?.secret, run.create_key(0)?.secret, run.create_key(0)?);
+    let (idle, busy, mut leaked) = (
+        run.create_key(0)?.secret,
+        run.create_key(0)?.secret,
+        run.create_key(0)?,
+    );
     run.inspect_records()?;
-    let keys = Rc::new(RefCell::new(Keys { valid: vec![IMPORTED.into(), busy], revoked: Vec::new() }));
+    let keys = Rc::new(RefCell::new(Keys {
+        valid: vec![IMPORTED.into(), busy],
+        revoked: Vec::new(),
+    }));
     run.spawn(call(Rc::clone(&run.balancer), Rc::clone(&keys)));
-    let mut years = Years { run, keys, idle, killed: None };
+    let mut years = Years {
+        run,
+        keys,
+        idle,
+        killed: None,
+    };
     years.retire(spare)?;
 
     for year in 0..3 {
@@ -87,7 +104,11 @@ pub(super) fn play(run: &mut ChurnRun) -> Result {
         events.extend([
             Event::ReplacedSigner,
             Event::Absence,
-            if year == 2 || years.run.rng.one_in(3) { Event::LockOut } else { Event::ReplacedSigner },
+            if year == 2 || years.run.rng.one_in(3) {
+                Event::LockOut
+            } else {
+                Event::ReplacedSigner
+            },
         ]);
         while !events.is_empty() {
             let event = events.swap_remove(years.run.rng.below(events.len()));
@@ -120,13 +141,29 @@ async fn call(balancer: Rc<Balancer>, keys: Rc<RefCell<Keys>>) {
     for turn in 0..usize::MAX {
         tokio::time::sleep(Duration::from_millis(200)).await;
         let ready = balancer.ready();
-        let Some(node) = ready.get(turn % ready.len().max(1)) else { continue };
-        let pick = |keys: &[String]| keys.get(turn / ready.len() % keys.len().max(1)).cloned().unwrap_or_default();
+        let Some(node) = ready.get(turn % ready.len().max(1)) else {
+            continue;
+        };
+        let pick = |keys: &[String]| {
+            keys.get(turn / ready.len() % keys.len().max(1))
+                .cloned()
+                .unwrap_or_default()
+        };
         let (valid, revoked) = (pick(&keys.borrow().valid), pick(&keys.borrow().revoked));
-        let answer = balancer.get(*node, "/key", Some(("x-api-key", &valid))).await.answer;
+        let answer = balancer
+            .get(*node, "/key", Some(("x-api-key", &valid)))
+            .await
+            .answer;
         balancer.ledger.borrow_mut().answers.push(answer);
-        let answer = balancer.get(*node, "/key", Some(("x-api-key", &revoked))).await.answer;
-        balancer.ledger.borrow_mut().revoked.push((Duration::ZERO, answer));
+        let answer = balancer
+            .get(*node, "/key", Some(("x-api-key", &revoked)))
+            .await
+            .answer;
+        balancer
+            .ledger
+            .borrow_mut()
+            .revoked
+            .push((Duration::ZERO, answer));
     }
 }
 
@@ -154,11 +191,32 @@ impl Years<'_> {
     }
 
     fn add_short_lived_keys(&mut self, node: usize) -> Result {
-        let expires = self.run.hosts[node].world.wall_time().duration_since(UNIX_EPOCH)?.as_millis() as u64 + 10_000;
-        let keys: Vec<_> =
-            (0..SHORT_LIVED).map(|_| json!({ "sha256": self.run.random_digits(), "client": "ci", "expires": expires })).collect();
-        let report = self.run.command(node, Method::POST, "/v1/apikeys/import", json!({ "source": "ci", "keys": keys }))?;
-        if report["keys"][0]["outcome"] == "created" { Ok(()) } else { Err(format!("no short-lived keys: {report}").into()) }
+        let expires = self.run.hosts[node]
+            .world
+            .wall_time()
+            .duration_since(UNIX_EPOCH)?
+            .as_millis() as u64
+            + 10_000;
+        let keys: Vec<_> = (0..SHORT_LIVED)
+            .map(|_| {
+                json!({
+                    "sha256": self.run.random_digits(),
+                    "client": "ci",
+                    "expires": expires,
+                })
+            })
+            .collect();
+        let report = self.run.command(
+            node,
+            Method::POST,
+            "/v1/apikeys/import",
+            json!({ "source": "ci", "keys": keys }),
+        )?;
+        if report["keys"][0]["outcome"] == "created" {
+            Ok(())
+        } else {
+            Err(format!("no short-lived keys: {report}").into())
+        }
     }
 
     /// Returns a copy of a node's disk.
@@ -169,7 +227,9 @@ impl Years<'_> {
     }
 
     fn add(&mut self, place: Place) -> Result {
-        let signer = self.run.running_in(|it| it.region == place.region && it.zone != MEMBER_ZONE)[0];
+        let signer = self
+            .run
+            .running_in(|it| it.region == place.region && it.zone != MEMBER_ZONE)[0];
         let store = NodeStore::open_shared(self.disk_of(signer), Some(Path::new(STATE)))?;
         self.run.secrets.follow(&store, place.region)?;
         let node = self.run.start(place)?;
@@ -181,7 +241,12 @@ impl Years<'_> {
         self.run.switch_off(node);
         self.run.until_members_agree()?;
         for other in self.run.running.clone() {
-            self.run.ask(other, Method::POST, "/v1/members/forget", json!({ "name": NODES[node] }))?;
+            self.run.ask(
+                other,
+                Method::POST,
+                "/v1/members/forget",
+                json!({ "name": NODES[node] }),
+            )?;
         }
         self.run.wait(Duration::from_secs(1))
     }
@@ -189,11 +254,20 @@ impl Years<'_> {
     /// Checks that a running node gets no link and is not ready, and that it brings no key back. Then ends it.
     fn check_stays_outside(&mut self, node: usize) -> Result {
         self.run.wait(PLAYED)?;
-        let members = self.run.command(node, Method::GET, "/v1/members", Value::Null)?;
-        let has_link = listed(&members)?.iter().any(|member| !member["link"].is_null());
+        let members = self
+            .run
+            .command(node, Method::GET, "/v1/members", Value::Null)?;
+        let has_link = listed(&members)?
+            .iter()
+            .any(|member| !member["link"].is_null());
         let is_ready = self.run.ask(node, Method::GET, "/readyz", Value::Null)?.0 == 200;
         if has_link || is_ready {
-            return Err(format!("at {:?}, {} is linked: {has_link}, and ready: {is_ready}", shim::elapsed(), NODES[node]).into());
+            return Err(format!(
+                "at {:?}, {} is linked: {has_link}, and ready: {is_ready}",
+                shim::elapsed(),
+                NODES[node]
+            )
+            .into());
         }
         self.run.switch_off(node);
         Ok(())
@@ -202,7 +276,19 @@ impl Years<'_> {
     fn check_store(&mut self) -> Result {
         let (node, mut count) = (self.run.any_node(), 0);
         RecordStore::read_shared(self.disk_of(node), Path::new(STATE), |_| count += 1)?;
-        self.run.trace.line("operator", format_args!("{} stores {count} records", NODES[node]));
-        if count <= RECORDS_MAX { Ok(()) } else { Err(format!("{} stores {count} records at {:?}", NODES[node], shim::elapsed()).into()) }
+        self.run.trace.line(
+            "operator",
+            format_args!("{} stores {count} records", NODES[node]),
+        );
+        if count <= RECORDS_MAX {
+            Ok(())
+        } else {
+            Err(format!(
+                "{} stores {count} records at {:?}",
+                NODES[node],
+                shim::elapsed()
+            )
+            .into())
+        }
     }
 }

@@ -89,7 +89,8 @@ impl Operator {
                 return;
             }
             self.machines.stop(node, false).await;
-            self.machines.replace_disk(node, DiskFiles::default(), Duration::ZERO);
+            self.machines
+                .replace_disk(node, DiskFiles::default(), Duration::ZERO);
             self.start(node).await;
         }
     }
@@ -117,10 +118,30 @@ impl Operator {
     /// Lets a backlog grow, and damages, empties or deletes a file of it while the node runs or is stopped.
     pub(super) async fn damage_queue(&mut self, team: usize) {
         let node = self.some_node();
-        let queues = self.machines.ask(node, "viewer", Method::GET, "/v1/queues", Value::Null).await.body["items"].take();
-        let names: Vec<_> = queues.as_array().into_iter().flatten().filter_map(|report| report["queue"].as_str()).collect();
-        let Some(queue) = names.get(team % names.len().max(1)) else { return };
-        self.machines.ask(node, "admin", Method::POST, &format!("/v1/queues/{queue}/pause"), json!({})).await;
+        let queues = self
+            .machines
+            .ask(node, "viewer", Method::GET, "/v1/queues", Value::Null)
+            .await
+            .body["items"]
+            .take();
+        let names: Vec<_> = queues
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(|report| report["queue"].as_str())
+            .collect();
+        let Some(queue) = names.get(team % names.len().max(1)) else {
+            return;
+        };
+        self.machines
+            .ask(
+                node,
+                "admin",
+                Method::POST,
+                &format!("/v1/queues/{queue}/pause"),
+                json!({}),
+            )
+            .await;
         sleep(3 * PAUSE).await;
         let is_stopped = self.rng.one_in(2);
         let is_killed = self.rng.one_in(2);
@@ -133,12 +154,33 @@ impl Operator {
         }
         sleep(PAUSE).await;
         for node in self.running() {
-            self.machines.ask(node, "admin", Method::POST, &format!("/v1/queues/{queue}/resume"), json!({})).await;
+            self.machines
+                .ask(
+                    node,
+                    "admin",
+                    Method::POST,
+                    &format!("/v1/queues/{queue}/resume"),
+                    json!({}),
+                )
+                .await;
         }
-        let books = self.machines.ask(node, "viewer", Method::GET, "/v1/queues", Value::Null).await.body["items"].take();
-        let lost = |reports: &Value| reports.as_array().into_iter().flatten().filter_map(|it| it["books"]["lost"].as_u64()).sum::<u64>();
+        let books = self
+            .machines
+            .ask(node, "viewer", Method::GET, "/v1/queues", Value::Null)
+            .await
+            .body["items"]
+            .take();
+        let lost = |reports: &Value| {
+            reports
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|it| it["books"]["lost"].as_u64())
+                .sum::<u64>()
+        };
         if lost(&books) > lost(&queues) {
-            self.expect_problem(self.running()[0], &["queue_lost"]).await;
+            self.expect_problem(self.running()[0], &["queue_lost"])
+                .await;
         }
     }
 
@@ -170,7 +212,11 @@ impl Operator {
         sleep(SETTLED_WITHIN).await;
         let mut ledger = self.ledger.lock();
         ledger.end(span);
-        for (_, due) in ledger.keys.iter_mut().filter_map(|key| key.revoked.as_mut()) {
+        for (_, due) in ledger
+            .keys
+            .iter_mut()
+            .filter_map(|key| key.revoked.as_mut())
+        {
             *due = due.map(|due| due.min(shim::elapsed()));
         }
     }
@@ -186,12 +232,14 @@ impl Operator {
             vec![self.return_without_new_secret(team).await]
         } else {
             for node in &nodes {
-                self.machines.remove(*node, &secret_file(team, self.current(team).secret));
+                self.machines
+                    .remove(*node, &secret_file(team, self.current(team).secret));
             }
             nodes
         };
         sleep(PAUSE).await;
-        self.expect_problem(self.running()[0], &["reload_refused", "document_held"]).await;
+        self.expect_problem(self.running()[0], &["reload_refused", "document_held"])
+            .await;
         if has_documents {
             if kind == 1 {
                 for node in &lacking {
@@ -205,7 +253,8 @@ impl Operator {
             self.roll_back(1 - team).await;
         }
         for node in &lacking {
-            self.machines.write_secret(*node, team, self.current(team).secret);
+            self.machines
+                .write_secret(*node, team, self.current(team).secret);
         }
         sleep(3 * PAUSE).await;
         self.ledger.lock().end(trouble);
@@ -221,9 +270,14 @@ impl Operator {
         let node = self.some_node();
         self.machines.stop(node, false).await;
         let before = self.current(team);
-        let mut closed = self.stamped(Document { secret: before.secret + 1, ..before });
+        let mut closed = self.stamped(Document {
+            secret: before.secret + 1,
+            ..before
+        });
         for slot in 0..SLOTS.len() {
-            let Some(route) = &mut closed.routes[slot] else { continue };
+            let Some(route) = &mut closed.routes[slot] else {
+                continue;
+            };
             let features = with_feature(&route.features, "auth");
             if texts::check(slot, &features).is_ok() {
                 route.features = features;

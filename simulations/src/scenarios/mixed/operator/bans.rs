@@ -20,7 +20,10 @@ impl Operator {
         let possible = self.ledger.lock().begin(SpanKind::Ban { is_sure: false });
         if self.rng.one_in(2) {
             let node = self.some_node();
-            let reply = self.machines.ask(node, "admin", Method::POST, "/v1/bans", street.clone()).await;
+            let reply = self
+                .machines
+                .ask(node, "admin", Method::POST, "/v1/bans", street.clone())
+                .await;
             self.expect_success(Promise::Truth, "a ban", &reply);
         } else {
             self.ledger.lock().strikes_wanted = STRIKES;
@@ -41,7 +44,10 @@ impl Operator {
         sleep(2 * PAUSE).await;
         self.ledger.lock().end(sure);
         let node = self.some_node();
-        let reply = self.machines.ask(node, "admin", Method::POST, "/v1/bans/lift", street).await;
+        let reply = self
+            .machines
+            .ask(node, "admin", Method::POST, "/v1/bans/lift", street)
+            .await;
         self.expect_success(Promise::Truth, "a lift", &reply);
         sleep(SPREAD_WITHIN).await;
         self.ledger.lock().end(possible);

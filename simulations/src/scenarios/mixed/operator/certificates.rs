@@ -10,14 +10,17 @@ use http_body_util::Empty;
 use hyper::{Request, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use rcgen::{
-    BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair,
-    RevokedCertParams, date_time_ymd,
+    BasicConstraints, Certificate, CertificateParams, CertificateRevocationListParams,
+    CertifiedIssuer, DnType, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 use std::sync::Arc;
 use tokio::time::sleep;
 use tokio_rustls::{
     TlsConnector,
-    rustls::{ClientConfig, RootCertStore, client::Resumption, crypto::aws_lc_rs, pki_types::PrivatePkcs8KeyDer, version::TLS12},
+    rustls::{
+        ClientConfig, RootCertStore, client::Resumption, crypto::aws_lc_rs,
+        pki_types::PrivatePkcs8KeyDer, version::TLS12,
+    },
 };
 use turmoil::net::TcpStream;
 
@@ -35,33 +38,66 @@ impl Operator {
     pub(super) async fn revoke_a_certificate(&mut self) -> turmoil::Result {
         let ca = Ca::new()?;
         let nodes = Vec::from_iter(self.machines.running.iter().copied());
-        let tls = format!("cert = 'server.pem', key = 'server.pem', client_ca = 'ca.pem', client_crl = '{LIST_FILE}'");
+        let tls = format!(
+            "cert = 'server.pem', key = 'server.pem', client_ca = 'ca.pem', client_crl = \
+             '{LIST_FILE}'"
+        );
         for node in nodes.iter().copied() {
-            self.machines.write(node, "/etc/shoal/server.pem", &(ca.issue(SERVER)?.pem() + &key(SERVER)?.serialize_pem()));
+            self.machines.write(
+                node,
+                "/etc/shoal/server.pem",
+                &(ca.issue(SERVER)?.pem() + &key(SERVER)?.serialize_pem()),
+            );
             self.machines.write(node, "/etc/shoal/ca.pem", &ca.0.pem());
             self.machines.write(node, LIST_FILE, &ca.list(&[])?);
-            self.machines.add_to_own_file(node, &format!("\n[listen.partners]\nbind = '0.0.0.0:{TLS_PORT}'\ntls = {{ {tls} }}\n"));
+            self.machines.add_to_own_file(
+                node,
+                &format!("\n[listen.partners]\nbind = '0.0.0.0:{TLS_PORT}'\ntls = {{ {tls} }}\n"),
+            );
         }
         self.expect_success(Promise::Truth, "a new listener", &self.reload_all().await);
         let mut callers = Vec::new();
-        for (serial, expected) in [(KEPT, [Some(200); 3]), (REVOKED, [Some(200), Some(401), None])] {
+        for (serial, expected) in [
+            (KEPT, [Some(200); 3]),
+            (REVOKED, [Some(200), Some(401), None]),
+        ] {
             let connector = ca.connector(serial)?;
             for node in nodes.iter().copied() {
                 let mut open = connect(&connector, node).await;
-                callers.push((node, connector.clone(), status(&mut open).await, open, expected));
+                callers.push((
+                    node,
+                    connector.clone(),
+                    status(&mut open).await,
+                    open,
+                    expected,
+                ));
             }
         }
         for node in nodes {
             self.machines.write(node, LIST_FILE, &ca.list(&[REVOKED])?);
         }
-        self.expect_success(Promise::Truth, "a new revocation list", &self.reload_all().await);
+        self.expect_success(
+            Promise::Truth,
+            "a new revocation list",
+            &self.reload_all().await,
+        );
         sleep(PAUSE).await;
         for (node, connector, before, mut open, expected) in callers {
-            let seen = [before, status(&mut open).await, status(&mut connect(&connector, node).await).await];
+            let seen = [
+                before,
+                status(&mut open).await,
+                status(&mut connect(&connector, node).await).await,
+            ];
             if seen != expected {
-                let evidence =
-                    format!("before a revocation, after it, and on a new connection, node {node} gives {seen:?}, not {expected:?}");
-                self.ledger.lock().note(Promise::Access, "wrong answer for a certificate", evidence);
+                let evidence = format!(
+                    "before a revocation, after it, and on a new connection, node {node} gives \
+                     {seen:?}, not {expected:?}"
+                );
+                self.ledger.lock().note(
+                    Promise::Access,
+                    "wrong answer for a certificate",
+                    evidence,
+                );
             }
         }
         Ok(())
@@ -69,15 +105,32 @@ impl Operator {
 }
 
 async fn connect(connector: &TlsConnector, node: usize) -> Option<Connection> {
-    let stream = connector.connect(NAME.try_into().ok()?, TcpStream::connect((NODES[node], TLS_PORT)).await.ok()?).await.ok()?;
+    let stream = connector
+        .connect(
+            NAME.try_into().ok()?,
+            TcpStream::connect((NODES[node], TLS_PORT)).await.ok()?,
+        )
+        .await
+        .ok()?;
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
     tokio::spawn(connection);
     Some(sender)
 }
 
 async fn status(connection: &mut Option<Connection>) -> Option<u16> {
-    let request = Request::head("/partner/open").header("host", NAME).body(Empty::new()).ok()?;
-    Some(connection.as_mut()?.send_request(request).await.ok()?.status().as_u16())
+    let request = Request::head("/partner/open")
+        .header("host", NAME)
+        .body(Empty::new())
+        .ok()?;
+    Some(
+        connection
+            .as_mut()?
+            .send_request(request)
+            .await
+            .ok()?
+            .status()
+            .as_u16(),
+    )
 }
 
 /// Ed25519 signatures have one length, so that each run sends as many bytes.
@@ -91,7 +144,9 @@ impl Ca {
     fn new() -> Result<Self, rcgen::Error> {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        params.distinguished_name.push(DnType::CommonName, "partners");
+        params
+            .distinguished_name
+            .push(DnType::CommonName, "partners");
         CertifiedIssuer::self_signed(params, key(1)?).map(Self)
     }
 
@@ -123,9 +178,15 @@ impl Ca {
     fn connector(&self, serial: u8) -> turmoil::Result<TlsConnector> {
         let mut roots = RootCertStore::empty();
         roots.add(self.0.der().clone())?;
-        let settings = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into()).with_protocol_versions(&[&TLS12])?;
-        let (chain, key) = (vec![self.issue(serial)?.der().clone()], PrivatePkcs8KeyDer::from(key(serial)?.serialize_der()));
-        let mut settings = settings.with_root_certificates(roots).with_client_auth_cert(chain, key.into())?;
+        let settings = ClientConfig::builder_with_provider(aws_lc_rs::default_provider().into())
+            .with_protocol_versions(&[&TLS12])?;
+        let (chain, key) = (
+            vec![self.issue(serial)?.der().clone()],
+            PrivatePkcs8KeyDer::from(key(serial)?.serialize_der()),
+        );
+        let mut settings = settings
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain, key.into())?;
         // With TLS 1.2 it then gets no ticket. Nodes would send each other a key for that, which does not come from the seed.
         settings.resumption = Resumption::disabled();
         Ok(Arc::new(settings).into())

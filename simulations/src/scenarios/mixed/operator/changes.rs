@@ -39,8 +39,11 @@ pub(super) enum How {
 
 /// The body that sends a team's document with its files.
 pub(super) fn content(team: usize, text: String) -> Value {
-    let files: Map<String, Value> =
-        texts::public_files(team).into_iter().chain([("a.toml".to_owned(), text)]).map(|(name, text)| (name, text.into())).collect();
+    let files: Map<String, Value> = texts::public_files(team)
+        .into_iter()
+        .chain([("a.toml".to_owned(), text)])
+        .map(|(name, text)| (name, text.into()))
+        .collect();
     json!({ "main": "a.toml", "files": files })
 }
 
@@ -54,18 +57,46 @@ pub(super) fn invalid_drafts(document: &Document) -> [String; 4] {
         format!("validate = '{}'", secret_file(team, document.secret)),
         "request.set.x-key.env = 'FORBIDDEN'".to_owned(),
     ];
-    mistakes.map(|line| format!("{text}\n[[route]]\nmatch = '/{0}/new'\nauth = 'keys'\nservice = '{0}-audit'\n{line}\n", TEAMS[team]))
+    mistakes.map(|line| {
+        format!(
+            "{text}\n[[route]]\nmatch = '/{0}/new'\nauth = 'keys'\nservice = '{0}-audit'\n{line}\n",
+            TEAMS[team]
+        )
+    })
 }
 
 impl Operator {
     /// Applies the initial configuration documents with the unrestricted admin token, which grants each team its part of the gateway.
     pub(super) async fn apply_first_documents(&self, documents: &[Document]) -> Result<(), String> {
-        let teams = documents.iter().map(|document| (TEAMS[document.team], content(document.team, document_text(document))));
+        let teams = documents.iter().map(|document| {
+            (
+                TEAMS[document.team],
+                content(document.team, document_text(document)),
+            )
+        });
         let main = texts::main_document(self.machines.plan.defaults());
-        for (name, body) in [("main", json!({ "main": "a.toml", "files": { "a.toml": main } }))].into_iter().chain(teams) {
-            let reply = self.machines.ask(0, "admin", Method::PUT, &format!("/v1/documents/{name}?now"), body).await;
+        for (name, body) in [(
+            "main",
+            json!({ "main": "a.toml", "files": { "a.toml": main } }),
+        )]
+        .into_iter()
+        .chain(teams)
+        {
+            let reply = self
+                .machines
+                .ask(
+                    0,
+                    "admin",
+                    Method::PUT,
+                    &format!("/v1/documents/{name}?now"),
+                    body,
+                )
+                .await;
             if !reply.is_success() {
-                return Err(format!("the first version of `{name}` is answered with {}", reply.summary()));
+                return Err(format!(
+                    "the first version of `{name}` is answered with {}",
+                    reply.summary()
+                ));
             }
         }
         Ok(())
@@ -74,11 +105,18 @@ impl Operator {
     /// Returns the configuration document with a new, unique version number.
     pub(super) fn stamped(&mut self, document: Document) -> Document {
         self.stamps += 1;
-        Document { stamp: self.stamps, ..document }
+        Document {
+            stamp: self.stamps,
+            ..document
+        }
     }
 
     pub(super) fn draw_next(&mut self, team: usize) -> Document {
-        let changed = draw_change(&mut self.rng, &self.ledger.lock().current[team], &self.machines.plan.features);
+        let changed = draw_change(
+            &mut self.rng,
+            &self.ledger.lock().current[team],
+            &self.machines.plan.features,
+        );
         self.stamped(changed)
     }
 
@@ -88,25 +126,52 @@ impl Operator {
         if reply.has_code(OPENS) {
             reply = self.try_change(&document, how, "&allow_open").await;
         }
-        let what = format!("{} of {}", if how == How::ByRollback { "a rollback" } else { "a change" }, TEAMS[document.team]);
+        let what = format!(
+            "{} of {}",
+            if how == How::ByRollback {
+                "a rollback"
+            } else {
+                "a change"
+            },
+            TEAMS[document.team]
+        );
         !reply.has_code(TAKEN_BACK) && self.expect_success(Promise::Teams, &what, &reply)
     }
 
     async fn try_change(&mut self, document: &Document, how: How, options: &str) -> Reply {
         let team = document.team;
         let before = self.current(document.team);
-        self.ledger.lock().trace.line("operator", format_args!("next: {document:?}"));
+        self.ledger
+            .lock()
+            .trace
+            .line("operator", format_args!("next: {document:?}"));
         self.ledger.lock().offer(document);
         let node = self.some_node();
         let path = format!("/v1/documents/{}", TEAMS[team]);
         let reply = match how {
             _ if !self.machines.plan.has_documents => self.change_files(document).await,
             How::ByRollback => {
-                self.machines.ask(node, TEAMS[team], Method::POST, &format!("{path}/rollback?now{options}"), json!({})).await
+                self.machines
+                    .ask(
+                        node,
+                        TEAMS[team],
+                        Method::POST,
+                        &format!("{path}/rollback?now{options}"),
+                        json!({}),
+                    )
+                    .await
             }
             How::Now | How::AfterTrial => {
                 let path = format!("{path}?now={}{options}", how == How::Now);
-                self.machines.ask(node, TEAMS[team], Method::PUT, &path, content(team, document_text(document))).await
+                self.machines
+                    .ask(
+                        node,
+                        TEAMS[team],
+                        Method::PUT,
+                        &path,
+                        content(team, document_text(document)),
+                    )
+                    .await
             }
         };
         let mut ledger = self.ledger.lock();
@@ -115,7 +180,9 @@ impl Operator {
             return reply;
         }
         if self.machines.plan.has_documents && !options.contains("allow_open") {
-            ledger.unflagged.push((shim::elapsed(), before, document.clone()));
+            ledger
+                .unflagged
+                .push((shim::elapsed(), before, document.clone()));
         }
         ledger.current[team] = document.clone();
         for node in self.confirming(&reply) {
@@ -135,10 +202,17 @@ impl Operator {
     }
 
     pub(super) async fn reload_all(&self) -> Reply {
-        let mut reply = Reply { status: 200, body: Value::Null, text: String::new() };
+        let mut reply = Reply {
+            status: 200,
+            body: Value::Null,
+            text: String::new(),
+        };
         for node in &self.machines.running {
             if reply.is_success() {
-                reply = self.machines.ask(*node, "admin", Method::POST, "/v1/reload", json!({})).await;
+                reply = self
+                    .machines
+                    .ask(*node, "admin", Method::POST, "/v1/reload", json!({}))
+                    .await;
             }
         }
         reply
@@ -172,13 +246,22 @@ impl Operator {
     /// Points a route's service at a site that fails every request, while that route has many callers.
     pub(super) async fn apply_broken(&mut self, team: usize) {
         let before = self.current(team);
-        let slots: Vec<usize> = (0..SLOTS.len()).filter(|slot| before.routes[*slot].as_ref().is_some_and(Route::has_service)).collect();
+        let slots: Vec<usize> = (0..SLOTS.len())
+            .filter(|slot| {
+                before.routes[*slot]
+                    .as_ref()
+                    .is_some_and(Route::has_service)
+            })
+            .collect();
         if slots.is_empty() {
             return;
         }
         let slot = *self.rng.pick(&slots);
         let mut broken = self.stamped(before.clone());
-        broken.routes[slot].as_mut().expect("the slot has a route").site = *self.rng.pick(&[Site::Wrong, Site::Failing]);
+        broken.routes[slot]
+            .as_mut()
+            .expect("the slot has a route")
+            .site = *self.rng.pick(&[Site::Wrong, Site::Failing]);
         let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
         let ledger = self.ledger.clone();
         let is_stored = self.rng.one_in(2);
@@ -201,24 +284,47 @@ impl Operator {
         let has_passed = self.change(broken, How::AfterTrial).await;
         crowd.abort();
         if has_passed {
-            let is_failed = |arrival: &&Arrival| arrival.site != Site::Right && arrival.header("x-shoal-copy").is_none();
-            let failed = self.ledger.lock().arrivals[first..].iter().filter(is_failed).count();
+            let is_failed = |arrival: &&Arrival| {
+                arrival.site != Site::Right && arrival.header("x-shoal-copy").is_none()
+            };
+            let failed = self.ledger.lock().arrivals[first..]
+                .iter()
+                .filter(is_failed)
+                .count();
             // A request may be tried three times.
             if self.machines.plan.has_documents && failed >= 2 * JUDGED_FROM {
-                let evidence =
-                    format!("a change of {} passes its trial, in which its endpoint has failed all {failed} requests", TEAMS[team]);
-                self.ledger.lock().note(Promise::Undo, "passes its trial", evidence);
+                let evidence = format!(
+                    "a change of {} passes its trial, in which its endpoint has failed all \
+                     {failed} requests",
+                    TEAMS[team]
+                );
+                self.ledger
+                    .lock()
+                    .note(Promise::Undo, "passes its trial", evidence);
             }
             self.change(before, How::ByRollback).await;
             // The manual asks for a purge if new endpoints answer differently.
             let node = self.some_node();
-            self.machines.ask(node, "admin", Method::POST, "/v1/cache/purge", json!({ "all": true })).await;
+            self.machines
+                .ask(
+                    node,
+                    "admin",
+                    Method::POST,
+                    "/v1/cache/purge",
+                    json!({ "all": true }),
+                )
+                .await;
         }
         sleep(PAUSE / 4).await;
         self.ledger.lock().end(trouble);
         sleep(PAUSE / 4).await;
         let ready = self.ledger.lock().ready_nodes();
-        self.send_all(ready.into_iter().flat_map(|node| (20..40).map(move |number| page(node, number)))).await;
+        self.send_all(
+            ready
+                .into_iter()
+                .flat_map(|node| (20..40).map(move |number| page(node, number))),
+        )
+        .await;
     }
 
     /// A team insists on a draft that no node can serve. The other team can still change its own document.
@@ -227,17 +333,39 @@ impl Operator {
         let node = self.some_node();
         if !self.machines.plan.has_documents {
             self.machines.write(node, FILE, "[[route]\nmatch = ");
-            if self.machines.ask(node, "admin", Method::POST, "/v1/reload", json!({})).await.is_success() {
-                self.ledger.lock().note(Promise::Truth, "invalid and accepted", "a file that is no TOML is reloaded".into());
+            if self
+                .machines
+                .ask(node, "admin", Method::POST, "/v1/reload", json!({}))
+                .await
+                .is_success()
+            {
+                self.ledger.lock().note(
+                    Promise::Truth,
+                    "invalid and accepted",
+                    "a file that is no TOML is reloaded".into(),
+                );
             }
             self.probe(node).await;
-            self.machines.write_own_file(node, &self.ledger.lock().current);
+            self.machines
+                .write_own_file(node, &self.ledger.lock().current);
             return;
         }
-        let skipped: String = self.machines.running.iter().map(|node| format!("&skip={}", NODES[*node])).collect();
+        let skipped: String = self
+            .machines
+            .running
+            .iter()
+            .map(|node| format!("&skip={}", NODES[*node]))
+            .collect();
         let draft = self.rng.pick(&invalid_drafts(&current)).clone();
-        let path = format!("/v1/documents/{}?now{}", TEAMS[team], if self.rng.one_in(2) { &skipped } else { "" });
-        let reply = self.machines.ask(node, TEAMS[team], Method::PUT, &path, content(team, draft)).await;
+        let path = format!(
+            "/v1/documents/{}?now{}",
+            TEAMS[team],
+            if self.rng.one_in(2) { &skipped } else { "" }
+        );
+        let reply = self
+            .machines
+            .ask(node, TEAMS[team], Method::PUT, &path, content(team, draft))
+            .await;
         self.probe_all().await;
         let others = self.draw_next(1 - team);
         self.change(others, How::Now).await;
@@ -253,8 +381,12 @@ impl Operator {
         let node = self.some_node();
         let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
         self.ledger.lock().is_away[team] = true;
-        self.send_all((0..SLOTS.len()).map(|slot| Call { method: Method::POST, prefers_async: true, ..Call::aimed(node, team, slot) }))
-            .await;
+        self.send_all((0..SLOTS.len()).map(|slot| Call {
+            method: Method::POST,
+            prefers_async: true,
+            ..Call::aimed(node, team, slot)
+        }))
+        .await;
         let mut renamed = self.stamped(before.clone());
         for (slot, route) in renamed.routes.iter_mut().enumerate() {
             if let Some(route) = route {
@@ -262,15 +394,27 @@ impl Operator {
                 route.queue = route.id.clone();
             }
         }
-        let freed = before.routes.iter().flatten().find(|route| route.has_queue()).map(|route| route.queue.clone());
+        let freed = before
+            .routes
+            .iter()
+            .flatten()
+            .find(|route| route.has_queue())
+            .map(|route| route.queue.clone());
         if self.change(renamed, How::Now).await
             && let Some(freed) = freed.filter(|_| self.machines.plan.has_documents)
         {
             let mut others = self.stamped(self.current(1 - team));
-            let slot = (0..SLOTS.len()).find(|slot| others.routes[*slot].as_ref().is_some_and(Route::has_queue)).unwrap_or(SLOTS.len() - 1);
+            let slot = (0..SLOTS.len())
+                .find(|slot| others.routes[*slot].as_ref().is_some_and(Route::has_queue))
+                .unwrap_or(SLOTS.len() - 1);
             let kept = others.routes[slot].take().filter(Route::has_queue);
-            let route = kept.unwrap_or_else(|| Route::new(1 - team, slot, with_feature(&["auth"].into(), "enqueue")));
-            others.routes[slot] = Some(Route { queue: freed, ..route });
+            let route = kept.unwrap_or_else(|| {
+                Route::new(1 - team, slot, with_feature(&["auth"].into(), "enqueue"))
+            });
+            others.routes[slot] = Some(Route {
+                queue: freed,
+                ..route
+            });
             // The name may be refused.
             self.try_change(&others, How::Now, "&allow_open").await;
         }

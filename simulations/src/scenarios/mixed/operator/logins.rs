@@ -34,19 +34,39 @@ impl Operator {
             return Ok(());
         }
         for (who, user) in [(Who::Dana, "dana"), (Who::Ole, "ole")] {
-            let value = session_of(user, self.machines.plan.nodes - 1).await.ok_or(format!("{user} cannot sign in"))?;
+            let value = session_of(user, self.machines.plan.nodes - 1)
+                .await
+                .ok_or(format!("{user} cannot sign in"))?;
             let mut ledger = self.ledger.lock();
             ledger.login_requests += 2;
-            ledger.keys.push(ApiKey { who, id: user.into(), value, revoked: None });
+            ledger.keys.push(ApiKey {
+                who,
+                id: user.into(),
+                value,
+                revoked: None,
+            });
         }
         Ok(())
     }
 
     /// Signs out the user `ole` at `node`. The logout must take effect on the other nodes within a second, or after a partition has ended.
     pub(super) async fn sign_out(&self, node: usize) {
-        let Some(key) = self.ledger.lock().key_of(Who::Ole) else { return };
-        let (asked, before) = *self.ledger.lock().keys[key].revoked.get_or_insert((shim::elapsed(), [NEVER; NODES.len()]));
-        let reply = self.machines.ask(node, "admin", Method::POST, "/v1/auth/logout", json!({ "user": "ole" })).await;
+        let Some(key) = self.ledger.lock().key_of(Who::Ole) else {
+            return;
+        };
+        let (asked, before) = *self.ledger.lock().keys[key]
+            .revoked
+            .get_or_insert((shim::elapsed(), [NEVER; NODES.len()]));
+        let reply = self
+            .machines
+            .ask(
+                node,
+                "admin",
+                Method::POST,
+                "/v1/auth/logout",
+                json!({ "user": "ole" }),
+            )
+            .await;
         if self.expect_success(Promise::Truth, "a logout", &reply) {
             let due = std::array::from_fn(|other| match other == node {
                 true => before[other].min(shim::elapsed()),
@@ -63,16 +83,31 @@ async fn session_of(user: &str, last_node: usize) -> Option<String> {
     let begun = get(0, "/login/start", "").await?;
     let at_issuer = begun.get("location")?.to_str().ok()?;
     let cookie = begun.get("set-cookie")?.to_str().ok()?.split(';').next()?;
-    let callback = format!("/login/callback?code={}&state={}", issuer::code(user, at_issuer)?, issuer::parameter(at_issuer, "state")?);
+    let callback = format!(
+        "/login/callback?code={}&state={}",
+        issuer::code(user, at_issuer)?,
+        issuer::parameter(at_issuer, "state")?
+    );
     take_session(&mut get(last_node, &callback, cookie).await?)
 }
 
 async fn get(node: usize, target: &str, cookie: &str) -> Option<HeaderMap> {
-    Some(send(node, Request::get(target).header("cookie", cookie)).await?.into_parts().0.headers)
+    Some(
+        send(node, Request::get(target).header("cookie", cookie))
+            .await?
+            .into_parts()
+            .0
+            .headers,
+    )
 }
 
-pub(super) async fn send(node: usize, request: hyper::http::request::Builder) -> Option<hyper::Response<hyper::body::Incoming>> {
+pub(super) async fn send(
+    node: usize,
+    request: hyper::http::request::Builder,
+) -> Option<hyper::Response<hyper::body::Incoming>> {
     let request = request.header("host", HOST).body(Full::default()).ok()?;
-    let mut sender = connect((turmoil::lookup(NODES[node]), NODE_PORT).into()).await.ok()?;
+    let mut sender = connect((turmoil::lookup(NODES[node]), NODE_PORT).into())
+        .await
+        .ok()?;
     sender.send_request(request).await.ok()
 }

@@ -23,19 +23,40 @@ const CALLS_IN_A_PAUSE: u32 = 16;
 
 impl Operator {
     async fn problems(&self, node: usize) -> Vec<Value> {
-        let page = self.machines.ask(node, "viewer", Method::GET, "/v1/cluster/problems", Value::Null).await;
+        let page = self
+            .machines
+            .ask(
+                node,
+                "viewer",
+                Method::GET,
+                "/v1/cluster/problems",
+                Value::Null,
+            )
+            .await;
         self.expect_success(Promise::Truth, "a request for the problems", &page);
-        page.body["items"].as_array().into_iter().flatten().filter(|item| item["severity"] == "problem").cloned().collect()
+        page.body["items"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter(|item| item["severity"] == "problem")
+            .cloned()
+            .collect()
     }
 
     /// Expects a problem of one of these kinds.
     pub(super) async fn expect_problem(&self, node: usize, kinds: &[&str]) {
         let problems = self.problems(node).await;
-        if !problems.iter().any(|problem| kinds.iter().any(|kind| problem["kind"] == *kind)) {
+        if !problems
+            .iter()
+            .any(|problem| kinds.iter().any(|kind| problem["kind"] == *kind))
+        {
             self.ledger.lock().note(
                 Promise::Truth,
                 "all is well",
-                format!("there is no problem of {kinds:?}, only {}", Value::from(problems)),
+                format!(
+                    "there is no problem of {kinds:?}, only {}",
+                    Value::from(problems)
+                ),
             );
         }
     }
@@ -44,7 +65,9 @@ impl Operator {
     pub(super) async fn fail_a_route(&mut self) {
         self.rng = SeededRng::of(self.ledger.lock().calls.len() as u64, "incident");
         let (team, slot) = (self.rng.below(TEAMS.len()), self.rng.below(SLOTS.len()));
-        let status = *self.rng.pick(&[0, 200, 200, 400, 401, 403, 404, 429, 500, 501]);
+        let status = *self
+            .rng
+            .pick(&[0, 200, 200, 400, 401, 403, 404, 429, 500, 501]);
         // Where the endpoints work, the tokens are signed with another key.
         let who = if status == 200 { Who::Forger } else { Who::Ann };
         self.ledger.lock().fixed_status = Some(200);
@@ -58,12 +81,26 @@ impl Operator {
                 return;
             }
             let node = self.some_node();
-            if let Some(problem) = self.problems(node).await.iter().find(|problem| problem["page"][0] == "routes") {
-                return self.ledger.lock().trace.line("operator", format_args!("the incident is named: {problem}"));
+            if let Some(problem) = self
+                .problems(node)
+                .await
+                .iter()
+                .find(|problem| problem["page"][0] == "routes")
+            {
+                return self
+                    .ledger
+                    .lock()
+                    .trace
+                    .line("operator", format_args!("the incident is named: {problem}"));
             }
         }
-        let evidence = format!("route {slot} of {} has failed for a minute, while its endpoints answered {status}", TEAMS[team]);
-        self.ledger.lock().note(Promise::Truth, "all is well", evidence);
+        let evidence = format!(
+            "route {slot} of {} has failed for a minute, while its endpoints answered {status}",
+            TEAMS[team]
+        );
+        self.ledger
+            .lock()
+            .note(Promise::Truth, "all is well", evidence);
     }
 
     async fn served_in_a_pause(&mut self, team: usize, slot: usize, who: Who) -> u32 {
@@ -71,18 +108,30 @@ impl Operator {
         for _ in 0..CALLS_IN_A_PAUSE {
             // A slow route must not thin out its callers.
             let pause = sleep(PAUSE / CALLS_IN_A_PAUSE);
-            served += u32::from(is_served(Call { who, ..Call::aimed(self.some_node(), team, slot) }).await);
+            served += u32::from(
+                is_served(Call {
+                    who,
+                    ..Call::aimed(self.some_node(), team, slot)
+                })
+                .await,
+            );
             pause.await;
         }
         served
     }
 
     async fn call_each_route(&self) {
-        for (team, slot) in (0..TEAMS.len()).flat_map(|team| (0..SLOTS.len()).map(move |slot| (team, slot))) {
+        for (team, slot) in
+            (0..TEAMS.len()).flat_map(|team| (0..SLOTS.len()).map(move |slot| (team, slot)))
+        {
             for node in &self.machines.running {
                 // Each method may be an operation of its own, and some routes take only writes.
                 for method in [Method::GET, Method::PUT, Method::POST] {
-                    is_served(Call { method, ..Call::aimed(*node, team, slot) }).await;
+                    is_served(Call {
+                        method,
+                        ..Call::aimed(*node, team, slot)
+                    })
+                    .await;
                 }
             }
         }
@@ -91,10 +140,18 @@ impl Operator {
     /// Expects the cluster to list no problems, except for queued messages that were lost or left behind under a queue's old name.
     pub(super) async fn expect_no_problem(&mut self) {
         let actions = self.ledger.lock().actions(Duration::ZERO, NEVER);
-        let lasting =
-            [("queue_lost", &["damage", "restore"][..]), ("queue_stranded", &["rename", "apply", "reload", "roll-back", "restore"])];
-        let is_true =
-            |problem: &Value| lasting.iter().any(|(kind, by)| problem["kind"] == *kind && by.iter().any(|action| actions.contains(action)));
+        let lasting = [
+            ("queue_lost", &["damage", "restore"][..]),
+            (
+                "queue_stranded",
+                &["rename", "apply", "reload", "roll-back", "restore"],
+            ),
+        ];
+        let is_true = |problem: &Value| {
+            lasting.iter().any(|(kind, by)| {
+                problem["kind"] == *kind && by.iter().any(|action| actions.contains(action))
+            })
+        };
         let node = self.some_node();
         // Only a success ends a problem of requests.
         self.ledger.lock().fixed_status = Some(200);
@@ -108,11 +165,21 @@ impl Operator {
             }
             let pause = sleep(PAUSE);
             // A split may have sent all those calls to its other service.
-            if left.iter().any(|problem| problem["kind"] == "credentials_refused") {
+            if left
+                .iter()
+                .any(|problem| problem["kind"] == "credentials_refused")
+            {
                 self.call_each_route().await;
             }
             pause.await;
         }
-        self.ledger.lock().note(Promise::Truth, "false alarm", format!("a minute after the last step there is {}", Value::from(left)));
+        self.ledger.lock().note(
+            Promise::Truth,
+            "false alarm",
+            format!(
+                "a minute after the last step there is {}",
+                Value::from(left)
+            ),
+        );
     }
 }

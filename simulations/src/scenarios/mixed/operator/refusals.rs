@@ -25,7 +25,11 @@ const GUARDS: [(&str, &str); 4] = [
     ("allow = ['203.0.113.0/24']", "refused"),
     ("require = \"query.city == 'Ulm'\"", "refused"),
     ("limit = '1/h per client_ip'", "not_judged"),
-    ("process = '$TEAM-gate'\n[service.$TEAM-gate]\nendpoints = ['$URL']\n[processor.$TEAM-gate]\nservice = '$TEAM-gate'", "not_judged"),
+    (
+        "process = '$TEAM-gate'\n[service.$TEAM-gate]\nendpoints = ['$URL']\n\
+         [processor.$TEAM-gate]\nservice = '$TEAM-gate'",
+        "not_judged",
+    ),
 ];
 
 impl Operator {
@@ -37,14 +41,33 @@ impl Operator {
         let before = self.current(team);
         let next = self.stamped(before.clone());
         let (guard, expected) = *self.rng.pick(&GUARDS);
-        let guard = guard.replace("$TEAM", name).replace("$URL", &format!("http://{STORE}:{PROCESSOR_PORT}"));
-        let gate = format!("[[route]]\nid = '{name}-gate'\nmatch = '/{name}/stamp'\nquery.city = 'Bonn'\npriority = 1\nauth = 'none'");
-        let body = content(team, format!("{}\n{gate}\nrespond.body = '{}'\n{guard}\n", document_text(&next), next.stamp));
-        let call = move |node: usize| Call { query: "city=Bonn".into(), ..Call::for_stamp(node, team) };
+        let guard = guard
+            .replace("$TEAM", name)
+            .replace("$URL", &format!("http://{STORE}:{PROCESSOR_PORT}"));
+        let gate = format!(
+            "[[route]]\nid = '{name}-gate'\nmatch = '/{name}/stamp'\nquery.city = 'Bonn'\n\
+             priority = 1\nauth = 'none'"
+        );
+        let body = content(
+            team,
+            format!(
+                "{}\n{gate}\nrespond.body = '{}'\n{guard}\n",
+                document_text(&next),
+                next.stamp
+            ),
+        );
+        let call = move |node: usize| Call {
+            query: "city=Bonn".into(),
+            ..Call::for_stamp(node, team)
+        };
         let ledger = self.ledger.clone();
         let crowd = spawn_local(async move {
             for _ in 0..200 {
-                ledger.lock().ready_nodes().into_iter().for_each(|node| drop(spawn_local(send(ledger.clone(), call(node)))));
+                ledger
+                    .lock()
+                    .ready_nodes()
+                    .into_iter()
+                    .for_each(|node| drop(spawn_local(send(ledger.clone(), call(node)))));
                 sleep(Duration::from_millis(40)).await;
             }
         });
@@ -52,40 +75,86 @@ impl Operator {
 
         let node = self.some_node();
         let path = format!("/v1/documents/{name}");
-        let preview = self.machines.ask(node, name, Method::PUT, &format!("{path}?dry_run&impact"), body.clone()).await;
-        let findings = preview.body["impact"]["report"]["findings"].as_array().cloned().unwrap_or_default();
+        let preview = self
+            .machines
+            .ask(
+                node,
+                name,
+                Method::PUT,
+                &format!("{path}?dry_run&impact"),
+                body.clone(),
+            )
+            .await;
+        let findings = preview.body["impact"]["report"]["findings"]
+            .as_array()
+            .cloned()
+            .unwrap_or_default();
         if !findings.iter().any(|finding| finding["kind"] == expected) {
-            self.ledger.lock().note(Promise::Truth, "impact is silent", format!("of `{guard}`, it has only {}", Value::from(findings)));
+            self.ledger.lock().note(
+                Promise::Truth,
+                "impact is silent",
+                format!("of `{guard}`, it has only {}", Value::from(findings)),
+            );
         }
 
         let trouble = self.ledger.lock().begin(SpanKind::Trouble { team });
         self.ledger.lock().offer(&next);
         let accepts = self.rng.one_in(3);
-        let reply = self.machines.ask(node, name, Method::PUT, &format!("{path}?accept_refusals={accepts}"), body).await;
+        let reply = self
+            .machines
+            .ask(
+                node,
+                name,
+                Method::PUT,
+                &format!("{path}?accept_refusals={accepts}"),
+                body,
+            )
+            .await;
         crowd.abort();
         let refusals = reply.body["trial"][0]["refusals"].as_u64().unwrap_or(0);
         if accepts || expected == "refused" {
-            self.expect_success(Promise::Truth, "a change whose refusals are foretold or accepted", &reply);
-        } else if !reply.has_code(TAKEN_BACK) && (!reply.is_success() || refusals >= 2 * JUDGED_FROM as u64) {
-            let evidence = format!("`{guard}` has refused {refusals} requests unforetold, and the answer is {}", reply.summary());
-            self.ledger.lock().note(Promise::Undo, "passes its trial", evidence);
+            self.expect_success(
+                Promise::Truth,
+                "a change whose refusals are foretold or accepted",
+                &reply,
+            );
+        } else if !reply.has_code(TAKEN_BACK)
+            && (!reply.is_success() || refusals >= 2 * JUDGED_FROM as u64)
+        {
+            let evidence = format!(
+                "`{guard}` has refused {refusals} requests unforetold, and the answer is {}",
+                reply.summary()
+            );
+            self.ledger
+                .lock()
+                .note(Promise::Undo, "passes its trial", evidence);
         }
         if reply.is_success() {
             self.ledger.lock().current[team] = next;
             // A limit admits the first.
             send(self.ledger.clone(), call(node)).await;
             if send(self.ledger.clone(), call(node)).await.is_served() {
-                self.ledger.lock().note(Promise::Truth, "impact is wrong", format!("`{guard}` refuses nobody"));
+                self.ledger.lock().note(
+                    Promise::Truth,
+                    "impact is wrong",
+                    format!("`{guard}` refuses nobody"),
+                );
             }
             self.change(before, How::ByRollback).await;
         } else {
-            self.ledger.lock().withdraw(&next, shim::elapsed() + TAKING_BACK);
+            self.ledger
+                .lock()
+                .withdraw(&next, shim::elapsed() + TAKING_BACK);
         }
         sleep(PAUSE / 4).await;
         self.ledger.lock().end(trouble);
         for node in self.running() {
             if !send(self.ledger.clone(), call(node)).await.is_served() {
-                self.ledger.lock().note(Promise::Undo, "refusal stays", format!("`{guard}` still refuses after it was taken back"));
+                self.ledger.lock().note(
+                    Promise::Undo,
+                    "refusal stays",
+                    format!("`{guard}` still refuses after it was taken back"),
+                );
             }
         }
     }

@@ -16,7 +16,12 @@ pub(super) async fn check_each_kind(region: &Region, node: &Gateway) {
     let stored = &region.expected;
 
     // Those of `dropped` were removed with the first pepper, and those of `waiting` were stored under the second.
-    for (client, status) in [("dropped", 401), ("moved", 200), ("waiting", 200), ("new", 200)] {
+    for (client, status) in [
+        ("dropped", 401),
+        ("moved", 200),
+        ("waiting", 200),
+        ("new", 200),
+    ] {
         let statuses = [
             status_of_key(node, &stored["keys"][client]).await,
             status_of_key(node, &stored["keys"][format!("{client}-imported")]).await,
@@ -33,25 +38,42 @@ pub(super) async fn check_handed_out(region: &Region, node: &Gateway) {
 
     // The first signing key was ended together with the first pepper.
     for (pepper, status) in [("first", 401), ("second", 200), ("third", 200)] {
-        assert_eq!(status_of_token(node, "GET /own", text(&stored["tokens"][pepper])).await, status, "the {pepper} token");
+        assert_eq!(
+            status_of_token(node, "GET /own", text(&stored["tokens"][pepper])).await,
+            status,
+            "the {pepper} token"
+        );
 
         let cookie = format!("cookie: {}", text(&stored["sessions"][pepper]));
-        assert_eq!(call(node.main(), "GET /app/", &[&cookie], "").await.status, status, "the {pepper} session");
+        assert_eq!(
+            call(node.main(), "GET /app/", &[&cookie], "").await.status,
+            status,
+            "the {pepper} session"
+        );
     }
 
     // The last session has a claim beyond 64 bits.
     let forwarded = last_request(region);
     assert_eq!(forwarded.fields.get("x-shoal-client"), Some("third"));
-    assert_eq!(forwarded.fields.get("x-said"), Some("1180591620717411303425"));
+    assert_eq!(
+        forwarded.fields.get("x-said"),
+        Some("1180591620717411303425")
+    );
 
     let issued = ask_for_token(region, node, "new").await.json();
-    assert_eq!(status_of_token(node, "GET /own", text(&issued["access_token"])).await, 200);
+    assert_eq!(
+        status_of_token(node, "GET /own", text(&issued["access_token"])).await,
+        200
+    );
 
     for port in ENDPOINT_PORTS.map(|port| port.to_string()) {
         let cookie = format!("cookie: {}", text(&stored["carts"][&port]));
         // A single request could reach the right endpoint by chance.
         for _ in 0..6 {
-            assert_eq!(call(node.main(), "GET /carts", &[&cookie], "").await.text(), port);
+            assert_eq!(
+                call(node.main(), "GET /carts", &[&cookie], "").await.text(),
+                port
+            );
         }
     }
 }
@@ -59,16 +81,46 @@ pub(super) async fn check_handed_out(region: &Region, node: &Gateway) {
 /// Checks that the stored clients govern the tokens of an issuer.
 pub(super) async fn check_clients(region: &Region, node: &Gateway) {
     let acme = region.token_of("acme");
-    eventually("the issuer's new key", async || call(node.main(), "GET /partners", &[&acme], "").await.status == 200).await;
-    assert_eq!(last_request(region).fields.get("x-said"), Some("gold blue"), "its plan and its attribute");
+    eventually("the issuer's new key", async || {
+        call(node.main(), "GET /partners", &[&acme], "")
+            .await
+            .status
+            == 200
+    })
+    .await;
+    assert_eq!(
+        last_request(region).fields.get("x-said"),
+        Some("gold blue"),
+        "its plan and its attribute"
+    );
 
     // Disabled, revoked, revoked and created again, and without a record.
-    for (client, status) in [("globex", 401), ("initech", 401), ("hooli", 200), ("stark", 200)] {
-        assert_eq!(call(node.main(), "GET /partners", &[&region.token_of(client)], "").await.status, status, "{client}");
+    for (client, status) in [
+        ("globex", 401),
+        ("initech", 401),
+        ("hooli", 200),
+        ("stark", 200),
+    ] {
+        assert_eq!(
+            call(
+                node.main(),
+                "GET /partners",
+                &[&region.token_of(client)],
+                ""
+            )
+            .await
+            .status,
+            status,
+            "{client}"
+        );
     }
 
     for (client, status) in [("acme", 200), ("initech", 401)] {
-        assert_eq!(status_of_token(node, "GET /orders", client).await, status, "an opaque token of {client}");
+        assert_eq!(
+            status_of_token(node, "GET /orders", client).await,
+            status,
+            "an opaque token of {client}"
+        );
     }
 }
 
@@ -76,30 +128,81 @@ pub(super) async fn check_clients(region: &Region, node: &Gateway) {
 pub(super) async fn check_account(region: &Region, node: &Gateway) {
     let owner = region.token_of("ann");
     let account = &region.expected["account"];
-    assert_has(&call(node.main(), "GET /account", &[&owner], "").await.json(), account);
+    assert_has(
+        &call(node.main(), "GET /account", &[&owner], "")
+            .await
+            .json(),
+        account,
+    );
 
-    for (key, status) in [("revoked", 401), ("rotated", 200), ("successor", 200), ("second", 200)] {
-        assert_eq!(status_of_key(node, &region.expected["account_keys"][key]).await, status, "{key}");
+    for (key, status) in [
+        ("revoked", 401),
+        ("rotated", 200),
+        ("successor", 200),
+        ("second", 200),
+    ] {
+        assert_eq!(
+            status_of_key(node, &region.expected["account_keys"][key]).await,
+            status,
+            "{key}"
+        );
     }
 
     // The stored keys count against the route's `keys`, until their owner revokes one.
-    assert_eq!(call(node.main(), "POST /account/keys", &[&owner], "{}").await.status, 409);
-    let laptop = list(&account["keys"]).iter().find(|key| key["name"] == "laptop").expect("a stored key");
-    let revoked = call(node.main(), &format!("DELETE /account/keys/{}", text(&laptop["id"])), &[&owner], "").await;
+    assert_eq!(
+        call(node.main(), "POST /account/keys", &[&owner], "{}")
+            .await
+            .status,
+        409
+    );
+    let laptop = list(&account["keys"])
+        .iter()
+        .find(|key| key["name"] == "laptop")
+        .expect("a stored key");
+    let revoked = call(
+        node.main(),
+        &format!("DELETE /account/keys/{}", text(&laptop["id"])),
+        &[&owner],
+        "",
+    )
+    .await;
     assert_eq!(revoked.status, 200, "{}", revoked.text());
-    assert_eq!(call(node.main(), "POST /account/keys", &[&owner], "{}").await.status, 201);
+    assert_eq!(
+        call(node.main(), "POST /account/keys", &[&owner], "{}")
+            .await
+            .status,
+        201
+    );
 }
 
 pub(super) async fn status_of_key(node: &Gateway, key: &Value) -> u16 {
-    call(node.main(), "GET /keyed", &[&format!("x-api-key: {}", text(key))], "").await.status
+    call(
+        node.main(),
+        "GET /keyed",
+        &[&format!("x-api-key: {}", text(key))],
+        "",
+    )
+    .await
+    .status
 }
 
 async fn status_of_token(node: &Gateway, line: &str, token: &str) -> u16 {
-    call(node.main(), line, &[&format!("authorization: Bearer {token}")], "").await.status
+    call(
+        node.main(),
+        line,
+        &[&format!("authorization: Bearer {token}")],
+        "",
+    )
+    .await
+    .status
 }
 
 async fn status_of_operator(node: &Gateway, token: &Value) -> u16 {
-    let head = format!("GET /v1/config HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n\r\n", node.admin(), text(token));
+    let head = format!(
+        "GET /v1/config HTTP/1.1\r\nhost: {}\r\nauthorization: Bearer {}\r\n\r\n",
+        node.admin(),
+        text(token)
+    );
     ask(node.admin(), head).await.status
 }
 
@@ -108,7 +211,11 @@ async fn ask_for_token(region: &Region, node: &Gateway, client: &str) -> Answer 
     let form = format!("grant_type=client_credentials&client_id={client}&client_secret={secret}");
     let length = format!("content-length: {}", form.len());
 
-    let sent = request("POST /auth", &["content-type: application/x-www-form-urlencoded", &length], &form);
+    let sent = request(
+        "POST /auth",
+        &["content-type: application/x-www-form-urlencoded", &length],
+        &form,
+    );
     ask(node.main(), sent.replace("shop.test", HOST)).await
 }
 

@@ -57,7 +57,14 @@ impl Region {
 
         data.copy("passphrase", "passphrase");
         let expected = serde_json::from_str(&data.text("expected.json")).expect("JSON");
-        Self { data, expected, endpoints, addresses, issuer_key, _issuer: issuer }
+        Self {
+            data,
+            expected,
+            endpoints,
+            addresses,
+            issuer_key,
+            _issuer: issuer,
+        }
     }
 
     /// The file of a member whose `state_dir` has its name. `cluster_keys` are further keys of `[cluster]`.
@@ -68,7 +75,8 @@ impl Region {
         let routes = self.data.text("routes.toml");
 
         format!(
-            "[node]\nname = '{name}'\nregion = 'eu'\nstate_dir = {state_dir:?}\nupload_dir = '.'\nupload_space = '1MiB'\n\
+            "[node]\nname = '{name}'\nregion = 'eu'\nstate_dir = {state_dir:?}\nupload_dir = '.'\n\
+             upload_space = '1MiB'\n\
              [cluster]\nname = 'released'\nbind = '{own}'\njoin = ['{first}']\n{cluster_keys}\n\
              [listen.main]\nbind = '127.0.0.1:0'\nserve = ['health', 'auth']\n\
              [admin]\nbind = '127.0.0.1:0'\ntoken = {{ env = 'TOKEN' }}\n{routes}"
@@ -81,12 +89,21 @@ impl Region {
     }
 
     /// Starts a member, and does not wait until it is ready.
-    pub(super) async fn launch(&self, name: &str, cluster_keys: &str, join_token: Option<&str>) -> Gateway {
+    pub(super) async fn launch(
+        &self,
+        name: &str,
+        cluster_keys: &str,
+        join_token: Option<&str>,
+    ) -> Gateway {
         let configuration = self.configuration(name, cluster_keys);
         self.write_file(name, &configuration);
 
         let token = join_token.map(config::Secret::new);
-        let options = StartOptions { token, extra_answer_time: Duration::from_secs(7), ..StartOptions::default() };
+        let options = StartOptions {
+            token,
+            extra_answer_time: Duration::from_secs(7),
+            ..StartOptions::default()
+        };
         self.data.launch(&configuration, DAY, options).await
     }
 
@@ -105,7 +122,8 @@ impl Region {
     }
 
     pub(super) async fn run_with_passphrase(&self, line: &str) -> Output {
-        self.run(&format!("{line} --passphrase-file @passphrase")).await
+        self.run(&format!("{line} --passphrase-file @passphrase"))
+            .await
     }
 
     pub(super) async fn json(&self, line: &str) -> Value {
@@ -119,7 +137,8 @@ impl Region {
 
     /// An `Authorization` field with a new token of the issuer.
     pub(super) fn token_of(&self, subject: &str) -> String {
-        let claims = json!({ "iss": ISSUER, "aud": "shop", "sub": subject, "iat": DAY, "exp": DAY + 7200 });
+        let claims =
+            json!({ "iss": ISSUER, "aud": "shop", "sub": subject, "iat": DAY, "exp": DAY + 7200 });
         format!("authorization: Bearer {}", self.issuer_key.sign(&claims))
     }
 }
@@ -131,14 +150,27 @@ pub(super) async fn until_ready(node: &Gateway) {
 /// The problems of one kind that the node reports.
 pub(super) async fn problems(node: &Gateway, kind: &str) -> Vec<Value> {
     let all = admin(node, "/v1/problems").await;
-    list(&all["items"]).iter().filter(|problem| problem["kind"] == kind).cloned().collect()
+    list(&all["items"])
+        .iter()
+        .filter(|problem| problem["kind"] == kind)
+        .cloned()
+        .collect()
 }
 
 /// Waits until the node reports a problem of this kind with `part` in its cause.
 pub(super) async fn until_problem(node: &Gateway, kind: &str, part: &str) {
-    let found =
-        look_for(PATIENCE, async || problems(node, kind).await.into_iter().find(|problem| text(&problem["cause"]).contains(part))).await;
-    assert!(found.is_some(), "no {kind} with `{part}` in {}", admin(node, "/v1/problems").await);
+    let found = look_for(PATIENCE, async || {
+        problems(node, kind)
+            .await
+            .into_iter()
+            .find(|problem| text(&problem["cause"]).contains(part))
+    })
+    .await;
+    assert!(
+        found.is_some(),
+        "no {kind} with `{part}` in {}",
+        admin(node, "/v1/problems").await
+    );
 }
 
 /// An issuer that publishes `key`, and for which each opaque token is active and is the name of its client.
@@ -149,10 +181,21 @@ async fn issuer(key: Value) -> Origin {
             let form = String::from_utf8(exchange.body().await?).expect("text");
             let answer = match &*exchange.request.target {
                 "/keys" => json!({ "keys": [key] }),
-                "/token" => json!({ "token_type": "Bearer", "access_token": "exchanged", "expires_in": 300 }),
+                "/token" => json!({
+                    "token_type": "Bearer",
+                    "access_token": "exchanged",
+                    "expires_in": 300,
+                }),
                 "/introspection" => {
-                    let client = form.split('&').find_map(|field| field.strip_prefix("token="));
-                    json!({ "active": true, "token_type": "Bearer", "aud": "shop", "client_id": client })
+                    let client = form
+                        .split('&')
+                        .find_map(|field| field.strip_prefix("token="));
+                    json!({
+                        "active": true,
+                        "token_type": "Bearer",
+                        "aud": "shop",
+                        "client_id": client,
+                    })
                 }
                 _ => json!({
                     "issuer": ISSUER,
@@ -163,7 +206,13 @@ async fn issuer(key: Value) -> Origin {
                 }),
             };
 
-            exchange.answer("200 OK", "content-type: application/json\r\n", answer.to_string()).await
+            exchange
+                .answer(
+                    "200 OK",
+                    "content-type: application/json\r\n",
+                    answer.to_string(),
+                )
+                .await
         })
     })
     .await

@@ -58,14 +58,25 @@ pub(super) async fn send(
     asked: &ExternalAuthRequest<'_>,
     world: &Arc<dyn World>,
 ) -> Result<HttpResponse, CheckError> {
-    let own = asked.private.get().and_then(|private| private.take(std::slice::from_ref(upstream), asked.client_ip));
-    if let Some(open) = own.map(|(_, connection)| PooledConnection::H1(connection)).or_else(|| upstream.lease_open()) {
+    let own = asked
+        .private
+        .get()
+        .and_then(|private| private.take(std::slice::from_ref(upstream), asked.client_ip));
+    if let Some(open) = own
+        .map(|(_, connection)| PooledConnection::H1(connection))
+        .or_else(|| upstream.lease_open())
+    {
         match exchange(upstream, open, request, asked).await {
-            Err(CheckError::Head(error)) if !matches!(error, ExchangeError::InvalidHead(_)) => upstream.forget_shared(),
+            Err(CheckError::Head(error)) if !matches!(error, ExchangeError::InvalidHead(_)) => {
+                upstream.forget_shared()
+            }
             answered => return answered,
         }
     }
-    let connection = upstream.lease(world, CONNECT_TIME_MAX).await.map_err(CheckError::Connect)?;
+    let connection = upstream
+        .lease(world, CONNECT_TIME_MAX)
+        .await
+        .map_err(CheckError::Connect)?;
     exchange(upstream, connection, request, asked).await
 }
 
@@ -76,31 +87,67 @@ async fn exchange(
     asked: &ExternalAuthRequest<'_>,
 ) -> Result<HttpResponse, CheckError> {
     let (method, headers, body) = (request.method(), request.headers(), request.body());
-    let upload =
-        if body.is_empty() { UploadBody::Empty } else { UploadBody::Replayable { kept: ReplayBuffer::whole(body.clone()), next: 0 } };
+    let upload = if body.is_empty() {
+        UploadBody::Empty
+    } else {
+        UploadBody::Replayable {
+            kept: ReplayBuffer::whole(body.clone()),
+            next: 0,
+        }
+    };
     let path = request.uri().path_and_query().expect("a check has a path");
     match connection {
         PooledConnection::H1(mut connection) => {
-            let host = headers.get(header::HOST).unwrap_or(&upstream.target.authority);
-            let head =
-                RequestHead { method, path, raw_path: None, query: None, host, headers, added: None, identity_fields: &[], upgrade: false };
+            let host = headers
+                .get(header::HOST)
+                .unwrap_or(&upstream.target.authority);
+            let head = RequestHead {
+                method,
+                path,
+                raw_path: None,
+                query: None,
+                host,
+                headers,
+                added: None,
+                identity_fields: &[],
+                upgrade: false,
+            };
             connection.start_request(&head, upload, None);
             if connection.lacks_owner() {
-                asked.private.get_or_init(Arc::default).adopt(&mut connection, upstream, asked.client_ip);
+                asked.private.get_or_init(Arc::default).adopt(
+                    &mut connection,
+                    upstream,
+                    asked.client_ip,
+                );
             }
-            let head = poll_fn(|cx| connection.poll_head(cx)).await.map_err(CheckError::Head)?;
+            let head = poll_fn(|cx| connection.poll_head(cx))
+                .await
+                .map_err(CheckError::Head)?;
             let response = read(head, |cx| connection.poll_frame(cx)).await?;
             upstream.give_back(connection);
             Ok(response)
         }
         PooledConnection::H2(mut stream) => {
             let mut head = request.clone().map(drop);
-            let scheme = if upstream.target.tls { Scheme::HTTPS } else { Scheme::HTTP };
-            let uri = Uri::builder().scheme(scheme).authority(upstream.target.authority.as_bytes()).path_and_query(path.clone());
+            let scheme = if upstream.target.tls {
+                Scheme::HTTPS
+            } else {
+                Scheme::HTTP
+            };
+            let uri = Uri::builder()
+                .scheme(scheme)
+                .authority(upstream.target.authority.as_bytes())
+                .path_and_query(path.clone());
             *head.uri_mut() = uri.build().expect("the URL was checked");
             let mut pending = stream.send(head, upload).await.map_err(CheckError::Head)?;
-            let (head, mut body) = poll_fn(|cx| pending.poll_head(cx, drop)).await.map_err(CheckError::Head)?.into_parts();
-            read(Response::from_parts(head, ()), |cx| Pin::new(&mut body).poll_frame(cx)).await
+            let (head, mut body) = poll_fn(|cx| pending.poll_head(cx, drop))
+                .await
+                .map_err(CheckError::Head)?
+                .into_parts();
+            read(Response::from_parts(head, ()), |cx| {
+                Pin::new(&mut body).poll_frame(cx)
+            })
+            .await
         }
     }
 }
@@ -110,11 +157,19 @@ async fn read<E: Error + Send + Sync + 'static>(
     mut poll_frame: impl FnMut(&mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, E>>>,
 ) -> Result<HttpResponse, CheckError> {
     let (head, ()) = head.into_parts();
-    let mut response = HttpResponse { status: head.status, headers: head.headers, body: Vec::new(), trailers: None };
+    let mut response = HttpResponse {
+        status: head.status,
+        headers: head.headers,
+        body: Vec::new(),
+        trailers: None,
+    };
     while response.body.len() <= BODY_MAX
         && let Some(frame) = poll_fn(&mut poll_frame).await
     {
-        match frame.map_err(|error| CheckError::Body(Box::new(error)))?.into_data() {
+        match frame
+            .map_err(|error| CheckError::Body(Box::new(error)))?
+            .into_data()
+        {
             Ok(data) => response.body.extend_from_slice(&data),
             Err(frame) => response.trailers = frame.into_trailers().ok(),
         }

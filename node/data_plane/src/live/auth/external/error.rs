@@ -33,7 +33,10 @@ pub(super) enum ExternalAuthError {
     ChangesQuery,
     /// The value is left out, because it may be a credential.
     #[error("it sets the header `{}`, whose name or value is not valid", .name.escape_default())]
-    Header { name: String, source: Option<http::Error> },
+    Header {
+        name: String,
+        source: Option<http::Error>,
+    },
     #[error("it answers {}: {message}", .status.as_u16())]
     OpaStatus { status: StatusCode, message: String },
     #[error("it answers with more than {} KiB; name a rule in `url`, not a whole package", BODY_MAX / 1024)]

@@ -19,20 +19,30 @@ impl HeaderEdit {
     pub(super) fn size(&self) -> usize {
         match self {
             Self::Remove(_) => size_of::<Self>(),
-            Self::Set(_, value) | Self::Add(_, value) | Self::AddIfAbsent(_, value) | Self::SetIfPresent(_, value) => 4_096 + value.len(),
+            Self::Set(_, value)
+            | Self::Add(_, value)
+            | Self::AddIfAbsent(_, value)
+            | Self::SetIfPresent(_, value) => 4_096 + value.len(),
         }
     }
 
     pub(crate) fn name(&self) -> &HeaderName {
         match self {
-            Self::Remove(name) | Self::Set(name, _) | Self::Add(name, _) | Self::AddIfAbsent(name, _) | Self::SetIfPresent(name, _) => name,
+            Self::Remove(name)
+            | Self::Set(name, _)
+            | Self::Add(name, _)
+            | Self::AddIfAbsent(name, _)
+            | Self::SetIfPresent(name, _) => name,
         }
     }
 }
 
 /// Applies an external service's header edits in order, skipping those for headers that only shoal may write.
 pub(crate) fn edit_headers(headers: &mut HeaderMap, edits: Vec<HeaderEdit>) {
-    for edit in edits.into_iter().filter(|edit| head_checks::is_editable(edit.name())) {
+    for edit in edits
+        .into_iter()
+        .filter(|edit| head_checks::is_editable(edit.name()))
+    {
         match edit {
             HeaderEdit::Remove(name) => _ = headers.remove(name),
             HeaderEdit::Set(name, value) => _ = headers.insert(name, value),
@@ -53,8 +63,18 @@ mod tests {
 
     #[test]
     fn edits_apply_in_their_order_and_spare_what_frames_a_message() {
-        let pair = |name: &'static str, value: &'static str| (HeaderName::from_static(name), HeaderValue::from_static(value));
-        let mut headers = HeaderMap::from_iter([pair("a", "1"), pair("b", "1"), pair("host", "shop"), pair("x-shoal-client", "ann")]);
+        let pair = |name: &'static str, value: &'static str| {
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
+        };
+        let mut headers = HeaderMap::from_iter([
+            pair("a", "1"),
+            pair("b", "1"),
+            pair("host", "shop"),
+            pair("x-shoal-client", "ann"),
+        ]);
         let edit = |how: fn(HeaderName, HeaderValue) -> HeaderEdit, name, value| {
             let (name, value) = pair(name, value);
             how(name, value)
@@ -75,8 +95,14 @@ mod tests {
                 edit(HeaderEdit::Set, "x-shoal-client", "root"),
             ],
         );
-        let mut left: Vec<_> = headers.iter().map(|(name, value)| format!("{name}: {}", value.to_str().expect("text"))).collect();
+        let mut left: Vec<_> = headers
+            .iter()
+            .map(|(name, value)| format!("{name}: {}", value.to_str().expect("text")))
+            .collect();
         left.sort();
-        assert_eq!(left, ["a: 2", "a: 3", "b: 6", "host: shop", "x-shoal-client: ann"]);
+        assert_eq!(
+            left,
+            ["a: 2", "a: 3", "b: 6", "host: shop", "x-shoal-client: ann"]
+        );
     }
 }

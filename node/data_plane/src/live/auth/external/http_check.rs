@@ -5,10 +5,13 @@
 //! A service written for Envoy reads the method, host and path from the check request itself, and only status 200 allows the request.
 
 use super::{
-    BODY_MAX, ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement, RefusedResponse, ToldCaller, edit_headers,
-    refusal,
+    BODY_MAX, ExternalAccept, ExternalAuthError, ExternalAuthRequest, HeaderEdit, Judgement,
+    RefusedResponse, ToldCaller, edit_headers, refusal,
 };
-use crate::{live::auth::external::LOGIN_REDIRECT, outbound::http_client::HttpResponse, protocol::request_target};
+use crate::{
+    live::auth::external::LOGIN_REDIRECT, outbound::http_client::HttpResponse,
+    protocol::request_target,
+};
 use bytes::Bytes;
 use config::{ExternalAuthPolicy, ExternalAuthProtocol, RequestDetail};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, header};
@@ -31,7 +34,11 @@ const UNSENT: [HeaderName; 12] = [
 ];
 
 /// Request headers that the authorization service never gets, because they would change the host or the framing of the check.
-const NEVER_SENT: [HeaderName; 3] = [header::HOST, header::CONTENT_LENGTH, header::TRANSFER_ENCODING];
+const NEVER_SENT: [HeaderName; 3] = [
+    header::HOST,
+    header::CONTENT_LENGTH,
+    header::TRANSFER_ENCODING,
+];
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -52,7 +59,11 @@ const REFUSAL: [HeaderName; 7] = [
 ];
 
 /// Builds the HTTP request to the authorization service. `path` is the path of the service's URL.
-pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalAuthRequest<'_>) -> Request<Bytes> {
+pub(super) fn request(
+    policy: &ExternalAuthPolicy,
+    path: &str,
+    asked: &ExternalAuthRequest<'_>,
+) -> Request<Bytes> {
     let mut request = Request::new(Bytes::new());
     *request.uri_mut() = path.parse().expect("the path of a checked URL");
     let headers = request.headers_mut();
@@ -62,7 +73,11 @@ pub(super) fn request(policy: &ExternalAuthPolicy, path: &str, asked: &ExternalA
         [] => !UNSENT.contains(name) && !name.as_str().contains('_'),
         chosen => chosen.contains(name) || ORIGIN.contains(name) || asked.names_caller(name),
     };
-    for (name, value) in asked.headers.iter().filter(|(name, _)| is_sent(name) && !NEVER_SENT.contains(name)) {
+    for (name, value) in asked
+        .headers
+        .iter()
+        .filter(|(name, _)| is_sent(name) && !NEVER_SENT.contains(name))
+    {
         headers.append(name, value.clone());
     }
     let method = HeaderValue::try_from(asked.method.as_str()).expect("a method is a token");
@@ -101,7 +116,11 @@ pub(super) fn envoy_request(
     let target = [prefix.trim_end_matches('/'), asked.path_and_query].concat();
     *request.uri_mut() = target.parse().map_err(ExternalAuthError::LongPath)?;
     // A WebSocket over HTTP/2, which would open a tunnel here.
-    *request.method_mut() = if asked.method == Method::CONNECT { Method::GET } else { asked.method.clone() };
+    *request.method_mut() = if asked.method == Method::CONNECT {
+        Method::GET
+    } else {
+        asked.method.clone()
+    };
     let headers = request.headers_mut();
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
     if !asked.host.is_empty() {
@@ -131,18 +150,29 @@ impl ExternalAuthRequest<'_> {
             Some(mode) => mode == b"navigate",
             // Browsers leave it out where the page has no TLS. Scripts ask for `*/*` unless they say otherwise.
             None => {
-                let accepts_html =
-                    value("accept").is_some_and(|accept| accept.to_ascii_lowercase().windows(9).any(|part| part == b"text/html"));
+                let accepts_html = value("accept").is_some_and(|accept| {
+                    accept
+                        .to_ascii_lowercase()
+                        .windows(9)
+                        .any(|part| part == b"text/html")
+                });
                 accepts_html && value("x-requested-with").is_none()
             }
         }
     }
 }
 
-pub(super) fn judge(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: HttpResponse) -> Judgement {
+pub(super) fn judge(
+    policy: &ExternalAuthPolicy,
+    asked: &ExternalAuthRequest<'_>,
+    answer: HttpResponse,
+) -> Judgement {
     let status = answer.status;
     // Envoy would pass it on, and the caller would take it for the endpoint's success.
-    if status.is_success() && status != StatusCode::OK && policy.protocol == ExternalAuthProtocol::EnvoyHttp {
+    if status.is_success()
+        && status != StatusCode::OK
+        && policy.protocol == ExternalAuthProtocol::EnvoyHttp
+    {
         return Err(ExternalAuthError::OtherSuccess { status });
     }
     if status.is_success() {
@@ -162,8 +192,15 @@ pub(super) fn judge(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>
 fn accept(policy: &ExternalAuthPolicy, answer: &HeaderMap) -> ExternalAccept {
     let adding = |names: &[HeaderName]| {
         let values = |name: &HeaderName| {
-            let source = policy.renamed_headers.get(name.as_str()).map_or(name.as_str(), String::as_str);
-            answer.get_all(source).iter().map(|value| HeaderEdit::Add(name.clone(), value.clone())).collect::<Vec<_>>()
+            let source = policy
+                .renamed_headers
+                .get(name.as_str())
+                .map_or(name.as_str(), String::as_str);
+            answer
+                .get_all(source)
+                .iter()
+                .map(|value| HeaderEdit::Add(name.clone(), value.clone()))
+                .collect::<Vec<_>>()
         };
         names.iter().flat_map(values).collect()
     };
@@ -174,7 +211,11 @@ fn accept(policy: &ExternalAuthPolicy, answer: &HeaderMap) -> ExternalAccept {
     }
 }
 
-fn refuse(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: HttpResponse) -> RefusedResponse {
+fn refuse(
+    policy: &ExternalAuthPolicy,
+    asked: &ExternalAuthRequest<'_>,
+    answer: HttpResponse,
+) -> RefusedResponse {
     match login(policy, asked, &answer) {
         Some(location) => {
             let mut headers = select(&answer.headers, &[header::SET_COOKIE]);
@@ -183,26 +224,52 @@ fn refuse(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: 
         }
         None if policy.protocol == ExternalAuthProtocol::EnvoyHttp => {
             let mut headers = HeaderMap::new();
-            edit_headers(&mut headers, answer.headers.iter().map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone())).collect());
+            edit_headers(
+                &mut headers,
+                answer
+                    .headers
+                    .iter()
+                    .map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone()))
+                    .collect(),
+            );
             refusal(answer.status, headers, answer.body.into(), asked.method)
         }
-        None => refusal(answer.status, select(&answer.headers, &REFUSAL), answer.body.into(), asked.method),
+        None => refusal(
+            answer.status,
+            select(&answer.headers, &REFUSAL),
+            answer.body.into(),
+            asked.method,
+        ),
     }
 }
 
 /// Returns the login URL to which the caller is redirected, instead of getting a 401 that says nothing about how to log in.
-fn login(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: &HttpResponse) -> Option<HeaderValue> {
+fn login(
+    policy: &ExternalAuthPolicy,
+    asked: &ExternalAuthRequest<'_>,
+    answer: &HttpResponse,
+) -> Option<HeaderValue> {
     let login = policy.login.as_ref()?;
-    if answer.status != StatusCode::UNAUTHORIZED || !(policy.login_for_all || asked.is_navigation()) {
+    if answer.status != StatusCode::UNAUTHORIZED || !(policy.login_for_all || asked.is_navigation())
+    {
         return None;
     }
     if &**login == "{location}" {
         return answer.headers.get(header::LOCATION).cloned();
     }
     // A browser asks for the password itself if the service wants `Basic` or the like. It cannot answer `Bearer`.
-    let is_bearer =
-        |challenge: &HeaderValue| challenge.as_bytes().first_chunk::<6>().is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer"));
-    let says_how = answer.headers.contains_key(header::LOCATION) || !answer.headers.get_all(header::WWW_AUTHENTICATE).iter().all(is_bearer);
+    let is_bearer = |challenge: &HeaderValue| {
+        challenge
+            .as_bytes()
+            .first_chunk::<6>()
+            .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"bearer"))
+    };
+    let says_how = answer.headers.contains_key(header::LOCATION)
+        || !answer
+            .headers
+            .get_all(header::WWW_AUTHENTICATE)
+            .iter()
+            .all(is_bearer);
     if says_how && !policy.login_for_all {
         return None;
     }
@@ -217,7 +284,12 @@ fn login(policy: &ExternalAuthPolicy, asked: &ExternalAuthRequest<'_>, answer: &
         None => asked.path_and_query.to_string(),
     };
     let login = login.replace("{method}", &escaped(asked.method.as_str()));
-    HeaderValue::try_from(login.replace("{url}", &escaped(&asked.url())).replace("{path}", &escaped(&path))).ok()
+    HeaderValue::try_from(
+        login
+            .replace("{url}", &escaped(&asked.url()))
+            .replace("{path}", &escaped(&path)),
+    )
+    .ok()
 }
 
 /// The headers of these names, with all values of each.

@@ -24,12 +24,32 @@ static GROUPS: [(HeaderName, char); 4] = [
 
 impl ToldCaller {
     pub(super) fn read(headers: &HeaderMap) -> Self {
-        let texts = |name: &HeaderName| headers.get_all(name).iter().filter_map(|value| str::from_utf8(value.as_bytes()).ok());
-        let user = USER.iter().flat_map(texts).map(str::trim).find(|user| !user.is_empty());
-        let groups = GROUPS.iter().find(|(name, _)| headers.contains_key(name)).map_or_else(Vec::new, |(name, separator)| {
-            texts(name).flat_map(|text| text.split(*separator)).map(str::trim).filter(|group| !group.is_empty()).map(Arc::from).collect()
-        });
-        Self { user: user.map(Arc::from), groups }
+        let texts = |name: &HeaderName| {
+            headers
+                .get_all(name)
+                .iter()
+                .filter_map(|value| str::from_utf8(value.as_bytes()).ok())
+        };
+        let user = USER
+            .iter()
+            .flat_map(texts)
+            .map(str::trim)
+            .find(|user| !user.is_empty());
+        let groups = GROUPS
+            .iter()
+            .find(|(name, _)| headers.contains_key(name))
+            .map_or_else(Vec::new, |(name, separator)| {
+                texts(name)
+                    .flat_map(|text| text.split(*separator))
+                    .map(str::trim)
+                    .filter(|group| !group.is_empty())
+                    .map(Arc::from)
+                    .collect()
+            });
+        Self {
+            user: user.map(Arc::from),
+            groups,
+        }
     }
 }
 
@@ -40,23 +60,58 @@ mod tests {
 
     #[track_caller]
     fn check(fields: &[(&'static str, &'static str)], user: Option<&str>, groups: &[&str]) {
-        let pairs = fields.iter().map(|(name, value)| (HeaderName::from_static(name), HeaderValue::from_static(value)));
+        let pairs = fields.iter().map(|(name, value)| {
+            (
+                HeaderName::from_static(name),
+                HeaderValue::from_static(value),
+            )
+        });
         let mut headers = HeaderMap::new();
         for (name, value) in pairs {
             headers.append(name, value);
         }
-        let expected = ToldCaller { user: user.map(Arc::from), groups: groups.iter().copied().map(Arc::from).collect() };
+        let expected = ToldCaller {
+            user: user.map(Arc::from),
+            groups: groups.iter().copied().map(Arc::from).collect(),
+        };
         assert_eq!(ToldCaller::read(&headers), expected);
     }
 
     #[test]
     fn the_usual_services_are_understood() {
         check(&[], None, &[]);
-        let oauth2_proxy = [("gap-auth", "ann@shop.test"), ("x-auth-request-user", "ann"), ("x-auth-request-groups", "staff,buyers")];
+        let oauth2_proxy = [
+            ("gap-auth", "ann@shop.test"),
+            ("x-auth-request-user", "ann"),
+            ("x-auth-request-groups", "staff,buyers"),
+        ];
         check(&oauth2_proxy, Some("ann"), &["staff", "buyers"]);
         check(&oauth2_proxy[..1], Some("ann@shop.test"), &[]);
-        check(&[("remote-user", "ann"), ("remote-groups", "staff"), ("remote-name", "Ann")], Some("ann"), &["staff"]);
-        check(&[("x-authentik-username", "ann"), ("x-authentik-groups", "staff, all|buyers")], Some("ann"), &["staff, all", "buyers"]);
-        check(&[("x-auth-request-user", ""), ("x-auth-request-groups", "a"), ("x-auth-request-groups", "b")], None, &["a", "b"]);
+        check(
+            &[
+                ("remote-user", "ann"),
+                ("remote-groups", "staff"),
+                ("remote-name", "Ann"),
+            ],
+            Some("ann"),
+            &["staff"],
+        );
+        check(
+            &[
+                ("x-authentik-username", "ann"),
+                ("x-authentik-groups", "staff, all|buyers"),
+            ],
+            Some("ann"),
+            &["staff, all", "buyers"],
+        );
+        check(
+            &[
+                ("x-auth-request-user", ""),
+                ("x-auth-request-groups", "a"),
+                ("x-auth-request-groups", "b"),
+            ],
+            None,
+            &["a", "b"],
+        );
     }
 }

@@ -21,11 +21,16 @@ pub(super) struct RefusalBudget {
 
 impl RefusalBudget {
     pub(super) fn new(now: Instant) -> Self {
-        Self { networks: vec![now; NETWORKS].into(), all: now }
+        Self {
+            networks: vec![now; NETWORKS].into(),
+            all: now,
+        }
     }
 
     pub(super) fn has_room(&mut self, from: IpAddr, now: Instant) -> bool {
-        self.budgets(from).iter().all(|(full, (cost, saved))| full.saturating_duration_since(now) < *cost * *saved)
+        self.budgets(from)
+            .iter()
+            .all(|(full, (cost, saved))| full.saturating_duration_since(now) < *cost * *saved)
     }
 
     /// Charges a call, if there is room for it.
@@ -50,6 +55,9 @@ impl RefusalBudget {
             IpAddr::V4(address) => cluster::stable_hash(&[&address.octets()]),
             IpAddr::V6(address) => cluster::stable_hash(&[&address.octets()[..6]]),
         };
-        [(&mut self.networks[hash as usize % NETWORKS], OF_NETWORK), (&mut self.all, OF_ALL)]
+        [
+            (&mut self.networks[hash as usize % NETWORKS], OF_NETWORK),
+            (&mut self.all, OF_ALL),
+        ]
     }
 }

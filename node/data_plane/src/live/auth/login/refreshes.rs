@@ -45,7 +45,10 @@ pub(crate) struct RefreshRequest {
 /// Access to the cluster member that refreshes a login session's tokens on behalf of all nodes.
 pub(crate) trait RefreshingMember: Send + Sync {
     /// Has the chosen member refresh a session, and returns its result as JSON. `None` if that member is this node or lacks the provider.
-    fn refresh<'a>(&'a self, order: &'a RefreshRequest) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>>;
+    fn refresh<'a>(
+        &'a self,
+        order: &'a RefreshRequest,
+    ) -> BoxFuture<'a, Option<Result<Bytes, LoginError>>>;
 }
 
 /// A running or finished refresh of a login session's tokens, with its start time and a channel for its result.
@@ -82,8 +85,15 @@ impl Refresh {
     }
 
     pub(crate) async fn result(self) -> Result<Grant, GrantError> {
-        let result = self.json().await.and_then(|json| serde_json::from_slice(&json).ok());
-        result.unwrap_or_else(|| Err(GrantError::Failed("the refresh has ended without a result".into())))
+        let result = self
+            .json()
+            .await
+            .and_then(|json| serde_json::from_slice(&json).ok());
+        result.unwrap_or_else(|| {
+            Err(GrantError::Failed(
+                "the refresh has ended without a result".into(),
+            ))
+        })
     }
 }
 
@@ -103,13 +113,19 @@ impl Table {
     }
 
     fn trim(&mut self, now: Instant) {
-        while let Some((_, number)) = self.ends.first().filter(|(until, _)| *until <= now || self.bytes > BYTES_MAX) {
+        while let Some((_, number)) = self
+            .ends
+            .first()
+            .filter(|(until, _)| *until <= now || self.bytes > BYTES_MAX)
+        {
             self.remove(*number);
         }
     }
 
     fn keep_result(&mut self, number: u64, bytes: usize, until: Instant) {
-        let Some(entry) = self.entries.get_mut(&number) else { return };
+        let Some(entry) = self.entries.get_mut(&number) else {
+            return;
+        };
         self.ends.remove(&(entry.until, number));
         self.ends.insert((until, number));
         entry.until = until;
@@ -127,8 +143,12 @@ impl LiveLogin {
         outbound: &Arc<Outbound>,
         member: Option<Arc<dyn RefreshingMember>>,
     ) -> Refresh {
-        let key =
-            digest::digest(&digest::SHA256, format!("{} {} {}", order.session, order.round, order.token).as_bytes()).as_ref().to_vec();
+        let key = digest::digest(
+            &digest::SHA256,
+            format!("{} {} {}", order.session, order.round, order.token).as_bytes(),
+        )
+        .as_ref()
+        .to_vec();
         let now = outbound.world.now();
         let mut table = self.refreshes.table();
         if let Some(number) = table.numbers.get(&key).copied() {
@@ -144,7 +164,15 @@ impl LiveLogin {
         table.next += 1;
         table.bytes += ENTRY_BYTES;
         table.numbers.insert(key.clone(), number);
-        table.entries.insert(number, Entry { key, refresh: refresh.clone(), until: now + RESULT_KEPT, bytes: ENTRY_BYTES });
+        table.entries.insert(
+            number,
+            Entry {
+                key,
+                refresh: refresh.clone(),
+                until: now + RESULT_KEPT,
+                bytes: ENTRY_BYTES,
+            },
+        );
         table.ends.insert((now + RESULT_KEPT, number));
         drop(table);
         let login = self.clone();
@@ -158,16 +186,23 @@ impl LiveLogin {
                 None => login.refresh_at_issuer(&order, &outbound).await,
                 // The member may have spent the token, so this node must not.
                 Some(Err(why)) => Err(why.into()),
-                Some(Ok(json)) => serde_json::from_slice(&json).unwrap_or_else(|_| Err(LoginError::MemberAnswer.into())),
+                Some(Ok(json)) => serde_json::from_slice(&json)
+                    .unwrap_or_else(|_| Err(LoginError::MemberAnswer.into())),
             };
-            let json = Bytes::from(serde_json::to_vec(&result).expect("texts and numbers are JSON"));
+            let json =
+                Bytes::from(serde_json::to_vec(&result).expect("texts and numbers are JSON"));
             let ended = outbound.world.now();
             let kept = match result {
                 Err(GrantError::Failed(_)) => FAILURE_KEPT,
-                Ok(_) if ended.saturating_duration_since(now) >= SLOW => login.policy.session.max(RESULT_KEPT),
+                Ok(_) if ended.saturating_duration_since(now) >= SLOW => {
+                    login.policy.session.max(RESULT_KEPT)
+                }
                 _ => RESULT_KEPT,
             };
-            login.refreshes.table().keep_result(number, json.len(), ended + kept);
+            login
+                .refreshes
+                .table()
+                .keep_result(number, json.len(), ended + kept);
             sender.send_replace(Some(json));
         });
         refresh

@@ -36,7 +36,10 @@ pub(super) enum TokenFault {
 
 impl TokenAnswer {
     pub(super) fn new(status: StatusCode, body: &[u8]) -> Self {
-        Self { status, members: serde_json::from_slice(body).unwrap_or_default() }
+        Self {
+            status,
+            members: serde_json::from_slice(body).unwrap_or_default(),
+        }
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&str> {
@@ -46,12 +49,20 @@ impl TokenAnswer {
     /// Reads the OAuth tokens from a token endpoint's response. The result has no user claims yet. Azure AD B2C sends no access token
     /// unless a scope names an API.
     pub(super) fn grant(&self, kind: GrantKind, wall: SystemTime) -> Result<Grant, TokenFault> {
-        if !self.status.is_success() || self.text("access_token").or(self.text("id_token")).is_none() {
+        if !self.status.is_success()
+            || self
+                .text("access_token")
+                .or(self.text("id_token"))
+                .is_none()
+        {
             return Err(self.fault(kind));
         }
         let lifetime = match self.text("access_token") {
             Some(_) => token_lifetime(&self.members, wall),
-            None => token_lifetime(&json!({ "expires_in": self.members["id_token_expires_in"] }), wall),
+            None => token_lifetime(
+                &json!({ "expires_in": self.members["id_token_expires_in"] }),
+                wall,
+            ),
         };
         Ok(Grant {
             access_token: self.text("access_token").unwrap_or_default().into(),
@@ -66,7 +77,8 @@ impl TokenAnswer {
         let error = self.text("error").unwrap_or_default();
         let is_busy = matches!(self.status.as_u16(), 408 | 429);
         // A code that is refused for another reason would be refused at a second attempt, too.
-        let is_spent_code = matches!(error, "invalid_grant" | "invalid_code" | "access_denied") || error.ends_with("_required");
+        let is_spent_code = matches!(error, "invalid_grant" | "invalid_code" | "access_denied")
+            || error.ends_with("_required");
         if self.status.is_success() && error == "invalid_grant" {
             TokenFault::Refused
         } else if !self.status.is_client_error() || is_busy {
@@ -82,9 +94,17 @@ impl TokenAnswer {
 
     /// Describes an answer without tokens for operators. An issuer may repeat what it was sent, so `secrets` are taken out.
     pub(super) fn describe<'a>(&self, secrets: impl Iterator<Item = &'a str>) -> String {
-        let said: String = ["error", "error_description"].into_iter().filter_map(|name| Some(format!(": {}", self.text(name)?))).collect();
-        let said = secrets.filter(|it| it.len() >= 8).fold(said, |said, secret| said.replace(secret, "[redacted]"));
-        format!("the token endpoint answers {} without a token{said}", self.status.as_u16())
+        let said: String = ["error", "error_description"]
+            .into_iter()
+            .filter_map(|name| Some(format!(": {}", self.text(name)?)))
+            .collect();
+        let said = secrets
+            .filter(|it| it.len() >= 8)
+            .fold(said, |said, secret| said.replace(secret, "[redacted]"));
+        format!(
+            "the token endpoint answers {} without a token{said}",
+            self.status.as_u16()
+        )
     }
 }
 
@@ -111,10 +131,17 @@ mod tests {
             (200, "invalid_grant", Refused, Refused),
             (200, "", Outage, Outage),
         ] {
-            let answer =
-                TokenAnswer::new(StatusCode::from_u16(status).expect("a status"), json!({ "error": error }).to_string().as_bytes());
-            let faults = [GrantKind::RefreshToken, GrantKind::Code].map(|kind| answer.grant(kind, SystemTime::UNIX_EPOCH).err());
-            assert_eq!(faults, [Some(to_refresh), Some(to_code)], "{status} {error}");
+            let answer = TokenAnswer::new(
+                StatusCode::from_u16(status).expect("a status"),
+                json!({ "error": error }).to_string().as_bytes(),
+            );
+            let faults = [GrantKind::RefreshToken, GrantKind::Code]
+                .map(|kind| answer.grant(kind, SystemTime::UNIX_EPOCH).err());
+            assert_eq!(
+                faults,
+                [Some(to_refresh), Some(to_code)],
+                "{status} {error}"
+            );
         }
     }
 }

@@ -37,18 +37,29 @@ impl TokenHealth {
 
     /// Returns why the token issuer has refused shoal's OAuth client credentials, if it has done so within `REFUSAL_KEPT`.
     pub fn client_refusal(&self, now: Instant) -> Option<&str> {
-        self.client_refusal.as_ref().filter(|(at, _)| now < *at + REFUSAL_KEPT).map(|(_, why)| why.as_str())
+        self.client_refusal
+            .as_ref()
+            .filter(|(at, _)| now < *at + REFUSAL_KEPT)
+            .map(|(_, why)| why.as_str())
     }
 
     /// Returns why OAuth token refreshes keep failing. `None` if they do not, or if the issuer refuses shoal's client credentials, which is
     /// reported separately.
     pub fn outage(&self, now: Instant) -> Option<&str> {
         let (at, why) = self.last_failure.as_ref()?;
-        (self.failures >= FAILURES_MIN && now < *at + OUTAGE_KEPT && self.client_refusal(now).is_none()).then_some(why)
+        (self.failures >= FAILURES_MIN
+            && now < *at + OUTAGE_KEPT
+            && self.client_refusal(now).is_none())
+        .then_some(why)
     }
 }
 
 /// Returns the first line of an error, shortened. Entra ID adds lines with ids that differ in each answer.
 fn first_line(text: &str) -> String {
-    text.lines().next().unwrap_or_default().chars().take(400).collect()
+    text.lines()
+        .next()
+        .unwrap_or_default()
+        .chars()
+        .take(400)
+        .collect()
 }

@@ -20,11 +20,19 @@ pub enum PasswordLineError {
     NoColon,
     #[error("has no name before the colon")]
     NoName,
-    #[error("has a password that is not hashed, or in an unknown way; make a hash of it with `htpasswd -B FILE NAME`")]
+    #[error(
+        "has a password that is not hashed, or in an unknown way; make a hash of it with \
+         `htpasswd -B FILE NAME`"
+    )]
     Unhashed,
-    #[error("has a password in crypt's DES, of which only eight characters count; make a hash of it with `htpasswd -B FILE NAME`")]
+    #[error(
+        "has a password in crypt's DES, of which only eight characters count; make a hash of it \
+         with `htpasswd -B FILE NAME`"
+    )]
     Des,
-    #[error("has a hash of a kind that is not supported; make a new one with `htpasswd -B FILE NAME`")]
+    #[error(
+        "has a hash of a kind that is not supported; make a new one with `htpasswd -B FILE NAME`"
+    )]
     Unsupported,
     #[error("has a hash of the kind `{kind}` that is damaged or cut off")]
     Damaged { kind: String },

@@ -27,7 +27,11 @@ impl Md5Crypt {
         let (salt, hash) = text.split_once('$')?;
         let hash: [u8; 22] = hash.as_bytes().try_into().ok()?;
         let is_whole = salt.len() <= SALT_MAX && hash.iter().all(|digit| DIGITS.contains(digit));
-        is_whole.then(|| Self { magic, salt: salt.into(), hash })
+        is_whole.then(|| Self {
+            magic,
+            salt: salt.into(),
+            hash,
+        })
     }
 
     pub(super) fn verify(&self, password: &[u8]) -> bool {
@@ -51,7 +55,11 @@ impl Md5Crypt {
         }
         let mut last: [u8; 16] = outer.finalize().into();
         for round in 0..ROUNDS {
-            let (first, end) = if round % 2 == 1 { (password, &last[..]) } else { (&last[..], password) };
+            let (first, end) = if round % 2 == 1 {
+                (password, &last[..])
+            } else {
+                (&last[..], password)
+            };
             let salt = if round % 3 == 0 { &[] } else { salt };
             let again = if round % 7 == 0 { &[] } else { password };
             last = digest(&[first, salt, again, end]);
@@ -69,8 +77,14 @@ fn digest(parts: &[&[u8]]) -> [u8; 16] {
 }
 
 fn encode(digest: &[u8; 16]) -> [u8; 22] {
-    let groups = ORDER.map(|order| order.iter().fold(0, |group, at| group << 8 | usize::from(digest[*at])));
+    let groups = ORDER.map(|order| {
+        order
+            .iter()
+            .fold(0, |group, at| group << 8 | usize::from(digest[*at]))
+    });
     let last = usize::from(digest[11]);
     // Six bits each, the lowest first.
-    std::array::from_fn(|at| DIGITS[groups.get(at / 4).copied().unwrap_or(last) >> (at % 4 * 6) & 63])
+    std::array::from_fn(|at| {
+        DIGITS[groups.get(at / 4).copied().unwrap_or(last) >> (at % 4 * 6) & 63]
+    })
 }

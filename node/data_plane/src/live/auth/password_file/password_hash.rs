@@ -29,27 +29,38 @@ impl PasswordHash {
     pub(super) fn parse(text: &str) -> Result<Self, PasswordLineError> {
         let incomplete = |kind: &str| PasswordLineError::Damaged { kind: kind.into() };
         if let Some(rest) = text.strip_prefix("{SHA}") {
-            let digest = STANDARD.decode(rest).ok().and_then(|digest| digest.try_into().ok());
+            let digest = STANDARD
+                .decode(rest)
+                .ok()
+                .and_then(|digest| digest.try_into().ok());
             return digest.map(Self::Sha1).ok_or_else(|| incomplete("{SHA}"));
         }
-        let Some((kind, rest)) = text.strip_prefix('$').and_then(|text| text.split_once('$')) else {
+        let Some((kind, rest)) = text.strip_prefix('$').and_then(|text| text.split_once('$'))
+        else {
             return Err(unhashed(text));
         };
         match kind {
             "2y" | "2a" | "2b" => {
-                let parts =
-                    text.parse::<HashParts>().map_err(|cause| PasswordLineError::DamagedBcrypt { kind: format!("${kind}$"), cause })?;
+                let parts = text.parse::<HashParts>().map_err(|cause| {
+                    PasswordLineError::DamagedBcrypt {
+                        kind: format!("${kind}$"),
+                        cause,
+                    }
+                })?;
                 check_cost("cost", parts.get_cost(), BCRYPT_COST_MAX)?;
                 Ok(Self::Bcrypt(Secret::new(text)))
             }
             "5" | "6" => {
-                let rounds = sha_rounds(text, if kind == "5" { 43 } else { 86 }).ok_or_else(|| incomplete(&format!("${kind}$")))?;
+                let rounds = sha_rounds(text, if kind == "5" { 43 } else { 86 })
+                    .ok_or_else(|| incomplete(&format!("${kind}$")))?;
                 check_cost("number of rounds", rounds, SHA_ROUNDS_MAX)?;
                 Ok(Self::ShaCrypt(Secret::new(text)))
             }
             "apr1" | "1" => {
                 let magic = if kind == "1" { "$1$" } else { "$apr1$" };
-                Md5Crypt::parse(magic, rest).map(Self::Md5Crypt).ok_or_else(|| incomplete(magic))
+                Md5Crypt::parse(magic, rest)
+                    .map(Self::Md5Crypt)
+                    .ok_or_else(|| incomplete(magic))
             }
             _ => Err(PasswordLineError::Unsupported),
         }
@@ -59,9 +70,14 @@ impl PasswordHash {
     pub(super) fn verify(&self, password: &[u8]) -> bool {
         match self {
             Self::Bcrypt(hash) => bcrypt::verify(password, hash.reveal()).unwrap_or(false),
-            Self::ShaCrypt(hash) => ShaCrypt::default().verify_password(password, hash.reveal()).is_ok(),
+            Self::ShaCrypt(hash) => ShaCrypt::default()
+                .verify_password(password, hash.reveal())
+                .is_ok(),
             Self::Md5Crypt(hash) => hash.verify(password),
-            Self::Sha1(hash) => is_equal(hash, digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, password).as_ref()),
+            Self::Sha1(hash) => is_equal(
+                hash,
+                digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, password).as_ref(),
+            ),
         }
     }
 
@@ -77,19 +93,31 @@ pub(super) fn is_equal(hash: &[u8], computed: &[u8]) -> bool {
 }
 
 fn check_cost(what: &'static str, cost: u32, max: u32) -> Result<(), PasswordLineError> {
-    if cost <= max { Ok(()) } else { Err(PasswordLineError::TooCostly { what, max }) }
+    if cost <= max {
+        Ok(())
+    } else {
+        Err(PasswordLineError::TooCostly { what, max })
+    }
 }
 
 /// Returns the number of rounds of a SHA-crypt hash such as `$5$rounds=5000$SALT$HASH`. `None` if it is malformed, or `HASH` does not have
 /// `length` characters.
 fn sha_rounds(text: &str, length: usize) -> Option<u32> {
-    let fields: Vec<&str> = PasswordHashRef::new(text).ok()?.as_str().split('$').skip(2).collect();
+    let fields: Vec<&str> = PasswordHashRef::new(text)
+        .ok()?
+        .as_str()
+        .split('$')
+        .skip(2)
+        .collect();
     let (params, hash) = match fields[..] {
         [_, hash] => (Params::default(), hash),
         [params, _, hash] => (params.parse().ok()?, hash),
         _ => return None,
     };
-    let is_whole = hash.len() == length && hash.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
+    let is_whole = hash.len() == length
+        && hash
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
     if !is_whole {
         return None;
     }
@@ -98,6 +126,13 @@ fn sha_rounds(text: &str, length: usize) -> Option<u32> {
 }
 
 fn unhashed(text: &str) -> PasswordLineError {
-    let is_des = text.len() == 13 && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
-    if is_des { PasswordLineError::Des } else { PasswordLineError::Unhashed }
+    let is_des = text.len() == 13
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'/'));
+    if is_des {
+        PasswordLineError::Des
+    } else {
+        PasswordLineError::Unhashed
+    }
 }

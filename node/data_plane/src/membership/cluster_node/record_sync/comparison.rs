@@ -36,14 +36,31 @@ struct Comparison<'a> {
 
 impl ClusterNode {
     /// Fetches all replicated records that a linked peer has and this node lacks.
-    pub(in super::super) async fn fetch_missing(&self, records: &Arc<ReplicatedRecords>, from: &str) -> Result<Compared, String> {
+    pub(in super::super) async fn fetch_missing(
+        &self,
+        records: &Arc<ReplicatedRecords>,
+        from: &str,
+    ) -> Result<Compared, String> {
         let _turn = self.record_sync.comparing.lock().await;
         let ours = records.root();
-        let peer = self.peers.linked_peer(from).ok_or("there is no link to it")?;
+        let peer = self
+            .peers
+            .linked_peer(from)
+            .ok_or("there is no link to it")?;
         let pace = TransferPace::default();
-        let mut comparison = Comparison { node: self, records, peer, pace, leaf_versions: LEAF_VERSIONS_FIRST, refusal: None };
+        let mut comparison = Comparison {
+            node: self,
+            records,
+            peer,
+            pace,
+            leaf_versions: LEAF_VERSIONS_FIRST,
+            refusal: None,
+        };
         let theirs = comparison.run().await?;
-        Ok(Compared { in_vain: (records.root() == ours).then_some((ours, theirs)), refusal: comparison.refusal })
+        Ok(Compared {
+            in_vain: (records.root() == ours).then_some((ours, theirs)),
+            refusal: comparison.refusal,
+        })
     }
 }
 
@@ -52,11 +69,16 @@ impl Comparison<'_> {
     async fn run(&mut self) -> Result<u128, String> {
         let theirs = decode_hashes(&self.fetch("branches", &[]).await?);
         let ours = self.read_replica(Replica::branches).await;
-        let branches: Vec<u8> = (0..BRANCHES).filter(|at| theirs.get(*at) != ours.get(*at)).map(|at| at as u8).collect();
+        let branches: Vec<u8> = (0..BRANCHES)
+            .filter(|at| theirs.get(*at) != ours.get(*at))
+            .map(|at| at as u8)
+            .collect();
         for branches in branches.chunks(BRANCHES_AT_ONCE) {
             self.compare_branches(branches).await?;
         }
-        Ok(theirs.iter().fold(0, |root: u128, sum| root.wrapping_add(*sum)))
+        Ok(theirs
+            .iter()
+            .fold(0, |root: u128, sum| root.wrapping_add(*sum)))
     }
 
     async fn compare_branches(&mut self, branches: &[u8]) -> Result<(), String> {
@@ -64,7 +86,9 @@ impl Comparison<'_> {
         let mut empty = BTreeMap::new();
         let theirs = decode_hashes(&self.fetch("leaves", branches).await?);
         for (branch, theirs) in branches.iter().copied().zip(theirs.chunks_exact(BRANCHES)) {
-            let ours = self.read_replica(move |replica| replica.leaves(branch).to_vec()).await;
+            let ours = self
+                .read_replica(move |replica| replica.leaves(branch).to_vec())
+                .await;
             for leaf in differing_leaves(branch, &ours, theirs) {
                 let at = usize::from(leaf) % BRANCHES;
                 match (ours[at], theirs[at]) {
@@ -77,7 +101,11 @@ impl Comparison<'_> {
         differing.extend(self.fetch_leaves(empty).await?);
         let mut rest = &differing[..];
         while !rest.is_empty() {
-            let (leaves, later) = rest.split_at((self.pace.bytes() / self.leaf_versions).clamp(1, ASKED_MAX).min(rest.len()));
+            let (leaves, later) = rest.split_at(
+                (self.pace.bytes() / self.leaf_versions)
+                    .clamp(1, ASKED_MAX)
+                    .min(rest.len()),
+            );
             self.compare_leaves(leaves).await?;
             rest = later;
         }
@@ -87,7 +115,9 @@ impl Comparison<'_> {
     async fn compare_leaves(&mut self, leaves: &[u16]) -> Result<(), String> {
         let versions = self.fetch("versions", &big_endian(leaves)).await?;
         self.leaf_versions = (versions.len() / leaves.len()).max(1);
-        let missing = self.read_replica(move |replica| replica.missing(&decode_versions(&versions))).await;
+        let missing = self
+            .read_replica(move |replica| replica.missing(&decode_versions(&versions)))
+            .await;
         let mut missing = &missing[..];
         while !missing.is_empty() {
             let (asked, _) = missing.split_at(missing.len().min(ASKED_MAX));
@@ -104,11 +134,16 @@ impl Comparison<'_> {
         let mut differing = Vec::new();
         while !missing.is_empty() {
             let asked: Vec<u16> = missing.keys().copied().take(ASKED_MAX).collect();
-            let brought = !self.fetch_records("whole", &big_endian(&asked)).await?.changed.is_empty();
+            let brought = !self
+                .fetch_records("whole", &big_endian(&asked))
+                .await?
+                .changed
+                .is_empty();
             let still = self
                 .read_replica(move |replica| {
                     missing.retain(|leaf, sum| {
-                        let [branch, at] = [usize::from(*leaf) / BRANCHES, usize::from(*leaf) % BRANCHES];
+                        let [branch, at] =
+                            [usize::from(*leaf) / BRANCHES, usize::from(*leaf) % BRANCHES];
                         replica.leaves(branch as u8).get(at) != Some(sum)
                     });
                     missing
@@ -117,7 +152,11 @@ impl Comparison<'_> {
             missing = still;
             if !brought {
                 // These leaves have changed meanwhile, or contain records that this node has removed or refuses.
-                differing.extend(asked.into_iter().filter(|leaf| missing.remove(leaf).is_some()));
+                differing.extend(
+                    asked
+                        .into_iter()
+                        .filter(|leaf| missing.remove(leaf).is_some()),
+                );
             }
         }
         Ok(differing)
@@ -125,23 +164,42 @@ impl Comparison<'_> {
 
     async fn fetch_records(&mut self, page: &str, of: &[u8]) -> Result<BatchResult, String> {
         let batch = self.fetch(page, of).await?;
-        let result = self.node.merge_records(self.records, &self.peer.node, &self.peer.region, batch).await;
+        let result = self
+            .node
+            .merge_records(self.records, &self.peer.node, &self.peer.region, batch)
+            .await;
         self.refusal = self.refusal.or(result.why_serious);
         Ok(result)
     }
 
-    async fn read_replica<T: Send + 'static>(&self, look: impl FnOnce(&Replica) -> T + Send + 'static) -> T {
+    async fn read_replica<T: Send + 'static>(
+        &self,
+        look: impl FnOnce(&Replica) -> T + Send + 'static,
+    ) -> T {
         let records = self.records.clone();
-        offload_in_order(&*self.node.world, WorkQueue::Records, move || records.with_replica(look)).await
+        offload_in_order(&*self.node.world, WorkQueue::Records, move || {
+            records.with_replica(look)
+        })
+        .await
     }
 
     async fn fetch(&mut self, page: &str, of: &[u8]) -> Result<Bytes, String> {
         let path = format!("{PAGE_PREFIX}{}", self.pace.path(page, self.peer.protocol));
-        let ask = AskRequest { to: self.peer.node.to_string(), path, query: hex::encode(of), hops_left: 0 };
+        let ask = AskRequest {
+            to: self.peer.node.to_string(),
+            path,
+            query: hex::encode(of),
+            hops_left: 0,
+        };
         let asked = self.node.world.now();
         match self.node.peers.ask(&self.peer.node, ask).await {
-            Ok(AskReply { status: 200, body, .. }) => {
-                self.pace.received(body.len(), self.node.world.now().saturating_duration_since(asked));
+            Ok(AskReply {
+                status: 200, body, ..
+            }) => {
+                self.pace.received(
+                    body.len(),
+                    self.node.world.now().saturating_duration_since(asked),
+                );
                 Ok(body)
             }
             Ok(reply) => Err(format!("it responds with status {}", reply.status)),
@@ -153,7 +211,8 @@ impl Comparison<'_> {
 /// Returns how many of the requested replicated records the peer has gone through, given the last one that it sent: a reply may be too
 /// small for all. If it sent none, it has none of them.
 fn count_answered(asked: &[RecordId], last: Option<RecordId>) -> usize {
-    last.and_then(|last| asked.iter().rposition(|id| *id == last)).map_or(asked.len(), |at| at + 1)
+    last.and_then(|last| asked.iter().rposition(|id| *id == last))
+        .map_or(asked.len(), |at| at + 1)
 }
 
 #[cfg(test)]
@@ -163,6 +222,10 @@ mod tests {
     #[test]
     fn records_that_did_not_fit_into_a_reply_are_requested_again() {
         let ids = [1, 2, 3].map(|id| RecordId([id; 16]));
-        assert_eq!([None, Some(ids[0]), Some(ids[2]), Some(RecordId([9; 16]))].map(|last| count_answered(&ids, last)), [3, 1, 3, 3]);
+        assert_eq!(
+            [None, Some(ids[0]), Some(ids[2]), Some(RecordId([9; 16]))]
+                .map(|last| count_answered(&ids, last)),
+            [3, 1, 3, 3]
+        );
     }
 }

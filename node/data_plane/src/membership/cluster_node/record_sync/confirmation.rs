@@ -33,20 +33,45 @@ pub struct Confirmations {
 
 impl ClusterNode {
     /// Waits until other members have a replicated record in its current version.
-    pub async fn wait_for_replication(&self, id: RecordId, stamp: Hlc, region: bool, within: Duration) -> Confirmations {
+    pub async fn wait_for_replication(
+        &self,
+        id: RecordId,
+        stamp: Hlc,
+        region: bool,
+        within: Duration,
+    ) -> Confirmations {
         let view = self.operator_view();
-        let others = view.members.values().filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
+        let others = view
+            .members
+            .values()
+            .filter(|member| member.name != view.me && member.liveness != MemberLiveness::Left);
         let others = others.filter(|member| !region || member.info.region == view.region);
         // A member that is gone for this node may still respond by way of another one, and then it does so quickly.
-        let patience = |seen| if matches!(seen, MemberLiveness::Gone { .. }) { within.min(GONE_WAIT_MAX) } else { within };
-        let names: Vec<(Arc<str>, Duration)> = others.map(|member| (member.name.clone(), patience(member.liveness))).collect();
+        let patience = |seen| {
+            if matches!(seen, MemberLiveness::Gone { .. }) {
+                within.min(GONE_WAIT_MAX)
+            } else {
+                within
+            }
+        };
+        let names: Vec<(Arc<str>, Duration)> = others
+            .map(|member| (member.name.clone(), patience(member.liveness)))
+            .collect();
         let begun = self.world.now();
-        let mut confirmed = Confirmations { members: Vec::with_capacity(names.len()), refused: BTreeSet::new() };
+        let mut confirmed = Confirmations {
+            members: Vec::with_capacity(names.len()),
+            refused: BTreeSet::new(),
+        };
         confirmed.refused.extend(self.refused_names());
         for some in names.chunks(ASKED_AT_ONCE) {
             let asking = some.iter().map(|(name, patience)| async move {
                 let left = (begun + *patience).saturating_duration_since(self.world.now());
-                (name.clone(), tokio::time::timeout(left, self.wait_until_member_holds(name, id, stamp)).await.ok())
+                (
+                    name.clone(),
+                    tokio::time::timeout(left, self.wait_until_member_holds(name, id, stamp))
+                        .await
+                        .ok(),
+                )
             });
             for (name, refused) in futures_util::future::join_all(asking).await {
                 confirmed.members.push((name, refused.is_some()));
@@ -57,22 +82,54 @@ impl ClusterNode {
     }
 
     /// Returns the nodes that the member refuses.
-    async fn wait_until_member_holds(&self, member: &Arc<str>, id: RecordId, stamp: Hlc) -> Vec<String> {
+    async fn wait_until_member_holds(
+        &self,
+        member: &Arc<str>,
+        id: RecordId,
+        stamp: Hlc,
+    ) -> Vec<String> {
         loop {
-            let protocol = self.gossip.view().members.get(member).map_or(0, |member| member.info.protocol.1);
-            let path = if u32::from(protocol) >= PROTOCOL_TWO_WAY { CONFIRMATION_PATH.into() } else { format!("{PAGE_PREFIX}keeps") };
-            let ask = AskRequest { to: member.to_string(), path, query: format!("{id}{:016x}", stamp.to_bits()), hops_left: HOPS };
-            if let Ok(AskReply { status: 200, body, .. }) = self.forward_ask(None, ask).await
+            let protocol = self
+                .gossip
+                .view()
+                .members
+                .get(member)
+                .map_or(0, |member| member.info.protocol.1);
+            let path = if u32::from(protocol) >= PROTOCOL_TWO_WAY {
+                CONFIRMATION_PATH.into()
+            } else {
+                format!("{PAGE_PREFIX}keeps")
+            };
+            let ask = AskRequest {
+                to: member.to_string(),
+                path,
+                query: format!("{id}{:016x}", stamp.to_bits()),
+                hops_left: HOPS,
+            };
+            if let Ok(AskReply {
+                status: 200, body, ..
+            }) = self.forward_ask(None, ask).await
                 && let [1, refused @ ..] = &body[..]
             {
-                return String::from_utf8_lossy(refused).lines().map(|name| name.escape_debug().to_string()).collect();
+                return String::from_utf8_lossy(refused)
+                    .lines()
+                    .map(|name| name.escape_debug().to_string())
+                    .collect();
             }
             tokio::time::sleep(ASK_AGAIN).await;
         }
     }
 
-    pub(in super::super) async fn confirmation_page(&self, records: &Arc<ReplicatedRecords>, query: &str) -> Option<Bytes> {
+    pub(in super::super) async fn confirmation_page(
+        &self,
+        records: &Arc<ReplicatedRecords>,
+        query: &str,
+    ) -> Option<Bytes> {
         let is_stored = super::page(records, &*self.world, "keeps", query).await?;
-        Some([&is_stored[..], self.refused_names().join("\n").as_bytes()].concat().into())
+        Some(
+            [&is_stored[..], self.refused_names().join("\n").as_bytes()]
+                .concat()
+                .into(),
+        )
     }
 }

@@ -61,24 +61,39 @@ impl DifferingPeers {
     pub(super) fn due(&mut self, ours: u128, now: Instant) -> Option<(Arc<str>, u128)> {
         // The missing records may have come from another peer meanwhile.
         self.peers.retain(|_, (theirs, _)| *theirs != ours);
-        self.failures.retain(|peer, _| self.peers.contains_key(peer));
+        self.failures
+            .retain(|peer, _| self.peers.contains_key(peer));
         self.running = None;
         let longest = self.peers.iter().min_by_key(|(_, (_, since))| *since);
-        let peer = longest.filter(|(_, (_, since))| now >= *since + UNDER_WAY).map(|(peer, _)| peer.clone())?;
+        let peer = longest
+            .filter(|(_, (_, since))| now >= *since + UNDER_WAY)
+            .map(|(peer, _)| peer.clone())?;
         self.running = Some((peer.clone(), now));
         self.peers.remove(&peer).map(|(theirs, _)| (peer, theirs))
     }
 
     /// Takes the result of the comparison that `due` has asked for.
-    pub(super) fn compared(&mut self, peer: Arc<str>, told: u128, result: Result<Compared, String>, now: Instant) {
+    pub(super) fn compared(
+        &mut self,
+        peer: Arc<str>,
+        told: u128,
+        result: Result<Compared, String>,
+        now: Instant,
+    ) {
         self.running = None;
         let (why, delay) = match result {
-            Ok(Compared { refusal: None, in_vain }) => {
+            Ok(Compared {
+                refusal: None,
+                in_vain,
+            }) => {
                 self.failures.remove(&peer);
                 self.in_vain.extend(in_vain.map(|roots| (peer, roots)));
                 return;
             }
-            Ok(Compared { refusal: Some(refusal), .. }) => (format!("one is refused because {refusal}"), REFUSED_AGAIN),
+            Ok(Compared {
+                refusal: Some(refusal),
+                ..
+            }) => (format!("one is refused because {refusal}"), REFUSED_AGAIN),
             Err(why) => (why, COMPARE_AGAIN),
         };
         self.peers.entry(peer.clone()).or_insert((told, now)).1 = now + delay;
@@ -102,14 +117,23 @@ impl DifferingPeers {
 
     /// Returns the peers that have records which this node lacks, each with the reason.
     pub(super) fn lacking(&self, now: Instant) -> impl Iterator<Item = (&Arc<str>, &str)> {
-        let long = self.running.iter().filter(move |(_, since)| now >= *since + LONG_COMPARISON);
-        self.failures.iter().map(|(peer, why)| (peer, &**why)).chain(long.map(|(peer, _)| (peer, "they are still being fetched")))
+        let long = self
+            .running
+            .iter()
+            .filter(move |(_, since)| now >= *since + LONG_COMPARISON);
+        self.failures
+            .iter()
+            .map(|(peer, why)| (peer, &**why))
+            .chain(long.map(|(peer, _)| (peer, "they are still being fetched")))
     }
 
     /// Whether this node has the replicated records of all peers that have sent their root hash, and has waited long enough for the other
     /// peers to do so.
     pub(super) fn is_settled(&self, now: Instant) -> bool {
-        self.is_idle() && self.heard.is_some_and(|heard| now.saturating_duration_since(heard) >= ALL_PEERS_REPORT)
+        self.is_idle()
+            && self
+                .heard
+                .is_some_and(|heard| now.saturating_duration_since(heard) >= ALL_PEERS_REPORT)
     }
 }
 
@@ -127,18 +151,33 @@ mod tests {
         let peer = || Arc::<str>::from("b");
         assert!(!differing.is_settled(at(9)), "no peer has reported");
         differing.update(peer(), 1, 2, at(0));
-        assert_eq!(differing.due(1, begun + UNDER_WAY / 2), None, "a batch may be under way");
+        assert_eq!(
+            differing.due(1, begun + UNDER_WAY / 2),
+            None,
+            "a batch may be under way"
+        );
         assert!(!differing.is_settled(at(9)));
         differing.update(peer(), 1, 3, at(0));
-        assert_eq!(differing.due(3, at(1)), None, "another peer has sent the same records");
+        assert_eq!(
+            differing.due(3, at(1)),
+            None,
+            "another peer has sent the same records"
+        );
         differing.update(peer(), 1, 2, at(1));
-        assert_eq!((differing.due(1, at(2)), differing.due(1, at(2))), (Some((peer(), 2)), None));
+        assert_eq!(
+            (differing.due(1, at(2)), differing.due(1, at(2))),
+            (Some((peer(), 2)), None)
+        );
         differing.in_vain.insert(peer(), (1, 2));
         differing.update(peer(), 1, 2, at(3));
         assert!(differing.due(1, at(9)).is_none() && differing.is_settled(at(9)));
         for (ours, theirs) in [(1, 3), (4, 2)] {
             differing.update(peer(), ours, theirs, at(10));
-            assert_eq!(differing.due(ours, at(20)), Some((peer(), theirs)), "one of the hashes has changed");
+            assert_eq!(
+                differing.due(ours, at(20)),
+                Some((peer(), theirs)),
+                "one of the hashes has changed"
+            );
         }
     }
 
@@ -146,9 +185,18 @@ mod tests {
     fn a_node_lacks_records_from_a_failed_or_refusing_comparison_until_one_succeeds() {
         let mut differing = DifferingPeers::default();
         let mut now = RealWorld::new().now();
-        let compared = |refusal| Ok(Compared { in_vain: Some((1, 2)), refusal });
+        let compared = |refusal| {
+            Ok(Compared {
+                in_vain: Some((1, 2)),
+                refusal,
+            })
+        };
         differing.update("b".into(), 1, 2, now);
-        for (result, lacking) in [(Err("no reply".into()), 1), (compared(Some(RecordRefusal::Ahead)), 1), (compared(None), 0)] {
+        for (result, lacking) in [
+            (Err("no reply".into()), 1),
+            (compared(Some(RecordRefusal::Ahead)), 1),
+            (compared(None), 0),
+        ] {
             now += 2 * REFUSED_AGAIN;
             let (peer, told) = differing.due(1, now).expect("it is compared again");
             differing.compared(peer, told, result, now);

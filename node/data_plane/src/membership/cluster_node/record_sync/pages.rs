@@ -18,36 +18,61 @@ const VERSIONS_MAX: usize = 2 << 20;
 pub(super) const ASKED_MAX: usize = 256;
 
 /// Answers a peer's request to compare or fetch replicated records. `None` if the request is unknown or malformed.
-pub(in super::super) async fn page(records: &Arc<ReplicatedRecords>, world: &dyn World, page: &str, of: &str) -> Option<Bytes> {
+pub(in super::super) async fn page(
+    records: &Arc<ReplicatedRecords>,
+    world: &dyn World,
+    page: &str,
+    of: &str,
+) -> Option<Bytes> {
     let records = records.clone();
     let page = page.to_string();
     let of = hex::decode(of).ok()?;
-    offload_in_order(world, WorkQueue::Records, move || answer(&records, &page, &of)).await
+    offload_in_order(world, WorkQueue::Records, move || {
+        answer(&records, &page, &of)
+    })
+    .await
 }
 
 fn answer(records: &ReplicatedRecords, page: &str, of: &[u8]) -> Option<Bytes> {
     let (page, reply_max) = TransferPace::read_path(page)?;
-    let leaves = || of.chunks_exact(2).take(ASKED_MAX).map(|leaf| u16::from_be_bytes([leaf[0], leaf[1]]));
+    let leaves = || {
+        of.chunks_exact(2)
+            .take(ASKED_MAX)
+            .map(|leaf| u16::from_be_bytes([leaf[0], leaf[1]]))
+    };
     Some(match page {
         "branches" => records.with_replica(|replica| encode_hashes(&replica.branches())),
         "leaves" => records.with_replica(|replica| {
-            let all: Vec<u128> = of.iter().take(BRANCHES).flat_map(|branch| replica.leaves(*branch).to_vec()).collect();
+            let all: Vec<u128> = of
+                .iter()
+                .take(BRANCHES)
+                .flat_map(|branch| replica.leaves(*branch).to_vec())
+                .collect();
             encode_hashes(&all)
         }),
         "versions" => records.with_replica(|replica| {
             let mut into = BytesMut::new();
             let leaves: BTreeSet<u16> = leaves().collect();
-            for (id, version) in leaves.into_iter().flat_map(|leaf| replica.versions(leaf)).take(VERSIONS_MAX / VERSION_LENGTH) {
+            for (id, version) in leaves
+                .into_iter()
+                .flat_map(|leaf| replica.versions(leaf))
+                .take(VERSIONS_MAX / VERSION_LENGTH)
+            {
                 into.put_slice(&id.0);
                 into.put_u64_le(version);
             }
             into.freeze()
         }),
         "these" => {
-            let ids = of.chunks_exact(16).take(ASKED_MAX).filter_map(|id| id.try_into().ok().map(RecordId));
+            let ids = of
+                .chunks_exact(16)
+                .take(ASKED_MAX)
+                .filter_map(|id| id.try_into().ok().map(RecordId));
             records.with_replica(|replica| replica.batch(ids, reply_max))
         }
-        "whole" => records.with_replica(|replica| replica.encode_leaves(&leaves().collect::<BTreeSet<_>>(), reply_max)),
+        "whole" => records.with_replica(|replica| {
+            replica.encode_leaves(&leaves().collect::<BTreeSet<_>>(), reply_max)
+        }),
         "keeps" => {
             let (id, stamp) = of.split_first_chunk::<16>()?;
             let stamp = Hlc::from_bits(u64::from_be_bytes(stamp.try_into().ok()?));
@@ -73,7 +98,10 @@ fn encode_hashes(hashes: &[u128]) -> Bytes {
 }
 
 pub(super) fn decode_hashes(bytes: &[u8]) -> Vec<u128> {
-    bytes.chunks_exact(16).filter_map(|sum| sum.try_into().ok().map(u128::from_le_bytes)).collect()
+    bytes
+        .chunks_exact(16)
+        .filter_map(|sum| sum.try_into().ok().map(u128::from_le_bytes))
+        .collect()
 }
 
 pub(super) fn big_endian(leaves: &[u16]) -> Vec<u8> {

@@ -39,12 +39,20 @@ impl World for NotingWorld {
     }
 
     fn connect(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<BoxStream>> {
-        self.asked.lock().expect("no test panics with it").push(address);
+        self.asked
+            .lock()
+            .expect("no test panics with it")
+            .push(address);
         Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
     }
 
     fn lookup<'a>(&'a self, _: &'a [SocketAddr], _: &'a DnsQuery) -> BoxFuture<'a, DnsResponse> {
-        Box::pin(async { DnsResponse::Records { records: vec![DnsRecord::Address(self.address)], ttl: Duration::ZERO } })
+        Box::pin(async {
+            DnsResponse::Records {
+                records: vec![DnsRecord::Address(self.address)],
+                ttl: Duration::ZERO,
+            }
+        })
     }
 
     fn offload(&self, _: Box<dyn FnOnce() + Send>) -> BoxFuture<'_, ()> {
@@ -76,30 +84,61 @@ const SERVICE: &str = "[service.orders]\nendpoints = [\"http://orders.example:99
 
 /// Builds a configuration that defines the test service in the document `orders`, with `allow` as its `[[config.allow]]` entry.
 fn with_document(allow: &str) -> GatewayConfig {
-    let own = OwnFile(format!("[node]\nstate_dir = \"/s\"\n[config]\nsource = \"cluster\"\n[[config.allow]]\n{allow}"));
-    let content = DocumentContent { main: "a.toml".into(), files: [("a.toml".into(), SERVICE.as_bytes().into())].into() };
-    let document = Document { name: "orders".into(), content: Arc::new(content) };
-    Assembler::default().assemble(Path::new("shoal.toml"), &own, &[document]).gateway.expect("no error")
+    let own = OwnFile(format!(
+        "[node]\nstate_dir = \"/s\"\n[config]\nsource = \"cluster\"\n[[config.allow]]\n{allow}"
+    ));
+    let content = DocumentContent {
+        main: "a.toml".into(),
+        files: [("a.toml".into(), SERVICE.as_bytes().into())].into(),
+    };
+    let document = Document {
+        name: "orders".into(),
+        content: Arc::new(content),
+    };
+    Assembler::default()
+        .assemble(Path::new("shoal.toml"), &own, &[document])
+        .gateway
+        .expect("no error")
 }
 
 /// Returns whether a connection is attempted if the service's host name resolves to `address`, in three cases: the name is resolved while
 /// connecting, it was resolved in advance, or `address` is the fallback address.
 async fn attempts(gateway: GatewayConfig, address: &str) -> [bool; 3] {
     let (gateway, upstreams) = (Arc::new(gateway), Upstreams::default());
-    let world = NotingWorld { address: address.parse().expect("an address"), asked: Mutex::default() };
+    let world = NotingWorld {
+        address: address.parse().expect("an address"),
+        asked: Mutex::default(),
+    };
     let service = &gateway.services[0];
     let breaker = Arc::new(Breaker::new(&service.breaker, None));
-    let (found, other) = (Some(SocketAddr::new(world.address, 9901)), Some(([192, 0, 2, 1], 9901).into()));
+    let (found, other) = (
+        Some(SocketAddr::new(world.address, 9901)),
+        Some(([192, 0, 2, 1], 9901).into()),
+    );
     let made = [(None, None), (found, None), (other, found)].map(|(address, fallback_address)| {
-        let located = LocatedEndpoint { endpoint: service.endpoints[0].clone(), address, fallback_address };
+        let located = LocatedEndpoint {
+            endpoint: service.endpoints[0].clone(),
+            address,
+            fallback_address,
+        };
         upstreams.find_or_create(service, &located, None, &breaker, world.now())
     });
     // Upstreams are made before their revision serves.
     upstreams.name_servers.guard.follow(&gateway);
     let mut attempts = [false; 3];
     for (attempt, upstream) in attempts.iter_mut().zip(made) {
-        let _ = upstream.target.dial(&world, None, ConnectionPurpose::Requests, Duration::from_secs(5)).await;
-        *attempt = std::mem::take(&mut *world.asked.lock().expect("no test panics with it")).iter().any(|asked| Some(*asked) == found);
+        let _ = upstream
+            .target
+            .dial(
+                &world,
+                None,
+                ConnectionPurpose::Requests,
+                Duration::from_secs(5),
+            )
+            .await;
+        *attempt = std::mem::take(&mut *world.asked.lock().expect("no test panics with it"))
+            .iter()
+            .any(|asked| Some(*asked) == found);
     }
     attempts
 }
@@ -112,25 +151,43 @@ async fn a_name_in_a_document_leads_only_to_addresses_that_it_may_reach() {
         ("", "169.254.169.254", false),
         ("", "::ffff:169.254.169.254", false),
         ("addresses = \"169.254.20.10\"", "169.254.20.10", true),
-        ("addresses = \"169.254.20.10\"\ndocuments = \"ord*\"", "169.254.20.10", true),
-        ("addresses = \"169.254.20.10\"\ndocuments = \"carts\"", "169.254.20.10", false),
+        (
+            "addresses = \"169.254.20.10\"\ndocuments = \"ord*\"",
+            "169.254.20.10",
+            true,
+        ),
+        (
+            "addresses = \"169.254.20.10\"\ndocuments = \"carts\"",
+            "169.254.20.10",
+            false,
+        ),
     ] {
-        assert_eq!(attempts(with_document(allow), address).await, [is_attempted; 3], "{allow} {address}");
+        assert_eq!(
+            attempts(with_document(allow), address).await,
+            [is_attempted; 3],
+            "{allow} {address}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_service_of_the_nodes_own_file_is_not_restricted() {
-    let gateway = config::load(Path::new("shoal.toml"), &OwnFile(SERVICE.into())).gateway.expect("no error");
+    let gateway = config::load(Path::new("shoal.toml"), &OwnFile(SERVICE.into()))
+        .gateway
+        .expect("no error");
     assert_eq!(attempts(gateway, "169.254.20.10").await, [true; 3]);
 }
 
 #[test]
 fn redis_and_parts_that_are_gone_are_restricted_and_the_node_is_not() {
     let servers = NameServers::default();
-    servers.guard.follow(&Arc::new(with_document("addresses = \"127.0.0.1\"\ndocuments = \"orders\"")));
+    servers.guard.follow(&Arc::new(with_document(
+        "addresses = \"127.0.0.1\"\ndocuments = \"orders\"",
+    )));
     let passes = |servers: &NameServers| servers.guard.check_host("localhost", 9901).is_ok();
     assert!(!passes(&servers.for_part(ConnectingPart::Redis)));
-    assert!(!passes(&servers.for_part(ConnectingPart::Provider(config::ProviderName::new("gone")))));
+    assert!(!passes(&servers.for_part(ConnectingPart::Provider(
+        config::ProviderName::new("gone")
+    ))));
     assert!(passes(&servers) && passes(&servers.for_part(ConnectingPart::Redis).unguarded()));
 }

@@ -46,11 +46,22 @@ impl Error for BodyError {}
 
 impl BodyDecoder {
     pub(super) fn length(length: u64) -> Self {
-        if length == 0 { Self::Done } else { Self::Length(length) }
+        if length == 0 {
+            Self::Done
+        } else {
+            Self::Length(length)
+        }
     }
 
     pub(super) fn chunked() -> Self {
-        Self::Chunked(ChunkedDecoder { state: ChunkedState::Size { value: 0, digits: 0 }, extensions: 0, trailers: Vec::new() })
+        Self::Chunked(ChunkedDecoder {
+            state: ChunkedState::Size {
+                value: 0,
+                digits: 0,
+            },
+            extensions: 0,
+            trailers: Vec::new(),
+        })
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -73,12 +84,18 @@ impl BodyDecoder {
             _ if bytes.is_empty() => Ok(None),
             Self::UntilClose => Ok(Some(Frame::data(std::mem::take(bytes)))),
             Self::Length(left) => {
-                let count = usize::try_from(*left).unwrap_or(usize::MAX).min(bytes.len());
+                let count = usize::try_from(*left)
+                    .unwrap_or(usize::MAX)
+                    .min(bytes.len());
                 *left -= count as u64;
                 if *left == 0 {
                     *self = Self::Done;
                 }
-                let data = if count == bytes.len() { std::mem::take(bytes) } else { bytes.split_to(count) };
+                let data = if count == bytes.len() {
+                    std::mem::take(bytes)
+                } else {
+                    bytes.split_to(count)
+                };
                 Ok(Some(Frame::data(data)))
             }
             Self::Chunked(chunked) => {
@@ -146,14 +163,24 @@ impl ChunkedDecoder {
                 }
                 let count = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
                 let data = bytes.split_to(count);
-                self.state = if count as u64 == left { ChunkedState::DataEnd } else { ChunkedState::Data { left: left - count as u64 } };
+                self.state = if count as u64 == left {
+                    ChunkedState::DataEnd
+                } else {
+                    ChunkedState::Data {
+                        left: left - count as u64,
+                    }
+                };
                 self.read_last_chunk(bytes)?;
                 return Ok(Some(Frame::data(data)));
             }
             if self.state == ChunkedState::Done {
-                return self.parse_trailers().map(|fields| fields.map(Frame::trailers));
+                return self
+                    .parse_trailers()
+                    .map(|fields| fields.map(Frame::trailers));
             }
-            let Some(byte) = bytes.first().copied() else { return Ok(None) };
+            let Some(byte) = bytes.first().copied() else {
+                return Ok(None);
+            };
             bytes.advance(1);
             self.state = self.next(byte)?;
         }
@@ -171,25 +198,41 @@ impl ChunkedDecoder {
 
     fn next(&mut self, byte: u8) -> Result<ChunkedState, BodyError> {
         Ok(match (self.state, byte) {
-            (ChunkedState::Size { digits: 0, .. }, b'\r' | b';' | b' ' | b'\t') => return Err(BodyError::Chunk("a chunk without a size")),
-            (ChunkedState::Size { value, .. } | ChunkedState::Space { value } | ChunkedState::Extension { value }, b'\r') => {
-                ChunkedState::SizeEnd { value }
+            (ChunkedState::Size { digits: 0, .. }, b'\r' | b';' | b' ' | b'\t') => {
+                return Err(BodyError::Chunk("a chunk without a size"));
             }
-            (ChunkedState::Size { value, .. } | ChunkedState::Space { value }, b';') => ChunkedState::Extension { value },
+            (
+                ChunkedState::Size { value, .. }
+                | ChunkedState::Space { value }
+                | ChunkedState::Extension { value },
+                b'\r',
+            ) => ChunkedState::SizeEnd { value },
+            (ChunkedState::Size { value, .. } | ChunkedState::Space { value }, b';') => {
+                ChunkedState::Extension { value }
+            }
             (ChunkedState::Size { value, .. } | ChunkedState::Space { value }, b' ' | b'\t') => {
                 self.extensions += 1;
                 if self.extensions > EXTENSIONS_MAX {
-                    return Err(BodyError::Chunk("too much white space after a chunk's size"));
+                    return Err(BodyError::Chunk(
+                        "too much white space after a chunk's size",
+                    ));
                 }
                 ChunkedState::Space { value }
             }
-            (ChunkedState::Space { .. }, _) => return Err(BodyError::Chunk("a chunk's size is not a number")),
+            (ChunkedState::Space { .. }, _) => {
+                return Err(BodyError::Chunk("a chunk's size is not a number"));
+            }
             (ChunkedState::Size { value, digits }, _) => {
-                let digit = char::from(byte).to_digit(16).ok_or(BodyError::Chunk("a chunk's size is not a number"))?;
+                let digit = char::from(byte)
+                    .to_digit(16)
+                    .ok_or(BodyError::Chunk("a chunk's size is not a number"))?;
                 if digits == 16 {
                     return Err(BodyError::Chunk("a chunk's size is too long"));
                 }
-                ChunkedState::Size { value: value << 4 | u64::from(digit), digits: digits + 1 }
+                ChunkedState::Size {
+                    value: value << 4 | u64::from(digit),
+                    digits: digits + 1,
+                }
             }
             (ChunkedState::Extension { value }, byte) => {
                 self.extensions += 1;
@@ -197,26 +240,42 @@ impl ChunkedDecoder {
                     return Err(BodyError::Chunk("the chunk extensions are too long"));
                 }
                 if byte.is_ascii_control() && byte != b'\t' {
-                    return Err(BodyError::Chunk("a chunk extension with a control character"));
+                    return Err(BodyError::Chunk(
+                        "a chunk extension with a control character",
+                    ));
                 }
                 ChunkedState::Extension { value }
             }
             (ChunkedState::SizeEnd { value: 0 }, b'\n') => ChunkedState::Trailers,
             (ChunkedState::SizeEnd { value }, b'\n') => ChunkedState::Data { left: value },
             (ChunkedState::DataEnd, b'\r') => ChunkedState::DataEndLine,
-            (ChunkedState::DataEndLine, b'\n') => ChunkedState::Size { value: 0, digits: 0 },
-            (ChunkedState::Trailers, b'\n') if self.trailers.last() != Some(&b'\r') => return Err(BodyError::Chunk("bad trailers")),
+            (ChunkedState::DataEndLine, b'\n') => ChunkedState::Size {
+                value: 0,
+                digits: 0,
+            },
+            (ChunkedState::Trailers, b'\n') if self.trailers.last() != Some(&b'\r') => {
+                return Err(BodyError::Chunk("bad trailers"));
+            }
             (ChunkedState::Trailers, byte) => {
                 self.trailers.push(byte);
                 if self.trailers.len() > TRAILERS_MAX {
                     return Err(BodyError::Chunk("the trailers are too long"));
                 }
-                if self.trailers == b"\r\n" || self.trailers.ends_with(b"\r\n\r\n") { ChunkedState::Done } else { ChunkedState::Trailers }
+                if self.trailers == b"\r\n" || self.trailers.ends_with(b"\r\n\r\n") {
+                    ChunkedState::Done
+                } else {
+                    ChunkedState::Trailers
+                }
             }
-            (ChunkedState::SizeEnd { .. } | ChunkedState::DataEnd | ChunkedState::DataEndLine, _) => {
+            (
+                ChunkedState::SizeEnd { .. } | ChunkedState::DataEnd | ChunkedState::DataEndLine,
+                _,
+            ) => {
                 return Err(BodyError::Chunk("a chunk does not end where it should"));
             }
-            (ChunkedState::Data { .. } | ChunkedState::Done, _) => unreachable!("data is taken whole, and nothing is taken after the end"),
+            (ChunkedState::Data { .. } | ChunkedState::Done, _) => {
+                unreachable!("data is taken whole, and nothing is taken after the end")
+            }
         })
     }
 
@@ -231,8 +290,10 @@ impl ChunkedDecoder {
         };
         let mut trailers = HeaderMap::new();
         for field in fields {
-            let name = HeaderName::from_bytes(field.name.as_bytes()).map_err(|_| BodyError::Chunk("bad trailers"))?;
-            let value = HeaderValue::from_bytes(field.value).map_err(|_| BodyError::Chunk("bad trailers"))?;
+            let name = HeaderName::from_bytes(field.name.as_bytes())
+                .map_err(|_| BodyError::Chunk("bad trailers"))?;
+            let value = HeaderValue::from_bytes(field.value)
+                .map_err(|_| BodyError::Chunk("bad trailers"))?;
             if may_trail(&name) {
                 trailers.append(name, value);
             }
@@ -245,7 +306,15 @@ impl ChunkedDecoder {
 pub(super) fn may_trail(name: &HeaderName) -> bool {
     !matches!(
         name.as_str(),
-        "connection" | "content-length" | "host" | "keep-alive" | "proxy-connection" | "te" | "trailer" | "transfer-encoding" | "upgrade"
+        "connection"
+            | "content-length"
+            | "host"
+            | "keep-alive"
+            | "proxy-connection"
+            | "te"
+            | "trailer"
+            | "transfer-encoding"
+            | "upgrade"
     )
 }
 

@@ -62,7 +62,10 @@ pub(super) struct ResponseExpectation {
 
 impl RequestHead<'_> {
     pub(super) fn response_expectation(&self) -> ResponseExpectation {
-        ResponseExpectation { head_only: *self.method == Method::HEAD, upgrade: self.upgrade }
+        ResponseExpectation {
+            head_only: *self.method == Method::HEAD,
+            upgrade: self.upgrade,
+        }
     }
 
     /// Selects the framing for a body of `length` bytes. `Content-Length: 0` is sent only for methods that expect a body (RFC 9110, section
@@ -94,7 +97,11 @@ impl RequestHead<'_> {
             signs_in |= *name == header::AUTHORIZATION && has_connection_scheme(value);
             let is_replaced = self.added.is_some() && *name == X_REQUEST_ID;
             if *name == CONTENT_LENGTH {
-                framing = if framing == Framing::None { Framing::Length(0) } else { framing };
+                framing = if framing == Framing::None {
+                    Framing::Length(0)
+                } else {
+                    framing
+                };
             } else if *name != HOST && *name != TRANSFER_ENCODING && !is_replaced {
                 write_field(name, value, out);
             }
@@ -178,9 +185,14 @@ impl fmt::Display for ResponseHeadError {
             Self::Malformed(error) => write!(f, "{error}"),
             Self::TooLarge => f.write_str("it is too large"),
             Self::Interim => f.write_str("too many interim responses came before it"),
-            Self::Upgrade => f.write_str("it switches to a protocol that the request did not ask for"),
+            Self::Upgrade => {
+                f.write_str("it switches to a protocol that the request did not ask for")
+            }
             Self::Length => f.write_str("its Content-Length is not one number"),
-            Self::Encoding => f.write_str("its Transfer-Encoding is not chunked alone, or comes together with a Content-Length"),
+            Self::Encoding => f.write_str(
+                "its Transfer-Encoding is not chunked alone, or comes together with a \
+                 Content-Length",
+            ),
         }
     }
 }
@@ -204,9 +216,15 @@ impl BodyLengthFields {
         match name.as_str() {
             "content-length" => {
                 let length = read_length(value).ok_or(ResponseHeadError::Length)?;
-                if self.length.replace(length).is_some() { Err(ResponseHeadError::Length) } else { Ok(true) }
+                if self.length.replace(length).is_some() {
+                    Err(ResponseHeadError::Length)
+                } else {
+                    Ok(true)
+                }
             }
-            "transfer-encoding" if self.chunked || !value.eq_ignore_ascii_case(b"chunked") => Err(ResponseHeadError::Encoding),
+            "transfer-encoding" if self.chunked || !value.eq_ignore_ascii_case(b"chunked") => {
+                Err(ResponseHeadError::Encoding)
+            }
             "transfer-encoding" => {
                 self.chunked = true;
                 Ok(false)
@@ -236,7 +254,11 @@ fn read_length(value: &[u8]) -> Option<u64> {
     if value.is_empty() {
         return None;
     }
-    let append = |length: u64, byte: &u8| length.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
+    let append = |length: u64, byte: &u8| {
+        length
+            .checked_mul(10)?
+            .checked_add(char::from(*byte).to_digit(10)?.into())
+    };
     value.iter().try_fold(0, append)
 }
 
@@ -259,9 +281,15 @@ fn field_name(written: &str) -> Option<HeaderName> {
         "Transfer-Encoding" | "transfer-encoding" => Some(TRANSFER_ENCODING),
         "X-Frame-Options" | "x-frame-options" => Some(header::X_FRAME_OPTIONS),
         "X-Content-Type-Options" | "x-content-type-options" => Some(header::X_CONTENT_TYPE_OPTIONS),
-        "Content-Security-Policy" | "content-security-policy" => Some(header::CONTENT_SECURITY_POLICY),
-        "Strict-Transport-Security" | "strict-transport-security" => Some(header::STRICT_TRANSPORT_SECURITY),
-        "Access-Control-Allow-Origin" | "access-control-allow-origin" => Some(header::ACCESS_CONTROL_ALLOW_ORIGIN),
+        "Content-Security-Policy" | "content-security-policy" => {
+            Some(header::CONTENT_SECURITY_POLICY)
+        }
+        "Strict-Transport-Security" | "strict-transport-security" => {
+            Some(header::STRICT_TRANSPORT_SECURITY)
+        }
+        "Access-Control-Allow-Origin" | "access-control-allow-origin" => {
+            Some(header::ACCESS_CONTROL_ALLOW_ORIGIN)
+        }
         _ => HeaderName::from_bytes(written.as_bytes()).ok(),
     }
 }
@@ -270,7 +298,10 @@ fn field_name(written: &str) -> Option<HeaderName> {
 ///
 /// The end of the body is determined as in RFC 9112, section 6.3. Errors that this section allows a recipient to repair are refused here,
 /// because the caller's parser might repair them differently.
-pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<ParsedHead, ResponseHeadError> {
+pub(super) fn parse(
+    bytes: &Bytes,
+    expectation: ResponseExpectation,
+) -> Result<ParsedHead, ResponseHeadError> {
     // httparse would skip empty lines, and parse them all again whenever another one arrives.
     if matches!(bytes.first(), Some(b'\r' | b'\n')) {
         return Err(ResponseHeadError::Malformed(httparse::Error::NewLine));
@@ -291,7 +322,10 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
         Err(error) => return Err(ResponseHeadError::Malformed(error)),
     };
     let malformed = || ResponseHeadError::Malformed(httparse::Error::Status);
-    let status = read.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or_else(malformed)?;
+    let status = read
+        .code
+        .and_then(|code| StatusCode::from_u16(code).ok())
+        .ok_or_else(malformed)?;
     if status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(ParsedHead::Interim(length));
     }
@@ -303,7 +337,8 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
     let mut length_fields = BodyLengthFields::default();
     let mut headers = header_map::with_capacity(read.headers.len() + ADDED_ROOM);
     for field in &*read.headers {
-        let name = field_name(field.name).ok_or(ResponseHeadError::Malformed(httparse::Error::HeaderName))?;
+        let name = field_name(field.name)
+            .ok_or(ResponseHeadError::Malformed(httparse::Error::HeaderName))?;
         if !length_fields.read(&name, field.value)? {
             continue;
         }
@@ -319,7 +354,10 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
     if length_fields.chunked && (is_http10 || length_fields.length.is_some()) {
         return Err(ResponseHeadError::Encoding);
     }
-    let has_no_body = expectation.head_only || switches || status == StatusCode::NO_CONTENT || status == StatusCode::NOT_MODIFIED;
+    let has_no_body = expectation.head_only
+        || switches
+        || status == StatusCode::NO_CONTENT
+        || status == StatusCode::NOT_MODIFIED;
     let remaining = match length_fields.length {
         _ if has_no_body => BodyDecoder::Done,
         _ if length_fields.chunked => BodyDecoder::chunked(),
@@ -327,8 +365,8 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
         None => BodyDecoder::UntilClose,
     };
     // The endpoint may send the body that it announced although a 204 has none. It would be taken for the next response.
-    let may_have_extra_body =
-        status == StatusCode::NO_CONTENT && (length_fields.chunked || length_fields.length.is_some_and(|length| length > 0));
+    let may_have_extra_body = status == StatusCode::NO_CONTENT
+        && (length_fields.chunked || length_fields.length.is_some_and(|length| length > 0));
     let persistent = !length_fields.close
         && (!is_http10 || length_fields.keep_alive)
         && !switches
@@ -339,14 +377,26 @@ pub(super) fn parse(bytes: &Bytes, expectation: ResponseExpectation) -> Result<P
 
     let (mut head, ()) = Response::new(()).into_parts();
     head.status = status;
-    head.version = if is_http10 { Version::HTTP_10 } else { Version::HTTP_11 };
+    head.version = if is_http10 {
+        Version::HTTP_10
+    } else {
+        Version::HTTP_11
+    };
     head.headers = headers;
-    if let Some(reason) = read.reason.filter(|reason| Some(*reason) != status.canonical_reason())
+    if let Some(reason) = read
+        .reason
+        .filter(|reason| Some(*reason) != status.canonical_reason())
         && let Ok(reason) = ReasonPhrase::try_from(bytes.slice_ref(reason.as_bytes()))
     {
         head.extensions.insert(reason);
     }
-    Ok(ParsedHead::Final(ResponseHead { head, length, remaining, persistent, idle_max }))
+    Ok(ParsedHead::Final(ResponseHead {
+        head,
+        length,
+        remaining,
+        persistent,
+        idle_max,
+    }))
 }
 
 /// Parses an interim response for a caller that accepts them. Returns `None` if a field is malformed.
@@ -357,7 +407,10 @@ pub(super) fn read_interim(bytes: &Bytes) -> Option<Response<()>> {
     let mut response = Response::new(());
     *response.status_mut() = StatusCode::from_u16(read.code?).ok()?;
     for field in &*read.headers {
-        response.headers_mut().append(HeaderName::from_bytes(field.name.as_bytes()).ok()?, HeaderValue::from_bytes(field.value).ok()?);
+        response.headers_mut().append(
+            HeaderName::from_bytes(field.name.as_bytes()).ok()?,
+            HeaderValue::from_bytes(field.value).ok()?,
+        );
     }
     Some(response)
 }

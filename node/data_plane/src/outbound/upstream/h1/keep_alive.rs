@@ -15,7 +15,9 @@ pub(super) fn idle_max(value: &[u8]) -> Option<Duration> {
     let mut shortest = None;
     for parameter in value.split(|byte| matches!(byte, b',' | b';')) {
         let mut halves = parameter.splitn(2, |byte| *byte == b'=');
-        let (Some(name), Some(number)) = (halves.next(), halves.next().and_then(number)) else { continue };
+        let (Some(name), Some(number)) = (halves.next(), halves.next().and_then(number)) else {
+            continue;
+        };
         let name = name.trim_ascii();
         let idle = if name.eq_ignore_ascii_case(b"timeout") {
             let timeout = Duration::from_secs(number);
@@ -34,9 +36,18 @@ pub(super) fn idle_max(value: &[u8]) -> Option<Duration> {
 /// Parses a decimal number, which may be quoted. A number that is too large becomes the largest one.
 fn number(text: &[u8]) -> Option<u64> {
     let text = text.trim_ascii();
-    let bare = text.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\"")).unwrap_or(text);
+    let bare = text
+        .strip_prefix(b"\"")
+        .and_then(|text| text.strip_suffix(b"\""))
+        .unwrap_or(text);
     let digits = !bare.is_empty() && bare.iter().all(u8::is_ascii_digit);
-    digits.then(|| bare.iter().fold(0_u64, |number, digit| number.saturating_mul(10).saturating_add(u64::from(digit - b'0'))))
+    digits.then(|| {
+        bare.iter().fold(0_u64, |number, digit| {
+            number
+                .saturating_mul(10)
+                .saturating_add(u64::from(digit - b'0'))
+        })
+    })
 }
 
 #[cfg(test)]
@@ -46,7 +57,11 @@ mod tests {
     #[test]
     fn the_field_is_read_as_servers_write_it() {
         let check = |value: &str, expected: Option<f64>| {
-            assert_eq!(idle_max(value.as_bytes()).map(|idle| idle.as_secs_f64()), expected, "{value:?}");
+            assert_eq!(
+                idle_max(value.as_bytes()).map(|idle| idle.as_secs_f64()),
+                expected,
+                "{value:?}"
+            );
         };
         check("timeout=5", Some(4.0));
         check("timeout=5, max=100", Some(4.0));
@@ -60,7 +75,10 @@ mod tests {
         check("timeout=1", Some(0.5));
         check("timeout=0", Some(0.0));
         check("timeout=9, timeout=3", Some(2.0));
-        check("timeout=99999999999999999999999", Some(u64::MAX as f64 - 1.0));
+        check(
+            "timeout=99999999999999999999999",
+            Some(u64::MAX as f64 - 1.0),
+        );
         for nonsense in [
             "",
             "5",

@@ -34,7 +34,11 @@ pub(super) fn poll_read(stream: &mut BoxStream, cx: &mut Context<'_>) -> Poll<io
             buffer.reserve(READ_MAX);
         }
         let read = ready!(pin!(stream.read_buf(buffer)).poll(cx))?;
-        Poll::Ready(Ok(if read > COPIED_MAX { buffer.split().freeze() } else { copy(buffer) }))
+        Poll::Ready(Ok(if read > COPIED_MAX {
+            buffer.split().freeze()
+        } else {
+            copy(buffer)
+        }))
     })
 }
 
@@ -56,7 +60,10 @@ mod tests {
     #[test]
     fn a_piece_that_is_still_held_keeps_its_bytes() {
         let header = copy(b"first response").slice(..5);
-        let others: Vec<Bytes> = [&b"second"[..], &[b'x'; COPIED_MAX], b""].into_iter().map(copy).collect();
+        let others: Vec<Bytes> = [&b"second"[..], &[b'x'; COPIED_MAX], b""]
+            .into_iter()
+            .map(copy)
+            .collect();
         assert_eq!(header, "first");
         assert_eq!(others, [&b"second"[..], &[b'x'; COPIED_MAX], b""]);
     }

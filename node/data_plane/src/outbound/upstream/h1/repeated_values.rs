@@ -16,7 +16,13 @@ thread_local! {
 /// other headers, and for invalid or overlong values.
 #[inline]
 pub(super) fn value(name: &HeaderName, bytes: &[u8]) -> Option<HeaderValue> {
-    let place = [*name == header::DATE, *name == header::SERVER, *name == header::CONTENT_TYPE].into_iter().position(|is_it| is_it)?;
+    let place = [
+        *name == header::DATE,
+        *name == header::SERVER,
+        *name == header::CONTENT_TYPE,
+    ]
+    .into_iter()
+    .position(|is_it| is_it)?;
     if bytes.len() > LENGTH_MAX {
         return None;
     }
@@ -36,9 +42,19 @@ mod tests {
 
     #[test]
     fn each_response_has_its_own_values_whatever_came_before() {
-        for text in ["text/plain", "text/plain", "text/Plain", "", "text/plain; charset=utf-8", "text/plain"] {
+        for text in [
+            "text/plain",
+            "text/plain",
+            "text/Plain",
+            "",
+            "text/plain; charset=utf-8",
+            "text/plain",
+        ] {
             for name in [header::CONTENT_TYPE, header::SERVER] {
-                assert_eq!(value(&name, text.as_bytes()), Some(HeaderValue::from_static(text)));
+                assert_eq!(
+                    value(&name, text.as_bytes()),
+                    Some(HeaderValue::from_static(text))
+                );
             }
         }
         assert_eq!(value(&header::CONTENT_TYPE, b"text/\0"), None);

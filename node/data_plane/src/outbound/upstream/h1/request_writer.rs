@@ -57,7 +57,11 @@ impl RequestWriter {
         let framing = head.framing(upload.size_hint().exact());
         self.front.clear();
         let signs_in = head.write(framing, &mut self.front);
-        self.trailers = if framing == Framing::Chunked { announced(head.headers) } else { Vec::new() };
+        self.trailers = if framing == Framing::Chunked {
+            announced(head.headers)
+        } else {
+            Vec::new()
+        };
         self.framing = Some(framing);
         self.upload = Some(upload);
         self.written = 0;
@@ -71,7 +75,10 @@ impl RequestWriter {
     }
 
     pub(super) fn is_under_way(&self) -> bool {
-        !matches!(self.step, WriteStep::Complete | WriteStep::Failed(_) | WriteStep::CutShort(_))
+        !matches!(
+            self.step,
+            WriteStep::Complete | WriteStep::Failed(_) | WriteStep::CutShort(_)
+        )
     }
 
     /// Sends as much as possible now. An error is kept for [`RequestWriter::take_failure`].
@@ -142,15 +149,21 @@ impl RequestWriter {
                     }
                     self.step = WriteStep::Complete;
                 }
-                WriteStep::Complete | WriteStep::Failed(_) | WriteStep::CutShort(_) => return Poll::Ready(Ok(())),
+                WriteStep::Complete | WriteStep::Failed(_) | WriteStep::CutShort(_) => {
+                    return Poll::Ready(Ok(()));
+                }
             }
         }
     }
 
     /// Prepares the next piece of the body. Returns false at its end.
     fn poll_upload(&mut self, cx: &mut Context<'_>) -> io::Result<Poll<bool>> {
-        let Some(framing) = &mut self.framing else { return Ok(Poll::Ready(false)) };
-        let Some(upload) = &mut self.upload else { return Ok(Poll::Ready(false)) };
+        let Some(framing) = &mut self.framing else {
+            return Ok(Poll::Ready(false));
+        };
+        let Some(upload) = &mut self.upload else {
+            return Ok(Poll::Ready(false));
+        };
         if matches!(framing, Framing::None | Framing::Length(0)) {
             return Ok(Poll::Ready(false));
         }
@@ -164,9 +177,9 @@ impl RequestWriter {
             Some(Ok(data)) => {
                 match framing {
                     Framing::Length(left) => {
-                        *left = left
-                            .checked_sub(data.len() as u64)
-                            .ok_or_else(|| io::Error::other("the body is longer than its declared length"))?;
+                        *left = left.checked_sub(data.len() as u64).ok_or_else(|| {
+                            io::Error::other("the body is longer than its declared length")
+                        })?;
                     }
                     _ if data.is_empty() => return Ok(Poll::Ready(true)),
                     _ => {
@@ -181,7 +194,9 @@ impl RequestWriter {
             None => None,
         };
         if let Framing::Length(_) = framing {
-            return Err(io::Error::other("the body is shorter than its declared length"));
+            return Err(io::Error::other(
+                "the body is shorter than its declared length",
+            ));
         }
         self.front.extend_from_slice(b"0\r\n");
         for (name, value) in trailers.iter().flatten() {
@@ -201,7 +216,11 @@ impl RequestWriter {
             let written = if self.piece.is_empty() && self.tail.is_empty() {
                 ready!(stream.poll_write(cx, front))?
             } else {
-                let slices = [IoSlice::new(front), IoSlice::new(&self.piece), IoSlice::new(self.tail)];
+                let slices = [
+                    IoSlice::new(front),
+                    IoSlice::new(&self.piece),
+                    IoSlice::new(self.tail),
+                ];
                 let from = usize::from(front.is_empty());
                 ready!(stream.poll_write_vectored(cx, &slices[from..]))?
             };
@@ -227,6 +246,12 @@ impl RequestWriter {
 
 /// Returns the trailer names that the `Trailer` header announces. Other trailers are dropped, which RFC 9110, section 6.5.2 allows.
 fn announced(headers: &HeaderMap) -> Vec<HeaderName> {
-    let names = headers.get_all(TRAILER).iter().flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
-    names.filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok()).filter(may_trail).collect()
+    let names = headers
+        .get_all(TRAILER)
+        .iter()
+        .flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
+    names
+        .filter_map(|name| HeaderName::from_bytes(name.trim_ascii()).ok())
+        .filter(may_trail)
+        .collect()
 }

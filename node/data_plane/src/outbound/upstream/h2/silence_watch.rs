@@ -27,8 +27,20 @@ pub(in super::super) struct SilenceWatch {
 }
 
 impl SilenceWatch {
-    pub(in super::super) fn new(reporter: SuspectReporter, endpoint: Arc<EndpointState>, world: Arc<dyn World>) -> Self {
-        Self { stage: Silence::None, timer: None, reads: 0, successes: 0, reporter, endpoint, world }
+    pub(in super::super) fn new(
+        reporter: SuspectReporter,
+        endpoint: Arc<EndpointState>,
+        world: Arc<dyn World>,
+    ) -> Self {
+        Self {
+            stage: Silence::None,
+            timer: None,
+            reads: 0,
+            successes: 0,
+            reporter,
+            endpoint,
+            world,
+        }
     }
 
     /// Ready when a SETTINGS frame has to be sent.
@@ -38,19 +50,27 @@ impl SilenceWatch {
         let reads = state.reads.load(Relaxed);
         if state.is_suspected.load(Relaxed) {
             state.is_suspected.store(false, Relaxed);
-            if reads != self.reads || !matches!(self.stage, Silence::Suspected | Silence::Confirmed) {
+            if reads != self.reads || !matches!(self.stage, Silence::Suspected | Silence::Confirmed)
+            {
                 self.enter(Silence::Suspected, state, cx);
                 asks = Poll::Ready(());
             }
         }
         let has_read = reads != self.reads;
-        let is_over = self.timer.as_mut().map_or(has_read && self.stage == Silence::Confirmed, |timer| timer.as_mut().poll(cx).is_ready());
+        let is_over = self
+            .timer
+            .as_mut()
+            .map_or(has_read && self.stage == Silence::Confirmed, |timer| {
+                timer.as_mut().poll(cx).is_ready()
+            });
         if is_over {
             self.enter(self.stage.next(has_read), state, cx);
             match self.stage {
                 Silence::AfterSettings => asks = Poll::Ready(()),
                 Silence::Suspected => self.reporter.report(),
-                Silence::Confirmed if self.successes == self.endpoint.request_counts().successes => {
+                Silence::Confirmed
+                    if self.successes == self.endpoint.request_counts().successes =>
+                {
                     self.endpoint.record_silence(self.world.now());
                 }
                 Silence::None | Silence::AfterRequest | Silence::Confirmed => {}
@@ -71,7 +91,8 @@ impl SilenceWatch {
         }
         self.stage = stage;
         self.reads = state.reads.load(Relaxed);
-        self.timer = (!matches!(stage, Silence::None | Silence::Confirmed)).then(|| Box::pin(sleep(STAGE)));
+        self.timer =
+            (!matches!(stage, Silence::None | Silence::Confirmed)).then(|| Box::pin(sleep(STAGE)));
         // The next poll registers the timer.
         cx.waker().wake_by_ref();
     }

@@ -14,12 +14,26 @@ struct Fixture {
 impl Fixture {
     async fn new() -> Self {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let (counts, suspects) = (Arc::<PoolState>::default(), Arc::<SuspectEndpoints>::default());
+        let (counts, suspects) = (
+            Arc::<PoolState>::default(),
+            Arc::<SuspectEndpoints>::default(),
+        );
         let world: Arc<dyn World> = Arc::new(RealWorld::new());
         let reporter = suspects.reporter("shop".into(), "a:1".into());
-        let silence = SilenceWatch::new(reporter, Arc::new(actors::service::EndpointState::new(world.now())), world.clone());
-        let connection =
-            UpstreamH2::open(Box::new(near), counts.acquire(1).expect("room"), &counts, &world, &Arc::default(), silence).await;
+        let silence = SilenceWatch::new(
+            reporter,
+            Arc::new(actors::service::EndpointState::new(world.now())),
+            world.clone(),
+        );
+        let connection = UpstreamH2::open(
+            Box::new(near),
+            counts.acquire(1).expect("room"),
+            &counts,
+            &world,
+            &Arc::default(),
+            silence,
+        )
+        .await;
         let mut fixture = Self {
             connection: connection.expect("a handshake"),
             endpoint: h2::server::handshake(far).await.expect("a handshake"),
@@ -31,13 +45,23 @@ impl Fixture {
 
     /// Lets the endpoint process frames for so many milliseconds. It responds to no request.
     async fn run_endpoint(&mut self, millis: u64) {
-        let ended = timeout(Duration::from_millis(millis), poll_fn(|cx| self.endpoint.poll_closed(cx))).await;
+        let ended = timeout(
+            Duration::from_millis(millis),
+            poll_fn(|cx| self.endpoint.poll_closed(cx)),
+        )
+        .await;
         assert!(ended.is_err(), "{ended:?}");
     }
 
     async fn request(&self) -> (UpstreamStream, PendingResponse) {
         let mut stream = self.connection.open_stream().expect("room");
-        let Ok(response) = stream.send(Request::get("http://a/").body(()).expect("a request"), UploadBody::Empty).await else {
+        let Ok(response) = stream
+            .send(
+                Request::get("http://a/").body(()).expect("a request"),
+                UploadBody::Empty,
+            )
+            .await
+        else {
             panic!("it is not sent")
         };
         (stream, response)
@@ -67,7 +91,9 @@ async fn a_slow_endpoint_is_asked_once_and_keeps_getting_requests() {
     let _request = fixture.request().await;
     fixture.run_endpoint(600_000).await;
     assert_eq!(fixture.connection.state.reads.load(Relaxed), reads + 1);
-    assert!(fixture.takes_requests_after_silence(60_000).await && fixture.suspects.take().is_empty());
+    assert!(
+        fixture.takes_requests_after_silence(60_000).await && fixture.suspects.take().is_empty()
+    );
 }
 
 #[tokio::test(start_paused = true)]

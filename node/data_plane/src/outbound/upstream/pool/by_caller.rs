@@ -20,10 +20,16 @@ use std::{
 
 impl Upstream {
     /// Returns an open upstream connection whose PROXY header named `caller`. `None` as `caller` stands for the node itself.
-    pub(crate) fn lease_open_for(&self, caller: Option<CallerAddresses>) -> Option<PooledConnection> {
+    pub(crate) fn lease_open_for(
+        &self,
+        caller: Option<CallerAddresses>,
+    ) -> Option<PooledConnection> {
         let now = self.tick.load(Relaxed);
         let mut connections = lock(&self.h2_connections);
-        for pooled in connections.iter_mut().filter(|pooled| pooled.caller == caller) {
+        for pooled in connections
+            .iter_mut()
+            .filter(|pooled| pooled.caller == caller)
+        {
             if pooled.connection.is_open()
                 && let Some(stream) = pooled.connection.open_stream()
             {
@@ -34,7 +40,9 @@ impl Upstream {
         drop(connections);
         let mut cx = Context::from_waker(Waker::noop());
         while let Some(mut connection) = self.remove_idle(caller) {
-            let is_old = now.wrapping_sub(connection.idle_since) > self.bounds.idle_ticks.load(Relaxed) || connection.is_closing(now);
+            let is_old = now.wrapping_sub(connection.idle_since)
+                > self.bounds.idle_ticks.load(Relaxed)
+                || connection.is_closing(now);
             if !is_old && connection.is_alive(&mut cx) {
                 connection.taken_at = now;
                 return Some(PooledConnection::H1(connection));
@@ -59,11 +67,20 @@ impl Upstream {
         let permit = match self.permit() {
             Some(permit) => permit,
             None => {
-                let _waiting = self.load.breaker().acquire_waiting().map_err(|_| ConnectError::WaitingFull)?;
-                tokio::time::timeout(within, self.make_room()).await.map_err(|_elapsed| ConnectError::PoolFull)?
+                let _waiting = self
+                    .load
+                    .breaker()
+                    .acquire_waiting()
+                    .map_err(|_| ConnectError::WaitingFull)?;
+                tokio::time::timeout(within, self.make_room())
+                    .await
+                    .map_err(|_elapsed| ConnectError::PoolFull)?
             }
         };
-        let dialed = self.target.dial_for(caller, &**world, self.tls().as_deref(), purpose, within).await;
+        let dialed = self
+            .target
+            .dial_for(caller, &**world, self.tls().as_deref(), purpose, within)
+            .await;
         self.outage.record(&dialed, &**world);
         let DialedConnection { stream, is_h2 } = dialed?;
         if is_h2 {
@@ -92,7 +109,9 @@ impl Upstream {
     fn remove_idle(&self, caller: Option<CallerAddresses>) -> Option<Box<UpstreamH1>> {
         let found = self.idle_lists.all().find_map(|list| {
             let mut list = lock(list);
-            list.iter().rposition(|connection| connection.caller == caller).map(|at| list.remove(at))
+            list.iter()
+                .rposition(|connection| connection.caller == caller)
+                .map(|at| list.remove(at))
         });
         found.inspect(|_| _ = self.idle.fetch_sub(1, Relaxed))
     }
@@ -100,8 +119,18 @@ impl Upstream {
     /// Closes the connection that has been unused for longest, if there is one.
     fn close_unused(&self) {
         let now = self.tick.load(Relaxed);
-        let oldest_of = |list| Some((now.wrapping_sub(lock::<super::IdleList>(list).first()?.idle_since), list));
-        if let Some((_, list)) = self.idle_lists.all().filter_map(oldest_of).max_by_key(|(idle, _)| *idle) {
+        let oldest_of = |list| {
+            Some((
+                now.wrapping_sub(lock::<super::IdleList>(list).first()?.idle_since),
+                list,
+            ))
+        };
+        if let Some((_, list)) = self
+            .idle_lists
+            .all()
+            .filter_map(oldest_of)
+            .max_by_key(|(idle, _)| *idle)
+        {
             let mut list = lock(list);
             let closed = (!list.is_empty()).then(|| list.remove(0));
             // Closing takes a system call.
@@ -112,7 +141,10 @@ impl Upstream {
             }
         }
         let mut connections = lock(&self.h2_connections);
-        let unused = connections.iter().enumerate().filter(|(_, pooled)| pooled.connection.streams() == 0);
+        let unused = connections
+            .iter()
+            .enumerate()
+            .filter(|(_, pooled)| pooled.connection.streams() == 0);
         if let Some((at, _)) = unused.max_by_key(|(_, pooled)| now.wrapping_sub(pooled.used)) {
             connections.remove(at);
         }

@@ -20,7 +20,10 @@ impl Upstream {
     pub(crate) fn policy(&self) -> PoolPolicy {
         let policy = *lock(&self.policy);
         match *lock(&self.retired) {
-            Some(Retirement { within, .. }) => PoolPolicy { drain: within, ..policy },
+            Some(Retirement { within, .. }) => PoolPolicy {
+                drain: within,
+                ..policy
+            },
             None => policy,
         }
     }
@@ -39,7 +42,10 @@ impl Upstream {
     /// Retires the endpoint: returned connections are closed, and requests in flight may go on for `within`.
     pub(crate) fn retire(&self, now: Instant, within: Duration) {
         let mut retired = lock(&self.retired);
-        let Retirement { since, within: before } = *retired.get_or_insert(Retirement { since: now, within });
+        let Retirement {
+            since,
+            within: before,
+        } = *retired.get_or_insert(Retirement { since: now, within });
         // An endpoint may be retired twice: first its address disappears, then its service. The shorter time applies.
         let within = before.min(now.saturating_duration_since(since) + within);
         *retired = Some(Retirement { since, within });
@@ -59,7 +65,10 @@ impl Upstream {
 
     pub(crate) fn pool_counts(&self) -> PoolObservation {
         let connections = lock(&self.h2_connections);
-        let unused = connections.iter().filter(|pooled| pooled.connection.streams() == 0).count();
+        let unused = connections
+            .iter()
+            .filter(|pooled| pooled.connection.streams() == 0)
+            .count();
         drop(connections);
         PoolObservation {
             open: self.open_connections(),
@@ -83,8 +92,12 @@ impl Upstream {
             let mut list = lock(list);
             let mut index = 0;
             while let Some(connection) = list.get_mut(index) {
-                let [idle, age] = [connection.idle_since, connection.opened_at].map(|since| elapsed(now, since));
-                if reap.should_close(idle, age) || connection.is_closing(now) || !connection.is_alive(&mut cx) {
+                let [idle, age] =
+                    [connection.idle_since, connection.opened_at].map(|since| elapsed(now, since));
+                if reap.should_close(idle, age)
+                    || connection.is_closing(now)
+                    || !connection.is_alive(&mut cx)
+                {
                     self.idle.fetch_sub(1, Relaxed);
                     closed.push(list.remove(index));
                 } else {
@@ -94,12 +107,20 @@ impl Upstream {
             drop(list);
         }
         // An HTTP/2 connection that is removed here gets no new streams, and closes after its last one.
-        lock(&self.h2_connections).retain_mut(|PooledH2 { connection, opened, used, .. }| {
-            if connection.streams() > 0 {
-                *used = now;
-            }
-            connection.is_open() && !reap.should_close(elapsed(now, *used), elapsed(now, *opened))
-        });
+        lock(&self.h2_connections).retain_mut(
+            |PooledH2 {
+                 connection,
+                 opened,
+                 used,
+                 ..
+             }| {
+                if connection.streams() > 0 {
+                    *used = now;
+                }
+                connection.is_open()
+                    && !reap.should_close(elapsed(now, *used), elapsed(now, *opened))
+            },
+        );
     }
 
     /// Opens a connection for the pool before a request needs it, unless the endpoint gets a PROXY header. Returns `false` if connecting
@@ -109,13 +130,20 @@ impl Upstream {
         if self.target.proxy_protocol.is_some() {
             return true;
         }
-        let Some(permit) = self.permit() else { return false };
-        let Ok(DialedConnection { stream, is_h2 }) = self.dial(&**world, ConnectionPurpose::Requests, within).await else {
+        let Some(permit) = self.permit() else {
+            return false;
+        };
+        let Ok(DialedConnection { stream, is_h2 }) = self
+            .dial(&**world, ConnectionPurpose::Requests, within)
+            .await
+        else {
             return false;
         };
         self.speaks_h2.store(is_h2, Relaxed);
         if is_h2 {
-            return tokio::time::timeout(within, self.add_h2(stream, permit, None, world)).await.is_ok_and(|added| added.is_ok());
+            return tokio::time::timeout(within, self.add_h2(stream, permit, None, world))
+                .await
+                .is_ok_and(|added| added.is_ok());
         }
         self.give_back(UpstreamH1::open(stream, permit, self.tick.load(Relaxed)));
         true

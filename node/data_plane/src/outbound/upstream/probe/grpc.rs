@@ -12,8 +12,13 @@ pub(super) fn health_request(service: &str) -> Request<Full<Bytes>> {
     let mut request = Request::new(Full::new(Bytes::from(encode_request(service))));
     *request.method_mut() = Method::POST;
     *request.uri_mut() = Uri::from_static("/grpc.health.v1.Health/Check");
-    request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    request.headers_mut().insert(header::TE, HeaderValue::from_static("trailers"));
+    request.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
+    request
+        .headers_mut()
+        .insert(header::TE, HeaderValue::from_static("trailers"));
     request.headers_mut().insert(header::USER_AGENT, USER_AGENT);
     request
 }
@@ -26,7 +31,9 @@ fn encode_request(service: &str) -> Vec<u8> {
         encode_varint(service.len() as u64, &mut message);
         message.extend_from_slice(service.as_bytes());
     }
-    let prefix = GrpcPrefix::plain(message.len()).encode().expect("a configuration is bounded");
+    let prefix = GrpcPrefix::plain(message.len())
+        .encode()
+        .expect("a configuration is bounded");
     [&prefix[..], &message].concat()
 }
 
@@ -34,12 +41,15 @@ pub(super) fn read(response: &HttpResponse) -> Result<ProbeReply<'static>, Probe
     if response.status != 200 {
         return Err(ProbeError::Status(response.status.as_u16()));
     }
-    let Some(status) = response.grpc_status() else { return Err(ProbeError::Broken("the call has no status".to_string())) };
+    let Some(status) = response.grpc_status() else {
+        return Err(ProbeError::Broken("the call has no status".to_string()));
+    };
     if status != 0 {
         return Ok(ProbeReply::Grpc { status, serving: 0 });
     }
-    let serving =
-        decode_response(&response.body).ok_or_else(|| ProbeError::Broken("the message is not a grpc.health.v1 response".to_string()))?;
+    let serving = decode_response(&response.body).ok_or_else(|| {
+        ProbeError::Broken("the message is not a grpc.health.v1 response".to_string())
+    })?;
     Ok(ProbeReply::Grpc { status, serving })
 }
 
@@ -71,7 +81,11 @@ fn decode_response(body: &[u8]) -> Option<u32> {
 /// Reads a protobuf varint. Bits beyond the 64th are ignored, where prost would refuse them.
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut digits = [0; 10];
-    let length = bytes.iter().take(digits.len()).position(|byte| byte & 0x80 == 0)? + 1;
+    let length = bytes
+        .iter()
+        .take(digits.len())
+        .position(|byte| byte & 0x80 == 0)?
+        + 1;
     digits[..length].copy_from_slice(bytes.split_off(..length)?);
     digits[9] &= 1;
     decode_varint(&mut &digits[..]).ok()
@@ -87,7 +101,10 @@ mod tests {
         assert_eq!(encode_request(""), [0, 0, 0, 0, 0]);
         assert_eq!(encode_request("ab"), [0, 0, 0, 0, 4, 10, 2, b'a', b'b']);
         let long = encode_request(&"x".repeat(300));
-        assert_eq!((&long[..8], long.len()), (&[0, 0, 0, 1, 47, 10, 0xac, 2][..], GrpcPrefix::SIZE + 303));
+        assert_eq!(
+            (&long[..8], long.len()),
+            (&[0, 0, 0, 1, 47, 10, 0xac, 2][..], GrpcPrefix::SIZE + 303)
+        );
     }
 
     #[track_caller]
@@ -104,7 +121,12 @@ mod tests {
         check(&[8, 2], Some(2));
         check(&[8, 3, 8, 1], Some(1));
         check(&[18, 2, 7, 7, 8, 1, 24, 0x80, 1], Some(1));
-        check(&[16, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 8, 1], Some(1));
+        check(
+            &[
+                16, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 8, 1,
+            ],
+            Some(1),
+        );
         check(&[9, 0, 0, 0, 0, 0, 0, 0, 0, 21, 0, 0, 0, 0, 8, 1], Some(1));
     }
 
@@ -112,9 +134,20 @@ mod tests {
     fn a_malformed_response_is_refused() {
         check(&[8], None);
         check(&[18, 9, 1], None);
-        check(&[8, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff], None);
+        check(
+            &[
+                8, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff,
+            ],
+            None,
+        );
         check(&[11], None);
-        for body in [&[][..], &[0, 0, 0, 0], &[0, 0, 0, 0, 2, 8], &[1, 0, 0, 0, 2, 8, 1], &[0, 0xff, 0xff, 0xff, 0xff]] {
+        for body in [
+            &[][..],
+            &[0, 0, 0, 0],
+            &[0, 0, 0, 0, 2, 8],
+            &[1, 0, 0, 0, 2, 8, 1],
+            &[0, 0xff, 0xff, 0xff, 0xff],
+        ] {
             assert_eq!(decode_response(body), None, "{body:?}");
         }
     }
@@ -122,8 +155,12 @@ mod tests {
     #[test]
     fn a_call_may_fail_by_its_head_or_its_trailers() {
         let response = |status: u16, head: Option<&'static str>, tail: Option<&'static str>| {
-            let fields =
-                |status: &'static str| HeaderMap::from_iter([("grpc-status".parse().expect("a name"), HeaderValue::from_static(status))]);
+            let fields = |status: &'static str| {
+                HeaderMap::from_iter([(
+                    "grpc-status".parse().expect("a name"),
+                    HeaderValue::from_static(status),
+                )])
+            };
             let body = vec![0, 0, 0, 0, 2, 8, 1];
             HttpResponse {
                 status: StatusCode::from_u16(status).expect("a status"),
@@ -132,11 +169,34 @@ mod tests {
                 trailers: tail.map(fields),
             }
         };
-        let check = |response: HttpResponse, expected: Result<ProbeReply<'static>, ProbeError>| assert_eq!(read(&response), expected);
-        check(response(200, None, Some("0")), Ok(ProbeReply::Grpc { status: 0, serving: 1 }));
-        check(response(200, Some("12"), None), Ok(ProbeReply::Grpc { status: 12, serving: 0 }));
-        check(response(200, None, Some("5")), Ok(ProbeReply::Grpc { status: 5, serving: 0 }));
+        let check = |response: HttpResponse, expected: Result<ProbeReply<'static>, ProbeError>| {
+            assert_eq!(read(&response), expected)
+        };
+        check(
+            response(200, None, Some("0")),
+            Ok(ProbeReply::Grpc {
+                status: 0,
+                serving: 1,
+            }),
+        );
+        check(
+            response(200, Some("12"), None),
+            Ok(ProbeReply::Grpc {
+                status: 12,
+                serving: 0,
+            }),
+        );
+        check(
+            response(200, None, Some("5")),
+            Ok(ProbeReply::Grpc {
+                status: 5,
+                serving: 0,
+            }),
+        );
         check(response(503, None, Some("0")), Err(ProbeError::Status(503)));
-        check(response(200, None, None), Err(ProbeError::Broken("the call has no status".to_string())));
+        check(
+            response(200, None, None),
+            Err(ProbeError::Broken("the call has no status".to_string())),
+        );
     }
 }

@@ -35,12 +35,22 @@ const CODES: [&str; 16] = [
 ];
 
 pub(crate) fn code_name(code: u32) -> &'static str {
-    (code as usize).checked_sub(1).map_or("ok", |index| CODES.get(index).unwrap_or(&"unknown"))
+    (code as usize)
+        .checked_sub(1)
+        .map_or("ok", |index| CODES.get(index).unwrap_or(&"unknown"))
 }
 
 fn error(status: &GrpcStatus) -> Value {
-    let mut error = json!({ "code": if status.is_ok() { "unknown" } else { code_name(status.code) }, "message": status.message });
-    let detail = |(url, value): (&str, &[u8])| json!({ "type": url.rsplit('/').next(), "value": BASE64_STANDARD_NO_PAD.encode(value) });
+    let mut error = json!({
+        "code": if status.is_ok() { "unknown" } else { code_name(status.code) },
+        "message": status.message,
+    });
+    let detail = |(url, value): (&str, &[u8])| {
+        json!({
+            "type": url.rsplit('/').next(),
+            "value": BASE64_STANDARD_NO_PAD.encode(value),
+        })
+    };
     let details: Vec<_> = status.details().into_iter().map(detail).collect();
     if !details.is_empty() {
         error["details"] = details.into();
@@ -60,7 +70,11 @@ pub(crate) fn end_of_stream(status: &GrpcStatus, metadata: &HeaderMap) -> Bytes 
         end["error"] = error(status);
     }
     for name in metadata.keys() {
-        end["metadata"][name.as_str()] = metadata.get_all(name).iter().map(|value| String::from_utf8_lossy(value.as_bytes())).collect();
+        end["metadata"][name.as_str()] = metadata
+            .get_all(name)
+            .iter()
+            .map(|value| String::from_utf8_lossy(value.as_bytes()))
+            .collect();
     }
     let mut envelope = Vec::new();
     let begin = framing::begin(&mut envelope);
@@ -98,7 +112,11 @@ impl ConnectCall {
     }
 
     pub(crate) fn answer_stream(self, coding: Option<MessageCoding>) -> ConnectStream {
-        ConnectStream { messages: MessageReader::new(self.message_max).unpacking(coding), call: self, has_failed: false }
+        ConnectStream {
+            messages: MessageReader::new(self.message_max).unpacking(coding),
+            call: self,
+            has_failed: false,
+        }
     }
 }
 
@@ -136,16 +154,24 @@ impl ConnectStream {
     }
 
     fn append_next(&mut self, to: &mut Vec<u8>) -> Result<Option<usize>, BadAnswer> {
-        let Some(message) = self.messages.next()? else { return Ok(None) };
+        let Some(message) = self.messages.next()? else {
+            return Ok(None);
+        };
         let begin = framing::begin(to);
         self.call.append_answer(&message, to)?;
-        if framing::end(begin, usize::MAX, to) { Ok(Some(message.len())) } else { Err(framing::FrameError::TooLarge.into()) }
+        if framing::end(begin, usize::MAX, to) {
+            Ok(Some(message.len()))
+        } else {
+            Err(framing::FrameError::TooLarge.into())
+        }
     }
 
     /// Encodes the last frame (envelope) of the Connect protocol stream. `metadata` is the endpoint's trailers without the gRPC status.
     pub(crate) fn finish(&self, status: Option<GrpcStatus>, metadata: &HeaderMap) -> Bytes {
         let status = match status {
-            Some(status) if status.is_ok() && !self.messages.is_empty() => BadAnswer::Partial.status(),
+            Some(status) if status.is_ok() && !self.messages.is_empty() => {
+                BadAnswer::Partial.status()
+            }
             Some(status) => status,
             None => BadAnswer::NoStatus.status(),
         };

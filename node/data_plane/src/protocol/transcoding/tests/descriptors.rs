@@ -31,17 +31,39 @@ fn field(name: &str, at: u64, label: u64, kind: &str, features: &[u8]) -> Vec<u8
         ".Size" => [number(5, 14), part(6, kind)].concat(),
         _ => [number(5, 11), part(6, kind)].concat(),
     };
-    part(2, [part(1, name), number(3, at), number(4, label), kind, part(8, part(21, features))].concat())
+    part(
+        2,
+        [
+            part(1, name),
+            number(3, at),
+            number(4, label),
+            kind,
+            part(8, part(21, features)),
+        ]
+        .concat(),
+    )
 }
 
 fn service(name: &str) -> Vec<u8> {
-    part(6, [part(1, name), part(2, [part(1, "M"), part(2, ".A"), part(3, ".A")].concat())].concat())
+    part(
+        6,
+        [
+            part(1, name),
+            part(2, [part(1, "M"), part(2, ".A"), part(3, ".A")].concat()),
+        ]
+        .concat(),
+    )
 }
 
 /// Encodes a descriptor set with one file of this protobuf edition. Each `own_…` field overrides one of the file's features with value 1.
 fn edition(edition: u64, features: &[u8]) -> Vec<u8> {
     let map = |name: &str, value: &str| {
-        let entry = [part(1, name), field("key", 1, SINGLE, "int32", &[]), field("value", 2, SINGLE, value, &[]), part(7, number(7, 1))];
+        let entry = [
+            part(1, name),
+            field("key", 1, SINGLE, "int32", &[]),
+            field("value", 2, SINGLE, value, &[]),
+            part(7, number(7, 1)),
+        ];
         part(3, entry.concat())
     };
     let message = [
@@ -54,25 +76,52 @@ fn edition(edition: u64, features: &[u8]) -> Vec<u8> {
         field("parts", 6, REPEATED, ".A.PartsEntry", &[]),
         field("boxes", 7, REPEATED, ".A.BoxesEntry", &[]),
         field("own_count", 8, SINGLE, "int32", &number(PRESENCE, 1)),
-        field("own_counts", 9, REPEATED, "int32", &number(REPEATED_ENCODING, 1)),
+        field(
+            "own_counts",
+            9,
+            REPEATED,
+            "int32",
+            &number(REPEATED_ENCODING, 1),
+        ),
         field("own_inner", 10, SINGLE, ".A", &number(MESSAGE_ENCODING, 1)),
         map("PartsEntry", ".A"),
         map("BoxesEntry", ".Size"),
     ];
     let value = |name: &str, at: u64| part(2, [part(1, name), number(2, at)].concat());
     let size = [part(1, "Size"), value("NONE", 0), value("SMALL", 1)];
-    let syntax = [part(12, "editions"), number(14, edition), part(8, part(50, features))];
-    part(1, [part(1, "a.proto"), part(4, message.concat()), part(5, size.concat()), service("S"), syntax.concat()].concat())
+    let syntax = [
+        part(12, "editions"),
+        number(14, edition),
+        part(8, part(50, features)),
+    ];
+    part(
+        1,
+        [
+            part(1, "a.proto"),
+            part(4, message.concat()),
+            part(5, size.concat()),
+            service("S"),
+            syntax.concat(),
+        ]
+        .concat(),
+    )
 }
 
 fn method(set: &[u8]) -> GrpcCall {
-    let transcoder = Transcoder::from_descriptor_set(&settings(), set).unwrap_or_else(|error| panic!("{error:?}"));
+    let transcoder = Transcoder::from_descriptor_set(&settings(), set)
+        .unwrap_or_else(|error| panic!("{error:?}"));
     transcoder.method("/S/M").expect("the method is known")
 }
 
 fn json_of(call: &GrpcCall, message: &[u8]) -> String {
     let mut json = Vec::new();
-    write_message(&call.binding.method.output(), message, call.options.write, &mut json).expect("the message has a form in JSON");
+    write_message(
+        &call.binding.method.output(),
+        message,
+        call.options.write,
+        &mut json,
+    )
+    .expect("the message has a form in JSON");
     String::from_utf8(json).expect("JSON is text")
 }
 
@@ -85,19 +134,40 @@ fn the_features_of_an_edition_decide_how_messages_are_encoded() {
         (vec![], r#"{"inner":{"count":1}}"#, b"\x1a\x02\x08\x01"),
         (vec![], r#"{"size":7}"#, b"\x20\x07"),
         (second(PRESENCE), r#"{"ownCount":0}"#, b"\x40\x00"),
-        (second(REPEATED_ENCODING), r#"{"counts":[1,2],"ownCounts":[3]}"#, b"\x10\x01\x10\x02\x4a\x01\x03"),
-        (second(MESSAGE_ENCODING), r#"{"inner":{"count":1,"inner":{}},"ownInner":{}}"#, b"\x1b\x08\x01\x1b\x1c\x1c\x52\x00"),
-        (second(MESSAGE_ENCODING), r#"{"parts":{"1":{}}}"#, b"\x32\x04\x08\x01\x12\x00"),
+        (
+            second(REPEATED_ENCODING),
+            r#"{"counts":[1,2],"ownCounts":[3]}"#,
+            b"\x10\x01\x10\x02\x4a\x01\x03",
+        ),
+        (
+            second(MESSAGE_ENCODING),
+            r#"{"inner":{"count":1,"inner":{}},"ownInner":{}}"#,
+            b"\x1b\x08\x01\x1b\x1c\x1c\x52\x00",
+        ),
+        (
+            second(MESSAGE_ENCODING),
+            r#"{"parts":{"1":{}}}"#,
+            b"\x32\x04\x08\x01\x12\x00",
+        ),
         (second(ENUM_TYPE), r#"{"size":"SMALL"}"#, b"\x20\x01"),
     ] {
         for year in [1000, 1001] {
             let call = method(&edition(year, &features));
-            assert_eq!(call.encode(json.as_bytes(), "", None).map(|framed| framed.slice(5..)).as_deref(), Ok(encoded), "{json}");
+            assert_eq!(
+                call.encode(json.as_bytes(), "", None)
+                    .map(|framed| framed.slice(5..))
+                    .as_deref(),
+                Ok(encoded),
+                "{json}"
+            );
             assert_eq!(json_of(&call, encoded), json);
         }
     }
     let implicit = method(&edition(1000, &second(PRESENCE)));
-    assert_eq!(implicit.encode(br#"{"count":0}"#, "", None).as_deref(), Ok(&[0; 5][..]));
+    assert_eq!(
+        implicit.encode(br#"{"count":0}"#, "", None).as_deref(),
+        Ok(&[0; 5][..])
+    );
     assert_eq!(json_of(&implicit, b"\x08\x00"), "{}");
 }
 
@@ -105,12 +175,21 @@ fn the_features_of_an_edition_decide_how_messages_are_encoded() {
 fn a_closed_enum_has_only_its_own_values() {
     let closed = method(&edition(1000, &number(ENUM_TYPE, 2)));
     let why = "Size has no value 7 at line 1 column 9";
-    assert_eq!(closed.encode(br#"{"size":7}"#, "", None), Err(CallRefusal::Content(why.to_string())));
+    assert_eq!(
+        closed.encode(br#"{"size":7}"#, "", None),
+        Err(CallRefusal::Content(why.to_string()))
+    );
     for (encoded, json) in [
         (&b"\x20\x07"[..], "{}"),
         (b"\x20\x01\x20\x07", r#"{"size":"SMALL"}"#),
-        (b"\x2a\x03\x01\x07\x00\x28\x07", r#"{"sizes":["SMALL","NONE"]}"#),
-        (b"\x3a\x04\x08\x01\x10\x07\x3a\x04\x08\x02\x10\x01", r#"{"boxes":{"2":"SMALL"}}"#),
+        (
+            b"\x2a\x03\x01\x07\x00\x28\x07",
+            r#"{"sizes":["SMALL","NONE"]}"#,
+        ),
+        (
+            b"\x3a\x04\x08\x01\x10\x07\x3a\x04\x08\x02\x10\x01",
+            r#"{"boxes":{"2":"SMALL"}}"#,
+        ),
     ] {
         assert_eq!(json_of(&closed, encoded), json);
     }
@@ -118,41 +197,116 @@ fn a_closed_enum_has_only_its_own_values() {
 
 #[test]
 fn a_source_with_an_edition_is_told_how_to_be_compiled() {
-    let files = [("/shop/shop.proto", "syntax = \"proto3\";\nimport \"new.proto\";"), ("/shop/new.proto", "// New.\nedition = \"2023\";")];
-    let error = load(&settings(), &files).err().expect("the compiler knows no editions");
-    assert_eq!(error.place.map(|place| place.to_string()).as_deref(), Some("/shop/new.proto:2:1"));
-    assert!(error.message.contains("`protoc --include_imports -I /shop -o api.binpb /shop/shop.proto`"), "{}", error.message);
+    let files = [
+        (
+            "/shop/shop.proto",
+            "syntax = \"proto3\";\nimport \"new.proto\";",
+        ),
+        ("/shop/new.proto", "// New.\nedition = \"2023\";"),
+    ];
+    let error = load(&settings(), &files)
+        .err()
+        .expect("the compiler knows no editions");
+    assert_eq!(
+        error.place.map(|place| place.to_string()).as_deref(),
+        Some("/shop/new.proto:2:1")
+    );
+    assert!(
+        error
+            .message
+            .contains("`protoc --include_imports -I /shop -o api.binpb /shop/shop.proto`"),
+        "{}",
+        error.message
+    );
 }
 
 #[test]
 fn definitions_that_are_wrong_are_an_error_and_never_a_panic() {
-    let importing = |name: &str, import: &str| part(1, [part(1, name), part(3, import), number(10, 0)].concat());
+    let importing = |name: &str, import: &str| {
+        part(1, [part(1, name), part(3, import), number(10, 0)].concat())
+    };
     let unknown = "`a.proto` is not written in proto2, proto3, or the edition 2023 or 2024";
     for (set, why) in [
         (edition(9999, &[]), unknown),
-        (part(1, [part(1, "a.proto"), part(12, "proto4")].concat()), unknown),
-        ([importing("a", "b"), importing("b", "a")].concat(), "the imports of `a` form a cycle"),
+        (
+            part(1, [part(1, "a.proto"), part(12, "proto4")].concat()),
+            unknown,
+        ),
+        (
+            [importing("a", "b"), importing("b", "a")].concat(),
+            "the imports of `a` form a cycle",
+        ),
         (b"text".to_vec(), "this is not a complete descriptor set"),
     ] {
-        let error = Transcoder::from_descriptor_set(&settings(), &set).err().expect("the set is wrong");
+        let error = Transcoder::from_descriptor_set(&settings(), &set)
+            .err()
+            .expect("the set is wrong");
         assert!(error.message.starts_with(why), "{}", error.message);
     }
-    let error = without_panic(|| std::panic::resume_unwind(Box::new("no such index"))).err().expect("it has panicked");
-    assert_eq!(error.message, "reading the definitions ended in a panic: no such index");
+    let error = without_panic(|| std::panic::resume_unwind(Box::new("no such index")))
+        .err()
+        .expect("it has panicked");
+    assert_eq!(
+        error.message,
+        "reading the definitions ended in a panic: no such index"
+    );
 }
 
 #[test]
 fn reflection_publishes_the_services_that_are_served_or_those_of_them_that_are_listed() {
-    let framed = |message: Vec<u8>| [&[0][..], &u32::try_from(message.len()).expect("it is short").to_be_bytes(), &message].concat();
-    let file = [part(1, "a.proto"), part(4, part(1, "A")), service("Orders"), service("Stock"), service("Unserved")].concat();
+    let framed = |message: Vec<u8>| {
+        [
+            &[0][..],
+            &u32::try_from(message.len())
+                .expect("it is short")
+                .to_be_bytes(),
+            &message,
+        ]
+        .concat()
+    };
+    let file = [
+        part(1, "a.proto"),
+        part(4, part(1, "A")),
+        service("Orders"),
+        service("Stock"),
+        service("Unserved"),
+    ]
+    .concat();
     let published = |listed: &[&str]| {
-        let mut dialogue = ReflectionDialogue::new(&listed.iter().map(ToString::to_string).collect::<Vec<_>>());
-        dialogue.answered(&framed(part(6, ["Orders", "Stock"].map(|name| part(1, part(1, name))).concat())), None)?;
-        assert_eq!(dialogue.answered(&framed(part(4, part(1, &file))), None), Ok(None));
-        let transcoder = Transcoder::from_descriptor_set(&settings(), &dialogue.into_descriptor_set()).map_err(|error| error.message)?;
-        Ok::<_, String>(transcoder.paths().into_iter().map(|path| path.method).collect::<Vec<_>>().join(" "))
+        let mut dialogue =
+            ReflectionDialogue::new(&listed.iter().map(ToString::to_string).collect::<Vec<_>>());
+        dialogue.answered(
+            &framed(part(
+                6,
+                ["Orders", "Stock"]
+                    .map(|name| part(1, part(1, name)))
+                    .concat(),
+            )),
+            None,
+        )?;
+        assert_eq!(
+            dialogue.answered(&framed(part(4, part(1, &file))), None),
+            Ok(None)
+        );
+        let transcoder =
+            Transcoder::from_descriptor_set(&settings(), &dialogue.into_descriptor_set())
+                .map_err(|error| error.message)?;
+        Ok::<_, String>(
+            transcoder
+                .paths()
+                .into_iter()
+                .map(|path| path.method)
+                .collect::<Vec<_>>()
+                .join(" "),
+        )
     };
     assert_eq!(published(&[]).as_deref(), Ok("Orders.M Stock.M"));
     assert_eq!(published(&["Stock"]).as_deref(), Ok("Stock.M"));
-    assert_eq!(published(&["Unserved"]), Err("`services` names `Unserved`, which it does not serve; it serves Orders, Stock".to_string()));
+    assert_eq!(
+        published(&["Unserved"]),
+        Err(
+            "`services` names `Unserved`, which it does not serve; it serves Orders, Stock"
+                .to_string()
+        )
+    );
 }

@@ -43,123 +43,312 @@ fn paths_beyond_the_grammar_of_google_api_http_lead_to_their_methods() {
     let library = library();
     assert!(library.unmapped_paths().is_empty());
     for (request, method, message) in [
-        ("GET /v1/files/a/b/versions", "Versions", json!({ "name": "files/a/b" })),
-        ("GET /v1/files/versions", "Versions", json!({ "name": "files" })),
-        ("GET /v1/files/versions/a", "File", json!({ "name": "files/versions/a" })),
-        ("GET /v1/files/a/versions/versions/3:read", "Version", json!({ "name": "files/a/versions", "version": "3" })),
-        ("GET /v1/days/1970-01-01T00:00:07Z/abc", "Day", json!({ "at": "1970-01-01T00:00:07Z", "code": "abc" })),
+        (
+            "GET /v1/files/a/b/versions",
+            "Versions",
+            json!({ "name": "files/a/b" }),
+        ),
+        (
+            "GET /v1/files/versions",
+            "Versions",
+            json!({ "name": "files" }),
+        ),
+        (
+            "GET /v1/files/versions/a",
+            "File",
+            json!({ "name": "files/versions/a" }),
+        ),
+        (
+            "GET /v1/files/a/versions/versions/3:read",
+            "Version",
+            json!({ "name": "files/a/versions", "version": "3" }),
+        ),
+        (
+            "GET /v1/days/1970-01-01T00:00:07Z/abc",
+            "Day",
+            json!({ "at": "1970-01-01T00:00:07Z", "code": "abc" }),
+        ),
         ("GET /v1/jobs/j1:run:now", "RunNow", json!({ "name": "j1" })),
-        ("GET /v1/jobs/a:b:run:now", "RunNow", json!({ "name": "a:b" })),
-        ("GET /v1/jobs/j1:walk:now", "Now", json!({ "name": "j1:walk" })),
+        (
+            "GET /v1/jobs/a:b:run:now",
+            "RunNow",
+            json!({ "name": "a:b" }),
+        ),
+        (
+            "GET /v1/jobs/j1:walk:now",
+            "Now",
+            json!({ "name": "j1:walk" }),
+        ),
     ] {
-        assert_eq!(call(&library, request, ""), Ok((method.to_string(), vec![message])), "{request}");
+        assert_eq!(
+            call(&library, request, ""),
+            Ok((method.to_string(), vec![message])),
+            "{request}"
+        );
     }
 }
 
 #[test]
 fn a_binding_for_head_is_called_also_beside_one_for_get() {
     let library = library();
-    for (request, method) in [("HEAD /v1/books", "Exists"), ("GET /v1/books", "Get"), ("HEAD /v1/ping", "Ping"), ("HEAD /v1/files", "File")]
-    {
-        assert_eq!(call(&library, request, "").map(|(method, _)| method).as_deref(), Ok(method), "{request}");
+    for (request, method) in [
+        ("HEAD /v1/books", "Exists"),
+        ("GET /v1/books", "Get"),
+        ("HEAD /v1/ping", "Ping"),
+        ("HEAD /v1/files", "File"),
+    ] {
+        assert_eq!(
+            call(&library, request, "")
+                .map(|(method, _)| method)
+                .as_deref(),
+            Ok(method),
+            "{request}"
+        );
     }
-    assert_eq!(call(&library, "GET /v1/ping", ""), Err(CallRefusal::Method(vec![Method::HEAD])));
+    assert_eq!(
+        call(&library, "GET /v1/ping", ""),
+        Err(CallRefusal::Method(vec![Method::HEAD]))
+    );
 }
 
 #[test]
 fn a_query_has_entries_of_maps_and_one_member_of_each_oneof() {
     let library = library();
     for (query, expected) in [
-        ("labels[team]=shop&labels%5Ba.b%5D=c", Ok(json!({ "labels": { "team": "shop", "a.b": "c" } }))),
+        (
+            "labels[team]=shop&labels%5Ba.b%5D=c",
+            Ok(json!({ "labels": { "team": "shop", "a.b": "c" } })),
+        ),
         ("shelves[3]=true", Ok(json!({ "shelves": { "3": true } }))),
-        ("shelves[top]=true", Err("the parameter `shelves[top]`: `top` is not a whole number of 32 bits")),
-        ("labels=shop", Err("the parameter `labels`: name a key of the map, as in `labels[key]`")),
-        ("name[a]=b", Err("the parameter `name[a]`: the field `name` is not a map")),
-        ("people[a]=b", Err("the parameter `people[a]`: a map of messages can only be sent in the body")),
+        (
+            "shelves[top]=true",
+            Err("the parameter `shelves[top]`: `top` is not a whole number of 32 bits"),
+        ),
+        (
+            "labels=shop",
+            Err("the parameter `labels`: name a key of the map, as in `labels[key]`"),
+        ),
+        (
+            "name[a]=b",
+            Err("the parameter `name[a]`: the field `name` is not a map"),
+        ),
+        (
+            "people[a]=b",
+            Err("the parameter `people[a]`: a map of messages can only be sent in the body"),
+        ),
         ("room=a&room=b", Ok(json!({ "room": "b" }))),
-        ("lentTo.mail=a&lent_to.born=1&author.phone=b", Ok(json!({ "lentTo": { "mail": "a", "born": 1 }, "author": { "phone": "b" } }))),
-        ("room=a&lent_to.born=1", Err("the parameter `lent_to.born`: only one field of `place` may have a value, and `room` has one")),
+        (
+            "lentTo.mail=a&lent_to.born=1&author.phone=b",
+            Ok(json!({ "lentTo": { "mail": "a", "born": 1 }, "author": { "phone": "b" } })),
+        ),
+        (
+            "room=a&lent_to.born=1",
+            Err(
+                "the parameter `lent_to.born`: only one field of `place` may have a value, \
+                 and `room` has one",
+            ),
+        ),
         (
             "author.mail=a&author.phone=b",
-            Err("the parameter `author.phone`: only one field of `reach` may have a value, and `mail` has one"),
+            Err(
+                "the parameter `author.phone`: only one field of `reach` may have a value, \
+                 and `mail` has one",
+            ),
         ),
     ] {
-        let expected = expected.map(|message| ("Get".to_string(), vec![message])).map_err(|why| CallRefusal::Content(why.to_string()));
-        assert_eq!(call(&library, &format!("GET /v1/books?{query}"), ""), expected, "{query}");
+        let expected = expected
+            .map(|message| ("Get".to_string(), vec![message]))
+            .map_err(|why| CallRefusal::Content(why.to_string()));
+        assert_eq!(
+            call(&library, &format!("GET /v1/books?{query}"), ""),
+            expected,
+            "{query}"
+        );
     }
 }
 
 /// Returns the paths in the update mask (`FieldMask`) that the gRPC service receives for this request.
-fn mask(library: &Transcoder, method: &Method, query: &str, body: &str) -> Result<String, CallRefusal> {
-    let framed = library.find(method, &PathAndQuery::from_static("/v1/books"))?.encode(body.as_bytes(), query, None)?;
-    let mask = wire::parts(&framed[5..], 2).expect("the message is whole").concat();
-    Ok(String::from_utf8(wire::parts(&mask, 1).expect("the mask is whole").join(&b' ')).expect("paths are text"))
+fn mask(
+    library: &Transcoder,
+    method: &Method,
+    query: &str,
+    body: &str,
+) -> Result<String, CallRefusal> {
+    let framed = library
+        .find(method, &PathAndQuery::from_static("/v1/books"))?
+        .encode(body.as_bytes(), query, None)?;
+    let mask = wire::parts(&framed[5..], 2)
+        .expect("the message is whole")
+        .concat();
+    Ok(String::from_utf8(
+        wire::parts(&mask, 1)
+            .expect("the mask is whole")
+            .join(&b' '),
+    )
+    .expect("paths are text"))
 }
 
 #[test]
 fn a_patch_gets_the_mask_that_its_caller_names_or_else_one_of_its_body() {
     let library = library();
     for (query, body, expected) in [
-        ("update_mask=page_count,author.first_name", r#"{"name":"a"}"#, "page_count author.first_name"),
-        ("updateMask=pageCount,lent_to.firstName", "{}", "page_count lent_to.first_name"),
-        ("updateMask=line1,zed,labels.myKey,extra.a.myKey,otherName", "{}", "line_1 z labels.myKey extra.a.myKey other_name"),
+        (
+            "update_mask=page_count,author.first_name",
+            r#"{"name":"a"}"#,
+            "page_count author.first_name",
+        ),
+        (
+            "updateMask=pageCount,lent_to.firstName",
+            "{}",
+            "page_count lent_to.first_name",
+        ),
+        (
+            "updateMask=line1,zed,labels.myKey,extra.a.myKey,otherName",
+            "{}",
+            "line_1 z labels.myKey extra.a.myKey other_name",
+        ),
         ("update_mask=*", r#"{"name":"a"}"#, "*"),
         ("update_mask.paths=code", r#"{"name":"a"}"#, "code"),
         ("update_mask=", r#"{"name":"a"}"#, "name"),
-        ("", r#"{"pageCount":0,"author":{"firstName":"","born":1}}"#, "author.born author.first_name page_count"),
-        ("", r#"{"author":null,"lentTo":{},"code":"a","at":"2026-01-01T00:00:00Z"}"#, "at author code lent_to"),
-        ("", r#"{"labels":{"a":"b"},"editors":[{"born":1}]}"#, "editors labels"),
-        ("", r#"{"extra":{"a":{"b":1,"c":[{"d":2}]}}}"#, "extra.a.b extra.a.c"),
+        (
+            "",
+            r#"{"pageCount":0,"author":{"firstName":"","born":1}}"#,
+            "author.born author.first_name page_count",
+        ),
+        (
+            "",
+            r#"{"author":null,"lentTo":{},"code":"a","at":"2026-01-01T00:00:00Z"}"#,
+            "at author code lent_to",
+        ),
+        (
+            "",
+            r#"{"labels":{"a":"b"},"editors":[{"born":1}]}"#,
+            "editors labels",
+        ),
+        (
+            "",
+            r#"{"extra":{"a":{"b":1,"c":[{"d":2}]}}}"#,
+            "extra.a.b extra.a.c",
+        ),
         ("", "{}", ""),
         ("", "", ""),
     ] {
-        assert_eq!(mask(&library, &Method::PATCH, query, body).as_deref(), Ok(expected), "{query} {body}");
+        assert_eq!(
+            mask(&library, &Method::PATCH, query, body).as_deref(),
+            Ok(expected),
+            "{query} {body}"
+        );
     }
-    assert_eq!(mask(&library, &Method::PUT, "", r#"{"name":"a"}"#).as_deref(), Ok(""));
+    assert_eq!(
+        mask(&library, &Method::PUT, "", r#"{"name":"a"}"#).as_deref(),
+        Ok("")
+    );
     // Each path repeats the long name.
     let members: Vec<_> = (0..100).map(|number| format!("\"{number}\":1")).collect();
-    let body = format!("{{\"extra\":{{\"{}\":{{{}}}}}}}", "x".repeat(1000), members.join(","));
-    assert_eq!(mask(&library, &Method::PATCH, "", &body), Err(CallRefusal::TooLarge));
+    let body = format!(
+        "{{\"extra\":{{\"{}\":{{{}}}}}}}",
+        "x".repeat(1000),
+        members.join(",")
+    );
+    assert_eq!(
+        mask(&library, &Method::PATCH, "", &body),
+        Err(CallRefusal::TooLarge)
+    );
 }
 
 #[test]
 fn a_path_that_cannot_be_mapped_costs_only_itself() {
     for (rule, why) in [
-        ("get: \"/v1/{ix}\"", "the path `/v1/{ix}` is wrong: A has no field `ix`"),
-        ("get: \"/v1/{a}\"", "the path `/v1/{a}` is wrong: the field `a` is not a string, number or other single value"),
-        ("get: \"v1\"", "the path `v1` is wrong: it does not begin with a slash"),
-        ("post: \"/v1\" body: \"b\"", "`body` of the path `/v1` is wrong: A has no field `b`"),
+        (
+            "get: \"/v1/{ix}\"",
+            "the path `/v1/{ix}` is wrong: A has no field `ix`",
+        ),
+        (
+            "get: \"/v1/{a}\"",
+            "the path `/v1/{a}` is wrong: the field `a` is not a string, number or other single \
+             value",
+        ),
+        (
+            "get: \"v1\"",
+            "the path `v1` is wrong: it does not begin with a slash",
+        ),
+        (
+            "post: \"/v1\" body: \"b\"",
+            "`body` of the path `/v1` is wrong: A has no field `b`",
+        ),
         ("body: \"*\"", "google.api.http has no path"),
     ] {
         let text = format!(
-            "syntax=\"proto3\";\nimport \"google/api/annotations.proto\";\nmessage A {{ string id = 1; A a = 2; }}\nservice S {{\n  \
-             rpc M(A) returns (A) {{ option (google.api.http) = {{ {rule} additional_bindings {{ get: \"/v2\" }} }}; }}\n}}\n"
+            "syntax=\"proto3\";\nimport \"google/api/annotations.proto\";\n\
+             message A {{ string id = 1; A a = 2; }}\n\
+             service S {{\n  rpc M(A) returns (A) {{ option (google.api.http) = {{ {rule} \
+             additional_bindings {{ get: \"/v2\" }} }}; }}\n}}\n"
         );
-        let service = load(&settings(), &[("/shop/shop.proto", &text)]).unwrap_or_else(|error| panic!("{error:?}"));
-        let [DefinitionError { place: Some(place), message }] = service.unmapped_paths() else { panic!("{rule}") };
-        assert_eq!(((place.line, place.column), message), ((5, 3), &format!("a path of the method `S.M` is not served: {why}")));
-        assert!(call(&service, "GET /v2", "").is_ok() && call(&service, "POST /S/M", "").is_ok(), "{rule}");
+        let service = load(&settings(), &[("/shop/shop.proto", &text)])
+            .unwrap_or_else(|error| panic!("{error:?}"));
+        let [
+            DefinitionError {
+                place: Some(place),
+                message,
+            },
+        ] = service.unmapped_paths()
+        else {
+            panic!("{rule}")
+        };
+        assert_eq!(
+            ((place.line, place.column), message),
+            (
+                (5, 3),
+                &format!("a path of the method `S.M` is not served: {why}")
+            )
+        );
+        assert!(
+            call(&service, "GET /v2", "").is_ok() && call(&service, "POST /S/M", "").is_ok(),
+            "{rule}"
+        );
     }
 }
 
 #[test]
 fn services_of_imports_are_published_only_if_they_are_listed() {
     let service = |name: &str| format!("service {name} {{ rpc Get(Id) returns (Id); }}");
-    let inner = format!("syntax=\"proto3\"; package p; message Id {{}} {}", service("Internal"));
+    let inner = format!(
+        "syntax=\"proto3\"; package p; message Id {{}} {}",
+        service("Internal")
+    );
     let published = |own: &str, listed: &[&str]| {
         let outer = format!("syntax=\"proto3\"; package p; import \"inner.proto\"; {own}");
-        let settings = GrpcTranscoding { services: listed.iter().map(ToString::to_string).collect(), ..settings() };
-        match load(&settings, &[("/shop/shop.proto", &outer), ("/shop/inner.proto", &inner)]) {
-            Ok(loaded) => loaded.paths().into_iter().map(|path| path.method).collect::<Vec<_>>().join(" "),
+        let settings = GrpcTranscoding {
+            services: listed.iter().map(ToString::to_string).collect(),
+            ..settings()
+        };
+        match load(
+            &settings,
+            &[("/shop/shop.proto", &outer), ("/shop/inner.proto", &inner)],
+        ) {
+            Ok(loaded) => loaded
+                .paths()
+                .into_iter()
+                .map(|path| path.method)
+                .collect::<Vec<_>>()
+                .join(" "),
             Err(error) => error.message,
         }
     };
     let own = service("Orders") + &service("Stock");
     assert_eq!(published(&own, &[]), "p.Orders.Get p.Stock.Get");
-    assert_eq!(published(&own, &["p.Stock", "p.Internal"]), "p.Internal.Get p.Stock.Get");
+    assert_eq!(
+        published(&own, &["p.Stock", "p.Internal"]),
+        "p.Internal.Get p.Stock.Get"
+    );
     assert_eq!(
         published(&own, &["Stock"]),
-        "`services` names `Stock`, which is not defined; there are `p.Internal`, `p.Orders`, `p.Stock`"
+        "`services` names `Stock`, which is not defined; there are `p.Internal`, `p.Orders`, \
+         `p.Stock`"
     );
-    assert_eq!(published("", &[]), "only imports define services: `p.Internal`; name their files in `proto`, or list them in `services`");
+    assert_eq!(
+        published("", &[]),
+        "only imports define services: `p.Internal`; name their files in `proto`, \
+         or list them in `services`"
+    );
 }

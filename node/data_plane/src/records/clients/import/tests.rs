@@ -24,19 +24,37 @@ impl Fixture {
     }
 
     fn import_from(&self, source: &str, keys: Value) -> Result<(String, usize), ChangeError> {
-        let import = serde_json::from_value(json!({ "source": source, "keys": keys })).expect("a batch");
+        let import =
+            serde_json::from_value(json!({ "source": source, "keys": keys })).expect("a batch");
         let (plan, changed, _) = apply(&self.records, import, &"ana".into())?;
-        let outcomes = plan.reports().map(|report| report.outcome.as_str()).collect::<Vec<_>>();
+        let outcomes = plan
+            .reports()
+            .map(|report| report.outcome.as_str())
+            .collect::<Vec<_>>();
         Ok((outcomes.join(" "), changed.len()))
     }
 
     fn client_of(&self, text: &str) -> Option<String> {
-        self.records.keys.authenticate(text.as_bytes(), self.records.wall()).ok().map(|key| key.client.name.to_string())
+        self.records
+            .keys
+            .authenticate(text.as_bytes(), self.records.wall())
+            .ok()
+            .map(|key| key.client.name.to_string())
     }
 
     fn revoke(&self, text: &str) {
-        let key = self.records.keys.authenticate(text.as_bytes(), self.records.wall()).expect("a valid key");
-        let edit = RecordEdit { id: key.id.record_id(), kind: RecordKind::API_KEY, author: "ana".into(), groups: Vec::new(), end: true };
+        let key = self
+            .records
+            .keys
+            .authenticate(text.as_bytes(), self.records.wall())
+            .expect("a valid key");
+        let edit = RecordEdit {
+            id: key.id.record_id(),
+            kind: RecordKind::API_KEY,
+            author: "ana".into(),
+            groups: Vec::new(),
+            end: true,
+        };
         self.records.write(vec![edit]).expect("there is room");
     }
 }
@@ -50,16 +68,24 @@ fn only_what_differs_is_written() {
     let node = Fixture::new();
     let key = |members: Value| {
         let mut key = json!({ "sha256": ABC, "client": "acme" });
-        key.as_object_mut().expect("an object").extend(members.as_object().expect("an object").clone());
+        key.as_object_mut()
+            .expect("an object")
+            .extend(members.as_object().expect("an object").clone());
         json!([key])
     };
     let expires = 1_900_000_000_000_u64;
     for (members, expected) in [
         (json!({}), ("created", 2)),
         (json!({}), ("unchanged", 0)),
-        (json!({ "scopes": ["read"], "plan": "gold", "expires": expires }), ("changed", 1)),
+        (
+            json!({ "scopes": ["read"], "plan": "gold", "expires": expires }),
+            ("changed", 1),
+        ),
         (json!({}), ("unchanged", 0)),
-        (json!({ "scopes": ["read"], "expires": expires + 2_000 }), ("unchanged", 0)),
+        (
+            json!({ "scopes": ["read"], "expires": expires + 2_000 }),
+            ("unchanged", 0),
+        ),
         (json!({ "plan": null }), ("changed", 1)),
         (json!({ "client_ref": "42" }), ("changed", 1)),
         (json!({ "client_ref": "42" }), ("unchanged", 0)),
@@ -76,9 +102,19 @@ fn a_new_name_at_the_source_does_not_bring_back_the_key_of_a_disabled_or_revoked
     for (end, expected) in [(false, "blocked"), (true, "revoked")] {
         let node = Fixture::new();
         node.import(json!([{ "sha256": ABC, "client": "acme" }]));
-        let profile = ClientProfile { name: "acme".into(), disabled: !end, ..ClientProfile::default() };
+        let profile = ClientProfile {
+            name: "acme".into(),
+            disabled: !end,
+            ..ClientProfile::default()
+        };
         let groups = vec![(CLIENT_PROFILE_GROUP, to_json(&profile))];
-        let edit = RecordEdit { id: client_record_id("acme", 0), kind: RecordKind::CLIENT, author: "ana".into(), groups, end };
+        let edit = RecordEdit {
+            id: client_record_id("acme", 0),
+            kind: RecordKind::CLIENT,
+            author: "ana".into(),
+            groups,
+            end,
+        };
         node.records.write(vec![edit]).expect("there is room");
         let renamed = json!([{ "sha256": ABC, "client": "bolt", "disabled": false }]);
         assert_eq!(node.import(renamed.clone()).0, expected);
@@ -96,11 +132,21 @@ fn a_batch_with_a_wrong_key_changes_nothing() {
         ("other", json!({ "sha256": ABC, "client": "acme" })),
         ("kong", json!({ "sha256": "abc", "client": "acme" })),
         ("kong", json!({ "sha256": ABC, "client": "a b" })),
-        ("kong", json!({ "sha256": ABC, "client": "acme", "scopes": ["a b"] })),
+        (
+            "kong",
+            json!({ "sha256": ABC, "client": "acme", "scopes": ["a b"] }),
+        ),
         ("kong", json!({ "sha256": EMPTY, "client": "bolt" })),
     ] {
-        let refused = node.import_from(source, json!([{ "sha256": EMPTY, "client": "new" }, wrong]));
-        assert!(matches!(refused, Err(ChangeError::Invalid(why)) if why.starts_with("entry 2 of the batch: ")), "{wrong}");
+        let refused =
+            node.import_from(source, json!([{ "sha256": EMPTY, "client": "new" }, wrong]));
+        assert!(
+            matches!(
+                refused,
+                Err(ChangeError::Invalid(why)) if why.starts_with("entry 2 of the batch: ")
+            ),
+            "{wrong}"
+        );
         assert_eq!(node.records.root(), root, "{wrong}");
     }
 }
@@ -112,15 +158,25 @@ fn an_import_prepares_for_the_removal_of_an_old_pepper() {
     node.import(keys.clone());
     node.revoke("");
     let old = node.keyring.active_key_id(KeyPurpose::Pepper);
-    let new = node.keyring.add(KeyPurpose::Pepper, SecretKey::new([7; 32])).expect("there is room");
-    node.keyring.activate(KeyPurpose::Pepper, new).expect("it is held");
+    let new = node
+        .keyring
+        .add(KeyPurpose::Pepper, SecretKey::new([7; 32]))
+        .expect("there is room");
+    node.keyring
+        .activate(KeyPurpose::Pepper, new)
+        .expect("it is held");
     node.records.keys.set_peppers(&node.keyring);
     assert_eq!(node.client_of("abc"), Some("acme".into()));
     // The new record of the key, the end of the old one, and a record that the other key was revoked.
     assert_eq!(node.import(keys.clone()), ("renewed revoked".into(), 3));
     assert_eq!(node.import(keys.clone()), ("unchanged revoked".into(), 0));
-    node.keyring.remove(KeyPurpose::Pepper, old).expect("it is not used");
+    node.keyring
+        .remove(KeyPurpose::Pepper, old)
+        .expect("it is not used");
     node.records.keys.set_peppers(&node.keyring);
     assert_eq!(node.import(keys), ("unchanged revoked".into(), 0));
-    assert_eq!((node.client_of("abc"), node.client_of("")), (Some("acme".into()), None));
+    assert_eq!(
+        (node.client_of("abc"), node.client_of("")),
+        (Some("acme".into()), None)
+    );
 }

@@ -3,10 +3,14 @@
 //! A provider checks its header, then its query parameter, then its cookie. Only the provider that accepts the caller decides whether its
 //! credential is forwarded. Credentials for the other providers are unverified, so an endpoint must not get them.
 
-use super::refusal::{IdentityRefusal, UNKNOWN_KEY, password_refusal, session_refusal, token_refusal};
+use super::refusal::{
+    IdentityRefusal, UNKNOWN_KEY, password_refusal, session_refusal, token_refusal,
+};
 use crate::{
     live::{
-        auth::{HeaderEdit, LiveAuthMethod, LiveLogin, LoginAttempt, PasswordRefusal, edit_headers},
+        auth::{
+            HeaderEdit, LiveAuthMethod, LiveLogin, LoginAttempt, PasswordRefusal, edit_headers,
+        },
         snapshot::{LiveProvider, LiveRoute},
     },
     protocol::{caller_address::Scheme, head_checks, request_target},
@@ -24,7 +28,9 @@ use actors::credentials::{
     session::SessionFault,
     token_verifier::TokenRefusal,
 };
-use config::{AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode, Route, Secret};
+use config::{
+    AuthMethod, AuthProvider, AuthRule, CorsOrigin, CorsPolicy, LimitMode, Route, Secret,
+};
 use http::{HeaderMap, HeaderValue, Method, header, request::Parts};
 use std::{borrow::Cow, sync::Arc, time::SystemTime};
 
@@ -39,17 +45,33 @@ pub(super) struct ShownRequest<'a> {
 }
 
 impl<'a> ShownRequest<'a> {
-    pub(super) fn new(route: Option<&'a Route>, parts: &'a Parts, checked: &'a CheckedRequest<'a>) -> Self {
-        Self { parts, checked, cors: route.and_then(|route| route.cors.as_deref()), methods: Methods::of(route, parts) }
+    pub(super) fn new(
+        route: Option<&'a Route>,
+        parts: &'a Parts,
+        checked: &'a CheckedRequest<'a>,
+    ) -> Self {
+        Self {
+            parts,
+            checked,
+            cors: route.and_then(|route| route.cors.as_deref()),
+            methods: Methods::of(route, parts),
+        }
     }
 
     pub(super) fn check_key(&self, key: &ApiKey) -> Result<(), AccessDenial> {
-        self.methods.both().try_for_each(|method| key.check_access(self.checked.origin.client_ip, method))
+        self.methods
+            .both()
+            .try_for_each(|method| key.check_access(self.checked.origin.client_ip, method))
     }
 
-    pub(super) fn api_key(&self, provider: &LiveProvider) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
+    pub(super) fn api_key(
+        &self,
+        provider: &LiveProvider,
+    ) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         match self.single_header(provider) {
-            Ok(value) if provider.provider.header == header::AUTHORIZATION => strip_bearer(value).map(Cow::Borrowed).ok_or(UNKNOWN_KEY),
+            Ok(value) if provider.provider.header == header::AUTHORIZATION => {
+                strip_bearer(value).map(Cow::Borrowed).ok_or(UNKNOWN_KEY)
+            }
             Ok(value) => Ok(Cow::Borrowed(value)),
             Err(IdentityRefusal::NoCredential) => self.outside_header(provider),
             Err(why) => Err(why),
@@ -59,7 +81,8 @@ impl<'a> ShownRequest<'a> {
     /// Returns the request's token for this provider. A credential of another scheme in `Authorization` is for another provider.
     pub(super) fn token(&self, provider: &LiveProvider) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         let in_header = match self.single_header(provider) {
-            Ok(value) => strip_bearer(value).or((provider.provider.header != header::AUTHORIZATION).then_some(value)),
+            Ok(value) => strip_bearer(value)
+                .or((provider.provider.header != header::AUTHORIZATION).then_some(value)),
             Err(IdentityRefusal::NoCredential) => None,
             Err(why) => return Err(why),
         };
@@ -74,10 +97,16 @@ impl<'a> ShownRequest<'a> {
     }
 
     /// Returns the access token that a provider has accepted. `of_session` is the header in which a login forwards it.
-    pub(super) fn accepted_token(&self, provider: &LiveProvider, of_session: Option<&HeaderEdit>) -> Option<Secret> {
+    pub(super) fn accepted_token(
+        &self,
+        provider: &LiveProvider,
+        of_session: Option<&HeaderEdit>,
+    ) -> Option<Secret> {
         let token = match (&provider.provider.method, of_session) {
             (AuthMethod::Token(_), _) => self.token(provider).ok()?,
-            (_, Some(HeaderEdit::Set(_, value) | HeaderEdit::AddIfAbsent(_, value))) => strip_bearer(value.as_bytes())?.into(),
+            (_, Some(HeaderEdit::Set(_, value) | HeaderEdit::AddIfAbsent(_, value))) => {
+                strip_bearer(value.as_bytes())?.into()
+            }
             _ => return None,
         };
         str::from_utf8(&token).ok().map(Secret::new)
@@ -89,8 +118,13 @@ impl<'a> ShownRequest<'a> {
         route: Option<&Route>,
         wall: SystemTime,
     ) -> Result<ShownSession, IdentityRefusal> {
-        let shown = login::from_cookie((provider, login), route, self.checked, wall).map_err(|why| session_refusal(provider, why))?;
-        if self.cookies_count() { Ok(shown) } else { Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin)) }
+        let shown = login::from_cookie((provider, login), route, self.checked, wall)
+            .map_err(|why| session_refusal(provider, why))?;
+        if self.cookies_count() {
+            Ok(shown)
+        } else {
+            Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin))
+        }
     }
 
     /// Whether the request has a credential that the provider checks against the cluster's records.
@@ -99,9 +133,10 @@ impl<'a> ShownRequest<'a> {
         match &provider.method {
             _ if !provider.provider.uses_records() => false,
             LiveAuthMethod::ApiKey => self.api_key(provider).is_ok(),
-            LiveAuthMethod::Login(login) => {
-                !matches!(login::from_cookie((provider, login), None, self.checked, wall), Err(SessionFault::Missing))
-            }
+            LiveAuthMethod::Login(login) => !matches!(
+                login::from_cookie((provider, login), None, self.checked, wall),
+                Err(SessionFault::Missing)
+            ),
             _ => self.token(provider).is_ok(),
         }
     }
@@ -112,7 +147,12 @@ impl<'a> ShownRequest<'a> {
         if !is_basic(value) {
             return Err(IdentityRefusal::NoCredential);
         }
-        LoginAttempt::parse(value, provider.provider.name.as_str(), self.checked.origin.client_ip).map_err(password_refusal)
+        LoginAttempt::parse(
+            value,
+            provider.provider.name.as_str(),
+            self.checked.origin.client_ip,
+        )
+        .map_err(password_refusal)
     }
 
     /// Returns the value of the provider's header. Several values are refused, because an endpoint might read another one.
@@ -120,7 +160,8 @@ impl<'a> ShownRequest<'a> {
         let name = &provider.provider.header;
         let headers = &self.parts.headers;
         let first = headers.get(name).ok_or(IdentityRefusal::NoCredential)?;
-        if headers.len() > headers.keys_len() && only_value(headers.get_all(name).iter()).is_none() {
+        if headers.len() > headers.keys_len() && only_value(headers.get_all(name).iter()).is_none()
+        {
             return Err(several(provider));
         }
         Ok(first.as_bytes())
@@ -130,7 +171,8 @@ impl<'a> ShownRequest<'a> {
     /// without a credential may send them.
     fn outside_header(&self, provider: &LiveProvider) -> Result<Cow<'a, [u8]>, IdentityRefusal> {
         if let (Some(name), Some(query)) = (&provider.provider.query, self.parts.uri.query()) {
-            let mut values = request_target::query_values(query, name).filter(|value| !value.is_empty());
+            let mut values =
+                request_target::query_values(query, name).filter(|value| !value.is_empty());
             match (values.next(), values.next()) {
                 (None, _) => {}
                 (Some(value), None) => return Ok(Cow::Owned(value)),
@@ -138,40 +180,86 @@ impl<'a> ShownRequest<'a> {
             }
         }
         // Of several, browsers send that of the longest path first.
-        let name = provider.provider.cookie.as_ref().ok_or(IdentityRefusal::NoCredential)?;
-        let value = cookies(&self.parts.headers, name).map(decoded_cookie).find(|value| !value.is_empty());
+        let name = provider
+            .provider
+            .cookie
+            .as_ref()
+            .ok_or(IdentityRefusal::NoCredential)?;
+        let value = cookies(&self.parts.headers, name)
+            .map(decoded_cookie)
+            .find(|value| !value.is_empty());
         let value = value.ok_or(IdentityRefusal::NoCredential)?;
-        if self.cookies_count() { Ok(value) } else { Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin)) }
+        if self.cookies_count() {
+            Ok(value)
+        } else {
+            Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin))
+        }
     }
 
     /// Whether the request may authenticate by cookie. Any page can have a browser send its cookies along. CORS keeps the page from reading
     /// the response, but not from causing a change or from using a WebSocket.
     fn cookies_count(&self) -> bool {
-        let Self { parts, checked, cors, methods } = *self;
+        let Self {
+            parts,
+            checked,
+            cors,
+            methods,
+        } = *self;
         if methods.both().all(Method::is_safe) && checked.head.upgrade.is_none() {
             return true;
         }
         // A link or a picture on another site causes a GET without `Origin`.
-        let is_linked = methods.sent.is_safe() && !parts.headers.contains_key(header::ORIGIN) && is_linked_from_elsewhere(parts, checked);
+        let is_linked = methods.sent.is_safe()
+            && !parts.headers.contains_key(header::ORIGIN)
+            && is_linked_from_elsewhere(parts, checked);
         !is_linked && is_of_trusted_page(parts, checked, cors)
     }
 
     /// Returns the edit that puts an accepted token or key into the provider's header for the endpoint. It is needed if the credential may
     /// have come in a query parameter or cookie, or in a header that is removed because only an external service may set it.
-    pub(super) fn moved_token(&self, provider: &LiveProvider, live: &LiveRoute) -> Option<HeaderEdit> {
-        let AuthProvider { header, query, cookie, .. } = &*provider.provider;
+    pub(super) fn moved_token(
+        &self,
+        provider: &LiveProvider,
+        live: &LiveRoute,
+    ) -> Option<HeaderEdit> {
+        let AuthProvider {
+            header,
+            query,
+            cookie,
+            ..
+        } = &*provider.provider;
         if !provider.provider.forwards_credential()
             || provider.provider.login().is_some()
-            || (query.is_none() && cookie.is_none() && !live.places.service_headers.contains(header))
+            || (query.is_none()
+                && cookie.is_none()
+                && !live.places.service_headers.contains(header))
         {
             return None;
         }
-        let token = if provider.provider.forwards_key { self.api_key(provider) } else { self.token(provider) }.ok()?;
-        let sent = self.parts.headers.get(header).filter(|value| value.as_bytes().ends_with(&token)).cloned();
-        let scheme: &[u8] = if *header == header::AUTHORIZATION { b"Bearer " } else { b"" };
+        let token = if provider.provider.forwards_key {
+            self.api_key(provider)
+        } else {
+            self.token(provider)
+        }
+        .ok()?;
+        let sent = self
+            .parts
+            .headers
+            .get(header)
+            .filter(|value| value.as_bytes().ends_with(&token))
+            .cloned();
+        let scheme: &[u8] = if *header == header::AUTHORIZATION {
+            b"Bearer "
+        } else {
+            b""
+        };
         let value = sent.or_else(|| HeaderValue::from_bytes(&[scheme, &token].concat()).ok())?;
         // What an external service puts there takes precedence.
-        Some(if live.places.service_headers.contains(header) { HeaderEdit::AddIfAbsent } else { HeaderEdit::Set }(header.clone(), value))
+        Some(if live.places.service_headers.contains(header) {
+            HeaderEdit::AddIfAbsent
+        } else {
+            HeaderEdit::Set
+        }(header.clone(), value))
     }
 }
 
@@ -184,17 +272,32 @@ pub(in crate::request) fn check_served_method(
     checked: &CheckedRequest<'_>,
     hooks: &impl AdmitHooks,
 ) -> Result<(), Rejection> {
-    let (Some(identity), Some(_)) = (identity, &live.route.request.method) else { return Ok(()) };
+    let (Some(identity), Some(_)) = (identity, &live.route.request.method) else {
+        return Ok(());
+    };
     let request = ShownRequest::new(Some(&live.route), parts, checked);
-    for provider in live.providers.iter().filter(|live| live.provider.mode == LimitMode::Enforce) {
-        let shown = if matches!(provider.method, LiveAuthMethod::ApiKey) { request.api_key(provider) } else { request.token(provider) };
-        let is_foreign_cookie = matches!(shown, Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin)));
+    for provider in live
+        .providers
+        .iter()
+        .filter(|live| live.provider.mode == LimitMode::Enforce)
+    {
+        let shown = if matches!(provider.method, LiveAuthMethod::ApiKey) {
+            request.api_key(provider)
+        } else {
+            request.token(provider)
+        };
+        let is_foreign_cookie = matches!(
+            shown,
+            Err(IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin))
+        );
         if is_foreign_cookie || identity.session.is_some() && !request.cookies_count() {
             return Err(Rejection::Forbidden(AccessDenial::Method));
         }
-        if let (LiveAuthMethod::ApiKey, Ok(shown), Some(keys)) = (&provider.method, shown, hooks.keys())
+        if let (LiveAuthMethod::ApiKey, Ok(shown), Some(keys)) =
+            (&provider.method, shown, hooks.keys())
             && let Ok(key) = keys.peek(&shown, hooks.wall_time())
-            && (live.route.auth_rule == AuthRule::All || identity.credential == Credential::ApiKey(key.id))
+            && (live.route.auth_rule == AuthRule::All
+                || identity.credential == Credential::ApiKey(key.id))
         {
             request.check_key(&key).map_err(Rejection::Forbidden)?;
         }
@@ -203,33 +306,66 @@ pub(in crate::request) fn check_served_method(
 }
 
 /// Whether the request comes from no untrusted web page: its `Origin` is absent, is the requested host itself, or is named in `cors`.
-pub(in crate::request) fn is_of_trusted_page(parts: &Parts, checked: &CheckedRequest<'_>, cors: Option<&CorsPolicy>) -> bool {
+pub(in crate::request) fn is_of_trusted_page(
+    parts: &Parts,
+    checked: &CheckedRequest<'_>,
+    cors: Option<&CorsPolicy>,
+) -> bool {
     let host = public_host(checked);
-    let names = |origin: &str| cors.is_some_and(|cors| !cors.origins.contains(&CorsOrigin::Any) && cors.allows(origin));
+    let names = |origin: &str| {
+        cors.is_some_and(|cors| !cors.origins.contains(&CorsOrigin::Any) && cors.allows(origin))
+    };
     // Under `Referrer-Policy: no-referrer`, browsers hide the origin of a form. No page can set `Sec-Fetch-Site`.
-    let is_hidden_own = |origin: &str| origin == "null" && parts.headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin");
-    let is_trusted = |origin: &str| is_own_origin(origin, checked.origin.scheme, host) || names(origin) || is_hidden_own(origin);
-    parts.headers.get_all(header::ORIGIN).iter().all(|origin| origin.to_str().is_ok_and(is_trusted))
+    let is_hidden_own = |origin: &str| {
+        origin == "null"
+            && parts
+                .headers
+                .get("sec-fetch-site")
+                .is_some_and(|site| site == "same-origin")
+    };
+    let is_trusted = |origin: &str| {
+        is_own_origin(origin, checked.origin.scheme, host) || names(origin) || is_hidden_own(origin)
+    };
+    parts
+        .headers
+        .get_all(header::ORIGIN)
+        .iter()
+        .all(|origin| origin.to_str().is_ok_and(is_trusted))
 }
 
 fn is_linked_from_elsewhere(parts: &Parts, checked: &CheckedRequest<'_>) -> bool {
     let is_foreign = |page: &str| {
-        !is_own_origin(&page.splitn(4, '/').take(3).collect::<Vec<_>>().join("/"), checked.origin.scheme, public_host(checked))
+        !is_own_origin(
+            &page.splitn(4, '/').take(3).collect::<Vec<_>>().join("/"),
+            checked.origin.scheme,
+            public_host(checked),
+        )
     };
     match parts.headers.get("sec-fetch-site") {
         Some(site) => !matches!(site.as_bytes(), b"same-origin" | b"none"),
-        None => parts.headers.get(header::REFERER).is_some_and(|page| page.to_str().map_or(true, is_foreign)),
+        None => parts
+            .headers
+            .get(header::REFERER)
+            .is_some_and(|page| page.to_str().map_or(true, is_foreign)),
     }
 }
 
 fn public_host<'c>(checked: &'c CheckedRequest<'_>) -> &'c str {
-    checked.origin.host.as_ref().or(checked.head.authority.as_ref()).and_then(|host| host.to_str().ok()).unwrap_or_default()
+    checked
+        .origin
+        .host
+        .as_ref()
+        .or(checked.head.authority.as_ref())
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default()
 }
 
 fn several(provider: &LiveProvider) -> IdentityRefusal {
     match provider.method {
         LiveAuthMethod::Basic(_) => password_refusal(PasswordRefusal::Malformed),
-        LiveAuthMethod::Token(_) | LiveAuthMethod::Introspection(_) => token_refusal(TokenRefusal::Malformed("there are several")),
+        LiveAuthMethod::Token(_) | LiveAuthMethod::Introspection(_) => {
+            token_refusal(TokenRefusal::Malformed("there are several"))
+        }
         LiveAuthMethod::ApiKey
         | LiveAuthMethod::External(_)
         | LiveAuthMethod::Webhook(_)
@@ -239,7 +375,9 @@ fn several(provider: &LiveProvider) -> IdentityRefusal {
 }
 
 fn is_basic(authorization: &[u8]) -> bool {
-    authorization.first_chunk::<6>().is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
+    authorization
+        .first_chunk::<6>()
+        .is_some_and(|scheme| scheme.eq_ignore_ascii_case(b"basic "))
 }
 
 /// Whether `origin` is the host that the request is sent to. An https page may call plain http, because a load balancer may have terminated
@@ -250,14 +388,28 @@ fn is_own_origin(origin: &str, scheme: Scheme, host: &str) -> bool {
         Some(("http", authority)) if scheme == Scheme::Http => (authority, ":80"),
         _ => return false,
     };
-    let plain = |authority: &'_ str| authority.strip_suffix(usual_port).unwrap_or(authority).to_ascii_lowercase();
+    let plain = |authority: &'_ str| {
+        authority
+            .strip_suffix(usual_port)
+            .unwrap_or(authority)
+            .to_ascii_lowercase()
+    };
     plain(authority) == plain(host)
 }
 
 /// Removes the caller's headers that only an external authorisation service may set, and applies the header edits of the authentication
 /// providers.
-pub(super) fn apply_edits(parts: &mut Parts, checked: &CheckedRequest<'_>, live: &LiveRoute, edits: Vec<HeaderEdit>) {
-    head_checks::remove_service_headers(&mut parts.headers, &checked.head, &live.places.service_headers);
+pub(super) fn apply_edits(
+    parts: &mut Parts,
+    checked: &CheckedRequest<'_>,
+    live: &LiveRoute,
+    edits: Vec<HeaderEdit>,
+) {
+    head_checks::remove_service_headers(
+        &mut parts.headers,
+        &checked.head,
+        &live.places.service_headers,
+    );
     if !edits.is_empty() {
         edit_headers(&mut parts.headers, edits);
     }
@@ -265,23 +417,44 @@ pub(super) fn apply_edits(parts: &mut Parts, checked: &CheckedRequest<'_>, live:
 
 /// Removes the credentials that the endpoint does not get. `accepted_by` is the `index` of the provider that has accepted the caller.
 /// Providers in shadow mode leave theirs, because endpoints may still check it.
-pub(crate) fn remove_credentials(headers: &mut HeaderMap, live: &LiveRoute, accepted_by: Option<u32>, keys: &ApiKeyRegistry) {
+pub(crate) fn remove_credentials(
+    headers: &mut HeaderMap,
+    live: &LiveRoute,
+    accepted_by: Option<u32>,
+    keys: &ApiKeyRegistry,
+) {
     let needs_all = live.route.auth_rule == AuthRule::All;
     let passes_on = |accepting: &AuthProvider, name| {
         // The endpoint may need what a service has decided by. Beside other providers, a service has no say about their credentials.
         let is_service = matches!(accepting.method, AuthMethod::External(_));
-        let is_observed = accepting.mode == LimitMode::Shadow && !matches!(accepting.method, AuthMethod::Certificate(_));
+        let is_observed = accepting.mode == LimitMode::Shadow
+            && !matches!(accepting.method, AuthMethod::Certificate(_));
         let forwards = accepting.forwards_credential() || accepting.is_webhook() || is_observed;
         accepting.header == name && if is_service { !needs_all } else { forwards }
     };
-    for provider in live.providers.iter().map(|live| &*live.provider).filter(|provider| provider.mode == LimitMode::Enforce) {
+    for provider in live
+        .providers
+        .iter()
+        .map(|live| &*live.provider)
+        .filter(|provider| provider.mode == LimitMode::Enforce)
+    {
         let name = &provider.header;
-        let mut accepting = live.providers.iter().filter(|live| accepted_by == Some(live.index) || needs_all);
+        let mut accepting = live
+            .providers
+            .iter()
+            .filter(|live| accepted_by == Some(live.index) || needs_all);
         // What an external service has put there is for the endpoint.
-        if accepting.any(|live| passes_on(&live.provider, name)) || live.places.service_headers.contains(name) {
+        if accepting.any(|live| passes_on(&live.provider, name))
+            || live.places.service_headers.contains(name)
+        {
             continue;
         }
-        if *name != header::AUTHORIZATION || headers.get_all(name).iter().any(|value| is_for(provider, value.as_bytes())) {
+        if *name != header::AUTHORIZATION
+            || headers
+                .get_all(name)
+                .iter()
+                .any(|value| is_for(provider, value.as_bytes()))
+        {
             for name in provider.headers() {
                 headers.remove(name);
             }
@@ -291,9 +464,14 @@ pub(crate) fn remove_credentials(headers: &mut HeaderMap, live: &LiveRoute, acce
         remove_cookies(headers, &live.places.credential_cookies);
     }
     // An API key for another route must not reach this endpoint. Other values of that header may be the endpoint's own.
-    let is_key = |value: &HeaderValue| api_keys::contains_api_key(value.as_bytes()) || keys.contains_imported_key(value.as_bytes());
+    let is_key = |value: &HeaderValue| {
+        api_keys::contains_api_key(value.as_bytes()) || keys.contains_imported_key(value.as_bytes())
+    };
     let forwards_key_in = |name| {
-        let mut accepting = live.providers.iter().filter(|live| accepted_by == Some(live.index) || needs_all);
+        let mut accepting = live
+            .providers
+            .iter()
+            .filter(|live| accepted_by == Some(live.index) || needs_all);
         accepting.any(|live| live.provider.forwards_key && live.provider.header == name)
     };
     for name in &live.places.other_key_headers {
@@ -318,14 +496,24 @@ fn is_for(provider: &AuthProvider, authorization: &[u8]) -> bool {
 }
 
 /// The query without the parameters that contain credentials of this route, or API keys of another; `None` if it has none of them.
-pub(crate) fn query_without_credentials(query: &str, live: &LiveRoute, is_key: impl Fn(&[u8]) -> bool) -> Option<String> {
-    let own = live.providers.iter().filter(|provider| provider.provider.mode == LimitMode::Enforce);
+pub(crate) fn query_without_credentials(
+    query: &str,
+    live: &LiveRoute,
+    is_key: impl Fn(&[u8]) -> bool,
+) -> Option<String> {
+    let own = live
+        .providers
+        .iter()
+        .filter(|provider| provider.provider.mode == LimitMode::Enforce);
     let own = own
         .filter_map(|provider| provider.provider.query.as_ref())
         .filter(|name| request_target::query_values(query, name).next().is_some());
     // Other values of such a parameter may be the endpoint's own.
-    let others =
-        live.places.other_key_parameters.iter().filter(|name| request_target::query_values(query, name).any(|value| is_key(&value)));
+    let others = live
+        .places
+        .other_key_parameters
+        .iter()
+        .filter(|name| request_target::query_values(query, name).any(|value| is_key(&value)));
     let names: Vec<Arc<str>> = own.chain(others).cloned().collect();
     (!names.is_empty()).then(|| request_target::edit_query(query, &names, &[]))
 }
@@ -340,14 +528,28 @@ mod tests {
             ("https://shop.test", Scheme::Https, "shop.test", true),
             ("https://shop.test", Scheme::Https, "shop.test:443", true),
             ("https://shop.test", Scheme::Http, "shop.test", true),
-            ("http://shop.test:8080", Scheme::Http, "shop.test:8080", true),
+            (
+                "http://shop.test:8080",
+                Scheme::Http,
+                "shop.test:8080",
+                true,
+            ),
             ("http://shop.test", Scheme::Https, "shop.test", false),
             ("https://shop.test:8443", Scheme::Https, "shop.test", false),
             ("https://a.shop.test", Scheme::Https, "shop.test", false),
-            ("https://shop.test.other.test", Scheme::Https, "shop.test", false),
+            (
+                "https://shop.test.other.test",
+                Scheme::Https,
+                "shop.test",
+                false,
+            ),
             ("null", Scheme::Https, "null", false),
         ] {
-            assert_eq!(is_own_origin(origin, scheme, host), expected, "{origin} at {host}");
+            assert_eq!(
+                is_own_origin(origin, scheme, host),
+                expected,
+                "{origin} at {host}"
+            );
         }
     }
 }

@@ -30,25 +30,48 @@ pub(in crate::request) fn answers_of_all_providers(
     context: &RequestContext,
 ) -> Vec<(Arc<AuthProvider>, ProviderAnswer)> {
     let request = ShownRequest::new(route, parts, checked);
-    let answer = |live: &LiveProvider| match ask(live, &request, context).unwrap_or_else(recorded_refusal) {
+    let answer = |live: &LiveProvider| match ask(live, &request, context)
+        .unwrap_or_else(recorded_refusal)
+    {
         // A replay has no records.
         ProviderAnswer::Accepted(caller) if live.provider.clients == Some(ClientNames::Records) => {
             ProviderAnswer::Accepted(client_link::link(caller, &live.provider, context.keys()))
         }
         answer => answer,
     };
-    context.snapshot.route_providers().iter().map(|live| (live.provider.clone(), answer(live))).collect()
+    context
+        .snapshot
+        .route_providers()
+        .iter()
+        .map(|live| (live.provider.clone(), answer(live)))
+        .collect()
 }
 
-fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestContext) -> Result<ProviderAnswer, IdentityRefusal> {
+fn ask(
+    provider: &LiveProvider,
+    request: &ShownRequest<'_>,
+    context: &RequestContext,
+) -> Result<ProviderAnswer, IdentityRefusal> {
     let wall = context.wall_time();
     if context.lacks_records() && request.needs_records(provider, wall) {
         return Ok(ProviderAnswer::Unknown);
     }
     Ok(match &provider.method {
-        LiveAuthMethod::ApiKey => match context.connection.environment.keys.peek(&request.api_key(provider)?, wall) {
+        LiveAuthMethod::ApiKey => match context
+            .connection
+            .environment
+            .keys
+            .peek(&request.api_key(provider)?, wall)
+        {
             Err(refused) => ProviderAnswer::KeyRefused(refused.reason),
-            Ok(_) if provider.provider.stale_ok.is_some_and(|stale_ok| context.region_silence() > stale_ok) => ProviderAnswer::Unknown,
+            Ok(_)
+                if provider
+                    .provider
+                    .stale_ok
+                    .is_some_and(|stale_ok| context.region_silence() > stale_ok) =>
+            {
+                ProviderAnswer::Unknown
+            }
             Ok(key) => match request.check_key(&key) {
                 Ok(()) => ProviderAnswer::Accepted(key.identity().clone()),
                 Err(why) => ProviderAnswer::Forbidden(key.identity().clone(), why),
@@ -58,31 +81,54 @@ fn ask(provider: &LiveProvider, request: &ShownRequest<'_>, context: &RequestCon
             Err(refusal) if issuer.may_have_new_keys(&refusal) => ProviderAnswer::Unknown,
             verified => ProviderAnswer::Accepted(verified.map_err(token_refusal)?),
         },
-        LiveAuthMethod::Introspection(introspector) => match introspector.known(&request.token(provider)?, wall) {
-            None => ProviderAnswer::Unknown,
-            Some(answer) => ProviderAnswer::Accepted(answer.map_err(introspection_refusal)?),
-        },
-        LiveAuthMethod::Basic(passwords) => match passwords.check_remembered(&request.login(provider)?, wall) {
-            None => ProviderAnswer::Unknown,
-            Some(checked) => ProviderAnswer::Accepted(checked.map_err(password_refusal)?),
-        },
-        LiveAuthMethod::Certificate(policy) => ProviderAnswer::Accepted(identify_by_certificate(policy, context)?),
-        LiveAuthMethod::Login(login) => ProviderAnswer::Accepted(request.session((provider, login), None, wall)?.signed_in(login).0),
+        LiveAuthMethod::Introspection(introspector) => {
+            match introspector.known(&request.token(provider)?, wall) {
+                None => ProviderAnswer::Unknown,
+                Some(answer) => ProviderAnswer::Accepted(answer.map_err(introspection_refusal)?),
+            }
+        }
+        LiveAuthMethod::Basic(passwords) => {
+            match passwords.check_remembered(&request.login(provider)?, wall) {
+                None => ProviderAnswer::Unknown,
+                Some(checked) => ProviderAnswer::Accepted(checked.map_err(password_refusal)?),
+            }
+        }
+        LiveAuthMethod::Certificate(policy) => {
+            ProviderAnswer::Accepted(identify_by_certificate(policy, context)?)
+        }
+        LiveAuthMethod::Login(login) => ProviderAnswer::Accepted(
+            request
+                .session((provider, login), None, wall)?
+                .signed_in(login)
+                .0,
+        ),
         LiveAuthMethod::External(_) => ProviderAnswer::Unknown,
         LiveAuthMethod::Webhook(verifier) => {
-            signed_body::read_head(verifier, request.parts, request.checked, wall).map(|_| ProviderAnswer::Unknown)?
+            signed_body::read_head(verifier, request.parts, request.checked, wall)
+                .map(|_| ProviderAnswer::Unknown)?
         }
     })
 }
 
 fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
     match why {
-        IdentityRefusal::NoCredential | IdentityRefusal::Unproven(CredentialRefusal::Session(..)) => ProviderAnswer::NoCredential,
+        IdentityRefusal::NoCredential
+        | IdentityRefusal::Unproven(CredentialRefusal::Session(..)) => ProviderAnswer::NoCredential,
         IdentityRefusal::Unproven(CredentialRefusal::Key(why)) => ProviderAnswer::KeyRefused(why),
-        IdentityRefusal::Unproven(CredentialRefusal::Token(why)) => ProviderAnswer::TokenRefused(why),
-        IdentityRefusal::Unproven(CredentialRefusal::Password(_)) => ProviderAnswer::PasswordRefused,
-        IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin) => ProviderAnswer::ForeignOrigin,
-        IdentityRefusal::Unproven(CredentialRefusal::Signature(_) | CredentialRefusal::Certificate(_) | CredentialRefusal::Client(_))
+        IdentityRefusal::Unproven(CredentialRefusal::Token(why)) => {
+            ProviderAnswer::TokenRefused(why)
+        }
+        IdentityRefusal::Unproven(CredentialRefusal::Password(_)) => {
+            ProviderAnswer::PasswordRefused
+        }
+        IdentityRefusal::Unproven(CredentialRefusal::ForeignOrigin) => {
+            ProviderAnswer::ForeignOrigin
+        }
+        IdentityRefusal::Unproven(
+            CredentialRefusal::Signature(_)
+            | CredentialRefusal::Certificate(_)
+            | CredentialRefusal::Client(_),
+        )
         | IdentityRefusal::Forbidden(_)
         | IdentityRefusal::Throttled(_)
         | IdentityRefusal::Stale
@@ -93,12 +139,26 @@ fn recorded_refusal(why: IdentityRefusal) -> ProviderAnswer {
 
 /// Replays an authentication provider's recorded answer for a sampled request. An unknown answer leaves the provider waiting, so that the
 /// hooks learn whether the outcome depends on it.
-pub(super) fn replay(answer: ProviderAnswer, provider: &LiveProvider, route: Option<&Route>, hooks: &mut impl AdmitHooks) -> Attempt {
+pub(super) fn replay(
+    answer: ProviderAnswer,
+    provider: &LiveProvider,
+    route: Option<&Route>,
+    hooks: &mut impl AdmitHooks,
+) -> Attempt {
     let unproven = |why| Err(IdentityRefusal::Unproven(why));
-    let needed = || provider.provider.login().zip(route).into_iter().flat_map(|(login, route)| login.claims_for(route));
+    let needed = || {
+        provider
+            .provider
+            .login()
+            .zip(route)
+            .into_iter()
+            .flat_map(|(login, route)| login.claims_for(route))
+    };
     Attempt::Decided(match answer {
         // The session would be refreshed, and get claims that it lacks now.
-        ProviderAnswer::Accepted(identity) if !identity.knows_claims(needed()) => return Attempt::Waits(WaitReason::ExternalService),
+        ProviderAnswer::Accepted(identity) if !identity.knows_claims(needed()) => {
+            return Attempt::Waits(WaitReason::ExternalService);
+        }
         ProviderAnswer::Accepted(identity) => Ok(identity),
         ProviderAnswer::Forbidden(identity, why) => {
             hooks.caller_identified(&identity, false);
@@ -107,7 +167,9 @@ pub(super) fn replay(answer: ProviderAnswer, provider: &LiveProvider, route: Opt
         ProviderAnswer::NoCredential => Err(IdentityRefusal::NoCredential),
         ProviderAnswer::KeyRefused(why) => unproven(CredentialRefusal::Key(why)),
         ProviderAnswer::TokenRefused(why) => unproven(CredentialRefusal::Token(why)),
-        ProviderAnswer::PasswordRefused => unproven(CredentialRefusal::Password(PasswordRefusal::Wrong)),
+        ProviderAnswer::PasswordRefused => {
+            unproven(CredentialRefusal::Password(PasswordRefusal::Wrong))
+        }
         ProviderAnswer::ForeignOrigin => unproven(CredentialRefusal::ForeignOrigin),
         ProviderAnswer::Unknown => return Attempt::Waits(WaitReason::ExternalService),
     })

@@ -9,7 +9,8 @@ use crate::{
     request::rejection::{AuthenticationRejection, CredentialRefusal, Rejection},
 };
 use actors::credentials::{
-    api_keys::KeyRefusal, identity::AccessDenial, session::SessionFault, token_verifier::TokenRefusal, webhook::SignatureRefusal,
+    api_keys::KeyRefusal, identity::AccessDenial, session::SessionFault,
+    token_verifier::TokenRefusal, webhook::SignatureRefusal,
 };
 use config::{AccessRules, AuthMethod, TokenIssuer};
 use http::HeaderValue;
@@ -31,7 +32,8 @@ pub(super) enum IdentityRefusal {
     ExternalUnavailable,
 }
 
-pub(super) const UNKNOWN_KEY: IdentityRefusal = IdentityRefusal::Unproven(CredentialRefusal::Key(KeyRefusal::Unknown));
+pub(super) const UNKNOWN_KEY: IdentityRefusal =
+    IdentityRefusal::Unproven(CredentialRefusal::Key(KeyRefusal::Unknown));
 
 pub(super) fn token_refusal(refusal: TokenRefusal) -> IdentityRefusal {
     match refusal {
@@ -68,7 +70,11 @@ pub(super) fn signature_refusal(refusal: SignatureRefusal) -> IdentityRefusal {
 
 impl IdentityRefusal {
     pub(super) fn credential(&self) -> Option<&CredentialRefusal> {
-        if let Self::Unproven(why) = self { Some(why) } else { None }
+        if let Self::Unproven(why) = self {
+            Some(why)
+        } else {
+            None
+        }
     }
 
     pub(super) fn as_str(&self) -> &'static str {
@@ -102,17 +108,28 @@ impl IdentityRefusal {
     /// Whether this refusal is treated as if no credential was sent. That includes the cookie of an ended session, which browsers send
     /// automatically.
     pub(super) fn is_absent(&self) -> bool {
-        matches!(self, Self::NoCredential | Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Session(..)))
+        matches!(
+            self,
+            Self::NoCredential
+                | Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Session(..))
+        )
     }
 
     /// Ranks this refusal by how likely it is that the credential was meant for `provider`. If several providers refuse a request, the
     /// caller gets the refusal with the highest rank.
     pub(super) fn rank(&self, provider: &LiveProvider) -> u8 {
-        let knows_issuer = matches!(&provider.provider.method, AuthMethod::Token(policy) if policy.issuer != TokenIssuer::Any);
+        let knows_issuer = matches!(
+            &provider.provider.method,
+            AuthMethod::Token(policy) if policy.issuer != TokenIssuer::Any
+        );
         match self {
             Self::NoCredential => 0,
             // These are sent without being asked for.
-            Self::Unproven(CredentialRefusal::ForeignOrigin | CredentialRefusal::Certificate(_) | CredentialRefusal::Session(..)) => 1,
+            Self::Unproven(
+                CredentialRefusal::ForeignOrigin
+                | CredentialRefusal::Certificate(_)
+                | CredentialRefusal::Session(..),
+            ) => 1,
             Self::Unproven(CredentialRefusal::Token(TokenRefusal::Malformed(_))) => 2,
             Self::ExternalUnavailable if knows_issuer => 12,
             Self::External(_) | Self::ExternalUnavailable => 3,
@@ -124,8 +141,13 @@ impl IdentityRefusal {
                 TokenRefusal::Algorithm(_) if !knows_issuer => 7,
                 TokenRefusal::UnknownKey(_) | TokenRefusal::Signature if !knows_issuer => 8,
                 TokenRefusal::Tenant(_) | TokenRefusal::Inactive => 9,
-                TokenRefusal::Audience(_) | TokenRefusal::NoAudience(_) | TokenRefusal::ForGraph => 10,
-                TokenRefusal::Algorithm(_) | TokenRefusal::UnknownKey(_) | TokenRefusal::UnusedKey(_) | TokenRefusal::Signature => 11,
+                TokenRefusal::Audience(_)
+                | TokenRefusal::NoAudience(_)
+                | TokenRefusal::ForGraph => 10,
+                TokenRefusal::Algorithm(_)
+                | TokenRefusal::UnknownKey(_)
+                | TokenRefusal::UnusedKey(_)
+                | TokenRefusal::Signature => 11,
                 _ => 13,
             },
             // The credential may be right.
@@ -137,26 +159,50 @@ impl IdentityRefusal {
 
     /// Turns a provider's refusal into a rejection. `providers` are those of the route: a caller without a valid credential learns what
     /// each of them expects.
-    pub(super) fn rejection(self, provider: &LiveProvider, providers: &[Arc<LiveProvider>], access: &AccessRules) -> Rejection {
+    pub(super) fn rejection(
+        self,
+        provider: &LiveProvider,
+        providers: &[Arc<LiveProvider>],
+        access: &AccessRules,
+    ) -> Rejection {
         match self {
             Self::NoCredential => {
                 let is_only_way = providers.iter().all(|live| live.provider.is_webhook());
-                let why = is_only_way.then(|| CredentialRefusal::Signature(SignatureRefusal::Missing(provider.provider.header.clone())));
-                Rejection::Unidentified(AuthenticationRejection { why, challenges: challenges(providers) })
+                let why = is_only_way.then(|| {
+                    CredentialRefusal::Signature(SignatureRefusal::Missing(
+                        provider.provider.header.clone(),
+                    ))
+                });
+                Rejection::Unidentified(AuthenticationRejection {
+                    why,
+                    challenges: challenges(providers),
+                })
             }
             Self::Unproven(why) => {
                 let mut challenges = challenges(providers);
                 if let CredentialRefusal::Token(refusal) = &why {
                     // Bearer tokens have a way to say what is wrong (RFC 6750, section 3).
-                    let text = format!("Bearer realm=\"shoal\", error=\"invalid_token\", error_description=\"{}\"", refusal.caller_text());
-                    let own = challenges.iter().position(|challenge| *challenge == provider.challenge);
+                    let text = format!(
+                        "Bearer realm=\"shoal\", error=\"invalid_token\", error_description=\"{}\"",
+                        refusal.caller_text()
+                    );
+                    let own = challenges
+                        .iter()
+                        .position(|challenge| *challenge == provider.challenge);
                     if let (Some(own), Ok(challenge)) = (own, HeaderValue::try_from(text)) {
                         challenges[own] = challenge;
                     }
                 }
-                Rejection::Unidentified(AuthenticationRejection { why: Some(why), challenges })
+                Rejection::Unidentified(AuthenticationRejection {
+                    why: Some(why),
+                    challenges,
+                })
             }
-            Self::Forbidden(why) => forbidden(why, matches!(provider.provider.method, AuthMethod::Token(_)), access),
+            Self::Forbidden(why) => forbidden(
+                why,
+                matches!(provider.provider.method, AuthMethod::Token(_)),
+                access,
+            ),
             Self::Throttled(wait) => Rejection::LoginThrottled(wait),
             Self::Stale => Rejection::Stale,
             Self::External(response) => Rejection::External(response),
@@ -167,22 +213,37 @@ impl IdentityRefusal {
 
 /// Builds the rejection for a caller that fails the route's access rules. A caller whose token lacks a scope is told the required scopes.
 pub(super) fn forbidden(why: AccessDenial, is_token: bool, access: &AccessRules) -> Rejection {
-    if !is_token || !matches!(why, AccessDenial::Scope | AccessDenial::Role | AccessDenial::Claim) {
+    if !is_token
+        || !matches!(
+            why,
+            AccessDenial::Scope | AccessDenial::Role | AccessDenial::Claim
+        )
+    {
         return Rejection::Forbidden(why);
     }
     let mut text = String::from("Bearer realm=\"shoal\", error=\"insufficient_scope\"");
     let scopes = &access.scopes.values;
-    let is_quotable = |scope: &Arc<str>| scope.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte));
+    let is_quotable = |scope: &Arc<str>| {
+        scope
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && !b"\"\\".contains(&byte))
+    };
     if why == AccessDenial::Scope && scopes.iter().all(is_quotable) {
         text += &format!(", scope=\"{}\"", scopes.join(" "));
     }
-    Rejection::TokenForbidden(why, HeaderValue::try_from(text).expect("visible characters are a value"))
+    Rejection::TokenForbidden(
+        why,
+        HeaderValue::try_from(text).expect("visible characters are a value"),
+    )
 }
 
 /// Returns the distinct `WWW-Authenticate` challenges of these providers.
 fn challenges(providers: &[Arc<LiveProvider>]) -> Vec<HeaderValue> {
     let mut challenges: Vec<HeaderValue> = Vec::with_capacity(providers.len());
-    for provider in providers.iter().filter(|provider| !matches!(provider.method, LiveAuthMethod::External(_))) {
+    for provider in providers
+        .iter()
+        .filter(|provider| !matches!(provider.method, LiveAuthMethod::External(_)))
+    {
         if !challenges.contains(&provider.challenge) {
             challenges.push(provider.challenge.clone());
         }

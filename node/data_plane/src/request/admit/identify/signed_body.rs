@@ -27,9 +27,13 @@ pub(super) fn read_head(
     checked: &CheckedRequest<'_>,
     now: SystemTime,
 ) -> Result<SignedHead, IdentityRefusal> {
-    let head = verifier.read_head(&parts.headers, now).map_err(signature_refusal)?;
+    let head = verifier
+        .read_head(&parts.headers, now)
+        .map_err(signature_refusal)?;
     if checked.head.upgrade.is_some() {
-        return Err(signature_refusal(SignatureRefusal::Malformed("a signature does not cover the messages of a WebSocket")));
+        return Err(signature_refusal(SignatureRefusal::Malformed(
+            "a signature does not cover the messages of a WebSocket",
+        )));
     }
     Ok(head)
 }
@@ -38,7 +42,10 @@ pub(super) fn read_head(
 /// sent with Svix's header names or with the standard ones.
 pub(super) fn standard_id(provider: &AuthProvider, parts: &Parts) -> Option<HeaderEdit> {
     provider.headers().find(|name| **name == SVIX_SIGNATURE)?;
-    Some(HeaderEdit::AddIfAbsent(HeaderName::from_static("webhook-id"), parts.headers.get("svix-id")?.clone()))
+    Some(HeaderEdit::AddIfAbsent(
+        HeaderName::from_static("webhook-id"),
+        parts.headers.get("svix-id")?.clone(),
+    ))
 }
 
 pub(super) async fn verify(
@@ -51,5 +58,7 @@ pub(super) async fn verify(
         return verifier.verify(&head, &body).map_err(signature_refusal);
     }
     let verifier = verifier.clone();
-    bodies::run_apart(move || verifier.verify(&head, &body), context).await.map_err(signature_refusal)
+    bodies::run_apart(move || verifier.verify(&head, &body), context)
+        .await
+        .map_err(signature_refusal)
 }

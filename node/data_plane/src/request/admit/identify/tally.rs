@@ -20,7 +20,11 @@ pub(super) struct Tally {
 
 impl Tally {
     pub(super) fn new(rule: AuthRule) -> Self {
-        Self { rule, accepted: None, refused: None }
+        Self {
+            rule,
+            accepted: None,
+            refused: None,
+        }
     }
 
     /// Whether each provider's own credential has to meet the route's access rules. With the rule `all`, any of the credentials may meet
@@ -36,11 +40,19 @@ impl Tally {
 
     /// Returns the refusal that the caller would be told so far, if it is that of the provider with the index `place`.
     pub(super) fn refusal_by(&self, place: usize) -> Option<&IdentityRefusal> {
-        self.refused.as_ref().filter(|(_, by)| *by == place).map(|(why, _)| why)
+        self.refused
+            .as_ref()
+            .filter(|(_, by)| *by == place)
+            .map(|(why, _)| why)
     }
 
     /// Records the answer of the authentication provider with the index `place`. Returns whether the others can still change the outcome.
-    pub(super) fn add(&mut self, providers: &[Arc<LiveProvider>], place: usize, answer: Result<Arc<Identity>, IdentityRefusal>) -> bool {
+    pub(super) fn add(
+        &mut self,
+        providers: &[Arc<LiveProvider>],
+        place: usize,
+        answer: Result<Arc<Identity>, IdentityRefusal>,
+    ) -> bool {
         match answer {
             Ok(identity) => {
                 // The provider that is written first names the client, also if it has had to wait.
@@ -51,9 +63,16 @@ impl Tally {
                 });
                 self.rule == AuthRule::All
             }
-            Err(_) if self.rule == AuthRule::All && providers[place].provider.mode == LimitMode::Shadow => true,
+            Err(_)
+                if self.rule == AuthRule::All
+                    && providers[place].provider.mode == LimitMode::Shadow =>
+            {
+                true
+            }
             Err(why) => {
-                if self.refused.as_ref().is_none_or(|(kept, by)| kept.rank(&providers[*by]) < why.rank(&providers[place])) {
+                if self.refused.as_ref().is_none_or(|(kept, by)| {
+                    kept.rank(&providers[*by]) < why.rank(&providers[place])
+                }) {
                     self.refused = Some((why, place));
                 }
                 self.rule != AuthRule::All
@@ -62,17 +81,32 @@ impl Tally {
     }
 
     /// Returns the caller's identity or its rejection. `Ok(None)` for a caller that passes without being known.
-    pub(super) fn outcome(self, providers: &[Arc<LiveProvider>], access: &AccessRules) -> Result<Option<Arc<Identity>>, Rejection> {
-        let is_shadow = || providers.iter().all(|provider| provider.provider.mode == LimitMode::Shadow);
+    pub(super) fn outcome(
+        self,
+        providers: &[Arc<LiveProvider>],
+        access: &AccessRules,
+    ) -> Result<Option<Arc<Identity>>, Rejection> {
+        let is_shadow = || {
+            providers
+                .iter()
+                .all(|provider| provider.provider.mode == LimitMode::Shadow)
+        };
         match (self.rule, self.accepted, self.refused) {
             (AuthRule::Any | AuthRule::Optional, Some((identity, _)), _) => Ok(Some(identity)),
             (AuthRule::All, Some((identity, _)), None) => match identity.check_access(access) {
                 Ok(()) => Ok(Some(identity)),
                 Err(_) if is_shadow() => Ok(None),
-                Err(why) => Err(forbidden(why, matches!(identity.credential, Credential::Token(_)) || !identity.claims.is_empty(), access)),
+                Err(why) => Err(forbidden(
+                    why,
+                    matches!(identity.credential, Credential::Token(_))
+                        || !identity.claims.is_empty(),
+                    access,
+                )),
             },
             (AuthRule::Optional, _, Some((why, _))) if why.is_absent() => Ok(None),
-            (_, _, Some((why, place))) if !is_shadow() => Err(why.rejection(&providers[place], providers, access)),
+            (_, _, Some((why, place))) if !is_shadow() => {
+                Err(why.rejection(&providers[place], providers, access))
+            }
             _ => Ok(None),
         }
     }

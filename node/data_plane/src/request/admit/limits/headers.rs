@@ -46,7 +46,13 @@ impl RateLimitFields {
         for (name, value) in self.kong {
             headers.insert(name, value.into());
         }
-        if let Some(LegacyFields { epoch, limit, remaining, wait }) = self.legacy {
+        if let Some(LegacyFields {
+            epoch,
+            limit,
+            remaining,
+            wait,
+        }) = self.legacy
+        {
             let reset = if epoch { unix_time(began + wait) } else { wait };
             headers.insert(&X_RATELIMIT_LIMIT, limit.into());
             headers.insert(&X_RATELIMIT_REMAINING, remaining.into());
@@ -72,41 +78,86 @@ impl LimitResult<'_> {
         let families = &self.live.route.limit_headers;
         let tightest = decision.tightest()?;
         let verdict = decision.verdicts().nth(tightest)?;
-        let wait = if verdict.granted() { verdict.next_token_in() } else { verdict.retry_after().unwrap_or(verdict.reset()) };
-        let standard = if families.contains(&LimitHeaderFormat::Standard) { Some(self.standard(tightest, verdict, wait)?) } else { None };
-        let legacy = families.iter().find(|family| matches!(family, LimitHeaderFormat::Seconds | LimitHeaderFormat::Epoch));
+        let wait = if verdict.granted() {
+            verdict.next_token_in()
+        } else {
+            verdict.retry_after().unwrap_or(verdict.reset())
+        };
+        let standard = if families.contains(&LimitHeaderFormat::Standard) {
+            Some(self.standard(tightest, verdict, wait)?)
+        } else {
+            None
+        };
+        let legacy = families.iter().find(|family| {
+            matches!(
+                family,
+                LimitHeaderFormat::Seconds | LimitHeaderFormat::Epoch
+            )
+        });
         let legacy = legacy.map(|family| LegacyFields {
             epoch: *family == LimitHeaderFormat::Epoch,
             limit: verdict.burst(),
             remaining: verdict.remaining(),
             wait,
         });
-        let kong = if families.contains(&LimitHeaderFormat::Kong) { self.kong(verdict, wait) } else { Vec::new() };
-        Some(RateLimitFields { standard, legacy, kong })
+        let kong = if families.contains(&LimitHeaderFormat::Kong) {
+            self.kong(verdict, wait)
+        } else {
+            Vec::new()
+        };
+        Some(RateLimitFields {
+            standard,
+            legacy,
+            kong,
+        })
     }
 
     /// Returns the headers that Kong's `rate-limiting` plugin would send. Limits with the same time unit share header names; the limit with
     /// the least remaining comes last, so its values win.
     #[cold]
     fn kong(&self, tightest: &LimitVerdict, wait: Duration) -> Vec<(HeaderName, u64)> {
-        let all = [("limit", tightest.burst()), ("remaining", tightest.remaining()), ("reset", seconds_rounded_up(wait))];
-        let mut fields: Vec<_> = all.map(|(word, value)| (format!("ratelimit-{word}"), value)).into();
-        let mut verdicts: Vec<_> =
-            self.decision.iter().flat_map(|it| it.verdicts().enumerate()).filter(|(_, it)| !it.is_shadow()).collect();
+        let all = [
+            ("limit", tightest.burst()),
+            ("remaining", tightest.remaining()),
+            ("reset", seconds_rounded_up(wait)),
+        ];
+        let mut fields: Vec<_> = all
+            .map(|(word, value)| (format!("ratelimit-{word}"), value))
+            .into();
+        let mut verdicts: Vec<_> = self
+            .decision
+            .iter()
+            .flat_map(|it| it.verdicts().enumerate())
+            .filter(|(_, it)| !it.is_shadow())
+            .collect();
         verdicts.sort_by_key(|(_, verdict)| std::cmp::Reverse(verdict.remaining()));
         for (take, verdict) in verdicts {
             let span = format!("{:?}", config::EnvoyRate::of(&self.limit(take).limit).unit);
             fields.push((format!("x-ratelimit-limit-{span}"), verdict.burst()));
             fields.push((format!("x-ratelimit-remaining-{span}"), verdict.remaining()));
         }
-        fields.into_iter().filter_map(|(name, value)| Some((name.parse().ok()?, value))).collect()
+        fields
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.parse().ok()?, value)))
+            .collect()
     }
 
     /// Returns the values of `RateLimit-Policy` and `RateLimit` (draft-ietf-httpapi-ratelimit-headers-11).
-    fn standard(&self, tightest: usize, verdict: &LimitVerdict, wait: Duration) -> Option<(HeaderValue, HeaderValue)> {
+    fn standard(
+        &self,
+        tightest: usize,
+        verdict: &LimitVerdict,
+        wait: Duration,
+    ) -> Option<(HeaderValue, HeaderValue)> {
         let policy = match &self.checked_limits {
             // Limits for other plans are not shown.
-            Some(checked) if self.live.limits.iter().any(|live| live.limit.plan.is_some()) => {
+            Some(checked)
+                if self
+                    .live
+                    .limits
+                    .iter()
+                    .any(|live| live.limit.plan.is_some()) =>
+            {
                 let mut checked = checked.clone();
                 checked.dedup();
                 limit_policies(checked.iter().map(|index| &self.live.limits[*index]))?

@@ -22,13 +22,23 @@ pub fn key_part_name(part: &KeyPart) -> String {
 }
 
 /// Returns the value that a request has for a part of a limit's key, hidden if it is secret.
-pub fn key_part_value(keys: &KeyInputs<'_>, part: &KeyPart, redact: &[http::HeaderName]) -> Option<String> {
+pub fn key_part_value(
+    keys: &KeyInputs<'_>,
+    part: &KeyPart,
+    redact: &[http::HeaderName],
+) -> Option<String> {
     if matches!(part, KeyPart::ClientIp) {
         return Some(client_network(keys.client_ip));
     }
     let mut found = None;
-    keys.read_part(part, &mut |value| found = Some(String::from_utf8_lossy(value).into_owned()));
-    if is_secret_key_part(part, redact) { found.map(|_| "••••".to_string()) } else { found }
+    keys.read_part(part, &mut |value| {
+        found = Some(String::from_utf8_lossy(value).into_owned())
+    });
+    if is_secret_key_part(part, redact) {
+        found.map(|_| "••••".to_string())
+    } else {
+        found
+    }
 }
 
 pub(crate) fn is_secret_key_part(part: &KeyPart, redact: &[http::HeaderName]) -> bool {
@@ -49,9 +59,12 @@ pub(crate) fn is_secret_key_part(part: &KeyPart, redact: &[http::HeaderName]) ->
 /// Returns what limits count an address by: itself for IPv4, its /64 network for IPv6.
 fn client_network(address: IpAddr) -> String {
     match address.to_canonical() {
-        address @ IpAddr::V4(_) => String::from_utf8_lossy(address_text(address).as_bytes()).into_owned(),
+        address @ IpAddr::V4(_) => {
+            String::from_utf8_lossy(address_text(address).as_bytes()).into_owned()
+        }
         IpAddr::V6(address) => {
-            let network = ipnet::Ipv6Net::new(address, 64).expect("64 is no longer than an address");
+            let network =
+                ipnet::Ipv6Net::new(address, 64).expect("64 is no longer than an address");
             network.trunc().to_string()
         }
     }

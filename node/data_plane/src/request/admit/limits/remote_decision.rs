@@ -23,8 +23,19 @@ pub(crate) struct LimitDeciders<'a> {
 
 impl<'a> LimitDeciders<'a> {
     pub(crate) fn of(environment: &'a RequestEnvironment) -> Self {
-        let RequestEnvironment { limiter, cluster_node, redis_store, world, .. } = environment;
-        Self { limiter, cluster_node: cluster_node.as_deref(), redis_store, world: &**world }
+        let RequestEnvironment {
+            limiter,
+            cluster_node,
+            redis_store,
+            world,
+            ..
+        } = environment;
+        Self {
+            limiter,
+            cluster_node: cluster_node.as_deref(),
+            redis_store,
+            world: &**world,
+        }
     }
 }
 
@@ -37,15 +48,24 @@ impl LimitResult<'_> {
     /// Checks all rate limits of the route: first those that this node decides, then those that the member owning the key decides, one
     /// after the other, and then those in Redis. A later limit is not charged if an earlier one refuses, and this node's charges are
     /// refunded.
-    pub(crate) async fn decide_remotely(&mut self, deciders: &LimitDeciders<'_>) -> Result<(), Rejection> {
+    pub(crate) async fn decide_remotely(
+        &mut self,
+        deciders: &LimitDeciders<'_>,
+    ) -> Result<(), Rejection> {
         let keys = std::mem::take(&mut self.undecided_keys);
         let cost = |check| self.live.cost_in_advance(self.limit_index(check));
         let checks: Vec<LimitCheck<'_>> = keys
             .iter()
             .enumerate()
-            .map(|(check, key)| LimitCheck { policy: &self.limit(check).policy, key: *key, cost: cost(check) })
+            .map(|(check, key)| LimitCheck {
+                policy: &self.limit(check).policy,
+                key: *key,
+                cost: cost(check),
+            })
             .collect();
-        let select = |which: fn(&LimitCheck<'_>) -> bool| checks.iter().copied().filter(which).collect::<Vec<_>>();
+        let select = |which: fn(&LimitCheck<'_>) -> bool| {
+            checks.iter().copied().filter(which).collect::<Vec<_>>()
+        };
         let mut verdicts: Vec<Option<LimitVerdict>> = vec![None; checks.len()];
         let mut record = |decided: &[LimitCheck<'_>], decision: &Decision| {
             for (check, verdict) in decided.iter().zip(decision.verdicts()) {
@@ -71,7 +91,11 @@ impl LimitResult<'_> {
         if granted {
             let stored = select(|check| check.policy.is_store_backed());
             let asked = deciders.world.now();
-            let answers = if stored.is_empty() { None } else { deciders.redis_store.take(&stored).await };
+            let answers = if stored.is_empty() {
+                None
+            } else {
+                deciders.redis_store.take(&stored).await
+            };
             let decision = match answers {
                 Some(answers) => apply_remote_decision(deciders.limiter, &stored, &answers, asked),
                 None => deciders.limiter.admit(&stored, deciders.world.now()),
@@ -81,17 +105,28 @@ impl LimitResult<'_> {
         if !granted {
             held.cancel(deciders.world.now());
         }
-        let (checked_limits, verdicts): (Vec<usize>, Vec<LimitVerdict>) =
-            verdicts.into_iter().enumerate().filter_map(|(check, verdict)| Some((self.limit_index(check), verdict?))).unzip();
+        let (checked_limits, verdicts): (Vec<usize>, Vec<LimitVerdict>) = verdicts
+            .into_iter()
+            .enumerate()
+            .filter_map(|(check, verdict)| Some((self.limit_index(check), verdict?)))
+            .unzip();
         self.checked_limits = Some(checked_limits);
         self.decision = Some(Box::new(Decision::from_verdicts(verdicts.into_iter())));
-        if granted { Ok(()) } else { Err(Rejection::Limited(self.refusal())) }
+        if granted {
+            Ok(())
+        } else {
+            Err(Rejection::Limited(self.refusal()))
+        }
     }
 }
 
 /// Asks the cluster member that owns the rate limit key for a decision. This node decides if it is the owner, or if there is no reply and
 /// the limit's policy allows it.
-async fn decide_by_owner(deciders: &LimitDeciders<'_>, check: &LimitCheck<'_>, strict: StrictMode) -> Decision {
+async fn decide_by_owner(
+    deciders: &LimitDeciders<'_>,
+    check: &LimitCheck<'_>,
+    strict: StrictMode,
+) -> Decision {
     let asked = deciders.world.now();
     let reply = match deciders.cluster_node {
         Some(cluster) => cluster.request_decision(check, strict).await,
@@ -99,22 +134,48 @@ async fn decide_by_owner(deciders: &LimitDeciders<'_>, check: &LimitCheck<'_>, s
     };
     let now = deciders.world.now();
     match reply {
-        RemoteDecisionResult::Decided(answer) => apply_remote_decision(deciders.limiter, &[*check], &[answer], asked),
+        RemoteDecisionResult::Decided(answer) => {
+            apply_remote_decision(deciders.limiter, &[*check], &[answer], asked)
+        }
         RemoteDecisionResult::NoReply if check.policy.partitioned() == PartitionPolicy::Deny => {
             check.policy.count_decision(check.key, false);
-            let nothing = RemoteVerdict { granted: false, time_to_full: check.policy.refill() };
-            Decision::from_verdicts(std::iter::once(LimitVerdict::from_remote(check.policy, check.cost, nothing)))
+            let nothing = RemoteVerdict {
+                granted: false,
+                time_to_full: check.policy.refill(),
+            };
+            Decision::from_verdicts(std::iter::once(LimitVerdict::from_remote(
+                check.policy,
+                check.cost,
+                nothing,
+            )))
         }
-        RemoteDecisionResult::OwnedHere | RemoteDecisionResult::NoReply => deciders.limiter.admit(&[*check], now),
+        RemoteDecisionResult::OwnedHere | RemoteDecisionResult::NoReply => {
+            deciders.limiter.admit(&[*check], now)
+        }
     }
 }
 
 /// Combines remote verdicts, requested at the time `asked`, into a decision, and updates this node's own counters from them.
-fn apply_remote_decision(limiter: &Limiter, checks: &[LimitCheck<'_>], answers: &[RemoteVerdict], asked: Instant) -> Decision {
+fn apply_remote_decision(
+    limiter: &Limiter,
+    checks: &[LimitCheck<'_>],
+    answers: &[RemoteVerdict],
+    asked: Instant,
+) -> Decision {
     let answered = || checks.iter().zip(answers);
-    let decision = Decision::from_verdicts(answered().map(|(check, answer)| LimitVerdict::from_remote(check.policy, check.cost, *answer)));
+    let decision = Decision::from_verdicts(
+        answered()
+            .map(|(check, answer)| LimitVerdict::from_remote(check.policy, check.cost, *answer)),
+    );
     for (check, answer) in answered() {
-        limiter.apply_remote_verdict(check, RemoteVerdict { granted: answer.granted && decision.is_granted(), ..*answer }, asked);
+        limiter.apply_remote_verdict(
+            check,
+            RemoteVerdict {
+                granted: answer.granted && decision.is_granted(),
+                ..*answer
+            },
+            asked,
+        );
         if !answer.granted || decision.is_granted() {
             check.policy.count_decision(check.key, answer.granted);
         }

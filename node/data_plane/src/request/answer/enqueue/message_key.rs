@@ -5,7 +5,10 @@ use crate::{
     bodies::json_field,
     cache::key::KeyWriter,
     queues::{FormerKey, MessageId},
-    request::{AdmittedRequest, RequestContext, caller_values, features::cache, send::prepare::PreparedForward},
+    request::{
+        AdmittedRequest, RequestContext, caller_values, features::cache,
+        send::prepare::PreparedForward,
+    },
 };
 use actors::credentials::identity::Credential;
 use aws_lc_rs::digest;
@@ -32,7 +35,9 @@ pub(super) fn of(
     let mut key = Vec::new();
     match (&enqueue.id, &enqueue.id_in_body) {
         (Some(part), _) => {
-            _ = checked.key_inputs(headers, route, admitted.identity.as_deref()).read_part(part, &mut |it| key = it.to_vec())
+            _ = checked
+                .key_inputs(headers, route, admitted.identity.as_deref())
+                .read_part(part, &mut |it| key = it.to_vec())
         }
         (None, Some(path)) => key = json_field::text(body, path)?.into_bytes(),
         (None, None) => key = headers.get("idempotency-key")?.as_bytes().to_vec(),
@@ -40,35 +45,94 @@ pub(super) fn of(
     let accepted = &context.accepted_callers;
     let mut by_credential = KeyWriter::without_secret();
     let mut by_client = KeyWriter::without_secret();
-    let is_known = cache::write_caller(admitted, accepted, &CacheSharing::Caller, by_credential.add(route.id.as_str()));
+    let is_known = cache::write_caller(
+        admitted,
+        accepted,
+        &CacheSharing::Caller,
+        by_credential.add(route.id.as_str()),
+    );
     if key.is_empty() || !is_known && enqueue.id.is_none() && enqueue.id_in_body.is_none() {
         return None;
     }
-    cache::write_caller(admitted, accepted, &CacheSharing::Client, by_client.add(route.id.as_str()));
+    cache::write_caller(
+        admitted,
+        accepted,
+        &CacheSharing::Client,
+        by_client.add(route.id.as_str()),
+    );
     for (_, own) in accepted {
-        let is_replaceable = matches!(own.credential, Credential::ApiKey(_) | Credential::Certificate(_));
-        by_client.add(&*own.client.name).add(if is_replaceable { "" } else { own.credential.id() });
+        let is_replaceable = matches!(
+            own.credential,
+            Credential::ApiKey(_) | Credential::Certificate(_)
+        );
+        by_client.add(&*own.client.name).add(if is_replaceable {
+            ""
+        } else {
+            own.credential.id()
+        });
         by_client.add_optional(own.claims.text("sub").as_deref());
     }
     // One caller may write for several tenants.
     for value in route.choosing_values() {
-        let text = admitted.identity.as_deref().and_then(|identity| caller_values::text(value, identity, route));
+        let text = admitted
+            .identity
+            .as_deref()
+            .and_then(|identity| caller_values::text(value, identity, route));
         by_credential.add_optional(text.as_deref());
         by_client.add_optional(text.as_deref());
     }
     let [former_id, id] = [by_credential.finish(), by_client.finish()].map(|caller| {
         let hash = digest::digest(&digest::SHA256, &[&caller.to_le_bytes()[..], &key].concat());
-        MessageId(u128::from_le_bytes(std::array::from_fn(|at| hash.as_ref()[at])))
+        MessageId(u128::from_le_bytes(std::array::from_fn(|at| {
+            hash.as_ref()[at]
+        })))
     });
     // Services and brokers recognise a webhook by its id, and its sender has no credential that changes.
-    let id = if accepted.iter().all(|(_, own)| matches!(own.credential, Credential::Webhook(_))) { former_id } else { id };
+    let id = if accepted
+        .iter()
+        .all(|(_, own)| matches!(own.credential, Credential::Webhook(_)))
+    {
+        former_id
+    } else {
+        id
+    };
 
-    let target = [forward.request.method.as_str(), &checked.path.text, forward.sent_query(checked)].map(str::as_bytes);
-    let former = checksum(target.into_iter().chain(route.request.body.is_empty().then_some(body)), false);
-    let host = if matches!(route.matcher.host, HostPattern::Wildcard(_) | HostPattern::Leading(_)) { checked.head.host() } else { "" };
+    let target = [
+        forward.request.method.as_str(),
+        &checked.path.text,
+        forward.sent_query(checked),
+    ]
+    .map(str::as_bytes);
+    let former = checksum(
+        target
+            .into_iter()
+            .chain(route.request.body.is_empty().then_some(body)),
+        false,
+    );
+    let host = if matches!(
+        route.matcher.host,
+        HostPattern::Wildcard(_) | HostPattern::Leading(_)
+    ) {
+        checked.head.host()
+    } else {
+        ""
+    };
     // An id in the body names an event, whose other fields its sender may change between two attempts.
-    let fingerprint = checksum(target.into_iter().chain([host.as_bytes()]).chain(enqueue.id_in_body.is_none().then_some(body)), true);
-    Some(MessageKey { id, fingerprint, former: FormerKey { id: former_id, fingerprint: former } })
+    let fingerprint = checksum(
+        target
+            .into_iter()
+            .chain([host.as_bytes()])
+            .chain(enqueue.id_in_body.is_none().then_some(body)),
+        true,
+    );
+    Some(MessageKey {
+        id,
+        fingerprint,
+        former: FormerKey {
+            id: former_id,
+            fingerprint: former,
+        },
+    })
 }
 
 fn checksum<'a>(parts: impl Iterator<Item = &'a [u8]>, has_lengths: bool) -> NonZeroU32 {

@@ -35,11 +35,23 @@ pub(super) struct FileReader {
 
 impl FileReader {
     pub(super) fn of(context: &RequestContext) -> Self {
-        Self { world: context.world().clone(), files: context.snapshot.files.clone() }
+        Self {
+            world: context.world().clone(),
+            files: context.snapshot.files.clone(),
+        }
     }
 
-    pub(super) async fn run<T: Send + 'static>(self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = self.files.reads.clone().acquire_owned().await.expect("the semaphore is never closed");
+    pub(super) async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let turn = self
+            .files
+            .reads
+            .clone()
+            .acquire_owned()
+            .await
+            .expect("the semaphore is never closed");
         // The turn lasts as long as the work, also if the request ends before.
         offload(&*self.world, move || (work(), drop(turn)).0).await
     }
@@ -56,7 +68,13 @@ pub(crate) struct FileBody {
 
 impl FileBody {
     pub(super) fn new(open: OpenFile, part: Range<u64>, reader: FileReader) -> Self {
-        Self { file: open.file.into(), version: open.checked.version, left: part, reader, reading: Mutex::new(None) }
+        Self {
+            file: open.file.into(),
+            version: open.checked.version,
+            left: part,
+            reader,
+            reading: Mutex::new(None),
+        }
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
@@ -68,13 +86,22 @@ impl FileBody {
     }
 
     /// Reads the next piece of the file as a body frame. Fails if the file has become shorter, which aborts the response.
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         if self.is_end_stream() {
             return Poll::Ready(None);
         }
         let part = self.left.start..self.left.end.min(self.left.start + PIECE_MAX);
         let budget = ready!(coop::poll_proceed(cx));
-        let cached = if self.is_reading() { None } else { self.file.local().and_then(|file| page_cache::read(file, part.clone())) };
+        let cached = if self.is_reading() {
+            None
+        } else {
+            self.file
+                .local()
+                .and_then(|file| page_cache::read(file, part.clone()))
+        };
         let piece = match cached {
             Some(piece) => piece,
             None => ready!(self.poll_read(cx, part))?,
@@ -89,14 +116,25 @@ impl FileBody {
     }
 
     /// Returns the next part of the body once the kernel has it in its cache: another thread reads it, unless one has just done so.
-    pub(crate) fn poll_cached_part(&mut self, cx: &mut Context<'_>) -> Poll<Result<Range<u64>, ResponseError>> {
+    pub(crate) fn poll_cached_part(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Range<u64>, ResponseError>> {
         let number = self.left.start / u64::from(FILE_PART_MAX);
         let part = self.left.start..self.left.end.min((number + 1) * u64::from(FILE_PART_MAX));
-        let (key, now) = (self.version.wrapping_add(number.into()), self.reader.world.now());
-        let covers = |(read, at): (Range<u64>, Instant)| read.start <= part.start && part.end <= read.end && now < at + CACHED_FOR;
+        let (key, now) = (
+            self.version.wrapping_add(number.into()),
+            self.reader.world.now(),
+        );
+        let covers = |(read, at): (Range<u64>, Instant)| {
+            read.start <= part.start && part.end <= read.end && now < at + CACHED_FOR
+        };
         if self.is_reading() || !self.reader.files.read_parts.get(&key).is_some_and(covers) {
             ready!(self.poll_read(cx, part.clone()))?;
-            self.reader.files.read_parts.insert(key, (part.clone(), now));
+            self.reader
+                .files
+                .read_parts
+                .insert(key, (part.clone(), now));
         }
         Poll::Ready(Ok(part))
     }
@@ -106,12 +144,21 @@ impl FileBody {
     }
 
     fn is_reading(&mut self) -> bool {
-        self.reading.get_mut().is_ok_and(|reading| reading.is_some())
+        self.reading
+            .get_mut()
+            .is_ok_and(|reading| reading.is_some())
     }
 
     /// Has another thread read `part` in pieces, and returns the last of them.
-    fn poll_read(&mut self, cx: &mut Context<'_>, part: Range<u64>) -> Poll<Result<Vec<u8>, ResponseError>> {
-        let reading = self.reading.get_mut().unwrap_or_else(PoisonError::into_inner);
+    fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        part: Range<u64>,
+    ) -> Poll<Result<Vec<u8>, ResponseError>> {
+        let reading = self
+            .reading
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
         let read = reading.get_or_insert_with(|| {
             let file = Arc::clone(&self.file);
             Box::pin(self.reader.clone().run(move || {
@@ -125,6 +172,10 @@ impl FileBody {
         });
         let piece = ready!(read.as_mut().poll(cx));
         *reading = None;
-        Poll::Ready(piece.map_err(|error| ResponseError::Broken(format!("the file cannot be read: {error}"))))
+        Poll::Ready(
+            piece.map_err(|error| {
+                ResponseError::Broken(format!("the file cannot be read: {error}"))
+            }),
+        )
     }
 }

@@ -76,8 +76,13 @@ impl FileSearch {
     /// Blocks.
     pub(super) fn find(&self) -> Result<Found, FileRefusal> {
         let directory = self.route.files.as_ref().ok_or(FileRefusal::Missing)?;
-        let root = self.disk.real_path(&directory.directory).map_err(|_| FileRefusal::Missing)?;
-        self.find_by(directory, &|name| self.open(&directory.directory, &root, name))
+        let root = self
+            .disk
+            .real_path(&directory.directory)
+            .map_err(|_| FileRefusal::Missing)?;
+        self.find_by(directory, &|name| {
+            self.open(&directory.directory, &root, name)
+        })
     }
 
     /// Returns what [`Self::find`] would, or `None` if that needs the disk. Never blocks.
@@ -86,7 +91,11 @@ impl FileSearch {
         let needs_disk = Cell::new(false);
         let found = self.find_by(directory, &|name| {
             self.open_again(&directory.directory, name).ok_or_else(|| {
-                if !self.disk.cached_real_path(&directory.directory.join(name)).is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+                if !self
+                    .disk
+                    .cached_real_path(&directory.directory.join(name))
+                    .is_err_and(|error| error.kind() == ErrorKind::NotFound)
+                {
                     needs_disk.set(true);
                 }
                 ErrorKind::NotFound.into()
@@ -104,26 +113,45 @@ impl FileSearch {
             Ok(if self.may_add_slash {
                 Found::Directory
             } else {
-                Found::File(file, format!("{}{index}", if self.path.ends_with('/') { "" } else { "/" }))
+                Found::File(
+                    file,
+                    format!("{}{index}", if self.path.ends_with('/') { "" } else { "/" }),
+                )
             })
         };
-        let with_ending = |ending: &str| open(&format!("{name}{ending}")).map(|file| Found::File(file, ending.into()));
-        let is_there = |found: &io::Result<Found>| found.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::PermissionDenied);
+        let with_ending = |ending: &str| {
+            open(&format!("{name}{ending}")).map(|file| Found::File(file, ending.into()))
+        };
+        let is_there = |found: &io::Result<Found>| {
+            found
+                .as_ref()
+                .err()
+                .is_none_or(|error| error.kind() == ErrorKind::PermissionDenied)
+        };
         let with_endings = |error: io::Error| match error.kind() {
             ErrorKind::PermissionDenied => Err(error),
-            _ => directory.endings.iter().map(|ending| with_ending(ending)).find(is_there).unwrap_or(Err(error)),
+            _ => directory
+                .endings
+                .iter()
+                .map(|ending| with_ending(ending))
+                .find(is_there)
+                .unwrap_or(Err(error)),
         };
-        let found = match (!self.path.ends_with('/')).then(|| with_ending("").or_else(with_endings)) {
+        let found = match (!self.path.ends_with('/')).then(|| with_ending("").or_else(with_endings))
+        {
             Some(Err(error)) if error.kind() == ErrorKind::IsADirectory => index(),
             None => index(),
             Some(found) => found,
         };
         // A script that gets a page in place of 404 fails in ways that are hard to read.
-        let is_page = || directory.fallback_for_all || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"));
+        let is_page = || {
+            directory.fallback_for_all
+                || content_type_of(&name).is_none_or(|kind| kind.starts_with("text/html"))
+        };
         match (found.map_err(refusal), &directory.fallback) {
-            (Err(FileRefusal::Missing), Some(fallback)) if is_page() => {
-                open(fallback).map(|file| Found::File(file, String::new())).map_err(refusal)
-            }
+            (Err(FileRefusal::Missing), Some(fallback)) if is_page() => open(fallback)
+                .map(|file| Found::File(file, String::new()))
+                .map_err(refusal),
             (found, _) => found,
         }
     }
@@ -134,69 +162,129 @@ impl FileSearch {
         let original = open(name)?;
         let compressed = self.codings.iter().find_map(|coding| {
             let file = open(&format!("{name}{}", coding.file_ending())).ok()?;
-            Some(OpenFile { content_type: original.content_type, coding: Some(*coding), ..file })
+            Some(OpenFile {
+                content_type: original.content_type,
+                coding: Some(*coding),
+                ..file
+            })
         });
         Ok(compressed.unwrap_or(original))
     }
 
     fn key(&self, directory: &Path, name: &str) -> CacheKey {
-        KeyWriter::without_secret().add(self.route.id.as_str()).add(directory.as_os_str().as_encoded_bytes()).add(name).finish()
+        KeyWriter::without_secret()
+            .add(self.route.id.as_str())
+            .add(directory.as_os_str().as_encoded_bytes())
+            .add(name)
+            .finish()
     }
 
     /// Opens a file that has recently passed the checks of [`Self::open`], if nothing has changed.
     fn open_again(&self, directory: &Path, name: &str) -> Option<OpenFile> {
-        let checked = self.files.recent.get(&self.key(directory, name)).filter(|checked| self.now < checked.checked_at + CHECKED_FOR)?;
+        let checked = self
+            .files
+            .recent
+            .get(&self.key(directory, name))
+            .filter(|checked| self.now < checked.checked_at + CHECKED_FOR)?;
         let real = |path: &Path| self.disk.cached_real_path(path).ok();
-        if checked.has_link && (real(&directory.join(name))? != checked.real || !checked.real.starts_with(real(directory)?)) {
+        if checked.has_link
+            && (real(&directory.join(name))? != checked.real
+                || !checked.real.starts_with(real(directory)?))
+        {
             return None;
         }
         let (file, stamp) = self.disk.open_cached(&checked.real).ok()?;
-        (stamp == checked.stamp).then(|| OpenFile { file, content_type: checked.content_type, checked, coding: None })
+        (stamp == checked.stamp).then(|| OpenFile {
+            file,
+            content_type: checked.content_type,
+            checked,
+            coding: None,
+        })
     }
 
     fn open(&self, directory: &Path, root: &Path, name: &str) -> io::Result<OpenFile> {
-        let real = self.disk.real_path(&root.join(name)).map_err(|_| ErrorKind::NotFound)?;
+        let real = self
+            .disk
+            .real_path(&root.join(name))
+            .map_err(|_| ErrorKind::NotFound)?;
         // The folder of a document may have become a link since the document was checked.
-        let is_allowed = |document| self.allowances.check_path(document, &real, &|path| self.disk.real_path(path)).is_ok();
-        if !real.starts_with(root) || self.files.is_private(&real, root, &*self.disk) || !self.route.place.document().is_none_or(is_allowed)
+        let is_allowed = |document| {
+            self.allowances
+                .check_path(document, &real, &|path| self.disk.real_path(path))
+                .is_ok()
+        };
+        if !real.starts_with(root)
+            || self.files.is_private(&real, root, &*self.disk)
+            || !self.route.place.document().is_none_or(is_allowed)
         {
             return Err(ErrorKind::NotFound.into());
         }
         let (file, stamp) = self.disk.open_to_serve(&real)?;
-        if !is_as_stored(root, name, |path| self.disk.stamp(path).is_ok(), |directory| self.disk.list(directory)) {
+        if !is_as_stored(
+            root,
+            name,
+            |path| self.disk.stamp(path).is_ok(),
+            |directory| self.disk.list(directory),
+        ) {
             return Err(ErrorKind::NotFound.into());
         }
         let mut content = (stamp.length <= PIECE_MAX).then(|| vec![0; stamp.length as usize]);
-        content.iter_mut().try_for_each(|content| file.read_at(0, content))?;
+        content
+            .iter_mut()
+            .try_for_each(|content| file.read_at(0, content))?;
         let content_type = content_type_of(name).unwrap_or("application/octet-stream");
         let version = version(&real, &stamp);
         let digest = match &content {
             Some(content) => KeyWriter::without_secret().add(content).finish() as u64,
-            None => self.files.digests.get_or_insert_with(&version, || digest(&*file, &stamp))?,
+            None => self
+                .files
+                .digests
+                .get_or_insert_with(&version, || digest(&*file, &stamp))?,
         };
-        let date = || httpdate::fmt_http_date(UNIX_EPOCH + stamp.modified.min(self.wall)).try_into().expect("a date is a value");
+        let date = || {
+            httpdate::fmt_http_date(UNIX_EPOCH + stamp.modified.min(self.wall))
+                .try_into()
+                .expect("a date is a value")
+        };
         let checked = Arc::new(CheckedFile {
             has_link: !std::path::absolute(directory.join(name)).is_ok_and(|named| named == real),
             real,
             stamp,
             version,
-            tag: format!("\"{digest:x}-{:x}\"", stamp.length).try_into().expect("digits are a value"),
+            tag: format!("\"{digest:x}-{:x}\"", stamp.length)
+                .try_into()
+                .expect("digits are a value"),
             last_modified: (stamp.modified >= REAL_TIMES_BEGIN).then(date),
             content_type,
             content: content.map(Bytes::from),
             checked_at: self.now,
         });
         if file.local().is_some() && stamp.changed + SETTLED_AFTER < self.wall {
-            self.files.recent.insert(self.key(directory, name), checked.clone());
+            self.files
+                .recent
+                .insert(self.key(directory, name), checked.clone());
         }
-        Ok(OpenFile { file, checked, content_type, coding: None })
+        Ok(OpenFile {
+            file,
+            checked,
+            content_type,
+            coding: None,
+        })
     }
 }
 
 /// Returns a key that changes whenever the file is written or replaced.
 fn version(path: &Path, stamp: &FileStamp) -> CacheKey {
-    let numbers = [stamp.modified.as_nanos(), stamp.changed.as_nanos(), stamp.length.into(), stamp.identity.into()];
-    KeyWriter::without_secret().add(path.as_os_str().as_encoded_bytes()).add_list(numbers.map(u128::to_le_bytes)).finish()
+    let numbers = [
+        stamp.modified.as_nanos(),
+        stamp.changed.as_nanos(),
+        stamp.length.into(),
+        stamp.identity.into(),
+    ];
+    KeyWriter::without_secret()
+        .add(path.as_os_str().as_encoded_bytes())
+        .add_list(numbers.map(u128::to_le_bytes))
+        .finish()
 }
 
 fn digest(file: &dyn DiskFile, stamp: &FileStamp) -> io::Result<u64> {
@@ -224,16 +312,23 @@ fn refusal(error: io::Error) -> FileRefusal {
 
 pub(super) fn wanted(directory: &FileDirectory, path: &str) -> Option<PathBuf> {
     let named = directory.directory.join(file_name(path)?);
-    Some(if path.ends_with('/') { named.join(&**directory.index.as_ref()?) } else { named })
+    Some(if path.ends_with('/') {
+        named.join(&**directory.index.as_ref()?)
+    } else {
+        named
+    })
 }
 
 /// Returns the file path for a request path, relative to the route's directory. `None` if a segment is a dotfile other than `.well-known`,
 /// or decodes to contain a slash, backslash or NUL, and so is not the segment that the route has matched.
 fn file_name(path: &str) -> Option<String> {
-    let names = path.split('/').filter(|segment| !segment.is_empty()).map(|segment| {
-        let name = percent::decode_strictly(segment)?;
-        let is_hidden = name.starts_with('.') && name != ".well-known";
-        (!is_hidden && !name.contains(['/', '\\', '\0'])).then_some(name)
-    });
+    let names = path
+        .split('/')
+        .filter(|segment| !segment.is_empty())
+        .map(|segment| {
+            let name = percent::decode_strictly(segment)?;
+            let is_hidden = name.starts_with('.') && name != ".well-known";
+            (!is_hidden && !name.contains(['/', '\\', '\0'])).then_some(name)
+        });
     Some(names.collect::<Option<Vec<_>>>()?.join("/"))
 }

@@ -19,7 +19,10 @@ pub(super) fn is_as_stored(
     let mut directory = root.to_path_buf();
     for segment in Path::new(name).iter() {
         let named = directory.join(segment);
-        let may_ignore_case = segment.to_str().and_then(in_another_case).is_some_and(|other| exists(&directory.join(other)));
+        let may_ignore_case = segment
+            .to_str()
+            .and_then(in_another_case)
+            .is_some_and(|other| exists(&directory.join(other)));
         if may_ignore_case && !list(&directory).is_ok_and(|entries| entries.contains(&named)) {
             return false;
         }
@@ -31,28 +34,66 @@ pub(super) fn is_as_stored(
 /// Returns a path segment in another letter case, or `None` if it has none. ASCII letters are preferred, because all case-insensitive disks
 /// agree on them.
 fn in_another_case(segment: &str) -> Option<String> {
-    let spellings = [str::to_ascii_uppercase, str::to_ascii_lowercase, str::to_lowercase, str::to_uppercase];
-    spellings.into_iter().map(|spell| spell(segment)).find(|other| other != segment)
+    let spellings = [
+        str::to_ascii_uppercase,
+        str::to_ascii_lowercase,
+        str::to_lowercase,
+        str::to_uppercase,
+    ];
+    spellings
+        .into_iter()
+        .map(|spell| spell(segment))
+        .find(|other| other != segment)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const STORED: [&str; 6] = ["/www/private", "/www/private/a.txt", "/www/README", "/www/2024", "/www/2024/Ab", "/www/ключ"];
+    const STORED: [&str; 6] = [
+        "/www/private",
+        "/www/private/a.txt",
+        "/www/README",
+        "/www/2024",
+        "/www/2024/Ab",
+        "/www/ключ",
+    ];
 
     fn list(directory: &Path) -> io::Result<Vec<PathBuf>> {
-        Ok(STORED.into_iter().map(PathBuf::from).filter(|path| path.parent() == Some(directory)).collect())
+        Ok(STORED
+            .into_iter()
+            .map(PathBuf::from)
+            .filter(|path| path.parent() == Some(directory))
+            .collect())
     }
 
     #[test]
     fn on_a_disk_that_ignores_case_only_the_stored_spelling_is_accepted() {
-        let exists = |path: &Path| STORED.iter().any(|stored| stored.to_lowercase() == path.to_string_lossy().to_lowercase());
-        let check = |name: &str, expected: bool| assert_eq!(is_as_stored(Path::new("/www"), name, exists, list), expected, "{name}");
+        let exists = |path: &Path| {
+            STORED
+                .iter()
+                .any(|stored| stored.to_lowercase() == path.to_string_lossy().to_lowercase())
+        };
+        let check = |name: &str, expected: bool| {
+            assert_eq!(
+                is_as_stored(Path::new("/www"), name, exists, list),
+                expected,
+                "{name}"
+            )
+        };
         for name in ["private/a.txt", "README", "2024/Ab", "ключ", "private", ""] {
             check(name, true);
         }
-        for name in ["PRIVATE/a.txt", "Private/a.txt", "private/A.txt", "readme", "2024/ab", "2024/AB", "КЛЮЧ", "Ключ"] {
+        for name in [
+            "PRIVATE/a.txt",
+            "Private/a.txt",
+            "private/A.txt",
+            "readme",
+            "2024/ab",
+            "2024/AB",
+            "КЛЮЧ",
+            "Ключ",
+        ] {
             check(name, false);
         }
     }
@@ -60,11 +101,21 @@ mod tests {
     #[test]
     fn a_disk_that_tells_cases_apart_is_not_listed() {
         let exists = |path: &Path| STORED.iter().any(|stored| Path::new(stored) == path);
-        assert!(is_as_stored(Path::new("/www"), "private/a.txt", exists, |directory| panic!("{directory:?} is listed")));
+        assert!(is_as_stored(
+            Path::new("/www"),
+            "private/a.txt",
+            exists,
+            |directory| panic!("{directory:?} is listed")
+        ));
     }
 
     #[test]
     fn a_folder_that_ignores_case_and_cannot_be_listed_serves_nothing() {
-        assert!(!is_as_stored(Path::new("/www"), "README", |_| true, |_| Err(io::ErrorKind::PermissionDenied.into())));
+        assert!(!is_as_stored(
+            Path::new("/www"),
+            "README",
+            |_| true,
+            |_| Err(io::ErrorKind::PermissionDenied.into())
+        ));
     }
 }

@@ -5,8 +5,8 @@ use super::envoy_decision::{EnvoyDecision, HITS_MAX, MatchedDescriptor};
 use crate::{
     protocol::{incoming_body::IncomingBody, transcoding::CallRefusal},
     request::{
-        Rejection, RequestContext, ResponseBody, answer::caller_body::read_whole, environment::RequestEnvironment,
-        rejection::LimitRejection,
+        Rejection, RequestContext, ResponseBody, answer::caller_body::read_whole,
+        environment::RequestEnvironment, rejection::LimitRejection,
     },
     telemetry::{
         metrics::Unrouted,
@@ -36,15 +36,31 @@ pub(super) async fn respond(
     let started = environment.world.now();
     context.has_unread_body = true;
     if !context.is_grpc {
-        return Err(Rejection::Call(CallRefusal::MediaType("this is a gRPC call: POST over HTTP/2, with the type application/grpc")));
+        return Err(Rejection::Call(CallRefusal::MediaType(
+            "this is a gRPC call: POST over HTTP/2, with the type application/grpc",
+        )));
     }
-    let Some(body) = read_whole(body, CALL_MAX, context.connection.settings.listener.bounds.body_idle).await? else {
+    let Some(body) = read_whole(
+        body,
+        CALL_MAX,
+        context.connection.settings.listener.bounds.body_idle,
+    )
+    .await?
+    else {
         // After an error Envoy lets the request pass, so a caller could evade its limits with long headers.
-        let raw_body = Bytes::from_static(b"the descriptors of this request exceed the 256 KiB that the rate limit service accepts\n");
-        return Ok(response(&RateLimitResponse { overall_code: Code::OverLimit.into(), raw_body, ..RateLimitResponse::default() }));
+        let raw_body = Bytes::from_static(
+            b"the descriptors of this request exceed the 256 KiB that the rate limit service \
+              accepts\n",
+        );
+        return Ok(response(&RateLimitResponse {
+            overall_code: Code::OverLimit.into(),
+            raw_body,
+            ..RateLimitResponse::default()
+        }));
     };
     context.has_unread_body = false;
-    let call = read_call(body).map_err(|why| Rejection::Call(CallRefusal::Content(why.to_string())))?;
+    let call =
+        read_call(body).map_err(|why| Rejection::Call(CallRefusal::Content(why.to_string())))?;
     let snapshot = context.snapshot.clone();
     let now = environment.world.now();
     let decision = EnvoyDecision::new(&call, &snapshot.envoy, &environment.limiter, now);
@@ -54,8 +70,15 @@ pub(super) async fn respond(
     if let Some(matched) = decision.refusing().next() {
         // The log and `shoal requests` have it like a call that the limit of a route has refused.
         let policy = matched.limit.live.limit.name.clone();
-        let refusal = Rejection::Limited(LimitRejection { policy, retry_after: Duration::ZERO, fields: None, is_concurrent: false });
-        context.report.set_rejection(&refusal, &context.connection.settings.listener);
+        let refusal = Rejection::Limited(LimitRejection {
+            policy,
+            retry_after: Duration::ZERO,
+            fields: None,
+            is_concurrent: false,
+        });
+        context
+            .report
+            .set_rejection(&refusal, &context.connection.settings.listener);
     }
     Ok(response(&decision.response()))
 }
@@ -82,23 +105,49 @@ fn read_call(body: Bytes) -> Result<RateLimitRequest, LimitCallError> {
 
 fn response(answer: &RateLimitResponse) -> Response<ResponseBody> {
     let mut response = Response::new(ResponseBody::message(unary::encode(answer)));
-    response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response.headers_mut().insert(
+        header::CONTENT_TYPE,
+        HeaderValue::from_static("application/grpc"),
+    );
     response
 }
 
-fn record(environment: &RequestEnvironment, decision: &EnvoyDecision<'_>, started: Instant, now: Instant) {
+fn record(
+    environment: &RequestEnvironment,
+    decision: &EnvoyDecision<'_>,
+    started: Instant,
+    now: Instant,
+) {
     let telemetry = &environment.telemetry;
     let mut outcome = UsageOutcome::Served;
     for matched in decision.refusing() {
         outcome = UsageOutcome::Refused;
-        telemetry.stats.refused_callers.count(&matched.limit.live.limit.name, || matched.displayed_key(), now);
+        telemetry.stats.refused_callers.count(
+            &matched.limit.live.limit.name,
+            || matched.displayed_key(),
+            now,
+        );
     }
     for matched in decision.matched() {
-        let cost = if outcome == UsageOutcome::Served || matched.limit.envoy.reported { matched.hits.min(HITS_MAX) } else { 0 };
-        let used = UsedRequest { outcome, bytes_in: 0, bytes_out: 0, cost, latency: now.saturating_duration_since(started) };
+        let cost = if outcome == UsageOutcome::Served || matched.limit.envoy.reported {
+            matched.hits.min(HITS_MAX)
+        } else {
+            0
+        };
+        let used = UsedRequest {
+            outcome,
+            bytes_in: 0,
+            bytes_out: 0,
+            cost,
+            latency: now.saturating_duration_since(started),
+        };
         match client(matched) {
-            Some(client) => telemetry.usage.record_named(&client, &matched.limit.route, &used),
-            None => telemetry.usage.record(None, Some(&matched.limit.route), &used),
+            Some(client) => telemetry
+                .usage
+                .record_named(&client, &matched.limit.route, &used),
+            None => telemetry
+                .usage
+                .record(None, Some(&matched.limit.route), &used),
         }
     }
 }

@@ -31,7 +31,12 @@ pub(super) struct OAuthError {
 
 impl OAuthError {
     pub(super) fn new(kind: OAuthErrorKind, description: impl Into<Cow<'static, str>>) -> Self {
-        Self { kind, description: description.into(), retry_after: None, has_challenge: false }
+        Self {
+            kind,
+            description: description.into(),
+            retry_after: None,
+            has_challenge: false,
+        }
     }
 
     pub(super) fn invalid_request(description: impl Into<Cow<'static, str>>) -> Self {
@@ -45,26 +50,42 @@ impl OAuthError {
     /// Returns the error for an unknown client or a wrong secret, which reads the same for both.
     pub(super) fn wrong_client(headers: &HeaderMap) -> Self {
         let text = "the client is unknown, or its secret is wrong, has expired or was revoked";
-        Self { has_challenge: headers.contains_key(header::AUTHORIZATION), ..Self::new(OAuthErrorKind::InvalidClient, text) }
+        Self {
+            has_challenge: headers.contains_key(header::AUTHORIZATION),
+            ..Self::new(OAuthErrorKind::InvalidClient, text)
+        }
     }
 
     pub(super) fn no_client() -> Self {
-        let text =
-            "the client has to authenticate: with its secret in `Authorization: Basic` or in `client_secret`, or with a signed assertion";
-        Self { has_challenge: true, ..Self::new(OAuthErrorKind::InvalidClient, text) }
+        let text = "the client has to authenticate: with its secret in `Authorization: Basic` or \
+                    in `client_secret`, or with a signed assertion";
+        Self {
+            has_challenge: true,
+            ..Self::new(OAuthErrorKind::InvalidClient, text)
+        }
     }
 
     pub(super) fn throttled(wait: Duration) -> Self {
-        let text = "there were too many wrong secrets for this name; wait for as long as `Retry-After` says";
-        Self { retry_after: Some(wait), ..Self::new(OAuthErrorKind::Throttled, text) }
+        let text = "there were too many wrong secrets for this name; wait for as long as \
+                    `Retry-After` says";
+        Self {
+            retry_after: Some(wait),
+            ..Self::new(OAuthErrorKind::Throttled, text)
+        }
     }
 
     pub(super) fn unavailable(description: impl Into<Cow<'static, str>>) -> Self {
-        Self { retry_after: Some(Duration::from_secs(1)), ..Self::new(OAuthErrorKind::Unavailable, description) }
+        Self {
+            retry_after: Some(Duration::from_secs(1)),
+            ..Self::new(OAuthErrorKind::Unavailable, description)
+        }
     }
 
     pub(super) fn method(allowed: &'static str) -> Self {
-        Self::new(OAuthErrorKind::Method(allowed), format!("this address takes {allowed}"))
+        Self::new(
+            OAuthErrorKind::Method(allowed),
+            format!("this address takes {allowed}"),
+        )
     }
 
     fn status(&self) -> StatusCode {
@@ -91,7 +112,11 @@ impl OAuthError {
 
     /// Returns the `result` label of this error in metrics.
     pub(super) fn label(&self) -> &'static str {
-        if self.kind == OAuthErrorKind::Throttled { "throttled" } else { self.name() }
+        if self.kind == OAuthErrorKind::Throttled {
+            "throttled"
+        } else {
+            self.name()
+        }
     }
 
     pub(super) fn response(&self) -> Response<Bytes> {
@@ -103,7 +128,10 @@ impl OAuthError {
             headers.insert(header::ALLOW, HeaderValue::from_static(allowed));
         }
         if self.has_challenge {
-            headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Basic realm=\"shoal\""));
+            headers.insert(
+                header::WWW_AUTHENTICATE,
+                HeaderValue::from_static("Basic realm=\"shoal\""),
+            );
         }
         if let Some(wait) = self.retry_after {
             headers.insert(header::RETRY_AFTER, seconds_rounded_up(wait).into());

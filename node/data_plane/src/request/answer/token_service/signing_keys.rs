@@ -13,10 +13,16 @@ const REPLICATION_WAIT: Duration = Duration::from_secs(1);
 
 /// Makes a signing key if there is none to sign with, or if a new one is due and this is the member that makes it.
 pub(super) async fn ensure(service: &Arc<TokenService>) -> Result<(), OAuthError> {
-    let demand = service.records.keys.signing_key_demand(service.world.wall_time());
+    let demand = service
+        .records
+        .keys
+        .signing_key_demand(service.world.wall_time());
     let is_wanted = match demand {
         KeyDemand::None => false,
-        KeyDemand::Due => service.cluster_node.as_ref().is_none_or(|cluster| cluster.is_chosen_for("signing key")),
+        KeyDemand::Due => service
+            .cluster_node
+            .as_ref()
+            .is_none_or(|cluster| cluster.is_chosen_for("signing key")),
         KeyDemand::Now => true,
     };
     if !is_wanted {
@@ -26,9 +32,13 @@ pub(super) async fn ensure(service: &Arc<TokenService>) -> Result<(), OAuthError
         let service = service.clone();
         move || make_key(&service, demand)
     });
-    let Some(made) = made.await? else { return Ok(()) };
+    let Some(made) = made.await? else {
+        return Ok(());
+    };
     if let Some(cluster) = &service.cluster_node {
-        cluster.wait_for_replication(made.id, made.stamp(), false, REPLICATION_WAIT).await;
+        cluster
+            .wait_for_replication(made.id, made.stamp(), false, REPLICATION_WAIT)
+            .await;
     }
     Ok(())
 }
@@ -40,8 +50,11 @@ fn make_key(service: &TokenService, demand: KeyDemand) -> Result<Option<Record>,
     if records.keys.signing_key_demand(records.wall()) != demand {
         return Ok(None);
     }
-    let failed = |why: String| OAuthError::unavailable(format!("this node has no key to sign tokens with: {why}"));
-    let content = generate_signing_key(&records.keys, records.wall()).ok_or_else(|| failed("it has not joined its cluster yet".into()))?;
+    let failed = |why: String| {
+        OAuthError::unavailable(format!("this node has no key to sign tokens with: {why}"))
+    };
+    let content = generate_signing_key(&records.keys, records.wall())
+        .ok_or_else(|| failed("it has not joined its cluster yet".into()))?;
     let content = serde_json::to_vec(&content).map_err(|error| failed(error.to_string()))?;
     let edit = RecordEdit {
         id: RecordId::of(RecordKind::SIGNING_KEY, &records.chance::<16>()),
@@ -50,5 +63,7 @@ fn make_key(service: &TokenService, demand: KeyDemand) -> Result<Option<Record>,
         groups: vec![(SIGNING_KEY_GROUP, content.into())],
         end: false,
     };
-    write_and_send(service, edit).map(Some).map_err(|why| failed(why.to_string()))
+    write_and_send(service, edit)
+        .map(Some)
+        .map_err(|why| failed(why.to_string()))
 }

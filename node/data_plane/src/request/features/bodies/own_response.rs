@@ -4,7 +4,8 @@ use super::variables::RequestValues;
 use crate::{
     bodies::{fault::BodyFault, work},
     request::{
-        AdmittedRequest, Rejection, RequestContext, ResponseBody, rejection::ValueRefusal, template_context::TemplateContext, transform,
+        AdmittedRequest, Rejection, RequestContext, ResponseBody, rejection::ValueRefusal,
+        template_context::TemplateContext, transform,
     },
     telemetry::request_id::RequestId,
 };
@@ -19,14 +20,27 @@ pub(in crate::request) fn own_response(
     parts: &Parts,
     context: &mut RequestContext,
 ) -> Result<Response<ResponseBody>, Rejection> {
-    let template = respond.template.as_ref().expect("only a route with a template comes here");
+    let template = respond
+        .template
+        .as_ref()
+        .expect("only a route with a template comes here");
     let body = render(template, admitted, parts, context.request_id()).map_err(|failure| {
-        context.report.body_problem = Some(BodyFault::Template(failure.clone()).operator_text().into());
+        context.report.body_problem =
+            Some(BodyFault::Template(failure.clone()).operator_text().into());
         rejection(failure)
     })?;
-    let mut response = transform::fixed_response(&DirectResponse { body: body.into(), ..respond.clone() }, &parts.method);
+    let mut response = transform::fixed_response(
+        &DirectResponse {
+            body: body.into(),
+            ..respond.clone()
+        },
+        &parts.method,
+    );
     // Values are escaped only for the declared type.
-    response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response.headers_mut().insert(
+        header::X_CONTENT_TYPE_OPTIONS,
+        HeaderValue::from_static("nosniff"),
+    );
     Ok(response)
 }
 
@@ -36,25 +50,64 @@ pub(super) fn render(
     parts: &Parts,
     request_id: &RequestId,
 ) -> Result<String, TemplateFailure> {
-    let AdmittedRequest { live_route: live, checked, identity, .. } = admitted;
+    let AdmittedRequest {
+        live_route: live,
+        checked,
+        identity,
+        ..
+    } = admitted;
     // Scripts of a page can read the response, so it gets no credential, not even one that an endpoint would get.
     let mut headers = parts.headers.clone();
-    for name in live.providers.iter().flat_map(|live| live.provider.headers()) {
+    for name in live
+        .providers
+        .iter()
+        .flat_map(|live| live.provider.headers())
+    {
         headers.remove(name);
     }
-    let usual = [header::AUTHORIZATION, header::PROXY_AUTHORIZATION, header::COOKIE];
-    for name in usual.iter().chain(&live.places.other_key_headers).chain(&live.places.service_headers) {
+    let usual = [
+        header::AUTHORIZATION,
+        header::PROXY_AUTHORIZATION,
+        header::COOKIE,
+    ];
+    for name in usual
+        .iter()
+        .chain(&live.places.other_key_headers)
+        .chain(&live.places.service_headers)
+    {
         headers.remove(name);
     }
-    let context = TemplateContext { route: &live.route, checked, identity: identity.as_deref(), request_id };
-    let values = RequestValues { template: context, method: &parts.method, headers: &headers, status: None, masks_secrets: false };
-    work::render_quickly(template, Value::from_pairs(template.variables().filter_map(|name| Some((name, values.variable(name)?)))))
+    let context = TemplateContext {
+        route: &live.route,
+        checked,
+        identity: identity.as_deref(),
+        request_id,
+    };
+    let values = RequestValues {
+        template: context,
+        method: &parts.method,
+        headers: &headers,
+        status: None,
+        masks_secrets: false,
+    };
+    work::render_quickly(
+        template,
+        Value::from_pairs(
+            template
+                .variables()
+                .filter_map(|name| Some((name, values.variable(name)?))),
+        ),
+    )
 }
 
 pub(super) fn rejection(failure: TemplateFailure) -> Rejection {
     match failure {
         TemplateFailure::Values { what, .. } => ValueRefusal::Template(what).into(),
-        TemplateFailure::Character => ValueRefusal::Template("a value has a control character".into()).into(),
-        TemplateFailure::OutOfFuel | TemplateFailure::Malformed => BodyFault::Template(TemplateFailure::Malformed).into(),
+        TemplateFailure::Character => {
+            ValueRefusal::Template("a value has a control character".into()).into()
+        }
+        TemplateFailure::OutOfFuel | TemplateFailure::Malformed => {
+            BodyFault::Template(TemplateFailure::Malformed).into()
+        }
     }
 }

@@ -11,7 +11,8 @@ use crate::{
     },
     live::snapshot::BodyResult,
     request::{
-        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, finish::whole_response, response_body::ResponseError,
+        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody,
+        finish::whole_response, response_body::ResponseError,
     },
 };
 use bytes::Bytes;
@@ -30,7 +31,10 @@ enum Unchanged {
 
 /// Returns the `ETag` suffix that stands for the route's body edits and the values about the caller that they write. `None` if the route
 /// edits no response.
-pub(in crate::request) fn tag_suffix<'a>(admitted: &AdmittedRequest<'a>, context: &RequestContext) -> Option<Cow<'a, str>> {
+pub(in crate::request) fn tag_suffix<'a>(
+    admitted: &AdmittedRequest<'a>,
+    context: &RequestContext,
+) -> Option<Cow<'a, str>> {
     let bodies = admitted.live_route.bodies.as_ref()?;
     let suffix = bodies.tag_suffix.as_deref()?;
     if !bodies.is_response_personal {
@@ -38,8 +42,20 @@ pub(in crate::request) fn tag_suffix<'a>(admitted: &AdmittedRequest<'a>, context
     }
     let template = template_context(admitted, context);
     let headers = &HeaderMap::new();
-    let values = RequestValues { template, method: context.method(), headers, status: None, masks_secrets: false };
-    Some(entity_tags::suffix_of(&format!("{suffix}{}", values.personal(&admitted.live_route.route.response.body))).into())
+    let values = RequestValues {
+        template,
+        method: context.method(),
+        headers,
+        status: None,
+        masks_secrets: false,
+    };
+    Some(
+        entity_tags::suffix_of(&format!(
+            "{suffix}{}",
+            values.personal(&admitted.live_route.route.response.body)
+        ))
+        .into(),
+    )
 }
 
 pub(in crate::request) async fn change_response(
@@ -47,10 +63,14 @@ pub(in crate::request) async fn change_response(
     admitted: &AdmittedRequest<'_>,
     context: &mut RequestContext,
 ) -> Result<(), Rejection> {
-    let Some(bodies) = &admitted.live_route.bodies else { return Ok(()) };
+    let Some(bodies) = &admitted.live_route.bodies else {
+        return Ok(());
+    };
     if let Err(why) = change_body(response, admitted, context).await {
         let (text, rejection) = match why {
-            Unchanged::Fault(BodyFault::NoMemory) => (BodyFault::NoMemory.to_string(), BodyFault::NoMemory.into()),
+            Unchanged::Fault(BodyFault::NoMemory) => {
+                (BodyFault::NoMemory.to_string(), BodyFault::NoMemory.into())
+            }
             Unchanged::Fault(fault) => (fault.operator_text(), Rejection::ResponseBody),
             Unchanged::Broken(error) => {
                 context.attempts.break_off(&error);
@@ -62,7 +82,16 @@ pub(in crate::request) async fn change_response(
         let has_failed = response.status().as_u16() >= 300;
         let keeps_status = has_failed || is_preflight;
         if !is_preflight {
-            report(bodies, if has_failed { BodyResult::Dropped } else { BodyResult::Response }, format!("response: {text}"), context);
+            report(
+                bodies,
+                if has_failed {
+                    BodyResult::Dropped
+                } else {
+                    BodyResult::Response
+                },
+                format!("response: {text}"),
+                context,
+            );
         }
         if !keeps_status {
             return Err(rejection);
@@ -83,19 +112,32 @@ async fn change_body(
 ) -> Result<(), Unchanged> {
     let status = response.status().as_u16();
     let original = std::mem::replace(response.body_mut(), ResponseBody::whole(Bytes::new()));
-    let side = BodySide::Response { is_error: status >= 400 };
-    let rules = BodyRules { route: admitted.live_route.route.clone(), side, head: ContentHead::of(response.headers()), is_checked: false };
+    let side = BodySide::Response {
+        is_error: status >= 400,
+    };
+    let rules = BodyRules {
+        route: admitted.live_route.route.clone(),
+        side,
+        head: ContentHead::of(response.headers()),
+        is_checked: false,
+    };
     if whole_response::is_partial(response) {
         return Err(Unchanged::Fault(BodyFault::Partial));
     }
     if original.is_end_stream() {
         if context.method() == Method::HEAD || status == 304 {
-            let written = rules
-                .steps()
-                .iter()
-                .rev()
-                .find_map(|step| if let BodyStep::Template(it) = step { Some(it.content_type.clone()) } else { None });
-            content_head::describe(response.headers_mut(), None, if status == 304 { None } else { written });
+            let written = rules.steps().iter().rev().find_map(|step| {
+                if let BodyStep::Template(it) = step {
+                    Some(it.content_type.clone())
+                } else {
+                    None
+                }
+            });
+            content_head::describe(
+                response.headers_mut(),
+                None,
+                if status == 304 { None } else { written },
+            );
         }
         return Ok(());
     }
@@ -106,7 +148,9 @@ async fn change_body(
     let memory = &context.connection.environment.bodies.memory;
     let read = match original.as_whole() {
         Some(whole) if whole.len() <= size_max => Ok(whole.clone()),
-        _ => read(original, size_max, memory).await.map(|whole| whole.bytes),
+        _ => read(original, size_max, memory)
+            .await
+            .map(|whole| whole.bytes),
     };
     let body = match (read, refusal) {
         (Ok(body), _) if body.is_empty() => return Ok(()),
@@ -116,14 +160,27 @@ async fn change_body(
         (Err(ReadError::NoMemory), None) => return Err(Unchanged::Fault(BodyFault::NoMemory)),
         (Ok(body), None) => body,
     };
-    let is_protobuf = matches!(&admitted.action, ResolvedAction::Forward(target) if target.to.service.methods.is_some());
+    let is_protobuf = matches!(
+        &admitted.action,
+        ResolvedAction::Forward(target) if target.to.service.methods.is_some()
+    );
     let template = template_context(admitted, context);
     let headers = response.headers();
-    let values = RequestValues { template, method: context.method(), headers, status: Some(status), masks_secrets: false };
+    let values = RequestValues {
+        template,
+        method: context.method(),
+        headers,
+        status: Some(status),
+        masks_secrets: false,
+    };
     let work = values.work(rules, body.clone(), is_protobuf, memory);
     let worked = run(work, context).await.map_err(Unchanged::Fault)?;
     let body = worked.body.unwrap_or(body);
-    content_head::describe(response.headers_mut(), Some(body.len()), worked.content_type);
+    content_head::describe(
+        response.headers_mut(),
+        Some(body.len()),
+        worked.content_type,
+    );
     *response.body_mut() = ResponseBody::whole(body);
     Ok(())
 }

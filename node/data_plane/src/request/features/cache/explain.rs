@@ -53,18 +53,38 @@ pub fn prospect(
     let template = template_context(admitted, &request_id);
     let mut prospect = CacheProspect::default();
     if super::is_write(&parts.method, &live.route) {
-        prospect.purges = live.route.purge.iter().filter_map(|tag| template.render(tag)).collect();
+        prospect.purges = live
+            .route
+            .purge
+            .iter()
+            .filter_map(|tag| template.render(tag))
+            .collect();
     }
-    let (Some(route), ResolvedAction::Forward(target)) = (&live.cache, &admitted.action) else { return prospect };
+    let (Some(route), ResolvedAction::Forward(target)) = (&live.cache, &admitted.action) else {
+        return prospect;
+    };
     prospect.result = Some(CacheResult::Bypass);
     if !super::takes(live, &parts.method) {
-        return CacheProspect { not_stored: Some(NotStored::Method), ..prospect };
+        return CacheProspect {
+            not_stored: Some(NotStored::Method),
+            ..prospect
+        };
     }
-    prospect.tags = route.policy.tags.iter().filter_map(|tag| template.render(tag)).collect();
+    prospect.tags = route
+        .policy
+        .tags
+        .iter()
+        .filter_map(|tag| template.render(tag))
+        .collect();
     let mut headers = parts.headers.clone();
     let service = &*target.to.service;
     head_checks::strip_request(&mut headers, &admitted.checked.head);
-    remove_credentials(&mut headers, live, accepted.last().map(|(index, _)| *index), keys);
+    remove_credentials(
+        &mut headers,
+        live,
+        accepted.last().map(|(index, _)| *index),
+        keys,
+    );
     crate::request::transform::keep_listed_headers(&mut headers, live, None);
     for (name, value) in admitted.identity.iter().flat_map(|it| it.header_fields()) {
         headers.append(name, value.clone());
@@ -86,13 +106,27 @@ pub fn prospect(
         gateway: &arrival.snapshot.gateway,
         request_id: &request_id,
     };
-    let key = match keyed.key(route, cache.map_or_else(KeyWriter::without_secret, |cache| cache.secret.load().writer()), || silence) {
+    let key = match keyed.key(
+        route,
+        cache.map_or_else(KeyWriter::without_secret, |cache| {
+            cache.secret.load().writer()
+        }),
+        || silence,
+    ) {
         Ok(key) => key,
-        Err(why) => return CacheProspect { not_stored: Some(why), ..prospect },
+        Err(why) => {
+            return CacheProspect {
+                not_stored: Some(why),
+                ..prospect
+            };
+        }
     };
     (prospect.result, prospect.needs_public) = (Some(CacheResult::Miss), key.needs_public);
     let Some(cache) = cache else { return prospect };
-    let found = Lookup::new(cache, route, key).without_use().find(&headers, || headers.clone(), now);
+    let found =
+        Lookup::new(cache, route, key)
+            .without_use()
+            .find(&headers, || headers.clone(), now);
     prospect.key = Some(found.key.key);
     if let Some(FetchFailure::Unstorable(why)) = cache.fetches.last_failure(found.key, now) {
         prospect.not_stored = why;

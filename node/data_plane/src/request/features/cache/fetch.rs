@@ -38,7 +38,10 @@ use crate::{
 };
 use actors::service::choice::Affinity;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts, uri::PathAndQuery};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Response, StatusCode, header, response::Parts,
+    uri::PathAndQuery,
+};
 use http_body::{Body as _, Frame};
 use http_body_util::BodyExt as _;
 use proto::cache::HEAD_BYTES_MAX;
@@ -92,7 +95,10 @@ pub(super) struct FetchReply {
     pub(super) attempts: Attempts,
 }
 
-#[expect(clippy::large_enum_variant, reason = "there is one for each fetch, which is sent once")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "there is one for each fetch, which is sent once"
+)]
 pub(super) enum Fetched {
     Whole {
         response: Arc<StoredResponse>,
@@ -128,18 +134,27 @@ struct WaitingCaller {
 impl Fetch {
     /// Fetches a response, stores it if allowed, and replies to the caller. The configuration snapshot is released once the response head
     /// has arrived, because the body may never end.
-    pub(super) async fn run(mut self, snapshot: Arc<Snapshot>, mut reply: oneshot::Sender<FetchReply>) {
+    pub(super) async fn run(
+        mut self,
+        snapshot: Arc<Snapshot>,
+        mut reply: oneshot::Sender<FetchReply>,
+    ) {
         let began = self.now();
         let mut attempts = Attempts::default();
         let answer = tokio::select! {
             biased;
             answer = self.ask_endpoint(snapshot, &mut attempts) => answer,
             // No other request waits for it, and its response is not likely to be stored.
-            () = reply.closed(), if self.lead.is_none() => return attempts.end(self.now(), false, None),
+            () = reply.closed(), if self.lead.is_none() => {
+                return attempts.end(self.now(), false, None);
+            }
         };
         attempts.is_of_cache = true;
         self.count_for_service(answer.as_ref().map(Response::status));
-        let mut caller = WaitingCaller { reply: Some(reply), attempts };
+        let mut caller = WaitingCaller {
+            reply: Some(reply),
+            attempts,
+        };
         let (mut head, body) = match answer {
             Ok(response) => response.into_parts(),
             Err(rejection) => return self.fail(rejection, &mut caller),
@@ -147,38 +162,76 @@ impl Fetch {
         let received = self.now();
         let timing = Timing { began, received };
         self.prepare_head(&mut head.headers);
-        if let Some(stale) = self.stale.take_if(|_| head.status == StatusCode::NOT_MODIFIED) {
+        if let Some(stale) = self
+            .stale
+            .take_if(|_| head.status == StatusCode::NOT_MODIFIED)
+        {
             return self.refresh(&stale, &head.headers, timing, &mut caller);
         }
         let mut memory = self.environment.cache.store.reserve();
-        let judged = self.judge(head.status, &head.headers, timing).and_then(|storable| {
-            // A stream of gRPC tells its errors within its body.
-            let is_stream = self.to.service.methods.is_some() && body.size_hint().exact().is_none();
-            if is_stream { Err(NotStored::Stream) } else { self.make_room(&mut memory, body.size_hint().lower()).map(|()| storable) }
-        });
+        let judged = self
+            .judge(head.status, &head.headers, timing)
+            .and_then(|storable| {
+                // A stream of gRPC tells its errors within its body.
+                let is_stream =
+                    self.to.service.methods.is_some() && body.size_hint().exact().is_none();
+                if is_stream {
+                    Err(NotStored::Stream)
+                } else {
+                    self.make_room(&mut memory, body.size_hint().lower())
+                        .map(|()| storable)
+                }
+            });
         match judged {
-            Ok(storable) => self.read_body(head, body, storable, timing, memory, &mut caller).await,
+            Ok(storable) => {
+                self.read_body(head, body, storable, timing, memory, &mut caller)
+                    .await
+            }
             Err(why) => {
                 self.end_unstored(why, head.status);
-                caller.send(Ok(Fetched::Streamed(Response::from_parts(head, body), Some(why))));
+                caller.send(Ok(Fetched::Streamed(
+                    Response::from_parts(head, body),
+                    Some(why),
+                )));
             }
         }
     }
 
-    async fn ask_endpoint(&self, snapshot: Arc<Snapshot>, attempts: &mut Attempts) -> Result<Response<ResponseBody>, Rejection> {
+    async fn ask_endpoint(
+        &self,
+        snapshot: Arc<Snapshot>,
+        attempts: &mut Attempts,
+    ) -> Result<Response<ResponseBody>, Rejection> {
         let mut headers = self.headers.clone();
         if !self.keeps_conditions {
             Conditions::remove_from(&mut headers);
         }
-        for (validator, condition) in [(header::ETAG, header::IF_NONE_MATCH), (header::LAST_MODIFIED, header::IF_MODIFIED_SINCE)] {
-            if let Some(value) = self.stale.as_ref().and_then(|stale| stale.head.get(&validator)) {
+        for (validator, condition) in [
+            (header::ETAG, header::IF_NONE_MATCH),
+            (header::LAST_MODIFIED, header::IF_MODIFIED_SINCE),
+        ] {
+            if let Some(value) = self
+                .stale
+                .as_ref()
+                .and_then(|stale| stale.head.get(&validator))
+            {
                 headers.insert(condition, value.clone());
             }
         }
         let (path, raw_query) = (self.path.clone(), self.raw_query.clone());
-        let request =
-            OwnRequest { method: Method::GET, path, raw_query, headers, body: AttemptBody::Empty, made_for: Some(&self.to.service) };
-        let to = Outgoing { route: &self.live, destination: &self.to, affinity: self.affinity };
+        let request = OwnRequest {
+            method: Method::GET,
+            path,
+            raw_query,
+            headers,
+            body: AttemptBody::Empty,
+            made_for: Some(&self.to.service),
+        };
+        let to = Outgoing {
+            route: &self.live,
+            destination: &self.to,
+            affinity: self.affinity,
+        };
         let trace = self.trace.as_ref();
         let interims = self.interims.as_ref();
         let context = ForwardContext {
@@ -188,13 +241,22 @@ impl Fetch {
             caller_tokens: self.caller_tokens.as_ref(),
             ..ForwardContext::own(&self.environment.world, attempts)
         };
-        to.send(request, (&snapshot, &self.request_id), context).await
+        to.send(request, (&snapshot, &self.request_id), context)
+            .await
     }
 
     fn count_for_service(&self, answer: Result<StatusCode, &Rejection>) {
-        let counter = self.to.service.counter(&self.environment.telemetry.outcomes);
+        let counter = self
+            .to
+            .service
+            .counter(&self.environment.telemetry.outcomes);
         let status = answer.unwrap_or_else(Rejection::status).as_u16();
-        let text = || answer.map_or_else(|why| why.title().into(), |_| format!("it answers the cache with {status}"));
+        let text = || {
+            answer.map_or_else(
+                |why| why.title().into(),
+                |_| format!("it answers the cache with {status}"),
+            )
+        };
         match Outcome::of_status(status) {
             Outcome::Served => counter.count_success(|| self.path.path()),
             other => counter.count(Reason {
@@ -207,14 +269,28 @@ impl Fetch {
 
     fn prepare_head(&self, headers: &mut HeaderMap) {
         head_checks::strip_response(headers);
-        if self.live.route.response.headers.removes_original(header::SET_COOKIE.as_str()) {
+        if self
+            .live
+            .route
+            .response
+            .headers
+            .removes_original(header::SET_COOKIE.as_str())
+        {
             headers.remove(header::SET_COOKIE);
         }
-        let date = || HeaderValue::try_from(httpdate::fmt_http_date(self.environment.world.wall_time())).expect("a date is a value");
+        let date = || {
+            HeaderValue::try_from(httpdate::fmt_http_date(self.environment.world.wall_time()))
+                .expect("a date is a value")
+        };
         headers.entry(header::DATE).or_insert_with(date);
     }
 
-    fn judge(&self, status: StatusCode, headers: &HeaderMap, timing: Timing) -> Result<Storable, NotStored> {
+    fn judge(
+        &self,
+        status: StatusCode,
+        headers: &HeaderMap,
+        timing: Timing,
+    ) -> Result<Storable, NotStored> {
         if self.is_forbidden {
             return Err(NotStored::RequestNoStore);
         }
@@ -222,14 +298,27 @@ impl Fetch {
             return Err(NotStored::Status);
         }
         // Some endpoints answer a range with 200.
-        if self.keeps_conditions && headers.contains_key(header::CONTENT_RANGE) && Conditions::of(&self.headers).has_range() {
+        if self.keeps_conditions
+            && headers.contains_key(header::CONTENT_RANGE)
+            && Conditions::of(&self.headers).has_range()
+        {
             return Err(NotStored::Partial);
         }
         let delay = timing.received - timing.began;
         let wall = self.environment.world.wall_time();
-        let terms = StoringTerms { policy: &self.route().policy, needs_public: self.key.needs_public, delay, wall };
+        let terms = StoringTerms {
+            policy: &self.route().policy,
+            needs_public: self.key.needs_public,
+            delay,
+            wall,
+        };
         let freshness = storing::judge(status, headers, &terms)?;
-        if headers.iter().map(|(name, value)| name.as_str().len() + value.len()).sum::<usize>() > HEAD_BYTES_MAX / 2 {
+        if headers
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len())
+            .sum::<usize>()
+            > HEAD_BYTES_MAX / 2
+        {
             return Err(NotStored::TooLarge);
         }
         Ok(Storable {
@@ -247,23 +336,54 @@ impl Fetch {
         if length > self.environment.cache.store.body_max() as u64 {
             return Err(NotStored::TooLarge);
         }
-        (self.environment.cache.store.may_keep(length as usize) && memory.grow_to(length as usize)).then_some(()).ok_or(NotStored::NoMemory)
+        (self.environment.cache.store.may_keep(length as usize) && memory.grow_to(length as usize))
+            .then_some(())
+            .ok_or(NotStored::NoMemory)
     }
 
     /// Refreshes a stale response that the endpoint has confirmed as unchanged.
-    fn refresh(&mut self, stale: &Arc<StoredResponse>, confirmation: &HeaderMap, timing: Timing, caller: &mut WaitingCaller) {
+    fn refresh(
+        &mut self,
+        stale: &Arc<StoredResponse>,
+        confirmation: &HeaderMap,
+        timing: Timing,
+        caller: &mut WaitingCaller,
+    ) {
         let headers = stale.head.updated_by(confirmation);
         let (response, not_stored) = match self.judge(stale.status, &headers, timing) {
-            Ok(storable) => self.store(self.new_response(stale.status, &headers, stale.body.clone(), storable, timing)),
+            Ok(storable) => self.store(self.new_response(
+                stale.status,
+                &headers,
+                stale.body.clone(),
+                storable,
+                timing,
+            )),
             Err(why) => {
                 self.stale = Some(stale.clone());
                 self.end_unstored(why, stale.status);
-                let for_caller = Storable { freshness: Freshness::default(), vary: Vec::new(), tags: Vec::new() };
-                (self.new_response(stale.status, &headers, stale.body.clone(), for_caller, timing), Some(why))
+                let for_caller = Storable {
+                    freshness: Freshness::default(),
+                    vary: Vec::new(),
+                    tags: Vec::new(),
+                };
+                (
+                    self.new_response(
+                        stale.status,
+                        &headers,
+                        stale.body.clone(),
+                        for_caller,
+                        timing,
+                    ),
+                    Some(why),
+                )
             }
         };
         caller.end_attempt(self.now(), false);
-        caller.send(Ok(Fetched::Whole { response, is_revalidated: true, not_stored }));
+        caller.send(Ok(Fetched::Whole {
+            response,
+            is_revalidated: true,
+            not_stored,
+        }));
     }
 
     async fn read_body(
@@ -291,8 +411,17 @@ impl Fetch {
                     let begun = cache.store.lent.lend(&whole);
                     coming.push(&begun);
                     relay = Some(caller.begin_relay(&head, begun, length, None));
-                    let response = self.new_response(head.status, &head.headers, cache.new_body([].into()), storable.clone(), timing);
-                    offer = Some(Offer { response, coming: Some(coming.clone()) });
+                    let response = self.new_response(
+                        head.status,
+                        &head.headers,
+                        cache.new_body([].into()),
+                        storable.clone(),
+                        timing,
+                    );
+                    offer = Some(Offer {
+                        response,
+                        coming: Some(coming.clone()),
+                    });
                     continue;
                 }
                 () = &mut awaited, if length.is_none() && self.lead.is_some() => {
@@ -302,11 +431,14 @@ impl Fetch {
             };
             match frame.map(|frame| frame.map(Frame::into_data)) {
                 Some(Ok(Ok(data))) => {
-                    if let Err(why) = self.make_room(&mut memory, (whole.len() + data.len()) as u64) {
+                    if let Err(why) = self.make_room(&mut memory, (whole.len() + data.len()) as u64)
+                    {
                         break (why, Frame::data(data));
                     }
                     whole.extend_from_slice(&data);
-                    let (Some(relay), Some(offer)) = (&relay, &offer) else { continue };
+                    let (Some(relay), Some(offer)) = (&relay, &offer) else {
+                        continue;
+                    };
                     // Copied, because a slice would keep the buffer of the connection alive.
                     let data = cache.store.lent.lend(&data);
                     coming.push(&data);
@@ -320,17 +452,33 @@ impl Fetch {
                     caller.attempts.break_off(&error);
                     self.count(NotStored::BrokenOff);
                     drop(coming.take_readers());
-                    let Some(relay) = relay else { return self.fail(error.into(), caller) };
+                    let Some(relay) = relay else {
+                        return self.fail(error.into(), caller);
+                    };
                     caller.end_attempt(self.now(), true);
                     self.end(Err(FetchFailure::Error));
                     return relay.end(RelayedFrame::Error(error));
                 }
                 None => {
                     // Not the vector itself, whose spare room the allocator would keep.
-                    let body = cache.new_body(if whole.len() == whole.capacity() { whole.into() } else { whole[..].into() });
-                    let (response, not_stored) = self.store(self.new_response(head.status, &head.headers, body, storable, timing));
+                    let body = cache.new_body(if whole.len() == whole.capacity() {
+                        whole.into()
+                    } else {
+                        whole[..].into()
+                    });
+                    let (response, not_stored) = self.store(self.new_response(
+                        head.status,
+                        &head.headers,
+                        body,
+                        storable,
+                        timing,
+                    ));
                     caller.end_attempt(self.now(), head.status.is_server_error());
-                    caller.send(Ok(Fetched::Whole { response, is_revalidated: false, not_stored }));
+                    caller.send(Ok(Fetched::Whole {
+                        response,
+                        is_revalidated: false,
+                        not_stored,
+                    }));
                     for reader in coming.take_readers().iter() {
                         let _ = reader.send(BodyPiece::End);
                     }
@@ -343,7 +491,9 @@ impl Fetch {
         };
         let mut readers = coming.take_readers();
         self.end_unstored(why, head.status);
-        let relay = relay.unwrap_or_else(|| caller.begin_relay(&head, cache.store.lent.lend(&whole), length, Some(why)));
+        let relay = relay.unwrap_or_else(|| {
+            caller.begin_relay(&head, cache.store.lent.lend(&whole), length, Some(why))
+        });
         if readers.is_empty() {
             return relay.end(RelayedFrame::Rest(last, body));
         }
@@ -360,10 +510,19 @@ impl Fetch {
         storable: Storable,
         timing: Timing,
     ) -> Arc<StoredResponse> {
-        let Storable { freshness, vary, tags } = storable;
+        let Storable {
+            freshness,
+            vary,
+            tags,
+        } = storable;
         Arc::new(StoredResponse {
             key: self.url_key,
-            variant: vary::variant(self.environment.cache.secret.load().writer(), self.url_key, &vary, &self.headers),
+            variant: vary::variant(
+                self.environment.cache.secret.load().writer(),
+                self.url_key,
+                &vary,
+                &self.headers,
+            ),
             vary: vary.into(),
             status,
             head: StoredHead::new(headers),
@@ -379,14 +538,21 @@ impl Fetch {
     fn store(&mut self, response: Arc<StoredResponse>) -> (Arc<StoredResponse>, Option<NotStored>) {
         let is_stored = self.environment.cache.insert(&response);
         if let Some(lead) = &mut self.lead {
-            lead.offer(Offer { response: response.clone(), coming: None });
+            lead.offer(Offer {
+                response: response.clone(),
+                coming: None,
+            });
         }
         if !is_stored {
             self.count(NotStored::Purged);
             (self.lead, self.lease) = (None, None);
             return (response, Some(NotStored::Purged));
         }
-        self.end(if response.freshness.is_never_fresh() { Err(FetchFailure::Unstorable(None)) } else { Ok(response.clone()) });
+        self.end(if response.freshness.is_never_fresh() {
+            Err(FetchFailure::Unstorable(None))
+        } else {
+            Ok(response.clone())
+        });
         (response, None)
     }
 
@@ -394,8 +560,12 @@ impl Fetch {
         self.count(why);
         match why {
             // These say nothing of the next response.
-            NotStored::Partial | NotStored::RequestNoStore => (self.lead, self.lease) = (None, None),
-            _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => self.end(Err(FetchFailure::Error)),
+            NotStored::Partial | NotStored::RequestNoStore => {
+                (self.lead, self.lease) = (None, None)
+            }
+            _ if status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS => {
+                self.end(Err(FetchFailure::Error))
+            }
             _ => {
                 if let Some(stale) = &self.stale {
                     self.environment.cache.store.remove(stale);
@@ -423,18 +593,28 @@ impl Fetch {
 
     /// Ends the fetch, and notifies the requests that wait for it on this node and in the region.
     fn end(&mut self, result: Result<Arc<StoredResponse>, FetchFailure>) {
-        self.environment.cache.fetches.end(self.key, self.lead.take(), result.as_ref().err().copied(), self.environment.world.now());
+        self.environment.cache.fetches.end(
+            self.key,
+            self.lead.take(),
+            result.as_ref().err().copied(),
+            self.environment.world.now(),
+        );
         if let Some(lease) = self.lease.take() {
             tokio::spawn(lease.end(result));
         }
     }
 
     fn count(&self, why: NotStored) {
-        self.route().metrics.count_not_stored(why as usize, why.as_str());
+        self.route()
+            .metrics
+            .count_not_stored(why as usize, why.as_str());
     }
 
     fn route(&self) -> &LiveCache {
-        self.live.cache.as_ref().expect("only a route with a cache fetches")
+        self.live
+            .cache
+            .as_ref()
+            .expect("only a route with a cache fetches")
     }
 
     fn now(&self) -> Instant {
@@ -446,25 +626,38 @@ impl WaitingCaller {
     /// Sends the result of the fetch to the waiting request. Only the first reply is sent.
     fn send(&mut self, fetched: Result<Fetched, Rejection>) {
         if let Some(reply) = self.reply.take()
-            && let Err(unsent) = reply.send(FetchReply { fetched, attempts: std::mem::take(&mut self.attempts) })
+            && let Err(unsent) = reply.send(FetchReply {
+                fetched,
+                attempts: std::mem::take(&mut self.attempts),
+            })
         {
             self.attempts = unsent.attempts;
         }
     }
 
     /// Starts streaming a fetched response to the waiting request: sends the head, and the part of the body that has arrived.
-    fn begin_relay(&mut self, head: &Parts, begun: Bytes, length: Option<u64>, not_stored: Option<NotStored>) -> Relay {
+    fn begin_relay(
+        &mut self,
+        head: &Parts,
+        begun: Bytes,
+        length: Option<u64>,
+        not_stored: Option<NotStored>,
+    ) -> Relay {
         let (relay, body) = Relay::new(length);
         if !begun.is_empty() {
             relay.send(BodyPiece::Data(begun));
         }
-        self.send(Ok(Fetched::Streamed(Response::from_parts(head.clone(), body), not_stored)));
+        self.send(Ok(Fetched::Streamed(
+            Response::from_parts(head.clone(), body),
+            not_stored,
+        )));
         relay
     }
 
     /// Ends the upstream attempt, so that it does not count as in flight while the caller is still reading.
     fn end_attempt(&mut self, now: Instant, has_failed: bool) {
-        self.attempts.end(now, has_failed, self.attempts.broken_off.flatten());
+        self.attempts
+            .end(now, has_failed, self.attempts.broken_off.flatten());
         drop(self.attempts.take_in_flight());
     }
 }

@@ -41,28 +41,41 @@ pub(super) fn is_write(method: &Method, route: &Route) -> bool {
 }
 
 impl Write {
-    pub(in crate::request) fn of_request(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Self {
+    pub(in crate::request) fn of_request(
+        admitted: &AdmittedRequest<'_>,
+        context: &RequestContext,
+    ) -> Self {
         let checked = &admitted.checked;
         let template = template_context(admitted, context.request_id());
         let route = &admitted.live_route.route;
         // Every call of gRPC is a POST that gets 200, so only the route's `purge` can say that it writes.
-        let is_forwarded = matches!(admitted.action, ResolvedAction::Forward(_)) && !context.is_grpc;
+        let is_forwarded =
+            matches!(admitted.action, ResolvedAction::Forward(_)) && !context.is_grpc;
         Self {
             route: route.clone(),
             host: checked.head.host().into(),
             public_host: public_host(checked),
             path: is_forwarded.then(|| checked.path.match_text().into()),
-            named: route.purge.iter().filter_map(|tag| template.render(tag)).map(Tag::named).collect(),
+            named: route
+                .purge
+                .iter()
+                .filter_map(|tag| template.render(tag))
+                .map(Tag::named)
+                .collect(),
         }
     }
 
     /// Returns the `x-shoal-purge` value for a queued request. Most need none, since their target says what to purge.
-    pub(in crate::request) fn note(admitted: &AdmittedRequest<'_>, context: &RequestContext) -> Option<HeaderValue> {
+    pub(in crate::request) fn note(
+        admitted: &AdmittedRequest<'_>,
+        context: &RequestContext,
+    ) -> Option<HeaderValue> {
         let route = &admitted.live_route.route;
         if !is_write(context.method(), route) {
             return route.read_only_post.then(|| HeaderValue::from_static("-"));
         }
-        let write = (route.request.path.is_some() || !route.purge.is_empty()).then(|| Self::of_request(admitted, context))?;
+        let write = (route.request.path.is_some() || !route.purge.is_empty())
+            .then(|| Self::of_request(admitted, context))?;
         let mut text = write.path?;
         for tag in write.named.iter() {
             let _ = write!(text, " {:x}", tag.0);
@@ -72,17 +85,36 @@ impl Write {
 
     /// Returns the cached responses to purge when a queued message is delivered, if any. `route` is the route of the queue's deliveries.
     pub(in crate::request) fn of_message(message: &Message, route: &Arc<Route>) -> Option<Self> {
-        let note = message.headers.get(X_SHOAL_PURGE).and_then(|note| note.to_str().ok()).unwrap_or(message.target.path());
+        let note = message
+            .headers
+            .get(X_SHOAL_PURGE)
+            .and_then(|note| note.to_str().ok())
+            .unwrap_or(message.target.path());
         let mut words = note.split(' ');
-        let path =
-            request_target::normalise(words.next().filter(|path| path.starts_with('/') && is_write(&message.method, route))?).ok()?;
-        let host = message.headers.get(header::HOST).and_then(tags::host_of).unwrap_or_default();
+        let path = request_target::normalise(
+            words
+                .next()
+                .filter(|path| path.starts_with('/') && is_write(&message.method, route))?,
+        )
+        .ok()?;
+        let host = message
+            .headers
+            .get(header::HOST)
+            .and_then(tags::host_of)
+            .unwrap_or_default();
         Some(Self {
             route: route.clone(),
-            public_host: message.headers.get(X_FORWARDED_HOST).and_then(tags::host_of).unwrap_or_else(|| host.clone()),
+            public_host: message
+                .headers
+                .get(X_FORWARDED_HOST)
+                .and_then(tags::host_of)
+                .unwrap_or_else(|| host.clone()),
             host,
             path: Some(path.match_text().into()),
-            named: words.filter_map(|tag| u64::from_str_radix(tag, 16).ok()).map(Tag).collect(),
+            named: words
+                .filter_map(|tag| u64::from_str_radix(tag, 16).ok())
+                .map(Tag)
+                .collect(),
         })
     }
 
@@ -96,22 +128,42 @@ impl Write {
         cache: &ResponseCache,
     ) {
         let documents = snapshot.purge_scopes.of(self.route.place.document());
-        let mut purged: Vec<Tag> = self.named.iter().flat_map(|tag| documents.iter().map(|document| tag.within(None, *document))).collect();
+        let mut purged: Vec<Tag> = self
+            .named
+            .iter()
+            .flat_map(|tag| documents.iter().map(|document| tag.within(None, *document)))
+            .collect();
         let mut paths = Vec::from_iter(self.path.clone());
         if let (Some(own), Some((headers, links))) = (&self.path, headers) {
-            paths.extend([header::LOCATION, header::CONTENT_LOCATION].iter().filter_map(|name| {
-                let written = str::from_utf8(headers.get(name)?.as_bytes()).ok()?;
-                let reference = links.as_ref().and_then(|links| links.reference(written));
-                [&self.host, &self.public_host].iter().find_map(|host| located_path(reference.as_deref().unwrap_or(written), host, own))
-            }));
-            let within = |tag: Tag| documents.iter().map(move |document| tag.within(Some(&self.public_host), *document));
+            paths.extend(
+                [header::LOCATION, header::CONTENT_LOCATION]
+                    .iter()
+                    .filter_map(|name| {
+                        let written = str::from_utf8(headers.get(name)?.as_bytes()).ok()?;
+                        let reference = links.as_ref().and_then(|links| links.reference(written));
+                        [&self.host, &self.public_host].iter().find_map(|host| {
+                            located_path(reference.as_deref().unwrap_or(written), host, own)
+                        })
+                    }),
+            );
+            let within = |tag: Tag| {
+                documents
+                    .iter()
+                    .map(move |document| tag.within(Some(&self.public_host), *document))
+            };
             purged.extend(tags::invalidated_by(headers).flat_map(within));
         }
         // Most writes concern no route with a cache, and no other node has to hear of them.
         let table = snapshot.routing_table();
         let is_unknown = cache.is_elsewhere_too(snapshot.cached_routes);
-        for path in paths.iter().filter(|path| is_unknown || table.any_for_path(&self.host, path, Route::has_cache)) {
-            let ignores_case = is_unknown || table.any_for_path(&self.host, path, |it| it.has_cache() && it.matcher.ignores_case);
+        for path in paths
+            .iter()
+            .filter(|path| is_unknown || table.any_for_path(&self.host, path, Route::has_cache))
+        {
+            let ignores_case = is_unknown
+                || table.any_for_path(&self.host, path, |it| {
+                    it.has_cache() && it.matcher.ignores_case
+                });
             for host in [&self.host, &self.public_host] {
                 purged.push(Tag::path(host, path));
                 purged.extend(ignores_case.then(|| Tag::path(host, &lower_case(path))));
@@ -120,7 +172,12 @@ impl Write {
         purged.sort_unstable();
         purged.dedup();
         if !purged.is_empty() {
-            cache.purge(&purged.iter().map(|tag| tag.purge(false)).collect::<Vec<_>>());
+            cache.purge(
+                &purged
+                    .iter()
+                    .map(|tag| tag.purge(false))
+                    .collect::<Vec<_>>(),
+            );
             is_in_doubt.then(|| cache.purge_again_later(&purged));
         }
     }
@@ -129,12 +186,22 @@ impl Write {
 /// Resolves a URI reference against the request path `own`. `None` if it points to another host, whose cached responses this request may
 /// not purge.
 fn located_path(reference: &str, host: &str, own: &str) -> Option<String> {
-    let reference = reference.split(['?', '#']).next().filter(|reference| !reference.is_empty() && !reference.starts_with("//"))?;
+    let reference = reference
+        .split(['?', '#'])
+        .next()
+        .filter(|reference| !reference.is_empty() && !reference.starts_with("//"))?;
     let path = match tags::split_url(reference) {
-        Some((named, path)) => named.is_none_or(|named| named == host).then(|| path.to_string())?,
+        Some((named, path)) => named
+            .is_none_or(|named| named == host)
+            .then(|| path.to_string())?,
         None => format!("{}/{reference}", own.rsplit_once('/')?.0),
     };
-    Some(request_target::normalise(&path).ok()?.match_text().to_string())
+    Some(
+        request_target::normalise(&path)
+            .ok()?
+            .match_text()
+            .to_string(),
+    )
 }
 
 #[cfg(test)]
@@ -150,7 +217,11 @@ mod tests {
             ("https://other.test/items/7", None),
             ("//other.test/items/7", None),
         ] {
-            assert_eq!(located_path(reference, "shop.test", "/shop/new").as_deref(), expected, "{reference}");
+            assert_eq!(
+                located_path(reference, "shop.test", "/shop/new").as_deref(),
+                expected,
+                "{reference}"
+            );
         }
     }
 }

@@ -16,19 +16,24 @@ use crate::{
     live::snapshot::{LiveCache, LiveProvider, LiveService},
     outbound::{upstream::signs_in_connection, upstream_credentials::ServiceCredentials},
     protocol::{head_checks, request_target::merge_slashes},
-    request::{AdmittedRequest, CheckedRequest, send::endpoint_cookie, template_context::TemplateContext},
+    request::{
+        AdmittedRequest, CheckedRequest, send::endpoint_cookie, template_context::TemplateContext,
+    },
     telemetry::request_id::RequestId,
 };
 use actors::credentials::identity::{Credential, Identity};
-use config::{CachePolicy, CacheSharing, GatewayConfig, HeaderEditValue, LimitMode, RequestVariable, ValueTemplatePart};
+use config::{
+    CachePolicy, CacheSharing, GatewayConfig, HeaderEditValue, LimitMode, RequestVariable,
+    ValueTemplatePart,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, header, uri::PathAndQuery};
 use std::{sync::Arc, time::Duration};
 
 /// A header is taken for a credential if its name ends like one of these, with or without an `id` after it, or if `redact` names it.
 #[rustfmt::skip]
 const CREDENTIAL_ENDINGS: [&str; 16] = [
-    "authorization", "authentication", "auth", "key", "token", "jwt", "assertion", "secret", "password", "signature", "session",
-    "user", "username", "email", "principal", "tenant",
+    "authorization", "authentication", "auth", "key", "token", "jwt", "assertion", "secret",
+    "password", "signature", "session", "user", "username", "email", "principal", "tenant",
 ];
 
 /// The `index` of an authentication provider that has accepted the caller, and the identity that this provider alone has found.
@@ -73,19 +78,41 @@ enum HeaderRole {
 }
 
 impl KeyedRequest<'_> {
-    pub(super) fn key(&self, route: &LiveCache, mut writer: KeyWriter, silence: impl FnOnce() -> Duration) -> Result<FetchKey, NotStored> {
+    pub(super) fn key(
+        &self,
+        route: &LiveCache,
+        mut writer: KeyWriter,
+        silence: impl FnOnce() -> Duration,
+    ) -> Result<FetchKey, NotStored> {
         let checked = &self.admitted.checked;
-        if self.has_body || checked.head.upgrade.is_some() || self.has_private_connection || signs_in_connection(self.headers) {
+        if self.has_body
+            || checked.head.upgrade.is_some()
+            || self.has_private_connection
+            || signs_in_connection(self.headers)
+        {
             return Err(NotStored::Request);
         }
-        if self.gateway.cache.stale_ok.is_some_and(|stale_ok| silence() > stale_ok) {
+        if self
+            .gateway
+            .cache
+            .stale_ok
+            .is_some_and(|stale_ok| silence() > stale_ok)
+        {
             return Err(NotStored::CutOff);
         }
-        writer.add(route.settings_for(self.service).to_le_bytes()).add(checked.origin.scheme.as_str());
-        writer.add_optional(checked.head.authority.as_ref()).add_optional(checked.origin.host.as_ref());
+        writer
+            .add(route.settings_for(self.service).to_le_bytes())
+            .add(checked.origin.scheme.as_str());
+        writer
+            .add_optional(checked.head.authority.as_ref())
+            .add_optional(checked.origin.host.as_ref());
         // A transparent route sends the host as the caller has spelled it.
         if self.admitted.live_route.route.transparent {
-            writer.add_optional(self.headers.get(header::HOST).filter(|host| Some(*host) != checked.head.authority.as_ref()));
+            writer.add_optional(
+                self.headers
+                    .get(header::HOST)
+                    .filter(|host| Some(*host) != checked.head.authority.as_ref()),
+            );
         }
         // The caller's path as well, because purges name it.
         writer
@@ -97,7 +124,10 @@ impl KeyedRequest<'_> {
         }
         self.write_additions(&mut writer);
         let needs_public = self.write_headers(&route.policy, &mut writer)?;
-        Ok(FetchKey { key: writer.finish(), needs_public })
+        Ok(FetchKey {
+            key: writer.finish(),
+            needs_public,
+        })
     }
 
     /// Adds to the cache key the request header values that come from the route's templates or from external services. Constant values are
@@ -105,16 +135,36 @@ impl KeyedRequest<'_> {
     fn write_additions(&self, writer: &mut KeyWriter) {
         let live = self.admitted.live_route;
         let template = self.template();
-        for (_, value) in live.route.request.headers.set.iter().chain(&live.route.request.headers.add) {
-            if let HeaderEditValue::Template { template: value, .. } = value {
+        for (_, value) in live
+            .route
+            .request
+            .headers
+            .set
+            .iter()
+            .chain(&live.route.request.headers.add)
+        {
+            if let HeaderEditValue::Template {
+                template: value, ..
+            } = value
+            {
                 for part in value.0.iter().filter(|part| is_keyed(part)) {
                     writer.add_optional(template.part(part).as_deref());
                 }
             }
         }
         // The identity is among the headers only if the route edits them.
-        let varies = |name: &HeaderName| live.cache.as_ref().is_some_and(|cache| cache.policy.vary.contains(name));
-        for (name, value) in self.admitted.identity.iter().flat_map(|identity| identity.header_fields()).filter(|(name, _)| varies(name)) {
+        let varies = |name: &HeaderName| {
+            live.cache
+                .as_ref()
+                .is_some_and(|cache| cache.policy.vary.contains(name))
+        };
+        for (name, value) in self
+            .admitted
+            .identity
+            .iter()
+            .flat_map(|identity| identity.header_fields())
+            .filter(|(name, _)| varies(name))
+        {
             writer.add(name).add(value);
         }
         for name in self.service_headers.iter().flat_map(|names| &names.0) {
@@ -123,7 +173,11 @@ impl KeyedRequest<'_> {
     }
 
     /// Adds the relevant request headers to the cache key. Returns whether only a response that says `public` may be used.
-    fn write_headers(&self, policy: &CachePolicy, writer: &mut KeyWriter) -> Result<bool, NotStored> {
+    fn write_headers(
+        &self,
+        policy: &CachePolicy,
+        writer: &mut KeyWriter,
+    ) -> Result<bool, NotStored> {
         for name in policy.vary.iter() {
             writer.add_list(self.headers.get_all(name));
         }
@@ -135,8 +189,11 @@ impl KeyedRequest<'_> {
                 HeaderRole::Keyed | HeaderRole::Range => _ = writer.add(name).add(value),
                 HeaderRole::Forwarded => _ = writer.add(name).add_list(forwarded_targets(value)),
                 HeaderRole::Precondition => return Err(NotStored::Request),
-                HeaderRole::Credential if self.is_written_by_shoal(name) || policy.vary.contains(name) => {}
-                HeaderRole::Credential if name == header::COOKIE && endpoint_cookie::is_alone(value, self.service) => {}
+                HeaderRole::Credential
+                    if self.is_written_by_shoal(name) || policy.vary.contains(name) => {}
+                HeaderRole::Credential
+                    if name == header::COOKIE && endpoint_cookie::is_alone(value, self.service) => {
+                }
                 HeaderRole::Credential => match policy.per {
                     CacheSharing::Anonymous => needs_public = true,
                     CacheSharing::Caller => _ = writer.add(name).add(value),
@@ -149,8 +206,19 @@ impl KeyedRequest<'_> {
 
     fn is_written_by_shoal(&self, name: &HeaderName) -> bool {
         config::is_identity_header(name.as_str())
-            || self.admitted.live_route.route.request.headers.set.iter().any(|(set, _)| set == name)
-            || matches!(&self.service.credentials, Some(ServiceCredentials::Fixed { name: fixed, .. }) if fixed == name)
+            || self
+                .admitted
+                .live_route
+                .route
+                .request
+                .headers
+                .set
+                .iter()
+                .any(|(set, _)| set == name)
+            || matches!(
+                &self.service.credentials,
+                Some(ServiceCredentials::Fixed { name: fixed, .. }) if fixed == name
+            )
     }
 
     fn template(&self) -> TemplateContext<'_> {
@@ -169,9 +237,19 @@ pub(in crate::request) fn write_caller(
     if matches!(per, CacheSharing::Anonymous | CacheSharing::All) {
         return true;
     }
-    let (live, Some(identity)) = (admitted.live_route, admitted.identity.as_deref()) else { return false };
-    let provider_of = |index: &u32| live.providers.iter().find(|provider| provider.index == *index);
-    let accepted = || accepted.iter().filter_map(|(index, identity)| Some((&**provider_of(index)?, &**identity)));
+    let (live, Some(identity)) = (admitted.live_route, admitted.identity.as_deref()) else {
+        return false;
+    };
+    let provider_of = |index: &u32| {
+        live.providers
+            .iter()
+            .find(|provider| provider.index == *index)
+    };
+    let accepted = || {
+        accepted
+            .iter()
+            .filter_map(|(index, identity)| Some((&**provider_of(index)?, &**identity)))
+    };
     // The same name may be another caller at another provider, or in another tenant of an issuer.
     for (provider, own) in accepted() {
         writer.add(provider.provider.name.as_str());
@@ -182,23 +260,35 @@ pub(in crate::request) fn write_caller(
     match per {
         CacheSharing::Caller => {
             for (_, own) in accepted() {
-                writer.add(&*own.client.name).add(own.credential.id()).add_optional(own.claims.text("sub").as_deref());
+                writer
+                    .add(&*own.client.name)
+                    .add(own.credential.id())
+                    .add_optional(own.claims.text("sub").as_deref());
             }
             for words in [&identity.scopes, &identity.roles].iter() {
                 writer.add_list(words.iter().map(|word| &**word));
             }
-            let is_enforced = live.providers.iter().all(|provider| provider.provider.mode == LimitMode::Enforce);
+            let is_enforced = live
+                .providers
+                .iter()
+                .all(|provider| provider.provider.mode == LimitMode::Enforce);
             // A service that only decides need not name the caller. What it tells the endpoint is in the key.
             let named = |(provider, own)| names_caller(provider, own);
             let only_decides = |own: &Identity| matches!(own.credential, Credential::External(_));
-            is_enforced && accepted().any(named) && accepted().all(|it| named(it) || only_decides(it.1))
+            is_enforced
+                && accepted().any(named)
+                && accepted().all(|it| named(it) || only_decides(it.1))
         }
         CacheSharing::Client => {
             writer.add(&*identity.client.name);
-            accepted().any(|(provider, own)| Arc::ptr_eq(&own.client, &identity.client) && names_client(provider, own))
+            accepted().any(|(provider, own)| {
+                Arc::ptr_eq(&own.client, &identity.client) && names_client(provider, own)
+            })
         }
         CacheSharing::Claim(name) => {
-            let Some(text) = identity.claims.text(name) else { return false };
+            let Some(text) = identity.claims.text(name) else {
+                return false;
+            };
             writer.add(&*text);
             // The text does not show whether a comma is within an entry of a list or between two.
             if text.contains(',') {
@@ -210,45 +300,96 @@ pub(in crate::request) fn write_caller(
     }
 }
 
-pub(super) fn template_context<'a>(admitted: &'a AdmittedRequest<'a>, request_id: &'a RequestId) -> TemplateContext<'a> {
-    TemplateContext { route: &admitted.live_route.route, checked: &admitted.checked, identity: admitted.identity.as_deref(), request_id }
+pub(super) fn template_context<'a>(
+    admitted: &'a AdmittedRequest<'a>,
+    request_id: &'a RequestId,
+) -> TemplateContext<'a> {
+    TemplateContext {
+        route: &admitted.live_route.route,
+        checked: &admitted.checked,
+        identity: admitted.identity.as_deref(),
+        request_id,
+    }
 }
 
 /// Returns the cache purge tags that follow from the request alone, whatever the endpoint adds. The first is that of the route.
-pub(super) fn request_tags(admitted: &AdmittedRequest<'_>, route: &LiveCache, request_id: &RequestId) -> Vec<Tag> {
+pub(super) fn request_tags(
+    admitted: &AdmittedRequest<'_>,
+    route: &LiveCache,
+    request_id: &RequestId,
+) -> Vec<Tag> {
     let checked = &admitted.checked;
     let template = template_context(admitted, request_id);
     let query = (!admitted.live_route.route.request.has_query_edits()).then_some(&*checked.query);
-    let named = route.policy.tags.iter().filter_map(|tag| template.render(tag)).map(Tag::named);
+    let named = route
+        .policy
+        .tags
+        .iter()
+        .filter_map(|tag| template.render(tag))
+        .map(Tag::named);
     let host = public_host(checked);
     let path = checked.path.match_text();
     let named = named.flat_map(|tag| tag.forms(&host, admitted.live_route.route.place.document()));
     // A purge of the path in lower case then reaches all spellings.
-    let lower = admitted.live_route.route.matcher.ignores_case.then(|| config::lower_case(path)).filter(|lower| lower != path);
+    let lower = admitted
+        .live_route
+        .route
+        .matcher
+        .ignores_case
+        .then(|| config::lower_case(path))
+        .filter(|lower| lower != path);
     // A purge names a path with single slashes.
-    let merged = path.contains("//").then(|| String::from_utf8_lossy(&merge_slashes(path.as_bytes())).into_owned());
-    let hosts = [Some(&*host), Some(checked.head.host()).filter(|own| *own != host)];
+    let merged = path
+        .contains("//")
+        .then(|| String::from_utf8_lossy(&merge_slashes(path.as_bytes())).into_owned());
+    let hosts = [
+        Some(&*host),
+        Some(checked.head.host()).filter(|own| *own != host),
+    ];
     let of_paths = [path]
         .into_iter()
         .chain(lower.as_deref())
         .chain(merged.as_deref())
         .flat_map(|path| Tag::of_request(hosts.into_iter().flatten(), path, query));
-    route.tags.iter().copied().chain(of_paths).chain(named).collect()
+    route
+        .tags
+        .iter()
+        .copied()
+        .chain(of_paths)
+        .chain(named)
+        .collect()
 }
 
 /// The host by which callers know a URL: the one that a trusted proxy has named, or else that of the request.
 pub(super) fn public_host(checked: &CheckedRequest<'_>) -> String {
-    checked.origin.host.as_ref().and_then(tags::host_of).unwrap_or_else(|| checked.head.host().into())
+    checked
+        .origin
+        .host
+        .as_ref()
+        .and_then(tags::host_of)
+        .unwrap_or_else(|| checked.head.host().into())
 }
 
-#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
+#[deny(
+    clippy::wildcard_enum_match_arm,
+    clippy::match_wildcard_for_single_variants
+)]
 fn is_keyed(part: &ValueTemplatePart) -> bool {
-    use RequestVariable::{Cache, Client, ClientIp, ClientRef, Host, Key, Path, Plan, Port, RequestId, RequestUri, Route, Scheme};
+    use RequestVariable::{
+        Cache, Client, ClientIp, ClientRef, Host, Key, Path, Plan, Port, RequestId, RequestUri,
+        Route, Scheme,
+    };
     match part {
-        ValueTemplatePart::Capture(_) | ValueTemplatePart::Claim(_) | ValueTemplatePart::Computed(_) => true,
-        ValueTemplatePart::Attribute(_) | ValueTemplatePart::Certificate(_) | ValueTemplatePart::Sent(_) => true,
+        ValueTemplatePart::Capture(_)
+        | ValueTemplatePart::Claim(_)
+        | ValueTemplatePart::Computed(_) => true,
+        ValueTemplatePart::Attribute(_)
+        | ValueTemplatePart::Certificate(_)
+        | ValueTemplatePart::Sent(_) => true,
         ValueTemplatePart::Variable(Client | ClientRef | ClientIp | Plan) => true,
-        ValueTemplatePart::Variable(Host | Route | Key | Scheme | Port | Path | RequestUri | Cache) => true,
+        ValueTemplatePart::Variable(
+            Host | Route | Key | Scheme | Port | Path | RequestUri | Cache,
+        ) => true,
         // The id only names a request, and no two have the same.
         ValueTemplatePart::Literal(_) | ValueTemplatePart::Variable(RequestId) => false,
     }
@@ -257,20 +398,33 @@ fn is_keyed(part: &ValueTemplatePart) -> bool {
 /// Whether the credential identifies one individual caller. A token without `sub` or `oid`, for example, does not.
 fn names_caller(provider: &LiveProvider, identity: &Identity) -> bool {
     match &identity.credential {
-        Credential::ApiKey(_) | Credential::Password(_) | Credential::Webhook(_) | Credential::Certificate(_) => true,
-        Credential::Token(id) => !id.is_empty() && ["oid", "sub"].iter().any(|claim| identity.claims.text(claim).is_some()),
+        Credential::ApiKey(_)
+        | Credential::Password(_)
+        | Credential::Webhook(_)
+        | Credential::Certificate(_) => true,
+        Credential::Token(id) => {
+            !id.is_empty()
+                && ["oid", "sub"]
+                    .iter()
+                    .any(|claim| identity.claims.text(claim).is_some())
+        }
         Credential::External(_) => names_client(provider, identity),
     }
 }
 
 /// Whether the identity names one client. An external service that names no user gives all callers the name of its provider.
 fn names_client(provider: &LiveProvider, identity: &Identity) -> bool {
-    !matches!(&identity.credential, Credential::External(user) if user.is_empty() || **user == *provider.provider.name.as_str())
+    !matches!(
+        &identity.credential,
+        Credential::External(user) if user.is_empty() || **user == *provider.provider.name.as_str()
+    )
 }
 
 fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
     match name.as_str() {
-        "host" | "accept" | "accept-encoding" | "user-agent" | "sec-fetch-user" => HeaderRole::Ordinary,
+        "host" | "accept" | "accept-encoding" | "user-agent" | "sec-fetch-user" => {
+            HeaderRole::Ordinary
+        }
         "cookie" => HeaderRole::Credential,
         // An endpoint may allow the origin of a page without `Vary`, and not mention it to other callers.
         "origin" => HeaderRole::Keyed,
@@ -279,15 +433,23 @@ fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
         "forwarded" => HeaderRole::Forwarded,
         // The key has the scheme and the host already. With the address in it, no two callers would share a response.
         "x-forwarded-for" | "x-forwarded-proto" | "x-forwarded-host" => HeaderRole::Ordinary,
-        "x-http-method-override" | "x-http-method" | "x-method-override" | "x-original-url" | "x-rewrite-url" | "x-host" => {
-            HeaderRole::Keyed
-        }
+        "x-http-method-override"
+        | "x-http-method"
+        | "x-method-override"
+        | "x-original-url"
+        | "x-rewrite-url"
+        | "x-host" => HeaderRole::Keyed,
         text if text.starts_with("x-forwarded-") => HeaderRole::Keyed,
         text if ends_like_credential(text) => HeaderRole::Credential,
         _ if *name != header::REFERER && redacted.contains(name) => HeaderRole::Credential,
         // An endpoint may read it as the name with hyphens.
-        text if !text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') => {
-            match HeaderName::try_from(head_checks::hyphened(name)).map_or(HeaderRole::Keyed, |other| role(&other, redacted)) {
+        text if !text
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') =>
+        {
+            match HeaderName::try_from(head_checks::hyphened(name))
+                .map_or(HeaderRole::Keyed, |other| role(&other, redacted))
+            {
                 same @ (HeaderRole::Ordinary | HeaderRole::Credential) => same,
                 _ => HeaderRole::Keyed,
             }
@@ -297,14 +459,26 @@ fn role(name: &HeaderName, redacted: &[HeaderName]) -> HeaderRole {
 }
 
 fn ends_like_credential(name: &str) -> bool {
-    let name = name.strip_suffix("id").map_or(name, |rest| rest.trim_end_matches(['-', '_']));
-    CREDENTIAL_ENDINGS.iter().any(|ending| name.ends_with(ending))
+    let name = name
+        .strip_suffix("id")
+        .map_or(name, |rest| rest.trim_end_matches(['-', '_']));
+    CREDENTIAL_ENDINGS
+        .iter()
+        .any(|ending| name.ends_with(ending))
 }
 
 fn forwarded_targets(value: &HeaderValue) -> impl Iterator<Item = &[u8]> {
-    let is_address =
-        |pair: &[u8]| [&b"for="[..], b"by="].iter().any(|name| pair.get(..name.len()).is_some_and(|it| it.eq_ignore_ascii_case(name)));
-    value.as_bytes().split(|byte| matches!(byte, b',' | b';')).map(<[u8]>::trim_ascii).filter(move |pair| !is_address(pair))
+    let is_address = |pair: &[u8]| {
+        [&b"for="[..], b"by="].iter().any(|name| {
+            pair.get(..name.len())
+                .is_some_and(|it| it.eq_ignore_ascii_case(name))
+        })
+    };
+    value
+        .as_bytes()
+        .split(|byte| matches!(byte, b',' | b';'))
+        .map(<[u8]>::trim_ascii)
+        .filter(move |pair| !is_address(pair))
 }
 
 #[cfg(test)]
@@ -315,13 +489,22 @@ mod tests {
     #[test]
     fn every_placeholder_but_the_id_of_the_request_is_in_the_key() {
         for &variable in RequestVariable::VARIANTS {
-            assert_eq!(is_keyed(&ValueTemplatePart::Variable(variable)), variable != RequestVariable::RequestId, "{variable:?}");
+            assert_eq!(
+                is_keyed(&ValueTemplatePart::Variable(variable)),
+                variable != RequestVariable::RequestId,
+                "{variable:?}"
+            );
         }
     }
 
     #[test]
     fn the_usual_headers_for_credentials_are_known() {
-        let role_of = |name| role(&HeaderName::from_static(name), &[HeaderName::from_static("x-pass")]);
+        let role_of = |name| {
+            role(
+                &HeaderName::from_static(name),
+                &[HeaderName::from_static("x-pass")],
+            )
+        };
         for name in [
             "authorization",
             "cookie",

@@ -25,8 +25,8 @@ use crate::{
     },
     live::snapshot::LiveCache,
     request::{
-        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, admit::overload, environment::RequestEnvironment,
-        send::prepare::PreparedForward,
+        AdmittedRequest, Rejection, RequestContext, ResolvedAction, ResponseBody, admit::overload,
+        environment::RequestEnvironment, send::prepare::PreparedForward,
     },
 };
 use http::{HeaderMap, Method, Response, StatusCode, header};
@@ -92,7 +92,9 @@ impl<'a> Miss<'a> {
         let began = self.now();
         let answer = self.rounds().await;
         let now = self.now();
-        self.context.attempts.count_as_waited(now.saturating_duration_since(began), now);
+        self.context
+            .attempts
+            .count_as_waited(now.saturating_duration_since(began), now);
         answer
     }
 
@@ -110,7 +112,11 @@ impl<'a> Miss<'a> {
                 return answer;
             }
             round += 1;
-            if round > ROUNDS_MAX || now >= until || failure.is_some() || !self.may_share_fetch(&found) {
+            if round > ROUNDS_MAX
+                || now >= until
+                || failure.is_some()
+                || !self.may_share_fetch(&found)
+            {
                 return self.fetch(found, None, None).await;
             }
             // A request waits for one fetch. That of a URL may only have told it which variant it needs.
@@ -135,7 +141,9 @@ impl<'a> Miss<'a> {
                 return self.fetch(found, Some(lead), None).await;
             }
             let question = self.question(found.key, newer_than, until - now);
-            let answer = timeout(REGION_AWAITED_FOR, self.environment.ask_region(question)).await.unwrap_or(TierAnswer::Nothing);
+            let answer = timeout(REGION_AWAITED_FOR, self.environment.ask_region(question))
+                .await
+                .unwrap_or(TierAnswer::Nothing);
             lead.begin_fetch(self.now());
             match answer {
                 TierAnswer::Found(item) => {
@@ -144,30 +152,61 @@ impl<'a> Miss<'a> {
                     }
                     cache.insert_shared(item, found.key.key);
                 }
-                TierAnswer::Unstorable => cache.fetches.end(found.key, Some(lead), Some(FetchFailure::Unstorable(None)), self.now()),
-                TierAnswer::Fetch(lease) => return self.fetch(found, Some(lead), Some(lease)).await,
-                TierAnswer::Nothing | TierAnswer::Failed => return self.fetch(found, Some(lead), None).await,
+                TierAnswer::Unstorable => cache.fetches.end(
+                    found.key,
+                    Some(lead),
+                    Some(FetchFailure::Unstorable(None)),
+                    self.now(),
+                ),
+                TierAnswer::Fetch(lease) => {
+                    return self.fetch(found, Some(lead), Some(lease)).await;
+                }
+                TierAnswer::Nothing | TierAnswer::Failed => {
+                    return self.fetch(found, Some(lead), None).await;
+                }
             }
         }
     }
 
     /// Waits for another request's fetch. Returns `None` if this request cannot use the result and has to repeat its cache lookup.
-    async fn wait(&mut self, mut fetch: AwaitedFetch, found: Found, until: Instant) -> Option<Answer> {
+    async fn wait(
+        &mut self,
+        mut fetch: AwaitedFetch,
+        found: Found,
+        until: Instant,
+    ) -> Option<Answer> {
         let joined = self.now();
         let mut looked = self.now();
         while self.now() < until {
-            let Ok(progress) = timeout((looked + STALLED_AFTER).min(until).saturating_duration_since(self.now()), fetch.next()).await
+            let Ok(progress) = timeout(
+                (looked + STALLED_AFTER)
+                    .min(until)
+                    .saturating_duration_since(self.now()),
+                fetch.next(),
+            )
+            .await
             else {
                 looked = self.now();
-                if let Some(lead) = (looked < until).then(|| self.environment.cache.fetches.help(found.key, looked)).flatten()
-                    && overload::check_before_fetch(self.forward, self.admitted, self.context).is_ok()
+                if let Some(lead) = (looked < until)
+                    .then(|| self.environment.cache.fetches.help(found.key, looked))
+                    .flatten()
+                    && overload::check_before_fetch(self.forward, self.admitted, self.context)
+                        .is_ok()
                 {
-                    let fetch = Fetch { lead: Some(lead), ..self.new_fetch(&found, false) };
-                    tokio::spawn(fetch.run(Arc::clone(&self.context.snapshot), oneshot::channel().0));
+                    let fetch = Fetch {
+                        lead: Some(lead),
+                        ..self.new_fetch(&found, false)
+                    };
+                    tokio::spawn(
+                        fetch.run(Arc::clone(&self.context.snapshot), oneshot::channel().0),
+                    );
                 }
                 continue;
             };
-            if let Some(offer) = progress.offer.filter(|offer| self.is_own_variant(offer, found.key)) {
+            if let Some(offer) = progress
+                .offer
+                .filter(|offer| self.is_own_variant(offer, found.key))
+            {
                 match self.accept(&offer, joined) {
                     Some(answer) => return Some(answer),
                     None if !progress.is_ended => return None,
@@ -177,7 +216,9 @@ impl<'a> Miss<'a> {
             match progress.failure {
                 _ if !progress.is_ended => {}
                 // A second wait as long as the first would be of no use to any caller.
-                Some(FetchFailure::TimedOut) => return Some(self.stale_or(found.usable.as_ref(), Rejection::FirstByteTimeout)),
+                Some(FetchFailure::TimedOut) => {
+                    return Some(self.stale_or(found.usable.as_ref(), Rejection::FirstByteTimeout));
+                }
                 _ => return None,
             }
         }
@@ -194,25 +235,49 @@ impl<'a> Miss<'a> {
     /// Answers with a response that another request has fetched. The response has to be one that the request could have got from the cache
     /// when it began to wait. The request's own cache tags had not been purged since the fetch began, or it would not have waited.
     fn accept(&mut self, Offer { response, coming }: &Offer, joined: Instant) -> Option<Answer> {
-        let usable = Usable { response: response.clone(), softly_purged: None };
-        let others: Vec<Tag> = response.tags.iter().filter(|tag| !self.tags.contains(tag)).copied().collect();
-        if ResponseAge::of(&usable, joined).reuse(&self.asked) != Reuse::Fresh || self.environment.cache.is_purged(&others, response.began)
+        let usable = Usable {
+            response: response.clone(),
+            softly_purged: None,
+        };
+        let others: Vec<Tag> = response
+            .tags
+            .iter()
+            .filter(|tag| !self.tags.contains(tag))
+            .copied()
+            .collect();
+        if ResponseAge::of(&usable, joined).reuse(&self.asked) != Reuse::Fresh
+            || self.environment.cache.is_purged(&others, response.began)
         {
             return None;
         }
-        let Some(coming) = coming else { return Some(self.respond(&usable, CacheResult::Collapsed, None)) };
+        let Some(coming) = coming else {
+            return Some(self.respond(&usable, CacheResult::Collapsed, None));
+        };
         let age = ResponseAge::of(&usable, self.now());
         let response = respond::from_coming(response, age.age, coming)?;
-        self.context.report.cache = Some(CacheOutcome { ttl: Some(age.ttl()), ..CacheOutcome::of(CacheResult::Collapsed) });
-        Some(Ok(Some(respond::from_streamed(response, Some(&self.conditions), &Method::GET))))
+        self.context.report.cache = Some(CacheOutcome {
+            ttl: Some(age.ttl()),
+            ..CacheOutcome::of(CacheResult::Collapsed)
+        });
+        Some(Ok(Some(respond::from_streamed(
+            response,
+            Some(&self.conditions),
+            &Method::GET,
+        ))))
     }
 
     /// Answers the request from the result of the cache lookup, if it need not wait for a fetch. `source` is the cache result to report if
     /// the response is fresh.
-    fn without_waiting(&mut self, found: &Found, source: CacheResult, failure: Option<FetchFailure>) -> Option<Answer> {
+    fn without_waiting(
+        &mut self,
+        found: &Found,
+        source: CacheResult,
+        failure: Option<FetchFailure>,
+    ) -> Option<Answer> {
         if let Some(usable) = &found.usable {
             let age = ResponseAge::of(usable, self.now());
-            let has_just_failed = matches!(failure, Some(FetchFailure::Error | FetchFailure::TimedOut));
+            let has_just_failed =
+                matches!(failure, Some(FetchFailure::Error | FetchFailure::TimedOut));
             match age.reuse(&self.asked) {
                 Reuse::Fresh => return Some(self.respond(usable, source, None)),
                 Reuse::Validate if !(has_just_failed && age.may_replace_error()) => {}
@@ -222,47 +287,98 @@ impl<'a> Miss<'a> {
                 }
             }
         }
-        self.asked.only_if_cached.then_some(Err(Rejection::NotCached))
+        self.asked
+            .only_if_cached
+            .then_some(Err(Rejection::NotCached))
     }
 
     /// Whether this request may be coalesced with others, so that one fetch from the endpoint serves them all.
     fn may_share_fetch(&self, found: &Found) -> bool {
-        let wants_own = self.asked.no_cache || self.asked.no_store || self.asked.max_age.is_some_and(|max| max.is_zero());
+        let wants_own = self.asked.no_cache
+            || self.asked.no_store
+            || self.asked.max_age.is_some_and(|max| max.is_zero());
         // The whole of an unknown response may be far larger than the part.
         let wants_part = self.conditions.has_range() && found.usable.is_none();
-        let is_never_fresh = found.usable.as_ref().is_some_and(|usable| usable.response.freshness.is_never_fresh());
+        let is_never_fresh = found
+            .usable
+            .as_ref()
+            .is_some_and(|usable| usable.response.freshness.is_never_fresh());
         self.forward.request.method == Method::GET && !wants_own && !wants_part && !is_never_fresh
     }
 
-    async fn fetch(&mut self, found: Found, lead: Option<FetchLead>, lease: Option<Box<dyn TierLease>>) -> Answer {
+    async fn fetch(
+        &mut self,
+        found: Found,
+        lead: Option<FetchLead>,
+        lease: Option<Box<dyn TierLease>>,
+    ) -> Answer {
         let stale = found.usable.as_ref();
         let reason = Some(self.forward_reason(&found));
-        self.context.report.cache = Some(CacheOutcome { forward: reason, ..CacheOutcome::of(CacheResult::Miss) });
-        if let Err(refusal) = overload::check_before_fetch(self.forward, self.admitted, self.context) {
+        self.context.report.cache = Some(CacheOutcome {
+            forward: reason,
+            ..CacheOutcome::of(CacheResult::Miss)
+        });
+        if let Err(refusal) =
+            overload::check_before_fetch(self.forward, self.admitted, self.context)
+        {
             return self.stale_or(stale, refusal);
         }
         if self.forward.request.method == Method::HEAD && stale.is_none() {
             self.note_not_stored(Some(NotStored::Method));
-            self.route.metrics.count_not_stored(NotStored::Method as usize, NotStored::Method.as_str());
+            self.route
+                .metrics
+                .count_not_stored(NotStored::Method as usize, NotStored::Method.as_str());
             return Ok(None);
         }
-        let is_unstorable = matches!(self.environment.cache.fetches.last_failure(found.key, self.now()), Some(FetchFailure::Unstorable(_)));
-        let keeps_conditions = stale.is_none() && (is_unstorable || self.asked.no_store || self.conditions.has_range());
+        let is_unstorable = matches!(
+            self.environment
+                .cache
+                .fetches
+                .last_failure(found.key, self.now()),
+            Some(FetchFailure::Unstorable(_))
+        );
+        let keeps_conditions = stale.is_none()
+            && (is_unstorable || self.asked.no_store || self.conditions.has_range());
         let mut fetch = self.new_fetch(&found, keeps_conditions);
-        (fetch.lead, fetch.lease, fetch.started, fetch.interims) = (lead, lease, self.context.started(), self.context.interims.clone());
+        (fetch.lead, fetch.lease, fetch.started, fetch.interims) = (
+            lead,
+            lease,
+            self.context.started(),
+            self.context.interims.clone(),
+        );
         let (reply, replied) = oneshot::channel();
         tokio::spawn(fetch.run(Arc::clone(&self.context.snapshot), reply));
-        let FetchReply { fetched, mut attempts } = replied.await.map_err(|_| Rejection::BadGateway)?;
+        let FetchReply {
+            fetched,
+            mut attempts,
+        } = replied.await.map_err(|_| Rejection::BadGateway)?;
         attempts.slots = std::mem::take(&mut self.context.attempts.slots);
         self.context.attempts = attempts;
         match fetched {
-            Ok(Fetched::Whole { response, is_revalidated, not_stored }) => {
-                let result = if is_revalidated { CacheResult::Revalidated } else { CacheResult::Miss };
-                let answer = self.respond(&Usable { response, softly_purged: None }, result, reason);
+            Ok(Fetched::Whole {
+                response,
+                is_revalidated,
+                not_stored,
+            }) => {
+                let result = if is_revalidated {
+                    CacheResult::Revalidated
+                } else {
+                    CacheResult::Miss
+                };
+                let answer = self.respond(
+                    &Usable {
+                        response,
+                        softly_purged: None,
+                    },
+                    result,
+                    reason,
+                );
                 self.note_not_stored(not_stored);
                 answer
             }
-            Ok(Fetched::Streamed(response, _)) if is_error(response.status()) && self.replaces_errors(stale) => {
+            Ok(Fetched::Streamed(response, _))
+                if is_error(response.status()) && self.replaces_errors(stale) =>
+            {
                 let now = self.now();
                 self.context.attempts.end(now, true, None);
                 self.stale_or(stale, Rejection::BadGateway)
@@ -272,7 +388,11 @@ impl<'a> Miss<'a> {
                 if !is_unstorable && self.is_part_of_storable(&response) {
                     self.fetch_in_background(&found);
                 }
-                Ok(Some(respond::from_streamed(response, (!keeps_conditions).then_some(&self.conditions), &self.forward.request.method)))
+                Ok(Some(respond::from_streamed(
+                    response,
+                    (!keeps_conditions).then_some(&self.conditions),
+                    &self.forward.request.method,
+                )))
             }
             Err(Rejection::NotExchanged) => Err(Rejection::NotExchanged),
             Err(rejection) => self.stale_or(stale, rejection),
@@ -284,7 +404,14 @@ impl<'a> Miss<'a> {
     fn fetch_in_background(&mut self, found: &Found) {
         let now = self.now();
         let newer_than = self.newer_than(found);
-        let Turn::Fetch(lead) = self.environment.cache.fetches.join(found.key, newer_than, now) else { return };
+        let Turn::Fetch(lead) = self
+            .environment
+            .cache
+            .fetches
+            .join(found.key, newer_than, now)
+        else {
+            return;
+        };
         if self.asked.no_store
             || self.has_changed(found)
             || overload::check_before_fetch(self.forward, self.admitted, self.context).is_err()
@@ -297,7 +424,12 @@ impl<'a> Miss<'a> {
         let snapshot = Arc::clone(&self.context.snapshot);
         tokio::spawn(async move {
             match fetch.environment.ask_region(question).await {
-                TierAnswer::Found(item) => return fetch.environment.cache.insert_shared(item, question.key.key),
+                TierAnswer::Found(item) => {
+                    return fetch
+                        .environment
+                        .cache
+                        .insert_shared(item, question.key.key);
+                }
                 TierAnswer::Fetch(lease) => fetch.lease = Some(lease),
                 TierAnswer::Nothing | TierAnswer::Failed | TierAnswer::Unstorable => {}
             }
@@ -307,11 +439,18 @@ impl<'a> Miss<'a> {
     }
 
     fn new_fetch(&self, found: &Found, keeps_conditions: bool) -> Fetch {
-        let ResolvedAction::Forward(target) = &self.admitted.action else { unreachable!("a route with a cache forwards") };
+        let ResolvedAction::Forward(target) = &self.admitted.action else {
+            unreachable!("a route with a cache forwards")
+        };
         let stale = found.usable.as_ref();
         Fetch {
             environment: self.environment.clone(),
-            live: self.context.report.route.clone().expect("the request has a route"),
+            live: self
+                .context
+                .report
+                .route
+                .clone()
+                .expect("the request has a route"),
             to: target.to.clone(),
             affinity: self.forward.to.affinity,
             path: self.forward.request.path.clone(),
@@ -339,17 +478,26 @@ impl<'a> Miss<'a> {
     fn is_part_of_storable(&self, response: &Response<ResponseBody>) -> bool {
         let policy = &*self.route.policy;
         let wall = self.environment.world.wall_time();
-        let terms = StoringTerms { policy, needs_public: self.key.needs_public, delay: Duration::ZERO, wall };
+        let terms = StoringTerms {
+            policy,
+            needs_public: self.key.needs_public,
+            delay: Duration::ZERO,
+            wall,
+        };
         response.status() == StatusCode::PARTIAL_CONTENT
             && self.conditions.has_range()
-            && conditions::whole_length(response.headers()).is_some_and(|length| length <= self.environment.cache.store.body_max())
+            && conditions::whole_length(response.headers())
+                .is_some_and(|length| length <= self.environment.cache.store.body_max())
             && storing::judge(StatusCode::default(), response.headers(), &terms).is_ok()
     }
 
     /// Returns the stale response if it may replace an error. A purge since the lookup is taken into account.
     fn usable_against_errors(&self, stale: Option<&Usable>) -> Option<Usable> {
         let now = self.now();
-        self.environment.cache.check(stale?.response.clone(), now).filter(|usable| ResponseAge::of(usable, now).may_replace_error())
+        self.environment
+            .cache
+            .check(stale?.response.clone(), now)
+            .filter(|usable| ResponseAge::of(usable, now).may_replace_error())
     }
 
     fn replaces_errors(&self, stale: Option<&Usable>) -> bool {
@@ -363,10 +511,27 @@ impl<'a> Miss<'a> {
         }
     }
 
-    fn respond(&mut self, usable: &Usable, result: CacheResult, forward: Option<ForwardReason>) -> Answer {
+    fn respond(
+        &mut self,
+        usable: &Usable,
+        result: CacheResult,
+        forward: Option<ForwardReason>,
+    ) -> Answer {
         let age = ResponseAge::of(usable, self.now());
-        self.context.report.cache = Some(CacheOutcome { result, not_stored: None, forward, ttl: Some(age.ttl()) });
-        respond::from_stored(&usable.response, age.age, &self.conditions, self.admitted.live_route, &self.forward.request.method).map(Some)
+        self.context.report.cache = Some(CacheOutcome {
+            result,
+            not_stored: None,
+            forward,
+            ttl: Some(age.ttl()),
+        });
+        respond::from_stored(
+            &usable.response,
+            age.age,
+            &self.conditions,
+            self.admitted.live_route,
+            &self.forward.request.method,
+        )
+        .map(Some)
     }
 
     fn note_not_stored(&mut self, why: Option<NotStored>) {
@@ -377,7 +542,9 @@ impl<'a> Miss<'a> {
 
     fn forward_reason(&self, found: &Found) -> ForwardReason {
         match &found.usable {
-            Some(usable) if ResponseAge::of(usable, self.now()).stale_for.is_none() => ForwardReason::Request,
+            Some(usable) if ResponseAge::of(usable, self.now()).stale_for.is_none() => {
+                ForwardReason::Request
+            }
             Some(_) => ForwardReason::Stale,
             None if found.key == self.key => ForwardReason::UriMiss,
             None => ForwardReason::VaryMiss,
@@ -386,12 +553,19 @@ impl<'a> Miss<'a> {
 
     fn find(&self) -> Found {
         // The first lookup has counted the use.
-        Lookup::new(&self.environment.cache, self.route, self.key).without_use().find(&self.headers, || self.headers.clone(), self.now())
+        Lookup::new(&self.environment.cache, self.route, self.key)
+            .without_use()
+            .find(&self.headers, || self.headers.clone(), self.now())
     }
 
     fn has_changed(&self, before: &Found) -> bool {
         let now = self.find();
-        let response = |found: &Found| found.usable.as_ref().map(|usable| Arc::as_ptr(&usable.response));
+        let response = |found: &Found| {
+            found
+                .usable
+                .as_ref()
+                .map(|usable| Arc::as_ptr(&usable.response))
+        };
         now.key != before.key || response(&now) != response(before)
     }
 
@@ -399,17 +573,32 @@ impl<'a> Miss<'a> {
     /// last change of the route's settings or the stale response that was found.
     fn newer_than(&self, found: &Found) -> Instant {
         let stale = found.usable.as_ref().map(|usable| &usable.response);
-        let purged = self.environment.cache.last_purge(stale.map_or(&self.tags, |response| &response.tags));
-        purged.max(self.route.since).max(stale.map_or(purged, |response| response.began))
+        let purged = self
+            .environment
+            .cache
+            .last_purge(stale.map_or(&self.tags, |response| &response.tags));
+        purged
+            .max(self.route.since)
+            .max(stale.map_or(purged, |response| response.began))
     }
 
     fn question(&self, key: FetchKey, newer_than: Instant, fetch_time: Duration) -> TierQuestion {
-        TierQuestion { key, url_key: self.key.key, newer_than, wait: self.context.snapshot.gateway.cache.wait, fetch_time }
+        TierQuestion {
+            key,
+            url_key: self.key.key,
+            newer_than,
+            wait: self.context.snapshot.gateway.cache.wait,
+            fetch_time,
+        }
     }
 
     /// How long the route waits for the head of a response.
     fn fetch_time(&self) -> Duration {
-        let deadlines = self.admitted.live_route.route.deadlines_at(&self.forward.to.service().service);
+        let deadlines = self
+            .admitted
+            .live_route
+            .route
+            .deadlines_at(&self.forward.to.service().service);
         (deadlines.connect + deadlines.first_byte).min(deadlines.total.unwrap_or(Duration::MAX))
     }
 
@@ -424,7 +613,11 @@ pub(super) fn is_error(status: StatusCode) -> bool {
 }
 
 /// The request's headers, including the added and identity headers that are normally written only when the request is sent to the endpoint.
-pub(super) fn sent_headers(forward: &PreparedForward<'_>, admitted: &AdmittedRequest<'_>, context: &RequestContext) -> HeaderMap {
+pub(super) fn sent_headers(
+    forward: &PreparedForward<'_>,
+    admitted: &AdmittedRequest<'_>,
+    context: &RequestContext,
+) -> HeaderMap {
     let mut headers = forward.request.headers.clone();
     if !admitted.live_route.names_added_header {
         let added = context.added_headers(&admitted.checked);
@@ -433,7 +626,12 @@ pub(super) fn sent_headers(forward: &PreparedForward<'_>, admitted: &AdmittedReq
             headers.insert(header::HOST, host.clone());
         }
     }
-    for (name, value) in forward.request.identity.iter().flat_map(|it| it.header_fields()) {
+    for (name, value) in forward
+        .request
+        .identity
+        .iter()
+        .flat_map(|it| it.header_fields())
+    {
         headers.append(name, value.clone());
     }
     headers

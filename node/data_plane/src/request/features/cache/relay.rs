@@ -41,8 +41,16 @@ pub(crate) struct RelayedBody {
 impl Relay {
     pub(super) fn new(length: Option<u64>) -> (Self, ResponseBody) {
         let (sender, frames) = mpsc::unbounded_channel();
-        let body = UpstreamBody::Relayed(Box::new(RelayedBody { frames, rest: None, left: length, is_ended: false }));
-        (Self(sender), ResponseBody::streamed(StreamedBody::new(body, NO_IDLE_LIMIT, None, None)))
+        let body = UpstreamBody::Relayed(Box::new(RelayedBody {
+            frames,
+            rest: None,
+            left: length,
+            is_ended: false,
+        }));
+        (
+            Self(sender),
+            ResponseBody::streamed(StreamedBody::new(body, NO_IDLE_LIMIT, None, None)),
+        )
     }
 
     /// Sends the last frame to the caller, unless the caller has left.
@@ -51,12 +59,18 @@ impl Relay {
     }
 }
 
-pub(in crate::request) fn body_with_trailers(bytes: Bytes, trailers: http::HeaderMap) -> ResponseBody {
+pub(in crate::request) fn body_with_trailers(
+    bytes: Bytes,
+    trailers: http::HeaderMap,
+) -> ResponseBody {
     let (relay, body) = Relay::new(None);
     if !bytes.is_empty() {
         relay.send(BodyPiece::Data(bytes));
     }
-    relay.end(RelayedFrame::Rest(Frame::trailers(trailers), ResponseBody::whole(Bytes::new())));
+    relay.end(RelayedFrame::Rest(
+        Frame::trailers(trailers),
+        ResponseBody::whole(Bytes::new()),
+    ));
     body
 }
 
@@ -67,7 +81,11 @@ impl BodyReader for Relay {
 }
 
 /// Streams a body that is too large to cache to all requests that have begun to receive it, at the pace of the slowest.
-pub(super) async fn pass_on(first: Frame<Bytes>, mut body: ResponseBody, mut readers: Vec<Box<dyn BodyReader>>) {
+pub(super) async fn pass_on(
+    first: Frame<Bytes>,
+    mut body: ResponseBody,
+    mut readers: Vec<Box<dyn BodyReader>>,
+) {
     let mut frame = first;
     while !readers.is_empty() {
         let mut marks = Vec::new();
@@ -97,13 +115,18 @@ pub(super) async fn pass_on(first: Frame<Bytes>, mut body: ResponseBody, mut rea
 }
 
 impl RelayedBody {
-    pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseError>>> {
         let frame = match &mut self.rest {
             Some(rest) => ready!(Pin::new(rest).poll_frame(cx)),
             None if self.is_ended => None,
             None => match ready!(self.frames.poll_recv(cx)) {
                 Some(RelayedFrame::Piece(BodyPiece::Data(data))) => Some(Ok(Frame::data(data))),
-                Some(RelayedFrame::Piece(BodyPiece::Trailers(trailers))) => Some(Ok(Frame::trailers(trailers))),
+                Some(RelayedFrame::Piece(BodyPiece::Trailers(trailers))) => {
+                    Some(Ok(Frame::trailers(trailers)))
+                }
                 Some(RelayedFrame::Piece(BodyPiece::Mark(mark))) => {
                     drop(mark);
                     return self.poll_frame(cx);
@@ -118,7 +141,11 @@ impl RelayedBody {
             },
         };
         match &frame {
-            Some(Ok(frame)) => self.left = self.left.map(|left| left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64)),
+            Some(Ok(frame)) => {
+                self.left = self
+                    .left
+                    .map(|left| left.saturating_sub(frame.data_ref().map_or(0, Bytes::len) as u64))
+            }
             Some(Err(_)) => {}
             None => self.is_ended = true,
         }

@@ -35,49 +35,84 @@ pub(super) fn from_stored(
     let whole = &*stored.body.bytes;
     let is_head = *method == Method::HEAD;
     headers.append(header::AGE, age.as_secs().into());
-    let (status, body) = match conditions.select(stored.status, &headers, (!is_head).then_some(whole.len())) {
-        Selection::NotModified => return Ok(not_modified(headers)),
-        Selection::Unsatisfiable => return Err(Rejection::Range(whole.len() as u64)),
-        Selection::Whole => (stored.status, whole.clone()),
-        Selection::Part(part) => {
-            let range = format!("bytes {}-{}/{}", part.start, part.end - 1, whole.len());
-            headers.insert(header::CONTENT_RANGE, range.try_into().expect("numbers are a value"));
-            headers.remove("content-digest");
-            (StatusCode::PARTIAL_CONTENT, whole.slice(part))
-        }
-    };
+    let (status, body) =
+        match conditions.select(stored.status, &headers, (!is_head).then_some(whole.len())) {
+            Selection::NotModified => return Ok(not_modified(headers)),
+            Selection::Unsatisfiable => return Err(Rejection::Range(whole.len() as u64)),
+            Selection::Whole => (stored.status, whole.clone()),
+            Selection::Part(part) => {
+                let range = format!("bytes {}-{}/{}", part.start, part.end - 1, whole.len());
+                headers.insert(
+                    header::CONTENT_RANGE,
+                    range.try_into().expect("numbers are a value"),
+                );
+                headers.remove("content-digest");
+                (StatusCode::PARTIAL_CONTENT, whole.slice(part))
+            }
+        };
     if status != StatusCode::NO_CONTENT {
         headers.append(header::CONTENT_LENGTH, body.len().into());
     }
-    let mut response = Response::new(ResponseBody::whole(if is_head { Bytes::new() } else { body }));
+    let mut response = Response::new(ResponseBody::whole(if is_head {
+        Bytes::new()
+    } else {
+        body
+    }));
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
     if live.route.compress && status == stored.status {
-        response.extensions_mut().insert(StoredBodyId { id: stored.body.id, route: stored.tags[0] });
+        response.extensions_mut().insert(StoredBodyId {
+            id: stored.body.id,
+            route: stored.tags[0],
+        });
     }
     Ok(response)
 }
 
 /// Builds a response whose body another request is fetching. Returns `None` if that fetch can no longer be joined.
-pub(super) fn from_coming(stored: &StoredResponse, age: Duration, coming: &ComingBody) -> Option<Response<ResponseBody>> {
+pub(super) fn from_coming(
+    stored: &StoredResponse,
+    age: Duration,
+    coming: &ComingBody,
+) -> Option<Response<ResponseBody>> {
     let (relay, body) = Relay::new(coming.length);
     let mut response = coming.join(Box::new(relay)).then(|| Response::new(body))?;
     (*response.status_mut(), *response.headers_mut()) = (stored.status, stored.head.to_headers());
-    response.headers_mut().append(header::AGE, age.as_secs().into());
-    response.headers_mut().extend(coming.length.map(|length| (header::CONTENT_LENGTH, length.into())));
+    response
+        .headers_mut()
+        .append(header::AGE, age.as_secs().into());
+    response.headers_mut().extend(
+        coming
+            .length
+            .map(|length| (header::CONTENT_LENGTH, length.into())),
+    );
     Some(response)
 }
 
 /// Turns a streamed response into a 304 if the caller's conditional headers call for one, and drops its body for `HEAD`. `conditions` are
 /// the conditional headers that were not sent to the endpoint.
-pub(super) fn from_streamed(response: Response<ResponseBody>, conditions: Option<&Conditions>, method: &Method) -> Response<ResponseBody> {
-    if conditions.is_some_and(|conditions| conditions.select(response.status(), response.headers(), None) == Selection::NotModified) {
+pub(super) fn from_streamed(
+    response: Response<ResponseBody>,
+    conditions: Option<&Conditions>,
+    method: &Method,
+) -> Response<ResponseBody> {
+    if conditions.is_some_and(|conditions| {
+        conditions.select(response.status(), response.headers(), None) == Selection::NotModified
+    }) {
         return not_modified(response.into_parts().0.headers);
     }
-    if *method == Method::HEAD { response.map(|_| ResponseBody::whole(Bytes::new())) } else { response }
+    if *method == Method::HEAD {
+        response.map(|_| ResponseBody::whole(Bytes::new()))
+    } else {
+        response
+    }
 }
 
 pub(in crate::request) fn not_modified(mut headers: HeaderMap) -> Response<ResponseBody> {
-    for name in [header::CONTENT_LENGTH, header::CONTENT_TYPE, header::CONTENT_ENCODING] {
+    for name in [
+        header::CONTENT_LENGTH,
+        header::CONTENT_TYPE,
+        header::CONTENT_ENCODING,
+    ] {
         headers.remove(name);
     }
     let mut response = Response::new(ResponseBody::whole(Bytes::new()));
@@ -104,12 +139,17 @@ fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
         (CacheResult::Bypass, _) => add(&["shoal; fwd=bypass"]),
         (CacheResult::Collapsed, _) => add(&["shoal; fwd=miss; collapsed"]),
         (CacheResult::Hit | CacheResult::Region | CacheResult::Stale, None) => add(&["shoal; hit"]),
-        (_, reason) => add(&["shoal; fwd=", reason.unwrap_or(ForwardReason::UriMiss).as_str()]),
+        (_, reason) => add(&[
+            "shoal; fwd=",
+            reason.unwrap_or(ForwardReason::UriMiss).as_str(),
+        ]),
     }
     if outcome.result == CacheResult::Revalidated {
         add(&["; fwd-status=304"]);
     }
-    if matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated) && outcome.not_stored.is_none() {
+    if matches!(outcome.result, CacheResult::Miss | CacheResult::Revalidated)
+        && outcome.not_stored.is_none()
+    {
         add(&["; stored"]);
     }
     if let Some(ttl) = outcome.ttl
@@ -119,7 +159,9 @@ fn cache_status(outcome: &CacheOutcome) -> HeaderValue {
     }
     match (outcome.not_stored, outcome.result) {
         (Some(why), _) => add(&["; detail=", why.as_str()]),
-        (None, result @ (CacheResult::Region | CacheResult::Stale)) => add(&["; detail=", result.as_str()]),
+        (None, result @ (CacheResult::Region | CacheResult::Stale)) => {
+            add(&["; detail=", result.as_str()])
+        }
         (None, _) => {}
     }
     HeaderValue::from_bytes(&text).expect("these words are a value")

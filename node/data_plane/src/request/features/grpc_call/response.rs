@@ -8,8 +8,8 @@ use crate::{
     protocol::{
         header_map::remove_all,
         transcoding::{
-            self, AnswerStream, BadAnswer, ConnectCall, GrpcStatus, MessageCoding, SingleMessage, StreamForm, WholeAnswer, end_of_stream,
-            error_json,
+            self, AnswerStream, BadAnswer, ConnectCall, GrpcStatus, MessageCoding, SingleMessage,
+            StreamForm, WholeAnswer, end_of_stream, error_json,
         },
     },
     request::{
@@ -30,7 +30,10 @@ const STATUS: &str = "grpc-status";
 /// may have to end the call with a status of its own.
 #[inline]
 pub(in crate::request) fn is_open(action: &PreparedAction<'_>, context: &RequestContext) -> bool {
-    matches!(action, PreparedAction::Forward(forward) if forward.call.is_some() || context.has_unread_upload())
+    matches!(
+        action,
+        PreparedAction::Forward(forward) if forward.call.is_some() || context.has_unread_upload()
+    )
 }
 
 /// Translates the response to a gRPC call into the form that its caller expects.
@@ -39,10 +42,15 @@ pub(in crate::request) async fn finish(
     response: &mut Response<ResponseBody>,
     context: &RequestContext,
 ) -> Result<(), Rejection> {
-    let PreparedAction::Forward(forward) = action else { return Ok(()) };
+    let PreparedAction::Forward(forward) = action else {
+        return Ok(());
+    };
     let answer = std::mem::replace(response, Response::new(ResponseBody::whole(Bytes::new())));
     *response = match forward.call.take() {
-        Some(call) => cost::watch_translated(call.finish(answer, CallContext::of(context)).await?, context),
+        Some(call) => cost::watch_translated(
+            call.finish(answer, CallContext::of(context)).await?,
+            context,
+        ),
         None => watch_upload(answer, CallContext::of(context)),
     };
     Ok(())
@@ -63,7 +71,9 @@ impl PendingCall {
         let upload = CallUpload::of(context);
         match self {
             Self::Json(call) => call.finish(Answer::new(response, upload)).await,
-            Self::Connect(call) if call.form().is_stream => Ok(finish_connect_stream(call, Answer::new(response, upload))),
+            Self::Connect(call) if call.form().is_stream => {
+                Ok(finish_connect_stream(call, Answer::new(response, upload)))
+            }
             Self::Connect(call) => finish_connect(&call, Answer::new(response, upload)).await,
             Self::Web(form) => Ok(finish_web(form, response, upload)),
         }
@@ -71,23 +81,50 @@ impl PendingCall {
 }
 
 /// Makes a gRPC call end with a status if the rest of its request body is refused. Other responses stay as they are.
-fn watch_upload(response: Response<ResponseBody>, context: CallContext<'_>) -> Response<ResponseBody> {
-    let kind = response.headers().get(header::CONTENT_TYPE).and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
-    let has_fixed_end = || response.headers().contains_key(STATUS) || response.headers().contains_key(header::CONTENT_LENGTH);
+fn watch_upload(
+    response: Response<ResponseBody>,
+    context: CallContext<'_>,
+) -> Response<ResponseBody> {
+    let kind = response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
+    let has_fixed_end = || {
+        response.headers().contains_key(STATUS)
+            || response.headers().contains_key(header::CONTENT_LENGTH)
+    };
     if kind.is_none_or(|rest| rest.starts_with(b"-")) || has_fixed_end() {
         return response;
     }
-    response.map(|body| body.translated(TranslatedBody::new(Answers::Grpc, CallUpload::of(context), Bytes::new())))
+    response.map(|body| {
+        body.translated(TranslatedBody::new(
+            Answers::Grpc,
+            CallUpload::of(context),
+            Bytes::new(),
+        ))
+    })
 }
 
-fn finish_web(form: WebForm, mut response: Response<ResponseBody>, upload: CallUpload) -> Response<ResponseBody> {
-    response.headers_mut().insert(header::CONTENT_TYPE, form.content_type());
+fn finish_web(
+    form: WebForm,
+    mut response: Response<ResponseBody>,
+    upload: CallUpload,
+) -> Response<ResponseBody> {
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, form.content_type());
     response.headers_mut().remove(header::CONTENT_LENGTH);
     // A call without any message has its status in the head, where pages can read it.
     if response.headers().contains_key(STATUS) {
         return response;
     }
-    response.map(|body| body.translated(TranslatedBody::new(Answers::Web(form), upload, Bytes::new())))
+    response.map(|body| {
+        body.translated(TranslatedBody::new(
+            Answers::Web(form),
+            upload,
+            Bytes::new(),
+        ))
+    })
 }
 
 /// An endpoint's gRPC response whose messages shoal decodes.
@@ -104,23 +141,42 @@ struct Answer {
 impl Answer {
     fn new(response: Response<ResponseBody>, upload: CallUpload) -> Self {
         let (mut head, body) = response.into_parts();
-        let coding = head.headers.get("grpc-encoding").and_then(|name| MessageCoding::named(name.as_bytes()));
+        let coding = head
+            .headers
+            .get("grpc-encoding")
+            .and_then(|name| MessageCoding::named(name.as_bytes()));
         remove_all(&mut head.headers, is_about_encoding);
-        Self { early_status: GrpcStatus::take(&mut head.headers), head, body, coding, upload }
+        Self {
+            early_status: GrpcStatus::take(&mut head.headers),
+            head,
+            body,
+            coding,
+            upload,
+        }
     }
 
     async fn next_frame(&mut self) -> Result<Option<Frame<Bytes>>, Rejection> {
-        let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx)).await.transpose();
+        let frame = poll_fn(|cx| Pin::new(&mut self.body).poll_frame(cx))
+            .await
+            .transpose();
         frame.map_err(|error| self.upload.rejection().unwrap_or_else(|| error.into()))
     }
 
     /// Reads the whole gRPC response into `message`, and returns its status and trailing metadata.
-    async fn collect(&mut self, message: &mut SingleMessage) -> Result<(GrpcStatus, HeaderMap), Rejection> {
+    async fn collect(
+        &mut self,
+        message: &mut SingleMessage,
+    ) -> Result<(GrpcStatus, HeaderMap), Rejection> {
         if let Some(status) = self.early_status.take() {
             return Ok((status, HeaderMap::new()));
         }
         loop {
-            match self.next_frame().await?.ok_or(BadAnswer::NoStatus)?.into_data() {
+            match self
+                .next_frame()
+                .await?
+                .ok_or(BadAnswer::NoStatus)?
+                .into_data()
+            {
                 Ok(data) => message.push(&data)?,
                 Err(frame) => return Ok(split_trailers(frame)?),
             }
@@ -129,9 +185,17 @@ impl Answer {
 
     /// Waits for the first message of a streamed gRPC response and returns its translation, or returns the status if the call ends before
     /// any message.
-    async fn first_part(&mut self, answers: &mut AnswerStream) -> Result<(Bytes, Option<GrpcStatus>), Rejection> {
+    async fn first_part(
+        &mut self,
+        answers: &mut AnswerStream,
+    ) -> Result<(Bytes, Option<GrpcStatus>), Rejection> {
         loop {
-            match self.next_frame().await?.ok_or(BadAnswer::NoStatus)?.into_data() {
+            match self
+                .next_frame()
+                .await?
+                .ok_or(BadAnswer::NoStatus)?
+                .into_data()
+            {
                 Ok(data) => {
                     let part = answers.push(&data)?;
                     if answers.has_begun() {
@@ -156,22 +220,42 @@ impl Answer {
         }
     }
 
-    fn into_whole(mut self, WholeAnswer { status, content_type, body }: WholeAnswer, is_head: bool) -> Response<ResponseBody> {
+    fn into_whole(
+        mut self,
+        WholeAnswer {
+            status,
+            content_type,
+            body,
+        }: WholeAnswer,
+        is_head: bool,
+    ) -> Response<ResponseBody> {
         self.head.status = status;
         self.head.headers.insert(header::CONTENT_TYPE, content_type);
-        self.head.headers.insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
-        Response::from_parts(self.head, ResponseBody::whole(if is_head { Bytes::new() } else { body }))
+        self.head
+            .headers
+            .insert(header::CONTENT_LENGTH, HeaderValue::from(body.len()));
+        Response::from_parts(
+            self.head,
+            ResponseBody::whole(if is_head { Bytes::new() } else { body }),
+        )
     }
 }
 
 fn split_trailers(frame: Frame<Bytes>) -> Result<(GrpcStatus, HeaderMap), BadAnswer> {
     let mut trailers = frame.into_trailers().unwrap_or_default();
-    Ok((GrpcStatus::take(&mut trailers).ok_or(BadAnswer::NoStatus)?, trailers))
+    Ok((
+        GrpcStatus::take(&mut trailers).ok_or(BadAnswer::NoStatus)?,
+        trailers,
+    ))
 }
 
 /// Whether a response header or trailer is the gRPC service's own metadata, and does not describe how the response was sent.
 fn is_metadata(name: &HeaderName) -> bool {
-    !is_about_encoding(name) && !matches!(name.as_str(), "content-type" | "content-encoding" | "date" | "server" | "trailer")
+    !is_about_encoding(name)
+        && !matches!(
+            name.as_str(),
+            "content-type" | "content-encoding" | "date" | "server" | "trailer"
+        )
 }
 
 impl JsonCall {
@@ -191,37 +275,73 @@ impl JsonCall {
         if let Some(status) = status.as_ref().filter(|status| !status.is_ok()) {
             return Ok(answer.into_whole(self.call.failure(status), self.is_head));
         }
-        answer.head.headers.insert(header::CONTENT_TYPE, answers.content_type());
+        answer
+            .head
+            .headers
+            .insert(header::CONTENT_TYPE, answers.content_type());
         let body = match status {
             _ if self.is_head => ResponseBody::whole(Bytes::new()),
             Some(status) => ResponseBody::whole(answers.finish(Some(status))?),
-            None => answer.body.translated(TranslatedBody::new(Answers::Json(answers), answer.upload, first)),
+            None => answer.body.translated(TranslatedBody::new(
+                Answers::Json(answers),
+                answer.upload,
+                first,
+            )),
         };
         Ok(Response::from_parts(answer.head, body))
     }
 }
 
-async fn finish_connect(call: &ConnectCall, mut answer: Answer) -> Result<Response<ResponseBody>, Rejection> {
+async fn finish_connect(
+    call: &ConnectCall,
+    mut answer: Answer,
+) -> Result<Response<ResponseBody>, Rejection> {
     let mut message = call.single_message(answer.coding);
     let (status, metadata) = answer.collect(&mut message).await?;
     answer.add_metadata(&metadata, "trailer-");
     let (content_type, body) = if status.is_ok() {
         (call.form().content_type(), call.answer(message.finish()?)?)
     } else {
-        (HeaderValue::from_static("application/json"), error_json(&status))
+        (
+            HeaderValue::from_static("application/json"),
+            error_json(&status),
+        )
     };
-    Ok(answer.into_whole(WholeAnswer { status: status.http_status(), content_type, body }, false))
+    Ok(answer.into_whole(
+        WholeAnswer {
+            status: status.http_status(),
+            content_type,
+            body,
+        },
+        false,
+    ))
 }
 
 fn finish_connect_stream(call: ConnectCall, answer: Answer) -> Response<ResponseBody> {
-    let Answer { mut head, body, early_status, coding, upload } = answer;
-    head.headers.insert(header::CONTENT_TYPE, call.form().content_type());
+    let Answer {
+        mut head,
+        body,
+        early_status,
+        coding,
+        upload,
+    } = answer;
+    head.headers
+        .insert(header::CONTENT_TYPE, call.form().content_type());
     let Some(status) = early_status else {
-        let translation = TranslatedBody::new(Answers::Connect(call.answer_stream(coding)), upload, Bytes::new());
+        let translation = TranslatedBody::new(
+            Answers::Connect(call.answer_stream(coding)),
+            upload,
+            Bytes::new(),
+        );
         return Response::from_parts(head, body.translated(translation));
     };
     // The head of an answer without messages is its trailers.
-    let metadata = head.headers.iter().filter(|(name, _)| is_metadata(name)).map(|(name, value)| (name.clone(), value.clone())).collect();
+    let metadata = head
+        .headers
+        .iter()
+        .filter(|(name, _)| is_metadata(name))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect();
     remove_all(&mut head.headers, is_metadata);
     Response::from_parts(head, ResponseBody::whole(end_of_stream(&status, &metadata)))
 }

@@ -3,7 +3,10 @@
 
 use crate::{
     outbound::request_body::{UploadFailure, UploadStatus},
-    protocol::transcoding::{AnswerStream, BadAnswer, ConnectStream, DEADLINE_EXCEEDED, GrpcStatus, UNAVAILABLE, end_of_stream},
+    protocol::transcoding::{
+        AnswerStream, BadAnswer, ConnectStream, DEADLINE_EXCEEDED, GrpcStatus, UNAVAILABLE,
+        end_of_stream,
+    },
     request::{
         features::{grpc_call::CallContext, grpc_web::WebForm},
         rejection::Rejection,
@@ -34,12 +37,18 @@ pub(super) struct CallUpload {
 
 impl CallUpload {
     pub(super) fn of(context: CallContext<'_>) -> Self {
-        Self { status: context.upload.cloned(), request_id: context.request_id.clone() }
+        Self {
+            status: context.upload.cloned(),
+            request_id: context.request_id.clone(),
+        }
     }
 
     /// Returns why shoal has ended the request body, or `None` if it has not.
     pub(super) fn rejection(&self) -> Option<Rejection> {
-        self.status.as_deref().filter(|status| status.failure() != Some(UploadFailure::Broken)).and_then(Rejection::of_upload)
+        self.status
+            .as_deref()
+            .filter(|status| status.failure() != Some(UploadFailure::Broken))
+            .and_then(Rejection::of_upload)
     }
 }
 
@@ -56,7 +65,14 @@ pub(crate) struct TranslatedBody {
 
 impl TranslatedBody {
     pub(super) fn new(answers: Answers, upload: CallUpload, first: Bytes) -> Self {
-        Self { answers, upload, first, failed: None, is_caller_told: false, is_finished: false }
+        Self {
+            answers,
+            upload,
+            first,
+            failed: None,
+            is_caller_told: false,
+            is_finished: false,
+        }
     }
 
     pub(crate) fn is_finished(&self) -> bool {
@@ -64,10 +80,16 @@ impl TranslatedBody {
     }
 
     /// Translates a frame, or the end of the body, for the caller. `None` if there is nothing to send yet.
-    pub(crate) fn translate(&mut self, frame: Option<Frame<Bytes>>) -> Result<Option<Frame<Bytes>>, ResponseError> {
+    pub(crate) fn translate(
+        &mut self,
+        frame: Option<Frame<Bytes>>,
+    ) -> Result<Option<Frame<Bytes>>, ResponseError> {
         let translated = match frame.map(Frame::into_data) {
             Some(Ok(data)) => self.translate_data(data),
-            end => self.translate_end(end.and_then(Result::err).and_then(|frame| frame.into_trailers().ok())),
+            end => self.translate_end(
+                end.and_then(Result::err)
+                    .and_then(|frame| frame.into_trailers().ok()),
+            ),
         };
         translated.map_err(|why| ResponseError::Broken(why.as_str().to_string()))
     }
@@ -85,11 +107,19 @@ impl TranslatedBody {
         }))
     }
 
-    fn translate_end(&mut self, mut trailers: Option<HeaderMap>) -> Result<Option<Frame<Bytes>>, BadAnswer> {
+    fn translate_end(
+        &mut self,
+        mut trailers: Option<HeaderMap>,
+    ) -> Result<Option<Frame<Bytes>>, BadAnswer> {
         self.is_finished = true;
         Ok(data_frame(match &mut self.answers {
-            Answers::Json(answers) => answers.finish(trailers.as_mut().and_then(GrpcStatus::take))?,
-            Answers::Connect(answers) => answers.finish(trailers.as_mut().and_then(GrpcStatus::take), &trailers.unwrap_or_default()),
+            Answers::Json(answers) => {
+                answers.finish(trailers.as_mut().and_then(GrpcStatus::take))?
+            }
+            Answers::Connect(answers) => answers.finish(
+                trailers.as_mut().and_then(GrpcStatus::take),
+                &trailers.unwrap_or_default(),
+            ),
             Answers::Web(form) => form.encode_trailers(&trailers.ok_or(BadAnswer::NoStatus)?),
             Answers::Grpc => return Ok(trailers.map(Frame::trailers)),
         }))
@@ -104,7 +134,10 @@ impl TranslatedBody {
         if !self.first.is_empty() {
             return data_frame(std::mem::take(&mut self.first));
         }
-        match self.translate(Some(Frame::data(Bytes::new()))).or_else(|error| self.break_off(error).map(Some)) {
+        match self
+            .translate(Some(Frame::data(Bytes::new())))
+            .or_else(|error| self.break_off(error).map(Some))
+        {
             Ok(frame) => frame,
             Err(error) => {
                 self.failed = Some(error);
@@ -119,7 +152,10 @@ impl TranslatedBody {
 
     /// Returns the frame that tells the caller why the translated gRPC response breaks off. It is returned once; then the error is
     /// returned. If shoal itself has ended the call, the response ends normally with that frame, because callers ignore it otherwise.
-    pub(crate) fn break_off(&mut self, error: ResponseError) -> Result<Frame<Bytes>, ResponseError> {
+    pub(crate) fn break_off(
+        &mut self,
+        error: ResponseError,
+    ) -> Result<Frame<Bytes>, ResponseError> {
         let why = match &error {
             ResponseError::Broken(_) => "the answer broke off",
             ResponseError::Idle => "the answer paused for too long",
@@ -132,14 +168,18 @@ impl TranslatedBody {
         }
         let status = match (self.upload.rejection(), &self.answers, &error) {
             (Some(rejection), ..) => Some(rejection.call_status(&self.upload.request_id)),
-            (None, Answers::Connect(_) | Answers::Web(_), ResponseError::Deadline) => Some(GrpcStatus::new(DEADLINE_EXCEEDED, why)),
+            (None, Answers::Connect(_) | Answers::Web(_), ResponseError::Deadline) => {
+                Some(GrpcStatus::new(DEADLINE_EXCEEDED, why))
+            }
             _ => None,
         };
         if let Some(last) = status.and_then(|status| self.answers.last_frame(status)) {
             self.is_finished = true;
             return Ok(last);
         }
-        let Some(told) = data_frame(self.answers.break_off(why)) else { return Err(error) };
+        let Some(told) = data_frame(self.answers.break_off(why)) else {
+            return Err(error);
+        };
         self.failed = Some(error);
         Ok(told)
     }
@@ -159,7 +199,9 @@ impl Answers {
     fn break_off(&mut self, why: &'static str) -> Bytes {
         match self {
             Self::Json(answers) => answers.break_off(why),
-            Self::Connect(_) => end_of_stream(&GrpcStatus::new(UNAVAILABLE, why), &HeaderMap::new()),
+            Self::Connect(_) => {
+                end_of_stream(&GrpcStatus::new(UNAVAILABLE, why), &HeaderMap::new())
+            }
             Self::Web(form) => form.broken_off(why),
             Self::Grpc => Bytes::new(),
         }

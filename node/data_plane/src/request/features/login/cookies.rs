@@ -46,81 +46,147 @@ pub(super) enum SessionCookieError {
     #[error("{}", super::pages::NO_KEYRING)]
     NoKeyring,
     /// `largest` names a token or a claim, without its value.
-    #[error("the session has {size} bytes, and cookies can take {max}; its largest part is {largest}")]
-    TooLarge { size: usize, max: usize, largest: String },
+    #[error(
+        "the session has {size} bytes, and cookies can take {max}; its largest part is {largest}"
+    )]
+    TooLarge {
+        size: usize,
+        max: usize,
+        largest: String,
+    },
 }
 
 impl LoginCookies {
     pub(super) fn take(headers: &mut HeaderMap) -> Option<Box<Self>> {
-        Some(take_cookies(headers, is_own)).filter(|taken| !taken.is_empty()).map(|taken| Box::new(Self(taken)))
+        Some(take_cookies(headers, is_own))
+            .filter(|taken| !taken.is_empty())
+            .map(|taken| Box::new(Self(taken)))
     }
 
     /// Whether the request has the first cookie of a login session, with encrypted content that `is_known` accepts.
     pub(super) fn has_session(headers: &HeaderMap, is_known: impl Fn(&[u8]) -> bool) -> bool {
         // One search costs less than splitting the cookies, and most requests have none of a login.
-        static PREFIX: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(LOGIN_COOKIE_PREFIX));
-        if headers.get_all(header::COOKIE).iter().all(|line| PREFIX.find(line.as_bytes()).is_none()) {
+        static PREFIX: LazyLock<Finder<'static>> =
+            LazyLock::new(|| Finder::new(LOGIN_COOKIE_PREFIX));
+        if headers
+            .get_all(header::COOKIE)
+            .iter()
+            .all(|line| PREFIX.find(line.as_bytes()).is_none())
+        {
             return false;
         }
-        all_cookies(headers).any(|(name, value)| is_own(name) && matches!(value, [b'1'..=b'9', b'.', sealed @ ..] if is_known(sealed)))
+        all_cookies(headers).any(|(name, value)| {
+            is_own(name) && matches!(value, [b'1'..=b'9', b'.', sealed @ ..] if is_known(sealed))
+        })
     }
 }
 
 fn is_own(name: &[u8]) -> bool {
-    name.strip_prefix(HOST_PREFIX.as_bytes()).unwrap_or(name).starts_with(LOGIN_COOKIE_PREFIX.as_bytes())
+    name.strip_prefix(HOST_PREFIX.as_bytes())
+        .unwrap_or(name)
+        .starts_with(LOGIN_COOKIE_PREFIX.as_bytes())
 }
 
 impl CookieJar<'_> {
     fn name(&self, part: &str) -> String {
         let plus = if part.is_empty() { "" } else { "+" };
-        format!("{}{LOGIN_COOKIE_PREFIX}{}{plus}{part}", if self.site.is_https { HOST_PREFIX } else { "" }, self.login.name())
+        format!(
+            "{}{LOGIN_COOKIE_PREFIX}{}{plus}{part}",
+            if self.site.is_https { HOST_PREFIX } else { "" },
+            self.login.name()
+        )
     }
 
     fn get(&self, part: &str) -> Option<&[u8]> {
         let name = self.name(part);
-        self.sent.0.iter().find(|(own, value)| *own == name.as_bytes() && !value.is_empty()).map(|(_, value)| &**value)
+        self.sent
+            .0
+            .iter()
+            .find(|(own, value)| *own == name.as_bytes() && !value.is_empty())
+            .map(|(_, value)| &**value)
     }
 
     pub(super) fn browsers(&self) -> Vec<Browser> {
         let prefix = self.name(START);
-        let sent = self.sent.0.iter().filter(|(name, _)| name.starts_with(prefix.as_bytes()));
-        sent.filter_map(|(_, value)| Browser::parse(value)).collect()
+        let sent = self
+            .sent
+            .0
+            .iter()
+            .filter(|(name, _)| name.starts_with(prefix.as_bytes()));
+        sent.filter_map(|(_, value)| Browser::parse(value))
+            .collect()
     }
 
     /// Reads the login session from the cookies, whatever its age. Also returns false if the cookie has to be encrypted again. Fails if a
     /// logout has ended the session.
     pub(super) fn session(&self) -> Result<(Session, bool), SessionFault> {
         let opened = self.open()?;
-        if opened.0.is_revoked(self.login.name(), &self.login.keys.issued) { Err(SessionFault::SignedOut) } else { Ok(opened) }
+        if opened
+            .0
+            .is_revoked(self.login.name(), &self.login.keys.issued)
+        {
+            Err(SessionFault::SignedOut)
+        } else {
+            Ok(opened)
+        }
     }
 
     /// Returns the login session in the cookies if a logout has ended it, and otherwise `None`.
     pub(super) fn signed_out_session(&self) -> Option<Session> {
-        self.open().ok().map(|(session, _)| session).filter(|session| session.is_revoked(self.login.name(), &self.login.keys.issued))
+        self.open()
+            .ok()
+            .map(|(session, _)| session)
+            .filter(|session| session.is_revoked(self.login.name(), &self.login.keys.issued))
     }
 
     /// Joins and decrypts the session's cookies. The first part begins with the number of parts.
     fn open(&self) -> Result<(Session, bool), SessionFault> {
-        let [count @ b'1'..=b'9', b'.', first @ ..] = self.get("").ok_or(SessionFault::Missing)? else { return Err(SessionFault::Damaged) };
+        let [count @ b'1'..=b'9', b'.', first @ ..] = self.get("").ok_or(SessionFault::Missing)?
+        else {
+            return Err(SessionFault::Damaged);
+        };
         let mut sealed = first.to_vec();
         for number in 1..count - b'0' {
             sealed.extend(self.get(&number.to_string()).ok_or(SessionFault::Damaged)?);
         }
-        self.login.seal("session", self.site.host()).open(&sealed).ok_or(SessionFault::Damaged)
+        self.login
+            .seal("session", self.site.host())
+            .open(&sealed)
+            .ok_or(SessionFault::Damaged)
     }
 
     pub(super) fn set_browser(&self, browser: &Browser, context: &mut RequestContext) {
-        self.set(&format!("{START}{}", browser.label()), &browser.to_string(), PENDING_MAX, &mut context.service_edits);
+        self.set(
+            &format!("{START}{}", browser.label()),
+            &browser.to_string(),
+            PENDING_MAX,
+            &mut context.service_edits,
+        );
     }
 
     /// Applies `change` to the latest of the cookies that identify the browser during logins, and removes the other such cookies, which
     /// other tabs have created.
-    pub(super) fn keep_one_browser(&self, change: impl FnOnce(&Browser) -> Browser, context: &mut RequestContext) {
+    pub(super) fn keep_one_browser(
+        &self,
+        change: impl FnOnce(&Browser) -> Browser,
+        context: &mut RequestContext,
+    ) {
         let browsers = self.browsers();
-        let Some(kept) = Browser::latest(&browsers) else { return };
+        let Some(kept) = Browser::latest(&browsers) else {
+            return;
+        };
         self.set_browser(&change(kept), context);
-        for other in browsers.iter().filter(|other| other.label() != kept.label()).take(REMOVED_MAX) {
-            self.set(&format!("{START}{}", other.label()), "", 0, &mut context.service_edits);
+        for other in browsers
+            .iter()
+            .filter(|other| other.label() != kept.label())
+            .take(REMOVED_MAX)
+        {
+            self.set(
+                &format!("{START}{}", other.label()),
+                "",
+                0,
+                &mut context.service_edits,
+            );
         }
     }
 
@@ -133,9 +199,15 @@ impl CookieJar<'_> {
     ) -> Result<Session, SessionCookieError> {
         let mut first_error = None;
         for mut session in sessions {
-            let Err(why) = self.seal(&session, context) else { return Ok(session) };
+            let Err(why) = self.seal(&session, context) else {
+                return Ok(session);
+            };
             if session.id_token.take().is_some() && self.seal(&session, context).is_ok() {
-                context.note_login("the ID token does not fit into the cookies, so the logout goes without `id_token_hint`".into());
+                context.note_login(
+                    "the ID token does not fit into the cookies, so the logout goes without \
+                     `id_token_hint`"
+                        .into(),
+                );
                 return Ok(session);
             }
             first_error.get_or_insert(why);
@@ -143,10 +215,19 @@ impl CookieJar<'_> {
         Err(first_error.expect("callers offer at least one session"))
     }
 
-    fn seal(&self, session: &Session, context: &RequestContext) -> Result<String, SessionCookieError> {
-        let sealed = self.login.seal("session", self.site.host()).close(session.id, session).ok_or(SessionCookieError::NoKeyring)?;
+    fn seal(
+        &self,
+        session: &Session,
+        context: &RequestContext,
+    ) -> Result<String, SessionCookieError> {
+        let sealed = self
+            .login
+            .seal("session", self.site.host())
+            .close(session.id, session)
+            .ok_or(SessionCookieError::NoKeyring)?;
         // The rest of a head needs room, too. Otherwise every request of this browser would get 431.
-        let max = (PARTS_MAX * PART_SIZE).min(context.connection.settings.listener.bounds.head_size.0 as usize / 8 * 5);
+        let max = (PARTS_MAX * PART_SIZE)
+            .min(context.connection.settings.listener.bounds.head_size.0 as usize / 8 * 5);
         if sealed.len() > max {
             let size = sealed.len();
             let largest = session.largest_part();
@@ -156,7 +237,12 @@ impl CookieJar<'_> {
     }
 
     /// Sets the cookies of a session. `Err` tells operators why that is not possible.
-    pub(super) fn set_session(&self, session: &Session, now: u64, context: &mut RequestContext) -> Result<(), SessionCookieError> {
+    pub(super) fn set_session(
+        &self,
+        session: &Session,
+        now: u64,
+        context: &mut RequestContext,
+    ) -> Result<(), SessionCookieError> {
         let sealed = self.seal(session, context)?;
         let count = sealed.len().div_ceil(PART_SIZE);
         let lifetime = session.ends(&self.login.policy).saturating_sub(now);
@@ -178,7 +264,10 @@ impl CookieJar<'_> {
     }
 
     fn remove_parts(&self, first: usize, edits: &mut Vec<HeaderEdit>) {
-        for part in (first..PARTS_MAX).map(|number| number.to_string()).filter(|part| self.get(part).is_some()) {
+        for part in (first..PARTS_MAX)
+            .map(|number| number.to_string())
+            .filter(|part| self.get(part).is_some())
+        {
             self.set(&part, "", 0, edits);
         }
     }
@@ -187,8 +276,13 @@ impl CookieJar<'_> {
     /// cache, so it never stores the cookie.
     fn set(&self, part: &str, value: &str, lifetime: u64, edits: &mut Vec<HeaderEdit>) {
         let secure = if self.site.is_https { "; Secure" } else { "" };
-        let cookie = format!("{}={value}; Path=/; Max-Age={lifetime}; HttpOnly; SameSite=Lax{secure}", self.name(part));
-        let Ok(mut cookie) = HeaderValue::try_from(cookie) else { return };
+        let cookie = format!(
+            "{}={value}; Path=/; Max-Age={lifetime}; HttpOnly; SameSite=Lax{secure}",
+            self.name(part)
+        );
+        let Ok(mut cookie) = HeaderValue::try_from(cookie) else {
+            return;
+        };
         cookie.set_sensitive(true);
         edits.extend([
             HeaderEdit::Add(header::SET_COOKIE, cookie),

@@ -53,18 +53,31 @@ impl ShownSession {
 
     pub(in crate::request) fn signed_in(mut self, login: &LiveLogin) -> SignedIn {
         let edit = match self.session.access.take() {
-            Some(token) if login.policy.tokens.forward => {
-                secret_value(&format!("Bearer {token}")).map(|value| HeaderEdit::Set(header::AUTHORIZATION, value))
-            }
+            Some(token) if login.policy.tokens.forward => secret_value(&format!("Bearer {token}"))
+                .map(|value| HeaderEdit::Set(header::AUTHORIZATION, value)),
             _ => None,
         };
-        (Arc::new(self.session.into_identity(login.name(), &login.policy)), edit)
+        (
+            Arc::new(self.session.into_identity(login.name(), &login.policy)),
+            edit,
+        )
     }
 }
 
-fn standing(session: &Session, (provider, login): (&LiveProvider, &LiveLogin), route: Option<&Route>, wall: SystemTime) -> Standing {
-    let needed = route.into_iter().flat_map(|route| login.policy.claims_for(route));
-    session.standing((&login.policy, provider.provider.stale_ok), needed, unix_seconds(wall))
+fn standing(
+    session: &Session,
+    (provider, login): (&LiveProvider, &LiveLogin),
+    route: Option<&Route>,
+    wall: SystemTime,
+) -> Standing {
+    let needed = route
+        .into_iter()
+        .flat_map(|route| login.policy.claims_for(route));
+    session.standing(
+        (&login.policy, provider.provider.stale_ok),
+        needed,
+        unix_seconds(wall),
+    )
 }
 
 pub(in crate::request) fn from_cookie(
@@ -73,26 +86,49 @@ pub(in crate::request) fn from_cookie(
     checked: &CheckedRequest<'_>,
     wall: SystemTime,
 ) -> Result<ShownSession, SessionFault> {
-    let sent = checked.login_cookies.as_deref().ok_or(SessionFault::Missing)?;
-    let (session, has_current_seal) = CookieJar { login, site: &Site::of(checked), sent }.session()?;
+    let sent = checked
+        .login_cookies
+        .as_deref()
+        .ok_or(SessionFault::Missing)?;
+    let (session, has_current_seal) = CookieJar {
+        login,
+        site: &Site::of(checked),
+        sent,
+    }
+    .session()?;
     match standing(&session, (provider, login), route, wall) {
         Standing::Over(why) => Err(why),
-        standing => Ok(ShownSession { session, has_current_seal, standing }),
+        standing => Ok(ShownSession {
+            session,
+            has_current_seal,
+            standing,
+        }),
     }
 }
 
 /// Returns the header edits that remove an unreadable session cookie, so that the browser does not send it with every request.
 #[cold]
-pub(in crate::request) fn removal_of_cookie(login: &LiveLogin, checked: &CheckedRequest<'_>) -> Vec<HeaderEdit> {
+pub(in crate::request) fn removal_of_cookie(
+    login: &LiveLogin,
+    checked: &CheckedRequest<'_>,
+) -> Vec<HeaderEdit> {
     let mut edits = Vec::new();
     if let Some(sent) = checked.login_cookies.as_deref() {
-        CookieJar { login, site: &Site::of(checked), sent }.remove_session(&mut edits);
+        CookieJar {
+            login,
+            site: &Site::of(checked),
+            sent,
+        }
+        .remove_session(&mut edits);
     }
     edits
 }
 
 /// Returns a future that completes when a logout ends the caller's session. `None` for a caller without a session.
-pub(in crate::request) fn logout_of(caller: Option<&Identity>, environment: &RequestEnvironment) -> Option<Logout> {
+pub(in crate::request) fn logout_of(
+    caller: Option<&Identity>,
+    environment: &RequestEnvironment,
+) -> Option<Logout> {
     let session = caller?.session.clone()?;
     let keys = environment.keys.clone();
     let revoked = environment.pages.records().token_revoked.clone();
@@ -117,21 +153,59 @@ pub(in crate::request) async fn renew(
 ) -> Result<SignedIn, Option<SessionFault>> {
     let environment = context.connection.environment.clone();
     let site = Site::of(checked);
-    let jar = CookieJar { login, site: &site, sent: checked.login_cookies.as_deref().ok_or(SessionFault::Missing)? };
-    let used = context.snapshot.logins.as_ref().and_then(|logins| logins.named(login.name())).cloned().ok_or(None)?;
+    let jar = CookieJar {
+        login,
+        site: &site,
+        sent: checked
+            .login_cookies
+            .as_deref()
+            .ok_or(SessionFault::Missing)?,
+    };
+    let used = context
+        .snapshot
+        .logins
+        .as_ref()
+        .and_then(|logins| logins.named(login.name()))
+        .cloned()
+        .ok_or(None)?;
     let world = &environment.world;
     let first_round = shown.session.round;
     for _ in 0..ROUNDS_MAX {
         let session = &mut shown.session;
-        let (Standing::Due | Standing::NeedsRefresh, Some(token)) = (shown.standing, session.refresh.clone()) else { break };
+        let (Standing::Due | Standing::NeedsRefresh, Some(token)) =
+            (shown.standing, session.refresh.clone())
+        else {
+            break;
+        };
         let issuer = login.policy.issuer.to_string();
         let subject = session.subject().into();
-        let order = RefreshRequest { provider: login.name().into(), issuer, session: session.id, round: session.round, subject, token };
-        let member = environment.cluster_node.clone().map(|member| member as Arc<dyn RefreshingMember>);
+        let order = RefreshRequest {
+            provider: login.name().into(),
+            issuer,
+            session: session.id,
+            round: session.round,
+            subject,
+            token,
+        };
+        let member = environment
+            .cluster_node
+            .clone()
+            .map(|member| member as Arc<dyn RefreshingMember>);
         let refresh = login.refresh(order, &environment.pages.outbound, member);
-        let until = refresh.began + if shown.standing == Standing::Due { SHORT_WAIT } else { LONG_WAIT };
-        let result = tokio::time::timeout(until.saturating_duration_since(world.now()), refresh.result()).await;
-        let grant = match result.unwrap_or_else(|_| Err(GrantError::Failed("the issuer has not answered yet".into()))) {
+        let until = refresh.began
+            + if shown.standing == Standing::Due {
+                SHORT_WAIT
+            } else {
+                LONG_WAIT
+            };
+        let result = tokio::time::timeout(
+            until.saturating_duration_since(world.now()),
+            refresh.result(),
+        )
+        .await;
+        let grant = match result
+            .unwrap_or_else(|_| Err(GrantError::Failed("the issuer has not answered yet".into())))
+        {
             Ok(grant) => grant,
             Err(GrantError::Refused(why) | GrantError::Denied(why)) => {
                 context.note_login(format!("the session is not refreshed: {why}"));
@@ -146,11 +220,14 @@ pub(in crate::request) async fn renew(
         if let Some(remark) = grant.remark.clone() {
             context.note_login(remark);
         }
-        let sizes = used.wanted_claims(site.host(), route.place.document(), Some(session)).into_iter().map(|wanted| {
-            let mut renewed = session.clone();
-            renewed.take(grant.clone(), &login.policy, &wanted);
-            renewed
-        });
+        let sizes = used
+            .wanted_claims(site.host(), route.place.document(), Some(session))
+            .into_iter()
+            .map(|wanted| {
+                let mut renewed = session.clone();
+                renewed.take(grant.clone(), &login.policy, &wanted);
+                renewed
+            });
         *session = match jar.first_that_fits(sizes, context) {
             Ok(renewed) => renewed,
             Err(why) => return Err(give_up(why.to_string(), &jar, context)),
@@ -161,7 +238,9 @@ pub(in crate::request) async fn renew(
             if grant.claims.is_none() {
                 shown.standing = Standing::Over(SessionFault::Outdated);
             } else {
-                context.note_login("the claims that this route reads do not fit into the cookies".into());
+                context.note_login(
+                    "the claims that this route reads do not fit into the cookies".into(),
+                );
             }
             break;
         }

@@ -19,28 +19,48 @@ use std::sync::Arc;
 /// this size, so that the connection can be reused.
 const ANSWER_MAX: usize = 64 << 10;
 
-pub(super) async fn ask(processor: &Arc<LiveProcessor>, mut asked: Asked<'_, '_>, context: &mut RequestContext) -> Result<(), Stop> {
-    let body = asked.whole_body(processor, processor.config.request, context).await?.filter(|body| !body.is_empty());
+pub(super) async fn ask(
+    processor: &Arc<LiveProcessor>,
+    mut asked: Asked<'_, '_>,
+    context: &mut RequestContext,
+) -> Result<(), Stop> {
+    let body = asked
+        .whole_body(processor, processor.config.request, context)
+        .await?
+        .filter(|body| !body.is_empty());
     let mut headers = asked.shown.headers.clone();
     match &body {
         Some(body) => headers.insert(header::CONTENT_LENGTH, body.len().into()),
         None => headers.remove(header::CONTENT_LENGTH),
     };
-    let target = PathAndQuery::try_from(asked.shown.target.as_str()).map_err(|error| Stop::Failed(ProcessorError::LongTarget(error)))?;
-    let body = body.map_or(AttemptBody::Empty, |body| AttemptBody::Replayable(ReplayBuffer::whole(body)));
+    let target = PathAndQuery::try_from(asked.shown.target.as_str())
+        .map_err(|error| Stop::Failed(ProcessorError::LongTarget(error)))?;
+    let body = body.map_or(AttemptBody::Empty, |body| {
+        AttemptBody::Replayable(ReplayBuffer::whole(body))
+    });
     let mut connection = Connection::new(processor, &asked.shown.headers, context);
     connection.begin_to_wait();
-    let (head, body) = connection.send((asked.shown.method.clone(), target), headers, body).await?.into_parts();
+    let (head, body) = connection
+        .send((asked.shown.method.clone(), target), headers, body)
+        .await?
+        .into_parts();
     // The status has decided, whatever becomes of the body.
     let body = connection.in_time(read(body)).await.ok();
     if head.status.is_success() {
         return Ok(());
     }
-    if head.status.is_server_error() || head.status == StatusCode::NOT_MODIFIED || head.status.as_u16() > 599 {
-        return Err(Stop::Failed(ProcessorError::Status { status: head.status }));
+    if head.status.is_server_error()
+        || head.status == StatusCode::NOT_MODIFIED
+        || head.status.as_u16() > 599
+    {
+        return Err(Stop::Failed(ProcessorError::Status {
+            status: head.status,
+        }));
     }
-    let is_passed_on =
-        |name| name != header::SERVER && (body.is_some() || ![header::CONTENT_TYPE, header::CONTENT_ENCODING].contains(&name));
+    let is_passed_on = |name| {
+        name != header::SERVER
+            && (body.is_some() || ![header::CONTENT_TYPE, header::CONTENT_ENCODING].contains(&name))
+    };
     let edits = head
         .headers
         .iter()
@@ -48,9 +68,18 @@ pub(super) async fn ask(processor: &Arc<LiveProcessor>, mut asked: Asked<'_, '_>
         .map(|(name, value)| HeaderEdit::Add(name.clone(), value.clone()));
     let mut headers = HeaderMap::new();
     auth::edit_headers(&mut headers, edits.collect());
-    Err(Stop::Answered(auth::refusal(head.status, headers, body.unwrap_or_default(), context.method())))
+    Err(Stop::Answered(auth::refusal(
+        head.status,
+        headers,
+        body.unwrap_or_default(),
+        context.method(),
+    )))
 }
 
 async fn read(body: ResponseBody) -> Result<Bytes, Stop> {
-    Limited::new(body, ANSWER_MAX).collect().await.map(|whole| whole.to_bytes()).map_err(|error| Stop::Failed(ProcessorError::Body(error)))
+    Limited::new(body, ANSWER_MAX)
+        .collect()
+        .await
+        .map(|whole| whole.to_bytes())
+        .map_err(|error| Stop::Failed(ProcessorError::Body(error)))
 }

@@ -12,14 +12,19 @@ use crate::{
         request_target::{self, NormalPath},
     },
     request::{
-        AdmittedRequest, CheckedRequest, Rejection, RequestContext, ResolvedAction, admit::routing, features::cache::ServiceHeaders,
-        template_context::TemplateContext, transform,
+        AdmittedRequest, CheckedRequest, Rejection, RequestContext, ResolvedAction, admit::routing,
+        features::cache::ServiceHeaders, template_context::TemplateContext, transform,
     },
 };
 use actors::credentials::identity::Identity;
 use config::{ListenerConfig, UnderscoreRule};
-use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts, uri::PathAndQuery};
-use proto::external_processor::{HeaderMutation, HeaderValueOption, header_value_option::HeaderAppendAction};
+use http::{
+    HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts,
+    uri::PathAndQuery,
+};
+use proto::external_processor::{
+    HeaderMutation, HeaderValueOption, header_value_option::HeaderAppendAction,
+};
 use std::borrow::Cow;
 
 /// The most headers that one answer of an external processor may set or remove.
@@ -56,42 +61,68 @@ pub(super) struct HeadChange {
 
 impl HeadChange {
     pub(super) fn read(mutation: Option<HeaderMutation>) -> Result<Self, ProcessorError> {
-        let HeaderMutation { set_headers, remove_headers } = mutation.unwrap_or_default();
+        let HeaderMutation {
+            set_headers,
+            remove_headers,
+        } = mutation.unwrap_or_default();
         let mut change = Self::default();
         if set_headers.len() + remove_headers.len() > CHANGES_MAX {
             return Err(ProcessorError::ManyChanges { max: CHANGES_MAX });
         }
         // Envoy's protocol has these ignored, here and in `add`.
-        for name in remove_headers.into_iter().filter(|name| !name.starts_with(':') && !name.eq_ignore_ascii_case("host")) {
+        for name in remove_headers
+            .into_iter()
+            .filter(|name| !name.starts_with(':') && !name.eq_ignore_ascii_case("host"))
+        {
             change.edits.push(HeaderEdit::Remove(header_name(&name)?));
         }
-        set_headers.into_iter().try_for_each(|option| change.add(option))?;
+        set_headers
+            .into_iter()
+            .try_for_each(|option| change.add(option))?;
         // Envoy needs a processor to correct the length. shoal does that itself.
-        change.edits.retain(|edit| edit.name() != header::CONTENT_LENGTH && *edit != HeaderEdit::Remove(header::TRANSFER_ENCODING));
+        change.edits.retain(|edit| {
+            edit.name() != header::CONTENT_LENGTH
+                && *edit != HeaderEdit::Remove(header::TRANSFER_ENCODING)
+        });
         Ok(change)
     }
 
     fn add(&mut self, option: HeaderValueOption) -> Result<(), ProcessorError> {
         let action = option.append_action();
         let header = option.header.unwrap_or_default();
-        let value = if header.raw_value.is_empty() { header.value.as_bytes() } else { &header.raw_value };
+        let value = if header.raw_value.is_empty() {
+            header.value.as_bytes()
+        } else {
+            &header.raw_value
+        };
         if header.key.starts_with(':') {
-            self.pseudo.push((header.key.clone(), String::from_utf8_lossy(value).into_owned()));
+            self.pseudo.push((
+                header.key.clone(),
+                String::from_utf8_lossy(value).into_owned(),
+            ));
             return Ok(());
         }
         let name = header_name(&header.key)?;
         if name == header::HOST {
-            self.pseudo.push((":authority".into(), String::from_utf8_lossy(value).into_owned()));
+            self.pseudo.push((
+                ":authority".into(),
+                String::from_utf8_lossy(value).into_owned(),
+            ));
         }
         if name == header::HOST || name.as_str().starts_with("x-envoy") {
             return Ok(());
         }
-        let value =
-            HeaderValue::from_bytes(value.trim_ascii()).map_err(|source| ProcessorError::InvalidValue { name: name.clone(), source })?;
+        let value = HeaderValue::from_bytes(value.trim_ascii()).map_err(|source| {
+            ProcessorError::InvalidValue {
+                name: name.clone(),
+                source,
+            }
+        })?;
         self.edits.push(match action {
             _ if option.append.is_some_and(|append| append.value) => HeaderEdit::Add(name, value),
             // Envoy replaces a header unless `append` is true, and the first of these is what is sent if nothing is said.
-            HeaderAppendAction::AppendIfExistsOrAdd | HeaderAppendAction::OverwriteIfExistsOrAdd => HeaderEdit::Set(name, value),
+            HeaderAppendAction::AppendIfExistsOrAdd
+            | HeaderAppendAction::OverwriteIfExistsOrAdd => HeaderEdit::Set(name, value),
             HeaderAppendAction::AddIfAbsent => HeaderEdit::AddIfAbsent(name, value),
             HeaderAppendAction::OverwriteIfExists => HeaderEdit::SetIfPresent(name, value),
         });
@@ -103,11 +134,23 @@ impl HeadChange {
         let changes = |edit: &&HeaderEdit| match edit {
             HeaderEdit::Remove(name) => headers.contains_key(name),
             HeaderEdit::Set(name, value) => !headers.get_all(name).iter().eq([value]),
-            HeaderEdit::Add(..) | HeaderEdit::AddIfAbsent(..) | HeaderEdit::SetIfPresent(..) => true,
+            HeaderEdit::Add(..) | HeaderEdit::AddIfAbsent(..) | HeaderEdit::SetIfPresent(..) => {
+                true
+            }
         };
-        let is_shoals = |name: &HeaderName| !head_checks::is_editable(name) || config::is_identity_header(&name.as_str().replace('_', "-"));
-        if let Some(edit) = self.edits.iter().filter(changes).find(|edit| is_shoals(edit.name())) {
-            return Err(ProcessorError::ReservedHeader { name: edit.name().clone() });
+        let is_shoals = |name: &HeaderName| {
+            !head_checks::is_editable(name)
+                || config::is_identity_header(&name.as_str().replace('_', "-"))
+        };
+        if let Some(edit) = self
+            .edits
+            .iter()
+            .filter(changes)
+            .find(|edit| is_shoals(edit.name()))
+        {
+            return Err(ProcessorError::ReservedHeader {
+                name: edit.name().clone(),
+            });
         }
         let mut changed = headers.clone();
         auth::edit_headers(&mut changed, self.edits.clone());
@@ -115,13 +158,21 @@ impl HeadChange {
     }
 
     /// Returns the status and the headers of a response with the change applied.
-    pub(super) fn of_response(&self, mut status: StatusCode, headers: &HeaderMap) -> Result<(StatusCode, HeaderMap), ProcessorError> {
+    pub(super) fn of_response(
+        &self,
+        mut status: StatusCode,
+        headers: &HeaderMap,
+    ) -> Result<(StatusCode, HeaderMap), ProcessorError> {
         for (name, value) in &self.pseudo {
             match (&**name, value.parse()) {
                 (":status", Ok(new)) if new == status.as_u16() => {}
                 (":status", Ok(new)) if !status.is_informational() => status = final_status(new)?,
                 (":method" | ":authority" | ":scheme", _) => {}
-                _ => return Err(ProcessorError::ResponsePseudoHeader { name: shortened(name) }),
+                _ => {
+                    return Err(ProcessorError::ResponsePseudoHeader {
+                        name: shortened(name),
+                    });
+                }
             }
         }
         Ok((status, self.applied_to(headers)?))
@@ -136,16 +187,29 @@ pub(super) fn final_status(code: u16) -> Result<StatusCode, ProcessorError> {
 }
 
 fn header_name(text: &str) -> Result<HeaderName, ProcessorError> {
-    HeaderName::from_bytes(text.as_bytes()).map_err(|source| ProcessorError::InvalidName { name: shortened(text), source })
+    HeaderName::from_bytes(text.as_bytes()).map_err(|source| ProcessorError::InvalidName {
+        name: shortened(text),
+        source,
+    })
 }
 
 fn shortened(name: &str) -> String {
-    name.chars().take(64).flat_map(char::escape_default).collect()
+    name.chars()
+        .take(64)
+        .flat_map(char::escape_default)
+        .collect()
 }
 
 impl ShownRequest {
     pub(super) fn new(method: Method, target: String, headers: HeaderMap) -> Self {
-        Self { method, target, headers, changed: Vec::new(), new_target: None, remark: None }
+        Self {
+            method,
+            target,
+            headers,
+            changed: Vec::new(),
+            new_target: None,
+            remark: None,
+        }
     }
 
     pub(super) fn has_new_target(&self) -> bool {
@@ -164,15 +228,26 @@ impl ShownRequest {
     ) -> Result<(), ProcessorError> {
         let route = &admitted.live_route.route;
         let headers = change.applied_to(&self.headers)?;
-        let set = change.edits.iter().filter(|edit| !matches!(edit, HeaderEdit::Remove(_))).map(HeaderEdit::name);
-        if let Some(name) =
-            set.into_iter().find(|name| name.as_str().contains('_') && route.underscores_at(listener) != UnderscoreRule::Keep)
-        {
+        let set = change
+            .edits
+            .iter()
+            .filter(|edit| !matches!(edit, HeaderEdit::Remove(_)))
+            .map(HeaderEdit::name);
+        if let Some(name) = set.into_iter().find(|name| {
+            name.as_str().contains('_') && route.underscores_at(listener) != UnderscoreRule::Keep
+        }) {
             return Err(ProcessorError::Underscore { name: name.clone() });
         }
-        let size = |headers: &HeaderMap| headers.iter().map(|(name, value)| (name.as_str().len() + value.len()) as u64).sum::<u64>();
+        let size = |headers: &HeaderMap| {
+            headers
+                .iter()
+                .map(|(name, value)| (name.as_str().len() + value.len()) as u64)
+                .sum::<u64>()
+        };
         let bounds = route.bounds_at(listener);
-        if headers.len() > bounds.head_count.max(self.headers.len()) || size(&headers) > bounds.head_size.0.max(size(&self.headers)) {
+        if headers.len() > bounds.head_count.max(self.headers.len())
+            || size(&headers) > bounds.head_size.0.max(size(&self.headers))
+        {
             return Err(ProcessorError::LargeHead);
         }
         let mut target = None;
@@ -181,22 +256,40 @@ impl ShownRequest {
                 ":path" => *value == self.target,
                 ":method" => *value == self.method.as_str(),
                 ":scheme" => value == admitted.checked.origin.scheme.as_str(),
-                ":authority" => self.headers.get(header::HOST).is_some_and(|host| host == value),
+                ":authority" => self
+                    .headers
+                    .get(header::HOST)
+                    .is_some_and(|host| host == value),
                 _ => false,
             };
             match &**name {
                 _ if is_same => {}
                 ":path" => target = Some(read_target(value, admitted, listener)?),
-                ":method" | ":scheme" | ":authority" => self.remark = Some(format!("its change of `{name}` is ignored")),
-                _ => return Err(ProcessorError::RequestPseudoHeader { name: shortened(name) }),
+                ":method" | ":scheme" | ":authority" => {
+                    self.remark = Some(format!("its change of `{name}` is ignored"))
+                }
+                _ => {
+                    return Err(ProcessorError::RequestPseudoHeader {
+                        name: shortened(name),
+                    });
+                }
             }
         }
         if let Some((path, query)) = target {
-            self.target = format!("{}{}{query}", path.text, if query.is_empty() { "" } else { "?" });
+            self.target = format!(
+                "{}{}{query}",
+                path.text,
+                if query.is_empty() { "" } else { "?" }
+            );
             self.new_target = Some((path, query));
         }
         self.headers = headers;
-        for name in change.edits.iter().map(HeaderEdit::name).filter(|name| head_checks::is_editable(name)) {
+        for name in change
+            .edits
+            .iter()
+            .map(HeaderEdit::name)
+            .filter(|name| head_checks::is_editable(name))
+        {
             self.note_change(name);
         }
         Ok(())
@@ -215,8 +308,20 @@ impl ShownRequest {
 
     /// Hands the external processors' changes to the steps that build the request for the endpoint. The route stays the one that was
     /// chosen.
-    pub(super) fn apply(self, admitted: &mut AdmittedRequest<'_>, parts: &mut Parts, context: &RequestContext) -> Result<(), Rejection> {
-        let AdmittedRequest { checked, live_route: live, identity, action: ResolvedAction::Forward(target), .. } = admitted else {
+    pub(super) fn apply(
+        self,
+        admitted: &mut AdmittedRequest<'_>,
+        parts: &mut Parts,
+        context: &RequestContext,
+    ) -> Result<(), Rejection> {
+        let AdmittedRequest {
+            checked,
+            live_route: live,
+            identity,
+            action: ResolvedAction::Forward(target),
+            ..
+        } = admitted
+        else {
             return Ok(());
         };
         if let Some((path, query)) = self.new_target {
@@ -228,10 +333,23 @@ impl ShownRequest {
         }
         if !self.changed.is_empty() {
             // The response may depend on them, and a message in a queue needs them.
-            let told = self.changed.iter().filter(|name| **name != header::CONTENT_LENGTH && self.headers.contains_key(*name));
-            parts.extensions.get_or_insert_with(|| ServiceHeaders(Vec::new())).0.extend(told.cloned());
-            let values = |name: HeaderName| (name.clone(), self.headers.get_all(name).iter().cloned().collect());
-            parts.extensions.insert(ProcessedHeaders(self.changed.iter().cloned().map(values).collect()));
+            let told = self.changed.iter().filter(|name| {
+                **name != header::CONTENT_LENGTH && self.headers.contains_key(*name)
+            });
+            parts
+                .extensions
+                .get_or_insert_with(|| ServiceHeaders(Vec::new()))
+                .0
+                .extend(told.cloned());
+            let values = |name: HeaderName| {
+                (
+                    name.clone(),
+                    self.headers.get_all(name).iter().cloned().collect(),
+                )
+            };
+            parts.extensions.insert(ProcessedHeaders(
+                self.changed.iter().cloned().map(values).collect(),
+            ));
         }
         Ok(())
     }
@@ -245,17 +363,28 @@ fn read_target(
 ) -> Result<(NormalPath<'static>, String), ProcessedPathError> {
     let (path, query) = text.split_once('?').unwrap_or((text, ""));
     let route = &admitted.live_route.route;
-    let is_target =
-        text.len() as u64 <= route.bounds_at(listener).uri_size.0 && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#');
-    let path = request_target::normalise(path).map_err(|error| ProcessedPathError::Invalid { source: Some(error) })?;
+    let is_target = text.len() as u64 <= route.bounds_at(listener).uri_size.0
+        && text
+            .bytes()
+            .all(|byte| byte.is_ascii_graphic() && byte != b'#');
+    let path = request_target::normalise(path).map_err(|error| ProcessedPathError::Invalid {
+        source: Some(error),
+    })?;
     if !is_target {
         return Err(ProcessedPathError::Invalid { source: None });
     }
-    routing::check_spelling(&path, route).map_err(|rejection| ProcessedPathError::Refused(Box::new(rejection)))?;
+    routing::check_spelling(&path, route)
+        .map_err(|rejection| ProcessedPathError::Refused(Box::new(rejection)))?;
     if route.operation.is_some() && path.text != admitted.checked.path.text {
         return Err(ProcessedPathError::OtherOperation);
     }
-    Ok((NormalPath { text: Cow::Owned(path.text.into_owned()), ..path }, request_target::escape_query(query).into_owned()))
+    Ok((
+        NormalPath {
+            text: Cow::Owned(path.text.into_owned()),
+            ..path
+        },
+        request_target::escape_query(query).into_owned(),
+    ))
 }
 
 impl ProcessedPath {
@@ -271,7 +400,12 @@ impl ProcessedPath {
         checked.sent_path = None;
         // The cache and its purges go on knowing the request by the caller's path.
         let own = std::mem::replace(&mut checked.path, self.0.clone());
-        let template = TemplateContext { route: &live.route, checked, identity, request_id: context.request_id() };
+        let template = TemplateContext {
+            route: &live.route,
+            checked,
+            identity,
+            request_id: context.request_id(),
+        };
         let rewritten = transform::upstream_path(&template, &parts.uri);
         checked.path = own;
         rewritten

@@ -30,7 +30,11 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn new(processor: &Arc<LiveProcessor>, sent: &HeaderMap, context: &mut RequestContext) -> Self {
+    pub(super) fn new(
+        processor: &Arc<LiveProcessor>,
+        sent: &HeaderMap,
+        context: &mut RequestContext,
+    ) -> Self {
         let trace = context.begin_call(CallPurpose::Process, &processor.config.name, sent);
         let world = context.world();
         Self {
@@ -50,7 +54,8 @@ impl Connection {
 
     /// Applies the timeout that a processor asks for, if it is within its `timeout_max`. Returns whether it is.
     pub(super) fn wait_for(&mut self, wished: Duration) -> bool {
-        let is_granted = (Duration::from_millis(1)..=self.processor.config.timeout_max).contains(&wished);
+        let is_granted =
+            (Duration::from_millis(1)..=self.processor.config.timeout_max).contains(&wished);
         if is_granted {
             self.timeout = wished;
             self.due = (self.world.now() + wished).into();
@@ -66,8 +71,19 @@ impl Connection {
         body: AttemptBody,
     ) -> Result<Response<ResponseBody>, Stop> {
         headers.extend(self.trace.clone());
-        let to = Outgoing { route: &self.processor.route, destination: self.processor.service(), affinity: Affinity::None };
-        let mut request = to.build(OwnRequest { method, path, raw_query: None, headers, body, made_for: None });
+        let to = Outgoing {
+            route: &self.processor.route,
+            destination: self.processor.service(),
+            affinity: Affinity::None,
+        };
+        let mut request = to.build(OwnRequest {
+            method,
+            path,
+            raw_query: None,
+            headers,
+            body,
+            made_for: None,
+        });
         request.is_idempotent = true;
         let mut context = ForwardContext::own(&self.world, &mut self.attempts);
         match timeout_at(self.due, forward::forward(&to, &mut request, &mut context)).await {
@@ -75,18 +91,28 @@ impl Connection {
                 to.service().metrics.count_response(response.status());
                 Ok(response)
             }
-            Ok(Err(why)) => Err(Stop::Failed(ProcessorError::Forward { rejection: Box::new(why) })),
+            Ok(Err(why)) => Err(Stop::Failed(ProcessorError::Forward {
+                rejection: Box::new(why),
+            })),
             Err(_) => Err(self.late()),
         }
     }
 
-    pub(super) async fn in_time<T>(&mut self, work: impl Future<Output = Result<T, Stop>>) -> Result<T, Stop> {
-        timeout_at(self.due, work).await.unwrap_or_else(|_| Err(self.late()))
+    pub(super) async fn in_time<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, Stop>>,
+    ) -> Result<T, Stop> {
+        timeout_at(self.due, work)
+            .await
+            .unwrap_or_else(|_| Err(self.late()))
     }
 
     fn late(&mut self) -> Stop {
-        self.attempts.end(self.world.now(), true, Some(EndpointFailure::Timeout));
-        Stop::Failed(ProcessorError::TimedOut { timeout: self.timeout })
+        self.attempts
+            .end(self.world.now(), true, Some(EndpointFailure::Timeout));
+        Stop::Failed(ProcessorError::TimedOut {
+            timeout: self.timeout,
+        })
     }
 }
 

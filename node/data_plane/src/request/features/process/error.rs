@@ -54,9 +54,15 @@ pub(super) enum ProcessorError {
     #[error("it changes more than {max} headers")]
     ManyChanges { max: usize },
     #[error("`{name}` is not a header that it can change")]
-    InvalidName { name: String, source: InvalidHeaderName },
+    InvalidName {
+        name: String,
+        source: InvalidHeaderName,
+    },
     #[error("it gives `{name}` a value that no header can have")]
-    InvalidValue { name: HeaderName, source: InvalidHeaderValue },
+    InvalidValue {
+        name: HeaderName,
+        source: InvalidHeaderValue,
+    },
     #[error("it changes `{name}`, which only shoal may write")]
     ReservedHeader { name: HeaderName },
     #[error("it sets `{name}`, and the listener passes on no header with an underscore")]

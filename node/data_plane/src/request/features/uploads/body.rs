@@ -23,7 +23,11 @@ pub(super) struct StoredBody {
 
 impl StoredBody {
     pub(super) fn new(file: UploadFile) -> Self {
-        Self { left: file.length, file: Some(Arc::new(file)), reading: Mutex::default() }
+        Self {
+            left: file.length,
+            file: Some(Arc::new(file)),
+            reading: Mutex::default(),
+        }
     }
 }
 
@@ -31,12 +35,22 @@ impl Body for StoredBody {
     type Data = Bytes;
     type Error = Box<dyn Error + Send + Sync>;
 
-    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let this = self.get_mut();
-        let Some(file) = &this.file else { return Poll::Ready(None) };
-        let reading = this.reading.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let Some(file) = &this.file else {
+            return Poll::Ready(None);
+        };
+        let reading = this
+            .reading
+            .get_mut()
+            .unwrap_or_else(PoisonError::into_inner);
         let length = this.left.min(MEMORY_MAX as u64);
-        let read = reading.get_or_insert_with(|| Box::pin(file.clone().read(file.length - this.left, length as usize)));
+        let read = reading.get_or_insert_with(|| {
+            Box::pin(file.clone().read(file.length - this.left, length as usize))
+        });
         let piece = ready!(read.as_mut().poll(cx));
         *reading = None;
         let piece = piece?;
@@ -66,7 +80,10 @@ impl Body for BegunBody {
     type Data = Bytes;
     type Error = Box<dyn Error + Send + Sync>;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         if self.first.is_empty() {
             return Pin::new(&mut self.rest).poll_frame(cx);
         }
@@ -78,6 +95,11 @@ impl Body for BegunBody {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.rest.size_hint().exact().map_or_else(SizeHint::default, |rest| SizeHint::with_exact(rest + self.first.len() as u64))
+        self.rest
+            .size_hint()
+            .exact()
+            .map_or_else(SizeHint::default, |rest| {
+                SizeHint::with_exact(rest + self.first.len() as u64)
+            })
     }
 }

@@ -28,7 +28,10 @@ pub struct UploadStorage {
 
 impl Default for UploadStorage {
     fn default() -> Self {
-        Self { used: AtomicU64::new(0), threads: Arc::new(Semaphore::new(THREADS_MAX)) }
+        Self {
+            used: AtomicU64::new(0),
+            threads: Arc::new(Semaphore::new(THREADS_MAX)),
+        }
     }
 }
 
@@ -37,12 +40,20 @@ impl UploadStorage {
         self.used.load(Relaxed)
     }
 
-    async fn run<T: Send + 'static>(&self, world: &dyn World, work: impl FnOnce() -> T + Send + 'static) -> T {
+    async fn run<T: Send + 'static>(
+        &self,
+        world: &dyn World,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
         let thread = self.threads.clone().acquire_owned().await;
         offload(world, move || (work(), drop(thread)).0).await
     }
 
-    async fn in_time<T: Send + 'static>(&self, world: &dyn World, work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    async fn in_time<T: Send + 'static>(
+        &self,
+        world: &dyn World,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         tokio::time::timeout(DISK_TIMEOUT, self.run(world, work)).await?
     }
 }
@@ -60,10 +71,15 @@ pub(super) enum StorageError {
 impl StorageError {
     /// Whether the node is set up without a place for files.
     pub(super) fn is_lasting(&self) -> bool {
-        use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem, Unsupported};
+        use io::ErrorKind::{
+            NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem, Unsupported,
+        };
         match self {
             Self::NotCreated(_, error) => {
-                matches!(error.kind(), NotADirectory | NotFound | PermissionDenied | ReadOnlyFilesystem | Unsupported)
+                matches!(
+                    error.kind(),
+                    NotADirectory | NotFound | PermissionDenied | ReadOnlyFilesystem | Unsupported
+                )
             }
             error => matches!(error, Self::TurnedOff),
         }
@@ -75,13 +91,27 @@ impl fmt::Display for StorageError {
         match self {
             Self::TurnedOff => f.write_str("`upload_space` of [node] is 0"),
             Self::TooLarge(space) => {
-                write!(f, "the body is larger than `upload_space` of [node] ({space}); raise that, or turn `buffer_uploads` off")
+                write!(
+                    f,
+                    "the body is larger than `upload_space` of [node] ({space}); raise that, \
+                     or turn `buffer_uploads` off"
+                )
             }
-            Self::SpaceUsed(space) => write!(f, "other uploads leave too little of `upload_space` of [node] ({space})"),
+            Self::SpaceUsed(space) => write!(
+                f,
+                "other uploads leave too little of `upload_space` of [node] ({space})"
+            ),
             Self::NotCreated(directory, error) => {
-                write!(f, "no file can be created in {} (`upload_dir` of [node]): {error}", directory.display())
+                write!(
+                    f,
+                    "no file can be created in {} (`upload_dir` of [node]): {error}",
+                    directory.display()
+                )
             }
-            Self::NotWritten(error) => write!(f, "a file in `upload_dir` of [node] cannot be written: {error}"),
+            Self::NotWritten(error) => write!(
+                f,
+                "a file in `upload_dir` of [node] cannot be written: {error}"
+            ),
         }
     }
 }
@@ -109,33 +139,65 @@ impl UploadFile {
             return Err(StorageError::TurnedOff);
         }
         let (disk, directory) = (world.disk(), node.upload_dir.clone());
-        let file = storage.in_time(&*world, move || disk.create_unnamed(&directory)).await;
-        let file = file.map_err(|error| StorageError::NotCreated(node.upload_dir.clone(), error))?;
-        let created = Self { file: Some(file.into()), length: 0, space: node.upload_space, storage, world };
-        if created.storage.used().saturating_add(declared) > created.space.0 { Err(created.lack_of_space(declared)) } else { Ok(created) }
+        let file = storage
+            .in_time(&*world, move || disk.create_unnamed(&directory))
+            .await;
+        let file =
+            file.map_err(|error| StorageError::NotCreated(node.upload_dir.clone(), error))?;
+        let created = Self {
+            file: Some(file.into()),
+            length: 0,
+            space: node.upload_space,
+            storage,
+            world,
+        };
+        if created.storage.used().saturating_add(declared) > created.space.0 {
+            Err(created.lack_of_space(declared))
+        } else {
+            Ok(created)
+        }
     }
 
     fn lack_of_space(&self, length: u64) -> StorageError {
-        if length > self.space.0 { StorageError::TooLarge(self.space) } else { StorageError::SpaceUsed(self.space) }
+        if length > self.space.0 {
+            StorageError::TooLarge(self.space)
+        } else {
+            StorageError::SpaceUsed(self.space)
+        }
     }
 
     pub(super) async fn append(&mut self, piece: Bytes) -> Result<(), StorageError> {
         let (offset, more) = (self.length, piece.len() as u64);
-        if self.storage.used.fetch_update(Relaxed, Relaxed, |used| (used + more <= self.space.0).then_some(used + more)).is_err() {
+        if self
+            .storage
+            .used
+            .fetch_update(Relaxed, Relaxed, |used| {
+                (used + more <= self.space.0).then_some(used + more)
+            })
+            .is_err()
+        {
             return Err(self.lack_of_space(offset + more));
         }
         self.length += more;
-        self.with_file(move |file| file.write_at(offset, &piece)).await.map_err(StorageError::NotWritten)
+        self.with_file(move |file| file.write_at(offset, &piece))
+            .await
+            .map_err(StorageError::NotWritten)
     }
 
     pub(super) async fn read(self: Arc<Self>, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut piece = vec![0; length];
-        self.with_file(move |file| file.read_at(offset, &mut piece).map(|()| piece)).await
+        self.with_file(move |file| file.read_at(offset, &mut piece).map(|()| piece))
+            .await
     }
 
-    async fn with_file<T: Send + 'static>(&self, work: impl FnOnce(&dyn DiskFile) -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    async fn with_file<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn DiskFile) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
         let file = self.file.clone().ok_or(io::ErrorKind::NotFound)?;
-        self.storage.in_time(&*self.world, move || work(&*file)).await
+        self.storage
+            .in_time(&*self.world, move || work(&*file))
+            .await
     }
 }
 

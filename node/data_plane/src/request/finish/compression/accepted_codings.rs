@@ -20,17 +20,26 @@ impl AcceptedCodings {
         let mut named = [None; ContentCoding::COUNT];
         let mut original = None;
         let mut others = None;
-        let lines = headers.get_all(header::ACCEPT_ENCODING).into_iter().filter_map(|line| line.to_str().ok());
+        let lines = headers
+            .get_all(header::ACCEPT_ENCODING)
+            .into_iter()
+            .filter_map(|line| line.to_str().ok());
         for entry in lines.flat_map(|line| line.split(',')) {
             let mut parts = entry.split(';').map(str::trim);
             let name = parts.next().unwrap_or_default().to_ascii_lowercase();
-            let weight = parts.find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q="))).map_or(1000, weight);
+            let weight = parts
+                .find_map(|part| part.strip_prefix("q=").or_else(|| part.strip_prefix("Q=")))
+                .map_or(1000, weight);
             match &*name {
                 "identity" => original = Some(weight),
                 "*" => others = Some(weight),
                 "x-gzip" => named[ContentCoding::Gzip as usize] = Some(weight),
                 name => {
-                    if let Some(coding) = ContentCoding::VARIANTS.iter().copied().find(|coding| coding.name() == name) {
+                    if let Some(coding) = ContentCoding::VARIANTS
+                        .iter()
+                        .copied()
+                        .find(|coding| coding.name() == name)
+                    {
                         named[coding as usize] = Some(weight);
                     }
                 }
@@ -41,7 +50,10 @@ impl AcceptedCodings {
         if let (None, Some(others)) = (named[ContentCoding::Gzip as usize], others) {
             weights[ContentCoding::Gzip as usize] = others;
         }
-        Self { weights, original: original.or(others) }
+        Self {
+            weights,
+            original: original.or(others),
+        }
     }
 
     pub(super) fn accepts(&self, coding: ContentCoding) -> bool {
@@ -56,7 +68,9 @@ impl AcceptedCodings {
     /// Returns the codings that the caller weights at least as high as no compression, the best first.
     pub(super) fn in_order(&self) -> Vec<ContentCoding> {
         let mut codings = ContentCoding::VARIANTS.to_vec();
-        codings.retain(|coding| self.weights[*coding as usize] >= self.original.unwrap_or_default().max(1));
+        codings.retain(|coding| {
+            self.weights[*coding as usize] >= self.original.unwrap_or_default().max(1)
+        });
         codings.sort_by_key(|coding| std::cmp::Reverse(self.weights[*coding as usize]));
         codings
     }
@@ -65,13 +79,21 @@ impl AcceptedCodings {
     pub(super) fn preferred(&self) -> Option<ContentCoding> {
         let weight = |coding: &ContentCoding| self.weights[*coding as usize];
         // Of equal ones, `max_by_key` returns the last.
-        let best = ContentCoding::VARIANTS.iter().copied().rev().max_by_key(weight)?;
+        let best = ContentCoding::VARIANTS
+            .iter()
+            .copied()
+            .rev()
+            .max_by_key(weight)?;
         (weight(&best) > 0 && weight(&best) >= self.original.unwrap_or_default()).then_some(best)
     }
 }
 
 fn weight(written: &str) -> u16 {
-    written.parse::<f32>().ok().filter(|weight| (0.0..=1.0).contains(weight)).map_or(0, |weight| (weight * 1000.0).round() as u16)
+    written
+        .parse::<f32>()
+        .ok()
+        .filter(|weight| (0.0..=1.0).contains(weight))
+        .map_or(0, |weight| (weight * 1000.0).round() as u16)
 }
 
 #[cfg(test)]
@@ -120,15 +142,24 @@ mod tests {
 
     #[test]
     fn a_response_without_coding_is_accepted_unless_it_is_refused() {
-        for (line, refused) in
-            [("gzip", false), ("identity;q=0", true), ("gzip, *;q=0", true), ("identity;q=0.1, *;q=0", false), ("*", false)]
-        {
+        for (line, refused) in [
+            ("gzip", false),
+            ("identity;q=0", true),
+            ("gzip, *;q=0", true),
+            ("identity;q=0.1, *;q=0", false),
+            ("*", false),
+        ] {
             assert_eq!(accepted(&[line]).refuses_original(), refused, "{line}");
         }
     }
 
     fn accepted(lines: &[&'static str]) -> AcceptedCodings {
-        let lines = lines.iter().map(|line| (header::ACCEPT_ENCODING, http::HeaderValue::from_static(line)));
+        let lines = lines.iter().map(|line| {
+            (
+                header::ACCEPT_ENCODING,
+                http::HeaderValue::from_static(line),
+            )
+        });
         let mut headers = HeaderMap::new();
         for (name, line) in lines {
             headers.append(name, line);

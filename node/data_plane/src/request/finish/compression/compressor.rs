@@ -40,10 +40,22 @@ pub(crate) struct Compressor {
 type PolledFrame = Option<Result<Frame<Bytes>, ResponseError>>;
 
 impl Compressor {
-    pub(crate) fn new(coding: ContentCoding, length: Option<u64>, counters: &CompressionCounters, memory: ReservedMemory) -> Self {
+    pub(crate) fn new(
+        coding: ContentCoding,
+        length: Option<u64>,
+        counters: &CompressionCounters,
+        memory: ReservedMemory,
+    ) -> Self {
         let encoder = Some((Encoder::new(coding, length), memory));
         let counters = counters.clone();
-        Self { encoder, input: Bytes::new(), is_holding: false, last: None, turn_left: TURN, counters }
+        Self {
+            encoder,
+            input: Bytes::new(),
+            is_holding: false,
+            last: None,
+            turn_left: TURN,
+            counters,
+        }
     }
 
     pub(crate) fn is_ended(&self) -> bool {
@@ -53,14 +65,21 @@ impl Compressor {
     /// Compresses a fixed response, which is in memory.
     pub(crate) fn compress_whole(mut self, body: &[u8]) -> Bytes {
         let (mut encoder, _memory) = self.encoder.take().expect("nothing was compressed before");
-        let output = encoder.write(body).and_then(|()| encoder.finish()).expect("memory can be written, and the length is right");
+        let output = encoder
+            .write(body)
+            .and_then(|()| encoder.finish())
+            .expect("memory can be written, and the length is right");
         self.counters.bytes_in.add(body.len() as u64);
         self.counters.bytes_out.add(output.len() as u64);
         output
     }
 
     /// The next frame for the caller.
-    pub(crate) fn poll_frame<B>(&mut self, source: &mut B, cx: &mut Context<'_>) -> Poll<PolledFrame>
+    pub(crate) fn poll_frame<B>(
+        &mut self,
+        source: &mut B,
+        cx: &mut Context<'_>,
+    ) -> Poll<PolledFrame>
     where
         B: Body<Data = Bytes, Error = ResponseError> + Unpin,
     {
@@ -98,7 +117,8 @@ impl Compressor {
             } else {
                 self.compress(source.is_end_stream())
             };
-            let output = output.unwrap_or_else(|error| self.fail(ResponseError::Broken(error.to_string())));
+            let output =
+                output.unwrap_or_else(|error| self.fail(ResponseError::Broken(error.to_string())));
             if !output.is_empty() {
                 self.counters.bytes_out.add(output.len() as u64);
                 return Poll::Ready(Some(Ok(Frame::data(output))));
@@ -108,7 +128,9 @@ impl Compressor {
 
     /// Compresses as much of the input as is allowed before the task has to yield.
     fn compress(&mut self, is_last: bool) -> io::Result<Bytes> {
-        let Some((encoder, _)) = &mut self.encoder else { return Ok(Bytes::new()) };
+        let Some((encoder, _)) = &mut self.encoder else {
+            return Ok(Bytes::new());
+        };
         let slice = self.input.split_to(self.input.len().min(self.turn_left));
         self.turn_left -= slice.len();
         self.counters.bytes_in.add(slice.len() as u64);
@@ -117,11 +139,17 @@ impl Compressor {
         if is_last && self.input.is_empty() {
             return self.finish(None);
         }
-        Ok(if encoder.output().len() >= OUTPUT_MIN { encoder.take_output() } else { Bytes::new() })
+        Ok(if encoder.output().len() >= OUTPUT_MIN {
+            encoder.take_output()
+        } else {
+            Bytes::new()
+        })
     }
 
     fn flush(&mut self) -> io::Result<Bytes> {
-        let Some((encoder, _)) = &mut self.encoder else { return Ok(Bytes::new()) };
+        let Some((encoder, _)) = &mut self.encoder else {
+            return Ok(Bytes::new());
+        };
         self.is_holding = false;
         encoder.flush()?;
         Ok(encoder.take_output())
@@ -129,12 +157,18 @@ impl Compressor {
 
     fn finish(&mut self, trailers: Option<Frame<Bytes>>) -> io::Result<Bytes> {
         self.last = trailers.map(Ok);
-        self.encoder.take().map_or(Ok(Bytes::new()), |(encoder, _)| encoder.finish())
+        self.encoder
+            .take()
+            .map_or(Ok(Bytes::new()), |(encoder, _)| encoder.finish())
     }
 
     /// Ends the body with an error, after the data that came before it. The compressed stream is left unterminated, which decoders detect.
     fn fail(&mut self, error: ResponseError) -> Bytes {
-        let rest = if self.is_holding { self.flush().unwrap_or_default() } else { Bytes::new() };
+        let rest = if self.is_holding {
+            self.flush().unwrap_or_default()
+        } else {
+            Bytes::new()
+        };
         self.encoder = None;
         self.last = Some(Err(error));
         rest

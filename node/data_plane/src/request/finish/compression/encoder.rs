@@ -44,10 +44,20 @@ impl Encoder {
                 Self::Zstd(encoder.expect("the parameters are within their ranges"))
             }
             ContentCoding::Brotli => {
-                let params = BrotliEncoderParams { quality: BROTLI_LEVEL, lgwin: WINDOW.into(), ..Default::default() };
-                Self::Brotli(Box::new(CompressorWriter::with_params(Vec::new(), 4096, &params)))
+                let params = BrotliEncoderParams {
+                    quality: BROTLI_LEVEL,
+                    lgwin: WINDOW.into(),
+                    ..Default::default()
+                };
+                Self::Brotli(Box::new(CompressorWriter::with_params(
+                    Vec::new(),
+                    4096,
+                    &params,
+                )))
             }
-            ContentCoding::Gzip => Self::Gzip(GzEncoder::new(Vec::new(), Compression::new(GZIP_LEVEL))),
+            ContentCoding::Gzip => {
+                Self::Gzip(GzEncoder::new(Vec::new(), Compression::new(GZIP_LEVEL)))
+            }
         }
     }
 

@@ -62,13 +62,21 @@ enum Answer {
 impl Delivery {
     /// Attempts one delivery. `place` is `None` if the message has expired. Returns the entry, the outcome and the delay before a first
     /// retry.
-    pub(super) async fn run(self, mut entry: Entry, place: Option<Slot>) -> (Entry, Outcome, Duration) {
+    pub(super) async fn run(
+        self,
+        mut entry: Entry,
+        place: Option<Slot>,
+    ) -> (Entry, Outcome, Duration) {
         let outcome = self.outcome(&mut entry, place).await;
         (entry, outcome, self.settings().backoff)
     }
 
     fn settings(&self) -> &QueueDelivery {
-        self.live.config.deliver.as_ref().expect("only such a queue delivers")
+        self.live
+            .config
+            .deliver
+            .as_ref()
+            .expect("only such a queue delivers")
     }
 
     async fn outcome(&self, entry: &mut Entry, place: Option<Slot>) -> Outcome {
@@ -79,12 +87,20 @@ impl Delivery {
             Some(kept) => Ok(Some(kept)),
             None => queue.with_files(move |files| files.read_one(at)).await,
         };
-        let Ok(read) = read else { return Outcome::Postponed(None) };
-        let Some(message) = read.as_ref().and_then(Message::decode) else { return Outcome::Lost };
+        let Ok(read) = read else {
+            return Outcome::Postponed(None);
+        };
+        let Some(message) = read.as_ref().and_then(Message::decode) else {
+            return Outcome::Lost;
+        };
         let attempt = u32::from(entry.failed_attempts) + 1;
         let (answer, ended, text) = match place {
             Some(_place) => self.send(&message, attempt).await,
-            None => (Answer::Refused, None, format!("not delivered within {}", format_duration(settings.expires))),
+            None => (
+                Answer::Refused,
+                None,
+                format!("not delivered within {}", format_duration(settings.expires)),
+            ),
         };
         let status = ended.as_ref().map(|ended| ended.status.as_u16());
         let has_page = message.headers.contains_key(X_SHOAL_HAS_PAGE);
@@ -97,9 +113,16 @@ impl Delivery {
             Answer::Busy(retry_after) => (Outcome::Postponed(retry_after), "postponed"),
             Answer::Failed if attempt < settings.attempts => (Outcome::Failed, "failed"),
             Answer::Failed | Answer::Refused => {
-                let failure = if answer == Answer::Failed { format!("attempt {attempt}: {text}") } else { text.clone() };
+                let failure = if answer == Answer::Failed {
+                    format!("attempt {attempt}: {text}")
+                } else {
+                    text.clone()
+                };
                 show(RequestState::Failed(status));
-                let letter = Message { failure, ..message.clone() };
+                let letter = Message {
+                    failure,
+                    ..message.clone()
+                };
                 if entry.is_of_broker {
                     queue.broker.settle(at, Some(letter.failure));
                     (Outcome::Gone, "dead")
@@ -117,13 +140,21 @@ impl Delivery {
         }
         if answer != Answer::Done {
             // The log gets nothing of the body.
-            queue.report(format!("message {} {result}: {}", entry.envelope.id, text.split(": ").next().unwrap_or_default()));
+            queue.report(format!(
+                "message {} {result}: {}",
+                entry.envelope.id,
+                text.split(": ").next().unwrap_or_default()
+            ));
         }
         outcome
     }
 
     /// Sends a message to the service. The returned string says what happened and, after a colon, how the response body began.
-    async fn send(&self, message: &Message, attempt: u32) -> (Answer, Option<EndedAttempt>, String) {
+    async fn send(
+        &self,
+        message: &Message,
+        attempt: u32,
+    ) -> (Answer, Option<EndedAttempt>, String) {
         let world = &self.environment.world;
         let mut attempts = Attempts::default();
         let retried = self.settings().statuses.as_deref();
@@ -131,7 +162,12 @@ impl Delivery {
         let mut error_code = None;
         let mut length = 0;
         let mut headers = message.headers.clone();
-        let span = LaterSpan::begin(CallPurpose::Deliver, &self.queue.name, &mut headers, &self.environment);
+        let span = LaterSpan::begin(
+            CallPurpose::Deliver,
+            &self.queue.name,
+            &mut headers,
+            &self.environment,
+        );
         let span_id = span.as_ref().map(|span| span.id);
         let answered = self.forward(message, headers, attempt, &mut attempts).await;
         if let (Some(span), Ok(response)) = (span, &answered) {
@@ -154,47 +190,104 @@ impl Delivery {
                 // The status has decided, whatever becomes of the body.
                 let _ = tokio::time::timeout(ANSWER_TIMEOUT, reading).await;
                 let excerpt = String::from_utf8_lossy(&start).replace(char::is_control, " ");
-                let text = format!("status {}{}{}", head.status.as_u16(), if excerpt.is_empty() { "" } else { ": " }, excerpt.trim());
-                (Answer::of(head.status.as_u16(), retry_after(&head.headers, Some(world.wall_time())), retried), head.status, text)
+                let text = format!(
+                    "status {}{}{}",
+                    head.status.as_u16(),
+                    if excerpt.is_empty() { "" } else { ": " },
+                    excerpt.trim()
+                );
+                (
+                    Answer::of(
+                        head.status.as_u16(),
+                        retry_after(&head.headers, Some(world.wall_time())),
+                        retried,
+                    ),
+                    head.status,
+                    text,
+                )
             }
             Err(rejection) => {
                 let status = rejection.status();
                 error_code = Some(rejection.code());
-                let answer =
-                    if matches!(rejection, Rejection::Unreachable) { Answer::Busy(None) } else { Answer::of(status.as_u16(), None, None) };
-                (answer, status, format!("{} {}", rejection.code(), rejection.title()))
+                let answer = if matches!(rejection, Rejection::Unreachable) {
+                    Answer::Busy(None)
+                } else {
+                    Answer::of(status.as_u16(), None, None)
+                };
+                (
+                    answer,
+                    status,
+                    format!("{} {}", rejection.code(), rejection.title()),
+                )
             }
         };
         attempts.end(world.now(), answer != Answer::Done, None);
         // A trial judges these. It is no fault of a change that a service asks for patience, or that an earlier delivery ends badly.
-        if status.as_u16() != 429 && Arc::ptr_eq(&self.snapshot.gateway, &self.environment.snapshot.load().gateway) {
+        if status.as_u16() != 429
+            && Arc::ptr_eq(
+                &self.snapshot.gateway,
+                &self.environment.snapshot.load().gateway,
+            )
+        {
             self.queue.status().answers.add(status.as_u16(), 1);
         }
         // When all endpoints fail their probes they still get requests, and what they answer says nothing about the message.
-        let answer = if answer != Answer::Done && status.is_server_error() && self.fails_probes() { answer.or_busy() } else { answer };
+        let answer = if answer != Answer::Done && status.is_server_error() && self.fails_probes() {
+            answer.or_busy()
+        } else {
+            answer
+        };
         (
             answer,
-            Some(EndedAttempt { status, error_code, bytes_out: length as u64, duration: world.now() - started, attempts, span_id }),
+            Some(EndedAttempt {
+                status,
+                error_code,
+                bytes_out: length as u64,
+                duration: world.now() - started,
+                attempts,
+                span_id,
+            }),
             text,
         )
     }
 
-    fn purge(&self, message: &Message, response: Option<&Response<ResponseBody>>, attempts: &Attempts) {
+    fn purge(
+        &self,
+        message: &Message,
+        response: Option<&Response<ResponseBody>>,
+        attempts: &Attempts,
+    ) {
         let snapshot = self.environment.snapshot.load();
         let success = response.filter(|response| response.status().as_u16() < 400);
         if (success.is_some() || attempts.is_in_doubt())
             && cache::is_anywhere(&snapshot, &self.environment)
             && let Some(write) = Write::of_message(message, &self.live.route.route)
         {
-            write.purge(success.map(|response| (response.headers(), None)), attempts.is_in_doubt(), &snapshot, &self.environment.cache);
+            write.purge(
+                success.map(|response| (response.headers(), None)),
+                attempts.is_in_doubt(),
+                &snapshot,
+                &self.environment.cache,
+            );
         }
     }
 
     fn fails_probes(&self) -> bool {
         let service = &self.live.service().service;
         service.service.health.is_some() && {
-            let verdicts: Vec<_> = service.state.report(self.environment.world.now()).endpoints.into_iter().map(|it| it.verdict).collect();
-            verdicts.iter().all(|verdict| matches!(verdict, EndpointVerdict::Unhealthy | EndpointVerdict::Draining))
+            let verdicts: Vec<_> = service
+                .state
+                .report(self.environment.world.now())
+                .endpoints
+                .into_iter()
+                .map(|it| it.verdict)
+                .collect();
+            verdicts.iter().all(|verdict| {
+                matches!(
+                    verdict,
+                    EndpointVerdict::Unhealthy | EndpointVerdict::Draining
+                )
+            })
         }
     }
 
@@ -207,14 +300,24 @@ impl Delivery {
     ) -> Result<Response<ResponseBody>, Rejection> {
         let world = &self.environment.world;
         let to = self.live.service();
-        headers.insert(X_SHOAL_MESSAGE_ID, HeaderValue::try_from(message.envelope.id.to_string()).expect("digits are a value"));
+        headers.insert(
+            X_SHOAL_MESSAGE_ID,
+            HeaderValue::try_from(message.envelope.id.to_string()).expect("digits are a value"),
+        );
         headers.remove(X_SHOAL_HAS_PAGE);
         headers.remove(X_SHOAL_PURGE);
         headers.insert("x-shoal-attempt", attempt.into());
-        if !message.body.is_empty() || matches!(message.method, Method::POST | Method::PUT | Method::PATCH) {
+        if !message.body.is_empty()
+            || matches!(message.method, Method::POST | Method::PUT | Method::PATCH)
+        {
             headers.insert(header::CONTENT_LENGTH, message.body.len().into());
         }
-        let request_id = RequestId::of(&headers, true, world.wall_time(), [world.random_u64(), world.random_u64()]);
+        let request_id = RequestId::of(
+            &headers,
+            true,
+            world.wall_time(),
+            [world.random_u64(), world.random_u64()],
+        );
         let request = OwnRequest {
             method: message.method.clone(),
             path: message.target.clone(),
@@ -228,7 +331,12 @@ impl Delivery {
             destination: to,
             affinity: Affinity::preferring(message.envelope.affinity.map(NonZeroU64::get)),
         };
-        to.send(request, (&self.snapshot, &request_id), ForwardContext::own(world, attempts)).await
+        to.send(
+            request,
+            (&self.snapshot, &request_id),
+            ForwardContext::own(world, attempts),
+        )
+        .await
     }
 }
 
@@ -245,6 +353,10 @@ impl Answer {
     }
 
     fn or_busy(self) -> Self {
-        if matches!(self, Self::Busy(_)) { self } else { Self::Busy(None) }
+        if matches!(self, Self::Busy(_)) {
+            self
+        } else {
+            Self::Busy(None)
+        }
     }
 }

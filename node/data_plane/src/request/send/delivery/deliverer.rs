@@ -3,7 +3,10 @@
 use super::{RECOVERY, attempt::Delivery};
 use crate::{
     live::snapshot::{LiveLimit, LiveQueue},
-    queues::{Chunk, DELIVERED_BYTES_MAX, DeliveryStatus, Entry, Outcome, Position, Progress, Queue, Schedule},
+    queues::{
+        Chunk, DELIVERED_BYTES_MAX, DeliveryStatus, Entry, Outcome, Position, Progress, Queue,
+        Schedule,
+    },
     request::environment::RequestEnvironment,
 };
 use actors::{
@@ -41,9 +44,21 @@ pub(super) struct Deliverer {
 type DiskWork = BoxFuture<'static, io::Result<(Option<Chunk>, Vec<Position>)>>;
 
 impl Deliverer {
-    pub(super) fn new(queue: Arc<Queue>, environment: Arc<RequestEnvironment>, is_in_broker: bool) -> Self {
+    pub(super) fn new(
+        queue: Arc<Queue>,
+        environment: Arc<RequestEnvironment>,
+        is_in_broker: bool,
+    ) -> Self {
         let (schedule, deliveries, unrecorded) = Default::default();
-        Self { queue, environment, schedule, deliveries, unrecorded, read_up_to: None, first_held: is_in_broker.then(Position::default) }
+        Self {
+            queue,
+            environment,
+            schedule,
+            deliveries,
+            unrecorded,
+            read_up_to: None,
+            first_held: is_in_broker.then(Position::default),
+        }
     }
 
     pub(super) async fn run(mut self) {
@@ -58,7 +73,11 @@ impl Deliverer {
                 in_flight: self.schedule.taken(),
                 is_recording: disk.is_some() || is_settling,
                 is_held: self.schedule.is_held(),
-                idle_until: if self.schedule.taken() == 0 && disk.is_none() { self.schedule.next_time(now) } else { None },
+                idle_until: if self.schedule.taken() == 0 && disk.is_none() {
+                    self.schedule.next_time(now)
+                } else {
+                    None
+                },
                 oldest: self.schedule.oldest(),
             };
             tokio::select! {
@@ -78,9 +97,20 @@ impl Deliverer {
                     let (entry, outcome, first_retry) = ended.expect("a delivery does not panic");
                     let at = entry.at;
                     let world = &self.environment.world;
-                    let outcome = if self.first_held.is_some_and(|first| at < first) { Outcome::Gone } else { outcome };
-                    let progress = self.schedule.settle(entry, outcome, first_retry, world.now(), world.random_u64());
-                    self.unrecorded.extend(progress.map(|progress| (at, progress)));
+                    let outcome = if self.first_held.is_some_and(|first| at < first) {
+                        Outcome::Gone
+                    } else {
+                        outcome
+                    };
+                    let progress = self.schedule.settle(
+                        entry,
+                        outcome,
+                        first_retry,
+                        world.now(),
+                        world.random_u64(),
+                    );
+                    self.unrecorded
+                        .extend(progress.map(|progress| (at, progress)));
                 }
                 () = self.queue.changed.notified() => {}
                 Some(()) = OptionFuture::from(wait.map(sleep)) => {}
@@ -103,12 +133,17 @@ impl Deliverer {
         if arrived.is_empty() {
             return;
         }
-        let Some(config) = snapshot.queue(&self.queue.name).map(|live| &live.config) else { return };
+        let Some(config) = snapshot.queue(&self.queue.name).map(|live| &live.config) else {
+            return;
+        };
         for (at, message) in arrived {
             let (message, is_forged) = self.environment.read_of_broker(message, config);
             if is_forged {
                 let id = message.envelope.id;
-                self.queue.report(format!("message {id} is delivered without its caller: its signature matches no `secret` of the queue"));
+                self.queue.report(format!(
+                    "message {id} is delivered without its caller: its signature matches no \
+                     `secret` of the queue"
+                ));
             }
             self.schedule.add_of_broker(at, &message);
         }
@@ -119,11 +154,20 @@ impl Deliverer {
     fn tell_broker(&mut self) -> bool {
         let link = &self.queue.broker;
         let snapshot = self.environment.snapshot.load();
-        for (at, _) in self.unrecorded.drain(..).filter(|(_, progress)| *progress == Progress::Finished) {
+        for (at, _) in self
+            .unrecorded
+            .drain(..)
+            .filter(|(_, progress)| *progress == Progress::Finished)
+        {
             link.settle(at, None);
         }
-        let wanted = match snapshot.queue(&self.queue.name).and_then(|live| live.config.deliver.as_ref()) {
-            Some(deliver) if self.queue.status().delivers() => self.schedule.wanted_of_broker(deliver.at_once as usize),
+        let wanted = match snapshot
+            .queue(&self.queue.name)
+            .and_then(|live| live.config.deliver.as_ref())
+        {
+            Some(deliver) if self.queue.status().delivers() => {
+                self.schedule.wanted_of_broker(deliver.at_once as usize)
+            }
             _ => 0,
         };
         let mut inbox = link.inbox();
@@ -145,8 +189,11 @@ impl Deliverer {
             Some(live) if is_free => status.claimant(&live.config).map(String::from),
             _ => None,
         };
-        let has_unread = self.read_up_to.is_none_or(|position| position < status.end && status.waiting > 0);
-        let from = (has_unread && self.schedule.wants_more() && !status.is_stopped).then(|| self.read_up_to.unwrap_or_default());
+        let has_unread = self
+            .read_up_to
+            .is_none_or(|position| position < status.end && status.waiting > 0);
+        let from = (has_unread && self.schedule.wants_more() && !status.is_stopped)
+            .then(|| self.read_up_to.unwrap_or_default());
         let has_withdrawn = status.has_withdrawn;
         drop(status);
         if from.is_none() && self.unrecorded.is_empty() && claimant.is_none() && !has_withdrawn {
@@ -159,7 +206,8 @@ impl Deliverer {
                 files.record(&progress);
                 let claimed = claimant.map(|document| files.claim(&document)).transpose();
                 // On a full disk the name cannot be written, and delivery is what makes room.
-                let chunk = from.map_or(claimed.map(|_| None), |from| files.read(from).map(Some))?;
+                let chunk =
+                    from.map_or(claimed.map(|_| None), |from| files.read(from).map(Some))?;
                 Ok((chunk, std::mem::take(&mut files.withdrawn)))
             });
             let read = read.await;
@@ -180,25 +228,51 @@ impl Deliverer {
             return None;
         }
         let status = self.queue.status();
-        if self.first_held.is_none() && (status.has_withdrawn || status.owner.is_some() && status.claimant(&live.config).is_some()) {
+        if self.first_held.is_none()
+            && (status.has_withdrawn
+                || status.owner.is_some() && status.claimant(&live.config).is_some())
+        {
             return None;
         }
         drop(status);
         while (self.schedule.taken() as u64) < deliver.at_once {
-            let Some(next) = self.schedule.peek(now) else { return self.schedule.next_time(now).map(|time| time - now) };
-            let is_expired = next.envelope.age(self.environment.world.wall_time()) > deliver.expires;
-            let share = self.environment.queues.delivered_bytes.clone().try_acquire_many_owned(next.length.min(DELIVERED_BYTES_MAX) as u32);
-            let Some(memory) = self.environment.bodies.memory.reserve_for_body(next.length, next.length).zip(share.ok()) else {
+            let Some(next) = self.schedule.peek(now) else {
+                return self.schedule.next_time(now).map(|time| time - now);
+            };
+            let is_expired =
+                next.envelope.age(self.environment.world.wall_time()) > deliver.expires;
+            let share = self
+                .environment
+                .queues
+                .delivered_bytes
+                .clone()
+                .try_acquire_many_owned(next.length.min(DELIVERED_BYTES_MAX) as u32);
+            let Some(memory) = self
+                .environment
+                .bodies
+                .memory
+                .reserve_for_body(next.length, next.length)
+                .zip(share.ok())
+            else {
                 return Some(ASK_AGAIN);
             };
-            let slot = match (!is_expired).then(|| admit(live, &self.environment, now)).transpose() {
+            let slot = match (!is_expired)
+                .then(|| admit(live, &self.environment, now))
+                .transpose()
+            {
                 Ok(slot) => slot,
                 Err(wait) => return Some(wait),
             };
             let environment = self.environment.clone();
             let queue = self.queue.clone();
             let entry = self.schedule.take()?;
-            let delivery = Delivery { environment, snapshot: snapshot.clone(), live: live.clone(), queue, _memory: memory };
+            let delivery = Delivery {
+                environment,
+                snapshot: snapshot.clone(),
+                live: live.clone(),
+                queue,
+                _memory: memory,
+            };
             self.deliveries.spawn(delivery.run(entry, slot));
         }
         None
@@ -207,24 +281,46 @@ impl Deliverer {
 
 /// Admits one delivery from a queue: takes a slot of its concurrency limit (`at_once`) and a token of its rate limit (`rate`). The error
 /// says when to ask again.
-fn admit(live: &LiveQueue, environment: &RequestEnvironment, now: Instant) -> Result<Slot, Duration> {
+fn admit(
+    live: &LiveQueue,
+    environment: &RequestEnvironment,
+    now: Instant,
+) -> Result<Slot, Duration> {
     fn check(limit: &LiveLimit) -> LimitCheck<'_> {
         let mut key = limit.policy.key_hasher();
         key.value(limit.limit.name.as_str().as_bytes());
-        LimitCheck { policy: &limit.policy, key: key.finish(), cost: 1 }
+        LimitCheck {
+            policy: &limit.policy,
+            key: key.finish(),
+            cost: 1,
+        }
     }
-    let slot = environment.limiter.take_slot(&check(&live.route.concurrent_limits[0])).ok_or(ASK_AGAIN)?;
+    let slot = environment
+        .limiter
+        .take_slot(&check(&live.route.concurrent_limits[0]))
+        .ok_or(ASK_AGAIN)?;
     let service = &live.service().service;
     let random = || environment.world.random_u64();
     // As another caller each time, so that a share of the deliveries passes, and not all or none.
     let verdict = service.load.admit(Importance::Background, random(), random);
-    if verdict != Verdict::Pass && service.service.overload.is_some_and(|policy| policy.mode == LimitMode::Enforce) {
+    if verdict != Verdict::Pass
+        && service
+            .service
+            .overload
+            .is_some_and(|policy| policy.mode == LimitMode::Enforce)
+    {
         return Err(ASK_AGAIN);
     }
-    match live.route.limits.first().map(|rate| environment.limiter.admit(&[check(rate)], now)) {
-        Some(decision) if !decision.is_granted() => {
-            Err(decision.retry_after().unwrap_or(ASK_AGAIN).clamp(Duration::from_millis(1), RECOVERY))
-        }
+    match live
+        .route
+        .limits
+        .first()
+        .map(|rate| environment.limiter.admit(&[check(rate)], now))
+    {
+        Some(decision) if !decision.is_granted() => Err(decision
+            .retry_after()
+            .unwrap_or(ASK_AGAIN)
+            .clamp(Duration::from_millis(1), RECOVERY)),
         _ => Ok(slot),
     }
 }

@@ -30,13 +30,28 @@ pub(super) struct EndedAttempt {
 }
 
 impl Delivery {
-    pub(super) fn log(&self, message: &Message, (attempt, result): (u32, &str), ended: &EndedAttempt) {
+    pub(super) fn log(
+        &self,
+        message: &Message,
+        (attempt, result): (u32, &str),
+        ended: &EndedAttempt,
+    ) {
         let environment = &self.environment;
         let settings = &self.snapshot.reporting;
-        let &EndedAttempt { status, error_code, bytes_out, duration, ref attempts, span_id } = ended;
+        let &EndedAttempt {
+            status,
+            error_code,
+            bytes_out,
+            duration,
+            ref attempts,
+            span_id,
+        } = ended;
         let [high, low, span] = environment.world.random_triple();
         let trace = Trace::of(&message.headers, span, [high, low]);
-        let trace = Trace { span_id: span_id.unwrap_or(trace.span_id), ..trace };
+        let trace = Trace {
+            span_id: span_id.unwrap_or(trace.span_id),
+            ..trace
+        };
         let has_error = !status.is_success();
         let outcome = RequestOutcome {
             status: status.as_u16(),
@@ -50,7 +65,12 @@ impl Delivery {
         if !is_logged && kind.is_none() {
             return;
         }
-        let text = |name: &HeaderName| message.headers.get(name).and_then(|value| value.to_str().ok());
+        let text = |name: &HeaderName| {
+            message
+                .headers
+                .get(name)
+                .and_then(|value| value.to_str().ok())
+        };
         let id = message.envelope.id.to_string();
         let last = attempts.last.as_ref();
         let listed = attempts.to_log(status);
@@ -90,7 +110,12 @@ impl Delivery {
             sni: None,
             headers: &settings.log.select_headers(&message.headers),
             identity: None,
-            delivery: Some(&LoggedDelivery { queue: &self.queue.name, message_id: &id, attempt, result }),
+            delivery: Some(&LoggedDelivery {
+                queue: &self.queue.name,
+                message_id: &id,
+                attempt,
+                result,
+            }),
         };
         if is_logged {
             environment.telemetry.access_log.write(&settings.log, &line);
@@ -104,7 +129,11 @@ impl Delivery {
                 provider: None,
                 cause: None,
             };
-            environment.telemetry.recent_requests.add(kind, &settings.log.encode_record(&line, &record), &settings.requests);
+            environment.telemetry.recent_requests.add(
+                kind,
+                &settings.log.encode_record(&line, &record),
+                &settings.requests,
+            );
         }
     }
 }

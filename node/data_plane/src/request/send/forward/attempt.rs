@@ -7,8 +7,8 @@ use super::{
 use crate::{
     live::snapshot::{Endpoints, LiveService},
     outbound::upstream::{
-        CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection, Upstream, UpstreamH1, UpstreamStream,
-        signs_in_connection,
+        CallerAddresses, ConnectError, ConnectionPurpose, ExchangeError, PooledConnection,
+        Upstream, UpstreamH1, UpstreamStream, signs_in_connection,
     },
     protocol::head_checks,
     request::{
@@ -91,15 +91,28 @@ impl<'a> Attempt<'a> {
     ) -> Result<Self, BreakerRefusal> {
         let (started, random) = (deadlines.world.now(), deadlines.world.random_u64());
         let endpoints = service.endpoints.load();
-        let private = context.caller.and_then(|caller| caller.connection.private.get()?.take(&endpoints.upstreams, *caller.client_ip));
+        let private = context.caller.and_then(|caller| {
+            caller
+                .connection
+                .private
+                .get()?
+                .take(&endpoints.upstreams, *caller.client_ip)
+        });
         let pick = |tried: TriedEndpoints| match &private {
-            _ if affinity.is_bound() => bound_endpoint(&endpoints, *affinity, tried, random, started),
+            _ if affinity.is_bound() => {
+                bound_endpoint(&endpoints, *affinity, tried, random, started)
+            }
             Some((own, _)) if !tried.contains(*own) => Some(*own),
-            _ => endpoints.balancer.pick(random, started, affinity.key(), tried),
+            _ => endpoints
+                .balancer
+                .pick(random, started, affinity.key(), tried),
         };
-        let (endpoint, in_flight) = pick_and_admit(tried, started, pick, |at| &endpoints.upstreams[at].load)?;
+        let (endpoint, in_flight) =
+            pick_and_admit(tried, started, pick, |at| &endpoints.upstreams[at].load)?;
         let upstream = endpoints.upstreams[endpoint].clone();
-        let private = private.filter(|(own, _)| *own == endpoint).map(|(_, connection)| connection);
+        let private = private
+            .filter(|(own, _)| *own == endpoint)
+            .map(|(_, connection)| connection);
         let is_trial = in_flight.is_trial();
         context.attempts.start(&upstream, in_flight, started);
         if let Some(trace) = context.trace
@@ -107,17 +120,37 @@ impl<'a> Attempt<'a> {
         {
             // The request for a fallback is built anew, with the id of the first attempt.
             for before in [0, number - 1] {
-                replace_parent(&mut request.headers, trace.attempt_id(before), trace.attempt_id(number));
+                replace_parent(
+                    &mut request.headers,
+                    trace.attempt_id(before),
+                    trace.attempt_id(number),
+                );
             }
         }
         deadlines.write_grpc_timeout(&mut request.headers);
         let (connection, expected) = (AttemptConnection::New, ExpectedAnswer::Http);
-        Ok(Self { request, service, upstream, endpoint, is_trial, started, deadlines, connection, private, expected, failure_status: None })
+        Ok(Self {
+            request,
+            service,
+            upstream,
+            endpoint,
+            is_trial,
+            started,
+            deadlines,
+            connection,
+            private,
+            expected,
+            failure_status: None,
+        })
     }
 
     /// Marks the request as a gRPC call. `may_retry` says whether the policy allows another attempt after a failed one.
     pub(super) fn expect_grpc(&mut self, may_retry: bool) {
-        self.expected = if may_retry && self.is_repeatable() { ExpectedAnswer::RepeatableGrpc } else { ExpectedAnswer::Grpc };
+        self.expected = if may_retry && self.is_repeatable() {
+            ExpectedAnswer::RepeatableGrpc
+        } else {
+            ExpectedAnswer::Grpc
+        };
     }
 
     /// Sends the request and waits for the head of the response.
@@ -126,12 +159,19 @@ impl<'a> Attempt<'a> {
         needs_new_connection: bool,
         context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
-        let purpose = if self.request.upgrade.is_some() { ConnectionPurpose::Upgrade } else { ConnectionPurpose::Requests };
+        let purpose = if self.request.upgrade.is_some() {
+            ConnectionPurpose::Upgrade
+        } else {
+            ConnectionPurpose::Requests
+        };
         let needs_new = needs_new_connection || purpose == ConnectionPurpose::Upgrade;
         let open = match self.private.take() {
             Some(own) => Some(PooledConnection::H1(own)),
             None if needs_new || self.upstream.target.proxy_protocol.is_some() => None,
-            None => self.upstream.lease_open().filter(|lease| matches!(lease, PooledConnection::H1(_)) || !self.needs_http1()),
+            None => self
+                .upstream
+                .lease_open()
+                .filter(|lease| matches!(lease, PooledConnection::H1(_)) || !self.needs_http1()),
         };
         let lease = match open {
             Some(lease) => lease,
@@ -144,7 +184,9 @@ impl<'a> Attempt<'a> {
         };
         match lease {
             PooledConnection::H1(connection) => self.exchange_h1(connection, context).await,
-            PooledConnection::H2(_) if self.request.upgrade.is_some() => Err(AttemptFailure::UpgradeOverH2),
+            PooledConnection::H2(_) if self.request.upgrade.is_some() => {
+                Err(AttemptFailure::UpgradeOverH2)
+            }
             PooledConnection::H2(stream) => apart(|| self.exchange_h2(stream, context)).await,
         }
     }
@@ -179,14 +221,26 @@ impl<'a> Attempt<'a> {
         needs_new: bool,
         caller: Option<&Caller<'_>>,
     ) -> Result<PooledConnection, AttemptFailure> {
-        let (purpose, needs_new) = if self.needs_http1() { (ConnectionPurpose::Upgrade, true) } else { (purpose, needs_new) };
+        let (purpose, needs_new) = if self.needs_http1() {
+            (ConnectionPurpose::Upgrade, true)
+        } else {
+            (purpose, needs_new)
+        };
         let AttemptDeadlines { world, .. } = self.deadlines;
         let within = self.deadlines.connect_timeout();
         let lease = if self.upstream.target.proxy_protocol.is_some() {
             let caller = caller.map(addresses);
-            match if needs_new { None } else { self.upstream.lease_open_for(caller) } {
+            match if needs_new {
+                None
+            } else {
+                self.upstream.lease_open_for(caller)
+            } {
                 Some(lease) => Ok(lease),
-                None => self.upstream.lease_for(caller, world, purpose, within).await,
+                None => {
+                    self.upstream
+                        .lease_for(caller, world, purpose, within)
+                        .await
+                }
             }
         } else if needs_new {
             self.upstream.lease_new(world, purpose, within).await
@@ -195,7 +249,11 @@ impl<'a> Attempt<'a> {
         };
         lease.map_err(|error| {
             let endpoint = !matches!(error, ConnectError::PoolFull | ConnectError::WaitingFull);
-            if self.deadlines.is_over(world.now()) { AttemptFailure::Deadline { endpoint } } else { AttemptFailure::Connect(error) }
+            if self.deadlines.is_over(world.now()) {
+                AttemptFailure::Deadline { endpoint }
+            } else {
+                AttemptFailure::Connect(error)
+            }
         })
     }
 
@@ -205,23 +263,42 @@ impl<'a> Attempt<'a> {
         context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         let upload = self.request.upload();
-        let head = self.request.head(context.added, &self.upstream, &self.service.service.host);
+        let head = self
+            .request
+            .head(context.added, &self.upstream, &self.service.service.host);
         connection.start_request(&head, upload, context.interims());
         if connection.lacks_owner()
             && let Some(caller) = &context.caller
         {
-            caller.connection.private.get_or_init(Arc::default).adopt(&mut connection, &self.upstream, *caller.client_ip);
+            caller.connection.private.get_or_init(Arc::default).adopt(
+                &mut connection,
+                &self.upstream,
+                *caller.client_ip,
+            );
         }
         if self.expected != ExpectedAnswer::Http {
-            context.attempts.fault = Some(EndpointFault::CallOverHttp1 { is_tls: self.upstream.target.tls });
+            context.attempts.fault = Some(EndpointFault::CallOverHttp1 {
+                is_tls: self.upstream.target.tls,
+            });
         }
-        let response =
-            self.deadlines.wait_for_head(|cx| connection.poll_head(cx), self.started, context.attempts.upload.as_deref()).await?;
+        let response = self
+            .deadlines
+            .wait_for_head(
+                |cx| connection.poll_head(cx),
+                self.started,
+                context.attempts.upload.as_deref(),
+            )
+            .await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return apart(|| self.begin_tunnel(connection, response, context)).await;
         }
-        context.attempts.response_received(response.status(), self.deadlines.world.now());
-        let mut source = UpstreamBody::H1 { connection, upstream: self.upstream.clone() };
+        context
+            .attempts
+            .response_received(response.status(), self.deadlines.world.now());
+        let mut source = UpstreamBody::H1 {
+            connection,
+            upstream: self.upstream.clone(),
+        };
         if source.size_hint().exact().is_none()
             && let UpstreamBody::H1 { connection, .. } = &mut source
         {
@@ -237,12 +314,30 @@ impl<'a> Attempt<'a> {
         context: &mut ForwardContext<'_>,
     ) -> Result<Response<ResponseBody>, AttemptFailure> {
         let idle = self.deadlines.idle();
-        let sent = tokio::time::timeout(self.deadlines.at_most(idle), poll_fn(|cx| connection.poll_sent(cx))).await;
-        sent.map_err(|_elapsed| AttemptFailure::FirstByte)?.map_err(AttemptFailure::Exchange)?;
-        let (caller_half, caller) = self.request.upgrade.take().zip(context.caller).ok_or(AttemptFailure::Ambiguous)?;
-        context.attempts.response_received(response.status(), self.deadlines.world.now());
+        let sent = tokio::time::timeout(
+            self.deadlines.at_most(idle),
+            poll_fn(|cx| connection.poll_sent(cx)),
+        )
+        .await;
+        sent.map_err(|_elapsed| AttemptFailure::FirstByte)?
+            .map_err(AttemptFailure::Exchange)?;
+        let (caller_half, caller) = self
+            .request
+            .upgrade
+            .take()
+            .zip(context.caller)
+            .ok_or(AttemptFailure::Ambiguous)?;
+        context
+            .attempts
+            .response_received(response.status(), self.deadlines.world.now());
         let caller = tunnel::TunnelCaller::new(caller.connection, caller.report);
-        tunnel::spawn_tunnel(caller_half, connection.into_tunnel(), idle, caller, context.attempts.take_in_flight());
+        tunnel::spawn_tunnel(
+            caller_half,
+            connection.into_tunnel(),
+            idle,
+            caller,
+            context.attempts.take_in_flight(),
+        );
         Ok(response.map(|()| ResponseBody::whole(Bytes::new())))
     }
 
@@ -254,13 +349,20 @@ impl<'a> Attempt<'a> {
         self.request.keep_body();
         // In gRPC both sides may send at any time, and many servers send no response head before their first message.
         if let Some(upload) = &context.attempts.upload
-            && context.caller.is_some_and(|caller| is_grpc(caller.version, caller.method, &self.request.headers))
+            && context
+                .caller
+                .is_some_and(|caller| is_grpc(caller.version, caller.method, &self.request.headers))
         {
             upload.allow_pauses();
         }
         let upload = self.request.upload();
-        let request = self.request.to_h2(context.added, &self.upstream, &self.service.service.host);
-        let mut exchange = stream.send(request, upload).await.map_err(AttemptFailure::Exchange)?;
+        let request = self
+            .request
+            .to_h2(context.added, &self.upstream, &self.service.service.host);
+        let mut exchange = stream
+            .send(request, upload)
+            .await
+            .map_err(AttemptFailure::Exchange)?;
         let interims = context.interims();
         let forward_interim = |response| {
             if let Some(interims) = &interims {
@@ -268,11 +370,17 @@ impl<'a> Attempt<'a> {
             }
         };
         let poll_head = |cx: &mut std::task::Context<'_>| exchange.poll_head(cx, forward_interim);
-        let response = match self.deadlines.wait_for_head(poll_head, self.started, context.attempts.upload.as_deref()).await {
+        let response = match self
+            .deadlines
+            .wait_for_head(poll_head, self.started, context.attempts.upload.as_deref())
+            .await
+        {
             Ok(response) => response,
             Err(failure) => {
                 match failure {
-                    AttemptFailure::FirstByte | AttemptFailure::Deadline { endpoint: true } => stream.report_late(),
+                    AttemptFailure::FirstByte | AttemptFailure::Deadline { endpoint: true } => {
+                        stream.report_late()
+                    }
                     AttemptFailure::Exchange(ExchangeError::Unprocessed) => stream.report_refused(),
                     _ => {}
                 }
@@ -285,9 +393,16 @@ impl<'a> Attempt<'a> {
             return Err(AttemptFailure::Ambiguous);
         }
         let (head, body) = response.into_parts();
-        let mut source = UpstreamBody::H2 { body, _upload: exchange.into_upload(), _stream: Box::new(stream) };
+        let mut source = UpstreamBody::H2 {
+            body,
+            _upload: exchange.into_upload(),
+            _stream: Box::new(stream),
+        };
         // Any other response to a call comes from something in front of the service, and counts by its status of HTTP.
-        if self.expected != ExpectedAnswer::Http && head.status == StatusCode::OK && has_grpc_content(&head.headers) {
+        if self.expected != ExpectedAnswer::Http
+            && head.status == StatusCode::OK
+            && has_grpc_content(&head.headers)
+        {
             let mut call = CallBody::new(&head, source, self.deadlines.call_deadline(), context);
             if self.expected == ExpectedAnswer::RepeatableGrpc {
                 poll_fn(|cx| call.poll_begun(cx)).await;
@@ -295,23 +410,54 @@ impl<'a> Attempt<'a> {
             self.failure_status = call.failure_status();
             source = UpstreamBody::Call(call);
         } else {
-            context.attempts.response_received(head.status, self.deadlines.world.now());
+            context
+                .attempts
+                .response_received(head.status, self.deadlines.world.now());
         }
-        Ok(Response::from_parts(head, self.response_body(source, context)))
+        Ok(Response::from_parts(
+            head,
+            self.response_body(source, context),
+        ))
     }
 
     fn response_body(&self, source: UpstreamBody, context: &ForwardContext<'_>) -> ResponseBody {
-        ResponseBody::streamed(StreamedBody::new(source, self.deadlines.idle(), self.deadlines.timer(), context.attempts.upload.clone()))
+        ResponseBody::streamed(StreamedBody::new(
+            source,
+            self.deadlines.idle(),
+            self.deadlines.timer(),
+            context.attempts.upload.clone(),
+        ))
     }
 }
 
 #[cold]
-fn bound_endpoint(endpoints: &Endpoints, affinity: Affinity, tried: TriedEndpoints, random: u64, now: Instant) -> Option<usize> {
-    endpoints.for_affinity(affinity, tried, now, || endpoints.balancer.pick(random, now, affinity.key(), tried))
+fn bound_endpoint(
+    endpoints: &Endpoints,
+    affinity: Affinity,
+    tried: TriedEndpoints,
+    random: u64,
+    now: Instant,
+) -> Option<usize> {
+    endpoints.for_affinity(affinity, tried, now, || {
+        endpoints.balancer.pick(random, now, affinity.key(), tried)
+    })
 }
 
 /// Returns a caller's addresses for a PROXY header. The port of a caller behind a trusted proxy is not known.
-fn addresses(Caller { connection, client_ip, .. }: &Caller<'_>) -> CallerAddresses {
-    let port = if connection.address.ip().to_canonical() == client_ip.to_canonical() { connection.address.port() } else { 0 };
-    CallerAddresses::new(SocketAddr::new(**client_ip, port), connection.listener.address)
+fn addresses(
+    Caller {
+        connection,
+        client_ip,
+        ..
+    }: &Caller<'_>,
+) -> CallerAddresses {
+    let port = if connection.address.ip().to_canonical() == client_ip.to_canonical() {
+        connection.address.port()
+    } else {
+        0
+    };
+    CallerAddresses::new(
+        SocketAddr::new(**client_ip, port),
+        connection.listener.address,
+    )
 }

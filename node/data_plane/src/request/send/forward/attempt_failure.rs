@@ -67,16 +67,30 @@ impl AttemptFailure {
     /// Returns the outcome that the access log shows for an attempt with this failure.
     pub(super) fn outcome(&self) -> AttemptOutcome {
         match self {
-            Self::Connect(ConnectError::Refused(error)) if error.kind() == io::ErrorKind::ConnectionRefused => AttemptOutcome::Refused,
+            Self::Connect(ConnectError::Refused(error))
+                if error.kind() == io::ErrorKind::ConnectionRefused =>
+            {
+                AttemptOutcome::Refused
+            }
             Self::Connect(ConnectError::Refused(_)) => AttemptOutcome::Unreachable,
             Self::Connect(ConnectError::Name(_)) => AttemptOutcome::Name,
             Self::Connect(ConnectError::Tls(_)) => AttemptOutcome::Tls,
             Self::Connect(ConnectError::TimedOut) => AttemptOutcome::ConnectTimeout,
-            Self::Connect(ConnectError::PoolFull | ConnectError::WaitingFull) => AttemptOutcome::Busy,
-            Self::Exchange(ExchangeError::Unsent(_) | ExchangeError::Unprocessed) => AttemptOutcome::Closed,
-            Self::Exchange(ExchangeError::Broken(_) | ExchangeError::Closed) => AttemptOutcome::Reset,
-            Self::Exchange(ExchangeError::InvalidHead(_)) | Self::Ambiguous => AttemptOutcome::Invalid,
-            Self::FirstByte | Self::Deadline { endpoint: true } | Self::CallerDeadline => AttemptOutcome::Timeout,
+            Self::Connect(ConnectError::PoolFull | ConnectError::WaitingFull) => {
+                AttemptOutcome::Busy
+            }
+            Self::Exchange(ExchangeError::Unsent(_) | ExchangeError::Unprocessed) => {
+                AttemptOutcome::Closed
+            }
+            Self::Exchange(ExchangeError::Broken(_) | ExchangeError::Closed) => {
+                AttemptOutcome::Reset
+            }
+            Self::Exchange(ExchangeError::InvalidHead(_)) | Self::Ambiguous => {
+                AttemptOutcome::Invalid
+            }
+            Self::FirstByte | Self::Deadline { endpoint: true } | Self::CallerDeadline => {
+                AttemptOutcome::Timeout
+            }
             Self::Deadline { endpoint: false } | Self::UpgradeOverH2 => AttemptOutcome::Cancelled,
         }
     }
@@ -84,7 +98,8 @@ impl AttemptFailure {
     /// The failure that counts against the endpoint, if it is to blame.
     pub(super) fn endpoint_failure(&self) -> Option<EndpointFailure> {
         match self {
-            Self::Connect(ConnectError::PoolFull | ConnectError::WaitingFull) | Self::Deadline { endpoint: false } => None,
+            Self::Connect(ConnectError::PoolFull | ConnectError::WaitingFull)
+            | Self::Deadline { endpoint: false } => None,
             Self::Connect(_) => Some(EndpointFailure::Connect),
             // The endpoint has announced it, as it does when it renews its connections.
             Self::Exchange(ExchangeError::Unprocessed) => None,
@@ -115,10 +130,16 @@ impl From<AttemptFailure> for Rejection {
             AttemptFailure::Connect(ConnectError::PoolFull) => Self::ConnectionsBusy,
             AttemptFailure::Connect(ConnectError::WaitingFull) => Self::WaitingFull,
             AttemptFailure::Connect(_) => Self::Unreachable,
-            AttemptFailure::Exchange(ExchangeError::InvalidHead(ResponseHeadError::TooLarge)) => Self::ResponseHeadTooLarge,
-            AttemptFailure::Exchange(_) | AttemptFailure::Ambiguous | AttemptFailure::UpgradeOverH2 => Self::BadGateway,
+            AttemptFailure::Exchange(ExchangeError::InvalidHead(ResponseHeadError::TooLarge)) => {
+                Self::ResponseHeadTooLarge
+            }
+            AttemptFailure::Exchange(_)
+            | AttemptFailure::Ambiguous
+            | AttemptFailure::UpgradeOverH2 => Self::BadGateway,
             AttemptFailure::FirstByte => Self::FirstByteTimeout,
-            AttemptFailure::Deadline { .. } | AttemptFailure::CallerDeadline => Self::DeadlinePassed,
+            AttemptFailure::Deadline { .. } | AttemptFailure::CallerDeadline => {
+                Self::DeadlinePassed
+            }
         }
     }
 }
@@ -130,18 +151,33 @@ mod tests {
 
     #[test]
     fn only_a_closed_connection_is_replaced_without_counting_as_a_retry() {
-        let broken = || AttemptFailure::Exchange(ExchangeError::Broken(io::Error::other("reset").into()));
+        let broken =
+            || AttemptFailure::Exchange(ExchangeError::Broken(io::Error::other("reset").into()));
         for (failure, alone, shared) in [
-            (AttemptFailure::Exchange(ExchangeError::Unsent(UploadBody::Empty)), true, true),
+            (
+                AttemptFailure::Exchange(ExchangeError::Unsent(UploadBody::Empty)),
+                true,
+                true,
+            ),
             (AttemptFailure::Exchange(ExchangeError::Closed), true, false),
             (broken(), true, false),
             (AttemptFailure::FirstByte, false, false),
             (AttemptFailure::Deadline { endpoint: true }, false, false),
             (AttemptFailure::CallerDeadline, false, false),
             (AttemptFailure::Ambiguous, false, false),
-            (AttemptFailure::Connect(ConnectError::TimedOut), false, false),
+            (
+                AttemptFailure::Connect(ConnectError::TimedOut),
+                false,
+                false,
+            ),
         ] {
-            assert_eq!((failure.is_closed_connection(false), failure.is_closed_connection(true)), (alone, shared));
+            assert_eq!(
+                (
+                    failure.is_closed_connection(false),
+                    failure.is_closed_connection(true)
+                ),
+                (alone, shared)
+            );
         }
     }
 }

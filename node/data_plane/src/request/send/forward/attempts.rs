@@ -77,7 +77,8 @@ pub(crate) struct InFlightGuard {
 impl EndpointAttempt {
     /// The time until the head of the response, or until `now` if there is none yet.
     fn head_duration(&self, now: Instant) -> Duration {
-        self.time_to_head.unwrap_or_else(|| now.saturating_duration_since(self.started))
+        self.time_to_head
+            .unwrap_or_else(|| now.saturating_duration_since(self.started))
     }
 
     pub(crate) fn grpc_status(&self) -> Option<GrpcStatus> {
@@ -87,10 +88,16 @@ impl EndpointAttempt {
     /// Returns the attempt's record for the access log. A failed gRPC call is shown with the HTTP status that it counts as.
     fn to_log(&self, outcome: AttemptOutcome) -> AttemptRecord {
         let outcome = match (outcome, self.grpc_status().and_then(GrpcStatus::failure)) {
-            (AttemptOutcome::Answered(_), Some(failure)) => AttemptOutcome::Answered(failure.http_status()),
+            (AttemptOutcome::Answered(_), Some(failure)) => {
+                AttemptOutcome::Answered(failure.http_status())
+            }
             _ => outcome,
         };
-        AttemptRecord { upstream: self.upstream.target.endpoint_name(), outcome, duration: self.duration }
+        AttemptRecord {
+            upstream: self.upstream.target.endpoint_name(),
+            outcome,
+            duration: self.duration,
+        }
     }
 }
 
@@ -106,10 +113,17 @@ impl Attempts {
     }
 
     /// Records the start of an attempt at this endpoint, and ends the attempt before it.
-    pub(crate) fn start(&mut self, upstream: &Arc<Upstream>, in_flight: InFlightRequest, now: Instant) {
+    pub(crate) fn start(
+        &mut self,
+        upstream: &Arc<Upstream>,
+        in_flight: InFlightRequest,
+        now: Instant,
+    ) {
         // An attempt without a response or a failure met a closed connection, which does not count against the endpoint.
         self.end(now, false, None);
-        self.earlier_duration += self.last.as_ref().map_or(Duration::ZERO, |attempt| now.saturating_duration_since(attempt.started));
+        self.earlier_duration += self.last.as_ref().map_or(Duration::ZERO, |attempt| {
+            now.saturating_duration_since(attempt.started)
+        });
         if let Some(upload) = &self.upload
             && self.last.is_some()
         {
@@ -164,7 +178,12 @@ impl Attempts {
 
     /// Records that the attempt has failed. `failure` is `None` if the endpoint is not to blame, or if its response has been recorded.
     /// `outcome` is for the access log and replaces the response's status there.
-    pub(crate) fn failed(&mut self, failure: Option<EndpointFailure>, outcome: Option<AttemptOutcome>, now: Instant) {
+    pub(crate) fn failed(
+        &mut self,
+        failure: Option<EndpointFailure>,
+        outcome: Option<AttemptOutcome>,
+        now: Instant,
+    ) {
         if let Some(attempt) = &mut self.last {
             attempt.outcome = outcome.or(attempt.outcome);
         }
@@ -182,7 +201,10 @@ impl Attempts {
         InFlightGuard {
             _permit: self.permit.take(),
             _slots: std::mem::take(&mut self.slots),
-            in_flight: self.last.as_mut().and_then(|attempt| attempt.in_flight.take()),
+            in_flight: self
+                .last
+                .as_mut()
+                .and_then(|attempt| attempt.in_flight.take()),
         }
     }
 
@@ -196,13 +218,19 @@ impl Attempts {
 
     /// Ends the last attempt, and takes the request off the endpoint's load.
     pub(crate) fn end(&mut self, now: Instant, failed: bool, failure: Option<EndpointFailure>) {
-        let Some(attempt) = self.last.as_mut().filter(|attempt| !attempt.is_ended) else { return };
+        let Some(attempt) = self.last.as_mut().filter(|attempt| !attempt.is_ended) else {
+            return;
+        };
         attempt.is_ended = true;
         attempt.duration = attempt.head_duration(now);
         match (attempt.in_flight.take(), failure) {
             (Some(in_flight), Some(failure)) => in_flight.record_failure(failure, now),
             (Some(in_flight), None)
-                if attempt.time_to_head.is_none() && self.upload.as_ref().is_none_or(|upload| !upload.holds_up_endpoint()) =>
+                if attempt.time_to_head.is_none()
+                    && self
+                        .upload
+                        .as_ref()
+                        .is_none_or(|upload| !upload.holds_up_endpoint()) =>
             {
                 in_flight.record_abandoned(now);
             }
@@ -210,49 +238,79 @@ impl Attempts {
         }
         let Some(service) = &self.service else { return };
         service.metrics.cells().active_requests.sub(1);
-        service.metrics.cells().request_duration.record(attempt.duration);
+        service
+            .metrics
+            .cells()
+            .request_duration
+            .record(attempt.duration);
         if attempt.is_retry {
-            service.metrics.count_retry(if failed { RetryResult::Failure } else { RetryResult::Success });
+            service.metrics.count_retry(if failed {
+                RetryResult::Failure
+            } else {
+                RetryResult::Success
+            });
         }
     }
 
     /// Returns the attempts for the access log: all if there were several or the only one failed, otherwise none.
     pub(crate) fn to_log(&self, status: StatusCode) -> Vec<AttemptRecord> {
-        let Some(last) = &self.last else { return Vec::new() };
+        let Some(last) = &self.last else {
+            return Vec::new();
+        };
         let outcome = match last.outcome {
-            Some(AttemptOutcome::Answered(status)) if self.broken_off.flatten().is_some() => AttemptOutcome::BrokenOff(status),
+            Some(AttemptOutcome::Answered(status)) if self.broken_off.flatten().is_some() => {
+                AttemptOutcome::BrokenOff(status)
+            }
             outcome => outcome.unwrap_or(AttemptOutcome::Cancelled),
         };
-        let has_failed = status.is_server_error() || last.grpc_status().and_then(GrpcStatus::failure).is_some();
-        if self.earlier.is_empty() && !has_failed && matches!(outcome, AttemptOutcome::Answered(_)) {
+        let has_failed =
+            status.is_server_error() || last.grpc_status().and_then(GrpcStatus::failure).is_some();
+        if self.earlier.is_empty() && !has_failed && matches!(outcome, AttemptOutcome::Answered(_))
+        {
             return Vec::new();
         }
         // An attempt without an outcome when the next began met a connection that the endpoint was closing.
-        let before = self.earlier.iter().map(|attempt| attempt.to_log(attempt.outcome.unwrap_or(AttemptOutcome::Closed)));
+        let before = self
+            .earlier
+            .iter()
+            .map(|attempt| attempt.to_log(attempt.outcome.unwrap_or(AttemptOutcome::Closed)));
         before.chain([last.to_log(outcome)]).collect()
     }
 
     /// Whether an endpoint may have got the request and has not answered, so that it may still act on it.
     pub(crate) fn is_in_doubt(&self) -> bool {
         use AttemptOutcome::{Cancelled, Invalid, Reset, Timeout};
-        let is_unanswered = |attempt: &EndpointAttempt| matches!(attempt.outcome, Some(Reset | Invalid | Timeout | Cancelled));
-        self.last.iter().any(|last| matches!(last.outcome, None | Some(AttemptOutcome::Closed)) || is_unanswered(last))
-            || self.earlier.iter().any(is_unanswered)
+        let is_unanswered = |attempt: &EndpointAttempt| {
+            matches!(attempt.outcome, Some(Reset | Invalid | Timeout | Cancelled))
+        };
+        self.last.iter().any(|last| {
+            matches!(last.outcome, None | Some(AttemptOutcome::Closed)) || is_unanswered(last)
+        }) || self.earlier.iter().any(is_unanswered)
     }
 
     /// The status with which the last endpoint has ended a gRPC call, unless it is `OK`.
     #[inline]
     pub(crate) fn grpc_error(&self) -> Option<GrpcStatus> {
-        self.last.as_ref()?.grpc_status().filter(|status| *status != GrpcStatus::OK)
+        self.last
+            .as_ref()?
+            .grpc_status()
+            .filter(|status| *status != GrpcStatus::OK)
     }
 
     pub(crate) fn has_succeeded(&self) -> bool {
-        matches!(self.last.as_ref().and_then(|last| last.outcome), Some(AttemptOutcome::Answered(..400) | AttemptOutcome::BrokenOff(..400)))
+        matches!(
+            self.last.as_ref().and_then(|last| last.outcome),
+            Some(AttemptOutcome::Answered(..400) | AttemptOutcome::BrokenOff(..400))
+        )
     }
 
     /// How long endpoints were waited for until the head of the response, or until `now` if there is none.
     pub(crate) fn waited(&self, now: Instant) -> Duration {
-        self.earlier_duration + self.last.as_ref().map_or(Duration::ZERO, |attempt| attempt.head_duration(now))
+        self.earlier_duration
+            + self
+                .last
+                .as_ref()
+                .map_or(Duration::ZERO, |attempt| attempt.head_duration(now))
     }
 
     /// Raises the request's total waiting time to `time`, which includes waiting for the fetches of other requests.
@@ -262,8 +320,14 @@ impl Attempts {
 
     /// Records that the response body has ended with an error, and whether the endpoint is to blame.
     pub(crate) fn break_off(&mut self, error: &ResponseError) {
-        let is_upload_failed = self.upload.as_ref().is_some_and(|upload| upload.failure().is_some());
-        let is_caller_waited_for = self.upload.as_ref().is_some_and(|upload| upload.is_waiting_for_caller());
+        let is_upload_failed = self
+            .upload
+            .as_ref()
+            .is_some_and(|upload| upload.failure().is_some());
+        let is_caller_waited_for = self
+            .upload
+            .as_ref()
+            .is_some_and(|upload| upload.is_waiting_for_caller());
         self.broken_off = Some(match error {
             ResponseError::Broken(_) if !is_upload_failed => Some(EndpointFailure::Reset),
             ResponseError::Idle if !is_caller_waited_for => Some(EndpointFailure::Timeout),

@@ -60,10 +60,20 @@ enum CallStage {
 
 impl CallBody {
     /// Wraps the response body of a gRPC call. Takes over the attempt's in-flight count from `context`, until the body is dropped.
-    pub(super) fn new(head: &Parts, source: UpstreamBody, deadline: Option<CallDeadline>, context: &mut ForwardContext<'_>) -> Box<Self> {
+    pub(super) fn new(
+        head: &Parts,
+        source: UpstreamBody,
+        deadline: Option<CallDeadline>,
+        context: &mut ForwardContext<'_>,
+    ) -> Box<Self> {
         let (head_at, status) = (context.world.now(), Arc::<OnceLock<GrpcStatus>>::default());
-        let in_flight = context.attempts.call_answered(head.status, status.clone(), head_at);
-        let (upload, caller) = (context.attempts.upload.clone(), context.caller.map(|caller| caller.connection.clone()));
+        let in_flight = context
+            .attempts
+            .call_answered(head.status, status.clone(), head_at);
+        let (upload, caller) = (
+            context.attempts.upload.clone(),
+            context.caller.map(|caller| caller.connection.clone()),
+        );
         let mut body = Box::new(Self {
             source,
             first: None,
@@ -97,7 +107,11 @@ impl CallBody {
         {
             self.first = Some(frame);
         }
-        if matches!(self.stage, CallStage::Head(_)) { Poll::Pending } else { Poll::Ready(()) }
+        if matches!(self.stage, CallStage::Head(_)) {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
     }
 
     pub(crate) fn is_end_stream(&self) -> bool {
@@ -105,7 +119,11 @@ impl CallBody {
     }
 
     pub(crate) fn size_hint(&self) -> SizeHint {
-        if self.first.is_none() { self.source.size_hint() } else { SizeHint::default() }
+        if self.first.is_none() {
+            self.source.size_hint()
+        } else {
+            SizeHint::default()
+        }
     }
 
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<NextFrame> {
@@ -118,7 +136,9 @@ impl CallBody {
         };
         match &frame {
             Some(Ok(frame)) => match frame.trailers_ref() {
-                Some(trailers) => self.count(GrpcStatus::of(trailers).map_or(CallEvent::Broken, CallEvent::StatusInTrailers)),
+                Some(trailers) => self.count(
+                    GrpcStatus::of(trailers).map_or(CallEvent::Broken, CallEvent::StatusInTrailers),
+                ),
                 None if self.source.is_end_stream() => self.count(CallEvent::Broken),
                 None if matches!(self.stage, CallStage::Head(_)) => self.count(CallEvent::Running),
                 None => {}
@@ -131,7 +151,10 @@ impl CallBody {
     /// Records, for the endpoint's health, an error that has ended the gRPC response and that the code reading this body has detected, such
     /// as an idle timeout.
     pub(crate) fn broken_off(&mut self, error: &ResponseError) {
-        let is_caller_waited_for = self.upload.as_ref().is_some_and(|upload| upload.is_waiting_for_caller());
+        let is_caller_waited_for = self
+            .upload
+            .as_ref()
+            .is_some_and(|upload| upload.is_waiting_for_caller());
         match error {
             ResponseError::Broken(_) => self.count(CallEvent::Broken),
             ResponseError::Idle if !is_caller_waited_for => self.count(CallEvent::Idle),
@@ -140,11 +163,22 @@ impl CallBody {
     }
 
     fn poll_quiet(&mut self, cx: &mut Context<'_>) {
-        let CallStage::Head(timer) = &mut self.stage else { return };
+        let CallStage::Head(timer) = &mut self.stage else {
+            return;
+        };
         let due = self.head_at + QUIET_STREAM_AFTER;
         let due = self.deadline.map_or(due, |deadline| deadline.at.min(due));
         let world = &self.world;
-        if has_fired(timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(due.saturating_duration_since(world.now())))).as_mut(), cx) {
+        if has_fired(
+            timer
+                .get_or_insert_with(|| {
+                    Box::pin(tokio::time::sleep(
+                        due.saturating_duration_since(world.now()),
+                    ))
+                })
+                .as_mut(),
+            cx,
+        ) {
             self.count(CallEvent::Running);
         }
     }
@@ -153,21 +187,39 @@ impl CallBody {
         if matches!(self.stage, CallStage::Ended) {
             return;
         }
-        let before = std::mem::replace(&mut self.stage, if event == CallEvent::Running { CallStage::Running } else { CallStage::Ended });
+        let before = std::mem::replace(
+            &mut self.stage,
+            if event == CallEvent::Running {
+                CallStage::Running
+            } else {
+                CallStage::Ended
+            },
+        );
         if let CallEvent::StatusInHead(status) | CallEvent::StatusInTrailers(status) = event {
             self.status.get_or_init(|| status);
         }
-        let Some(in_flight) = &self.in_flight else { return };
+        let Some(in_flight) = &self.in_flight else {
+            return;
+        };
         let now = self.world.now();
         match judge(event, self.deadline, now) {
             CallVerdict::Success if matches!(before, CallStage::Head(_)) => {
                 // An error that is not the endpoint's counts like a 4xx.
-                let is_refusal = self.status.get().is_some_and(|status| *status != GrpcStatus::OK);
+                let is_refusal = self
+                    .status
+                    .get()
+                    .is_some_and(|status| *status != GrpcStatus::OK);
                 in_flight.record_response(if is_refusal { 400 } else { 200 }, self.head_at);
             }
-            CallVerdict::Failure(failure) if !self.is_callers_fault(failure) => in_flight.record_failure(failure, now),
+            CallVerdict::Failure(failure) if !self.is_callers_fault(failure) => {
+                in_flight.record_failure(failure, now)
+            }
             CallVerdict::Neither
-                if matches!(before, CallStage::Head(_)) && self.upload.as_ref().is_none_or(|upload| !upload.holds_up_endpoint()) =>
+                if matches!(before, CallStage::Head(_))
+                    && self
+                        .upload
+                        .as_ref()
+                        .is_none_or(|upload| !upload.holds_up_endpoint()) =>
             {
                 in_flight.record_abandoned(now);
             }
@@ -178,7 +230,12 @@ impl CallBody {
     /// Whether the caller is to blame for a failure: its upload has broken off, which makes endpoints fail the call, or it has probably
     /// gone.
     fn is_callers_fault(&self, failure: EndpointFailure) -> bool {
-        self.upload.as_ref().is_some_and(|upload| upload.failure().is_some())
-            || self.caller.as_ref().is_some_and(|caller| caller.excuses(failure))
+        self.upload
+            .as_ref()
+            .is_some_and(|upload| upload.failure().is_some())
+            || self
+                .caller
+                .as_ref()
+                .is_some_and(|caller| caller.excuses(failure))
     }
 }

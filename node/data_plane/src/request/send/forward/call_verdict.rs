@@ -50,8 +50,15 @@ impl CallDeadline {
 pub(super) fn judge(event: CallEvent, deadline: Option<CallDeadline>, now: Instant) -> CallVerdict {
     use CallEvent::{Broken, Idle, Running, StatusInHead, StatusInTrailers};
     match (event, deadline.filter(|deadline| deadline.is_reached(now))) {
-        (StatusInHead(GrpcStatus::OK) | StatusInTrailers(GrpcStatus::OK), _) => CallVerdict::Success,
-        (StatusInHead(_), Some(CallDeadline { is_callers: false, .. })) => CallVerdict::Failure(EndpointFailure::Timeout),
+        (StatusInHead(GrpcStatus::OK) | StatusInTrailers(GrpcStatus::OK), _) => {
+            CallVerdict::Success
+        }
+        (
+            StatusInHead(_),
+            Some(CallDeadline {
+                is_callers: false, ..
+            }),
+        ) => CallVerdict::Failure(EndpointFailure::Timeout),
         (_, Some(_)) => CallVerdict::Neither,
         (StatusInHead(status) | StatusInTrailers(status), None) => match status.failure() {
             Some(failure) => CallVerdict::Failure(EndpointFailure::Grpc(failure)),

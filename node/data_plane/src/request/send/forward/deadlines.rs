@@ -60,9 +60,12 @@ impl<'a> ResponseTimer<'a> {
     fn poll_late(&mut self, cx: &mut Context<'_>) -> bool {
         match self {
             Self::Connection(timer) => timer.is_response_late(),
-            Self::Own { due, sleep } => {
-                has_fired(sleep.get_or_insert_with(|| Box::pin(tokio::time::sleep_until((*due).into()))).as_mut(), cx)
-            }
+            Self::Own { due, sleep } => has_fired(
+                sleep
+                    .get_or_insert_with(|| Box::pin(tokio::time::sleep_until((*due).into())))
+                    .as_mut(),
+                cx,
+            ),
         }
     }
 }
@@ -75,12 +78,23 @@ impl<'a> AttemptDeadlines<'a> {
         world: &'a Arc<dyn World>,
     ) -> Self {
         let total = deadlines.total.map(|total| request_started + total);
-        Self { deadlines, total, call_deadline: None, connection_timer, world }
+        Self {
+            deadlines,
+            total,
+            call_deadline: None,
+            connection_timer,
+            world,
+        }
     }
 
     /// Applies the `grpc-timeout` of a call to the request's deadlines. If the service `translates` requests to gRPC, shoal itself may have
     /// written that header from `deadlines.total`.
-    pub(super) fn set_grpc_timeout(&mut self, timeout: Duration, request_started: Instant, translates: bool) {
+    pub(super) fn set_grpc_timeout(
+        &mut self,
+        timeout: Duration,
+        request_started: Instant,
+        translates: bool,
+    ) {
         let asked = request_started + timeout;
         let is_shoals = translates && self.total == Some(asked);
         // Servers send their head with their first message, so waiting for it is a pause like any other within the call.
@@ -89,8 +103,15 @@ impl<'a> AttemptDeadlines<'a> {
         }
         let total = self.total;
         let within_total = |at: Instant| total.map_or(at, |total| total.min(at));
-        self.call_deadline = Some(CallDeadline { at: within_total(asked), is_callers: total.is_none_or(|total| asked < total) });
-        self.total = Some(within_total(if self.connection_timer.is_some() { asked + TRANSLATED_GRACE } else { asked }));
+        self.call_deadline = Some(CallDeadline {
+            at: within_total(asked),
+            is_callers: total.is_none_or(|total| asked < total),
+        });
+        self.total = Some(within_total(if self.connection_timer.is_some() {
+            asked + TRANSLATED_GRACE
+        } else {
+            asked
+        }));
     }
 
     pub(super) fn call_deadline(&self) -> Option<CallDeadline> {
@@ -100,8 +121,14 @@ impl<'a> AttemptDeadlines<'a> {
     /// Turns a failure at a deadline that the caller has chosen into `CallerDeadline`, so that the endpoint is not blamed. Some servers
     /// reset the stream then.
     pub(super) fn excuse(&self, failure: AttemptFailure) -> AttemptFailure {
-        let is_reached = self.call_deadline.is_some_and(|deadline| deadline.is_callers && deadline.is_reached(self.world.now()));
-        if is_reached && failure.endpoint_failure().is_some() { AttemptFailure::CallerDeadline } else { failure }
+        let is_reached = self
+            .call_deadline
+            .is_some_and(|deadline| deadline.is_callers && deadline.is_reached(self.world.now()));
+        if is_reached && failure.endpoint_failure().is_some() {
+            AttemptFailure::CallerDeadline
+        } else {
+            failure
+        }
     }
 
     pub(super) fn is_over(&self, now: Instant) -> bool {
@@ -111,7 +138,10 @@ impl<'a> AttemptDeadlines<'a> {
     /// Tells the endpoint of a gRPC call how much time is left, if the caller has said how long it waits.
     pub(super) fn write_grpc_timeout(&self, headers: &mut HeaderMap) {
         if let Some(deadline) = self.call_deadline {
-            grpc_timeout::write(headers, deadline.at.saturating_duration_since(self.world.now()));
+            grpc_timeout::write(
+                headers,
+                deadline.at.saturating_duration_since(self.world.now()),
+            );
         }
     }
 
@@ -126,13 +156,19 @@ impl<'a> AttemptDeadlines<'a> {
 
     /// Returns `bound`, or what is left of the whole request's time if that is less.
     pub(super) fn at_most(&self, bound: Duration) -> Duration {
-        let rest = self.total.map(|total| total.saturating_duration_since(self.world.now()));
+        let rest = self
+            .total
+            .map(|total| total.saturating_duration_since(self.world.now()));
         rest.map_or(bound, |rest| rest.min(bound))
     }
 
     /// Returns a timer that fires at the request's total deadline, if it has one.
     pub(super) fn timer(&self) -> Option<Pin<Box<Sleep>>> {
-        self.total.map(|total| Box::pin(tokio::time::sleep(total.saturating_duration_since(self.world.now()))))
+        self.total.map(|total| {
+            Box::pin(tokio::time::sleep(
+                total.saturating_duration_since(self.world.now()),
+            ))
+        })
     }
 
     /// Waits for the response head to a request that was sent at `since`: for the `first_byte` timeout at most, and never beyond the total
@@ -154,14 +190,18 @@ impl<'a> AttemptDeadlines<'a> {
                 let caller_waited_for = upload.filter(|upload| upload.is_waiting_for_caller());
                 if self.is_over(now) {
                     caller_waited_for.inspect(|upload| upload.deadline_passed());
-                    return Poll::Ready(Err(AttemptFailure::Deadline { endpoint: caller_waited_for.is_none() }));
+                    return Poll::Ready(Err(AttemptFailure::Deadline {
+                        endpoint: caller_waited_for.is_none(),
+                    }));
                 }
                 let sent_now = upload.map_or(0, UploadStatus::bytes);
                 let has_moved = sent_now != sent;
                 if has_moved {
                     (sent, moved_at) = (sent_now, now);
                 }
-                let completed_at = upload.and_then(UploadStatus::completed_at).map(|at| at.max(since));
+                let completed_at = upload
+                    .and_then(UploadStatus::completed_at)
+                    .map(|at| at.max(since));
                 let from = match completed_at {
                     // The endpoint's time begins when the whole request has come from the caller.
                     Some(completed_at) if !has_all && self.due(completed_at) > now => {
@@ -170,7 +210,9 @@ impl<'a> AttemptDeadlines<'a> {
                     }
                     Some(_) => return Poll::Ready(Err(AttemptFailure::FirstByte)),
                     None if has_moved => now,
-                    None if caller_waited_for.is_none() => return Poll::Ready(Err(AttemptFailure::FirstByte)),
+                    None if caller_waited_for.is_none() => {
+                        return Poll::Ready(Err(AttemptFailure::FirstByte));
+                    }
                     None if now.saturating_duration_since(moved_at) >= self.deadlines.idle => {
                         return Poll::Ready(Err(AttemptFailure::Deadline { endpoint: false }));
                     }
@@ -209,16 +251,23 @@ mod tests {
     #[track_caller]
     fn check(of_service: &str, of_route: &str, timeout: u64, expected: u64) {
         let text = format!(
-            "[listen.main]\nbind = \"127.0.0.1:1\"\n[service.up]\nendpoints = [\"http://127.0.0.1:2\"]\n{of_service}\n\
+            "[listen.main]\nbind = \"127.0.0.1:1\"\n[service.up]\n\
+             endpoints = [\"http://127.0.0.1:2\"]\n{of_service}\n\
              [[route]]\nmatch = \"/**\"\nservice = \"up\"\n{of_route}\n"
         );
-        let gateway = config::load_text(Path::new("test.toml"), &text, &OsSource::new([])).gateway.expect("it is valid");
+        let gateway = config::load_text(Path::new("test.toml"), &text, &OsSource::new([]))
+            .gateway
+            .expect("it is valid");
         let world: Arc<dyn World> = Arc::new(RealWorld::new());
         let route = gateway.routes.iter().next().expect("a route");
         let (written, now) = (route.deadlines_at(&gateway.services[0]), world.now());
         let mut deadlines = AttemptDeadlines::new(written, now, None, &world);
         deadlines.set_grpc_timeout(Duration::from_secs(timeout), now, true);
-        assert_eq!(deadlines.due(now) - now, Duration::from_secs(expected), "{text}");
+        assert_eq!(
+            deadlines.due(now) - now,
+            Duration::from_secs(expected),
+            "{text}"
+        );
     }
 
     #[test]
@@ -229,7 +278,12 @@ mod tests {
         check("deadlines = { idle = \"1s\" }", "", 120, 30);
         check("", "deadlines = { total = \"60s\" }", 120, 60);
         check("deadlines = { first_byte = \"30s\" }", "", 120, 30);
-        check("deadlines = { first_byte = \"30s\" }", "deadlines = { connect = \"1s\" }", 120, 30);
+        check(
+            "deadlines = { first_byte = \"30s\" }",
+            "deadlines = { connect = \"1s\" }",
+            120,
+            30,
+        );
         check("", "deadlines = { first_byte = \"30s\" }", 120, 30);
     }
 

@@ -12,7 +12,10 @@ const DIGITS_MAX: usize = 8;
 pub(super) fn read(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(&GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    if digits.is_empty() || digits.len() > DIGITS_MAX || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
+    if digits.is_empty()
+        || digits.len() > DIGITS_MAX
+        || !digits.bytes().all(|byte| byte.is_ascii_digit())
+    {
         return None;
     }
     let number: u64 = digits.parse().ok()?;
@@ -36,7 +39,10 @@ pub(super) fn write(headers: &mut HeaderMap, left: Duration) {
         millis if millis < most => format!("{millis}m"),
         millis => format!("{}S", (millis / 1000).min(most - 1)),
     };
-    headers.insert(GRPC_TIMEOUT, HeaderValue::try_from(text).expect("digits and a letter are a value"));
+    headers.insert(
+        GRPC_TIMEOUT,
+        HeaderValue::try_from(text).expect("digits and a letter are a value"),
+    );
 }
 
 #[cfg(test)]
@@ -48,7 +54,11 @@ mod tests {
         for (text, expected, written) in [
             ("2H", Some(Duration::from_secs(7200)), "7200000m"),
             ("1M", Some(Duration::from_secs(60)), "60000m"),
-            ("99999999S", Some(Duration::from_secs(99_999_999)), "99999999S"),
+            (
+                "99999999S",
+                Some(Duration::from_secs(99_999_999)),
+                "99999999S",
+            ),
             ("250m", Some(Duration::from_millis(250)), "250m"),
             ("1500u", Some(Duration::from_micros(1500)), "1m"),
             ("7n", Some(Duration::from_nanos(7)), "1m"),
@@ -58,7 +68,8 @@ mod tests {
             ("1s", None, ""),
             ("", None, ""),
         ] {
-            let mut headers = HeaderMap::from_iter([(GRPC_TIMEOUT, HeaderValue::from_static(text))]);
+            let mut headers =
+                HeaderMap::from_iter([(GRPC_TIMEOUT, HeaderValue::from_static(text))]);
             assert_eq!(read(&headers), expected, "{text}");
             if let Some(time) = expected {
                 write(&mut headers, time);

@@ -19,17 +19,29 @@ impl<'a> LoadSample<'a> {
     pub(super) fn begin(to: &'a Outgoing<'a>, context: &ForwardContext<'a>) -> Self {
         to.service().load.begin();
         // Whether a failure comes of the service or of a slow upload cannot be told here.
-        Self { to, world: &**context.world, began: context.attempts.upload.is_none().then_some(context.started) }
+        Self {
+            to,
+            world: &**context.world,
+            began: context.attempts.upload.is_none().then_some(context.started),
+        }
     }
 
     /// Records the service's latency for the request. `status` is the HTTP status that the response counts as.
     #[inline]
     pub(super) fn answered(&mut self, status: u16, attempts: &Attempts) {
         self.began = None;
-        let Some((started, mut latency)) = attempts.last.as_ref().and_then(|last| Some((last.started, last.time_to_head?))) else { return };
+        let Some((started, mut latency)) = attempts
+            .last
+            .as_ref()
+            .and_then(|last| Some((last.started, last.time_to_head?)))
+        else {
+            return;
+        };
         if let Some(upload) = &attempts.upload {
             // The service cannot answer before it has the body. One that does streams in both directions.
-            let Some(completed) = upload.completed_at() else { return };
+            let Some(completed) = upload.completed_at() else {
+                return;
+            };
             latency = latency.saturating_sub(completed.saturating_duration_since(started));
         }
         if status >= 200 {
@@ -43,7 +55,10 @@ impl Drop for LoadSample<'_> {
     fn drop(&mut self) {
         self.to.service().load.end();
         if let Some(began) = self.began {
-            self.to.service().load.fail(&self.to.destination.load, self.world.now().saturating_duration_since(began));
+            self.to.service().load.fail(
+                &self.to.destination.load,
+                self.world.now().saturating_duration_since(began),
+            );
         }
     }
 }

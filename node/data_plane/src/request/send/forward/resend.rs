@@ -24,15 +24,22 @@ impl UpstreamRequest {
                 AttemptBody::Replayable(kept) => kept.is_complete(),
             },
             AttemptFailure::Exchange(ExchangeError::Unprocessed) => self.has_whole_body(),
-            AttemptFailure::Exchange(_) | AttemptFailure::Ambiguous | AttemptFailure::FirstByte => self.is_repeatable(),
-            AttemptFailure::Deadline { .. } | AttemptFailure::CallerDeadline | AttemptFailure::UpgradeOverH2 => false,
+            AttemptFailure::Exchange(_) | AttemptFailure::Ambiguous | AttemptFailure::FirstByte => {
+                self.is_repeatable()
+            }
+            AttemptFailure::Deadline { .. }
+            | AttemptFailure::CallerDeadline
+            | AttemptFailure::UpgradeOverH2 => false,
         }
     }
 
     /// Whether the method is idempotent (RFC 9110, section 9.2.2) and all of the body is still kept.
     pub(super) fn is_repeatable(&self) -> bool {
-        let is_idempotent =
-            self.is_idempotent || matches!(self.method, Method::GET | Method::HEAD | Method::OPTIONS | Method::PUT | Method::DELETE);
+        let is_idempotent = self.is_idempotent
+            || matches!(
+                self.method,
+                Method::GET | Method::HEAD | Method::OPTIONS | Method::PUT | Method::DELETE
+            );
         is_idempotent && self.has_whole_body()
     }
 

@@ -47,7 +47,11 @@ pub(crate) enum AttemptBody {
 
 impl AttemptBody {
     pub(in crate::request) fn whole(body: Bytes) -> Self {
-        if body.is_empty() { Self::Empty } else { Self::Replayable(ReplayBuffer::whole(body)) }
+        if body.is_empty() {
+            Self::Empty
+        } else {
+            Self::Replayable(ReplayBuffer::whole(body))
+        }
     }
 }
 
@@ -80,8 +84,11 @@ impl UpstreamRequest {
         if let Some((raw, base)) = self.raw_path.as_mut().zip(service.base_path.as_deref()) {
             *raw = [base.trim_end_matches('/').as_bytes(), raw].concat().into();
         }
-        let whole = PathAndQuery::try_from(service.path_below_base(self.path.as_str()).into_owned());
-        self.path = whole.map_err(|_| Rejection::BadTarget("the path is too long for the service's base path"))?;
+        let whole =
+            PathAndQuery::try_from(service.path_below_base(self.path.as_str()).into_owned());
+        self.path = whole.map_err(|_| {
+            Rejection::BadTarget("the path is too long for the service's base path")
+        })?;
         Ok(())
     }
 
@@ -90,7 +97,9 @@ impl UpstreamRequest {
         let body = self.upload();
         self.body = AttemptBody::Empty;
         match body {
-            UploadBody::Replayable { kept, next } => kept.take_unread().map_or(UploadBody::Replayable { kept, next }, UploadBody::Once),
+            UploadBody::Replayable { kept, next } => kept
+                .take_unread()
+                .map_or(UploadBody::Replayable { kept, next }, UploadBody::Once),
             body => body,
         }
     }
@@ -99,7 +108,8 @@ impl UpstreamRequest {
     pub(in crate::request) fn show_body_to(&mut self, watcher: Box<dyn BodyWatcher>) -> bool {
         match &mut self.body {
             AttemptBody::Once(Some(UploadBody::Once(limited))) => limited.show_to(watcher),
-            AttemptBody::Replayable(kept) | AttemptBody::Once(Some(UploadBody::Replayable { kept, .. })) => kept.show_to(watcher),
+            AttemptBody::Replayable(kept)
+            | AttemptBody::Once(Some(UploadBody::Replayable { kept, .. })) => kept.show_to(watcher),
             AttemptBody::Empty | AttemptBody::Once(None | Some(UploadBody::Empty)) => return false,
         }
         true
@@ -110,7 +120,10 @@ impl UpstreamRequest {
         match &mut self.body {
             AttemptBody::Empty => UploadBody::Empty,
             AttemptBody::Once(upload) => upload.take().unwrap_or(UploadBody::Empty),
-            AttemptBody::Replayable(kept) => UploadBody::Replayable { kept: kept.clone(), next: 0 },
+            AttemptBody::Replayable(kept) => UploadBody::Replayable {
+                kept: kept.clone(),
+                next: 0,
+            },
         }
     }
 
@@ -119,18 +132,27 @@ impl UpstreamRequest {
     pub(super) fn keep_body(&mut self) {
         if let AttemptBody::Once(upload) = &mut self.body {
             match upload.take() {
-                Some(UploadBody::Once(limited)) => self.body = AttemptBody::Replayable(ReplayBuffer::new(limited)),
+                Some(UploadBody::Once(limited)) => {
+                    self.body = AttemptBody::Replayable(ReplayBuffer::new(limited))
+                }
                 other => *upload = other,
             }
         }
     }
 
     /// The value of the `Host` header that the endpoint receives.
-    fn host<'a>(&'a self, added: Option<AddedHeaders<'a>>, upstream: &'a Upstream, policy: &'a HostHeaderPolicy) -> &'a HeaderValue {
+    fn host<'a>(
+        &'a self,
+        added: Option<AddedHeaders<'a>>,
+        upstream: &'a Upstream,
+        policy: &'a HostHeaderPolicy,
+    ) -> &'a HeaderValue {
         let own = &upstream.target.authority;
         match policy {
             // A caller of HTTP/1.0 may send no host; an endpoint of HTTP/1.1 must receive one.
-            HostHeaderPolicy::Keep => added.map_or_else(|| self.headers.get(header::HOST), |added| added.host).unwrap_or(own),
+            HostHeaderPolicy::Keep => added
+                .map_or_else(|| self.headers.get(header::HOST), |added| added.host)
+                .unwrap_or(own),
             HostHeaderPolicy::Endpoint => own,
             HostHeaderPolicy::Name(name) => name,
         }
@@ -151,37 +173,65 @@ impl UpstreamRequest {
             host: self.host(added, upstream, host),
             headers: &self.headers,
             added,
-            identity_fields: self.identity.as_ref().map_or(&[], |identity| &identity.h1_fields),
+            identity_fields: self
+                .identity
+                .as_ref()
+                .map_or(&[], |identity| &identity.h1_fields),
             upgrade: self.upgrade.is_some(),
         }
     }
 
     /// Builds the request head for an HTTP/2 endpoint.
-    pub(super) fn to_h2(&self, added: Option<AddedHeaders<'_>>, upstream: &Upstream, host: &HostHeaderPolicy) -> Request<()> {
+    pub(super) fn to_h2(
+        &self,
+        added: Option<AddedHeaders<'_>>,
+        upstream: &Upstream,
+        host: &HostHeaderPolicy,
+    ) -> Request<()> {
         let mut request = Request::new(());
         *request.method_mut() = self.method.clone();
         let headers = request.headers_mut();
         *headers = header_map::with_capacity(self.headers.keys_len() + ADDED_MAX);
-        for (name, value) in self.headers.iter().filter(|(name, _)| **name != header::HOST) {
+        for (name, value) in self
+            .headers
+            .iter()
+            .filter(|(name, _)| **name != header::HOST)
+        {
             headers.append(name, value.clone());
         }
         if let Some(added) = added {
             added.insert_into(headers);
         }
         http2::keep_out_of_table(headers.get_mut(&X_REQUEST_ID));
-        for (name, value) in self.identity.iter().flat_map(|identity| identity.header_fields()) {
+        for (name, value) in self
+            .identity
+            .iter()
+            .flat_map(|identity| identity.header_fields())
+        {
             request.headers_mut().append(name, value.clone());
         }
         *request.version_mut() = Version::HTTP_2;
-        *request.uri_mut() = absolute_uri(&self.path, self.host(added, upstream, host), upstream.target.tls);
+        *request.uri_mut() = absolute_uri(
+            &self.path,
+            self.host(added, upstream, host),
+            upstream.target.tls,
+        );
         request
     }
 }
 
 /// `scheme://authority/path`, from which an HTTP/2 connection takes its pseudo-header fields.
 fn absolute_uri(path: &PathAndQuery, authority: &HeaderValue, tls: bool) -> Uri {
-    let scheme = if tls { http::uri::Scheme::HTTPS } else { http::uri::Scheme::HTTP };
+    let scheme = if tls {
+        http::uri::Scheme::HTTPS
+    } else {
+        http::uri::Scheme::HTTP
+    };
     let mut parts = http::uri::Parts::default();
-    (parts.scheme, parts.authority, parts.path_and_query) = (Some(scheme), authority.as_bytes().try_into().ok(), Some(path.clone()));
+    (parts.scheme, parts.authority, parts.path_and_query) = (
+        Some(scheme),
+        authority.as_bytes().try_into().ok(),
+        Some(path.clone()),
+    );
     Uri::from_parts(parts).unwrap_or_else(|_| Uri::from(path.clone()))
 }

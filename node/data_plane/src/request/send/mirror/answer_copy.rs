@@ -28,16 +28,34 @@ pub(super) struct ComingAnswer {
 }
 
 impl AnswerCopy {
-    pub(super) fn of(status: StatusCode, headers: &HeaderMap, memory: &MemoryBudget) -> (Self, ComingAnswer) {
+    pub(super) fn of(
+        status: StatusCode,
+        headers: &HeaderMap,
+        memory: &MemoryBudget,
+    ) -> (Self, ComingAnswer) {
         let (body, copied) = body_copy(memory);
-        let copy = Self { body, call_status: Arc::default() };
+        let copy = Self {
+            body,
+            call_status: Arc::default(),
+        };
         copy.note_status(headers);
         let call_status = copy.call_status.clone();
-        (copy, ComingAnswer { status: status.as_u16(), head: ContentHead::of(headers), call_status, body: copied })
+        (
+            copy,
+            ComingAnswer {
+                status: status.as_u16(),
+                head: ContentHead::of(headers),
+                call_status,
+                body: copied,
+            },
+        )
     }
 
     fn note_status(&self, fields: &HeaderMap) {
-        if let Some(status) = fields.get("grpc-status").and_then(|status| status.to_str().ok()?.parse().ok()) {
+        if let Some(status) = fields
+            .get("grpc-status")
+            .and_then(|status| status.to_str().ok()?.parse().ok())
+        {
             self.call_status.get_or_init(|| status);
         }
     }
@@ -54,6 +72,11 @@ impl BodyWatcher for AnswerCopy {
 
 impl ComingAnswer {
     pub(super) fn with_body(self, body: Option<Bytes>) -> Answer {
-        Answer { status: self.status, call_status: self.call_status.get().copied(), head: self.head, body }
+        Answer {
+            status: self.status,
+            call_status: self.call_status.get().copied(),
+            head: self.head,
+            body,
+        }
     }
 }

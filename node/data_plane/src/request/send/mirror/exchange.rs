@@ -78,7 +78,12 @@ type Differences = BTreeSet<Difference>;
 
 impl CopiedRequest {
     /// Sends the request to its mirrors. `answer` is the response of the route's own service, if a mirror is compared with it.
-    pub(super) async fn send_to(mut self, targets: Vec<Target>, body: Option<oneshot::Receiver<Copied>>, answer: Option<ComingAnswer>) {
+    pub(super) async fn send_to(
+        mut self,
+        targets: Vec<Target>,
+        body: Option<oneshot::Receiver<Copied>>,
+        answer: Option<ComingAnswer>,
+    ) {
         if let Some(mut body) = body {
             self.body = match received(&mut body).await {
                 Ok(body) => body,
@@ -89,7 +94,8 @@ impl CopiedRequest {
                     return;
                 }
             };
-            self.headers.insert(header::CONTENT_LENGTH, self.body.len().into());
+            self.headers
+                .insert(header::CONTENT_LENGTH, self.body.len().into());
         }
         let answer = answer.map(|mut answer| {
             async move {
@@ -99,29 +105,54 @@ impl CopiedRequest {
             .shared()
         });
         let request = Arc::new(self);
-        join_all(targets.into_iter().map(|target| request.exchange(target, answer.clone()))).await;
+        join_all(
+            targets
+                .into_iter()
+                .map(|target| request.exchange(target, answer.clone())),
+        )
+        .await;
     }
 
-    async fn exchange(self: &Arc<Self>, target: Target, present: Option<impl Future<Output = Answer>>) {
+    async fn exchange(
+        self: &Arc<Self>,
+        target: Target,
+        present: Option<impl Future<Output = Answer>>,
+    ) {
         let mirror = &target.mirror;
         let affinity = Affinity::preferring(self.affinity.key());
-        let Some(answer) = self.ask(&target.to, affinity, "mirror").await else { return mirror.count(CopyResult::Failed) };
+        let Some(answer) = self.ask(&target.to, affinity, "mirror").await else {
+            return mirror.count(CopyResult::Failed);
+        };
         if !mirror.config.compare {
             return mirror.count(CopyResult::Answered);
         }
-        let Some(present) = present else { return mirror.count(CopyResult::Answered) };
+        let Some(present) = present else {
+            return mirror.count(CopyResult::Answered);
+        };
         let present = present.await;
-        let Some((differences, names)) = self.compare(&target, [present.clone(), answer]).await else {
+        let Some((differences, names)) = self.compare(&target, [present.clone(), answer]).await
+        else {
             return mirror.count(CopyResult::Answered);
         };
         let operation = &self.operation();
         let is_repeatable = matches!(self.method, Method::GET | Method::HEAD);
-        let compared = Compared { operation, client: self.client.as_ref(), differences: &differences, names, is_repeatable };
+        let compared = Compared {
+            operation,
+            client: self.client.as_ref(),
+            differences: &differences,
+            names,
+            is_repeatable,
+        };
         let is_check_due = mirror.tally().add(compared, self.environment.world.now());
         mirror.count(CopyResult::Compared);
         if is_check_due && let Some(own) = self.own_differences(&target, present).await {
             // An answer with another status says nothing about fields.
-            let is_of_status = |it: &Difference| matches!(it.kind, DifferenceKind::Status(..) | DifferenceKind::CallStatus(..));
+            let is_of_status = |it: &Difference| {
+                matches!(
+                    it.kind,
+                    DifferenceKind::Status(..) | DifferenceKind::CallStatus(..)
+                )
+            };
             if differences.iter().any(is_of_status) || !own.iter().any(is_of_status) {
                 mirror.tally().add_check(operation, &differences, &own);
             }
@@ -130,7 +161,11 @@ impl CopiedRequest {
 
     /// Repeats a mirrored request at the route's own service, and returns where the second response differs from the first. Such
     /// differences are noise.
-    async fn own_differences(self: &Arc<Self>, target: &Target, first: Answer) -> Option<Differences> {
+    async fn own_differences(
+        self: &Arc<Self>,
+        target: &Target,
+        first: Answer,
+    ) -> Option<Differences> {
         sleep(NOISE_DELAY).await;
         if self.present.service.load.is_limiting() {
             return None;
@@ -140,10 +175,20 @@ impl CopiedRequest {
     }
 
     /// Sends a copy of the request to a service, and returns the response. `None` if no response has begun.
-    async fn ask(&self, destination: &LiveDestination, affinity: Affinity, purpose: &'static str) -> Option<Answer> {
+    async fn ask(
+        &self,
+        destination: &LiveDestination,
+        affinity: Affinity,
+        purpose: &'static str,
+    ) -> Option<Answer> {
         let mut headers = self.headers.clone();
         headers.insert(X_SHOAL_COPY, HeaderValue::from_static(purpose));
-        let span = LaterSpan::begin(CallPurpose::Mirror, destination.service.service.name.as_str(), &mut headers, &self.environment);
+        let span = LaterSpan::begin(
+            CallPurpose::Mirror,
+            destination.service.service.name.as_str(),
+            &mut headers,
+            &self.environment,
+        );
         let span = span.map(|span| span.under(self.span_id));
         let request = OwnRequest {
             method: self.method.clone(),
@@ -154,14 +199,25 @@ impl CopiedRequest {
             made_for: Some(&self.present.service),
         };
         let world = &self.environment.world;
-        let to = Outgoing { route: &self.live, destination, affinity };
+        let to = Outgoing {
+            route: &self.live,
+            destination,
+            affinity,
+        };
         let mut attempts = Attempts::single();
-        let context = ForwardContext { caller_tokens: self.caller_tokens.as_ref(), ..ForwardContext::own(world, &mut attempts) };
+        let context = ForwardContext {
+            caller_tokens: self.caller_tokens.as_ref(),
+            ..ForwardContext::own(world, &mut attempts)
+        };
         let sending = to.send(request, (&self.snapshot, &self.request_id), context);
         let (head, mut body) = match timeout(PATIENCE, sending).await {
             Ok(Ok(response)) => response.into_parts(),
             failed => {
-                attempts.end(world.now(), true, failed.is_err().then_some(EndpointFailure::Timeout));
+                attempts.end(
+                    world.now(),
+                    true,
+                    failed.is_err().then_some(EndpointFailure::Timeout),
+                );
                 return None;
             }
         };
@@ -169,7 +225,8 @@ impl CopiedRequest {
             span.end(head.status);
         }
         to.service().metrics.count_response(head.status);
-        let (mut copy, mut answer) = AnswerCopy::of(head.status, &head.headers, &self.environment.copies.memory);
+        let (mut copy, mut answer) =
+            AnswerCopy::of(head.status, &head.headers, &self.environment.copies.memory);
         let reading = async {
             while answer.body.is_empty() {
                 let frame = body.frame().await.transpose().ok()?;
@@ -182,7 +239,11 @@ impl CopiedRequest {
         Some(answer.with_body(body))
     }
 
-    async fn compare(self: &Arc<Self>, target: &Target, answers: [Answer; 2]) -> Option<(Differences, Option<SeenNames>)> {
+    async fn compare(
+        self: &Arc<Self>,
+        target: &Target,
+        answers: [Answer; 2],
+    ) -> Option<(Differences, Option<SeenNames>)> {
         let is_quick = answers.iter().all(Answer::is_quick) && self.body.len() <= 8 << 10;
         let request = self.clone();
         let mirror = target.mirror.clone();
@@ -190,13 +251,28 @@ impl CopiedRequest {
         let work = move || {
             let [first, second] = answers.map(|answer| answer.read(&mirror.config.ignore));
             if !documents.is_empty() {
-                return Some((first.differences(&second, &|name| documents.iter().any(|document| document.has_field(name)))?, None));
+                return Some((
+                    first.differences(&second, &|name| {
+                        documents.iter().any(|document| document.has_field(name))
+                    })?,
+                    None,
+                ));
             }
             let query = unescape(request.path.query().unwrap_or_default());
-            let fields = request.headers.iter().flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
+            let fields = request
+                .headers
+                .iter()
+                .flat_map(|(name, value)| [name.as_str().as_bytes(), value.as_bytes()]);
             let sent = fields.chain([&*query, &*request.body]);
-            let seen = SeenNames::of(request.caller_and_path, sent, first.json().into_iter().chain(second.json()));
-            Some((first.differences(&second, &names::looks_like_field)?, Some(seen)))
+            let seen = SeenNames::of(
+                request.caller_and_path,
+                sent,
+                first.json().into_iter().chain(second.json()),
+            );
+            Some((
+                first.differences(&second, &names::looks_like_field)?,
+                Some(seen),
+            ))
         };
         if is_quick {
             return work();
@@ -208,18 +284,39 @@ impl CopiedRequest {
     /// Returns the OpenAPI documents that describe the fields of the compared responses: the route's, and that of the mirror service.
     fn documents(&self, mirror: &LiveService) -> Vec<Arc<ApiDocument>> {
         let route = &self.live.route;
-        let own = route.operation.as_ref().map(|it| &it.document.used).or(route.operations.as_ref().map(|it| &it.document.used));
-        own.into_iter().flat_map(|own| [own].into_iter().chain(&mirror.service.openapi)).map(|used| used.document.clone()).collect()
+        let own = route
+            .operation
+            .as_ref()
+            .map(|it| &it.document.used)
+            .or(route.operations.as_ref().map(|it| &it.document.used));
+        own.into_iter()
+            .flat_map(|own| [own].into_iter().chain(&mirror.service.openapi))
+            .map(|used| used.document.clone())
+            .collect()
     }
 
     fn operation(&self) -> Arc<str> {
-        let name = self.live.route.operation.as_ref().map_or(self.method.as_str(), |operation| &operation.described().name);
-        self.live.version.as_ref().map_or_else(|| name.into(), |version| format!("{} {name}", version.1).into())
+        let name = self
+            .live
+            .route
+            .operation
+            .as_ref()
+            .map_or(self.method.as_str(), |operation| {
+                &operation.described().name
+            });
+        self.live.version.as_ref().map_or_else(
+            || name.into(),
+            |version| format!("{} {name}", version.1).into(),
+        )
     }
 }
 
 async fn received(body: &mut oneshot::Receiver<Copied>) -> Copied {
-    timeout(PATIENCE, body).await.ok().and_then(Result::ok).unwrap_or(Err(CopyFailure::BrokenOff))
+    timeout(PATIENCE, body)
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .unwrap_or(Err(CopyFailure::BrokenOff))
 }
 
 fn skipped(why: CopyFailure) -> CopyResult {

@@ -76,7 +76,12 @@ impl<'de> Deserialize<'de> for ObjectKeys {
 }
 
 fn policy(headers: &[&str], redact: &[&str]) -> AccessLogPolicy {
-    let names = |names: &[&str]| names.iter().map(|name| name.parse().expect("a name")).collect();
+    let names = |names: &[&str]| {
+        names
+            .iter()
+            .map(|name| name.parse().expect("a name"))
+            .collect()
+    };
     let log = config::AccessLogConfig {
         to: AccessLogTarget::Stdout,
         success: Ratio(0.25),
@@ -167,23 +172,63 @@ fn a_plain_line() {
 
 #[test]
 fn chosen_claims_are_logged() {
-    let claims = serde_json::json!({ "tenant_id": "a\"b", "realm": { "roles": ["x", "y"] }, "email": "ann@example.com" });
+    let claims = serde_json::json!({
+        "tenant_id": "a\"b",
+        "realm": { "roles": ["x", "y"] },
+        "email": "ann@example.com",
+    });
     let claims = Claims::new(claims.as_object().expect("an object").clone());
-    let identity = Identity::new(Arc::new(Client::external("a".into())), Credential::Token("a".into()), Vec::new(), None);
+    let identity = Identity::new(
+        Arc::new(Client::external("a".into())),
+        Credential::Token("a".into()),
+        Vec::new(),
+        None,
+    );
     let identity = identity.with_claims(Vec::new(), claims);
     let headers = HeaderMap::new();
-    let text = encode(&policy(&[], &[]), &AccessLogLine { identity: Some(&identity), ..line(&headers) });
-    assert!(text.ends_with("\"proto\":\"HTTP/1.1\",\"claims\":{\"tenant_id\":\"a\\\"b\",\"realm.roles\":\"x,y\"}}\n"), "{text}");
+    let text = encode(
+        &policy(&[], &[]),
+        &AccessLogLine {
+            identity: Some(&identity),
+            ..line(&headers)
+        },
+    );
+    assert!(
+        text.ends_with("\"proto\":\"HTTP/1.1\",\"claims\":{\"tenant_id\":\"a\\\"b\",\"realm.roles\":\"x,y\"}}\n"),
+        "{text}"
+    );
 }
 
 #[test]
 fn a_full_line_has_every_field_in_its_order() {
-    let parent = HeaderValue::from_static("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
-    let trace = Trace::of(&HeaderMap::from_iter([("traceparent".parse().expect("a name"), parent)]), 7, [7, 7]);
-    let attempt = |outcome, millis| AttemptRecord { upstream: "10.2.0.7:9090".into(), outcome, duration: Duration::from_millis(millis) };
-    let attempts = [attempt(AttemptOutcome::Refused, 1), attempt(AttemptOutcome::Answered(502), 11)];
-    let headers = [("user-agent", "curl/8"), ("x-azure-ref", "1"), ("x-azure-ref", "2"), ("cookie", "session=1")]
-        .map(|(name, value)| (name.parse().expect("a name"), HeaderValue::from_static(value)));
+    let parent =
+        HeaderValue::from_static("00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01");
+    let trace = Trace::of(
+        &HeaderMap::from_iter([("traceparent".parse().expect("a name"), parent)]),
+        7,
+        [7, 7],
+    );
+    let attempt = |outcome, millis| AttemptRecord {
+        upstream: "10.2.0.7:9090".into(),
+        outcome,
+        duration: Duration::from_millis(millis),
+    };
+    let attempts = [
+        attempt(AttemptOutcome::Refused, 1),
+        attempt(AttemptOutcome::Answered(502), 11),
+    ];
+    let headers = [
+        ("user-agent", "curl/8"),
+        ("x-azure-ref", "1"),
+        ("x-azure-ref", "2"),
+        ("cookie", "session=1"),
+    ]
+    .map(|(name, value)| {
+        (
+            name.parse().expect("a name"),
+            HeaderValue::from_static(value),
+        )
+    });
     let headers = HeaderMap::from_iter(headers);
     let full = AccessLogLine {
         trace: Some(&trace),
@@ -200,7 +245,10 @@ fn a_full_line_has_every_field_in_its_order() {
         tls: Some("TLSv1.3"),
         ..line(&headers)
     };
-    let text = encode(&policy(&["x-azure-ref", "x-absent", "cookie"], &["cookie"]), &full);
+    let text = encode(
+        &policy(&["x-azure-ref", "x-absent", "cookie"], &["cookie"]),
+        &full,
+    );
     let ObjectKeys(keys) = serde_json::from_str(&text).expect("JSON");
     assert_eq!(keys, ORDER[..33]);
     for part in [
@@ -223,8 +271,14 @@ fn a_redacted_header_is_redacted_in_its_own_field_too() {
     let line = line(&headers);
     let mut record = Vec::new();
     encode_line(&policy, &line, &mut record);
-    for text in [encode(&policy, &line), String::from_utf8_lossy(&record).into_owned()] {
-        assert!(!text.contains("secret") && !text.contains("shop.example.com"), "{text}");
+    for text in [
+        encode(&policy, &line),
+        String::from_utf8_lossy(&record).into_owned(),
+    ] {
+        assert!(
+            !text.contains("secret") && !text.contains("shop.example.com"),
+            "{text}"
+        );
     }
 }
 
@@ -233,12 +287,28 @@ fn requests_are_sampled_at_the_configured_rates() {
     let policy = policy(&[], &[]);
     let first = 0;
     let last = u64::MAX;
-    for (status, chance, wanted) in
-        [(200, first, true), (200, (1 << 62) - 1, true), (200, 1 << 62, false), (399, last, false), (400, last, true), (503, first, true)]
-    {
-        assert_eq!(policy.wants(StatusCode::from_u16(status).expect("a status"), false, chance), wanted, "{status} {chance}");
+    for (status, chance, wanted) in [
+        (200, first, true),
+        (200, (1 << 62) - 1, true),
+        (200, 1 << 62, false),
+        (399, last, false),
+        (400, last, true),
+        (503, first, true),
+    ] {
+        assert_eq!(
+            policy.wants(
+                StatusCode::from_u16(status).expect("a status"),
+                false,
+                chance
+            ),
+            wanted,
+            "{status} {chance}"
+        );
     }
-    assert_eq!((SamplingRate::of(Ratio(0.0)), SamplingRate::of(Ratio(1.0))), (SamplingRate(0), SamplingRate(1 << 32)));
+    assert_eq!(
+        (SamplingRate::of(Ratio(0.0)), SamplingRate::of(Ratio(1.0))),
+        (SamplingRate(0), SamplingRate(1 << 32))
+    );
 }
 
 #[test]
@@ -310,12 +380,18 @@ proptest! {
             ..line(&headers)
         };
         let text = encode(&policy(&["x-seen"], &[]), &line);
-        let one_line = text.strip_suffix("}\n").is_some_and(|text| !text.contains(|c: char| c.is_control()));
+        let one_line = text
+            .strip_suffix("}\n")
+            .is_some_and(|text| !text.contains(|c: char| c.is_control()));
         prop_assert!(one_line, "{}", text);
 
         let ObjectKeys(keys) = serde_json::from_str(&text).expect("JSON");
         let mut order = ORDER.iter();
-        prop_assert!(keys.iter().all(|key| order.any(|known| known == key)), "{:?}", keys);
+        prop_assert!(
+            keys.iter().all(|key| order.any(|known| known == key)),
+            "{:?}",
+            keys
+        );
 
         let read: serde_json::Value = serde_json::from_str(&text).expect("JSON");
         prop_assert_eq!(&read["method"], &method);

@@ -49,7 +49,8 @@ impl<'a> KongAccess<'a> {
             self.add_plugin(item, &Value::Null, PluginScope::AllCallers, false);
             return Some("plugins");
         }
-        self.group_names.extend(item["id"].as_str().zip(item["name"].as_str()));
+        self.group_names
+            .extend(item["id"].as_str().zip(item["name"].as_str()));
         None
     }
 
@@ -64,85 +65,150 @@ impl<'a> KongAccess<'a> {
             for item in list(consumer, "plugins") {
                 self.add_plugin(item, document, PluginScope::Consumer(consumer), false);
             }
-            self.members.extend(list(consumer, "groups").chain(list(consumer, "consumer_groups")).map(|group| (consumer, group)));
+            self.members.extend(
+                list(consumer, "groups")
+                    .chain(list(consumer, "consumer_groups"))
+                    .map(|group| (consumer, group)),
+            );
         }
         for group in list(document, "consumer_groups") {
             self.add_group(group, group, document);
         }
-        self.members.extend(list(document, "consumer_group_consumers").map(|member| (&member["consumer"], &member["consumer_group"])));
+        self.members.extend(
+            list(document, "consumer_group_consumers")
+                .map(|member| (&member["consumer"], &member["consumer_group"])),
+        );
         for item in list(document, "plugins").chain(list(document, "consumer_group_plugins")) {
             self.add_plugin(item, document, PluginScope::AllCallers, false);
         }
-        let routes = list(document, "services").flat_map(|service| list(service, "routes")).chain(list(document, "routes"));
-        for item in list(document, "services").chain(routes).flat_map(|parent| list(parent, "plugins")) {
+        let routes = list(document, "services")
+            .flat_map(|service| list(service, "routes"))
+            .chain(list(document, "routes"));
+        for item in list(document, "services")
+            .chain(routes)
+            .flat_map(|parent| list(parent, "plugins"))
+        {
             self.add_plugin(item, document, PluginScope::AllCallers, true);
         }
     }
 
     /// Adds a consumer group. `parent` is the object that has the group's members and plugins.
     fn add_group(&mut self, group: &'a Value, parent: &'a Value, document: &'a Value) {
-        self.group_names.extend(group["id"].as_str().zip(group["name"].as_str()));
+        self.group_names
+            .extend(group["id"].as_str().zip(group["name"].as_str()));
         self.complete_groups.push(group);
-        self.members.extend(list(parent, "consumers").map(|consumer| (consumer, group)));
+        self.members
+            .extend(list(parent, "consumers").map(|consumer| (consumer, group)));
         for item in list(parent, "plugins") {
             self.add_plugin(item, document, PluginScope::Group(group), false);
         }
     }
 
     /// Adds a Kong plugin with the consumer or group that it applies to. `parent` is the scope of the entry in which the plugin is nested.
-    fn add_plugin(&mut self, item: &'a Value, document: &'a Value, parent: PluginScope<'a>, is_nested: bool) {
+    fn add_plugin(
+        &mut self,
+        item: &'a Value,
+        document: &'a Value,
+        parent: PluginScope<'a>,
+        is_nested: bool,
+    ) {
         let scope = match parent {
-            PluginScope::AllCallers if !item["consumer"].is_null() => PluginScope::Consumer(&item["consumer"]),
-            PluginScope::AllCallers if !item["consumer_group"].is_null() => PluginScope::Group(&item["consumer_group"]),
+            PluginScope::AllCallers if !item["consumer"].is_null() => {
+                PluginScope::Consumer(&item["consumer"])
+            }
+            PluginScope::AllCallers if !item["consumer_group"].is_null() => {
+                PluginScope::Group(&item["consumer_group"])
+            }
             parent => parent,
         };
-        self.plugins.extend(Plugin::of(item, document, is_nested).map(|plugin| (plugin, scope)));
+        self.plugins
+            .extend(Plugin::of(item, document, is_nested).map(|plugin| (plugin, scope)));
     }
 
     /// Works out the restrictions of consumers and groups. `None` if the file says nothing about plugins. Adds warnings to `file` for what
     /// is not carried over.
-    pub(super) fn resolve(&self, consumers: &Consumers<'a>, file: &mut KeyFile) -> Option<ResolvedAccess<'a>> {
+    pub(super) fn resolve(
+        &self,
+        consumers: &Consumers<'a>,
+        file: &mut KeyFile,
+    ) -> Option<ResolvedAccess<'a>> {
         if !self.has_plugins && self.plugins.is_empty() {
-            let warning = "the file has no plugins, so it does not say which consumers Kong shuts out; add `curl $KONG/plugins?size=1000`";
+            let warning = "the file has no plugins, so it does not say which consumers Kong shuts \
+                           out; add `curl $KONG/plugins?size=1000`";
             file.warnings.push(warning.into());
             return None;
         }
-        let consumer = |reference: &'a Value| ConsumerName::of(reference).or_else(|| ConsumerName::of(consumers.find(reference)?));
+        let consumer = |reference: &'a Value| {
+            ConsumerName::of(reference).or_else(|| ConsumerName::of(consumers.find(reference)?))
+        };
         let mut access = ResolvedAccess::default();
         let mut warnings = BTreeSet::new();
-        for (member, group) in self.members.iter().filter_map(|(member, group)| consumer(member).zip(self.group(group))) {
+        for (member, group) in self
+            .members
+            .iter()
+            .filter_map(|(member, group)| consumer(member).zip(self.group(group)))
+        {
             access.groups.entry(member).or_default().insert(group);
         }
         for (plugin, scope) in &self.plugins {
             let name = plugin.name;
             match (*scope, plugin.restrictions()) {
-                (PluginScope::AllCallers, restrictions) => warnings.extend(access.add_for_all(plugin, restrictions.is_some())),
-                (_, None) => warnings.extend([format!("the plugin `{name}` of consumers or their groups is not carried over")]),
-                (PluginScope::Consumer(reference), Some(restrictions)) => match consumer(reference) {
-                    Some(consumer) => access.of_consumers.entry(consumer).or_default().add(&restrictions),
-                    None => warnings.extend([format!("the plugin `{name}` is for the consumer {reference}, which the file does not have")]),
+                (PluginScope::AllCallers, restrictions) => {
+                    warnings.extend(access.add_for_all(plugin, restrictions.is_some()))
+                }
+                (_, None) => warnings.extend([format!(
+                    "the plugin `{name}` of consumers or their groups is not carried over"
+                )]),
+                (PluginScope::Consumer(reference), Some(restrictions)) => match consumer(reference)
+                {
+                    Some(consumer) => access
+                        .of_consumers
+                        .entry(consumer)
+                        .or_default()
+                        .add(&restrictions),
+                    None => warnings.extend([format!(
+                        "the plugin `{name}` is for the consumer {reference}, which the file does \
+                         not have"
+                    )]),
                 },
                 (PluginScope::Group(group), Some(restrictions)) => {
-                    access.of_groups.entry(self.group(group).unwrap_or_default()).or_default().add(&restrictions);
+                    access
+                        .of_groups
+                        .entry(self.group(group).unwrap_or_default())
+                        .or_default()
+                        .add(&restrictions);
                 }
             }
         }
-        let listed = self.complete_groups.iter().copied().chain(self.members.iter().map(|(_, group)| *group));
+        let listed = self
+            .complete_groups
+            .iter()
+            .copied()
+            .chain(self.members.iter().map(|(_, group)| *group));
         let listed: BTreeSet<&str> = listed.filter_map(|group| self.group(group)).collect();
-        file.problems.extend(access.of_groups.keys().filter(|group| !listed.contains(*group)).map(|group| RowProblem {
-            place: format!("consumer group `{group}`"),
-            column: None,
-            why: format!(
-                "a plugin restricts it, and the file does not have its members; add `curl $KONG/consumer_groups/{group}`, or use decK"
-            ),
-        }));
+        file.problems.extend(
+            access
+                .of_groups
+                .keys()
+                .filter(|group| !listed.contains(*group))
+                .map(|group| RowProblem {
+                    place: format!("consumer group `{group}`"),
+                    column: None,
+                    why: format!(
+                        "a plugin restricts it, and the file does not have its members; \
+                         add `curl $KONG/consumer_groups/{group}`, or use decK"
+                    ),
+                }),
+        );
         file.warnings.extend(warnings);
         Some(access)
     }
 
     /// The name of a Kong consumer group, or its id if the imported file does not have the name.
     fn group(&self, reference: &'a Value) -> Option<&'a str> {
-        let text = [reference, &reference["name"], &reference["id"]].into_iter().find_map(Value::as_str)?;
+        let text = [reference, &reference["name"], &reference["id"]]
+            .into_iter()
+            .find_map(Value::as_str)?;
         Some(self.group_names.get(text).copied().unwrap_or(text))
     }
 }
@@ -157,20 +223,43 @@ impl<'a> ResolvedAccess<'a> {
             name @ "request-termination" if is_restricting => (name, "`respond`"),
             _ => return None,
         };
-        Some(format!("the plugin `{name}` for all callers of a service, a route or Kong is not carried over; write {key} in the routes"))
+        Some(format!(
+            "the plugin `{name}` for all callers of a service, a route or Kong is not carried \
+             over; write {key} in the routes"
+        ))
     }
 
     /// Returns the access restrictions of a Kong consumer that is in these `acl` groups.
-    pub(super) fn of(&self, consumer: ConsumerName<'a>, acl_groups: &BTreeSet<&str>) -> Restrictions {
-        let mut restrictions = self.of_consumers.get(&consumer).cloned().unwrap_or_default();
+    pub(super) fn of(
+        &self,
+        consumer: ConsumerName<'a>,
+        acl_groups: &BTreeSet<&str>,
+    ) -> Restrictions {
+        let mut restrictions = self
+            .of_consumers
+            .get(&consumer)
+            .cloned()
+            .unwrap_or_default();
         // Kong runs each plugin once, with the consumer's own settings before those of a group.
         let has_own_networks = restrictions.networks.is_some();
-        for of_group in self.groups.get(&consumer).into_iter().flatten().filter_map(|group| self.of_groups.get(group)) {
+        for of_group in self
+            .groups
+            .get(&consumer)
+            .into_iter()
+            .flatten()
+            .filter_map(|group| self.of_groups.get(group))
+        {
             let networks = of_group.networks.clone().filter(|_| !has_own_networks);
-            restrictions.add(&Restrictions { state: of_group.state.clone(), networks });
+            restrictions.add(&Restrictions {
+                state: of_group.state.clone(),
+                networks,
+            });
         }
         if let Some(group) = acl_groups.iter().find(|group| self.denied.contains(*group)) {
-            restrictions.add(&Restrictions { state: KeyState::Restricted(format!("an `acl` denies the group `{group}`")), networks: None });
+            restrictions.add(&Restrictions {
+                state: KeyState::Restricted(format!("an `acl` denies the group `{group}`")),
+                networks: None,
+            });
         }
         restrictions
     }

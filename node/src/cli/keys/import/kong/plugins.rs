@@ -43,7 +43,10 @@ impl Restrictions {
             self.state = other.state.clone();
         }
         if let Some(theirs) = &other.networks {
-            let both = self.networks.as_ref().map_or_else(|| theirs.clone(), |ours| networks::intersection(ours, theirs));
+            let both = self.networks.as_ref().map_or_else(
+                || theirs.clone(),
+                |ours| networks::intersection(ours, theirs),
+            );
             self.set_networks(Some(both));
         }
     }
@@ -51,11 +54,20 @@ impl Restrictions {
     fn set_networks(&mut self, networks: Option<Vec<IpNet>>) {
         let state = match networks {
             // A key without networks may be used from all.
-            Some(networks) if networks.is_empty() => KeyState::ShutOff("`ip-restriction` allows no address".into()),
-            Some(networks) if networks.len() <= NETWORKS_MAX => return self.networks = Some(networks),
-            _ => KeyState::Restricted(format!("`ip-restriction` cannot be written as up to {NETWORKS_MAX} allowed networks")),
+            Some(networks) if networks.is_empty() => {
+                KeyState::ShutOff("`ip-restriction` allows no address".into())
+            }
+            Some(networks) if networks.len() <= NETWORKS_MAX => {
+                return self.networks = Some(networks);
+            }
+            _ => KeyState::Restricted(format!(
+                "`ip-restriction` cannot be written as up to {NETWORKS_MAX} allowed networks"
+            )),
         };
-        self.add(&Self { state, networks: None });
+        self.add(&Self {
+            state,
+            networks: None,
+        });
     }
 }
 
@@ -73,9 +85,17 @@ pub(super) struct Plugin<'a> {
 impl<'a> Plugin<'a> {
     /// Reads a Kong plugin, or returns `None` if it is disabled. `is_nested` says whether it is written below a service or a route.
     pub(super) fn of(item: &'a Value, document: &'a Value, is_nested: bool) -> Option<Self> {
-        let is_partial = is_nested || ["service", "route", "condition"].iter().any(|scope| !item[*scope].is_null());
+        let is_partial = is_nested
+            || ["service", "route", "condition"]
+                .iter()
+                .any(|scope| !item[*scope].is_null());
         let shared = &document["_plugin_configs"][item["_config"].as_str().unwrap_or_default()];
-        (item["enabled"] != false).then_some(Self { name: item["name"].as_str()?, config: &item["config"], shared, is_partial })
+        (item["enabled"] != false).then_some(Self {
+            name: item["name"].as_str()?,
+            config: &item["config"],
+            shared,
+            is_partial,
+        })
     }
 
     /// Returns the access restrictions of this Kong plugin. `None` for a plugin that does not control access, such as a rate limit or a
@@ -86,36 +106,54 @@ impl<'a> Plugin<'a> {
             // It then ends only requests that ask for it, which people use for debugging.
             "request-termination" if self.setting("trigger").is_string() => return None,
             _ if !is_restricting(name) => return None,
-            _ if self.is_partial => {
-                KeyState::Restricted(format!("`{name}` applies to some requests only, which an API key cannot express"))
+            _ if self.is_partial => KeyState::Restricted(format!(
+                "`{name}` applies to some requests only, which an API key cannot express"
+            )),
+            "request-termination" => {
+                KeyState::ShutOff("Kong ends their requests with `request-termination`".into())
             }
-            "request-termination" => KeyState::ShutOff("Kong ends their requests with `request-termination`".into()),
             "ip-restriction" => {
                 let mut restrictions = Restrictions::default();
                 restrictions.set_networks(self.networks());
                 return Some(restrictions);
             }
-            _ => KeyState::Restricted(format!("Kong restricts them with `{name}`, which is not carried over")),
+            _ => KeyState::Restricted(format!(
+                "Kong restricts them with `{name}`, which is not carried over"
+            )),
         };
-        Some(Restrictions { state, networks: None })
+        Some(Restrictions {
+            state,
+            networks: None,
+        })
     }
 
     /// Returns the groups that this plugin denies, if it is Kong's `acl` plugin.
     pub(super) fn denied_groups(&self) -> Vec<&'a str> {
-        if self.name == "acl" { self.list(["deny", "blacklist"]) } else { Vec::new() }
+        if self.name == "acl" {
+            self.list(["deny", "blacklist"])
+        } else {
+            Vec::new()
+        }
     }
 
     fn networks(&self) -> Option<Vec<IpNet>> {
         let allow = networks::parse(self.list(["allow", "whitelist"]))?;
         let deny = networks::parse(self.list(["deny", "blacklist"]))?;
         // Kong requires one of them, so the settings are in a form that was not understood.
-        if allow.is_empty() && deny.is_empty() { None } else { networks::allowed(allow, &deny) }
+        if allow.is_empty() && deny.is_empty() {
+            None
+        } else {
+            networks::allowed(allow, &deny)
+        }
     }
 
     /// Returns a list setting by its current name and its name before Kong 2.1. An entry that is not a string becomes an empty string.
     fn list(&self, names: [&str; 2]) -> Vec<&'a str> {
         let entries = |name| match self.setting(name) {
-            Value::Array(list) => list.iter().map(|entry| entry.as_str().unwrap_or_default()).collect(),
+            Value::Array(list) => list
+                .iter()
+                .map(|entry| entry.as_str().unwrap_or_default())
+                .collect(),
             Value::String(text) => text.split(',').collect(),
             _ => Vec::new(),
         };
@@ -123,10 +161,22 @@ impl<'a> Plugin<'a> {
     }
 
     fn setting(&self, name: &str) -> &'a Value {
-        if self.config[name].is_null() { &self.shared[name] } else { &self.config[name] }
+        if self.config[name].is_null() {
+            &self.shared[name]
+        } else {
+            &self.config[name]
+        }
     }
 }
 
 fn is_restricting(name: &str) -> bool {
-    name.split(['-', '_']).any(|word| RESTRICTING.iter().any(|part| if part.len() > 3 { word.contains(part) } else { word == *part }))
+    name.split(['-', '_']).any(|word| {
+        RESTRICTING.iter().any(|part| {
+            if part.len() > 3 {
+                word.contains(part)
+            } else {
+                word == *part
+            }
+        })
+    })
 }

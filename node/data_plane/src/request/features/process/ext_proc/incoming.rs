@@ -31,7 +31,10 @@ pub(super) enum Incoming {
 }
 
 pub(super) fn check_status(trailers: &HeaderMap) -> Result<(), Stop> {
-    match trailers.get(GRPC_STATUS).and_then(|status| status.to_str().ok()?.parse::<u32>().ok()) {
+    match trailers
+        .get(GRPC_STATUS)
+        .and_then(|status| status.to_str().ok()?.parse::<u32>().ok())
+    {
         Some(0) => Ok(()),
         Some(status) => Err(Stop::Failed(ProcessorError::GrpcStatus { status })),
         None => Err(Stop::Failed(ProcessorError::NoGrpcStatus)),
@@ -44,21 +47,36 @@ fn broken_off(error: ResponseError) -> Stop {
 
 impl Incoming {
     /// Reads and decodes the processor's next message. `None` if it has ended the stream without an error.
-    pub(super) async fn next_answer(&mut self, memory: &MemoryBudget) -> Result<Option<ProcessingResponse>, Stop> {
-        let Some(message) = self.next_message(memory).await? else { return Ok(None) };
-        proto::unary::decode(message).map(Some).ok_or(Stop::Failed(ProcessorError::Unreadable))
+    pub(super) async fn next_answer(
+        &mut self,
+        memory: &MemoryBudget,
+    ) -> Result<Option<ProcessingResponse>, Stop> {
+        let Some(message) = self.next_message(memory).await? else {
+            return Ok(None);
+        };
+        proto::unary::decode(message)
+            .map(Some)
+            .ok_or(Stop::Failed(ProcessorError::Unreadable))
     }
 
     /// Reads the processor's next gRPC message, including its prefix.
     async fn next_message(&mut self, memory: &MemoryBudget) -> Result<Option<Bytes>, Stop> {
-        let Self::Open(body, rest) = self else { return Ok(None) };
+        let Self::Open(body, rest) = self else {
+            return Ok(None);
+        };
         let no_memory = || Stop::Unread(crate::bodies::fault::BodyFault::NoMemory.into());
         let mut message = Vec::new();
         let mut length = GrpcPrefix::SIZE;
         let mut reserved = memory.reserve(0).ok_or_else(no_memory)?;
         while message.len() < length {
             if rest.is_empty() {
-                match body.frame().await.transpose().map_err(broken_off)?.map(|it| it.into_data()) {
+                match body
+                    .frame()
+                    .await
+                    .transpose()
+                    .map_err(broken_off)?
+                    .map(|it| it.into_data())
+                {
                     Some(Ok(data)) => *rest = data,
                     Some(Err(end)) if message.is_empty() => {
                         check_status(end.trailers_ref().unwrap_or(&HeaderMap::new()))?;
@@ -76,9 +94,14 @@ impl Incoming {
             {
                 length += prefix.length;
                 if length > MESSAGE_MAX {
-                    return Err(Stop::Failed(ProcessorError::LargeAnswer { max_mib: MESSAGE_MAX >> 20 }));
+                    return Err(Stop::Failed(ProcessorError::LargeAnswer {
+                        max_mib: MESSAGE_MAX >> 20,
+                    }));
                 }
-                reserved.grow_to(length, length).then_some(()).ok_or_else(no_memory)?;
+                reserved
+                    .grow_to(length, length)
+                    .then_some(())
+                    .ok_or_else(no_memory)?;
                 message.reserve_exact(length - GrpcPrefix::SIZE);
             }
         }

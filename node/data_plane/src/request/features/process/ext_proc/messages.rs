@@ -85,10 +85,18 @@ impl Modes {
     pub(super) fn overridden_by(self, mode: &ProcessingMode) -> Result<Self, ProcessorError> {
         let body = |number: i32| match BodySendMode::try_from(number) {
             Ok(BodySendMode::None) => Ok(false),
-            Ok(BodySendMode::Streamed | BodySendMode::Buffered | BodySendMode::BufferedPartial) => Ok(true),
+            Ok(BodySendMode::Streamed | BodySendMode::Buffered | BodySendMode::BufferedPartial) => {
+                Ok(true)
+            }
             Ok(BodySendMode::FullDuplexStreamed) | Err(_) => Err(ProcessorError::StreamedMode),
         };
-        let fields = |mode, configured| if mode == HeaderSendMode::Default { configured } else { mode == HeaderSendMode::Send };
+        let fields = |mode, configured| {
+            if mode == HeaderSendMode::Default {
+                configured
+            } else {
+                mode == HeaderSendMode::Send
+            }
+        };
         Ok(Self {
             request_body: body(mode.request_body_mode)?,
             response_head: fields(mode.response_header_mode(), self.response_head),
@@ -98,8 +106,18 @@ impl Modes {
     }
 
     pub(super) fn to_message(self) -> ProtocolConfiguration {
-        let mode = |is_shown| if is_shown { BodySendMode::Buffered } else { BodySendMode::None }.into();
-        ProtocolConfiguration { request_body_mode: mode(self.request_body), response_body_mode: mode(self.response_body) }
+        let mode = |is_shown| {
+            if is_shown {
+                BodySendMode::Buffered
+            } else {
+                BodySendMode::None
+            }
+            .into()
+        };
+        ProtocolConfiguration {
+            request_body_mode: mode(self.request_body),
+            response_body_mode: mode(self.response_body),
+        }
     }
 }
 
@@ -109,15 +127,22 @@ impl Change {
             (Part::RequestHead, Some(Answer::RequestHeaders(it)))
             | (Part::RequestBody, Some(Answer::RequestBody(it)))
             | (Part::ResponseHead, Some(Answer::ResponseHeaders(it)))
-            | (Part::ResponseBody, Some(Answer::ResponseBody(it))) => it.response.unwrap_or_default(),
-            (Part::ResponseTrailers, Some(Answer::ResponseTrailers(it))) => {
-                CommonResponse { header_mutation: it.header_mutation, ..CommonResponse::default() }
+            | (Part::ResponseBody, Some(Answer::ResponseBody(it))) => {
+                it.response.unwrap_or_default()
             }
+            (Part::ResponseTrailers, Some(Answer::ResponseTrailers(it))) => CommonResponse {
+                header_mutation: it.header_mutation,
+                ..CommonResponse::default()
+            },
             _ => return Err(ProcessorError::OtherMessage),
         };
         let is_replaced = common.status() == ResponseStatus::ContinueAndReplace;
         let takes_body = is_replaced || matches!(part, Part::RequestBody | Part::ResponseBody);
-        let mutation = if takes_body { common.body_mutation.and_then(|it| it.mutation) } else { None };
+        let mutation = if takes_body {
+            common.body_mutation.and_then(|it| it.mutation)
+        } else {
+            None
+        };
         let body = match mutation {
             Some(Mutation::Body(body)) => Some(body),
             Some(Mutation::ClearBody(true)) => Some(Bytes::new()),
@@ -126,12 +151,17 @@ impl Change {
             }
             Some(Mutation::ClearBody(false)) | None => None,
         };
-        Ok(Self { head: HeadChange::read(common.header_mutation)?, body, is_last: is_replaced })
+        Ok(Self {
+            head: HeadChange::read(common.header_mutation)?,
+            body,
+            is_last: is_replaced,
+        })
     }
 }
 
 pub(super) fn wished_time(wish: messages::Duration) -> Option<Duration> {
-    Duration::from_secs(wish.seconds.try_into().ok()?).checked_add(Duration::from_nanos(wish.nanos.try_into().ok()?))
+    Duration::from_secs(wish.seconds.try_into().ok()?)
+        .checked_add(Duration::from_nanos(wish.nanos.try_into().ok()?))
 }
 
 pub(super) fn fields(pseudo: &[(&str, Bytes)], headers: &HeaderMap) -> Option<messages::HeaderMap> {
@@ -139,30 +169,56 @@ pub(super) fn fields(pseudo: &[(&str, Bytes)], headers: &HeaderMap) -> Option<me
         .iter()
         .filter(|(name, _)| **name != header::HOST)
         .map(|(name, value)| (name.as_str(), Bytes::copy_from_slice(value.as_bytes())));
-    let all = pseudo.iter().cloned().chain(own).map(|(key, raw_value)| messages::HeaderValue {
-        key: key.into(),
-        value: String::new(),
-        raw_value,
-    });
-    Some(messages::HeaderMap { headers: all.collect() })
+    let all = pseudo
+        .iter()
+        .cloned()
+        .chain(own)
+        .map(|(key, raw_value)| messages::HeaderValue {
+            key: key.into(),
+            value: String::new(),
+            raw_value,
+        });
+    Some(messages::HeaderMap {
+        headers: all.collect(),
+    })
 }
 
-pub(super) fn immediate_response(own: ImmediateResponse, method: &Method) -> Result<RefusedResponse, ProcessorError> {
+pub(super) fn immediate_response(
+    own: ImmediateResponse,
+    method: &Method,
+) -> Result<RefusedResponse, ProcessorError> {
     // Envoy takes no status for 200.
-    let status = final_status(own.status.map_or(200, |status| u16::try_from(status.code).unwrap_or_default()))?;
-    let (status, mut headers) = HeadChange::read(own.headers)?.of_response(status, &HeaderMap::new())?;
-    let body = if has_no_body(status) { Bytes::new() } else { own.body };
+    let status = final_status(
+        own.status
+            .map_or(200, |status| u16::try_from(status.code).unwrap_or_default()),
+    )?;
+    let (status, mut headers) =
+        HeadChange::read(own.headers)?.of_response(status, &HeaderMap::new())?;
+    let body = if has_no_body(status) {
+        Bytes::new()
+    } else {
+        own.body
+    };
     if !body.is_empty() {
-        headers.entry(header::CONTENT_TYPE).or_insert(HeaderValue::from_static("text/plain"));
+        headers
+            .entry(header::CONTENT_TYPE)
+            .or_insert(HeaderValue::from_static("text/plain"));
     }
-    let lifetime: Vec<_> = headers.get_all(header::CACHE_CONTROL).iter().map(|value| (header::CACHE_CONTROL, value.clone())).collect();
-    let mut response = RefusedResponse::unwrap_or_clone(auth::refusal(status, headers, body, method));
+    let lifetime: Vec<_> = headers
+        .get_all(header::CACHE_CONTROL)
+        .iter()
+        .map(|value| (header::CACHE_CONTROL, value.clone()))
+        .collect();
+    let mut response =
+        RefusedResponse::unwrap_or_clone(auth::refusal(status, headers, body, method));
     if !lifetime.is_empty() {
         response.headers_mut().remove(header::CACHE_CONTROL);
         response.headers_mut().extend(lifetime);
     }
     response.extensions_mut().insert(ImmediateStatus {
-        grpc: own.grpc_status.map_or_else(|| grpc_status_of(status), |it| it.status),
+        grpc: own
+            .grpc_status
+            .map_or_else(|| grpc_status_of(status), |it| it.status),
         details: (!own.details.is_empty()).then(|| own.details.chars().take(DETAILS_MAX).collect()),
     });
     Ok(response.into())

@@ -29,8 +29,16 @@ fn data(text: impl Into<Bytes>) -> Option<Result<Frame<Bytes>, ResponseError>> {
 }
 
 fn compressor(coding: ContentCoding) -> Compressor {
-    let counters = CompressionCounters { bytes_in: Counter::default(), bytes_out: Counter::default() };
-    Compressor::new(coding, None, &counters, MemoryBudget::default().reserve(1).expect("there is enough"))
+    let counters = CompressionCounters {
+        bytes_in: Counter::default(),
+        bytes_out: Counter::default(),
+    };
+    Compressor::new(
+        coding,
+        None,
+        &counters,
+        MemoryBudget::default().reserve(1).expect("there is enough"),
+    )
 }
 
 /// Decodes as much as there is of a body that need not be complete.
@@ -50,7 +58,18 @@ fn decoded(coding: ContentCoding, body: &[u8]) -> String {
 #[test]
 fn a_pause_of_the_endpoint_sends_all_that_came_before() {
     for &coding in ContentCoding::VARIANTS {
-        let mut source = Scripted([None, data("one "), data("two "), None, None, data("three"), None].into());
+        let mut source = Scripted(
+            [
+                None,
+                data("one "),
+                data("two "),
+                None,
+                None,
+                data("three"),
+                None,
+            ]
+            .into(),
+        );
         let (mut compressor, mut cx) = (compressor(coding), Context::from_waker(noop_waker_ref()));
         let mut sent = Vec::new();
         let mut seen = Vec::new();
@@ -64,7 +83,19 @@ fn a_pause_of_the_endpoint_sends_all_that_came_before() {
                 Poll::Pending => seen.push("-".into()),
             }
         }
-        assert_eq!(seen, ["-", "one two ", "-", "one two three", "one two three", "end", "end"], "{coding:?}");
+        assert_eq!(
+            seen,
+            [
+                "-",
+                "one two ",
+                "-",
+                "one two three",
+                "one two three",
+                "end",
+                "end"
+            ],
+            "{coding:?}"
+        );
         assert!(compressor.is_ended());
     }
 }
@@ -78,12 +109,22 @@ fn a_large_body_is_compressed_in_turns() {
         let (mut sent, mut turns) = (Vec::new(), 0);
         while !compressor.is_ended() {
             match compressor.poll_frame(&mut source, &mut cx) {
-                Poll::Ready(frame) => sent.extend_from_slice(&frame.expect("data").expect("data").into_data().expect("data")),
+                Poll::Ready(frame) => sent.extend_from_slice(
+                    &frame
+                        .expect("data")
+                        .expect("data")
+                        .into_data()
+                        .expect("data"),
+                ),
                 Poll::Pending => turns += 1,
             }
             assert!(compressor.counters.bytes_in.get() <= (turns + 1) * TURN as u64);
         }
-        assert!(decoded(coding, &sent) == text && sent.len() < text.len() / 2, "{coding:?}: {} bytes", sent.len());
+        assert!(
+            decoded(coding, &sent) == text && sent.len() < text.len() / 2,
+            "{coding:?}: {} bytes",
+            sent.len()
+        );
         assert_eq!(turns, text.len().div_ceil(TURN) as u64 - 1);
         assert_eq!(compressor.counters.bytes_out.get(), sent.len() as u64);
     }
@@ -92,9 +133,15 @@ fn a_large_body_is_compressed_in_turns() {
 #[test]
 fn trailers_and_errors_follow_the_data() {
     let trailers = || Some(Ok(Frame::trailers(http::HeaderMap::new())));
-    for (last, expected) in [(trailers(), "data trailers end"), (Some(Err(ResponseError::Idle)), "data error end")] {
+    for (last, expected) in [
+        (trailers(), "data trailers end"),
+        (Some(Err(ResponseError::Idle)), "data error end"),
+    ] {
         let mut source = Scripted([data("text"), last].into());
-        let (mut compressor, mut cx) = (compressor(ContentCoding::Gzip), Context::from_waker(noop_waker_ref()));
+        let (mut compressor, mut cx) = (
+            compressor(ContentCoding::Gzip),
+            Context::from_waker(noop_waker_ref()),
+        );
         let mut seen = Vec::new();
         while seen.last() != Some(&"end") {
             seen.push(match compressor.poll_frame(&mut source, &mut cx) {
@@ -113,6 +160,10 @@ fn trailers_and_errors_follow_the_data() {
 fn a_fixed_response_is_compressed_at_once() {
     for &coding in ContentCoding::VARIANTS {
         let body = compressor(coding).compress_whole(&b"yes ".repeat(1000));
-        assert!(decoded(coding, &body) == "yes ".repeat(1000) && body.len() < 100, "{coding:?}: {} bytes", body.len());
+        assert!(
+            decoded(coding, &body) == "yes ".repeat(1000) && body.len() < 100,
+            "{coding:?}: {} bytes",
+            body.len()
+        );
     }
 }
